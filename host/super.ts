@@ -22,6 +22,7 @@ import type { FuseMount } from './env/fuse-mount.js';
 import {
   abortMount, forcedRequestTimeoutSec, mountFuse, setReadAhead, unmountFuse,
 } from './env/fuse-mount.js';
+import { kernelSizes } from './env/kernel_size.js';
 import { preferLargePages } from './env/large_pages.js';
 import {
   controlDirOf, createRunDir, detachDead, recordConnection, removeMount,
@@ -231,9 +232,10 @@ export class Mount {
   }
 
   private serve(fuse: FuseMount, client: MountClient): FuseSession {
+    const device = `0:${fuse.connection}`;
     const session = new FuseSession(
       { device: openFuseDevice(fuse.fd), clock: this.env.clock, vfs: client.fs, ops: client.ops,
-        caching: client.caching, isDying },
+        caching: client.caching, sizes: kernelSizes(device), isDying },
       {
         end: (why) => { void this.end(why); },
         fatal: (message) => {
@@ -248,7 +250,7 @@ export class Mount {
       { acl: this.vol.options.acl, nameCaching: this.vol.options.kernelCache === 1,
         inodesMax: this.vol.options.kernelInodesMax });
     this.session = session;
-    client.attach(session, `0:${fuse.connection}`);
+    client.attach(session, device);
     session.start();
     return session;
   }

@@ -1,10 +1,10 @@
 /**
- * System calls that Node has no function for, for programs that use a mount: ioctl(2) and
- * open_by_handle_at(2).
+ * System calls that Node has no function for, for programs that use a mount: ioctl(2),
+ * open_by_handle_at(2) and statx(2).
  *
  * They run in Node's thread pool, so that the program goes on while the file system works on the
  * answer. All memory that a call uses, also what its argument only points to, has to be passed:
- * it is kept until the call is over. Not for a process that serves a file system.
+ * it is kept until the call is over. Only `cachedStat` is for the process that serves the mount.
  */
 import { createRequire } from 'node:module';
 import { ScoutfsError, errnoError, errnoName } from '../observe/errors.js';
@@ -24,6 +24,7 @@ interface Calls {
   koffi: Koffi;
   ioctl: Func;
   openByHandle: Func;
+  statx(): Func;
 }
 
 let loaded: Calls | null = null;
@@ -38,10 +39,14 @@ function calls(): Calls {
     throw errnoError('ENOSYS', 'ioctl(2) cannot be called on this platform (no koffi)');
   }
   const libc = koffi.load(null);
+  let statx: Func | undefined;
   loaded = {
     koffi,
     ioctl: libc.func('int ioctl(int fd, ulong request, void *arg)'),
     openByHandle: libc.func('int open_by_handle_at(int mount_fd, void *handle, int flags)'),
+    // not every C library has it
+    statx: () => statx ??=
+      libc.func('int statx(int dir_fd, const char *path, int flags, uint mask, void *out)'),
   };
   return loaded;
 }
@@ -62,6 +67,21 @@ function run(func: Func, args: readonly unknown[], memory: readonly Uint8Array[]
       else reject(new ScoutfsError(name, name, { message: strerrorNr(name) }));
     });
   });
+}
+
+const AT_FDCWD = -100;
+const AT_STATX_DONT_SYNC = 0x4000;
+const STATX_INO_AND_SIZE = 0x300;
+/** Length of struct statx, and where its fields are. */
+const STATX = { bytes: 256, ino: 32, size: 40, major: 136, minor: 140 } as const;
+
+/** What the kernel has of a file, however old: no server is asked. @throws its errno */
+export async function cachedStat(path: string):
+Promise<{ device: string; ino: bigint; size: bigint }> {
+  const out = Buffer.alloc(STATX.bytes);
+  await run(calls().statx(), [AT_FDCWD, path, AT_STATX_DONT_SYNC, STATX_INO_AND_SIZE, out], [out]);
+  return { device: `${out.readUInt32LE(STATX.major)}:${out.readUInt32LE(STATX.minor)}`,
+    ino: out.readBigUInt64LE(STATX.ino), size: out.readBigUInt64LE(STATX.size) };
 }
 
 /** What a client needs of the kernel; tests put their own in its place. */

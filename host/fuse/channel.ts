@@ -5,7 +5,7 @@
  *               │ throws Wait      returns a promise
  *               ├──> parked ──> running again ...
  *               │       └── INTERRUPT: EINTR, if it waits for offline data or is killed
- *               └──> moving ──> replied when the promise settles
+ *               └──> moving ──> replied when the promise settles; a READ may be parked again
  *                       └── INTERRUPT: EINTR if the caller is killed; the work goes on
  *
  * The operation (`Op`) of a request begins before its first run and ends after its
@@ -376,7 +376,14 @@ export class Channel {
     r.state = 'moving';
     r.keep();
     this.waiting.set(r.unique, r);
-    moving.then(() => { this.finish(r); }, (e: unknown) => { this.fail(r, e); });
+    moving.then(() => { this.finish(r); }, (e: unknown) => { this.stopped(r, e); });
+  }
+
+  /** Of those that have moved only a READ can begin again: it has changed nothing. */
+  private stopped(r: Request, e: unknown): void {
+    if (!(e instanceof Wait) || r.opcode !== OP.READ) this.fail(r, e);
+    else if (r.replied) this.finish(r);
+    else this.park(r, e);
   }
 
   private begin(r: Request): void {

@@ -8,7 +8,8 @@
  *
  *   attributes with a timeout   node.attrGiven (ACLs count as attributes)
  *   names with a timeout        directory's node.entriesEpoch
- *   page cache fills            node.pages, node.mappable
+ *   page cache fills            node.pages, node.mappable, node.padded
+ *   sizes                       node.sizeMax
  *   references, handles         node.lookups, handles, rdwrHandles
  *
  * Counts are raised when the reply has been accepted: an aborted caller has
@@ -20,18 +21,19 @@ import { ROOT_INO } from '../core/constants.js';
 import { hasCapability } from '../env/caps.js';
 import { keptBits } from '../fs/inode_item.js';
 import type { EntryOut, KernelCaching, Name, VfsOps, WriteIn } from '../fs/vfs.js';
-import { SET_FH, SET_KILL_SUIDGID } from '../fs/vfs.js';
+import { SET_FH, SET_KILL_SUIDGID, SET_SIZE } from '../fs/vfs.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
 import { ERRNO, asScoutfsError, errnoError } from '../observe/errors.js';
 import { WRITE_MAX_BYTES } from './channel.js';
 import type { Channel } from './channel.js';
+import type { FileEnds } from './file_ends.js';
 import type { Invalidator } from './invalidate.js';
 import { rangeOf } from './invalidate.js';
 import type { Node, NodeTable, Range } from './nodes.js';
 import * as P from './protocol.js';
 import { OP, OUT_HEADER_BYTES as BODY } from './protocol.js';
 import { DirHandles, DirPacker, FIRST_POS } from './readdir.js';
-import { WHOLE_FILE, bytesOf, overlaps, pagesOf, wholePagesOf } from './ranges.js';
+import { WHOLE_FILE, bytesOf, overlaps, pagesOf, touches, wholePagesOf } from './ranges.js';
 import type { Request } from './request.js';
 
 /** How long the kernel may keep what is covered by a held lock: until told otherwise. */
@@ -62,6 +64,7 @@ export class Dispatcher {
     private readonly nodes: NodeTable,
     private readonly caching: KernelCaching,
     private readonly drain: Invalidator,
+    private readonly ends: FileEnds,
     private readonly opts: DispatchOptions,
   ) {
     this.packer = new DirPacker(channel.bytes, channel.view);
@@ -139,13 +142,7 @@ export class Dispatcher {
       this.channel.reply(r, P.STATX_OUT_BYTES);
       return undefined;
     });
-    this.on(OP.SETATTR, (r) => {
-      P.getSetAttr(r.view, r.off, r.set);
-      checked(r.set.size);
-      if ((r.set.valid & SET_FH) === 0) r.set.fh = 0;
-      const moving = vfs.setattr(op(r), r, r.nodeid, r.set, r.entry);
-      return moving === undefined ? this.replyAttr(r) : moving.then(() => this.replyAttr(r));
-    });
+    this.on(OP.SETATTR, (r) => this.setattr(r));
     this.on(OP.STATFS, (r) => {
       vfs.statfs(op(r), r, r.statfs);
       P.putStatfsOut(this.channel.view, BODY, r.statfs);
@@ -188,13 +185,7 @@ export class Dispatcher {
     }
     this.on(OP.FSYNCDIR, (r) => this.fsync(r, r.nodeid));
     this.on(OP.SYNCFS, (r) => this.fsync(r, ROOT_INO));
-    this.on(OP.FALLOCATE, (r) => {
-      const offset = checked(r.pos(8));
-      this.dropPrivileges(r);
-      const moving = vfs.fallocate(op(r), r, r.nodeid, r.u64(0), r.u32(24), offset,
-        checked(r.pos(16)));
-      return this.replyEmptyAfter(r, moving);
-    });
+    this.on(OP.FALLOCATE, (r) => this.fallocate(r));
     this.on(OP.LSEEK, (r) => {
       const from = r.pos(8);
       // a negative offset, too, is behind every end: Linux compares without sign
@@ -318,9 +309,11 @@ export class Dispatcher {
 
   /** How long the kernel may keep the attributes in `r.entry`; notes that they were given. */
   private attrSec(r: Request, ino: number): number {
-    if (r.entry.attr.nlink === 0) this.nodes.obtain(ino).unlinked = true;
+    const node = this.nodes.obtain(ino);
+    this.ends.told(node, r.entry.attr.size);
+    if (r.entry.attr.nlink === 0) node.unlinked = true;
     if (!r.entry.attrCacheable || !this.mayCache(r, ino)) return 0;
-    this.nodes.obtain(ino).attrGiven = true;
+    node.attrGiven = true;
     return LONG_SEC;
   }
 
@@ -334,6 +327,23 @@ export class Dispatcher {
     P.putAttrOut(this.channel.view, BODY, r.entry.attr, this.attrSec(r, r.nodeid));
     this.channel.reply(r, P.ATTR_OUT_BYTES);
     return undefined;
+  }
+
+  private setattr(r: Request): Done {
+    P.getSetAttr(r.view, r.off, r.set);
+    checked(r.set.size);
+    if ((r.set.valid & SET_FH) === 0) r.set.fh = 0;
+    const node = this.nodes.get(r.nodeid);
+    if (node !== undefined && node.pages.length > 0) this.ends.requireWhole(op(r), r, node);
+    const moving = this.vfs.setattr(op(r), r, r.nodeid, r.set, r.entry);
+    return moving === undefined ? this.replySet(r) : moving.then(() => this.replySet(r));
+  }
+
+  private replySet(r: Request): Done {
+    if ((r.set.valid & SET_SIZE) !== 0 && !r.replied) {
+      this.ends.cut(this.nodes.obtain(r.nodeid), r.entry.attr.size);
+    }
+    return this.replyAttr(r);
   }
 
   private getxattr(r: Request): Done {
@@ -378,10 +388,6 @@ export class Dispatcher {
   private replyEmpty(r: Request): Done {
     this.channel.reply(r, 0);
     return undefined;
-  }
-
-  private replyEmptyAfter(r: Request, moving: Done): Done {
-    return moving === undefined ? this.replyEmpty(r) : moving.then(() => this.replyEmpty(r));
   }
 
   // --- files ------------------------------------------------------------------
@@ -434,19 +440,26 @@ export class Dispatcher {
   private read(r: Request): Done {
     const size = Math.min(r.u32(16), WRITE_MAX_BYTES);
     const direct = (r.u32(20) & P.READ_DIRECT) !== 0;
-    const node = this.nodes.get(r.nodeid);
+    const offset = checked(r.pos(8));
+    // whose pages it fills
+    const node = direct ? undefined : this.nodes.get(r.nodeid);
     const held = direct ? null : this.drain.heldUntil(r);
     if (held !== null) throw new Wait(held);
-    const data = this.vfs.read(op(r), r, r.nodeid, {
-      fh: r.u64(0), offset: checked(r.pos(8)), size, direct,
-      forWrite: !direct && node !== undefined && node.rdwrHandles > 0,
-    });
-    if (node !== undefined && !direct) this.drain.filled(node, rangeOf(r));
+    const forWrite = node !== undefined && node.rdwrHandles > 0;
+    if (forWrite) op(r).lockInode(r.nodeid, MODE_WRITE);
+    const fillBytes = node === undefined ? 0 : this.ends.fillBytes(op(r), r, node, offset, size);
+    const data = this.vfs.read(op(r), r, r.nodeid,
+      { fh: r.u64(0), offset, size, direct, forWrite });
+    if (node !== undefined) this.drain.filled(node, rangeOf(r), fillBytes);
     if (!(data instanceof Promise)) {
       this.replyData(r, data, size);
       return undefined;
     }
-    return data.then((bytes) => { this.replyData(r, bytes, size); });
+    return data.then((bytes) => {
+      // cut while the device was read: the file ends elsewhere now
+      if (bytes.length < fillBytes) throw new Wait(Promise.resolve());
+      this.replyData(r, bytes, size);
+    });
   }
 
   private replyData(r: Request, data: Uint8Array, size: number): void {
@@ -465,10 +478,11 @@ export class Dispatcher {
 
   /**
    * Pages that a mapping may have made dirty, or may make dirty, with what was there before
-   * this WRITE are dropped before it changes anything. @throws Wait for that
+   * this WRITE are dropped before it changes anything; so are those whose zeros it would bring
+   * into the file. @throws Wait for that
    */
   private cleanMapped(r: Request, node: Node, range: Range): void {
-    if (!overlaps(node.mappable, range)) return;
+    if (!overlaps(node.mappable, range) && !overlaps(node.padded, range)) return;
     // Held from here on: a READ that the notification waits for needs it.
     op(r).lockInode(r.nodeid, MODE_WRITE);
     const hold = this.drain.holdReads(node, range);
@@ -502,8 +516,7 @@ export class Dispatcher {
     const copy = bytesOf(offset, data.length);
     const parts = write.cached ? node?.late?.partsOf(copy) ?? null : null;
     if (parts !== null) return this.writeParts(r, write, copy.start, parts);
-    const range = write.cached || node === undefined || !this.drain.mayOutlast(node) ? null
-      : write.append ? WHOLE_FILE : pagesOf(offset, data.length);
+    const range = write.cached || node === undefined ? null : this.outdated(node, write);
     const buffered = this.drain.isBuffered(r);
     if (node !== undefined && range !== null && (!buffered || this.lockedLate(r))) {
       this.cleanMapped(r, node, range);
@@ -511,6 +524,9 @@ export class Dispatcher {
     const written = this.vfs.write(op(r), r, r.nodeid, write);
     node?.late?.wrote(bytesOf(write.writtenAt, data.length));
     const reply = (n: number): Done => {
+      if (node !== undefined && !write.cached && !r.replied) {
+        this.ends.wrote(node, offset, write.writtenAt, n);
+      }
       if (write.append) node?.late?.wrote(bytesOf(write.writtenAt, n));
       const answer = (): Done => (buffered && node !== undefined
         ? this.replyBuffered(r, node, n, write.writtenAt, offset, data)
@@ -525,6 +541,12 @@ export class Dispatcher {
     return written.finally(() => { hold.release(); }).then(reply);
   }
 
+  /** Where a WRITE of a handle cannot leave pages to the kernel to drop; null if nowhere. */
+  private outdated(node: Node, { append, offset, data }: WriteIn): Range | null {
+    if (this.drain.mayOutlast(node)) return append ? WHOLE_FILE : pagesOf(offset, data.length);
+    return node.padded.find((p) => append || touches(p, pagesOf(offset, data.length))) ?? null;
+  }
+
   /** Write-back without the bytes that somebody has written since its pages were dropped. */
   private async writeParts(r: Request, write: WriteIn, start: number, parts: readonly Range[]):
   Promise<void> {
@@ -536,6 +558,20 @@ export class Dispatcher {
         data: data.subarray(from, part.end - start) });
     }
     this.putWritten(r, data.length);
+  }
+
+  private fallocate(r: Request): Done {
+    const [offset, len, mode] = [checked(r.pos(8)), checked(r.pos(16)), r.u32(24)];
+    // whose size it may change
+    const node = mode === 0 ? this.nodes.get(r.nodeid) : undefined;
+    if (node !== undefined) this.ends.requireWhole(op(r), r, node);
+    this.dropPrivileges(r);
+    const moving = this.vfs.fallocate(op(r), r, r.nodeid, r.u64(0), mode, offset, len);
+    const reply = (): Done => {
+      if (node !== undefined) this.ends.told(node, addPos(offset, len));
+      return this.replyEmpty(r);
+    };
+    return moving === undefined ? reply() : moving.then(reply);
   }
 
   /**
@@ -554,7 +590,7 @@ export class Dispatcher {
 
   private replyWritten(r: Request, written: number, at: BytePos, offset: BytePos,
     data: Uint8Array): Done {
-    if (at !== offset && written > 0) {
+    if (at > offset && written > 0) {
       // the kernel computes size and position from its own offset: raise its size first
       return this.drain.storeTail(r.nodeid, addPos(at, written - 1), data[written - 1] ?? 0)
         .then(() => { this.putWritten(r, written); });
@@ -590,7 +626,8 @@ export class Dispatcher {
 
   private fsync(r: Request, ino: number): Done {
     const dataOnly = r.opcode !== OP.SYNCFS && (r.u32(8) & P.FSYNC_DATA) !== 0;
-    return this.replyEmptyAfter(r, this.vfs.fsync(op(r), r, ino, dataOnly));
+    const moving = this.vfs.fsync(op(r), r, ino, dataOnly);
+    return moving === undefined ? this.replyEmpty(r) : moving.then(() => this.replyEmpty(r));
   }
 
   private ioctl(r: Request): Done {

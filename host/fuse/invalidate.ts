@@ -24,12 +24,14 @@
  * pause, and nothing is given up for that.
  *
  * A WRITE of a handle drops pages in the same way, but only those that a mapping may make
- * dirty (`Node.mappable`), under I(ino) W, and with later READs of its range held back.
+ * dirty (`Node.mappable`) or that have zeros where the file is going to grow (`Node.padded`),
+ * under I(ino) W, and with later READs of its range held back.
  *
  * Procedure, proof and measurements: fuse.md 5; duties: data.md 11, dir.md 11, inode.md 13;
  * writes: docs/decisions/0015.
  */
 import type { BytePos } from '../core/bytepos.js';
+import { restOf } from '../core/bytepos.js';
 import type { Clock } from '../env/clock.js';
 import type { FuseDevice } from '../env/fuse-connection.js';
 import { poolThreads } from '../env/fuse-device.js';
@@ -212,6 +214,7 @@ export class Invalidator implements KernelDrain {
       while ([...this.admitted].some((r) => groupOf(r.nodeid) === nr)) {
         await new Promise<void>((go) => { this.waiters.push(go); });
       }
+      if (toMode === MODE_NULL) for (const node of nodes) node.mayHaveGrown = true;
     } finally {
       this.draining.delete(nr);
     }
@@ -241,7 +244,9 @@ export class Invalidator implements KernelDrain {
       node.late ??= new LateCopies();
       node.late.replace(range);
     }
-    if (node.fills === fills) node.pages = subtract(node.pages, [range]);
+    if (node.fills !== fills) return;
+    node.pages = subtract(node.pages, [range]);
+    node.padded = subtract(node.padded, [range]);
   }
 
   /**
@@ -253,8 +258,17 @@ export class Invalidator implements KernelDrain {
     const range = pagesOf(offset, 1);
     if (node === undefined || overlaps(this.parkedReads(ino), range)) return;
     this.counters.stores++;
-    this.filled(node, range);
+    // the kernel pads a page of which it is given the beginning
+    this.filled(node, range, restOf(offset) === 0 ? 1 : Infinity);
     await this.inFlight(node, range, P.storeMessage(ino, offset, Uint8Array.of(byte)));
+  }
+
+  /**
+   * The same before a size change, which holds write-back up, and with it whoever has the page
+   * locked for that. The kernel takes the size before it waits for the page.
+   */
+  async raiseSize(ino: number, offset: BytePos, byte: number): Promise<void> {
+    await Promise.race([this.storeTail(ino, offset, byte), this.clock.sleep(LOCKED_AFTER_MS)]);
   }
 
   /**
@@ -276,8 +290,13 @@ export class Invalidator implements KernelDrain {
     await Promise.race([this.dropRanges(node, [range]), this.clock.sleep(LOCKED_AFTER_MS)]);
   }
 
-  /** The kernel has pages of a range from now on, at the latest when a reply has been read. */
-  filled(node: Node, range: Range): void {
+  /**
+   * The kernel has pages of a range from now on, at the latest when a reply has been read.
+   * @param dataBytes what it gets for them, if the file ends there
+   */
+  filled(node: Node, range: Range, dataBytes = Infinity): void {
+    const start = range.start + Math.floor(dataBytes / PAGE_BYTES) * PAGE_BYTES;
+    if (start < range.end) node.padded = add(node.padded, { ...range, start }, PAGES_MAX_RANGES);
     node.pages = add(node.pages, range, PAGES_MAX_RANGES);
     node.fills += 1;
     node.late?.filled(range);
@@ -327,7 +346,9 @@ export class Invalidator implements KernelDrain {
       node.late.drop(hold);
     }
     // The WRITE of a caller that was killed meanwhile has let READs go on.
-    if (node.holds.includes(hold)) node.mappable = subtract(node.mappable, [hold]);
+    if (!node.holds.includes(hold)) return;
+    node.mappable = subtract(node.mappable, [hold]);
+    node.padded = subtract(node.padded, [hold]);
   }
 
   /**
@@ -415,6 +436,7 @@ export class Invalidator implements KernelDrain {
         await this.settle(node);
       }
       node.pages = NONE;
+      node.padded = NONE;
       node.mappable = NONE;
     }
   }

@@ -14,6 +14,7 @@
  * anyway (directories with cached children, mapped files) move to the young end, so
  * that the next batch is another one.
  */
+import type { BytePos } from '../core/bytepos.js';
 import { LOCK_INODE_GROUP_NR, ROOT_INO } from '../core/constants.js';
 import type { LateCopies } from './late.js';
 
@@ -61,6 +62,14 @@ export class Node {
    * there already, while a handle O_RDWR is open.
    */
   mappable: readonly Range[] = NONE;
+  /** Where the kernel may have pages with zeros behind what was the end of the file. */
+  padded: readonly Range[] = NONE;
+  /** The kernel's size of the file is not larger (`file_ends.ts`). */
+  sizeMax: BytePos = 0;
+  /** The same once the kernel has taken the last size change; null when it is known to have. */
+  sizeSinceCut: BytePos | null = null;
+  /** Others have had the lock since the kernel was known to have the whole size. */
+  mayHaveGrown = false;
   /** Where the kernel does not wait for write-back; every copy on its way holds a handle open. */
   late: LateCopies | null = null;
   /** Attributes without links were given. */

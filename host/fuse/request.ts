@@ -68,6 +68,10 @@ export class Request implements Call {
   hold: Hold | null = null;
   /** Of a WRITE of a buffered handle: I(ino) was not held when it came. */
   lockedLate = false;
+  /** Of a READ: how often it has waited for the kernel to know where the file ends. */
+  sizeLooks = 0;
+  /** Of a SETATTR or FALLOCATE: the size that the kernel has, once that was looked up. */
+  kernelSize: BytePos | null = null;
 
   readonly name = new MutableName();
   readonly name2 = new MutableName();
@@ -106,6 +110,8 @@ export class Request implements Call {
     this.duringDrain = false;
     this.hold = null;
     this.lockedLate = false;
+    this.sizeLooks = 0;
+    this.kernelSize = null;
     this.signalled = false;
     this.replied = false;
     this.beganMs = 0;

@@ -11,12 +11,14 @@
 import type { Clock } from '../env/clock.js';
 import type { FuseDevice, FuseEnd } from '../env/fuse-connection.js';
 import { linuxRelease } from '../env/fuse-device.js';
+import type { KernelSizes } from '../env/kernel_size.js';
 import type { KernelCaching, OpSource, VfsOps } from '../fs/vfs.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import type { OpTimes } from '../observe/op_times.js';
 import { Channel } from './channel.js';
 import type { ChannelCounters } from './channel.js';
 import { Dispatcher } from './dispatch.js';
+import { FileEnds } from './file_ends.js';
 import { Invalidator } from './invalidate.js';
 import type { DrainCounters } from './invalidate.js';
 import { NodeTable } from './nodes.js';
@@ -44,6 +46,8 @@ export interface SessionParts {
   vfs: VfsOps;
   ops: OpSource;
   caching: KernelCaching;
+  /** Without it, whoever reads a file that is being cut may see zeros behind its end. */
+  sizes?: KernelSizes;
   /** Whether the thread of a request was killed. */
   isDying(pid: number): boolean;
 }
@@ -96,7 +100,9 @@ export class FuseSession {
       log: (message) => { hooks.log(message); },
       fatal: (message) => { hooks.fatal(message); },
     });
-    const dispatcher = new Dispatcher(this.channel, vfs, this.nodes, parts.caching, drain,
+    const ends = new FileEnds(vfs, drain, parts.sizes ?? { look: () => Promise.resolve(null) },
+      parts.clock);
+    const dispatcher = new Dispatcher(this.channel, vfs, this.nodes, parts.caching, drain, ends,
       { nameCaching: opts.nameCaching ?? true });
     this.drain = drain;
     this.counters = this.channel.counters;

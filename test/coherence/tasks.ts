@@ -11,6 +11,7 @@ import * as c from '../lib/syscalls.js';
 
 const PAGE = 4096;
 const MUTEX_PAUSE_MS = 1;
+const READ_PAUSE_MS = 0.1;
 
 function pause(ms: number): void {
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
@@ -266,6 +267,34 @@ export const TASKS = {
       if (text.length === 0) return 'bad: empty';
     }
     return n;
+  },
+
+  /** Opens a file with `flags` and writes up to `maxBytes` that are no zeros, for a while. */
+  writeLoop(path: string, flags: number, maxBytes: number, pauseMs: number, ms: number): number {
+    let n = 0;
+    for (const end = performance.now() + ms; performance.now() < end; n++) {
+      const fd = c.ok(c.open(path, c.O.WRONLY | flags), 'open');
+      c.ok(c.write(fd, 'x'.repeat(1 + n * 7919 % maxBytes)), 'write');
+      c.close(fd);
+      pause(pauseMs);
+    }
+    return n;
+  },
+
+  /** Reads a file, mostly by an old descriptor. Reads in a row that have zeros are one finding. */
+  findZeros(path: string, ms: number): { reads: number; found: number } {
+    const kept = c.ok(c.open(path, c.O.RDONLY), 'open');
+    const buf = Buffer.alloc(1 << 18);
+    let [reads, found, had] = [0, 0, false];
+    for (const end = performance.now() + ms; performance.now() < end; reads++) {
+      const has = reads % 4 === 0 ? getFile(path).includes('\0')
+        : buf.subarray(0, c.ok(c.pread(kept, buf, buf.length, 0), 'pread')).includes(0);
+      if (has && !had) found++;
+      had = has;
+      pause(READ_PAUSE_MS);
+    }
+    c.close(kept);
+    return { reads, found };
   },
 
   /** Reserves a block at a time. */

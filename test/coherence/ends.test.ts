@@ -1,0 +1,81 @@
+/**
+ * Files whose end is elsewhere than the kernel believes: the zeros that it puts behind an end must
+ * reach neither readers nor the file (docs/decisions/0024).
+ */
+import * as fs from 'node:fs';
+import * as c from '../lib/syscalls.js';
+import type { CaseFn } from './kit.js';
+import { getFile, putFile, runShape, size } from './kit.js';
+
+const RACE_MS = size(2500, 40_000);
+const READERS = 3;
+const PAGE = 4096;
+/** The mount of the readers, and the other one. */
+const [HERE, THERE] = [1, 0];
+/** The race within the kernel that the decision names is rarer than one in so many writes there. */
+const KERNEL_RACE_WRITES = 500;
+
+const rewriter = (mount: number, pauseMs = 2) =>
+  ({ mount, flags: c.O.TRUNC as number, maxBytes: 20_000, pauseMs });
+const appender = (mount: number) => ({ mount, flags: c.O.APPEND, maxBytes: 16, pauseMs: 2 });
+
+/** Nobody writes a zero or leaves a hole. */
+function readBeside(...writers: ReturnType<typeof rewriter>[]): CaseFn {
+  return async (x) => {
+    putFile(x.p(HERE, 'f'), 'x');
+    const [writes, readers] = await Promise.all([
+      Promise.all(writers.map((w) =>
+        x.actor().run('writeLoop', x.p(w.mount, 'f'), w.flags, w.maxBytes, w.pauseMs, RACE_MS))),
+      Promise.all(Array.from({ length: READERS }, () =>
+        x.actor().run('findZeros', x.p(HERE, 'f'), RACE_MS))),
+    ]);
+    const there = writes[writers.findIndex((w) => w.mount === THERE)] ?? 0;
+    for (const { reads, found } of readers) {
+      x.t.ok(found <= Math.ceil(there / KERNEL_RACE_WRITES),
+        `zeros ${found} times in ${reads} reads beside ${writes.join(' and ')} writes`);
+    }
+  };
+}
+
+const OLD = 'a'.repeat(100);
+const APPENDED = 'b'.repeat(100);
+
+/** A change through a descriptor, when a page has more of the file than the kernel knows of. */
+function changeAfterAppend(change: (fd: number) => c.Res, want = APPENDED): CaseFn {
+  return (x) => {
+    for (const page of ['read', 'dirty before', 'dirty after']) {
+      putFile(x.p(HERE, page), OLD);
+      const fd = c.ok(c.open(x.p(HERE, page), c.O.RDWR));
+      const map = c.mmap(fd, PAGE, c.PROT.READ | c.PROT.WRITE, c.MAP.SHARED);
+      if (typeof map === 'string') throw new Error(`mmap: ${map}`);
+      fs.appendFileSync(x.p(THERE, page), APPENDED);
+      c.peek(map, 1);
+      if (page === 'dirty before') c.poke(map, 'A');
+      c.ok(change(fd));
+      if (page === 'dirty after') c.poke(map, 'A');
+      const all = `${page === 'read' ? 'a' : 'A'}${OLD.slice(1)}${want}`;
+      x.t.equal(c.peek(map, all.length).toString('latin1'), all, `${page}: in the page`);
+      x.all(all, (n) => getFile(x.p(n, page)).slice(0, all.length), `${page}: in the file`);
+      c.munmap(map, PAGE);
+      c.close(fd);
+    }
+  };
+}
+
+runShape('ends', { members: 1, clients: 1 }, {
+  'reserved after an append elsewhere': changeAfterAppend((fd) => c.fallocate(fd, 0, 0, 2 * PAGE)),
+  'reserved within that append': changeAfterAppend((fd) => c.fallocate(fd, 0, 0, 150)),
+  'grown after it': changeAfterAppend((fd) => c.ftruncate(fd, 2 * PAGE)),
+  'written behind it': changeAfterAppend((fd) => c.pwrite(fd, 'c', 2 * PAGE)),
+  'times set after it': changeAfterAppend((fd) => c.futimens(fd, [[1, 0], [1, 0]])),
+  'cut to the size before it': changeAfterAppend((fd) => {
+    c.ok(c.ftruncate(fd, OLD.length));
+    return c.pwrite(fd, 'c', 2 * PAGE);
+  }, '\0'.repeat(APPENDED.length)),
+
+  'written anew on the same mount': readBeside(rewriter(HERE)),
+  'written anew on another mount': readBeside(rewriter(THERE, 0)),
+  'written anew on both': readBeside(rewriter(HERE), rewriter(THERE)),
+  'appended to on both': readBeside(appender(HERE), appender(THERE)),
+  'a log that another mount empties': readBeside(appender(HERE), rewriter(THERE, 50)),
+});
