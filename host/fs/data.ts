@@ -222,6 +222,7 @@ export class Data {
     hold.will(inode, true);
     hold.hold(op, true);
 
+    const offlineBefore = inode.offlineBlocks;
     const pieces: Piece[] = [];
     const stop = d.map.mapWrite(lock, inode, first, last, (block, lenBlocks, blkno) => {
       pieces.push({ block, lenBlocks, blkno });
@@ -240,6 +241,8 @@ export class Data {
     inode.touch(d.cx.clock.now(), true);
     hold.update(lock, inode);
     if (gap !== null) this.space.sendTail(inode, gap);
+    // offline blocks behind the end are written over; a size change may be waiting for them
+    if (inode.offlineBlocks < offlineBefore) d.waiters.changed(ino);
 
     p.start = start;
     w.writtenAt = start;
