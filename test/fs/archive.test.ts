@@ -12,6 +12,7 @@ import type { FakeOptions } from '../lib/fakemount.js';
 import { nameOf, newEntry, newOpen } from '../lib/fakemount.js';
 
 const BLOCKS_MAX = 40;
+const KEEP_SIZE = 1;
 
 async function another({ m }: File, name: string): Promise<File> {
   const out = newEntry();
@@ -236,4 +237,17 @@ t.test('a write whose file is released half way is a short one', async (t) => {
   t.equal(await a.release(0, 1), 0);
   await t.rejects(writing, { message: /^short write: \d+ of 49152$/ });
   t.same((await a.blocks())[1], 1);
+});
+
+t.test('a write over offline blocks behind the end wakes who waits for them', async (t) => {
+  const f = await File.make({ seed: 1 });
+  const waited = (): number[] => f.m.fs.waiters.of(f.ino).map((w) => w.block);
+  await f.write(0, Buffer.alloc(BLOCK, 1));
+  await f.fallocate(KEEP_SIZE, BLOCK, BLOCK);
+  t.equal(await new Archive(f).release(1, 1), 0);
+  const growing = f.setattr({ valid: SET_SIZE, size: 3 * BLOCK });
+  await new Promise((resolve) => { setImmediate(resolve); });
+  t.same(waited(), [1]);
+  await f.write(BLOCK, Buffer.alloc(BLOCK, 2));
+  if (t.same(waited(), [])) t.equal((await growing).size, 3 * BLOCK);
 });

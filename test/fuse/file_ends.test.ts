@@ -1,0 +1,138 @@
+/**
+ * READs and changes at the end of a file, against a kernel whose size the test decides: the orders
+ * of events that a real one (`coherence/ends`) has only by chance.
+ */
+import t from 'tap';
+import { MemFs, memCaching, memOps } from '../../bench/macro/memfs.js';
+import { SET_SIZE } from '../../host/fs/vfs.js';
+import { NOTIFY, OP, O_APPEND, getNodeId } from '../../host/fuse/protocol.js';
+import { FuseSession } from '../../host/fuse/session.js';
+import { MODE_NULL, MODE_WRITE } from '../../host/mount/op.js';
+import { SimClock } from '../lib/simclock.js';
+import { SimDevice, body } from './simdevice.js';
+
+const PAGE = 4096;
+const O_WRONLY = 1;
+
+/** A served file of 100 bytes. `kernel.size` null: the caller cannot be looked at. */
+async function served() {
+  const [device, clock, vfs] = [new SimDevice(), new SimClock(), new MemFs()];
+  const kernel = { size: 100n as bigint | null, looks: 0, refreshes: 0 };
+  const refresh = () => new Promise(() => { kernel.refreshes++; });
+  const look = () => {
+    kernel.looks++;
+    return Promise.resolve(kernel.size === null ? null : { size: kernel.size, refresh });
+  };
+  const session = new FuseSession(
+    { device, clock, vfs, ops: memOps, caching: memCaching, sizes: { look }, isDying: () => false },
+    { end: () => undefined, fatal: (m) => { t.fail(m); }, log: (m) => { t.fail(m); } });
+  session.start();
+  device.request(OP.INIT, 2, 0, body(7, 45, 131072, 0xffffffff, 0xffffffff, new Uint8Array(44)));
+  await session.agreed();
+  device.answer();
+  device.request(OP.CREATE, 4, 1, body(O_WRONLY, 0o100644, 0, 0, 'f'));
+  const entry = device.answer().body;
+  const ino = getNodeId(new DataView(entry.buffer, entry.byteOffset), 0);
+  let last = 4;
+  /** @returns what tells the length of the answer so much later, its error, or that it waits */
+  const ask = (opcode: number, ...parts: Parameters<typeof body>) => {
+    const unique = last += 2;
+    device.request(opcode, unique, ino, body(...parts));
+    return async (afterMs = 0) => {
+      await clock.advance(afterMs);
+      const reply = device.replies.find((r) => r.unique === unique);
+      return reply === undefined ? 'waits' : reply.error || reply.body.length;
+    };
+  };
+  const write = (offset: bigint, len: number, flags = 0) =>
+    ask(OP.WRITE, 0n, offset, len, 0, 0n, O_WRONLY | flags, 0, Buffer.alloc(len, 'x'));
+  write(0n, 100);
+  device.notifications.length = 0;
+  return {
+    device, kernel, vfs, write,
+    read: () => ask(OP.READ, 0n, 0n, PAGE, 0, 0n, 0, 0),
+    cut: (size: bigint) => ask(OP.SETATTR, SET_SIZE, 0, 0n, size, new Uint8Array(64)),
+    signal: () => ask(OP.INTERRUPT, BigInt(last)),
+    loseLock: () => session.drain.drain(0, MODE_WRITE, MODE_NULL),
+    notified: () => device.notifications.splice(0).map((n) => n.code),
+  };
+}
+
+t.test('the kernel is not looked at when its size is known', async (t) => {
+  const f = await served();
+  t.equal(await f.read()(), 100);
+  f.cut(0n);
+  await f.write(0n, 10)();
+  t.equal(await f.read()(), 10, 'a write says that the truncation before it is over');
+  t.equal(f.kernel.looks, 0);
+});
+
+t.test('a READ waits until the kernel knows that the file was cut', async (t) => {
+  const f = await served();
+  f.cut(10n);
+  const read = f.read();
+  f.signal();
+  t.equal(await read(500), 'waits', 'in spite of a signal');
+  t.equal(f.kernel.refreshes, 1, 'one process makes the kernel ask');
+  f.kernel.size = 10n;
+  t.equal(await read(100), 10);
+  const { looks } = f.kernel;
+  t.equal(await f.read()(), 10);
+  t.equal(f.kernel.looks, looks, 'what was seen is kept');
+});
+
+t.test('but not for ever', async (t) => {
+  for (const [size, limitMs] of [[100n, 2100], [null, 1]] as const) {
+    const f = await served();
+    f.kernel.size = size;
+    f.cut(10n);
+    t.equal(await f.read()(limitMs), 10, `a size that stays ${size}`);
+  }
+});
+
+t.test('a file that is cut while its device is read', async (t) => {
+  const f = await served();
+  const now = f.vfs.read.bind(f.vfs);
+  const later = (...args: Parameters<typeof now>) => Promise.resolve().then(() => now(...args));
+  Object.assign(f.vfs, { read: later });
+  const read = f.read();
+  f.cut(10n);
+  t.equal(await read(100), 'waits');
+  f.kernel.size = 10n;
+  t.equal(await read(100), 10);
+});
+
+t.test('an append that the kernel meant for behind the end will raise its size', async (t) => {
+  const f = await served();
+  f.write(500n, 10, O_APPEND);
+  const read = f.read();
+  t.equal(await read(5), 'waits', 'although it has not yet');
+  f.kernel.size = 510n;
+  t.equal(await read(100), 'waits');
+  f.kernel.size = 110n;
+  t.equal(await read(100), 110);
+});
+
+t.test('a padded page goes before the size grows over it', async (t) => {
+  const f = await served();
+  f.read();
+  await f.write(50n, 10, O_APPEND)();
+  t.same(f.notified(), [NOTIFY.INVAL_INODE, NOTIFY.STORE]);
+  await f.write(110n, 10, O_APPEND)();
+  t.same(f.notified(), [], 'once');
+});
+
+t.test('a size is raised before a change only if it is too small', async (t) => {
+  for (const [size, want] of [[100n, []], [null, []], [50n, [NOTIFY.STORE]]] as const) {
+    const f = await served();
+    await f.loseLock();
+    f.read();
+    f.notified();
+    f.kernel.size = size;
+    f.device.onNotify = () => new Promise(() => undefined);
+    t.equal(await f.cut(200n)(300), 104, 'answered also when the page stays locked');
+    t.same(f.notified(), want, `the kernel has ${size}`);
+    f.cut(300n);
+    t.equal(f.kernel.looks, 1, 'one look for each time that others had the lock');
+  }
+});
