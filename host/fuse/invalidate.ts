@@ -206,6 +206,9 @@ export class Invalidator implements KernelDrain {
     const nr = groupOf(firstIno);
     this.draining.set(nr, fromMode);
     try {
+      // This is called from within whichever request lets go of the lock last: that one has to be
+      // parked or done before parked requests are looked at, or run again.
+      await Promise.resolve();
       if (fromMode === MODE_WRITE) this.rerunSizeChanges(nr);
       const nodes = this.nodes.inGroup(firstIno);
       if (toMode === MODE_NULL) this.dropNames(nodes);
@@ -374,7 +377,7 @@ export class Invalidator implements KernelDrain {
 
   /** Size changes parked before the drain: write-back of dirty pages waits for them. */
   private rerunSizeChanges(group: number): void {
-    const found = [...this.host.parked()].filter((r) => r.opcode === OP.SETATTR
+    const found = [...this.host.parked()].filter((r) => r.opcode === OP.SETATTR && !r.duringDrain
       && groupOf(r.nodeid) === group && (r.u32(0) & SET_SIZE) !== 0);
     for (const r of found) this.host.rerun(r);
   }

@@ -69,7 +69,6 @@ export class MountOp implements Op {
   ) {}
 
   lockInode(ino: number, mode: LockMode): LockPtr {
-    if (this.duringDrain) return this.drainingInode(ino, mode);
     return this.lock(LockKind.inode, ino, Math.floor(ino / GROUP), mode);
   }
 
@@ -124,12 +123,10 @@ export class MountOp implements Op {
   }
 
   /** What the drain itself waits for works under the grant that is being given up, uncounted. */
-  private drainingInode(ino: number, mode: LockMode): LockPtr {
+  private drainingInode(ino: number, mode: LockMode): LockPtr | null {
     const lock = this.table.draining(LockKind.inode, ino);
     const held = lock?.invalidatingMode ?? null;
-    if (lock === null || held === null || !modeServes(held, mode)) {
-      return this.lock(LockKind.inode, ino, Math.floor(ino / GROUP), mode);
-    }
+    if (lock === null || held === null || !modeServes(held, mode)) return null;
     if (mode === MODE_WRITE) this.table.markDirty(lock);
     return lock.ptr;
   }
@@ -140,6 +137,9 @@ export class MountOp implements Op {
   }
 
   private take(kind: LockKind, arg: number, group: number, mode: LockMode): LockPtr {
+    // also for a plan that was made before the drain began
+    const old = this.duringDrain && kind === LockKind.inode ? this.drainingInode(arg, mode) : null;
+    if (old !== null) return old;
     const order = ORDER_OF[kind];
     const at = this.find(order, group);
     const held = (at < this.nr ? this.locks[at] : null) ?? null;

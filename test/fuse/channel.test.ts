@@ -5,6 +5,7 @@
 import t from 'tap';
 import { realClock } from '../../host/env/clock.js';
 import type { Call, OpSource } from '../../host/fs/vfs.js';
+import { SET_SIZE } from '../../host/fs/vfs.js';
 import { INIT_BIT, OP, getI64, getNodeId, putI64, putNodeId } from '../../host/fuse/protocol.js';
 import { DirPacker } from '../../host/fuse/readdir.js';
 import { merge, overlaps, pagesOf, subtract } from '../../host/fuse/ranges.js';
@@ -439,6 +440,7 @@ t.test('draining', async (t) => {
   t.equal(device.answer().body.readBigUInt64LE(0), 0n, 'not cacheable during a drain');
   device.request(OP.SETATTR, 18, 1, body(8, 0, 0n, 0n, new Uint8Array(64)));
   t.same(ops.begun, [false, true], 'a size change uses the grant that is still held');
+  await tick();
   letGo();
   await draining;
 
@@ -503,4 +505,27 @@ t.test('ranges and numbers', (t) => {
     t.equal(Number(v.getBigInt64(0, true)), n);
   }
   t.end();
+});
+
+t.test('a drain that begins when a killed size change lets go does not run it again', async (t) => {
+  const { device, session, vfs, ops, state } = await started();
+  let runs = 0;
+  vfs.setattr = () => {
+    runs++;
+    throw new Wait(new Promise(() => undefined));
+  };
+  // the lock client begins a drain within the unlock of the last user
+  const end = ops.end.bind(ops);
+  let drained = false;
+  ops.end = () => {
+    ops.end = end;
+    end();
+    void session.drain.drain(0, MODE.write, MODE.read).then(() => { drained = true; });
+  };
+  device.request(OP.SETATTR, 4, 1, body(SET_SIZE, 0, 0n, 0n, new Uint8Array(64)));
+  state.dying = true;
+  device.request(OP.INTERRUPT, 6, 0, body(4n));
+  await tick();
+  t.equal(device.answer().error, EINTR);
+  t.same({ runs, open: ops.open, drained }, { runs: 1, open: 0, drained: true });
 });

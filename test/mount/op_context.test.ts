@@ -11,6 +11,7 @@ import type { LockMode } from '../../host/mount/op.js';
 import { Trans } from '../../host/mount/trans.js';
 
 const GROUP = 1024;
+const DATA_SEQ_TYPE = 8;
 
 /** A lock client in which others hold what is not in `free`. */
 class Table {
@@ -24,6 +25,18 @@ class Table {
     if (!this.free.has(name)) return null;
     this.held.push(name);
     return { kind, group: Math.floor(arg / GROUP), ptr: arg } as unknown as ClientLock;
+  }
+
+  /** the group whose lock is being given up, from WRITE */
+  given = -1;
+
+  draining(_kind: number, arg: number): unknown {
+    return Math.floor(arg / GROUP) === this.given ? { invalidatingMode: MODE_WRITE, ptr: arg }
+      : null;
+  }
+
+  markDirty(): void {
+    // nothing is committed here
   }
 
   request(_kind: number, arg: number, mode: LockMode): Promise<void> {
@@ -93,4 +106,20 @@ t.test('a lock wanted in a higher mode is asked for before the later ones', asyn
   table.free.add('w3');
   t.ok(run(upgrade));
   t.same(table.held, ['w3', 'r4'], 'read is served by write');
+});
+
+t.test('write-back that has let go asks for no lock whose drain waits for it', async (t) => {
+  const { table, op, run } = setup();
+  const writeBack = (): void => {
+    op.lockInode(GROUP, MODE_WRITE);
+    op.lockIndex(DATA_SEQ_TYPE, 7 * GROUP);
+    op.lockIndex(DATA_SEQ_TYPE, 6 * GROUP);
+  };
+  op.duringDrain = true;
+  table.free.add('w1').add('w7');
+  t.notOk(run(writeBack));
+  table.free.add('w6').delete('w1');
+  table.given = 1;
+  t.ok(run(writeBack));
+  t.same(table.asked, []);
 });
