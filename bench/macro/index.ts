@@ -8,16 +8,16 @@
  * operations per second and median latency stand their ratios to it. On a busy machine the
  * latencies are the steadier of the two.
  *
- * A build is a scoutfs of another source tree, in its `dist`: how it was before a change.
+ * A build is a scoutfs of another source tree (DIR, or its `dist`): how it was before a change.
  * `--save` writes the medians, which a later run is compared with by `--against`; `--html` makes
  * a page of them. In WORDS the placeholders META, DATA, DIR and PORT are filled in. Needs root.
  */
 import { execFileSync, spawn } from 'node:child_process';
 import * as fs from 'node:fs';
 import { cpus, release, tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { optionsOf } from '../options.js';
+import { optionsOf, refuse } from '../options.js';
 import { GlusterSubject, MooseSubject } from './clustered.js';
 import { page } from './page.js';
 import { Tree } from './programs.js';
@@ -111,10 +111,19 @@ async function measure(procs: number, command: string[], tree: Tree,
       } catch (e) {
         const why = e instanceof Error ? e.message : String(e);
         say(`${subject.name}: round ${round} failed: ${why}`);
+        // the medians are of fewer rounds than the table says
+        process.exitCode = 1;
       }
     }
   }
   return results;
+}
+
+function buildOf(text: string): Subject {
+  const [, name = '', dir = ''] = /^([^=/]+)=(.+)$/.exec(text) ??
+    refuse(`--build takes NAME=DIR, not ${JSON.stringify(text)}`);
+  const dist = join(dir, 'dist');
+  return new ScoutfsSubject(commandsOf(fs.existsSync(dist) ? dist : dir), name);
 }
 
 function chosen(): Subject[] {
@@ -127,11 +136,13 @@ function chosen(): Subject[] {
   });
   const all: Subject[] = [new LibfuseSubject(), new MemSubject(), new Ext4Subject(), scoutfs,
     new MooseSubject(), new GlusterSubject()];
+  const builds = opts.build.map(buildOf);
+  const known = [...all, ...builds].map((s) => s.name);
+  const twice = known.find((name, i) => known.indexOf(name) < i);
+  if (twice !== undefined) refuse(`--build: the name ${twice} is taken, choose another`);
   const names = opts.only.split(',');
-  const builds = opts.build.map((text) => {
-    const [name = '', dir = ''] = text.split('=');
-    return new ScoutfsSubject(commandsOf(dir), name);
-  });
+  const unknown = names.find((name) => name !== '' && !known.includes(name));
+  if (unknown !== undefined) refuse(`--only: ${unknown} is none of ${known.join(', ')}`);
   return [...all.filter((s) => names.includes(s.name)), ...builds];
 }
 
@@ -154,7 +165,7 @@ function keep(runs: Run[], before: Saved | undefined): void {
   if (opts.html !== undefined) fs.writeFileSync(opts.html, page(saved, before));
 }
 
-async function main(): Promise<void> {
+async function main(subjects: Subject[]): Promise<void> {
   const before = opts.against === undefined ? undefined
     : parseSaved(fs.readFileSync(opts.against, 'utf8'), opts.against);
   const runs: Run[] = [];
@@ -163,7 +174,7 @@ async function main(): Promise<void> {
   try {
     const command = generator(scratch);
     const tree = new Tree(scratch);
-    for (const subject of chosen()) {
+    for (const subject of subjects) {
       const dir = join(scratch, subject.name);
       fs.mkdirSync(dir);
       try {
@@ -191,8 +202,12 @@ async function main(): Promise<void> {
   }
 }
 
+for (const path of [opts.save, opts.html]) {
+  if (path !== undefined && !fs.existsSync(dirname(path))) refuse(`${path}: no such directory`);
+}
+const wanted = chosen();
 if (process.getuid?.() === 0) {
-  await main().catch((e: unknown) => {
+  await main(wanted).catch((e: unknown) => {
     say(`bench: ${e instanceof Error ? e.message : String(e)}`);
     process.exitCode = 1;
   });

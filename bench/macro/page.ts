@@ -7,7 +7,7 @@
  * every text is escaped, wherever it came from.
  */
 import type { Run, Saved } from './results.js';
-import { change, medians, phasesOf, quotient, short } from './results.js';
+import { baseOf, change, medians, phasesOf, quotient, short } from './results.js';
 
 const STYLE = `
 :root { color-scheme: light dark; --ink: #1b1f24; --soft: #5b6570; --paper: #fff; --line: #d9dee3;
@@ -51,12 +51,12 @@ function block(run: Run, phase: string, before: Run | undefined): string {
   return `<section><h3>${text(phase)}</h3><dl>${rows.join('')}</dl></section>`;
 }
 
-/** @param before an earlier run that this one is held against */
 /** A time as people write it. */
 function minute(iso: string): string {
   return text(`${iso.slice(0, 16).replace('T', ' ')} UTC`);
 }
 
+/** @param before an earlier run that this one is held against */
 export function page(saved: Saved, before?: Saved): string {
   const runs = saved.runs.map((run) => {
     const old = before?.runs.find((r) => r.procs === run.procs);
@@ -64,15 +64,16 @@ export function page(saved: Saved, before?: Saved): string {
     return `<h2>${run.procs} process${run.procs === 1 ? '' : 'es'}</h2>
 <div class="phases">${blocks.join('\n')}</div>`;
   });
-  const since = before === undefined ? '' :
-    `<p>“× before”: beside ${minute(before.at)}, both as ratios to memfs.</p>`;
+  const [first] = saved.runs;
+  const since = before === undefined || first === undefined ? '' :
+    `<p>“× before”: beside ${minute(before.at)}, both as ratios to ${text(baseOf(first))}.</p>`;
   return `<!doctype html>
 <html lang="en"><head><meta charset="utf-8">
 <meta name="viewport" content="width=device-width, initial-scale=1">
 <title>scoutfs beside other file systems</title><style>${STYLE}</style></head>
 <body><h1>scoutfs beside other file systems</h1>
 <p>Operations per second, and the median of one. Longer is faster. Medians of ${
-  saved.runs[0]?.rounds ?? 0} rounds in which all took turns, ${minute(saved.at)}.</p>
+  first?.rounds ?? 0} rounds in which all took turns, ${minute(saved.at)}.</p>
 <p>${text(saved.machine)}</p><p><code>${text(saved.command)}</code></p>${since}
 ${runs.join('\n')}
 </body></html>

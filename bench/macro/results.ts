@@ -56,6 +56,11 @@ export function runOf(procs: number, rounds: number, results: Map<string, Rounds
   return { procs, rounds, subjects };
 }
 
+/** What a run's ratios are to: memfs, or the first subject where that took no part. */
+export function baseOf({ subjects }: Run): string {
+  return subjects.some((s) => s.name === BASE) ? BASE : subjects[0]?.name ?? BASE;
+}
+
 export function phasesOf(run: Run): string[] {
   return [...new Set(run.subjects.flatMap((s) => Object.keys(s.phases)))];
 }
@@ -70,9 +75,10 @@ export function ratio(run: Run | undefined, subject: string, phase: string, to: 
   return mine / (medians(run, to, phase)?.opsPerSec ?? NaN);
 }
 
-/** How many times as fast as in an earlier run, both beside their base. */
+/** How many times as fast as in an earlier run, both beside the base of this one. */
 export function change(run: Run, before: Run | undefined, subject: string, phase: string): number {
-  return ratio(run, subject, phase, BASE) / ratio(before, subject, phase, BASE);
+  const base = baseOf(run);
+  return ratio(run, subject, phase, base) / ratio(before, subject, phase, base);
 }
 
 export function quotient(n: number): string {
@@ -93,10 +99,11 @@ function columns(run: Run, name: string, before: Run | undefined):
     [`${name} ops/s`, (p) => short(of(p)?.opsPerSec ?? NaN)],
     ['p50 us', (p) => of(p)?.p50us.toFixed(1) ?? '-'],
   ];
-  if (name === BASE) return own;
-  own.splice(1, 0, [`/${BASE}`, (p) => quotient(ratio(run, name, p, BASE))]);
-  own.push([`/${BASE}`, (p) =>
-    quotient((of(p)?.p50us ?? NaN) / (medians(run, BASE, p)?.p50us ?? NaN))]);
+  const base = baseOf(run);
+  if (name === base) return own;
+  own.splice(1, 0, [`/${base}`, (p) => quotient(ratio(run, name, p, base))]);
+  own.push([`/${base}`, (p) =>
+    quotient((of(p)?.p50us ?? NaN) / (medians(run, base, p)?.p50us ?? NaN))]);
   if (before !== undefined) own.push(['now/then', (p) => quotient(change(run, before, name, p))]);
   return own;
 }

@@ -1,7 +1,9 @@
 /**
  * What the macro benchmark makes of its rounds: medians, ratios to the base, the comparison with
- * an earlier run, and a page on which names stay text.
+ * an earlier run, a page on which names stay text, and options that it refuses before it begins.
  */
+import { spawnSync } from 'node:child_process';
+import { fileURLToPath } from 'node:url';
 import t from 'tap';
 import { page } from '../../bench/macro/page.js';
 import type { Saved } from '../../bench/macro/results.js';
@@ -25,6 +27,36 @@ t.test('medians, and ratios to what ran in the same rounds', (t) => {
   t.equal(change(now, run([1000], [4000]), 'scoutfs', 'create'), 2);
   t.match(table(now, run([250])), /create +1.0 k +1000.0 +500 +0.50 +2000.0 +2.00 +2.00$/m);
   t.match(table(now), /create +1.0 k +1000.0 +500 +0.50 +2000.0 +2.00$/m, 'alone');
+  t.end();
+});
+
+t.test('without memfs the first subject is the base', (t) => {
+  const builds = (opsPerSec: number) => runOf(1, 1, new Map([
+    ['scoutfs', new Map([['create', [phase(1000)]]])],
+    ['old', new Map([['create', [phase(opsPerSec)]]])],
+  ]));
+  t.match(table(builds(500)), /old ops\/s +\/scoutfs .*\ncreate .* 500 +0.50 +2000.0 +2.00$/);
+  t.equal(change(builds(500), builds(250), 'old', 'create'), 2);
+  t.match(page(saved([builds(500)]), saved([builds(250)])), 'both as ratios to scoutfs');
+  t.end();
+});
+
+t.test('wrong options are refused in one line', (t) => {
+  const program = fileURLToPath(new URL('../../bench/macro/index.js', import.meta.url));
+  for (const [args, why] of Object.entries({
+    '--rounds five': '--rounds takes a whole number like 3, not "five"',
+    '--files 1,000': '--files takes a whole number',
+    '--files -1': 'Option .--files.',
+    '--procs 1,,8': '--procs takes whole numbers like 1,8',
+    '--files 1e3 --procs 1,2,4 --only ext3': '--only: ext3 is none of libfuse, memfs',
+    '--build old': '--build takes NAME=DIR',
+    '--build scoutfs=old': '--build: the name scoutfs is taken',
+    '--html missing/page.html': 'missing/page.html: no such directory',
+  })) {
+    const ran = spawnSync(process.execPath, [program, '--only=', ...args.split(' ')],
+      { encoding: 'utf8' });
+    t.match(ran, { status: 2, stderr: new RegExp(`^bench: ${why}.*\n$`) }, args);
+  }
   t.end();
 });
 
