@@ -5,6 +5,8 @@
  * system root only: items get there when log trees are merged, so the short-lived
  * orphans of a busy cluster never show up. It works on item keys and open maps,
  * without locks; only `Deletes.attempt` takes some, and decides again under them.
+ * Those are locks that other mounts work under, and a mount that cannot read or commit
+ * cannot give them back: so it makes sure of its devices before it goes for a group.
  *
  * Source: inode.md 7, recovery.md 6.
  */
@@ -24,6 +26,8 @@ export interface OrphanSource {
   askGroup(group: number): Promise<RemoteOpen>;
   /** An orphan is used here; perhaps the kernel only keeps it and can be made to forget it. */
   usedHere(ino: number): void;
+  /** Resolves when the devices answer and no commit is stuck. @throws EIO, ENOLINK */
+  devicesWork(): Promise<void>;
 }
 
 const SCAN_FIRST_INO = 2;
@@ -40,7 +44,7 @@ export class OrphanScan {
 
   /**
    * @returns how many inodes were deleted
-   * @throws what reading orphans or open maps throws; failing deletions only skip the inode
+   * @throws what the source throws; failing deletions only skip the inode
    */
   async pass(stopped: () => boolean): Promise<number> {
     const { counters } = this;
@@ -48,6 +52,7 @@ export class OrphanScan {
     let deleted = 0;
     let left = 0;
     let group = -1;
+    let attemptedGroup = -1;
     let remote: RemoteOpen | null = null;
     for (let from = SCAN_FIRST_INO; !stopped();) {
       const inos = await this.source.readOrphans(from);
@@ -69,6 +74,8 @@ export class OrphanScan {
           counters.inc(C.orphan_scan_omap_set);
           continue;
         }
+        if (attemptedGroup !== group) await this.source.devicesWork();
+        attemptedGroup = group;
         counters.inc(C.orphan_scan_attempts);
         const result = await this.deletes.attempt(ino).catch(() => {
           counters.inc(C.orphan_scan_error);

@@ -274,6 +274,11 @@ export class Trans {
     return this.running;
   }
 
+  /** The commit in progress. */
+  get committing(): Promise<void> | null {
+    return this.running;
+  }
+
   /** A commit that fails and is repeated. */
   pending(): Pending[] {
     return this.failing === null ? [] : [this.failing];

@@ -196,6 +196,7 @@ export class MountClient {
       scan: new OrphanScan({
         ...this.openMap.source(this.core),
         usedHere: (ino) => { this.session?.drain.pruneIdle(ino); },
+        devicesWork: () => this.devicesWork(),
       }, this.openMap, this.fs.deletes, this.counters),
       orphanDelayMs: () => options.orphanScanDelayMs,
     });
@@ -489,6 +490,13 @@ export class MountClient {
   private readSuper(): Promise<SuperBlock> {
     const { metaDevice, dataDevice, metaSuper } = this.vol;
     return readMetaSuper(metaDevice, dataDevice, metaSuper.fmtVers);
+  }
+
+  /** Waits for what is being written, and reads a block that no cache has. */
+  private async devicesWork(): Promise<void> {
+    await this.dataDevice.flush();
+    await this.trans.committing;
+    await this.readSuper();
   }
 
   private async statfsMore(): Promise<StatfsNumbers> {

@@ -51,7 +51,7 @@ export class MountOpenMap implements OpenMap {
   }
 
   /** What an orphan scan reads: the merged file system tree, roots sampled once per pass. */
-  source(core: Core): Omit<OrphanSource, 'usedHere'> {
+  source(core: Core): Pick<OrphanSource, 'readOrphans' | 'askGroup'> {
     let root: BtreeRoot | null = null;
     return {
       readOrphans: async (from) => {

@@ -3,7 +3,7 @@
  *
  * Who closes such a file last deletes it if it knows that the name is gone. A mount whose lock
  * was taken back for the removal does not, and leaves the inode, as upstream's does: whoever
- * mounts next has to find it.
+ * mounts next has to find it. A mount that has lost a device leaves such inodes to the others.
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
@@ -12,6 +12,8 @@ import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
 
 const FILES = 8;
+/** How long a device is lost. */
+const AWAY_MS = 30_000;
 
 async function leave(m: SimMount): Promise<void> {
   m.kernel.forgetAll();
@@ -47,3 +49,59 @@ t.test('the next mount removes what a clean unmount has left', async (t) => {
     t.same(findings, []);
   }
 });
+
+/** A leader with an orphan that scans can see, and a follower whose next scan will want it. */
+async function orphanBesideWork() {
+  const w = new SimWorld(1, { latencyMaxMs: 1 });
+  const v = await simVolume(w);
+  const worker = await w.run(SimMount.start(w.host(1), v, { background: false }));
+  const follower = (nr: number) => w.run(SimMount.start(w.host(nr), v,
+    { slotNr: null, options: 'orphan_scan_delay_ms=1000' }));
+  const [scanner, remover] = [await follower(2), await follower(3)];
+  const own = await w.run(scanner.kernel.create(ROOT_INO, 'own'));
+  const kept = await w.run(worker.kernel.create(ROOT_INO, 'kept'));
+  const orphan = await w.run(worker.kernel.create(ROOT_INO, 'orphan'));
+  await w.run(remover.kernel.unlink(ROOT_INO, 'orphan'));
+  await w.run(leave(remover));
+  // log trees are merged when all who have one go on committing
+  for (let i = 0; i < 30; i++) {
+    await w.run(Promise.all([synced(worker, kept.ino), synced(scanner, own.ino)]));
+    await w.clock.advance(1000);
+  }
+  return { w, v, worker, scanner, own: own.ino, kept: kept.ino, orphan: orphan.ino };
+}
+
+async function synced({ kernel }: SimMount, ino: number): Promise<void> {
+  await kernel.write(ino, 0, new Uint8Array(4096));
+  await kernel.fsync(ino);
+}
+
+for (const loss of ['meta hangs', 'meta refuses writes', 'data refuses writes']) {
+  t.test(`a scan keeps nobody waiting for a mount whose ${loss}`, async (t) => {
+    const { w, v, worker, scanner, own, kept, orphan } = await orphanBesideWork();
+    const { counters } = scanner.client;
+    t.ok(counters.get('orphan_scan_omap_set') > 0, 'it has seen the orphan in use');
+    const device = loss.startsWith('meta') ? v.meta : v.data;
+    const isCut = (user: string) => user === scanner.process.name;
+    const back = w.clock.sleep(AWAY_MS).then(() => { device.faults = null; });
+    if (loss.endsWith('hangs')) {
+      const read = device.readFor.bind(device);
+      device.readFor = async (user, ...what) => {
+        if (isCut(user.name)) await back;
+        return read(user, ...what);
+      };
+    } else {
+      device.faults = (io) => (isCut(io.user) && io.kind === 'write' ? 'fail' : 'do');
+      await w.run(scanner.kernel.write(own, 0, new Uint8Array(4096)));
+      if (device === v.meta) void scanner.kernel.fsync(own);
+    }
+    worker.kernel.release(orphan);
+    worker.kernel.forget(orphan);
+    await w.clock.advance(3000);
+    const first = await w.run(Promise.race([
+      synced(worker, kept).then(() => 'work'), back.then(() => 'device')]));
+    t.equal(first, 'work', 'the neighbour of the orphan is changed meanwhile');
+    await w.clock.advance(AWAY_MS + 5000);
+    t.equal(counters.get('inode_deleted'), 1, 'with its device back it deletes the orphan');
+  });
+}

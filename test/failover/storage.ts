@@ -30,6 +30,8 @@ import { Trial, onHosts, trialProgram } from './trial.js';
 const OPTIONS = 'quorum_heartbeat_timeout_ms=2000,tcp_keepalive_timeout_ms=10000';
 /** How long devices are away, unless their host is fenced for it. */
 const AWAY_MS = 5000;
+/** A scan for orphans needs less for one of them. */
+const SCAN_STEP_MS = 300;
 /** What programs on the host that is cut off may get, before and after it was fenced. */
 const ERRORS = ['EIO', 'ENOTCONN', 'ECONNABORTED', 'ENOLINK'];
 
@@ -57,12 +59,28 @@ class Storage extends Trial<Loss> {
     // A leader that cannot write its quorum block cannot resign either.
     const isLost = l.kill === true
       || (l.role === 'leader' && l.device === 'meta' && l.mode === 'fail');
+    await this.betweenScans(n);
     await this.cutOff(l, n, what, isLost);
     await this.set(n, l.device, 'well');
     if (isLost) await n.mount();
     await this.revive(n, what);
     await this.working();
     this.note(`${what}: all work again`);
+  }
+
+  /**
+   * A scan for orphans that is under way holds locks of the others, who would rightly wait for
+   * them. The next one comes while the device is away.
+   */
+  private async betweenScans(n: ClusterNode): Promise<void> {
+    const delay = n.control('mount_options', 'orphan_scan_delay_ms');
+    await until(async () => {
+      fs.writeFileSync(delay, fs.readFileSync(delay));
+      const items = n.counter('orphan_scan_item');
+      await sleep(SCAN_STEP_MS);
+      await this.working();
+      return n.counter('orphan_scan_item') === items;
+    }, 'no scan for orphans is under way');
   }
 
   private async set(n: ClusterNode, device: string, mode: Mode): Promise<void> {

@@ -20,6 +20,7 @@ class Scanned {
         .map((k) => Number(k.second)).sort((a, b) => a - b).slice(0, 2));
     },
     usedHere: (ino) => { this.used.push(ino); },
+    devicesWork: () => Promise.resolve(),
     askGroup: (group) => {
       this.asked.push(group);
       return Promise.resolve(this.remote);
