@@ -24,7 +24,7 @@ import type { Endpoint, Net, UdpSocket } from '../env/net.js';
 import type { Random } from '../env/random.js';
 import {
   QUORUM_EVENT_BEGIN, QUORUM_EVENT_ELECT, QUORUM_EVENT_FENCE, QUORUM_EVENT_STOP,
-  QUORUM_ELECT_MIN_MS, QUORUM_ELECT_VAR_MS, QUORUM_HB_IVAL_MS, QUORUM_MSG_HEARTBEAT,
+  QUORUM_EVENT_TERM, QUORUM_HB_IVAL_MS, QUORUM_MSG_HEARTBEAT,
   QUORUM_MSG_REQUEST_VOTE, QUORUM_MSG_RESIGNATION, QUORUM_MSG_VOTE,
 } from '../core/constants.js';
 import { C, Counters } from '../observe/counters.js';
@@ -32,6 +32,7 @@ import type { Log } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
 import { Refusals } from '../observe/refusals.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
+import { ElectionPace } from './election_pace.js';
 import { DEPOSE_PAUSE_MS, OBJECTION_MS, STEADY_MS, reach } from './hearing.js';
 import { OtherMember } from './other_member.js';
 import { PreVote } from './prevote.js';
@@ -95,6 +96,7 @@ export class Quorum {
   private readonly counters: Counters;
   private readonly refusals: Refusals;
   private readonly prevote: PreVote;
+  private readonly pace: ElectionPace;
   /** Since this term was written to our block, the other member's was looked at. */
   private lookedTerm = -1;
   /** Why it stands for no election, as it was logged last. */
@@ -115,12 +117,12 @@ export class Quorum {
   /** `other`: with two slots, the other member. */
   private constructor(private readonly d: QuorumDeps, private readonly other: OtherMember | null,
     term: number, liveServer: boolean) {
+    this.pace = new ElectionPace(d.random);
     this.agent = new QuorumAgent({
       slot: d.slotNr,
       present: d.slots.map((s) => s.nr),
       heartbeatTimeoutMs: () => d.heartbeatTimeoutMs(),
-      electionTimeoutMs: () => QUORUM_ELECT_MIN_MS
-        + d.random.below(QUORUM_ELECT_VAR_MS),
+      electionTimeoutMs: () => this.pace.timeoutMs(),
       standAtMs: () => this.standAtMs(),
       votesNeeded: () => this.votesNeeded(),
     }, term, liveServer, d.clock.monotonicMs());
@@ -254,6 +256,9 @@ export class Quorum {
       this.preVoted(msg);
       return;
     }
+    if (msg.type === QUORUM_MSG_VOTE || msg.type === QUORUM_MSG_REQUEST_VOTE) {
+      this.pace.contested(this.agent.term);
+    }
     this.noteLeader(msg);
     this.received.push(msg);
     this.wake?.();
@@ -265,6 +270,7 @@ export class Quorum {
     if (msg.type === QUORUM_MSG_RESIGNATION) this.prevote.leaderResigned(nowMs);
     if (msg.type !== QUORUM_MSG_HEARTBEAT) return;
     this.heardLeader = msg.from;
+    this.pace.decided();
     this.prevote.leaderHeard(msg.term, nowMs);
   }
 
@@ -356,6 +362,9 @@ export class Quorum {
         if (this.deposing) await this.perform(this.depose());
         await this.perform(this.step(msg));
         this.publishRole();
+        // A look takes the device's time, in which the next datagram comes: with one after each,
+        // the step without a message, which alone ends a split vote, would never come.
+        if (msg !== null && (this.received.length > 0 || this.isTimeUp())) continue;
         const hasAsked = this.preVote();
         if (this.other !== null && (hasAsked || this.lookedTerm !== this.agent.term)) {
           await this.lookAtOther(this.other);
@@ -435,11 +444,15 @@ export class Quorum {
   private async nextMessage(): Promise<QuorumMsg | null> {
     if (this.isIdle()) await this.sleepUntil(Math.min(this.agent.deadlineMs, this.askAtMs()));
     // After a stall timers run before sockets are read: heartbeats may be waiting there.
-    if (this.isIdle() && !this.isLeader && this.d.clock.monotonicMs() >= this.agent.deadlineMs) {
+    if (this.isIdle() && this.isTimeUp()) {
       await this.sleepUntil(this.d.clock.monotonicMs() + 1);
     }
     this.hasNews = false;
     return this.received.shift() ?? null;
+  }
+
+  private isTimeUp(): boolean {
+    return !this.isLeader && this.d.clock.monotonicMs() >= this.agent.deadlineMs;
   }
 
   private isIdle(): boolean {
@@ -466,12 +479,11 @@ export class Quorum {
           this.send(a);
           break;
         case 'write':
-          await this.beating(this.block.record(a.event, a.term, this.d.clock.now()));
-          if (a.event === QUORUM_EVENT_ELECT || a.event === QUORUM_EVENT_FENCE
-            || a.event === QUORUM_EVENT_STOP) this.lastServerEvent = a.event;
+          await this.record(a.event, a.term);
           break;
         case 'start-server':
           this.publishRole();
+          this.pace.decided();
           this.counters.inc(C.quorum_elected);
           this.d.log.info(`quorum: elected leader of term ${a.term}, starting the server`);
           this.d.server.start(a.term);
@@ -486,6 +498,17 @@ export class Quorum {
           break;
       }
     }
+  }
+
+  private async record(event: number, term: number): Promise<void> {
+    const { clock } = this.d;
+    const beganMs = clock.monotonicMs();
+    await this.beating(this.block.record(event, term, clock.now()));
+    if (event === QUORUM_EVENT_TERM && !this.isLeader) {
+      this.agent.deadlineMs += this.pace.putOffMs(clock.monotonicMs() - beganMs);
+    }
+    if (event === QUORUM_EVENT_ELECT || event === QUORUM_EVENT_FENCE
+      || event === QUORUM_EVENT_STOP) this.lastServerEvent = event;
   }
 
   private async serverDown(): Promise<void> {
