@@ -251,6 +251,8 @@ export interface OldLeader {
   rid: bigint;
   /** It knows of a later term: its server is being stopped, and will be recorded as such. */
   isLeaving: boolean;
+  /** When it began to lead, by the clock of its host. */
+  since: WallTime;
 }
 
 /** The leaders that a server of `term` by `rid` has to fence before it reads anything. */
@@ -268,7 +270,10 @@ export function leadersToFence(blocks: readonly { slot: number; block: F.QuorumB
     if (fence.term > stop.term && fence.term < elect.term) records.push(fence);
     for (const e of records) {
       if (e.term !== 0 && e.term >= fenced && e.term <= term && e.rid !== rid) {
-        out.push({ slot, rid: e.rid, isLeaving: last.rid === e.rid && last.term > elect.term });
+        out.push({
+          slot, rid: e.rid, isLeaving: last.rid === e.rid && last.term > elect.term,
+          since: { sec: Number(e.ts.sec), nsec: e.ts.nsec },
+        });
       }
     }
   }

@@ -81,6 +81,8 @@ export interface ServerDeps {
   options?: ServerOptions;
   /** Silence of a client after which its socket is broken. */
   silenceTimeoutMs: number;
+  /** So long after its election an earlier leader is not fenced; default: at once. */
+  heartbeatTimeoutMs?: number;
   log: Log;
   counters: Counters;
   triggers?: Triggers;
@@ -233,12 +235,23 @@ export class Server {
     for (;;) {
       const all = await this.oldLeaders();
       this.checkGoing();
-      const leaving = all.find((old) => old.isLeaving);
+      const leaving = all.find((old) => old.isLeaving || this.isJustElected(old));
       if (leaving === undefined || clock.monotonicMs() >= endMs) return all;
       if (!told) log.info(`server: waiting for the server of slot ${leaving.slot} to stop`);
       told = true;
       await clock.sleep(LEAVE_POLL_MS);
     }
+  }
+
+  /**
+   * Nobody can have missed its heartbeats yet: its election and ours have crossed, and it is about
+   * to hear of our term. Clocks that disagree cost this patience or some time, never safety.
+   */
+  private isJustElected({ slot, since }: OldLeader): boolean {
+    const { env, slotNr, heartbeatTimeoutMs = 0 } = this.deps;
+    const now = env.clock.now();
+    const agoMs = (now.sec - since.sec) * 1000 + (now.nsec - since.nsec) / 1e6;
+    return slot !== slotNr && Math.abs(agoMs) < heartbeatTimeoutMs;
   }
 
   /**

@@ -58,7 +58,7 @@ export interface ServerParts {
   slotNr: number;
   slots: readonly Slot[];
   /** read whenever it is used: can change while the server runs */
-  options: { readonly logMergeWaitTimeoutMs: number };
+  options: { readonly logMergeWaitTimeoutMs: number; readonly heartbeatTimeoutMs: number };
   /** `tcp_keepalive_timeout_ms` */
   silenceTimeoutMs: number;
   coreMemoryBytes: number;
@@ -82,6 +82,7 @@ export function makeServer(p: ServerParts, term: number, events: ServerEvents): 
     metaDevice: p.metaDevice, dataDevice: p.dataDevice, fsid: p.fsid, fmtVers: p.fmtVers,
     slots: p.slots, slotNr: p.slotNr, term, rid: p.rid, fences, options: p.options,
     silenceTimeoutMs: p.silenceTimeoutMs, log: p.log, counters: p.counters, triggers: p.triggers,
+    heartbeatTimeoutMs: p.options.heartbeatTimeoutMs,
     failed: (error) => { events.failed(error); },
   });
   return {

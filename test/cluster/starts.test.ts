@@ -58,11 +58,20 @@ class Starts {
       default: {
         const nr = members[world.below(members.length)] ?? 1;
         world.note(`m${nr} is killed`);
-        this.mounts.get(nr)?.crash();
+        await this.kill(nr);
         await world.clock.advance(world.below(3) * 100);
       }
     }
     await this.startAll(members);
+  }
+
+  /** A process keeps its slot's port until its writes have ended (decision 22). */
+  private async kill(nr: number): Promise<void> {
+    const mount = this.mounts.get(nr);
+    if (mount === undefined) return;
+    mount.crash();
+    this.world.died(mount.rid);
+    while (this.world.stillWriting(mount.rid)) await this.world.clock.advance(1);
   }
 
   /** Starts those that do not run, at about the same time. */

@@ -214,7 +214,7 @@ export class ClusterWorld extends SimWorld {
     this.clock.after(0, () => { ambush.strike(p); });
   }
 
-  private stillWriting(rid: bigint): boolean {
+  stillWriting(rid: bigint): boolean {
     return this.nowMs <= (this.diedMs.get(rid) ?? -1);
   }
 

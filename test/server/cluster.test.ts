@@ -117,7 +117,8 @@ class Node {
       makeServer: (term, events) => makeServer({
         env: this.env, log: silentLog, counters: new Counters(), metaDevice: w.v.meta,
         dataDevice: w.v.data, fsid: w.v.fsid, fmtVers: sb.fmtVers, rid: this.rid, slotNr, slots,
-        options: { logMergeWaitTimeoutMs: 500 }, silenceTimeoutMs: 24_000,
+        options: { heartbeatTimeoutMs: 10_000, logMergeWaitTimeoutMs: 500 },
+        silenceTimeoutMs: 24_000,
         coreMemoryBytes: 96 << 20, fenceAgent: null, triggers: new Triggers(),
       }, term, events),
       roleChanged: () => undefined, serverChanged: () => undefined, serverFailed: () => undefined,

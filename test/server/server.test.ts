@@ -177,20 +177,24 @@ t.test('an earlier leader is fenced unless it stops in order', async (t) => {
     { what: 'it is about to stop', knows: true, stopsMs: 4000, asked: false },
     { what: 'it knows that it has to, and never does', knows: true, stopsMs: null, asked: true },
     { what: 'it comes back while it is being fenced', knows: false, stopsMs: 4000, asked: true },
+    { what: 'it was just elected', agoSec: 1, knows: false, stopsMs: 4000, asked: false },
+    { what: 'it was just elected, and died', agoSec: 1, knows: false, stopsMs: null, asked: true },
+    { what: 'its clock is far ahead', agoSec: -3600, knows: false, stopsMs: 4000, asked: true },
   ];
-  for (const { what, knows, stopsMs, asked } of cases) {
+  for (const { what, agoSec = 11, knows, stopsMs, asked } of cases) {
     const copy = copyVolume(v);
     const clock = new SimClock();
     const block = new OwnQuorumBlock(copy.meta, copy.fsid, 9n, 1);
     await block.record(QUORUM_EVENT_BEGIN, 1, clock.now());
-    await block.record(QUORUM_EVENT_ELECT, 2, clock.now());
+    await block.record(QUORUM_EVENT_ELECT, 2, { sec: clock.now().sec - agoSec, nsec: 0 });
     if (knows) await block.record(QUORUM_EVENT_TERM, 3, clock.now());
     if (stopsMs !== null) {
       clock.after(stopsMs, () => { void block.record(QUORUM_EVENT_STOP, 2, clock.now()); });
     }
     const rids = new Set<bigint>();
     const fences = new FenceRequests(clock, null, (rid) => { rids.add(rid); });
-    const ended = errnoOf(startServer(copy, { clock, fences }).then((two) => two.server.stop()));
+    const ended = errnoOf(startServer(copy, { clock, fences, heartbeatTimeoutMs: 10_000 })
+      .then((two) => two.server.stop()));
     t.equal(await clock.until(ended, 30_000), stopsMs === null ? 'ETIMEDOUT' : null, what);
     t.same([...rids], asked ? [9n] : [], what);
   }
