@@ -31,10 +31,14 @@ const STEP_LIMIT_MS = 30_000;
 /** and an end by force not longer than this. */
 const FORCE_LIMIT_MS = 10_000;
 const SLICE_MS = 2000;
+/** So many accesses fail of a device that does not recover. */
+const FOR_GOOD = 1e9;
 /** What the log says while a mount waits for a volume or device that does not recover. */
 const WAITS = /could not start|stopping it|in elections no more|next try in/;
 /** So many such lines, and more than a slice of time: it may take for ever. */
 const WAIT_LINES = 3;
+/** Said once, however long it lasts: a reason to wait only where the device never recovers. */
+const DATA_FAILS = /the data device fails/;
 /** What no log may say. */
 const DEFECT = new RegExp('assertion failed|internal error|TypeError|RangeError|out of bounds|' +
   'unreachable|of undefined|of null|not a function|call stack|Invalid');
@@ -100,6 +104,7 @@ class Case {
   private readonly sound: boolean;
   /** How often the log has said that something does not recover. */
   private waitLines = 0;
+  private failsForGood = false;
 
   constructor(bases: readonly Base[], seed: number, private readonly o: CaseOptions) {
     const below = seeded(Math.imul(seed + 1, 0x9e3779b1));
@@ -148,7 +153,8 @@ class Case {
     const { reads, writes, flushes } = device.stats;
     const first = { read: reads, write: writes, flush: flushes }[kind] + 1 +
       this.below(pick(this.below, [20, 200]));
-    const len = pick(this.below, [1, 1, 3, 1e9]);
+    const len = pick(this.below, [1, 1, 3, FOR_GOOD]);
+    this.failsForGood = len === FOR_GOOD;
     device.faults = (io: DeviceIo): Fate =>
       io.kind === kind && io.nr >= first && io.nr < first + len ? 'fail' : 'do';
     this.result.damage.push(`${device.path}: ${kind} ${first} and ${len - 1} more fail`);
@@ -283,7 +289,8 @@ class Case {
       if (this.result.log.length < 200) this.result.log.push(text);
       this.o.say?.(`  ${level}: ${text}`);
       if (DEFECT.test(text)) this.result.failure ??= `${this.step}: ${text}`;
-      if (WAITS.test(text)) this.waitLines += /no more|writing data/.test(text) ? WAIT_LINES : 1;
+      if (WAITS.test(text)) this.waitLines += text.includes('no more') ? WAIT_LINES : 1;
+      if (this.failsForGood && DATA_FAILS.test(text)) this.waitLines += WAIT_LINES;
     };
     const log: Log = {
       error: add('error'), warn: add('warn'), info: add('info'), debug: () => undefined,

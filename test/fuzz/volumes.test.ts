@@ -20,6 +20,8 @@ const SHORT_CASES = 80;
 const LONG_CASES = 20_000;
 /** A read that no commit could make room for, and block 0 in a list of free blocks. */
 const ONCE_FAILED = [698, 868];
+/** The data device refuses every write from some point on. */
+const DATA_REFUSED = [4565, 4633];
 const BLOCK = 65536;
 
 const made = makeBases();
@@ -39,6 +41,13 @@ t.test('volumes survive damage', async (t) => {
 t.test('volumes that once hung a mount or led it astray', async (t) => {
   for (const seed of ONCE_FAILED) {
     t.same((await fuzzVolumes(seed, 1, (line) => { t.comment(line); })).failures, [], `${seed}`);
+  }
+});
+
+t.test('an fsync that waits for a data device that never recovers is ended by force', async (t) => {
+  for (const seed of DATA_REFUSED) {
+    const { failures, forced } = await fuzzVolumes(seed, 1, (line) => { t.comment(line); });
+    t.same({ failures, forced }, { failures: [], forced: 1 }, `${seed}`);
   }
 });
 
