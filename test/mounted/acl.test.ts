@@ -3,7 +3,7 @@
  * decides about access, what is inherited, what chmod does, and that all of it is the same
  * as on a local file system and after a remount.
  */
-import { spawnSync } from 'node:child_process';
+import { execFileSync, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
@@ -220,8 +220,9 @@ function commands(seed: number, n: number): string[] {
 
 /** Runs commands in `dir`; their statuses and what the tree then looks like. */
 function play(dir: string, all: readonly string[]): { statuses: string; tree: string } {
-  const script = all.map((c) => `(${c}) >/dev/null 2>&1; echo -n "$? "`).join('\n');
-  const statuses = sh(script, dir);
+  const script = all.map((c) => `(${c}) </dev/null >/dev/null 2>&1; echo -n "$? "`).join('\n');
+  // One argument of a program has at most 128 KiB.
+  const statuses = execFileSync('bash', { input: script, cwd: dir, encoding: 'utf8' });
   return { statuses, tree: treeOf(dir) };
 }
 

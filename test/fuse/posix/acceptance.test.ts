@@ -19,6 +19,8 @@ const skip = skipWithoutFuse();
 /** The catalogue's numbers in the nightly, a taste of them in CI. */
 const LONG = nightly();
 const CREATES = { names: LONG ? 100_000 : 700, large: LONG ? 1_200_000 : 3000 };
+/** Some 1.5 KiB for each file, in either pool, beside the reserve. */
+const META_BYTES = (LONG ? 16 : 6) * 1024 ** 3;
 const RENAMES = LONG ? 5000 : 300;
 const RACE_MS = LONG ? 10_000 : 1500;
 const TIMEOUT_MS = LONG ? 3_600_000 : 240_000;
@@ -51,7 +53,7 @@ function listed(dir: string): Map<string, number> {
 }
 
 async function start(): Promise<string> {
-  await rig.mkfs();
+  await rig.mkfs(META_BYTES);
   rig.mount();
   return rig.mnt;
 }
