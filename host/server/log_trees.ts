@@ -48,6 +48,7 @@ const ALLOC_INODES_MAX = 1_048_576n;
 export class LogTreesService {
   readonly finalizer: Finalizer;
   private readonly share: DataShare;
+  private toldOfFreeData = false;
 
   /** The last get of each mount, so that a mount's gets follow one another. */
   private readonly gets = new Map<bigint, Promise<void>>();
@@ -168,7 +169,7 @@ export class LogTreesService {
     const have = aRootTotal(core, lt.dataAvail);
     const bits = new Rec(core, 2 * ZONE_BITMAP_BYTES);
     try {
-      if (have < DATA_FILL_LO_BLOCKS && mostBlocks > 0) {
+      if (have < DATA_FILL_LO_BLOCKS && mostBlocks > 0 && this.freeDataFits()) {
         let zones: ZoneChoice | null = null;
         if (zoneBlocks > 0) {
           const all = allLogTrees(space, sup.logsRoot);
@@ -189,6 +190,22 @@ export class LogTreesService {
     } finally {
       bits.free();
     }
+  }
+
+  /**
+   * More free blocks than the volume has lie behind its end. Mounts know only the size of the
+   * device and would write there; without blocks they can still read.
+   */
+  private freeDataFits(): boolean {
+    const { commits: { sup }, core, log } = this.s;
+    const freeBlocks = aRootTotal(core, sup.dataAlloc);
+    if (freeBlocks <= sup.totalDataBlocks) return true;
+    if (!this.toldOfFreeData) {
+      log.error(`the volume is damaged: ${freeBlocks} of its ${sup.totalDataBlocks} data blocks ` +
+        'are called free, so none is given out; unmount everywhere and run scoutfs check');
+    }
+    this.toldOfFreeData = true;
+    return false;
   }
 
   /** Moves the rest of data_freed, commit by commit, as long as the transaction stays open. */

@@ -267,3 +267,16 @@ t.test('who waits for a lock fails once the mount is given up', async (t) => {
   other.client.force();
   t.match([(await create).errno, (await lookup).errno], ['ENOLINK', 'ENOLINK']);
 });
+
+t.test('more free data blocks than the volume has are not given out', async (t) => {
+  const { w, v } = await used();
+  edit(v, (victim) => { victim.editSuper((sb) => { sb.totalDataBlocks = 70; }); });
+  const { writes } = v.data.stats;
+  const m = await w.run(SimMount.start(w.host(1), v));
+  const e = await failure(w, m.kernel.writeFile(ROOT_INO, 'two', new Uint8Array(100_000)));
+  t.equal(e.errno, 'ENOSPC');
+  const ino = (await w.run(m.kernel.lookup(ROOT_INO, 'one')))?.ino ?? 0;
+  t.equal((await w.run(m.kernel.read(ino, 0, 8192))).length, 5000, 'files can still be read');
+  await w.run(m.unmount());
+  t.equal(v.data.stats.writes, writes);
+});
