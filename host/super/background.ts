@@ -114,7 +114,7 @@ export class BackgroundLoops {
 
   private async scanLoop(): Promise<void> {
     const { d } = this;
-    for (;;) {
+    while (!this.isScanStopped()) {
       await this.waitForScan();
       if (this.scanStopped) return;
       try {

@@ -105,3 +105,21 @@ for (const loss of ['meta hangs', 'meta refuses writes', 'data refuses writes'])
     t.equal(counters.get('inode_deleted'), 1, 'with its device back it deletes the orphan');
   });
 }
+
+t.test('an unmount that meets a scan does not wait for the time of the next one', async (t) => {
+  const w = new SimWorld(1, { latencyMaxMs: 1 });
+  const v = await simVolume(w);
+  const m = await w.run(SimMount.start(w.host(1), v, { options: 'orphan_scan_delay_ms=3000' }));
+  const { client, counters } = m.client;
+  const getRoots = client.getRoots.bind(client);
+  await w.run(new Promise<void>((scanning) => {
+    client.getRoots = () => {
+      scanning();
+      return w.clock.sleep(100).then(getRoots);
+    };
+  }));
+  t.same([counters.get('orphan_scan'), counters.get('orphan_scan_empty')], [1, 0], 'under way');
+  const first = await w.run(Promise.race([
+    m.unmount().then(() => 'unmount'), w.clock.sleep(2000).then(() => 'delay')]));
+  t.equal(first, 'unmount');
+});
