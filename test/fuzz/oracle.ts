@@ -67,6 +67,8 @@ export class WriteOracle {
   private readonly mapped = new Blocks();
   /** Blocks that were read, until they are written. */
   private readonly cache = new Map<bigint, DataView>();
+  /** A damaged tree may lead to a block while it is written: what was read then is not kept. */
+  private readonly written: bigint[] = [];
   private readonly totals: { meta: bigint; data: bigint };
   /** The checksum of the super block in force. */
   private crc: number;
@@ -106,6 +108,7 @@ export class WriteOracle {
     for (let i = 0; i < nr; i++) this.cache.delete(BigInt(Math.floor(first + i)));
     if (!Number.isInteger(nr) || !Number.isInteger(first)) this.bad(io, 'no metadata blocks');
     else for (let i = 0; i < nr; i++) this.onBlock(io, first + i);
+    for (let i = 0; i < nr; i++) this.written.push(BigInt(Math.floor(first + i)));
   }
 
   private onBlock(io: DeviceIo, blkno: number): void {
@@ -167,6 +170,7 @@ export class WriteOracle {
 
   /** What a super block calls free. */
   private readFree(v: DataView): void {
+    for (const blkno of this.written.splice(0)) this.cache.delete(blkno);
     this.meta = new Blocks();
     for (const off of [600, 640]) this.extents(v, off, this.meta);
     this.extents(v, 680, this.data);

@@ -18,8 +18,11 @@ import { fuzzVolumes, totalsText } from './volumes.js';
 
 const SHORT_CASES = 80;
 const LONG_CASES = 20_000;
-/** A read that no commit could make room for, and block 0 in a list of free blocks. */
-const ONCE_FAILED = [698, 868];
+/**
+ * A read that no commit could make room for, block 0 in a list of free blocks, an end by force
+ * during a scan, and a tree that leads the oracle to a block that is being written.
+ */
+const ONCE_FAILED = [698, 868, 14668, 14718];
 /** The data device refuses every write from some point on. */
 const DATA_REFUSED = [4565, 4633];
 const BLOCK = 65536;
