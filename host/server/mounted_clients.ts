@@ -59,10 +59,20 @@ export class MountedClients {
     return this.treeless.delete(rid);
   }
 
-  /** Deletes the item if it is there. Within a hold. */
+  /**
+   * Deletes whatever `all` lists for the rid, also under a damaged key: the last mounts would wait
+   * for ever for that one to go. Within a hold.
+   */
   async delete(_tx: Hold, rid: bigint): Promise<void> {
     this.treeless.delete(rid);
-    if (await this.has(rid)) await this.commits.space.delete(this.root, keyOf(rid));
+    const { space } = this.commits;
+    for (;;) {
+      const item = await space.next(this.root, keyOf(rid));
+      if (item === null) return;
+      const k = Key.read(viewOf(item.key), 0);
+      if (k.zone !== MOUNTED_CLIENT_ZONE || k.first !== rid) return;
+      await space.delete(this.root, item.key);
+    }
   }
 
   /** All mounts in the order of their rids. Within a hold or inspect. */

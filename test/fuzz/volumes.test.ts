@@ -20,9 +20,10 @@ const SHORT_CASES = 80;
 const LONG_CASES = 20_000;
 /**
  * A read that no commit could make room for, block 0 in a list of free blocks, an end by force
- * during a scan, and a tree that leads the oracle to a block that is being written.
+ * during a scan, a tree that leads the oracle to a block that is being written, and a mounted
+ * client under a second key.
  */
-const ONCE_FAILED = [698, 868, 14668, 14718];
+const ONCE_FAILED = [698, 868, 14668, 14718, 19523];
 /** The data device refuses every write from some point on. */
 const DATA_REFUSED = [4565, 4633];
 const BLOCK = 65536;
