@@ -12,6 +12,7 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
+import { getSystemErrorName } from 'node:util';
 import t from 'tap';
 import { Rig, nightly, sh, skipWithoutFuse, sleepMs } from '../lib/mounted.js';
 import { setXattr } from '../lib/posix.js';
@@ -32,6 +33,8 @@ const ENOSPC = 28;
 const BACK_MAX_MS = 120_000;
 const POLL_MS = 100;
 const STEADY_LOOKS = 5;
+/** What is still allowed after so many fillings is not explained by a late merge. */
+const FILLINGS_MAX = 4;
 /** Fewer files than these would fill nothing. */
 const FILES_MIN = 20;
 
@@ -45,8 +48,8 @@ function code(fn: () => void): string {
 }
 
 /** Merges of log trees go on giving blocks back: full is what stays so. @returns files */
-function fillMeta(dir: string, value: Buffer): number {
-  let nr = fillOnce(dir, value, 0);
+function fillMeta(dir: string, value: Buffer, first: number): number {
+  let nr = fillOnce(dir, value, first);
   for (let looks = 0; looks < STEADY_LOOKS; looks++) {
     sleepMs(POLL_MS);
     const more = fillOnce(dir, value, nr);
@@ -66,6 +69,38 @@ function fillOnce(dir: string, value: Buffer, first: number): number {
       if (errno === ENOSPC) return i + 1;
       if (errno !== 0) throw new Error(`setxattr ${path}: errno ${errno}`);
     }
+  }
+}
+
+/** Tries everything that takes metadata, under names of this filling. @returns the outcomes */
+function tryToAllocate(dir: string, value: Buffer, filling: number): [string, string][] {
+  const old = join(dir, `f${filling}`);
+  const calls: Record<string, (path: string) => void> = {
+    create: (path) => { fs.writeFileSync(path, ''); },
+    mkdir: (path) => { fs.mkdirSync(path); },
+    symlink: (path) => { fs.symlinkSync('target', path); },
+    link: (path) => { fs.linkSync(old, path); },
+    rename: (path) => { fs.renameSync(old, path); },
+  };
+  const outcomes = Object.entries(calls).map(([name, call]): [string, string] =>
+    [name, code(() => { call(join(dir, `${name}${filling}`)); })]);
+  const errno = setXattr(join(dir, 'f0'), `user.new${filling}`, value);
+  return [...outcomes, ['setxattr', errno === 0 ? 'ok' : getSystemErrorName(-errno)]];
+}
+
+/**
+ * Fills the volume and tries to take more. A slow merge gives blocks back after any pause
+ * (trans.md 9): then these are filled, too. @returns the last outcomes, and the names before them
+ */
+function fillAndTry(dir: string, value: Buffer):
+{ nr: number; names: string[]; outcomes: [string, string][] } {
+  for (let filling = 1, nr = 0; ; filling++) {
+    nr = fillMeta(dir, value, nr);
+    const names = fs.readdirSync(dir).sort();
+    const outcomes = tryToAllocate(dir, value, filling);
+    const unrefused = outcomes.filter(([, got]) => got !== 'ENOSPC');
+    const cameBack = unrefused.length > 0 && unrefused.every(([, got]) => got === 'ok');
+    if (!cameBack || filling === FILLINGS_MAX) return { nr, names, outcomes };
   }
 }
 
@@ -92,16 +127,10 @@ void t.test('metadata', { skip, timeout: 3_000_000 }, async (tt) => {
     rig.mount('orphan_scan_delay_ms=500');
     fs.mkdirSync(p('full'));
     fs.writeFileSync(p('data'), Buffer.alloc(5 * 4096, 'd'));
-    const nr = fillMeta(p('full'), value);
+    const { nr, names, outcomes } = fillAndTry(p('full'), value);
     tt.ok(nr > FILES_MIN, `round ${round}: ${nr} files fill it`);
-    const names = fs.readdirSync(rig.mnt).sort();
-    tt.equal(code(() => { fs.writeFileSync(p('new'), ''); }), 'ENOSPC', 'create');
-    tt.equal(code(() => { fs.mkdirSync(p('new')); }), 'ENOSPC', 'mkdir');
-    tt.equal(code(() => { fs.symlinkSync('target', p('new')); }), 'ENOSPC', 'symlink');
-    tt.equal(code(() => { fs.linkSync(p('data'), p('new')); }), 'ENOSPC', 'link');
-    tt.equal(code(() => { fs.renameSync(p('data'), p('new')); }), 'ENOSPC', 'rename');
-    tt.equal(setXattr(p('data'), 'user.new', value), ENOSPC, 'setxattr');
-    tt.strictSame(fs.readdirSync(rig.mnt).sort(), names, 'nothing half made is left');
+    for (const [name, got] of outcomes) tt.equal(got, 'ENOSPC', name);
+    tt.strictSame(fs.readdirSync(p('full')).sort(), names, 'nothing half made is left');
     tt.equal(code(() => { fs.truncateSync(p('data'), 100); }), 'ok', 'truncate');
     tt.equal(code(() => { fs.chmodSync(p('data'), 0o600); }), 'ok', 'chmod');
     tt.equal(code(() => { fs.unlinkSync(p('full', 'f0')); }), 'ok', 'unlink');
