@@ -4,10 +4,12 @@
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, QUORUM_BLKNO } from '../../host/core/format.js';
+import { checkVolume } from '../../host/disk/check.js';
 import { alignedMemory } from '../../host/env/device.js';
 import type { DeviceIo, Fate } from '../../host/env/sim_device.js';
 import type { ScoutfsError } from '../../host/observe/errors.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
+import { makeLog } from '../../host/observe/log.js';
 import { Victim } from '../lib/damage.js';
 import { OverlayDevice } from '../lib/overlay.js';
 import { direntValue } from '../lib/rich.js';
@@ -272,11 +274,30 @@ t.test('more free data blocks than the volume has are not given out', async (t) 
   const { w, v } = await used();
   edit(v, (victim) => { victim.editSuper((sb) => { sb.totalDataBlocks = 70; }); });
   const { writes } = v.data.stats;
-  const m = await w.run(SimMount.start(w.host(1), v));
+  const errors: string[] = [];
+  const log = makeLog('error', (_level, text) => { errors.push(text); });
+  const m = await w.run(SimMount.start(w.host(1), v, { log }));
   const e = await failure(w, m.kernel.writeFile(ROOT_INO, 'two', new Uint8Array(100_000)));
   t.equal(e.errno, 'ENOSPC');
   const ino = (await w.run(m.kernel.lookup(ROOT_INO, 'one')))?.ino ?? 0;
   t.equal((await w.run(m.kernel.read(ino, 0, 8192))).length, 5000, 'files can still be read');
   await w.run(m.unmount());
   t.equal(v.data.stats.writes, writes);
+  const told = errors.filter((text) => /of its 70 data blocks.*run scoutfs check/.test(text));
+  t.equal(told.length, 1, 'the log says why, once');
+});
+
+t.test('a lost mount that is recorded under a second key keeps no unmount waiting', async (t) => {
+  const { w, v } = await used();
+  const server = await w.run(SimMount.start(w.host(1), v, { slotNr: 0 }));
+  const other = await w.run(SimMount.start(w.host(2), v, { slotNr: null }));
+  other.crash();
+  server.crash();
+  edit(v, (victim) => {
+    victim.editNode(victim.sb().mountedClients.ref.blkno, (items) =>
+      items.flatMap((i) => [i, { ...i, key: { ...i.key, third: 1n } }]));
+  });
+  const m = await w.run(SimMount.start(w.host(1), v, { slotNr: 0 }));
+  await w.clock.until(m.unmount(), LIMIT_MS * 2);
+  t.equal((await checkVolume(v.meta, v.data)).summary.mountedClients, 0);
 });
