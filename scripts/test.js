@@ -4,6 +4,7 @@
  *   node scripts/test.js quick             what `npm test` runs: all that needs no mount, and the
  *                                          package itself, installed, mounted and checked
  *   node scripts/test.js mounted           the others: real mounts, alone and in clusters
+ *   node scripts/test.js long              what scripts/nightly runs: the long forms of all that have one
  *   node scripts/test.js quick disk fs/    of these, files whose path has one of the words
  *
  * A line for each file that has ended has its place, its time, and `failed` if it did. What failed is
@@ -16,7 +17,7 @@
  * the time. The longest files begin first, so that none is left alone at the end.
  */
 import { spawn } from 'node:child_process';
-import { mkdirSync, readdirSync, writeFileSync } from 'node:fs';
+import { mkdirSync, readFileSync, readdirSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { build } from 'esbuild';
 import { Parser } from 'tap-parser';
@@ -35,11 +36,12 @@ const END_TO_END = 'mounted/package.test.js';
 const { NODE_EXTRA_CA_CERTS: certificates, ...environment } = process.env;
 /** A test without a limit of its own gives up after this. */
 const TIMEOUT_S = 900;
+const LONG_TIMEOUT_S = 30_000;
 /** Lines of what node-tap says of one failure. */
 const DETAIL_LINES = 30;
 const TOTALS = /^# \{ total: \d+(?:, pass: (\d+))?(?:, fail: (\d+))?.*\}$/gm;
 
-/** `longest` are the files that take longest, the longest first. */
+/** `longest` are the files that take longest, the longest first; `env` is given to all. */
 const GROUPS = {
   quick: {
     has: (path) => !MOUNTED.test(path) || path === END_TO_END,
@@ -55,6 +57,15 @@ const GROUPS = {
       'mounted/enospc', 'coherence/data', 'mounted/mount8', 'failover/storage',
       'coherence/locks', 'mounted/archive', 'mounted/bad_input', 'mounted/demo', 'mounted/cluster',
       'failover/members', 'coherence/names', 'failover/orphans', 'mounted/fixtures'],
+  },
+  long: {
+    // Those of coherence/ ask through their kit.
+    has: (path) => path.startsWith('coherence/') ||
+      readFileSync(join(ROOT, path), 'utf8').includes('nightly()'),
+    // One cluster alone fills 26 GiB of images.
+    jobs: 1,
+    longest: [],
+    env: { SCOUTFS_NIGHTLY: '1', TAP_TIMEOUT: `${LONG_TIMEOUT_S}` },
   },
 };
 
@@ -87,11 +98,11 @@ function filesOf({ has, longest }, words) {
 }
 
 /** Runs a file. @returns its TAP, and how many assertions passed and failed */
-function run(name) {
+function run(name, env) {
   const file = `${name}.test.js`;
   const child = spawn(process.execPath, [...NODE_OPTIONS, join(ROOT, file)], {
     stdio: ['ignore', 'pipe', 'inherit'],
-    env: { ...environment, TAP_TIMEOUT: `${TIMEOUT_S}`,
+    env: { ...environment, TAP_TIMEOUT: `${TIMEOUT_S}`, ...env,
       ...file === END_TO_END ? { NODE_EXTRA_CA_CERTS: certificates } : {} },
   });
   const text = [];
@@ -110,13 +121,13 @@ function run(name) {
 }
 
 /** Runs files, `jobs` at a time. @returns what `run` says of each */
-async function runAll(names, jobs) {
+async function runAll(names, { jobs, env }) {
   const left = [...names];
   const results = [];
   const job = async () => {
     for (let name = left.shift(); name !== undefined; name = left.shift()) {
       const startMs = performance.now();
-      const result = await run(name);
+      const result = await run(name, env);
       results.push(result);
       const seconds = Math.round((performance.now() - startMs) / 1000);
       console.log(`${String(results.length).padStart(4)}/${names.length} ${
@@ -153,7 +164,7 @@ if (names.length === 0) {
   process.exit(2);
 }
 await bundleTap();
-const results = await runAll(names, GROUPS[group].jobs);
+const results = await runAll(names, GROUPS[group]);
 for (const line of results.filter((r) => r.failed > 0).flatMap(failures)) console.log(line);
 const sum = (of) => results.reduce((total, r) => total + r[of], 0);
 console.log(`\n${sum('passed')} passed, ${sum('failed')} failed`);
