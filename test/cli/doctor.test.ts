@@ -10,6 +10,7 @@ import { clustersOf } from '../../host/cli/cluster_view.js';
 import { examine, findingLines } from '../../host/cli/doctor.js';
 import { complaintsIn } from '../../host/cli/doctor/facts.js';
 import type { Facts, Level, MountLook, VolumeLook } from '../../host/cli/doctor/finding.js';
+import { redactor } from '../../host/cli/doctor/redact.js';
 import * as F from '../../host/core/format.js';
 import { slotArray } from '../../host/disk/quorum_slots.js';
 import { viewOf } from '../../host/disk/block.js';
@@ -194,4 +195,16 @@ t.test('lines for people', async (t) => {
     'FATAL ERROR: heap out of memory', '2026-01-03T00:00:01.000Z warn a', ''].join('\n'),
   '2026-01-02T00:00:00').map((l) => [l.level, l.text]),
   [['error', 'FATAL ERROR: heap out of memory'], ['warn', 'a']]);
+});
+
+t.test('a report keeps the paths of the system, and none that only look like them', (t) => {
+  const facts = { mounts: [], dead: ['/dev/shm/mnt'], volumes: [], logs: [] } as unknown as Facts;
+  const shown = redactor(facts, '/opt/scoutfs');
+  for (const kept of ['open /dev/sdb: busy', 'tmpfs /dev/shm tmpfs rw', 'proc /proc proc rw',
+    'see /run/scoutfs/scoutfs.log', 'in /etc']) t.equal(shown(kept), kept);
+  for (const path of ['/dev/shm/secret', '/dev-data/secret', '/lib.old/secret', '/sys+/secret']) {
+    t.equal(shown(`open ${path}: busy`), 'open <path>: busy', path);
+  }
+  t.equal(shown('mounted at /dev/shm/mnt'), 'mounted at <mount point 1>');
+  t.end();
 });

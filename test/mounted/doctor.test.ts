@@ -291,3 +291,18 @@ void t.test('a small volume with two slots', { skip, timeout: TIMEOUT_MS }, asyn
   names(tt, (await doctor(rig.run, rig.meta, image)).bad,
     [['no room below an image', 'image files', 'warning', /has 64\.00MB left/]]);
 });
+
+void t.test('a log in /dev/shm is a file like any other', { skip, timeout: TIMEOUT_MS }, async (tt) => {
+  const cluster = await ClusterMounts.make('doctor-shm', { members: 1 });
+  const dir = fs.mkdtempSync('/dev/shm/scoutfs-doctor-');
+  tt.teardown(async () => {
+    await cluster.end();
+    fs.rmSync(dir, { recursive: true });
+  });
+  const node = cluster.node(0);
+  const log = join(dir, 'log');
+  await node.must(...node.mountArgs().map((word) => word === node.log ? log : word));
+  fs.appendFileSync(log, `${new Date().toISOString()} error ${node.ident} commit failed\n`);
+  names(tt, (await doctor(cluster.run, node.mnt)).bad,
+    [['an error in it', 'logs', 'warning', /^\/dev\/shm\/.*commit failed/]]);
+});

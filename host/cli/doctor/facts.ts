@@ -98,6 +98,11 @@ Promise<LogLook[]> {
   return looks.filter((l) => l !== null).map((l) => ({ ...l, lines: l.lines.filter(isWanted) }));
 }
 
+/** Below /dev only /dev/shm has plain files, with names that users give. */
+export function isDevicePath(path: string): boolean {
+  return path.startsWith('/dev/') && !path.startsWith('/dev/shm/');
+}
+
 async function lookAtMount(system: SystemFiles, mount: MountInfo): Promise<MountLook> {
   // A stopped process answers nothing: it need not be waited for.
   const stopped = isStopped(mount.pid);
@@ -105,7 +110,7 @@ async function lookAtMount(system: SystemFiles, mount: MountInfo): Promise<Mount
     : await readControl(controlDirOf(mount.ident), MOUNT_FILES, TREE_TIMEOUT_MS);
   const log = system.link(`/proc/${mount.pid}/fd/${STDERR}`);
   return { mount, files, stopped,
-    logPath: log.startsWith('/') && !log.startsWith('/dev/') ? log : null };
+    logPath: log.startsWith('/') && !isDevicePath(log) ? log : null };
 }
 
 /** Bytes of a device, by what the system says of block devices. */

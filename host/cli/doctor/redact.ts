@@ -7,10 +7,12 @@
  * meant; all other paths outside of the system's own folders go as far as they may reach. Names
  * of programs go with them. Too much is taken rather than too little.
  */
+import { isDevicePath } from './facts.js';
 import type { Facts } from './finding.js';
 
-/** Folders whose names are the system's, not a user's. */
-const SYSTEM = '(?:dev|proc|sys|sbin|bin|usr|lib|etc|run\\/scoutfs|run\\/mount)(?:\\/|\\b)';
+/** Folders whose names are the system's, not a user's; /lib-archive only begins like one. */
+const SYSTEM =
+  '(?:dev(?!\\/shm\\/)|proc|sys|sbin|bin|usr|lib|etc|run\\/scoutfs|run\\/mount)(?=[\\s/,:\'"`)]|$)';
 /** What may come behind a path that we wrote into a text. A name may have blanks. */
 const END = '(?=: |[\'"`)\\n]|$)';
 const PATH = new RegExp(`(^|[\\s'"\`(=,:])\\/(?!${SYSTEM})[^\\s/](?:.*?)${END}`, 'gm');
@@ -23,7 +25,7 @@ const PROGRAM = /[^\s:,;(][^:,;(\n]{0,15} \(process (\d+)\)/g;
 export function redactor(f: Facts, programDir: string): (text: string) => string {
   const known = new Map<string, string>([[programDir, '<program>']]);
   const add = (path: string, what: string): void => {
-    if (path.length > 1 && !path.startsWith('/dev/') && !known.has(path)) {
+    if (path.length > 1 && !isDevicePath(path) && !known.has(path)) {
       const name = `<${what} ${known.size}>`;
       known.set(path, name);
       known.set(path.replaceAll(' ', '\\040'), name); // as the mount table has it
