@@ -1,5 +1,6 @@
 /**
- * Which size the kernel has for a file of the mount that this process serves.
+ * Which size the kernel has for a file of the mount that this process serves, and who may be
+ * setting one.
  *
  * FUSE has no message for that. But a reader has a descriptor of the file, procfs leads through it
  * to the inode without a lookup, and statx(2) with AT_STATX_DONT_SYNC asks no daemon.
@@ -21,6 +22,8 @@ export interface KernelSize {
 export interface KernelSizes {
   /** Null when the thread is not to be seen, or has no descriptor of the file. Never rejects. */
   look(tid: number, ino: number): Promise<KernelSize | null>;
+  /** Whether a thread runs, could run, or waits as it does for a locked page. Never rejects. */
+  isBusy(tid: number): Promise<boolean>;
 }
 
 /** Descriptors that are tried when the thread's system call names none of the file. */
@@ -53,5 +56,6 @@ export function kernelSizes(device: string): KernelSizes {
       }
       return null;
     },
+    isBusy: async (tid) => /^State:\s*[RD]/m.test(await text(`/proc/${tid}/status`)),
   };
 }

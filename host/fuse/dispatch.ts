@@ -9,7 +9,7 @@
  *   attributes with a timeout   node.attrGiven (ACLs count as attributes)
  *   names with a timeout        directory's node.entriesEpoch
  *   page cache fills            node.pages, node.mappable, node.padded
- *   sizes                       node.sizeMax
+ *   sizes                       node.sizeMax, sizeGiven, callers
  *   references, handles         node.lookups, handles, rdwrHandles
  *
  * Counts are raised when the reply has been accepted: an aborted caller has
@@ -29,6 +29,7 @@ import type { Channel } from './channel.js';
 import type { FileEnds } from './file_ends.js';
 import type { Invalidator } from './invalidate.js';
 import { rangeOf } from './invalidate.js';
+import type { NewSizes } from './new_sizes.js';
 import type { Node, NodeTable, Range } from './nodes.js';
 import * as P from './protocol.js';
 import { OP, OUT_HEADER_BYTES as BODY } from './protocol.js';
@@ -65,6 +66,7 @@ export class Dispatcher {
     private readonly caching: KernelCaching,
     private readonly drain: Invalidator,
     private readonly ends: FileEnds,
+    private readonly newSizes: NewSizes,
     private readonly opts: DispatchOptions,
   ) {
     this.packer = new DirPacker(channel.bytes, channel.view);
@@ -124,6 +126,7 @@ export class Dispatcher {
     this.on(OP.RENAME, (r) => this.rename(r, 8, 0));
     this.on(OP.RENAME2, (r) => this.rename(r, 16, r.u32(8)));
     this.on(OP.LINK, (r) => {
+      this.newSizes.requireDone(r, this.nodes.get(r.node(0)));
       vfs.link(op(r), r, r.node(0), r.nodeid, nameAt(r, 8), r.entry);
       return this.replyCreated(r);
     });
@@ -133,11 +136,11 @@ export class Dispatcher {
   private registerAttributes(): void {
     const { vfs } = this;
     this.on(OP.GETATTR, (r) => {
-      vfs.getattr(op(r), r, r.nodeid, r.entry);
+      this.getattr(r);
       return this.replyAttr(r);
     });
     this.on(OP.STATX, (r) => {
-      vfs.getattr(op(r), r, r.nodeid, r.entry);
+      this.getattr(r);
       P.putStatxOut(this.channel.view, BODY, r.entry.attr, this.attrSec(r, r.nodeid));
       this.channel.reply(r, P.STATX_OUT_BYTES);
       return undefined;
@@ -231,6 +234,7 @@ export class Dispatcher {
       this.vfs.lookup(op(r), r, dir, name, r.entry);
       if (r.entry.ino === 0) return this.replyNegative(r, dir);
     }
+    this.newSizes.requireDone(r, this.nodes.get(r.entry.ino), r.entry.attr.size);
     return this.replyEntry(r, this.putEntry(r, dir, r.entry));
   }
 
@@ -311,6 +315,7 @@ export class Dispatcher {
   private attrSec(r: Request, ino: number): number {
     const node = this.nodes.obtain(ino);
     this.ends.told(node, r.entry.attr.size);
+    this.newSizes.answered(r, node, r.entry.attr);
     if (r.entry.attr.nlink === 0) node.unlinked = true;
     if (!r.entry.attrCacheable || !this.mayCache(r, ino)) return 0;
     node.attrGiven = true;
@@ -323,6 +328,12 @@ export class Dispatcher {
 
   // --- attributes -------------------------------------------------------------
 
+  /** Fills `r.entry` with attributes that can be answered now. @throws Wait */
+  private getattr(r: Request): void {
+    this.vfs.getattr(op(r), r, r.nodeid, r.entry);
+    this.newSizes.requireDone(r, this.nodes.get(r.nodeid), r.entry.attr.size);
+  }
+
   private replyAttr(r: Request): Done {
     P.putAttrOut(this.channel.view, BODY, r.entry.attr, this.attrSec(r, r.nodeid));
     this.channel.reply(r, P.ATTR_OUT_BYTES);
@@ -334,6 +345,7 @@ export class Dispatcher {
     checked(r.set.size);
     if ((r.set.valid & SET_FH) === 0) r.set.fh = 0;
     const node = this.nodes.get(r.nodeid);
+    this.newSizes.requireDone(r, node);
     if (node !== undefined && node.pages.length > 0) this.ends.requireWhole(op(r), r, node);
     const moving = this.vfs.setattr(op(r), r, r.nodeid, r.set, r.entry);
     return moving === undefined ? this.replySet(r) : moving.then(() => this.replySet(r));
@@ -412,7 +424,7 @@ export class Dispatcher {
 
   private released(node: Node, fh: number, flags: number): void {
     node.handles = Math.max(0, node.handles - 1);
-    if (node.handles === 0) node.late = null;
+    if (node.handles === 0) node.late = node.callers = null;
     this.idle(node);
     if ((flags & P.O_ACCMODE) === P.O_RDWR) {
       node.rdwrHandles = Math.max(0, node.rdwrHandles - 1);
@@ -443,6 +455,7 @@ export class Dispatcher {
     const offset = checked(r.pos(8));
     // whose pages it fills
     const node = direct ? undefined : this.nodes.get(r.nodeid);
+    if (node !== undefined) this.newSizes.heard(r, node);
     const held = direct ? null : this.drain.heldUntil(r);
     if (held !== null) throw new Wait(held);
     const forWrite = node !== undefined && node.rdwrHandles > 0;
@@ -518,6 +531,10 @@ export class Dispatcher {
     if (parts !== null) return this.writeParts(r, write, copy.start, parts);
     const range = write.cached || node === undefined ? null : this.outdated(node, write);
     const buffered = this.drain.isBuffered(r);
+    // not those that keep pages locked, for which a caller may be waiting
+    if (!write.cached && !buffered) {
+      this.newSizes.requireDone(r, node, write.append ? undefined : addPos(offset, data.length));
+    }
     if (node !== undefined && range !== null && (!buffered || this.lockedLate(r))) {
       this.cleanMapped(r, node, range);
     }
@@ -526,6 +543,7 @@ export class Dispatcher {
     const reply = (n: number): Done => {
       if (node !== undefined && !write.cached && !r.replied) {
         this.ends.wrote(node, offset, write.writtenAt, n);
+        this.newSizes.wrote(node, addPos(write.writtenAt, n));
       }
       if (write.append) node?.late?.wrote(bytesOf(write.writtenAt, n));
       const answer = (): Done => (buffered && node !== undefined
@@ -564,6 +582,7 @@ export class Dispatcher {
     const [offset, len, mode] = [checked(r.pos(8)), checked(r.pos(16)), r.u32(24)];
     // whose size it may change
     const node = mode === 0 ? this.nodes.get(r.nodeid) : undefined;
+    this.newSizes.requireDone(r, node);
     if (node !== undefined) this.ends.requireWhole(op(r), r, node);
     this.dropPrivileges(r);
     const moving = this.vfs.fallocate(op(r), r, r.nodeid, r.u64(0), mode, offset, len);

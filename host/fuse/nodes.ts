@@ -70,6 +70,12 @@ export class Node {
   sizeSinceCut: BytePos | null = null;
   /** Others have had the lock since the kernel was known to have the whole size. */
   mayHaveGrown = false;
+  /** The size that answers to the kernel have last named or implied (`new_sizes.ts`). */
+  sizeGiven: BytePos = 0;
+  /** That is another mount's, and may be new to the kernel. */
+  resized = false;
+  /** Threads that were answered such a size while the file was open. */
+  callers: Map<number, BytePos> | null = null;
   /** Where the kernel does not wait for write-back; every copy on its way holds a handle open. */
   late: LateCopies | null = null;
   /** Attributes without links were given. */

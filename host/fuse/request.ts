@@ -68,7 +68,7 @@ export class Request implements Call {
   hold: Hold | null = null;
   /** Of a WRITE of a buffered handle: I(ino) was not held when it came. */
   lockedLate = false;
-  /** Of a READ: how often it has waited for the kernel to know where the file ends. */
+  /** How often it has waited for the kernel to know where the file ends. */
   sizeLooks = 0;
   /** Of a SETATTR or FALLOCATE: the size that the kernel has, once that was looked up. */
   kernelSize: BytePos | null = null;

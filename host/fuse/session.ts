@@ -21,6 +21,7 @@ import { Dispatcher } from './dispatch.js';
 import { FileEnds } from './file_ends.js';
 import { Invalidator } from './invalidate.js';
 import type { DrainCounters } from './invalidate.js';
+import { NewSizes } from './new_sizes.js';
 import { NodeTable } from './nodes.js';
 
 export interface SessionOptions {
@@ -46,7 +47,7 @@ export interface SessionParts {
   vfs: VfsOps;
   ops: OpSource;
   caching: KernelCaching;
-  /** Without it, whoever reads a file that is being cut may see zeros behind its end. */
+  /** Without it, whoever reads a file whose size changes may see zeros at its end. */
   sizes?: KernelSizes;
   /** Whether the thread of a request was killed. */
   isDying(pid: number): boolean;
@@ -54,6 +55,10 @@ export interface SessionParts {
 
 /** Code of the error that says what no mount can do without, and this kernel lacks. */
 export const KERNEL_REFUSED = 'KERNEL_REFUSED';
+
+const UNSEEN: KernelSizes = {
+  look: () => Promise.resolve(null), isBusy: () => Promise.resolve(false),
+};
 
 export class FuseSession {
   readonly drain: Invalidator;
@@ -100,9 +105,9 @@ export class FuseSession {
       log: (message) => { hooks.log(message); },
       fatal: (message) => { hooks.fatal(message); },
     });
-    const ends = new FileEnds(vfs, drain, parts.sizes ?? { look: () => Promise.resolve(null) },
-      parts.clock);
-    const dispatcher = new Dispatcher(this.channel, vfs, this.nodes, parts.caching, drain, ends,
+    const sizes = parts.sizes ?? UNSEEN;
+    const dispatcher = new Dispatcher(this.channel, vfs, this.nodes, parts.caching, drain,
+      new FileEnds(vfs, drain, sizes, parts.clock), new NewSizes(sizes, parts.clock),
       { nameCaching: opts.nameCaching ?? true });
     this.drain = drain;
     this.counters = this.channel.counters;

@@ -17,14 +17,16 @@ const O_WRONLY = 1;
 /** A served file of 100 bytes. `kernel.size` null: the caller cannot be looked at. */
 async function served() {
   const [device, clock, vfs] = [new SimDevice(), new SimClock(), new MemFs()];
-  const kernel = { size: 100n as bigint | null, looks: 0, refreshes: 0 };
+  const kernel = { size: 100n as bigint | null, looks: 0, refreshes: 0, busy: new Set<number>() };
+  const isBusy = (tid: number) => Promise.resolve(kernel.busy.has(tid));
   const refresh = () => new Promise(() => { kernel.refreshes++; });
   const look = () => {
     kernel.looks++;
     return Promise.resolve(kernel.size === null ? null : { size: kernel.size, refresh });
   };
   const session = new FuseSession(
-    { device, clock, vfs, ops: memOps, caching: memCaching, sizes: { look }, isDying: () => false },
+    { device, clock, vfs, ops: memOps, caching: memCaching, sizes: { look, isBusy },
+      isDying: () => false },
     { end: () => undefined, fatal: (m) => { t.fail(m); }, log: (m) => { t.fail(m); } });
   session.start();
   device.request(OP.INIT, 2, 0, body(7, 45, 131072, 0xffffffff, 0xffffffff, new Uint8Array(44)));
