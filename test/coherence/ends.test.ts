@@ -73,6 +73,18 @@ runShape('ends', { members: 1, clients: 1 }, {
     return c.pwrite(fd, 'c', 2 * PAGE);
   }, '\0'.repeat(APPENDED.length)),
 
+  'followed through an old descriptor': (x) => {
+    putFile(x.p(HERE, 'f'), OLD);
+    const fd = c.ok(c.open(x.p(HERE, 'f'), c.O.RDONLY));
+    const buf = Buffer.alloc(PAGE);
+    for (let n = 1; n <= 10; n++) {
+      fs.appendFileSync(x.p(THERE, 'f'), APPENDED);
+      x.t.equal(buf.toString('latin1', 0, c.ok(c.pread(fd, buf, PAGE, 0))),
+        OLD + APPENDED.repeat(n), 'the first read has all of it');
+    }
+    c.close(fd);
+  },
+
   'written anew on the same mount': readBeside(rewriter(HERE)),
   'written anew on another mount': readBeside(rewriter(THERE, 0)),
   'written anew on both': readBeside(rewriter(HERE), rewriter(THERE)),

@@ -1,0 +1,178 @@
+/**
+ * A larger size waits for callers that may still clear the page behind an earlier one. The test
+ * decides who is busy; `coherence/ends` has the real kernel, and these orders only by chance.
+ */
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { setTimeout as sleep } from 'node:timers/promises';
+import t from 'tap';
+import { MemFs, memCaching, memOps } from '../../bench/macro/memfs.js';
+import { kernelSizes } from '../../host/env/kernel_size.js';
+import type { EntryOut } from '../../host/fs/vfs.js';
+import { SET_SIZE } from '../../host/fs/vfs.js';
+import { OP, O_APPEND, WRITE_CACHE, getNodeId } from '../../host/fuse/protocol.js';
+import { FuseSession } from '../../host/fuse/session.js';
+import { MODE_NULL, MODE_WRITE } from '../../host/mount/op.js';
+import { SimClock } from '../lib/simclock.js';
+import { SimDevice, body, requestBytes } from './simdevice.js';
+
+const [A, B, C] = [11, 12, 13];
+const [ROOT, O_WRONLY] = [1, 1];
+
+/** An open file, in an open directory. A is busy. */
+async function served() {
+  const [device, clock, vfs] = [new SimDevice(), new SimClock(), new MemFs()];
+  const busy = new Set([A]);
+  const sizes = {
+    look: () => Promise.resolve(null), isBusy: (tid: number) => Promise.resolve(busy.has(tid)),
+  };
+  const session = new FuseSession(
+    { device, clock, vfs, ops: memOps, caching: memCaching, sizes, isDying: () => false },
+    { end: () => undefined, fatal: (m) => { t.fail(m); }, log: (m) => { t.fail(m); } });
+  session.start();
+  device.request(OP.INIT, 2, 0, body(7, 45, 131072, 0xffffffff, 0xffffffff, new Uint8Array(44)));
+  await session.agreed();
+  device.request(OP.OPENDIR, 4, ROOT, body(0, 0));
+  device.replies.length = 0;
+  device.request(OP.CREATE, 6, ROOT, body(O_WRONLY, 0o100644, 0, 0, 'f'));
+  const entry = device.answer().body;
+  const ino = getNodeId(new DataView(entry.buffer, entry.byteOffset), 0);
+  let [last, grownBytes] = [6, 0];
+  for (const name of ['getattr', 'lookup'] as const) {
+    const plain = vfs[name].bind(vfs) as (...args: unknown[]) => void;
+    Object.assign(vfs, { [name]: (...args: unknown[]) => {
+      plain(...args);
+      const { attr } = args.at(-1) as EntryOut;
+      attr.size = Math.max(Number(attr.size), grownBytes);
+    } });
+  }
+  /** @returns what tells so much later that the request waits, or its error */
+  const ask = (tid: number, opcode: number, nodeid: number, ...parts: Parameters<typeof body>) => {
+    const unique = last += 2;
+    const bytes = requestBytes(opcode, unique, nodeid, body(...parts));
+    new DataView(bytes.buffer).setUint32(32, tid, true);
+    device.raw(bytes);
+    return async (afterMs = 0) => {
+      await clock.advance(afterMs);
+      return device.replies.find((r) => r.unique === unique)?.error ?? 'waits';
+    };
+  };
+  return {
+    busy, ino, ask,
+    stat: (tid: number, nodeid = ino) => ask(tid, OP.GETATTR, nodeid, 0, 0, 0n),
+    write: (tid: number, offset: bigint, flags = 0, writeFlags = 0) =>
+      ask(tid, OP.WRITE, ino, 0n, offset, 1, writeFlags, 0n, O_WRONLY | flags, 0, Buffer.from('x')),
+    growElsewhere: async () => {
+      await session.drain.drain(0, MODE_WRITE, MODE_NULL);
+      grownBytes += 10;
+    },
+  };
+}
+
+type Served = Awaited<ReturnType<typeof served>>;
+
+/** A has been answered 10 bytes, and the file has 20. */
+async function behind(): Promise<Served> {
+  const f = await served();
+  await f.growElsewhere();
+  f.stat(A);
+  await f.growElsewhere();
+  return f;
+}
+
+const RAISERS = {
+  GETATTR: (f: Served) => f.stat(B),
+  STATX: (f: Served) => f.ask(B, OP.STATX, f.ino, 0, 0, 0n, 0, 0),
+  LOOKUP: (f: Served) => f.ask(B, OP.LOOKUP, ROOT, 'f'),
+  LINK: (f: Served) => f.ask(B, OP.LINK, ROOT, 0, f.ino, 'g'),
+  SETATTR: (f: Served) => f.ask(B, OP.SETATTR, f.ino, SET_SIZE, 0, 0n, 50n, new Uint8Array(64)),
+  FALLOCATE: (f: Served) => f.ask(B, OP.FALLOCATE, f.ino, 0n, 0n, 50n, 0, 0),
+  'WRITE behind the end': (f: Served) => f.write(B, 50n),
+  'WRITE that appends': (f: Served) => f.write(B, 0n, O_APPEND),
+};
+
+for (const [what, raise] of Object.entries(RAISERS)) {
+  t.test(`${what} waits until the caller with a smaller size sleeps`, async (t) => {
+    const f = await behind();
+    const answer = raise(f);
+    t.equal(await answer(5), 'waits');
+    f.busy.clear();
+    t.not(await answer(1), 'waits');
+  });
+}
+
+t.test('or until it asks again', async (t) => {
+  for (const again of [(f: Served) => f.stat(A),
+    (f: Served) => f.ask(A, OP.READ, f.ino, 0n, 0n, 4096, 0, 0n, 0, 0)]) {
+    const f = await behind();
+    const answer = f.stat(B);
+    t.equal(await again(f)(), 0, 'nobody waits for its own answer');
+    t.equal(await answer(1), 0);
+  }
+});
+
+t.test('one that stays busy is waited for briefly, and once', async (t) => {
+  const f = await behind();
+  t.equal(await f.stat(B)(25), 0);
+  await f.growElsewhere();
+  t.equal(await f.stat(C)(), 0);
+});
+
+t.test('a WRITE goes on although there are ever new callers', async (t) => {
+  const f = await behind();
+  const answer = f.write(B, 0n, O_APPEND);
+  for (let tid = 100; tid < 170; tid++) {
+    f.busy.add(tid);
+    f.stat(tid);
+    await answer(1);
+  }
+  t.equal(await answer(), 0);
+});
+
+t.test('what cannot show a cleared page does not wait', async (t) => {
+  let f = await served();
+  await f.growElsewhere();
+  f.stat(A);
+  t.equal(await f.stat(B)(), 0, 'the same size');
+  t.equal(await f.write(B, 5n)(), 0, 'a write within it');
+  t.equal(await f.write(B, 50n, 0, WRITE_CACHE)(), 0, 'write-back');
+
+  f = await served();
+  for (const offset of [0n, 1n]) {
+    f.stat(A);
+    t.equal(await f.write(B, offset)(), 0, 'a file that grows on this mount');
+  }
+
+  f = await served();
+  await f.growElsewhere();
+  await f.write(B, 50n)();
+  f.stat(B);
+  await f.write(B, 60n)();
+  f.stat(A);
+  t.equal(await f.write(B, 90n)(), 0, 'also after it has grown elsewhere');
+
+  f = await served();
+  await f.growElsewhere();
+  f.stat(A, ROOT);
+  await f.growElsewhere();
+  t.equal(await f.stat(B, ROOT)(), 0, 'a directory');
+
+  f = await behind();
+  f.ask(0, OP.RELEASE, f.ino, 0n, O_WRONLY, 0, 0n);
+  t.equal(await f.stat(B)(), 0, 'a file that is closed');
+});
+
+t.test('procfs tells who is busy', async (t) => {
+  const kernel = kernelSizes('0:0');
+  const children = [spawn('sleep', ['60']), spawn('sh', ['-c', 'while :; do :; done'])];
+  const ended = Promise.all(children.map((child) => once(child, 'exit')));
+  t.teardown(() => { for (const child of children) child.kill(); });
+  const [sleeper = 0, spinner = 0] = children.map((child) => child.pid);
+  for (let nr = 0; nr < 1000 && await kernel.isBusy(sleeper); nr++) await sleep(10);
+  t.notOk(await kernel.isBusy(sleeper), 'not one that sleeps');
+  t.ok(await kernel.isBusy(spinner), 'one that computes');
+  for (const child of children) child.kill();
+  await ended;
+  t.notOk(await kernel.isBusy(spinner), 'not one that is gone');
+  t.notOk(await kernel.isBusy(0), 'nor one in a namespace that cannot be seen');
+});
