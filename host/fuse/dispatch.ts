@@ -126,7 +126,6 @@ export class Dispatcher {
     this.on(OP.RENAME, (r) => this.rename(r, 8, 0));
     this.on(OP.RENAME2, (r) => this.rename(r, 16, r.u32(8)));
     this.on(OP.LINK, (r) => {
-      this.newSizes.requireDone(r, this.nodes.get(r.node(0)));
       vfs.link(op(r), r, r.node(0), r.nodeid, nameAt(r, 8), r.entry);
       return this.replyCreated(r);
     });
@@ -234,7 +233,7 @@ export class Dispatcher {
       this.vfs.lookup(op(r), r, dir, name, r.entry);
       if (r.entry.ino === 0) return this.replyNegative(r, dir);
     }
-    this.newSizes.requireDone(r, this.nodes.get(r.entry.ino), r.entry.attr.size);
+    this.newSizes.beforeAnswer(r, this.nodes.get(r.entry.ino), r.entry.attr.size);
     return this.replyEntry(r, this.putEntry(r, dir, r.entry));
   }
 
@@ -331,7 +330,7 @@ export class Dispatcher {
   /** Fills `r.entry` with attributes that can be answered now. @throws Wait */
   private getattr(r: Request): void {
     this.vfs.getattr(op(r), r, r.nodeid, r.entry);
-    this.newSizes.requireDone(r, this.nodes.get(r.nodeid), r.entry.attr.size);
+    this.newSizes.beforeAnswer(r, this.nodes.get(r.nodeid), r.entry.attr.size);
   }
 
   private replyAttr(r: Request): Done {
@@ -345,7 +344,7 @@ export class Dispatcher {
     checked(r.set.size);
     if ((r.set.valid & SET_FH) === 0) r.set.fh = 0;
     const node = this.nodes.get(r.nodeid);
-    this.newSizes.requireDone(r, node);
+    this.newSizes.beforeChange(op(r), r, node);
     if (node !== undefined && node.pages.length > 0) this.ends.requireWhole(op(r), r, node);
     const moving = this.vfs.setattr(op(r), r, r.nodeid, r.set, r.entry);
     return moving === undefined ? this.replySet(r) : moving.then(() => this.replySet(r));
@@ -533,7 +532,8 @@ export class Dispatcher {
     const buffered = this.drain.isBuffered(r);
     // not those that keep pages locked, for which a caller may be waiting
     if (!write.cached && !buffered) {
-      this.newSizes.requireDone(r, node, write.append ? undefined : addPos(offset, data.length));
+      const end = write.append ? undefined : addPos(offset, data.length);
+      this.newSizes.beforeChange(op(r), r, node, end);
     }
     if (node !== undefined && range !== null && (!buffered || this.lockedLate(r))) {
       this.cleanMapped(r, node, range);
@@ -543,7 +543,7 @@ export class Dispatcher {
     const reply = (n: number): Done => {
       if (node !== undefined && !write.cached && !r.replied) {
         this.ends.wrote(node, offset, write.writtenAt, n);
-        this.newSizes.wrote(node, addPos(write.writtenAt, n));
+        this.newSizes.wrote(node, write, n);
       }
       if (write.append) node?.late?.wrote(bytesOf(write.writtenAt, n));
       const answer = (): Done => (buffered && node !== undefined
@@ -582,7 +582,7 @@ export class Dispatcher {
     const [offset, len, mode] = [checked(r.pos(8)), checked(r.pos(16)), r.u32(24)];
     // whose size it may change
     const node = mode === 0 ? this.nodes.get(r.nodeid) : undefined;
-    this.newSizes.requireDone(r, node);
+    this.newSizes.beforeChange(op(r), r, node);
     if (node !== undefined) this.ends.requireWhole(op(r), r, node);
     this.dropPrivileges(r);
     const moving = this.vfs.fallocate(op(r), r, r.nodeid, r.u64(0), mode, offset, len);

@@ -41,6 +41,9 @@ export interface Hold extends Range {
   release(): void;
 }
 
+/** By thread, its last answer: an object, because sizes can be equal. */
+export type Callers = Map<number, { readonly size: BytePos }>;
+
 /** What most nodes have of everything: there can be many nodes. */
 export const NONE: readonly never[] = [];
 
@@ -75,7 +78,7 @@ export class Node {
   /** That is another mount's, and may be new to the kernel. */
   resized = false;
   /** Threads that were answered such a size while the file was open. */
-  callers: Map<number, BytePos> | null = null;
+  callers: Callers | null = null;
   /** Where the kernel does not wait for write-back; every copy on its way holds a handle open. */
   late: LateCopies | null = null;
   /** Attributes without links were given. */

@@ -107,7 +107,7 @@ export class FuseSession {
     });
     const sizes = parts.sizes ?? UNSEEN;
     const dispatcher = new Dispatcher(this.channel, vfs, this.nodes, parts.caching, drain,
-      new FileEnds(vfs, drain, sizes, parts.clock), new NewSizes(sizes, parts.clock),
+      new FileEnds(vfs, drain, sizes, parts.clock), new NewSizes(vfs, sizes, parts.clock),
       { nameCaching: opts.nameCaching ?? true });
     this.drain = drain;
     this.counters = this.channel.counters;

@@ -84,7 +84,6 @@ const RAISERS = {
   GETATTR: (f: Served) => f.stat(B),
   STATX: (f: Served) => f.ask(B, OP.STATX, f.ino, 0, 0, 0n, 0, 0),
   LOOKUP: (f: Served) => f.ask(B, OP.LOOKUP, ROOT, 'f'),
-  LINK: (f: Served) => f.ask(B, OP.LINK, ROOT, 0, f.ino, 'g'),
   SETATTR: (f: Served) => f.ask(B, OP.SETATTR, f.ino, SET_SIZE, 0, 0n, 50n, new Uint8Array(64)),
   FALLOCATE: (f: Served) => f.ask(B, OP.FALLOCATE, f.ino, 0n, 0n, 50n, 0, 0),
   'WRITE behind the end': (f: Served) => f.write(B, 50n),
