@@ -110,6 +110,32 @@ t.test('or until it asks again', async (t) => {
   }
 });
 
+t.test('also if it is answered the same size', async (t) => {
+  const f = await served();
+  await f.growElsewhere();
+  f.stat(A);
+  const answer = f.write(B, 10n);
+  t.equal(await answer(), 'waits');
+  f.stat(A);
+  t.equal(await answer(1), 0);
+});
+
+t.test('after a misplaced append the true size is new to the kernel', async (t) => {
+  const f = await served();
+  await f.write(B, 5n, O_APPEND)();
+  f.stat(A);
+  await f.growElsewhere();
+  t.equal(await f.stat(B)(), 'waits');
+});
+
+t.test('no answer waits while READs may be waiting for it', async (t) => {
+  const f = await served();
+  await f.write(B, 500n, O_APPEND)();
+  f.stat(A);
+  await f.growElsewhere();
+  t.equal(await f.stat(B)(), 0, 'the kernel has 501 bytes, the file 10');
+});
+
 t.test('one that stays busy is waited for briefly, and once', async (t) => {
   const f = await behind();
   t.equal(await f.stat(B)(25), 0);
