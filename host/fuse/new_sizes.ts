@@ -1,10 +1,10 @@
 /**
  * Callers that have been answered a new size, and may not be done with it.
  *
- * Such a caller sets the kernel's size, clears the last page from there on, and drops it. In between
- * it can be off the processor, or wait for the page while a READ waits for the cluster lock: then it
- * clears what has been appended since. Nobody sees that while the kernel's size is still the one
- * that it has set, so a larger one waits:
+ * Such a caller sets the kernel's size, clears the last page from there on, and drops it. In
+ * between it can be off the processor, or wait for the page while a READ waits for the cluster
+ * lock: then it clears what has been appended since. Nobody sees that while the kernel's size is
+ * still the one that it has set, so a larger one waits:
  *
  *   A is answered 100, sets the size, waits for the page ........ clears it, drops it, is done
  *                     another mount appends; B asks, and waits .............................. 110
@@ -12,7 +12,8 @@
  * A caller is done when it asks again, sleeps or is gone. One that computes looks like one that is
  * not done, so a request waits once and briefly, and no caller is waited for twice. Only open files
  * that another mount has resized are concerned, and not while the kernel's size may be too large:
- * READs wait for an answer then (`file_ends.ts`), and callers for them. Source: docs/decisions/0024.
+ * READs wait for an answer then (`file_ends.ts`), and callers for them.
+ * Source: docs/decisions/0024.
  */
 import type { BytePos } from '../core/bytepos.js';
 import { addPos } from '../core/bytepos.js';
@@ -34,7 +35,7 @@ export class NewSizes {
   constructor(private readonly vfs: VfsOps, private readonly kernel: KernelSizes,
     private readonly clock: Clock) {}
 
-  /** The caller is answered attributes. Of several with a new size, any may be the one to set it. */
+  /** The caller is answered attributes. Of several with a new size, any may set it. */
   answered(r: Request, node: Node, { mode, size }: Attr): void {
     if (node.mayHaveGrown && size !== node.sizeGiven) node.resized = (mode & S_IFMT) === S_IFREG;
     node.sizeGiven = size;
