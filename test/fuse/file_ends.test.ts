@@ -3,46 +3,29 @@
  * of events that a real one (`coherence/ends`) has only by chance.
  */
 import t from 'tap';
-import { MemFs, memCaching, memOps } from '../../bench/macro/memfs.js';
 import { SET_SIZE } from '../../host/fs/vfs.js';
-import { NOTIFY, OP, O_APPEND, getNodeId } from '../../host/fuse/protocol.js';
-import { FuseSession } from '../../host/fuse/session.js';
-import { MODE_NULL, MODE_WRITE } from '../../host/mount/op.js';
-import { SimClock } from '../lib/simclock.js';
-import { SimDevice, body } from './simdevice.js';
+import { NOTIFY, OP, O_APPEND } from '../../host/fuse/protocol.js';
+import type { body } from './simdevice.js';
+import { O_WRONLY, simSession } from './simsession.js';
 
 const PAGE = 4096;
-const O_WRONLY = 1;
+const TID = 4242;
 
 /** A served file of 100 bytes. `kernel.size` null: the caller cannot be looked at. */
 async function served() {
-  const [device, clock, vfs] = [new SimDevice(), new SimClock(), new MemFs()];
-  const kernel = { size: 100n as bigint | null, looks: 0, refreshes: 0, busy: new Set<number>() };
-  const isBusy = (tid: number) => Promise.resolve(kernel.busy.has(tid));
+  const kernel = { size: 100n as bigint | null, looks: 0, refreshes: 0 };
   const refresh = () => new Promise(() => { kernel.refreshes++; });
   const look = () => {
     kernel.looks++;
     return Promise.resolve(kernel.size === null ? null : { size: kernel.size, refresh });
   };
-  const session = new FuseSession(
-    { device, clock, vfs, ops: memOps, caching: memCaching, sizes: { look, isBusy },
-      isDying: () => false },
-    { end: () => undefined, fatal: (m) => { t.fail(m); }, log: (m) => { t.fail(m); } });
-  session.start();
-  device.request(OP.INIT, 2, 0, body(7, 45, 131072, 0xffffffff, 0xffffffff, new Uint8Array(44)));
-  await session.agreed();
-  device.answer();
-  device.request(OP.CREATE, 4, 1, body(O_WRONLY, 0o100644, 0, 0, 'f'));
-  const entry = device.answer().body;
-  const ino = getNodeId(new DataView(entry.buffer, entry.byteOffset), 0);
-  let last = 4;
+  const { device, vfs, ino, send, lastUnique, loseLock } =
+    await simSession({ look, isBusy: () => Promise.resolve(false) });
   /** @returns what tells the length of the answer so much later, its error, or that it waits */
   const ask = (opcode: number, ...parts: Parameters<typeof body>) => {
-    const unique = last += 2;
-    device.request(opcode, unique, ino, body(...parts));
+    const answer = send(TID, opcode, ino, ...parts);
     return async (afterMs = 0) => {
-      await clock.advance(afterMs);
-      const reply = device.replies.find((r) => r.unique === unique);
+      const reply = await answer(afterMs);
       return reply === undefined ? 'waits' : reply.error || reply.body.length;
     };
   };
@@ -51,11 +34,10 @@ async function served() {
   write(0n, 100);
   device.notifications.length = 0;
   return {
-    device, kernel, vfs, write,
+    device, kernel, vfs, write, loseLock,
     read: () => ask(OP.READ, 0n, 0n, PAGE, 0, 0n, 0, 0),
     cut: (size: bigint) => ask(OP.SETATTR, SET_SIZE, 0, 0n, size, new Uint8Array(64)),
-    signal: () => ask(OP.INTERRUPT, BigInt(last)),
-    loseLock: () => session.drain.drain(0, MODE_WRITE, MODE_NULL),
+    signal: () => ask(OP.INTERRUPT, BigInt(lastUnique())),
     notified: () => device.notifications.splice(0).map((n) => n.code),
   };
 }

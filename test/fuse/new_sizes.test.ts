@@ -6,38 +6,22 @@ import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import t from 'tap';
-import { MemFs, memCaching, memOps } from '../../bench/macro/memfs.js';
 import { kernelSizes } from '../../host/env/kernel_size.js';
 import type { EntryOut } from '../../host/fs/vfs.js';
 import { SET_SIZE } from '../../host/fs/vfs.js';
-import { OP, O_APPEND, WRITE_CACHE, getNodeId } from '../../host/fuse/protocol.js';
-import { FuseSession } from '../../host/fuse/session.js';
-import { MODE_NULL, MODE_WRITE } from '../../host/mount/op.js';
-import { SimClock } from '../lib/simclock.js';
-import { SimDevice, body, requestBytes } from './simdevice.js';
+import { OP, O_APPEND, WRITE_CACHE } from '../../host/fuse/protocol.js';
+import { O_WRONLY, ROOT, simSession } from './simsession.js';
 
 const [A, B, C] = [11, 12, 13];
-const [ROOT, O_WRONLY] = [1, 1];
 
 /** An open file, in an open directory. A is busy. */
 async function served() {
-  const [device, clock, vfs] = [new SimDevice(), new SimClock(), new MemFs()];
   const busy = new Set([A]);
-  const sizes = {
-    look: () => Promise.resolve(null), isBusy: (tid: number) => Promise.resolve(busy.has(tid)),
-  };
-  const session = new FuseSession(
-    { device, clock, vfs, ops: memOps, caching: memCaching, sizes, isDying: () => false },
-    { end: () => undefined, fatal: (m) => { t.fail(m); }, log: (m) => { t.fail(m); } });
-  session.start();
-  device.request(OP.INIT, 2, 0, body(7, 45, 131072, 0xffffffff, 0xffffffff, new Uint8Array(44)));
-  await session.agreed();
-  device.request(OP.OPENDIR, 4, ROOT, body(0, 0));
-  device.replies.length = 0;
-  device.request(OP.CREATE, 6, ROOT, body(O_WRONLY, 0o100644, 0, 0, 'f'));
-  const entry = device.answer().body;
-  const ino = getNodeId(new DataView(entry.buffer, entry.byteOffset), 0);
-  let [last, grownBytes] = [6, 0];
+  const { device, vfs, ino, send, loseLock } = await simSession({
+    look: () => Promise.resolve(null), isBusy: (tid) => Promise.resolve(busy.has(tid)),
+  });
+  send(B, OP.OPENDIR, ROOT, 0, 0);
+  let grownBytes = 0;
   for (const name of ['getattr', 'lookup'] as const) {
     const plain = vfs[name].bind(vfs) as (...args: unknown[]) => void;
     Object.assign(vfs, { [name]: (...args: unknown[]) => {
@@ -47,23 +31,23 @@ async function served() {
     } });
   }
   /** @returns what tells so much later that the request waits, or its error */
-  const ask = (tid: number, opcode: number, nodeid: number, ...parts: Parameters<typeof body>) => {
-    const unique = last += 2;
-    const bytes = requestBytes(opcode, unique, nodeid, body(...parts));
-    new DataView(bytes.buffer).setUint32(32, tid, true);
-    device.raw(bytes);
-    return async (afterMs = 0) => {
-      await clock.advance(afterMs);
-      return device.replies.find((r) => r.unique === unique)?.error ?? 'waits';
-    };
+  const ask = (...request: Parameters<typeof send>) => {
+    const answer = send(...request);
+    return async (afterMs = 0) => (await answer(afterMs))?.error ?? 'waits';
   };
   return {
     busy, ino, ask,
+    cut: (tid: number, size: bigint) =>
+      ask(tid, OP.SETATTR, ino, SET_SIZE, 0, 0n, size, new Uint8Array(64)),
+    beginDrain: () => {
+      device.onNotify = () => new Promise(() => undefined);
+      void loseLock();
+    },
     stat: (tid: number, nodeid = ino) => ask(tid, OP.GETATTR, nodeid, 0, 0, 0n),
     write: (tid: number, offset: bigint, flags = 0, writeFlags = 0) =>
       ask(tid, OP.WRITE, ino, 0n, offset, 1, writeFlags, 0n, O_WRONLY | flags, 0, Buffer.from('x')),
     growElsewhere: async () => {
-      await session.drain.drain(0, MODE_WRITE, MODE_NULL);
+      await loseLock();
       grownBytes += 10;
     },
   };
@@ -84,7 +68,7 @@ const RAISERS = {
   GETATTR: (f: Served) => f.stat(B),
   STATX: (f: Served) => f.ask(B, OP.STATX, f.ino, 0, 0, 0n, 0, 0),
   LOOKUP: (f: Served) => f.ask(B, OP.LOOKUP, ROOT, 'f'),
-  SETATTR: (f: Served) => f.ask(B, OP.SETATTR, f.ino, SET_SIZE, 0, 0n, 50n, new Uint8Array(64)),
+  SETATTR: (f: Served) => f.cut(B, 50n),
   FALLOCATE: (f: Served) => f.ask(B, OP.FALLOCATE, f.ino, 0n, 0n, 50n, 0, 0),
   'WRITE behind the end': (f: Served) => f.write(B, 50n),
   'WRITE that appends': (f: Served) => f.write(B, 0n, O_APPEND),
@@ -96,7 +80,7 @@ for (const [what, raise] of Object.entries(RAISERS)) {
     const answer = raise(f);
     t.equal(await answer(5), 'waits');
     f.busy.clear();
-    t.not(await answer(1), 'waits');
+    t.equal(await answer(1), 0);
   });
 }
 
@@ -143,6 +127,24 @@ t.test('one that stays busy is waited for briefly, and once', async (t) => {
   t.equal(await f.stat(C)(), 0);
 });
 
+t.test('a size change that a drain needs does not wait', async (t) => {
+  const f = await behind();
+  f.stat(C, ROOT);
+  f.beginDrain();
+  t.equal(await f.cut(B, 50n)(), 0);
+});
+
+t.test('of many callers the first is forgotten', async (t) => {
+  for (const [others, want] of [[63, 'waits'], [64, 0]] as const) {
+    const f = await served();
+    await f.growElsewhere();
+    f.stat(A);
+    for (let nr = 0; nr < others; nr++) f.stat(100 + nr);
+    await f.growElsewhere();
+    t.equal(await f.stat(B)(), want, `after ${others} others`);
+  }
+});
+
 t.test('a WRITE goes on although there are ever new callers', async (t) => {
   const f = await behind();
   const answer = f.write(B, 0n, O_APPEND);
@@ -167,6 +169,8 @@ t.test('what cannot show a cleared page does not wait', async (t) => {
     f.stat(A);
     t.equal(await f.write(B, offset)(), 0, 'a file that grows on this mount');
   }
+  f.cut(A, 40n);
+  t.equal(await f.write(B, 40n)(), 0, 'also by a size change');
 
   f = await served();
   await f.growElsewhere();

@@ -1,0 +1,46 @@
+/**
+ * A session over the file system in memory, with a simulated device and clock and one open file:
+ * for tests that decide what the kernel has and does.
+ */
+import t from 'tap';
+import { MemFs, memCaching, memOps } from '../../bench/macro/memfs.js';
+import type { KernelSizes } from '../../host/env/kernel_size.js';
+import { OP, getNodeId } from '../../host/fuse/protocol.js';
+import { FuseSession } from '../../host/fuse/session.js';
+import { MODE_NULL, MODE_WRITE } from '../../host/mount/op.js';
+import { SimClock } from '../lib/simclock.js';
+import { SimDevice, body, requestBytes } from './simdevice.js';
+
+export const [ROOT, O_WRONLY] = [1, 1];
+
+/** The file is `f` in the root, and empty. */
+export async function simSession(sizes: KernelSizes) {
+  const [device, clock, vfs] = [new SimDevice(), new SimClock(), new MemFs()];
+  const session = new FuseSession(
+    { device, clock, vfs, ops: memOps, caching: memCaching, sizes, isDying: () => false },
+    { end: () => undefined, fatal: (m) => { t.fail(m); }, log: (m) => { t.fail(m); } });
+  session.start();
+  device.request(OP.INIT, 2, 0, body(7, 45, 131072, 0xffffffff, 0xffffffff, new Uint8Array(44)));
+  await session.agreed();
+  device.answer();
+  device.request(OP.CREATE, 4, ROOT, body(O_WRONLY, 0o100644, 0, 0, 'f'));
+  const entry = device.answer().body;
+  let last = 4;
+  return {
+    device, vfs,
+    ino: getNodeId(new DataView(entry.buffer, entry.byteOffset), 0),
+    lastUnique: () => last,
+    loseLock: () => session.drain.drain(0, MODE_WRITE, MODE_NULL),
+    /** @returns what tells the answer so much later, if there is one */
+    send: (tid: number, opcode: number, nodeid: number, ...parts: Parameters<typeof body>) => {
+      const unique = last += 2;
+      const bytes = requestBytes(opcode, unique, nodeid, body(...parts));
+      new DataView(bytes.buffer).setUint32(32, tid, true);
+      device.raw(bytes);
+      return async (afterMs: number) => {
+        await clock.advance(afterMs);
+        return device.replies.find((r) => r.unique === unique);
+      };
+    },
+  };
+}
