@@ -15,6 +15,7 @@ import type { ErrnoName } from '../observe/errors.js';
 import { ERRNO } from '../observe/errors.js';
 import type { MountInfo } from '../env/rundir.js';
 import { daemonRuns } from '../env/rundir.js';
+import { programUrl } from '../env/paths.js';
 
 export interface DaemonConfig {
   dataDevice: string;
@@ -51,7 +52,7 @@ interface Report {
 
 /** @returns the mount once it serves. @throws what the daemon failed with */
 export async function startDaemon(clock: Clock, cfg: DaemonConfig): Promise<StartedMount> {
-  const main = fileURLToPath(new URL('./daemon_main.js', import.meta.url));
+  const main = fileURLToPath(programUrl('cli/daemon_main.js'));
   const log = cfg.logPath === null ? 'inherit' : fs.openSync(cfg.logPath, 'a');
   const child = spawn(process.execPath, [main, JSON.stringify(cfg)], {
     detached: true,

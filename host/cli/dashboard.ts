@@ -10,6 +10,7 @@ import { readControl } from '../env/control_access.js';
 import type { Random } from '../env/random.js';
 import type { MountInfo } from '../env/rundir.js';
 import { controlDirOf, listMounts, mountAt } from '../env/rundir.js';
+import { packageUrl } from '../env/paths.js';
 import { errnoError } from '../observe/errors.js';
 import type { Answer } from './cluster_view.js';
 import { CLUSTER_FILES } from './cluster_view.js';
@@ -26,8 +27,8 @@ const TOKEN_BYTES = 16;
 const PORT_MAX = 65535;
 /** So long the others wait for the answer of one. */
 const ANSWER_LIMIT_MS = 1500;
-/** Where scripts/bundle.js puts the page; the same from here and from a bundled program. */
-export const PAGE_FOLDER = new URL('../../program/page/', import.meta.url);
+/** Where scripts/bundle.js puts the page. */
+export const PAGE_FOLDER = packageUrl('dist/program/page/');
 
 function newToken(random: Random): string {
   return Buffer.from(random.bytes(TOKEN_BYTES)).toString('hex');

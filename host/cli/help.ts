@@ -5,15 +5,15 @@
  * Spec: cli.md 1.1.
  */
 import { readFileSync } from 'node:fs';
+import { packageUrl } from '../env/paths.js';
 import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN } from '../core/format.js';
 import { GROUPS } from './command.js';
 import type { CommandSpec, OptionSpec } from './command.js';
 
 const OPTION_COLUMN = 32;
 
-/** Of the package that this file belongs to: bundled or not, it lies three folders up. */
 export function packageVersion(): string {
-  const file = new URL('../../../package.json', import.meta.url);
+  const file = packageUrl('package.json');
   return (JSON.parse(readFileSync(file, 'utf8')) as { version: string }).version;
 }
 

@@ -15,6 +15,7 @@
 import * as fs from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { packageUrl, programUrl } from '../env/paths.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { strerror } from '../observe/strerror.js';
 import type { Args, CommandIo, CommandSpec } from './command.js';
@@ -55,13 +56,9 @@ function quoted(text: string): string {
   return `'${text.replaceAll('\'', '\'\\\'\'')}'`;
 }
 
-/** A program of the package; all lie in one folder. */
+/** The path of one of the package's commands. */
 function program(name: string): string {
-  return fileURLToPath(new URL(`./${name}.js`, import.meta.url));
-}
-
-function packaged(path: string): URL {
-  return new URL(`../../../${path}`, import.meta.url);
+  return fileURLToPath(programUrl(`cli/${name}.js`));
 }
 
 /** Starts a program; `before` may do without it. */
@@ -84,9 +81,9 @@ interface Made {
 async function filesFor(p: Places): Promise<Made[]> {
   const helper = (name: string, text: string): Made =>
     ({ path: join(p.sbin, name), text, mode: 0o755 });
-  const unit = fs.readFileSync(packaged(`packaging/${UNIT}`), 'utf8').replace(UNIT_PROGRAM,
+  const unit = fs.readFileSync(packageUrl(`packaging/${UNIT}`), 'utf8').replace(UNIT_PROGRAM,
     () => `ExecStart="${process.execPath}" "${program('scoutfs-fenced')}"`.replaceAll('%', '%%'));
-  const pages = fs.readdirSync(packaged('docs/man')).filter((name) => name.endsWith('.8'));
+  const pages = fs.readdirSync(packageUrl('docs/man')).filter((name) => name.endsWith('.8'));
   return [
     helper('mount.scoutfs', starter('mount.scoutfs')),
     helper('mount.fuse.scoutfs', starter('mount.scoutfs')),
@@ -94,7 +91,7 @@ async function filesFor(p: Places): Promise<Made[]> {
     helper('umount.fuse', starter('umount.fuse.scoutfs', WITHOUT_MOUNTS + WITHOUT_NODE)),
     { path: join(p.units, UNIT), text: `# ${MARK}\n${unit}`, mode: 0o644 },
     ...pages.map((name) => ({ path: join(p.share, 'man/man8', name), mode: 0o644,
-      text: fs.readFileSync(packaged(`docs/man/${name}`), 'utf8') })),
+      text: fs.readFileSync(packageUrl(`docs/man/${name}`), 'utf8') })),
     ...await Promise.all(SHELLS.map(async (shell) => ({ path: join(p.share, COMPLETIONS[shell]),
       mode: 0o644, text: await completionScript(shell) }))),
   ];

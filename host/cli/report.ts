@@ -21,6 +21,7 @@ import { WARNING } from '../disk/advice.js';
 import { timeText } from '../env/clock.js';
 import { readControl } from '../env/control_access.js';
 import { controlDirOf } from '../env/rundir.js';
+import { programUrl } from '../env/paths.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { strerror } from '../observe/strerror.js';
 import type { Args, CommandIo, CommandSpec } from './command.js';
@@ -148,7 +149,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     const facts = await gather(io.env, {});
     const isOpen = args.flag('names');
     const files = new Files(isOpen ? (text) => text
-      : redactor(facts, dirname(fileURLToPath(import.meta.url))));
+      : redactor(facts, dirname(fileURLToPath(programUrl('cli/scoutfs.js')))));
     await addAll(facts, files);
     files.texts.set('README', README + (isOpen ? '' : WITHOUT_NAMES));
     const time = timeText(io.env.clock.now()).replace(/[-:]/g, '').replace(' ', '-');

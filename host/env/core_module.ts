@@ -2,12 +2,13 @@
  * The compiled core, from the package's build folder.
  */
 import { readFileSync } from 'node:fs';
+import { packageUrl } from './paths.js';
 
 let bytes: Uint8Array | null = null;
 
 /** The bytes of core.wasm, read once per process. @throws ENOENT when it was not built */
 export function coreModuleBytes(): Uint8Array {
-  bytes ??= readFileSync(new URL('../../../build/core.wasm', import.meta.url));
+  bytes ??= readFileSync(packageUrl('build/core.wasm'));
   return bytes;
 }
 

@@ -10,6 +10,7 @@ import type { Env } from '../env/env.js';
 import type { Endpoint } from '../env/net.js';
 import type { Thread } from '../env/thread.js';
 import { prepareThread } from '../env/thread.js';
+import { programUrl } from '../env/paths.js';
 import type { Log, LogLevel } from '../observe/log.js';
 import { ScoutfsError } from '../observe/errors.js';
 import type { TriggerName } from '../observe/triggers.js';
@@ -46,7 +47,7 @@ const GONE: MemberState = {
   text: 'role 0 (follower)\n', counters: new Float64Array(0), clients: 0, armed: [],
 };
 
-const WORKER = new URL('./worker.js', import.meta.url);
+const WORKER = programUrl('server/worker.js');
 
 function revived(e: PlainError): ScoutfsError {
   return new ScoutfsError(e.code, e.errno, { message: e.message });

@@ -6,6 +6,7 @@
  */
 import type { Env } from '../env/env.js';
 import type { Thread } from '../env/thread.js';
+import { programUrl } from '../env/paths.js';
 import { LogMergeComplete, LogMergeRequest, SrchCompact } from '../core/format.js';
 import { decode, encode } from '../net/messages.js';
 import type { Volume } from './volume.js';
@@ -90,7 +91,7 @@ export class MergeThread {
       metaPath: metaDevice.path, fsid: sb.hdr.fsid, memoryBytes: this.vol.memory.mergeBytes,
     };
     const thread = this.env.startThread<WorkRequest, WorkAnswer>(
-      new URL('./merge_main.js', import.meta.url), data);
+      programUrl('super/merge_main.js'), data);
     thread.onMessage((answer) => { this.waiting.shift()?.resolve(answer); });
     thread.onEnd((error) => {
       if (this.thread === thread) this.thread = null;

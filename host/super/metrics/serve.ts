@@ -9,6 +9,7 @@ import type { Clock, TimerHandle } from '../../env/clock.js';
 import type { Env } from '../../env/env.js';
 import { httpAddressText } from '../../env/http_address.js';
 import type { Thread } from '../../env/thread.js';
+import { programUrl } from '../../env/paths.js';
 import type { FuseSession } from '../../fuse/session.js';
 import type { MountOptions } from '../../mount/options.js';
 import { asScoutfsError } from '../../observe/errors.js';
@@ -91,7 +92,7 @@ export class MetricsThread {
       at, file, labels: { fsid: hex16(of.fsid), mountpoint: of.dir },
     };
     const thread = env.startThread<ToMetrics, FromMetrics>(
-      new URL('./metrics_main.js', import.meta.url), data);
+      programUrl('super/metrics/metrics_main.js'), data);
     mount.measure();
     const ended = new Promise<void>((resolve) => {
       thread.onEnd((error) => {
