@@ -8,7 +8,7 @@
  * passed over, as other file systems do with what they cannot change.
  */
 import type { Clock } from '../env/clock.js';
-import { onlyReads } from '../env/device_writers.js';
+import { onlyReads } from '../env/device/writers.js';
 import { realMountPoint, remountFuse } from '../env/fuse-mount.js';
 import { listed, usersOf } from '../env/mount_users.js';
 import { mountAt } from '../env/rundir.js';

@@ -2,7 +2,7 @@
  * Opens devices for a command and closes them whatever happens.
  */
 import type { Device, OpenDeviceOptions } from '../env/device.js';
-import { deviceId } from '../env/device_writers.js';
+import { deviceId } from '../env/device/writers.js';
 import type { Env } from '../env/env.js';
 import { errnoError } from '../observe/errors.js';
 

@@ -14,9 +14,9 @@ import { constants as fsConstants, promises as fsp } from 'node:fs';
 import * as fs from 'node:fs';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { strerrorNr } from '../observe/strerror.js';
-import { inUse, takeAlone } from './device_claim.js';
-import type { LoopReads } from './loop_reads.js';
-import { loopReads } from './loop_reads.js';
+import { inUse, takeAlone } from './device/claim.js';
+import type { LoopReads } from './device/aio_reads.js';
+import { loopReads } from './device/aio_reads.js';
 
 /** Alignment and unit of all device I/O, in bytes. */
 export const DEVICE_UNIT_BYTES = 4096;
@@ -61,11 +61,11 @@ Promise<void> {
 
 export interface OpenDeviceOptions {
   readOnly?: boolean;
-  /** Nobody else of this host may use it: EBUSY with who does (device_claim.ts). */
+  /** Nobody else of this host may use it: EBUSY with who does (claim.ts). */
   exclusive?: boolean;
   /** Try O_DIRECT first; default true. */
   direct?: boolean;
-  /** For many small reads by a thread that lives as long as its process (loop_reads.ts). */
+  /** For many small reads by a thread that lives as long as its process (aio_reads.ts). */
   loopReads?: boolean;
 }
 

@@ -9,7 +9,7 @@ import { realClock } from './clock.js';
 import type { Device, OpenDeviceOptions } from './device.js';
 import { openDevice } from './device.js';
 import { groupsOf, hasCapability } from './caps.js';
-import { processLedger } from './flush_ledger.js';
+import { processLedger } from './device/flush_ledger.js';
 import type { LocalMounts } from './local_mounts.js';
 import { hostMounts } from './local_mounts.js';
 import type { Net } from './net.js';

@@ -6,7 +6,7 @@
  * Source: recovery.md 3.
  */
 import type { Clock } from './clock.js';
-import { deviceWriters, isSameDevice } from './device_writers.js';
+import { deviceWriters, isSameDevice } from './device/writers.js';
 import { isLocalAddr } from './host_addr.js';
 import type { MountInfo } from './rundir.js';
 import { hiddenMounts, innermostPid } from './pid_view.js';

@@ -4,13 +4,13 @@
  * A pid means nothing in another PID namespace (pid_namespaces(7)): the daemons of other
  * containers are invisible, and those of containers below ours have other numbers here. /proc may
  * also hide the processes of other users. But the locks that mounts have on their devices
- * (device_locks.ts) are listed for the whole host: one that nobody visible holds is that of a
+ * (locks.ts) are listed for the whole host: one that nobody visible holds is that of a
  * daemon that cannot be seen.
  */
 import * as fs from 'node:fs';
-import type { ListedUse } from './device_locks.js';
-import { listUses, usesIn } from './device_locks.js';
-import { descriptors } from './device_users.js';
+import type { ListedUse } from './device/locks.js';
+import { listUses, usesIn } from './device/locks.js';
+import { descriptors } from './device/users.js';
 
 /** The PID namespace that the kernel starts with. */
 const INITIAL_PIDS = 'pid:[4026531836]';

@@ -28,7 +28,7 @@ import { unmountFuse } from './fuse-mount.js';
 import type { Connection, MountEntry } from './mount_table.js';
 import { isHeld, mountOn, mountTable } from './mount_table.js';
 import { readSafe } from './proc.js';
-import { takeDevice } from './device_locks.js';
+import { takeDevice } from './device/locks.js';
 import { sendSignal } from './signal.js';
 
 const DEFAULT_ROOT = '/run/scoutfs';

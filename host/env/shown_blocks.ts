@@ -13,7 +13,7 @@
  */
 import type { Clock } from './clock.js';
 import type { Device } from './device.js';
-import { WatchedDevice } from './watched_device.js';
+import { WatchedDevice } from './device/watched_device.js';
 
 /** Blocks that fit. */
 export const SHOWN_MAX = 8;

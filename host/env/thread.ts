@@ -10,8 +10,8 @@
 import { MessageChannel, Worker, isMainThread, parentPort, receiveMessageOnPort, workerData,
 } from 'node:worker_threads';
 import type { MessagePort } from 'node:worker_threads';
-import type { ThreadStart } from './flush_ledger.js';
-import { processLedger } from './flush_ledger.js';
+import type { ThreadStart } from './device/flush_ledger.js';
+import { processLedger } from './device/flush_ledger.js';
 
 /** The creator's end of a thread. */
 export interface Thread<In, Out> {

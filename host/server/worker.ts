@@ -9,7 +9,7 @@ import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
 import { realEnv } from '../env/env.js';
 import { SeeingDevice } from '../env/shown_blocks.js';
-import { WatchedDevice, devicePending } from '../env/watched_device.js';
+import { WatchedDevice, devicePending } from '../env/device/watched_device.js';
 import type { Net } from '../env/net.js';
 import { endpointString } from '../env/net.js';
 import { onlyFrom } from '../env/peer_networks.js';

@@ -19,7 +19,7 @@ import { readMetaSuper, readOfflineSuper } from '../disk/super.js';
 import type { Env } from '../env/env.js';
 import { DataBuffer } from '../env/data_buffer.js';
 import { ShownBlocks } from '../env/shown_blocks.js';
-import { devicePending } from '../env/watched_device.js';
+import { devicePending } from '../env/device/watched_device.js';
 import { callerFile } from '../env/caller_file.js';
 import { CallerMemory } from '../env/caller_mem.js';
 import { onlyFrom } from '../env/peer_networks.js';

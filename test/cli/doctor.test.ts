@@ -14,7 +14,7 @@ import { redactor } from '../../host/cli/doctor/redact.js';
 import * as F from '../../host/core/format.js';
 import { slotArray } from '../../host/disk/quorum_slots.js';
 import { viewOf } from '../../host/disk/block.js';
-import type { DeviceLook } from '../../host/env/device_look.js';
+import type { DeviceLook } from '../../host/env/device/probe.js';
 import { systemWith } from '../../host/env/system_files.js';
 import { tempDir } from '../lib/shared.js';
 

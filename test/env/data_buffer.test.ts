@@ -6,7 +6,7 @@
 import t from 'tap';
 import type { Test } from 'tap';
 import { DataBuffer, FLUSH_AT_BYTES } from '../../host/env/data_buffer.js';
-import { FlushLedger } from '../../host/env/flush_ledger.js';
+import { FlushLedger } from '../../host/env/device/flush_ledger.js';
 import type { Fate } from '../../host/env/sim_device.js';
 import { SimDevice } from '../../host/env/sim_device.js';
 import { asScoutfsError } from '../../host/observe/errors.js';

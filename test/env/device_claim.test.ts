@@ -7,8 +7,8 @@ import { join } from 'node:path';
 import t from 'tap';
 import { realClock } from '../../host/env/clock.js';
 import { openDevice } from '../../host/env/device.js';
-import { DeviceClaim, findTwin } from '../../host/env/device_claim.js';
-import { hasLock, listUses, usesIn } from '../../host/env/device_locks.js';
+import { DeviceClaim, findTwin } from '../../host/env/device/claim.js';
+import { hasLock, listUses, usesIn } from '../../host/env/device/locks.js';
 import { tempDir } from '../lib/shared.js';
 
 const { dir, remove } = tempDir('scoutfs-claim');

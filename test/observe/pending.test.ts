@@ -3,7 +3,7 @@
  * waits for long.
  */
 import t from 'tap';
-import { WatchedDevice, devicePending } from '../../host/env/watched_device.js';
+import { WatchedDevice, devicePending } from '../../host/env/device/watched_device.js';
 import { makeLog } from '../../host/observe/log.js';
 import { parsePending, pendingLine } from '../../host/observe/pending.js';
 import type { Pending } from '../../host/observe/pending.js';

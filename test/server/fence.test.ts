@@ -7,7 +7,7 @@ import { once } from 'node:events';
 import { join } from 'node:path';
 import type { Readable } from 'node:stream';
 import t from 'tap';
-import { deviceWriters } from '../../host/env/device_writers.js';
+import { deviceWriters } from '../../host/env/device/writers.js';
 import type { LocalMounts } from '../../host/env/local_mounts.js';
 import { hostMounts } from '../../host/env/local_mounts.js';
 import { FenceRequests, localFenceAgent } from '../../host/server/fence.js';

@@ -7,13 +7,13 @@
  *
  * What does not answer is a fact too. What this user may not see stays empty.
  */
-import { lookAtDevice, SeenDevice } from '../../env/device_look.js';
-import type { DeviceLook } from '../../env/device_look.js';
+import { lookAtDevice, SeenDevice } from '../../env/device/probe.js';
+import type { DeviceLook } from '../../env/device/probe.js';
 import { runBounded } from '../../env/bounded.js';
 import { timeText } from '../../env/clock.js';
 import { CONTROL_TIMEOUT_MS, readControl } from '../../env/control_access.js';
-import { processText } from '../../env/device_users.js';
-import { deviceId, deviceWriters } from '../../env/device_writers.js';
+import { processText } from '../../env/device/users.js';
+import { deviceId, deviceWriters } from '../../env/device/writers.js';
 import type { Env } from '../../env/env.js';
 import { realMountPoint } from '../../env/fuse-mount.js';
 import type { MountEntry } from '../../env/mount_table.js';

@@ -4,7 +4,7 @@
  * Facts are gathered first (facts.ts), each by something that comes to an end; a check is a
  * plain function of them. So a check never waits, and each trouble can be prepared.
  */
-import type { DeviceLook } from '../../env/device_look.js';
+import type { DeviceLook } from '../../env/device/probe.js';
 import type { SystemFiles } from '../../env/system_files.js';
 import type { SuperBlock } from '../../core/format.js';
 import type { Answer, Cluster } from '../cluster_view.js';

@@ -9,7 +9,7 @@
  *     reach each other's processes: it lasts until the last of them has ended, without a gap;
  *   - a mount that sees none of the others (in a PID namespace of its own) tries again and
  *     again to make the claim itself, and has it soon after they have gone;
- *   - locks (device_locks.ts) tell a claim of this volume from everybody else's, and keep our
+ *   - locks (locks.ts) tell a claim of this volume from everybody else's, and keep our
  *     own commands away from image files, for which O_EXCL means nothing, from the file
  *     below a loop device, and from a device whose claim is just being handed on.
  *
@@ -17,13 +17,13 @@
  */
 import { constants } from 'node:fs';
 import * as fs from 'node:fs';
-import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
-import type { Clock, TimerHandle } from './clock.js';
-import type { DeviceUse, ListedUse } from './device_locks.js';
+import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
+import type { Clock, TimerHandle } from '../clock.js';
+import type { DeviceUse, ListedUse } from './locks.js';
 import {
   isSameVolume, listUses, shareDescriptor, shareDevice, takeDevice, usesIn,
-} from './device_locks.js';
-import { descriptors, processText, userText } from './device_users.js';
+} from './locks.js';
+import { descriptors, processText, userText } from './users.js';
 
 /** How long a claim of somebody unknown may last: one of ours that is being made or given up. */
 const UNKNOWN_MAX_MS = 3000;

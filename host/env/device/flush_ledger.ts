@@ -16,10 +16,10 @@
  * which costs a repetition. Other processes of the host, and other hosts, are not told.
  */
 import { isMainThread, workerData } from 'node:worker_threads';
-import type { Clock } from './clock.js';
-import type { Device } from './device.js';
-import { writeParts } from './device.js';
-import { errnoError } from '../observe/errors.js';
+import type { Clock } from '../clock.js';
+import type { Device } from '../device.js';
+import { writeParts } from '../device.js';
+import { errnoError } from '../../observe/errors.js';
 
 const DEVICES = 64;
 /** The last place is shared by all further threads. */

@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import t from 'tap';
 import type { Device } from '../../host/env/device.js';
 import { alignedMemory, openDevice } from '../../host/env/device.js';
-import { loopReads } from '../../host/env/loop_reads.js';
+import { loopReads } from '../../host/env/device/aio_reads.js';
 import { FaultyDevices } from '../lib/faulty_device.js';
 import { skipWithoutFuse } from '../lib/mounted.js';
 import { tempDir } from '../lib/shared.js';

@@ -9,7 +9,7 @@
  * lock says what it is for:
  *
  *   first byte    2^62 │ volume 40 bits │ addresses 20 bits
- *   length - 1    device number 32 bits │ 1: data device │ 1: holds the claim (device_claim.ts)
+ *   length - 1    device number 32 bits │ 1: data device │ 1: holds the claim (claim.ts)
  *
  * The device number is 0 for image files; those are told apart by the kernel's own name of
  * the file, `major:minor:inode`. Where locks cannot be had (no FFI, some network file

@@ -15,11 +15,11 @@
  *   - memory that the kernel fills is referenced until it has
  */
 import { createRequire } from 'node:module';
-import { assert } from '../observe/errors.js';
-import { Lookout, eventLoopReady } from './fuse-lookout.js';
-import type { ForeignFunctions } from './fuse-lookout.js';
-import type { PipeHandle } from './pipe_handle.js';
-import { pipeMaker, readInLoop } from './pipe_handle.js';
+import { assert } from '../../observe/errors.js';
+import { Lookout, eventLoopReady } from '../fuse-lookout.js';
+import type { ForeignFunctions } from '../fuse-lookout.js';
+import type { PipeHandle } from '../pipe_handle.js';
+import { pipeMaker, readInLoop } from '../pipe_handle.js';
 
 /** More at a time go to the thread pool. */
 const READS_MAX = 128;

@@ -9,9 +9,9 @@
  *   second line    free bytes of the file system below an image
  *   the rest       what was read from 64 KiB on: super block and quorum blocks
  */
-import { errnoError } from '../observe/errors.js';
-import { runBounded } from './bounded.js';
-import type { Device } from './device.js';
+import { errnoError } from '../../observe/errors.js';
+import { runBounded } from '../bounded.js';
+import type { Device } from '../device.js';
 
 /** Small blocks before the super block. */
 const SKIPPED = 16;

@@ -2,13 +2,13 @@
  * Who uses a device, in words: for messages that say "in use".
  *
  * Looked up when something was refused, so it may take a moment. It goes by what procfs and
- * sysfs show: descriptors with locks of ours (device_locks.ts), then what the kernel itself
+ * sysfs show: descriptors with locks of ours (locks.ts), then what the kernel itself
  * does with a block device (file systems, swap, device mapper), then whoever has it open.
  * Nothing here opens a file of another file system or asks a daemon.
  */
 import * as fs from 'node:fs';
 import { basename, join } from 'node:path';
-import { hasLock } from './device_locks.js';
+import { hasLock } from './locks.js';
 
 /** An open file of a process. */
 export interface Descriptor {

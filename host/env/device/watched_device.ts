@@ -3,10 +3,10 @@
  * device that does not answer can be seen and named. Nothing is timed out: whether a
  * device comes back is not ours to judge.
  */
-import type { Clock } from './clock.js';
-import type { Pending } from '../observe/pending.js';
-import type { Device } from './device.js';
-import { writeParts } from './device.js';
+import type { Clock } from '../clock.js';
+import type { Pending } from '../../observe/pending.js';
+import type { Device } from '../device.js';
+import { writeParts } from '../device.js';
 
 /** The accesses at work as waits; devices that nobody watches have none. */
 export function devicePending(devices: readonly Device[]): Pending[] {
