@@ -17,12 +17,12 @@
  */
 import { isDying } from './env/caps.js';
 import type { Env } from './env/env.js';
-import { openFuseDevice } from './env/fuse-device.js';
-import type { FuseMount } from './env/fuse-mount.js';
+import { openFuseDevice } from './env/fuse/device.js';
+import type { FuseMount } from './env/fuse/mount.js';
 import {
   abortMount, forcedRequestTimeoutSec, mountFuse, setReadAhead, unmountFuse,
-} from './env/fuse-mount.js';
-import { kernelSizes } from './env/kernel_size.js';
+} from './env/fuse/mount.js';
+import { kernelSizes } from './env/fuse/kernel_size.js';
 import { preferLargePages } from './env/large_pages.js';
 import {
   controlDirOf, createRunDir, detachDead, recordConnection, removeMount,

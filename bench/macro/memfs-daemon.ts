@@ -5,8 +5,8 @@
  * Prints "ready" when mounted; a SIGTERM or SIGINT unmounts.
  */
 import { realClock } from '../../host/env/clock.js';
-import { openFuseDevice } from '../../host/env/fuse-device.js';
-import { abortFuse, mountFuse, unmountFuse } from '../../host/env/fuse-mount.js';
+import { openFuseDevice } from '../../host/env/fuse/device.js';
+import { abortFuse, mountFuse, unmountFuse } from '../../host/env/fuse/mount.js';
 import { FuseSession } from '../../host/fuse/session.js';
 import { MemFs, memCaching, memOps } from './memfs.js';
 

@@ -5,8 +5,8 @@
  * A block takes less than the scheduler gives at a time, so the median is one that nothing
  * interrupted.
  */
-import type { FuseDevice, FuseHandlers } from '../../host/env/fuse-connection.js';
-import { REQUEST_OFF, SlotPool } from '../../host/env/fuse-slots.js';
+import type { FuseDevice, FuseHandlers } from '../../host/env/fuse/connection.js';
+import { REQUEST_OFF, SlotPool } from '../../host/env/fuse/slots.js';
 import type { OpSource } from '../../host/fs/vfs.js';
 import type { ChannelHooks } from '../../host/fuse/channel.js';
 import { Channel } from '../../host/fuse/channel.js';

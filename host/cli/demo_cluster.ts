@@ -10,7 +10,7 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { Clock } from '../env/clock.js';
-import { unmountFuse } from '../env/fuse-mount.js';
+import { unmountFuse } from '../env/fuse/mount.js';
 import type { MountInfo } from '../env/rundir.js';
 import { controlDirOf, detachControl, listMounts } from '../env/rundir.js';
 import { sendSignal } from '../env/signal.js';

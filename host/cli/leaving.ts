@@ -12,7 +12,7 @@
  * 90 s), and that would lose what is not committed. So a busy mount is not waited for long.
  */
 import type { Clock } from '../env/clock.js';
-import { abortMount, unmountFuse } from '../env/fuse-mount.js';
+import { abortMount, unmountFuse } from '../env/fuse/mount.js';
 import { isHeld, mountTable } from '../env/mount_table.js';
 import { listed, usersOf } from '../env/mount_users.js';
 import { listMounts } from '../env/rundir.js';

@@ -16,7 +16,7 @@ import { WARNING } from '../disk/advice.js';
 import { isLeaving, listMounts, mountAt, runRoot } from '../env/rundir.js';
 import type { MountInfo } from '../env/rundir.js';
 import type { Clock } from '../env/clock.js';
-import { FUSE_DEVICE_PATH, mountServed } from '../env/fuse-mount.js';
+import { FUSE_DEVICE_PATH, mountServed } from '../env/fuse/mount.js';
 import { isHeld, mountOn, mountTable } from '../env/mount_table.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { LOG_LEVELS, isLogLevel } from '../observe/log.js';

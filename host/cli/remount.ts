@@ -9,7 +9,7 @@
  */
 import type { Clock } from '../env/clock.js';
 import { onlyReads } from '../env/device/writers.js';
-import { realMountPoint, remountFuse } from '../env/fuse-mount.js';
+import { realMountPoint, remountFuse } from '../env/fuse/mount.js';
 import { listed, usersOf } from '../env/mount_users.js';
 import { mountAt } from '../env/rundir.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';

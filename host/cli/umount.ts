@@ -3,7 +3,7 @@
  * and ended. umount(8) does the same where its helpers are installed.
  * With --force nothing is committed and the server fences the mount.
  */
-import { realMountPoint, unmountFuse } from '../env/fuse-mount.js';
+import { realMountPoint, unmountFuse } from '../env/fuse/mount.js';
 import { mountOn } from '../env/mount_table.js';
 import { controlDirOf, detachControl, listMounts, mountAt } from '../env/rundir.js';
 import { sendSignal } from '../env/signal.js';

@@ -12,7 +12,7 @@
  */
 import { spawnSync } from 'node:child_process';
 import type { Clock } from '../env/clock.js';
-import { realMountPoint, remountFuse } from '../env/fuse-mount.js';
+import { realMountPoint, remountFuse } from '../env/fuse/mount.js';
 import { mountOn } from '../env/mount_table.js';
 import { mountAt } from '../env/rundir.js';
 import { asScoutfsError } from '../observe/errors.js';

@@ -11,7 +11,7 @@
  */
 import { spawn } from 'node:child_process';
 import type { Clock } from '../env/clock.js';
-import { unmountFuse } from '../env/fuse-mount.js';
+import { unmountFuse } from '../env/fuse/mount.js';
 import { listed, otherMounts, usersOf } from '../env/mount_users.js';
 import { isHeld } from '../env/mount_table.js';
 import type { MountInfo } from '../env/rundir.js';

@@ -18,9 +18,9 @@
  * caller waiting for ever: it is answered EIO, and if that fails too the
  * connection is given up (`fatal`).
  */
-import { DRAIN_REQUESTS_MAX } from '../env/fuse-device.js';
-import type { FuseDevice, FuseEnd } from '../env/fuse-connection.js';
-import type { Slot } from '../env/fuse-slots.js';
+import { DRAIN_REQUESTS_MAX } from '../env/fuse/device.js';
+import type { FuseDevice, FuseEnd } from '../env/fuse/connection.js';
+import type { Slot } from '../env/fuse/slots.js';
 import type { OpSource } from '../fs/vfs.js';
 import { Wait } from '../mount/op.js';
 import { ERRNO, ScoutfsError, asScoutfsError } from '../observe/errors.js';

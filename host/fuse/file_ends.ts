@@ -16,7 +16,7 @@
 import type { BytePos } from '../core/bytepos.js';
 import { addPos, distance, maxPos, restOf, toPos } from '../core/bytepos.js';
 import type { Clock } from '../env/clock.js';
-import type { KernelSizes } from '../env/kernel_size.js';
+import type { KernelSizes } from '../env/fuse/kernel_size.js';
 import type { VfsOps } from '../fs/vfs.js';
 import type { Op } from '../mount/op.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';

@@ -33,8 +33,8 @@
 import type { BytePos } from '../core/bytepos.js';
 import { restOf } from '../core/bytepos.js';
 import type { Clock } from '../env/clock.js';
-import type { FuseDevice } from '../env/fuse-connection.js';
-import { poolThreads } from '../env/fuse-device.js';
+import type { FuseDevice } from '../env/fuse/connection.js';
+import { poolThreads } from '../env/fuse/device.js';
 import type { DrainMode, KernelDrain } from '../fs/vfs.js';
 import { SET_SIZE } from '../fs/vfs.js';
 import { MODE_NULL, MODE_WRITE } from '../mount/op.js';

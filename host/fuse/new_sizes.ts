@@ -18,7 +18,7 @@
 import type { BytePos } from '../core/bytepos.js';
 import { addPos } from '../core/bytepos.js';
 import type { Clock } from '../env/clock.js';
-import type { KernelSizes } from '../env/kernel_size.js';
+import type { KernelSizes } from '../env/fuse/kernel_size.js';
 import { S_IFMT, S_IFREG } from '../fs/inode_item.js';
 import type { Attr, VfsOps, WriteIn } from '../fs/vfs.js';
 import type { Op } from '../mount/op.js';

@@ -8,8 +8,8 @@
  */
 import type { BytePos } from '../core/bytepos.js';
 import { getPos } from '../core/bytepos.js';
-import { PAYLOAD_OFF, REQUEST_OFF } from '../env/fuse-slots.js';
-import type { Slot, SlotPool } from '../env/fuse-slots.js';
+import { PAYLOAD_OFF, REQUEST_OFF } from '../env/fuse/slots.js';
+import type { Slot, SlotPool } from '../env/fuse/slots.js';
 import type {
   Call, EntryOut, IoctlOut, Name, OpenOut, SetAttr, StatfsOut,
 } from '../fs/vfs.js';

@@ -9,9 +9,9 @@
  * both are made, before `start`.
  */
 import type { Clock } from '../env/clock.js';
-import type { FuseDevice, FuseEnd } from '../env/fuse-connection.js';
-import { linuxRelease } from '../env/fuse-device.js';
-import type { KernelSizes } from '../env/kernel_size.js';
+import type { FuseDevice, FuseEnd } from '../env/fuse/connection.js';
+import { linuxRelease } from '../env/fuse/device.js';
+import type { KernelSizes } from '../env/fuse/kernel_size.js';
 import type { KernelCaching, OpSource, VfsOps } from '../fs/vfs.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import type { OpTimes } from '../observe/op_times.js';

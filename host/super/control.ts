@@ -11,8 +11,8 @@
 import type { LockPtr } from '../core/items.js';
 import { isDying } from '../env/caps.js';
 import type { Clock } from '../env/clock.js';
-import { openFuseDevice } from '../env/fuse-device.js';
-import { abortMount, mountFuse } from '../env/fuse-mount.js';
+import { openFuseDevice } from '../env/fuse/device.js';
+import { abortMount, mountFuse } from '../env/fuse/mount.js';
 import { detachControl, makeControlDir } from '../env/rundir.js';
 import { ControlFs } from '../fs/control_fs.js';
 import { FuseSession, KERNEL_REFUSED } from '../fuse/session.js';

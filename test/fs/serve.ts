@@ -5,8 +5,8 @@
  */
 import { isDying } from '../../host/env/caps.js';
 import { realClock } from '../../host/env/clock.js';
-import { openFuseDevice } from '../../host/env/fuse-device.js';
-import { mountFuse } from '../../host/env/fuse-mount.js';
+import { openFuseDevice } from '../../host/env/fuse/device.js';
+import { mountFuse } from '../../host/env/fuse/mount.js';
 import { FuseSession } from '../../host/fuse/session.js';
 import { FakeMount } from '../lib/fakemount.js';
 import { checkItems } from '../lib/fsinvariants.js';

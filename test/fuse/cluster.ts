@@ -11,8 +11,8 @@
 import { LOCK_INODE_GROUP_NR } from '../../host/core/constants.js';
 import { isDying } from '../../host/env/caps.js';
 import { realClock } from '../../host/env/clock.js';
-import { openFuseDevice } from '../../host/env/fuse-device.js';
-import { abortFuse, mountFuse } from '../../host/env/fuse-mount.js';
+import { openFuseDevice } from '../../host/env/fuse/device.js';
+import { abortFuse, mountFuse } from '../../host/env/fuse/mount.js';
 import type {
   KernelCaching, KernelDrain, Name, OpSource, ReadIn, VfsOps,
 } from '../../host/fs/vfs.js';

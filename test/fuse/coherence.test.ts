@@ -12,7 +12,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import t from 'tap';
-import { abortMount } from '../../host/env/fuse-mount.js';
+import { abortMount } from '../../host/env/fuse/mount.js';
 import type { Connection } from '../../host/env/mount_table.js';
 import { connectionOf } from '../../host/env/mount_table.js';
 import { fuseMissing, ops, opsHelper } from './harness.js';

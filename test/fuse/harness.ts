@@ -10,7 +10,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
-import { abortMount } from '../../host/env/fuse-mount.js';
+import { abortMount } from '../../host/env/fuse/mount.js';
 import type { Connection } from '../../host/env/mount_table.js';
 import { connectionOf } from '../../host/env/mount_table.js';
 

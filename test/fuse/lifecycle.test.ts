@@ -7,7 +7,7 @@ import { execFileSync } from 'node:child_process';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import t from 'tap';
-import { unmountFuse } from '../../host/env/fuse-mount.js';
+import { unmountFuse } from '../../host/env/fuse/mount.js';
 import { repoDir } from '../lib/shared.js';
 import { Daemon, fuseMissing, mountMemfs, sleep, until } from './harness.js';
 

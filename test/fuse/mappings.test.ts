@@ -6,7 +6,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { Test } from 'tap';
-import { FUSE_MINOR_VARIABLE } from '../../host/env/older_kernel.js';
+import { FUSE_MINOR_VARIABLE } from '../../host/env/fuse/older_kernel.js';
 import * as c from '../lib/syscalls.js';
 import { fuseMissing, mountMemfs, until } from './harness.js';
 import type { Daemon } from './harness.js';

@@ -6,7 +6,7 @@ import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import t from 'tap';
-import { kernelSizes } from '../../host/env/kernel_size.js';
+import { kernelSizes } from '../../host/env/fuse/kernel_size.js';
 import type { EntryOut } from '../../host/fs/vfs.js';
 import { SET_SIZE } from '../../host/fs/vfs.js';
 import { OP, O_APPEND, WRITE_CACHE } from '../../host/fuse/protocol.js';

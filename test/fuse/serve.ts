@@ -8,8 +8,8 @@
 import { createHook } from 'node:async_hooks';
 import { isDying } from '../../host/env/caps.js';
 import { realClock } from '../../host/env/clock.js';
-import { openFuseDevice } from '../../host/env/fuse-device.js';
-import { abortFuse, mountFuse } from '../../host/env/fuse-mount.js';
+import { openFuseDevice } from '../../host/env/fuse/device.js';
+import { abortFuse, mountFuse } from '../../host/env/fuse/mount.js';
 import type { VfsOps } from '../../host/fs/vfs.js';
 import { FuseSession } from '../../host/fuse/session.js';
 import type { Op } from '../../host/mount/op.js';

@@ -1,8 +1,8 @@
 /**
  * A FUSE device without a kernel: the test writes requests and reads what was answered.
  */
-import type { FuseDevice, FuseHandlers } from '../../host/env/fuse-connection.js';
-import { REQUEST_OFF, SlotPool } from '../../host/env/fuse-slots.js';
+import type { FuseDevice, FuseHandlers } from '../../host/env/fuse/connection.js';
+import { REQUEST_OFF, SlotPool } from '../../host/env/fuse/slots.js';
 import { putNodeId, putU64 } from '../../host/fuse/protocol.js';
 
 export interface SimReply {

@@ -4,7 +4,7 @@
  */
 import t from 'tap';
 import { MemFs, memCaching, memOps } from '../../bench/macro/memfs.js';
-import type { KernelSizes } from '../../host/env/kernel_size.js';
+import type { KernelSizes } from '../../host/env/fuse/kernel_size.js';
 import { OP, getNodeId } from '../../host/fuse/protocol.js';
 import { FuseSession } from '../../host/fuse/session.js';
 import { MODE_NULL, MODE_WRITE } from '../../host/mount/op.js';

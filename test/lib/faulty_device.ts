@@ -15,11 +15,11 @@ import type { ChildProcess } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { openFuseDevice } from '../../host/env/fuse-device.js';
-import type { FuseDevice } from '../../host/env/fuse-connection.js';
-import { mountFuse, unmountFuse } from '../../host/env/fuse-mount.js';
-import { REQUEST_OFF } from '../../host/env/fuse-slots.js';
-import type { Slot } from '../../host/env/fuse-slots.js';
+import { openFuseDevice } from '../../host/env/fuse/device.js';
+import type { FuseDevice } from '../../host/env/fuse/connection.js';
+import { mountFuse, unmountFuse } from '../../host/env/fuse/mount.js';
+import { REQUEST_OFF } from '../../host/env/fuse/slots.js';
+import type { Slot } from '../../host/env/fuse/slots.js';
 import {
   ATTR_OUT_BYTES, ENTRY_OUT_BYTES, FOPEN_DIRECT_IO, IN_HEADER_BYTES, INIT_BIT, INIT_OUT_BYTES,
   KERNEL_MAJOR, KERNEL_MINOR, OP, OPEN_OUT_BYTES, OUT_HEADER_BYTES, putU64, getU64,

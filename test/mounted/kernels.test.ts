@@ -1,12 +1,12 @@
 /**
- * Kernels that lack what this one has, as `host/env/older_kernel.ts` makes them: refused before
+ * Kernels that lack what this one has, as `host/env/fuse/older_kernel.ts` makes them: refused before
  * the mount counts as made, or served with the fall-backs.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { Test } from 'tap';
-import { FUSE_MINOR_VARIABLE } from '../../host/env/older_kernel.js';
+import { FUSE_MINOR_VARIABLE } from '../../host/env/fuse/older_kernel.js';
 import { ClusterMounts } from '../lib/clustermounts.js';
 import { Rig, skipWithoutFuse } from '../lib/mounted.js';
 import * as c from '../lib/syscalls.js';

@@ -4,7 +4,7 @@
  * install-helpers writes.
  *
  * systemd must know the mount for one that needs the network from its first moment on
- * (host/env/mount_notes.ts): the stop of `wire.service` is what it drops else.
+ * (host/env/fuse/mount_notes.ts): the stop of `wire.service` is what it drops else.
  */
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -15,7 +15,7 @@ import { CONTROL_TIMEOUT_MS, readControl } from '../../env/control_access.js';
 import { processText } from '../../env/device/users.js';
 import { deviceId, deviceWriters } from '../../env/device/writers.js';
 import type { Env } from '../../env/env.js';
-import { realMountPoint } from '../../env/fuse-mount.js';
+import { realMountPoint } from '../../env/fuse/mount.js';
 import type { MountEntry } from '../../env/mount_table.js';
 import { mountOf, mountTable } from '../../env/mount_table.js';
 import type { MountInfo } from '../../env/rundir.js';

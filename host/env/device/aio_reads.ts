@@ -16,10 +16,10 @@
  */
 import { createRequire } from 'node:module';
 import { assert } from '../../observe/errors.js';
-import { Lookout, eventLoopReady } from '../fuse-lookout.js';
-import type { ForeignFunctions } from '../fuse-lookout.js';
-import type { PipeHandle } from '../pipe_handle.js';
-import { pipeMaker, readInLoop } from '../pipe_handle.js';
+import { Lookout, eventLoopReady } from '../fuse/busy_poll.js';
+import type { ForeignFunctions } from '../fuse/busy_poll.js';
+import type { PipeHandle } from '../fuse/pipe_handle.js';
+import { pipeMaker, readInLoop } from '../fuse/pipe_handle.js';
 
 /** More at a time go to the thread pool. */
 const READS_MAX = 128;

@@ -6,7 +6,7 @@
  *   loop   a libuv pipe handle wakes us when a request is there and reads it; up to
  *          DRAIN_REQUESTS_MAX - 1 more are then read by plain read(2) calls through FFI.
  *          Replies are synchronous write(2)/writev(2) calls in the same tick. Then it looks out
- *          for the next request before it sleeps (`fuse-lookout.ts`).
+ *          for the next request before it sleeps (`busy_poll.ts`).
  *   pool   without FFI or the pipe handle: a few asynchronous fs.reads stay outstanding,
  *          replies go by fs.writevSync. Three times slower, and complete.
  *
@@ -24,13 +24,13 @@ import * as fs from 'node:fs';
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { release } from 'node:os';
-import { ERRNO, ScoutfsError, asScoutfsError } from '../observe/errors.js';
-import { alignedMemory } from './device.js';
-import type { FuseDevice, FuseEnd, FuseHandlers } from './fuse-connection.js';
-import { Lookout, eventLoopReady } from './fuse-lookout.js';
-import type { ForeignFunctions } from './fuse-lookout.js';
-import { REQUEST_OFF, SLOT_BYTES, SlotPool } from './fuse-slots.js';
-import type { Slot } from './fuse-slots.js';
+import { ERRNO, ScoutfsError, asScoutfsError } from '../../observe/errors.js';
+import { alignedMemory } from '../device.js';
+import type { FuseDevice, FuseEnd, FuseHandlers } from './connection.js';
+import { Lookout, eventLoopReady } from './busy_poll.js';
+import type { ForeignFunctions } from './busy_poll.js';
+import { REQUEST_OFF, SLOT_BYTES, SlotPool } from './slots.js';
+import type { Slot } from './slots.js';
 import { asTested } from './older_kernel.js';
 import type { PipeHandle } from './pipe_handle.js';
 import { pipeMaker, readInLoop } from './pipe_handle.js';

@@ -2,7 +2,7 @@
  * When the thread that serves the kernel looks out for a request, and when it lets that be.
  */
 import t from 'tap';
-import { LOOK_MAX_MS, Lookout, REST_MAX } from '../../host/env/fuse-lookout.js';
+import { LOOK_MAX_MS, Lookout, REST_MAX } from '../../host/env/fuse/busy_poll.js';
 
 /** A clock that moves by a fifth of the longest look each time it is read. */
 function world(): { lookout: Lookout; looks: () => number; comesAt: (look: number) => void } {

@@ -16,8 +16,8 @@
  * in use further ones are made one by one and dropped after use; how many there can be is
  * bounded by the callers the kernel lets wait.
  */
-import { alignedMemory } from './device.js';
-import { assert } from '../observe/errors.js';
+import { alignedMemory } from '../device.js';
+import { assert } from '../../observe/errors.js';
 
 /** Where in a slot a request is read to. */
 export const REQUEST_OFF = 4096 - 80;

@@ -1,8 +1,8 @@
 /**
- * A FUSE connection as the protocol row sees it: `fuse-device.ts` is the kernel's, and tests put
+ * A FUSE connection as the protocol row sees it: `device.ts` is the kernel's, and tests put
  * simulated ones and older kernels' in its place.
  */
-import type { Slot, SlotPool } from './fuse-slots.js';
+import type { Slot, SlotPool } from './slots.js';
 
 /** Why the device stopped. */
 export type FuseEnd = 'unmounted' | 'aborted' | 'closed';

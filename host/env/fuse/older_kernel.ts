@@ -8,10 +8,10 @@
  * fall-backs on any kernel. What old kernels do otherwise with the same flags is not imitated:
  * for that there is `scripts/in-older-kernel`.
  */
-import { ERRNO } from '../observe/errors.js';
-import type { FuseDevice, FuseHandlers } from './fuse-connection.js';
-import { REQUEST_OFF } from './fuse-slots.js';
-import type { Slot } from './fuse-slots.js';
+import { ERRNO } from '../../observe/errors.js';
+import type { FuseDevice, FuseHandlers } from './connection.js';
+import { REQUEST_OFF } from './slots.js';
+import type { Slot } from './slots.js';
 
 export const FUSE_MINOR_VARIABLE = 'SCOUTFS_FUSE_MINOR';
 
