@@ -15,7 +15,7 @@
  * Forced: nothing is written any more and nobody is told; the server fences us.
  * Source: super.md 4, 7, 9; client.md 6, 7.
  */
-import { isDying } from './env/caps.js';
+import { isDying } from './env/os/caps.js';
 import type { Env } from './env/env.js';
 import { openFuseDevice } from './env/fuse/device.js';
 import type { FuseMount } from './env/fuse/mount.js';
@@ -23,10 +23,10 @@ import {
   abortMount, forcedRequestTimeoutSec, mountFuse, setReadAhead, unmountFuse,
 } from './env/fuse/mount.js';
 import { kernelSizes } from './env/fuse/kernel_size.js';
-import { preferLargePages } from './env/large_pages.js';
+import { preferLargePages } from './env/os/large_pages.js';
 import {
   controlDirOf, createRunDir, detachDead, recordConnection, removeMount,
-} from './env/rundir.js';
+} from './env/os/rundir.js';
 import { slotAdvice } from './disk/advice.js';
 import { readMetaSuper, readOfflineSuper } from './disk/super.js';
 import { FuseSession } from './fuse/session.js';

@@ -6,7 +6,7 @@
  * exchange of 16 KiB (`host/fs/ioctl/carried.ts`); answers that need more come in more calls, as
  * those that do not fit a buffer always do. Spec: ioctl.md 7.
  */
-import type { Syscalls } from '../env/syscalls.js';
+import type { Syscalls } from '../env/os/syscalls.js';
 import { CARRY, CARRY_ARG, CARRY_BYTES } from '../fs/ioctl/carried.js';
 import type { IoctlName } from '../fs/ioctl/table.js';
 import { IOCTLS } from '../fs/ioctl/table.js';

@@ -7,7 +7,7 @@
  */
 import * as fs from 'node:fs';
 import { promisify } from 'node:util';
-import type { Syscalls } from '../env/syscalls.js';
+import type { Syscalls } from '../env/os/syscalls.js';
 import { IOCTLS } from '../fs/ioctl/table.js';
 import type { ArgOf, IoctlName } from '../fs/ioctl/table.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';

@@ -5,7 +5,7 @@
  * ours is asked first, in a way that passes (`host/fs/ioctl/carried.ts`); others do not know that.
  * Spec: ioctl.md 7, data.md 9.
  */
-import type { Syscalls } from '../env/syscalls.js';
+import type { Syscalls } from '../env/os/syscalls.js';
 import { CARRY, CARRY_ARG, CARRY_BYTES } from '../fs/ioctl/carried.js';
 import {
   FIEMAP_LAST, FIEMAP_UNKNOWN, FIEMAP_UNWRITTEN, Fiemap, FiemapExtent, IOCTLS,

@@ -11,8 +11,8 @@
  */
 import * as fs from 'node:fs';
 import { promisify } from 'node:util';
-import type { Syscalls } from '../env/syscalls.js';
-import { realSyscalls } from '../env/syscalls.js';
+import type { Syscalls } from '../env/os/syscalls.js';
+import { realSyscalls } from '../env/os/syscalls.js';
 import type { ArgOf } from '../fs/ioctl/table.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
 import { strerrorNr } from '../observe/strerror.js';

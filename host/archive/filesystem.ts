@@ -9,8 +9,8 @@
  */
 import { constants } from 'node:fs';
 import type { BigIntStats } from 'node:fs';
-import type { Syscalls } from '../env/syscalls.js';
-import { realSyscalls } from '../env/syscalls.js';
+import type { Syscalls } from '../env/os/syscalls.js';
+import { realSyscalls } from '../env/os/syscalls.js';
 import {
   ALLOC_AVAIL, ALLOC_META, AllocDetailEntry, DIRENT_LAST, DataWaitingEntry, Dirent, InoPathResult,
   QuotaRule as StoredRule, SEARCH_END, WALK_DATA_SEQ, WALK_META_SEQ, WalkInodesEntry,

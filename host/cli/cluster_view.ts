@@ -10,7 +10,7 @@
  * Formats: cli.md 3.2 (quorum/status); host/observe/pending.ts, host/super/members.ts,
  * host/server/known_mounts.ts.
  */
-import type { MountInfo } from '../env/rundir.js';
+import type { MountInfo } from '../env/os/rundir.js';
 import { hex16 } from '../observe/log.js';
 import { parsePending } from '../observe/pending.js';
 

@@ -13,8 +13,8 @@ import type { Clock } from '../env/clock.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import type { ErrnoName } from '../observe/errors.js';
 import { ERRNO } from '../observe/errors.js';
-import type { MountInfo } from '../env/rundir.js';
-import { daemonRuns } from '../env/rundir.js';
+import type { MountInfo } from '../env/os/rundir.js';
+import { daemonRuns } from '../env/os/rundir.js';
 import { programUrl } from '../env/paths.js';
 
 export interface DaemonConfig {

@@ -5,11 +5,11 @@
  * all it needs come from the package (dashboard/page/, made by scripts/bundle.js), so it works
  * without a network. It can look at everything and change nothing.
  */
-import { runBounded } from '../env/bounded.js';
-import { readControl } from '../env/control_access.js';
+import { runBounded } from '../env/os/run_with_timeout.js';
+import { readControl } from '../env/os/control_access.js';
 import type { Random } from '../env/random.js';
-import type { MountInfo } from '../env/rundir.js';
-import { controlDirOf, listMounts, mountAt } from '../env/rundir.js';
+import type { MountInfo } from '../env/os/rundir.js';
+import { controlDirOf, listMounts, mountAt } from '../env/os/rundir.js';
 import { packageUrl } from '../env/paths.js';
 import { errnoError } from '../observe/errors.js';
 import type { Answer } from './cluster_view.js';

@@ -7,7 +7,7 @@
 import * as fs from 'node:fs';
 import { join, resolve } from 'node:path';
 import { openDevice } from '../env/device.js';
-import { mountAt } from '../env/rundir.js';
+import { mountAt } from '../env/os/rundir.js';
 import { WARNING, slotAdvice } from '../disk/advice.js';
 import { mkfs } from '../disk/mkfs.js';
 import { addrText, configuredSlots } from '../disk/quorum_slots.js';

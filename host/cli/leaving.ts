@@ -13,9 +13,9 @@
  */
 import type { Clock } from '../env/clock.js';
 import { abortMount, unmountFuse } from '../env/fuse/mount.js';
-import { isHeld, mountTable } from '../env/mount_table.js';
-import { listed, usersOf } from '../env/mount_users.js';
-import { listMounts } from '../env/rundir.js';
+import { isHeld, mountTable } from '../env/os/mount_table.js';
+import { listed, usersOf } from '../env/os/mount_users.js';
+import { listMounts } from '../env/os/rundir.js';
 import { asScoutfsError } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
 import type { Mount } from '../super.js';

@@ -13,11 +13,11 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { WARNING } from '../disk/advice.js';
-import { isLeaving, listMounts, mountAt, runRoot } from '../env/rundir.js';
-import type { MountInfo } from '../env/rundir.js';
+import { isLeaving, listMounts, mountAt, runRoot } from '../env/os/rundir.js';
+import type { MountInfo } from '../env/os/rundir.js';
 import type { Clock } from '../env/clock.js';
 import { FUSE_DEVICE_PATH, mountServed } from '../env/fuse/mount.js';
-import { isHeld, mountOn, mountTable } from '../env/mount_table.js';
+import { isHeld, mountOn, mountTable } from '../env/os/mount_table.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { LOG_LEVELS, isLogLevel } from '../observe/log.js';
 import { strerror } from '../observe/strerror.js';

@@ -10,8 +10,8 @@
 import type { Clock } from '../env/clock.js';
 import { onlyReads } from '../env/device/writers.js';
 import { realMountPoint, remountFuse } from '../env/fuse/mount.js';
-import { listed, usersOf } from '../env/mount_users.js';
-import { mountAt } from '../env/rundir.js';
+import { listed, usersOf } from '../env/os/mount_users.js';
+import { mountAt } from '../env/os/rundir.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { parseOptions, splitElement, splitOptions } from '../mount/options.js';
 import { commitAll } from './unmounting.js';

@@ -4,9 +4,9 @@
  * With --force nothing is committed and the server fences the mount.
  */
 import { realMountPoint, unmountFuse } from '../env/fuse/mount.js';
-import { mountOn } from '../env/mount_table.js';
-import { controlDirOf, detachControl, listMounts, mountAt } from '../env/rundir.js';
-import { sendSignal } from '../env/signal.js';
+import { mountOn } from '../env/os/mount_table.js';
+import { controlDirOf, detachControl, listMounts, mountAt } from '../env/os/rundir.js';
+import { sendSignal } from '../env/os/signal.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { strerror } from '../observe/strerror.js';
 import type { Args, CommandIo, CommandSpec } from './command.js';

@@ -9,10 +9,10 @@
  * for all parts.
  */
 import type { Clock } from '../env/clock.js';
-import { readControl } from '../env/control_access.js';
-import type { MountInfo } from '../env/rundir.js';
-import { controlDirOf } from '../env/rundir.js';
-import { realSystem } from '../env/system_files.js';
+import { readControl } from '../env/os/control_access.js';
+import type { MountInfo } from '../env/os/rundir.js';
+import { controlDirOf } from '../env/os/rundir.js';
+import { realSystem } from '../env/os/system_files.js';
 import { sizeText } from '../disk/sizes.js';
 import { ScoutfsError } from '../observe/errors.js';
 import type { PendingKind } from '../observe/pending.js';

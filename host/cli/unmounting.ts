@@ -12,11 +12,11 @@
 import { spawn } from 'node:child_process';
 import type { Clock } from '../env/clock.js';
 import { unmountFuse } from '../env/fuse/mount.js';
-import { listed, otherMounts, usersOf } from '../env/mount_users.js';
-import { isHeld } from '../env/mount_table.js';
-import type { MountInfo } from '../env/rundir.js';
-import { daemonRuns } from '../env/rundir.js';
-import { sendSignal } from '../env/signal.js';
+import { listed, otherMounts, usersOf } from '../env/os/mount_users.js';
+import { isHeld } from '../env/os/mount_table.js';
+import type { MountInfo } from '../env/os/rundir.js';
+import { daemonRuns } from '../env/os/rundir.js';
+import { sendSignal } from '../env/os/signal.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { UnmountWait } from './unmount_wait.js';
 

@@ -2,23 +2,23 @@
  * All effects of one process in one object, passed in at construction, so that a
  * simulation can replace every one of them.
  */
-import type { CallerFile } from './caller_file.js';
-import type { CallerMemory } from './caller_mem.js';
+import type { CallerFile } from './os/caller_file.js';
+import type { CallerMemory } from './os/caller_mem.js';
 import type { Clock } from './clock.js';
 import { realClock } from './clock.js';
 import type { Device, OpenDeviceOptions } from './device.js';
 import { openDevice } from './device.js';
-import { groupsOf, hasCapability } from './caps.js';
+import { groupsOf, hasCapability } from './os/caps.js';
 import { processLedger } from './device/flush_ledger.js';
-import type { LocalMounts } from './local_mounts.js';
-import { hostMounts } from './local_mounts.js';
+import type { LocalMounts } from './os/local_mounts.js';
+import { hostMounts } from './os/local_mounts.js';
 import type { Net } from './net.js';
 import { realNet } from './net.js';
 import type { Random } from './random.js';
 import { realRandom } from './random.js';
 import type { StartThread } from './thread.js';
 import { startThread } from './thread.js';
-import type { SystemFiles } from './system_files.js';
+import type { SystemFiles } from './os/system_files.js';
 
 /** What a mount reaches of the threads behind its requests. */
 export interface CallerAccess {

@@ -22,7 +22,7 @@ import {
   addPos, blockOf, blocksTo, distance, maxPos, minPos, posOfBlock, restOf, roomAt,
 } from '../core/bytepos.js';
 import type { LockPtr } from '../core/items.js';
-import { isOwnThread } from '../env/caller_mem.js';
+import { isOwnThread } from '../env/os/caller_mem.js';
 import type { Op } from '../mount/op.js';
 import { MODE_READ, MODE_WRITE, Wait } from '../mount/op.js';
 import { C } from '../observe/counters.js';

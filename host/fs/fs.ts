@@ -10,7 +10,7 @@ import { DATA_DEV_START_BLKNO, ROOT_INO } from '../core/constants.js';
 import type { BytePos } from '../core/bytepos.js';
 import type { NetStatfs } from '../core/format.js';
 import type { Items } from '../core/items.js';
-import { CAP_SYS_ADMIN } from '../env/caps.js';
+import { CAP_SYS_ADMIN } from '../env/os/caps.js';
 import type { Clock } from '../env/clock.js';
 import type { DataBuffer } from '../env/data_buffer.js';
 import type { Op } from '../mount/op.js';

@@ -6,7 +6,7 @@
  * class that the caller belongs to decides, even when a later one would allow it. Capabilities
  * override all of it. Source: ioctl.md 1 ("perm") and 5.4, xattr.md 7.
  */
-import { CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH } from '../env/caps.js';
+import { CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH } from '../env/os/caps.js';
 import type { Op } from '../mount/op.js';
 import { MODE_READ } from '../mount/op.js';
 import type { Acl } from './acl.js';

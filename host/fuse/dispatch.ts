@@ -18,7 +18,7 @@
 import type { BytePos } from '../core/bytepos.js';
 import { addPos, isPos, setPos } from '../core/bytepos.js';
 import { ROOT_INO } from '../core/constants.js';
-import { hasCapability } from '../env/caps.js';
+import { hasCapability } from '../env/os/caps.js';
 import { keptBits } from '../fs/inode_item.js';
 import type { EntryOut, KernelCaching, Name, VfsOps, WriteIn } from '../fs/vfs.js';
 import { SET_FH, SET_KILL_SUIDGID, SET_SIZE } from '../fs/vfs.js';

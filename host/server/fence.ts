@@ -14,7 +14,7 @@
  * Everything else is left to the administrator's agent. Source: recovery.md 3.
  */
 import type { Clock, TimerHandle } from '../env/clock.js';
-import type { LocalMounts } from '../env/local_mounts.js';
+import type { LocalMounts } from '../env/os/local_mounts.js';
 import { ipv4String } from '../env/net.js';
 import { ScoutfsError } from '../observe/errors.js';
 import { hex16 } from '../observe/log.js';

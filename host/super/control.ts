@@ -9,11 +9,11 @@
  * Decision: docs/decisions/0006-control-tree-is-a-mount.md.
  */
 import type { LockPtr } from '../core/items.js';
-import { isDying } from '../env/caps.js';
+import { isDying } from '../env/os/caps.js';
 import type { Clock } from '../env/clock.js';
 import { openFuseDevice } from '../env/fuse/device.js';
 import { abortMount, mountFuse } from '../env/fuse/mount.js';
-import { detachControl, makeControlDir } from '../env/rundir.js';
+import { detachControl, makeControlDir } from '../env/os/rundir.js';
 import { ControlFs } from '../fs/control_fs.js';
 import { FuseSession, KERNEL_REFUSED } from '../fuse/session.js';
 import type { LockMode, Op } from '../mount/op.js';

@@ -18,7 +18,7 @@ import type { Device } from '../env/device.js';
 import { DeviceClaim, findTwin } from '../env/device/claim.js';
 import { isSameDevice } from '../env/device/writers.js';
 import { networkNamespace } from '../env/host_addr.js';
-import { listMounts } from '../env/rundir.js';
+import { listMounts } from '../env/os/rundir.js';
 import { WatchedDevice } from '../env/device/watched_device.js';
 import type { MountOptions } from '../mount/options.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';

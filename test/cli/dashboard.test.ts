@@ -9,7 +9,7 @@ import { PAGE_FOLDER } from '../../host/cli/dashboard.js';
 import { TrackLog, changeBetween, quantile, together } from '../../host/cli/dashboard/track.js';
 import type { Reading } from '../../host/cli/dashboard/track.js';
 import { realClock } from '../../host/env/clock.js';
-import type { MountInfo } from '../../host/env/rundir.js';
+import type { MountInfo } from '../../host/env/os/rundir.js';
 import { OP_KINDS, OpTimes } from '../../host/observe/op_times.js';
 import type { MetricValues } from '../../host/super/metrics/table.js';
 import { Browser, skipWithoutBrowser } from '../lib/browser.js';

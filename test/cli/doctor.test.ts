@@ -15,7 +15,7 @@ import * as F from '../../host/core/format.js';
 import { slotArray } from '../../host/disk/quorum_slots.js';
 import { viewOf } from '../../host/disk/block.js';
 import type { DeviceLook } from '../../host/env/device/probe.js';
-import { systemWith } from '../../host/env/system_files.js';
+import { systemWith } from '../../host/env/os/system_files.js';
 import { tempDir } from '../lib/shared.js';
 
 const GIB = 1024 ** 3;

@@ -5,7 +5,7 @@
 import { readFileSync } from 'node:fs';
 import koffi from 'koffi';
 import t from 'tap';
-import { CallerMemory, mapped } from '../../host/env/caller_mem.js';
+import { CallerMemory, mapped } from '../../host/env/os/caller_mem.js';
 
 const libc = koffi.load('libc.so.6');
 const mmap = libc.func('int64 mmap(int64 addr, size_t len, int prot, int flags, int fd, int64 off)');

@@ -4,7 +4,7 @@
 import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { CAP_SYS_ADMIN, groupsOf, hasCapability } from '../../host/env/caps.js';
+import { CAP_SYS_ADMIN, groupsOf, hasCapability } from '../../host/env/os/caps.js';
 import { tempDir } from '../lib/shared.js';
 
 t.test('which processes count', (t) => {

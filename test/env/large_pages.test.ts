@@ -4,7 +4,7 @@
 import t from 'tap';
 import * as fs from 'node:fs';
 import { alignedMemory } from '../../host/env/device.js';
-import { preferLargePages } from '../../host/env/large_pages.js';
+import { preferLargePages } from '../../host/env/os/large_pages.js';
 
 const SIZE_BYTES = 8 << 20;
 const skip = fs.existsSync('/sys/kernel/mm/transparent_hugepage') ? false

@@ -4,7 +4,7 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { runCommand } from '../../host/env/run_command.js';
+import { runCommand } from '../../host/env/os/run_command.js';
 import { tempDir } from '../lib/shared.js';
 
 t.test('status and standard error come back', async (tt) => {

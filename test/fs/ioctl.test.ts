@@ -1,6 +1,6 @@
 /** The table of ioctls against the ABI vectors: numbers, layouts, flow, capabilities. */
 import t from 'tap';
-import { CAP_DAC_READ_SEARCH, CAP_SYS_ADMIN } from '../../host/env/caps.js';
+import { CAP_DAC_READ_SEARCH, CAP_SYS_ADMIN } from '../../host/env/os/caps.js';
 import type { Struct } from '../../host/fs/ioctl/struct.js';
 import { KIND_BYTES } from '../../host/fs/ioctl/struct.js';
 import type { Ioctl } from '../../host/fs/ioctl/table.js';

@@ -3,7 +3,7 @@
  * the item cache of the tests, with random waits. Arguments: mount point, seed.
  * Answers the message 'check' with what is wrong with the items.
  */
-import { isDying } from '../../host/env/caps.js';
+import { isDying } from '../../host/env/os/caps.js';
 import { realClock } from '../../host/env/clock.js';
 import { openFuseDevice } from '../../host/env/fuse/device.js';
 import { mountFuse } from '../../host/env/fuse/mount.js';

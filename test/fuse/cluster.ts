@@ -9,7 +9,7 @@
  * and answers any message with its counters and what went wrong.
  */
 import { LOCK_INODE_GROUP_NR } from '../../host/core/constants.js';
-import { isDying } from '../../host/env/caps.js';
+import { isDying } from '../../host/env/os/caps.js';
 import { realClock } from '../../host/env/clock.js';
 import { openFuseDevice } from '../../host/env/fuse/device.js';
 import { abortFuse, mountFuse } from '../../host/env/fuse/mount.js';

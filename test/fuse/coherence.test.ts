@@ -13,8 +13,8 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import t from 'tap';
 import { abortMount } from '../../host/env/fuse/mount.js';
-import type { Connection } from '../../host/env/mount_table.js';
-import { connectionOf } from '../../host/env/mount_table.js';
+import type { Connection } from '../../host/env/os/mount_table.js';
+import { connectionOf } from '../../host/env/os/mount_table.js';
 import { fuseMissing, ops, opsHelper } from './harness.js';
 
 const { promises: fsp } = fs;

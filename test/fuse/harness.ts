@@ -11,8 +11,8 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
 import { abortMount } from '../../host/env/fuse/mount.js';
-import type { Connection } from '../../host/env/mount_table.js';
-import { connectionOf } from '../../host/env/mount_table.js';
+import type { Connection } from '../../host/env/os/mount_table.js';
+import { connectionOf } from '../../host/env/os/mount_table.js';
 
 const here = fileURLToPath(new URL('.', import.meta.url));
 

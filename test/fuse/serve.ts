@@ -6,7 +6,7 @@
  * Commands arrive as { id, cmd, ...args } and are answered { id, result } or { id, error }.
  */
 import { createHook } from 'node:async_hooks';
-import { isDying } from '../../host/env/caps.js';
+import { isDying } from '../../host/env/os/caps.js';
 import { realClock } from '../../host/env/clock.js';
 import { openFuseDevice } from '../../host/env/fuse/device.js';
 import { abortFuse, mountFuse } from '../../host/env/fuse/mount.js';

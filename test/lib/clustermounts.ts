@@ -19,7 +19,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import type { Cluster } from '../../host/cli/cluster_view.js';
 import type { CheckReport } from '../../host/disk/check.js';
-import { sendSignal } from '../../host/env/signal.js';
+import { sendSignal } from '../../host/env/os/signal.js';
 import type { Result } from './mounted.js';
 import { freePort, isRunning } from './mounted.js';
 import { Background } from './nodes.js';

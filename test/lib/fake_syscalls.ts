@@ -2,7 +2,7 @@
  * A kernel for programs that use a mount: ioctls are answered by functions, pointers in their
  * arguments lead to the memory that the caller passed along. What it did not pass is not there.
  */
-import type { Syscalls } from '../../host/env/syscalls.js';
+import type { Syscalls } from '../../host/env/os/syscalls.js';
 import { IOCTLS } from '../../host/fs/ioctl/table.js';
 import type { ArgOf, IoctlName } from '../../host/fs/ioctl/table.js';
 import { errnoError } from '../../host/observe/errors.js';

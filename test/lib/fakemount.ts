@@ -4,7 +4,7 @@
  * change their seq at random, an allocator that can run dry, and a device in
  * memory. `call` does what the FUSE channel does with an operation.
  */
-import { CallerMemory } from '../../host/env/caller_mem.js';
+import { CallerMemory } from '../../host/env/os/caller_mem.js';
 import { DataBuffer } from '../../host/env/data_buffer.js';
 import { alignedMemory } from '../../host/env/device.js';
 import {

@@ -1,5 +1,5 @@
 /** Running ioctls of a file system row as the FUSE channel does, with this process as caller. */
-import { CallerMemory } from '../../host/env/caller_mem.js';
+import { CallerMemory } from '../../host/env/os/caller_mem.js';
 import type { IoctlFrame } from '../../host/fs/ioctl/frame.js';
 import type { IoctlDeps } from '../../host/fs/ioctl.js';
 import { makeIoctls } from '../../host/fs/ioctl.js';

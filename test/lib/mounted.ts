@@ -11,7 +11,7 @@ import { closeSync, existsSync, mkdirSync, openSync, readFileSync, readdirSync, 
 import { createServer } from 'node:net';
 import { join } from 'node:path';
 import type { CheckReport } from '../../host/disk/check.js';
-import { sendSignal } from '../../host/env/signal.js';
+import { sendSignal } from '../../host/env/os/signal.js';
 import type { MountCounters } from '../../host/super.js';
 import { programPath, tempDir } from './shared.js';
 

@@ -7,7 +7,7 @@ import { spawn, spawnSync } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';
 import { existsSync, mkdirSync, readFileSync, readdirSync } from 'node:fs';
 import { join } from 'node:path';
-import { sendSignal } from '../../host/env/signal.js';
+import { sendSignal } from '../../host/env/os/signal.js';
 import type { Result } from './mounted.js';
 import { Rig, freePort, sleepMs } from './mounted.js';
 import { programPath } from './shared.js';

@@ -4,7 +4,7 @@
  * Each buffer has an address range of its own, so that an access outside of it is found. A
  * descriptor's number is the inode that it is open on.
  */
-import type { CallerFile } from '../../host/env/caller_file.js';
+import type { CallerFile } from '../../host/env/os/caller_file.js';
 import type { CallerAccess } from '../../host/env/env.js';
 import { errnoError } from '../../host/observe/errors.js';
 

@@ -19,7 +19,7 @@ import type { Device } from '../../host/env/device.js';
 import type { Env } from '../../host/env/env.js';
 import type { LedgerPlace } from '../../host/env/device/flush_ledger.js';
 import { FlushLedger } from '../../host/env/device/flush_ledger.js';
-import type { LocalMounts } from '../../host/env/local_mounts.js';
+import type { LocalMounts } from '../../host/env/os/local_mounts.js';
 import type { Net } from '../../host/env/net.js';
 import type { Random } from '../../host/env/random.js';
 import type { CutReport, DeviceUser } from '../../host/env/sim_device.js';

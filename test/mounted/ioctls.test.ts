@@ -7,7 +7,7 @@ import { spawn, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { sendSignal } from '../../host/env/signal.js';
+import { sendSignal } from '../../host/env/os/signal.js';
 import { IOCTLS } from '../../host/fs/ioctl/table.js';
 import { Rig, freePort, nightly, skipWithoutFuse, sleepMs } from '../lib/mounted.js';
 import { makeNodes } from '../lib/nodes.js';

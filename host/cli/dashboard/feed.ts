@@ -7,7 +7,7 @@
  */
 import { hostname } from 'node:os';
 import type { Clock, TimerHandle } from '../../env/clock.js';
-import type { MountInfo } from '../../env/rundir.js';
+import type { MountInfo } from '../../env/os/rundir.js';
 import type { MetricValues } from '../../super/metrics/table.js';
 import type { Answer, Cluster } from '../cluster_view.js';
 import { clustersOf } from '../cluster_view.js';

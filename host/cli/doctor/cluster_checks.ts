@@ -11,7 +11,7 @@ import type { Endpoint } from '../../env/net.js';
 import { presentSlots } from '../../server/quorum_block.js';
 import type { Cluster, ClusterMember } from '../cluster_view.js';
 import { openRequests } from '../fenced.js';
-import { controlDirOf } from '../../env/rundir.js';
+import { controlDirOf } from '../../env/os/rundir.js';
 import type { Check, Finding, VolumeLook } from './finding.js';
 import { note, trouble, warning } from './finding.js';
 import { hasFenceAgent } from './host_checks.js';

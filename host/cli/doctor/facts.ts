@@ -9,19 +9,19 @@
  */
 import { lookAtDevice, SeenDevice } from '../../env/device/probe.js';
 import type { DeviceLook } from '../../env/device/probe.js';
-import { runBounded } from '../../env/bounded.js';
+import { runBounded } from '../../env/os/run_with_timeout.js';
 import { timeText } from '../../env/clock.js';
-import { CONTROL_TIMEOUT_MS, readControl } from '../../env/control_access.js';
+import { CONTROL_TIMEOUT_MS, readControl } from '../../env/os/control_access.js';
 import { processText } from '../../env/device/users.js';
 import { deviceId, deviceWriters } from '../../env/device/writers.js';
 import type { Env } from '../../env/env.js';
 import { realMountPoint } from '../../env/fuse/mount.js';
-import type { MountEntry } from '../../env/mount_table.js';
-import { mountOf, mountTable } from '../../env/mount_table.js';
-import type { MountInfo } from '../../env/rundir.js';
-import { controlDirOf, listMounts, runRoot } from '../../env/rundir.js';
-import type { SystemFiles } from '../../env/system_files.js';
-import { realSystem } from '../../env/system_files.js';
+import type { MountEntry } from '../../env/os/mount_table.js';
+import { mountOf, mountTable } from '../../env/os/mount_table.js';
+import type { MountInfo } from '../../env/os/rundir.js';
+import { controlDirOf, listMounts, runRoot } from '../../env/os/rundir.js';
+import type { SystemFiles } from '../../env/os/system_files.js';
+import { realSystem } from '../../env/os/system_files.js';
 import { resolve } from 'node:path';
 import type { SuperBlock } from '../../core/format.js';
 import { checkIsMeta, readOfflineSuper, readSupers } from '../../disk/super.js';

@@ -5,7 +5,7 @@
  * plain function of them. So a check never waits, and each trouble can be prepared.
  */
 import type { DeviceLook } from '../../env/device/probe.js';
-import type { SystemFiles } from '../../env/system_files.js';
+import type { SystemFiles } from '../../env/os/system_files.js';
 import type { SuperBlock } from '../../core/format.js';
 import type { Answer, Cluster } from '../cluster_view.js';
 

@@ -5,8 +5,8 @@
  * version lacks is a note, unless nothing can be mounted at all.
  */
 import { isLocalAddr } from '../../env/host_addr.js';
-import { mountTable, unescapePath } from '../../env/mount_table.js';
-import type { SystemFiles } from '../../env/system_files.js';
+import { mountTable, unescapePath } from '../../env/os/mount_table.js';
+import type { SystemFiles } from '../../env/os/system_files.js';
 import { presentSlots } from '../../server/quorum_block.js';
 import { splitOptions } from '../../mount/options.js';
 import { sizeText } from '../../disk/sizes.js';

@@ -2,7 +2,7 @@
  * A look at a device or image file that disturbs nobody and always comes to an end.
  *
  * The size is asked for and the first blocks are read, past this host's cache, by a child
- * (bounded.ts): a path that is away, a suspended device, a hung file system below an image hold
+ * (run_with_timeout.ts): a path that is away, a suspended device, a hung file system below an image hold
  * up the child alone. No lock is taken, nothing is written.
  *
  *   first line     mode of stat(2), size, major and minor of the device, blocks of 512 bytes in use
@@ -10,7 +10,7 @@
  *   the rest       what was read from 64 KiB on: super block and quorum blocks
  */
 import { errnoError } from '../../observe/errors.js';
-import { runBounded } from '../bounded.js';
+import { runBounded } from '../os/run_with_timeout.js';
 import type { Device } from '../device.js';
 
 /** Small blocks before the super block. */

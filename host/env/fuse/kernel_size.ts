@@ -10,8 +10,8 @@
  * for its own daemon would keep a killed one from ever ending.
  */
 import { promises as fsp } from 'node:fs';
-import { runCommand } from '../run_command.js';
-import { cachedStat } from '../syscalls.js';
+import { runCommand } from '../os/run_command.js';
+import { cachedStat } from '../os/syscalls.js';
 
 export interface KernelSize {
   readonly size: bigint;

@@ -19,11 +19,11 @@ import { promises as fsp } from 'node:fs';
 import * as fs from 'node:fs';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import type { ErrnoName } from '../../observe/errors.js';
-import { takeDescriptor } from '../descriptors.js';
-import type { Connection, MountEntry } from '../mount_table.js';
+import { takeDescriptor } from '../os/descriptors.js';
+import type { Connection, MountEntry } from '../os/mount_table.js';
 import { isNoteDue } from './mount_notes.js';
-import { connectionOf, isHeld, mountOn } from '../mount_table.js';
-import { runCommand } from '../run_command.js';
+import { connectionOf, isHeld, mountOn } from '../os/mount_table.js';
+import { runCommand } from '../os/run_command.js';
 
 export const FUSE_DEVICE_PATH = '/dev/fuse';
 const CONNECTIONS_DIR = '/sys/fs/fuse/connections';

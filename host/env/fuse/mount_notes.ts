@@ -11,8 +11,8 @@
  */
 import * as fs from 'node:fs';
 import { dirname, resolve } from 'node:path';
-import { unescapePath } from '../mount_table.js';
-import { linkSafe, readSafe } from '../proc.js';
+import { unescapePath } from '../os/mount_table.js';
+import { linkSafe, readSafe } from '../os/proc.js';
 
 const NETWORK = '_netdev';
 const NOTES = '/run/mount/utab';

@@ -12,7 +12,7 @@ import { INO_FLAG_RETENTION, SEF_OFFLINE } from '../../core/constants.js';
 import type { LockPtr } from '../../core/items.js';
 import { toU64 } from '../../core/u64.js';
 import type { Seconds } from '../../core/seconds.js';
-import { CAP_SYS_ADMIN } from '../../env/caps.js';
+import { CAP_SYS_ADMIN } from '../../env/os/caps.js';
 import type { Op } from '../../mount/op.js';
 import { MODE_READ, MODE_WRITE } from '../../mount/op.js';
 import { errnoError } from '../../observe/errors.js';

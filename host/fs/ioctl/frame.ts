@@ -19,7 +19,7 @@
  *
  * Commands that are not in the table, or not served, are ENOTTY. Spec: ioctl.md 1, 3 and 5.
  */
-import type { CallerMemory } from '../../env/caller_mem.js';
+import type { CallerMemory } from '../../env/os/caller_mem.js';
 import type { Op } from '../../mount/op.js';
 import { Wait } from '../../mount/op.js';
 import { errnoError } from '../../observe/errors.js';

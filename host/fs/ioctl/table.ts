@@ -17,7 +17,7 @@
  *
  * Spec: ioctl.md 1 to 3.
  */
-import { CAP_DAC_READ_SEARCH, CAP_SYS_ADMIN } from '../../env/caps.js';
+import { CAP_DAC_READ_SEARCH, CAP_SYS_ADMIN } from '../../env/os/caps.js';
 import { Struct } from './struct.js';
 import type { Field, Values } from './struct.js';
 

@@ -13,7 +13,7 @@ import type { HttpAnswer, HttpServer } from '../../env/http_server.js';
 import { plainAnswer, serveHttp } from '../../env/http_server.js';
 import type { ThreadSelf } from '../../env/thread.js';
 import { threadSelf } from '../../env/thread.js';
-import { removeFile, replaceFile } from '../../env/whole_file.js';
+import { removeFile, replaceFile } from '../../env/os/whole_file.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { Exposition } from './exposition.js';
 import type { MetricValues } from './table.js';

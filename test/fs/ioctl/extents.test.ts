@@ -2,7 +2,7 @@
 import t from 'tap';
 import type { FileExtent } from '../../../host/archive/extents.js';
 import { extentsOf } from '../../../host/archive/extents.js';
-import type { Syscalls } from '../../../host/env/syscalls.js';
+import type { Syscalls } from '../../../host/env/os/syscalls.js';
 import { CARRY, CARRY_ARG, CARRY_BYTES } from '../../../host/fs/ioctl/carried.js';
 import { Fiemap, IOCTLS } from '../../../host/fs/ioctl/table.js';
 import { asScoutfsError, errnoError } from '../../../host/observe/errors.js';

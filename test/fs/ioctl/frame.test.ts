@@ -1,7 +1,7 @@
 /** What all ioctls have in common: order of checks, memory, batches, interruptions. */
 import koffi from 'koffi';
 import t from 'tap';
-import { CallerMemory } from '../../../host/env/caller_mem.js';
+import { CallerMemory } from '../../../host/env/os/caller_mem.js';
 import type { Handlers } from '../../../host/fs/ioctl/frame.js';
 import { IoctlFrame } from '../../../host/fs/ioctl/frame.js';
 import { GetQuotaRules, IOCTLS } from '../../../host/fs/ioctl/table.js';

@@ -6,7 +6,7 @@ import { constants as O } from 'node:fs';
 import koffi from 'koffi';
 import t from 'tap';
 import { FS_ZONE, LINK_BACKREF_TYPE } from '../../../host/core/constants.js';
-import { CAP_DAC_READ_SEARCH, CAP_SYS_ADMIN } from '../../../host/env/caps.js';
+import { CAP_DAC_READ_SEARCH, CAP_SYS_ADMIN } from '../../../host/env/os/caps.js';
 import type { IoctlName } from '../../../host/fs/ioctl/table.js';
 import { Dirent, IOCTLS, InoPathResult, QuotaRule } from '../../../host/fs/ioctl/table.js';
 import type { Call } from '../../../host/fs/vfs.js';

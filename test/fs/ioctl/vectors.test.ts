@@ -6,7 +6,7 @@
 import t from 'tap';
 import { PATH_BYTES, SEARCH_INODES } from '../../../host/archive/filesystem.js';
 import * as K from '../../../host/core/constants.js';
-import { CAP_DAC_READ_SEARCH, CAP_SYS_ADMIN } from '../../../host/env/caps.js';
+import { CAP_DAC_READ_SEARCH, CAP_SYS_ADMIN } from '../../../host/env/os/caps.js';
 import * as W from '../../../host/fs/data_waiters.js';
 import * as X from '../../../host/fs/ioctl/attrx.js';
 import { MOVE_STAGE } from '../../../host/fs/ioctl/data.js';

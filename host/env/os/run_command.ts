@@ -12,7 +12,7 @@ import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
 import { createRequire } from 'node:module';
 import { Socket } from 'node:net';
-import { ScoutfsError } from '../observe/errors.js';
+import { ScoutfsError } from '../../observe/errors.js';
 import { sendSignal } from './signal.js';
 
 export interface Ended {

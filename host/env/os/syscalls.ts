@@ -7,8 +7,8 @@
  * it is kept until the call is over. Only `cachedStat` is for the process that serves the mount.
  */
 import { createRequire } from 'node:module';
-import { ScoutfsError, errnoError, errnoName } from '../observe/errors.js';
-import { strerrorNr } from '../observe/strerror.js';
+import { ScoutfsError, errnoError, errnoName } from '../../observe/errors.js';
+import { strerrorNr } from '../../observe/strerror.js';
 
 type Done = (error: Error | null, result: number) => void;
 interface Func {

@@ -21,8 +21,8 @@
  */
 import { existsSync, promises as fsp } from 'node:fs';
 import type { FileHandle } from 'node:fs/promises';
-import { asScoutfsError, errnoError } from '../observe/errors.js';
-import { poolThreads } from './fuse/device.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { poolThreads } from '../fuse/device.js';
 
 /** End of user addresses with four levels of page tables. */
 const ADDRESS_LIMIT = 2n ** 47n;

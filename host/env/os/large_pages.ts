@@ -7,7 +7,7 @@
  * it (`madvise` or `always` in /sys/kernel/mm/transparent_hugepage/enabled).
  */
 import { createRequire } from 'node:module';
-import type { ForeignFunctions } from './fuse/busy_poll.js';
+import type { ForeignFunctions } from '../fuse/busy_poll.js';
 
 const MADV_HUGEPAGE = 14;
 

@@ -21,14 +21,14 @@
  */
 import * as fs from 'node:fs';
 import { basename, dirname, join } from 'node:path';
-import { hex16, mountIdent } from '../observe/log.js';
-import { asScoutfsError } from '../observe/errors.js';
-import type { FuseMount } from './fuse/mount.js';
-import { unmountFuse } from './fuse/mount.js';
+import { hex16, mountIdent } from '../../observe/log.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import type { FuseMount } from '../fuse/mount.js';
+import { unmountFuse } from '../fuse/mount.js';
 import type { Connection, MountEntry } from './mount_table.js';
 import { isHeld, mountOn, mountTable } from './mount_table.js';
 import { readSafe } from './proc.js';
-import { takeDevice } from './device/locks.js';
+import { takeDevice } from '../device/locks.js';
 import { sendSignal } from './signal.js';
 
 const DEFAULT_ROOT = '/run/scoutfs';

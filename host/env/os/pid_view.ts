@@ -8,9 +8,9 @@
  * daemon that cannot be seen.
  */
 import * as fs from 'node:fs';
-import type { ListedUse } from './device/locks.js';
-import { listUses, usesIn } from './device/locks.js';
-import { descriptors } from './device/users.js';
+import type { ListedUse } from '../device/locks.js';
+import { listUses, usesIn } from '../device/locks.js';
+import { descriptors } from '../device/users.js';
 
 /** The PID namespace that the kernel starts with. */
 const INITIAL_PIDS = 'pid:[4026531836]';

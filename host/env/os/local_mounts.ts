@@ -5,9 +5,9 @@
  * writing, so that it needs no cooperation of processes that may be dead.
  * Source: recovery.md 3.
  */
-import type { Clock } from './clock.js';
-import { deviceWriters, isSameDevice } from './device/writers.js';
-import { isLocalAddr } from './host_addr.js';
+import type { Clock } from '../clock.js';
+import { deviceWriters, isSameDevice } from '../device/writers.js';
+import { isLocalAddr } from '../host_addr.js';
 import type { MountInfo } from './rundir.js';
 import { hiddenMounts, innermostPid } from './pid_view.js';
 import {

@@ -6,7 +6,7 @@
  * The caller sits in its ioctl meanwhile, so its thread id is its own. Source: ioctl.md 5.5.
  */
 import * as fs from 'node:fs';
-import { errnoError } from '../observe/errors.js';
+import { errnoError } from '../../observe/errors.js';
 
 const O_PATH = 0o10000000;
 

@@ -5,8 +5,8 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { runBounded } from '../../host/env/bounded.js';
-import { readControl } from '../../host/env/control_access.js';
+import { runBounded } from '../../host/env/os/run_with_timeout.js';
+import { readControl } from '../../host/env/os/control_access.js';
 import { tempDir } from '../lib/shared.js';
 
 const SILENCE_MS = 2000;

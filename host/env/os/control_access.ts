@@ -9,7 +9,7 @@
  *
  * Source: cli.md 3; docs/decisions/0006-control-tree-is-a-mount.md.
  */
-import { runBounded } from './bounded.js';
+import { runBounded } from './run_with_timeout.js';
 
 /** How long a daemon may take to answer; of many files, for each. */
 export const CONTROL_TIMEOUT_MS = 2000;
