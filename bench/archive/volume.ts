@@ -12,7 +12,7 @@ import {
 } from 'node:fs';
 import { join } from 'node:path';
 import { ROOT_INO } from '../../host/core/constants.js';
-import type { SimDevice } from '../../host/env/sim_device.js';
+import type { SimDevice } from '../../test/lib/sim_device.js';
 import { Rig, freePort } from '../../test/lib/mounted.js';
 import { SimMount, simVolume } from '../../test/lib/simmount.js';
 import { SimWorld } from '../../test/lib/simworld.js';

@@ -1,7 +1,7 @@
 /**
  * The parts that operations on file data share, put together once for each mount (`fs.ts`).
  */
-import type { DataBuffer } from '../env/data_buffer.js';
+import type { DataBuffer } from '../disk/data_buffer.js';
 import type { Counters } from '../observe/counters.js';
 import type { BlockCache, Buffers } from './block_cache.js';
 import type { BlockMap } from './block_map.js';

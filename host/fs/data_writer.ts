@@ -8,7 +8,7 @@
  * error, once.
  * Source: data.md 5, trans.md 5.
  */
-import type { DataBuffer } from '../env/data_buffer.js';
+import type { DataBuffer } from '../disk/data_buffer.js';
 import { DEVICE_FULL } from '../env/device.js';
 import { asScoutfsError } from '../observe/errors.js';
 

@@ -12,7 +12,7 @@ import type { NetStatfs } from '../core/format.js';
 import type { Items } from '../core/items.js';
 import { CAP_SYS_ADMIN } from '../env/os/caps.js';
 import type { Clock } from '../env/clock.js';
-import type { DataBuffer } from '../env/data_buffer.js';
+import type { DataBuffer } from '../disk/data_buffer.js';
 import type { Op } from '../mount/op.js';
 import { Counters } from '../observe/counters.js';
 import { MODE_NULL, MODE_READ, MODE_WRITE, Wait } from '../mount/op.js';

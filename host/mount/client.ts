@@ -16,7 +16,7 @@
 import type { Clock } from '../env/clock.js';
 import type { Endpoint, Net, TcpSocket } from '../env/net.js';
 import { endpointString } from '../env/net.js';
-import type { ShownBlock } from '../env/shown_blocks.js';
+import type { ShownBlock } from '../core/shared_blocks.js';
 import * as F from '../core/format.js';
 import type { Codec, Lock } from '../net/messages.js';
 import {

@@ -17,8 +17,8 @@ import {
 import type { HttpAddress } from '../env/http_address.js';
 import { httpAddressText, parseHttpAddress } from '../env/http_address.js';
 import { parseTimeMs } from '../core/duration.js';
-import type { Network } from '../env/peer_networks.js';
-import { networksString, parseNetworks } from '../env/peer_networks.js';
+import type { Network } from '../net/peer_networks.js';
+import { networksString, parseNetworks } from '../net/peer_networks.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
 
 export interface MountOptions {

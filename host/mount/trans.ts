@@ -27,7 +27,7 @@ import {
 import { Rec, TreeSpace } from '../core/trees.js';
 import type { Clock, TimerHandle } from '../env/clock.js';
 import type { Device } from '../env/device.js';
-import type { ShownBlock } from '../env/shown_blocks.js';
+import type { ShownBlock } from '../core/shared_blocks.js';
 import { asScoutfsError, assert, errnoError } from '../observe/errors.js';
 import { C, Counters } from '../observe/counters.js';
 import type { Log } from '../observe/log.js';

@@ -12,7 +12,7 @@
  * All values survive structured cloning.
  */
 import type { Endpoint } from '../env/net.js';
-import type { Network } from '../env/peer_networks.js';
+import type { Network } from '../net/peer_networks.js';
 import type { LogLevel } from '../observe/log.js';
 import type { ErrnoName, ScoutfsError } from '../observe/errors.js';
 import type { TriggerName } from '../observe/triggers.js';
@@ -50,7 +50,7 @@ export interface MemberConfig extends MemberOptions {
   /** memory of the server's core */
   coreMemoryBytes: number;
   logLevel: LogLevel;
-  /** where the mount shows blocks that it has written (shown_blocks.ts) */
+  /** where the mount shows blocks that it has written (shared_blocks.ts) */
   shown: SharedArrayBuffer;
 }
 

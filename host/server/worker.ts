@@ -8,11 +8,11 @@
 import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
 import { realEnv } from '../env/env.js';
-import { SeeingDevice } from '../env/shown_blocks.js';
+import { SeeingDevice } from '../core/shared_blocks.js';
 import { WatchedDevice, devicePending } from '../env/device/watched_device.js';
 import type { Net } from '../env/net.js';
 import { endpointString } from '../env/net.js';
-import { onlyFrom } from '../env/peer_networks.js';
+import { onlyFrom } from '../net/peer_networks.js';
 import type { ThreadSelf } from '../env/thread.js';
 import { threadSelf } from '../env/thread.js';
 import { readSupers } from '../disk/super.js';

@@ -17,12 +17,12 @@ import {
 import type { SuperBlock } from '../core/format.js';
 import { readMetaSuper, readOfflineSuper } from '../disk/super.js';
 import type { Env } from '../env/env.js';
-import { DataBuffer } from '../env/data_buffer.js';
-import { ShownBlocks } from '../env/shown_blocks.js';
+import { DataBuffer } from '../disk/data_buffer.js';
+import { ShownBlocks } from '../core/shared_blocks.js';
 import { devicePending } from '../env/device/watched_device.js';
 import { callerFile } from '../env/os/caller_file.js';
 import { CallerMemory } from '../env/os/caller_mem.js';
-import { onlyFrom } from '../env/peer_networks.js';
+import { onlyFrom } from '../net/peer_networks.js';
 import { FileSystem } from '../fs/fs.js';
 import type { StatfsNumbers } from '../fs/ioctl/stat.js';
 import { OrphanScan } from '../fs/orphan_scan.js';

@@ -11,7 +11,7 @@
 import { ROOT_INO } from '../../host/core/constants.js';
 import { checkVolume } from '../../host/disk/check.js';
 import type { Log } from '../../host/observe/log.js';
-import type { CutReport } from '../../host/env/sim_device.js';
+import type { CutReport } from '../lib/sim_device.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import type { SimVolume } from '../lib/simmount.js';
 import { SimMount, simVolume } from '../lib/simmount.js';

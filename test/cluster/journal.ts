@@ -10,7 +10,7 @@ import { SUPER_BLKNO, SuperBlock } from '../../host/core/format.js';
 import { LOG_TREES_FINALIZED, LOG_TREES_ZONE, LogTrees, NetRoots } from
   '../../host/core/format.js';
 import { makeWalker } from '../../host/disk/tree.js';
-import type { SimDevice } from '../../host/env/sim_device.js';
+import type { SimDevice } from '../lib/sim_device.js';
 import { encode, viewOf } from '../../host/net/messages.js';
 
 const SMALL_BYTES = 4096;

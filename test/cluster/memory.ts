@@ -7,7 +7,7 @@
  * those of held blocks: they are never given out twice. A run that mounts again and again takes
  * more than are kept; those are left to the collector.
  */
-import { CHUNKS_BYTES } from '../../host/env/held_blocks.js';
+import { CHUNKS_BYTES } from '../../host/disk/held_blocks.js';
 
 type Memory = WebAssembly.Memory;
 

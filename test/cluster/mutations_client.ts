@@ -1,7 +1,7 @@
 /**
  * Broken rules of the mount's side: connection, locks, transaction, files.
  */
-import { DataBuffer } from '../../host/env/data_buffer.js';
+import { DataBuffer } from '../../host/disk/data_buffer.js';
 import { IndexHold } from '../../host/fs/index_hold.js';
 import { Inodes } from '../../host/fs/inode.js';
 import { Xattrs } from '../../host/fs/xattr.js';

@@ -2,7 +2,7 @@
  * Broken rules of what is done about flushes that fail (decision 17). In their runs devices
  * always fail (outage.ts).
  */
-import { DataBuffer } from '../../host/env/data_buffer.js';
+import { DataBuffer } from '../../host/disk/data_buffer.js';
 import { Trans } from '../../host/mount/trans.js';
 import { Commits } from '../../host/server/commit.js';
 import type { Mutation, Open } from './mutation_kit.js';

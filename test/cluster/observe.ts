@@ -5,7 +5,7 @@
  * (op.ts); the run that returns, or throws an errno, is the moment at which the operation
  * took place. There the model must give the same answer, and changes in the same way.
  */
-import type { DataBuffer } from '../../host/env/data_buffer.js';
+import type { DataBuffer } from '../../host/disk/data_buffer.js';
 import type { Attr, EntryOut, Name } from '../../host/fs/vfs.js';
 import { SET_SIZE } from '../../host/fs/vfs.js';
 import type { ReadIn, SetAttr, WriteIn } from '../../host/fs/vfs.js';

@@ -8,7 +8,7 @@
  *
  * Draws come from a generator of their own, so that runs without outages stay what they are.
  */
-import type { Fate } from '../../host/env/sim_device.js';
+import type { Fate } from '../lib/sim_device.js';
 import { seeded } from '../lib/core.js';
 import type { Cluster } from './cluster.js';
 import type { ClusterWorld } from './world.js';

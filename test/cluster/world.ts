@@ -9,8 +9,8 @@
 import type { Clock, TimerHandle } from '../../host/env/clock.js';
 import type { Device } from '../../host/env/device.js';
 import type { LocalMounts } from '../../host/env/os/local_mounts.js';
-import type { DeviceIo, Fate, SimDevice } from '../../host/env/sim_device.js';
-import { ITSELF } from '../../host/env/sim_device.js';
+import type { DeviceIo, Fate, SimDevice } from '../lib/sim_device.js';
+import { ITSELF } from '../lib/sim_device.js';
 import type { SimProcess } from '../lib/simworld.js';
 import { SimWorld } from '../lib/simworld.js';
 import { Gate } from './gate.js';

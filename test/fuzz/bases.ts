@@ -10,7 +10,7 @@
  */
 import { ROOT_INO } from '../../host/core/constants.js';
 import { BLOCK_SM_SIZE } from '../../host/core/format.js';
-import type { SimDevice } from '../../host/env/sim_device.js';
+import type { SimDevice } from '../lib/sim_device.js';
 import { openDevice } from '../../host/env/device.js';
 import { checkVolume } from '../../host/disk/check.js';
 import { Victim } from '../lib/damage.js';

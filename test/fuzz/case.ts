@@ -9,7 +9,7 @@
  */
 import { checkVolume } from '../../host/disk/check.js';
 import { printVolume } from '../../host/disk/print.js';
-import type { DeviceIo, Fate, SimDevice } from '../../host/env/sim_device.js';
+import type { DeviceIo, Fate, SimDevice } from '../lib/sim_device.js';
 import { errnoError } from '../../host/observe/errors.js';
 import type { Log } from '../../host/observe/log.js';
 import { seeded } from '../lib/core.js';

@@ -6,7 +6,7 @@ import { ROOT_INO } from '../../host/core/constants.js';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, QUORUM_BLKNO } from '../../host/core/format.js';
 import { checkVolume } from '../../host/disk/check.js';
 import { alignedMemory } from '../../host/env/device.js';
-import type { DeviceIo, Fate } from '../../host/env/sim_device.js';
+import type { DeviceIo, Fate } from '../lib/sim_device.js';
 import type { ScoutfsError } from '../../host/observe/errors.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { makeLog } from '../../host/observe/log.js';

@@ -18,7 +18,7 @@ import {
   ALLOC_LIST_MAX_BLOCKS, BLOCK_LG_SIZE, BLOCK_SM_SIZE, BtreeBlock, BtreeItem,
   DATA_DEV_START_BLKNO, Key, META_DEV_START_BLKNO, QUORUM_BLKNO, QUORUM_BLOCKS, SUPER_BLKNO,
 } from '../../host/core/format.js';
-import type { DeviceIo, SimDevice } from '../../host/env/sim_device.js';
+import type { DeviceIo, SimDevice } from '../lib/sim_device.js';
 import { viewOf } from '../lib/damage.js';
 
 const HEIGHT_MAX = 24;

@@ -2,11 +2,11 @@
  * A simulated device as one host sees it whose power fails at a chosen write.
  *
  * When `writesLeft` is used up the device loses what was not flushed, or part of it
- * (host/env/sim_device.ts), and every later operation of this host fails. The device
+ * (test/lib/sim_device.ts), and every later operation of this host fails. The device
  * outlives the host.
  */
 import type { Device } from '../../host/env/device.js';
-import type { SimDevice } from '../../host/env/sim_device.js';
+import type { SimDevice } from './sim_device.js';
 import { errnoError } from '../../host/observe/errors.js';
 
 export class CrashDevice implements Device {

@@ -5,7 +5,7 @@
  * memory. `call` does what the FUSE channel does with an operation.
  */
 import { CallerMemory } from '../../host/env/os/caller_mem.js';
-import { DataBuffer } from '../../host/env/data_buffer.js';
+import { DataBuffer } from '../../host/disk/data_buffer.js';
 import { alignedMemory } from '../../host/env/device.js';
 import {
   FS_ZONE, INODE_INDEX_ZONE, INODE_TYPE, Inode, LOCK_ZONE, ORPHAN_TYPE, ORPHAN_ZONE, QUOTA_ZONE,

@@ -2,7 +2,7 @@
  * A device in memory whose reads wait at a gate, fail on request, and are counted by
  * block, for tests of what happens while a read is under way.
  */
-import { SimDevice } from '../../host/env/sim_device.js';
+import { SimDevice } from './sim_device.js';
 
 const BLOCK_BYTES = 65536;
 

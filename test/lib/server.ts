@@ -24,7 +24,7 @@ import { FenceRequests, type LocalFenceAgent } from '../../host/server/fence.js'
 import { allLogTrees } from '../../host/server/log_trees_items.js';
 import { LogTreesRec } from '../../host/server/records.js';
 import { Server, type ServerDeps } from '../../host/server/server.js';
-import { SimDevice } from '../../host/env/sim_device.js';
+import { SimDevice } from './sim_device.js';
 import { SimNet } from './simnet.js';
 import { seededRandom } from './treespace.js';
 

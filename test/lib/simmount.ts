@@ -12,7 +12,7 @@ import { ControlTree } from '../../host/observe/control.js';
 import type { ScoutfsError } from '../../host/observe/errors.js';
 import { MountClient } from '../../host/super/mount_client.js';
 import { SimKernel } from './simkernel.js';
-import type { SimDevice } from '../../host/env/sim_device.js';
+import type { SimDevice } from './sim_device.js';
 import type { SimHost, SimProcess, SimWorld } from './simworld.js';
 import { seededRandom } from './treespace.js';
 

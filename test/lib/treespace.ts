@@ -11,7 +11,7 @@ import { TreeSpace } from '../../host/core/trees.js';
 import type { Rec } from '../../host/core/trees.js';
 import { crc32c } from '../../host/core/crc32c.js';
 import { randomFrom } from '../../host/env/random.js';
-import { SimDevice } from '../../host/env/sim_device.js';
+import { SimDevice } from './sim_device.js';
 
 export const FSID = 0x1122334455667788n;
 export const BLOCK_BYTES = 65536;

@@ -4,7 +4,7 @@
 import t from 'tap';
 import { Core } from '../../host/core/core.js';
 import { LogMergeWorker } from '../../host/mount/log_merge.js';
-import { SimDevice } from '../../host/env/sim_device.js';
+import { SimDevice } from '../lib/sim_device.js';
 import { seededRandom } from '../lib/treespace.js';
 
 const MIB = 1024 * 1024;

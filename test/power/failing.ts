@@ -8,7 +8,7 @@
  * the unmount nothing is at risk: the power fails, and all is there.
  */
 import { checkVolume } from '../../host/disk/check.js';
-import type { DeviceIo, Fate } from '../../host/env/sim_device.js';
+import type { DeviceIo, Fate } from '../lib/sim_device.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';
 import { SimMount, simVolume } from '../lib/simmount.js';

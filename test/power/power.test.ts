@@ -6,7 +6,7 @@
  * workloads; `node dist/test/power/run.js` runs any of it.
  */
 import t from 'tap';
-import { DataBuffer } from '../../host/env/data_buffer.js';
+import { DataBuffer } from '../../host/disk/data_buffer.js';
 import type { Mutation as Rule } from '../cluster/mutation_kit.js';
 import { patch } from '../cluster/mutation_kit.js';
 import { ARCHIVE_MUTATIONS, USED_AGAIN } from '../cluster/mutations_archive.js';

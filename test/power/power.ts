@@ -15,7 +15,7 @@
  * `check` finds nothing again and counts as many inodes as there are names for.
  */
 import { checkVolume } from '../../host/disk/check.js';
-import type { Fate, DeviceIo } from '../../host/env/sim_device.js';
+import type { Fate, DeviceIo } from '../lib/sim_device.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';
 import { SimMount, simVolume } from '../lib/simmount.js';

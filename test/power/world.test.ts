@@ -6,7 +6,7 @@ import t from 'tap';
 import type { Test } from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
 import { checkVolume } from '../../host/disk/check.js';
-import { SimDevice } from '../../host/env/sim_device.js';
+import { SimDevice } from '../lib/sim_device.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';
 import { SimMount, simVolume } from '../lib/simmount.js';

@@ -12,7 +12,7 @@ import { clearVolopt, getVolopt, setVolopt } from '../../host/server/volopt.js';
 import { chooseZones, type ZoneBits } from '../../host/server/zones.js';
 import { FakeClient, damage, errnoOf, makeVolume, mount, partsOf, startServer } from
   '../lib/server.js';
-import type { SimDevice } from '../../host/env/sim_device.js';
+import type { SimDevice } from '../lib/sim_device.js';
 
 const MIB_BLOCKS = 1048576;
 

@@ -13,7 +13,7 @@ import { readSupers } from '../../host/disk/super.js';
 import { openDevice } from '../../host/env/device.js';
 import type { Device } from '../../host/env/device.js';
 import { realEnv } from '../../host/env/env.js';
-import { ShownBlocks } from '../../host/env/shown_blocks.js';
+import { ShownBlocks } from '../../host/core/shared_blocks.js';
 import { Client } from '../../host/mount/client.js';
 import type { Lock } from '../../host/net/messages.js';
 import { silentLog } from '../../host/observe/log.js';

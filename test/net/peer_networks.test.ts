@@ -5,7 +5,7 @@ import t from 'tap';
 import type { Endpoint, TcpSocket } from '../../host/env/net.js';
 import { parseIpv4 } from '../../host/env/net.js';
 import { isInside, networksString, onlyFrom, parseNetworks } from
-  '../../host/env/peer_networks.js';
+  '../../host/net/peer_networks.js';
 import { parseOptions, shownOptions } from '../../host/mount/options.js';
 import { C } from '../../host/observe/counters.js';
 import { makeLog } from '../../host/observe/log.js';

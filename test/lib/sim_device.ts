@@ -22,10 +22,10 @@
  * drawn comes from the `below` that the simulation gives, so the same seed makes the same
  * device. Source: trans.md 8, block.md 5.
  */
-import { errnoError } from '../observe/errors.js';
-import type { Clock } from './clock.js';
-import type { Device } from './device.js';
-import { DEVICE_UNIT_BYTES } from './device.js';
+import { errnoError } from '../../host/observe/errors.js';
+import type { Clock } from '../../host/env/clock.js';
+import type { Device } from '../../host/env/device.js';
+import { DEVICE_UNIT_BYTES } from '../../host/env/device.js';
 
 /** One operation of the device; `nr` counts those of its kind from 1. */
 export interface DeviceIo {

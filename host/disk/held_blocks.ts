@@ -5,7 +5,7 @@
  * the other: a place is an offset in all chunks together. A block that is put again gets a new
  * place; the old one stays as it is, because the device may just be reading it.
  */
-import { DEVICE_UNIT_BYTES, alignedMemory } from './device.js';
+import { DEVICE_UNIT_BYTES, alignedMemory } from '../env/device.js';
 
 export const CHUNK_BYTES = 1 << 20;
 /**

@@ -23,9 +23,9 @@
  */
 import { asScoutfsError, assert, errnoError } from '../observe/errors.js';
 import type { Pending } from '../observe/pending.js';
-import type { Clock } from './clock.js';
-import type { Device } from './device.js';
-import { DEVICE_UNIT_BYTES, alignedMemory } from './device.js';
+import type { Clock } from '../env/clock.js';
+import type { Device } from '../env/device.js';
+import { DEVICE_UNIT_BYTES, alignedMemory } from '../env/device.js';
 import { CHUNK_BYTES, HeldBlocks } from './held_blocks.js';
 
 /** So much is held when a flush begins by itself. */

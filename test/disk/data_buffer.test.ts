@@ -5,10 +5,10 @@
  */
 import t from 'tap';
 import type { Test } from 'tap';
-import { DataBuffer, FLUSH_AT_BYTES } from '../../host/env/data_buffer.js';
+import { DataBuffer, FLUSH_AT_BYTES } from '../../host/disk/data_buffer.js';
 import { FlushLedger } from '../../host/env/device/flush_ledger.js';
-import type { Fate } from '../../host/env/sim_device.js';
-import { SimDevice } from '../../host/env/sim_device.js';
+import type { Fate } from '../lib/sim_device.js';
+import { SimDevice } from '../lib/sim_device.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';
 import { nightly } from '../lib/mounted.js';

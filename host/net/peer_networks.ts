@@ -11,8 +11,8 @@
  * as IPv4-mapped IPv6 (prefix 96 to 128); an address alone is a network of one.
  */
 import { ScoutfsError, errnoError } from '../observe/errors.js';
-import type { Endpoint, Net } from './net.js';
-import { endpointString, ipv4String, parseIpv4 } from './net.js';
+import type { Endpoint, Net } from '../env/net.js';
+import { endpointString, ipv4String, parseIpv4 } from '../env/net.js';
 
 export interface Network {
   /** first address, as in Endpoint */

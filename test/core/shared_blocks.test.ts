@@ -3,8 +3,8 @@
  */
 import t from 'tap';
 import { realClock } from '../../host/env/clock.js';
-import { SeeingDevice, ShownBlocks } from '../../host/env/shown_blocks.js';
-import { SimDevice } from '../../host/env/sim_device.js';
+import { SeeingDevice, ShownBlocks } from '../../host/core/shared_blocks.js';
+import { SimDevice } from '../lib/sim_device.js';
 
 const BLOCK = 65536;
 

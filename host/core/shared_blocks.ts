@@ -11,9 +11,9 @@
  * written them anew before. Should one be older than a reader wants he reads again: each is given
  * once, and then comes from the device.
  */
-import type { Clock } from './clock.js';
-import type { Device } from './device.js';
-import { WatchedDevice } from './device/watched_device.js';
+import type { Clock } from '../env/clock.js';
+import type { Device } from '../env/device.js';
+import { WatchedDevice } from '../env/device/watched_device.js';
 
 /** Blocks that fit. */
 export const SHOWN_MAX = 8;

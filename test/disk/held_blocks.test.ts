@@ -1,6 +1,6 @@
 /** Where the contents of held blocks lie. */
 import t from 'tap';
-import { CHUNK_BYTES, HeldBlocks } from '../../host/env/held_blocks.js';
+import { CHUNK_BYTES, HeldBlocks } from '../../host/disk/held_blocks.js';
 
 t.test('many chunks lie in few memories, and none of them in another', (t) => {
   const CHUNKS = 130;
