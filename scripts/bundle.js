@@ -25,11 +25,11 @@ const OUT = 'dist/program';
 const EXTERNAL = ['koffi'];
 /** Files that begin with these are programs. */
 const [HASH, BANG] = Buffer.from('#!');
-const BACKGROUND = ['cli/daemon_main.js', 'server/worker.js', 'super/merge_main.js',
+const BACKGROUND = ['cli/daemon_main.js', 'server/quorum/worker.js', 'super/merge_main.js',
   'super/metrics/metrics_main.js'];
 /** They start with each mount, and again and again in scripts: scripts/precompile.js. */
 const OFTEN = ['cli/scoutfs.js', 'cli/mount.scoutfs.js', 'cli/scoutfs-fenced.js',
-  'cli/daemon_main.js', 'server/worker.js'];
+  'cli/daemon_main.js', 'server/quorum/worker.js'];
 
 const root = resolve(import.meta.dirname, '..');
 process.chdir(root);

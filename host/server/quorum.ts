@@ -10,7 +10,7 @@
  * does not look at that, but sends from there too. Others are counted and logged.
  *
  * It stands for election only when enough others would vote for it (prevote.ts), and looks
- * whether a leader that it hears can be reached (hearing.ts).
+ * whether a leader that it hears can be reached (leader_reachability.ts).
  *
  * A failing block update or socket ends the agent at once, without writing anything:
  * most likely two mounts use one slot. Our server is stopped then. A server that
@@ -32,17 +32,17 @@ import type { Log } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
 import { Refusals } from '../observe/refusals.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
-import { ElectionPace } from './election_pace.js';
-import { DEPOSE_PAUSE_MS, OBJECTION_MS, STEADY_MS, reach } from './hearing.js';
-import { OtherMember } from './other_member.js';
-import { PreVote } from './prevote.js';
-import type { Action, QuorumMsg, ServerStatus } from './quorum_agent.js';
-import { QuorumAgent, votesNeeded } from './quorum_agent.js';
-import type { Slot } from './quorum_block.js';
+import { ElectionPace } from './quorum/election_timeout.js';
+import { DEPOSE_PAUSE_MS, OBJECTION_MS, STEADY_MS, reach } from './quorum/leader_reachability.js';
+import { OtherMember } from './quorum/two_member.js';
+import { PreVote } from './quorum/prevote.js';
+import type { Action, QuorumMsg, ServerStatus } from './quorum/quorum_agent.js';
+import { QuorumAgent, votesNeeded } from './quorum/quorum_agent.js';
+import type { Slot } from './quorum/quorum_block.js';
 import {
   OwnQuorumBlock, decodeQuorumMessage, encodeQuorumMessage, readStartState,
-} from './quorum_block.js';
-import { QuorumTraffic, statusText } from './quorum_status.js';
+} from './quorum/quorum_block.js';
+import { QuorumTraffic, statusText } from './quorum/quorum_status.js';
 
 /** Datagrams waiting for the agent; more are dropped like any lost datagram. */
 const RECEIVED_MAX = 1024;

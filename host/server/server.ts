@@ -39,12 +39,12 @@ import { KnownMounts } from './known_mounts.js';
 import { LogMerges } from './log_merge.js';
 import { LogTreesService } from './log_trees.js';
 import { allLogTrees } from './log_trees_items.js';
-import type { ServerView } from './member_protocol.js';
+import type { ServerView } from './quorum/member_protocol.js';
 import { MountedClients } from './mounted_clients.js';
-import { votesNeeded, type ServerStatus } from './quorum_agent.js';
+import { votesNeeded, type ServerStatus } from './quorum/quorum_agent.js';
 import {
   latestElection, leadersToFence, readQuorumBlock, servedTerm, type OldLeader, type Slot,
-} from './quorum_block.js';
+} from './quorum/quorum_block.js';
 import { reclaimMount } from './reclaim.js';
 import { RECOV_GREETING, RECOV_LOCKS, Recovery } from './recov.js';
 import { Requests } from './requests.js';

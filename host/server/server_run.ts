@@ -15,8 +15,8 @@ import type { Pending } from '../observe/pending.js';
 import type { Triggers } from '../observe/triggers.js';
 import type { FenceView, LocalFenceAgent } from './fence.js';
 import { FenceRequests } from './fence.js';
-import type { ServerView } from './member_protocol.js';
-import type { Slot } from './quorum_block.js';
+import type { ServerView } from './quorum/member_protocol.js';
+import type { Slot } from './quorum/quorum_block.js';
 import { Server } from './server.js';
 
 export interface ServerRun {

@@ -12,7 +12,7 @@ import type { SuperBlock } from '../core/format.js';
 import { keyBytes } from '../core/keys.js';
 import { Rec, TreeReader } from '../core/trees.js';
 import { readMetaSuper } from '../disk/super.js';
-import { presentSlots, readQuorumBlock, serverSlot } from '../server/quorum_block.js';
+import { presentSlots, readQuorumBlock, serverSlot } from '../server/quorum/quorum_block.js';
 import type { Volume } from './volume.js';
 
 /** Memory of the small core that looks an item up. */

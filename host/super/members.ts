@@ -15,8 +15,8 @@ import { endpointString } from '../env/net.js';
 import * as F from '../core/format.js';
 import { errnoError } from '../observe/errors.js';
 import { hex16 } from '../observe/log.js';
-import { presentSlots, readQuorumBlock } from '../server/quorum_block.js';
-import type { Slot } from '../server/quorum_block.js';
+import { presentSlots, readQuorumBlock } from '../server/quorum/quorum_block.js';
+import type { Slot } from '../server/quorum/quorum_block.js';
 
 /** How long a reader waits for the device. */
 const READ_LIMIT_MS = 1000;

@@ -26,8 +26,8 @@ import type { Log, LogLevel } from '../observe/log.js';
 import { LOG_LEVELS, hex16, isLogLevel } from '../observe/log.js';
 import type { TriggerName } from '../observe/triggers.js';
 import { TRIGGER_NAMES } from '../observe/triggers.js';
-import { MEMBER_VIEWS } from '../server/member_protocol.js';
-import type { MemberView } from '../server/member_protocol.js';
+import { MEMBER_VIEWS } from '../server/quorum/member_protocol.js';
+import type { MemberView } from '../server/quorum/member_protocol.js';
 
 /** Options that upstream does not show as files. */
 const NOT_SHOWN = new Set(['tcp_keepalive_timeout_ms']);

@@ -22,7 +22,7 @@ import { listMounts } from '../env/os/rundir.js';
 import { WatchedDevice } from '../env/device/watched_device.js';
 import type { MountOptions } from '../mount/options.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
-import { presentSlots } from '../server/quorum_block.js';
+import { presentSlots } from '../server/quorum/quorum_block.js';
 
 const RID_DRAWS_MAX = 99;
 const ONES = 0xffffffffffffffffn;

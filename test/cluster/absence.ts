@@ -16,7 +16,7 @@ import { ROOT_INO } from '../../host/core/constants.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { Quorum } from '../../host/server/quorum.js';
 import type { QuorumDeps } from '../../host/server/quorum.js';
-import { votesNeeded } from '../../host/server/quorum_agent.js';
+import { votesNeeded } from '../../host/server/quorum/quorum_agent.js';
 import type { Cluster, Member } from './cluster.js';
 import type { Open } from './mutation_kit.js';
 import type { ClusterWorld } from './world.js';

@@ -19,7 +19,7 @@ import {
 import type { SuperBlock } from '../../host/core/format.js';
 import { realEnv } from '../../host/env/env.js';
 import type { Device } from '../../host/env/device.js';
-import { encodeQuorumBlock } from '../../host/server/quorum_block.js';
+import { encodeQuorumBlock } from '../../host/server/quorum/quorum_block.js';
 import { imageDevice, recorded } from '../lib/image.js';
 import { tempDir, vectors } from '../lib/shared.js';
 import { addrOf, optionsOf } from '../lib/volume_vectors.js';

@@ -6,8 +6,10 @@
  */
 import type { Env } from '../../host/env/env.js';
 import type { Thread, ThreadSelf } from '../../host/env/thread.js';
-import type { FromMember, MemberConfig, ToMember } from '../../host/server/member_protocol.js';
-import { runMember } from '../../host/server/worker.js';
+import type {
+  FromMember, MemberConfig, ToMember,
+} from '../../host/server/quorum/member_protocol.js';
+import { runMember } from '../../host/server/quorum/worker.js';
 import { runMerges } from '../../host/super/merge_main.js';
 import type { MergeThreadData, WorkAnswer, WorkRequest } from '../../host/super/merge_thread.js';
 

@@ -14,7 +14,7 @@ import { main } from '../../host/cli/frame.js';
 import { QUORUM_BLKNO } from '../../host/core/constants.js';
 import { BLOCK_SM_SIZE } from '../../host/core/format.js';
 import { realEnv } from '../../host/env/env.js';
-import { decodeQuorumBlock, encodeQuorumBlock } from '../../host/server/quorum_block.js';
+import { decodeQuorumBlock, encodeQuorumBlock } from '../../host/server/quorum/quorum_block.js';
 import { ClusterMounts, until } from '../lib/clustermounts.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
 import { Rig, freePort, nightly, sh, skipWithoutFuse } from '../lib/mounted.js';

@@ -10,9 +10,9 @@ import { errnoError } from '../../host/observe/errors.js';
 import { silentLog } from '../../host/observe/log.js';
 import {
   SERVER_RAN_MS, STAND_PAUSE_MAX_MS, STAND_PAUSE_MIN_MS, StandBackoff,
-} from '../../host/server/backoff.js';
-import { Member } from '../../host/server/member.js';
-import { encodeQuorumBlock } from '../../host/server/quorum_block.js';
+} from '../../host/server/quorum/backoff.js';
+import { Member } from '../../host/server/quorum/member.js';
+import { encodeQuorumBlock } from '../../host/server/quorum/quorum_block.js';
 import type { ServerEvents, ServerRun } from '../../host/server/server_run.js';
 import { MemDevice } from '../lib/memdevice.js';
 import { SimClock } from '../lib/simclock.js';

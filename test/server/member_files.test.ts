@@ -4,7 +4,7 @@
 import t from 'tap';
 import { ControlTree } from '../../host/observe/control.js';
 import type { FenceView } from '../../host/server/fence.js';
-import { MemberFiles } from '../../host/server/member_files.js';
+import { MemberFiles } from '../../host/server/quorum/member_files.js';
 import { SimClock } from '../lib/simclock.js';
 
 function request(rid: bigint): FenceView {

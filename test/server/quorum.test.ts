@@ -9,11 +9,11 @@ import { randomFrom } from '../../host/env/random.js';
 import { silentLog } from '../../host/observe/log.js';
 import { Quorum } from '../../host/server/quorum.js';
 import type { ServerControl } from '../../host/server/quorum.js';
-import type { ServerStatus } from '../../host/server/quorum_agent.js';
-import type { Slot } from '../../host/server/quorum_block.js';
+import type { ServerStatus } from '../../host/server/quorum/quorum_agent.js';
+import type { Slot } from '../../host/server/quorum/quorum_block.js';
 import {
   OwnQuorumBlock, encodeQuorumBlock, findServer, readQuorumBlock,
-} from '../../host/server/quorum_block.js';
+} from '../../host/server/quorum/quorum_block.js';
 import { viewOf } from '../../host/net/messages.js';
 import { MemDevice } from '../lib/memdevice.js';
 import { SimClock, settle } from '../lib/simclock.js';

@@ -5,13 +5,13 @@
 import t from 'tap';
 import * as F from '../../host/core/format.js';
 import { viewOf } from '../../host/net/messages.js';
-import type { Action, QuorumMsg, ServerStatus } from '../../host/server/quorum_agent.js';
-import { QuorumAgent, votesNeeded } from '../../host/server/quorum_agent.js';
-import type { Slot } from '../../host/server/quorum_block.js';
+import type { Action, QuorumMsg, ServerStatus } from '../../host/server/quorum/quorum_agent.js';
+import { QuorumAgent, votesNeeded } from '../../host/server/quorum/quorum_agent.js';
+import type { Slot } from '../../host/server/quorum/quorum_block.js';
 import {
   checkQuorumConfig, decodeQuorumBlock, decodeQuorumMessage, encodeQuorumBlock,
   encodeQuorumMessage, leadersToFence, serverSlot,
-} from '../../host/server/quorum_block.js';
+} from '../../host/server/quorum/quorum_block.js';
 import { vectors } from '../lib/shared.js';
 
 interface Step {

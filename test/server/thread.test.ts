@@ -17,9 +17,11 @@ import { ShownBlocks } from '../../host/core/shared_blocks.js';
 import { Client } from '../../host/mount/client.js';
 import type { Lock } from '../../host/net/messages.js';
 import { silentLog } from '../../host/observe/log.js';
-import type { MemberConfig } from '../../host/server/member_protocol.js';
-import { MemberHandle } from '../../host/server/member_thread.js';
-import { findServer, presentSlots, readQuorumBlock } from '../../host/server/quorum_block.js';
+import type { MemberConfig } from '../../host/server/quorum/member_protocol.js';
+import { MemberHandle } from '../../host/server/quorum/member_thread.js';
+import {
+  findServer, presentSlots, readQuorumBlock,
+} from '../../host/server/quorum/quorum_block.js';
 import { imageFile } from '../lib/image.js';
 import { tempDir } from '../lib/shared.js';
 

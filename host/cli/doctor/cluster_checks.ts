@@ -8,7 +8,7 @@
 import { slotAdvice } from '../../disk/advice.js';
 import { endpointString, ipv4String } from '../../env/net.js';
 import type { Endpoint } from '../../env/net.js';
-import { presentSlots } from '../../server/quorum_block.js';
+import { presentSlots } from '../../server/quorum/quorum_block.js';
 import type { Cluster, ClusterMember } from '../cluster_view.js';
 import { openRequests } from '../fenced.js';
 import { controlDirOf } from '../../env/os/rundir.js';

@@ -9,7 +9,7 @@ import { UNITS } from '../../disk/block.js';
 import { sizeText } from '../../disk/sizes.js';
 import type { DeviceLook } from '../../env/device/probe.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
-import { presentSlots } from '../../server/quorum_block.js';
+import { presentSlots } from '../../server/quorum/quorum_block.js';
 import { reservedMetaBlocks } from '../../server/server.js';
 import { sizeOf } from './facts.js';
 import type { Check, Facts, Finding, VolumeLook } from './finding.js';

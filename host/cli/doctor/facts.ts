@@ -25,7 +25,7 @@ import { realSystem } from '../../env/os/system_files.js';
 import { resolve } from 'node:path';
 import type { SuperBlock } from '../../core/format.js';
 import { checkIsMeta, readOfflineSuper, readSupers } from '../../disk/super.js';
-import { presentSlots, readQuorumBlock } from '../../server/quorum_block.js';
+import { presentSlots, readQuorumBlock } from '../../server/quorum/quorum_block.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { isStopped } from '../cluster.js';
 import { CLUSTER_FILES, clustersOf } from '../cluster_view.js';

@@ -7,7 +7,7 @@
 import { isLocalAddr } from '../../env/host_addr.js';
 import { mountTable, unescapePath } from '../../env/os/mount_table.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
-import { presentSlots } from '../../server/quorum_block.js';
+import { presentSlots } from '../../server/quorum/quorum_block.js';
 import { splitOptions } from '../../mount/options.js';
 import { sizeText } from '../../disk/sizes.js';
 import type { Check, Facts, Finding } from './finding.js';

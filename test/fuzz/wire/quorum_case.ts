@@ -16,10 +16,10 @@ import { Counters } from '../../../host/observe/counters.js';
 import { makeLog } from '../../../host/observe/log.js';
 import { Quorum } from '../../../host/server/quorum.js';
 import type { ServerControl } from '../../../host/server/quorum.js';
-import type { ServerStatus } from '../../../host/server/quorum_agent.js';
-import type { Slot } from '../../../host/server/quorum_block.js';
+import type { ServerStatus } from '../../../host/server/quorum/quorum_agent.js';
+import type { Slot } from '../../../host/server/quorum/quorum_block.js';
 import { encodeQuorumBlock, encodeQuorumMessage, readQuorumBlock } from
-  '../../../host/server/quorum_block.js';
+  '../../../host/server/quorum/quorum_block.js';
 import { seeded } from '../../lib/core.js';
 import { MemDevice } from '../../lib/memdevice.js';
 import { SimClock, settle } from '../../lib/simclock.js';

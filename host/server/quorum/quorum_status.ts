@@ -5,9 +5,9 @@
  *
  * Source: quorum.md 8.
  */
-import type { Clock } from '../env/clock.js';
-import { QUORUM_MSG_HEARTBEAT } from '../core/constants.js';
-import { secondsText as seconds } from '../observe/pending.js';
+import type { Clock } from '../../env/clock.js';
+import { QUORUM_MSG_HEARTBEAT } from '../../core/constants.js';
+import { secondsText as seconds } from '../../observe/pending.js';
 import type { QuorumAgent, QuorumMsg } from './quorum_agent.js';
 
 const GAP_SHOWN_MS = 1000;

@@ -6,15 +6,15 @@
  * any more, as after a crash, so the next leader fences this mount. A thread that ends
  * by itself has failed and is reported once.
  */
-import type { Env } from '../env/env.js';
-import type { Endpoint } from '../env/net.js';
-import type { Thread } from '../env/thread.js';
-import { prepareThread } from '../env/thread.js';
-import { programUrl } from '../env/paths.js';
-import type { Log, LogLevel } from '../observe/log.js';
-import { ScoutfsError } from '../observe/errors.js';
-import type { TriggerName } from '../observe/triggers.js';
-import type { FenceView } from './fence.js';
+import type { Env } from '../../env/env.js';
+import type { Endpoint } from '../../env/net.js';
+import type { Thread } from '../../env/thread.js';
+import { prepareThread } from '../../env/thread.js';
+import { programUrl } from '../../env/paths.js';
+import type { Log, LogLevel } from '../../observe/log.js';
+import { ScoutfsError } from '../../observe/errors.js';
+import type { TriggerName } from '../../observe/triggers.js';
+import type { FenceView } from '../fence.js';
 import type {
   FromMember, MemberConfig, MemberOptions, MemberView, PlainError, ToMember,
 } from './member_protocol.js';
@@ -47,7 +47,7 @@ const GONE: MemberState = {
   text: 'role 0 (follower)\n', counters: new Float64Array(0), clients: 0, armed: [],
 };
 
-const WORKER = programUrl('server/worker.js');
+const WORKER = programUrl('server/quorum/worker.js');
 
 function revived(e: PlainError): ScoutfsError {
   return new ScoutfsError(e.code, e.errno, { message: e.message });

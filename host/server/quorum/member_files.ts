@@ -8,11 +8,11 @@
  * A fence directory exists as long as the request does. Writing anything to `fenced`
  * or `error` sets it. Source: quorum.md 8, recovery.md 3.2.
  */
-import type { Clock } from '../env/clock.js';
-import { ipv4String } from '../env/net.js';
-import type { ControlTree } from '../observe/control.js';
-import { hex16 } from '../observe/log.js';
-import type { FenceView } from './fence.js';
+import type { Clock } from '../../env/clock.js';
+import { ipv4String } from '../../env/net.js';
+import type { ControlTree } from '../../observe/control.js';
+import { hex16 } from '../../observe/log.js';
+import type { FenceView } from '../fence.js';
 
 /** Status of a member that is not there yet. */
 const NOT_STARTED = 'role 0 (follower)\n';

@@ -11,17 +11,17 @@
  * clients find the server in it, new servers the leaders they have to fence.
  * Source: quorum.md 1, 4, 6, 7.
  */
-import type { Device } from '../env/device.js';
-import { alignedMemory } from '../env/device.js';
-import type { Endpoint } from '../env/net.js';
-import { endpointString } from '../env/net.js';
-import type { Network } from '../net/peer_networks.js';
-import { isInside, networksString } from '../net/peer_networks.js';
-import type { WallTime } from '../env/clock.js';
-import { crc32c } from '../core/crc32c.js';
-import * as F from '../core/format.js';
-import { viewOf } from '../net/messages.js';
-import { ScoutfsError, errnoError } from '../observe/errors.js';
+import type { Device } from '../../env/device.js';
+import { alignedMemory } from '../../env/device.js';
+import type { Endpoint } from '../../env/net.js';
+import { endpointString } from '../../env/net.js';
+import type { Network } from '../../net/peer_networks.js';
+import { isInside, networksString } from '../../net/peer_networks.js';
+import type { WallTime } from '../../env/clock.js';
+import { crc32c } from '../../core/crc32c.js';
+import * as F from '../../core/format.js';
+import { viewOf } from '../../net/messages.js';
+import { ScoutfsError, errnoError } from '../../observe/errors.js';
 
 const CRC_INIT = 0xffffffff;
 const CRC_BYTES = 4;

@@ -11,12 +11,12 @@
  *
  * All values survive structured cloning.
  */
-import type { Endpoint } from '../env/net.js';
-import type { Network } from '../net/peer_networks.js';
-import type { LogLevel } from '../observe/log.js';
-import type { ErrnoName, ScoutfsError } from '../observe/errors.js';
-import type { TriggerName } from '../observe/triggers.js';
-import type { FenceView } from './fence.js';
+import type { Endpoint } from '../../env/net.js';
+import type { Network } from '../../net/peer_networks.js';
+import type { LogLevel } from '../../observe/log.js';
+import type { ErrnoName, ScoutfsError } from '../../observe/errors.js';
+import type { TriggerName } from '../../observe/triggers.js';
+import type { FenceView } from '../fence.js';
 import type { ServerStatus } from './quorum_agent.js';
 
 /** Options that can change while the member runs. */

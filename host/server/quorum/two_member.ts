@@ -19,11 +19,11 @@
  * Upstream's member elects itself without a question; it votes when it is asked first.
  * Source: quorum.md 1, 4, 5.2.
  */
-import type { Clock } from '../env/clock.js';
-import type { Device } from '../env/device.js';
-import { QUORUM_EVENT_BEGIN, QUORUM_EVENT_END } from '../core/constants.js';
-import type { QuorumBlock } from '../core/format.js';
-import type { Pending } from '../observe/pending.js';
+import type { Clock } from '../../env/clock.js';
+import type { Device } from '../../env/device.js';
+import { QUORUM_EVENT_BEGIN, QUORUM_EVENT_END } from '../../core/constants.js';
+import type { QuorumBlock } from '../../core/format.js';
+import type { Pending } from '../../observe/pending.js';
 import { readQuorumBlock, servedTerm } from './quorum_block.js';
 
 /** How long it is asked before its silence counts; with short heartbeat timeouts a part of it. */

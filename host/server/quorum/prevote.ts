@@ -16,7 +16,7 @@
  * was out of touch, and may have a leader, listens for a moment before it stands: its
  * heartbeats may come later than the answers of others who were away, too.
  *
- * The same question tells whether a leader that is heard and cannot be reached (hearing.ts) is of
+ * The same question tells whether a leader that is heard and cannot be reached (leader_reachability.ts) is of
  * use to anybody else: then it is not deposed.
  *
  * The first time that a member stands after its start it asks nobody if the quorum blocks show no
@@ -27,7 +27,7 @@
  *
  * Spec: quorum.md 2, 5.2, 10. Ongaro's dissertation, 9.6 (pre-vote).
  */
-import type { Pending } from '../observe/pending.js';
+import type { Pending } from '../../observe/pending.js';
 
 /** Between two questions. */
 const ASK_MS = 200;

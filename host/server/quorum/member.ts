@@ -19,24 +19,24 @@
  * Runs in a thread of its own beside a mount (worker.ts), or anywhere in a simulation.
  * Source: server.md 1, 9; quorum.md 5.
  */
-import type { Clock } from '../env/clock.js';
-import type { Device } from '../env/device.js';
-import type { Endpoint, Net } from '../env/net.js';
-import type { Random } from '../env/random.js';
-import type { Counters } from '../observe/counters.js';
-import type { Log } from '../observe/log.js';
-import type { Pending } from '../observe/pending.js';
-import type { ScoutfsError } from '../observe/errors.js';
-import { asScoutfsError } from '../observe/errors.js';
+import type { Clock } from '../../env/clock.js';
+import type { Device } from '../../env/device.js';
+import type { Endpoint, Net } from '../../env/net.js';
+import type { Random } from '../../env/random.js';
+import type { Counters } from '../../observe/counters.js';
+import type { Log } from '../../observe/log.js';
+import type { Pending } from '../../observe/pending.js';
+import type { ScoutfsError } from '../../observe/errors.js';
+import { asScoutfsError } from '../../observe/errors.js';
 import { StandBackoff } from './backoff.js';
 import { isSlotLost } from './quorum_block.js';
-import type { FenceView } from './fence.js';
+import type { FenceView } from '../fence.js';
 import type { ServerView } from './member_protocol.js';
-import type { ServerControl } from './quorum.js';
-import { Quorum } from './quorum.js';
+import type { ServerControl } from '../quorum.js';
+import { Quorum } from '../quorum.js';
 import type { ServerStatus } from './quorum_agent.js';
 import type { Slot } from './quorum_block.js';
-import type { ServerEvents, ServerRun } from './server_run.js';
+import type { ServerEvents, ServerRun } from '../server_run.js';
 
 export interface MemberDeps {
   clock: Clock;

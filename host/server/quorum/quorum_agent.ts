@@ -28,7 +28,7 @@ import {
   QUORUM_EVENT_BEGIN, QUORUM_EVENT_ELECT, QUORUM_EVENT_END, QUORUM_EVENT_FENCE,
   QUORUM_EVENT_STOP, QUORUM_EVENT_TERM, QUORUM_MSG_HEARTBEAT, QUORUM_MSG_REQUEST_VOTE,
   QUORUM_MSG_RESIGNATION, QUORUM_MSG_VOTE,
-} from '../core/constants.js';
+} from '../../core/constants.js';
 
 export type Role = 'follower' | 'candidate' | 'leader';
 
@@ -57,7 +57,7 @@ export interface AgentConfig {
   electionTimeoutMs(): number;
   /** Time before which this member does not stand (backoff.ts, prevote.ts); 0 for none. */
   standAtMs?(): number;
-  /** Votes that a candidate needs now (other_member.ts); default: by the number of slots. */
+  /** Votes that a candidate needs now (two_member.ts); default: by the number of slots. */
   votesNeeded?(): number;
 }
 

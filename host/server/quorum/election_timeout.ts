@@ -11,8 +11,8 @@
  * Terms in which nobody else was heard change nothing: the dead are not waited for any longer.
  * Source: quorum.md 2, 5.2; decision 16.
  */
-import { QUORUM_ELECT_MIN_MS, QUORUM_ELECT_VAR_MS } from '../core/constants.js';
-import type { Random } from '../env/random.js';
+import { QUORUM_ELECT_MIN_MS, QUORUM_ELECT_VAR_MS } from '../../core/constants.js';
+import type { Random } from '../../env/random.js';
 
 /** Votes are split now and then on the quickest devices, too. */
 const FREE_TERMS = 2;

@@ -9,8 +9,8 @@
  *
  * Upstream has no such rule. Spec: quorum.md 5.2.
  */
-import type { Endpoint, Net } from '../env/net.js';
-import { asScoutfsError } from '../observe/errors.js';
+import type { Endpoint, Net } from '../../env/net.js';
+import { asScoutfsError } from '../../observe/errors.js';
 
 /** A member deposes a leader that it cannot reach so often at most. */
 export const DEPOSE_PAUSE_MS = 60_000;

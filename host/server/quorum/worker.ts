@@ -5,32 +5,32 @@
  * mount but messages (member_protocol.ts). It ends when it was told to stop and has put
  * everything away.
  */
-import type { Device } from '../env/device.js';
-import type { Env } from '../env/env.js';
-import { realEnv } from '../env/env.js';
-import { SeeingDevice } from '../core/shared_blocks.js';
-import { WatchedDevice, devicePending } from '../env/device/watched_device.js';
-import type { Net } from '../env/net.js';
-import { endpointString } from '../env/net.js';
-import { onlyFrom } from '../net/peer_networks.js';
-import type { ThreadSelf } from '../env/thread.js';
-import { threadSelf } from '../env/thread.js';
-import { readSupers } from '../disk/super.js';
-import { C, Counters } from '../observe/counters.js';
-import type { Log } from '../observe/log.js';
-import { makeLog } from '../observe/log.js';
-import type { Pending } from '../observe/pending.js';
-import { pendingLine } from '../observe/pending.js';
-import { WaitWatch } from '../observe/wait_watch.js';
-import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
-import { Refusals } from '../observe/refusals.js';
-import { Triggers } from '../observe/triggers.js';
-import { localFenceAgent } from './fence.js';
+import type { Device } from '../../env/device.js';
+import type { Env } from '../../env/env.js';
+import { realEnv } from '../../env/env.js';
+import { SeeingDevice } from '../../core/shared_blocks.js';
+import { WatchedDevice, devicePending } from '../../env/device/watched_device.js';
+import type { Net } from '../../env/net.js';
+import { endpointString } from '../../env/net.js';
+import { onlyFrom } from '../../net/peer_networks.js';
+import type { ThreadSelf } from '../../env/thread.js';
+import { threadSelf } from '../../env/thread.js';
+import { readSupers } from '../../disk/super.js';
+import { C, Counters } from '../../observe/counters.js';
+import type { Log } from '../../observe/log.js';
+import { makeLog } from '../../observe/log.js';
+import type { Pending } from '../../observe/pending.js';
+import { pendingLine } from '../../observe/pending.js';
+import { WaitWatch } from '../../observe/wait_watch.js';
+import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
+import { Refusals } from '../../observe/refusals.js';
+import { Triggers } from '../../observe/triggers.js';
+import { localFenceAgent } from '../fence.js';
 import { Member } from './member.js';
 import type { FromMember, MemberConfig, MemberView, ToMember } from './member_protocol.js';
 import { plainError } from './member_protocol.js';
 import { checkQuorumConfig } from './quorum_block.js';
-import { makeServer } from './server_run.js';
+import { makeServer } from '../server_run.js';
 
 type Self = ThreadSelf<ToMember, FromMember, MemberConfig>;
 
