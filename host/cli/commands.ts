@@ -3,44 +3,44 @@
  * exports a CommandSpec and a line here; then `npm run man` writes the manual page.
  */
 import type { CommandSpec } from './command.js';
-import { getAttrXCommand, setAttrXCommand, setattrCommand } from './attr-x.js';
-import { changeFormatVersionCommand } from './change-format-version.js';
-import { changeQuorumConfigCommand } from './change-quorum-config.js';
-import { checkCommand } from './check.js';
-import { clusterCommand } from './cluster.js';
-import { completionCommand } from './completion.js';
-import { countersCommand } from './counters.js';
-import { dashboardCommand } from './dashboard.js';
-import { dataWaitErrCommand, dataWaitingCommand } from './data-waiting.js';
-import { demoCommand } from './demo.js';
-import { dfCommand } from './df.js';
-import { doctorCommand } from './doctor.js';
-import { dumpMetadataCommand } from './dump-metadata.js';
-import { fencedCommand } from './fenced.js';
-import { installHelpersCommand } from './install-helpers.js';
-import { getFiemapCommand } from './get-fiemap.js';
+import { getAttrXCommand, setAttrXCommand, setattrCommand } from './commands/attr-x.js';
+import { changeFormatVersionCommand } from './commands/change-format-version.js';
+import { changeQuorumConfigCommand } from './commands/change-quorum-config.js';
+import { checkCommand } from './commands/check.js';
+import { clusterCommand } from './commands/cluster.js';
+import { completionCommand } from './commands/completion.js';
+import { countersCommand } from './commands/counters.js';
+import { dashboardCommand } from './commands/dashboard.js';
+import { dataWaitErrCommand, dataWaitingCommand } from './commands/data-waiting.js';
+import { demoCommand } from './commands/demo.js';
+import { dfCommand } from './commands/df.js';
+import { doctorCommand } from './commands/doctor.js';
+import { dumpMetadataCommand } from './commands/dump-metadata.js';
+import { fencedCommand } from './commands/fenced.js';
+import { installHelpersCommand } from './commands/install-helpers.js';
+import { getFiemapCommand } from './commands/get-fiemap.js';
 import {
   getAllocatedInosCommand, getReferringEntriesCommand, inoPathCommand, walkInodesCommand,
-} from './inodes.js';
-import { loadMetadataCommand } from './load-metadata.js';
-import { mkfsCommand } from './mkfs.js';
-import { mountCommand } from './mount.js';
+} from './commands/inodes.js';
+import { loadMetadataCommand } from './commands/load-metadata.js';
+import { mkfsCommand } from './commands/mkfs.js';
+import { mountCommand } from './commands/mount.js';
 import {
   moveBlocksCommand, punchOfflineCommand, releaseCommand, stageCommand,
-} from './offline.js';
-import { prepareEmptyDataDeviceCommand } from './prepare-empty-data-device.js';
-import { printCommand } from './print.js';
+} from './commands/offline.js';
+import { prepareEmptyDataDeviceCommand } from './commands/prepare-empty-data-device.js';
+import { printCommand } from './commands/print.js';
 import {
   quotaAddCommand, quotaDelCommand, quotaListCommand, quotaRestoreCommand, quotaWipeCommand,
-} from './quota.js';
-import { reportCommand } from './report.js';
-import { resizeDevicesCommand } from './resize-devices.js';
-import { statCommand, statfsCommand } from './stat.js';
-import { umountCommand } from './umount.js';
-import { watchCommand } from './watch.js';
+} from './commands/quota.js';
+import { reportCommand } from './commands/report.js';
+import { resizeDevicesCommand } from './commands/resize-devices.js';
+import { statCommand, statfsCommand } from './commands/stat.js';
+import { umountCommand } from './commands/umount.js';
+import { watchCommand } from './commands/watch.js';
 import {
   listHiddenXattrsCommand, readXattrIndexCommand, readXattrTotalsCommand, searchXattrsCommand,
-} from './xattrs.js';
+} from './commands/xattrs.js';
 
 export const COMMANDS: readonly CommandSpec[] = [
   // Core admin

@@ -19,7 +19,7 @@ import type { SlotConfig } from '../disk/quorum_slots.js';
 import { errnoError } from '../observe/errors.js';
 import type { CommandIo } from './command.js';
 import { waitForExit } from './daemon.js';
-import { mountVolume } from './mount.js';
+import { mountVolume } from './commands/mount.js';
 
 export const NODES_MAX = 15;
 const LOCALHOST = 0x7f000001;

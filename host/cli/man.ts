@@ -6,7 +6,7 @@
  */
 import { GROUPS } from './command.js';
 import type { CommandSpec, OptionSpec } from './command.js';
-import { fencedCommand } from './fenced.js';
+import { fencedCommand } from './commands/fenced.js';
 import { FENCED_VARIABLES } from './fenced_config.js';
 import { ownOptions } from './frame.js';
 import { synopsis } from './help.js';

@@ -4,7 +4,7 @@
  * for remounts.
  */
 import { realEnv } from '../env/env.js';
-import { mountCommand } from './mount.js';
+import { mountCommand } from './commands/mount.js';
 import { main } from './frame.js';
 import { EXIT_USAGE, mountArguments, mountStatus } from './mount_helper.js';
 

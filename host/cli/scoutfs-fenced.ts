@@ -3,7 +3,7 @@
  * `scoutfs-fenced`: the fencing daemon by the name that service units of upstream use.
  */
 import { realEnv } from '../env/env.js';
-import { fencedCommand } from './fenced.js';
+import { fencedCommand } from './commands/fenced.js';
 import { main } from './frame.js';
 
 process.exitCode = await main(['fenced', ...process.argv.slice(2)], [fencedCommand], realEnv, {

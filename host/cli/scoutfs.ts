@@ -8,8 +8,8 @@ import { main } from './frame.js';
 
 /** Scripts and units run these again and again: they load nothing of the others. */
 const ALONE: ReadonlyMap<string, () => Promise<CommandSpec>> = new Map([
-  ['mount', async () => (await import('./mount.js')).mountCommand],
-  ['umount', async () => (await import('./umount.js')).umountCommand],
+  ['mount', async () => (await import('./commands/mount.js')).mountCommand],
+  ['umount', async () => (await import('./commands/umount.js')).umountCommand],
 ]);
 
 // A reader that has seen enough (`scoutfs print | head`) is no failure.

@@ -17,7 +17,7 @@ import { mountOn } from '../env/os/mount_table.js';
 import { mountAt } from '../env/os/rundir.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { EXIT_FAILURE, EXIT_USAGE } from './mount_helper.js';
-import { unmountDead } from './umount.js';
+import { unmountDead } from './commands/umount.js';
 import { unmountVolume } from './unmounting.js';
 
 const TYPE = 'fuse.scoutfs';

@@ -5,7 +5,7 @@
 import t from 'tap';
 import { Feed } from '../../host/cli/dashboard/feed.js';
 import { Pages } from '../../host/cli/dashboard/pages.js';
-import { PAGE_FOLDER } from '../../host/cli/dashboard.js';
+import { PAGE_FOLDER } from '../../host/cli/commands/dashboard.js';
 import { TrackLog, changeBetween, quantile, together } from '../../host/cli/dashboard/track.js';
 import type { Reading } from '../../host/cli/dashboard/track.js';
 import { realClock } from '../../host/env/clock.js';

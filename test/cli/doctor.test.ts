@@ -7,7 +7,7 @@ import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
 import t from 'tap';
 import { clustersOf } from '../../host/cli/cluster_view.js';
-import { examine, findingLines } from '../../host/cli/doctor.js';
+import { examine, findingLines } from '../../host/cli/commands/doctor.js';
 import { complaintsIn } from '../../host/cli/doctor/facts.js';
 import type { Facts, Level, MountLook, VolumeLook } from '../../host/cli/doctor/finding.js';
 import { redactor } from '../../host/cli/doctor/redact.js';

@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import t from 'tap';
 import { loadFencedConfig } from '../../host/cli/fenced_config.js';
 import type { FencedConfig } from '../../host/cli/fenced_config.js';
-import { openRequests } from '../../host/cli/fenced.js';
+import { openRequests } from '../../host/cli/commands/fenced.js';
 
 const RUN = 'SCOUTFS_FENCED_RUN=/bin/true\n';
 

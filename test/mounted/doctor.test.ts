@@ -9,7 +9,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { COMMANDS } from '../../host/cli/commands.js';
-import type { CheckedFinding } from '../../host/cli/doctor.js';
+import type { CheckedFinding } from '../../host/cli/commands/doctor.js';
 import { main } from '../../host/cli/frame.js';
 import { QUORUM_BLKNO } from '../../host/core/constants.js';
 import { BLOCK_SM_SIZE } from '../../host/core/format.js';

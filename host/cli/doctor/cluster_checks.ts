@@ -10,7 +10,7 @@ import { endpointString, ipv4String } from '../../env/net.js';
 import type { Endpoint } from '../../env/net.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
 import type { Cluster, ClusterMember } from '../cluster_view.js';
-import { openRequests } from '../fenced.js';
+import { openRequests } from '../commands/fenced.js';
 import { controlDirOf } from '../../env/os/rundir.js';
 import type { Check, Finding, VolumeLook } from './finding.js';
 import { note, trouble, warning } from './finding.js';

@@ -27,7 +27,7 @@ import type { SuperBlock } from '../../core/format.js';
 import { checkIsMeta, readOfflineSuper, readSupers } from '../../disk/super.js';
 import { presentSlots, readQuorumBlock } from '../../server/quorum/quorum_block.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { isStopped } from '../cluster.js';
+import { isStopped } from '../commands/cluster.js';
 import { CLUSTER_FILES, clustersOf } from '../cluster_view.js';
 import type { Facts, LogLine, LogLook, MountLook, VolumeLook } from './finding.js';
 

@@ -7,13 +7,13 @@
  * cluster_view.ts; fields may be added, none is taken away or changed.
  */
 import * as fs from 'node:fs';
-import { CONTROL_TIMEOUT_MS, readControl } from '../env/os/control_access.js';
-import type { MountInfo } from '../env/os/rundir.js';
-import { controlDirOf, listMounts, mountAt, runRoot } from '../env/os/rundir.js';
-import { errnoError } from '../observe/errors.js';
-import type { Answer } from './cluster_view.js';
-import { CLUSTER_FILES, clusterLines, clustersOf } from './cluster_view.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
+import { CONTROL_TIMEOUT_MS, readControl } from '../../env/os/control_access.js';
+import type { MountInfo } from '../../env/os/rundir.js';
+import { controlDirOf, listMounts, mountAt, runRoot } from '../../env/os/rundir.js';
+import { errnoError } from '../../observe/errors.js';
+import type { Answer } from '../cluster_view.js';
+import { CLUSTER_FILES, clusterLines, clustersOf } from '../cluster_view.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { pathOf } from './umount.js';
 
 /** A process that got SIGSTOP, or is traced. */

@@ -8,17 +8,17 @@
  * look. With --json: { "worst", "findings": [{ "check", "level", "subject", "text", "advice" }] };
  * fields may be added, none is taken away or changed.
  */
-import type { Args, CommandIo, CommandSpec } from './command.js';
-import { UsageError } from './command.js';
-import { CLUSTER_CHECKS } from './doctor/cluster_checks.js';
-import { DEVICE_CHECKS } from './doctor/device_checks.js';
-import type { Target } from './doctor/facts.js';
-import { gather, isInMount } from './doctor/facts.js';
-import type { Facts, Finding, Level } from './doctor/finding.js';
-import { LEVELS, worstOf } from './doctor/finding.js';
-import { HOST_CHECKS } from './doctor/host_checks.js';
-import { VOLUME_CHECKS } from './doctor/volume_checks.js';
-import { printable } from './progress.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { UsageError } from '../command.js';
+import { CLUSTER_CHECKS } from '../doctor/cluster_checks.js';
+import { DEVICE_CHECKS } from '../doctor/device_checks.js';
+import type { Target } from '../doctor/facts.js';
+import { gather, isInMount } from '../doctor/facts.js';
+import type { Facts, Finding, Level } from '../doctor/finding.js';
+import { LEVELS, worstOf } from '../doctor/finding.js';
+import { HOST_CHECKS } from '../doctor/host_checks.js';
+import { VOLUME_CHECKS } from '../doctor/volume_checks.js';
+import { printable } from '../progress.js';
 
 const CHECKS = [...HOST_CHECKS, ...DEVICE_CHECKS, ...CLUSTER_CHECKS, ...VOLUME_CHECKS];
 const STATUS: Readonly<Record<Level, number>> = { ok: 0, note: 0, warning: 1, trouble: 2 };

@@ -6,18 +6,18 @@
  */
 import * as fs from 'node:fs';
 import { join, resolve } from 'node:path';
-import { openDevice } from '../env/device.js';
-import { mountAt } from '../env/os/rundir.js';
-import { WARNING, slotAdvice } from '../disk/advice.js';
-import { mkfs } from '../disk/mkfs.js';
-import { addrText, configuredSlots } from '../disk/quorum_slots.js';
-import type { SlotConfig } from '../disk/quorum_slots.js';
-import { readOfflineSuper } from '../disk/super.js';
-import { errnoError } from '../observe/errors.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
-import { NODES_MAX, demoSlots, runDemoCluster } from './demo_cluster.js';
+import { openDevice } from '../../env/device.js';
+import { mountAt } from '../../env/os/rundir.js';
+import { WARNING, slotAdvice } from '../../disk/advice.js';
+import { mkfs } from '../../disk/mkfs.js';
+import { addrText, configuredSlots } from '../../disk/quorum_slots.js';
+import type { SlotConfig } from '../../disk/quorum_slots.js';
+import { readOfflineSuper } from '../../disk/super.js';
+import { errnoError } from '../../observe/errors.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { NODES_MAX, demoSlots, runDemoCluster } from '../demo_cluster.js';
 import { checkHost, mountVolume } from './mount.js';
-import { parseInRange } from './values.js';
+import { parseInRange } from '../values.js';
 
 const GIB = 1024 ** 3;
 /** Sparse: only what is used takes space. Less metadata would leave no room above the reserve. */

@@ -12,24 +12,24 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import { WARNING } from '../disk/advice.js';
-import { isLeaving, listMounts, mountAt, runRoot } from '../env/os/rundir.js';
-import type { MountInfo } from '../env/os/rundir.js';
-import type { Clock } from '../env/clock.js';
-import { FUSE_DEVICE_PATH, mountServed } from '../env/fuse/mount.js';
-import { isHeld, mountOn, mountTable } from '../env/os/mount_table.js';
-import { asScoutfsError, errnoError } from '../observe/errors.js';
-import { LOG_LEVELS, isLogLevel } from '../observe/log.js';
-import { strerror } from '../observe/strerror.js';
+import { WARNING } from '../../disk/advice.js';
+import { isLeaving, listMounts, mountAt, runRoot } from '../../env/os/rundir.js';
+import type { MountInfo } from '../../env/os/rundir.js';
+import type { Clock } from '../../env/clock.js';
+import { FUSE_DEVICE_PATH, mountServed } from '../../env/fuse/mount.js';
+import { isHeld, mountOn, mountTable } from '../../env/os/mount_table.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { LOG_LEVELS, isLogLevel } from '../../observe/log.js';
+import { strerror } from '../../observe/strerror.js';
 import {
   isOption, joinElement, parseOptions, splitElement, splitOptions,
-} from '../mount/options.js';
-import type { MountOptions } from '../mount/options.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
-import { UsageError } from './command.js';
-import type { StartedMount } from './daemon.js';
-import { startDaemon, waitForExit } from './daemon.js';
-import { isRemount, remount } from './remount.js';
+} from '../../mount/options.js';
+import type { MountOptions } from '../../mount/options.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { UsageError } from '../command.js';
+import type { StartedMount } from '../daemon.js';
+import { startDaemon, waitForExit } from '../daemon.js';
+import { isRemount, remount } from '../remount.js';
 
 /** Whoever waits longer for an earlier mount is told so. */
 const PATIENCE_MS = 3000;

@@ -8,13 +8,13 @@
  * Spec: cli.md 1.4, quota.md 1 and 5.
  */
 import { createInterface } from 'node:readline';
-import type { Filesystem } from '../archive/filesystem.js';
-import { byDecision, parseQuotaRule, quotaRuleText } from '../archive/quota.js';
-import type { QuotaRule } from '../archive/quota.js';
-import { asScoutfsError, errnoError } from '../observe/errors.js';
-import { strerrorNr } from '../observe/strerror.js';
-import type { Args, CommandIo, CommandSpec, OptionSpec } from './command.js';
-import { PATH_OPTION, printAll, required, saying, withFilesystem } from './mounted.js';
+import type { Filesystem } from '../../archive/filesystem.js';
+import { byDecision, parseQuotaRule, quotaRuleText } from '../../archive/quota.js';
+import type { QuotaRule } from '../../archive/quota.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { strerrorNr } from '../../observe/strerror.js';
+import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
+import { PATH_OPTION, printAll, required, saying, withFilesystem } from '../mounted.js';
 
 const PATH: OptionSpec = { ...PATH_OPTION, description: 'A path in the filesystem' };
 const RULE: OptionSpec = {

@@ -5,22 +5,22 @@
  * all it needs come from the package (dashboard/page/, made by scripts/bundle.js), so it works
  * without a network. It can look at everything and change nothing.
  */
-import { runBounded } from '../env/os/run_with_timeout.js';
-import { readControl } from '../env/os/control_access.js';
-import type { Random } from '../env/random.js';
-import type { MountInfo } from '../env/os/rundir.js';
-import { controlDirOf, listMounts, mountAt } from '../env/os/rundir.js';
-import { packageUrl } from '../env/paths.js';
-import { errnoError } from '../observe/errors.js';
-import type { Answer } from './cluster_view.js';
-import { CLUSTER_FILES } from './cluster_view.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
+import { runBounded } from '../../env/os/run_with_timeout.js';
+import { readControl } from '../../env/os/control_access.js';
+import type { Random } from '../../env/random.js';
+import type { MountInfo } from '../../env/os/rundir.js';
+import { controlDirOf, listMounts, mountAt } from '../../env/os/rundir.js';
+import { packageUrl } from '../../env/paths.js';
+import { errnoError } from '../../observe/errors.js';
+import type { Answer } from '../cluster_view.js';
+import { CLUSTER_FILES } from '../cluster_view.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { examine } from './doctor.js';
-import { gather } from './doctor/facts.js';
+import { gather } from '../doctor/facts.js';
 import { isStopped } from './cluster.js';
-import { Feed } from './dashboard/feed.js';
+import { Feed } from '../dashboard/feed.js';
 import { pathOf } from './umount.js';
-import { parseInRange } from './values.js';
+import { parseInRange } from '../values.js';
 
 const LOOPBACK = '127.0.0.1';
 const TOKEN_BYTES = 16;
@@ -66,7 +66,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     host: LOOPBACK, port: port === undefined ? 0 : parseInRange(port, 'port', 1, PORT_MAX),
   };
   // Loaded here, so that other commands start without a web server.
-  const { Pages } = await import('./dashboard/pages.js');
+  const { Pages } = await import('../dashboard/pages.js');
   const feed = new Feed({
     clock, mounts: chosen(args.optional(0)), ask,
     doctor: async () => examine(await gather(env, {})),

@@ -4,11 +4,11 @@
  *
  * Spec: cli.md 1.4.
  */
-import type { SeqIndex, SeqPosition } from '../archive/seq_index.js';
-import type { CommandSpec, OptionSpec } from './command.js';
-import { UsageError } from './command.js';
-import { PATH_OPTION, bytesJson, printAll, required, saying, withFilesystem } from './mounted.js';
-import { parseInRange, parseU64 } from './values.js';
+import type { SeqIndex, SeqPosition } from '../../archive/seq_index.js';
+import type { CommandSpec, OptionSpec } from '../command.js';
+import { UsageError } from '../command.js';
+import { PATH_OPTION, bytesJson, printAll, required, saying, withFilesystem } from '../mounted.js';
+import { parseInRange, parseU64 } from '../values.js';
 
 const HEADER_EVERY = 25;
 const WIDTHS = [20, 20, 10, 20] as const;

@@ -6,11 +6,11 @@
  *
  * Spec: cli.md 1.4, attrx.md.
  */
-import type { AttributeName, Attributes, NewAttributes, Timestamp } from '../archive/file.js';
-import { saying, withFile } from './mounted.js';
-import type { Args, CommandSpec, OptionSpec } from './command.js';
-import { UsageError } from './command.js';
-import { parseInRange, parseSize64, parseTimespec, parseU64 } from './values.js';
+import type { AttributeName, Attributes, NewAttributes, Timestamp } from '../../archive/file.js';
+import { saying, withFile } from '../mounted.js';
+import type { Args, CommandSpec, OptionSpec } from '../command.js';
+import { UsageError } from '../command.js';
+import { parseInRange, parseSize64, parseTimespec, parseU64 } from '../values.js';
 
 interface AttrRow {
   short: string;

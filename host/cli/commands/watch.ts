@@ -6,13 +6,13 @@
  * Every line has the cursor to go on after it, which is good for ever and on any node. What was
  * removed cannot be seen. host/archive/changes.ts explains why nothing else is missed.
  */
-import { parseCursor } from '../archive/changes.js';
-import type { Change, ChangesOptions } from '../archive/changes.js';
-import { asScoutfsError } from '../observe/errors.js';
-import type { CommandSpec } from './command.js';
-import { UsageError } from './command.js';
-import { toJson } from './json.js';
-import { PATH_OPTION, withFilesystem } from './mounted.js';
+import { parseCursor } from '../../archive/changes.js';
+import type { Change, ChangesOptions } from '../../archive/changes.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import type { CommandSpec } from '../command.js';
+import { UsageError } from '../command.js';
+import { toJson } from '../json.js';
+import { PATH_OPTION, withFilesystem } from '../mounted.js';
 
 /** Paths are bytes: those that are no text come a second time in base64. */
 function changeJson(c: Change): object {

@@ -5,13 +5,13 @@
  * An ioctl that fails is said, and the exit status is 0 all the same, as upstream's:
  * scripts rely on no further line. Spec: cli.md 1.4.
  */
-import type { FileStat } from '../archive/file.js';
-import { timeText } from '../archive/file.js';
-import { asScoutfsError, errnoError } from '../observe/errors.js';
-import { hex16 } from '../observe/log.js';
-import { strerrorNr } from '../observe/strerror.js';
-import type { Args, CommandIo, CommandSpec, OptionSpec } from './command.js';
-import { PATH_OPTION, withFile, withFilesystem } from './mounted.js';
+import type { FileStat } from '../../archive/file.js';
+import { timeText } from '../../archive/file.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { hex16 } from '../../observe/log.js';
+import { strerrorNr } from '../../observe/strerror.js';
+import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
+import { PATH_OPTION, withFile, withFilesystem } from '../mounted.js';
 
 const NAME_WIDTH = 17;
 const FIELD_OPTION: OptionSpec = {

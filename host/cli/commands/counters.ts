@@ -6,9 +6,9 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import { asScoutfsError, errnoError } from '../observe/errors.js';
-import { strerrorNr } from '../observe/strerror.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { strerrorNr } from '../../observe/strerror.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
 
 /** Between the columns of a table. */
 const GAP = 2;

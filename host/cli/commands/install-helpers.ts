@@ -15,10 +15,10 @@
 import * as fs from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { packageUrl, programUrl } from '../env/paths.js';
-import { asScoutfsError, errnoError } from '../observe/errors.js';
-import { strerror } from '../observe/strerror.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
+import { packageUrl, programUrl } from '../../env/paths.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { strerror } from '../../observe/strerror.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
 import type { Shell } from './completion.js';
 import { COMPLETION_MARK, SHELLS, completionScript } from './completion.js';
 

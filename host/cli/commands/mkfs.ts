@@ -3,18 +3,18 @@
  *
  * Spec: cli.md 1.4, mkfs.md 1, 5.
  */
-import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN } from '../core/format.js';
-import { WARNING, metaSizeAdvice, slotAdvice } from '../disk/advice.js';
-import { UNITS } from '../disk/block.js';
-import type { BlockUnit } from '../disk/block.js';
-import { mkfs } from '../disk/mkfs.js';
-import { sizeText } from '../disk/sizes.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
-import { UsageError } from './command.js';
-import { parseCount, parseInRange, parseSize, parseSlots } from './values.js';
+import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN } from '../../core/format.js';
+import { WARNING, metaSizeAdvice, slotAdvice } from '../../disk/advice.js';
+import { UNITS } from '../../disk/block.js';
+import type { BlockUnit } from '../../disk/block.js';
+import { mkfs } from '../../disk/mkfs.js';
+import { sizeText } from '../../disk/sizes.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { UsageError } from '../command.js';
+import { parseCount, parseInRange, parseSize, parseSlots } from '../values.js';
 import { formatLines, identityLines, pathLines, quorumLines, sizeLines, volumeJson } from
   './volume_lines.js';
-import { forChange, withPair } from './with_devices.js';
+import { forChange, withPair } from '../with_devices.js';
 
 const VALUE_COLUMN = 26;
 

@@ -3,17 +3,17 @@
  *
  * Exit status: 0 dumped, 1 dumped as it is but damaged, 2 no dump was made.
  */
-import { BLOCK_LG_SIZE } from '../core/format.js';
-import { WARNING } from '../disk/advice.js';
-import type { Dumped } from '../disk/dump/save.js';
-import { dumpVolume } from '../disk/dump/save.js';
-import { countText, sizeText } from '../disk/sizes.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
-import { UsageError } from './command.js';
-import { withDumpOutput } from './dump_file.js';
-import { packageVersion } from './help.js';
-import { startProgress } from './progress.js';
-import { forReadingAlone, withDevice } from './with_devices.js';
+import { BLOCK_LG_SIZE } from '../../core/format.js';
+import { WARNING } from '../../disk/advice.js';
+import type { Dumped } from '../../disk/dump/save.js';
+import { dumpVolume } from '../../disk/dump/save.js';
+import { countText, sizeText } from '../../disk/sizes.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { UsageError } from '../command.js';
+import { withDumpOutput } from '../dump_file.js';
+import { packageVersion } from '../help.js';
+import { startProgress } from '../progress.js';
+import { forReadingAlone, withDevice } from '../with_devices.js';
 
 const FAILED_STATUS = 2;
 const DAMAGED_STATUS = 1;

@@ -3,17 +3,17 @@
  * and ended. umount(8) does the same where its helpers are installed.
  * With --force nothing is committed and the server fences the mount.
  */
-import { realMountPoint, unmountFuse } from '../env/fuse/mount.js';
-import { mountOn } from '../env/os/mount_table.js';
-import { controlDirOf, detachControl, listMounts, mountAt } from '../env/os/rundir.js';
-import { sendSignal } from '../env/os/signal.js';
-import { asScoutfsError, errnoError } from '../observe/errors.js';
-import { strerror } from '../observe/strerror.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
-import { UsageError } from './command.js';
-import { waitForExit } from './daemon.js';
-import { unmountVolume } from './unmounting.js';
-import { parseDurationMs } from './values.js';
+import { realMountPoint, unmountFuse } from '../../env/fuse/mount.js';
+import { mountOn } from '../../env/os/mount_table.js';
+import { controlDirOf, detachControl, listMounts, mountAt } from '../../env/os/rundir.js';
+import { sendSignal } from '../../env/os/signal.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { strerror } from '../../observe/strerror.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { UsageError } from '../command.js';
+import { waitForExit } from '../daemon.js';
+import { unmountVolume } from '../unmounting.js';
+import { parseDurationMs } from '../values.js';
 
 const DEFAULT_TIMEOUT_SEC = 120;
 const TIMEOUT_MAX_SEC = 1_000_000;

@@ -3,13 +3,13 @@
  *
  * Spec: cli.md 1.4, mkfs.md 8.3.
  */
-import { WARNING, slotAdvice } from '../disk/advice.js';
-import { changeQuorumConfig } from '../disk/change_quorum_config.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
-import { UsageError } from './command.js';
-import { parseSlots } from './values.js';
-import { formatLines, identityLines, pathLines, quorumLines, volumeJson } from './volume_lines.js';
-import { forChange, withDevice } from './with_devices.js';
+import { WARNING, slotAdvice } from '../../disk/advice.js';
+import { changeQuorumConfig } from '../../disk/change_quorum_config.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { UsageError } from '../command.js';
+import { parseSlots } from '../values.js';
+import { formatLines, identityLines, pathLines, quorumLines, volumeJson } from '../volume_lines.js';
+import { forChange, withDevice } from '../with_devices.js';
 
 const VALUE_COLUMN = 26;
 

@@ -4,11 +4,11 @@
  * Free space is the sum of all pools; of metadata the reserve that nobody may use is
  * taken off. Spec: cli.md 1.4.
  */
-import type { FilesystemStat, FreePool } from '../archive/filesystem.js';
-import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../core/constants.js';
-import { sizeText } from '../disk/sizes.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
-import { PATH_OPTION, saying, withFilesystem } from './mounted.js';
+import type { FilesystemStat, FreePool } from '../../archive/filesystem.js';
+import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../core/constants.js';
+import { sizeText } from '../../disk/sizes.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { PATH_OPTION, saying, withFilesystem } from '../mounted.js';
 
 /** What is used of one device, in blocks. */
 export interface Usage {

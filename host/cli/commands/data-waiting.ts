@@ -4,11 +4,11 @@
  *
  * Spec: cli.md 1.4, data.md 4.
  */
-import { WAIT_OPS } from '../archive/filesystem.js';
-import type { CommandSpec } from './command.js';
-import { UsageError } from './command.js';
-import { PATH_OPTION, printAll, required, saying, withFilesystem } from './mounted.js';
-import { parseSize64, parseU64 } from './values.js';
+import { WAIT_OPS } from '../../archive/filesystem.js';
+import type { CommandSpec } from '../command.js';
+import { UsageError } from '../command.js';
+import { PATH_OPTION, printAll, required, saying, withFilesystem } from '../mounted.js';
+import { parseSize64, parseU64 } from '../values.js';
 
 const ERRNO_MAX = 4095;
 

@@ -21,12 +21,12 @@
 import { spawn } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';
 import { join } from 'node:path';
-import { timeText } from '../env/clock.js';
-import { readControl, writeControl } from '../env/os/control_access.js';
-import { controlDirOf, listMounts, runRoot } from '../env/os/rundir.js';
-import { asScoutfsError } from '../observe/errors.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
-import type { FencedConfig } from './fenced_config.js';
+import { timeText } from '../../env/clock.js';
+import { readControl, writeControl } from '../../env/os/control_access.js';
+import { controlDirOf, listMounts, runRoot } from '../../env/os/rundir.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import type { FencedConfig } from '../fenced_config.js';
 import { FENCED_CONFIG_DEFAULT, FENCED_CONFIG_VARIABLE, loadFencedConfig } from
   './fenced_config.js';
 

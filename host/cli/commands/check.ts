@@ -5,12 +5,12 @@
  * be checked. Nothing is written. On a terminal a progress bar goes to standard
  * error.
  */
-import { KINDS, checkVolume } from '../disk/check.js';
-import type { CheckReport, Finding, FindingId } from '../disk/check.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
-import { startProgress } from './progress.js';
-import { parseInRange } from './values.js';
-import { forReading, withPair } from './with_devices.js';
+import { KINDS, checkVolume } from '../../disk/check.js';
+import type { CheckReport, Finding, FindingId } from '../../disk/check.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { startProgress } from '../progress.js';
+import { parseInRange } from '../values.js';
+import { forReading, withPair } from '../with_devices.js';
 
 const USAGE_STATUS = 2;
 const MAX_FINDINGS_LIMIT = 1_000_000;

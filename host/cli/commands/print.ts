@@ -6,18 +6,18 @@
  *
  * Spec: cli.md 1.4.
  */
-import { QUORUM_BLKNO, QUORUM_BLOCKS } from '../core/format.js';
-import { readBlock, viewOf } from '../disk/block.js';
-import type { Device } from '../env/device.js';
-import { printVolume } from '../disk/print.js';
-import type { PrintResult } from '../disk/print.js';
-import { eventName, rawEvents } from '../disk/print_super.js';
-import { uuidText } from '../disk/super.js';
-import { ScoutfsError } from '../observe/errors.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
-import { startProgress } from './progress.js';
-import { fsidText } from './volume_lines.js';
-import { forReading, withDevice } from './with_devices.js';
+import { QUORUM_BLKNO, QUORUM_BLOCKS } from '../../core/format.js';
+import { readBlock, viewOf } from '../../disk/block.js';
+import type { Device } from '../../env/device.js';
+import { printVolume } from '../../disk/print.js';
+import type { PrintResult } from '../../disk/print.js';
+import { eventName, rawEvents } from '../../disk/print_super.js';
+import { uuidText } from '../../disk/super.js';
+import { ScoutfsError } from '../../observe/errors.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { startProgress } from '../progress.js';
+import { fsidText } from '../volume_lines.js';
+import { forReading, withDevice } from '../with_devices.js';
 
 /** Text is written in pieces of about this many characters. */
 const PIECE_CHARS = 1 << 20;

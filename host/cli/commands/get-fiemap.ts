@@ -3,10 +3,10 @@
  *
  * Spec: cli.md 1.4.
  */
-import type { FileExtent } from '../archive/extents.js';
-import type { CommandSpec } from './command.js';
-import { UsageError } from './command.js';
-import { printAll, saying, withFile } from './mounted.js';
+import type { FileExtent } from '../../archive/extents.js';
+import type { CommandSpec } from '../command.js';
+import { UsageError } from '../command.js';
+import { printAll, saying, withFile } from '../mounted.js';
 
 const flag = (isSet: boolean, letter: string): string => (isSet ? letter : '.');
 

@@ -7,10 +7,10 @@
  * name: `a|b` is a choice, FILE, DEVICE, DIR and their like are paths, OPTIONS are those of a
  * mount. A first argument DIR is where a volume is mounted: those are offered, if there are any.
  */
-import { FLAG_OPTIONS, NUMBER_OPTIONS, TEXT_OPTIONS } from '../mount/options.js';
-import type { CommandSpec, OptionSpec } from './command.js';
-import { UsageError } from './command.js';
-import { allOptions } from './frame.js';
+import { FLAG_OPTIONS, NUMBER_OPTIONS, TEXT_OPTIONS } from '../../mount/options.js';
+import type { CommandSpec, OptionSpec } from '../command.js';
+import { UsageError } from '../command.js';
+import { allOptions } from '../frame.js';
 
 export const SHELLS = ['bash', 'zsh', 'fish'] as const;
 export type Shell = (typeof SHELLS)[number];
@@ -236,7 +236,7 @@ export function completionScripts(commands: readonly CommandSpec[]): Record<Shel
 
 /** The script of a shell for all commands, which are only known when all are loaded. */
 export async function completionScript(shell: Shell): Promise<string> {
-  return completionScripts((await import('./commands.js')).COMMANDS)[shell];
+  return completionScripts((await import('../commands.js')).COMMANDS)[shell];
 }
 
 export const completionCommand: CommandSpec = {

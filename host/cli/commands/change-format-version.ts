@@ -3,13 +3,13 @@
  *
  * Spec: cli.md 1.4, mkfs.md 8.2.
  */
-import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN } from '../core/format.js';
-import { changeFormatVersion } from '../disk/change_format_version.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
-import { UsageError } from './command.js';
-import { parseInRange } from './values.js';
-import { formatLines, identityLines, pathLines, volumeJson } from './volume_lines.js';
-import { forChange, withPair } from './with_devices.js';
+import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN } from '../../core/format.js';
+import { changeFormatVersion } from '../../disk/change_format_version.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { UsageError } from '../command.js';
+import { parseInRange } from '../values.js';
+import { formatLines, identityLines, pathLines, volumeJson } from '../volume_lines.js';
+import { forChange, withPair } from '../with_devices.js';
 
 const VALUE_COLUMN = 24;
 

@@ -1,19 +1,19 @@
 /**
  * `scoutfs load-metadata`: makes a volume of what `scoutfs dump-metadata` has saved.
  */
-import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../core/format.js';
-import { WARNING, metaSizeAdvice } from '../disk/advice.js';
-import type { DumpHead } from '../disk/dump/head.js';
-import { openDump } from '../disk/dump/reader.js';
-import type { LoadOptions, LoadedVolume } from '../disk/dump/load.js';
-import { loadDump } from '../disk/dump/load.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
-import { openDumpInput, withNewImages } from './dump_file.js';
-import { startProgress } from './progress.js';
-import { parseSlots } from './values.js';
+import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../core/format.js';
+import { WARNING, metaSizeAdvice } from '../../disk/advice.js';
+import type { DumpHead } from '../../disk/dump/head.js';
+import { openDump } from '../../disk/dump/reader.js';
+import type { LoadOptions, LoadedVolume } from '../../disk/dump/load.js';
+import { loadDump } from '../../disk/dump/load.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { openDumpInput, withNewImages } from '../dump_file.js';
+import { startProgress } from '../progress.js';
+import { parseSlots } from '../values.js';
 import { formatLines, identityLines, pathLines, quorumLines, sizeLines, volumeJson } from
   './volume_lines.js';
-import { forChange, withPair } from './with_devices.js';
+import { forChange, withPair } from '../with_devices.js';
 
 const VALUE_COLUMN = 26;
 const USAGE_STATUS = 2;

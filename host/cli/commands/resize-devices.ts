@@ -4,13 +4,13 @@
  * The volume has to be mounted; its server inserts the new space as free. Sizes that are
  * equal to the present ones, 0 or absent change nothing. Spec: cli.md 1.4, ioctl.md 14.
  */
-import type { BlockUnit } from '../disk/block.js';
-import { UNITS } from '../disk/block.js';
-import { sizeText } from '../disk/sizes.js';
-import type { Args, CommandIo, CommandSpec } from './command.js';
-import { UsageError } from './command.js';
-import { PATH_OPTION, saying, withFilesystem } from './mounted.js';
-import { parseSize } from './values.js';
+import type { BlockUnit } from '../../disk/block.js';
+import { UNITS } from '../../disk/block.js';
+import { sizeText } from '../../disk/sizes.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { UsageError } from '../command.js';
+import { PATH_OPTION, saying, withFilesystem } from '../mounted.js';
+import { parseSize } from '../values.js';
 
 /** A size in whole blocks of its device, with a note when some of it is left out. */
 function blocks(args: Args, io: CommandIo, long: string, unit: BlockUnit): number {

@@ -10,15 +10,15 @@
  */
 import { createReadStream } from 'node:fs';
 import { stat } from 'node:fs/promises';
-import type { ArchiveFile } from '../archive/file.js';
-import { piecesOf } from '../archive/file.js';
-import type { ErrnoName } from '../observe/errors.js';
-import { asScoutfsError, errnoError } from '../observe/errors.js';
-import { strerrorNr } from '../observe/strerror.js';
+import type { ArchiveFile } from '../../archive/file.js';
+import { piecesOf } from '../../archive/file.js';
+import type { ErrnoName } from '../../observe/errors.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { strerrorNr } from '../../observe/strerror.js';
 import { parseVersion } from './attr-x.js';
-import type { Args, CommandSpec, OptionSpec } from './command.js';
-import { required, saying, withFile } from './mounted.js';
-import { parseSize64, parseU64 } from './values.js';
+import type { Args, CommandSpec, OptionSpec } from '../command.js';
+import { required, saying, withFile } from '../mounted.js';
+import { parseSize64, parseU64 } from '../values.js';
 
 const BLOCK = 4096n;
 const VERSION: OptionSpec = {

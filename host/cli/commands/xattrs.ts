@@ -5,11 +5,11 @@
  *
  * Spec: cli.md 1.4, xattr.md 6 to 9.
  */
-import type { XattrIndexPosition } from '../archive/filesystem.js';
-import { errnoError } from '../observe/errors.js';
-import type { CommandSpec } from './command.js';
-import { PATH_OPTION, bytesJson, printAll, saying, withFile, withFilesystem } from './mounted.js';
-import { parseU64 } from './values.js';
+import type { XattrIndexPosition } from '../../archive/filesystem.js';
+import { errnoError } from '../../observe/errors.js';
+import type { CommandSpec } from '../command.js';
+import { PATH_OPTION, bytesJson, printAll, saying, withFile, withFilesystem } from '../mounted.js';
+import { parseU64 } from '../values.js';
 
 const MAJOR_MAX = 255n;
 const FIRST_PRINTABLE = 0x20;
