@@ -2,7 +2,7 @@
  * The daemon of one mount: the process that `scoutfs mount` leaves behind.
  *
  * It assembles the mount, reports on descriptor 3, and then lives until the kernel
- * says that the mount is gone. SIGTERM and SIGINT unmount (leaving.ts); a mount that does not
+ * says that the mount is gone. SIGTERM and SIGINT unmount (signal_unmount.ts); a mount that does not
  * serve yet is given up, also when nobody waits for its report any more. SIGHUP is what
  * logrotate sends: the log is opened anew, everything is committed and the mount goes on. No
  * terminal sends it, because the daemon has none. SIGUSR1 makes the next
@@ -22,10 +22,10 @@ import { openLog } from '../env/open_log.js';
 import { LogFile } from '../observe/log_file.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { Mount } from '../super.js';
-import type { DaemonConfig } from './daemon.js';
-import { REPORT_FD } from './daemon.js';
-import { Leaving } from './leaving.js';
-import { commitAll } from './unmounting.js';
+import type { DaemonConfig } from './mounting/daemon.js';
+import { REPORT_FD } from './mounting/daemon.js';
+import { Leaving } from './mounting/signal_unmount.js';
+import { commitAll } from './mounting/unmounting.js';
 
 const HANGUP_COMMIT_MS = 60_000;
 

@@ -18,7 +18,7 @@ import { addrText } from '../disk/quorum_slots.js';
 import type { SlotConfig } from '../disk/quorum_slots.js';
 import { errnoError } from '../observe/errors.js';
 import type { CommandIo } from './command.js';
-import { waitForExit } from './daemon.js';
+import { waitForExit } from './mounting/daemon.js';
 import { mountVolume } from './commands/mount.js';
 
 export const NODES_MAX = 15;

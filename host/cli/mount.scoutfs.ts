@@ -6,7 +6,7 @@
 import { realEnv } from '../env/env.js';
 import { mountCommand } from './commands/mount.js';
 import { main } from './frame.js';
-import { EXIT_USAGE, mountArguments, mountStatus } from './mount_helper.js';
+import { EXIT_USAGE, mountArguments, mountStatus } from './mounting/mount_helper.js';
 
 const words = mountArguments(process.argv.slice(2));
 if (words === null) {

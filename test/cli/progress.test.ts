@@ -3,7 +3,7 @@
  */
 import t from 'tap';
 import { paceText } from '../../host/cli/progress.js';
-import { causeOf } from '../../host/cli/unmount_wait.js';
+import { causeOf } from '../../host/cli/mounting/unmount_wait.js';
 
 t.test('pace and time left', async (t) => {
   const cases: [done: number, total: number, elapsedMs: number, text: string][] = [

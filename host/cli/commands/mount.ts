@@ -27,9 +27,9 @@ import {
 import type { MountOptions } from '../../mount/options.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import type { StartedMount } from '../daemon.js';
-import { startDaemon, waitForExit } from '../daemon.js';
-import { isRemount, remount } from '../remount.js';
+import type { StartedMount } from '../mounting/daemon.js';
+import { startDaemon, waitForExit } from '../mounting/daemon.js';
+import { isRemount, remount } from '../mounting/remount.js';
 
 /** Whoever waits longer for an earlier mount is told so. */
 const PATIENCE_MS = 3000;

@@ -11,8 +11,8 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerror } from '../../observe/strerror.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { waitForExit } from '../daemon.js';
-import { unmountVolume } from '../unmounting.js';
+import { waitForExit } from '../mounting/daemon.js';
+import { unmountVolume } from '../mounting/unmounting.js';
 import { parseDurationMs } from '../values.js';
 
 const DEFAULT_TIMEOUT_SEC = 120;

@@ -11,13 +11,13 @@
  * Exit statuses are those of umount(8).
  */
 import { spawnSync } from 'node:child_process';
-import type { Clock } from '../env/clock.js';
-import { realMountPoint, remountFuse } from '../env/fuse/mount.js';
-import { mountOn } from '../env/os/mount_table.js';
-import { mountAt } from '../env/os/rundir.js';
-import { asScoutfsError } from '../observe/errors.js';
+import type { Clock } from '../../env/clock.js';
+import { realMountPoint, remountFuse } from '../../env/fuse/mount.js';
+import { mountOn } from '../../env/os/mount_table.js';
+import { mountAt } from '../../env/os/rundir.js';
+import { asScoutfsError } from '../../observe/errors.js';
 import { EXIT_FAILURE, EXIT_USAGE } from './mount_helper.js';
-import { unmountDead } from './commands/umount.js';
+import { unmountDead } from '../commands/umount.js';
 import { unmountVolume } from './unmounting.js';
 
 const TYPE = 'fuse.scoutfs';

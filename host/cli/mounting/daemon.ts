@@ -9,13 +9,13 @@
 import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
 import { fileURLToPath } from 'node:url';
-import type { Clock } from '../env/clock.js';
-import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
-import type { ErrnoName } from '../observe/errors.js';
-import { ERRNO } from '../observe/errors.js';
-import type { MountInfo } from '../env/os/rundir.js';
-import { daemonRuns } from '../env/os/rundir.js';
-import { programUrl } from '../env/paths.js';
+import type { Clock } from '../../env/clock.js';
+import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
+import type { ErrnoName } from '../../observe/errors.js';
+import { ERRNO } from '../../observe/errors.js';
+import type { MountInfo } from '../../env/os/rundir.js';
+import { daemonRuns } from '../../env/os/rundir.js';
+import { programUrl } from '../../env/paths.js';
 
 export interface DaemonConfig {
   dataDevice: string;

@@ -11,14 +11,14 @@
  * Whoever sent the signal sends SIGKILL next (a container's stop after 10 s, systemd after
  * 90 s), and that would lose what is not committed. So a busy mount is not waited for long.
  */
-import type { Clock } from '../env/clock.js';
-import { abortMount, unmountFuse } from '../env/fuse/mount.js';
-import { isHeld, mountTable } from '../env/os/mount_table.js';
-import { listed, usersOf } from '../env/os/mount_users.js';
-import { listMounts } from '../env/os/rundir.js';
-import { asScoutfsError } from '../observe/errors.js';
-import type { Log } from '../observe/log.js';
-import type { Mount } from '../super.js';
+import type { Clock } from '../../env/clock.js';
+import { abortMount, unmountFuse } from '../../env/fuse/mount.js';
+import { isHeld, mountTable } from '../../env/os/mount_table.js';
+import { listed, usersOf } from '../../env/os/mount_users.js';
+import { listMounts } from '../../env/os/rundir.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import type { Log } from '../../observe/log.js';
+import type { Mount } from '../../super.js';
 import { commitAll } from './unmounting.js';
 
 const RETRY_MS = 200;

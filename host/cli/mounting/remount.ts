@@ -7,13 +7,13 @@
  * of FUSE are known here; those of a volume can be changed in the control tree only, and are
  * passed over, as other file systems do with what they cannot change.
  */
-import type { Clock } from '../env/clock.js';
-import { onlyReads } from '../env/device/writers.js';
-import { realMountPoint, remountFuse } from '../env/fuse/mount.js';
-import { listed, usersOf } from '../env/os/mount_users.js';
-import { mountAt } from '../env/os/rundir.js';
-import { asScoutfsError, errnoError } from '../observe/errors.js';
-import { parseOptions, splitElement, splitOptions } from '../mount/options.js';
+import type { Clock } from '../../env/clock.js';
+import { onlyReads } from '../../env/device/writers.js';
+import { realMountPoint, remountFuse } from '../../env/fuse/mount.js';
+import { listed, usersOf } from '../../env/os/mount_users.js';
+import { mountAt } from '../../env/os/rundir.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { parseOptions, splitElement, splitOptions } from '../../mount/options.js';
 import { commitAll } from './unmounting.js';
 
 /** What the kernel shows of every FUSE mount, and of mounts on SELinux hosts. */

@@ -12,7 +12,7 @@
  *
  * Spec: cli.md 2.1. mount(8), EXIT STATUS and EXTERNAL HELPERS.
  */
-import type { ErrnoName } from '../observe/errors.js';
+import type { ErrnoName } from '../../observe/errors.js';
 
 /** Exit statuses of mount(8) and umount(8). */
 export const EXIT_USAGE = 1;

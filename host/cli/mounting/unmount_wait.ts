@@ -8,17 +8,17 @@
  * end. People get a line after three seconds; on a terminal it goes on telling. One limit holds
  * for all parts.
  */
-import type { Clock } from '../env/clock.js';
-import { readControl } from '../env/os/control_access.js';
-import type { MountInfo } from '../env/os/rundir.js';
-import { controlDirOf } from '../env/os/rundir.js';
-import { realSystem } from '../env/os/system_files.js';
-import { sizeText } from '../disk/sizes.js';
-import { ScoutfsError } from '../observe/errors.js';
-import type { PendingKind } from '../observe/pending.js';
-import { parsePending } from '../observe/pending.js';
-import type { Progress } from './progress.js';
-import { startProgress } from './progress.js';
+import type { Clock } from '../../env/clock.js';
+import { readControl } from '../../env/os/control_access.js';
+import type { MountInfo } from '../../env/os/rundir.js';
+import { controlDirOf } from '../../env/os/rundir.js';
+import { realSystem } from '../../env/os/system_files.js';
+import { sizeText } from '../../disk/sizes.js';
+import { ScoutfsError } from '../../observe/errors.js';
+import type { PendingKind } from '../../observe/pending.js';
+import { parsePending } from '../../observe/pending.js';
+import type { Progress } from '../progress.js';
+import { startProgress } from '../progress.js';
 
 const POLL_MS = 20;
 /** Whoever waits longer is told what for. */

@@ -10,14 +10,14 @@
  * serves on; so that nothing depends on its end, everything is committed before.
  */
 import { spawn } from 'node:child_process';
-import type { Clock } from '../env/clock.js';
-import { unmountFuse } from '../env/fuse/mount.js';
-import { listed, otherMounts, usersOf } from '../env/os/mount_users.js';
-import { isHeld } from '../env/os/mount_table.js';
-import type { MountInfo } from '../env/os/rundir.js';
-import { daemonRuns } from '../env/os/rundir.js';
-import { sendSignal } from '../env/os/signal.js';
-import { asScoutfsError, errnoError } from '../observe/errors.js';
+import type { Clock } from '../../env/clock.js';
+import { unmountFuse } from '../../env/fuse/mount.js';
+import { listed, otherMounts, usersOf } from '../../env/os/mount_users.js';
+import { isHeld } from '../../env/os/mount_table.js';
+import type { MountInfo } from '../../env/os/rundir.js';
+import { daemonRuns } from '../../env/os/rundir.js';
+import { sendSignal } from '../../env/os/signal.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { UnmountWait } from './unmount_wait.js';
 
 /** A lazy or forced unmount is asked for when the mount may not answer. */
