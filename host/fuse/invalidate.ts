@@ -44,7 +44,7 @@ import { NONE, groupOf } from './nodes.js';
 import * as P from './protocol.js';
 import { OP } from './protocol.js';
 import { isBufferedWrite } from './buffered.js';
-import { LateCopies } from './late.js';
+import { LateCopies } from './late_writeback.js';
 import { Pruner } from './prune.js';
 import {
   PAGE_BYTES, WHOLE_FILE, add, merge, overlaps, pagesOf, subtract,
@@ -356,7 +356,7 @@ export class Invalidator implements KernelDrain {
 
   /**
    * Before Linux 6.16 dirty pages are dropped although copies of them are still on their way to us
-   * (`late.ts`): executes those that are in the queue, and those that the answers bring.
+   * (`late_writeback.ts`): executes those that are in the queue, and those that the answers bring.
    * @returns whether there were any
    */
   private async writtenBack(node: Node): Promise<boolean> {

@@ -16,7 +16,7 @@
  */
 import type { BytePos } from '../core/bytepos.js';
 import { LOCK_INODE_GROUP_NR, ROOT_INO } from '../core/constants.js';
-import type { LateCopies } from './late.js';
+import type { LateCopies } from './late_writeback.js';
 
 /**
  * A range of whole pages in bytes, end exclusive; Infinity is the end of the file. Doubles hold
@@ -67,13 +67,13 @@ export class Node {
   mappable: readonly Range[] = NONE;
   /** Where the kernel may have pages with zeros behind what was the end of the file. */
   padded: readonly Range[] = NONE;
-  /** The kernel's size of the file is not larger (`file_ends.ts`). */
+  /** The kernel's size of the file is not larger (`eof_reads.ts`). */
   sizeMax: BytePos = 0;
   /** The same once the kernel has taken the last size change; null when it is known to have. */
   sizeSinceCut: BytePos | null = null;
   /** Others have had the lock since the kernel was known to have the whole size. */
   mayHaveGrown = false;
-  /** The size that answers to the kernel have last named or implied (`new_sizes.ts`). */
+  /** The size that answers to the kernel have last named or implied (`size_replies.ts`). */
   sizeGiven: BytePos = 0;
   /** That is another mount's, and may be new to the kernel. */
   resized = false;

@@ -18,10 +18,10 @@ import type { OpTimes } from '../observe/op_times.js';
 import { Channel } from './channel.js';
 import type { ChannelCounters } from './channel.js';
 import { Dispatcher } from './dispatch.js';
-import { FileEnds } from './file_ends.js';
+import { FileEnds } from './eof_reads.js';
 import { Invalidator } from './invalidate.js';
 import type { DrainCounters } from './invalidate.js';
-import { NewSizes } from './new_sizes.js';
+import { NewSizes } from './size_replies.js';
 import { NodeTable } from './nodes.js';
 
 export interface SessionOptions {

@@ -12,7 +12,7 @@
  * A caller is done when it asks again, sleeps or is gone. One that computes looks like one that is
  * not done, so a request waits once and briefly, and no caller is waited for twice. Only open files
  * that another mount has resized are concerned, and not while the kernel's size may be too large:
- * READs wait for an answer then (`file_ends.ts`), and callers for them.
+ * READs wait for an answer then (`eof_reads.ts`), and callers for them.
  * Source: docs/decisions/0024.
  */
 import type { BytePos } from '../core/bytepos.js';
