@@ -2,13 +2,13 @@
  * The daemon of one mount: the process that `scoutfs mount` leaves behind.
  *
  * It assembles the mount, reports on descriptor 3, and then lives until the kernel
- * says that the mount is gone. SIGTERM and SIGINT unmount (signal_unmount.ts); a mount that does not
- * serve yet is given up, also when nobody waits for its report any more. SIGHUP is what
+ * says that the mount is gone. SIGTERM and SIGINT unmount (signal_unmount.ts); a mount that does
+ * not serve yet is given up, also when nobody waits for its report any more. SIGHUP is what
  * logrotate sends: the log is opened anew, everything is committed and the mount goes on. No
- * terminal sends it, because the daemon has none. SIGUSR1 makes the next
- * ending a forced one (no commit, no farewell). SIGUSR2 writes what requests have cost
- * to `debug_counters` in the run directory; with SCOUTFS_COUNT=1 in the environment the
- * calls of the core's exports and the promises made are counted too (both cost time).
+ * terminal sends it, because the daemon has none. SIGUSR1 makes the next ending a forced one (no
+ * commit, no farewell). SIGUSR2 writes what requests have cost to `debug_counters` in the run
+ * directory; with SCOUTFS_COUNT=1 in the environment the calls of the core's exports and the
+ * promises made are counted too (both cost time).
  */
 import { createHook } from 'node:async_hooks';
 import * as fs from 'node:fs';

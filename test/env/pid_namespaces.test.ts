@@ -19,9 +19,9 @@ const DAEMON = `
   // Records are named by the first digits.
   const ridOf = (n) => BigInt(n) << 56n;
   const load = (name) => import(host + '/env/' + name + '.js');
-  const { createRunDir } = await load('rundir');
-  const { shareDevice } = await load('device_locks');
-  const { hostMounts } = await load('local_mounts');
+  const { createRunDir } = await load('os/rundir');
+  const { shareDevice } = await load('device/locks');
+  const { hostMounts } = await load('os/local_mounts');
   const { openSync } = await import('node:fs');
   shareDevice(openSync(device, 'r+'), 0, { volume: 7n, addresses: 1, data: false }, false);
   createRunDir({ fsid: 7n, rid: ridOf(nr), mountPoint: '/m' + nr, dataDevice: device,

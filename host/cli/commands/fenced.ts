@@ -28,7 +28,7 @@ import { asScoutfsError } from '../../observe/errors.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import type { FencedConfig } from '../fenced_config.js';
 import { FENCED_CONFIG_DEFAULT, FENCED_CONFIG_VARIABLE, loadFencedConfig } from
-  './fenced_config.js';
+  '../fenced_config.js';
 
 /** How soon signals are noticed. */
 const PIECE_MS = 100;

@@ -12,7 +12,7 @@ import { openDumpInput, withNewImages } from '../dump_file.js';
 import { startProgress } from '../progress.js';
 import { parseSlots } from '../values.js';
 import { formatLines, identityLines, pathLines, quorumLines, sizeLines, volumeJson } from
-  './volume_lines.js';
+  '../volume_lines.js';
 import { forChange, withPair } from '../with_devices.js';
 
 const VALUE_COLUMN = 26;

@@ -6,12 +6,12 @@
  */
 import type { SuperBlock } from '../../core/format.js';
 import { checkEmptyDataDevice, prepareEmptyDataDevice } from
-  '../disk/prepare_empty_data_device.js';
+  '../../disk/prepare_empty_data_device.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { formatLines, identityLines, pathLines, sizeLines, volumeJson } from '../volume_lines.js';
 import { forChange, forReading, forReadingAlone, withDevices, withPair } from
-  './with_devices.js';
+  '../with_devices.js';
 
 const VALUE_COLUMN = 26;
 

@@ -2,8 +2,8 @@
  * A look at a device or image file that disturbs nobody and always comes to an end.
  *
  * The size is asked for and the first blocks are read, past this host's cache, by a child
- * (run_with_timeout.ts): a path that is away, a suspended device, a hung file system below an image hold
- * up the child alone. No lock is taken, nothing is written.
+ * (run_with_timeout.ts): a path that is away, a suspended device, a hung file system below an image
+ * hold up the child alone. No lock is taken, nothing is written.
  *
  *   first line     mode of stat(2), size, major and minor of the device, blocks of 512 bytes in use
  *   second line    free bytes of the file system below an image

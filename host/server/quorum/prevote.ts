@@ -16,8 +16,8 @@
  * was out of touch, and may have a leader, listens for a moment before it stands: its
  * heartbeats may come later than the answers of others who were away, too.
  *
- * The same question tells whether a leader that is heard and cannot be reached (leader_reachability.ts) is of
- * use to anybody else: then it is not deposed.
+ * The same question tells whether a leader that is heard and cannot be reached
+ * (leader_reachability.ts) is of use to anybody else: then it is not deposed.
  *
  * The first time that a member stands after its start it asks nobody if the quorum blocks show no
  * server: there is none to depose, and its later term shows the offline tools that it is there.
