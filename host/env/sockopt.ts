@@ -7,7 +7,7 @@
  * by `setsockopt` through FFI on the socket's descriptor. Where the FFI module does
  * not load `setTcpTimeouts` says so and net.ts emulates the bound.
  */
-import { createRequire } from 'node:module';
+import { lazyBindings } from './ffi.js';
 
 const IPPROTO_TCP = 6;
 const TCP_KEEPIDLE = 4;
@@ -18,27 +18,8 @@ const KEEPALIVE_INTERVAL_SEC = 1;
 const KEEPALIVE_COUNT = 3;
 const INT_BYTES = 4;
 
-type SetSockOpt = (fd: number, level: number, name: number, val: Uint8Array, len: number) => number;
-
-interface Koffi {
-  load(path: string | null): { func(prototype: string): unknown };
-}
-
-let loaded: SetSockOpt | null | undefined;
-
-function setsockopt(): SetSockOpt | null {
-  if (loaded === undefined) {
-    try {
-      const koffi = createRequire(import.meta.url)('koffi') as Koffi;
-      loaded = koffi.load(null).func(
-        'int setsockopt(int fd, int level, int name, const void *val, uint len)') as SetSockOpt;
-    } catch {
-      // A platform without the prebuilt module: the caller emulates.
-      loaded = null;
-    }
-  }
-  return loaded;
-}
+const setsockopt = lazyBindings((ffi) =>
+  ffi.func('int setsockopt(int fd, int level, int name, const void *val, uint len)'));
 
 /**
  * Bounds the silence of a connected TCP socket: idle for `timeoutMs - 3 s` before the

@@ -14,10 +14,9 @@
  *     what errors mean. A system that refuses all this has no LoopReads, and loses only time
  *   - memory that the kernel fills is referenced until it has
  */
-import { createRequire } from 'node:module';
 import { assert } from '../../observe/errors.js';
+import { loadFfi } from '../ffi.js';
 import { Lookout, eventLoopReady } from '../fuse/busy_poll.js';
-import type { ForeignFunctions } from '../fuse/busy_poll.js';
 import type { PipeHandle } from '../fuse/pipe_handle.js';
 import { pipeMaker, readInLoop } from '../fuse/pipe_handle.js';
 
@@ -74,25 +73,19 @@ interface Kernel {
 /** Null where the system has no asynchronous I/O for us. */
 function openKernel(): Kernel | null {
   const calls = CALLS[process.arch];
-  if (calls === undefined) return null;
-  let koffi: ForeignFunctions;
-  try {
-    koffi = createRequire(import.meta.url)('koffi') as ForeignFunctions;
-  } catch {
-    return null;
-  }
-  const libc = koffi.load(null);
-  const call = libc.func('long syscall(long nr, ulong a, ulong b, ulong c, ulong d, ulong e)');
+  const ffi = loadFfi();
+  if (calls === undefined || ffi === null) return null;
+  const call = ffi.func('long syscall(long nr, ulong a, ulong b, ulong c, ulong d, ulong e)');
   const memory = new Uint8Array(new WebAssembly.Memory({ initial: 1, maximum: 1 }).buffer);
-  const address = (bytes: Uint8Array): number => Number(koffi.address(bytes));
+  const address = (bytes: Uint8Array): number => Number(ffi.address(bytes));
   if (call(calls.setup, READS_MAX, address(memory) + CONTEXT_AT, 0, 0, 0) !== 0) return null;
   const context = Number(new DataView(memory.buffer, memory.byteOffset).getBigUint64(0, true));
-  const eventFd = libc.func('int eventfd(uint count, int flags)')(0, EFD_CLOEXEC_NONBLOCK);
+  const eventFd = ffi.func('int eventfd(uint count, int flags)')(0, EFD_CLOEXEC_NONBLOCK);
   if (eventFd < 0) return null;
   return {
     submit: (count, list) => call(calls.submit, context, count, list, 0, 0),
     getEvents: (min, max, events) => call(calls.getEvents, context, min, max, events, 0),
-    address, memory, eventFd, loopReady: eventLoopReady(koffi),
+    address, memory, eventFd, loopReady: eventLoopReady(ffi),
   };
 }
 

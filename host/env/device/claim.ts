@@ -19,10 +19,9 @@ import { constants } from 'node:fs';
 import * as fs from 'node:fs';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import type { Clock, TimerHandle } from '../clock.js';
+import { takeDescriptor } from '../os/descriptors.js';
 import type { DeviceUse, ListedUse } from './locks.js';
-import {
-  isSameVolume, listUses, shareDescriptor, shareDevice, takeDevice, usesIn,
-} from './locks.js';
+import { isSameVolume, listUses, shareDevice, takeDevice, usesIn } from './locks.js';
 import { descriptors, processText, userText } from './users.js';
 
 /** How long a claim of somebody unknown may last: one of ours that is being made or given up. */
@@ -159,7 +158,7 @@ export class DeviceClaim {
   private join(): boolean {
     for (const d of descriptors((name) => name === this.path || name.startsWith('/dev/'))) {
       if (!usesIn(d.info).some((u) => this.isOurClaim(u))) continue;
-      const fd = shareDescriptor(d.pid, d.fd);
+      const fd = takeDescriptor(d.pid, d.fd);
       if (fd === null) continue;
       this.fds.push(fd);
       // The other process may have closed it, and opened something else, before we had it.

@@ -15,8 +15,8 @@
  * the file, `major:minor:inode`. Where locks cannot be had (no FFI, some network file
  * systems) everything here says that nobody else is there.
  */
-import { createRequire } from 'node:module';
 import * as fs from 'node:fs';
+import { lazyBindings } from '../ffi.js';
 
 const F_OFD_GETLK = 36;
 const F_OFD_SETLK = 37;
@@ -56,34 +56,10 @@ export interface ListedUse extends DeviceUse {
   claim: boolean;
 }
 
-interface Libc {
-  fcntl(fd: number, cmd: number, kind: 'void *', lock: Uint8Array): number;
-  syscall(nr: number, ...typesAndValues: unknown[]): number;
-  errno(): number;
-}
-
-interface Koffi {
-  load(path: null): { func(definition: string): unknown };
-  errno(): number;
-}
-
-let loaded: Libc | null | undefined;
-
-function libc(): Libc | null {
-  if (loaded !== undefined) return loaded;
-  try {
-    const koffi = createRequire(import.meta.url)('koffi') as Koffi;
-    const lib = koffi.load(null);
-    loaded = {
-      fcntl: lib.func('int fcntl(int fd, int cmd, ...)') as Libc['fcntl'],
-      syscall: lib.func('long syscall(long nr, ...)') as Libc['syscall'],
-      errno: () => koffi.errno(),
-    };
-  } catch {
-    loaded = null;
-  }
-  return loaded;
-}
+const libc = lazyBindings((ffi) => ({
+  fcntl: ffi.func('int fcntl(int fd, int cmd, ...)'),
+  errno: () => ffi.errno(),
+}));
 
 function flock(type: number, start: bigint, lenBytes: bigint): DataView {
   const v = new DataView(new ArrayBuffer(FLOCK_BYTES));
@@ -158,19 +134,4 @@ export function listUses(): ListedUse[] {
 export function isSameVolume(a: DeviceUse, b: DeviceUse): boolean {
   return BigInt.asUintN(Number(VOLUME_BITS), a.volume) ===
     BigInt.asUintN(Number(VOLUME_BITS), b.volume) && a.data === b.data;
-}
-
-// the same on all architectures that have them
-const SYS_PIDFD_OPEN = 434;
-const SYS_PIDFD_GETFD = 438;
-
-/** A descriptor of another process, shared with it; null when it cannot be had. */
-export function shareDescriptor(pid: number, fd: number): number | null {
-  const c = libc();
-  if (c === null) return null;
-  const pidfd = c.syscall(SYS_PIDFD_OPEN, 'int', pid, 'int', 0);
-  if (pidfd < 0) return null;
-  const shared = c.syscall(SYS_PIDFD_GETFD, 'int', pidfd, 'int', fd, 'int', 0);
-  fs.closeSync(pidfd);
-  return shared < 0 ? null : shared;
 }

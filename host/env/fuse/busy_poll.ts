@@ -12,6 +12,7 @@
  */
 
 import { isMainThread } from 'node:worker_threads';
+import type { Ffi } from '../ffi.js';
 
 /** Nine of ten requests of a lone caller come within the first half of it. */
 export const LOOK_MAX_MS = 0.05;
@@ -50,12 +51,6 @@ export class Lookout {
   }
 }
 
-/** What of the module for foreign functions is used here. */
-export interface ForeignFunctions {
-  load(path: null): { func(definition: string): (...args: unknown[]) => number };
-  address(value: Uint8Array): bigint;
-}
-
 /** A `struct pollfd`, kept because the kernel writes to it, and its flag for something to read. */
 const POLLED = new Uint8Array(new ArrayBuffer(8));
 const POLLIN = 1;
@@ -65,12 +60,11 @@ const POLLIN = 1;
  * which can be polled itself. Null where Node does not say which, and in other threads than the
  * main one, whose loop it is.
  */
-export function eventLoopReady(koffi: ForeignFunctions): (() => boolean) | null {
+export function eventLoopReady(ffi: Ffi): (() => boolean) | null {
   if (!isMainThread) return null;
-  const node = koffi.load(null);
   let fd: number;
   try {
-    fd = node.func('int uv_backend_fd(void *loop)')(node.func('void *uv_default_loop()')());
+    fd = ffi.func('int uv_backend_fd(void *loop)')(ffi.func('void *uv_default_loop()')());
   } catch {
     return null;
   }
@@ -78,7 +72,7 @@ export function eventLoopReady(koffi: ForeignFunctions): (() => boolean) | null 
   const v = new DataView(POLLED.buffer);
   v.setInt32(0, fd, true);
   v.setInt16(4, POLLIN, true);
-  const poll = node.func('int poll(void *fds, unsigned long count, int timeoutMs)');
-  const polled = koffi.address(POLLED);
+  const poll = ffi.func('int poll(void *fds, unsigned long count, int timeoutMs)');
+  const polled = ffi.address(POLLED);
   return () => poll(polled, 1, 0) > 0;
 }

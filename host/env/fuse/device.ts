@@ -19,16 +19,15 @@
  *
  * This is the only file that calls the kernel through FFI on this descriptor.
  */
-import { createRequire } from 'node:module';
 import * as fs from 'node:fs';
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { release } from 'node:os';
 import { ERRNO, ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { alignedMemory } from '../device.js';
+import { lazyBindings } from '../ffi.js';
 import type { FuseDevice, FuseEnd, FuseHandlers } from './connection.js';
 import { Lookout, eventLoopReady } from './busy_poll.js';
-import type { ForeignFunctions } from './busy_poll.js';
 import { REQUEST_OFF, SLOT_BYTES, SlotPool } from './slots.js';
 import type { Slot } from './slots.js';
 import { asTested } from './older_kernel.js';
@@ -59,28 +58,15 @@ interface Syscalls {
   readonly loopReady: (() => boolean) | null;
 }
 
-interface Koffi extends ForeignFunctions {
-  errno(): number;
-}
-
-function loadSyscalls(): Syscalls | null {
-  let koffi: Koffi;
-  try {
-    koffi = createRequire(import.meta.url)('koffi') as Koffi;
-  } catch {
-    return null;
-  }
-  const libc = koffi.load(null);
-  return {
-    read: libc.func('long read(int fd, void *buf, size_t len)'),
-    write: libc.func('long write(int fd, const void *buf, size_t len)'),
-    writev: libc.func('long writev(int fd, const void *iov, int count)'),
-    dup: libc.func('int dup(int fd)'),
-    errno: () => koffi.errno(),
-    address: (bytes) => koffi.address(bytes),
-    loopReady: eventLoopReady(koffi),
-  };
-}
+const loadSyscalls = lazyBindings((ffi): Syscalls => ({
+  read: ffi.func('long read(int fd, void *buf, size_t len)'),
+  write: ffi.func('long write(int fd, const void *buf, size_t len)'),
+  writev: ffi.func('long writev(int fd, const void *iov, int count)'),
+  dup: ffi.func('int dup(int fd)'),
+  errno: () => ffi.errno(),
+  address: (bytes) => ffi.address(bytes),
+  loopReady: eventLoopReady(ffi),
+}));
 
 /** What all devices share: memory, notifications and the end. */
 abstract class BaseDevice implements FuseDevice {

@@ -3,39 +3,18 @@
  * over from another process (pidfd_getfd(2), since Linux 5.6; the caller must be allowed to
  * trace that process).
  */
-import { createRequire } from 'node:module';
-
-interface Calls {
-  dup2(from: number, to: number): number;
-  syscall(nr: number, a: number, b: number, c: number): number;
-  close(fd: number): number;
-}
+import { lazyBindings } from '../ffi.js';
 
 /** Numbers of these calls are the same on all architectures. */
 const SYS_PIDFD_OPEN = 434;
 const SYS_PIDFD_GETFD = 438;
 const [STDOUT, STDERR] = [1, 2] as const;
 
-let calls: Calls | null | undefined;
-
-/** Null on a platform without the prebuilt module. */
-function load(): Calls | null {
-  if (calls !== undefined) return calls;
-  try {
-    const koffi = createRequire(import.meta.url)('koffi') as {
-      load(path: null): { func(definition: string): unknown };
-    };
-    const libc = koffi.load(null);
-    calls = {
-      dup2: libc.func('int dup2(int from, int to)') as Calls['dup2'],
-      syscall: libc.func('long syscall(long nr, long a, long b, long c)') as Calls['syscall'],
-      close: libc.func('int close(int fd)') as Calls['close'],
-    };
-  } catch {
-    calls = null;
-  }
-  return calls;
-}
+const load = lazyBindings((ffi) => ({
+  dup2: ffi.func('int dup2(int from, int to)'),
+  syscall: ffi.func('long syscall(long nr, long a, long b, long c)'),
+  close: ffi.func('int close(int fd)'),
+}));
 
 /** Makes standard output and standard error go where `fd` does. @returns whether they do */
 export function redirectOutput(fd: number): boolean {

@@ -6,18 +6,16 @@
  * operation. Memory that asks for it comes in pages of 2 MiB instead, where the administrator lets
  * it (`madvise` or `always` in /sys/kernel/mm/transparent_hugepage/enabled).
  */
-import { createRequire } from 'node:module';
-import type { ForeignFunctions } from '../fuse/busy_poll.js';
+import { lazyBindings } from '../ffi.js';
 
 const MADV_HUGEPAGE = 14;
 
+const advise = lazyBindings((ffi) => {
+  const madvise = ffi.func('int madvise(void *addr, size_t length, int advice)');
+  return (bytes: Uint8Array, advice: number) => madvise(ffi.address(bytes), bytes.length, advice);
+});
+
 /** Asks for it; nothing depends on the answer. `bytes` begins on a page boundary. */
 export function preferLargePages(bytes: Uint8Array): void {
-  try {
-    const koffi = createRequire(import.meta.url)('koffi') as ForeignFunctions;
-    const madvise = koffi.load(null).func('int madvise(void *addr, size_t length, int advice)');
-    madvise(koffi.address(bytes), bytes.length, MADV_HUGEPAGE);
-  } catch {
-    // small pages do as well
-  }
+  advise()?.(bytes, MADV_HUGEPAGE);
 }

@@ -10,9 +10,9 @@
  */
 import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
-import { createRequire } from 'node:module';
 import { Socket } from 'node:net';
 import { ScoutfsError } from '../../observe/errors.js';
+import { lazyBindings } from '../ffi.js';
 import { sendSignal } from './signal.js';
 
 export interface Ended {
@@ -42,33 +42,19 @@ const WNOHANG = 1;
 /** Where a command finds the descriptor that it is given. */
 const GIVEN = 3;
 
-let loaded: Libc | null | undefined;
+const ACTIONS = 'int posix_spawn_file_actions_';
 
-/** Null on a platform without the prebuilt module. */
-function libc(): Libc | null {
-  if (loaded !== undefined) return loaded;
-  try {
-    const koffi = createRequire(import.meta.url)('koffi') as
-      { load(path: null): { func(definition: string): unknown }; address(b: Uint8Array): bigint };
-    const lib = koffi.load(null);
-    const call = (definition: string): never => lib.func(definition) as never;
-    const actions = 'int posix_spawn_file_actions_';
-    loaded = {
-      address: (bytes) => koffi.address(bytes),
-      pipe: call('int pipe2(void *ends, int flags)'),
-      init: call(`${actions}init(void *actions)`),
-      dup2: call(`${actions}adddup2(void *actions, int from, int to)`),
-      open: call(`${actions}addopen(void *actions, int fd, const char *path, int flags, int mode)`),
-      destroy: call(`${actions}destroy(void *actions)`),
-      spawn: call('int posix_spawnp(void *pid, const char *file, void *actions, ' +
-        'void *attributes, void *argv, void *env)'),
-      wait: call('int waitpid(int pid, void *status, int options)'),
-    };
-  } catch {
-    loaded = null;
-  }
-  return loaded;
-}
+const libc = lazyBindings((ffi): Libc => ({
+  address: (bytes) => ffi.address(bytes),
+  pipe: ffi.func('int pipe2(void *ends, int flags)'),
+  init: ffi.func(`${ACTIONS}init(void *actions)`),
+  dup2: ffi.func(`${ACTIONS}adddup2(void *actions, int from, int to)`),
+  open: ffi.func(`${ACTIONS}addopen(void *actions, int fd, const char *path, int flags, int mode)`),
+  destroy: ffi.func(`${ACTIONS}destroy(void *actions)`),
+  spawn: ffi.func('int posix_spawnp(void *pid, const char *file, void *actions, ' +
+    'void *attributes, void *argv, void *env)'),
+  wait: ffi.func('int waitpid(int pid, void *status, int options)'),
+}));
 
 function failed(command: string): ScoutfsError {
   return new ScoutfsError('NO_COMMAND', 'ENOENT', { message: `cannot run ${command}` });

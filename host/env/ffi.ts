@@ -1,0 +1,74 @@
+/**
+ * The foreign function interface (koffi), for system calls that Node has no function for.
+ *
+ * This is the only module that loads koffi. It is loaded on first use, once per thread, so
+ * commands that need no system call of this kind start faster. koffi is a prebuilt native
+ * module and may be missing on a platform: every caller has a fallback or a clear error.
+ */
+import { createRequire } from 'node:module';
+import { ERRNO } from '../observe/errors.js';
+
+/** A C function that returns an integer. */
+export interface ForeignFunction {
+  (...args: unknown[]): number;
+  /** Calls it in Node's thread pool. `Ffi.errno` is valid until `done` returns. */
+  async(...args: [...unknown[], done: (error: Error | null, result: number) => void]): void;
+}
+
+export interface Ffi {
+  /** Binds a function of libc or Node by its C prototype. @throws when the symbol is missing */
+  func(prototype: string): ForeignFunction;
+  /** The errno of this thread's last foreign call. */
+  errno(): number;
+  address(bytes: Uint8Array): bigint;
+}
+
+interface Koffi extends Omit<Ffi, 'func'> {
+  load(path: null): Pick<Ffi, 'func'>;
+}
+
+function load(): Ffi {
+  const koffi = createRequire(import.meta.url)('koffi') as Koffi;
+  const self = koffi.load(null);
+  return {
+    func: (prototype) => self.func(prototype),
+    errno: () => koffi.errno(),
+    address: (bytes) => koffi.address(bytes),
+  };
+}
+
+/** Caches the result of `make`; an exception is cached as null. */
+function once<T>(make: () => T | null): () => T | null {
+  let made: T | null | undefined;
+  return () => {
+    if (made !== undefined) return made;
+    try {
+      made = make();
+    } catch {
+      made = null;
+    }
+    return made;
+  };
+}
+
+/** The interface; null on a platform without the prebuilt module. */
+export const loadFfi = once(load);
+
+/**
+ * Returns a getter for a module's foreign functions, which `bind` looks up on first use.
+ * The getter returns null when koffi or one of the functions is missing.
+ */
+export function lazyBindings<T>(bind: (ffi: Ffi) => T): () => T | null {
+  return once(() => {
+    const ffi = loadFfi();
+    return ffi === null ? null : bind(ffi);
+  });
+}
+
+/** Repeats a system call that a signal interrupts. @returns its first result other than EINTR */
+export function retryOnEintr(ffi: Pick<Ffi, 'errno'>, call: () => number): number {
+  for (;;) {
+    const result = call();
+    if (result >= 0 || ffi.errno() !== ERRNO.EINTR) return result;
+  }
+}
