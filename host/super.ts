@@ -16,6 +16,8 @@
  * Source: super.md 4, 7, 9; client.md 6, 7.
  */
 import { isDying } from './env/os/caps.js';
+import { requireProcfs } from './env/os/proc.js';
+import { requireSupportedArch } from './env/arch.js';
 import type { Env } from './env/env.js';
 import { openFuseDevice } from './env/fuse/device.js';
 import type { FuseMount } from './env/fuse/mount.js';
@@ -102,6 +104,8 @@ export class Mount {
     start: StartOptions = {}): Promise<Mount> {
     const { countCrossings = false, givingUp } = start;
     const parsed = parseOptions(options);
+    requireSupportedArch();
+    requireProcfs();
     if (parsed.quorumSlotNr !== null) MemberHandle.prepare();
     const opened = await openVolume(env, parsed, dataDevice);
     const vol: Volume = { ...opened, memory: HELPER_MEMORY, countCrossings };

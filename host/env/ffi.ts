@@ -56,19 +56,22 @@ export const loadFfi = once(load);
 
 /**
  * Returns a getter for a module's foreign functions, which `bind` looks up on first use.
- * The getter returns null when koffi or one of the functions is missing.
+ * The getter returns null when koffi or one of the functions is missing, or `bind` returns null.
  */
-export function lazyBindings<T>(bind: (ffi: Ffi) => T): () => T | null {
+export function lazyBindings<T>(bind: (ffi: Ffi) => T | null): () => T | null {
   return once(() => {
     const ffi = loadFfi();
     return ffi === null ? null : bind(ffi);
   });
 }
 
-/** Repeats a system call that a signal interrupts. @returns its first result other than EINTR */
-export function retryOnEintr(ffi: Pick<Ffi, 'errno'>, call: () => number): number {
-  for (;;) {
-    const result = call();
-    if (result >= 0 || ffi.errno() !== ERRNO.EINTR) return result;
-  }
+/** Wraps a system call so that it is repeated when a signal interrupts it (EINTR). */
+export function restarting<A extends unknown[]>(ffi: Pick<Ffi, 'errno'>,
+  call: (...args: A) => number): (...args: A) => number {
+  return (...args) => {
+    for (;;) {
+      const result = call(...args);
+      if (result >= 0 || ffi.errno() !== ERRNO.EINTR) return result;
+    }
+  };
 }

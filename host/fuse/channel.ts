@@ -21,6 +21,7 @@
 import { DRAIN_REQUESTS_MAX } from '../env/fuse/device.js';
 import type { FuseDevice, FuseEnd } from '../env/fuse/connection.js';
 import type { Slot } from '../env/fuse/slots.js';
+import { IO_MAX_BYTES } from '../env/fuse/slots.js';
 import type { OpSource } from '../fs/vfs.js';
 import { Wait } from '../mount/op.js';
 import { ERRNO, ScoutfsError, asScoutfsError } from '../observe/errors.js';
@@ -30,10 +31,12 @@ import {
   INIT_BIT, INIT_NEEDED, INIT_OUT_BYTES, KERNEL_MAJOR, KERNEL_MINOR, KERNEL_MINOR_MIN, OP,
   OP_LIMIT, OP_NAMES, OUT_HEADER_BYTES, putU64,
 } from './protocol.js';
+import { PAGE_BYTES } from './ranges.js';
 import { Request } from './request.js';
 
-export const WRITE_MAX_BYTES = 1 << 20;
-const PAGES_MAX = 256;
+export const WRITE_MAX_BYTES = IO_MAX_BYTES;
+/** INIT's max_pages counts the host's pages. */
+const PAGES_MAX = IO_MAX_BYTES / PAGE_BYTES;
 const BACKGROUND_MAX = 1024;
 const CONGESTION_THRESHOLD = 768;
 /** Request objects kept for reuse beside the current one. */

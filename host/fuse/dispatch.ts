@@ -449,7 +449,9 @@ export class Dispatcher {
   }
 
   private read(r: Request): Done {
-    const size = Math.min(r.u32(16), WRITE_MAX_BYTES);
+    const size = r.u32(16);
+    // The kernel would take a shortened reply for EOF.
+    if (size > WRITE_MAX_BYTES) throw errnoError('EIO', `READ of ${size} bytes exceeds max_read`);
     const direct = (r.u32(20) & P.READ_DIRECT) !== 0;
     const offset = checked(r.pos(8));
     // whose pages it fills

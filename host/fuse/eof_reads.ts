@@ -14,7 +14,7 @@
  * go before a WRITE (`Node.padded`). Reasons and limits: docs/decisions/0024.
  */
 import type { BytePos } from '../core/bytepos.js';
-import { addPos, distance, maxPos, restOf, toPos } from '../core/bytepos.js';
+import { addPos, distance, maxPos, toPos } from '../core/bytepos.js';
 import type { Clock } from '../env/clock.js';
 import type { KernelSizes } from '../env/fuse/kernel_size.js';
 import type { VfsOps } from '../fs/vfs.js';
@@ -23,7 +23,7 @@ import { MODE_WRITE, Wait } from '../mount/op.js';
 import { errnoError } from '../observe/errors.js';
 import type { Invalidator } from './invalidate.js';
 import type { Node } from './nodes.js';
-import { PAGE_BYTES } from './ranges.js';
+import { PAGE_BYTES, restInPage } from './ranges.js';
 import type { Request } from './request.js';
 
 /** Looks that one READ waits for: two seconds, beside what it waits for its lock. */
@@ -89,7 +89,7 @@ export class FileEnds {
     }
     const size = this.sizeOf(op, r);
     // The first byte of a page would make that a valid one, which could outlast a drain.
-    const last = addPos(size, r.duringDrain && restOf(size) === 1 ? -2 : -1);
+    const last = addPos(size, r.duringDrain && restInPage(size) === 1 ? -2 : -1);
     const data = r.kernelSize <= last ? this.byteAt(op, r, last) : null;
     if (data === null) {
       node.mayHaveGrown = r.kernelSize < size;

@@ -31,7 +31,6 @@
  * writes: docs/decisions/0015.
  */
 import type { BytePos } from '../core/bytepos.js';
-import { restOf } from '../core/bytepos.js';
 import type { Clock } from '../env/clock.js';
 import type { FuseDevice } from '../env/fuse/connection.js';
 import { poolThreads } from '../env/fuse/device.js';
@@ -47,7 +46,7 @@ import { isBufferedWrite } from './buffered.js';
 import { LateCopies } from './late_writeback.js';
 import { Pruner } from './prune.js';
 import {
-  PAGE_BYTES, WHOLE_FILE, add, merge, overlaps, pagesOf, subtract,
+  PAGE_BYTES, WHOLE_FILE, add, merge, overlaps, pagesOf, restInPage, subtract,
   touches, wholePagesOf,
 } from './ranges.js';
 import type { Request } from './request.js';
@@ -262,7 +261,7 @@ export class Invalidator implements KernelDrain {
     if (node === undefined || overlaps(this.parkedReads(ino), range)) return;
     this.counters.stores++;
     // the kernel pads a page of which it is given the beginning
-    this.filled(node, range, restOf(offset) === 0 ? 1 : Infinity);
+    this.filled(node, range, restInPage(offset) === 0 ? 1 : Infinity);
     await this.inFlight(node, range, P.storeMessage(ino, offset, Uint8Array.of(byte)));
   }
 

@@ -105,8 +105,7 @@ export const EXT_GROUPS = 32;
 export const O_ACCMODE = 3;
 export const O_RDONLY = 0;
 export const O_RDWR = 2;
-export const O_APPEND = 0o2000;
-export const O_DIRECT = 0o40000;
+export { O_APPEND, O_DIRECT } from '../env/arch.js';
 
 export const NOTIFY = { INVAL_INODE: 2, STORE: 4, INC_EPOCH: 8, PRUNE: 9 } as const;
 

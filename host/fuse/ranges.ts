@@ -5,19 +5,30 @@
  * leave their arguments alone.
  */
 import type { BytePos } from '../core/bytepos.js';
-import { blockOf, restOf } from '../core/bytepos.js';
+import { PAGE_BYTES } from '../env/arch.js';
 import type { Range } from './nodes.js';
 
 /** All of a file. */
 export const WHOLE_FILE: Range = { start: 0, end: Infinity };
 
-/** Bytes of a page, and of a file block. */
-export const PAGE_BYTES = 4096;
+export { PAGE_BYTES };
+
+/** Bytes between the start of its page and `offset`. A page may hold several file blocks. */
+export function restInPage(offset: BytePos): number {
+  return typeof offset === 'number' ? offset % PAGE_BYTES : Number(offset % BigInt(PAGE_BYTES));
+}
+
+/** Exact up to 2^63, because it is a multiple of the page size. */
+function pageStart(offset: BytePos): number {
+  return typeof offset === 'number' ? offset - restInPage(offset)
+    : Number(offset - BigInt(restInPage(offset)));
+}
 
 /** The pages that a byte range touches. */
 export function pagesOf(offset: BytePos, lenBytes: number): Range {
-  const start = blockOf(offset) * PAGE_BYTES;
-  return { start, end: start + Math.ceil((restOf(offset) + lenBytes) / PAGE_BYTES) * PAGE_BYTES };
+  const start = pageStart(offset);
+  const pages = Math.ceil((restInPage(offset) + lenBytes) / PAGE_BYTES);
+  return { start, end: start + pages * PAGE_BYTES };
 }
 
 /** The bytes themselves; beyond 2^53 rounded, as doubles are. */
@@ -27,8 +38,8 @@ export function bytesOf(offset: BytePos, lenBytes: number): Range {
 
 /** The pages that lie in a byte range as a whole; the end is not after the start if none does. */
 export function wholePagesOf(offset: BytePos, lenBytes: number): Range {
-  const start = blockOf(offset) * PAGE_BYTES;
-  const from = restOf(offset);
+  const start = pageStart(offset);
+  const from = restInPage(offset);
   return { start: start + Math.ceil(from / PAGE_BYTES) * PAGE_BYTES,
     end: start + Math.floor((from + lenBytes) / PAGE_BYTES) * PAGE_BYTES };
 }

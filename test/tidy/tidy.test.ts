@@ -106,6 +106,12 @@ t.test('lines fit the screen', async (t) => {
   t.same(wide, [], `lines of more than ${LINE_CHARS_MAX} characters`);
 });
 
+t.test('paths of processes in procfs come from pidPath', async (t) => {
+  const direct = sourceFiles(['host'], '.ts').filter((f) => f !== 'host/env/os/proc.ts' &&
+    /\/proc\/\$\{[^}]*[pt]id|['`]\/proc\/?['`]/i.test(readFileSync(join(repoDir, f), 'utf8')));
+  t.strictSame(direct, [], '/proc may belong to another PID namespace (host/env/os/proc.ts)');
+});
+
 t.test('every dependency has a reason in docs/dependencies.md', async (t) => {
   const pkg = JSON.parse(readFileSync(join(repoDir, 'package.json'), 'utf8')) as
     Record<string, Record<string, string> | undefined>;

@@ -15,11 +15,12 @@ import type { Answer } from '../cluster_view.js';
 import { CLUSTER_FILES, clusterLines, clustersOf } from '../cluster_view.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { pathOf } from './umount.js';
+import { pidPath } from '../../env/os/proc.js';
 
 /** A process that got SIGSTOP, or is traced. */
 export function isStopped(pid: number): boolean {
   try {
-    const stat = fs.readFileSync(`/proc/${pid}/stat`, 'utf8');
+    const stat = fs.readFileSync(pidPath(pid, 'stat'), 'utf8');
     return 'Tt'.includes(stat.charAt(stat.lastIndexOf(')') + 2));
   } catch {
     return false;

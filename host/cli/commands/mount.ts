@@ -15,9 +15,11 @@ import { join } from 'node:path';
 import { WARNING } from '../../disk/advice.js';
 import { isLeaving, listMounts, mountAt, runRoot } from '../../env/os/rundir.js';
 import type { MountInfo } from '../../env/os/rundir.js';
+import { requireSupportedArch } from '../../env/arch.js';
 import type { Clock } from '../../env/clock.js';
 import { FUSE_DEVICE_PATH, mountServed } from '../../env/fuse/mount.js';
 import { isHeld, mountOn, mountTable } from '../../env/os/mount_table.js';
+import { requireProcfs } from '../../env/os/proc.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { LOG_LEVELS, isLogLevel } from '../../observe/log.js';
 import { strerror } from '../../observe/strerror.js';
@@ -58,8 +60,9 @@ function absolute(path: string): string {
   }
 }
 
-/** What every mount needs of this machine. @throws EPERM, ENODEV */
+/** What every mount needs of this machine. @throws EOPNOTSUPP, EPERM, ENODEV */
 export function checkHost(): void {
+  requireSupportedArch();
   if (process.getuid?.() !== 0) {
     throw errnoError('EPERM', 'mounting needs root: run it with sudo');
   }
@@ -67,6 +70,7 @@ export function checkHost(): void {
     throw errnoError('ENODEV', `${FUSE_DEVICE_PATH} is missing: load the fuse module ` +
       '(modprobe fuse), or give the container the device');
   }
+  requireProcfs();
 }
 
 /** Device paths in the option list made absolute. */

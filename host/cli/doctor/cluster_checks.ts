@@ -15,6 +15,7 @@ import { controlDirOf } from '../../env/os/rundir.js';
 import type { Check, Finding, VolumeLook } from './finding.js';
 import { note, trouble, warning } from './finding.js';
 import { hasFenceAgent } from './host_checks.js';
+import { pidPath } from '../../env/os/proc.js';
 
 /** Heartbeats come ten times a second. */
 const UNHEARD_SEC = 5;
@@ -141,7 +142,7 @@ const packets: Check = {
   find(f) {
     const ports = new Set(f.volumes.flatMap((v) => slotsOf(v).map((s) => endpointString(s.at))));
     const [pid] = f.mounts.map((m) => m.mount.pid);
-    return parseConnections(f.system.read(`/proc/${pid ?? 'self'}/net/tcp`))
+    return parseConnections(f.system.read(pidPath(pid ?? 'self', 'net/tcp')))
       .filter((c) => c.resent >= RESENT_MIN && c.unsent > 0 &&
         (ports.has(c.remote) || ports.has(c.local)))
       .map((c) => warning(c.remote, `${c.unsent} bytes were sent ${c.resent} times and have not ` +
@@ -164,7 +165,7 @@ const daemons: Check = {
         `its daemon (process ${m.pid}) does not answer`, 
         'see its log; if it stays so, scoutfs umount -f, and mount again')]),
     ...f.mounts.flatMap(({ mount: m }) => {
-      const program = f.system.read(`/proc/${m.pid}/cmdline`).split('\0')[1] ?? '';
+      const program = f.system.read(pidPath(m.pid, 'cmdline')).split('\0')[1] ?? '';
       return program === '' || f.system.exists(program) ? [] : [warning(m.mountPoint,
         `its program ${program} is gone: threads that it starts later will fail`,
         'mount again soon')];

@@ -30,6 +30,7 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { isStopped } from '../commands/cluster.js';
 import { CLUSTER_FILES, clustersOf } from '../cluster_view.js';
 import type { Facts, LogLine, LogLook, MountLook, VolumeLook } from './finding.js';
+import { pidPath } from '../../env/os/proc.js';
 
 const DEVICE_TIMEOUT_MS = 5000;
 /** For many files of a control tree: a busy host is not to be taken for a dead one. */
@@ -89,7 +90,7 @@ async function lookAtLog(path: string, openAt: string, nowSec: number): Promise<
 async function lookAtLogs(mounts: readonly MountLook[], isHost: boolean, nowSec: number):
 Promise<LogLook[]> {
   const logs = new Map<string, string>(mounts.flatMap((m) =>
-    m.logPath === null ? [] : [[m.logPath, `/proc/${m.mount.pid}/fd/${STDERR}`] as const]));
+    m.logPath === null ? [] : [[m.logPath, pidPath(m.mount.pid, `fd/${STDERR}`)] as const]));
   const usual = resolve(runRoot(), 'scoutfs.log');
   if (isHost && !logs.has(usual)) logs.set(usual, usual);
   const looks = await Promise.all([...logs].map(([path, at]) => lookAtLog(path, at, nowSec)));
@@ -108,7 +109,7 @@ async function lookAtMount(system: SystemFiles, mount: MountInfo): Promise<Mount
   const stopped = isStopped(mount.pid);
   const files = stopped ? null
     : await readControl(controlDirOf(mount.ident), MOUNT_FILES, TREE_TIMEOUT_MS);
-  const log = system.link(`/proc/${mount.pid}/fd/${STDERR}`);
+  const log = system.link(pidPath(mount.pid, `fd/${STDERR}`));
   return { mount, files, stopped,
     logPath: log.startsWith('/') && !isDevicePath(log) ? log : null };
 }

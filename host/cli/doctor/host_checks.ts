@@ -12,6 +12,7 @@ import { splitOptions } from '../../mount/options.js';
 import { sizeText } from '../../disk/sizes.js';
 import type { Check, Facts, Finding } from './finding.js';
 import { note, trouble, warning } from './finding.js';
+import { pidPath, procRoot } from '../../env/os/proc.js';
 
 /** The first Linux that has it, and what is noticed before. */
 const FEATURES: readonly [major: number, minor: number, without: string][] = [
@@ -135,8 +136,8 @@ const fstab: Check = {
 
 /** Whether a daemon that answers fence requests runs here. */
 export function hasFenceAgent(system: SystemFiles): boolean {
-  return system.names('/proc').some((pid) => /^\d+$/.test(pid) &&
-    /scoutfs-fenced|scoutfs(\.js)?\0fenced\0/.test(system.read(`/proc/${pid}/cmdline`)));
+  return system.names(procRoot()).some((pid) => /^\d+$/.test(pid) &&
+    /scoutfs-fenced|scoutfs(\.js)?\0fenced\0/.test(system.read(pidPath(+pid, 'cmdline'))));
 }
 
 /** Quorum members here whose cluster has slots of other hosts. */

@@ -19,6 +19,7 @@ import type { PendingKind } from '../../observe/pending.js';
 import { parsePending } from '../../observe/pending.js';
 import type { Progress } from '../progress.js';
 import { startProgress } from '../progress.js';
+import { pidPath } from '../../env/os/proc.js';
 
 const POLL_MS = 20;
 /** Whoever waits longer is told what for. */
@@ -55,7 +56,7 @@ export function causeOf(pending: string): string {
 
 /** Bytes that a process has had written to devices; 0 when that cannot be seen. */
 function writtenBytes(pid: number): number {
-  return Number(/^write_bytes: (\d+)$/m.exec(realSystem.read(`/proc/${pid}/io`))?.[1] ?? 0);
+  return Number(/^write_bytes: (\d+)$/m.exec(realSystem.read(pidPath(pid, 'io')))?.[1] ?? 0);
 }
 
 /** `, 83.00MB written, 12.00MB/s` */

@@ -15,7 +15,8 @@
  *   - memory that the kernel fills is referenced until it has
  */
 import { assert } from '../../observe/errors.js';
-import { loadFfi } from '../ffi.js';
+import { HOST_ARCH } from '../arch.js';
+import { loadFfi, restarting } from '../ffi.js';
 import { Lookout, eventLoopReady } from '../fuse/busy_poll.js';
 import type { PipeHandle } from '../fuse/pipe_handle.js';
 import { pipeMaker, readInLoop } from '../fuse/pipe_handle.js';
@@ -47,12 +48,6 @@ const RWF_NOWAIT = 8;
 const IOCB_FLAG_RESFD = 1;
 const EFD_CLOEXEC_NONBLOCK = 0o2004000;
 
-/** Numbers of the system calls, which libc has no functions for. */
-const CALLS: Partial<Record<string, { setup: number; submit: number; getEvents: number }>> = {
-  x64: { setup: 206, getEvents: 208, submit: 209 },
-  arm64: { setup: 0, submit: 2, getEvents: 4 },
-};
-
 // Where things lie in the memory that the kernel is told of.
 const CONTEXT_AT = 0;
 const LIST_AT = 4096;
@@ -72,19 +67,21 @@ interface Kernel {
 
 /** Null where the system has no asynchronous I/O for us. */
 function openKernel(): Kernel | null {
-  const calls = CALLS[process.arch];
+  const calls = HOST_ARCH?.syscall;
   const ffi = loadFfi();
   if (calls === undefined || ffi === null) return null;
-  const call = ffi.func('long syscall(long nr, ulong a, ulong b, ulong c, ulong d, ulong e)');
+  // io_getevents fails with EINTR if a signal is pending and no event is, even with min_nr 0.
+  const call = restarting(ffi,
+    ffi.func('long syscall(long nr, ulong a, ulong b, ulong c, ulong d, ulong e)'));
   const memory = new Uint8Array(new WebAssembly.Memory({ initial: 1, maximum: 1 }).buffer);
   const address = (bytes: Uint8Array): number => Number(ffi.address(bytes));
-  if (call(calls.setup, READS_MAX, address(memory) + CONTEXT_AT, 0, 0, 0) !== 0) return null;
+  if (call(calls.ioSetup, READS_MAX, address(memory) + CONTEXT_AT, 0, 0, 0) !== 0) return null;
   const context = Number(new DataView(memory.buffer, memory.byteOffset).getBigUint64(0, true));
   const eventFd = ffi.func('int eventfd(uint count, int flags)')(0, EFD_CLOEXEC_NONBLOCK);
   if (eventFd < 0) return null;
   return {
-    submit: (count, list) => call(calls.submit, context, count, list, 0, 0),
-    getEvents: (min, max, events) => call(calls.getEvents, context, min, max, events, 0),
+    submit: (count, list) => call(calls.ioSubmit, context, count, list, 0, 0),
+    getEvents: (min, max, events) => call(calls.ioGetevents, context, min, max, events, 0),
     address, memory, eventFd, loopReady: eventLoopReady(ffi),
   };
 }

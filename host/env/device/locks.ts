@@ -16,7 +16,7 @@
  * systems) everything here says that nobody else is there.
  */
 import * as fs from 'node:fs';
-import { lazyBindings } from '../ffi.js';
+import { lazyBindings, restarting } from '../ffi.js';
 
 const F_OFD_GETLK = 36;
 const F_OFD_SETLK = 37;
@@ -57,7 +57,7 @@ export interface ListedUse extends DeviceUse {
 }
 
 const libc = lazyBindings((ffi) => ({
-  fcntl: ffi.func('int fcntl(int fd, int cmd, ...)'),
+  fcntl: restarting(ffi, ffi.func('int fcntl(int fd, int cmd, ...)')),
   errno: () => ffi.errno(),
 }));
 

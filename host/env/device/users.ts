@@ -9,6 +9,7 @@
 import * as fs from 'node:fs';
 import { basename, join } from 'node:path';
 import { hasLock } from './locks.js';
+import { pidPath, processes } from '../os/proc.js';
 
 /** An open file of a process. */
 export interface Descriptor {
@@ -21,17 +22,17 @@ export interface Descriptor {
 /** Open files whose name `wanted` accepts. Processes of other PID namespaces stay unseen. */
 export function descriptors(wanted: (name: string) => boolean): Descriptor[] {
   const found: Descriptor[] = [];
-  for (const pid of fs.readdirSync('/proc').map(Number).filter((n) => n > 0)) {
+  for (const pid of processes()) {
     let fds: string[] = [];
     try {
-      fds = fs.readdirSync(`/proc/${pid}/fd`);
+      fds = fs.readdirSync(pidPath(pid, 'fd'));
     } catch {
       continue; // ended meanwhile, or not ours to see
     }
     for (const fd of fds) {
       try {
-        if (!wanted(fs.readlinkSync(`/proc/${pid}/fd/${fd}`))) continue;
-        const info = fs.readFileSync(`/proc/${pid}/fdinfo/${fd}`, 'utf8');
+        if (!wanted(fs.readlinkSync(pidPath(pid, `fd/${fd}`)))) continue;
+        const info = fs.readFileSync(pidPath(pid, `fdinfo/${fd}`), 'utf8');
         found.push({ pid, fd: Number(fd), info });
       } catch {
         // closed meanwhile
@@ -45,13 +46,13 @@ export function descriptors(wanted: (name: string) => boolean): Descriptor[] {
 export function processText(pid: number): string {
   const at = `(process ${pid})`;
   try {
-    const args = fs.readFileSync(`/proc/${pid}/cmdline`, 'utf8').split('\0');
+    const args = fs.readFileSync(pidPath(pid, 'cmdline'), 'utf8').split('\0');
     const config = args.find((a) => a.startsWith('{'));
     const { dir } = JSON.parse(config ?? '{}') as { dir?: unknown };
     if (typeof dir === 'string') return `the mount at ${dir} ${at}`;
     const own = args.findIndex((a) => /^scoutfs(\.js)?$/.test(basename(a)));
     if (own >= 0) return `scoutfs ${args[own + 1] ?? ''} ${at}`;
-    return `${fs.readFileSync(`/proc/${pid}/comm`, 'utf8').trim()} ${at}`;
+    return `${fs.readFileSync(pidPath(pid, 'comm'), 'utf8').trim()} ${at}`;
   } catch {
     return `process ${pid}`;
   }

@@ -12,6 +12,7 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
+import { pidPath, processes } from '../os/proc.js';
 
 const ACCESS_MODE = 3;
 
@@ -77,7 +78,7 @@ function opens(pidDir: string, device: Identity, forWriting: boolean): boolean {
 /** Whether a process has a device open, but can only read it. */
 export function onlyReads(pid: number, path: string): boolean {
   const device = identity(path);
-  const dir = `/proc/${pid}`;
+  const dir = pidPath(pid);
   try {
     return device !== null && opens(dir, device, false) && !opens(dir, device, true);
   } catch {
@@ -89,10 +90,10 @@ export function onlyReads(pid: number, path: string): boolean {
 export function deviceWriters(path: string): number[] {
   const device = identity(path);
   if (device === null) return [];
-  return fs.readdirSync('/proc').map(Number).filter((pid) => {
-    if (!(pid > 0) || pid === process.pid) return false;
+  return processes().filter((pid) => {
+    if (pid === process.pid) return false;
     try {
-      return opens(`/proc/${pid}`, device, true);
+      return opens(pidPath(pid), device, true);
     } catch {
       // ended meanwhile, or a kernel thread
       return false;

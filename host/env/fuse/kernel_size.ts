@@ -12,6 +12,7 @@
 import { promises as fsp } from 'node:fs';
 import { runCommand } from '../os/run_command.js';
 import { cachedStat } from '../os/syscalls.js';
+import { pidPath } from '../os/proc.js';
 
 export interface KernelSize {
   readonly size: bigint;
@@ -34,8 +35,8 @@ const text = (path: string): Promise<string> => fsp.readFile(path, 'latin1').cat
 /** Those that a thread may be reading from, the likely ones first. */
 async function* descriptors(tid: number): AsyncGenerator<number> {
   // read(2) and its kin have it as their first argument, sendfile(2) as the second
-  yield* (await text(`/proc/${tid}/syscall`)).split(' ').slice(1, 3).map(Number);
-  const all = await fsp.readdir(`/proc/${tid}/fd`).catch(() => []);
+  yield* (await text(pidPath(tid, 'syscall'))).split(' ').slice(1, 3).map(Number);
+  const all = await fsp.readdir(pidPath(tid, 'fd')).catch(() => []);
   yield* all.map(Number).sort((a, b) => b - a).slice(0, DESCRIPTORS_MAX);
 }
 
@@ -45,8 +46,8 @@ export function kernelSizes(device: string): KernelSizes {
     async look(tid, ino) {
       for await (const fd of descriptors(tid)) {
         // other file systems may hang: they are left alone
-        if (!(await text(`/proc/${tid}/fdinfo/${fd}`)).includes(`\nino:\t${ino}\n`)) continue;
-        const path = `/proc/${tid}/fd/${fd}`;
+        if (!(await text(pidPath(tid, `fdinfo/${fd}`))).includes(`\nino:\t${ino}\n`)) continue;
+        const path = pidPath(tid, `fd/${fd}`);
         const stat = await cachedStat(path).catch(() => null);
         if (stat?.device !== device || stat.ino !== BigInt(ino)) continue;
         return {
@@ -56,6 +57,6 @@ export function kernelSizes(device: string): KernelSizes {
       }
       return null;
     },
-    isBusy: async (tid) => /^State:\s*[RD]/m.test(await text(`/proc/${tid}/status`)),
+    isBusy: async (tid) => /^State:\s*[RD]/m.test(await text(pidPath(tid, 'status'))),
   };
 }

@@ -24,6 +24,7 @@ import type { Connection, MountEntry } from '../os/mount_table.js';
 import { isNoteDue } from './mount_notes.js';
 import { connectionOf, isHeld, mountOn } from '../os/mount_table.js';
 import { runCommand } from '../os/run_command.js';
+import { IO_MAX_BYTES } from './slots.js';
 
 export const FUSE_DEVICE_PATH = '/dev/fuse';
 const CONNECTIONS_DIR = '/sys/fs/fuse/connections';
@@ -151,7 +152,7 @@ async function attach(opts: FuseMountOptions, dir: string, fd: number): Promise<
   const { source, extra = [] } = opts;
   const noted = [NOTED_OPTION, ...extra.filter((o) => o === '_netdev')];
   const options = ['fd=3', 'rootmode=40000', 'user_id=0', 'group_id=0', 'allow_other',
-    'default_permissions', `subtype=${opts.subtype}`, ...noted,
+    'default_permissions', `max_read=${IO_MAX_BYTES}`, `subtype=${opts.subtype}`, ...noted,
     ...(opts.readOnly === true ? ['ro'] : []), ...extra.filter((o) => !noted.includes(o))];
   if (isNoteDue(noted, source, dir)) {
     await runCommand(['mount', '-f', '-i', '-t', 'fuse', '-o', noted.join(','), source, dir]);

@@ -23,8 +23,10 @@ import { assert } from '../../observe/errors.js';
 export const REQUEST_OFF = 4096 - 80;
 /** Where in a slot the payload of a WRITE lies. */
 export const PAYLOAD_OFF = 4096;
+/** Largest payload of a READ or WRITE. The kernel learns it from INIT and from `max_read`. */
+export const IO_MAX_BYTES = 1 << 20;
 /** Size of a slot: a 1 MiB payload, one page before it and room for unaligned ends. */
-export const SLOT_BYTES = (1 << 20) + 65536;
+export const SLOT_BYTES = IO_MAX_BYTES + 65536;
 const ARENA_SLOTS = 128;
 
 /** One piece of request memory. */

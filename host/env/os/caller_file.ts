@@ -7,6 +7,7 @@
  */
 import * as fs from 'node:fs';
 import { errnoError } from '../../observe/errors.js';
+import { procRoot } from './proc.js';
 
 const O_PATH = 0o10000000;
 
@@ -17,7 +18,7 @@ export interface CallerFile {
 }
 
 /** @throws EBADF when it is not open, or only as a path */
-export function callerFile(tid: number, fd: number, procDir = '/proc'): CallerFile {
+export function callerFile(tid: number, fd: number, procDir = procRoot()): CallerFile {
   const info = read(`${procDir}/${tid}/fdinfo/${fd}`);
   const field = (name: string): string =>
     new RegExp(`^${name}:\\s*(\\d+)$`, 'm').exec(info)?.[1] ?? '';

@@ -22,10 +22,11 @@
 import { existsSync, promises as fsp } from 'node:fs';
 import type { FileHandle } from 'node:fs/promises';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { HOST_ARCH } from '../arch.js';
 import { poolThreads } from '../fuse/device.js';
+import { pidPath } from './proc.js';
 
-/** End of user addresses with four levels of page tables. */
-const ADDRESS_LIMIT = 2n ** 47n;
+const ADDRESS_LIMIT = HOST_ARCH?.addressLimit ?? 0n;
 /** Share of the thread pool that may be in transfers, one of this many threads. */
 const POOL_SHARE = 3;
 
@@ -75,9 +76,9 @@ export class CallerMemory {
   private async copy(tid: number, addr: number, bytes: Uint8Array, access: Access): Promise<void> {
     let mem: FileHandle | null = null;
     try {
-      const maps = await fsp.readFile(`/proc/${tid}/maps`, 'latin1');
+      const maps = await fsp.readFile(pidPath(tid, 'maps'), 'latin1');
       if (!mapped(maps, addr, addr + bytes.length, access)) throw errnoError('EFAULT');
-      mem = await fsp.open(`/proc/${tid}/mem`, access === 'read' ? 'r' : 'r+');
+      mem = await fsp.open(pidPath(tid, 'mem'), access === 'read' ? 'r' : 'r+');
       for (let at = 0; at < bytes.length;) {
         const n = access === 'read'
           ? (await mem.read(bytes, at, bytes.length - at, addr + at)).bytesRead
@@ -124,5 +125,5 @@ export function mapped(maps: string, start: number, end: number, access: Access)
 
 /** Whether a thread is one of this process: then a page fault of it is such a transfer. */
 export function isOwnThread(tid: number): boolean {
-  return existsSync(`/proc/self/task/${tid}`);
+  return existsSync(pidPath('self', `task/${tid}`));
 }

@@ -9,6 +9,7 @@
  * Source: ioctl.md 5.4, xattr.md 10.
  */
 import * as fs from 'node:fs';
+import { pidPath, procRoot } from './proc.js';
 
 /** The bit of signal 9 in a mask of pending signals. */
 const SIGKILL_BIT = 8n;
@@ -22,7 +23,7 @@ export const CAP_SYS_ADMIN = 21;
  * Whether thread `pid` has the capability. Two synchronous reads of procfs: only for rare
  * requests. `procDir` is for tests.
  */
-export function hasCapability(pid: number, capability: number, procDir = '/proc'): boolean {
+export function hasCapability(pid: number, capability: number, procDir = procRoot()): boolean {
   if (pid === 0) return false;
   try {
     const status = fs.readFileSync(`${procDir}/${pid}/status`, 'utf8');
@@ -38,7 +39,7 @@ export function hasCapability(pid: number, capability: number, procDir = '/proc'
 }
 
 /** The thread's supplementary groups; none when they cannot be read. */
-export function groupsOf(pid: number, procDir = '/proc'): number[] {
+export function groupsOf(pid: number, procDir = procRoot()): number[] {
   if (pid === 0) return [];
   try {
     const status = fs.readFileSync(`${procDir}/${pid}/status`, 'utf8');
@@ -56,7 +57,7 @@ export function groupsOf(pid: number, procDir = '/proc'): number[] {
 export function isDying(pid: number): boolean {
   if (pid === 0) return false;
   try {
-    const status = fs.readFileSync(`/proc/${pid}/status`, 'utf8');
+    const status = fs.readFileSync(pidPath(pid, 'status'), 'utf8');
     return [...status.matchAll(/^(?:Sig|Shd)Pnd:\s*([0-9a-fA-F]+)$/gm)].some(([, mask]) =>
       ((BigInt(`0x${mask ?? '0'}`) >> SIGKILL_BIT) & 1n) === 1n);
   } catch {

@@ -3,16 +3,14 @@
  * over from another process (pidfd_getfd(2), since Linux 5.6; the caller must be allowed to
  * trace that process).
  */
-import { lazyBindings } from '../ffi.js';
+import { HOST_ARCH } from '../arch.js';
+import { lazyBindings, restarting } from '../ffi.js';
 
-/** Numbers of these calls are the same on all architectures. */
-const SYS_PIDFD_OPEN = 434;
-const SYS_PIDFD_GETFD = 438;
 const [STDOUT, STDERR] = [1, 2] as const;
 
 const load = lazyBindings((ffi) => ({
-  dup2: ffi.func('int dup2(int from, int to)'),
-  syscall: ffi.func('long syscall(long nr, long a, long b, long c)'),
+  dup2: restarting(ffi, ffi.func('int dup2(int from, int to)')),
+  syscall: restarting(ffi, ffi.func('long syscall(long nr, long a, long b, long c)')),
   close: ffi.func('int close(int fd)'),
 }));
 
@@ -25,9 +23,10 @@ export function redirectOutput(fd: number): boolean {
 /** A copy of another process's descriptor; null when it cannot be had. */
 export function takeDescriptor(pid: number, fd: number): number | null {
   const c = load();
-  const process = c?.syscall(SYS_PIDFD_OPEN, pid, 0, 0) ?? -1;
-  if (c === null || process < 0) return null;
-  const copy = c.syscall(SYS_PIDFD_GETFD, process, fd, 0);
+  if (c === null || HOST_ARCH === null) return null;
+  const process = c.syscall(HOST_ARCH.syscall.pidfdOpen, pid, 0, 0);
+  if (process < 0) return null;
+  const copy = c.syscall(HOST_ARCH.syscall.pidfdGetfd, process, fd, 0);
   c.close(process);
   return copy < 0 ? null : copy;
 }

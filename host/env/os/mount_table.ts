@@ -11,7 +11,7 @@
  * somebody looks. Source: proc(5), mount_namespaces(7).
  */
 import * as fs from 'node:fs';
-import { readSafe } from './proc.js';
+import { pidPath, readSafe } from './proc.js';
 
 export interface MountEntry {
   id: number;
@@ -58,7 +58,8 @@ export function parseMountTable(text: string): MountEntry[] {
 
 /** The table as a process sees it; empty when the process is gone. */
 export function mountTable(pid: number | 'self' = 'self'): MountEntry[] {
-  return parseMountTable(readSafe(`/proc/${pid}/mountinfo`));
+  return parseMountTable(
+    readSafe(pid === 'self' ? '/proc/self/mountinfo' : pidPath(pid, 'mountinfo')));
 }
 
 function isBelow(path: string, dir: string): boolean {

@@ -9,7 +9,7 @@
 import { join } from 'node:path';
 import type { MountEntry } from './mount_table.js';
 import { mountOf, mountTable } from './mount_table.js';
-import { linkSafe, namesSafe, processes, readSafe } from './proc.js';
+import { linkSafe, namesSafe, pidPath, processes, readSafe } from './proc.js';
 
 /** More are only counted. */
 const NAMED_MAX = 5;
@@ -18,7 +18,7 @@ const ACCESS_MODE = 3;
 
 /** `bash (process 12)`; names are anybody's text. */
 export function processName(pid: number): string {
-  const name = readSafe(`/proc/${pid}/comm`).trim().replace(/[^\x20-\x7e]/g, '?');
+  const name = readSafe(pidPath(pid, 'comm')).trim().replace(/[^\x20-\x7e]/g, '?');
   return name === '' ? `process ${pid}` : `${name} (process ${pid})`;
 }
 
@@ -29,8 +29,8 @@ class Tables {
   /** @returns the table and whether its namespace was not met before */
   of(pid: number): { table: MountEntry[]; first: boolean } {
     // Threads of the kernel share a namespace, but on Linux 7.3 see none of its mounts.
-    const isProgram = linkSafe(`/proc/${pid}/exe`) !== '';
-    const namespace = isProgram ? linkSafe(`/proc/${pid}/ns/mnt`) : '';
+    const isProgram = linkSafe(pidPath(pid, 'exe')) !== '';
+    const namespace = isProgram ? linkSafe(pidPath(pid, 'ns/mnt')) : '';
     const known = this.byNamespace.get(namespace);
     if (namespace === '' || known !== undefined) return { table: known ?? [], first: false };
     const table = mountTable(pid);
@@ -55,7 +55,7 @@ export function otherMounts(minor: number, dir: string): string[] {
 /** How a process uses the mount, or null. */
 function useOf(pid: number, minor: number, table: readonly MountEntry[], writing: boolean):
 string | null {
-  const dir = `/proc/${pid}`;
+  const dir = pidPath(pid);
   const ids = new Set(table.filter((e) => e.minor === minor).map((e) => String(e.id)));
   const open = namesSafe(join(dir, 'fdinfo')).find((fd) => {
     const info = readSafe(join(dir, 'fdinfo', fd));
@@ -86,7 +86,7 @@ export interface MountUser {
 /** Whether a process is this one or the mount(8) or umount(8) that waits for it. */
 function isOurs(pid: number): boolean {
   return pid === process.pid || (pid === process.ppid &&
-    ['mount', 'umount'].includes(readSafe(`/proc/${pid}/comm`).trim()));
+    ['mount', 'umount'].includes(readSafe(pidPath(pid, 'comm')).trim()));
 }
 
 /** Processes that use the connection `minor`, or write to it, in whatever mount namespace. */

@@ -11,6 +11,7 @@ import * as fs from 'node:fs';
 import type { ListedUse } from '../device/locks.js';
 import { listUses, usesIn } from '../device/locks.js';
 import { descriptors } from '../device/users.js';
+import { pidPath } from './proc.js';
 
 /** The PID namespace that the kernel starts with. */
 const INITIAL_PIDS = 'pid:[4026531836]';
@@ -46,7 +47,7 @@ export function hiddenMounts(): number {
 /** The number that a process has in its own PID namespace, which may lie below ours. */
 export function innermostPid(pid: number): number | null {
   try {
-    const status = fs.readFileSync(`/proc/${pid}/status`, 'utf8');
+    const status = fs.readFileSync(pidPath(pid, 'status'), 'utf8');
     return Number(/^NSpid:.*?(\d+)$/m.exec(status)?.[1] ?? pid);
   } catch {
     return null;

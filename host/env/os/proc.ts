@@ -1,7 +1,26 @@
 /**
- * Looks into /proc at processes that may end at any moment: what is gone is empty.
+ * Reads procfs for processes that may exit at any moment: a missing file reads as empty.
+ *
+ * Invariant: a pid is only ever looked up in a procfs of this process's own PID namespace.
+ * FUSE requests, kill(2) and pidfd_open(2) use that namespace's numbers, but /proc shows those of
+ * the namespace that mounted it (`unshare -pf` without --mount-proc, `nsenter --mount`). There
+ * the same number is an unrelated process, whose capabilities and memory would be used. So every
+ * path with a pid comes from `pidPath`. If /proc belongs to an ancestor namespace, the path leads
+ * into a private procfs that is attached to no directory; if that cannot be made, no process is
+ * visible. Source: pid_namespaces(7), proc_pid_status(5), fsopen(2).
  */
 import * as fs from 'node:fs';
+import { errnoError } from '../../observe/errors.js';
+import { HOST_ARCH } from '../arch.js';
+import { lazyBindings } from '../ffi.js';
+
+/** No path below this one exists. */
+const NO_PROCFS = '/dev/null/proc';
+const FSOPEN_CLOEXEC = 1;
+const FSCONFIG_CMD_CREATE = 6;
+const FSMOUNT_CLOEXEC = 1;
+/** MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV | MOUNT_ATTR_NOEXEC */
+const MOUNT_ATTRS = 0xe;
 
 /** The text of a file; empty when it cannot be read. */
 export function readSafe(path: string): string {
@@ -30,7 +49,59 @@ export function namesSafe(path: string): string[] {
   }
 }
 
+/** Descriptor of a new, detached procfs of this PID namespace. Needs CAP_SYS_ADMIN. */
+const privateProcfs = lazyBindings((ffi) => {
+  if (HOST_ARCH === null) return null;
+  const { fsopen, fsconfig, fsmount } = HOST_ARCH.syscall;
+  const call = ffi.func('long syscall(long nr, long a, long b, long c, long d, long e)');
+  const open = ffi.func('long syscall(long nr, const char *type, long flags)');
+  const context = open(fsopen, 'proc', FSOPEN_CLOEXEC);
+  if (context < 0) return null;
+  const fd = call(fsconfig, context, FSCONFIG_CMD_CREATE, 0, 0, 0) < 0 ? -1
+    : call(fsmount, context, FSMOUNT_CLOEXEC, MOUNT_ATTRS, 0, 0);
+  fs.closeSync(context);
+  return fd < 0 ? null : fd;
+});
+
+/** @param self this process's number in /proc; empty when it has none there */
+function findProcRoot(self: string): string {
+  if (self === '') return NO_PROCFS;
+  // NSpid has one number per namespace, from that of /proc down to ours. They can be equal.
+  const isNested = /^NSpid:\s+\d+\s+\d/m.test(readSafe('/proc/self/status'));
+  if (!isNested && self === `${process.pid}`) return '/proc';
+  const fd = privateProcfs();
+  // Not through /proc/self: child processes use these paths too.
+  return fd === null ? NO_PROCFS : `/proc/${self}/fd/${fd}`;
+}
+
+let found: { self: string; root: string } | null = null;
+
+/** The procfs of this PID namespace. Checked on each call: /proc can be mounted over later. */
+export function procRoot(): string {
+  const self = linkSafe('/proc/self');
+  if (found?.self !== self) found = { self, root: findProcRoot(self) };
+  return found.root;
+}
+
+/** The path of a file of process or thread `pid`, or of its directory. */
+export function pidPath(pid: number | 'self', name?: string): string {
+  return `${procRoot()}/${pid}${name === undefined ? '' : `/${name}`}`;
+}
+
+/** @throws EOPNOTSUPP when the processes of this PID namespace cannot be looked up */
+export function requireProcfs(): void {
+  if (procRoot() !== NO_PROCFS) return;
+  throw errnoError('EOPNOTSUPP', '/proc is missing or belongs to another PID namespace, so ' +
+    'callers cannot be identified: mount proc in this namespace (unshare --mount-proc)');
+}
+
 /** All processes that this one can see. */
 export function processes(): number[] {
-  return namesSafe('/proc').filter((n) => /^[0-9]+$/.test(n)).map(Number);
+  return namesSafe(procRoot()).filter((n) => /^[0-9]+$/.test(n)).map(Number);
+}
+
+/** The fields of a process's `stat` file after the command name; none when it is gone. */
+export function statFields(pid: number): string[] {
+  const stat = readSafe(pidPath(pid, 'stat'));
+  return stat === '' ? [] : stat.slice(stat.lastIndexOf(')') + 2).split(' ');
 }

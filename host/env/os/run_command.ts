@@ -12,7 +12,8 @@ import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
 import { Socket } from 'node:net';
 import { ScoutfsError } from '../../observe/errors.js';
-import { lazyBindings } from '../ffi.js';
+import { O_CLOEXEC } from '../arch.js';
+import { lazyBindings, restarting } from '../ffi.js';
 import { sendSignal } from './signal.js';
 
 export interface Ended {
@@ -36,7 +37,6 @@ interface Libc {
 
 /** Room for posix_spawn_file_actions_t of any C library. */
 const ACTIONS_BYTES = 256;
-const O_CLOEXEC = 0o2000000;
 const STDERR = 2;
 const WNOHANG = 1;
 /** Where a command finds the descriptor that it is given. */
@@ -53,7 +53,7 @@ const libc = lazyBindings((ffi): Libc => ({
   destroy: ffi.func(`${ACTIONS}destroy(void *actions)`),
   spawn: ffi.func('int posix_spawnp(void *pid, const char *file, void *actions, ' +
     'void *attributes, void *argv, void *env)'),
-  wait: ffi.func('int waitpid(int pid, void *status, int options)'),
+  wait: restarting(ffi, ffi.func('int waitpid(int pid, void *status, int options)')),
 }));
 
 function failed(command: string): ScoutfsError {

@@ -27,7 +27,7 @@ import type { FuseMount } from '../fuse/mount.js';
 import { unmountFuse } from '../fuse/mount.js';
 import type { Connection, MountEntry } from './mount_table.js';
 import { isHeld, mountOn, mountTable } from './mount_table.js';
-import { readSafe } from './proc.js';
+import { pidPath, readSafe, statFields } from './proc.js';
 import { takeDevice } from '../device/locks.js';
 import { sendSignal } from './signal.js';
 
@@ -79,12 +79,11 @@ export function runRoot(): string {
 /** Start time of a running process, null when there is none. */
 function startTime(pid: number): string | null {
   try {
-    const stat = fs.readFileSync(`/proc/${pid}/stat`, 'utf8');
-    const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
+    const fields = statFields(pid);
     // A zombie serves nothing any more, unless it only waits for its last threads: those
     // may still have writes under way.
     const ended = fields[0] === 'Z' || fields[0] === 'X';
-    if (ended && fs.readdirSync(`/proc/${pid}/task`).length <= 1) return null;
+    if (ended && fs.readdirSync(pidPath(pid, 'task')).length <= 1) return null;
     return fields[STAT_START_FIELD] ?? null;
   } catch {
     return null;

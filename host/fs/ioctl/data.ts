@@ -10,6 +10,7 @@
  * depends on the file is checked under its lock, in each transaction again.
  */
 import { toPos } from '../../core/bytepos.js';
+import { O_APPEND, O_DIRECT, O_DSYNC } from '../../env/arch.js';
 import type { Op } from '../../mount/op.js';
 import { MODE_WRITE } from '../../mount/op.js';
 import type { ErrnoName } from '../../observe/errors.js';
@@ -32,7 +33,7 @@ const U64_END = 1n << 64n;
 /** MOVE_BLOCKS' flag: the target's blocks are offline, and its version stays. */
 export const MOVE_STAGE = 1n;
 /** Open flags with which nobody stages: O_APPEND, O_DSYNC (part of O_SYNC), O_DIRECT. */
-const NOT_FOR_STAGING = 0o2000 | 0o10000 | 0o40000;
+const NOT_FOR_STAGING = O_APPEND | O_DSYNC | O_DIRECT;
 
 export interface DataDeps {
   inodes: Inodes;

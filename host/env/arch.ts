@@ -1,0 +1,87 @@
+/**
+ * Kernel ABI constants that depend on the CPU architecture, and the host's page size.
+ *
+ * FUSE requests carry the host's own open flags, and raw system calls need the host's numbers.
+ * All supported architectures are 64-bit and little-endian, which the struct layouts and ioctl
+ * numbers elsewhere rely on. On any other one, `requireSupportedArch` refuses to mount; commands
+ * that work on unmounted devices do not use these constants.
+ *
+ * Source: Linux, include/uapi/asm-generic/{fcntl,unistd}.h, arch/arm64/include/uapi/asm/fcntl.h,
+ * arch/x86/entry/syscalls/syscall_64.tbl.
+ */
+import * as fs from 'node:fs';
+import { errnoError } from '../observe/errors.js';
+import { lazyBindings } from './ffi.js';
+
+export interface Arch {
+  readonly open: Readonly<Record<
+    'O_APPEND' | 'O_DSYNC' | 'O_DIRECT' | 'O_CLOEXEC' | 'O_PATH', number>>;
+  /** System calls that some C libraries have no function for. */
+  readonly syscall: Readonly<Record<'ioSetup' | 'ioSubmit' | 'ioGetevents' | 'fsopen' |
+    'fsconfig' | 'fsmount' | 'pidfdOpen' | 'pidfdGetfd', number>>;
+  /** End of the user addresses that are accepted in ioctls. At most 2^53: they become numbers. */
+  readonly addressLimit: bigint;
+}
+
+const COMMON_OPEN = { O_APPEND: 0o2000, O_DSYNC: 0o10000, O_CLOEXEC: 0o2000000,
+  O_PATH: 0o10000000 };
+/** System calls added since Linux 5.1 have the same number everywhere. */
+const COMMON_SYSCALL = { fsopen: 430, fsconfig: 431, fsmount: 432, pidfdOpen: 434,
+  pidfdGetfd: 438 };
+
+/** By Node's name of the architecture (`process.arch`). */
+export const ARCHITECTURES = {
+  x64: {
+    open: { ...COMMON_OPEN, O_DIRECT: 0o40000 },
+    syscall: { ...COMMON_SYSCALL, ioSetup: 206, ioGetevents: 208, ioSubmit: 209 },
+    // With 5-level paging, mmap returns higher addresses only on explicit request.
+    addressLimit: 2n ** 47n,
+  },
+  arm64: {
+    // 0o40000 is O_DIRECTORY here.
+    open: { ...COMMON_OPEN, O_DIRECT: 0o200000 },
+    syscall: { ...COMMON_SYSCALL, ioSetup: 0, ioSubmit: 2, ioGetevents: 4 },
+    // Stack and heap usually lie just below 2^48; kernels with 52-bit addresses go further.
+    addressLimit: 2n ** 52n,
+  },
+} as const satisfies Record<string, Arch>;
+
+/** This host's constants; null on an unsupported architecture. */
+export const HOST_ARCH: Arch | null =
+  (ARCHITECTURES as Partial<Record<string, Arch>>)[process.arch] ?? null;
+
+/** This host's open flags. On an unsupported architecture O_DIRECT matches no flag. */
+export const { O_APPEND, O_DSYNC, O_DIRECT, O_CLOEXEC, O_PATH } =
+  HOST_ARCH?.open ?? { ...COMMON_OPEN, O_DIRECT: 0 };
+
+/** @throws EOPNOTSUPP */
+export function requireSupportedArch(): void {
+  if (HOST_ARCH !== null) return;
+  throw errnoError('EOPNOTSUPP', `mounting is not supported on the ${process.arch} architecture: ` +
+    `use a host with ${Object.keys(ARCHITECTURES).join(' or ')}`);
+}
+
+const AT_PAGESZ = 6n;
+const AUXV_ENTRY_BYTES = 16;
+const PAGE_MIN_BYTES = 4096;
+
+/** From the auxiliary vector (getauxval(3)), which is faster than loading the FFI module. */
+function pageBytesOfAuxv(): number | null {
+  try {
+    const auxv = fs.readFileSync('/proc/self/auxv');
+    for (let at = 0; at + AUXV_ENTRY_BYTES <= auxv.length; at += AUXV_ENTRY_BYTES) {
+      if (auxv.readBigUInt64LE(at) === AT_PAGESZ) return Number(auxv.readBigUInt64LE(at + 8));
+    }
+  } catch {
+    // No procfs, or the process is not dumpable.
+  }
+  return null;
+}
+
+const getpagesize = lazyBindings((ffi) => ffi.func('int getpagesize()'));
+
+/**
+ * The kernel's page size: 4, 16 or 64 KiB. A file block is always 4 KiB. The last fallback is
+ * reached only without procfs, where nothing can be mounted.
+ */
+export const PAGE_BYTES = pageBytesOfAuxv() ?? getpagesize()?.() ?? PAGE_MIN_BYTES;
