@@ -27,6 +27,8 @@ const EXTERNAL = ['koffi'];
 const [HASH, BANG] = Buffer.from('#!');
 const BACKGROUND = ['cli/daemon_main.js', 'server/quorum/worker.js', 'super/merge_main.js',
   'super/metrics/metrics_main.js'];
+/** Loaded on first use, so that they do not slow the start of other commands. */
+const LAZY = ['env/archive_libs.js'];
 /** They start with each mount, and again and again in scripts: scripts/precompile.js. */
 const OFTEN = ['cli/scoutfs.js', 'cli/mount.scoutfs.js', 'cli/scoutfs-fenced.js',
   'cli/daemon_main.js', 'server/quorum/worker.js'];
@@ -37,7 +39,8 @@ const { bin } = JSON.parse(readFileSync('package.json', 'utf8'));
 const programs = [...new Set(Object.values(bin))].map((path) => join(HOST, 'cli', basename(path)));
 const library = join(HOST, 'index.js');
 
-const entries = [...programs, ...BACKGROUND.map((path) => join(HOST, path)), library];
+const entries = [...programs,
+  ...[...BACKGROUND, ...LAZY].map((path) => join(HOST, path)), library];
 const often = OFTEN.map((path) => join(HOST, path));
 const quick = await precompile(often, join(OUT, 'lib'), EXTERNAL);
 const { metafile, outputFiles } = await build({

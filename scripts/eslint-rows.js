@@ -15,7 +15,8 @@
 import { dirname, join, relative, resolve, sep } from 'node:path';
 
 /** Rows from the bottom up; a row may import those before it in this list and itself. */
-const ROWS = ['core', 'disk', 'net', 'server', 'mount', 'fs', 'fuse', 'archive', 'super', 'cli'];
+const ROWS = ['core', 'disk', 'net', 'server', 'mount', 'fs', 'fuse', 'archive', 'archiver',
+  'super', 'cli'];
 const BESIDE = new Set(['env', 'observe']);
 
 /** Modules in host/ itself, above the rows they assemble. */

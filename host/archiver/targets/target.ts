@@ -1,0 +1,134 @@
+/**
+ * The interface of a place that stores archive objects, and its errors.
+ *
+ * Invariants of every implementation
+ *   - an object is visible completely or not at all, and is durable when `put` resolves
+ *   - `get` delivers exactly the requested number of bytes or throws; it does not vouch for them
+ *   - every failure of the target is a TargetError; an error of the caller's stream passes through
+ *   - a chunk belongs to its receiver: the sender never changes it afterwards
+ *   - messages contain no credentials and no control characters
+ *
+ * A failed `put` may still have stored the object, for example when only the reply was lost.
+ */
+import type { ErrnoName } from '../../observe/errors.js';
+import { ScoutfsError, assert } from '../../observe/errors.js';
+
+/**
+ * down     unreachable, unmounted, timed out or overloaded: retry later
+ * missing  the target works, and the object does not exist or is shorter than the range
+ * cold     the object must be thawed before it can be read
+ * full     out of space or quota; reads and deletes still work
+ * refused  wrong keys, permissions or configuration: an administrator must act
+ */
+export type TargetFailure = 'down' | 'missing' | 'cold' | 'full' | 'refused';
+
+const ERRNOS: Readonly<Record<TargetFailure, ErrnoName>> = {
+  down: 'EAGAIN', missing: 'ENOENT', cold: 'ENODATA', full: 'ENOSPC', refused: 'EACCES',
+};
+const DETAIL_CHARS_MAX = 500;
+
+export class TargetError extends ScoutfsError {
+  constructor(readonly kind: TargetFailure, readonly target: string, detail: string) {
+    // The detail may quote a server or a program.
+    const text = detail.slice(0, DETAIL_CHARS_MAX).replace(/[\p{Cc}\p{Cf}]+/gu, ' ').trim();
+    super(`TARGET_${kind.toUpperCase()}`, ERRNOS[kind], { message: `target ${target}: ${text}` });
+  }
+}
+
+/** The class of a target's error; null for any other error. */
+export function failureOf(e: unknown): TargetFailure | null {
+  return e instanceof TargetError ? e.kind : null;
+}
+
+export type Chunks = AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
+
+export interface Range {
+  offset: number;
+  length: number;
+}
+
+export interface PutOptions {
+  /** Never use a cold storage class: for catalogue parts and the marker. */
+  warm?: boolean;
+  /** The approximate size. Required above 64 GiB, where S3 needs larger parts. */
+  sizeHint?: number;
+}
+
+export interface ObjectEntry {
+  key: string;
+  size: number;
+}
+
+export interface ObjectStat {
+  size: number;
+  /** Only a warm object can be read. A thawed object is warm until its restored copy expires. */
+  state: 'warm' | 'cold' | 'thawing';
+}
+
+/** What an interrupted or still running `put` has left on the target. */
+export interface Upload {
+  key: string;
+  id: string;
+}
+
+export interface Target {
+  readonly name: string;
+  /** Whether objects that are put without `warm` cannot be read back until they are thawed. */
+  readonly cold: boolean;
+  /** Stores a stream of any length with bounded memory. If the stream throws, nothing is stored. */
+  put(key: string, data: Chunks, options?: PutOptions): Promise<void>;
+  /** The whole object, or a range of it. Errors are thrown by the iteration. */
+  get(key: string, range?: Range): AsyncIterable<Uint8Array>;
+  stat(key: string): Promise<ObjectStat>;
+  /** The objects whose keys begin with `prefix`, in no particular order. */
+  list(prefix: string): AsyncIterable<ObjectEntry>;
+  /** Succeeds if the object does not exist. */
+  delete(key: string): Promise<void>;
+  /** Requests a readable copy of a cold object; may be repeated. Poll `stat` for the result. */
+  thaw(key: string): Promise<void>;
+  /** The unfinished uploads whose keys begin with `prefix`. */
+  unfinished(prefix: string): AsyncIterable<Upload>;
+  /** Discards an unfinished upload. Succeeds if it does not exist. */
+  abort(upload: Upload): Promise<void>;
+  /** A sort key for reading objects in their physical order; null if the target has none. */
+  locate(key: string): Promise<string | null>;
+  /** Closes connections and stops programs. Calls in progress, and later ones, fail as `down`. */
+  close(): void;
+}
+
+const KEY = /^\w[\w.-]*(?:\/\w[\w.-]*)*$/;
+const KEY_CHARS_MAX = 200;
+
+/** Keys need no quoting in a path, URL or argument list, and cannot leave the target's root. */
+export function isKey(key: string): boolean {
+  return key.length <= KEY_CHARS_MAX && KEY.test(key);
+}
+
+/** Keys also come from ledgers and catalogues, which may be corrupt. @throws refused */
+export function checkKey(target: string, key: string): void {
+  if (!isKey(key)) throw new TargetError('refused', target, `invalid key ${JSON.stringify(key)}`);
+}
+
+/** A prefix is empty or the beginning of a key. @throws refused */
+export function checkPrefix(target: string, prefix: string): void {
+  checkKey(target, `${prefix}x`);
+}
+
+export function checkRange({ offset, length }: Range): void {
+  assert(Number.isSafeInteger(offset) && Number.isSafeInteger(length) && offset >= 0 && length >= 0,
+    'a range has a non-negative integer offset and length');
+}
+
+/** Collects a stream that is known to be small. @throws EFBIG above `bytesMax` */
+export async function collect(chunks: Chunks, bytesMax = Infinity): Promise<Buffer> {
+  const parts: Uint8Array[] = [];
+  let bytes = 0;
+  for await (const chunk of chunks) {
+    bytes += chunk.length;
+    if (bytes > bytesMax) {
+      throw new ScoutfsError('TOO_LARGE', 'EFBIG', { message: `more than ${bytesMax} bytes` });
+    }
+    parts.push(chunk);
+  }
+  return Buffer.concat(parts, bytes);
+}
