@@ -1,0 +1,205 @@
+/**
+ * Ledgers: one empty file per container, `.scoutfs-archive/containers/XX/ID`, whose xattrs list
+ * the container's objects on the targets.
+ *
+ *   arc.want.TARGET       {}                  the target should have a copy
+ *   arc.put.TARGET:KEY    {since}             an upload was started
+ *   arc.copy.TARGET:KEY   {size,sha256,gaps,cold,written,verified}    the upload was confirmed
+ *   arc.bad.TARGET:KEY    {since,reason}      the object is missing or corrupt
+ *   arc.old.TARGET:KEY    {since,seq?}        the object was replaced or abandoned
+ *   arc.done              {since}             the writer has set all references
+ *   arc.dead              {since,seq?,needed?}   no file refers to the container
+ *   srch.arc.repair       {since}             a wanted copy may be missing or bad
+ *
+ * Invariants
+ *   - each fact has its own xattr, so a stalled agent cannot overwrite a newer fact
+ *   - `put` is durable before the upload starts. The agent that removes it decides the outcome:
+ *     it sets either `copy` or `old`.
+ *   - `old` and `dead` are final: such objects are still read, but never permit a release
+ */
+import type { Random } from '../env/random.js';
+import type { Gap } from './container_repack.js';
+import {
+  ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, listOf, sha256Of, textOf, u64Of,
+} from './stored.js';
+import type { Fields } from './stored.js';
+import { STATE_DIR } from './state.js';
+import type { Inode, Volume } from './volume.js';
+
+export const CONTAINERS_DIR = `${STATE_DIR}/containers`;
+export const DONE = `${ARC}done`;
+export const DEAD = `${ARC}dead`;
+export const REPAIR = `${ARC_SEARCHABLE}repair`;
+
+const ID_RANDOM_BITS = 20n;
+const OBJECT_XATTR = /^scoutfs\.hide\.arc\.(put|copy|bad|old)\.(.+):([^:]+)$/s;
+const WANT = `${ARC}want.`;
+
+export interface ObjectId {
+  target: string;
+  key: string;
+}
+
+/** Since when something has not been needed. */
+export interface Retired {
+  since: number;
+  /** The catalogue has this fact once it covers the ledger at this sequence number. */
+  seq?: bigint;
+  /** A file was found that still refers to it. */
+  needed?: boolean;
+}
+
+export interface CopyInfo {
+  size: number;
+  sha256: string;
+  /** ascending */
+  gaps: readonly Gap[];
+  /** The object must be thawed before it is read. */
+  cold: boolean;
+  written: number;
+  verified: number;
+}
+
+export interface Copy extends ObjectId, CopyInfo {
+  bad: { since: number; reason: string } | null;
+  old: Retired | null;
+}
+
+export interface Ledger {
+  id: bigint;
+  wants: string[];
+  copies: Copy[];
+  uploads: (ObjectId & { since: number })[];
+  /** includes abandoned uploads, which have no copy */
+  old: (ObjectId & Retired)[];
+  done: boolean;
+  dead: Retired | null;
+  repair: boolean;
+}
+
+export function newContainerId(timeMs: number, random: Random): bigint {
+  return (BigInt(timeMs) << ID_RANDOM_BITS) + BigInt(random.below(2 ** Number(ID_RANDOM_BITS)));
+}
+
+export function containerTimeMs(id: bigint): number {
+  return Number(id >> ID_RANDOM_BITS);
+}
+
+/** A key that was never used before. */
+export function newContainerKey(id: bigint, random: Random): string {
+  return `c/${id}.${Buffer.from(random.bytes(8)).toString('hex')}.tar`;
+}
+
+/** @returns null for the key of anything but a container */
+export function containerOfKey(key: string): bigint | null {
+  const id = /^c\/(\d{1,20})\.[0-9a-f]+\.tar$/.exec(key)?.[1];
+  return id === undefined ? null : BigInt(id);
+}
+
+export function ledgerDir(id: bigint): string {
+  return `${CONTAINERS_DIR}/${(id & 0xffn).toString(16).padStart(2, '0')}`;
+}
+
+export function ledgerPath(id: bigint): string {
+  return `${ledgerDir(id)}/${id}`;
+}
+
+export function wantName(target: string): string {
+  return WANT + target;
+}
+
+export function objectName(fact: 'put' | 'copy' | 'bad' | 'old', o: ObjectId): string {
+  return `${ARC}${fact}.${o.target}:${o.key}`;
+}
+
+export function encodeCopy({ size, sha256, gaps, cold, written, verified }: CopyInfo): Buffer {
+  return encodeJson({ size, sha256, gaps, cold, written, verified });
+}
+
+function copyInfoOf(f: Fields, what: string): CopyInfo {
+  return {
+    size: countOf(f['size'], what), sha256: sha256Of(f['sha256'], what), cold: f['cold'] === true,
+    gaps: listOf(f['gaps'], what).map((gap) => {
+      const [offset, length] = listOf(gap, what);
+      return [countOf(offset, what), countOf(length, what)];
+    }),
+    written: countOf(f['written'], what), verified: countOf(f['verified'], what),
+  };
+}
+
+function retiredOf(f: Fields, what: string): Retired {
+  return {
+    since: countOf(f['since'], what),
+    ...f['seq'] === undefined ? {} : { seq: u64Of(f['seq'], what) },
+    ...f['needed'] === true ? { needed: true } : {},
+  };
+}
+
+/** Decodes the xattrs of a ledger file, from the volume or from the catalogue. @throws EUCLEAN */
+export function decodeLedger(id: bigint, xattrs: ReadonlyMap<string, Uint8Array>): Ledger {
+  const what = `ledger ${id}`;
+  const get = <T>(name: string, decode: (f: Fields, what: string) => T): T | null => {
+    const value = xattrs.get(name);
+    return value === undefined ? null : decode(decodeJson(value, what), what);
+  };
+  const ledger: Ledger = {
+    id, wants: [], copies: [], uploads: [], old: [], done: xattrs.has(DONE),
+    dead: get(DEAD, retiredOf), repair: xattrs.has(REPAIR),
+  };
+  for (const [name, value] of xattrs) {
+    if (name.startsWith(WANT)) ledger.wants.push(name.slice(WANT.length));
+    const [, fact, target, key] = OBJECT_XATTR.exec(name) ?? [];
+    if (target === undefined || key === undefined) continue;
+    const o = { target, key };
+    const fields = decodeJson(value, what);
+    if (fact === 'put') ledger.uploads.push({ ...o, since: countOf(fields['since'], what) });
+    if (fact === 'old') ledger.old.push({ ...o, ...retiredOf(fields, what) });
+    if (fact !== 'copy') continue;
+    ledger.copies.push({
+      ...o, ...copyInfoOf(fields, what), old: get(objectName('old', o), retiredOf),
+      bad: get(objectName('bad', o), (f) =>
+        ({ since: countOf(f['since'], what), reason: textOf(f['reason'], what) })),
+    });
+  }
+  return ledger;
+}
+
+export async function readLedgerOf(file: Inode, id: bigint): Promise<Ledger> {
+  const xattrs = new Map<string, Uint8Array>();
+  for (const name of await file.hiddenXattrNames()) {
+    const value = await file.getXattr(name);
+    // A fact that was removed meanwhile may have been replaced by one that the listing lacks.
+    if (value === null) return readLedgerOf(file, id);
+    xattrs.set(name, value);
+  }
+  return decodeLedger(id, xattrs);
+}
+
+/** @returns null when the volume has no such container */
+export async function readLedger(volume: Volume, id: bigint): Promise<Ledger | null> {
+  await using file = await volume.openPath(ledgerPath(id));
+  return file === null ? null : await readLedgerOf(file, id);
+}
+
+/** Creates an empty ledger file. @returns false when it exists */
+export async function createLedgerFile(volume: Volume, id: bigint): Promise<boolean> {
+  await volume.create(ledgerDir(id), 'directory');
+  return volume.create(ledgerPath(id), 'file');
+}
+
+/** The IDs of all containers. */
+export async function* ledgerIds(volume: Volume): AsyncGenerator<bigint, void, undefined> {
+  await using top = await volume.openPath(CONTAINERS_DIR);
+  for await (const { ino } of top?.entries() ?? []) {
+    await using dir = await volume.open(ino);
+    if (dir?.posix.type !== 'directory') continue;
+    const names: string[] = [];
+    for await (const { name } of dir.entries()) names.push(name.toString());
+    yield* names.filter((name) => /^\d{1,20}$/.test(name)).map(BigInt);
+  }
+}
+
+/** Whether a copy counts towards the policy. */
+export function isGood(copy: Copy): boolean {
+  return copy.bad === null && copy.old === null;
+}

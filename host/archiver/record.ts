@@ -1,0 +1,149 @@
+/**
+ * The xattrs of a user's file: records, which say where its data is, and references, which keep
+ * containers alive.
+ *
+ *   scoutfs.hide.arc.VERSION[.GENERATION]
+ *       {"size":N,"dataSeq":"N","segments":[[offset,length,"CONTAINER",at,"SHA256"],...]}
+ *   scoutfs.hide.srch.totl.arc.6386275.CONTAINER.0       bytes of this file in that container
+ *
+ * Invariants
+ *   - a record is created once and never modified; its references are set before it
+ *   - a record is removed only after a later one exists. Copying the same version again, because
+ *     its copies were lost or its bytes changed, creates the next generation. A concurrent
+ *     release therefore never leaves a file offline without a record.
+ *   - a container holds at most one segment of a file
+ */
+import {
+  ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, listOf, malformed, sha256Of, u64Of,
+} from './stored.js';
+import type { Inode, InodeStat } from './volume.js';
+
+/** First number of the totals that references add up to: "arc" in ASCII. */
+export const TOTALS_ID = 6386275n;
+/** More would not fit into one xattr value. */
+export const SEGMENTS_MAX = 400;
+/** Why the last copy or stage failed: {"step","reason","at"}. */
+export const FAILED = `${ARC_SEARCHABLE}failed`;
+/** A batch stage is pending. */
+export const QUEUED = `${ARC_SEARCHABLE}queued`;
+
+const REFERENCE = `scoutfs.hide.srch.totl.arc.${TOTALS_ID}.`;
+const RECORD = /^scoutfs\.hide\.arc\.(\d{1,20})(?:\.([1-9]\d{0,8}))?$/;
+
+/** A range of a file, stored contiguously in a container. */
+export interface Segment {
+  offset: number;
+  length: number;
+  container: bigint;
+  /** offset of the data in the container as first written; see `Copy.gaps` */
+  at: number;
+  /** hexadecimal */
+  sha256: string;
+}
+
+export interface RecordId {
+  version: bigint;
+  generation: number;
+}
+
+/** Ranges outside all segments are holes. */
+export interface FileRecord extends RecordId {
+  size: number;
+  dataSeq: bigint;
+  segments: Segment[];
+}
+
+export function recordName(id: RecordId): string {
+  return `${ARC}${id.version}${id.generation === 0 ? '' : `.${id.generation}`}`;
+}
+
+/** @returns null for the name of any other xattr */
+export function parseRecordName(name: string): RecordId | null {
+  const [, version, generation = '0'] = RECORD.exec(name) ?? [];
+  if (version === undefined) return null;
+  return { version: BigInt(version), generation: Number(generation) };
+}
+
+export function referenceName(container: bigint): string {
+  return `${REFERENCE}${container}.0`;
+}
+
+/** Whether an xattr of a user's file belongs to the manager. */
+export function isManagerXattr(name: string): boolean {
+  return [ARC, ARC_SEARCHABLE, REFERENCE].some((prefix) => name.startsWith(prefix));
+}
+
+export function encodeRecord(r: FileRecord): Buffer {
+  return encodeJson({
+    size: r.size, dataSeq: r.dataSeq,
+    segments: r.segments.map((s) => [s.offset, s.length, s.container, s.at, s.sha256]),
+  });
+}
+
+/** @throws EUCLEAN */
+export function decodeRecord(id: RecordId, value: Uint8Array): FileRecord {
+  const what = `record ${recordName(id)}`;
+  const fields = decodeJson(value, what);
+  const size = countOf(fields['size'], what);
+  let end = 0;
+  const segments = listOf(fields['segments'], what).map((entry): Segment => {
+    const [offset, length, container, at, sha256] = listOf(entry, what);
+    const s = {
+      offset: countOf(offset, what), length: countOf(length, what),
+      container: u64Of(container, what), at: countOf(at, what), sha256: sha256Of(sha256, what),
+    };
+    if (s.offset < end || s.offset + s.length > size) throw malformed(`${what} has a bad range`);
+    end = s.offset + s.length;
+    return s;
+  });
+  return { ...id, size, dataSeq: u64Of(fields['dataSeq'], what), segments };
+}
+
+export function compareRecordIds(a: RecordId, b: RecordId): number {
+  return a.version === b.version ? a.generation - b.generation : a.version < b.version ? -1 : 1;
+}
+
+/** The records among a file's hidden xattrs, latest first. */
+export function recordIds(names: readonly string[]): RecordId[] {
+  return names.flatMap((name) => parseRecordName(name) ?? [])
+    .sort((a, b) => compareRecordIds(b, a));
+}
+
+export async function readRecord(file: Inode, id: RecordId): Promise<FileRecord | null> {
+  const value = await file.getXattr(recordName(id));
+  return value === null ? null : decodeRecord(id, value);
+}
+
+/** All records of a file, latest first. `names` are its hidden xattrs, if already listed. */
+export async function readRecords(file: Inode, names?: readonly string[]): Promise<FileRecord[]> {
+  const records: FileRecord[] = [];
+  for (const id of recordIds(names ?? await file.hiddenXattrNames())) {
+    const record = await readRecord(file, id);
+    // A record disappears only when a later one was created, which the listing may lack.
+    if (record === null) return readRecords(file);
+    records.push(record);
+  }
+  return records;
+}
+
+/**
+ * The record that describes a file's contents: that of its version, or else the one with its
+ * `dataSeq`, because fallocate changes the version and leaves the data as it is.
+ */
+export function recordFor(records: readonly FileRecord[],
+  stat: Pick<InodeStat, 'dataVersion' | 'dataSeq'>): FileRecord | null {
+  return records.find((r) => r.version === stat.dataVersion)
+    ?? records.find((r) => r.version < stat.dataVersion && r.dataSeq === stat.dataSeq) ?? null;
+}
+
+/** Sets the references, then the record. @returns false when that record exists already */
+export async function createRecord(file: Inode, record: FileRecord): Promise<boolean> {
+  for (const s of record.segments) {
+    await file.setXattr(referenceName(s.container), Buffer.from(String(s.length)));
+  }
+  return file.setXattr(recordName(record), encodeRecord(record), 'create');
+}
+
+export async function removeReferences(file: Inode, record: FileRecord): Promise<void> {
+  for (const s of record.segments) await file.removeXattr(referenceName(s.container));
+}

@@ -1,0 +1,177 @@
+/**
+ * What the archive manager needs from a mount. `mounted_volume.ts` implements it with the library;
+ * the simulation implements it with a model.
+ *
+ * Properties that the manager relies on
+ *   - the changes of one mount become durable in the order in which they were made
+ *   - reading an inode commits what other mounts have changed in it
+ *   - `inodes`, `search` and `totals` see committed changes only; `totals` can be 10 s old
+ *   - setting an xattr with `create` or `replace`, and removing one, are atomic across mounts
+ *
+ * Errors are ScoutfsErrors. Sizes and offsets are bytes. Xattr names are latin1 strings (one
+ * character per byte); paths are bytes, relative to the root, without a leading slash.
+ */
+import { asScoutfsError } from '../observe/errors.js';
+
+export const ROOT_INO = 1n;
+export const INO_MAX = (1n << 64n) - 1n;
+export const BLOCK_BYTES = 4096;
+
+/** A position in the meta index, which orders inodes by `seq` and then by `ino`. */
+export interface Position {
+  seq: bigint;
+  ino: bigint;
+}
+
+export type InodeType = 'file' | 'directory' | 'symlink' | 'other';
+
+/** The result of stat(2). */
+export interface PosixStat {
+  type: InodeType;
+  /** includes the S_IFMT bits */
+  mode: number;
+  uid: number;
+  gid: number;
+  nlink: number;
+  rdev: bigint;
+  size: number;
+  atimeNs: bigint;
+  mtimeNs: bigint;
+  ctimeNs: bigint;
+}
+
+/** The attributes that scoutfs adds. */
+export interface InodeStat {
+  metaSeq: bigint;
+  dataSeq: bigint;
+  dataVersion: bigint;
+  size: number;
+  onlineBlocks: number;
+  offlineBlocks: number;
+  crtimeNs: bigint;
+  /** false and 0 on a volume of format 1 */
+  retention: boolean;
+  projectId: bigint;
+}
+
+/** Holes have no extent. Extents are whole blocks and can lie past EOF. */
+export interface Extent {
+  offset: number;
+  length: number;
+  state: 'online' | 'offline' | 'unwritten';
+}
+
+export interface DirEntry {
+  name: Buffer;
+  ino: bigint;
+}
+
+/** An unnamed file in the volume; closing it, or a kill, frees it. */
+export interface TempFile extends AsyncDisposable {
+  write(bytes: Uint8Array, offset: number): Promise<void>;
+  /** Moves blocks into offline blocks of `to`. @throws EINVAL when they are not offline */
+  stageInto(to: Inode, move: { from: number; offset: number; length: number }, version: bigint):
+  Promise<void>;
+  truncate(size: number): Promise<void>;
+}
+
+/** An open inode of any type. It never holds a writable descriptor. */
+export interface Inode extends AsyncDisposable {
+  readonly ino: bigint;
+  /** at the time of the open */
+  readonly posix: PosixStat;
+  /** Current values. Regular files and directories only. */
+  stat(): Promise<InodeStat>;
+  /** Names that listxattr(2) returns. */
+  xattrNames(): Promise<string[]>;
+  /** Names with the tag `hide`. Regular files and directories only. */
+  hiddenXattrNames(): Promise<string[]>;
+  /** @returns null when the xattr does not exist */
+  getXattr(name: string): Promise<Buffer | null>;
+  /** @returns false when `create` found the xattr, or `replace` did not */
+  setXattr(name: string, value: Uint8Array, only?: 'create' | 'replace'): Promise<boolean>;
+  /** @returns false when the xattr did not exist */
+  removeXattr(name: string): Promise<boolean>;
+  /** Moves `metaSeq` and changes no time. @throws EPERM under retention */
+  touch(): Promise<void>;
+
+  /** Returns fewer bytes only at EOF. Blocks while the range is offline. */
+  read(offset: number, length: number): Promise<Uint8Array>;
+  extents(): Promise<Extent[]>;
+  /** Offset and length are multiples of a block. @throws ESTALE for another version */
+  release(offset: number, length: number, version: bigint): Promise<void>;
+  /** The bytes end at a block boundary or at EOF. @throws ESTALE for another version */
+  stage(bytes: Uint8Array, offset: number, version: bigint): Promise<void>;
+
+  readlink(): Promise<Buffer>;
+  /** Entries of a directory, without `.` and `..`. */
+  entries(): AsyncIterable<DirEntry>;
+}
+
+/** A process of this mount that is blocked on offline data. */
+export interface Waiter {
+  ino: bigint;
+  offset: number;
+}
+
+export interface VolumeStat {
+  fsid: bigint;
+  /** identifies this mount */
+  rid: bigint;
+  /** All mounts have committed every change up to this sequence number. */
+  committedSeq: bigint;
+}
+
+/** Of the data device. Freed blocks count after the next commit. */
+export interface Space {
+  totalBytes: number;
+  freeBytes: number;
+}
+
+export interface Volume {
+  stat(): Promise<VolumeStat>;
+  space(): Promise<Space>;
+  /** Commits the changes of this mount. */
+  sync(): Promise<void>;
+
+  /** The meta index after `after`, up to `lastSeq` or the committed sequence number. */
+  inodes(after: Position, lastSeq: bigint): AsyncIterable<Position>;
+  /** Inodes that may have this xattr, which has the tag `srch`. */
+  search(name: string): AsyncIterable<bigint>;
+  /** The totals whose name begins with `first`, by the second number of the name. */
+  totals(first: bigint): AsyncIterable<{ id: bigint; total: number; count: number }>;
+
+  /** @returns null when the inode no longer exists */
+  open(ino: bigint): Promise<Inode | null>;
+  /** Does not follow a final symlink. @returns null when the path does not exist */
+  openPath(path: string | Buffer): Promise<Inode | null>;
+  /** All paths of an inode; none for the root and for an unlinked inode. */
+  paths(ino: bigint): Promise<Buffer[]>;
+  /** Creates an empty file (0600) or directory (0700). @returns false when the name exists */
+  create(path: string, type: 'file' | 'directory'): Promise<boolean>;
+  /** Removes a file, if it exists. */
+  unlink(path: string): Promise<void>;
+  tempFile(): Promise<TempFile>;
+
+  waiters(): Promise<Waiter[]>;
+  /** Fails the processes that are blocked on a range of a file. */
+  failWaiters(ino: bigint, offset: number, length: number, errno: 'EIO' | 'ENODATA'): Promise<void>;
+  /** Inodes that applications opened for reading on this mount since the previous call. */
+  takeReadInodes(): Promise<bigint[]>;
+}
+
+export function isBefore(a: Position, b: Position): boolean {
+  return a.seq < b.seq || (a.seq === b.seq && a.ino < b.ino);
+}
+
+export function roundUpToBlock(bytes: number): number {
+  return Math.ceil(bytes / BLOCK_BYTES) * BLOCK_BYTES;
+}
+
+/** Whether an error means that the mount is gone, so that no retry can succeed. */
+export function isMountGone(e: unknown): boolean {
+  return asScoutfsError(e).code === MOUNT_GONE;
+}
+
+/** The `code` of the error that every call throws once the mount is gone. */
+export const MOUNT_GONE = 'ARCHIVE_MOUNT_GONE';
