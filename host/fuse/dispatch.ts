@@ -15,38 +15,30 @@
  * Counts are raised when the reply has been accepted: an aborted caller has
  * nothing to give back later. Which requests cause which: fuse.md 3 and 5.2.
  */
-import type { BytePos } from '../core/bytepos.js';
-import { addPos, isPos, setPos } from '../core/bytepos.js';
+import { isPos, setPos } from '../core/bytepos.js';
 import { ROOT_INO } from '../core/constants.js';
-import { hasCapability } from '../env/os/caps.js';
-import { keptBits } from '../fs/inode_item.js';
-import type { EntryOut, KernelCaching, Name, VfsOps, WriteIn } from '../fs/vfs.js';
-import { SET_FH, SET_KILL_SUIDGID, SET_SIZE } from '../fs/vfs.js';
-import { MODE_WRITE, Wait } from '../mount/op.js';
+import type { EntryOut, KernelCaching, Name, VfsOps } from '../fs/vfs.js';
+import { SET_FH, SET_SIZE } from '../fs/vfs.js';
 import { ERRNO, asScoutfsError, errnoError } from '../observe/errors.js';
-import { WRITE_MAX_BYTES } from './channel.js';
+import type { Done } from './arguments.js';
+import { NAME_MAX_BYTES, checked, limit, nameAt, op } from './arguments.js';
 import type { Channel } from './channel.js';
 import type { FileEnds } from './eof_reads.js';
+import { FileIo } from './file_io.js';
 import type { Invalidator } from './invalidate.js';
-import { rangeOf } from './invalidate.js';
-import type { NewSizes } from './size_replies.js';
-import type { Node, NodeTable, Range } from './nodes.js';
+import type { Node, NodeTable } from './nodes.js';
 import * as P from './protocol.js';
 import { OP, OUT_HEADER_BYTES as BODY } from './protocol.js';
 import { DirHandles, DirPacker, FIRST_POS } from './readdir.js';
-import { WHOLE_FILE, bytesOf, overlaps, pagesOf, touches, wholePagesOf } from './ranges.js';
 import type { Request } from './request.js';
+import type { NewSizes } from './size_replies.js';
 
 /** How long the kernel may keep what is covered by a held lock: until told otherwise. */
 const LONG_SEC = 1e9;
-const NAME_MAX_BYTES = 255;
 const SYMLINK_MAX_BYTES = 4095;
-/** The capability to keep set-id bits, as in capabilities(7). */
-const CAP_FSETID = 4;
 /** What the names of both POSIX ACLs begin with. */
 const ACL_NAMES = new TextEncoder().encode('system.posix_acl_');
 
-type Done = Promise<void> | undefined;
 type Handler = (r: Request) => Done;
 
 export interface DispatchOptions {
@@ -163,6 +155,7 @@ export class Dispatcher {
 
   private registerFiles(): void {
     const { vfs } = this;
+    const io = new FileIo(this.channel, vfs, this.nodes, this.drain, this.ends, this.newSizes);
     this.on(OP.OPEN, (r) => {
       const flags = r.u32(0);
       vfs.open(op(r), r, r.nodeid, flags, r.open);
@@ -176,8 +169,8 @@ export class Dispatcher {
       if (node !== undefined) this.released(node, r.u64(0), r.u32(8));
       return this.replyEmpty(r);
     });
-    this.on(OP.READ, (r) => this.read(r));
-    this.on(OP.WRITE, (r) => this.write(r));
+    this.on(OP.READ, (r) => io.read(r));
+    this.on(OP.WRITE, (r) => io.write(r));
     this.on(OP.FSYNC, (r) => this.fsync(r, r.nodeid));
     if (vfs.flush !== undefined) {
       this.on(OP.FLUSH, (r) => {
@@ -187,7 +180,7 @@ export class Dispatcher {
     }
     this.on(OP.FSYNCDIR, (r) => this.fsync(r, r.nodeid));
     this.on(OP.SYNCFS, (r) => this.fsync(r, ROOT_INO));
-    this.on(OP.FALLOCATE, (r) => this.fallocate(r));
+    this.on(OP.FALLOCATE, (r) => io.fallocate(r));
     this.on(OP.LSEEK, (r) => {
       const from = r.pos(8);
       // a negative offset, too, is behind every end: Linux compares without sign
@@ -448,203 +441,6 @@ export class Dispatcher {
     this.drain.pruneIdle(node.ino);
   }
 
-  private read(r: Request): Done {
-    const size = r.u32(16);
-    // The kernel would take a shortened reply for EOF.
-    if (size > WRITE_MAX_BYTES) throw errnoError('EIO', `READ of ${size} bytes exceeds max_read`);
-    const direct = (r.u32(20) & P.READ_DIRECT) !== 0;
-    const offset = checked(r.pos(8));
-    // whose pages it fills
-    const node = direct ? undefined : this.nodes.get(r.nodeid);
-    if (node !== undefined) this.newSizes.heard(r, node);
-    const held = direct ? null : this.drain.heldUntil(r);
-    if (held !== null) throw new Wait(held);
-    const forWrite = node !== undefined && node.rdwrHandles > 0;
-    if (forWrite) op(r).lockInode(r.nodeid, MODE_WRITE);
-    const fillBytes = node === undefined ? 0 : this.ends.fillBytes(op(r), r, node, offset, size);
-    const data = this.vfs.read(op(r), r, r.nodeid,
-      { fh: r.u64(0), offset, size, direct, forWrite });
-    if (node !== undefined) this.drain.filled(node, rangeOf(r), fillBytes);
-    if (!(data instanceof Promise)) {
-      this.replyData(r, data, size);
-      return undefined;
-    }
-    return data.then((bytes) => {
-      // cut while the device was read: the file ends elsewhere now
-      if (bytes.length < fillBytes) throw new Wait(Promise.resolve());
-      this.replyData(r, bytes, size);
-    });
-  }
-
-  private replyData(r: Request, data: Uint8Array, size: number): void {
-    this.channel.replyData(r, data.length > size ? data.subarray(0, size) : data);
-  }
-
-  private write(r: Request): Done {
-    const { hold } = r;
-    r.hold = null;
-    try {
-      return this.writeHeld(r);
-    } finally {
-      hold?.release();
-    }
-  }
-
-  /**
-   * Pages that a mapping may have made dirty, or may make dirty, with what was there before
-   * this WRITE are dropped before it changes anything; so are those whose zeros it would bring
-   * into the file. @throws Wait for that
-   */
-  private cleanMapped(r: Request, node: Node, range: Range): void {
-    if (!overlaps(node.mappable, range) && !overlaps(node.padded, range)) return;
-    // Held from here on: a READ that the notification waits for needs it.
-    op(r).lockInode(r.nodeid, MODE_WRITE);
-    const hold = this.drain.holdReads(node, range);
-    r.hold = hold;
-    const cleaned = this.drain.cleanPages(node, hold, this.drain.isBuffered(r));
-    throw new Wait(cleaned, false, () => { hold.release(); });
-  }
-
-  /** Whether pages may have been read anew since a buffered WRITE changed them. @throws Wait */
-  private lockedLate(r: Request): boolean {
-    const late = r.lockedLate;
-    r.lockedLate = true;
-    op(r).lockInode(r.nodeid, MODE_WRITE);
-    r.lockedLate = late;
-    return late;
-  }
-
-  private writeHeld(r: Request): Done {
-    const data = r.payload(r.u32(16));
-    if (data === null) throw errnoError('EINVAL');
-    const writeFlags = r.u32(20);
-    const offset = checked(r.pos(8));
-    const write = {
-      fh: r.u64(0), offset, data, writtenAt: offset, modeChanged: false as boolean,
-      append: (r.u32(32) & P.O_APPEND) !== 0 && (writeFlags & P.WRITE_CACHE) === 0,
-      cached: (writeFlags & P.WRITE_CACHE) !== 0,
-      direct: (r.u32(32) & P.O_DIRECT) !== 0 && (writeFlags & P.WRITE_CACHE) === 0,
-      killSuidgid: (writeFlags & P.WRITE_KILL_SUIDGID) !== 0,
-    };
-    const node = this.nodes.get(r.nodeid);
-    const copy = bytesOf(offset, data.length);
-    const parts = write.cached ? node?.late?.partsOf(copy) ?? null : null;
-    if (parts !== null) return this.writeParts(r, write, copy.start, parts);
-    const range = write.cached || node === undefined ? null : this.outdated(node, write);
-    const buffered = this.drain.isBuffered(r);
-    // not those that keep pages locked, for which a caller may be waiting
-    if (!write.cached && !buffered) {
-      const end = write.append ? undefined : addPos(offset, data.length);
-      this.newSizes.beforeChange(op(r), r, node, end);
-    }
-    if (node !== undefined && range !== null && (!buffered || this.lockedLate(r))) {
-      this.cleanMapped(r, node, range);
-    }
-    const written = this.vfs.write(op(r), r, r.nodeid, write);
-    node?.late?.wrote(bytesOf(write.writtenAt, data.length));
-    const reply = (n: number): Done => {
-      if (node !== undefined && !write.cached && !r.replied) {
-        this.ends.wrote(node, offset, write.writtenAt, n);
-        this.newSizes.wrote(node, write, n);
-      }
-      if (write.append) node?.late?.wrote(bytesOf(write.writtenAt, n));
-      const answer = (): Done => (buffered && node !== undefined
-        ? this.replyBuffered(r, node, n, write.writtenAt, offset, data)
-        : this.replyWritten(r, n, write.writtenAt, offset, data));
-      // The kernel expects a new size and new times of a WRITE, nothing else.
-      return write.modeChanged ? this.drain.dropAttributes(r.nodeid).then(answer) : answer();
-    };
-    if (!(written instanceof Promise)) return reply(written);
-    if (node === undefined || range === null) return written.then(reply);
-    // It may take several transactions: no page may be filled before the last one.
-    const hold = this.drain.holdReads(node, range);
-    return written.finally(() => { hold.release(); }).then(reply);
-  }
-
-  /** Where a WRITE of a handle cannot leave pages to the kernel to drop; null if nowhere. */
-  private outdated(node: Node, { append, offset, data }: WriteIn): Range | null {
-    if (this.drain.mayOutlast(node)) return append ? WHOLE_FILE : pagesOf(offset, data.length);
-    return node.padded.find((p) => append || touches(p, pagesOf(offset, data.length))) ?? null;
-  }
-
-  /** Write-back without the bytes that somebody has written since its pages were dropped. */
-  private async writeParts(r: Request, write: WriteIn, start: number, parts: readonly Range[]):
-  Promise<void> {
-    const { offset, data } = write;
-    for (const part of parts) {
-      const from = part.start - start;
-      const at = addPos(offset, from);
-      await this.vfs.write(op(r), r, r.nodeid, { ...write, offset: at, writtenAt: at,
-        data: data.subarray(from, part.end - start) });
-    }
-    this.putWritten(r, data.length);
-  }
-
-  private fallocate(r: Request): Done {
-    const [offset, len, mode] = [checked(r.pos(8)), checked(r.pos(16)), r.u32(24)];
-    // whose size it may change
-    const node = mode === 0 ? this.nodes.get(r.nodeid) : undefined;
-    this.newSizes.beforeChange(op(r), r, node);
-    if (node !== undefined) this.ends.requireWhole(op(r), r, node);
-    this.dropPrivileges(r);
-    const moving = this.vfs.fallocate(op(r), r, r.nodeid, r.u64(0), mode, offset, len);
-    const reply = (): Done => {
-      if (node !== undefined) this.ends.told(node, addPos(offset, len));
-      return this.replyEmpty(r);
-    };
-    return moving === undefined ? reply() : moving.then(reply);
-  }
-
-  /**
-   * Set-id bits of a file whose space somebody without privileges changes. Of a WRITE the
-   * kernel says whether to take them away; of FALLOCATE it does not, and changes nothing itself.
-   * @throws Wait until the kernel knows of it, then the request goes on
-   */
-  private dropPrivileges(r: Request): void {
-    this.vfs.getattr(op(r), r, r.nodeid, r.entry);
-    const { mode } = r.entry.attr;
-    if (keptBits(mode) === mode || hasCapability(r.pid, CAP_FSETID)) return;
-    r.set.valid = SET_KILL_SUIDGID;
-    void this.vfs.setattr(op(r), r, r.nodeid, r.set, r.entry);
-    throw new Wait(this.drain.dropAttributes(r.nodeid));
-  }
-
-  private replyWritten(r: Request, written: number, at: BytePos, offset: BytePos,
-    data: Uint8Array): Done {
-    if (at > offset && written > 0) {
-      // the kernel computes size and position from its own offset: raise its size first
-      return this.drain.storeTail(r.nodeid, addPos(at, written - 1), data[written - 1] ?? 0)
-        .then(() => { this.putWritten(r, written); });
-    }
-    this.putWritten(r, written);
-    return undefined;
-  }
-
-  /** As `replyWritten`, of a handle whose data is in the kernel's pages already. */
-  private replyBuffered(r: Request, node: Node, written: number, at: BytePos, offset: BytePos,
-    data: Uint8Array): Done {
-    const { drain } = this;
-    const answer = (): void => {
-      this.putWritten(r, written);
-      // of one that ran during a drain the pages have been dropped, or will be
-      const whole = wholePagesOf(offset, data.length);
-      if (!r.duringDrain && whole.end > whole.start) drain.filled(node, whole);
-    };
-    if (at === offset || written === 0) {
-      answer();
-      return undefined;
-    }
-    return drain.dropMisplaced(node, offset, data.length).then(() => {
-      answer();
-      void drain.storeTail(r.nodeid, addPos(at, written - 1), data[written - 1] ?? 0);
-    });
-  }
-
-  private putWritten(r: Request, written: number): void {
-    P.putU64(this.channel.view, BODY, written);
-    this.channel.reply(r, 8);
-  }
-
   private fsync(r: Request, ino: number): Done {
     const dataOnly = r.opcode !== OP.SYNCFS && (r.u32(8) & P.FSYNC_DATA) !== 0;
     const moving = this.vfs.fsync(op(r), r, ino, dataOnly);
@@ -695,12 +491,6 @@ export class Dispatcher {
   }
 }
 
-/** The operation the channel began for this request. */
-function op(r: Request): NonNullable<Request['op']> {
-  if (r.op === null) throw errnoError('EIO', 'request without an operation');
-  return r.op;
-}
-
 /** Requests that name nothing but their inode. */
 const NAMELESS: ReadonlySet<number> = new Set([
   OP.GETATTR, OP.SETATTR, OP.STATX, OP.OPEN, OP.OPENDIR, OP.READLINK,
@@ -718,17 +508,6 @@ function orStale(handler: Handler, r: Request): Done {
   }
 }
 
-function limit(name: Name, maxBytes: number): void {
-  if (name.len > maxBytes) throw errnoError('ENAMETOOLONG');
-}
-
-/** The one name of a request; `vfs` limits those of xattrs. @throws EINVAL, ENAMETOOLONG */
-function nameAt(r: Request, o: number, maxBytes = NAME_MAX_BYTES): Name {
-  if (r.takeName(o) < 0) throw errnoError('EINVAL');
-  limit(r.name, maxBytes);
-  return r.name;
-}
-
 function startsWith(name: Name, prefix: Uint8Array): boolean {
   return name.len >= prefix.length && prefix.every((b, i) => name.bytes[name.off + i] === b);
 }
@@ -737,10 +516,4 @@ function isDots(name: Name): boolean {
   const dot = 46;
   return name.bytes[name.off] === dot
     && (name.len === 1 || (name.len === 2 && name.bytes[name.off + 1] === dot));
-}
-
-/** Offsets and lengths. @throws EFBIG above 2^63 - 1 */
-function checked(p: BytePos): BytePos {
-  if (!isPos(p)) throw errnoError('EFBIG');
-  return p;
 }
