@@ -58,7 +58,7 @@ export class DataWaiters {
     const set = this.byIno.get(ino) ?? new Set();
     this.byIno.set(ino, set.add(waiter));
     this.nr += 1;
-    return new Wait(ready, true, () => { this.remove(waiter); });
+    return new Wait(ready, { unlock: true, abandon: () => { this.remove(waiter); } });
   }
 
   /** Wakes everyone who waits for data of `ino`. */

@@ -277,7 +277,7 @@ export class FileSystem implements VfsOps {
     throw new Wait(exclusive.dropPages(op, { ino, ...ALL_BLOCKS }).finally(() => {
       // Not before this operation has run again: READs have to find the handle.
       clock.after(0, release);
-    }), false, undefined, true);
+    }), { uninterruptible: true });
   }
 
   release(ino: number): void {

@@ -25,9 +25,11 @@ export class Outcomes {
     if (!(got instanceof Promise)) return got;
     let wanted = true;
     const ready = got.then((value) => { if (wanted) this.outcomes.set(call, { value }); });
-    throw new Wait(ready, false, () => {
-      wanted = false;
-      this.outcomes.delete(call);
+    throw new Wait(ready, {
+      abandon: () => {
+        wanted = false;
+        this.outcomes.delete(call);
+      },
     });
   }
 }

@@ -20,12 +20,12 @@
  * place without its data. Such pages are dropped before, as for handles that bypass them.
  * One WRITE of write(2) is under way per inode: the kernel sees to that.
  */
-import { O_ACCMODE, O_DIRECT, O_RDWR, WRITE_CACHE } from './protocol.js';
+import { IO_IN, O_ACCMODE, O_DIRECT, O_RDWR, WRITE_CACHE } from './protocol.js';
 import type { Request } from './request.js';
 
 /** Whether a WRITE is of write(2) on such a handle; not write-back, and not O_DIRECT. */
 export function isBufferedWrite(r: Request): boolean {
-  const flags = r.u32(32);
-  return (r.u32(20) & WRITE_CACHE) === 0 && (flags & O_ACCMODE) === O_RDWR
+  const flags = r.u32(IO_IN.OPEN_FLAGS);
+  return (r.u32(IO_IN.IO_FLAGS) & WRITE_CACHE) === 0 && (flags & O_ACCMODE) === O_RDWR
     && (flags & O_DIRECT) === 0;
 }

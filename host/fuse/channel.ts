@@ -28,7 +28,7 @@ import { ERRNO, ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import type { OpTimes } from '../observe/op_times.js';
 import { KIND_OF_OP } from './op_kinds.js';
 import {
-  INIT_BIT, INIT_NEEDED, INIT_OUT_BYTES, KERNEL_MAJOR, KERNEL_MINOR, KERNEL_MINOR_MIN, OP,
+  INIT_BIT, INIT_IN, INIT_NEEDED, INIT_OUT_BYTES, KERNEL_MAJOR, KERNEL_MINOR, KERNEL_MINOR_MIN, OP,
   OP_LIMIT, OP_NAMES, OUT_HEADER_BYTES, putU64,
 } from './protocol.js';
 import { PAGE_BYTES } from './ranges.js';
@@ -302,7 +302,7 @@ export class Channel {
     // The memory of an ioctl's caller may be in use.
     if (r.replied || (!parked && (r.state !== 'moving' || r.opcode === OP.IOCTL))) return;
     const free = parked && r.interruptible;
-    if ((parked && r.steady) || (!free && !this.hooks.isDying(r.pid))) {
+    if ((parked && r.uninterruptible) || (!free && !this.hooks.isDying(r.pid))) {
       const { unique } = r;
       this.hooks.after(DYING_POLL_MS, () => {
         const same = this.waiting.get(unique);
@@ -316,9 +316,9 @@ export class Channel {
   }
 
   private init(r: Request): void {
-    const major = r.u32(0);
-    const kernelMinor = r.u32(4);
-    const offeredLow = r.u32(12);
+    const major = r.u32(INIT_IN.MAJOR);
+    const kernelMinor = r.u32(INIT_IN.MINOR);
+    const offeredLow = r.u32(INIT_IN.FLAGS);
     const missing = INIT_NEEDED.filter((name) => (offeredLow >>> INIT_BIT[name]) % 2 === 0);
     if (major !== KERNEL_MAJOR || kernelMinor < KERNEL_MINOR_MIN || missing.length > 0) {
       this.replyError(r, ERRNO.EOPNOTSUPP);
@@ -332,13 +332,13 @@ export class Channel {
     this.flagsLow = low & offeredLow;
     // older requests end before the second word
     const extended = (offeredLow >>> INIT_BIT.INIT_EXT) % 2 === 1;
-    this.flagsHigh = extended ? high & r.u32(16) : 0;
+    this.flagsHigh = extended ? high & r.u32(INIT_IN.FLAGS2) : 0;
     const v = this.view;
     const o = OUT_HEADER_BYTES;
     for (let i = 0; i < INIT_OUT_BYTES; i += 8) putU64(v, o + i, 0);
     v.setUint32(o, KERNEL_MAJOR, true);
     v.setUint32(o + 4, this.minor, true);
-    v.setUint32(o + 8, r.u32(8), true);
+    v.setUint32(o + 8, r.u32(INIT_IN.MAX_READAHEAD), true);
     v.setUint32(o + 12, this.flagsLow, true);
     v.setUint16(o + 16, BACKGROUND_MAX, true);
     v.setUint16(o + 18, CONGESTION_THRESHOLD, true);
@@ -406,7 +406,7 @@ export class Channel {
     r.state = 'parked';
     r.abandon = wait.abandon ?? null;
     r.interruptible = wait.unlock;
-    r.steady = wait.steady;
+    r.uninterruptible = wait.uninterruptible;
     r.keep();
     if (wait.unlock && r.op !== null) {
       this.ops.end(r.op);

@@ -89,22 +89,28 @@ export class Dispatcher {
     const { vfs } = this;
     this.on(OP.LOOKUP, (r) => this.lookup(r));
     this.on(OP.MKNOD, (r) => {
-      vfs.mknod(op(r), r, r.nodeid, nameAt(r, 16), r.u32(0), r.u32(8), r.u32(4), r.entry);
+      const { MODE, UMASK, RDEV, END } = P.MKNOD_IN;
+      vfs.mknod(op(r), r, r.nodeid, nameAt(r, END), r.u32(MODE), r.u32(UMASK), r.u32(RDEV),
+        r.entry);
       return this.replyCreated(r);
     });
     this.on(OP.MKDIR, (r) => {
-      vfs.mkdir(op(r), r, r.nodeid, nameAt(r, 8), r.u32(0), r.u32(4), r.entry);
+      const { MODE, UMASK, END } = P.MKDIR_IN;
+      vfs.mkdir(op(r), r, r.nodeid, nameAt(r, END), r.u32(MODE), r.u32(UMASK), r.entry);
       return this.replyCreated(r);
     });
     this.on(OP.SYMLINK, (r) => this.symlink(r));
     this.on(OP.CREATE, (r) => {
-      const flags = r.u32(0);
-      vfs.create(op(r), r, r.nodeid, nameAt(r, 16), r.u32(4), r.u32(8), flags, r.entry, r.open);
+      const { FLAGS, MODE, UMASK, END } = P.CREATE_IN;
+      const flags = r.u32(FLAGS);
+      vfs.create(op(r), r, r.nodeid, nameAt(r, END), r.u32(MODE), r.u32(UMASK), flags, r.entry,
+        r.open);
       return this.replyCreatedOpen(r, flags);
     });
     this.on(OP.TMPFILE, (r) => {
-      const flags = r.u32(0);
-      vfs.tmpfile(op(r), r, r.nodeid, r.u32(4), r.u32(8), flags, r.entry, r.open);
+      const { FLAGS, MODE, UMASK } = P.CREATE_IN;
+      const flags = r.u32(FLAGS);
+      vfs.tmpfile(op(r), r, r.nodeid, r.u32(MODE), r.u32(UMASK), flags, r.entry, r.open);
       return this.replyCreatedOpen(r, flags);
     });
     this.on(OP.UNLINK, (r) => {
@@ -115,10 +121,10 @@ export class Dispatcher {
       vfs.rmdir(op(r), r, r.nodeid, nameAt(r, 0));
       return this.replyEmpty(r);
     });
-    this.on(OP.RENAME, (r) => this.rename(r, 8, 0));
-    this.on(OP.RENAME2, (r) => this.rename(r, 16, r.u32(8)));
+    this.on(OP.RENAME, (r) => this.rename(r, P.RENAME_IN.END, 0));
+    this.on(OP.RENAME2, (r) => this.rename(r, P.RENAME2_IN.END, r.u32(P.RENAME2_IN.FLAGS)));
     this.on(OP.LINK, (r) => {
-      vfs.link(op(r), r, r.node(0), r.nodeid, nameAt(r, 8), r.entry);
+      vfs.link(op(r), r, r.node(P.LINK_IN.OLD_NODE), r.nodeid, nameAt(r, P.LINK_IN.END), r.entry);
       return this.replyCreated(r);
     });
     this.on(OP.READLINK, (r) => this.replyBytes(r, vfs.readlink(op(r), r, r.nodeid)));
@@ -145,7 +151,7 @@ export class Dispatcher {
     });
     this.on(OP.SETXATTR, (r) => this.setxattr(r));
     this.on(OP.GETXATTR, (r) => this.getxattr(r));
-    this.on(OP.LISTXATTR, (r) => this.replySized(r, r.u32(0),
+    this.on(OP.LISTXATTR, (r) => this.replySized(r, r.u32(P.GETXATTR_IN.SIZE),
       vfs.listxattr(op(r), r, r.nodeid)));
     this.on(OP.REMOVEXATTR, (r) => {
       vfs.removexattr(op(r), r, r.nodeid, nameAt(r, 0, Infinity));
@@ -157,7 +163,7 @@ export class Dispatcher {
     const { vfs } = this;
     const io = new FileIo(this.channel, vfs, this.nodes, this.drain, this.ends, this.newSizes);
     this.on(OP.OPEN, (r) => {
-      const flags = r.u32(0);
+      const flags = r.u32(P.OPEN_IN.FLAGS);
       vfs.open(op(r), r, r.nodeid, flags, r.open);
       const node = this.opened(r.nodeid, flags);
       P.putOpenOut(this.channel.view, BODY, r.open.fh, this.openFlags(r, flags));
@@ -166,7 +172,8 @@ export class Dispatcher {
     });
     this.on(OP.RELEASE, (r) => {
       const node = this.nodes.get(r.nodeid);
-      if (node !== undefined) this.released(node, r.u64(0), r.u32(8));
+      const { FH, FLAGS } = P.RELEASE_IN;
+      if (node !== undefined) this.released(node, r.u64(FH), r.u32(FLAGS));
       return this.replyEmpty(r);
     });
     this.on(OP.READ, (r) => io.read(r));
@@ -182,10 +189,10 @@ export class Dispatcher {
     this.on(OP.SYNCFS, (r) => this.fsync(r, ROOT_INO));
     this.on(OP.FALLOCATE, (r) => io.fallocate(r));
     this.on(OP.LSEEK, (r) => {
-      const from = r.pos(8);
+      const from = r.pos(P.LSEEK_IN.OFFSET);
       // a negative offset, too, is behind every end: Linux compares without sign
       if (!isPos(from)) throw errnoError('ENXIO');
-      const at = vfs.lseek(op(r), r, r.nodeid, from, r.u32(16));
+      const at = vfs.lseek(op(r), r, r.nodeid, from, r.u32(P.LSEEK_IN.WHENCE));
       setPos(this.channel.view, BODY, at);
       this.channel.reply(r, 8);
       return undefined;
@@ -206,7 +213,7 @@ export class Dispatcher {
     });
     this.on(OP.RELEASEDIR, (r) => {
       const node = this.nodes.get(r.nodeid);
-      if (node !== undefined) this.releasedDir(node, r.u64(0));
+      if (node !== undefined) this.releasedDir(node, r.u64(P.RELEASE_IN.FH));
       return this.replyEmpty(r);
     });
     this.on(OP.READDIR, (r) => this.readdir(r));
@@ -251,7 +258,7 @@ export class Dispatcher {
   }
 
   private rename(r: Request, namesAt: number, flags: number): Done {
-    const newDir = r.node(0);
+    const newDir = r.node(P.RENAME_IN.NEW_DIR);
     const after = r.takeName(namesAt, r.name);
     if (after < 0 || r.takeName(after, r.name2) < 0) throw errnoError('EINVAL');
     limit(r.name, NAME_MAX_BYTES);
@@ -351,22 +358,24 @@ export class Dispatcher {
   }
 
   private getxattr(r: Request): Done {
-    const name = nameAt(r, 8, Infinity);
+    const name = nameAt(r, P.GETXATTR_IN.END, Infinity);
     const node = this.nodes.get(r.nodeid);
     // the kernel keeps ACLs, and their absence, until attributes are invalidated
     if (node !== undefined && startsWith(name, ACL_NAMES)) node.attrGiven = true;
-    return this.replySized(r, r.u32(0), this.vfs.getxattr(op(r), r, r.nodeid, name));
+    return this.replySized(r, r.u32(P.GETXATTR_IN.SIZE),
+      this.vfs.getxattr(op(r), r, r.nodeid, name));
   }
 
   private setxattr(r: Request): Done {
-    const sizeBytes = r.u32(0);
-    const after = r.takeName(16);
+    const { SIZE, FLAGS, SETXATTR_FLAGS, END } = P.SETXATTR_IN;
+    const sizeBytes = r.u32(SIZE);
+    const after = r.takeName(END);
     if (after < 0) throw errnoError('EINVAL');
     const start = r.off + after;
     if (start + sizeBytes > r.end) throw errnoError('EINVAL');
     const value = r.bytes.subarray(start, start + sizeBytes);
-    const killSgid = (r.u32(8) & P.SETXATTR_ACL_KILL_SGID) !== 0;
-    this.vfs.setxattr(op(r), r, r.nodeid, r.name, value, r.u32(4), killSgid);
+    const killSgid = (r.u32(SETXATTR_FLAGS) & P.SETXATTR_ACL_KILL_SGID) !== 0;
+    this.vfs.setxattr(op(r), r, r.nodeid, r.name, value, r.u32(FLAGS), killSgid);
     return this.replyEmpty(r);
   }
 
@@ -442,7 +451,7 @@ export class Dispatcher {
   }
 
   private fsync(r: Request, ino: number): Done {
-    const dataOnly = r.opcode !== OP.SYNCFS && (r.u32(8) & P.FSYNC_DATA) !== 0;
+    const dataOnly = r.opcode !== OP.SYNCFS && (r.u32(P.FSYNC_IN.FLAGS) & P.FSYNC_DATA) !== 0;
     const moving = this.vfs.fsync(op(r), r, ino, dataOnly);
     return moving === undefined ? this.replyEmpty(r) : moving.then(() => this.replyEmpty(r));
   }
@@ -450,21 +459,22 @@ export class Dispatcher {
   private ioctl(r: Request): Done {
     r.ioctl.result = 0;
     r.ioctl.data = new Uint8Array(0);
-    const inBytes = r.u32(24);
-    const start = r.off + 32;
+    const { FH, FLAGS, CMD, ARG, IN_SIZE, OUT_SIZE, END } = P.IOCTL_IN;
+    const inBytes = r.u32(IN_SIZE);
+    const start = r.off + END;
     if (start + inBytes > r.end) throw errnoError('EINVAL');
     const moving = this.vfs.ioctl(op(r), r, r.nodeid, {
-      fh: r.u64(0), cmd: r.u32(12), arg: r.view.getBigUint64(r.off + 16, true),
+      fh: r.u64(FH), cmd: r.u32(CMD), arg: r.view.getBigUint64(r.off + ARG, true),
       // a copy: the operation may outlive the tick
       input: r.bytes.slice(start, start + inBytes),
-      outMaxBytes: r.u32(28), isDir: (r.u32(8) & P.IOCTL_DIR) !== 0,
+      outMaxBytes: r.u32(OUT_SIZE), isDir: (r.u32(FLAGS) & P.IOCTL_DIR) !== 0,
     }, r.ioctl);
     return moving === undefined ? this.replyIoctl(r) : moving.then(() => this.replyIoctl(r));
   }
 
   private replyIoctl(r: Request): Done {
     const { result, data } = r.ioctl;
-    if (data.length > r.u32(28)) throw errnoError('EIO', 'ioctl result is too long');
+    if (data.length > r.u32(P.IOCTL_IN.OUT_SIZE)) throw errnoError('EIO', 'ioctl result is too long');
     const v = this.channel.view;
     P.putU64(v, BODY + 8, 0);
     v.setInt32(BODY, result, true);
@@ -477,9 +487,9 @@ export class Dispatcher {
   // --- directories ------------------------------------------------------------
 
   private readdir(r: Request): Done {
-    const [fh, pos] = [r.u64(0), r.u64(8)];
+    const [fh, pos] = [r.u64(P.IO_IN.FH), r.u64(P.IO_IN.OFFSET)];
     const { packer, dirHandles } = this;
-    packer.begin(BODY, r.u32(16), dirHandles.endAt(fh, pos));
+    packer.begin(BODY, r.u32(P.IO_IN.SIZE), dirHandles.endAt(fh, pos));
     if (pos < FIRST_POS) {
       packer.dots(pos, r.nodeid, this.vfs.parentOf(op(r), r, r.nodeid));
     }

@@ -42,8 +42,8 @@ interface Look {
 }
 
 /** A wait that no signal ends. */
-function steadily(ready: Promise<void>, unlock = false): Wait {
-  return new Wait(ready, unlock, undefined, true);
+function uninterruptibleWait(ready: Promise<void>, unlock = false): Wait {
+  return new Wait(ready, { unlock, uninterruptible: true });
 }
 
 export class FileEnds {
@@ -83,7 +83,7 @@ export class FileEnds {
     if (!node.mayHaveGrown) return;
     op.lockInode(node.ino, MODE_WRITE);
     if (r.kernelSize === null) {
-      throw steadily(this.kernel.look(r.pid, node.ino).then((seen) => {
+      throw uninterruptibleWait(this.kernel.look(r.pid, node.ino).then((seen) => {
         r.kernelSize = seen?.size ?? node.sizeMax;
       }));
     }
@@ -98,7 +98,7 @@ export class FileEnds {
     }
     r.kernelSize = size;
     this.told(node, size);
-    throw steadily(data.then(([byte = 0]) => this.drain.raiseSize(node.ino, last, byte)));
+    throw uninterruptibleWait(data.then(([byte = 0]) => this.drain.raiseSize(node.ino, last, byte)));
   }
 
   /**
@@ -140,7 +140,7 @@ export class FileEnds {
       this.looks.set(node, look);
     }
     r.sizeLooks++;
-    throw steadily(look.done.then((seen) => { if (!seen) r.sizeLooks = LOOKS_MAX; }), true);
+    throw uninterruptibleWait(look.done.then((seen) => { if (!seen) r.sizeLooks = LOOKS_MAX; }), true);
   }
 
   /** Brings `sizeMax` down to what the kernel has; if that is too large, sees to it and pauses. */

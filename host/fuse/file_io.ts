@@ -46,11 +46,11 @@ export class FileIo {
   ) {}
 
   read(r: Request): Done {
-    const size = r.u32(16);
+    const size = r.u32(P.IO_IN.SIZE);
     // The kernel would take a shortened reply for EOF.
     if (size > WRITE_MAX_BYTES) throw errnoError('EIO', `READ of ${size} bytes exceeds max_read`);
-    const direct = (r.u32(20) & P.READ_DIRECT) !== 0;
-    const offset = checked(r.pos(8));
+    const direct = (r.u32(P.IO_IN.IO_FLAGS) & P.READ_DIRECT) !== 0;
+    const offset = checked(r.pos(P.IO_IN.OFFSET));
     // whose pages it fills
     const node = direct ? undefined : this.nodes.get(r.nodeid);
     if (node !== undefined) this.newSizes.heard(r, node);
@@ -60,7 +60,7 @@ export class FileIo {
     if (forWrite) op(r).lockInode(r.nodeid, MODE_WRITE);
     const fillBytes = node === undefined ? 0 : this.ends.fillBytes(op(r), r, node, offset, size);
     const data = this.vfs.read(op(r), r, r.nodeid,
-      { fh: r.u64(0), offset, size, direct, forWrite });
+      { fh: r.u64(P.IO_IN.FH), offset, size, direct, forWrite });
     if (node !== undefined) this.drain.filled(node, rangeOf(r), fillBytes);
     if (!(data instanceof Promise)) {
       this.replyData(r, data, size);
@@ -99,7 +99,7 @@ export class FileIo {
     const hold = this.drain.holdReads(node, range);
     r.hold = hold;
     const cleaned = this.drain.cleanPages(node, hold, this.drain.isBuffered(r));
-    throw new Wait(cleaned, false, () => { hold.release(); });
+    throw new Wait(cleaned, { abandon: () => { hold.release(); } });
   }
 
   /** Whether pages may have been read anew since a buffered WRITE changed them. @throws Wait */
@@ -112,15 +112,15 @@ export class FileIo {
   }
 
   private writeHeld(r: Request): Done {
-    const data = r.payload(r.u32(16));
+    const data = r.payload(r.u32(P.IO_IN.SIZE));
     if (data === null) throw errnoError('EINVAL');
-    const writeFlags = r.u32(20);
-    const offset = checked(r.pos(8));
+    const writeFlags = r.u32(P.IO_IN.IO_FLAGS);
+    const offset = checked(r.pos(P.IO_IN.OFFSET));
     const write = {
-      fh: r.u64(0), offset, data, writtenAt: offset, modeChanged: false as boolean,
-      append: (r.u32(32) & P.O_APPEND) !== 0 && (writeFlags & P.WRITE_CACHE) === 0,
+      fh: r.u64(P.IO_IN.FH), offset, data, writtenAt: offset, modeChanged: false as boolean,
+      append: (r.u32(P.IO_IN.OPEN_FLAGS) & P.O_APPEND) !== 0 && (writeFlags & P.WRITE_CACHE) === 0,
       cached: (writeFlags & P.WRITE_CACHE) !== 0,
-      direct: (r.u32(32) & P.O_DIRECT) !== 0 && (writeFlags & P.WRITE_CACHE) === 0,
+      direct: (r.u32(P.IO_IN.OPEN_FLAGS) & P.O_DIRECT) !== 0 && (writeFlags & P.WRITE_CACHE) === 0,
       killSuidgid: (writeFlags & P.WRITE_KILL_SUIDGID) !== 0,
     };
     const node = this.nodes.get(r.nodeid);
@@ -178,13 +178,14 @@ export class FileIo {
   }
 
   fallocate(r: Request): Done {
-    const [offset, len, mode] = [checked(r.pos(8)), checked(r.pos(16)), r.u32(24)];
+    const { FH, OFFSET, LENGTH, MODE } = P.FALLOCATE_IN;
+    const [offset, len, mode] = [checked(r.pos(OFFSET)), checked(r.pos(LENGTH)), r.u32(MODE)];
     // whose size it may change
     const node = mode === 0 ? this.nodes.get(r.nodeid) : undefined;
     this.newSizes.beforeChange(op(r), r, node);
     if (node !== undefined) this.ends.requireWhole(op(r), r, node);
     this.dropPrivileges(r);
-    const moving = this.vfs.fallocate(op(r), r, r.nodeid, r.u64(0), mode, offset, len);
+    const moving = this.vfs.fallocate(op(r), r, r.nodeid, r.u64(FH), mode, offset, len);
     const reply = (): Done => {
       if (node !== undefined) this.ends.told(node, addPos(offset, len));
       this.channel.reply(r, 0);

@@ -178,7 +178,7 @@ export class Invalidator implements KernelDrain {
       case OP.WRITE: return isWriteBack(r)
         || (this.isBuffered(r) && this.admitsBuffered(r));
       case OP.SETATTR:
-        return this.draining.size > 0 && (r.u32(0) & SET_SIZE) !== 0
+        return this.draining.size > 0 && (r.u32(P.SETATTR_IN.VALID) & SET_SIZE) !== 0
           && this.draining.get(groupOf(r.nodeid)) === MODE_WRITE;
       default: return false;
     }
@@ -377,7 +377,7 @@ export class Invalidator implements KernelDrain {
   /** Size changes parked before the drain: write-back of dirty pages waits for them. */
   private rerunSizeChanges(group: number): void {
     const found = [...this.host.parked()].filter((r) => r.opcode === OP.SETATTR && !r.duringDrain
-      && groupOf(r.nodeid) === group && (r.u32(0) & SET_SIZE) !== 0);
+      && groupOf(r.nodeid) === group && (r.u32(P.SETATTR_IN.VALID) & SET_SIZE) !== 0);
     for (const r of found) this.host.rerun(r);
   }
 
@@ -519,14 +519,14 @@ export class Invalidator implements KernelDrain {
 
 /** Direct reads carry a flag; all others fill the page cache. */
 function fillsCache(r: Request): boolean {
-  return (r.u32(20) & P.READ_DIRECT) === 0;
+  return (r.u32(P.IO_IN.IO_FLAGS) & P.READ_DIRECT) === 0;
 }
 
 function isWriteBack(r: Request): boolean {
-  return r.opcode === OP.WRITE && (r.u32(20) & P.WRITE_CACHE) !== 0;
+  return r.opcode === OP.WRITE && (r.u32(P.IO_IN.IO_FLAGS) & P.WRITE_CACHE) !== 0;
 }
 
 /** The pages of a READ or a WRITE. */
 export function rangeOf(r: Request): Range {
-  return pagesOf(r.pos(8), Math.max(r.u32(16), PAGE_BYTES));
+  return pagesOf(r.pos(P.IO_IN.OFFSET), Math.max(r.u32(P.IO_IN.SIZE), PAGE_BYTES));
 }

@@ -92,6 +92,29 @@ export const FOPEN_DIRECT_IO = 1;
 export const FOPEN_KEEP_CACHE = 2;
 export const FOPEN_NOFLUSH = 32;
 
+// Byte offsets in request bodies, named after the structs of <linux/fuse.h>. END is where the
+// name or data that follows the struct starts.
+/** fuse_read_in and fuse_write_in; READDIR uses the former. */
+export const IO_IN = { FH: 0, OFFSET: 8, SIZE: 16, IO_FLAGS: 20, OPEN_FLAGS: 32 } as const;
+export const MKNOD_IN = { MODE: 0, RDEV: 4, UMASK: 8, END: 16 } as const;
+export const MKDIR_IN = { MODE: 0, UMASK: 4, END: 8 } as const;
+export const CREATE_IN = { FLAGS: 0, MODE: 4, UMASK: 8, END: 16 } as const;
+export const RENAME_IN = { NEW_DIR: 0, END: 8 } as const;
+export const RENAME2_IN = { FLAGS: 8, END: 16 } as const;
+export const LINK_IN = { OLD_NODE: 0, END: 8 } as const;
+export const SETATTR_IN = { VALID: 0 } as const;
+export const SETXATTR_IN = { SIZE: 0, FLAGS: 4, SETXATTR_FLAGS: 8, END: 16 } as const;
+export const GETXATTR_IN = { SIZE: 0, END: 8 } as const;
+export const OPEN_IN = { FLAGS: 0 } as const;
+export const RELEASE_IN = { FH: 0, FLAGS: 8 } as const;
+export const FSYNC_IN = { FLAGS: 8 } as const;
+export const FALLOCATE_IN = { FH: 0, OFFSET: 8, LENGTH: 16, MODE: 24 } as const;
+export const LSEEK_IN = { OFFSET: 8, WHENCE: 16 } as const;
+export const IOCTL_IN = {
+  FH: 0, FLAGS: 8, CMD: 12, ARG: 16, IN_SIZE: 24, OUT_SIZE: 28, END: 32,
+} as const;
+export const INIT_IN = { MAJOR: 0, MINOR: 4, MAX_READAHEAD: 8, FLAGS: 12, FLAGS2: 16 } as const;
+
 export const READ_DIRECT = 2;
 export const WRITE_CACHE = 1;
 export const WRITE_KILL_SUIDGID = 4;

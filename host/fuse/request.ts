@@ -61,7 +61,7 @@ export class Request implements Call {
   /** Of a parked request: a signal ends its wait. */
   interruptible = false;
   /** Of a parked request: not even the caller's death ends its wait. */
-  steady = false;
+  uninterruptible = false;
   /** Of a parked request: takes back what it waits for when it will not run again. */
   abandon: (() => void) | null = null;
   /** Of a WRITE: keeps READs waiting until its next run. */

@@ -30,21 +30,34 @@
 
 import type { LockPtr } from '../core/items.js';
 
-/** Thrown by a part that is missing; the driver awaits `ready` and retries. */
-export class Wait extends Error {
+export interface WaitOptions {
+  /** The driver releases every lock before it waits. */
+  unlock?: boolean;
+  /** Called instead of another run when the operation stops waiting before `ready` settles. */
+  abandon?: (() => void) | undefined;
   /**
-   * @param ready   resolves when the function can be run again
-   * @param unlock  the driver lets go of every lock before it waits, and a signal ends the
-   *                wait (offline data)
-   * @param abandon called instead of another run when the wait was interrupted
-   * @param steady  the wait is not interrupted at all, not even when the caller is killed: its
-   *                memory is being written, or data that was changed is on its way
+   * No signal ends the wait, not even SIGKILL: the caller's memory is being written, or modified
+   * data is in flight.
    */
-  constructor(
-    readonly ready: Promise<unknown>, readonly unlock = false, readonly abandon?: () => void,
-    readonly steady = false,
-  ) {
+  uninterruptible?: boolean;
+}
+
+/** Thrown when something is missing; the driver awaits `ready` and runs the operation again. */
+export class Wait extends Error {
+  readonly unlock: boolean;
+  readonly abandon: (() => void) | undefined;
+  readonly uninterruptible: boolean;
+
+  constructor(readonly ready: Promise<unknown>, options?: WaitOptions) {
     super('wait');
+    this.unlock = options?.unlock ?? false;
+    this.abandon = options?.abandon;
+    this.uninterruptible = options?.uninterruptible ?? false;
+  }
+
+  /** A wait for offline data: it has no time limit, holds no lock, and signals can end it. */
+  get isOffline(): boolean {
+    return this.unlock && !this.uninterruptible;
   }
 }
 

@@ -244,13 +244,15 @@ t.test('waiting', async (t) => {
 
     /** Waits for offline data. */
     override readlink(): Uint8Array {
-      throw new Wait(new Promise(() => undefined), true, () => { abandoned += 1; });
+      throw new Wait(new Promise(() => undefined), {
+        unlock: true, abandon: () => { abandoned += 1; },
+      });
     }
 
     /** Writes the caller's memory. */
     override listxattr(): Uint8Array {
       if (stored) return new Uint8Array(3);
-      throw new Wait(sleep(2 * POLL_MS).then(() => { stored = true; }), false, undefined, true);
+      throw new Wait(sleep(2 * POLL_MS).then(() => { stored = true; }), { uninterruptible: true });
     }
   }
   const { device, session, ops, state } = await started(new Slow());

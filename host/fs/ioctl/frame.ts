@@ -136,7 +136,7 @@ class Run {
       if (this.done === 0 || !PARTIAL.has(this.io.nr)) throw e;
       if (e instanceof Wait) {
         const ready = e.ready.then(() => undefined, () => { this.failed = true; });
-        throw new Wait(ready, e.unlock, e.abandon, e.steady);
+        throw new Wait(ready, e);
       }
     }
     return { result: this.done };
@@ -146,7 +146,7 @@ class Run {
     this.step ??= this.begin();
     const got = this.step(op);
     if (!(got instanceof Promise)) return this.took(got);
-    throw new Wait(got.then((answer) => this.took(answer)), false, undefined, true);
+    throw new Wait(got.then((answer) => this.took(answer)), { uninterruptible: true });
   }
 
   private took(answer: Answer): Answer {
@@ -192,7 +192,7 @@ class Run {
         await this.memory.write(this.asked.call.pid, addr, bytes);
       }
     };
-    throw new Wait(storing(), false, undefined, true);
+    throw new Wait(storing(), { uninterruptible: true });
   }
 }
 
@@ -214,11 +214,12 @@ export class IoctlFrame {
     } catch (e) {
       if (!(e instanceof Wait)) throw e;
       this.runs.set(call, run);
-      throw new Wait(e.ready, e.unlock, () => {
+      const abandon = (): void => {
         // The request's object will serve another one.
         this.runs.delete(call);
         e.abandon?.();
-      }, e.steady);
+      };
+      throw new Wait(e.ready, { unlock: e.unlock, uninterruptible: e.uninterruptible, abandon });
     }
   }
 

@@ -115,11 +115,11 @@ t.test('who interrupts which wait', async (t) => {
     throw new Error('did not wait');
   };
   const asking = waits('STATFS_MORE');
-  t.notOk(asking.steady, 'asking others ends with the caller');
+  t.notOk(asking.uninterruptible, 'asking others ends with the caller');
   asking.abandon?.();
   const storing = waits('WALK_INODES');
-  t.ok(storing.steady, 'the request of the same object is a new one; storing does not end');
+  t.ok(storing.uninterruptible, 'the request of the same object is a new one; storing does not end');
   await storing.ready.catch(() => undefined);
   storing.abandon?.();
-  t.ok(waits('LISTXATTR_HIDDEN').steady, 'moving data does not');
+  t.ok(waits('LISTXATTR_HIDDEN').uninterruptible, 'moving data does not');
 });
