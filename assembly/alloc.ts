@@ -1,12 +1,12 @@
 /**
- * What the server does with free space: fill, empty and splice lists, move extents
- * between trees, with zones.
+ * The server's free space operations: filling, emptying and splicing alloc lists, and moving
+ * extents between trees by zone.
  *
- * Each function makes whole steps (one extent, one list block) and may stop between
- * them: with NEED_BLOCK when something is missing, or because the allocator that
- * pays for the work is running low. Both the lists and the trees are right after
- * every return, and repeating the call continues. The allocator's own lists must
- * never be arguments. Source: alloc.md 5, 7.1; vectors core-vectors.json → alloc.
+ * Each function works in atomic steps (one extent, one list block) and may stop between them: with
+ * NEED_BLOCK when a block is not cached, or because the transaction's metadata allocator is running
+ * low. The lists and the trees are consistent after every return, and repeating the call resumes
+ * the work. The allocator's own lists must never be arguments. Source: alloc.md 5, 7.1; vectors
+ * core-vectors.json → alloc.
  */
 import { check } from './check';
 import {
@@ -31,17 +31,17 @@ import {
   return <i32>load<u8>(aroot + AR_ROOT, ROOT_HEIGHT);
 }
 
-/** Room test of fill and empty: alloc.md 5.6. */
+/** Whether the allocator has enough blocks for one fill or empty step: alloc.md 5.6. */
 function hasRoom(al: usize, aroot: usize, extra: i32): bool {
   const most = <u32>(1 + extModBlocks(heightOf(aroot)) + extra);
   return allocAvailNr(al) >= most && allocFreedRemaining(al) >= most;
 }
 
 /**
- * Fills the first block of a list from an extent tree up to `target` numbers if it
- * has fewer than `lo`. 0 (also when the allocator ran low), -ENOSPC when the tree is
- * empty, NEED_BLOCK (the list may have more than `lo` by then: repeat with lo = target),
- * errors.
+ * Fills the first block of a list from an extent tree, up to `target` block numbers, if it has
+ * fewer than `lo`.
+ * @returns 0 (also when the allocator ran low), -ENOSPC when the tree is empty, NEED_BLOCK (the
+ * list may have more than `lo` by then: repeat with lo = target), or another error
  */
 export function fillList(al: usize, ws: usize, head: usize, aroot: usize, lo: u32,
   target: u32): i32 {
@@ -61,7 +61,7 @@ export function fillList(al: usize, ws: usize, head: usize, aroot: usize, lo: u3
   return 0;
 }
 
-/** Moves the numbers of a list into an extent tree. 0 (numbers may be left), NEED_BLOCK, errors. */
+/** Moves a list's block numbers into an extent tree. 0 (some may remain), NEED_BLOCK, errors. */
 export function emptyList(al: usize, ws: usize, head: usize, aroot: usize): i32 {
   while (load<u64>(head) != 0) {
     if (!hasRoom(al, aroot, 1)) return 0;
@@ -116,14 +116,14 @@ function emptyRun(al: usize, ws: usize, head: usize, b: usize, aroot: usize): i3
 }
 
 /**
- * Whether a list that comes from a mount is whole: its head agrees with the first block and
- * the blocks together hold what the head says. 0, NEED_BLOCK, errors.
+ * Validates a list received from a mount: its head must agree with the first block, and its blocks
+ * must add up to the head's total. @returns 0, NEED_BLOCK or an error
  */
 export function checkList(head: usize): i32 {
   const total = load<u64>(head, LH_TOTAL);
   let ref = head;
   let sum: u64 = 0;
-  // A list that runs in circles has more numbers, or more blocks, than its head says.
+  // A cyclic list has more entries, or more blocks, than the head's total allows.
   for (let blocks: u64 = 0; load<u64>(ref) != 0; blocks++) {
     const b = blockRead(ref, MAGIC_ALLOC_LIST);
     if (b == 0) return blockErr;
@@ -138,7 +138,7 @@ export function checkList(head: usize): i32 {
 /** Puts the whole `src` list in front of `dst`. 0, NEED_BLOCK, errors; src is empty afterwards. */
 export function spliceList(al: usize, ws: usize, dst: usize, src: usize): i32 {
   if (load<u64>(src) == 0) return 0;
-  // every block gets dirty in list order, so that the last one can point to dst
+  // Dirty every block in list order, so that the last one can point to dst.
   let ref = src;
   let last: usize = 0;
   let sum: u64 = 0;
@@ -149,7 +149,7 @@ export function spliceList(al: usize, ws: usize, dst: usize, src: usize): i32 {
     if (last == 0) return blockErr;
     if (ref == src && !listHeadOk(src, last)) return corrupt(CORRUPT_LIST_HEAD, load<u64>(src));
     sum += <u64>listNr(last);
-    // a list that runs in circles has more numbers than its head says
+    // A cyclic list has more entries than the head's total.
     if (sum > load<u64>(src, LH_TOTAL)) return corrupt(CORRUPT_LIST_STRUCT, load<u64>(ref));
     ref = last + LB_NEXT;
   }
@@ -167,10 +167,10 @@ export function spliceList(al: usize, ws: usize, dst: usize, src: usize): i32 {
 const ZONES: i32 = 1024;
 let availAtStart: u32 = 0;
 let roomAtStart: u32 = 0;
-/** Blocks moved by the last call; a repetition subtracts them from its total. */
+/** Blocks moved by the last call; a retry subtracts them from its total. */
 export let movedLen: u64 = 0;
 
-/** Notes the allocator's state that a budget is measured from. */
+/** Records the allocator state from which a budget is measured. */
 export function moveSnapshot(al: usize): void {
   availAtStart = allocAvailNr(al);
   roomAtStart = allocFreedRoom(al);
@@ -185,11 +185,11 @@ function overBudget(al: usize, budget: u32, n: u32): bool {
 }
 
 /**
- * Moves `total` blocks from one tree to the other, preferring extents that touch the
- * zones of `exclusive`, then of `vacant` (bitmaps of 128 bytes, 0 for none).
- * moveSnapshot comes first; budget 0 means none. 0; -EINPROGRESS when the budget is
- * used, -ENOENT when src has nothing, -ENOSPC when nothing could be moved for lack of
- * metadata; NEED_BLOCK. `movedLen` counts also for those.
+ * Moves `total` blocks from one tree to the other, preferring extents that touch the zones of
+ * `exclusive`, then of `vacant` (bitmaps of 128 bytes, 0 for none). Call moveSnapshot first. A
+ * budget of 0 means no limit.
+ * @returns 0; -EINPROGRESS when the budget is used up; -ENOENT when src is empty; -ENOSPC when
+ * nothing could be moved for lack of metadata; NEED_BLOCK. `movedLen` is valid in every case.
  */
 export function moveExtents(al: usize, ws: usize, dst: usize, src: usize, total: u64,
   exclusive: usize, vacant: usize, zoneBlocks: u64, budget: u32): i32 {

@@ -5,22 +5,22 @@
  *  │ header 32│ next ref   16│start 4│nr 4│ blknos[8185]      8 each  │
  *  ╘══════════╧══════════════╧═══════╧════╧═══════════════════════════╛
  *
- * Only the first block of a list matters for decisions; the head repeats its
- * `nr` as first_nr. Order has no meaning, consumers sort. Source: alloc.md 1.2.
+ * Allocation decisions depend only on the first block of a list; the head duplicates its `nr` as
+ * first_nr. The order of entries is not significant: consumers sort them. Source: alloc.md 1.2.
  */
 import { check } from './check';
 import {
   HDR_SEQ, LB_BLKNOS, LB_NR, LB_START, LH_FIRST, LH_TOTAL, LIST_MAX,
 } from './format';
 
-/** Whether a list block that was read may be used: its window lies inside the array. */
+/** Validates a list block after reading: its window must lie inside the array. */
 export function listValidate(b: usize): bool {
   const start = load<u32>(b, LB_START);
   const nr = load<u32>(b, LB_NR);
   return start <= LIST_MAX && nr <= LIST_MAX && start + nr <= LIST_MAX;
 }
 
-/** Whether a list's head agrees with its first block: both are from the device or a peer. */
+/** Whether a list's head agrees with its first block. Both come from the device or a peer. */
 export function listHeadOk(head: usize, b: usize): bool {
   return listNr(b) == load<u32>(head, LH_FIRST) &&
     load<u64>(head, LH_TOTAL) >= <u64>load<u32>(head, LH_FIRST);
@@ -33,7 +33,7 @@ export function listHeadOk(head: usize, b: usize): bool {
   return b + LB_BLKNOS + (<usize>(load<u32>(b, LB_START) + i) << 3);
 }
 
-// the block that is known to be sorted: its address and its version
+// The address and seq of the block that is known to be sorted.
 let sortedBlock: usize = 0;
 let sortedSeq: u64 = 0;
 
@@ -86,7 +86,7 @@ export function listRemove(head: usize, b: usize, n: u32): void {
 
 /**
  * Puts a number back where `listRemove` took it from.
- * @returns false when there is no room, or it does not come before all others
+ * @returns false when there is no room, or the number is not less than all others
  */
 export function listPutBack(head: usize, b: usize, blkno: u64): bool {
   const start = load<u32>(b, LB_START);
@@ -101,8 +101,8 @@ export function listPutBack(head: usize, b: usize, blkno: u64): bool {
 }
 
 /**
- * Sorts the window ascending (Shell sort: in place, no recursion). Most windows are sorted: what
- * is taken is taken from the front.
+ * Sorts the window ascending (Shell sort: in place, no recursion). Most windows are already sorted,
+ * because allocation removes entries from the front.
  */
 export function listSort(b: usize): void {
   if (isSorted(b)) return;

@@ -5,12 +5,11 @@
  *  │ avail head  32│ freed head  32│dirty avail  4│dirty freed  4│ wset 4│ pad  4│
  *  ╘═══════════════╧═══════════════╧══════════════╧══════════════╧═══════╧═══════╛
  *
- * Numbers are taken from the first block of `avail` and freed into the first block
- * of `freed`, from which nobody allocates in this transaction. The first use makes
- * both blocks dirty at two numbers peeked from avail itself, so that the allocator
- * never calls itself. A call that may need several blocks asks `allocNeed` first:
- * after that no allocation in it can fail, which keeps trees whole.
- * Source: alloc.md 3.
+ * Block numbers are allocated from the first block of `avail` and freed into the first block of
+ * `freed`, which this transaction never allocates from. The first use dirties both list blocks at
+ * two numbers peeked from `avail` itself, so the allocator never recurses. An operation that may
+ * need several blocks calls `allocNeed` first. After that none of its allocations can fail, which
+ * keeps trees consistent. Source: alloc.md 3.
  */
 import { check } from './check';
 import {
@@ -35,7 +34,7 @@ const AL_DIRTY_FREED: usize = 68;
 const AL_WSET: usize = 72;
 export const ALLOC_BYTES: i32 = 80;
 
-/** Room in the freed block below which the first use starts a fresh one. */
+/** The first use starts a new freed block if the current one has fewer free entries than this. */
 const FREED_ROTATE_ROOM: u32 = LIST_MAX / 4;
 
 /** Starts an allocator over two list heads (copied), for blocks of one writer set. */
@@ -52,7 +51,7 @@ export function allocPrepare(al: usize): i32 {
   if (load<u32>(al, AL_DIRTY_AVAIL) != 0) return 0;
   const avail = al + AL_AVAIL;
   const freed = al + AL_FREED;
-  // a repeated commit attempt finds its blocks dirty already
+  // After a failed commit attempt, both blocks are already dirty.
   const again = blockIfDirty(avail, MAGIC_ALLOC_LIST);
   if (again == 0 && blockErr != 0) return blockErr;
   if (again != 0) {
@@ -111,7 +110,7 @@ function firstUse(al: usize, avail: usize, freed: usize): i32 {
   return 0;
 }
 
-/** A number that cannot hold a new list block. */
+/** Whether a block number is unusable for a new list block. */
 function peekedBad(blkno: u64, avail: usize, freed: usize): bool {
   return !blknoOk(blkno) || blockInUse(blkno, avail) || blockInUse(blkno, freed);
 }
@@ -120,7 +119,7 @@ function peekedBad(blkno: u64, avail: usize, freed: usize): bool {
   return blkno >= META_START_BLKNO && blkno < blockEnd();
 }
 
-/** Makes sure that `n` allocations and `n` frees, and `n` dirty blocks, will succeed. */
+/** Guarantees that `n` allocations and `n` frees will succeed, and `n` blocks can be dirtied. */
 export function allocNeed(al: usize, n: i32): i32 {
   const e = allocPrepare(al);
   if (e != 0) return e;
@@ -128,7 +127,7 @@ export function allocNeed(al: usize, n: i32): i32 {
   return blockReserve(n) ? 0 : -ENOMEM;
 }
 
-/** A free block number, 0 with `blockErr` when there is none. */
+/** Allocates a block number. @returns 0, with `blockErr` set, on failure */
 export function allocMeta(al: usize): u64 {
   const e = allocPrepare(al);
   if (e != 0) {
@@ -150,7 +149,7 @@ export function allocMeta(al: usize): u64 {
   return blkno;
 }
 
-/** Gives a number back; it can be used again after a later commit. */
+/** Frees a block number. It can be reused after a later commit. */
 export function freeMeta(al: usize, blkno: u64): i32 {
   if (!blknoOk(blkno)) return -EINVAL;
   const e = allocPrepare(al);
@@ -167,9 +166,9 @@ export function freeListBlock(al: usize, b: usize): void {
 }
 
 /**
- * Frees a block of a tree being changed, as freeListBlock. The number of a dirty copy is of this
- * transaction, and nothing stable refers to it: it is taken again next, which keeps together on
- * the device what a commit writes.
+ * Frees a block of a tree that is being modified, like freeListBlock. A dirty block was allocated
+ * in this transaction, so nothing stable refers to it. Its number is reused by the next allocation,
+ * which keeps the writes of a commit contiguous on the device.
  */
 export function freeBlock(al: usize, b: usize): void {
   const a = <usize>load<u32>(al, AL_DIRTY_AVAIL);
@@ -177,7 +176,7 @@ export function freeBlock(al: usize, b: usize): void {
   else freeListBlock(al, b);
 }
 
-/** Lets go of the list blocks before the writer set is written; they stay dirty. */
+/** Releases the list blocks before the writer set is written. They stay dirty. */
 export function allocPrepareCommit(al: usize): void {
   store<u32>(al, 0, AL_DIRTY_AVAIL);
   store<u32>(al, 0, AL_DIRTY_FREED);
@@ -186,19 +185,19 @@ export function allocPrepareCommit(al: usize): void {
 /** Numbers left to allocate from the first avail block. */
 export function allocAvailNr(al: usize): u32 { return load<u32>(al, AL_AVAIL + LH_FIRST); }
 
-/** Plain room of the first freed block. */
+/** Free entries in the first freed block, ignoring rotation. */
 export function allocFreedRoom(al: usize): u32 {
   return LIST_MAX - load<u32>(al, AL_FREED + LH_FIRST);
 }
 
-/** Room that takes the rotation of the first use into account: alloc.md 3.4. */
+/** Free entries in the freed block, allowing for rotation on first use: alloc.md 3.4. */
 export function allocFreedRemaining(al: usize): u32 {
   const room = allocFreedRoom(al);
   if (load<u32>(al, AL_DIRTY_FREED) == 0 && room < FREED_ROTATE_ROOM) return LIST_MAX - 2;
   return room;
 }
 
-/** "Stop looping now": fewer than n numbers or less room than n. */
+/** Whether a loop must stop: fewer than `n` blocks can be allocated, or fewer than `n` freed. */
 export function allocLow(al: usize, n: u32): bool {
   const few = allocAvailNr(al) < n;
   const full = allocFreedRoom(al) < n;

@@ -1,6 +1,6 @@
 /**
- * The part of memory that a job in progress works in: merge windows, or entries that are
- * sorted. Instances that do no such work have none. One job at a time.
+ * Working memory for the job in progress: merge windows, or srch entries being sorted. Only one job
+ * uses it at a time. Instances that neither merge nor sort have no arena.
  */
 
 export let arenaAt: usize = 0;

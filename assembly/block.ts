@@ -10,22 +10,21 @@
  *
  * Invariants
  *   - at most one entry per block number is in the hash table
- *   - dirty, pinned and being-read entries are never evicted, nor entries used by
- *     the call in progress (their epoch is the current one)
- *   - dirtying a clean block makes a copy at a new number; the old copy stays
- *     what it was, so nobody sees a block change
- *   - an entry replaced while a read of it is under way leaves the hash table and
- *     is freed by its last unpin
+ *   - entries that are dirty, pinned, being read, or used by the call in progress (their epoch is
+ *     the current one) are never evicted
+ *   - dirtying a clean block makes a copy at a new number; the old copy is unmodified, so readers
+ *     never see a block change
+ *   - an entry replaced while its read is in flight leaves the hash table and is freed by its last
+ *     unpin
  *   - dirty entries are in their writer set's list, all others in use in the LRU list
  *
- * The core never waits: a reference to a block that is not here queues a need
- * (entry, number, slot) in the need window and the call returns NEED_BLOCK. The
- * asker holds a pin on every needed entry until its whole call has finished, so
- * that repetition always gets further.
+ * The core never blocks. On a cache miss it queues a read request (a "need": entry, block number,
+ * slot) in the need window, and the call returns NEED_BLOCK. The caller keeps every needed entry
+ * pinned until its whole operation has finished, so each retry makes progress.
  *
- * Blocks are verified once, when first used after a read: checksum, header, and
- * for btree and list blocks their whole structure, so that everything behind
- * `blockRead` may trust offsets and counts. Source: block.md 2 to 4, 7.
+ * Blocks are verified once, when first used after a read: checksum, header, and for btree and list
+ * blocks their whole structure, so callers of `blockRead` can trust offsets and counts. Source:
+ * block.md 2 to 4, 7.
  */
 import {
   count, N_BLOCK_CACHE_ACCESS_UPDATE, N_BLOCK_CACHE_ALLOC_PAGE_ORDER, N_BLOCK_CACHE_END_IO_ERROR,
@@ -74,7 +73,7 @@ export const WSET_BYTES: i32 = 16;
 export let blockErr: i32 = 0;
 export function setBlockErr(e: i32): void { blockErr = e; }
 
-/** Corruption found last: an id of `corruption.ts` on the host, and the block. */
+/** The most recent corruption: an id from the host's `corruption.ts`, and the block number. */
 export let corruptId: i32 = 0;
 export let corruptBlkno: u64 = 0;
 export const CORRUPT_REF: i32 = 1;
@@ -86,13 +85,13 @@ export const CORRUPT_HEIGHT: i32 = 6;
 export const CORRUPT_BLKNO_IN_USE: i32 = 7;
 export const CORRUPT_LIST_HEAD: i32 = 8;
 export const CORRUPT_EXTENT: i32 = 9;
-/** With ESTALE: no damage yet, unless newer references lead to the same block again. */
+/** Set with ESTALE. These are corruption only if newer roots lead to the same block again. */
 export const CORRUPT_STALE_HEADER: i32 = 10;
 export const CORRUPT_STALE_CHECKSUM: i32 = 11;
 export const CORRUPT_SRCH_FILE: i32 = 12;
 export const CORRUPT_SRCH_BLOCK: i32 = 13;
 
-/** Notes a corruption and makes the call fail with EIO. */
+/** Records a corruption and makes the call fail with EIO. */
 export function corrupt(id: i32, blkno: u64): i32 {
   if (id == CORRUPT_BTREE_LEVEL) count(N_CORRUPT_BTREE_BLOCK_LEVEL);
   else if (id == CORRUPT_NO_CHILD) count(N_CORRUPT_BTREE_NO_CHILD_REF);
@@ -195,8 +194,8 @@ export function blockNrDirty(): i32 { return nrDirty; }
 export function blockNrFree(): i32 { return nrFree; }
 
 /**
- * While set, missing blocks are not asked for: used for the second half of
- * compound changes whose blocks have been brought in by the first half.
+ * While set, cache misses do not queue reads. Used for the second half of a compound change, whose
+ * blocks the first half has loaded.
  */
 export function blockNoNeed(on: bool): void { noNeed = on; }
 export function blockIsNoNeed(): bool { return noNeed; }
@@ -254,7 +253,7 @@ function release(e: usize): void {
   nrFree += 1;
 }
 
-/** Takes an entry out of sight; its memory goes when nobody pins it. */
+/** Removes an entry from the hash table. Its slot is freed once it is unpinned. */
 function drop(e: usize): void {
   hashOut(e);
   if (load<u32>(e, E_PINS) == 0) release(e);
@@ -310,7 +309,7 @@ function needNew(blkno: u64): usize {
   return 0;
 }
 
-/** The host finished (err 0) or failed the read of a needed entry. */
+/** Completes the read of a needed entry: `err` is 0 if the host read it successfully. */
 export function blockReadDone(e: usize, err: i32): void {
   const f = load<u32>(e, E_FLAGS) & ~(F_READING | F_VERIFIED);
   if (err == 0) {
@@ -322,18 +321,18 @@ export function blockReadDone(e: usize, err: i32): void {
   }
 }
 
-/** The asker of a needed entry has finished its call. */
+/** Unpins a needed entry after the operation that requested it has finished. */
 export function blockUnpin(e: usize): void {
   const pins = load<u32>(e, E_PINS);
   check(pins > 0, 101);
   store<u32>(e, pins - 1, E_PINS);
   if (pins > 1) return;
-  // for those who come later it is an old copy: on a mismatch they read it again
+  // Later callers treat it as an old copy: on a mismatch they read it again.
   store<u32>(e, load<u32>(e, E_FLAGS) & ~F_FRESH, E_FLAGS);
   if ((load<u32>(e, E_FLAGS) & (F_HASHED | F_READING)) == 0) release(e);
 }
 
-/** Whether the entry still waits for its read: another asker may share it. */
+/** Whether the entry's read is still in flight. Another caller may share that read. */
 export function blockIsReading(e: usize): bool {
   return (load<u32>(e, E_FLAGS) & F_READING) != 0;
 }
@@ -400,7 +399,7 @@ function readEntry(ref: usize, magic: u32): usize {
   return e;
 }
 
-/** A mismatch: an old clean copy is dropped and read again once; dirty or fresh ones are stale. */
+/** Handles a mismatch: rereads an old clean copy once; dirty or just-read blocks give ESTALE. */
 function staleEntry(e: usize, blkno: u64, why: i32): usize {
   const flags = load<u32>(e, E_FLAGS);
   count(N_BLOCK_CACHE_REMOVE_STALE);
@@ -423,7 +422,7 @@ function staleEntry(e: usize, blkno: u64, why: i32): usize {
   }
 }
 
-/** Whether a reference's block could be used now without asking for it. */
+/** Whether the referenced block can be used without waiting for a read. */
 export function blockResident(ref: usize): bool {
   const e = find(load<u64>(ref, REF_BLKNO));
   return e != 0 && (load<u32>(e, E_FLAGS) & F_READING) == 0;
@@ -516,7 +515,7 @@ export function blockDirtyAt(ws: usize, ref: usize, magic: u32, newBlkno: u64): 
   return b;
 }
 
-/** Whether a number cannot be given out: it is dirty, or it is what `ref` points to. */
+/** Whether a number cannot be allocated: it is dirty, or it is what `ref` points to. */
 export function blockInUse(blkno: u64, ref: usize): bool {
   const e = find(blkno);
   return (e != 0 && (load<u32>(e, E_FLAGS) & F_DIRTY) != 0) || load<u64>(ref, REF_BLKNO) == blkno;
@@ -573,7 +572,7 @@ export function blockForget(b: usize): void {
   drop(e);
 }
 
-/** Forgets a whole writer set: clean after a successful write, thrown away otherwise. */
+/** Empties a writer set. Its blocks become clean if `written`, and are discarded otherwise. */
 export function wsetForget(ws: usize, written: bool): void {
   let e = <usize>load<u32>(ws, WS_HEAD);
   while (e != 0) {
@@ -584,8 +583,8 @@ export function wsetForget(ws: usize, written: bool): void {
 }
 
 /**
- * Lists up to `max` blocks of the set from position `from` in `out` as (f64 blkno, u32 slot,
- * u32 0); `seal` finishes their checksums. @returns how many
+ * Lists up to `max` blocks of the set from position `from` in `out` as (f64 blkno, u32 slot, u32
+ * 0); `seal` computes their checksums. @returns how many
  */
 export function wsetList(ws: usize, from: i32, max: i32, out: usize, seal: bool): i32 {
   let e = <usize>load<u32>(ws, WS_HEAD);
@@ -604,7 +603,7 @@ export function wsetList(ws: usize, from: i32, max: i32, out: usize, seal: bool)
   return n;
 }
 
-/** Drops every clean block nobody pins; for tests and for remeasuring. @returns how many */
+/** Evicts every clean, unpinned block; for tests and measurements. @returns how many */
 export function blockEvictAll(): i32 {
   let n = 0;
   epoch += 1;

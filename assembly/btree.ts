@@ -1,15 +1,15 @@
 /**
  * The copy-on-write btree.
  *
- * A walk descends from the root to the leaf of a key. Walks that modify make every
- * block of their path dirty, so that each parent can hold its child's new
- * reference, and keep every block on the path able to take one more item (split)
- * or, for deletions, full enough to lose one (join). A split or join is a whole
- * step: the tree is valid before and after it, and the walk then starts again.
+ * A walk descends from the root to the leaf of a key. Walks that modify make every block of their
+ * path dirty, so that each parent can hold its child's new reference, and keep every block on the
+ * path able to take one more item (split) or, for deletions, full enough to lose one (join). A
+ * split or join is an atomic step: the tree is valid before and after it, and the walk then starts
+ * again.
  *
- * Missing blocks end a walk with NEED_BLOCK between such steps, never inside one.
- * Before a modifying walk does anything it makes sure that the allocator and the
- * cache have what it can use at most, so that no allocation fails half way.
+ * A cache miss ends a walk with NEED_BLOCK between such steps, never inside one. A modifying walk
+ * first checks that the allocator and the cache can cover its worst case, so no allocation fails
+ * partway.
  *
  * Compound changes (several items that must change together) first walk to all of
  * their keys and then apply with `blockNoNeed`: in that mode a join whose sibling
@@ -68,7 +68,7 @@ const keyScratch: usize = memory.data(32, 8);
   return 0;
 }
 
-/** Most blocks that a modifying walk of a tree of this height allocates or frees. */
+/** Maximum number of blocks that a modifying walk of a tree of this height allocates or frees. */
 @inline export function walkBlocks(height: i32): i32 { return 3 * height + 4; }
 
 /**
@@ -92,7 +92,7 @@ export function walk(al: usize, ws: usize, root: usize, flags: i32, key: usize,
   }
 }
 
-/** Most numbers that one split or join takes or frees, and one for the caller. */
+/** Maximum number of blocks that one split or join allocates or frees, plus one for the caller. */
 const STEP_BLOCKS: i32 = 4;
 
 /** A split or join changed the tree. */
@@ -156,7 +156,7 @@ function emptyRoot(al: usize, ws: usize, root: usize, flags: i32): usize {
   return b;
 }
 
-/** Tightens the range info by the child that was chosen. */
+/** Narrows the walk's key bounds to the chosen child. */
 function noteRange(b: usize, item: usize): void {
   const prev = avlPrev(b + BT_AVL_ROOT, item);
   if (prev != 0) {
@@ -171,7 +171,7 @@ function noteRange(b: usize, item: usize): void {
   }
 }
 
-/** Splits or joins the block if the walk's purpose needs it. 0, RESTART or an error. */
+/** Splits or joins the block if the walk's flags require it. 0, RESTART or an error. */
 function fitBlock(al: usize, ws: usize, root: usize, parent: usize, parItem: usize, b: usize,
   flags: i32, len: i32): i32 {
   const e = trySplit(al, ws, root, parent, b, len);
@@ -254,7 +254,7 @@ function tryJoin(al: usize, ws: usize, root: usize, parent: usize, parItem: usiz
   } else if (toRight) {
     setBound(parent, sibItem, lastItem(sib) + ITEM_KEY);
   }
-  // only a foreign tree has another parent with a single child
+  // Only trees written by other implementations have a non-root parent with a single child.
   if (nrItems(parent) == 1 && load<u64>(root) == load<u64>(parent, HDR_BLKNO)) {
     store<u64>(root, load<u64>(b, HDR_BLKNO));
     store<u64>(root, load<u64>(b, HDR_SEQ), 8);
@@ -411,7 +411,7 @@ export function btreeDirty(al: usize, ws: usize, root: usize, key: usize): i32 {
 }
 
 /**
- * Brings every block that changing this key can need into memory, dirty, with room for `len`.
+ * Loads and dirties every block that a change of this key can need, with room for `len` bytes.
  * @returns the leaf, or 0 with `blockErr`
  */
 export function btreePrepare(al: usize, ws: usize, root: usize, key: usize, len: i32): usize {
@@ -450,8 +450,8 @@ export function btreeApply(al: usize, ws: usize, root: usize, key: usize, seq: u
 // ---- subtrees ----
 
 /**
- * Bounds of the keys below the level-1 block of `key`: zeros to ones for trees of
- * height 0 to 2... a tree of height 2 is one level-1 block. 0 or an error.
+ * Bounds of the keys below the level-1 block of `key`. For trees of height 0 to 2 (at most one
+ * level-1 block) they are zeros to ones. @returns 0 or an error
  */
 export function btreeParentRange(root: usize, key: usize, startOut: usize, endOut: usize): i32 {
   keyZeros(startOut);
@@ -473,7 +473,7 @@ export function btreeGetParent(root: usize, key: usize, out: usize): i32 {
   return 0;
 }
 
-/** Puts a changed level-1 subtree in the place of the one that covers `key`. */
+/** Replaces the level-1 subtree that covers `key` with a modified one. */
 export function btreeSetParent(al: usize, ws: usize, root: usize, key: usize, sub: usize): i32 {
   if (load<u8>(root, ROOT_HEIGHT) <= 2) {
     memory.copy(root, sub, ROOT_BYTES);

@@ -6,12 +6,11 @@
  *  ╘═══════════╧══════════════════╧═════════╧══════════════════╧════════════════╛
  *                                                              62512 (leaves only)
  *
- * The item array is dense and unsorted; the AVL tree gives the order and, in
- * leaves, the hash table finds exact keys. Deleting moves the last item into the
- * hole. Values that are deleted or replaced leave holes which only `compact`
- * recovers. `btreeValidate` is run once on every block that was read: after it all
- * offsets, links and counts may be trusted; it does not look at AVL heights, which
- * mkfs writes wrong. Source: btree.md 2, format.md 9, vectors leaf_bytes.
+ * The item array is dense and unsorted; the AVL tree gives the order and, in leaves, the hash table
+ * finds exact keys. Deleting moves the last item into the hole. Values that are deleted or replaced
+ * leave holes which only `compact` recovers. `btreeValidate` is run once on every block that was
+ * read: after it all offsets, links and counts may be trusted; it does not check AVL heights, which
+ * mkfs writes incorrectly. Source: btree.md 2, format.md 9, vectors leaf_bytes.
  */
 import { check } from './check';
 import {
@@ -78,8 +77,8 @@ function orderOk(b: usize, nr: i32): bool {
   if (!linkOk(root, nr) || (root == 0) != (nr == 0)) return false;
   if (nr == 0) return true;
   if (load<u16>(base + <usize>root) != 0) return false;
-  // every child names its parent and the root has none: the links below the root are a
-  // tree, the walk ends, and it has seen all items when it has seen `nr`
+  // Every child points to its parent and the root has none, so the links form a tree and the walk
+  // terminates. It has visited every item if it has visited `nr`.
   let seen = 1;
   let item = avlFirst(base);
   for (let next = avlNext(base, item); next != 0; next = avlNext(base, item)) {
@@ -116,7 +115,7 @@ export function btreeValidate(b: usize): bool {
     if (!itemOk(b, itemAt(b, i), nr, end)) return false;
     sum += itemBytes(valLen(itemAt(b, i)));
   }
-  // values that overlap could need more room than there is when they are packed
+  // Overlapping values could overflow the block when they are compacted.
   if (sum != totalBytes(b) || <i32>BT_ITEMS + sum + midFree(b) > end) return false;
   return orderOk(b, nr) && (levelOf(b) > 0 || hashOk(b, nr));
 }
@@ -208,7 +207,7 @@ function hashDelete(b: usize, item: usize): void {
 
 // ---- item changes ----
 
-/** Takes room for a value off the end of the free gap. @returns its offset, 0 for no value */
+/** Stores a value at the end of the free gap. @returns its offset, 0 for an empty value */
 function placeValue(b: usize, val: usize, len: i32): i32 {
   if (len == 0) return 0;
   const room = round8(len);
@@ -218,7 +217,7 @@ function placeValue(b: usize, val: usize, len: i32): i32 {
   return at;
 }
 
-/** Adds an item that is not there. The caller made sure of the room. */
+/** Adds an item whose key is not in the block. The caller must have checked for room. */
 export function createItem(b: usize, key: usize, seq: u64, flags: u8, val: usize, len: i32): void {
   check(midFree(b) >= itemBytes(len), 302);
   const base = b + BT_AVL_ROOT;
@@ -264,7 +263,7 @@ export function deleteItem(b: usize, item: usize): void {
   avlRelocate(base, item, last);
 }
 
-/** Replaces a value; the room of the new one must be in the gap. The old bytes become a hole. */
+/** Replaces a value. The new one must fit in the free gap; the old bytes become a hole. */
 export function replaceValue(b: usize, item: usize, val: usize, len: i32): void {
   check(midFree(b) >= round8(len), 303);
   store<u16>(b, <u16>(totalBytes(b) + round8(len) - round8(valLen(item))), BT_TOTAL_BYTES);

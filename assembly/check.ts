@@ -1,10 +1,9 @@
 /**
  * Assertions that stay on in production.
  *
- * A broken invariant leaves its id in a fixed place and tells the host, which throws an
- * error that names it; after that the instance must not be used any more, because a
- * change may be half done. Ids are listed in one place so that
- * each is used once and can be looked up.
+ * A failed assertion stores its id at a fixed address and calls the host, which throws an error
+ * with that id. The instance must not be used afterwards, because a change may be half done. Ids
+ * are listed in one place so that each is unique and can be looked up.
  */
 import { CHECK_ID } from './window';
 
@@ -41,7 +40,7 @@ declare function invariantBroken(id: i32): void;
 // @ts-ignore: decorator
 @inline export const C_MERGE_WINDOW: i32 = 403;
 
-/** Traps with `id` unless `cond` holds. Compiled in whatever the compiler flags say. */
+/** Traps with `id` unless `cond` holds. Enabled regardless of compiler flags. */
 // @ts-ignore: decorator
 @inline
 export function check(cond: bool, id: i32): void {

@@ -1,11 +1,11 @@
 /**
- * What the host calls of blocks, trees and allocators.
+ * The block, btree and allocator functions exported to the host.
  *
- * Addresses of roots (24 bytes), alloc roots (40), list heads (32) and keys (32) are
- * memory that the host got from heapAlloc or the argument window. 64-bit counts
- * cross as f64 (exact to 2^53). Calls return 0 or a positive result, NEED_BLOCK
- * (bring in what the need window lists, call again) or a negative errno. Results
- * that do not fit one number are in the LIST window.
+ * Addresses of roots (24 bytes), alloc roots (40), list heads (32) and keys (32) are memory that
+ * the host got from heapAlloc or the argument window. 64-bit counts are passed as f64 (exact to
+ * 2^53). Calls return 0 or a positive result, NEED_BLOCK (read the blocks listed in the need
+ * window, then retry) or a negative errno. Results that do not fit one number are in the LIST
+ * window.
  */
 import {
   allocInit, allocAvailNr, allocFreedRemaining, allocFreedRoom, allocPrepare, allocPrepareCommit,
@@ -49,7 +49,7 @@ export function core_init(slotNr: i32, mergeWindow: i32): i32 {
   const slots = memoryEnd - (<usize>slotNr << 16);
   const bytes = mergeWindow > 0 ? mergeArenaBytes(mergeWindow) : 0;
   const heapAt = (__heap_base + 63) & ~63;
-  // Signed: what does not fit must not wrap around to a high address.
+  // Signed, so that a layout that does not fit cannot wrap around to a high address.
   const room = <i64>slots - <i64>bytes - <i64>blockTableBytes(slotNr) - <i64>heapAt;
   if (room <= 65536 + 63) return -ENOMEM;
   mergeWindowMax = mergeWindow;
@@ -70,7 +70,7 @@ export function core_seed(at: usize): void {
   blockSeed(load<u64>(at), load<u64>(at, 8), load<u64>(at, 16), load<u64>(at, 24));
 }
 
-/** Whether a reference's block is there and sound. @returns 0, NEED_BLOCK, -ESTALE, -EIO */
+/** Reads and verifies the referenced block. @returns 0, NEED_BLOCK, -ESTALE, -EIO */
 export function block_check(ref: usize, magic: u32): i32 {
   blockBegin();
   return blockRead(ref, magic) == 0 ? blockErr : 0;
@@ -83,7 +83,7 @@ export function btree_lookup(root: usize, key: usize, out: usize, maxLen: i32): 
   return btreeLookup(root, key, out, maxLen);
 }
 
-function leaveItem(item: usize, key: usize, out: usize, maxLen: i32): i32 {
+function copyItemOut(item: usize, key: usize, out: usize, maxLen: i32): i32 {
   if (item == 0) return blockErr;
   keyCopy(key, item + ITEM_KEY);
   const len = valLen(item);
@@ -94,13 +94,13 @@ function leaveItem(item: usize, key: usize, out: usize, maxLen: i32): i32 {
 /** First item at or after `key`; its key replaces `key`. @returns value length, -ENOENT, ... */
 export function btree_next(root: usize, key: usize, out: usize, maxLen: i32): i32 {
   blockBegin();
-  return leaveItem(btreeNext(root, key), key, out, maxLen);
+  return copyItemOut(btreeNext(root, key), key, out, maxLen);
 }
 
 /** Last item at or before `key`; its key replaces `key`. */
 export function btree_prev(root: usize, key: usize, out: usize, maxLen: i32): i32 {
   blockBegin();
-  return leaveItem(btreePrev(root, key), key, out, maxLen);
+  return copyItemOut(btreePrev(root, key), key, out, maxLen);
 }
 
 export function btree_insert(al: usize, ws: usize, root: usize, key: usize, val: usize,
@@ -190,7 +190,7 @@ export function alloc_init(al: usize, ws: usize, avail: usize, freed: usize): vo
   allocInit(al, ws, avail, freed);
 }
 
-/** Copies the heads out and lets go of the list blocks: before the writer set is written. */
+/** Copies the heads out and releases the list blocks. Call it before writing the writer set. */
 export function alloc_finish(al: usize, avail: usize, freed: usize): void {
   allocPrepareCommit(al);
   memory.copy(avail, al + AL_AVAIL, LH_BYTES);
@@ -211,7 +211,7 @@ export function alloc_free_blkno(al: usize, blkno: f64): i32 {
   return freeMeta(al, <u64>blkno);
 }
 
-/** Whether the list of a peer's head is there, whole and as long as the head says. */
+/** Validates a list received from a peer against its head: see checkList. */
 export function list_check(head: usize): i32 {
   blockBegin();
   return checkList(head);

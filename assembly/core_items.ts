@@ -1,5 +1,5 @@
 /**
- * What the host may call of the item cache, the forest and the locks.
+ * The item cache, forest and lock functions exported to the host.
  */
 export { lockAlloc, lockFree, lockLastDirtySeq, lockMode, lockSetMode } from './lock';
 export {

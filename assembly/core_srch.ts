@@ -1,5 +1,5 @@
 /**
- * What the host calls of srch files. Files are `scoutfs_srch_file` structs (88 bytes)
+ * The srch file functions exported to the host. Files are `scoutfs_srch_file` structs (88 bytes)
  * that the caller keeps in the core's memory; they are changed in place.
  */
 import { arenaAt, arenaBytes } from './arena';
@@ -16,7 +16,7 @@ export function srch_prepare(al: usize, ws: usize, sfl: usize): i32 {
   return srchPrepare(al, ws, sfl);
 }
 
-/** Appends the entry at `entry` (24 bytes); srch_prepare came before in this tick. */
+/** Appends the entry at `entry` (24 bytes); call srch_prepare first, in the same tick. */
 export function srch_append(al: usize, ws: usize, sfl: usize, entry: usize): void {
   blockBegin();
   srchAppend(al, ws, sfl, entry);
@@ -41,7 +41,7 @@ export function srch_compact_start(al: usize, ws: usize, sc: usize, dirtyMaxBloc
   return compactStart(al, ws, sc, dirtyMaxBlocks, triggers, arenaAt, arenaBytes);
 }
 
-/** 1: call again; 0: the struct says how far the work is; NEED_BLOCK; errors. */
+/** 1: call again; 0: the struct records the progress; NEED_BLOCK; errors. */
 export function srch_compact_run(): i32 {
   blockBegin();
   return compactRun();

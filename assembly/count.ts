@@ -1,11 +1,10 @@
 /**
- * How often things have happened in this instance.
+ * Event counters of this instance.
  *
- * One f64 per counter in a fixed place, so that counting is a load, an addition and a
- * store, and the host reads all of them as an array. The names are those of
- * `host/core/core_counters.ts`, in the same order; their meanings are upstream's. What
- * is repeated because a block was missing counts once, when it has succeeded, as far as
- * that is cheap to tell. Spec: cli.md 3.4.
+ * One f64 per counter in a fixed place, so that counting is a load, an addition and a store, and
+ * the host reads all of them as an array. The names are those of `host/core/core_counters.ts`, in
+ * the same order; their meanings are upstream's. An operation that is retried after a cache miss
+ * counts once, on success, where that is cheap to detect. Spec: cli.md 3.4.
  */
 export const N_ALLOC_ALLOC_META: i32 = 0;
 export const N_ALLOC_FREE_META: i32 = 1;
@@ -99,7 +98,7 @@ const counts: usize = memory.data(592, 8);
   store<f64>(at, load<f64>(at) + <f64>by);
 }
 
-/** Where the counters are: f64 values in the order of this file. */
+/** Address of the counters: f64 values in the order of this file. */
 export function countersAt(): usize {
   return counts;
 }

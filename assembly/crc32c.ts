@@ -7,30 +7,30 @@
  *   x^(8*5275) = x^(8*4508) + x^(8*2751) + 1                       (mod P)
  *   x^(8*209)  = x^(8*144) + x^(8*54) + x^(8*39) + x^(8*14) + 1    (mod P)
  *
- * So a byte may be replaced by the same byte xored into the positions 767, 2524
- * and 5275 after it (or 65, 155, 170, 195 and 209), and a whole message is folded
- * into its last 5275 bytes and these into their last 209, 64 bytes at a time.
- * The rest goes through tables. The start value is xored into the first four bytes,
- * after which the message is one with start value 0, before which zeros are free.
+ * So a byte may be replaced by the same byte xored into the positions 767, 2524 and 5275 after it
+ * (or 65, 155, 170, 195 and 209), and a whole message is folded into its last 5275 bytes and these
+ * into their last 209, 64 bytes at a time. The rest goes through tables. The start value is xored
+ * into the first four bytes, so the message then has start value 0 and leading zeros do not change
+ * its crc.
  *
- * Scratch. The folds y and u look back before their
- * beginning, into zeros that nobody ever writes; t only takes what is left over:
+ * Scratch layout. The folds y and u read before their start, from zeros that are never written. t
+ * receives only the remainder:
  *
  *  ╒══════════╤═══════════════════════╤══════════╤═══════╤════════════════════════╕
  *  │ 0s  5312 │ y: first fold   65632 │ t   5376 │0s  256│ u: second fold   12416 │
  *  ╘══════════╧═══════════════════════╧══════════╧═══════╧════════════════════════╛
  *
- * It is faster than the native modules for Node that there are. Spec: format.md 3.1.
+ * This is faster than the available native modules for Node. Spec: format.md 3.1.
  */
 import { CRC_TABLES } from './window';
 
 /** Reflected Castagnoli polynomial. */
 // @ts-ignore: decorator
 @inline const POLY: u32 = 0x82f63b78;
-/** Longer input is cut into pieces of this many bytes. */
+/** Longer input is processed in chunks of this many bytes. */
 // @ts-ignore: decorator
 @inline const CHUNK_BYTES: i32 = 65536;
-/** Below this the first fold does not pay. */
+/** Below this length the first fold is not worthwhile. */
 // @ts-ignore: decorator
 @inline const FOLD1_MIN_BYTES: i32 = 12288;
 /** Below this only the tables are used. */
@@ -69,7 +69,7 @@ function tab(k: usize, w: u64, shift: u64): u32 {
   return load<u32>(CRC_TABLES + (k << 10) + ((<usize>(w >> shift) & 255) << 2));
 }
 
-/** The tables alone: 16 bytes a step, whose four lookups that need the crc come last. */
+/** Table-only crc, 16 bytes per step. The four lookups that depend on the crc come last. */
 function crcTables(crc: u32, p: usize, len: i32): u32 {
   const end16 = p + <usize>(len & ~15);
   const end = p + <usize>len;
@@ -135,7 +135,7 @@ function fold1(crc: u32, m: usize, len: i32): i32 {
     v128.store(y, d, 48);
     if (y == Y) store<u32>(Y, load<u32>(Y) ^ crc);
   }
-  // What lies after the cut counts as zero for the bytes that remain.
+  // For the remaining bytes, the fold counts as zero from offset `cut` on.
   let y = Y + <usize>cut;
   memory.fill(y, 0, <usize>left);
   let t = T;
@@ -161,7 +161,7 @@ function fold2(crc: u32, m: usize, len: i32): u32 {
   }
   let y = U + <usize>cut;
   memory.fill(y, 0, <usize>left);
-  // A message that lies at T itself has been read beyond these first bytes by now.
+  // If the message is at T itself, these first bytes have already been consumed.
   let t = T;
   const end16 = T + <usize>(left & ~15);
   const end = T + <usize>left;

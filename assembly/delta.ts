@@ -5,9 +5,9 @@
  *  │ total 8 │ count 8 │   two wrapping signed sums
  *  ╘═════════╧═════════╛
  *
- * Combining is the same wherever two versions of such an item meet: in the item
- * cache, in a log tree, in a merge window and in the file system tree; what is
- * done with the result differs and is the caller's business.
+ * Combining is the same wherever two versions of such an item meet: in the item cache, in a log
+ * tree, in a merge window and in the file system tree. The caller decides what to do with the
+ * result.
  *
  * Spec: forest.md 6.
  */

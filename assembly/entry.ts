@@ -1,9 +1,9 @@
 /**
  * Items that are found by name: directory entries and xattrs.
  *
- * An entry is three items with the same value. Their keys need the hash of the name,
- * which would cross the border as a BigInt; so these calls take the name from the name
- * window and do the hashing, the walk over equal hashes and the comparison here.
+ * An entry is three items with the same value. Their keys need the hash of the name, which would
+ * cross the JS/WASM boundary as a BigInt. These calls take the name from the name window and do the
+ * hashing, the walk over equal hashes and the comparison here.
  *
  *   dirent value:  ╒═════╤══════╤═════╤══════╤═════╤══════╕
  *                  │ino 8│hash 8│pos 8│type 1│pad 7│ name │
@@ -103,14 +103,14 @@ function entryKeys(dirIno: f64, ino: f64, pos: f64, nameLen: i32): u64 {
   return hash;
 }
 
-/** Whether it is known if the dirent key of the name at `pos` exists. */
+/** Whether the cache covers the dirent key of the name at `pos`. */
 export function itemTouchName(lock: usize, dirIno: f64, nameLen: i32, pos: f64): i32 {
   if (badName(nameLen)) return -EINVAL;
   entryKeys(dirIno, 0, pos, nameLen);
   return itemTouchAt(lock, direntKey);
 }
 
-/** First refusal of the three keys, 0 if none. */
+/** Probes the three keys. @returns the first error, or 0 */
 function probeEntry(dirLock: usize, inoLock: usize, present: bool): i32 {
   let err = itemProbeAt(dirLock, direntKey, present);
   if (err == 0) err = itemProbeAt(dirLock, readdirKey, present);
@@ -118,7 +118,7 @@ function probeEntry(dirLock: usize, inoLock: usize, present: bool): i32 {
 }
 
 /**
- * Makes the three items of an entry, all or none; their value is left in the window.
+ * Creates the three items of an entry, all or none. Their value is left in the window.
  * @returns 0, -EEXIST, NOT_COVERED, -EINVAL, -ENOMEM
  */
 export function itemCreateEntry(
@@ -185,7 +185,7 @@ export function itemLookupXattr(lock: usize, ino: f64, nameLen: i32): i32 {
         return toWindow(item);
       }
     }
-    // Behind all parts of this id.
+    // Skip all parts of this id.
     keySet(fromKey, FS_ZONE, <u64>ino, XATTR_TYPE, hash, id, 255);
     keyInc(fromKey);
   }

@@ -6,10 +6,10 @@
  * together, extents never overlap, neighbours are merged, and `total_len` of the
  * root is the sum of the lengths.
  *
- * A change of extents is planned first (reading only), then the paths of all its
- * items are made dirty, then it is applied: whatever is missing shows before
- * anything has changed. Plans of two trees can be applied as one change, which is
- * how an extent moves between allocators without ever being in both or in none.
+ * A change of extents is planned first (reading only), then the paths of all its items are made
+ * dirty, then it is applied. Any cache miss therefore occurs before anything has changed. Plans of
+ * two trees can be applied as one change, which is how an extent moves between allocators without
+ * ever being in both or in neither.
  *
  * Source: alloc.md 1.1, 2; vectors core-vectors.json → alloc.
  */
@@ -144,7 +144,7 @@ export function planRemove(root: usize, start: u64, len: u64): i32 {
   return 0;
 }
 
-/** planRemove of what was found by size: that it is not there by number is damage. */
+/** planRemove for an extent found by size. If it has no item by blkno, the tree is corrupt. */
 export function planTake(root: usize, start: u64, len: u64): i32 {
   const e = planRemove(root, start, len);
   return e == -ENOENT || e == -EINVAL ? corrupt(CORRUPT_EXTENT, start) : e;
@@ -198,7 +198,7 @@ function splitBlocks(): i32 {
 
 const JOINS_SPARE: i32 = 4;
 
-/** Makes the paths to both items of a step dirty, and refuses damage before anything changes. */
+/** Dirties the paths to both items of a step, and detects corruption before anything changes. */
 function prepareStep(al: usize, ws: usize, p: usize): i32 {
   const root = <usize>load<u32>(p) + AR_ROOT;
   const insert = load<u32>(p, 4) == OP_INSERT;
@@ -249,7 +249,7 @@ export function extRemove(al: usize, ws: usize, root: usize, start: u64, len: u6
   return e != 0 ? e : planApply(al, ws);
 }
 
-/** What extAlloc took. */
+/** The extent that extAlloc allocated. */
 export let gotStart: u64 = 0;
 export let gotLen: u64 = 0;
 

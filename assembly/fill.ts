@@ -1,5 +1,5 @@
 /**
- * Filling uncovered ranges of the item cache with what was read.
+ * Filling uncovered ranges of the item cache with items read from the forest.
  *
  * The reader delivers a range's visible items in key order:
  *
@@ -8,16 +8,15 @@
  *       fillBegin(hole)   fillItem ...   fillEnd
  *   fillDone
  *
- * Existing coverage always wins, because it can hold newer local changes: only
- * holes are filled. A page that is being filled is off the list of clean pages, so
- * that making room for the next one cannot evict it; it says it covers the rest of
- * the hole until it is full and gets its real end. So the cache is whole after
- * every step, and a fill that ends early for lack of memory leaves true coverage.
- * The page that covers the key for whose sake all is read stays off that list until
- * fillDone, or else the rest of a large range could push it out again.
+ * Only holes are filled, because cached ranges can hold newer local changes. A page that is being
+ * filled is off the list of clean pages, so allocating the next page cannot evict it. Its range
+ * extends to the end of the hole until it is full and gets its real end. The cache is therefore
+ * consistent after every step, and a fill that runs out of memory leaves correct coverage. The page
+ * that covers the requested key stays off that list until fillDone; otherwise the rest of a large
+ * range could evict it.
  *
- * Pages are filled to seven eighths: the rest is for changes to come. A hole that
- * directly follows a page of the same lock continues in that page.
+ * Pages are filled to seven eighths, which leaves room for later changes. A hole that directly
+ * follows a page of the same lock continues in that page.
  *
  * Spec: item.md 5.
  */
@@ -39,7 +38,7 @@ let wanted: usize = 0;
 const endKey: usize = memory.data(32, 16);
 const nextKey: usize = memory.data(32, 16);
 
-/** Starts a read that is made for the sake of `key` (0: for none in particular). */
+/** Starts a read that was requested for `key` (0: no particular key). */
 export function fillStart(key: usize): void {
   wanted = key;
   kept = 0;
@@ -53,7 +52,7 @@ export function fillDone(): void {
   kept = 0;
 }
 
-/** The page is as it will be: it may be evicted from now on, unless it has the wanted key. */
+/** Finishes a page. It can be evicted from now on, unless it covers the requested key. */
 function close(page: usize): void {
   if (wanted != 0 && keyCmp(page, wanted) <= 0 && keyCmp(wanted, page + PAGE_END) <= 0) {
     kept = page;
@@ -91,7 +90,7 @@ function begin(start: usize): bool {
   return true;
 }
 
-/** The next item, behind all before. @returns false without memory; the fill has ended then */
+/** Appends the next item in key order. @returns false when out of memory, which ends the fill */
 export function fillItem(key: usize, seq: u64, val: usize, valLen: i32): bool {
   const cap = (valLen + 7) & ~7;
   let item = pageAppend(current, key, cap, LEAVE_BYTES);
@@ -107,7 +106,7 @@ export function fillItem(key: usize, seq: u64, val: usize, valLen: i32): bool {
   return true;
 }
 
-/** The current page, which has items or starts before the key, ends just before it. */
+/** Ends the current page just before the key. The page has items or starts before the key. */
 function closeBefore(key: usize): void {
   keyCopy(current + PAGE_END, key);
   keyDec(current + PAGE_END);

@@ -1,21 +1,20 @@
 /**
  * The forest: one merged tree and many log trees, read as if they were one.
  *
- * A read collects, for one key, the leaf that covers it in the merged tree and in every
- * log tree whose bloom block has the lock's bits; each leaf tightens the range in which
- * all of them are known. Then the leaves are merged in key order, straight from the
- * blocks: the greatest seq wins, the first tree at equal seqs, and a winning tombstone
- * hides the key.
+ * A read collects, for one key, the leaf that covers it in the merged tree and in every log tree
+ * whose bloom block has the lock's bits; each leaf narrows the range that all of them cover. Then
+ * the leaves are merged in key order, straight from the blocks: the greatest seq wins, the first
+ * tree at equal seqs, and a winning tombstone hides the key.
  *
  *    fs_root     ...├──── leaf ────────────────┤...
  *    log tree 1  ...├───────────────── leaf ───────┤...
  *    log tree 2         ├──── leaf ──┤...
  *    result              ╞═══════════╡   items and absence are known here
  *
- * Nothing is kept between calls. A call that misses blocks has asked for all that it
- * knew of, one level of every tree at a time, and is repeated from its beginning when
- * they are there; the blocks that it found are not evicted while it runs. What was asked
- * for must be brought in even if the call also met a stale block: NEED_BLOCK goes first.
+ * No state is kept between calls. On cache misses a call requests all the blocks it knows it needs,
+ * one level of every tree at a time, and is retried from the start once they are loaded. The blocks
+ * that it found are not evicted while it runs. Requested blocks must be read even if the call also
+ * hit a stale block, so NEED_BLOCK takes precedence over ESTALE.
  *
  * Spec: forest.md 2 and 3, item.md 5 and Part 2.
  */
@@ -81,11 +80,11 @@ import { KEY_B, KEY_FOUND } from './window';
 
 const trees: usize = memory.data(24576, 16);
 let nrTrees: i32 = 0;
-/** Bloom blocks that let the search through, or spared it. */
+/** Bloom filter hits (the tree is searched) and misses (the tree is skipped). */
 let bloomPass: i32 = 0;
 let bloomFail: i32 = 0;
 
-/** The range in which all trees are known. */
+/** The key range that the collected leaves of all trees cover. */
 export const known: usize = memory.data(32, 16);
 export const knownEnd: usize = memory.data(32, 16);
 const leafStart: usize = memory.data(32, 16);
@@ -98,7 +97,7 @@ const pos: usize = memory.data(32, 16);
 
 // ---- collecting leaves -----------------------------------------------------------
 
-/** Why a step found nothing: 0 to go on (absent, or asked for), else the error. */
+/** Result of a step that found nothing: 0 to continue (absent, or read queued), else the error. */
 // @ts-ignore: decorator
 @inline
 function missed(): i32 {
@@ -142,7 +141,7 @@ let bloomErr: i32 = 0;
  */
 function addLog(lt: usize, bloomKey: usize, key: usize, mergeSeq: u64): i32 {
   if (load<u64>(lt, LT_BLOOM_REF) == 0) return 0;
-  // No items although there are bits: they were created and deleted in one transaction.
+  // Bloom bits but no items: the items were created and deleted in one transaction.
   if (load<u8>(lt + LT_ITEM_ROOT, ROOT_HEIGHT) == 0) return 0;
   if (bloomKey != 0 && !mayHave(lt, bloomKey)) return bloomErr;
   const input = (load<u64>(lt, LT_FLAGS) & LT_FINALIZED) != 0 &&
@@ -150,7 +149,7 @@ function addLog(lt: usize, bloomKey: usize, key: usize, mergeSeq: u64): i32 {
   return addTree(lt + LT_ITEM_ROOT, key, input ? SRC_INPUT : SRC_LOG);
 }
 
-/** Visits every item of logs_root in the leaf of `logsKey`, then moves `logsKey` behind it. */
+/** Calls addLog for every log tree in logs_root. */
 function addLogs(logsRoot: usize, bloomKey: usize, key: usize, mergeSeq: u64): i32 {
   if (load<u8>(logsRoot, ROOT_HEIGHT) == 0) return 0;
   keyZeros(logsKey);
@@ -171,8 +170,8 @@ function addLogs(logsRoot: usize, bloomKey: usize, key: usize, mergeSeq: u64): i
 }
 
 /**
- * Collects the leaves for the key; `known` .. `knownEnd` come in as the wanted range and
- * leave as the range in which everything is known.
+ * Collects the leaves for the key. On entry `known` .. `knownEnd` is the requested range; on return
+ * it is the range that all leaves cover.
  */
 export function collect(
   fsRoot: usize, logsRoot: usize, bloomKey: usize, key: usize, mergeSeq: u64,
@@ -218,7 +217,7 @@ export function least(): usize {
 @inline
 export function itemOf(t: usize): usize { return <usize>load<u32>(t, T_ITEM); }
 
-/** Moves every tree that is at the key behind it. */
+/** Advances every tree that is at the key to its next item. */
 export function pass(key: usize): void {
   for (let t = trees, end = trees + <usize>nrTrees * T_BYTES; t < end; t += T_BYTES) {
     const item = <usize>load<u32>(t, T_ITEM);
@@ -248,8 +247,8 @@ function fillHole(lock: usize): bool {
 }
 
 /**
- * Reads the key's range into the item cache, clipped to the lock's range; coverage that is
- * there already stays as it is.
+ * Reads the key's range into the item cache, clipped to the lock's range; ranges that are already
+ * cached are unchanged.
  * @returns 0 (the key is covered now), NEED_BLOCK, -ESTALE (read newer roots and start
  *          over: a block was replaced, or a transaction was written since `barrier` was
  *          sampled), -EIO, -ENOMEM (all pages are dirty), -EINVAL (the lock may not read)
@@ -284,7 +283,7 @@ export function forestRead(
 
 // ---- reading without locks (weakly consistent) ---------------------------------------
 
-/** Adds up what all trees have for the key; the total goes to `out`. 1, 0 (absent) or -EIO */
+/** Sums the key's deltas from all trees into `out`. @returns 1, 0 (absent) or -EIO */
 export function resolveTotal(key: usize, out: usize): i32 {
   totlBegin();
   for (let t = trees, end = trees + <usize>nrTrees * T_BYTES; t < end; t += T_BYTES) {
@@ -298,11 +297,11 @@ export function resolveTotal(key: usize, out: usize): i32 {
 }
 
 /**
- * Reads the items of [key, register B] as far as the leaves of the key are known, without
- * a lock: totals are resolved, of other items the winning version counts. They are put at
- * `out`, each {key 32, val_len u32, pad u32, value rounded up to 8}. Register B becomes
- * the last key that the answer covers. `bloomKey` is the start of the lock that protects
- * the range, `mergeSeq` the seq of the merge status of the same super (0: no merge).
+ * Reads the items of [key, register B] without a lock, as far as the key's leaves reach. Totals are
+ * resolved; for other items the winning version is returned. They are put at `out`, each {key 32,
+ * val_len u32, pad u32, value rounded up to 8}. Register B becomes the last key that the result
+ * covers. `bloomKey` is the start of the lock that protects the range, `mergeSeq` the seq of the
+ * merge status of the same super (0: no merge).
  * @returns number of items, NEED_BLOCK, -ESTALE, -EIO
  */
 export function forestReadWeak(
@@ -324,7 +323,7 @@ export function forestReadWeak(
     const len = valLen(item);
     const next = out + 40 + <usize>((len + 7) & ~7);
     if (next > end) {
-      // No room: the answer ends behind the item before.
+      // Out of room: the result ends at the previous item.
       if (!passed) return -EINVAL;
       keyCopy(KEY_B, bestKey);
       return count;
@@ -395,8 +394,8 @@ export function forestNextHint(fsRoot: usize, logsRoot: usize, key: usize): i32 
 // ---- writing ---------------------------------------------------------------------------
 
 /**
- * Log trees that were begun so far. Not their nr: a mount that comes back late, when its last
- * tree is merged and gone, is given the same nr again.
+ * Counts the log trees started so far. A tree's nr cannot identify it: a mount that reconnects
+ * after its last tree was merged and deleted gets the same nr again.
  */
 let treesBegun: u64 = 0;
 
@@ -436,7 +435,7 @@ export function forestWrite(lt: usize, alloc: usize, wset: usize, maxItems: i32)
   return write(lt, alloc, wset, maxItems, false);
 }
 
-/** As forestWrite, but before the commit: more changes may follow. Leaves increments out. */
+/** Like forestWrite, but before the commit: more changes may follow. Skips delta items. */
 export function forestWriteEarly(lt: usize, alloc: usize, wset: usize, maxItems: i32): i32 {
   return write(lt, alloc, wset, maxItems, true);
 }

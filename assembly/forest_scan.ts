@@ -1,10 +1,9 @@
 /**
- * Reading many committed items without locks, as the records that callers of ioctls get.
+ * Bulk reads of committed items without locks, returned as ioctl records.
  *
- * The forest is merged leaf by leaf as in `forestReadWeak`, but what comes out are finished
- * records, so that nothing is left to decode for a reader of a million. A scan keeps its
- * place in memory of its own: it can stop for blocks after any leaf and go on, and others may
- * scan meanwhile.
+ * The forest is merged leaf by leaf as in `forestReadWeak`, but the output is finished records, so
+ * a caller that reads millions has nothing to decode. Each scan keeps its position in its own
+ * struct. It can pause for block reads after any leaf, and other scans can run meanwhile.
  *
  *  ╒═════════╤════════╤═════════╤═════════╤═══════════╤═══════════╤═══════╤══════╤═══════╕
  *  │ from 32 │last 32 │ bloom 32│ fsRoot24│ logsRoot24│ mergeSeq 8│ out 4 │max 4 │ nr 4  │
@@ -18,7 +17,7 @@
  *                                                        inode once, whatever its xattrs' ids
  *   TOTAL   name 24, total 8, count 8                    totals, added up
  *
- * Without a bloom key (zeros) every log tree is looked at: the locks of the inode indexes
+ * Without a bloom key (zeros) every log tree is searched, because the locks of the inode indexes
  * begin at many keys. Spec: ioctl.md 3, forest.md 2 and 6.2, xattr.md 2.
  */
 import { blockBegin } from './block';
@@ -125,8 +124,8 @@ function emit(s: usize): i32 {
 }
 
 /**
- * Fills the room at `out`, or finds all there are. @returns 0, NEED_BLOCK, -ESTALE, -EIO; what
- * was stored before an error counts
+ * Stores records at `out` until the buffer is full or the range ends.
+ * @returns 0, NEED_BLOCK, -ESTALE, -EIO; records stored before an error are valid
  */
 export function forestScan(s: usize): i32 {
   while (load<u32>(s, S_DONE) == 0) {

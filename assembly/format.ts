@@ -18,7 +18,7 @@ export const ERANGE: i32 = 34;
 export const EINPROGRESS: i32 = 115;
 export const ESTALE: i32 = 116;
 
-/** A block is not resident: the need list says which; call again when it is. */
+/** A block is not cached. The need list identifies it; retry after reading it. */
 export const NEED_BLOCK: i32 = -1000;
 
 export const BLOCK_BYTES: i32 = 65536;
@@ -122,7 +122,7 @@ export const SB_TAIL: usize = 80;
 export const SB_NR: usize = 104;
 export const SB_BYTES: usize = 108;
 export const SB_ENTRIES: usize = 112;
-/** No entry starts behind this byte of the entries. */
+/** No entry starts past this offset in the entries. */
 export const SRCH_SAFE_BYTES: i32 = 65398;
-/** An encoded entry at most. */
+/** Maximum size of an encoded entry. */
 export const SRCH_ENTRY_MAX_BYTES: i32 = 26;

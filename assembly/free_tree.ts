@@ -1,12 +1,12 @@
 /**
- * Freeing all blocks of a tree that nothing refers to any more.
+ * Freeing all blocks of an unreferenced tree.
  *
- * No block is modified and no leaf is read. A persistent key says how far it got:
- * zeros at the start, ones when the tree is gone. Leaves are freed from the
- * level-1 block that references them; with the last leaf of a level-1 block go the
- * block itself and every parent of which it was the last descendant. Upstream
- * forgets the level-1 blocks; the key means the same, so a job half done by one can
- * be finished by the other. Source: btree.md 8, vectors → free_blocks, quirks.
+ * No block is modified and no leaf is read. A persistent key records the progress: zeros at the
+ * start, ones when the tree is gone. Leaves are freed from the level-1 block that references them;
+ * the last leaf of a level-1 block is freed together with that block and every parent whose last
+ * descendant it is. Upstream leaks the level-1 blocks. The key has the same meaning, so either
+ * implementation can finish a job that the other started. Source: btree.md 8, vectors →
+ * free_blocks, quirks.
  */
 import { allocFreedRoom, allocPrepare, freeMeta } from './alloc_meta';
 import { blockErr, blockRead, corrupt, CORRUPT_BTREE_LEVEL, CORRUPT_HEIGHT, CORRUPT_NO_CHILD }
@@ -39,7 +39,7 @@ export function freeTree(al: usize, root: usize, key: usize, budget: i32): i32 {
     keyOnes(key);
     return 0;
   }
-  // a block is only missing while there is budget left, so a repetition may take the rest
+  // A cache miss occurs only while budget remains, so a retry can use the rest.
   while (!keyIsOnes(key) && freedNr < budget) {
     const b = descendTo1(root, <i32>height, key);
     if (b == 0) return blockErr;
@@ -57,7 +57,7 @@ function freeOne(al: usize, blkno: u64): i32 {
   return e;
 }
 
-/** The level-1 block of `key`; notes where to go on after it and which parents it completes. */
+/** The level-1 block of `key`. Records the key to resume at and the parents that it completes. */
 function descendTo1(root: usize, height: i32, key: usize): usize {
   keyOnes(resume);
   nrParents = 0;
@@ -96,11 +96,11 @@ function freeLeaves(al: usize, b: usize, key: usize, budget: i32): i32 {
   while (item != 0) {
     const next = avlNext(avl, item);
     const follow = next == 0 ? 1 + nrParents : 0;
-    // a budget smaller than one last step still makes progress
+    // The first step always runs, so that even a very small budget makes progress.
     if (freedNr != 0 && freedNr + 1 + follow > budget) return FULL;
     let e = allocPrepare(al);
     if (e != 0) return e;
-    // the step is not begun unless all of it can be recorded
+    // Start the step only if the freed list has room for all of its blocks.
     if (allocFreedRoom(al) < <u32>(1 + follow)) return freedNr != 0 ? FULL : -ENOSPC;
     e = freeOne(al, load<u64>(itemVal(b, item)));
     if (e != 0) return e;

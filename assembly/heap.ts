@@ -2,19 +2,18 @@
  * Memory for everything that is not a block slot: a buddy allocator over one
  * fixed region.
  *
- * Sizes are powers of two from 64 bytes to 16 MiB. A block of size 2^k starts at
- * a multiple of 2^k (at most of 64 KiB) and has one buddy; when both are free they
- * become one, so the heap cannot wear out by fragmentation between sizes. One byte
- * per 64-byte unit says what begins there:
+ * Sizes are powers of two from 64 bytes to 16 MiB. A block of size 2^k starts at a multiple of 2^k
+ * (at most of 64 KiB) and has one buddy; when both are free they coalesce, so fragmentation between
+ * sizes does not accumulate. One byte per 64-byte unit records what begins there:
  *
  *  ╒══════════════════════════════════════════════════╤══════════════════════╕
  *  │ arena: blocks, free ones hold {next u32,prev u32}│ state, a byte a unit │
  *  ╘══════════════════════════════════════════════════╧══════════════════════╛
  *   state: 0 inside of a block, FREE | k, USED | k at the head of one
  *
- * Callers remember lengths; freeing with a length of another class, freeing twice
- * and freeing what was never allocated trap. Memory is NOT zeroed on allocation:
- * it has whatever was there. There is no garbage collector anywhere in the core.
+ * Callers remember lengths; freeing with a length of another class, freeing twice and freeing what
+ * was never allocated trap. Memory is NOT zeroed on allocation. There is no garbage collector
+ * anywhere in the core.
  */
 import { broken, C_HEAP_DOUBLE_FREE, C_HEAP_RANGE } from './check';
 
@@ -52,7 +51,7 @@ export function heapInit(base: usize, end: usize): void {
   state = arena + (units << MIN_SHIFT);
   arenaBytes = units << MIN_SHIFT;
   memory.fill(state, 0, units);
-  // The greatest aligned blocks that fit, from the front.
+  // Split the region into the largest aligned blocks that fit, from the front.
   let at: usize = 0;
   while (at < arenaBytes) {
     let k = at == 0 ? MAX_SHIFT : min(<i32>ctz(at), MAX_SHIFT);
@@ -122,7 +121,7 @@ export function heapAlloc(len: i32): usize {
   return ptr;
 }
 
-/** Gives back what heapAlloc returned for the same length. */
+/** Frees memory that heapAlloc returned for the same length. */
 export function heapFree(ptr: usize, len: i32): void {
   let k = shiftOf(len);
   if (ptr < arena || ptr - arena >= arenaBytes) broken(C_HEAP_RANGE);

@@ -1,5 +1,5 @@
 /**
- * The one entry of the core: what the host and the tests may call.
+ * The core's only entry point: the functions exported to the host and the tests.
  */
 export {
   keyCmp, keyEq, keyCopy, keyZeros, keyOnes, keyInc, keyDec, keyIsZeros, keyIsOnes, keySet,

@@ -1,20 +1,18 @@
 /**
  * The coherent item cache: operations on one item.
  *
- * The key is in register A, values pass through the value window, and every call
- * names the lock that covers the key. A call answers with the value's length (or 0),
- * a negative errno, or NOT_COVERED when the cache does not know the key's range; the
- * key it stumbled on is then in KEY_MISSING. Under a WRITE_ONLY lock nothing is read:
- * the range is covered by an empty page and only the forced operations are allowed.
+ * The key is in register A, values pass through the value window, and every call names the lock
+ * that covers the key. A call returns the value's length (or 0), a negative errno, or NOT_COVERED
+ * when the key's range is not cached; the uncovered key is then in KEY_MISSING. Under a WRITE_ONLY
+ * lock nothing is read: the range is covered by an empty page and only the forced operations are
+ * allowed.
  *
- * An item's seq is the greatest of the open transaction's, the lock's write_seq and
- * that of the lock of the data on whose behalf it changes (`primary`): merging relies
- * on it. A deleted item becomes a tombstone if any version of it may be in a tree and
- * vanishes otherwise.
+ * An item's seq is the greatest of the open transaction's, the lock's write_seq and that of the
+ * lock of the data on whose behalf it changes (`primary`): merging relies on it. A deleted item
+ * becomes a tombstone if any version of it may be in a tree and is removed otherwise.
  *
- * A change checks everything before it changes anything, and evicts nothing. Its
- * memory has to be set aside before with `itemReserve`; without it a change may be
- * refused with ENOMEM, having changed nothing.
+ * A change checks everything before it changes anything, and evicts nothing. Its memory has to be
+ * reserved with `itemReserve`; without it a change may fail with ENOMEM, having changed nothing.
  *
  * Spec: item.md 2, 3, 4.
  */
@@ -57,7 +55,7 @@ import { KEY_A, KEY_B, KEY_FOUND, KEY_MISSING, VAL_WINDOW } from './window';
 let transSeq: u64 = 0;
 const posKey: usize = memory.data(32, 16);
 
-/** What `find` found: the page that covers the key, the item with it (0: none), its place. */
+/** Result of `find`: the page that covers the key, the item (0: none), and its index. */
 let page: usize = 0;
 let item: usize = 0;
 let place: i32 = 0;
@@ -80,9 +78,9 @@ export function itemTransSeq(): u64 {
 }
 
 /**
- * Sets memory aside for `items` changes; to be called before an operation's change part.
- * When it answers false the host shrinks the cache (which spares what the operation has
- * looked at) or commits, and tries again.
+ * Reserves memory for `items` changes. Call it before an operation's modify phase. If it returns
+ * false, the host shrinks the cache (which keeps the pages that the operation has read) or commits,
+ * and retries.
  */
 export function itemReserve(items: i32): bool {
   // One change can take a page to cover the key and one to split.
@@ -142,8 +140,8 @@ function seqFor(lock: usize, primary: usize): u64 {
 }
 
 /**
- * Stores seq, marks and value for the key in the page found by `find`, whether or not
- * there is an item. @returns 0, or -ENOMEM with nothing changed
+ * Stores seq, flags and value for the key in the page found by `find`, whether or not there is an
+ * item. @returns 0, or -ENOMEM with nothing changed
  */
 function put(key: usize, seq: u64, flags: u8, val: usize, valLen: i32): i32 {
   if (item == 0 || itemCap(item) < valLen) {
@@ -151,11 +149,11 @@ function put(key: usize, seq: u64, flags: u8, val: usize, valLen: i32): i32 {
     if (!pageHasRoom(page, cap)) {
       const roomy = pageMakeRoom(page, key, cap);
       if (roomy == 0) return -ENOMEM;
-      // Places are void after making room.
+      // Making room invalidates item indexes.
       page = roomy;
       place = pageSearch(page, key);
     }
-    // Whatever was there is replaced by a greater record.
+    // Replace the existing item with a larger record.
     if (item != 0) pageRemove(page, place);
     item = pageInsert(page, place, key, cap);
   }
@@ -167,7 +165,7 @@ function put(key: usize, seq: u64, flags: u8, val: usize, valLen: i32): i32 {
 }
 
 /** Removes `item`, which is in no tree. */
-function vanish(): void {
+function removeFound(): void {
   pageRemove(page, place);
   pageAccount(page);
 }
@@ -178,7 +176,7 @@ function changed(lock: usize): void {
   lockSetDirtySeq(lock, transSeq);
 }
 
-/** Common refusals of a change: no transaction, wrong lock, wrong primary, too long a value. */
+/** Whether a change is invalid: no transaction, wrong lock or primary, or value too long. */
 function refused(lock: usize, primary: usize, key: usize, need: i32, valLen: i32): bool {
   if (transSeq == 0 || <u32>valLen > <u32>VAL_MAX_BYTES) return true;
   if (primary != 0) {
@@ -199,7 +197,7 @@ export function itemLookupAt(lock: usize, key: usize): i32 {
   return visible() ? toWindow(item) : -ENOENT;
 }
 
-/** Whether absence or presence of the key is known. @returns 0, NOT_COVERED, -EINVAL */
+/** Whether the cache covers the key. @returns 0, NOT_COVERED, -EINVAL */
 export function itemTouchAt(lock: usize, key: usize): i32 {
   if (!allowed(lock, key, TO_READ)) return -EINVAL;
   return pageFind(key) != 0 ? 0 : missing(key);
@@ -261,7 +259,7 @@ export function itemCreateAt(lock: usize, key: usize, val: usize, valLen: i32): 
   if (missed != 0) return missed;
   if (visible()) return -EEXIST;
   count(N_ITEM_CREATE);
-  // A tombstone stays what it hides: persistent.
+  // An item that replaces a tombstone inherits its persistent flag.
   const inherited: u8 = item != 0 ? itemFlags(item) & F_PERSISTENT : 0;
   const err = put(key, seqFor(lock, 0), inherited, val, valLen);
   if (err == 0) changed(lock);
@@ -280,7 +278,7 @@ export function itemUpdateAt(lock: usize, key: usize, val: usize, valLen: i32): 
   return err;
 }
 
-/** Dates and dirties an item without changing its value. @returns as itemUpdateAt */
+/** Dirties an item and updates its seq, without changing its value. @returns as itemUpdateAt */
 export function itemDirtyAt(lock: usize, key: usize): i32 {
   if (refused(lock, 0, key, TO_WRITE, 0)) return -EINVAL;
   const missed = find(key);
@@ -303,7 +301,7 @@ export function itemDeleteAt(lock: usize, key: usize): i32 {
   count(N_ITEM_DELETE);
   changed(lock);
   if ((itemFlags(item) & F_PERSISTENT) == 0) {
-    vanish();
+    removeFound();
     return 0;
   }
   return put(key, seqFor(lock, 0), F_PERSISTENT | F_DELETION, 0, 0);
@@ -321,7 +319,7 @@ export function itemCreateForceAt(
   return err;
 }
 
-/** Leaves a tombstone whatever was there. @returns 0, -EINVAL, -ENOMEM */
+/** Leaves a tombstone whether or not the item exists. @returns 0, -EINVAL, -ENOMEM */
 export function itemDeleteForceAt(lock: usize, primary: usize, key: usize): i32 {
   if (refused(lock, primary, key, TO_FORCE, 0)) return -EINVAL;
   let err = findForced(lock, key);
@@ -332,8 +330,8 @@ export function itemDeleteForceAt(lock: usize, primary: usize, key: usize): i32 
 }
 
 /**
- * Adds an increment. Increments that add up to nothing leave no item.
- * @returns 0, -EIO (the item there is no increment, or a wrong length), -EINVAL, -ENOMEM
+ * Adds a delta. Deltas that sum to zero leave no item.
+ * @returns 0, -EIO (the existing item is not a delta, or a wrong length), -EINVAL, -ENOMEM
  */
 export function itemDeltaAt(
   lock: usize, primary: usize, key: usize, val: usize, valLen: i32,
@@ -349,7 +347,7 @@ export function itemDeltaAt(
     return err;
   }
   if ((itemFlags(item) & F_DELTA) == 0) return -EIO;
-  // What is in the log tree already may not be added to: it would count twice.
+  // A delta that is already in the log tree must not be added to: it would count twice.
   check((itemFlags(item) & F_WRITTEN) == 0, C_ITEM_COUNT);
   const how = deltaCombine(load<u8>(key, 25), itemVal(item), itemValLen(item), val, valLen);
   if (how == DELTA_EIO || how == DELTA_NOT) return -EIO;
@@ -359,12 +357,12 @@ export function itemDeltaAt(
     itemSetDirty(page, item, F_DELTA);
     pageAccount(page);
   } else {
-    vanish();
+    removeFound();
   }
   return 0;
 }
 
-// ---- the calls of the host: key in register A or as six numbers -------------------
+// ---- exports to the host: key in register A or as six numbers ---------------------
 
 /** Puts a key into register A: 64-bit fields as exact numbers, 2^64 and more is all ones. */
 // @ts-ignore: decorator

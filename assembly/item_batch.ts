@@ -1,9 +1,9 @@
 /**
- * Questions that take many items of the coherent cache, answered in one call.
+ * Batched queries that read many items of the coherent cache in one call.
  *
- * Answers are in the list window, as the records that callers of ioctls get; they are good
- * until the next call. Keys come in the registers. A call that meets a range that is not in
- * the cache returns NOT_COVERED and is made again. Spec: ioctl.md 3 (16, 17).
+ * Results are ioctl records in the list window, valid until the next call. Keys are passed in the
+ * key registers. A call that reaches an uncached range returns NOT_COVERED and is retried. Spec:
+ * ioctl.md 3 (16, 17).
  */
 import { ENOENT, ERANGE } from './format';
 import { itemNextAt, nextErr } from './item';
@@ -14,7 +14,7 @@ import { KEY_A, KEY_B, VAL_WINDOW } from './window';
 
 // @ts-ignore: decorator
 @inline const FS_ZONE: u8 = 16;
-/** The inode that a dirent leads to, its position and its type; the name is behind. */
+/** Offsets in a dirent value: its inode number, position and type, followed by the name. */
 // @ts-ignore: decorator
 @inline const DE_POS: usize = 16;
 // @ts-ignore: decorator
@@ -57,7 +57,7 @@ export function itemInos(lock: usize): i32 {
   return nr;
 }
 
-/** What readdir(3) calls a stored type: FIFO, CHR, DIR, BLK, REG, LNK, SOCK, WHT. */
+/** Converts a stored type to readdir(3)'s d_type: FIFO, CHR, DIR, BLK, REG, LNK, SOCK, WHT. */
 // @ts-ignore: decorator
 @inline
 function readdirType(stored: u8): u8 {
@@ -82,10 +82,10 @@ function putRef(item: usize, out: usize, room: i32): i32 {
 }
 
 /**
- * Records of the links in [register A, register B], at most `room` bytes of them; the last link
- * there is gets the flag LAST. Register A becomes the key of the first that is not among them.
- * @returns their bytes, with their number in the value window and behind it whether they are
- *          the last; -ERANGE when the first does not fit, NOT_COVERED, or an error
+ * Records of the links in [register A, register B], at most `room` bytes of them; the range's last
+ * link gets the flag LAST. Register A becomes the key of the first link that was not returned.
+ * @returns their size in bytes (the value window holds their count, then an end-of-range flag);
+ *          -ERANGE when the first does not fit, NOT_COVERED, or an error
  */
 export function itemRefs(lock: usize, room: i32): i32 {
   room = min(room, LIST_WINDOW_BYTES);

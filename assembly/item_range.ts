@@ -1,5 +1,5 @@
 /**
- * The item cache by ranges: giving up coverage, asking for it, bounding memory.
+ * Range operations on the item cache: invalidation, coverage queries and shrinking.
  *
  * Spec: item.md 8 and 9.
  */
@@ -24,7 +24,7 @@ import { KEY_A, KEY_B } from './window';
 
 const edge: usize = memory.data(32, 16);
 
-/** Takes out of the page all items in [start, end]; none of them may be dirty. */
+/** Removes the page's items in [start, end]. None of them may be dirty. */
 function removeItems(page: usize, start: usize, end: usize): void {
   const from = pageSearch(page, start);
   while (from < pageNr(page)) {
@@ -36,8 +36,8 @@ function removeItems(page: usize, start: usize, end: usize): void {
 }
 
 /**
- * Cuts a page so that it ends before `start` and a new one begins after `end`. Without
- * memory for the new one, the part that may be forgotten is.
+ * Splits a page so that it ends before `start` and a new page begins after `end`. If there is no
+ * memory for the new page, a side without dirty items is dropped.
  */
 function bisect(page: usize, start: usize, end: usize): void {
   keyCopy(edge, end);
@@ -73,7 +73,7 @@ function dirtyBefore(page: usize, key: usize): bool {
   return false;
 }
 
-/** The page ends just before `start` from now on. */
+/** Trims the page to end just before `start`. */
 function trimTail(page: usize, start: usize): void {
   removeItems(page, start, page + PAGE_END);
   keyCopy(page + PAGE_END, start);
@@ -81,7 +81,7 @@ function trimTail(page: usize, start: usize): void {
   pageAccount(page);
 }
 
-/** The page begins at `start` from now on. Its place among the pages stays the same. */
+/** Trims the page to begin at `start`. Its position in the page array does not change. */
 function trimHead(page: usize, start: usize): void {
   keyCopy(edge, start);
   keyDec(edge);
@@ -128,7 +128,7 @@ export function itemInvalidate(): void {
   }
 }
 
-/** What the cache has of [register A, register B]: bit 0 coverage, bit 1 dirty items. */
+/** Cache state of [register A, register B]: bit 0 if any is cached, bit 1 if any item is dirty. */
 export function itemRangeCached(): i32 {
   let found = 0;
   for (let i = max(pageBefore(KEY_A), 0); i < pageCount(); i++) {
@@ -148,8 +148,8 @@ export function itemRangeCached(): i32 {
 }
 
 /**
- * Evicts about `bytes` of clean pages, oldest first, but none of those that an operation
- * in progress may have looked at. @returns bytes evicted
+ * Evicts about `bytes` of clean pages, oldest first, but none of those that an operation in
+ * progress may have read. @returns bytes evicted
  */
 export function itemShrink(bytes: f64): f64 {
   let freed: f64 = 0;

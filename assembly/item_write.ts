@@ -1,14 +1,13 @@
 /**
  * Writing the dirty items of a transaction and cleaning them afterwards.
  *
- * A commit writes every dirty item once: an item that is in the log tree is marked
- * WRITTEN, so that a repetition after a missing block or a failed commit continues
- * with the rest and never adds an increment twice. Only the acknowledged commit
- * (`itemWriteDone`) cleans; it also bumps the barrier, so that a read that sampled
- * its roots before may not install what it found.
+ * A commit writes every dirty item once: an item that is in the log tree is marked WRITTEN, so that
+ * a retry after a cache miss or a failed commit continues with the rest and never adds a delta
+ * twice. Only the acknowledged commit (`itemWriteDone`) cleans; it also bumps the barrier, so that
+ * a read that sampled its roots earlier cannot add its items to the cache.
  *
- * Most items can be written before the commit, while changes go on: one that is changed again
- * loses its mark, and is written again. Increments cannot, they would be added twice.
+ * Most items can be written before the commit, while changes continue: an item that changes again
+ * loses its WRITTEN flag and is rewritten. Deltas cannot, because they would be added twice.
  *
  * Spec: item.md 6 and 7, trans.md 5.
  */
@@ -54,10 +53,10 @@ export function itemMaxDirtySeq(): f64 {
 }
 
 /**
- * Puts dirty items that are not there yet into the log tree at `root`, in key order, at
- * most `maxItems` of them; with `early` no increments.
- * @returns 0 when all are there, MORE, NEED_BLOCK, or the tree's error; all but 0 continue
- *          with the next call
+ * Writes at most `maxItems` dirty, unwritten items to the log tree at `root`, in key order. With
+ * `early`, deltas are skipped.
+ * @returns 0 when all are written; otherwise MORE, NEED_BLOCK or the tree's error, and the next
+ *          call resumes
  */
 export function itemWriteDirty(
   alloc: usize, wset: usize, root: usize, maxItems: i32, early: bool,
@@ -85,7 +84,7 @@ export function itemWriteDirty(
   return 0;
 }
 
-/** The commit is acknowledged: dirty items become clean, tombstones and increments go. */
+/** After the commit is acknowledged: cleans dirty items, and removes tombstones and deltas. */
 export function itemWriteDone(): void {
   barrier++;
   maxWritten = 0;

@@ -1,8 +1,8 @@
 /**
- * Where things are in the core's memory.
+ * The memory map of the core.
  *
  *   0        guard: never used, so that a null address is a fault in tests
- *   4096     windows: fixed places through which keys, values and lists cross
+ *   4096     windows: fixed buffers for passing keys, values and lists to and from the host
  *   131072   static data (asconfig memoryBase)
  *   heap     small records (heap.ts), from the end of static data
  *   tables   block entries and hash buckets

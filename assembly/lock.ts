@@ -1,5 +1,5 @@
 /**
- * Lock records: what the item cache has to know of a granted cluster lock.
+ * Lock records: the item cache's state for each granted cluster lock.
  *
  *   0              32             64     68     72          80         88
  *  ╒═══════════════╤══════════════╤══════╤══════╤═══════════╤══════════╤════════════╕
@@ -8,14 +8,13 @@
  *  │prev 4│ next 4 │ 96..103
  *  ╘══════╧════════╛
  *
- * The key range is inclusive and fixed for life; mode and write_seq change with
- * every grant. `bloom_in` says which of the mount's log trees has the lock's bits
- * in its bloom block, as forest.ts counts them (0: none). `dirty_seq` is the transaction
- * that last changed an item under the lock: giving the lock up needs a commit only if that
- * is the open one.
+ * The key range is inclusive and never changes; mode and write_seq change with every grant.
+ * `bloom_in` identifies the log tree of this mount that has the lock's bits in its bloom block, as
+ * forest.ts counts them (0: none). `dirty_seq` is the transaction that last changed an item under
+ * the lock: releasing the lock requires a commit only if that transaction is still open.
  *
- * Records are in one list, because a commit visits all that changed something.
- * The host names a record by its address; a foreign address traps.
+ * All records are in one list, because a commit visits every lock with changes. The host refers to
+ * a record by its address; an invalid address traps.
  *
  * Spec: item.md 2 and 8, forest.md 3.
  */
@@ -56,7 +55,7 @@ import { KEY_A, KEY_B } from './window';
 
 let head: usize = 0;
 
-/** Forgets all records (their memory went with the heap). */
+/** Forgets all records. Resetting the heap has already freed their memory. */
 export function lockInit(): void {
   head = 0;
 }
@@ -80,7 +79,7 @@ export function lockAlloc(): usize {
   return lock;
 }
 
-/** Gives a record back. The items of its range must have been invalidated. */
+/** Frees a record. The items of its range must have been invalidated. */
 export function lockFree(lock: usize): void {
   lockCheck(lock);
   const prev = <usize>load<u32>(lock, PREV), next = <usize>load<u32>(lock, NEXT);

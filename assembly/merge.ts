@@ -1,16 +1,14 @@
 /**
  * Merging log trees into a subtree of the file system tree.
  *
- * A job reads its inputs window by window: from the start of the window it takes
- * leaf after leaf of each input, one at a time, into an ordered array of item
- * records in an arena, combining versions of a key as it goes, and lowers the end
- * of the window whenever more than the window's bytes would be held. So memory is
- * bounded whatever the number of inputs. Then the records are applied in order to
- * the tree, which is changed only between whole steps: a missing block, the dirty
- * limit or a short allocator leave a valid tree, and the job remembers where it was.
+ * A job reads its inputs one key window at a time. It copies each input's leaves, one by one, into
+ * a sorted array of item records in an arena, and combines versions of the same key. Whenever the
+ * records exceed the window's byte limit it lowers the window's end key, so memory is bounded for
+ * any number of inputs. The records are then applied to the tree in order, in atomic steps. A cache
+ * miss, the dirty limit or a low allocator leaves a valid tree, and the job keeps its position.
  *
- * Arena: two halves; records are copied from one to the other when the space that
- * replaced records leave behind runs out.
+ * The arena has two halves. When one fills up with replaced records, the live records are copied to
+ * the other.
  *
  *   record  ╒═══════╤══════╤═══════╤════════╤════════╤═══════╕
  *           │ key 32│ seq 8│ len  2│ flags 2│ pad   4│ value │
@@ -69,7 +67,7 @@ const rangeEnd: usize = memory.data(32, 8);
 /** First key not merged, when the job stops early. */
 export const mergeNext: usize = memory.data(32, 8);
 
-/** Counts leaves read and records applied: what has been read before it grew is done with. */
+/** Counts leaves read and records applied. When it grows, blocks read earlier can be unpinned. */
 export let mergeProgress: u32 = 0;
 
 // the window
@@ -81,7 +79,7 @@ let inputNr: i32 = 0;
 let inputLeaves: i32 = 0;
 let reading: bool = false;
 let pos: i32 = 0;
-/** The record for which the dirty limit has been asked. */
+/** The record for which the dirty limit has already been checked. */
 let begun: i32 = -1;
 let need: i32 = 0;
 let needLen: i32 = 0;
@@ -135,7 +133,7 @@ function startWindow(): void {
   needLen = 0;
 }
 
-/** Goes on with the job. 0 when done; -ERANGE when stopped at `mergeNext`; NEED_BLOCK; errors. */
+/** Continues the job. 0 when done; -ERANGE when stopped at `mergeNext`; NEED_BLOCK; errors. */
 export function mergeRun(): i32 {
   while (true) {
     let e = reading ? readWindow() : 0;
@@ -166,7 +164,7 @@ function readWindow(): i32 {
   return 0;
 }
 
-/** Takes one leaf of an input. 0: there is more; ENOENT: this input is finished; errors. */
+/** Reads one leaf of an input. 0: there is more; ENOENT: this input is finished; errors. */
 function readLeaf(root: usize): i32 {
   const leaf = walk(0, 0, root, 0, winAt, 0);
   if (leaf == 0) return blockErr;
@@ -194,7 +192,7 @@ function readLeaf(root: usize): i32 {
 @inline function rec(i: i32): usize { return <usize>load<u32>(index + (<usize>i << 2)); }
 @inline function recBytes(r: usize): i32 { return itemBytes(<i32>load<u16>(r, R_LEN)); }
 
-// the items of one leaf, in order, behind the index in the spare array's tail
+// The run: the items of one leaf, in key order, appended after the index entries.
 let runNr: i32 = 0;
 
 function runAdd(leaf: usize, item: usize): void {
@@ -211,7 +209,7 @@ function runAdd(leaf: usize, item: usize): void {
   runNr += 1;
 }
 
-/** Merges the run behind the index (both sorted) into one sorted index. */
+/** Merges the index and the run after it (both sorted) into one sorted index. */
 function runMerge(): i32 {
   let a = 0;
   let b = nr;
@@ -242,7 +240,7 @@ function runMerge(): i32 {
   return 0;
 }
 
-/** Two versions of one key: the record to keep, 0 for none, 1 for a damaged delta. */
+/** Combines two versions of a key. @returns the record to keep, 0 for none, 1 for a bad delta */
 function combine(a: usize, b: usize): usize {
   const d = deltaCombine(keyZone(a), a + R_VAL, <i32>load<u16>(a, R_LEN),
     b + R_VAL, <i32>load<u16>(b, R_LEN));
@@ -296,11 +294,11 @@ function stopAt(r: usize): i32 {
 function applyWindow(): i32 {
   while (pos < nr) {
     const r = rec(pos);
-    // the first use takes two numbers, which the low mark must not count
+    // The first use allocates two blocks; that must happen before the low water mark check.
     const e = allocPrepare(al);
     if (e != 0) return e == -ENOSPC ? stopAt(r) : e;
     const low = max(lowNr, <u32>walkBlocks(<i32>load<u8>(dst, ROOT_HEIGHT)));
-    // asked once for a record: a path that was dirtied for it is not left without a change
+    // Checked once per record, so that a path dirtied for a record always gets its change.
     if (begun != pos && wsetCount(ws) >= dirtyMax) {
       count(N_BTREE_MERGE_DIRTY_LIMIT);
       return stopAt(r);
@@ -394,7 +392,7 @@ function applyDeletion(leaf: usize, item: usize, joined: bool): i32 {
   return load<u8>(dst, ROOT_HEIGHT) == 0 ? EMPTIED : 0;
 }
 
-/** A deletion that meets an empty leaf made for it leaves no leaf behind. */
+/** Frees the empty root leaf that the walk created for a deletion of a missing key. */
 function dropEmpty(leaf: usize): i32 {
   if (nrItems(leaf) != 0 || load<u8>(dst, ROOT_HEIGHT) != 1) return 0;
   deleteEmptyRoot(leaf);

@@ -15,7 +15,7 @@
  *  │ key  32│ seq 8│val_len2│flags 1│  1 │ cap 4│ value, room for cap bytes │
  *  ╘════════╧══════╧════════╧═══════╧════╧══════╧═══════════════════════════╛
  *
- * Whoever changes items accounts for the page afterwards (`pageAccount` in pages.ts).
+ * Code that changes items must call `pageAccount` (pages.ts) for the page afterwards.
  *
  * Spec: item.md 1 and 4.
  */
@@ -85,7 +85,7 @@ import { keyCmp, keyCopy } from './key';
 
 /** Dirty items of all pages. */
 let dirtyItems: i32 = 0;
-/** Set by pageSearch: the item at the returned place has the key. */
+/** Set by pageSearch: the item at the returned index has the key. */
 export let searchHit: bool = false;
 
 const packing: usize = memory.data(16384, 16);
@@ -100,7 +100,7 @@ export function itemDirtyItems(): i32 {
   return dirtyItems;
 }
 
-/** Dirty items have gone with their page. */
+/** Accounts for dirty items that were dropped with their page. */
 export function itemsDropped(dirty: i32): void {
   dirtyItems -= dirty;
 }
@@ -156,7 +156,7 @@ export function itemVal(item: usize): usize {
   return item + VAL;
 }
 
-/** Room of the item's value, in bytes. */
+/** Capacity of the item's value, in bytes. */
 // @ts-ignore: decorator
 @inline
 export function itemCap(item: usize): i32 {
@@ -178,8 +178,8 @@ export function freeRoom(page: usize): i32 {
 // ---- items in a page ----------------------------------------------------------
 
 /**
- * Place of the first item at or after the key; `searchHit` tells whether it has the key.
- * In a page for one type of item of one inode only the last three fields can differ.
+ * Index of the first item at or after the key; `searchHit` is set if it has the key. In a page for
+ * one type of item of one inode only the last three fields can differ.
  */
 export function pageSearch(page: usize, key: usize): i32 {
   const end = page + PAGE_END;
@@ -206,8 +206,8 @@ export function pageSearch(page: usize, key: usize): i32 {
 }
 
 /**
- * pageSearch where zone, first and type are those of all items. Without branches on the
- * comparisons: they cannot be predicted, and a wrong guess costs more than the search step.
+ * pageSearch for a page whose items all share the key's zone, first and type. The comparisons are
+ * branchless: they are unpredictable, and a misprediction costs more than a search step.
  */
 function searchTail(page: usize, key: usize): i32 {
   const second = load<u64>(key, 8), third = load<u64>(key, 16);
@@ -232,8 +232,8 @@ function searchTail(page: usize, key: usize): i32 {
 }
 
 /**
- * Puts a record without value at place `i`, which pageSearch gave for its key; there must be
- * room. @returns the item
+ * Inserts a record without a value at index `i`, which pageSearch returned for its key; there must
+ * be room. @returns the item
  */
 export function pageInsert(page: usize, i: i32, key: usize, cap: i32): usize {
   check(freeRoom(page) >= <i32>VAL + cap + 2, C_PAGE_SPACE);
@@ -253,7 +253,7 @@ export function pageInsert(page: usize, i: i32, key: usize, cap: i32): usize {
   return item;
 }
 
-/** Takes the i-th item out; the caller accounts for the page. */
+/** Removes the i-th item. The caller must call pageAccount. */
 export function pageRemove(page: usize, i: i32): void {
   const item = pageItem(page, i);
   const nr = pageNr(page);
@@ -268,7 +268,7 @@ export function pageRemove(page: usize, i: i32): void {
   }
 }
 
-/** Sets the item's marks. `dirty` items are counted; a new change is not written yet. */
+/** Sets the item's flags, marks and counts it as dirty, and clears F_WRITTEN. */
 export function itemSetDirty(page: usize, item: usize, flags: u8): void {
   const old = itemFlags(item);
   if ((old & F_DIRTY) == 0) {
@@ -280,13 +280,13 @@ export function itemSetDirty(page: usize, item: usize, flags: u8): void {
   store<u8>(item, flags | F_DIRTY, FLAGS);
 }
 
-/** The dirty item is in the log tree now; so some version of it may persist. */
+/** Marks a dirty item as written to the log tree, and therefore persistent. */
 export function itemSetWritten(page: usize, item: usize): void {
   store<u32>(page, load<u32>(page, NR_WRITTEN) + 1, NR_WRITTEN);
   store<u8>(item, itemFlags(item) | F_WRITTEN | F_PERSISTENT, FLAGS);
 }
 
-/** Takes the item's dirty and written marks away. */
+/** Clears the item's dirty and written flags. */
 export function itemClean(page: usize, item: usize): void {
   const old = itemFlags(item);
   if ((old & F_DIRTY) != 0) {
@@ -313,7 +313,7 @@ export function itemStoreVal(item: usize, val: usize, valLen: i32): void {
   memory.copy(item + VAL, val, <usize>valLen);
 }
 
-/** Packs the records in key order, giving up room that values do not use. */
+/** Packs the records in key order and reclaims unused value capacity. */
 export function pageCompact(page: usize): void {
   count(N_ITEM_PAGE_COMPACT);
   const nr = pageNr(page);
@@ -338,7 +338,7 @@ export function pageHasRoom(page: usize, cap: i32): bool {
   return freeRoom(page) >= <i32>VAL + cap + 2;
 }
 
-/** Appends behind all items; used when a page is filled in order. @returns 0 if it does not fit */
+/** Appends an item, for filling a page in key order. @returns 0 if it does not fit */
 export function pageAppend(page: usize, key: usize, cap: i32, leaveBytes: i32): usize {
   if (freeRoom(page) < <i32>VAL + cap + 2 + leaveBytes) return 0;
   return pageInsert(page, pageNr(page), key, cap);

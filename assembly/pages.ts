@@ -1,22 +1,20 @@
 /**
  * The pages of the item cache: which ranges are cached, and their memory.
  *
- * A page says everything about an inclusive key range: an item in the range that
- * is not in the page does not exist. Pages never overlap.
+ * A page is authoritative for an inclusive key range: an item in the range that is not in the page
+ * does not exist. Pages never overlap.
  *
- * Pages are found through an array of {start key 32, address 4, pad 4} in order of
- * start keys (a copy of the keys, because pages are so aligned that their headers
- * would fight for a few cache lines), and, quicker, through 64 shortcuts by inode and
- * type: a shortcut counts only if its page still covers the key, and all are dropped
- * when any page is freed.
+ * Pages are indexed by an array of {start key 32, address 4, pad 4}, sorted by start key. The array
+ * has its own copy of the keys because page headers are aligned alike and would compete for a few
+ * CPU cache lines. 64 shortcuts, hashed by inode and type, speed up lookups. A shortcut is valid
+ * only if its page still covers the key, and all are cleared when any page is freed.
  *
- * Clean pages are on a list in order of age; a page that was used since it was
- * last looked at gets another round. Pages with dirty items are never evicted. What
- * an operation has looked at must still be there when it changes it in the same tick,
- * so pages among the last uses can be protected from being evicted.
+ * Clean pages are on a list in order of age and are evicted by the second-chance algorithm. Pages
+ * with dirty items are never evicted. Items that an operation has read must still be cached when it
+ * modifies them in the same tick, so recently used pages can be protected from eviction.
  *
- * The number of pages has a limit. Freed pages go back to the heap except a few,
- * and those that `pageReserve` sets aside so that a change cannot fail half way.
+ * The number of pages is limited. Freed pages return to the heap, except for a few spares and those
+ * that `pageReserve` reserves so that a change cannot fail partway.
  *
  * Spec: item.md 1, 4 and 9.
  */
@@ -36,7 +34,7 @@ import {
   RECORD_MAX_BYTES, recordBytes, SEEN, UNITS, USED, VAL,
 } from './page';
 
-/** Freed pages that are kept for the next ones. */
+/** Number of freed pages that are kept for reuse. */
 // @ts-ignore: decorator
 @inline const KEEP_FREE: i32 = 16;
 // @ts-ignore: decorator
@@ -48,7 +46,7 @@ import {
 // @ts-ignore: decorator
 @inline const DIRTY_UNIT_BYTES: i32 = 4096;
 
-/** Uses of pages that one operation can make: these last ones are protected. */
+/** Maximum page uses by one operation. Pages among this many most recent uses are protected. */
 // @ts-ignore: decorator
 @inline const RECENT_USES: u32 = 2048;
 
@@ -61,7 +59,7 @@ let lruHead: usize = 0;
 let lruTail: usize = 0;
 let nrListed: i32 = 0;
 let dirtyUnits: i32 = 0;
-/** Counts uses of pages; a page's USED is the count at its last use, SEEN what eviction saw. */
+/** Counts page uses. A page's USED is the count at its last use; SEEN is USED at the last scan. */
 let uses: u32 = RECENT_USES;
 
 const shortcuts: usize = memory.data(256, 16);
@@ -117,14 +115,14 @@ export function itemFreePages(): i32 {
 
 // ---- memory -----------------------------------------------------------------
 
-function setAside(page: usize): void {
+function pushSpare(page: usize): void {
   store<u32>(page, <u32>freeHead);
   freeHead = page;
   nrFree++;
 }
 
-/** One of the pages that are set aside; there must be one. */
-function takeAside(): usize {
+/** Takes a reserved page. There must be one. */
+function popSpare(): usize {
   const page = freeHead;
   freeHead = <usize>load<u32>(page);
   nrFree--;
@@ -132,7 +130,7 @@ function takeAside(): usize {
 }
 
 function pageAlloc(): usize {
-  if (freeHead != 0) return takeAside();
+  if (freeHead != 0) return popSpare();
   return nrPages + nrFree < maxPages ? heapAlloc(PAGE_BYTES) : 0;
 }
 
@@ -142,22 +140,22 @@ function pageRelease(page: usize): void {
     heapFree(page, PAGE_BYTES);
     return;
   }
-  setAside(page);
+  pushSpare(page);
 }
 
-/** Sets pages aside. @returns true when at least `count` are */
+/** Reserves pages. @returns true when at least `count` are reserved */
 export function pageReserve(count: i32): bool {
   while (nrFree < count && nrPages + nrFree < maxPages) {
     const page = heapAlloc(PAGE_BYTES);
     if (page == 0) return false;
-    setAside(page);
+    pushSpare(page);
   }
   return nrFree >= count;
 }
 
-/** Gives set-aside pages beyond the usual few back to the heap. */
+/** Returns reserved pages in excess of KEEP_FREE to the heap. */
 export function pageTrimFree(): void {
-  while (nrFree > KEEP_FREE) heapFree(takeAside(), PAGE_BYTES);
+  while (nrFree > KEEP_FREE) heapFree(popSpare(), PAGE_BYTES);
 }
 
 // ---- age --------------------------------------------------------------------
@@ -187,8 +185,8 @@ export function lruRemove(page: usize): void {
 }
 
 /**
- * Evicts the oldest clean page that was not used since it was last considered. With
- * `protect`, pages among the last uses are left alone. @returns false if there is none
+ * Evicts the oldest clean page that was not used since it was last considered. With `protect`,
+ * recently used pages are skipped. @returns false if there is none
  */
 export function pageEvict(protect: bool): bool {
   for (let left = nrListed << 1; left > 0; left--) {
@@ -207,7 +205,7 @@ export function pageEvict(protect: bool): bool {
   return false;
 }
 
-/** A page's memory, evicting clean pages for it. @returns 0 when everything left is dirty */
+/** Allocates a page, evicting clean ones if needed. @returns 0 when everything left is dirty */
 function pageAllocEvict(): usize {
   let page = pageAlloc();
   while (page == 0 && pageEvict(false)) page = pageAlloc();
@@ -360,7 +358,7 @@ export function pageCoverEmpty(key: usize, start: usize, end: usize): usize {
     keyCopy(to, pageAt(i + 1));
     keyDec(to);
   }
-  // An empty page before, of the same lock, only has to grow.
+  // If an empty page of the same lock is adjacent, extend it.
   if (i >= 0 && keyCmp(pageAt(i), start) >= 0) {
     const page = pageAt(i);
     keyCopy(tmpKey, page + PAGE_END);
@@ -375,7 +373,7 @@ export function pageCoverEmpty(key: usize, start: usize, end: usize): usize {
 
 // ---- dividing pages -----------------------------------------------------------
 
-/** Moves items from place `from` on to an empty page that starts at or before them. */
+/** Moves items from index `from` on to an empty page that starts at or before them. */
 function moveTail(page: usize, from: i32, right: usize): void {
   const nr = pageNr(page);
   let live: u32 = 0, dirty: u32 = 0, written: u32 = 0;
@@ -400,12 +398,12 @@ function moveTail(page: usize, from: i32, right: usize): void {
   pageAccount(right);
 }
 
-/** Cuts the page before `key` (start < key <= end). @returns the right part, 0 without memory */
+/** Splits the page before `key` (start < key <= end). @returns the right part, 0 if no memory */
 export function pageCut(page: usize, key: usize, evict: bool): usize {
   check(keyCmp(page, key) < 0 && keyCmp(key, page + PAGE_END) <= 0, C_PAGE_INVERTED);
   keyCopy(cutKey, key);
   keyCopy(cutEnd, page + PAGE_END);
-  // while the bounds are those of all items: a search relies on them
+  // Search before changing the bounds: pageSearch requires them to cover all items.
   const place = pageSearch(page, cutKey);
   lruRemove(page);
   keyCopy(page + PAGE_END, cutKey);
@@ -421,7 +419,7 @@ export function pageCut(page: usize, key: usize, evict: bool): usize {
   return right;
 }
 
-/** Place where the records' bytes are divided about equally: 1..nr-1 */
+/** Index that splits the records into about equal bytes: 1..nr-1 */
 function middle(page: usize): i32 {
   const half = <i32>load<u32>(page, LIVE) >> 1;
   const last = pageNr(page) - 1;
@@ -431,10 +429,10 @@ function middle(page: usize): i32 {
 }
 
 /**
- * Makes room for a record of `cap` value bytes at `key` in the page that covers it:
- * compaction if that recovers a greatest record, else a split.
- * @returns the page that covers the key afterwards, 0 without memory. Places of items
- *          found before are void.
+ * Makes room for a record of `cap` value bytes at `key` in the page that covers it: compaction if
+ * that recovers a maximum-size record, else a split.
+ * @returns the page that covers the key afterwards, 0 without memory. Item indexes found earlier
+ *          become invalid.
  */
 export function pageMakeRoom(page: usize, key: usize, cap: i32): usize {
   const want = <i32>VAL + cap + 2;
@@ -447,8 +445,8 @@ export function pageMakeRoom(page: usize, key: usize, cap: i32): usize {
     return page;
   }
   const nr = pageNr(page);
-  const behindAll = keyCmp(pageItem(page, nr - 1), key) < 0;
-  const right = pageCut(page, behindAll ? key : pageItem(page, middle(page)), false);
+  const afterLast = keyCmp(pageItem(page, nr - 1), key) < 0;
+  const right = pageCut(page, afterLast ? key : pageItem(page, middle(page)), false);
   if (right == 0) return 0;
   page = keyCmp(key, right) >= 0 ? right : page;
   check(freeRoom(page) >= want, C_PAGE_SPACE);

@@ -1,5 +1,5 @@
 /**
- * Srch files: the entries that name inodes by the names of their xattrs.
+ * Srch files: an index from xattr name hashes to inodes.
  *
  * A file is a radix tree of logical blocks 0 .. blocks-1. Parents hold 4094 references,
  * leaves hold entries (hash, ino, id), each coded as zig-zag differences to the one before
@@ -10,14 +10,14 @@
  *  ╘═════════╧══════════╧═════════╧═════════╧════════╧══════════╧═════════════╛
  *   entry: le16 of three lengths in nibbles │ that many low bytes of each difference
  *
- * A mount appends to the log file of its open transaction. An operation must not fail
- * half way, so appending is in two calls: `srchPrepare` makes the last leaf's path dirty,
- * asking for blocks, and makes sure of the blocks that a new leaf takes; after it a few
- * thousand bytes of entries can be appended without asking and without failing.
+ * A mount appends to the log file of its open transaction. An operation must not fail partway, so
+ * appending takes two calls. `srchPrepare` reads and dirties the path to the last leaf, and
+ * reserves the blocks for a new leaf. After that, a few thousand bytes of entries can be appended
+ * without block reads and without failure.
  *
  * Invariants
  *   - height is what `blocks` needs; a file without blocks has no root
- *   - no entry starts behind SAFE; the leaf is full when its bytes are beyond it
+ *   - no entry starts past SAFE; a leaf is full when its byte count exceeds SAFE
  *
  * Spec: srch.md 2 and 3; vectors core-vectors.json → srch.
  */
@@ -80,9 +80,9 @@ export function entryLen(prev: usize, entry: usize): i32 {
 }
 
 /**
- * Writes `entry` at `at` as differences to `prev`, `pad` bytes longer than they have to be
- * (as far as eight bytes for each allow). Up to 26 bytes are stored, those behind the end as
- * zeros. @returns the bytes that it takes
+ * Writes `entry` at `at` as differences to `prev`, `pad` bytes longer than they have to be (as far
+ * as eight bytes for each allow). Up to 26 bytes are stored, those past the end as zeros. @returns
+ * the bytes that it takes
  */
 export function entryEncode(at: usize, prev: usize, entry: usize, pad: i32): i32 {
   const h = zigZag(load<u64>(prev), load<u64>(entry));
@@ -144,7 +144,7 @@ export function srchRef(parent: usize, level: i32, blk: u64): usize {
   return parent + SP_REFS + <usize>(blk / srchSpan(level) % SRCH_PARENT_REFS) * REF_BYTES;
 }
 
-/** Whether a file's fields fit together. */
+/** Whether a file's fields are consistent. */
 export function srchFileOk(sfl: usize): bool {
   const blocks = load<u64>(sfl, SF_BLOCKS);
   const height = <i32>load<u8>(sfl, SF_HEIGHT);
@@ -153,7 +153,7 @@ export function srchFileOk(sfl: usize): bool {
   return blkno != 0 && blocks <= blockEnd() && height == srchHeightFor(blocks - 1);
 }
 
-/** Whether a leaf's counts allow to work with its entries. */
+/** Whether a leaf's byte and entry counts are valid. */
 function leafOk(leaf: usize): bool {
   const bytes = load<u32>(leaf, SB_BYTES);
   return bytes <= <u32>(SRCH_SAFE_BYTES + SRCH_ENTRY_MAX_BYTES) &&
@@ -194,8 +194,8 @@ function dirtyPath(al: usize, ws: usize, sfl: usize, blk: u64, toLevel: i32, cre
 }
 
 /**
- * Makes sure that a leaf can be added without asking and without failing. `leafToo`: the
- * last leaf becomes dirty as well. @returns 0, NEED_BLOCK, -ENOSPC or another error
+ * Guarantees that a leaf can be added without block reads and without failure. `leafToo`: the last
+ * leaf becomes dirty as well. @returns 0, NEED_BLOCK, -ENOSPC or another error
  */
 export function srchPrepareLeaf(al: usize, ws: usize, sfl: usize, leafToo: bool): i32 {
   if (!srchFileOk(sfl)) return corrupt(CORRUPT_SRCH_FILE, load<u64>(sfl, SF_REF));
@@ -210,7 +210,7 @@ export function srchPrepareLeaf(al: usize, ws: usize, sfl: usize, leafToo: bool)
   return allocNeed(al, height + 3);
 }
 
-/** Adds an empty leaf behind the last, after srchPrepareLeaf. */
+/** Appends an empty leaf. Call srchPrepareLeaf first. */
 export function srchAddLeaf(al: usize, ws: usize, sfl: usize): usize {
   const blk = load<u64>(sfl, SF_BLOCKS);
   const wanted = srchHeightFor(blk);
@@ -257,7 +257,7 @@ function widen(first: usize, last: usize, entry: usize, fresh: bool): void {
 
 // ---- the log file of a transaction ----
 
-/** Everything that appending needs becomes dirty or is reserved: see above. */
+/** Dirties or reserves every block that appending needs: see the file header. */
 export function srchPrepare(al: usize, ws: usize, sfl: usize): i32 {
   return srchPrepareLeaf(al, ws, sfl, true);
 }

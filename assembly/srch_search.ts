@@ -3,8 +3,8 @@
  *
  * Every sorted file, every rotated log and the log of every mount can have entries of the name's
  * hash. A pass collects them in a sorting buffer (`srch_sort.ts`), in which an entry that was
- * written once more, because its xattr is gone, cancels itself. When there are more than fit,
- * the pass has the least of them, whole pairs always, and the next pass begins behind.
+ * written once more, because its xattr was removed, cancels itself. If the buffer overflows, the
+ * pass keeps the smallest entries, never splitting a pair, and the next pass starts after them.
  *
  *  ╒════════════╤═════════════╤═══════╤═════════╤════════╤═════╤════════╤═════════╤═════════╕
  *  │ srchRoot 24│ logsRoot 24 │key 32 │first 24 │last 24 │blk 8│phase 4 │inFile 4 │progress4│
@@ -12,8 +12,8 @@
  *  │ sorted 4   │ file 88     │more 4 │
  *  ╘════════════╧═════════════╧═══════╛
  *
- * The place lies in memory of the caller, so that a search can stop for blocks anywhere; the
- * buffer is one for all: one search at a time. Spec: srch.md 6.
+ * The search position is in the caller's memory, so a search can pause for block reads at any
+ * point. The sorting buffer is shared, so only one search can run at a time. Spec: srch.md 6.
  */
 import { blockBegin, blockErr, corrupt, CORRUPT_SRCH_BLOCK, CORRUPT_SRCH_FILE } from './block';
 import { btreeNext, nextLeaf } from './btree';
@@ -124,10 +124,10 @@ function entryInc(e: usize): void {
   }
 }
 
-/** Whether [first, last] of a file or a leaf meets what is looked for. */
+/** Whether [first, last] of a file or a leaf overlaps the search range. */
 // @ts-ignore: decorator
 @inline
-function meets(s: usize, first: usize, last: usize): bool {
+function overlaps(s: usize, first: usize, last: usize): bool {
   return entryCmp(first, s + S_LAST) <= 0 && entryCmp(last, s + S_FIRST) >= 0;
 }
 
@@ -147,7 +147,7 @@ function nextRotated(s: usize): i32 {
   const item = btreeNext(s, s + S_KEY);
   if (item == 0) return blockErr == -ENOENT ? nextPhase(s) : blockErr;
   const type = load<u8>(item + ITEM_KEY, 26);
-  // what follows is work that is pending: its files are still listed, or searched already
+  // The remaining items are pending compactions. Their files are still listed or already searched.
   if (keyZone(item + ITEM_KEY) != SRCH_ZONE || type > BLOCKS_TYPE) return nextPhase(s);
   if (valLen(item) != <i32>SF_FILE_BYTES) return -EIO;
   return begin(s, item, itemVal(nextLeaf, item), type == BLOCKS_TYPE);
@@ -161,11 +161,11 @@ function nextLog(s: usize): i32 {
   return begin(s, item, itemVal(nextLeaf, item) + LT_SRCH_FILE, false);
 }
 
-/** Goes to the file of an item, if it can have something. */
+/** Starts searching the file of an item, if it can contain matches. */
 function begin(s: usize, item: usize, file: usize, sorted: bool): i32 {
   keyCopy(s + S_KEY, item + ITEM_KEY);
   keyInc(s + S_KEY);
-  if (load<u64>(file, SF_BLOCKS) == 0 || !meets(s, file + SF_FIRST, file + SF_LAST)) return 0;
+  if (load<u64>(file, SF_BLOCKS) == 0 || !overlaps(s, file + SF_FIRST, file + SF_LAST)) return 0;
   if (!srchFileOk(file)) return corrupt(CORRUPT_SRCH_FILE, load<u64>(file, SF_REF));
   memory.copy(s + S_FILE, file, SF_FILE_BYTES);
   store<u32>(s, 1, S_IN_FILE);
@@ -174,14 +174,14 @@ function begin(s: usize, item: usize, file: usize, sorted: bool): i32 {
   return 0;
 }
 
-/** The first leaf of a sorted file that does not end before what is looked for. */
+/** Finds the first leaf of a sorted file that does not end before the search range. */
 function findLeaf(s: usize): i32 {
   let low: u64 = 0, high = load<u64>(s + S_FILE, SF_BLOCKS);
   while (low < high) {
     const mid = low + ((high - low) >> 1);
     const leaf = srchLeaf(s + S_FILE, mid);
     if (leaf == 0) return blockErr;
-    // an empty leaf says nothing of its place: those before it are looked at, too
+    // An empty leaf has no key range to compare, so search the leaves before it too.
     if (load<u32>(leaf, SB_BYTES) != 0 && entryCmp(leaf + SB_LAST, s + S_FIRST) < 0) {
       low = mid + 1;
     } else {
@@ -216,7 +216,7 @@ function searchFile(s: usize): i32 {
 function searchLeaf(s: usize, leaf: usize, sorted: bool): i32 {
   const end = load<u32>(leaf, SB_BYTES);
   if (end == 0) return 0;
-  if (!meets(s, leaf + SB_FIRST, leaf + SB_LAST)) {
+  if (!overlaps(s, leaf + SB_FIRST, leaf + SB_LAST)) {
     return i32(sorted && entryCmp(leaf + SB_FIRST, s + S_LAST) > 0);
   }
   memory.fill(entry, 0, SE_BYTES);

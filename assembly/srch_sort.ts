@@ -8,9 +8,8 @@
  *                         half and from then on refuse everything greater than its last
  *   end of the files  --> sort, cancel pairs: the pass's entries, ascending, each once
  *
- * Equal entries are all in one pass, because a pass is bounded by an entry: what is
- * refused is refused with all its equals. So pairs always cancel. When nothing was
- * refused the pass was the last.
+ * Equal entries always fall into the same pass, because a pass is bounded by an entry value. Pairs
+ * therefore always cancel. A pass that refused nothing is the last one.
  *
  * Spec: srch.md 5.3.
  */
@@ -46,7 +45,7 @@ export function sortEntry(i: i32): usize {
   return buffer + <usize>i * SE_BYTES;
 }
 
-/** Whether entries were refused, or would be, that come after all of this pass. */
+/** Whether the pass has overflowed, and so refuses entries greater than its last. */
 export function sortIsFull(): bool { return hasHigh; }
 
 /** Whether the pass has no room for an entry, and so for none after it. */
@@ -54,7 +53,7 @@ export function sortRefuses(entry: usize): bool {
   return hasHigh && entryCmp(entry, high) > 0;
 }
 
-/** The last entry that a full pass took into account: the next pass begins behind it. */
+/** The last entry that a full pass took into account: the next pass begins after it. */
 export function sortHigh(): usize { return high; }
 
 /** Offers an entry to the pass. */
@@ -62,7 +61,7 @@ export function sortAdd(entry: usize): void {
   if (hasLow && entryCmp(entry, low) <= 0) return;
   if (hasHigh && entryCmp(entry, high) > 0) return;
   if (nr == max) {
-    squeeze();
+    sortAndCancel();
     if (nr > max >> 1) {
       nr = max >> 1;
       entryCopy(high, sortEntry(nr - 1));
@@ -74,9 +73,9 @@ export function sortAdd(entry: usize): void {
   nr++;
 }
 
-/** The files have been read: the pass's entries are in order and differ. */
+/** Ends a pass after the files have been read. Its entries are then sorted and distinct. */
 export function sortPassEnd(): void {
-  squeeze();
+  sortAndCancel();
 }
 
 /** Starts the next pass. @returns false when there is none */
@@ -89,8 +88,8 @@ export function sortPassNext(): bool {
   return true;
 }
 
-/** Sorts, and takes out pairs of equal entries. */
-function squeeze(): void {
+/** Sorts, and removes pairs of equal entries. */
+function sortAndCancel(): void {
   heapSort();
   let kept = 0;
   for (let i = 0; i < nr; i++) {

@@ -1,9 +1,9 @@
 /**
- * What an xattr total is, for a reader that finds its increments in several trees.
+ * Resolving an xattr total from its deltas in several trees.
  *
- * A merge may have written some inputs' increments into the file system tree while
- * those inputs are still listed. So contributions are kept apart by where they come
- * from, and the inputs count only if the file system tree does not have them yet:
+ * A merge may have written some inputs' deltas into the file system tree while those inputs are
+ * still listed. So contributions are kept apart by where they come from, and the inputs count only
+ * if the file system tree does not have them yet:
  *
  *   FS     one item, with the greatest seq of all that was merged into it
  *   INPUT  finalized trees that the merge described by the same super takes in
@@ -69,7 +69,7 @@ export function totlResolve(out: usize): bool {
   return (total | count) != 0;
 }
 
-/** For tests: a contribution with a seq that crosses the border. */
+/** For tests: totlAdd with the seq as an f64, for the JS/WASM boundary. */
 export function totlAddSeq(src: i32, seq: f64, val: usize): void {
   totlAdd(src, <u64>seq, val);
 }

@@ -2,9 +2,9 @@
  * The item cache's and the checksum's part of low memory: fixed addresses in
  * 4096 .. 32767 (layout.ts has the whole map).
  *
- * Fixed literal addresses let the compiler fold them into the loads, and let the
- * host keep one view of each window for life. Keys and values go through them because a
- * 64-bit argument or result would be a BigInt, which costs more than the call.
+ * Fixed literal addresses let the compiler fold them into the loads, and let the host keep one view
+ * of each window for the instance's lifetime. Keys and values go through them because a 64-bit
+ * argument or result would be a BigInt, which costs more than the call.
  *
  *   4096  id of a broken invariant
  *   4224  key registers, 32 bytes each
