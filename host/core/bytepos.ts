@@ -1,14 +1,14 @@
 /**
- * Sizes of files and places in them, exact up to 2^63 - 1.
+ * File sizes and byte offsets, exact up to 2^63 - 1.
  *
- * Doubles are exact up to 2^53 only, but files may end anywhere up to 2^63 - 1. A
- * BytePos is a number as long as it fits, and a bigint beyond. So every position has
- * exactly one form, `===` and `<` compare any two of them, and positions that real
- * files have never allocate. Sums may leave the range: `isPos` says so.
+ * Doubles are exact only up to 2^53, but a file can be up to 2^63 - 1 bytes long. A BytePos is a
+ * number if it fits, and a bigint otherwise. Every position therefore has one canonical form, `===`
+ * and `<` can compare any two, and realistic positions never allocate. A sum can be out of range:
+ * check it with `isPos`.
  *
- * File blocks are numbers everywhere: 2^63 bytes are 2^51 blocks. Work inside one
- * request is done relative to its first block, in numbers; only where a request begins
- * and where a file ends is a BytePos. Layout: le64, format.md 14.1.
+ * File blocks are numbers everywhere: 2^63 bytes are 2^51 blocks. Work inside one request is done
+ * relative to its first block, in numbers. Only a request's start offset and a file's size are
+ * BytePos values. Layout: le64, format.md 14.1.
  */
 import { ScoutfsError } from '../observe/errors.js';
 import { BLOCK_SM_SIZE } from './constants.js';
@@ -16,19 +16,19 @@ import { BLOCK_SM_SIZE } from './constants.js';
 /** A number up to 2^53 - 1, a bigint beyond. */
 export type BytePos = number | bigint;
 
-/** The largest size, and one more than the place of the last byte. */
+/** The maximum file size, which is one more than the maximum byte offset. */
 export const POS_MAX = 2n ** 63n - 1n;
 
 const TWO32 = 0x100000000;
 const BLOCK_MASK = BigInt(BLOCK_SM_SIZE - 1);
 const BLOCK_SHIFT = BigInt(Math.log2(BLOCK_SM_SIZE));
 
-/** The one form of a value. */
+/** Converts a bigint to the canonical form. */
 export function toPos(n: bigint): BytePos {
   return n > Number.MAX_SAFE_INTEGER ? n : Number(n);
 }
 
-/** Whether a size may have this value. */
+/** Whether the value is a valid file size. */
 export function isPos(p: BytePos): boolean {
   return typeof p === 'number' ? Number.isSafeInteger(p) && p >= 0 : p <= POS_MAX;
 }
@@ -57,7 +57,7 @@ export function setPos(v: DataView, o: number, p: BytePos): void {
 
 function valid(p: BytePos): BytePos {
   if (isPos(p)) return p;
-  throw new ScoutfsError('U64_RANGE', 'EIO', { message: `${p} is no size of a file` });
+  throw new ScoutfsError('U64_RANGE', 'EIO', { message: `${p} is not a valid file size` });
 }
 
 /** The block that holds the byte at `p`. */
@@ -65,17 +65,17 @@ export function blockOf(p: BytePos): number {
   return typeof p === 'number' ? Math.floor(p / BLOCK_SM_SIZE) : Number(p >> BLOCK_SHIFT);
 }
 
-/** Bytes between the start of its block and `p`. */
+/** Offset of `p` within its block. */
 export function restOf(p: BytePos): number {
   return typeof p === 'number' ? p % BLOCK_SM_SIZE : Number(p & BLOCK_MASK);
 }
 
-/** Blocks that `p` bytes need: the first block with no byte before `p`. */
+/** Number of blocks that `p` bytes occupy, rounded up. */
 export function blocksTo(p: BytePos): number {
   return restOf(p) === 0 ? blockOf(p) : blockOf(p) + 1;
 }
 
-/** Where a block begins. */
+/** Byte offset of the start of a block. */
 export function posOfBlock(block: number): BytePos {
   const n = block * BLOCK_SM_SIZE;
   return n <= Number.MAX_SAFE_INTEGER ? n : BigInt(block) << BLOCK_SHIFT;
@@ -90,7 +90,7 @@ export function addPos(a: BytePos, b: BytePos): BytePos {
   return toPos(BigInt(a) + BigInt(b));
 }
 
-/** Bytes from `a` to `b`, negative when b comes first. Exact up to 2^53, then near. */
+/** Bytes from `a` to `b`, negative when b comes first. Exact up to 2^53, then approximate. */
 export function distance(a: BytePos, b: BytePos): number {
   if (typeof a === 'number' && typeof b === 'number') return b - a;
   return Number(BigInt(b) - BigInt(a));
@@ -104,7 +104,7 @@ export function maxPos(a: BytePos, b: BytePos): BytePos {
   return a > b ? a : b;
 }
 
-/** How many of `lenBytes` (at most 2^53) fit between `p` and the largest size. */
+/** How many of `lenBytes` (at most 2^53) fit between `p` and the maximum file size. */
 export function roomAt(p: BytePos, lenBytes: number): number {
   return typeof p === 'number' ? lenBytes : Math.min(lenBytes, distance(p, POS_MAX));
 }

@@ -1,7 +1,7 @@
 /**
- * Constants of the on-disk and wire format, under upstream's names without the
- * SCOUTFS_ prefix. Source: format.md; held against `format-vectors.json`
- * (constants) by test/core/format.test.ts.
+ * Constants of the on-disk and wire format, under upstream's names without the SCOUTFS_ prefix.
+ * Source: format.md; validated against `format-vectors.json` (constants) by
+ * test/core/format.test.ts.
  */
 
 export const FORMAT_VERSION_MIN = 1;

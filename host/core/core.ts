@@ -1,10 +1,10 @@
 /**
- * One instance of the core and its typed face.
+ * One instance of the WASM core and its typed API.
  *
- * The instance's memory is created at its final size and never grows, so views of
- * it stay valid and blocks are read from and written to the device in place. Core
- * calls never wait: one that misses blocks says so (NEED_BLOCK), and `run` brings
- * them in and repeats it. A call that misses nothing returns in the same tick.
+ * The instance's memory is created at its final size and never grows, so views of it stay valid and
+ * blocks are read from and written to the device in place. Core calls never block: on a cache miss
+ * a call returns NEED_BLOCK, and `run` reads the blocks and retries it. A call without misses
+ * returns in the same tick.
  *
  *   run(fn)      number | Promise<number>: the call's result once nothing is missing
  *   runAsync(fn) the same, always as a promise, with errno results thrown
@@ -32,14 +32,14 @@ export const NEED_BLOCK = -1000;
 const WASM_PAGE_BYTES = 65536;
 const LARGE_BLOCK_BYTES = 65536;
 const NEED_WINDOW = 32768;
-/** Where lists are left for the host. */
+/** Address of the window in which the core returns lists. */
 export const LIST_WINDOW = 40960;
 const LIST_ENTRY_BYTES = 16;
 /** Writes of one writer set in flight at a time. */
 const IO_DEPTH = 8;
-/** So many neighbours are written together: a write costs more than its bytes. */
+/** Maximum adjacent blocks merged into one write, to amortise the per-write overhead. */
 const RUN_MAX_BLOCKS = 16;
-/** Blocks whose checksums are finished in one go. */
+/** Blocks whose checksums are computed in one core call. */
 const WRITE_CHUNK_BLOCKS = 256;
 
 /** The address of something in the core's memory. */
@@ -54,9 +54,9 @@ export interface CoreOptions {
   mergeWindowBytes?: number;
   /** Count every call of an export in `stats.crossings`; costs a function call each. */
   countCrossings?: boolean;
-  /** Asked by each call: whether the next block in the cache is to be taken for stale. */
+  /** Checked before each call: whether to treat the next cached block as stale. */
   staleNext?: () => boolean;
-  /** A core invariant is broken: nothing of this instance may reach a device any more. */
+  /** Called when a core assertion fails. The instance must not write to a device afterwards. */
   onBroken?: (error: ScoutfsError) => void;
 }
 
@@ -78,18 +78,18 @@ export class Core {
   readonly view: DataView;
   readonly f64: Float64Array;
   readonly u32: Uint32Array;
-  /** What has been counted in all, and how much of that `addCounts` has told. */
+  /** The core's cumulative counters, and their values at the last `addCounts`. */
   private readonly counts: Float64Array;
-  private readonly told = new Float64Array(CORE_COUNTERS.length);
+  private readonly reported = new Float64Array(CORE_COUNTERS.length);
   /** Blocks that fit into the cache. */
   readonly slots: number;
   private readonly staleNext: (() => boolean) | null;
   private readonly reads = new Map<Ptr, Promise<ScoutfsError | null>>();
   private device: Device | null = null;
   private broken: ScoutfsError | null = null;
-  /** What the last call that failed with EIO or ESTALE found; id 0: no damage of a block. */
+  /** The corruption behind the last EIO or ESTALE result. Id 0: no block was corrupt. */
   private corruption = { id: 0, blkno: 0 };
-  /** How often the border was crossed through `run`, and how often it had to wait. */
+  /** JS/WASM boundary crossings through `run`, and how often it had to wait for reads. */
   readonly stats = { calls: 0, waits: 0, blocksRead: 0, blocksWritten: 0, crossings: 0 };
 
   constructor(random: Random, opts: CoreOptions = {}) {
@@ -130,11 +130,11 @@ export class Core {
 
   /** Adds what was counted since the last call. */
   addCounts(to: Counters): void {
-    const { counts, told } = this;
+    const { counts, reported } = this;
     CORE_COUNTERS.forEach((name, i) => {
       const now = counts[i] ?? 0;
-      to.add(C[name], now - (told[i] ?? 0));
-      told[i] = now;
+      to.add(C[name], now - (reported[i] ?? 0));
+      reported[i] = now;
     });
   }
 
@@ -161,7 +161,7 @@ export class Core {
   }
 
   /**
-   * Calls into the core, bringing in blocks and repeating until none is missing.
+   * Calls into the core. On NEED_BLOCK it reads the missing blocks and retries.
    * @returns the call's result, negative errnos included; a promise only if it waited
    * @throws (rejects) EIO when a needed block cannot be read
    */
@@ -169,21 +169,21 @@ export class Core {
     this.stats.calls += 1;
     if (this.staleNext?.() === true) this.x.blockStaleNext();
     const r = fn();
-    return r === NEED_BLOCK ? this.runMissing(fn) : this.noted(r);
+    return r === NEED_BLOCK ? this.retryAfterReads(fn) : this.saveCorruption(r);
   }
 
   /**
-   * As run, for calls that go on where they stopped and read more than the cache may hold:
-   * whenever `progress` has changed, what was read before is no longer pinned.
+   * Like `run`, for resumable calls that may read more than the cache holds. Whenever `progress`
+   * changes, the blocks read so far are unpinned.
    */
   runSteps(fn: () => number, progress: () => number): number | Promise<number> {
     this.stats.calls += 1;
     const r = fn();
-    return r === NEED_BLOCK ? this.runMissing(fn, progress) : this.noted(r);
+    return r === NEED_BLOCK ? this.retryAfterReads(fn, progress) : this.saveCorruption(r);
   }
 
-  /** Keeps what the core says about a damage: its next call, perhaps of others, forgets it. */
-  private noted(r: number): number {
+  /** Saves the core's corruption details, which the next core call by any caller clears. */
+  private saveCorruption(r: number): number {
     if (r === -ERRNO.EIO || r === -ERRNO.ESTALE) {
       const { corruptId, corruptBlkno } = this.x;
       this.corruption = { id: corruptId.value, blkno: Number(corruptBlkno.value) };
@@ -202,35 +202,37 @@ export class Core {
   error(what: string, r: number): ScoutfsError {
     const errno = errnoName(r);
     if (errno === 'EIO' && this.corruption.id !== 0) return this.damage(what);
-    // who walks a tree of others tries again with newer roots; an own tree is damaged
+    // Readers of another mount's tree retry with newer roots. In our own tree it is corruption.
     const found = errno === 'ESTALE' && this.corruption.id !== 0
-      ? `${errno}: ${this.found()}` : errno;
+      ? `${errno}: ${this.corruptionText()}` : errno;
     return new ScoutfsError(errno, errno, { message: `${what}: ${found}` });
   }
 
-  /** The damage found last as an error: also for a block that stays stale. */
+  /** The most recent corruption as an error. Also used for a block that stays stale. */
   damage(what: string): ScoutfsError {
     const { id: nr, blkno } = this.corruption;
     const { id } = coreCorruption(nr);
-    return new ScoutfsError(id, 'EIO', { message: `${what}: ${this.found()}`, data: { blkno } });
+    return new ScoutfsError(id, 'EIO', {
+      message: `${what}: ${this.corruptionText()}`, data: { blkno },
+    });
   }
 
-  private found(): string {
+  private corruptionText(): string {
     const { id: nr, blkno } = this.corruption;
     const { id, text } = coreCorruption(nr);
     return `${id}: ${text} (metadata block ${blkno})`;
   }
 
-  private async runMissing(fn: () => number, progress?: () => number): Promise<number> {
+  private async retryAfterReads(fn: () => number, progress?: () => number): Promise<number> {
     const pinned: Ptr[] = [];
     let last = progress?.();
     try {
       for (;;) {
         this.stats.waits += 1;
-        await this.bringIn(pinned);
+        await this.readNeeded(pinned);
         this.stats.calls += 1;
         const r = fn();
-        if (r !== NEED_BLOCK) return this.noted(r);
+        if (r !== NEED_BLOCK) return this.saveCorruption(r);
         const now = progress?.();
         if (now !== last) {
           for (const e of pinned.splice(0)) this.x.blockUnpin(e);
@@ -242,10 +244,10 @@ export class Core {
     }
   }
 
-  /** Reads what the need window lists; all of it is pinned for the caller. */
-  private async bringIn(pinned: Ptr[]): Promise<void> {
+  /** Reads the blocks listed in the need window. They stay pinned for the caller. */
+  private async readNeeded(pinned: Ptr[]): Promise<void> {
     const nr = this.x.blockNeedNr();
-    assert(nr > 0, 'a core call asked for no block');
+    assert(nr > 0, 'a core call that returns NEED_BLOCK lists a block');
     const waits: Promise<ScoutfsError | null>[] = [];
     for (let i = 0; i < nr; i++) {
       const w = NEED_WINDOW + i * LIST_ENTRY_BYTES;
@@ -282,8 +284,8 @@ export class Core {
   }
 
   /**
-   * Writes all blocks of a writer set. Their owner sees to it that none is dirtied meanwhile.
-   * @throws what broke the core, if an invariant of it was found broken
+   * Writes all blocks of a writer set. The caller must not modify them until the write completes.
+   * @throws the assertion error, if a core assertion has failed
    */
   async writeSet(wset: Ptr): Promise<void> {
     if (this.broken !== null) throw this.broken;
@@ -300,8 +302,8 @@ export class Core {
   }
 
   /**
-   * Blocks of a written set, as long as it is kept: all if they are few, else those that have
-   * these numbers.
+   * Blocks of a writer set that has been written but not yet forgotten: all of them if there are at
+   * most SHOWN_MAX, otherwise those in `blknos`.
    */
   writtenBlocks(wset: Ptr, blknos: ReadonlySet<number>): ShownBlock[] {
     const found: ShownBlock[] = [];
@@ -315,7 +317,7 @@ export class Core {
     return found;
   }
 
-  /** Up to WRITE_CHUNK_BLOCKS of a set; `seal`: their checksums are finished. */
+  /** Lists up to WRITE_CHUNK_BLOCKS of a set. `seal` also computes their checksums. */
   private listSet(wset: Ptr, from: number, seal = true): DirtyBlock[] {
     const n = this.x.wsetList(wset, from, WRITE_CHUNK_BLOCKS, LIST_WINDOW, seal);
     return Array.from({ length: n }, (_, i) => {
@@ -325,7 +327,7 @@ export class Core {
   }
 }
 
-/** Blocks that follow each other on the device. */
+/** Blocks that are contiguous on the device. */
 interface Run {
   readonly blkno: number;
   readonly slots: Ptr[];
@@ -342,14 +344,14 @@ function runsOf(blocks: readonly DirtyBlock[]): Run[] {
   return runs;
 }
 
-/** Readers see EIO whatever the device says, but ENOLINK when the mount is being forced down. */
+/** Maps every device error to EIO, except ENOLINK during a forced unmount. */
 function readError(blkno: number, cause: ScoutfsError): ScoutfsError {
   return new ScoutfsError('BLOCK_READ', cause.errno === 'ENOLINK' ? 'ENOLINK' : 'EIO', {
     message: `metadata block ${blkno} cannot be read: ${cause.message}`, cause, data: { blkno },
   });
 }
 
-/** Runs `fn` for all items, `depth` at a time; waits for all begun, then throws the first error. */
+/** Runs `fn` for all items, `depth` at a time. Throws the first error after all workers end. */
 async function inFlight<T>(depth: number, items: T[], fn: (item: T) => Promise<void>):
 Promise<void> {
   let next = 0;

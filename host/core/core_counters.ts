@@ -1,5 +1,5 @@
 /**
- * What the core counts, in the order in which it keeps the counters (assembly/count.ts).
+ * Names of the core's counters, in the order of assembly/count.ts.
  */
 import type { CounterName } from '../observe/counters.js';
 

@@ -1,7 +1,7 @@
 /**
- * CRC-32C as the format uses it: the register starts at `init` and comes out as
- * it is, without the final inversion that the usual definition has. So results
- * can be chained: crc32c(crc32c(i, a), b) equals crc32c(i, a followed by b).
+ * CRC-32C as the format uses it: the register starts at `init` and is returned without the usual
+ * final inversion. Results can therefore be chained: crc32c(crc32c(i, a), b) equals crc32c(i, a
+ * followed by b).
  *
  * Slicing by eight: table k holds the effect of a byte that is followed by k
  * more bytes, which lets the loop take eight bytes with eight look-ups and no

@@ -1,5 +1,5 @@
 /**
- * Lengths of time as people write them: `90s`, `1.5h`, `2min 30s`.
+ * Parses human-readable durations: `90s`, `1.5h`, `2min 30s`.
  */
 
 /** In milliseconds. */
@@ -8,7 +8,7 @@ const UNITS: Readonly<Record<string, number>> = {
 };
 const PART = /([0-9]+(?:\.[0-9]+)?) ?(ms|s|sec|min|m|h|d)(?![a-z]) ?/g;
 
-/** A time with units, in milliseconds; null for everything else, numbers alone included. */
+/** Converts a duration to milliseconds. Null for invalid text, including a bare number. */
 export function parseTimeMs(text: string): number | null {
   const parts = [...text.matchAll(PART)];
   if (parts.length === 0 || parts.map(([part]) => part).join('') !== text) return null;

@@ -1,8 +1,8 @@
 /**
- * The raw calls of core.wasm as TypeScript sees them: addresses and i32 as numbers,
- * 64-bit counts as f64. Meanings are documented in assembly/core.ts and, for items
- * and forest, assembly/item.ts and assembly/forest.ts. test/core/exports.test.ts
- * holds this against what the module really exports.
+ * The raw calls of core.wasm as TypeScript sees them: addresses and i32 as numbers, 64-bit counts
+ * as f64. Meanings are documented in assembly/core.ts and, for items and forest, assembly/item.ts
+ * and assembly/forest.ts. test/core/exports.test.ts compares this interface with the module's
+ * actual exports.
  */
 import type { ItemExports } from './item_exports.js';
 

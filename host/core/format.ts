@@ -5,16 +5,15 @@
  * `write(view, offset, value)`. All integers are little endian. Padding is not
  * part of the values: `write` stores zeros there, `read` ignores it.
  *
- * 64-bit fields that count something (numbers of blocks, inodes, sequence
- * numbers of the server's counter) are JavaScript numbers and must be at most
- * 2^53 - 1: reading a larger one throws `U64_RANGE`, because no volume can hold
- * such a count and everything downstream relies on exact integers. The size of a file
- * can be larger and is a `BytePos` (`bytepos.ts`); what archives choose is a `U64`. Random ids,
- * hashes and opaque words are BigInt. Key fields are BigInt too; code that walks
- * many keys compares the 32 bytes with `keys.ts` instead.
+ * 64-bit fields that count something (numbers of blocks, inodes, sequence numbers of the server's
+ * counter) are JavaScript numbers and must be at most 2^53 - 1: reading a larger one throws
+ * `U64_RANGE`, because no volume can hold such a count and everything downstream relies on exact
+ * integers. The size of a file can be larger and is a `BytePos` (`bytepos.ts`); values that an
+ * archive agent chooses are `U64`. Random ids, hashes and opaque words are BigInt. Key fields are
+ * BigInt too; code that walks many keys compares the 32 bytes with `keys.ts` instead.
  *
- * The layout tables come from `format.md`; test/core/format.test.ts holds each
- * offset and size against `format-vectors.json` (structs, constants).
+ * The layout tables come from `format.md`; test/core/format.test.ts validates each offset and size
+ * against `format-vectors.json` (structs, constants).
  */
 export * from './constants.js';
 import type { BytePos } from './bytepos.js';

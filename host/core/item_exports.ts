@@ -1,8 +1,8 @@
 /**
- * The raw calls of the core's item cache, locks and forest as TypeScript sees them.
- * Meanings are documented where they are written: assembly/lock.ts, item.ts, entry.ts,
- * item_range.ts, item_batch.ts, item_write.ts, page.ts, pages.ts, forest.ts, forest_scan.ts.
- * test/core/border.test.ts holds this against what the module exports.
+ * The raw calls of the core's item cache, locks and forest as TypeScript sees them. They are
+ * documented at their definitions: assembly/lock.ts, item.ts, entry.ts, item_range.ts,
+ * item_batch.ts, item_write.ts, page.ts, pages.ts, forest.ts, forest_scan.ts.
+ * test/core/border.test.ts compares this interface with the module's exports.
  */
 
 type Ptr = number;

@@ -1,13 +1,12 @@
 /**
- * The item cache's typed face over the raw calls of the core.
+ * The item cache's typed API, implemented on the raw calls of the core.
  *
- * A call is one crossing of the border with numbers only; keys with 64-bit fields go
- * through key register A. Results: a length, ABSENT, or an error. What is not cached is
- * handed to `onMissing`, which has to throw (the mount throws `Wait` and reads the range).
- * In the change part of an operation nothing may be missing any more: there it is the
- * error ITEM_NOT_COVERED, a bug of the operation.
+ * Each call crosses the JS/WASM boundary once, with numeric arguments only; keys with 64-bit fields
+ * go through key register A. The result is a length, ABSENT, or an error. A cache miss calls
+ * `onMissing`, which must throw (the mount throws `Wait` and reads the range). In an operation's
+ * modify phase a miss is a bug in the operation, and throws ITEM_NOT_COVERED.
  *
- * Source: item.md 3; host/core/items.ts says what each call does.
+ * Source: item.md 3; host/core/items.ts documents each call.
  */
 import { LIST_WINDOW } from './core.js';
 import type { FoundKey, Items, LockPtr, Refs, WideKey } from './items.js';
@@ -21,7 +20,7 @@ const NAME_WINDOW_BYTES = 256;
 const RAW_ENOENT = -ERRNO.ENOENT;
 const RAW_ERANGE = -ERRNO.ERANGE;
 
-/** What the face needs of a core instance. */
+/** The parts of a core instance that CoreItems uses. */
 export interface ItemCore {
   readonly x: ItemExports;
   readonly bytes: Uint8Array;
@@ -31,7 +30,7 @@ export interface ItemCore {
 /** Called with the lock and the address of the key whose range is missing; must throw. */
 export type OnMissing = (lock: LockPtr, keyPtr: number) => never;
 
-/** A 32-byte key in core memory, decoded field by field when asked. */
+/** A 32-byte key in core memory, decoded field by field on demand. */
 export class KeyWindow implements FoundKey {
   constructor(private readonly view: DataView, readonly ptr: number) {}
 
@@ -75,7 +74,7 @@ export class KeyWindow implements FoundKey {
     };
   }
 
-  /** Whether `second` and `third` are what the key has. */
+  /** Whether `second` and `third` are exactly representable as numbers. */
   get isExact(): boolean {
     return Number.isSafeInteger(this.second) && Number.isSafeInteger(this.third);
   }
@@ -118,23 +117,23 @@ export class CoreItems implements Items {
 
   lookup(lock: LockPtr, zone: number, first: number, type: number, second: number,
     third: number, fourth: number): number {
-    return this.looked(lock, this.x.itemLookup(lock, zone, first, type, second, third, fourth));
+    return this.readResult(lock, this.x.itemLookup(lock, zone, first, type, second, third, fourth));
   }
 
   touch(lock: LockPtr, zone: number, first: number, type: number, second: number,
     third: number, fourth: number): void {
-    this.looked(lock, this.x.itemTouch(lock, zone, first, type, second, third, fourth));
+    this.readResult(lock, this.x.itemTouch(lock, zone, first, type, second, third, fourth));
   }
 
   next(lock: LockPtr, zone: number, first: number, type: number, second: number,
     third: number, fourth: number, lastSecond: number): number {
-    const n = this.looked(lock,
+    const n = this.readResult(lock,
       this.x.itemNext(lock, zone, first, type, second, third, fourth, lastSecond));
-    // A caller that goes on from a rounded number may stay where it is.
+    // A caller that iterates from a rounded key could find the same item indefinitely.
     if (n !== ABSENT && !this.found.isExact) {
       throw new ScoutfsError('ITEM_KEY', 'EIO', {
-        message: `damaged item: ${this.found.secondBig}.${this.found.wide().third} in the key of ` +
-          `type ${type} of ${first}`,
+        message: `corrupt item: ${this.found.secondBig}.${this.found.wide().third} in the key of ` +
+          `type ${type}, first ${first}`,
       });
     }
     return n;
@@ -143,7 +142,7 @@ export class CoreItems implements Items {
   inos(lock: LockPtr, key: WideKey, last: WideKey): Uint8Array {
     this.keyA.set(key);
     this.keyB.set(last);
-    const nr = this.looked(lock, this.x.itemInos(lock));
+    const nr = this.readResult(lock, this.x.itemInos(lock));
     return this.core.bytes.slice(LIST_WINDOW, LIST_WINDOW + 8 * nr);
   }
 
@@ -152,7 +151,7 @@ export class CoreItems implements Items {
     this.keyB.set(last);
     const len = this.x.itemRefs(lock, roomBytes);
     if (len === RAW_ERANGE) return null;
-    this.looked(lock, len);
+    this.readResult(lock, len);
     return {
       nr: this.val.getUint32(0, true),
       next: this.val.getUint32(4, true) !== 0 ? null : this.keyA.wide(),
@@ -161,11 +160,11 @@ export class CoreItems implements Items {
   }
 
   lookupName(lock: LockPtr, dirIno: number, nameLen: number): number {
-    return this.looked(lock, this.x.itemLookupName(lock, dirIno, nameLen));
+    return this.readResult(lock, this.x.itemLookupName(lock, dirIno, nameLen));
   }
 
   touchName(lock: LockPtr, dirIno: number, nameLen: number, pos: number): void {
-    this.looked(lock, this.x.itemTouchName(lock, dirIno, nameLen, pos));
+    this.readResult(lock, this.x.itemTouchName(lock, dirIno, nameLen, pos));
   }
 
   createEntry(dirLock: LockPtr, inoLock: LockPtr, dirIno: number, ino: number, type: number,
@@ -181,7 +180,7 @@ export class CoreItems implements Items {
   }
 
   lookupXattr(lock: LockPtr, ino: number, nameLen: number): number {
-    return this.looked(lock, this.x.itemLookupXattr(lock, ino, nameLen));
+    return this.readResult(lock, this.x.itemLookupXattr(lock, ino, nameLen));
   }
 
   xattrHash(nameLen: number): number {
@@ -209,50 +208,50 @@ export class CoreItems implements Items {
   createForce(lock: LockPtr, primary: LockPtr, zone: number, first: number, type: number,
     second: number, third: number, fourth: number): void {
     const r = this.x.itemCreateForce(lock, primary, zone, first, type, second, third, fourth, 0);
-    if (r !== 0) throw changeError('force item', r);
+    if (r !== 0) throw changeError('force-create item', r);
   }
 
   deleteForce(lock: LockPtr, primary: LockPtr, zone: number, first: number, type: number,
     second: number, third: number, fourth: number): void {
     const r = this.x.itemDeleteForce(lock, primary, zone, first, type, second, third, fourth);
-    if (r !== 0) throw changeError('force item away', r);
+    if (r !== 0) throw changeError('force-delete item', r);
   }
 
   delta(lock: LockPtr, primary: LockPtr, key: WideKey, valLen: number): void {
     this.keyA.set(key);
     const r = this.x.itemDeltaKey(lock, primary, valLen);
-    if (r !== 0) throw changeError('add increment', r);
+    if (r !== 0) throw changeError('add delta', r);
   }
 
   createForceWide(lock: LockPtr, primary: LockPtr, key: WideKey): void {
     this.keyA.set(key);
     const r = this.x.itemCreateForceKey(lock, primary, 0);
-    if (r !== 0) throw changeError('force item', r);
+    if (r !== 0) throw changeError('force-create item', r);
   }
 
   deleteForceWide(lock: LockPtr, primary: LockPtr, key: WideKey): void {
     this.keyA.set(key);
     const r = this.x.itemDeleteForceKey(lock, primary);
-    if (r !== 0) throw changeError('force item away', r);
+    if (r !== 0) throw changeError('force-delete item', r);
   }
 
   /** `lookup` for any key. */
   lookupWide(lock: LockPtr, key: WideKey): number {
     this.keyA.set(key);
-    return this.looked(lock, this.x.itemLookupKey(lock));
+    return this.readResult(lock, this.x.itemLookupKey(lock));
   }
 
   /** `touch` for any key. */
   touchWide(lock: LockPtr, key: WideKey): void {
     this.keyA.set(key);
-    this.looked(lock, this.x.itemTouchKey(lock));
+    this.readResult(lock, this.x.itemTouchKey(lock));
   }
 
   /** First item in [key, last], clamped to the lock's range. */
   nextWide(lock: LockPtr, key: WideKey, last: WideKey): number {
     this.keyA.set(key);
     this.keyB.set(last);
-    return this.looked(lock, this.x.itemNextKey(lock));
+    return this.readResult(lock, this.x.itemNextKey(lock));
   }
 
   /** `create` for any key. */
@@ -269,20 +268,20 @@ export class CoreItems implements Items {
     if (r !== 0) throw changeError('delete item', r);
   }
 
-  /** A looking call's result: length or 0, ABSENT, or an error thrown. */
-  private looked(lock: LockPtr, r: number): number {
+  /** Converts the result of a read call to a length, 0 or ABSENT, or throws its error. */
+  private readResult(lock: LockPtr, r: number): number {
     if (r >= 0) return r;
     if (r === RAW_ENOENT) return ABSENT;
     if (r === NOT_COVERED) this.onMissing(lock, ITEM_WINDOWS.missing);
-    throw lookError(r);
+    throw readError(r);
   }
 }
 
-function lookError(r: number): ScoutfsError {
+function readError(r: number): ScoutfsError {
   const errno = errnoName(r);
   if (errno === 'EINVAL') return lockError('read');
   return new ScoutfsError('ITEM_DAMAGED', errno, {
-    message: `an item's value is damaged: ${errno}`,
+    message: `corrupt item value: ${errno}`,
   });
 }
 
@@ -295,7 +294,7 @@ function lockError(what: string): ScoutfsError {
 function changeError(what: string, r: number): ScoutfsError {
   if (r === NOT_COVERED) {
     return new ScoutfsError('ITEM_NOT_COVERED', 'EIO', {
-      message: `${what}: the operation did not look at the key before changing it`,
+      message: `${what}: the operation did not read the key before modifying it`,
     });
   }
   const errno = errnoName(r);

@@ -1,15 +1,14 @@
 /**
- * The typed face of the core's item cache.
+ * The typed API of the core's item cache.
  *
  * A call names its key by six numbers (zone, first, type, second, third,
  * fourth), the lock that covers it, and leaves its result in the core's value
  * window: `val` is a DataView of it and `valBytes` the same bytes. The window is
  * overwritten by the next call that returns a value.
  *
- * Calls throw `Wait` when the key's range is not cached (the range is then being
- * read) and ScoutfsError(EIO) for damaged items; "absent" is a result, not an
- * error. In the change part of an operation a missing range is a bug and trips an
- * assertion. Source: item.md 3.
+ * Calls throw `Wait` when the key's range is not cached (the range is then being read) and
+ * ScoutfsError(EIO) for corrupt items; "absent" is a result, not an error. In an operation's modify
+ * phase a missing range is a bug and trips an assertion. Source: item.md 3.
  */
 
 /**
@@ -24,7 +23,7 @@ export const ABSENT = -1;
 /** The largest value, in bytes. */
 export const VAL_MAX_BYTES = 896;
 
-/** Key of the item found by `next`, as plain numbers (fields above 2^53 are not used by these). */
+/** Key of the item that `next` found, as plain numbers. Its callers use no field above 2^53. */
 export interface FoundKey {
   zone: number;
   first: number;
@@ -52,7 +51,7 @@ export interface WideKey {
 export interface Refs {
   nr: number;
   bytes: Uint8Array;
-  /** The key of the first link that is not among them; null: there is none. */
+  /** The key of the first link that was not returned; null if all were. */
   next: WideKey | null;
 }
 
@@ -68,14 +67,14 @@ export interface Items {
   /** Value length, or ABSENT. @throws Wait */
   lookup(lock: LockPtr, zone: number, first: number, type: number, second: number,
     third: number, fourth: number): number;
-  /** As lookup, but only makes sure that absence or presence is known. @throws Wait */
+  /** Like lookup, but only ensures that the key's range is cached. @throws Wait */
   touch(lock: LockPtr, zone: number, first: number, type: number, second: number,
     third: number, fourth: number): void;
   /**
    * First item at or after the key whose key is at most
    * (zone, first, type, lastSecond, all ones, all ones). Fills `found` and the value window.
    * @returns value length or ABSENT
-   * @throws Wait; EIO when `second` or `third` of the found key is above 2^53 - 1: damage
+   * @throws Wait; EIO when `second` or `third` of the found key is above 2^53 - 1 (corruption)
    */
   next(lock: LockPtr, zone: number, first: number, type: number, second: number,
     third: number, fourth: number, lastSecond: number): number;
@@ -88,8 +87,8 @@ export interface Items {
    */
   inos(lock: LockPtr, key: WideKey, last: WideKey): Uint8Array;
   /**
-   * The links whose back references lie in [key, last], as many as fit `roomBytes` and 32 KiB;
-   * the last there is has the flag LAST. @returns null when not even one fits @throws Wait
+   * The links whose back references lie in [key, last], as many as fit `roomBytes` and 32 KiB; the
+   * range's last link has the flag LAST. @returns null when not even one fits @throws Wait
    */
   refs(lock: LockPtr, key: WideKey, last: WideKey, roomBytes: number): Refs | null;
 
@@ -102,9 +101,9 @@ export interface Items {
   /** `touch` for the dirent key of the name at `pos`. @throws Wait */
   touchName(lock: LockPtr, dirIno: number, nameLen: number, pos: number): void;
   /**
-   * Builds the dirent value (32 bytes + name) for (ino, type, pos, name) in the
-   * window and creates all three entry items (dirent, readdir, link backref).
-   * The change part only. `dirLock` covers the directory, `inoLock` the target.
+   * Builds the dirent value (32 bytes + name) for (ino, type, pos, name) in the window and creates
+   * all three entry items (dirent, readdir, link backref). Only for the modify phase. `dirLock`
+   * covers the directory, `inoLock` the target.
    */
   createEntry(dirLock: LockPtr, inoLock: LockPtr, dirIno: number, ino: number, type: number,
     pos: number, nameLen: number): void;
@@ -129,15 +128,15 @@ export interface Items {
   /** @throws ENOENT */
   delete(lock: LockPtr, zone: number, first: number, type: number, second: number,
     third: number, fourth: number): void;
-  /** Blind create of an item without value under a WRITE_ONLY lock; `primary` dates it. */
+  /** Blind create of an empty item under a WRITE_ONLY lock. `primary` contributes to its seq. */
   createForce(lock: LockPtr, primary: LockPtr, zone: number, first: number, type: number,
     second: number, third: number, fourth: number): void;
   /** Blind delete under a WRITE_ONLY lock. */
   deleteForce(lock: LockPtr, primary: LockPtr, zone: number, first: number, type: number,
     second: number, third: number, fourth: number): void;
   /**
-   * Adds the increment in the window to the key's total under a WRITE_ONLY lock; increments
-   * that add up to nothing leave no item. @throws EIO
+   * Adds the delta in the window to the key's total under a WRITE_ONLY lock. Deltas that sum to
+   * zero leave no item. @throws EIO
    */
   delta(lock: LockPtr, primary: LockPtr, key: WideKey, valLen: number): void;
   /** `create` for any key. */

@@ -1,11 +1,11 @@
 /**
- * Item keys: order, neighbours, text, and what is derived from them.
+ * Item keys: comparison, increment and decrement, formatting, hashes and lock ranges.
  *
- * A key is 32 bytes whose order in memory is not its order of comparison: that is
- * zone, first, type, second, third, fourth. Seen so it is one 216-bit number, and
- * increment and decrement are that number's. The five bytes of padding are always
- * zero because hashes cover them. Functions ending in `Bytes` work on the stored
- * form at an offset, the others on the `Key` of format.ts.
+ * A key is 32 bytes. Its fields compare in the order zone, first, type, second, third, fourth,
+ * which is not their order in memory. Increment and decrement treat the fields, in comparison
+ * order, as one 216-bit number. The five bytes of padding are always zero because hashes cover
+ * them. Functions ending in `Bytes` work on the stored form at an offset, the others on the `Key`
+ * of format.ts.
  *
  * Spec: format.md 7, 8.3, 9.3, 10.1, 11 (bloom).
  */

@@ -1,9 +1,9 @@
 /**
- * Seconds since 1970 in all their 64 bits.
+ * Seconds since 1970, exact over the full 64-bit range.
  *
- * Times come from archives and broken clocks, and the format keeps what it is given. As a
- * BytePos is, a Seconds is a number where that is exact and a bigint beyond 2^53, so that
- * every time has one form and the usual ones cost nothing. Layout: le64, signed.
+ * Timestamps can come from archives and faulty clocks, and the format stores any value. Like a
+ * BytePos, a Seconds is a number where that is exact and a bigint beyond 2^53. Every time therefore
+ * has one canonical form, and ordinary times never allocate. Layout: le64, signed.
  */
 
 /** A number from -(2^53 - 1) to 2^53 - 1, a bigint beyond. */

@@ -1,21 +1,21 @@
 /**
- * Metadata blocks that a mount has just written, shown to the server in its own process, which
- * reads them next: a copy of memory instead of an access of the device.
+ * Shares the metadata blocks that a mount has just written with the server in the same process. The
+ * server reads them next, and can copy them from memory instead of reading the device.
  *
  *   ╒════════════╤═════════╤════════════╤═══════════════════════╕
  *   │ generation │ count   │ offsets 8×8│ blocks  8 × 64 KiB    │   in shared memory
  *   ╘════════════╧═════════╧════════════╧═══════════════════════╛
  *
- * The generation is odd while the mount changes the rest, so a reader notices that what he copies
- * changes. Blocks are shown until the commit that refers to them is answered; nobody can have
- * written them anew before. Should one be older than a reader wants he reads again: each is given
- * once, and then comes from the device.
+ * The generation is a seqlock: it is odd while the mount updates the rest, so a reader can detect a
+ * concurrent change. Blocks stay shared until the commit that refers to them gets its response, and
+ * cannot be overwritten on the device before that. Each block is served from memory only once: if
+ * it is stale, the reader's retry goes to the device.
  */
 import type { Clock } from '../env/clock.js';
 import type { Device } from '../env/device.js';
 import { WatchedDevice } from '../env/device/watched_device.js';
 
-/** Blocks that fit. */
+/** Maximum number of shared blocks. */
 export const SHOWN_MAX = 8;
 const BLOCK_BYTES = 65536;
 const OFFSETS_AT = 8;
@@ -23,12 +23,12 @@ const BLOCKS_AT = 4096;
 
 /** A block as it is on the device. */
 export interface ShownBlock {
-  /** first byte on the device */
+  /** byte offset on the device */
   readonly offset: number;
   readonly bytes: Uint8Array;
 }
 
-/** The memory as both sides see it. */
+/** Views of the shared memory, used by both sides. */
 class Window {
   readonly words: Int32Array;
   readonly offsets: Float64Array;
@@ -48,7 +48,7 @@ export class ShownBlocks {
   readonly memory = new SharedArrayBuffer(BLOCKS_AT + SHOWN_MAX * BLOCK_BYTES);
   private readonly window = new Window(this.memory);
 
-  /** Takes the place of what was shown before; more than fit are left out. */
+  /** Replaces the shared blocks. Blocks beyond the maximum are ignored. */
   show(blocks: readonly ShownBlock[]): void {
     const { window, window: { words, offsets } } = this;
     Atomics.add(words, 0, 1);
@@ -62,11 +62,11 @@ export class ShownBlocks {
   }
 }
 
-/** The server's side: its device, of which some blocks are known without reading. */
+/** The server's side: a device that serves the shared blocks from memory. */
 export class SeeingDevice extends WatchedDevice {
   private readonly window: Window;
-  /** What was given of this generation. */
-  private readonly given = new Set<number>();
+  /** Offsets already served from memory in this generation. */
+  private readonly served = new Set<number>();
   private generation = 0;
 
   constructor(device: Device, clock: Clock, memory: SharedArrayBuffer) {
@@ -75,18 +75,18 @@ export class SeeingDevice extends WatchedDevice {
   }
 
   override read(offset: number, buf: Uint8Array): Promise<void> {
-    return this.look(offset, buf) ? Promise.resolve() : super.read(offset, buf);
+    return this.readShared(offset, buf) ? Promise.resolve() : super.read(offset, buf);
   }
 
-  private look(offset: number, buf: Uint8Array): boolean {
-    const { window, window: { words, offsets }, given } = this;
+  private readShared(offset: number, buf: Uint8Array): boolean {
+    const { window, window: { words, offsets }, served } = this;
     const generation = Atomics.load(words, 0);
     if (generation % 2 !== 0 || buf.length !== BLOCK_BYTES) return false;
-    if (generation !== this.generation) given.clear();
+    if (generation !== this.generation) served.clear();
     this.generation = generation;
     const i = offsets.subarray(0, Atomics.load(words, 1)).indexOf(offset);
-    if (i < 0 || given.has(offset)) return false;
-    given.add(offset);
+    if (i < 0 || served.has(offset)) return false;
+    served.add(offset);
     buf.set(window.block(i));
     return Atomics.load(words, 0) === generation;
   }

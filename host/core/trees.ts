@@ -2,10 +2,10 @@
  * Trees and allocators of one transaction context, for code that works with whole
  * items: the server's trees, merge and compaction jobs, tests.
  *
- * A TreeSpace is one metadata allocator plus one writer set. Its calls wait for
- * missing blocks by themselves; keys and values are copied in and out. Roots, alloc
- * roots and list heads are records in core memory (`Rec`), changed in place by the
- * calls. Errors: ENOENT, EEXIST, ENOSPC, ESTALE, EIO as ScoutfsError.
+ * A TreeSpace is one metadata allocator plus one writer set. Its methods read missing blocks and
+ * retry automatically; keys and values are copied in and out. Roots, alloc roots and list heads are
+ * records in core memory (`Rec`), changed in place by the calls. Errors: ENOENT, EEXIST, ENOSPC,
+ * ESTALE, EIO as ScoutfsError.
  */
 import type { Core, Ptr } from './core.js';
 import { ALLOCATOR_BYTES, WSET_BYTES } from './exports.js';
@@ -43,7 +43,7 @@ export interface Found {
   val: Uint8Array;
 }
 
-/** Reading of trees: needs no allocator. */
+/** Read-only tree access, which needs no allocator. */
 export class TreeReader {
   constructor(readonly core: Core) {}
 
@@ -96,7 +96,7 @@ export class TreeSpace extends TreeReader {
     this.ws = core.alloc(WSET_BYTES);
   }
 
-  /** Gives the space's own records back; after `finish` and `forget`. */
+  /** Frees the allocator and writer set records. Call it after `finish` and `forget`. */
   free(): void {
     this.core.free(this.al, ALLOCATOR_BYTES);
     this.core.free(this.ws, WSET_BYTES);
@@ -112,8 +112,7 @@ export class TreeSpace extends TreeReader {
   }
 
   /**
-   * Lets go of the list blocks and gives the heads as they are now. Called before
-   * writing, on every path.
+   * Releases the list blocks and returns the current heads. Every path must call it before writing.
    */
   finish(): { avail: Uint8Array; freed: Uint8Array } {
     const a = new Rec(this.core, LIST_HEAD_BYTES);
@@ -138,7 +137,7 @@ export class TreeSpace extends TreeReader {
   get dirtyBlocks(): number { return this.core.x.wsetCount(this.ws); }
   get availNr(): number { return this.core.x.alloc_avail_nr(this.al); }
   get freedRoom(): number { return this.core.x.alloc_freed_room(this.al); }
-  /** Freed room for admission decisions: takes the rotation of the first use into account. */
+  /** Free entries in the freed list, for admission decisions. Allows for rotation on first use. */
   get freedRemaining(): number { return this.core.x.alloc_freed_remaining(this.al); }
 
   insert(root: Ptr, key: Uint8Array, val: Uint8Array): Promise<void> {
@@ -185,8 +184,8 @@ export class TreeSpace extends TreeReader {
   }
 
   /**
-   * Frees up to `budget` blocks of an unreachable tree; `key` (a Rec) is its progress. A
-   * budget too small for a level-1 block and the parents it completes is exceeded by them.
+   * Frees up to `budget` blocks of an unreachable tree; `key` (a Rec) is its progress. The budget
+   * is exceeded if it is too small for one level-1 block and the parents that it completes.
    * @returns how many blocks were freed
    */
   async freeTree(root: Ptr, key: Rec, budget: number): Promise<number> {

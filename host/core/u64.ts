@@ -4,8 +4,8 @@
  * The format stores counts in 64 bits; we compute with doubles, which are exact
  * up to 2^53 - 1. The check is made once, where a value enters.
  *
- * Values that others choose (data versions and project ids come from archives) use all 64
- * bits. As a BytePos is, a U64 is a number where that is exact and a bigint beyond.
+ * Externally chosen values (data versions and project ids come from archives) use all 64 bits. Like
+ * a BytePos, a U64 is a number where that is exact and a bigint beyond.
  */
 import { ScoutfsError } from '../observe/errors.js';
 
@@ -22,7 +22,7 @@ export function u64(v: DataView, o: number): number {
   return n;
 }
 
-/** Stores a count as le64. @throws ScoutfsError U64_RANGE for what is not an exact integer >= 0 */
+/** Stores a count as le64. @throws ScoutfsError U64_RANGE unless it is a safe integer >= 0 */
 export function setU64(v: DataView, o: number, n: number): void {
   if (!Number.isSafeInteger(n) || n < 0) {
     throw new ScoutfsError('U64_RANGE', 'EIO', { message: `${n} is not an exact 64-bit count` });
@@ -34,12 +34,12 @@ export function setU64(v: DataView, o: number, n: number): void {
 /** A number up to 2^53 - 1, a bigint beyond. */
 export type U64 = number | bigint;
 
-/** The one form of a value. */
+/** Converts a bigint to the canonical form. */
 export function toU64(n: bigint): U64 {
   return n > Number.MAX_SAFE_INTEGER ? n : Number(n);
 }
 
-/** The next one; behind the last comes 0. */
+/** Adds one; the maximum wraps to 0. */
 export function nextU64(n: U64): U64 {
   return typeof n === 'number' && n < Number.MAX_SAFE_INTEGER ? n + 1
     : toU64(BigInt.asUintN(64, BigInt(n) + 1n));

@@ -1,6 +1,6 @@
 /**
- * How an extended attribute is cut into items: header, name and value are one
- * string of bytes, stored in parts of 896 bytes, the last one shorter.
+ * How an extended attribute is split into items: header, name and value are one string of bytes,
+ * stored in parts of 896 bytes, the last one shorter.
  *
  * Spec: format.md 14.3; vectors: format-vectors.json, xattr_parts.
  */
