@@ -1,12 +1,11 @@
 /**
- * Messages from a byte stream.
+ * Message framing on a TCP byte stream.
  *
- * A framed socket cuts the stream of one TCP socket into messages, checks every
- * header before its payload is looked at, and hands messages over one by one. The
- * receiver can pause it between two messages (a greeting must finish before anything
- * later on its socket is looked at). The first fault closes the socket; nothing is
- * delivered afterwards. A socket that goes wrong is never repaired: the connection
- * above survives it.
+ * A framed socket splits the stream of one TCP socket into messages, validates each header before
+ * reading its payload, and delivers the messages one by one. The receiver can pause it between
+ * messages, because a greeting must be fully processed before anything after it. The first error
+ * closes the socket, and nothing is delivered afterwards. A failed socket is never reused: the
+ * connection (peer.ts) continues on a new one.
  *
  * Source: net.md 2, 6.
  */
@@ -17,13 +16,13 @@ import type { Header, Side } from './messages.js';
 import { HEADER_BYTES, headerFault, readHeader, viewOf } from './messages.js';
 
 export interface FrameEvents {
-  /** A valid message; throwing closes the socket. `payload` is the receiver's. */
+  /** A valid message; throwing closes the socket. The receiver owns `payload`. */
   message(header: Header, payload: Uint8Array): void;
-  /** Called once, after which nothing else is. */
+  /** Called once, as the last event. */
   closed(error: ScoutfsError | null): void;
 }
 
-/** Bytes a peer may have under way unread before its socket is closed. */
+/** The socket is closed when more than this many bytes are queued for sending. */
 const UNSENT_BYTES_MAX = 256 * 1024 * 1024;
 
 export class FramedSocket {
@@ -61,7 +60,7 @@ export class FramedSocket {
   write(message: Uint8Array): void {
     if (!this.isOpen) return;
     if (this.socket.queuedBytes > UNSENT_BYTES_MAX) {
-      this.fail('ENOBUFS', 'the peer does not read what it asked for');
+      this.fail('ENOBUFS', 'send queue overflow: the peer is not reading');
       return;
     }
     this.counters.inc(C.net_send_messages);
@@ -69,7 +68,7 @@ export class FramedSocket {
     this.socket.write(message);
   }
 
-  /** Holds further messages back; those already received wait in order. */
+  /** Pauses delivery. Messages already received stay queued in order. */
   pause(): void {
     this.paused = true;
     this.socket.pause();
@@ -87,13 +86,13 @@ export class FramedSocket {
 
   /** Closes after what was written has been sent. */
   end(): void {
-    this.fault ??= new ScoutfsError('NET_CLOSED', 'ECONNABORTED', { message: 'closed here' });
+    this.fault ??= new ScoutfsError('NET_CLOSED', 'ECONNABORTED', { message: 'closed locally' });
     this.socket.end();
   }
 
   /** Closes at once. `closed` follows. */
   destroy(): void {
-    this.fault ??= new ScoutfsError('NET_CLOSED', 'ECONNABORTED', { message: 'closed here' });
+    this.fault ??= new ScoutfsError('NET_CLOSED', 'ECONNABORTED', { message: 'closed locally' });
     this.socket.destroy();
   }
 
@@ -124,7 +123,7 @@ export class FramedSocket {
     const bytes = this.pending;
     const view = viewOf(bytes);
     let at = 0;
-    // `pending` cannot change in here: data arrives from the event loop only.
+    // `pending` cannot change during this loop: data arrives from the event loop only.
     while (this.mayDeliver && bytes.length - at >= HEADER_BYTES) {
       const fault = headerFault(view, at, this.side, this.greeted);
       if (fault !== null) {

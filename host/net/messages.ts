@@ -7,13 +7,12 @@
  *  │ seq 8│recv_seq 8│id 8│data_len 2│cmd 1│flags 1│error 1│pad 3│ data ...  │
  *  ╘══════╧══════════╧════╧══════════╧═════╧═══════╧═══════╧═════╧═══════════╛
  *
- * A header is judged alone, before its payload has come; a bad one means that the
- * framing is lost and ends the socket. Every command has one row in `COMMANDS` with
- * the payloads of its request and response and what a wrong length leads to.
+ * A header is validated on its own, before its payload arrives. An invalid header means that
+ * framing is lost, and closes the socket. Every command has one entry in `COMMANDS`, with the
+ * payload sizes of its request and response and the action for a wrong length.
  *
- * Fields that upstream sends uninitialised (the write seq of lock requests, padding)
- * are never looked at, so they cannot make a message invalid.
- * Source: net.md 2 and 7.1; vectors `net-vectors.json`.
+ * Fields that upstream sends uninitialised (the write seq of lock requests, padding) are ignored,
+ * so they cannot make a message invalid. Source: net.md 2 and 7.1; vectors `net-vectors.json`.
  */
 import type { Key as KeyValue } from '../core/format.js';
 import * as F from '../core/format.js';
@@ -27,7 +26,7 @@ export const PAYLOAD_BYTES_MAX = F.NET_MAX_DATA_LEN;
 export const RECOVER_LOCKS_MAX = F.NET_LOCK_MAX_RECOVER_NR;
 const LOCK_MODE_LAST = F.LOCK_WRITE_ONLY;
 
-/** A payload with a typed face. `sizeOf` is the exact length for a value. */
+/** A codec for a payload. `sizeOf` is the exact encoded length of a value. */
 export interface Codec<T> {
   /** Fixed size in bytes, or -1 when it varies. */
   readonly size: number;
@@ -62,7 +61,7 @@ function lockCodec(withSeq: boolean): Codec<Lock> {
   };
 }
 
-/** A lock request of either side, or the answer to an invalidation. */
+/** A lock request of either side, or the response to an invalidation. */
 export const LockPlain = lockCodec(false);
 /** A grant, or one lock of a recovery response. */
 export const LockGrant = lockCodec(true);
@@ -102,7 +101,7 @@ Uint8Array {
   return bytes;
 }
 
-/** Value of payload bytes. @throws EMSGSIZE for another length than the codec's */
+/** Value of payload bytes. @throws EMSGSIZE if the length is not the codec's */
 export function decode<T>(codec: Codec<T>, bytes: Uint8Array): T {
   if (codec.size >= 0 && bytes.length !== codec.size) {
     throw new ScoutfsError('BAD_PAYLOAD', 'EMSGSIZE', {
@@ -116,12 +115,12 @@ export function viewOf(bytes: Uint8Array): DataView {
   return new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
 
-/** What a wrong payload length of a request leads to at the server. */
+/** How the server handles a request with a wrong payload length. */
 export type BadLength = 'einval' | 'shutdown';
 
 export interface Command {
   readonly name: string;
-  /** who may send requests */
+  /** which side may send requests */
   readonly fromClient: boolean;
   readonly fromServer: boolean;
   /** payload bytes; -1 varies; for the two commands that flow both ways see `serverRequest` */
@@ -171,7 +170,7 @@ const WIRE_ERRNO: readonly (ErrnoName | null)[] = [
   null, 'ENOENT', 'ENOMEM', 'EIO', 'ENOSPC', 'EINVAL', 'ENOLINK',
 ];
 
-/** Wire code of an errno; what has no code of its own is EINVAL. */
+/** Wire code of an errno; errnos without a code become EINVAL. */
 export function wireError(errno: ErrnoName | null): number {
   const code = WIRE_ERRNO.indexOf(errno);
   return code >= 0 ? code : F.NET_ERR_EINVAL;
@@ -196,7 +195,7 @@ export interface Header {
 /** Which end of the socket is reading: the one that accepted it or the one that connected. */
 export type Side = 'server' | 'client';
 
-/** Why a header ends the socket, or null. `greeted`: a greeting came earlier on this socket. */
+/** Why a header is invalid, or null. `greeted`: this socket has already received a greeting. */
 export function headerFault(v: DataView, o: number, side: Side, greeted: boolean): string | null {
   const cmd = v.getUint8(o + 26);
   const flags = v.getUint8(o + 27);
@@ -216,7 +215,7 @@ export function headerFault(v: DataView, o: number, side: Side, greeted: boolean
   return null;
 }
 
-/** Numbers of a peer stay below 2^52, so that those counted up from them have room. */
+/** A peer's seqs and ids must be below 2^52, so that counting up from them stays exact. */
 const COUNT_HIGH_MAX = 0xfffff;
 
 /** A 64-bit number from 1 to 2^52 - 1. */

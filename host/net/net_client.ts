@@ -1,13 +1,13 @@
 /**
- * The connecting end: one connection for the whole life of a mount.
+ * The client side of the cluster connection: one connection for the lifetime of a mount.
  *
- * `serve` runs one TCP socket: sends the greeting, waits for the answer, then lets the
- * peer's messages flow until the socket ends. Which server was found shows in its term:
- * another term than the last one's is a new incarnation that knows nothing of us.
+ * `serve` runs one TCP socket. It sends the greeting, waits for the response, then exchanges the
+ * peer's messages until the socket closes. The term in the response identifies the server: a
+ * different term means a new incarnation, which has no connection state for this client.
  *
- * A socket that is lost before anything but the greeting came counts as a failed
- * attempt, so that a server that refuses after answering cannot make us spin
- * (net.md trap 18). Source: net.md 7.2; client.md 2.
+ * A socket that is lost before anything but the greeting came counts as a failed attempt, so a
+ * server that responds and then disconnects cannot cause a reconnect loop (net.md trap 18). Source:
+ * net.md 7.2; client.md 2.
  */
 import type { TcpSocket } from '../env/net.js';
 import * as F from '../core/format.js';
@@ -31,7 +31,7 @@ export interface ClientIdentity {
 export interface ClientHooks {
   /** A request of the server with a payload of the right length; throwing closes the socket. */
   request(request: NetRequest): void;
-  /** The greeting was answered; `newServer` unless it is the server we had before. */
+  /** The server accepted the greeting. `newServer`: it differs from the previous server. */
   greeted(term: number, newServer: boolean): void;
 }
 
@@ -45,7 +45,7 @@ export class NetClient {
   readonly peer: Peer;
   /** Term of the last server that accepted us; 0 before the first. */
   serverTerm = 0;
-  /** Our farewell request is outstanding: greetings say so. */
+  /** Our farewell request is outstanding: greetings carry the farewell flag. */
   farewell = false;
   private framed: FramedSocket | null = null;
 
@@ -85,7 +85,7 @@ export class NetClient {
     });
   }
 
-  /** Breaks the current socket, if any; nothing is lost. */
+  /** Closes the current socket, if any. Pending messages are resent on the next one. */
   breakSocket(): void {
     this.framed?.destroy();
   }
@@ -115,10 +115,10 @@ export class NetClient {
     greetingId: number): void {
     framed.greeted = true;
     if (header.error !== 0) throw protocolError('the server refused our greeting');
-    if (header.id !== greetingId) throw protocolError('answer to another greeting');
+    if (header.id !== greetingId) throw protocolError('greeting response with the wrong id');
     const g = decode(F.NetGreeting, payload);
-    if (g.fsid !== this.me.fsid) throw protocolError('the server serves another volume');
-    if (g.fmtVers !== this.me.fmtVers) throw protocolError('the server has another format version');
+    if (g.fsid !== this.me.fsid) throw protocolError('server fsid mismatch');
+    if (g.fmtVers !== this.me.fmtVers) throw protocolError('server format version mismatch');
     const newServer = g.serverTerm !== this.serverTerm;
     if (newServer) this.peer.newIncarnation();
     this.serverTerm = g.serverTerm;
@@ -132,7 +132,7 @@ export class NetClient {
       this.counters.inc(C.net_unknown_request);
       throw protocolError(`${commandName(request.cmd)} request from a server`);
     }
-    // The server asks for lock recovery with a key and for maps with arguments.
+    // LOCK_RECOVER and OPEN_INO_MAP requests from the server have fixed-size payloads too.
     if (request.payload.length !== command.requestBytes) {
       throw protocolError(`${command.name} request of ${request.payload.length} bytes`);
     }

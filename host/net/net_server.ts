@@ -1,28 +1,30 @@
 /**
- * The accepting end: the connections of all clients of one server incarnation.
+ * The server side of the cluster connection: all clients of one server incarnation.
  *
- * A socket starts without a name. Its greeting is checked, recorded if the client is
- * new, answered, and joined to the client's peer: the one it had, when this server
- * knows the rid, or a fresh one. Sockets come and go; a peer is given up
+ * A new socket is anonymous until its greeting arrives. The server validates the greeting, records
+ * the client if it is new, responds, and attaches the socket to the client's peer. That is the
+ * existing peer if this server knows the rid, and a new one otherwise. A peer outlives its sockets,
+ * and is dropped
  *
- *   - 20 s after its last socket ended: `lost` is told, so that the client is fenced; also
- *     when that socket ended while its first greeting was being recorded
- *   - at once when its farewell was answered
- *   - when the server stops, silently
+ *   - 20 s after its last socket closed, even if its first greeting was still being recorded then;
+ *     this calls `lost`, so that the client is fenced
+ *   - as soon as its socket closes after the farewell response was sent
+ *   - when the server stops, without calling `lost`
  *
- * Where upstream goes wrong this does not follow (net.md 10): a socket that never
- * greets disappears quietly (4); a client whose first greeting was answered in vain
- * is found by rid although it greets with term 0 (3); a client whose peer was given up
- * is refused before it is answered (18), also by a server that never knew it and finds no
- * mounted client item: it may only say farewell; the counters of a peer made for a farewell
- * resent to a server that forgot it start above what the client has seen (16);
- * `greeted` tells first contact once per incarnation (19).
+ * This server avoids these upstream bugs (the numbers refer to net.md 10):
+ *   - a socket that never greets is closed without fencing anything (4)
+ *   - a client that missed its first greeting response is found by rid, although it greets again
+ *     with term 0 (3)
+ *   - a client whose peer was dropped is refused before the greeting response (18), also by a
+ *     server that never knew it and finds no mounted client item; it may only send a farewell
+ *   - a peer created for a farewell that is resent to a server that forgot the client starts its
+ *     seqs above those the client has seen (16)
+ *   - `greeted` reports first contact once per incarnation (19)
  *
- * Clients are known by what they say they are. Of that this holds against one that lies: it
- * does not take the place of another that is connected from another address, has no more
- * requests at work than the server can take, and asks for nothing once it has said farewell
- * (what it got then nobody would ever take back). What is refused is counted and told.
- * Source: net.md 7.
+ * Clients are not authenticated: the server trusts the rid in a greeting. Even so, a misbehaving
+ * client cannot replace a client that is connected from another address, cannot have more requests
+ * in progress than the server can handle, and cannot send requests after its farewell (resources
+ * granted then would never be reclaimed). Refusals are counted and logged. Source: net.md 7.
  */
 import type { Clock, TimerHandle } from '../env/clock.js';
 import type { Endpoint, TcpSocket } from '../env/net.js';
@@ -41,9 +43,9 @@ import { Peer } from './peer.js';
 export const RECONNECT_WAIT_MS = 20_000;
 /** How long a socket may take to greet. */
 const GREETING_WAIT_MS = 20_000;
-/** Sockets that have not greeted; more are closed as they come. */
+/** Maximum sockets that have not greeted. Further ones are closed on accept. */
 const UNGREETED_SOCKETS_MAX = 4096;
-/** Clients; more are refused. */
+/** Maximum clients. Further ones are refused. */
 const CLIENTS_MAX = 4096;
 
 export interface ServerIdentity {
@@ -55,26 +57,26 @@ export interface ServerIdentity {
 
 export interface Greeted {
   rid: bigint;
-  /** this incarnation meets the client for the first time */
+  /** this is the client's first greeting to this server incarnation */
   firstContact: boolean;
   quorum: boolean;
   from: Endpoint;
 }
 
 export interface ServerHooks {
-  /** A new mount greets: make it durable. A rejection refuses the greeting. */
+  /** Durably records a new mount. A rejection refuses the greeting. */
   record(rid: bigint, from: Endpoint, quorum: boolean): Promise<void>;
   /** Is there a mounted client item of `rid`? */
   isMounted(rid: bigint): Promise<boolean>;
-  /** A client's messages may flow. */
+  /** The greeting is complete, and messages can be exchanged with the client. */
   greeted(client: Greeted): void;
   /** A request with a payload of the right length; throwing closes the client's socket. */
   request(rid: bigint, request: NetRequest): void;
-  /** The client did not come back: it must be fenced. */
+  /** The client did not reconnect in time and must be fenced. */
   lost(rid: bigint, from: Endpoint): void;
   /** For the log: why a socket was lost. */
   note?(message: string): void;
-  /** For the log: why a socket was closed or not taken. */
+  /** For the log: why a socket was closed or not accepted. */
   refused?(from: Endpoint, why: string): void;
 }
 
@@ -83,10 +85,10 @@ interface Client {
   rid: bigint;
   from: Endpoint;
   greetingId: number;
-  /** its greeting was answered once */
-  met: boolean;
+  /** a greeting response has been sent to it */
+  hasGreeted: boolean;
   timer: TimerHandle | null;
-  /** It has said farewell: nothing else may be requested. */
+  /** It has sent its farewell: all other requests are refused. */
   leaving: boolean;
 }
 
@@ -104,7 +106,7 @@ export class NetServer {
   constructor(private readonly clock: Clock, private readonly me: ServerIdentity,
     private readonly hooks: ServerHooks, private readonly counters: Counters = new Counters()) {}
 
-  /** Clients that have greeted and were not given up. */
+  /** Number of clients that have greeted and have not been dropped. */
   get clientCount(): number {
     return this.clients.size;
   }
@@ -125,7 +127,7 @@ export class NetServer {
   /** Takes over an accepted socket. */
   accept(socket: TcpSocket): void {
     if (this.stopped || this.ungreeted.size >= UNGREETED_SOCKETS_MAX) {
-      if (!this.stopped) this.refusedGreeting(socket.remote, 'too many sockets have not greeted');
+      if (!this.stopped) this.refusedGreeting(socket.remote, 'too many pending connections');
       socket.start({ data: () => undefined, closed: () => undefined });
       socket.destroy();
       return;
@@ -135,7 +137,7 @@ export class NetServer {
       closed: (error) => { this.socketClosed(incoming, error); },
     });
     const timer = this.clock.after(GREETING_WAIT_MS, () => {
-      this.refusedGreeting(socket.remote, 'no greeting came');
+      this.refusedGreeting(socket.remote, 'timed out waiting for a greeting');
       framed.destroy();
     });
     const incoming: Incoming = { framed, client: null, timer };
@@ -165,10 +167,10 @@ export class NetServer {
   /** Address and rid of a client, for messages. */
   nameOf(rid: bigint): string {
     const from = this.clients.get(rid)?.from;
-    return `${from === undefined ? 'nowhere' : endpointString(from)} (client ${rid.toString(16)})`;
+    return `${from === undefined ? 'unknown' : endpointString(from)} (client ${rid.toString(16)})`;
   }
 
-  /** Breaks a client's socket; it may come back. */
+  /** Closes a client's socket. The client may reconnect. */
   breakSocket(rid: bigint): void {
     this.clients.get(rid)?.peer.current?.destroy();
   }
@@ -179,7 +181,7 @@ export class NetServer {
     if (client !== undefined) this.drop(client);
   }
 
-  /** Closes everything without telling `lost`. */
+  /** Closes everything without calling `lost`. */
   close(): void {
     this.stopped = true;
     for (const client of [...this.clients.values()]) this.drop(client);
@@ -194,7 +196,7 @@ export class NetServer {
       return;
     }
     framed.greeted = true;
-    // Nothing later on this socket is looked at until the greeting is settled.
+    // Later messages on this socket wait until the greeting has been processed.
     framed.pause();
     this.greet(incoming, header, payload).then(
       () => { framed.resume(); },
@@ -216,7 +218,7 @@ export class NetServer {
       this.refuse(framed, header.id, 'too many clients');
       return;
     }
-    this.checkPlace(framed, header, g.rid);
+    this.checkReplacement(framed, header, g.rid);
     const quorum = (g.flags & BigInt(F.NET_GREETING_FLAG_QUORUM)) !== 0n;
     if (g.serverTerm === 0) {
       try {
@@ -230,39 +232,41 @@ export class NetServer {
       await this.hooks.isMounted(g.rid);
     if (this.stopped) return;
     if (!framed.isOpen) {
-      if (g.serverTerm === 0 && !this.clients.has(g.rid)) this.missed(g.rid, header.id, framed);
+      if (g.serverTerm === 0 && !this.clients.has(g.rid)) {
+        this.closedEarly(g.rid, header.id, framed);
+      }
       return;
     }
-    this.checkPlace(framed, header, g.rid);
+    this.checkReplacement(framed, header, g.rid);
     this.join(incoming, header, g, { quorum, mounted });
   }
 
-  /** A mount was recorded, but its socket has ended meanwhile: it comes back, or is fenced. */
-  private missed(rid: bigint, greetingId: number, framed: FramedSocket): void {
+  /** The socket closed while its mount was being recorded. The client reconnects or is fenced. */
+  private closedEarly(rid: bigint, greetingId: number, framed: FramedSocket): void {
     const client = this.newClient(rid, framed.remote);
     client.greetingId = greetingId;
-    this.waitForReturn(client);
+    this.waitForReconnect(client);
   }
 
-  /** A socket may take the place of an older one of its client, and of nobody else's. */
-  private checkPlace(framed: FramedSocket, header: Header, rid: bigint): void {
+  /** A socket may replace only an older socket of the same client. */
+  private checkReplacement(framed: FramedSocket, header: Header, rid: bigint): void {
     const old = this.clients.get(rid);
     if (old === undefined) return;
     if (old.peer.hasSocket && old.from.addr !== framed.remote.addr) {
-      throw protocolError(`client ${rid.toString(16)} is connected from ${
+      throw protocolError(`client ${rid.toString(16)} is already connected from ${
         endpointString(old.from)}`);
     }
     if (old.greetingId >= header.id) {
-      throw protocolError('a later socket of this client has greeted already');
+      throw protocolError('stale greeting: the client already has a newer connection');
     }
   }
 
-  /** Why a greeting cannot be answered, or null. */
+  /** Why a greeting is invalid, or null. */
   private greetingFault(g: F.NetGreeting | null): string | null {
-    if (g === null) return 'a greeting of the wrong length';
+    if (g === null) return 'greeting has the wrong length';
     if (g.fsid !== this.me.fsid) return `volume ${hex16(g.fsid)} is not served here`;
     if (g.fmtVers !== this.me.fmtVers) return `format version ${g.fmtVers} is not served here`;
-    return g.rid === 0n ? 'a greeting without a mount' : null;
+    return g.rid === 0n ? 'greeting has rid 0' : null;
   }
 
   /** Matches a valid greeting with the client's peer, or makes one (net.md 7.3). */
@@ -272,7 +276,7 @@ export class NetServer {
     const old = this.clients.get(g.rid);
     const leaving = (g.flags & BigInt(F.NET_GREETING_FLAG_FAREWELL)) !== 0n;
     if (old === undefined && (g.serverTerm === this.me.term || !mounted) && !leaving) {
-      throw protocolError(`client ${g.rid.toString(16)} was given up and has to be fenced`);
+      throw protocolError(`client ${g.rid.toString(16)} was evicted and must be fenced`);
     }
     const client = old ?? this.newClient(g.rid, framed.remote);
     if (old === undefined && !mounted) client.leaving = true;
@@ -298,17 +302,17 @@ export class NetServer {
       fsid: this.me.fsid, fmtVers: this.me.fmtVers, serverTerm: this.me.term, rid: g.rid, flags: 0n,
     })));
     client.peer.attach(framed);
-    const firstContact = !client.met;
-    client.met = true;
+    const firstContact = !client.hasGreeted;
+    client.hasGreeted = true;
     this.hooks.greeted({ rid: g.rid, firstContact, quorum, from: framed.remote });
   }
 
   private newClient(rid: bigint, from: Endpoint): Client {
     const peer = new Peer({ request: (r) => { this.dispatch(client, r); } }, this.counters);
-    // Its greeting response has the first seq.
+    // The greeting response uses seq 1.
     peer.nextSeq = 2;
     const client: Client = {
-      peer, rid, from, greetingId: 0, met: false, timer: null, leaving: false,
+      peer, rid, from, greetingId: 0, hasGreeted: false, timer: null, leaving: false,
     };
     this.clients.set(rid, client);
     return client;
@@ -355,22 +359,22 @@ export class NetServer {
     incoming.timer.cancel();
     this.ungreeted.delete(incoming);
     if (error?.code === 'NET_PROTOCOL') this.hooks.refused?.(framed.remote, error.message);
-    // A socket that a later one of the same client has replaced means nothing.
+    // Ignore a socket that a newer socket of the same client has replaced.
     if (client === null || client.peer.current !== framed) return;
     client.peer.detach(framed);
     if (this.stopped) return;
     if (error?.code !== 'NET_PROTOCOL') {
       this.hooks.note?.(`client ${client.rid.toString(16)} at ${endpointString(client.from)
-      } lost its socket: ${error?.message ?? 'closed by the client'}`);
+      } disconnected: ${error?.message ?? 'closed by the client'}`);
     }
     if (client.peer.farewellSent) {
       this.drop(client);
       return;
     }
-    this.waitForReturn(client);
+    this.waitForReconnect(client);
   }
 
-  private waitForReturn(client: Client): void {
+  private waitForReconnect(client: Client): void {
     client.timer = this.clock.after(RECONNECT_WAIT_MS, () => {
       this.drop(client);
       this.hooks.lost(client.rid, client.from);

@@ -1,6 +1,6 @@
 /**
- * The typed payload of every message, for whoever handles messages without knowing
- * their command beforehand (tracing, tests, dumps of captured traffic).
+ * The typed payload of every message, for code that handles messages without knowing their command
+ * beforehand (tracing, tests, dumps of captured traffic).
  *
  * Source: net.md 2.2 and 2.5.
  */

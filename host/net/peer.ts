@@ -1,22 +1,22 @@
 /**
- * One end of a cluster connection: what outlives its sockets.
+ * One end of a cluster connection: the state that outlives its sockets.
  *
- * A peer numbers messages, keeps what the other end may still need, drops what it has
- * seen before, and matches responses with requests. Any number of sockets serve it one
- * after the other; `attach` is called when the greeting on a new one is valid.
+ * A peer numbers messages, keeps those that may have to be resent, drops duplicates, and matches
+ * responses with requests. It uses one socket at a time; `attach` is called when a new socket has
+ * exchanged valid greetings.
  *
  *   submit --> kept (in seq order) --greeted socket--> transmitted, still kept
  *                 ^                                          |
  *                 +------------ socket lost -----------------+
- *   a request is kept until its response comes, a response until a later message of
- *   the other end says in `recv_seq` that it was received
+ *   a request is kept until its response arrives; a response is kept until the `recv_seq`
+ *   of a later message from the other end acknowledges it
  *
  * Invariants
- *   - seqs are given in the order of submission and transmitted in that order; after a
- *     reconnect everything kept goes out first, in seq order
- *   - a received seq not above the greatest seen is dropped unread
+ *   - seqs are assigned in the order of submission and transmitted in that order; after a reconnect
+ *     all kept messages are resent first, in seq order
+ *   - a message whose seq is not above the greatest received is dropped as a duplicate
  *   - greetings use `nextSeq` and `nextId` but are never kept
- *   - a request is taken only while there is room to keep its response
+ *   - a request is accepted only while there is room to keep its response
  *   - a response to a request of an earlier server incarnation is dropped
  *     (net.md traps 17): requests remember the epoch in which they arrived
  *
@@ -30,27 +30,27 @@ import type { FramedSocket } from './frame.js';
 import type { Header } from './messages.js';
 import { encodeMessage, viewOf, wireErrno, wireError } from './messages.js';
 
-/** Requests kept for a peer that does not answer; more cannot be submitted. */
+/** Maximum outstanding requests. Submitting more fails with ENOBUFS. */
 export const KEPT_MESSAGES_MAX = 1_000_000;
-/** Responses kept for a peer that does not say that it has them; more are not earned. */
+/** Maximum bytes of unacknowledged responses. Above it, a new request closes the socket. */
 export const KEPT_RESPONSE_BYTES_MAX = 64 * 1024 * 1024;
-/** What a kept message takes beside its bytes. */
+/** Memory overhead of a kept message. */
 const KEPT_OVERHEAD_BYTES = 128;
 const RECV_SEQ_OFFSET = 8;
 const NO_BYTES = new Uint8Array(0);
 
 /**
- * Called with the outcome of a request. `errno` is null for success. Throwing (for a
- * payload that makes no sense) closes the socket the response came on.
+ * Called with the outcome of a request. `errno` is null for success. Throwing (for an invalid
+ * payload) closes the socket the response came on.
  */
 export type ResponseFn = (errno: ErrnoName | null, payload: Uint8Array) => void;
 
-/** A request of the other end, to be answered at most once. */
+/** A request from the other end. It gets at most one response. */
 export class NetRequest {
   constructor(private readonly peer: Peer, private readonly epoch: number, readonly cmd: number,
     readonly id: number, readonly payload: Uint8Array) {}
 
-  /** Answers; without effect when the asker is gone or was another server incarnation. */
+  /** Sends the response, unless the connection is closed or the requester's incarnation is gone. */
   respond(errno: ErrnoName | null, payload: Uint8Array = NO_BYTES): void {
     this.peer.submitResponse(this.epoch, this.cmd, this.id, errno, payload);
   }
@@ -68,7 +68,7 @@ interface KeptResponse {
 }
 
 export interface PeerHandler {
-  /** A request, once; throwing closes the socket. */
+  /** Called once per request; throwing closes the socket. */
   request(request: NetRequest): void;
 }
 
@@ -88,8 +88,8 @@ export class Peer {
   private readonly responses = new Map<number, KeptResponse>();
 
   /**
-   * `retries`: whether a request whose response was refused stays outstanding, as if nothing
-   * had come. A mount wants its answer; a server has other means.
+   * `retries`: whether a request stays outstanding when its callback rejects the response, as if no
+   * response had arrived. A mount needs a valid response; a server can recover by other means.
    */
   constructor(private readonly handler: PeerHandler, private readonly counters: Counters,
     private readonly retries = false) {}
@@ -105,7 +105,7 @@ export class Peer {
       `requests ${this.requests.size} responses ${this.responses.size}`;
   }
 
-  /** One line per message kept, for the debug view: ours that wait for their end. */
+  /** One line per kept message, for the debug view: sent, but not yet completed or acknowledged. */
   describeMessages(): string[] {
     return [
       ...[...this.requests].map(([id, r]) =>
@@ -150,7 +150,7 @@ export class Peer {
     if (this.transmit(bytes) && farewell) this.farewellSent = true;
   }
 
-  /** A message of the greeted socket. Throws to close the socket. @returns whether it was new */
+  /** Handles an incoming message. Throws to close the socket. @returns false for a duplicate */
   receive(header: Header, payload: Uint8Array): boolean {
     if (header.seq <= this.recvSeq) {
       this.counters.inc(C.net_recv_dropped_duplicate);
@@ -159,7 +159,7 @@ export class Peer {
     this.acknowledged(header.recvSeq);
     if (!header.response && this.responseBytes > KEPT_RESPONSE_BYTES_MAX) {
       throw new ScoutfsError('NET_PROTOCOL', 'EBADMSG', {
-        message: 'the peer does not acknowledge what it is answered',
+        message: 'the peer does not acknowledge responses',
       });
     }
     const before = this.recvSeq;
@@ -169,7 +169,7 @@ export class Peer {
     return true;
   }
 
-  /** A greeting on `socket` is valid: everything kept goes out on it, then what comes. */
+  /** Starts using a socket after a valid greeting. Resends all kept messages first. */
   attach(socket: FramedSocket): void {
     this.socket = socket;
     const kept: { seq: number; bytes: Uint8Array; farewell: boolean }[] = [];
@@ -188,7 +188,7 @@ export class Peer {
     if (this.socket === socket) this.socket = null;
   }
 
-  /** The other end is a new incarnation that has seen nothing of ours and sent nothing yet. */
+  /** The other end is a new incarnation, with which no messages have been exchanged. */
   newIncarnation(): void {
     this.epoch++;
     this.recvSeq = 0;
@@ -213,8 +213,8 @@ export class Peer {
   private transmit(bytes: Uint8Array): boolean {
     const socket = this.socket;
     if (socket === null || !socket.isOpen) return false;
-    // Said at the moment of transmission; a resent message gets a copy because the
-    // socket may still hold the earlier one.
+    // recv_seq is filled in at transmission. A resent message is copied first, because the socket
+    // may still hold the earlier buffer.
     const view = viewOf(bytes);
     const out = view.getBigUint64(RECV_SEQ_OFFSET, true) === BigInt(this.recvSeq)
       ? bytes : bytes.slice();
@@ -234,7 +234,7 @@ export class Peer {
   private receiveResponse(header: Header, payload: Uint8Array, before: number): void {
     const kept = this.requests.get(header.id);
     const seq = this.seqOfRequest.get(header.id);
-    // Normal after races: the request was answered before, or belongs to another server.
+    // Normal after races: the request already got a response, or went to an earlier server.
     if (kept?.cmd !== header.cmd) {
       this.counters.inc(C.net_dropped_response);
       return;

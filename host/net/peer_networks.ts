@@ -1,14 +1,15 @@
 /**
- * Which networks peers may come from.
+ * The allow list of networks that peers may connect from.
  *
- * The protocol has no authentication, so whoever reaches a port takes part. An allow list
- * of IPv4 networks narrows that down: sockets and datagrams of other addresses are closed
- * and dropped before a byte of them is looked at. No list allows everybody, as upstream.
+ * The protocol has no authentication, so any host that can reach a port can join the cluster. An
+ * allow list of IPv4 networks restricts that: connections from other addresses are closed, and
+ * their datagrams dropped, before any data is parsed. Without a list every address is allowed, as
+ * upstream does.
  *
  *   10.0.0.0/8+192.168.1.0/24+::ffff:172.16.0.0/108+10.1.2.3
  *
- * `+` separates because mount options are separated by commas. A network may be written
- * as IPv4-mapped IPv6 (prefix 96 to 128); an address alone is a network of one.
+ * `+` separates because mount options are separated by commas. A network may be written as
+ * IPv4-mapped IPv6 (prefix 96 to 128); an address without a prefix length is a /32.
  */
 import { ScoutfsError, errnoError } from '../observe/errors.js';
 import type { Endpoint, Net } from '../env/net.js';
@@ -29,14 +30,14 @@ function badNetwork(text: string, why: string): ScoutfsError {
   return new ScoutfsError('BAD_NETWORK', 'EINVAL', { message: `network "${text}": ${why}` });
 }
 
-/** Addresses of a network: 1 to 2^32. */
+/** Number of addresses in a network: 1 to 2^32. */
 function sizeOf(bits: number): number {
   return 2 ** (ADDR_BITS - bits);
 }
 
 function parseNetwork(text: string): Network {
   const parts = /^(::ffff:)?([0-9.]+)(?:\/([0-9]{1,3}))?$/i.exec(text);
-  if (parts === null) throw badNetwork(text, 'not ADDRESS/BITS of IPv4');
+  if (parts === null) throw badNetwork(text, 'expected an IPv4 ADDRESS/BITS');
   const skipped = parts[1] === undefined ? 0 : MAPPED_BITS;
   const addr = parseIpv4(parts[2] ?? '');
   const bits = parts[3] === undefined ? ADDR_BITS : Number(parts[3]) - skipped;
@@ -44,15 +45,15 @@ function parseNetwork(text: string): Network {
     throw badNetwork(text, `the prefix must be ${skipped} to ${skipped + ADDR_BITS}`);
   }
   if (addr % sizeOf(bits) !== 0) {
-    throw badNetwork(text, `${ipv4String(addr)} has bits behind its prefix`);
+    throw badNetwork(text, `${ipv4String(addr)} has host bits set`);
   }
   return { addr, bits };
 }
 
-/** Parses a list. @throws EINVAL in one line */
+/** Parses a list. @throws EINVAL with a one-line message */
 export function parseNetworks(list: string): Network[] {
   const networks = list.split('+').map(parseNetwork);
-  if (networks.length > NETWORKS_MAX) throw badNetwork(list, `more than ${NETWORKS_MAX}`);
+  if (networks.length > NETWORKS_MAX) throw badNetwork(list, `more than ${NETWORKS_MAX} networks`);
   return networks;
 }
 
@@ -61,13 +62,13 @@ export function networksString(networks: readonly Network[]): string {
   return networks.map((n) => `${ipv4String(n.addr)}/${n.bits}`).join('+');
 }
 
-/** Whether an address is inside; an empty list has everybody inside. */
+/** Whether an address is in one of the networks. An empty list allows every address. */
 export function isInside(networks: readonly Network[], addr: number): boolean {
   return networks.length === 0 ||
     networks.some((n) => addr >= n.addr && addr - n.addr < sizeOf(n.bits));
 }
 
-/** The same sockets for peers inside `networks` only. `refused` is told of all others. */
+/** Restricts a Net to peers inside `networks`. `refused` is called for every other peer. */
 export function onlyFrom(net: Net, networks: readonly Network[],
   refused: (from: Endpoint) => void): Net {
   if (networks.length === 0) return net;

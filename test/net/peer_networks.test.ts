@@ -33,10 +33,10 @@ t.test('lists of networks', async (t) => {
   t.ok(isInside([], 1), 'no list, no rule');
   t.equal(networksString(parseNetworks('::ffff:10.0.0.0/104+1.2.3.4')), '10.0.0.0/8+1.2.3.4/32');
   for (const [list, why] of [
-    ['', /not ADDRESS/], ['10.0.0.0/33', /must be 0 to 32/], ['10.0.0/8', /not IPv4/],
-    ['10.0.0.256/32', /not IPv4/], ['10.0.0.1/8', /behind its prefix/], ['fe80::1/64', /not ADDR/],
-    ['::ffff:10.0.0.0/8', /must be 96 to 128/], ['10.0.0.0/8+', /not ADDRESS/],
-    ['10.0.0.0/-1', /not ADDRESS/], ['10.0.0.0/8 ', /not ADDRESS/],
+    ['', /an IPv4/], ['10.0.0.0/33', /must be 0 to 32/], ['10.0.0/8', /not IPv4/],
+    ['10.0.0.256/32', /not IPv4/], ['10.0.0.1/8', /host bits set/], ['fe80::1/64', /an IPv4/],
+    ['::ffff:10.0.0.0/8', /must be 96 to 128/], ['10.0.0.0/8+', /an IPv4/],
+    ['10.0.0.0/-1', /an IPv4/], ['10.0.0.0/8 ', /an IPv4/],
     [Array.from({ length: 65 }, () => '10.0.0.1').join('+'), /more than 64/],
   ] as const) {
     t.throws(() => parseNetworks(list), { errno: 'EINVAL', message: why }, list);
@@ -49,7 +49,7 @@ t.test('the mount option', async (t) => {
   t.notMatch(shownOptions(parseOptions('metadev_path=/dev/a')), /peer_networks/);
   t.throws(() => parseOptions('peer_networks'), { message: /needs a network/ });
   t.throws(() => parseOptions('peer_networks=10.0.0.1/8'),
-    { message: /malformed option, "peer_networks=10\.0\.0\.1\/8": network .* behind its prefix/ });
+    { message: /malformed option, "peer_networks=10\.0\.0\.1\/8": network .* host bits set/ });
 });
 
 t.test('sockets and datagrams of others are dropped', async (t) => {
