@@ -1,14 +1,12 @@
 /**
  * Metadata blocks on a device, for the offline tools: reading, checking, writing.
  *
- * Block n of a unit lies at byte n << shift. Every block opens with a 32-byte
- * header; its checksum covers everything behind the checksum itself, unused bytes
- * included. Mounts read large blocks through the core; here they are checked and
- * walked in plain TypeScript, one at a time.
+ * Block n of a unit lies at byte n << shift. Every block starts with a 32-byte header; its checksum
+ * covers everything after the checksum field, unused bytes included. Mounts read large blocks
+ * through the core; here they are checked and walked in plain TypeScript, one at a time.
  *
- * Whatever comes from a device is not trusted: numbers are held against the
- * device's size before they become offsets, and `checkBlock` says what is wrong
- * with a block instead of assuming that nothing is.
+ * Data from a device is not trusted. Block numbers are validated against the device's size before
+ * they become offsets, and `checkBlock` reports what is wrong with a block.
  *
  * Spec: format.md 2, 4; block.md 2.
  */
@@ -19,7 +17,7 @@ import type { Device } from '../env/device.js';
 import { alignedMemory } from '../env/device.js';
 import { ScoutfsError } from '../observe/errors.js';
 
-/** The two units that blocks come in. */
+/** The two block sizes. */
 export type BlockUnit = 'small' | 'large';
 
 interface UnitSize {
@@ -32,7 +30,7 @@ export const UNITS: Readonly<Record<BlockUnit, UnitSize>> = {
   large: { shift: BLOCK_LG_SHIFT, bytes: BLOCK_LG_SIZE },
 };
 
-/** What the header of a block must say; absent members are not looked at. */
+/** Expected header fields. Absent fields are not checked. */
 export interface BlockExpect {
   magic?: number;
   fsid?: bigint;
@@ -79,7 +77,7 @@ export function checkBlock(block: Uint8Array, expect: BlockExpect): string | nul
   const stored = v.getUint32(0, true);
   const computed = blockCrc(block);
   if (stored !== computed) return `checksum ${hex(stored)} does not match ${hex(computed)}`;
-  // Raw words: a foreign block may hold any number where a count belongs.
+  // Read raw words: an invalid block can hold values that the codec rejects.
   const found = {
     magic: v.getUint32(4, true), fsid: v.getBigUint64(8, true), seq: v.getBigUint64(16, true),
     blkno: v.getBigUint64(24, true),

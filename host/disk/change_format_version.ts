@@ -1,9 +1,8 @@
 /**
  * Raises the format version of a volume that is not mounted.
  *
- * Both super blocks carry the version. They are written one after the other; when
- * the second write fails they differ, the volume cannot be mounted, and repeating
- * the command finishes the work.
+ * Both super blocks carry the version. They are written one after the other; if the second write
+ * fails they differ, the volume cannot be mounted, and repeating the command finishes the work.
  *
  * Spec: mkfs.md 8.2.
  */
@@ -18,7 +17,7 @@ import type { RawSuper } from './super.js';
 
 const FMT_VERS_OFFSET = 40;
 
-/** What was found and done; `changed` is false when both copies had the version already. */
+/** The result. `changed` is false if both super blocks already had the version. */
 export interface VersionChange {
   sb: SuperBlock;
   changed: boolean;

@@ -2,12 +2,13 @@
  * Replaces the whole quorum configuration of a volume that is not mounted. Only
  * the metadata device's super block changes; quorum blocks keep old events.
  *
- * A copy (snapshot, clone) of a volume that was mounted lists mounts that are not its own, and
- * has the original's addresses. Given others it is a cluster of its own: `isCopy` ignores those
- * mounts, and insists that no address is kept, by which the two could still meet.
+ * A copy (snapshot, clone) of a mounted volume lists the original's mounts and has the original's
+ * addresses. With new addresses it becomes a separate cluster. `isCopy` ignores those mounts, and
+ * requires that no address is reused, so that the two clusters cannot reach each other.
  *
- * When hosts have crashed and are back under other addresses, or will never be back, the volume
- * looks mounted for ever: `isCrashed` goes by the administrator's word. The next mount recovers.
+ * If hosts have crashed and return with other addresses, or never return, the volume appears
+ * mounted indefinitely. With `isCrashed` the administrator overrides the in-use check. The next
+ * mount performs recovery.
  *
  * Upstream accepts a data device here and changes its copy, to no effect; we
  * refuse it.
@@ -24,17 +25,17 @@ import { addrText, checkSlots, configuredSlots, slotArray } from './quorum_slots
 import type { SlotConfig } from './quorum_slots.js';
 import { checkIsMeta, readOfflineSuper, rewriteSuper } from './super.js';
 
-/** Where a super block has its quorum configuration. */
+/** Offset of the quorum configuration in a super block. */
 export const QCONF_OFFSET = 112;
 
-/** Refuses addresses that the original of a copy has. @throws BAD_SLOTS (EINVAL) */
+/** Refuses addresses that the original volume uses. @throws BAD_SLOTS (EINVAL) */
 export function checkAllNew(path: string, sb: SuperBlock, slots: readonly SlotConfig[]): void {
   const kept = configuredSlots(sb.qconf.slots)
     .find((o) => slots.some((s) => s.addr === o.addr && s.port === o.port));
   if (kept === undefined) return;
   throw new ScoutfsError('BAD_SLOTS', 'EINVAL', {
     message: `${path}: ${addrText(kept.addr)}:${kept.port} is an address of the original; ` +
-      'a copy needs others',
+      'a copy must use different addresses',
   });
 }
 

@@ -1,21 +1,21 @@
 /**
- * `scoutfs check`: is a volume what the format says it must be?
+ * `scoutfs check`: a read-only consistency check (fsck) of a volume.
  *
- * An independent reader of both devices, sharing nothing with the core but the
- * codecs. It walks everything reachable from the super block once and holds it
- * against the rules of the format, then places every block of both devices exactly
- * once. It never writes. Damage becomes a finding with a stable id; what upstream
- * or a crash normally leaves behind becomes a note (check/report.ts has the list).
+ * The checker is an independent reader of both devices, and shares only the codecs with the core.
+ * It walks everything reachable from the super block once and validates it against the on-disk
+ * format, then verifies that every block of both devices is accounted for exactly once. It never
+ * writes. Corruption becomes a finding with a stable id. Harmless leftovers of upstream or of a
+ * crash become notes (check/report.ts has the list).
  *
  *   super, quorum  ->  log trees, merge, clients  ->  fs items  ->  srch  ->  free space
  *                                                                      |
- *                    second pass, only to name what the ledger      lost blocks
- *                    found uneven (check/ledger.ts)
+ *                    second pass, only to identify the items        lost blocks
+ *                    that do not match (check/ledger.ts)
  *
- * The devices are not trusted: every reference, count and length is checked before
- * use, no block is walked twice, and memory is bounded by a budget. Damage in one
- * part does not end the check; cross checks that need the unreadable part are left
- * out and a note says so. Spec: alloc.md 9.1 and the invariants of each subject.
+ * The devices are not trusted: every reference, count and length is checked before use, no block is
+ * walked twice, and memory is bounded by a budget. Corruption in one part does not end the check:
+ * cross checks that need the unreadable part are skipped, and a note reports that. Spec: alloc.md
+ * 9.1 and the invariants of each subject.
  */
 import type { SuperBlock } from '../core/format.js';
 import type { Device } from '../env/device.js';
@@ -50,7 +50,7 @@ const FINDINGS_MAX = 1000;
 const FIRST_LOG_ALLOC_ID = 4;
 
 export interface CheckOptions {
-  /** Told the metadata blocks read and about how many there are to read. */
+  /** Called with the number of metadata blocks read and the estimated total. */
   onProgress?: (done: number, total: number) => void;
   /** Default: half of the machine's memory, at least 1 GiB. */
   memoryLimitBytes?: number;
@@ -177,7 +177,7 @@ class Check {
     }
   }
 
-  /** Runs one part; an error inside it is a finding and does not end the check. */
+  /** Runs one part; an error inside it becomes a finding and does not end the check. */
   private part<T>(ctx: Context, name: string, fn: () => T): T | null {
     try {
       return fn();
@@ -190,7 +190,7 @@ class Check {
     }
   }
 
-  /** What can only be said once everything was walked. */
+  /** Checks that need the results of the whole walk. */
   private finish(ctx: Context): void {
     const { sb, summary, report } = ctx;
     summary.metaBlocks = sb.totalMetaBlocks;
@@ -200,7 +200,7 @@ class Check {
     if (ctx.gaps.length === 0) this.inodeCount(ctx);
     if (ctx.unreadBlocks + ctx.unreadSrchBlocks > 0) {
       report.note('CHK_SKIPPED', `${ctx.unreadBlocks + ctx.unreadSrchBlocks} blocks could not be `
-        + 'followed: lost blocks and some cross checks are left out');
+        + 'followed: the search for lost blocks and some cross checks were skipped');
       return;
     }
     this.part(ctx, 'lost blocks', () => { reportLost(ctx); });
@@ -222,6 +222,6 @@ class Check {
     const most = BigInt(liveInodes);
     if (recorded <= most && recorded >= most - BigInt(leaked.size)) return;
     ctx.report.finding('CHK_INODE_COUNT',
-      `${recorded} inodes are recorded, but there are ${liveInodes}`);
+      `the recorded inode count is ${recorded}, but ${liveInodes} inodes exist`);
   }
 }

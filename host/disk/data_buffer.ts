@@ -1,25 +1,25 @@
 /**
- * The data device behind a buffer: what is written is in memory at once, on the device soon, and
- * held until a flush has made it durable.
+ * A write-back buffer in front of the data device. Written blocks are copied to memory at once,
+ * sent to the device soon after, and held until a flush has made them durable.
  *
- *   put --> waiting --> at the device --> written --flush succeeds--> let go
+ *   put --> queued --> write in flight --> written --flush succeeds--> released
  *                            |                            |
  *                            '--- the write fails --------'--- the flush fails:
- *                                 all that is held is written again and flushed again, until
- *                                 that succeeds
+ *                                 all held blocks are rewritten and flushed again, until that
+ *                                 succeeds
  *
- * Whoever needs what he wrote on the device flushes: a commit does before it is sent, so no
- * other mount ever reads a block that is still here. After a failed flush nobody but us may
- * have the data: the kernel reports the failure once, takes its caches for clean, and the next
- * flush succeeds without what was lost (fsync(2)).
+ * A caller that needs its writes on the device must flush. A commit flushes before it is sent, so
+ * no other mount ever reads a block that exists only here. After a failed flush this buffer may
+ * hold the only copy of the data: the kernel reports the error once and marks its cached pages
+ * clean, so the next flush succeeds without the lost writes (fsync(2)).
  *
  * Invariants
  *   - reads see the newest contents of each block, wherever they are
- *   - a block has one write at the device at a time, older contents before newer ones
- *   - contents that a flush has begun to cover are written, though newer ones wait already:
- *     after a crash the block has what was last made durable, or something newer
- *   - while anything has failed nothing but the repetition is written
- *   - about `HELD_MAX_BYTES` are held: writers look for room before they change anything
+ *   - a block has at most one write in flight, and older contents are written before newer ones
+ *   - contents covered by a started flush are written even if newer ones are queued: after a crash
+ *     a block has its last durable contents, or newer ones
+ *   - after a failure only the retry writes to the device, until it succeeds
+ *   - at most about `HELD_MAX_BYTES` are held: writers check `room` before they change anything
  */
 import { asScoutfsError, assert, errnoError } from '../observe/errors.js';
 import type { Pending } from '../observe/pending.js';
@@ -28,36 +28,36 @@ import type { Device } from '../env/device.js';
 import { DEVICE_UNIT_BYTES, alignedMemory } from '../env/device.js';
 import { CHUNK_BYTES, HeldBlocks } from './held_blocks.js';
 
-/** So much is held when a flush begins by itself. */
+/** A flush starts automatically when this much is held. */
 export const FLUSH_AT_BYTES = 64 << 20;
 const HELD_MAX_BYTES = 2 * FLUSH_AT_BYTES;
-/** So much waits before it is written: neighbours come together meanwhile. */
+/** Writes start when this much is queued, so that adjacent blocks can be merged. */
 const WRITE_AT_BYTES = 4 << 20;
 const WRITES_MAX = 8;
 const WRITE_MAX_BLOCKS = CHUNK_BYTES / DEVICE_UNIT_BYTES;
-/** Between two attempts to write everything again; the first is made at once. */
-const AGAIN_DELAY_MS = 2000;
+/** Delay between retries after a failure. The first retry is immediate. */
+const RETRY_DELAY_MS = 2000;
 
 export interface DataBufferDeps {
   clock: Clock;
-  /** Whether nothing may be written any more. */
+  /** Whether all further writes are forbidden. */
   givenUp(): boolean;
   failed(what: string, e: unknown): void;
 }
 
-/** Consecutive blocks that the device does not have yet. */
+/** Consecutive blocks that have not been written to the device yet. */
 interface Run {
   readonly blocks: HeldBlocks;
   readonly nr: number;
   readonly place: number;
   count: number;
-  /** whose they are, as `put` was told */
+  /** the owner passed to `put` */
   readonly owner: number;
-  /** Somebody waits for this run. */
-  readonly told: Told | null;
+  /** Set if a caller waits for this run to be written. */
+  readonly waiter: WriteWaiter | null;
 }
 
-/** Blocks of a run that lie in one piece of memory. */
+/** Blocks of a run that are contiguous in memory. */
 interface Stretch {
   readonly nr: number;
   readonly count: number;
@@ -65,17 +65,17 @@ interface Stretch {
   readonly run: Run;
 }
 
-/** A write at the device. */
+/** A write in flight. */
 interface Write {
   readonly nr: number;
   readonly end: number;
   readonly stretches: readonly Stretch[];
 }
 
-/** Whoever waits until the device has a run. */
-class Told {
+/** A caller that waits until a run has been written to the device. */
+class WriteWaiter {
   readonly done: Promise<void>;
-  /** Stretches that the device does not have yet. */
+  /** Stretches not yet written. */
   left = 0;
   resolve!: () => void;
   reject!: (e: unknown) => void;
@@ -88,19 +88,19 @@ class Told {
     this.done.catch(() => undefined);
   }
 
-  one(): void {
+  stretchWritten(): void {
     this.left -= 1;
     if (this.left <= 0) this.resolve();
   }
 }
 
 export class DataBuffer implements Device {
-  /** Is told whose blocks a write could not bring to the device; they are written again. */
+  /** Called with the owner of blocks whose background write failed. The write is retried. */
   late: (owner: number, e: unknown) => void = () => undefined;
   private readonly spare: Uint8Array[] = [];
-  /** Put since the last flush began. */
+  /** Blocks buffered since the last flush began. */
   private held = this.newBlocks();
-  /** What the flush at work has to make durable, or the one that failed. */
+  /** Blocks that the running flush, or the retry of a failed one, must make durable. */
   private covered: HeldBlocks | null = null;
   private queue: Run[] = [];
   private queuedBytes = 0;
@@ -108,15 +108,15 @@ export class DataBuffer implements Device {
   private stretches: Stretch[] = [];
   private readonly writing = new Map<Write, Promise<void>>();
   private flushing: Promise<void> | null = null;
-  /** A flush that begins when the one at work has ended. */
+  /** The flush that starts after the running one. */
   private next: Promise<void> | null = null;
-  /** Why everything that is held has to be written again. */
+  /** The error that requires rewriting all held blocks. */
   private fault: unknown = null;
-  /** Who was told of it. */
-  private readonly blamed = new Set<number>();
+  /** Owners that `late` has already notified of this error. */
+  private readonly notifiedOwners = new Set<number>();
   private failing: { sinceMs: number; why: string } | null = null;
-  /** How often held blocks were let go. */
-  private letGo = 0;
+  /** Incremented whenever held blocks are released. */
+  private releaseCount = 0;
 
   constructor(private readonly device: Device, private readonly deps: DataBufferDeps) {}
 
@@ -125,48 +125,50 @@ export class DataBuffer implements Device {
   get isBlockDevice(): boolean { return this.device.isBlockDevice; }
   get majMin(): readonly [number, number] { return this.device.majMin; }
 
-  /** Writes that fail, as long as what was written may be missing on the device. */
+  /**
+   * Describes the current write failure, if any, for as long as data may be missing on the device.
+   */
   pending(): Pending[] {
     const { failing } = this;
     return failing === null ? [] : [{ kind: 'device', sinceMs: failing.sinceMs,
-      text: `${failing.why}; what was written since the last flush is written again every ${
-        AGAIN_DELAY_MS / 1000} s` }];
+      text: `${failing.why}; retrying all unflushed writes every ${RETRY_DELAY_MS / 1000} s` }];
   }
 
-  /** Of what was put, so much the device does not have yet. */
+  /** Buffered bytes that have not been written to the device yet. */
   get unwrittenBytes(): number {
     const written = [...this.writing.keys()].flatMap((w) => w.stretches);
     const blocks = [...this.stretches, ...written].reduce((sum, s) => sum + s.count, 0);
     return this.queuedBytes + blocks * DEVICE_UNIT_BYTES;
   }
 
-  /** What a writer has to wait for before he may put more, or null. */
+  /** Backpressure: a promise to wait for before calling `put` again, or null if there is room. */
   room(): Promise<void> | null {
     if (this.heldBytes < HELD_MAX_BYTES) return null;
     return this.flushing ?? this.flush();
   }
 
   /**
-   * Takes whole blocks; `bytes` may be used again after it. `owner` is whom an error concerns.
-   * @param told whether to say when the device has them, and if it refuses them
+   * Copies whole blocks into the buffer, so the caller may reuse `bytes`. Write errors are reported
+   * for `owner`.
+   * @param wait whether to return a promise that settles with the result of the device write
    */
-  put(offset: number, bytes: Uint8Array, owner = 0, told = false): Promise<void> | null {
+  put(offset: number, bytes: Uint8Array, owner = 0, wait = false): Promise<void> | null {
     const nr = offset / DEVICE_UNIT_BYTES;
     const count = bytes.length / DEVICE_UNIT_BYTES;
     const place = this.held.put(nr, bytes);
     const last = this.queue.at(-1);
     this.queuedBytes += bytes.length;
-    let waits: Told | null = null;
-    if (!told && last?.blocks === this.held && last.owner === owner && last.told === null &&
+    let waiter: WriteWaiter | null = null;
+    if (!wait && last?.blocks === this.held && last.owner === owner && last.waiter === null &&
         last.nr + last.count === nr && last.place + last.count * DEVICE_UNIT_BYTES === place) {
       last.count += count;
     } else {
-      waits = told ? new Told() : null;
-      this.queue.push({ blocks: this.held, nr, place, count, owner, told: waits });
+      waiter = wait ? new WriteWaiter() : null;
+      this.queue.push({ blocks: this.held, nr, place, count, owner, waiter });
     }
-    if (told || this.queuedBytes >= WRITE_AT_BYTES) this.writeOut();
+    if (wait || this.queuedBytes >= WRITE_AT_BYTES) this.writeOut();
     if (this.held.lenBytes >= FLUSH_AT_BYTES) void this.flush().catch(() => undefined);
-    return waits?.done ?? null;
+    return waiter?.done ?? null;
   }
 
   /** Fills `buf` if all of it is in memory. */
@@ -181,12 +183,12 @@ export class DataBuffer implements Device {
 
   async read(offset: number, buf: Uint8Array): Promise<void> {
     for (;;) {
-      const { letGo } = this;
+      const { releaseCount } = this;
       const some = this.patch(offset, buf);
       await this.device.read(offset, buf);
       this.patch(offset, buf);
-      // What the device did not have yet may be there, and held no more, by now.
-      if (!some || letGo === this.letGo) return;
+      // Retry if held blocks were released meanwhile: the device read may predate their write.
+      if (!some || releaseCount === this.releaseCount) return;
     }
   }
 
@@ -195,17 +197,17 @@ export class DataBuffer implements Device {
     this.patch(offset, buf);
   }
 
-  /** Resolves when the device has it. @throws EIO when it refused; it is written again then */
+  /** Resolves after the device write. @throws EIO if it failed; the write is then retried */
   async write(offset: number, buf: Uint8Array): Promise<void> {
     for (let wait = this.room(); wait !== null; wait = this.room()) await wait;
     await this.put(offset, buf, 0, true);
   }
 
   writeSync(): void {
-    throw errnoError('EOPNOTSUPP', `${this.path}: what is written has to wait for flushes`);
+    throw errnoError('EOPNOTSUPP', `${this.path}: synchronous writes are not supported`);
   }
 
-  /** Makes all that was put durable, however often it takes. @throws ENOLINK when given up */
+  /** Makes all buffered blocks durable, retrying as needed. @throws ENOLINK once `givenUp()` */
   flush(): Promise<void> {
     if (this.held.isEmpty && this.flushing === null && this.next === null) {
       return Promise.resolve();
@@ -215,7 +217,7 @@ export class DataBuffer implements Device {
   }
 
   flushSync(): void {
-    throw errnoError('EOPNOTSUPP', `${this.path}: a flush that fails has to be repeated`);
+    throw errnoError('EOPNOTSUPP', `${this.path}: synchronous flushes are not supported`);
   }
 
   refreshSize(): void { this.device.refreshSize?.(); }
@@ -231,7 +233,7 @@ export class DataBuffer implements Device {
     return this.held.get(nr) ?? this.covered?.get(nr) ?? null;
   }
 
-  /** Puts what is in memory over what the device gave. @returns whether there was anything */
+  /** Overlays held blocks on data read from the device. @returns whether there were any */
   private patch(offset: number, buf: Uint8Array): boolean {
     if (this.held.isEmpty && this.covered === null) return false;
     let some = false;
@@ -246,7 +248,7 @@ export class DataBuffer implements Device {
 
   // --- to the device ----------------------------------------------------------
 
-  /** Begins to write what waits, neighbours together. */
+  /** Starts writing queued blocks, merging adjacent ones. */
   private writeOut(): void {
     while (this.fault === null && this.writing.size < WRITES_MAX && !this.deps.givenUp()) {
       if (this.stretches.length === 0) this.stretches = this.takeQueue();
@@ -256,7 +258,7 @@ export class DataBuffer implements Device {
     }
   }
 
-  /** What waits, last block first; of a flush that has begun before what came later. */
+  /** Dequeues the runs of the oldest flush generation, as stretches sorted last block first. */
   private takeQueue(): Stretch[] {
     const blocks = this.queue[0]?.blocks;
     const later = this.queue.findIndex((r) => r.blocks !== blocks);
@@ -265,14 +267,14 @@ export class DataBuffer implements Device {
       this.queuedBytes -= run.count * DEVICE_UNIT_BYTES;
       const stretches = stretchesOf(run);
       for (const s of stretches) found.push(s);
-      if (run.told === null) continue;
-      run.told.left = stretches.length;
-      if (stretches.length === 0) run.told.resolve();
+      if (run.waiter === null) continue;
+      run.waiter.left = stretches.length;
+      if (stretches.length === 0) run.waiter.resolve();
     }
     return found.sort((a, b) => b.nr - a.nr);
   }
 
-  /** Stretches that follow each other; null when there are none or their blocks are under way. */
+  /** The next contiguous stretches; null if there are none or they overlap a write in flight. */
   private takeWrite(): Write | null {
     const { stretches } = this;
     const first = stretches.at(-1);
@@ -291,26 +293,27 @@ export class DataBuffer implements Device {
   /** Never rejects. */
   private async send(write: Write): Promise<void> {
     const { nr, end, stretches } = write;
-    const gathered = isTogether(stretches) ? null : this.spare.pop() ?? alignedMemory(CHUNK_BYTES);
+    const gathered = isContiguous(stretches) ? null
+      : this.spare.pop() ?? alignedMemory(CHUNK_BYTES);
     const lenBytes = (end - nr) * DEVICE_UNIT_BYTES;
     try {
       await this.device.write(nr * DEVICE_UNIT_BYTES,
         gathered === null ? piece(stretches, lenBytes) : gather(stretches, gathered, lenBytes));
-      for (const { run } of stretches) run.told?.one();
+      for (const { run } of stretches) run.waiter?.stretchWritten();
     } catch (e) {
-      this.refused(stretches, e);
+      this.writeFailed(stretches, e);
     }
     if (gathered !== null) this.spare.push(gathered);
     this.writing.delete(write);
     this.writeOut();
   }
 
-  /** The device did not take it: from now on everything is written again. */
-  private refused(stretches: readonly Stretch[], e: unknown): void {
+  /** Handles a failed write: notifies its waiters and owners, and starts a full rewrite. */
+  private writeFailed(stretches: readonly Stretch[], e: unknown): void {
     for (const { run } of stretches) {
-      if (run.told !== null) run.told.reject(e);
-      else if (!this.blamed.has(run.owner)) {
-        this.blamed.add(run.owner);
+      if (run.waiter !== null) run.waiter.reject(e);
+      else if (!this.notifiedOwners.has(run.owner)) {
+        this.notifiedOwners.add(run.owner);
         this.late(run.owner, e);
       }
     }
@@ -339,10 +342,10 @@ export class DataBuffer implements Device {
     }
     covered.free();
     this.covered = null;
-    this.letGo += 1;
+    this.releaseCount += 1;
   }
 
-  /** Resolves when the device has all of `blocks`. @throws why it has not */
+  /** Resolves when all of `blocks` have been written. @throws the write error */
   private async written(blocks: HeldBlocks): Promise<void> {
     const waits = (): boolean => this.queue[0]?.blocks === blocks ||
       this.stretches[0]?.run.blocks === blocks ||
@@ -356,20 +359,19 @@ export class DataBuffer implements Device {
     }
   }
 
-  /** Repeats everything until it is durable. The first failure is reported, later ones are not. */
+  /** Rewrites and flushes all held blocks until that succeeds. Reports only the first failure. */
   private async writeAgain(covered: HeldBlocks, cause: unknown): Promise<void> {
     const { deps, deps: { clock } } = this;
     const failing = { sinceMs: clock.monotonicMs(), why: asScoutfsError(cause).message };
     this.fault ??= cause;
     this.failing = failing;
-    deps.failed(
-      'the data device fails, what was written since the last flush is written again', cause);
-    const told: Told[] = [];
-    for (let delayMs = 0; this.failing !== null; delayMs = AGAIN_DELAY_MS) {
+    deps.failed('data device I/O error; retrying all unflushed writes', cause);
+    const waiters: WriteWaiter[] = [];
+    for (let delayMs = 0; this.failing !== null; delayMs = RETRY_DELAY_MS) {
       if (delayMs > 0) await clock.sleep(delayMs);
       await Promise.all(this.writing.values());
-      told.push(...this.dropQueue());
-      if (this.deps.givenUp()) for (const t of told) t.reject(errnoError('ENOLINK'));
+      waiters.push(...this.dropQueue());
+      if (this.deps.givenUp()) for (const w of waiters) w.reject(errnoError('ENOLINK'));
       this.requireWritable();
       covered.add(this.held);
       try {
@@ -381,8 +383,8 @@ export class DataBuffer implements Device {
       }
     }
     this.fault = null;
-    this.blamed.clear();
-    for (const t of told) t.resolve();
+    this.notifiedOwners.clear();
+    for (const w of waiters) w.resolve();
     this.writeOut();
   }
 
@@ -391,13 +393,13 @@ export class DataBuffer implements Device {
     if (this.deps.givenUp()) throw errnoError('ENOLINK');
   }
 
-  /** Nothing waits any more, but for those who are told. */
-  private dropQueue(): Told[] {
+  /** Empties the queue. @returns the waiters of the dropped runs */
+  private dropQueue(): WriteWaiter[] {
     const runs = new Set([...this.stretches.map((s) => s.run), ...this.queue]);
     this.stretches = [];
     this.queue = [];
     this.queuedBytes = 0;
-    return [...runs].map((r) => r.told).filter((t) => t !== null);
+    return [...runs].map((r) => r.waiter).filter((w) => w !== null);
   }
 
   private async writeAll(covered: HeldBlocks): Promise<void> {
@@ -421,7 +423,7 @@ export class DataBuffer implements Device {
   }
 }
 
-/** What is still the newest of a run, without what was put again since. */
+/** The parts of a run that have not been overwritten by a later `put`. */
 function stretchesOf(run: Run): Stretch[] {
   const { blocks, place } = run;
   const found: Stretch[] = [];
@@ -442,8 +444,8 @@ function stretchesOf(run: Run): Stretch[] {
   return found;
 }
 
-/** Whether stretches that follow each other on the device do so in memory. */
-function isTogether(stretches: readonly Stretch[]): boolean {
+/** Whether stretches that are contiguous on the device are also contiguous in memory. */
+function isContiguous(stretches: readonly Stretch[]): boolean {
   return stretches.every(({ bytes }, i) => {
     const before = stretches[i - 1]?.bytes;
     return before === undefined || (before.buffer === bytes.buffer &&

@@ -1,27 +1,28 @@
 /**
- * Contents of device blocks in memory, by the block's number.
+ * In-memory copies of device blocks, indexed by block number.
  *
- * Memory is taken in chunks, page-aligned so that direct I/O needs no copy, one block after
- * the other: a place is an offset in all chunks together. A block that is put again gets a new
- * place; the old one stays as it is, because the device may just be reading it.
+ * Memory is allocated in chunks, page-aligned so that direct I/O needs no copy, and filled
+ * sequentially. A block's "place" is its offset in the concatenated chunks. A block that is put
+ * again gets a new place. The old copy is left unchanged, because a device write may still be
+ * reading it.
  */
 import { DEVICE_UNIT_BYTES, alignedMemory } from '../env/device.js';
 
 export const CHUNK_BYTES = 1 << 20;
 /**
- * Chunks come out of larger memories: each memory reserves 8 GiB of addresses or more, and where
- * a process has only 512 (39 bits, as on some ARM machines) there is no fiftieth.
+ * Chunks are carved from larger allocations. Each allocation reserves 8 GiB or more of address
+ * space, so a process with only 512 GiB (39 bits, as on some ARM machines) cannot make 50 of them.
  */
-const CHUNKS_TOGETHER = 16;
-/** Size of such a memory, whose chunks any device of this thread may get. */
-export const CHUNKS_BYTES = CHUNKS_TOGETHER * CHUNK_BYTES;
+const CHUNKS_PER_ALLOCATION = 16;
+/** Size of one such allocation. All devices of this thread share its chunks. */
+export const CHUNKS_BYTES = CHUNKS_PER_ALLOCATION * CHUNK_BYTES;
 let newChunks: Uint8Array[] = [];
 
 function newChunk(): Uint8Array {
   const chunk = newChunks.pop();
   if (chunk !== undefined) return chunk;
   const all = alignedMemory(CHUNKS_BYTES);
-  newChunks = Array.from({ length: CHUNKS_TOGETHER },
+  newChunks = Array.from({ length: CHUNKS_PER_ALLOCATION },
     (_, i) => all.subarray(i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES));
   return newChunk();
 }
@@ -31,10 +32,10 @@ export class HeldBlocks {
   private chunks: Uint8Array[] = [];
   private endBytes = 0;
 
-  /** @param spare where chunks come from and go to: new memory costs as much as a copy */
+  /** @param spare pool of free chunks; it exists because fresh memory costs as much as a copy */
   constructor(private readonly spare: Uint8Array[], private readonly spareMax: number) {}
 
-  /** Memory taken. */
+  /** Bytes in use. */
   get lenBytes(): number { return this.endBytes; }
   get isEmpty(): boolean { return this.places.size === 0; }
 
@@ -58,7 +59,7 @@ export class HeldBlocks {
 
   placeOf(nr: number): number | undefined { return this.places.get(nr); }
 
-  /** Memory from a place on, at most `maxBytes` of it: up to the end of its chunk. */
+  /** The memory at a place: at most `maxBytes`, and not past the end of its chunk. */
   at(place: number, maxBytes = DEVICE_UNIT_BYTES): Uint8Array {
     const from = place % CHUNK_BYTES;
     const chunk = this.chunks[Math.floor(place / CHUNK_BYTES)] ?? new Uint8Array(0);
@@ -75,7 +76,7 @@ export class HeldBlocks {
     return Float64Array.from(this.places.keys()).sort();
   }
 
-  /** Takes over what was written later. */
+  /** Takes over the blocks of `later`, which supersede ours. */
   add(later: HeldBlocks): void {
     const start = this.chunks.length * CHUNK_BYTES;
     for (const [nr, place] of later.places) this.places.set(nr, start + place);
@@ -85,7 +86,7 @@ export class HeldBlocks {
     later.free();
   }
 
-  /** Nobody needs the contents any more. */
+  /** Discards the contents and returns the chunks to the pool. */
   free(): void {
     for (const c of this.chunks) if (this.spare.length < this.spareMax) this.spare.push(c);
     this.chunks = [];

@@ -1,12 +1,12 @@
 /**
- * Signs that a volume is mounted somewhere, as the offline tools look for them: a
- * recorded client, or a quorum member that has begun and not ended. Good enough
- * against mistakes, no lock.
+ * The offline tools' check for a mounted volume. It detects a recorded client, or a quorum member
+ * with a begin event and no later end event. This guards against mistakes; it is not a lock.
  *
- * A member that died never ends. It is known to be gone when a server of another slot came up in
- * a term that is no earlier than any of the member's, and has stopped since without leaving a
- * client: then that server, or one before it, has fenced the member. One that is alive and waits
- * for others has stood in a later term. Upstream's tools refuse such a volume for ever.
+ * A member that crashed never writes its end event. It is known to be gone if a server in another
+ * slot started in a term no earlier than any of the member's, and has since stopped without leaving
+ * a client. That server, or an earlier one, must have fenced the member. A live member that is
+ * waiting for a quorum has stood for election in a later term. Upstream's tools refuse such a
+ * volume indefinitely.
  *
  * Spec: mkfs.md 8.1, cli.md 1.5.
  */
@@ -52,14 +52,14 @@ function servedTerm({ events }: SlotEvents): number {
   return fence > 0 && (events[QUORUM_EVENT_STOP]?.term ?? 0) >= fence ? fence : -1;
 }
 
-/** Whether others have dealt with the member that has begun in a slot and never ended. */
+/** Whether a member without an end event is known to have been fenced. */
 function isGone(member: SlotEvents, all: readonly SlotEvents[]): boolean {
   const { rid } = member.events[QUORUM_EVENT_BEGIN] ?? { rid: 0n };
   const last = Math.max(...member.events.filter((e) => e.rid === rid).map((e) => e.term));
   return all.some((other) => other !== member && servedTerm(other) >= last);
 }
 
-/** @throws IN_USE (EBUSY) with the sign that was found; DEVICE_IO (EIO) */
+/** @throws IN_USE (EBUSY) with the evidence; DEVICE_IO (EIO) */
 export async function checkNotInUse(meta: Device, sb: SuperBlock): Promise<void> {
   if (sb.mountedClients.ref.blkno !== 0) {
     throw new ScoutfsError('IN_USE', 'EBUSY', {
@@ -87,7 +87,7 @@ export async function checkUnmounted(meta: Device, sb: SuperBlock): Promise<void
     const error = asScoutfsError(e);
     if (error.code !== 'IN_USE') throw error;
     throw new ScoutfsError('IN_USE', 'EBUSY', {
-      message: `${error.message}; unmount it there, or if all that had it mounted have crashed, ` +
+      message: `${error.message}; unmount it on all nodes, or if all its mounts have crashed, ` +
         'use --crashed',
     });
   }

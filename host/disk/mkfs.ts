@@ -1,7 +1,7 @@
 /**
  * Makes an empty volume on a metadata and a data device.
  *
- * Written, and nothing else (T, D: blocks of the devices used):
+ * mkfs writes only these blocks (T, D: usable blocks of the metadata and data device):
  *
  *   metadata   large 2       fs tree: root inode and its index item
  *              large 3       list of the 1024 blocks 4..1027 for the first commits
@@ -65,7 +65,7 @@ export interface MkfsOptions {
   maxDataBytes?: number;
   /** `data_alloc_zone_blocks`; absent: not set */
   zoneBlocks?: number;
-  /** Do not look for existing contents. */
+  /** Do not check for existing contents. */
   force?: boolean;
   allowSmallSize?: boolean;
   fmtVers?: number;
@@ -78,7 +78,7 @@ export interface MkfsOptions {
 export interface MkfsEnv {
   clock: { now(): WallTime };
   random: Random;
-  /** Receives remarks for people: `out` what belongs to the result, `err` warnings. */
+  /** Receives messages for the user: `out` for normal output, `err` for warnings. */
   remark(stream: 'out' | 'err', text: string): void;
 }
 
@@ -86,7 +86,7 @@ function refuse(code: string, message: string): never {
   throw new ScoutfsError(code, 'EINVAL', { message });
 }
 
-/** Refuses devices that hold something. @throws EXISTING_CONTENTS (EINVAL) */
+/** Refuses a device with recognised contents. @throws EXISTING_CONTENTS (EINVAL) */
 export async function checkEmpty(dev: Device): Promise<void> {
   const found = await probeDevice(dev);
   if (found !== null) {
@@ -98,7 +98,7 @@ export async function checkEmpty(dev: Device): Promise<void> {
   }
 }
 
-/** Bytes of a device that are used: its size, the limit, and whether that is enough. */
+/** Usable bytes of a device: its size, capped by the limit and checked against the minimum. */
 function usedBytes(dev: Device, kind: 'meta' | 'data', max: number, opts: MkfsOptions,
   env: MkfsEnv): number {
   let size = dev.sizeBytes;
@@ -117,7 +117,7 @@ function usedBytes(dev: Device, kind: 'meta' | 'data', max: number, opts: MkfsOp
   return size;
 }
 
-function checkLeast(dev: Device, blocks: number, least: number, unit: 'small' | 'large'): void {
+function checkMinBlocks(dev: Device, blocks: number, least: number, unit: 'small' | 'large'): void {
   if (blocks < least) {
     refuse('DEVICE_TOO_SMALL', `${dev.path}: ${blocks} blocks of ${UNITS[unit].bytes} bytes ` +
       `cannot hold a volume, at least ${least} are needed`);
@@ -194,7 +194,7 @@ function allocRoot(blkno: number, { len }: Extent): AllocRoot {
   return { totalLen: len, flags: 0, root: leafRoot(blkno) };
 }
 
-/** The super block of a plan, without the flag that tells the copies apart. */
+/** The super block of a plan, without the flag that marks the metadata device's copy. */
 function planSuper(p: Plan): SuperBlock {
   const emptyList = { ref: { blkno: 0, seq: 0n }, totalNr: 0, firstNr: 0, flags: 0 };
   const firstList = {
@@ -267,14 +267,14 @@ async function writeMetaBlocks(meta: Device, p: Plan): Promise<void> {
   }
 }
 
-/** Sizes, limits and identity; everything that can be refused is refused here. */
+/** Determines sizes, limits and identity, and validates them before anything is written. */
 function makePlan(meta: Device, data: Device, opts: MkfsOptions, env: MkfsEnv): Plan {
   const metaBytes = usedBytes(meta, 'meta', opts.maxMetaBytes ?? 0, opts, env);
   const dataBytes = usedBytes(data, 'data', opts.maxDataBytes ?? 0, opts, env);
   const totalMetaBlocks = Math.floor(metaBytes / UNITS.large.bytes);
   const totalDataBlocks = Math.floor(dataBytes / UNITS.small.bytes);
-  checkLeast(meta, totalMetaBlocks, MIN_META_BLOCKS, 'large');
-  checkLeast(data, totalDataBlocks, MIN_DATA_BLOCKS, 'small');
+  checkMinBlocks(meta, totalMetaBlocks, MIN_META_BLOCKS, 'large');
+  checkMinBlocks(data, totalDataBlocks, MIN_DATA_BLOCKS, 'small');
   if (opts.zoneBlocks !== undefined) checkZones(opts.zoneBlocks, totalDataBlocks);
   const free = totalMetaBlocks - FIRST_FREE_BLKNO;
   const half = Math.ceil(free / 2);

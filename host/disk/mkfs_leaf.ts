@@ -3,10 +3,9 @@
  * parent of the previous, so that the sorted tree of a block is a chain that leans
  * left.
  *
- * The heights are upstream's: the new root takes the height the previous item has
- * and that one grows by one, which is no valid height assignment. Readers use the
- * links only and changes recompute heights, so it does no harm; we write the same
- * bytes.
+ * The heights are upstream's: the new root takes the height the previous item has and that one
+ * grows by one, which is not a valid AVL height assignment. Readers use the links only and changes
+ * recompute heights, so it does no harm; we write the same bytes.
  *
  *   ╒══════════╤═════════════╤══════════════╤══════════════╤═══════════════════╕
  *   │ header 48│ items 56 n  │ free         │ values       │ hash table 2·1512 │

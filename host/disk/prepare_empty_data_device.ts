@@ -22,8 +22,7 @@ function refuse(code: string, message: string): never {
 }
 
 /**
- * Everything that has to hold before a new data device may be used; `data` null
- * when there is none yet.
+ * Checks the preconditions for using a new data device. `data` is null if there is none yet.
  *
  * @returns the metadata device's super block
  * @throws BAD_SUPER (EIO, EINVAL for a data device), IN_USE (EBUSY), DATA_IN_USE,
@@ -47,7 +46,7 @@ Promise<SuperBlock> {
   return sb;
 }
 
-/** The super block of the data device that belongs to a metadata device's. */
+/** Builds the data device's super block from the metadata device's. */
 export function dataSuperBlock(sb: SuperBlock): Uint8Array {
   const block = newBlock('small');
   const empty = SuperBlock.read(viewOf(newBlock('small')), 0);

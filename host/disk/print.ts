@@ -7,8 +7,8 @@
  *   per mount: block lists, data_avail, data_freed *, item tree *,
  *   fs_root *                                           (* unless skipped)
  *
- * What cannot be read or followed becomes a line beginning with `!!` and is
- * counted; the dump goes on with what is left. Checksums are shown, not enforced.
+ * A block that cannot be read or followed produces a line beginning with `!!` and is counted; the
+ * dump then continues. Checksums are shown, not enforced.
  *
  * Spec: cli.md 1.4.
  */
@@ -33,14 +33,14 @@ import { hashBuckets, makeWalker, rawRef } from './tree.js';
 import type { LargeBlock, TreeItem, Walker } from './tree.js';
 
 export interface PrintOptions {
-  /** Leave out what is likely to be huge: free data, srch files, file system items. */
+  /** Skip the structures that can be huge: free data extents, srch files, file system items. */
   skipLikelyHuge?: boolean;
   write(text: string): void;
 }
 
-/** What a dump met, for a caller that wants it as objects. */
+/** The structures that a dump found, for callers that want objects. */
 export interface PrintResult {
-  /** Each has a line in the dump. */
+  /** Number of `!!` lines in the dump. */
   problems: number;
   sb: SuperBlock;
   logTrees: LogTrees[];
@@ -161,7 +161,7 @@ class Printer {
         `  ${headerText(block.bytes)}\n` +
         `  next blkno ${ref.blkno} seq ${ref.seq} start ${start} nr ${nr}\n`);
       if (start + nr > ALLOC_LIST_MAX_BLOCKS) {
-        this.problem(name, `block ${block.blkno} claims ${nr} numbers from ${start}`);
+        this.problem(name, `block ${block.blkno} has invalid start ${start} or nr ${nr}`);
         return;
       }
       const blknos = Array.from({ length: nr },
@@ -193,7 +193,7 @@ class Printer {
       if (block === null) return;
       const isParent = block.view.getUint32(4, true) === BLOCK_MAGIC_SRCH_PARENT;
       if (isParent !== level > 0) {
-        this.problem('srch', `block ${ref.blkno} is no block of level ${level}`);
+        this.problem('srch', `block ${ref.blkno} is not a block of level ${level}`);
         return;
       }
       if (level === 0) this.srchBlock(block);

@@ -2,8 +2,8 @@
  * The dump's text of items: one function per kind of tree, each given a leaf item
  * and returning its lines.
  *
- * Values are checked for their least length before they are read; a value that
- * holds a number no volume can have is shown as bytes.
+ * Values are checked for their minimum length before they are read; a value that holds an
+ * out-of-range number is shown as bytes.
  *
  * Spec: format.md 8, 12 to 15.
  */
@@ -30,7 +30,7 @@ import type { TreeItem } from './tree.js';
 export type ItemPrinter = (item: TreeItem) => string;
 
 const U64_MAX = 0xffffffffffffffffn;
-/** Upstream's dump cuts targets to the length of a name. */
+/** Upstream's dump truncates symlink targets to the length of a name. */
 const TARGET_SHOWN_BYTES = 255;
 
 /** Key, item seq and deletion mark: how file system trees and all parents begin. */
@@ -43,7 +43,7 @@ function bytesOf(v: DataView, from = 0): Uint8Array {
   return new Uint8Array(v.buffer, v.byteOffset + from, v.byteLength - from);
 }
 
-/** Runs a printer; an item it cannot show becomes a line that says why. */
+/** Runs a printer; an item it cannot show becomes a line with the error. */
 export function safely(print: ItemPrinter, item: TreeItem): string {
   try {
     return print(item);
@@ -57,7 +57,7 @@ function timeText(v: DataView, o: number): string {
   return `${word(v, o)}.${String(v.getUint32(o + 8, true)).padStart(8, '0')}`;
 }
 
-/** Field by field: shows also what the codec refuses. */
+/** Reads field by field, so it can also show values that the codec rejects. */
 function inodeText({ key, val }: TreeItem): string {
   // Version 1 stores a shorter inode.
   const full = new Uint8Array(Inode.size);

@@ -1,6 +1,6 @@
 /**
- * Small texts of the dump: numbers in hexadecimal, references, list heads, key
- * lines. All take values as they are stored, so that damaged ones can be shown.
+ * Formatting helpers for the dump: numbers in hexadecimal, references, list heads, key lines. All
+ * take values as they are stored, so that corrupt ones can be shown.
  */
 import type {
   AllocListHead, AllocRoot, BlockRef, BtreeRoot, SrchEntry, SrchFile,
@@ -65,7 +65,7 @@ export function srchFileText(f: SrchFile): string {
     `hei ${f.height} blkno ${f.ref.blkno} seq ${hex16(f.ref.seq)}`;
 }
 
-/** Bytes of a name or target; what cannot be shown in a line is a dot. */
+/** A name or symlink target as text, with dots for unprintable bytes. */
 export function printable(bytes: Uint8Array): string {
   let text = '';
   for (const b of bytes) text += b >= 0x20 && b < 0x7f ? String.fromCharCode(b) : '.';
@@ -73,9 +73,8 @@ export function printable(bytes: Uint8Array): string {
 }
 
 /**
- * Tokens behind a heading, broken into lines, without a final line feed. A token
- * that begins a line is not counted towards its width: upstream's dump has lines of
- * that shape.
+ * Tokens after a heading, broken into lines, without a final line feed. A token that begins a line
+ * is not counted towards its width: upstream's dump has lines of that shape.
  */
 export function tokenLines(heading: string, tokens: Iterable<string>, indent: number):
 { text: string; counted: boolean } {

@@ -1,11 +1,9 @@
 /**
- * What a device seems to hold already, so that mkfs does not destroy it.
+ * Detects existing contents of a device, so that mkfs does not destroy them.
  *
- * A table of the signatures that people are likely to meet: byte strings at fixed
- * places, counted from the start of the device or, for structures that live there,
- * from its end. It is our own and smaller than libblkid's; a device it knows
- * nothing about counts as empty. scoutfs itself is recognised by its super block
- * (super.ts), not here.
+ * The table lists common signatures: byte strings at fixed offsets from the start or the end of the
+ * device. It is our own and smaller than libblkid's; a device that matches no signature counts as
+ * empty. scoutfs itself is recognised by its super block (super.ts), not here.
  *
  * Spec: mkfs.md 3.
  */
@@ -58,9 +56,9 @@ const SIGNATURES: readonly Signature[] = [
   { what: 'an MBR partition table or boot sector', at: [510], bytes: '\x55\xaa' },
 ];
 
-/** Bytes looked at from the start: up to the second ZFS place and its 8 bytes. */
+/** Bytes read from the start: enough for the 8 bytes at the second ZFS offset. */
 const HEAD_BYTES = 136 * KIB;
-/** Bytes looked at from the end, where old RAID versions keep their super block. */
+/** Bytes read from the end, where old RAID versions keep their super block. */
 const TAIL_BYTES = 128 * KIB;
 const MD_MAGIC = '\xfc\x4e\x2b\xa9';
 
@@ -88,7 +86,7 @@ function holds(pieces: readonly Piece[], at: number, text: string): boolean {
   });
 }
 
-/** Places from the end where RAID versions 0.90 and 1.0 keep their super block. */
+/** Offsets near the end where md RAID versions 0.90 and 1.0 keep their super block. */
 function mdTailPlaces(sizeBytes: number): number[] {
   const v090 = Math.floor(sizeBytes / (64 * KIB)) * 64 * KIB - 64 * KIB;
   const v10 = Math.floor((Math.floor(sizeBytes / SECTOR) - 16) / 8) * 8 * SECTOR;

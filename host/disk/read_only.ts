@@ -1,6 +1,5 @@
 /**
- * Devices that are only read, made of a function: for reading what lies elsewhere, or to notice
- * what is read.
+ * A read-only Device backed by a function: for reading data stored elsewhere, or tracking reads.
  */
 import type { Device } from '../env/device.js';
 import { ScoutfsError } from '../observe/errors.js';
@@ -9,7 +8,7 @@ import { ScoutfsError } from '../observe/errors.js';
 export function readOnlyDevice(path: string, sizeBytes: number,
   readSync: (offset: number, buf: Uint8Array) => void): Device {
   const refuse = (): never => {
-    throw new ScoutfsError('READ_ONLY', 'EROFS', { message: `${path}: can only be read` });
+    throw new ScoutfsError('READ_ONLY', 'EROFS', { message: `${path}: device is read-only` });
   };
   return {
     path, sizeBytes, isBlockDevice: false, majMin: [0, 0], readSync,

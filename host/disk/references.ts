@@ -1,10 +1,10 @@
 /**
- * Whether references that a peer sent can be references at all.
+ * Plausibility checks for block references received from a peer.
  *
- * Structures with block numbers and counts come over the wire from mounts and are stored or
- * followed by the server, and the other way round. These rules need nothing but the sizes of
- * the devices: numbers inside of them, empty exactly when they say so, counts that a block
- * can hold. What the blocks contain is for whoever reads them. Source: format.md 3, 4, 9.
+ * The server stores or follows structures with block numbers and counts that mounts send, and
+ * mounts do the same with the server's. These checks need only the device sizes: block numbers must
+ * be in range, a structure's fields must agree on whether it is empty, and counts must fit in a
+ * block. Block contents are validated when they are read. Source: format.md 3, 4, 9.
  */
 import {
   ALLOC_LIST_MAX_BLOCKS, BTREE_MAX_HEIGHT, META_DEV_START_BLKNO,

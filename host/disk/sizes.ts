@@ -1,6 +1,6 @@
 /**
- * Sizes as people read them: the value divided by 1024 until it is below 1024,
- * with two decimals and a unit.
+ * Human-readable sizes: the value divided by 1024 until it is below 1024, with two decimals and a
+ * unit.
  *
  * Spec: cli.md 1.2.
  */

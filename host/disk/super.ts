@@ -43,8 +43,8 @@ export async function hasSuperMagic(dev: Device): Promise<boolean> {
 }
 
 /**
- * Reads one copy: magic, checksum, block number, in this order. What is no super
- * block is `errno`: EINVAL for a mount, EIO for the offline tools.
+ * Reads one copy: magic, checksum, block number, in this order. An invalid super block fails with
+ * `errno`: EINVAL for a mount, EIO for the offline tools.
  *
  * @throws BAD_SUPER naming the device and the cause, DEVICE_IO (EIO)
  */
@@ -68,7 +68,7 @@ async function readRawSuper(dev: Device, errno: 'EINVAL' | 'EIO'): Promise<RawSu
 }
 
 /**
- * Reads one copy for an offline tool, which may have to mend what a mount refuses.
+ * Reads one copy for an offline tool, which may have to repair a volume that a mount refuses.
  * `fsid`: the volume that it has to belong to.
  *
  * @throws BAD_SUPER (EIO) naming the device and the cause, DEVICE_IO (EIO)
@@ -91,7 +91,7 @@ function checkVersion(dev: Device, sb: SuperBlock): void {
 
 /** The recorded totals must fit the devices; they may be smaller. */
 function checkSizes(dev: Device, sb: SuperBlock, meta: Device, data: Device): void {
-  // A mounted volume grows with its devices, which nobody tells the other mounts.
+  // Another mount may have grown the volume and its devices, so refresh the cached sizes.
   meta.refreshSize?.();
   data.refreshSize?.();
   const metaBlocks = deviceBlocks(meta, 'large');
@@ -106,7 +106,7 @@ function checkSizes(dev: Device, sb: SuperBlock, meta: Device, data: Device): vo
   }
 }
 
-/** Whether a super says that its device is the metadata device. */
+/** Whether a super block is flagged as that of a metadata device. */
 export function isMetaSuper(sb: SuperBlock): boolean {
   return sb.flags % 2 === FLAG_IS_META_BDEV;
 }
@@ -140,8 +140,7 @@ Promise<SuperBlock> {
 }
 
 /**
- * Reads both super blocks and makes sure that they are the two halves of a volume
- * we can use.
+ * Reads both super blocks and verifies that they belong to the same supported volume.
  *
  * @throws BAD_SUPER (EINVAL) naming the device and the cause, DEVICE_IO (EIO)
  */
@@ -151,16 +150,16 @@ Promise<{ meta: SuperBlock; data: SuperBlock }> {
   checkVersion(meta, metaSuper);
   const { sb: dataSuper } = await readRawSuper(data, 'EINVAL');
   checkVersion(data, dataSuper);
-  // before the sizes: those of swapped devices seldom fit, which says nothing to their owner
+  // Check roles before sizes: swapped devices rarely fit, and a size error would be misleading.
   checkRoles(meta, metaSuper, data, dataSuper);
   checkSizes(meta, metaSuper, meta, data);
   checkSizes(data, dataSuper, meta, data);
   if (Buffer.compare(metaSuper.uuid, dataSuper.uuid) !== 0) {
-    throw bad(data, `uuid ${uuidText(dataSuper.uuid)} is not that of ${meta.path} ` +
+    throw bad(data, `uuid ${uuidText(dataSuper.uuid)} does not match ${meta.path} ` +
       `(${uuidText(metaSuper.uuid)})`);
   }
   if (metaSuper.fmtVers !== dataSuper.fmtVers) {
-    throw bad(data, `format version ${dataSuper.fmtVers} is not that of ${meta.path} ` +
+    throw bad(data, `format version ${dataSuper.fmtVers} does not match ${meta.path} ` +
       `(${metaSuper.fmtVers}); repeat change-format-version`);
   }
   return { meta: metaSuper, data: dataSuper };
@@ -175,8 +174,8 @@ export async function writeSuper(dev: Device, block: Uint8Array, sb: SuperBlock)
 }
 
 /**
- * Writes back the bytes of a super block that an offline tool has changed in
- * place: `hdr.seq` becomes 1, the checksum is computed anew.
+ * Writes back the bytes of a super block that an offline tool has changed in place: `hdr.seq`
+ * becomes 1, the checksum is recomputed.
  */
 export async function rewriteSuper(dev: Device, block: Uint8Array): Promise<void> {
   const v = viewOf(block);

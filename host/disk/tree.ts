@@ -1,11 +1,10 @@
 /**
  * Walks metadata trees for the dump: btrees, alloc lists, srch files.
  *
- * This reader shows what is there, so it goes on where it can: a block whose
- * checksum or header is wrong is still shown and the walk of its tree ends there.
- * What keeps it from going astray is bounds: every offset is held against the
- * block, every block number against the device, no block is followed twice in one
- * walk, and trees are no deeper than they may be.
+ * This reader is for display, so it continues where it can. A block with a wrong checksum or header
+ * is still shown, and the walk of its tree ends there. Bounds keep the walk safe: every offset is
+ * validated against the block and every block number against the device, no block is followed twice
+ * in one walk, and tree height is limited.
  *
  * Spec: format.md 9, 10.2, 13.1.
  */
@@ -21,7 +20,7 @@ import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 const AVL_BASE = 32;
 const HASH_START = BLOCK_LG_SIZE - BTREE_LEAF_ITEM_HASH_BYTES;
 
-/** A large block as it lies on the device, with its header's numbers as they are. */
+/** A large block as read from the device, not verified. */
 export interface LargeBlock {
   bytes: Uint8Array;
   view: DataView;
@@ -32,7 +31,7 @@ export interface LargeBlock {
 export interface TreeItem {
   off: number;
   key: Key;
-  /** Raw, since a damaged item may hold any number. */
+  /** Raw, since a corrupt item may hold any number. */
   seq: bigint;
   valOff: number;
   flags: number;
@@ -71,8 +70,8 @@ function itemAt(view: DataView, off: number): TreeItem {
 }
 
 /**
- * Items of a btree block in key order, as its links give it. Ends early where the
- * links leave the item array or come back.
+ * Items of a btree block in key order, following the AVL links. Ends early where the links leave
+ * the item array or form a cycle.
  */
 export function itemsInOrder(view: DataView): TreeItem[] {
   const nr = view.getUint16(34, true);
@@ -161,7 +160,7 @@ export function makeWalker(meta: Device): Walker {
   return { read, btree };
 }
 
-/** A block reference whose number may be nonsense: out of range instead of an error. */
+/** Reads a block reference without validation: a huge blkno is out of range, not an error. */
 export function rawRef(v: DataView, o: number): BlockRef {
   return { blkno: Number(v.getBigUint64(o, true)), seq: v.getBigUint64(o + 8, true) };
 }

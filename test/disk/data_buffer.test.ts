@@ -90,7 +90,7 @@ t.test('a device that goes on failing is waited for, and named', async (t) => {
   const flushed = d.flush();
   flushed.catch(() => undefined);
   await clock.advance(600_000);
-  t.match(d.pending(), [{ kind: 'device', text: /flush.*written again every 2 s/ }]);
+  t.match(d.pending(), [{ kind: 'device', text: /flush.*; retrying .* every 2 s/ }]);
   const written = d.write(UNIT, unit(2));
   written.catch(() => undefined);
   over = true;

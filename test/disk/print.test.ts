@@ -99,7 +99,7 @@ t.test('references that lead nowhere, in circles, or to the wrong level', async 
   viewOf(list).setUint32(52, 8186, true);
   sealBlock(list, { magic: 0x8a93ac83, fsid: sb.hdr.fsid, seq: 1n, blkno: 3 });
   await writeBlock(meta, 'large', 3, list);
-  t.match(dump(meta), { problems: 1, text: /!! server_meta_avail\[0\]: block 3 claims 8186 numbers/ });
+  t.match(dump(meta), { problems: 1, text: /!! server_meta_avail\[0\]: block 3 has invalid start 0 or nr 8186/ });
   await meta.close();
   await data.close();
 });

@@ -57,12 +57,12 @@ t.test('pairs that are no volume', async (t) => {
   await t.rejects(readMetaSuper(meta, data, 1), { code: 'BAD_SUPER' }, 'the version changed');
   await refused(data, meta, data, /is a data device, not a metadata device/);
   await refused(meta, otherMeta, otherMeta, /is a metadata device, not a data device/);
-  await refused(meta, otherData, otherData, /uuid .* is not that of/);
+  await refused(meta, otherData, otherData, /uuid .* does not match/);
   await refused(meta, blank, blank, /no scoutfs super block: magic is 0x00000000/);
   await refused(tiny, data, tiny, /too small for a super block/);
   await refused(meta, short, meta, /total_data_blocks 32768 is more than .* has \(16384\)/);
   await edit(v1data, { fmtVers: 2 });
-  await refused(v1meta, v1data, v1data, /format version 2 is not that of/);
+  await refused(v1meta, v1data, v1data, /format version 2 does not match/);
   await edit(v1meta, { fmtVers: 3 });
   await refused(v1meta, v1data, v1meta, /format version 3 is not supported/);
   await edit(v1meta, { fmtVers: 0 });

@@ -245,7 +245,7 @@ t.test('a device that fails for a while', async (t) => {
   const commit = f.m.commit().then(() => { committed = true; });
   await f.m.clock.advance(10_000);
   t.equal(committed, false, 'items that point at unwritten blocks are not committed');
-  t.match(f.m.buffer.pending(), [{ kind: 'device', text: /; .* again every 2 s/ }],
+  t.match(f.m.buffer.pending(), [{ kind: 'device', text: /; retrying .* every 2 s/ }],
     'and it says why');
   t.equal((await f.read(0, 5 * BLOCK)).length, 3 * BLOCK + 10, 'reads go on');
   f.m.device.failWrites = false;

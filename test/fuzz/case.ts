@@ -38,7 +38,7 @@ const WAITS = /could not start|stopping it|in elections no more|next try in/;
 /** So many such lines, and more than a slice of time: it may take for ever. */
 const WAIT_LINES = 3;
 /** Said once, however long it lasts: a reason to wait only where the device never recovers. */
-const DATA_FAILS = /the data device fails/;
+const DATA_FAILS = /data device I\/O error/;
 /** What no log may say. */
 const DEFECT = new RegExp('assertion failed|internal error|TypeError|RangeError|out of bounds|' +
   'unreachable|of undefined|of null|not a function|call stack|Invalid');

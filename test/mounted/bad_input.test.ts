@@ -77,9 +77,9 @@ void t.test('devices', { skip }, async (tt) => {
   refused(tt, 'data twice', mount(rig, { meta: rig.data }),
     /data\.img: metadata and data device are the same/);
   refused(tt, 'data of another volume', mount(rig, { data: other.data }),
-    /bad-other.*data\.img: uuid [-0-9a-f]{36} is not that of .*bad-devices.*meta\.img/);
+    /bad-other.*data\.img: uuid [-0-9a-f]{36} does not match .*bad-devices.*meta\.img/);
   refused(tt, 'metadata of another volume', mount(rig, { meta: other.meta }),
-    /bad-devices.*data\.img: uuid .* is not that of .*bad-other.*meta\.img/);
+    /bad-devices.*data\.img: uuid .* does not match .*bad-other.*meta\.img/);
   refused(tt, 'truncated metadata', mount(rig, { meta: cut(rig, 'm', rig.meta, PREFIX_BYTES) }),
     /\/m: super block: total_meta_blocks \d+ is more than .*\/m has \(16\)/);
   refused(tt, 'truncated data', mount(rig, { data: cut(rig, 'd', rig.data, PREFIX_BYTES) }),
@@ -162,7 +162,7 @@ void t.test('devices and addresses that do not go together', { skip }, async (tt
   sh(`cp --sparse=always ${rig.data} ${data}`);
   rig.must('change-format-version', '-F', '-V', '2', rig.meta, rig.data);
   refused(tt, 'format versions that differ', mount(rig, { data }),
-    /data-v1\.img: format version 1 is not that of .*meta\.img \(2\)/);
+    /data-v1\.img: format version 1 does not match .*meta\.img \(2\)/);
   tt.strictSame(traces(rig), [], 'nothing is left');
 });
 

@@ -35,7 +35,7 @@ void t.test('a stopped leader is cut off by the program', { skip }, async (tt) =
   tt.teardown(end);
   const [first, second] = nodes;
   if (first === undefined || second === undefined) throw new Error('no nodes');
-  tt.match(first.mount(HEARTBEAT), /^scoutfs: warning: two quorum slots: one vote elects.*\n$/);
+  tt.match(first.mount(HEARTBEAT), /^scoutfs: warning: two quorum slots: one vote wins.*\n$/);
   tt.match(first.logText(), /warn .*two quorum slots/, 'in the log as well');
   second.mount(HEARTBEAT);
   fs.writeFileSync(join(first.mnt, 'file'), 'text');

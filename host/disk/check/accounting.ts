@@ -1,14 +1,13 @@
 /**
- * Where every block is: the maps that hold each metadata and each data block to
- * exactly one place.
+ * Block accounting: maps that verify that each metadata and data block has exactly one owner (its
+ * "place").
  *
- * Metadata blocks are few (64 KiB each), so the map has a byte per block naming
- * the kind of structure that uses it or the list or extent that has it free. That
- * makes walks safe as well: a block can be claimed for use only once, so no walk
- * goes round in a circle however the references are bent.
+ * Metadata blocks are few (64 KiB each), so the map has a byte per block naming the kind of
+ * structure that uses it or the list or extent that has it free. The map also makes walks safe: a
+ * block can be claimed only once, so corrupt references cannot make a walk loop.
  *
- * Data blocks are many and come in long runs. Their map is a bitmap in chunks; a
- * chunk nothing has touched and one that is full take no memory.
+ * Data blocks are many and come in long runs. Their map is a bitmap in chunks; empty and full
+ * chunks take no memory.
  *
  * Spec: alloc.md 9.1.
  */
@@ -44,7 +43,7 @@ export class MetaMap {
     return new MetaMap(totalBlocks, report, new Uint8Array(totalBlocks));
   }
 
-  /** An empty map in this one's memory, which must not be used any more. */
+  /** An empty map that reuses this map's memory. This map must not be used afterwards. */
   recycle(report: Reporter): MetaMap {
     this.places.fill(0);
     return new MetaMap(this.totalBlocks, report, this.places);
@@ -62,7 +61,7 @@ export class MetaMap {
     return this.places[blkno] === 0;
   }
 
-  /** Claims a block in range for a structure. @returns false, after reporting, if it has a place */
+  /** Claims a block in range for a structure. @returns false, after reporting, if already owned */
   use(blkno: number, place: Place, where: Where = {}): boolean {
     if (this.isNowhere(blkno)) {
       this.places[blkno] = CODE.get(place) ?? 0;
@@ -75,7 +74,7 @@ export class MetaMap {
     return false;
   }
 
-  /** Records a block in range as free. @returns false, after reporting, if it has a place */
+  /** Records a block in range as free. @returns false, after reporting, if already owned */
   free(blkno: number, place: Place, where: Where = {}): boolean {
     if (this.isNowhere(blkno)) {
       this.places[blkno] = CODE.get(place) ?? 0;
@@ -88,7 +87,7 @@ export class MetaMap {
     return false;
   }
 
-  /** Records a run of blocks in range as free; clashes become one finding. */
+  /** Records a run of blocks in range as free; conflicts become one finding. */
   freeRun(start: number, len: number, place: Place, where: Where = {}): void {
     const code = CODE.get(place) ?? 0;
     let clashes = 0;
@@ -108,7 +107,7 @@ export class MetaMap {
       { blkno: first, ...where });
   }
 
-  /** Block numbers without a place, ascending. */
+  /** Block numbers that are neither used nor free, ascending. */
   *lost(): Generator<number> {
     let b = this.places.indexOf(0, META_DEV_START_BLKNO);
     while (b !== -1) {
@@ -190,7 +189,7 @@ export class DataMap {
     return clash;
   }
 
-  /** Runs of unmarked data blocks, as [first, length]; a run may be given in pieces. */
+  /** Runs of unmarked data blocks, as [first, length]; a run may be split into pieces. */
   *unmarked(): Generator<[number, number]> {
     for (let c = 0; c < this.chunks.length; c++) {
       const chunk = this.chunks[c];

@@ -1,9 +1,9 @@
 /**
  * Free space: trees of free extents and lists of block numbers.
  *
- * Each extent is stored twice, by location (zone 36) and by size (zone 40); the
- * walk meets all of the first before any of the second and lets the ledger match
- * them. What an allocator holds goes into the block maps as it is seen.
+ * Each extent is stored twice, by location (zone 36) and by size (zone 40); the walk visits all
+ * items by location before any by size, and the ledger matches them. Free blocks are recorded in
+ * the block maps as they are visited.
  *
  *   by location  36 . last block . 0 . length
  *   by size      40 . 2^64 - 1 - order . 0 . last block . length
@@ -31,9 +31,9 @@ export interface AllocSpec {
   root: AllocRoot;
   name: string;
   unit: 'meta' | 'data';
-  /** Tells allocators apart in the ledger. */
+  /** Identifies the allocator in the ledger. */
   id: number;
-  /** Told each valid extent. */
+  /** Called for each valid extent. */
   onExtent?: (start: number, len: number) => void;
 }
 
@@ -56,7 +56,7 @@ export function checkAllocRoot(ctx: Context, spec: AllocSpec): void {
     const tail = bySize ? num(v, k + 16) : num(v, k + 8);
     if ((zone !== FREE_EXTENT_BLKNO_ZONE && !bySize) || v.getUint8(k + 26) !== 0
       || v.getUint8(k + 24) !== 0 || (!bySize && !isZero64(v, k + 16)) || c.valLen !== 0) {
-      ctx.report.finding('CHK_ITEM_KEY', `${name} has an item that is no free extent`,
+      ctx.report.finding('CHK_ITEM_KEY', `${name} has an item that is not a free extent`,
         { blkno: c.blkno, key: c.key });
       continue;
     }
@@ -74,7 +74,7 @@ export function checkAllocRoot(ctx: Context, spec: AllocSpec): void {
         `${name} has a free extent at ${start} that overlaps or touches the one before it`,
         { blkno: c.blkno, key: c.key });
     }
-    // Only what is new, so that no block is recorded twice for one allocator.
+    // Skip any overlap, so that no block is recorded twice for one allocator.
     const from = Math.max(start, lastEnd + 1);
     lastEnd = end;
     if (from <= end) recordFree(ctx, spec, from, end - from + 1, c);
@@ -125,11 +125,11 @@ export interface ListSpec {
   head: AllocListHead;
   name: string;
   place: Place;
-  /** Asked about each number before it is recorded; false to leave it out. */
+  /** Called before each block number is recorded; returns false to skip it. */
   record?: (blkno: number) => boolean;
 }
 
-/** Walks a block list: its blocks are in use, the numbers in them free. */
+/** Walks a block list: its own blocks are in use, and the blocks it lists are free. */
 export function checkAllocList(ctx: Context, spec: ListSpec): void {
   const { head, name } = spec;
   if ((head.flags & ~ALLOC_FLAG_LOW) !== 0) {
@@ -152,17 +152,17 @@ export function checkAllocList(ctx: Context, spec: ListSpec): void {
     total += nr;
     isFirst = false;
     ref = refAt(block.view, 32);
-    ctx.reader.give(block);
+    ctx.reader.release(block);
   }
   if (total !== head.totalNr) {
     ctx.report.finding('CHK_ALLOC_LIST',
-      `${name} records ${head.totalNr} numbers, but has ${total}`);
+      `${name} records ${head.totalNr} entries, but has ${total}`);
   }
   if (ref.seqLo !== 0 || ref.seqHi !== 0) {
-    ctx.report.finding('CHK_ALLOC_LIST', `${name} ends in a reference with a seq`);
+    ctx.report.finding('CHK_ALLOC_LIST', `${name} ends in a null reference with a nonzero seq`);
   }
   if (isFirst && head.firstNr !== 0) {
-    ctx.report.finding('CHK_ALLOC_LIST', `${name} is empty, but records ${head.firstNr} numbers`);
+    ctx.report.finding('CHK_ALLOC_LIST', `${name} is empty, but records ${head.firstNr} entries`);
   }
 }
 
@@ -173,18 +173,18 @@ function checkListBlock(ctx: Context, spec: ListSpec, v: DataView, blkno: number
   const { name, head } = spec;
   if (start + nr > ALLOC_LIST_MAX_BLOCKS) {
     ctx.report.finding('CHK_ALLOC_LIST',
-      `block ${blkno} of ${name} claims numbers ${start} to ${start + nr}`, { blkno });
+      `block ${blkno} of ${name} has invalid entry range ${start} to ${start + nr}`, { blkno });
     ctx.unreadBlocks++;
     return nr;
   }
   if (isFirst && nr !== head.firstNr) {
     ctx.report.finding('CHK_ALLOC_LIST',
-      `the first block of ${name} has ${nr} numbers, but ${head.firstNr} are recorded`, { blkno });
+      `the first block of ${name} has ${nr} entries, but ${head.firstNr} are recorded`, { blkno });
   }
   for (let i = start; i < start + nr; i++) {
     const b = num(v, LIST_HEADER_BYTES + i * 8);
     if (!ctx.reader.inRange(b)) {
-      ctx.report.finding('CHK_ALLOC_LIST', `${name} lists block ${b}`, { blkno });
+      ctx.report.finding('CHK_ALLOC_LIST', `${name} lists out-of-range block ${b}`, { blkno });
     } else if (spec.record === undefined || spec.record(b)) {
       ctx.meta.free(b, spec.place);
     }

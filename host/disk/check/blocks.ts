@@ -1,11 +1,10 @@
 /**
  * Reading and verifying large metadata blocks.
  *
- * Every block is read once, into a buffer from a pool that is charged to the
- * memory budget, and verified the way a mount verifies it: the reference in
- * range, the checksum, then each header field by itself so that a finding says
- * which one is wrong. Callers give buffers back; what a tree walk holds at any
- * moment is one block per level.
+ * Every block is read once, into a buffer from a pool that is charged to the memory budget, and
+ * verified the way a mount verifies it: the reference in range, the checksum, then each header
+ * field separately, so that a finding identifies the wrong one. Callers return buffers to the pool;
+ * a tree walk holds one block per level.
  *
  * Spec: format.md 4, block.md 2 and 3.1.
  */
@@ -22,7 +21,7 @@ const CRC_INIT = 0xffffffff;
 const CRC_BYTES = 4;
 /** Blocks per allocation of aligned memory. */
 const CHUNK_BLOCKS = 4;
-/** How many blocks pass between two progress reports. */
+/** Blocks read between progress reports. */
 const PROGRESS_BLOCKS = 64;
 
 /** A buffer of one large block. */
@@ -32,7 +31,7 @@ export interface Block {
   readonly view: DataView;
 }
 
-/** A reference in words: the seq is only ever compared. */
+/** A block reference with its seq as two 32-bit words: the seq is only compared. */
 export interface Ref {
   blkno: number;
   seqLo: number;
@@ -92,7 +91,7 @@ export class BlockReader {
     return this.take();
   }
 
-  give(block: Block): void {
+  release(block: Block): void {
     this.pool.push(block);
   }
 
@@ -102,10 +101,10 @@ export class BlockReader {
   }
 
   /**
-   * Reads and verifies the block that `ref` names. What is wrong becomes a
-   * finding of its own kind that says `what` referred to it.
+   * Reads and verifies the block that `ref` points to. Each kind of error has its own finding id;
+   * the message names the referring structure, `what`.
    *
-   * @returns the block, to be given back, or null when it cannot be used
+   * @returns the block, which the caller must `release`, or null if it is unusable
    */
   read(ref: Ref, magic: number, what: string): Block | null {
     if (!this.inRange(ref.blkno)) {
@@ -116,11 +115,11 @@ export class BlockReader {
     const block = this.readRaw(ref.blkno, what);
     if (block === null) return null;
     if (this.verify(block, ref, magic, what)) return block;
-    this.give(block);
+    this.release(block);
     return null;
   }
 
-  /** Reads a block in range without looking at it. @returns null after a device error */
+  /** Reads a block in range without verifying it. @returns null after a device error */
   readRaw(blkno: number, what: string): Block | null {
     const block = this.take();
     block.blkno = blkno;
@@ -128,7 +127,7 @@ export class BlockReader {
       this.dev.readSync(blkno * 2 ** BLOCK_LG_SHIFT, block.bytes);
     } catch (e) {
       this.report.finding('CHK_BLOCK_READ', `${what}: ${asScoutfsError(e).message}`, { blkno });
-      this.give(block);
+      this.release(block);
       return null;
     }
     this.doneBlocks++;
@@ -136,7 +135,7 @@ export class BlockReader {
     return block;
   }
 
-  /** True if the block is a whole one of this volume in its own place, whatever its type. */
+  /** Whether the block, of any type, has a valid checksum, this volume's fsid and its own blkno. */
   isOurs(block: Block): boolean {
     return crcOk(block.bytes, block.view) && block.view.getBigUint64(8, true) === this.fsid
       && num(block.view, 24) === block.blkno;
@@ -156,10 +155,10 @@ export class BlockReader {
     if (v.getUint32(4, true) !== magic) {
       return bad('CHK_BLOCK_MAGIC', `has magic ${v.getUint32(4, true).toString(16)}`);
     }
-    if (v.getBigUint64(8, true) !== this.fsid) return bad('CHK_BLOCK_FSID', 'has another fsid');
-    if (num(v, 24) !== blkno) return bad('CHK_BLOCK_BLKNO', `says it is block ${num(v, 24)}`);
+    if (v.getBigUint64(8, true) !== this.fsid) return bad('CHK_BLOCK_FSID', 'has a wrong fsid');
+    if (num(v, 24) !== blkno) return bad('CHK_BLOCK_BLKNO', `has header blkno ${num(v, 24)}`);
     if (v.getUint32(16, true) !== ref.seqLo || v.getUint32(20, true) !== ref.seqHi) {
-      return bad('CHK_BLOCK_SEQ', 'is not the version referred to');
+      return bad('CHK_BLOCK_SEQ', 'has a seq that does not match its reference');
     }
     return true;
   }

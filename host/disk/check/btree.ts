@@ -1,11 +1,10 @@
 /**
- * The inside of one btree block.
+ * Validation of the internal structure of one btree block.
  *
- * Everything format.md 9 and btree.md 2 require of a block is looked at: counts,
- * links, order, range, hash table, values, padding. Heights in the AVL nodes are
- * not (mkfs writes wrong ones). The walk needs the items in key order; when the
- * links that give it are broken, that is a finding and the order is made by
- * sorting, so that what the block holds can still be checked.
+ * Every requirement of format.md 9 and btree.md 2 is checked: counts, links, order, range, hash
+ * table, values, padding. AVL node heights are not, because mkfs writes wrong ones. The walk needs
+ * the items in key order. If the AVL links are broken, that is a finding and the items are sorted
+ * instead, so the block's contents can still be checked.
  *
  *  ╒═══════════╤══════════════╤══════════╤════════════════╤═══════════════════╕
  *  │ header 48 │ items 56 * n │ free gap │ values, packed │ leaf: hash 3024   │
@@ -35,7 +34,7 @@ export const ITEM_VAL_OFF = 48;
 export const ITEM_VAL_LEN = 50;
 export const ITEM_FLAGS = 52;
 
-/** What the tree and the parents say about a block. */
+/** What a block's position in its tree requires of it. */
 export interface BlockExpect {
   level: number;
   /** The root of its tree. */
@@ -55,7 +54,7 @@ export class BtreeBlockCheck {
   private readonly stack = new Uint16Array(BLOCK_ITEMS_MAX + 1);
   private readonly seen = new Uint32Array(BLOCK_ITEMS_MAX + 1);
   private readonly valueUnits = new Uint32Array(VALUE_UNITS);
-  /** Marks of earlier blocks in the two arrays above are smaller than this. */
+  /** Marks entries of the two arrays above for the current block; earlier marks are smaller. */
   private stamp = 0;
 
   constructor(private readonly report: Reporter) {}
@@ -76,7 +75,7 @@ export class BtreeBlockCheck {
     const n = v.getUint16(34, true);
     const valuesEnd = level === 0 ? BLOCK_LG_SIZE - BTREE_LEAF_ITEM_HASH_BYTES : BLOCK_LG_SIZE;
     if (HEADER_BYTES + n * ITEM_BYTES > valuesEnd) {
-      this.bad(block, e, 'CHK_BTREE_NR_ITEMS', `claims ${n} items`);
+      this.bad(block, e, 'CHK_BTREE_NR_ITEMS', `has an invalid item count of ${n}`);
       return -1;
     }
     this.checkFill(block, e, n);
@@ -172,7 +171,7 @@ export class BtreeBlockCheck {
     return -1;
   }
 
-  /** @returns how many items remain: a reader never finds leaf items outside the range */
+  /** @returns how many items remain; leaf items outside the range are unreachable and dropped */
   private checkRange(block: Block, e: BlockExpect, order: Uint16Array, n: number): number {
     if (n === 0) return 0;
     const v = block.view;
@@ -214,7 +213,7 @@ export class BtreeBlockCheck {
       const off = v.getUint16(o + ITEM_VAL_OFF, true);
       if (len === 0) {
         if (off !== 0) {
-          this.bad(block, e, 'CHK_BTREE_VALUE', 'has an empty value with a place', o + ITEM_KEY);
+          this.bad(block, e, 'CHK_BTREE_VALUE', 'has an empty value with an offset', o + ITEM_KEY);
         }
         continue;
       }
@@ -290,7 +289,7 @@ export class BtreeBlockCheck {
     }
   }
 
-  /** True if the value of the item at `o` can be read; whether it overlaps another or not. */
+  /** Whether the value of the item at `o` can be read, even if it overlaps another. */
   static valueUsable(v: DataView, o: number, level: number): boolean {
     const len = v.getUint16(o + ITEM_VAL_LEN, true);
     if (level > 0 && len !== REF_BYTES) return false;

@@ -1,10 +1,10 @@
 /**
- * What all parts of one check share: the devices' reader, the report, the block
- * maps, the ledger, and what earlier parts learned that later ones need.
+ * State shared by all parts of one check: the block reader, the report, the block maps, the ledger,
+ * and results that later parts need.
  *
- * A check makes up to two passes over the items. The second one only names what
- * the ledger found uneven: it runs with a context whose report and block maps are
- * throw-away (`quiet`), so that nothing is reported or counted twice.
+ * A check makes up to two passes over the items. The second one only identifies the mismatches that
+ * the ledger detected. It runs with a context whose report and block maps are discarded (`quiet`),
+ * so that nothing is reported or counted twice.
  */
 import type { SuperBlock } from '../../core/format.js';
 import type { BlockReader } from './blocks.js';
@@ -29,7 +29,7 @@ export interface Context {
   readonly summary: CheckSummary;
   /** Parts of file system trees that could not be read. */
   readonly gaps: InodeGap[];
-  /** Blocks that could not be read anywhere: what hangs below them is not known. */
+  /** Unreadable blocks in any structure. Their descendants are unknown. */
   unreadBlocks: number;
   /** The same within srch files. */
   unreadSrchBlocks: number;
@@ -45,7 +45,7 @@ export interface CheckSummary {
   freeDataBlocks: number;
   mappedDataBlocks: number;
   btreeBlocks: number;
-  /** of them those of the trees of free metadata extents */
+  /** btree blocks that belong to the trees of free metadata extents */
   metaAllocBlocks: number;
   items: number;
   inodes: number;
@@ -62,7 +62,7 @@ export interface CheckSummary {
 }
 
 export interface CheckReport {
-  /** Damage: empty for a sound volume. */
+  /** Corruption. Empty for a consistent volume. */
   findings: Finding[];
   /** Unusual, but normal in volumes that were used, crashed or are mounted. */
   notes: Finding[];

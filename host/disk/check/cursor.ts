@@ -1,13 +1,12 @@
 /**
  * Walking a btree in key order, checking each block when it is first read.
  *
- * A cursor holds one block per level. `next` steps to the next leaf item; the
- * fields then say where it lies. Several cursors side by side merge trees without
- * loading them. A child that cannot be used is reported, counted as a gap of the
- * keys its parent gave it, and stepped over.
+ * A cursor holds one block per level. `next` steps to the next leaf item; the fields then give its
+ * location. Several cursors side by side merge trees without loading them. A child that cannot be
+ * used is reported, recorded as a gap covering its key range, and skipped.
  *
- * Every block is claimed in the map of metadata blocks before it is descended
- * into, so a walk ends even if references form a circle.
+ * Every block is claimed in the map of metadata blocks before it is descended into, so a walk ends
+ * even if references form a cycle.
  */
 import { BLOCK_MAGIC_BTREE, BTREE_MAX_HEIGHT } from '../../core/format.js';
 import type { BtreeRoot } from '../../core/format.js';
@@ -29,9 +28,9 @@ export interface TreeSpec {
   leafFlags?: number;
   /** False for a subtree, which need not end in the greatest key. */
   whole?: boolean;
-  /** Instead of claiming the block: false to step over it silently. */
+  /** Replaces the default claim of a block; returns false to skip the block silently. */
   claim?: (blkno: number) => boolean;
-  /** Told the range of keys (after low, up to high) that cannot be read. */
+  /** Called with each key range (low exclusive, high inclusive) that cannot be read. */
   onGap?: (low: KeyView | null, high: KeyView) => void;
 }
 
@@ -101,7 +100,7 @@ export class TreeCursor {
       const item = top.order[top.pos];
       if (top.pos >= top.count || item === undefined) {
         this.levels.pop();
-        this.ctx.reader.give(top.block);
+        this.ctx.reader.release(top.block);
       } else if (!BtreeBlockCheck.valueUsable(top.block.view, item, top.level)) {
         if (top.level > 0) this.childGap(top);
       } else if (top.level > 0) {
@@ -143,7 +142,7 @@ export class TreeCursor {
       leafFlags: spec.leafFlags ?? 0, what: spec.name,
     }, order);
     if (count < 0) {
-      ctx.reader.give(block);
+      ctx.reader.release(block);
       this.gap(low, high);
       return;
     }

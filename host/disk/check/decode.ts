@@ -1,7 +1,7 @@
 /**
- * Decoding structures that were not written by us: what cannot be decoded is a
- * finding, and so is what would not be encoded the same way again. The latter
- * holds every padding byte of a structure to zero, since codecs write zeros there.
+ * Decoding untrusted structures. A structure that cannot be decoded is a finding, and so is one
+ * that does not re-encode to the same bytes. The second test verifies that all padding is zero,
+ * because codecs write zeros there.
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Context } from './context.js';
@@ -15,7 +15,7 @@ export interface Codec<T> {
   write(v: DataView, o: number, s: T): void;
 }
 
-/** What `read` makes, or null after reporting that it cannot. */
+/** Returns the result of `read`, or reports its error and returns null. */
 export function decode<T>(report: Reporter, id: FindingId, what: string, read: () => T): T | null {
   try {
     return read();

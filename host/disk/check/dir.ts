@@ -5,10 +5,9 @@
  *   readdir   16 . dir . 16 . pos                  the same value
  *   backref   16 . ino . 20 . dir . pos            the same value
  *
- * Within a directory the entries are counted as they come; that the three items
- * agree is the ledger's business, with the directory and the value as what is
- * matched. Reachability needs only the parent of each directory: that table is the
- * one thing here that grows, with the number of directories.
+ * A directory's entries are counted as they are visited. The ledger verifies that the three items
+ * agree, by matching directory and value. Reachability needs only the parent of each directory.
+ * That table is the only state here that grows, with the number of directories.
  *
  * Spec: dir.md 1 and 2, format.md 14.2.
  */
@@ -21,7 +20,7 @@ import type { FindingId } from './report.js';
 const PARENT_BYTES = 100;
 const SLASH = 0x2f;
 
-/** Dirent type by the file type bits of a mode; undefined for what no file has. */
+/** Dirent type by the file type bits of a mode; undefined for an invalid type. */
 const DT_OF_MODE = new Map([[1, 0], [2, 1], [4, 2], [6, 3], [8, 4], [10, 5], [12, 6]]);
 export function dtOfMode(mode: number): number | undefined {
   return mode > 0xffff ? undefined : DT_OF_MODE.get(mode >>> 12);
@@ -72,7 +71,7 @@ export class EntryCheck {
     const hash = v.getBigUint64(k + 8, true);
     if (hash !== v.getBigUint64(o + 8, true)
       || v.getBigUint64(k + 16, true) !== v.getBigUint64(o + 16, true)) {
-      this.bad('CHK_DIRENT_KEY', 'is stored under another hash or position', v, k);
+      this.bad('CHK_DIRENT_KEY', 'is stored under the wrong hash or position', v, k);
     }
     this.checkName(v, k, o, nameLen);
     const pos = num(v, o + 16);
@@ -89,7 +88,7 @@ export class EntryCheck {
     this.readdirs++;
     this.inDirectory(v, k);
     if (v.getBigUint64(k + 8, true) !== v.getBigUint64(o + 16, true)) {
-      this.bad('CHK_DIRENT_KEY', 'is listed under another position', v, k);
+      this.bad('CHK_DIRENT_KEY', 'is listed under the wrong position', v, k);
     }
     this.ctx.ledger.put('dirent/readdir', -1, this.ino, v, o, len, v, k);
     this.ctx.ledger.put('readdir/backref', 1, this.ino, v, o, len, v, k);
@@ -101,25 +100,25 @@ export class EntryCheck {
     if (this.backrefs === 1) this.parent = parent;
     if (v.getBigUint64(k, true) !== v.getBigUint64(o, true)
       || v.getBigUint64(k + 16, true) !== v.getBigUint64(o + 16, true)) {
-      this.bad('CHK_DIRENT_KEY', 'has a backref under another inode or position', v, k);
+      this.bad('CHK_DIRENT_KEY', 'has a backref under the wrong inode or position', v, k);
     }
     const type = v.getUint8(o + 24);
     if (this.dt !== undefined && type !== this.dt) {
-      this.bad('CHK_DIRENT_TYPE', `has type ${type}, the inode ${this.dt}`, v, k);
+      this.bad('CHK_DIRENT_TYPE', `has type ${type}, but the inode has type ${this.dt}`, v, k);
     }
     this.ctx.ledger.put('readdir/backref', -1, parent, v, o, len, v, k);
   }
 
   private inDirectory(v: DataView, k: number): void {
     if (this.dt !== undefined && this.dt !== DT_DIR && this.dirents + this.readdirs <= 1) {
-      this.bad('CHK_DIR_NOT_DIR', 'belongs to no directory', v, k);
+      this.bad('CHK_DIR_NOT_DIR', 'exists, but the inode is not a directory', v, k);
     }
   }
 
   private checkName(v: DataView, k: number, o: number, nameLen: number): void {
     const at = o + Dirent.size;
     if (direntNameHash(bytesAt(v, at, nameLen)) !== v.getBigUint64(o + 8, true)) {
-      this.bad('CHK_DIRENT_HASH', 'has another hash than that of its name', v, k);
+      this.bad('CHK_DIRENT_HASH', 'has a hash that does not match its name', v, k);
     }
     for (let i = at; i < at + nameLen; i++) {
       const c = v.getUint8(i);
@@ -141,12 +140,12 @@ export class EntryCheck {
       this.names = new Set([name]);
       return;
     }
-    if (this.names.has(name)) this.bad('CHK_DIRENT_DUP', 'has the name of another', v, k);
+    if (this.names.has(name)) this.bad('CHK_DIRENT_DUP', 'has a duplicate name', v, k);
     this.names.add(name);
   }
 }
 
-/** Whether every directory leads to the root. */
+/** Checks that every directory is reachable from the root. */
 export class DirTree {
   readonly parents = new Map<number, number>();
 
@@ -171,7 +170,7 @@ export class DirTree {
       }
       const ok = at !== undefined && reached.has(at);
       for (const p of path) (ok ? reached : lost).add(p);
-      // Only where a chain breaks off or closes; what hangs below is lost with it.
+      // Report only where a chain breaks or forms a cycle, not each directory below that point.
       if (at === undefined) this.detached([...path].pop() ?? ino);
       else if (path.has(at)) this.detached(at);
     }
@@ -181,6 +180,6 @@ export class DirTree {
     const parent = this.parents.get(ino) ?? 0;
     this.ctx.report.finding('CHK_DIR_DETACHED', this.parents.has(parent)
       ? `directory ${ino} is its own ancestor`
-      : `directory ${ino} is in inode ${parent}, which is no linked directory`, { ino });
+      : `directory ${ino} is in inode ${parent}, which is not a linked directory`, { ino });
   }
 }

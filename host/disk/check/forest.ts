@@ -20,7 +20,7 @@ import type { KeyView } from './keys.js';
 import { LogItemCheck } from './logs.js';
 import type { LogTree } from './logs.js';
 
-/** With more gaps than this nothing is said about any inode. */
+/** With more gaps than this, all inodes count as unreadable and are not checked. */
 const GAPS_MAX = 1000;
 
 type Bin = 'fs' | 'input' | 'log';
@@ -39,7 +39,7 @@ export class Forest {
   count = 0n;
   private fsMaxSeq = 0;
   private readonly heap: Source[] = [];
-  /** The sources that stand at the current key. */
+  /** The sources positioned at the current key. */
   private group: Source[] = [];
 
   /** @param inputSeq finalized logs with a finalize seq below it are inputs of the merge */
@@ -134,13 +134,13 @@ export class Forest {
         return;
       }
       this.ctx.report.finding(problem,
-        `${c.spec.name} has an item that cannot be, with ${c.valLen} bytes`,
+        `${c.spec.name} has an item with an invalid key or value length (${c.valLen} bytes)`,
         { key: c.key, blkno: c.blkno });
     }
     s.check?.finish();
     if (s.bin === 'fs' && this.fsMaxSeq > this.ctx.sb.seq) {
       this.ctx.report.finding('CHK_INODE_SEQ', `the fs tree has an item with seq `
-        + `${this.fsMaxSeq}, the last one given out is ${this.ctx.sb.seq}`);
+        + `${this.fsMaxSeq}, but the last allocated seq is ${this.ctx.sb.seq}`);
     }
   }
 
@@ -183,7 +183,7 @@ function order(a: Source, b: Source): number {
   return compareKeys(a.cursor.view, a.cursor.keyOff, b.cursor.view, b.cursor.keyOff);
 }
 
-/** Notes for which inodes items may be missing. */
+/** Records the range of inodes whose items may be missing. */
 function recordGap(ctx: Context, low: KeyView | null, high: KeyView): void {
   const first = low === null || zoneOf(low, 0) < FS_ZONE ? 0 : num(low, 0);
   const last = zoneOf(high, 0) < FS_ZONE ? -1 : zoneOf(high, 0) > FS_ZONE ? Infinity : num(high, 0);

@@ -1,9 +1,9 @@
 /**
  * The resolved file system: every item once, in key order.
  *
- * Zones come in this order: inode indexes, orphans, quota rules, totals, xattr
- * index, then the inodes. What the first ones claim about inodes goes into the
- * ledger and the table of totals; the inodes then answer for it.
+ * Zones come in this order: inode indexes, orphans, quota rules, totals, xattr index, then the
+ * inodes. Items of the earlier zones are recorded in the ledger and the table of totals, and are
+ * then matched against the inodes.
  */
 import { FS_ZONE, INODE_INDEX_ZONE, ORPHAN_ZONE, QUOTA_ZONE, SQ_NS_LITERAL, SQ_NS__NR, SQ_OP__NR,
   SQ_RF_TOTL_COUNT, SQ_NF_SELECT, XATTR_INDX_ZONE, XATTR_TOTL_ZONE, QuotaRuleVal }
@@ -20,7 +20,7 @@ import { TotalTable } from './totl.js';
 /** What the walk of the inodes found. */
 export interface FsResult {
   liveInodes: number;
-  /** Inode numbers that look like left over from failed creations. */
+  /** Inodes that appear to have been leaked by a failed create. */
   leaked: Set<number>;
   /** Parent of each linked directory. */
   parents: ReadonlyMap<number, number>;
@@ -63,7 +63,7 @@ class QuotaCheck {
     const hash = fnv1a64(bytesAt(v, o, QuotaRuleVal.size));
     const r = QuotaRuleVal.read(v, o);
     const problem = v.getBigUint64(k + 8, true) !== hash
-      ? 'is stored under another hash than its own' : this.problem(r, v, o);
+      ? 'is stored under the wrong hash' : this.problem(r, v, o);
     if (problem === '') return;
     this.ctx.report.finding('CHK_QUOTA_RULE', `a quota rule ${problem}`, { key: keyText(v, k) });
   }

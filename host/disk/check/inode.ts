@@ -1,10 +1,10 @@
 /**
- * One inode: its item, what hangs on it, and whether the two agree.
+ * Checks one inode: its inode item, its other items, and whether they agree.
  *
- * The items of an inode come in a row: inode item, xattrs, entries if it is a
- * directory, backrefs, symlink chunks, data extents. They are counted as they come
- * and compared with the inode item at the end of the row. An inode without links
- * is being deleted: extents and xattrs go before the item, whose counts stay.
+ * The items of an inode are consecutive: inode item, xattrs, entries if it is a directory,
+ * backrefs, symlink chunks, data extents. They are counted as they are visited, and compared with
+ * the inode item after the last one. An inode without links is being deleted: its extents and
+ * xattrs are removed before the inode item, whose counts are not updated.
  *
  * Spec: inode.md 3, 4, 7 and 9, dir.md 2 and 8, data.md 1, format.md 14.
  */
@@ -37,18 +37,18 @@ interface Fields {
   nlink: number;
   mode: number;
   flags: number;
-  /** Dirent type of the mode; undefined for an impossible one. */
+  /** Dirent type of the mode; undefined for an invalid mode. */
   dt: number | undefined;
 }
 
 export class InodeCheck {
-  /** Inodes that look like left behind by a failed creation. */
+  /** Inodes that appear to have been leaked by a failed create. */
   readonly leaked = new Set<number>();
   liveInodes = 0;
   sawRoot = false;
   private ino = 0;
   private fields: Fields | null = null;
-  private toldNoInode = false;
+  private reportedNoInode = false;
   private chunks = 0;
   private chunkBytes = 0;
   private lastByte = -1;
@@ -79,8 +79,8 @@ export class InodeCheck {
       if (type === INODE_TYPE) return;
     }
     if (this.inGap()) return;
-    if (this.fields === null && !this.toldNoInode) {
-      this.toldNoInode = true;
+    if (this.fields === null && !this.reportedNoInode) {
+      this.reportedNoInode = true;
       this.bad('CHK_ITEM_NO_INODE', 'does not exist, but has items', v, k);
     }
     if (type === XATTR_TYPE) this.xattrs.part(v, k, o, len);
@@ -102,7 +102,7 @@ export class InodeCheck {
   private begin(ino: number): void {
     this.ino = ino;
     this.fields = null;
-    this.toldNoInode = false;
+    this.reportedNoInode = false;
     this.chunks = this.chunkBytes = this.online = this.offline = 0;
     this.lastByte = this.lastEnd = -1;
     if (ino >= this.ctx.sb.nextIno) {
@@ -116,7 +116,7 @@ export class InodeCheck {
     this.entries.begin(this.ino, f?.dt, f === null ? Infinity : num(v, o + 48));
   }
 
-  /** Some items of this inode could not be read, and older versions may show through. */
+  /** Some items of this inode could not be read, and older versions may be visible instead. */
   private inGap(): boolean {
     return this.ctx.gaps.some(([first, last]) => first <= this.ino && this.ino <= last);
   }
@@ -149,10 +149,10 @@ export class InodeCheck {
     }
     const seq = Math.max(f.metaSeq, f.dataSeq);
     if (seq > this.ctx.sb.seq) {
-      this.bad('CHK_INODE_SEQ', `has seq ${seq}, the last one given out is ${this.ctx.sb.seq}`,
+      this.bad('CHK_INODE_SEQ', `has seq ${seq}, but the last allocated seq is ${this.ctx.sb.seq}`,
         v, k);
     }
-    // larger ones are kept rounded, which compares right with all that is not a regular file
+    // Sizes above 2^53 are rounded. That is harmless: only other file types have theirs compared.
     if (f.dt === DT_REG && v.getInt32(o + 4, true) < 0) {
       this.bad('CHK_INODE_SIZE', 'has a size above 2^63 - 1', v, k);
     }
@@ -162,7 +162,9 @@ export class InodeCheck {
   private chunk(v: DataView, k: number, o: number, len: number): void {
     const f = this.fields;
     if (f?.dt !== undefined && f.dt !== DT_LNK) {
-      if (this.chunks === 0) this.bad('CHK_SYMLINK_CHUNK', 'is no symbolic link', v, k);
+      if (this.chunks === 0) {
+        this.bad('CHK_SYMLINK_CHUNK', 'is not a symbolic link, but has symlink items', v, k);
+      }
       this.chunks++;
       return;
     }
@@ -188,7 +190,7 @@ export class InodeCheck {
     this.ctx.summary.extents++;
     const dt = this.fields?.dt;
     if (dt !== undefined && dt !== DT_REG && this.lastEnd === -1) {
-      this.bad('CHK_EXTENT_OWNER', 'is no regular file, but has data extents', v, k);
+      this.bad('CHK_EXTENT_OWNER', 'is not a regular file, but has data extents', v, k);
     }
     if (v.getUint8(o + 9) !== 0 || v.getUint16(o + 10, true) !== 0
       || v.getUint32(o + 12, true) !== 0) {
@@ -228,7 +230,7 @@ export class InodeCheck {
     if (start !== this.lastEnd + 1 || this.lastEnd === -1 || flags !== this.lastFlags) return;
     if (this.lastBlkno === 0 ? blkno === 0 : blkno === this.lastBlkno + this.lastLen) {
       this.ctx.report.note('CHK_EXTENT_UNMERGED',
-        `inode ${this.ino} has neighbouring extents that could be one`,
+        `inode ${this.ino} has adjacent extents that could be merged`,
         { ino: this.ino, key: keyText(v, k) });
     }
   }
@@ -246,7 +248,7 @@ export class InodeCheck {
     }
   }
 
-  /** Holds the inode item against what was seen after it. */
+  /** Compares the inode item with the inode's other items. */
   private compare(f: Fields): void {
     this.compareBlocks(f);
     this.compareSize(f);
@@ -287,7 +289,7 @@ export class InodeCheck {
   private compareSize(f: Fields): void {
     if (f.dt === DT_DIR) {
       if (f.size !== this.entries.nameBytes) {
-        this.bad('CHK_DIR_SIZE', `has size ${f.size}, its names have ${this.entries.nameBytes}`);
+        this.bad('CHK_DIR_SIZE', `has size ${f.size}, its names total ${this.entries.nameBytes}`);
       }
     } else if (f.dt === DT_LNK) {
       this.compareSymlink(f);
@@ -302,7 +304,7 @@ export class InodeCheck {
     } else if (this.chunkBytes < f.size) {
       this.bad('SC_SYMLINK_MISSING_ITEM', `has ${this.chunkBytes} bytes of a target of ${f.size}`);
     } else if (this.lastByte !== 0) {
-      this.bad('SC_SYMLINK_NOT_NULL_TERM', 'has a target without a final zero byte');
+      this.bad('SC_SYMLINK_NOT_NULL_TERM', 'has a target that is not null-terminated');
     }
   }
 

@@ -1,9 +1,9 @@
 /**
  * Which keys and value sizes the file system trees may hold.
  *
- * Every version of every item is looked at here, also those that a newer version
- * hides. Fields of a key that its kind does not use must be zero, because keys are
- * hashed and compared whole. Spec: format.md 8.1 and 14.
+ * Every version of every item is checked here, including those that a newer version hides. Fields
+ * of a key that its kind does not use must be zero, because keys are hashed and compared whole.
+ * Spec: format.md 8.1 and 14.
  */
 import { BTREE_MAX_VAL_LEN, DATA_EXTENT_TYPE, DIRENT_TYPE, Dirent, DataExtentVal, FS_ZONE,
   INODE_FMT_V1_BYTES, INODE_FMT_V2_BYTES, INODE_INDEX_DATA_SEQ_TYPE, INODE_INDEX_META_SEQ_TYPE,
@@ -34,7 +34,7 @@ interface Shape {
   zero: number;
   minBytes: number;
   maxBytes: number;
-  /** What a wrong value size is called. */
+  /** The finding id for a wrong value size. */
   id?: FindingId;
   /** Least format version that has such items. */
   version?: number;
@@ -66,7 +66,7 @@ const SHAPES = new Map<number, Shape>(([
 
 /**
  * What is wrong with an item of a file system tree.
- * @param isDeletion deletion items have no value, so only their keys are held against the shapes
+ * @param isDeletion deletion items have no value, so only their keys are checked
  * @returns the kind of finding, or null
  */
 export function itemProblem(v: DataView, k: number, valLen: number, isDeletion: boolean,

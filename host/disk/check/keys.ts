@@ -1,6 +1,6 @@
 /**
- * Keys where they lie: comparing and naming the 32 bytes of a key inside a block
- * without decoding them. (host/core/keys.ts is for keys that are made or changed.)
+ * In-place key access: compares and formats the 32 bytes of a key inside a block without decoding
+ * them. (host/core/keys.ts builds and modifies keys.)
  *
  *  ╒═════════╤══════════╤═════════╤════════╤══════╤══════╤══════╕
  *  │ first 8 │ second 8 │ third 8 │fourth 1│zone 1│type 1│ pad 5│
@@ -17,7 +17,7 @@ export const KEY_BYTES = 32;
 const TWO32 = 0x100000000;
 const GROUP_MASK = 1023;
 
-/** A key on its own. */
+/** A key in its own buffer. */
 export type KeyView = DataView;
 
 export function newKey(): KeyView {

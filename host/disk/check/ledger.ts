@@ -1,24 +1,23 @@
 /**
  * Cross checks between items that lie far apart, in fixed memory.
  *
- * Much of what must agree in a volume is stored in different orders: an index
- * item and its inode, a directory entry and its link backref, a free extent in
- * two indexes. Instead of remembering one side until the other comes by, each
- * side adds the hash of what it saw to a sum, once with a plus and once with a
- * minus; where all agree the sums are zero at the end. Hashes are spread over
- * partitions. Only when some are not zero are the items walked once more, and
- * then exactly those in the uneven partitions are remembered and compared.
+ * Many items that must agree are stored in different orders: an index item and its inode, a
+ * directory entry and its link backref, a free extent in two indexes. Remembering one side until
+ * the other is visited would need unbounded memory. Instead, one side adds the hash of each element
+ * to a sum and the other side subtracts it, so the sums end at zero if everything agrees. Hashes
+ * are spread over partitions. If some sums are not zero ("uneven"), the items are walked again, and
+ * only the elements of those partitions are remembered and compared.
  *
  *   first walk   put() sums            -> uneven partitions, usually none
- *   second walk  put() collects those  -> `mismatches` names each odd one out
+ *   second walk  put() collects those  -> `mismatches` lists the unmatched ones
  *
- * Search entries cancel in pairs, so their sums are exclusive ors; the entries
- * are the plus side, of which only an odd number counts.
+ * Srch entries cancel in pairs, so their sums use XOR. The entries are the plus side, and an entry
+ * counts only if it occurs an odd number of times.
  */
 import { keyText } from './keys.js';
 import type { MemoryBudget } from './memory.js';
 
-/** What is matched against what; the sign is that of the first mentioned. */
+/** The pairs that are matched. The first of each pair is the plus side. */
 export const MATCHES = ['index/inode', 'orphan/inode', 'dirent/readdir', 'readdir/backref',
   'indx/xattr', 'srch/xattr', 'blkno/order'] as const;
 export type Match = (typeof MATCHES)[number];
@@ -27,7 +26,7 @@ const PARTITIONS = 4096;
 const PARTITION_SHIFT = 20;
 /** Rough cost of one remembered element. */
 const ELEMENT_BYTES = 400;
-/** More mismatches than anyone reads. */
+/** Limit on remembered elements: already more mismatches than is useful to report. */
 const ELEMENTS_MAX = 100000;
 
 /** One element that has no partner. */
@@ -35,7 +34,7 @@ export interface Mismatch {
   match: Match;
   /** Sign of the side that has it. */
   sign: 1 | -1;
-  /** The number given with it: a directory, an inode or an allocator. */
+  /** The number passed to `put`: a directory, an inode or an allocator. */
   owner: number;
   /** The bytes that were matched. */
   bytes: Uint8Array;
@@ -53,7 +52,7 @@ const isParity = (m: Match): boolean => m === 'srch/xattr';
 export class Ledger {
   private readonly sums = new Uint32Array(MATCHES.length * PARTITIONS * 2);
   private collected: Map<string, Element> | null = null;
-  /** Some elements were not remembered; the mismatches that are named are still exact. */
+  /** Some elements were not remembered; the mismatches that are reported are still exact. */
   truncated = false;
 
   constructor(private readonly memory: MemoryBudget) {}
@@ -132,7 +131,7 @@ export class Ledger {
     const id = `${match} ${owner} ${Buffer.from(bytes).toString('latin1')}`;
     let e = all.get(id);
     if (e === undefined) {
-      // Once one is left out all new ones are, so no partner of a remembered one is missed.
+      // After the first omission, omit all new elements, so that no false mismatch is reported.
       this.truncated ||= all.size >= ELEMENTS_MAX || !this.memory.tryCharge(ELEMENT_BYTES);
       if (this.truncated) return;
       e = { match, sign, owner, bytes, key: keyOff < 0 ? '' : keyText(keyView, keyOff),

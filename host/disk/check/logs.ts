@@ -1,5 +1,5 @@
 /**
- * Log trees and mounted clients: the records of who is or was writing.
+ * Log trees and mounted clients: the records of current and past writers.
  *
  * A log trees item belongs to one generation (`nr`) of one mount (`rid`). Only the
  * latest of a mount may be open; finalized ones own nothing but items and bloom
@@ -30,7 +30,7 @@ export interface LogTree {
   finalized: boolean;
 }
 
-/** Steps through a server tree; items of the wrong key or size are reported and left out. */
+/** Steps through a server tree; items of the wrong key or size are reported and skipped. */
 export function* serverItems(ctx: Context, c: TreeCursor,
   sizeOf: (zone: number, type: number) => number | undefined): Generator<TreeCursor> {
   while (c.next()) {
@@ -38,7 +38,7 @@ export function* serverItems(ctx: Context, c: TreeCursor,
     const size = sizeOf(zone, c.view.getUint8(c.keyOff + 26));
     const where = { blkno: c.blkno, key: c.key };
     if (size === undefined) {
-      ctx.report.finding('CHK_ITEM_KEY', `${c.spec.name} has an item that does not belong there`,
+      ctx.report.finding('CHK_ITEM_KEY', `${c.spec.name} has an item with an unexpected key`,
         where);
     } else if (c.valLen !== size) {
       ctx.report.finding('CHK_ITEM_VALUE',
@@ -67,7 +67,7 @@ export function readLogTrees(ctx: Context): LogTree[] {
     const name = `log tree ${lt.rid.toString(16)}.${lt.nr}`;
     if (v.getBigUint64(keyOff, true) !== lt.rid || num(v, keyOff + 8) !== lt.nr || lt.nr === 0
       || num(v, keyOff + 16) !== 0) {
-      ctx.report.finding('CHK_LOG_KEY', `${name} is stored under another key`, { key, blkno });
+      ctx.report.finding('CHK_LOG_KEY', `${name} is stored under the wrong key`, { key, blkno });
     }
     ctx.memory.charge(LogTrees.size * 4, 'the list of log trees');
     logs.push({ lt, name, finalized: (lt.flags & LOG_TREES_FINALIZED) !== 0 });
@@ -102,7 +102,7 @@ function checkState(ctx: Context, log: LogTree, hasLater: boolean): void {
   }
   const most = Math.max(lt.getTransSeq, lt.finalizeSeq);
   if (most > sb.seq) {
-    report.finding('CHK_SUPER_SEQ', `${name} has seq ${most}, the super block only ${sb.seq}`);
+    report.finding('CHK_SUPER_SEQ', `${name} has seq ${most}, but the super block has ${sb.seq}`);
   }
   if (!log.finalized) {
     if (hasLater) report.finding('CHK_LOG_OPEN', `${name} is open, but not the mount's latest`);
@@ -122,7 +122,7 @@ function checkState(ctx: Context, log: LogTree, hasLater: boolean): void {
   }
 }
 
-/** The free space that a log tree owns. @param id tells its allocators apart in the ledger */
+/** The free space that a log tree owns. @param id identifies its allocators in the ledger */
 export function checkLogSpace(ctx: Context, log: LogTree, id: number): void {
   const { lt, name } = log;
   const place = 'a block list of a log tree';
@@ -147,7 +147,7 @@ export function checkLogSpace(ctx: Context, log: LogTree, id: number): void {
   }
 }
 
-/** Holds the items of one log tree against its bloom filter and greatest seq. */
+/** Validates the items of one log tree against its bloom filter and max_item_seq. */
 export class LogItemCheck {
   private readonly bloom: Block | null = null;
   private readonly lock = newKey();
@@ -179,14 +179,14 @@ export class LogItemCheck {
       if (((byte >>> (b & 7)) & 1) !== 0) continue;
       this.bloomMissed = true;
       this.ctx.report.finding('CHK_BLOOM',
-        `the bloom filter of ${this.log.name} does not have the lock of an item`,
+        `the bloom filter of ${this.log.name} lacks the bits for an item's lock`,
         { blkno: this.bloom.blkno, key: c.key });
       return;
     }
   }
 
   finish(): void {
-    if (this.bloom !== null) this.ctx.reader.give(this.bloom);
+    if (this.bloom !== null) this.ctx.reader.release(this.bloom);
     if (this.maxSeq > this.log.lt.maxItemSeq) {
       this.ctx.report.finding('CHK_LOG_SEQ', `${this.log.name} has an item with seq `
         + `${this.maxSeq}, but records ${this.log.lt.maxItemSeq} as the greatest`);

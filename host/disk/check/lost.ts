@@ -1,10 +1,9 @@
 /**
- * Metadata blocks without a place: known leaks, or damage?
+ * Classifies metadata blocks that are neither used nor free as known leaks or corruption.
  *
- * Upstream loses two kinds of blocks for good and goes on working: level-1 blocks
- * of merged log trees, and blocks of compactions whose mount went away. Both can
- * still be recognised by what is in them. Everything else without a place is a
- * finding. Spec: alloc.md 9.1, btree.md 8, srch.md 5.6.
+ * Upstream permanently leaks two kinds of blocks, without other harm: level-1 blocks of merged log
+ * trees, and blocks of compactions whose mount went away. Both can be recognised by their contents.
+ * Every other lost block is a finding. Spec: alloc.md 9.1, btree.md 8, srch.md 5.6.
  */
 import { BLOCK_ITEMS_MAX, ITEM_BYTES, ITEM_KEY, ITEM_VAL_LEN, ITEM_VAL_OFF } from './btree.js';
 import { BLOCK_LG_SIZE, BLOCK_MAGIC_BTREE, BLOCK_MAGIC_SRCH_BLOCK, BLOCK_MAGIC_SRCH_PARENT,
@@ -17,19 +16,19 @@ import type { FindingId } from './report.js';
 
 const HEADER_BYTES = 48;
 const REF_BYTES = 16;
-/** Block numbers named in a note. */
+/** Maximum block numbers listed in a note. */
 const NAMED_MAX = 20;
 
-/** A loss that upstream is known for. */
+/** A known upstream leak. */
 type Leak = 'merge' | 'srch';
 
 /**
- * A volume with more blocks that are no known leak is damaged in its free space;
- * what the rest of them hold does not matter any more and is not read.
+ * With this many unexplained lost blocks the free space accounting is clearly corrupt, so the
+ * remaining lost blocks are not read.
  */
 const UNKNOWN_MAX = 1000;
 
-/** Reports every block of the metadata device that has no place. */
+/** Reports every block of the metadata device that is neither used nor free. */
 export function reportLost(ctx: Context): void {
   const known: Record<Leak, number[]> = { merge: [], srch: [] };
   const runs: { first: number; len: number }[] = [];
@@ -69,11 +68,11 @@ function classify(ctx: Context, blkno: number): Leak | null {
     if (magic === BLOCK_MAGIC_SRCH_BLOCK || magic === BLOCK_MAGIC_SRCH_PARENT) kind = 'srch';
     else if (magic === BLOCK_MAGIC_BTREE && isMergedParent(ctx, block)) kind = 'merge';
   }
-  ctx.reader.give(block);
+  ctx.reader.release(block);
   return kind;
 }
 
-/** A level-1 block of file system items, none of whose leaves is still what it was. */
+/** Whether this is a level-1 block of file system items whose leaves are all freed or reused. */
 function isMergedParent(ctx: Context, block: Block): boolean {
   const v = block.view;
   const n = v.getUint16(34, true);
@@ -99,6 +98,6 @@ function wasReused(ctx: Context, blkno: number, seqLo: number, seqHi: number): b
   if (child === null) return false;
   const reused = child.view.getUint32(16, true) !== seqLo
     || child.view.getUint32(20, true) !== seqHi;
-  ctx.reader.give(child);
+  ctx.reader.release(child);
   return reused;
 }

@@ -8,7 +8,7 @@
 import { totalmem } from 'node:os';
 import { ScoutfsError } from '../../observe/errors.js';
 
-/** Half of the machine's: what is used grows with the fragments of the data device. */
+/** Half of the machine's memory: usage grows with the fragmentation of the data device. */
 const LIMIT_BYTES = Math.max(2 ** 30, totalmem() / 2);
 
 export class MemoryBudget {
@@ -27,7 +27,7 @@ export class MemoryBudget {
     }
   }
 
-  /** As charge, for what can be done without. @returns false when the budget is spent */
+  /** As charge, for optional memory. @returns false when the budget is spent */
   tryCharge(bytes: number): boolean {
     if (this.usedBytes + bytes > this.limitBytes) return false;
     this.usedBytes += bytes;
@@ -42,7 +42,7 @@ export class MemoryBudget {
     return this.usedBytes;
   }
 
-  /** Forgets charges made since `used` was `bytes`: a walk's tables go with the walk. */
+  /** Resets usage to an earlier value of `used`, when a walk's tables are discarded. */
   resetTo(bytes: number): void {
     this.usedBytes = bytes;
   }

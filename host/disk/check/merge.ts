@@ -8,8 +8,8 @@
  *   completion   with block lists: root counts where the fs tree does not reach it,
  *                and its meta_freed may list blocks the fs tree still reaches
  *                without lists: already spliced, root is an old copy
- *   freeing      the tree has no other place; blocks whose bound is below the
- *                stored key are freed, but upstream forgets the level-1 ones
+ *   freeing      the tree has no other place; blocks whose bound is below the stored key are freed,
+ *                but upstream leaks the level-1 ones
  *
  * Spec: format.md 12, forest.md 8, alloc.md 9.1, btree.md 8.
  */
@@ -65,7 +65,7 @@ function readItem(ctx: Context, m: MergeState, it: TreeCursor): void {
   const wanted = newKey();
   if (!addItem(ctx, m, it, wanted) || compareKeys(wanted, 0, it.view, it.keyOff) === 0) return;
   ctx.report.finding(zoneOf(it.view, it.keyOff) === LOG_MERGE_RANGE_ZONE ? 'CHK_MERGE_RANGE'
-    : 'CHK_MERGE_ITEM', 'a log merge item is stored under a key that is not its own',
+    : 'CHK_MERGE_ITEM', 'a log merge item is stored under the wrong key',
   { key: it.key, blkno: it.blkno });
 }
 
@@ -125,7 +125,7 @@ function checkStatus(ctx: Context, m: MergeState): void {
   const most = seqs.reduce((a, b) => Math.max(a, b), 0);
   if (most > ctx.sb.seq) {
     ctx.report.finding('CHK_SUPER_SEQ',
-      `a log merge item has seq ${most}, the super block only ${ctx.sb.seq}`);
+      `a log merge item has seq ${most}, but the super block has ${ctx.sb.seq}`);
   }
   if (status === null) {
     if (requests.length + completions.length + ranges.length > 0) {
@@ -142,11 +142,11 @@ function checkStatus(ctx: Context, m: MergeState): void {
       + `and ${completions.length}`);
   }
   if (requests.length + completions.length === 0) {
-    ctx.report.note('CHK_MERGE_IDLE', 'a merge of log trees waits to be worked on');
+    ctx.report.note('CHK_MERGE_IDLE', 'a log merge is pending');
   }
 }
 
-/** What a request or completion says about its range and its tree. */
+/** Validates the ranges and roots of requests and completions. */
 function checkWork(ctx: Context, m: MergeState): void {
   const bad = (what: string): void => { ctx.report.finding('CHK_MERGE_ITEM', what); };
   const cmp = (a: Key, b: Key): number => {
@@ -159,14 +159,14 @@ function checkWork(ctx: Context, m: MergeState): void {
     const stoppedEarly = (r.flags & LOG_MERGE_COMP_REMAIN) !== 0;
     if (stoppedEarly ? cmp(r.remain, r.start) < 0 || cmp(r.remain, r.end) > 0
       : cmp(r.remain, r.end) !== 0) {
-      bad(`log merge completion ${r.seq} remains at a key that its range does not explain`);
+      bad(`log merge completion ${r.seq} has a remain key that is inconsistent with its range`);
     }
   }
   for (const r of m.requests) {
     if (m.status !== null && r.inputSeq !== m.status.seq) {
-      bad(`log merge request ${r.seq} has input seq ${r.inputSeq}, the merge ${m.status.seq}`);
+      bad(`log merge request ${r.seq} has input seq ${r.inputSeq}, expected ${m.status.seq}`);
     }
-    // The fs tree does not change while a request is out.
+    // The fs tree does not change while a request is outstanding.
     if (r.root.height !== 0 && ctx.gaps.length === 0
       && (!ctx.reader.inRange(r.root.ref.blkno)
         || ctx.meta.place(r.root.ref.blkno) !== 'the fs tree')) {
@@ -175,7 +175,7 @@ function checkWork(ctx: Context, m: MergeState): void {
   }
 }
 
-/** Ranges to do, being done and done must not overlap. */
+/** Pending, requested and completed ranges must not overlap. */
 function checkRanges(ctx: Context, m: MergeState): void {
   const spans = [...m.ranges, ...m.requests, ...m.completions]
     .map(({ start, end }) => {
@@ -274,7 +274,7 @@ class FreeingWalk {
       this.visit(child, level - 1, before, bound, false);
       before = bound;
     }
-    ctx.reader.give(block);
+    ctx.reader.release(block);
   }
 }
 

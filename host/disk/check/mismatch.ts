@@ -1,9 +1,9 @@
 /**
- * Names what the ledger found without a partner after the second pass.
+ * Reports the elements that the ledger found unmatched after the second pass.
  *
- * Also decides about inodes that look like left over from a failed creation (one
- * link counted, none there): if index items exist for one, it was linked once, and
- * its link count is wrong; else it is the known leftover.
+ * Also classifies inodes that appear to have been leaked by a failed create (link count 1, but no
+ * links). If such an inode has index items, it was once linked and its link count is wrong.
+ * Otherwise it is the known leak.
  */
 import { num } from './keys.js';
 import type { Context } from './context.js';
@@ -27,7 +27,7 @@ export function reportMismatches(ctx: Context, ledger: Ledger, leaked: Set<numbe
   const fsUnread = ctx.gaps.length > 0;
   const mismatches = ledger.mismatches();
   if (ledger.truncated) {
-    ctx.report.finding('CHK_INTERNAL', 'there is more that does not match than can be named');
+    ctx.report.finding('CHK_INTERNAL', 'too many mismatches to list them all');
   }
   for (const m of mismatches) {
     if (fsUnread && m.match !== 'blkno/order') continue;
@@ -71,7 +71,7 @@ function message(m: Mismatch, v: DataView): string {
       return m.sign > 0 ? 'an xattr index item has no xattr' : 'an xattr is missing from the index';
     case 'srch/xattr':
       return m.sign > 0
-        ? `a srch entry counts for xattr ${num(v, 16)} of inode ${num(v, 8)}, which is not there`
+        ? `a srch entry refers to xattr ${num(v, 16)} of inode ${num(v, 8)}, which does not exist`
         : `xattr ${num(v, 16)} of inode ${num(v, 8)} has no srch entry`;
     case 'blkno/order':
       return `a free extent of ${num(v, 8)} blocks ending at ${num(v, 0)} is only in the index by `

@@ -1,9 +1,9 @@
 /**
- * Paths for people: where in the tree the inodes are that findings name.
+ * Resolves the inodes in findings to paths, for the report.
  *
- * Only done when there is something to name. One walk of the items collects the
- * links of those inodes, a second one the names of the directories above them,
- * which are known from the check. An inode with several links gets one path.
+ * This runs only if a finding refers to an inode. One walk of the items collects the links of those
+ * inodes, a second one the names of the directories above them, which are known from the check. An
+ * inode with several links gets one path.
  */
 import { Dirent, FS_ZONE, LINK_BACKREF_TYPE, ROOT_INO } from '../../core/format.js';
 import type { Context } from './context.js';
@@ -12,7 +12,7 @@ import { num, typeOf, zoneOf } from './keys.js';
 import type { LogTree } from './logs.js';
 import type { Finding } from './report.js';
 
-/** Findings that get a path. */
+/** Maximum findings that get a path. */
 const NAMED_MAX = 100;
 const DEPTH_MAX = 4096;
 
@@ -23,7 +23,7 @@ interface Link {
 
 /**
  * Fills in the paths of the first findings that name an inode.
- * @param quiet a context that reports nothing, made anew for each walk
+ * @param quiet creates a context that reports nothing; called once per walk
  * @param parents parent of each linked directory
  */
 export function namePaths(findings: Finding[], quiet: () => Context, logs: LogTree[],

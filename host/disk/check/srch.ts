@@ -1,14 +1,14 @@
 /**
- * Srch files: where the entries of `srch.` tagged xattrs are.
+ * Checks srch files, which hold the entries of `srch.` tagged xattrs.
  *
- * A file is a radix tree of leaves. Files hang on items of the srch tree, on open
- * log trees, and on compactions that are under way:
+ * A file is a radix tree of leaves. Files are referenced by items of the srch tree, by open log
+ * trees, and by compactions in progress:
  *
  *   LOG or SORTED phase   inputs are copies of files with items; out belongs to it
  *   DELETE phase          out is a copy; inputs belong to it, less what is freed
  *
- * Only files that a search reads count for the xattrs: those of items and of log
- * trees. Spec: srch.md 2 to 5, format.md 13, alloc.md 9.1.
+ * Only files that a search reads are matched against the xattrs: those of items and of log trees.
+ * Spec: srch.md 2 to 5, format.md 13, alloc.md 9.1.
  */
 import { BLOCK_MAGIC_SRCH_BLOCK, BLOCK_MAGIC_SRCH_PARENT, SRCH_BLOCKS_TYPE, SRCH_BUSY_TYPE,
   SRCH_COMPACT_FLAG_DELETE, SRCH_COMPACT_FLAG_LOG, SRCH_COMPACT_FLAG_SORTED, SRCH_LOG_TYPE,
@@ -88,7 +88,7 @@ function fileItem(ctx: Context, it: TreeCursor, type: number, files: Files): voi
   const kind: Kind = type === SRCH_LOG_TYPE ? 'log' : 'sorted';
   const wanted = kind === 'log' ? [file.ref.blkno, 0] : [file.blocks, file.ref.blkno];
   if (!isZero64(v, k) || num(v, k + 8) !== wanted[0] || num(v, k + 16) !== wanted[1]) {
-    ctx.report.finding('CHK_SRCH_FILE', 'a srch file is stored under a key of another', { key });
+    ctx.report.finding('CHK_SRCH_FILE', 'a srch file is stored under the wrong key', { key });
   }
   files[kind].set(file.ref.blkno, file);
   walkFile(ctx, { file, kind, name: `srch file ${file.ref.blkno}`, place: 'a srch file',
@@ -106,13 +106,13 @@ function compactItem(ctx: Context, it: TreeCursor, type: number, list: Compactio
   if (id !== c.id || !isZero64(v, k) || c.nr < 1 || c.nr > c.inputs.length
     || !phases.includes(c.flags)) {
     ctx.report.finding('CHK_SRCH_COMPACT',
-      `compaction ${c.id} has ${c.nr} inputs, flags ${c.flags}, or another key`, { key });
+      `compaction ${c.id} has ${c.nr} inputs, flags ${c.flags}, or the wrong key`, { key });
     return;
   }
   const unused = new Uint8Array(v.buffer, v.byteOffset + it.valOff, SrchCompact.size)
     .subarray(SrchCompact.size - (c.inputs.length - c.nr) * SrchCompactInput.size);
   if (unused.some((b) => b !== 0)) {
-    ctx.report.finding('CHK_SRCH_COMPACT', `compaction ${c.id} has left over inputs`, { key });
+    ctx.report.finding('CHK_SRCH_COMPACT', `compaction ${c.id} has nonzero unused inputs`, { key });
   }
   list.push({ c, key });
 }
@@ -148,7 +148,7 @@ function checkCompaction(ctx: Context, { c, key }: Compaction, files: Files,
   // A log phase does not use positions.
   if (kind === 'sorted'
     && inputs.some(({ sfl, blk, pos }) => blk > sfl.blocks || pos > SRCH_BLOCK_SAFE_BYTES)) {
-    ctx.report.finding('CHK_SRCH_COMPACT', `${name} stands behind the end of an input`, { key });
+    ctx.report.finding('CHK_SRCH_COMPACT', `${name} is past the end of an input`, { key });
   }
   walkFile(ctx, { file: c.out, kind: 'sorted', name: `the output of ${name}`,
     place: 'a srch compaction', counts: false }, { key });
@@ -248,7 +248,7 @@ class FileWalk {
     }
     if (level > 0) this.parent(block.view, block.blkno, level, firstLeaf);
     else if (spec.blocksOnly !== true) this.leaf(block.view, block.blkno);
-    ctx.reader.give(block);
+    ctx.reader.release(block);
   }
 
   private parent(v: DataView, blkno: number, level: number, firstLeaf: number): void {
@@ -259,7 +259,7 @@ class FileWalk {
       if (leaf < this.spec.file.blocks) {
         this.visit(ref, level - 1, leaf);
       } else if (ref.blkno !== 0 || ref.seqLo !== 0 || ref.seqHi !== 0) {
-        this.bad('CHK_SRCH_FILE', `refers to block ${leaf} behind its end`, blkno);
+        this.bad('CHK_SRCH_FILE', `refers to block ${leaf} past its end`, blkno);
         return;
       }
     }
@@ -301,7 +301,7 @@ class FileWalk {
     const first = compareEntries(entryOf(file.first), 0, this.least, 0);
     const last = compareEntries(entryOf(file.last), 0, this.greatest, 0);
     if (kind === 'sorted' ? first !== 0 || last !== 0 : first < 0 || last > 0) {
-      this.bad('CHK_SRCH_BOUNDS', 'records bounds that do not fit its entries');
+      this.bad('CHK_SRCH_BOUNDS', 'records bounds that do not match its entries');
     }
   }
 }

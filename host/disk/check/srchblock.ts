@@ -49,9 +49,9 @@ export function entryOf(e: SrchEntry): EntryView {
   return v;
 }
 
-/** What a leaf holds, beyond its single entries. */
+/** Summary of a decoded leaf. */
 export interface LeafResult {
-  /** Empty, or what is wrong; entries up to there were delivered. */
+  /** The error, or empty. Entries before the error were delivered. */
   problem: string;
   /** Entries come in strictly ascending order. */
   ascending: boolean;
@@ -68,7 +68,7 @@ export function decodeLeaf(v: DataView, each: (entry: EntryView) => void): LeafR
     greatest: newEntry(), firstEntry: newEntry(), lastEntry: newEntry() };
   const bytes = v.getUint32(108, true);
   if (bytes > BLOCK_LG_SIZE - ENTRIES_OFFSET) {
-    r.problem = `claims ${bytes} bytes of entries`;
+    r.problem = `has an invalid entry_bytes of ${bytes}`;
     return r;
   }
   const cur = r.lastEntry;
@@ -133,7 +133,7 @@ function addZigZag(v: DataView, at: number, n: number, cur: EntryView, f: number
 export function leafBoundsProblem(v: DataView, r: LeafResult, sorted: boolean): string {
   const first = sorted ? r.firstEntry : r.least;
   const last = sorted ? r.lastEntry : r.greatest;
-  if (compareEntries(v, FIRST_OFFSET, first, 0) !== 0) return 'records another first entry';
-  if (compareEntries(v, LAST_OFFSET, last, 0) !== 0) return 'records another last entry';
-  return compareEntries(v, TAIL_OFFSET, r.lastEntry, 0) !== 0 ? 'records another tail' : '';
+  if (compareEntries(v, FIRST_OFFSET, first, 0) !== 0) return 'records a wrong first entry';
+  if (compareEntries(v, LAST_OFFSET, last, 0) !== 0) return 'records a wrong last entry';
+  return compareEntries(v, TAIL_OFFSET, r.lastEntry, 0) !== 0 ? 'records a wrong tail' : '';
 }

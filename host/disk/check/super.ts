@@ -1,9 +1,9 @@
 /**
  * The two super blocks, the quorum configuration and the quorum blocks.
  *
- * Without a valid metadata super block nothing else can be found, so that is the
- * only damage that ends a check. The data device's copy only identifies the
- * device; its totals and roots are stale by design and not looked at.
+ * Without a valid metadata super block nothing else can be found, so that is the only corruption
+ * that ends a check. The data device's copy only identifies the device; its totals and roots are
+ * stale by design and not checked.
  *
  * Spec: format.md 5 and 6, mkfs.md 4, quorum.md 4.
  */
@@ -63,7 +63,7 @@ function readSuper(dev: Device, isMeta: boolean, report: Reporter): SuperBlock |
   const sb = decode(report, 'CHK_SUPER_FIELD', what, () => SuperBlock.read(view, 0));
   if (sb === null) return null;
   if (sb.hdr.blkno !== SUPER_BLKNO) {
-    report.finding('CHK_SUPER_MAGIC', `${what} says it is block ${sb.hdr.blkno}`);
+    report.finding('CHK_SUPER_MAGIC', `${what} has header blkno ${sb.hdr.blkno}`);
     return null;
   }
   if (sb.fmtVers < FORMAT_VERSION_MIN || sb.fmtVers > FORMAT_VERSION_MAX) {
@@ -186,7 +186,7 @@ function checkEvents(qb: QuorumBlock, what: string, report: Reporter): void {
   }
   qb.events.forEach((e, i) => {
     if (e.writeNr === 0 ? !isBlank(e) : e.rid === 0n || e.ts.nsec >= 1e9) {
-      report.finding('CHK_QUORUM_EVENT', `event ${i} of ${what} is half recorded`);
+      report.finding('CHK_QUORUM_EVENT', `event ${i} of ${what} is incomplete`);
     }
   });
 }

@@ -1,9 +1,9 @@
 /**
- * Xattr totals: what is stored against what the xattrs add up to.
+ * Compares the stored xattr totals with the sums of the xattrs.
  *
- * There are as many totals as distinct `totl.` keys, which are few beside the
- * xattrs, so they are kept in a table. The stored sums come first (zone 12 sorts
- * before the inodes); each xattr is then taken off. Spec: xattr.md 8.
+ * There are as many totals as distinct `totl.` keys, which are far fewer than the xattrs, so they
+ * are kept in a table. The stored sums come first (zone 12 sorts before the inodes); each xattr is
+ * then subtracted. Spec: xattr.md 8.
  */
 import type { Context } from './context.js';
 

@@ -4,10 +4,10 @@
  *   16 . ino . 8 . crc of the name . id . part
  *   part 0: val_len 2 | name_len 1 | pad 5 | name | value ...   parts of 896 bytes
  *
- * A tagged name has consequences elsewhere: an entry in the srch files, a share of
- * a total, an index item. Those go into the ledger and the totals. While an
- * unlinked inode is being deleted its xattrs go part by part from the front, so
- * for such an inode missing front parts are no damage.
+ * A tagged name has consequences elsewhere: an entry in the srch files, a share of a total, an
+ * index item. These are recorded in the ledger and the table of totals. An unlinked inode's xattrs
+ * are deleted part by part from the front, so missing leading parts are not corruption in such an
+ * inode.
  *
  * Spec: xattr.md 1, 2 and 5, format.md 14.5 and 14.6.
  */
@@ -80,7 +80,7 @@ export class XattrCheck {
   private nextId = 0;
   private deleting = false;
   private readonly ids = new Set<number>();
-  /** The xattr whose parts are coming. */
+  /** The xattr whose parts are being visited. */
   private hash = -1;
   private id = -1;
   private open = false;
@@ -117,7 +117,7 @@ export class XattrCheck {
       this.id = id;
       this.open = part === 0 && this.openXattr(v, k, o, len);
       if (part !== 0 && !this.deleting) {
-        this.bad('CHK_XATTR_PARTS', 'starts with a later part', v, k);
+        this.bad('CHK_XATTR_PARTS', 'lacks part 0', v, k);
       }
     }
     if (!this.open) return;
@@ -165,13 +165,13 @@ export class XattrCheck {
     const nameBytes = bytesAt(v, o + Xattr.size, nameLen);
     const name = Buffer.from(nameBytes).toString('latin1');
     if (crc32c(CRC_INIT, nameBytes) !== this.hash) {
-      this.bad('CHK_XATTR_HASH', 'is stored under another hash than that of its name', v, k);
+      this.bad('CHK_XATTR_HASH', 'is stored under a hash that does not match its name', v, k);
     }
-    if (this.names.has(name)) this.bad('CHK_XATTR_DUP', 'has the name of another', v, k);
+    if (this.names.has(name)) this.bad('CHK_XATTR_DUP', 'has a duplicate name', v, k);
     this.names.add(name);
     if (!ACL_NAMES.includes(name)
       && (!PREFIXES.some((p) => name.startsWith(p)) || name.includes('\0'))) {
-      this.bad('CHK_XATTR_NAME', 'has a name outside the supported name spaces', v, k);
+      this.bad('CHK_XATTR_NAME', 'has a name outside the supported namespaces', v, k);
     }
     const rest = Math.min(valLen, len - Xattr.size - nameLen);
     const value = bytesAt(v, o + Xattr.size + nameLen, rest);
@@ -179,7 +179,7 @@ export class XattrCheck {
     return true;
   }
 
-  /** What the tags of a name promise elsewhere. */
+  /** Records the srch entry, total or index item that a name's tags require. */
   private tagged(name: string, nameBytes: Uint8Array, value: Uint8Array,
     valLen: number, v: DataView, k: number): void {
     const tags = parseTags(name);
