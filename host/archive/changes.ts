@@ -29,6 +29,8 @@ const U64_MAX = (1n << 64n) - 1n;
 const POLL_MS = 1000;
 /** Inodes that are looked at together. */
 const AHEAD = 16;
+/** Bounds the memory for the paths of one inode: any user can make very many long ones. */
+export const PATHS_BYTES_MAX = 16 * 1024 * 1024;
 
 const TYPES = {
   [fs.constants.S_IFREG]: 'file', [fs.constants.S_IFDIR]: 'directory',
@@ -53,6 +55,8 @@ export interface Change extends Partial<Omit<FileStat, 'crtime'>> {
   type: InodeType;
   /** all its paths from the root of the file system, as bytes; `.` is the root itself */
   paths: Buffer[];
+  /** set when `paths` has only those that fit in 16 MiB; `links` lists them all */
+  pathsTruncated?: true;
   size: bigint;
   /** unknown for what cannot be asked: symlinks, fifos, sockets and devices */
   last?: LastChange;
@@ -117,6 +121,11 @@ async function start(mount: Walked, o: ChangesOptions): Promise<Cursor> {
   if (o.index !== undefined && o.index !== cursor.index) {
     throw errnoError('EINVAL', `the cursor '${o.since}' is for the index ${cursor.index}`);
   }
+  if (cursor.at.seq > committedSeq) {
+    throw errnoError('EINVAL', `the cursor '${o.since}' is from the future: the volume has `
+      + `committed only up to seq ${committedSeq}, so it was probably restored to an earlier `
+      + 'state; start again without a cursor');
+  }
   return cursor;
 }
 
@@ -152,7 +161,8 @@ function lastChange(type: InodeType, s: FileStat): LastChange {
   return type === 'file' && s.dataVersion !== 0n ? 'data' : 'created';
 }
 
-type Described = Omit<Change, 'cursor' | 'ino' | 'paths'>;
+type Paths = Pick<Change, 'paths' | 'pathsTruncated'>;
+type Described = Omit<Change, 'cursor' | 'ino' | keyof Paths>;
 
 async function describeOpen(file: ArchiveFile): Promise<Described> {
   const inode = await file.inode();
@@ -182,15 +192,27 @@ Promise<Described | null> {
   return await describeOpen(file);
 }
 
+/** @returns null for an inode that is in no directory */
+async function pathsOf(mount: Walked, ino: bigint): Promise<Paths | null> {
+  if (ino === ROOT_INO) return { paths: [Buffer.from('.')] };
+  const paths: Buffer[] = [];
+  let bytes = 0;
+  for await (const { path } of mount.links(ino)) {
+    bytes += path.length;
+    if (bytes > PATHS_BYTES_MAX) return { paths, pathsTruncated: true };
+    paths.push(path);
+  }
+  return paths.length === 0 ? null : { paths };
+}
+
 /** The change at a place of the index, or null when the inode is gone or in no directory. */
 async function changeAt(mount: Walked, c: Cursor): Promise<Change | null> {
   const { ino } = c.at;
   try {
     const found = await describe(mount, ino, c.index);
-    const paths: Buffer[] = ino === ROOT_INO ? [Buffer.from('.')] : [];
-    for await (const { path } of mount.links(ino)) paths.push(path);
-    if (found === null || paths.length === 0) return null;
-    return { cursor: cursorText(c.index, c.fsid, c.at), ino, paths, ...found };
+    const paths = await pathsOf(mount, ino);
+    if (found === null || paths === null) return null;
+    return { cursor: cursorText(c.index, c.fsid, c.at), ino, ...paths, ...found };
   } catch (e) {
     const { errno } = asScoutfsError(e);
     if (errno === 'ESTALE' || errno === 'ENOENT') return null;

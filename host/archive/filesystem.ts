@@ -24,6 +24,7 @@ import { Descriptor, openPath } from './descriptor.js';
 import type { Answered } from './descriptor.js';
 import { openFile, openInode, statInode } from './file.js';
 import type { ArchiveFile, OpenMode } from './file.js';
+import { directoryPrefix } from './long_paths.js';
 import { ruleFromStored, storedRule } from './quota.js';
 import type { QuotaRule } from './quota.js';
 import { afterSeq } from './seq_index.js';
@@ -43,10 +44,14 @@ const TOTALS_BYTES = 1 << 20;
 const ENTRIES_BYTES = 4 << 20;
 const INOS_BYTES = 8192;
 export const PATH_BYTES = 4096;
+/** INO_PATH takes the size of its result in 16 bits. */
+const PATH_RESULT_BYTES_MAX = 0xffff;
 /** Pools asked for at first; a quarter more each time that is too few. */
 const POOLS_FIRST = 170;
 /** Where the name begins in a referring entry. */
 const NAME_AT = 29;
+/** A referring entry with the longest name. */
+const ENTRY_BYTES_MAX = 288;
 
 /** Who the file system and the mount are, and how big the devices are. */
 export interface FilesystemStat {
@@ -219,9 +224,14 @@ export class Filesystem extends Descriptor {
     }
   }
 
-  /** All links of an inode with their paths. None for the root and for what has no links. */
+  /**
+   * All links of an inode with their paths, which may be longer than PATH_MAX. None for the root
+   * and for what has no links.
+   */
   async *links(ino: bigint): AsyncGenerator<LinkPath, void, undefined> {
-    const bytes = new Uint8Array(InoPathResult.size + PATH_BYTES);
+    let bytes = new Uint8Array(InoPathResult.size + PATH_BYTES);
+    /** Links are ordered by directory, so each long directory path is assembled once. */
+    let dir: { ino: bigint; prefix: Buffer | null } | null = null;
     let at: { dirIno: bigint; dirPos: bigint } | null = { dirIno: 0n, dirPos: 0n };
     while (at !== null) {
       try {
@@ -229,14 +239,38 @@ export class Filesystem extends Descriptor {
           ino, ...at, resultPtr: this.addressOf(bytes), resultBytes: bytes.length,
         }, [bytes]);
       } catch (e) {
-        if (asScoutfsError(e).errno === 'ENOENT') return;
-        throw e;
+        const { errno } = asScoutfsError(e);
+        if (errno === 'ENOENT') return;
+        if (errno !== 'ENAMETOOLONG' && errno !== 'ELOOP') throw e;
+        if (bytes.length < PATH_RESULT_BYTES_MAX) {
+          bytes = new Uint8Array(PATH_RESULT_BYTES_MAX);
+          continue;
+        }
+        const entry = await this.nextEntry(ino, at);
+        if (entry === null) return;
+        const { dirIno, dirPos, name } = entry;
+        if (dir === null || dir.ino !== dirIno) {
+          dir = { ino: dirIno, prefix: await directoryPrefix(dirIno, (d) => this.nextEntry(d)) };
+        }
+        if (dir.prefix !== null) yield { dirIno, dirPos, path: Buffer.concat([dir.prefix, name]) };
+        at = afterEntry(entry);
+        continue;
       }
       const { dirIno, dirPos, pathBytes } = InoPathResult.decode(bytes);
       const end = InoPathResult.size + pathBytes - 1;
       yield { dirIno, dirPos, path: Buffer.from(bytes.slice(InoPathResult.size, end)) };
       at = afterEntry({ dirIno, dirPos });
     }
+  }
+
+  /** The first link of an inode at or after a position. */
+  private async nextEntry(ino: bigint, at = { dirIno: 0n, dirPos: 0n }):
+  Promise<ReferringEntry | null> {
+    const bytes = new Uint8Array(ENTRY_BYTES_MAX);
+    const { result } = await this.call('GET_REFERRING_ENTRIES', {
+      ino, ...at, entriesPtr: this.addressOf(bytes), entriesBytes: BigInt(bytes.length),
+    }, [bytes]);
+    return parseEntries(bytes, result).entries[0] ?? null;
   }
 
   /** The paths of `links` as text. */

@@ -21,6 +21,7 @@ function changeJson(c: Change): object {
     cursor: c.cursor, ino: c.ino, type: c.type, last_change: c.last,
     paths: c.paths.map(String),
     ...lossless ? {} : { paths_base64: c.paths.map((path) => path.toString('base64')) },
+    ...c.pathsTruncated === true ? { paths_truncated: true } : {},
     size: c.size, meta_seq: c.metaSeq, data_seq: c.dataSeq, data_version: c.dataVersion,
     online_blocks: c.onlineBlocks, offline_blocks: c.offlineBlocks,
   };
