@@ -24,6 +24,8 @@ export interface DataWaiter {
   readonly ino: number;
   readonly block: number;
   readonly op: number;
+  /** on the monotonic clock */
+  readonly sinceMs: number;
   wake(error: ScoutfsError | null): void;
 }
 
@@ -37,6 +39,8 @@ export interface WaitedFor {
 export class DataWaiters {
   private readonly byIno = new Map<number, Set<DataWaiter>>();
   private nr = 0;
+
+  constructor(private readonly nowMs: () => number) {}
 
   /** Operations that wait now. */
   get count(): number {
@@ -54,7 +58,9 @@ export class DataWaiters {
         else reject(error);
       };
     });
-    const waiter: DataWaiter = { ino, block, op, wake: (error) => { wake(error); } };
+    const waiter: DataWaiter = {
+      ino, block, op, sinceMs: this.nowMs(), wake: (error) => { wake(error); },
+    };
     const set = this.byIno.get(ino) ?? new Set();
     this.byIno.set(ino, set.add(waiter));
     this.nr += 1;

@@ -94,7 +94,7 @@ export interface FsDeps {
 }
 
 export class FileSystem implements VfsOps {
-  readonly waiters = new DataWaiters();
+  readonly waiters = new DataWaiters(() => this.deps.clock.monotonicMs());
   readonly deletes: Deletes;
   readonly removals: Removals;
   readonly quotas: Quotas;
