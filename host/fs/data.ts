@@ -234,8 +234,8 @@ export class Data {
     }
     const to = Math.min(end, (mapped.block + mapped.lenBlocks - first) * BLOCK_BYTES);
     inode.size = maxPos(inode.size, addPos(posOfBlock(first), to));
+    inode.newDataVersion(hold.transSeq);
     inode.dataSeq = hold.transSeq;
-    inode.newDataVersion();
     if (w.killSuidgid && inode.killSuidgid()) w.modeChanged = true;
     if (caps !== null) d.xattrs.applyParts(lock, caps);
     inode.touch(d.cx.clock.now(), true);

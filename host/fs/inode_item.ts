@@ -21,7 +21,8 @@ import { readPos, setPos } from '../core/bytepos.js';
 import type { Seconds } from '../core/seconds.js';
 import { getSeconds, setSeconds } from '../core/seconds.js';
 import type { U64 } from '../core/u64.js';
-import { anyU64, nextU64, setAnyU64, setU64, u64 } from '../core/u64.js';
+import { LOAD_GAP } from '../core/load_gap.js';
+import { anyU64, nextU64, setAnyU64, setU64, toU64, u64 } from '../core/u64.js';
 import { ScoutfsError } from '../observe/errors.js';
 
 export const S_IFMT = 0o170000;
@@ -116,9 +117,21 @@ export class InodeRec {
     this.crtimeNsec = t.nsec;
   }
 
-  /** The contents are new. Behind the last version comes 1: 0 is for files that never had any. */
-  newDataVersion(): void {
-    this.dataVersion = nextU64(this.dataVersion) || 1;
+  /** Whether the data last changed before `load-metadata` restored the volume. */
+  predatesLoad(transSeq: number): boolean {
+    return transSeq - this.dataSeq >= LOAD_GAP;
+  }
+
+  /**
+   * The contents are new; call it before setting `dataSeq`. The version wraps to 1, because 0 is
+   * for files that never had contents. The first change after a load skips all versions that the
+   * file may have had between the dump and the load (core/load_gap.ts).
+   */
+  newDataVersion(transSeq: number): void {
+    const next = this.predatesLoad(transSeq)
+      ? toU64(BigInt.asUintN(64, BigInt(this.dataVersion) + BigInt(transSeq - this.dataSeq)))
+      : nextU64(this.dataVersion);
+    this.dataVersion = next || 1;
   }
 
   /** One namespace or attribute change: mtime too when `contents` changed. */

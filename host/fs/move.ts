@@ -129,8 +129,8 @@ export class Moves {
     const now = clock.now();
     for (const inode of m.stage ? [from] : [from, to]) {
       inode.touch(now, true);
+      inode.newDataVersion(hold.transSeq);
       inode.dataSeq = hold.transSeq;
-      inode.newDataVersion();
     }
     for (const ino of [m.from, m.to]) this.d.blocks.small.forget(ino);
     const offlineBefore = to.offlineBlocks;

@@ -131,9 +131,10 @@ export class Space {
     hold.hold(op, false);
 
     const now = cx.clock.now();
-    if (size !== inode.size) inode.newDataVersion();
+    if (size !== inode.size) inode.newDataVersion(hold.transSeq);
+    // A data seq from before a load stays until the version has made its jump.
+    if (size !== inode.size || !inode.predatesLoad(hold.transSeq)) inode.dataSeq = hold.transSeq;
     inode.size = size;
-    inode.dataSeq = hold.transSeq;
     inode.touch(now, true);
     if (shrinking) {
       const { next } = map.remove(lock, ino, inode, first, BLOCK_MAX, false,
@@ -278,7 +279,7 @@ export class Space {
     if (grows) {
       inode.size = size;
       inode.version += 1;
-      inode.newDataVersion();
+      inode.newDataVersion(cx.hold.transSeq);
     }
     cx.hold.update(lock, inode);
     if (grows && gap !== null) this.sendTail(inode, gap);

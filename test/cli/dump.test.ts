@@ -10,6 +10,7 @@ import t from 'tap';
 import { COMMANDS } from '../../host/cli/commands.js';
 import { main } from '../../host/cli/frame.js';
 import { realEnv } from '../../host/env/env.js';
+import { withoutCounters } from '../lib/dumps.js';
 import { imageFile } from '../lib/image.js';
 import { programPath, tempDir } from '../lib/shared.js';
 
@@ -70,7 +71,8 @@ t.test('dumps and loads', async (t) => {
     'new', 'text');
   t.notOk(readdirSync(dir).includes('new'), 'what was made is gone');
   t.equal((await run('load-metadata', '--create', 'out', 'new', 'new2')).status, 0);
-  t.match(await run('print', 'new'), { status: 0, stdout: (await run('print', 'm')).stdout });
+  t.equal(withoutCounters((await run('print', 'new')).stdout),
+    withoutCounters((await run('print', 'm')).stdout));
 
   const program = `"${process.execPath}" "${programPath('scoutfs')}"`;
   const out = execFileSync('bash', ['-c', `${program} dump-metadata m - | tee piped | ` +

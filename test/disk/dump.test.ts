@@ -14,7 +14,7 @@ import { readOfflineSuper, readSupers } from '../../host/disk/super.js';
 import type { Device } from '../../host/env/device.js';
 import { openDevice } from '../../host/env/device.js';
 import { realEnv } from '../../host/env/env.js';
-import { dumpTo, loadFrom } from '../lib/dumps.js';
+import { dumpTo, loadFrom, withoutCounters } from '../lib/dumps.js';
 import { recorded } from '../lib/image.js';
 import { MemDevice } from '../lib/memdevice.js';
 import { skipWithoutZstd, tempDir, unpackFixture } from '../lib/shared.js';
@@ -29,7 +29,7 @@ const SLOT = { nr: 0, addr: 0x7f000001, port: 4000 };
 function printed(meta: Device): string {
   const text: string[] = [];
   printVolume(meta, { skipLikelyHuge: false, write: (piece) => { text.push(piece); } });
-  return text.join('');
+  return withoutCounters(text.join(''));
 }
 
 t.test('volumes written by upstream', { skip: skipWithoutZstd() }, async (t) => {

@@ -7,9 +7,16 @@ import type { LoadOptions } from '../../host/disk/dump/load.js';
 import { openDump } from '../../host/disk/dump/reader.js';
 import { dumpVolume } from '../../host/disk/dump/save.js';
 import type { DumpOptions, Dumped } from '../../host/disk/dump/save.js';
+import { realClock } from '../../host/env/clock.js';
 import type { Device } from '../../host/env/device.js';
 import { openDevice } from '../../host/env/device.js';
 import { realRandom } from '../../host/env/random.js';
+
+/** The output of `print` without what a load changes: two counters and the super's checksum. */
+export function withoutCounters(printed: string): string {
+  return printed.replace(/hdr: crc \w+/, 'hdr:')
+    .replace(/next_ino \d+ (inode_count \d+) seq \d+/, '$1');
+}
 
 export async function dumpTo(path: string, meta: Device, opts: Partial<DumpOptions> = {}):
 Promise<Dumped> {
@@ -26,7 +33,7 @@ export async function loadFrom(path: string, meta: Device, data: Device,
   const file = await openDevice(path, { readOnly: true, direct: false });
   try {
     await loadDump(await openDump(file), meta, data, {
-      withoutData: true, random: realRandom, ...opts,
+      withoutData: true, random: realRandom, clock: realClock, ...opts,
     });
   } finally {
     await file.close();

@@ -46,6 +46,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     rebuild: args.flag('rebuild'),
     copy: args.flag('copy'),
     random: io.env.random,
+    clock: io.env.clock,
   };
   const progress = await startProgress(process.stderr.isTTY);
   const file = await openDumpInput(io.env, path);

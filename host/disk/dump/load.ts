@@ -6,7 +6,8 @@
  * away first and the new one is written last, after everything else has reached the devices. A load
  * that ends in between leaves no volume, and can be repeated.
  *
- * The volume is the original to the last bit: the same fsid, the same addresses of its quorum.
+ * The volume is the original, with the same fsid and the same quorum addresses. Only seq and the
+ * next inode number move far ahead, past all that were used after the dump (core/load_gap.ts).
  * Beside the original that is a copy, which needs addresses of its own and, so that no host can
  * take one for the other, an identity: `copy` writes it into the header of every block.
  *
@@ -16,6 +17,9 @@ import {
   BLOCK_LG_SIZE, BLOCK_SM_SIZE, QUORUM_BLKNO, QUORUM_BLOCKS, QuorumConfig,
   SUPER_BLKNO, SuperBlock,
 } from '../../core/format.js';
+import { counterAfterLoad } from '../../core/load_gap.js';
+import { setU64 } from '../../core/u64.js';
+import type { Clock } from '../../env/clock.js';
 import type { Device } from '../../env/device.js';
 import { ScoutfsError } from '../../observe/errors.js';
 import type { Random } from '../../env/random.js';
@@ -39,6 +43,8 @@ import type { TargetOptions } from './target.js';
 
 const FSID_OFFSET = 8;
 const UUID_OFFSET = 56;
+const SEQ_OFFSET = 72;
+const NEXT_INO_OFFSET = 80;
 /** Writes that are under way together. */
 const WRITES_MAX = 8;
 
@@ -48,6 +54,7 @@ export interface LoadOptions extends TargetOptions {
   /** Gives the volume an fsid and a uuid of its own; needs `slots`. */
   copy?: boolean;
   random: Random;
+  clock: Pick<Clock, 'now'>;
   onProgress?: (step: LoadStep, done: number, total: number) => void;
 }
 
@@ -80,6 +87,16 @@ async function newSuper(dump: Dump, opts: LoadOptions): Promise<Uint8Array> {
   }
   if (slots !== undefined || opts.copy === true) v.setUint32(0, blockCrc(block), true);
   return block;
+}
+
+/** Moves seq and next_ino of a super block ahead, in place. */
+function advanceCounters(block: Uint8Array, clock: LoadOptions['clock']): void {
+  const v = viewOf(block);
+  const { seq, nextIno } = SuperBlock.read(v, 0);
+  const now = clock.now();
+  setU64(v, SEQ_OFFSET, counterAfterLoad(seq, now));
+  setU64(v, NEXT_INO_OFFSET, counterAfterLoad(nextIno, now));
+  v.setUint32(0, blockCrc(block), true);
 }
 
 /** Writes the large blocks, several at a time. */
@@ -197,6 +214,7 @@ Promise<LoadedVolume> {
     await meta.flush();
   }
   const { superBlock, quorum } = await loadBlocks();
+  advanceCounters(superBlock, opts.clock);
   for (const [blkno, block] of quorum) await writeBlock(meta, 'small', blkno, block);
   await meta.flush();
   const sb = SuperBlock.read(viewOf(superBlock), 0);
