@@ -10,10 +10,12 @@ export type {
 } from './archive/filesystem.js';
 export type { SeqIndex, SeqPosition } from './archive/seq_index.js';
 export type { Change, ChangesOptions, InodeType, LastChange } from './archive/changes.js';
-export { ArchiveFile, openFile, timestampOf } from './archive/file.js';
+export { ArchiveFile, timestampOf } from './archive/file.js';
+export { openFile } from './archive/open.js';
+export type { Contents } from './archive/staging.js';
 export type {
-  AttributeName, Attributes, Contents, DataRange, FileStat, MoveBlocks, NewAttributes, OpenMode,
-  Timestamp,
+  AttributeName, Attributes, DataRange, DirectoryEntry, FileStat, MoveBlocks, NewAttributes,
+  OpenMode, Timestamp, XattrFlags,
 } from './archive/file.js';
 export type { FileExtent } from './archive/extents.js';
 export { parseQuotaRule, quotaRuleText } from './archive/quota.js';

@@ -1,19 +1,22 @@
 /**
- * Ioctls for daemons that may not touch the memory of their callers.
+ * The client side of CARRY: an ioctl whose buffers travel inside its 16 KiB argument
+ * (`host/fs/ioctl/carried.ts`).
  *
- * A hardened kernel, or a container without the privilege, keeps a daemon from following the
- * pointers of an ioctl, which then fails with EPERM. What they lead to is sent along instead, in an
- * exchange of 16 KiB (`host/fs/ioctl/carried.ts`); answers that need more come in more calls, as
- * those that do not fit a buffer always do. Spec: ioctl.md 7.
+ * It is the cheaper way for small calls, because the daemon need not access the caller's memory.
+ * It is the only way where the daemon may not (a hardened kernel, a container without the
+ * privilege) and ioctls with pointers fail with EPERM. A buffer that does not fit is shortened,
+ * and the caller gets the rest in further calls, as with any small buffer. Spec: ioctl.md 7.
  */
 import type { Syscalls } from '../env/os/syscalls.js';
 import { CARRY, CARRY_ARG, CARRY_BYTES } from '../fs/ioctl/carried.js';
+import { MANAGE_CARRY, MANAGE_FD } from '../fs/ioctl/managed.js';
 import type { IoctlName } from '../fs/ioctl/table.js';
 import { IOCTLS } from '../fs/ioctl/table.js';
 
 const ALIGN = 8;
+const aligned = (lenBytes: number): number => Math.ceil(lenBytes / ALIGN) * ALIGN;
 
-/** The field that tells the room behind the last pointer; what it counts; in which steps. */
+/** The field that holds the last buffer's capacity, the size of its unit, and its granularity. */
 type Room = readonly [field: string, eachBytes: number, step: number];
 const ROOMS: { readonly [N in IoctlName]?: Room } = {
   WALK_INODES: ['nrEntries', 24, 1],
@@ -38,25 +41,32 @@ export function reaches(name: IoctlName): boolean {
   return buffers || input === 'memory' || output === 'memory';
 }
 
+/** Whether an ioctl fits into CARRY without shortening a buffer. */
+export function fitsCarry(name: IoctlName, memory: readonly Uint8Array[]): boolean {
+  const start = CARRY_ARG + aligned(IOCTLS[name].arg.size);
+  return memory.reduce((end, piece) => end + aligned(piece.length), start) <= CARRY_BYTES;
+}
+
 /**
- * Calls an ioctl in an exchange. `bytes`, its struct, and `memory` are as after the call itself.
- * @throws ENOTTY where nobody knows exchanges, and what the ioctl fails with
+ * Calls an ioctl through CARRY, or MANAGE_CARRY if `managed`. Updates `bytes` (its struct) and
+ * `memory` as the plain call would.
+ * @throws ENOTTY on a mount without the extension, and the ioctl's errors
  */
 export async function carry(sys: Syscalls, fd: number, name: IoctlName, bytes: Uint8Array,
-  memory: readonly Uint8Array[]): Promise<number> {
+  memory: readonly Uint8Array[], managed = false): Promise<number> {
   const { cmd, arg } = IOCTLS[name];
   const before = arg.decode(bytes) as Fields;
   const exchange = new Uint8Array(CARRY_BYTES);
   const carried: Fields = {};
   const places: [Uint8Array, number, number][] = [];
-  let at = CARRY_ARG + Math.ceil(arg.size / ALIGN) * ALIGN;
+  let at = CARRY_ARG + aligned(arg.size);
   for (const piece of memory) {
     const pointer = Object.keys(before).find((field) => before[field] === sys.addressOf(piece));
     const length = Math.min(piece.length, CARRY_BYTES - at);
     if (pointer !== undefined) carried[pointer] = BigInt(at);
     exchange.set(piece.subarray(0, length), at);
     places.push([piece, at, length]);
-    at += Math.ceil(length / ALIGN) * ALIGN;
+    at += aligned(length);
   }
   const room = ROOMS[name];
   if (room !== undefined) {
@@ -68,9 +78,11 @@ export async function carry(sys: Syscalls, fd: number, name: IoctlName, bytes: U
       carried[field] = typeof given === 'bigint' ? BigInt(fit) : fit;
     }
   }
-  new DataView(exchange.buffer).setUint32(0, cmd, true);
+  const header = new DataView(exchange.buffer);
+  header.setUint32(0, cmd, true);
+  if (managed) header.setInt32(MANAGE_FD, fd, true);
   exchange.set(arg.encode({ ...before, ...carried }), CARRY_ARG);
-  const result = await sys.ioctl(fd, CARRY, exchange);
+  const result = await sys.ioctl(fd, managed ? MANAGE_CARRY : CARRY, exchange);
   for (const [piece, from, length] of places) piece.set(exchange.subarray(from, from + length));
   const after = arg.decode(exchange.subarray(CARRY_ARG, CARRY_ARG + arg.size)) as Fields;
   for (const changed of Object.keys(carried)) after[changed] = before[changed] ?? 0;

@@ -20,7 +20,7 @@ import { realClock } from '../env/clock.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { hex16 } from '../observe/log.js';
 import type { ArchiveFile, FileStat } from './file.js';
-import { openFile } from './file.js';
+import { openFile } from './open.js';
 import { afterSeq } from './seq_index.js';
 import type { SeqIndex, SeqPosition } from './seq_index.js';
 

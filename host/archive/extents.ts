@@ -49,13 +49,13 @@ async function some(ask: Ask, start: bigint): Promise<FileExtent[]> {
   });
 }
 
-/** All extents of an open file, in order. @throws EOPNOTSUPP where nobody can tell */
-export async function* extentsOf(sys: Syscalls, fd: number):
+/** The extents that end after byte `from`, in order. @throws EOPNOTSUPP without FIEMAP */
+export async function* extentsOf(sys: Syscalls, fd: number, from = 0n):
 AsyncGenerator<FileExtent, void, undefined> {
   const carried: Ask = (bytes) => sys.ioctl(fd, CARRY, bytes);
   const plain: Ask = (bytes) => sys.ioctl(fd, IOCTLS.FIEMAP.cmd, bytes.subarray(CARRY_ARG));
   let ask = carried;
-  for (let start = 0n; ;) {
+  for (let start = from; ;) {
     const found = await some(ask, start).catch((e: unknown) => {
       if (ask !== carried || asScoutfsError(e).errno !== 'ENOTTY') throw e;
       ask = plain;

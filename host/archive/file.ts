@@ -11,32 +11,42 @@
  */
 import * as fs from 'node:fs';
 import { promisify } from 'node:util';
+import * as calls from '../env/os/file_calls.js';
 import type { Syscalls } from '../env/os/syscalls.js';
-import { realSyscalls } from '../env/os/syscalls.js';
 import type { ArgOf } from '../fs/ioctl/table.js';
-import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
-import { strerrorNr } from '../observe/strerror.js';
-import { Descriptor, openPath } from './descriptor.js';
+import { asScoutfsError, errnoError } from '../observe/errors.js';
+import type { InodeType } from './changes.js';
+import { Descriptor, FIRST_BUFFER_BYTES, failure, grown } from './descriptor.js';
 import type { FileExtent } from './extents.js';
 import { extentsOf } from './extents.js';
+import type { Contents } from './staging.js';
+import { PIECE_BYTES, Stager, piecesOf } from './staging.js';
 
 const BLOCK = 4096n;
-const PIECE_BYTES = 1 << 20;
 const NAMES_BYTES = 256 << 10;
 const NS_PER_SEC = 1_000_000_000n;
 const MOVE_STAGE = 1n;
 const SIZE_OFFLINE = 1n;
-/** Node has no name for it; the same on x86-64 and arm64. */
-const O_PATH = 0o10000000;
 const BIT_RETENTION = 1n;
 
 const fstat = promisify(fs.fstat) as
   (fd: number, o: { bigint: true }) => Promise<fs.BigIntStats>;
 const read = promisify(fs.read) as unknown as (fd: number, bytes: Uint8Array, at: number,
   length: number, position: bigint) => Promise<{ bytesRead: number }>;
+const fsync = promisify(fs.fsync);
 
-/** `r` reads and asks; `r+` may also release, stage and write. */
-export type OpenMode = 'r' | 'r+';
+/**
+ * - `r`: read-only.
+ * - `scan`: read-only with O_NOATIME where permitted, so that reading does not count as a use.
+ * - `r+`: read-write; also `release`, `stage` and `punchOffline`. Linux refuses it for a running
+ *   program, and refuses to run a file that is open this way (ETXTBSY).
+ * - `manage`: like `r+` without `write`, but the descriptor is read-only, so it never conflicts
+ *   with execve(2). Falls back to `r+` on a mount without the MANAGE ioctl, and for a process
+ *   without CAP_SYS_ADMIN and CAP_DAC_OVERRIDE.
+ * - `path`: O_PATH, for any type of inode; does not follow a symlink or open a device. Supports
+ *   `inode`, `readLink`, `entries` and the four xattr calls.
+ */
+export type OpenMode = 'r' | 'scan' | 'r+' | 'manage' | 'path';
 
 export interface Timestamp {
   sec: bigint;
@@ -101,8 +111,25 @@ export interface MoveBlocks {
   stage?: bigint;
 }
 
-/** What a source of bytes may be: a buffer, an array of them, a stream. */
-export type Contents = Uint8Array | Iterable<Uint8Array> | AsyncIterable<Uint8Array>;
+/** Conditions for `setXattr`; at most one may be set. */
+export interface XattrFlags {
+  /** Fail with EEXIST if the xattr exists. Atomic across mounts. */
+  create?: boolean;
+  /** Fail with ENODATA if it does not exist. */
+  replace?: boolean;
+}
+
+export interface DirectoryEntry {
+  name: Buffer;
+  ino: bigint;
+  type: InodeType;
+}
+
+/** By readdir's DT_ value. */
+const ENTRY_TYPES: Readonly<Record<number, InodeType>> = {
+  1: 'fifo', 2: 'character_device', 4: 'directory', 6: 'block_device', 8: 'file', 10: 'symlink',
+  12: 'socket',
+};
 
 function maskOf(names: readonly AttributeName[]): bigint {
   return names.reduce((mask, name) => mask | (1n << BigInt(ATTRIBUTES.indexOf(name))), 0n);
@@ -118,29 +145,10 @@ function attributesOf(a: ArgOf<'GET_ATTR_X'>): Attributes {
   };
 }
 
-/** Cuts what comes into pieces of `PIECE_BYTES`, the last one excepted. */
-export async function* piecesOf(contents: Contents): AsyncGenerator<Uint8Array, void, undefined> {
-  // Memory of its own: the piece before may still be in use.
-  let piece = new Uint8Array(PIECE_BYTES);
-  let filled = 0;
-  for await (const chunk of contents instanceof Uint8Array ? [contents] : contents) {
-    for (let at = 0; at < chunk.length;) {
-      const part = chunk.subarray(at, at + PIECE_BYTES - filled);
-      piece.set(part, filled);
-      at += part.length;
-      filled += part.length;
-      if (filled < PIECE_BYTES) continue;
-      yield piece;
-      piece = new Uint8Array(PIECE_BYTES);
-      filled = 0;
-    }
-  }
-  if (filled > 0) yield piece.subarray(0, filled);
-}
-
 export class ArchiveFile extends Descriptor {
-  constructor(sys: Syscalls, fd: number, readonly name: string) {
-    super(sys, fd);
+  /** @param mode how `fd` was opened; `manage` only if the mount accepts MANAGE for it */
+  constructor(sys: Syscalls, fd: number, readonly name: string, readonly mode: OpenMode = 'r') {
+    super(sys, fd, mode === 'manage');
   }
 
   /** Sequence numbers, data version and how much is on disk. */
@@ -210,21 +218,16 @@ export class ArchiveFile extends Descriptor {
   }
 
   /**
-   * Brings contents back, from `offset`, a multiple of 4096, on. They end at a multiple of 4096
-   * or at the end of the file.
-   * @returns how many bytes were staged
+   * Stages `contents` from `offset`, a multiple of 4096. They must end at a multiple of 4096 or
+   * at EOF. A hole in the file stays a hole where the contents are zeros.
+   * @returns the length of the contents
    * @throws ESTALE when the file has another data version
    */
   async stage(contents: Contents, r: Omit<DataRange, 'length'>): Promise<bigint> {
-    let at = BigInt(r.offset ?? 0);
-    for await (const piece of piecesOf(contents)) {
-      const staged = await this.stagePiece(piece, { dataVersion: r.dataVersion, offset: at });
-      if (staged !== piece.length) {
-        throw errnoError('EIO', `STAGE: ${staged} of ${piece.length} bytes: ${strerrorNr('EIO')}`);
-      }
-      at += BigInt(piece.length);
-    }
-    return at - BigInt(r.offset ?? 0);
+    const start = BigInt(r.offset ?? 0);
+    const stager = new Stager(this, r.dataVersion, start);
+    for await (const piece of piecesOf(contents)) await stager.stage(piece);
+    return stager.offset - start;
   }
 
   /** STAGE, again for what a call leaves over. @returns how many bytes were staged */
@@ -245,25 +248,97 @@ export class ArchiveFile extends Descriptor {
     return staged;
   }
 
-  /** The contents in pieces; waits for those that are offline. */
-  async *read(from: bigint | number = 0): AsyncGenerator<Uint8Array, void, undefined> {
-    for (let at = BigInt(from); ;) {
-      const piece = new Uint8Array(PIECE_BYTES);
-      const { bytesRead } = await read(this.fd, piece, 0, piece.length, at);
+  /**
+   * Reads up to `length` bytes (default: to EOF) in pieces of at most 1 MiB, each in a buffer of
+   * its own. Waits for offline data.
+   */
+  async *read(from: bigint | number = 0, length?: bigint | number):
+  AsyncGenerator<Uint8Array, void, undefined> {
+    const end = length === undefined ? null : BigInt(from) + BigInt(length);
+    let size = end ?? (await this.inode()).size;
+    for (let at = BigInt(from); end === null || at < end;) {
+      // The size only dimensions the buffer: the file may have grown, so EOF takes a read.
+      const piece = new Uint8Array(Math.min(PIECE_BYTES, Number(size > at ? size - at : BLOCK)));
+      const { bytesRead } = await read(this.fd, piece, 0, piece.length, at)
+        .catch(this.failed('read'));
       if (bytesRead === 0) return;
       yield piece.subarray(0, bytesRead);
       at += BigInt(bytesRead);
+      if (at > size) ({ size } = await this.inode());
     }
   }
 
-  /** Where the data is on the device, in order; holes are left out. */
-  extents(): AsyncGenerator<FileExtent, void, undefined> {
-    return extentsOf(this.sys, this.fd);
+  /** Writes all of `bytes` at `offset`. Needs the mode `r+` or a temporary file. */
+  async write(bytes: Uint8Array, offset: bigint | number): Promise<void> {
+    await calls.writeAt(this.fd, bytes, BigInt(offset)).catch(this.failed('write'));
+  }
+
+  /** fsync(2): commits this mount's transaction, with the changes to all other files. */
+  async sync(): Promise<void> {
+    await fsync(this.fd).catch(this.failed('fsync'));
+  }
+
+  /** The extents that end after byte `from`, in order; holes are omitted. */
+  extents(from: bigint | number = 0): AsyncGenerator<FileExtent, void, undefined> {
+    return extentsOf(this.sys, this.fd, BigInt(from));
+  }
+
+  /** The entries of a directory, without `.` and `..`, in readdir order. */
+  async *entries(): AsyncGenerator<DirectoryEntry, void, undefined> {
+    try {
+      for await (const { name, ino, type } of calls.directoryEntries(this.fd)) {
+        yield { name, ino, type: ENTRY_TYPES[type] ?? 'unknown' };
+      }
+    } catch (e) {
+      this.failed('readdir')(e);
+    }
+  }
+
+  /** The target of a symlink that was opened with the mode `path`. */
+  async readLink(): Promise<Buffer> {
+    return calls.readLink(this.fd).catch(this.failed('readlink'));
+  }
+
+  /** The value of an xattr, hidden or not; null if it does not exist. */
+  async getXattr(name: string | Uint8Array): Promise<Buffer | null> {
+    return calls.getXattr(this.xattrTarget, name).catch(this.failed('getxattr', name));
+  }
+
+  async setXattr(name: string | Uint8Array, value: string | Uint8Array, flags: XattrFlags = {}):
+  Promise<void> {
+    if (flags.create === true && flags.replace === true) {
+      throw errnoError('EINVAL', 'setXattr: create and replace exclude each other');
+    }
+    const bits = (flags.create === true ? calls.XATTR_CREATE : 0)
+      | (flags.replace === true ? calls.XATTR_REPLACE : 0);
+    await calls.setXattr(this.xattrTarget, name, value, bits).catch(this.failed('setxattr', name));
+  }
+
+  /** @returns whether the xattr existed */
+  async removeXattr(name: string | Uint8Array): Promise<boolean> {
+    return calls.removeXattr(this.xattrTarget, name).catch(this.failed('removexattr', name));
+  }
+
+  /** The names that listxattr(2) returns; `hiddenXattrs` has the others. */
+  async listXattrs(): Promise<Buffer[]> {
+    return calls.listXattrs(this.xattrTarget).catch(this.failed('listxattr'));
+  }
+
+  private get xattrTarget(): calls.XattrTarget {
+    return { fd: this.fd, isPath: this.mode === 'path' };
+  }
+
+  /** A rejection handler that names the call, the xattr if any, and this file. */
+  private failed(call: string, xattr?: string | Uint8Array): (e: unknown) => never {
+    return (e) => {
+      const what = xattr === undefined ? '' : ` ${JSON.stringify(Buffer.from(xattr).toString())}`;
+      throw failure(`${call}${what} failed on '${this.name}'`, e);
+    };
   }
 
   /** Names of the xattrs with the tag `hide`, which listxattr(2) leaves out. */
   async *hiddenXattrs(): AsyncGenerator<Buffer, void, undefined> {
-    const bytes = new Uint8Array(NAMES_BYTES);
+    let bytes: Uint8Array = new Uint8Array(FIRST_BUFFER_BYTES);
     for (let [idPos, hashPos] = [0n, 0]; ;) {
       const { result, arg } = await this.call('LISTXATTR_HIDDEN', { idPos, hashPos,
         bufPtr: this.addressOf(bytes), bufBytes: bytes.length }, [bytes]);
@@ -274,6 +349,7 @@ export class ArchiveFile extends Descriptor {
         start = end + 1;
       }
       ({ idPos, hashPos } = arg);
+      if (result > bytes.length / 2) bytes = grown(bytes, NAMES_BYTES);
     }
   }
 
@@ -302,48 +378,4 @@ export function timeText({ sec, nsec }: Timestamp): string {
 export function timestampOf(ns: bigint): Timestamp {
   const nsec = BigInt.asUintN(64, ((ns % NS_PER_SEC) + NS_PER_SEC) % NS_PER_SEC);
   return { sec: (ns - nsec) / NS_PER_SEC, nsec: Number(nsec) };
-}
-
-const flagsOf = (mode: OpenMode): number =>
-  (mode === 'r' ? fs.constants.O_RDONLY : fs.constants.O_RDWR) | fs.constants.O_NONBLOCK;
-
-/**
- * Opens a file or directory.
- *
- * ```ts
- * const file = await openFile('/mnt/projects/film.mov', 'r+');
- * const { dataVersion } = await file.stat();
- * await file.release({ dataVersion });
- * ```
- */
-export async function openFile(path: string | Buffer, mode: OpenMode = 'r',
-  sys: Syscalls = realSyscalls): Promise<ArchiveFile> {
-  return new ArchiveFile(sys, await openPath(path, flagsOf(mode)), path.toString());
-}
-
-async function openIno(sys: Syscalls, mountFd: number, ino: bigint, flags: number):
-Promise<ArchiveFile> {
-  try {
-    return new ArchiveFile(sys, await sys.openInode(mountFd, ino, flags), `inode ${ino}`);
-  } catch (e) {
-    const { code, errno, message } = asScoutfsError(e);
-    throw new ScoutfsError(code, errno, { message: `inode ${ino}: ${message}`, cause: e });
-  }
-}
-
-/** Opens an inode by number. Opening a device node can do things: know that it is none. */
-export async function openInode(sys: Syscalls, mountFd: number, ino: bigint, mode: OpenMode,
-): Promise<ArchiveFile> {
-  return openIno(sys, mountFd, ino, flagsOf(mode));
-}
-
-/** What stat(2) tells of an inode, whatever it is. */
-export async function statInode(sys: Syscalls, mountFd: number, ino: bigint):
-Promise<fs.BigIntStats> {
-  const node = await openIno(sys, mountFd, ino, O_PATH | fs.constants.O_NOFOLLOW);
-  try {
-    return await node.inode();
-  } finally {
-    await node.close();
-  }
 }

@@ -20,11 +20,11 @@ import { ERRNO, asScoutfsError, errnoError } from '../observe/errors.js';
 import type { ErrnoName } from '../observe/errors.js';
 import { changes } from './changes.js';
 import type { Change, ChangesOptions } from './changes.js';
-import { Descriptor, openPath } from './descriptor.js';
+import { Descriptor, FIRST_BUFFER_BYTES, grown, openPath } from './descriptor.js';
 import type { Answered } from './descriptor.js';
-import { openFile, openInode, statInode } from './file.js';
 import type { ArchiveFile, OpenMode } from './file.js';
 import { directoryPrefix } from './long_paths.js';
+import { createTemporaryFile, openFile, openInode, statInode } from './open.js';
 import { ruleFromStored, storedRule } from './quota.js';
 import type { QuotaRule } from './quota.js';
 import { afterSeq } from './seq_index.js';
@@ -280,7 +280,7 @@ export class Filesystem extends Descriptor {
 
   /** All links of an inode as entries of their directories. */
   async *referringEntries(ino: bigint): AsyncGenerator<ReferringEntry, void, undefined> {
-    const bytes = new Uint8Array(ENTRIES_BYTES);
+    let bytes: Uint8Array = new Uint8Array(FIRST_BUFFER_BYTES);
     let at: { dirIno: bigint; dirPos: bigint } | null = { dirIno: 0n, dirPos: 0n };
     while (at !== null) {
       const { result }: Answered<'GET_REFERRING_ENTRIES'> = await this.call(
@@ -292,6 +292,7 @@ export class Filesystem extends Descriptor {
       const end = entries.at(-1);
       if (end === undefined || last) return;
       at = afterEntry(end);
+      bytes = grown(bytes, ENTRIES_BYTES);
     }
   }
 
@@ -301,13 +302,14 @@ export class Filesystem extends Descriptor {
    */
   async *search(name: string | Buffer): AsyncGenerator<bigint, void, undefined> {
     const nameBytes = new Uint8Array(Buffer.from(name));
-    const inos = new BigUint64Array(SEARCH_INODES);
-    const bytes = new Uint8Array(inos.buffer);
+    let bytes: Uint8Array = new Uint8Array(FIRST_BUFFER_BYTES);
     for (let next: bigint | null = 0n; next !== null;) {
+      if (next > 0n) bytes = grown(bytes, SEARCH_INODES * BigUint64Array.BYTES_PER_ELEMENT);
+      const inos = new BigUint64Array(bytes.buffer);
       const { result, arg }: Answered<'SEARCH_XATTRS'> = await this.call('SEARCH_XATTRS', {
         nextIno: next, lastIno: U64_MAX, namePtr: this.addressOf(nameBytes),
         nameBytes: nameBytes.length, inodesPtr: this.addressOf(bytes),
-        nrInodes: BigInt(SEARCH_INODES),
+        nrInodes: BigInt(inos.length),
       }, [nameBytes, bytes]);
       for (let i = 0; i < result; i++) yield inos[i] ?? 0n;
       const last: bigint = result === 0 ? U64_MAX : inos[result - 1] ?? U64_MAX;
@@ -317,7 +319,7 @@ export class Filesystem extends Descriptor {
 
   /** Totals from a name on, in ascending order. Up to five seconds old. */
   async *totals(from: TotalName = [0n, 0n, 0n]): AsyncGenerator<Total, void, undefined> {
-    const bytes = new Uint8Array(TOTALS_BYTES);
+    let bytes: Uint8Array = new Uint8Array(FIRST_BUFFER_BYTES);
     for (let at: TotalName | null = from; at !== null;) {
       const { result }: Answered<'READ_XATTR_TOTALS'> = await this.call('READ_XATTR_TOTALS', {
         posName: [...at], totalsPtr: this.addressOf(bytes), totalsBytes: BigInt(bytes.length),
@@ -328,6 +330,7 @@ export class Filesystem extends Descriptor {
       yield* found;
       const end = found.at(-1);
       at = end === undefined ? null : afterTotal(end.name);
+      if (result * XattrTotal.size > bytes.length / 2) bytes = grown(bytes, TOTALS_BYTES);
     }
   }
 
@@ -425,13 +428,22 @@ export class Filesystem extends Descriptor {
   }
 
   /**
-   * Opens a file or directory of the mount, by its path or, whatever it is called, by its inode
-   * number. `r` reads and asks, `r+` may also release, stage and write.
-   * @throws ENOENT or ESTALE for an inode that does not exist (any more)
+   * Opens a file or directory of the mount by path or by inode number. Use the mode `path` for
+   * symlinks and special files.
+   * @throws ENOENT or ESTALE for an inode that does not exist
    */
   async openFile(what: string | Buffer | bigint, mode: OpenMode = 'r'): Promise<ArchiveFile> {
     return typeof what === 'bigint'
       ? openInode(this.sys, this.fd, what, mode) : openFile(what, mode, this.sys);
+  }
+
+  /**
+   * Creates an unnamed file (O_TMPFILE, mode 0600), open for reading and writing. It is deleted
+   * when it is closed or the process dies.
+   * @param dir a directory of the mount; default: the path that this object was opened with
+   */
+  createTemporaryFile(dir: string | Buffer = this.path): Promise<ArchiveFile> {
+    return createTemporaryFile(dir, this.sys);
   }
 }
 

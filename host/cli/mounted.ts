@@ -7,7 +7,7 @@
  * the same numbers; host/archive makes the calls. Spec: cli.md 1.3.
  */
 import type { ArchiveFile, OpenMode } from '../archive/file.js';
-import { openFile } from '../archive/file.js';
+import { openFile } from '../archive/open.js';
 import type { Filesystem } from '../archive/filesystem.js';
 import { openFilesystem } from '../archive/filesystem.js';
 import type { ErrnoName } from '../observe/errors.js';

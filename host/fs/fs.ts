@@ -88,7 +88,7 @@ export interface FsDeps {
   kernel?: KernelCache;
   /** What ioctls need beside the file system. */
   ioctl: Pick<IoctlDeps, 'memory' | 'committed' | 'stableSeq' | 'statfsMore' | 'allocDetail'
-    | 'resizeDevices' | 'readOnly' | 'fileOf'>;
+    | 'resizeDevices' | 'readOnly' | 'fileOf' | 'checkWritableMount'>;
   /** A background task failed; the orphan scan will try again. */
   failed(what: string, error: unknown): void;
 }

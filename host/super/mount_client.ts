@@ -20,10 +20,10 @@ import type { Env } from '../env/env.js';
 import { DataBuffer } from '../disk/data_buffer.js';
 import { ShownBlocks } from '../core/shared_blocks.js';
 import { devicePending } from '../env/device/watched_device.js';
-import { callerFile } from '../env/os/caller_file.js';
 import { CallerMemory } from '../env/os/caller_mem.js';
 import { onlyFrom } from '../net/peer_networks.js';
 import { FileSystem } from '../fs/fs.js';
+import { callerDescriptors } from '../fs/ioctl/descriptors.js';
 import type { StatfsNumbers } from '../fs/ioctl/stat.js';
 import { OrphanScan } from '../fs/orphan_scan.js';
 import type { Call, KernelCaching, KernelDrain } from '../fs/vfs.js';
@@ -457,7 +457,7 @@ export class MountClient {
       },
       ioctl: {
         readOnly: vol.options.readOnly,
-        fileOf: ({ pid }, fd) => this.fileOf(pid, fd),
+        ...callerDescriptors(env, () => this.fsNumber),
         memory: env.callers?.memory ?? new CallerMemory((line) => { log.warn(line); }),
         committed: new Committed(this.weak),
         stableSeq: () => this.client.getLastSeq(),
@@ -478,13 +478,6 @@ export class MountClient {
     const blocks = Math.floor(metaDevice.sizeBytes / BLOCK_LG_SIZE);
     if (blocks !== this.metaBlocks) this.core.setVolume(metaDevice, metaSuper.hdr.fsid, blocks);
     this.metaBlocks = blocks;
-  }
-
-  /** @throws EBADF; EXDEV for a file of another file system */
-  private fileOf(pid: number, fd: number): number {
-    const { ino, device } = this.env.callers?.fileOf(pid, fd) ?? callerFile(pid, fd);
-    if (device !== this.fsNumber) throw errnoError('EXDEV');
-    return ino;
   }
 
   private readSuper(): Promise<SuperBlock> {

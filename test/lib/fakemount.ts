@@ -273,6 +273,7 @@ export class FakeMount {
           if (fd < 0) throw errnoError('EBADF');
           return fd;
         },
+        checkWritableMount: () => undefined,
         memory: new CallerMemory(() => undefined),
         committed: {
           scan: () => Promise.reject(errnoError('ENOTCONN')),

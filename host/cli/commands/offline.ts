@@ -9,10 +9,12 @@
  * Spec: cli.md 1.4, data.md 6.
  */
 import { createReadStream } from 'node:fs';
+import type { BigIntStats } from 'node:fs';
 import { stat } from 'node:fs/promises';
+import { failure } from '../../archive/descriptor.js';
 import type { ArchiveFile } from '../../archive/file.js';
-import { piecesOf } from '../../archive/file.js';
-import type { ErrnoName } from '../../observe/errors.js';
+import { openFile } from '../../archive/open.js';
+import { PIECE_BYTES, Stager, piecesOf } from '../../archive/staging.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { parseVersion } from './attr-x.js';
@@ -36,68 +38,110 @@ const versionOf = (args: Args): bigint =>
   parseVersion(required(args, 'data-version'), 'data-version');
 const sizeOf = (args: Args, long: string): bigint => parseSize64(args.value(long) ?? '0');
 
+/** Opens the file for writing, which is how Linux reports that it is a running program. */
+async function openUnlessRunning(path: string): Promise<ArchiveFile> {
+  return openFile(path, 'r+').catch((e: unknown) => {
+    const { errno, message } = asScoutfsError(e);
+    if (errno !== 'ETXTBSY') throw e;
+    throw errnoError(errno, `${message}: it is a running program; --force releases it anyway`);
+  });
+}
+
 export const releaseCommand: CommandSpec = {
   name: 'release',
   group: 'Archival Agent Support',
   args: ['FILE'],
   description: 'Free the blocks of a file whose data is in the archive',
-  options: [VERSION, OFFSET, LENGTH],
+  options: [VERSION, OFFSET, LENGTH, {
+    short: 'f', long: 'force',
+    description: 'Also release a running program, which then blocks until it is staged',
+  }],
   json: true,
   run: async (args, io) => {
     const dataVersion = versionOf(args);
     const [offset, given] = [sizeOf(args, 'offset'), sizeOf(args, 'length')];
-    await withFile(args.positional(0), 'r+', async (file) => {
-      const length = given === 0n
-        ? ((await file.inode()).size + BLOCK - 1n) / BLOCK * BLOCK : given;
-      await saying('release ioctl failed', () => file.release({ dataVersion, offset, length }));
-      io.result({ offset, length, data_version: dataVersion });
-    });
+    const path = args.positional(0);
+    await using file = await (args.flag('force') ? openFile(path, 'manage')
+      : openUnlessRunning(path));
+    const length = given === 0n ? ((await file.inode()).size + BLOCK - 1n) / BLOCK * BLOCK : given;
+    await saying('release ioctl failed', () => file.release({ dataVersion, offset, length }));
+    io.result({ offset, length, data_version: dataVersion });
     return 0;
   },
 };
 
-/** Stages one piece. @throws EIO saying what came back */
-async function stagePiece(file: ArchiveFile, piece: Uint8Array, dataVersion: bigint, offset: bigint,
-  wanted: bigint): Promise<void> {
-  let staged = -1;
-  let errno: ErrnoName = 'EIO';
-  try {
-    staged = await file.stagePiece(piece, { dataVersion, offset });
-  } catch (e) {
-    ({ errno } = asScoutfsError(e));
+/**
+ * Rejects an archive copy of the wrong size before anything is staged. Without --offset and
+ * --length the copy has to be the whole file. A range that --length gives explicitly is left to
+ * STAGE, whose errors upstream's tests expect.
+ */
+function checkCopy(args: Args, copy: BigIntStats, fileSize: bigint): void {
+  const [from, to] = [args.positional(0), args.positional(1)];
+  const [offset, length] = [sizeOf(args, 'offset'), sizeOf(args, 'length')];
+  const whole = !args.flag('offset') && !args.flag('length');
+  const refuse = (why: string): never => { throw errnoError('EIO', `'${from}' ${why}`); };
+  if (!copy.isFile()) {
+    if (whole) refuse('is not a regular file, so its size is unknown; give --length');
+    return;
   }
-  if (BigInt(staged) === wanted) return;
-  throw errnoError('EIO', `stage returned ${staged}, not ${wanted}: error ${strerrorNr(errno)}`);
+  const end = offset + copy.size;
+  const has = `it has ${copy.size} bytes`;
+  if (length !== 0n) {
+    if (copy.size < length) refuse(`is too short: ${has}, --length is ${length}`);
+  } else if (end > fileSize) {
+    refuse(`is too long: ${has}, '${to}' ends at ${fileSize}; check that it is the right copy`);
+  } else if (end < fileSize && (whole || copy.size % BLOCK !== 0n)) {
+    refuse(`is too short: ${has}, '${to}' ends at ${fileSize}; `
+      + 'to stage a part, give --offset and whole blocks');
+  }
+}
+
+/** The first `length` bytes of the archive copy, which may be a pipe. */
+async function* readCopy(path: string, length: bigint): AsyncGenerator<Uint8Array> {
+  let left = length;
+  try {
+    const end = Math.min(Number(length - 1n), Number.MAX_SAFE_INTEGER);
+    const source: AsyncIterable<Buffer> =
+      createReadStream(path, { end, highWaterMark: Math.min(PIECE_BYTES, end + 1) });
+    for await (const chunk of source) {
+      left -= BigInt(chunk.length);
+      yield chunk;
+    }
+  } catch (e) {
+    throw failure(`failed to read '${path}'`, e);
+  }
+  if (left > 0n) {
+    throw errnoError('EIO', `'${path}' ended ${left} bytes early: error ${strerrorNr('EIO')}`);
+  }
 }
 
 export const stageCommand: CommandSpec = {
   name: 'stage',
   group: 'Archival Agent Support',
   args: ['ARCHIVE-FILE', 'STAGE-FILE'],
-  description: 'Bring the data of a released file back from a copy',
-  options: [VERSION, OFFSET, { ...LENGTH, description: 'How much; 0: size of ARCHIVE-FILE' }],
+  description: 'Restore the data of a released file from its archive copy',
+  options: [VERSION, OFFSET, { ...LENGTH, description: 'Byte count; 0: size of ARCHIVE-FILE' }],
   json: true,
   run: async (args, io) => {
     const [from, to] = [args.positional(0), args.positional(1)];
     const dataVersion = versionOf(args);
-    const start = sizeOf(args, 'offset');
-    const given = sizeOf(args, 'length');
-    const length = given !== 0n ? given : BigInt(await saying(`failed to stat '${from}'`,
-      async () => (await stat(from)).size));
-    let left = length;
-    await withFile(to, 'r+', async (file) => {
-      const source = createReadStream(from);
-      for await (const piece of piecesOf(source)) {
-        const part = BigInt(piece.length) > left ? piece.subarray(0, Number(left)) : piece;
-        await stagePiece(file, part, dataVersion, start + length - left, BigInt(part.length));
-        left -= BigInt(part.length);
-        if (left === 0n) break;
+    const [offset, given] = [sizeOf(args, 'offset'), sizeOf(args, 'length')];
+    const copy = await saying(`failed to stat '${from}'`, () => stat(from, { bigint: true }));
+    const length = given !== 0n ? given : copy.size;
+    await withFile(to, 'manage', async (file) => {
+      const inode = await file.inode();
+      if (inode.isDirectory()) throw failure(`failed to open '${to}'`, errnoError('EISDIR'));
+      checkCopy(args, copy, inode.size);
+      if (length === 0n) return;
+      const stager = new Stager(file, dataVersion, offset);
+      for await (const piece of piecesOf(readCopy(from, length))) {
+        await stager.stage(piece).catch((e: unknown) => {
+          const why = strerrorNr(asScoutfsError(e).errno);
+          throw errnoError('EIO', `stage returned -1, not ${piece.length}: error ${why}`);
+        });
       }
     });
-    if (left > 0n) {
-      throw errnoError('EIO', `'${from}' ended ${left} bytes early: error ${strerrorNr('EIO')}`);
-    }
-    io.result({ offset: start, length, data_version: dataVersion });
+    io.result({ offset, length, data_version: dataVersion });
     return 0;
   },
 };

@@ -1,40 +1,55 @@
 /**
- * Which file a descriptor of the thread behind a request stands for.
+ * Identifies the file behind a descriptor of the thread that made a request.
  *
- * MOVE_BLOCKS names its source by a descriptor of the caller. What it is open on is in procfs,
- * which asks no file system: a stat through the descriptor could come back to this very process.
- * The caller sits in its ioctl meanwhile, so its thread id is its own. Source: ioctl.md 5.5.
+ * MOVE_BLOCKS and MANAGE name a descriptor of the caller. The lookup must never send a request to
+ * a file system, which could be this very daemon. The caller is blocked in its ioctl meanwhile, so
+ * its thread id is not reused. Source: ioctl.md 5.5.
  */
-import * as fs from 'node:fs';
 import { errnoError } from '../../observe/errors.js';
-import { procRoot } from './proc.js';
+import { procRoot, readSafe } from './proc.js';
+import { cachedStat } from './syscalls.js';
 
 const O_PATH = 0o10000000;
 
 export interface CallerFile {
   ino: number;
-  /** Of the file system, as `major:minor`; null when the mount is not to be found. */
+  /** The file system's `major:minor`; null when no mount table lists the descriptor's mount. */
   device: string | null;
+  /** Whether that mount, or its file system, is read-only. */
+  readOnly?: boolean;
 }
 
-/** @throws EBADF when it is not open, or only as a path */
+/** Looks up a mount id, which is unique across mount namespaces, in a mountinfo. */
+function findMount(mountinfo: string, id: string): Omit<CallerFile, 'ino'> | null {
+  const line = mountinfo.split('\n').find((l) => l.startsWith(`${id} `));
+  if (line === undefined) return null;
+  const fields = line.split(' ');
+  // Per-mount options come sixth; the super block's come last.
+  const readOnly = [fields[5], fields.at(-1)].some((options) => options?.split(',')[0] !== 'rw');
+  return { device: fields[2] ?? null, readOnly };
+}
+
+/** @throws EBADF when the descriptor is not open, or is an O_PATH descriptor */
 export function callerFile(tid: number, fd: number, procDir = procRoot()): CallerFile {
-  const info = read(`${procDir}/${tid}/fdinfo/${fd}`);
+  const info = readSafe(`${procDir}/${tid}/fdinfo/${fd}`);
   const field = (name: string): string =>
     new RegExp(`^${name}:\\s*(\\d+)$`, 'm').exec(info)?.[1] ?? '';
   const ino = Number(field('ino'));
   if (tid === 0 || ino === 0 || (parseInt(field('flags'), 8) & O_PATH) !== 0) {
     throw errnoError('EBADF');
   }
-  const mounts = read(`${procDir}/${tid}/mountinfo`);
-  const device = new RegExp(`^${field('mnt_id')} \\d+ (\\d+:\\d+) `, 'm').exec(mounts)?.[1];
-  return { ino, device: device ?? null };
+  // After chroot(2) the caller's table omits the mount that contains its root; ours may list it.
+  const mount = findMount(readSafe(`${procDir}/${tid}/mountinfo`), field('mnt_id'))
+    ?? findMount(readSafe(`${procDir}/self/mountinfo`), field('mnt_id'));
+  return { ino, device: null, ...mount };
 }
 
-function read(path: string): string {
-  try {
-    return fs.readFileSync(path, 'utf8');
-  } catch {
-    return '';
-  }
+/**
+ * The same for a mount that no table lists: a chroot in another mount namespace, a descriptor
+ * from a third namespace, a lazily unmounted mount. `device` is null if the lookup fails.
+ */
+export async function unlistedCallerFile(tid: number, fd: number, procDir = procRoot()):
+Promise<CallerFile> {
+  const found = await cachedStat(`${procDir}/${tid}/fd/${fd}`).catch(() => null);
+  return { ino: Number(found?.ino ?? 0), device: found?.device ?? null };
 }

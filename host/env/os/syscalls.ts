@@ -1,67 +1,48 @@
 /**
  * System calls that Node has no function for, for programs that use a mount: ioctl(2),
- * open_by_handle_at(2) and statx(2).
+ * open_by_handle_at(2) and statx(2). `file_calls.ts` adds xattrs and directory entries.
  *
- * They run in Node's thread pool, so that the program goes on while the file system works on the
- * answer. All memory that a call uses, also what its argument only points to, has to be passed:
- * it is kept until the call is over. Only `cachedStat` is for the process that serves the mount.
+ * They run in Node's thread pool, so the event loop continues while the file system works. The
+ * caller passes all memory that a call uses, including what its argument only points to; it stays
+ * referenced until the call returns. The daemon that serves a mount uses only `cachedStat`.
  */
-import { createRequire } from 'node:module';
 import { ScoutfsError, errnoError, errnoName } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
+import type { Ffi, ForeignFunction } from '../ffi.js';
+import { loadFfi } from '../ffi.js';
 
-type Done = (error: Error | null, result: number) => void;
-interface Func {
-  async(...args: [...unknown[], Done]): void;
-}
-interface Koffi {
-  load(path: null): { func(definition: string): Func };
-  errno(): number;
-  address(value: Uint8Array): bigint;
-}
+/** koffi throws above 256 calls in flight; further calls queue here. */
+const IN_FLIGHT_MAX = 128;
 
-interface Calls {
-  koffi: Koffi;
-  ioctl: Func;
-  openByHandle: Func;
-  statx(): Func;
-}
-
-let loaded: Calls | null = null;
+/** Runs a libc function. @returns its result, never negative @throws its errno */
+export type Syscall = (args: readonly unknown[], memory?: readonly Uint8Array[]) => Promise<number>;
 
 /** @throws ENOSYS on a platform without the prebuilt module */
-function calls(): Calls {
+function ffi(): Ffi {
+  const loaded = loadFfi();
   if (loaded !== null) return loaded;
-  let koffi: Koffi;
-  try {
-    koffi = createRequire(import.meta.url)('koffi') as Koffi;
-  } catch {
-    throw errnoError('ENOSYS', 'ioctl(2) cannot be called on this platform (no koffi)');
-  }
-  const libc = koffi.load(null);
-  let statx: Func | undefined;
-  loaded = {
-    koffi,
-    ioctl: libc.func('int ioctl(int fd, ulong request, void *arg)'),
-    openByHandle: libc.func('int open_by_handle_at(int mount_fd, void *handle, int flags)'),
-    // not every C library has it
-    statx: () => statx ??=
-      libc.func('int statx(int dir_fd, const char *path, int flags, uint mask, void *out)'),
-  };
-  return loaded;
+  throw errnoError('ENOSYS', 'ioctl(2) cannot be called on this platform (no koffi)');
 }
 
-/** Memory that threads are using: the collector must not take it. */
-const inUse = new Set<readonly Uint8Array[]>();
+/** Arguments of calls in flight, which the garbage collector must not free. */
+const inUse = new Set<readonly unknown[]>();
+let slotsTaken = 0;
+const queued = new Set<() => void>();
 
-function run(func: Func, args: readonly unknown[], memory: readonly Uint8Array[]): Promise<number> {
-  const { koffi } = calls();
+function releaseSlot(): void {
+  for (const next of queued) {
+    queued.delete(next);
+    next();
+    return;
+  }
+  slotsTaken -= 1;
+}
+
+function invoke(func: ForeignFunction, args: readonly unknown[]): Promise<number> {
   return new Promise((resolve, reject) => {
-    inUse.add(memory);
     func.async(...args, (error, result) => {
-      inUse.delete(memory);
-      // The number belongs to this call only until the callback returns.
-      const name = errnoName(koffi.errno());
+      // The errno belongs to this call only until the callback returns.
+      const name = errnoName(ffi().errno());
       if (error !== null) reject(error);
       else if (result >= 0) resolve(result);
       else reject(new ScoutfsError(name, name, { message: strerrorNr(name) }));
@@ -69,32 +50,54 @@ function run(func: Func, args: readonly unknown[], memory: readonly Uint8Array[]
   });
 }
 
+/** Declares a libc function. It is bound on first use, because not every libc has all of them. */
+export function syscall(prototype: string): Syscall {
+  let func: ForeignFunction | undefined;
+  return async (args, memory = []) => {
+    func ??= ffi().func(prototype);
+    if (slotsTaken < IN_FLIGHT_MAX) slotsTaken += 1;
+    else await new Promise<void>((resolve) => { queued.add(resolve); });
+    const used = [args, memory];
+    inUse.add(used);
+    try {
+      return await invoke(func, args);
+    } finally {
+      inUse.delete(used);
+      releaseSlot();
+    }
+  };
+}
+
+const ioctl = syscall('int ioctl(int fd, ulong request, void *arg)');
+const openByHandle = syscall('int open_by_handle_at(int mount_fd, void *handle, int flags)');
+const statx = syscall('int statx(int dir_fd, const char *path, int flags, uint mask, void *out)');
+
 const AT_FDCWD = -100;
 const AT_STATX_DONT_SYNC = 0x4000;
 const STATX_INO_AND_SIZE = 0x300;
-/** Length of struct statx, and where its fields are. */
+/** Size and field offsets of struct statx. */
 const STATX = { bytes: 256, ino: 32, size: 40, major: 136, minor: 140 } as const;
 
-/** What the kernel has of a file, however old: no server is asked. @throws its errno */
+/** The kernel's cached attributes of a file; no request reaches its daemon. @throws its errno */
 export async function cachedStat(path: string):
 Promise<{ device: string; ino: bigint; size: bigint }> {
   const out = Buffer.alloc(STATX.bytes);
-  await run(calls().statx(), [AT_FDCWD, path, AT_STATX_DONT_SYNC, STATX_INO_AND_SIZE, out], [out]);
+  await statx([AT_FDCWD, path, AT_STATX_DONT_SYNC, STATX_INO_AND_SIZE, out]);
   return { device: `${out.readUInt32LE(STATX.major)}:${out.readUInt32LE(STATX.minor)}`,
     ino: out.readBigUInt64LE(STATX.ino), size: out.readBigUInt64LE(STATX.size) };
 }
 
-/** What a client needs of the kernel; tests put their own in its place. */
+/** The kernel interface of the archive ioctls; tests substitute their own. */
 export interface Syscalls {
   /**
-   * @param memory what pointers in `arg` lead to
+   * @param memory the buffers that pointers in `arg` refer to
    * @returns the call's result, never negative
    * @throws the call's errno; its message is `<text> (<number>)`
    */
   ioctl(fd: number, cmd: number, arg: Uint8Array, memory?: readonly Uint8Array[]): Promise<number>;
   /** A descriptor for an inode of the file system that `mountFd` is open on. @throws its errno */
   openInode(mountFd: number, ino: bigint, flags: number): Promise<number>;
-  /** Where bytes lie in this process. */
+  /** The address of a buffer in this process. */
   addressOf(bytes: Uint8Array): bigint;
 }
 
@@ -115,11 +118,11 @@ function handleOf(ino: bigint): Uint8Array {
   return bytes;
 }
 
+/** Node sets it on every descriptor it opens. The value is the same on x86-64 and arm64. */
+const O_CLOEXEC = 0o2000000;
+
 export const realSyscalls: Syscalls = {
-  ioctl: async (fd, cmd, arg, memory = []) => run(calls().ioctl, [fd, cmd, arg], [arg, ...memory]),
-  openInode: async (mountFd, ino, flags) => {
-    const handle = handleOf(ino);
-    return run(calls().openByHandle, [mountFd, handle, flags], [handle]);
-  },
-  addressOf: (bytes) => calls().koffi.address(bytes),
+  ioctl: (fd, cmd, arg, memory) => ioctl([fd, cmd, arg], memory),
+  openInode: (mountFd, ino, flags) => openByHandle([mountFd, handleOf(ino), flags | O_CLOEXEC]),
+  addressOf: (bytes) => ffi().address(bytes),
 };

@@ -19,12 +19,26 @@ import type { IoctlIn } from '../vfs.js';
 export const CARRY_BYTES = 16368;
 /** Where the carried struct begins. */
 export const CARRY_ARG = 8;
-const WR = 3;
+export const IOC_WRITE = 1;
+export const IOC_READ_WRITE = 3;
 /** Not upstream's 0xe8, whose next numbers are upstream's. */
 const MAGIC = 0xe9;
 const CMD_SIZE_SHIFT = 16;
 const CMD_SIZE_MASK = 0x3fff;
-export const CARRY = ((WR << 30) | (CARRY_BYTES << CMD_SIZE_SHIFT) | (MAGIC << 8) | 1) >>> 0;
+
+/** The command number of one of our own ioctls. */
+export function extensionCmd(nr: number, direction: number, sizeBytes: number): number {
+  return ((direction << 30) | (sizeBytes << CMD_SIZE_SHIFT) | (MAGIC << 8) | nr) >>> 0;
+}
+
+export const CARRY = extensionCmd(1, IOC_READ_WRITE, CARRY_BYTES);
+
+/** The command that an extension ioctl wraps, and its struct. */
+export function wrapped(input: Uint8Array): Pick<IoctlIn, 'cmd' | 'input' | 'outMaxBytes'> {
+  const cmd = new DataView(input.buffer, input.byteOffset).getUint32(0, true);
+  const size = (cmd >>> CMD_SIZE_SHIFT) & CMD_SIZE_MASK;
+  return { cmd, input: input.slice(CARRY_ARG, CARRY_ARG + size), outMaxBytes: size };
+}
 
 /** One such call: the memory that it brought, and the request that it carries. */
 export class Carried {
@@ -37,12 +51,7 @@ export class Carried {
     const { input } = outer;
     if (input.length < CARRY_BYTES) throw errnoError('EINVAL');
     this.bytes = input;
-    const cmd = new DataView(input.buffer, input.byteOffset).getUint32(0, true);
-    const size = (cmd >>> CMD_SIZE_SHIFT) & CMD_SIZE_MASK;
-    this.request = {
-      ...outer, cmd, arg: BigInt(CARRY_ARG), input: input.slice(CARRY_ARG, CARRY_ARG + size),
-      outMaxBytes: size,
-    };
+    this.request = { ...outer, ...wrapped(input), arg: BigInt(CARRY_ARG) };
   }
 
   /** @throws EFAULT */

@@ -24,8 +24,9 @@ import { MAY_WRITE } from '../permission.js';
 import type { Releases } from '../release.js';
 import type { Stages } from '../stage.js';
 import { STAGE_MAX_BYTES } from '../stage.js';
-import type { Caller } from '../vfs.js';
+import type { CallerDescriptors } from './descriptors.js';
 import type { Answer, Asked, Handlers, Step } from './frame.js';
+import { once } from './once.js';
 import type { ArgOf } from './table.js';
 
 const BLOCK_BYTES = 4096n;
@@ -35,7 +36,7 @@ export const MOVE_STAGE = 1n;
 /** Open flags with which nobody stages: O_APPEND, O_DSYNC (part of O_SYNC), O_DIRECT. */
 const NOT_FOR_STAGING = O_APPEND | O_DSYNC | O_DIRECT;
 
-export interface DataDeps {
+export interface DataDeps extends Pick<CallerDescriptors, 'fileOf'> {
   inodes: Inodes;
   releases: Releases;
   stages: Stages;
@@ -43,8 +44,6 @@ export interface DataDeps {
   permissions: Pick<Permissions, 'may'>;
   /** The mount refuses changes. */
   readOnly: boolean;
-  /** The inode behind a descriptor of the caller. @throws EBADF, EXDEV when it is not ours */
-  fileOf(caller: Caller, fd: number): number;
 }
 
 const DONE: Step = () => ({ result: 0 });
@@ -92,10 +91,12 @@ export function dataIoctls(d: DataDeps): Handlers {
       const { fromFd, fromOff, toOff, len, flags } = asked.arg;
       if (len === 0n) return DONE;
       if (fromOff + len > U64_END || toOff + len > U64_END) throw errnoError('EOVERFLOW');
-      const from = d.fileOf(asked.call, Number(BigInt.asIntN(32, fromFd)));
-      if (from === asked.ino || (flags & ~MOVE_STAGE) !== 0n) throw errnoError('EINVAL');
-      checkMount();
+      const found = d.fileOf(asked.call, Number(BigInt.asIntN(32, fromFd)));
+      const source = typeof found === 'number' ? () => found : once(() => found);
       return (op) => {
+        const from = source();
+        if (from === asked.ino || (flags & ~MOVE_STAGE) !== 0n) throw errnoError('EINVAL');
+        checkMount();
         const move = planMove(d, op, asked, from);
         return move === null ? { result: 0 } : d.moves.move(op, move).then(done);
       };

@@ -25,6 +25,8 @@ import { Wait } from '../../mount/op.js';
 import { errnoError } from '../../observe/errors.js';
 import type { Call, Caller, IoctlIn, IoctlOut } from '../vfs.js';
 import { CARRY, Carried } from './carried.js';
+import type { CallerDescriptors } from './descriptors.js';
+import { MANAGE, MANAGE_CARRY, authorize, managedRequest } from './managed.js';
 import { IOCTLS } from './table.js';
 import type { ArgOf, Group, Ioctl, IoctlName } from './table.js';
 
@@ -50,7 +52,7 @@ export type Handler<N extends IoctlName> = (asked: Asked<ArgOf<N>>) => Step;
 /** What a file of this folder serves. */
 export type Handlers = { readonly [N in IoctlName]?: Handler<N> };
 
-export interface FrameDeps {
+export interface FrameDeps extends Pick<CallerDescriptors, 'checkWritableMount'> {
   memory: Pick<CallerMemory, 'read' | 'write'>;
   /** Whether the caller has the capability, in the initial user namespace. */
   capable(caller: Caller, capability: number): boolean;
@@ -70,8 +72,8 @@ export class Asked<A = unknown> {
   private loaded: Store[] = [];
 
   constructor(
-    private readonly d: FrameDeps, readonly call: Call, readonly ino: number,
-    private readonly req: IoctlIn,
+    private readonly d: Pick<FrameDeps, 'memory' | 'capable'>, readonly call: Call,
+    readonly ino: number, private readonly req: IoctlIn,
   ) {}
 
   /** Where the caller's struct lies. */
@@ -225,15 +227,18 @@ export class IoctlFrame {
 
   /** Checks who asks. @throws ENOTTY, EBADF, EPERM */
   private begin(call: Call, ino: number, outer: IoctlIn): Run {
-    const carried = outer.cmd === CARRY ? new Carried(outer) : null;
-    const req = carried?.request ?? outer;
+    const carried = outer.cmd === CARRY || outer.cmd === MANAGE_CARRY ? new Carried(outer) : null;
+    let req = carried?.request ?? (outer.cmd === MANAGE ? managedRequest(outer) : outer);
+    if (outer.cmd === MANAGE || outer.cmd === MANAGE_CARRY) {
+      req = authorize(this.d, call, ino, outer, req);
+    }
     const row = BY_CMD.get(req.cmd);
     if (row === undefined) throw errnoError('ENOTTY');
     const [name, io] = row;
     const handler = this.groups[io.group]?.[name];
     if (handler === undefined) throw errnoError('ENOTTY');
-    const d: FrameDeps = carried === null ? this.d
-      : { memory: carried, capable: (caller, nr) => this.d.capable(caller, nr) };
+    const d = carried === null ? this.d
+      : { memory: carried, capable: (caller: Caller, nr: number) => this.d.capable(caller, nr) };
     const asked = new Asked(d, call, ino, req);
     if (io.ownChecks !== true) {
       if (io.opened !== undefined && !asked.opened(io.opened)) throw errnoError('EBADF');

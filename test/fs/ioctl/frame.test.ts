@@ -15,7 +15,7 @@ const WALK = IOCTLS.WALK_INODES.arg;
 
 function frame(handlers: Handlers, memory = new CallerMemory(() => undefined),
   capable = true): IoctlFrame {
-  return new IoctlFrame({ memory, capable: () => capable },
+  return new IoctlFrame({ memory, capable: () => capable, checkWritableMount: () => undefined },
     { inodes: handlers, quota: handlers, xattrs: handlers, stat: handlers });
 }
 
