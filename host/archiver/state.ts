@@ -4,7 +4,7 @@
  *
  *   state             arc.id {id,created}, arc.policy {text}, arc.cursor.NAME, arc.clock, ...
  *   agents            arc.agent.ID: heartbeats (`agents.ts`)
- *   catalogue, children   the catalogue's own state (`catalogue/`)
+ *   catalogue, children, parts   the catalogue's own state (`catalogue/`)
  *   containers/XX/ID  ledgers (`ledger.ts`)
  *
  * The directory must belong to root and have mode 0700: its contents decide which programs run as
@@ -62,7 +62,7 @@ export class State implements AsyncDisposable {
     await volume.create(STATE_DIR, 'directory');
     await checkDirectory(volume);
     await volume.create(`${STATE_DIR}/containers`, 'directory');
-    for (const name of ['catalogue', 'children', 'agents', 'state']) {
+    for (const name of ['catalogue', 'children', 'parts', 'agents', 'state']) {
       await volume.create(`${STATE_DIR}/${name}`, 'file');
     }
     return State.open(volume);

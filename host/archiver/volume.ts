@@ -64,6 +64,8 @@ export interface Extent {
 export interface DirEntry {
   name: Buffer;
   ino: bigint;
+  /** Continues a listing after this entry. A name that is added later comes after it. */
+  next: bigint;
 }
 
 /** An unnamed file in the volume; closing it, or a kill, frees it. */
@@ -104,8 +106,11 @@ export interface Inode extends AsyncDisposable {
   stage(bytes: Uint8Array, offset: number, version: bigint): Promise<void>;
 
   readlink(): Promise<Buffer>;
-  /** Entries of a directory, without `.` and `..`. */
-  entries(): AsyncIterable<DirEntry>;
+  /**
+   * Entries of a directory, without `.` and `..`, from the `next` of an earlier entry on.
+   * The size of a directory is the sum of the lengths of these names.
+   */
+  entries(from?: bigint): AsyncIterable<DirEntry>;
 }
 
 /** A process of this mount that is blocked on offline data. */
@@ -147,6 +152,10 @@ export interface Volume {
   openPath(path: string | Buffer): Promise<Inode | null>;
   /** All paths of an inode; none for the root and for an unlinked inode. */
   paths(ino: bigint): Promise<Buffer[]>;
+  /** The directory entries that name an inode; none for the root and for an unlinked inode. */
+  links(ino: bigint): Promise<{ dirIno: bigint; name: Buffer }[]>;
+  /** The inode numbers in use, from `start` to the end of its group of 1024, ascending. */
+  allocatedInos(start: bigint): Promise<bigint[]>;
   /** Creates an empty file (0600) or directory (0700). @returns false when the name exists */
   create(path: string, type: 'file' | 'directory'): Promise<boolean>;
   /** Removes a file, if it exists. */
