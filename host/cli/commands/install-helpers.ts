@@ -160,8 +160,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     return 0;
   }
   if (program('scoutfs').includes('/_npx/')) {
-    throw errnoError('EINVAL', `${program('scoutfs')}: npx removes it some day; install the ` +
-      'package first (npm install -g scoutfs)');
+    throw errnoError('EINVAL', `${program('scoutfs')}: this is npx's temporary copy; install the ` +
+      'package first (npm pack, then npm install -g ./scoutfs-VERSION.tgz)');
   }
   install(files);
   for (const f of files) io.out(`made ${f.path}`);
