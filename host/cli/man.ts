@@ -1,9 +1,11 @@
 /**
- * The manual pages scoutfs(8) and scoutfs-fenced(8), made from the registrations, so that
- * they cannot say anything else than the program does. `npm run man` writes them to
- * docs/man, and the example configuration of the fencing daemon to packaging; a test
- * compares them.
+ * Generates the manual pages scoutfs(8) and scoutfs-fenced(8).
+ *
+ * Commands, options and mount options come from the tables that the program itself uses, so the
+ * pages cannot drift from it. `npm run man` writes them to docs/man, and a test compares the
+ * result. Each page starts with the line by which `install-helpers` recognizes its own files.
  */
+import { FLAG_OPTIONS, NUMBER_OPTIONS, TEXT_OPTIONS } from '../mount/options.js';
 import { GROUPS } from './command.js';
 import type { CommandSpec, OptionSpec } from './command.js';
 import { fencedCommand } from './commands/fenced.js';
@@ -11,56 +13,128 @@ import { FENCED_VARIABLES } from './fenced_config.js';
 import { ownOptions } from './frame.js';
 import { synopsis } from './help.js';
 
+type Entry = readonly [term: string, text: string];
+
 const HEAD = `.\\" Made by \`npm run man' from the registrations in host/cli; do not edit.
 .TH scoutfs 8
 .SH NAME
-scoutfs \\- make, change, check and use scoutfs volumes
+scoutfs \\- create, mount, check and manage scoutfs volumes
 .SH SYNOPSIS
 .B scoutfs
 .I command
 .RI [ args ]
 .SH DESCRIPTION
-A scoutfs volume is a metadata device and a data device. They are block devices
-or image files. Options of a command may be given before or after its arguments
-and long ones be shortened as long as they are unique; \\-\\- ends the options.
+scoutfs is a clustered POSIX file system for archives. A volume consists of a metadata
+device and a data device, each a block device or an image file. Each mount is served by
+a FUSE daemon.
+.PP
+Options may come before or after a command's arguments. Long options may be abbreviated
+to a unique prefix, and \\-\\- ends the options.
 .PP
 .B SIZE
-is a number, optionally followed by one of K, M, G, T or P for powers of 1024; KiB and KB
-mean the same, and 1.5T is 1536G.
+is a number, optionally followed by K, M, G, T or P for powers of 1024. KiB and KB
+mean the same as K, and 1.5T is 1536G.
 Numbers are decimal, hexadecimal with 0x, or octal with a leading 0.
 .B TIME
-is a number of seconds, or 90s, 2min, 1.5h.
+is a number of seconds, or a duration such as 90s, 2min or 1.5h.
 .PP
-Every command has
+Every command accepts
 .B \\-\\-help
 and
 .BR \\-\\-usage .
-Commands with
+With
 .B \\-\\-json
-print a JSON object instead of text, those whose results can be many one on each line.
-Numbers of 64 bits are strings in it.
+a command prints one JSON object, or one per line if it lists many results.
+64-bit numbers are printed as JSON strings.
 .PP
 .B scoutfs \\-\\-help
 lists the commands,
 .B scoutfs help
 .I command
-explains one, and
+describes one, and
 .B scoutfs \\-\\-version
-says which program this is.
+prints the version.
 .SH EXIT STATUS
-0 for success; 1 when a command fails, with its cause and the line
+0 on success. 1 if a command fails; standard error then has the cause and the line
 .RB \\(lq scoutfs:
 .I command
-.BR failed: \\(rq
-on standard error; 64 for wrong options or arguments.
-The commands under \\(lqUser space\\(rq use 2 for the latter, and say what is wrong
-in one line that starts with
+.BR failed: \\(rq.
+64 for invalid options or arguments.
+.PP
+The commands under \\(lqUser space\\(rq exit with 2 for invalid options or arguments, and
+report errors in one line that starts with
 .RB \\(lq scoutfs:
 .IR command :\\(rq.
+.PP
+.B check
+and
+.B dump\\-metadata
+exit with 1 if the volume is corrupt, and with 2 if they could not run.
+.B doctor
+exits with 1 for warnings, 2 for errors, and 3 if it could not run.
+`;
+
+const SIGNALS: readonly Entry[] = [
+  ['SIGTERM, SIGINT', 'Commit and unmount. Processes that still use the mount after 4 seconds, ' +
+    'or at a second signal, get errors'],
+  ['SIGHUP', 'Commit and reopen the log. The volume stays mounted'],
+  ['SIGUSR1', 'Abort the mount and discard uncommitted changes, like scoutfs umount -f. Never ' +
+    'use this signal for log rotation'],
+  ['SIGUSR2', 'Write request counters to debug_counters in the run directory'],
+];
+
+const ENVIRONMENT: readonly Entry[] = [
+  ['SCOUTFS_MOUNT_PATH', 'The default for --path'],
+  ['SCOUTFS_RUN_DIR', 'The run directory; /run/scoutfs by default'],
+];
+
+const FILES: readonly Entry[] = [
+  ['/run/scoutfs/f.FSID.r.RID/', 'The control tree of a mount: status, counters, mount options ' +
+    'and fence requests'],
+  ['/run/scoutfs/.mounts/', 'One record per daemon. Automatic fencing needs the records of dead ' +
+    'daemons; do not delete them'],
+  ['/run/scoutfs/scoutfs.log', 'The default log of all daemons'],
+  ['/etc/scoutfs/scoutfs-fenced.conf', 'The configuration of scoutfs-fenced(8)'],
+  ['/sbin/mount.scoutfs, /sbin/mount.fuse.scoutfs', 'Helpers for mount(8), from install-helpers'],
+  ['/sbin/umount.fuse.scoutfs, /sbin/umount.fuse', 'Helpers for umount(8), from install-helpers. ' +
+    'Without them umount(8) returns before the final commit'],
+];
+
+/** A test runs these in order. */
+export const MAN_EXAMPLES: readonly { title: string; commands: readonly string[] }[] = [
+  { title: 'Create a volume for one host, 10.0.0.1, and mount it', commands: [
+    'scoutfs install-helpers',
+    'scoutfs mkfs -Q 0,10.0.0.1,12345 /dev/meta /dev/data',
+    'mount -t scoutfs -o metadev_path=/dev/meta,quorum_slot_nr=0 \\',
+    '    /dev/data /mnt/archive',
+  ] },
+  { title: 'Show its free space, cluster state and health', commands: [
+    'scoutfs df -h -p /mnt/archive',
+    'scoutfs cluster /mnt/archive',
+    'scoutfs doctor /mnt/archive',
+  ] },
+  { title: 'Unmount it, check it and back up its metadata', commands: [
+    'umount /mnt/archive',
+    'scoutfs check /dev/meta /dev/data',
+    'scoutfs dump-metadata /dev/meta /backup/archive.dump',
+  ] },
+];
+
+const TAIL = `.SH NOTES
+sync(2) and syncfs(2) do not commit; fsync(2) does. File locks are local to one mount.
+docs/limits.md in the package lists all differences from a local file system, and the
+required device sizes.
+.SH SEE ALSO
+.BR mount (8),
+.BR scoutfs\\-fenced (8)
 `;
 
 function escape(text: string): string {
   return text.replaceAll('\\', '\\e').replaceAll('-', '\\-').replace(/^([.'])/, '\\&$1');
+}
+
+function listText(entries: readonly Entry[]): string {
+  return entries.map(([term, text]) => `.TP\n.B ${escape(term)}\n${escape(text)}.\n`).join('');
 }
 
 function optionText(o: OptionSpec): string {
@@ -76,7 +150,29 @@ function commandText(spec: CommandSpec): string {
   return `.SS ${head}\n${escape(spec.description)}.\n${options}`;
 }
 
-/** The pages by their file names, and the packaged example of a configuration. */
+function mountOptionsText(): string {
+  const entries: Entry[] = [
+    ...TEXT_OPTIONS.map((o): Entry => [`${o.name}=${o.value.toUpperCase()}`, o.help]),
+    ...FLAG_OPTIONS.map((o): Entry => [o.name, o.help]),
+    ...NUMBER_OPTIONS.map((o): Entry => [`${o.name}=N`, `${o.help}. Range ${o.min} to ${o.max}${
+      o.def === null ? '' : `, default ${o.def}`}${o.live ? '. Live' : ''}`]),
+  ];
+  return `.SH MOUNT OPTIONS
+Options are separated by commas, and
+.B metadev_path
+is required. The generic options of
+.BR mount (8)
+are also accepted. Options in milliseconds accept a unit, as in 10s. To change an option marked
+\\(lqLive\\(rq on a mounted volume, write to its file under mount_options/ in the control tree.
+${listText(entries.map(([term, text]) => [term, text.charAt(0).toUpperCase() + text.slice(1)]))}`;
+}
+
+function examplesText(): string {
+  return MAN_EXAMPLES.map(({ title, commands }) => `.PP\n${escape(title)}:\n.PP\n.RS 4\n.nf\n${
+    commands.map(escape).join('\n')}\n.fi\n.RE\n`).join('');
+}
+
+/** The pages by file name. */
 export function manPages(commands: readonly CommandSpec[]): Record<string, string> {
   return { 'scoutfs.8': manPage(commands), 'scoutfs-fenced.8': fencedPage() };
 }
@@ -84,7 +180,7 @@ export function manPages(commands: readonly CommandSpec[]): Record<string, strin
 const FENCED_HEAD = `.\\" Made by \`npm run man' from host/cli; do not edit.
 .TH scoutfs\\-fenced 8
 .SH NAME
-scoutfs\\-fenced \\- answer fence requests of scoutfs mounts with a program
+scoutfs\\-fenced \\- run a fence program for the fence requests of scoutfs mounts
 .SH SYNOPSIS
 .B scoutfs\\-fenced
 .RB [ \\-n ]
@@ -96,64 +192,69 @@ scoutfs\\-fenced \\- answer fence requests of scoutfs mounts with a program
 .RB [ \\-c
 .IR FILE ]
 .SH DESCRIPTION
-Before what a dead mount held is given to others, the server must know that it can
-write no more. It asks for that with a directory
-.IR fence/RID
-in the control tree of its mount. This daemon looks for such requests of all mounts of
-its host that have a quorum slot, runs a program of the administrator for each, one
-after the other, and writes 1 to the request's file
+Before the leader releases the locks of a failed mount, it must be sure that the mount
+cannot write to the devices. It requests fencing by creating the directory
+.I fence/RID
+in its control tree. This daemon polls all quorum members on its host for such requests,
+and runs the configured fence program for one request at a time. If the program exits
+with status 0, the daemon writes 1 to the request's
 .I fenced
-when the program exits with status 0, and to
+file, and otherwise to its
 .I error
-otherwise. An error stops the server; the next one asks again.
+file. On an error the leader steps down, and the next leader repeats the request.
 .PP
-Every host whose mounts have quorum slots should run it. Mounts at addresses of the
-host itself are fenced without it.
+Run this daemon on every host that has a quorum slot. Mounts on the leader's own host are
+fenced without it.
 `;
 
-const FENCED_TAIL = `.SH PROGRAM
-The program must exit with status 0 only when the mount can certainly write to neither
-device any more. It finds in its environment
+const FENCED_TAIL = `.SH FENCE PROGRAM
+No fence program is included. The program must exit with status 0 only when the mount can
+no longer write to either device. The leader waits 30 seconds for it, or 15 seconds when
+fencing a previous leader. Its environment has the variables that the configuration
+exports, and:
 .TP
 .B SCOUTFS_FENCED_REQ_RID
-The mount to cut off: 16 hexadecimal digits.
+The id of the mount to fence, as 16 hexadecimal digits.
 .TP
 .B SCOUTFS_FENCED_REQ_IP
-The IPv4 address of its host.
-.PP
-and what the configuration exports. It has 30 seconds, 15 when an earlier leader is fenced.
+The IPv4 address of that mount's host.
 .SH SIGNALS
-HUP reads the configuration anew; one that cannot be used is reported and the old one
-kept. TERM and INT end the daemon and its program.
+SIGHUP reloads the configuration. If the new one is invalid, the daemon reports that and
+keeps the old one. SIGTERM and SIGINT stop the daemon and a running fence program.
 .SH ENVIRONMENT
 .TP
 .B SCOUTFS_FENCED_CONFIG_FILE
-The configuration, unless \\-c is given; else /etc/scoutfs/scoutfs\\-fenced.conf.
+The configuration file, unless \\-c is given; /etc/scoutfs/scoutfs\\-fenced.conf by default.
 .TP
 .B SCOUTFS_RUN_DIR
-Where mounts are looked for; /run/scoutfs if not set.
+The directory of the mounts' control trees; /run/scoutfs by default.
 .SH EXIT STATUS
-0 after TERM or INT and after \\-n; 1 when the configuration cannot be read or used; 2 for
-wrong options.
+0 after SIGTERM, SIGINT or \\-n. 1 if the configuration is unreadable or invalid. 2 for
+invalid options.
 .SH SEE ALSO
 .BR scoutfs (8)
 `;
 
 function fencedPage(): string {
-  const variables = FENCED_VARIABLES.map((v) =>
-    `.TP\n.B ${escape(v.name)}\n${escape(v.description)}.\n`);
   return `${FENCED_HEAD}.SH OPTIONS\n${ownOptions(fencedCommand).map(optionText).join('')}` +
-    `.SH CONFIGURATION\nA fragment of shell script that bash sources. A file that bash complains ` +
-    `of is refused.\nVariables that are exported go to the program.\n${
-      variables.join('')}${FENCED_TAIL}`;
+    '.SH CONFIGURATION\nA shell fragment that bash sources. A file that causes a bash error is ' +
+    `rejected.\nExported variables are passed to the fence program.\n${
+      listText(FENCED_VARIABLES.map((v) => [v.name, v.description]))}${FENCED_TAIL}`;
 }
 
-/** The page in roff. */
+/** scoutfs(8) in roff. */
 export function manPage(commands: readonly CommandSpec[]): string {
   const groups = GROUPS.map((group) => {
     const members = commands.filter((c) => c.group === group);
     if (members.length === 0) return '';
     return `.SH ${escape(group.toUpperCase())}\n${members.map(commandText).join('')}`;
   });
-  return `${HEAD}${groups.join('')}.SH SEE ALSO\n.BR mount (8),\n.BR scoutfs\\-fenced (8)\n`;
+  return [
+    HEAD, ...groups, mountOptionsText(),
+    `.SH SIGNALS\nThe daemon of a mount handles these signals:\n${listText(SIGNALS)}`,
+    `.SH ENVIRONMENT\n${listText(ENVIRONMENT)}`,
+    `.SH FILES\n${listText(FILES)}`,
+    `.SH EXAMPLES\n${examplesText()}`,
+    TAIL,
+  ].join('');
 }
