@@ -1,5 +1,5 @@
 /**
- * What metrics cost a mount. Behind the sentence "below 1 %" in docs/operations.md.
+ * Measures the overhead of metrics on a mount, for docs/performance.md.
  *
  *   channel   what measuring adds to one request, without kernel and file system
  *   mounts    processor time of the thread that serves, for each call: two mounts without metrics

@@ -1,7 +1,7 @@
 /**
  * The host: kernel, FUSE, helpers, /etc/fstab, fencing agent, memory, clock.
  *
- * Which kernel lacks what: docs/operations.md, Kernels. Vendors port features back, so what a
+ * docs/install.md lists what each kernel lacks. Vendors port features back, so what a
  * version lacks is a note, unless nothing can be mounted at all.
  */
 import { isLocalAddr } from '../../env/host_addr.js';
