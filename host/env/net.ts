@@ -11,7 +11,7 @@
 import * as dgram from 'node:dgram';
 import * as net from 'node:net';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
-import { isLocalAddr } from './host_addr.js';
+import { hasCarrier, isLocalAddr } from './host_addr.js';
 import { setTcpTimeouts } from './sockopt.js';
 
 /** An IPv4 endpoint; 127.0.0.1 is 0x7f000001. */
@@ -71,8 +71,10 @@ export interface Net {
   /** `closed` is called when receiving fails for good. @throws EADDRINUSE */
   bindUdp(at: Endpoint, received: (bytes: Uint8Array, from: Endpoint) => void,
     closed: (error: ScoutfsError) => void): Promise<UdpSocket>;
-  /** Whether an interface that is up, with a cable that leads somewhere, has this address. */
-  isOnline(addr: number): boolean;
+  /** Whether an interface that is up and has a carrier has this address. Default: true. */
+  isOnline?(addr: number): boolean;
+  /** Whether this host has the address, with or without a carrier. Default: false. */
+  isLocal?(addr: number): boolean;
 }
 
 const LISTEN_BACKLOG = 255;
@@ -276,4 +278,6 @@ function bindUdp(at: Endpoint, received: (bytes: Uint8Array, from: Endpoint) => 
 }
 
 /** The machine's sockets. */
-export const realNet: Net = { connect, listen, bindUdp, isOnline: isLocalAddr };
+export const realNet: Required<Net> = {
+  connect, listen, bindUdp, isOnline: hasCarrier, isLocal: isLocalAddr,
+};

@@ -326,8 +326,11 @@ export class Quorum {
       : this.prevote.askAtMs(this.agent.deadlineMs, this.d.heartbeatTimeoutMs());
   }
 
+  /** False if a missing carrier can be the reason why other members are silent. */
   private isOnline(): boolean {
-    return this.d.slots.some((s) => s.nr === this.d.slotNr && this.d.net.isOnline(s.at.addr));
+    const { net, slots, slotNr } = this.d;
+    return slots.some((s) => s.nr === slotNr && (net.isOnline?.(s.at.addr) ?? true))
+      || slots.every((s) => s.nr === slotNr || net.isLocal?.(s.at.addr) === true);
   }
 
   private standAtMs(): number {

@@ -104,6 +104,8 @@ export class SimNet implements Net {
   passes: (from: number, to: number) => boolean = () => true;
   /** Hosts that know that their cable is out. */
   readonly unplugged = new Set<number>();
+  /** Addresses that every member takes for those of its own host. */
+  readonly sameHost = new Set<number>();
   sockets: SimSocket[] = [];
   private readonly listeners = new Map<string, (s: TcpSocket) => void>();
   private readonly udp = new Map<string, BoundUdp>();
@@ -184,6 +186,10 @@ export class SimNet implements Net {
     return !this.unplugged.has(addr);
   }
 
+  isLocal(addr: number): boolean {
+    return this.sameHost.has(addr);
+  }
+
   /** A datagram with any sender's address. */
   inject(from: Endpoint, to: Endpoint, bytes: Uint8Array): void {
     this.udp.get(endpointString(to))?.received(bytes.slice(), from);
@@ -232,6 +238,10 @@ export class HostNet implements Net {
 
   isOnline(addr: number): boolean {
     return this.net.isOnline(addr);
+  }
+
+  isLocal(addr: number): boolean {
+    return this.net.isLocal(addr);
   }
 
   /** The process is dead: its peers see their connections end, its addresses are free. */

@@ -267,6 +267,43 @@ t.test('with two slots, a member whose cable is out deposes nobody', async (t) =
   t.ok(c.members[away]?.isLeader);
 });
 
+t.test('a majority on one host elects a leader without a carrier', async (t) => {
+  for (const nr of [3, 5]) {
+    const { c, leader, others } = await elected(nr);
+    for (const i of others) c.net.unplugged.add(c.slots[i]?.at.addr ?? 0);
+    const dead = c.members[leader]?.force();
+    await c.clock.advance(20_000);
+    await dead;
+    t.equal(c.leaders().filter((i) => i !== leader).length, 1, `${nr} slots`);
+  }
+});
+
+t.test('a minority on one host without a carrier deposes no leader', async (t) => {
+  const { c, leader, others } = await elected(5);
+  const away = others.slice(0, 2);
+  const terms = c.members.map((m) => m.agent.term);
+  for (const i of away) c.net.unplugged.add(c.slots[i]?.at.addr ?? 0);
+  cut(c, away);
+  await c.clock.advance(60_000);
+  c.net.unplugged.clear();
+  cut(c, []);
+  await c.clock.advance(20_000);
+  t.strictSame(c.leaders(), [leader]);
+  t.strictSame(c.members.map((m) => m.agent.term), terms);
+});
+
+t.test('with two slots on one host, failover needs no carrier', async (t) => {
+  const { c, leader, others: [survivor = 0] } = await elected(2);
+  for (const { at } of c.slots) {
+    c.net.unplugged.add(at.addr);
+    c.net.sameHost.add(at.addr);
+  }
+  const dead = c.members[leader]?.force();
+  await c.clock.advance(30_000);
+  await dead;
+  t.ok(c.members[survivor]?.isLeader);
+});
+
 t.test('two members that begin at once never lead both', async (t) => {
   // Neither hears the other at first: its thread or its network stands still.
   for (const deafMs of [0, 1000, 8000]) {

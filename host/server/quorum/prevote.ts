@@ -23,7 +23,8 @@
  * server: there is none to depose, and its later term shows the offline tools that it is there.
  *
  * With two slots nobody else is asked, as either may lead alone. A member whose own cable is out
- * knows at least that, and does not stand.
+ * knows at least that, and does not stand. Replies make the carrier irrelevant: members on one
+ * host reach each other without it, and may be a majority.
  *
  * Spec: quorum.md 2, 5.2, 10. Ongaro's dissertation, 9.6 (pre-vote).
  */
@@ -162,7 +163,8 @@ export class PreVote {
   private look(nowMs: number, isOnline: boolean): void {
     let nr = 0;
     for (const atMs of this.answers.values()) if (nowMs - atMs < FRESH_MS) nr += 1;
-    const isEnough = nr >= this.needed && (isOnline || this.ledTerm < 0);
+    // Only a member that would lead without any reply depends on its carrier.
+    const isEnough = nr >= this.needed && (nr > 0 || isOnline || this.ledTerm < 0);
     this.enoughMs = isEnough ? this.enoughMs ?? nowMs : null;
   }
 }

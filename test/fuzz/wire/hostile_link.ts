@@ -44,7 +44,7 @@ export class Relay {
       listen: (at, ms, accept) => inner.listen(at, ms, accept),
       bindUdp: (at, received, closed) => inner.bindUdp(at, received, closed),
       kill: () => { inner.kill(); },
-      isOnline: (addr) => inner.isOnline(addr),
+      isOnline: (addr) => inner.isOnline?.(addr) ?? true,
       connect: async (to: Endpoint, o: ConnectOptions) =>
         this.link = new HostileLink(this, await inner.connect(to, o)),
     };
