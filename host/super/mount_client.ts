@@ -17,6 +17,7 @@ import {
 import type { SuperBlock } from '../core/format.js';
 import { readMetaSuper, readOfflineSuper } from '../disk/super.js';
 import type { Env } from '../env/env.js';
+import { callerGroups, callerHasCapability } from '../env/env.js';
 import { DataBuffer } from '../disk/data_buffer.js';
 import { ShownBlocks } from '../core/shared_blocks.js';
 import { devicePending } from '../env/device/watched_device.js';
@@ -448,8 +449,8 @@ export class MountClient {
       totals: new Totals(this.weak),
       requestCommit: () => space.run(),
       callers: {
-        capable: (caller, capability) => env.hasCapability(caller.pid, capability),
-        groups: (caller) => env.groupsOf(caller.pid),
+        capable: (caller, capability) => callerHasCapability(env, caller.pid, capability),
+        groups: (caller) => callerGroups(env, caller.pid),
       },
       kernel: {
         dropPages: async (ino, at, lenBytes) => this.session?.drain.dropPages(ino, at, lenBytes),

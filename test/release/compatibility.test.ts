@@ -1,0 +1,106 @@
+/**
+ * The package keeps everything that its releases offered (test/fixtures/releases), and the
+ * comparison itself accepts additions and reports each kind of incompatible change.
+ */
+import { readFileSync, readdirSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import t from 'tap';
+import type { CommandSpec } from '../../host/cli/command.js';
+import { repoDir, tempDir } from '../lib/shared.js';
+import type { Surface } from './surface.js';
+import {
+  SNAPSHOT_DIR, commandBreaks, describeCommands, describeRelease, releaseBreaks,
+} from './surface.js';
+import { describeTypes, typeBreaks } from './types.js';
+
+/** The second release corrected these: values above 2^53 were rounded, and are now bigint. */
+const SUPERSEDED: Partial<Record<string, string[]>> = {
+  '4731f81.json': ['format.Inode.read().dataVersion: was number, is now bigint',
+    'format.Inode.read().proj: was number, is now bigint'],
+};
+
+t.test('nothing that a release offered is removed or changed incompatibly', async (t) => {
+  const now = await describeRelease(repoDir);
+  const snapshots = readdirSync(SNAPSHOT_DIR).filter((name) => name.endsWith('.json'));
+  t.ok(snapshots.length >= 2, 'there are snapshots');
+  for (const name of snapshots) {
+    const was = JSON.parse(readFileSync(join(SNAPSHOT_DIR, name), 'utf8')) as Surface;
+    t.strictSame(releaseBreaks(was, now), SUPERSEDED[name] ?? [], name);
+  }
+});
+
+const DECLARATIONS = `
+  interface Options { size: number; mode?: 'a' | 'b'; done?(error: Error): void }
+  export interface Stat { ino: bigint; kind: 'file' | 'dir'; next: Stat | null }
+  export declare class File {
+    private cache;
+    constructor(path: string);
+    stat(): Promise<Stat>;
+  }
+  export declare function open(path: string, options?: Options): File;
+  export declare const SIZE = 4096;`;
+
+/** A replacement in DECLARATIONS, and what has to be reported; null if it is compatible. */
+const EDITS: [from: string, to: string, reported: string | null][] = [
+  ['export interface', '/** A comment. */ export interface', null],
+  ['Options', 'RenamedOptions', null],
+  ['private cache;', 'private other; close(): void;', null],
+  ['ino: bigint;', 'ino: bigint; size: bigint;', null],
+  ['size: number;', 'size?: number | bigint; more?: string;', null],
+  ["'a' | 'b'", "'a' | 'b' | 'c'", null],
+  ["'file' | 'dir'", "'file' | 'dir' | 'link'", null],
+  ['stat()', 'stat(fresh?: boolean)', null],
+  ['error: Error', 'error: Error, more: number', null],
+  ['export declare const', 'export declare const MORE = 1,', null],
+  ['function open', 'function opened', 'open: no longer exported'],
+  ['export interface', 'export {}; interface', 'Stat: no longer exported'],
+  ['stat()', 'private stat()', 'File.stat: removed'],
+  ['constructor', 'private constructor', 'File: no longer constructs'],
+  ['ino: bigint', 'ino: number', 'Stat.ino: was bigint, is now number'],
+  ['ino: bigint', 'ino?: bigint', 'File().stat().ino: is now optional'],
+  ['Promise<Stat>', 'Promise<Stat | null>', 'File().stat(): was object, is now null'],
+  ['Promise<Stat>', 'Stat', 'File().stat(): was Promise, is now object'],
+  ['size: number;', 'size: number; more: string;', 'open(parameter 2).more: is now required'],
+  ['mode?', 'mode', 'open(parameter 2).mode: is now required'],
+  ["'a' | 'b'", "'a'", 'open(parameter 2).mode: was "b", is now "a"'],
+  ['options?', 'options', 'open(parameter 2): is now required'],
+  ['error: Error', 'error: Error | null',
+    'open(parameter 2).done(parameter 1): was Error, is now null'],
+  ['4096', '512', 'SIZE: was 4096, is now 512'],
+];
+
+t.test('declarations: additions pass, incompatible changes are reported', async (t) => {
+  const { dir, remove } = tempDir('declarations');
+  t.teardown(remove);
+  const texts = [DECLARATIONS, ...EDITS.map(([from, to]) => DECLARATIONS.replaceAll(from, to))];
+  const [was, ...edited] = describeTypes(texts.map((text, i) => {
+    writeFileSync(join(dir, `${i}.d.ts`), `${text}\nexport {};`);
+    return join(dir, `${i}.d.ts`);
+  }));
+  for (const [i, [from, to, reported]] of EDITS.entries()) {
+    const now = edited[i];
+    if (was === undefined || now === undefined || !DECLARATIONS.includes(from)) throw Error(from);
+    const found = typeBreaks(was, now);
+    if (reported === null) t.strictSame(found, [], to);
+    else t.ok(found.includes(reported), to, { found, reported });
+  }
+});
+
+t.test('commands: additions pass, incompatible changes are reported', async (t) => {
+  const size = { short: 's', long: 'size', value: 'N', description: '' };
+  const command: CommandSpec = { name: 'c', group: 'User space', args: ['A', '[B]'], json: true,
+    description: '', options: [size], run: () => Promise.resolve(0) };
+  const breaks = (change: Partial<CommandSpec>): number =>
+    commandBreaks(describeCommands([command]), describeCommands([{ ...command, ...change }])).length;
+  const compatible: Partial<CommandSpec>[] = [
+    { description: 'reworded', args: ['[X]', '[Y]', '[Z]'] },
+    { options: [{ ...size, value: 'BYTES' }, { long: 'more', description: '' }] },
+  ];
+  const incompatible: Partial<CommandSpec>[] = [
+    { name: 'd' }, { args: ['A', 'B'] }, { args: ['A'] }, { json: false }, { json: 'lines' },
+    { usageStatus: 2 }, { options: [] }, { options: [{ ...size, short: 'z' }] },
+    { options: [{ short: 's', long: 'size', description: '' }] },
+  ];
+  for (const change of compatible) t.equal(breaks(change), 0, JSON.stringify(change));
+  for (const change of incompatible) t.not(breaks(change), 0, JSON.stringify(change));
+});
