@@ -25,7 +25,7 @@ import { performance } from 'node:perf_hooks';
 import { release } from 'node:os';
 import { ERRNO, ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { alignedMemory } from '../device.js';
-import { lazyBindings } from '../ffi.js';
+import { lazyBindings, restarting } from '../ffi.js';
 import type { FuseDevice, FuseEnd, FuseHandlers } from './connection.js';
 import { Lookout, eventLoopReady } from './busy_poll.js';
 import { REQUEST_OFF, SLOT_BYTES, SlotPool } from './slots.js';
@@ -60,8 +60,8 @@ interface Syscalls {
 
 const loadSyscalls = lazyBindings((ffi): Syscalls => ({
   read: ffi.func('long read(int fd, void *buf, size_t len)'),
-  write: ffi.func('long write(int fd, const void *buf, size_t len)'),
-  writev: ffi.func('long writev(int fd, const void *iov, int count)'),
+  write: restarting(ffi, ffi.func('long write(int fd, const void *buf, size_t len)')),
+  writev: restarting(ffi, ffi.func('long writev(int fd, const void *iov, int count)')),
   dup: ffi.func('int dup(int fd)'),
   errno: () => ffi.errno(),
   address: (bytes) => ffi.address(bytes),
