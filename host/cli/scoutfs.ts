@@ -3,6 +3,7 @@
  * The `scoutfs` program: the process around the frame.
  */
 import { realEnv } from '../env/env.js';
+import { programArguments } from '../env/os/path_bytes.js';
 import type { CommandSpec } from './command.js';
 import { main } from './frame.js';
 
@@ -18,7 +19,7 @@ process.stdout.on('error', (e: NodeJS.ErrnoException) => {
   throw e;
 });
 
-const words = process.argv.slice(2);
+const words = programArguments();
 const alone = ALONE.get(words[0] ?? '');
 const commands = alone === undefined ? (await import('./commands.js')).COMMANDS : [await alone()];
 process.exitCode = await main(words, commands, realEnv, {

@@ -19,6 +19,7 @@ import { requireSupportedArch } from '../../env/arch.js';
 import type { Clock } from '../../env/clock.js';
 import { FUSE_DEVICE_PATH, mountServed } from '../../env/fuse/mount.js';
 import { isHeld, mountOn, mountTable } from '../../env/os/mount_table.js';
+import { encodePath, realPath } from '../../env/os/path_bytes.js';
 import { requireProcfs } from '../../env/os/proc.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { LOG_LEVELS, isLogLevel } from '../../observe/log.js';
@@ -53,7 +54,7 @@ export interface MountRequest {
  */
 function absolute(path: string): string {
   try {
-    return fs.realpathSync.native(path);
+    return realPath(path);
   } catch (e) {
     const { errno } = asScoutfsError(e);
     throw errnoError(errno, `${path}: ${strerror(errno)}`);
@@ -91,7 +92,7 @@ function isSameDevice(a: string, b: string): boolean {
 /** The mount point's path. @throws ENOENT, ENOTDIR; EBUSY when the volume is mounted there */
 function mountPoint(dir: string, dataDevice: string): string {
   const path = absolute(dir);
-  if (mountOn(path) === null && !fs.statSync(path).isDirectory()) {
+  if (mountOn(path) === null && !fs.statSync(encodePath(path)).isDirectory()) {
     throw errnoError('ENOTDIR', `${dir}: not a directory`);
   }
   const there = mountAt(path);

@@ -10,10 +10,10 @@
  *
  * Exit statuses are those of umount(8).
  */
-import { spawnSync } from 'node:child_process';
 import type { Clock } from '../../env/clock.js';
 import { realMountPoint, remountFuse } from '../../env/fuse/mount.js';
 import { mountOn } from '../../env/os/mount_table.js';
+import { runCommand } from '../../env/os/run_command.js';
 import { mountAt } from '../../env/os/rundir.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { EXIT_FAILURE, EXIT_USAGE } from './mount_helper.js';
@@ -61,16 +61,17 @@ export function umountWords(argv: readonly string[]): UmountWords | null {
   return { dir, flags, passed, namespace: passed.includes('-N') };
 }
 
-function passOn(w: UmountWords): number {
-  const r = spawnSync('umount', ['-i', ...w.passed, '--', w.dir], { stdio: 'inherit' });
-  return r.status ?? EXIT_FAILURE;
+async function passOn(w: UmountWords, say: (line: string) => void): Promise<number> {
+  const { status, stderr } = await runCommand(['umount', '-i', ...w.passed, '--', w.dir]);
+  if (stderr !== '') say(stderr.replace(/^umount: /, ''));
+  return status < 0 ? EXIT_FAILURE : status;
 }
 
 async function unmount(clock: Clock, w: UmountWords, say: (line: string) => void):
 Promise<number> {
   const dir = realMountPoint(w.dir);
   const m = w.namespace || mountOn(dir)?.type !== TYPE ? undefined : mountAt(dir);
-  if (m === undefined) return !w.namespace && await unmountDead(dir) ? 0 : passOn(w);
+  if (m === undefined) return !w.namespace && await unmountDead(dir) ? 0 : passOn(w, say);
   const abort = w.flags.has('f');
   try {
     await unmountVolume(clock, m, {

@@ -14,6 +14,7 @@ import type { Clock } from '../../env/clock.js';
 import { unmountFuse } from '../../env/fuse/mount.js';
 import { listed, otherMounts, usersOf } from '../../env/os/mount_users.js';
 import { isHeld } from '../../env/os/mount_table.js';
+import { encodePath } from '../../env/os/path_bytes.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import { daemonRuns } from '../../env/os/rundir.js';
 import { sendSignal } from '../../env/os/signal.js';
@@ -44,8 +45,10 @@ export interface Unmounting {
  * @returns whether that was done in time
  */
 export function commitAll(dir: string, limitMs: number | null, clock: Clock): Promise<boolean> {
+  // Node passes only UTF-8 as arguments, so printf restores the path from octal escapes.
+  const escaped = [...encodePath(`${dir}/`)].map((byte) => `\\${byte.toString(8)}`).join('');
   // In a group of its own, which is left behind when the mount does not answer.
-  const child = spawn('sh', ['-c', 'sync -f "$1" && sync "$1"', 'sh', dir],
+  const child = spawn('sh', ['-c', 'd=$(printf "$1") && sync -f "$d" && sync "$d"', 'sh', escaped],
     { stdio: 'ignore', detached: true });
   return new Promise((resolve) => {
     const timer = limitMs === null ? null : clock.after(limitMs, () => {

@@ -23,6 +23,7 @@ import { takeDescriptor } from '../os/descriptors.js';
 import type { Connection, MountEntry } from '../os/mount_table.js';
 import { isNoteDue } from './mount_notes.js';
 import { connectionOf, isHeld, mountOn } from '../os/mount_table.js';
+import { encodePath, realPath } from '../os/path_bytes.js';
 import { runCommand } from '../os/run_command.js';
 import { IO_MAX_BYTES } from './slots.js';
 
@@ -66,7 +67,7 @@ function fail(code: string, errno: ErrnoName, message: string, cause?: unknown):
  */
 export function realMountPoint(dir: string): string {
   try {
-    return fs.realpathSync.native(dir);
+    return realPath(dir);
   } catch (e) {
     const { errno } = asScoutfsError(e);
     if (errno === 'ENOENT') throw fail('NO_MOUNT_POINT', 'ENOENT', `${dir}: no such directory`, e);
@@ -80,7 +81,7 @@ async function isStale(dir: string): Promise<boolean> {
   const timeout = new Promise<boolean>((done) => {
     timer = setTimeout(() => { done(false); }, PROBE_TIMEOUT_MS);
   });
-  const probe = fsp.statfs(dir).then(
+  const probe = fsp.statfs(encodePath(dir)).then(
     () => false,
     (e: unknown) => ['ENOTCONN', 'ECONNABORTED'].includes(asScoutfsError(e).errno));
   const stale = await Promise.race([probe, timeout]);
@@ -96,7 +97,7 @@ async function prepare(dir: string): Promise<string> {
     if (!await isStale(real)) break;
     await unmountFuse(real, true);
   }
-  if (there === null && !(await fsp.stat(real)).isDirectory()) {
+  if (there === null && !(await fsp.stat(encodePath(real))).isDirectory()) {
     throw fail('NOT_A_DIRECTORY', 'ENOTDIR', `${dir}: not a directory`);
   }
   return real;

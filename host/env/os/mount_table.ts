@@ -34,8 +34,8 @@ export interface Connection {
 
 /** Undoes the octal escapes of mountinfo. */
 export function unescapePath(s: string): string {
-  return s.includes('\\') ? Buffer.from(s.replace(/\\([0-7]{3})/g,
-    (_m, oct: string) => String.fromCharCode(parseInt(oct, 8))), 'latin1').toString() : s;
+  // Only ASCII is escaped; all other bytes are left as they are.
+  return s.replace(/\\([0-7]{3})/g, (_m, oct: string) => String.fromCharCode(parseInt(oct, 8)));
 }
 
 /** Reads the text of a mountinfo. Pseudo file systems have minors like all others. */

@@ -13,6 +13,7 @@ import * as fs from 'node:fs';
 import { errnoError } from '../../observe/errors.js';
 import { HOST_ARCH } from '../arch.js';
 import { lazyBindings } from '../ffi.js';
+import { decodePath } from './path_bytes.js';
 
 /** No path below this one exists. */
 const NO_PROCFS = '/dev/null/proc';
@@ -25,7 +26,7 @@ const MOUNT_ATTRS = 0xe;
 /** The text of a file; empty when it cannot be read. */
 export function readSafe(path: string): string {
   try {
-    return fs.readFileSync(path, 'utf8');
+    return decodePath(fs.readFileSync(path));
   } catch {
     return '';
   }
@@ -34,7 +35,7 @@ export function readSafe(path: string): string {
 /** Where a symbolic link leads; empty when it cannot be read. The target is not looked at. */
 export function linkSafe(path: string): string {
   try {
-    return fs.readlinkSync(path);
+    return decodePath(fs.readlinkSync(path, 'buffer'));
   } catch {
     return '';
   }

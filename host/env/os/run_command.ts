@@ -14,6 +14,7 @@ import { Socket } from 'node:net';
 import { ScoutfsError } from '../../observe/errors.js';
 import { O_CLOEXEC } from '../arch.js';
 import { lazyBindings, restarting } from '../ffi.js';
+import { encodePath } from './path_bytes.js';
 import { sendSignal } from './signal.js';
 
 export interface Ended {
@@ -62,7 +63,7 @@ function failed(command: string): ScoutfsError {
 
 /** Strings as a C array that ends with a null pointer, and what has to stay as long as it. */
 function strings(c: Libc, words: readonly string[]): { table: Uint8Array; memory: Buffer[] } {
-  const memory = words.map((word) => Buffer.from(`${word}\0`));
+  const memory = words.map((word) => encodePath(`${word}\0`));
   const table = new BigUint64Array([...memory.map((m) => c.address(m)), 0n]);
   return { table: new Uint8Array(table.buffer), memory };
 }

@@ -30,6 +30,7 @@ import { isHeld, mountOn, mountTable } from './mount_table.js';
 import { pidPath, readSafe, statFields } from './proc.js';
 import { takeDevice } from '../device/locks.js';
 import { sendSignal } from './signal.js';
+import { decodePath, encodePath } from './path_bytes.js';
 
 const DEFAULT_ROOT = '/run/scoutfs';
 /** Where in the root the records are; hidden from those who look for mounts. */
@@ -112,7 +113,9 @@ export function createRunDir(d: MountDescription): string {
     meta_device: `${d.metaDevice}\n`,
     quorum_slot_nr: `${d.quorumSlotNr ?? -1}\n`,
   };
-  for (const [name, text] of Object.entries(files)) fs.writeFileSync(join(dir, name), text);
+  for (const [name, text] of Object.entries(files)) {
+    fs.writeFileSync(join(dir, name), encodePath(text));
+  }
   // Stays open: the kernel drops the lock when the last thread of this process has ended.
   takeDevice(fs.openSync(join(dir, LIFE), 'w'), true);
   return dir;
@@ -183,7 +186,9 @@ function whereIs(c: Connection | null, asked: string, table: readonly MountEntry
 
 function readMount(ident: string, table: readonly MountEntry[]): MountInfo | null {
   const dir = recordOf(ident);
-  const file = (name: string): string => fs.readFileSync(join(dir, name), 'utf8').trim();
+  // Not trimmed: a path may end with white space.
+  const file = (name: string): string =>
+    decodePath(fs.readFileSync(join(dir, name))).replace(/\n$/, '');
   try {
     const [pidText, start] = file('pid').split(' ');
     const pid = Number(pidText);
