@@ -36,6 +36,7 @@ const DECLARATIONS = `
     private cache;
     constructor(path: string);
     stat(): Promise<Stat>;
+    copyFrom(other: File): void;
   }
   export declare function open(path: string, options?: Options): File;
   export declare const SIZE = 4096;`;

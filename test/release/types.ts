@@ -24,6 +24,8 @@ interface ObjectType {
   kind: 'object';
   members: Record<string, Ref>;
   optional?: string[];
+  /** It has private members, so only the package can create it. */
+  opaque?: true;
   calls?: Signature[];
   constructs?: Signature[];
 }
@@ -75,8 +77,11 @@ class Describer {
   private object(type: ts.Type): ObjectType {
     const node: ObjectType = { kind: 'object', members: {} };
     for (const member of type.getProperties()) {
-      if (member.name === 'prototype' || !isPublic(member.valueDeclaration)) continue;
-      if (this.isBuiltin(member)) continue;
+      if (member.name === 'prototype' || this.isBuiltin(member)) continue;
+      if (!isPublic(member.valueDeclaration)) {
+        node.opaque = true;
+        continue;
+      }
       // Members named by a symbol have a number appended that differs between compilations.
       const name = member.name.replace(/^__(@\w+)@\d+$/, '$1');
       const isOptional = (member.flags & ts.SymbolFlags.Optional) !== 0;
@@ -215,7 +220,9 @@ class Comparison {
     const a = typeof was === 'string' ? undefined : this.was.types[was];
     const b = typeof now === 'string' ? undefined : this.now.types[now];
     if (a === undefined && was === now) return [];
-    if (a?.kind === 'object' && b?.kind === 'object') return this.objects(a, b, direction, path);
+    if (a?.kind === 'object' && b?.kind === 'object') {
+      return this.objects(a, b, a.opaque === true ? 'result' : direction, path);
+    }
     if (a?.kind === 'builtin' && b?.kind === 'builtin' && a.args.length === b.args.length &&
       (a.name === b.name || (direction !== 'result' && b.name === `Readonly${a.name}`))) {
       return a.args.flatMap((arg, i) => this.breaks(arg, b.args[i] ?? 'never', direction, path));
@@ -238,6 +245,7 @@ class Comparison {
     });
     const required = direction !== 'argument' ? [] : Object.keys(now.members)
       .filter((name) => isRequired(now, name) && !isRequired(was, name));
+    if (direction === 'argument' && now.opaque === true) found.push(`${path}: has private members`);
     const signatures = (['calls', 'constructs'] as const).flatMap((kind) =>
       (was[kind] ?? []).flatMap((old) => (now[kind] ?? [])
         .map((s) => this.signatures(old, s, direction, path))
