@@ -6,6 +6,7 @@
  * Spec: ioctl.md 7 and 8.
  */
 import * as fs from 'node:fs';
+import { O_PATH } from '../env/arch.js';
 import type { Syscalls } from '../env/os/syscalls.js';
 import { realSyscalls } from '../env/os/syscalls.js';
 import { IOCTLS } from '../fs/ioctl/table.js';
@@ -15,8 +16,7 @@ import { ArchiveFile } from './file.js';
 import type { OpenMode } from './file.js';
 
 const { O_DIRECTORY, O_NOATIME, O_NOFOLLOW, O_NONBLOCK, O_RDONLY, O_RDWR } = fs.constants;
-/** Node has no names for these; the values are the same on x86-64 and arm64. */
-const O_PATH = 0o10000000;
+/** Node has no name for it. It includes O_DIRECTORY, which depends on the architecture. */
 const O_TMPFILE = 0o20000000 | O_DIRECTORY;
 const TEMPORARY_FILE_MODE = 0o600;
 const ROOT_INO = 1n;

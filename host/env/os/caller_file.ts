@@ -6,10 +6,9 @@
  * its thread id is not reused. Source: ioctl.md 5.5.
  */
 import { errnoError } from '../../observe/errors.js';
+import { O_PATH } from '../arch.js';
 import { procRoot, readSafe } from './proc.js';
 import { cachedStat } from './syscalls.js';
-
-const O_PATH = 0o10000000;
 
 export interface CallerFile {
   ino: number;

@@ -8,6 +8,7 @@
  */
 import { ScoutfsError, errnoError, errnoName } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
+import { O_CLOEXEC } from '../arch.js';
 import type { Ffi, ForeignFunction } from '../ffi.js';
 import { loadFfi } from '../ffi.js';
 
@@ -45,6 +46,8 @@ function invoke(func: ForeignFunction, args: readonly unknown[]): Promise<number
       const name = errnoName(ffi().errno());
       if (error !== null) reject(error);
       else if (result >= 0) resolve(result);
+      // As libuv does: a signal to a pool thread is not meant to cancel this call.
+      else if (name === 'EINTR') resolve(invoke(func, args));
       else reject(new ScoutfsError(name, name, { message: strerrorNr(name) }));
     });
   });
@@ -117,9 +120,6 @@ function handleOf(ino: bigint): Uint8Array {
   v.setBigUint64(HANDLE_HEADER_BYTES, ino, true);
   return bytes;
 }
-
-/** Node sets it on every descriptor it opens. The value is the same on x86-64 and arm64. */
-const O_CLOEXEC = 0o2000000;
 
 export const realSyscalls: Syscalls = {
   ioctl: (fd, cmd, arg, memory) => ioctl([fd, cmd, arg], memory),
