@@ -1,0 +1,177 @@
+/**
+ * Makes a volume the owner of an archive that another volume has written to: after an older
+ * metadata dump was loaded, and at the end of a rebuild.
+ *
+ * Invariants
+ *   - facts are only added to the volume's ledgers, so no object becomes unknown
+ *   - every grace period of an imported fact starts again, and no container is imported as dead
+ *   - a copy that a reachable target does not list is marked bad, so it cannot justify a release
+ *   - the volume becomes the owner in the last step; all earlier steps can be repeated
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import type { Ledger } from '../ledger.js';
+import {
+  CONTAINERS_DIR, DEAD, REPAIR, createLedgerFile, decodeLedger, ledgerIds, ledgerPath, objectName,
+  readLedgerOf,
+} from '../ledger.js';
+import { createRecord, readRecords, recordFor } from '../record.js';
+import { encodeJson, nowMs } from '../stored.js';
+import type { Target } from '../targets/target.js';
+import { failureOf } from '../targets/target.js';
+import type { Volume } from '../volume.js';
+import { isMountGone } from '../volume.js';
+import type { Inode } from './line.js';
+import { typeOf } from './line.js';
+import type { PartStore } from './part_store.js';
+import { currentRecord } from './records.js';
+import type { Snapshot } from './snapshot.js';
+import { NO_CHAIN, StateFiles } from './state.js';
+import type { CatalogueDeps } from './writer.js';
+
+export const componentsOf = (path: string): Buffer[] => path.split('/').map((c) => Buffer.from(c));
+
+const xattrMap = (inode: Inode): Map<string, Buffer> =>
+  new Map(inode.xattrs.map(({ name, value }) => [name.toString('latin1'), value]));
+
+/** The ledger of a container as a snapshot has it; null if it has none. @throws EUCLEAN */
+export async function ledgerIn(snapshot: Snapshot, id: bigint): Promise<Ledger | null> {
+  const entry = await snapshot.lookup(componentsOf(ledgerPath(id)));
+  return entry === null ? null : decodeLedger(id, xattrMap(entry.inode));
+}
+
+async function* ledgerLines(snapshot: Snapshot): AsyncGenerator<[bigint, Inode]> {
+  const top = await snapshot.lookup(componentsOf(CONTAINERS_DIR));
+  if (top === null) return;
+  for await (const dir of snapshot.children(top.inode.ino)) {
+    for await (const { name, inode } of snapshot.children(dir.inode.ino)) {
+      if (/^\d{1,20}$/.test(name.toString())) yield [BigInt(name.toString()), inode];
+    }
+  }
+}
+
+/** @returns whether the volume had no ledger for the container */
+async function importLedger(d: CatalogueDeps, id: bigint, line: Inode): Promise<boolean> {
+  const xattrs = xattrMap(line);
+  const theirs = decodeLedger(id, xattrs);
+  xattrs.delete(DEAD);
+  // Their sequence numbers mean nothing in this volume.
+  for (const old of theirs.old) {
+    xattrs.set(objectName('old', old), encodeJson({ since: nowMs(d.clock) }));
+  }
+  const isNew = await createLedgerFile(d.volume, id);
+  await using file = await d.volume.openPath(ledgerPath(id));
+  if (file === null) return isNew;
+  for (const [name, value] of xattrs) await file.setXattr(name, value, 'create');
+  const { uploads, copies, old } = await readLedgerOf(file, id);
+  for (const upload of uploads) {
+    const isDecided = [...copies, ...old].some((o) =>
+      o.target === upload.target && o.key === upload.key);
+    if (isDecided) await file.removeXattr(objectName('put', upload));
+  }
+  return isNew;
+}
+
+/** Adds the facts of a snapshot's ledgers to the volume. @returns how many ledgers are new */
+export async function importLedgers(d: CatalogueDeps, snapshot: Snapshot,
+  progress: (done: number) => void = () => undefined): Promise<number> {
+  let [done, added] = [0, 0];
+  for await (const [id, line] of ledgerLines(snapshot)) {
+    try {
+      if (await importLedger(d, id, line)) added++;
+    } catch (e) {
+      if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
+      d.log.warn(asScoutfsError(e).message);
+    }
+    progress(++done);
+  }
+  return added;
+}
+
+/** Whether the volume has the same contents as the line, and no record of them. */
+async function importRecord(volume: Volume, line: Inode): Promise<boolean> {
+  const record = currentRecord(line);
+  if (record === null) return false;
+  await using file = await volume.open(BigInt(line.ino));
+  if (file?.posix.type !== 'file') return false;
+  const stat = await file.stat();
+  const isSame = stat.crtimeNs === line.crtime && stat.dataVersion === line.version &&
+    stat.dataSeq === line.dataSeq && BigInt(stat.size) === line.size;
+  return isSame && stat.offlineBlocks > 0 && recordFor(await readRecords(file), stat) === null &&
+    await createRecord(file, record);
+}
+
+/** Gives offline files the records of copies that were made after the dump. @returns how many */
+export async function importRecords(d: CatalogueDeps, snapshot: Snapshot,
+  progress: (done: number) => void = () => undefined): Promise<number> {
+  let [done, added] = [0, 0];
+  for await (const { inode } of snapshot.all()) {
+    try {
+      if (typeOf(inode) === 'file' && await importRecord(d.volume, inode)) added++;
+    } catch (e) {
+      if (isMountGone(e)) throw e;
+      d.log.warn(`inode ${inode.ino}: cannot set its record: ${asScoutfsError(e).message}`);
+    }
+    progress(++done);
+  }
+  return added;
+}
+
+async function containerKeys(d: CatalogueDeps, target: Target): Promise<Set<string> | null> {
+  const keys = new Set<string>();
+  try {
+    for await (const { key } of target.list('c/')) keys.add(key);
+    return keys;
+  } catch (e) {
+    if (failureOf(e) === null) throw e;
+    d.log.warn(`${asScoutfsError(e).message}; its copies were not checked`);
+    return null;
+  }
+}
+
+/** Marks the copies that the other volume has deleted. @returns how many */
+export async function markMissingCopies(d: CatalogueDeps, targets: readonly Target[]):
+Promise<number> {
+  const listings = new Map<string, Set<string> | null>();
+  for (const target of targets) listings.set(target.name, await containerKeys(d, target));
+  const since = nowMs(d.clock);
+  let marked = 0;
+  for await (const id of ledgerIds(d.volume)) {
+    await using file = await d.volume.openPath(ledgerPath(id));
+    if (file === null) continue;
+    for (const copy of (await readLedgerOf(file, id)).copies) {
+      if (copy.bad !== null || listings.get(copy.target)?.has(copy.key) !== false) continue;
+      await file.setXattr(REPAIR, encodeJson({ since }));
+      await file.setXattr(objectName('bad', copy),
+        encodeJson({ since, reason: 'not found on the target' }));
+      marked++;
+    }
+  }
+  return marked;
+}
+
+/**
+ * Enters all listed parts in the volume and starts a new chain after them. They expire like the
+ * volume's own parts, `keep` after its first base.
+ * @returns how many parts were not known
+ */
+export async function takeOver(d: CatalogueDeps, store: PartStore): Promise<number> {
+  await using files = await StateFiles.open(d.volume);
+  const timeMs = store.parts.reduce((max, part) => Math.max(max, part.timeMs), 0);
+  const [first, last] = [store.parts[0]?.number ?? 1, store.parts.at(-1)?.number ?? 0];
+  // From here on the volume's own chain must not continue: the newest parts are not in it.
+  await files.update((state) => ({
+    ...NO_CHAIN, next: Math.max(state.next, last + 1), timeMs: Math.max(state.timeMs, timeMs),
+    floor: state.next === 1 ? first : Math.min(state.floor, first),
+  }));
+  let added = 0;
+  for (const part of store.parts) {
+    const entry = await files.part(part.number)
+      ?? { ids: [], timeMs: part.timeMs, confirmed: false };
+    if (entry.ids.includes(part.id)) continue;
+    await files.setPart(part.number, { ...entry, ids: [...entry.ids, part.id] });
+    added++;
+  }
+  await files.update(() => ({ rebuilding: null }));
+  await d.volume.sync();
+  return added;
+}

@@ -1,0 +1,256 @@
+/**
+ * Collects the lines of one part from the volume.
+ *
+ * An inode that keeps changing stays ahead of the committed part of the meta index, so a walk can
+ * see a file and never its directory. The collector therefore follows references by itself.
+ *
+ * Invariants
+ *   - a part has at most one line for each inode
+ *   - with a file, a part has its ancestors and the ledgers of its containers
+ *   - an inode is recorded as deleted only after a lookup by number has failed, and a directory
+ *     only after all its known children are accounted for
+ *   - an inode that cannot be read goes to `failed` and does not stop the others
+ */
+import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
+import { ledgerPath } from '../ledger.js';
+import type { Inode as OpenInode, Volume } from '../volume.js';
+import { isMountGone } from '../volume.js';
+import type { Children, Known, Tail } from './children.js';
+import { describe } from './describe.js';
+import { InoSet, groupOf } from './ino_set.js';
+import type { Inode } from './line.js';
+import { LINE_BYTES_MAX, encodeLine, typeOf } from './line.js';
+import { PartBuilder } from './part.js';
+import { containersOf } from './records.js';
+
+const PARALLEL = 4;
+
+export interface PartLimits {
+  /** Changed inodes that start a new part. */
+  inodes: number;
+  textBytes: number;
+  /** Lookups of inodes that have left a directory. */
+  removals: number;
+  /** Directories with more bytes of names are listed only from where the last listing ended. */
+  smallDirectoryBytes: number;
+}
+
+export const PART_LIMITS: PartLimits =
+  { inodes: 50_000, textBytes: 24 << 20, removals: 200_000, smallDirectoryBytes: 4096 };
+
+export interface CollectorOptions {
+  volume: Volume;
+  children: Children;
+  limits: PartLimits;
+  /** A directory with a lower `metaSeq` was compared with its known children by an earlier part. */
+  listFromSeq: bigint;
+  /** The files of the manager, other than ledgers. They get no line. */
+  ignored: ReadonlySet<number>;
+}
+
+interface Directory {
+  /** Children that got a line with a link in this directory. */
+  added: number[];
+  /** Known children that have left, and got a line. */
+  removed: number[];
+  listing: { inos: InoSet; tail: Tail | null } | null;
+}
+
+export class Collector {
+  readonly part = new PartBuilder();
+  /** With the reason. */
+  readonly failed = new Map<number, string>();
+  /** Removals are left over for the next part, which must start from the same changes. */
+  isUnfinished = false;
+  /** The groups of the inodes that got a line. */
+  readonly groups = new Set<number>();
+  private readonly seen = new Set<number>();
+  private readonly containers = new Set<bigint>();
+  private readonly directories = new Map<number, Directory>();
+  /** Seen, found deleted, and not yet recorded. */
+  private readonly vanished = new Set<number>();
+  private queue: number[] = [];
+  private toList: number[] = [];
+  private removals = 0;
+  private removalsFromBytes = 0;
+
+  constructor(private readonly o: CollectorOptions) {}
+
+  get isFull(): boolean {
+    return this.seen.size >= this.o.limits.inodes || this.part.textBytes >= this.o.limits.textBytes;
+  }
+
+  /** Describes inodes, with everything that they refer to. */
+  async add(inos: readonly number[]): Promise<void> {
+    for (const ino of inos) this.enqueue(ino);
+    await this.drain();
+  }
+
+  /** Compares the changed directories with their known children and records what has left. */
+  async finish(): Promise<void> {
+    this.removalsFromBytes = this.part.textBytes;
+    while (this.toList.length > 0 || this.vanished.size > 0) {
+      for (const ino of this.vanished) await this.resolve(ino);
+      const dirs = this.toList;
+      this.toList = [];
+      for (const dir of dirs) await this.resolveAll(dir, await this.leavers(dir));
+      await this.drain();
+    }
+  }
+
+  /** Call before the part is written. */
+  async storeAdditions(): Promise<void> {
+    for (const [dir, { added, listing }] of this.directories) {
+      const more = InoSet.of(added).union(listing?.inos ?? InoSet.EMPTY);
+      if (!more.isEmpty) await this.o.children.update(dir, (inos) => inos.union(more), listing);
+    }
+  }
+
+  /** Call after the part is confirmed. */
+  async storeRemovals(): Promise<void> {
+    for (const [dir, { added, removed, listing }] of this.directories) {
+      // A child that left after it was described still has a line with this directory.
+      const less = InoSet.of(removed).minus(InoSet.of(added));
+      if (!less.isEmpty) await this.o.children.update(dir, (inos) => inos.minus(less), listing);
+    }
+  }
+
+  private directory(ino: number): Directory {
+    const directory = this.directories.get(ino) ?? { added: [], removed: [], listing: null };
+    this.directories.set(ino, directory);
+    return directory;
+  }
+
+  private enqueue(ino: number): void {
+    if (this.seen.has(ino) || this.o.ignored.has(ino)) return;
+    this.seen.add(ino);
+    this.queue.push(ino);
+  }
+
+  private async drain(): Promise<void> {
+    while (this.queue.length > 0) {
+      const inos = this.queue.values();
+      this.queue = [];
+      const outcomes = await Promise.allSettled(Array.from({ length: PARALLEL }, async () => {
+        for (const ino of inos) await this.visit(ino);
+      }));
+      for (const outcome of outcomes) if (outcome.status === 'rejected') throw outcome.reason;
+    }
+  }
+
+  private fail(ino: number, e: unknown): void {
+    if (isMountGone(e) || !(e instanceof ScoutfsError) || e.code === 'ASSERT') throw e;
+    this.failed.set(ino, asScoutfsError(e).message);
+  }
+
+  private async visit(ino: number): Promise<void> {
+    try {
+      const found = await describe(this.o.volume, ino);
+      if (found === null) {
+        this.vanished.add(ino);
+        return;
+      }
+      await this.enqueueLedgers(found.inode);
+      this.record(found.inode);
+      if (typeOf(found.inode) === 'directory' && found.metaSeq >= this.o.listFromSeq) {
+        this.toList.push(ino);
+      }
+    } catch (e) {
+      this.fail(ino, e);
+    }
+  }
+
+  private async enqueueLedgers(inode: Inode): Promise<void> {
+    for (const container of containersOf(inode)) {
+      if (this.containers.has(container)) continue;
+      await using ledger = await this.o.volume.openPath(ledgerPath(container));
+      if (ledger !== null) this.enqueue(Number(ledger.ino));
+      this.containers.add(container);
+    }
+  }
+
+  private record(inode: Inode): void {
+    const line = encodeLine(inode);
+    if (Buffer.byteLength(line) > LINE_BYTES_MAX) {
+      throw new ScoutfsError('TOO_LARGE', 'E2BIG',
+        { message: `its names and xattrs exceed ${LINE_BYTES_MAX >> 20} MiB` });
+    }
+    this.part.add(line);
+    this.groups.add(groupOf(inode.ino));
+    for (const { dir } of inode.links) {
+      this.directory(dir).added.push(inode.ino);
+      this.enqueue(dir);
+    }
+  }
+
+  /** Lists a directory. @returns the known children that it no longer has */
+  private async leavers(dir: number): Promise<InoSet> {
+    const known = await this.o.children.load(dir);
+    try {
+      await using open = await this.o.volume.open(BigInt(dir));
+      // Its parent has changed too, and a later part finds the deletion there.
+      if (open === null) return InoSet.EMPTY;
+      const listing = (known.tail === null ? null : await this.list(open, known))
+        ?? await this.list(open, null);
+      this.directory(dir).listing = listing;
+      return known.inos.minus(listing?.inos ?? known.inos);
+    } catch (e) {
+      this.fail(dir, e);
+      return InoSet.EMPTY;
+    }
+  }
+
+  /**
+   * Lists a whole directory, or only the names after those that are `known`. The size of a
+   * directory is the sum of its name lengths, so it shows whether a known name was removed.
+   * @returns null if the whole directory must be listed
+   */
+  private async list(dir: OpenInode, known: Known | null): Promise<Directory['listing']> {
+    const tail = { ...known?.tail ?? { size: 0, next: 0n } };
+    const inos: number[] = [];
+    // A directory that is being filled grows between the listing and the stat.
+    for (let attempts = 3; attempts > 0; attempts--) {
+      for await (const { ino, name, next } of dir.entries(tail.next)) {
+        inos.push(Number(ino));
+        tail.size += name.length;
+        tail.next = next;
+      }
+      if (known === null || (await dir.stat()).size === tail.size) {
+        return { inos: InoSet.of(inos).union(known?.inos ?? InoSet.EMPTY),
+          tail: tail.size > this.o.limits.smallDirectoryBytes ? tail : null };
+      }
+    }
+    return null;
+  }
+
+  /** @returns whether all of them got a line */
+  private async resolveAll(dir: number, leavers: InoSet): Promise<boolean> {
+    const { limits } = this.o;
+    for (const ino of leavers) {
+      if (!this.seen.has(ino) || this.vanished.has(ino)) {
+        this.isUnfinished ||= this.removals >= limits.removals ||
+          this.part.textBytes - this.removalsFromBytes >= limits.textBytes;
+        if (this.isUnfinished || !await this.resolve(ino)) return false;
+      }
+      this.directory(dir).removed.push(ino);
+    }
+    return true;
+  }
+
+  /** Gives an inode that has left a directory its line. @returns false if that must wait */
+  private async resolve(ino: number): Promise<boolean> {
+    if (!this.seen.has(ino) && !this.o.ignored.has(ino)) {
+      this.seen.add(ino);
+      await this.visit(ino);
+    }
+    if (this.vanished.delete(ino)) {
+      if (!await this.resolveAll(ino, (await this.o.children.load(ino)).inos)) {
+        this.seen.delete(ino);
+        return false;
+      }
+      this.part.add(encodeLine({ ino, deleted: true }));
+    }
+    this.removals++;
+    return true;
+  }
+}

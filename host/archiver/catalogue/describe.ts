@@ -1,0 +1,63 @@
+/**
+ * Reads everything that the catalogue stores about one inode.
+ *
+ * The calls are not atomic. A change between them moves the inode in the meta index, so a later
+ * part describes it again. Two things must hold even until then:
+ *   - the holes belong to the data version of the line, or a rebuilt file would read as zeros
+ *   - the record of a file is not lost when a later generation replaces it during the listing
+ */
+import { parseRecordName } from '../record.js';
+import type { Inode as OpenInode, InodeStat, Volume } from '../volume.js';
+import { BLOCK_BYTES, roundUpToBlock } from '../volume.js';
+import type { Hole, Inode, Xattr } from './line.js';
+import { ROOT_INO } from './line.js';
+
+/** Further holes come back as zeros. */
+const HOLES_MAX = 100_000;
+
+async function xattrsOf(file: OpenInode, hasHidden: boolean): Promise<Xattr[]> {
+  const names = [...await file.xattrNames(), ...hasHidden ? await file.hiddenXattrNames() : []];
+  const xattrs: Xattr[] = [];
+  for (const name of new Set(names.sort())) {
+    const value = await file.getXattr(name);
+    if (value !== null) xattrs.push({ name: Buffer.from(name, 'latin1'), value });
+    else if (parseRecordName(name) !== null) return xattrsOf(file, hasHidden);
+  }
+  return xattrs;
+}
+
+async function holesOf(file: OpenInode, stat: InodeStat): Promise<Hole[]> {
+  const end = roundUpToBlock(stat.size);
+  if ((stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES === end) return [];
+  const holes: Hole[] = [];
+  let at = 0;
+  for (const { offset, length } of [...await file.extents(), { offset: end, length: 0 }]) {
+    const start = Math.min(offset, end);
+    if (start > at) holes.push([BigInt(at), BigInt(start - at)]);
+    at = Math.max(at, offset + length);
+  }
+  const isSameData = (await file.stat()).dataVersion === stat.dataVersion;
+  return isSameData ? holes.slice(0, HOLES_MAX) : [];
+}
+
+/** @returns null if the inode does not exist or has no name */
+export async function describe(volume: Volume, ino: number):
+Promise<{ inode: Inode; metaSeq: bigint } | null> {
+  await using file = await volume.open(BigInt(ino));
+  if (file === null) return null;
+  const { posix } = file;
+  const stat = posix.type === 'file' || posix.type === 'directory' ? await file.stat() : null;
+  const data = posix.type === 'file' ? stat : null;
+  const inode: Inode = {
+    ino, mode: posix.mode, uid: posix.uid, gid: posix.gid, rdev: posix.rdev,
+    atime: posix.atimeNs, mtime: posix.mtimeNs, ctime: posix.ctimeNs, crtime: stat?.crtimeNs ?? 0n,
+    size: BigInt(data?.size ?? 0), version: data?.dataVersion ?? 0n, dataSeq: data?.dataSeq ?? 0n,
+    project: stat?.projectId ?? 0n, retention: data?.retention ?? false,
+    holes: data === null ? [] : await holesOf(file, data),
+    xattrs: await xattrsOf(file, stat !== null),
+    target: posix.type === 'symlink' ? await file.readlink() : Buffer.alloc(0),
+    links: (await volume.links(BigInt(ino))).map((l) => ({ dir: Number(l.dirIno), name: l.name })),
+  };
+  if (inode.links.length === 0 && ino !== ROOT_INO) return null;
+  return { inode, metaSeq: stat?.metaSeq ?? 0n };
+}

@@ -1,0 +1,177 @@
+/**
+ * One line of the catalogue: the state of one inode, or the fact that it was deleted.
+ *
+ * A line lists the inode's own links (directory and name), so a change to one name costs one line
+ * however large the directory is. The latest line of an inode number replaces all earlier ones.
+ *
+ * Invariants
+ *   - byte strings survive unchanged: valid UTF-8 is stored as text, anything else as base64
+ *   - `decodeLine` checks the type and range of every field; it does not judge names
+ *   - unknown fields are ignored, so a later release may add optional ones
+ *
+ * Format: docs/archive-format.md.
+ */
+import { isUtf8 } from 'node:buffer';
+import { ScoutfsError } from '../../observe/errors.js';
+
+export const ROOT_INO = 1;
+export const LINE_BYTES_MAX = 32 << 20;
+const NAME_BYTES_MAX = 255;
+const U32_MAX = 0xffffffff;
+const U64_MAX = (1n << 64n) - 1n;
+const SIZE_MAX = (1n << 63n) - 1n;
+const TIME_NS_MAX = SIZE_MAX * 1_000_000_000n;
+const S_IFMT = 0o170000;
+
+export type FileType = 'file' | 'directory' | 'symlink' | 'special';
+const TYPES = new Map<number, FileType>([
+  [0o100000, 'file'], [0o040000, 'directory'], [0o120000, 'symlink'], [0o010000, 'special'],
+  [0o020000, 'special'], [0o060000, 'special'], [0o140000, 'special'],
+]);
+
+export interface Link {
+  dir: number;
+  name: Buffer;
+}
+
+export interface Xattr {
+  name: Buffer;
+  value: Buffer;
+}
+
+/** In bytes. */
+export type Hole = readonly [offset: bigint, length: bigint];
+
+/** Times are nanoseconds since 1970. Fields that a type of inode does not have are 0 or empty. */
+export interface Inode {
+  ino: number;
+  /** With the type bits. */
+  mode: number;
+  uid: number;
+  gid: number;
+  size: bigint;
+  rdev: bigint;
+  atime: bigint;
+  mtime: bigint;
+  ctime: bigint;
+  crtime: bigint;
+  version: bigint;
+  dataSeq: bigint;
+  project: bigint;
+  retention: boolean;
+  links: Link[];
+  xattrs: Xattr[];
+  /** Of a symlink. */
+  target: Buffer;
+  holes: Hole[];
+}
+
+export interface Tombstone {
+  ino: number;
+  deleted: true;
+}
+
+export function typeOf({ mode }: { mode: number }): FileType | undefined {
+  return TYPES.get(mode & S_IFMT);
+}
+
+/** Whether a name is one path component that stays inside its directory. */
+export function isSafeName(name: Buffer): boolean {
+  return name.length > 0 && name.length <= NAME_BYTES_MAX && !name.includes(0x2f) &&
+    !name.includes(0) && !/^\.\.?$/.test(name.toString('latin1'));
+}
+
+const encodeBytes = (bytes: Buffer): unknown =>
+  isUtf8(bytes) ? bytes.toString() : { base64: bytes.toString('base64') };
+const unlessZero = (n: bigint): string | undefined => n === 0n ? undefined : String(n);
+const unlessEmpty = <T>(list: T[]): T[] | undefined => list.length === 0 ? undefined : list;
+
+/** Without the newline. It begins with `{"ino":NUMBER,`. */
+export function encodeLine(line: Inode | Tombstone): string {
+  if ('deleted' in line) return `{"ino":${line.ino},"deleted":true}`;
+  return JSON.stringify({
+    ino: line.ino, mode: line.mode, uid: line.uid, gid: line.gid,
+    links: unlessEmpty(line.links.map(({ dir, name }) => [dir, encodeBytes(name)])),
+    size: unlessZero(line.size), rdev: unlessZero(line.rdev),
+    atime: unlessZero(line.atime), mtime: unlessZero(line.mtime), ctime: unlessZero(line.ctime),
+    crtime: unlessZero(line.crtime), version: unlessZero(line.version),
+    data_seq: unlessZero(line.dataSeq), project: unlessZero(line.project),
+    retention: line.retention ? true : undefined,
+    target: line.target.length === 0 ? undefined : encodeBytes(line.target),
+    holes: unlessEmpty(line.holes.map((hole) => hole.map(String))),
+    xattrs: unlessEmpty(line.xattrs.map((x) => [encodeBytes(x.name), encodeBytes(x.value)])),
+  });
+}
+
+function invalid(field: string): ScoutfsError {
+  return new ScoutfsError('BAD_CATALOGUE', 'EIO', { message: `invalid ${field}` });
+}
+
+function integer(value: unknown, field: string, min: number, max: number): number {
+  if (typeof value !== 'number' || !Number.isInteger(value) || value < min || value > max) {
+    throw invalid(field);
+  }
+  return value;
+}
+
+function decimal(value: unknown, field: string, max: bigint, min = 0n): bigint {
+  if (value === undefined) return 0n;
+  if (typeof value !== 'string' || !/^-?\d{1,30}$/.test(value)) throw invalid(field);
+  const n = BigInt(value);
+  if (n < min || n > max) throw invalid(field);
+  return n;
+}
+
+function bytes(value: unknown, field: string): Buffer {
+  if (typeof value === 'string') return Buffer.from(value);
+  const { base64 } = (value ?? {}) as { base64?: unknown };
+  if (typeof base64 !== 'string') throw invalid(field);
+  return Buffer.from(base64, 'base64');
+}
+
+function pairs<T>(value: unknown, field: string, decode: (a: unknown, b: unknown) => T): T[] {
+  if (value === undefined) return [];
+  if (!Array.isArray(value)) throw invalid(field);
+  return value.map((pair: unknown) => {
+    if (!Array.isArray(pair)) throw invalid(field);
+    return decode(pair[0], pair[1]);
+  });
+}
+
+/** The inode number of a line, without parsing the rest. Null if it has none. */
+export function inoOfLine(text: string): number | null {
+  const ino = Number(/^\{"ino":(\d{1,16}),/.exec(text)?.[1]);
+  return Number.isSafeInteger(ino) && ino > 0 ? ino : null;
+}
+
+/** @throws BAD_CATALOGUE */
+export function decodeLine(text: string): Inode | Tombstone {
+  let json: Record<string, unknown>;
+  try {
+    json = JSON.parse(text) as typeof json;
+  } catch {
+    throw invalid('JSON');
+  }
+  const ino = inoOfLine(text);
+  if (ino === null || ino !== json['ino']) throw invalid('ino');
+  if (json['deleted'] === true) return { ino, deleted: true };
+  const u32 = (field: string): number => integer(json[field], field, 0, U32_MAX);
+  const u64 = (field: string): bigint => decimal(json[field], field, U64_MAX);
+  const time = (field: string): bigint => decimal(json[field], field, TIME_NS_MAX, -TIME_NS_MAX);
+  const mode = integer(json['mode'], 'mode', 0, 0xffff);
+  if (typeOf({ mode }) === undefined) throw invalid('mode');
+  return {
+    ino, mode, uid: u32('uid'), gid: u32('gid'), size: decimal(json['size'], 'size', SIZE_MAX),
+    rdev: u64('rdev'), atime: time('atime'), mtime: time('mtime'), ctime: time('ctime'),
+    crtime: time('crtime'), version: u64('version'), dataSeq: u64('data_seq'),
+    project: u64('project'), retention: json['retention'] === true,
+    links: pairs(json['links'], 'links', (dir, name) => ({
+      dir: integer(dir, 'links', 1, Number.MAX_SAFE_INTEGER), name: bytes(name, 'links'),
+    })),
+    xattrs: pairs(json['xattrs'], 'xattrs',
+      (name, value) => ({ name: bytes(name, 'xattrs'), value: bytes(value, 'xattrs') })),
+    target: bytes(json['target'] ?? '', 'target'),
+    holes: pairs(json['holes'], 'holes', (offset, length): Hole =>
+      [decimal(offset, 'holes', SIZE_MAX), decimal(length, 'holes', SIZE_MAX)]),
+  };
+}

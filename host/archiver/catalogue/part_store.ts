@@ -1,0 +1,98 @@
+/**
+ * The catalogue parts on all targets, as one listing shows them.
+ *
+ * Invariants
+ *   - a part is read from the first target whose object verifies; every other outcome is reported
+ *   - a target that cannot be listed is recorded as unreachable, never treated as empty
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import type { Target } from '../targets/target.js';
+import { collect, failureOf } from '../targets/target.js';
+import type { PartName } from './part.js';
+import { PART_BYTES_MAX, PART_PREFIX, Part, parsePartKey } from './part.js';
+
+export interface Replica {
+  target: Target;
+  key: string;
+}
+
+export interface ListedPart extends PartName {
+  /** In the order of the targets. */
+  replicas: Replica[];
+}
+
+/** Why a replica could not be read. `corrupt` includes an object that has disappeared. */
+export interface ReadFailure {
+  corrupt: boolean;
+  message: string;
+}
+
+export class PartStore {
+  /** Ascending by number. */
+  readonly parts: ListedPart[] = [];
+  readonly reachable: Target[] = [];
+  /** The error message for each target that could not be listed. */
+  readonly unreachable: string[] = [];
+  private readonly byId = new Map<string, ListedPart>();
+
+  private constructor(readonly archive: string) {}
+
+  /** @param targets with their marker check (`withMarker`) */
+  static async list(targets: readonly Target[], archive: string): Promise<PartStore> {
+    const store = new PartStore(archive);
+    const listings = await Promise.allSettled(targets.map(async (target) => {
+      const keys: string[] = [];
+      for await (const { key } of target.list(PART_PREFIX)) keys.push(key);
+      return { target, keys: keys.sort() };
+    }));
+    for (const listing of listings) {
+      if (listing.status === 'fulfilled') store.add(listing.value.target, listing.value.keys);
+      else if (failureOf(listing.reason) === null) throw listing.reason;
+      else store.unreachable.push(asScoutfsError(listing.reason).message);
+    }
+    store.parts.sort((a, b) => a.id < b.id ? -1 : 1);
+    return store;
+  }
+
+  find(id: string): ListedPart | undefined {
+    return this.byId.get(id);
+  }
+
+  /** Null if no replica verifies. @throws CATALOGUE_FORMAT */
+  async read(part: ListedPart, onFailure: (failure: ReadFailure) => void): Promise<Part | null> {
+    for (const replica of part.replicas) {
+      const result = await readReplica(replica, this.archive, part.id);
+      if (result instanceof Part) return result;
+      onFailure(result);
+    }
+    return null;
+  }
+
+  private add(target: Target, keys: readonly string[]): void {
+    this.reachable.push(target);
+    for (const key of keys) {
+      const name = parsePartKey(key);
+      if (name === null) continue;
+      let part = this.byId.get(name.id);
+      if (part === undefined) {
+        part = { ...name, replicas: [] };
+        this.byId.set(name.id, part);
+        this.parts.push(part);
+      }
+      part.replicas.push({ target, key });
+    }
+  }
+}
+
+/** @throws CATALOGUE_FORMAT */
+export async function readReplica({ target, key }: Replica, archive: string, id: string):
+Promise<Part | ReadFailure> {
+  try {
+    return new Part(await collect(target.get(key), PART_BYTES_MAX), archive, id);
+  } catch (e) {
+    const { code, message } = asScoutfsError(e);
+    if (failureOf(e) !== null) return { corrupt: failureOf(e) === 'missing', message };
+    if (code !== 'BAD_CATALOGUE' && code !== 'TOO_LARGE') throw e;
+    return { corrupt: true, message: `target ${target.name}: ${key} is corrupt: ${message}` };
+  }
+}

@@ -1,0 +1,32 @@
+/**
+ * Interprets the manager's xattrs in a catalogue line: where the data of a file is.
+ */
+import type { FileRecord } from '../record.js';
+import { compareRecordIds, decodeRecord, parseRecordName, recordFor } from '../record.js';
+import type { Inode } from './line.js';
+
+/** The records of a file, latest first. A malformed one locates no data and is left out. */
+function recordsOf(inode: Inode): FileRecord[] {
+  return inode.xattrs.flatMap(({ name, value }) => {
+    const id = parseRecordName(name.toString('latin1'));
+    try {
+      return id === null ? [] : [decodeRecord(id, value)];
+    } catch {
+      return [];
+    }
+  }).sort((a, b) => compareRecordIds(b, a));
+}
+
+export function containersOf(inode: Inode): bigint[] {
+  return recordsOf(inode).flatMap(({ segments }) => segments.map((s) => s.container));
+}
+
+/** The record of the contents that the line describes; null if they were not yet copied. */
+export function currentRecord(inode: Inode): FileRecord | null {
+  return recordFor(recordsOf(inode), { dataVersion: inode.version, dataSeq: inode.dataSeq });
+}
+
+/** Whether a regular file has any block, so that it cannot come back without a record. */
+export function hasData({ size, holes: [first] }: Inode): boolean {
+  return size > 0n && !(first?.[0] === 0n && first[1] >= size);
+}

@@ -1,0 +1,277 @@
+/**
+ * The namespace at one point in time, merged from catalogue parts in scratch files.
+ *
+ *   parts --sort by inode, keep the latest line--> inodes --sort by directory and name--> entries
+ *
+ * Memory holds two bits per directory and one index entry per 16 KiB of entries.
+ *
+ * Parts are not atomic snapshots and may be corrupt, so links need not form a tree. Invariants:
+ *   - every name that is returned is one safe path component and is unique in its directory
+ *   - a walk visits each directory once, so it ends even if links form a cycle
+ *   - no inode is dropped: one with an unsafe name, a name that a later line claims, or no path
+ *     to the root is returned by `strays`
+ */
+import type { Scratch } from '../../env/scratch.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import type { Chain, ChainOptions } from './chain.js';
+import { readChain } from './chain.js';
+import { InoBitmap } from './ino_set.js';
+import type { Inode } from './line.js';
+import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName, typeOf } from './line.js';
+import type { PartStore } from './part_store.js';
+import { LineFile, Sorter } from './sorter.js';
+
+const INDEX_STEP_BYTES = 16 << 10;
+const HEX_DIGITS = 14;
+const STRAY_NAME_BYTES = 200;
+
+/** One name of an inode. `inode.links` is empty. */
+export interface Entry {
+  name: Buffer;
+  inode: Inode;
+  /** How many names the inode has. */
+  nlink: number;
+}
+
+export interface SnapshotOptions extends ChainOptions {
+  scratch: Scratch;
+  progress?: (what: string, done: number, total: number, unit: string) => void;
+}
+
+export interface Visitor<D> {
+  /** @returns the context for a directory's entries, or null to skip them */
+  enter(parent: D, entry: Entry): Promise<D | null>;
+  leave(directory: D, entry: Entry): Promise<void>;
+  /** Anything but a directory. */
+  leaf(parent: D, entry: Entry): Promise<void>;
+}
+
+const hex = (n: number): string => n.toString(16).padStart(HEX_DIGITS, '0');
+
+/** An entry line is `DIR NAME AGE NLINK JSON`; the first three are hexadecimal. */
+function parseEntry(line: string): Entry {
+  const json = line.indexOf('{');
+  const [, name = '', , nlink] = line.slice(0, json).split(' ');
+  return { name: Buffer.from(name, 'hex'), nlink: Number(nlink),
+    inode: decodeLine(line.slice(json)) as Inode };
+}
+
+/** `INO` or `INO-NAME`, for an entry that cannot have its own name. */
+function asStray(entry: Entry): Entry {
+  const suffix = isSafeName(entry.name) && entry.name.length <= STRAY_NAME_BYTES
+    ? [Buffer.from('-'), entry.name] : [];
+  return { ...entry, name: Buffer.concat([Buffer.from(String(entry.inode.ino)), ...suffix]) };
+}
+
+export class Snapshot {
+  chain!: Chain;
+  root: Inode | null = null;
+  /** The number of names. */
+  size = 0;
+  /** Lines of verified parts that could not be decoded. */
+  invalidLines = 0;
+  private readonly entries: LineFile;
+  private readonly unplaced: LineFile;
+  private readonly index: { dir: string; offset: number }[] = [];
+  private readonly directories = new InoBitmap();
+
+  private constructor(private readonly o: SnapshotOptions) {
+    this.entries = new LineFile(o.scratch);
+    this.unplaced = new LineFile(o.scratch);
+  }
+
+  /** The caller must check `chain.gaps` and `invalidLines`. @throws as `readChain` does */
+  static async load(store: PartStore, o: SnapshotOptions): Promise<Snapshot> {
+    const snapshot = new Snapshot(o);
+    const [byInode, byName] = [new Sorter(o.scratch), new Sorter(o.scratch)];
+    try {
+      await snapshot.readParts(store, byInode);
+      await snapshot.keepLatest(byInode, byName);
+      await byInode.close();
+      await snapshot.writeEntries(byName);
+      return snapshot;
+    } catch (e) {
+      await snapshot.close();
+      throw e;
+    } finally {
+      await byInode.close();
+      await byName.close();
+    }
+  }
+
+  /** In the order of the names' bytes. */
+  async *children(dir: number): AsyncGenerator<Entry, void, undefined> {
+    for await (const line of this.linesOf(hex(dir))) yield parseEntry(line);
+  }
+
+  /** Every name of every inode but the root, in no particular order. */
+  async *all(): AsyncGenerator<Entry, void, undefined> {
+    for (const file of [this.entries, this.unplaced]) {
+      for await (const lines of file.read()) yield* lines.map(parseEntry);
+    }
+  }
+
+  /** The entry at a path below a directory; null if there is none. Symlinks are not followed. */
+  async lookup(path: readonly Buffer[], dir = ROOT_INO): Promise<Entry | null> {
+    const [name, ...rest] = path;
+    if (name === undefined) return null;
+    for await (const line of this.linesOf(`${hex(dir)} ${name.toString('hex')} `)) {
+      const entry = parseEntry(line);
+      return rest.length === 0 ? entry : this.lookup(rest, entry.inode.ino);
+    }
+    return null;
+  }
+
+  /** Visits an entry and everything below it. Directories in `visited` are skipped. */
+  async walk<D>(parent: D, entry: Entry, visitor: Visitor<D>, visited = new InoBitmap()):
+  Promise<void> {
+    if (typeOf(entry.inode) !== 'directory') return visitor.leaf(parent, entry);
+    if (visited.has(entry.inode.ino)) return;
+    visited.add(entry.inode.ino);
+    const directory = await visitor.enter(parent, entry);
+    if (directory === null) return this.markBelow(entry.inode.ino, visited);
+    for await (const child of this.children(entry.inode.ino)) {
+      await this.walk(directory, child, visitor, visited);
+    }
+    return visitor.leave(directory, entry);
+  }
+
+  /**
+   * The entries that a walk from the root does not reach, named after their inode numbers.
+   * The caller walks each of them with the same `visited` before it asks for the next.
+   */
+  async *strays(visited: InoBitmap): AsyncGenerator<Entry, void, undefined> {
+    for await (const lines of this.unplaced.read()) {
+      for (const line of lines) yield asStray(parseEntry(line));
+    }
+    if (visited.size >= this.directories.size) return;
+    for await (const lines of this.entries.read()) {
+      for (const entry of lines.map(parseEntry)) {
+        if (typeOf(entry.inode) === 'directory' && !visited.has(entry.inode.ino)) {
+          yield asStray(entry);
+        }
+      }
+    }
+  }
+
+  async close(): Promise<void> {
+    await this.entries.close();
+    await this.unplaced.close();
+  }
+
+  private async markBelow(dir: number, visited: InoBitmap): Promise<void> {
+    for await (const { inode } of this.children(dir)) {
+      if (typeOf(inode) !== 'directory' || visited.has(inode.ino)) continue;
+      visited.add(inode.ino);
+      await this.markBelow(inode.ino, visited);
+    }
+  }
+
+  private async *linesOf(prefix: string): AsyncGenerator<string, void, undefined> {
+    // The last index entry that sorts before the prefix.
+    let [low, high] = [0, this.index.length];
+    while (high - low > 1) {
+      const middle = (low + high) >>> 1;
+      if ((this.index[middle]?.dir ?? '') < prefix.slice(0, HEX_DIGITS)) low = middle;
+      else high = middle;
+    }
+    for await (const lines of this.entries.read(this.index[low]?.offset)) {
+      for (const line of lines) {
+        if (line.startsWith(prefix)) yield line;
+        else if (line > prefix) return;
+      }
+    }
+  }
+
+  private invalid(where: string, why: string): void {
+    this.invalidLines++;
+    this.o.warn(`catalogue: ${where}: ${why}`);
+  }
+
+  /** Sort key: inode number, then age, which is lower for a later line. */
+  private async readParts(store: PartStore, byInode: Sorter): Promise<void> {
+    let partAge = 0;
+    this.chain = await readChain(store, this.o, async (part, done, total) => {
+      partAge++;
+      let lineAge = 2 ** 40;
+      try {
+        for (const lines of part.batches()) {
+          for (const line of lines) {
+            const ino = inoOfLine(line);
+            if (ino === null) {
+              this.invalid(`part ${part.header.id}`, 'line without an inode number');
+            } else if (byInode.add(hex(ino) + hex(partAge) + hex(lineAge--) + line)) {
+              await byInode.spill();
+            }
+          }
+        }
+      } catch (e) {
+        if (asScoutfsError(e).code !== 'BAD_CATALOGUE') throw e;
+        this.invalid(`part ${part.header.id}`, asScoutfsError(e).message);
+      }
+      this.o.progress?.('reading the catalogue', done, total, 'parts');
+    });
+  }
+
+  private async keepLatest(byInode: Sorter, byName: Sorter): Promise<void> {
+    let [previous, done] = ['', 0];
+    for await (const lines of byInode.sorted()) {
+      for (const line of lines) {
+        const ino = line.slice(0, HEX_DIGITS);
+        if (ino === previous) continue;
+        let inode;
+        try {
+          inode = decodeLine(line.slice(3 * HEX_DIGITS));
+        } catch (e) {
+          this.invalid(`inode ${parseInt(ino, 16)}`, asScoutfsError(e).message);
+          continue;
+        }
+        previous = ino;
+        if ('deleted' in inode) continue;
+        for (const entry of this.entriesOf(inode, line.slice(HEX_DIGITS, 3 * HEX_DIGITS))) {
+          if (byName.add(entry)) await byName.spill();
+        }
+      }
+      this.o.progress?.('merging', done += lines.length, byInode.count, 'lines');
+    }
+  }
+
+  private *entriesOf(inode: Inode, age: string): Generator<string> {
+    const isDirectory = typeOf(inode) === 'directory';
+    if (isDirectory) this.directories.add(inode.ino);
+    if (inode.ino === ROOT_INO) {
+      if (isDirectory) this.root = inode;
+      return;
+    }
+    const links = inode.links.length === 0 ? [{ dir: 0, name: Buffer.alloc(0) }]
+      : inode.links.slice(0, isDirectory ? 1 : undefined);
+    const json = encodeLine({ ...inode, links: [] });
+    for (const { dir, name } of links) {
+      const place = isSafeName(name) ? `${hex(dir)} ${name.toString('hex')}` : `${hex(0)} `;
+      yield `${place} ${age} ${links.length} ${json}`;
+    }
+  }
+
+  private async writeEntries(byName: Sorter): Promise<void> {
+    this.directories.add(ROOT_INO);
+    let previous = '';
+    for await (const lines of byName.sorted()) {
+      for (const line of lines) {
+        const dir = line.slice(0, HEX_DIGITS);
+        const place = line.slice(0, line.indexOf(' ', HEX_DIGITS + 1));
+        const isPlaced = place !== previous && this.directories.has(parseInt(dir, 16));
+        previous = place;
+        const offset = this.entries.size;
+        if (isPlaced && offset >= (this.index.at(-1)?.offset ?? -Infinity) + INDEX_STEP_BYTES) {
+          // A slice of the line would keep its whole batch in memory.
+          this.index.push({ dir: hex(parseInt(dir, 16)), offset });
+        }
+        const file = isPlaced ? this.entries : this.unplaced;
+        if (file.add(line)) await file.flush();
+      }
+      this.o.progress?.('sorting', this.size += lines.length, byName.count, 'names');
+    }
+    await this.entries.flush();
+    await this.unplaced.flush();
+  }
+}

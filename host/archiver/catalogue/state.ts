@@ -1,0 +1,187 @@
+/**
+ * The catalogue's state in the volume.
+ *
+ *   .scoutfs-archive/catalogue   arc.state.REVISION: the chain and the cursors
+ *   .scoutfs-archive/parts       arc.part.NUMBER: the parts that this volume wrote or adopted
+ *
+ * Invariants
+ *   - the state changes by compare-and-swap: the next revision is created with XATTR_CREATE, and
+ *     the highest revision counts. A stalled agent therefore cannot move it back.
+ *   - a part's entry is durable before its upload starts
+ */
+import { errnoError } from '../../observe/errors.js';
+import { STATE_DIR } from '../state.js';
+import type { Fields } from '../stored.js';
+import {
+  ARC, countOf, encodeJson, fieldsOf, getJson, listOf, malformed, textOf, u64Of,
+} from '../stored.js';
+import type { Inode, Position, Volume } from '../volume.js';
+import { InoSet } from './ino_set.js';
+
+const STATE_FORMAT = 1;
+const REVISION = `${ARC}state.`;
+
+export interface CatalogueState {
+  revision: number;
+  /** The next unused part number. */
+  next: number;
+  /** All parts below this number have been deleted. */
+  floor: number;
+  /** The id of the newest confirmed part; null before the first part of a chain. */
+  head: string | null;
+  /** The time of the newest part, confirmed or not. */
+  timeMs: number;
+  /** The first part of the newest complete base; null until the chain has one. */
+  base: number | null;
+  /** When the scan for that base ended. */
+  baseMs: number;
+  /** A base in progress: its first part, and the next inode number. */
+  scan: { from: number; ino: number } | null;
+  /** The last position of the meta index that the chain covers. */
+  cursor: Position;
+  /** Includes the group of every inode that has a line in the chain. */
+  groups: InoSet;
+  /** Inodes before the cursor that could not be read; every part retries them. */
+  failed: number[];
+  /** The id of the part that an unfinished rebuild reads. */
+  rebuilding: string | null;
+}
+
+export interface PartEntry {
+  /** More than one only after two volumes have written to the same targets. */
+  ids: string[];
+  timeMs: number;
+  confirmed: boolean;
+  /** Present once the part is confirmed and its chain has a complete base. */
+  covers?: { seq: bigint; base: number };
+}
+
+/** Forgets the chain, so that the next part starts a scan of the whole volume. */
+export const NO_CHAIN = {
+  head: null, base: null, baseMs: 0, scan: null, cursor: { seq: 0n, ino: 0n }, failed: [],
+  groups: InoSet.EMPTY,
+} satisfies Partial<CatalogueState>;
+
+function decodeState(revision: number, f: Fields): CatalogueState {
+  const what = 'catalogue state';
+  if (f['format'] !== STATE_FORMAT) throw malformed(`${what} of a later release; upgrade scoutfs`);
+  const count = (value: unknown): number => countOf(value, what);
+  const text = (value: unknown): string | null => value === null ? null : textOf(value, what);
+  const cursor = fieldsOf(f['cursor'], what);
+  const scan = f['scan'] === null ? null : fieldsOf(f['scan'], what);
+  const groups = InoSet.parse(textOf(f['groups'], what));
+  if (groups === null) throw malformed(what);
+  return {
+    revision, next: count(f['next']), floor: count(f['floor']), head: text(f['head']),
+    timeMs: count(f['timeMs']), base: f['base'] === null ? null : count(f['base']),
+    baseMs: count(f['baseMs']), scan: scan && { from: count(scan['from']), ino: count(scan['ino']) },
+    cursor: { seq: u64Of(cursor['seq'], what), ino: u64Of(cursor['ino'], what) },
+    groups, failed: listOf(f['failed'], what).map(count),
+    rebuilding: text(f['rebuilding']),
+  };
+}
+
+export async function openStateFile(volume: Volume, name: string): Promise<Inode> {
+  const file = await volume.openPath(`${STATE_DIR}/${name}`);
+  if (file !== null) return file;
+  throw errnoError('ENOENT', `${STATE_DIR}/${name} is missing: create it as an empty file, `
+    + "then run 'scoutfs archive adopt'");
+}
+
+export class StateFiles implements AsyncDisposable {
+  private constructor(private readonly file: Inode, private readonly parts: Inode) {}
+
+  static async open(volume: Volume): Promise<StateFiles> {
+    const file = await openStateFile(volume, 'catalogue');
+    try {
+      return new StateFiles(file, await openStateFile(volume, 'parts'));
+    } catch (e) {
+      await file[Symbol.asyncDispose]();
+      throw e;
+    }
+  }
+
+  async read(): Promise<CatalogueState> {
+    const revision = Math.max(0, ...await this.revisions());
+    if (revision === 0) {
+      return { ...NO_CHAIN, revision, next: 1, floor: 1, timeMs: 0, rebuilding: null };
+    }
+    const fields = await getJson(this.file, REVISION + String(revision));
+    return fields === null ? this.read() : decodeState(revision, fields);
+  }
+
+  /** @returns the new state, or null if `from` was not the current one or was soon replaced */
+  async swap(from: CatalogueState, changes: Partial<CatalogueState>):
+  Promise<CatalogueState | null> {
+    const state = { ...from, ...changes, revision: from.revision + 1 };
+    const value = encodeJson(
+      { format: STATE_FORMAT, ...state, groups: state.groups.toString(), revision: undefined });
+    if (!await this.file.setXattr(REVISION + String(state.revision), value, 'create')) return null;
+    // The create also succeeds when that revision has come and gone.
+    const revisions = await this.revisions();
+    const highest = Math.max(...revisions);
+    for (const old of revisions.filter((revision) => revision < highest)) {
+      await this.file.removeXattr(REVISION + String(old));
+    }
+    return highest === state.revision ? state : null;
+  }
+
+  /** Applies an idempotent change to whatever state is current. */
+  async update(change: (state: CatalogueState) => Partial<CatalogueState>): Promise<void> {
+    const state = await this.read();
+    if (await this.swap(state, change(state)) === null) await this.update(change);
+  }
+
+  async part(number: number): Promise<PartEntry | null> {
+    const f = await getJson(this.parts, `${ARC}part.${number}`);
+    if (f === null) return null;
+    const what = `catalogue part ${number}`;
+    const covers = f['covers'] === undefined ? null : fieldsOf(f['covers'], what);
+    return {
+      ids: listOf(f['ids'], what).map((id) => textOf(id, what)), timeMs: countOf(f['timeMs'], what),
+      confirmed: f['confirmed'] === true,
+      ...covers &&
+        { covers: { seq: u64Of(covers['seq'], what), base: countOf(covers['base'], what) } },
+    };
+  }
+
+  async knows({ number, id }: { number: number; id: string }): Promise<boolean> {
+    return (await this.part(number))?.ids.includes(id) ?? false;
+  }
+
+  async setPart(number: number, entry: PartEntry): Promise<void> {
+    await this.parts.setXattr(`${ARC}part.${number}`, encodeJson(entry));
+  }
+
+  async removePart(number: number): Promise<void> {
+    await this.parts.removeXattr(`${ARC}part.${number}`);
+  }
+
+  /** What the newest confirmed part written at or before a time covers. */
+  async coversAt(state: CatalogueState, timeMs: number): Promise<PartEntry['covers']> {
+    // Times ascend with numbers. A number without an entry counts as too new, which is safe.
+    let [low, high] = [state.floor - 1, state.next];
+    while (high - low > 1) {
+      const middle = Math.floor((low + high) / 2);
+      let entry = null;
+      for (let n = middle; entry === null && n < high; n++) entry = await this.part(n);
+      if (entry !== null && entry.timeMs <= timeMs) low = middle;
+      else high = middle;
+    }
+    for (let number = low; number >= state.floor; number--) {
+      const entry = await this.part(number);
+      if (entry?.covers !== undefined && entry.timeMs <= timeMs) return entry.covers;
+    }
+    return undefined;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.file[Symbol.asyncDispose]();
+    await this.parts[Symbol.asyncDispose]();
+  }
+
+  private async revisions(): Promise<number[]> {
+    return (await this.file.hiddenXattrNames()).filter((name) => name.startsWith(REVISION))
+      .map((name) => Number(name.slice(REVISION.length)));
+  }
+}

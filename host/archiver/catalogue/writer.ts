@@ -1,0 +1,207 @@
+/**
+ * Writes the next part of the catalogue.
+ *
+ *   1. collect lines: changes from the meta index, then the next inodes of a base in progress
+ *   2. add the new children to the known sets
+ *   3. claim the part's number, enter its id, and commit
+ *   4. put the part on every target and read it back
+ *   5. confirm it, which moves the cursors; then remove the children that have left
+ *
+ * The first base of a chain is the walk of the meta index from 0. Later bases scan by inode number,
+ * which cannot miss an inode that keeps changing, and share their parts with the ongoing changes.
+ *
+ * Invariants
+ *   - step 3 fails if another agent has changed the state since step 1, so a part with a higher
+ *     number has later observations
+ *   - the commit in step 3 makes everything that the part describes durable before it is visible
+ *   - the cursors move only after one target has returned the part intact
+ */
+import type { Clock } from '../../env/clock.js';
+import type { Random } from '../../env/random.js';
+import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
+import type { Log } from '../../observe/log.js';
+import { STATE_DIR } from '../state.js';
+import { nowMs } from '../stored.js';
+import type { Target } from '../targets/target.js';
+import { failureOf } from '../targets/target.js';
+import type { Position, Volume } from '../volume.js';
+import { INO_MAX } from '../volume.js';
+import { Children } from './children.js';
+import type { PartLimits } from './collector.js';
+import { Collector, PART_LIMITS } from './collector.js';
+import { InoSet, firstOfGroup, groupOf } from './ino_set.js';
+import { Part, partId, partKey } from './part.js';
+import { readReplica } from './part_store.js';
+import type { CatalogueState, StateFiles } from './state.js';
+import { openStateFile } from './state.js';
+
+const BASE_INTERVAL_MS = 7 * 24 * 3600_000;
+const BATCH_INODES = 64;
+/** The inode number of a scan that has passed all inodes. */
+const SCANNED = Number.MAX_SAFE_INTEGER;
+/** Bounds the time that one part spends on a range of unused inode numbers. */
+const GROUPS_PER_PART = 20_000;
+/** More would not fit into the state's xattr. */
+const FAILED_MAX = 1000;
+const GROUP_RUNS_MAX = 1000;
+
+export interface CatalogueDeps {
+  volume: Volume;
+  /** With their marker check (`withMarker`). */
+  targets: readonly Target[];
+  archiveId: string;
+  clock: Pick<Clock, 'now'>;
+  random: Random;
+  log: Pick<Log, 'warn' | 'info'>;
+  limits?: Partial<PartLimits>;
+  baseIntervalMs?: number;
+}
+
+/** `more`: another part is due at once. */
+export interface PartOutcome {
+  lines: number;
+  more: boolean;
+}
+
+/** The highest sequence number whose changes the chain has completely. */
+export function coveredSeq({ base, cursor }: Pick<CatalogueState, 'base' | 'cursor'>): bigint {
+  if (base === null) return 0n;
+  return cursor.ino === INO_MAX ? cursor.seq : cursor.seq - 1n;
+}
+
+/** Puts a part and reads it back. @returns null on success, else the reason */
+export async function putPart(d: CatalogueDeps, target: Target, key: string, id: string,
+  bytes: Buffer): Promise<string | null> {
+  try {
+    await target.put(key, [bytes], { warm: true, sizeHint: bytes.length });
+  } catch (e) {
+    if (failureOf(e) === null) throw e;
+    return asScoutfsError(e).message;
+  }
+  const result = await readReplica({ target, key }, d.archiveId, id);
+  return result instanceof Part ? null : result.message;
+}
+
+async function managerFiles(volume: Volume): Promise<Set<number>> {
+  await using dir = await volume.openPath(STATE_DIR);
+  const inos = new Set<number>();
+  for await (const { name, ino } of dir?.entries() ?? []) {
+    if (name.toString() !== 'containers') inos.add(Number(ino));
+  }
+  return inos;
+}
+
+async function collectChanges(volume: Volume, collector: Collector, from: Position,
+  lastSeq: bigint, batchInodes: number): Promise<Position> {
+  let batch: number[] = [];
+  for await (const position of volume.inodes(from, lastSeq)) {
+    if (batch.push(Number(position.ino)) < batchInodes) continue;
+    await collector.add(batch);
+    if (collector.isFull) return position;
+    batch = [];
+  }
+  await collector.add(batch);
+  return lastSeq < from.seq ? from : { seq: lastSeq, ino: INO_MAX };
+}
+
+/** @returns the next inode number, or SCANNED */
+async function collectBase(volume: Volume, collector: Collector, from: number, groups: InoSet,
+  batchInodes: number): Promise<number> {
+  let [groupCount, batchCount] = [0, 0];
+  for (const group of groups.from(groupOf(from))) {
+    const ino = Math.max(from, firstOfGroup(group));
+    if (groupCount++ === GROUPS_PER_PART) return ino;
+    const inos = (await volume.allocatedInos(BigInt(ino))).map(Number);
+    for (let at = 0; at < inos.length; at += batchInodes) {
+      // At least one batch, so that the scan advances however many changes there are.
+      if (batchCount++ > 0 && collector.isFull) return inos[at] ?? ino;
+      await collector.add(inos.slice(at, at + batchInodes));
+    }
+  }
+  return SCANNED;
+}
+
+/** Step 1. @returns the state after the part */
+async function collect(d: CatalogueDeps, state: CatalogueState, collector: Collector,
+  lastSeq: bigint): Promise<CatalogueState> {
+  const batch = Math.min(BATCH_INODES, d.limits?.inodes ?? BATCH_INODES);
+  const timeMs = nowMs(d.clock);
+  const isBaseDue = state.base === null ||
+    timeMs - state.baseMs >= (d.baseIntervalMs ?? BASE_INTERVAL_MS);
+  const scan = state.scan ?? (isBaseDue ? { from: state.next, ino: 1 } : null);
+  const cursor = await collectChanges(d.volume, collector, state.cursor, lastSeq, batch);
+  const ino = scan !== null && state.base !== null
+    ? await collectBase(d.volume, collector, scan.ino, state.groups, batch)
+    : cursor.ino === INO_MAX ? SCANNED : 1;
+  await collector.add(state.failed);
+  await collector.finish();
+
+  const failed = [...collector.failed.keys()];
+  for (const [each, why] of collector.failed) {
+    if (!state.failed.includes(each)) d.log.warn(`catalogue: cannot read inode ${each}: ${why}`);
+  }
+  if (failed.length > FAILED_MAX) {
+    throw new ScoutfsError('CATALOGUE_FAILED', 'EIO', { message:
+      `catalogue: ${failed.length} inodes cannot be read; run 'scoutfs doctor'` });
+  }
+  const groups = state.groups.union(InoSet.of([...collector.groups])).coarsened(GROUP_RUNS_MAX);
+  const next = { ...state, scan, failed, groups };
+  if (collector.isUnfinished) return next;
+  if (scan === null) return { ...next, cursor };
+  // The older base may have the only line of an inode that cannot be read now.
+  if (ino !== SCANNED || (state.base !== null && failed.length > 0)) {
+    return { ...next, cursor, scan: { from: scan.from, ino } };
+  }
+  return { ...next, cursor, scan: null, base: scan.from, baseMs: timeMs };
+}
+
+/**
+ * Writes one part with changes up to `lastSeq`, unless there is nothing to write.
+ * @param checkOwner throws if the volume must not write to the targets
+ * @throws CATALOGUE_NOT_WRITTEN if no target has the part
+ */
+export async function writePart(d: CatalogueDeps, files: StateFiles, lastSeq: bigint,
+  checkOwner: () => Promise<void>): Promise<PartOutcome> {
+  const state = await files.read();
+  await using childrenFile = await openStateFile(d.volume, 'children');
+  const collector = new Collector({
+    volume: d.volume, children: new Children(childrenFile, d.random),
+    limits: { ...PART_LIMITS, ...d.limits }, listFromSeq: state.cursor.seq,
+    ignored: await managerFiles(d.volume),
+  });
+  const after = await collect(d, state, collector, lastSeq);
+  const { lines } = collector.part;
+  const changesNothing = after.base === state.base && after.scan?.ino === state.scan?.ino &&
+    after.failed.join() === state.failed.join();
+  if (lines === 0 && changesNothing) return { lines, more: false };
+
+  await checkOwner();
+  await collector.storeAdditions();
+  const timeMs = Math.max(nowMs(d.clock), state.timeMs + 1);
+  const id = partId(state.next, timeMs, d.random.bytes(8));
+  const claimed = await files.swap(state, { next: state.next + 1, timeMs });
+  if (claimed === null) return { lines: 0, more: true };
+  await files.setPart(state.next, { ids: [id], timeMs, confirmed: false });
+  await d.volume.sync();
+
+  const { base } = after;
+  const bytes = collector.part.finish({ archive: d.archiveId, id, previous: state.head, base });
+  const outcomes = await Promise.all(d.targets.map((t) => putPart(d, t, partKey(id), id, bytes)));
+  const errors = outcomes.filter((outcome) => outcome !== null);
+  if (errors.length === outcomes.length) {
+    throw new ScoutfsError('CATALOGUE_NOT_WRITTEN', 'EAGAIN',
+      { message: `no target has accepted catalogue part ${state.next}: ${errors.join('; ')}` });
+  }
+  for (const error of errors) d.log.warn(`catalogue part ${state.next}: ${error}`);
+
+  const { cursor, scan, baseMs, groups, failed } = after;
+  const changes = { head: id, base, baseMs, cursor, scan, groups, failed };
+  if (await files.swap(claimed, changes) === null) return { lines: 0, more: true };
+  // Its age counts from now: only now is it certain that a target has it.
+  await files.setPart(state.next, { ids: [id], timeMs: Math.max(timeMs, nowMs(d.clock)),
+    confirmed: true, ...base === null ? {} : { covers: { seq: coveredSeq(after), base } } });
+  await collector.storeRemovals();
+  await d.volume.sync();
+  const isScanning = scan !== null && scan.ino !== SCANNED;
+  return { lines, more: collector.isUnfinished || cursor.ino !== INO_MAX || isScanning };
+}
