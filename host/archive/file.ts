@@ -123,6 +123,8 @@ export interface DirectoryEntry {
   name: Buffer;
   ino: bigint;
   type: InodeType;
+  /** Pass it to `entries` to continue after this entry. */
+  next: bigint;
 }
 
 /** By readdir's DT_ value. */
@@ -284,10 +286,10 @@ export class ArchiveFile extends Descriptor {
   }
 
   /** The entries of a directory, without `.` and `..`, in readdir order. */
-  async *entries(): AsyncGenerator<DirectoryEntry, void, undefined> {
+  async *entries(from = 0n): AsyncGenerator<DirectoryEntry, void, undefined> {
     try {
-      for await (const { name, ino, type } of calls.directoryEntries(this.fd)) {
-        yield { name, ino, type: ENTRY_TYPES[type] ?? 'unknown' };
+      for await (const entry of calls.directoryEntries(this.fd, from)) {
+        yield { ...entry, type: ENTRY_TYPES[entry.type] ?? 'unknown' };
       }
     } catch (e) {
       this.failed('readdir')(e);

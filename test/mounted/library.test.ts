@@ -92,6 +92,10 @@ void t.test('library calls', { skip: skipWithoutFuse() }, async (tt) => {
     });
     st.strictSame(entries.map((e) => e.ino),
       entries.map((e) => inoOf(Buffer.concat([Buffer.from(`${p('mixed')}/`), e.name]))));
+    st.strictSame(await all(dir.entries(entries[1]?.next)), entries.slice(2));
+    fs.writeFileSync(p('mixed/later'), '');
+    st.strictSame((await all(dir.entries(entries.at(-1)?.next))).map((e) => String(e.name)),
+      ['later'], 'new entries follow the former last one');
     await using file = await openFile(p('file'));
     await st.rejects(all(file.entries()), { code: 'ENOTDIR' });
   });

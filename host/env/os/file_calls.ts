@@ -18,9 +18,10 @@ const XATTR_FIRST_BYTES = 1024;
 /** Linux's limit for a value and for a list of names. */
 const XATTR_MAX_BYTES = 65536;
 const LINK_MAX_BYTES = 4096;
+const SEEK_SET = 0;
 const DIRENTS_BYTES = 32768;
 /** Field offsets of struct linux_dirent64. */
-const DIRENT = { ino: 0, length: 16, type: 18, name: 19 } as const;
+const DIRENT = { ino: 0, next: 8, length: 16, type: 18, name: 19 } as const;
 
 export interface XattrTarget {
   fd: number;
@@ -45,6 +46,7 @@ const list = xattrCall('long', 'listxattr', 'void *list, size_t size');
 const remove = xattrCall('int', 'removexattr', 'void *name');
 const readlinkat = syscall('long readlinkat(int fd, const char *path, void *out, size_t size)');
 const pwrite = syscall('long pwrite(int fd, void *bytes, size_t size, int64_t offset)');
+const lseek = syscall('long lseek(int fd, int64_t offset, int whence)');
 const getdents = syscall('long getdents64(int fd, void *out, size_t size)');
 
 /** @throws EINVAL for a name with a NUL, which would silently name another xattr */
@@ -109,13 +111,14 @@ export async function writeAt(fd: number, bytes: Uint8Array, offset: bigint): Pr
   }
 }
 
-/** The entries of a directory without `.` and `..`; `type` is a DT_ value. */
-export async function* directoryEntries(dirFd: number):
-AsyncGenerator<{ name: Buffer; ino: bigint; type: number }, void, undefined> {
+/** The entries from position `from` on, without `.` and `..`; `type` is a DT_ value. */
+export async function* directoryEntries(dirFd: number, from: bigint):
+AsyncGenerator<{ name: Buffer; ino: bigint; type: number; next: bigint }, void, undefined> {
   // The position belongs to the open file, so each listing opens the directory again.
   const fd = await promisify(fs.open)(`/proc/self/fd/${dirFd}`,
     fs.constants.O_RDONLY | fs.constants.O_DIRECTORY);
   try {
+    if (from !== 0n) await lseek([fd, from, SEEK_SET]);
     const out = Buffer.allocUnsafe(DIRENTS_BYTES);
     for (let filled; (filled = await getdents([fd, out, out.length])) > 0;) {
       for (let at = 0; at < filled; at += out.readUInt16LE(at + DIRENT.length)) {
@@ -123,6 +126,7 @@ AsyncGenerator<{ name: Buffer; ino: bigint; type: number }, void, undefined> {
         if (name.length <= 2 && name.every((byte) => byte === '.'.charCodeAt(0))) continue;
         yield {
           name, ino: out.readBigUInt64LE(at + DIRENT.ino), type: out.readUInt8(at + DIRENT.type),
+          next: out.readBigInt64LE(at + DIRENT.next),
         };
       }
     }
