@@ -16,6 +16,7 @@
  * Source: super.md 4, 7, 9; client.md 6, 7.
  */
 import { isDying } from './env/os/caps.js';
+import { endsDataWait } from './env/os/pending_signals.js';
 import { requireProcfs } from './env/os/proc.js';
 import { requireSupportedArch } from './env/arch.js';
 import type { Env } from './env/env.js';
@@ -186,6 +187,7 @@ export class Mount {
     });
     const shown = shownMount(env.clock, client, vol, log, view);
     addMountFiles(tree, shown);
+    tree.add('opened_inodes', { read: () => client.fs.openedInodes.text() });
     const metrics = new MountMetrics(env.clock, client, shown);
     tree.add('debug/metrics', { read: () => metrics.text() });
     tree.add('debug/summary', { read: () => summaryText(tree) });
@@ -239,7 +241,7 @@ export class Mount {
     const device = `0:${fuse.connection}`;
     const session = new FuseSession(
       { device: openFuseDevice(fuse.fd), clock: this.env.clock, vfs: client.fs, ops: client.ops,
-        caching: client.caching, sizes: kernelSizes(device), isDying },
+        caching: client.caching, sizes: kernelSizes(device), isDying, endsDataWait },
       {
         end: (why) => { void this.end(why); },
         fatal: (message) => {

@@ -59,7 +59,8 @@ export function channelNs(): [without: number, measured: number] {
   const ops: OpSource = { begin: () => op, end: nothing };
   const hooks: ChannelHooks = {
     handle: (r) => { channel.reply(r, 0); return undefined; },
-    admits: () => false, isDying: () => false, nowMs: () => performance.now(), after: nothing,
+    admits: () => false, dismiss: () => true, endsDataWait: () => true,
+    isDying: () => false, nowMs: () => performance.now(), after: nothing,
     finished: nothing, forget: nothing, ready: nothing, refused: nothing, end: nothing,
     fatal: nothing, log: nothing,
   };

@@ -19,6 +19,8 @@ export interface Arch {
   /** System calls that some C libraries have no function for. */
   readonly syscall: Readonly<Record<'ioSetup' | 'ioSubmit' | 'ioGetevents' | 'fsopen' |
     'fsconfig' | 'fsmount' | 'pidfdOpen' | 'pidfdGetfd', number>>;
+  /** read, readv, pread64, preadv, preadv2, sendfile, splice and copy_file_range. */
+  readonly readSyscalls: readonly number[];
   /** End of the user addresses that are accepted in ioctls. At most 2^53: they become numbers. */
   readonly addressLimit: bigint;
 }
@@ -34,6 +36,7 @@ export const ARCHITECTURES = {
   x64: {
     open: { ...COMMON_OPEN, O_DIRECT: 0o40000 },
     syscall: { ...COMMON_SYSCALL, ioSetup: 206, ioGetevents: 208, ioSubmit: 209 },
+    readSyscalls: [0, 19, 17, 295, 327, 40, 275, 326],
     // With 5-level paging, mmap returns higher addresses only on explicit request.
     addressLimit: 2n ** 47n,
   },
@@ -41,6 +44,7 @@ export const ARCHITECTURES = {
     // 0o40000 is O_DIRECTORY here.
     open: { ...COMMON_OPEN, O_DIRECT: 0o200000 },
     syscall: { ...COMMON_SYSCALL, ioSetup: 0, ioSubmit: 2, ioGetevents: 4 },
+    readSyscalls: [63, 65, 67, 69, 286, 71, 76, 285],
     // Stack and heap usually lie just below 2^48; kernels with 52-bit addresses go further.
     addressLimit: 2n ** 52n,
   },

@@ -12,7 +12,6 @@
 import type { Items, LockPtr } from '../core/items.js';
 import type { Clock } from '../env/clock.js';
 import { Wait } from '../mount/op.js';
-import { errnoError } from '../observe/errors.js';
 import type { IndexHold } from './index_hold.js';
 import type { Quotas } from './quota.js';
 
@@ -52,8 +51,7 @@ export interface FsContext {
 
 /**
  * Runs one step until nothing is missing any more.
- * @throws EAGAIN when the step would have to wait without locks, which only a
- *         fresh operation can
+ * @throws Wait when the step has to wait without locks: the whole operation must start again
  */
 export async function repeat<T>(step: () => T): Promise<T> {
   for (;;) {
@@ -62,11 +60,7 @@ export async function repeat<T>(step: () => T): Promise<T> {
     try {
       return step();
     } catch (e) {
-      if (!(e instanceof Wait)) throw e;
-      if (e.unlock) {
-        e.abandon?.();
-        throw errnoError('EAGAIN');
-      }
+      if (!(e instanceof Wait) || e.unlock) throw e;
       await e.ready;
     }
   }

@@ -22,6 +22,7 @@ import {
   addPos, blockOf, blocksTo, distance, maxPos, minPos, posOfBlock, restOf, roomAt,
 } from '../core/bytepos.js';
 import type { LockPtr } from '../core/items.js';
+import { PAGE_BYTES } from '../env/arch.js';
 import { isOwnThread } from '../env/os/caller_mem.js';
 import type { Op } from '../mount/op.js';
 import { MODE_READ, MODE_WRITE, Wait } from '../mount/op.js';
@@ -83,8 +84,7 @@ export class Data {
     const first = blockOf(r.offset);
     const from = restOf(r.offset);
     const last = first + Math.floor((from + lenBytes - 1) / BLOCK_BYTES);
-    if (r.forWrite && inode.retained) throw errnoError('EPERM');
-    const mayWait = r.direct ? undefined : (): void => { requireAsked(op, call, r); };
+    const mayWait = r.direct ? undefined : (): void => { requireAsked(call, r); };
     this.space.requireOnline(lock, inode, first, last, WAIT_READ, mayWait);
     if (r.forWrite) {
       this.space.requireOnline(lock, inode, 0, blocksTo(inode.size) - 1, WAIT_WRITE, mayWait);
@@ -176,6 +176,7 @@ export class Data {
       } catch (e) {
         // What is written counts: the next call finds out why there was no more.
         if (w.cached || p.doneBytes === 0) throw e;
+        if (e instanceof Wait) e.abandon?.();
         break;
       }
     }
@@ -192,6 +193,12 @@ export class Data {
     const start = p.start ?? (w.append ? inode.size : w.offset);
     if (w.cached) {
       p.endBytes = Math.min(w.data.length, Math.max(0, distance(start, inode.size)));
+      if (inode.retained) {
+        // Failing the writeback would make the kernel fail the next direct read of any process.
+        w.discarded = true;
+        d.writer.refused(ino, errnoError('EPERM'));
+        p.endBytes = 0;
+      }
       if (p.endBytes <= p.doneBytes) {
         p.doneBytes = p.endBytes;
         return;
@@ -244,6 +251,8 @@ export class Data {
     // offline blocks behind the end are written over; a size change may be waiting for them
     if (inode.offlineBlocks < offlineBefore) d.waiters.changed(ino);
 
+    // An append that lands beyond the kernel's EOF is followed by a STORE of its last byte.
+    if (w.buffered === true || start !== w.offset) d.guard.filled(ino);
     p.start = start;
     w.writtenAt = start;
     const data = w.data.subarray(p.doneBytes, p.doneBytes + to - from);
@@ -386,17 +395,14 @@ export class Data {
 }
 
 /**
- * Whether a READ that fills pages may wait for offline data. Read-ahead may not: nobody has asked
- * for all of it, and its pages stay locked meanwhile. When it fails the kernel asks for the one
- * page that somebody needs. A READ that a notification waits for may not either, or nobody else
- * would get the lock, not even to stage; nor may a page fault of our own, for a caller's
- * buffer that is mapped from this mount: it would keep the thread.
- * @throws EAGAIN, EINTR, EFAULT
+ * Checks that a READ that fills pages may wait for offline data. Readahead may not: no application
+ * has asked for all of it, and its pages would stay locked. When it fails, the kernel requests the
+ * one page that is needed. Nor may the daemon's own page fault, on a caller's buffer that is mapped
+ * from this mount: it would block a pool thread.
+ * @throws EAGAIN, EFAULT
  */
-function requireAsked(op: Op, call: Call, r: ReadIn): void {
-  if (r.size > BLOCK_BYTES) throw errnoError('EAGAIN');
-  // Programs repeat the call, and the kernel a page fault.
-  if (op.duringDrain === true) throw errnoError('EINTR');
+function requireAsked(call: Call, r: ReadIn): void {
+  if (r.size > PAGE_BYTES) throw errnoError('EAGAIN');
   if (isOwnThread(call.pid)) throw errnoError('EFAULT');
 }
 

@@ -78,7 +78,8 @@ export class DataWriter {
     this.errors.delete(ino);
   }
 
-  private refused(ino: number, e: unknown): void {
+  /** A write that was already answered has failed: the next fsync or close reports it. */
+  refused(ino: number, e: unknown): void {
     const error = asScoutfsError(e);
     // The store below is full. It gets room one day, and whoever needs the data there waits.
     if (error.code === DEVICE_FULL) return;

@@ -41,6 +41,7 @@ import { InodeRec, S_IFDIR, S_IFMT, S_IFREG } from './inode_item.js';
 import { Permissions } from './permission.js';
 import type { Callers } from './permission.js';
 import { OfflineWatch } from './offline_watch.js';
+import { OpenedInodes } from './opened_inodes.js';
 import { Moves } from './move.js';
 import { Quotas } from './quota.js';
 import type { TotalSource } from './quota.js';
@@ -58,7 +59,9 @@ import { XATTR_REPLACE } from './vfs.js';
 import { Xattrs } from './xattr.js';
 
 const O_ACCMODE = 3;
+const O_WRONLY = 1;
 const O_RDWR = 2;
+const O_NOATIME = 0o1000000;
 /** How long after its arrival the server's answer may be used by the request that asked. */
 const STATFS_AGE_MAX_MS = 50;
 
@@ -95,6 +98,7 @@ export interface FsDeps {
 
 export class FileSystem implements VfsOps {
   readonly waiters = new DataWaiters(() => this.deps.clock.monotonicMs());
+  readonly openedInodes = new OpenedInodes();
   readonly deletes: Deletes;
   readonly removals: Removals;
   readonly quotas: Quotas;
@@ -259,8 +263,12 @@ export class FileSystem implements VfsOps {
     const mode = (flags & O_ACCMODE) === O_RDWR ? MODE_WRITE : MODE_READ;
     const inode = this.inodes.read(op.lockInode(ino, mode), ino, this.scratch);
     this.cx.openMap.set(ino);
-    out.direct = inode.offlineBlocks > 0;
-    if (mode === MODE_WRITE && out.direct) this.dropPages(op, ino);
+    out.offline = inode.offlineBlocks > 0;
+    out.retained = inode.retained;
+    if (mode === MODE_WRITE && out.offline) this.dropPages(op, ino);
+    if ((flags & O_ACCMODE) !== O_WRONLY && (flags & O_NOATIME) === 0) {
+      this.openedInodes.opened(ino);
+    }
     // All that a handle has to remember.
     out.fh = flags;
   }
@@ -280,7 +288,9 @@ export class FileSystem implements VfsOps {
     }), { uninterruptible: true });
   }
 
-  release(ino: number): void {
+  release(ino: number, fh: number): void {
+    // While a file is open O_RDWR, page cache READs wait for all of it, not only for their blocks.
+    if ((fh & O_ACCMODE) === O_RDWR) this.waiters.changed(ino);
     // Handles have no state but their number: the dispatcher counts them and calls `evict`.
     this.removals.closed(ino);
   }

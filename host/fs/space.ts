@@ -266,6 +266,10 @@ export class Space {
     const lock = op.lockInode(ino, MODE_WRITE);
     const inode = this.d.inodes.read(lock, ino);
     cx.quotas.check(op, SQ_OP_DATA, inode);
+    if (!keepSize && end > inode.size) {
+      // Growing changes the data version, and the archive's copy could not be staged afterwards.
+      this.requireOnline(lock, inode, 0, blocksTo(inode.size) - 1, WAIT_CHANGE_SIZE);
+    }
     map.lookRange(lock, ino, first, last, FALLOCATE_BATCH_EXTENTS);
     const gap = keepSize || end <= inode.size ? null : this.lookEnd(lock, inode);
     cx.hold.begin(op);

@@ -12,13 +12,13 @@
  *   - The locks of `op` stay held until the reply is written; the dispatcher ends
  *     the op, not the method.
  *   - Methods that return `Promise<void> | undefined` (or a value or a promise of
- *     it) may move data: the promise is awaited, never repeated, and may not
- *     reject with `Wait`. Returning no promise is the fast path.
+ *     it) may move data: the promise is awaited. It may reject with `Wait` only if
+ *     the method can run again from its start. Returning no promise is the fast path.
  *   - Failures are thrown as ScoutfsError (or any error with an errno `code`).
  *     Everything else is logged and answered EIO.
  *   - `out` objects, names and data belong to the request: valid until the
  *     method has returned or its promise has settled, not longer.
- *   - A caller that gets a signal while it waits for offline data (`Wait.unlock`), or is
+ *   - A caller that gets a signal while it waits for offline data (`Wait.isOffline`), or is
  *     killed while it waits for anything, is answered EINTR and its op is ended; the method
  *     is then not called again. Other waits ignore signals.
  *
@@ -105,11 +105,12 @@ export interface EntryOut extends AttrOut {
 export interface OpenOut {
   /** Handle number, handed back with every request on the handle; preset to 0. */
   fh: number;
-  /**
-   * Preset to false. True makes a read-only handle bypass the page cache; set it
-   * when the file has offline blocks. Handles for writing always bypass it.
-   */
+  /** Preset to false. True makes the handle bypass the page cache on every kernel. */
   direct: boolean;
+  /** Preset to false. The file has offline blocks. */
+  offline?: boolean;
+  /** Preset to false. The file is under retention. */
+  retained?: boolean;
 }
 
 /** Bits of `SetAttr.valid`. */
@@ -149,7 +150,7 @@ export interface ReadIn {
   readonly direct: boolean;
   /**
    * The pages may be dirtied without notice, because the file is open O_RDWR here:
-   * needs I(ino) in WRITE, the whole file online and no retention. (fuse.md 5.2 rule 2)
+   * needs I(ino) in WRITE and the whole file online. (fuse.md 5.2 rule 2)
    */
   readonly forWrite: boolean;
 }
@@ -167,6 +168,8 @@ export interface WriteIn {
    * data. Is clipped at the file's size. (fuse.md 5.2 rule 4)
    */
   readonly cached: boolean;
+  /** The kernel keeps the data in its page cache as well. */
+  readonly buffered?: boolean;
   /** O_DIRECT: answered when the device has the data. */
   readonly direct?: boolean;
   /** Clear set-uid, and set-gid if group-executable, in the same transaction. */
@@ -175,6 +178,8 @@ export interface WriteIn {
   writtenAt: BytePos;
   /** Set to true when the mode changed, which the kernel does not expect. */
   modeChanged?: boolean;
+  /** Set to true when writeback was not applied, because the file is under retention. */
+  discarded?: boolean;
 }
 
 /** Where readdir puts entries. */

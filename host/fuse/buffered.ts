@@ -16,9 +16,11 @@
  * A drain drops the pages, then runs the WRITEs that wait, under the lock that is still held, so
  * that who has seen their data does not find what was there before.
  *
- * When a WRITE had to wait for the lock, the page it changed can be gone, and another read in its
- * place without its data. Such pages are dropped before, as for handles that bypass them.
- * One WRITE of write(2) is under way per inode: the kernel sees to that.
+ * The kernel copies the data into the page some time before it sends the WRITE. In between, the
+ * page can be dropped and read again without that data, and its writeback would undo the write. The
+ * kernel's inode lock serializes write(2), so the copy was made after the previous WRITE was
+ * answered. If any READ has filled pages since then (`Node.refilled`), the pages of the WRITE are
+ * dropped first, as for handles that bypass the cache.
  */
 import { IO_IN, O_ACCMODE, O_DIRECT, O_RDWR, WRITE_CACHE } from './protocol.js';
 import type { Request } from './request.js';

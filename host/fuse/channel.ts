@@ -4,14 +4,16 @@
  *   read ──> running ──────────────────────────────> replied (same tick: the fast path)
  *               │ throws Wait      returns a promise
  *               ├──> parked ──> running again ...
- *               │       └── INTERRUPT: EINTR, if it waits for offline data or is killed
- *               └──> moving ──> replied when the promise settles; a READ may be parked again
+ *               │       └── INTERRUPT: EINTR if the caller is killed; see `checkSignals`
+ *               └──> moving ──> replied when the promise settles; or parked again
  *                       └── INTERRUPT: EINTR if the caller is killed; the work goes on
  *
  * The operation (`Op`) of a request begins before its first run and ends after its
  * reply is written, so the locks it took cover what the reply tells the kernel.
  * Parked and moving requests are found by their unique number; the fast path uses no
  * map, no promise and no allocation that outlives the tick.
+ *
+ * A request that waits for offline data holds no lock, and no drain waits for it (fuse.md 5.8).
  *
  * Errors become a negative errno here and nowhere else. What is not a known error is
  * logged, answered EIO, and the mount stays up. A reply the kernel refuses would leave its
@@ -44,7 +46,7 @@ const SPARE_REQUESTS_MAX = 4 * DRAIN_REQUESTS_MAX;
 /** With more requests waiting nobody looks what each of them waits for. */
 const LOOKED_AT_MAX = 8;
 /** How often the caller of a waiting request is looked at once it has got a signal. */
-const DYING_POLL_MS = 200;
+const SIGNAL_POLL_MS = 200;
 
 export interface ChannelOptions {
   /** Negotiate kernel enforcement of POSIX ACLs. */
@@ -57,6 +59,13 @@ export interface ChannelHooks {
   handle(r: Request): Promise<void> | undefined;
   /** Whether the request has to run under the grant that a drain is taking away. */
   admits(r: Request): boolean;
+  /**
+   * An admitted request has to wait for offline data, so the drain must go on without it.
+   * @returns false if it cannot, because a notification is blocked on the request's pages
+   */
+  dismiss(r: Request): boolean;
+  /** Whether the signals that are pending for the caller end its wait for offline data. */
+  endsDataWait(r: Request): boolean;
   /** Whether the thread was killed. */
   isDying(pid: number): boolean;
   /** On a clock that never goes back. */
@@ -143,7 +152,7 @@ export class Channel {
   private isIdle(): boolean {
     if (this.waiting.size > LOOKED_AT_MAX) return false;
     for (const r of this.waiting.values()) {
-      if (r.state !== 'parked' || !r.interruptible) return false;
+      if (r.state !== 'parked' || !r.waitsForData) return false;
     }
     return true;
   }
@@ -161,7 +170,10 @@ export class Channel {
 
   /** Runs a parked request now, without waiting for its promise. */
   rerun(r: Request): void {
-    if (r.state === 'parked') this.run(r);
+    if (r.state !== 'parked') return;
+    // If the data is still offline, the run registers a new waiter.
+    if (r.waitsForData) r.abandon?.();
+    this.run(r);
   }
 
   /** Where reply bodies are composed: at OUT_HEADER_BYTES of this view. */
@@ -284,35 +296,43 @@ export class Channel {
   /** The caller of a waiting request got a signal. */
   private interrupt(unique: number): void {
     const r = this.waiting.get(unique);
-    if (r === undefined || r.duringDrain) return;
+    if (r === undefined) return;
     r.signalled = true;
-    this.letGo(r);
+    if (!r.duringDrain) this.checkSignals(r);
   }
 
   /**
-   * Answers EINTR to a caller with a signal if it waits for offline data, or dies. No program
-   * expects it of mkdir or stat, which on local file systems take no notice of signals; and
-   * runtimes send themselves signals all the time. The kernel tells of the first signal only,
-   * so whether a killing one followed has to be looked up. (fuse.md 5.2)
-   * What is under way at a device or the server cannot be called back. It goes on with its locks
-   * and memory, and nobody is told of its end.
+   * Replies EINTR if the caller is being killed, or if it waits for offline data and has a signal
+   * that applications expect to interrupt a system call. No application expects EINTR from mkdir or
+   * stat, and language runtimes signal themselves all the time. The kernel reports only the first
+   * signal, so later ones are found by polling (fuse.md 5.2).
+   * I/O that is in flight cannot be cancelled: it completes with its locks and memory, unreported.
    */
-  private letGo(r: Request): void {
+  private checkSignals(r: Request): void {
     const parked = r.state === 'parked';
     // The memory of an ioctl's caller may be in use.
     if (r.replied || (!parked && (r.state !== 'moving' || r.opcode === OP.IOCTL))) return;
-    const free = parked && r.interruptible;
-    if ((parked && r.uninterruptible) || (!free && !this.hooks.isDying(r.pid))) {
-      const { unique } = r;
-      this.hooks.after(DYING_POLL_MS, () => {
-        const same = this.waiting.get(unique);
-        if (same !== undefined) this.letGo(same);
-      });
+    const ends = parked && r.waitsForData ? this.hooks.endsDataWait(r)
+      : !(parked && r.uninterruptible) && this.hooks.isDying(r.pid);
+    if (!ends) {
+      this.pollSignals(r);
       return;
     }
     this.counters.interrupted++;
     this.replyError(r, ERRNO.EINTR);
     if (parked) this.finish(r);
+  }
+
+  private pollSignals(r: Request): void {
+    if (r.signalsPolled) return;
+    r.signalsPolled = true;
+    const { unique } = r;
+    this.hooks.after(SIGNAL_POLL_MS, () => {
+      const same = this.waiting.get(unique);
+      if (same === undefined) return;
+      same.signalsPolled = false;
+      this.checkSignals(same);
+    });
   }
 
   private init(r: Request): void {
@@ -382,11 +402,11 @@ export class Channel {
     moving.then(() => { this.finish(r); }, (e: unknown) => { this.stopped(r, e); });
   }
 
-  /** Of those that have moved only a READ can begin again: it has changed nothing. */
+  /** A moving request rejects with `Wait` only if it can run again from its start (vfs.ts). */
   private stopped(r: Request, e: unknown): void {
-    if (!(e instanceof Wait) || r.opcode !== OP.READ) this.fail(r, e);
-    else if (r.replied) this.finish(r);
-    else this.park(r, e);
+    if (!(e instanceof Wait)) this.fail(r, e);
+    else if (!r.replied) this.park(r, e);
+    else this.giveUp(r, e);
   }
 
   private begin(r: Request): void {
@@ -401,11 +421,26 @@ export class Channel {
     r.op ??= this.ops.begin(r.duringDrain);
   }
 
+  /** Ends a request that will not wait after all. */
+  private giveUp(r: Request, wait: Wait): void {
+    r.abandon = wait.abandon ?? null;
+    if (!r.replied) this.replyError(r, ERRNO.EINTR);
+    this.finish(r);
+  }
+
   private park(r: Request, wait: Wait): void {
+    if (wait.isOffline && r.duringDrain) {
+      // The drain waits for the request, and the mount that would stage waits for the drain.
+      if (!this.hooks.dismiss(r)) {
+        this.giveUp(r, wait);
+        return;
+      }
+      r.duringDrain = false;
+    }
     this.counters.parked++;
     r.state = 'parked';
     r.abandon = wait.abandon ?? null;
-    r.interruptible = wait.unlock;
+    r.waitsForData = wait.isOffline;
     r.uninterruptible = wait.uninterruptible;
     r.keep();
     if (wait.unlock && r.op !== null) {
@@ -419,7 +454,7 @@ export class Channel {
       () => { if (mine()) this.run(r); },
       // what was missing cannot be had: that is the operation's error
       (e: unknown) => { if (mine()) this.fail(r, e); });
-    if (r.signalled && r.interruptible) this.letGo(r);
+    if (r.signalled && r.waitsForData) this.checkSignals(r);
   }
 
   private fail(r: Request, e: unknown): void {

@@ -27,6 +27,7 @@ import type { FileEnds } from './eof_reads.js';
 import { FileIo } from './file_io.js';
 import type { Invalidator } from './invalidate.js';
 import type { Node, NodeTable } from './nodes.js';
+import { OfflineWaits } from './offline_waits.js';
 import * as P from './protocol.js';
 import { OP, OUT_HEADER_BYTES as BODY } from './protocol.js';
 import { DirHandles, DirPacker, FIRST_POS } from './readdir.js';
@@ -49,6 +50,7 @@ export interface DispatchOptions {
 export class Dispatcher {
   private readonly handlers: (Handler | undefined)[] = [];
   private readonly packer: DirPacker;
+  private readonly offline: OfflineWaits;
   private readonly dirHandles = new DirHandles();
 
   constructor(
@@ -62,6 +64,7 @@ export class Dispatcher {
     private readonly opts: DispatchOptions,
   ) {
     this.packer = new DirPacker(channel.bytes, channel.view);
+    this.offline = new OfflineWaits(channel, drain, ends);
     this.registerNames();
     this.registerAttributes();
     this.registerFiles();
@@ -72,7 +75,7 @@ export class Dispatcher {
   handle(r: Request): Done {
     if (!Number.isSafeInteger(r.nodeid)) throw errnoError('ESTALE');
     const handler = this.handlers[r.opcode];
-    if (handler !== undefined) return this.drain.pruner.able ? handler(r) : orStale(handler, r);
+    if (handler !== undefined) return this.drain.kernel.prunes ? handler(r) : orStale(handler, r);
     // also COPY_FILE_RANGE, BMAP, POLL, ACCESS, and FLUSH where nothing is written late: the
     // kernel then helps itself, or asks no more
     this.channel.replyError(r, ERRNO.ENOSYS);
@@ -166,7 +169,7 @@ export class Dispatcher {
       const flags = r.u32(P.OPEN_IN.FLAGS);
       vfs.open(op(r), r, r.nodeid, flags, r.open);
       const node = this.opened(r.nodeid, flags);
-      P.putOpenOut(this.channel.view, BODY, r.open.fh, this.openFlags(r, flags));
+      P.putOpenOut(this.channel.view, BODY, r.open.fh, this.openFlags(r, node, flags));
       if (!this.channel.reply(r, P.OPEN_OUT_BYTES)) this.released(node, r.open.fh, flags);
       return undefined;
     });
@@ -233,7 +236,7 @@ export class Dispatcher {
       this.vfs.lookup(op(r), r, dir, name, r.entry);
       if (r.entry.ino === 0) return this.replyNegative(r, dir);
     }
-    this.newSizes.beforeAnswer(r, this.nodes.get(r.entry.ino), r.entry.attr.size);
+    this.beforeAttributes(r, r.entry.ino);
     return this.replyEntry(r, this.putEntry(r, dir, r.entry));
   }
 
@@ -284,7 +287,7 @@ export class Dispatcher {
   private replyCreatedOpen(r: Request, flags: number): Done {
     const bodyBytes = this.putEntry(r, r.nodeid, r.entry);
     const node = this.opened(r.entry.ino, flags);
-    P.putOpenOut(this.channel.view, BODY + bodyBytes, r.open.fh, this.openFlags(r, flags));
+    P.putOpenOut(this.channel.view, BODY + bodyBytes, r.open.fh, this.openFlags(r, node, flags));
     if (this.channel.reply(r, bodyBytes + P.OPEN_OUT_BYTES)) this.drain.pruner.named(node);
     else this.released(node, r.open.fh, flags);
     return undefined;
@@ -300,7 +303,7 @@ export class Dispatcher {
 
   /** How long the kernel may keep a name of `dir`; notes that it was given. */
   private entrySec(r: Request, dir: number, entry: EntryOut): number {
-    if (!this.opts.nameCaching || !this.drain.canDropNames || !entry.entryCacheable
+    if (!this.opts.nameCaching || !this.drain.kernel.dropsNames || !entry.entryCacheable
       || !this.mayCache(r, dir)) return 0;
     this.gaveName(dir);
     return LONG_SEC;
@@ -313,9 +316,11 @@ export class Dispatcher {
   /** How long the kernel may keep the attributes in `r.entry`; notes that they were given. */
   private attrSec(r: Request, ino: number): number {
     const node = this.nodes.obtain(ino);
+    if (r.entry.attr.nlink === 0) node.unlinked = true;
+    if (r.replyIgnored) return 0;
     this.ends.told(node, r.entry.attr.size);
     this.newSizes.answered(r, node, r.entry.attr);
-    if (r.entry.attr.nlink === 0) node.unlinked = true;
+    this.offline.replied(node, r.entry.attr);
     if (!r.entry.attrCacheable || !this.mayCache(r, ino)) return 0;
     node.attrGiven = true;
     return LONG_SEC;
@@ -330,7 +335,14 @@ export class Dispatcher {
   /** Fills `r.entry` with attributes that can be answered now. @throws Wait */
   private getattr(r: Request): void {
     this.vfs.getattr(op(r), r, r.nodeid, r.entry);
-    this.newSizes.beforeAnswer(r, this.nodes.get(r.nodeid), r.entry.attr.size);
+    this.beforeAttributes(r, r.nodeid);
+  }
+
+  /** @throws Wait until the kernel can be given the attributes in `r.entry` */
+  private beforeAttributes(r: Request, ino: number): void {
+    const node = this.nodes.get(ino);
+    this.newSizes.beforeAnswer(r, node, r.entry.attr.size);
+    this.offline.beforeReply(r, node, r.entry);
   }
 
   private replyAttr(r: Request): Done {
@@ -414,13 +426,22 @@ export class Dispatcher {
     return node;
   }
 
-  /** What the kernel does with a handle; `buffered.ts` says why some use its page cache. */
-  private openFlags(r: Request, flags: number): number {
+  /** How the kernel treats a new handle (fuse.md 2). */
+  private openFlags(r: Request, node: Node, flags: number): number {
     const mode = flags & P.O_ACCMODE;
-    const direct = mode === P.O_RDONLY ? r.open.direct
-      : mode !== P.O_RDWR || !this.drain.buffered;
-    const quiet = mode === P.O_RDONLY || this.vfs.flush === undefined ? P.FOPEN_NOFLUSH : 0;
-    return quiet | (direct ? P.FOPEN_DIRECT_IO : P.FOPEN_KEEP_CACHE);
+    const { direct, offline, retained } = r.open;
+    // A mapping can alter cached pages of a retained file until their writeback is discarded.
+    const distrustsCache = retained && node.rdwrHandles > 0;
+    // Where direct handles cannot be mapped, all that could be mapped use the page cache.
+    const bypasses = mode === P.O_WRONLY || direct
+      || (!this.drain.buffered && (mode === P.O_RDWR || offline || distrustsCache));
+    // Without KEEP_CACHE, open(2) drops all pages and so waits for any that a READ has locked.
+    const keeps = offline || !distrustsCache;
+    // FLUSH takes the inode lock. A waiting writer holds it, and this may be the stager's handle.
+    const mayStage = offline && (flags & P.O_APPEND) === 0;
+    const flushes = mode !== P.O_RDONLY && this.vfs.flush !== undefined && !mayStage;
+    return (bypasses ? P.FOPEN_DIRECT_IO : 0) | (keeps ? P.FOPEN_KEEP_CACHE : 0)
+      | (flushes ? 0 : P.FOPEN_NOFLUSH);
   }
 
   private released(node: Node, fh: number, flags: number): void {
@@ -474,7 +495,9 @@ export class Dispatcher {
 
   private replyIoctl(r: Request): Done {
     const { result, data } = r.ioctl;
-    if (data.length > r.u32(P.IOCTL_IN.OUT_SIZE)) throw errnoError('EIO', 'ioctl result is too long');
+    if (data.length > r.u32(P.IOCTL_IN.OUT_SIZE)) {
+      throw errnoError('EIO', 'ioctl result is too long');
+    }
     const v = this.channel.view;
     P.putU64(v, BODY + 8, 0);
     v.setInt32(BODY, result, true);

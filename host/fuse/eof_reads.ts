@@ -46,6 +46,12 @@ function uninterruptibleWait(ready: Promise<void>, unlock = false): Wait {
   return new Wait(ready, { unlock, uninterruptible: true });
 }
 
+/** Cancels a wait for offline data. @throws any other `e` */
+function ignoreOffline(e: unknown): void {
+  if (!(e instanceof Wait && e.isOffline)) throw e;
+  e.abandon?.();
+}
+
 export class FileEnds {
   private readonly looks = new Map<Node, Look>();
   /** Whose attributes the kernel is being made to ask for. */
@@ -62,6 +68,11 @@ export class FileEnds {
     if (node.sizeSinceCut !== null) node.sizeSinceCut = maxPos(node.sizeSinceCut, size);
     const look = this.looks.size === 0 ? undefined : this.looks.get(node);
     if (look !== undefined) look.later = maxPos(look.later, size);
+  }
+
+  /** Whether a READ at EOF is waiting for the kernel to fetch the file's size. */
+  isRefreshing(node: Node): boolean {
+    return this.refreshing.has(node);
   }
 
   /** A size change is answered: the kernel takes it when its caller runs again. */
@@ -98,7 +109,8 @@ export class FileEnds {
     }
     r.kernelSize = size;
     this.told(node, size);
-    throw uninterruptibleWait(data.then(([byte = 0]) => this.drain.raiseSize(node.ino, last, byte)));
+    throw uninterruptibleWait(
+      data.then(([byte = 0]) => this.drain.raiseSize(node.ino, last, byte), ignoreOffline));
   }
 
   /**
@@ -123,8 +135,7 @@ export class FileEnds {
       return Promise.resolve(this.vfs.read(op, r, r.nodeid,
         { fh: 0, offset, size: 1, direct: true, forWrite: false }));
     } catch (e) {
-      if (!(e instanceof Wait && e.unlock)) throw e;
-      e.abandon?.();
+      ignoreOffline(e);
       return null;
     }
   }
@@ -140,7 +151,8 @@ export class FileEnds {
       this.looks.set(node, look);
     }
     r.sizeLooks++;
-    throw uninterruptibleWait(look.done.then((seen) => { if (!seen) r.sizeLooks = LOOKS_MAX; }), true);
+    const looked = look.done.then((seen) => { if (!seen) r.sizeLooks = LOOKS_MAX; });
+    throw uninterruptibleWait(looked, true);
   }
 
   /** Brings `sizeMax` down to what the kernel has; if that is too large, sees to it and pauses. */

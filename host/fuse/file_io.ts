@@ -11,7 +11,7 @@
  * Spec: fuse.md 4.3, 4.5 and 5.2.
  */
 import type { BytePos } from '../core/bytepos.js';
-import { addPos } from '../core/bytepos.js';
+import { addPos, maxPos } from '../core/bytepos.js';
 import { hasCapability } from '../env/os/caps.js';
 import { keptBits } from '../fs/inode_item.js';
 import type { VfsOps, WriteIn } from '../fs/vfs.js';
@@ -61,7 +61,10 @@ export class FileIo {
     const fillBytes = node === undefined ? 0 : this.ends.fillBytes(op(r), r, node, offset, size);
     const data = this.vfs.read(op(r), r, r.nodeid,
       { fh: r.u64(P.IO_IN.FH), offset, size, direct, forWrite });
-    if (node !== undefined) this.drain.filled(node, rangeOf(r), fillBytes);
+    if (node !== undefined) {
+      this.drain.filled(node, rangeOf(r), fillBytes, r.duringDrain);
+      node.refilled = true;
+    }
     if (!(data instanceof Promise)) {
       this.replyData(r, data, size);
       return undefined;
@@ -102,15 +105,6 @@ export class FileIo {
     throw new Wait(cleaned, { abandon: () => { hold.release(); } });
   }
 
-  /** Whether pages may have been read anew since a buffered WRITE changed them. @throws Wait */
-  private lockedLate(r: Request): boolean {
-    const late = r.lockedLate;
-    r.lockedLate = true;
-    op(r).lockInode(r.nodeid, MODE_WRITE);
-    r.lockedLate = late;
-    return late;
-  }
-
   private writeHeld(r: Request): Done {
     const data = r.payload(r.u32(P.IO_IN.SIZE));
     if (data === null) throw errnoError('EINVAL');
@@ -118,6 +112,7 @@ export class FileIo {
     const offset = checked(r.pos(P.IO_IN.OFFSET));
     const write = {
       fh: r.u64(P.IO_IN.FH), offset, data, writtenAt: offset, modeChanged: false as boolean,
+      discarded: false as boolean, buffered: this.drain.isBuffered(r),
       append: (r.u32(P.IO_IN.OPEN_FLAGS) & P.O_APPEND) !== 0 && (writeFlags & P.WRITE_CACHE) === 0,
       cached: (writeFlags & P.WRITE_CACHE) !== 0,
       direct: (r.u32(P.IO_IN.OPEN_FLAGS) & P.O_DIRECT) !== 0 && (writeFlags & P.WRITE_CACHE) === 0,
@@ -128,18 +123,22 @@ export class FileIo {
     const parts = write.cached ? node?.late?.partsOf(copy) ?? null : null;
     if (parts !== null) return this.writeParts(r, write, copy.start, parts);
     const range = write.cached || node === undefined ? null : this.outdated(node, write);
-    const buffered = this.drain.isBuffered(r);
+    const { buffered } = write;
     // not those that keep pages locked, for which a caller may be waiting
     if (!write.cached && !buffered) {
       const end = write.append ? undefined : addPos(offset, data.length);
       this.newSizes.beforeChange(op(r), r, node, end);
     }
-    if (node !== undefined && range !== null && (!buffered || this.lockedLate(r))) {
+    if (node !== undefined && range !== null && (!buffered || node.refilled)) {
       this.cleanMapped(r, node, range);
     }
     const written = this.vfs.write(op(r), r, r.nodeid, write);
     node?.late?.wrote(bytesOf(write.writtenAt, data.length));
     const reply = (n: number): Done => {
+      if (node !== undefined && write.discarded) {
+        this.putWritten(r, n);
+        return this.drain.dropDiscarded(node, pagesOf(offset, n));
+      }
       if (node !== undefined && !write.cached && !r.replied) {
         this.ends.wrote(node, offset, write.writtenAt, n);
         this.newSizes.wrote(node, write, n);
@@ -187,7 +186,10 @@ export class FileIo {
     this.dropPrivileges(r);
     const moving = this.vfs.fallocate(op(r), r, r.nodeid, r.u64(FH), mode, offset, len);
     const reply = (): Done => {
-      if (node !== undefined) this.ends.told(node, addPos(offset, len));
+      if (node !== undefined) {
+        this.ends.told(node, addPos(offset, len));
+        node.sizeGiven = maxPos(node.sizeGiven, addPos(offset, len));
+      }
       this.channel.reply(r, 0);
       return undefined;
     };
@@ -224,6 +226,7 @@ export class FileIo {
     data: Uint8Array): Done {
     const { drain } = this;
     const answer = (): void => {
+      node.refilled = false;
       this.putWritten(r, written);
       // of one that ran during a drain the pages have been dropped, or will be
       const whole = wholePagesOf(offset, data.length);

@@ -18,7 +18,8 @@
  *               offline blocks never were.
  *
  * A notification may also wait for write-back of dirty pages and that for a size change: both
- * are executed during a drain (`admits`), so nothing here can wait for itself.
+ * are executed during a drain (`admits`), so nothing here can wait for itself. A size change that
+ * then has to wait for offline data is dismissed: an offline file has no dirty pages.
  * Notifications sleep in pool threads, never more at a time than leaves threads for the
  * I/O they wait for. They may wait for minutes: dirty pages are written to a device that may
  * pause, and nothing is given up for that.
@@ -43,10 +44,11 @@ import { NONE, groupOf } from './nodes.js';
 import * as P from './protocol.js';
 import { OP } from './protocol.js';
 import { isBufferedWrite } from './buffered.js';
+import { KernelFeatures } from './kernel_features.js';
 import { LateCopies } from './late_writeback.js';
 import { Pruner } from './prune.js';
 import {
-  PAGE_BYTES, WHOLE_FILE, add, merge, overlaps, pagesOf, restInPage, subtract,
+  PAGE_BYTES, WHOLE_FILE, add, intersect, merge, overlaps, pagesOf, restInPage, subtract,
   touches, wholePagesOf,
 } from './ranges.js';
 import type { Request } from './request.js';
@@ -111,13 +113,7 @@ export class Invalidator implements KernelDrain {
   readonly counters = new DrainCounters();
   /** Number of the current epoch of names. */
   epoch = 0;
-  /** The kernel knows INC_EPOCH: names may be cached. */
-  canDropNames = false;
-  /**
-   * Handles O_RDWR write through the kernel's page cache, because it cannot map others
-   * (`buffered.ts`).
-   */
-  buffered = false;
+  readonly kernel = new KernelFeatures();
   /** Whose WRITEs of buffered handles are being executed at the end of a drain. */
   private settling: Node | null = null;
   readonly pruner: Pruner;
@@ -134,20 +130,28 @@ export class Invalidator implements KernelDrain {
     private readonly clock: Clock,
     private readonly host: DrainHost,
   ) {
-    this.pruner = new Pruner(nodes, clock, {
+    this.pruner = new Pruner(nodes, clock, this.kernel, {
       notify: (message) => this.notify(message), parked: () => host.parked(),
     }, this.counters);
   }
 
-  /** Asks the kernel which notifications it knows; after INIT was answered. */
-  async probe(): Promise<void> {
-    this.canDropNames = this.device.notifySync(P.incEpochMessage()) === 0;
-    await this.pruner.probe();
+  /** Finds out what the kernel supports; call after INIT was answered. */
+  async probe(directIoAllowMmap: boolean): Promise<void> {
+    const { release } = this.device;
+    const incEpoch = this.device.notifySync(P.incEpochMessage()) === 0;
+    // Requests arrive while PRUNE is probed.
+    this.kernel.set({ directIoAllowMmap, incEpoch, prune: false, release });
+    this.kernel.set({ directIoAllowMmap, incEpoch, prune: await this.pruner.probe(), release });
+  }
+
+  /** O_RDWR handles write through the page cache (`buffered.ts`). */
+  get buffered(): boolean {
+    return !this.kernel.mapsDirectHandles;
   }
 
   /** The kernel has a name of the directory that it may use without asking. */
   gaveName(dir: Node): void {
-    if (this.canDropNames) dir.entriesEpoch = this.epoch;
+    if (this.kernel.dropsNames) dir.entriesEpoch = this.epoch;
   }
 
   isDraining(ino: number): boolean {
@@ -170,6 +174,19 @@ export class Invalidator implements KernelDrain {
     const { waiters } = this;
     this.waiters = [];
     for (const go of waiters) go();
+  }
+
+  /** Stops waiting for an admitted request, unless a notification is blocked on its pages. */
+  dismiss(r: Request): boolean {
+    const inFlight = this.nodes.get(r.nodeid)?.inFlight ?? NONE;
+    if (this.locksPages(r) && overlaps(inFlight, rangeOf(r))) return false;
+    this.finished(r);
+    return true;
+  }
+
+  /** Whether the kernel may keep pages locked until the request is answered. */
+  locksPages(r: Request): boolean {
+    return fillsCache(r) || (r.opcode === OP.WRITE && this.isBuffered(r));
   }
 
   private mustRun(r: Request): boolean {
@@ -240,8 +257,8 @@ export class Invalidator implements KernelDrain {
     if (node === undefined || node.pages.length === 0 || lenBytes <= 0) return;
     const range = pagesOf(offset, lenBytes);
     const { fills } = node;
-    await this.dropRanges(node, [range]);
-    if (!this.canDropNames && node.handles > 0) {
+    await this.dropRanges(node, this.cachedParts(node, range));
+    if (!this.kernel.waitsForWriteback && node.handles > 0) {
       await this.writtenBack(node);
       node.late ??= new LateCopies();
       node.late.replace(range);
@@ -252,13 +269,27 @@ export class Invalidator implements KernelDrain {
   }
 
   /**
+   * The parts of `range` that may have pages. A notification covers no others, because they may be
+   * offline: a READ that arrives for them meanwhile can neither wait nor be served.
+   */
+  private cachedParts(node: Node, range: Range): readonly Range[] {
+    // A buffered WRITE that is not answered yet has pages that are not recorded.
+    return this.buffered && node.rdwrHandles > 0 ? [range] : intersect(node.pages, range);
+  }
+
+  /** After the reply to a writeback that was discarded: its pages differ from the file. */
+  async dropDiscarded(node: Node, range: Range): Promise<void> {
+    if (!this.isDraining(node.ino)) await this.dropRanges(node, [range]);
+  }
+
+  /**
    * Raises the kernel's idea of a file's size to `offset` + 1 by storing the last byte written.
    * Left out when the page belongs to a parked READ, for which it would wait.
    */
   async storeTail(ino: number, offset: BytePos, byte: number): Promise<void> {
     const node = this.nodes.get(ino);
     const range = pagesOf(offset, 1);
-    if (node === undefined || overlaps(this.parkedReads(ino), range)) return;
+    if (node === undefined || overlaps(this.parkedPages(ino), range)) return;
     this.counters.stores++;
     // the kernel pads a page of which it is given the beginning
     this.filled(node, range, restInPage(offset) === 0 ? 1 : Infinity);
@@ -295,27 +326,28 @@ export class Invalidator implements KernelDrain {
   /**
    * The kernel has pages of a range from now on, at the latest when a reply has been read.
    * @param dataBytes what it gets for them, if the file ends there
+   * @param admitted the READ runs for a notification, which drops these pages again
    */
-  filled(node: Node, range: Range, dataBytes = Infinity): void {
+  filled(node: Node, range: Range, dataBytes = Infinity, admitted = false): void {
     const start = range.start + Math.floor(dataBytes / PAGE_BYTES) * PAGE_BYTES;
     if (start < range.end) node.padded = add(node.padded, { ...range, start }, PAGES_MAX_RANGES);
     node.pages = add(node.pages, range, PAGES_MAX_RANGES);
-    node.fills += 1;
+    if (!admitted) node.fills += 1;
     node.late?.filled(range);
     if (this.mayOutlast(node)) node.mappable = add(node.mappable, range, PAGES_MAX_RANGES);
   }
 
   /**
    * Whether pages can outlast a WRITE of a handle that bypasses them: mapped ones, and all where
-   * the kernel does not drop them after it (before Linux 6.18, which brought PRUNE as well).
+   * the kernel does not drop them after it.
    */
   mayOutlast(node: Node): boolean {
-    return node.rdwrHandles > 0 || !this.pruner.able;
+    return node.rdwrHandles > 0 || !this.kernel.dropsPagesAfterDirectWrite;
   }
 
   /** The first and the last handle O_RDWR of a file: from when to when pages can get dirty. */
   rdwrChanged(node: Node): void {
-    if (!this.pruner.able) return;
+    if (!this.kernel.dropsPagesAfterDirectWrite) return;
     node.mappable = node.rdwrHandles > 0 && node.pages.length > 0 ? [WHOLE_FILE] : NONE;
   }
 
@@ -341,8 +373,9 @@ export class Invalidator implements KernelDrain {
    */
   async cleanPages(node: Node, hold: Hold, buffered: boolean): Promise<void> {
     this.counters.cleans++;
-    await (buffered ? this.dropUnlocked(node, hold) : this.dropRanges(node, [hold]));
-    if (!this.canDropNames) {
+    await (buffered ? this.dropUnlocked(node, hold)
+      : this.dropRanges(node, intersect(node.pages, hold)));
+    if (!this.kernel.waitsForWriteback) {
       await this.writtenBack(node);
       node.late ??= new LateCopies();
       node.late.drop(hold);
@@ -429,8 +462,8 @@ export class Invalidator implements KernelDrain {
       await this.expireAttributes(node);
     }
     if (node.pages.length > 0 && (toMode === MODE_NULL || node.rdwrHandles > 0)) {
-      await this.dropRanges(node, this.buffered ? [WHOLE_FILE] : node.pages);
-      if (!this.canDropNames && await this.writtenBack(node)) {
+      await this.dropRanges(node, this.cachedParts(node, WHOLE_FILE));
+      if (!this.kernel.waitsForWriteback && await this.writtenBack(node)) {
         await this.clock.sleep(HELD_BACK_MS);
         await this.writtenBack(node);
       }
@@ -462,7 +495,7 @@ export class Invalidator implements KernelDrain {
   private async dropRanges(node: Node, first: readonly Range[]): Promise<void> {
     let todo: readonly Range[] = first;
     while (todo.length > 0) {
-      const ranges = subtract(todo, this.parkedReads(node.ino));
+      const ranges = subtract(todo, this.parkedPages(node.ino));
       this.counters.pages += ranges.length;
       const noted = await Promise.all(ranges.map((range) => this.inFlight(node, range,
         P.invalInodeMessage(node.ino, range.start,
@@ -495,12 +528,12 @@ export class Invalidator implements KernelDrain {
     return mine.noted;
   }
 
-  private parkedReads(ino: number): Range[] {
+  /** Pages that parked requests keep locked for a time that no notification may wait. */
+  private parkedPages(ino: number): Range[] {
     const ranges: Range[] = [];
     for (const r of this.host.parked()) {
-      if (r.opcode === OP.READ && r.nodeid === ino && !r.duringDrain && fillsCache(r)) {
-        ranges.push(rangeOf(r));
-      }
+      if (r.nodeid !== ino || r.duringDrain) continue;
+      if (r.waitsForData ? this.locksPages(r) : fillsCache(r)) ranges.push(rangeOf(r));
     }
     return ranges;
   }
@@ -517,9 +550,9 @@ export class Invalidator implements KernelDrain {
   }
 }
 
-/** Direct reads carry a flag; all others fill the page cache. */
-function fillsCache(r: Request): boolean {
-  return (r.u32(P.IO_IN.IO_FLAGS) & P.READ_DIRECT) === 0;
+/** Whether the request is a READ that fills the page cache; direct reads carry a flag. */
+export function fillsCache(r: Request): boolean {
+  return r.opcode === OP.READ && (r.u32(P.IO_IN.IO_FLAGS) & P.READ_DIRECT) === 0;
 }
 
 function isWriteBack(r: Request): boolean {

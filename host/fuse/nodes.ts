@@ -58,8 +58,10 @@ export class Node {
   attrGiven = false;
   /** Where READs have filled the page cache since the last drain. */
   pages: readonly Range[] = NONE;
-  /** How often they have. */
+  /** Counts those fills, except the ones that a notification in flight drops again. */
   fills = 0;
+  /** A READ has filled pages since the last buffered WRITE was answered (`buffered.ts`). */
+  refilled = false;
   /**
    * Where the kernel may have pages that a mapping can make dirty without notice: filled, or
    * there already, while a handle O_RDWR is open.
@@ -75,7 +77,11 @@ export class Node {
   mayHaveGrown = false;
   /** The size that answers to the kernel have last named or implied (`size_replies.ts`). */
   sizeGiven: BytePos = 0;
-  /** That is another mount's, and may be new to the kernel. */
+  /** Mode, owner and group in the last reply (`offline_waits.ts`). */
+  modeGiven = 0;
+  uidGiven = 0;
+  gidGiven = 0;
+  /** `sizeGiven` is another mount's, and may be new to the kernel. */
   resized = false;
   /** Threads that were answered such a size while the file was open. */
   callers: Callers | null = null;

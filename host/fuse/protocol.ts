@@ -127,6 +127,7 @@ export const EXT_GROUPS = 32;
 // open(2) flags as the kernel sends them on this machine's architectures
 export const O_ACCMODE = 3;
 export const O_RDONLY = 0;
+export const O_WRONLY = 1;
 export const O_RDWR = 2;
 export { O_APPEND, O_DIRECT } from '../env/arch.js';
 

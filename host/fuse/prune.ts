@@ -15,6 +15,7 @@
 import { ROOT_INO } from '../core/constants.js';
 import type { Clock } from '../env/clock.js';
 import { ERRNO } from '../observe/errors.js';
+import type { KernelFeatures } from './kernel_features.js';
 import type { Node, NodeTable } from './nodes.js';
 import { pruneMessage } from './protocol.js';
 import type { Request } from './request.js';
@@ -32,23 +33,23 @@ export interface PruneHost {
 }
 
 export class Pruner {
-  /** The kernel knows PRUNE. */
-  able = false;
   /** Inodes that are to be looked at soon. */
   private readonly idle = new Set<number>();
 
   constructor(private readonly nodes: NodeTable, private readonly clock: Clock,
-    private readonly host: PruneHost, private readonly counters: { pruned: number }) {}
+    private readonly kernel: KernelFeatures, private readonly host: PruneHost,
+    private readonly counters: { pruned: number }) {}
 
-  async probe(): Promise<void> {
+  /** @returns whether the kernel supports PRUNE */
+  async probe(): Promise<boolean> {
     const rc = await this.host.notify(pruneMessage([UNUSED_INO]));
-    this.able = rc !== -ERRNO.EINVAL && rc !== -ERRNO.ENOSYS;
+    return rc !== -ERRNO.EINVAL && rc !== -ERRNO.ENOSYS;
   }
 
   /** The kernel was given the inode for a name. */
   named(node: Node): void {
     node.lookups++;
-    if (!this.able) node.namedMs = this.clock.monotonicMs();
+    if (!this.kernel.prunes) node.namedMs = this.clock.monotonicMs();
   }
 
   group(firstIno: number): void {
@@ -71,12 +72,12 @@ export class Pruner {
   /** The oldest inodes, because the table is full. */
   oldest(): void {
     // two at a time: the kernel forgets the children before it can forget their directory
-    for (let i = 0; i < 2 && this.able; i++) this.send(this.nodes.oldest());
+    for (let i = 0; i < 2 && this.kernel.prunes; i++) this.send(this.nodes.oldest());
   }
 
   private prune(nodes: readonly Node[]): void {
     const idle = nodes.filter((n) => n.lookups > 0 && n.handles === 0 && n.ino !== ROOT_INO);
-    if (this.able) this.send(idle.map((n) => n.ino));
+    if (this.kernel.prunes) this.send(idle.map((n) => n.ino));
     else if (idle.length > 0) this.guess(idle);
   }
 

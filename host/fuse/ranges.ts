@@ -85,3 +85,9 @@ export function subtract(list: readonly Range[], holes: readonly Range[]): Range
   }
   return left;
 }
+
+/** The parts of `list` that lie in `r`. */
+export function intersect(list: readonly Range[], r: Range): Range[] {
+  return list.filter((x) => touches(x, r))
+    .map((x) => ({ start: Math.max(x.start, r.start), end: Math.min(x.end, r.end) }));
+}

@@ -58,16 +58,18 @@ export class Request implements Call {
   turn = 0;
   /** The caller got a signal while this waited. */
   signalled = false;
-  /** Of a parked request: a signal ends its wait. */
-  interruptible = false;
+  /** A timer will check the caller's pending signals again. */
+  signalsPolled = false;
+  /** Of a parked request: it waits for offline data. */
+  waitsForData = false;
   /** Of a parked request: not even the caller's death ends its wait. */
   uninterruptible = false;
   /** Of a parked request: takes back what it waits for when it will not run again. */
   abandon: (() => void) | null = null;
   /** Of a WRITE: keeps READs waiting until its next run. */
   hold: Hold | null = null;
-  /** Of a WRITE of a buffered handle: I(ino) was not held when it came. */
-  lockedLate = false;
+  /** The kernel will not cache the attributes in the reply (`offline_waits.ts`). */
+  replyIgnored = false;
   /** How often it has waited for the kernel to know where the file ends. */
   sizeLooks = 0;
   /** Of a SETATTR or FALLOCATE: the size that the kernel has, once that was looked up. */
@@ -78,7 +80,7 @@ export class Request implements Call {
   readonly entry: EntryOut = {
     ino: 0, attr: newAttr(), attrCacheable: true, entryCacheable: true,
   };
-  readonly open: OpenOut = { fh: 0, direct: false };
+  readonly open: OpenOut = { fh: 0, direct: false, offline: false, retained: false };
   readonly set: SetAttr = newSetAttr();
   readonly statfs: StatfsOut = {
     blocks: 0, bfree: 0, bavail: 0, files: 0, ffree: 0, bsize: 4096, nameMax: 255,
@@ -109,10 +111,11 @@ export class Request implements Call {
     this.op = null;
     this.duringDrain = false;
     this.hold = null;
-    this.lockedLate = false;
+    this.replyIgnored = false;
     this.sizeLooks = 0;
     this.kernelSize = null;
     this.signalled = false;
+    this.signalsPolled = false;
     this.replied = false;
     this.beganMs = 0;
     this.state = 'running';
@@ -131,6 +134,8 @@ export class Request implements Call {
     this.entry.entryCacheable = true;
     this.open.fh = 0;
     this.open.direct = false;
+    this.open.offline = false;
+    this.open.retained = false;
   }
 
   /** Fixed fields of the request. */

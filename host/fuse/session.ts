@@ -19,7 +19,7 @@ import { Channel } from './channel.js';
 import type { ChannelCounters } from './channel.js';
 import { Dispatcher } from './dispatch.js';
 import { FileEnds } from './eof_reads.js';
-import { Invalidator } from './invalidate.js';
+import { Invalidator, fillsCache } from './invalidate.js';
 import type { DrainCounters } from './invalidate.js';
 import { NewSizes } from './size_replies.js';
 import { NodeTable } from './nodes.js';
@@ -51,6 +51,8 @@ export interface SessionParts {
   sizes?: KernelSizes;
   /** Whether the thread of a request was killed. */
   isDying(pid: number): boolean;
+  /** As in `env/os/pending_signals.ts`. Default: every signal ends a wait for offline data. */
+  endsDataWait?(pid: number, fillsCache: boolean): boolean;
 }
 
 /** Code of the error that says what no mount can do without, and this kernel lacks. */
@@ -81,6 +83,8 @@ export class FuseSession {
     this.channel = new Channel(device, parts.ops, {
       handle: (r) => dispatcher.handle(r),
       admits: (r) => drain.admits(r),
+      dismiss: (r) => drain.dismiss(r),
+      endsDataWait: (r) => parts.endsDataWait?.(r.pid, fillsCache(r)) ?? true,
       isDying: (pid) => parts.isDying(pid),
       nowMs: () => parts.clock.monotonicMs(),
       after: (delayMs, fn) => { parts.clock.after(delayMs, fn); },
@@ -88,8 +92,8 @@ export class FuseSession {
       spareMoment: () => vfs.spareMoment?.() === true,
       forget: (ino, count) => { this.nodes.forget(ino, count); },
       ready: () => {
-        drain.buffered = !this.channel.agreed('DIRECT_IO_ALLOW_MMAP');
-        void drain.probe().then(() => { this.agree(null); });
+        void drain.probe(this.channel.agreed('DIRECT_IO_ALLOW_MMAP'))
+          .then(() => { this.agree(null); });
       },
       refused: (why) => { this.refuse(KERNEL_REFUSED, `cannot serve a mount: ${why}`); },
       end: (why) => {
@@ -137,12 +141,12 @@ export class FuseSession {
 
   /** What the kernel cannot do and what is done instead, a line each; once it has agreed. */
   fallBacks(): string[] {
-    const { drain, channel } = this;
+    const { kernel } = this.drain;
     return [
-      ...(drain.canDropNames ? [] : ['names are not cached (no INC_EPOCH, Linux 6.16)']),
-      ...(drain.pruner.able ? []
+      ...(kernel.dropsNames ? [] : ['names are not cached (no INC_EPOCH, Linux 6.16)']),
+      ...(kernel.prunes ? []
         : ['inodes that it keeps without need count as unused (no PRUNE, Linux 6.18)']),
-      ...(channel.agreed('DIRECT_IO_ALLOW_MMAP') ? []
+      ...(kernel.mapsDirectHandles ? []
         : ['files opened to read and write use its page cache (no DIRECT_IO_ALLOW_MMAP, '
           + 'Linux 6.6)']),
     ];

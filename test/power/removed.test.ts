@@ -102,7 +102,7 @@ t.test('a removed file that is open keeps its space until it is closed', async (
     t.ok(tookMs < FULL_MAX_MS, `is told after ${tookMs} ms`);
   }
   // at once: before anybody looks again by himself
-  m.client.fs.release(large);
+  m.client.fs.release(large, 0);
   m.kernel.release(large);
   w.clock.after(5, () => { m.kernel.forget(large); });
   t.equal(await errnoOf(w.run(write(f))), '', 'closed');
@@ -130,7 +130,7 @@ t.test('files that come and go without data keep nobody waiting', async (t) => {
   const churn = (async () => {
     while (going) {
       const { ino } = await m.kernel.tmpfile(ROOT_INO);
-      m.client.fs.release(ino);
+      m.client.fs.release(ino, 0);
       m.kernel.release(ino);
       m.kernel.forget(ino);
       await w.clock.sleep(1);

@@ -29,6 +29,8 @@ export interface FuseHandlers {
 /** See the head of this file. */
 export interface FuseDevice {
   readonly slots: SlotPool;
+  /** The kernel's release; absent for a simulated kernel. */
+  readonly release?: string | undefined;
   /** Where replies are composed, from their header on; contents live for one tick. */
   readonly replyBytes: Uint8Array;
   readonly replyView: DataView;

@@ -70,6 +70,7 @@ const loadSyscalls = lazyBindings((ffi): Syscalls => ({
 
 /** What all devices share: memory, notifications and the end. */
 abstract class BaseDevice implements FuseDevice {
+  readonly release = linuxRelease();
   readonly slots: SlotPool;
   readonly replyBytes = alignedMemory(REPLY_BYTES);
   readonly replyView = new DataView(this.replyBytes.buffer, 0, REPLY_BYTES);

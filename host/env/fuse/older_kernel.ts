@@ -30,6 +30,7 @@ class OlderKernel implements FuseDevice {
   constructor(private readonly device: FuseDevice, private readonly minor: number) {}
 
   get slots(): FuseDevice['slots'] { return this.device.slots; }
+  get release(): string | undefined { return this.device.release; }
   get replyBytes(): Uint8Array { return this.device.replyBytes; }
   get replyView(): DataView { return this.device.replyView; }
 

@@ -1,0 +1,35 @@
+/**
+ * The files that applications have recently opened for reading on this mount.
+ *
+ * Reads never change atime, so this list is how an archive agent learns which files are in use.
+ * The control file `opened_inodes` shows it, oldest first, as lines of `SERIAL INO`. Serial numbers
+ * grow with every open, so a reader can skip what it has seen. Opens with O_NOATIME are left out.
+ *
+ * Invariant: at most `max` inodes are listed, each once; the least recently opened are dropped.
+ */
+
+const INODES_MAX = 100_000;
+/** The part of a full list that is kept. */
+const KEPT_SHARE = 0.9;
+
+export class OpenedInodes {
+  private readonly serials = new Map<number, number>();
+  private lastSerial = 0;
+
+  constructor(private readonly max = INODES_MAX) {}
+
+  opened(ino: number): void {
+    this.serials.delete(ino);
+    this.serials.set(ino, ++this.lastSerial);
+    if (this.serials.size <= this.max) return;
+    // In batches: each new iterator first passes the entries that were deleted before.
+    for (const oldest of this.serials.keys()) {
+      if (this.serials.size <= this.max * KEPT_SHARE) return;
+      this.serials.delete(oldest);
+    }
+  }
+
+  text(): string {
+    return Array.from(this.serials, ([ino, serial]) => `${serial} ${ino}\n`).join('');
+  }
+}

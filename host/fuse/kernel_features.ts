@@ -1,0 +1,44 @@
+/**
+ * What the running kernel's FUSE client does, with one flag for each behaviour.
+ *
+ * Vendor kernels backport features one by one, so no flag may stand in for another. INIT or a
+ * probe decides where the kernel offers one. The other behaviours cannot be detected: they are
+ * assumed only from the first mainline release that has them, because the fallback is correct on
+ * every kernel. All flags are false until INIT has been answered. Spec: fuse.md 5.6.
+ */
+
+/** What INIT and the probes have shown. */
+export interface Probed {
+  directIoAllowMmap: boolean;
+  incEpoch: boolean;
+  prune: boolean;
+  /** As uname(2) reports it; undefined for a simulated kernel, where the probes decide. */
+  release: string | undefined;
+}
+
+export class KernelFeatures {
+  /** Direct I/O handles can be mapped MAP_SHARED (Linux 6.6). Otherwise see `buffered.ts`. */
+  mapsDirectHandles = false;
+  /** INC_EPOCH invalidates all dentries (Linux 6.16), so they may be cached. */
+  dropsNames = false;
+  /** Invalidating a dirty page waits for its WRITE (Linux 6.16); see `late_writeback.ts`. */
+  waitsForWriteback = false;
+  /** PRUNE evicts unused inodes (Linux 6.18). */
+  prunes = false;
+  /** Cached pages are dropped after a direct write, not only before it (Linux 6.19). */
+  dropsPagesAfterDirectWrite = false;
+
+  set({ directIoAllowMmap, incEpoch, prune, release }: Probed): void {
+    this.mapsDirectHandles = directIoAllowMmap;
+    this.dropsNames = incEpoch;
+    this.waitsForWriteback = incEpoch && isAtLeast(release, 6, 16);
+    this.prunes = prune;
+    this.dropsPagesAfterDirectWrite = prune && isAtLeast(release, 6, 19);
+  }
+}
+
+function isAtLeast(release: string | undefined, major: number, minor: number): boolean {
+  if (release === undefined) return true;
+  const [has = 0, hasMinor = 0] = release.split('.').map((part) => parseInt(part, 10));
+  return has > major || (has === major && hasMinor >= minor);
+}
