@@ -1,0 +1,101 @@
+/**
+ * A request that waits for offline data never holds anything that staging needs (fuse.md 5.8).
+ *
+ * Every kind of waiter meets every kind of stager on two real mounts, while other work goes on.
+ * The programs are in `test/lib/offline_waits.py`. Everything runs twice: with this kernel's
+ * features, and with the fallbacks for Linux 6.1.
+ */
+import { execFile, spawnSync } from 'node:child_process';
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import t from 'tap';
+import { FUSE_MINOR_VARIABLE } from '../../host/env/fuse/older_kernel.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
+import { skipWithoutFuse } from '../lib/mounted.js';
+import { repoDir } from '../lib/shared.js';
+
+const WAITERS = ['read', 'old_descriptor', 'mmap', 'mmap_private', 'mmap_store', 'sendfile',
+  'splice', 'copy_file_range', 'execve', 'write', 'write_rdwr', 'append', 'truncate', 'fallocate'];
+const HOW = { skip: skipWithoutFuse(), timeout: 3_600_000 };
+/** The protocol version of Linux 6.1. */
+const OLD_MINOR = '37';
+
+/**
+ * Runs a script of `test/lib`. A deadlocked child keeps the script's output open, so the result
+ * does not wait for that to close.
+ * @returns what went wrong; empty on success
+ */
+function python(script: string, ...args: string[]): Promise<string> {
+  const child = execFile('python3', ['-B', join(repoDir, 'test/lib', script), ...args]);
+  let output = '';
+  for (const stream of [child.stdout, child.stderr]) {
+    stream?.on('data', (text: string) => { output += text; });
+  }
+  return new Promise((done) => {
+    child.on('exit', (status) => {
+      setImmediate(() => { done(status === 0 ? '' : `status ${status}: ${output}`); });
+    });
+  });
+}
+
+async function start(name: string, clients: number, minor: string | undefined):
+Promise<ClusterMounts> {
+  const before = process.env[FUSE_MINOR_VARIABLE];
+  process.env[FUSE_MINOR_VARIABLE] = minor ?? before;
+  try {
+    return await ClusterMounts.start(name, { members: 1, clients });
+  } finally {
+    process.env[FUSE_MINOR_VARIABLE] = before;
+  }
+}
+
+for (const minor of [undefined, OLD_MINOR]) {
+  t.test(minor === undefined ? 'this kernel' : 'fallbacks for Linux 6.1', HOW, async (t) => {
+    const cluster = await start('offline-waits', 1, minor);
+    t.teardown(() => cluster.end());
+    const [here, there] = [cluster.node(1), cluster.node(0)];
+    const run = async (name: string, ...args: string[]): Promise<void> => {
+      const result = await python('offline_waits.py', name, here.mnt, there.mnt, ...args);
+      // After a deadlock, every later case would wait for its time limit.
+      if (!t.equal(result, '', [name, ...args].join(' '))) throw new Error('case failed');
+    };
+    for (const waiter of WAITERS) {
+      for (const side of ['same', 'other']) {
+        for (const how of ['STAGE', 'MOVE_BLOCKS']) await run('matrix', waiter, side, how);
+      }
+    }
+    for (const size of ['5000', '70000']) {
+      for (const mode of ['644', '600']) await run('resized', size, mode);
+    }
+    for (const kind of ['stop', 'handled', 'stop_then_term']) await run('signals', kind);
+    for (const name of ['renamed', 'partly', 'retained']) await run(name);
+    await cluster.umountAll();
+    t.strictSame(await cluster.check(), []);
+    t.strictSame(cluster.complaints(), []);
+  });
+}
+
+t.test('a delayed buffered write is not undone by a mapping', HOW, async (t) => {
+  const cluster = await start('slow-writer', 2, OLD_MINOR);
+  t.teardown(() => cluster.end());
+  const [here, there, third] = [cluster.node(0), cluster.node(1), cluster.node(2)];
+  // Each mount allocates inodes from its own lock groups: the stopped one holds no lock of the file.
+  fs.mkdirSync(third.p('own'));
+  fs.mkdirSync(here.p('shared'));
+  t.equal(await python('slow_writer.py', here.p('shared'), there.p('shared'), third.p('own'),
+    String(third.pid)), '');
+
+  const opened = (): number[] => here.show('opened_inodes').trim().split('\n')
+    .map((line) => Number(line.split(' ')[1]));
+  const [read, written, quiet] = ['read', 'written', 'quiet'].map((name) => {
+    fs.writeFileSync(here.p(name), name);
+    return fs.statSync(here.p(name)).ino;
+  });
+  t.equal(spawnSync('cat', [here.p('read')]).status, 0);
+  fs.appendFileSync(here.p('written'), '!');
+  fs.closeSync(fs.openSync(here.p('quiet'), fs.constants.O_RDONLY | fs.constants.O_NOATIME));
+  t.strictSame(opened().filter((ino) => [read, written, quiet].includes(ino)), [read],
+    'opened_inodes lists only opens for reading without O_NOATIME');
+  await cluster.umountAll();
+  t.strictSame(await cluster.check(), []);
+});
