@@ -1,14 +1,13 @@
 /**
- * What is linted and how strictly. Types: typescript-eslint's strict rules with
- * type information. Architecture: our own rules (scripts/eslint-rows.js). The
- * AssemblyScript core has a type system of its own and is checked by its compiler
- * and by test/tidy.
+ * Lint configuration. Types: typescript-eslint's strict rules with type information. Architecture:
+ * our own rules (scripts/eslint-layers.js). The AssemblyScript core has a type system of its own
+ * and is checked by its compiler and by test/tidy.
  */
 import { defineConfig } from 'eslint/config';
 import tseslint from 'typescript-eslint';
-import scoutfs from './scripts/eslint-rows.js';
+import scoutfs from './scripts/eslint-layers.js';
 
-/** One thing per file; longer than this is two things. */
+/** A longer file has more than one job. */
 const FILE_LINES_MAX = 800;
 /** A function fits a screen. */
 const FUNCTION_LINES_MAX = 80;
@@ -42,7 +41,7 @@ export default defineConfig([
     },
     plugins: { scoutfs },
     rules: {
-      'scoutfs/rows': 'error',
+      'scoutfs/layers': 'error',
       'scoutfs/effects': 'error',
       'no-console': 'error',
       '@typescript-eslint/consistent-type-imports': 'error',
@@ -73,7 +72,7 @@ export default defineConfig([
     rules: { 'max-lines': 'off' },
   },
   {
-    // It runs in a browser, which has no `host/env`.
+    // This code runs in a browser, which has no `host/env`.
     files: ['host/cli/dashboard/page/*.ts'],
     rules: { 'scoutfs/effects': 'off' },
   },
@@ -81,7 +80,7 @@ export default defineConfig([
     files: ['test/**/*.ts', 'bench/**/*.ts'],
     rules: {
       'no-console': 'off',
-      // A subtest's promise is node-tap's to wait for.
+      // node-tap awaits a subtest's promise itself.
       '@typescript-eslint/no-floating-promises':
         ['error', {
           allowForKnownSafeCalls: [

@@ -1,6 +1,6 @@
 /**
- * Options of the benchmark programs: `--help` prints how they are used, and what is not an option,
- * or no number where the default is one, is refused in one line.
+ * Option parsing for the benchmarks. `--help` prints the usage. An unknown option, or a non-numeric
+ * value for a numeric option, is rejected with a one-line error.
  */
 import { parseArgs } from 'node:util';
 import type { ParseArgsConfig } from 'node:util';
@@ -8,13 +8,13 @@ import type { ParseArgsConfig } from 'node:util';
 type Options = NonNullable<ParseArgsConfig['options']>;
 type Values<T extends Options> = ReturnType<typeof parseArgs<{ options: T }>>['values'];
 
-/** Ends the program as one that was used wrongly. */
+/** Exits with a usage error. */
 export function refuse(why: string): never {
   process.stderr.write(`bench: ${why} (--help lists the options)\n`);
   process.exit(2);
 }
 
-/** How many whole numbers stand in a value, with commas between them; 0 if anything else does. */
+/** Number of integers in a comma-separated value; 0 if it contains anything else. */
 function numbersIn(value: unknown): number {
   const words = typeof value === 'string' ? value.split(',') : [];
   return words.every((w) => /^\d/.test(w) && Number.isInteger(Number(w))) ? words.length : 0;
@@ -29,7 +29,7 @@ function checkNumbers(options: Options, values: Record<string, unknown>): void {
   }
 }
 
-/** Ends the program when it is asked for help, or cannot know what was meant. */
+/** Parses the options. Exits on `--help` and on usage errors. */
 export function optionsOf<T extends Options>(usage: string, options: T): Values<T> {
   if (process.argv.includes('--help')) {
     process.stdout.write(`${usage}\n`);

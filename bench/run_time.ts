@@ -1,7 +1,7 @@
-/** Processor time of a mount's daemon, which other work on the machine hardly disturbs. */
+/** CPU time of a mount's daemon, which other load on the machine hardly affects. */
 import { readFileSync, readdirSync } from 'node:fs';
 
-/** Nanoseconds that a thread has run: that of the same number as the process, which serves. */
+/** CPU time of a thread in nanoseconds; by default the main thread, which serves requests. */
 export function runNs(pid: number, thread = pid): number {
   const text = readFileSync(`/proc/${pid}/task/${thread}/schedstat`, 'utf8');
   return Number(text.split(' ')[0]);

@@ -9,7 +9,7 @@ export function median(values: readonly number[]): number {
   return quantile(values, 0.5);
 }
 
-/** By how much the median of so many scattered values may be wrong: one standard error. */
+/** Estimated standard error of the median. */
 export function medianError(values: readonly number[]): number {
   const spread = (quantile(values, 0.75) - quantile(values, 0.25)) / 1.35;
   return 1.25 * spread / Math.sqrt(values.length);

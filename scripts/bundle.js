@@ -1,17 +1,18 @@
 /**
- * Makes what the package runs out of what the compiler wrote: some thirty files instead of some two
- * hundred, which starts a command in a third of the time.
+ * Bundles the compiler's output for the package: about 30 files instead of about 200, which cuts a
+ * command's startup time to a third.
  *
- *   dist/program/lib/     the programs of package.json's `bin`, the daemon, its threads, and the
- *                         library, with the parts they share; npm packages but the one that loads
- *                         files of its own are inside, their licences beside them
- *   dist/program/types/   the declarations that the library's face needs
+ *   dist/program/lib/     the programs of package.json's `bin`, the daemon, its threads, the
+ *                         library and their shared chunks. npm packages are bundled, except the one
+ *                         that loads a native module; their licences are in LICENSES.txt
+ *   dist/program/types/   the declarations of the library's API
  *   dist/program/page/    the web page of `scoutfs dashboard`, from host/cli/dashboard/page/
  *
- * All programs lie in one folder, because a module finds the program of a thread or daemon beside
- * itself, and at the depth of the modules they are made of, because those find the core and the
- * manual pages from there. Names are kept, so stack traces can be read. What has not changed is not
- * touched, since daemons may run from here that start threads later. Run after the compiler.
+ * All programs are in one directory, because a module looks for a thread's or daemon's program next
+ * to itself. That directory is at the same depth as the source modules, because they locate the
+ * core and the man pages by relative path. Names are not minified, so that stack traces are
+ * readable. Unchanged files are not rewritten, because running daemons may start threads from them
+ * later. Run after the compiler.
  */
 import { existsSync, mkdirSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { basename, dirname, join, relative, resolve } from 'node:path';
@@ -21,15 +22,15 @@ import { precompile } from './precompile.js';
 const HOST = 'dist/host';
 const PAGE = 'host/cli/dashboard/page';
 const OUT = 'dist/program';
-/** It loads a native module from its own folder. */
+/** koffi loads a native module from its own directory. */
 const EXTERNAL = ['koffi'];
-/** Files that begin with these are programs. */
+/** Files that begin with these bytes are executables. */
 const [HASH, BANG] = Buffer.from('#!');
 const BACKGROUND = ['cli/daemon_main.js', 'server/quorum/worker.js', 'super/merge_main.js',
   'super/metrics/metrics_main.js'];
 /** Loaded on first use, so that they do not slow the start of other commands. */
 const LAZY = ['env/archive_libs.js'];
-/** They start with each mount, and again and again in scripts: scripts/precompile.js. */
+/** Started for every mount, or repeatedly from scripts; see scripts/precompile.js. */
 const OFTEN = ['cli/scoutfs.js', 'cli/mount.scoutfs.js', 'cli/scoutfs-fenced.js',
   'cli/daemon_main.js', 'server/quorum/worker.js'];
 
@@ -48,7 +49,7 @@ const { metafile, outputFiles } = await build({
   outdir: join(OUT, 'lib'), entryNames: '[name]', chunkNames: 'part-[hash]',
   bundle: true, splitting: true, format: 'esm', platform: 'node', target: 'node20',
   external: EXTERNAL, metafile: true, write: false, logLevel: 'warning',
-  // Packages in CommonJS ask for Node's modules in their own way.
+  // CommonJS packages load Node's modules with require().
   banner: { js: 'import { createRequire as requireOf } from "node:module";\n' +
     'const require = requireOf(import.meta.url);' },
 });
@@ -79,12 +80,12 @@ for (const entry of readdirSync(OUT, { recursive: true, withFileTypes: true })) 
 
 /** Licences of the npm packages that these inputs belong to. */
 function licences(inputs) {
-  const folders = new Set(inputs.flatMap((path) =>
+  const dirs = new Set(inputs.flatMap((path) =>
     /^(.*node_modules\/(?:@[^/]+\/)?[^/]+)\//.exec(path)?.[1] ?? []));
-  return [...folders].sort().map((folder) => {
-    const { name, version, license } = JSON.parse(readFileSync(join(folder, 'package.json'), 'utf8'));
+  return [...dirs].sort().map((dir) => {
+    const { name, version, license } = JSON.parse(readFileSync(join(dir, 'package.json'), 'utf8'));
     const file = ['LICENSE', 'LICENSE.md', 'license', 'LICENSE.txt']
-      .map((n) => join(folder, n)).find((path) => existsSync(path));
+      .map((n) => join(dir, n)).find((path) => existsSync(path));
     return `${name} ${version} (${license})\n\n${file === undefined ? '' : readFileSync(file, 'utf8')}`;
   }).join(`\n${'-'.repeat(80)}\n\n`);
 }

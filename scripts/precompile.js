@@ -1,14 +1,15 @@
 /**
- * Makes programs that start in half the time: one file each, with V8's compiled code beside it.
+ * Halves the startup time of programs: each becomes one file, with a V8 code cache next to it.
  *
- *   NAME.js                 what is started: gives itself and its place to start.cjs
+ *   NAME.js                 the entry point: passes the program's name to start.cjs
  *   start.cjs               runs a program from source and compiled code
- *   NAME-HASH.cjs           the program, as CommonJS, because V8 takes compiled code of no module
- *   NAME-HASH.NODE.code     its compiled code, for the very version of Node that builds
+ *   NAME-HASH.cjs           the program, as CommonJS, because V8 accepts no code cache for ES
+ *   modules
+ *   NAME-HASH.NODE.code     its code cache, for the exact Node version of the build
  *
- * With another version of Node, or with flags that change what is compiled, the source is compiled
- * as ever. The hash ties code to source: V8 compares no more than their lengths. Lines are the
- * source's, so stack traces can be read.
+ * With another Node version, or with flags that affect compilation, the source is compiled as
+ * usual. The hash ties the cache to the source, because V8 compares only the source length. Line
+ * numbers are preserved, so that stack traces are readable.
  */
 import { createHash } from 'node:crypto';
 import { existsSync, readFileSync } from 'node:fs';
@@ -18,12 +19,12 @@ import { Script } from 'node:vm';
 import { build } from 'esbuild';
 import ts from 'typescript';
 
-/** What Node puts around CommonJS. Modules are strict. */
+/** Node's CommonJS wrapper, in strict mode as ES modules are. */
 const HEAD = "(function (exports, require, module, __filename, __dirname) { 'use strict'; ";
 const TAIL = '\n})';
 const HASH_DIGITS = 8;
 
-const START = `/** Runs a program of this folder; see scripts/precompile.js of the source. */
+const START = `/** Runs a program of this directory; see scripts/precompile.js of the source. */
 'use strict';
 const { readFileSync } = require('node:fs');
 const { createRequire } = require('node:module');
@@ -37,7 +38,7 @@ function compiled(path) {
   }
 }
 
-/** @returns a promise for the program's end */
+/** @returns a promise that resolves when the program finishes */
 module.exports = (name) => {
   const path = \`\${__dirname}/\${name}\`;
   const filename = \`\${path}.cjs\`;
@@ -56,13 +57,13 @@ await createRequire(import.meta.url)('./start.cjs')('${name}');
 `;
 }
 
-/** Whether something waits here, outside of every function. */
+/** Whether the node contains an await outside any function. */
 function waits(node) {
   if (ts.isFunctionLike(node)) return false;
   return ts.isAwaitExpression(node) || (ts.forEachChild(node, waits) ?? false);
 }
 
-/** CommonJS cannot wait at its top level: from there on the program becomes a promise. */
+/** CommonJS has no top-level await: wraps everything from the first one in an async function. */
 function withoutTopLevelAwait(path) {
   const text = readFileSync(path, 'utf8');
   const file = ts.createSourceFile(path, text, ts.ScriptTarget.Latest);
@@ -82,7 +83,7 @@ function compile(source, filename) {
 /**
  * @param entries files that the compiler wrote
  * @param external packages that are not put into the programs
- * @returns contents by path, and what is in them
+ * @returns file contents by path, and the bundled inputs
  */
 export async function precompile(entries, outdir, external) {
   const { metafile: { inputs }, outputFiles } = await build({
@@ -107,7 +108,7 @@ export async function precompile(entries, outdir, external) {
     const code = `${file}.${process.version}-${process.arch}.code`;
     files.set(code, existsSync(code) ? readFileSync(code)
       : compile(HEAD + source + TAIL, `${file}.cjs`));
-    // Last, since it may be started while this is written.
+    // Written last, because the program may be started during the build.
     files.set(join(outdir, `${program}.js`), Buffer.from(launcher(name, isCommand)));
   }
   return { files, inputs };

@@ -1,20 +1,20 @@
 /**
- * Runs tests, shows how far it is, and says at the end what failed.
+ * Runs tests, shows progress, and lists the failures at the end.
  *
- *   node scripts/test.js quick             what `npm test` runs: all that needs no mount, and the
- *                                          package itself, installed, mounted and checked
+ *   node scripts/test.js quick             `npm test`: all tests that need no mount, plus one that
+ *                                          installs, mounts and checks the package
  *   node scripts/test.js mounted           the others: real mounts, alone and in clusters
- *   node scripts/test.js long              what scripts/nightly runs: the long forms of all that have one
- *   node scripts/test.js quick disk fs/    of these, files whose path has one of the words
+ *   node scripts/test.js long              scripts/nightly: all tests that have a nightly variant
+ *   node scripts/test.js quick disk fs/    only the files whose path contains one of the words
  *
- * A line for each file that has ended has its place, its time, and `failed` if it did. What failed is
- * told again at the end, since of a long log often only the end is kept. The last line is
- * `N passed, N failed`: assertions, without skipped and to-do ones.
+ * Each finished file prints a line with its number, its duration, and `failed` if it failed.
+ * Failures are repeated at the end, because often only the tail of a long log is kept. The last
+ * line is `N passed, N failed`; it counts assertions, excluding skipped and to-do ones.
  *
- * Every file is a process of its own, as when it is run by hand: `tap run` would load its hooks
- * into each, which costs as much processor time as most files need. Those of node-tap itself are
- * taken away (test/lib/no_async_hooks.ts), and its 260 modules are one here, which loads in half
- * the time. The longest files begin first, so that none is left alone at the end.
+ * Every file runs in its own process, as when it is run by hand. `tap run` would load its hooks
+ * into each process, which costs as much CPU time as most test files. node-tap's own async hooks
+ * are disabled (test/lib/no_async_hooks.ts), and its 260 modules are bundled into one, which loads
+ * in half the time. The longest files start first, so that none runs alone at the end.
  */
 import { spawn } from 'node:child_process';
 import { mkdirSync, readFileSync, readdirSync, writeFileSync } from 'node:fs';
@@ -23,21 +23,21 @@ import { build } from 'esbuild';
 import { Parser } from 'tap-parser';
 
 const ROOT = resolve(import.meta.dirname, '..', 'dist', 'test');
-/** Threads that collect garbage side by side cost more than they save while all cores are busy. */
+/** Parallel garbage collection costs more than it saves while all cores are busy. */
 const NODE_OPTIONS = ['--single-threaded-gc', '--import', join(ROOT, 'lib', 'no_async_hooks.js')];
-/** Folders and files whose tests mount for real. */
+/** Directories whose tests use real mounts. */
 const MOUNTED = /^(mounted|coherence|failover|exercise|fuse\/posix)\//;
-/** The one of them that is quick and shows a mount from end to end; it asks npm for packages. */
+/** The one mounted test in the quick suite: an end-to-end test. It needs the npm registry. */
 const END_TO_END = 'mounted/package.test.js';
 /**
- * Only whoever speaks TLS needs these certificates, but every Node reads them at its start, which
- * takes as long as all else it does there.
+ * Only TLS clients need these certificates, but every Node process reads them at startup, which
+ * doubles its startup time.
  */
 const { NODE_EXTRA_CA_CERTS: certificates, ...environment } = process.env;
-/** A test without a limit of its own gives up after this. */
+/** Timeout for tests that set none. */
 const TIMEOUT_S = 900;
 const LONG_TIMEOUT_S = 30_000;
-/** Lines of what node-tap says of one failure. */
+/** Maximum lines of node-tap diagnostics per failure. */
 const DETAIL_LINES = 30;
 const TOTALS = /^# \{ total: \d+(?:, pass: (\d+))?(?:, fail: (\d+))?.*\}$/gm;
 
@@ -59,7 +59,7 @@ const GROUPS = {
       'failover/members', 'coherence/names', 'failover/orphans', 'mounted/fixtures'],
   },
   long: {
-    // Those of coherence/ ask through their kit.
+    // The tests in coherence/ call nightly() through their kit.
     has: (path) => path.startsWith('coherence/') ||
       readFileSync(join(ROOT, path), 'utf8').includes('nightly()'),
     // One cluster alone fills 26 GiB of images.
@@ -70,25 +70,25 @@ const GROUPS = {
 };
 
 /**
- * Puts node-tap as one module where the tests find it first. Below `@tapjs`, because node-tap
- * leaves lines of such folders out when it says where something failed.
+ * Bundles node-tap into one module, where the tests resolve it first. It goes under `@tapjs`,
+ * because node-tap omits such directories from the stack traces of failures.
  */
 async function bundleTap() {
-  const folder = join(ROOT, 'node_modules');
+  const dir = join(ROOT, 'node_modules');
   await build({
     stdin: { contents: "export * from 'tap'; export { t as default } from 'tap';",
       resolveDir: import.meta.dirname },
-    outfile: join(folder, '@tapjs', 'tap.js'),
+    outfile: join(dir, '@tapjs', 'tap.js'),
     bundle: true, format: 'esm', platform: 'node', target: 'node20', logLevel: 'warning',
     banner: { js: 'import { createRequire as requireOf } from "node:module";\n' +
       'const require = requireOf(import.meta.url);' },
   });
-  mkdirSync(join(folder, 'tap'), { recursive: true });
-  writeFileSync(join(folder, 'tap', 'package.json'),
+  mkdirSync(join(dir, 'tap'), { recursive: true });
+  writeFileSync(join(dir, 'tap', 'package.json'),
     JSON.stringify({ name: 'tap', type: 'module', main: '../@tapjs/tap.js' }));
 }
 
-/** Names of the files without their ending, the longest first. */
+/** File names without their extension, the longest-running first. */
 function filesOf({ has, longest }, words) {
   const names = readdirSync(ROOT, { recursive: true }).filter((path) => path.endsWith('.test.js'))
     .filter(has).filter((path) => words.length === 0 || words.some((w) => path.includes(w)))
@@ -112,15 +112,15 @@ function run(name, env) {
       const tap = Buffer.concat(text).toString();
       const totals = [...tap.matchAll(TOTALS)].pop();
       const [passed, failed] = [Number(totals?.[1] ?? 0), Number(totals?.[2] ?? 0)];
-      // A crash outside every assertion shows only in how the process ended.
+      // A crash outside every assertion shows only in the exit status.
       const died = failed === 0 && (status !== 0 || totals === undefined);
       done({ name, tap, passed, failed: died ? 1 : failed,
-        died: died ? `ended with ${signal ?? `status ${status}`}, not all was tried` : null });
+        died: died ? `exited with ${signal ?? `status ${status}`} before the last test` : null });
     });
   });
 }
 
-/** Runs files, `jobs` at a time. @returns what `run` says of each */
+/** Runs files, `jobs` at a time. @returns the result of `run` for each */
 async function runAll(names, { jobs, env }) {
   const left = [...names];
   const results = [];
@@ -138,18 +138,18 @@ async function runAll(names, { jobs, env }) {
   return results;
 }
 
-/** What node-tap says of a failure, but for the source lines around it. */
+/** node-tap's diagnostics for a failure, without the source excerpt. */
 function detail(diag) {
-  const said = Object.entries(diag ?? {})
+  const lines = Object.entries(diag ?? {})
     .filter(([key]) => key !== 'source' && key !== 'args')
     .flatMap(([key, value]) => {
       const text = typeof value === 'string' ? value : JSON.stringify(value);
       return text.includes('\n') ? [`${key}:`, ...text.trimEnd().split('\n')] : [`${key}: ${text}`];
     });
-  return said.slice(0, DETAIL_LINES).map((line) => `    ${line}`);
+  return lines.slice(0, DETAIL_LINES).map((line) => `    ${line}`);
 }
 
-/** A line for each failed assertion of a file, and what is known of it. */
+/** A line for each failed assertion of a file, followed by its diagnostics. */
 function failures({ name, tap, died }) {
   const failed = Parser.parse(tap, { flat: true })
     .filter(([kind, result]) => kind === 'assert' && !result.ok && !result.todo && !result.skip)

@@ -1,13 +1,13 @@
 /*
- * A foreign program that asks a mount through the archive ioctls.
+ * A standalone C program that queries a mount through the archive ioctls.
  *
  *   caller sync MOUNT                  commits everything
  *   caller touch MOUNT FILES CHANGES   changes that many of FILES files, spread over all
  *   caller walk MOUNT SEQ ROOM TIMES   inodes whose contents changed after SEQ, ROOM in each call
  *   caller search MOUNT NAME TIMES     inodes that have the xattr NAME
  *
- * The last two print a line for each time: how many inodes, and microseconds. All print the
- * greatest seq that is committed when they end.
+ * The last two print a line per repetition: the inode count and microseconds. All print the
+ * greatest committed seq before they exit.
  */
 #define _GNU_SOURCE
 #include <errno.h>

@@ -1,13 +1,13 @@
 /**
- * What a new file costs among more and more files.
+ * Measures how the cost of creating a file scales with the number of files in the volume.
  *
- * Volumes of different sizes are mounted side by side and take turns: each round makes files in a
- * new directory and in one that was there. So the figures of one volume may be held against those
- * of the others, also on a machine that does other work.
+ * Volumes of different sizes are mounted at the same time and measured in turn, so their figures
+ * are comparable even on a busy machine. Each round creates files in a new directory and in an
+ * existing one.
  *
- * `us` is the median time of a create(2), `cpu us` the processor time of all threads of the daemon
- * for one, with its commits and merges. Memory is what the daemon's process has at the end. DIR
- * keeps the volumes for the next time. Needs root.
+ * `us` is the median latency of a create. `cpu us` is the CPU time of all daemon threads per
+ * create, including commits and merges. `MiB` is the daemon's RSS at the end. DIR keeps the volumes
+ * for later runs. Needs root.
  */
 import { closeSync, mkdirSync, openSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -20,7 +20,7 @@ import { median } from '../values.js';
 import { PER_DIR, columns, mountVolume } from './volume.js';
 
 const FILES_PER_ROUND = 500;
-/** Rounds in which code is compiled and the first blocks are read. */
+/** Warm-up rounds, for JIT compilation and the first block reads. */
 const WARM_UP = 6;
 
 const USAGE = `node dist/bench/archive/creates.js [--files 10000,1000000] [--rounds 40]
@@ -35,9 +35,9 @@ const opts = optionsOf(USAGE, {
 interface Subject {
   files: number;
   rig: Rig;
-  /** Of one create each, in microseconds. */
+  /** Latency of each create, in microseconds. */
   us: number[];
-  /** Of one round each, for one create. */
+  /** CPU time per create, for each round. */
   cpuUs: number[];
 }
 
@@ -50,7 +50,7 @@ function make(dir: string, round: number, us: number[]): void {
   }
 }
 
-/** Makes files in a new directory, and in an old one that no round had before. */
+/** Creates files in a new directory, and in an existing one that no earlier round used. */
 function creates({ files, rig, us, cpuUs }: Subject, round: number): void {
   const fresh = join(rig.mnt, `round-${round}`);
   mkdirSync(fresh);
@@ -71,7 +71,7 @@ function residentMib(rig: Rig): number {
 
 function table(subjects: readonly Subject[]): string {
   const [least] = subjects;
-  return columns([['among', 'us', 'to the first', 'cpu us', 'to the first', 'MiB'],
+  return columns([['files', 'us', 'ratio', 'cpu us', 'ratio', 'MiB'],
     ...subjects.map(({ files, rig, us, cpuUs }) => [
       files.toLocaleString('en'),
       median(us).toFixed(0), (median(us) / median(least?.us ?? [])).toFixed(2),

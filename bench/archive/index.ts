@@ -1,14 +1,14 @@
 /**
- * What an archive agent's questions cost among more and more files.
+ * Measures how an archive agent's queries scale with the number of files in the volume.
  *
- * Volumes of different sizes are mounted side by side. In each a thousand files are changed, and
- * then a foreign program (`caller.c`) asks all of them in turn, by ioctls: which files have
- * changed, which files there are, and which have an xattr that a hundred of them have.
+ * Volumes of different sizes are mounted at the same time, and 1,000 files are changed in each. A C
+ * program (`caller.c`) then queries each volume in turn through ioctls: for the changed files, for
+ * all files, and for the 100 files that have a certain xattr.
  *
- * The volumes are made first, the largest in some minutes; DIR keeps them for the next time.
- * `--room` is how many inodes the caller takes at once. Times are medians. `cpu` is the daemon's
- * processor time for an answer, which other programs on the machine hardly disturb. `--first` adds
- * the answer after mounting, with nothing in the daemon's memory. Needs root and a C compiler.
+ * The volumes are created first; the largest takes some minutes. DIR keeps them for later runs.
+ * `--room` is the number of inodes per ioctl. Times are medians. `cpu` is the daemon's CPU time per
+ * query, which other load on the machine hardly affects. `--first` adds the first query after
+ * mounting, with cold caches. Needs root and a C compiler.
  */
 import { execFileSync } from 'node:child_process';
 import { join } from 'node:path';
@@ -17,10 +17,10 @@ import { skipWithoutFuse } from '../../test/lib/mounted.js';
 import { repoDir, tempDir } from '../../test/lib/shared.js';
 import { optionsOf } from '../options.js';
 import { allThreadsNs } from '../run_time.js';
-import { HAVE, columns, mountVolume } from './volume.js';
+import { TAGGED_FILES, columns, mountVolume } from './volume.js';
 
 const CHANGES = 1000;
-/** Times that each question is asked before it counts. */
+/** Warm-up runs of each query. */
 const WARM_UP = 3;
 
 const USAGE = `node dist/bench/archive/index.js [--files 10000,100000,1000000] [--rounds 15]
@@ -34,26 +34,26 @@ const opts = optionsOf(USAGE, {
   first: { type: 'boolean', default: false },
 });
 
-interface Question {
+interface Query {
   name: string;
-  /** Arguments of the caller, without how often. */
-  ask: (v: Volume) => string[];
+  /** Arguments of the caller, without the repeat count. */
+  args: (v: Volume) => string[];
   inodes: (files: number) => number;
-  /** Answers that the caller asks for in a row. */
+  /** Repeat count per run of the caller. */
   times: number;
 }
 
-const QUESTIONS: readonly Question[] = [
+const QUERIES: readonly Query[] = [
   { name: '1,000 changes', inodes: () => CHANGES, times: 10,
-    ask: (v) => ['walk', v.rig.mnt, v.seq, opts.room] },
+    args: (v) => ['walk', v.rig.mnt, v.seq, opts.room] },
   { name: 'all files', inodes: (files) => files, times: 1,
-    ask: (v) => ['walk', v.rig.mnt, '0', opts.room] },
-  { name: `${HAVE} by xattr`, inodes: () => HAVE, times: 10,
-    ask: (v) => ['search', v.rig.mnt, 'scoutfs.srch.some'] },
+    args: (v) => ['walk', v.rig.mnt, '0', opts.room] },
+  { name: `${TAGGED_FILES} by xattr`, inodes: () => TAGGED_FILES, times: 10,
+    args: (v) => ['search', v.rig.mnt, 'scoutfs.srch.some'] },
 ];
 
-/** What was measured of one question to one volume, in milliseconds. */
-class Answers {
+/** Measurements of one query on one volume, in milliseconds. */
+class Timings {
   firstMs = NaN;
   cpuMs = 0;
   readonly ms: number[] = [];
@@ -72,39 +72,39 @@ class Answers {
 class Volume {
   /** The last seq before the changes. */
   seq = '';
-  readonly answers = new Map<Question, Answers>();
+  readonly timings = new Map<Query, Timings>();
 
   constructor(readonly files: number, readonly rig: Rig, private readonly caller: string) {}
 
-  /** Changes files; then everything is asked for the first time after mounting. */
+  /** Changes files, then runs each query for the first time. */
   change(): void {
     const { rig, files } = this;
     this.seq = /^seq (\d+)$/m.exec(this.run('sync', rig.mnt))?.[1] ?? '';
     this.run('touch', rig.mnt, String(files), String(CHANGES));
-    for (const question of QUESTIONS) {
+    for (const query of QUERIES) {
       if (opts.first) {
         rig.umount();
         rig.mount();
       }
-      const answers = new Answers();
-      this.answers.set(question, answers);
-      this.ask(question, 1);
-      if (opts.first) answers.firstMs = answers.ms[0] ?? NaN;
+      const timings = new Timings();
+      this.timings.set(query, timings);
+      this.measure(query, 1);
+      if (opts.first) timings.firstMs = timings.ms[0] ?? NaN;
     }
-    // as warm as they become: code is compiled, and all that was read is in memory
-    for (const question of QUESTIONS) this.ask(question, WARM_UP * question.times);
-    for (const answers of this.answers.values()) answers.restart();
+    // Warm up: JIT compilation and the daemon's caches.
+    for (const query of QUERIES) this.measure(query, WARM_UP * query.times);
+    for (const timings of this.timings.values()) timings.restart();
   }
 
-  ask(question: Question, times: number): void {
-    const answers = this.answers.get(question);
+  measure(query: Query, times: number): void {
+    const timings = this.timings.get(query);
     const beforeNs = allThreadsNs(this.rig.daemonPid);
-    const lines = this.run(...question.ask(this), String(times)).matchAll(/^(\d+) (\d+)$/gm);
-    if (answers === undefined) return;
-    answers.cpuMs += (allThreadsNs(this.rig.daemonPid) - beforeNs) / 1e6;
+    const lines = this.run(...query.args(this), String(times)).matchAll(/^(\d+) (\d+)$/gm);
+    if (timings === undefined) return;
+    timings.cpuMs += (allThreadsNs(this.rig.daemonPid) - beforeNs) / 1e6;
     for (const [, nr, us] of lines) {
-      if (Number(nr) !== question.inodes(this.files)) throw new Error(`${question.name}: ${nr}`);
-      answers.ms.push(Number(us) / 1000);
+      if (Number(nr) !== query.inodes(this.files)) throw new Error(`${query.name}: ${nr}`);
+      timings.ms.push(Number(us) / 1000);
     }
   }
 
@@ -113,18 +113,18 @@ class Volume {
   }
 }
 
-function say(line: string): void {
+function log(line: string): void {
   process.stderr.write(`${line}\n`);
 }
 
 function table(volumes: readonly Volume[]): string {
-  const head = ['question', 'among', 'ms', 'to the first', 'cpu ms', 'inodes/s', 'first ms'];
-  const rows = QUESTIONS.flatMap((question) => volumes.map((v, i) => {
-    const { medianMs, cpuMs, ms, firstMs } = v.answers.get(question) ?? new Answers();
-    const least = volumes[0]?.answers.get(question)?.medianMs ?? NaN;
-    const inodes = question.inodes(v.files);
-    return [i === 0 ? question.name : '', v.files.toLocaleString('en'), medianMs.toFixed(1),
-      question.inodes(0) === 0 ? '' : (medianMs / least).toFixed(2),
+  const head = ['query', 'files', 'ms', 'ratio', 'cpu ms', 'inodes/s', 'first ms'];
+  const rows = QUERIES.flatMap((query) => volumes.map((v, i) => {
+    const { medianMs, cpuMs, ms, firstMs } = v.timings.get(query) ?? new Timings();
+    const least = volumes[0]?.timings.get(query)?.medianMs ?? NaN;
+    const inodes = query.inodes(v.files);
+    return [i === 0 ? query.name : '', v.files.toLocaleString('en'), medianMs.toFixed(1),
+      query.inodes(0) === 0 ? '' : (medianMs / least).toFixed(2),
       (cpuMs / ms.length).toFixed(1), Math.round(inodes / medianMs * 1000).toLocaleString('en'),
       Number.isNaN(firstMs) ? '-' : firstMs.toFixed(0)];
   }));
@@ -143,7 +143,7 @@ async function main(): Promise<void> {
     }
     for (const v of volumes) v.change();
     for (let round = 0; round < Number(opts.rounds); round++) {
-      for (const q of QUESTIONS) for (const v of volumes) v.ask(q, q.times);
+      for (const q of QUERIES) for (const v of volumes) v.measure(q, q.times);
     }
     process.stdout.write(`${table(volumes)}\n`);
   } finally {
@@ -156,6 +156,6 @@ const missing = skipWithoutFuse();
 if (missing === false) {
   await main();
 } else {
-  say(`bench: ${missing}`);
+  log(`bench: ${missing}`);
   process.exitCode = 1;
 }

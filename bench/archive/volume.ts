@@ -1,10 +1,10 @@
 /**
  * Mounted volumes with very many files, for benchmarks.
  *
- * They are made in one process without a kernel: the real client, server and merges run on
- * simulated devices (`test/lib/simmount.ts`), which makes files some ten times as fast as a mount;
- * what the devices have then goes to image files. All files have an xattr of the search files, and
- * a hundred of them a second one.
+ * The volumes are populated in one process, without a kernel: the real client, server and merges
+ * run on simulated devices (`test/lib/simmount.ts`), which creates files about ten times as fast as
+ * a mount. The device contents are then saved to image files. Every file has one srch-tagged xattr,
+ * and 100 files have a second one.
  */
 import { execFileSync } from 'node:child_process';
 import {
@@ -21,8 +21,8 @@ const GIB = 2 ** 30;
 const COPY_BYTES = 1 << 20;
 const MEMORY_MB = 192;
 export const PER_DIR = 1000;
-/** So many files have the second xattr. */
-export const HAVE = 100;
+/** Number of files that have the second xattr. */
+export const TAGGED_FILES = 100;
 
 async function fill(mount: SimMount, files: number): Promise<void> {
   const { kernel } = mount;
@@ -32,7 +32,7 @@ async function fill(mount: SimMount, files: number): Promise<void> {
     if (nr % PER_DIR === 0) dir = (await kernel.mkdir(ROOT_INO, String(nr / PER_DIR))).ino;
     const { ino } = await kernel.create(dir, String(nr));
     await kernel.setxattr(ino, 'scoutfs.srch.all', nothing);
-    if (nr % (files / HAVE) === 0) await kernel.setxattr(ino, 'scoutfs.srch.some', nothing);
+    if (nr % (files / TAGGED_FILES) === 0) await kernel.setxattr(ino, 'scoutfs.srch.some', nothing);
     kernel.release(ino);
     kernel.forget(ino);
   }
@@ -64,8 +64,8 @@ async function makeVolume(files: number, meta: string, data: string): Promise<vo
 }
 
 /**
- * Mounts a volume of so many files. Its images are made in `kept` if they are not there yet, and
- * stay as they are: a copy is mounted.
+ * Mounts a volume with `files` files. Its images are created in `kept` if they do not exist yet.
+ * They are not modified: a copy is mounted.
  */
 export async function mountVolume(files: number, kept: string): Promise<Rig> {
   const [meta, data] = [join(kept, `${files}.meta`), join(kept, `${files}.data`)];
@@ -88,7 +88,7 @@ export async function mountVolume(files: number, kept: string): Promise<Rig> {
   }
 }
 
-/** Lines with columns below each other, the first one to the left. */
+/** Formats a table: the first column left-aligned, the others right-aligned. */
 export function columns(rows: readonly (readonly string[])[]): string {
   const widths = rows[0]?.map((_, i) => Math.max(...rows.map((r) => r[i]?.length ?? 0))) ?? [];
   return rows.map((r) => r.map((c, i) =>

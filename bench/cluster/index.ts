@@ -1,11 +1,11 @@
 /**
- * What several mounts of one volume cost each other when all of them create files.
+ * Measures contention between mounts of one volume that all create files.
  *
- * In each round one mount first creates alone; then all do at once: in directories that each has
- * made for itself, in directories that the first one has made for all, and in a single one. `us` is
- * the median time that a mount needs for a file. What the mounts share is this machine's
- * processors, so the first two figures differ by that too; what differs more is waiting for locks.
- * Needs root.
+ * In each round, one mount first creates files alone. Then all mounts do so concurrently: in
+ * directories that each created itself, in directories that the first mount created, and in one
+ * shared directory. `us` is the median time per file on one mount. The mounts share this machine's
+ * CPUs, which explains the difference between the first two figures; any further difference is lock
+ * waiting. Needs root.
  */
 import { mkdirSync } from 'node:fs';
 import { Actor } from '../../test/coherence/actors.js';
@@ -15,7 +15,7 @@ import { columns } from '../archive/volume.js';
 import { optionsOf } from '../options.js';
 import { median } from '../values.js';
 
-/** In one directory each file waits for all other mounts, so fewer are enough. */
+/** In a shared directory each create waits for all other mounts, so fewer files suffice. */
 const SHARED_SHARE = 0.1;
 const MIB = 2 ** 20;
 
@@ -27,7 +27,7 @@ const opts = optionsOf(USAGE, {
 });
 
 const PLACES = ['one mount alone', 'each in a directory of its own',
-  'each in a directory that one has made', 'all in one directory'] as const;
+  'each in a directory made by mount 0', 'all in one directory'] as const;
 
 class Round {
   constructor(private readonly cluster: ClusterMounts, private readonly actors: readonly Actor[],
@@ -72,10 +72,10 @@ async function main(): Promise<void> {
     for (let i = 0; i <= Number(opts.rounds); i++) {
       rounds.push(await new Round(cluster, actors, `round${i}`).run(Number(opts.files)));
     }
-    // code is compiled and blocks are read in the first one
+    // the first round is the warm-up
     rounds.shift();
     const us = PLACES.map((_, at) => median(rounds.map((r) => r[at] ?? NaN)));
-    process.stdout.write(`${columns([[`files on ${mounts} mounts`, 'us', 'to the first'],
+    process.stdout.write(`${columns([[`files on ${mounts} mounts`, 'us', 'ratio'],
       ...PLACES.map((place, at) => [place, (us[at] ?? NaN).toFixed(0),
         ((us[at] ?? NaN) / (us[0] ?? NaN)).toFixed(1)])])}\n\nMiB of each daemon: ${
       cluster.nodes.map((n) => (n.rssBytes / MIB).toFixed(0)).join(', ')}\n`);

@@ -4,7 +4,7 @@
  *
  * Debian's packages are enough (`moosefs-master moosefs-chunkserver moosefs-client`,
  * `glusterfs-server`); their own configuration and services are left alone. A chunk server of
- * MooseFS refuses 127.0.0.1, so that one has a network namespace, in which loopback has another
+ * MooseFS refuses 127.0.0.1, so MooseFS runs in a network namespace, in which loopback has another
  * address.
  */
 import { spawn } from 'node:child_process';
@@ -16,11 +16,11 @@ import type { Subject } from './subjects.js';
 
 const ATTEMPTS = 50;
 const ATTEMPT_MS = 200;
-/** What an empty MooseFS begins with. */
+/** The initial metadata file of an empty MooseFS. */
 const MOOSE_EMPTY = '/var/lib/mfs/metadata.mfs.empty';
 const MOOSE_ADDRESS = '10.255.0.1';
 
-/** Processes that serve as long as they run. */
+/** Foreground daemons, stopped in reverse order. */
 class Daemons {
   private readonly children: ChildProcess[] = [];
 
@@ -38,7 +38,7 @@ class Daemons {
   }
 }
 
-/** Tries until it works: daemons need a moment. @throws Unavailable, as the last attempt did */
+/** Retries while the daemons start. @throws the last attempt's error (Unavailable) */
 async function eventually(fn: () => void): Promise<void> {
   for (let i = 1; ; i++) {
     try {
@@ -144,7 +144,7 @@ export class GlusterSubject implements Subject {
 
 type Volume = [name: string, type: string, options: Record<string, string | number>];
 
-/** A volume file: each translator stands on the one before. */
+/** A volume file: each translator is stacked on the previous one. */
 function volumes(list: Volume[]): string {
   return list.map(([name, type, options], i) => `volume ${name}\n  type ${type}\n`
     + lines(options, ' ').replace(/^/gm, '  option ').replace(/ {2}option $/, '')

@@ -1,5 +1,5 @@
 /*
- * Load for mounted file systems.
+ * Load generator for mounted file systems.
  *
  * Usage: generator DIR PROCS FILES SEQ_MIB
  *
@@ -9,12 +9,12 @@
  *   {"phase":"create","ops":4000,"sec":0.21,"p50us":48.2,"p99us":101.0}
  *
  * Phases over FILES names per process: create (exclusive, close), coldstat (in order, after
- * the kernel was made to drop names and attributes), stat (random order),
+ * dropping the dentry and inode caches), stat (random order),
  * list (readdir and a stat of each), rename, unlink, mkdir, write (create, 4 KiB, close),
  * read (open, 4 KiB, close), fsync of a twentieth as many (create, 4 KiB, fsync, close), then
  * one file of SEQ_MIB per process: seqwrite with fsync and seqread in blocks of 1 MiB, randread
- * (4 KiB past the cache), overwrite (4 KiB anywhere), directwrite and directread in blocks of
- * 1 MiB past the cache; last, append of 128 bytes at a time. Latencies go to a histogram of 64
+ * (4 KiB, O_DIRECT), overwrite (4 KiB anywhere), directwrite and directread in blocks of
+ * 1 MiB with O_DIRECT; last, append of 128 bytes at a time. Latencies go to a histogram of 64
  * buckets per octave in shared memory.
  */
 #define _GNU_SOURCE
@@ -139,7 +139,7 @@ static void p_stat(void)
 	}
 }
 
-/* Makes the kernel forget names and attributes; the other processes wait at the barrier. */
+/* Drops the dentry and inode caches; the other processes wait at the barrier. */
 static void p_drop(void)
 {
 	int fd;
@@ -269,7 +269,7 @@ static void p_read(void)
 	}
 }
 
-/* Each costs a commit: fewer of them take as long. */
+/* Each costs a commit, so this phase does fewer operations. */
 #define SYNCED (files / 20 + 1)
 
 static void p_fsync(void)
@@ -440,7 +440,7 @@ static void work(const char *dir, int nr)
 	exit(0);
 }
 
-/* a process that failed would leave the others at the barrier for ever */
+/* a process that failed would leave the others at the barrier indefinitely */
 static void on_child(int sig)
 {
 	int i, status;

@@ -47,7 +47,7 @@ function phasesOf(files: number, seqMib: number):
       if (typeof flags === 'number' && (flags & O_WRONLY) !== 0) fs.fsyncSync(fd);
       fs.closeSync(fd);
     };
-  /** 4 KiB at a time, anywhere in the large file. */
+  /** 4 KiB I/O at scattered offsets in the large file. */
   const anywhere = (flags: number, io: (fd: number, at: number) => void) =>
     (op: (f: () => void) => void): void => {
       const fd = fs.openSync('seq', flags);
@@ -64,7 +64,7 @@ function phasesOf(files: number, seqMib: number):
   const synced = Math.floor(files / 20) + 1;
   return [
     ['create', each((i) => { put(`f${i}`, null); })],
-    // every process drops the kernel's names and attributes; the first call finds them gone
+    // every process drops the dentry and inode caches, so its first stat is cold
     ['coldstat', (op) => {
       fs.writeFileSync('/proc/sys/vm/drop_caches', '2');
       each((i) => { fs.statSync(`f${i}`); })(op);
@@ -129,10 +129,10 @@ function worker(dir: string, files: number, seqMib: number): void {
   process.send?.('ready');
 }
 
-function answers(children: ChildProcess[]): Promise<unknown[]> {
+function replies(children: ChildProcess[]): Promise<unknown[]> {
   return Promise.all(children.map((c) => new Promise((done, failed) => {
     c.once('message', done);
-    c.once('exit', () => { failed(new Error('a load process ended early')); });
+    c.once('exit', () => { failed(new Error('a load process exited early')); });
   })));
 }
 
@@ -140,10 +140,10 @@ async function lead(dir: string, procs: number, files: number, seqMib: number): 
   const self = fileURLToPath(import.meta.url);
   const children = Array.from({ length: procs }, (_, i) =>
     fork(self, ['worker', `${dir}/p${i}`, String(files), String(seqMib)]));
-  await answers(children);
+  await replies(children);
   const names = phasesOf(files, seqMib).map(([name]) => name);
   for (const [nr, name] of names.entries()) {
-    const pending = answers(children);
+    const pending = replies(children);
     for (const c of children) c.send(nr);
     const results = await pending as Result[];
     if (name !== '') report(name, results);

@@ -1,16 +1,17 @@
 /**
- * The macro benchmark: scoutfs beside ext4, beside in-memory file systems behind the same FUSE
- * channel and behind libfuse, and beside other cluster file systems where they are installed.
+ * The macro benchmark. It compares scoutfs with ext4, with in-memory file systems on our FUSE
+ * channel and on libfuse, and with other cluster file systems if they are installed.
  *
- * All subjects are mounted at once and take turns, forwards in one round and backwards in the next,
- * so that whatever else the machine does, and what the one before leaves to be written, hits them
- * alike; the table shows medians over the rounds. `memfs` is what the transport costs; behind
- * operations per second and median latency stand their ratios to it. On a busy machine the
- * latencies are the steadier of the two.
+ * All subjects are mounted at once and measured in turn, in reverse order every other round.
+ * Background load and the previous subject's writeback thus affect all of them equally. The table
+ * shows medians over the rounds. `memfs` measures the cost of the transport; operations per second
+ * and median latency are each followed by their ratio to it. On a busy machine, latency is the more
+ * stable figure.
  *
- * A build is a scoutfs of another source tree (DIR, or its `dist`): how it was before a change.
- * `--save` writes the medians, which a later run is compared with by `--against`; `--html` makes
- * a page of them. In WORDS the placeholders META, DATA, DIR and PORT are filled in. Needs root.
+ * A build is scoutfs from another source tree (DIR, or its `dist`), for before-and-after
+ * comparisons. `--save` writes the medians, `--against` compares a run with saved medians, and
+ * `--html` writes them as a web page. The placeholders META, DATA, DIR and PORT in WORDS are
+ * substituted. Needs root.
  */
 import { execFileSync, spawn } from 'node:child_process';
 import * as fs from 'node:fs';
@@ -31,7 +32,7 @@ import type { Subject } from './subjects.js';
 const here = fileURLToPath(new URL('.', import.meta.url));
 /** A round of one subject that takes longer is stuck. */
 const ROUND_TIMEOUT_MS = 300_000;
-/** Rounds that do not count: mounts live for months, and compile their code in the first seconds. */
+/** Uncounted warm-up rounds: real mounts run for months, and JIT compilation takes seconds. */
 const WARM_UP_ROUNDS = 2;
 
 const USAGE = `npm run bench:macro -- [--rounds 3] [--files 2000] [--seq-mib 64] [--procs 1,8]
@@ -56,11 +57,11 @@ const opts = optionsOf(USAGE, {
   'scoutfs-umount': { type: 'string' },
 });
 
-function say(line: string): void {
+function log(line: string): void {
   process.stderr.write(`${line}\n`);
 }
 
-/** The command that makes load: the C program when there is a compiler. */
+/** The load generator's command: the C program if a compiler is available. */
 function generator(scratch: string): string[] {
   const binary = join(scratch, 'generator');
   const source = join(here, '../../../bench/macro/generator.c');
@@ -69,7 +70,7 @@ function generator(scratch: string): string[] {
       execFileSync('cc', ['-O2', '-o', binary, source, '-pthread'], { stdio: 'pipe' });
       return [binary];
     } catch {
-      say('generator: no C compiler, using Node (its own cost is in the numbers)');
+      log('generator: no C compiler, using Node (its own cost is in the numbers)');
     }
   }
   return [process.execPath, join(here, 'generator.js')];
@@ -110,8 +111,8 @@ async function measure(procs: number, command: string[], tree: Tree,
         }
       } catch (e) {
         const why = e instanceof Error ? e.message : String(e);
-        say(`${subject.name}: round ${round} failed: ${why}`);
-        // the medians are of fewer rounds than the table says
+        log(`${subject.name}: round ${round} failed: ${why}`);
+        // the medians cover fewer rounds than the table states
         process.exitCode = 1;
       }
     }
@@ -142,21 +143,21 @@ function chosen(): Subject[] {
   if (twice !== undefined) refuse(`--build: the name ${twice} is taken, choose another`);
   const names = opts.only.split(',');
   const unknown = names.find((name) => name !== '' && !known.includes(name));
-  if (unknown !== undefined) refuse(`--only: ${unknown} is none of ${known.join(', ')}`);
+  if (unknown !== undefined) refuse(`--only: ${unknown} is not one of ${known.join(', ')}`);
   return [...all.filter((s) => names.includes(s.name)), ...builds];
 }
 
-/** What is kept of all runs. */
+/** The results in the format of `--save`. */
 function savedOf(runs: Run[]): Saved {
   return {
     format: 1, at: new Date().toISOString(), runs,
-    machine: `${cpus().length} × ${cpus()[0]?.model ?? 'unknown processor'}, Linux ${release()}, ` +
+    machine: `${cpus().length} × ${cpus()[0]?.model ?? 'unknown CPU'}, Linux ${release()}, ` +
       `Node ${process.versions.node}`,
     command: ['npm run bench:macro --', ...process.argv.slice(2)].join(' '),
   };
 }
 
-/** Writes what the options ask for. */
+/** Writes the files requested by `--save` and `--html`. */
 function keep(runs: Run[], before: Saved | undefined): void {
   const saved = savedOf(runs);
   if (opts.save !== undefined) {
@@ -183,7 +184,7 @@ async function main(subjects: Subject[]): Promise<void> {
       } catch (e) {
         await subject.stop();
         if (!(e instanceof Unavailable)) throw e;
-        say(`${subject.name}: left out: ${e.message}`);
+        log(`${subject.name}: skipped: ${e.message}`);
       }
     }
     for (const procs of opts.procs.split(',').map(Number)) {
@@ -208,10 +209,10 @@ for (const path of [opts.save, opts.html]) {
 const wanted = chosen();
 if (process.getuid?.() === 0) {
   await main(wanted).catch((e: unknown) => {
-    say(`bench: ${e instanceof Error ? e.message : String(e)}`);
+    log(`bench: ${e instanceof Error ? e.message : String(e)}`);
     process.exitCode = 1;
   });
 } else {
-  say('bench: needs root to mount');
+  log('bench: needs root to mount');
   process.exitCode = 1;
 }

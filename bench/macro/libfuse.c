@@ -1,9 +1,9 @@
 /*
- * Files in memory behind libfuse: what a FUSE file system costs that is written in C.
+ * An in-memory file system on libfuse: the baseline cost of a FUSE file system written in C.
  *
  * The macro benchmark compares our own channel with it. It keeps names in one hash table and
- * file contents in one piece each; names and attributes are cached as long as the kernel likes,
- * which is right because nobody else changes them. Enough for the benchmark's phases and for
+ * file contents in one piece each; the kernel may cache dentries and attributes indefinitely,
+ * which is safe because nothing else changes them. Enough for the benchmark's phases and for
  * cp, tar, git and rm; hard links and xattrs are missing.
  *
  * Usage: libfuse -f DIR (libfuse's own options work)
@@ -286,7 +286,7 @@ static void do_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t off,
   (void)ino;
   const struct listing *l = (struct listing *)fi->fh;
   size_t end = off;
-  /* whole entries only: each tells where the next begins */
+  /* whole entries only: each gives the offset of the next */
   while (end < l->size) {
     uint64_t next;
     memcpy(&next, l->buf + end + 8, sizeof next);

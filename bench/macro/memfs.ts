@@ -1,13 +1,13 @@
 /**
- * A file system in memory behind our own FUSE channel.
+ * An in-memory file system served through our FUSE channel.
  *
- * It does what POSIX asks of the VfsOps border and nothing else: no locks, no
- * disk, no transactions. So it serves as a test double for the FUSE row, and as the peer
- * that shows how much of a mounted benchmark is transport.
+ * It implements the POSIX semantics of the VfsOps interface and nothing else: no locks, no disk, no
+ * transactions. It serves as a test double for the FUSE layer, and as the baseline that shows how
+ * much of a mounted benchmark is transport.
  *
- * Directory entries keep an array ordered by position (creation order) beside the map by
- * name; removed ones stay in the array until they are half of it. File data is a list
- * of 1 MiB chunks by number, the first of which grows by doubling. Permissions are the kernel's.
+ * Directory entries keep an array ordered by position (creation order) beside the map by name;
+ * removed ones stay in the array until they are half of it. File data is a list of 1 MiB chunks by
+ * number, the first of which grows by doubling. The kernel checks permissions.
  */
 import type { BytePos } from '../../host/core/bytepos.js';
 import type { Seconds } from '../../host/core/seconds.js';
@@ -293,7 +293,7 @@ export class MemFs implements VfsOps {
     const len = Math.max(0, Math.min(read.size, distance(offset, inode.size)));
     const within = inChunk(offset);
     const chunk = inode.chunks.get(chunkOf(offset));
-    // one piece of one chunk is answered where it lies
+    // a range within one chunk is returned without copying
     if (chunk !== undefined && within + len <= chunk.length) {
       return chunk.subarray(within, within + len);
     }
@@ -362,7 +362,7 @@ export class MemFs implements VfsOps {
     }
   }
 
-  /** The inode a name leads to, or 0. */
+  /** The inode number of a name, or 0. */
   peek(dir: number, name: Name): number {
     return this.inodes.get(dir)?.names.get(keyOf(name))?.ino ?? 0;
   }
@@ -372,7 +372,7 @@ export class MemFs implements VfsOps {
     return this.nextIno;
   }
 
-  /** Appends behind the kernel's back, as another node would. */
+  /** Appends without the kernel's knowledge, as another node would. */
   append(ino: number, data: Uint8Array): void {
     const inode = this.inode(ino);
     this.copyIn(inode, inode.size, data);
@@ -494,12 +494,12 @@ export class MemFs implements VfsOps {
     this.fillAttr(inode, out);
   }
 
-  /** The chunk with at least `needBytes`, kept from before or made. */
+  /** Returns the chunk, allocated or grown to at least `needBytes`. */
   private chunk(inode: Inode, index: number, needBytes: number): Uint8Array {
     const have = inode.chunks.get(index);
     if (have !== undefined && have.length >= needBytes) return have;
     const grown = 2 ** Math.ceil(Math.log2(Math.max(needBytes, 4096)));
-    // later chunks belong to large files: made whole at once
+    // later chunks belong to large files: allocate them in full
     const made = new Uint8Array(index === 0 ? Math.min(CHUNK_BYTES, grown) : CHUNK_BYTES);
     if (have !== undefined) made.set(have);
     inode.chunks.set(index, made);
@@ -569,14 +569,14 @@ function firstAt(order: readonly DirEntry[], pos: number): number {
   return low;
 }
 
-/** Operations that need nothing: all locks are there. */
+/** Operations that never wait: every lock is always held. */
 export const memOps: OpSource = {
   begin: () => idleOp,
   end: () => { /* nothing was taken */ },
 };
 
-// the dispatcher asks for a lock, the file system for nothing
+// the dispatcher takes a lock; the file system uses nothing of the Op
 const idleOp = Object.freeze({ lockInode: () => 0 }) as unknown as Op;
 
-/** Everything may be cached: nobody else changes this file system. */
+/** Everything may be cached: no other node changes this file system. */
 export const memCaching: KernelCaching = { mayCache: () => true };

@@ -1,10 +1,8 @@
 /**
- * The page of a benchmark: one HTML file that needs nothing else, for phones and wide screens,
- * light and dark.
+ * Renders benchmark results as one self-contained, responsive HTML file with light and dark themes.
  *
- * A phase is a block with a bar for each subject, as long as its speed is beside the fastest
- * one's. The numbers stand in the bars' lines, so the page can be read without seeing them, and
- * every text is escaped, wherever it came from.
+ * Each phase is a block with one bar per subject, scaled to the fastest subject. The numbers are
+ * also given as text, so the page is readable without the bars. All text is escaped.
  */
 import type { Run, Saved } from './results.js';
 import { baseOf, change, medians, phasesOf, quotient, short } from './results.js';
@@ -51,12 +49,12 @@ function block(run: Run, phase: string, before: Run | undefined): string {
   return `<section><h3>${text(phase)}</h3><dl>${rows.join('')}</dl></section>`;
 }
 
-/** A time as people write it. */
+/** Formats an ISO 8601 time to the minute. */
 function minute(iso: string): string {
   return text(`${iso.slice(0, 16).replace('T', ' ')} UTC`);
 }
 
-/** @param before an earlier run that this one is held against */
+/** @param before an earlier run to compare with */
 export function page(saved: Saved, before?: Saved): string {
   const runs = saved.runs.map((run) => {
     const old = before?.runs.find((r) => r.procs === run.procs);
@@ -66,14 +64,14 @@ export function page(saved: Saved, before?: Saved): string {
   });
   const [first] = saved.runs;
   const since = before === undefined || first === undefined ? '' :
-    `<p>“× before”: beside ${minute(before.at)}, both as ratios to ${text(baseOf(first))}.</p>`;
+    `<p>“× before”: versus ${minute(before.at)}, both as ratios to ${text(baseOf(first))}.</p>`;
   return `<!doctype html>
 <html lang="en"><head><meta charset="utf-8">
 <meta name="viewport" content="width=device-width, initial-scale=1">
-<title>scoutfs beside other file systems</title><style>${STYLE}</style></head>
-<body><h1>scoutfs beside other file systems</h1>
-<p>Operations per second, and the median of one. Longer is faster. Medians of ${
-  first?.rounds ?? 0} rounds in which all took turns, ${minute(saved.at)}.</p>
+<title>scoutfs compared with other file systems</title><style>${STYLE}</style></head>
+<body><h1>scoutfs compared with other file systems</h1>
+<p>Operations per second, and median latency. Longer bars are faster. Medians of ${
+  first?.rounds ?? 0} interleaved rounds, ${minute(saved.at)}.</p>
 <p>${text(saved.machine)}</p><p><code>${text(saved.command)}</code></p>${since}
 ${runs.join('\n')}
 </body></html>

@@ -1,9 +1,9 @@
 /**
- * What people do with whole trees: cp -a, tar x, git clone and rm -rf, each timed from start to
- * end. An operation is a file.
+ * Workloads on whole trees: cp -a, tar x, git clone and rm -rf, each timed from start to finish.
+ * Each file counts as one operation.
  *
- * The tree is made once per benchmark, outside of what is measured: files from half a KiB to 64 KiB in
- * directories, as sources and documents have them.
+ * The tree is created once, outside the measurement. Like a source tree, it has files of 0.5 to 64
+ * KiB in nested directories.
  */
 import { execFile, execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
@@ -53,7 +53,7 @@ export class Tree {
     }
   }
 
-  /** One round below `dir`, which is as empty after it as before. */
+  /** Runs one round in `dir` and removes everything it created. */
   async round(dir: string): Promise<Phase[]> {
     const place = join(dir, 'tree');
     const phases: Phase[] = [];

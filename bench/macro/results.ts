@@ -1,9 +1,8 @@
 /**
- * What a macro benchmark found, as medians: the tables, and the file that later runs are held
- * against.
+ * Macro benchmark results as medians: the tables, and the file that later runs are compared with.
  *
- * A speed alone says little on a machine that does other work too; its ratio to the base, which
- * ran in the same rounds, does. So two runs are compared by their ratios.
+ * Absolute speeds are unreliable on a busy machine. The ratio to the baseline, which ran in the
+ * same rounds, is more stable, so two runs are compared by their ratios.
  */
 
 export const BASE = 'memfs';
@@ -56,7 +55,7 @@ export function runOf(procs: number, rounds: number, results: Map<string, Rounds
   return { procs, rounds, subjects };
 }
 
-/** What a run's ratios are to: memfs, or the first subject where that took no part. */
+/** The baseline of a run's ratios: memfs, or the first subject if memfs did not run. */
 export function baseOf({ subjects }: Run): string {
   return subjects.some((s) => s.name === BASE) ? BASE : subjects[0]?.name ?? BASE;
 }
@@ -69,13 +68,13 @@ export function medians(run: Run | undefined, subject: string, phase: string): M
   return run?.subjects.find((s) => s.name === subject)?.phases[phase];
 }
 
-/** Operations per second beside those of another subject; NaN when one did not run. */
+/** Operations per second relative to another subject; NaN when one did not run. */
 export function ratio(run: Run | undefined, subject: string, phase: string, to: string): number {
   const mine = medians(run, subject, phase)?.opsPerSec ?? NaN;
   return mine / (medians(run, to, phase)?.opsPerSec ?? NaN);
 }
 
-/** How many times as fast as in an earlier run, both beside the base of this one. */
+/** Speedup over an earlier run, with both normalized to this run's baseline. */
 export function change(run: Run, before: Run | undefined, subject: string, phase: string): number {
   const base = baseOf(run);
   return ratio(run, subject, phase, base) / ratio(before, subject, phase, base);
@@ -119,7 +118,7 @@ export function table(run: Run, before?: Run): string {
     ...rows.map(line)].join('\n');
 }
 
-/** @throws what is wrong with the file, in one line */
+/** @throws a one-line error if the file is invalid */
 export function parseSaved(text: string, path: string): Saved {
   let saved: Partial<Saved> | null;
   try {
@@ -128,7 +127,7 @@ export function parseSaved(text: string, path: string): Saved {
     throw new Error(`${path}: not JSON`);
   }
   if (saved?.format !== 1 || !Array.isArray(saved.runs)) {
-    throw new Error(`${path}: not a file that --save has written`);
+    throw new Error(`${path}: not a file written by --save`);
   }
   return saved as Saved;
 }

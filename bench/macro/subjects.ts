@@ -1,8 +1,8 @@
 /**
  * The file systems that the macro benchmark compares.
  *
- * Each is made on scratch files under one temporary directory, mounted, and put away again
- * whatever happens; one that cannot run here says why in one line.
+ * Each is created on scratch files in one temporary directory, mounted, and always cleaned up. A
+ * subject that cannot run on this machine reports the reason in one line.
  */
 import { execFileSync, spawn } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';
@@ -23,13 +23,13 @@ const POOL_THREADS = '24';
 
 export interface Subject {
   readonly name: string;
-  /** Makes and mounts it on `dir`, with scratch space in `scratch`. @throws what is missing here */
+  /** Creates it with files in `scratch` and mounts it on `dir`. @throws Unavailable */
   start(dir: string, scratch: string): Promise<void>;
   /** Unmounts and removes it; never throws. */
   stop(): Promise<void>;
 }
 
-/** What is missing, as the reason for leaving a subject out. */
+/** A prerequisite is missing, so the subject is skipped. */
 export class Unavailable extends Error {}
 
 export function sh(command: string, ...args: string[]): string {
@@ -47,7 +47,7 @@ export function quietly(fn: () => unknown): void {
   try {
     fn();
   } catch {
-    // putting away what may not be there
+    // cleanup of something that may not exist
   }
 }
 
@@ -67,7 +67,7 @@ function isMounted(dir: string): boolean {
   return fs.readFileSync('/proc/mounts', 'utf8').includes(` ${dir} `);
 }
 
-/** Asks a daemon to unmount, and waits for its end. */
+/** Signals a daemon to unmount, and waits for it to exit. */
 async function ended(child: ChildProcess | null): Promise<void> {
   if (child === null || child.exitCode !== null) return;
   child.kill('SIGTERM');
@@ -81,7 +81,7 @@ export async function gone(dir: string): Promise<void> {
   }
 }
 
-/** The in-memory file system behind our FUSE channel: what transport alone costs. */
+/** The in-memory file system on our FUSE channel: the cost of the transport alone. */
 export class MemSubject implements Subject {
   readonly name = 'memfs';
   private child: ChildProcess | null = null;
@@ -103,7 +103,7 @@ export class MemSubject implements Subject {
   }
 }
 
-/** Files in memory behind libfuse, in C: what a FUSE file system can reach. */
+/** An in-memory file system on libfuse, in C: the best case for FUSE. */
 export class LibfuseSubject implements Subject {
   readonly name = 'libfuse';
   private child: ChildProcess | null = null;
@@ -125,7 +125,7 @@ export class LibfuseSubject implements Subject {
   }
 }
 
-/** ext4 on a loop device: what the kernel does by itself on the same disk. */
+/** ext4 on a loop device: an in-kernel file system on the same disk. */
 export class Ext4Subject implements Subject {
   readonly name = 'ext4';
   private loop: string | null = null;
@@ -151,7 +151,7 @@ export class Ext4Subject implements Subject {
 export interface ScoutfsCommands {
   mkfs: readonly string[];
   mount: readonly string[];
-  /** Returns when the daemon has ended; when it fails umount(8) is tried. */
+  /** Returns when the daemon has exited. If it fails, umount(8) is tried. */
   umount: readonly string[];
 }
 
@@ -216,13 +216,13 @@ export class ScoutfsSubject implements Subject {
         stdio: ['ignore', 'ignore', 'pipe'], timeout: COMMAND_TIMEOUT_MS,
         env: { ...process.env, UV_THREADPOOL_SIZE: POOL_THREADS },
       });
-      let said = '';
-      child.stderr.on('data', (b: Buffer) => { said += b.toString(); });
+      let stderr = '';
+      child.stderr.on('data', (b: Buffer) => { stderr += b.toString(); });
       child.once('error', failed);
       // `exit`, not `close`: a daemon it leaves behind may keep standard error open
       child.once('exit', (code) => {
         if (code === 0) done();
-        else failed(new Unavailable(said.trim().split('\n').at(-1) ?? `exit ${String(code)}`));
+        else failed(new Unavailable(stderr.trim().split('\n').at(-1) ?? `exit ${String(code)}`));
       });
     });
   }

@@ -1,9 +1,8 @@
 /**
- * What measuring adds to a request, to the nanosecond: the channel over a device that is only
- * memory, with and without somebody who wants times, in blocks that take turns.
+ * Measures the per-request overhead of latency metrics, in nanoseconds. The channel runs on an
+ * in-memory device, in batches that alternate between timing enabled and disabled.
  *
- * A block takes less than the scheduler gives at a time, so the median is one that nothing
- * interrupted.
+ * A batch is shorter than a scheduler time slice, so the median batch is not preempted.
  */
 import type { FuseDevice, FuseHandlers } from '../../host/env/fuse/connection.js';
 import { REQUEST_OFF, SlotPool } from '../../host/env/fuse/slots.js';
@@ -19,7 +18,7 @@ const REQUESTS = 1000;
 const BLOCKS = 4000;
 const GETATTR_BYTES = 56;
 
-/** Answers go nowhere; the clock is read as the device of the kernel does. */
+/** Discards replies. Reads the clock as often as the real FUSE device does. */
 class MemoryDevice implements FuseDevice {
   readonly slots = new SlotPool(4);
   readonly replyBytes = new Uint8Array(4096);
@@ -34,7 +33,7 @@ class MemoryDevice implements FuseDevice {
   notifySync(): number { return 0; }
   close(): void { /* nothing is open */ }
 
-  /** Delivers the same request again and again. @returns nanoseconds for each */
+  /** Delivers the same request repeatedly. @returns nanoseconds per request */
   block(): number {
     const v = this.slot.view;
     v.setUint32(REQUEST_OFF, GETATTR_BYTES, true);
@@ -51,7 +50,7 @@ class MemoryDevice implements FuseDevice {
   }
 }
 
-/** @returns nanoseconds of a request without and with times */
+/** @returns nanoseconds per request, without and with timing */
 export function channelNs(): [without: number, measured: number] {
   const device = new MemoryDevice();
   const nothing = (): undefined => undefined;

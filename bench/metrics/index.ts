@@ -1,17 +1,16 @@
 /**
  * Measures the overhead of metrics on a mount, for docs/performance.md.
  *
- *   channel   what measuring adds to one request, without kernel and file system
- *   mounts    processor time of the thread that serves, for each call: two mounts without metrics
- *             and one with them. How far the two that are alike lie apart is the noise
- *   asked     processor time of three daemons for each time that Prometheus asks them, and how long
- *             it waits for the answer while all three work
+ *   channel   overhead per request, without the kernel and the file system
+ *   mounts    CPU time of the serving thread per call, for two mounts without metrics and one with
+ *             them. The difference between the first two is the noise
+ *   scrape    CPU time per Prometheus scrape, over three daemons, and the scrape latency while all
+ *             three are under load
  *
- * The mounts take turns of some milliseconds, in an order that changes from round to round, and
- * are made anew several times, because two processes of one program differ for as long as they
- * live. The kernel keeps nothing, so that every call reaches the daemon. Time on the processor, not
- * on the clock: other work on the machine counts little.
- * Needs root.
+ * The mounts run in turns of a few milliseconds, in an order that changes every round. They are
+ * remounted several times, because two processes of the same program differ in speed throughout
+ * their lifetime. Kernel caching is off, so that every call reaches the daemon. The figures are CPU
+ * time, not wall-clock time, so other load on the machine matters little. Needs root.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
@@ -23,13 +22,13 @@ import { median, medianError } from '../values.js';
 import { channelNs } from './channel.js';
 
 const FILES = 100;
-/** In which the daemons compile. */
+/** Warm-up rounds for JIT compilation. */
 const WARM_ROUNDS = 60;
-const ASKED = 8;
-/** The same numbers are given again for a second. */
-const ASK_EVERY_MS = 1100;
+const SCRAPES = 8;
+/** The daemon caches its metrics for one second. */
+const SCRAPE_INTERVAL_MS = 1100;
 
-/** Each makes so many calls below a folder. */
+/** Each workload makes `calls` system calls in a directory. */
 const LOADS: Readonly<Record<string, [calls: number, run: (dir: string) => void]>> = {
   'stat': [200, (dir) => {
     for (let i = 0; i < 200; i++) fs.statSync(join(dir, `f${i % FILES}`));
@@ -65,7 +64,7 @@ type Times = Map<string, number[][]>;
 async function compare(set: number, rounds: number, times: Times): Promise<void> {
   const options = ['', '', `,metrics=${await freePort()}`];
   const rigs: Rig[] = [];
-  // Each is the first to be mounted in turn.
+  // Rotate which one is mounted first.
   for (let i = 0; i < options.length; i++) {
     const nr = (i + set) % options.length;
     rigs[nr] = await mounted(`bench-${set}-${nr}`, options[nr] ?? '');
@@ -91,7 +90,7 @@ async function compare(set: number, rounds: number, times: Times): Promise<void>
   }
 }
 
-function tell(times: Times): void {
+function report(times: Times): void {
   for (const [name, rounds] of times) {
     const against = (nr: number): string => {
       const parts = rounds.map((took) => (took[nr] ?? 0) / (took[0] ?? 0) - 1);
@@ -99,11 +98,11 @@ function tell(times: Times): void {
     };
     const ns = median(rounds.map(([first = 0]) => first));
     console.log(`${name.padEnd(18)} ${(ns / 1000).toFixed(1).padStart(6)} µs   with metrics ${
-      against(2)}   the same without ${against(1)}`);
+      against(2)}   control ${against(1)}`);
   }
 }
 
-async function asked(): Promise<void> {
+async function scrape(): Promise<void> {
   const ports = [await freePort(), await freePort(), await freePort()];
   const rigs: Rig[] = [];
   try {
@@ -111,11 +110,11 @@ async function asked(): Promise<void> {
     const pids = rigs.map((rig) => rig.daemonPid);
     const used = (): number => pids.reduce((sum, pid) => sum + allThreadsNs(pid), 0) / 1e6;
     const waitsMs: number[] = [];
-    const round = async (isAsked: boolean): Promise<number> => {
+    const round = async (isScraped: boolean): Promise<number> => {
       const beforeMs = used();
-      for (let i = 0; i < ASKED; i++) {
-        const wait = new Promise((done) => { setTimeout(done, ASK_EVERY_MS); });
-        if (isAsked) {
+      for (let i = 0; i < SCRAPES; i++) {
+        const wait = new Promise((done) => { setTimeout(done, SCRAPE_INTERVAL_MS); });
+        if (isScraped) {
           await Promise.all(ports.map(async (port) => {
             const startMs = performance.now();
             await (await fetch(`http://127.0.0.1:${port}/metrics`)).text();
@@ -124,18 +123,18 @@ async function asked(): Promise<void> {
         }
         await wait;
       }
-      return (used() - beforeMs) / ASKED / ports.length;
+      return (used() - beforeMs) / SCRAPES / ports.length;
     };
     await round(true);
     const quietMs = [await round(false), await round(true), await round(true), await round(false)];
     const [a = 0, b = 0, c = 0, d = 0] = quietMs;
-    console.log(`asked once         ${((b + c - a - d) / 2).toFixed(1)} ms of the processor`);
+    console.log(`one scrape         ${((b + c - a - d) / 2).toFixed(1)} ms of CPU time`);
     const loads = rigs.map((rig) => new Worker(new URL(import.meta.url), { workerData: rig.mnt }));
     waitsMs.length = 0;
     await round(true);
     await Promise.all(loads.map((load) => load.terminate()));
-    console.log(`                   answered after ${median(waitsMs).toFixed(0)} ms, ${
-      Math.max(...waitsMs).toFixed(0)} at most, while three mounts work`);
+    console.log(`                   median latency ${median(waitsMs).toFixed(0)} ms, ${
+      Math.max(...waitsMs).toFixed(0)} ms at most, with three mounts under load`);
   } finally {
     for (const rig of rigs) rig.end();
   }
@@ -146,15 +145,15 @@ async function main(): Promise<void> {
     rounds: { type: 'string', default: '150' }, sets: { type: 'string', default: '6' },
   });
   const [without, measured] = channelNs();
-  console.log(`a request in the channel: ${without.toFixed(0)} ns, measured ${
+  console.log(`a request in the channel: ${without.toFixed(0)} ns, with timing ${
     measured.toFixed(0)} ns`);
   const times: Times = new Map();
   for (let set = 0; set < Number(values.sets); set++) {
     await compare(set, Number(values.rounds), times);
     console.log(`after ${set + 1} set${set === 0 ? '' : 's'} of mounts`);
-    tell(times);
+    report(times);
   }
-  await asked();
+  await scrape();
 }
 
 if (isMainThread) await main();

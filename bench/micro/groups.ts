@@ -1,6 +1,6 @@
 /**
- * What the micro-benchmarks measure: for each group a subject (the core) first and
- * then its rivals, all doing the same work on the same keys and values.
+ * The micro-benchmark groups. Each has the subject (the core) first, then the alternatives, all
+ * doing the same work on the same keys and values.
  *
  * A batch does `opsPerBatch` operations, so that the timer's resolution and the call of
  * the batch itself do not count. Set-up that a batch uses up is made in `before`.
@@ -40,7 +40,7 @@ const CACHE_BYTES = 32 << 20;
 const ONES = 2n ** 64n - 1n;
 const WRITE = 2;
 
-/** Results go here, so that no rival's work can be left out as unused. */
+/** Results go here, so that the compiler cannot eliminate work as unused. */
 export const sink = { n: 0 };
 
 /** Deterministic shuffle of 0..n-1. */
@@ -264,7 +264,7 @@ const entries: Group = {
 
 // ---- the same work by libraries ----
 
-/** Beside what people would store such items in, where it is installed (libraries.ts). */
+/** Comparisons with key-value libraries, if they are installed (libraries.ts). */
 const libraries: Group[] = [
   { name: 'library: 10000 items put in random order', opsPerBatch: ITEMS,
     make() {
@@ -356,7 +356,7 @@ const btree: Group = {
 const PIECES = 1000;
 const PIECE_BLOCKS = 8;
 
-/** Free extents of `PIECE_BLOCKS`, none beside another: inserted, then taken by number. */
+/** Free extents of `PIECE_BLOCKS`, none adjacent: inserted, then taken by number. */
 const extents: Group = {
   name: `free extents: ${PIECES} freed and taken again`,
   opsPerBatch: 2 * PIECES,
@@ -399,7 +399,7 @@ const extents: Group = {
   },
 };
 
-// ---- memory and the border ----
+// ---- memory and the JS/WASM boundary ----
 
 const heap: Group = {
   name: 'heap: 1000 records allocated and freed',
@@ -423,8 +423,8 @@ const heap: Group = {
   },
 };
 
-const border: Group = {
-  name: 'border: one call',
+const boundary: Group = {
+  name: 'JS/WASM boundary: one call',
   opsPerBatch: ITEMS,
   make() {
     const { x, view } = makeCore();
@@ -445,5 +445,5 @@ const border: Group = {
 
 export const groups: Group[] = [
   checksum(4096), checksum(65_536), itemInsert, itemLookup, itemUpdate, itemNext, entries, btree,
-  extents, heap, border, ...libraries,
+  extents, heap, boundary, ...libraries,
 ];

@@ -4,10 +4,10 @@
  *   npm run bench                                 all groups
  *   node dist/bench/micro/index.js item           groups whose name contains "item"
  *
- * Each group has a subject and its rivals; a line gives nanoseconds per operation, the
- * best batch and the median one, and how many times the subject's best that is. On a
- * busy machine only the best says something. A rival below 1.00 is faster than we are:
- * it is printed all the same.
+ * Each group has a subject and its alternatives. A line gives nanoseconds per operation for the
+ * best and the median batch, and the ratio of its best to the subject's best. On a busy machine
+ * only the best is meaningful. A ratio below 1.00 means that the alternative is faster; it is
+ * printed too.
  */
 import { Bench } from 'tinybench';
 import { groups } from './groups.js';

@@ -1,10 +1,10 @@
 /**
- * What a program would use instead of the item cache and our checksums, where it is installed.
+ * Third-party alternatives to the item cache and our checksums, used if they are installed.
  *
- * These packages are no dependencies: nothing else needs them, and one builds native code. They
- * are found where Node looks for packages, NODE_PATH included; what is missing, or does not run
- * here, is left out with a line that says so. All stores work in memory or on a scratch folder
- * without syncs, and get the same keys: 8 bytes that sort as their number.
+ * These packages are not dependencies: nothing else needs them, and one builds native code. They
+ * are resolved through Node's module path, including NODE_PATH. A package that is missing or fails
+ * to load is skipped with a message. All stores work in memory or in a scratch directory without
+ * syncing, and get the same keys: 8 bytes that sort numerically.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { createRequire } from 'node:module';
@@ -122,7 +122,7 @@ function optional<T>(name: string, make: () => T): T[] {
     return [make()];
   } catch (e) {
     const [why] = (e instanceof Error ? e.message : String(e)).split('\n');
-    console.error(`${name}: left out: ${why ?? ''} (npm install --no-save ${name})`);
+    console.error(`${name}: skipped: ${why ?? ''} (npm install --no-save ${name})`);
     return [];
   }
 }

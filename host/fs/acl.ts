@@ -1,5 +1,5 @@
 /**
- * POSIX access control lists: the stored form, and what they do with mode bits.
+ * POSIX access control lists: their stored form and their interaction with mode bits.
  *
  * An ACL is stored and exchanged in the form of the kernel's xattrs, little endian:
  *
@@ -7,11 +7,10 @@
  *  │version  4│ entry: tag 2 │ permissions 2 │ id 4│ ...
  *  ╘══════════╧═══════════════════════════════════╧═══
  *
- * Entries come in a fixed order: owner, named users, group, named groups, mask, others.
- * Only named ones have an id; the others store all ones. Named entries need a mask. An ACL
- * without named entries and mask says what nine mode bits say and is called equivalent.
- * The mode's group bits of a file with a mask are the mask: whatever changes one
- * changes the other.
+ * Entries have a fixed order: owner, named users, group, named groups, mask, others. Only named
+ * entries have an id; the others store all ones. Named entries require a mask. An ACL without named
+ * entries or a mask can be expressed by the nine mode bits and is called equivalent. If a file has
+ * a mask, the group bits of its mode are that mask: changing one changes the other.
  *
  * Everything here is a pure function; `acl_xattr.ts` keeps ACLs in items.
  * Source: xattr.md 7.
@@ -34,7 +33,7 @@ const RWX_ALL = 0o777;
 const USER_SHIFT = 6;
 const GROUP_SHIFT = 3;
 
-/** The order of tags; of these each may come so many times. */
+/** The tags in order, each with its maximum number of entries. */
 const ORDER: readonly (readonly [tag: number, max: number])[] = [
   [ACL_USER_OBJ, 1], [ACL_USER, Infinity], [ACL_GROUP_OBJ, 1], [ACL_GROUP, Infinity],
   [ACL_MASK, 1], [ACL_OTHER, 1],
@@ -86,7 +85,7 @@ export function encodeAcl(acl: Acl): Uint8Array {
   return value;
 }
 
-/** Tags, their order and number, permissions, ids, and a mask where there are named entries. */
+/** Checks tag order and counts, permissions, ids, and that named entries have a mask. */
 function isValid(acl: Acl): boolean {
   let at = 0;
   let ofTag = 0;
@@ -104,14 +103,14 @@ function isValid(acl: Acl): boolean {
     (has(ACL_MASK) || !acl.some((e) => isNamed(e.tag)));
 }
 
-/** The mode with its nine permission bits as the ACL has them; all other bits stay. */
+/** `mode` with its nine permission bits taken from the ACL; all other bits are kept. */
 export function modeOf(acl: Acl, mode: number): number {
   const bits = permOf(acl, ACL_USER_OBJ) << USER_SHIFT |
     groupEntry(acl).perm << GROUP_SHIFT | permOf(acl, ACL_OTHER);
   return (mode & ~RWX_ALL) | bits;
 }
 
-/** Whether the mode bits say all that the ACL says. */
+/** Whether the mode bits fully express the ACL. */
 export function isEquivalent(acl: Acl): boolean {
   return acl.every((e) => !isNamed(e.tag) && e.tag !== ACL_MASK);
 }
@@ -128,8 +127,8 @@ export function chmodAcl(acl: Acl, mode: number): Acl {
 
 /**
  * What a new inode inherits from its directory's default ACL.
- * @returns its access ACL: each class has what both the default ACL and the mode asked for
- *          grant; and its mode, which agrees with it
+ * @returns its access ACL, in which each class has the permissions granted by both the default ACL
+ *          and the requested mode; and the matching mode
  */
 export function inheritAcl(def: Acl, mode: number): { access: Acl; mode: number } {
   const access = chmodAcl(def, modeOf(def, mode) & mode);

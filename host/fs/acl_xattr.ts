@@ -1,16 +1,15 @@
 /**
- * POSIX ACLs of inodes: two xattrs under I(ino) that go along with the mode.
+ * POSIX ACLs of inodes: two xattrs under I(ino), kept consistent with the mode.
  *
- * An access ACL that says no more than mode bits is not stored; setting it only sets the
- * mode. Otherwise the stored ACL and the mode agree: setting the one sets the bits of the
- * other in the same transaction, chmod rewrites the ACL. A directory's default ACL replaces
- * the umask for what is made in it.
+ * An access ACL that is equivalent to mode bits is not stored; setting it only sets the mode.
+ * Otherwise the stored ACL and the mode agree: setting the ACL updates the mode in the same
+ * transaction, and chmod rewrites the ACL. A directory's default ACL replaces the umask for inodes
+ * created in it.
  *
- * Nothing is cached here: ACLs are read from the item cache, which is only valid under
- * I(ino). An inode that never had an xattr (`nextXattrId` 0) has no ACL, which costs
- * nothing to see. Enforcement, and the test for ownership, are the kernel's.
- * With the mount option `noacl` ACLs can neither be read nor set, and mean nothing.
- * Source: xattr.md 7 and 10.
+ * Nothing is cached here: ACLs are read from the item cache, which is only valid under I(ino). An
+ * inode that never had an xattr (`nextXattrId` 0) has no ACL, so no lookup is needed. The kernel
+ * enforces ACLs and checks ownership. With the mount option `noacl`, ACLs cannot be read or set and
+ * have no effect. Source: xattr.md 7 and 10.
  */
 import type { LockPtr } from '../core/items.js';
 import type { Op } from '../mount/op.js';
@@ -28,7 +27,7 @@ import type { Found, PartsChange, Xattrs } from './xattr.js';
 const ACCESS = Buffer.from('system.posix_acl_access');
 const DEFAULT = Buffer.from('system.posix_acl_default');
 
-/** The name of one of the two ACLs, as `aclName` gives it. */
+/** The name of one of the two ACLs, as `aclName` returns it. */
 export type AclName = typeof ACCESS;
 
 /** Which ACL a request names; null for other xattrs. */
@@ -52,15 +51,15 @@ export class Acls {
     return found.value;
   }
 
-  /** The ACL that decides about access, null when there is none or they are off. @throws Wait */
+  /** The access ACL; null if there is none or ACLs are disabled. @throws Wait */
   access(lock: LockPtr, ino: number): Acl | null {
     const found = this.cx.acl ? this.xattrs.find(lock, ino, ACCESS) : null;
     return found === null ? null : decodeAcl(found.value);
   }
 
   /**
-   * Sets an ACL, or removes it when `value` is null or has no entries; there need not be one.
-   * `killSgid`: the caller is outside the file's group and may not keep its set-gid bit.
+   * Sets an ACL, or removes it when `value` is null or has no entries. Removing an absent ACL
+   * succeeds. `killSgid`: the caller is outside the file's group and may not keep its set-gid bit.
    * @throws Wait, EOPNOTSUPP, EINVAL, ENOSPC
    */
   set(op: Op, ino: number, name: AclName, value: Uint8Array | null, killSgid: boolean): void {
@@ -90,7 +89,7 @@ export class Acls {
     hold.update(lock, inode);
   }
 
-  /** The look part of chmod: how the access ACL follows the mode. @throws Wait, EIO */
+  /** The read phase of chmod: plans the update of the access ACL. @throws Wait, EIO */
   planChmod(lock: LockPtr, inode: InodeRec, mode: number): PartsChange[] {
     const { old, acl } = this.stored(lock, inode, ACCESS);
     if (acl.length === 0) return [];
@@ -99,8 +98,8 @@ export class Acls {
   }
 
   /**
-   * The look part of creating `inode` in `dir`: its mode gets what default ACL or umask leave of
-   * it. Not for symlinks. @returns the ACLs to store with it @throws Wait, EIO
+   * The read phase of creating `inode` in `dir`: masks its mode with the default ACL or the umask.
+   * Not for symlinks. @returns the ACLs to store with it @throws Wait, EIO
    */
   inherit(dirLock: LockPtr, dir: InodeRec, lock: LockPtr, inode: InodeRec, umask: number):
   PartsChange[] {
@@ -119,12 +118,12 @@ export class Acls {
       isEquivalent(access) ? null : plan(ACCESS, access));
   }
 
-  /** The change part of `planChmod` and `inherit`. */
+  /** The write phase of `planChmod` and `inherit`. */
   store(lock: LockPtr, changes: readonly PartsChange[]): void {
     for (const change of changes) this.xattrs.applyParts(lock, change);
   }
 
-  /** An inode's ACL, without entries when it has none or they mean nothing. @throws Wait, EIO */
+  /** An inode's ACL; empty if it has none or ACLs are disabled. @throws Wait, EIO */
   private stored(lock: LockPtr, inode: InodeRec, name: AclName): { old: Found | null; acl: Acl } {
     const none = !this.cx.acl || inode.nextXattrId === 0;
     const old = none ? null : this.xattrs.find(lock, inode.ino, name);
@@ -132,7 +131,7 @@ export class Acls {
     const acl = decodeAcl(old.value);
     if (acl === null) {
       throw new ScoutfsError('ACL_XATTR', 'EIO', {
-        message: `inode ${inode.ino}: damaged ${name.toString()}`,
+        message: `inode ${inode.ino}: corrupt ${name.toString()}`,
       });
     }
     return { old, acl };

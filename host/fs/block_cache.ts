@@ -1,15 +1,14 @@
 /**
- * Contents of the few blocks that are written in part.
+ * A small cache of partially written data blocks.
  *
- * A write that does not cover a block needs the rest of it. Files that grow by
- * small writes would read their last block from the device every time, so the last
- * contents are kept. An entry is good only for the inode version under which it
- * was read or written: every change of contents raises the version (inode.md 10), and
- * giving the block up changes its number. It is good only as long as the inode's lock
- * is held, too: a mount that had the lock meanwhile may have written in place and died
- * before its commit, so that the version is what it was.
+ * A partial block write needs the rest of the block. Without this cache, a file that grows by small
+ * writes would read its last block from the device every time. An entry is valid only for the inode
+ * version under which it was read or written: every change of contents raises the version (inode.md
+ * 10), and freeing the block changes the block number. An entry is also valid only while the
+ * inode's lock is held: another mount may have taken the lock, written in place and crashed before
+ * its commit, leaving the version unchanged.
  *
- * Also: page-aligned buffers for device I/O, reused. Source: data.md 5.
+ * This file also has the pool of page-aligned buffers for device I/O. Source: data.md 5.
  */
 import type { Device } from '../env/device.js';
 import { alignedMemory } from '../env/device.js';
@@ -29,7 +28,7 @@ export class BlockCache {
   /** Whole files, for readers. */
   readonly small = new SmallFiles();
   private readonly byBlkno = new Map<number, Entry>();
-  /** How often entries were dropped: what was being read then is not kept. */
+  /** Counts invalidations. A read that overlaps one is not cached. */
   private drops = 0;
 
   constructor(private readonly device: Device, private readonly buffers: Buffers) {}
@@ -52,7 +51,7 @@ export class BlockCache {
     if (this.byBlkno.size > ENTRIES_MAX && oldest !== undefined) this.byBlkno.delete(oldest);
   }
 
-  /** The lock of inodes `firstIno .. firstIno + nr - 1` goes away. */
+  /** Invalidates inodes `firstIno .. firstIno + nr - 1`, whose lock is being released. */
   drop(firstIno: number, nr: number): void {
     this.drops += 1;
     this.small.drop(firstIno, nr);
@@ -82,7 +81,7 @@ const FREE_PER_CLASS_MAX = 32;
 export class Buffers {
   private readonly free = new Map<number, Uint8Array[]>();
 
-  /** A buffer of exactly `lenBytes`; its contents are anything. */
+  /** A buffer of exactly `lenBytes`; its contents are undefined. */
   take(lenBytes: number): Uint8Array {
     const shift = classOf(lenBytes);
     const list = this.listOf(shift);

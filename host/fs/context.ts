@@ -1,13 +1,12 @@
 /**
- * What the parts of the file system share, and how a long operation is continued.
+ * State shared by the parts of the file system, and the retry loop for multi-step operations.
  *
- * An operation's first part runs in the tick of its request and may throw `Wait`,
- * which makes the dispatcher call it again. Once something has been changed that
- * is no longer possible: the rest runs as a promise, in which `repeat` does for
- * one step what the dispatcher does for a request. The locks of the operation
- * stay held until its reply is written, so its steps are isolated from other
- * mounts; only a lock that is not free in its turn can make the operation lose
- * them, which is why every step looks at everything again.
+ * An operation's first step runs in the tick of its request and may throw `Wait`, which makes the
+ * dispatcher retry it. Once the operation has changed something, its
+ * remaining steps run in a promise, where `repeat` retries a single step as the dispatcher
+ * retries a request. The operation holds its locks until its reply is written, so its steps are
+ * isolated from other mounts. It can lose them only by waiting for a lock out of order, which is
+ * why every step revalidates everything.
  */
 import type { Items, LockPtr } from '../core/items.js';
 import type { Clock } from '../env/clock.js';
@@ -27,13 +26,13 @@ export interface OpenMap {
   set(ino: number): void;
   clear(ino: number): void;
   /**
-   * What the other mounts have open, asked once per WRITE grant of `lock`. The
-   * map itself when it is known for this grant, else a promise to wait for.
+   * The inodes that other mounts have open, requested once per WRITE grant of `lock`. Returns the
+   * map if it is cached for this grant, otherwise a promise.
    */
   fetchGroup(group: number, lock: LockPtr): RemoteOpen | Promise<RemoteOpen>;
-  /** The same asked now and without a lock: a hint. */
+  /** The same map, requested now and without a lock; only a hint. */
   askGroup(group: number): Promise<RemoteOpen>;
-  /** What was answered under the present grant is old: bits may have been cleared since. */
+  /** Discards the map cached under the current grant: bits may have been cleared since. */
   forget(group: number): void;
 }
 
@@ -45,12 +44,12 @@ export interface FsContext {
   readonly quotas: Quotas;
   /** 1 or 2. */
   readonly formatVersion: number;
-  /** POSIX ACLs are used. */
+  /** Whether POSIX ACLs are enabled. */
   readonly acl: boolean;
 }
 
 /**
- * Runs one step until nothing is missing any more.
+ * Retries one step after each `Wait` until it completes.
  * @throws Wait when the step has to wait without locks: the whole operation must start again
  */
 export async function repeat<T>(step: () => T): Promise<T> {

@@ -1,16 +1,15 @@
 /**
- * The control tree of a mount as a file system for the kernel.
+ * Serves a mount's control tree to the kernel as a file system.
  *
- * A file's text is made when a read starts at byte 0 and kept by the handle for the
- * reads that go on from there; what is written is given to the file's receiver at once,
- * so that its refusal is the result of the write(2). Nothing is cached by the kernel:
- * handles bypass the page cache and no attribute or name has a timeout. As in sysfs the
- * tree is what the mount makes of it: nobody creates, removes or renames in it. Sizes
- * are shown as 0, as procfs does, because a text has none before it is read.
+ * A file's text is generated when a read starts at offset 0, and the handle keeps it for subsequent
+ * reads. Written data goes to the file's handler immediately, so that write(2) returns the
+ * handler's error. The kernel caches nothing: handles bypass the page cache, and attribute and
+ * dentry timeouts are zero. As in sysfs, only the mount defines the tree; users cannot create,
+ * remove or rename files. Sizes are reported as 0, as in procfs, because a text has no size until
+ * it is generated.
  *
- * Who waits for a text that others have to make (the server, the quorum thread) can be
- * interrupted.
- * Spec: cli.md 3; super.md 2.
+ * A read that waits for the server or the quorum thread is interruptible. Spec: cli.md 3; super.md
+ * 2.
  */
 import type { BytePos } from '../core/bytepos.js';
 import type { Clock, WallTime } from '../env/clock.js';
@@ -30,9 +29,9 @@ const READ_ONLY_MODE = 0o100444;
 const DT_DIR = 4;
 const DT_REG = 8;
 const O_ACCMODE = 3;
-/** Of one write; sysfs takes a page. */
+/** Maximum size of one write; sysfs accepts one page. */
 const WRITTEN_BYTES_MAX = 4096;
-/** Positions below are "." and "..". */
+/** Lower positions belong to "." and "..". */
 const FIRST_POS = 2;
 const NAME_MAX = 255;
 
@@ -40,7 +39,7 @@ const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 
 interface Handle {
-  /** What reads that do not start at byte 0 go on in. */
+  /** The text served to reads at nonzero offsets. */
   text: Uint8Array;
 }
 
@@ -80,7 +79,7 @@ export class ControlFs implements VfsOps {
     this.fill(this.node(ino), out.attr);
   }
 
-  /** Truncating before a write means nothing; times are accepted and not kept. */
+  /** Truncation is ignored; timestamps are accepted but not stored. */
   setattr(op: Op, call: Call, ino: number, set: SetAttr, out: AttrOut): undefined {
     if ((set.valid & (SET_MODE | SET_UID | SET_GID)) !== 0) throw errnoError('EPERM');
     this.getattr(op, call, ino, out);
@@ -156,7 +155,7 @@ export class ControlFs implements VfsOps {
     }
   }
 
-  /** No blocks: df leaves such file systems out. */
+  /** Reports no blocks, so that df omits this file system. */
   statfs(_op: Op, _call: Call, out: StatfsOut): void {
     Object.assign(out, { blocks: 0, bfree: 0, bavail: 0, files: 0, ffree: 0, nameMax: NAME_MAX });
   }
@@ -198,5 +197,5 @@ function fileMode(node: ControlNode): number {
 }
 
 function refuse(): never {
-  throw errnoError('EPERM', 'the control tree has no files but its own');
+  throw errnoError('EPERM', 'the control tree cannot be modified');
 }

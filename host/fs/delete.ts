@@ -1,17 +1,16 @@
 /**
- * The end of inodes: deletion when the last user has gone.
+ * Deletion of unlinked inodes after their last user has closed them.
  *
- * An inode without links has an orphan item until it is deleted. It may be
- * deleted by whoever holds I(ino) W and knows that no mount uses it: the open map
- * of this mount, and of all others as asked for under this grant. Extents go
- * first, then xattrs, in batches of one transaction each; the last one also takes
- * the symlink's target, the index items, the orphan item and the inode item. Small
- * files need only that one. Every step may be the last before a crash: the orphan
- * item is still there and the next attempt, here or elsewhere, starts over.
+ * An inode without links has an orphan item until it is deleted. A mount may delete it while it
+ * holds I(ino) W and no mount uses the inode, according to the local open map and the other mounts'
+ * maps as fetched under this grant. Extents are removed first, then xattrs, one batch per
+ * transaction. The last transaction also removes the symlink target, the index items, the orphan
+ * item and the inode item; small files need only that one. A crash may follow any step: the orphan
+ * item still exists, and the next attempt, on any mount, starts over.
  *
- * Attempts come from two places: this mount's own unlinks, when the kernel lets
- * go of the inode; and the scan of committed orphan items (`orphan_scan.ts`) for
- * what others left behind. Source: inode.md 7, recovery.md 6, xattr.md 5.
+ * Attempts have two sources: this mount's own unlinks, when the kernel evicts the inode; and the
+ * scan of committed orphan items (`orphan_scan.ts`), for orphans that other mounts left behind.
+ * Source: inode.md 7, recovery.md 6, xattr.md 5.
  */
 import {
   FS_ZONE, INODE_TYPE, LOCK_INODE_GROUP_NR, MAX_VAL_SIZE, SYMLINK_MAX_SIZE, SYMLINK_TYPE, Xattr,
@@ -35,10 +34,10 @@ import { tagsOf } from './xattr.js';
 const DELETE_BATCH_EXTENTS = 64;
 const DELETE_BATCH_XATTRS = 64;
 
-/** How an attempt ended: nothing to delete, deleted, or someone uses the inode, by name or not. */
+/** Result of an attempt: the inode does not exist, was deleted, is open, or still has links. */
 export type DeleteResult = 'gone' | 'deleted' | 'busy' | 'linked';
 
-/** How a step ended: `more` is to be done, after `stop`. */
+/** Result of a step. `more`: another step is needed, after waiting for `stop`. */
 interface Step {
   result: DeleteResult | 'more';
   stop: Stop | null;
@@ -54,7 +53,7 @@ interface Part {
 export class Deletes {
   /** Inodes that an attempt is working on. */
   private readonly deleting = new Set<number>();
-  /** Transactions that deletions have needed. */
+  /** Total number of transactions used by deletions. */
   steps = 0;
 
   constructor(
@@ -62,12 +61,12 @@ export class Deletes {
     private readonly ops: OpSource,
   ) {}
 
-  /** How many are at work. */
+  /** Number of deletions in progress. */
   get count(): number { return this.deleting.size; }
 
   /**
    * Deletes the inode if it has no links and no users.
-   * @throws the errors of locks, devices and damaged items
+   * @throws the errors of locks, devices and corrupt items
    */
   async attempt(ino: number): Promise<DeleteResult> {
     // The caller may be in a transaction.
@@ -76,8 +75,8 @@ export class Deletes {
   }
 
   /**
-   * As `attempt`, at once where nothing has to be waited for, as with most small files. Not
-   * within an operation's change part. @throws as `attempt`
+   * Like `attempt`, but synchronous if no wait is needed, as for most small files. Must not be
+   * called in an operation's write phase. @throws as `attempt`
    */
   begin(ino: number): DeleteResult | Promise<DeleteResult> {
     if (this.deleting.has(ino)) return 'busy';
@@ -88,21 +87,21 @@ export class Deletes {
       const { result, stop } = this.step(op, ino);
       this.steps += 1;
       if (result !== 'more') {
-        this.ended(op, ino);
+        this.finish(op, ino);
         return result;
       }
       if (stop instanceof Promise) wait = stop;
     } catch (e) {
       if (!(e instanceof Wait)) {
-        this.ended(op, ino);
+        this.finish(op, ino);
         throw e;
       }
       wait = e.ready;
     }
-    return this.goOn(op, ino, wait);
+    return this.resume(op, ino, wait);
   }
 
-  private async goOn(op: Op, ino: number, wait: Promise<unknown> | null): Promise<DeleteResult> {
+  private async resume(op: Op, ino: number, wait: Promise<unknown> | null): Promise<DeleteResult> {
     try {
       await wait;
       for (;;) {
@@ -112,11 +111,11 @@ export class Deletes {
         if (stop instanceof Promise) await stop;
       }
     } finally {
-      this.ended(op, ino);
+      this.finish(op, ino);
     }
   }
 
-  private ended(op: Op, ino: number): void {
+  private finish(op: Op, ino: number): void {
     this.ops.end(op);
     this.deleting.delete(ino);
   }
@@ -129,7 +128,7 @@ export class Deletes {
     const remote = cx.openMap.fetchGroup(group, lock);
     if (remote instanceof Promise) throw new Wait(remote);
     if (remote.has(ino)) {
-      // users elsewhere can let go while we keep the grant: the next attempt asks again
+      // Other mounts can close the inode while we keep the grant, so refetch next time.
       cx.openMap.forget(group);
       return 'busy';
     }
@@ -138,8 +137,8 @@ export class Deletes {
   }
 
   /**
-   * One transaction: a batch of extents and xattr items, and when that was all, the rest.
-   * Locks can have been lost since the last step, so every step checks everything.
+   * One transaction: deletes a batch of extents and xattr items and, if none remain, the inode.
+   * Locks may have been lost since the last step, so every step checks everything again.
    * @throws Wait, EAGAIN, EINVAL, EIO
    */
   private step(op: Op, ino: number): Step {
@@ -149,8 +148,8 @@ export class Deletes {
     if (may !== 'delete') return { result: may, stop: null };
     const inode = inodes.read(lock, ino);
     if (inode.isReg) map.lookRange(lock, ino, 0, BLOCK_MAX, DELETE_BATCH_EXTENTS);
-    const { parts, sides } = this.lookXattrs(op, lock, ino);
-    const chunks = this.lookTarget(lock, inode);
+    const { parts, sides } = this.findXattrs(op, lock, ino);
+    const chunks = this.findTargetItems(lock, inode);
     const orphanLock = op.lockOrphan();
     const { items, hold } = cx;
     hold.begin(op);
@@ -177,7 +176,7 @@ export class Deletes {
   }
 
   /** The first xattr items, at most a batch, and the side items of those that are part 0. */
-  private lookXattrs(op: Op, lock: LockPtr, ino: number): { parts: Part[]; sides: SideChange[] } {
+  private findXattrs(op: Op, lock: LockPtr, ino: number): { parts: Part[]; sides: SideChange[] } {
     const parts: Part[] = [];
     const sides: SideChange[] = [];
     let hash = 0;
@@ -196,7 +195,7 @@ export class Deletes {
   }
 
   /** Numbers of the symlink items that exist. */
-  private lookTarget(lock: LockPtr, inode: InodeRec): number[] {
+  private findTargetItems(lock: LockPtr, inode: InodeRec): number[] {
     const chunks: number[] = [];
     if (!inode.isLnk) return chunks;
     const nrs = Math.ceil(Math.min(Number(inode.size), SYMLINK_MAX_SIZE) / MAX_VAL_SIZE);
@@ -208,8 +207,8 @@ export class Deletes {
   }
 
   /**
-   * What part 0 in the window counts into.
-   * @throws Wait; EINVAL for a total that is no number
+   * Plans the srch, totl and indx changes for the xattr whose part 0 is in the value window.
+   * @throws Wait; EINVAL for a total that is not a number
    */
   private sideOf(op: Op, ino: number, id: number, len: number): SideChange {
     const name = this.xattrs.nameInWindow(ino, len);

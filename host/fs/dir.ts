@@ -1,10 +1,9 @@
 /**
- * Names: lookup, listing, and every operation that makes or removes a link.
+ * Directory operations: lookup, readdir, and everything that creates or removes a link.
  *
- * Each operation is one function with a look part and a change part (op.ts).
- * Names are resolved under I(dir) and acted upon in the same tick, so what the
- * caller's kernel believed about a name does not matter: whatever the directory
- * says now is what the operation is about.
+ * Each operation is one function with a read phase and a write phase (op.ts). Names are resolved
+ * under I(dir) and acted on in the same tick. A stale dentry in the caller's kernel therefore does
+ * not matter: the operation applies to the directory's current entry.
  *
  * Invariants of every change (dir.md 2): a directory's size is the sum of its
  * name lengths, its nlink 2 plus its subdirectories; positions only grow; an
@@ -37,11 +36,11 @@ const SYMLINK_MODE = S_IFLNK | 0o777;
 /** Positions above this are the end of a directory. */
 const POS_LAST = Number.MAX_SAFE_INTEGER;
 
-/** What to make. */
+/** Parameters of an inode to create. */
 export interface NewInode {
-  /** As asked for, with the type. */
+  /** The requested mode, including the file type. */
   mode: number;
-  /** Counts where the directory has no default ACL. */
+  /** Applies only if the directory has no default ACL. */
   umask: number;
   rdev: number;
   /** Symlinks only. */
@@ -77,8 +76,8 @@ export class Dirs {
   }
 
   /**
-   * An inode from a file handle. Without links it is refused even while it is open: another
-   * mount may be deleting it. (inode.md 5, export.md 2)
+   * An inode from a file handle. An unlinked inode is rejected even while it is open: another mount
+   * may be deleting it. (inode.md 5, export.md 2)
    * @throws Wait, ENOENT
    */
   byNumber(op: Op, ino: number): InodeRec {
@@ -97,7 +96,7 @@ export class Dirs {
     return parent;
   }
 
-  /** Offers the entries from position `pos` to the sink's end. @throws Wait, ENOTDIR, EIO */
+  /** Emits the entries from position `pos` up to `sink.end`. @throws Wait, ENOTDIR, EIO */
   readdir(op: Op, dir: number, pos: number, sink: DirSink): void {
     const lock = op.lockInode(dir, MODE_READ);
     const { val, valBytes } = this.cx.items;
@@ -129,8 +128,8 @@ export class Dirs {
     const lock = op.lockInode(ino, MODE_WRITE);
     const pos = dir.nextReaddirPos;
     this.inodes.lookNew(lock, ino);
-    this.entries.lookAdd(dirLock, lock, dirIno, ino, pos, name, true);
-    if (what.target !== undefined) this.lookTarget(lock, ino, targetLen + 1);
+    this.entries.prepareAdd(dirLock, lock, dirIno, ino, pos, name, true);
+    if (what.target !== undefined) this.prepareTarget(lock, ino, targetLen + 1);
 
     const now = this.cx.clock.now();
     const inode = this.inodes.fresh(dir, ino, what.mode, caller.uid, caller.gid, now);
@@ -158,7 +157,7 @@ export class Dirs {
     return inode;
   }
 
-  /** An inode without a name. @throws Wait, EDQUOT, ENOSPC */
+  /** Creates an inode without a name (O_TMPFILE). @throws Wait, EDQUOT, ENOSPC */
   tmpfile(op: Op, caller: Caller, dirIno: number, mode: number, umask: number): InodeRec {
     const dirLock = op.lockInode(dirIno, MODE_WRITE);
     const dir = this.liveDir(dirLock, dirIno);
@@ -198,7 +197,7 @@ export class Dirs {
     if (this.entries.find(dirLock, dirIno, name) !== null) throw errnoError('EEXIST');
     if (inode.nlink >= LINK_MAX) throw errnoError('EMLINK');
     const pos = dir.nextReaddirPos;
-    this.entries.lookAdd(dirLock, lock, dirIno, ino, pos, name, true);
+    this.entries.prepareAdd(dirLock, lock, dirIno, ino, pos, name, true);
     const orphanLock = inode.nlink === 0 ? op.lockOrphan() : 0;
     const { hold } = this.cx;
     hold.begin(op);
@@ -235,7 +234,7 @@ export class Dirs {
     if (!rmdir && inode.isDir) throw errnoError('EISDIR');
     if (inode.isDir && inode.size > 0) throw errnoError('ENOTEMPTY');
     if (inode.retained) throw errnoError('EPERM');
-    this.entries.lookRemove(dirLock, lock, dirIno, entry);
+    this.entries.prepareRemove(dirLock, lock, dirIno, entry);
     const last = isLastLink(inode);
     const orphanLock = last ? op.lockOrphan() : 0;
     const { hold } = this.cx;
@@ -263,28 +262,28 @@ export class Dirs {
     const inode = this.inodes.read(lock, ino);
     if (!inode.isLnk) throw errnoError('EINVAL');
     const { size } = inode;
-    if (typeof size !== 'number' || size === 0 || size > SYMLINK_MAX_SIZE) throw damagedLink(ino);
+    if (typeof size !== 'number' || size === 0 || size > SYMLINK_MAX_SIZE) throw corruptLink(ino);
     const { items } = this.cx;
     const out = new Uint8Array(size);
     for (let nr = 0, at = 0; at < size; nr++, at += MAX_VAL_SIZE) {
       const want = Math.min(size - at, MAX_VAL_SIZE);
       if (items.lookup(lock, FS_ZONE, ino, SYMLINK_TYPE, nr, 0, 0) !== want) {
-        throw damagedLink(ino);
+        throw corruptLink(ino);
       }
       out.set(items.valBytes.subarray(0, want), at);
     }
-    if (out[size - 1] !== 0) throw damagedLink(ino);
+    if (out[size - 1] !== 0) throw corruptLink(ino);
     return out.subarray(0, size - 1);
   }
 
-  /** A directory that still has a name. @throws Wait, ENOTDIR, ENOENT */
+  /** A directory that has not been removed. @throws Wait, ENOTDIR, ENOENT */
   liveDir(lock: LockPtr, ino: number): InodeRec {
     const dir = this.inodes.readDir(lock, ino);
     if (dir.nlink === 0) throw errnoError('ENOENT');
     return dir;
   }
 
-  /** The inode of an entry. @throws Wait; EIO when the entry leads nowhere */
+  /** The inode of an entry. @throws Wait; EIO if the inode does not exist */
   linked(lock: LockPtr, dir: number, entry: Entry): InodeRec {
     if (!this.inodes.exists(lock, entry.ino)) {
       throw new ScoutfsError('DIRENT_INO', 'EIO', {
@@ -295,7 +294,7 @@ export class Dirs {
     return this.inodes.read(lock, entry.ino);
   }
 
-  private lookTarget(lock: LockPtr, ino: number, size: number): void {
+  private prepareTarget(lock: LockPtr, ino: number, size: number): void {
     for (let nr = 0; nr * MAX_VAL_SIZE < size; nr++) {
       this.cx.items.touch(lock, FS_ZONE, ino, SYMLINK_TYPE, nr, 0, 0);
     }
@@ -324,13 +323,13 @@ export function isLastLink(inode: InodeRec): boolean {
   return inode.nlink <= (inode.isDir ? 2 : 1);
 }
 
-/** Takes one link away; a directory loses its "." with it. */
+/** Drops one link; a directory also loses its ".". */
 export function dropLink(inode: InodeRec): void {
   inode.nlink = Math.max(0, inode.nlink - (inode.isDir ? 2 : 1));
 }
 
-function damagedLink(ino: number): ScoutfsError {
+function corruptLink(ino: number): ScoutfsError {
   return new ScoutfsError('SYMLINK_ITEMS', 'EIO', {
-    message: `inode ${ino}: damaged symbolic link`,
+    message: `inode ${ino}: corrupt symbolic link`,
   });
 }

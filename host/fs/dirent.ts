@@ -1,11 +1,11 @@
 /**
- * The three items of a directory entry, as directories use them.
+ * The three items of a directory entry.
  *
- * An entry is found by name (DIRENT), listed by position (READDIR) and found from
- * its inode (LINK_BACKREF); all three hold the same value: inode, hash, position,
- * type and the name. The item cache builds and compares them in one call each.
- * Before a change all three keys have to be known, and for a removal present,
- * because nothing may fail in the middle of a change. Source: dir.md 1, 6.
+ * An entry is found by name (DIRENT), listed by position (READDIR) and found from its inode
+ * (LINK_BACKREF); all three hold the same value: inode, hash, position, type and the name. The item
+ * cache builds and compares them in one call each. Before a change, all three keys must be cached,
+ * and for a removal the items must exist, because the write phase must not fail. Source: dir.md 1,
+ * 6.
  */
 import {
   DT_BLK, DT_CHR, DT_DIR, DT_FIFO, DT_LNK, DT_REG, DT_SOCK, FS_ZONE,
@@ -24,11 +24,11 @@ const DOT = 0x2e;
 /** Types of mode bits 12..15, by number. */
 const TYPE_OF_MODE: readonly number[] = [
   -1, DT_FIFO, DT_CHR, -1, DT_DIR, -1, DT_BLK, -1, DT_REG, -1, DT_LNK, -1, DT_SOCK];
-/** What readdir(3) calls the stored types: FIFO, CHR, DIR, BLK, REG, LNK, SOCK, WHT. */
+/** The readdir(3) d_type of each stored type: FIFO, CHR, DIR, BLK, REG, LNK, SOCK, WHT. */
 const READDIR_TYPE_OF: readonly number[] = [1, 2, 4, 6, 8, 10, 12, 14];
 const READDIR_UNKNOWN = 0;
 
-/** The stored type of a link to an inode of this mode. @throws EINVAL for no known type */
+/** The stored type of a link to an inode of this mode. @throws EINVAL for an unknown type */
 export function direntType(mode: number): number {
   const type = TYPE_OF_MODE[(mode >>> 12) & 15] ?? -1;
   if (type < 0) throw errnoError('EINVAL');
@@ -50,7 +50,7 @@ export function checkName(name: Name): void {
   }
 }
 
-/** An entry as it was found. */
+/** The result of a lookup. */
 export interface Entry {
   ino: number;
   pos: number;
@@ -77,10 +77,10 @@ export class Entries {
   }
 
   /**
-   * The look part of adding a name at `pos`; `known`: a `find` of the name found nothing.
+   * The read phase of adding a name at `pos`. `known`: `find` has already returned null for it.
    * @throws Wait
    */
-  lookAdd(dirLock: LockPtr, lock: LockPtr, dir: number, ino: number, pos: number, name: Name,
+  prepareAdd(dirLock: LockPtr, lock: LockPtr, dir: number, ino: number, pos: number, name: Name,
     known: boolean): void {
     if (!known) this.items.touchName(dirLock, dir, this.put(name), pos);
     this.items.touch(dirLock, FS_ZONE, dir, READDIR_TYPE, pos, 0, 0);
@@ -92,8 +92,8 @@ export class Entries {
     this.items.createEntry(dirLock, lock, dir, ino, type, pos, this.put(name));
   }
 
-  /** The look part of removing a found entry. @throws Wait; EIO when its items do not agree */
-  lookRemove(dirLock: LockPtr, lock: LockPtr, dir: number, e: Entry): void {
+  /** The read phase of removing a found entry. @throws Wait; EIO if an item is missing */
+  prepareRemove(dirLock: LockPtr, lock: LockPtr, dir: number, e: Entry): void {
     if (this.items.lookup(dirLock, FS_ZONE, dir, READDIR_TYPE, e.pos, 0, 0) === ABSENT ||
         this.items.lookup(lock, FS_ZONE, e.ino, LINK_BACKREF_TYPE, dir, e.pos, 0) === ABSENT) {
       throw new ScoutfsError('DIRENT_ITEMS', 'EIO', {
@@ -119,7 +119,7 @@ export class Entries {
   /**
    * The first listed entry at or after `pos`: left in the value window (inode, hash, position,
    * type, name from byte 32).
-   * @returns the length of its name, or ABSENT  @throws Wait; EIO for a damaged entry
+   * @returns the length of its name, or ABSENT  @throws Wait; EIO for a corrupt entry
    */
   nextListed(lock: LockPtr, dir: number, pos: number): number {
     const n = this.items.next(lock, FS_ZONE, dir, READDIR_TYPE, pos, 0, 0,
@@ -130,13 +130,13 @@ export class Entries {
         u64(this.items.val, 16) !== this.items.found.second || u64(this.items.val, 0) === 0 ||
         !this.isName(nameLen)) {
       throw new ScoutfsError('DIRENT_ITEM', 'EIO', {
-        message: `directory ${dir}: damaged entry at position ${this.items.found.second}`,
+        message: `directory ${dir}: corrupt entry at position ${this.items.found.second}`,
       });
     }
     return nameLen;
   }
 
-  /** Whether the name in the value window is one that a caller can use. */
+  /** Whether the name in the value window is valid: no NUL and no slash. */
   private isName(nameLen: number): boolean {
     const { val } = this.items;
     for (let o = DIRENT_BYTES; o < DIRENT_BYTES + nameLen; o++) {

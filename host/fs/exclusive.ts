@@ -1,20 +1,20 @@
 /**
- * Changing the data of a file under everybody's feet.
+ * Exclusive access to a file's blocks while the file may be in use.
  *
- * Archive operations give blocks away, bring them back and move them, in as many transactions
- * as that takes. I(ino) in WRITE keeps other mounts out. On this mount there are four more who
- * must not see the middle of it, or keep what was before:
+ * Archive operations release, stage and move blocks, in as many transactions as necessary. I(ino)
+ * in WRITE mode excludes other mounts. On this mount, four more parties must not see an
+ * intermediate state or keep stale data:
  *
- *   pages of the kernel       written back if they are dirty, and dropped, while READs that would
- *                             fill them again are held back
- *   reads, writes, other      wait from then on (`DataGuard.exclude`)
- *   operations of this kind
- *   device writes in flight   are waited for first, and so are
- *   reads in flight           those that passed before the door was shut
+ *   the kernel's page cache    is written back and invalidated; READs that would refill it are
+ *                              held back meanwhile
+ *   new reads, writes and      wait from then on (`DataGuard.exclude`)
+ *   archive operations
+ *   device writes in flight    complete before the operation starts
+ *   reads in flight            likewise, if they began before the exclusion
  *
- * Pages of offline blocks do not exist, and a READ that waits for such a block keeps its page
- * locked, so a notification about it could wait for ever: the kernel is never asked to drop
- * them. Source: data.md 11, ioctl.md 9.
+ * Offline blocks have no cached pages. A READ that waits for an offline block keeps its page
+ * locked, so an invalidation of that page could block indefinitely. Offline ranges are therefore
+ * never invalidated. Source: data.md 11, ioctl.md 9.
  */
 import { posOfBlock } from '../core/bytepos.js';
 import { SEF_OFFLINE } from '../core/constants.js';
@@ -27,7 +27,7 @@ import type { Extents } from './ext.js';
 import type { DataGuard } from './guard.js';
 import type { KernelDrain } from './vfs.js';
 
-/** Blocks of a file, both included. */
+/** An inclusive range of file blocks. */
 export interface BlockRange {
   first: number;
   last: number;
@@ -35,20 +35,20 @@ export interface BlockRange {
 
 export const ALL_BLOCKS: BlockRange = { first: 0, last: BLOCK_MAX };
 
-/** Takes back what the kernel has cached of files that are changed without its knowledge. */
+/** Invalidates the kernel's caches of files that change without its knowledge. */
 export type KernelCache = Pick<KernelDrain, 'dropPages' | 'dropAttributes'>;
 
-/** Without a kernel there is nothing. */
+/** For mounts that have no kernel attached. */
 export const NO_CACHE: KernelCache = {
   dropPages: () => Promise.resolve(), dropAttributes: () => Promise.resolve(),
 };
 
-/** A file, and which blocks of it nobody else may touch. */
+/** A range of a file that is reserved for exclusive access. */
 export interface Claim extends BlockRange {
   ino: number;
 }
 
-/** The parts of `range` that are not offline: there are no other pages. @throws Wait, EIO */
+/** The parts of `range` that are not offline; only these can have pages. @throws Wait, EIO */
 export function onlineRanges(extents: Extents, lock: LockPtr, ino: number, range: BlockRange):
 BlockRange[] {
   const e = newExt();
@@ -69,8 +69,8 @@ export class Exclusive {
     private readonly kernel: KernelCache) {}
 
   /**
-   * Runs `work` while nobody on this mount touches the claimed blocks. Afterwards the kernel asks
-   * for the attributes of the files anew.
+   * Runs `work` with exclusive access to the claimed blocks on this mount. Afterwards it
+   * invalidates the kernel's cached attributes of the files.
    */
   async run<T>(op: Op, claims: readonly Claim[], work: () => Promise<T>): Promise<T> {
     const { guard, kernel } = this;
@@ -83,7 +83,7 @@ export class Exclusive {
         if (busy.length === 0) break;
         await Promise.all(busy);
       }
-      // All of them in one tick: two that claim the same files cannot have one each.
+      // Take all claims in one tick, so that two operations on the same files cannot deadlock.
       for (const c of claims) ends.push(guard.exclude(c.ino, c.first, c.last));
     } finally {
       for (const release of holds) release();
@@ -98,7 +98,7 @@ export class Exclusive {
   }
 
   /**
-   * Takes pages from the kernel; whoever calls this holds back READs that would fill them again.
+   * Invalidates the kernel's pages. The caller must hold back READs that would refill them.
    */
   async dropPages(op: Op, { ino, first, last }: Claim): Promise<void> {
     const { guard, kernel, extents } = this;

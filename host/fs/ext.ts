@@ -1,19 +1,18 @@
 /**
  * The extent items of a file, and the three changes they allow.
  *
- * A file is a set of extents that do not overlap, one item each, keyed by their
- * last block: the first item at or after (last = b, len = 1) is the extent that
- * contains block b or else the first one behind it. Neighbours that continue each
- * other are always merged.
+ * A file is a set of extents that do not overlap, one item each, keyed by their last block: the
+ * first item at or after (last = b, len = 1) is the extent that contains block b or else the first
+ * one after it. Contiguous neighbours with equal flags are always merged.
  *
- *   insert  into a place where nothing is
+ *   insert  an extent into a hole
  *   remove  a part of one extent
  *   set     replace a part of one extent, or of a hole, by another mapping
  *
- * A change looks at its neighbours, plans at most three removals and three
- * insertions, and applies them. Everything it looks at must have been looked at
- * before the transaction: `look` walks the extents around the blocks that an
- * operation is going to change, which makes every key in between known.
+ * A change reads the neighbouring extents, plans at most three removals and three insertions, and
+ * applies them. Everything it reads must be cached before the transaction is entered: `look`
+ * walks the extents around the blocks that an operation will change, which caches the whole key
+ * range.
  *
  * The two block counters of the inode follow each insertion and removal; they are
  * left alone (null inode) while a file is being deleted. Source: data.md 1.
@@ -31,8 +30,8 @@ export const BLOCK_BYTES = 4096;
 /** The greatest file block number. */
 export const BLOCK_MAX = 2 ** 52 - 1;
 const EXTENT_VAL_BYTES = 16;
-/** Extents looked at behind the last block of interest: the right neighbour and what follows it. */
-const LOOK_BEHIND_EXTENTS = 2;
+/** Extents prefetched past the last block of interest: the right neighbour and its successor. */
+const LOOKAHEAD_EXTENTS = 2;
 
 /** `len` file blocks from `start`; device blocks from `blkno`, 0 when unmapped. */
 export interface Ext {
@@ -46,7 +45,7 @@ export function newExt(start = 0, len = 0, blkno = 0, flags = 0): Ext {
   return { start, len, blkno, flags };
 }
 
-/** First block behind the extent. */
+/** First block after the extent. */
 export function extEnd(e: Ext): number {
   return e.start + e.len;
 }
@@ -78,27 +77,27 @@ export class Extents {
 
   /**
    * Finds the extent that contains `block`, or the first one after it.
-   * @returns false when there is none  @throws Wait; EIO for a damaged item
+   * @returns false when there is none  @throws Wait; EIO for a corrupt item
    */
   find(lock: LockPtr, ino: number, block: number, out: Ext): boolean {
     return this.findKey(lock, ino, block, 1, 0, out);
   }
 
-  /** Finds the extent behind `e`, from the very next key on. @throws Wait, EIO */
+  /** Finds the extent after `e`, starting at the next key. @throws Wait, EIO */
   after(lock: LockPtr, ino: number, e: Ext, out: Ext): boolean {
     return this.findKey(lock, ino, extEnd(e) - 1, e.len, 1, out);
   }
 
   /**
-   * Makes everything known that a change of blocks `first .. last` may look at or write:
-   * both neighbours and every key between them. Stops early behind `extentsMax` extents.
+   * Caches everything that a change of blocks `first .. last` may read or write: both neighbours
+   * and every key between them. Stops early after `extentsMax` extents.
    * @throws Wait, EIO
    */
   look(lock: LockPtr, ino: number, first: number, last: number, extentsMax: number): void {
-    let behind = 0;
+    let past = 0;
     let more = this.find(lock, ino, Math.max(first - 1, 0), this.f);
-    for (let n = 0; more && n < extentsMax + LOOK_BEHIND_EXTENTS + 1; n++) {
-      if (this.f.start > last && ++behind === LOOK_BEHIND_EXTENTS) return;
+    for (let n = 0; more && n < extentsMax + LOOKAHEAD_EXTENTS + 1; n++) {
+      if (this.f.start > last && ++past === LOOKAHEAD_EXTENTS) return;
       more = this.after(lock, ino, this.f, this.f);
     }
   }
@@ -135,7 +134,7 @@ export class Extents {
 
   /**
    * Gives the blocks of `e` a new mapping; blkno 0 with flags 0 makes a hole.
-   * @throws EINVAL when the range reaches out of an extent that it overlaps
+   * @throws EINVAL when the range extends beyond an extent that it overlaps
    */
   set(lock: LockPtr, ino: number, inode: InodeRec | null, e: Ext): void {
     const end = extEnd(e);
@@ -173,24 +172,24 @@ export class Extents {
     const key = items.found;
     out.len = key.third;
     out.start = key.second - key.third + 1;
-    // with anything in `fourth`, `after` would find the same item for ever
+    // With a nonzero `fourth`, `after` would return the same item indefinitely.
     if (n !== EXTENT_VAL_BYTES || key.fourth !== 0 || key.third < 1 || out.start < 0 ||
       key.second > BLOCK_MAX) {
-      throw this.damaged(ino, key.second, key.third);
+      throw this.corrupt(ino, key.second, key.third);
     }
     out.blkno = u64(items.val, 0);
     out.flags = items.val.getUint8(8);
     const outside = out.blkno !== 0 &&
       (out.blkno < this.firstBlkno || out.blkno + out.len > this.endBlkno());
     if (outside || (out.flags & SEF_UNKNOWN) !== 0) {
-      throw this.damaged(ino, key.second, key.third);
+      throw this.corrupt(ino, key.second, key.third);
     }
     return true;
   }
 
-  private damaged(ino: number, last: number, len: number): ScoutfsError {
+  private corrupt(ino: number, last: number, len: number): ScoutfsError {
     return new ScoutfsError('EXTENT_ITEM', 'EIO', {
-      message: `inode ${ino}: damaged extent item (last block ${last}, length ${len})`,
+      message: `inode ${ino}: corrupt extent item (last block ${last}, length ${len})`,
     });
   }
 

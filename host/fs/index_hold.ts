@@ -1,11 +1,10 @@
 /**
  * Inode index items and the locks that a transaction needs for them.
  *
- * Every inode has one item in the META_SEQ index, regular files one more in the
- * DATA_SEQ index; their majors are the inode's two seqs. Whoever updates an
- * inode moves these items, blindly, under WRITE_ONLY locks on the groups of 1024
- * seqs, which have to be held before the transaction is entered. The seq of the
- * transaction decides which groups these are, so the order is:
+ * Every inode has one item in the META_SEQ index, regular files one more in the DATA_SEQ index;
+ * their majors are the inode's two seqs. An inode update moves these items with blind writes, under
+ * WRITE_ONLY locks on the groups of 1024 seqs, which have to be held before the transaction is
+ * entered. The seq of the transaction decides which groups these are, so the order is:
  *
  *   begin (take the seq) > will (each inode) > hold (locks in order, transaction)
  *   > update (each inode)
@@ -14,8 +13,8 @@
  * lock is named as primary of every blind write: without its write seq two
  * mounts could leave both of their index items behind (inode.md 14).
  *
- * One object serves the whole mount, since only one operation is in its change
- * part at a time. Source: inode.md 4.
+ * One object serves the whole mount, since only one operation is in its write phase at a time.
+ * Source: inode.md 4.
  */
 import {
   FS_ZONE, INODE_INDEX_DATA_SEQ_TYPE, INODE_INDEX_META_SEQ_TYPE, INODE_INDEX_ZONE, INODE_TYPE,
@@ -51,7 +50,7 @@ export class IndexHold {
     return this.seq;
   }
 
-  /** Predicts the update of `inode`; `setsData`: its data seq will be set. */
+  /** Declares that `inode` will be updated. `setsData`: its data seq will be set too. */
   will(inode: InodeRec, setsData: boolean): void {
     this.add(INODE_INDEX_META_SEQ_TYPE, this.seq);
     if (inode.loadedMetaSeq !== NO_SEQ) this.add(INODE_INDEX_META_SEQ_TYPE, inode.loadedMetaSeq);
@@ -61,13 +60,13 @@ export class IndexHold {
     }
   }
 
-  /** Predicts the deletion of `inode`'s index items. */
+  /** Declares that `inode`'s index items will be deleted. */
   willDelete(inode: InodeRec): void {
     this.add(INODE_INDEX_META_SEQ_TYPE, inode.loadedMetaSeq);
     if (inode.isReg) this.add(INODE_INDEX_DATA_SEQ_TYPE, inode.loadedDataSeq);
   }
 
-  /** Takes the predicted locks in their order and enters the transaction. @throws Wait, ENOSPC */
+  /** Takes the declared locks in their order and enters the transaction. @throws Wait, ENOSPC */
   hold(op: Op, allocating: boolean): void {
     for (let i = 0; i < this.nr; i++) {
       this.locks[i] = op.lockIndex(this.types[i] ?? 0, this.groups[i] ?? 0);
@@ -76,7 +75,7 @@ export class IndexHold {
     assert(op.transSeq() === this.seq, 'the transaction changed within a tick');
   }
 
-  /** Creates the item of a new inode with its index items. The change part. */
+  /** Creates the item of a new inode with its index items. Write phase. */
   create(lock: LockPtr, inode: InodeRec): void {
     inode.metaSeq = this.seq;
     inode.dataSeq = this.seq;
@@ -85,7 +84,7 @@ export class IndexHold {
     this.items.create(lock, FS_ZONE, inode.ino, INODE_TYPE, 0, 0, 0, len);
   }
 
-  /** Stores the inode and moves its index items. The change part. `lock` is I(ino) W. */
+  /** Stores the inode and moves its index items. Write phase. `lock` is I(ino) W. */
   update(lock: LockPtr, inode: InodeRec): void {
     inode.metaSeq = this.seq;
     this.moveItems(lock, inode);
@@ -93,7 +92,7 @@ export class IndexHold {
     this.items.update(lock, FS_ZONE, inode.ino, INODE_TYPE, 0, 0, 0, len);
   }
 
-  /** Deletes the inode's index items; the inode item is the caller's. The change part. */
+  /** Deletes the index items; the caller deletes the inode item. Write phase. */
   deleteItems(lock: LockPtr, inode: InodeRec): void {
     this.remove(lock, INODE_INDEX_META_SEQ_TYPE, inode.loadedMetaSeq, inode.ino);
     if (inode.isReg) this.remove(lock, INODE_INDEX_DATA_SEQ_TYPE, inode.loadedDataSeq, inode.ino);

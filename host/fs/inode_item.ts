@@ -1,14 +1,13 @@
 /**
- * One inode as the operations work on it: the decoded inode item.
+ * The decoded inode item that operations work on.
  *
- * There is no cache of inodes in this mount. The item cache is the cache: an
- * operation decodes the item when it has locked the inode and encodes it when it
- * has changed it, both in a single tick, so there is nothing that could be stale.
- * `loadedMetaSeq` and `loadedDataSeq` remember which index items exist for it.
+ * The mount has no inode cache apart from the item cache. An operation decodes the item after
+ * locking the inode and encodes it after changing it, in a single tick, so the record cannot be
+ * stale. `loadedMetaSeq` and `loadedDataSeq` record which index items exist for it.
  *
- * Times are kept as seconds, all 64 bits of them, and nanoseconds. The two block
- * counters are kept signed, because a damaged counter is carried on modulo 2^64
- * rather than refused. The project id uses all 64 bits and stays in two halves.
+ * Times are stored as 64-bit seconds and nanoseconds. The two block counters are signed, because a
+ * corrupt counter wraps modulo 2^64 instead of being rejected. The project id uses all 64 bits and
+ * is stored as two halves.
  *
  * Layout: format.md 14.1. Version 1 volumes store 160 bytes, version 2 volumes
  * 168 and accept both. Source: inode.md 3.
@@ -38,7 +37,7 @@ const TWO32 = 0x100000000;
 /** Marks an index that has no item of this inode. */
 export const NO_SEQ = -1;
 
-/** A time of an inode: the clock's, or any that was given. */
+/** An inode timestamp, from the clock or set by a caller. */
 export interface InodeTime {
   sec: Seconds;
   nsec: number;
@@ -49,7 +48,7 @@ export class InodeRec {
   size: BytePos = 0;
   metaSeq = 0;
   dataSeq = 0;
-  /** Of the contents; all 64 bits, because archives choose their own. */
+  /** Version of the contents. Uses all 64 bits, because archive agents can set any value. */
   dataVersion: U64 = 0;
   onlineBlocks = 0;
   offlineBlocks = 0;
@@ -123,8 +122,8 @@ export class InodeRec {
   }
 
   /**
-   * The contents are new; call it before setting `dataSeq`. The version wraps to 1, because 0 is
-   * for files that never had contents. The first change after a load skips all versions that the
+   * Advances the data version; call it before setting `dataSeq`. The version wraps to 1, because 0
+   * is for files that never had contents. The first change after a load skips all versions that the
    * file may have had between the dump and the load (core/load_gap.ts).
    */
   newDataVersion(transSeq: number): void {
@@ -134,7 +133,7 @@ export class InodeRec {
     this.dataVersion = next || 1;
   }
 
-  /** One namespace or attribute change: mtime too when `contents` changed. */
+  /** Records a namespace or attribute change; also sets mtime if `contents` changed. */
   touch(t: InodeTime, contents: boolean): void {
     this.setCtime(t);
     if (contents) this.setMtime(t);
@@ -142,8 +141,8 @@ export class InodeRec {
   }
 
   /**
-   * Drops set-uid, and set-gid of what the group may execute; directories keep both.
-   * @returns whether there was anything to drop
+   * Clears set-uid, and set-gid if the file is group-executable. Directories keep both.
+   * @returns whether the mode changed
    */
   killSuidgid(): boolean {
     const kept = keptBits(this.mode);
@@ -153,7 +152,7 @@ export class InodeRec {
   }
 }
 
-/** What is left of a mode when somebody without privileges changes the file. */
+/** The mode after an unprivileged caller has modified the file. */
 export function keptBits(mode: number): number {
   if ((mode & S_IFMT) === S_IFDIR) return mode;
   return mode & ~S_ISUID & ((mode & S_IXGRP) !== 0 ? ~S_ISGID : ~0);
@@ -176,7 +175,7 @@ export function decodeInode(
   if (lenBytes !== INODE_FMT_V1_BYTES &&
       (lenBytes !== INODE_FMT_V2_BYTES || formatVersion < 2)) {
     throw new ScoutfsError('INODE_ITEM_BYTES', 'EIO', {
-      message: `inode ${ino}: its item has ${lenBytes} bytes`,
+      message: `inode ${ino}: invalid inode item size of ${lenBytes} bytes`,
     });
   }
   r.ino = ino;

@@ -1,8 +1,8 @@
 /**
- * The ioctls of a mount: the frame with a handler for each that is served.
+ * Assembles a mount's ioctl dispatcher from the handlers of all supported ioctls.
  *
- * To serve another one: its row in `ioctl/table.ts` names a group; the file of that name has a
- * function that takes what it needs and returns the handlers; it is listed here.
+ * To add an ioctl: its entry in `ioctl/table.ts` names a group. The file of that name exports a
+ * function that takes its dependencies and returns the handlers. List that function here.
  */
 import type { AttrXDeps } from './ioctl/attrx.js';
 import { attrXIoctls } from './ioctl/attrx.js';

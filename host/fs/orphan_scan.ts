@@ -1,12 +1,11 @@
 /**
  * The scan for orphans: inodes without links that no mount deleted.
  *
- * Every mount looks at the committed orphan items from time to time, at the file
- * system root only: items get there when log trees are merged, so the short-lived
- * orphans of a busy cluster never show up. It works on item keys and open maps,
- * without locks; only `Deletes.attempt` takes some, and decides again under them.
- * Those are locks that other mounts work under, and a mount that cannot read or commit
- * cannot give them back: so it makes sure of its devices before it goes for a group.
+ * Every mount periodically scans the committed orphan items, in the fs root only. Items reach it
+ * when log trees are merged, so the short-lived orphans of a busy cluster never appear. The scan
+ * uses item keys and open maps, without locks; only `Deletes.attempt` takes locks, and it checks
+ * again under them. Other mounts need those locks, and a mount that cannot read or commit cannot
+ * release them. The scan therefore checks that the devices work before it locks an inode group.
  *
  * Source: inode.md 7, recovery.md 6.
  */
@@ -18,21 +17,21 @@ import type { Deletes } from './delete.js';
 /** What a scan needs from the mount. */
 export interface OrphanSource {
   /**
-   * Inode numbers of the committed orphan items of the fs root from `from` on, ascending,
-   * at most some hundreds; empty at the end. A pass reads the roots once, at `from` 2.
+   * Inode numbers of the committed orphan items in the fs root, ascending from `from`: at most a
+   * few hundred, none at the end. A pass reads the roots once, when `from` is 2.
    */
   readOrphans(from: number): Promise<number[]>;
-  /** The other mounts' open inodes of a group, asked now. */
+  /** Requests the other mounts' open inodes of a group. */
   askGroup(group: number): Promise<RemoteOpen>;
-  /** An orphan is used here; perhaps the kernel only keeps it and can be made to forget it. */
+  /** An orphan is in use on this mount. If only the kernel's cache holds it, it can be evicted. */
   usedHere(ino: number): void;
-  /** Resolves when the devices answer and no commit is stuck. @throws EIO, ENOLINK */
+  /** Resolves when the devices respond and no commit is stuck. @throws EIO, ENOLINK */
   devicesWork(): Promise<void>;
 }
 
 const SCAN_FIRST_INO = 2;
 
-/** Finds inodes that others left without links; when it runs is the mount's affair. */
+/** Finds and deletes orphans that other mounts left behind. The mount schedules the passes. */
 export class OrphanScan {
   /** Passes that found nothing left to delete. */
   emptyPasses = 0;
@@ -44,7 +43,7 @@ export class OrphanScan {
 
   /**
    * @returns how many inodes were deleted
-   * @throws what the source throws; failing deletions only skip the inode
+   * @throws the source's errors; a failed deletion only skips the inode
    */
   async pass(stopped: () => boolean): Promise<number> {
     const { counters } = this;

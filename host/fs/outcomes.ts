@@ -1,9 +1,9 @@
 /**
- * What a request that can be interrupted has been waiting for.
+ * Keeps the result that an interruptible request waited for until the request is retried.
  *
- * An operation that has to ask somebody (the server, a device, another thread) throws
- * `Wait`, so that its caller can be interrupted, and runs again when the answer is there.
- * The answer is kept for exactly that run.
+ * An operation that needs a reply from the server, a device or another thread throws `Wait`, so
+ * that its caller can be interrupted. It runs again when the reply has arrived. The reply is kept
+ * for that one run.
  */
 import { Wait } from '../mount/op.js';
 import type { Call } from './vfs.js';
@@ -12,8 +12,8 @@ export class Outcomes {
   private readonly outcomes = new WeakMap<Call, { value: unknown }>();
 
   /**
-   * The result of `fn`, which is called once however often the request runs until then.
-   * One call in an operation at most. @throws Wait when it is a promise
+   * The result of `fn`, which is called once, however often the request is retried meanwhile. At
+   * most one call per operation. @throws Wait if `fn` returns a promise
    */
   of<T>(call: Call, fn: () => T | Promise<T>): T {
     const outcome = this.outcomes.get(call);

@@ -1,8 +1,8 @@
 /**
- * Who may read or write an inode, where the kernel does not check: for ioctls.
+ * Read and write permission checks for ioctls, which the kernel does not check.
  *
- * The same rules as for open(2): the owner goes by the owner's bits; with an access ACL named
- * users, the groups and the mask decide; else the group's bits or those of all others. The first
+ * The rules are those of open(2). The owner bits apply to the owner. With an access ACL, named
+ * users, groups and the mask apply next; without one, the group bits or the other bits. The first
  * class that the caller belongs to decides, even when a later one would allow it. Capabilities
  * override all of it. Source: ioctl.md 1 ("perm") and 5.4, xattr.md 7.
  */
@@ -24,7 +24,7 @@ export const MAY_READ = 4;
 export interface Credentials {
   uid: number;
   gid: number;
-  /** Supplementary groups; asked only when they matter. */
+  /** Supplementary groups; fetched only if needed. */
   groups(): readonly number[];
 }
 
@@ -32,14 +32,14 @@ const USER_SHIFT = 6;
 const GROUP_SHIFT = 3;
 
 /** Whether mode bits and access ACL (null: none) allow it. */
-export function permits(inode: InodeRec, acl: Acl | null, who: Credentials, want: number):
+export function permits(inode: InodeRec, acl: Acl | null, creds: Credentials, want: number):
 boolean {
   const { mode } = inode;
-  if (who.uid === inode.uid) return ((mode >> USER_SHIFT) & want) === want;
-  const isIn = (gid: number): boolean => who.gid === gid || who.groups().includes(gid);
-  // the group bits are the mask: without them no entry but "other" can allow anything
+  if (creds.uid === inode.uid) return ((mode >> USER_SHIFT) & want) === want;
+  const isIn = (gid: number): boolean => creds.gid === gid || creds.groups().includes(gid);
+  // the group bits are the mask: if they are 0, no entry but "other" can allow anything
   if (acl !== null && !isEquivalent(acl) && ((mode >> GROUP_SHIFT) & 7) !== 0) {
-    return aclPermits(acl, inode.gid, who.uid, isIn, want);
+    return aclPermits(acl, inode.gid, creds.uid, isIn, want);
   }
   return ((isIn(inode.gid) ? mode >> GROUP_SHIFT : mode) & want) === want;
 }
@@ -57,7 +57,7 @@ function aclPermits(acl: Acl, ownGid: number, uid: number, isIn: (gid: number) =
 }
 
 
-/** What is known of callers beside their ids. */
+/** Caller credentials other than uid and gid. */
 export interface Callers {
   /** Whether the caller has the capability, in the initial user namespace. */
   capable(caller: Caller, capability: number): boolean;
@@ -71,8 +71,8 @@ export class Permissions {
   /** Whether the caller may do `want` (MAY_READ, MAY_WRITE) with an inode. @throws Wait, ENOENT */
   may(op: Op, caller: Caller, ino: number, want: number): boolean {
     const lock = op.lockInode(ino, MODE_READ);
-    const who = { uid: caller.uid, gid: caller.gid, groups: () => this.callers.groups(caller) };
-    return permits(this.inodes.read(lock, ino), this.acls.access(lock, ino), who, want)
+    const creds = { uid: caller.uid, gid: caller.gid, groups: () => this.callers.groups(caller) };
+    return permits(this.inodes.read(lock, ino), this.acls.access(lock, ino), creds, want)
       || this.callers.capable(caller, CAP_DAC_OVERRIDE)
       || (want === MAY_READ && this.callers.capable(caller, CAP_DAC_READ_SEARCH));
   }

@@ -1,12 +1,12 @@
 /**
- * Quotas: whether rules allow to create an inode or to write data.
+ * Quota enforcement for inode creation and data writes.
  *
- * Rules are exact: the whole set is read under QUOTA R and dropped when that lock can no
- * longer be read. Totals are not: they are read weakly, without locks, so that creations
- * on different mounts do not wait for each other, and answers are kept for five seconds.
+ * Rules are exact: the whole set is read under QUOTA R and dropped when that lock can no longer be
+ * read. Totals are approximate: they are read without locks, so that creates on different mounts do
+ * not wait for each other, and results are cached for five seconds.
  *
  *   unknown --read under QUOTA R, in one tick--> empty | rules
- *   empty | rules --lock lost, rules changed--> unknown, and all answers forgotten
+ *   empty | rules --lock lost, rules changed--> unknown, and all results discarded
  *
  * Upstream has one more state, "being read", because its reader sleeps. Here a reader
  * that has to wait for items starts over, and publishes in the tick in which it has
@@ -31,11 +31,11 @@ import {
 } from './quota_rule.js';
 import type { QuotaAttrs } from './quota_rule.js';
 
-/** Answers are used for this long. */
+/** Lifetime of a cached result. */
 const RESULT_AGE_MAX_MS = 5000;
-/** Answers kept; one for each combination of attributes in use. */
+/** Cached results; there is one per combination of attributes in use. */
 const RESULTS_MAX = 10_000;
-/** A set with more rules is not a set that anyone made. */
+/** Far above any real rule set. */
 const RULES_MAX = 100_000;
 const U64_MAX = (1n << 64n) - 1n;
 const FIRST: WideKey = {
@@ -71,34 +71,34 @@ interface Result {
 
 export class Quotas {
   readonly stats = { ruleReads: 0, totalReads: 0 };
-  /** The greatest first; null: not known. */
+  /** In descending order; null if not loaded. */
   private rules: readonly QuotaRuleVal[] | null = null;
   private empty = false;
   private readonly results = new Map<string, Result>();
-  private readonly asking = new Map<string, Promise<void>>();
+  private readonly pending = new Map<string, Promise<void>>();
   private generation = 0;
 
   constructor(private readonly cx: QuotaContext, private readonly totals: TotalSource) {
     this.drop();
   }
 
-  /** The rules may have changed: the lock is going, or this mount changed them in this tick. */
+  /** Invalidates the rules: the lock is being released, or this mount changed them in this tick. */
   drop(): void {
     this.rules = null;
     this.empty = this.cx.formatVersion < FORMAT_VERSION_FEAT_QUOTA;
     this.dropResults();
   }
 
-  /** Forgets the answers, but not the rules. */
+  /** Discards cached results but keeps the rules. */
   dropResults(): void {
     this.results.clear();
-    this.asking.clear();
+    this.pending.clear();
     this.generation += 1;
   }
 
   /**
-   * Whether `inode`, which is to be made or written to, may grow. In the look part, under
-   * the I() locks. `quotaOp`: SQ_OP_INODE or SQ_OP_DATA. @throws Wait, EDQUOT, EIO
+   * Whether `inode`, which is being created or written to, is within its quota. Call it in the read
+   * phase, under the I() locks. `quotaOp`: SQ_OP_INODE or SQ_OP_DATA. @throws Wait, EDQUOT, EIO
    */
   check(op: Op, quotaOp: number, inode: InodeRec): void {
     if (this.empty) return;
@@ -116,7 +116,7 @@ export class Quotas {
     };
     const rule = rules.find((r) => ruleMatches(r, quotaOp, attrs));
     if (rule === undefined) this.keep(name, false);
-    else throw new Wait(this.ask(name, rule, attrs));
+    else throw new Wait(this.fetchTotal(name, rule, attrs));
   }
 
   private age(r: Result): number {
@@ -130,26 +130,26 @@ export class Quotas {
     this.results.set(name, { over, atMs: this.cx.clock.monotonicMs() });
   }
 
-  /** Reads the total and keeps the answer, unless the rules have gone meanwhile. */
-  private ask(name: string, rule: QuotaRuleVal, attrs: QuotaAttrs): Promise<void> {
-    const running = this.asking.get(name);
+  /** Reads the total and caches the result, unless the rules were invalidated meanwhile. */
+  private fetchTotal(name: string, rule: QuotaRuleVal, attrs: QuotaAttrs): Promise<void> {
+    const running = this.pending.get(name);
     if (running !== undefined) return running;
     const { generation } = this;
     this.stats.totalReads += 1;
     const p = this.totals.read(totalName(rule, attrs)).then((total) => {
       if (this.generation === generation) this.keep(name, isOver(rule, total));
-    }).finally(() => { if (this.asking.get(name) === p) this.asking.delete(name); });
-    this.asking.set(name, p);
+    }).finally(() => { if (this.pending.get(name) === p) this.pending.delete(name); });
+    this.pending.set(name, p);
     return p;
   }
 
-  /** @throws Wait, EIO for a damaged rule */
+  /** @throws Wait, EIO for a corrupt rule */
   private readRules(op: Op): readonly QuotaRuleVal[] {
     const { rules: stored, next } = this.stored(op.lockQuota(), FIRST, RULES_MAX);
     if (next !== null) throw errnoError('ENOMEM', 'too many quota rules');
     const rules = stored.filter(({ key, rule }) => {
       const state = ruleState(rule);
-      if (state === 'invalid') throw damaged(key, 'is not valid');
+      if (state === 'invalid') throw corrupt(key, 'is not valid');
       return state === 'valid';
     }).map(({ rule }) => rule).sort((a, b) => compareRules(b, a));
     this.stats.ruleReads += 1;
@@ -168,7 +168,7 @@ export class Quotas {
       const len = items.nextWide(lock, at, last);
       if (len === ABSENT) return { rules, next: null };
       const key = items.found.wide();
-      if (len !== QuotaRuleVal.size) throw damaged(key, `has ${len} bytes`);
+      if (len !== QuotaRuleVal.size) throw corrupt(key, `has ${len} bytes`);
       rules.push({ key, rule: QuotaRuleVal.read(items.val, 0) });
       at = after(key);
     }
@@ -176,7 +176,7 @@ export class Quotas {
   }
 
   /**
-   * Rules in the order in which they are stored, from (hash, collision) on, and where to go on.
+   * Rules in storage order, starting at (hash, collision), and the position to continue from.
    * @throws Wait, EIO
    */
   list(op: Op, [hash, collision]: RulePos, max: number): { rules: QuotaRuleVal[]; next: RulePos } {
@@ -190,14 +190,14 @@ export class Quotas {
     };
   }
 
-  /** Adds a rule, or takes it away. @throws Wait, EEXIST, ENOENT, ENOSPC, EIO */
+  /** Adds or removes a rule. @throws Wait, EEXIST, ENOENT, ENOSPC, EIO */
   change(op: Op, rule: QuotaRuleVal, add: boolean): void {
     const { items } = this.cx;
     const value = new Uint8Array(QuotaRuleVal.size);
     QuotaRuleVal.write(new DataView(value.buffer), 0, rule);
     const lock = op.lockQuota(MODE_WRITE);
     const key = ruleKey(value);
-    // rules with the same hash are told apart by numbers
+    // the collision number distinguishes rules with the same hash
     const { rules } = this.stored(lock, key, RULES_MAX, { ...key, third: U64_MAX, fourth: 255 });
     const same = rules.find((r) => compareRules(r.rule, rule) === 0);
     if (add && same !== undefined) throw errnoError('EEXIST');
@@ -220,7 +220,7 @@ function after(key: WideKey): WideKey | null {
   return key.second < U64_MAX ? { ...FIRST, second: key.second + 1n } : null;
 }
 
-function damaged(key: WideKey, what: string): ScoutfsError {
+function corrupt(key: WideKey, what: string): ScoutfsError {
   return new ScoutfsError('QUOTA_RULE', 'EIO', {
     message: `the quota rule with hash ${key.second}, number ${key.third} ${what}`,
   });

@@ -1,5 +1,5 @@
 /**
- * Quota rules: which are valid, their order, and which one speaks for an operation.
+ * Quota rules: validation, ordering, and matching against an operation.
  *
  * A rule selects operations by up to three attributes and compares one total with a
  * limit. The total's name has three numbers; each is either a literal or one of the
@@ -16,18 +16,18 @@ import {
 import { fnv1a64 } from '../core/hash.js';
 import type { WideKey } from '../core/items.js';
 
-/** What the attributes of an operation are: project, user and group. */
+/** The attributes of an operation: project, user and group. */
 export interface QuotaAttrs {
   proj: bigint;
   uid: bigint;
   gid: bigint;
 }
 
-/** An operation number that upstream lets in by mistake: such a rule says nothing. */
+/** An operation number that upstream accepts by mistake; such a rule has no effect. */
 const OP_IGNORED = SQ_OP__NR;
 const NAMES = [0, 1, 2] as const;
 
-/** Whether a rule may be stored, has to be ignored, or is damage. */
+/** Whether a stored rule is valid, must be ignored, or is corrupt. */
 export function ruleState(r: QuotaRuleVal): 'valid' | 'ignored' | 'invalid' {
   if (r.op > OP_IGNORED || (r.ruleFlags & ~SQ_RF_TOTL_COUNT) !== 0) return 'invalid';
   const selected = new Map<number, bigint>();
@@ -44,12 +44,12 @@ export function ruleState(r: QuotaRuleVal): 'valid' | 'ignored' | 'invalid' {
   return r.op === OP_IGNORED ? 'ignored' : 'valid';
 }
 
-/** Whether a caller may make this rule: also what was never meant is refused. */
+/** Whether a caller may add this rule. Stricter than `ruleState`: rejects undefined values. */
 export function mayBeAdded(r: QuotaRuleVal): boolean {
   return ruleState(r) === 'valid' && r.nameSource.every((source) => source <= SQ_NS_GID);
 }
 
-/** Key of a rule's item; `collision` tells rules with equal hashes apart. */
+/** Key of a rule's item; `collision` distinguishes rules with equal hashes. */
 export function ruleKey(value: Uint8Array, collision = 0n): WideKey {
   return { zone: QUOTA_ZONE, first: 0n, type: QUOTA_RULE_TYPE, second: fnv1a64(value),
     third: collision, fourth: 0 };

@@ -1,16 +1,18 @@
 /**
- * Inodes whose last link is gone, from then until they are deleted.
+ * Tracks inodes from the removal of their last link until their deletion.
  *
  *   last link removed --> the kernel uses it --evicted--> deletion --> gone
  *                                                          |   ^
- *                              in use on another mount ----+---+  later and later
+ *                              in use on another mount ----+---+  with backoff
  *
- * What is forgotten here (a crash, another mount's unlink) the orphan scan finds.
+ * The orphan scan finds the inodes that are not tracked here (after a crash, or after an unlink on
+ * another mount).
  *
- * Whoever needs space waits for what is on its way: `isUnderWay`. An inode that the kernel could
- * let go at any moment counts, until somebody has looked for it so often that a program must have
- * it open; closing it makes it count again. Looks are counted, not time: a daemon that gets no
- * processor time has heard nothing of the kernel. Source: inode.md 7, recovery.md 6.
+ * An operation that runs out of space waits for pending deletions: `isUnderWay`. An inode that the
+ * kernel may evict at any moment counts as pending, until it has been polled so often that a
+ * process must have it open. Closing it makes it count again. The limit is in polls, not time,
+ * because a daemon that gets no CPU time has not read the kernel's messages. Source: inode.md 7,
+ * recovery.md 6.
  */
 import { LOCK_INODE_GROUP_NR } from '../core/constants.js';
 import type { Clock, TimerHandle } from '../env/clock.js';
@@ -19,26 +21,26 @@ import type { OpenMap } from './context.js';
 import type { DeleteResult, Deletes } from './delete.js';
 import type { InodeRec } from './inode_item.js';
 
-/** Between attempts to delete what others use; doubled each time, two minutes in all. */
+/** Delay before retrying an inode that other mounts use. Doubles each time; 2 minutes in all. */
 const RETRY_FIRST_MS = 250;
 const RETRIES_MAX = 9;
-/** Other mounts let an inode go that only their kernel keeps within this many attempts. */
+/** Another mount evicts an inode that only its kernel caches within this many attempts. */
 const RETRIES_SOON = 3;
 /** Inodes that wait for another attempt; more are left to scans. */
 const RETRYING_MAX = 10_000;
-/** An inode that the kernel has not let go after so many looks is in use. */
-const LOOKS_MAX = 50;
+/** An inode that the kernel has not evicted after this many polls is considered open. */
+const POLLS_MAX = 50;
 
 export class Removals implements SpaceComing {
   news = 0;
   /** Inodes without links that the kernel uses. */
   private readonly used = new Set<number>();
-  /** Those of them that have data and may be let go at any moment, and how often that was asked. */
-  private readonly leaving = new Map<number, number>();
-  /** Those to be deleted before this tick's promises have run. */
+  /** Those of them that have data and may be evicted at any moment, with their poll counts. */
+  private readonly evictable = new Map<number, number>();
+  /** Inodes to delete before the end of this tick's microtasks. */
   private readonly due: number[] = [];
   private readonly attempts = new Set<Promise<void>>();
-  /** Deletions that wait for users elsewhere. */
+  /** Deletions that wait for other mounts to close the inode. */
   private readonly retries = new Map<number, { timer: TimerHandle; nr: number }>();
   private ending = false;
 
@@ -49,40 +51,40 @@ export class Removals implements SpaceComing {
     return this.deletes.steps;
   }
 
-  /** A link went away. */
+  /** Called after a link was removed. */
   dropped(inode: InodeRec): void {
     const { ino } = inode;
     if (inode.nlink > 0) return;
-    if (inode.onlineBlocks > 0) this.leave(ino);
+    if (inode.onlineBlocks > 0) this.expectEviction(ino);
     this.used.add(ino);
     if (!this.openMap.isOpen(ino)) this.evicted(ino);
   }
 
-  /** The inode has no links, but a user. */
+  /** The inode has no links but is in use. */
   unnamed(ino: number): void {
     this.used.add(ino);
   }
 
-  /** It has got a name. */
+  /** The inode was linked again. */
   named(ino: number): void {
     this.used.delete(ino);
-    this.leaving.delete(ino);
+    this.evictable.delete(ino);
   }
 
   /** A handle was closed: it may have been the last. */
   closed(ino: number): void {
-    if (this.used.has(ino)) this.leave(ino);
+    if (this.used.has(ino)) this.expectEviction(ino);
   }
 
-  /** Nothing here uses the inode any more. */
+  /** This mount no longer uses the inode. */
   evicted(ino: number): void {
-    this.leaving.delete(ino);
+    this.evictable.delete(ino);
     if (!this.used.delete(ino)) return;
     if (this.due.push(ino) === 1) void Promise.resolve().then(() => { while (this.deleteNext()); });
   }
 
   /**
-   * Deletes one of the inodes that are due; callers of other requests would wait for it.
+   * Deletes one of the inodes that are due. Only one, because other requests wait meanwhile.
    * @returns whether there was one
    */
   deleteNext(): boolean {
@@ -93,16 +95,16 @@ export class Removals implements SpaceComing {
   }
 
   isUnderWay(): boolean {
-    for (const [ino, looks] of this.leaving) {
-      if (looks === LOOKS_MAX) this.leaving.delete(ino);
-      else this.leaving.set(ino, looks + 1);
+    for (const [ino, polls] of this.evictable) {
+      if (polls === POLLS_MAX) this.evictable.delete(ino);
+      else this.evictable.set(ino, polls + 1);
     }
-    if (this.leaving.size + this.due.length + this.deletes.count > 0) return true;
+    if (this.evictable.size + this.due.length + this.deletes.count > 0) return true;
     for (const { nr } of this.retries.values()) if (nr < RETRIES_SOON) return true;
     return false;
   }
 
-  /** Resolves when no deletion is running any more; none will be tried again. */
+  /** Stops retries and resolves when all running deletions have finished. */
   async end(): Promise<void> {
     this.ending = true;
     for (const { timer } of this.retries.values()) timer.cancel();
@@ -111,9 +113,9 @@ export class Removals implements SpaceComing {
     while (this.attempts.size > 0) await Promise.all(this.attempts);
   }
 
-  private leave(ino: number): void {
+  private expectEviction(ino: number): void {
     this.news += 1;
-    this.leaving.set(ino, 0);
+    this.evictable.set(ino, 0);
   }
 
   /** @param retry how many attempts have found the inode in use elsewhere */
@@ -137,9 +139,9 @@ export class Removals implements SpaceComing {
   }
 
   /**
-   * Another mount uses an inode without links. Scans find it only when log trees have been
-   * merged, which can take long; so it is asked for again, less and less often and without
-   * taking the lock from its users.
+   * Another mount uses an unlinked inode. The orphan scan finds it only after a log merge, which
+   * can take long. So poll the open map with exponential backoff, without taking the lock away from
+   * the inode's users.
    */
   private retry(ino: number, nr: number): void {
     if (nr === RETRIES_MAX || this.ending || this.retries.size >= RETRYING_MAX) return;

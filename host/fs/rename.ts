@@ -1,20 +1,19 @@
 /**
- * rename.
+ * rename(2), including RENAME_NOREPLACE and RENAME_EXCHANGE.
  *
- * The one operation with up to four inodes. A rename inside one directory locks
- * that directory, the moved and the replaced inode. When a directory moves to
- * another one, or is replaced by something from another one, the volume-wide RENAME
- * lock is taken as well and held to the end: only then can the walk to the root, which
- * makes sure that no directory becomes its own ancestor, not be overtaken by another
- * rename. The walk reads each ancestor's only back reference under I(ancestor) R.
- * Upstream takes that lock for files too, which have no place in such a walk: mounts that
- * move files into place would all wait for each other.
+ * Rename is the only operation on up to four inodes. Within one directory it locks that directory,
+ * the moved inode and the replaced inode. If a directory moves to another parent, or is replaced by
+ * an inode from another parent, the volume-wide RENAME lock is also held to the end. That lock
+ * keeps other renames from racing with the walk to the root, which ensures that no directory
+ * becomes its own ancestor. The walk reads each ancestor's only back reference under I(ancestor) R.
+ * Upstream takes the RENAME lock for files too. We do not: files play no part in the walk, and
+ * mounts that rename files into place would all be serialized.
  *
- * RENAME_EXCHANGE gives each of two names the other's inode, in one transaction. Upstream
- * refuses it; what it leaves on the volume is what several renames could have left, but for
- * the positions: both names keep theirs, so that a listing under way shows each once.
+ * RENAME_EXCHANGE swaps the inodes of two names in one transaction. Upstream rejects the flag. The
+ * result on disk is one that several renames could have produced, except that both names keep their
+ * positions, so that a concurrent readdir returns each once.
  *
- * Source: dir.md 7 (rename), inode.md 10; data of the cases: dir.md 12.
+ * Source: dir.md 7 (rename), inode.md 10; test cases: dir.md 12.
  */
 import { addPos } from '../core/bytepos.js';
 import { ROOT_INO } from '../core/constants.js';
@@ -32,7 +31,7 @@ import type { InodeRec } from './inode_item.js';
 import type { Name } from './vfs.js';
 import { RENAME_EXCHANGE, RENAME_NOREPLACE } from './vfs.js';
 
-/** Directories from a directory to the root; more means that the volume has a cycle. */
+/** Maximum length of the walk to the root; a longer one means a directory cycle. */
 const DEPTH_MAX = 65536;
 
 /** One side of a rename. */
@@ -92,9 +91,9 @@ export class Renames {
     const ino = moved.inode.ino;
     const toIno = to.dir.ino;
     const pos = to.dir.nextReaddirPos;
-    entries.lookRemove(from.lock, moved.lock, from.dir.ino, moved.entry);
-    if (replaced !== null) entries.lookRemove(to.lock, replaced.lock, toIno, replaced.entry);
-    entries.lookAdd(to.lock, moved.lock, toIno, ino, pos, to.name, replaced === null);
+    entries.prepareRemove(from.lock, moved.lock, from.dir.ino, moved.entry);
+    if (replaced !== null) entries.prepareRemove(to.lock, replaced.lock, toIno, replaced.entry);
+    entries.prepareAdd(to.lock, moved.lock, toIno, ino, pos, to.name, replaced === null);
     const last = replaced !== null && isLastLink(replaced.inode);
     const orphanLock = last ? op.lockOrphan() : 0;
     hold.begin(op);
@@ -133,15 +132,15 @@ export class Renames {
     return replaced?.inode ?? null;
   }
 
-  /** Both names get each other's inode. @throws Wait, EPERM, ENOSPC */
+  /** Swaps the inodes of the two names. @throws Wait, EPERM, ENOSPC */
   private exchange(op: Op, from: Side, to: Side, a: Linked, b: Linked): void {
     if (a.inode.retained || b.inode.retained) throw errnoError('EPERM');
     const { entries } = this.dirs;
     const { hold } = this.cx;
-    entries.lookRemove(from.lock, a.lock, from.dir.ino, a.entry);
-    entries.lookRemove(to.lock, b.lock, to.dir.ino, b.entry);
-    entries.lookAdd(from.lock, b.lock, from.dir.ino, b.inode.ino, a.entry.pos, from.name, true);
-    entries.lookAdd(to.lock, a.lock, to.dir.ino, a.inode.ino, b.entry.pos, to.name, true);
+    entries.prepareRemove(from.lock, a.lock, from.dir.ino, a.entry);
+    entries.prepareRemove(to.lock, b.lock, to.dir.ino, b.entry);
+    entries.prepareAdd(from.lock, b.lock, from.dir.ino, b.inode.ino, a.entry.pos, from.name, true);
+    entries.prepareAdd(to.lock, a.lock, to.dir.ino, a.inode.ino, b.entry.pos, to.name, true);
     const all = new Map([from, to].map(({ lock, dir }) => [dir, lock]));
     for (const { lock, inode } of [a, b]) all.set(inode, lock);
     hold.begin(op);
@@ -166,7 +165,7 @@ export class Renames {
     }
   }
 
-  /** Both directories, ascending; one record when they are the same. */
+  /** Locks both directories in inode order. They share one record if they are the same. */
   private lockDirs(op: Op, oldIno: number, oldName: Name, newIno: number, newName: Name):
   [Side, Side] {
     const lo = op.lockInode(Math.min(oldIno, newIno), MODE_WRITE);
@@ -181,7 +180,7 @@ export class Renames {
     ];
   }
 
-  /** The moved and the replaced inode, ascending. */
+  /** Locks the moved and the replaced inode in inode order. */
   private lockEntries(op: Op, oldDir: number, oldEntry: Entry, newDir: number,
     newEntry: Entry | null): [Linked, Linked | null] {
     const newFirst = newEntry !== null && newEntry.ino < oldEntry.ino;

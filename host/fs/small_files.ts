@@ -1,34 +1,34 @@
 /**
- * Contents of small files that this mount has just made.
+ * A cache of the contents of small files that this mount has just created.
  *
- * Data is in the device's buffer until a commit has made it durable, which is soon when many files
- * are made. Whoever reads them after it (a build what was unpacked, an archiver what has arrived)
- * would wait for the device each time. So files that one write made are kept here, the last
- * `KEPT_BYTES` of them.
+ * Data stays in the device's write buffer only until the next commit, which comes soon when many
+ * files are created. A later reader (a build after unpacking, an archiver after ingest) would wait
+ * for the device for each file. This cache holds files that were written by a single write, the
+ * most recent `KEPT_BYTES` of them.
  *
- * What is kept of a file is what the device has in its blocks, under these invariants:
- *   - all data goes through `DataWriter.send`, which forgets the inode
- *   - whatever else gives a file other blocks raises its data version, or forgets it: releasing,
- *     and moving in what was offline
- *   - other mounts write only under the inode's lock: when we give it up its files are dropped
+ * Cached contents equal the file's blocks on the device, because:
+ *   - all data goes through `DataWriter.send`, which evicts the inode
+ *   - every other change of a file's blocks raises its data version or evicts it (release, and
+ *     moving in offline extents)
+ *   - other mounts write only under the inode's lock, and releasing that lock evicts its files
  */
 import type { U64 } from '../core/u64.js';
 import { BLOCK_BYTES } from './ext.js';
 
-/** Larger files are not kept: reading them waits for the device only once in a while. */
+/** Larger files are not cached: device latency is a smaller share of their read time. */
 export const SMALL_FILE_BYTES = 4 * BLOCK_BYTES;
 const KEPT_BYTES = 16 << 20;
 
 interface SmallFile {
   readonly dataVersion: U64;
   readonly blkno: number;
-  /** Where it is among all bytes that were ever kept. */
+  /** Offset in the stream of all bytes ever cached. */
   readonly place: number;
   readonly lenBytes: number;
 }
 
 export class SmallFiles {
-  /** A ring; made for the first file, and taken by and by. */
+  /** A ring buffer, allocated for the first file; its pages are touched as it fills. */
   private memory: Uint8Array | null = null;
   private end = 0;
   /** The oldest first. */
@@ -49,7 +49,7 @@ export class SmallFiles {
     }
   }
 
-  /** Fills `into` with what the device has from block `blkno` on. @returns whether it is here */
+  /** Fills `into` with the data from device block `blkno` on. @returns whether it was cached */
   read(ino: number, dataVersion: U64, blkno: number, into: Uint8Array): boolean {
     const file = this.files.get(ino);
     if (file?.dataVersion !== dataVersion || this.memory === null) return false;
@@ -67,7 +67,7 @@ export class SmallFiles {
     this.files.delete(ino);
   }
 
-  /** The lock of inodes `firstIno .. firstIno + nr - 1` goes away. */
+  /** Invalidates inodes `firstIno .. firstIno + nr - 1`, whose lock is being released. */
   drop(firstIno: number, nr: number): void {
     if (this.files.size < nr) {
       for (const ino of this.files.keys()) if (ino >= firstIno && ino < firstIno + nr) {

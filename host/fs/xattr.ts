@@ -1,15 +1,14 @@
 /**
  * Extended attributes.
  *
- * An attribute is one string of bytes (header, name, value) in parts of 896
- * bytes, keyed by the hash of its name, an id that it keeps for life, and the
- * part's number. All of an operation happens in one tick, so nobody ever sees a
- * mixture of parts.
+ * An attribute is one string of bytes (header, name, value) in parts of 896 bytes, keyed by the
+ * hash of its name, an id that it keeps for life, and the part's number. All of an operation
+ * happens in one tick, so a reader never sees a mixture of old and new parts.
  *
- * Tagged `scoutfs.` names have side effects in the same transaction: totals change by
- * delta items, indexes by items under the INDX lock, and creation and removal of a
- * name with the srch tag append the same entry to the srch log, so that the second
- * cancels the first. Nothing of the change part can fail, so nothing is ever undone.
+ * Tagged `scoutfs.` names have side effects in the same transaction: totals change by delta items,
+ * indexes by items under the INDX lock, and creation and removal of a name with the srch tag append
+ * the same entry to the srch log, so that the second cancels the first. The write phase cannot
+ * fail, so there is no rollback.
  *
  * POSIX ACLs are xattrs too, but have rules of their own (`acl_xattr.ts`).
  * Source: xattr.md 1 to 6. The order of errors is that of section 4.
@@ -39,7 +38,7 @@ const USER = Buffer.from('user.');
 const FILE_CAPS = Buffer.from('security.capability');
 const EMPTY = new Uint8Array(0);
 
-/** What else changes with an xattr: planned by the look part, applied by the change part. */
+/** Side effects of an xattr change: planned in the read phase, applied in the write phase. */
 export interface SideChange {
   /** The triple to append to the srch log. */
   srch: { name: Uint8Array; ino: number; id: number } | null;
@@ -47,7 +46,7 @@ export interface SideChange {
   indx: { lock: LockPtr; key: WideKey; create: boolean } | null;
 }
 
-/** A change of one xattr's items; what the change part applies. */
+/** A planned change of one xattr's items, applied in the write phase. */
 export interface PartsChange {
   ino: number;
   hash: number;
@@ -93,8 +92,8 @@ export class Xattrs {
   }
 
   /**
-   * Names from a position on, hidden ones or the others, each followed by a NUL, as many as fit
-   * `roomBytes`; and the position of the next. @throws Wait
+   * Names from a position on, either the hidden or the visible ones, each followed by a NUL, as
+   * many as fit `roomBytes`; and the position of the next. @throws Wait
    */
   names(lock: LockPtr, ino: number, hidden: boolean, from: NamePos, roomBytes: number):
   { bytes: Uint8Array; next: NamePos } {
@@ -104,7 +103,7 @@ export class Xattrs {
       const n = this.next(lock, ino, hash, id, 0);
       if (n === ABSENT) return { bytes: Uint8Array.from(out), next: { hash, id } };
       const { found } = this.cx.items;
-      if (found.fourth !== 0) throw damaged(ino, found.second);
+      if (found.fourth !== 0) throw corrupt(ino, found.second);
       const name = this.nameInWindow(ino, n);
       const at = { hash: found.second, id: found.third };
       if ((parseTags(name)?.hide ?? false) === hidden) {
@@ -119,8 +118,8 @@ export class Xattrs {
   }
 
   /**
-   * Sets a value, or removes the name when `value` is null; the remove call passes REPLACE.
-   * `admin` tells whether the caller has CAP_SYS_ADMIN; asked only for tagged names.
+   * Sets a value, or removes the name when `value` is null; the remove call passes REPLACE. `admin`
+   * returns whether the caller has CAP_SYS_ADMIN; it is called only for tagged names.
    * @throws Wait, EOPNOTSUPP, EINVAL, ERANGE, E2BIG, EPERM, ENODATA, EEXIST, ENOSPC
    */
   set(op: Op, ino: number, name: Name, value: Uint8Array | null, flags: number,
@@ -130,7 +129,7 @@ export class Xattrs {
     const tags = this.checkNew(bytes, value, flags, admin);
     const lock = op.lockInode(ino, MODE_WRITE);
     const inode = this.inodes.read(lock, ino);
-    // the kernel says the same, of a type that may have changed since
+    // The kernel checks this too, but against a file type that may be stale.
     if (startsWith(bytes, USER) && (inode.retained || !(inode.isReg || inode.isDir))) {
       throw errnoError('EPERM');
     }
@@ -172,7 +171,8 @@ export class Xattrs {
   }
 
   /**
-   * Locks and plans the side items of a change. @throws Wait, EINVAL for values that are no number
+   * Locks and plans the side items of a change. @throws Wait, EINVAL for values that are not
+   * numbers
    */
   sideOf(op: Op, tags: XattrTags, name: Uint8Array, ino: number, id: number,
     old: Uint8Array | null, value: Uint8Array | null): SideChange {
@@ -197,7 +197,7 @@ export class Xattrs {
     return side;
   }
 
-  /** The change part of `sideOf`; `lock` is I(ino) W. Entries were prepared. */
+  /** The write phase of `sideOf`; `lock` is I(ino) W. Entries were prepared. */
   applySide(op: Op, lock: LockPtr, side: SideChange): void {
     const { items } = this.cx;
     const { srch, totl, indx } = side;
@@ -227,7 +227,7 @@ export class Xattrs {
       const want = Math.min(totalBytes - at, XATTR_MAX_PART_SIZE);
       const got = part === 0 ? n :
         items.lookup(lock, FS_ZONE, ino, XATTR_TYPE, hash, id, part);
-      if (got !== want) throw damaged(ino, hash);
+      if (got !== want) throw corrupt(ino, hash);
       const from = Math.max(at, head);
       if (from < at + want) {
         value.set(items.valBytes.subarray(from - at, want), from - head);
@@ -240,7 +240,7 @@ export class Xattrs {
   nameInWindow(ino: number, len: number): Uint8Array {
     const { val, valBytes, found } = this.cx.items;
     const nameLen = len >= Xattr.size ? Xattr.read(val, 0).nameLen : 0;
-    if (nameLen < 1 || len < Xattr.size + nameLen) throw damaged(ino, found.second);
+    if (nameLen < 1 || len < Xattr.size + nameLen) throw corrupt(ino, found.second);
     return valBytes.slice(Xattr.size, Xattr.size + nameLen);
   }
 
@@ -250,8 +250,8 @@ export class Xattrs {
   }
 
   /**
-   * The look part of giving a name its value, or none. `old` is what the name has now, null also
-   * for a new inode. A new xattr takes its id from the record.
+   * The read phase of setting or removing an xattr. `old` is the current xattr, or null if there is
+   * none or the inode is new. A new xattr takes its id from the inode record.
    * @returns null when there is nothing to remove
    * @throws Wait
    */
@@ -270,8 +270,8 @@ export class Xattrs {
   }
 
   /**
-   * The look part of taking a file's capabilities away, which have to go when its contents change.
-   * The kernel sees to that itself before truncation and chown, not before direct writes.
+   * The read phase of removing a file's capabilities, which is required when its contents change.
+   * The kernel does this itself before truncate and chown, but not before direct writes.
    * @returns null when it has none @throws Wait
    */
   planNoFileCaps(lock: LockPtr, inode: InodeRec): PartsChange | null {
@@ -284,7 +284,7 @@ export class Xattrs {
     return this.cx.items.xattrHash(bytes.length);
   }
 
-  /** The change part of `planParts`; `lock` is I(ino) W. */
+  /** The write phase of `planParts`; `lock` is I(ino) W. */
   applyParts(lock: LockPtr, change: PartsChange): void {
     const { items } = this.cx;
     const { ino, hash, id, name, value, oldParts } = change;
@@ -315,7 +315,7 @@ export class Xattrs {
   }
 }
 
-/** Creation record of what an inode's deletion has to do for one xattr item. */
+/** The tags of a stored name, for deletion; a malformed name has none. */
 export function tagsOf(name: Uint8Array): XattrTags {
   return parseTags(name) ?? { hide: false, indx: false, srch: false, totl: false };
 }
@@ -328,16 +328,16 @@ function startsWith(bytes: Uint8Array, prefix: Uint8Array): boolean {
   return bytes.length >= prefix.length && prefix.every((b, i) => bytes[i] === b);
 }
 
-/** @throws EOPNOTSUPP; EINVAL for a prefix alone, as Linux file systems have it */
+/** @throws EOPNOTSUPP; EINVAL for a bare prefix, as on other Linux file systems */
 function checkPrefix(bytes: Uint8Array): void {
   const prefix = PREFIXES.find((p) => startsWith(bytes, p));
   if (prefix === undefined) throw errnoError('EOPNOTSUPP');
   if (bytes.length === prefix.length) throw errnoError('EINVAL');
 }
 
-function damaged(ino: number, hash: number): ScoutfsError {
+function corrupt(ino: number, hash: number): ScoutfsError {
   return new ScoutfsError('XATTR_ITEM', 'EIO', {
-    message: `inode ${ino}: damaged extended attribute with hash ${hash}`,
+    message: `inode ${ino}: corrupt extended attribute with hash ${hash}`,
   });
 }
 

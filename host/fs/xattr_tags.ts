@@ -1,14 +1,13 @@
 /**
  * The grammar of `scoutfs.` names: tags, and the numbers in names and values.
  *
- * Directly after the prefix a name may carry the words `hide.`, `indx.`, `srch.`
- * and `totl.`, in any order, each once; the rest is free text. A name shorter than
- * 14 bytes has no tags and is an ordinary one. `totl` names end in three numbers
- * (the total they count into), `indx` names in two (major and minor).
+ * Directly after the prefix a name may carry the words `hide.`, `indx.`, `srch.` and `totl.`, in
+ * any order, each once; the rest is free text. A name shorter than 14 bytes has no tags and is an
+ * ordinary one. `totl` names end in three numbers (the total they contribute to), `indx` names in
+ * two (major and minor).
  *
- * Names are bytes, bounded by their length: nothing behind the end is looked at.
- * Source: xattr.md 2; vectors fs-vectors.json xattr_tags, totl_key_parse,
- * totl_value_parse, indx_key_parse.
+ * Names are bytes, bounded by their length: nothing past the end is read. Source: xattr.md 2;
+ * vectors fs-vectors.json xattr_tags, totl_key_parse, totl_value_parse, indx_key_parse.
  */
 import { XATTR_INDX_ZONE, XATTR_MAX_TOTL_U64, XATTR_TOTL_ZONE } from '../core/constants.js';
 import type { WideKey } from '../core/items.js';
@@ -38,7 +37,7 @@ function startsWith(name: Uint8Array, at: number, word: Uint8Array): boolean {
   return word.every((b, i) => name[at + i] === b);
 }
 
-/** @returns the name's tags, or null where the grammar says EINVAL */
+/** @returns the name's tags, or null if the name is malformed (EINVAL) */
 export function parseTags(name: Uint8Array): XattrTags | null {
   const tags: XattrTags = { hide: false, indx: false, srch: false, totl: false };
   if (name.length < TAGGED_MIN_BYTES || !startsWith(name, 0, PREFIX)) return tags;
@@ -104,7 +103,7 @@ function lastNumbers(name: Uint8Array, nr: number): bigint[] | null {
   return out;
 }
 
-/** Key of the total that a totl name counts into, or null (EINVAL). */
+/** Key of the total that a totl name contributes to, or null (EINVAL). */
 export function totlKey(name: Uint8Array): WideKey | null {
   const [a, b, c] = lastNumbers(name, 3) ?? [];
   if (a === undefined || b === undefined || c === undefined) return null;

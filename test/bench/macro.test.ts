@@ -48,7 +48,7 @@ t.test('wrong options are refused in one line', (t) => {
     '--files 1,000': '--files takes a whole number',
     '--files -1': 'Option .--files.',
     '--procs 1,,8': '--procs takes whole numbers like 1,8',
-    '--files 1e3 --procs 1,2,4 --only ext3': '--only: ext3 is none of libfuse, memfs',
+    '--files 1e3 --procs 1,2,4 --only ext3': '--only: ext3 is not one of libfuse, memfs',
     '--build old': '--build takes NAME=DIR',
     '--build scoutfs=old': '--build: the name scoutfs is taken',
     '--html missing/page.html': 'missing/page.html: no such directory',
@@ -71,7 +71,7 @@ t.test('a page of it', (t) => {
 
 t.test('files that --save did not write', (t) => {
   t.strictSame(parseSaved(JSON.stringify(saved([])), 'f'), saved([]));
-  for (const [text, why] of [['{', 'not JSON'], ['null', 'not a file that'], ['[]', 'not a file that']]) {
+  for (const [text, why] of [['{', 'not JSON'], ['null', 'not a file'], ['[]', 'not a file']]) {
     t.throws(() => parseSaved(text ?? '', 'f'), { message: new RegExp(`^f: ${why}`) });
   }
   t.end();

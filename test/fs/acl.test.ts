@@ -397,7 +397,7 @@ void t.test('a damaged ACL names itself', async (t) => {
   val[8 + DEFAULT.length] = 9;
   f.m.plant(key, val);
   await t.rejects(f.make('file', dir, 'f', 0o666), {
-    errno: 'EIO', message: `inode ${dir}: damaged ${DEFAULT}`,
+    errno: 'EIO', message: `inode ${dir}: corrupt ${DEFAULT}`,
   });
 });
 

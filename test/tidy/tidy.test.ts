@@ -57,7 +57,7 @@ t.test('an import that climbs the rows fails the lint', async (t) => {
     ['test/disk/a.ts', "import { x } from '../../host/cli/frame.js'; x();", false],
   ];
   for (const [path, code, climbs] of cases) {
-    t.equal((await rulesHit(path, code)).includes('scoutfs/rows'), climbs, `${path}: ${code}`);
+    t.equal((await rulesHit(path, code)).includes('scoutfs/layers'), climbs, `${path}: ${code}`);
   }
 });
 

@@ -1,25 +1,24 @@
 /**
  * Two lint rules of our own.
  *
- * `rows`: the program is a stack of rows and an import may only go down it
- * (architecture 1). host/env and host/observe stand beside the stack: everybody
- * may use them, they use no row. Tests and benchmarks may import anything, and
- * nothing in host/ may import a test or a benchmark.
+ * `layers`: the program is a stack of layers, and imports may only go downward (architecture 1).
+ * host/env and host/observe are outside the stack: every layer may import them, and they import no
+ * layer. Tests and benchmarks may import anything, and nothing in host/ may import a test or a
+ * benchmark.
  *
- * `effects`: clocks, timers, chance, sockets, threads and files belong to
- * host/env. Everything else gets them passed in, so that a whole cluster can run
- * under a simulated clock. The few modules that have to open ordinary files (the
- * command line, programs' view of a mount, log files, the assembly of a mount) may use
- * node:fs.
+ * `effects`: clocks, timers, randomness, sockets, threads and files belong to host/env. Everything
+ * else gets them passed in, so that a whole cluster can run under a simulated clock. The few
+ * modules that have to open ordinary files (the command line, the client library, log files, the
+ * assembly of a mount) may use node:fs.
  */
 import { dirname, join, relative, resolve, sep } from 'node:path';
 
-/** Rows from the bottom up; a row may import those before it in this list and itself. */
-const ROWS = ['core', 'disk', 'net', 'server', 'mount', 'fs', 'fuse', 'archive', 'archiver',
+/** Layers from the bottom up; a layer may import itself and those before it. */
+const LAYERS = ['core', 'disk', 'net', 'server', 'mount', 'fs', 'fuse', 'archive', 'archiver',
   'super', 'cli'];
-const BESIDE = new Set(['env', 'observe']);
+const SHARED = new Set(['env', 'observe']);
 
-/** Modules in host/ itself, above the rows they assemble. */
+/** Modules in host/ itself, above the layers they assemble. */
 const TOP_FILES = new Set(['super', 'index']);
 
 const TIMERS = new Set([
@@ -40,8 +39,8 @@ function repoPath(context) {
   return relative(context.cwd, context.filename).split(sep).join('/');
 }
 
-/** The row that a repository path belongs to; null for paths outside host/. */
-function rowOf(path) {
+/** The layer that a repository path belongs to; null for paths outside host/. */
+function layerOf(path) {
   const m = /^host\/([^/]+)(\/|$)/.exec(path);
   if (m === null) return null;
   if (m[2] === '/') return m[1];
@@ -49,21 +48,21 @@ function rowOf(path) {
   return TOP_FILES.has(base) ? 'super' : base;
 }
 
-/** What is wrong with `from` importing `to` (repository paths), or null. */
-function climb(from, to) {
-  const fromRow = rowOf(from);
-  if (fromRow === null) return null;
-  const toRow = rowOf(to);
-  if (toRow === null) {
+/** Why `from` may not import `to` (repository paths), or null if it may. */
+function violation(from, to) {
+  const fromLayer = layerOf(from);
+  if (fromLayer === null) return null;
+  const toLayer = layerOf(to);
+  if (toLayer === null) {
     return /^(test|bench|dist)\//.test(to) ? `${from} imports ${to}, which is not product code` : null;
   }
-  if (BESIDE.has(toRow)) return null;
-  if (BESIDE.has(fromRow)) return `host/${fromRow} stands beside the rows and imports none: ${to}`;
-  const fromRank = ROWS.indexOf(fromRow);
-  const toRank = ROWS.indexOf(toRow);
-  if (fromRank < 0) return `${from} is in no row (${ROWS.join(' < ')})`;
-  if (toRank < 0) return `${to} is in no row (${ROWS.join(' < ')})`;
-  return toRank > fromRank ? `import climbs from row '${fromRow}' to row '${toRow}': ${to}` : null;
+  if (SHARED.has(toLayer)) return null;
+  if (SHARED.has(fromLayer)) return `host/${fromLayer} must not import a layer: ${to}`;
+  const fromRank = LAYERS.indexOf(fromLayer);
+  const toRank = LAYERS.indexOf(toLayer);
+  if (fromRank < 0) return `${from} is in no layer (${LAYERS.join(' < ')})`;
+  if (toRank < 0) return `${to} is in no layer (${LAYERS.join(' < ')})`;
+  return toRank > fromRank ? `upward import from '${fromLayer}' to '${toLayer}': ${to}` : null;
 }
 
 /** Calls `visit(node, specifier)` for everything that imports a module by a constant name. */
@@ -83,25 +82,25 @@ function eachImport(visit) {
   };
 }
 
-const rows = {
-  meta: { type: 'problem', schema: [], docs: { description: 'imports go down the rows only' } },
+const layers = {
+  meta: { type: 'problem', schema: [], docs: { description: 'imports go downward only' } },
   create(context) {
     const from = repoPath(context);
     return eachImport((node, specifier) => {
       if (!specifier.startsWith('.')) return;
       const abs = resolve(dirname(join(context.cwd, from)), specifier);
       const to = relative(context.cwd, abs).split(sep).join('/');
-      const message = climb(from, to);
+      const message = violation(from, to);
       if (message !== null) context.report({ node, message });
     });
   },
 };
 
-/** Reports `import { randomBytes } from 'node:crypto'` and its kin. */
+/** Reports `import { randomBytes } from 'node:crypto'` and similar imports. */
 function reportRandomImports(context, node) {
   for (const s of node.specifiers ?? []) {
     if (RANDOM_NAMES.has(s.imported?.name)) {
-      context.report({ node: s, message: `${s.imported.name} is chance: take it from host/env` });
+      context.report({ node: s, message: `${s.imported.name} is random: use host/env` });
     }
   }
 }
@@ -154,4 +153,4 @@ const effects = {
   },
 };
 
-export default { meta: { name: 'scoutfs', version: '1.0.0' }, rules: { rows, effects } };
+export default { meta: { name: 'scoutfs', version: '1.0.0' }, rules: { layers, effects } };
