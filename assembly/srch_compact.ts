@@ -18,9 +18,9 @@
  * or cancelled. A leaf of the output is added only when there is an entry to put in it,
  * and room for one is made sure of before an entry is taken.
  *
- * Two triggers make rare positions happen, for tests of any reader: PAD writes the entries of
- * a LOG phase so that one starts at SAFE in every full leaf, STOP ends a SORTED piece when an
- * input has come to SAFE.
+ * Two triggers make rare positions happen, for tests of any reader: PAD fills the first leaf of
+ * a LOG phase up to SAFE after its first entry, STOP ends a SORTED piece when an input has come
+ * to SAFE.
  *
  * Spec: srch.md 5.3, 5.4.
  */
@@ -30,7 +30,7 @@ import {
 } from './block';
 import {
   EINVAL, ENOSPC, HDR_BLKNO, MAGIC_SRCH_PARENT, NEED_BLOCK, SB_BYTES, SB_ENTRIES, SE_BYTES,
-  SB_TAIL, SF_BLOCKS, SF_HEIGHT, SF_REF, SRCH_ENTRY_MAX_BYTES, SRCH_SAFE_BYTES,
+  SF_BLOCKS, SF_HEIGHT, SF_REF, SRCH_ENTRY_MAX_BYTES, SRCH_SAFE_BYTES,
 } from './format';
 import {
   entryCmp, entryCopy, entryDecode, entryLen, srchAddLeaf, srchFileOk, srchLeaf, srchPrepareLeaf,
@@ -254,21 +254,25 @@ function putEntry(entry: usize): i32 {
     if (e != 0) return e;
     outLeaf = srchAddLeaf(al, ws, sc + SC_OUT);
   }
-  const pad = (triggers & PAD) != 0 ? padding(entry) : 0;
-  srchPut(sc + SC_OUT, blocksOf(sc + SC_OUT) - 1, outLeaf, entry, pad);
-  if ((triggers & PAD) != 0 && load<u32>(outLeaf, SB_BYTES) == SRCH_SAFE_BYTES) {
-    compactFired |= PAD;
-  }
+  srchPut(sc + SC_OUT, blocksOf(sc + SC_OUT) - 1, outLeaf, entry, 0);
+  if ((triggers & ~compactFired & PAD) != 0) padToSafe(entry);
   compactEntries++;
   return 0;
 }
 
-/** What lengthens an entry so that it ends at SAFE, or so far before it that the next can. */
-function padding(entry: usize): i32 {
-  const len = entryLen(outLeaf + SB_TAIL, entry);
-  const room = SRCH_SAFE_BYTES - <i32>load<u32>(outLeaf, SB_BYTES);
-  const wanted = room > SRCH_ENTRY_MAX_BYTES ? room - SRCH_ENTRY_MAX_BYTES : room;
-  return wanted > SRCH_ENTRY_MAX_BYTES || wanted < len ? 0 : wanted - len;
+/**
+ * Repeats the entry just written, so that the next one starts at SAFE. The number of copies is
+ * even, so they cancel; their encodings are lengthened to fill the space exactly.
+ */
+function padToSafe(entry: usize): void {
+  const least = entryLen(entry, entry);
+  let room = SRCH_SAFE_BYTES - <i32>load<u32>(outLeaf, SB_BYTES);
+  for (let left = 2 * (room / (2 * SRCH_ENTRY_MAX_BYTES) + 1); left > 0; left--) {
+    const len = min(SRCH_ENTRY_MAX_BYTES, room - least * (left - 1));
+    srchPut(sc + SC_OUT, blocksOf(sc + SC_OUT) - 1, outLeaf, entry, len - least);
+    room -= len;
+  }
+  compactFired |= PAD;
 }
 
 // ---- LOG ----

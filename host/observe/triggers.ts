@@ -14,8 +14,8 @@
  *   log_merge_force_finalize_ours  the next commit finalizes the log trees: a merge starts
  *   log_merge_force_partial        a merge of several leaves stops after the first
  *   reclaim_skip_finalize          a dead mount's log tree is not finalized
- *   srch_compact_logs_pad_safe     full leaves of the next sorted file have an entry at the
- *                                  last place where one may start
+ *   srch_compact_logs_pad_safe     the next sorted file is padded after its first entry, up to
+ *                                  the last place in a leaf where an entry may start
  *   srch_force_log_rotate          the next commit rotates the mount's srch file
  *   srch_merge_stop_safe           a merge of sorted files stops when an input is at that place
  *   statfs_lock_purge              the next statfs gives idle locks back

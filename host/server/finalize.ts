@@ -71,7 +71,10 @@ export class Finalizer {
       if (await this.reclaimOrphans(tx, ours)) continue;
       const { sawFinalized, others } = await this.scan(ours);
       forced ||= this.s.triggers.fires('log_merge_force_finalize_ours');
-      if (!sawFinalized && !forced && !this.wanted(ours.lt)) return;
+      if (!sawFinalized && !forced && !this.wanted(ours.lt)) {
+        counters.inc(C.log_merge_no_finalized);
+        return;
+      }
       if (others.length > 0) this.sync(others);
       if (ours.stored) await this.finalizeOurs(tx, ours);
       if (others.length === 0) {

@@ -208,27 +208,27 @@ void t.test('a piece resumes at SAFE', async (t) => {
   t.strictSame([end.sc.flags, end.sc.out.blocks], [SORTED | DONE, 0], 'behind the last entry');
 });
 
-/** Where the last entry of each leaf starts. */
-function lastStarts(dev: Device, f: SrchFile): number[] {
-  return leaves(dev, f).map((v) =>
-    SrchBlock.read(v, 0).entryBytes - ([...decodeSrchBlock(v)].at(-1)?.bytes ?? 0));
+/** Where the entries of the first leaf end. */
+function entryEnds(dev: Device, f: SrchFile): number[] {
+  let at = 0;
+  return leaves(dev, f).slice(0, 1).flatMap((v) => [...decodeSrchBlock(v)])
+    .map(({ bytes }) => (at += bytes));
 }
 
 void t.test('triggers pad leaves to SAFE and stop there', async (t) => {
   const pad = 'srch_compact_logs_pad_safe';
   const stop = 'srch_merge_stop_safe';
   const s = newSpace();
-  const entries = randomFiles(11, 30_000);
+  // The trigger must not need a full leaf.
+  const entries = randomFiles(11, 30_000).map((e, i) => i < 2 ? e.slice(0, 1 + 2 * i) : e);
   const padded: SrchFile[] = [];
   for (const [i, e] of entries.entries()) {
     const p = await piece(s, { ...compaction(s, LOG, [await logFile(s, e)]),
       metaAvail: decode(AllocListHead, writeListBlock(s.dev, LIST_BLKNO + i * 50,
         LIST_BLKNO + 1 + i * 50, 49)) }, 400, [pad, stop]);
     t.strictSame([p.error, p.fired], [null, [pad]]);
-    t.strictSame(sortedEntries(s.dev, p.sc.out), oddEntries(e), 'the entries are the same');
-    const starts = lastStarts(s.dev, p.sc.out);
-    t.ok(starts.length >= 2);
-    t.ok(starts.slice(0, -1).every((at) => at === SAFE), `last entries start at ${starts.join()}`);
+    t.strictSame(oddEntries(entriesOf(s.dev, p.sc.out)), oddEntries(e), 'the padding cancels');
+    t.ok(entryEnds(s.dev, p.sc.out).includes(SAFE), 'it ends at SAFE');
     padded.push(p.sc.out);
   }
   const odd = oddEntries(entries.flat());

@@ -53,7 +53,7 @@ export function entryOf(e: SrchEntry): EntryView {
 export interface LeafResult {
   /** The error, or empty. Entries before the error were delivered. */
   problem: string;
-  /** Entries come in strictly ascending order. */
+  /** Entries come in ascending order. Equal ones are legal: they cancel in pairs. */
   ascending: boolean;
   nr: number;
   least: EntryView;
@@ -84,7 +84,7 @@ export function decodeLeaf(v: DataView, each: (entry: EntryView) => void): LeafR
     if (r.nr === 0) {
       for (const e of [r.least, r.greatest, r.firstEntry]) copyEntry(e, cur);
     } else {
-      if (compareEntries(before, 0, cur, 0) >= 0) r.ascending = false;
+      if (compareEntries(before, 0, cur, 0) > 0) r.ascending = false;
       if (compareEntries(cur, 0, r.least, 0) < 0) copyEntry(r.least, cur);
       if (compareEntries(cur, 0, r.greatest, 0) > 0) copyEntry(r.greatest, cur);
     }
