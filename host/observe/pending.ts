@@ -11,11 +11,13 @@
  *   commit    what fails, to be repeated        lock_request  key, mode, of whom, held by whom
  *   device    read, write or flush at work
  *   member    what keeps the quorum member from elections
+ *   offline   inode whose data has to be staged
  *
  * Times are on the monotonic clock. The format is ours; `secs_since` is as in upstream's
  * quorum/status (quorum.md 8).
  */
 
+/** Waits for the cluster or a device: all kinds except `offline`. */
 export const PENDING_KINDS = [
   'server', 'request', 'lock', 'commit', 'device', 'member', 'fence', 'recovery', 'farewell',
   'lock_request',
@@ -23,7 +25,7 @@ export const PENDING_KINDS = [
 export type PendingKind = (typeof PENDING_KINDS)[number];
 
 export interface Pending {
-  kind: PendingKind;
+  kind: PendingKind | 'offline';
   sinceMs: number;
   text: string;
 }

@@ -15,6 +15,7 @@ import type { Volume } from './volume.js';
 import { MembersView } from './members.js';
 import type { MountClient } from './mount_client.js';
 import type { ShownMount } from './mount_files.js';
+import { offlineWaits } from './offline_waits.js';
 import type { VolumeView } from './volume_view.js';
 
 /** How long the thread of the quorum member may take to say what waits in it. */
@@ -47,7 +48,8 @@ async function pendingText(client: MountClient, clock: Clock): Promise<string> {
     clock.sleep(THREAD_LIMIT_MS).then(() => `${pendingLine(late, clock.monotonicMs())}\n`),
   ]);
   const nowMs = clock.monotonicMs();
-  return client.pending().map((p) => `${pendingLine(p, nowMs)}\n`).join('') + theirs;
+  const ours = [...client.pending(), ...offlineWaits(client.fs.waiters)];
+  return ours.map((p) => `${pendingLine(p, nowMs)}\n`).join('') + theirs;
 }
 
 export function shownMount(clock: Clock, client: MountClient, vol: Volume, log: Log,

@@ -9,7 +9,7 @@ import { slotAdvice } from '../../disk/advice.js';
 import { endpointString, ipv4String } from '../../env/net.js';
 import type { Endpoint } from '../../env/net.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
-import type { Cluster, ClusterMember } from '../cluster_view.js';
+import type { Cluster, ClusterMember, ClusterWait } from '../cluster_view.js';
 import { openRequests } from '../commands/fenced.js';
 import { controlDirOf } from '../../env/os/rundir.js';
 import type { Check, Finding, VolumeLook } from './finding.js';
@@ -21,6 +21,8 @@ import { pidPath } from '../../env/os/proc.js';
 const UNHEARD_SEC = 5;
 /** The log speaks of waits of this length, too. */
 const WAIT_SEC = 10;
+/** Longer than a recall from tape usually takes. */
+const RECALL_SEC = 600;
 /** Sent so often without an answer: by then the kernel has waited for some seconds. */
 const RESENT_MIN = 4;
 const LOOPBACK = 127;
@@ -186,13 +188,26 @@ const WAIT_ADVICE: Readonly<Record<string, string>> = {
   farewell: 'unmount the other members too, or leave them mounted',
 };
 
+/** Waiting for offline data is normal while an agent is staging it. */
+function offlineWait({ mountPoint, secs, text }: ClusterWait): Finding {
+  return (secs < RECALL_SEC ? note : warning)(mountPoint,
+    `requests have waited ${Math.floor(secs)} s for offline data: ${text}`,
+    'check that an archive agent is running and can read the archive; scoutfs data-waiting ' +
+    'lists all requests, and scoutfs ino-path shows the files');
+}
+
 const waits: Check = {
   name: 'waits',
   well: (f) => f.mounts.length > 0 ? `nothing has waited for ${WAIT_SEC} s` : '',
-  find: ({ clusters }) => clusters.flatMap((c) => c.waiting)
-    .filter((w) => w.secs >= WAIT_SEC && WAIT_ADVICE[w.kind] !== undefined)
-    .map((w) => trouble(w.mountPoint, `has waited for ${w.kind.replace('_', ' ')} for ${
-      Math.floor(w.secs)} s: ${w.text}`, WAIT_ADVICE[w.kind])),
+  find({ clusters }) {
+    const all = clusters.flatMap((c) => c.waiting);
+    return [
+      ...all.filter((w) => w.secs >= WAIT_SEC && WAIT_ADVICE[w.kind] !== undefined)
+        .map((w) => trouble(w.mountPoint, `has waited for ${w.kind.replace('_', ' ')} for ${
+          Math.floor(w.secs)} s: ${w.text}`, WAIT_ADVICE[w.kind])),
+      ...all.filter((w) => w.kind === 'offline').map(offlineWait),
+    ];
+  },
 };
 
 const fences: Check = {

@@ -26,6 +26,7 @@ const KINDS: Readonly<Record<string, string>> = {
   server: 'a server', request: 'an answer of the server', lock: 'a lock', commit: 'a commit',
   device: 'a device', member: 'the quorum', fence: 'a fence agent', recovery: 'recovery',
   farewell: 'leave to go', lock_request: 'a lock of another mount', daemon: 'its daemon',
+  offline: 'offline data',
 };
 
 const charts = new Charts(byId('charts'));
