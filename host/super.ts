@@ -180,7 +180,7 @@ export class Mount {
     this.client = client;
     preferLargePages(client.core.bytes);
     const view = new VolumeView(env.clock, {
-      core: client.core,
+      core: client.core, feedHolders: () => client.feed.holders,
       readSuper: () => readMetaSuper(vol.metaDevice, vol.dataDevice, vol.metaSuper.fmtVers),
       reservedBlocks: async () =>
         reservedMetaBlocks((await client.member?.state())?.clients ?? 0),

@@ -18,6 +18,9 @@
  * commit may follow a get only once; only a forced shutdown ends the repetition.
  * Items already applied to the log tree are not applied again by a repetition.
  * Unlike upstream both devices are flushed before the commit is sent.
+ *
+ * An empty transaction is committed at the deadline too, because the change feed ends below the
+ * oldest open one. That stops on a quiet volume, and resumes with `volumeActive`.
  * Source: trans.md 1 to 6, client.md 4.
  */
 import type { Core } from '../core/core.js';
@@ -38,8 +41,10 @@ import { Wait } from './op.js';
 import { SrchLog } from './srch.js';
 import { SyncGroup } from './sync_group.js';
 
-/** A commit follows the previous one after this time if anything changed. */
+/** A commit follows the previous one after this time, unless the volume is quiet. */
 export const SYNC_DEADLINE_MS = 10_000;
+/** After this time without activity on the volume, empty transactions are not committed. */
+export const QUIET_AFTER_MS = 300_000;
 const RETRY_MS = 2000;
 /** So long after free space was looked for nobody looks again. */
 const FRESH_MS = 50;
@@ -128,6 +133,10 @@ export class Trans {
   private stopped = false;
   private askedForMore = false;
   private openedMs = 0;
+  /** When this mount last committed changes or learned of activity on the volume. */
+  private activeMs = 0;
+  /** The deadline of the open transaction has passed without a commit. */
+  private isOverdue = false;
   /** What removed files are about to give back. */
   coming = NOTHING_COMES;
   /** How often in a row data blocks were looked for in vain, when last, and what was known then. */
@@ -156,7 +165,14 @@ export class Trans {
   /** Opens the first transaction. @throws what GET_LOG_TREES failed with */
   async start(): Promise<void> {
     this.open(await this.deps.client.getLogTrees());
+    this.volumeActive();
     this.armDeadline();
+  }
+
+  /** Other mounts need this one to commit at its deadlines, even if it has no changes. */
+  volumeActive(): void {
+    this.activeMs = this.deps.clock.monotonicMs();
+    if (this.isOverdue) this.deadline();
   }
 
   /** @throws Wait while a commit is in progress; EINVAL before the first transaction */
@@ -349,26 +365,36 @@ export class Trans {
     this.deps.core.x.itemSetTransSeq(this.seq);
     this.earlyItems = 0;
     this.dirty = false;
+    this.isOverdue = false;
   }
 
   private armDeadline(): void {
     this.timer?.cancel();
     if (this.stopped || this.forced) return;
-    this.timer = this.deps.clock.after(SYNC_DEADLINE_MS, () => {
-      // Only a forced shutdown fails it, which is known. A low file system may have got
-      // space back, which only the next transaction is told.
-      if (this.dirty || this.metaLow) {
-        this.counters.inc(C.trans_commit_timer);
-        void this.commit().catch(() => undefined);
-      } else {
-        this.armDeadline();
-      }
-    });
+    this.timer = this.deps.clock.after(SYNC_DEADLINE_MS, () => { this.deadline(); });
+  }
+
+  private get isQuiet(): boolean {
+    return this.deps.clock.monotonicMs() - this.activeMs >= QUIET_AFTER_MS;
+  }
+
+  private deadline(): void {
+    if (this.stopped || this.forced || this.running !== null) return;
+    // A low file system may have got space back, which only the next transaction is told.
+    if (this.dirty || this.metaLow || !this.isQuiet) {
+      this.counters.inc(C.trans_commit_timer);
+      // Only a forced shutdown fails it, which is known.
+      void this.commit().catch(() => undefined);
+    } else {
+      this.isOverdue = true;
+      this.armDeadline();
+    }
   }
 
   private async runCommit(): Promise<void> {
     if (this.seq === 0) return;
     const beganMs = this.deps.clock.monotonicMs();
+    if (this.dirty) this.activeMs = beganMs;
     const next = await this.untilDone('commit', () => this.writeAndCommit());
     this.stats.commits += 1;
     this.counters.inc(C.trans_commit_written);

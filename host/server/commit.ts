@@ -224,6 +224,17 @@ export class Commits {
     }
   }
 
+  /** Like `inspect`, but resolves only when the applied changes that `fn` saw are stable. */
+  async inspectStable<T>(fn: () => Promise<T>): Promise<T> {
+    const { result, stable } = await this.inspect(async () => ({
+      result: await fn(),
+      stable: this.appliers.length === 0 ? null
+        : new Promise<void>((resolve, reject) => { this.appliers.push({ resolve, reject }); }),
+    }));
+    await stable;
+    return result;
+  }
+
   /** A change broke off and cannot be undone: nothing unwritten may ever be written. */
   fatal(e: unknown): ScoutfsError {
     const error = asScoutfsError(e);

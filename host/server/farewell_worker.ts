@@ -21,6 +21,8 @@ export interface FarewellDeps {
   /** whether a client has a socket now */
   connected(rid: bigint): boolean;
   reclaim(rid: bigint): Promise<void>;
+  /** Ends the open transaction of a mount that has to stay, if it still has one. */
+  endTransaction(rid: bigint): Promise<void>;
   /** on the monotonic clock */
   nowMs(): number;
   /** a mount could not be let go */
@@ -83,5 +85,10 @@ export class FarewellWorker {
     const answer = this.waiting.filter((w) => leaving.has(w.rid));
     this.waiting = this.waiting.filter((w) => !leaving.has(w.rid));
     for (const { request } of answer) request.respond(null);
+    // A member may wait indefinitely. It never commits again, so its open transaction would hold
+    // back the change feed and log merges.
+    for (const rid of rids) {
+      if (!leaving.has(rid) && !this.stopping) await this.deps.endTransaction(rid);
+    }
   }
 }

@@ -7,6 +7,7 @@
  * socket gets too (`tcp_keepalive_timeout_ms`):
  *
  *   asked for its open map, or its locks after a failover     answered at once by every mount
+ *   asked to commit, because it holds back the change feed    answered at once, before the commit
  *   asked to give up a lock                                   may take long: commits, the kernel
  *
  * When the former is not answered in time the socket is closed. A mount that lives comes back at

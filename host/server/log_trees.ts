@@ -286,10 +286,20 @@ export class LogTreesService {
     return encode(NetRoots, { fsRoot, logsRoot, srchRoot });
   }
 
-  /** GET_LAST_SEQ: below every open transaction of a mount. */
+  /** Finalizes the open log tree of a mount that has sent its farewell. */
+  endLastTransaction(rid: bigint): Promise<void> {
+    return this.s.commits.transact(async (tx) => {
+      if (!await this.finalizer.reclaimLogTrees(tx, rid)) tx.release();
+    });
+  }
+
+  /**
+   * GET_LAST_SEQ: below every open transaction of a mount. Walks read the stable trees, so the
+   * reply waits until the transactions that it counts as ended are stable.
+   */
   lastSeq(): Promise<number> {
     const { commits, mounted } = this.s;
-    return commits.inspect(async () => {
+    return commits.inspectStable(async () => {
       let seq = commits.seq - 1;
       for await (const { lt } of lastLogTreesOfAll(commits.space, commits.sup.logsRoot)) {
         if (lt.getTransSeq > lt.commitTransSeq && lt.getTransSeq <= seq &&

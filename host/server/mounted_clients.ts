@@ -7,12 +7,13 @@
  * A greeting or a reclaim that comes twice changes nothing.
  * Source: server.md 7.
  */
-import type { Core } from '../core/core.js';
+import type { Core, Ptr } from '../core/core.js';
 import {
   AF_IPV4, MOUNTED_CLIENT_QUORUM, MOUNTED_CLIENT_ZONE, MountedClientBtreeVal,
 } from '../core/format.js';
 import { Key } from '../core/format.js';
 import { incKey, keyBytes, makeKey } from '../core/keys.js';
+import type { TreeReader } from '../core/trees.js';
 import { decode, encode, viewOf } from '../net/messages.js';
 import type { Endpoint } from '../env/net.js';
 import type { Commits, Hold } from './commit.js';
@@ -27,6 +28,21 @@ export interface MountedClient {
 
 function keyOf(rid: bigint): Uint8Array {
   return keyBytes(makeKey({ zone: MOUNTED_CLIENT_ZONE, first: rid }));
+}
+
+function clientOf(rid: bigint, val: Uint8Array): MountedClient {
+  const v = decode(MountedClientBtreeVal, sized(val, MountedClientBtreeVal.size, 'mounted client'));
+  return {
+    rid, addr: { addr: v.addr.addr, port: v.addr.port },
+    quorum: (v.flags & MOUNTED_CLIENT_QUORUM) !== 0,
+  };
+}
+
+/** Looks a mount up in any version of the tree. */
+export async function readMountedClient(reader: TreeReader, root: Ptr, rid: bigint):
+Promise<MountedClient | null> {
+  const val = await reader.lookup(root, keyOf(rid));
+  return val === null ? null : clientOf(rid, val);
 }
 
 export class MountedClients {
@@ -84,13 +100,7 @@ export class MountedClients {
       if (item === null) return found;
       const k = Key.read(viewOf(item.key), 0);
       if (k.zone !== MOUNTED_CLIENT_ZONE) return found;
-      const v = decode(MountedClientBtreeVal,
-        sized(item.val, MountedClientBtreeVal.size, 'mounted client'));
-      found.push({
-        rid: k.first,
-        addr: { addr: v.addr.addr, port: v.addr.port },
-        quorum: (v.flags & MOUNTED_CLIENT_QUORUM) !== 0,
-      });
+      found.push(clientOf(k.first, item.val));
       key = keyBytes(incKey(k));
     }
   }

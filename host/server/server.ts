@@ -33,6 +33,7 @@ import { Triggers } from '../observe/triggers.js';
 import { Commits } from './commit.js';
 import { SERVER_OPTIONS, type ServerContext, type ServerOptions } from './context.js';
 import { FarewellWorker } from './farewell_worker.js';
+import { FeedWatch } from './feed_watch.js';
 import type { FenceRequests } from './fence.js';
 import { FreeingWorker } from './freeing.js';
 import { KnownMounts } from './known_mounts.js';
@@ -101,6 +102,7 @@ interface Running {
   srch: SrchCompactions;
   merges: LogMerges;
   freeing: FreeingWorker;
+  feed: FeedWatch;
   recovery: Recovery;
   requests: Requests;
   farewells: FarewellWorker;
@@ -353,6 +355,7 @@ export class Server {
       () => { farewells.kick(); });
     const trees = new LogTreesService(context);
     const freeing = new FreeingWorker(context);
+    const feed = new FeedWatch(context, (rid) => { services.requestCommit(rid); });
     const srch = new SrchCompactions(context);
     const merges = new LogMerges(context, freeing);
     const farewells = new FarewellWorker(mounted, {
@@ -361,6 +364,7 @@ export class Server {
       connected: (rid) => net.isConnected(rid),
       nowMs: () => env.clock.monotonicMs(),
       reclaim: (rid) => this.reclaim(rid),
+      endTransaction: (rid) => trees.endLastTransaction(rid),
       failed: (e) => { this.fail('cannot let a mount go', e); },
     });
     const requests = new Requests(context, { trees, srch, merges, services, farewells }, {
@@ -369,6 +373,7 @@ export class Server {
     });
     return {
       context, net, services, trees, srch, merges, freeing, recovery, requests, farewells, known,
+      feed,
     };
   }
 
@@ -381,6 +386,7 @@ export class Server {
     this.setState('up');
     for (const socket of early) running.net.accept(socket);
     running.freeing.kick();
+    running.feed.start();
     this.lookAtFences();
   }
 
@@ -482,6 +488,7 @@ export class Server {
     if (this.state !== 'down') this.setState('stopping');
     const { running } = this;
     running?.recovery.stop();
+    running?.feed.stop();
     running?.services.stop();
     running?.net.close();
     const early = this.early ?? [];

@@ -9,7 +9,8 @@
  * Source: lock.md 6, recovery.md 2 and 5.
  */
 import {
-  NET_CMD_LOCK, NET_CMD_LOCK_RECOVER, NET_CMD_OPEN_INO_MAP, OpenInoMap, OpenInoMapArgs,
+  NET_CMD_LOCK, NET_CMD_LOCK_RECOVER, NET_CMD_OPEN_INO_MAP, NET_CMD_SYNC_LOG_TREES, OpenInoMap,
+  OpenInoMapArgs,
 } from '../core/format.js';
 import { keyBytes } from '../core/keys.js';
 import type { NetServer } from '../net/net_server.js';
@@ -89,6 +90,12 @@ export class ClientServices {
   recoveryFinished(): void {
     this.omap.recoveryFinished();
     this.locks.recoveryFinished();
+  }
+
+  /** Asks a connected client to commit. One that does not answer in time is disconnected. */
+  requestCommit(rid: bigint): void {
+    if (!this.net.isConnected(rid)) return;
+    this.ask(rid, NET_CMD_SYNC_LOG_TREES, new Uint8Array(0), () => undefined);
   }
 
   /** The server stops. */

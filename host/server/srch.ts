@@ -77,11 +77,15 @@ export class SrchCompactions {
 
   /** SRCH_GET_COMPACT: `nr` 0 in the answer means that there is nothing to do. */
   get(rid: bigint): Promise<Uint8Array> {
-    return this.commits.transact(async () => {
+    return this.commits.transact(async (tx) => {
       const { space } = this.commits;
       const pending = await this.firstPending();
       const sc = pending ?? await this.newCompaction();
-      if (sc === null) return new Uint8Array(SrchCompact.size);
+      if (sc === null) {
+        // Every mount polls: committing nothing would keep writing to a quiet volume.
+        tx.release();
+        return new Uint8Array(SrchCompact.size);
+      }
       await this.commits.atomic(async () => {
         await space.insert(this.root, busyKey(rid, sc.id), encode(SrchCompact, sc));
         if (pending !== null) await space.delete(this.root, pendingKey(sc.id));

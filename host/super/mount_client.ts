@@ -58,6 +58,7 @@ import { ScoutfsError, assert, asScoutfsError, errnoError } from '../observe/err
 import type { Volume } from './volume.js';
 import { BackgroundLoops } from './background.js';
 import { DataSpace, SpaceMaker } from './data_space.js';
+import { FeedPoll } from './feed_poll.js';
 import { MountedLookup, findServer } from './lookup.js';
 import { MountOpenMap } from './open_map.js';
 
@@ -106,6 +107,7 @@ export class MountClient {
   private readonly coreLocks: MountLocks;
   private readonly openMap: MountOpenMap;
   readonly loops: BackgroundLoops;
+  readonly feed: FeedPoll;
   readonly weak: WeakItems;
   member: MemberHandle | null = null;
   private readonly shown = new ShownBlocks();
@@ -190,6 +192,10 @@ export class MountClient {
     this.weak = new WeakItems({
       core: this.core, clock: env.clock,
       readSuper: async () => (await readOfflineSuper(vol.metaDevice, vol.metaSuper.hdr.fsid)).sb,
+    });
+    this.feed = new FeedPoll({
+      core: this.core, clock: env.clock, log, rid: vol.rid, readSuper: () => this.readSuper(),
+      active: () => { this.trans.volumeActive(); },
     });
     this.fs = this.makeFs();
     this.loops = new BackgroundLoops({
@@ -304,6 +310,7 @@ export class MountClient {
 
   startBackground(): void {
     this.loops.start();
+    this.feed.start();
   }
 
   /** Runs an operation that no request asked for. */
@@ -340,6 +347,7 @@ export class MountClient {
     // From here on locks are given away without a look at what was changed under them.
     await this.trans.syncAll();
     this.locks.shutdown();
+    this.feed.stop();
     await this.trans.stop();
     await this.client.farewell();
     await this.client.stop();
@@ -350,6 +358,7 @@ export class MountClient {
   /** Nothing is written any more; the server is not told. */
   force(): void {
     this.forced = true;
+    this.feed.stop();
     this.trans.force();
     this.coreLocks.force();
     this.locks.force();
@@ -360,6 +369,7 @@ export class MountClient {
   }
 
   async destroy(): Promise<void> {
+    this.feed.stop();
     await this.loops.stop();
     await this.client.force();
     await this.stopMember();

@@ -8,6 +8,8 @@
  *   log_merge seq 1234 secs_since 3.500000000         while one runs; since it was first seen here
  *   srch logs 1 sorted 5 compacting 4                 files
  *   orphans 0                                         256: that many or more
+ *   feed_held rid 5a5b0c7e9d1f2a3b addr 10.0.0.2 seq 1200 secs_since 3.500000000
+ *                                                     for each mount that holds back the feed
  *   before secs_since 86400.000000000 meta 61000 data 3140000       what was free then
  *
  * Everything is read from the device, so it needs no server and no lock. Free space is noted
@@ -22,11 +24,14 @@ import {
 import type { SuperBlock } from '../core/format.js';
 import { keyOnes, makeKey } from '../core/keys.js';
 import { Rec, TreeReader } from '../core/trees.js';
+import { ipv4String } from '../env/net.js';
 import { decode } from '../net/messages.js';
 import { asScoutfsError } from '../observe/errors.js';
+import { hex16 } from '../observe/log.js';
 import { secondsText } from '../observe/pending.js';
 import { countStable } from '../server/alloc_counts.js';
 import type { FreeCount } from '../server/alloc_counts.js';
+import type { FeedHolder } from '../server/feed_holders.js';
 import { allLogTrees, isFinalized, itemsBetween } from '../server/log_trees_items.js';
 import { readOrphans } from './open_map.js';
 
@@ -48,6 +53,7 @@ export interface VolumeSource {
   readSuper(): Promise<SuperBlock>;
   /** Metadata blocks that nobody may use. */
   reservedBlocks(): Promise<number>;
+  feedHolders(): readonly FeedHolder[];
 }
 
 export class VolumeView {
@@ -75,11 +81,13 @@ export class VolumeView {
     const nowMs = this.clock.monotonicMs();
     const before = this.notes.map((n) =>
       `before secs_since ${secondsText(nowMs - n.atMs)} meta ${n.meta} data ${n.data}`);
+    const held = this.source.feedHolders().map((h) => `feed_held rid ${hex16(h.rid)} addr ${
+      ipv4String(h.addr)} seq ${h.seq} secs_since ${secondsText(nowMs - h.sinceMs)}`);
     const reserved = await this.source.reservedBlocks();
     return [
       `meta total ${sb.totalMetaBlocks} free ${meta} reserved ${reserved}`,
       `data total ${sb.totalDataBlocks} free ${data}`,
-      ...await this.leftOver(), ...before, ''].join('\n');
+      ...await this.leftOver(), ...held, ...before, ''].join('\n');
   }
 
   private async note(): Promise<void> {

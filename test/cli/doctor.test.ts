@@ -165,6 +165,12 @@ const TROUBLES: readonly [what: string, check: string, Level, RegExp, Prepared][
       'data 22000000\n' } }],
   ['a merge that does not end', 'work left over', 'warning', /merge has been going on for 700 s/,
     { control: { 'debug/volume': `${VOLUME}log_merge seq 5 secs_since 700.1\n` } }],
+  ['a mount that holds back the feed', 'change feed', 'trouble',
+    /mount 00000000000000ab at 10.0.0.2 has held back the change feed for 40 s/,
+    { control: { 'debug/volume':
+      `${VOLUME}feed_held rid 00000000000000ab addr 10.0.0.2 seq 7 secs_since 40.1\n` } }],
+  ['offline data that is not staged', 'waits', 'warning', /900 s for offline data: ino 12 /,
+    { control: { 'debug/pending': 'offline secs_since 900.1 ino 12 iblock 0 ops read requests 1\n' } }],
   ['damage that was met', 'damage', 'trouble', /corrupt_dirent_name_len/,
     { control: { 'counters/corrupt_dirent_name_len': '2\n' } }],
 ];

@@ -3,7 +3,7 @@
  *
  *   begin --> work under faults --> faults end, dead mounts come back --> all work ends
  *   --> some are away for a while (absence.ts) --> every mount sees what the model says
- *   --> unmount --> check
+ *   --> changes are listed in time (feed.ts) --> unmount --> check
  *
  * A run is its seed: the same seed does the same, event for event. `trace` tells what
  * happened; `violations` is empty when the cluster was right.
@@ -17,6 +17,7 @@ import type { SimVolume } from '../lib/simmount.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { Absence } from './absence.js';
 import { Agents } from './agents.js';
+import { FeedCheck } from './feed.js';
 import { Journal } from './journal.js';
 import { installMemoryPool, releaseMemories } from './memory.js';
 import { Model, ModelMount } from './model.js';
@@ -80,6 +81,8 @@ export class Member {
   /** its callers at work, and what they are doing, for the report of a hang */
   readonly doing = new Map<object, string>();
   left = 0;
+  /** its next mount is read-only */
+  isReadOnly = false;
 
   constructor(readonly nr: number, readonly slotNr: number | null) {}
 
@@ -204,6 +207,7 @@ export class Cluster {
     if (this.model.violations.length === 0) await this.stay();
     if (this.model.violations.length === 0) await this.absence();
     if (this.model.violations.length === 0) await this.compare();
+    if (this.model.violations.length === 0) await new FeedCheck(world, this, this.looks).run();
     if (this.model.violations.length === 0) await this.unmountAll();
   }
 
@@ -217,8 +221,8 @@ export class Cluster {
     world.wire.hostUp(world.host(m.nr).addr);
     const process = (): boolean => world.host(m.nr).processes.size > 0;
     SimMount.start(world.host(m.nr), this.volume, {
-      slotNr: m.slotNr, options: this.options, coreMemoryMb: CORE_MB, serverMemoryMb: 12,
-      mergeMemoryMb: 12, log: this.log(m),
+      slotNr: m.slotNr, options: `${m.isReadOnly ? 'ro,' : ''}${this.options}`,
+      coreMemoryMb: CORE_MB, serverMemoryMb: 12, mergeMemoryMb: 12, log: this.log(m),
     }).then((mount) => { this.mounted(m, mount); }, (e: unknown) => {
       m.starting = false;
       world.note(`${m.name} could not mount: ${asScoutfsError(e).message}`);
@@ -473,7 +477,8 @@ export class Cluster {
     }
   }
 
-  private async finish<T>(work: Promise<T>, what: string, limitMs = UNMOUNT_LIMIT_MS):
+  /** Lets time pass until the work is done; undefined after a violation. */
+  async finish<T>(work: Promise<T>, what: string, limitMs = UNMOUNT_LIMIT_MS):
   Promise<T | undefined> {
     const state: { result?: T; error?: unknown; done: boolean } = { done: false };
     work.then((r) => {

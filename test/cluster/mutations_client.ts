@@ -37,6 +37,14 @@ export const CLIENT_MUTATIONS: readonly Mutation[] = [
     apply: () => patch(Peer, 'newIncarnation', () => nothing),
   },
   {
+    name: 'idle-never-commits',
+    rule: 'a mount commits at the deadline even with nothing dirty (trans.md 6.1)',
+    apply: () => patch(Trans, 'deadline', (real) => function f(this: Open) {
+      if (this['dirty'] === true) real.call(this);
+      else (this['armDeadline'] as () => void).call(this);
+    }),
+  },
+  {
     name: 'lock-report-lowered',
     rule: 'recovery reports the mode that is being given up (lock.md trap 3)',
     apply: () => patch(LockClient, 'recover', (real) => function f(this: Open, key) {

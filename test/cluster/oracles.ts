@@ -22,6 +22,7 @@ import { compatible } from '../../host/server/lock_server.js';
 import { Server } from '../../host/server/server.js';
 import type { SimMount } from '../lib/simmount.js';
 import type { SimProcess } from '../lib/simworld.js';
+import type { FeedLooks } from './feed.js';
 import type { Journal } from './journal.js';
 import { SUPER_OFFSET } from './journal.js';
 import type { Model } from './model.js';
@@ -33,7 +34,7 @@ import { HostClock } from './world.js';
 const SMALL_BYTES = 4096;
 
 /** How often each rule was looked at: one that is never looked at cannot fail. */
-export interface Looks extends ArchiveLooks {
+export interface Looks extends ArchiveLooks, FeedLooks {
   /** locks of others after a grant */
   locks: number;
   writeSeqs: number;
@@ -47,7 +48,7 @@ export interface Looks extends ArchiveLooks {
 export function noLooks(): Looks {
   return {
     locks: 0, writeSeqs: 0, servers: 0, serverWrites: 0, roots: 0, messages: 0,
-    ...noArchiveLooks(),
+    feedIdle: 0, feedDead: 0, feedReadOnly: 0, ...noArchiveLooks(),
   };
 }
 

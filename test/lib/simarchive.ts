@@ -3,7 +3,8 @@
  * that is open to read and write. Blocks are of 4 KiB.
  */
 import type { ArgOf, IoctlName } from '../../host/fs/ioctl/table.js';
-import { DataWaitingEntry, IOCTLS, StatMore } from '../../host/fs/ioctl/table.js';
+import { DataWaitingEntry, IOCTLS, StatMore, WALK_META_SEQ, WalkInodesEntry } from
+  '../../host/fs/ioctl/table.js';
 import { MOVE_STAGE } from '../../host/fs/ioctl/data.js';
 import type { IoctlOut } from '../../host/fs/vfs.js';
 import type { SimMount } from './simmount.js';
@@ -12,6 +13,7 @@ const O_RDWR = 2;
 const BLOCK = 4096;
 /** Waiters that one call tells of. */
 const WAITERS_MAX = 16;
+const WALK_ENTRIES_MAX = 1024;
 
 type Fields = Record<string, bigint | number>;
 
@@ -69,6 +71,16 @@ export class SimArchive {
     await this.ask('SETATTR_MORE', ino, {
       dataVersion, iSize: BigInt(sizeBytes), flags: sizeBytes > 0 ? 1n : 0n, crtimeSec,
     });
+  }
+
+  /** The first inodes of the meta_seq index; `dir` is any open directory or file. */
+  async changedInodes(dir: number): Promise<number[]> {
+    const entries = new Uint8Array(WALK_ENTRIES_MAX * WalkInodesEntry.size);
+    const nr = await this.m.process.callers.lend(entries, async (entriesPtr) =>
+      (await this.ask('WALK_INODES', dir, {
+        entriesPtr, nrEntries: WALK_ENTRIES_MAX, index: WALK_META_SEQ, lastMajor: 1n << 63n,
+      })).result);
+    return WalkInodesEntry.decodeAll(entries, nr).map(({ ino }) => Number(ino));
   }
 
   /** Where operations of this mount wait for offline data; `dir` is any open directory or file. */

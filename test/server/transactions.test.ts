@@ -5,6 +5,7 @@
 import t from 'tap';
 import { LogTrees, NetStatfs } from '../../host/core/format.js';
 import { decode, encode } from '../../host/net/messages.js';
+import { C } from '../../host/observe/counters.js';
 import { logTreesKey } from '../../host/server/log_trees_items.js';
 import { statfs } from '../../host/server/statfs.js';
 import { FakeClient, damage, errnoOf, logTreesOf, makeVolume, mount, partsOf, startServer } from
@@ -36,6 +37,38 @@ t.test('many transactions account for every block', async (t) => {
   t.equal(fs.freeDataBlocks, fs.totalDataBlocks - 64);
   await ts.server.stop();
   t.same(await damage(v), []);
+});
+
+t.test('the last seq counts only commits that are stable', async (t) => {
+  const v = await makeVolume();
+  const ts = await startServer(v);
+  await mount(ts, 5n);
+  const { trees, context: { commits } } = partsOf(ts);
+  const open = await trees.get(5n);
+  const before = commits.stable.hdr.seq;
+  const committed = trees.commit(5n, open);
+  await trees.lastSeq();
+  t.equal(commits.stable.hdr.seq, before + 1n, 'the reply has waited for the super block');
+  await committed;
+  await ts.server.stop();
+});
+
+t.test('each new transaction that finds nothing to finalize is counted', async (t) => {
+  const v = await makeVolume();
+  const ts = await startServer(v);
+  await mount(ts, 5n);
+  const { trees, context: { counters, triggers } } = partsOf(ts);
+  const counted = (): number => counters.at(C.log_merge_no_finalized);
+  await trees.get(5n);
+  await trees.commit(5n, await trees.get(5n));
+  t.equal(counted(), 1, 'a repeated get is no new transaction');
+  await trees.commit(5n, await trees.get(5n));
+  t.equal(counted(), 2);
+  triggers.arm('log_merge_force_finalize_ours', true);
+  await trees.commit(5n, await trees.get(5n));
+  await trees.get(5n);
+  t.equal(counted(), 2, 'not when a merge starts or runs');
+  await ts.server.stop();
 });
 
 t.test('gets and commits that come again change nothing', async (t) => {

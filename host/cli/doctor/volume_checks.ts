@@ -4,6 +4,8 @@
  */
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../core/constants.js';
 import { sizeText } from '../../disk/sizes.js';
+import { hex16 } from '../../observe/log.js';
+import { FEED_LATE_MS } from '../../server/feed_holders.js';
 import { fieldsOf } from '../cluster_view.js';
 import type { Check, Facts, Finding, LogLine, MountLook } from './finding.js';
 import { note, trouble, warning } from './finding.js';
@@ -125,6 +127,21 @@ const backlog: Check = {
   }),
 };
 
+const feed: Check = {
+  name: 'change feed',
+  well: (f) => speakers(f).length > 0 ? 'no mount holds it back' : '',
+  find: (f) => speakers(f).flatMap((m) => linesOf(m, 'feed_held').flatMap((line) => {
+    const secs = Math.floor(Number(line.get('secs_since')));
+    if (secs * 1000 < FEED_LATE_MS) return [];
+    const rid = line.get('rid') ?? '';
+    const here = f.mounts.find(({ mount }) => hex16(mount.rid) === rid)?.mount.mountPoint;
+    return [trouble(m.mount.mountPoint, `mount ${rid} at ${line.get('addr') ?? ''}${
+      here === undefined ? '' : ` (${here})`} has held back the change feed for ${secs} s: ` +
+      `watch and walk-inodes list nothing from seq ${line.get('seq') ?? ''} on`,
+    'run scoutfs doctor on that host; the feed continues when the mount commits or is fenced')];
+  })),
+};
+
 function counterOf(m: MountLook, name: string): number {
   return Number(m.files?.get(`counters/${name}`)?.trim() ?? 0);
 }
@@ -211,4 +228,4 @@ const logs: Check = {
 };
 
 export const VOLUME_CHECKS: readonly Check[] =
-  [space, backlog, damage, peers, settings, logs];
+  [space, backlog, feed, damage, peers, settings, logs];
