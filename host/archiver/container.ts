@@ -28,7 +28,6 @@ import type { Chunks, Range } from './targets/target.js';
 export const CONTAINER_BYTES_MAX = 2 ** 30;
 export const CONTAINER_MEMBERS_MAX = 50_000;
 export const SEGMENT_BYTES = 2 ** 30;
-const SEGMENTS_MAX = 512;
 const CHUNK_BYTES = 1 << 20;
 const NAME_MAX = 255;
 /** No user file has a path below the agent's own directory, so the name cannot collide. */
@@ -43,13 +42,6 @@ export interface Placed extends Range {
   sha256: string;
   /** Set if the source threw or had another length. The member is then filled with zeros. */
   error: ScoutfsError | null;
-}
-
-/** The segments of a file: one up to `segmentBytes`, and never more than 512. */
-export function segmentsOf(size: number, segmentBytes = SEGMENT_BYTES): Range[] {
-  const step = Math.max(1, Math.ceil(size / SEGMENTS_MAX / segmentBytes)) * segmentBytes;
-  return Array.from({ length: Math.max(1, Math.ceil(size / step)) },
-    (_, i) => ({ offset: i * step, length: Math.min(step, size - i * step) }));
 }
 
 /**

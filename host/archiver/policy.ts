@@ -7,7 +7,7 @@
  * Invariants
  *   - the last rule has no condition, so every file has a rule
  *   - every name in `copies` is the name of a target, and appears once in its rule
- *   - 0 <= release.low < release.high <= 1
+ *   - 0 <= release.low <= release.high <= 1
  */
 import { archiveLibs } from '../env/load_archive_libs.js';
 import { assert } from '../observe/errors.js';
@@ -108,11 +108,18 @@ export interface Placement {
   release: boolean;
 }
 
-/** Compiles one pattern. @throws when it is not valid */
+/**
+ * Compiles one pattern with `*`, `**`, `?`, `[...]`, `{a,b}` and backslash escapes.
+ * @throws when it is not valid
+ */
 export function globMatcher(pattern: string): (path: string) => boolean {
+  // picomatch would read the parentheses of "Copy (1)" as a group of a regular expression.
+  const literal = pattern.replace(/\\.|[()|"+]/gs, (c) => c.length === 1 ? `\\${c}` : c);
   // Names may begin with a dot and contain newlines.
-  const regex = archiveLibs().picomatch.makeRe(pattern,
-    { dot: true, flags: 's', windows: false, nonegate: true, strictSlashes: true, debug: true });
+  const regex = archiveLibs().picomatch.makeRe(literal, {
+    dot: true, flags: 's', windows: false, nonegate: true, noextglob: true, posix: true,
+    fastpaths: false, strictSlashes: true, strictBrackets: true, debug: true,
+  });
   return (path) => regex.test(path);
 }
 

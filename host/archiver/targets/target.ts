@@ -10,6 +10,9 @@
  *
  * A failed `put` may still have stored the object, for example when only the reply was lost.
  */
+import type { TargetIo } from '../../env/archive_io.js';
+import type { Clock } from '../../env/clock.js';
+import type { Random } from '../../env/random.js';
 import type { ErrnoName } from '../../observe/errors.js';
 import { ScoutfsError, assert } from '../../observe/errors.js';
 
@@ -38,6 +41,18 @@ export class TargetError extends ScoutfsError {
 /** The class of a target's error; null for any other error. */
 export function failureOf(e: unknown): TargetFailure | null {
   return e instanceof TargetError ? e.kind : null;
+}
+
+/** For `.catch`: null if the object is missing; rethrows every other error. */
+export function unlessMissing(e: unknown): null {
+  if (failureOf(e) !== 'missing') throw e;
+  return null;
+}
+
+export interface TargetEnv {
+  clock: Clock;
+  random: Random;
+  io: TargetIo;
 }
 
 export type Chunks = AsyncIterable<Uint8Array> | Iterable<Uint8Array>;

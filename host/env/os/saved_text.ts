@@ -15,6 +15,19 @@ export function cleanText(bytes: Uint8Array): string | null {
   return new TextDecoder(mark?.[1] ?? 'utf-8').decode(bytes).replace(/\r+(?=\n|$)/g, '');
 }
 
+/**
+ * The text of a configuration file with LF line ends. Also recognises UTF-16 without a byte-order
+ * mark, lone CR line ends and a final Ctrl-Z. Undecodable bytes become U+FFFD.
+ */
+export function decodeSavedText(bytes: Uint8Array): string {
+  const isWide = bytes.length >= 2 && (bytes[0] === 0) !== (bytes[1] === 0);
+  const unmarked = isWide ? `utf-16${bytes[0] === 0 ? 'be' : 'le'}` : 'utf-8';
+  const mark = MARKS.find(([m]) => m.every((b, i) => bytes[i] === b));
+  const text = new TextDecoder(mark?.[1] ?? unmarked).decode(bytes);
+  return (text.endsWith('\x1a') ? text.slice(0, -1) : text).replace(/^\ufeff+/, '')
+    .replace(/\r\r?\n|\r/g, '\n');
+}
+
 /** The clean form of a file; null when it is clean, or nothing that can be read twice. */
 export function cleanFile(path: string): string | null {
   return fs.statSync(path).isFile() ? cleanText(fs.readFileSync(path)) : null;

@@ -1,0 +1,153 @@
+/**
+ * Parses the `targets` section of a policy.
+ *
+ * Invariants
+ *   - no two targets share a location, which would count one copy twice
+ *   - the values of `s3` and `keys` are never quoted in an error: they could hold misplaced keys
+ */
+import { posix } from 'node:path';
+import type { S3Spec, TargetSpec } from './policy.js';
+import { parseDuration } from './policy_values.js';
+import type { Value } from './policy_yaml.js';
+import { quote } from './policy_yaml.js';
+
+const KINDS = ['folder', 's3', 'command'] as const;
+const COMMON_KEYS = ['parallel', 'repack', 'verify'] as const;
+const S3_KEYS = ['s3', 'region', 'keys', 'class', 'addressing', 'timeout'] as const;
+const TARGETS_MAX = 32;
+const PARALLEL_MAX = 64;
+const DAY_MS = 86_400_000;
+const DEFAULTS = { verifyMs: 90 * DAY_MS, s3TimeoutMs: 60_000, commandTimeoutMs: 3_600_000 };
+const TIMEOUT_MS_MAX = 7 * DAY_MS;
+const DURATION = 'a duration with a unit, such as 90s, 5min, 12h or 30d';
+
+export function isNever(value: Value): boolean {
+  return value.text().toLowerCase() === 'never';
+}
+
+export function duration(value: Value | undefined, defaultMs: number): number {
+  return value?.parse(parseDuration, DURATION) ?? defaultMs;
+}
+
+export function durationOrNever(value: Value | undefined, defaultMs: number | null): number | null {
+  if (value === undefined) return defaultMs;
+  return isNever(value) ? null : value.parse(parseDuration, `never or ${DURATION}`);
+}
+
+/** For switches that are on unless they say `never`. */
+export function isAllowed(value: Value | undefined): boolean {
+  return value?.parse((text) => /^(?:never|no|false|off)$/i.test(text) ? false :
+    /^(?:auto|yes|true|on)$/i.test(text) || null, 'never or auto') ?? true;
+}
+
+function timeout(value: Value | undefined, defaultMs: number): number {
+  const ms = duration(value, defaultMs);
+  if (value !== undefined && (ms === 0 || ms > TIMEOUT_MS_MAX)) {
+    throw value.error('timeout must be more than 0s and at most 7d');
+  }
+  return ms;
+}
+
+function absolutePath(value: Value, what: string): string {
+  const text = value.text();
+  if (!text.startsWith('/') || /\p{Cc}/u.test(text)) {
+    throw value.error(`${value.key} must be the absolute path of ${what}`);
+  }
+  return posix.normalize(text).replace(/(?<=.)\/$/, '');
+}
+
+function s3Url(value: Value): URL {
+  const text = value.text();
+  if (!/^https?:\/\/[^/]/i.test(text) || !URL.canParse(text)) {
+    throw value.error('s3 must be a URL with the endpoint: https://HOST/BUCKET[/PREFIX]');
+  }
+  const url = new URL(text);
+  if (text.includes('@') || url.search !== '' || url.hash !== '') {
+    throw value.error('the s3 URL must have no credentials or query; keys go in the keys file');
+  }
+  url.pathname = url.pathname.replace(/\/+/g, '/');
+  if (!/^[\w./-]{1,512}$/.test(url.pathname)) {
+    throw value.error('bucket and prefix may contain only letters, digits and . _ - /');
+  }
+  return url;
+}
+
+function s3Settings(target: Value, location: Value):
+Omit<S3Spec, 'name' | 'parallel' | 'repack' | 'verifyMs'> {
+  const f = target.fields([...S3_KEYS, ...COMMON_KEYS]);
+  const url = s3Url(location);
+  const hasBucketHost = /.\.s3[.-][^.]+\./.test(url.hostname);
+  const addressing = f.addressing?.parse(
+    (text) => (['path', 'virtual'] as const).find((a) => a === text.toLowerCase()) ?? null,
+    'path or virtual') ?? (hasBucketHost ? 'virtual' : 'path');
+  if (addressing === 'path' && url.pathname === '/') {
+    throw location.error('the s3 URL has no bucket; append /BUCKET, or set addressing: virtual ' +
+      'if the bucket is part of the host name');
+  }
+  if (f.keys === undefined) {
+    throw target.error(`target ${target.key} needs keys: the path of a file with its access keys`);
+  }
+  const word = (text: string): string | null => /^[\w-]+$/.test(text) ? text : null;
+  const awsRegion = /[.-]([a-z]{2}(?:-[a-z]+)+-\d+)\.amazonaws\.com/.exec(url.hostname)?.[1];
+  return {
+    kind: 's3', url: url.origin + url.pathname.replace(/\/$/, ''), addressing,
+    region: f.region?.parse(word, 'a name such as eu-west-1') ?? awsRegion ?? 'us-east-1',
+    keys: absolutePath(f.keys, 'a file with mode 0600; the keys do not go in the policy'),
+    storageClass: f.class?.parse((text) => word(text.toUpperCase().replace(/[ -]/g, '_')),
+      'a storage class such as STANDARD_IA or DEEP_ARCHIVE') ?? null,
+    timeoutMs: timeout(f.timeout, DEFAULTS.s3TimeoutMs),
+  };
+}
+
+function parseTarget(target: Value): TargetSpec {
+  const f = target.fields(['folder', 'command', ...S3_KEYS, ...COMMON_KEYS]);
+  const [kind, second] = KINDS.filter((k) => f[k] !== undefined);
+  const location = kind === undefined ? undefined : f[kind];
+  if (location === undefined || second !== undefined) {
+    throw target.error(`target ${target.key} needs exactly one of ${KINDS.join(', ')}`);
+  }
+  const common = {
+    name: target.key,
+    parallel: f.parallel?.parse(
+      (text) => /^\d+$/.test(text) && Number(text) >= 1 && Number(text) <= PARALLEL_MAX
+        ? Number(text) : null, `a number from 1 to ${PARALLEL_MAX}`) ??
+      (kind === 'command' ? 1 : 4),
+    repack: isAllowed(f.repack),
+    verifyMs: durationOrNever(f.verify, DEFAULTS.verifyMs),
+  };
+  if (kind === 's3') return { ...common, ...s3Settings(target, location) };
+  if (kind === 'folder') {
+    target.fields(['folder', ...COMMON_KEYS]);
+    return { ...common, kind, folder: absolutePath(location, 'a directory') };
+  }
+  target.fields(['command', 'timeout', ...COMMON_KEYS]);
+  return { ...common, kind: 'command', command: absolutePath(location, 'a program'),
+    timeoutMs: timeout(f.timeout, DEFAULTS.commandTimeoutMs) };
+}
+
+/** One program may serve several command targets, so those never overlap. */
+function overlap(a: TargetSpec, b: TargetSpec): boolean {
+  if (a.kind === 'command' || b.kind === 'command') return false;
+  const [x = '', y = ''] = [a, b].map((spec) =>
+    (spec.kind === 'folder' ? spec.folder : spec.url.replace(/^https?/, '')).replace(/\/?$/, '/'));
+  return x.startsWith(y) || y.startsWith(x);
+}
+
+export function parseTargets(section: Value): TargetSpec[] {
+  const specs: TargetSpec[] = [];
+  for (const [key, value] of section.entries()) {
+    if (!/^[a-z0-9][\w-]{0,31}$/i.test(value.key)) {
+      throw key.error(`invalid target name ${quote(value.key)}; use up to 32 letters, digits, ` +
+        '_ and -, and begin with a letter or digit');
+    }
+    if (specs.length === TARGETS_MAX) throw key.error(`more than ${TARGETS_MAX} targets`);
+    const spec = parseTarget(value);
+    const other = specs.find((earlier) => overlap(earlier, spec));
+    if (other !== undefined) {
+      throw key.error(`targets ${other.name} and ${spec.name} overlap; use separate locations`);
+    }
+    specs.push(spec);
+  }
+  if (specs.length === 0) throw section.error('targets must have at least one entry');
+  return specs;
+}

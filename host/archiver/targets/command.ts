@@ -1,0 +1,246 @@
+/**
+ * A target that runs a program for every operation, for tape and other storage.
+ *
+ *   PROGRAM put KEY                   stores standard input
+ *   PROGRAM get KEY [OFFSET LENGTH]   writes the object, or a range, to standard output
+ *   PROGRAM list PREFIX               prints one line `KEY SIZE` per object
+ *   PROGRAM delete KEY
+ *   PROGRAM locate KEY                optional; prints a sort key
+ *
+ * Invariants
+ *   - no shell is involved, and no argument can begin with a dash
+ *   - the time limit runs only while the target waits for the program
+ *   - an abandoned `put` kills the program before its input is closed, so that it never takes a
+ *     truncated stream for a whole one (it still can if the agent itself is killed)
+ */
+import type { Child } from '../../env/archive_io.js';
+import type { CommandSpec } from '../policy.js';
+import type {
+  Chunks, ObjectEntry, ObjectStat, Range, Target, TargetEnv, TargetFailure, Upload,
+} from './target.js';
+import {
+  TargetError, checkKey, checkPrefix, checkRange, collect, isKey, unlessMissing,
+} from './target.js';
+import { Watchdog } from './watchdog.js';
+
+/** From sysexits.h. Every other failure, including 75 (EX_TEMPFAIL), means down. */
+const FAILURES: Readonly<Record<number, TargetFailure>> = {
+  64: 'refused', 66: 'missing', 73: 'full', 77: 'refused', 78: 'refused',
+};
+const LINE_BYTES_MAX = 4096;
+
+/** One run of the program. */
+class Run {
+  constructor(private readonly target: string, private readonly what: string,
+    private readonly child: Child, private readonly watchdog: Watchdog) {}
+
+  error(kind: TargetFailure, detail: string): TargetError {
+    return new TargetError(kind, this.target, `${this.what}: ${detail}`);
+  }
+
+  /** @returns false if the program stopped reading */
+  async send(data: Chunks): Promise<boolean> {
+    for await (const chunk of data) {
+      const written = this.child.write(chunk).then(() => true, () => false);
+      if (!await this.watchdog.wait(this.what, written)) return false;
+    }
+    this.child.endInput();
+    return true;
+  }
+
+  async *output(): AsyncGenerator<Uint8Array> {
+    this.child.endInput();
+    const chunks = this.child.stdout[Symbol.asyncIterator]();
+    for (;;) {
+      const next = await this.watchdog.wait(this.what, chunks.next().catch(() => null));
+      if (next === null || next.done === true) {
+        await this.finish();
+        if (next === null) throw this.error('down', 'cannot read its output');
+        return;
+      }
+      yield next.value;
+    }
+  }
+
+  /** Keeps a talkative program from blocking on a full pipe. */
+  discardOutput(): void {
+    const chunks = this.child.stdout[Symbol.asyncIterator]();
+    const drain = async (): Promise<void> => {
+      while ((await chunks.next()).done !== true) continue;
+    };
+    drain().catch(() => undefined);
+  }
+
+  /** @param absent the class of status 66 @throws unless the program exits with status 0 */
+  async finish(absent: TargetFailure = 'missing'): Promise<void> {
+    const { status, signal, stderr } = await this.watchdog.wait(this.what,
+      this.child.exit.catch((e: unknown) => { throw startError(this.target, this.what, e); }));
+    if (status === 0) return;
+    const kind = FAILURES[status ?? -1] ?? 'down';
+    throw this.error(kind === 'missing' ? absent : kind, `${signal === null
+      ? `exit status ${status}` : `killed by ${signal}`}${stderr === '' ? '' : `: ${stderr}`}`);
+  }
+
+  stop(): void {
+    this.child.kill();
+  }
+}
+
+function startError(target: string, what: string, e: unknown): TargetError {
+  const { code = 'error' } = e as NodeJS.ErrnoException;
+  return ['ENOENT', 'EACCES', 'ENOTDIR', 'ENOEXEC'].includes(code)
+    ? new TargetError('refused', target, `${what}: cannot run the program (${code}); it must be ` +
+      'executable, take no arguments in the policy, and have a #! line without CRLF if a script')
+    : new TargetError('down', target, `${what}: cannot run the program (${code})`);
+}
+
+export class CommandTarget implements Target {
+  readonly name: string;
+  readonly cold = false;
+  private readonly watchdog: Watchdog;
+  private readonly runs = new Set<Run>();
+
+  constructor(private readonly spec: CommandSpec, private readonly env: TargetEnv) {
+    this.name = spec.name;
+    this.watchdog = new Watchdog(spec.name, env.clock, spec.timeoutMs);
+  }
+
+  async put(key: string, data: Chunks): Promise<void> {
+    checkKey(this.name, key);
+    await this.feed('put', key, data);
+  }
+
+  async *get(key: string, range?: Range): AsyncGenerator<Uint8Array> {
+    checkKey(this.name, key);
+    if (range === undefined) {
+      yield* this.read('get', key);
+      return;
+    }
+    checkRange(range);
+    let left = range.length;
+    for await (const chunk of this.read('get', key, String(range.offset), String(range.length))) {
+      left -= chunk.length;
+      if (left < 0) {
+        throw new TargetError('refused', this.name,
+          `${this.spec.command} get ${key}: too much output; it must honour OFFSET and LENGTH`);
+      }
+      yield chunk;
+    }
+    if (left === 0) return;
+    // A pipeline in a script can fail and still exit with 0. That must not condemn a good copy.
+    const isShort = (await this.stat(key)).size < range.offset + range.length;
+    throw new TargetError(isShort ? 'missing' : 'down', this.name,
+      `${this.spec.command} get ${key}: output ends ${left} bytes early`);
+  }
+
+  async stat(key: string): Promise<ObjectStat> {
+    checkKey(this.name, key);
+    let size: number | undefined;
+    for await (const entry of this.list(key)) if (entry.key === key) size = entry.size;
+    if (size === undefined) throw new TargetError('missing', this.name, `${key} not found`);
+    return { size, state: 'warm' };
+  }
+
+  /** Filters here too, so that a simple program may ignore the prefix. */
+  async *list(prefix: string): AsyncGenerator<ObjectEntry> {
+    checkPrefix(this.name, prefix);
+    try {
+      for await (const line of lines(this.read('list', prefix))) {
+        if (line === '') continue;
+        const [, key, size] = /^(.*\S)[ \t]+(\d{1,15})$/.exec(line) ?? [];
+        if (key === undefined || line.length > LINE_BYTES_MAX) {
+          throw new TargetError('refused', this.name, `${this.spec.command} list: expected ` +
+            `lines of the form KEY SIZE, not ${JSON.stringify(line.slice(0, 80))}`);
+        }
+        const relative = key.replace(/^\.\//, '');
+        if (isKey(relative) && relative.startsWith(prefix)) {
+          yield { key: relative, size: Number(size) };
+        }
+      }
+    } catch (e) {
+      unlessMissing(e);
+    }
+  }
+
+  async delete(key: string): Promise<void> {
+    checkKey(this.name, key);
+    await this.feed('delete', key, []).catch(unlessMissing);
+  }
+
+  /** The program has no cold state: its `get` waits for the medium, or exits with 75. */
+  async thaw(key: string): Promise<void> {
+    await this.stat(key);
+  }
+
+  /** The program cleans up after its own interrupted runs. */
+  async *unfinished(): AsyncGenerator<Upload> {
+    yield* await Promise.resolve([]);
+  }
+
+  abort(): Promise<void> {
+    return Promise.resolve();
+  }
+
+  /** The order is only an optimisation, so any failure means "unknown". */
+  async locate(key: string): Promise<string | null> {
+    checkKey(this.name, key);
+    const output = await collect(this.read('locate', key), LINE_BYTES_MAX).catch(() => null);
+    const position = output?.toString().replace(/\p{Cc}+/gu, ' ').trim() ?? '';
+    return position === '' ? null : position;
+  }
+
+  close(): void {
+    this.watchdog.close();
+    for (const run of this.runs) run.stop();
+  }
+
+  private start(args: readonly string[]): Run {
+    this.watchdog.checkOpen();
+    const what = [this.spec.command, ...args.slice(0, 2)].join(' ').trim();
+    try {
+      const child = this.env.io.spawn(this.spec.command, args, { SCOUTFS_TARGET: this.name });
+      const run = new Run(this.name, what, child, this.watchdog);
+      this.runs.add(run);
+      return run;
+    } catch (e) {
+      throw startError(this.name, what, e);
+    }
+  }
+
+  private end(run: Run): void {
+    run.stop();
+    this.runs.delete(run);
+  }
+
+  private async feed(verb: string, key: string, data: Chunks): Promise<void> {
+    const run = this.start([verb, key]);
+    try {
+      run.discardOutput();
+      const isComplete = await run.send(data);
+      await run.finish(verb === 'put' ? 'down' : 'missing');
+      if (!isComplete) throw run.error('down', 'exited before it had read all of its input');
+    } finally {
+      this.end(run);
+    }
+  }
+
+  private async *read(...args: string[]): AsyncGenerator<Uint8Array> {
+    const run = this.start(args);
+    try {
+      yield* run.output();
+    } finally {
+      this.end(run);
+    }
+  }
+}
+
+/** Trimmed lines. A line above the limit is delivered in pieces. */
+async function* lines(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<string> {
+  let rest = '';
+  for await (const chunk of chunks) {
+    const parts = (rest + Buffer.from(chunk).toString('latin1')).split('\n');
+    rest = (parts.at(-1)?.length ?? 0) > LINE_BYTES_MAX ? '' : parts.pop() ?? '';
+    for (const line of parts) yield line.trim().slice(0, LINE_BYTES_MAX + 1);
+  }
+  yield rest.trim();
+}

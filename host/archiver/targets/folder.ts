@@ -1,0 +1,252 @@
+/**
+ * A target in a directory: one file per object, at the path of its key.
+ *
+ * Invariants
+ *   - an object is written as `.NAME.ID.partial`, synced, renamed, and its directories synced
+ *   - the root is never created: if it is absent, its file system is probably not mounted
+ *   - objects hold every user's data, so only their owner can read them
+ *   - while a call hangs (a dead NFS server), no new operation takes another pool thread
+ */
+import type { FileHandle } from 'node:fs/promises';
+import { posix } from 'node:path';
+import type { TargetIo } from '../../env/archive_io.js';
+import type { FolderSpec } from '../policy.js';
+import type {
+  Chunks, ObjectEntry, ObjectStat, Range, Target, TargetEnv, TargetFailure, Upload,
+} from './target.js';
+import { TargetError, checkKey, checkPrefix, checkRange, isKey, unlessMissing } from './target.js';
+import { Watchdog } from './watchdog.js';
+
+const READ_BYTES = 1 << 20;
+const SYNC_BYTES = 64 << 20;
+/** For one system call; the longest is an fsync of SYNC_BYTES. */
+const TIMEOUT_MS = 300_000;
+const PARTIAL = /^\.(.+)\.([0-9a-f]{16})\.partial$/;
+const FAILURES: Readonly<Record<string, TargetFailure>> = {
+  ENOENT: 'missing', ENOTDIR: 'missing', EISDIR: 'missing', ENOSPC: 'full', EDQUOT: 'full',
+  EACCES: 'refused', EPERM: 'refused', EROFS: 'refused', EFBIG: 'refused',
+};
+
+function codeOf(e: unknown): string {
+  return (e as NodeJS.ErrnoException).code ?? '';
+}
+
+/** Resolves also if the call fails with one of `codes`. */
+function ignoring(call: Promise<unknown>, ...codes: string[]): Promise<unknown> {
+  return call.catch((e: unknown) => { if (!codes.includes(codeOf(e))) throw e; });
+}
+
+export class FolderTarget implements Target {
+  readonly name: string;
+  readonly cold = false;
+  private readonly root: string;
+  private readonly files: TargetIo['files'];
+  private readonly watchdog: Watchdog;
+
+  constructor(spec: FolderSpec, private readonly env: TargetEnv) {
+    this.name = spec.name;
+    this.root = spec.folder;
+    this.files = env.io.files;
+    this.watchdog = new Watchdog(spec.name, env.clock, TIMEOUT_MS);
+  }
+
+  async put(key: string, data: Chunks): Promise<void> {
+    const path = this.pathOf(key);
+    const id = Buffer.from(this.env.random.bytes(8)).toString('hex');
+    const partial = this.partialOf({ key, id });
+    const call = <T>(promise: Promise<T>): Promise<T> => this.call(path, promise, 'down');
+    const dirs = [this.root];
+    for (const name of key.split('/').slice(0, -1)) {
+      const dir = posix.join(dirs.at(-1) ?? '', name);
+      await call(ignoring(this.files.mkdir(dir, 0o700), 'EEXIST'));
+      dirs.push(dir);
+    }
+    const file = await call(this.files.open(partial, 'wx', 0o600));
+    try {
+      await this.write(path, file, data);
+      await call(file.close());
+      await call(this.files.rename(partial, path));
+    } catch (e) {
+      const cleanup = file.close().finally(() => this.files.unlink(partial)).catch(() => undefined);
+      if (this.watchdog.stuck === 0) await call(cleanup).catch(() => undefined);
+      throw e;
+    }
+    // Also the parents: another process may have created a directory and not synced it yet.
+    for (const dir of dirs.reverse()) await call(this.syncDirectory(dir));
+  }
+
+  async *get(key: string, range?: Range): AsyncGenerator<Uint8Array> {
+    const path = this.pathOf(key);
+    if (range !== undefined) checkRange(range);
+    const file = await this.call(path, this.files.open(path, 'r'));
+    try {
+      const { offset, length } = range ??
+        { offset: 0, length: (await this.call(path, file.stat())).size };
+      const end = offset + length;
+      const readFrom = (at: number): Promise<Buffer> | null => {
+        const read = at < end ? this.read(path, file, at, Math.min(READ_BYTES, end - at)) : null;
+        read?.catch(() => undefined);
+        return read;
+      };
+      // One read ahead keeps the medium busy while the caller hashes.
+      for (let at = offset, next = readFrom(at); next !== null;) {
+        const chunk = await next;
+        at += chunk.length;
+        next = readFrom(at);
+        yield chunk;
+      }
+    } finally {
+      file.close().catch(() => undefined);
+    }
+  }
+
+  async stat(key: string): Promise<ObjectStat> {
+    const path = this.pathOf(key);
+    const stats = await this.call(path, this.files.stat(path));
+    if (!stats.isFile()) throw new TargetError('missing', this.name, `${path} is not a file`);
+    return { size: stats.size, state: 'warm' };
+  }
+
+  async *list(prefix: string): AsyncGenerator<ObjectEntry> {
+    for await (const key of this.walk(prefix)) {
+      if (!isKey(key) || !key.startsWith(prefix)) continue;
+      const stat = await this.stat(key).catch(unlessMissing);
+      if (stat !== null) yield { key, size: stat.size };
+    }
+  }
+
+  async delete(key: string): Promise<void> {
+    const path = this.pathOf(key);
+    await this.call(path, this.files.unlink(path)).catch(unlessMissing);
+    await this.call(path, this.syncDirectory(posix.dirname(path))).catch(unlessMissing);
+  }
+
+  async thaw(key: string): Promise<void> {
+    await this.stat(key);
+  }
+
+  async *unfinished(prefix: string): AsyncGenerator<Upload> {
+    for await (const path of this.walk(prefix)) {
+      const [, name = '', id] = PARTIAL.exec(posix.basename(path)) ?? [];
+      const key = posix.join(posix.dirname(path), name);
+      if (id !== undefined && isKey(key) && key.startsWith(prefix)) yield { key, id };
+    }
+  }
+
+  async abort(upload: Upload): Promise<void> {
+    checkKey(this.name, upload.id);
+    const path = this.partialOf(upload);
+    await this.call(path, this.files.unlink(path)).catch(unlessMissing);
+  }
+
+  locate(): Promise<null> {
+    return Promise.resolve(null);
+  }
+
+  close(): void {
+    this.watchdog.close();
+  }
+
+  private checkResponsive(): void {
+    this.watchdog.checkOpen();
+    if (this.watchdog.stuck > 0) {
+      throw new TargetError('down', this.name, `${this.root} does not respond`);
+    }
+  }
+
+  private pathOf(key: string): string {
+    checkKey(this.name, key);
+    this.checkResponsive();
+    return posix.join(this.root, key);
+  }
+
+  private partialOf({ key, id }: Upload): string {
+    const path = this.pathOf(key);
+    return `${posix.dirname(path)}/.${posix.basename(path)}.${id}.partial`;
+  }
+
+  /** Waits for a system call and classifies its error. `absent` is the class of ENOENT. */
+  private async call<T>(path: string, promise: Promise<T>, absent: TargetFailure = 'missing'):
+  Promise<T> {
+    try {
+      return await this.watchdog.wait(path, promise);
+    } catch (e) {
+      if (e instanceof TargetError) throw e;
+      const kind = FAILURES[codeOf(e)] ?? 'down';
+      if (kind === 'missing') await this.checkRoot();
+      const reason = (e as Error).message.replace(/^\w+: ([^,]+),.*/s, '$1');
+      throw new TargetError(kind === 'missing' ? absent : kind, this.name, `${path}: ${reason}`);
+    }
+  }
+
+  private async checkRoot(): Promise<void> {
+    const stats = await this.watchdog.wait(this.root, this.files.stat(this.root).catch(() => null));
+    if (stats?.isDirectory() !== true) {
+      throw new TargetError('down', this.name, `${this.root} ${
+        stats === null ? 'does not exist; mount or create it' : 'is not a directory'}`);
+    }
+  }
+
+  /** Syncs as it goes, so that neither dirty pages nor the time of one fsync grow with the size. */
+  private async write(path: string, file: FileHandle, data: Chunks): Promise<void> {
+    const call = <T>(promise: Promise<T>): Promise<T> => this.call(path, promise, 'down');
+    const sync = async (): Promise<void> => {
+      await call(file.sync());
+      // The read-back that confirms a copy must come from the medium, not from the page cache.
+      this.env.io.dropCache(file.fd);
+    };
+    let unsynced = 0;
+    for await (const chunk of data) {
+      for (let at = 0; at < chunk.length;) at += (await call(file.write(chunk, at))).bytesWritten;
+      unsynced += chunk.length;
+      if (unsynced >= SYNC_BYTES) {
+        await sync();
+        unsynced = 0;
+      }
+    }
+    await sync();
+  }
+
+  /** A range that fails twice with a media error counts as missing, so that the copy is healed. */
+  private async read(path: string, file: FileHandle, offset: number, length: number):
+  Promise<Buffer> {
+    const buffer = Buffer.allocUnsafe(length);
+    const attempt = (): Promise<{ bytesRead: number } | null> => this.call(path,
+      file.read(buffer, 0, length, offset).catch((e: unknown) => {
+        if (codeOf(e) === 'EIO') return null;
+        throw e;
+      }));
+    const result = await attempt() ?? await attempt();
+    if (result === null || result.bytesRead === 0) {
+      throw new TargetError('missing', this.name,
+        `${path}: ${result === null ? 'I/O error' : 'unexpected EOF'} at offset ${offset}`);
+    }
+    return buffer.subarray(0, result.bytesRead);
+  }
+
+  private async syncDirectory(path: string): Promise<void> {
+    const dir = await this.files.open(path, 'r');
+    // Some network and FUSE file systems have no fsync for directories.
+    await ignoring(dir.sync(), 'EINVAL', 'ENOTSUP').finally(() => dir.close());
+  }
+
+  /** The relative paths of all files in the directories that can hold keys with `prefix`. */
+  private async *walk(prefix: string, below = ''): AsyncGenerator<string> {
+    checkPrefix(this.name, prefix);
+    this.checkResponsive();
+    const path = posix.join(this.root, below);
+    const dir = await this.call(path, this.files.opendir(path)).catch(unlessMissing);
+    if (dir === null) return;
+    try {
+      for (let entry; (entry = await this.call(path, dir.read(), 'down')) !== null;) {
+        const name = below + entry.name;
+        if (!entry.isDirectory()) yield name;
+        else if (isKey(name) && (name.startsWith(prefix) || prefix.startsWith(`${name}/`))) {
+          yield* this.walk(prefix, `${name}/`);
+        }
+      }
+    } finally {
+      dir.close().catch(() => undefined);
+    }
+  }
+}

@@ -1,0 +1,17 @@
+/**
+ * Makes the target that a policy entry describes.
+ */
+import type { TargetSpec } from '../policy.js';
+import { CommandTarget } from './command.js';
+import { FolderTarget } from './folder.js';
+import { S3Target } from './s3.js';
+import type { Target, TargetEnv } from './target.js';
+
+/** Does no I/O and does not check the marker: see `withMarker`. */
+export function openTarget(spec: TargetSpec, env: TargetEnv): Target {
+  switch (spec.kind) {
+    case 'folder': return new FolderTarget(spec, env);
+    case 's3': return new S3Target(spec, env);
+    case 'command': return new CommandTarget(spec, env);
+  }
+}

@@ -1,0 +1,214 @@
+/**
+ * A target in an S3 bucket, below an optional prefix.
+ *
+ * Invariants
+ *   - an interrupted download resumes where it stopped, so no byte is delivered twice
+ *   - a range is judged by Content-Range and length, not by status 206
+ *   - a listing is complete or throws; a page that cannot be continued is never taken for the last
+ */
+import type { XmlElement } from '@rgrove/parse-xml';
+import type { HttpResponse } from '../../env/http_client.js';
+import type { S3Spec } from '../policy.js';
+import type { S3Request } from './s3_client.js';
+import { Retries, S3Client, S3Error, children, field } from './s3_client.js';
+import { S3Uploader, partBytesFor } from './s3_upload.js';
+import type {
+  Chunks, ObjectEntry, ObjectStat, PutOptions, Range, Target, TargetEnv, Upload,
+} from './target.js';
+import { checkKey, checkPrefix, checkRange, isKey, unlessMissing } from './target.js';
+
+/** GLACIER_IR and the infrequent-access classes can be read at once. */
+const COLD_CLASSES = new Set(['GLACIER', 'DEEP_ARCHIVE']);
+/** How long a restored copy stays readable. */
+const RESTORE_DAYS = 7;
+const ALREADY_THAWING = new Set(['RestoreAlreadyInProgress', 'ObjectAlreadyInActiveTierError']);
+
+function stateOf(head: HttpResponse): ObjectStat['state'] {
+  const restore = head.header('x-amz-restore');
+  if (restore !== undefined) return restore.includes('ongoing-request="true"') ? 'thawing' : 'warm';
+  return COLD_CLASSES.has(head.header('x-amz-storage-class') ?? '') ||
+    head.header('x-amz-archive-status') !== undefined ? 'cold' : 'warm';
+}
+
+/** A key in a listing. Those of other applications may be anything, hence the URL encoding. */
+function listedKey(page: XmlElement, parent: XmlElement, name: string): string {
+  const text = field(parent, name);
+  return field(page, 'EncodingType') === 'url'
+    ? new URLSearchParams(`k=${text.replaceAll('&', '%26')}`).get('k') ?? '' : text;
+}
+
+export class S3Target implements Target {
+  readonly name: string;
+  readonly cold: boolean;
+  private readonly client: S3Client;
+  private readonly uploader: S3Uploader;
+
+  constructor(private readonly spec: S3Spec, private readonly env: TargetEnv) {
+    this.name = spec.name;
+    this.cold = COLD_CLASSES.has(spec.storageClass ?? '');
+    this.client = new S3Client(spec, env);
+    this.uploader = new S3Uploader(this.client);
+  }
+
+  async put(key: string, data: Chunks, options: PutOptions = {}): Promise<void> {
+    checkKey(this.name, key);
+    const headers: Record<string, string> = { 'Content-Type': 'application/octet-stream' };
+    if (this.spec.storageClass !== null && options.warm !== true) {
+      headers['X-Amz-Storage-Class'] = this.spec.storageClass;
+    }
+    await this.uploader.put(key, data, headers, partBytesFor(options.sizeHint));
+  }
+
+  async *get(key: string, range?: Range): AsyncGenerator<Uint8Array> {
+    checkKey(this.name, key);
+    if (range !== undefined) checkRange(range);
+    if (range?.length === 0) {
+      await this.stat(key);
+      return;
+    }
+    const cursor = { at: range?.offset ?? 0, end: range ? range.offset + range.length : Infinity };
+    for (const retries = new Retries(this.client, this.env); cursor.at < cursor.end;) {
+      const start = cursor.at;
+      const request: S3Request = { method: 'GET', key };
+      if (range !== undefined || start > 0) {
+        const last = cursor.end === Infinity ? '' : cursor.end - 1;
+        request.headers = { Range: `bytes=${start}-${last}` };
+      }
+      try {
+        yield* this.download(request, cursor);
+        return;
+      } catch (e) {
+        if (cursor.at > start) retries.reset();
+        await retries.after(this.client.failure(request, e));
+      }
+    }
+  }
+
+  async stat(key: string): Promise<ObjectStat> {
+    const head = await this.head(key);
+    return { size: Number(head.header('content-length')), state: stateOf(head) };
+  }
+
+  async *list(prefix: string): AsyncGenerator<ObjectEntry> {
+    const pages = this.pages(prefix, { 'list-type': '2' }, 'ListBucketResult',
+      (page) => ({ 'continuation-token': field(page, 'NextContinuationToken') }));
+    for await (const page of pages) {
+      for (const entry of children(page, 'Contents')) {
+        const key = this.ownKey(listedKey(page, entry, 'Key'), prefix);
+        if (key !== null) yield { key, size: Number(field(entry, 'Size')) };
+      }
+    }
+  }
+
+  async delete(key: string): Promise<void> {
+    checkKey(this.name, key);
+    await this.client.call({ method: 'DELETE', key }).catch(unlessMissing);
+  }
+
+  async thaw(key: string): Promise<void> {
+    const head = await this.head(key);
+    if (stateOf(head) !== 'cold') return;
+    // Intelligent-Tiering moves the object back for good, and refuses a number of days.
+    const days = head.header('x-amz-archive-status') === undefined
+      ? `<Days>${RESTORE_DAYS}</Days>` : '';
+    await this.client.call({
+      method: 'POST', key, query: { restore: '' }, headers: { 'Content-Type': 'application/xml' },
+      body: [Buffer.from(`<RestoreRequest xmlns="http://s3.amazonaws.com/doc/2006-03-01/">${days}` +
+        '<GlacierJobParameters><Tier>Standard</Tier></GlacierJobParameters></RestoreRequest>')],
+    }).catch((e: unknown) => {
+      if (!(e instanceof S3Error && ALREADY_THAWING.has(e.s3Code))) throw e;
+    });
+  }
+
+  async *unfinished(prefix: string): AsyncGenerator<Upload> {
+    const pages = this.pages(prefix, { uploads: '' }, 'ListMultipartUploadsResult', (page) => ({
+      'key-marker': listedKey(page, page, 'NextKeyMarker'),
+      'upload-id-marker': field(page, 'NextUploadIdMarker'),
+    }));
+    for await (const page of pages) {
+      for (const entry of children(page, 'Upload')) {
+        const key = this.ownKey(listedKey(page, entry, 'Key'), prefix);
+        if (key !== null) yield { key, id: field(entry, 'UploadId') };
+      }
+    }
+  }
+
+  async abort({ key, id }: Upload): Promise<void> {
+    checkKey(this.name, key);
+    // Some servers would take an empty upload id for none, and delete the object.
+    if (id === '') return;
+    await this.client.call({ method: 'DELETE', key, query: { uploadId: id } })
+      .catch((e: unknown) => e instanceof S3Error && e.s3Code === 'NoSuchUpload'
+        ? null : unlessMissing(e));
+  }
+
+  locate(): Promise<null> {
+    return Promise.resolve(null);
+  }
+
+  close(): void {
+    this.client.close();
+  }
+
+  private async head(key: string): Promise<HttpResponse> {
+    checkKey(this.name, key);
+    const request: S3Request = { method: 'HEAD', key };
+    const head = await this.client.call(request);
+    if (head.header('content-length') !== undefined) return head;
+    throw this.client.error(request, 'down', 'the reply has no Content-Length');
+  }
+
+  /** One attempt to read from `cursor.at` to `cursor.end`; advances the cursor. */
+  private async *download(request: S3Request, cursor: { at: number; end: number }):
+  AsyncGenerator<Uint8Array> {
+    const response = await this.client.open(request);
+    try {
+      const length = Number(response.header('content-length'));
+      const stated = /^bytes (\d+)-/.exec(response.header('content-range') ?? '')?.[1];
+      const isRange = response.status === 206 || length === cursor.end - cursor.at;
+      // A server that ignores Range sends the whole object.
+      let position = stated === undefined ? isRange ? cursor.at : 0 : Number(stated);
+      if (position > cursor.at) throw this.client.error(request, 'down', 'wrong Content-Range');
+      if (request.headers === undefined && length >= 0) cursor.end = length;
+      for await (const chunk of response.body) {
+        const piece = chunk.subarray(Math.max(0, cursor.at - position), cursor.end - position);
+        position += chunk.length;
+        cursor.at += piece.length;
+        if (piece.length > 0) yield piece;
+        if (position > cursor.end) return;
+      }
+    } finally {
+      response.release();
+    }
+    if (cursor.at < cursor.end && cursor.end !== Infinity) {
+      const isShort = (await this.stat(request.key ?? '')).size < cursor.end;
+      throw this.client.error(request, isShort ? 'missing' : 'down',
+        `${isShort ? 'the object' : 'the reply'} ends before offset ${cursor.end}`);
+    }
+  }
+
+  private ownKey(listed: string, prefix: string): string | null {
+    const key = listed.slice(this.client.prefix.length);
+    return listed.startsWith(this.client.prefix + prefix) && isKey(key) ? key : null;
+  }
+
+  private async *pages(prefix: string, query: Record<string, string>, root: string,
+    continuation: (page: XmlElement) => Record<string, string>): AsyncGenerator<XmlElement> {
+    checkPrefix(this.name, prefix);
+    const seen = new Set<string>();
+    for (let next: [string, string][] = []; ;) {
+      const request: S3Request = { method: 'GET', key: null, query: {
+        ...query, ...Object.fromEntries(next),
+        'encoding-type': 'url', 'prefix': this.client.prefix + prefix,
+      } };
+      const page = await this.client.call(request, root);
+      yield page;
+      if (field(page, 'IsTruncated') !== 'true') return;
+      next = Object.entries(continuation(page)).filter(([, value]) => value !== '');
+      if (next.length === 0 || seen.has(next.join())) {
+        throw this.client.error(request, 'down', 'the listing is truncated and does not advance');
+      }
+      seen.add(next.join());
+    }
+  }
+}

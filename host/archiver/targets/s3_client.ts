@@ -1,0 +1,233 @@
+/**
+ * Signed S3 requests with retries, and the classification of their errors.
+ *
+ * Invariants
+ *   - requests go only to the configured endpoint; a redirect is an error
+ *   - every body has a signed Content-MD5, so the payload itself need not be hashed for signing
+ *   - text from the server has the keys removed before it reaches an error
+ *   - an error is `missing` only if the server says so in the S3 protocol, not through a proxy page
+ */
+import { createHash } from 'node:crypto';
+import type { XmlElement } from '@rgrove/parse-xml';
+import type { HttpClient, HttpResponse } from '../../env/http_client.js';
+import { archiveLibs } from '../../env/load_archive_libs.js';
+import type { S3Spec } from '../policy.js';
+import type { S3Keys } from './s3_keys.js';
+import { readKeys } from './s3_keys.js';
+import type { TargetEnv, TargetFailure } from './target.js';
+import { TargetError, collect } from './target.js';
+
+export interface S3Request {
+  method: 'GET' | 'HEAD' | 'PUT' | 'POST' | 'DELETE';
+  /** Null addresses the bucket. */
+  key: string | null;
+  query?: Record<string, string>;
+  headers?: Record<string, string>;
+  body?: readonly Uint8Array[];
+}
+
+export class S3Error extends TargetError {
+  /** @param s3Code the code in the server's reply, or Node's for a network error */
+  constructor(kind: TargetFailure, target: string, detail: string, readonly s3Code = '',
+    readonly retryAfterMs = 0) {
+    super(kind, target, detail);
+  }
+}
+
+const ATTEMPTS_MAX = 5;
+/** A silent server must not delay the switch to another copy for long. */
+const TIMEOUTS_MAX = 2;
+const BACKOFF_MS = 200;
+const RETRY_AFTER_MS_MAX = 20_000;
+/** A page of 1,000 keys of the greatest length is about 3 MiB. */
+const XML_BYTES_MAX = 8 << 20;
+/** Rotated keys take effect after this time. */
+const KEYS_CACHE_MS = 5000;
+const CERTIFICATE_ERROR = /CERT|SELF_SIGNED|UNABLE_TO_(?:VERIFY|GET)|WRONG_VERSION|^EPROTO$/;
+const TRANSIENT_CODES = new Set(['InternalError', 'SlowDown', 'ServiceUnavailable', 'BadDigest',
+  'RequestTimeout', 'OperationAborted', 'IncompleteBody', 'InvalidDigest', 'NoSuchUpload']);
+
+function classify(method: string, status: number, code: string, message: string): TargetFailure {
+  if (code === 'NoSuchKey' || status === 416 || (method === 'HEAD' && status === 404)) {
+    return 'missing';
+  }
+  if (code === 'InvalidObjectState') return 'cold';
+  if (status === 507 || /Quota|StorageFull|InsufficientCapacity/.test(code) ||
+    (status === 403 && /quota|cap exceeded/i.test(message))) return 'full';
+  if (TRANSIENT_CODES.has(code) || status === 408 || status === 429) return 'down';
+  if (status === 501) return 'refused';
+  return status >= 500 || status < 300 || (status === 404 && code === '') ? 'down' : 'refused';
+}
+
+export function children(parent: XmlElement, name: string): XmlElement[] {
+  return parent.children.filter((node): node is XmlElement => 'name' in node && node.name === name);
+}
+
+/** The text of the first child with this name; empty if there is none. */
+export function field(parent: XmlElement | null, name: string): string {
+  return parent === null ? '' : children(parent, name)[0]?.text ?? '';
+}
+
+function parseXml(bytes: Buffer): XmlElement | null {
+  try {
+    // Servers send white space to keep a slow reply alive, also before the XML declaration.
+    return archiveLibs().parseXml(bytes.toString().trim()).root;
+  } catch {
+    return null;
+  }
+}
+
+/** The retry budget of one request. */
+export class Retries {
+  private attempts = 0;
+  private timeouts = 0;
+
+  constructor(private readonly client: S3Client, private readonly env: TargetEnv) {}
+
+  /** Waits before the next attempt. @throws `error` if it is permanent or the budget is used up */
+  async after(error: TargetError): Promise<void> {
+    if (!(error instanceof S3Error) || error.kind !== 'down' || error.s3Code === 'NoSuchUpload' ||
+      this.client.isClosed || ++this.attempts >= ATTEMPTS_MAX ||
+      (error.s3Code === 'ETIMEDOUT' && ++this.timeouts >= TIMEOUTS_MAX)) throw error;
+    const half = (BACKOFF_MS << (this.attempts - 1)) / 2;
+    await this.env.clock.sleep(Math.max(error.retryAfterMs, half + this.env.random.below(half)));
+  }
+
+  reset(): void {
+    this.attempts = this.timeouts = 0;
+  }
+}
+
+export class S3Client {
+  /** What precedes every key in the bucket: empty, or ending with a slash. */
+  readonly prefix: string;
+  isClosed = false;
+  private readonly url: URL;
+  private readonly bucketPath: string;
+  private readonly http: HttpClient;
+  private cached: { keys: S3Keys; atMs: number } | null = null;
+  /** Every key that was ever loaded: a reply may arrive after a rotation. */
+  private readonly secrets = new Set<string>();
+
+  constructor(private readonly spec: S3Spec, private readonly env: TargetEnv) {
+    this.url = new URL(spec.url);
+    const parts = this.url.pathname.split('/').filter((part) => part !== '');
+    this.bucketPath = spec.addressing === 'path' ? `/${parts.shift() ?? ''}` : '';
+    this.prefix = parts.map((part) => `${part}/`).join('');
+    this.http = env.io.httpClient();
+  }
+
+  error(request: S3Request, kind: TargetFailure, detail: string, code = '', retryAfterMs = 0):
+  S3Error {
+    let text = detail;
+    for (const secret of this.secrets) text = text.replaceAll(secret, '[redacted]');
+    return new S3Error(kind, this.spec.name,
+      `${request.method} ${this.spec.url}/${request.key ?? ''}: ${text}`, code, retryAfterMs);
+  }
+
+  /** Any error of an exchange as a TargetError. */
+  failure(request: S3Request, e: unknown): TargetError {
+    if (e instanceof TargetError) return e;
+    const { code = '', message } = e as NodeJS.ErrnoException;
+    return CERTIFICATE_ERROR.test(code)
+      ? this.error(request, 'refused', `TLS failed (${code}); check the URL's scheme and host, ` +
+        'and name a private CA in NODE_EXTRA_CA_CERTS', code)
+      : this.error(request, 'down', message === '' ? code : message, code);
+  }
+
+  /** One attempt. The caller reads and releases the response. @throws unless its status is 2xx */
+  async open(request: S3Request): Promise<HttpResponse> {
+    const keys = await this.keys();
+    if (this.isClosed) throw new TargetError('down', this.spec.name, 'closed');
+    const response = await this.http.request({
+      origin: this.url.origin, method: request.method, body: request.body ?? [],
+      timeoutMs: this.spec.timeoutMs, ...this.sign(request, keys),
+    });
+    if (response.status >= 200 && response.status < 300) return response;
+    const body = await collect(response.body, XML_BYTES_MAX).catch(() => Buffer.alloc(0));
+    response.release();
+    throw this.replyError(request, response, parseXml(body));
+  }
+
+  /** A request with a small reply, retried. `root` is the element that the reply must have. */
+  async call(request: S3Request): Promise<HttpResponse>;
+  async call(request: S3Request, root: string): Promise<XmlElement>;
+  async call(request: S3Request, root?: string): Promise<HttpResponse | XmlElement> {
+    for (const retries = new Retries(this, this.env); ;) {
+      try {
+        return await this.callOnce(request, root);
+      } catch (e) {
+        await retries.after(this.failure(request, e));
+      }
+    }
+  }
+
+  async callOnce(request: S3Request, root?: string): Promise<HttpResponse | XmlElement> {
+    const response = await this.open(request);
+    const body = await collect(response.body, XML_BYTES_MAX).finally(() => { response.release(); });
+    const xml = body.length === 0 ? null : parseXml(body);
+    // A request can fail after the server has sent status 200.
+    if (xml?.name === 'Error') throw this.replyError(request, response, xml);
+    if (root === undefined) return response;
+    if (xml?.name === root) return xml;
+    throw this.error(request, 'down', `the reply is not a ${root}; check the URL and addressing`);
+  }
+
+  close(): void {
+    this.isClosed = true;
+    this.http.close();
+  }
+
+  private async keys(): Promise<S3Keys> {
+    const atMs = this.env.clock.monotonicMs();
+    if (this.cached !== null && atMs - this.cached.atMs < KEYS_CACHE_MS) return this.cached.keys;
+    const keys = await readKeys(this.spec.name, this.spec.keys, this.env.io);
+    for (const secret of [keys.sessionToken, keys.secretAccessKey, keys.accessKeyId]) {
+      if (secret !== undefined) this.secrets.add(secret).add(encodeURIComponent(secret));
+    }
+    this.cached = { keys, atMs };
+    return keys;
+  }
+
+  private sign({ method, key, query = {}, headers: extra, body }: S3Request, keys: S3Keys):
+  { path: string; headers: Record<string, string> } {
+    const headers: Record<string, string> = {
+      ...extra,
+      'Host': this.url.host,
+      'X-Amz-Date': new Date(this.env.clock.now().sec * 1000).toISOString()
+        .replace(/[-:]|\.\d+/g, ''),
+    };
+    if (body !== undefined) {
+      const md5 = createHash('md5');
+      for (const chunk of body) md5.update(chunk);
+      headers['Content-MD5'] = md5.digest('base64');
+      headers['Content-Length'] = String(body.reduce((sum, chunk) => sum + chunk.length, 0));
+      headers['X-Amz-Content-Sha256'] = 'UNSIGNED-PAYLOAD';
+    }
+    const path = key === null ? this.bucketPath || '/' : `${this.bucketPath}/${this.prefix}${key}`;
+    const search = Object.entries(query)
+      .map(([name, value]) => `${name}=${encodeURIComponent(value)}`).join('&');
+    const signed = archiveLibs().aws4.sign({ service: 's3', region: this.spec.region, method,
+      host: this.url.host, path: search === '' ? path : `${path}?${search}`, headers }, keys);
+    return { path: signed.path ?? path,
+      headers: { ...signed.headers as Record<string, string>, 'User-Agent': 'scoutfs-archive' } };
+  }
+
+  private replyError(request: S3Request, response: HttpResponse, xml: XmlElement | null): S3Error {
+    const { status } = response;
+    const [code, message] = [field(xml, 'Code'), field(xml, 'Message')];
+    const kind = classify(request.method, status, code, message);
+    if (kind === 'refused') this.cached = null;
+    const region = response.header('x-amz-bucket-region') ?? field(xml, 'Region');
+    let hint = '';
+    if (region !== '' && region !== this.spec.region) hint = `; set region: ${region}`;
+    else if (status >= 300 && status < 400) hint = '; redirects are not followed, correct the URL';
+    else if (code === 'RequestTimeTooSkewed') hint = "; correct this host's clock";
+    else if (code === 'NoSuchBucket') hint = '; create the bucket or correct the URL';
+    else if (status === 403 && kind === 'refused') hint = `; check the keys in ${this.spec.keys}`;
+    const retryAfterMs = (Number(response.header('retry-after')) || 0) * 1000;
+    return this.error(request, kind,
+      `HTTP ${status}${code === '' ? '' : ` ${code}: ${message.replace(/\.$/, '')}`}${hint}`, code,
+      Math.min(RETRY_AFTER_MS_MAX, retryAfterMs));
+  }
+}

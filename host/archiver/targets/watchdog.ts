@@ -1,0 +1,45 @@
+/**
+ * Bounds the time that a target waits for one call, and fails all waiting calls on close.
+ */
+import type { Clock } from '../../env/clock.js';
+import { TargetError } from './target.js';
+
+export class Watchdog {
+  /** Calls that have timed out and have not returned yet. */
+  stuck = 0;
+  private isClosed = false;
+  private readonly waiting = new Set<(why: string) => void>();
+
+  constructor(private readonly target: string, private readonly clock: Clock,
+    private readonly timeoutMs: number) {}
+
+  /** @throws down after `close` */
+  checkOpen(): void {
+    if (this.isClosed) throw new TargetError('down', this.target, 'closed');
+  }
+
+  /** The result of `call`. @throws down on timeout or close; the call itself is not stopped */
+  wait<T>(what: string, call: Promise<T>): Promise<T> {
+    return new Promise((resolve, reject) => {
+      const giveUp = (why: string): void => {
+        this.waiting.delete(giveUp);
+        timer.cancel();
+        this.stuck++;
+        reject(new TargetError('down', this.target, `${what}: ${why}`));
+      };
+      const timer = this.clock.after(this.timeoutMs,
+        () => { giveUp(`no progress for ${this.timeoutMs / 1000} s`); });
+      this.waiting.add(giveUp);
+      void call.then(resolve, reject).then(() => {
+        timer.cancel();
+        if (!this.waiting.delete(giveUp)) this.stuck--;
+      });
+      if (this.isClosed) giveUp('closed');
+    });
+  }
+
+  close(): void {
+    this.isClosed = true;
+    for (const giveUp of this.waiting) giveUp('closed');
+  }
+}

@@ -1,0 +1,105 @@
+/**
+ * The effects that archive targets need: files, child processes and HTTP.
+ *
+ * Node's modules for processes and HTTP are loaded on first use, because every command of the
+ * program imports this file.
+ */
+import type * as ChildProcess from 'node:child_process';
+import * as fs from 'node:fs';
+import { createRequire } from 'node:module';
+import { lazyBindings } from './ffi.js';
+import type { HttpClient } from './http_client.js';
+import { httpClient } from './http_client.js';
+import { sendSignal } from './os/signal.js';
+
+export interface Child {
+  /** Rejects if the program has closed its standard input. */
+  write(bytes: Uint8Array): Promise<void>;
+  endInput(): void;
+  stdout: AsyncIterable<Uint8Array>;
+  /** `stderr` is the end of what it printed. Rejects if the program cannot be started. */
+  exit: Promise<{ status: number | null; signal: string | null; stderr: string }>;
+  /** Kills its process group, before any pipe is closed. Does nothing after a complete run. */
+  kill(): void;
+}
+
+export interface TargetIo {
+  files: Pick<typeof fs.promises, 'open' | 'mkdir' | 'rename' | 'unlink' | 'stat' | 'opendir'>;
+  /** Evicts the clean pages of a file, so that the next read comes from the medium. */
+  dropCache(fd: number): void;
+  /** Runs a program without a shell, in a process group of its own. */
+  spawn(program: string, args: readonly string[], env: Record<string, string>): Child;
+  httpClient(): HttpClient;
+  /** The effective user id. */
+  uid(): number;
+}
+
+const STDERR_CHARS_MAX = 400;
+/** How long stderr may stay open after the exit: a daemon that the program started inherits it. */
+const STDERR_WAIT_MS = 200;
+const POSIX_FADV_DONTNEED = 4;
+
+function spawn(program: string, args: readonly string[], env: Record<string, string>): Child {
+  const child = (createRequire(import.meta.url)('node:child_process') as typeof ChildProcess)
+    .spawn(program, args, { detached: true, cwd: '/', env: { ...process.env, ...env } });
+  let stderr = '';
+  const exit: Child['exit'] = new Promise((resolve, reject) => {
+    child.on('error', reject).on('exit', (status, signal) => {
+      const finish = (): void => {
+        clearTimeout(timer);
+        resolve({ status, signal, stderr });
+      };
+      const timer = setTimeout(finish, child.stderr.closed ? 0 : STDERR_WAIT_MS);
+      child.stderr.on('close', finish);
+    });
+  });
+  exit.catch(() => undefined);
+  child.stderr.setEncoding('utf8').on('data', (text: string) => {
+    stderr = (stderr + text).slice(-STDERR_CHARS_MAX);
+  });
+  for (const pipe of [child.stdin, child.stdout, child.stderr]) pipe.on('error', () => undefined);
+  // Without a listener, Node discards unread output when the program exits.
+  child.stdout.on('readable', () => undefined);
+  return {
+    write: (bytes) => new Promise((resolve, reject) => {
+      child.stdin.write(bytes, (e) => { if (e == null) resolve(); else reject(e); });
+    }),
+    endInput: () => { child.stdin.end(); },
+    stdout: child.stdout,
+    exit,
+    kill() {
+      const isRunning = child.exitCode === null && child.signalCode === null;
+      if (isRunning && child.pid !== undefined) sendSignal(-child.pid, 'SIGKILL');
+      for (const pipe of [child.stdin, child.stdout, child.stderr]) pipe.destroy();
+      // It may be stuck in the kernel; that must not keep this process alive.
+      child.unref();
+    },
+  };
+}
+
+/** At most `bytesMax + 1` bytes of a file or pipe, so that the caller can refuse a larger one. */
+export function readSmallFile(path: string, bytesMax: number): Buffer {
+  const fd = fs.openSync(path, 'r');
+  try {
+    const bytes = Buffer.alloc(bytesMax + 1);
+    let length = 0;
+    for (let n = 1; n > 0 && length < bytes.length; length += n) {
+      n = fs.readSync(fd, bytes, length, bytes.length - length, null);
+    }
+    return bytes.subarray(0, length);
+  } finally {
+    fs.closeSync(fd);
+  }
+}
+
+const libc = lazyBindings((ffi) => ({
+  fadvise: ffi.func('int posix_fadvise(int fd, int64_t offset, int64_t length, int advice)'),
+}));
+
+export const realTargetIo: TargetIo = {
+  files: fs.promises,
+  dropCache: (fd) => { libc()?.fadvise(fd, 0, 0, POSIX_FADV_DONTNEED); },
+  spawn,
+  httpClient,
+  uid: () => process.geteuid?.() ?? 0,
+};
