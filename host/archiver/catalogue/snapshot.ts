@@ -159,6 +159,10 @@ export class Snapshot {
     await this.unplaced.close();
   }
 
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
   private async markBelow(dir: number, visited: InoBitmap): Promise<void> {
     for await (const { inode } of this.children(dir)) {
       if (typeOf(inode) !== 'directory' || visited.has(inode.ino)) continue;
