@@ -1,63 +1,38 @@
 /**
- * The archive of examples/ at work: files are written, changed, renamed and removed on a real mount
- * while the agent copies, releases and stages, and is killed at random moments. At the end every
- * file's bytes equal the original, wherever they are, and a lost file comes back.
+ * The example agent on a real mount. Files are written, changed, renamed and removed while the
+ * agent is killed at random moments, and every file must keep its bytes. Errors on one file must
+ * not affect the others. `agent_cluster.test.ts` runs it on several mounts.
  */
 import { execFileSync, spawn } from 'node:child_process';
-import type { ChildProcess } from 'node:child_process';
-import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { randomBytes } from 'node:crypto';
+import * as fs from 'node:fs';
 import * as fsp from 'node:fs/promises';
 import { join } from 'node:path';
-import { transform } from 'esbuild';
+import { setTimeout as sleep } from 'node:timers/promises';
 import t from 'tap';
 import { openFile } from '../../host/index.js';
+import { until } from '../lib/clustermounts.js';
 import { seeded } from '../lib/core.js';
-import { Rig, nightly, skipWithoutFuse } from '../lib/mounted.js';
+import { ExampleAgent, isReleased } from '../lib/example_agent.js';
+import { Rig, nightly, sh, skipWithoutFuse } from '../lib/mounted.js';
 import { repoDir } from '../lib/shared.js';
 
 const KILLS = nightly() ? 20 : 5;
 const FILES = 12;
 const SIZE_MAX = 300_000;
 const LIFE_MS = 3000;
+const MIB = 1 << 20;
 
-/** The example as Node runs it, inside the package, whose library it imports by name. */
-async function compiled(): Promise<string> {
-  execFileSync(process.execPath, [join(repoDir, 'node_modules', 'typescript', 'bin', 'tsc'),
-    '-p', join(repoDir, 'examples')], { stdio: 'pipe' });
-  const source = readFileSync(join(repoDir, 'examples', 'archive.ts'), 'utf8');
-  const { code } = await transform(source, { loader: 'ts', target: 'node20', format: 'esm' });
-  mkdirSync(join(repoDir, 'dist', 'examples'), { recursive: true });
-  const path = join(repoDir, 'dist', 'examples', 'archive.js');
-  writeFileSync(path, code);
-  return path;
-}
+void t.test('the example is well typed', (tt) => {
+  tt.equal(execFileSync(process.execPath, [join(repoDir, 'node_modules/typescript/bin/tsc'),
+    '-p', join(repoDir, 'examples')], { encoding: 'utf8' }), '');
+  tt.end();
+});
 
-const sleep = (ms: number): Promise<void> => new Promise((done) => { setTimeout(done, ms); });
-
-void t.test('an archive in twenty lines', { skip: skipWithoutFuse() }, async (tt) => {
+void t.test('the agent is killed at random', { skip: skipWithoutFuse() }, async (tt) => {
   const rig = new Rig('agent');
-  const folder = join(rig.dir, 'archive');
-  const program = await compiled();
-  let agent: ChildProcess | null = null;
-  let said = '';
-  const start = (...more: string[]): ChildProcess => {
-    const child = spawn(process.execPath, [program, rig.mnt, folder, ...more],
-      {
-      stdio: ['ignore', 'ignore', 'pipe'],
-      env: { ...process.env, NODE_OPTIONS: '', STILL_MS: '500' },
-    });
-    child.stderr.on('data', (b: Buffer) => { said += b.toString(); });
-    return child;
-  };
-  const ended = (child: ChildProcess): Promise<void> => child.exitCode !== null
-    || child.signalCode !== null ? Promise.resolve()
-    : new Promise((done) => { child.on('close', () => { done(); }); });
-  const kill = async (): Promise<void> => {
-    agent?.kill('SIGKILL');
-    if (agent !== null) await ended(agent);
-  };
-  tt.teardown(async () => { await kill(); rig.end(); });
-  mkdirSync(folder);
+  const agent = new ExampleAgent(rig.mnt, join(rig.dir, 'archive'));
+  tt.teardown(async () => { await agent.kill(); rig.end(); });
   await rig.mkfs();
   rig.mount();
 
@@ -101,17 +76,17 @@ void t.test('an archive in twenty lines', { skip: skipWithoutFuse() }, async (tt
     }
   })();
   for (let i = 0; i < KILLS; i++) {
-    agent = start();
+    agent.start();
     await sleep(500 + upTo(LIFE_MS));
-    await kill();
+    await agent.kill();
   }
   working = false;
-  agent = start();
+  agent.start();
   await writer;
-  // What is still leaves the disk; a commit is never far.
+  // Files that stopped changing are released after the next commit.
   let away: string[] = [];
   for (const name of files.keys()) await (await fsp.open(p(name))).close();
-  while (away.length < files.size / 2 && agent.exitCode === null) {
+  while (away.length < files.size / 2 && agent.isRunning) {
     await sleep(500);
     away = await offline();
   }
@@ -120,16 +95,85 @@ void t.test('an archive in twenty lines', { skip: skipWithoutFuse() }, async (tt
     tt.ok(bytes.equals(await fsp.readFile(p(name))), `${name}: the same bytes`);
   }
 
-  // A file that was renamed is in the catalogue by the name that it had.
-  const lost = away.find((name) => !name.endsWith('-moved')) ?? '';
-  const bytes = files.get(lost);
-  await fsp.unlink(p(lost));
-  const restoring = start(lost);
-  await ended(restoring);
-  tt.equal(restoring.exitCode, 0, 'a lost file');
-  tt.ok(bytes?.equals(await fsp.readFile(p(lost))), 'and its bytes');
-  await kill();
-  tt.equal(said, '', 'the agent had nothing to complain of');
+  await agent.kill();
+  tt.equal(agent.errors, '', 'the agent logged no error');
+  rig.umount();
+  tt.strictSame(rig.check(), [], 'check is clean');
+});
+
+void t.test('errors on single files', { skip: skipWithoutFuse() }, async (tt) => {
+  const rig = new Rig('agent');
+  const archive = join(rig.dir, 'archive');
+  const agent = new ExampleAgent(rig.mnt, archive);
+  tt.teardown(async () => { await agent.kill(); rig.end(); });
+  await rig.mkfs();
+  rig.mount();
+  const p = (name: string): string => join(rig.mnt, name);
+  const copyOf = async (name: string): Promise<string> => {
+    await using file = await openFile(p(name));
+    return join(archive, `${(await file.inode()).ino}.${(await file.stat()).dataVersion}`);
+  };
+  const released = async (...names: string[]): Promise<void> => {
+    sh('sync .', rig.mnt);
+    for (const name of names) await until(() => isReleased(p(name)), `${name} is released`);
+  };
+
+  const bytes = randomBytes(2 * MIB + 10);
+  const damage: Record<string, (copy: string) => void> = {
+    short: (copy) => { fs.truncateSync(copy, MIB); },
+    long: (copy) => { fs.appendFileSync(copy, 'x'); },
+    missing: (copy) => { fs.rmSync(copy); },
+    unreadable: (copy) => { sh(`rm ${copy}; mkdir ${copy}`); },
+  };
+  sh('cp "$(type -P sleep)" sleep; echo text > blocked; mkdir -p home/user; '
+    + 'truncate -s 20M sparse; echo end >> sparse', rig.mnt);
+  const program = spawn(p('sleep'), ['900']);
+  const exited = new Promise((done) => program.on('close', done));
+  tt.teardown(() => { program.kill('SIGKILL'); });
+  // A directory in its place keeps this file's copy from being written.
+  fs.mkdirSync(await copyOf('blocked'));
+  const names = [...Object.keys(damage), 'good', 'home/user/old name'];
+  for (const name of names) fs.writeFileSync(p(name), bytes);
+  agent.start();
+  await released('sleep', 'sparse', ...names);
+  tt.match(agent.errors, /^cannot archive "blocked": .*EISDIR/);
+  tt.equal(await isReleased(p('blocked')), false, 'a file without a copy stays online');
+  await agent.kill();
+  fs.rmdirSync(await copyOf('blocked'));
+  agent.start();
+  await released('blocked');
+  tt.equal(await fsp.readFile(p('blocked'), 'utf8'), 'text\n', 'it is retried after a restart');
+
+  for (const [name, apply] of Object.entries(damage)) {
+    const copy = await copyOf(name);
+    apply(copy);
+    await tt.rejects(fsp.readFile(p(name)), { code: 'EIO' }, name);
+    await until(() => agent.errors.includes(`cannot stage "${name}" from ${copy}: `), 'a message');
+    tt.ok(await isReleased(p(name)), 'nothing was staged');
+  }
+  tt.ok(bytes.equals(await fsp.readFile(p('good'))), 'other readers are served');
+  tt.equal(sh('timeout 60 tail -c 4 sparse', rig.mnt), 'end\n');
+  tt.equal(rig.must('stat', '-s', 'online_blocks', p('sparse')), '1\n', 'holes are kept');
+  tt.equal(program.exitCode ?? program.signalCode, null, 'the released program still runs');
+  program.kill('SIGKILL');
+  await exited;
+
+  sh('chown 1001:1002 home/user; chmod 2750 home/user; cd home/user; mv old* lost; '
+    + 'chown 1001:1003 lost; touch -d @1000000000 lost; chmod 4751 lost; sync .', rig.mnt);
+  const attributes = (): string =>
+    sh('stat -c "%u %g %a" home home/user; stat -c "%u %g %a %Y" home/user/lost', rig.mnt);
+  const before = attributes();
+  await until(() => fs.readFileSync(join(archive, 'catalogue'), 'utf8')
+    .includes(`"mode":${0o4751}`), 'the catalogue has the new mode');
+  sh('rm -r home', rig.mnt);
+  await agent.restore('home/user/lost');
+  tt.equal(attributes(), before, 'owner, mode and mtime are restored');
+  tt.ok(await isReleased(p('home/user/lost')));
+  tt.ok(bytes.equals(await fsp.readFile(p('home/user/lost'))));
+  await tt.rejects(agent.restore('home/user/lost'), /EEXIST/);
+  await tt.rejects(agent.restore('never'), /never is not in the archive/);
+  tt.ok(agent.isRunning);
+  await agent.kill();
   rig.umount();
   tt.strictSame(rig.check(), [], 'check is clean');
 });
