@@ -80,7 +80,7 @@ export interface Walked {
   stat(): Promise<{ fsid: bigint; committedSeq: bigint }>;
   inodes(index: SeqIndex, first: SeqPosition): AsyncIterable<SeqPosition>;
   statInode(ino: bigint): Promise<fs.BigIntStats>;
-  openFile(ino: bigint): Promise<ArchiveFile>;
+  openFile(ino: bigint, mode: 'scan'): Promise<ArchiveFile>;
   links(ino: bigint): AsyncIterable<{ path: Buffer }>;
 }
 
@@ -153,7 +153,7 @@ async function openRoot(mount: Walked): Promise<ArchiveFile | null> {
     if (above.dev !== at.dev || path === dirname(path)) return null;
     [path, at] = [dirname(path), above];
   }
-  return openFile(path);
+  return openFile(path, 'scan');
 }
 
 function lastChange(type: InodeType, s: FileStat): LastChange {
@@ -188,7 +188,7 @@ Promise<Described | null> {
     const type = typeOf(inode);
     if (type !== 'file' && type !== 'directory') return { type, size: inode.size };
   }
-  await using file = await mount.openFile(ino);
+  await using file = await mount.openFile(ino, 'scan');
   return await describeOpen(file);
 }
 
