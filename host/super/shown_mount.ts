@@ -15,7 +15,7 @@ import type { Volume } from './volume.js';
 import { MembersView } from './members.js';
 import type { MountClient } from './mount_client.js';
 import type { ShownMount } from './mount_files.js';
-import { offlineWaits } from './offline_waits.js';
+import { offlineWaits } from './offline_pending.js';
 import type { VolumeView } from './volume_view.js';
 
 /** How long the thread of the quorum member may take to say what waits in it. */

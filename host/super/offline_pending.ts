@@ -10,7 +10,8 @@ import type { Pending } from '../observe/pending.js';
 
 /** Inodes with a line of their own; one more line sums up the rest. */
 const LINES_MAX = 20;
-const OPS = [[WAIT_READ, 'read'], [WAIT_WRITE, 'write'], [WAIT_CHANGE_SIZE, 'change_size']] as const;
+const OPS =
+  [[WAIT_READ, 'read'], [WAIT_WRITE, 'write'], [WAIT_CHANGE_SIZE, 'change_size']] as const;
 
 function oldestOf(waiters: readonly DataWaiter[]): DataWaiter {
   return waiters.reduce((a, b) => b.sinceMs < a.sinceMs ? b : a);
