@@ -26,7 +26,6 @@ import { BLOCK, encodeHeaders, latin1, padded } from './tar.js';
 import type { Chunks, Range } from './targets/target.js';
 
 export const CONTAINER_BYTES_MAX = 2 ** 30;
-export const CONTAINER_MEMBERS_MAX = 50_000;
 export const SEGMENT_BYTES = 2 ** 30;
 const CHUNK_BYTES = 1 << 20;
 const NAME_MAX = 255;
@@ -72,11 +71,11 @@ export function checksumLine(sha256: string, path: string): string {
 }
 
 /** The checksum member and the end-of-archive blocks. */
-export function* trailer(path: string, lines: readonly string[], mtime: TarTime):
+export function* trailer(path: string, lines: readonly string[], sec: TarTime['sec']):
 Generator<Uint8Array> {
   const size = lines.reduce((sum, line) => sum + line.length, 0);
   yield encodeHeaders({ path: Buffer.from(path, 'latin1'), size, mode: 0o600, uid: 0, gid: 0,
-    mtime });
+    mtime: { sec, nsec: 0 } });
   for (const line of lines) yield Buffer.from(line, 'latin1');
   yield Buffer.alloc(padded(size) - size + 2 * BLOCK);
 }
@@ -178,9 +177,8 @@ export class ContainerWriter {
 
   *finish(): Generator<Uint8Array> {
     assert(this.state === 'idle', 'a container is finished once, after its last member');
-    for (const bytes of trailer(`${CHECKSUMS_DIR}${this.id}.sha256`, this.lines, this.created)) {
-      yield* this.out.write(bytes);
-    }
+    const path = `${CHECKSUMS_DIR}${this.id}.sha256`;
+    for (const bytes of trailer(path, this.lines, this.created.sec)) yield* this.out.write(bytes);
     yield* this.out.flush();
     this.state = 'finished';
   }

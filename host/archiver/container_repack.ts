@@ -186,9 +186,7 @@ AsyncGenerator<Uint8Array, StoredCopy> {
   await reader.skipToEnd();
   if (reader.hash.digest('hex') !== source.sha256) throw corruptTar('SHA-256 mismatch');
   if (unseen.size > 0) throw corruptTar(`no member at ${[...unseen][0]}`);
-  for (const bytes of trailer(member.path, lines, { sec: member.mtimeSec, nsec: 0 })) {
-    yield* out.write(bytes);
-  }
+  for (const bytes of trailer(member.path, lines, member.mtimeSec)) yield* out.write(bytes);
   yield* out.flush();
   return { size: out.size, sha256: out.sha256, gaps: position.gaps };
 }
