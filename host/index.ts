@@ -1,7 +1,6 @@
 /**
- * What programs may import from this package: the archive interfaces of a mounted file system,
- * mounting in process, the offline tools, and the codecs of the format. The command line is built
- * from the same parts.
+ * The package's public API: the archive interfaces of a mounted file system, in-process mounting,
+ * the offline tools, and the codecs of the format. The command line uses the same parts.
  */
 export { Filesystem, openFilesystem } from './archive/filesystem.js';
 export type {

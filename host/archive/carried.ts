@@ -35,7 +35,7 @@ const ROOMS: { readonly [N in IoctlName]?: Room } = {
 
 type Fields = Record<string, bigint | number>;
 
-/** Whether the daemon has to reach the caller's memory for an ioctl. */
+/** Whether the daemon must access the caller's memory for an ioctl. */
 export function reaches(name: IoctlName): boolean {
   const { buffers, input, output } = IOCTLS[name];
   return buffers || input === 'memory' || output === 'memory';

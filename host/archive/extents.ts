@@ -1,9 +1,9 @@
 /**
- * Where the data of a file lies on its device, from any file system that can tell.
+ * Lists the extents of a file on any file system that supports FIEMAP.
  *
- * The kernel answers FS_IOC_FIEMAP for its own file systems and refuses it for FUSE. So a mount of
- * ours is asked first, in a way that passes (`host/fs/ioctl/carried.ts`); others do not know that.
- * Spec: ioctl.md 7, data.md 9.
+ * The kernel handles FS_IOC_FIEMAP for its own file systems and rejects it for FUSE. So the request
+ * is first sent through CARRY (`host/fs/ioctl/carried.ts`), which only our mounts accept, and then
+ * as the plain ioctl. Spec: ioctl.md 7, data.md 9.
  */
 import type { Syscalls } from '../env/os/syscalls.js';
 import { CARRY, CARRY_ARG, CARRY_BYTES } from '../fs/ioctl/carried.js';
@@ -15,23 +15,23 @@ import { asScoutfsError } from '../observe/errors.js';
 const U64_MAX = (1n << 64n) - 1n;
 const ROOM = Math.floor((CARRY_BYTES - CARRY_ARG - Fiemap.size) / FiemapExtent.size);
 
-/** A part of a file without a hole in it. All numbers are bytes. */
+/** A contiguous range of a file without holes. All numbers are bytes. */
 export interface FileExtent {
   offset: bigint;
   length: bigint;
-  /** Place on the data device; 0 when there is none. */
+  /** Offset on the data device; 0 if no blocks are allocated. */
   physical: bigint;
   /** The data is not on the device: offline. */
   unknown: boolean;
-  /** Reserved, reads as zeros. */
+  /** Preallocated; reads as zeros. */
   unwritten: boolean;
-  /** The last one of the file. */
+  /** The last extent of the file. */
   last: boolean;
 }
 
 type Ask = (bytes: Uint8Array) => Promise<unknown>;
 
-/** The first extents from `start` on. */
+/** One batch of extents, beginning at byte `start`. */
 async function some(ask: Ask, start: bigint): Promise<FileExtent[]> {
   const bytes = new Uint8Array(CARRY_BYTES);
   const view = new DataView(bytes.buffer);

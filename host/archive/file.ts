@@ -1,13 +1,12 @@
 /**
- * An open file or directory: attributes that stat(2) does not know, and data that leaves and
- * comes back.
+ * An open inode: archive attributes, data, xattrs and directory entries.
  *
- *   release   frees the blocks; the file keeps its size, names and attributes     online → offline
- *   stage     brings the same contents back; whoever waits for them goes on       offline → online
+ *   release   frees the blocks; size, names and attributes stay          online → offline
+ *   stage     restores the same contents and wakes their waiters         offline → online
  *
- * Both name the data version that the archive's copy has, and are refused with ESTALE when the
- * file has been changed since. Reading offline data waits until somebody has staged it: a program
- * that stages must not wait for itself. Spec: ioctl.md 3, data.md 3.
+ * Both take the data version of the archive copy, and fail with ESTALE if the file has changed
+ * since. Reading offline data blocks until it is staged, so an agent must not read what it has yet
+ * to stage. Spec: ioctl.md 3, data.md 3.
  */
 import * as fs from 'node:fs';
 import { promisify } from 'node:util';
@@ -53,24 +52,24 @@ export interface Timestamp {
   nsec: number;
 }
 
-/** What STAT_MORE tells of any file or directory. Blocks have 4 KiB. */
+/** The result of STAT_MORE for a file or directory. Blocks are 4 KiB. */
 export interface FileStat {
   /** transaction of the last change of any kind */
   metaSeq: bigint;
   /** transaction of the last change of contents or size */
   dataSeq: bigint;
-  /** generation of the contents: what release and stage compare */
+  /** version of the contents, which release and stage compare */
   dataVersion: bigint;
   onlineBlocks: bigint;
   offlineBlocks: bigint;
   crtime: Timestamp;
 }
 
-/** Everything that GET_ATTR_X knows. The last two need a volume of format version 2. */
+/** All attributes of GET_ATTR_X. The last two need format version 2. */
 export interface Attributes extends FileStat {
   ctime: Timestamp;
   size: bigint;
-  /** Contents, name and attributes cannot be changed until it is taken away. */
+  /** While set, the file's contents, names and attributes cannot be changed. */
   retention: boolean;
   projectId: bigint;
 }
@@ -84,7 +83,7 @@ export const ATTRIBUTES: readonly AttributeName[] = [
 ];
 const SINCE_V2: ReadonlySet<AttributeName> = new Set(['retention', 'projectId']);
 
-/** What SET_ATTR_X can change; size and data version only of files that were never written. */
+/** The attributes of SET_ATTR_X. Size and data version can only be set on a new, empty file. */
 export interface NewAttributes {
   ctime?: Timestamp;
   crtime?: Timestamp;
@@ -96,7 +95,7 @@ export interface NewAttributes {
   offline?: boolean;
 }
 
-/** Byte range and the data version that the caller believes the file to have. */
+/** A byte range and the expected data version. */
 export interface DataRange {
   dataVersion: bigint;
   offset?: bigint | number;
@@ -107,7 +106,7 @@ export interface MoveBlocks {
   fromOffset?: bigint | number;
   length: bigint | number;
   toOffset?: bigint | number;
-  /** Move into blocks that are offline, as staging does: the version that the file must have. */
+  /** Stage into offline blocks; the value is the data version that the target must have. */
   stage?: bigint;
 }
 
@@ -153,7 +152,7 @@ export class ArchiveFile extends Descriptor {
     super(sys, fd, mode === 'manage');
   }
 
-  /** Sequence numbers, data version and how much is on disk. */
+  /** Sequence numbers, data version, and online and offline block counts. */
   async stat(): Promise<FileStat> {
     const { arg } = await this.call('STAT_MORE');
     const { metaSeq, dataSeq, dataVersion, onlineBlocks, offlineBlocks } = arg;
@@ -163,12 +162,12 @@ export class ArchiveFile extends Descriptor {
     };
   }
 
-  /** What fstat(2) tells: type, size, owner, times. */
+  /** fstat(2): type, size, owner, times. */
   async inode(): Promise<fs.BigIntStats> {
     return fstat(this.fd, { bigint: true });
   }
 
-  /** The attributes asked for, all that the volume has if none is named. */
+  /** The named attributes; without names, all that the volume's format supports. */
   async attributes(): Promise<Omit<Attributes, 'retention' | 'projectId'> & Partial<Attributes>>;
   async attributes<K extends AttributeName>(...names: K[]): Promise<Pick<Attributes, K>>;
   async attributes(...names: AttributeName[]): Promise<Partial<Attributes>> {
@@ -183,7 +182,7 @@ export class ArchiveFile extends Descriptor {
     }
   }
 
-  /** Changes all that is given or nothing. */
+  /** Sets the given attributes atomically. */
   async setAttributes(a: NewAttributes): Promise<void> {
     const { offline, ...given } = a;
     await this.call('SET_ATTR_X', {
@@ -206,9 +205,9 @@ export class ArchiveFile extends Descriptor {
   }
 
   /**
-   * Frees the blocks of a range, of the whole file if none is given. Offset and length are
-   * multiples of 4096.
-   * @throws ESTALE when the file has another data version: it was changed
+   * Frees the blocks of a range; the default is the whole file. Offset and length must be multiples
+   * of 4096.
+   * @throws ESTALE when the file has another data version
    */
   async release(r: DataRange): Promise<void> {
     const length = r.length === undefined
@@ -232,7 +231,7 @@ export class ArchiveFile extends Descriptor {
     return stager.offset - start;
   }
 
-  /** STAGE, again for what a call leaves over. @returns how many bytes were staged */
+  /** Calls STAGE, repeating after a partial result. Fills holes. @returns the bytes staged */
   async stagePiece(piece: Uint8Array, r: Omit<DataRange, 'length'>): Promise<number> {
     let staged = 0;
     do {
@@ -259,7 +258,7 @@ export class ArchiveFile extends Descriptor {
     const end = length === undefined ? null : BigInt(from) + BigInt(length);
     let size = end ?? (await this.inode()).size;
     for (let at = BigInt(from); end === null || at < end;) {
-      // The size only dimensions the buffer: the file may have grown, so EOF takes a read.
+      // The size only determines the buffer. The file may have grown, so only a read detects EOF.
       const piece = new Uint8Array(Math.min(PIECE_BYTES, Number(size > at ? size - at : BLOCK)));
       const { bytesRead } = await read(this.fd, piece, 0, piece.length, at)
         .catch(this.failed('read'));
@@ -355,7 +354,7 @@ export class ArchiveFile extends Descriptor {
     }
   }
 
-  /** Moves blocks of another file here, without copying. */
+  /** Moves blocks from another file into this one without copying. */
   async moveFrom(from: ArchiveFile, m: MoveBlocks): Promise<void> {
     await this.call('MOVE_BLOCKS', {
       fromFd: BigInt(from.fd), fromOff: BigInt(m.fromOffset ?? 0), len: BigInt(m.length),
@@ -364,7 +363,7 @@ export class ArchiveFile extends Descriptor {
     });
   }
 
-  /** Makes offline blocks holes: their contents are given up. */
+  /** Turns offline blocks into holes, discarding their contents. */
   async punchOffline(r: Required<DataRange>): Promise<void> {
     await this.call('PUNCH_OFFLINE',
       { offset: BigInt(r.offset), len: BigInt(r.length), dataVersion: r.dataVersion });
@@ -376,7 +375,7 @@ export function timeText({ sec, nsec }: Timestamp): string {
   return `${sec}.${String(nsec).padStart(9, '0')}`;
 }
 
-/** Nanoseconds since 1970, as `fs.BigIntStats` has them. */
+/** Converts nanoseconds since 1970, as in `fs.BigIntStats`. */
 export function timestampOf(ns: bigint): Timestamp {
   const nsec = BigInt.asUintN(64, ((ns % NS_PER_SEC) + NS_PER_SEC) % NS_PER_SEC);
   return { sec: (ns - nsec) / NS_PER_SEC, nsec: Number(nsec) };

@@ -1,11 +1,11 @@
 /**
- * A mounted file system as programs ask it: what changed, which inodes have a mark, what totals
- * add up to, where an inode is linked, who waits for data that is offline, which quotas there are.
+ * Queries on a mounted file system: changes, xattr searches and totals, an inode's links, waiters
+ * for offline data, and quota rules.
  *
- * Any file or directory of the mount will do to open it. Long answers are async iterators: they
- * ask for the next part when the last one is used up, and nothing happens when they are left.
- * Numbers that the format stores in 64 bits are BigInt. Most questions need CAP_SYS_ADMIN or
- * CAP_DAC_READ_SEARCH. Spec: ioctl.md 3.
+ * It can be opened through any file or directory of the mount. Long results are async iterators
+ * that fetch the next batch on demand and can be abandoned at any point. Numbers that the format
+ * stores in 64 bits are BigInt. Most calls need CAP_SYS_ADMIN or CAP_DAC_READ_SEARCH. Spec:
+ * ioctl.md 3.
  */
 import { constants } from 'node:fs';
 import type { BigIntStats } from 'node:fs';
@@ -36,7 +36,7 @@ const U8_MAX = 0xff;
 
 const WALK_ENTRIES = 4096;
 const INDEX_ENTRIES = 1024;
-/** What one call looks at, at most: more room would stay empty. */
+/** The most entries that one SEARCH_XATTRS call examines; a larger buffer would stay empty. */
 export const SEARCH_INODES = 1_000_000;
 const RULES = 1024;
 const WAITERS = 128;
@@ -46,14 +46,14 @@ const INOS_BYTES = 8192;
 export const PATH_BYTES = 4096;
 /** INO_PATH takes the size of its result in 16 bits. */
 const PATH_RESULT_BYTES_MAX = 0xffff;
-/** Pools asked for at first; a quarter more each time that is too few. */
+/** Initial capacity for pools; it grows by a quarter after each EOVERFLOW. */
 const POOLS_FIRST = 170;
-/** Where the name begins in a referring entry. */
+/** Offset of the name in a referring entry. */
 const NAME_AT = 29;
 /** A referring entry with the longest name. */
 const ENTRY_BYTES_MAX = 288;
 
-/** Who the file system and the mount are, and how big the devices are. */
+/** The ids of the volume and the mount, and the device sizes. */
 export interface FilesystemStat {
   /** of the volume */
   fsid: bigint;
@@ -65,7 +65,7 @@ export interface FilesystemStat {
   totalMetaBlocks: bigint;
   /** in 4 KiB */
   totalDataBlocks: bigint;
-  /** metadata that nobody may use */
+  /** metadata blocks that are not available to users */
   reservedMetaBlocks: bigint;
 }
 
@@ -75,11 +75,11 @@ export interface FreePool {
   blocks: bigint;
   /** of the metadata device, in 64 KiB; else of the data device, in 4 KiB */
   meta: boolean;
-  /** else just freed and not to be used yet */
+  /** false: recently freed and not yet reusable */
   avail: boolean;
 }
 
-/** A place in the index that xattrs with the tag `indx` make. */
+/** A position in the index of xattrs with the tag `indx`. */
 export interface XattrIndexPosition {
   major: number;
   minor: bigint;
@@ -88,7 +88,7 @@ export interface XattrIndexPosition {
 
 export type TotalName = readonly [bigint, bigint, bigint];
 
-/** What xattrs with the tag `totl` add up to under one name. */
+/** The sum of the xattrs with the tag `totl` that share a name. */
 export interface Total {
   name: TotalName;
   total: bigint;
@@ -106,7 +106,7 @@ export interface ReferringEntry {
   name: Buffer;
 }
 
-/** A link to an inode with its path from the root of the file system, without a first slash. */
+/** A link to an inode with its path from the root of the file system, without a leading slash. */
 export interface LinkPath {
   dirIno: bigint;
   dirPos: bigint;
@@ -116,7 +116,7 @@ export interface LinkPath {
 export type WaitingFor = 'read' | 'write' | 'change_size';
 export const WAIT_OPS: readonly WaitingFor[] = ['read', 'write', 'change_size'];
 
-/** Tasks of this mount that wait for a block that is offline. */
+/** An offline block that tasks of this mount wait for. */
 export interface Waiter {
   ino: bigint;
   /** in 4 KiB */
@@ -130,7 +130,7 @@ export interface FailWaiters {
   offset?: bigint | number;
   count?: bigint | number;
   op: WaitingFor;
-  /** what their system calls fail with, a name or its positive number; EIO if not given */
+  /** the error for their system calls, as a name or a positive number; default EIO */
   errno?: ErrnoName | number;
 }
 
@@ -148,7 +148,7 @@ function afterTotal([a, b, c]: TotalName): TotalName | null {
   return a < U64_MAX ? [a + 1n, 0n, 0n] : null;
 }
 
-/** Records of GET_REFERRING_ENTRIES; each says how long it is. */
+/** Parses the variable-length records of GET_REFERRING_ENTRIES. */
 function parseEntries(bytes: Uint8Array, nr: number): { entries: ReferringEntry[]; last: boolean } {
   const v = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   const entries: ReferringEntry[] = [];
@@ -168,7 +168,9 @@ export class Filesystem extends Descriptor {
     super(sys, fd);
   }
 
-  /** @throws when it cannot be opened; whether it is on a scoutfs shows with the first call */
+  /**
+   * @throws when the path cannot be opened; another file system type fails only at the first call
+   */
   static async open(path: string, sys: Syscalls = realSyscalls): Promise<Filesystem> {
     const fd = await openPath(path, constants.O_RDONLY | constants.O_NONBLOCK);
     return new Filesystem(sys, fd, path);
@@ -194,15 +196,16 @@ export class Filesystem extends Descriptor {
     }
   }
 
-  /** Uses what the devices have grown by: totals in 64 KiB and 4 KiB, 0 for no change. */
+  /** Grows the volume to new totals, in blocks of 64 KiB and 4 KiB; 0 leaves a device unchanged. */
   async resizeDevices(metaBlocks: bigint, dataBlocks: bigint): Promise<void> {
     await this.call('RESIZE_DEVICES',
       { newTotalMetaBlocks: metaBlocks, newTotalDataBlocks: dataBlocks });
   }
 
   /**
-   * Inodes in the order of their last change, from `first` to `last`, both included. Only what
-   * all mounts have committed is listed, so nothing appears later at a place that was passed.
+   * Inodes in the order of their last change, from `first` to `last` inclusive. Only transactions
+   * that all mounts have committed are listed, so no entry appears later at a position already
+   * passed.
    */
   async *inodes(index: SeqIndex, first: SeqPosition = { seq: 0n, ino: 0n },
     last: SeqPosition = { seq: U64_MAX, minor: U32_MAX, ino: U64_MAX },
@@ -225,8 +228,8 @@ export class Filesystem extends Descriptor {
   }
 
   /**
-   * All links of an inode with their paths, which may be longer than PATH_MAX. None for the root
-   * and for what has no links.
+   * All links of an inode with their paths, which may be longer than PATH_MAX. Empty for the root
+   * and for an unlinked inode.
    */
   async *links(ino: bigint): AsyncGenerator<LinkPath, void, undefined> {
     let bytes = new Uint8Array(InoPathResult.size + PATH_BYTES);
@@ -297,8 +300,8 @@ export class Filesystem extends Descriptor {
   }
 
   /**
-   * Inodes that may have an xattr of this name, which needs the tag `srch`, in ascending order.
-   * The search is by a hash of the name: look at the xattr where it must be certain.
+   * Inodes that may have an xattr of this name, which needs the tag `srch`, in ascending order. The
+   * search uses a hash of the name; read the xattr to rule out a collision.
    */
   async *search(name: string | Buffer): AsyncGenerator<bigint, void, undefined> {
     const nameBytes = new Uint8Array(Buffer.from(name));
@@ -317,7 +320,7 @@ export class Filesystem extends Descriptor {
     }
   }
 
-  /** Totals from a name on, in ascending order. Up to five seconds old. */
+  /** Totals in ascending order of name, starting at `from`. Up to five seconds old. */
   async *totals(from: TotalName = [0n, 0n, 0n]): AsyncGenerator<Total, void, undefined> {
     let bytes: Uint8Array = new Uint8Array(FIRST_BUFFER_BYTES);
     for (let at: TotalName | null = from; at !== null;) {
@@ -339,7 +342,7 @@ export class Filesystem extends Descriptor {
     await this.call('INJECT_TOTL_DELTA', { name: [...name], total, count });
   }
 
-  /** Inodes in the index that xattrs with the tag `indx` make. Up to five seconds old. */
+  /** Inodes in the index of xattrs with the tag `indx`. Up to five seconds old. */
   async *xattrIndex(first: XattrIndexPosition = { major: 0, minor: 0n, ino: 0n },
     last: XattrIndexPosition = { major: U8_MAX, minor: U64_MAX, ino: U64_MAX },
   ): AsyncGenerator<XattrIndexPosition, void, undefined> {
@@ -383,12 +386,14 @@ export class Filesystem extends Descriptor {
     await this.call('ADD_QUOTA_RULE', storedRule(rule));
   }
 
-  /** @throws ENOENT when no rule is equal in everything */
+  /** @throws ENOENT when no rule matches in every field */
   async deleteQuotaRule(rule: QuotaRule): Promise<void> {
     await this.call('DEL_QUOTA_RULE', storedRule(rule));
   }
 
-  /** Who waits for offline data on this mount, after an inode's block; one per block. */
+  /**
+   * The offline blocks that tasks of this mount wait for, after a position; one entry per block.
+   */
   async *waiters(after: { ino: bigint; iblock: bigint } = { ino: 0n, iblock: 0n },
   ): AsyncGenerator<Waiter, void, undefined> {
     const bytes = new Uint8Array(WAITERS * DataWaitingEntry.size);
@@ -406,7 +411,7 @@ export class Filesystem extends Descriptor {
     }
   }
 
-  /** Has the waiters of a byte range fail. @returns how many there were */
+  /** Fails the waiters of a byte range. @returns their number */
   async failWaiters(f: FailWaiters): Promise<number> {
     const errno = f.errno ?? 'EIO';
     const { result } = await this.call('DATA_WAIT_ERR', {
@@ -417,12 +422,12 @@ export class Filesystem extends Descriptor {
     return result;
   }
 
-  /** What changed since a cursor: `changes.ts`. */
+  /** The changes since a cursor: see `changes.ts`. */
   changes(o: ChangesOptions = {}): AsyncGenerator<Change, void, undefined> {
     return changes(this, o);
   }
 
-  /** What stat(2) tells of an inode, without opening what it is. */
+  /** stat(2) by inode number. It does not open a device or follow a symlink. */
   async statInode(ino: bigint): Promise<BigIntStats> {
     return statInode(this.sys, this.fd, ino);
   }
@@ -458,7 +463,7 @@ function afterEntry(e: { dirIno: bigint; dirPos: bigint },
 }
 
 /**
- * Opens the file system that `path`, any file or directory, is in.
+ * Opens the file system that contains `path`, which may be any file or directory.
  *
  * ```ts
  * const fs = await openFilesystem('/mnt/projects');

@@ -1,8 +1,8 @@
 /**
- * Quota rules as programs see them, and their text form.
+ * The library's representation of quota rules, and their text form.
  *
- * A rule limits what is created or written by the total of one name; of all rules that match the
- * greatest decides. The text is what the commands print and read:
+ * A rule limits inode creation or data allocation by the total with a given name. Of all matching
+ * rules, the one that sorts highest applies. The commands print and parse this text:
  *
  *   PRIO V,S,F V,S,F V,S,F OP LIMIT RF      7 13,L,- 22222,U,S 1,L,- D 1000000 -
  *
@@ -25,25 +25,25 @@ const PRIO_MAX = 255n;
 const U64_SPAN = 1n << 64n;
 const PRIO_WIDTH = 3;
 
-/** What a part of the total's name is taken from: the literal value or an attribute. */
+/** The source of one part of the total's name: the literal value or an attribute. */
 export type QuotaSource = (typeof SOURCES)[number];
 
 export interface QuotaName {
   value: bigint;
-  /** a number where a volume has one that we do not know */
+  /** a number if the stored source is unknown */
   source: QuotaSource | number;
-  /** The rule is only for operations whose attribute equals the value. */
+  /** The rule applies only to operations whose attribute equals the value. */
   select: boolean;
 }
 
 export interface QuotaRule {
-  /** 0 to 255; greater ones decide first */
+  /** 0 to 255; higher priorities take precedence */
   priority: number;
   names: readonly [QuotaName, QuotaName, QuotaName];
   /** creation of inodes or allocation of data */
   operation: (typeof OPERATIONS)[number] | number;
   limit: bigint;
-  /** Compare how many xattrs make the total, not its sum. */
+  /** Compare the number of xattrs in the total instead of their sum. */
   count: boolean;
 }
 
@@ -53,7 +53,7 @@ function numberOf(list: readonly string[], value: string | number): number {
   return typeof value === 'number' ? value : list.indexOf(value);
 }
 
-/** The rule as the ioctls have it. */
+/** The rule as the ioctls encode it. */
 export function storedRule(r: QuotaRule): Stored {
   return {
     prio: r.priority, limit: r.limit, ruleFlags: Number(r.count),
@@ -77,7 +77,7 @@ export function ruleFromStored(s: Stored): QuotaRule {
   };
 }
 
-/** For sorting: the rule that decides first comes first. */
+/** Comparator that sorts rules by descending precedence. */
 export function byDecision(a: QuotaRule, b: QuotaRule): number {
   const plain = (r: QuotaRule): Parameters<typeof compareRules>[0] => {
     const s = storedRule(r);
@@ -98,7 +98,7 @@ export function quotaRuleText(r: QuotaRule): string {
     r.limit, r.count ? 'C' : '-'].join(' ');
 }
 
-/** @throws EINVAL naming the part that is wrong */
+/** @throws EINVAL naming the invalid part */
 export function parseQuotaRule(text: string): QuotaRule {
   const wrong = (what: string, part: string, want: string): never => {
     throw errnoError('EINVAL',
@@ -137,7 +137,7 @@ export function parseQuotaRule(text: string): QuotaRule {
   };
 }
 
-/** As C reads it: a leading 0 is octal. */
+/** Parses as C does: a leading 0 means octal. */
 function cNumber(text: string): bigint | null {
   if (!/^0[0-9]+$/.test(text)) return BigInt(text);
   return /^0[0-7]+$/.test(text) ? BigInt(`0o${text.slice(1)}`) : null;

@@ -1,5 +1,5 @@
 /**
- * Places in the indexes that order inodes by the sequence number of their last change.
+ * Positions in the indexes that order inodes by the sequence number of their last change.
  */
 const U64_MAX = (1n << 64n) - 1n;
 const U32_MAX = 0xffffffff;
@@ -10,7 +10,7 @@ const U32_MAX = 0xffffffff;
  */
 export type SeqIndex = 'data' | 'meta';
 
-/** A place in an index of sequence numbers; places are ordered by `seq`, then `ino`. */
+/** A position in a sequence number index, ordered by `seq`, then `ino`. */
 export interface SeqPosition {
   seq: bigint;
   ino: bigint;
@@ -18,7 +18,7 @@ export interface SeqPosition {
   minor?: number;
 }
 
-/** The position after one of an index of seqs, or null after the last. */
+/** The next position, or null after the last possible one. */
 export function afterSeq(p: SeqPosition): SeqPosition | null {
   if (p.ino < U64_MAX) return { ...p, ino: p.ino + 1n };
   const minor = p.minor ?? 0;

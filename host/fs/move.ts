@@ -1,13 +1,13 @@
 /**
- * Moving blocks from one file to another: no byte is copied.
+ * Moves blocks from one file to another without copying data.
  *
- * An extent of the source takes the same relative place in the target and leaves a hole. The
- * target has nothing there, or, when an archive stages by moving, it has offline blocks
- * there. Blocks go in batches, a transaction each; a batch ends before the first extent that
- * has no place, which is the error of the call when what came before it has moved.
+ * Each source extent moves to the same relative position in the target and leaves a hole. The
+ * target must have a hole there, or offline blocks when staging by moving. Extents move in batches
+ * of one transaction each. A batch ends before the first extent that cannot be placed; the call
+ * then fails, after the earlier extents have moved.
  *
- * What lies behind the end of a file on the device is nobody's (docs/decisions/0008). In
- * another file it would come to light, so it is made zero first. Source: data.md 8.
+ * Bytes past EOF in a file's last block are undefined (docs/decisions/0008). A move could expose
+ * them, so they are zeroed first. Source: data.md 8.
  */
 import type { BytePos } from '../core/bytepos.js';
 import {
@@ -28,7 +28,7 @@ import type { Ext } from './ext.js';
 import type { InodeRec } from './inode_item.js';
 import type { Space } from './space.js';
 
-/** Source extents of one transaction. */
+/** Source extents per transaction. */
 const BATCH_EXTENTS = 16;
 
 export interface Move {
@@ -36,18 +36,18 @@ export interface Move {
   to: number;
   fromBlock: number;
   toBlock: number;
-  /** Where the source ends, or what is wanted of it; behind the start of `fromBlock`. */
+  /** The end of the source range, at most the source's size; past the start of `fromBlock`. */
   end: BytePos;
   /** Offline blocks of the target are replaced, and its version stays. */
   stage: boolean;
   /**
-   * Looks at both files in each transaction: others may have had them since the call began.
-   * @throws what is wrong
+   * Validates both files in each transaction, because they may have changed since the call began.
+   * @throws the reason why the move is not allowed
    */
   check(pair: Pair): void;
 }
 
-/** Both files, locked in the order of their numbers. */
+/** Both files, locked in the order of their inode numbers. */
 export interface Pair {
   fromLock: LockPtr;
   toLock: LockPtr;
@@ -81,8 +81,8 @@ export class Moves {
   }
 
   /**
-   * @throws Wait before anything is changed; EFBIG; when a part has moved, EINVAL, ENOENT, and what
-   *         `check` does
+   * @throws Wait before anything is changed; EFBIG; possibly after partial progress, EINVAL, ENOENT
+   *         and the errors of `check`
    */
   move(op: Op, m: Move): Promise<void> {
     const pair = this.read(op, m.from, m.to);
@@ -105,7 +105,7 @@ export class Moves {
     });
   }
 
-  /** @throws Wait until there are only zeros behind the end */
+  /** @throws Wait until the bytes past EOF are zeroed */
   private cleanEnd(lock: LockPtr, inode: InodeRec): void {
     const tail = this.space.lookEnd(lock, inode);
     if (tail === null) return;
@@ -157,7 +157,7 @@ export class Moves {
     if (m.stage) {
       const { e } = this;
       extents.find(toLock, m.to, place.start, e);
-      // space that was reserved for staging by writing
+      // An earlier STAGE may have preallocated blocks here.
       const stop = e.blkno === 0 ? null
         : map.giveUp(e.blkno + (place.start - e.start), place.len);
       if (stop !== null) return stop;
@@ -196,7 +196,7 @@ export class Moves {
     return !this.d.extents.find(lock, ino, first, this.e) || this.e.start >= first + lenBlocks;
   }
 
-  /** Adds `part` to `parts`, divided as the offline extents in its place are. */
+  /** Adds `part` to `parts`, split at the boundaries of the target's offline extents. */
   private stageParts(lock: LockPtr, m: Move, part: Ext, parts: Ext[]): Plan['failed'] {
     const { e } = this;
     const divided: Ext[] = [];
@@ -214,17 +214,17 @@ export class Moves {
   }
 }
 
-/** The last source block that is wanted. */
+/** The last source block to move. */
 function lastOf(m: Move): number {
   return restOf(m.end) === 0 ? blockOf(m.end) - 1 : blockOf(m.end);
 }
 
-/** The place of a source block in the target. */
+/** The target block for a source block. */
 function placeOf(m: Move, block: number): number {
   return m.toBlock + (block - m.fromBlock);
 }
 
-/** The place of a source byte in the target. */
+/** The target offset for a source offset. */
 function targetOf(m: Move, pos: BytePos): BytePos {
   return addPos(posOfBlock(placeOf(m, blockOf(pos))), restOf(pos));
 }

@@ -1,13 +1,12 @@
 /**
- * Giving file data away: what the archive has a copy of, and what it will never bring back.
+ * Releases archived file data, and discards offline data that will never be staged.
  *
- *   release   blocks that exist become offline, their space is free after the commit; when
- *             nothing of the file is left online, what was reserved behind its end goes too
+ *   release   allocated blocks become offline, and their space is free after the commit; if no
+ *             block of the file remains online, extents past EOF are freed too
  *   punch     offline blocks become holes, as if they had never been written
  *
- * Both keep size, times and data version: the contents are the same, only elsewhere. A stale
- * version is refused, because what the archive has is then not what the file holds.
- * Source: data.md 6 and 8, ioctl.md 3.
+ * Both keep the size, times and data version. A stale version is rejected, because the archive copy
+ * then differs from the file. Source: data.md 6 and 8, ioctl.md 3.
  */
 import { blocksTo } from '../core/bytepos.js';
 import type { LockPtr } from '../core/items.js';
@@ -25,7 +24,7 @@ import type { InodeRec } from './inode_item.js';
 import type { Space } from './space.js';
 import { TRUNCATE_BATCH_EXTENTS } from './space.js';
 
-/** Looks at the inode in the beginning and again in each transaction. @throws what is wrong */
+/** Validates the inode at the start and again in each transaction. @throws if it is invalid */
 export type Check = (inode: InodeRec) => void;
 
 export class Releases {
@@ -34,10 +33,10 @@ export class Releases {
   constructor(private readonly d: DataContext, private readonly space: Space,
     private readonly exclusive: Exclusive) {}
 
-  /** @throws Wait before anything is changed, and what `check` does */
+  /** @throws Wait before anything is changed, and the errors of `check` */
   release(op: Op, ino: number, range: BlockRange, check: Check): Promise<void> {
     check(this.d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
-    // All pages: while a mapping may store into one, the whole file has to be online.
+    // Drop all pages: while a mapping can write to any page, the whole file must be online.
     return this.exclusive.run(op, [{ ino, ...ALL_BLOCKS }], async () => {
       await this.space.finishTruncate(op, ino);
       await this.remove(op, ino, range, check, true);
@@ -46,7 +45,7 @@ export class Releases {
     });
   }
 
-  /** @throws as `release`; EINVAL for a block that has space, when all before it is punched */
+  /** @throws as `release`; EINVAL at an allocated block, after punching everything before it */
   punch(op: Op, ino: number, range: BlockRange, check: Check): Promise<void> {
     check(this.d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
     return this.exclusive.run(op, [{ ino, ...range }], async () => {
@@ -61,7 +60,7 @@ export class Releases {
     });
   }
 
-  /** What lies behind the end of a file that has no block online any more. */
+  /** The range past EOF, if it has extents and the file has no online blocks left. */
   private behindEnd(op: Op, ino: number): BlockRange | null {
     const lock = op.lockInode(ino, MODE_WRITE);
     const { onlineBlocks, size } = this.d.inodes.read(lock, ino);
@@ -71,8 +70,8 @@ export class Releases {
   }
 
   /**
-   * Up to where blocks from `first` on have no space on the device, a batch of extents at most.
-   * @returns the first block behind them, and whether that has
+   * Scans the unallocated blocks from `first` on, for at most one batch of extents.
+   * @returns the first block after them, and whether it is allocated
    */
   private unmapped(op: Op, ino: number, first: number, last: number):
   { mapped: boolean; next: number } {
@@ -89,7 +88,7 @@ export class Releases {
     return { mapped: false, next: last + 1 };
   }
 
-  /** In as many transactions as it takes; one at least, which is what changes `meta_seq`. */
+  /** Uses as many transactions as needed, and at least one, so that `meta_seq` changes. */
   private async remove(op: Op, ino: number, { first, last }: BlockRange, check: Check,
     offline: boolean): Promise<void> {
     for (let from = first; ;) {

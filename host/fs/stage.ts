@@ -1,11 +1,11 @@
 /**
- * Bringing file data back from the archive: a write of whole blocks that is none.
+ * Stages file data from the archive: a write of whole blocks that does not count as a change.
  *
- * The bytes take the place of offline blocks, or of whatever is there; size, times, data seq
- * and data version stay, and neither quotas nor retention count. Only the last block of a file
- * may be staged in part, and zeros fill it. As with writes the items change first, the device
- * writes begin in the same tick, and the transaction waits for them; who waited for these
- * blocks goes on when they are done. Source: data.md 8.
+ * The bytes replace offline blocks, or whatever else is there. Size, times, data seq and data
+ * version stay the same, and quotas and retention do not apply. Only the last block of a file may
+ * be staged partially; it is padded with zeros. As with writes, the items change first, the device
+ * writes start in the same tick, and the transaction waits for them. Waiters for these blocks
+ * continue when the writes are done. Source: data.md 8.
  */
 import type { Op } from '../mount/op.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
@@ -20,7 +20,7 @@ import { BLOCK_BYTES } from './ext.js';
 import type { Check } from './release.js';
 import type { Space } from './space.js';
 
-/** Bytes that one call takes at most. */
+/** The most bytes that one call accepts. */
 export const STAGE_MAX_BYTES = 1 << 20;
 
 interface Staged {
@@ -35,8 +35,8 @@ export class Stages {
 
   /**
    * Stages `bytes` from block `first` on.
-   * @returns how many, fewer only when the device is full
-   * @throws ENOSPC when there is no room for any, and what `check` does
+   * @returns the bytes staged; fewer than given only when the device is full
+   * @throws ENOSPC when no block fits, and the errors of `check`
    */
   async stage(op: Op, ino: number, first: number, bytes: Uint8Array, check: Check):
   Promise<number> {
@@ -58,7 +58,7 @@ export class Stages {
     }
   }
 
-  /** @returns the first block that found no room */
+  /** @returns the first block that was not staged */
   private async write(op: Op, ino: number, first: number, last: number, image: Uint8Array,
     check: Check): Promise<number> {
     for (let from = first; ;) {
@@ -74,7 +74,7 @@ export class Stages {
     }
   }
 
-  /** One transaction: as many blocks as it has room for. `image` begins with block `first`. */
+  /** One transaction with as many blocks as fit. `image` begins with block `first`. */
   private step(op: Op, ino: number, first: number, last: number, image: Uint8Array, check: Check):
   Staged {
     const { map, cx: { hold }, inodes, writer, counters } = this.d;
@@ -99,7 +99,7 @@ export class Stages {
     });
     if (next === first) return { next, stop };
     counters.add(C.data_staged_blocks, offlineBefore - inode.offlineBlocks);
-    // Contents that are kept of a block count for one version only.
+    // Invalidates cached block contents, which are valid for one inode version.
     inode.version += 1;
     hold.update(lock, inode);
     void writer.send(ino, writes);

@@ -1,10 +1,10 @@
 /**
  * The one error type.
  *
- * Every failure that a user, a caller of the file system or a peer can see is a
- * ScoutfsError: a stable `code` (what happened, for programs and tests), an errno
- * name (what a system call returns), a message for people, and data. It is turned
- * into a FUSE reply, a wire error or a line on standard error once, at that border.
+ * Every failure that a user, a caller of the file system or a peer can see is a ScoutfsError: a
+ * stable `code` (what happened, for programs and tests), an errno name (what a system call
+ * returns), a message for people, and data. It is turned into a FUSE reply, a wire error or a line
+ * on standard error once, at that boundary.
  */
 
 /** Every Linux errno. The numbers are the same on x86-64 and arm64. */
@@ -37,7 +37,7 @@ const NAME_OF = new Map<number, ErrnoName>(
   Object.entries(ERRNO).map(([name, nr]) => [nr, name as ErrnoName]),
 );
 
-/** Name of an errno given as a positive or negative number; EIO for numbers we do not know. */
+/** The name of a positive or negative errno; EIO for unknown numbers. */
 export function errnoName(nr: number): ErrnoName {
   return NAME_OF.get(Math.abs(nr)) ?? 'EIO';
 }
@@ -68,12 +68,12 @@ export class ScoutfsError extends Error {
   }
 }
 
-/** A plain errno as an error, e.g. what a file operation refuses with. */
+/** A plain errno as an error, e.g. for a file operation that fails. */
 export function errnoError(errno: ErrnoName, message?: string): ScoutfsError {
   return new ScoutfsError(errno, errno, message === undefined ? {} : { message });
 }
 
-/** Any thrown value as a ScoutfsError: Node's system errors keep their errno, the rest is EIO. */
+/** Converts any thrown value. Node's system errors keep their errno; anything else is EIO. */
 export function asScoutfsError(e: unknown): ScoutfsError {
   if (e instanceof ScoutfsError) return e;
   const { code, errno: nr, syscall } = (e ?? {}) as Partial<NodeJS.ErrnoException>;

@@ -1,8 +1,8 @@
 /**
  * `scoutfs get-attr-x`, `set-attr-x`, `setattr`: attributes that no other program shows or sets.
  *
- * `setattr -o` is how an archive restores a file without its data: of a new, empty file it sets
- * the size, the data version of the copy in the archive, and that all of it is offline.
+ * An archive uses `setattr -o` to restore a file without its data. On a new, empty file it sets the
+ * size and the data version of the archive copy, and marks all data offline.
  *
  * Spec: cli.md 1.4, attrx.md.
  */
@@ -21,12 +21,12 @@ interface AttrRow {
   what: string;
 }
 
-/** In the order in which they are shown. */
+/** In output order. */
 const ATTRS: readonly AttrRow[] = [
   { short: 'm', long: 'meta_seq', name: 'metaSeq', value: 'SEQ',
     what: 'transaction of the last change' },
   { short: 'd', long: 'data_seq', name: 'dataSeq', value: 'SEQ',
-    what: 'transaction of the last change of contents' },
+    what: 'transaction of the last data change' },
   { short: 'v', long: 'data_version', name: 'dataVersion', value: 'VERSION',
     what: 'version of the contents' },
   { short: 'n', long: 'online_blocks', name: 'onlineBlocks', value: 'COUNT',
@@ -39,9 +39,9 @@ const ATTRS: readonly AttrRow[] = [
   { short: 't', long: 'retention', name: 'retention', value: '0|1',
     what: 'whether the file is protected from changes' },
   { short: 'p', long: 'project_id', name: 'projectId', value: 'PROJECT',
-    what: 'project that quotas count it for' },
+    what: 'project id for quotas' },
 ];
-/** What the file system keeps itself: taken and left alone, as by upstream. */
+/** Maintained by the file system. As in upstream, these options are accepted and ignored. */
 const KEPT: ReadonlySet<AttributeName> =
   new Set(['metaSeq', 'dataSeq', 'onlineBlocks', 'offlineBlocks']);
 
@@ -54,7 +54,7 @@ export const getAttrXCommand: CommandSpec = {
   name: 'get-attr-x',
   group: 'Archival Agent Support',
   args: ['FILE'],
-  description: 'Print attributes of a file, all if none is chosen',
+  description: 'Print the selected attributes of a file (default: all)',
   options: ATTRS.map(({ short, long, what }): OptionSpec =>
     ({ short, long, description: `Print the ${what}` })),
   json: true,
@@ -98,7 +98,7 @@ function newAttributes(args: Args): NewAttributes {
   });
 }
 
-/** Without the members that are undefined. */
+/** Drops the properties that are undefined. */
 function defined(o: { [K in keyof NewAttributes]: NewAttributes[K] | undefined }): NewAttributes {
   return Object.fromEntries(Object.entries(o).filter(([, value]) => value !== undefined));
 }
@@ -107,10 +107,10 @@ export const setAttrXCommand: CommandSpec = {
   name: 'set-attr-x',
   group: 'Archival Agent Support',
   args: ['FILE'],
-  description: 'Set attributes of a file; size and data_version only of one never written',
+  description: 'Set attributes of a file; size and data_version only on a new, empty file',
   options: ATTRS.map(({ short, long, value, what, name }): OptionSpec => ({
     short, long, value,
-    description: KEPT.has(name) ? 'Ignored: the filesystem sets it itself' : `Set the ${what}`,
+    description: KEPT.has(name) ? 'Ignored: maintained by the filesystem' : `Set the ${what}`,
   })),
   json: true,
   run: async (args, io) => {
@@ -131,10 +131,10 @@ export const setattrCommand: CommandSpec = {
   name: 'setattr',
   group: 'Archival Agent Support',
   args: ['FILE'],
-  description: 'Make a new, empty file one whose data is in the archive',
+  description: 'Set the size, data version and offline state of a new, empty file',
   options: [
-    { short: 't', long: 'ctime', value: 'TIMESPEC', description: 'Change time, else 0' },
-    { short: 'r', long: 'crtime', value: 'TIMESPEC', description: 'Creation time, else 0' },
+    { short: 't', long: 'ctime', value: 'TIMESPEC', description: 'Change time (default 0)' },
+    { short: 'r', long: 'crtime', value: 'TIMESPEC', description: 'Creation time (default 0)' },
     { short: 'V', long: 'data-version', value: 'VERSION',
       description: 'Data version of the copy in the archive' },
     { short: 's', long: 'size', value: 'SIZE', description: 'Size; needs --data-version' },

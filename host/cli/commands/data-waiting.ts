@@ -1,6 +1,6 @@
 /**
- * `scoutfs data-waiting`, `data-wait-err`: who waits for data that is offline, and how to let
- * them fail when it cannot come back.
+ * `scoutfs data-waiting`, `data-wait-err`: list the tasks that wait for offline data, and fail them
+ * when the data cannot be staged.
  *
  * Spec: cli.md 1.4, data.md 4.
  */
@@ -18,8 +18,8 @@ export const dataWaitingCommand: CommandSpec = {
   args: [],
   description: 'List the offline blocks that tasks of this mount wait for',
   options: [
-    { short: 'I', long: 'inode', value: 'NUMBER', description: 'Begin after this inode\'s ...' },
-    { short: 'B', long: 'block', value: 'NUMBER', description: '... block; 0 and 0 for all' },
+    { short: 'I', long: 'inode', value: 'NUMBER', description: 'List after this inode (0: all)' },
+    { short: 'B', long: 'block', value: 'NUMBER', description: 'List after this block of it' },
     PATH_OPTION,
   ],
   json: 'lines',
@@ -33,7 +33,7 @@ export const dataWaitingCommand: CommandSpec = {
   },
 };
 
-/** The negative number of an errno as a positive one. @throws UsageError */
+/** Parses a negative errno. @returns it as a positive number @throws UsageError */
 function parseErr(text: string): number {
   const err = /^-[0-9]+$/.test(text) ? -Number(text) : 0;
   if (err < 1 || err > ERRNO_MAX) {
@@ -46,15 +46,15 @@ export const dataWaitErrCommand: CommandSpec = {
   name: 'data-wait-err',
   group: 'Archival Agent Support',
   args: [],
-  description: 'Let tasks that wait for offline data fail',
+  description: 'Fail the tasks that wait for offline data',
   options: [
-    { short: 'I', long: 'inode', value: 'NUMBER', description: 'The file they wait for' },
-    { short: 'V', long: 'version', value: 'VERSION', description: 'Its data version' },
-    { short: 'F', long: 'offset', value: 'SIZE', description: 'Where the range begins' },
-    { short: 'C', long: 'count', value: 'SIZE', description: 'How many bytes it has' },
+    { short: 'I', long: 'inode', value: 'NUMBER', description: 'Inode that they wait for' },
+    { short: 'V', long: 'version', value: 'VERSION', description: 'Data version of the inode' },
+    { short: 'F', long: 'offset', value: 'SIZE', description: 'Start of the byte range' },
+    { short: 'C', long: 'count', value: 'SIZE', description: 'Length of the byte range' },
     { short: 'O', long: 'op', value: 'OP', description: 'read, write or change_size' },
     { short: 'E', long: 'err', value: 'ERRNO',
-      description: 'What they get, -4095 to -1 (-5: EIO)' },
+      description: 'Error to return, -4095 to -1 (-5: EIO)' },
     PATH_OPTION,
   ],
   json: true,

@@ -1,6 +1,6 @@
 /**
- * `scoutfs release`, `stage`, `punch-offline`, `move-blocks`: data leaves the disk and comes back
- * while the file stays.
+ * `scoutfs release`, `stage`, `punch-offline`, `move-blocks`: free, restore, discard and move the
+ * data blocks of a file.
  *
  *   V=$(scoutfs stat -s data_version film.mov)
  *   cp film.mov /archive/ && scoutfs release -V $V film.mov
@@ -28,10 +28,10 @@ const VERSION: OptionSpec = {
   description: 'Data version that the file must have (scoutfs stat)',
 };
 const OFFSET: OptionSpec = {
-  short: 'o', long: 'offset', value: 'SIZE', description: 'Where to begin, a multiple of 4 KiB',
+  short: 'o', long: 'offset', value: 'SIZE', description: 'Start offset, a multiple of 4 KiB',
 };
 const LENGTH: OptionSpec = {
-  short: 'l', long: 'length', value: 'SIZE', description: 'How much; 0: to the end',
+  short: 'l', long: 'length', value: 'SIZE', description: 'Byte count; 0: to EOF',
 };
 
 const versionOf = (args: Args): bigint =>
@@ -150,8 +150,8 @@ export const punchOfflineCommand: CommandSpec = {
   name: 'punch-offline',
   group: 'Archival Agent Support',
   args: ['PATH'],
-  description: 'Give up offline data: the blocks become a hole',
-  options: [OFFSET, { ...LENGTH, description: 'How much, a multiple of 4 KiB' }, VERSION],
+  description: 'Discard offline data, leaving a hole',
+  options: [OFFSET, { ...LENGTH, description: 'Byte count, a multiple of 4 KiB' }, VERSION],
   json: true,
   run: async (args, io) => {
     const [offset, length] = [parseSize64(required(args, 'offset')),
@@ -170,9 +170,9 @@ export const moveBlocksCommand: CommandSpec = {
   args: ['FROM_FILE', 'TO_FILE'],
   description: 'Move blocks from one file to another without copying them',
   options: [
-    { short: 'f', long: 'from-offset', value: 'SIZE', description: 'Where they are' },
-    { short: 'l', long: 'length', value: 'SIZE', description: 'How many bytes' },
-    { short: 't', long: 'to-offset', value: 'SIZE', description: 'Where they go' },
+    { short: 'f', long: 'from-offset', value: 'SIZE', description: 'Offset in FROM_FILE' },
+    { short: 'l', long: 'length', value: 'SIZE', description: 'Byte count' },
+    { short: 't', long: 'to-offset', value: 'SIZE', description: 'Offset in TO_FILE' },
   ],
   json: true,
   run: async (args, io) => {

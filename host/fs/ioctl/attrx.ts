@@ -1,8 +1,8 @@
 /**
  * Attributes that no other system call reads or sets.
  *
- *  18 GET_ATTR_X    those that the mask asks for, and no other byte of the caller's struct
- *  19 SET_ATTR_X    all or none, in one transaction; also makes a file that is in the archive only
+ *  18 GET_ATTR_X    writes the fields in the mask, and no other byte of the caller's struct
+ *  19 SET_ATTR_X    sets all or none, in one transaction; can also mark a new file offline
  *   7 SETATTR_MORE  the same in an older form
  *
  * Spec: attrx.md, ioctl.md 3.
@@ -38,7 +38,7 @@ export const ATTR_CRTIME = 1n << 6n;
 export const ATTR_SIZE = 1n << 7n;
 export const ATTR_RETENTION = 1n << 8n;
 export const ATTR_PROJECT_ID = 1n << 9n;
-/** In `xFlags`, with a size: its blocks are offline. */
+/** A flag in `xFlags`: with a size, all blocks are offline. */
 export const ATTR_SIZE_OFFLINE = 1n;
 /** In `bits`. */
 const BIT_RETENTION = 1n;
@@ -46,7 +46,7 @@ const BIT_RETENTION = 1n;
 const KNOWN_MASK = (1n << 10n) - 1n;
 const V2_MASK = ATTR_RETENTION | ATTR_PROJECT_ID;
 
-/** Where the fields of each attribute lie: [from, to). */
+/** The byte range [from, to) of each attribute in the struct. */
 const PLACES: readonly [bigint, number, number][] = [
   [ATTR_META_SEQ, 16, 24], [ATTR_DATA_SEQ, 24, 32], [ATTR_DATA_VERSION, 32, 40],
   [ATTR_ONLINE_BLOCKS, 40, 48], [ATTR_OFFLINE_BLOCKS, 48, 56], [ATTR_CTIME, 56, 68],
@@ -57,7 +57,7 @@ const PLACES: readonly [bigint, number, number][] = [
 export interface AttrXDeps {
   data: DataContext;
   exclusive: Exclusive;
-  /** The mount refuses changes. */
+  /** The mount is read-only. */
   readOnly: boolean;
 }
 
@@ -113,7 +113,7 @@ function valuesOf(r: InodeRec): Uint8Array {
   });
 }
 
-/** The fields that were asked for; neighbours in one piece. */
+/** The stores for the requested fields; adjacent fields are merged. */
 function asked(mask: bigint, values: Uint8Array, argPtr: bigint): Store[] {
   const pieces: [number, number][] = [];
   for (const [bit, from, to] of PLACES) {
@@ -142,7 +142,7 @@ function check(inode: InodeRec, want: AttrX): void {
   if (inode.retained && !clears) throw errnoError('EPERM');
 }
 
-/** While nobody writes: with retention there must be no page that a mapping can store into. */
+/** Runs with writers excluded: once retention is set, no page may remain writable through mmap. */
 function setStep({ data, exclusive }: AttrXDeps, op: Op, ino: number, want: AttrX):
 Promise<Answer> {
   const read = (lock: LockPtr): InodeRec => {
@@ -158,7 +158,7 @@ Promise<Answer> {
   }));
 }
 
-/** @throws Wait, ENOSPC; EINVAL when blocks are to be offline where there are any already */
+/** @throws Wait, ENOSPC; EINVAL when marking a file offline that already has extents */
 function change({ extents, cx: { hold } }: DataContext, op: Op, lock: LockPtr, inode: InodeRec,
   want: AttrX): void {
   const offlineBlocks = want.xFlags === ATTR_SIZE_OFFLINE ? blocksTo(toPos(want.size)) : 0;
@@ -193,7 +193,7 @@ function apply(inode: InodeRec, want: AttrX): void {
   }
 }
 
-/** The signed form of 64 bits. */
+/** Interprets 64 bits as signed seconds. */
 function secondsOf(bits: bigint): Seconds {
   const n = BigInt.asIntN(64, bits);
   return Number.isSafeInteger(Number(n)) ? Number(n) : n;

@@ -1,27 +1,27 @@
 /**
- * An ioctl that brings the caller's memory with it.
+ * CARRY: an ioctl that includes the caller's buffers in its argument.
  *
- * Pointers in a struct lead into the caller's memory, which a daemon cannot reach everywhere
- * (ioctl.md 5.3), and FS_IOC_FIEMAP is never passed on to FUSE. CARRY is an ioctl of our own for
- * both. It has a fixed size, so the kernel copies all of it in and out by itself:
+ * Pointers in a struct refer to the caller's memory, which the daemon cannot access on every host
+ * (ioctl.md 5.3), and the kernel never forwards FS_IOC_FIEMAP to FUSE. CARRY is our own ioctl for
+ * both cases. Its size is fixed, so the kernel copies all of it in and out:
  *
  *   ╒═══════╤═══════╤════════════════════╤═══════════════════════════════════════════╕
- *   │ cmd 4 │ pad 4 │ struct of that cmd │ room for what its pointers lead to        │
+ *   │ cmd 4 │ pad 4 │ struct of that cmd │ buffers that its pointers refer to        │
  *   ╘═══════╧═══════╧════════════════════╧═══════════════════════════════════════════╛
  *   0               8                                                            16368
  *
- * Pointers are distances from its beginning. Everything else, checks included, is as if `cmd` had
- * been called on the same descriptor. Spec: ioctl.md 7.
+ * Pointers are offsets from the start of the argument. Everything else, including the checks, is as
+ * if `cmd` had been called on the same descriptor. Spec: ioctl.md 7.
  */
 import { errnoError } from '../../observe/errors.js';
 import type { IoctlIn } from '../vfs.js';
 
 export const CARRY_BYTES = 16368;
-/** Where the carried struct begins. */
+/** Offset of the wrapped struct. */
 export const CARRY_ARG = 8;
 export const IOC_WRITE = 1;
 export const IOC_READ_WRITE = 3;
-/** Not upstream's 0xe8, whose next numbers are upstream's. */
+/** Differs from upstream's 0xe8, so that upstream's future numbers cannot collide with ours. */
 const MAGIC = 0xe9;
 const CMD_SIZE_SHIFT = 16;
 const CMD_SIZE_MASK = 0x3fff;
@@ -40,9 +40,9 @@ export function wrapped(input: Uint8Array): Pick<IoctlIn, 'cmd' | 'input' | 'out
   return { cmd, input: input.slice(CARRY_ARG, CARRY_ARG + size), outMaxBytes: size };
 }
 
-/** One such call: the memory that it brought, and the request that it carries. */
+/** One CARRY call: its buffer, which stands in for the caller's memory, and the wrapped request. */
 export class Carried {
-  /** What goes back to the caller. */
+  /** The buffer, which is returned to the caller. */
   readonly bytes: Uint8Array;
   readonly request: IoctlIn;
 
@@ -66,7 +66,7 @@ export class Carried {
     return Promise.resolve();
   }
 
-  /** What the kernel would copy back of the struct. */
+  /** Updates the wrapped struct as the kernel would for the plain ioctl. */
   reply(bytes: Uint8Array): void {
     this.bytes.set(bytes, CARRY_ARG);
   }

@@ -1,13 +1,13 @@
 /**
- * Data that leaves and comes back.
+ * The ioctls that release, stage, move and discard file data.
  *
  *   3 RELEASE        a range becomes offline
- *   4 STAGE          its contents come back from the caller's memory, a piece at a time
- *  13 MOVE_BLOCKS    blocks of another file take the place of holes, or of offline blocks
+ *   4 STAGE          its contents are restored from the caller's memory, piece by piece
+ *  13 MOVE_BLOCKS    blocks of another file replace holes or offline blocks
  *  24 PUNCH_OFFLINE  offline blocks become holes
  *
- * What can be told from the struct is checked first, in the order that `ioctl.md` 3 gives; what
- * depends on the file is checked under its lock, in each transaction again.
+ * Checks on the struct alone come first, in the order of `ioctl.md` 3. Checks that depend on the
+ * file run under its lock, and again in each transaction.
  */
 import { toPos } from '../../core/bytepos.js';
 import { O_APPEND, O_DIRECT, O_DSYNC } from '../../env/arch.js';
@@ -33,7 +33,7 @@ const BLOCK_BYTES = 4096n;
 const U64_END = 1n << 64n;
 /** MOVE_BLOCKS' flag: the target's blocks are offline, and its version stays. */
 export const MOVE_STAGE = 1n;
-/** Open flags with which nobody stages: O_APPEND, O_DSYNC (part of O_SYNC), O_DIRECT. */
+/** Open flags that STAGE rejects: O_APPEND, O_DSYNC (part of O_SYNC), O_DIRECT. */
 const NOT_FOR_STAGING = O_APPEND | O_DSYNC | O_DIRECT;
 
 export interface DataDeps extends Pick<CallerDescriptors, 'fileOf'> {
@@ -42,7 +42,7 @@ export interface DataDeps extends Pick<CallerDescriptors, 'fileOf'> {
   stages: Stages;
   moves: Moves;
   permissions: Pick<Permissions, 'may'>;
-  /** The mount refuses changes. */
+  /** The mount is read-only. */
   readOnly: boolean;
 }
 
@@ -124,7 +124,7 @@ function checkFile(asked: Asked, inode: InodeRec): void {
   if (!inode.isReg || !asked.opened('write')) throw errnoError('EINVAL');
 }
 
-/** A piece after the other: read from the caller without locks, then staged. */
+/** Stages piece by piece. Each piece is read from the caller while no lock is held. */
 function stageStep(d: DataDeps, asked: Asked<ArgOf<'STAGE'>>): Step {
   const { arg: { offset, length, bufPtr, dataVersion }, ino } = asked;
   const end = offset + BigInt(length);
@@ -147,7 +147,7 @@ function stageStep(d: DataDeps, asked: Asked<ArgOf<'STAGE'>>): Step {
   };
 }
 
-/** What depends on the files. @returns null when there is nothing to move */
+/** Runs the checks that depend on the files. @returns null when there is nothing to move */
 function planMove(d: DataDeps, op: Op, asked: Asked<ArgOf<'MOVE_BLOCKS'>>, fromIno: number):
 Move | null {
   const { arg: { fromOff, toOff, len, flags, dataVersion }, ino, call } = asked;
@@ -174,7 +174,7 @@ Move | null {
   };
 }
 
-/** `version`: the target's when that is staged. @throws EPERM, ESTALE, ENODATA */
+/** `version` is the target's expected version when staging. @throws EPERM, ESTALE, ENODATA */
 function checkMove({ from, to }: Pair, version: bigint | null): void {
   if (from.retained || (to.retained && version === null)) throw errnoError('EPERM');
   if (version !== null) checkVersion(to, version);

@@ -1,13 +1,13 @@
 /**
- * Where the blocks of a file lie: FS_IOC_FIEMAP, which a kernel does not pass on to FUSE and which
- * comes inside of CARRY (`carried.ts`).
+ * FS_IOC_FIEMAP: the extents of a file. The kernel does not forward it to FUSE, so it arrives
+ * inside CARRY (`carried.ts`).
  *
- * All extents that touch the range are told whole, holes are not. With no room for any they are
- * only counted. The first rule that fits names the kind of an extent:
+ * Every extent that overlaps the range is reported whole; holes are omitted. With an extent count
+ * of 0 they are only counted. The first matching rule gives an extent's flags:
  *
  *   offline     UNKNOWN and DELALLOC, physical 0
  *   unwritten   UNWRITTEN
- *   the last one of the file has LAST as well
+ *   the file's last extent also has LAST
  *
  * Spec: data.md 9.
  */
@@ -24,7 +24,7 @@ import {
 } from './table.js';
 
 const BLOCK_BYTES = 4096n;
-/** Extents of one step; then others have their turn. */
+/** Extents per step; other requests run between steps. */
 const STEP_MAX = 1024;
 
 export interface ExtentDeps {

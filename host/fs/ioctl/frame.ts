@@ -1,23 +1,24 @@
 /**
- * What all ioctls have in common, in the right order.
+ * The processing that all ioctls share, in order:
  *
- *   known?  --> opened so, capable so? --> the struct, read once --> the group's handler
- *                                                                        │ steps
- *   result, reply <-- memory of the caller, all locks let go <-- answer <┘
+ *   look up --> check open mode and capability --> read the struct once --> the group's handler
+ *                                                                                │ steps
+ *   result, reply <-- release all locks, write the caller's memory <-- answer <──┘
  *                                 └── more: another step ──>
  *
- * A handler is called once for a request; it looks at the struct and returns the operation as
- * a function, its step (`host/mount/op.ts`: synchronous, run again from its beginning after a
- * `Wait`). What a step keeps from run to run lies in variables around it. A step ends with an
- * answer. What the answer has for the caller's memory is stored by the frame after it has let
- * go of every lock: the address can be a mapped file of this very mount, and a fault on it comes
- * back as a READ that may need them. An answer with `more` makes room: after the stores the
- * step is called again, so that memory here never grows with a number that the caller made up.
+ * A handler is called once per request. It validates the struct and returns the operation as a
+ * function, its step (`host/mount/op.ts`: synchronous, restarted after a `Wait`). State that
+ * survives a restart lives in the step's closure. A step ends with an answer. The frame writes the
+ * answer's output to the caller's memory only after releasing every lock: the address can be a
+ * mapped file of this very mount, and a page fault there arrives as a READ that may need those
+ * locks. After an answer with `more`, the output is written and the step is called again, so the
+ * daemon's memory use never depends on a count that the caller chose.
  *
- * Waits end early for callers that are killed. Those in which the caller's memory is written, or
- * a step has begun to move data, do not: the thread must not be gone meanwhile.
+ * A wait ends early if the caller is killed, except while the caller's memory is being written or a
+ * step is moving data: the thread must not exit during those.
  *
- * Commands that are not in the table, or not served, are ENOTTY. Spec: ioctl.md 1, 3 and 5.
+ * Commands that are not in the table or have no handler fail with ENOTTY. Spec: ioctl.md 1, 3 and
+ * 5.
  */
 import type { CallerMemory } from '../../env/os/caller_mem.js';
 import type { Op } from '../../mount/op.js';
@@ -30,26 +31,29 @@ import { MANAGE, MANAGE_CARRY, authorize, managedRequest } from './managed.js';
 import { IOCTLS } from './table.js';
 import type { ArgOf, Group, Ioctl, IoctlName } from './table.js';
 
-/** Bytes for the caller's memory. */
+/** Bytes to write to the caller's memory. */
 export interface Store {
   addr: bigint;
   bytes: Uint8Array;
 }
 
 export interface Answer {
-  /** The system call's result, not negative; with `more`: of all that was answered so far. */
+  /** The system call's result, not negative; with `more`, the total so far. */
   result: number;
-  /** The beginning of the struct as it goes back with the kernel's reply. */
+  /** A prefix of the struct, which the kernel copies back with the reply. */
   reply?: Uint8Array;
   stores?: Store[];
-  /** The step has more to answer when this is stored. */
+  /** Call the step again after the stores. */
   more?: boolean;
 }
 
-/** One operation. A promise is for moving data: its locks stay held, it may not throw `Wait`. */
+/**
+ * One operation. A step that moves data returns a promise: it keeps its locks and must not throw
+ * `Wait`.
+ */
 export type Step = (op: Op) => Answer | Promise<Answer>;
 export type Handler<N extends IoctlName> = (asked: Asked<ArgOf<N>>) => Step;
-/** What a file of this folder serves. */
+/** The handlers of one group. */
 export type Handlers = { readonly [N in IoctlName]?: Handler<N> };
 
 export interface FrameDeps extends Pick<CallerDescriptors, 'checkWritableMount'> {
@@ -58,7 +62,7 @@ export interface FrameDeps extends Pick<CallerDescriptors, 'checkWritableMount'>
   capable(caller: Caller, capability: number): boolean;
 }
 
-/** Results that were answered before an error count, and the error does not. */
+/** Ioctls that return a partial result instead of an error once they have made progress. */
 const PARTIAL: ReadonlySet<number> = new Set([IOCTLS.WALK_INODES.nr, IOCTLS.STAGE.nr]);
 const NOTHING = new Uint8Array(0);
 const BY_CMD = new Map<number, [IoctlName, Ioctl]>(
@@ -76,13 +80,13 @@ export class Asked<A = unknown> {
     readonly ino: number, private readonly req: IoctlIn,
   ) {}
 
-  /** Where the caller's struct lies. */
+  /** The address of the caller's struct. */
   get argPtr(): bigint { return this.req.arg; }
   get isDir(): boolean { return this.req.isDir; }
-  /** What the file was opened with; of directories 0. */
+  /** The file's open flags; 0 for directories. */
   get openFlags(): number { return this.req.fh; }
 
-  /** FMODE_READ and FMODE_WRITE. O_ACCMODE 3 opens for nothing but ioctls. */
+  /** Tests FMODE_READ or FMODE_WRITE. Access mode 3 has neither and only allows ioctls. */
   opened(how: 'read' | 'write'): boolean {
     return ((this.openFlags + 1) & (how === 'read' ? 1 : 2)) !== 0;
   }
@@ -90,8 +94,8 @@ export class Asked<A = unknown> {
   capable(capability: number): boolean { return this.d.capable(this.call, capability); }
 
   /**
-   * The caller's memory at an address, read once until the next answer. Before any lock is
-   * taken: those that are held are let go. @throws Wait, EFAULT, EPERM
+   * Reads the caller's memory; the result is cached until the next answer. Call it before taking
+   * locks, because it releases any that are held. @throws Wait, EFAULT, EPERM
    */
   load(addr: bigint, lenBytes: number): Uint8Array {
     const had = this.loaded.find((s) => s.addr === addr && s.bytes.length === lenBytes);
@@ -103,19 +107,19 @@ export class Asked<A = unknown> {
     }));
   }
 
-  /** For the frame: the operation that runs now. */
+  /** Called by the frame with the current operation. */
   runs(op: Op): void { this.op = op; }
-  /** For the frame: what was loaded has been used. */
+  /** Called by the frame to drop the cached reads. */
   used(): void { if (this.loaded.length > 0) this.loaded = []; }
 }
 
-/** A request between its runs. */
+/** The state of a request across restarts. */
 class Run {
   private decoded = false;
   private step: Step | null = null;
   private answer: Answer | null = null;
   private stores: Store[] = [];
-  /** What was answered and stored so far. */
+  /** The result of the answers that are already stored. */
   private done = 0;
   private failed = false;
 
@@ -123,7 +127,7 @@ class Run {
     private readonly asked: Asked, private readonly req: IoctlIn,
     private readonly memory: FrameDeps['memory'], private readonly carried: Carried | null) {}
 
-  /** @throws Wait, and what the ioctl fails with */
+  /** @throws Wait, and the ioctl's errors */
   go(op: Op): Answer {
     this.asked.runs(op);
     try {
@@ -165,7 +169,7 @@ class Run {
     return step;
   }
 
-  /** The struct is read once, however it comes. */
+  /** Decodes the struct once, from the request or from the caller's memory. */
   private decode(): void {
     const { asked, req, io: { arg, input } } = this;
     if (input !== 'none') {
@@ -177,7 +181,7 @@ class Run {
     this.decoded = true;
   }
 
-  /** What the kernel copies back. @throws EINVAL when it has no room for it */
+  /** The bytes that the kernel copies back. @throws EINVAL when they exceed its buffer */
   reply(bytes: Uint8Array): Uint8Array {
     if (bytes.length > this.req.outMaxBytes) throw errnoError('EINVAL');
     if (this.carried === null) return bytes;
@@ -198,14 +202,14 @@ class Run {
   }
 }
 
-/** Serves the ioctls of the groups that it is given. */
+/** Dispatches ioctls to the given groups of handlers. */
 export class IoctlFrame {
   private readonly runs = new WeakMap<Call, Run>();
 
   constructor(private readonly d: FrameDeps,
     private readonly groups: Partial<Record<Group, Handlers>>) {}
 
-  /** One run of the operation behind a request. @throws Wait; ENOTTY for what is not served */
+  /** Runs or resumes a request. @throws Wait; ENOTTY for an unsupported command */
   run(op: Op, call: Call, ino: number, req: IoctlIn, out: IoctlOut): void {
     const run = this.runs.get(call) ?? this.begin(call, ino, req);
     this.runs.delete(call);
@@ -217,7 +221,7 @@ export class IoctlFrame {
       if (!(e instanceof Wait)) throw e;
       this.runs.set(call, run);
       const abandon = (): void => {
-        // The request's object will serve another one.
+        // The request object is pooled and will be reused.
         this.runs.delete(call);
         e.abandon?.();
       };
@@ -225,7 +229,7 @@ export class IoctlFrame {
     }
   }
 
-  /** Checks who asks. @throws ENOTTY, EBADF, EPERM */
+  /** Unwraps the request and checks the caller. @throws ENOTTY, EBADF, EPERM */
   private begin(call: Call, ino: number, outer: IoctlIn): Run {
     const carried = outer.cmd === CARRY || outer.cmd === MANAGE_CARRY ? new Carried(outer) : null;
     let req = carried?.request ?? (outer.cmd === MANAGE ? managedRequest(outer) : outer);
@@ -244,7 +248,7 @@ export class IoctlFrame {
       if (io.opened !== undefined && !asked.opened(io.opened)) throw errnoError('EBADF');
       if (io.capability !== undefined && !asked.capable(io.capability)) throw errnoError('EPERM');
     }
-    // Before anything is asked of others: nobody can be given an answer.
+    // Without a pid the caller's memory is unreachable: fail before doing any work.
     const reaches = io.buffers || io.input === 'memory' || io.output === 'memory';
     if (call.pid === 0 && carried === null && reaches) {
       throw errnoError('EPERM');

@@ -1,15 +1,15 @@
 /**
- * Answers that a step has to wait for: of the server, a device, a reader without locks.
+ * Asynchronous results that a step waits for: from the server, a device or a lockless reader.
  *
- * The question is asked in the step's first run; the `Wait` can be interrupted, and the runs
- * after it find the answer.
+ * The step's first run starts the request and throws an interruptible `Wait`. Later runs get the
+ * cached result.
  */
 import type { Key } from '../../core/format.js';
 import type { Batch } from '../../mount/committed.js';
 import { Wait } from '../../mount/op.js';
 import type { Step } from './frame.js';
 
-/** @returns what gives the answer, or throws `Wait` for it */
+/** @returns a function that returns the result, or throws `Wait` until it is available */
 export function once<T>(ask: () => Promise<T>): () => T {
   let answer: { value: T } | null = null;
   return () => {
@@ -19,8 +19,8 @@ export function once<T>(ask: () => Promise<T>): () => T {
 }
 
 /**
- * The step that stores committed records at `addr`, a batch at a time and `max` at most.
- * `read` gets the key to go on from and how many there is room for.
+ * A step that writes up to `max` committed records to `addr`, one batch at a time. `read` gets the
+ * key to continue from and the remaining capacity.
  */
 export function batches(addr: bigint, max: number, first: Key,
   read: (from: Key, room: number) => Promise<Batch>): Step {

@@ -1,12 +1,12 @@
 /**
  * Quota rules: listing, adding, deleting.
  *
- *  20 GET_QUOTA_RULES  rules as they are stored, in that order; the iterator says where to go on
- *  21 ADD_QUOTA_RULE   EEXIST for an equal one
- *  22 DEL_QUOTA_RULE   ENOENT without an equal one
+ *  20 GET_QUOTA_RULES  rules in stored form and order; the iterator is the position to resume at
+ *  21 ADD_QUOTA_RULE   EEXIST if an equal rule exists
+ *  22 DEL_QUOTA_RULE   ENOENT if no equal rule exists
  *
- * A rule is changed under QUOTA WRITE, which every mount that has the rules in use has to give
- * way to: the next creation or write anywhere goes by the new ones. Spec: quota.md 5.
+ * A rule is changed under the QUOTA lock in WRITE mode, which invalidates every mount's cached
+ * rules. The next create or write on any mount therefore uses the new ones. Spec: quota.md 5.
  */
 import { FORMAT_VERSION_FEAT_QUOTA, QuotaRuleVal } from '../../core/format.js';
 import { errnoError } from '../../observe/errors.js';
@@ -16,11 +16,11 @@ import type { Handlers, Step } from './frame.js';
 import { GetQuotaRules, QuotaRule } from './table.js';
 import type { ArgOf } from './table.js';
 
-/** Rules of one batch. */
+/** Rules per batch. */
 const BATCH = 1000;
-/** The iterator is the beginning of the struct. */
+/** The iterator is the first field of the struct. */
 const ITERATOR_BYTES = 16;
-/** No system call returns more. */
+/** The largest result of a system call. */
 const RESULT_MAX = BigInt(2 ** 31 - 1);
 
 export interface QuotaDeps {

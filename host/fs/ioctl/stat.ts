@@ -1,10 +1,10 @@
 /**
- * What a file and a mount have beyond stat(2) and statfs(2), and the size of the devices.
+ * File and volume attributes beyond stat(2) and statfs(2), and device resizing.
  *
- *   5 STAT_MORE       of any file or directory that is open
- *  10 STATFS_MORE     whatever is open
+ *   5 STAT_MORE       attributes of the open file or directory
+ *  10 STATFS_MORE     attributes of the volume, through any descriptor
  *  12 ALLOC_DETAIL    one entry per pool of free space; all of them or EOVERFLOW
- *  14 RESIZE_DEVICES  asks the server to use what the devices have grown by
+ *  14 RESIZE_DEVICES  asks the server to use the space added to the devices
  *
  * Spec: ioctl.md 3.
  */
@@ -25,7 +25,7 @@ export interface StatfsNumbers {
   fsid: bigint;
   /** of this mount */
   rid: bigint;
-  /** everything up to it is stable in the whole cluster */
+  /** all transactions up to this one are committed on all mounts */
   committedSeq: number;
   totalMetaBlocks: number;
   totalDataBlocks: number;
@@ -71,7 +71,7 @@ export function statIoctls(d: StatDeps): Handlers {
         if (BigInt(all.length) > arg.entriesNr) throw errnoError('EOVERFLOW');
         const bytes = AllocDetailEntry.encodeAll(all.map((p) => ({
           id: p.id, blocks: BigInt(p.blocks),
-          // what has just been freed of the volume's metadata counts as available
+          // The volume's recently freed metadata counts as available.
           flags: (p.meta ? ALLOC_META : 0)
             | (p.avail || (p.meta && p.id === 0n) ? ALLOC_AVAIL : 0),
         })));

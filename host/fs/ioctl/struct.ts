@@ -1,10 +1,10 @@
 /**
  * Structures of the ioctl interface: little endian, naturally aligned, the same for all callers.
  *
- * A structure is its size and a table of fields, each an offset, a kind and, for arrays, a
- * number. 64-bit fields are BigInt, always: they carry addresses, ids, signed sums and numbers
- * that a caller made up. Padding is ignored on input and stored as zeros. A structure inside
- * another is written as its fields. test/fs/ioctl.test.ts holds every field against
+ * A structure is a size and a table of fields, each with an offset, a type and, for arrays, a
+ * count. 64-bit fields are always BigInt: they hold addresses, ids, signed sums and arbitrary
+ * values from the caller. Padding is ignored on input and written as zeros. A nested structure is
+ * flattened into its fields. test/fs/ioctl.test.ts validates every field against
  * `ioctl-vectors.json`. Spec: ioctl.md 1.
  */
 
@@ -54,7 +54,7 @@ export class Struct<const F extends Record<string, Field>> {
     )) as Values<F>;
   }
 
-  /** Stores what is given and zeros for all else. */
+  /** Writes the given fields and zeros the rest. */
   write(v: DataView, o: number, values: Partial<Values<F>>): void {
     new Uint8Array(v.buffer, v.byteOffset + o, this.size).fill(0);
     for (const [name, [at, kind]] of Object.entries(this.fields)) {
@@ -66,12 +66,12 @@ export class Struct<const F extends Record<string, Field>> {
     }
   }
 
-  /** The stored form of one, in fresh memory. */
+  /** Encodes one structure into a new buffer. */
   encode(values: Partial<Values<F>>): Uint8Array {
     return this.encodeAll([values]);
   }
 
-  /** An array of them, in fresh memory. */
+  /** Encodes an array into a new buffer. */
   encodeAll(all: readonly Partial<Values<F>>[]): Uint8Array {
     const bytes = new Uint8Array(all.length * this.size);
     const v = new DataView(bytes.buffer);
@@ -83,7 +83,7 @@ export class Struct<const F extends Record<string, Field>> {
     return this.read(new DataView(bytes.buffer, bytes.byteOffset, bytes.length));
   }
 
-  /** The first `nr` of an array. */
+  /** Decodes the first `nr` elements of an array. */
   decodeAll(bytes: Uint8Array, nr: number): Values<F>[] {
     const v = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
     return Array.from({ length: nr }, (_, i) => this.read(v, i * this.size));

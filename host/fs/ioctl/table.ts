@@ -1,19 +1,19 @@
 /**
  * The 25 ioctls of the archive interface, one row each, and FS_IOC_FIEMAP.
  *
- * The letters in a command's number say which way its struct would go, and several lie: what
- * is really read and written stands here. The frame (`frame.ts`) goes by this table, the
- * command line encodes with it, the vectors' test compares it.
+ * The direction bits of several command numbers are wrong, so this table records what each ioctl
+ * really reads and writes. The frame (`frame.ts`) dispatches by it, the library encodes with it,
+ * and a test compares it with upstream's vectors.
  *
- *   input   request: the kernel has copied the struct in; memory: it lies at the address that
- *           the caller gave; none: nothing of it is read
- *   output  reply: fields go back with the kernel's reply; memory: they are stored at the
- *           address that the caller gave; none: nothing of it is written
- *   buffers pointers in the struct lead to more
- *   opened, capability   what the caller needs, checked in this order before anything else
- *           (EBADF, EPERM), unless `ownChecks`: then the handler checks, between others
- *   formatVersion  that the volume needs, where it is not 1; the handler says what is missing
- *   group   who serves it: the file in this folder
+ *   input   request: the kernel copies the struct in; memory: the daemon reads it from the
+ *           caller's address; none: it is not read
+ *   output  reply: the kernel copies fields back; memory: the daemon writes them to the caller's
+ *           address; none: it is not written
+ *   buffers the struct contains pointers
+ *   opened, capability   requirements for the caller, checked first and in this order (EBADF,
+ *           EPERM); with `ownChecks` the handler checks them among its other conditions
+ *   formatVersion  the minimum format version, if not 1; the handler chooses the error
+ *   group   the file in this directory that has the handler
  *
  * Spec: ioctl.md 1 to 3.
  */
@@ -33,7 +33,7 @@ const InoPath = new Struct(40, {
   ino: [0, 'u64'], dirIno: [8, 'u64'], dirPos: [16, 'u64'], resultPtr: [24, 'u64'],
   resultBytes: [32, 'u16'],
 });
-/** The path follows, with a NUL that `pathBytes` counts. */
+/** The path follows, with a NUL that `pathBytes` includes. */
 export const InoPathResult = new Struct(24, {
   dirIno: [0, 'u64'], dirPos: [8, 'u64'], pathBytes: [16, 'u16'],
 });
@@ -98,7 +98,7 @@ const GetReferringEntries = new Struct(40, {
   ino: [0, 'u64'], dirIno: [8, 'u64'], dirPos: [16, 'u64'], entriesPtr: [24, 'u64'],
   entriesBytes: [32, 'u64'],
 });
-/** The name, from its first byte at 29 on, is longer than the struct; a NUL follows. */
+/** The name starts at offset 29, extends past the struct, and ends with a NUL. */
 export const Dirent = new Struct(32, {
   dirIno: [0, 'u64'], dirPos: [8, 'u64'], ino: [16, 'u64'], entryBytes: [24, 'u16'],
   flags: [26, 'u8'], dType: [27, 'u8'], nameLen: [28, 'u8'], name: [29, 'u8', 3],
@@ -109,7 +109,7 @@ export const InodeAttrX = new Struct(104, {
   ctimeSec: [56, 'u64'], ctimeNsec: [64, 'u32'], crtimeNsec: [68, 'u32'], crtimeSec: [72, 'u64'],
   size: [80, 'u64'], bits: [88, 'u64'], projectId: [96, 'u64'],
 });
-/** As it is stored (`QuotaRuleVal`). */
+/** The on-disk layout (`QuotaRuleVal`). */
 export const QuotaRule = new Struct(48, {
   nameVal: [0, 'u64', 3], limit: [24, 'u64'], prio: [32, 'u8'], op: [33, 'u8'],
   ruleFlags: [34, 'u8'], nameSource: [35, 'u8', 3], nameFlags: [38, 'u8', 3],
@@ -149,7 +149,7 @@ export type Group =
   | 'stat' | 'inodes' | 'paths' | 'xattrs' | 'totals' | 'quota' | 'data' | 'waiting' | 'attrx'
   | 'extents';
 
-/** Who may call, where that is not everybody. */
+/** Requirements for the caller and the volume. */
 interface Needs {
   opened?: 'read' | 'write';
   capability?: number;
@@ -172,7 +172,7 @@ const W = 1;
 const R = 2;
 const WR = 3;
 const MAGIC = 0xe8;
-/** Of the ioctls that all file systems share. */
+/** The type byte of the generic file system ioctls. */
 const MAGIC_GENERIC = 'f'.charCodeAt(0);
 const BUFFERS = true;
 
@@ -222,7 +222,7 @@ export const IOCTLS = {
     { ...ADMIN, ...V2 }),
   PUNCH_OFFLINE: row(24, W, PunchOffline, 'data', 'request', 'none', false, WRITING),
   INJECT_TOTL_DELTA: row(25, W, InjectTotlDelta, 'totals', 'request', 'none', false, ADMIN),
-  // Of every file system. The kernel does not pass it on to FUSE: it comes carried (`carried.ts`).
+  // Generic. The kernel does not forward it to FUSE, so it arrives through CARRY (`carried.ts`).
   FIEMAP: row(11, WR, Fiemap, 'extents', 'request', 'reply', BUFFERS, {}, MAGIC_GENERIC),
 } as const;
 
@@ -239,5 +239,5 @@ export const WALK_META_SEQ = 0;
 export const WALK_DATA_SEQ = 1;
 /** SEARCH_XATTRS' `outputFlags`: the pass reached the end and all it found was returned. */
 export const SEARCH_END = 1n;
-/** GET_REFERRING_ENTRIES' `flags`: there were no more. */
+/** GET_REFERRING_ENTRIES' `flags`: this is the last entry. */
 export const DIRENT_LAST = 1;

@@ -1,12 +1,12 @@
 /**
- * What xattrs add up to, and where they put inodes.
+ * Totals and the index of tagged xattrs.
  *
  *  15 READ_XATTR_TOTALS  totals in the order of their names
- *  23 READ_XATTR_INDEX   positions in the index, each inode once at each
+ *  23 READ_XATTR_INDEX   positions in the index, each inode once per position
  *  25 INJECT_TOTL_DELTA  adds to a total without an xattr: for repair and tests
  *
- * Both readers are weakly consistent: they see what was committed some seconds ago.
- * Spec: ioctl.md 3 and 6, xattr.md 8.
+ * Both readers are weakly consistent: their results can be several seconds old. Spec: ioctl.md 3
+ * and 6, xattr.md 8.
  */
 import {
   FORMAT_VERSION_FEAT_INDX_TAG, XATTR_TOTL_ZONE, XattrTotlVal,
@@ -23,7 +23,7 @@ import { XattrTotal } from './table.js';
 
 const U64_MAX = (1n << 64n) - 1n;
 const ALIGN = 8n;
-/** No system call returns more. */
+/** The largest result of a system call. */
 const RESULT_MAX = BigInt(2 ** 31 - 1);
 
 export interface TotalsDeps {

@@ -1,10 +1,10 @@
 /**
- * Who waits for offline data.
+ * Lists and fails the requests that wait for offline data.
  *
- *   6 DATA_WAITING   the places that operations of this mount wait for, in order
- *  11 DATA_WAIT_ERR  ends such operations with an error
+ *   6 DATA_WAITING   the blocks that operations of this mount wait for, in order
+ *  11 DATA_WAIT_ERR  fails such operations
  *
- * Both are about this mount only: an archive agent runs on each. Spec: ioctl.md 3.
+ * Both cover this mount only, so an archive agent runs on each mount. Spec: ioctl.md 3.
  */
 import { MODE_READ } from '../../mount/op.js';
 import { ScoutfsError, errnoError, errnoName } from '../../observe/errors.js';
@@ -16,10 +16,10 @@ import { DataWaitingEntry } from './table.js';
 
 const BLOCK_BYTES = 4096n;
 const U64_END = 1n << 64n;
-/** Bits of `op` that mean nothing and are refused; those above are not looked at. */
+/** Undefined bits of `op` that are rejected; higher bits are ignored. */
 const UNKNOWN_OPS = 0x7f8n;
 const KNOWN_OPS = 7n;
-/** The kernel passes on no greater ones. */
+/** The largest errno that the kernel accepts in a FUSE reply. */
 const REPLY_ERRNO_MAX = 511;
 const ERRNO_MAX = 4095n;
 
@@ -29,7 +29,7 @@ export interface WaitingDeps {
   openMap: Pick<OpenMap, 'isOpen'>;
 }
 
-/** Any errno, also one that has no name here. */
+/** An errno chosen by the agent, which may have no name. */
 class GivenError extends ScoutfsError {
   constructor(private readonly nr: number) {
     super('DATA_WAIT_ERR', errnoName(nr), { message: `the archive reports errno ${nr}` });

@@ -1,7 +1,7 @@
 /**
- * Xattrs that listxattr(2) does not show, and inodes found by the names of theirs.
+ * Lists hidden xattrs, and searches for inodes by xattr name.
  *
- *   8 LISTXATTR_HIDDEN  names with the hide tag, as many as fit, and where to go on
+ *   8 LISTXATTR_HIDDEN  names with the hide tag, as many as fit, and the position to resume at
  *   9 SEARCH_XATTRS     inodes that may have an xattr with a name that has the srch tag
  *
  * Spec: ioctl.md 3, srch.md 6.
@@ -21,9 +21,9 @@ import type { ArgOf } from './table.js';
 const U64_MAX = (1n << 64n) - 1n;
 const NAME_MAX_BYTES = 255;
 const INO_BYTES = 8;
-/** Names that one call returns at most; the caller goes on from there. */
+/** Bytes of names per call; the caller continues from the returned position. */
 const NAMES_MAX_BYTES = 256 * 1024;
-/** No system call returns more. */
+/** The largest result of a system call. */
 const RESULT_MAX = BigInt(2 ** 31 - 1);
 
 export interface XattrDeps {
@@ -38,7 +38,7 @@ export function xattrIoctls(d: XattrDeps): Handlers {
       const { arg, ino } = asked;
       const lock = op.lockInode(ino, MODE_READ);
       if (!d.permissions.may(op, asked.call, ino, MAY_READ)) throw errnoError('EACCES');
-      // ids of xattrs are counted, and so are exact
+      // Xattr ids come from a counter, so they are safe integers.
       const id = arg.idPos > BigInt(Number.MAX_SAFE_INTEGER) ? Number.MAX_SAFE_INTEGER
         : Number(arg.idPos);
       const { bytes, next } = d.xattrs.names(lock, ino, true, { hash: arg.hashPos, id },
