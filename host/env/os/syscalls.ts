@@ -31,12 +31,13 @@ let slotsTaken = 0;
 const queued = new Set<() => void>();
 
 function releaseSlot(): void {
-  for (const next of queued) {
-    queued.delete(next);
-    next();
+  const [next] = queued;
+  if (next === undefined) {
+    slotsTaken -= 1;
     return;
   }
-  slotsTaken -= 1;
+  queued.delete(next);
+  next();
 }
 
 function invoke(func: ForeignFunction, args: readonly unknown[]): Promise<number> {
