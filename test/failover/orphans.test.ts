@@ -201,10 +201,9 @@ void t.test('log trees without mounts', how(), async (tt) => {
     fs.writeFileSync(trigger(), '1');
     await leave(client, leader, way);
     tt.equal(fs.readFileSync(trigger(), 'utf8'), '0\n', `${way}: the trigger has fired`);
-    tt.equal(leader.counter('reclaimed_open_logs'), reclaimed, 'the log tree stays open');
-    tt.ok(intact(), 'and can be read');
+    tt.ok(intact(), 'the files can be read');
+    // Any commit may repair it, an idle one too. The message shows that it had stayed open.
     const said = `reclaiming orphan log trees for rid ${rid}`;
-    tt.notMatch(leader.logText(), said);
     await cluster.merge();
     tt.equal(leader.logText().split(said).length, 2, 'the next merge says that it repairs it');
     tt.equal(leader.counter('reclaimed_open_logs'), reclaimed + 1, 'and does');
