@@ -193,10 +193,7 @@ export class MountClient {
       core: this.core, clock: env.clock,
       readSuper: async () => (await readOfflineSuper(vol.metaDevice, vol.metaSuper.hdr.fsid)).sb,
     });
-    this.feed = new FeedPoll({
-      core: this.core, clock: env.clock, log, rid: vol.rid, readSuper: () => this.readSuper(),
-      active: () => { this.trans.volumeActive(); },
-    });
+    this.feed = this.makeFeedPoll();
     this.fs = this.makeFs();
     this.loops = new BackgroundLoops({
       env, log, client: this.client, vol, counters: this.counters, triggers: this.triggers,
@@ -429,6 +426,13 @@ export class MountClient {
     return new DataBuffer(this.vol.dataDevice, {
       clock: this.env.clock, givenUp: () => this.forced,
       failed: (what, e) => { this.log.error(`${what}: ${asScoutfsError(e).message}`); },
+    });
+  }
+
+  private makeFeedPoll(): FeedPoll {
+    return new FeedPoll({
+      core: this.core, clock: this.env.clock, log: this.log, rid: this.vol.rid,
+      readSuper: () => this.readSuper(), active: () => { this.trans.volumeActive(); },
     });
   }
 

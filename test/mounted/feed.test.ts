@@ -20,6 +20,7 @@ void t.test('the feed and its diagnostics', { skip: skipWithoutFuse() }, async (
   await leader.mount();
   await writer.mount();
   await standby.mount('ro');
+  sh(`mount -i -o remount,ro ${leader.p()}`);
   /** The second transaction is later than those of the other mounts. */
   const write = (name: string): void => {
     sh(`echo x > first; sync first; echo data > ${name}; sync ${name}`, writer.p());
