@@ -58,6 +58,8 @@ export interface CopyInfo {
   cold: boolean;
   written: number;
   verified: number;
+  /** The number of live files at the repack; another one is useless until that changes. */
+  packedFiles?: number;
 }
 
 export interface Copy extends ObjectId, CopyInfo {
@@ -112,8 +114,9 @@ export function objectName(fact: 'put' | 'copy' | 'bad' | 'old', o: ObjectId): s
   return `${ARC}${fact}.${o.target}:${o.key}`;
 }
 
-export function encodeCopy({ size, sha256, gaps, cold, written, verified }: CopyInfo): Buffer {
-  return encodeJson({ size, sha256, gaps, cold, written, verified });
+export function encodeCopy(copy: CopyInfo): Buffer {
+  const { size, sha256, gaps, cold, written, verified, packedFiles } = copy;
+  return encodeJson({ size, sha256, gaps, cold, written, verified, packedFiles });
 }
 
 function copyInfoOf(f: Fields, what: string): CopyInfo {
@@ -124,6 +127,7 @@ function copyInfoOf(f: Fields, what: string): CopyInfo {
       return [countOf(offset, what), countOf(length, what)];
     }),
     written: countOf(f['written'], what), verified: countOf(f['verified'], what),
+    ...f['packedFiles'] === undefined ? {} : { packedFiles: countOf(f['packedFiles'], what) },
   };
 }
 

@@ -8,9 +8,9 @@
  *
  * Invariants
  *   - a record is created once and never modified; its references are set before it
- *   - a record is removed only after a later one exists. Copying the same version again, because
- *     its copies were lost or its bytes changed, creates the next generation. A concurrent
- *     release therefore never leaves a file offline without a record.
+ *   - a record is removed only when a later one exists, or the file was seen online at a later
+ *     version. Copying the same version again, because its copies were lost or its bytes changed,
+ *     creates the next generation. A concurrent release thus never leaves a file without a record.
  *   - a container holds at most one segment of a file
  */
 import {

@@ -165,8 +165,8 @@ export interface Volume {
   waiters(): Promise<Waiter[]>;
   /** Fails the processes that are blocked on a range of a file. */
   failWaiters(ino: bigint, offset: number, length: number, errno: 'EIO' | 'ENODATA'): Promise<void>;
-  /** Inodes that applications opened for reading on this mount since the previous call. */
-  takeReadInodes(): Promise<bigint[]>;
+  /** The inodes that applications opened for reading on this mount, oldest first. */
+  openedInodes(afterSerial: number): Promise<{ serial: number; ino: bigint }[]>;
 }
 
 export function isBefore(a: Position, b: Position): boolean {

@@ -71,6 +71,8 @@ export interface CommandSpec {
   options: readonly OptionSpec[];
   /** Adds `--json`; `lines` where the result is any number of objects. */
   json?: boolean | 'lines';
+  /** Commands named `NAME WORD`, chosen by the first argument; `run` is for none of them. */
+  subcommands?: readonly CommandSpec[];
   /** Exit status for wrong arguments: upstream's commands 64, ours 2. */
   usageStatus?: number;
   /** Exit status when `run` throws; default 1. */
@@ -79,6 +81,16 @@ export interface CommandSpec {
   failureStatusOf?(errno: ErrnoName): number;
   /** @returns the exit status; a thrown error becomes the failure line */
   run(args: Args, io: CommandIo): Promise<number>;
+}
+
+/** The word that chooses a subcommand. */
+export function lastWord(spec: CommandSpec): string {
+  return spec.name.slice(spec.name.lastIndexOf(' ') + 1);
+}
+
+/** Commands, each followed by its subcommands. */
+export function withSubcommands(commands: readonly CommandSpec[]): CommandSpec[] {
+  return commands.flatMap((c) => [c, ...c.subcommands ?? []]);
 }
 
 /** Wrong options or arguments: reported with a hint at the help. */

@@ -3,6 +3,7 @@
  * exports a CommandSpec and a line here; then `npm run man` writes the manual page.
  */
 import type { CommandSpec } from './command.js';
+import { archiveCommand } from './commands/archive.js';
 import { getAttrXCommand, setAttrXCommand, setattrCommand } from './commands/attr-x.js';
 import { changeFormatVersionCommand } from './commands/change-format-version.js';
 import { changeQuorumConfigCommand } from './commands/change-quorum-config.js';
@@ -87,6 +88,7 @@ export const COMMANDS: readonly CommandSpec[] = [
   loadMetadataCommand,
   mountCommand,
   umountCommand,
+  archiveCommand,
   watchCommand,
   clusterCommand,
   dashboardCommand,

@@ -26,7 +26,7 @@ import type { Env } from '../env/env.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { strerrorNr } from '../observe/strerror.js';
 import type { Args, CommandIo, CommandSpec, Group, OptionSpec } from './command.js';
-import { UsageError } from './command.js';
+import { UsageError, lastWord } from './command.js';
 import { toJson } from './json.js';
 import { helpText, packageVersion, shortUsage, usageText } from './help.js';
 
@@ -106,7 +106,7 @@ function suggestion(message: string): string {
 /** The command that somebody meant, if there is one like it. */
 function suggestCommand(word: string, commands: readonly CommandSpec[]): string {
   const c = quiet('scoutfs').helpCommand(false);
-  for (const { name } of commands) c.addCommand(quiet(name));
+  for (const spec of commands) c.addCommand(quiet(lastWord(spec)));
   try {
     c.parse([word], { from: 'user' });
   } catch (e) {
@@ -168,6 +168,21 @@ function parse(spec: CommandSpec, argv: readonly string[]): Args {
     value: (long) => values.get(long)?.at(-1),
     values: (long) => values.get(long) ?? [],
   };
+}
+
+/** Takes the first argument out of `words` as the subcommand. @throws UsageError */
+function chooseSubcommand(spec: CommandSpec, words: string[]): [CommandSpec, string[]] {
+  const { subcommands } = spec;
+  const withValue = spec.options.filter((o) => o.value !== undefined)
+    .flatMap((o) => [`--${o.long}`, `-${o.short ?? ''}`]);
+  const at = words.findIndex((w, i) => !w.startsWith('-') && !withValue.includes(words[i - 1] ?? ''));
+  const word = words[at];
+  if (subcommands === undefined || word === undefined) return [spec, words];
+  const chosen = subcommands.find((c) => lastWord(c) === word);
+  if (chosen === undefined) {
+    throw new UsageError(`unrecognized command '${word}'${suggestCommand(word, subcommands)}`);
+  }
+  return [chosen, words.toSpliced(at, 1)];
 }
 
 function wrap(text: string): string {
@@ -235,7 +250,8 @@ function aboutProgram(argv: readonly string[], commands: readonly CommandSpec[])
   if (word === '--version') return `scoutfs ${packageVersion()}\n`;
   if (word !== '--help' && word !== '-h' && word !== 'help') return null;
   const spec = commands.find((c) => c.name === of);
-  if (spec !== undefined) return helpText(spec, allOptions(spec));
+  const shown = spec?.subcommands?.find((c) => lastWord(c) === argv[2]) ?? spec;
+  if (shown !== undefined) return helpText(shown, allOptions(shown));
   return of === undefined || of === 'help' ? usageText(commands) : null;
 }
 
@@ -250,8 +266,9 @@ export async function main(argv: readonly string[], commands: readonly CommandSp
     streams.out(about);
     return 0;
   }
-  const [name, ...words] = argv[0] === 'help' ? argv.slice(1) : argv;
-  const spec = argv[0] === 'help' ? undefined : commands.find((c) => c.name === name);
+  const name = argv[argv[0] === 'help' ? 1 : 0];
+  let words = argv.slice(1);
+  let spec = argv[0] === 'help' ? undefined : commands.find((c) => c.name === name);
   if (spec === undefined) {
     if (name !== undefined) streams.err(`scoutfs: unrecognized command: '${name}'\n`);
     streams.err(usageText(commands));
@@ -262,6 +279,7 @@ export async function main(argv: readonly string[], commands: readonly CommandSp
   }
   let io = makeIo(env, streams, false);
   try {
+    [spec, words] = chooseSubcommand(spec, words);
     const args = parse(spec, words);
     io = makeIo(env, streams, args.flag('json'));
     return await spec.run(args, io);

@@ -7,7 +7,7 @@
 import { readFileSync } from 'node:fs';
 import { packageUrl } from '../env/paths.js';
 import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN } from '../core/format.js';
-import { GROUPS } from './command.js';
+import { GROUPS, lastWord } from './command.js';
 import type { CommandSpec, OptionSpec } from './command.js';
 
 const OPTION_COLUMN = 32;
@@ -61,6 +61,10 @@ export function helpText(spec: CommandSpec, options: readonly OptionSpec[]): str
     } else {
       lines.push(head, ' '.repeat(OPTION_COLUMN) + o.description);
     }
+  }
+  if (spec.subcommands !== undefined) lines.push('', 'Commands:');
+  for (const c of spec.subcommands ?? []) {
+    lines.push(`  ${lastWord(c)} ${synopsis(c)}`.trimEnd(), `      ${c.description}`);
   }
   return `${lines.join('\n')}\n`;
 }

@@ -6,7 +6,7 @@
  * result. Each page starts with the line by which `install-helpers` recognizes its own files.
  */
 import { FLAG_OPTIONS, NUMBER_OPTIONS, TEXT_OPTIONS } from '../mount/options.js';
-import { GROUPS } from './command.js';
+import { GROUPS, withSubcommands } from './command.js';
 import type { CommandSpec, OptionSpec } from './command.js';
 import { fencedCommand } from './commands/fenced.js';
 import { FENCED_VARIABLES } from './fenced_config.js';
@@ -247,7 +247,7 @@ export function manPage(commands: readonly CommandSpec[]): string {
   const groups = GROUPS.map((group) => {
     const members = commands.filter((c) => c.group === group);
     if (members.length === 0) return '';
-    return `.SH ${escape(group.toUpperCase())}\n${members.map(commandText).join('')}`;
+    return `.SH ${escape(group.toUpperCase())}\n${withSubcommands(members).map(commandText).join('')}`;
   });
   return [
     HEAD, ...groups, mountOptionsText(),

@@ -205,7 +205,7 @@ export class SimMount {
   readonly undo = new Map<bigint, SimNode | null>();
   readonly waiters = new Set<SimWaiter>();
   readonly processes = new Set<SimVolume>();
-  readonly readInodes = new Set<bigint>();
+  readonly opens: bigint[] = [];
   isUp = true;
 
   constructor(readonly cluster: SimCluster, readonly rid: bigint) {}
@@ -395,7 +395,7 @@ export class SimMount {
   /** Reads as an application does. @throws the errno that an agent fails the wait with */
   async read(path: string, offset = 0, length = Infinity): Promise<Buffer> {
     const { ino } = this.find(path);
-    this.readInodes.add(ino);
+    this.opens.push(ino);
     return this.whenOnline(ino, offset, length, null, (node) =>
       contentsOf(node).subarray(offset, Math.min(node.size, offset + length)));
   }

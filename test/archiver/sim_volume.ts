@@ -395,10 +395,8 @@ export class SimVolume implements Volume {
     }
   }
 
-  async takeReadInodes(): Promise<bigint[]> {
+  async openedInodes(afterSerial: number): Promise<{ serial: number; ino: bigint }[]> {
     await this.step('reads');
-    const inos = [...this.mount.readInodes];
-    this.mount.readInodes.clear();
-    return inos;
+    return this.mount.opens.map((ino, i) => ({ serial: i + 1, ino })).slice(afterSerial);
   }
 }

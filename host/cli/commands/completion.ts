@@ -9,7 +9,7 @@
  */
 import { FLAG_OPTIONS, NUMBER_OPTIONS, TEXT_OPTIONS } from '../../mount/options.js';
 import type { CommandSpec, OptionSpec } from '../command.js';
-import { UsageError } from '../command.js';
+import { UsageError, lastWord, withSubcommands } from '../command.js';
 import { allOptions } from '../frame.js';
 
 export const SHELLS = ['bash', 'zsh', 'fish'] as const;
@@ -44,7 +44,12 @@ function wordsOf(options: readonly OptionSpec[]): string {
 
 function bash(commands: readonly CommandSpec[]): string {
   const names = commands.map((c) => c.name).join(' ');
-  const optionsOf = commands.map((c) => `    ${c.name}) options='${wordsOf(allOptions(c))}' ;;`);
+  const optionsOf = withSubcommands(commands).map((c) =>
+    `    '${c.name}') options='${wordsOf(allOptions(c))}' ;;`);
+  const parents = commands.filter((c) => c.subcommands !== undefined).map((c) => `
+  if [ "$command" = ${c.name} ] && [ "$COMP_CWORD" -gt 2 ]; then
+    command="${c.name} \${COMP_WORDS[2]}"
+  fi`);
   // What may follow a word: an option, or the command itself.
   const after = (c: CommandSpec, words: readonly string[], name: string): string[] => {
     const value = valueOf(name);
@@ -55,7 +60,7 @@ function bash(commands: readonly CommandSpec[]): string {
   const choices = commands.flatMap((c) => [
     ...allOptions(c).flatMap((o) =>
       after(c, [`--${o.long}`, ...o.short === undefined ? [] : [`-${o.short}`]], o.value ?? '')),
-    ...after(c, [c.name], c.args[0] ?? ''),
+    ...after(c, [c.name], c.subcommands?.map(lastWord).join('|') ?? c.args[0] ?? ''),
   ]);
   const mountOptions = MOUNT_OPTIONS.map((o) => o.name + (o.hasValue ? '=' : '')).join(' ');
   return `${COMPLETION_MARK}
@@ -67,7 +72,7 @@ _scoutfs() {
   if [ "$COMP_CWORD" -eq 1 ] || { [ "$COMP_CWORD" -eq 2 ] && [ "$command" = help ]; }; then
     COMPREPLY=($(compgen -W 'help ${names}' -- "$cur"))
     return
-  fi
+  fi${parents.join('')}
   # "=" is a word of its own for bash
   if [ "$cur" = = ]; then cur=''; fi
   if [ "$prev" = = ]; then prev=\${COMP_WORDS[COMP_CWORD-2]}; fi
@@ -136,14 +141,29 @@ function zshOption(o: OptionSpec): string {
     help}${value}'`;
 }
 
-function zsh(commands: readonly CommandSpec[]): string {
-  const cases = commands.map((c) => {
+function zshCases(commands: readonly CommandSpec[]): string[] {
+  return commands.map((c) => {
+    if (c.subcommands !== undefined) {
+      const described = c.subcommands.map((s) => `'${lastWord(s)}:${zshText(s.description)}'`);
+      return `    ${c.name})
+      commands=(${described.join(' \\\n        ')})
+      if (( CURRENT == 2 )); then _describe command commands; return; fi
+      shift words
+      (( CURRENT-- ))
+      case $words[1] in
+${zshCases(c.subcommands).join('\n')}
+      esac ;;`;
+    }
     const args = c.args.map((arg) => `'${arg.includes('...') ? '*' : arg.startsWith('[') ? ':' : ''
     }:${zshText(arg.replace(/[[\].]/g, ''))}:${
       takesMount(c) ? '_scoutfs_mounts' : zshAction(arg)}'`);
-    return `    ${c.name})\n      _arguments -S ${
+    return `    ${lastWord(c)})\n      _arguments -S ${
       [...allOptions(c).map(zshOption), ...args].join(' \\\n        ')} ;;`;
   });
+}
+
+function zsh(commands: readonly CommandSpec[]): string {
+  const cases = zshCases(commands);
   const mountOptions = MOUNT_OPTIONS.map((o) =>
     `'${o.name}[${zshText(o.help)}]${o.hasValue ? `:${o.name}:${
       o.name.endsWith('_path') ? '_files' : ' '}` : ''}'`);
@@ -201,11 +221,18 @@ function fishValues(name: string): string {
 }
 
 function fish(commands: readonly CommandSpec[]): string {
-  const lines = commands.flatMap((c) => {
-    const inCommand = `complete -c scoutfs -n '__fish_seen_subcommand_from ${c.name}'`;
+  // `stage` and `release` are commands, and also subcommands of `archive`.
+  const seen = (word: string): string => `__fish_seen_subcommand_from ${word}`;
+  const lines = withSubcommands(commands).flatMap((c) => {
+    const parent = commands.find((p) => p.subcommands?.includes(c) === true);
+    const others = commands.filter((p) => p.subcommands?.some((s) => lastWord(s) === c.name) === true);
+    const inCommand = `complete -c scoutfs -n '${[
+      ...c.name.split(' ').map(seen), ...others.map((p) => `not ${seen(p.name)}`)].join('; and ')}'`;
+    const offered = parent?.subcommands === undefined ? '__fish_use_subcommand'
+      : `'${seen(parent.name)}; and not ${seen(parent.subcommands.map(lastWord).join(' '))}'`;
     const first = valueOf(c.args[0] ?? '');
     return [
-      `complete -c scoutfs -n __fish_use_subcommand -a ${c.name} -d ${fishText(c.description)}`,
+      `complete -c scoutfs -n ${offered} -a ${lastWord(c)} -d ${fishText(c.description)}`,
       ...first.kind === 'choice' ? [`${inCommand} -a ${fishText(first.words.join(' '))}`] : [],
       ...c.args.some((arg) => valueOf(arg).kind === 'path') ? [`${inCommand} -F`] : [],
       ...takesMount(c) ? [`${inCommand} -k -a '(__scoutfs_mounts)'`] : [],

@@ -1,0 +1,315 @@
+/**
+ * The agent: one process beside each mount, made of independent loops.
+ *
+ *   every agent   waiters, heartbeat, reads
+ *   per share     copy, rescan, retry, flags, requests, release
+ *   keeper        catalogue, heal, sweep
+ *
+ * A loop that fails logs the error, backs off and tries again; the others are not affected. The
+ * agent ends only when it is told to, or when its mount is gone. A policy change stops all loops
+ * and starts them again with a new context.
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import type { Effects } from '../context.js';
+import { Context, MINUTE_MS } from '../context.js';
+import { Healer } from '../keeper/heal.js';
+import { Keeper } from '../keeper/keeper.js';
+import { Stager } from '../stage.js';
+import { Stats } from '../stats.js';
+import { Stop, isFatal } from '../tasks.js';
+import { isMountGone } from '../volume.js';
+import { CopyPass } from './copy_pass.js';
+import { ReleasePass, touchReadFiles } from './release_pass.js';
+import { Requests } from './requests.js';
+import type { Activity, Heartbeat } from './roster.js';
+import { Roster } from './roster.js';
+import { Timeline } from './timeline.js';
+import { WaiterService } from './waiters.js';
+
+/** Intervals in units of `tuning.pollMs`. */
+const CATALOGUE_POLLS_MIN = 2;
+const KEEPER_POLLS = 10;
+const BACKOFF_POLLS_MAX = 30;
+const STOP_POLLS = 5;
+
+export interface AgentOptions {
+  /** Fail the waiters of this mount with ENODATA. */
+  noStage?: boolean;
+  stats?: Stats;
+}
+
+/** Runs `step` until the context stops. `step` returns the delay before its next run. */
+async function loop(ctx: Context, name: string, step: () => Promise<number>): Promise<void> {
+  const { stop, stats, tuning } = ctx;
+  for (let failures = 0; !stop.stopped;) {
+    let delayMs: number;
+    try {
+      delayMs = await step();
+      failures = 0;
+      stats.errors.delete(name);
+    } catch (e) {
+      if (isMountGone(e)) stop.stop();
+      if (isFatal(e) || (stop.stopped as boolean)) return;
+      const { message } = asScoutfsError(e);
+      if (![...stats.errors.values()].includes(message)) ctx.log.error(`${name}: ${message}`);
+      stats.errors.set(name, message);
+      delayMs = tuning.pollMs * Math.min(BACKOFF_POLLS_MAX, 2 ** failures++);
+    }
+    if (name === 'waiters') await keepAlive(stop, ctx, delayMs);
+    else if (delayMs > 0) await stop.sleep(delayMs);
+  }
+}
+
+/** Sleeps in short steps, which keep the process alive, until the time is up or `stop`. */
+async function keepAlive(stop: Stop, { clock, tuning }: Context, delayMs: number): Promise<void> {
+  for (let leftMs = delayMs; leftMs > 0 && !stop.stopped; leftMs -= tuning.waiterIdlePollMs) {
+    await clock.sleep(Math.min(leftMs, tuning.waiterIdlePollMs));
+  }
+}
+
+/**
+ * Runs `work` while waiters are served. Whoever reads files needs this: another agent can release
+ * a file at any time, and the read then waits for a stage on this mount.
+ */
+export async function whileServing<T>(ctx: Context, waiters: WaiterService,
+  work: () => Promise<T>): Promise<T> {
+  let isWorking = true as boolean;
+  const serving = (async () => {
+    while (isWorking) {
+      await ctx.clock.sleep(await waiters.poll().catch(() => ctx.tuning.waiterIdlePollMs));
+    }
+  })();
+  try {
+    return await work();
+  } finally {
+    isWorking = false;
+    await serving;
+    await waiters.drain();
+  }
+}
+
+class Agent {
+  readonly stager: Stager;
+  readonly waiters: WaiterService;
+  private readonly timeline: Timeline;
+  private readonly requests: Requests;
+  private readonly copy: CopyPass;
+  private readonly release: ReleasePass;
+  private readonly healer: Healer;
+  private readonly keeper: Keeper;
+
+  constructor(private readonly ctx: Context, private readonly roster: Roster,
+    private readonly options: AgentOptions) {
+    this.stager = new Stager(ctx);
+    this.waiters = new WaiterService(ctx, this.stager,
+      options.noStage === true ? 'refuse' : 'serve');
+    this.timeline = new Timeline(ctx);
+    this.requests = new Requests(ctx, this.stager);
+    this.copy = new CopyPass(ctx, this.timeline, this.stager, this.requests);
+    this.release = new ReleasePass(ctx, this.timeline, this.stager, roster);
+    this.healer = new Healer(ctx, this.stager);
+    this.keeper = new Keeper(ctx);
+  }
+
+  get activity(): Activity {
+    return {
+      stages: this.options.noStage !== true, waiters: this.waiters.count,
+      waitMs: this.waiters.longestWaitMs, wantedBytes: this.stager.wantedBytes,
+    };
+  }
+
+  /** Returns when the context stops. @throws when the mount is gone */
+  async run(): Promise<void> {
+    const { ctx, roster, timeline } = this;
+    await timeline.load();
+    await timeline.tick();
+    await roster.beat(ctx, this.activity);
+    const steps = {
+      waiters: () => this.waiters.poll(), ...this.ownSteps(), ...this.shareSteps(),
+      ...this.keeperSteps(),
+    };
+    const loops = Object.entries(steps).map(([name, step]) => loop(ctx, name, step));
+    const ended = Promise.allSettled(loops).then(() => this.waiters.drain());
+    await Promise.race(loops);
+    // A call can be blocked on an offline file, until the next context or agent stages it.
+    const patience = new Stop(ctx.clock);
+    await Promise.race([ended, keepAlive(patience, ctx, STOP_POLLS * ctx.tuning.pollMs)]);
+    patience.stop();
+    // It also reports a mount that is gone.
+    await timeline.tick();
+    await timeline.save();
+  }
+
+  private ownSteps(): Record<string, () => Promise<number>> {
+    const { ctx, roster, timeline } = this;
+    const { tuning } = ctx;
+    return {
+      control: async () => {
+        await timeline.tick();
+        await ctx.checkPolicy();
+        return tuning.pollMs;
+      },
+      heartbeat: async () => {
+        await ctx.stop.sleep(tuning.heartbeatMs);
+        // Without this, a target that is back would show as down until its next use.
+        for (const target of ctx.targets.all) {
+          if (target.problem('read') !== null) void target.isReachable('read');
+        }
+        if (!ctx.stop.stopped) await roster.beat(ctx, this.activity);
+        return 0;
+      },
+      reads: async () => {
+        await touchReadFiles(ctx);
+        if (roster.isKeeper) await timeline.save();
+        // Reads must be recorded well before `stay` or `idle` have passed.
+        const { stayMs, idleMs } = ctx.policy.release;
+        return Math.max(KEEPER_POLLS * tuning.pollMs,
+          Math.min(tuning.retryMs, (stayMs === 0 ? Infinity : stayMs) / 4, (idleMs ?? Infinity) / 4));
+      },
+    };
+  }
+
+  private shareSteps(): Record<string, () => Promise<number>> {
+    const { ctx, roster, timeline, copy, requests, release, keeper } = this;
+    const { pollMs, retryMs, catalogueMs } = ctx.tuning;
+    // Waiting a fraction of `after` collects files into larger containers.
+    const copyMs = Math.max(pollMs, Math.min(MINUTE_MS, ctx.policy.afterMs / 5));
+    return {
+      copy: async () => (await copy.run(roster.shares) ? 0 : copyMs),
+      rescan: async () => (await copy.rescan(roster.shares) ? pollMs : KEEPER_POLLS * pollMs),
+      retry: async () => {
+        await copy.retryFailed(roster.shares, retryMs / 2);
+        return retryMs;
+      },
+      flags: async () => {
+        await requests.scan(roster.shares, timeline.committedSeq, copy.cursor);
+        return pollMs;
+      },
+      requests: async () => {
+        await requests.serve(roster.shares);
+        return pollMs;
+      },
+      release: async () => {
+        if (await release.run()) return 0;
+        if (release.needsCatalogue === null) return pollMs;
+        const idleMs = release.needsCatalogue === 'idle' ? ctx.policy.release.idleMs ?? 0 : 0;
+        await keeper.writeCatalogue(
+          Math.max(CATALOGUE_POLLS_MIN * pollMs, Math.min(catalogueMs, idleMs / 4)));
+        return pollMs;
+      },
+    };
+  }
+
+  private keeperSteps(): Record<string, () => Promise<number>> {
+    const { ctx, roster, keeper, healer } = this;
+    const { pollMs, catalogueMs } = ctx.tuning;
+    const keeperMs = KEEPER_POLLS * pollMs;
+    const asKeeper = (step: () => Promise<number>) => async (): Promise<number> =>
+      (roster.isKeeper ? await step() : keeperMs);
+    return {
+      catalogue: asKeeper(async () => {
+        await keeper.writeCatalogue(0);
+        await keeper.maintainCatalogue(false);
+        // Removal waits for a part, so a short `keep` needs parts more often.
+        return Math.max(keeperMs, Math.min(catalogueMs, (ctx.policy.keepMs ?? Infinity) / 4));
+      }),
+      heal: asKeeper(async () => {
+        await healer.run();
+        return keeperMs;
+      }),
+      sweep: asKeeper(async () => {
+        await keeper.sweepIfDue();
+        await keeper.auditIfDue();
+        return keeperMs;
+      }),
+    };
+  }
+
+  /** Does everything that is due, in an order that lets each step see the previous one's work. */
+  async once(): Promise<string[]> {
+    const { ctx, timeline, copy, requests, release, healer, keeper } = this;
+    const { shares } = this.roster;
+    const undone = new Set<string>();
+    const settle = async (): Promise<void> => {
+      await ctx.state.settle(ctx.clock);
+      await timeline.tick();
+    };
+    const attempt = async (name: string, work: () => Promise<unknown>): Promise<void> => {
+      try {
+        await work();
+      } catch (e) {
+        if (isFatal(e)) throw e;
+        ctx.stop.check();
+        undone.add(asScoutfsError(e).message);
+        ctx.stats.errors.set(name, asScoutfsError(e).message);
+      }
+    };
+    await timeline.load();
+    await touchReadFiles(ctx);
+    await settle();
+    await attempt('copy', async () => {
+      await copy.retryFailed(shares, 0);
+      while (await copy.rescan(shares));
+      while (await copy.run(shares));
+    });
+    await attempt('requests', async () => {
+      await requests.scan(shares, timeline.committedSeq, copy.cursor);
+      await requests.serve(shares);
+    });
+    await attempt('sweep', async () => {
+      const failures = await keeper.sweepIfDue();
+      if (failures > 0) undone.add(`${failures} containers could not be verified or removed`);
+    });
+    await attempt('heal', async () => {
+      await ctx.volume.sync();
+      const left = await healer.run();
+      if (left > 0) undone.add(`${left} containers lack a copy`);
+    });
+    await settle();
+    await attempt('catalogue', async () => {
+      await keeper.writeCatalogue(0);
+      await keeper.maintainCatalogue(false);
+      await keeper.auditIfDue();
+    });
+    await attempt('release', async () => { while (await release.run()); });
+    await timeline.save();
+    const blocked = copy.blockedTargets;
+    if (blocked.length > 0) undone.add(`files are waiting for a copy on ${blocked.join(', ')}`);
+    if (requests.pending > 0) undone.add(`${requests.pending} stage requests are pending`);
+    const { failedFiles } = ctx.stats.counters;
+    if (failedFiles > 0) undone.add(`${failedFiles} files failed`);
+    return [...ctx.targets.problems().map((problem) => problem.message), ...undone];
+  }
+}
+
+/** Runs an agent until `stop`. @throws when the mount is gone, or the archive cannot be opened */
+export async function runAgent(effects: Effects, stop: Stop, options: AgentOptions = {}):
+Promise<void> {
+  const stats = options.stats ?? new Stats();
+  let roster: Roster | null = null;
+  while (!stop.stopped) {
+    await using ctx = await Context.open(effects, stats);
+    const forget = stop.onStop(() => { ctx.stop.stop(); });
+    roster ??= await Roster.create(ctx);
+    ctx.log.info(`archive ${ctx.archive.id}, targets ${
+      ctx.targets.all.map((target) => target.name).join(', ')}`);
+    stats.errors.clear();
+    await new Agent(ctx, roster, options).run().finally(forget);
+    if (stop.stopped as boolean) await roster.leave(ctx.state);
+  }
+}
+
+/**
+ * Does all work that is due, for all shares, and stores a summary for `status`.
+ * @returns that summary, and what could not be done
+ */
+export async function runOnce(ctx: Context, options: AgentOptions = {}):
+Promise<{ summary: Heartbeat; undone: string[] }> {
+  const roster = await Roster.create(ctx);
+  const agent = new Agent(ctx, roster, options);
+  const undone = await whileServing(ctx, agent.waiters, () => agent.once());
+  const summary = roster.describe(ctx, agent.activity);
+  await ctx.state.set('once', summary);
+  await ctx.volume.sync();
+  return { summary, undone: [...new Set(undone)] };
+}

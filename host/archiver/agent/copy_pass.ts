@@ -1,0 +1,218 @@
+/**
+ * Finds the files that need a copy, with two cursors.
+ *
+ *   copy     follows the changes, `after` behind the present
+ *   rescan   walks from the start, weekly and after a policy change. It finds files that came
+ *            under another rule, and offers files that release has skipped to it again.
+ *
+ * When no target of some file's rule accepts it, the cursor is held: the walk continues for the
+ * other files, and is repeated from the saved position once one of those targets is back.
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import type { Context } from '../context.js';
+import type { Candidate } from '../copy.js';
+import { copyFiles, planCopy } from '../copy.js';
+import type { FileView } from '../inspect.js';
+import { LedgerCache, inspect, markFailed, readFailure } from '../inspect.js';
+import { FAILED } from '../record.js';
+import { releaseFile, whyNotReleasable } from '../release.js';
+import type { Stager } from '../stage.js';
+import { countOf, u64Of } from '../stored.js';
+import { forEachLimit, inBatches, mapAhead } from '../tasks.js';
+import type { Inode, Position } from '../volume.js';
+import { isBefore } from '../volume.js';
+import { Cursor, START, earliest, endOf, later, readCursor, shareOf } from './cursor.js';
+import type { Requests } from './requests.js';
+import type { Timeline } from './timeline.js';
+
+/** `early`: the file needs a copy but has not rested for `after`; the walk stops before it. */
+type Visit = Candidate | null | 'early';
+
+/** Copies those of the files that need it now, whatever their age or earlier failures. */
+export async function copyNow(ctx: Context, inos: readonly bigint[]): Promise<Set<string>> {
+  const { committedSeq } = await ctx.volume.stat();
+  const ledgers = new LedgerCache(ctx);
+  const candidates: Candidate[] = [];
+  await forEachLimit(inos, ctx.tuning.fileParallel, async (ino) => {
+    try {
+      await using file = await ctx.volume.open(ino);
+      const view = file === null ? null : await inspect(ctx, file);
+      const candidate = file === null || view === null ? null
+        : await planCopy(ctx, file, view, ledgers);
+      if (candidate !== null) candidates.push(candidate);
+    } catch (e) {
+      await markFailed(ctx, ino, 'copy', e);
+    }
+  });
+  return (await copyFiles(ctx, candidates, committedSeq)).blockedOn;
+}
+
+export class CopyPass {
+  readonly cursor: Cursor;
+  private rescanCursor: Cursor | null = null;
+  private readonly blockedOn = new Map<Cursor, Set<string>>();
+  private readonly ledgers: LedgerCache;
+
+  constructor(private readonly ctx: Context, private readonly timeline: Timeline,
+    private readonly stager: Stager, private readonly requests: Requests) {
+    this.cursor = new Cursor(ctx.volume, ctx.state, 'copy');
+    this.ledgers = new LedgerCache(ctx);
+  }
+
+  /** The targets that files are waiting for. */
+  get blockedTargets(): string[] {
+    return [...new Set([...this.blockedOn.values()].flatMap((names) => [...names]))];
+  }
+
+  /** Copies one batch of changed files. @returns whether more is due */
+  async run(shares: readonly number[]): Promise<boolean> {
+    const { ctx, timeline } = this;
+    const restedSeq = timeline.seqOlderThan(ctx.policy.afterMs);
+    // The timeline knows nothing about the time before an agent first ran; ctime does.
+    const restedNs = BigInt(ctx.now() - ctx.policy.afterMs) * 1_000_000n;
+    const isRested = (at: Position, file: Inode): boolean =>
+      at.seq <= restedSeq || file.posix.ctimeNs <= restedNs;
+    return this.walk(this.cursor, shares, timeline.committedSeq, (at) => this.visit(at, isRested));
+  }
+
+  /** Rescans one batch. @returns whether more is due */
+  async rescan(shares: readonly number[]): Promise<boolean> {
+    const { ctx } = this;
+    const { epoch, endSeq } = await this.currentRescan();
+    if (this.rescanCursor?.epoch !== epoch) {
+      if (this.rescanCursor !== null) this.blockedOn.delete(this.rescanCursor);
+      this.rescanCursor = new Cursor(ctx.volume, ctx.state, 'rescan', epoch);
+    }
+    const cursor = this.rescanCursor;
+    await cursor.assign(shares);
+    if (cursor.hasReached(endSeq) && !this.blockedOn.has(cursor)) return false;
+    const released = await readCursor(ctx.state, 'release');
+    const more = await this.walk(cursor, shares, endSeq, (at) =>
+      this.visit(at, () => true, async (file, view) => {
+        if (!isBefore(released[shareOf(at.ino)] ?? START, at)) await this.offer(file, view);
+      }));
+    if (!more) await cursor.advance(endOf(endSeq), true);
+    return more;
+  }
+
+  /** Tries the marked files again, and unmarks those that need nothing any more. */
+  async retryFailed(shares: readonly number[], olderThanMs: number): Promise<void> {
+    const { ctx } = this;
+    for await (const found of inBatches(ctx.volume.search(FAILED), ctx.tuning.batchFiles)) {
+      const due = new Map<bigint, number | undefined>();
+      for (const ino of found.filter((i) => shares.includes(shareOf(i)))) {
+        await using file = await ctx.volume.open(ino).catch(() => null);
+        const at = file === null ? Infinity : (await readFailure(file).catch(() => null))?.at;
+        if (ctx.now() - (at ?? 0) >= olderThanMs) due.set(ino, at);
+      }
+      if (due.size === 0) continue;
+      const staged = await this.stager.stageFiles([...due.keys()], { speculative: true });
+      if ((await copyNow(ctx, [...due.keys()])).size > 0) continue;
+      for (const [ino, at] of due) {
+        if (staged.get(ino)?.outcome === 'done') await this.unmark(ino, at).catch(() => undefined);
+      }
+    }
+  }
+
+  /** Removes a failure mark that the retry has not renewed. */
+  private async unmark(ino: bigint, at: number | undefined): Promise<void> {
+    await using file = await this.ctx.volume.open(ino);
+    if (file === null) return;
+    const failure = await readFailure(file).catch(() => null);
+    // The copy pass unmarks a file with an invalid record when it replaces that record.
+    if (failure?.invalid !== undefined && await file.getXattr(failure.invalid) !== null) return;
+    if (failure?.at === at) await file.removeXattr(FAILED);
+  }
+
+  /** Starts a new rescan when the policy has changed, or the last one is old and complete. */
+  private async currentRescan(): Promise<{ epoch: string; endSeq: bigint }> {
+    const { ctx } = this;
+    const stored = await ctx.state.get('rescan');
+    if (stored?.['policy'] === ctx.policyId) {
+      const started = countOf(stored['started'], 'arc.rescan');
+      const endSeq = u64Of(stored['endSeq'], 'arc.rescan');
+      const epoch = `${ctx.policyId}.${started}`;
+      if (ctx.now() - started < ctx.tuning.rescanMs ||
+        isBefore(earliest(await readCursor(ctx.state, 'rescan', epoch)), endOf(endSeq))) {
+        return { epoch, endSeq };
+      }
+    }
+    await ctx.checkPolicy();
+    const endSeq = (await readCursor(ctx.state, 'copy')).reduce(later).seq;
+    const started = ctx.now();
+    await ctx.state.set('rescan', { policy: ctx.policyId, started, endSeq });
+    return { epoch: `${ctx.policyId}.${started}`, endSeq };
+  }
+
+  /** Brings a file that the release cursor has passed in front of it again. */
+  private async offer(file: Inode, view: FileView): Promise<void> {
+    const { ctx, ledgers } = this;
+    if (view.stat.onlineBlocks === 0 || await whyNotReleasable(ctx, view, ledgers) !== null) return;
+    try {
+      await file.touch();
+    } catch (e) {
+      if (asScoutfsError(e).errno !== 'EPERM') throw e;
+      // A file under retention cannot be touched. It was due when the cursor passed it.
+      await ctx.checkOwner();
+      await releaseFile(ctx, this.stager, view.ino, ledgers, await ctx.catalogue.coverage());
+    }
+  }
+
+  private async walk(cursor: Cursor, shares: readonly number[], lastSeq: bigint,
+    visit: (at: Position) => Promise<Visit>): Promise<boolean> {
+    const { ctx } = this;
+    const { committedSeq } = this.timeline;
+    await cursor.assign(shares);
+    if ((await ctx.targets.writable([...this.blockedOn.get(cursor) ?? []])).length > 0) {
+      this.blockedOn.delete(cursor);
+      await cursor.rewind();
+    }
+    const candidates: Candidate[] = [];
+    let passed: Position | null = null;
+    let [visited, isEarly] = [0, false];
+    const visits = mapAhead(cursor.ahead(lastSeq), ctx.tuning.fileParallel, async (at) =>
+      ({ at, found: await visit(at) }));
+    for await (const { at, found } of visits) {
+      ctx.stop.check();
+      isEarly = found === 'early';
+      if (found === 'early') break;
+      if (found !== null) candidates.push(found);
+      passed = at;
+      if (++visited === ctx.tuning.batchFiles) break;
+    }
+    const { blockedOn } = await copyFiles(ctx, candidates, committedSeq);
+    if (blockedOn.size > 0) {
+      cursor.hold();
+      this.blockedOn.set(cursor, new Set([...this.blockedOn.get(cursor) ?? [], ...blockedOn]));
+    }
+    const more = visited === ctx.tuning.batchFiles;
+    if (passed !== null) await ctx.checkPolicy();
+    const to = more || isEarly ? passed : endOf(lastSeq);
+    if (to !== null) await cursor.advance(to, passed !== null);
+    return more;
+  }
+
+  private async visit(at: Position, isRested: (at: Position, file: Inode) => boolean,
+    also?: (file: Inode, view: FileView) => Promise<void>): Promise<Visit> {
+    const { ctx } = this;
+    try {
+      await using file = await ctx.volume.open(at.ino);
+      if (file?.posix.type !== 'file') return null;
+      const stat = await file.stat();
+      // It has changed again and will be listed at its new place.
+      if (stat.metaSeq > at.seq) return null;
+      const view = await inspect(ctx, file, stat);
+      if (view === null) return null;
+      await this.requests.note(file, view.flags);
+      // Marking a file moves it in the index, so it must not be tried again at once.
+      const { failure } = view;
+      if (failure?.step === 'copy' && failure.version === String(stat.dataVersion)) return null;
+      const candidate = await planCopy(ctx, file, view, this.ledgers);
+      if (candidate === null) await also?.(file, view);
+      return candidate === null || isRested(at, file) ? candidate : 'early';
+    } catch (e) {
+      await markFailed(ctx, at.ino, 'copy', e, { once: true });
+      return null;
+    }
+  }
+}

@@ -1,0 +1,137 @@
+/**
+ * Chooses the files to release. The meta index is in order of last use, so the cursor walks from
+ * the oldest change on: always up to `idle` ago, and from the high down to the low watermark up to
+ * `stay` ago. It never passes a file that the catalogue does not have yet.
+ *
+ * A file that is skipped comes in front of the cursor again when it gets its record, when its
+ * container is healed, or with the rescan.
+ */
+import { hex16 } from '../../observe/log.js';
+import type { Context } from '../context.js';
+import { LedgerCache } from '../inspect.js';
+import { recordIds } from '../record.js';
+import { releaseFile } from '../release.js';
+import type { Stager } from '../stage.js';
+import { countOf } from '../stored.js';
+import { forEachLimit, isFatal, mapAhead } from '../tasks.js';
+import type { Position } from '../volume.js';
+import { BLOCK_BYTES } from '../volume.js';
+import { Cursor, endOf } from './cursor.js';
+import type { Roster } from './roster.js';
+import type { Timeline } from './timeline.js';
+
+/** Ownership and policy are checked again after this many files. */
+const BATCH_FILES = 1000;
+const MOUNTS_MAX = 256;
+
+export class ReleasePass {
+  /** Files are due but not in the catalogue yet: for lack of space, or because they are idle. */
+  needsCatalogue: 'space' | 'idle' | null = null;
+  private readonly cursor: Cursor;
+  private isDraining = false;
+  private measuredSeq = -1n;
+
+  constructor(private readonly ctx: Context, private readonly timeline: Timeline,
+    private readonly stager: Stager, private readonly roster: Roster) {
+    this.cursor = new Cursor(ctx.volume, ctx.state, 'release');
+  }
+
+  /** Releases one batch. @returns whether more is due */
+  async run(): Promise<boolean> {
+    const { ctx, cursor, timeline } = this;
+    const { idleMs, stayMs } = ctx.policy.release;
+    await cursor.assign(this.roster.shares);
+    const excessBytes = await this.excessBytes();
+    const idleSeq = idleMs === null ? 0n : timeline.seqOlderThan(idleMs);
+    const staySeq = excessBytes > 0 ? timeline.seqOlderThan(stayMs) : 0n;
+    const lastSeq = idleSeq > staySeq ? idleSeq : staySeq;
+    this.needsCatalogue = null;
+    if (cursor.hasReached(lastSeq)) return false;
+
+    const coverage = await ctx.catalogue.coverage();
+    const chosen: bigint[] = [];
+    let goalBytes = excessBytes / this.roster.liveAgents;
+    let passed: Position | null = null;
+    let [visited, isAtEnd] = [0, true];
+    const visits = mapAhead(cursor.ahead(lastSeq), ctx.tuning.fileParallel, async (at) =>
+      ({ at, bytes: await this.onlineBytes(at) }));
+    for await (const { at, bytes } of visits) {
+      ctx.stop.check();
+      if (bytes > 0 && at.seq > coverage.seq) {
+        this.needsCatalogue = excessBytes > 0 ? 'space' : 'idle';
+      }
+      isAtEnd = this.needsCatalogue === null && (goalBytes > 0 || at.seq <= idleSeq) &&
+        chosen.length < BATCH_FILES && visited++ < ctx.tuning.batchFiles;
+      if (!isAtEnd) break;
+      if (bytes > 0) chosen.push(at.ino);
+      goalBytes -= bytes;
+      passed = at;
+    }
+    if (chosen.length > 0) {
+      await ctx.checkPolicy();
+      await ctx.checkOwner();
+      const ledgers = new LedgerCache(ctx);
+      await forEachLimit(chosen, ctx.tuning.fileParallel, async (ino) => {
+        await releaseFile(ctx, this.stager, ino, ledgers, coverage);
+      });
+      // Freed blocks are counted, and can be used again, only after a commit.
+      await ctx.volume.sync();
+    }
+    const to = isAtEnd ? endOf(lastSeq) : passed;
+    if (to !== null) await cursor.advance(to, passed !== null);
+    return !isAtEnd && passed !== null && this.needsCatalogue === null;
+  }
+
+  /** What has to be freed now. */
+  private async excessBytes(): Promise<number> {
+    const wantedBytes = Math.max(this.stager.wantedBytes, this.roster.wantedBytes);
+    const { committedSeq } = this.timeline;
+    // Only a commit changes the fill level.
+    if (!this.isDraining && wantedBytes === 0 && committedSeq === this.measuredSeq) return 0;
+    const { totalBytes, freeBytes } = await this.ctx.volume.space();
+    this.measuredSeq = committedSeq;
+    const { high, low } = this.ctx.policy.release;
+    const usedBytes = totalBytes - freeBytes;
+    this.isDraining = usedBytes >= high * totalBytes ||
+      ((this.isDraining || wantedBytes > 0) && usedBytes > low * totalBytes);
+    return Math.max(0, this.isDraining ? usedBytes - low * totalBytes : 0, wantedBytes - freeBytes);
+  }
+
+  /** 0 for anything that has no record, or has been used since. */
+  private async onlineBytes(at: Position): Promise<number> {
+    try {
+      await using file = await this.ctx.volume.open(at.ino);
+      if (file?.posix.type !== 'file' || file.posix.size === 0) return 0;
+      const { metaSeq, onlineBlocks, dataVersion } = await file.stat();
+      if (metaSeq > at.seq || onlineBlocks === 0) return 0;
+      const ids = recordIds(await file.hiddenXattrNames());
+      return ids.some((id) => id.version === dataVersion) ? onlineBlocks * BLOCK_BYTES : 0;
+    } catch (e) {
+      // The copy cursor reports such a file.
+      if (isFatal(e)) throw e;
+      return 0;
+    }
+  }
+}
+
+/** Moves the files that applications have read on this mount to the end of the release order. */
+export async function touchReadFiles(ctx: Context): Promise<void> {
+  // `arc.reads` has the last serial number that was handled for each recent mount.
+  const mount = `r${hex16((await ctx.volume.stat()).rid)}`;
+  const stored = await ctx.state.get('reads');
+  const opened = await ctx.volume.openedInodes(countOf(stored?.[mount] ?? 0, 'arc.reads'));
+  if (opened.length === 0) return;
+  await forEachLimit(opened, ctx.tuning.fileParallel, async ({ ino }) => {
+    try {
+      await using file = await ctx.volume.open(ino);
+      if (file?.posix.type !== 'file' || (await file.stat()).onlineBlocks === 0) return;
+      if (recordIds(await file.hiddenXattrNames()).length > 0) await file.touch();
+    } catch (e) {
+      // A file under retention cannot be touched, and then merely leaves earlier.
+      if (isFatal(e)) throw e;
+    }
+  });
+  const others = Object.entries(await ctx.state.get('reads') ?? {}).filter(([m]) => m !== mount);
+  await ctx.state.set('reads',
+    Object.fromEntries([...others.slice(-MOUNTS_MAX), [mount, opened.at(-1)?.serial]]));
+}

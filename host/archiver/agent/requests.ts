@@ -1,0 +1,119 @@
+/**
+ * Batch stage requests: the gateway's RestoreObject and `stage --no-wait`. Both set bit 1 of the
+ * gateway's flags, which creates no waiter; a cursor without delay finds it.
+ *
+ * Invariants
+ *   - a request has the xattr `queued` before any cursor passes it, so a search finds it again
+ *   - bit 1 is cleared only after the last block is staged, or together with setting bit 2
+ */
+import { errnoError } from '../../observe/errors.js';
+import type { Context } from '../context.js';
+import { MINUTE_MS } from '../context.js';
+import { STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags } from '../gateway.js';
+import { markFailed } from '../inspect.js';
+import { QUEUED } from '../record.js';
+import type { StageResult, Stager } from '../stage.js';
+import { encodeJson } from '../stored.js';
+import { forEachLimit, inBatches, isFatal, mapAhead } from '../tasks.js';
+import type { Inode, Position } from '../volume.js';
+import { Cursor, endOf, shareOf } from './cursor.js';
+
+const ERRORS_MAX = 5;
+const RETRY_MAX_MS = 30_000;
+
+export class Requests {
+  private readonly cursor: Cursor;
+  private readonly queue = new Map<bigint, { attempts: number; errors: number; dueMs: number }>();
+  private searched = { shares: '', atMs: -Infinity };
+
+  constructor(private readonly ctx: Context, private readonly stager: Stager) {
+    this.cursor = new Cursor(ctx.volume, ctx.state, 'flags');
+  }
+
+  get pending(): number {
+    return this.queue.size;
+  }
+
+  /** Every cursor that opens a file passes its flags here. */
+  async note(file: Inode, flags: bigint): Promise<void> {
+    if ((flags & STAGE_REQUESTED) === 0n) return;
+    if ((await file.stat()).offlineBlocks === 0) {
+      await changeFlags(file, 0n, STAGE_REQUESTED | STAGE_FAILED);
+      return;
+    }
+    if (await file.getXattr(QUEUED) === null) {
+      await file.setXattr(QUEUED, encodeJson({ since: this.ctx.now() }));
+    }
+    this.enqueue(file.ino);
+  }
+
+  /** Reads the flags of the inodes that changed and that `copyCursor` has not seen yet. */
+  async scan(shares: readonly number[], committedSeq: bigint, copyCursor: Cursor): Promise<void> {
+    const { ctx, cursor } = this;
+    await cursor.assign(shares);
+    cursor.follow(copyCursor);
+    for await (const batch of inBatches(cursor.ahead(committedSeq), ctx.tuning.batchFiles)) {
+      for await (const _ of mapAhead(batch, ctx.tuning.fileParallel, (at) => this.visit(at))) {
+        ctx.stop.check();
+      }
+      await cursor.advance(batch.at(-1) as Position, true);
+    }
+    await cursor.advance(endOf(committedSeq), false);
+  }
+
+  /** Makes one attempt for each request that is due. */
+  async serve(shares: readonly number[]): Promise<void> {
+    const { ctx } = this;
+    const nowMs = ctx.clock.monotonicMs();
+    if (shares.join() !== this.searched.shares || nowMs - this.searched.atMs > MINUTE_MS) {
+      for await (const ino of ctx.volume.search(QUEUED)) {
+        if (shares.includes(shareOf(ino))) this.enqueue(ino);
+      }
+      this.searched = { shares: shares.join(), atMs: nowMs };
+    }
+    const due = [...this.queue].filter(([, entry]) => entry.dueMs <= nowMs).map(([ino]) => ino);
+    for await (const inos of inBatches(due, ctx.tuning.batchFiles)) {
+      const results = await this.stager.stageFiles(inos);
+      await forEachLimit([...results], ctx.tuning.fileParallel, ([ino, result]) =>
+        this.finish(ino, result).catch((e: unknown) => markFailed(ctx, ino, 'stage', e)));
+    }
+  }
+
+  private enqueue(ino: bigint): void {
+    if (!this.queue.has(ino)) this.queue.set(ino, { attempts: 0, errors: 0, dueMs: 0 });
+  }
+
+  private async visit({ ino }: Position): Promise<void> {
+    try {
+      await using file = await this.ctx.volume.open(ino);
+      if (file?.posix.type === 'file') await this.note(file, await readFlags(file));
+    } catch (e) {
+      // The copy cursor comes to the same file later and reports it.
+      if (isFatal(e)) throw e;
+    }
+  }
+
+  private async finish(ino: bigint, result: StageResult): Promise<void> {
+    const { ctx } = this;
+    const entry = this.queue.get(ino) ?? { attempts: 0, errors: 0, dueMs: 0 };
+    entry.dueMs = ctx.clock.monotonicMs() +
+      Math.min(RETRY_MAX_MS, ctx.tuning.pollMs * 2 ** entry.attempts++);
+    if (result.outcome === 'retry') return;
+    if (result.outcome === 'error' && ++entry.errors < ERRORS_MAX) return;
+    await using file = await ctx.volume.open(ino);
+    if (file !== null) {
+      const isOnline = (await file.stat()).offlineBlocks === 0;
+      if (isOnline) {
+        await changeFlags(file, 0n, STAGE_REQUESTED | STAGE_FAILED);
+      } else if (result.outcome !== 'done') {
+        await changeFlags(file, STAGE_FAILED, STAGE_REQUESTED);
+        await markFailed(ctx, ino, 'stage', errnoError('EIO', result.reason));
+      } else if ((await readFlags(file) & STAGE_REQUESTED) !== 0n) {
+        return;
+      }
+      // Removing it moves the file in the index, so a new request is seen again.
+      await file.removeXattr(QUEUED);
+    }
+    this.queue.delete(ino);
+  }
+}

@@ -1,0 +1,137 @@
+/**
+ * The agents of a volume, and how they divide the work.
+ *
+ * Each agent rewrites its heartbeat, `arc.agent.ID` on the file `agents`, every 10 s. An agent
+ * whose heartbeat has not changed for six intervals, by the observer's own clock, is dead. The
+ * live agents, sorted by ID, take the shares in turn, and the first is the keeper, which writes
+ * the catalogue and verifies, heals and removes containers.
+ *
+ * Agents can disagree for a while. That only repeats or delays work: no invariant rests on it.
+ */
+import { hex16 } from '../../observe/log.js';
+import type { Context } from '../context.js';
+import type { State } from '../state.js';
+import type { Counters, Latency } from '../stats.js';
+import { ARC, encodeJson, getJson } from '../stored.js';
+import type { TargetProblem } from '../target_pool.js';
+import { ALL_SHARES } from './cursor.js';
+
+const AGENT = `${ARC}agent.`;
+export const MISSED_BEATS_MAX = 6;
+/** The heartbeat of a dead agent stays this many intervals, for `status`. */
+const KEPT_BEATS = 360;
+
+export interface Heartbeat {
+  /** `RID.RANDOM` */
+  id: string;
+  host: string;
+  pid: number;
+  started: number;
+  /** the time of this heartbeat, by the agent's clock */
+  at: number;
+  beat: number;
+  /** false for `run --no-stage` */
+  stages: boolean;
+  keeper: boolean;
+  shares: number;
+  /** Blocks that processes on the agent's mount are waiting for, and the longest wait. */
+  waiters: number;
+  waitMs: number;
+  /** Free space that staging is waiting for. */
+  wantedBytes: number;
+  counters: Counters;
+  stageLatency: Latency;
+  /** failed operations by target */
+  targetErrors: Record<string, number>;
+  problems: TargetProblem[];
+  /** the last error of each failing loop */
+  errors: Record<string, string>;
+}
+
+export type Activity = Pick<Heartbeat, 'stages' | 'waiters' | 'waitMs' | 'wantedBytes'>;
+
+/** Heartbeats are advisory, so malformed ones are skipped. */
+export async function readHeartbeats(state: State): Promise<Heartbeat[]> {
+  const beats: Heartbeat[] = [];
+  for (const name of await state.agentsFile.hiddenXattrNames()) {
+    if (!name.startsWith(AGENT)) continue;
+    const f = await getJson(state.agentsFile, name).catch(() => null);
+    if (f?.['id'] === name.slice(AGENT.length) && typeof f['at'] === 'number') {
+      beats.push(f as unknown as Heartbeat);
+    }
+  }
+  return beats.sort((a, b) => (a.id < b.id ? -1 : 1));
+}
+
+/** Outlives the contexts of an agent, so that a policy change moves no share. */
+export class Roster {
+  shares: readonly number[] = ALL_SHARES;
+  isKeeper = true;
+  liveAgents = 1;
+  /** the most that any agent's staging is waiting for */
+  wantedBytes = 0;
+  private beats = 0;
+  private readonly seen = new Map<string, { beat: number; sinceMs: number }>();
+
+  private constructor(private readonly id: string, private readonly started: number) {}
+
+  static async create(ctx: Context): Promise<Roster> {
+    const { rid } = await ctx.volume.stat();
+    return new Roster(`${hex16(rid)}.${Buffer.from(ctx.random.bytes(4)).toString('hex')}`,
+      ctx.now());
+  }
+
+  describe(ctx: Context, activity: Activity): Heartbeat {
+    const { counters, stageLatency, errors } = ctx.stats;
+    return {
+      id: this.id, ...ctx.effects.process, started: this.started, at: ctx.now(), beat: ++this.beats,
+      keeper: this.isKeeper, shares: this.shares.length, ...activity, counters, stageLatency,
+      targetErrors: Object.fromEntries(ctx.targets.all.map((t) => [t.name, t.errors])),
+      problems: ctx.targets.problems(), errors: Object.fromEntries(errors),
+    };
+  }
+
+  /** Divides the work among the live agents and publishes this agent's heartbeat. */
+  async beat(ctx: Context, activity: Activity): Promise<void> {
+    const { heartbeatMs } = ctx.tuning;
+    const others = (await readHeartbeats(ctx.state)).filter((beat) => beat.id !== this.id);
+    const live: Heartbeat[] = [];
+    for (const other of others) {
+      const silentMs = this.silence(ctx, other);
+      if (silentMs < MISSED_BEATS_MAX * heartbeatMs) live.push(other);
+      if (silentMs < KEPT_BEATS * heartbeatMs) continue;
+      await ctx.state.agentsFile.removeXattr(AGENT + other.id);
+    }
+    for (const id of this.seen.keys()) if (!others.some((o) => o.id === id)) this.seen.delete(id);
+    const rank = live.filter((other) => other.id < this.id).length;
+    if (live.length + 1 !== this.liveAgents) ctx.log.info(`${live.length + 1} agents are running`);
+    this.liveAgents = live.length + 1;
+    this.shares = ALL_SHARES.filter((share) => share % this.liveAgents === rank);
+    this.isKeeper = rank === 0;
+    this.wantedBytes = Math.max(0, ...live.map((other) => other.wantedBytes));
+    await ctx.state.agentsFile.setXattr(AGENT + this.id, encodeJson(this.describe(ctx, activity)));
+  }
+
+  /** Hands the shares over at once. */
+  async leave(state: State): Promise<void> {
+    await state.agentsFile.removeXattr(AGENT + this.id);
+  }
+
+  /** How long a heartbeat has been unchanged. */
+  private silence(ctx: Context, other: Heartbeat): number {
+    const nowMs = ctx.clock.monotonicMs();
+    let seen = this.seen.get(other.id);
+    if (seen === undefined) {
+      // An entry that this mount had before we started is most likely our predecessor's. For
+      // others the wall clock gives a first estimate. The next beat of a live agent corrects both.
+      const deadMs = MISSED_BEATS_MAX * ctx.tuning.heartbeatMs;
+      const isPredecessor = this.beats === 0 && other.id.split('.')[0] === this.id.split('.')[0];
+      const ageMs = isPredecessor ? deadMs : Math.min(Math.max(0, ctx.now() - other.at), deadMs);
+      seen = { beat: other.beat, sinceMs: nowMs - ageMs };
+    } else if (seen.beat !== other.beat) {
+      seen = { beat: other.beat, sinceMs: nowMs };
+    }
+    this.seen.set(other.id, seen);
+    return nowMs - seen.sinceMs;
+  }
+}

@@ -1,0 +1,74 @@
+/**
+ * Maps times to sequence numbers, so that the meta index can be walked up to "an hour ago".
+ *
+ * A pair [time, seq] means that every change up to seq was made before that time. Pairs are stored
+ * in `arc.clock` and thinned with age; a missing pair only makes a file look younger than it is.
+ */
+import type { Context } from '../context.js';
+import { countOf, listOf, u64Of } from '../stored.js';
+
+/** Neighbouring pairs are at most this fraction of their age apart, which leaves about 300. */
+const RESOLUTION = 1 / 8;
+
+type Pair = readonly [timeMs: number, seq: bigint];
+
+export class Timeline {
+  committedSeq = 0n;
+  /** ascending in both members */
+  private pairs: Pair[] = [];
+  private isDirty = false;
+
+  constructor(private readonly ctx: Context) {}
+
+  async load(): Promise<void> {
+    const stored = listOf((await this.ctx.state.get('clock'))?.['pairs'] ?? [], 'arc.clock');
+    const now = this.ctx.now();
+    // Pairs from the future come from a host with a wrong clock.
+    const all = [...this.pairs, ...stored.map((entry): Pair => {
+      const [timeMs, seq] = listOf(entry, 'arc.clock');
+      return [Math.min(now, countOf(timeMs, 'arc.clock')), u64Of(seq, 'arc.clock')];
+    })].sort((a, b) => a[0] - b[0]);
+    this.pairs = [];
+    for (const pair of all) this.add(pair);
+  }
+
+  /** Reads the committed sequence number. */
+  async tick(): Promise<void> {
+    const { committedSeq } = await this.ctx.volume.stat();
+    if (committedSeq <= this.committedSeq) return;
+    this.committedSeq = committedSeq;
+    if (this.add([this.ctx.now(), committedSeq])) this.isDirty = true;
+    this.thin();
+  }
+
+  async save(): Promise<void> {
+    if (!this.isDirty) return;
+    await this.load();
+    this.thin();
+    this.isDirty = false;
+    await this.ctx.state.set('clock', { pairs: this.pairs });
+  }
+
+  /** The highest sequence number whose changes are all at least this old. */
+  seqOlderThan(ageMs: number): bigint {
+    const limit = ageMs === 0 ? Infinity : this.ctx.now() - ageMs;
+    const seq = this.pairs.findLast(([timeMs]) => timeMs <= limit)?.[1] ?? 0n;
+    return seq < this.committedSeq ? seq : this.committedSeq;
+  }
+
+  private add([timeMs, seq]: Pair): boolean {
+    const [lastMs, lastSeq] = this.pairs.at(-1) ?? [0, 0n];
+    return seq > lastSeq && this.pairs.push([Math.max(timeMs, lastMs), seq]) > 0;
+  }
+
+  private thin(): void {
+    const now = this.ctx.now();
+    const kept: Pair[] = [];
+    for (const [i, pair] of this.pairs.entries()) {
+      const [before, after] = [kept.at(-1), this.pairs[i + 1]];
+      if (before === undefined || after === undefined ||
+        after[0] - before[0] > (now - after[0]) * RESOLUTION) kept.push(pair);
+    }
+    this.pairs = kept;
+  }
+}

@@ -1,0 +1,177 @@
+/**
+ * Serves the processes of this mount that are blocked on offline data.
+ *
+ * The segment that a process waits for comes first. The rest of its file follows in the
+ * background, and so does the rest of a container that several processes have asked for.
+ *
+ * Invariant: serving a waiter never waits for an xattr change of a user's file. A blocked writer
+ * holds the kernel's inode lock, so such a change would wait for that very waiter.
+ */
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import type { Context } from '../context.js';
+import { MINUTE_MS } from '../context.js';
+import { markFailed } from '../inspect.js';
+import { referenceName } from '../record.js';
+import type { StageResult, Stager } from '../stage.js';
+import type { Need } from '../stage_plan.js';
+import { inBatches, isFatal } from '../tasks.js';
+import type { Waiter } from '../volume.js';
+import { roundUpToBlock } from '../volume.js';
+
+/** Polling stays fast for this long after the last waiter. */
+const BUSY_MS = 2000;
+const SERVING_MAX = 1024;
+const RETRY_MAX_MS = 1000;
+/** An error of the volume that repeats this often fails the waiters. */
+const ERRORS_MAX = 5;
+const PREFETCH_AFTER_WAITERS = 3;
+const PREFETCHES_MAX = 16;
+const WHOLE_FILE = Number.MAX_SAFE_INTEGER;
+
+interface Wait {
+  sinceMs: number;
+  notBeforeMs: number;
+  attempts: number;
+  errors: number;
+  isServing: boolean;
+}
+
+export class WaiterService {
+  private readonly waits = new Map<string, Wait>();
+  private readonly tasks = new Set<Promise<void>>();
+  private readonly background = new Set<string>();
+  private recent = { sinceMs: 0, byContainer: new Map<bigint, number>() };
+  private busyUntilMs = 0;
+
+  /**
+   * @param mode `refuse` fails all waiters with ENODATA; `own` serves only this process's reads
+   */
+  constructor(private readonly ctx: Context, private readonly stager: Stager,
+    private readonly mode: 'serve' | 'refuse' | 'own') {}
+
+  get count(): number {
+    return this.waits.size;
+  }
+
+  get longestWaitMs(): number {
+    const nowMs = this.ctx.clock.monotonicMs();
+    let longest = 0;
+    for (const wait of this.waits.values()) longest = Math.max(longest, nowMs - wait.sinceMs);
+    return Math.round(longest);
+  }
+
+  /** Starts serving new waiters. @returns the delay until the next poll */
+  async poll(): Promise<number> {
+    const { volume, clock, tuning, reading } = this.ctx;
+    const waiters = this.mode === 'own' && reading.size === 0 ? []
+      : (await volume.waiters()).filter((w) => this.mode !== 'own' || reading.has(w.ino));
+    const nowMs = clock.monotonicMs();
+    const current = new Map(waiters.map((waiter) => [`${waiter.ino}:${waiter.offset}`, waiter]));
+    for (const [key, wait] of this.waits) {
+      if (!wait.isServing && !current.has(key)) this.waits.delete(key);
+    }
+    for (const [key, waiter] of current) {
+      let wait = this.waits.get(key);
+      if (wait === undefined) {
+        wait = { sinceMs: nowMs, notBeforeMs: 0, attempts: 0, errors: 0, isServing: false };
+        this.waits.set(key, wait);
+        this.busyUntilMs = nowMs + BUSY_MS;
+      }
+      if (wait.isServing || nowMs < wait.notBeforeMs || this.tasks.size >= SERVING_MAX) continue;
+      this.start(this.attempt(waiter, wait));
+    }
+    return nowMs < this.busyUntilMs ? tuning.waiterBusyPollMs : tuning.waiterIdlePollMs;
+  }
+
+  /** Waits for the work that was started. */
+  async drain(): Promise<void> {
+    while (this.tasks.size > 0) await Promise.all(this.tasks);
+  }
+
+  private start(work: Promise<void>): void {
+    const task = work.catch((e: unknown) => {
+      if (!isFatal(e)) this.ctx.log.warn(`stage: ${asScoutfsError(e).message}`);
+    }).then(() => { this.tasks.delete(task); });
+    this.tasks.add(task);
+  }
+
+  private startOnce(key: string, work: () => Promise<unknown>): void {
+    if (this.background.has(key) || this.background.size >= PREFETCHES_MAX) return;
+    this.background.add(key);
+    this.start(work().then(() => undefined).finally(() => this.background.delete(key)));
+  }
+
+  private async attempt(waiter: Waiter, wait: Wait): Promise<void> {
+    const { clock, tuning } = this.ctx;
+    wait.isServing = true;
+    try {
+      await this.serve(waiter, wait);
+    } finally {
+      wait.isServing = false;
+      wait.notBeforeMs = clock.monotonicMs() +
+        Math.min(RETRY_MAX_MS, tuning.waiterBusyPollMs * 2 ** wait.attempts++);
+    }
+  }
+
+  private async serve({ ino, offset }: Waiter, wait: Wait): Promise<void> {
+    const { ctx, stager } = this;
+    if (this.mode === 'refuse') {
+      await ctx.volume.failWaiters(ino, 0, WHOLE_FILE, 'ENODATA');
+      return;
+    }
+    const planned = await stager.plan(ino);
+    const needs = Array.isArray(planned) ? planned : [];
+    const need = needs.find(({ segment: s }) =>
+      s.offset <= offset && offset < roundUpToBlock(s.offset + s.length));
+    let result: StageResult | undefined = Array.isArray(planned) ? undefined : planned;
+    if (need !== undefined) {
+      result = (await stager.stage([need], { urgent: true })).get(need);
+      if (result?.outcome === 'done') {
+        ctx.stats.addStageLatency(ctx.clock.monotonicMs() - wait.sinceMs);
+        this.busyUntilMs = ctx.clock.monotonicMs() + BUSY_MS;
+      }
+      if (this.mode === 'serve' && (wait.attempts === 0 || result?.outcome === 'done')) {
+        this.prefetch(need, needs, wait.attempts === 0);
+      }
+    }
+    if (result?.outcome === 'lost' || (result?.outcome === 'error' && ++wait.errors >= ERRORS_MAX)) {
+      await this.fail(ino, need, result.reason);
+    }
+  }
+
+  private async fail(ino: bigint, need: Need | undefined, reason: string): Promise<void> {
+    const { ctx } = this;
+    if (need !== undefined) {
+      // Another node may have staged the file, and its containers may be gone by now.
+      await using file = await ctx.volume.open(ino);
+      if (file !== null && (await file.stat()).dataVersion !== need.version) return;
+    }
+    const { offset, length } = need?.segment ?? { offset: 0, length: WHOLE_FILE };
+    await ctx.volume.failWaiters(ino, offset, length, 'EIO');
+    ctx.stats.counters.failedWaiters++;
+    this.start(markFailed(ctx, ino, 'stage', errnoError('EIO', reason)));
+  }
+
+  private prefetch(need: Need, needs: readonly Need[], isNew: boolean): void {
+    const { ctx, stager } = this;
+    const rest = needs.filter((other) => other.segment.offset > need.segment.offset);
+    if (rest.length > 0) {
+      this.startOnce(`file ${need.ino}`, () => stager.stage(rest, { speculative: true }));
+    }
+    if (!isNew) return;
+    const nowMs = ctx.clock.monotonicMs();
+    if (nowMs - this.recent.sinceMs > MINUTE_MS) {
+      this.recent = { sinceMs: nowMs, byContainer: new Map() };
+    }
+    const { container } = need.segment;
+    const count = (this.recent.byContainer.get(container) ?? 0) + 1;
+    this.recent.byContainer.set(container, count);
+    if (count !== PREFETCH_AFTER_WAITERS) return;
+    this.startOnce(`container ${container}`, async () => {
+      const members = ctx.volume.search(referenceName(container));
+      for await (const inos of inBatches(members, ctx.tuning.batchFiles)) {
+        await stager.stageFiles(inos, { container, speculative: true });
+      }
+    });
+  }
+}

@@ -1,0 +1,135 @@
+/**
+ * Everything that the manager's steps work with: the effects, the volume's state, and one policy
+ * with its targets. A context never changes its policy; the agent makes a new context instead.
+ */
+import { createHash } from 'node:crypto';
+import type { Clock } from '../env/clock.js';
+import type { Random } from '../env/random.js';
+import { ScoutfsError } from '../observe/errors.js';
+import type { Log } from '../observe/log.js';
+import type { CatalogueDeps } from './catalogue/catalogue.js';
+import { Catalogue, NOT_OWNER } from './catalogue/catalogue.js';
+import { CONTAINER_BYTES_MAX, SEGMENT_BYTES } from './container.js';
+import type { FileFacts, Placement, Policy, TargetSpec } from './policy.js';
+import { compileRules } from './policy.js';
+import { parsePolicy } from './policy_parser.js';
+import type { ArchiveId } from './state.js';
+import { State } from './state.js';
+import { Stats } from './stats.js';
+import { nowMs } from './stored.js';
+import { TargetPool } from './target_pool.js';
+import type { Target } from './targets/target.js';
+import { Stop } from './tasks.js';
+import type { Volume } from './volume.js';
+
+export const SECOND_MS = 1000;
+export const MINUTE_MS = 60 * SECOND_MS;
+export const HOUR_MS = 60 * MINUTE_MS;
+export const DAY_MS = 24 * HOUR_MS;
+
+/** Sizes and intervals that are not part of the policy. Simulations scale them down. */
+export const DEFAULT_TUNING = {
+  containerBytes: CONTAINER_BYTES_MAX,
+  segmentBytes: SEGMENT_BYTES,
+  /** Files that are sorted and packed together; bounds memory. */
+  batchFiles: 10_000,
+  /** Up to this size data is read ahead for copying, and checked in memory for staging. */
+  smallBytes: 1 << 20,
+  /** File operations in flight per step. */
+  fileParallel: 8,
+  waiterBusyPollMs: 5,
+  waiterIdlePollMs: 100,
+  pollMs: SECOND_MS,
+  heartbeatMs: 10 * SECOND_MS,
+  catalogueMs: 10 * MINUTE_MS,
+  /** Retry of failed files, and recording of reads. */
+  retryMs: HOUR_MS,
+  rescanMs: 7 * DAY_MS,
+  /** An upload or container that is unfinished for this long is abandoned. */
+  abandonMs: 7 * DAY_MS,
+  thawPollMs: 5 * MINUTE_MS,
+  /** Cold storage classes charge for at least this time. */
+  coldKeepMs: 180 * DAY_MS,
+};
+export type Tuning = typeof DEFAULT_TUNING;
+
+export interface Effects {
+  volume: Volume;
+  clock: Clock;
+  random: Random;
+  log: Log;
+  openTarget(spec: TargetSpec): Target;
+  /** Identifies this process in `status`. */
+  process: { host: string; pid: number };
+  tuning?: Partial<Tuning>;
+  catalogue?: Pick<CatalogueDeps, 'limits' | 'baseIntervalMs'>;
+}
+
+export class Context implements AsyncDisposable {
+  readonly volume: Volume;
+  readonly clock: Clock;
+  readonly random: Random;
+  readonly log: Log;
+  readonly tuning: Tuning;
+  readonly policy: Policy;
+  /** Changes with the policy's meaning, not with its comments. */
+  readonly policyId: string;
+  readonly place: (file: FileFacts) => Placement;
+  readonly targets: TargetPool;
+  readonly catalogue: Catalogue;
+  readonly stop: Stop;
+  /** How often this process is reading each inode; see `readRange`. */
+  readonly reading = new Map<bigint, number>();
+
+  private constructor(readonly effects: Effects, readonly state: State,
+    readonly archive: ArchiveId, readonly policyText: string, readonly stats: Stats) {
+    const { volume, clock, random, log } = effects;
+    [this.volume, this.clock, this.random, this.log] = [volume, clock, random, log];
+    this.tuning = { ...DEFAULT_TUNING, ...effects.tuning };
+    this.policy = parsePolicy(Buffer.from(policyText), 'the stored policy');
+    this.policyId = createHash('sha256').update(JSON.stringify(this.policy)).digest('hex')
+      .slice(0, 16);
+    this.place = compileRules(this.policy);
+    this.targets = new TargetPool(this.policy.targets, (spec) => effects.openTarget(spec),
+      archive.id, clock, log);
+    this.catalogue = new Catalogue({ volume, clock, random, log, archiveId: archive.id,
+      targets: this.targets.all.map((target) => target.io), ...effects.catalogue });
+    this.stop = new Stop(clock);
+    this.stop.onStop(() => { this.targets.close(); });
+  }
+
+  /** @throws NOT_INITIALIZED */
+  static async open(effects: Effects, stats = new Stats()): Promise<Context> {
+    const state = await State.open(effects.volume);
+    try {
+      return new Context(effects, state, await state.archiveId(), await state.policyText(), stats);
+    } catch (e) {
+      await state[Symbol.asyncDispose]();
+      throw e;
+    }
+  }
+
+  now(): number {
+    return nowMs(this.clock);
+  }
+
+  /** Call it before every write, delete and release. @throws NOT_OWNER */
+  async checkOwner(): Promise<void> {
+    const { owned, reason } = await this.catalogue.ownership();
+    if (!owned) throw new ScoutfsError(NOT_OWNER, 'EPERM', { message: reason });
+  }
+
+  /** Stops the context if the volume has another policy by now. @throws the stop error */
+  async checkPolicy(): Promise<void> {
+    if (await this.state.policyText() !== this.policyText) {
+      this.log.info('the policy has changed');
+      this.stop.stop();
+    }
+    this.stop.check();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.stop.stop();
+    await this.state[Symbol.asyncDispose]();
+  }
+}

@@ -1,0 +1,342 @@
+/**
+ * Copies files to their targets: small files packed into containers, large ones in segments.
+ *
+ * Order of the steps for a container
+ *   1. create the ledger; upload and confirm the objects (`objects.ts`)
+ *   2. for each unchanged file, set the references and then the record
+ *   3. remove that file's earlier records
+ *   4. mark the ledger `done`
+ *
+ * Invariants
+ *   - a file gets a record only if its version and `dataSeq` were the same before and after it was
+ *     read, and that `dataSeq` was committed: any later write then has a higher `dataSeq`
+ *   - a file gets a record only if every segment has a confirmed copy on at least one target
+ */
+import { timestampOf } from '../archive/file.js';
+import { errnoError } from '../observe/errors.js';
+import type { Member, Placed } from './container.js';
+import { ContainerWriter, segmentPath } from './container.js';
+import type { StoredCopy } from './container_repack.js';
+import type { Context } from './context.js';
+import type { FileView, LedgerCache } from './inspect.js';
+import { markFailed, protectionOf, readRange } from './inspect.js';
+import {
+  DONE, REPAIR, createLedgerFile, ledgerPath, newContainerId, wantName,
+} from './ledger.js';
+import { requestRepair, setFact, upload } from './objects.js';
+import type { FileRecord, RecordId, Segment } from './record.js';
+import {
+  FAILED, SEGMENTS_MAX, compareRecordIds, createRecord, readRecords, recordName, removeReferences,
+} from './record.js';
+import { encodeJson } from './stored.js';
+import { withSlots } from './target_pool.js';
+import type { Range } from './targets/target.js';
+import { Semaphore, forEachLimit, groupBy, mapAhead } from './tasks.js';
+import type { Extent, Inode } from './volume.js';
+
+/** One container is read back while the next is written. */
+const CONTAINERS_PARALLEL = 2;
+/** Approximate size of a member's headers. */
+const HEADER_BYTES = 2048;
+
+/** A file that was fully online at `version` and needs a copy. */
+export interface Candidate extends RecordId {
+  ino: bigint;
+  path: Buffer;
+  size: number;
+  dataSeq: bigint;
+  /** false when the file is all hole */
+  hasData: boolean;
+  copies: readonly string[];
+  /** It has earlier records or a failure mark, which a new record makes obsolete. */
+  hasLeftovers: boolean;
+}
+
+export interface CopyResult {
+  /** Files were left without a record because none of these targets accepted them. */
+  blockedOn: Set<string>;
+}
+
+/** A range of a candidate on its way into a container. */
+interface Part extends Range {
+  file: Candidate;
+  /** Set once the range is in a confirmed container. */
+  segment?: Segment;
+}
+
+/** Removes the records before `id`. The caller saw the file fully online at `id.version`. */
+async function removeRecordsBefore(file: Inode, id: RecordId): Promise<void> {
+  for (const record of await readRecords(file)) {
+    if (compareRecordIds(record, id) >= 0) continue;
+    await removeReferences(file, record);
+    await file.removeXattr(recordName(record));
+  }
+}
+
+/**
+ * Decides whether a file needs a copy. If its containers only lack a target, or it needs no copy
+ * any more, this function does what is necessary itself.
+ */
+export async function planCopy(ctx: Context, file: Inode, view: FileView, ledgers: LedgerCache):
+Promise<Candidate | null> {
+  const { stat, record, placement } = view;
+  const isOnline = stat.offlineBlocks === 0;
+  const isCurrent = record?.version === stat.dataVersion;
+  if (placement.copies.length === 0 || stat.size === 0) {
+    if (isOnline && view.records.some((r) => r.version < stat.dataVersion)) {
+      await removeRecordsBefore(file, { version: stat.dataVersion, generation: 0 });
+    }
+    return null;
+  }
+  if (isCurrent || !isOnline) {
+    const { unusable, lacking } = await protectionOf(ctx, view, ledgers);
+    for (const { ledger, targets } of lacking) {
+      if (ledger.repair && targets.every((name) => ledger.wants.includes(name))) continue;
+      await requestRepair(ctx, ledger.id, targets);
+      ledgers.forget(ledger.id);
+    }
+    // An agent that was killed after step 2 leaves earlier records behind.
+    if (unusable === null && isOnline && record !== null && view.records.length > 1) {
+      await removeRecordsBefore(file, record);
+    }
+    if (unusable === null || !isOnline) return null;
+  }
+  if (!Number.isSafeInteger(stat.size)) throw errnoError('EFBIG', 'the file is larger than 8 PiB');
+  return {
+    ino: view.ino, path: view.paths[0] as Buffer, size: stat.size, version: stat.dataVersion,
+    generation: isCurrent ? record.generation + 1 : 0, dataSeq: stat.dataSeq,
+    hasData: stat.onlineBlocks > 0, copies: placement.copies,
+    hasLeftovers: view.records.length > 0 || view.failure !== null,
+  };
+}
+
+/** The cells with data, for the smallest cell size (a power of two times `bytes`) that fits. */
+export function segmentRanges(size: number, extents: readonly Extent[], bytes: number): Range[] {
+  const ranges: Range[] = [];
+  for (const extent of extents) {
+    if (extent.state === 'unwritten') continue;
+    const end = Math.min(size, extent.offset + extent.length);
+    for (let at = Math.floor(extent.offset / bytes) * bytes; at < end; at += bytes) {
+      if (ranges.at(-1)?.offset === at) continue;
+      if (ranges.length === SEGMENTS_MAX) return segmentRanges(size, extents, 2 * bytes);
+      ranges.push({ offset: at, length: Math.min(bytes, size - at) });
+    }
+  }
+  return ranges;
+}
+
+async function isUnchanged(file: Inode, c: Candidate): Promise<boolean> {
+  const { dataVersion, dataSeq } = await file.stat();
+  return dataVersion === c.version && dataSeq === c.dataSeq;
+}
+
+async function memberOf(file: Inode, part: Part): Promise<Member> {
+  const { file: c, offset, length } = part;
+  const xattrs: { name: Buffer; value: Buffer }[] = [];
+  for (const name of await file.xattrNames()) {
+    const value = await file.getXattr(name);
+    if (value !== null) xattrs.push({ name: Buffer.from(name, 'latin1'), value });
+  }
+  const { mode, uid, gid, atimeNs, mtimeNs, ctimeNs } = file.posix;
+  return {
+    path: length === c.size ? c.path : segmentPath(c.path, offset), size: length, mode, uid, gid,
+    atime: timestampOf(atimeNs), mtime: timestampOf(mtimeNs), ctime: timestampOf(ctimeNs), xattrs,
+    comment: encodeJson({ ino: c.ino, version: c.version, size: c.size, offset }).toString(),
+  };
+}
+
+class Copier {
+  readonly result: CopyResult = { blockedOn: new Set() };
+  private readonly containers = new Semaphore(CONTAINERS_PARALLEL);
+
+  constructor(private readonly ctx: Context) {}
+
+  async copyPacked(files: readonly Candidate[]): Promise<void> {
+    const parts = files.map((file): Part => ({ file, offset: 0, length: file.size }));
+    const id = await this.writeContainer(parts);
+    await forEachLimit(parts, this.ctx.tuning.fileParallel, async ({ file, segment }) => {
+      if (segment !== undefined) await this.record(file, [segment]);
+    });
+    await this.markDone(id);
+  }
+
+  async copySegmented(c: Candidate): Promise<void> {
+    let parts: Part[];
+    try {
+      await using file = await this.ctx.volume.open(c.ino);
+      if (file === null) return;
+      parts = segmentRanges(c.size, await file.extents(), this.ctx.tuning.segmentBytes)
+        .map((range) => ({ ...range, file: c }));
+      if (!await isUnchanged(file, c)) return;
+    } catch (e) {
+      await markFailed(this.ctx, c.ino, 'copy', e);
+      return;
+    }
+    const ids: (bigint | null)[] = [];
+    let isComplete = true as boolean;
+    await forEachLimit(parts, CONTAINERS_PARALLEL, async (part) => {
+      if (isComplete) ids.push(await this.writeContainer([part]));
+      isComplete &&= part.segment !== undefined;
+    });
+    if (isComplete) await this.record(c, parts.flatMap((part) => part.segment ?? []));
+    for (const id of ids) await this.markDone(id);
+  }
+
+  /** Sets `segment` in the parts that are now safely stored. @returns the container, if any */
+  private writeContainer(parts: readonly Part[]): Promise<bigint | null> {
+    const { ctx } = this;
+    const { copies } = (parts[0] as Part).file;
+    return this.containers.run(async () => {
+      ctx.stop.check();
+      const targets = await ctx.targets.writable(copies);
+      if (targets.length === 0) return this.blocked(copies);
+      await ctx.checkOwner();
+      let id: bigint;
+      do id = newContainerId(ctx.now(), ctx.random);
+      while (!await createLedgerFile(ctx.volume, id));
+      await using ledger = await ctx.volume.openPath(ledgerPath(id));
+      if (ledger === null) return this.blocked(copies);
+      for (const name of copies) await ledger.setXattr(wantName(name), encodeJson({}));
+      const placed = new Map<Part, Segment>();
+      const sizeHint = parts.reduce((sum, part) => sum + HEADER_BYTES + part.length, 0);
+      const confirmed = await withSlots(targets, () =>
+        upload(ctx, ledger, id, targets, this.stream(id, parts, placed), sizeHint));
+      if (confirmed.length === 0) {
+        this.blocked(copies);
+        return id;
+      }
+      if (confirmed.length < copies.length) await setFact(ctx, ledger, REPAIR);
+      for (const [part, segment] of placed) part.segment = segment;
+      return id;
+    });
+  }
+
+  private blocked(copies: readonly string[]): null {
+    for (const name of copies) this.result.blockedOn.add(name);
+    return null;
+  }
+
+  private async *stream(container: bigint, parts: readonly Part[], placed: Map<Part, Segment>):
+  AsyncGenerator<Uint8Array, StoredCopy> {
+    const { ctx } = this;
+    const writer = new ContainerWriter(String(container), ctx.clock.now());
+    const ahead = mapAhead(parts, ctx.tuning.fileParallel, async (part) =>
+      ({ part, small: part.length > ctx.tuning.smallBytes ? undefined : await this.load(part) }));
+    for await (const { part, small } of ahead) {
+      ctx.stop.check();
+      if (small === null) continue;
+      const member = small === undefined ? yield* this.streamLarge(writer, part)
+        : yield* writer.add(small.member, small.data);
+      if (member?.error !== null) continue;
+      writer.confirm(member);
+      const { offset, length } = part;
+      placed.set(part, { offset, length, container, at: member.offset, sha256: member.sha256 });
+    }
+    yield* writer.finish();
+    return { size: writer.size, sha256: writer.sha256, gaps: [] };
+  }
+
+  private async *read(file: Inode, part: Part): AsyncGenerator<Uint8Array> {
+    for await (const chunk of readRange(this.ctx, file, part.offset, part.length)) {
+      this.ctx.stats.readBytes += chunk.length;
+      yield chunk;
+    }
+  }
+
+  /** Reads a small part into memory. @returns null when the file changed or failed */
+  private async load(part: Part): Promise<{ member: Member; data: Uint8Array[] } | null> {
+    try {
+      await using file = await this.ctx.volume.open(part.file.ino);
+      if (file === null) return null;
+      const member = await memberOf(file, part);
+      const data: Uint8Array[] = [];
+      for await (const chunk of this.read(file, part)) data.push(chunk);
+      return await isUnchanged(file, part.file) ? { member, data } : null;
+    } catch (e) {
+      await markFailed(this.ctx, part.file.ino, 'copy', e);
+      return null;
+    }
+  }
+
+  /** @returns null when the file changed or failed */
+  private async *streamLarge(writer: ContainerWriter, part: Part):
+  AsyncGenerator<Uint8Array, Placed | null> {
+    try {
+      await using file = await this.ctx.volume.open(part.file.ino);
+      if (file === null || !await isUnchanged(file, part.file)) return null;
+      const member = yield* writer.add(await memberOf(file, part), this.read(file, part));
+      if (!await isUnchanged(file, part.file)) return null;
+      if (member.error !== null) throw member.error;
+      return member;
+    } catch (e) {
+      await markFailed(this.ctx, part.file.ino, 'copy', e);
+      return null;
+    }
+  }
+
+  private async record(c: Candidate, segments: Segment[]): Promise<void> {
+    const { version, generation, size, dataSeq } = c;
+    const record: FileRecord = { version, generation, size, dataSeq, segments };
+    try {
+      await using file = await this.ctx.volume.open(c.ino);
+      if (file === null) return;
+      if (!await createRecord(file, record)) {
+        // Another agent was faster. No record names our containers.
+        await removeReferences(file, record);
+        return;
+      }
+      this.ctx.stats.counters.copiedFiles++;
+      this.ctx.stats.counters.copiedBytes += segments.reduce((sum, s) => sum + s.length, 0);
+      if (!c.hasLeftovers) return;
+      await removeRecordsBefore(file, record);
+      await file.removeXattr(FAILED);
+    } catch (e) {
+      await markFailed(this.ctx, c.ino, 'copy', e);
+    }
+  }
+
+  private async markDone(id: bigint | null): Promise<void> {
+    if (id === null) return;
+    await using ledger = await this.ctx.volume.openPath(ledgerPath(id));
+    if (ledger !== null) await setFact(this.ctx, ledger, DONE);
+  }
+}
+
+/** Cuts files with the same targets into containers, in order of path. */
+function pack(files: Candidate[], containerBytes: number): Candidate[][] {
+  const containers: Candidate[][] = [];
+  let bytes = Infinity;
+  for (const file of files.sort((a, b) => Buffer.compare(a.path, b.path))) {
+    if (bytes + file.size > containerBytes) {
+      containers.push([]);
+      bytes = 0;
+    }
+    containers.at(-1)?.push(file);
+    bytes += file.size;
+  }
+  return containers;
+}
+
+/**
+ * Copies files and commits their records. A file that fails is marked; one that changed is left to
+ * the next walk.
+ * @param committedSeq read before the candidates were inspected
+ */
+export async function copyFiles(ctx: Context, candidates: readonly Candidate[],
+  committedSeq: bigint): Promise<CopyResult> {
+  const copier = new Copier(ctx);
+  // A walk can list an inode twice, and a container must not hold it twice.
+  const files = [...new Map(candidates.map((c) => [c.ino, c])).values()]
+    .filter((c) => c.dataSeq <= committedSeq);
+  ctx.stats.plannedBytes = files.reduce((sum, c) => sum + c.size, ctx.stats.readBytes);
+  const isPacked = (c: Candidate): boolean => c.hasData && c.size <= ctx.tuning.segmentBytes;
+  const groups = groupBy(files.filter(isPacked), (c) => [...c.copies].sort().join());
+  const jobs = [
+    ...[...groups.values()].flatMap((group) => pack(group, ctx.tuning.containerBytes))
+      .map((members) => () => copier.copyPacked(members)),
+    ...files.filter((c) => !isPacked(c)).map((c) => () => copier.copySegmented(c)),
+  ];
+  await forEachLimit(jobs, CONTAINERS_PARALLEL, (job) => job());
+  if (jobs.length > 0) await ctx.volume.sync();
+  return copier.result;
+}

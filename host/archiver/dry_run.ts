@@ -1,0 +1,83 @@
+/**
+ * What a policy would do with the files of a volume. Reads every inode once and changes nothing.
+ */
+import { START } from './agent/cursor.js';
+import type { Effects } from './context.js';
+import { DEFAULT_TUNING } from './context.js';
+import { inspect } from './inspect.js';
+import type { Policy } from './policy.js';
+import { compileRules } from './policy.js';
+import { nowMs } from './stored.js';
+import { isFatal, mapAhead } from './tasks.js';
+import type { Space } from './volume.js';
+import { BLOCK_BYTES } from './volume.js';
+
+export interface Amount {
+  files: number;
+  bytes: number;
+}
+
+export interface DryRun {
+  /** A file with several names counts for each of their rules. */
+  rules: Amount[];
+  /** what each target would hold */
+  targets: Record<string, Amount>;
+  /** files that have no copy yet and would get one */
+  copy: Amount;
+  /** Online data that would leave once it is copied. Last use is estimated by ctime. */
+  release: Amount;
+  /** online data that may leave when space is needed */
+  releasable: Amount;
+  unreadable: number;
+  space: Space;
+}
+
+function add(amount: Amount | undefined, bytes: number): void {
+  if (amount === undefined) return;
+  amount.files++;
+  amount.bytes += bytes;
+}
+
+export async function dryRun({ volume, clock }: Effects, policy: Policy,
+  onProgress: (inodes: number) => void): Promise<DryRun> {
+  const none = (): Amount => ({ files: 0, bytes: 0 });
+  await volume.sync();
+  const result: DryRun = {
+    rules: policy.rules.map(none), copy: none(), release: none(), releasable: none(), unreadable: 0,
+    targets: Object.fromEntries(policy.targets.map(({ name }) => [name, none()])),
+    space: await volume.space(),
+  };
+  const { high, low, stayMs, idleMs } = policy.release;
+  const { totalBytes, freeBytes } = result.space;
+  const usedBytes = totalBytes - freeBytes;
+  const excessBytes = usedBytes >= high * totalBytes ? usedBytes - low * totalBytes : 0;
+  const judge = { volume, place: compileRules(policy) };
+  const positions = volume.inodes(START, (await volume.stat()).committedSeq);
+  const views = mapAhead(positions, DEFAULT_TUNING.fileParallel, async ({ ino }) => {
+    try {
+      await using file = await volume.open(ino);
+      return file === null ? null : await inspect(judge, file);
+    } catch (e) {
+      if (isFatal(e)) throw e;
+      result.unreadable++;
+      return null;
+    }
+  });
+  let inodes = 0;
+  for await (const view of views) {
+    onProgress(++inodes);
+    if (view === null) continue;
+    const { placement, stat: { size, onlineBlocks, dataVersion } } = view;
+    for (const rule of placement.rules) add(result.rules[rule], size);
+    if (size === 0 || placement.copies.length === 0) continue;
+    for (const name of placement.copies) add(result.targets[name], size);
+    if (view.record?.version !== dataVersion) add(result.copy, size);
+    if (!placement.release || onlineBlocks === 0) continue;
+    add(result.releasable, onlineBlocks * BLOCK_BYTES);
+    const ageMs = nowMs(clock) - Number(view.posix.ctimeNs / 1_000_000n);
+    if (ageMs >= (idleMs ?? Infinity) || (ageMs >= stayMs && result.release.bytes < excessBytes)) {
+      add(result.release, onlineBlocks * BLOCK_BYTES);
+    }
+  }
+  return result;
+}

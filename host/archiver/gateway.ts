@@ -1,0 +1,33 @@
+/**
+ * The flags through which Versity's S3 gateway talks to an archive agent: the xattr
+ * `scoutfs.hide.sam_flags`, a decimal number.
+ *
+ * The gateway updates the value without a lock. We therefore keep unknown bits, write only when a
+ * bit changes, and rely on the meta index to show the file again after any write.
+ */
+import type { Inode } from './volume.js';
+
+export const SAM_FLAGS = 'scoutfs.hide.sam_flags';
+/** Stage the whole file, then clear this bit. */
+export const STAGE_REQUESTED = 1n;
+/** Staging failed from every copy. */
+export const STAGE_FAILED = 2n;
+/** Never copy the file. */
+export const NO_ARCHIVE = 4n;
+
+/** An absent or malformed value counts as 0. */
+export async function readFlags(file: Inode): Promise<bigint> {
+  const text = (await file.getXattr(SAM_FLAGS))?.toString().trim() ?? '';
+  return /^\d{1,20}$/.test(text) ? BigInt(text) : 0n;
+}
+
+export async function changeFlags(file: Inode, set: bigint, clear: bigint): Promise<void> {
+  const before = await readFlags(file);
+  const after = (before | set) & ~clear;
+  if (after !== before) await file.setXattr(SAM_FLAGS, Buffer.from(String(after)));
+}
+
+/** The gateway keeps the parts of multipart uploads below `.sgwtmp`. */
+export function isGatewayScratch(path: Buffer): boolean {
+  return `/${path.toString('latin1')}`.includes('/.sgwtmp/');
+}

@@ -1,0 +1,66 @@
+/**
+ * Verifies copies, and finds objects on a target that the volume does not know.
+ *
+ * Invariants
+ *   - an unreachable target says nothing about its objects: only a missing object or wrong bytes
+ *     mark a copy bad
+ *   - unknown objects are reported and never deleted
+ */
+import type { Context } from '../context.js';
+import type { Copy } from '../ledger.js';
+import { containerOfKey, encodeCopy, ledgerPath, objectName, readLedger } from '../ledger.js';
+import { checkObject, isBadObject, markBad } from '../objects.js';
+import type { PooledTarget } from '../target_pool.js';
+import type { ObjectEntry } from '../targets/target.js';
+import { failureOf } from '../targets/target.js';
+
+export type Verdict = 'good' | 'bad' | 'unreachable';
+
+/** Reads a copy and records the result. A bad mark is removed when the copy reads correctly. */
+export async function verifyCopy(ctx: Context, id: bigint, copy: Copy): Promise<Verdict> {
+  const target = ctx.targets.get(copy.target);
+  if (!target.isWorthTrying('read')) return 'unreachable';
+  let wasRead: boolean;
+  try {
+    wasRead = await target.slots.run(() => checkObject(target, copy.key, copy, copy.cold));
+  } catch (e) {
+    ctx.stop.check();
+    if (isBadObject(e)) {
+      await markBad(ctx, id, copy, e);
+      return 'bad';
+    }
+    if (failureOf(e) === null) throw e;
+    target.failed('read', e);
+    return 'unreachable';
+  }
+  target.succeeded('read');
+  // The size of a cold object does not refute the wrong bytes that a reader has seen.
+  if (!wasRead && copy.bad !== null) return 'bad';
+  if (wasRead) ctx.stats.counters.verifiedBytes += copy.size;
+  await using ledger = await ctx.volume.openPath(ledgerPath(id));
+  await ledger?.setXattr(objectName('copy', copy), encodeCopy({ ...copy, verified: ctx.now() }),
+    'replace');
+  if (copy.bad !== null) await ledger?.removeXattr(objectName('bad', copy));
+  return 'good';
+}
+
+/** The containers on a target that no ledger names. @throws TargetError */
+export async function* unknownObjects(ctx: Context, target: PooledTarget):
+AsyncGenerator<ObjectEntry, void, undefined> {
+  for await (const entry of target.io.list('c/')) {
+    ctx.stop.check();
+    const id = containerOfKey(entry.key);
+    const isKnown = async (): Promise<boolean> => {
+      const ledger = id === null ? null : await readLedger(ctx.volume, id);
+      return ledger !== null && [...ledger.copies, ...ledger.uploads, ...ledger.old]
+        .some((o) => o.target === target.name && o.key === entry.key);
+    };
+    if (await isKnown()) continue;
+    // It may have been deleted since the listing, or be between `put` and `copy`.
+    const exists = await target.io.stat(entry.key).then(() => true, (e: unknown) => {
+      if (failureOf(e) !== 'missing') throw e;
+      return false;
+    });
+    if (exists && !await isKnown()) yield entry;
+  }
+}

@@ -1,0 +1,364 @@
+/**
+ * The manager's `Volume` on a real mount, through the library.
+ *
+ * Invariants
+ *   - user files are opened read-only and with O_NOATIME: a writable descriptor would make execve
+ *     fail, and an ordinary open would count as a use of the file
+ *   - calls that can block on an offline file never occupy the whole thread pool, because staging
+ *     that file needs a thread too. Those are reads, and xattr changes, which wait for the inode
+ *     lock of a blocked writer.
+ */
+import type { BigIntStats } from 'node:fs';
+import type { ArchiveFile, OpenMode } from '../archive/file.js';
+import { timestampOf } from '../archive/file.js';
+import type { Filesystem } from '../archive/filesystem.js';
+import { WAIT_OPS, openFilesystem } from '../archive/filesystem.js';
+import { afterSeq } from '../archive/seq_index.js';
+import type { MountRoot } from '../env/os/mount_root.js';
+import { findMountRoot } from '../env/os/mount_root.js';
+import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
+import { mountIdent } from '../observe/log.js';
+import { Semaphore } from './tasks.js';
+import type {
+  DirEntry, Extent, Inode, InodeStat, Position, PosixStat, Space, TempFile, Volume, VolumeStat,
+  Waiter,
+} from './volume.js';
+import { BLOCK_BYTES, INO_MAX, MOUNT_GONE } from './volume.js';
+
+const NS_PER_SEC = 1_000_000_000n;
+/** Threads that are left for staging. */
+const THREADS_RESERVED = 2;
+/** Bounds memory: any user can give a file very many long names. */
+const PATHS_BYTES_MAX = 16 << 20;
+
+function isErrno(e: unknown, ...errnos: string[]): boolean {
+  return errnos.includes(asScoutfsError(e).errno);
+}
+
+function mountGone(cause?: unknown): ScoutfsError {
+  return new ScoutfsError(MOUNT_GONE, 'ENOTCONN',
+    { message: 'the file system is not mounted any more', cause });
+}
+
+function rethrow(e: unknown): never {
+  throw isErrno(e, 'ENOTCONN', 'ECONNABORTED') ? mountGone(e) : e;
+}
+
+async function* mapped<T, R>(items: AsyncIterable<T>, fn: (item: T) => R): AsyncGenerator<R> {
+  try {
+    for await (const item of items) yield fn(item);
+  } catch (e) {
+    rethrow(e);
+  }
+}
+
+async function listed<T, R>(items: AsyncIterable<T>, fn: (item: T) => R): Promise<R[]> {
+  const list: R[] = [];
+  for await (const item of mapped(items, fn)) list.push(item);
+  return list;
+}
+
+function bytesOf(name: string): Buffer {
+  return Buffer.from(name, 'latin1');
+}
+
+function posixOf(s: BigIntStats): PosixStat {
+  return {
+    type: s.isFile() ? 'file' : s.isDirectory() ? 'directory'
+      : s.isSymbolicLink() ? 'symlink' : 'other',
+    mode: Number(s.mode), uid: Number(s.uid), gid: Number(s.gid), nlink: Number(s.nlink),
+    rdev: s.rdev, size: Number(s.size), atimeNs: s.atimeNs, mtimeNs: s.mtimeNs, ctimeNs: s.ctimeNs,
+  };
+}
+
+/** Opens further descriptors only when a call needs them. */
+export class MountedInode implements Inode {
+  readonly ino: bigint;
+  readonly posix: PosixStat;
+  private readonly files = new Map<OpenMode, Promise<ArchiveFile>>();
+  private isClosed = false;
+
+  private constructor(private readonly first: ArchiveFile, stats: BigIntStats,
+    private readonly reopen: (mode: OpenMode) => Promise<ArchiveFile>,
+    private readonly blocking: Semaphore | null) {
+    this.ino = stats.ino;
+    this.posix = posixOf(stats);
+    this.files.set(first.mode, Promise.resolve(first));
+  }
+
+  /**
+   * Takes over `first`, and closes it on failure.
+   * @param blocking limits the calls that can block; null for the manager's own files
+   */
+  static async of(first: ArchiveFile, reopen: (ino: bigint, mode: OpenMode) => Promise<ArchiveFile>,
+    blocking: Semaphore | null): Promise<MountedInode> {
+    try {
+      const stats = await first.inode();
+      return new MountedInode(first, stats, (mode) => reopen(stats.ino, mode), blocking);
+    } catch (e) {
+      await first.close();
+      throw e;
+    }
+  }
+
+  /** Runs `fn` with a descriptor of at least this mode. */
+  async with<T>(mode: 'scan' | 'manage', fn: (file: ArchiveFile) => Promise<T>): Promise<T> {
+    if (this.isClosed) throw errnoError('EBADF', `inode ${this.ino} was closed`);
+    try {
+      // Opening a device or a FIFO would have side effects.
+      if (this.posix.type !== 'file' && this.posix.type !== 'directory') return await fn(this.first);
+      let file = this.files.get(mode) ?? (mode === 'scan' ? this.files.get('r') : undefined);
+      if (file === undefined) this.files.set(mode, file = this.reopen(mode));
+      return await fn(await file);
+    } catch (e) {
+      return rethrow(e);
+    }
+  }
+
+  async stat(): Promise<InodeStat> {
+    const a = await this.with('scan', (file) => file.attributes());
+    return {
+      metaSeq: a.metaSeq, dataSeq: a.dataSeq, dataVersion: a.dataVersion, size: Number(a.size),
+      onlineBlocks: Number(a.onlineBlocks), offlineBlocks: Number(a.offlineBlocks),
+      crtimeNs: a.crtime.sec * NS_PER_SEC + BigInt(a.crtime.nsec), retention: a.retention ?? false,
+      projectId: a.projectId ?? 0n,
+    };
+  }
+
+  async xattrNames(): Promise<string[]> {
+    return (await this.with('scan', (file) => file.listXattrs())).map((n) => n.toString('latin1'));
+  }
+
+  hiddenXattrNames(): Promise<string[]> {
+    return this.with('scan', (file) => listed(file.hiddenXattrs(), (n) => n.toString('latin1')));
+  }
+
+  getXattr(name: string): Promise<Buffer | null> {
+    return this.with('scan', (file) => file.getXattr(bytesOf(name)));
+  }
+
+  async setXattr(name: string, value: Uint8Array, only?: 'create' | 'replace'): Promise<boolean> {
+    try {
+      await this.mayBlock((file) =>
+        file.setXattr(bytesOf(name), value, only === undefined ? {} : { [only]: true }));
+      return true;
+    } catch (e) {
+      if (only !== undefined && isErrno(e, only === 'create' ? 'EEXIST' : 'ENODATA')) return false;
+      throw e;
+    }
+  }
+
+  removeXattr(name: string): Promise<boolean> {
+    return this.mayBlock((file) => file.removeXattr(bytesOf(name)));
+  }
+
+  async touch(): Promise<void> {
+    const crtime = timestampOf((await this.stat()).crtimeNs);
+    await this.with('scan', (file) => file.setAttributes({ crtime }));
+  }
+
+  async read(offset: number, length: number): Promise<Uint8Array> {
+    const pieces = await this.mayBlock((file) => listed(file.read(offset, length), (p) => p));
+    return pieces.length === 1 ? pieces[0] as Uint8Array : Buffer.concat(pieces);
+  }
+
+  extents(): Promise<Extent[]> {
+    return this.with('scan', (file) => listed(file.extents(), (e): Extent => ({
+      offset: Number(e.offset), length: Number(e.length),
+      state: e.unknown ? 'offline' : e.unwritten ? 'unwritten' : 'online',
+    })));
+  }
+
+  release(offset: number, length: number, dataVersion: bigint): Promise<void> {
+    return this.with('manage', (file) => file.release({ offset, length, dataVersion }));
+  }
+
+  stage(bytes: Uint8Array, offset: number, dataVersion: bigint): Promise<void> {
+    return this.with('manage', async (file) => {
+      // After a partial result, the next call fails with the cause.
+      for (let at = 0; at < bytes.length;) {
+        const staged = await file.stagePiece(bytes.subarray(at), { dataVersion, offset: offset + at });
+        if (staged === 0) throw errnoError('EIO', `STAGE of inode ${this.ino} made no progress`);
+        at += staged;
+      }
+    });
+  }
+
+  readlink(): Promise<Buffer> {
+    return this.first.readLink().catch(rethrow);
+  }
+
+  entries(from?: bigint): AsyncIterable<DirEntry> {
+    return mapped(this.first.entries(from), ({ name, ino, next }) => ({ name, ino, next }));
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.isClosed = true;
+    await Promise.allSettled([...this.files.values()].map(async (file) => (await file).close()));
+  }
+
+  private mayBlock<T>(fn: (file: ArchiveFile) => Promise<T>): Promise<T> {
+    return this.blocking?.run(() => this.with('scan', fn)) ?? this.with('scan', fn);
+  }
+}
+
+class MountedTempFile implements TempFile {
+  constructor(private readonly file: ArchiveFile, private readonly root: MountRoot) {}
+
+  write(bytes: Uint8Array, offset: number): Promise<void> {
+    return this.file.write(bytes, offset).catch(rethrow);
+  }
+
+  truncate(size: number): Promise<void> {
+    return this.root.truncate(this.file.fd, size).catch(rethrow);
+  }
+
+  stageInto(to: Inode, move: { from: number; offset: number; length: number }, stage: bigint):
+  Promise<void> {
+    return (to as MountedInode).with('manage', (file) => file.moveFrom(this.file,
+      { fromOffset: move.from, toOffset: move.offset, length: move.length, stage }));
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.file.close().catch(() => undefined);
+  }
+}
+
+export class MountedVolume implements Volume, AsyncDisposable {
+  private readonly blocking: Semaphore;
+
+  constructor(readonly root: MountRoot, readonly fs: Filesystem, private readonly dir: ArchiveFile,
+    private readonly ident: string) {
+    this.blocking = new Semaphore(Math.max(1, root.threads - THREADS_RESERVED));
+  }
+
+  async stat(): Promise<VolumeStat> {
+    // After a lazy unmount the descriptors still work, and would keep the daemon running.
+    if (!await this.root.isMounted().catch(rethrow)) throw mountGone();
+    const { fsid, rid, committedSeq } = await this.fs.stat().catch(rethrow);
+    return { fsid, rid, committedSeq };
+  }
+
+  /** statfs(2) adds both devices, so it cannot show that the data device is full. */
+  async space(): Promise<Space> {
+    const [stat, pools] = await Promise.all([this.fs.stat(), this.fs.freePools()]).catch(rethrow);
+    const free = pools.reduce((sum, pool) => sum + (pool.meta ? 0 : Number(pool.blocks)), 0);
+    return { totalBytes: Number(stat.totalDataBlocks) * BLOCK_BYTES, freeBytes: free * BLOCK_BYTES };
+  }
+
+  sync(): Promise<void> {
+    return this.dir.sync().catch(rethrow);
+  }
+
+  async *inodes(after: Position, lastSeq: bigint): AsyncGenerator<Position> {
+    const first = afterSeq(after);
+    if (first === null) return;
+    // The index ignores `minor`, so the position after the last inode is in the next `seq`.
+    const from = after.ino === INO_MAX ? { seq: after.seq + 1n, ino: 0n } : first;
+    yield* mapped(this.fs.inodes('meta', from, { seq: lastSeq, ino: INO_MAX }),
+      ({ seq, ino }) => ({ seq, ino }));
+  }
+
+  search(name: string): AsyncIterable<bigint> {
+    return mapped(this.fs.search(bytesOf(name)), (ino) => ino);
+  }
+
+  async *totals(first: bigint): AsyncGenerator<{ id: bigint; total: number; count: number }> {
+    for await (const { name, total, count } of mapped(this.fs.totals([first, 0n, 0n]), (t) => t)) {
+      if (name[0] !== first) return;
+      yield { id: name[1], total: Number(total), count: Number(count) };
+    }
+  }
+
+  open(ino: bigint): Promise<Inode | null> {
+    return this.opened(ino, this.blocking);
+  }
+
+  openPath(path: string | Buffer): Promise<Inode | null> {
+    return this.opened(this.root.resolve(path), null);
+  }
+
+  async paths(ino: bigint): Promise<Buffer[]> {
+    const paths: Buffer[] = [];
+    let bytes = 0;
+    for await (const path of mapped(this.fs.links(ino), (link) => link.path)) {
+      paths.push(path);
+      bytes += path.length;
+      if (bytes > PATHS_BYTES_MAX) break;
+    }
+    return paths;
+  }
+
+  links(ino: bigint): Promise<{ dirIno: bigint; name: Buffer }[]> {
+    return listed(this.fs.referringEntries(ino), ({ dirIno, name }) => ({ dirIno, name }));
+  }
+
+  allocatedInos(start: bigint): Promise<bigint[]> {
+    return this.fs.allocatedInos(start).catch(rethrow);
+  }
+
+  async create(path: string, type: 'file' | 'directory'): Promise<boolean> {
+    try {
+      await this.root.create(path, type);
+      return true;
+    } catch (e) {
+      return isErrno(e, 'EEXIST') ? false : rethrow(e);
+    }
+  }
+
+  async unlink(path: string): Promise<void> {
+    await this.root.unlink(path).catch((e: unknown) => isErrno(e, 'ENOENT') || rethrow(e));
+  }
+
+  async tempFile(): Promise<TempFile> {
+    const file = await this.fs.createTemporaryFile(this.root.resolve('.')).catch(rethrow);
+    return new MountedTempFile(file, this.root);
+  }
+
+  waiters(): Promise<Waiter[]> {
+    return listed(this.fs.waiters(), (w) => ({ ino: w.ino, offset: Number(w.iblock) * BLOCK_BYTES }));
+  }
+
+  async failWaiters(ino: bigint, offset: number, count: number, errno: 'EIO' | 'ENODATA'):
+  Promise<void> {
+    for (const op of WAIT_OPS) {
+      // ESTALE: no process of this mount uses the inode any more.
+      await this.fs.failWaiters({ ino, offset, count, op, errno })
+        .catch((e: unknown) => isErrno(e, 'ESTALE') || rethrow(e));
+    }
+  }
+
+  async openedInodes(afterSerial: number): Promise<{ serial: number; ino: bigint }[]> {
+    const text = await this.root.readControlFile(this.ident, 'opened_inodes');
+    return [...text.matchAll(/^(\d+) (\d+)$/gm)]
+      .map(([, serial, ino = '']) => ({ serial: Number(serial), ino: BigInt(ino) }))
+      .filter(({ serial }) => serial > afterSerial);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.allSettled([this.dir.close(), this.fs.close(), this.root.close()]);
+  }
+
+  private async opened(what: bigint | Buffer, blocking: Semaphore | null): Promise<Inode | null> {
+    try {
+      return await MountedInode.of(await this.fs.openFile(what, 'path'),
+        (ino, mode) => this.fs.openFile(ino, mode), blocking);
+    } catch (e) {
+      return isErrno(e, 'ENOENT', 'ESTALE', 'ENOTDIR') ? null : rethrow(e);
+    }
+  }
+}
+
+/** Opens the volume that a path is in. @throws when that is not a whole scoutfs mount */
+export async function openMountedVolume(path: string): Promise<MountedVolume> {
+  const root = await findMountRoot(path);
+  let fs: Filesystem | null = null;
+  try {
+    fs = await openFilesystem(root.self);
+    const { fsid, rid } = await fs.stat();
+    return new MountedVolume(root, fs, await fs.openFile(root.self), mountIdent(fsid, rid));
+  } catch (e) {
+    await Promise.allSettled([fs?.close(), root.close()]);
+    throw e;
+  }
+}

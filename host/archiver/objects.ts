@@ -1,0 +1,175 @@
+/**
+ * The life cycle of a container's objects: upload, confirmation, and marking as bad or old.
+ * `ledger.ts` describes the facts that these functions set.
+ *
+ * Invariants
+ *   - an object is in its ledger, durably, before its upload starts
+ *   - a copy is recorded only after it was read back with the right SHA-256; on a cold target,
+ *     after its size was compared
+ */
+import { createHash } from 'node:crypto';
+import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
+import type { StoredCopy } from './container_repack.js';
+import type { Context } from './context.js';
+import type { Copy, CopyInfo, ObjectId } from './ledger.js';
+import {
+  REPAIR, encodeCopy, ledgerPath, newContainerKey, objectName, wantName,
+} from './ledger.js';
+import { encodeJson } from './stored.js';
+import type { PooledTarget } from './target_pool.js';
+import { putAll } from './targets/fan_out.js';
+import { failureOf } from './targets/target.js';
+import type { Inode } from './volume.js';
+
+const MISMATCH = 'ARCHIVE_MISMATCH';
+
+/** What the source of an upload reports about its stream. */
+export type Written = StoredCopy & Pick<CopyInfo, 'packedFiles'>;
+
+export function mismatch(o: ObjectId, what: string): ScoutfsError {
+  return new ScoutfsError(MISMATCH, 'EUCLEAN', { message: `target ${o.target}: ${o.key} ${what}` });
+}
+
+/** Whether an error shows that an object is missing or corrupt, as opposed to unreachable. */
+export function isBadObject(e: unknown): boolean {
+  return failureOf(e) === 'missing' || asScoutfsError(e).code === MISMATCH;
+}
+
+export function setFact(ctx: Context, ledger: Inode, name: string, more: object = {}):
+Promise<boolean> {
+  return ledger.setXattr(name, encodeJson({ since: ctx.now(), ...more }), 'create');
+}
+
+/** A whole object. The stream throws at its end if size or SHA-256 are wrong. */
+export async function* readChecked(target: PooledTarget, key: string, expected: StoredCopy):
+AsyncGenerator<Uint8Array, StoredCopy, undefined> {
+  const o = { target: target.name, key };
+  const hash = createHash('sha256');
+  let size = 0;
+  for await (const chunk of target.io.get(key)) {
+    size += chunk.length;
+    if (size > expected.size) break;
+    hash.update(chunk);
+    yield chunk;
+  }
+  if (size !== expected.size) throw mismatch(o, 'has the wrong size');
+  if (hash.digest('hex') !== expected.sha256) throw mismatch(o, 'has the wrong SHA-256');
+  return expected;
+}
+
+/** Reads a warm object; compares only the size of a cold one. @returns whether it was read */
+export async function checkObject(target: PooledTarget, key: string, expected: StoredCopy,
+  cold: boolean): Promise<boolean> {
+  if (!cold) {
+    try {
+      const chunks = readChecked(target, key, expected);
+      while ((await chunks.next()).done !== true);
+      return true;
+    } catch (e) {
+      // A lifecycle rule of the bucket can move an object to a cold class.
+      if (failureOf(e) !== 'cold') throw e;
+    }
+  }
+  const { size } = await target.io.stat(key);
+  if (size !== expected.size) throw mismatch({ target: target.name, key }, 'has the wrong size');
+  return false;
+}
+
+export async function deleteObject(target: PooledTarget, key: string): Promise<void> {
+  for await (const upload of target.io.unfinished(key)) {
+    if (upload.key === key) await target.io.abort(upload);
+  }
+  await target.io.delete(key);
+}
+
+/** Ends an upload without a copy. @returns false when another agent has decided its outcome */
+export async function abandon(ctx: Context, ledger: Inode, o: ObjectId): Promise<boolean> {
+  if (!await ledger.removeXattr(objectName('put', o))) return false;
+  await setFact(ctx, ledger, objectName('old', o));
+  return true;
+}
+
+/** Nothing ever needed a failed upload, so its writer deletes it without waiting for `keep`. */
+async function discard(ctx: Context, ledger: Inode, target: PooledTarget, key: string):
+Promise<void> {
+  const o = { target: target.name, key };
+  const deleted = await deleteObject(target, key).then(() => true, () => false);
+  if (deleted) await ledger.removeXattr(objectName('put', o));
+  else await abandon(ctx, ledger, o);
+}
+
+/**
+ * Writes one stream to several targets under a new key, and records the confirmed copies. The
+ * caller holds the targets' slots.
+ * @param source returns the size, SHA-256 and gaps of what it has yielded
+ * @returns the targets with a confirmed copy
+ * @throws what the source throws
+ */
+export async function upload(ctx: Context, ledger: Inode, id: bigint,
+  targets: readonly PooledTarget[], source: AsyncGenerator<Uint8Array, Written>,
+  sizeHint: number): Promise<PooledTarget[]> {
+  const key = newContainerKey(id, ctx.random);
+  for (const { name } of targets) {
+    await setFact(ctx, ledger, objectName('put', { target: name, key }));
+  }
+  await ctx.volume.sync();
+  let stored = null as Written | null;
+  async function* chunks(): AsyncGenerator<Uint8Array> {
+    stored = yield* source;
+  }
+  const outcomes = await putAll(targets.map((t) => t.io), key, chunks(), { sizeHint })
+    .catch(async (e: unknown) => {
+      for (const target of targets) await discard(ctx, ledger, target, key);
+      throw e;
+    });
+  const checked = await Promise.all(targets.map(async (target, i) => {
+    try {
+      const outcome = outcomes[i];
+      if (outcome?.status === 'rejected') throw outcome.reason;
+      if (stored === null) throw mismatch({ target: target.name, key }, 'is incomplete');
+      await checkObject(target, key, stored, target.io.cold);
+      target.succeeded('write');
+      return stored;
+    } catch (e) {
+      if (!ctx.stop.stopped) target.failed('write', e);
+      return null;
+    }
+  }));
+  const confirmed: PooledTarget[] = [];
+  for (const [i, target] of targets.entries()) {
+    const [o, copy, now] = [{ target: target.name, key }, checked[i] ?? null, ctx.now()];
+    if (copy === null) {
+      await discard(ctx, ledger, target, key);
+    } else if (await ledger.removeXattr(objectName('put', o))) {
+      await ledger.setXattr(objectName('copy', o),
+        encodeCopy({ ...copy, cold: target.io.cold, written: now, verified: now }), 'create');
+      confirmed.push(target);
+    }
+  }
+  return confirmed;
+}
+
+/** Asks the keeper to give a container a good copy on each of these targets. */
+export async function requestRepair(ctx: Context, id: bigint, targets: readonly string[]):
+Promise<void> {
+  await using ledger = await ctx.volume.openPath(ledgerPath(id));
+  if (ledger === null) return;
+  for (const name of targets) await ledger.setXattr(wantName(name), encodeJson({}), 'create');
+  await setFact(ctx, ledger, REPAIR);
+}
+
+/** Marks the copies of a target that a new one has replaced. They stay readable until deleted. */
+export async function retire(ctx: Context, ledger: Inode, copies: readonly Copy[]): Promise<void> {
+  for (const copy of copies) await setFact(ctx, ledger, objectName('old', copy));
+}
+
+export async function markBad(ctx: Context, id: bigint, copy: Copy, why: unknown): Promise<void> {
+  await using ledger = await ctx.volume.openPath(ledgerPath(id));
+  if (ledger === null || await ledger.getXattr(objectName('copy', copy)) === null) return;
+  const reason = asScoutfsError(why).message;
+  if (await setFact(ctx, ledger, objectName('bad', copy), { reason })) {
+    ctx.stats.counters.badCopies++;
+    ctx.log.error(`bad copy: ${reason}`);
+  }
+  await setFact(ctx, ledger, REPAIR);
+}

@@ -1,0 +1,208 @@
+/**
+ * Creates an archive, changes its policy, and removes a target from it.
+ *
+ * Invariants
+ *   - only a target that is new to the archive gets a marker. A known one without its marker is
+ *     unmounted or wiped, and a new marker would make its copies look lost.
+ *   - all targets are checked before anything is written
+ *   - a target cannot leave the archive while it has the last copy of a released file
+ */
+import { decodeSavedText } from '../env/os/saved_text.js';
+import { asScoutfsError, errnoError } from '../observe/errors.js';
+import type { Context, Effects } from './context.js';
+import { describeFile, holds } from './inspect.js';
+import { membersOf } from './keeper/members.js';
+import {
+  isGood, ledgerIds, ledgerPath, objectName, readLedger, readLedgerOf, wantName,
+} from './ledger.js';
+import type { Policy, TargetSpec } from './policy.js';
+import { parsePolicy } from './policy_parser.js';
+import { NOT_INITIALIZED, State } from './state.js';
+import { encodeJson, nowMs, textOf } from './stored.js';
+import { checkMarker, readMarker, writeMarker } from './targets/marker.js';
+import { TARGET_README } from './targets/readme.js';
+import type { Target } from './targets/target.js';
+import { failureOf } from './targets/target.js';
+
+const STORED_TEXT_BYTES_MAX = 65_000;
+
+export interface PolicyFile {
+  policy: Policy;
+  text: string;
+}
+
+/** @throws with line and column */
+export function readPolicy(bytes: Buffer, fileName: string): PolicyFile {
+  const policy = parsePolicy(bytes, fileName);
+  const text = decodeSavedText(bytes);
+  if (encodeJson({ text }).length > STORED_TEXT_BYTES_MAX) {
+    throw errnoError('E2BIG', `${fileName}: the policy is stored in an xattr and must be smaller `
+      + 'than 60 KB: shorten its comments or merge rules');
+  }
+  return { policy, text };
+}
+
+async function withTarget<T>(effects: Effects, spec: TargetSpec,
+  fn: (target: Target) => Promise<T>): Promise<T> {
+  const target = effects.openTarget(spec);
+  try {
+    return await fn(target);
+  } finally {
+    target.close();
+  }
+}
+
+/** @throws when a target is unreachable or belongs to another archive */
+async function checkUnclaimed(effects: Effects, specs: readonly TargetSpec[], id: string | null):
+Promise<void> {
+  for (const spec of specs) {
+    const owner = await withTarget(effects, spec, readMarker);
+    if (owner === null || owner === id) continue;
+    throw errnoError('EEXIST', `target ${spec.name} holds another archive (${owner}): give this `
+      + "one its own directory or prefix, or recover that one with 'scoutfs archive rebuild'");
+  }
+}
+
+async function claim(effects: Effects, specs: readonly TargetSpec[], id: string): Promise<void> {
+  for (const spec of specs) {
+    await withTarget(effects, spec, async (target) => {
+      await writeMarker(target, id, TARGET_README);
+      // The catalogue needs listings, which a bucket's policy may forbid.
+      for await (const _ of target.list('n/')) break;
+    });
+  }
+}
+
+/** @returns the id that an interrupted `init` chose @throws EEXIST when there is an archive */
+export async function checkUninitialized(effects: Effects): Promise<string | null> {
+  try {
+    await using state = await State.open(effects.volume);
+    if (await state.get('id') !== null) {
+      throw errnoError('EEXIST', 'this volume has an archive already: change its policy with '
+        + "'scoutfs archive policy FILE'");
+    }
+    const pending = await state.get('init');
+    return pending === null ? null : textOf(pending['id'], 'arc.init');
+  } catch (e) {
+    if (asScoutfsError(e).code === NOT_INITIALIZED) return null;
+    throw e;
+  }
+}
+
+/** Can be run again after a failure. @returns the archive's id */
+export async function initArchive(effects: Effects, { policy, text }: PolicyFile): Promise<string> {
+  await checkUnclaimed(effects, policy.targets, await checkUninitialized(effects));
+  await using state = await State.create(effects.volume);
+  await state.set('init', { id: Buffer.from(effects.random.bytes(16)).toString('hex') }, 'create');
+  const id = textOf((await state.get('init'))?.['id'], 'arc.init');
+  await effects.volume.sync();
+  await claim(effects, policy.targets, id);
+  await state.initialize({ id, created: nowMs(effects.clock) }, text);
+  await state.remove('init');
+  return id;
+}
+
+/** @throws EBUSY when a released file has no good copy on any of the remaining targets */
+async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
+  remaining: readonly string[]): Promise<void> {
+  await ctx.state.settle(ctx.clock);
+  const files = new Set<bigint>();
+  for await (const id of ledgerIds(ctx.volume)) {
+    const copies = (await readLedger(ctx.volume, id))?.copies ?? [];
+    const others = copies.filter((c) => remaining.includes(c.target) && isGood(c));
+    if (!copies.some((c) => leaving.includes(c.target)) ||
+      others.some((c) => c.gaps.length === 0)) continue;
+    for (const { ino, segment, isOffline } of (await membersOf(ctx.volume, id)).files) {
+      if (isOffline && !others.some((c) => holds(c, segment))) files.add(ino);
+    }
+  }
+  const [first] = files;
+  if (first === undefined) return;
+  throw errnoError('EBUSY', `target ${leaving.join(', ')} has the last copy of ${files.size} `
+    + `released files, such as ${await describeFile(ctx.volume, first)}: add another target to `
+    + 'their rule and let the agent copy them, or stage or delete them');
+}
+
+/** The names among `names` that some ledger has a copy on. */
+async function targetsWithCopies(ctx: Context, names: readonly string[]): Promise<Set<string>> {
+  const found = new Set<string>();
+  if (names.length === 0) return found;
+  for await (const id of ledgerIds(ctx.volume)) {
+    for (const { target } of (await readLedger(ctx.volume, id))?.copies ?? []) {
+      if (names.includes(target)) found.add(target);
+    }
+  }
+  return found;
+}
+
+/** The targets of `next` that the archive has never used, or has forgotten. */
+export async function newTargets(ctx: Context, next: Policy): Promise<TargetSpec[]> {
+  const added = next.targets.filter((spec) => ctx.targets.find(spec.name) === undefined);
+  const former = await targetsWithCopies(ctx, added.map((spec) => spec.name));
+  return added.filter((spec) => !former.has(spec.name));
+}
+
+/**
+ * Checks a new policy against the archive and the targets, and writes nothing.
+ * @returns warnings
+ */
+export async function checkPolicyChange(ctx: Context, next: Policy, added: readonly TargetSpec[]):
+Promise<string[]> {
+  const warnings: string[] = [];
+  for (const spec of next.targets.filter((s) => !added.includes(s))) {
+    await withTarget(ctx.effects, spec, (target) => checkMarker(target, ctx.archive.id))
+      .catch((e: unknown) => {
+        const { message } = asScoutfsError(e);
+        // An outage must not prevent the change of policy that works around it.
+        if (failureOf(e) === null ||
+          JSON.stringify(spec) !== JSON.stringify(ctx.targets.find(spec.name)?.spec)) {
+          throw errnoError('EINVAL', `${message}; a new, empty location needs a new target name`);
+        }
+        warnings.push(message);
+      });
+  }
+  const remaining = next.targets.map((spec) => spec.name);
+  const leaving = ctx.policy.targets.map((spec) => spec.name).filter((n) => !remaining.includes(n));
+  if (leaving.length > 0) await checkNoLastCopy(ctx, leaving, remaining);
+  return warnings;
+}
+
+/** Claims the `added` targets and stores a policy that has passed `checkPolicyChange`. */
+export async function storePolicy(ctx: Context, text: string, added: readonly TargetSpec[]):
+Promise<void> {
+  await checkUnclaimed(ctx.effects, added, ctx.archive.id);
+  await claim(ctx.effects, added, ctx.archive.id);
+  await ctx.state.set('policy', { text });
+  await ctx.volume.sync();
+}
+
+/**
+ * Removes a target from all ledgers. Its objects are not touched.
+ * @returns the number of copies that were forgotten
+ */
+export async function forgetTarget(ctx: Context, name: string): Promise<number> {
+  const remaining = ctx.policy.targets.map((spec) => spec.name).filter((n) => n !== name);
+  await checkNoLastCopy(ctx, [name], remaining);
+  if (ctx.policy.rules.some((rule) => rule.copies.includes(name))) {
+    throw errnoError('EBUSY', `a rule still asks for copies on ${name}: change it with `
+      + "'scoutfs archive policy FILE' first");
+  }
+  let forgotten = 0;
+  for await (const id of ledgerIds(ctx.volume)) {
+    await using file = await ctx.volume.openPath(ledgerPath(id));
+    if (file === null) continue;
+    const ledger = await readLedgerOf(file, id);
+    if (ledger.wants.includes(name)) await file.removeXattr(wantName(name));
+    const objects = [...ledger.copies, ...ledger.uploads, ...ledger.old];
+    for (const o of objects.filter(({ target }) => target === name)) {
+      if (await file.removeXattr(objectName('copy', o))) forgotten++;
+      for (const fact of ['put', 'bad', 'old'] as const) await file.removeXattr(objectName(fact, o));
+    }
+  }
+  await ctx.volume.sync();
+  if (forgotten === 0 && ctx.targets.find(name) === undefined) {
+    throw errnoError('ENOENT', `the archive has no target ${JSON.stringify(name)}; it has `
+      + remaining.join(', '));
+  }
+  return forgotten;
+}

@@ -1,0 +1,236 @@
+/**
+ * The state of an archive as data, for `status`, metrics, `doctor` and the dashboard. It needs no
+ * running agent and changes nothing.
+ *
+ * The cost is linear in what is wrong or pending, not in the size of the volume: files without a
+ * copy lie ahead of the copy cursor, and failed files and damaged containers are found by search.
+ * A `StatusReader` remembers the pending files, so polling reads only what has changed since.
+ */
+import { asScoutfsError } from '../observe/errors.js';
+import { hex16 } from '../observe/log.js';
+import { START, earliest, endOf, later, readCursor, shareOf } from './agent/cursor.js';
+import type { Heartbeat } from './agent/roster.js';
+import { MISSED_BEATS_MAX, readHeartbeats } from './agent/roster.js';
+import type { CatalogueStatus } from './catalogue/catalogue.js';
+import type { Context } from './context.js';
+import { LedgerCache, inspect, protectionOf, readFailure } from './inspect.js';
+import { lackingTargets, markedContainers } from './keeper/heal.js';
+import { liveTotals } from './keeper/members.js';
+import { isGood, readLedger } from './ledger.js';
+import { FAILED, QUEUED } from './record.js';
+import type { TargetProblem } from './target_pool.js';
+import { isFatal, mapAhead } from './tasks.js';
+import type { Position, Space } from './volume.js';
+import { isBefore } from './volume.js';
+
+const EXAMPLES_MAX = 10;
+const PENDING_MAX = 500_000;
+const FAILED_READ_MAX = 1000;
+
+export interface TargetStatus {
+  name: string;
+  kind: string;
+  /** null when it was not probed */
+  reachable: boolean | null;
+  /** from the probe, from live agents, or else from the last `run --once` */
+  problems: TargetProblem[];
+  /** Containers that should have a good copy here and do not, and their live bytes. */
+  missingCopies: number;
+  missingBytes: number;
+  /** those of them whose copy is missing or corrupt on the target */
+  badCopies: number;
+  /** found by the last weekly audit */
+  unknownObjects: number;
+}
+
+export interface ArchiveStatus {
+  id: string;
+  /** when this was read, in milliseconds since 1970, as are all times here */
+  at: number;
+  /** null when the targets were not probed */
+  owner: { owned: boolean; reason: string } | null;
+  space: Space & { high: number; low: number };
+  /** What files refer to. A file counts once per segment. Up to 10 s old. */
+  archived: { containers: number; segments: number; bytes: number };
+  /** Files that need a copy and have none. The numbers are lower bounds unless `complete`. */
+  uncopied: { files: number; bytes: number; oldestAgeMs: number; complete: boolean };
+  /** Containers that files need and that have no good copy on any target. */
+  lost: { containers: number; bytes: number };
+  failed: { files: number; examples: { ino: bigint; path: Buffer; step: string; reason: string }[] };
+  /** pending batch stage requests */
+  queued: number;
+  /** Blocks that processes on this mount are waiting for. */
+  waiters: number;
+  targets: TargetStatus[];
+  /** `here`: on this mount. Counters and stage latency are in the heartbeats. */
+  agents: (Heartbeat & { alive: boolean; here: boolean })[];
+  lastOnce: Heartbeat | null;
+  catalogue: CatalogueStatus;
+}
+
+export interface StatusOptions {
+  /** Contact the targets. */
+  probe?: boolean;
+  /** The most inodes that this call reads ahead of the copy cursor. */
+  inodesMax?: number;
+  onProgress?: (inodes: number) => void;
+}
+
+interface Pending {
+  at: Position;
+  bytes: number;
+  sinceMs: number;
+}
+
+export class StatusReader {
+  private readonly pending = new Map<bigint, Pending>();
+  private walked = START;
+
+  /** Make a new reader with a new context when `ctx.policyText` is no longer the stored one. */
+  constructor(private readonly ctx: Context) {}
+
+  async read(options: StatusOptions = {}): Promise<ArchiveStatus> {
+    const { ctx } = this;
+    const { rid, committedSeq } = await ctx.volume.stat();
+    const now = ctx.now();
+    const agents = (await readHeartbeats(ctx.state)).map((beat) => ({
+      ...beat, alive: now - beat.at < MISSED_BEATS_MAX * ctx.tuning.heartbeatMs,
+      here: beat.id.startsWith(hex16(rid)),
+    }));
+    const lastOnce = await ctx.state.get('once') as Heartbeat | null;
+    const alive = agents.filter((agent) => agent.alive);
+    const reporters = alive.length > 0 || lastOnce === null ? alive : [lastOnce];
+    const totals = await liveTotals(ctx.volume);
+    const targets = await this.targets(reporters.flatMap((r) => r.problems), options);
+    const lost = await this.countDamage(targets, totals);
+    const complete = await this.walkPending(committedSeq, options);
+    const { failed, uncopied } = await this.failedFiles();
+    const pending = [...new Map([...this.pending, ...uncopied]).values()];
+    let queued = 0;
+    for await (const _ of ctx.volume.search(QUEUED)) queued++;
+    const { high, low } = ctx.policy.release;
+    const live = [...totals.values()];
+    return {
+      id: ctx.archive.id, at: now,
+      owner: options.probe === true ? await ctx.catalogue.ownership() : null,
+      space: { ...await ctx.volume.space(), high, low },
+      archived: {
+        containers: totals.size, segments: live.reduce((sum, t) => sum + t.files, 0),
+        bytes: live.reduce((sum, t) => sum + t.bytes, 0),
+      },
+      uncopied: {
+        files: pending.length, bytes: pending.reduce((sum, p) => sum + p.bytes, 0), complete,
+        oldestAgeMs: pending.reduce((oldest, p) => Math.max(oldest, now - p.sinceMs), 0),
+      },
+      lost, failed, queued, waiters: (await ctx.volume.waiters()).length, targets, agents, lastOnce,
+      catalogue: await ctx.catalogue.status(),
+    };
+  }
+
+  private async targets(reported: readonly TargetProblem[], { probe }: StatusOptions):
+  Promise<TargetStatus[]> {
+    const unknown = (await this.ctx.state.get('audit'))?.['unknown'] as
+      Record<string, number> | undefined;
+    return Promise.all(this.ctx.targets.all.map(async (target) => {
+      const reachable = probe === true ? await target.isReachable('read') : null;
+      const problems = [
+        ...reachable === false ? [target.problem('read') ?? []].flat() : [],
+        // A successful probe shows that an outage is over.
+        ...reported.filter((p) => p.target === target.name &&
+          (reachable === null || p.kind !== 'down')),
+      ];
+      return {
+        name: target.name, kind: target.spec.kind, reachable,
+        problems: [...new Map(problems.map((p) => [p.message, p])).values()],
+        missingCopies: 0, missingBytes: 0, badCopies: 0, unknownObjects: unknown?.[target.name] ?? 0,
+      };
+    }));
+  }
+
+  private async countDamage(targets: readonly TargetStatus[],
+    totals: ReadonlyMap<bigint, { bytes: number }>): Promise<ArchiveStatus['lost']> {
+    const lost = { containers: 0, bytes: 0 };
+    for await (const id of markedContainers(this.ctx.volume)) {
+      const ledger = await readLedger(this.ctx.volume, id);
+      if (ledger === null) continue;
+      const bytes = totals.get(id)?.bytes ?? 0;
+      const lacking = lackingTargets(this.ctx, ledger);
+      for (const target of targets.filter(({ name }) => lacking.includes(name))) {
+        target.missingCopies++;
+        target.missingBytes += bytes;
+        if (ledger.copies.some((c) => c.target === target.name && c.bad !== null)) {
+          target.badCopies++;
+        }
+      }
+      if (totals.has(id) &&
+        !ledger.copies.some((c) => isGood(c) && this.ctx.targets.find(c.target) !== undefined)) {
+        lost.containers++;
+        lost.bytes += bytes;
+      }
+    }
+    return lost;
+  }
+
+  /** @returns null unless the inode is a file that needs a copy */
+  private async pendingAt(at: Position, ledgers: LedgerCache): Promise<Pending | null> {
+    try {
+      await using file = await this.ctx.volume.open(at.ino);
+      const view = file === null ? null : await inspect(this.ctx, file);
+      if (view === null || view.stat.size === 0 || view.placement.copies.length === 0) return null;
+      const isCopied = view.record !== null && (view.failure === null ||
+        (await protectionOf(this.ctx, view, ledgers)).unusable === null);
+      if (isCopied) return null;
+      const { mtimeNs, ctimeNs } = view.posix;
+      // A failure mark moves ctime, but mtime can be much older than the file's arrival.
+      const sinceNs = view.failure === null ? ctimeNs
+        : mtimeNs > view.stat.crtimeNs ? mtimeNs : view.stat.crtimeNs;
+      return { at, bytes: view.stat.size, sinceMs: Number(sinceNs / 1_000_000n) };
+    } catch (e) {
+      if (isFatal(e)) throw e;
+      return null;
+    }
+  }
+
+  /** @returns whether the walk has reached the end of the index */
+  private async walkPending(committedSeq: bigint, options: StatusOptions): Promise<boolean> {
+    const { ctx, pending } = this;
+    const cursor = await readCursor(ctx.state, 'copy');
+    const isAhead = (at: Position): boolean => isBefore(cursor[shareOf(at.ino)] ?? START, at);
+    for (const [ino, { at }] of pending) if (!isAhead(at)) pending.delete(ino);
+    const ledgers = new LedgerCache(ctx);
+    const positions = ctx.volume.inodes(later(this.walked, earliest(cursor)), committedSeq);
+    const visits = mapAhead(positions, ctx.tuning.fileParallel, async (at) =>
+      ({ at, found: isAhead(at) ? await this.pendingAt(at, ledgers) : null }));
+    let inodes = 0;
+    for await (const { at, found } of visits) {
+      if (++inodes > (options.inodesMax ?? Infinity) || pending.size >= PENDING_MAX) return false;
+      options.onProgress?.(inodes);
+      this.walked = at;
+      if (found === null) pending.delete(at.ino);
+      else pending.set(at.ino, { ...found, sinceMs: pending.get(at.ino)?.sinceMs ?? found.sinceMs });
+    }
+    this.walked = endOf(committedSeq);
+    return true;
+  }
+
+  private async failedFiles():
+  Promise<{ failed: ArchiveStatus['failed']; uncopied: Map<bigint, Pending> }> {
+    const { volume } = this.ctx;
+    const failed: ArchiveStatus['failed'] = { files: 0, examples: [] };
+    const uncopied = new Map<bigint, Pending>();
+    const ledgers = new LedgerCache(this.ctx);
+    for await (const ino of volume.search(FAILED)) {
+      if (++failed.files > FAILED_READ_MAX) continue;
+      const found = await this.pendingAt({ seq: 0n, ino }, ledgers);
+      if (found !== null) uncopied.set(ino, found);
+      if (failed.examples.length === EXAMPLES_MAX) continue;
+      await using file = await volume.open(ino);
+      const failure = file === null ? null : await readFailure(file)
+        .catch((e: unknown) => ({ step: 'read', reason: asScoutfsError(e).message }));
+      const [path] = await volume.paths(ino);
+      if (failure === null || path === undefined) failed.files--;
+      else failed.examples.push({ ino, path, step: failure.step, reason: failure.reason });
+    }
+    return { failed, uncopied };
+  }
+}

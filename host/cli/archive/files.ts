@@ -1,0 +1,116 @@
+/**
+ * The PATH arguments of `ls`, `copy`, `release` and `stage`: regular files, and all regular files
+ * below directories. Symlinks below a directory and other mounts are not followed.
+ *
+ * One path that fails is reported and does not stop the others; the exit status is then 1.
+ */
+import * as fs from 'node:fs';
+import { isAbsolute } from 'node:path';
+import { STATE_DIR } from '../../archiver/state.js';
+import { mapAhead } from '../../archiver/tasks.js';
+import { ROOT_INO } from '../../archiver/volume.js';
+import { encodePath } from '../../env/os/path_bytes.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import { strerrorNr } from '../../observe/strerror.js';
+import type { Args, CommandIo } from '../command.js';
+import { bytesJson, pathOf } from '../mounted.js';
+import { printable } from '../progress.js';
+
+const STATS_PARALLEL = 8;
+const FAILURES_KEPT_MAX = 1000;
+
+export interface NamedFile {
+  /** as given, or below what was given */
+  path: Buffer;
+  ino: bigint;
+  size: number;
+}
+
+export function pathText(path: Buffer): string {
+  return printable(path.toString());
+}
+
+export class FileArguments {
+  failed = 0;
+  private readonly failures: object[] = [];
+  private readonly paths: string[];
+
+  constructor(private readonly args: Args, private readonly io: CommandIo,
+    private readonly command: string) {
+    // A relative path that does not exist here is tried in the mount that -p names.
+    const base = args.value('path');
+    this.paths = (args.rest().length === 0 ? [pathOf(args)] : args.rest()).map((path) =>
+      (base === undefined || isAbsolute(path) || fs.existsSync(encodePath(path)) ? path
+        : `${base}/${path}`));
+  }
+
+  /** A path in the volume that the command is about. */
+  get volumePath(): string {
+    return this.args.value('path') ?? this.paths.find((path) => fs.existsSync(encodePath(path)))
+      ?? this.paths[0] ?? '.';
+  }
+
+  get status(): number {
+    return this.failed === 0 ? 0 : 1;
+  }
+
+  /** For `--json`. */
+  get result(): object {
+    return { failed: this.failed, failures: this.failures };
+  }
+
+  fail(path: Buffer, reason: string): void {
+    if (++this.failed <= FAILURES_KEPT_MAX) this.failures.push({ ...bytesJson('path', path), reason });
+    this.io.err(`scoutfs: archive ${this.command}: '${pathText(path)}': ${printable(reason)}`);
+  }
+
+  /** @param dev the volume's device number */
+  async *files(dev: bigint): AsyncGenerator<NamedFile, void, undefined> {
+    for (const path of this.paths.map(encodePath)) {
+      const stats = await this.attempt(path, () => fs.promises.stat(path, { bigint: true }));
+      if (stats === null) continue;
+      if (stats.dev !== dev) this.fail(path, 'it is in another file system');
+      else if (stats.isFile() || stats.isDirectory()) yield* this.below(path, stats);
+      else this.fail(path, 'it is not a regular file or a directory');
+    }
+  }
+
+  /** Walks once, for a progress bar. @returns the files' total size, or 0 without a terminal */
+  async totalBytes(dev: bigint): Promise<number> {
+    let bytes = 0;
+    if (!process.stderr.isTTY) return bytes;
+    const silent = new FileArguments(this.args, { ...this.io, err: () => undefined }, this.command);
+    for await (const { size } of silent.files(dev)) bytes += size;
+    return bytes;
+  }
+
+  private async attempt<T>(path: Buffer, call: () => Promise<T>): Promise<T | null> {
+    try {
+      return await call();
+    } catch (e) {
+      this.fail(path, strerrorNr(asScoutfsError(e).errno));
+      return null;
+    }
+  }
+
+  private async *below(path: Buffer, stats: fs.BigIntStats): AsyncGenerator<NamedFile> {
+    if (stats.isFile()) yield { path, ino: stats.ino, size: Number(stats.size) };
+    if (!stats.isDirectory()) return;
+    const names = await this.attempt(path, () => fs.promises.readdir(path, 'buffer')) ?? [];
+    const prefix = path.at(-1) === 0x2f ? path : Buffer.concat([path, Buffer.from('/')]);
+    const wanted = names.filter((name) => stats.ino !== ROOT_INO || name.toString() !== STATE_DIR)
+      .sort((a, b) => Buffer.compare(a, b));
+    const children = mapAhead(wanted, STATS_PARALLEL, async (name) => {
+      const child = Buffer.concat([prefix, name]);
+      const lstat = (): Promise<fs.BigIntStats | null> => fs.promises.lstat(child, { bigint: true })
+        .catch((e: unknown) => {
+          if (asScoutfsError(e).errno !== 'ENOENT') throw e;
+          return null;
+        });
+      return { child, found: await this.attempt(child, lstat) };
+    });
+    for await (const { child, found } of children) {
+      if (found?.dev === stats.dev) yield* this.below(child, found);
+    }
+  }
+}

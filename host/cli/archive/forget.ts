@@ -1,0 +1,22 @@
+/**
+ * `scoutfs archive forget TARGET`: removes the copies of a target from the volume's records, for a
+ * target that is lost or retired. It deletes nothing on the target.
+ */
+import { forgetTarget } from '../../archiver/setup.js';
+import { archiveCommand, counted, withArchive } from './session.js';
+
+export const forgetCommand = archiveCommand({
+  name: 'forget',
+  args: ['TARGET'],
+  description: 'Forget the copies on a target that no rule uses, unless it has a last copy',
+  run: (args, io) => withArchive(args, io, async (ctx) => {
+    const target = args.positional(0);
+    const copies = await forgetTarget(ctx, target);
+    io.out(`Forgot ${counted(copies, 'copy', 'copies')} on ${target}; its objects were not deleted.`);
+    if (ctx.targets.find(target) !== undefined) {
+      io.out('It receives the catalogue until you remove it from the policy.');
+    }
+    io.result({ target, copies });
+    return 0;
+  }),
+});

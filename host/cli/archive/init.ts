@@ -1,0 +1,27 @@
+/**
+ * `scoutfs archive init POLICY`: tests the targets, marks them as this archive's, and stores the
+ * policy in the volume.
+ */
+import { checkUninitialized, initArchive } from '../../archiver/setup.js';
+import { checkFolders, createFolders, readPolicyFile } from './policy_file.js';
+import { archiveCommand, effectsOf, openVolume } from './session.js';
+
+export const initCommand = archiveCommand({
+  name: 'init',
+  args: ['POLICY-FILE'],
+  description: 'Test the targets of a policy and store it in the volume',
+  run: async (args, io) => {
+    const file = readPolicyFile(args.positional(0));
+    await using volume = await openVolume(args);
+    const effects = effectsOf(volume, io);
+    await checkUninitialized(effects);
+    checkFolders(file.policy, volume);
+    createFolders(file.policy.targets);
+    const id = await initArchive(effects, file);
+    const targets = file.policy.targets.map((target) => target.name);
+    io.out(`Created archive ${id} on ${targets.join(', ')}.`);
+    io.out("Run 'scoutfs archive run' beside each mount to copy, release and stage files.");
+    io.result({ id, targets });
+    return 0;
+  },
+});

@@ -1,0 +1,127 @@
+/**
+ * `scoutfs archive ls [PATH...]`: where the data of files is. It never stages anything.
+ *
+ *   offline   copied     1.5 GiB  near,far  film.mov
+ *
+ * Only root can read the ledgers and the policy, so other users do not see the targets.
+ */
+import { openFile } from '../../archive/open.js';
+import type { Context } from '../../archiver/context.js';
+import { SAM_FLAGS, STAGE_REQUESTED, readFlags } from '../../archiver/gateway.js';
+import type { FileView } from '../../archiver/inspect.js';
+import { LedgerCache, inspect, protectionOf, readFailure } from '../../archiver/inspect.js';
+import { MountedInode, openMountedVolume } from '../../archiver/mounted_volume.js';
+import { FAILED, readRecords, recordFor } from '../../archiver/record.js';
+import { isFatal, mapAhead } from '../../archiver/tasks.js';
+import { BLOCK_BYTES } from '../../archiver/volume.js';
+import type { CommandIo } from '../command.js';
+import { bytesJson, printAll } from '../mounted.js';
+import { printable } from '../progress.js';
+import type { NamedFile } from './files.js';
+import { FileArguments, pathText } from './files.js';
+import { archiveCommand, bytesText, isRoot, messageOf, withArchive } from './session.js';
+
+const FILES_PARALLEL = 8;
+
+type UserView = Pick<FileView, 'stat' | 'record' | 'flags' | 'failure'>;
+
+interface Row extends UserView {
+  file: NamedFile;
+  /** `incomplete`: some target of its rule has no good copy. `exempt`: it needs none. */
+  archive: 'copied' | 'incomplete' | 'uncopied' | 'exempt' | 'lost';
+  /** null for a user */
+  copies: string[] | null;
+  missing: string[] | null;
+}
+
+/** What anyone who may read a file can know about it. */
+export async function readAsUser(path: Buffer): Promise<UserView> {
+  const opened = await openFile(path, 'scan');
+  await using file = await MountedInode.of(opened, () => Promise.resolve(opened), null);
+  const [stat, names] = await Promise.all([file.stat(), file.hiddenXattrNames()]);
+  return {
+    stat, record: recordFor(await readRecords(file, names), stat),
+    flags: names.includes(SAM_FLAGS) ? await readFlags(file) : 0n,
+    failure: names.includes(FAILED) ? await readFailure(file) : null,
+  };
+}
+
+async function userRow(file: NamedFile): Promise<Row> {
+  const view = await readAsUser(file.path);
+  const archive = view.stat.size === 0 ? 'exempt' : view.record !== null ? 'copied'
+    : view.stat.offlineBlocks > 0 ? 'lost' : 'uncopied';
+  return { ...view, file, archive, copies: null, missing: null };
+}
+
+async function rootRow(ctx: Context, ledgers: LedgerCache, file: NamedFile): Promise<Row> {
+  await using inode = await ctx.volume.open(file.ino);
+  const view = inode === null ? null : await inspect(ctx, inode);
+  if (view === null) return await userRow(file);
+  const { unusable, present } = await protectionOf(ctx, view, ledgers);
+  const wanted = view.stat.size === 0 ? [] : view.placement.copies;
+  const copies = view.record?.segments.length === 0 ? wanted : present;
+  const missing = wanted.filter((name) => !copies.includes(name));
+  const archive = unusable === null ? missing.length === 0 ? 'copied' : 'incomplete'
+    : view.stat.offlineBlocks > 0 ? 'lost' : wanted.length === 0 ? 'exempt' : 'uncopied';
+  return { ...view, file, archive, copies, missing };
+}
+
+function stateOf({ stat }: Row): string {
+  return stat.offlineBlocks === 0 ? 'online' : stat.onlineBlocks === 0 ? 'offline' : 'partial';
+}
+
+function line(row: Row): string {
+  const notes = [
+    ...(row.flags & STAGE_REQUESTED) === 0n ? [] : ['stage requested'],
+    ...row.failure === null ? [] : [`${row.failure.step} failed: ${printable(row.failure.reason)}`],
+  ];
+  return [
+    stateOf(row).padEnd(7), row.archive.padEnd(10), bytesText(row.stat.size).padStart(10),
+    ...row.copies === null ? [] : [(row.copies.length === 0 ? '-' : row.copies.join()).padEnd(12)],
+    pathText(row.file.path) + (notes.length === 0 ? '' : `  (${notes.join('; ')})`),
+  ].join('  ');
+}
+
+function json(row: Row): object {
+  const { stat, file, archive, copies, missing, failure } = row;
+  return {
+    ...bytesJson('path', file.path), ino: file.ino, size: stat.size, state: stateOf(row), archive,
+    online_bytes: stat.onlineBlocks * BLOCK_BYTES, offline_bytes: stat.offlineBlocks * BLOCK_BYTES,
+    data_version: stat.dataVersion, copies, missing, segments: row.record?.segments ?? [],
+    stage_requested: (row.flags & STAGE_REQUESTED) !== 0n,
+    failure: failure === null ? null : { step: failure.step, reason: failure.reason, at: failure.at },
+  };
+}
+
+async function list(io: CommandIo, named: FileArguments, dev: bigint,
+  rowOf: (file: NamedFile) => Promise<Row>): Promise<number> {
+  async function* rows(): AsyncGenerator<Row> {
+    const found = mapAhead(named.files(dev), FILES_PARALLEL, (file) =>
+      rowOf(file).catch((e: unknown) => {
+        if (isFatal(e)) throw e;
+        named.fail(file.path, messageOf(e));
+        return null;
+      }));
+    for await (const row of found) if (row !== null) yield row;
+  }
+  await printAll(io, rows(), line, json);
+  return named.status;
+}
+
+export const lsCommand = archiveCommand({
+  name: 'ls',
+  args: ['[PATH...]'],
+  description: 'Show whether files are online and which targets have their copies',
+  json: 'lines',
+  run: async (args, io) => {
+    const named = new FileArguments(args, io, 'ls');
+    if (!isRoot()) {
+      await using volume = await openMountedVolume(named.volumePath);
+      return await list(io, named, volume.root.dev, userRow);
+    }
+    return withArchive(args, io, (ctx, volume) => {
+      const ledgers = new LedgerCache(ctx);
+      return list(io, named, volume.root.dev, (file) => rootRow(ctx, ledgers, file));
+    }, { path: named.volumePath });
+  },
+});

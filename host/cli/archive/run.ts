@@ -1,0 +1,67 @@
+/**
+ * `scoutfs archive run`: the agent. It logs to standard error and ends with status 0 on SIGINT,
+ * SIGTERM or SIGHUP, and with status 1 when its mount is gone. A second signal ends it at once,
+ * which is safe at any step.
+ */
+import { runAgent, runOnce } from '../../archiver/agent/agent.js';
+import { Stop } from '../../archiver/tasks.js';
+import { openLog } from '../../env/open_log.js';
+import type { Args, CommandIo } from '../command.js';
+import { printable } from '../progress.js';
+import {
+  amountText, archiveCommand, bytesText, effectsOf, openVolume, showBytes, snakeCase, withArchive,
+  withProgress,
+} from './session.js';
+
+const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;
+
+async function once(args: Args, io: CommandIo): Promise<number> {
+  return withArchive(args, io, async (ctx) => {
+    const { stats } = ctx;
+    const c = stats.counters;
+    const { undone } = await withProgress(io, (progress) => {
+      if (stats.readBytes < stats.plannedBytes) {
+        showBytes(progress, 'copying', stats.readBytes, stats.plannedBytes);
+      } else {
+        progress.say(`copied ${c.copiedFiles} files, released ${c.releasedFiles}`);
+      }
+    }, () => runOnce(ctx, { noStage: args.flag('no-stage') }));
+    io.out(`copied ${amountText({ files: c.copiedFiles, bytes: c.copiedBytes })}; released ${
+      amountText({ files: c.releasedFiles, bytes: c.releasedBytes })}; staged ${
+      bytesText(c.stagedBytes)}`);
+    if (undone.length > 0) {
+      io.err(`scoutfs: archive run: not all work is done: ${printable(undone.join('; '))}`);
+    }
+    io.result(snakeCase({ ...c, undone }) as object);
+    return undone.length === 0 ? 0 : 1;
+  });
+}
+
+export const runCommand = archiveCommand({
+  name: 'run',
+  args: [],
+  description: 'Run the agent: copy, release, stage, verify and repair as the policy says',
+  options: [
+    { long: 'once', description: 'Do all work that is due and exit; status 1 if some is left' },
+    { long: 'no-stage',
+      description: 'Fail reads of released files on this mount with ENODATA, as for backups' },
+  ],
+  run: async (args, io) => {
+    if (args.flag('once')) return once(args, io);
+    await using volume = await openVolume(args);
+    const log = openLog();
+    const stop = new Stop(io.env.clock);
+    const end = (): void => {
+      for (const signal of SIGNALS) process.off(signal, end);
+      stop.stop();
+    };
+    for (const signal of SIGNALS) process.on(signal, end);
+    try {
+      await runAgent(effectsOf(volume, io, log), stop, { noStage: args.flag('no-stage') });
+    } finally {
+      end();
+    }
+    log.info('the agent has stopped');
+    return 0;
+  },
+});

@@ -1,0 +1,124 @@
+/**
+ * What the subcommands of `scoutfs archive` have in common: their registration, the real effects,
+ * and the formatting of amounts.
+ */
+import { hostname } from 'node:os';
+import type { Effects } from '../../archiver/context.js';
+import { Context } from '../../archiver/context.js';
+import type { MountedVolume } from '../../archiver/mounted_volume.js';
+import { openMountedVolume } from '../../archiver/mounted_volume.js';
+import { openTarget } from '../../archiver/targets/open.js';
+import { realTargetIo } from '../../env/archive_io.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import type { Log } from '../../observe/log.js';
+import { makeLog } from '../../observe/log.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { PATH_OPTION, pathOf } from '../mounted.js';
+import type { Progress } from '../progress.js';
+import { printable, startProgress } from '../progress.js';
+
+const MIB = 1 << 20;
+const PROGRESS_MS = 200;
+const UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB', 'EiB'];
+
+type Subcommand = Omit<CommandSpec, 'group' | 'usageStatus' | 'options'> &
+  Partial<Pick<CommandSpec, 'options'>>;
+
+/** Registers `scoutfs archive NAME`, with `-p PATH` and `--json`. */
+export function archiveCommand(spec: Subcommand): CommandSpec {
+  return {
+    json: true, ...spec, name: `archive ${spec.name}`, group: 'User space', usageStatus: 2,
+    options: [PATH_OPTION, ...spec.options ?? []],
+  };
+}
+
+export function isRoot(): boolean {
+  return process.geteuid?.() === 0;
+}
+
+/** Opens the volume of `-p PATH`, or of `path`. @throws unless the caller is root */
+export async function openVolume(args: Args, path = pathOf(args)): Promise<MountedVolume> {
+  if (!isRoot()) throw errnoError('EPERM', "this needs root; users can run 'ls' and 'stage'");
+  return openMountedVolume(path);
+}
+
+/** Writes warnings and errors to standard error. */
+export function warningLog(io: CommandIo): Log {
+  return makeLog('warn', (_, text) => { io.err(`scoutfs: archive: ${printable(text)}`); });
+}
+
+export function effectsOf(volume: MountedVolume, io: CommandIo, log = warningLog(io)): Effects {
+  const { clock, random } = io.env;
+  return {
+    volume, clock, random, log, process: { host: hostname(), pid: process.pid },
+    openTarget: (spec) => openTarget(spec, { clock, random, io: realTargetIo }),
+  };
+}
+
+/** Opens volume and archive, runs `fn`, and closes them. */
+export async function withArchive<T>(args: Args, io: CommandIo,
+  fn: (ctx: Context, volume: MountedVolume) => Promise<T>, o: { path?: string; log?: Log } = {}):
+Promise<T> {
+  await using volume = await openVolume(args, o.path);
+  await using ctx = await Context.open(effectsOf(volume, io, o.log));
+  return await fn(ctx, volume);
+}
+
+/** Runs `work` with a progress line on a terminal; `show` is called a few times per second. */
+export async function withProgress<T>(io: CommandIo, show: (progress: Progress) => void,
+  work: () => Promise<T>): Promise<T> {
+  const progress = await startProgress(process.stderr.isTTY, io.env.clock);
+  const tick = (): void => {
+    show(progress);
+    timer = io.env.clock.after(PROGRESS_MS, tick);
+  };
+  let timer = io.env.clock.after(PROGRESS_MS, tick);
+  try {
+    return await work();
+  } finally {
+    timer.cancel();
+    progress.stop();
+  }
+}
+
+/** A bar with rate and ETA for an amount of data. */
+export function showBytes(progress: Progress, what: string, done: number, total: number): void {
+  progress.update(what, Math.floor(Math.min(done, total) / MIB), Math.ceil(total / MIB), 'MiB');
+}
+
+/** `512 B`, `1.5 GiB` */
+export function bytesText(bytes: number): string {
+  const power = Math.min(UNITS.length - 1, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
+  return `${(bytes / 1024 ** power).toFixed(power === 0 ? 0 : 1)} ${UNITS[power] ?? ''}`;
+}
+
+/** `1 file`, `2 files` */
+export function counted(count: number, one: string, many = `${one}s`): string {
+  return `${count} ${count === 1 ? one : many}`;
+}
+
+export function amountText({ files, bytes }: { files: number; bytes: number }): string {
+  return `${counted(files, 'file')}, ${bytesText(bytes)}`;
+}
+
+/** `45 s`, `12 min`, `3.5 h`, `2.0 d` */
+export function ageText(ms: number): string {
+  const sec = Math.max(0, Math.round(ms / 1000));
+  if (sec < 120) return `${sec} s`;
+  if (sec < 7200) return `${Math.round(sec / 60)} min`;
+  return sec < 172_800 ? `${(sec / 3600).toFixed(1)} h` : `${(sec / 86_400).toFixed(1)} d`;
+}
+
+/** The keys of `--json` are in snake case, as in the other commands. Names in `keep` are data. */
+export function snakeCase(value: unknown, keep: readonly string[] = []): unknown {
+  if (Array.isArray(value)) return value.map((item) => snakeCase(item, keep));
+  if (typeof value !== 'object' || value === null) return value;
+  return Object.fromEntries(Object.entries(value).map(([key, item]) => [
+    key.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`),
+    keep.includes(key) ? item : snakeCase(item, keep),
+  ]));
+}
+
+export function messageOf(e: unknown): string {
+  return printable(asScoutfsError(e).message);
+}

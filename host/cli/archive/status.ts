@@ -1,0 +1,89 @@
+/**
+ * `scoutfs archive status`: what has no copy, what is damaged, and the state of targets and
+ * agents. The exit status is 0 whenever the status could be read; `problems` lists what is wrong.
+ */
+import type { ArchiveStatus, TargetStatus } from '../../archiver/status.js';
+import { StatusReader } from '../../archiver/status.js';
+import { silentLog } from '../../observe/log.js';
+import { bytesJson } from '../mounted.js';
+import { printable } from '../progress.js';
+import { pathText } from './files.js';
+import {
+  ageText, amountText, archiveCommand, bytesText, counted, snakeCase, withArchive, withProgress,
+} from './session.js';
+
+const percent = (fraction: number): string => `${Math.round(fraction * 100)}%`;
+
+function targetProblems(t: TargetStatus): string[] {
+  return [
+    ...t.problems.map((problem) => problem.message),
+    ...t.badCopies === 0 ? [] : [`target ${t.name}: ${counted(t.badCopies, 'bad copy', 'bad copies')}`],
+    ...t.missingCopies === 0 ? [] : [`target ${t.name} lacks a good copy of ${
+      counted(t.missingCopies, 'container')} (${bytesText(t.missingBytes)})`],
+    ...t.unknownObjects === 0 ? [] : [`target ${t.name} has ${counted(t.unknownObjects, 'object')
+    } that this volume does not know: list them with 'scoutfs archive verify'`],
+  ];
+}
+
+/** What needs an administrator's attention, one sentence each. */
+export function problemsOf(s: ArchiveStatus): string[] {
+  const alive = s.agents.filter((agent) => agent.alive);
+  const loopErrors = (alive.length > 0 || s.lastOnce === null ? alive : [s.lastOnce])
+    .flatMap((agent) => Object.values(agent.errors));
+  return [...new Set([
+    ...s.owner?.owned === false ? [s.owner.reason] : [],
+    ...s.lost.containers === 0 ? [] : [`${counted(s.lost.containers, 'container')} (${
+      bytesText(s.lost.bytes)}) without any good copy: find the files with 'scoutfs archive ls'`],
+    ...s.targets.flatMap(targetProblems),
+    ...s.failed.examples.map((f) => `cannot ${f.step} '${pathText(f.path)}': ${f.reason}`),
+    ...s.failed.files <= s.failed.examples.length ? []
+      : [`${s.failed.files - s.failed.examples.length} more files have failed`],
+    ...s.waiters === 0 || alive.some((agent) => agent.here) ? []
+      : ["processes are waiting for data, and this mount has no agent: run 'scoutfs archive run'"],
+    ...loopErrors,
+  ])].map(printable);
+}
+
+function lines(s: ArchiveStatus): [label: string, text: string][] {
+  const { totalBytes, freeBytes, high, low } = s.space;
+  const { uncopied, catalogue } = s;
+  const agents = s.agents.map((a) => printable(`${a.host} pid ${a.pid}: `) + (a.alive
+    ? [counted(a.shares, 'share'), ...a.keeper ? ['keeper'] : [], ...a.stages ? [] : ['no staging'],
+      counted(a.waiters, 'waiter')].join(', ') : `no heartbeat for ${ageText(s.at - a.at)}`));
+  const idle = s.lastOnce === null ? 'none is running'
+    : `none is running; 'run --once' ended ${ageText(s.at - s.lastOnce.at)} ago`;
+  return [
+    ['archive', s.id],
+    ['data device', `${percent(1 - freeBytes / totalBytes)} of ${bytesText(totalBytes)} used; `
+      + `release starts at ${percent(high)} and stops at ${percent(low)}`],
+    ['archived', `${bytesText(s.archived.bytes)} in ${counted(s.archived.containers, 'container')}`],
+    ['no copy yet', (uncopied.complete ? '' : 'at least ') + amountText(uncopied)
+      + (uncopied.files === 0 ? '' : `, oldest ${ageText(uncopied.oldestAgeMs)}`)],
+    ['staging', `${counted(s.waiters, 'waiter')} on this mount, ${counted(s.queued, 'request')}`],
+    ['catalogue', catalogue.partMs === null ? 'not written yet'
+      : `part ${catalogue.part ?? 0}, written ${ageText(s.at - catalogue.partMs)} ago`],
+    ...s.targets.map((t): [string, string] => ['target', `${t.name} (${t.kind}): ${
+      t.problems[0]?.kind ?? (t.missingCopies > 0 ? 'up, incomplete' : 'up')}`]),
+    ...(agents.length === 0 ? [idle] : agents).map((text): [string, string] => ['agent', text]),
+  ];
+}
+
+export const statusCommand = archiveCommand({
+  name: 'status',
+  args: [],
+  description: 'Show data without a copy, bad copies, waiters, targets and agents',
+  run: (args, io) => withArchive(args, io, async (ctx) => {
+    let inodes = 0;
+    // Only committed changes can be seen.
+    await ctx.volume.sync();
+    const status = await withProgress(io, (progress) => { progress.count('changes', inodes); },
+      () => new StatusReader(ctx).read({ probe: true, onProgress: (n) => { inodes = n; } }));
+    const problems = problemsOf(status);
+    for (const [label, text] of lines(status)) io.out(`${label.padEnd(12)} ${text}`);
+    for (const problem of problems) io.out(`${io.style('red', 'problem'.padEnd(12))} ${problem}`);
+    const examples = status.failed.examples.map((f) => ({ ...f, ...bytesJson('path', f.path) }));
+    io.result(snakeCase({ ...status, failed: { ...status.failed, examples }, problems },
+      ['targetErrors']) as object);
+    return 0;
+  }, { log: silentLog }),
+});

@@ -1,0 +1,105 @@
+/**
+ * `scoutfs archive verify [TARGET]`: reads every copy and catalogue part now, and lists objects
+ * that the volume does not know. A bad copy is marked, and the agent replaces it.
+ */
+import type { Context } from '../../archiver/context.js';
+import { unknownObjects, verifyCopy } from '../../archiver/keeper/verify.js';
+import type { Copy } from '../../archiver/ledger.js';
+import { ledgerIds, readLedger } from '../../archiver/ledger.js';
+import type { PooledTarget } from '../../archiver/target_pool.js';
+import { isFatal, mapAhead } from '../../archiver/tasks.js';
+import { errnoError } from '../../observe/errors.js';
+import type { CommandIo } from '../command.js';
+import { printable } from '../progress.js';
+import {
+  archiveCommand, bytesText, counted, messageOf, showBytes, withArchive, withProgress,
+} from './session.js';
+
+const COPIES_PARALLEL = 4;
+
+interface Report {
+  good: number;
+  bad: { target: string; key: string }[];
+  unreachable: number;
+  unknown: { target: string; key: string }[];
+  errors: string[];
+}
+
+/** Replaced objects are left out: they have a successor and only wait for their deletion. */
+async function* copiesOn(ctx: Context, targets: readonly PooledTarget[], errors: string[]):
+AsyncGenerator<{ id: bigint; copy: Copy }> {
+  for await (const id of ledgerIds(ctx.volume)) {
+    const ledger = await readLedger(ctx.volume, id).catch((e: unknown) => {
+      if (isFatal(e)) throw e;
+      errors.push(messageOf(e));
+      return null;
+    });
+    for (const copy of ledger?.copies ?? []) {
+      if (copy.old === null && targets.some((t) => t.name === copy.target)) yield { id, copy };
+    }
+  }
+}
+
+async function verify(ctx: Context, targets: readonly PooledTarget[], io: CommandIo):
+Promise<Report> {
+  const report: Report = { good: 0, bad: [], unreachable: 0, unknown: [], errors: [] };
+  let [doneBytes, totalBytes] = [0, 0];
+  if (process.stderr.isTTY) {
+    for await (const { copy } of copiesOn(ctx, targets, [])) totalBytes += copy.size;
+  }
+  await withProgress(io, (progress) => { showBytes(progress, 'verifying', doneBytes, totalBytes); },
+    async () => {
+      const verdicts = mapAhead(copiesOn(ctx, targets, report.errors), COPIES_PARALLEL,
+        async ({ id, copy }) => ({ copy, verdict: await verifyCopy(ctx, id, copy) }));
+      for await (const { copy: { target, key, size }, verdict } of verdicts) {
+        doneBytes += size;
+        if (verdict === 'bad') report.bad.push({ target, key });
+        else report[verdict]++;
+      }
+    });
+  for (const target of targets) {
+    try {
+      for await (const { key } of unknownObjects(ctx, target)) {
+        report.unknown.push({ target: target.name, key });
+      }
+    } catch (e) {
+      if (isFatal(e)) throw e;
+      report.errors.push(messageOf(e));
+    }
+  }
+  await ctx.volume.sync();
+  return report;
+}
+
+export const verifyCommand = archiveCommand({
+  name: 'verify',
+  args: ['[TARGET]'],
+  description: 'Read all copies, or those of one target, and mark bad ones for repair',
+  run: (args, io) => withArchive(args, io, async (ctx) => {
+    const name = args.optional(0);
+    const targets = ctx.targets.all.filter((target) => target.name === (name ?? target.name));
+    if (targets.length === 0) {
+      throw errnoError('ENOENT', `the policy has no target '${printable(name ?? '')}'; it has `
+        + ctx.targets.all.map((target) => target.name).join(', '));
+    }
+    const report = await verify(ctx, targets, io);
+    const catalogue = await ctx.catalogue.maintain({ keepMs: null, verify: true })
+      .catch((e: unknown) => {
+        if (isFatal(e)) throw e;
+        report.errors.push(messageOf(e));
+        return null;
+      });
+    for (const { target, key } of report.bad) io.out(`bad      ${target} ${key}`);
+    for (const { target, key } of report.unknown) io.out(`unknown  ${target} ${printable(key)}`);
+    for (const error of report.errors) io.err(`scoutfs: archive verify: ${error}`);
+    const bytes = ctx.stats.counters.verifiedBytes;
+    io.out(`${counted(report.good, 'good copy', 'good copies')} (${bytesText(bytes)} read), ${
+      report.bad.length} bad, ${report.unreachable} unreachable`);
+    const [corrupt, lost] = [catalogue?.corrupt ?? 0, catalogue?.lost.length ?? 0];
+    if (corrupt + lost > 0) io.out(`catalogue: ${corrupt} corrupt objects, ${lost} lost parts`);
+    if (report.bad.length > 0) io.out("The agent, or 'scoutfs archive run --once', repairs them.");
+    io.result({ ...report, bytes, catalogue });
+    return report.bad.length + report.unreachable + report.errors.length + corrupt + lost === 0
+      ? 0 : 1;
+  }),
+});

@@ -1,0 +1,32 @@
+/**
+ * `scoutfs archive`: the archive manager. Each subcommand has a file in `cli/archive/`; the work
+ * is done in `host/archiver`.
+ */
+import { copyCommand } from '../archive/copy.js';
+import { forgetCommand } from '../archive/forget.js';
+import { initCommand } from '../archive/init.js';
+import { lsCommand } from '../archive/ls.js';
+import { policyCommand } from '../archive/policy.js';
+import { releaseCommand } from '../archive/release.js';
+import { runCommand } from '../archive/run.js';
+import { stageCommand } from '../archive/stage.js';
+import { statusCommand } from '../archive/status.js';
+import { verifyCommand } from '../archive/verify.js';
+import type { CommandSpec } from '../command.js';
+import { UsageError } from '../command.js';
+import { PATH_OPTION } from '../mounted.js';
+
+export const archiveCommand: CommandSpec = {
+  name: 'archive',
+  group: 'User space',
+  args: ['COMMAND'],
+  description: 'Copy files to archive targets, release their blocks, and stage them on demand',
+  options: [PATH_OPTION],
+  json: true,
+  usageStatus: 2,
+  subcommands: [
+    initCommand, policyCommand, runCommand, statusCommand, lsCommand, copyCommand, releaseCommand,
+    stageCommand, verifyCommand, forgetCommand,
+  ],
+  run: (args) => Promise.reject(new UsageError(`unrecognized command '${args.positional(0)}'`)),
+};

@@ -1,0 +1,100 @@
+/**
+ * The root directory of a scoutfs mount, held open, and the file operations below it that the
+ * archive library lacks.
+ *
+ * Invariant: paths are resolved through the descriptor, so nothing is ever created in the empty
+ * mount point after an unmount.
+ */
+import * as fs from 'node:fs';
+import { dirname, join } from 'node:path';
+import { promisify } from 'node:util';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { strerrorNr } from '../../observe/strerror.js';
+import { mountOf, mountTable } from './mount_table.js';
+import { encodePath, realPath } from './path_bytes.js';
+import { controlDirOf } from './rundir.js';
+
+const ROOT_INO = 1n;
+const THREADS_DEFAULT = 4;
+
+export class MountRoot {
+  /** A path of the root that stays valid after a lazy unmount or a rename above it. */
+  readonly self: string;
+  /** The size of Node's thread pool. */
+  readonly threads = Number(process.env['UV_THREADPOOL_SIZE'] ?? THREADS_DEFAULT) || THREADS_DEFAULT;
+
+  /** @param path the mount point, as `decodePath` returns it */
+  constructor(readonly path: string, readonly dev: bigint,
+    private readonly handle: fs.promises.FileHandle) {
+    this.self = `/proc/self/fd/${handle.fd}/.`;
+  }
+
+  resolve(path: string | Buffer): Buffer {
+    return Buffer.concat([Buffer.from(`${this.self}/`), Buffer.from(path)]);
+  }
+
+  async isMounted(): Promise<boolean> {
+    try {
+      return (await fs.promises.stat(encodePath(this.path), { bigint: true })).dev === this.dev;
+    } catch (e) {
+      if (asScoutfsError(e).errno === 'ENOENT') return false;
+      throw e;
+    }
+  }
+
+  /** Creates something that only its owner can access. @throws EEXIST */
+  async create(path: string, type: 'file' | 'directory'): Promise<void> {
+    if (type === 'directory') await fs.promises.mkdir(this.resolve(path), 0o700);
+    else await (await fs.promises.open(this.resolve(path), 'wx', 0o600)).close();
+  }
+
+  unlink(path: string): Promise<void> {
+    return fs.promises.unlink(this.resolve(path));
+  }
+
+  truncate(fd: number, size: number): Promise<void> {
+    return promisify(fs.ftruncate)(fd, size);
+  }
+
+  /** @returns '' where the mount has no such file, as on the kernel module */
+  async readControlFile(ident: string, name: string): Promise<string> {
+    try {
+      return await fs.promises.readFile(join(controlDirOf(ident), name), 'latin1');
+    } catch (e) {
+      if (asScoutfsError(e).errno === 'ENOENT') return '';
+      throw e;
+    }
+  }
+
+  close(): Promise<void> {
+    return this.handle.close();
+  }
+}
+
+/** @throws with the way out, when `path` is not in a scoutfs that is mounted with its root */
+export async function findMountRoot(path: string): Promise<MountRoot> {
+  let real: string;
+  try {
+    real = realPath(path);
+  } catch (e) {
+    const { errno } = asScoutfsError(e);
+    throw errnoError(errno, `cannot access ${JSON.stringify(path)}: ${strerrorNr(errno)}`);
+  }
+  if (!/^(fuse\.|fuseblk\.)?scoutfs$/.test(mountOf(real, mountTable())?.type ?? '')) {
+    throw errnoError('EINVAL',
+      `${JSON.stringify(real)} is not in a scoutfs mount: name one with -p PATH`);
+  }
+  const stat = (p: string): Promise<fs.BigIntStats> =>
+    fs.promises.stat(encodePath(p), { bigint: true });
+  const { dev } = await stat(real);
+  for (let dir = real; ; dir = dirname(dir)) {
+    const at = await stat(dir);
+    if (at.dev === dev && at.ino === ROOT_INO) {
+      return new MountRoot(dir, dev, await fs.promises.open(encodePath(dir), 'r'));
+    }
+    if (at.dev !== dev || dir === dirname(dir)) {
+      throw errnoError('EINVAL', `${JSON.stringify(real)} is in a bind mount of a subdirectory: `
+        + 'name the mount of the whole volume with -p PATH');
+    }
+  }
+}
