@@ -106,7 +106,7 @@ export class MountedInode implements Inode {
     if (this.isClosed) throw errnoError('EBADF', `inode ${this.ino} was closed`);
     try {
       // Opening a device or a FIFO would have side effects.
-      if (this.posix.type !== 'file' && this.posix.type !== 'directory') return await fn(this.first);
+      if (!['file', 'directory'].includes(this.posix.type)) return await fn(this.first);
       let file = this.files.get(mode) ?? (mode === 'scan' ? this.files.get('r') : undefined);
       if (file === undefined) this.files.set(mode, file = this.reopen(mode));
       return await fn(await file);
@@ -177,7 +177,8 @@ export class MountedInode implements Inode {
     return this.with('manage', async (file) => {
       // After a partial result, the next call fails with the cause.
       for (let at = 0; at < bytes.length;) {
-        const staged = await file.stagePiece(bytes.subarray(at), { dataVersion, offset: offset + at });
+        const staged =
+          await file.stagePiece(bytes.subarray(at), { dataVersion, offset: offset + at });
         if (staged === 0) throw errnoError('EIO', `STAGE of inode ${this.ino} made no progress`);
         at += staged;
       }
@@ -243,7 +244,8 @@ export class MountedVolume implements Volume, AsyncDisposable {
   async space(): Promise<Space> {
     const [stat, pools] = await Promise.all([this.fs.stat(), this.fs.freePools()]).catch(rethrow);
     const free = pools.reduce((sum, pool) => sum + (pool.meta ? 0 : Number(pool.blocks)), 0);
-    return { totalBytes: Number(stat.totalDataBlocks) * BLOCK_BYTES, freeBytes: free * BLOCK_BYTES };
+    const total = Number(stat.totalDataBlocks);
+    return { totalBytes: total * BLOCK_BYTES, freeBytes: free * BLOCK_BYTES };
   }
 
   sync(): Promise<void> {
@@ -316,7 +318,8 @@ export class MountedVolume implements Volume, AsyncDisposable {
   }
 
   waiters(): Promise<Waiter[]> {
-    return listed(this.fs.waiters(), (w) => ({ ino: w.ino, offset: Number(w.iblock) * BLOCK_BYTES }));
+    return listed(this.fs.waiters(),
+      (w) => ({ ino: w.ino, offset: Number(w.iblock) * BLOCK_BYTES }));
   }
 
   async failWaiters(ino: bigint, offset: number, count: number, errno: 'EIO' | 'ENODATA'):

@@ -196,7 +196,9 @@ export async function forgetTarget(ctx: Context, name: string): Promise<number> 
     const objects = [...ledger.copies, ...ledger.uploads, ...ledger.old];
     for (const o of objects.filter(({ target }) => target === name)) {
       if (await file.removeXattr(objectName('copy', o))) forgotten++;
-      for (const fact of ['put', 'bad', 'old'] as const) await file.removeXattr(objectName(fact, o));
+      for (const fact of ['put', 'bad', 'old'] as const) {
+        await file.removeXattr(objectName(fact, o));
+      }
     }
   }
   await ctx.volume.sync();

@@ -161,7 +161,8 @@ export class Stager {
     const rule = rules.find(({ copies }) => copies.length === ledger?.wants.length &&
       copies.every((name) => ledger.wants.includes(name)));
     const names = [...prefer, ...rule?.copies ?? [], ...targets.map((target) => target.name)];
-    const rank = (c: Copy): number => (c.bad !== null ? 4 : c.old !== null ? 2 : 0) + Number(c.cold);
+    const rank = (c: Copy): number =>
+      (c.bad !== null ? 4 : c.old !== null ? 2 : 0) + Number(c.cold);
     return (ledger?.copies ?? []).filter((c) => this.ctx.targets.find(c.target) !== undefined)
       .sort((a, b) => rank(a) - rank(b) || names.indexOf(a.target) - names.indexOf(b.target));
   }

@@ -163,7 +163,7 @@ export async function stageFromStream(volume: Volume, need: Need,
   const ranges = await stillOffline(file, need);
   const last = ranges.at(-1);
   if (last === undefined) return true;
-  const relative = ranges.map(({ offset, length }) => ({ offset: offset - segment.offset, length }));
+  const relative = ranges.map((range) => ({ ...range, offset: range.offset - segment.offset }));
   await using temp = await volume.tempFile();
   if (await spool(temp, fetch(), relative) !== segment.sha256) return false;
   // A range that is not a multiple of a block must end at the source's EOF. Blocks past the data

@@ -56,7 +56,10 @@ export interface ArchiveStatus {
   uncopied: { files: number; bytes: number; oldestAgeMs: number; complete: boolean };
   /** Containers that files need and that have no good copy on any target. */
   lost: { containers: number; bytes: number };
-  failed: { files: number; examples: { ino: bigint; path: Buffer; step: string; reason: string }[] };
+  failed: {
+    files: number;
+    examples: { ino: bigint; path: Buffer; step: string; reason: string }[];
+  };
   /** pending batch stage requests */
   queued: number;
   /** Blocks that processes on this mount are waiting for. */
@@ -142,7 +145,8 @@ export class StatusReader {
       return {
         name: target.name, kind: target.spec.kind, reachable,
         problems: [...new Map(problems.map((p) => [p.message, p])).values()],
-        missingCopies: 0, missingBytes: 0, badCopies: 0, unknownObjects: unknown?.[target.name] ?? 0,
+        missingCopies: 0, missingBytes: 0, badCopies: 0,
+        unknownObjects: unknown?.[target.name] ?? 0,
       };
     }));
   }
@@ -206,8 +210,10 @@ export class StatusReader {
       if (++inodes > (options.inodesMax ?? Infinity) || pending.size >= PENDING_MAX) return false;
       options.onProgress?.(inodes);
       this.walked = at;
+      // A file that keeps changing has been without a copy since it was first seen.
+      const sinceMs = pending.get(at.ino)?.sinceMs;
       if (found === null) pending.delete(at.ino);
-      else pending.set(at.ino, { ...found, sinceMs: pending.get(at.ino)?.sinceMs ?? found.sinceMs });
+      else pending.set(at.ino, { ...found, sinceMs: sinceMs ?? found.sinceMs });
     }
     this.walked = endOf(committedSeq);
     return true;

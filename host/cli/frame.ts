@@ -175,7 +175,8 @@ function chooseSubcommand(spec: CommandSpec, words: string[]): [CommandSpec, str
   const { subcommands } = spec;
   const withValue = spec.options.filter((o) => o.value !== undefined)
     .flatMap((o) => [`--${o.long}`, `-${o.short ?? ''}`]);
-  const at = words.findIndex((w, i) => !w.startsWith('-') && !withValue.includes(words[i - 1] ?? ''));
+  const at = words.findIndex((w, i) =>
+    !w.startsWith('-') && !withValue.includes(words[i - 1] ?? ''));
   const word = words[at];
   if (subcommands === undefined || word === undefined) return [spec, words];
   const chosen = subcommands.find((c) => lastWord(c) === word);

@@ -247,7 +247,8 @@ export function manPage(commands: readonly CommandSpec[]): string {
   const groups = GROUPS.map((group) => {
     const members = commands.filter((c) => c.group === group);
     if (members.length === 0) return '';
-    return `.SH ${escape(group.toUpperCase())}\n${withSubcommands(members).map(commandText).join('')}`;
+    const texts = withSubcommands(members).map(commandText);
+    return `.SH ${escape(group.toUpperCase())}\n${texts.join('')}`;
   });
   return [
     HEAD, ...groups, mountOptionsText(),

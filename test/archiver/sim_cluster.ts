@@ -132,7 +132,7 @@ export class SimCluster {
 
   get committedSeq(): bigint {
     let seq = this.lastSeq;
-    for (const mount of this.mounts) if (mount.seq !== null && mount.seq <= seq) seq = mount.seq - 1n;
+    for (const { seq: open } of this.mounts) if (open !== null && open <= seq) seq = open - 1n;
     return seq;
   }
 
@@ -186,7 +186,8 @@ export class SimCluster {
   wakeWaiters(): void {
     for (const mount of this.mounts) {
       for (const waiter of [...mount.waiters]) {
-        if (this.nodes.get(waiter.ino)?.blocks.get(waiter.block)?.state !== 'offline') waiter.wake();
+        const block = this.nodes.get(waiter.ino)?.blocks.get(waiter.block);
+        if (block?.state !== 'offline') waiter.wake();
       }
     }
   }
@@ -257,7 +258,9 @@ export class SimMount {
   /** An inode for reading. */
   get(ino: bigint): SimNode | undefined {
     if (!this.isUp) throw errnoError('ENOTCONN');
-    for (const other of this.cluster.mounts) if (other !== this && other.undo.has(ino)) other.commit();
+    for (const other of this.cluster.mounts) {
+      if (other !== this && other.undo.has(ino)) other.commit();
+    }
     return this.cluster.nodes.get(ino);
   }
 

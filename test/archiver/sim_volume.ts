@@ -389,7 +389,7 @@ export class SimVolume implements Volume {
     const node = this.mount.get(ino);
     for (const waiter of [...this.mount.waiters]) {
       const at = waiter.block * BLOCK_BYTES;
-      if (node === undefined || waiter.ino !== ino || at < offset || at >= offset + length) continue;
+      if (node?.ino !== waiter.ino || at < offset || at >= offset + length) continue;
       this.mount.cluster.observer.failWaiter?.(node, waiter.block, errno, this);
       waiter.wake(errno);
     }

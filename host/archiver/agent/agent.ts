@@ -163,8 +163,8 @@ class Agent {
         if (roster.isKeeper) await timeline.save();
         // Reads must be recorded well before `stay` or `idle` have passed.
         const { stayMs, idleMs } = ctx.policy.release;
-        return Math.max(KEEPER_POLLS * tuning.pollMs,
-          Math.min(tuning.retryMs, (stayMs === 0 ? Infinity : stayMs) / 4, (idleMs ?? Infinity) / 4));
+        const periodMs = Math.min(stayMs === 0 ? Infinity : stayMs, idleMs ?? Infinity);
+        return Math.max(KEEPER_POLLS * tuning.pollMs, Math.min(tuning.retryMs, periodMs / 4));
       },
     };
   }

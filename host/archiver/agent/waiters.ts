@@ -134,7 +134,8 @@ export class WaiterService {
         this.prefetch(need, needs, wait.attempts === 0);
       }
     }
-    if (result?.outcome === 'lost' || (result?.outcome === 'error' && ++wait.errors >= ERRORS_MAX)) {
+    if (result?.outcome === 'error' && ++wait.errors < ERRORS_MAX) return;
+    if (result?.outcome === 'lost' || result?.outcome === 'error') {
       await this.fail(ino, need, result.reason);
     }
   }

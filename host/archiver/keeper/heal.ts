@@ -149,7 +149,8 @@ export class Healer {
   /** Release has skipped these files while a copy was missing. */
   private async offerMembers(id: bigint): Promise<void> {
     const { volume, tuning } = this.ctx;
-    await forEachLimit((await membersOf(volume, id)).files, tuning.fileParallel, async ({ ino }) => {
+    const { files } = await membersOf(volume, id);
+    await forEachLimit(files, tuning.fileParallel, async ({ ino }) => {
       await using file = await volume.open(ino);
       const stat = await file?.stat();
       if (stat !== undefined && stat.onlineBlocks > 0 && !stat.retention) await file?.touch();

@@ -27,7 +27,8 @@ export async function membersOf(volume: Volume, id: bigint): Promise<Members> {
     if (file.posix.type !== 'file') return [];
     const isOffline = (await file.stat()).offlineBlocks > 0;
     return (await readRecords(file)).flatMap((record) => record.segments)
-      .filter((segment) => segment.container === id).map((segment) => ({ ino, segment, isOffline }));
+      .filter((segment) => segment.container === id)
+      .map((segment) => ({ ino, segment, isOffline }));
   });
   for await (const files of found) {
     if (files === null) members.isUncertain = true;

@@ -97,10 +97,11 @@ class Sweep {
     const { ctx } = this;
     const { ledger } = entry;
     const isAbandoned = (sinceMs: number): boolean => ctx.now() - sinceMs >= ctx.tuning.abandonMs;
+    const isWriterGone = isAbandoned(containerTimeMs(ledger.id));
     for (const o of ledger.uploads) if (isAbandoned(o.since)) await abandon(ctx, file, o);
     if (ledger.dead !== null) {
       if (!await this.visitDead(file, entry, ledger.dead)) return;
-    } else if (ledger.done ? !this.totals.has(ledger.id) : isAbandoned(containerTimeMs(ledger.id))) {
+    } else if (ledger.done ? !this.totals.has(ledger.id) : isWriterGone) {
       if (!isNeeded(await this.members(ledger.id))) {
         await setFact(ctx, file, DEAD);
         return;
@@ -108,8 +109,9 @@ class Sweep {
       // Its writer was killed after it had set some records.
       if (!ledger.done) await setFact(ctx, file, DONE);
     }
-    if (!ledger.repair && (ledger.done || isAbandoned(containerTimeMs(ledger.id))) &&
-      lackingTargets(ctx, ledger).length > 0) await setFact(ctx, file, REPAIR);
+    if (!ledger.repair && (ledger.done || isWriterGone) && lackingTargets(ctx, ledger).length > 0) {
+      await setFact(ctx, file, REPAIR);
+    }
     for (const old of ledger.old) await this.visitOld(file, entry, old);
     for (const copy of ledger.copies.filter(isGood)) {
       const spec = ctx.targets.find(copy.target)?.spec;
@@ -151,7 +153,8 @@ class Sweep {
       await file.setXattr(DEAD, encodeJson({ since: ctx.now(), ...needed ? { needed } : {} }));
     }
     if (needed || !isDue) return needed;
-    const objects = new Map([...ledger.copies, ...ledger.old].map((o) => [objectName('old', o), o]));
+    const objects = new Map([...ledger.copies, ...ledger.old]
+      .map((o) => [objectName('old', o), o]));
     let isEmpty = ledger.uploads.length === 0;
     for (const o of objects.values()) {
       if (!await this.remove(file, ledger, o)) isEmpty = false;

@@ -60,7 +60,9 @@ export class FileArguments {
   }
 
   fail(path: Buffer, reason: string): void {
-    if (++this.failed <= FAILURES_KEPT_MAX) this.failures.push({ ...bytesJson('path', path), reason });
+    if (++this.failed <= FAILURES_KEPT_MAX) {
+      this.failures.push({ ...bytesJson('path', path), reason });
+    }
     this.io.err(`scoutfs: archive ${this.command}: '${pathText(path)}': ${printable(reason)}`);
   }
 

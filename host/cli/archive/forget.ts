@@ -12,7 +12,7 @@ export const forgetCommand = archiveCommand({
   run: (args, io) => withArchive(args, io, async (ctx) => {
     const target = args.positional(0);
     const copies = await forgetTarget(ctx, target);
-    io.out(`Forgot ${counted(copies, 'copy', 'copies')} on ${target}; its objects were not deleted.`);
+    io.out(`Forgot ${counted(copies, 'copy', 'copies')} on ${target}; no object was deleted.`);
     if (ctx.targets.find(target) !== undefined) {
       io.out('It receives the catalogue until you remove it from the policy.');
     }

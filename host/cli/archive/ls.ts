@@ -89,7 +89,7 @@ function json(row: Row): object {
     online_bytes: stat.onlineBlocks * BLOCK_BYTES, offline_bytes: stat.offlineBlocks * BLOCK_BYTES,
     data_version: stat.dataVersion, copies, missing, segments: row.record?.segments ?? [],
     stage_requested: (row.flags & STAGE_REQUESTED) !== 0n,
-    failure: failure === null ? null : { step: failure.step, reason: failure.reason, at: failure.at },
+    failure: failure && { step: failure.step, reason: failure.reason, at: failure.at },
   };
 }
 

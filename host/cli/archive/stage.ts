@@ -155,7 +155,7 @@ export const stageCommand = archiveCommand({
   name: 'stage',
   args: ['PATH...'],
   description: 'Bring released files back, in the order of their containers',
-  options: [{ long: 'no-wait', description: 'Leave a request for the agents and exit (root only)' }],
+  options: [{ long: 'no-wait', description: 'Queue a request for the agents and exit (root)' }],
   run: (args, io) => {
     const named = new FileArguments(args, io, 'stage');
     if (!isRoot() && !args.flag('no-wait')) return stageAsUser(args, io, named);

@@ -17,7 +17,8 @@ const percent = (fraction: number): string => `${Math.round(fraction * 100)}%`;
 function targetProblems(t: TargetStatus): string[] {
   return [
     ...t.problems.map((problem) => problem.message),
-    ...t.badCopies === 0 ? [] : [`target ${t.name}: ${counted(t.badCopies, 'bad copy', 'bad copies')}`],
+    ...t.badCopies === 0 ? []
+      : [`target ${t.name}: ${counted(t.badCopies, 'bad copy', 'bad copies')}`],
     ...t.missingCopies === 0 ? [] : [`target ${t.name} lacks a good copy of ${
       counted(t.missingCopies, 'container')} (${bytesText(t.missingBytes)})`],
     ...t.unknownObjects === 0 ? [] : [`target ${t.name} has ${counted(t.unknownObjects, 'object')
@@ -46,7 +47,7 @@ export function problemsOf(s: ArchiveStatus): string[] {
 
 function lines(s: ArchiveStatus): [label: string, text: string][] {
   const { totalBytes, freeBytes, high, low } = s.space;
-  const { uncopied, catalogue } = s;
+  const { archived, uncopied, catalogue } = s;
   const agents = s.agents.map((a) => printable(`${a.host} pid ${a.pid}: `) + (a.alive
     ? [counted(a.shares, 'share'), ...a.keeper ? ['keeper'] : [], ...a.stages ? [] : ['no staging'],
       counted(a.waiters, 'waiter')].join(', ') : `no heartbeat for ${ageText(s.at - a.at)}`));
@@ -56,7 +57,7 @@ function lines(s: ArchiveStatus): [label: string, text: string][] {
     ['archive', s.id],
     ['data device', `${percent(1 - freeBytes / totalBytes)} of ${bytesText(totalBytes)} used; `
       + `release starts at ${percent(high)} and stops at ${percent(low)}`],
-    ['archived', `${bytesText(s.archived.bytes)} in ${counted(s.archived.containers, 'container')}`],
+    ['archived', `${bytesText(archived.bytes)} in ${counted(archived.containers, 'container')}`],
     ['no copy yet', (uncopied.complete ? '' : 'at least ') + amountText(uncopied)
       + (uncopied.files === 0 ? '' : `, oldest ${ageText(uncopied.oldestAgeMs)}`)],
     ['staging', `${counted(s.waiters, 'waiter')} on this mount, ${counted(s.queued, 'request')}`],

@@ -225,9 +225,9 @@ function fish(commands: readonly CommandSpec[]): string {
   const seen = (word: string): string => `__fish_seen_subcommand_from ${word}`;
   const lines = withSubcommands(commands).flatMap((c) => {
     const parent = commands.find((p) => p.subcommands?.includes(c) === true);
-    const others = commands.filter((p) => p.subcommands?.some((s) => lastWord(s) === c.name) === true);
-    const inCommand = `complete -c scoutfs -n '${[
-      ...c.name.split(' ').map(seen), ...others.map((p) => `not ${seen(p.name)}`)].join('; and ')}'`;
+    const others = commands.filter((p) => (p.subcommands ?? []).map(lastWord).includes(c.name));
+    const tests = [...c.name.split(' ').map(seen), ...others.map((p) => `not ${seen(p.name)}`)];
+    const inCommand = `complete -c scoutfs -n '${tests.join('; and ')}'`;
     const offered = parent?.subcommands === undefined ? '__fish_use_subcommand'
       : `'${seen(parent.name)}; and not ${seen(parent.subcommands.map(lastWord).join(' '))}'`;
     const first = valueOf(c.args[0] ?? '');

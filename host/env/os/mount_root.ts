@@ -21,7 +21,7 @@ export class MountRoot {
   /** A path of the root that stays valid after a lazy unmount or a rename above it. */
   readonly self: string;
   /** The size of Node's thread pool. */
-  readonly threads = Number(process.env['UV_THREADPOOL_SIZE'] ?? THREADS_DEFAULT) || THREADS_DEFAULT;
+  readonly threads = Number(process.env['UV_THREADPOOL_SIZE']) || THREADS_DEFAULT;
 
   /** @param path the mount point, as `decodePath` returns it */
   constructor(readonly path: string, readonly dev: bigint,
