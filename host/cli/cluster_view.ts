@@ -1,11 +1,11 @@
 /**
- * The state of a cluster as the control trees of this host's mounts show it.
+ * Cluster state, assembled from the control trees of this host's mounts.
  *
- * Each mount reads the quorum blocks (`debug/members`) and says what waits in it
- * (`debug/pending`); one that leads also knows all mounts (`debug/mounts`). What a tree
- * says is put together here; a tree that does not answer leaves its part out and is
- * named as such. Whether a member is alive is judged by what is nearest: its process
- * when it is ours, its connection when we lead, its last datagram otherwise.
+ * Each mount reads the quorum blocks (`debug/members`) and lists its pending waits
+ * (`debug/pending`). The leader also lists all mounts (`debug/mounts`). A control tree that does
+ * not respond contributes nothing and is reported as unresponsive. A member's liveness comes from
+ * the most direct evidence: its process if it is local, its connection if the leader is local,
+ * otherwise its last datagram.
  *
  * Formats: cli.md 3.2 (quorum/status); host/observe/pending.ts, host/super/members.ts,
  * host/server/known_mounts.ts.
@@ -14,13 +14,13 @@ import type { MountInfo } from '../env/os/rundir.js';
 import { hex16 } from '../observe/log.js';
 import { parsePending } from '../observe/pending.js';
 
-/** Files that are read of every tree. */
+/** Files read from every control tree. */
 export const CLUSTER_FILES = [
   'quorum/*', 'debug/members', 'debug/mounts', 'debug/pending',
 ] as const;
 
-/** A member was heard of lately: the least heartbeat timeout. */
-const HEARD_LATELY_SECS = 2;
+/** A member that sent a datagram this recently is alive: the minimum heartbeat timeout. */
+const RECENT_DATAGRAM_SECS = 2;
 
 export interface HereMount {
   ident: string;
@@ -29,9 +29,9 @@ export interface HereMount {
   pid: number;
   /** its quorum slot, or null */
   slot: number | null;
-  /** the control tree answered */
+  /** the control tree responded */
   answers: boolean;
-  /** follower, candidate or leader; null without a slot or an answer */
+  /** follower, candidate or leader; null without a slot or a response */
   role: string | null;
   /** the member's term; null likewise */
   term: number | null;
@@ -43,13 +43,13 @@ export interface ClusterMember {
   /** absent, begun, leader, unreadable; stale_leader: elected before the leader, never stopped */
   state: string;
   term: number;
-  /** null of a slot that nobody uses */
+  /** null for an unused slot */
   rid: string | null;
-  /** null when nothing here can tell */
+  /** null if it cannot be determined from this host */
   alive: boolean | null;
-  /** since its last datagram to a member here; null when there was none */
+  /** seconds since a local member last received a datagram from it; null if none has */
   heardSecs: number | null;
-  /** of a member of this host */
+  /** null unless the member is on this host */
   mountPoint: string | null;
 }
 
@@ -63,7 +63,7 @@ export interface ClusterMount {
 }
 
 export interface ClusterWait {
-  /** the mount that waits, or whose server does */
+  /** the waiting mount, or the mount that runs the waiting server */
   ident: string;
   mountPoint: string;
   kind: string;
@@ -73,18 +73,18 @@ export interface ClusterWait {
 
 export interface Cluster {
   fsid: string;
-  /** null when there is none, or none that can be seen */
+  /** null if there is no leader, or none is visible */
   leader: { slot: number; address: string; rid: string; term: number } | null;
   /** null when no mount here could read the quorum blocks */
   members: ClusterMember[] | null;
-  /** null when the leader is not on this host: only it knows */
+  /** null unless the leader is on this host: only the leader knows all mounts */
   mounts: ClusterMount[] | null;
   here: HereMount[];
-  /** the longest first */
+  /** longest wait first */
   waiting: ClusterWait[];
 }
 
-/** A mount and what its control tree answered: texts by path, null for no answer. */
+/** A mount and the contents of its control files by path; null if the tree did not respond. */
 export interface Answer {
   mount: MountInfo;
   files: ReadonlyMap<string, string> | null;
@@ -115,8 +115,8 @@ function hereOf({ mount, files }: Answer): HereMount {
   };
 }
 
-/** Seconds since a slot was last heard of by any member here. */
-function heardOf(answers: readonly Answer[], slot: number): number | null {
+/** Seconds since any local member last received a datagram from a slot. */
+function secsSinceDatagram(answers: readonly Answer[], slot: number): number | null {
   const line = new RegExp(
     `^last_recv from ${slot} term \\d+ type \\d+ secs_since (\\d+\\.\\d+)$`, 'm');
   const secs = answers.flatMap((a) => {
@@ -152,7 +152,7 @@ ClusterMember[] | null {
     const shown = f.get('state') ?? '';
     const term = Number(f.get('term'));
     const state = shown === 'leader' && term < leaderTerm ? 'stale_leader' : shown;
-    const heardSecs = heardOf(answers, slot);
+    const heardSecs = secsSinceDatagram(answers, slot);
     return {
       slot, address: f.get('addr') ?? '', state, term, rid: /^0*$/.test(rid) ? null : rid,
       heardSecs, mountPoint: mountPointOf(answers, rid),
@@ -167,21 +167,21 @@ function isAlive(answers: readonly Answer[], mounts: readonly ClusterMount[] | n
   if (own !== undefined) return own.mount.alive && !own.stopped;
   const mount = mounts?.find((m) => m.rid === rid);
   if (mount !== undefined) return mount.state === 'connected';
-  if (heardSecs !== null && heardSecs < HEARD_LATELY_SECS) return true;
+  if (heardSecs !== null && heardSecs < RECENT_DATAGRAM_SECS) return true;
   return null;
 }
 
 function waitsOf(a: Answer): ClusterWait[] {
   const { ident, mountPoint, pid } = a.mount;
   if (a.files === null) {
-    const state = a.stopped ? 'is stopped' : 'does not answer';
+    const state = a.stopped ? 'is stopped' : 'is not responding';
     return [{ ident, mountPoint, kind: 'daemon', secs: 0, text: `process ${pid} ${state}` }];
   }
   return parsePending(a.files.get('debug/pending') ?? '')
     .map((p) => ({ ident, mountPoint, ...p }));
 }
 
-/** Puts the answers of one volume's mounts together. */
+/** Combines the control files of one volume's mounts. */
 function clusterOf(fsid: string, answers: readonly Answer[]): Cluster {
   const mounts = mountsOf(answers);
   const members = membersOf(answers, mounts);
@@ -208,7 +208,7 @@ function table(rows: readonly (readonly string[])[]): string[] {
   return rows.map((r) => `  ${r.map((c, i) => c.padEnd(widths[i] ?? 0)).join('  ')}`.trimEnd());
 }
 
-/** Waits shorter than this are what work looks like. */
+/** Shorter waits are normal and are not shown. */
 const SHOWN_SECS = 1;
 
 function shown(value: string | number | boolean | null): string {
@@ -217,34 +217,34 @@ function shown(value: string | number | boolean | null): string {
 }
 
 function memberLines(members: readonly ClusterMember[]): string[] {
-  return table([['SLOT', 'ADDRESS', 'STATE', 'ALIVE', 'HEARD', 'RID', 'MOUNT POINT'],
+  return table([['SLOT', 'ADDRESS', 'STATE', 'ALIVE', 'LAST SEEN', 'RID', 'MOUNT POINT'],
     ...members.map((m) => [m.slot, m.address, m.state, m.alive ?? '?',
       m.heardSecs === null ? null : `${m.heardSecs.toFixed(1)}s`, m.rid, m.mountPoint,
     ].map(shown))]);
 }
 
-/** The cluster for people. */
+/** The cluster in human-readable form. */
 export function clusterLines(c: Cluster): string[] {
   const { leader } = c;
   const head = leader !== null
     ? `led by slot ${leader.slot} at ${leader.address} in term ${leader.term}`
     : c.members === null ? 'leader unknown' : 'no leader';
   const lines = [`volume ${c.fsid}: ${head}`, '', 'Members'];
-  if (c.members === null) lines.push('  no mount here could read the quorum blocks');
+  if (c.members === null) lines.push('  no local mount could read the quorum blocks');
   else lines.push(...memberLines(c.members));
   lines.push('', 'Mounts');
   if (c.mounts === null) {
-    lines.push('  only the leader knows them all; of this host:');
-    lines.push(...table([['RID', 'SLOT', 'ROLE', 'ANSWERS', 'MOUNT POINT'],
+    lines.push('  only the leader lists all mounts; on this host:');
+    lines.push(...table([['RID', 'SLOT', 'ROLE', 'RESPONDING', 'MOUNT POINT'],
       ...c.here.map((h) => [h.rid, h.slot, h.role, h.answers, h.mountPoint].map(shown))]));
   } else {
     lines.push(...table([['RID', 'ADDRESS', 'MEMBER', 'STATE', 'MOUNT POINT'],
       ...c.mounts.map((m) => [m.rid, m.address, m.member, m.state, m.mountPoint].map(shown))]));
   }
   const waits = c.waiting.filter((w) => w.secs >= SHOWN_SECS || w.kind === 'daemon');
-  lines.push('', waits.length === 0 ? 'Nothing waits.' : 'Waiting');
+  lines.push('', waits.length === 0 ? 'No pending waits.' : 'Waiting');
   if (waits.length > 0) {
-    lines.push(...table([['SINCE', 'FOR', 'MOUNT', 'WHAT'],
+    lines.push(...table([['AGE', 'KIND', 'MOUNT', 'DETAILS'],
       ...waits.map((w) => [w.kind === 'daemon' ? '-' : `${w.secs.toFixed(1)}s`, w.kind,
         w.mountPoint, w.text])]));
   }

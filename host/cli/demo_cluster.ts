@@ -1,11 +1,11 @@
 /**
- * The demo of a cluster: N mounts of one volume on this host, each with a quorum slot at
- * an address of its own from 127.0.0.0/8, until Ctrl-C.
+ * The cluster demo: N mounts of one volume on this host, until Ctrl-C. Each has a quorum slot with
+ * its own address in 127.0.0.0/8.
  *
- * It stays in the foreground because there is more to put away than one mount. Whatever
- * people tried meanwhile, at its end no mount and no process of it is left: a node that
- * cannot leave (nobody may be left to let it go) is forced after a while, or at the
- * second Ctrl-C. It also ends when all nodes were unmounted.
+ * It stays in the foreground because it has several mounts to clean up. No mount or process remains
+ * when it exits, whatever the user did meanwhile. A node that cannot unmount (there may be no
+ * quorum left to accept its farewell) is aborted after a timeout or a second Ctrl-C. The demo also
+ * exits when all nodes have been unmounted.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
@@ -26,10 +26,10 @@ const LOCALHOST = 0x7f000001;
 /** Many daemons share this machine; a demo needs no large caches. */
 const OPTIONS = 'core_memory_mb=64';
 const POLL_MS = 200;
-/** How long nodes may take to commit and say farewell, and then to end when forced. */
+/** Time limits for a clean unmount (commit and farewell), and for exiting after an abort. */
 const LEAVE_LIMIT_MS = 30_000;
 const FORCE_LIMIT_MS = 5000;
-/** A terminal and npm both deliver Ctrl-C: what follows so soon is the same one. */
+/** The terminal and npm both deliver Ctrl-C, so signals this close together count as one. */
 const SAME_SIGNAL_MS = 1000;
 
 interface DemoNode {
@@ -44,8 +44,8 @@ export function demoSlots(nodes: number, port: number): SlotConfig[] {
 }
 
 class DemoCluster {
-  private asked = 0;
-  private askedMs = 0;
+  private interrupts = 0;
+  private interruptedMs = 0;
   private readonly nodes: DemoNode[];
 
   constructor(private readonly io: CommandIo, private readonly folder: string,
@@ -57,18 +57,18 @@ class DemoCluster {
   async run(): Promise<void> {
     const [other] = this.alive();
     if (other !== undefined) {
-      throw errnoError('EBUSY', `${other.mountPoint}: is mounted already (process ${
-        other.pid}): another demo runs in this folder`);
+      throw errnoError('EBUSY', `${other.mountPoint}: already mounted (process ${
+        other.pid}): another demo is running in this directory`);
     }
     const signals = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;
-    const stop = (): void => { this.ask(); };
+    const stop = (): void => { this.interrupt(); };
     // Each daemon that starts listens for signals as well.
     process.setMaxListeners(2 * NODES_MAX);
     for (const s of signals) process.on(s, stop);
     try {
       await this.start();
-      this.tell();
-      while (this.asked === 0 && this.alive().length > 0) await this.clock.sleep(POLL_MS);
+      this.printIntro();
+      while (this.interrupts === 0 && this.alive().length > 0) await this.clock.sleep(POLL_MS);
     } finally {
       await this.end();
       for (const s of signals) process.off(s, stop);
@@ -79,17 +79,17 @@ class DemoCluster {
     return this.io.env.clock;
   }
 
-  private ask(): void {
+  private interrupt(): void {
     const nowMs = this.clock.monotonicMs();
-    if (this.asked > 0 && nowMs - this.askedMs < SAME_SIGNAL_MS) return;
-    this.asked += 1;
-    this.askedMs = nowMs;
+    if (this.interrupts > 0 && nowMs - this.interruptedMs < SAME_SIGNAL_MS) return;
+    this.interrupts += 1;
+    this.interruptedMs = nowMs;
   }
 
-  /** All at once: the first one waits for a majority. @throws why one could not be mounted */
+  /** Mounts in parallel, because each mount waits for a majority. @throws the first failure */
   private async start(): Promise<void> {
     const started = await Promise.allSettled(this.nodes.map((n) => this.mount(n)));
-    for (const s of started) if (s.status === 'rejected' && this.asked === 0) throw s.reason;
+    for (const s of started) if (s.status === 'rejected' && this.interrupts === 0) throw s.reason;
   }
 
   private async mount(n: DemoNode): Promise<void> {
@@ -101,7 +101,7 @@ class DemoCluster {
     });
   }
 
-  /** The latest record of each node; dead ones included. */
+  /** The latest mount record of each node, including dead ones. */
   private records(): MountInfo[] {
     return listMounts().filter((m) => this.nodes.some((n) => n.dir === m.mountPoint));
   }
@@ -110,8 +110,8 @@ class DemoCluster {
     return this.records().filter((m) => m.alive);
   }
 
-  private tell(): void {
-    if (this.asked > 0) return;
+  private printIntro(): void {
+    if (this.interrupts > 0) return;
     const mounts = this.alive();
     const pidOf = (n: DemoNode): number => mounts.find((m) => m.mountPoint === n.dir)?.pid ?? 0;
     const [first, second] = this.nodes;
@@ -126,10 +126,10 @@ ${lines.join('\n')}
 
 Try in another terminal, as root:
 
-    npx scoutfs cluster                            # members, leader, what waits
+    npx scoutfs cluster                            # members, leader, waits
     npx scoutfs dashboard                          # the same and more on a web page
     echo hello > ${first.dir}/file; cat ${(second ?? first).dir}/file
-    kill -9 ${pidOf(last)}                                  # node ${last.nr} dies; the others go on
+    kill -9 ${pidOf(last)}                                  # node ${last.nr} dies; others continue
     tail -f ${join(this.folder, 'node*.log')}
 
 Ctrl-C unmounts all of them. The volume stays in ${this.folder}.
@@ -143,25 +143,25 @@ Ctrl-C unmounts all of them. The volume stays in ${this.folder}.
     });
   }
 
-  /** Unmounts what is mounted; nothing is left afterwards. */
+  /** Unmounts all nodes and cleans up. */
   private async end(): Promise<void> {
     const mounts = this.records();
     const alive = mounts.filter((m) => m.alive);
     if (alive.length > 0) this.io.out(`unmounting ${alive.length} nodes`);
-    const before = this.asked;
+    const before = this.interrupts;
     await Promise.all(alive.map(async (m) => {
-      // Somebody's working directory in it must not keep it.
+      // Unmount lazily, so that a process's working directory cannot keep the mount busy.
       await unmountFuse(m.mountPoint, true).catch(() => undefined);
       if (!await this.hasLeft(m, before)) await this.force(m);
     }));
     for (const m of mounts) await detachControl(controlDirOf(m.ident));
-    // Also those that died: of one that was fenced only its dead mount is left.
+    // Include dead nodes: a fenced node leaves only its dead mount behind.
     for (const n of this.nodes) await unmountFuse(n.dir, true).catch(() => undefined);
   }
 
-  /** Waits for a node's own end, until it takes too long or somebody insists. */
+  /** Waits for a node to exit. Returns false after the time limit or another Ctrl-C. */
   private async hasLeft(m: MountInfo, before: number): Promise<boolean> {
-    for (let waitedMs = 0; waitedMs < LEAVE_LIMIT_MS && this.asked <= Math.max(1, before);
+    for (let waitedMs = 0; waitedMs < LEAVE_LIMIT_MS && this.interrupts <= Math.max(1, before);
       waitedMs += POLL_MS) {
       if (await waitForExit(this.clock, m, 0).then(() => true, () => false)) return true;
       await this.clock.sleep(POLL_MS);
@@ -170,7 +170,7 @@ Ctrl-C unmounts all of them. The volume stays in ${this.folder}.
   }
 
   private async force(m: MountInfo): Promise<void> {
-    this.io.out(`${m.mountPoint}: cannot leave, ending it; the next start recovers`);
+    this.io.out(`${m.mountPoint}: cannot unmount cleanly; aborting (the next start recovers)`);
     sendSignal(m.pid, 'SIGUSR1');
     await waitForExit(this.clock, m, FORCE_LIMIT_MS).catch(async () => {
       sendSignal(m.pid, 'SIGKILL');
@@ -179,7 +179,7 @@ Ctrl-C unmounts all of them. The volume stays in ${this.folder}.
   }
 }
 
-/** Runs until it is told to end. The volume of `slots` is in `folder` already. */
+/** Runs until interrupted. `folder` must already contain a volume with these `slots`. */
 export async function runDemoCluster(io: CommandIo, folder: string,
   slots: readonly SlotConfig[]): Promise<void> {
   await new DemoCluster(io, folder, slots).run();

@@ -1,11 +1,9 @@
 /**
- * The tree of small text files that show and take values of one mount, where upstream
- * has sysfs and debugfs.
+ * A mount's control tree: small text files that replace upstream's sysfs and debugfs files.
  *
- * This is only the tree, in memory: names, and what makes a file's text or takes what
- * was written to it. `host/fs/control_fs.ts` shows it to the kernel, `host/super/control.ts`
- * mounts it. So a text is made when somebody reads, and a value that cannot be taken is
- * the writer's error, at the write(2) itself.
+ * This is only the in-memory tree of names with their read and write callbacks.
+ * `host/fs/control_fs.ts` serves it to the kernel and `host/super/control.ts` mounts it. Contents
+ * are generated on each read, and an invalid value fails the write(2) itself.
  *
  *   tree.add('mount_options/lock_idle_count', {
  *     read: () => String(options.lockIdleCount),
@@ -16,15 +14,15 @@
  */
 import { errnoError } from './errors.js';
 
-/** Inode number of the tree's root: FUSE's own. */
+/** Inode number of the root, as FUSE defines it. */
 export const CONTROL_ROOT_INO = 1;
 
 export interface ControlFile {
-  /** The text to show, with a line break only where upstream has one. Absent: no text. */
+  /** The contents, with a newline only where upstream has one. If absent, the file is empty. */
   read?(): string | Promise<string>;
-  /** Takes what one write(2) brought. @throws, or rejects with, what the writer gets */
+  /** Handles the data of one write(2). @throws or rejects with the error for the writer */
   write?(text: string): void | Promise<void>;
-  /** Shown with write permission although nothing can be written, as some are upstream. */
+  /** Has write permission bits although it is read-only, like some of upstream's files. */
   looksWritable?: boolean;
 }
 
@@ -56,12 +54,12 @@ export class ControlTree {
     dir.children?.set(name, this.make(name, dir, file));
   }
 
-  /** Makes a directory, if there is none. */
+  /** Creates a directory unless it exists. */
   addDir(path: string): void {
     path.split('/').reduce((at, part) => this.dirIn(at, part), this.root);
   }
 
-  /** Removes a file, or a directory with everything in it; nothing when there is none. */
+  /** Removes a file or a whole directory, if it exists. */
   remove(path: string): void {
     const node = this.find(path);
     if (node === null || node.parent === null) return;
@@ -69,7 +67,7 @@ export class ControlTree {
     this.forget(node);
   }
 
-  /** The node of an inode number; null when it was removed. Numbers are never used again. */
+  /** The node for an inode number; null if it was removed. Numbers are never reused. */
   node(ino: number): ControlNode | null {
     return this.nodes.get(ino) ?? null;
   }
@@ -81,12 +79,12 @@ export class ControlTree {
     return at;
   }
 
-  /** What a reader of the file sees. @throws ENOENT, EISDIR, and what making the text throws */
+  /** Reads a file. @throws ENOENT, EISDIR, or the read callback's error */
   async read(path: string): Promise<string> {
     return await this.file(path).read?.() ?? '';
   }
 
-  /** Writes to a file. @throws ENOENT, EISDIR, EACCES, and what taking the text throws */
+  /** Writes to a file. @throws ENOENT, EISDIR, EACCES, or the write callback's error */
   async write(path: string, text: string): Promise<void> {
     const file = this.file(path);
     if (file.write === undefined) throw errnoError('EACCES', `${path} cannot be written`);

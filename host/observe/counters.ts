@@ -1,11 +1,9 @@
 /**
  * The counters of one mount.
  *
- * One table of names, grouped by subsystem. A counter is an index into a
- * Float64Array, so counting is one addition; the constant `C` turns names into
- * indices at compile time. Upstream's 202 names come first and are what the
- * `counters` directory of a mount shows; those of our own follow in groups that
- * start at OWN_START.
+ * One table of names, grouped by subsystem. A counter is an index into a Float64Array, so counting
+ * is one addition; the constant `C` turns names into indices at compile time. Upstream's 202 names
+ * come first and appear in a mount's `counters` directory. Our own start at OWN_START.
  *
  *   const counters = new Counters();
  *   counters.inc(C.trans_commit_timer);
@@ -39,7 +37,7 @@ const UPSTREAM = [
   'corrupt_symlink_inode_size', 'corrupt_symlink_missing_item', 'corrupt_symlink_not_null_term',
   // file data
   'data_fallocate_enobufs_retry', 'data_write_begin_enobufs_retry',
-  // name cache checks
+  // dentry revalidation
   'dentry_revalidate_error', 'dentry_revalidate_invalid', 'dentry_revalidate_rcu',
   'dentry_revalidate_root', 'dentry_revalidate_valid',
   // directories
@@ -106,10 +104,10 @@ const UPSTREAM = [
 ] as const;
 
 const OWN = [
-  // what peers were refused beside invalid messages and datagrams: connections and datagrams
-  // of other networks, greetings, and requests that were answered with an error
+  // rejections other than invalid messages and datagrams: traffic from outside peer_networks,
+  // greetings, and requests that got an error response
   'net_refused_peers', 'net_refused_greetings', 'net_refused_requests',
-  // file data that was given up to the archive, and brought back from it
+  // file data released and staged
   'data_released_blocks', 'data_staged_blocks',
 ] as const;
 

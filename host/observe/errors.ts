@@ -84,7 +84,7 @@ export function asScoutfsError(e: unknown): ScoutfsError {
   return new ScoutfsError(errno ?? code ?? 'EIO', errno ?? 'EIO', { message, cause: e });
 }
 
-/** An invariant of our own code; stays on in production. */
+/** Asserts an internal invariant. Stays enabled in production. */
 export function assert(cond: boolean, what: string): asserts cond {
   if (!cond) throw new ScoutfsError('ASSERT', 'EIO', { message: `assertion failed: ${what}` });
 }

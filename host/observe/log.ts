@@ -1,10 +1,10 @@
 /**
- * What a log is: levels, and a prefix that says whose lines they are.
+ * The log interface: levels, and a prefix that identifies the mount.
  *
- * The prefix is the mount's identity `f.<6 hex>.r.<6 hex>`: the upper 24 bits of its fsid and
- * rid, as upstream names mounts. Which levels are written is shared by a log and all its
- * prefixes and can be changed at any time. Where lines go is `openLog`'s matter
- * (env/open_log.ts).
+ * The prefix is the mount's identity `f.<6 hex>.r.<6 hex>`: the upper 24 bits of its fsid and rid,
+ * as upstream names mounts. The level is shared by a log and all logs derived from it with
+ * `withPrefix`, and can change at any time. `openLog` (env/open_log.ts) decides where lines are
+ * written.
  *
  * Spec: cli.md 3.1 (identity).
  */
@@ -19,7 +19,7 @@ export interface Log {
   info(text: string): void;
   debug(text: string): void;
   trace(text: string): void;
-  /** Whether lines of that level are written: ask before building an expensive text. */
+  /** Whether a level is enabled. Check this before building an expensive message. */
   enabled(level: LogLevel): boolean;
   /** The least important level that is written. */
   readonly level: LogLevel;
@@ -35,7 +35,7 @@ function shortId(id: bigint): string {
   return (BigInt.asUintN(64, id) >> SHORT_ID_SHIFT).toString(16).padStart(SHORT_ID_DIGITS, '0');
 }
 
-/** `f.<6 hex>.r.<6 hex>`: how a mount is called in logs and directory names. */
+/** `f.<6 hex>.r.<6 hex>`: a mount's name in logs and directory names. */
 export function mountIdent(fsid: bigint, rid: bigint): string {
   return `f.${shortId(fsid)}.r.${shortId(rid)}`;
 }
@@ -50,7 +50,7 @@ export function isLogLevel(text: string): text is LogLevel {
   return (LOG_LEVELS as readonly string[]).includes(text);
 }
 
-/** A log that hands the lines of its level, and the prefix of each, to `write`. */
+/** A log that passes each enabled line and its prefix to `write`. */
 export function makeLog(level: LogLevel,
   write: (level: LogLevel, text: string, prefix: string) => void, prefix = ''): Log {
   const threshold = { level };

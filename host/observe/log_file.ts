@@ -1,10 +1,10 @@
 /**
- * The log file of a daemon that runs for months, across rotations.
+ * A daemon's log file, reopened after rotation.
  *
- * logrotate(8) renames the file, or removes it. Before each line the name is looked at: if it
- * leads to another file, or to none, a new one is opened under it. The descriptors of standard
- * output and standard error go along, so that what Node itself says when it dies is in the log
- * too and the old file is let go. A log that cannot be written must not end a mount.
+ * logrotate(8) renames or removes the file. The path is checked before each line, and reopened if
+ * it is missing or names a different file. Standard output and standard error are redirected too,
+ * so that Node's crash messages reach the log and the old file is closed. A log write error must
+ * not stop a mount.
  */
 import * as fs from 'node:fs';
 
@@ -15,8 +15,8 @@ export class LogFile {
   private fd = STDERR;
 
   /**
-   * @param path of the file that standard error goes to already
-   * @param redirect makes standard output and error go to a descriptor; false when it cannot
+   * @param path the file that standard error already refers to
+   * @param redirect redirects standard output and error to a descriptor; returns false on failure
    */
   constructor(private readonly path: string, private readonly redirect: (fd: number) => boolean) {}
 
@@ -25,11 +25,11 @@ export class LogFile {
     try {
       fs.writeSync(this.fd, line);
     } catch {
-      // no space, or a device that is gone: the next line is tried again
+      // no space, or the device is gone: try again with the next line
     }
   }
 
-  /** Opens the log anew if it was rotated away. */
+  /** Reopens the log if it was rotated. */
   follow(): void {
     try {
       const old = fs.fstatSync(this.fd);
@@ -42,7 +42,7 @@ export class LogFile {
       fs.closeSync(next);
       this.fd = STDERR;
     } catch {
-      // the folder is gone or full: the old file goes on
+      // the directory is gone or full: keep using the old file
     }
   }
 }

@@ -1,16 +1,16 @@
 /**
- * What waits for something that may take long, why, and since when: the lines of the
- * control file `debug/pending`, which people read and `scoutfs cluster` collects.
+ * Pending waits that may take long, with their reason and age. These are the lines of the control
+ * file `debug/pending`, which administrators read and `scoutfs cluster` collects.
  *
  *   <kind> secs_since <seconds>.<9 digits> <text>
  *
- *   of a mount                                  of its server, while it has one
- *   server    no server: why                    fence       rid, address, reason
- *   request   to the server, without answer     recovery    rid, and what is outstanding
- *   lock      key, mode, who wants what         farewell    rid that wants to leave
- *   commit    what fails, to be repeated        lock_request  key, mode, of whom, held by whom
- *   device    read, write or flush at work
- *   member    what keeps the quorum member from elections
+ *   mount                                       server (leader only)
+ *   server    why there is no server            fence         rid, address, reason
+ *   request   awaiting the server's response    recovery      rid, outstanding steps
+ *   lock      key, mode, waiters                farewell      rid that wants to unmount
+ *   commit    the error being retried           lock_request  key, mode, requester, holders
+ *   device    read, write or flush in flight
+ *   member    why the quorum member cannot take part in elections
  *   offline   inode whose data has to be staged
  *
  * Times are on the monotonic clock. The format is ours; `secs_since` is as in upstream's
@@ -30,14 +30,14 @@ export interface Pending {
   text: string;
 }
 
-/** A line of the file, as it was read. */
+/** A parsed line of the file. */
 export interface PendingLine {
   kind: string;
   secs: number;
   text: string;
 }
 
-/** `<seconds>.<9 digits>`; 0 for times that lie ahead. */
+/** `<seconds>.<9 digits>`; 0 for negative durations. */
 export function secondsText(ms: number): string {
   const ns = Math.max(0, Math.round(ms * 1e6));
   return `${Math.floor(ns / 1e9)}.${String(ns % 1e9).padStart(9, '0')}`;
@@ -48,7 +48,7 @@ export function pendingLine(p: Pending, nowMs: number): string {
   return `${p.kind} secs_since ${secondsText(nowMs - p.sinceMs)} ${p.text}`;
 }
 
-/** The lines of a file; what is none of ours is left out. */
+/** Parses the file, skipping lines in any other format. */
 export function parsePending(text: string): PendingLine[] {
   return text.split('\n').flatMap((line) => {
     const m = /^(\w+) secs_since (\d+\.\d+) (.*)$/.exec(line);

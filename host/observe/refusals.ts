@@ -1,17 +1,16 @@
 /**
- * Log lines about what peers do, and about what they sent and was refused.
+ * Rate-limited logging of peer activity and rejected messages.
  *
- * A peer that misbehaves is worth a line with its address and the reason. One that does so
- * a thousand times a second must not fill the log: a budget of BURST lines is spent, one
- * line more comes back every REFILL_MS, and the line that follows a gap says how many are
- * missing. What is refused is counted by whoever refuses it; nothing is lost there.
+ * A misbehaving peer is logged with its address and the reason, but must not be able to flood the
+ * log. A token bucket allows BURST lines and gains one every REFILL_MS. The first line after a gap
+ * reports how many were suppressed. Callers count every rejection, so the counters stay exact.
  */
 import type { Log } from './log.js';
 
 const BURST = 20;
 const REFILL_MS = 5000;
 
-/** How many lines of a kind may still be logged. */
+/** A token bucket for one kind of log line. */
 export class LogBudget {
   private budget = BURST;
   private refilledAtMs: number;
@@ -22,7 +21,7 @@ export class LogBudget {
     this.refilledAtMs = nowMs();
   }
 
-  /** Takes a line out of the budget. @returns the line's end, null when it is not to be logged */
+  /** Takes a token. @returns a suffix for the line, or null if the line is to be suppressed */
   take(): string | null {
     this.refill();
     if (this.budget < 1) {
@@ -46,12 +45,12 @@ export class LogBudget {
 export class Refusals {
   private readonly budget: LogBudget;
 
-  /** `part`: what the lines begin with. `nowMs`: monotonic. */
+  /** `part`: the prefix of each line. `nowMs`: monotonic. */
   constructor(private readonly log: Log, private readonly part: string, nowMs: () => number) {
     this.budget = new LogBudget(nowMs);
   }
 
-  /** Something that came from `peer` (an address) was refused. */
+  /** Logs that input from `peer` (an address) was rejected. */
   note(peer: string, why: string): void {
     const more = this.budget.take();
     if (more !== null) this.log.warn(`${this.part}: refused from ${peer}: ${why}${more}`);

@@ -1,11 +1,10 @@
 /**
- * Triggers: make something rare happen once, for tests.
+ * Triggers: one-shot fault injection for tests.
  *
- * Armed through the control files `debug/trigger/<name>` (1 arms, 0 disarms), a trigger
- * fires at the next occasion and is disarmed by that. The mount and the thread of its
- * quorum member have a set each; whichever has the code of a trigger asks its own. The thread
- * that merges and compacts is told with each piece of work what is armed, and answers what
- * has fired.
+ * A trigger is armed through the control file `debug/trigger/<name>` (1 arms, 0 disarms). It fires
+ * at the next opportunity, which disarms it. The mount and its quorum member's thread each have
+ * their own set and check the triggers that they implement. The merge thread receives the armed
+ * triggers with each job and reports which ones fired.
  *
  *   alloc_fill_freed_list          the next two commits of the server leave no room in its
  *                                  lists of freed blocks
@@ -18,7 +17,7 @@
  *                                  the last place in a leaf where an entry may start
  *   srch_force_log_rotate          the next commit rotates the mount's srch file
  *   srch_merge_stop_safe           a merge of sorted files stops when an input is at that place
- *   statfs_lock_purge              the next statfs gives idle locks back
+ *   statfs_lock_purge              the next statfs releases idle locks
  *
  * Spec: cli.md 3.3.
  */
@@ -31,19 +30,19 @@ const SERVER_TRIGGERS = [
   'alloc_fill_freed_list', 'log_merge_force_finalize_ours', 'reclaim_skip_finalize',
   'srch_force_log_rotate',
 ] as const;
-/** Of whichever comes first. */
+/** Implemented by both the mount and the server. */
 const COMMON_TRIGGERS = ['block_remove_stale'] as const;
 
 export const TRIGGER_NAMES = [...MOUNT_TRIGGERS, ...SERVER_TRIGGERS, ...COMMON_TRIGGERS] as const;
 
 export type TriggerName = (typeof TRIGGER_NAMES)[number];
 
-/** Whether the mount has code of a trigger. */
+/** Whether the mount implements a trigger. */
 export function isMountTrigger(name: TriggerName): boolean {
   return !(SERVER_TRIGGERS as readonly string[]).includes(name);
 }
 
-/** Whether the server has code of a trigger. */
+/** Whether the server implements a trigger. */
 export function isServerTrigger(name: TriggerName): boolean {
   return !(MOUNT_TRIGGERS as readonly string[]).includes(name);
 }
@@ -60,7 +59,7 @@ export class Triggers {
     return this.armed.has(name);
   }
 
-  /** Whether the trigger fires now; it is disarmed then. */
+  /** Whether the trigger fires now. Firing disarms it. */
   fires(name: TriggerName): boolean {
     return this.armed.size > 0 && this.armed.delete(name);
   }

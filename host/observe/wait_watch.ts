@@ -1,20 +1,20 @@
 /**
- * Says in the log when a mount, or its server, waits for long: for a server, an answer, a
- * lock, a device, a fencing agent.
+ * Logs long waits of a mount or its server: for a server, a response, a lock, a device or a fence
+ * agent.
  *
- * A wait of 10 s is worth a line: what waits, how long, and why. While it goes on the line
- * is repeated after twice the time each. When nothing waits for so long any more there is
- * one line that says so. What exactly waits is in the control file `debug/pending`.
+ * A wait of 10 s is logged with its kind, duration and reason. The line is repeated each time the
+ * duration doubles. One more line is logged when no long wait remains. The control file
+ * `debug/pending` has the full list.
  */
 import type { Clock, TimerHandle } from '../env/clock.js';
 import type { Log } from './log.js';
 import type { Pending } from './pending.js';
 
-/** Between two looks. */
-const LOOK_MS = 2000;
-/** A wait shorter than this is nothing to speak of. */
+/** Polling interval. */
+const POLL_MS = 2000;
+/** Shorter waits are not logged. */
 export const LONG_WAIT_MS = 10_000;
-/** Waits that a line names. */
+/** Maximum number of waits listed in one line. */
 const NAMED_MAX = 4;
 
 /** `server for 12 s (no server: ...); request for 11 s (COMMIT_LOG_TREES); 3 more` */
@@ -35,8 +35,8 @@ export class WaitWatch {
     private readonly pending: () => readonly Pending[]) {}
 
   start(): void {
-    this.timer = this.clock.after(LOOK_MS, () => {
-      this.look();
+    this.timer = this.clock.after(POLL_MS, () => {
+      this.check();
       this.start();
     });
   }
@@ -46,7 +46,7 @@ export class WaitWatch {
     this.timer = null;
   }
 
-  private look(): void {
+  private check(): void {
     const nowMs = this.clock.monotonicMs();
     const long = this.pending().filter((p) => nowMs - p.sinceMs >= LONG_WAIT_MS);
     if (long.length === 0) {

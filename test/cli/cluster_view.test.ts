@@ -99,8 +99,8 @@ t.test('seen from followers and plain clients', async (t) => {
   t.same(c?.members?.map((m) => m.alive), [true, true, null, false], 'by heartbeats, by process');
   t.same(c?.here.map((h) => [h.slot, h.role]), [[1, 'follower'], [null, null]]);
   const text = c === undefined ? '' : clusterLines(c).join('\n');
-  t.match(text, /only the leader knows them all/);
-  t.match(text, /Nothing waits\.$/);
+  t.match(text, /only the leader lists all mounts/);
+  t.match(text, /No pending waits\.$/);
 });
 
 t.test('trees that say nothing, or nonsense', async (t) => {
@@ -109,7 +109,7 @@ t.test('trees that say nothing, or nonsense', async (t) => {
     answer(3n, null, { 'debug/members': 'x\n\n', 'debug/pending': '\u0000\nlock' }, { fsid: 11n })]);
   t.same(more, []);
   t.match(c, { leader: null, members: null, mounts: null });
-  t.same(c?.waiting.map((w) => w.text), ['process 101 is stopped', 'process 102 does not answer']);
+  t.same(c?.waiting.map((w) => w.text), ['process 101 is stopped', 'process 102 is not responding']);
   t.match(c === undefined ? '' : clusterLines(c).join('\n'), /leader unknown[^]*could read the quorum/);
   t.equal(other?.fsid, hex16(11n));
   t.doesNotThrow(() => other === undefined ? [] : clusterLines(other));

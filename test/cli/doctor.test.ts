@@ -8,13 +8,13 @@ import { dirname, join } from 'node:path';
 import t from 'tap';
 import { clustersOf } from '../../host/cli/cluster_view.js';
 import { examine, findingLines } from '../../host/cli/commands/doctor.js';
-import { complaintsIn } from '../../host/cli/doctor/facts.js';
-import type { Facts, Level, MountLook, VolumeLook } from '../../host/cli/doctor/finding.js';
+import { problemLines } from '../../host/cli/doctor/facts.js';
+import type { Facts, Level, MountFacts, VolumeFacts } from '../../host/cli/doctor/finding.js';
 import { redactor } from '../../host/cli/doctor/redact.js';
 import * as F from '../../host/core/format.js';
 import { slotArray } from '../../host/disk/quorum_slots.js';
 import { viewOf } from '../../host/disk/block.js';
-import type { DeviceLook } from '../../host/env/device/probe.js';
+import type { DeviceProbe } from '../../host/env/device/probe.js';
 import { systemWith } from '../../host/env/os/system_files.js';
 import { tempDir } from '../lib/shared.js';
 
@@ -45,7 +45,7 @@ const VOLUME = [
   'meta total 1600000 free 1400000 reserved 40000', 'data total 26000000 free 20000000',
   'log_trees open 1 finalized 0', 'srch logs 1 sorted 1 compacting 0', 'orphans 0', ''].join('\n');
 
-function device(path: string): DeviceLook {
+function device(path: string): DeviceProbe {
   return { path, state: 'read', kind: 'block', majMin: '8:16', sizeBytes: 0, unallocatedBytes: 0,
     belowFreeBytes: Infinity, blocks: new Uint8Array(0) };
 }
@@ -67,7 +67,7 @@ interface Prepared {
   /** Files of the host in place of those above; empty: not there. */
   host?: Record<string, string>;
   control?: Record<string, string>;
-  volume?: Partial<VolumeLook>;
+  volume?: Partial<VolumeFacts>;
 }
 
 function factsOf(dir: string, { host = {}, control = {}, volume = {} }: Prepared): Facts {
@@ -76,7 +76,7 @@ function factsOf(dir: string, { host = {}, control = {}, volume = {} }: Prepared
     fs.mkdirSync(dirname(join(dir, path)), { recursive: true });
     fs.writeFileSync(join(dir, path), text);
   }
-  const mount: MountLook = {
+  const mount: MountFacts = {
     stopped: false, logPath: null,
     files: new Map(Object.entries({
       'quorum/status': 'term 4\nrole 0 (follower)\nlast_recv from 2 term 4 type 1 secs_since 0.1\n',
@@ -106,12 +106,12 @@ const connection = (resent: string): string => 'head\n' +
   `   0: 0100090A:9C40 0200090A:1388 01 00000800:00000000 01:00000014 ${resent} 0 0 1\n`;
 
 const TROUBLES: readonly [what: string, check: string, Level, RegExp, Prepared][] = [
-  ['an old kernel', 'kernel', 'note', /Linux 6\.12.* names are not cached/,
+  ['an old kernel', 'kernel', 'note', /Linux 6\.12.* dentries are not cached/,
     { host: { '/proc/sys/kernel/osrelease': '6.12.3\n' } }],
   ['no FUSE', 'fuse', 'trouble', /dev\/fuse: is missing/, { host: { '/dev/fuse': '' } }],
   ['a time limit for requests', 'fuse', 'warning', /default_request_timeout is 60 s/,
     { host: { '/proc/sys/fs/fuse/default_request_timeout': '60\n' } }],
-  ['helpers of a Node that is gone', 'helpers', 'trouble', /mount\.scoutfs: starts \/no\/node,/,
+  ['helpers of a Node that is gone', 'helpers', 'trouble', /mount\.scoutfs: runs \/no\/node,/,
     { host: { '/sbin/mount.scoutfs': '#!/bin/sh\nnode=\'/no/node\' program=\'/bin/sh\'\n' } }],
   ['fstab without helpers', 'helpers', 'trouble', /not installed/,
     { host: { '/sbin/mount.scoutfs': '', '/etc/fstab': '/dev/d /x scoutfs _netdev 0 0\n' } }],
@@ -119,51 +119,51 @@ const TROUBLES: readonly [what: string, check: string, Level, RegExp, Prepared][
     { host: { '/etc/fstab': '/dev/d /x\\040y scoutfs noauto,metadev_path=/dev/m 0 0\n' } }],
   ['in fstab and not mounted', 'fstab', 'warning', /not mounted/,
     { host: { '/etc/fstab': '/dev/d /not/there scoutfs _netdev 0 0\n' } }],
-  ['nobody who fences', 'fence agent', 'warning', /no scoutfs-fenced runs here/,
+  ['nobody who fences', 'fence agent', 'warning', /scoutfs-fenced is not running/,
     { host: { '/proc/8/cmdline': 'bash\0' } }],
-  ['a request to fence', 'fencing', 'trouble', /asks for 12 s that the mount 0{15}9 at 10\.9\.0\.3/,
+  ['a request to fence', 'fencing', 'trouble', /mount 0{15}9 at 10\.9\.0\.3 .* pending for 12 s/,
     { host: { '/proc/8/cmdline': 'bash\0' }, control: Object.fromEntries(Object.entries({
       rid: '0000000000000009', ipv4_addr: '10.9.0.3', reason: 'client_reconnect',
       elapsed_secs: '12', fenced: '0', error: '0',
     }).map(([name, text]) => [`fence/0000000000000009/${name}`, text])) }],
-  ['no memory', 'memory', 'warning', /of memory is left/,
+  ['no memory', 'memory', 'warning', /of memory is available/,
     { host: { '/proc/meminfo': 'MemTotal: 8000000 kB\nMemAvailable: 100000 kB\n' } }],
-  ['a disk that the kernel gave up', 'devices', 'trouble', /says that it is offline/,
+  ['a disk that the kernel gave up', 'devices', 'trouble', /reports it as offline/,
     { host: { [`${DISK}/device/state`]: 'offline\n' } }],
   ['one of several paths is broken', 'devices', 'warning', /the path sdzz to it is transport-offline/,
     { host: { [`${DISK}/slaves/sdzz`]: 'x', '/sys/block/sdzz/device/state': 'transport-offline\n' } }],
   ['write protection', 'write protection', 'trouble', /metadata device is write-protected/,
     { host: { [`${DISK}/ro`]: '1\n' } }],
-  ['a cache that is not flushed', 'write caches', 'trouble', /was told not to flush/,
+  ['a cache that is not flushed', 'write caches', 'trouble', /is set not to flush/,
     { host: { [`${DISK}/queue/write_cache`]: 'write through\n' } }],
-  ['a cache that only one host has', 'write caches', 'trouble', /other hosts see old blocks/,
+  ['a cache that only one host has', 'write caches', 'trouble', /other hosts read stale blocks/,
     { host: { [`${DISK}/bcache/state`]: 'clean\n' } }],
   ['a slow scheduler', 'schedulers', 'warning', /bfq/,
     { host: { [`${DISK}/queue/scheduler`]: 'none [bfq]\n' } }],
-  ['one path of several', 'other users', 'warning', /is a part of dm-3/,
+  ['one path of several', 'other users', 'warning', /is a component of dm-3/,
     { host: { [`${DISK}/holders/dm-3`]: 'x' } }],
-  ['a port that anybody may get', 'quorum', 'note', /10\.9\.0\.1:5000.*any program/,
+  ['a port that anybody may get', 'quorum', 'note', /10\.9\.0\.1:5000.*ephemeral range/,
     { host: { '/proc/sys/net/ipv4/ip_local_port_range': '1024 60999\n' } }],
-  ['packets that are too large', 'packets', 'warning', /2048 bytes were sent 7 times/,
+  ['packets that are too large', 'packets', 'warning', /2048 bytes are unacknowledged after 7 /,
     { host: { '/proc/7/net/tcp': connection('00000007') } }],
-  ['a leader that is not heard', 'members', 'trouble', /leader has not been heard for 9 s/,
+  ['a leader that is not heard', 'members', 'trouble', /no heartbeat from the leader for 9 s/,
     { control: { 'quorum/status': 'last_recv from 2 term 4 type 1 secs_since 9.5\n' } }],
-  ['one member less', 'members', 'warning', /2 of 3 members are there/,
+  ['one member less', 'members', 'warning', /2 of 3 members are up/,
     { control: { 'debug/members': members('begun', 'leader', 'absent') } }],
-  ['a member that comes back', 'members', 'note', /slot 2 .* waits for this member to connect again/,
+  ['a member that comes back', 'members', 'note', /slot 2 .* waiting for this member to reconnect/,
     { control: led('recovering') }],
-  ['a member that does not', 'members', 'trouble', /slot 2 .* has begun and is gone/,
+  ['a member that does not', 'members', 'trouble', /slot 2 .* has been unreachable/,
     { control: led('fencing') }],
-  ['a damaged quorum block', 'members', 'trouble', /slot 3 .*damaged/,
+  ['a damaged quorum block', 'members', 'trouble', /slot 3 .*corrupt/,
     { control: { 'debug/members': members('begun', 'leader', 'unreadable') } }],
-  ['a program that was removed', 'daemons', 'warning', /its program \/no\/daemon\.js is gone/,
+  ['a program that was removed', 'daemons', 'warning', /its program \/no\/daemon\.js no longer exists/,
     { host: { '/proc/7/cmdline': 'node\0/no/daemon.js\0{}\0' } }],
   ['a device that waits', 'waits', 'trouble', /has waited for device for 31 s: write/,
     { control: { 'debug/pending': 'device secs_since 31.5 write /dev/m offset 0\n' } }],
-  ['space that ends soon', 'space', 'warning', /last for 10 days at the pace since 24 hours/,
+  ['space that ends soon', 'space', 'warning', /for 10 days at the rate of the last 24 hours/,
     { control: { 'debug/volume': `${VOLUME}before secs_since ${24 * HOUR_SEC}.0 meta 1400000 ` +
       'data 22000000\n' } }],
-  ['a merge that does not end', 'work left over', 'warning', /merge has been going on for 700 s/,
+  ['a merge that does not end', 'work left over', 'warning', /merge has been running for 700 s/,
     { control: { 'debug/volume': `${VOLUME}log_merge seq 5 secs_since 700.1\n` } }],
   ['a mount that holds back the feed', 'change feed', 'trouble',
     /mount 00000000000000ab at 10.0.0.2 has held back the change feed for 40 s/,
@@ -197,7 +197,7 @@ t.test('lines for people', async (t) => {
   t.same(findingLines(long, { style: (_, text) => text }, 70).map((line) => line.slice(27)), [
     'many words many words many words many words', 'many words many words',
     '-> word word word word word word word word', '   word'], 'they fit the terminal');
-  t.same(complaintsIn(['2026-01-01T00:00:00.000Z error old', '2026-01-03T00:00:00.000Z info fine',
+  t.same(problemLines(['2026-01-01T00:00:00.000Z error old', '2026-01-03T00:00:00.000Z info fine',
     'FATAL ERROR: heap out of memory', '2026-01-03T00:00:01.000Z warn a', ''].join('\n'),
   '2026-01-02T00:00:00').map((l) => [l.level, l.text]),
   [['error', 'FATAL ERROR: heap out of memory'], ['warn', 'a']]);

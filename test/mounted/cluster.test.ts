@@ -44,7 +44,7 @@ void t.test('nothing to show', { skip }, async (tt) => {
   tt.teardown(() => { rig.end(); });
   const none = rig.scoutfs('cluster');
   tt.match(none, { status: 1, out: '', err: LINE });
-  tt.match(none.err, /no volume is mounted on this host \(looked in .*run\)/);
+  tt.match(none.err, /no volume is mounted on this host \(searched .*run\)/);
   tt.match(rig.scoutfs('cluster', rig.mnt), { status: 1, out: '', err: /mnt: no volume is mounted/ });
   tt.match(rig.scoutfs('cluster', join(rig.dir, 'x')), { status: 1, err: /x: No such file/ });
   tt.match(rig.scoutfs('cluster', 'a', 'b'), { status: 2, err: /too many arguments/ });

@@ -28,7 +28,7 @@ void t.test('a leader dies while somebody looks', {
   tt.teardown(() => page.end());
   await page.look({ width: 1400 });
   await page.open(url);
-  await page.until(`${STATUS} === "All 3 mounts work."`);
+  await page.until(`${STATUS} === "All 3 mounts are healthy."`);
   const leader = await cluster.newLeader();
   tt.match(await page.value(PICTURE), `leader, slot ${leader.slot} `);
 
@@ -56,5 +56,5 @@ void t.test('a leader dies while somebody looks', {
 
   command.child.kill('SIGINT');
   tt.equal(await command.ended, 0, 'Ctrl-C ends it');
-  await page.until(`${STATUS}.includes("does not answer")`);
+  await page.until(`${STATUS}.includes("is not responding")`);
 });

@@ -51,7 +51,7 @@ void t.test('three nodes', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   tt.match(rig.scoutfs('cluster').out, /: led by slot \d at 127\.0\.0\.\d:/);
   const again = rig.scoutfs('demo', '--nodes', '3', folder);
   tt.match(again, { status: 1, out: '',
-    err: /^scoutfs: demo: .*node\d: is mounted already \(process \d+\): another demo.*\n$/ });
+    err: /^scoutfs: demo: .*node\d: already mounted \(process \d+\): another demo.*\n$/ });
   tt.equal(fs.readFileSync(join(node(1), 'file'), 'utf8'), 'hello\n', 'it was left alone');
   // One node dies, another one is in use when it has to go.
   process.kill(pidOf(rig, node(2)), 'SIGKILL');
@@ -104,7 +104,7 @@ void t.test('every node has room', { skip, timeout: LONG_MS }, async (tt) => {
   }
   demo.child.kill('SIGINT');
   tt.equal(await demo.ended, 0, demo.err);
-  tt.notMatch(demo.out, /cannot leave/, 'all leave by themselves');
+  tt.notMatch(demo.out, /cannot unmount cleanly/, 'all leave by themselves');
   tt.strictSame(left(rig), [], 'nothing is left');
   const images = ['meta.img', 'data.img'].map((n) => join(folder, n));
   tt.equal(rig.scoutfs('check', ...images).status, 0, 'the volume is sound');
@@ -141,6 +141,6 @@ void t.test('what cannot be', { skip }, async (tt) => {
   rig.makeImages();
   rig.must('mkfs', '-A', '-f', '-Q', '0,127.0.0.1,7000', rig.meta, rig.data);
   refused(rig.scoutfs('demo', '--nodes', '2', rig.dir), 1,
-    /the volume there has the quorum slots 127\.0\.0\.1:7000: give their number/);
+    /the existing volume has quorum slots 127\.0\.0\.1:7000: use the same node count/);
   refused(rig.scoutfs('demo', '--nodes', '1', '-P', '7001', rig.dir), 1, /slots 127\.0\.0\.1:7000/);
 });

@@ -127,15 +127,15 @@ void t.test('a cluster of three', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   fs.truncateSync(b.log, GIB);
   const many = await doctor(cluster.run);
   names(tt, many.bad, [
-    ['search files are not compacted', 'work left over', 'warning', /2\d search files wait/],
-    ['removed files are held open', 'work left over', 'warning', /256 or more removed files/],
-    ['the log level', 'settings', 'warning', /logs at the level debug/],
+    ['search files are not compacted', 'work left over', 'warning', /2\d srch files are waiting/],
+    ['removed files are held open', 'work left over', 'warning', /256 or more unlinked files/],
+    ['the log level', 'settings', 'warning', /log level is debug/],
     ['a trigger', 'settings', 'warning', /reclaim_skip_finalize is armed/],
     ['different timeouts', 'timeouts', 'warning', /\(10000, 5000\)|\(5000, 10000\)/],
-    ['nonsense from a peer', 'peers', 'warning', /has refused 1 messages/],
+    ['nonsense from a peer', 'peers', 'warning', /rejected 1 invalid messages/],
     ['an error in a log', 'logs', 'warning', /commit failed/],
     ['damage in a log', 'logs', 'trouble', /BTREE_STRUCT/],
-    ['a log that nobody rotates', 'logs', 'warning', /has 1\.00GB/],
+    ['a log that nobody rotates', 'logs', 'warning', /has grown to 1\.00GB/],
   ]);
   tt.notOk(many.bad.some((f) => f.text.includes('2020')), 'errors of long ago are none');
   const { bad: ofOne } = await doctor(cluster.run, leader.mnt);
@@ -149,7 +149,7 @@ async function hostsGo(tt: Pick<typeof t, 'ok' | 'fail' | 'match'>, cluster: Clu
   leader: ClusterNode, a: ClusterNode, b: ClusterNode): Promise<void> {
   await b.umount();
   names(tt, (await doctor(cluster.run)).bad, [['one of three is unmounted', 'members', 'warning',
-    /2 of 3 members are there and 2 are needed/]]);
+    /2 of 3 members are up and 2 are needed/]]);
   fs.mkdirSync(a.p('theirs'));
   fs.writeFileSync(a.p('image'), 'x');
   a.stop();
@@ -158,15 +158,15 @@ async function hostsGo(tt: Pick<typeof t, 'ok' | 'fail' | 'match'>, cluster: Clu
   await until(() => /^lock secs_since 1\d\./m.test(leader.show('debug', 'pending')),
     'a mount has waited for the lock for long');
   names(tt, (await doctor(cluster.run)).bad, [
-    ['too few members answer', 'members', 'trouble', /1 of 3 members are there/],
+    ['too few members answer', 'members', 'trouble', /1 of 3 members are up/],
     ['a daemon is stopped', 'daemons', 'trouble', /mnt\d: its daemon \(process \d+\) is stopped/],
     ['a mount waits for its lock', 'waits', 'trouble', /has waited for lock/],
   ]);
   const hung = await doctor(cluster.run, a.p('image'), cluster.data);
-  names(tt, hung.bad, [['a device that hangs', 'devices', 'trouble', /image: does not answer/]]);
+  names(tt, hung.bad, [['a device that hangs', 'devices', 'trouble', /image: is not responding/]]);
   await a.kill();
   const dead = await doctor(cluster.run, a.mnt);
-  names(tt, dead.bad, [['a daemon has died', 'daemons', 'trouble', /has died: programs get/]]);
+  names(tt, dead.bad, [['a daemon has died', 'daemons', 'trouble', /has died: processes get/]]);
 }
 
 /** All of it in one archive, with names and without. */
@@ -209,13 +209,13 @@ void t.test('three hosts', { skip: nightly() ? skipWithoutNetns() : 'only in scr
   const [follower] = cluster.nodes.filter((n) => n !== leader);
   if (follower === undefined) throw new Error('no follower');
   const well = await ask(follower);
-  names(tt, well, [['nobody who fences', 'fence agent', 'warning', /no scoutfs-fenced runs here/]]);
+  names(tt, well, [['nobody who fences', 'fence agent', 'warning', /scoutfs-fenced is not running/]]);
   tt.equal(well.length, 1, 'nothing else');
   net.cut(follower.nr);
   await until(async () => (await ask(follower)).length > 2, 'packets get lost');
   names(tt, await ask(follower), [
-    ['a host is cut off', 'members', 'trouble', /the leader has not been heard for \d+ s/],
-    ['its packets get lost', 'packets', 'warning', /bytes were sent \d+ times/],
+    ['a host is cut off', 'members', 'trouble', /no heartbeat from the leader for \d+ s/],
+    ['its packets get lost', 'packets', 'warning', /unacknowledged after \d+ retransmissions/],
   ]);
   net.join(follower.nr);
   await until(async () => (await ask(follower)).length === 1, 'the host is back');
@@ -223,7 +223,7 @@ void t.test('three hosts', { skip: nightly() ? skipWithoutNetns() : 'only in scr
   const next = await cluster.newLeader(leader);
   await until(() => /^fence /m.test(next.show('debug', 'pending')), 'a fence request');
   names(tt, await ask(next), [['a request waits for somebody who fences', 'fencing', 'trouble',
-    /asks for \d+ s that the mount \w+ at 10\.77\.0\.\d be cut off/]]);
+    /fence mount \w+ at 10\.77\.0\.\d has been pending for \d+ s/]]);
 });
 
 /** Writes a time that lies ahead into the quorum block of a volume that nobody uses. */
@@ -261,22 +261,22 @@ void t.test('a small volume with two slots', { skip, timeout: TIMEOUT_MS }, asyn
   const full = await doctor(rig.run, rig.mnt);
   names(tt, full.bad, [
     ['two slots', 'quorum', 'warning', /two quorum slots/],
-    ['little metadata for two mounts', 'sizes', 'trouble', /are kept back for 2 mounts/],
+    ['little metadata for two mounts', 'sizes', 'trouble', /are reserved for 2 mounts/],
     ['the data device is full', 'space', 'trouble', /left for data/],
   ]);
   reports(tt, rig);
   rig.umount();
   letClockRunAhead(rig.meta, 0);
   names(tt, (await doctor(rig.run, rig.meta, rig.data)).bad,
-    [['a clock runs ahead', 'clock', 'warning', /slot 0 wrote a time that lies 3\d\d\d s ahead/]]);
+    [['a clock runs ahead', 'clock', 'warning', /slot 0 wrote a timestamp 3\d\d\d s in the future/]]);
   names(tt, (await doctor(rig.run, rig.data, rig.meta)).bad,
     [['the wrong device', 'devices', 'trouble', /is a data device, not a metadata device/]]);
   names(tt, (await doctor(rig.run, rig.meta, join(rig.dir, 'gone'))).bad,
-    [['a device is gone', 'devices', 'trouble', /gone: is not there/]]);
+    [['a device is gone', 'devices', 'trouble', /gone: does not exist/]]);
   rig.must('change-quorum-config', '-F', '-Q', `0,127.0.0.1,${port}`, '-Q', `1,192.0.2.1,${port}`,
     '-Q', `2,192.0.2.2,${port}`, rig.meta);
   names(tt, (await doctor(rig.run, rig.meta, rig.data)).bad, [['an address of each host', 'quorum',
-    'trouble', /slot 0 has the address 127\.0\.0\.1, which means another host on each/]]);
+    'trouble', /slot 0 has the loopback address 127\.0\.0\.1, which other hosts/]]);
   fs.truncateSync(rig.data, GIB);
   names(tt, (await doctor(rig.run, rig.meta, rig.data)).bad,
     [['a device has shrunk', 'devices', 'trouble', /is more than .*data\.img has/]]);

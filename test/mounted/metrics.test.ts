@@ -77,10 +77,10 @@ void t.test('without the option', { skip }, async (tt) => {
   await new Promise((resolve) => { other.once('listening', resolve); });
   const { port } = other.address() as AddressInfo;
   const taken = rig.scoutfs(...rig.mountArgs(`metrics=${port}`));
-  tt.match(taken, { status: 0, err: 'scoutfs: warning: no metrics until this has changed: ' +
+  tt.match(taken, { status: 0, err: 'scoutfs: warning: metrics unavailable, retrying: ' +
     `127.0.0.1:${port} is in use by another program\n` });
   fs.writeFileSync(join(rig.mnt, 'file'), 'text');
-  tt.match(fs.readFileSync(rig.log, 'utf8'), / warn .* no metrics until this has changed: /);
+  tt.match(fs.readFileSync(rig.log, 'utf8'), / warn .* metrics unavailable, retrying: /);
   rig.umount();
   rig.mount();
   fs.writeFileSync(join(rig.mnt, 'file'), 'more');

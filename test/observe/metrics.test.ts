@@ -163,7 +163,7 @@ t.test('Prometheus gets what it asks for, and nobody gets more', async (t) => {
   t.match(await ask(port, '/'), { status: 200, body: /at \/metrics/ });
   t.match(await ask(port, '/metrics', 'HEAD'), { status: 200, body: '' });
   t.match(await ask(port, '/../etc/passwd'),
-    { status: 404, body: 'there are only / and /metrics\n' });
+    { status: 404, body: 'not found; metrics are at /metrics\n' });
   for (const method of ['POST', 'PUT', 'DELETE', 'OPTIONS']) {
     t.match(await ask(port, '/metrics', method), { status: 405 }, method);
   }
@@ -193,7 +193,7 @@ t.test('an address that cannot be had', async (t) => {
   const { port } = other.address() as AddressInfo;
   const taken = await started(t, `metrics=${port}`);
   t.equal(taken.warning,
-    `no metrics until this has changed: 127.0.0.1:${port} is in use by another program`);
+    `metrics unavailable, retrying: 127.0.0.1:${port} is in use by another program`);
   t.same(taken.lines, [`warn ${taken.warning}`]);
   const foreign = await started(t, 'metrics=192.0.2.1:9400');
   t.match(foreign.warning, '192.0.2.1:9400 is not an address of this host');

@@ -1,10 +1,10 @@
 /**
- * `scoutfs cluster`: who is in the cluster, who leads, and what waits for what.
+ * `scoutfs cluster`: shows members, the leader, mounts and pending waits.
  *
- * It asks the mounts of this host, or the one at DIR, through their control trees; nothing
- * is sent to other hosts. Each tree is read by a process that is killed when its daemon
- * does not answer. The object printed with --json is `{ "clusters": [Cluster, ...] }` of
- * cluster_view.ts; fields may be added, none is taken away or changed.
+ * It reads the control trees of this host's mounts, or of the mount at DIR, and sends nothing to
+ * other hosts. Each tree is read by a child process that is killed if the daemon does not respond.
+ * --json prints `{ "clusters": [Cluster, ...] }` (see cluster_view.ts). Fields may be added, but
+ * not removed or changed.
  */
 import * as fs from 'node:fs';
 import { CONTROL_TIMEOUT_MS, readControl } from '../../env/os/control_access.js';
@@ -17,7 +17,7 @@ import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { pathOf } from './umount.js';
 import { pidPath } from '../../env/os/proc.js';
 
-/** A process that got SIGSTOP, or is traced. */
+/** Whether a process is stopped by a signal or a tracer. */
 export function isStopped(pid: number): boolean {
   try {
     const stat = fs.readFileSync(pidPath(pid, 'stat'), 'utf8');
@@ -27,7 +27,7 @@ export function isStopped(pid: number): boolean {
   }
 }
 
-/** The live mounts to ask. @throws ENOENT, EINVAL when there are none */
+/** The live mounts to query. @throws ENOENT, EINVAL when there are none */
 function mountsToAsk(dir: string | undefined): MountInfo[] {
   if (dir !== undefined) {
     const mount = mountAt(pathOf(dir));
@@ -36,13 +36,13 @@ function mountsToAsk(dir: string | undefined): MountInfo[] {
   }
   const mounts = listMounts().filter((m) => m.alive);
   if (mounts.length === 0) {
-    throw errnoError('ENOENT', `no volume is mounted on this host (looked in ${runRoot()})`);
+    throw errnoError('ENOENT', `no volume is mounted on this host (searched ${runRoot()})`);
   }
   return mounts;
 }
 
 async function ask(mount: MountInfo): Promise<Answer> {
-  // A stopped process answers nothing: it need not be waited for.
+  // A stopped process cannot respond, so do not wait for it.
   const stopped = isStopped(mount.pid);
   const files = stopped ? null
     : await readControl(controlDirOf(mount.ident), CLUSTER_FILES, 2 * CONTROL_TIMEOUT_MS);
@@ -63,7 +63,7 @@ export const clusterCommand: CommandSpec = {
   name: 'cluster',
   group: 'User space',
   args: ['[DIR]'],
-  description: 'Show members, leader, mounts and what waits, of the mount at DIR or of all here',
+  description: 'Show members, leader, mounts and waits for the mount at DIR or all local mounts',
   options: [],
   json: true,
   usageStatus: 2,

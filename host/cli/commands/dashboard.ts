@@ -1,9 +1,9 @@
 /**
- * `scoutfs dashboard`: a web page that shows how the mounts of this host are doing.
+ * `scoutfs dashboard`: a read-only web page with the state of this host's mounts.
  *
- * It is served to this host only, at an address with a secret in it, until Ctrl-C. The page and
- * all it needs come from the package (dashboard/page/, made by scripts/bundle.js), so it works
- * without a network. It can look at everything and change nothing.
+ * It is served on the loopback address, at a URL that contains a secret token, until Ctrl-C. The
+ * page and its assets come from the package (dashboard/page/, built by scripts/bundle.js), so it
+ * works without network access.
  */
 import { runBounded } from '../../env/os/run_with_timeout.js';
 import { readControl } from '../../env/os/control_access.js';
@@ -25,7 +25,7 @@ import { parseInRange } from '../values.js';
 const LOOPBACK = '127.0.0.1';
 const TOKEN_BYTES = 16;
 const PORT_MAX = 65535;
-/** So long the others wait for the answer of one. */
+/** The longest that one slow mount may delay an update. */
 const ANSWER_LIMIT_MS = 1500;
 /** Where scripts/bundle.js puts the page. */
 export const PAGE_FOLDER = packageUrl('dist/program/page/');
@@ -34,7 +34,7 @@ function newToken(random: Random): string {
   return Buffer.from(random.bytes(TOKEN_BYTES)).toString('hex');
 }
 
-/** Daemons from before `debug/summary` are asked file by file. */
+/** Daemons that predate `debug/summary` are read file by file. */
 const READ = '[ -e "$1/debug/summary" ] || exec echo null; exec cat "$1/debug/summary"';
 
 async function read(dir: string): Promise<ReadonlyMap<string, string> | null> {
@@ -65,7 +65,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   const at = {
     host: LOOPBACK, port: port === undefined ? 0 : parseInRange(port, 'port', 1, PORT_MAX),
   };
-  // Loaded here, so that other commands start without a web server.
+  // Imported lazily, so that other commands do not load the web server.
   const { Pages } = await import('../dashboard/pages.js');
   const feed = new Feed({
     clock, mounts: chosen(args.optional(0)), ask,
@@ -79,8 +79,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
     ${url}
 
-From another computer: ssh -L ${server.port}:${LOOPBACK}:${server.port} this-host, and the same ` +
-    'address there.\nCtrl-C ends it.');
+From another host: run ssh -L ${server.port}:${LOOPBACK}:${server.port} this-host, then open the ` +
+    'same URL.\nPress Ctrl-C to stop.');
   io.result({ url });
   await new Promise<void>((resolve) => {
     for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const) {
@@ -96,10 +96,10 @@ export const dashboardCommand: CommandSpec = {
   name: 'dashboard',
   group: 'User space',
   args: ['[DIR]'],
-  description: 'Show the volume at DIR, or all of this host, on a web page of this host',
+  description: 'Serve a local web dashboard for the volume at DIR or all mounted volumes',
   options: [
     { short: 'P', long: 'port', value: 'PORT',
-      description: 'Port of the page (default: a free one)' },
+      description: 'Port to listen on (default: any free port)' },
   ],
   json: true,
   usageStatus: 2,

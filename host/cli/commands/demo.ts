@@ -1,8 +1,8 @@
 /**
- * `scoutfs demo`, which `npm start` runs: a volume on two sparse image files, mounted.
+ * `scoutfs demo` (run by `npm start`): creates a volume on two sparse image files and mounts it.
  *
- * Run again it mounts the same volume again. Everything is in one folder, which can be
- * deleted after unmounting. With --nodes it is a cluster (demo_cluster.ts).
+ * A later run mounts the same volume again. All files are in one directory, which can be deleted
+ * after unmounting. With --nodes it runs a cluster (demo_cluster.ts).
  */
 import * as fs from 'node:fs';
 import { join, resolve } from 'node:path';
@@ -20,16 +20,16 @@ import { checkHost, mountVolume } from './mount.js';
 import { parseInRange } from '../values.js';
 
 const GIB = 1024 ** 3;
-/** Sparse: only what is used takes space. Less metadata would leave no room above the reserve. */
+/** The images are sparse. A smaller metadata device would leave no space above the reserve. */
 const META_BYTES = 8 * GIB;
 const DATA_BYTES = 16 * GIB;
-/** Every further node raises the reserve, and keeps up to 4 GiB of data space for itself. */
+/** Each additional node raises the reserve and holds up to 4 GiB of data space. */
 const META_BYTES_PER_NODE = 3 * GIB;
 const DATA_BYTES_PER_NODE = 5 * GIB;
 const DEFAULT_PORT = 19700;
 const PORT_MAX = 65535;
 
-/** The slots of the volume in a folder, null when there is none. @throws EIO, for no volume */
+/** The slots of the volume in a directory; null without images. @throws EIO if not a volume */
 async function slotsIn(folder: string): Promise<SlotConfig[] | null> {
   const [metaPath, dataPath] = [join(folder, 'meta.img'), join(folder, 'data.img')];
   if (!fs.existsSync(metaPath) || !fs.existsSync(dataPath)) return null;
@@ -42,8 +42,8 @@ async function slotsIn(folder: string): Promise<SlotConfig[] | null> {
 }
 
 /**
- * Makes the images and the volume unless they are there. @returns its slots
- * @throws EINVAL when the one that is there has others
+ * Creates the images and the volume unless they exist. @returns the quorum slots
+ * @throws EINVAL if the existing volume has different slots
  */
 async function makeVolume(io: CommandIo, folder: string, nodes: number, portText?: string):
 Promise<SlotConfig[]> {
@@ -52,8 +52,8 @@ Promise<SlotConfig[]> {
   if (there !== null) {
     const text = there.map((s) => `${addrText(s.addr)}:${s.port}`).join(', ');
     if (there.length !== nodes || (portText !== undefined && there[0]?.port !== port)) {
-      throw errnoError('EINVAL', `${folder}: the volume there has the quorum slots ${text}: ` +
-        'give their number and port, or another folder');
+      throw errnoError('EINVAL', `${folder}: the existing volume has quorum slots ${text}: ` +
+        'use the same node count and port, or another directory');
     }
     return there;
   }
@@ -124,11 +124,11 @@ export const demoCommand: CommandSpec = {
   name: 'demo',
   group: 'User space',
   args: ['[FOLDER]'],
-  description: 'Make a volume on two image files in FOLDER (default ./demo) and mount it',
+  description: 'Create a volume on two image files in FOLDER (default ./demo) and mount it',
   options: [
     { short: 'n', long: 'nodes', value: 'N',
       description: `Mount it N times (1 to ${NODES_MAX}) as a cluster, until Ctrl-C` },
-    { short: 'P', long: 'port', value: 'PORT', description: 'Port of its quorum slots (19700)' },
+    { short: 'P', long: 'port', value: 'PORT', description: 'Quorum port (default 19700)' },
   ],
   json: true,
   usageStatus: 2,

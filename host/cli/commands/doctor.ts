@@ -1,12 +1,11 @@
 /**
- * `scoutfs doctor`: says of a host, a mount or a volume what is right, what will hurt, and what
- * to do.
+ * `scoutfs doctor`: checks a host, a mount or a volume, and reports problems with advice.
  *
- * It changes nothing, holds no lock, sends nothing to other hosts, and ends within seconds
- * whatever hangs. The checks are in doctor/, one table of functions. Exit status as monitoring
- * programs expect it: 0 all is well, 1 there are warnings, 2 there are troubles, 3 it could not
- * look. With --json: { "worst", "findings": [{ "check", "level", "subject", "text", "advice" }] };
- * fields may be added, none is taken away or changed.
+ * It changes nothing, takes no lock, sends nothing to other hosts, and finishes within seconds even
+ * if a device or daemon hangs. The checks are in doctor/. The exit status follows the convention of
+ * monitoring plugins: 0 healthy, 1 warnings, 2 findings of level `trouble`, 3 the checks could not
+ * run. --json prints { "worst", "findings": [{ "check", "level", "subject", "text", "advice" }] }.
+ * Fields may be added, but not removed or changed.
  */
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
@@ -22,29 +21,29 @@ import { printable } from '../progress.js';
 
 const CHECKS = [...HOST_CHECKS, ...DEVICE_CHECKS, ...CLUSTER_CHECKS, ...VOLUME_CHECKS];
 const STATUS: Readonly<Record<Level, number>> = { ok: 0, note: 0, warning: 1, trouble: 2 };
-const NOT_LOOKED_STATUS = 3;
+const CANNOT_RUN_STATUS = 3;
 const COLORS = { ok: 'green', note: 'blue', warning: 'yellow', trouble: 'red' } as const;
 const LEVEL_WIDTH = 9;
 const NAME_WIDTH = 18;
 const ARROW = '-> ';
-/** Narrower, and the terminal breaks lines as it likes. */
-const TEXT_LEAST = 40;
+/** Minimum text width. On narrower terminals the terminal wraps the lines. */
+const TEXT_WIDTH_MIN = 40;
 
 export interface CheckedFinding extends Finding {
   check: string;
 }
 
-/** What all checks say, in their order; those that find nothing say what is right. */
+/** Runs all checks in order. A check without findings reports its `ok` text. */
 export function examine(f: Facts): CheckedFinding[] {
-  return CHECKS.flatMap(({ name, well, find }) => {
+  return CHECKS.flatMap(({ name, okText, find }) => {
     const found = find(f);
-    const text = found.length === 0 ? well(f) : '';
+    const text = found.length === 0 ? okText(f) : '';
     return found.length > 0 ? found.map((one) => ({ check: name, ...one }))
       : text === '' ? [] : [{ check: name, level: 'ok' as const, subject: '', text, advice: '' }];
   });
 }
 
-/** Lines of words that fit; a longer word has one of its own. */
+/** Wraps text at word boundaries. A word longer than `width` gets its own line. */
 function wrapped(text: string, width: number): string[] {
   const lines: string[] = [];
   for (const word of text.split(' ')) {
@@ -58,13 +57,13 @@ function wrapped(text: string, width: number): string[] {
   return lines;
 }
 
-/** @param columns of the terminal */
+/** @param columns terminal width */
 export function findingLines(f: CheckedFinding, io: Pick<CommandIo, 'style'>, columns = Infinity):
 string[] {
   const level = io.style(COLORS[f.level], f.level) + ' '.repeat(LEVEL_WIDTH - f.level.length);
   const subject = f.subject === '' ? '' : `${f.subject}: `;
   const margin = ' '.repeat(LEVEL_WIDTH + NAME_WIDTH);
-  const width = Math.max(TEXT_LEAST, columns - margin.length);
+  const width = Math.max(TEXT_WIDTH_MIN, columns - margin.length);
   const [first = '', ...more] = wrapped(printable(subject + f.text), width);
   const advice = f.advice === '' ? [] : wrapped(printable(f.advice), width - ARROW.length);
   return [
@@ -76,17 +75,18 @@ string[] {
 function summary(findings: readonly CheckedFinding[]): string {
   const count = (level: Level): string[] => {
     const nr = findings.filter((f) => f.level === level).length;
-    return nr === 0 ? [] : [`${nr} ${level}${nr === 1 ? '' : 's'}`];
+    const noun = level === 'trouble' ? 'problem' : level;
+    return nr === 0 ? [] : [`${nr} ${noun}${nr === 1 ? '' : 's'}`];
   };
   const bad = [...count('trouble'), ...count('warning')];
-  return bad.length === 0 ? 'All is well.' : `${bad.join(', ')}.`;
+  return bad.length === 0 ? 'No problems found.' : `${bad.join(', ')}.`;
 }
 
-/** What was named: a folder of a mount, or devices. */
+/** Interprets the arguments as a directory in a mount, or as devices. */
 function targetOf(words: readonly string[]): Target {
   const [first] = words;
   if (first === undefined) return {};
-  if (words.length > 2) throw new UsageError('too many arguments: a mount point, or two devices');
+  if (words.length > 2) throw new UsageError('too many arguments: give DIR or two devices');
   return words.length === 1 && isInMount(first) ? { dir: first } : { devices: words };
 }
 
@@ -100,7 +100,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   }
   if (!args.flag('quiet')) {
     io.out('');
-    if (!facts.isRoot) io.out('Devices, logs and processes of others are seen by root only.');
+    if (!facts.isRoot) io.out('Run as root to check all devices, logs and processes.');
     io.out(summary(findings));
   }
   const worst = worstOf(findings);
@@ -112,13 +112,13 @@ export const doctorCommand: CommandSpec = {
   name: 'doctor',
   group: 'User space',
   args: ['[DIR|DEVICE...]'],
-  description: 'Say what is wrong, or will be, with this host, the mount at DIR, or a volume, ' +
-    'and what to do; exit status 0, 1 for warnings, 2 for troubles, 3 when it cannot look',
+  description: 'Check this host, the mount at DIR, or a volume, and suggest fixes; exit status ' +
+    '0 if healthy, 1 for warnings, 2 for problems (level trouble), 3 if the checks cannot run',
   options: [
-    { short: 'q', long: 'quiet', description: 'Only warnings and troubles' },
+    { short: 'q', long: 'quiet', description: 'Show only warnings and problems' },
   ],
   json: true,
-  usageStatus: NOT_LOOKED_STATUS,
-  failureStatus: NOT_LOOKED_STATUS,
+  usageStatus: CANNOT_RUN_STATUS,
+  failureStatus: CANNOT_RUN_STATUS,
   run,
 };

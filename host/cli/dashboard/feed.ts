@@ -1,9 +1,9 @@
 /**
- * What the dashboard's page shows, gathered from the mounts of this host.
+ * Collects the dashboard's data from the mounts of this host.
  *
- * Once a second while somebody looks, and every ten seconds else, each mount is asked through its
- * control tree; one that does not answer in time is shown as such and keeps nobody waiting. All are
- * asked at once when a daemon has died. The doctor looks every minute.
+ * Each mount's control tree is polled once a second while a page is open, and every ten seconds
+ * otherwise. A mount that does not respond in time is shown as unresponsive and does not block the
+ * others. When a daemon dies, all mounts are polled immediately. Doctor runs every minute.
  */
 import { hostname } from 'node:os';
 import type { Clock, TimerHandle } from '../../env/clock.js';
@@ -17,29 +17,29 @@ import { TrackLog, changeBetween, together } from './track.js';
 
 const METRICS_FILE = 'debug/metrics';
 const WATCHED_MS = 1000;
-/** How often it is seen whether the daemons live. */
+/** Interval between daemon liveness checks. */
 const ALIVE_MS = 250;
-/** Who waits for news gets the old ones after this time. */
-const NEWS_LIMIT_MS = 3000;
+/** A long poll returns the unchanged state after this time. */
+const LONG_POLL_MS = 3000;
 const UNWATCHED_MS = 10_000;
-/** Who has not asked for so long has closed the page. */
-const LOOKED_AWAY_MS = 5000;
+/** The page counts as closed after this time without a request. */
+const PAGE_CLOSED_MS = 5000;
 const DOCTOR_MS = 60_000;
-/** A mount that is slow to answer once is not called silent: what it said last stands so long. */
-const STANDS_MS = 4000;
-/** Under this name all mounts together. */
+/** A mount's last response stays valid this long, so that one slow response is not reported. */
+const RESPONSE_VALID_MS = 4000;
+/** Track name for the total of all mounts. */
 const ALL = '';
 
 export interface FeedSource {
   clock: Clock;
-  /** Those to show; dead ones included. */
+  /** The mounts to show, including dead ones. */
   mounts(): readonly MountInfo[];
-  /** With the texts of `debug/summary`. */
+  /** Reads the files of `debug/summary`. */
   ask(mount: MountInfo): Promise<Answer>;
   doctor(): Promise<readonly PageFinding[]>;
 }
 
-interface Heard extends Reading {
+interface LastReading extends Reading {
   text: string | undefined;
   change: Change | null;
 }
@@ -50,22 +50,23 @@ export class Feed {
   private doctor: PageState['doctor'] = null;
   private doctorAtMs = -Infinity;
   private readonly tracks = new Map<string, TrackLog>();
-  private readonly readings = new Map<string, Heard>();
+  private readonly readings = new Map<string, LastReading>();
   private watchedMs = -Infinity;
-  private lookedMs = -Infinity;
+  private polledMs = -Infinity;
   private alive = '';
-  private readonly heard = new Map<string, { files: NonNullable<Answer['files']>; atMs: number }>();
+  private readonly lastResponses =
+    new Map<string, { files: NonNullable<Answer['files']>; atMs: number }>();
   private answers: readonly Answer[] = [];
   private readonly waiting = new Set<() => void>();
   private timer: TimerHandle | null = null;
-  private looking = false;
+  private polling = false;
   private ended = false;
 
   constructor(private readonly s: FeedSource) {}
 
-  /** Resolves when the mounts were asked for the first time. */
+  /** Resolves after the first poll. */
   async start(): Promise<void> {
-    await this.look();
+    await this.poll();
     this.next();
   }
 
@@ -74,12 +75,12 @@ export class Feed {
     this.timer?.cancel();
   }
 
-  /** Resolves when there is something newer than `seq`, or after some seconds. */
+  /** Long poll: resolves when there is a state newer than `seq`, or after LONG_POLL_MS. */
   async news(seq: number): Promise<PageState> {
     this.watched();
     if (seq !== 0 && seq === this.seq) {
       await new Promise<void>((resolve) => {
-        const timer = this.s.clock.after(NEWS_LIMIT_MS, resolve);
+        const timer = this.s.clock.after(LONG_POLL_MS, resolve);
         this.waiting.add(() => {
           timer.cancel();
           resolve();
@@ -89,9 +90,9 @@ export class Feed {
     return this.since(seq);
   }
 
-  /** Everything as it is, and the lines of the charts from `seq` on. */
+  /** The current state, with the chart points after `seq`. */
   since(seq: number): PageState {
-    // a number that is not ours is of a dashboard before this one
+    // a seq ahead of ours comes from an earlier dashboard process
     const from = seq > this.seq ? 0 : seq;
     return {
       host: hostname(), seq: this.seq, volumes: this.volumes, doctor: this.doctor,
@@ -100,7 +101,7 @@ export class Feed {
   }
 
   private get isWatched(): boolean {
-    return this.s.clock.monotonicMs() - this.watchedMs < LOOKED_AWAY_MS;
+    return this.s.clock.monotonicMs() - this.watchedMs < PAGE_CLOSED_MS;
   }
 
   private watched(): void {
@@ -111,54 +112,54 @@ export class Feed {
 
   private next(): void {
     this.timer?.cancel();
-    if (this.ended || this.looking) return;
+    if (this.ended || this.polling) return;
     this.timer = this.s.clock.after(this.isWatched ? ALIVE_MS : UNWATCHED_MS, () => {
-      if (this.s.clock.monotonicMs() - this.lookedMs < WATCHED_MS - ALIVE_MS / 2 &&
+      if (this.s.clock.monotonicMs() - this.polledMs < WATCHED_MS - ALIVE_MS / 2 &&
         this.alive === aliveOf(this.s.mounts())) {
         this.next();
         return;
       }
-      this.looking = true;
-      void this.look().finally(() => {
-        this.looking = false;
+      this.polling = true;
+      void this.poll().finally(() => {
+        this.polling = false;
         this.next();
       });
     });
   }
 
-  private async look(): Promise<void> {
+  private async poll(): Promise<void> {
     this.examine();
-    this.lookedMs = this.s.clock.monotonicMs();
+    this.polledMs = this.s.clock.monotonicMs();
     const mounts = this.s.mounts();
     const alive = aliveOf(mounts);
     if (alive !== this.alive) this.showDead(mounts);
     this.alive = alive;
     const answers = await Promise.all(mounts.map(async (mount) => {
       const none: Answer = { mount, files: null, stopped: false };
-      return this.standing(await this.s.ask(mount).catch(() => none));
+      return this.orPrevious(await this.s.ask(mount).catch(() => none));
     }));
     const { sec, nsec } = this.s.clock.now();
     this.draw(answers, sec + nsec / 1e9);
     this.show(answers);
   }
 
-  /** An answer, or the one before it while that stands. */
-  private standing(answer: Answer): Answer {
+  /** Substitutes the previous response for a missing one while it is still valid. */
+  private orPrevious(answer: Answer): Answer {
     const { mount: { ident, alive }, files, stopped } = answer;
     const nowMs = this.s.clock.monotonicMs();
     if (files !== null) {
-      this.heard.set(ident, { files, atMs: nowMs });
+      this.lastResponses.set(ident, { files, atMs: nowMs });
       return answer;
     }
-    const last = this.heard.get(ident);
-    if (alive && !stopped && last !== undefined && nowMs - last.atMs < STANDS_MS) {
+    const last = this.lastResponses.get(ident);
+    if (alive && !stopped && last !== undefined && nowMs - last.atMs < RESPONSE_VALID_MS) {
       return { ...answer, files: last.files };
     }
-    this.heard.delete(ident);
+    this.lastResponses.delete(ident);
     return answer;
   }
 
-  /** What was said before, without those who have died: the others may take a moment. */
+  /** Shows dead daemons immediately, using the previous responses: the poll may take a while. */
   private showDead(mounts: readonly MountInfo[]): void {
     this.show(this.answers.flatMap((a) => {
       const mount = mounts.find((m) => m.ident === a.mount.ident);
@@ -174,7 +175,7 @@ export class Feed {
     this.waiting.clear();
   }
 
-  /** The next point of each line. A text that stands for a missing one repeats the last. */
+  /** Adds the next point to each track. A substituted response repeats the last point. */
   private draw(answers: readonly Answer[], atSec: number): void {
     const changes: Change[] = [];
     const seq = this.seq + 1;
@@ -195,7 +196,7 @@ export class Feed {
     }
     this.track(ALL).add(seq, atSec, together(changes));
     for (const [name, log] of this.tracks) {
-      if (seq - log.latestSeq > FORGOTTEN) this.tracks.delete(name);
+      if (seq - log.latestSeq > ABSENT_POLLS_MAX) this.tracks.delete(name);
     }
   }
 
@@ -205,7 +206,7 @@ export class Feed {
     return log;
   }
 
-  /** Not waited for: the doctor takes its time where something hangs. */
+  /** Not awaited: doctor is slow when a device or daemon hangs. */
   private examine(): void {
     const { clock } = this.s;
     const nowMs = clock.monotonicMs();
@@ -217,15 +218,15 @@ export class Feed {
   }
 }
 
-/** Which daemons live. */
+/** A key that identifies the set of live daemons. */
 function aliveOf(mounts: readonly MountInfo[]): string {
   return mounts.filter((m) => m.alive).map((m) => m.ident).sort().join();
 }
 
-/** Lines of a mount that has been gone for so many looks are shown no more. */
-const FORGOTTEN = 60;
+/** A mount's track is dropped after it has been absent for this many polls. */
+const ABSENT_POLLS_MAX = 60;
 
-/** Null when there are none: the mount does not answer, or is of an older version. */
+/** Null if there are no metrics: the mount is unresponsive or runs an older version. */
 function parseValues(text: string | undefined): MetricValues | null {
   try {
     const values = JSON.parse(text ?? 'null') as MetricValues | null;
@@ -243,11 +244,11 @@ function bytes(values: MetricValues, name: string, kind: string): number {
 
 function volumeOf(c: Cluster, answers: readonly Answer[],
   readings: ReadonlyMap<string, Reading>): PageVolume {
-  const told = c.here.map((h) => readings.get(h.ident)?.values)
+  const reported = c.here.map((h) => readings.get(h.ident)?.values)
     .find((v) => v?.['scoutfs_volume_size_bytes'] !== undefined);
   const spaceOf = (kind: string): { size: number; free: number } => ({
-    size: bytes(told ?? {}, 'scoutfs_volume_size_bytes', kind),
-    free: bytes(told ?? {}, 'scoutfs_volume_free_bytes', kind),
+    size: bytes(reported ?? {}, 'scoutfs_volume_size_bytes', kind),
+    free: bytes(reported ?? {}, 'scoutfs_volume_free_bytes', kind),
   });
   return {
     fsid: c.fsid, leader: c.leader, members: c.members, mounts: c.mounts, waiting: c.waiting,
@@ -256,7 +257,7 @@ function volumeOf(c: Cluster, answers: readonly Answer[],
       answers: h.answers,
       alive: answers.find((a) => a.mount.ident === h.ident)?.mount.alive === true,
     })),
-    space: told === undefined ? null
+    space: reported === undefined ? null
       : { data: spaceOf('data'), metadata: spaceOf('metadata') },
   };
 }

@@ -1,5 +1,5 @@
 /**
- * The files of the dashboard's page, and its news, for those who know the secret in its address.
+ * Serves the dashboard's static files and state to clients that have the secret URL token.
  */
 import { createHash, timingSafeEqual } from 'node:crypto';
 import * as fs from 'node:fs';
@@ -14,7 +14,7 @@ const TYPES: Readonly<Record<string, string>> = {
 };
 const PAGE_FILES = ['index.html', 'page.css', 'page.js'] as const;
 
-/** Nothing but our own files, in no other page, telling nobody where it was. */
+/** Security headers: only our own resources, no framing, no referrer. */
 const GUARDS = {
   'Content-Security-Policy': "default-src 'none'; script-src 'self'; style-src 'self'; " +
     "img-src data:; " +
@@ -27,7 +27,7 @@ export class Pages {
   private readonly files = new Map<string, HttpAnswer>();
   private readonly secret: Buffer;
 
-  /** @throws ENOENT when the package was not built whole */
+  /** @throws ENOENT when the package build is incomplete */
   constructor(folder: URL, readonly token: string, private readonly feed: Pick<Feed, 'news'>) {
     this.secret = digest(token);
     for (const name of PAGE_FILES) {
@@ -43,13 +43,12 @@ export class Pages {
     return serveHttp(at, (path, hostHeader) => this.answer(path, hostHeader));
   }
 
-  /** Who does not know the secret learns nothing, not even that there is one. */
+  /** A request without the token gets the same 404 for every path. */
   async answer(path: string, hostHeader: string): Promise<HttpAnswer> {
     const [, token = '', name, seq] = /^\/([^/]*)\/([^/]*)(?:\/(\d{1,15}))?$/.exec(path) ?? [];
     const isHere = /^(127\.0\.0\.1|localhost)(:\d+)?$/.test(hostHeader);
     if (!isHere || name === undefined || !timingSafeEqual(digest(token), this.secret)) {
-      return plainAnswer(404, 'Nothing is here. The address that scoutfs dashboard has printed ' +
-        'is longer.');
+      return plainAnswer(404, 'Not found. Use the full URL that scoutfs dashboard printed.');
     }
     if (name === 'state') {
       return { status: 200, type: 'application/json', headers: GUARDS,

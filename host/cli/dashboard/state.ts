@@ -1,9 +1,9 @@
 /**
- * What `scoutfs dashboard` tells its page: plain values, without an import, because the page is
- * compiled for a browser.
+ * The state that `scoutfs dashboard` sends to its page. This file has no imports because the page
+ * is compiled for a browser.
  */
 
-/** Lines of the charts: a number for each second, null where nobody answered. */
+/** Chart series: one value per second, null where no mount responded. */
 export const SERIES = [
   'reads', 'writes', 'names', 'changes', 'readBytes', 'writtenBytes', 'typicalSecs', 'slowSecs',
   'stagedBytes', 'releasedBytes', 'waiting', 'offlineWaiters', 'lockWaits', 'lockHandovers',
@@ -14,13 +14,13 @@ export type SeriesName = (typeof SERIES)[number];
 export type Track = Record<'at' | SeriesName, (number | null)[]>;
 
 export interface PageMount {
-  /** Names the mount in `tracks`. */
+  /** The mount's key in `tracks`. */
   ident: string;
   rid: string;
   mountPoint: string;
   slot: number | null;
   role: string | null;
-  /** It does what it should: its process lives and answers. */
+  /** The daemon is running and responds. */
   answers: boolean;
   alive: boolean;
 }
@@ -34,7 +34,7 @@ export interface PageMember {
   mountPoint: string | null;
 }
 
-/** A mount that the leader knows, wherever it is. */
+/** A local or remote mount that the leader knows. */
 export interface KnownMount {
   rid: string;
   address: string;
@@ -57,7 +57,7 @@ export interface PageVolume {
   mounts: readonly KnownMount[] | null;
   here: readonly PageMount[];
   waiting: readonly PageWait[];
-  /** Bytes; null before a server has told. */
+  /** Bytes; null until a server has reported them. */
   space: Record<'data' | 'metadata', { size: number; free: number }> | null;
 }
 
@@ -72,10 +72,10 @@ export interface PageFinding {
 export interface PageState {
   /** Name of the host. */
   host: string;
-  /** Ask for what follows with this number. */
+  /** Pass this number to request the next update. */
   seq: number;
   volumes: readonly PageVolume[];
-  /** Of each mount, and under '' of all together: only what is new. */
+  /** New points only, per mount; the key '' has the total of all mounts. */
   tracks: Readonly<Record<string, Track>>;
   doctor: { atSec: number; findings: readonly PageFinding[] } | null;
 }

@@ -1,9 +1,8 @@
 /**
- * The last minutes of a mount as lines of charts, from what its metrics say now and said before.
+ * Chart series for a mount's last minutes, computed from consecutive metric readings.
  *
- * Counters become rates, and histograms of times what half of the operations, and all but one of
- * a hundred, took at most. A mount that gives no answer leaves a gap; one that began anew has
- * counted from zero, which gives none either.
+ * Counters become rates, and latency histograms become p50 and p99. A mount that does not respond
+ * leaves a gap. So does a restart, which resets the counters.
  */
 import type { Histogram } from '../../observe/op_times.js';
 import { OP_KINDS, TIME_BOUNDS_SEC } from '../../observe/op_times.js';
@@ -22,7 +21,7 @@ const GROUPS: Readonly<Record<'reads' | 'writes' | 'changes', readonly string[]>
   changes: ['create', 'remove', 'rename', 'setattr'],
 };
 
-/** What a mount has counted, at a time in seconds. */
+/** A mount's metric values at a time in seconds. */
 export interface Reading {
   atSec: number;
   values: MetricValues;
@@ -55,7 +54,7 @@ function bucketsSince(now: MetricValues, before: MetricValues, kinds: readonly s
 
 const total = (buckets: readonly number[]): number => buckets.reduce((a, b) => a + b, 0);
 
-/** What `part` of the operations took at most, evenly spread within a bucket; null without any. */
+/** The `part` quantile, interpolated linearly within a bucket; null for an empty histogram. */
 export function quantile(buckets: readonly number[], part: number): number | null {
   const rank = total(buckets) * part;
   if (rank === 0) return null;
@@ -69,13 +68,13 @@ export function quantile(buckets: readonly number[], part: number): number | nul
   return null;
 }
 
-/** What happened between two readings of one mount. `buckets` are those of all operations. */
+/** The difference between two readings of one mount. `buckets` covers all operations. */
 export interface Change {
   point: Point;
   buckets: readonly number[];
 }
 
-/** @returns null when they do not follow each other */
+/** @returns null if the readings are not consecutive */
 export function changeBetween(before: Reading | undefined, now: Reading): Change | null {
   if (before === undefined) return null;
   const secs = now.atSec - before.atSec;
@@ -100,7 +99,7 @@ export function changeBetween(before: Reading | undefined, now: Reading): Change
   } };
 }
 
-/** Several mounts as one. Times cannot be added up: they come from all their operations. */
+/** The total of several mounts. Quantiles do not add up, so they come from merged histograms. */
 export function together(changes: readonly Change[]): Point | null {
   const [first] = changes;
   if (first === undefined) return null;
@@ -111,7 +110,7 @@ export function together(changes: readonly Change[]): Point | null {
   return { ...sums, typicalSecs: quantile(buckets, TYPICAL), slowSecs: quantile(buckets, SLOW) };
 }
 
-/** Points by their numbers, the last ones only. */
+/** The most recent points, with their sequence numbers. */
 export class TrackLog {
   private readonly points: { seq: number; atSec: number; point: Point | null }[] = [];
 
@@ -120,12 +119,12 @@ export class TrackLog {
     if (this.points.length > POINTS_MAX) this.points.shift();
   }
 
-  /** The number of the latest point. */
+  /** The sequence number of the latest point. */
   get latestSeq(): number {
     return this.points.at(-1)?.seq ?? 0;
   }
 
-  /** What came after `seq`. */
+  /** The points after `seq`. */
   since(seq: number): Track {
     const wanted = this.points.filter((p) => p.seq > seq);
     return Object.fromEntries([

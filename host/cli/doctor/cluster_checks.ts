@@ -1,9 +1,9 @@
 /**
- * The cluster as this host sees it: quorum, members that are not heard, packets that get lost,
- * daemons that answer nothing, waits, fence requests.
+ * Cluster checks from this host's point of view: quorum configuration, unreachable members, packet
+ * loss, unresponsive daemons, long waits and fence requests.
  *
- * Nothing is sent to anybody. What a blocked port or a wrong packet size does shows in what
- * the members have heard and in the kernel's table of connections.
+ * The checks send nothing. A blocked port or an MTU mismatch shows in the members' last received
+ * datagrams and in the kernel's TCP connection table.
  */
 import { slotAdvice } from '../../disk/advice.js';
 import { endpointString, ipv4String } from '../../env/net.js';
@@ -12,49 +12,49 @@ import { presentSlots } from '../../server/quorum/quorum_block.js';
 import type { Cluster, ClusterMember, ClusterWait } from '../cluster_view.js';
 import { openRequests } from '../commands/fenced.js';
 import { controlDirOf } from '../../env/os/rundir.js';
-import type { Check, Finding, VolumeLook } from './finding.js';
+import type { Check, Finding, VolumeFacts } from './finding.js';
 import { note, trouble, warning } from './finding.js';
 import { hasFenceAgent } from './host_checks.js';
 import { pidPath } from '../../env/os/proc.js';
 
 /** Heartbeats come ten times a second. */
-const UNHEARD_SEC = 5;
-/** The log speaks of waits of this length, too. */
+const NO_HEARTBEAT_SEC = 5;
+/** The same threshold as for long waits in the log. */
 const WAIT_SEC = 10;
 /** Longer than a recall from tape usually takes. */
 const RECALL_SEC = 600;
-/** Sent so often without an answer: by then the kernel has waited for some seconds. */
+/** After this many retransmissions the kernel has been waiting for several seconds. */
 const RESENT_MIN = 4;
 const LOOPBACK = 127;
-const PORTS_OF_CALLS = '/proc/sys/net/ipv4/ip_local_port_range';
+const EPHEMERAL_PORTS = '/proc/sys/net/ipv4/ip_local_port_range';
 
-function slotsOf(v: VolumeLook): { nr: number; at: Endpoint }[] {
+function slotsOf(v: VolumeFacts): { nr: number; at: Endpoint }[] {
   return v.sb === null ? [] : presentSlots(v.sb.qconf);
 }
 
 const quorum: Check = {
   name: 'quorum',
-  well: (f) => f.volumes.some((v) => v.sb !== null) ? 'the slots are well chosen' : '',
+  okText: (f) => f.volumes.some((v) => v.sb !== null) ? 'the slot configuration is valid' : '',
   find: (f) => f.volumes.flatMap((v) => {
     const slots = slotsOf(v);
     const found: Finding[] = [];
     const advice = slotAdvice(slots.length);
     if (advice !== null) {
       found.push(warning(v.meta.path, advice,
-        'unmount everywhere, then scoutfs change-quorum-config'));
+        'unmount everywhere, then run scoutfs change-quorum-config'));
     }
     const local = slots.filter((s) => s.at.addr >>> 24 === LOOPBACK);
     if (local.length > 0 && local.length < slots.length) {
-      found.push(trouble(v.meta.path, `quorum slot ${local[0]?.nr} has the address ${
-        ipv4String(local[0]?.at.addr ?? 0)}, which means another host on each host`,
-      'scoutfs change-quorum-config with the address that the others reach'));
+      found.push(trouble(v.meta.path, `quorum slot ${local[0]?.nr} has the loopback address ${
+        ipv4String(local[0]?.at.addr ?? 0)}, which other hosts cannot reach`,
+      'run scoutfs change-quorum-config with an address that all members can reach'));
     }
-    const [first = 0, last = 0] = f.system.read(PORTS_OF_CALLS).split(/\s+/).map(Number);
+    const [first = 0, last = 0] = f.system.read(EPHEMERAL_PORTS).split(/\s+/).map(Number);
     const taken = slots.filter((s) => s.at.port >= first && s.at.port <= last &&
       (v.mounts.length === 0 || v.mounts.some((m) => m.mount.quorumSlotNr === s.nr)));
     if (taken.length > 0) {
-      found.push(note(v.meta.path, `${taken.map((s) => endpointString(s.at)).join(', ')}: any ` +
-        'program may get that port for a call of its own, and then the mount cannot have it',
+      found.push(note(v.meta.path, `${taken.map((s) => endpointString(s.at)).join(', ')}: the `  +
+        'port is in the ephemeral range; an outgoing connection may take it and block a mount',
       `sysctl -w net.ipv4.ip_local_reserved_ports=${
         [...new Set(taken.map((s) => s.at.port))].join(',')}`));
     }
@@ -63,54 +63,55 @@ const quorum: Check = {
 };
 
 /**
- * Whether the leader on this host waits for the member to connect: for all after an election, and
- * for one that a busy host kept from answering. Who is gone is fenced half a minute later.
+ * Whether the local leader is waiting for the member to reconnect. This applies to all members
+ * after an election, and to a member whose host was too busy to respond. A member that does not
+ * reconnect is fenced half a minute later.
  */
-function mayComeBack(c: Cluster, m: ClusterMember): boolean {
+function mayReconnect(c: Cluster, m: ClusterMember): boolean {
   const state = c.mounts?.find(({ rid }) => rid === m.rid)?.state;
   return (state === 'lost' || state === 'recovering') && !c.here.some(({ rid }) => rid === m.rid);
 }
 
-function unheard(c: Cluster, m: ClusterMember): Finding[] {
+function unreachable(c: Cluster, m: ClusterMember): Finding[] {
   const place = `slot ${m.slot} at ${m.address}`;
   const port = m.address.split(':')[1] ?? '';
   const isHere = c.here.some((h) => h.rid === m.rid);
   const since = m.heardSecs === null ? '' : ` for ${Math.floor(m.heardSecs)} s`;
   if (isHere || m.state === 'absent') return [];
   if (m.state === 'unreadable') {
-    return [trouble(place, 'its quorum block is damaged or cannot be read', 'scoutfs check')];
+    return [trouble(place, 'its quorum block is corrupt or unreadable', 'scoutfs check')];
   }
-  if (m.state === 'leader' && m.heardSecs !== null && m.heardSecs >= UNHEARD_SEC) {
-    return [trouble(place, `the leader has not been heard${since}`, 'see whether that host runs, ' +
-      `and whether packet filters let UDP and TCP port ${port} through both ways`)];
+  if (m.state === 'leader' && m.heardSecs !== null && m.heardSecs >= NO_HEARTBEAT_SEC) {
+    return [trouble(place, `no heartbeat from the leader${since}`, 'check that its host is up ' +
+      `and that firewalls allow UDP and TCP port ${port} in both directions`)];
   }
-  if (m.alive === false && mayComeBack(c, m)) {
-    return [note(place, 'the leader waits for this member to connect again', 'look again in half ' +
-      'a minute')];
+  if (m.alive === false && mayReconnect(c, m)) {
+    return [note(place, 'the leader is waiting for this member to reconnect',
+      'check again in 30 s')];
   }
-  return m.alive !== false ? [] : [trouble(place, `this member has begun and is gone${since}`,
-    `see whether that host runs and reaches port ${port} of the others; if not, it is fenced`)];
+  return m.alive !== false ? [] : [trouble(place, `this member has been unreachable${since}`,
+    `check that its host is up and can reach port ${port} on the others, or it will be fenced`)];
 }
 
 const members: Check = {
   name: 'members',
-  well({ clusters }) {
+  okText({ clusters }) {
     const nr = Math.min(...clusters.flatMap((c) => c.members === null ? [] : [c.members.length]));
-    return nr === Infinity ? '' : nr > 2 ? 'all are heard, and one of them may fail'
-      : 'all are heard';
+    return nr === Infinity ? '' : nr > 2 ? 'all are reachable; quorum survives one failure'
+      : 'all are reachable';
   },
   find: ({ clusters }) => clusters.flatMap((c) => {
     const all = c.members ?? [];
-    const found = all.flatMap((m) => unheard(c, m));
+    const found = all.flatMap((m) => unreachable(c, m));
     const isMissing = (m: ClusterMember): boolean =>
-      m.state === 'absent' || (m.alive === false && !mayComeBack(c, m));
+      m.state === 'absent' || (m.alive === false && !mayReconnect(c, m));
     const there = all.filter((m) => !isMissing(m)).length;
     const needed = Math.floor(all.length / 2) + 1;
     if (all.length > 2 && there <= needed) {
-      const say = there < needed ? trouble : warning;
-      found.push(say(`volume ${c.fsid}`, `${there} of ${all.length} members are there and ${
-        needed} are needed${there < needed ? ': nobody can lead' : ': when one more goes, ' +
-        'everything waits'}`,
+      const finding = there < needed ? trouble : warning;
+      found.push(finding(`volume ${c.fsid}`, `${there} of ${all.length} members are up and ${
+        needed} are needed: ${there < needed ? 'no leader can be elected'
+          : 'one more failure blocks the cluster'}`,
       `mount slot ${all.filter(isMissing).map((m) => m.slot).join(', ')} again`));
     }
     return found;
@@ -124,7 +125,7 @@ interface Connection {
   resent: number;
 }
 
-/** Rows of /proc/net/tcp; addresses are in the byte order of the machine. */
+/** Rows of /proc/net/tcp; addresses are in host byte order. */
 export function parseConnections(text: string): Connection[] {
   const place = (hex = ''): string => {
     const [addr = '', port = ''] = hex.split(':');
@@ -140,15 +141,15 @@ export function parseConnections(text: string): Connection[] {
 
 const packets: Check = {
   name: 'packets',
-  well: (f) => f.mounts.length > 0 ? 'what is sent to other nodes arrives' : '',
+  okText: (f) => f.mounts.length > 0 ? 'no connection is stuck retransmitting' : '',
   find(f) {
     const ports = new Set(f.volumes.flatMap((v) => slotsOf(v).map((s) => endpointString(s.at))));
     const [pid] = f.mounts.map((m) => m.mount.pid);
     return parseConnections(f.system.read(pidPath(pid ?? 'self', 'net/tcp')))
       .filter((c) => c.resent >= RESENT_MIN && c.unsent > 0 &&
         (ports.has(c.remote) || ports.has(c.local)))
-      .map((c) => warning(c.remote, `${c.unsent} bytes were sent ${c.resent} times and have not ` +
-        'arrived: the host is gone, or only small packets pass (different MTU on the way)',
+      .map((c) => warning(c.remote, `${c.unsent} bytes are unacknowledged after ${c.resent} ` +
+        'retransmissions: the host is down, or large packets are dropped (MTU mismatch)',
       `ping -M do -s 1472 ${c.remote.split(':')[0] ?? ''}; all interfaces and switches of the ` +
         'cluster need the same MTU'));
   },
@@ -156,35 +157,35 @@ const packets: Check = {
 
 const daemons: Check = {
   name: 'daemons',
-  well: (f) => f.mounts.length > 0 ? 'all answer' : '',
+  okText: (f) => f.mounts.length > 0 ? 'all are responding' : '',
   find: (f) => [
-    ...f.dead.map((dir) => trouble(dir, 'its daemon has died: programs get "Transport endpoint ' +
-      'is not connected"', 'mount it again; its log says why it ended')),
+    ...f.dead.map((dir) => trouble(dir, 'its daemon has died: processes get "Transport endpoint ' +
+      'is not connected"', 'mount it again; see its log for the cause')),
     ...f.mounts.flatMap(({ mount: m, files, stopped }) => stopped
-      ? [trouble(m.mountPoint, `its daemon (process ${m.pid}) is stopped: everybody who needs ` +
-        'what it holds waits', `kill -CONT ${m.pid}`)]
+      ? [trouble(m.mountPoint, `its daemon (process ${m.pid}) is stopped: mounts that need its ` +
+        'locks are blocked', `kill -CONT ${m.pid}`)]
       : files !== null ? [] : [trouble(m.mountPoint,
-        `its daemon (process ${m.pid}) does not answer`, 
-        'see its log; if it stays so, scoutfs umount -f, and mount again')]),
+        `its daemon (process ${m.pid}) is not responding`, 
+        'see its log; if this persists, run scoutfs umount -f and mount again')]),
     ...f.mounts.flatMap(({ mount: m }) => {
       const program = f.system.read(pidPath(m.pid, 'cmdline')).split('\0')[1] ?? '';
       return program === '' || f.system.exists(program) ? [] : [warning(m.mountPoint,
-        `its program ${program} is gone: threads that it starts later will fail`,
-        'mount again soon')];
+        `its program ${program} no longer exists: the daemon cannot start new threads`,
+        'unmount and mount again soon')];
     }),
   ],
 };
 
 /** What to do about a wait, by its kind. */
 const WAIT_ADVICE: Readonly<Record<string, string>> = {
-  server: 'see why no member leads: scoutfs cluster',
-  request: 'see what the leader waits for: scoutfs cluster on its host',
-  lock: 'see whom the leader waits for: scoutfs cluster on its host',
-  lock_request: 'wake or end the mount that holds the lock',
-  commit: 'repair what the error names; nothing is lost while the daemon lives',
-  device: 'repair the path to the device, or make room below it',
-  member: 'see whether the other members run and can be reached',
-  recovery: 'nothing: who does not come back is fenced',
+  server: 'run scoutfs cluster to see why there is no leader',
+  request: 'run scoutfs cluster on the leader\'s host to see what the leader is waiting for',
+  lock: 'run scoutfs cluster on the leader\'s host to see which mount holds the lock',
+  lock_request: 'resume or unmount the mount that holds the lock',
+  commit: 'fix the reported error; no data is lost while the daemon keeps running',
+  device: 'repair the path to the device, or free space in its backing store',
+  member: 'check that the other members are running and reachable',
+  recovery: 'no action needed: mounts that do not reconnect are fenced',
   farewell: 'unmount the other members too, or leave them mounted',
 };
 
@@ -198,7 +199,7 @@ function offlineWait({ mountPoint, secs, text }: ClusterWait): Finding {
 
 const waits: Check = {
   name: 'waits',
-  well: (f) => f.mounts.length > 0 ? `nothing has waited for ${WAIT_SEC} s` : '',
+  okText: (f) => f.mounts.length > 0 ? `nothing has waited for ${WAIT_SEC} s` : '',
   find({ clusters }) {
     const all = clusters.flatMap((c) => c.waiting);
     return [
@@ -212,17 +213,17 @@ const waits: Check = {
 
 const fences: Check = {
   name: 'fencing',
-  well: (f) => f.mounts.some((m) => m.mount.quorumSlotNr !== null)
-    ? 'nobody has to be cut off' : '',
+  okText: (f) => f.mounts.some((m) => m.mount.quorumSlotNr !== null)
+    ? 'no pending fence requests' : '',
   find: (f) => f.mounts.flatMap(({ mount: m, files }) => {
     if (files === null) return [];
     return openRequests(m.ident, controlDirOf(m.ident), files).map((r) => {
       const secs = files.get(`fence/${r.rid}/elapsed_secs`)?.trim() ?? '?';
-      const text = `asks for ${secs} s that the mount ${r.rid} at ${r.ipv4Addr} be cut off, and ` +
-        'what that one held is given to nobody before';
+      const text = `a request to fence mount ${r.rid} at ${r.ipv4Addr} has been pending for ` +
+        `${secs} s; its locks stay held until it is fenced`;
       return hasFenceAgent(f.system)
-        ? warning(m.mountPoint, `${text}; scoutfs-fenced is at it`, 'see what its program does')
-        : trouble(m.mountPoint, `${text}; no scoutfs-fenced runs here`,
+        ? warning(m.mountPoint, `${text}; scoutfs-fenced is running`, 'check the fence program')
+        : trouble(m.mountPoint, `${text}; scoutfs-fenced is not running on this host`,
           `make sure that the mount is dead, then echo 1 > ${r.dir}/fenced; and run scoutfs ` +
           'fenced');
     });
@@ -233,14 +234,14 @@ const HEARTBEAT = 'mount_options/quorum_heartbeat_timeout_ms';
 
 const timeouts: Check = {
   name: 'timeouts',
-  well: (f) => f.mounts.length > 1 ? 'the members here have the same' : '',
+  okText: (f) => f.mounts.length > 1 ? 'local members use the same heartbeat timeout' : '',
   find: (f) => f.clusters.flatMap((c) => {
     const members = f.mounts.filter((m) => m.mount.quorumSlotNr !== null && m.files !== null &&
       c.here.some((h) => h.ident === m.mount.ident));
     const values = new Set(members.map((m) => m.files?.get(HEARTBEAT)?.trim()));
     return values.size < 2 ? [] : [warning(`volume ${c.fsid}`, 'members have different ' +
-      `quorum_heartbeat_timeout_ms (${[...values].join(', ')}): the shortest replaces leaders ` +
-      'that the others still hear', 'give all the same')];
+      `quorum_heartbeat_timeout_ms (${[...values].join(', ')}): the shortest can trigger an ` +
+      'election while the others still reach the leader', 'use the same value on all members')];
   }),
 };
 

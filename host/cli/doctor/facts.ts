@@ -1,14 +1,14 @@
 /**
- * Gathers what the doctor's checks look at, without disturbing anybody and in bounded time.
+ * Gathers the input of doctor's checks, without side effects and in bounded time.
  *
- *   the system     files of /proc, /sys and /etc, read when a check asks for them
- *   mounts         their control trees and the end of their logs, read by children
- *   volumes        the first blocks of both devices, read by children
+ *   system         files in /proc, /sys and /etc, read on demand
+ *   mounts         their control trees and the tail of their logs, read by child processes
+ *   volumes        the first blocks of both devices, read by child processes
  *
- * What does not answer is a fact too. What this user may not see stays empty.
+ * A timeout is recorded as a fact. Data that this user may not read stays empty.
  */
-import { lookAtDevice, SeenDevice } from '../../env/device/probe.js';
-import type { DeviceLook } from '../../env/device/probe.js';
+import { probeDevice, SeenDevice } from '../../env/device/probe.js';
+import type { DeviceProbe } from '../../env/device/probe.js';
 import { runBounded } from '../../env/os/run_with_timeout.js';
 import { timeText } from '../../env/clock.js';
 import { CONTROL_TIMEOUT_MS, readControl } from '../../env/os/control_access.js';
@@ -29,21 +29,21 @@ import { presentSlots, readQuorumBlock } from '../../server/quorum/quorum_block.
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { isStopped } from '../commands/cluster.js';
 import { CLUSTER_FILES, clustersOf } from '../cluster_view.js';
-import type { Facts, LogLine, LogLook, MountLook, VolumeLook } from './finding.js';
+import type { Facts, LogLine, LogFacts, MountFacts, VolumeFacts } from './finding.js';
 import { pidPath } from '../../env/os/proc.js';
 
 const DEVICE_TIMEOUT_MS = 5000;
-/** For many files of a control tree: a busy host is not to be taken for a dead one. */
+/** For reading many control files; generous, so that a busy host is not reported as dead. */
 const TREE_TIMEOUT_MS = 10_000;
 const LOG_TAIL_BYTES = 4 * 1024 * 1024;
 const LOG_END = `[ -f "$1" ] && stat -L -c %s "$1" && tail -c ${LOG_TAIL_BYTES} "$1"`;
 const DAY_SEC = 86_400;
 const SECTOR_BYTES = 512;
 const STDERR = 2;
-/** How Node begins when it dies. */
+/** The prefix of Node's crash message. */
 const FATAL = 'FATAL ERROR';
 
-/** Of every control tree. */
+/** Files read from every control tree. */
 export const MOUNT_FILES = [
   ...CLUSTER_FILES, 'fence/*/*', 'debug/volume', 'log_level',
   'mount_options/quorum_heartbeat_timeout_ms', 'debug/trigger/*',
@@ -51,14 +51,14 @@ export const MOUNT_FILES = [
   'counters/srch_compact_error', 'counters/quorum_fence_error',
 ] as const;
 
-/** What the doctor is asked about: nothing is the host with all its mounts. */
+/** What to check. Empty means the host and all its mounts. */
 export interface Target {
   dir?: string;
   devices?: readonly string[];
 }
 
-/** Lines of the last day that complain; what Node says when it dies belongs to them. */
-export function complaintsIn(text: string, sinceTime: string): LogLine[] {
+/** Errors and warnings logged since `sinceTime`, including Node's crash messages. */
+export function problemLines(text: string, sinceTime: string): LogLine[] {
   const found: LogLine[] = [];
   let time = '';
   for (const line of text.split('\n')) {
@@ -72,40 +72,40 @@ export function complaintsIn(text: string, sinceTime: string): LogLine[] {
   return found;
 }
 
-async function lookAtLog(path: string, openAt: string, nowSec: number): Promise<LogLook | null> {
+async function readLog(path: string, openAt: string, nowSec: number): Promise<LogFacts | null> {
   const out = await runBounded(LOG_END, [openAt], CONTROL_TIMEOUT_MS);
   if (out === null) return null;
   const whole = out.toString('utf8');
   const end = whole.indexOf('\n');
   const text = whole.slice(end + 1);
   return { path, sizeBytes: Number(whole.slice(0, end)), text,
-    lines: complaintsIn(text,
+    lines: problemLines(text,
       timeText({ sec: nowSec - DAY_SEC, nsec: 0 }).replace(' ', 'T')) };
 }
 
 /**
- * Each log once, however many mounts write to it. Of one mount only what it said itself counts;
- * of the whole host also what was said before anything was mounted.
+ * Reads each log once, however many mounts write to it. When checking one mount, only its own lines
+ * count. When checking the host, all lines count, including those logged before a mount succeeded.
  */
-async function lookAtLogs(mounts: readonly MountLook[], isHost: boolean, nowSec: number):
-Promise<LogLook[]> {
+async function readLogs(mounts: readonly MountFacts[], isHost: boolean, nowSec: number):
+Promise<LogFacts[]> {
   const logs = new Map<string, string>(mounts.flatMap((m) =>
     m.logPath === null ? [] : [[m.logPath, pidPath(m.mount.pid, `fd/${STDERR}`)] as const]));
   const usual = resolve(runRoot(), 'scoutfs.log');
   if (isHost && !logs.has(usual)) logs.set(usual, usual);
-  const looks = await Promise.all([...logs].map(([path, at]) => lookAtLog(path, at, nowSec)));
+  const probes = await Promise.all([...logs].map(([path, at]) => readLog(path, at, nowSec)));
   const isWanted = ({ text }: LogLine): boolean => isHost || text.startsWith(FATAL) ||
     mounts.some((m) => text.startsWith(`${m.mount.ident} `));
-  return looks.filter((l) => l !== null).map((l) => ({ ...l, lines: l.lines.filter(isWanted) }));
+  return probes.filter((l) => l !== null).map((l) => ({ ...l, lines: l.lines.filter(isWanted) }));
 }
 
-/** Below /dev only /dev/shm has plain files, with names that users give. */
+/** Under /dev, only /dev/shm contains regular files with user-chosen names. */
 export function isDevicePath(path: string): boolean {
   return path.startsWith('/dev/') && !path.startsWith('/dev/shm/');
 }
 
-async function lookAtMount(system: SystemFiles, mount: MountInfo): Promise<MountLook> {
-  // A stopped process answers nothing: it need not be waited for.
+async function probeMount(system: SystemFiles, mount: MountInfo): Promise<MountFacts> {
+  // A stopped process cannot respond, so do not wait for it.
   const stopped = isStopped(mount.pid);
   const files = stopped ? null
     : await readControl(controlDirOf(mount.ident), MOUNT_FILES, TREE_TIMEOUT_MS);
@@ -114,23 +114,24 @@ async function lookAtMount(system: SystemFiles, mount: MountInfo): Promise<Mount
     logPath: log.startsWith('/') && !isDevicePath(log) ? log : null };
 }
 
-/** Bytes of a device, by what the system says of block devices. */
-export function sizeOf(system: SystemFiles, look: DeviceLook): number {
-  return look.kind !== 'block' ? look.sizeBytes
-    : Number(system.read(`/sys/dev/block/${look.majMin}/size`).trim()) * SECTOR_BYTES;
+/** Device size in bytes; from sysfs for block devices. */
+export function sizeOf(system: SystemFiles, probe: DeviceProbe): number {
+  return probe.kind !== 'block' ? probe.sizeBytes
+    : Number(system.read(`/sys/dev/block/${probe.majMin}/size`).trim()) * SECTOR_BYTES;
 }
 
-function writersOf(look: DeviceLook | null, mounts: readonly MountInfo[]): VolumeLook['writers'] {
-  if (look?.state !== 'read') return [];
+function writersOf(probe: DeviceProbe | null, mounts: readonly MountInfo[]):
+VolumeFacts['writers'] {
+  if (probe?.state !== 'read') return [];
   const known = new Set(mounts.map((m) => m.pid));
-  return deviceWriters(look.path).filter((pid) => !known.has(pid))
-    .map((pid) => ({ path: look.path, who: processText(pid) }))
-    // Of a container with a run directory of its own.
+  return deviceWriters(probe.path).filter((pid) => !known.has(pid))
+    .map((pid) => ({ path: probe.path, who: processText(pid) }))
+    // Skip daemons in containers that have their own run directory.
     .filter(({ who }) => !who.startsWith('the mount at '));
 }
 
-async function latestEvent(meta: SeenDevice, sb: SuperBlock): Promise<VolumeLook['latestEvent']> {
-  let latest: VolumeLook['latestEvent'] = null;
+async function latestEvent(meta: SeenDevice, sb: SuperBlock): Promise<VolumeFacts['latestEvent']> {
+  let latest: VolumeFacts['latestEvent'] = null;
   for (const { nr } of presentSlots(sb.qconf)) {
     const block = await readQuorumBlock(meta, nr, sb.hdr.fsid).catch(() => null);
     for (const e of block?.events ?? []) {
@@ -140,32 +141,32 @@ async function latestEvent(meta: SeenDevice, sb: SuperBlock): Promise<VolumeLook
   return latest;
 }
 
-async function lookAtVolume(system: SystemFiles, pair: readonly string[],
-  mounts: readonly MountLook[], all: readonly MountInfo[]): Promise<VolumeLook> {
+async function probeVolume(system: SystemFiles, pair: readonly string[],
+  mounts: readonly MountFacts[], all: readonly MountInfo[]): Promise<VolumeFacts> {
   const [meta, data = null] = await Promise.all(pair.map((path) =>
-    lookAtDevice(path, DEVICE_TIMEOUT_MS)));
+    probeDevice(path, DEVICE_TIMEOUT_MS)));
   if (meta === undefined) throw errnoError('EINVAL', 'no device');
-  const look: VolumeLook = { meta, data, sb: null, fault: null, mounts, latestEvent: null,
+  const probe: VolumeFacts = { meta, data, sb: null, fault: null, mounts, latestEvent: null,
     writers: [...writersOf(meta, all), ...writersOf(data, all)] };
-  if (meta.state !== 'read') return look;
+  if (meta.state !== 'read') return probe;
   const metaSeen = new SeenDevice(meta, sizeOf(system, meta));
   try {
     const { sb } = await readOfflineSuper(metaSeen);
     checkIsMeta(metaSeen, sb);
-    look.sb = sb;
-    look.latestEvent = await latestEvent(metaSeen, sb);
+    probe.sb = sb;
+    probe.latestEvent = await latestEvent(metaSeen, sb);
     if (data?.state === 'read') {
       await readSupers(metaSeen, new SeenDevice(data, sizeOf(system, data)));
     }
   } catch (e) {
-    look.fault = asScoutfsError(e).message;
+    probe.fault = asScoutfsError(e).message;
   }
-  return look;
+  return probe;
 }
 
 /**
- * The mounted volume that a path leads into. By the kernel's table alone: whoever looks at a
- * path in a mount may never come back.
+ * The scoutfs mount that contains a path. Uses the mount table first, because accessing a path in a
+ * hung mount can block indefinitely.
  */
 function mountEntry(path: string): MountEntry | null {
   const table = mountTable();
@@ -186,7 +187,7 @@ export function isInMount(path: string): boolean {
   return mountEntry(path) !== null;
 }
 
-/** The mounts of this host; none for somebody who may not see them. */
+/** The mounts of this host; empty if this user may not list them. */
 function visibleMounts(): MountInfo[] {
   try {
     return listMounts();
@@ -195,7 +196,7 @@ function visibleMounts(): MountInfo[] {
   }
 }
 
-/** The mounts that are asked about. */
+/** The mounts that the target selects. */
 async function wantedOf({ dir, devices }: Target, all: readonly MountInfo[]): Promise<MountInfo[]> {
   if (dir !== undefined) {
     const minor = mountEntry(dir)?.minor;
@@ -203,15 +204,15 @@ async function wantedOf({ dir, devices }: Target, all: readonly MountInfo[]): Pr
   }
   const [path] = devices ?? [];
   if (path === undefined) return [...all];
-  // Comparing asks the file system that an image lies on, which may hang.
-  const { state } = await lookAtDevice(path, DEVICE_TIMEOUT_MS);
+  // deviceId() accesses the image's backing file system, which may hang, so probe first.
+  const { state } = await probeDevice(path, DEVICE_TIMEOUT_MS);
   const id = state === 'silent' ? null : deviceId(path);
   return id === null ? [] : all.filter((m) => deviceId(m.metaDevice) === id);
 }
 
 /**
- * Mount points whose daemon is gone. When it was fenced from this host, nothing but the kernel
- * remembers it; a mount that only has another run directory answers.
+ * Mount points whose daemon has exited. After local fencing, only the kernel's mount table still
+ * lists such a mount. A live mount that merely uses another run directory responds to statfs.
  */
 async function deadMounts({ dir, devices }: Target, all: readonly MountInfo[]): Promise<string[]> {
   if (devices !== undefined) return [];
@@ -224,30 +225,30 @@ async function deadMounts({ dir, devices }: Target, all: readonly MountInfo[]): 
   return entries.filter((_, i) => answers[i]?.includes('not connected') === true).map((e) => e.dir);
 }
 
-/** @throws EINVAL for a folder without a mount */
+/** @throws EINVAL for a directory without a mount */
 export async function gather(env: Env, target: Target): Promise<Facts> {
   const system = env.system ?? realSystem;
   const all = visibleMounts();
   const wanted = await wantedOf(target, all);
   const nowSec = env.clock.now().sec;
   const mounts = await Promise.all(wanted.filter((m) => m.alive)
-    .map((m) => lookAtMount(system, m)));
+    .map((m) => probeMount(system, m)));
   const { devices } = target;
   const isHost = target.dir === undefined && devices === undefined;
   const volumes = devices !== undefined
-    ? [await lookAtVolume(system, devices.length > 1 ? devices
+    ? [await probeVolume(system, devices.length > 1 ? devices
       : [...devices, ...wanted.slice(0, 1).map((m) => m.dataDevice)], mounts, all)]
     : await Promise.all([...new Map(wanted.map((m) => [m.metaDevice, m.dataDevice]))]
-      .map((pair) => lookAtVolume(system, pair,
+      .map((pair) => probeVolume(system, pair,
         mounts.filter((m) => m.mount.metaDevice === pair[0]), all)));
   const folder = volumes.find((v) => v.meta.kind === 'folder')?.meta.path;
   if (folder !== undefined) {
     throw errnoError('EINVAL', (devices?.length ?? 0) < 2 ? `${folder}: no volume is mounted here`
-      : `${folder}: is a folder; name one mount point, or the devices of a volume`);
+      : `${folder}: is a directory; specify one mount point, or the devices of a volume`);
   }
   return {
     nowSec, isRoot: process.getuid?.() === 0, system, mounts, volumes,
     dead: await deadMounts(target, all),
-    clusters: clustersOf(mounts), logs: await lookAtLogs(mounts, isHost, nowSec),
+    clusters: clustersOf(mounts), logs: await readLogs(mounts, isHost, nowSec),
   };
 }

@@ -1,61 +1,61 @@
 /**
- * What a check of `scoutfs doctor` says, and what it looks at.
+ * Input and output types of the `scoutfs doctor` checks.
  *
- * Facts are gathered first (facts.ts), each by something that comes to an end; a check is a
- * plain function of them. So a check never waits, and each trouble can be prepared.
+ * Facts are gathered first, each with a time limit (facts.ts). A check is a pure function of the
+ * facts, so it never blocks and tests can construct any failure.
  */
-import type { DeviceLook } from '../../env/device/probe.js';
+import type { DeviceProbe } from '../../env/device/probe.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import type { SuperBlock } from '../../core/format.js';
 import type { Answer, Cluster } from '../cluster_view.js';
 
 /**
- * From the least to the worst. A note is worth knowing and hurts nobody; a warning will hurt; a
- * trouble hurts now, or at the next failure.
+ * In increasing severity. A note is informational. A warning means that a failure is likely later.
+ * `trouble` means a problem now, or at the next failure.
  */
 export const LEVELS = ['ok', 'note', 'warning', 'trouble'] as const;
 export type Level = (typeof LEVELS)[number];
 
 export interface Finding {
   level: Level;
-  /** A device, a mount point, an address: what it is about; '' for the host. */
+  /** The affected device, mount point or address; '' for the host. */
   subject: string;
   text: string;
   /** What to do; '' when nothing is to be done. */
   advice: string;
 }
 
-/** A line of a log from the last day that says `error` or `warn`. */
+/** An `error` or `warn` log line from the last 24 hours. */
 export interface LogLine {
   time: string;
   level: string;
   text: string;
 }
 
-export interface LogLook {
+export interface LogFacts {
   path: string;
   sizeBytes: number;
-  /** Its end. */
+  /** The tail of the log. */
   text: string;
   lines: readonly LogLine[];
 }
 
-/** A mount of this host and what it says of itself. */
-export interface MountLook extends Answer {
-  /** Null when it cannot be seen. */
+/** A local mount and the contents of its control files. */
+export interface MountFacts extends Answer {
+  /** Null if the log cannot be located. */
   logPath: string | null;
 }
 
-/** Both devices of a volume that is mounted here or was named. */
-export interface VolumeLook {
-  meta: DeviceLook;
-  data: DeviceLook | null;
-  /** Null when the super block could not be read, or is none: then `fault` says so. */
+/** Both devices of a volume that is mounted here or was given on the command line. */
+export interface VolumeFacts {
+  meta: DeviceProbe;
+  data: DeviceProbe | null;
+  /** Null if the super block is unreadable or invalid; `fault` has the reason if it is invalid. */
   sb: SuperBlock | null;
   fault: string | null;
   /** Mounts of this host that use it. */
-  mounts: readonly MountLook[];
-  /** Others that have a device open for writing: `bash (process 12)`, by device. */
+  mounts: readonly MountFacts[];
+  /** Other processes that have a device open for writing, e.g. `bash (process 12)`. */
   writers: readonly { path: string; who: string }[];
   /** Latest time in a quorum block, in seconds since 1970, and its slot. */
   latestEvent: { sec: number; slot: number } | null;
@@ -65,29 +65,29 @@ export interface Facts {
   nowSec: number;
   isRoot: boolean;
   system: SystemFiles;
-  mounts: readonly MountLook[];
+  mounts: readonly MountFacts[];
   /** Mount points whose daemon has died. */
   dead: readonly string[];
   clusters: readonly Cluster[];
-  volumes: readonly VolumeLook[];
-  logs: readonly LogLook[];
+  volumes: readonly VolumeFacts[];
+  logs: readonly LogFacts[];
 }
 
 export interface Check {
   name: string;
-  /** What is right when it finds nothing; '' when it has nothing to look at. */
-  readonly well: (f: Facts) => string;
+  /** The text to report without findings; '' if the check does not apply. */
+  readonly okText: (f: Facts) => string;
   readonly find: (f: Facts) => Finding[];
 }
 
-type Say = (subject: string, text: string, advice?: string) => Finding;
-const saying = (level: Level): Say => (subject, text, advice = '') =>
+type MakeFinding = (subject: string, text: string, advice?: string) => Finding;
+const atLevel = (level: Level): MakeFinding => (subject, text, advice = '') =>
   ({ level, subject, text, advice });
-export const note = saying('note');
-export const warning = saying('warning');
-export const trouble = saying('trouble');
+export const note = atLevel('note');
+export const warning = atLevel('warning');
+export const trouble = atLevel('trouble');
 
-/** The worst of some findings. */
+/** The highest level among the findings. */
 export function worstOf(findings: readonly Finding[]): Level {
   return LEVELS[Math.max(0, ...findings.map((f) => LEVELS.indexOf(f.level)))] ?? 'ok';
 }

@@ -1,34 +1,34 @@
 /**
- * Takes the names that users have given out of texts that go to somebody else.
+ * Removes user-chosen names from text that is sent to third parties.
  *
- * Logs, control files and findings have no contents of files, but paths: of mount points and
- * images, which may lie in somebody's home, and of open files that kept a mount from going.
- * Known paths get a stand-in that is the same everywhere, so that one can still see what is
- * meant; all other paths outside of the system's own folders go as far as they may reach. Names
- * of programs go with them. Too much is taken rather than too little.
+ * Logs, control files and findings contain no file data, but they contain paths: mount points and
+ * images, which may be in a home directory, and open files that blocked an unmount. A known path
+ * gets the same placeholder everywhere, so that the text stays readable. Any other path outside the
+ * system directories is removed up to the furthest point where it could end. Process names are
+ * removed too. When in doubt, more is removed rather than less.
  */
 import { isDevicePath } from './facts.js';
 import type { Facts } from './finding.js';
 
-/** Folders whose names are the system's, not a user's; /lib-archive only begins like one. */
+/** System directories, whose names are not private. /lib-archive must not match. */
 const SYSTEM =
   '(?:dev(?!\\/shm\\/)|proc|sys|sbin|bin|usr|lib|etc|run\\/scoutfs|run\\/mount)(?=[\\s/,:\'"`)]|$)';
-/** What may come behind a path that we wrote into a text. A name may have blanks. */
+/** What may follow a path in our messages. A path may contain spaces. */
 const END = '(?=: |[\'"`)\\n]|$)';
 const PATH = new RegExp(`(^|[\\s'"\`(=,:])\\/(?!${SYSTEM})[^\\s/](?:.*?)${END}`, 'gm');
 const BELOW = new RegExp(`(<[a-z ]+\\d*>)\\/.*?${END}`, 'gm');
-/** Those who kept a mount in use, each with a file. */
+/** The list of processes, each with a file, that kept a mount busy. */
 const USERS = /\bin use: .*$/gm;
 const PROGRAM = /[^\s:,;(][^:,;(\n]{0,15} \(process (\d+)\)/g;
 
-/** @returns what makes a text fit to be shown */
+/** @returns a function that redacts a text */
 export function redactor(f: Facts, programDir: string): (text: string) => string {
   const known = new Map<string, string>([[programDir, '<program>']]);
   const add = (path: string, what: string): void => {
     if (path.length > 1 && !isDevicePath(path) && !known.has(path)) {
       const name = `<${what} ${known.size}>`;
       known.set(path, name);
-      known.set(path.replaceAll(' ', '\\040'), name); // as the mount table has it
+      known.set(path.replaceAll(' ', '\\040'), name); // as escaped in the mount table
     }
   };
   for (const { mount: m } of f.mounts) add(m.mountPoint, 'mount point');

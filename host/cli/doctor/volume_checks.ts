@@ -1,39 +1,39 @@
 /**
- * The volume and its mounts over time: space and when it ends, work that is left over, damage,
- * refused peers, and what the logs have complained of.
+ * Volume checks: free space and its forecast, background work backlog, the change feed, corruption,
+ * rejected peers, debug settings and logged errors.
  */
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../core/constants.js';
 import { sizeText } from '../../disk/sizes.js';
 import { hex16 } from '../../observe/log.js';
 import { FEED_LATE_MS } from '../../server/feed_holders.js';
 import { fieldsOf } from '../cluster_view.js';
-import type { Check, Facts, Finding, LogLine, MountLook } from './finding.js';
+import type { Check, Facts, Finding, LogLine, MountFacts } from './finding.js';
 import { note, trouble, warning } from './finding.js';
 
 const HOUR_SEC = 3600;
 const DAY_SEC = 24 * HOUR_SEC;
-/** Growth over a shorter time says little of the next days. */
+/** Growth over a shorter period is a poor predictor for the next days. */
 const FORECAST_LEAST_SEC = 6 * HOUR_SEC;
 const FORECAST_DAYS = 30;
 const [FULL_PART, TIGHT_PART] = [0.01, 0.1];
 /** Merges take seconds. */
 const MERGE_MAX_SEC = 600;
-/** Four are merged into one at a time. */
+/** Compaction sorts four log files at a time. */
 const SRCH_LOGS_MAX = 24;
-/** As many as the control file counts. */
+/** The cap on the count in the control file. */
 const ORPHANS_MANY = 256;
 const LOG_MAX_BYTES = 1024 ** 3;
 const MESSAGES_MAX = 4;
 const MESSAGE_CHARS = 160;
 
 /** Lines of `debug/volume` by their first word. */
-function linesOf(m: MountLook, word: string): ReadonlyMap<string, string>[] {
+function linesOf(m: MountFacts, word: string): ReadonlyMap<string, string>[] {
   return (m.files?.get('debug/volume') ?? '').split('\n').filter((l) => l.startsWith(`${word} `))
     .map((l) => fieldsOf(l.slice(word.length + 1)));
 }
 
-/** One mount of each volume that says how it is. */
-function speakers(f: Facts): MountLook[] {
+/** One mount per volume that reports the volume's state. */
+function reporters(f: Facts): MountFacts[] {
   return f.clusters.flatMap((c) => f.mounts.find((m) =>
     c.here.some((h) => h.ident === m.mount.ident) && linesOf(m, 'data').length > 0) ?? []);
 }
@@ -41,14 +41,14 @@ function speakers(f: Facts): MountLook[] {
 interface Space {
   kind: 'metadata' | 'data';
   total: number;
-  /** what may still be used */
+  /** usable free blocks, excluding the reserve */
   free: number;
   blockBytes: number;
-  /** the oldest that is known */
+  /** the oldest recorded sample */
   before: { free: number; secs: number } | null;
 }
 
-function spacesOf(m: MountLook): Space[] {
+function spacesOf(m: MountFacts): Space[] {
   const before = linesOf(m, 'before')
     .reduce<ReadonlyMap<string, string> | null>((a, b) =>
       Number(b.get('secs_since')) > Number(a?.get('secs_since') ?? 0) ? b : a, null);
@@ -67,8 +67,8 @@ function spacesOf(m: MountLook): Space[] {
 }
 
 const ADVICE = {
-  metadata: 'remove files, or make the metadata device larger and run scoutfs resize-devices -m',
-  data: 'release what the archive has, remove files, or make the data device larger and run ' +
+  metadata: 'remove files, or grow the metadata device and run scoutfs resize-devices -m',
+  data: 'release archived files, remove files, or grow the data device and run ' +
     'scoutfs resize-devices -d',
 };
 
@@ -84,8 +84,8 @@ function shortage(subject: string, s: Space): Finding[] {
   if (s.free <= s.total * FULL_PART) return [trouble(subject, text, ADVICE[s.kind])];
   const days = forecast(s);
   if (days < FORECAST_DAYS) {
-    return [warning(subject, `${text}, which last for ${days < 2 ? `${Math.round(days * 24)} hours`
-      : `${Math.round(days)} days`} at the pace since ${
+    return [warning(subject, `${text}, enough for ${days < 2 ? `${Math.round(days * 24)} hours`
+      : `${Math.round(days)} days`} at the rate of the last ${
       Math.round((s.before?.secs ?? 0) / HOUR_SEC)} hours`, ADVICE[s.kind])];
   }
   return s.free <= s.total * TIGHT_PART ? [warning(subject, text, ADVICE[s.kind])] : [];
@@ -93,35 +93,35 @@ function shortage(subject: string, s: Space): Finding[] {
 
 const space: Check = {
   name: 'space',
-  well: (f) => speakers(f).flatMap((m) => spacesOf(m).map((s) =>
+  okText: (f) => reporters(f).flatMap((m) => spacesOf(m).map((s) =>
     `${sizeText(s.free * s.blockBytes)} left for ${s.kind}`)).join(', '),
-  find: (f) => speakers(f).flatMap((m) => spacesOf(m).flatMap((s) =>
+  find: (f) => reporters(f).flatMap((m) => spacesOf(m).flatMap((s) =>
     shortage(m.mount.mountPoint, s))),
 };
 
 const backlog: Check = {
   name: 'work left over',
-  well: (f) => speakers(f).length > 0 ? 'merges and compactions keep up' : '',
-  find: (f) => speakers(f).flatMap((m) => {
+  okText: (f) => reporters(f).length > 0 ? 'merges and compactions are keeping up' : '',
+  find: (f) => reporters(f).flatMap((m) => {
     const { mountPoint } = m.mount;
     const found: Finding[] = [];
     const mergeSec = Math.floor(Number(linesOf(m, 'log_merge')[0]?.get('secs_since') ?? 0));
     if (mergeSec >= MERGE_MAX_SEC) {
-      found.push(warning(mountPoint, `a log merge has been going on for ${mergeSec} s: reading ` +
-        'gets slower and metadata fills up meanwhile', 'see the logs of ' +
-        'all mounts; one that works on a part and does not answer can be unmounted'));
+      found.push(warning(mountPoint, `a log merge has been running for ${mergeSec} s: reads slow ` +
+        'down and metadata usage grows until it completes', 'check the logs of all mounts; ' +
+        'unmount any mount that holds a merge request and is not responding'));
     }
     const logs = Number(linesOf(m, 'srch')[0]?.get('logs') ?? 0);
     if (logs >= SRCH_LOGS_MAX) {
-      found.push(warning(mountPoint, `${logs} search files wait to be compacted: searches for ` +
-        'xattrs get slower', 'see in the logs of all mounts ' +
-        'whether compactions fail; set their srch/compact_delay_ms to 1000 for a while'));
+      found.push(warning(mountPoint, `${logs} srch files are waiting for compaction: xattr ` +
+        'searches slow down', 'check the logs of all mounts for compaction errors; temporarily ' +
+        'set their srch/compact_delay_ms to 1000'));
     }
     const orphans = Number(/^orphans (\d+)$/m.exec(m.files?.get('debug/volume') ?? '')?.[1] ?? 0);
     if (orphans >= ORPHANS_MANY) {
-      found.push(warning(mountPoint, `${orphans} or more removed files still have their space: ` +
-        'they are open somewhere, or nobody has looked for them yet', 'end programs that keep ' +
-        'removed files open (lsof +L1); make orphan_scan_delay_ms shorter'));
+      found.push(warning(mountPoint, `${orphans} or more unlinked files still use space: they ` +
+        'are still open, or the orphan scan has not reached them', 'stop processes that hold ' +
+        'unlinked files open (lsof +L1); reduce orphan_scan_delay_ms'));
     }
     return found;
   }),
@@ -129,8 +129,8 @@ const backlog: Check = {
 
 const feed: Check = {
   name: 'change feed',
-  well: (f) => speakers(f).length > 0 ? 'no mount holds it back' : '',
-  find: (f) => speakers(f).flatMap((m) => linesOf(m, 'feed_held').flatMap((line) => {
+  okText: (f) => reporters(f).length > 0 ? 'no mount is holding it back' : '',
+  find: (f) => reporters(f).flatMap((m) => linesOf(m, 'feed_held').flatMap((line) => {
     const secs = Math.floor(Number(line.get('secs_since')));
     if (secs * 1000 < FEED_LATE_MS) return [];
     const rid = line.get('rid') ?? '';
@@ -142,36 +142,35 @@ const feed: Check = {
   })),
 };
 
-function counterOf(m: MountLook, name: string): number {
+function counterOf(m: MountFacts, name: string): number {
   return Number(m.files?.get(`counters/${name}`)?.trim() ?? 0);
 }
 
 const damage: Check = {
   name: 'damage',
-  well: (f) => f.mounts.some((m) => m.files !== null) ? 'no mount has met any' : '',
+  okText: (f) => f.mounts.some((m) => m.files !== null) ? 'no corruption detected' : '',
   find: (f) => f.mounts.flatMap((m) => {
     const names = [...m.files?.keys() ?? []].filter((name) => name.startsWith('counters/corrupt_'))
       .map((name) => name.slice('counters/'.length)).filter((name) => counterOf(m, name) > 0);
-    return names.length === 0 ? [] : [trouble(m.mount.mountPoint, 'has met damaged metadata: ' +
-      names.join(', '), 'unmount everywhere, then scoutfs check')];
+    return names.length === 0 ? [] : [trouble(m.mount.mountPoint, 'detected corrupt metadata: ' +
+      names.join(', '), 'unmount everywhere, then run scoutfs check')];
   }),
 };
 
 const peers: Check = {
   name: 'peers',
-  well: (f) => f.mounts.some((m) => m.files !== null) ? 'nobody sends what no node sends' : '',
+  okText: (f) => f.mounts.some((m) => m.files !== null) ? 'no invalid messages received' : '',
   find: (f) => f.mounts.flatMap((m) => {
     const nr = counterOf(m, 'net_recv_invalid_message') + counterOf(m, 'quorum_recv_invalid');
-    return nr === 0 ? [] : [warning(m.mount.mountPoint, `has refused ${nr} messages that no node ` +
-      'sends: something else talks to its port', 'see their addresses in the log; peer_networks=' +
-      'ADDRESS/BITS keeps others out')];
+    return nr === 0 ? [] : [warning(m.mount.mountPoint, `rejected ${nr} invalid messages: ` +
+      'another program is sending to its port', 'see the log for the source addresses; restrict ' +
+      'peers with peer_networks=ADDRESS/BITS')];
   }),
 };
 
 const settings: Check = {
   name: 'settings',
-  well: (f) => f.mounts.some((m) => m.files !== null) ? 'none is left over from a search for faults'
-    : '',
+  okText: (f) => f.mounts.some((m) => m.files !== null) ? 'no debug settings are active' : '',
   find: (f) => f.mounts.flatMap((m) => {
     const level = m.files?.get('log_level')?.trim() ?? '';
     const armed = [...m.files ?? []].filter(([name, text]) =>
@@ -179,15 +178,15 @@ const settings: Check = {
     const control = `/run/scoutfs/${m.mount.ident}`;
     return [
       ...level !== 'debug' && level !== 'trace' ? [] : [warning(m.mount.mountPoint,
-        `logs at the level ${level}: the log grows fast, and the mount is slower`,
+        `the log level is ${level}: the log grows quickly and the mount is slower`,
         `echo info > ${control}/log_level`)],
-      ...armed.map((name) => warning(m.mount.mountPoint, `${name} is armed, which is for tests`,
+      ...armed.map((name) => warning(m.mount.mountPoint, `test trigger ${name} is armed`,
         `echo 0 > ${control}/${name}`)),
     ];
   }),
 };
 
-/** Messages that differ in numbers only are one. */
+/** Groups messages that differ only in numbers. */
 function kindsOf(lines: readonly LogLine[]): { last: LogLine; nr: number }[] {
   const kinds = new Map<string, { last: LogLine; nr: number }>();
   for (const line of lines) {
@@ -197,16 +196,16 @@ function kindsOf(lines: readonly LogLine[]): { last: LogLine; nr: number }[] {
   return [...kinds.values()].sort((a, b) => b.nr - a.nr);
 }
 
-/** Line breaks are escaped in logs; what follows the first is where in the program it was. */
+/** Newlines are escaped in logs. The text after the first one is a stack trace. */
 function firstLine(text: string): string {
   return text.split('\\n', 1)[0] ?? '';
 }
 
-const DAMAGE = /\b(BLOCK|BTREE|ALLOC|SRCH)_[A-Z_]+\b|damaged|checksum/;
+const DAMAGE = /\b(BLOCK|BTREE|ALLOC|SRCH)_[A-Z_]+\b|corrupt|damaged|checksum/;
 
 const logs: Check = {
   name: 'logs',
-  well: (f) => f.logs.length > 0 ? 'no errors since yesterday' : '',
+  okText: (f) => f.logs.length > 0 ? 'no errors in the last 24 hours' : '',
   find: (f) => f.logs.flatMap(({ path, sizeBytes, lines }) => {
     const found: Finding[] = [];
     const kinds = kindsOf(lines.filter((l) => l.level === 'error'));
@@ -214,14 +213,14 @@ const logs: Check = {
       const isDamage = DAMAGE.test(last.text);
       found.push((isDamage ? trouble : warning)(path, `${nr === 1 ? '' : `${nr} times, last `}${
         last.time}: ${firstLine(last.text).slice(0, MESSAGE_CHARS)}`,
-      isDamage ? 'unmount everywhere, then scoutfs check' : ''));
+      isDamage ? 'unmount everywhere, then run scoutfs check' : ''));
     }
     const more = kinds.length - MESSAGES_MAX;
-    if (more > 0) found.push(warning(path, `${more} more kinds of errors since yesterday`));
+    if (more > 0) found.push(warning(path, `${more} more kinds of errors in the last 24 hours`));
     const warnings = lines.filter((l) => l.level === 'warn').length;
-    if (warnings > 0) found.push(note(path, `${warnings} warnings since yesterday`));
+    if (warnings > 0) found.push(note(path, `${warnings} warnings in the last 24 hours`));
     if (sizeBytes >= LOG_MAX_BYTES) {
-      found.push(warning(path, `has ${sizeText(sizeBytes)}`, 'have logrotate rotate it'));
+      found.push(warning(path, `has grown to ${sizeText(sizeBytes)}`, 'rotate it with logrotate'));
     }
     return found;
   }),

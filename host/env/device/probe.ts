@@ -30,7 +30,7 @@ echo readable
 dd if="$1" bs=${BLOCK_BYTES} skip=${SKIPPED} count=${BLOCKS} iflag=direct 2>/dev/null ||
 dd if="$1" bs=${BLOCK_BYTES} skip=${SKIPPED} count=${BLOCKS} 2>/dev/null || exit 0`;
 
-export interface DeviceLook {
+export interface DeviceProbe {
   path: string;
   /** `silent`: it did not answer in time */
   state: 'missing' | 'silent' | 'denied' | 'unreadable' | 'read';
@@ -46,7 +46,7 @@ export interface DeviceLook {
   blocks: Uint8Array;
 }
 
-function nothing(path: string, state: DeviceLook['state']): DeviceLook {
+function nothing(path: string, state: DeviceProbe['state']): DeviceProbe {
   return { path, state, kind: 'other', majMin: '', sizeBytes: 0, unallocatedBytes: 0,
     belowFreeBytes: 0, blocks: new Uint8Array(0) };
 }
@@ -57,7 +57,7 @@ function head(out: Buffer): string {
 }
 
 /** Looks at a device. Never rejects. */
-export async function lookAtDevice(path: string, timeoutMs: number): Promise<DeviceLook> {
+export async function probeDevice(path: string, timeoutMs: number): Promise<DeviceProbe> {
   const out = await runBounded(LOOK, [path], timeoutMs);
   if (out === null) return nothing(path, 'silent');
   const [stat = '', below = '', readable = ''] = head(out).split('\n');
@@ -88,7 +88,7 @@ export class SeenDevice implements Device {
   readonly isBlockDevice: boolean;
   readonly majMin = [0, 0] as const;
 
-  constructor(private readonly look: DeviceLook, readonly sizeBytes: number) {
+  constructor(private readonly look: DeviceProbe, readonly sizeBytes: number) {
     this.path = look.path;
     this.isBlockDevice = look.kind === 'block';
   }

@@ -1,5 +1,5 @@
 /**
- * The values of a mount as Prometheus reads them.
+ * Formats a mount's metric values in the Prometheus exposition format.
  */
 import type { Metric as ClientMetric, MetricObjectWithValues, MetricValue } from 'prom-client';
 import { Registry } from 'prom-client';
@@ -10,7 +10,7 @@ import { METRICS } from './table.js';
 
 type Value = MetricValue<string> & { metricName?: string };
 
-/** Buckets count what is below their bound, those before them included. */
+/** Prometheus buckets are cumulative. */
 function histogramValues(name: string, labels: Record<string, string>, h: Histogram): Value[] {
   let below = 0;
   const buckets = h.buckets.map((n, i) => {
@@ -32,7 +32,7 @@ function valuesFor(m: Metric, found: MetricValues[string] | undefined): Value[] 
   });
 }
 
-/** Makes texts of values. `labels` are those of every series. */
+/** Formats metric values. `labels` are added to every series. */
 export class Exposition {
   private readonly registry = new Registry();
   private values: MetricValues = {};
@@ -40,7 +40,8 @@ export class Exposition {
   constructor(labels: Readonly<Record<string, string>>) {
     this.registry.setDefaultLabels(labels);
     for (const m of METRICS) {
-      // All that the registry asks of a metric; the library's own would count a second time.
+      // The minimum that the registry needs. The library's metric classes would keep their own
+      // counts.
       const shown = { name: m.name, get: () => Promise.resolve(this.shown(m)) };
       this.registry.registerMetric(shown as unknown as ClientMetric);
     }

@@ -1,10 +1,10 @@
 /**
- * The thread that shows a mount's metrics: it serves them to whoever asks, and writes them to a
- * file for node_exporter.
+ * The metrics thread: serves a mount's metrics over HTTP and writes them to a file for
+ * node_exporter.
  *
- * Whatever comes in from the network is read here and never in the thread that serves the mount,
- * which is only asked for numbers, once a second at most. An address that cannot be had is tried
- * again: what has it may be the mount's own daemon of before, about to end.
+ * Network input is parsed here, never in the thread that serves the mount. That thread is only
+ * asked for values, at most once a second. A failed bind is retried, because the mount's previous
+ * daemon may still hold the address while it exits.
  */
 import { realClock } from '../../env/clock.js';
 import type { HttpAddress } from '../../env/http_address.js';
@@ -18,11 +18,11 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { Exposition } from './exposition.js';
 import type { MetricValues } from './table.js';
 
-/** What the thread starts with. */
+/** The thread's startup data. */
 export interface MetricsThreadData {
   at: HttpAddress | null;
   file: string | null;
-  /** of every series */
+  /** added to every series */
   labels: Readonly<Record<string, string>>;
 }
 
@@ -30,7 +30,7 @@ export type ToMetrics = { type: 'values'; values: MetricValues } | { type: 'stop
 
 export type FromMetrics =
   | { type: 'ask' }
-  /** What was asked for is there, or is not: `warning` says why. */
+  /** Startup is complete. `warning` is set if the listener could not be opened. */
   | { type: 'ready'; warning: string | null }
   | { type: 'info' | 'warn'; text: string };
 
@@ -67,7 +67,7 @@ class MetricsThread {
     if (file !== null) void this.writeFiles(file);
   }
 
-  /** @returns why it cannot */
+  /** @returns the error message, or null on success */
   private async listen(at: HttpAddress): Promise<string | null> {
     try {
       this.server = await serveHttp(at, (path) => this.respond(path));
@@ -81,18 +81,18 @@ class MetricsThread {
     clock.after(LISTEN_AGAIN_MS, () => {
       void this.listen(at).then((why) => {
         if (why !== null) this.listenLater(at);
-        else this.self.post({ type: 'info', text: `metrics are at ${httpAddressText(at)} now` });
+        else this.self.post({ type: 'info', text: `metrics are now at ${httpAddressText(at)}` });
       });
     });
   }
 
   private async respond(path: string): Promise<HttpAnswer> {
     if (path === '/') return plainAnswer(200, 'A scoutfs mount. Its metrics are at /metrics.');
-    if (path !== '/metrics') return plainAnswer(404, 'there are only / and /metrics');
+    if (path !== '/metrics') return plainAnswer(404, 'not found; metrics are at /metrics');
     return { status: 200, type: this.exposition.contentType, body: await this.text() };
   }
 
-  /** One second old at most. @throws ETIMEDOUT when the mount does not answer */
+  /** Cached for up to one second. @throws ETIMEDOUT if the mount does not respond */
   private text(): Promise<string> {
     const { last } = this;
     if (last !== null && clock.monotonicMs() - last.atMs < FRESH_MS) {
@@ -105,7 +105,7 @@ class MetricsThread {
   private async ask(): Promise<string> {
     const values = await new Promise<MetricValues>((resolve, reject) => {
       const timer = clock.after(ANSWER_LIMIT_MS, () => {
-        reject(errnoError('ETIMEDOUT', 'the mount does not answer'));
+        reject(errnoError('ETIMEDOUT', 'the mount is not responding'));
       });
       this.answer = (got) => {
         timer.cancel();
@@ -118,7 +118,7 @@ class MetricsThread {
     return text;
   }
 
-  /** Whoever reads the file sees a whole one. */
+  /** Replaces the file atomically. */
   private async writeFiles(file: string): Promise<void> {
     try {
       replaceFile(file, await this.text());
@@ -132,7 +132,7 @@ class MetricsThread {
     clock.after(FILE_EVERY_MS, () => { void this.writeFiles(file); });
   }
 
-  /** What the file said is true no more. */
+  /** Removes the file, whose values would be stale. */
   private async stop(): Promise<void> {
     const { file } = this.self.data;
     if (file !== null) removeFile(file);

@@ -1,10 +1,9 @@
 /**
- * What the metrics of a mount are made from: one look at the mount, the thread of its quorum
- * member and its volume.
+ * The input of the metrics: one sample of the mount, its quorum member's thread and its volume.
  *
- * A look costs the mount a fraction of a millisecond and waits for nobody for long: what a thread
- * or the server does not answer in time is as it was before. Space is asked for every ten seconds
- * at most, because the server has to read for it.
+ * A sample costs the mount a fraction of a millisecond and never blocks for long. If a thread or
+ * the server does not respond in time, the previous value is used. Free space is requested at most
+ * every ten seconds, because the server has to read blocks for it.
  */
 import type { Clock } from '../../env/clock.js';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../core/constants.js';
@@ -19,7 +18,7 @@ import { PENDING_KINDS, parsePending } from '../../observe/pending.js';
 import type { MountClient } from '../mount_client.js';
 import type { ShownMount } from '../mount_files.js';
 
-/** How long the member's thread may take. */
+/** Time limit for the quorum member's thread to respond. */
 const THREAD_LIMIT_MS = 500;
 const SPACE_AGE_MS = 10_000;
 const WORK_AGE_MS = 30_000;
@@ -39,17 +38,17 @@ export interface Sample {
   offlineWaiters: number;
   isConnected: boolean;
   commits: { retries: number; itemsWritten: number };
-  /** Seconds of all commits. */
+  /** Total seconds spent in each commit stage. */
   commitStages: Readonly<Record<CommitStage, number>>;
   core: { calls: number; waits: number; blocksRead: number; blocksWritten: number };
-  /** What waits now, by kind. */
+  /** Current waits by kind. */
   waits: Record<PendingKind, { nr: number; oldestSecs: number }>;
   quorum: { role: (typeof QUORUM_ROLES)[number]; term: number };
-  /** Null on all hosts but the leader's. */
+  /** Null except on the leader. */
   mounts: Record<(typeof MOUNT_STATES)[number], number> | null;
-  /** Null before the server has told. */
+  /** Null until the server has replied. */
   space: Record<'metadata' | 'data', { total: number; free: number }> & { inodes: number } | null;
-  /** As `mounts`. */
+  /** Null except on the leader. */
   work: {
     openLogTrees: number; finalizedLogTrees: number; mergeSecs: number; orphans: number;
     srchLogs: number; srchSorted: number; srchCompacting: number;
@@ -83,9 +82,9 @@ export class Sampler {
 
   async take(): Promise<Sample> {
     const { client, session, times, clock } = this.s;
-    this.lookAtSpace();
-    this.lookAtWork();
-    await Promise.race([this.lookAtMember(), clock.sleep(THREAD_LIMIT_MS)]);
+    this.sampleSpace();
+    this.sampleWork();
+    await Promise.race([this.sampleMember(), clock.sleep(THREAD_LIMIT_MS)]);
     const counters = new Counters();
     client.core.addCounts(client.counters);
     counters.addSnapshot(client.counters.snapshot());
@@ -104,7 +103,7 @@ export class Sampler {
     };
   }
 
-  private async lookAtMember(): Promise<void> {
+  private async sampleMember(): Promise<void> {
     const { client: { member }, shown } = this.s;
     this.waits = await shown.serverView('pending');
     if (member === null) return;
@@ -123,8 +122,8 @@ export class Sampler {
     };
   }
 
-  /** Not waited for: there may be no server. */
-  private lookAtSpace(): void {
+  /** Not awaited: there may be no server. */
+  private sampleSpace(): void {
     const { clock, client: { client } } = this.s;
     const nowMs = clock.monotonicMs();
     if (this.asking || nowMs - this.spaceAtMs < SPACE_AGE_MS) return;
@@ -134,8 +133,8 @@ export class Sampler {
       .finally(() => { this.asking = false; });
   }
 
-  /** Neither: it is read from the device. One mount of the cluster does it. */
-  private lookAtWork(): void {
+  /** Not awaited, because it reads from the device. Only the leader does this. */
+  private sampleWork(): void {
     const { clock, client: { member }, shown } = this.s;
     const nowMs = clock.monotonicMs();
     if (member?.isLeader !== true) this.work = null;

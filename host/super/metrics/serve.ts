@@ -1,9 +1,9 @@
 /**
- * The metrics of a mount, from the mount's side: made when somebody asks, and shown by a thread
- * that is only there when an option wants it.
+ * The mount's side of the metrics. Values are computed on demand. The thread that exports them runs
+ * only if a mount option enables it.
  *
- * How long operations take is measured while the thread is there, and for a minute after
- * somebody has read `debug/metrics`; else it costs nothing.
+ * Operation latency is measured while that thread runs, and for a minute after a read of
+ * `debug/metrics`. At other times it costs nothing.
  */
 import type { Clock, TimerHandle } from '../../env/clock.js';
 import type { Env } from '../../env/env.js';
@@ -37,7 +37,7 @@ export class MountMetrics {
   constructor(private readonly clock: Clock, private readonly client: MountClient,
     private readonly shown: ShownMount) {}
 
-  /** The mount serves now. */
+  /** Called when the mount starts serving requests. */
   attach(session: FuseSession): void {
     const { clock, client, shown, times } = this;
     this.session = session;
@@ -45,18 +45,20 @@ export class MountMetrics {
     this.serves(new Sampler({ clock, client, shown, session, times }));
   }
 
-  /** Measures as long as the mount is there. */
+  /** Measures latency for the lifetime of the mount. */
   measure(): void {
     this.always = true;
     this.session?.measure(this.times);
   }
 
-  /** Resolves when the mount serves. */
+  /** Waits until the mount serves requests. */
   async values(): Promise<MetricValues> {
     return valuesOf(await (await this.sampler).take());
   }
 
-  /** The control file `debug/metrics`: the values as JSON, none before the mount serves. */
+  /**
+   * The control file `debug/metrics`: the values as JSON, empty until the mount serves requests.
+   */
   async text(): Promise<string> {
     const { session } = this;
     if (session === null) return '{}\n';
@@ -72,16 +74,15 @@ export class MountMetrics {
 type MetricsOptions = Readonly<Pick<MountOptions, 'metrics' | 'metricsFile'>>;
 type MetricsOfMount = Pick<MountMetrics, 'measure' | 'values'>;
 
-/** The thread that shows them. */
+/** The thread that exports the metrics. */
 export class MetricsThread {
   private constructor(private readonly clock: Clock,
     private readonly thread: Thread<ToMetrics, FromMetrics>,
     private readonly ended: Promise<void>) {}
 
   /**
-   * Starts what the options ask for.
-   * @returns null when they ask for nothing; `ready` resolves with what the person who mounts
-   * should know, if anything
+   * Starts the thread if the options enable it.
+   * @returns null if they do not; `ready` resolves with a warning for the mount command, or null
    */
   static start(env: Env, log: Log, options: MetricsOptions, mount: MetricsOfMount,
     of: { fsid: bigint; dir: string }):
@@ -96,7 +97,7 @@ export class MetricsThread {
     mount.measure();
     const ended = new Promise<void>((resolve) => {
       thread.onEnd((error) => {
-        if (error !== null) log.error(`metrics: ${error.message}: they are shown no more`);
+        if (error !== null) log.error(`metrics: ${error.message}; metrics export has stopped`);
         resolve();
       });
     });
@@ -108,17 +109,17 @@ export class MetricsThread {
           if (at !== null) log.info(`metrics are at ${httpAddressText(at)}`);
           resolve(null);
         } else {
-          const warning = `no metrics until this has changed: ${m.warning}`;
+          const warning = `metrics unavailable, retrying: ${m.warning}`;
           log.warn(warning);
           resolve(warning);
         }
       });
-      void ended.then(() => { resolve('no metrics: see the log'); });
+      void ended.then(() => { resolve('metrics unavailable: see the log'); });
     });
     return { thread: new MetricsThread(env.clock, thread, ended), ready };
   }
 
-  /** An unmount does not wait for whoever reads metrics. */
+  /** An unmount does not wait for scrapes in progress. */
   async stop(): Promise<void> {
     this.thread.post({ type: 'stop' });
     await Promise.race([this.ended, this.clock.sleep(STOP_LIMIT_MS)]);

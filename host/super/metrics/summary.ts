@@ -1,8 +1,8 @@
 /**
- * The control file `debug/summary`: several others as one JSON object, their texts by their paths.
+ * The control file `debug/summary`: several control files as one JSON object, keyed by path.
  *
- * Reading a control file takes a process (env/control_access.ts), so whoever looks every second
- * reads one file instead of six. What a mount does not have is left out.
+ * Reading a control file needs a child process (env/control_access.ts), so a client that polls
+ * every second reads this file instead of six. Files that the mount lacks are omitted.
  */
 import type { ControlTree } from '../../observe/control.js';
 
@@ -16,7 +16,7 @@ export async function summaryText(tree: ControlTree): Promise<string> {
     try {
       return [[path, await tree.read(path)]];
     } catch {
-      // no member, or a device that does not answer: the others are of use all the same
+      // not a member, or an unresponsive device: the other files are still useful
       return [];
     }
   }));

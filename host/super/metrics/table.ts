@@ -1,10 +1,10 @@
 /**
- * Every metric of a mount: its name, what it says, and where the number comes from. What serves
- * them, `debug/metrics`, `scoutfs dashboard` and docs/metrics.md are made from this table.
+ * Every metric of a mount: its name, description and source. The exporter, `debug/metrics`,
+ * `scoutfs dashboard` and docs/metrics.md are all derived from this table.
  *
- * Names and units follow Prometheus' conventions: seconds and bytes, `_total` for what only grows.
- * A metric has one label at most, and its values stand here: what users, peers or files are
- * called never becomes one, so a mount has the same few hundred series for ever.
+ * Names and units follow Prometheus conventions: seconds, bytes, and `_total` for counters. A
+ * metric has at most one label, whose values are listed here. Names of users, peers or files never
+ * become label values, so a mount has a fixed set of a few hundred series.
  */
 import { COMMIT_STAGES } from '../../mount/commit_stages.js';
 import type { CounterName } from '../../observe/counters.js';
@@ -33,7 +33,7 @@ interface Registered {
   help: string;
 }
 
-/** A number; null while there is none. */
+/** A single value; null while it is unavailable. */
 interface Single extends Registered {
   type: 'counter' | 'gauge';
   read(s: Sample): number | null;
@@ -57,7 +57,7 @@ export type Metric = Single | Labelled | Timed;
 const BLOCK_BYTES = 4096;
 const KINDS = ['metadata', 'data'] as const;
 
-/** A counter that is one of ours or upstream's. */
+/** A metric backed by one of the mount's counters. */
 function counted(group: Group, name: string, counter: CounterName, help: string):
 Metric {
   return { name, group, help, type: 'counter', read: (s) => s.counter(counter) };
@@ -74,21 +74,21 @@ function countedBy(group: Group, name: string, label: string,
 
 const OPERATIONS: readonly Metric[] = [
   { name: 'scoutfs_operation_duration_seconds', group: 'Operations', type: 'histogram',
-    help: 'Time from reading a request of the kernel to its answer, waits for locks and offline '
-      + 'data included',
+    help: 'Latency from reading a FUSE request to its reply, including waits for locks and '
+      + 'offline data',
     label: { name: 'operation', values: OP_KINDS },
     histograms: (s) => OP_KINDS.map((_, kind) => s.times.histogram(kind)) },
   { name: 'scoutfs_operation_errors_total', group: 'Operations', type: 'counter',
-    help: 'Operations answered with an error, those that programs expect included',
+    help: 'Operations that returned an error, including expected errors such as ENOENT',
     read: (s) => s.channel.errors },
   { name: 'scoutfs_operations_waiting', group: 'Operations', type: 'gauge',
-    help: 'Operations that wait for a lock, a block, a commit, the server or offline data',
+    help: 'Operations waiting for a lock, a block, a commit, the server or offline data',
     read: (s) => s.parked },
   { name: 'scoutfs_data_read_bytes_total', group: 'Operations', type: 'counter',
-    help: 'File data given to the kernel; what its page cache answers is not seen',
+    help: 'File data returned to the kernel; excludes page cache hits',
     read: (s) => s.channel.readBytes },
   { name: 'scoutfs_data_written_bytes_total', group: 'Operations', type: 'counter',
-    help: 'File data taken from the kernel', read: (s) => s.channel.writtenBytes },
+    help: 'File data received from the kernel', read: (s) => s.channel.writtenBytes },
 ];
 
 const COMMITS: readonly Metric[] = [
@@ -97,93 +97,93 @@ const COMMITS: readonly Metric[] = [
     timer: 'trans_commit_timer', fsync: 'trans_commit_fsync', unmount: 'trans_commit_sync_fs',
     cache_full: 'trans_commit_dirty_meta_full', metadata_low: 'trans_commit_meta_alloc_low',
     data_low: 'trans_commit_data_alloc_low',
-  }, 'What asked for a commit; several can ask for the same one'),
+  }, 'Commit requests by cause; one commit can have several causes'),
   { name: 'scoutfs_commit_stage_seconds_total', group: 'Commits', type: 'counter',
-    help: 'Time that commits took, by stage: writing items into the log tree, its blocks, flushes '
-      + 'of both devices, the commit of the server, and opening the next transaction',
+    help: 'Commit time by stage: writing items to the log tree, writing its blocks, flushing both '
+      + 'devices, the server commit, and opening the next transaction',
     label: { name: 'stage', values: COMMIT_STAGES },
     readAll: (s) => COMMIT_STAGES.map((stage) => s.commitStages[stage]) },
   { name: 'scoutfs_commit_retries_total', group: 'Commits', type: 'counter',
-    help: 'Commits that failed and were begun again', read: (s) => s.commits.retries },
+    help: 'Commits that failed and were retried', read: (s) => s.commits.retries },
   { name: 'scoutfs_commit_items_total', group: 'Commits', type: 'counter',
-    help: 'Changed items written into the log tree', read: (s) => s.commits.itemsWritten },
+    help: 'Dirty items written to the log tree', read: (s) => s.commits.itemsWritten },
   counted('Commits', 'scoutfs_server_commits_total', 'server_commit_worker',
-    'Commits of the server that this mount runs while it leads'),
+    'Server commits while this mount is the leader'),
 ];
 
 const LOCKS: readonly Metric[] = [
-  counted('Locks', 'scoutfs_lock_uses_total', 'lock_lock', 'Uses of a lock that was held already'),
+  counted('Locks', 'scoutfs_lock_uses_total', 'lock_lock', 'Uses of an already held lock'),
   counted('Locks', 'scoutfs_lock_waits_total', 'lock_wait',
     'Times that an operation had to wait for a lock'),
   counted('Locks', 'scoutfs_lock_requests_total', 'lock_grant_request',
-    'Locks asked of the server'),
+    'Lock requests sent to the server'),
   counted('Locks', 'scoutfs_lock_handovers_total', 'lock_invalidate_request',
-    'Locks that the server took back because another mount wants them'),
-  { name: 'scoutfs_locks', group: 'Locks', type: 'gauge', help: 'Locks of this mount',
+    'Locks revoked by the server for another mount'),
+  { name: 'scoutfs_locks', group: 'Locks', type: 'gauge', help: 'Locks cached by this mount',
     read: (s) => s.locks },
 ];
 
 const CACHES: readonly Metric[] = [
   countedBy('Caches', 'scoutfs_item_cache_lookups_total', 'result',
     { hit: 'item_pcpu_page_hit', miss: 'item_pcpu_page_miss' },
-    'Searches for the page of an item: a hit is the page used last'),
+    'Item cache page lookups; a hit is a match on the most recently used page'),
   counted('Caches', 'scoutfs_item_reads_total', 'forest_read_items',
-    'Times that items had to be read from log trees and the merged tree'),
+    'Item reads from the log trees and the merged tree'),
   { name: 'scoutfs_metadata_read_bytes_total', group: 'Caches', type: 'counter',
     help: 'Metadata blocks read from the device because they were not cached',
     read: (s) => s.core.blocksRead * 16 * BLOCK_BYTES },
   { name: 'scoutfs_metadata_written_bytes_total', group: 'Caches', type: 'counter',
     help: 'Metadata blocks written', read: (s) => s.core.blocksWritten * 16 * BLOCK_BYTES },
   { name: 'scoutfs_kernel_inodes', group: 'Caches', type: 'gauge',
-    help: 'Inodes that the kernel keeps of this mount', read: (s) => s.kernelInodes },
+    help: 'Inodes of this mount in the kernel\'s cache', read: (s) => s.kernelInodes },
 ];
 
 const VOLUME: readonly Metric[] = [
   { name: 'scoutfs_volume_size_bytes', group: 'Volume', type: 'gauge',
-    help: 'Size of the volume by kind of device; the same from every mount',
+    help: 'Volume size by device; the same on every mount',
     label: { name: 'kind', values: KINDS },
     readAll: ({ space }) => space === null ? null : KINDS.map((k) => space[k].total) },
   { name: 'scoutfs_volume_free_bytes', group: 'Volume', type: 'gauge',
-    help: 'Free space by kind of device; the same from every mount',
+    help: 'Free space by device; the same on every mount',
     label: { name: 'kind', values: KINDS },
     readAll: ({ space }) => space === null ? null : KINDS.map((k) => space[k].free) },
   { name: 'scoutfs_volume_inodes', group: 'Volume', type: 'gauge',
-    help: 'Files, directories and others in the volume; the same from every mount',
+    help: 'Inodes in the volume; the same on every mount',
     read: (s) => s.space?.inodes ?? null },
   { name: 'scoutfs_log_trees', group: 'Volume', type: 'gauge',
-    help: 'Log trees in use, and those that wait to be merged; only the leader\'s mount tells',
+    help: 'Log trees that are open or awaiting a merge; leader only',
     label: { name: 'state', values: ['open', 'finalized'] },
     readAll: ({ work }) => work === null ? null : [work.openLogTrees, work.finalizedLogTrees] },
   { name: 'scoutfs_log_merge_running_seconds', group: 'Volume', type: 'gauge',
-    help: 'How long the merge of log trees that is under way has taken; 0 without one; only the '
-      + 'leader\'s mount tells', read: ({ work }) => work?.mergeSecs ?? null },
+    help: 'Duration of the running log merge, or 0 if there is none; leader only',
+    read: ({ work }) => work?.mergeSecs ?? null },
   countedBy('Volume', 'scoutfs_log_merges_total', 'event',
     { started: 'log_merge_start', completed: 'log_merge_complete' },
-    'Merges of log trees into the file system tree that this mount led'),
+    'Log merges that this mount coordinated as leader'),
   counted('Volume', 'scoutfs_log_merge_timeouts_total', 'log_merge_wait_timeout',
-    'Merges that began before every mount had handed its log tree in'),
+    'Merges that started before every mount had finalized its log tree'),
   { name: 'scoutfs_orphans', group: 'Volume', type: 'gauge',
-    help: 'Removed files that are not deleted yet, 256 for more; only the leader\'s mount tells',
+    help: 'Unlinked inodes awaiting deletion (capped at 256); leader only',
     read: ({ work }) => work?.orphans ?? null },
   { name: 'scoutfs_search_files', group: 'Volume', type: 'gauge',
-    help: 'Files of the xattr search; only the leader\'s mount tells',
+    help: 'Xattr search (srch) files; leader only',
     label: { name: 'state', values: ['log', 'sorted', 'compacting'] },
     readAll: ({ work }) => work === null ? null
       : [work.srchLogs, work.srchSorted, work.srchCompacting] },
   countedBy('Volume', 'scoutfs_search_compactions_total', 'event',
     { flushed: 'srch_compact_flush', failed: 'srch_compact_error' },
-    'Pieces of search files that this mount sorted and merged'),
+    'Srch compactions by this mount: output flushes and failures'),
 ];
 
 const OFFLINE: readonly Metric[] = [
   { name: 'scoutfs_offline_waiters', group: 'Offline data', type: 'gauge',
-    help: 'Operations that wait for data which only the archive has',
+    help: 'Operations waiting for offline data',
     read: (s) => s.offlineWaiters },
   { name: 'scoutfs_released_bytes_total', group: 'Offline data', type: 'counter',
-    help: 'File data released through this mount: it is offline now, its space free',
+    help: 'File data released (made offline) through this mount',
     read: (s) => s.counter('data_released_blocks') * BLOCK_BYTES },
   { name: 'scoutfs_staged_bytes_total', group: 'Offline data', type: 'counter',
-    help: 'Offline data brought back through this mount',
+    help: 'Offline data staged through this mount',
     read: (s) => s.counter('data_staged_blocks') * BLOCK_BYTES },
 ];
 
@@ -191,29 +191,28 @@ const CLUSTER: readonly Metric[] = [
   { name: 'scoutfs_server_connected', group: 'Cluster', type: 'gauge',
     help: '1 while this mount is connected to the leader', read: (s) => s.isConnected ? 1 : 0 },
   { name: 'scoutfs_quorum_role', group: 'Cluster', type: 'gauge',
-    help: '1 for the role that this mount has; none without a quorum slot',
+    help: '1 for this mount\'s current role; none if it has no quorum slot',
     label: { name: 'role', values: QUORUM_ROLES },
     readAll: (s) => QUORUM_ROLES.map((role) => role === s.quorum.role ? 1 : 0) },
   { name: 'scoutfs_quorum_term', group: 'Cluster', type: 'gauge',
-    help: 'The term that this member knows: it grows with every election',
+    help: 'This member\'s current term, which increases with every election',
     read: (s) => s.quorum.role === 'none' ? null : s.quorum.term },
   counted('Cluster', 'scoutfs_elections_won_total', 'quorum_elected',
-    'Times that this member was elected'),
+    'Elections won by this member'),
   { name: 'scoutfs_server_mounts', group: 'Cluster', type: 'gauge',
-    help: 'Mounts that the leader knows by their state; only its own mount tells',
+    help: 'Mounts known to the server, by state; leader only',
     label: { name: 'state', values: MOUNT_STATES },
     readAll: ({ mounts }) => mounts === null ? null : MOUNT_STATES.map((state) => mounts[state]) },
   { name: 'scoutfs_waits', group: 'Cluster', type: 'gauge',
-    help: 'What waits in this mount or its server, by what for: the lines of debug/pending',
+    help: 'Pending waits in this mount or its server, by kind, as in debug/pending',
     label: { name: 'kind', values: PENDING_KINDS },
     readAll: (s) => PENDING_KINDS.map((kind) => s.waits[kind].nr) },
   { name: 'scoutfs_longest_wait_seconds', group: 'Cluster', type: 'gauge',
-    help: 'How long the oldest wait of each kind has lasted; fence: a dead mount keeps the others '
-      + 'waiting',
+    help: 'Age of the oldest wait of each kind; fence means that a dead mount is blocking others',
     label: { name: 'kind', values: PENDING_KINDS },
     readAll: (s) => PENDING_KINDS.map((kind) => s.waits[kind].oldestSecs) },
   counted('Cluster', 'scoutfs_fences_total', 'quorum_fence_leader',
-    'Leaders of the past that this member had fenced'),
+    'Previous leaders fenced by this member'),
   countedBy('Cluster', 'scoutfs_network_bytes_total', 'direction',
     { sent: 'net_send_bytes', received: 'net_recv_bytes' },
     'Bytes of messages between mounts and the server'),
@@ -221,27 +220,27 @@ const CLUSTER: readonly Metric[] = [
 
 const FAULTS: readonly Metric[] = [
   { name: 'scoutfs_io_errors_total', group: 'Faults', type: 'counter',
-    help: 'Operations answered with EIO: a device failed, or metadata is damaged; the log has the '
-      + 'cause', read: (s) => s.channel.ioErrors },
+    help: 'Operations that returned EIO because of a device error or corrupt metadata; see the log',
+    read: (s) => s.channel.ioErrors },
   { name: 'scoutfs_unexpected_errors_total', group: 'Faults', type: 'counter',
-    help: 'Operations that failed in a way the file system does not know; the log has the cause',
+    help: 'Operations that failed with an unexpected internal error; see the log',
     read: (s) => s.channel.unexpected },
   counted('Faults', 'scoutfs_fence_errors_total', 'quorum_fence_error',
-    'Fence requests that failed or were not answered in time'),
+    'Fence requests that failed or timed out'),
   countedBy('Faults', 'scoutfs_refusals_total', 'what', {
     peer: 'net_refused_peers', greeting: 'net_refused_greetings', request: 'net_refused_requests',
     message: 'net_recv_invalid_message', datagram: 'quorum_recv_invalid',
-  }, 'What peers were refused: addresses outside peer_networks, greetings, requests answered '
-    + 'with an error, and what is no valid message'),
+  }, 'Rejected peer traffic: addresses outside peer_networks, greetings, requests that got an '
+    + 'error response, and invalid messages and datagrams'),
 ];
 
 const PROCESS: readonly Metric[] = [
   { name: 'process_cpu_seconds_total', group: 'Process', type: 'counter',
-    help: 'Processor time of the daemon, all threads', read: (s) => s.process.cpuSecs },
+    help: 'CPU time of the daemon, all threads', read: (s) => s.process.cpuSecs },
   { name: 'process_resident_memory_bytes', group: 'Process', type: 'gauge',
-    help: 'Memory of the daemon', read: (s) => s.process.residentBytes },
+    help: 'Resident memory of the daemon', read: (s) => s.process.residentBytes },
   { name: 'process_start_time_seconds', group: 'Process', type: 'gauge',
-    help: 'When the daemon began, in seconds since 1970', read: (s) => s.process.startSec },
+    help: 'Daemon start time in Unix seconds', read: (s) => s.process.startSec },
 ];
 
 export const METRICS: readonly Metric[] = [

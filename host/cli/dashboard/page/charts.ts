@@ -1,6 +1,6 @@
 /**
- * The charts: lines over the last ten minutes, each with its numbers as a table for those who do
- * not see them, or want them exact.
+ * Line charts of the last ten minutes. Each has a table of its values, for screen readers and for
+ * exact figures.
  */
 import uPlot from 'uplot';
 import type { SeriesName, Track } from '../state.js';
@@ -16,9 +16,9 @@ interface ChartSpec {
   title: string;
   unit(n: number): string;
   lines: readonly Line[];
-  /** Steps of the axis that are round in this unit; default: decimal ones. */
+  /** Axis increments that are round in this unit; decimal by default. */
   steps?: number[];
-  /** Equal distances are equal factors: for lines that lie far apart. */
+  /** Logarithmic scale, for series of very different magnitude. */
   log?: boolean;
 }
 
@@ -27,22 +27,22 @@ const BYTE_STEPS = Array.from({ length: 50 }, (_, i) => 2 ** i);
 
 const CHARTS: readonly ChartSpec[] = [
   { title: 'Operations per second', unit: units.count, lines: [
-    { name: 'names', label: 'look-ups, opens' }, { name: 'changes', label: 'changes' },
+    { name: 'names', label: 'lookups, opens' }, { name: 'changes', label: 'changes' },
     { name: 'reads', label: 'reads' }, { name: 'writes', label: 'writes' }] },
-  { title: 'File data', unit: units.bytesPerSec, steps: BYTE_STEPS, lines: [
+  { title: 'Throughput', unit: units.bytesPerSec, steps: BYTE_STEPS, lines: [
     { name: 'readBytes', label: 'read' }, { name: 'writtenBytes', label: 'written' }] },
-  { title: 'Time of an operation', unit: units.seconds, log: true, lines: [
-    { name: 'typicalSecs', label: 'half take at most' },
-    { name: 'slowSecs', label: '99 of 100 take at most' }] },
+  { title: 'Latency', unit: units.seconds, log: true, lines: [
+    { name: 'typicalSecs', label: 'p50' },
+    { name: 'slowSecs', label: 'p99' }] },
   { title: 'Archive', unit: units.bytesPerSec, steps: BYTE_STEPS, lines: [
-    { name: 'stagedBytes', label: 'brought back' },
+    { name: 'stagedBytes', label: 'staged' },
     { name: 'releasedBytes', label: 'released' }] },
-  { title: 'Operations that wait', unit: units.count, lines: [
-    { name: 'waiting', label: 'for anything' },
+  { title: 'Waiting operations', unit: units.count, lines: [
+    { name: 'waiting', label: 'total' },
     { name: 'offlineWaiters', label: 'for offline data' }] },
   { title: 'Locks per second', unit: units.count, lines: [
-    { name: 'lockWaits', label: 'waited for' },
-    { name: 'lockHandovers', label: 'given to other mounts' }] },
+    { name: 'lockWaits', label: 'waits' },
+    { name: 'lockHandovers', label: 'revocations' }] },
 ];
 const HEIGHT_PX = 160;
 const AXIS_PX = 66;
@@ -52,7 +52,7 @@ const WINDOW_MAX_SECS = 600;
 const WINDOW_MIN_SECS = 60;
 const TIME_STEPS = [60, 120, 300];
 const LEAST_SECS = 1e-5;
-// It has no values at run time.
+// The enum has no values at run time.
 // eslint-disable-next-line @typescript-eslint/no-unsafe-enum-assignment
 const LOG: uPlot.Scale.Distr = 3;
 
@@ -72,7 +72,7 @@ function css(name: string): string {
 class Chart {
   readonly figure: HTMLElement;
   private readonly place = html('div', { class: 'plot', role: 'img' });
-  private readonly numbers = html('details', {}, html('summary', {}, 'Numbers'));
+  private readonly numbers = html('details', {}, html('summary', {}, 'Values'));
   private plot: uPlot | null = null;
   private track: Track | null = null;
 
@@ -81,7 +81,7 @@ class Chart {
     this.numbers.addEventListener('toggle', () => { this.showNumbers(); });
   }
 
-  /** Draws anew with the colours and the width that the page has now. */
+  /** Redraws with the page's current colours and width. */
   rebuild(): void {
     this.plot?.destroy();
     this.plot = null;

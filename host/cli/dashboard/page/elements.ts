@@ -1,6 +1,6 @@
 /**
- * Elements of the page. Text goes into them as text, never as markup: names come from users and
- * from peers.
+ * DOM helpers. Strings are always inserted as text, never as markup, because names come from users
+ * and peers.
  */
 
 type Child = Node | string;
@@ -23,7 +23,7 @@ export function svg<K extends keyof SVGElementTagNameMap>(name: K, attributes: A
   return fill(document.createElementNS('http://www.w3.org/2000/svg', name), attributes, children);
 }
 
-/** An element that index.html has. */
+/** An element of index.html. */
 export function byId(id: string): HTMLElement {
   const found = document.getElementById(id);
   if (found === null) throw new Error(`no element ${id}`);

@@ -1,9 +1,9 @@
 /**
- * The page of `scoutfs dashboard`: asks what is new, gets an answer when there is something, about
- * once a second, and shows it.
+ * The page of `scoutfs dashboard`. It long-polls for new state, about once a second, and renders
+ * it.
  *
- * A tab in the background asks less often, because browsers slow its timers down; the charts are
- * complete all the same. What the page says is made of elements and texts, never of markup.
+ * A background tab polls less often because browsers throttle its timers, but the charts stay
+ * complete. The page is built from elements and text nodes, never from markup.
  */
 import { SERIES } from '../state.js';
 import type { PageFinding, PageState, PageVolume, Track } from '../state.js';
@@ -13,19 +13,19 @@ import { nodesOf, picture } from './picture.js';
 import type { ClusterNode } from './picture.js';
 import * as units from './units.js';
 
-const ASK_AGAIN_MS = 100;
+const POLL_AGAIN_MS = 100;
 const FAILED_MS = 1000;
 const ANSWER_MAX_MS = 6000;
 const POINTS_MAX = 600;
-/** Shorter waits are what work looks like. */
+/** Shorter waits are normal and are not shown. */
 const WAIT_SHOWN_SECS = 1;
-/** Under this name all mounts together. */
+/** Track name for the total of all mounts. */
 const ALL = '';
 
 const KINDS: Readonly<Record<string, string>> = {
-  server: 'a server', request: 'an answer of the server', lock: 'a lock', commit: 'a commit',
+  server: 'a server', request: 'a server reply', lock: 'a lock', commit: 'a commit',
   device: 'a device', member: 'the quorum', fence: 'a fence agent', recovery: 'recovery',
-  farewell: 'leave to go', lock_request: 'a lock of another mount', daemon: 'its daemon',
+  farewell: 'a farewell reply', lock_request: 'a lock held elsewhere', daemon: 'its daemon',
   offline: 'offline data',
 };
 
@@ -40,11 +40,11 @@ function isPaused(): boolean {
 }
 
 function setText(element: HTMLElement, text: string): void {
-  // A status that has not changed is not read out again.
+  // Do not make screen readers announce an unchanged status again.
   if (element.textContent !== text) element.textContent = text;
 }
 
-/** Adds what is new, and forgets mounts that are gone. */
+/** Appends new points and drops the tracks of mounts that are gone. */
 function keep(state: PageState): void {
   for (const name of tracks.keys()) if (!(name in state.tracks)) tracks.delete(name);
   for (const [name, news] of Object.entries(state.tracks)) {
@@ -59,25 +59,26 @@ function keep(state: PageState): void {
   }
 }
 
-/** One line that says what is wrong, or that nothing is. */
-function summary({ volumes }: PageState): { text: string; isWell: boolean } {
-  const troubles = volumes.flatMap((v) => [
+/** A one-line health summary. */
+function summary({ volumes }: PageState): { text: string; isHealthy: boolean } {
+  const problems = volumes.flatMap((v) => [
     ...v.here.filter((h) => !h.alive).map((h) => `${h.mountPoint}: the daemon is dead`),
-    ...v.here.filter((h) => h.alive && !h.answers).map((h) => `${h.mountPoint} does not answer`),
+    ...v.here.filter((h) => h.alive && !h.answers).map((h) => `${h.mountPoint} is not responding`),
     ...v.members !== null && v.leader === null ? ['There is no leader'] : [],
     ...(v.mounts ?? []).filter((m) => m.state !== 'connected' && m.mountPoint === null)
       .map((m) => `${m.address} is ${m.state}`),
   ]);
   const mounts = volumes.reduce((n, v) => n + v.here.length, 0);
-  if (mounts === 0) return { text: 'No volume is mounted on this host.', isWell: false };
-  return troubles.length > 0 ? { text: troubles.join('. '), isWell: false }
-    : { text: mounts === 1 ? 'The mount works.' : `All ${mounts} mounts work.`, isWell: true };
+  if (mounts === 0) return { text: 'No volume is mounted on this host.', isHealthy: false };
+  return problems.length > 0 ? { text: problems.join('. '), isHealthy: false }
+    : { text: mounts === 1 ? 'The mount is healthy.' : `All ${mounts} mounts are healthy.`,
+      isHealthy: true };
 }
 
-function showStatus(text: string, isWell: boolean): void {
+function showStatus(text: string, isHealthy: boolean): void {
   const status = byId('status');
   setText(status, text);
-  status.className = isWell ? 'well' : 'ill';
+  status.className = isHealthy ? 'well' : 'ill';
 }
 
 function showMounts({ volumes }: PageState): void {
@@ -96,39 +97,39 @@ function showNow({ volumes }: PageState, track: Track): void {
     .map((kind): [string, string, string] => {
       const space = v.space?.[kind] ?? { free: 0, size: 0 };
       const percent = Math.floor(space.free / Math.max(1, space.size) * 100);
-      return [`Free for ${kind}${volumes.length > 1 ? ` of ${v.fsid.slice(0, 6)}` : ''}`,
+      return [`Free ${kind}${volumes.length > 1 ? ` of ${v.fsid.slice(0, 6)}` : ''}`,
         units.bytes(space.free), `${percent} % of ${units.bytes(space.size)}`];
     }));
   const operations = latest('reads') + latest('writes') + latest('names') + latest('changes');
   const tiles: [string, string, string][] = [
     ['Operations', `${units.count(operations)}/s`,
-      latest('slowSecs') === 0 ? '' : `99 of 100 within ${units.seconds(latest('slowSecs'))}`],
-    ['Read', units.bytesPerSec(latest('readBytes')), 'without the page cache'],
+      latest('slowSecs') === 0 ? '' : `p99 ${units.seconds(latest('slowSecs'))}`],
+    ['Read', units.bytesPerSec(latest('readBytes')), 'excludes page cache hits'],
     ['Written', units.bytesPerSec(latest('writtenBytes')), ''],
     ...free,
-    ['Wait for offline data', units.count(latest('offlineWaiters')), 'operations'],
+    ['Waiting for offline data', units.count(latest('offlineWaiters')), 'operations'],
   ];
   byId('now').replaceChildren(...tiles.map(([name, value, more]) =>
     html('div', {}, html('dt', {}, name), html('dd', {}, value),
       html('dd', { class: 'more' }, more))));
 }
 
-/** May be broken anywhere, unlike words. */
+/** A path may wrap at any character. */
 function pathOf(path: string): HTMLElement {
   return html('span', { class: 'path' }, path);
 }
 
 function waitsOf(v: PageVolume): HTMLElement {
   const waits = v.waiting.filter((w) => w.secs >= WAIT_SHOWN_SECS || w.kind === 'daemon');
-  if (waits.length === 0) return html('p', { class: 'quiet' }, 'Nothing waits.');
-  return html('div', { class: 'scroll', tabindex: 0, role: 'region', 'aria-label': 'What waits' },
-    table('What waits', ['Mount', 'For', 'Since', 'Exactly'], waits.map((w) =>
+  if (waits.length === 0) return html('p', { class: 'quiet' }, 'No pending waits.');
+  return html('div', { class: 'scroll', tabindex: 0, role: 'region', 'aria-label': 'Waits' },
+    table('Waits', ['Mount', 'Waiting for', 'Age', 'Details'], waits.map((w) =>
       [pathOf(w.mountPoint), KINDS[w.kind] ?? w.kind,
         w.kind === 'daemon' ? '–' : units.seconds(w.secs), html('code', {}, w.text)])));
 }
 
 function stateOf({ isLeader, state }: ClusterNode): string {
-  return !isLeader ? state : state === 'works' ? 'leads' : `led; ${state}`;
+  return !isLeader ? state : state === 'healthy' ? 'leader' : `last leader; ${state}`;
 }
 
 function showVolumes({ volumes }: PageState): void {
@@ -139,9 +140,9 @@ function showVolumes({ volumes }: PageState): void {
   place.replaceChildren(...volumes.map((v) => {
     const nodes = nodesOf(v);
     const leader = nodes.find((n) => n.isLeader);
-    const head = v.leader === null ? 'no leader is known'
-      : `slot ${v.leader.slot} ${leader?.state === 'works' ? 'leads' : 'led and is gone'}, term ${
-        v.leader.term}`;
+    const head = v.leader === null ? 'no known leader'
+      : `slot ${v.leader.slot} ${leader?.state === 'healthy' ? 'is the leader'
+        : 'was the leader and is down'}, term ${v.leader.term}`;
     return html('section', { 'aria-label': `Volume ${v.fsid}` },
       html('h2', {}, 'Cluster ', html('small', {}, `volume ${v.fsid}: ${head}`)),
       html('div', { class: 'picture' }, picture(v, widthPx)),
@@ -153,7 +154,7 @@ function showVolumes({ volumes }: PageState): void {
   }));
 }
 
-/** Of a section in page.css. */
+/** The padding of a section in page.css. */
 const PADDING_PX = 16;
 
 function findingOf(f: PageFinding): HTMLLIElement {
@@ -173,10 +174,10 @@ function showDoctor({ doctor }: PageState): void {
   const well = doctor.findings.filter((f) => !ranks.includes(f.level));
   const place = byId('findings');
   const wasOpen = place.querySelector('details')?.open === true;
-  const rest = html('details', {}, html('summary', {}, `${well.length} checks found nothing`),
+  const rest = html('details', {}, html('summary', {}, `${well.length} checks passed`),
     html('ul', {}, ...well.map(findingOf)));
   rest.open = wasOpen;
-  place.replaceChildren(bad.length === 0 ? html('p', { class: 'quiet' }, 'Nothing is wrong.')
+  place.replaceChildren(bad.length === 0 ? html('p', { class: 'quiet' }, 'No problems found.')
     : html('ul', {}, ...bad.map(findingOf)), rest);
 }
 
@@ -190,16 +191,16 @@ function showTrack(): void {
 function show(state: PageState): void {
   last = state;
   setText(byId('host'), `on ${state.host}`);
-  const { text, isWell } = summary(state);
-  showStatus(text, isWell);
+  const { text, isHealthy } = summary(state);
+  showStatus(text, isHealthy);
   showMounts(state);
   showVolumes(state);
   showDoctor(state);
   showTrack();
 }
 
-async function ask(): Promise<void> {
-  let againMs = ASK_AGAIN_MS;
+async function poll(): Promise<void> {
+  let againMs = POLL_AGAIN_MS;
   try {
     const answer = await fetch(`state/${last?.seq ?? 0}`,
       { signal: AbortSignal.timeout(ANSWER_MAX_MS) });
@@ -210,22 +211,22 @@ async function ask(): Promise<void> {
     if (isPaused()) last = { ...last ?? state, seq: state.seq };
     else show(state);
   } catch {
-    showStatus('The dashboard does not answer: is the command still running?', false);
+    showStatus('The dashboard is not responding: is the command still running?', false);
     againMs = FAILED_MS;
   }
-  setTimeout(() => { void ask(); }, againMs);
+  setTimeout(() => { void poll(); }, againMs);
 }
 
 chosen.addEventListener('change', showTrack);
 pause.addEventListener('click', () => {
   pause.setAttribute('aria-pressed', String(!isPaused()));
-  pause.textContent = isPaused() ? 'Go on' : 'Pause';
+  pause.textContent = isPaused() ? 'Resume' : 'Pause';
 });
 let shownPx = 0;
 new ResizeObserver(() => {
-  // its own height changes with what is shown
+  // ignore height changes: rendering causes them
   if (shownPx === document.body.clientWidth) return;
   shownPx = document.body.clientWidth;
   if (last !== null) showVolumes(last);
 }).observe(document.body);
-void ask();
+void poll();

@@ -1,27 +1,27 @@
 /**
- * The cluster as a picture: the leader above, the other mounts below it, and arrows from those
- * who wait for a lock to those who hold it. Everything in it is also in the table beside it.
+ * The cluster diagram: the leader at the top, the other mounts below, and arrows from lock waiters
+ * to lock holders. The table beside it has the same information.
  */
 import type { PageVolume } from '../state.js';
 import { svg } from './elements.js';
 
-/** A mount, or a quorum slot that nobody uses now. */
+/** A mount, or an unused quorum slot. */
 export interface ClusterNode {
   rid: string;
   slot: number | null;
   address: string;
   mountPoint: string | null;
   isLeader: boolean;
-  /** In one word; `works` when there is nothing to say. */
+  /** A short label; normally `healthy`. */
   state: string;
 }
 
 const [BOX_MAX_WIDTH, BOX_HEIGHT, GAP, ROW_GAP] = [176, 58, 14, 54];
-/** Of a text in a box. */
+/** Approximate character width in a box. */
 const CHAR_PX = 7.2;
 const ARROW = 7;
 
-/** Of a box. */
+/** Position and width of a box. */
 interface Place {
   x: number;
   y: number;
@@ -29,15 +29,15 @@ interface Place {
 }
 
 const STATES: Readonly<Record<string, string>> = {
-  connected: 'works', lost: 'lost', recovering: 'recovers', fencing: 'is being fenced',
+  connected: 'healthy', lost: 'lost', recovering: 'recovering', fencing: 'being fenced',
 };
 
-/** Everybody who is known, the leader first. */
+/** All known nodes, the leader first. */
 export function nodesOf(v: PageVolume): ClusterNode[] {
   const nodes = new Map<string, ClusterNode>();
   const add = (key: string, given: Partial<ClusterNode>): void => {
     const known = nodes.get(key) ?? { rid: key, slot: null, address: '', mountPoint: null,
-      isLeader: false, state: 'works' };
+      isLeader: false, state: 'healthy' };
     nodes.set(key, { ...known, ...given });
   };
   for (const m of v.mounts ?? []) {
@@ -51,13 +51,13 @@ export function nodesOf(v: PageVolume): ClusterNode[] {
   }
   for (const h of v.here) {
     add(h.rid, { mountPoint: h.mountPoint, ...h.slot === null ? {} : { slot: h.slot },
-      ...!h.alive ? { state: 'dead' } : !h.answers ? { state: 'silent' } : {} });
+      ...!h.alive ? { state: 'dead' } : !h.answers ? { state: 'unresponsive' } : {} });
   }
   return [...nodes.values()].sort((a, b) => Number(b.isLeader) - Number(a.isLeader) ||
     (a.slot ?? Infinity) - (b.slot ?? Infinity) || (a.rid < b.rid ? -1 : 1));
 }
 
-/** Who waits for a lock of whom, by their rids. */
+/** Lock waiters and holders, by rid. */
 export function lockWaits(v: PageVolume): { waiter: string; holder: string; secs: number }[] {
   return v.waiting.flatMap(({ kind, text, secs }) => {
     const [, waiter = '', holders = ''] = / rid (\w+) waits_for ([\w,]+)$/.exec(text) ?? [];
@@ -66,19 +66,19 @@ export function lockWaits(v: PageVolume): { waiter: string; holder: string; secs
   });
 }
 
-/** Two fit beside each other on a phone. */
+/** Two boxes fit side by side on a phone. */
 function boxWidth(widthPx: number): number {
   return Math.min(BOX_MAX_WIDTH, Math.floor((widthPx - GAP - 4) / 2));
 }
 
-/** The end of a text that is too long says more than its beginning. */
+/** Truncates at the start, because the end of a path is more informative. */
 function fitting(text: string, width: number): string {
   const chars = Math.floor((width - 20) / CHAR_PX);
   return text.length <= chars ? text : `…${text.slice(1 - chars)}`;
 }
 
 function box(n: ClusterNode, { x, y, width }: Place): SVGGElement {
-  const kind = n.state === 'works' ? n.isLeader ? 'leader' : 'works'
+  const kind = n.state === 'healthy' ? n.isLeader ? 'leader' : 'works'
     : n.state === 'unused' ? 'absent' : 'ill';
   const short = (text: string): string => fitting(text, width);
   const title = `${n.isLeader ? 'leader' : n.slot === null ? 'mount' : `slot ${n.slot}`}${
@@ -87,7 +87,7 @@ function box(n: ClusterNode, { x, y, width }: Place): SVGGElement {
     svg('title', {}, `${title} ${n.address} ${n.mountPoint ?? ''}: ${n.state}`),
     svg('rect', { width, height: BOX_HEIGHT, rx: 8 }),
     svg('text', { x: 10, y: 18, class: 'name' },
-      `${title}${n.state === 'works' ? '' : ` – ${n.state}`}`),
+      `${title}${n.state === 'healthy' ? '' : ` – ${n.state}`}`),
     svg('text', { x: 10, y: 34 }, short(n.address)),
     svg('text', { x: 10, y: 50 },
       short(n.mountPoint ?? (n.state === 'unused' ? '' : 'on another host'))));
@@ -139,16 +139,16 @@ export function picture(v: PageVolume, widthPx: number): SVGSVGElement {
   const links = nodes[0]?.isLeader !== true || leader === undefined ? []
     : nodes.flatMap((n, i) => {
       const place = at[i];
-      const works = n.state === 'works' && nodes[0]?.state === 'works';
+      const works = n.state === 'healthy' && nodes[0]?.state === 'healthy';
       return i === 0 || place === undefined || n.state === 'unused' ? []
         : [link(place, leader, works ? 'works' : 'ill')];
     });
   const waits = lockWaits(v).flatMap(({ waiter, holder }) => {
     const [from, to] = [placeOf(waiter), placeOf(holder)];
     return from === undefined || to === undefined ? []
-      : [arrow(from, to, 'waits for a lock of')];
+      : [arrow(from, to, 'waits for a lock held by')];
   });
   return svg('svg', { viewBox: `0 0 ${widthPx} ${heightPx}`, width: widthPx, height: heightPx,
-    role: 'img', 'aria-label': 'The cluster; the table below says the same' },
+    role: 'img', 'aria-label': 'Cluster diagram; the table below has the same data' },
   ...links, ...nodes.flatMap((n, i) => at[i] === undefined ? [] : [box(n, at[i])]), ...waits);
 }

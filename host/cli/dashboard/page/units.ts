@@ -1,5 +1,5 @@
 /**
- * Numbers as people read them.
+ * Human-readable number formatting.
  */
 
 function scaled(n: number, base: number, units: readonly string[]): string {
