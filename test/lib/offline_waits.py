@@ -17,9 +17,9 @@ LIMIT_S = int(os.environ.get('STEP_LIMIT_S', 60))
 DATA = content(1, 0, 9)[:8 * B + 100]
 
 
-def reap(pid, what):
+def reap(pid, what, steps=1):
     """The wait status of a child that has to exit soon."""
-    end = time.monotonic() + LIMIT_S
+    end = time.monotonic() + steps * LIMIT_S
     while time.monotonic() < end:
         done, status = os.waitpid(pid, os.WNOHANG)
         if done: return status
@@ -27,12 +27,12 @@ def reap(pid, what):
     fail(what + ' hangs')
 
 
-def finish(pid, what):
-    same(reap(pid, what), 0, 'wait status of ' + what)
+def finish(pid, what, steps=1):
+    same(reap(pid, what, steps), 0, 'wait status of ' + what)
 
 
-def step(what, fn, *args):
-    finish(child(fn, *args), what)
+def step(what, fn, *args, steps=1):
+    finish(child(fn, *args), what, steps)
 
 
 def put(path, data):
@@ -171,7 +171,13 @@ def meanwhile(path, size, inode_locked):
     os.unlink(path + '.new')
 
 
-def matrix(here, there, waiter, side, how):
+def matrix(here, there, waiter):
+    for side in ('same', 'other'):
+        for how in ('STAGE', 'MOVE_BLOCKS'):
+            step('%s mount, %s' % (side, how), one_waiter, here, there, waiter, side, how, steps=5)
+
+
+def one_waiter(here, there, waiter, side, how):
     act, op, after = WAITERS[waiter]
     name = '/%s-%s-%s' % (waiter, side, how)
     path = here + name
@@ -196,7 +202,11 @@ def matrix(here, there, waiter, side, how):
     same(waits(here, ino), False, 'a waiter is left')
 
 
-def resized(here, there, size, mode):
+def resized(here, there, size):
+    for mode in ('644', '600'): step('mode ' + mode, one_resize, here, there, size, mode, steps=5)
+
+
+def one_resize(here, there, size, mode):
     """Another mount resized the file before the release, and the kernel here has the old size."""
     name = '/resized-%s-%s' % (size, mode)
     put(here + name, DATA)

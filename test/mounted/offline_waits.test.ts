@@ -41,11 +41,12 @@ function python(script: string, ...args: string[]): Promise<string> {
 async function start(name: string, clients: number, minor: string | undefined):
 Promise<ClusterMounts> {
   const before = process.env[FUSE_MINOR_VARIABLE];
-  process.env[FUSE_MINOR_VARIABLE] = minor ?? before;
+  if (minor !== undefined) process.env[FUSE_MINOR_VARIABLE] = minor;
   try {
     return await ClusterMounts.start(name, { members: 1, clients });
   } finally {
-    process.env[FUSE_MINOR_VARIABLE] = before;
+    if (before === undefined) Reflect.deleteProperty(process.env, FUSE_MINOR_VARIABLE);
+    else process.env[FUSE_MINOR_VARIABLE] = before;
   }
 }
 
@@ -59,14 +60,8 @@ for (const minor of [undefined, OLD_MINOR]) {
       // After a deadlock, every later case would wait for its time limit.
       if (!t.equal(result, '', [name, ...args].join(' '))) throw new Error('case failed');
     };
-    for (const waiter of WAITERS) {
-      for (const side of ['same', 'other']) {
-        for (const how of ['STAGE', 'MOVE_BLOCKS']) await run('matrix', waiter, side, how);
-      }
-    }
-    for (const size of ['5000', '70000']) {
-      for (const mode of ['644', '600']) await run('resized', size, mode);
-    }
+    for (const waiter of WAITERS) await run('matrix', waiter);
+    for (const size of ['5000', '70000']) await run('resized', size);
     for (const kind of ['stop', 'handled', 'stop_then_term']) await run('signals', kind);
     for (const name of ['renamed', 'partly', 'retained']) await run(name);
     await cluster.umountAll();
