@@ -238,7 +238,8 @@ export class FileIo {
     }
     return drain.dropMisplaced(node, offset, data.length).then(() => {
       answer();
-      void drain.storeTail(r.nodeid, addPos(at, written - 1), data[written - 1] ?? 0);
+      drain.detach(node,
+        drain.storeTail(r.nodeid, addPos(at, written - 1), data[written - 1] ?? 0));
     });
   }
 

@@ -301,7 +301,28 @@ export class Invalidator implements KernelDrain {
    * locked for that. The kernel takes the size before it waits for the page.
    */
   async raiseSize(ino: number, offset: BytePos, byte: number): Promise<void> {
-    await Promise.race([this.storeTail(ino, offset, byte), this.clock.sleep(LOCKED_AFTER_MS)]);
+    const node = this.nodes.get(ino);
+    if (node !== undefined) await this.awaitBriefly(node, this.storeTail(ino, offset, byte));
+  }
+
+  /**
+   * Lets a notification outlive the request that started it. READs are admitted for as long as it
+   * is in flight, so the lock must not be given up before it has completed.
+   */
+  detach(node: Node, notification: Promise<void>): void {
+    node.detached = [...node.detached, notification];
+    void notification.then(() => {
+      // A drain has to drop the pages of those READs, even if it has dropped all others already.
+      if (this.isDraining(node.ino)) return;
+      node.detached = node.detached.filter((n) => n !== notification);
+    });
+  }
+
+  /** Waits for a notification, unless it seems to be blocked by the caller's own request. */
+  private async awaitBriefly(node: Node, notification: Promise<void>): Promise<void> {
+    const completed = await Promise.race([
+      notification.then(() => true), this.clock.sleep(LOCKED_AFTER_MS).then(() => false)]);
+    if (!completed) this.detach(node, notification);
   }
 
   /**
@@ -320,7 +341,7 @@ export class Invalidator implements KernelDrain {
    * part of, is locked until the WRITE is answered: it is empty, and not waited for.
    */
   private async dropUnlocked(node: Node, range: Range): Promise<void> {
-    await Promise.race([this.dropRanges(node, [range]), this.clock.sleep(LOCKED_AFTER_MS)]);
+    await this.awaitBriefly(node, this.dropRanges(node, [range]));
   }
 
   /**
@@ -461,19 +482,28 @@ export class Invalidator implements KernelDrain {
       node.attrGiven = false;
       await this.expireAttributes(node);
     }
-    if (node.pages.length > 0 && (toMode === MODE_NULL || node.rdwrHandles > 0)) {
-      await this.dropRanges(node, this.cachedParts(node, WHOLE_FILE));
-      if (!this.kernel.waitsForWriteback && await this.writtenBack(node)) {
-        await this.clock.sleep(HELD_BACK_MS);
-        await this.writtenBack(node);
-      }
-      if (this.buffered && this.draining.get(groupOf(node.ino)) === MODE_WRITE) {
-        await this.settle(node);
-      }
-      node.pages = NONE;
-      node.padded = NONE;
-      node.mappable = NONE;
+    await this.drainPages(node, toMode);
+  }
+
+  private async drainPages(node: Node, toMode: DrainMode): Promise<void> {
+    if (node.detached.length > 0) {
+      const { detached } = node;
+      node.detached = NONE;
+      await Promise.all(detached);
     }
+    if (node.pages.length === 0 || (toMode !== MODE_NULL && node.rdwrHandles === 0)) return;
+    await this.dropRanges(node, this.cachedParts(node, WHOLE_FILE));
+    if (!this.kernel.waitsForWriteback && await this.writtenBack(node)) {
+      await this.clock.sleep(HELD_BACK_MS);
+      await this.writtenBack(node);
+    }
+    if (this.buffered && this.draining.get(groupOf(node.ino)) === MODE_WRITE) {
+      await this.settle(node);
+    }
+    if (node.detached.length > 0) return this.drainPages(node, toMode);
+    node.pages = NONE;
+    node.padded = NONE;
+    node.mappable = NONE;
   }
 
   private async expireAttributes(node: Node): Promise<void> {

@@ -96,6 +96,8 @@ export class Node {
   /** Objects, because ranges can be equal. */
   inFlight: readonly InFlight[] = NONE;
   holds: readonly Hold[] = NONE;
+  /** Notifications that outlive their request, and with it its lock; a drain waits for them. */
+  detached: readonly Promise<void>[] = NONE;
 
   constructor(readonly ino: number) {}
 }
