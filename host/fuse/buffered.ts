@@ -17,10 +17,12 @@
  * that who has seen their data does not find what was there before.
  *
  * The kernel copies the data into the page some time before it sends the WRITE. In between, the
- * page can be dropped and read again without that data, and its writeback would undo the write. The
- * kernel's inode lock serializes write(2), so the copy was made after the previous WRITE was
- * answered. If any READ has filled pages since then (`Node.refilled`), the pages of the WRITE are
- * dropped first, as for handles that bypass the cache.
+ * page can be dropped and read again without that data, and its writeback would undo the write.
+ * The kernel's inode lock serializes write(2), so the copy was made after the previous WRITE was
+ * answered. Pages that READs have filled since then (`Node.refilled`) are therefore dropped before
+ * the reply. The WRITE is applied first and its bytes are left out of their writeback: a process
+ * that has seen the copy must not read the older data again. For the same reason, READs of its
+ * pages wait while the WRITE is parked.
  */
 import { IO_IN, O_ACCMODE, O_DIRECT, O_RDWR, WRITE_CACHE } from './protocol.js';
 import type { Request } from './request.js';

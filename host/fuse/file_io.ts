@@ -26,6 +26,7 @@ import type { FileEnds } from './eof_reads.js';
 import type { Invalidator } from './invalidate.js';
 import { rangeOf } from './invalidate.js';
 import type { Node, NodeTable, Range } from './nodes.js';
+import { NONE } from './nodes.js';
 import * as P from './protocol.js';
 import { OUT_HEADER_BYTES as BODY } from './protocol.js';
 import { WHOLE_FILE, bytesOf, overlaps, pagesOf, touches, wholePagesOf } from './ranges.js';
@@ -61,10 +62,7 @@ export class FileIo {
     const fillBytes = node === undefined ? 0 : this.ends.fillBytes(op(r), r, node, offset, size);
     const data = this.vfs.read(op(r), r, r.nodeid,
       { fh: r.u64(P.IO_IN.FH), offset, size, direct, forWrite });
-    if (node !== undefined) {
-      this.drain.filled(node, rangeOf(r), fillBytes, r.duringDrain);
-      node.refilled = true;
-    }
+    if (node !== undefined) this.drain.filledByRead(node, r, fillBytes);
     if (!(data instanceof Promise)) {
       this.replyData(r, data, size);
       return undefined;
@@ -85,6 +83,12 @@ export class FileIo {
     r.hold = null;
     try {
       return this.writeHeld(r);
+    } catch (e) {
+      const node = this.nodes.get(r.nodeid);
+      if (e instanceof Wait && !e.isOffline && node !== undefined && this.drain.isBuffered(r)) {
+        r.hold = this.drain.holdReads(node, rangeOf(r), true);
+      }
+      throw e;
     } finally {
       hold?.release();
     }
@@ -101,8 +105,7 @@ export class FileIo {
     op(r).lockInode(r.nodeid, MODE_WRITE);
     const hold = this.drain.holdReads(node, range);
     r.hold = hold;
-    const cleaned = this.drain.cleanPages(node, hold, this.drain.isBuffered(r));
-    throw new Wait(cleaned, { abandon: () => { hold.release(); } });
+    throw new Wait(this.drain.cleanPages(node, hold));
   }
 
   private writeHeld(r: Request): Done {
@@ -129,10 +132,10 @@ export class FileIo {
       const end = write.append ? undefined : addPos(offset, data.length);
       this.newSizes.beforeChange(op(r), r, node, end);
     }
-    if (node !== undefined && range !== null && (!buffered || node.refilled)) {
-      this.cleanMapped(r, node, range);
-    }
-    const written = this.vfs.write(op(r), r, r.nodeid, write);
+    if (node !== undefined && range !== null && !buffered) this.cleanMapped(r, node, range);
+    let written = this.vfs.write(op(r), r, r.nodeid, write);
+    const stale = buffered && node !== undefined && range !== null
+      ? this.drain.markStale(node, range) : NONE;
     node?.late?.wrote(bytesOf(write.writtenAt, data.length));
     const reply = (n: number): Done => {
       if (node !== undefined && write.discarded) {
@@ -150,11 +153,15 @@ export class FileIo {
       // The kernel expects a new size and new times of a WRITE, nothing else.
       return write.modeChanged ? this.drain.dropAttributes(r.nodeid).then(answer) : answer();
     };
-    if (!(written instanceof Promise)) return reply(written);
-    if (node === undefined || range === null) return written.then(reply);
-    // It may take several transactions: no page may be filled before the last one.
-    const hold = this.drain.holdReads(node, range);
-    return written.finally(() => { hold.release(); }).then(reply);
+    if (written instanceof Promise && node !== undefined && range !== null) {
+      // It may take several transactions: no page may be filled before the last one.
+      const hold = this.drain.holdReads(node, range);
+      written = written.finally(() => { hold.release(); });
+    }
+    if (node !== undefined && stale.length > 0) {
+      written = Promise.resolve(written).finally(() => this.drain.dropStale(node, stale));
+    }
+    return written instanceof Promise ? written.then(reply) : reply(written);
   }
 
   /** Where a WRITE of a handle cannot leave pages to the kernel to drop; null if nowhere. */
@@ -226,7 +233,7 @@ export class FileIo {
     data: Uint8Array): Done {
     const { drain } = this;
     const answer = (): void => {
-      node.refilled = false;
+      node.refilled = NONE;
       this.putWritten(r, written);
       // of one that ran during a drain the pages have been dropped, or will be
       const whole = wholePagesOf(offset, data.length);

@@ -61,6 +61,8 @@ const NOTIFY_SLOW_MS = 30_000;
 const NOTIFY_CONCURRENT_MAX = 16;
 /** A page that is not dropped by then is locked by the WRITE that waits for it. */
 const LOCKED_AFTER_MS = 250;
+/** The same for a page that was just read: only an eviction since then lets the WRITE lock it. */
+const EVICTED_AFTER_MS = 3000;
 /** Old kernels hold copies back until whoever waits for earlier ones has woken up. */
 const HELD_BACK_MS = 5;
 /** Ranges of pages of one node, before gaps between them count as well. */
@@ -319,9 +321,15 @@ export class Invalidator implements KernelDrain {
   }
 
   /** Waits for a notification, unless it seems to be blocked by the caller's own request. */
-  private async awaitBriefly(node: Node, notification: Promise<void>): Promise<void> {
-    const completed = await Promise.race([
-      notification.then(() => true), this.clock.sleep(LOCKED_AFTER_MS).then(() => false)]);
+  private async awaitBriefly(node: Node, notification: Promise<void>, limitMs = LOCKED_AFTER_MS):
+  Promise<void> {
+    const completed = await new Promise<boolean>((done) => {
+      const timer = this.clock.after(limitMs, () => { done(false); });
+      void notification.then(() => {
+        timer.cancel();
+        done(true);
+      });
+    });
     if (!completed) this.detach(node, notification);
   }
 
@@ -332,16 +340,35 @@ export class Invalidator implements KernelDrain {
   async dropMisplaced(node: Node, offset: BytePos, lenBytes: number): Promise<void> {
     const whole = wholePagesOf(offset, lenBytes);
     const all = pagesOf(offset, lenBytes);
-    if (overlaps(node.mappable, all)) await this.dropUnlocked(node, all);
+    // A page that the kernel did not have, and got only a part of, is empty and stays locked until
+    // the WRITE is answered.
+    if (overlaps(node.mappable, all)) await this.awaitBriefly(node, this.dropRanges(node, [all]));
     else if (whole.end > whole.start) await this.dropRanges(node, [whole]);
   }
 
   /**
-   * Drops pages for a WRITE of a buffered handle. One that the kernel did not have, and got only a
-   * part of, is locked until the WRITE is answered: it is empty, and not waited for.
+   * Call in the tick in which a buffered WRITE is applied. From then on, writeback cannot undo it.
+   * @returns the pages of `range` that may lack its data (`buffered.ts`), for `dropStale`
    */
-  private async dropUnlocked(node: Node, range: Range): Promise<void> {
-    await this.awaitBriefly(node, this.dropRanges(node, [range]));
+  markStale(node: Node, range: Range): readonly Range[] {
+    const stale = intersect(node.refilled, range).flatMap((r) => intersect(node.mappable, r));
+    for (const pages of stale) (node.late ??= new LateCopies()).drop(pages);
+    return stale;
+  }
+
+  /** Call before that WRITE is answered. */
+  async dropStale(node: Node, stale: readonly Range[]): Promise<void> {
+    this.counters.cleans++;
+    await this.awaitBriefly(node, this.dropRanges(node, stale), EVICTED_AFTER_MS);
+  }
+
+  /** A READ fills pages, with `dataBytes` of data. */
+  filledByRead(node: Node, r: Request, dataBytes: number): void {
+    const range = rangeOf(r);
+    this.filled(node, range, dataBytes, r.duringDrain);
+    if (this.buffered && node.everDropped) {
+      node.refilled = add(node.refilled, range, PAGES_MAX_RANGES);
+    }
   }
 
   /**
@@ -373,11 +400,11 @@ export class Invalidator implements KernelDrain {
   }
 
   /** READs that fill pages of `range` wait until the hold is released. */
-  holdReads(node: Node, range: Range): Hold {
+  holdReads(node: Node, range: Range, isBuffered = false): Hold {
     let release = (): void => undefined;
     const done = new Promise<void>((resolve) => { release = resolve; });
     const hold: Hold = {
-      ...range, done,
+      ...range, isBuffered, done,
       release: () => {
         node.holds = node.holds.filter((h) => h !== hold);
         release();
@@ -392,10 +419,9 @@ export class Invalidator implements KernelDrain {
    * drops all of them, so that none with older contents is written over it later
    * (`docs/decisions/0015`).
    */
-  async cleanPages(node: Node, hold: Hold, buffered: boolean): Promise<void> {
+  async cleanPages(node: Node, hold: Hold): Promise<void> {
     this.counters.cleans++;
-    await (buffered ? this.dropUnlocked(node, hold)
-      : this.dropRanges(node, intersect(node.pages, hold)));
+    await this.dropRanges(node, intersect(node.pages, hold));
     if (!this.kernel.waitsForWriteback) {
       await this.writtenBack(node);
       node.late ??= new LateCopies();
@@ -423,9 +449,16 @@ export class Invalidator implements KernelDrain {
   /** When a READ may run, if it has to wait for a WRITE; null if it need not. */
   heldUntil(r: Request): Promise<void> | null {
     const node = this.nodes.get(r.nodeid);
-    if (node === undefined || node.holds.length === 0 || r.duringDrain) return null;
+    if (node === undefined || node.holds.length === 0) return null;
     const range = rangeOf(r);
-    return node.holds.find((hold) => touches(hold, range))?.done ?? null;
+    const holds = node.holds.filter((hold) => touches(hold, range));
+    if (!r.duringDrain) return holds[0]?.done ?? null;
+    // A notification waits for this READ, so it can only wait for a WRITE that is admitted too.
+    const hold = holds.find((h) => h.isBuffered && overlaps(node.inFlight, h));
+    if (hold === undefined) return null;
+    for (const f of node.inFlight) f.blocked ||= touches(f, hold);
+    queueMicrotask(() => this.rerunBuffered(node));
+    return hold.done;
   }
 
   /** Size changes parked before the drain: write-back of dirty pages waits for them. */
@@ -446,7 +479,7 @@ export class Invalidator implements KernelDrain {
   /** Runs WRITEs of buffered handles that wait for the lock. @returns their pages */
   private rerunBuffered(node: Node): Range[] {
     const found = [...this.host.parked()].filter((r) => r.opcode === OP.WRITE
-      && r.nodeid === node.ino && !r.duringDrain && r.hold === null && isBufferedWrite(r));
+      && r.nodeid === node.ino && !r.duringDrain && isBufferedWrite(r));
     const ranges = found.map(rangeOf);
     for (const r of found) this.host.rerun(r);
     return ranges;
@@ -477,6 +510,8 @@ export class Invalidator implements KernelDrain {
   }
 
   private async drainNode(node: Node, toMode: DrainMode): Promise<void> {
+    // Afterwards a reply may bring another mount's size, and the kernel then drops all pages.
+    node.everDropped = true;
     if (toMode === MODE_NULL && node.handles > 0) node.drainedOpen = true;
     if (toMode === MODE_NULL && node.attrGiven) {
       node.attrGiven = false;
@@ -542,6 +577,7 @@ export class Invalidator implements KernelDrain {
     // an own object: the same range can be in flight twice
     const mine: InFlight = { start: range.start, end: range.end, noted: [], blocked: false };
     node.inFlight = [...node.inFlight, mine];
+    node.everDropped = true;
     const locked = this.clock.after(LOCKED_AFTER_MS, () => {
       mine.blocked = true;
       if (this.buffered) this.rerunBuffered(node);

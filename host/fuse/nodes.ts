@@ -37,6 +37,8 @@ export interface InFlight extends Range {
 
 /** Keeps READs that fill pages of a range from running, for a moment. */
 export interface Hold extends Range {
+  /** It is for a parked buffered WRITE, whose data a process here may have seen already. */
+  readonly isBuffered: boolean;
   readonly done: Promise<void>;
   release(): void;
 }
@@ -60,8 +62,10 @@ export class Node {
   pages: readonly Range[] = NONE;
   /** Counts those fills, except the ones that a notification in flight drops again. */
   fills = 0;
-  /** A READ has filled pages since the last buffered WRITE was answered (`buffered.ts`). */
-  refilled = false;
+  /** A drain or a notification has dropped pages of the file at some time. */
+  everDropped = false;
+  /** Pages that READs have filled since the last buffered WRITE was answered (`buffered.ts`). */
+  refilled: readonly Range[] = NONE;
   /**
    * Where the kernel may have pages that a mapping can make dirty without notice: filled, or
    * there already, while a handle O_RDWR is open.

@@ -206,6 +206,8 @@ export class Request implements Call {
     this.slot = null;
     this.lent?.unhold();
     this.lent = null;
+    this.hold?.release();
+    this.hold = null;
     this.state = 'done';
   }
 

@@ -37,13 +37,15 @@ const QUICK = ['release_.*', 'stage_checks', 'stage_contents', 'move_blocks_chec
   'punch_offline_checks', 'staging_reserves_space', 'setattr_more', 'set_attr_x_checks',
   'get_attr_x', 'stat_more', 'project_ids', 'retention', 'data_waiting_checks', 'readers_wait'];
 const SLOW = ['stage_many_blocks', 'calls_that_do_not_wait', 'data_wait_err', 'move_blocks_.*',
-  'punch_offline', 'restore_offline_file', 'fallocate_offline', 'truncate_offline',
+  'punch_offline', 'restore_offline_file', 'truncate_offline',
   'mapped_reader_waits'];
 /**
  * Steps that differ: while a write waits the kernel keeps a truncate of the same file, which
  * upstream lists and lets a signal end.
  */
 const WRITERS_WAIT = /^DIFF writers_wait: 22 of 26$/m;
+/** Ours waits at the step where upstream grows an offline file and changes its data version. */
+const FALLOCATE_WAITS = /^DIFF fallocate_offline: 7 of 22$/m;
 
 t.test('as upstream answers', { skip: skipWithoutFuse(), timeout: 2 * LIMIT_MS }, async (t) => {
   const rig = new Rig('traces');
@@ -55,7 +57,10 @@ t.test('as upstream answers', { skip: skipWithoutFuse(), timeout: 2 * LIMIT_MS }
       { encoding: 'utf8', timeout: LIMIT_MS, killSignal: 'SIGKILL' });
   const { status, stdout } = replay([...QUICK, ...nightly() ? SLOW : []]);
   t.equal(status, 0, stdout);
-  if (nightly()) t.match(replay(['writers_wait']).stdout, WRITERS_WAIT);
+  if (nightly()) {
+    t.match(replay(['writers_wait']).stdout, WRITERS_WAIT);
+    t.match(replay(['fallocate_offline']).stdout, FALLOCATE_WAITS);
+  }
   rig.umount();
   t.strictSame(rig.check(), []);
 });
