@@ -32,6 +32,8 @@ function parsePattern(value: Value): string {
     throw refuse('is negated, which is not supported; put a rule for the exception first');
   }
   if (/(?:^|\/)\.\.(?:\/|$)/.test(text)) throw refuse("contains '..' and would never match");
+  // picomatch would read {1..12} as the single characters 1 and 2.
+  if (/\{[^{}]*\.\./.test(text)) throw refuse('has a range in braces; use [0-9] or {1,2,3}');
   // Paths are relative to the root of the volume, and only files are matched.
   const pattern = text.replace(/\/+/g, '/').replace(/\/$/, '/**').replace(/^(?:\.?\/)+/, '');
   try {

@@ -14,6 +14,8 @@ import { ScoutfsError } from '../observe/errors.js';
 import { nearest } from './policy_values.js';
 
 const VISITS_MAX = 20_000;
+/** A rule has about 25. Bounds the time for malformed input, where each token can be an error. */
+const TOKENS_MAX = 40_000;
 const DEPTH_MAX = 32;
 const QUOTED_CHARS_MAX = 60;
 const SCALAR_CHARS_MAX = 4096;
@@ -121,11 +123,15 @@ export class Value {
   }
 }
 
-/** Refuses deep nesting before the recursive part of the parser sees it. */
-function checkDepth(source: Source): void {
+/** Refuses deep nesting and excessive length before the expensive part of the parser runs. */
+function checkComplexity(source: Source): void {
   const { Lexer, Parser } = archiveLibs().yaml;
   const parser = new Parser();
+  let tokens = 0;
   for (const lexeme of new Lexer().lex(source.text)) {
+    if (++tokens > TOKENS_MAX) {
+      throw source.error(parser.offset, `more than ${TOKENS_MAX} YAML tokens; simplify the policy`);
+    }
     Array.from(parser.next(lexeme));
     if (parser.stack.length > DEPTH_MAX) throw source.error(parser.offset, 'nested too deeply');
   }
@@ -134,6 +140,7 @@ function checkDepth(source: Source): void {
 function syntaxMessage(source: Source, { code, message, pos }: Yaml.YAMLError): string {
   if (code === 'MULTIPLE_DOCS') return 'a policy is a single YAML document; remove the ---';
   if (code === 'TAB_AS_INDENT') return 'indent with spaces; YAML does not allow tabs';
+  if (source.text.startsWith('```', pos[0])) return 'remove the ``` lines of Markdown';
   const hint = /[*!]/.test(source.text.slice(Math.max(0, pos[0] - 1), pos[1]));
   return `invalid YAML: ${message.slice(0, 200)}${hint ? `; ${QUOTE_HINT}` : ''}`;
 }
@@ -141,11 +148,12 @@ function syntaxMessage(source: Source, { code, message, pos }: Yaml.YAMLError): 
 /** The root of the document. @throws BAD_POLICY */
 export function readYaml(bytes: Uint8Array, fileName: string): Value {
   const { yaml } = archiveLibs();
-  const source = new Source(fileName, decodeSavedText(bytes));
-  // Comments may be in any encoding, so undecodable bytes are only refused in scalars, below.
+  // Text pasted from a web page has no-break spaces, which YAML does not take for white space.
+  const source = new Source(fileName, decodeSavedText(bytes).replace(
+    /^[ \u00a0-]*(?:[\w-]{1,32}:[ \u00a0]*)?/gm, (start) => start.replaceAll('\u00a0', ' ')));
   const binary = source.text.search(/(?![\t\n])\p{Cc}/u);
   if (binary >= 0) throw source.error(binary, 'control character; a policy is a YAML text file');
-  checkDepth(source);
+  checkComplexity(source);
   const doc = yaml.parseDocument(source.text,
     { schema: 'failsafe', prettyErrors: false, uniqueKeys: false, logLevel: 'error' });
   const problem = doc.errors[0] ?? doc.warnings[0];
@@ -157,6 +165,7 @@ export function readYaml(bytes: Uint8Array, fileName: string): Value {
       if (!anchors.has(node.source)) throw source.error(offset, `unknown alias; ${QUOTE_HINT}`);
       source.aliases.set(node, anchors.get(node.source));
     } else if (yaml.isScalar(node) && String(node.value).includes('\ufffd')) {
+      // Only in values: a comment may be in any encoding.
       throw source.error(offset, 'invalid UTF-8; save the file as UTF-8');
     }
     if (node.anchor !== undefined) anchors.set(node.anchor, node);

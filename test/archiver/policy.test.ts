@@ -85,6 +85,7 @@ t.test('files as other editors save them', async (t) => {
   const wide = Buffer.from(`\ufeff${crlf}`, 'utf16le');
   for (const bytes of [crlf, `\ufeff${crlf}`, `${crlf}\x1a`, EXAMPLE.replaceAll('\n', '\r'), wide,
     wide.subarray(2), Buffer.from(wide).swap16(), `---\n${EXAMPLE}...\n`,
+    EXAMPLE.replace(/^ +|(?<=^\w+:) /gm, (spaces) => '\u00a0'.repeat(spaces.length)),
     Buffer.from(`# Gr\xf6\xdfe\n${EXAMPLE}`, 'latin1')]) {
     t.strictSame(parse(bytes), parse(EXAMPLE));
   }
@@ -147,6 +148,8 @@ t.test('errors name the position and the way out', async (t) => {
     [rule('{match: "!x", copies: []}'), 'negated'],
     [rule('{match: “x/**”, copies: []}'), 'typographic quotes'],
     [rule('{match: "a{b", copies: []}'), 'not a valid glob'],
+    [rule('{match: "{1..12}", copies: []}'), 'range in braces'],
+    [`\`\`\`yaml\n${TWO}\`\`\``, 'lines of Markdown'],
     [rule('{match: [], copies: []}'), 'never match'],
     [Buffer.from(rule('{match: "\xe4", copies: []}'), 'latin1'), 'column 13: invalid UTF-8'],
     ['\x7fELF\x02', 'control character'],
@@ -162,6 +165,7 @@ t.test('oversized input and alias bombs', async (t) => {
   t.match(refusal(Buffer.alloc(POLICY_BYTES_MAX + 1, '#')), 'larger than 256 KiB');
   t.match(refusal('['.repeat(100_000)), 'nested too deeply');
   t.match(refusal('- '.repeat(100_000)), 'nested too deeply');
+  t.match(refusal(']'.repeat(200_000)), 'more than 40000 YAML tokens');
   const levels = Array.from({ length: 30 }, (_, i) => `&l${i + 1} [${`*l${i},`.repeat(9)}]`);
   t.match(refusal(`${TWO}rules: [{copies: [], match: [&l0 x, ${levels.join()}]}]`), 'single value');
   t.match(refusal(`${TWO}rules: &r [*r]`), 'must be a mapping');

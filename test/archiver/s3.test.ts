@@ -267,6 +267,7 @@ t.test('forms of the keys file', async (t) => {
     `access_key = ${id}\nsecret_key = ${secret}`,
     `Key name: a\nKey ID: ${id}\nSecret key: ${secret}`,
     `Access key ID,Secret access key\n${id},${secret}\n`,
+    `sep=;\n;Access key ID;Secret access key\n;${id};${secret}`, `;access_key=old\n${KEYS_TEXT}`,
     JSON.stringify({ AccessKeyId: id, SecretAccessKey: secret }, null, 2)]) {
     const windows = text.replaceAll('\n', '\r\n');
     for (const bytes of [Buffer.from(text), Buffer.from(`\ufeff${windows}`),

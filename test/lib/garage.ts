@@ -94,7 +94,8 @@ export async function startGarage(): Promise<Garage> {
     };
     const isUp = (): Promise<boolean> => fetch(endpoint, { method: 'HEAD' })
       .then(() => admin('status')).then(() => true, () => false);
-    for (const deadline = Date.now() + START_MS_MAX; !await isUp(); await sleep(50)) {
+    for (const deadline = Date.now() + START_MS_MAX; !await isUp();) {
+      await sleep(50);
       if (server.exitCode !== null || Date.now() > deadline) {
         throw new Error(`garage did not start: ${readFileSync(log, 'utf8').slice(-2000)}`);
       }

@@ -9,6 +9,7 @@
  */
 import { createHash } from 'node:crypto';
 import type { XmlElement } from '@rgrove/parse-xml';
+import { timeText } from '../../env/clock.js';
 import type { HttpClient, HttpResponse } from '../../env/http_client.js';
 import { archiveLibs } from '../../env/load_archive_libs.js';
 import type { S3Spec } from '../policy.js';
@@ -194,8 +195,7 @@ export class S3Client {
     const headers: Record<string, string> = {
       ...extra,
       'Host': this.url.host,
-      'X-Amz-Date': new Date(this.env.clock.now().sec * 1000).toISOString()
-        .replace(/[-:]|\.\d+/g, ''),
+      'X-Amz-Date': `${timeText(this.env.clock.now()).replace(/[-:]/g, '').replace(' ', 'T')}Z`,
     };
     if (body !== undefined) {
       const md5 = createHash('md5');

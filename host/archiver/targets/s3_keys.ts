@@ -39,18 +39,23 @@ type Assignment = [field: keyof S3Keys | undefined, value: string, lineNr: numbe
 
 function assignments(text: string): Assignment[] {
   const lines = text.split('\n').map((line, i) => ({ line: line.trim(), nr: i + 1 }))
-    .filter(({ line }) => !/^(?:$|[#;]|\[.*\]$)/.test(line));
+    .filter(({ line }) => !/^(?:$|#|;\s|\[.*\]$)/.test(line));
   const [first, ...others] = lines;
   if (first === undefined) return [];
   // The CSV file that the AWS console offers for download.
-  const columns = first.line.split(/[,;\t]/).map(fieldOf);
-  if (columns.includes('accessKeyId') && columns.includes('secretAccessKey')) {
-    return others.flatMap(({ line, nr }) => line.split(/[,;\t]/)
-      .map((cell, i): Assignment => [columns[i], valueOf(cell), nr]));
+  for (const separator of [',', ';', '\t']) {
+    const rows = lines.map(({ line, nr }) => ({ cells: line.split(separator), nr }));
+    const header = rows.findIndex(({ cells }) => cells.map(fieldOf).includes('accessKeyId') &&
+      cells.map(fieldOf).includes('secretAccessKey'));
+    const columns = rows[header]?.cells.map(fieldOf);
+    if (columns === undefined) continue;
+    return rows.slice(header + 1).flatMap(({ cells, nr }) =>
+      cells.map((cell, i): Assignment => [columns[i], valueOf(cell), nr]));
   }
   const named = lines.map(({ line, nr }): Assignment => {
     const at = line.search(/[=:]/);
-    return [at < 0 ? undefined : fieldOf(line.slice(0, at)), valueOf(line.slice(at + 1)), nr];
+    return [at < 0 || line.startsWith(';') ? undefined : fieldOf(line.slice(0, at)),
+      valueOf(line.slice(at + 1)), nr];
   });
   const pair = /^([^\s:=]+):([^\s:]+)$/.exec(first.line);
   return others.length === 0 && named[0]?.[0] === undefined && pair !== null
