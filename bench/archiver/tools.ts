@@ -1,0 +1,167 @@
+/**
+ * What the archive benchmark drives: a volume with an archive, its commands, and rclone.
+ */
+import { spawn } from 'node:child_process';
+import type { ChildProcess } from 'node:child_process';
+import { randomFillSync } from 'node:crypto';
+import { once } from 'node:events';
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import type { Garage } from '../../test/lib/garage.js';
+import { GARAGE_KEY_ID, GARAGE_SECRET } from '../../test/lib/garage.js';
+import { Rig } from '../../test/lib/mounted.js';
+import { programPath } from '../../test/lib/shared.js';
+import { allThreadsNs } from '../run_time.js';
+
+export const MIB = 2 ** 20;
+const GIB = 2 ** 30;
+export const SMALL_BYTES = 4096;
+const PER_DIR = 1000;
+/** Preloaded into each command: reports what the process has used. */
+const USAGE_HOOK = `process.on('exit', () => {
+  const usage = JSON.stringify(process.resourceUsage());
+  require('node:fs').appendFileSync(__filename + '.out', usage + '\\n');
+});`;
+
+export interface Cost {
+  ms: number;
+  cpuMs: number;
+  /** CPU time of the mount's daemon meanwhile. */
+  daemonMs: number;
+  peakMib: number;
+}
+
+let isInterrupted = false;
+
+/** Makes the next command fail after a signal, so that mounts and servers are cleaned up. */
+export function failOnSignal(): void {
+  for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => { isInterrupted = true; });
+}
+
+async function finished(child: ChildProcess, what: string): Promise<void> {
+  let stderr = '';
+  child.stderr?.on('data', (bytes: Buffer) => { stderr = (stderr + String(bytes)).slice(-2000); });
+  const [status] = await once(child, 'close') as [number | null];
+  if (isInterrupted) throw new Error('interrupted');
+  if (status !== 0) throw new Error(`${what}: exit status ${status}: ${stderr}`);
+}
+
+/** @returns the elapsed milliseconds. `remote:` is the bucket of `garage`. */
+export async function rclone(garage: Garage, ...args: string[]): Promise<number> {
+  const remote = { TYPE: 's3', PROVIDER: 'Other', ENDPOINT: garage.endpoint, ENV_AUTH: 'false',
+    REGION: garage.region, ACCESS_KEY_ID: GARAGE_KEY_ID, SECRET_ACCESS_KEY: GARAGE_SECRET,
+    NO_CHECK_BUCKET: 'true' };
+  const env = { PATH: process.env['PATH'], ...Object.fromEntries(Object.entries(remote)
+    .map(([name, value]) => [`RCLONE_CONFIG_REMOTE_${name}`, value])) };
+  const startMs = performance.now();
+  await finished(spawn('rclone', ['--config', '/dev/null', '--quiet', ...args],
+    { env, stdio: ['ignore', 'ignore', 'pipe'] }), `rclone ${args.join(' ')}`);
+  return performance.now() - startMs;
+}
+
+/** A fresh mounted volume whose archive has one target. */
+export class Site {
+  /** Where `--cpu-prof` writes a profile of each command; null for none. */
+  static profileDir: string | null = null;
+  private static profileNr = 0;
+  readonly rig = new Rig('bench');
+  private agent: ChildProcess | null = null;
+
+  /** @param target a YAML mapping; by default a folder beside the volume's images */
+  async create(dataBytes: number, target?: string): Promise<this> {
+    const { rig } = this;
+    await rig.mkfs(16 * GIB, 4 * GIB + 2 * dataBytes);
+    rig.mount();
+    const [folder, policy] = [join(rig.dir, 'target'), join(rig.dir, 'policy.yaml')];
+    fs.mkdirSync(folder);
+    fs.writeFileSync(join(rig.dir, 'usage.cjs'), USAGE_HOOK);
+    fs.writeFileSync(policy,
+      `targets:\n  t: ${target ?? `{folder: ${JSON.stringify(folder)}}`}\nafter: 0s\n`);
+    await this.archive('init', policy);
+    return this;
+  }
+
+  path(...names: string[]): string {
+    return join(this.rig.mnt, ...names);
+  }
+
+  smallFile(nr: number): string {
+    return this.path('files', String(Math.floor(nr / PER_DIR)), String(nr));
+  }
+
+  writeSmallFiles(count: number): void {
+    const bytes = Buffer.alloc(SMALL_BYTES);
+    for (let nr = 0; nr < count; nr++) {
+      if (nr % PER_DIR === 0) fs.mkdirSync(join(this.smallFile(nr), '..'), { recursive: true });
+      fs.writeFileSync(this.smallFile(nr), randomFillSync(bytes));
+    }
+    this.sync();
+  }
+
+  /** No two chunks are equal, because Garage stores equal blocks once. */
+  writeLargeFile(path: string, mib: number): void {
+    const bytes = Buffer.alloc(MIB);
+    const fd = fs.openSync(path, 'w');
+    for (let i = 0; i < mib; i++) fs.writeFileSync(fd, randomFillSync(bytes));
+    fs.closeSync(fd);
+    this.sync();
+  }
+
+  sync(): void {
+    const fd = fs.openSync(this.rig.mnt, 'r');
+    fs.fsyncSync(fd);
+    fs.closeSync(fd);
+  }
+
+  /** Empties the caches of the kernel and of the daemon. */
+  remount(): void {
+    this.rig.umount();
+    this.rig.mount();
+  }
+
+  /** Runs `scoutfs archive ARGS` to its end. */
+  async archive(...args: string[]): Promise<Cost> {
+    const report = join(this.rig.dir, 'usage.cjs.out');
+    fs.writeFileSync(report, '');
+    const [daemonNs, startMs] = [allThreadsNs(this.rig.daemonPid), performance.now()];
+    await finished(this.spawn(args), `scoutfs archive ${args[0]}`);
+    const ms = performance.now() - startMs;
+    const usages = fs.readFileSync(report, 'utf8').trim().split('\n')
+      .map((line) => JSON.parse(line) as NodeJS.ResourceUsage);
+    return { ms, cpuMs: Math.max(...usages.map((u) => u.userCPUTime + u.systemCPUTime)) / 1000,
+      daemonMs: (allThreadsNs(this.rig.daemonPid) - daemonNs) / 1e6,
+      peakMib: Math.max(...usages.map((u) => u.maxRSS)) / 1024 };
+  }
+
+  /** @throws unless the file is in the expected state, so that no figure is for skipped work */
+  expectOffline(path: string, expected: boolean): void {
+    const blocks = Number(this.rig.must('stat', '-s', 'offline_blocks', path));
+    if ((blocks > 0) !== expected) throw new Error(`${path} has ${blocks} offline blocks`);
+  }
+
+  /** @returns its process id */
+  startAgent(): number {
+    this.agent = this.spawn(['run']);
+    this.agent.stderr?.resume();
+    return this.agent.pid ?? 0;
+  }
+
+  async stopAgent(): Promise<void> {
+    const { agent } = this;
+    this.agent = null;
+    if (agent?.kill('SIGTERM') === true) await once(agent, 'close');
+  }
+
+  async end(): Promise<void> {
+    await this.stopAgent();
+    this.rig.end();
+  }
+
+  private spawn(args: readonly string[]): ChildProcess {
+    const profile = Site.profileDir === null ? [] : ['--cpu-prof', '--cpu-prof-dir',
+      Site.profileDir, '--cpu-prof-name', `${++Site.profileNr}-${args[0]}.cpuprofile`];
+    return spawn(process.execPath, [...profile, '--require', join(this.rig.dir, 'usage.cjs'),
+      programPath('scoutfs'), 'archive', ...args, '-p', this.rig.mnt],
+    { env: this.rig.env, stdio: ['ignore', 'ignore', 'pipe'] });
+  }
+}
