@@ -11,8 +11,8 @@
  *
  * Both tools read from the same scoutfs mount, with cold caches, and write to the same Garage.
  * Their order alternates between rounds, and figures are medians. `small` and `large` start no
- * round that would end after `--seconds`, which keeps a default run below 8 minutes. Needs root,
- * `garage` and `rclone` on PATH, and four times `--mib` of space in TMPDIR.
+ * further round that would end after `--seconds`; the time of `pass` grows with `--files`. Needs
+ * root, `garage` and `rclone` on PATH, and five times `--mib` of space in TMPDIR.
  */
 import { spawnSync } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
@@ -49,6 +49,9 @@ const ROUNDS = Number(opts.rounds);
 const MEMORY_MIB_MAX = 300;
 /** Long enough for the agent to start, or to fall back to its idle polling interval. */
 const SETTLE_MS = 3000;
+
+/** The first pass copies every file; the second visits each again, because it got a record. */
+const FIRST_PASSES = 2;
 
 const rows = [['measurement', 'scoutfs', 'reference', 'ratio', 'goal', '']];
 
@@ -217,7 +220,7 @@ async function latency(): Promise<void> {
 interface Sized {
   files: number;
   site: Site;
-  /** The first pass, which copies everything, and then one per round. */
+  /** FIRST_PASSES, and then one per round. */
   costs: Cost[];
 }
 
@@ -244,8 +247,10 @@ async function pass(): Promise<void> {
       const volume: Sized = { files, site: new Site(), costs: [] };
       volumes.push(volume);
       (await volume.site.create(files * SMALL_BYTES)).writeSmallFiles(files);
-      volume.costs.push(await volume.site.archive('run', '--once'));
-      log(`pass: copied ${count(files)} files in ${volume.costs.map(costText).join()}`);
+      for (let i = 0; i < FIRST_PASSES; i++) {
+        volume.costs.push(await volume.site.archive('run', '--once'));
+      }
+      log(`pass: copied ${count(files)} files in ${volume.costs.map(costText).join(' + ')}`);
     }
     for (let round = 0; round < ROUNDS; round++) {
       for (const { files, site, costs } of volumes) {
@@ -259,7 +264,7 @@ async function pass(): Promise<void> {
     }
     const [least, ...others] = volumes;
     const typical = (volume: Sized | undefined, of: 'ms' | 'cpuMs'): number =>
-      median(volume?.costs.slice(1).map((cost) => cost[of]) ?? []);
+      median(volume?.costs.slice(FIRST_PASSES).map((cost) => cost[of]) ?? []);
     for (const volume of others) {
       compare(`pass over ${count(changes)} changes, ${count(volume.files)} files (${
         count(least?.files ?? 0)})`, 'ms', typical(volume, 'ms'), typical(least, 'ms'),
