@@ -12,9 +12,18 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
+import { lazyBindings } from '../ffi.js';
 import { pidPath, processes } from '../os/proc.js';
 
 const ACCESS_MODE = 3;
+const AT_FDCWD = -100;
+const AT_STATX_DONT_SYNC = 0x4000;
+const STATX_TYPE = 1;
+/** struct statx has the same layout on all architectures. */
+const STATX = { bytes: 256, mode: 28, devMajor: 136, devMinor: 140 };
+
+const statx = lazyBindings((ffi) =>
+  ffi.func('int statx(int dirfd, const char *path, int flags, unsigned int mask, void *buf)'));
 
 interface Identity {
   /** equal for the same device or image file, however its path is spelled */
@@ -54,6 +63,18 @@ function fuseMounts(pidDir: string): Map<string, string> {
   return found;
 }
 
+/**
+ * Whether cached attributes prove that a file is not the device. This also protects against FUSE
+ * mounts that were detached (umount -l), which no mount table lists.
+ */
+function isOtherFile(path: string, device: Identity): boolean {
+  const st = Buffer.alloc(STATX.bytes);
+  if (statx()?.(AT_FDCWD, path, AT_STATX_DONT_SYNC, STATX_TYPE, st) !== 0) return false;
+  const isBlock = (st.readUInt16LE(STATX.mode) & fs.constants.S_IFMT) === fs.constants.S_IFBLK;
+  const holder = `${st.readUInt32LE(STATX.devMajor)}:${st.readUInt32LE(STATX.devMinor)}`;
+  return !isBlock && holder !== device.holder;
+}
+
 function opens(pidDir: string, device: Identity, forWriting: boolean): boolean {
   const fds = join(pidDir, 'fd');
   let fuse: Map<string, string> | null = null;
@@ -67,6 +88,7 @@ function opens(pidDir: string, device: Identity, forWriting: boolean): boolean {
       fuse ??= fuseMounts(pidDir);
       const at = fuse.get(/^mnt_id:\s*(\d+)/m.exec(info)?.[1] ?? '');
       if (at !== undefined && at !== device.holder) continue;
+      if (isOtherFile(join(fds, fd), device)) continue;
       if (identity(join(fds, fd))?.id === device.id) return true;
     } catch {
       // closed meanwhile
