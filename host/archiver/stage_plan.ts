@@ -8,9 +8,9 @@
  *     the file itself
  */
 import { createHash } from 'node:crypto';
-import { asScoutfsError } from '../observe/errors.js';
-import type { Segment } from './record.js';
-import { readRecords, recordFor } from './record.js';
+import { asScoutfsError, errnoError } from '../observe/errors.js';
+import type { RecordId, Segment } from './record.js';
+import { readRecords, recordFor, recordIds } from './record.js';
 import type { Range } from './targets/target.js';
 import type { Extent, Inode, InodeStat, TempFile, Volume } from './volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from './volume.js';
@@ -21,6 +21,7 @@ const WRITE_BYTES = 1 << 20;
 export interface Need {
   ino: bigint;
   version: bigint;
+  record: RecordId;
   segment: Segment;
   offlineBytes: number;
 }
@@ -76,7 +77,8 @@ export async function planStage(file: Inode): Promise<Plan> {
   const record = recordFor(records, stat);
   if (record === null) return { version, needs: null, zeros: [] };
   const needs = record.segments.map((segment) => ({
-    ino: file.ino, version, segment,
+    ino: file.ino, version, record: { version: record.version, generation: record.generation },
+    segment,
     offlineBytes: offlineIn(extents, segment, stat.size).reduce((sum, r) => sum + r.length, 0),
   }));
   return {
@@ -94,11 +96,15 @@ export async function stageZeros(file: Inode, plan: Plan): Promise<void> {
   }
 }
 
-/** What is still offline of a need; nothing once the file has another version. */
+/** What is still offline of a need. @throws ESTALE when the need is outdated */
 async function stillOffline(file: Inode, need: Need): Promise<Range[]> {
-  const stat = await file.stat();
-  return stat.dataVersion !== need.version ? []
-    : offlineIn(await offlineExtents(file, stat), need.segment, stat.size);
+  const [stat, names] = await Promise.all([file.stat(), file.hiddenXattrNames()]);
+  // A later generation can describe other bytes under the same version.
+  const latest = recordIds(names).find((id) => id.version === need.record.version);
+  if (stat.dataVersion !== need.version || latest?.generation !== need.record.generation) {
+    throw errnoError('ESTALE');
+  }
+  return offlineIn(await offlineExtents(file, stat), need.segment, stat.size);
 }
 
 /** Stages a segment that is in memory. @returns false when its SHA-256 is wrong */

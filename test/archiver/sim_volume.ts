@@ -28,6 +28,7 @@ function isHidden(name: string): boolean {
 class SimInode implements Inode {
   readonly ino: bigint;
   readonly posix: PosixStat;
+  readonly openedMs: number;
   private isClosed = false;
 
   constructor(private readonly volume: SimVolume, node: SimNode) {
@@ -35,6 +36,7 @@ class SimInode implements Inode {
     const type = ({ [S_IFREG]: 'file', [S_IFDIR]: 'directory', [S_IFLNK]: 'symlink' } as
       Record<number, PosixStat['type']>)[mode & S_IFMT] ?? 'other';
     this.ino = node.ino;
+    this.openedMs = volume.mount.cluster.clock.monotonicMs();
     this.posix = {
       type, mode, uid, gid, size, mtimeNs, ctimeNs, atimeNs: node.crtimeNs, rdev: 0n,
       nlink: type === 'directory' ? 2 : node.links.length,
@@ -250,7 +252,7 @@ export class SimVolume implements Volume {
   onStep: ((op: string) => void | Promise<void>) | null = null;
   isKilled = false;
   tempBlocks = 0;
-  readonly openInodes = new Set<Inode>();
+  readonly openInodes = new Set<{ ino: bigint; openedMs: number }>();
   private cachedTotals = { atMs: -Infinity, nodes: [] as [string, number][] };
 
   constructor(readonly mount: SimMount) {}

@@ -1,0 +1,45 @@
+/**
+ * Runs the archive manager's simulation by hand. The exit status is 1 after a violation, or when a
+ * mutation goes undetected.
+ *
+ *   node dist/test/archiver/sim/main.js --seeds 500 [--first N]     random faults
+ *   node dist/test/archiver/sim/main.js --first N --trace           every step of one seed
+ *   node dist/test/archiver/sim/main.js --every-step [--first N]    one kill at each step in turn
+ *   node dist/test/archiver/sim/main.js --mutations [--seeds N]
+ */
+import { parseArgs } from 'node:util';
+import { MUTATIONS, loadManager } from './mutations.js';
+import { Tally, detect, everyStep } from './runs.js';
+import { simulate } from './world.js';
+
+const { values } = parseArgs({ options: {
+  seeds: { type: 'string' }, first: { type: 'string', default: '1' }, trace: { type: 'boolean' },
+  'every-step': { type: 'boolean' }, stride: { type: 'string', default: '1' },
+  mutations: { type: 'boolean' },
+} });
+const first = Number(values.first);
+const print = (line: string): void => { process.stdout.write(`${line}\n`); };
+
+if (values.mutations === true) {
+  for (const mutation of MUTATIONS) {
+    const found = await detect(mutation, first, Number(values.seeds ?? 100));
+    print(`${mutation.invariant} ${mutation.name}: ${
+      found === null ? 'NOT DETECTED' : `seed ${found.seed}: ${found.text}`}`);
+    if (found === null) process.exitCode = 1;
+  }
+} else {
+  const manager = await loadManager();
+  const tally = new Tally();
+  if (values['every-step'] === true) {
+    await everyStep(manager, first, Number(values.stride), tally);
+  } else {
+    for (let seed = first; seed < first + Number(values.seeds ?? 1); seed++) {
+      tally.add(`seed ${seed}`,
+        await simulate(manager, { seed, ...values.trace === true ? { trace: print } : {} }));
+    }
+  }
+  for (const failure of tally.failures) print(failure);
+  print(`${tally.runs} runs, ${tally.failures.length} failed, kills at ${tally.killedAt.size} `
+    + `kinds of steps; ${JSON.stringify(tally.counts)}`);
+  if (tally.failures.length > 0) process.exitCode = 1;
+}

@@ -1,0 +1,98 @@
+/**
+ * One process's connection to a simulated target. Every call passes the process's `step`, where it
+ * can be stalled or killed, and is reported to the oracles.
+ */
+import type {
+  Chunks, ObjectEntry, ObjectStat, PutOptions, Range, Target, Upload,
+} from '../../../host/archiver/targets/target.js';
+import { TargetError } from '../../../host/archiver/targets/target.js';
+import type { MemoryTarget } from '../memory_target.js';
+import type { Oracles } from './oracles.js';
+
+export class ProcessTarget implements Target {
+  readonly name: string;
+  readonly cold: boolean;
+  private isClosed = false;
+
+  constructor(private readonly target: MemoryTarget, private readonly oracles: Oracles,
+    private readonly onStep: (op: string) => Promise<void>) {
+    ({ name: this.name, cold: this.cold } = target);
+  }
+
+  async put(key: string, data: Chunks, options?: PutOptions): Promise<void> {
+    await this.step('put', key);
+    this.oracles.putStarted(this.name, key);
+    await this.target.put(key, this.sending(key, data), options);
+    await this.step('put done', key);
+  }
+
+  async *get(key: string, range?: Range): AsyncGenerator<Uint8Array> {
+    await this.step('get', key);
+    const chunks: Uint8Array[] = [];
+    for await (const chunk of this.target.get(key, range)) {
+      chunks.push(chunk);
+      yield chunk;
+      await this.step('get chunk', key);
+    }
+    if (range === undefined) this.oracles.readBack(this.name, key, Buffer.concat(chunks));
+  }
+
+  async stat(key: string): Promise<ObjectStat> {
+    await this.step('stat', key);
+    const stat = await this.target.stat(key);
+    if (this.cold) this.oracles.readBack(this.name, key, stat.size);
+    return stat;
+  }
+
+  async *list(prefix: string): AsyncGenerator<ObjectEntry> {
+    await this.step('list', prefix);
+    yield* this.target.list(prefix);
+  }
+
+  async delete(key: string): Promise<void> {
+    await this.step('delete', key);
+    if (this.target.failing === null && !this.target.unmounted) {
+      this.oracles.deleting(this.name, key);
+    }
+    await this.target.delete(key);
+    await this.step('delete done', key);
+  }
+
+  async thaw(key: string): Promise<void> {
+    await this.step('thaw', key);
+    await this.target.thaw(key);
+  }
+
+  async *unfinished(prefix: string): AsyncGenerator<Upload> {
+    await this.step('unfinished', prefix);
+    yield* this.target.unfinished(prefix);
+  }
+
+  async abort(upload: Upload): Promise<void> {
+    await this.step('abort', upload.key);
+    await this.target.abort(upload);
+  }
+
+  locate(key: string): Promise<string | null> {
+    return this.target.locate(key);
+  }
+
+  close(): void {
+    this.isClosed = true;
+  }
+
+  private async *sending(key: string, data: Chunks): AsyncGenerator<Uint8Array> {
+    const chunks: Uint8Array[] = [];
+    for await (const chunk of data) {
+      chunks.push(chunk);
+      yield chunk;
+      await this.step('put chunk', key);
+    }
+    this.oracles.putDone(this.name, key, Buffer.concat(chunks));
+  }
+
+  private async step(op: string, key: string): Promise<void> {
+    await this.onStep(`target ${op} ${/^[cn]\//.exec(key)?.[0] ?? 'marker'}`);
+    if (this.isClosed) throw new TargetError('down', this.name, 'closed');
+  }
+}

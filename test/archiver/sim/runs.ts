@@ -1,0 +1,51 @@
+/**
+ * Series of simulation runs, shared by the test and the command line.
+ */
+import type { Mutation } from './mutations.js';
+import { loadManager } from './mutations.js';
+import type { Manager, RunResult } from './world.js';
+import { VICTIMS, simulate } from './world.js';
+
+export class Tally {
+  runs = 0;
+  readonly failures: string[] = [];
+  readonly counts: Record<string, number> = {};
+  readonly killedAt = new Set<string>();
+
+  add(name: string, result: RunResult): void {
+    this.runs++;
+    const [first] = result.violations;
+    if (first !== undefined) {
+      this.failures.push(`${name}: invariant ${first.invariant}: ${first.text}`);
+    }
+    for (const [what, count] of Object.entries(result.counts)) {
+      this.counts[what] = (this.counts[what] ?? 0) + count;
+    }
+    for (const step of result.killedAt) this.killedAt.add(step);
+  }
+}
+
+/** Repeats one short run, and kills each victim at every `stride`th step that changes something. */
+export async function everyStep(manager: Manager, seed: number, stride: number, tally: Tally):
+Promise<void> {
+  const undisturbed = await simulate(manager, { seed, only: { step: 0, victim: 'agent' } });
+  tally.add(`seed ${seed} without a kill`, undisturbed);
+  for (const [i, victim] of VICTIMS.entries()) {
+    for (let step = 1 + Math.floor(i * stride / 3); step <= undisturbed.steps; step += stride) {
+      tally.add(`seed ${seed}, ${victim} killed at step ${step}`,
+        await simulate(manager, { seed, only: { step, victim } }));
+    }
+  }
+}
+
+/** The first seed in which the oracle of the mutation's own invariant reports a violation. */
+export async function detect(mutation: Mutation, first: number, seeds: number):
+Promise<{ seed: number; text: string } | null> {
+  const manager = await loadManager(mutation);
+  for (let seed = first; seed < first + seeds; seed++) {
+    const { violations } = await simulate(manager, { seed });
+    const found = violations.find(({ invariant }) => invariant === mutation.invariant);
+    if (found !== undefined) return { seed, text: found.text };
+  }
+  return null;
+}
