@@ -5,7 +5,7 @@
  * see a file and never its directory. The collector therefore follows references by itself.
  *
  * Invariants
- *   - a part has at most one line for each inode
+ *   - an inode gets one line in a part, and a second only if its directory is deleted meanwhile
  *   - with a file, a part has its ancestors and the ledgers of its containers
  *   - an inode is recorded as deleted only after a lookup by number has failed, and a directory
  *     only after all its known children are accounted for
@@ -208,14 +208,15 @@ export class Collector {
   private async list(dir: OpenInode, known: Known | null): Promise<Directory['listing']> {
     const tail = { ...known?.tail ?? { size: 0, next: 0n } };
     const inos: number[] = [];
-    // A directory that is being filled grows between the listing and the stat.
+    // A name that is added after the stat fails the comparison, or hides a removal until the next.
     for (let attempts = 3; attempts > 0; attempts--) {
+      const size = known === null ? null : (await dir.stat()).size;
       for await (const { ino, name, next } of dir.entries(tail.next)) {
         inos.push(Number(ino));
         tail.size += name.length;
         tail.next = next;
       }
-      if (known === null || (await dir.stat()).size === tail.size) {
+      if (size === null || size === tail.size) {
         return { inos: InoSet.of(inos).union(known?.inos ?? InoSet.EMPTY),
           tail: tail.size > this.o.limits.smallDirectoryBytes ? tail : null };
       }
@@ -224,13 +225,14 @@ export class Collector {
   }
 
   /** @returns whether all of them got a line */
-  private async resolveAll(dir: number, leavers: InoSet): Promise<boolean> {
+  private async resolveAll(dir: number, leavers: InoSet, mayWait = true): Promise<boolean> {
     const { limits } = this.o;
     for (const ino of leavers) {
       if (!this.seen.has(ino) || this.vanished.has(ino)) {
-        this.isUnfinished ||= this.removals >= limits.removals ||
-          this.part.textBytes - this.removalsFromBytes >= limits.textBytes;
-        if (this.isUnfinished || !await this.resolve(ino)) return false;
+        const mustWait = mayWait && (this.removals >= limits.removals ||
+          this.part.textBytes - this.removalsFromBytes >= limits.textBytes);
+        this.isUnfinished ||= mustWait;
+        if (mustWait || !await this.resolve(ino, mayWait)) return false;
       }
       this.directory(dir).removed.push(ino);
     }
@@ -238,13 +240,18 @@ export class Collector {
   }
 
   /** Gives an inode that has left a directory its line. @returns false if that must wait */
-  private async resolve(ino: number): Promise<boolean> {
+  private async resolve(ino: number, mayWait = true): Promise<boolean> {
     if (!this.seen.has(ino) && !this.o.ignored.has(ino)) {
       this.seen.add(ino);
       await this.visit(ino);
     }
     if (this.vanished.delete(ino)) {
-      if (!await this.resolveAll(ino, (await this.o.children.load(ino)).inos)) {
+      // These lines name the deleted directory, so no later part would correct them.
+      for (const child of this.directories.get(ino)?.added.splice(0) ?? []) {
+        this.seen.delete(child);
+        await this.resolve(child, false);
+      }
+      if (!await this.resolveAll(ino, (await this.o.children.load(ino)).inos, mayWait)) {
         this.seen.delete(ino);
         return false;
       }

@@ -40,9 +40,25 @@ async function holesOf(file: OpenInode, stat: InodeStat): Promise<Hole[]> {
   return isSameData ? holes.slice(0, HOLES_MAX) : [];
 }
 
+export interface Description {
+  inode: Inode;
+  /** 0 for symlinks and special files. */
+  metaSeq: bigint;
+}
+
 /** @returns null if the inode does not exist or has no name */
-export async function describe(volume: Volume, ino: number):
-Promise<{ inode: Inode; metaSeq: bigint } | null> {
+export async function describe(volume: Volume, ino: number): Promise<Description | null> {
+  try {
+    return await read(volume, ino);
+  } catch (e) {
+    // It may have been deleted while it was open.
+    await using file = await volume.open(BigInt(ino));
+    if (file === null) return null;
+    throw e;
+  }
+}
+
+async function read(volume: Volume, ino: number): Promise<Description | null> {
   await using file = await volume.open(BigInt(ino));
   if (file === null) return null;
   const { posix } = file;

@@ -85,7 +85,10 @@ class Maintenance {
       isCertain &&= read instanceof Part || read.corrupt;
     }
     if (good === null) {
-      if (isCertain) result.lost.push(part.id);
+      // An interrupted upload can leave a truncated object, which nothing needs.
+      const isNeeded = (await this.files.part(part.number))?.confirmed === true ||
+        part.id === this.state.head;
+      if (isCertain && isNeeded) result.lost.push(part.id);
       return;
     }
     for (const target of this.store.reachable) {

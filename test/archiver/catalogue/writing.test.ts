@@ -1,0 +1,325 @@
+/**
+ * Writing and maintaining the catalogue on a simulated cluster. `SEED=n` runs one random history.
+ */
+import t from 'tap';
+import { takeOver } from '../../../host/archiver/catalogue/adopt.js';
+import type { CatalogueDeps } from '../../../host/archiver/catalogue/catalogue.js';
+import { Catalogue } from '../../../host/archiver/catalogue/catalogue.js';
+import { Children } from '../../../host/archiver/catalogue/children.js';
+import { InoSet } from '../../../host/archiver/catalogue/ino_set.js';
+import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
+import { STATE_DIR, State } from '../../../host/archiver/state.js';
+import type { Clock } from '../../../host/env/clock.js';
+import { randomFrom } from '../../../host/env/random.js';
+import { ScoutfsError, errnoError } from '../../../host/observe/errors.js';
+import { nightly } from '../../lib/mounted.js';
+import { MemoryTarget } from '../memory_target.js';
+import type { SimMount } from '../sim_cluster.js';
+import { S_IFDIR, S_IFMT, SimCluster } from '../sim_cluster.js';
+import type { SimVolume } from '../sim_volume.js';
+import { namespaceOf, snapshotOf } from './oracle.js';
+
+const ARCHIVE = 'test';
+const DAY_MS = 24 * 3600_000;
+
+class World {
+  nowMs = 1e12;
+  readonly warnings: string[] = [];
+  readonly clock: Clock = {
+    now: () => ({ sec: Math.floor(this.nowMs / 1000), nsec: this.nowMs % 1000 * 1e6 }),
+    monotonicMs: () => this.nowMs, after: () => ({ cancel: () => undefined }),
+    sleep: async () => undefined,
+  };
+  readonly cluster = new SimCluster(this.clock);
+  readonly mount = this.cluster.mount();
+
+  constructor(private seed: number,
+    readonly targets: [MemoryTarget, MemoryTarget] =
+    [new MemoryTarget('near'), new MemoryTarget('far', true)]) {}
+
+  static async create(...args: ConstructorParameters<typeof World>): Promise<World> {
+    const world = new World(...args);
+    await State.create(world.mount.volume());
+    return world;
+  }
+
+  readonly below = (n: number): number => (this.seed = this.seed * 48271 % 0x7fffffff) % n;
+
+  deps(more: Partial<CatalogueDeps> = {}): CatalogueDeps {
+    return { volume: this.mount.volume(), targets: this.targets, archiveId: ARCHIVE,
+      clock: this.clock, log: { warn: (text) => this.warnings.push(text), info: () => undefined },
+      random: randomFrom((n) => Uint8Array.from({ length: n }, () => this.below(256))), ...more };
+  }
+
+  catalogue(more: Partial<CatalogueDeps> = {}): Catalogue {
+    return new Catalogue(this.deps(more));
+  }
+
+  /** Commits and writes all that is due. @returns the number of lines */
+  async write(more: Partial<CatalogueDeps> = {}): Promise<number> {
+    this.nowMs += 1000;
+    this.cluster.commitAll();
+    return (await this.catalogue(more).write({ drain: true })).lines;
+  }
+
+  /** `INO PATH` for each name in the volume. */
+  names(): string[] {
+    return [...this.cluster.nodes.keys()].flatMap((ino) => this.cluster.pathsOf(ino)
+      .filter((path) => !path.startsWith(STATE_DIR)).map((path) => `${ino} ${path}`)).sort();
+  }
+
+  async catalogued(targets: MemoryTarget[] = this.targets, atMs?: number): Promise<string[]> {
+    const snapshot = await snapshotOf(targets, ARCHIVE, atMs);
+    return [...snapshot.chain.gaps, ...[...await namespaceOf(snapshot)].flatMap(([ino, { paths }]) =>
+      paths.filter((path) => !path.startsWith(STATE_DIR)).map((path) => `${ino} ${path}`))].sort();
+  }
+
+  keys(target: MemoryTarget): string[] {
+    return [...target.objects.keys()].sort();
+  }
+}
+
+function changeSomething(w: World, mount: SimMount): void {
+  const paths = w.names().map((name) => name.slice(name.indexOf(' ') + 1));
+  const isDir = (path: string): boolean =>
+    [...w.cluster.nodes.values()].some((node) => (node.mode & S_IFMT) === S_IFDIR &&
+      w.cluster.pathsOf(node.ino)[0] === path);
+  const any = (): string => paths[w.below(Math.max(1, paths.length))] ?? 'none';
+  const fresh = (): string => {
+    const dir = any();
+    return `${isDir(dir) ? `${dir}/` : ''}${'n'.repeat(1 + w.below(3))}${w.below(4)}`;
+  };
+  const path = any();
+  const removeTree = (): void => {
+    for (const each of paths.filter((p) => p === path || p.startsWith(`${path}/`))
+      .sort().reverse()) mount.unlink(each);
+  };
+  const actions = [
+    () => mount.create(fresh()), () => mount.create(fresh()), () => mount.create(fresh()),
+    () => mount.mkdir(fresh()), () => mount.mkdir(fresh()), () => { mount.rename(path, fresh()); },
+    () => { mount.rename(path, fresh()); }, () => { if (!isDir(path)) mount.link(path, fresh()); },
+    () => { mount.setXattr(path, 'user.x', String(w.below(99))); }, () => { mount.commit(); },
+    () => { mount.unlink(path); }, () => { if (paths.length > 25) removeTree(); },
+  ];
+  try {
+    actions[w.below(actions.length)]?.();
+  } catch (e) {
+    if (!(e instanceof ScoutfsError)) throw e;
+  }
+}
+
+/** @returns the violations, and how many inodes the oracle has checked */
+async function randomHistory(seed: number): Promise<{ violations: string[]; checked: number }> {
+  const w = await World.create(seed * 7919);
+  const mounts = [w.mount, w.cluster.mount()];
+  const options = { limits: { inodes: 6, removals: 3, smallDirectoryBytes: 4 }, baseIntervalMs: 4000 };
+  const covered = new Set<bigint>();
+  const violations: string[] = [];
+  let checked = 0;
+  const agent = (index: number): Promise<unknown> => new Promise((resolve, reject) => {
+    const mount = mounts[index] ?? w.mount;
+    const volume = mount.volume();
+    const killAfter = w.below(3) === 0 ? w.below(250) : Infinity;
+    let steps = 0;
+    volume.onStep = () => {
+      if (w.below(25) === 0) changeSomething(w, mounts[w.below(2)] ?? mount);
+      if (steps++ < killAfter) return;
+      volume.kill();
+      if (w.below(2) === 0 && index === 1) {
+        mount.crash();
+        mounts[1] = w.cluster.mount();
+      }
+      resolve(null);
+    };
+    const catalogue = w.catalogue({ volume, ...options });
+    catalogue.write().then(() => catalogue.maintain({ keepMs: 2000 })).then(resolve, reject);
+  });
+  for (let round = 0; round < 25; round++) {
+    w.nowMs += 1000;
+    for (let n = w.below(8); n > 0; n--) changeSomething(w, mounts[w.below(2)] ?? w.mount);
+    if (w.below(3) > 0) w.cluster.commitAll();
+    await Promise.all(w.below(4) === 0 ? [agent(0), agent(1)] : [agent(w.below(2))]);
+    const coverage = await w.catalogue().coverage();
+    const nodes = w.cluster.committedNodes();
+    for (const name of w.names()) {
+      const node = nodes.get(BigInt(parseInt(name, 10)));
+      if (node !== undefined && coverage.covers(node.ino, node.metaSeq)) covered.add(node.ino);
+    }
+    if (covered.size === 0) continue;
+    // An inode that was once covered may have been released, and may change at any time after.
+    const namespace = await namespaceOf(await snapshotOf(w.targets, ARCHIVE));
+    for (const ino of [...covered].filter((each) => nodes.has(each))) {
+      checked++;
+      if (!namespace.has(Number(ino))) violations.push(`round ${round}: inode ${ino} is lost`);
+    }
+  }
+  await w.write(options);
+  const [got, wanted] = [(await w.catalogued()).join('\n'), w.names().join('\n')];
+  if (got !== wanted) violations.push(`at rest the catalogue has\n${got}\ninstead of\n${wanted}`);
+  violations.push(...w.targets.flatMap((target) => target.overwritten));
+  return { violations: violations.map((text) => `seed ${seed}: ${text}`), checked };
+}
+
+t.test('random changes, kills and two agents lose no inode and end exact', async (t) => {
+  const only = process.env['SEED'];
+  const seeds = only === undefined
+    ? Array.from({ length: nightly() ? 1000 : 25 }, (_, i) => i + 1) : [Number(only)];
+  const runs = [];
+  for (const seed of seeds) runs.push(await randomHistory(seed));
+  t.strictSame(runs.flatMap((run) => run.violations).slice(0, 3), []);
+  t.ok(runs.reduce((sum, run) => sum + run.checked, 0) > 50 * seeds.length, 'the oracle has checked');
+});
+
+function counting(w: World): { volume: SimVolume; calls: () => number } {
+  const volume = w.mount.volume();
+  let calls = 0;
+  volume.onStep = () => { calls++; };
+  return { volume, calls: () => calls };
+}
+
+t.test('the cost of a change does not depend on the size of its directory', async (t) => {
+  const costs = [];
+  for (const files of [1000, 4000]) {
+    const w = await World.create(1);
+    w.mount.mkdir('big');
+    for (let i = 0; i < files; i++) w.mount.create(`big/file${i}`);
+    await w.write();
+    t.equal(await w.write(), 0, 'no part without a change');
+    w.mount.create('big/one more');
+    w.mount.setXattr('big/file7', 'user.x', '1');
+    const { volume, calls } = counting(w);
+    const added = await w.write({ volume });
+    w.mount.unlink('big/file5');
+    w.mount.rename('big/file6', 'big/file8');
+    costs.push({ calls: calls(), added, removed: await w.write() });
+    t.strictSame(await w.catalogued(), w.names());
+  }
+  t.strictSame(costs[1], costs[0]);
+  t.match(costs[0], { added: 4, removed: 5 }, 'the changed inodes and their ancestors');
+});
+
+t.test('a directory with scattered inode numbers spans several xattrs', async (t) => {
+  const w = await World.create(1);
+  const file = await w.deps().volume.openPath(`${STATE_DIR}/children`);
+  if (file === null) throw errnoError('ENOENT');
+  const children = new Children(file, w.deps().random);
+  const set = InoSet.of(Array.from({ length: 50_000 }, (_, i) => 1 + 3 * i));
+  await children.update(7, () => set, null);
+  t.equal(String((await children.load(7)).inos), String(set));
+  t.equal((await file.hiddenXattrNames()).length, 4);
+  await children.update(7, () => InoSet.EMPTY, null);
+  t.strictSame(await file.hiddenXattrNames(), []);
+});
+
+t.test('a file in a directory that keeps changing has its path', async (t) => {
+  const w = await World.create(1);
+  const idle = w.cluster.mount();
+  idle.create('elsewhere');
+  await w.write();
+  w.mount.mkdir('busy');
+  const file = w.mount.create('busy/file');
+  w.mount.commit();
+  idle.setXattr('elsewhere', 'user.x', 'holds the committed sequence number back');
+  w.mount.create('busy/later');
+  w.mount.commit();
+  await w.catalogue().write();
+  t.ok((await w.catalogue().coverage()).covers(file.ino, file.metaSeq));
+  t.ok((await w.catalogued()).includes(`${file.ino} busy/file`));
+});
+
+t.test('nothing is covered until a target has returned the part intact', async (t) => {
+  const w = await World.create(1);
+  const [near, far] = w.targets;
+  w.mount.create('a');
+  near.corruptPuts = true;
+  far.failing = 'down';
+  await t.rejects(w.write(), { code: 'CATALOGUE_NOT_WRITTEN' });
+  t.equal((await w.catalogue().coverage()).seq, 0n);
+  far.failing = null;
+  await w.write();
+  t.strictSame(await w.catalogued([far]), w.names());
+  near.corruptPuts = false;
+  t.match(await w.catalogue().maintain({ keepMs: null, verify: true }), { filled: 1, corrupt: 2 });
+  t.strictSame(await w.catalogued([near]), w.names());
+});
+
+t.test('a lagging target is filled, and a lost part starts a new base', async (t) => {
+  const w = await World.create(1);
+  const [near, far] = w.targets;
+  for (const name of ['a', 'b', 'c']) {
+    far.failing = name === 'b' ? 'down' : null;
+    w.mount.create(name);
+    await w.write();
+  }
+  t.match(await w.catalogued([far]), { 0: /^0+2\./ }, 'the gap is reported');
+  t.equal((await w.catalogue().maintain({ keepMs: DAY_MS })).filled, 1);
+  t.strictSame(await w.catalogued([far]), w.names());
+
+  near.objects.delete(w.keys(near)[1] ?? '');
+  far.failing = 'down';
+  t.strictSame((await w.catalogue().maintain({ keepMs: DAY_MS })).lost, [], 'not while one is down');
+  far.failing = null;
+  far.objects.delete(w.keys(far)[1] ?? '');
+  t.equal((await w.catalogue().maintain({ keepMs: DAY_MS })).lost.length, 1);
+  t.equal((await w.catalogue().coverage()).seq, 0n, 'releases stop');
+  await w.write();
+  t.strictSame(await w.catalogued(), w.names());
+});
+
+t.test('parts are deleted when a later base has been complete for keep', async (t) => {
+  const w = await World.create(1);
+  const [near, far] = w.targets;
+  const history = new Map<number, string[]>();
+  const foreign = 'n/000000000001.0000000000001-0000000000000000.gz';
+  for (let day = 0; day < 24; day++) {
+    w.nowMs += DAY_MS;
+    w.mount.create(`day${day}`);
+    if (day > 0 && day % 3 === 0) w.mount.unlink(`day${day - 1}`);
+    await w.write();
+    history.set(w.nowMs, w.names());
+    t.equal(await w.catalogue().coveredAt(w.nowMs), (await w.catalogue().coverage()).seq);
+    if (day === 16) near.objects.set(foreign, { bytes: Buffer.of(), state: 'warm' });
+    far.failing = day === 12 ? 'down' : null;
+    await w.catalogue().maintain({ keepMs: 5 * DAY_MS });
+  }
+  const numbers = (target: MemoryTarget): number[] => w.keys(target).map((k) => parseInt(k.slice(2), 10));
+  t.strictSame(numbers(far), [15, 16, 17, 18, 19, 20, 21, 22, 23, 24]);
+  t.strictSame(numbers(near), [1, ...numbers(far)], 'an unknown object stays');
+  for (const [timeMs, names] of [...history].slice(-6)) {
+    t.strictSame(await w.catalogued(w.targets, timeMs), names);
+  }
+  t.equal(await w.catalogue().coveredAt(w.nowMs - 20 * DAY_MS), 0n);
+});
+
+t.test('an inode that cannot be read is not covered and does not stop the others', async (t) => {
+  const w = await World.create(1);
+  const [bad, good] = [w.mount.create('bad'), w.mount.create('good')];
+  const volume = w.mount.volume();
+  const links = volume.links.bind(volume);
+  volume.links = (ino) => ino === bad.ino ? Promise.reject(errnoError('EIO')) : links(ino);
+  await w.write({ volume });
+  const coverage = await w.catalogue().coverage();
+  t.strictSame([bad, good].map((node) => coverage.covers(node.ino, node.metaSeq)), [false, true]);
+  t.match(w.warnings, [new RegExp(`cannot read inode ${bad.ino}`)]);
+  await w.write();
+  t.strictSame(await w.catalogued(), w.names());
+  t.strictSame((await w.catalogue().status()).failed, []);
+});
+
+t.test('a volume that did not write the newest part writes nothing until it adopts', async (t) => {
+  const original = await World.create(1);
+  original.mount.create('a');
+  await original.write();
+  const clone = await World.create(2, original.targets);
+  clone.mount.create('b');
+  t.match(await clone.catalogue().ownership(), { owned: false, reason: /archive adopt/ });
+  await t.rejects(clone.write(), { code: 'ARCHIVE_NOT_OWNER' });
+  await t.rejects(clone.catalogue().maintain({ keepMs: 0 }), { code: 'ARCHIVE_NOT_OWNER' });
+  t.strictSame(await original.catalogued(), original.names());
+
+  t.equal(await takeOver(clone.deps(), await PartStore.list(clone.targets, ARCHIVE)), 1);
+  await clone.write();
+  t.strictSame(await clone.catalogued(), clone.names());
+  t.strictSame(await clone.catalogued(clone.targets, original.nowMs), original.names());
+  t.equal((await original.catalogue().ownership()).owned, false);
+});
