@@ -51,7 +51,9 @@ async function findHead(store: PartStore, o: ChainOptions,
   if (incomplete !== undefined) return incomplete;
   const unreachable = store.unreachable.map((message) => `; ${message}`).join('');
   if (gaps.length > 0) throw noCatalogue(`no catalogue part is readable${unreachable}`);
-  if (o.headId !== undefined) throw noCatalogue(`catalogue part ${o.headId} not found${unreachable}`);
+  if (o.headId !== undefined) {
+    throw noCatalogue(`catalogue part ${o.headId} not found${unreachable}`);
+  }
   throw noCatalogue(store.parts.length === 0 ? `the targets have no catalogue${unreachable}`
     : `the catalogue has no part that old${unreachable}`);
 }

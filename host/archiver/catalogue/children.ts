@@ -70,9 +70,8 @@ export class Children {
     const text = change(old.inos).toString();
     const isSame = text === old.inos.toString();
     const tail = text === listing?.inos.toString() ? listing.tail : null;
-    if (isSame && (tail === null || (tail.size === old.tail?.size && tail.next === old.tail.next))) {
-      return;
-    }
+    const isSameTail = tail?.size === old.tail?.size && tail?.next === old.tail?.next;
+    if (isSame && (tail === null || isSameTail)) return;
     if (text === '') {
       await this.file.removeXattr(headName(dir));
     } else {

@@ -74,7 +74,8 @@ function decodeState(revision: number, f: Fields): CatalogueState {
   return {
     revision, next: count(f['next']), floor: count(f['floor']), head: text(f['head']),
     timeMs: count(f['timeMs']), base: f['base'] === null ? null : count(f['base']),
-    baseMs: count(f['baseMs']), scan: scan && { from: count(scan['from']), ino: count(scan['ino']) },
+    baseMs: count(f['baseMs']),
+    scan: scan && { from: count(scan['from']), ino: count(scan['ino']) },
     cursor: { seq: u64Of(cursor['seq'], what), ino: u64Of(cursor['ino'], what) },
     groups, failed: listOf(f['failed'], what).map(count),
     rebuilding: text(f['rebuilding']),

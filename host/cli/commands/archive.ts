@@ -2,12 +2,15 @@
  * `scoutfs archive`: the archive manager. Each subcommand has a file in `cli/archive/`; the work
  * is done in `host/archiver`.
  */
+import { adoptCommand } from '../archive/adopt.js';
 import { copyCommand } from '../archive/copy.js';
 import { forgetCommand } from '../archive/forget.js';
 import { initCommand } from '../archive/init.js';
 import { lsCommand } from '../archive/ls.js';
 import { policyCommand } from '../archive/policy.js';
+import { rebuildCommand } from '../archive/rebuild.js';
 import { releaseCommand } from '../archive/release.js';
+import { restoreCommand } from '../archive/restore.js';
 import { runCommand } from '../archive/run.js';
 import { stageCommand } from '../archive/stage.js';
 import { statusCommand } from '../archive/status.js';
@@ -26,7 +29,7 @@ export const archiveCommand: CommandSpec = {
   usageStatus: 2,
   subcommands: [
     initCommand, policyCommand, runCommand, statusCommand, lsCommand, copyCommand, releaseCommand,
-    stageCommand, verifyCommand, forgetCommand,
+    stageCommand, verifyCommand, forgetCommand, restoreCommand, rebuildCommand, adoptCommand,
   ],
   run: (args) => Promise.reject(new UsageError(`unrecognized command '${args.positional(0)}'`)),
 };

@@ -1,5 +1,5 @@
 /**
- * The stored format of the catalogue, and reading it: corruption, gaps, and links that form no tree.
+ * The stored format of the catalogue, and reading it: corruption, gaps and invalid links.
  */
 import { gunzipSync } from 'node:zlib';
 import t from 'tap';
@@ -35,10 +35,12 @@ async function pathsOf(snapshot: Snapshot): Promise<string[]> {
 
 t.test('a line keeps every byte and the extremes of every number', async (t) => {
   const bytes = Buffer.from(Array.from({ length: 256 }, (_, i) => i));
-  const original = inode(Number.MAX_SAFE_INTEGER, FILE, [[2, '\xff\xfe\n'], [3, '\xef\xbb\xbf"\\']], {
+  const links: [number, string][] = [[2, '\xff\xfe\n'], [3, '\xef\xbb\xbf"\\']];
+  const original = inode(Number.MAX_SAFE_INTEGER, FILE, links, {
     uid: 0xfffffffe, size: 2n ** 63n - 1n, mtime: -1n, ctime: 2n ** 80n, project: 2n ** 64n - 1n,
     retention: true, target: Buffer.from('\u2028'), holes: [[0n, 4096n]],
-    xattrs: [{ name: bytes.subarray(1), value: bytes }, { name: Buffer.from('a'), value: Buffer.of() }],
+    xattrs: [{ name: bytes.subarray(1), value: bytes },
+      { name: Buffer.from('a'), value: Buffer.of() }],
   });
   t.strictSame(decodeLine(encodeLine(original)), original);
   for (const bad of ['"mode":1', '"mode":33188,"uid":-1', '"mode":33188,"uid":0,"gid":0,"size":"x"',
@@ -101,7 +103,8 @@ t.test('sets of inode numbers behave like sets', async (t) => {
 });
 
 const HISTORY = {
-  1: part(1, [ROOT, line(2, DIR, [[1, 'd']]), line(3, FILE, [[2, 'a']]), line(4, FILE, [[2, 'b']])]),
+  1: part(1, [ROOT, line(2, DIR, [[1, 'd']]), line(3, FILE, [[2, 'a']]),
+    line(4, FILE, [[2, 'b']])]),
   2: part(2, [line(3, FILE, [[1, 'moved'], [2, 'link']])]),
   3: part(3, [line(9, FILE, [[1, 'unconfirmed']])]),
   5: part(5, [deleted(4), line(5, FILE, [[2, 'c']])], { previous: 2 }),
@@ -109,7 +112,8 @@ const HISTORY = {
 
 t.test('the latest line counts, at any time', async (t) => {
   const targets = [targetWith(HISTORY)];
-  const at = async (ms?: number): Promise<string[]> => pathsOf(await snapshotOf(targets, ARCHIVE, ms));
+  const at = async (ms?: number): Promise<string[]> =>
+    pathsOf(await snapshotOf(targets, ARCHIVE, ms));
   t.strictSame(await at(), ['d', 'd/c', 'd/link', 'moved']);
   t.strictSame((await snapshotOf(targets, ARCHIVE)).chain.gaps, [], 'unused numbers are no gap');
   t.strictSame(await at(1999), ['d', 'd/a', 'd/b']);
@@ -129,8 +133,9 @@ t.test('a corrupt or missing part comes from another target, or is a gap', async
   near.objects.delete(keyOf(5));
   far.objects.delete(keyOf(1));
   const warnings: string[] = [];
-  const load = async (): Promise<Snapshot> => Snapshot.load(await PartStore.list([near, far], ARCHIVE),
-    { scratch: memoryScratch, warn: (message) => warnings.push(message) });
+  const load = async (): Promise<Snapshot> =>
+    Snapshot.load(await PartStore.list([near, far], ARCHIVE),
+      { scratch: memoryScratch, warn: (message) => warnings.push(message) });
   t.strictSame(await pathsOf(await load()), ['d', 'd/c', 'd/link', 'moved']);
   t.match(warnings, [/^target near: n\/0+2\..* is corrupt/]);
 
@@ -147,7 +152,8 @@ t.test('a corrupt or missing part comes from another target, or is a gap', async
 
 t.test('an unfinished first scan does not hide the complete catalogue before it', async (t) => {
   const unfinished = part(6, [ROOT, line(7, FILE, [[1, 'new']])], { previous: 0, base: null });
-  t.equal((await snapshotOf([targetWith({ ...HISTORY, 6: unfinished })], ARCHIVE)).chain.head.number, 5);
+  const { chain } = await snapshotOf([targetWith({ ...HISTORY, 6: unfinished })], ARCHIVE);
+  t.equal(chain.head.number, 5);
   t.equal((await snapshotOf([targetWith({ 6: unfinished })], ARCHIVE)).chain.complete, false);
 });
 
@@ -171,7 +177,8 @@ t.test('inodes without a valid path become strays', async (t) => {
 
 t.test('every directory of a large tree is found through the index', async (t) => {
   const lines = Array.from({ length: 6000 }, (_, i) =>
-    line(i + 2, i < 600 ? DIR : FILE, [[i < 600 || i % 2 === 0 ? 1 + (i >> 4) % 40 : 2 + i % 600, `n${i}`]]));
+    line(i + 2, i < 600 ? DIR : FILE,
+      [[i < 600 || i % 2 === 0 ? 1 + (i >> 4) % 40 : 2 + i % 600, `n${i}`]]));
   const snapshot = await snapshotOf([targetWith({ 1: part(1, [ROOT, ...lines]) })], ARCHIVE);
   const paths = await pathsOf(snapshot);
   t.equal(paths.filter((path) => !path.startsWith('lost+found')).length, 6000);

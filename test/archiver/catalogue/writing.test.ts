@@ -70,7 +70,8 @@ class World {
 
   async catalogued(targets: MemoryTarget[] = this.targets, atMs?: number): Promise<string[]> {
     const snapshot = await snapshotOf(targets, ARCHIVE, atMs);
-    return [...snapshot.chain.gaps, ...[...await namespaceOf(snapshot)].flatMap(([ino, { paths }]) =>
+    const found = [...await namespaceOf(snapshot)];
+    return [...snapshot.chain.gaps, ...found.flatMap(([ino, { paths }]) =>
       paths.filter((path) => !path.startsWith(STATE_DIR)).map((path) => `${ino} ${path}`))].sort();
   }
 
@@ -112,7 +113,8 @@ function changeSomething(w: World, mount: SimMount): void {
 async function randomHistory(seed: number): Promise<{ violations: string[]; checked: number }> {
   const w = await World.create(seed * 7919);
   const mounts = [w.mount, w.cluster.mount()];
-  const options = { limits: { inodes: 6, removals: 3, smallDirectoryBytes: 4 }, baseIntervalMs: 4000 };
+  const options =
+    { limits: { inodes: 6, removals: 3, smallDirectoryBytes: 4 }, baseIntervalMs: 4000 };
   const covered = new Set<bigint>();
   const violations: string[] = [];
   let checked = 0;
@@ -167,7 +169,7 @@ t.test('random changes, kills and two agents lose no inode and end exact', async
   const runs = [];
   for (const seed of seeds) runs.push(await randomHistory(seed));
   t.strictSame(runs.flatMap((run) => run.violations).slice(0, 3), []);
-  t.ok(runs.reduce((sum, run) => sum + run.checked, 0) > 50 * seeds.length, 'the oracle has checked');
+  t.ok(runs.reduce((sum, run) => sum + run.checked, 0) > 50 * seeds.length, 'the oracle ran');
 });
 
 function counting(w: World): { volume: SimVolume; calls: () => number } {
@@ -257,7 +259,7 @@ t.test('a lagging target is filled, and a lost part starts a new base', async (t
 
   near.objects.delete(w.keys(near)[1] ?? '');
   far.failing = 'down';
-  t.strictSame((await w.catalogue().maintain({ keepMs: DAY_MS })).lost, [], 'not while one is down');
+  t.strictSame((await w.catalogue().maintain({ keepMs: DAY_MS })).lost, [], 'one target is down');
   far.failing = null;
   far.objects.delete(w.keys(far)[1] ?? '');
   t.equal((await w.catalogue().maintain({ keepMs: DAY_MS })).lost.length, 1);
@@ -282,7 +284,8 @@ t.test('parts are deleted when a later base has been complete for keep', async (
     far.failing = day === 12 ? 'down' : null;
     await w.catalogue().maintain({ keepMs: 5 * DAY_MS });
   }
-  const numbers = (target: MemoryTarget): number[] => w.keys(target).map((k) => parseInt(k.slice(2), 10));
+  const numbers = (target: MemoryTarget): number[] =>
+    w.keys(target).map((k) => parseInt(k.slice(2), 10));
   t.strictSame(numbers(far), [15, 16, 17, 18, 19, 20, 21, 22, 23, 24]);
   t.strictSame(numbers(near), [1, ...numbers(far)], 'an unknown object stays');
   for (const [timeMs, names] of [...history].slice(-6)) {

@@ -1,0 +1,297 @@
+/**
+ * Creates the entries of a catalogue snapshot below a directory, for `restore` and `rebuild`.
+ *
+ * Invariants
+ *   - a regular file gets its name only after its contents and POSIX attributes are complete
+ *   - an existing entry is replaced only with `overwrite`, atomically, and never a directory
+ *   - a directory is private until its entries are complete, and gets its attributes last
+ *   - a second run continues an interrupted one: it recognizes what the first has created
+ *   - one failing entry is reported and does not stop the others; a full or lost destination does
+ */
+import { constants } from 'node:fs';
+import type { BigIntStats } from 'node:fs';
+import type { ArchiveFile } from '../../../archive/file.js';
+import type { Inode } from '../../../archiver/catalogue/line.js';
+import { typeOf } from '../../../archiver/catalogue/line.js';
+import type { Entry, Visitor } from '../../../archiver/catalogue/snapshot.js';
+import { ScoutfsError, asScoutfsError } from '../../../observe/errors.js';
+import type { Attempt } from './attributes.js';
+import {
+  clearRetention, removeAcls, seal, setPosixAttributes, setProject,
+} from './attributes.js';
+import type { Directory } from './directory.js';
+import { UNFINISHED_MODE, reopen, temporaryName, unless } from './directory.js';
+import type { Place, Report } from './report.js';
+import { Problem, namesOf, reasonOf } from './report.js';
+
+const PARALLEL = 8;
+const FATAL = new Set(['ENOSPC', 'EROFS', 'ENOTCONN', 'ECONNABORTED']);
+
+export interface TreeOptions {
+  /** `rebuild` also sets ctime and crtime, and owns everything that already exists. */
+  mode: 'rebuild' | 'restore' | 'overwrite';
+  report: Report;
+  /** Gives an empty, unnamed file its contents. @throws Problem */
+  fill(file: ArchiveFile, inode: Inode): Promise<void>;
+  /** Whether to leave out an entry of the top directory. */
+  skip?(name: Buffer): boolean;
+  progress(): void;
+}
+
+/** A directory whose entries are being created. */
+export interface Level {
+  directory: Directory;
+  place: Place | null;
+  /** It gets the attributes of its line when its entries are complete. */
+  isOurs: boolean;
+  /** It existed, so new entries may inherit an ACL. */
+  existed: boolean;
+  /** What new entries inherit; null if unknown. */
+  project: bigint | null;
+  pending: Set<Promise<void>>;
+}
+
+/** The first name of an inode that has more to come. */
+interface LinkSource {
+  place: Place;
+  ino: bigint;
+  namesLeft: number;
+}
+
+function rethrowIfFatal(e: unknown): void {
+  const { code, errno } = asScoutfsError(e);
+  if (code === 'ASSERT' || FATAL.has(errno)) {
+    throw new ScoutfsError(code, errno,
+      { message: `${reasonOf(e)}; run the same command again to continue`, cause: e });
+  }
+}
+
+export class TreeWriter implements Visitor<Level> {
+  private readonly sources = new Map<number, LinkSource>();
+  private readonly running = new Set<Promise<void>>();
+  private fatal: { error: unknown } | null = null;
+
+  private constructor(readonly top: Level, private readonly isScoutfs: boolean,
+    private readonly o: TreeOptions) {}
+
+  static async create(directory: Directory, o: TreeOptions): Promise<TreeWriter> {
+    const isScoutfs = await directory.file.stat().then(() => true, () => false);
+    return new TreeWriter({ directory, place: null, isOurs: o.mode === 'rebuild', existed: true,
+      project: null, pending: new Set() }, isScoutfs, o);
+  }
+
+  /** For `rebuild`, whose top directory is the root: symlinks inherit its project id. */
+  async setTopProject(root: Inode): Promise<void> {
+    await setProject(this.top.directory.file, root, null, this.attempt(null));
+  }
+
+  async enter(parent: Level, { name, inode }: Entry): Promise<Level | null> {
+    this.throwIfFatal();
+    if (parent === this.top && this.o.skip?.(name) === true) return null;
+    const place = { parent: parent.place, name: name.toString('latin1') };
+    let directory: Directory | null = null;
+    try {
+      const existed = !await parent.directory.makeDirectory(name);
+      directory = await unless(parent.directory.openDirectory(name), 'ENOTDIR', 'ELOOP');
+      if (directory === null) {
+        throw new Problem('exists', 'exists and is not a directory; its contents were left out');
+      }
+      const { mode, uid } = await directory.file.inode();
+      const isUnfinished = (Number(mode) & 0o1777) === UNFINISHED_MODE &&
+        Number(uid) === process.geteuid?.();
+      const isOurs = isUnfinished || this.o.mode !== 'restore';
+      if (isUnfinished && parent.existed) await removeAcls(directory.file);
+      if (isOurs && this.isScoutfs) {
+        await setProject(directory.file, inode, existed ? null : parent.project,
+          this.attempt(place));
+      }
+      this.o.report.counts[isOurs ? 'directories' : 'unchanged']++;
+      return { directory, place, isOurs, existed, project: isOurs ? inode.project : null,
+        pending: new Set() };
+    } catch (e) {
+      await directory?.file.close();
+      this.failed(place, e);
+      return null;
+    } finally {
+      this.advance();
+    }
+  }
+
+  async leave(level: Level, { inode }: Pick<Entry, 'inode'>): Promise<void> {
+    await using directory = level.directory;
+    await this.drain(level);
+    if (!level.isOurs) return;
+    const attempt = this.attempt(level.place);
+    if (level.existed) await removeAcls(directory.file);
+    await setPosixAttributes(directory.file, inode, this.isScoutfs, attempt);
+    if (this.isScoutfs) await seal(directory.file, inode, this.o.mode === 'rebuild', attempt);
+  }
+
+  async leaf(level: Level, entry: Entry): Promise<void> {
+    while (this.running.size >= PARALLEL) await Promise.race(this.running);
+    this.throwIfFatal();
+    if (level === this.top && this.o.skip?.(entry.name) === true) return;
+    const place = { parent: level.place, name: entry.name.toString('latin1') };
+    const task = this.create(level, place, entry)
+      .catch((e: unknown) => { this.failed(place, e); })
+      .catch((error: unknown) => { this.fatal ??= { error }; })
+      .finally(() => {
+        this.running.delete(task);
+        level.pending.delete(task);
+        this.advance();
+      });
+    this.running.add(task);
+    level.pending.add(task);
+    // The next entry may be another name of this inode.
+    if (entry.nlink > 1) await task;
+  }
+
+  /** Waits for the entries of a directory. */
+  async drain(level: Level): Promise<void> {
+    await Promise.all(level.pending);
+    this.throwIfFatal();
+  }
+
+  private throwIfFatal(): void {
+    if (this.fatal !== null) throw this.fatal.error;
+  }
+
+  private advance(): void {
+    this.o.report.done++;
+    this.o.progress();
+  }
+
+  private failed(place: Place | null, e: unknown): void {
+    rethrowIfFatal(e);
+    this.o.report.problem(place, e instanceof Problem ? e.kind : 'failed', reasonOf(e));
+  }
+
+  private attempt(place: Place | null): Attempt {
+    return (what, step) => step.then(() => true, (e: unknown) => {
+      rethrowIfFatal(e);
+      this.o.report.problem(place, 'attribute', `cannot set ${what}: ${reasonOf(e)}`);
+      return false;
+    });
+  }
+
+  private async create(level: Level, place: Place, entry: Entry): Promise<void> {
+    const { inode, name } = entry;
+    const source = this.sources.get(inode.ino);
+    if (source !== undefined && --source.namesLeft === 0) this.sources.delete(inode.ino);
+    await using old =
+      level.existed ? await unless(level.directory.openEntry(name), 'ENOENT') : null;
+    await using made = old === null || this.o.mode === 'overwrite'
+      ? await this.makeOrReplace(level, place, entry, source, old !== null) : null;
+    const file = made ?? old;
+    if (file === null) return;
+    if (made === null) {
+      await this.keep(level, file, place, inode, source);
+    } else if (source !== undefined) {
+      this.o.report.counts.hard_links++;
+    } else {
+      this.o.report.counts[typeOf(inode) === 'file' ? 'files' : 'other']++;
+      this.o.report.counts.bytes += inode.size;
+    }
+    if (made !== null || this.o.mode === 'rebuild') await this.finish(file, place, inode);
+    if (source === undefined && entry.nlink > 1) {
+      const { ino } = await file.inode();
+      this.sources.set(inode.ino, { place, ino, namesLeft: entry.nlink - 1 });
+    }
+  }
+
+  /** Accepts an existing entry if an earlier run has created it. @throws Problem */
+  private async keep(level: Level, old: ArchiveFile, place: Place, inode: Inode,
+    source: LinkSource | undefined): Promise<void> {
+    const stat = await old.inode();
+    if (source === undefined ? !await isSame(old, stat, inode) : stat.ino !== source.ino) {
+      throw new Problem('exists', this.o.mode === 'rebuild' ? 'exists with other attributes'
+        : 'exists; use --overwrite to replace it, or --to for another destination');
+    }
+    this.o.report.counts.unchanged++;
+    // A symlink or special file has its name before it has its attributes.
+    if (level.isOurs && typeOf(inode) !== 'file' && stat.mtimeNs !== inode.mtime) {
+      await setPosixAttributes(old, inode, this.isScoutfs, this.attempt(place));
+    }
+  }
+
+  private async makeOrReplace(level: Level, place: Place, { name, inode }: Entry,
+    source: LinkSource | undefined, replace: boolean): Promise<ArchiveFile> {
+    const { directory } = level;
+    const first = replace ? temporaryName() : name;
+    const file = source === undefined ? await this.make(level, place, first, inode)
+      : await this.link(directory, first, inode, source);
+    try {
+      if (replace) await directory.rename(first, name);
+      return file;
+    } catch (e) {
+      await file.close();
+      throw e;
+    } finally {
+      // rename(2) also leaves it if both names belong to one inode.
+      if (replace) await directory.unlink(first);
+    }
+  }
+
+  private async make(level: Level, place: Place, name: Buffer, inode: Inode):
+  Promise<ArchiveFile> {
+    const attempt = this.attempt(place);
+    const setAttributes = async (file: ArchiveFile): Promise<void> => {
+      if (level.existed && typeOf(inode) !== 'symlink') await removeAcls(file);
+      await setPosixAttributes(file, inode, this.isScoutfs, attempt);
+    };
+    if (typeOf(inode) === 'file') {
+      return level.directory.makeFile(name, async (file) => {
+        if (this.isScoutfs) await setProject(file, inode, level.project, attempt);
+        await this.o.fill(file, inode);
+        await setAttributes(file);
+      });
+    }
+    const node = await level.directory.makeNode(name, inode);
+    await setAttributes(node);
+    return node;
+  }
+
+  private async link(directory: Directory, name: Buffer, inode: Inode, source: LinkSource):
+  Promise<ArchiveFile> {
+    const file = await openBelow(this.top.directory, namesOf(source.place));
+    try {
+      if ((await file.inode()).ino !== source.ino) {
+        throw new Problem('failed', 'its first name was replaced by another process');
+      }
+      if (inode.retention && this.isScoutfs) {
+        await using readable = await reopen(file);
+        await clearRetention(readable);
+      }
+      await directory.link(file, name);
+      return file;
+    } catch (e) {
+      await file.close();
+      throw e;
+    }
+  }
+
+  /** Each new name moves ctime, so this follows each of them. */
+  private async finish(file: ArchiveFile, place: Place, inode: Inode): Promise<void> {
+    const withTimes = this.o.mode === 'rebuild';
+    if (!this.isScoutfs || typeOf(inode) !== 'file' || !(withTimes || inode.retention)) return;
+    await using readable = file.mode === 'path' ? await reopen(file) : null;
+    if (readable !== null && inode.retention) await clearRetention(readable);
+    await seal(readable ?? file, inode, withTimes, this.attempt(place));
+  }
+}
+
+/** Like rsync, this compares regular files by their attributes and not by their contents. */
+async function isSame(old: ArchiveFile, stat: BigIntStats, inode: Inode): Promise<boolean> {
+  if (((Number(stat.mode) ^ inode.mode) & constants.S_IFMT) !== 0) return false;
+  if (typeOf(inode) === 'symlink') return inode.target.equals(await old.readLink());
+  if (typeOf(inode) === 'special') return stat.rdev === inode.rdev;
+  return stat.size === inode.size && stat.mtimeNs === inode.mtime &&
+    Number(stat.uid) === inode.uid;
+}
+
+async function openBelow(directory: Directory, [name, ...rest]: Buffer[]): Promise<ArchiveFile> {
+  if (name === undefined) throw new Problem('failed', 'empty path');
+  if (rest.length === 0) return directory.openEntry(name);
+  await using next = await directory.openDirectory(name);
+  return await openBelow(next, rest);
+}

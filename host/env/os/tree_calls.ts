@@ -1,0 +1,44 @@
+/**
+ * System calls for creating a file tree that `node:fs` lacks: special files, timestamps in
+ * nanoseconds, a hard link to an open file, and syncfs(2).
+ *
+ * Paths are bytes. An inode is addressed through /proc/self/fd, whose links resolve to the inode
+ * itself, also for an O_PATH descriptor of a symlink and for a file without a name.
+ */
+import { syscall } from './syscalls.js';
+
+const AT_FDCWD = -100;
+const AT_SYMLINK_FOLLOW = 0x400;
+const NS_PER_SEC = 1_000_000_000n;
+
+const mknodat = syscall('int mknodat(int dir_fd, void *path, uint mode, uint64_t rdev)');
+const utimensat = syscall('int utimensat(int dir_fd, const char *path, void *times, int flags)');
+const linkat = syscall('int linkat(int from_fd, const char *from, int to_fd, void *to, int flags)');
+const syncfs = syscall('int syncfs(int fd)');
+
+const terminated = (path: Buffer): Buffer => Buffer.concat([path], path.length + 1);
+
+export const pathOfFd = (fd: number): string => `/proc/self/fd/${fd}`;
+
+export async function makeNode(path: Buffer, mode: number, rdev: bigint): Promise<void> {
+  await mknodat([AT_FDCWD, terminated(path), mode, rdev]);
+}
+
+/** Times are nanoseconds since 1970 and may be negative. */
+export async function setTimes(fd: number, atimeNs: bigint, mtimeNs: bigint): Promise<void> {
+  const times = BigInt64Array.from([atimeNs, mtimeNs].flatMap((ns) => {
+    const nsec = (ns % NS_PER_SEC + NS_PER_SEC) % NS_PER_SEC;
+    return [(ns - nsec) / NS_PER_SEC, nsec];
+  }));
+  await utimensat([AT_FDCWD, pathOfFd(fd), Buffer.from(times.buffer), 0]);
+}
+
+/** @throws EEXIST; it never replaces a name */
+export async function linkOpenFile(fd: number, path: Buffer): Promise<void> {
+  await linkat([AT_FDCWD, pathOfFd(fd), AT_FDCWD, terminated(path), AT_SYMLINK_FOLLOW]);
+}
+
+/** On a FUSE mount this does not reach the daemon; an fsync must follow. */
+export async function syncFilesystem(fd: number): Promise<void> {
+  await syncfs([fd]);
+}
