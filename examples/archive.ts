@@ -36,6 +36,7 @@ type Task = () => Promise<Task | null>;
 const [mount = '.', archive = '.', lost] = process.argv.slice(2);
 const stillMs = Number(process.env['STILL_MS'] ?? 60_000);
 const RETRY_MS = 5000;
+const log = (line: string): void => { process.stderr.write(`${line}\n`); };
 const at = (name: string): string => join(archive, name);
 /** The file was deleted, or it changed and will appear in the feed again. */
 const isStale = (e: unknown): boolean => e instanceof ScoutfsError && e.code === 'ESTALE';
@@ -99,7 +100,7 @@ async function stage({ ino, ops }: Waiter): Promise<void> {
         if ((await file.stat()).dataVersion === dataVersion) throw e;
       });
   } catch (e) {
-    console.error(`cannot stage ${name}: ${String(e)}`);
+    log(`cannot stage ${name}: ${String(e)}`);
     // This fails if the waiters are already gone.
     for (const op of ops) await fs.failWaiters({ ino, op }).catch(() => 0);
   }
@@ -179,12 +180,13 @@ Promise<never> {
       if (job.task === null) pending.delete(ino);
     } catch (e) {
       if (isStale(e)) pending.delete(ino);
-      else console.error(`cannot archive ${JSON.stringify(String(path))}: ${String(e)}`);
+      else log(`cannot archive ${JSON.stringify(String(path))}: ${String(e)}`);
       job.task = null;
       job.dueMs = Date.now() + RETRY_MS;
     }
   };
-  for (; ; await sleep(200)) {
+  for (;;) {
+    await sleep(200);
     let handled = 0;
     for await (const change of fs.changes(cursor === '' ? { index } : { since: cursor })) {
       const job = { change, task: null, before: cursor, dueMs: 0 };
@@ -200,7 +202,7 @@ Promise<never> {
     if (done === saved) continue;
     saved = done;
     await put(name, [done]).catch((e: unknown) => {
-      console.error(`cannot save ${name}: ${String(e)}`);
+      log(`cannot save ${name}: ${String(e)}`);
     });
   }
 }
