@@ -164,7 +164,7 @@ void t.test('errors on single files', { skip: skipWithoutFuse() }, async (tt) =>
     sh('stat -c "%u %g %a" home home/user; stat -c "%u %g %a %Y" home/user/lost', rig.mnt);
   const before = attributes();
   await until(() => fs.readFileSync(join(archive, 'catalogue'), 'utf8')
-    .includes(`"mode":${0o4751}`), 'the catalogue has the new mode');
+    .includes(`"mode":${String(0o4751)}`), 'the catalogue has the new mode');
   sh('rm -r home', rig.mnt);
   await agent.restore('home/user/lost');
   tt.equal(attributes(), before, 'owner, mode and mtime are restored');

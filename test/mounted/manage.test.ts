@@ -42,8 +42,9 @@ void t.test('manage', { skip: skipWithoutFuse() }, async (tt) => {
   tt.teardown(() => cluster.end());
   const [a, b] = [cluster.node(0), cluster.node(1)];
   /** Runs Python in the first mount. `setup` runs before it, in a new mount namespace. */
-  const caller = async (code: string, { setup = '', prefix = [] as string[] } = {}):
+  const caller = async (code: string, how: { setup?: string; prefix?: string[] } = {}):
   Promise<string> => {
+    const { setup = '', prefix = [] } = how;
     const [program = '', ...args] = [
       ...setup === '' ? [] : ['unshare', '-m', 'sh', '-ec', `${setup}; exec "$@"`, 'sh'],
       ...prefix, 'python3', '-c', CALLER + code];
