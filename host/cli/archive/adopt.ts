@@ -48,8 +48,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   if (missing > 0) io.out(`Missing on the targets: ${counted(missing, 'container object')}.`);
   io.out("Files that are newer than this volume stay available for the time 'keep':\n"
     + `  scoutfs archive restore PATH --at @${Math.floor(snapshot.chain.head.timeMs / 1000)}`);
-  io.result({ adopted: true, catalogue: catalogueJson(snapshot), parts, containers, records,
-    missing_copies: missing });
+  io.result({ adopted: true, catalogue: catalogueJson(recovery, snapshot), parts, containers,
+    records, missing_copies: missing });
   return recovery.hasGaps ? 1 : 0;
 }
 

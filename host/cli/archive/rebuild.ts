@@ -137,8 +137,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   if (missing > 0) io.out(`Missing on the targets: ${counted(missing, 'container object')}.`);
   if (report.problemCount > 0) io.out(`Incomplete: ${counted(report.problemCount, 'problem')}.`);
   io.out("All data is offline. Start 'scoutfs archive run' to read it.");
-  io.result({ catalogue: catalogueJson(snapshot), ...report.toJson(), lost_and_found: strays,
-    missing_copies: missing });
+  io.result({ catalogue: catalogueJson(recovery, snapshot), ...report.toJson(),
+    lost_and_found: strays, missing_copies: missing });
   return report.problemCount > 0 || recovery.hasGaps ? 1 : 0;
 }
 

@@ -152,9 +152,9 @@ export class Recovery implements AsyncDisposable {
   }
 }
 
-export function catalogueJson({ chain }: Snapshot): object {
+export function catalogueJson({ store }: Recovery, { chain }: Snapshot): object {
   return { part: chain.head.number, time_ms: chain.head.timeMs, gaps: chain.gaps.map(numberOfId),
-    complete: chain.complete };
+    complete: chain.complete, unreachable: store.unreachable };
 }
 
 export function catalogueText({ chain }: Snapshot): string {

@@ -164,7 +164,7 @@ async function restore(args: Args, io: CommandIo, recovery: Recovery, source: So
   io.out(`Restored ${escapePath(destination)} from ${catalogueText(snapshot)}: `
     + `${report.toString()}.`);
   if (report.problemCount > 0) io.out(`Incomplete: ${counted(report.problemCount, 'problem')}.`);
-  io.result({ destination, catalogue: catalogueJson(snapshot), ...report.toJson() });
+  io.result({ destination, catalogue: catalogueJson(recovery, snapshot), ...report.toJson() });
   return report.problemCount > 0 || recovery.hasGaps ? 1 : 0;
 }
 
