@@ -23,14 +23,14 @@ export function limit(name: Name, maxBytes: number): void {
   if (name.len > maxBytes) throw errnoError('ENAMETOOLONG');
 }
 
-/** The one name of a request; `vfs` limits those of xattrs. @throws EINVAL, ENAMETOOLONG */
+/** Parses the request's single name. `vfs` limits xattr names. @throws EINVAL, ENAMETOOLONG */
 export function nameAt(r: Request, o: number, maxBytes = NAME_MAX_BYTES): Name {
   if (r.takeName(o) < 0) throw errnoError('EINVAL');
   limit(r.name, maxBytes);
   return r.name;
 }
 
-/** Offsets and lengths. @throws EFBIG above 2^63 - 1 */
+/** Validates an offset or length. @throws EFBIG above 2^63 - 1 */
 export function checked(p: BytePos): BytePos {
   if (!isPos(p)) throw errnoError('EFBIG');
   return p;

@@ -1,24 +1,21 @@
 /**
- * The conversation with the kernel: requests in, one reply each, nothing lost.
+ * The FUSE request loop. Every request that expects a reply gets exactly one.
  *
  *   read ──> running ──────────────────────────────> replied (same tick: the fast path)
- *               │ throws Wait      returns a promise
- *               ├──> parked ──> running again ...
- *               │       └── INTERRUPT: EINTR if the caller is killed; see `checkSignals`
- *               └──> moving ──> replied when the promise settles; or parked again
- *                       └── INTERRUPT: EINTR if the caller is killed; the work goes on
+ *               ├── throws Wait ──> parked ──> running again ...
+ *               │                     └── INTERRUPT: EINTR if killed; see `checkSignals`
+ *               └── returns a promise ──> in flight ──> replied when it settles, or parked again
+ *                                           └── INTERRUPT: EINTR if killed; the I/O continues
  *
- * The operation (`Op`) of a request begins before its first run and ends after its
- * reply is written, so the locks it took cover what the reply tells the kernel.
- * Parked and moving requests are found by their unique number; the fast path uses no
- * map, no promise and no allocation that outlives the tick.
+ * A request's operation (`Op`) begins before its first run and ends after its reply is written, so
+ * its locks cover the contents of the reply. Parked and in-flight requests are indexed by their
+ * unique number. The fast path uses no map, no promise and no allocation that outlives the tick.
  *
  * A request that waits for offline data holds no lock, and no drain waits for it (fuse.md 5.8).
  *
- * Errors become a negative errno here and nowhere else. What is not a known error is
- * logged, answered EIO, and the mount stays up. A reply the kernel refuses would leave its
- * caller waiting for ever: it is answered EIO, and if that fails too the
- * connection is given up (`fatal`).
+ * This is the only place that converts errors to a negative errno. An unknown error is logged and
+ * returned as EIO, and the mount stays up. If the kernel rejects a reply, the caller would wait
+ * indefinitely, so EIO is sent instead. If that fails too, the connection is aborted (`fatal`).
  */
 import { DRAIN_REQUESTS_MAX } from '../env/fuse/device.js';
 import type { FuseDevice, FuseEnd } from '../env/fuse/connection.js';
@@ -41,11 +38,11 @@ export const WRITE_MAX_BYTES = IO_MAX_BYTES;
 const PAGES_MAX = IO_MAX_BYTES / PAGE_BYTES;
 const BACKGROUND_MAX = 1024;
 const CONGESTION_THRESHOLD = 768;
-/** Request objects kept for reuse beside the current one. */
+/** Limit on spare Request objects kept for reuse, in addition to the current one. */
 const SPARE_REQUESTS_MAX = 4 * DRAIN_REQUESTS_MAX;
-/** With more requests waiting nobody looks what each of them waits for. */
-const LOOKED_AT_MAX = 8;
-/** How often the caller of a waiting request is looked at once it has got a signal. */
+/** `isIdle` inspects at most this many waiting requests; with more, the channel is busy. */
+const IDLE_SCAN_MAX = 8;
+/** Interval for polling the pending signals of a waiting caller, after its first signal. */
 const SIGNAL_POLL_MS = 200;
 
 export interface ChannelOptions {
@@ -53,14 +50,14 @@ export interface ChannelOptions {
   acl: boolean;
 }
 
-/** What the channel asks of the rows around it. */
+/** Callbacks from the channel into the other layers. */
 export interface ChannelHooks {
-  /** Decodes, runs and answers one request; may throw `Wait`. */
+  /** Decodes and runs one request and sends its reply; may throw `Wait`. */
   handle(r: Request): Promise<void> | undefined;
-  /** Whether the request has to run under the grant that a drain is taking away. */
+  /** Whether the request has to run under the grant that a drain is revoking. */
   admits(r: Request): boolean;
   /**
-   * An admitted request has to wait for offline data, so the drain must go on without it.
+   * An admitted request has to wait for offline data, so the drain must continue without it.
    * @returns false if it cannot, because a notification is blocked on the request's pages
    */
   dismiss(r: Request): boolean;
@@ -68,27 +65,27 @@ export interface ChannelHooks {
   endsDataWait(r: Request): boolean;
   /** Whether the thread was killed. */
   isDying(pid: number): boolean;
-  /** On a clock that never goes back. */
+  /** Monotonic time. */
   nowMs(): number;
   /** Calls `fn` once after `delayMs`. */
   after(delayMs: number, fn: () => void): void;
-  /** A request that was admitted has ended. */
+  /** Called when an admitted request has finished. */
   finished(r: Request): void;
   forget(ino: number, count: number): void;
-  /** As that of `VfsOps`. */
+  /** See `VfsOps.spareMoment`. */
   spareMoment?(): boolean;
-  /** INIT was answered: notifications may be sent. */
+  /** INIT has completed, so notifications may be sent. */
   ready(): void;
-  /** The kernel lacks what no mount can do without; it has been told no. */
+  /** The kernel lacks a required feature, and its INIT was rejected. */
   refused(why: string): void;
-  /** The connection ended; parked requests are gone already. */
+  /** The connection has ended. Parked requests have already been discarded. */
   end(why: FuseEnd): void;
-  /** Something that must not happen; the connection cannot go on. */
+  /** Reports an unrecoverable error; the connection must be aborted. */
   fatal(message: string): void;
   log(message: string, err?: unknown): void;
 }
 
-/** What went through, by counting. `requests` is indexed by opcode. */
+/** Request statistics. `requests` is indexed by opcode. */
 export class ChannelCounters {
   readonly requests = new Float64Array(OP_LIMIT);
   parked = 0;
@@ -96,10 +93,10 @@ export class ChannelCounters {
   moved = 0;
   interrupted = 0;
   errors = 0;
-  /** Those answered with EIO that are known. */
+  /** Requests that failed with a known EIO error. */
   ioErrors = 0;
   unexpected = 0;
-  /** File data of READ and WRITE. */
+  /** File data transferred by READ and WRITE. */
   readBytes = 0;
   writtenBytes = 0;
 
@@ -113,18 +110,18 @@ export class ChannelCounters {
 
 export class Channel {
   readonly counters = new ChannelCounters();
-  /** Where the times of operations go while somebody wants them. */
+  /** Latency histograms; null while latency is not measured. */
   times: OpTimes | null = null;
   /** Protocol minor in use; 0 before INIT. */
   minor = 0;
-  /** Agreed INIT flags, both words. */
+  /** Negotiated INIT flags, both words. */
   flagsLow = 0;
   flagsHigh = 0;
   private readonly waiting = new Map<number, Request>();
   private readonly spares: Request[] = [];
   private current: Request;
-  /** The one that was read last, if it was not answered at once. */
-  private later: Request | null = null;
+  /** The most recently read request, if it did not complete immediately. */
+  private deferred: Request | null = null;
 
   constructor(
     private readonly device: FuseDevice,
@@ -148,22 +145,22 @@ export class Channel {
     });
   }
 
-  /** Whoever waits for offline data does so for long: that alone keeps nothing from resting. */
+  /** Waits for offline data can be long, so they do not count as activity. */
   private isIdle(): boolean {
-    if (this.waiting.size > LOOKED_AT_MAX) return false;
+    if (this.waiting.size > IDLE_SCAN_MAX) return false;
     for (const r of this.waiting.values()) {
       if (r.state !== 'parked' || !r.waitsForData) return false;
     }
     return true;
   }
 
-  /** Whether both sides agreed on an INIT flag. */
+  /** Whether an INIT flag was negotiated. */
   agreed(name: keyof typeof INIT_BIT): boolean {
     const bit = INIT_BIT[name];
     return (bit < 32 ? this.flagsLow >>> bit : this.flagsHigh >>> (bit - 32)) % 2 === 1;
   }
 
-  /** Requests that wait for a lock, a block or a commit now. */
+  /** The requests that are currently waiting for a lock, a block or a commit. */
   *parked(): IterableIterator<Request> {
     for (const r of this.waiting.values()) if (r.state === 'parked') yield r;
   }
@@ -176,7 +173,7 @@ export class Channel {
     this.run(r);
   }
 
-  /** Where reply bodies are composed: at OUT_HEADER_BYTES of this view. */
+  /** The reply buffer. Bodies start at OUT_HEADER_BYTES. */
   get view(): DataView {
     return this.device.replyView;
   }
@@ -185,7 +182,7 @@ export class Channel {
     return this.device.replyBytes;
   }
 
-  /** Answers with a composed body of `bodyBytes`. @returns false when nobody waits for it */
+  /** Sends the `bodyBytes` in the reply buffer. @returns false if the caller is gone */
   reply(r: Request, bodyBytes: number): boolean {
     if (r.replied) return false;
     if (r.opcode === OP.READ) this.counters.readBytes += bodyBytes;
@@ -196,7 +193,7 @@ export class Channel {
     return this.sent(r, this.device.reply(OUT_HEADER_BYTES + bodyBytes));
   }
 
-  /** Answers with bytes that lie somewhere else; they are not copied. */
+  /** Sends a reply whose body is in another buffer, without copying it. */
   replyData(r: Request, data: Uint8Array): boolean {
     if (r.replied) return false;
     if (r.opcode === OP.READ) this.counters.readBytes += data.length;
@@ -204,7 +201,7 @@ export class Channel {
     return this.sent(r, this.device.replyData(data));
   }
 
-  /** Answers with an error. `errno` is positive. */
+  /** Sends an error reply. `errno` is positive. */
   replyError(r: Request, errno: number): void {
     this.putHeader(r, OUT_HEADER_BYTES, -errno);
     this.sent(r, this.device.reply(OUT_HEADER_BYTES));
@@ -220,7 +217,7 @@ export class Channel {
   private sent(r: Request, result: number): boolean {
     r.replied = true;
     if (result === 0) return true;
-    // aborted requests and ended connections have nobody waiting
+    // The request was aborted or the connection has ended, so no caller is waiting.
     if (result === -ERRNO.ENOENT || result === -ERRNO.ENODEV || result === -ERRNO.ECONNABORTED
       || result === -ERRNO.EPERM) return false;
     const what = `reply to ${OP_NAMES[r.opcode] ?? '?'} was refused with errno ${-result}`;
@@ -237,7 +234,7 @@ export class Channel {
     if (r.opcode < OP_LIMIT) requests[r.opcode] = (requests[r.opcode] ?? 0) + 1;
     if (!ok) {
       this.hooks.log(`malformed request: opcode ${r.opcode}, ${lenBytes} bytes`);
-      if (lenBytes >= OUT_HEADER_BYTES && !this.isSilent(r.opcode)) this.replyError(r, ERRNO.EIO);
+      if (lenBytes >= OUT_HEADER_BYTES && !this.hasNoReply(r.opcode)) this.replyError(r, ERRNO.EIO);
       r.drop();
       return;
     }
@@ -247,25 +244,25 @@ export class Channel {
     }
     this.run(r);
     if (this.current.state !== 'done') {
-      this.later = this.current;
+      this.deferred = this.current;
       this.current = this.spares.pop() ?? new Request(this.device.slots);
     }
   }
 
-  /** One that has to wait is measured when it ends. */
+  /** Records a request's latency. For a request that has to wait, `finish` records it. */
   private served(fromMs: number, toMs: number): void {
-    const { times, later } = this;
-    this.later = null;
+    const { times, deferred } = this;
+    this.deferred = null;
     if (times === null) return;
-    if (later === null) times.add(KIND_OF_OP[this.current.opcode] ?? -1, toMs - fromMs);
-    else later.beganMs = fromMs;
+    if (deferred === null) times.add(KIND_OF_OP[this.current.opcode] ?? -1, toMs - fromMs);
+    else deferred.beganMs = fromMs;
   }
 
-  private isSilent(opcode: number): boolean {
+  private hasNoReply(opcode: number): boolean {
     return opcode === OP.FORGET || opcode === OP.BATCH_FORGET || opcode === OP.INTERRUPT;
   }
 
-  /** Requests that concern the conversation itself. @returns whether it was one */
+  /** Handles requests that control the connection itself. @returns whether `r` was one */
   private control(r: Request): boolean {
     switch (r.opcode) {
       case OP.FORGET:
@@ -293,7 +290,7 @@ export class Channel {
     for (let i = 0; i < count; i++) this.hooks.forget(r.node(8 + 16 * i), r.u64(16 + 16 * i));
   }
 
-  /** The caller of a waiting request got a signal. */
+  /** The caller of a waiting request received a signal. */
   private interrupt(unique: number): void {
     const r = this.waiting.get(unique);
     if (r === undefined) return;
@@ -305,13 +302,13 @@ export class Channel {
    * Replies EINTR if the caller is being killed, or if it waits for offline data and has a signal
    * that applications expect to interrupt a system call. No application expects EINTR from mkdir or
    * stat, and language runtimes signal themselves all the time. The kernel reports only the first
-   * signal, so later ones are found by polling (fuse.md 5.2).
-   * I/O that is in flight cannot be cancelled: it completes with its locks and memory, unreported.
+   * signal, so later ones are found by polling (fuse.md 5.2). I/O that is in flight cannot be
+   * cancelled: it keeps its locks and memory until it completes, and its result is discarded.
    */
   private checkSignals(r: Request): void {
     const parked = r.state === 'parked';
     // The memory of an ioctl's caller may be in use.
-    if (r.replied || (!parked && (r.state !== 'moving' || r.opcode === OP.IOCTL))) return;
+    if (r.replied || (!parked && (r.state !== 'inFlight' || r.opcode === OP.IOCTL))) return;
     const ends = parked && r.waitsForData ? this.hooks.endsDataWait(r)
       : !(parked && r.uninterruptible) && this.hooks.isDying(r.pid);
     if (!ends) {
@@ -342,15 +339,15 @@ export class Channel {
     const missing = INIT_NEEDED.filter((name) => (offeredLow >>> INIT_BIT[name]) % 2 === 0);
     if (major !== KERNEL_MAJOR || kernelMinor < KERNEL_MINOR_MIN || missing.length > 0) {
       this.replyError(r, ERRNO.EOPNOTSUPP);
-      this.hooks.refused(`it speaks FUSE ${major}.${kernelMinor}${missing.length === 0 ? ''
-        : ` without ${missing.join(' and ')}`}; needed is ${KERNEL_MAJOR}.${KERNEL_MINOR_MIN} `
+      this.hooks.refused(`it supports FUSE ${major}.${kernelMinor}${missing.length === 0 ? ''
+        : ` without ${missing.join(' and ')}`}; scoutfs needs ${KERNEL_MAJOR}.${KERNEL_MINOR_MIN} `
         + `or later with ${INIT_NEEDED.join(' and ')}`);
       return;
     }
     this.minor = Math.min(KERNEL_MINOR, kernelMinor);
     const [low, high] = this.wantedFlags();
     this.flagsLow = low & offeredLow;
-    // older requests end before the second word
+    // Without INIT_EXT the request ends before the second flags word.
     const extended = (offeredLow >>> INIT_BIT.INIT_EXT) % 2 === 1;
     this.flagsHigh = extended ? high & r.u32(INIT_IN.FLAGS2) : 0;
     const v = this.view;
@@ -380,33 +377,33 @@ export class Channel {
     return [low, high];
   }
 
-  /** One attempt. Afterwards the request is done, parked or moving. */
+  /** Runs one attempt. Afterwards the request is done, parked or in flight. */
   private run(r: Request): void {
-    let moving: Promise<void> | undefined;
+    let pending: Promise<void> | undefined;
     try {
       this.begin(r);
-      moving = this.hooks.handle(r);
+      pending = this.hooks.handle(r);
     } catch (e) {
       if (e instanceof Wait && !r.replied) this.park(r, e);
       else this.fail(r, e);
       return;
     }
-    if (moving === undefined) {
+    if (pending === undefined) {
       this.finish(r);
       return;
     }
     this.counters.moved++;
-    r.state = 'moving';
+    r.state = 'inFlight';
     r.keep();
     this.waiting.set(r.unique, r);
-    moving.then(() => { this.finish(r); }, (e: unknown) => { this.stopped(r, e); });
+    pending.then(() => { this.finish(r); }, (e: unknown) => { this.rejected(r, e); });
   }
 
-  /** A moving request rejects with `Wait` only if it can run again from its start (vfs.ts). */
-  private stopped(r: Request, e: unknown): void {
+  /** An in-flight request rejects with `Wait` only if it can be restarted (vfs.ts). */
+  private rejected(r: Request, e: unknown): void {
     if (!(e instanceof Wait)) this.fail(r, e);
     else if (!r.replied) this.park(r, e);
-    else this.giveUp(r, e);
+    else this.cancel(r, e);
   }
 
   private begin(r: Request): void {
@@ -421,8 +418,8 @@ export class Channel {
     r.op ??= this.ops.begin(r.duringDrain);
   }
 
-  /** Ends a request that will not wait after all. */
-  private giveUp(r: Request, wait: Wait): void {
+  /** Cancels a request's wait and finishes the request. */
+  private cancel(r: Request, wait: Wait): void {
     r.abandon = wait.abandon ?? null;
     if (!r.replied) this.replyError(r, ERRNO.EINTR);
     this.finish(r);
@@ -432,7 +429,7 @@ export class Channel {
     if (wait.isOffline && r.duringDrain) {
       // The drain waits for the request, and the mount that would stage waits for the drain.
       if (!this.hooks.dismiss(r)) {
-        this.giveUp(r, wait);
+        this.cancel(r, wait);
         return;
       }
       r.duringDrain = false;
@@ -452,7 +449,7 @@ export class Channel {
     const mine = (): boolean => r.state === 'parked' && r.turn === turn;
     wait.ready.then(
       () => { if (mine()) this.run(r); },
-      // what was missing cannot be had: that is the operation's error
+      // The awaited resource is unavailable: the operation fails with that error.
       (e: unknown) => { if (mine()) this.fail(r, e); });
     if (r.signalled && r.waitsForData) this.checkSignals(r);
   }

@@ -1,19 +1,18 @@
 /**
  * One handler per request: decode, call the file system, encode.
  *
- * A handler runs the whole operation again each time it is called (see
- * `host/fs/vfs.ts`), so it decodes from the request and keeps no state of its own.
- * What it tells the kernel to cache it writes down in the node (`nodes.ts`) in the
- * same tick, which is what a later drain goes by:
+ * A handler reruns the whole operation each time it is called (see `host/fs/vfs.ts`), so it decodes
+ * from the request and keeps no state of its own. Whatever it lets the kernel cache, it records in
+ * the node (`nodes.ts`) in the same tick. Later drains rely on that record:
  *
- *   attributes with a timeout   node.attrGiven (ACLs count as attributes)
+ *   attributes with a timeout   node.attrSent (ACLs count as attributes)
  *   names with a timeout        directory's node.entriesEpoch
  *   page cache fills            node.pages, node.mappable, node.padded
- *   sizes                       node.sizeMax, sizeGiven, callers
+ *   sizes                       node.sizeMax, sizeSent, callers
  *   references, handles         node.lookups, handles, rdwrHandles
  *
- * Counts are raised when the reply has been accepted: an aborted caller has
- * nothing to give back later. Which requests cause which: fuse.md 3 and 5.2.
+ * Reference counts are incremented only once the kernel has accepted the reply, because an aborted
+ * caller never releases them. fuse.md 3 and 5.2 list the effects of each request.
  */
 import { isPos, setPos } from '../core/bytepos.js';
 import { ROOT_INO } from '../core/constants.js';
@@ -23,7 +22,7 @@ import { ERRNO, asScoutfsError, errnoError } from '../observe/errors.js';
 import type { Done } from './arguments.js';
 import { NAME_MAX_BYTES, checked, limit, nameAt, op } from './arguments.js';
 import type { Channel } from './channel.js';
-import type { FileEnds } from './eof_reads.js';
+import type { EofReads } from './eof_reads.js';
 import { FileIo } from './file_io.js';
 import type { Invalidator } from './invalidate.js';
 import type { Node, NodeTable } from './nodes.js';
@@ -32,18 +31,18 @@ import * as P from './protocol.js';
 import { OP, OUT_HEADER_BYTES as BODY } from './protocol.js';
 import { DirHandles, DirPacker, FIRST_POS } from './readdir.js';
 import type { Request } from './request.js';
-import type { NewSizes } from './size_replies.js';
+import type { SizeReplies } from './size_replies.js';
 
-/** How long the kernel may keep what is covered by a held lock: until told otherwise. */
+/** Cache timeout for state that a held lock covers: in effect, until it is invalidated. */
 const LONG_SEC = 1e9;
 const SYMLINK_MAX_BYTES = 4095;
-/** What the names of both POSIX ACLs begin with. */
+/** The common prefix of the two POSIX ACL xattr names. */
 const ACL_NAMES = new TextEncoder().encode('system.posix_acl_');
 
 type Handler = (r: Request) => Done;
 
 export interface DispatchOptions {
-  /** Give names long timeouts when their lock allows it. */
+  /** Give dentries long timeouts when their lock allows it. */
   nameCaching: boolean;
 }
 
@@ -59,12 +58,12 @@ export class Dispatcher {
     private readonly nodes: NodeTable,
     private readonly caching: KernelCaching,
     private readonly drain: Invalidator,
-    private readonly ends: FileEnds,
-    private readonly newSizes: NewSizes,
+    private readonly eof: EofReads,
+    private readonly sizeReplies: SizeReplies,
     private readonly opts: DispatchOptions,
   ) {
     this.packer = new DirPacker(channel.bytes, channel.view);
-    this.offline = new OfflineWaits(channel, drain, ends);
+    this.offline = new OfflineWaits(channel, drain, eof);
     this.registerNames();
     this.registerAttributes();
     this.registerFiles();
@@ -76,8 +75,8 @@ export class Dispatcher {
     if (!Number.isSafeInteger(r.nodeid)) throw errnoError('ESTALE');
     const handler = this.handlers[r.opcode];
     if (handler !== undefined) return this.drain.kernel.prunes ? handler(r) : orStale(handler, r);
-    // also COPY_FILE_RANGE, BMAP, POLL, ACCESS, and FLUSH where nothing is written late: the
-    // kernel then helps itself, or asks no more
+    // This includes COPY_FILE_RANGE, BMAP, POLL and ACCESS, and FLUSH if writes are not deferred.
+    // The kernel then uses its own fallback or stops sending the request.
     this.channel.replyError(r, ERRNO.ENOSYS);
     return undefined;
   }
@@ -164,7 +163,7 @@ export class Dispatcher {
 
   private registerFiles(): void {
     const { vfs } = this;
-    const io = new FileIo(this.channel, vfs, this.nodes, this.drain, this.ends, this.newSizes);
+    const io = new FileIo(this.channel, vfs, this.nodes, this.drain, this.eof, this.sizeReplies);
     this.on(OP.OPEN, (r) => {
       const flags = r.u32(P.OPEN_IN.FLAGS);
       vfs.open(op(r), r, r.nodeid, flags, r.open);
@@ -193,7 +192,7 @@ export class Dispatcher {
     this.on(OP.FALLOCATE, (r) => io.fallocate(r));
     this.on(OP.LSEEK, (r) => {
       const from = r.pos(P.LSEEK_IN.OFFSET);
-      // a negative offset, too, is behind every end: Linux compares without sign
+      // A negative offset is also past EOF, because Linux compares offsets as unsigned.
       if (!isPos(from)) throw errnoError('ENXIO');
       const at = vfs.lseek(op(r), r, r.nodeid, from, r.u32(P.LSEEK_IN.WHENCE));
       setPos(this.channel.view, BODY, at);
@@ -228,7 +227,7 @@ export class Dispatcher {
     const dir = r.nodeid;
     const name = nameAt(r, 0);
     if (isDots(name)) {
-      // only asked by those who decode file handles: no name is behind the answer
+      // The kernel sends these only to decode file handles, so there is no dentry to cache.
       const ino = name.len === 1 ? dir : this.vfs.parentOf(op(r), r, dir);
       this.vfs.byNumber(op(r), r, ino, r.entry);
       r.entry.entryCacheable = false;
@@ -267,9 +266,9 @@ export class Dispatcher {
     limit(r.name, NAME_MAX_BYTES);
     limit(r.name2, NAME_MAX_BYTES);
     this.vfs.rename(op(r), r, r.nodeid, r.name, newDir, r.name2, flags);
-    // the kernel moves cached names with what is left of their time
-    this.gaveName(r.nodeid);
-    this.gaveName(newDir);
+    // The kernel moves cached dentries together with their remaining timeout.
+    this.noteDentrySent(r.nodeid);
+    this.noteDentrySent(newDir);
     return this.replyEmpty(r);
   }
 
@@ -279,7 +278,7 @@ export class Dispatcher {
 
   private replyEntry(r: Request, bodyBytes: number): Done {
     const node = this.nodes.obtain(r.entry.ino);
-    if (this.channel.reply(r, bodyBytes)) this.drain.pruner.named(node);
+    if (this.channel.reply(r, bodyBytes)) this.drain.pruner.noteLookup(node);
     else this.nodes.settle(node);
     return undefined;
   }
@@ -288,12 +287,12 @@ export class Dispatcher {
     const bodyBytes = this.putEntry(r, r.nodeid, r.entry);
     const node = this.opened(r.entry.ino, flags);
     P.putOpenOut(this.channel.view, BODY + bodyBytes, r.open.fh, this.openFlags(r, node, flags));
-    if (this.channel.reply(r, bodyBytes + P.OPEN_OUT_BYTES)) this.drain.pruner.named(node);
+    if (this.channel.reply(r, bodyBytes + P.OPEN_OUT_BYTES)) this.drain.pruner.noteLookup(node);
     else this.released(node, r.open.fh, flags);
     return undefined;
   }
 
-  /** Composes the reply that names `entry.ino` inside `dir`. */
+  /** Encodes the entry reply for `entry.ino` in `dir`. */
   private putEntry(r: Request, dir: number, entry: EntryOut): number {
     const entrySec = this.entrySec(r, dir, entry);
     const attrSec = this.attrSec(r, entry.ino);
@@ -301,28 +300,28 @@ export class Dispatcher {
     return P.ENTRY_OUT_BYTES;
   }
 
-  /** How long the kernel may keep a name of `dir`; notes that it was given. */
+  /** Returns the timeout for a dentry in `dir`, and records that the kernel may cache it. */
   private entrySec(r: Request, dir: number, entry: EntryOut): number {
     if (!this.opts.nameCaching || !this.drain.kernel.dropsNames || !entry.entryCacheable
       || !this.mayCache(r, dir)) return 0;
-    this.gaveName(dir);
+    this.noteDentrySent(dir);
     return LONG_SEC;
   }
 
-  private gaveName(dir: number): void {
-    this.drain.gaveName(this.nodes.obtain(dir));
+  private noteDentrySent(dir: number): void {
+    this.drain.noteDentrySent(this.nodes.obtain(dir));
   }
 
-  /** How long the kernel may keep the attributes in `r.entry`; notes that they were given. */
+  /** Returns the timeout for the attributes in `r.entry`, and records that they were sent. */
   private attrSec(r: Request, ino: number): number {
     const node = this.nodes.obtain(ino);
     if (r.entry.attr.nlink === 0) node.unlinked = true;
     if (r.replyIgnored) return 0;
-    this.ends.told(node, r.entry.attr.size);
-    this.newSizes.answered(r, node, r.entry.attr);
+    this.eof.noteSizeSent(node, r.entry.attr.size);
+    this.sizeReplies.noteReply(r, node, r.entry.attr);
     this.offline.replied(node, r.entry.attr);
     if (!r.entry.attrCacheable || !this.mayCache(r, ino)) return 0;
-    node.attrGiven = true;
+    node.attrSent = true;
     return LONG_SEC;
   }
 
@@ -332,16 +331,16 @@ export class Dispatcher {
 
   // --- attributes -------------------------------------------------------------
 
-  /** Fills `r.entry` with attributes that can be answered now. @throws Wait */
+  /** Fills `r.entry` with attributes that can be sent now. @throws Wait */
   private getattr(r: Request): void {
     this.vfs.getattr(op(r), r, r.nodeid, r.entry);
     this.beforeAttributes(r, r.nodeid);
   }
 
-  /** @throws Wait until the kernel can be given the attributes in `r.entry` */
+  /** @throws Wait until the attributes in `r.entry` can be sent to the kernel */
   private beforeAttributes(r: Request, ino: number): void {
     const node = this.nodes.get(ino);
-    this.newSizes.beforeAnswer(r, node, r.entry.attr.size);
+    this.sizeReplies.beforeReply(r, node, r.entry.attr.size);
     this.offline.beforeReply(r, node, r.entry);
   }
 
@@ -356,15 +355,15 @@ export class Dispatcher {
     checked(r.set.size);
     if ((r.set.valid & SET_FH) === 0) r.set.fh = 0;
     const node = this.nodes.get(r.nodeid);
-    this.newSizes.beforeChange(op(r), r, node);
-    if (node !== undefined && node.pages.length > 0) this.ends.requireWhole(op(r), r, node);
-    const moving = this.vfs.setattr(op(r), r, r.nodeid, r.set, r.entry);
-    return moving === undefined ? this.replySet(r) : moving.then(() => this.replySet(r));
+    this.sizeReplies.beforeChange(op(r), r, node);
+    if (node !== undefined && node.pages.length > 0) this.eof.requireFullSize(op(r), r, node);
+    const pending = this.vfs.setattr(op(r), r, r.nodeid, r.set, r.entry);
+    return pending === undefined ? this.replySet(r) : pending.then(() => this.replySet(r));
   }
 
   private replySet(r: Request): Done {
     if ((r.set.valid & SET_SIZE) !== 0 && !r.replied) {
-      this.ends.cut(this.nodes.obtain(r.nodeid), r.entry.attr.size);
+      this.eof.noteTruncate(this.nodes.obtain(r.nodeid), r.entry.attr.size);
     }
     return this.replyAttr(r);
   }
@@ -372,8 +371,8 @@ export class Dispatcher {
   private getxattr(r: Request): Done {
     const name = nameAt(r, P.GETXATTR_IN.END, Infinity);
     const node = this.nodes.get(r.nodeid);
-    // the kernel keeps ACLs, and their absence, until attributes are invalidated
-    if (node !== undefined && startsWith(name, ACL_NAMES)) node.attrGiven = true;
+    // The kernel caches ACLs, and their absence, until the attributes are invalidated.
+    if (node !== undefined && startsWith(name, ACL_NAMES)) node.attrSent = true;
     return this.replySized(r, r.u32(P.GETXATTR_IN.SIZE),
       this.vfs.getxattr(op(r), r, r.nodeid, name));
   }
@@ -391,7 +390,7 @@ export class Dispatcher {
     return this.replyEmpty(r);
   }
 
-  /** Answers a question for a value: its length when the caller offers no room. */
+  /** Replies with a value, or with its length if the caller's buffer size is 0. */
   private replySized(r: Request, roomBytes: number, value: Uint8Array): Done {
     if (roomBytes === 0) {
       P.putU64(this.channel.view, BODY, value.length);
@@ -426,13 +425,14 @@ export class Dispatcher {
     return node;
   }
 
-  /** How the kernel treats a new handle (fuse.md 2). */
+  /** Chooses the FOPEN flags of a new handle (fuse.md 2). */
   private openFlags(r: Request, node: Node, flags: number): number {
     const mode = flags & P.O_ACCMODE;
     const { direct, offline, retained } = r.open;
-    // A mapping can alter cached pages of a retained file until their writeback is discarded.
+    // A write through mmap can alter cached pages of a retained file until their writeback is
+    // discarded.
     const distrustsCache = retained && node.rdwrHandles > 0;
-    // Where direct handles cannot be mapped, all that could be mapped use the page cache.
+    // If direct I/O handles cannot be mmapped, all mappable handles use the page cache.
     const bypasses = mode === P.O_WRONLY || direct
       || (!this.drain.buffered && (mode === P.O_RDWR || offline || distrustsCache));
     // Without KEEP_CACHE, open(2) drops all pages and so waits for any that a READ has locked.
@@ -464,7 +464,7 @@ export class Dispatcher {
     this.nodes.settle(node);
   }
 
-  /** Inodes that were removed, or whose lock is gone, are not kept by the kernel for nothing. */
+  /** Prunes a closed inode that was unlinked or whose lock was revoked while it was open. */
   private idle(node: Node): void {
     if (node.handles > 0 || node.lookups === 0 || !(node.unlinked || node.drainedOpen)) return;
     node.drainedOpen = false;
@@ -473,8 +473,8 @@ export class Dispatcher {
 
   private fsync(r: Request, ino: number): Done {
     const dataOnly = r.opcode !== OP.SYNCFS && (r.u32(P.FSYNC_IN.FLAGS) & P.FSYNC_DATA) !== 0;
-    const moving = this.vfs.fsync(op(r), r, ino, dataOnly);
-    return moving === undefined ? this.replyEmpty(r) : moving.then(() => this.replyEmpty(r));
+    const pending = this.vfs.fsync(op(r), r, ino, dataOnly);
+    return pending === undefined ? this.replyEmpty(r) : pending.then(() => this.replyEmpty(r));
   }
 
   private ioctl(r: Request): Done {
@@ -484,13 +484,13 @@ export class Dispatcher {
     const inBytes = r.u32(IN_SIZE);
     const start = r.off + END;
     if (start + inBytes > r.end) throw errnoError('EINVAL');
-    const moving = this.vfs.ioctl(op(r), r, r.nodeid, {
+    const pending = this.vfs.ioctl(op(r), r, r.nodeid, {
       fh: r.u64(FH), cmd: r.u32(CMD), arg: r.view.getBigUint64(r.off + ARG, true),
-      // a copy: the operation may outlive the tick
+      // Copied, because the operation may outlive the tick.
       input: r.bytes.slice(start, start + inBytes),
       outMaxBytes: r.u32(OUT_SIZE), isDir: (r.u32(FLAGS) & P.IOCTL_DIR) !== 0,
     }, r.ioctl);
-    return moving === undefined ? this.replyIoctl(r) : moving.then(() => this.replyIoctl(r));
+    return pending === undefined ? this.replyIoctl(r) : pending.then(() => this.replyIoctl(r));
   }
 
   private replyIoctl(r: Request): Done {
@@ -524,20 +524,21 @@ export class Dispatcher {
   }
 }
 
-/** Requests that name nothing but their inode. */
-const NAMELESS: ReadonlySet<number> = new Set([
+/** Requests that refer only to an inode, not to a name. */
+const INODE_ONLY_OPS: ReadonlySet<number> = new Set([
   OP.GETATTR, OP.SETATTR, OP.STATX, OP.OPEN, OP.OPENDIR, OP.READLINK,
 ]);
 
 /**
- * An inode that counted as unused can be gone when it is asked for again: the kernel then walks
- * the path anew, which no error but ESTALE makes it do.
+ * An inode that was presumed unused may have been deleted before the kernel's next request for it.
+ * ESTALE is the only error that makes the kernel repeat the path walk.
  */
 function orStale(handler: Handler, r: Request): Done {
   try {
     return handler(r);
   } catch (e) {
-    throw NAMELESS.has(r.opcode) && asScoutfsError(e).errno === 'ENOENT' ? errnoError('ESTALE') : e;
+    throw INODE_ONLY_OPS.has(r.opcode) && asScoutfsError(e).errno === 'ENOENT'
+      ? errnoError('ESTALE') : e;
   }
 }
 

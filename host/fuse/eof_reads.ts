@@ -1,17 +1,18 @@
 /**
- * Keeping the zeros that the kernel puts behind the end of a file out of the file.
+ * Keeps the zeros that the kernel puts in pages past EOF from appearing as file data.
  *
- * The kernel has a size of its own for each file, which lags behind ours.
+ * The kernel caches each file's size, and that size lags behind the real one.
  *
- *   too large   It pads the pages of a short READ, and read(2) copies from them up to its size. So
- *               a READ that reaches the end of a file waits, without its lock and for a limited
- *               time, until the kernel's size is not behind that end (`fillBytes`).
- *   too small   After SETATTR and FALLOCATE it clears its pages from its size on, and with them
- *               what other mounts have appended. So its size is raised first (`requireWhole`).
+ *   too large   The kernel pads the pages of a short READ with zeros, and read(2) copies from them
+ *               up to the cached size. A READ that reaches EOF therefore waits, without its lock
+ *               and for a limited time, until the cached size is not past EOF (`fillBytes`).
+ *   too small   After SETATTR and FALLOCATE the kernel zeroes its pages from the cached size on,
+ *               including data that other mounts have appended. The cached size is therefore
+ *               raised first (`requireFullSize`).
  *
- * The kernel itself is looked at only when the node's notes cannot tell: the file has become
- * shorter (`sizeMax`), or others have had its lock (`mayHaveGrown`). Pages that are padded already
- * go before a WRITE (`Node.padded`). Reasons and limits: docs/decisions/0024.
+ * The kernel's size is probed only when the node's record is inconclusive: the file has shrunk
+ * (`sizeMax`), or another mount has held its lock (`mayHaveGrown`). Pages that are already padded
+ * are dropped before a WRITE (`Node.padded`). Reasons and limits: docs/decisions/0024.
  */
 import type { BytePos } from '../core/bytepos.js';
 import { addPos, distance, maxPos, toPos } from '../core/bytepos.js';
@@ -23,25 +24,25 @@ import { MODE_WRITE, Wait } from '../mount/op.js';
 import { errnoError } from '../observe/errors.js';
 import type { Invalidator } from './invalidate.js';
 import type { Node } from './nodes.js';
-import { PAGE_BYTES, restInPage } from './ranges.js';
+import { PAGE_BYTES, offsetInPage } from './ranges.js';
 import type { Request } from './request.js';
 
-/** Looks that one READ waits for: two seconds, beside what it waits for its lock. */
-const LOOKS_MAX = 64;
-/** The same for a READ that a notification waits for, and with it perhaps other mounts. */
-const DRAIN_LOOKS_MAX = 16;
-/** So long after its answer a writer may not have run yet. */
-const HEARD_MS = 20;
+/** Size probes that one READ waits for: two seconds in total, not counting lock waits. */
+const SIZE_POLLS_MAX = 64;
+/** The limit for a READ that blocks a notification, and so possibly other mounts. */
+const DRAIN_SIZE_POLLS_MAX = 16;
+/** How long a writer may take to be scheduled after the reply to its WRITE. */
+const WRITER_WAKEUP_MS = 20;
 
-/** A look at the kernel's size that is under way. */
-interface Look {
-  /** The largest size that the kernel may take after it was seen. */
+/** A probe of the kernel's cached size that is in progress. */
+interface SizeProbe {
+  /** The largest size that the kernel may adopt after the probe has read its size. */
   later: BytePos;
-  /** Resolves to whether the size could be seen. */
+  /** Resolves to whether the probe could read the size. */
   readonly done: Promise<boolean>;
 }
 
-/** A wait that no signal ends. */
+/** A wait that signals do not interrupt. */
 function uninterruptibleWait(ready: Promise<void>, unlock = false): Wait {
   return new Wait(ready, { unlock, uninterruptible: true });
 }
@@ -52,22 +53,24 @@ function ignoreOffline(e: unknown): void {
   e.abandon?.();
 }
 
-export class FileEnds {
-  private readonly looks = new Map<Node, Look>();
-  /** Whose attributes the kernel is being made to ask for. */
+export class EofReads {
+  private readonly probes = new Map<Node, SizeProbe>();
+  /** Nodes for which the kernel is being made to fetch new attributes. */
   private readonly refreshing = new Set<Node>();
-  /** Until when the kernel may still take a size that the file never had. */
+  /** The time until which the kernel may still adopt a size that the file never had. */
   private readonly unsettledUntilMs = new WeakMap<Node, number>();
 
   constructor(private readonly vfs: VfsOps, private readonly drain: Invalidator,
     private readonly kernel: KernelSizes, private readonly clock: Clock) {}
 
-  /** The kernel may take this size from now on. */
-  told(node: Node, size: BytePos): void {
+  /** Records that the kernel may adopt this size from now on. */
+  noteSizeSent(node: Node, size: BytePos): void {
     if (size > node.sizeMax) node.sizeMax = size;
-    if (node.sizeSinceCut !== null) node.sizeSinceCut = maxPos(node.sizeSinceCut, size);
-    const look = this.looks.size === 0 ? undefined : this.looks.get(node);
-    if (look !== undefined) look.later = maxPos(look.later, size);
+    if (node.sizeSinceTruncate !== null) {
+      node.sizeSinceTruncate = maxPos(node.sizeSinceTruncate, size);
+    }
+    const probe = this.probes.size === 0 ? undefined : this.probes.get(node);
+    if (probe !== undefined) probe.later = maxPos(probe.later, size);
   }
 
   /** Whether a READ at EOF is waiting for the kernel to fetch the file's size. */
@@ -75,22 +78,22 @@ export class FileEnds {
     return this.refreshing.has(node);
   }
 
-  /** A size change is answered: the kernel takes it when its caller runs again. */
-  cut(node: Node, size: BytePos): void {
-    node.sizeSinceCut = size;
+  /** Records the reply to a truncate. The kernel adopts the size when the caller next runs. */
+  noteTruncate(node: Node, size: BytePos): void {
+    node.sizeSinceTruncate = size;
   }
 
-  /** A WRITE of a handle, which the kernel meant for `offset`, has put its bytes `at`. */
-  wrote(node: Node, offset: BytePos, at: BytePos, lenBytes: number): void {
-    // writes and size changes take turns in the kernel, so the last one of those is over
-    node.sizeMax = node.sizeSinceCut ?? node.sizeMax;
-    node.sizeSinceCut = null;
-    this.told(node, addPos(maxPos(offset, at), lenBytes));
-    if (at < offset) this.unsettledUntilMs.set(node, this.clock.monotonicMs() + HEARD_MS);
+  /** Records a write(2) that the kernel issued for `offset` and that was applied at `at`. */
+  noteWrite(node: Node, offset: BytePos, at: BytePos, lenBytes: number): void {
+    // The kernel serializes writes and truncates, so the last truncate has completed.
+    node.sizeMax = node.sizeSinceTruncate ?? node.sizeMax;
+    node.sizeSinceTruncate = null;
+    this.noteSizeSent(node, addPos(maxPos(offset, at), lenBytes));
+    if (at < offset) this.unsettledUntilMs.set(node, this.clock.monotonicMs() + WRITER_WAKEUP_MS);
   }
 
-  /** Takes I(ino) W if the kernel's size may be too small. @throws Wait until it is not */
-  requireWhole(op: Op, r: Request, node: Node): void {
+  /** Takes I(ino) W if the kernel's size may be too small. @throws Wait until it is raised */
+  requireFullSize(op: Op, r: Request, node: Node): void {
     if (!node.mayHaveGrown) return;
     op.lockInode(node.ino, MODE_WRITE);
     if (r.kernelSize === null) {
@@ -99,8 +102,8 @@ export class FileEnds {
       }));
     }
     const size = this.sizeOf(op, r);
-    // The first byte of a page would make that a valid one, which could outlast a drain.
-    const last = addPos(size, r.duringDrain && restInPage(size) === 1 ? -2 : -1);
+    // Storing a page's first byte would mark the page up to date, and it could outlive a drain.
+    const last = addPos(size, r.duringDrain && offsetInPage(size) === 1 ? -2 : -1);
     const data = r.kernelSize <= last ? this.byteAt(op, r, last) : null;
     if (data === null) {
       node.mayHaveGrown = r.kernelSize < size;
@@ -108,14 +111,14 @@ export class FileEnds {
       return;
     }
     r.kernelSize = size;
-    this.told(node, size);
+    this.noteSizeSent(node, size);
     throw uninterruptibleWait(
       data.then(([byte = 0]) => this.drain.raiseSize(node.ino, last, byte), ignoreOffline));
   }
 
   /**
-   * How much the file has of what a READ wants for its pages.
-   * @throws Wait while the kernel may take it for more; EAGAIN for read-ahead that cannot wait
+   * Returns how many of the bytes that a page cache READ requests are before EOF.
+   * @throws Wait while the kernel's size may be too large; EAGAIN for readahead that cannot wait
    */
   fillBytes(op: Op, r: Request, node: Node, offset: BytePos, wantBytes: number): number {
     const size = this.sizeOf(op, r);
@@ -129,7 +132,7 @@ export class FileEnds {
     return r.entry.attr.size;
   }
 
-  /** Null when it is offline: no page of such a file is dirty. @throws Wait */
+  /** Reads one byte. Null if it is offline: such a file has no dirty pages. @throws Wait */
   private byteAt(op: Op, r: Request, offset: BytePos): Promise<Uint8Array> | null {
     try {
       return Promise.resolve(this.vfs.read(op, r, r.nodeid,
@@ -142,33 +145,33 @@ export class FileEnds {
 
   private requireAtMost(r: Request, node: Node, size: BytePos, lenBytes: number): void {
     if (node.sizeMax <= size) return;
-    // the kernel asks again, for the one page that somebody needs
+    // The kernel retries with only the page that a process needs.
     if (r.duringDrain && lenBytes > PAGE_BYTES) throw errnoError('EAGAIN');
-    if (r.sizeLooks >= (r.duringDrain ? DRAIN_LOOKS_MAX : LOOKS_MAX)) return;
-    let look = this.looks.get(node);
-    if (look === undefined) {
-      look = { later: size, done: this.look(node, r.pid, size, r.sizeLooks) };
-      this.looks.set(node, look);
+    if (r.sizePolls >= (r.duringDrain ? DRAIN_SIZE_POLLS_MAX : SIZE_POLLS_MAX)) return;
+    let probe = this.probes.get(node);
+    if (probe === undefined) {
+      probe = { later: size, done: this.probe(node, r.pid, size, r.sizePolls) };
+      this.probes.set(node, probe);
     }
-    r.sizeLooks++;
-    const looked = look.done.then((seen) => { if (!seen) r.sizeLooks = LOOKS_MAX; });
-    throw uninterruptibleWait(looked, true);
+    r.sizePolls++;
+    const probed = probe.done.then((seen) => { if (!seen) r.sizePolls = SIZE_POLLS_MAX; });
+    throw uninterruptibleWait(probed, true);
   }
 
-  /** Brings `sizeMax` down to what the kernel has; if that is too large, sees to it and pauses. */
-  private async look(node: Node, pid: number, size: BytePos, nr: number): Promise<boolean> {
+  /** Lowers `sizeMax` to the kernel's size. If that is too large, starts a refresh and sleeps. */
+  private async probe(node: Node, pid: number, size: BytePos, nr: number): Promise<boolean> {
     const startMs = this.clock.monotonicMs();
     const seen = await this.kernel.look(pid, node.ino);
     if (seen !== null && startMs >= (this.unsettledUntilMs.get(node) ?? 0)) {
-      node.sizeMax = maxPos(toPos(seen.size), this.looks.get(node)?.later ?? size);
+      node.sizeMax = maxPos(toPos(seen.size), this.probes.get(node)?.later ?? size);
     }
     if (seen !== null && seen.size > size && !this.refreshing.has(node)) {
       this.refreshing.add(node);
-      // not waited for: having got the size it waits for the pages of this READ
+      // Not awaited: after fetching the size, the refresh blocks on the pages of this READ.
       void seen.refresh().finally(() => this.refreshing.delete(node));
     }
     if (node.sizeMax > size) await this.clock.sleep(nr + 1);
-    this.looks.delete(node);
+    this.probes.delete(node);
     return seen !== null;
   }
 }

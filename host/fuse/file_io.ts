@@ -22,7 +22,7 @@ import type { Done } from './arguments.js';
 import { checked, op } from './arguments.js';
 import { WRITE_MAX_BYTES } from './channel.js';
 import type { Channel } from './channel.js';
-import type { FileEnds } from './eof_reads.js';
+import type { EofReads } from './eof_reads.js';
 import type { Invalidator } from './invalidate.js';
 import { rangeOf } from './invalidate.js';
 import type { Node, NodeTable, Range } from './nodes.js';
@@ -31,9 +31,9 @@ import * as P from './protocol.js';
 import { OUT_HEADER_BYTES as BODY } from './protocol.js';
 import { WHOLE_FILE, bytesOf, overlaps, pagesOf, touches, wholePagesOf } from './ranges.js';
 import type { Request } from './request.js';
-import type { NewSizes } from './size_replies.js';
+import type { SizeReplies } from './size_replies.js';
 
-/** The capability to keep set-id bits, as in capabilities(7). */
+/** The capability to keep set-id bits; see capabilities(7). */
 const CAP_FSETID = 4;
 
 export class FileIo {
@@ -42,24 +42,24 @@ export class FileIo {
     private readonly vfs: VfsOps,
     private readonly nodes: NodeTable,
     private readonly drain: Invalidator,
-    private readonly ends: FileEnds,
-    private readonly newSizes: NewSizes,
+    private readonly eof: EofReads,
+    private readonly sizeReplies: SizeReplies,
   ) {}
 
   read(r: Request): Done {
     const size = r.u32(P.IO_IN.SIZE);
-    // The kernel would take a shortened reply for EOF.
+    // The kernel would treat a short reply as EOF.
     if (size > WRITE_MAX_BYTES) throw errnoError('EIO', `READ of ${size} bytes exceeds max_read`);
     const direct = (r.u32(P.IO_IN.IO_FLAGS) & P.READ_DIRECT) !== 0;
     const offset = checked(r.pos(P.IO_IN.OFFSET));
-    // whose pages it fills
+    // Set only if the READ fills the page cache.
     const node = direct ? undefined : this.nodes.get(r.nodeid);
-    if (node !== undefined) this.newSizes.heard(r, node);
+    if (node !== undefined) this.sizeReplies.noteRequest(r, node);
     const held = direct ? null : this.drain.heldUntil(r);
     if (held !== null) throw new Wait(held);
     const forWrite = node !== undefined && node.rdwrHandles > 0;
     if (forWrite) op(r).lockInode(r.nodeid, MODE_WRITE);
-    const fillBytes = node === undefined ? 0 : this.ends.fillBytes(op(r), r, node, offset, size);
+    const fillBytes = node === undefined ? 0 : this.eof.fillBytes(op(r), r, node, offset, size);
     const data = this.vfs.read(op(r), r, r.nodeid,
       { fh: r.u64(P.IO_IN.FH), offset, size, direct, forWrite });
     if (node !== undefined) this.drain.filledByRead(node, r, fillBytes);
@@ -68,7 +68,7 @@ export class FileIo {
       return undefined;
     }
     return data.then((bytes) => {
-      // cut while the device was read: the file ends elsewhere now
+      // The file was truncated during the device read, so EOF has moved.
       if (bytes.length < fillBytes) throw new Wait(Promise.resolve());
       this.replyData(r, bytes, size);
     });
@@ -95,13 +95,13 @@ export class FileIo {
   }
 
   /**
-   * Pages that a mapping may have made dirty, or may make dirty, with what was there before
-   * this WRITE are dropped before it changes anything; so are those whose zeros it would bring
-   * into the file. @throws Wait for that
+   * Drops pages before this WRITE changes anything: pages with older data that are dirty, or could
+   * be dirtied, through mmap, and pages whose zero padding the WRITE would bring inside the file.
+   * @throws Wait until they are dropped
    */
   private cleanMapped(r: Request, node: Node, range: Range): void {
     if (!overlaps(node.mappable, range) && !overlaps(node.padded, range)) return;
-    // Held from here on: a READ that the notification waits for needs it.
+    // Hold the lock from here on: a READ that blocks the notification needs it.
     op(r).lockInode(r.nodeid, MODE_WRITE);
     const hold = this.drain.holdReads(node, range);
     r.hold = hold;
@@ -127,34 +127,34 @@ export class FileIo {
     if (parts !== null) return this.writeParts(r, write, copy.start, parts);
     const range = write.cached || node === undefined ? null : this.outdated(node, write);
     const { buffered } = write;
-    // not those that keep pages locked, for which a caller may be waiting
+    // Writeback and buffered WRITEs must not wait: they lock pages that a caller may need.
     if (!write.cached && !buffered) {
       const end = write.append ? undefined : addPos(offset, data.length);
-      this.newSizes.beforeChange(op(r), r, node, end);
+      this.sizeReplies.beforeChange(op(r), r, node, end);
     }
     if (node !== undefined && range !== null && !buffered) this.cleanMapped(r, node, range);
     let written = this.vfs.write(op(r), r, r.nodeid, write);
     const stale = buffered && node !== undefined && range !== null
       ? this.drain.markStale(node, range) : NONE;
-    node?.late?.wrote(bytesOf(write.writtenAt, data.length));
+    node?.late?.noteWrite(bytesOf(write.writtenAt, data.length));
     const reply = (n: number): Done => {
       if (node !== undefined && write.discarded) {
         this.putWritten(r, n);
         return this.drain.dropDiscarded(node, pagesOf(offset, n));
       }
       if (node !== undefined && !write.cached && !r.replied) {
-        this.ends.wrote(node, offset, write.writtenAt, n);
-        this.newSizes.wrote(node, write, n);
+        this.eof.noteWrite(node, offset, write.writtenAt, n);
+        this.sizeReplies.noteWrite(node, write, n);
       }
-      if (write.append) node?.late?.wrote(bytesOf(write.writtenAt, n));
-      const answer = (): Done => (buffered && node !== undefined
+      if (write.append) node?.late?.noteWrite(bytesOf(write.writtenAt, n));
+      const send = (): Done => (buffered && node !== undefined
         ? this.replyBuffered(r, node, n, write.writtenAt, offset, data)
         : this.replyWritten(r, n, write.writtenAt, offset, data));
-      // The kernel expects a new size and new times of a WRITE, nothing else.
-      return write.modeChanged ? this.drain.dropAttributes(r.nodeid).then(answer) : answer();
+      // After a WRITE the kernel expects only the size and the timestamps to have changed.
+      return write.modeChanged ? this.drain.dropAttributes(r.nodeid).then(send) : send();
     };
     if (written instanceof Promise && node !== undefined && range !== null) {
-      // It may take several transactions: no page may be filled before the last one.
+      // The write may span several transactions. No page may be filled before the last one.
       const hold = this.drain.holdReads(node, range);
       written = written.finally(() => { hold.release(); });
     }
@@ -164,13 +164,13 @@ export class FileIo {
     return written instanceof Promise ? written.then(reply) : reply(written);
   }
 
-  /** Where a WRITE of a handle cannot leave pages to the kernel to drop; null if nowhere. */
+  /** The pages that the kernel cannot be relied on to drop for this write(2); null if none. */
   private outdated(node: Node, { append, offset, data }: WriteIn): Range | null {
     if (this.drain.mayOutlast(node)) return append ? WHOLE_FILE : pagesOf(offset, data.length);
     return node.padded.find((p) => append || touches(p, pagesOf(offset, data.length))) ?? null;
   }
 
-  /** Write-back without the bytes that somebody has written since its pages were dropped. */
+  /** Applies a late writeback, except for the bytes written since its pages were dropped. */
   private async writeParts(r: Request, write: WriteIn, start: number, parts: readonly Range[]):
   Promise<void> {
     const { offset, data } = write;
@@ -186,27 +186,27 @@ export class FileIo {
   fallocate(r: Request): Done {
     const { FH, OFFSET, LENGTH, MODE } = P.FALLOCATE_IN;
     const [offset, len, mode] = [checked(r.pos(OFFSET)), checked(r.pos(LENGTH)), r.u32(MODE)];
-    // whose size it may change
+    // Set only if the request may change the file's size.
     const node = mode === 0 ? this.nodes.get(r.nodeid) : undefined;
-    this.newSizes.beforeChange(op(r), r, node);
-    if (node !== undefined) this.ends.requireWhole(op(r), r, node);
+    this.sizeReplies.beforeChange(op(r), r, node);
+    if (node !== undefined) this.eof.requireFullSize(op(r), r, node);
     this.dropPrivileges(r);
-    const moving = this.vfs.fallocate(op(r), r, r.nodeid, r.u64(FH), mode, offset, len);
+    const pending = this.vfs.fallocate(op(r), r, r.nodeid, r.u64(FH), mode, offset, len);
     const reply = (): Done => {
       if (node !== undefined) {
-        this.ends.told(node, addPos(offset, len));
-        node.sizeGiven = maxPos(node.sizeGiven, addPos(offset, len));
+        this.eof.noteSizeSent(node, addPos(offset, len));
+        node.sizeSent = maxPos(node.sizeSent, addPos(offset, len));
       }
       this.channel.reply(r, 0);
       return undefined;
     };
-    return moving === undefined ? reply() : moving.then(reply);
+    return pending === undefined ? reply() : pending.then(reply);
   }
 
   /**
-   * Set-id bits of a file whose space somebody without privileges changes. Of a WRITE the
-   * kernel says whether to take them away; of FALLOCATE it does not, and changes nothing itself.
-   * @throws Wait until the kernel knows of it, then the request goes on
+   * Clears the set-id bits when an unprivileged caller allocates space. For a WRITE the kernel sets
+   * a flag that requests this. For FALLOCATE it neither sets a flag nor clears the bits itself.
+   * @throws Wait until the kernel's attributes are invalidated; the request then runs again
    */
   private dropPrivileges(r: Request): void {
     this.vfs.getattr(op(r), r, r.nodeid, r.entry);
@@ -220,7 +220,7 @@ export class FileIo {
   private replyWritten(r: Request, written: number, at: BytePos, offset: BytePos,
     data: Uint8Array): Done {
     if (at > offset && written > 0) {
-      // the kernel computes size and position from its own offset: raise its size first
+      // The kernel derives size and file position from its own offset, so raise its size first.
       return this.drain.storeTail(r.nodeid, addPos(at, written - 1), data[written - 1] ?? 0)
         .then(() => { this.putWritten(r, written); });
     }
@@ -228,23 +228,23 @@ export class FileIo {
     return undefined;
   }
 
-  /** As `replyWritten`, of a handle whose data is in the kernel's pages already. */
+  /** Like `replyWritten`, for a buffered handle, whose data is already in the page cache. */
   private replyBuffered(r: Request, node: Node, written: number, at: BytePos, offset: BytePos,
     data: Uint8Array): Done {
     const { drain } = this;
-    const answer = (): void => {
+    const send = (): void => {
       node.refilled = NONE;
       this.putWritten(r, written);
-      // of one that ran during a drain the pages have been dropped, or will be
+      // If the WRITE ran during a drain, its pages have been or will be dropped.
       const whole = wholePagesOf(offset, data.length);
       if (!r.duringDrain && whole.end > whole.start) drain.filled(node, whole);
     };
     if (at === offset || written === 0) {
-      answer();
+      send();
       return undefined;
     }
     return drain.dropMisplaced(node, offset, data.length).then(() => {
-      answer();
+      send();
       drain.detach(node,
         drain.storeTail(r.nodeid, addPos(at, written - 1), data[written - 1] ?? 0));
     });

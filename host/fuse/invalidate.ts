@@ -1,34 +1,33 @@
 /**
- * Taking back what the kernel caches, before a cluster lock is given up, and before a write
- * changes what mapped pages show.
+ * Invalidates the kernel's caches before a cluster lock is released, and before a write changes
+ * data that mmapped pages show.
  *
- * The lock client calls `drain` when nobody uses I(group) any more; when it resolves, no
- * name, attribute or page that was read under the old grant is left in the kernel
- * or can still arrive there:
+ * The lock client calls `drain` once I(group) has no users. When it resolves, no dentry, attribute
+ * or page that was read under the old grant is in the kernel or can still arrive there:
  *
- *   names       INC_EPOCH invalidates every name of the mount and every answer on its way.
- *   attributes  INVAL_INODE(-1) for each inode whose attributes were given. ENOENT while the
- *               kernel holds references means that the answer which makes the inode is
- *               still on its way: repeated until it is not.
- *   pages       INVAL_INODE(range), which waits for pages locked by READs. So READs that are
- *               parked are left out (their pages are empty and will be filled under a later
- *               grant), and READs that touch a notification in flight are executed at
- *               once under the old grant (`admits`) and their range is done again. A READ of
- *               offline blocks could only fail then: ranges are those that were filled, and
- *               offline blocks never were.
+ *   dentries    INC_EPOCH invalidates every dentry of the mount, including replies in transit.
+ *   attributes  INVAL_INODE(-1) for each inode whose attributes were sent. ENOENT while the kernel
+ *               holds references means that the reply that creates the inode is still in transit,
+ *               so the notification is repeated until that reply has arrived.
+ *   pages       INVAL_INODE(range), which blocks on pages that READs have locked. The pages of
+ *               parked READs are therefore skipped: they are empty and will be filled under a
+ *               later grant. READs that overlap a notification in flight run immediately under
+ *               the old grant (`admits`), and their range is invalidated again. A READ of offline
+ *               blocks could only fail at that point, so notifications cover only ranges that
+ *               were filled, which offline blocks never were.
  *
- * A notification may also wait for write-back of dirty pages and that for a size change: both
- * are executed during a drain (`admits`), so nothing here can wait for itself. A size change that
- * then has to wait for offline data is dismissed: an offline file has no dirty pages.
- * Notifications sleep in pool threads, never more at a time than leaves threads for the
- * I/O they wait for. They may wait for minutes: dirty pages are written to a device that may
- * pause, and nothing is given up for that.
+ * A notification may also wait for writeback of dirty pages, and writeback may wait for a size
+ * change. Both run during a drain (`admits`), so the drain cannot deadlock. A size change that then
+ * has to wait for offline data is dismissed, because an offline file has no dirty pages.
+ * Notifications block pool threads, so their concurrency is limited to leave threads for the I/O
+ * they wait for. They have no timeout and may take minutes, because dirty pages are written to a
+ * device that may stall.
  *
- * A WRITE of a handle drops pages in the same way, but only those that a mapping may make
- * dirty (`Node.mappable`) or that have zeros where the file is going to grow (`Node.padded`),
- * under I(ino) W, and with later READs of its range held back.
+ * A WRITE from write(2) drops pages in the same way, under I(ino) W and with later READs of its
+ * range held back. It drops only pages that mmap may dirty (`Node.mappable`) and pages with zero
+ * padding where the file is about to grow (`Node.padded`).
  *
- * Procedure, proof and measurements: fuse.md 5; duties: data.md 11, dir.md 11, inode.md 13;
+ * Procedure, proof and measurements: fuse.md 5; requirements: data.md 11, dir.md 11, inode.md 13;
  * writes: docs/decisions/0015.
  */
 import type { BytePos } from '../core/bytepos.js';
@@ -45,30 +44,30 @@ import * as P from './protocol.js';
 import { OP } from './protocol.js';
 import { isBufferedWrite } from './buffered.js';
 import { KernelFeatures } from './kernel_features.js';
-import { LateCopies } from './late_writeback.js';
+import { LateWriteback } from './late_writeback.js';
 import { Pruner } from './prune.js';
 import {
-  PAGE_BYTES, WHOLE_FILE, add, intersect, merge, overlaps, pagesOf, restInPage, subtract,
+  PAGE_BYTES, WHOLE_FILE, add, intersect, merge, overlaps, pagesOf, offsetInPage, subtract,
   touches, wholePagesOf,
 } from './ranges.js';
 import type { Request } from './request.js';
 
-/** Pause before an attribute notification for an inode on its way is repeated. */
+/** Delay before retrying an attribute notification for an inode whose reply is in transit. */
 const REPEAT_DELAY_MS = 1;
-/** The log tells of a notification that takes longer. */
+/** A notification that takes longer than this is logged. */
 const NOTIFY_SLOW_MS = 30_000;
-/** Notifications in the thread pool at a time; also bounded by half of the pool. */
+/** Limit on concurrent notifications, which also use at most half of the thread pool. */
 const NOTIFY_CONCURRENT_MAX = 16;
-/** A page that is not dropped by then is locked by the WRITE that waits for it. */
+/** A page that is not dropped within this time is presumed locked by the waiting WRITE. */
 const LOCKED_AFTER_MS = 250;
-/** The same for a page that was just read: only an eviction since then lets the WRITE lock it. */
+/** The same for a page that was just read, which the WRITE can lock only after an eviction. */
 const EVICTED_AFTER_MS = 3000;
-/** Old kernels hold copies back until whoever waits for earlier ones has woken up. */
+/** Old kernels hold back writeback until the waiters for earlier writeback have woken up. */
 const HELD_BACK_MS = 5;
-/** Ranges of pages of one node, before gaps between them count as well. */
+/** Limit on page ranges per node. Beyond it, ranges are merged across their gaps. */
 const PAGES_MAX_RANGES = 64;
 
-/** What of the channel a drain needs. */
+/** The parts of the channel that a drain uses. */
 export interface DrainHost {
   parked(): Iterable<Request>;
   rerun(r: Request): void;
@@ -86,11 +85,11 @@ export class DrainCounters {
   stores = 0;
   /** WRITEs that had pages dropped first. */
   cleans = 0;
-  /** Inodes proposed for pruning, or, where the kernel cannot, taken to be unused. */
+  /** Inodes proposed for pruning or, on kernels without PRUNE, presumed unused. */
   pruned = 0;
 }
 
-/** Runs at most so many promises at a time, in order. */
+/** Runs at most `max` async functions concurrently, in FIFO order. */
 class Gate {
   private active = 0;
   private readonly queue: (() => void)[] = [];
@@ -98,7 +97,7 @@ class Gate {
   constructor(private readonly max: number) {}
 
   async run<T>(fn: () => Promise<T>): Promise<T> {
-    // a finishing user hands its place to the first in line, so `active` stays
+    // A finishing task passes its slot to the first waiter, so `active` does not change.
     if (this.active >= this.max) await new Promise<void>((go) => { this.queue.push(go); });
     else this.active++;
     try {
@@ -113,14 +112,14 @@ class Gate {
 
 export class Invalidator implements KernelDrain {
   readonly counters = new DrainCounters();
-  /** Number of the current epoch of names. */
+  /** The current dentry epoch. */
   epoch = 0;
   readonly kernel = new KernelFeatures();
-  /** Whose WRITEs of buffered handles are being executed at the end of a drain. */
+  /** The node whose buffered WRITEs are being run at the end of a drain. */
   private settling: Node | null = null;
   readonly pruner: Pruner;
   private readonly draining = new Map<number, DrainMode>();
-  /** Requests running under a grant that is being taken away, and who waits for their end. */
+  /** Requests that run under a grant being revoked. `waiters` wake when one finishes. */
   private readonly admitted = new Set<Request>();
   private waiters: (() => void)[] = [];
   private readonly gate = new Gate(
@@ -137,7 +136,7 @@ export class Invalidator implements KernelDrain {
     }, this.counters);
   }
 
-  /** Finds out what the kernel supports; call after INIT was answered. */
+  /** Detects the kernel's features. Call after the reply to INIT. */
   async probe(directIoAllowMmap: boolean): Promise<void> {
     const { release } = this.device;
     const incEpoch = this.device.notifySync(P.incEpochMessage()) === 0;
@@ -151,8 +150,8 @@ export class Invalidator implements KernelDrain {
     return !this.kernel.mapsDirectHandles;
   }
 
-  /** The kernel has a name of the directory that it may use without asking. */
-  gaveName(dir: Node): void {
+  /** Records that the kernel may cache a dentry of this directory. */
+  noteDentrySent(dir: Node): void {
     if (this.kernel.dropsNames) dir.entriesEpoch = this.epoch;
   }
 
@@ -161,8 +160,8 @@ export class Invalidator implements KernelDrain {
   }
 
   /**
-   * Whether a request runs under the grant that is being taken away, because a
-   * notification waits for it (fuse.md 5.2 rules 4, 5 and 6).
+   * Whether a request runs under the grant that is being revoked, because a notification waits for
+   * it (fuse.md 5.2 rules 4, 5 and 6).
    */
   admits(r: Request): boolean {
     if (!this.mustRun(r)) return false;
@@ -170,7 +169,7 @@ export class Invalidator implements KernelDrain {
     return true;
   }
 
-  /** The end of a request that was admitted. */
+  /** Called when an admitted request finishes. */
   finished(r: Request): void {
     this.admitted.delete(r);
     const { waiters } = this;
@@ -186,7 +185,7 @@ export class Invalidator implements KernelDrain {
     return true;
   }
 
-  /** Whether the kernel may keep pages locked until the request is answered. */
+  /** Whether the kernel may keep pages locked until the request completes. */
   locksPages(r: Request): boolean {
     return fillsCache(r) || (r.opcode === OP.WRITE && this.isBuffered(r));
   }
@@ -208,7 +207,7 @@ export class Invalidator implements KernelDrain {
     return this.buffered && isBufferedWrite(r);
   }
 
-  /** Whether a notification waits for the pages of a request; they are done again then. */
+  /** Whether a notification waits for the request's pages. If so, they are dropped again. */
   private admitsPages(r: Request): boolean {
     const node = this.nodes.get(r.nodeid);
     if (node === undefined || node.inFlight.length === 0) return false;
@@ -224,14 +223,14 @@ export class Invalidator implements KernelDrain {
     const nr = groupOf(firstIno);
     this.draining.set(nr, fromMode);
     try {
-      // This is called from within whichever request lets go of the lock last: that one has to be
-      // parked or done before parked requests are looked at, or run again.
+      // The caller is the last request to release the lock. That request must be parked or done
+      // before parked requests are inspected or rerun.
       await Promise.resolve();
       if (fromMode === MODE_WRITE) this.rerunSizeChanges(nr);
       const nodes = this.nodes.inGroup(firstIno);
       if (toMode === MODE_NULL) this.dropNames(nodes);
       await Promise.all(nodes.map((node) => this.drainNode(node, toMode)));
-      // a size change without dirty pages is waited for by no notification
+      // No notification waits for a size change of a file without dirty pages, so wait here.
       while ([...this.admitted].some((r) => groupOf(r.nodeid) === nr)) {
         await new Promise<void>((go) => { this.waiters.push(go); });
       }
@@ -262,7 +261,7 @@ export class Invalidator implements KernelDrain {
     await this.dropRanges(node, this.cachedParts(node, range));
     if (!this.kernel.waitsForWriteback && node.handles > 0) {
       await this.writtenBack(node);
-      node.late ??= new LateCopies();
+      node.late ??= new LateWriteback();
       node.late.replace(range);
     }
     if (node.fills !== fills) return;
@@ -275,7 +274,7 @@ export class Invalidator implements KernelDrain {
    * offline: a READ that arrives for them meanwhile can neither wait nor be served.
    */
   private cachedParts(node: Node, range: Range): readonly Range[] {
-    // A buffered WRITE that is not answered yet has pages that are not recorded.
+    // A buffered WRITE without a reply yet has pages that are not recorded.
     return this.buffered && node.rdwrHandles > 0 ? [range] : intersect(node.pages, range);
   }
 
@@ -285,22 +284,22 @@ export class Invalidator implements KernelDrain {
   }
 
   /**
-   * Raises the kernel's idea of a file's size to `offset` + 1 by storing the last byte written.
-   * Left out when the page belongs to a parked READ, for which it would wait.
+   * Raises the kernel's cached file size to `offset` + 1 by storing the last byte written. Does
+   * nothing if a parked READ has locked the page, because the store would block on it.
    */
   async storeTail(ino: number, offset: BytePos, byte: number): Promise<void> {
     const node = this.nodes.get(ino);
     const range = pagesOf(offset, 1);
     if (node === undefined || overlaps(this.parkedPages(ino), range)) return;
     this.counters.stores++;
-    // the kernel pads a page of which it is given the beginning
-    this.filled(node, range, restInPage(offset) === 0 ? 1 : Infinity);
+    // The kernel pads a page with zeros if the store starts at its first byte.
+    this.filled(node, range, offsetInPage(offset) === 0 ? 1 : Infinity);
     await this.inFlight(node, range, P.storeMessage(ino, offset, Uint8Array.of(byte)));
   }
 
   /**
-   * The same before a size change, which holds write-back up, and with it whoever has the page
-   * locked for that. The kernel takes the size before it waits for the page.
+   * Like `storeTail`, before a size change. The size change blocks writeback, and so any task that
+   * has locked the page for writeback. The kernel updates the size before it waits for the page.
    */
   async raiseSize(ino: number, offset: BytePos, byte: number): Promise<void> {
     const node = this.nodes.get(ino);
@@ -309,7 +308,7 @@ export class Invalidator implements KernelDrain {
 
   /**
    * Lets a notification outlive the request that started it. READs are admitted for as long as it
-   * is in flight, so the lock must not be given up before it has completed.
+   * is in flight, so the lock must not be released before it has completed.
    */
   detach(node: Node, notification: Promise<void>): void {
     node.detached = [...node.detached, notification];
@@ -334,14 +333,14 @@ export class Invalidator implements KernelDrain {
   }
 
   /**
-   * An append of a buffered handle went elsewhere than the kernel had believed, so its pages
-   * there are wrong. They are dropped before it is answered.
+   * A buffered append was applied at a different offset than the kernel assumed, so the cached
+   * pages at the assumed offset are wrong. Drops them before the reply.
    */
   async dropMisplaced(node: Node, offset: BytePos, lenBytes: number): Promise<void> {
     const whole = wholePagesOf(offset, lenBytes);
     const all = pagesOf(offset, lenBytes);
-    // A page that the kernel did not have, and got only a part of, is empty and stays locked until
-    // the WRITE is answered.
+    // A partly written page that was not cached before is empty and stays locked until the WRITE
+    // completes.
     if (overlaps(node.mappable, all)) await this.awaitBriefly(node, this.dropRanges(node, [all]));
     else if (whole.end > whole.start) await this.dropRanges(node, [whole]);
   }
@@ -352,17 +351,17 @@ export class Invalidator implements KernelDrain {
    */
   markStale(node: Node, range: Range): readonly Range[] {
     const stale = intersect(node.refilled, range).flatMap((r) => intersect(node.mappable, r));
-    for (const pages of stale) (node.late ??= new LateCopies()).drop(pages);
+    for (const pages of stale) (node.late ??= new LateWriteback()).drop(pages);
     return stale;
   }
 
-  /** Call before that WRITE is answered. */
+  /** Call before the reply to that WRITE. */
   async dropStale(node: Node, stale: readonly Range[]): Promise<void> {
     this.counters.cleans++;
     await this.awaitBriefly(node, this.dropRanges(node, stale), EVICTED_AFTER_MS);
   }
 
-  /** A READ fills pages, with `dataBytes` of data. */
+  /** Records that a READ fills pages with `dataBytes` of data. */
   filledByRead(node: Node, r: Request, dataBytes: number): void {
     const range = rangeOf(r);
     this.filled(node, range, dataBytes, r.duringDrain);
@@ -372,8 +371,8 @@ export class Invalidator implements KernelDrain {
   }
 
   /**
-   * The kernel has pages of a range from now on, at the latest when a reply has been read.
-   * @param dataBytes what it gets for them, if the file ends there
+   * Records that the kernel caches the pages of `range`, at the latest once it has read the reply.
+   * @param dataBytes the amount of file data in the range, if it contains EOF
    * @param admitted the READ runs for a notification, which drops these pages again
    */
   filled(node: Node, range: Range, dataBytes = Infinity, admitted = false): void {
@@ -386,14 +385,14 @@ export class Invalidator implements KernelDrain {
   }
 
   /**
-   * Whether pages can outlast a WRITE of a handle that bypasses them: mapped ones, and all where
-   * the kernel does not drop them after it.
+   * Whether cached pages can survive a WRITE that bypasses the page cache. Mapped pages can. All
+   * pages can if the kernel does not drop them after a direct write.
    */
   mayOutlast(node: Node): boolean {
     return node.rdwrHandles > 0 || !this.kernel.dropsPagesAfterDirectWrite;
   }
 
-  /** The first and the last handle O_RDWR of a file: from when to when pages can get dirty. */
+  /** Call on a file's first O_RDWR open and last O_RDWR close. Pages can be dirty in between. */
   rdwrChanged(node: Node): void {
     if (!this.kernel.dropsPagesAfterDirectWrite) return;
     node.mappable = node.rdwrHandles > 0 && node.pages.length > 0 ? [WHOLE_FILE] : NONE;
@@ -415,8 +414,8 @@ export class Invalidator implements KernelDrain {
   }
 
   /**
-   * Before a WRITE of a handle, under I(ino) W: writes dirty pages of what it holds back and
-   * drops all of them, so that none with older contents is written over it later
+   * Call before a WRITE from write(2), under I(ino) W. Writes back the dirty pages in the held
+   * range and drops all its pages, so that older contents cannot overwrite the WRITE later
    * (`docs/decisions/0015`).
    */
   async cleanPages(node: Node, hold: Hold): Promise<void> {
@@ -424,18 +423,18 @@ export class Invalidator implements KernelDrain {
     await this.dropRanges(node, intersect(node.pages, hold));
     if (!this.kernel.waitsForWriteback) {
       await this.writtenBack(node);
-      node.late ??= new LateCopies();
+      node.late ??= new LateWriteback();
       node.late.drop(hold);
     }
-    // The WRITE of a caller that was killed meanwhile has let READs go on.
+    // If the caller was killed meanwhile, its WRITE has released the hold and READs have resumed.
     if (!node.holds.includes(hold)) return;
     node.mappable = subtract(node.mappable, [hold]);
     node.padded = subtract(node.padded, [hold]);
   }
 
   /**
-   * Before Linux 6.16 dirty pages are dropped although copies of them are still on their way to us
-   * (`late_writeback.ts`): executes those that are in the queue, and those that the answers bring.
+   * Before Linux 6.16, dirty pages are dropped while their writeback is still in transit
+   * (`late_writeback.ts`). Runs the queued writeback WRITEs, and those that their replies trigger.
    * @returns whether there were any
    */
   private async writtenBack(node: Node): Promise<boolean> {
@@ -446,7 +445,7 @@ export class Invalidator implements KernelDrain {
     }
   }
 
-  /** When a READ may run, if it has to wait for a WRITE; null if it need not. */
+  /** If a READ has to wait for a WRITE, returns a promise for the end of the wait; else null. */
   heldUntil(r: Request): Promise<void> | null {
     const node = this.nodes.get(r.nodeid);
     if (node === undefined || node.holds.length === 0) return null;
@@ -461,14 +460,14 @@ export class Invalidator implements KernelDrain {
     return hold.done;
   }
 
-  /** Size changes parked before the drain: write-back of dirty pages waits for them. */
+  /** Reruns size changes that were parked before the drain, because they block writeback. */
   private rerunSizeChanges(group: number): void {
     const found = [...this.host.parked()].filter((r) => r.opcode === OP.SETATTR && !r.duringDrain
       && groupOf(r.nodeid) === group && (r.u32(P.SETATTR_IN.VALID) & SET_SIZE) !== 0);
     for (const r of found) this.host.rerun(r);
   }
 
-  /** A WRITE whose page a notification waits for, or that a drain executes at its end. */
+  /** Admits a WRITE whose page blocks a notification, or that a drain runs at its end. */
   private admitsBuffered(r: Request): boolean {
     const node = this.nodes.get(r.nodeid);
     if (node === undefined) return false;
@@ -476,7 +475,7 @@ export class Invalidator implements KernelDrain {
       || (node.inFlight.some((f) => f.blocked) && this.admitsPages(r));
   }
 
-  /** Runs WRITEs of buffered handles that wait for the lock. @returns their pages */
+  /** Reruns the buffered WRITEs that wait for the lock. @returns their pages */
   private rerunBuffered(node: Node): Range[] {
     const found = [...this.host.parked()].filter((r) => r.opcode === OP.WRITE
       && r.nodeid === node.ino && !r.duringDrain && isBufferedWrite(r));
@@ -486,8 +485,8 @@ export class Invalidator implements KernelDrain {
   }
 
   /**
-   * What buffered handles have put into pages, which others here may have seen, is written under
-   * the lock that is still held; the pages are gone already.
+   * Applies parked buffered WRITEs while the lock is still held, because local processes may have
+   * seen their data in the page cache. The pages have already been dropped.
    */
   private async settle(node: Node): Promise<void> {
     node.mappable = NONE;
@@ -513,8 +512,8 @@ export class Invalidator implements KernelDrain {
     // Afterwards a reply may bring another mount's size, and the kernel then drops all pages.
     node.everDropped = true;
     if (toMode === MODE_NULL && node.handles > 0) node.drainedOpen = true;
-    if (toMode === MODE_NULL && node.attrGiven) {
-      node.attrGiven = false;
+    if (toMode === MODE_NULL && node.attrSent) {
+      node.attrSent = false;
       await this.expireAttributes(node);
     }
     await this.drainPages(node, toMode);
@@ -556,7 +555,7 @@ export class Invalidator implements KernelDrain {
     }
   }
 
-  /** Drops pages until none of `first` and of the READs executed meanwhile is left. */
+  /** Drops the pages of `first`, then those of READs that ran meanwhile, until none is left. */
   private async dropRanges(node: Node, first: readonly Range[]): Promise<void> {
     let todo: readonly Range[] = first;
     while (todo.length > 0) {
@@ -570,11 +569,11 @@ export class Invalidator implements KernelDrain {
   }
 
   /**
-   * Sends a notification that waits for the pages of `range`, and lists it while it does.
-   * @returns the READs that were executed meanwhile
+   * Sends a notification that waits for the pages of `range`, and tracks it in `node.inFlight`.
+   * @returns the ranges of the READs that ran meanwhile
    */
   private async inFlight(node: Node, range: Range, message: Uint8Array): Promise<Range[]> {
-    // an own object: the same range can be in flight twice
+    // A new object, because the same range can be in flight twice.
     const mine: InFlight = { start: range.start, end: range.end, noted: [], blocked: false };
     node.inFlight = [...node.inFlight, mine];
     node.everDropped = true;
@@ -594,7 +593,7 @@ export class Invalidator implements KernelDrain {
     return mine.noted;
   }
 
-  /** Pages that parked requests keep locked for a time that no notification may wait. */
+  /** Pages that parked requests keep locked for longer than a notification may wait. */
   private parkedPages(ino: number): Range[] {
     const ranges: Range[] = [];
     for (const r of this.host.parked()) {
@@ -609,10 +608,10 @@ export class Invalidator implements KernelDrain {
   }
 
   private failed(what: string, rc: number): void {
-    // the end of the connection ends all caches with it
+    // The connection has ended, and the kernel's caches with it.
     if (rc === -ERRNO.ENODEV || rc === -ERRNO.ENOTCONN || rc === -ERRNO.ECONNABORTED
       || rc === -ERRNO.EPERM) return;
-    this.host.fatal(`${what} failed with errno ${-rc}: caches cannot be kept exact`);
+    this.host.fatal(`${what} failed with errno ${-rc}: cannot keep the kernel's caches coherent`);
   }
 }
 

@@ -1,13 +1,13 @@
 /**
  * What the running kernel's FUSE client does, with one flag for each behaviour.
  *
- * Vendor kernels backport features one by one, so no flag may stand in for another. INIT or a
- * probe decides where the kernel offers one. The other behaviours cannot be detected: they are
- * assumed only from the first mainline release that has them, because the fallback is correct on
- * every kernel. All flags are false until INIT has been answered. Spec: fuse.md 5.6.
+ * Vendor kernels backport features one by one, so no flag may stand in for another. INIT or a probe
+ * decides where the kernel offers one. The other behaviours cannot be detected: they are assumed
+ * only from the first mainline release that has them, because the fallback is correct on every
+ * kernel. All flags are false until INIT has completed. Spec: fuse.md 5.6.
  */
 
-/** What INIT and the probes have shown. */
+/** The results of INIT and the probes. */
 export interface Probed {
   directIoAllowMmap: boolean;
   incEpoch: boolean;

@@ -1,14 +1,14 @@
 /**
- * Write-back of pages that comes too late.
+ * Keeps late writeback from overwriting newer write(2) data.
  *
- * Before Linux 6.16 dirty pages count as written back as soon as the kernel has copied them. The
- * copies follow as WRITEs, one after another for each page, and the kernel holds them back while
- * somebody changes the file's size or waits for its write-back. Pages can be dropped meanwhile; so
- * a copy may arrive after a write(2) that has changed the same bytes, and would undo it.
+ * Before Linux 6.16, a dirty page counts as written back as soon as the kernel has copied it. The
+ * copies follow as WRITEs, serialized per page. The kernel holds them back while a process changes
+ * the file's size or waits for its writeback, and pages can be dropped meanwhile. A copy may
+ * therefore arrive after a write(2) to the same bytes, and would undo that write.
  *
- *   pages dropped for a WRITE  -->  bytes written since  -->  left out of copies that arrive
+ *   pages dropped for a WRITE  -->  bytes written since  -->  omitted from copies that arrive
  *                                          |
- *                 a READ brings the page back: it has waited for all copies, so there are none
+ *                 a READ refills the page: it has waited for all copies, so none is left
  *
  * Source: docs/decisions/0015.
  */
@@ -16,40 +16,40 @@ import type { Range } from './nodes.js';
 import { NONE } from './nodes.js';
 import { add, merge, overlaps, subtract } from './ranges.js';
 
-/** Beyond it the first place is forgotten: copies are late for moments, not for long. */
-const PLACES_MAX = 256;
+/** Limit on tracked ranges; beyond it the first is forgotten. Writeback is only briefly late. */
+const RANGES_MAX = 256;
 
-export class LateCopies {
-  /** Pages that were dropped, and not read since. */
+export class LateWriteback {
+  /** Pages that were dropped and have not been read since. */
   private dropped: readonly Range[] = NONE;
-  /** Bytes of them that were written since: not rounded to pages. */
+  /** Bytes in those pages that have been written since, not rounded to pages. */
   private newer: readonly Range[] = NONE;
 
   drop(pages: Range): void {
-    this.dropped = add(this.dropped, pages, PLACES_MAX);
+    this.dropped = add(this.dropped, pages, RANGES_MAX);
   }
 
-  /** A WRITE of a handle has changed these bytes. Places beyond 2^53 are not exact: not kept. */
-  wrote(bytes: Range): void {
+  /** Records a write(2) to these bytes. Offsets above 2^53 are inexact and are not tracked. */
+  noteWrite(bytes: Range): void {
     if (!overlaps(this.dropped, bytes) || bytes.end > Number.MAX_SAFE_INTEGER) return;
     const all = merge([...this.newer, bytes]);
-    this.newer = all.length > PLACES_MAX ? all.slice(1) : all;
+    this.newer = all.length > RANGES_MAX ? all.slice(1) : all;
   }
 
-  /** Pages were dropped because all of their contents change. */
+  /** Records that pages were dropped because all of their contents change. */
   replace(pages: Range): void {
     this.drop(pages);
     this.newer = merge([...this.newer, pages]);
   }
 
-  /** The kernel has read pages anew. */
+  /** Records that the kernel has read these pages again. */
   filled(pages: Range): void {
     if (!overlaps(this.dropped, pages)) return;
     this.dropped = subtract(this.dropped, [pages]);
     this.newer = subtract(this.newer, [pages]);
   }
 
-  /** What a copy that arrives now may change; null when that is all of it. */
+  /** The parts of a writeback that may still be applied; null if all of it may. */
   partsOf(copy: Range): readonly Range[] | null {
     return overlaps(this.newer, copy) ? subtract([copy], this.newer) : null;
   }

@@ -1,26 +1,25 @@
 /**
- * What the kernel knows about each inode of this mount.
+ * Tracks what the kernel holds and caches for each inode of this mount.
  *
- * A node exists while the kernel holds references to it (counted by replies that
- * name it, given back by FORGET) or handles are open on it; when both are gone it
- * is removed and evicted. The other fields say what the kernel may have cached, so
- * that a drain sends only the notifications that are needed (fuse.md 5.1).
+ * A node exists while the kernel holds references to it or has handles open on it. Entry replies
+ * add references and FORGET drops them. When neither is left, the node is removed and evicted. The
+ * other fields record what the kernel may have cached, so that a drain sends only the necessary
+ * notifications (fuse.md 5.1).
  *
- * Nodes are also grouped as the locks are: 1024 inode numbers to a group.
+ * Nodes are also indexed by lock group, with 1024 inode numbers per group.
  *
- * The kernel forgets unused inodes only when it is short of memory itself, which says
- * nothing about ours. So the table has a limit: beyond it the oldest nodes without
- * handles are proposed for pruning, a batch at a time. Nodes that the kernel keeps
- * anyway (directories with cached children, mapped files) move to the young end, so
- * that the next batch is another one.
+ * The kernel forgets unused inodes only under its own memory pressure, which is unrelated to the
+ * daemon's. The table therefore has a limit. Beyond it, the oldest nodes without handles are
+ * proposed for pruning in batches. Nodes that the kernel keeps anyway (directories with cached
+ * children, mmapped files) become the youngest, so the next batch has different nodes.
  */
 import type { BytePos } from '../core/bytepos.js';
 import { LOCK_INODE_GROUP_NR, ROOT_INO } from '../core/constants.js';
-import type { LateCopies } from './late_writeback.js';
+import type { LateWriteback } from './late_writeback.js';
 
 /**
- * A range of whole pages in bytes, end exclusive; Infinity is the end of the file. Doubles hold
- * all multiples of a page up to 2^63.
+ * A page-aligned byte range with an exclusive end; Infinity means EOF. A double represents every
+ * multiple of the page size up to 2^63 exactly.
  */
 export interface Range {
   start: number;
@@ -29,78 +28,78 @@ export interface Range {
 
 /** A page notification the kernel has not finished. */
 export interface InFlight extends Range {
-  /** READs executed because it waited for them: their pages are there again. */
+  /** Ranges of the READs that ran because they blocked it. Their pages are cached again. */
   readonly noted: Range[];
-  /** It has taken so long that a page must be locked by a request. */
+  /** The notification has taken so long that a request must have locked one of its pages. */
   blocked: boolean;
 }
 
-/** Keeps READs that fill pages of a range from running, for a moment. */
+/** Briefly blocks READs that would fill the pages of a range. */
 export interface Hold extends Range {
-  /** It is for a parked buffered WRITE, whose data a process here may have seen already. */
+  /** The hold is for a parked buffered WRITE, whose data a local process may have seen. */
   readonly isBuffered: boolean;
   readonly done: Promise<void>;
   release(): void;
 }
 
-/** By thread, its last answer: an object, because sizes can be equal. */
+/** The last size sent to each thread, boxed so that replies with equal sizes are distinct. */
 export type Callers = Map<number, { readonly size: BytePos }>;
 
-/** What most nodes have of everything: there can be many nodes. */
+/** A shared empty list, which saves memory when there are many nodes. */
 export const NONE: readonly never[] = [];
 
 export class Node {
   /** References held by the kernel. */
   lookups = 0;
-  /** When it was last given for a name; kept where the kernel cannot prune. */
-  namedMs = 0;
+  /** Time of the last entry reply for this inode. Maintained only on kernels without PRUNE. */
+  lookedUpMs = 0;
   handles = 0;
   rdwrHandles = 0;
-  /** Attributes were given out with a timeout since the last drain. */
-  attrGiven = false;
+  /** Attributes were sent with a timeout since the last drain. */
+  attrSent = false;
   /** Where READs have filled the page cache since the last drain. */
   pages: readonly Range[] = NONE;
   /** Counts those fills, except the ones that a notification in flight drops again. */
   fills = 0;
   /** A drain or a notification has dropped pages of the file at some time. */
   everDropped = false;
-  /** Pages that READs have filled since the last buffered WRITE was answered (`buffered.ts`). */
+  /** Pages that READs have filled since the last buffered WRITE completed (`buffered.ts`). */
   refilled: readonly Range[] = NONE;
   /**
-   * Where the kernel may have pages that a mapping can make dirty without notice: filled, or
-   * there already, while a handle O_RDWR is open.
+   * Pages that mmap can dirty without notice: those that were cached or filled while an O_RDWR
+   * handle was open.
    */
   mappable: readonly Range[] = NONE;
-  /** Where the kernel may have pages with zeros behind what was the end of the file. */
+  /** Pages that may hold zero padding past an earlier EOF. */
   padded: readonly Range[] = NONE;
-  /** The kernel's size of the file is not larger (`eof_reads.ts`). */
+  /** Upper bound on the kernel's cached file size (`eof_reads.ts`). */
   sizeMax: BytePos = 0;
-  /** The same once the kernel has taken the last size change; null when it is known to have. */
-  sizeSinceCut: BytePos | null = null;
-  /** Others have had the lock since the kernel was known to have the whole size. */
+  /** That bound once the kernel has applied the last truncate; null if it is known to have. */
+  sizeSinceTruncate: BytePos | null = null;
+  /** Another mount may have held the lock since the kernel last had the full size. */
   mayHaveGrown = false;
-  /** The size that answers to the kernel have last named or implied (`size_replies.ts`). */
-  sizeGiven: BytePos = 0;
+  /** The size that the last reply to the kernel stated or implied (`size_replies.ts`). */
+  sizeSent: BytePos = 0;
   /** Mode, owner and group in the last reply (`offline_waits.ts`). */
-  modeGiven = 0;
-  uidGiven = 0;
-  gidGiven = 0;
-  /** `sizeGiven` is another mount's, and may be new to the kernel. */
+  modeSent = 0;
+  uidSent = 0;
+  gidSent = 0;
+  /** `sizeSent` was set by another mount and may be new to the kernel. */
   resized = false;
-  /** Threads that were answered such a size while the file was open. */
+  /** Threads that received such a size while the file was open. */
   callers: Callers | null = null;
-  /** Where the kernel does not wait for write-back; every copy on its way holds a handle open. */
-  late: LateCopies | null = null;
-  /** Attributes without links were given. */
+  /** For kernels that do not wait for writeback. Writeback in transit keeps a handle open. */
+  late: LateWriteback | null = null;
+  /** Attributes with a link count of 0 were sent. */
   unlinked = false;
-  /** The lock went away while handles were open: pruning left it out. */
+  /** The lock was revoked while handles were open, so pruning skipped the node. */
   drainedOpen = false;
-  /** Directories: epoch in which a name inside was last given out with a timeout. */
+  /** For directories: the last epoch in which a dentry in it was sent with a timeout. */
   entriesEpoch = -1;
-  /** Objects, because ranges can be equal. */
+  /** Entries are compared by identity, because ranges can be equal. */
   inFlight: readonly InFlight[] = NONE;
   holds: readonly Hold[] = NONE;
-  /** Notifications that outlive their request, and with it its lock; a drain waits for them. */
+  /** Notifications that outlive their request and its lock. A drain waits for them. */
   detached: readonly Promise<void>[] = NONE;
 
   constructor(readonly ino: number) {}
@@ -111,38 +110,38 @@ export function groupOf(ino: number): number {
   return Math.floor(ino / LOCK_INODE_GROUP_NR);
 }
 
-/** Nodes proposed for pruning at a time, and of a small table its quarter. */
+/** A pruning batch has at most this many nodes, and at most a quarter of the table's limit. */
 const PRUNE_BATCH_MAX_NODES = 4096;
 const PRUNE_SHARE = 4;
 
 export class NodeTable {
-  /** In order of age, but for nodes that `oldest` moved. */
+  /** Oldest first. `oldest` moves the nodes it returns to the end. */
   private readonly nodes = new Map<number, Node>();
   private readonly groups = new Map<number, Set<Node>>();
-  /** The count at which pruning is asked for. */
-  private crowdedAt: number;
+  /** The node count that triggers the next pruning. */
+  private pruneAt: number;
   private readonly batchNodes: number;
 
   /**
-   * @param evict   called once for a node that is gone
-   * @param maxNodes the limit
-   * @param crowded called when it is exceeded, and again after every further batch
+   * @param evict    called once for each removed node
+   * @param maxNodes the table's limit
+   * @param onFull   called when the limit is exceeded, and again after every further batch
    */
   constructor(private readonly evict: (ino: number) => void,
-    private readonly maxNodes = Infinity, private readonly crowded: () => void = () => undefined) {
-    this.crowdedAt = maxNodes + 1;
+    private readonly maxNodes = Infinity, private readonly onFull: () => void = () => undefined) {
+    this.pruneAt = maxNodes + 1;
     this.batchNodes = Math.min(PRUNE_BATCH_MAX_NODES, Math.ceil(maxNodes / PRUNE_SHARE));
-    // the kernel has the root without asking and never forgets it
+    // The kernel holds the root without a LOOKUP and never forgets it.
     this.add(ROOT_INO).lookups = 1;
   }
 
-  /** The oldest nodes that the kernel may have no use for; they become the youngest. */
+  /** Returns the oldest nodes that may be unused, and makes them the youngest. */
   oldest(): number[] {
     const count = this.batchNodes;
     const inos: number[] = [];
-    let looked = 0;
+    let scanned = 0;
     for (const node of this.nodes.values()) {
-      if (inos.length === count || looked++ === 2 * count) break;
+      if (inos.length === count || scanned++ === 2 * count) break;
       if (node.ino !== ROOT_INO && node.handles === 0 && node.lookups > 0) inos.push(node.ino);
     }
     for (const ino of inos) {
@@ -162,7 +161,7 @@ export class NodeTable {
     return this.nodes.get(ino);
   }
 
-  /** The node of an inode the kernel names; made when missing. */
+  /** Returns the node of an inode, creating it if necessary. */
   obtain(ino: number): Node {
     return this.nodes.get(ino) ?? this.add(ino);
   }
@@ -182,7 +181,7 @@ export class NodeTable {
     return this.nodes.keys();
   }
 
-  /** Gives back `count` references. */
+  /** Drops `count` references. */
   forget(ino: number, count: number): void {
     const node = this.nodes.get(ino);
     if (node === undefined || ino === ROOT_INO) return;
@@ -190,11 +189,11 @@ export class NodeTable {
     this.settle(node);
   }
 
-  /** Removes and evicts a node that nobody refers to any more. */
+  /** Removes and evicts a node if it has no references and no handles. */
   settle(node: Node): void {
     if (node.lookups > 0 || node.handles > 0 || this.nodes.get(node.ino) !== node) return;
     this.nodes.delete(node.ino);
-    if (this.nodes.size <= this.maxNodes) this.crowdedAt = this.maxNodes + 1;
+    if (this.nodes.size <= this.maxNodes) this.pruneAt = this.maxNodes + 1;
     const nr = groupOf(node.ino);
     const set = this.groups.get(nr);
     set?.delete(node);
@@ -202,7 +201,7 @@ export class NodeTable {
     this.evict(node.ino);
   }
 
-  /** The kernel keeps the inode, but nobody uses it: others may delete it. */
+  /** The kernel still caches the inode but it is unused, so other mounts may delete it. */
   unused(node: Node): void {
     this.evict(node.ino);
   }
@@ -217,9 +216,9 @@ export class NodeTable {
       this.groups.set(nr, set);
     }
     set.add(node);
-    if (this.nodes.size >= this.crowdedAt) {
-      this.crowdedAt = this.nodes.size + this.batchNodes;
-      this.crowded();
+    if (this.nodes.size >= this.pruneAt) {
+      this.pruneAt = this.nodes.size + this.batchNodes;
+      this.onFull();
     }
     return node;
   }

@@ -18,34 +18,34 @@
 import type { Attr, EntryOut } from '../fs/vfs.js';
 import { Wait } from '../mount/op.js';
 import type { Channel } from './channel.js';
-import type { FileEnds } from './eof_reads.js';
+import type { EofReads } from './eof_reads.js';
 import type { Invalidator } from './invalidate.js';
 import type { Node } from './nodes.js';
 import type { Request } from './request.js';
 
 export class OfflineWaits {
   constructor(private readonly channel: Channel, private readonly drain: Invalidator,
-    private readonly ends: FileEnds) {}
+    private readonly eof: EofReads) {}
 
   /** Call before a LOOKUP, GETATTR or STATX reply; may change `entry`. @throws Wait */
   beforeReply(r: Request, node: Node | undefined, entry: EntryOut): void {
     if (node === undefined || node.handles === 0 || r.replyIgnored) return;
-    if (entry.attr.size === node.sizeGiven || !this.hasLockedPage(node)) return;
-    // A READ at EOF needs the kernel to take the smaller size, or it returns zeros.
-    if (this.ends.isRefreshing(node)) return;
+    if (entry.attr.size === node.sizeSent || !this.hasLockedPage(node)) return;
+    // A READ at EOF needs the kernel to adopt the smaller size, or it returns zeros.
+    if (this.eof.isRefreshing(node)) return;
     if (hasSameAccess(node, entry.attr)) {
       r.replyIgnored = true;
       throw new Wait(this.drain.dropAttributes(node.ino));
     }
-    entry.attr.size = node.sizeGiven;
+    entry.attr.size = node.sizeSent;
     entry.attrCacheable = false;
   }
 
   /** The kernel caches the attributes of this reply. */
   replied(node: Node, { mode, uid, gid }: Attr): void {
-    node.modeGiven = mode;
-    node.uidGiven = uid;
-    node.gidGiven = gid;
+    node.modeSent = mode;
+    node.uidSent = uid;
+    node.gidSent = gid;
   }
 
   private hasLockedPage(node: Node): boolean {
@@ -57,5 +57,5 @@ export class OfflineWaits {
 }
 
 function hasSameAccess(node: Node, { mode, uid, gid }: Attr): boolean {
-  return node.modeGiven === mode && node.uidGiven === uid && node.gidGiven === gid;
+  return node.modeSent === mode && node.uidSent === uid && node.gidSent === gid;
 }

@@ -1,5 +1,5 @@
 /**
- * Which kind of operation a request of the kernel is, for the histograms of their times.
+ * Maps FUSE opcodes to the operation kinds of the latency histograms.
  */
 import type { OpKind } from '../observe/op_times.js';
 import { OP_KINDS } from '../observe/op_times.js';
@@ -24,12 +24,12 @@ const OPS: Record<Exclude<OpKind, 'other'>, readonly OpName[]> = {
   ioctl: ['IOCTL'],
 };
 
-/** They concern the conversation with the kernel: nobody's call waits for them. */
+/** These control the connection. No system call waits for them. */
 const NO_OPERATIONS: readonly OpName[] = [
   'FORGET', 'BATCH_FORGET', 'INTERRUPT', 'INIT', 'DESTROY', 'NOTIFY_REPLY',
 ];
 
-/** Index in OP_KINDS by opcode; -1 for what is no operation. */
+/** Index into OP_KINDS by opcode; -1 for requests that are not operations. */
 export const KIND_OF_OP: Int8Array = (() => {
   const kinds = new Int8Array(OP_LIMIT).fill(OP_KINDS.indexOf('other'));
   for (const [kind, names] of Object.entries(OPS)) {

@@ -22,7 +22,7 @@ import { SET_SIZE } from '../fs/vfs.js';
 
 export const KERNEL_MAJOR = 7;
 export const KERNEL_MINOR = 45;
-/** Oldest minor this daemon serves: it has what `INIT_NEEDED` names. */
+/** The oldest supported minor version, which has the flags in `INIT_NEEDED`. */
 export const KERNEL_MINOR_MIN = 33;
 
 export const IN_HEADER_BYTES = 40;
@@ -40,7 +40,7 @@ export const OP = {
 /** One more than the largest opcode. */
 export const OP_LIMIT = 54;
 
-/** Names by number, for counters and logs. */
+/** Opcode names by number, for counters and logs. */
 export const OP_NAMES: readonly string[] = (() => {
   const names = Array.from({ length: OP_LIMIT }, (_, i) => `OP${i}`);
   for (const [name, nr] of Object.entries(OP)) names[nr] = name;
@@ -75,8 +75,8 @@ export const INIT_BIT = {
 } as const;
 
 /**
- * Without these a mount would do the wrong thing: SETXATTR has another layout, and set-id bits
- * outlive changes by strangers. All other flags have a fall-back.
+ * Required flags. Without them SETXATTR has a different layout, and set-id bits survive changes by
+ * unprivileged users. All other flags have a fallback.
  */
 export const INIT_NEEDED = ['HANDLE_KILLPRIV_V2', 'SETXATTR_EXT'] as const;
 
@@ -121,10 +121,10 @@ export const WRITE_KILL_SUIDGID = 4;
 export const FSYNC_DATA = 1;
 export const IOCTL_DIR = 16;
 export const SETXATTR_ACL_KILL_SGID = 1;
-/** Extension of create requests: groups of the caller. */
+/** Request extension on creates that carries the caller's supplementary groups. */
 export const EXT_GROUPS = 32;
 
-// open(2) flags as the kernel sends them on this machine's architectures
+// open(2) flags, with the values of the supported architectures.
 export const O_ACCMODE = 3;
 export const O_RDONLY = 0;
 export const O_WRONLY = 1;
@@ -146,12 +146,11 @@ export function putU64(v: DataView, o: number, n: number): void {
 }
 
 /**
- * Node ids are inode numbers with their 32-bit halves swapped; the root's is 1, as the kernel
- * has it, and what would have been the root's belongs to the number that swaps to 1. Together
- * with generation 0 the kernel's own file handles (high half, low half, generation) then begin
- * with the inode number in little endian, as clients of upstream make them by hand.
- * Requests, replies and notifications convert here; everything else knows inode numbers only.
- * Source: ioctl.md 8.
+ * A node id is the inode number with its 32-bit halves swapped. The kernel requires node id 1 for
+ * the root, so the root trades ids with the inode whose number would swap to 1. With generation 0,
+ * the kernel's file handles (high half, low half, generation) then start with the inode number in
+ * little endian, which is how upstream's clients construct them. Requests, replies and
+ * notifications are converted here; all other code uses inode numbers only. Source: ioctl.md 8.
  *
  * @returns the inode number; above 2^53, and inexact, for ids that no inode can have
  */
@@ -160,7 +159,7 @@ export function getNodeId(v: DataView, o: number): number {
   return ino === TWO32 || ino === ROOT_INO ? TWO32 + ROOT_INO - ino : ino;
 }
 
-/** The inverse of `getNodeId`; 0, which names no node, stays 0. */
+/** The inverse of `getNodeId`. 0, which means no node, stays 0. */
 export function putNodeId(v: DataView, o: number, ino: number): void {
   const swapped = ino === TWO32 || ino === ROOT_INO ? TWO32 + ROOT_INO - ino : ino;
   v.setUint32(o, Math.floor(swapped / TWO32), true);
@@ -172,7 +171,7 @@ export function getI64(v: DataView, o: number): number {
   return v.getUint32(o, true) + v.getInt32(o + 4, true) * TWO32;
 }
 
-/** Stores a whole number, negative ones in two's complement. */
+/** Writes an integer as a two's complement i64. */
 export function putI64(v: DataView, o: number, n: number): void {
   const hi = Math.floor(n / TWO32);
   v.setUint32(o, (n - hi * TWO32) >>> 0, true);
@@ -215,8 +214,8 @@ export function putAttr(v: DataView, o: number, a: Attr): void {
 }
 
 /**
- * A name's reply, with generation 0. `entrySec` and `attrSec` are how long the kernel may keep its
- * two halves.
+ * Encodes an entry reply with generation 0. `entrySec` and `attrSec` are the cache timeouts of the
+ * dentry and the attributes.
  */
 export function putEntryOut(v: DataView, o: number, ino: number, a: Attr, entrySec: number,
   attrSec: number): void {
@@ -283,7 +282,7 @@ export function rdevMinor(rdev: number): number {
 export function getSetAttr(v: DataView, o: number, out: SetAttr): void {
   out.valid = v.getUint32(o, true);
   out.fh = getU64(v, o + 8);
-  // not part of the others
+  // The size field is meaningful only with SET_SIZE.
   out.size = (out.valid & SET_SIZE) !== 0 ? getPos(v, o + 16) : 0;
   out.atimeSec = getSeconds(v, o + 32);
   out.mtimeSec = getSeconds(v, o + 40);
@@ -317,8 +316,8 @@ function notification(code: number, bodyBytes: number): { message: Uint8Array; v
 }
 
 /**
- * Attributes only when `offset` is -1, else also the pages of the range (to the end: 0).
- * Offsets and lengths of whole pages are exact up to 2^63.
+ * Invalidates the attributes and, unless `offset` is -1, the pages of the range. A length of 0
+ * means up to EOF. Page-aligned offsets and lengths are exact up to 2^63.
  */
 export function invalInodeMessage(ino: number, offset: number, lenBytes: number): Uint8Array {
   const { message, view } = notification(NOTIFY.INVAL_INODE, 24);
@@ -339,7 +338,7 @@ export function pruneMessage(inos: readonly number[]): Uint8Array {
   return message;
 }
 
-/** Puts bytes into the page cache, which also raises the kernel's idea of the size. */
+/** Stores bytes in the page cache, which also raises the kernel's cached file size. */
 export function storeMessage(ino: number, offset: BytePos, data: Uint8Array): Uint8Array {
   const { message, view } = notification(NOTIFY.STORE, 24 + data.length);
   putNodeId(view, 16, ino);

@@ -1,16 +1,16 @@
 /**
- * Inodes that the kernel keeps without using them.
+ * Evicts unused inodes from the kernel's cache.
  *
- * It forgets them only when it is short of memory. Until then each counts as in use by this
- * mount, so that no other may delete it when its last link goes: its space would stay taken.
- * Therefore the unused inodes of a lock that went away, and those that were removed, are pruned.
+ * The kernel forgets inodes only under memory pressure. Until then each one counts as in use by
+ * this mount, so no other mount may delete it after its last unlink, and its space stays allocated.
+ * Unused inodes are therefore pruned when their lock is revoked or they are unlinked.
  *
- *   with PRUNE (Linux 6.18)  the kernel drops names and inodes that nobody uses, and FORGETs
- *                            them; all that is in use stays: open files, working directories
- *   without                  nobody can ask it what it uses. An inode without handles, that was not
- *                            named for a moment and has no request waiting, counts as unused:
- *                            the file system may delete it. Who still refers to it, as a
- *                            working directory, gets ESTALE then, as from NFS.
+ *   with PRUNE (Linux 6.18)  The kernel drops unused dentries and inodes and sends FORGET. It
+ *                            keeps those in use, such as open files and working directories.
+ *   without PRUNE            The kernel cannot report what it uses. An inode with no handles, no
+ *                            recent lookup and no waiting request is presumed unused, and the
+ *                            file system may delete it. A process that still has it as its
+ *                            working directory then gets ESTALE, as on NFS.
  */
 import { ROOT_INO } from '../core/constants.js';
 import type { Clock } from '../env/clock.js';
@@ -22,9 +22,9 @@ import type { Request } from './request.js';
 
 /** The kernel drops its own references to a file only after it has sent RELEASE. */
 const IDLE_DELAY_MS = 100;
-/** Between naming an inode and using it a caller does nothing else: this is plenty. */
-const NAMED_MS = 1000;
-/** No inode has this number: asks the kernel whether it knows PRUNE. */
+/** Ample time for a caller to use an inode after its lookup; it does nothing in between. */
+const LOOKUP_GRACE_MS = 1000;
+/** No inode has this number. It is used to probe for PRUNE support. */
 const UNUSED_INO = Number.MAX_SAFE_INTEGER;
 
 export interface PruneHost {
@@ -33,7 +33,7 @@ export interface PruneHost {
 }
 
 export class Pruner {
-  /** Inodes that are to be looked at soon. */
+  /** Inodes that are scheduled for pruning. */
   private readonly idle = new Set<number>();
 
   constructor(private readonly nodes: NodeTable, private readonly clock: Clock,
@@ -46,39 +46,39 @@ export class Pruner {
     return rc !== -ERRNO.EINVAL && rc !== -ERRNO.ENOSYS;
   }
 
-  /** The kernel was given the inode for a name. */
-  named(node: Node): void {
+  /** Records the reference that the kernel gets from an entry reply. */
+  noteLookup(node: Node): void {
     node.lookups++;
-    if (!this.kernel.prunes) node.namedMs = this.clock.monotonicMs();
+    if (!this.kernel.prunes) node.lookedUpMs = this.clock.monotonicMs();
   }
 
   group(firstIno: number): void {
     this.prune(this.nodes.inGroup(firstIno));
   }
 
-  /** One inode, a moment after its last handle was released. */
+  /** Prunes one inode shortly after its last handle was released. */
   later(ino: number, delayMs = IDLE_DELAY_MS): void {
     this.idle.add(ino);
     if (this.idle.size > 1) return;
     this.clock.after(delayMs, () => {
       const nodes = [...this.idle].map((i) => this.nodes.get(i)).filter((n) => n !== undefined);
       this.idle.clear();
-      // opened again meanwhile: its next release comes here
+      // A node that was reopened meanwhile is scheduled again by its next release.
       for (const n of nodes) if (n.handles > 0) n.drainedOpen = true;
       this.prune(nodes);
     });
   }
 
-  /** The oldest inodes, because the table is full. */
+  /** Prunes the oldest inodes when the table is full. */
   oldest(): void {
-    // two at a time: the kernel forgets the children before it can forget their directory
+    // Two batches, because the kernel must forget the children before their directory.
     for (let i = 0; i < 2 && this.kernel.prunes; i++) this.send(this.nodes.oldest());
   }
 
   private prune(nodes: readonly Node[]): void {
     const idle = nodes.filter((n) => n.lookups > 0 && n.handles === 0 && n.ino !== ROOT_INO);
     if (this.kernel.prunes) this.send(idle.map((n) => n.ino));
-    else if (idle.length > 0) this.guess(idle);
+    else if (idle.length > 0) this.presumeUnused(idle);
   }
 
   private send(inos: readonly number[]): void {
@@ -87,13 +87,13 @@ export class Pruner {
     void this.host.notify(pruneMessage(inos));
   }
 
-  private guess(idle: readonly Node[]): void {
-    const asked = new Set<number>();
-    for (const r of this.host.parked()) asked.add(r.nodeid);
+  private presumeUnused(idle: readonly Node[]): void {
+    const waiting = new Set<number>();
+    for (const r of this.host.parked()) waiting.add(r.nodeid);
     const nowMs = this.clock.monotonicMs();
     for (const node of idle) {
-      if (asked.has(node.ino) || nowMs - node.namedMs < NAMED_MS) {
-        this.later(node.ino, NAMED_MS);
+      if (waiting.has(node.ino) || nowMs - node.lookedUpMs < LOOKUP_GRACE_MS) {
+        this.later(node.ino, LOOKUP_GRACE_MS);
       } else {
         this.counters.pruned++;
         this.nodes.unused(node);

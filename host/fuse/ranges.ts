@@ -1,45 +1,45 @@
 /**
  * Sets of byte ranges as short sorted lists, for the bookkeeping of page invalidation.
  *
- * Ranges are page-aligned, end exclusive; Infinity is the end of the file. All functions
- * leave their arguments alone.
+ * Ranges are page-aligned with an exclusive end; Infinity means EOF. No function modifies its
+ * arguments.
  */
 import type { BytePos } from '../core/bytepos.js';
 import { PAGE_BYTES } from '../env/arch.js';
 import type { Range } from './nodes.js';
 
-/** All of a file. */
+/** The whole file. */
 export const WHOLE_FILE: Range = { start: 0, end: Infinity };
 
 export { PAGE_BYTES };
 
-/** Bytes between the start of its page and `offset`. A page may hold several file blocks. */
-export function restInPage(offset: BytePos): number {
+/** The position of `offset` within its page. A page may hold several file blocks. */
+export function offsetInPage(offset: BytePos): number {
   return typeof offset === 'number' ? offset % PAGE_BYTES : Number(offset % BigInt(PAGE_BYTES));
 }
 
 /** Exact up to 2^63, because it is a multiple of the page size. */
 function pageStart(offset: BytePos): number {
-  return typeof offset === 'number' ? offset - restInPage(offset)
-    : Number(offset - BigInt(restInPage(offset)));
+  return typeof offset === 'number' ? offset - offsetInPage(offset)
+    : Number(offset - BigInt(offsetInPage(offset)));
 }
 
 /** The pages that a byte range touches. */
 export function pagesOf(offset: BytePos, lenBytes: number): Range {
   const start = pageStart(offset);
-  const pages = Math.ceil((restInPage(offset) + lenBytes) / PAGE_BYTES);
+  const pages = Math.ceil((offsetInPage(offset) + lenBytes) / PAGE_BYTES);
   return { start, end: start + pages * PAGE_BYTES };
 }
 
-/** The bytes themselves; beyond 2^53 rounded, as doubles are. */
+/** The byte range itself, not page-aligned. Offsets above 2^53 are rounded. */
 export function bytesOf(offset: BytePos, lenBytes: number): Range {
   return { start: Number(offset), end: Number(offset) + lenBytes };
 }
 
-/** The pages that lie in a byte range as a whole; the end is not after the start if none does. */
+/** The pages that a byte range covers completely; `end` <= `start` if there are none. */
 export function wholePagesOf(offset: BytePos, lenBytes: number): Range {
   const start = pageStart(offset);
-  const from = restInPage(offset);
+  const from = offsetInPage(offset);
   return { start: start + Math.ceil(from / PAGE_BYTES) * PAGE_BYTES,
     end: start + Math.floor((from + lenBytes) / PAGE_BYTES) * PAGE_BYTES };
 }
@@ -52,7 +52,7 @@ export function touches(a: Range, b: Range): boolean {
   return a.start < b.end && b.start < a.end;
 }
 
-/** Adds to a list that has at most `maxNr` ranges; for one too many the least gap is covered. */
+/** Adds a range. If the list would exceed `maxNr` ranges, merges across the smallest gap. */
 export function add(list: readonly Range[], r: Range, maxNr: number): readonly Range[] {
   if (list.some((x) => x.start <= r.start && r.end <= x.end)) return list;
   const all = merge([...list, r]);
@@ -62,7 +62,7 @@ export function add(list: readonly Range[], r: Range, maxNr: number): readonly R
   return merge([...all, { start: all[at]?.start ?? 0, end: all[at + 1]?.end ?? Infinity }]);
 }
 
-/** The same bytes in ascending ranges that do not touch. */
+/** The same bytes as sorted ranges that neither overlap nor adjoin. */
 export function merge(list: readonly Range[]): Range[] {
   const sorted = [...list].sort((a, b) => a.start - b.start);
   const out: Range[] = [];
@@ -74,7 +74,7 @@ export function merge(list: readonly Range[]): Range[] {
   return out;
 }
 
-/** What of `list` is not in `holes`. */
+/** The parts of `list` that are not in `holes`. */
 export function subtract(list: readonly Range[], holes: readonly Range[]): Range[] {
   let left = merge(list);
   for (const hole of holes) {

@@ -3,15 +3,15 @@
  *
  *   dirent  ino u64 │ off u64 │ namelen u32 │ type u32 │ name, padded to 8
  *
- * `off` is where to go on after the entry: the position of the next *existing*
- * entry, also for the last one that fits, or its own position + 1 at the end of the
- * directory. It is therefore filled in when the entry after it is offered.
- * "." has offset 0 and ".." offset 1; real positions start at 2. (dir.md 5)
+ * `off` is where the listing resumes after the entry: the position of the next *existing* entry,
+ * also for the last one that fits, or its own position + 1 at the end of the directory. It is
+ * therefore filled in when the next entry is added. "." has offset 0 and ".." offset 1; real
+ * positions start at 2. (dir.md 5)
  *
- * New entries get positions behind all others, so a program that renames each entry it
- * reads would meet them again for ever. Therefore a listing ends where the directory ended
- * when it began: at the first READDIR of a handle, at offset 0 (rewinddir), and wherever
- * else the caller jumps to. `DirHandles` remembers that for each handle.
+ * New entries get higher positions than all existing ones, so an application that renames each
+ * entry it reads would never finish. A listing therefore stops at the end that the directory had
+ * when the listing started. A listing starts at a handle's first READDIR, at offset 0 (rewinddir)
+ * and after any other seek. `DirHandles` tracks the end for each handle.
  */
 import type { DirSink } from '../fs/vfs.js';
 import { putU64 } from './protocol.js';
@@ -30,12 +30,12 @@ export class DirPacker implements DirSink {
   private lastPos = 0;
   private full = false;
   end: number | null = null;
-  /** The offset behind the last entry; 0 when there was none. */
+  /** The offset after the last entry; 0 if there was none. */
   next = 0;
 
   constructor(private readonly bytes: Uint8Array, private readonly view: DataView) {}
 
-  /** Starts a reply of at most `lenBytes` at `base`, of a listing up to `end`. */
+  /** Starts a reply of at most `lenBytes` at `base`, for a listing that stops at `end`. */
   begin(base: number, lenBytes: number, end: number | null = null): void {
     this.end = end;
     this.base = base;
@@ -46,13 +46,13 @@ export class DirPacker implements DirSink {
     this.next = 0;
   }
 
-  /** Says where to go on after the last entry. */
-  private leadOn(pos: number): void {
+  /** Sets the offset at which the listing resumes after the last entry. */
+  private setNextOffset(pos: number): void {
     putU64(this.view, this.last + 8, pos);
     this.next = pos;
   }
 
-  /** "." and "..", as far as they lie at or after `pos`. */
+  /** Adds "." and ".." if they are at or after `pos`. */
   dots(pos: number, ino: number, parent: number): void {
     if (pos <= 0) this.add(ino, 0, DT_DIR, DOTS, 0, 1);
     if (pos <= 1) this.add(parent, 1, DT_DIR, DOTS, 0, 2);
@@ -60,7 +60,7 @@ export class DirPacker implements DirSink {
 
   add(ino: number, pos: number, type: number, bytes: Uint8Array, off: number, len: number):
   boolean {
-    if (this.last >= 0) this.leadOn(pos);
+    if (this.last >= 0) this.setNextOffset(pos);
     const entryBytes = (DIRENT_BYTES + len + 7) & ~7;
     if (this.full || this.at + entryBytes > this.limit) {
       this.full = true;
@@ -80,25 +80,25 @@ export class DirPacker implements DirSink {
     return true;
   }
 
-  /** Completes the last entry when the directory ended. @returns bytes packed */
+  /** Completes the last entry at the end of the directory. @returns bytes packed */
   finish(): number {
-    // in an empty directory ".." leads to 2, where the first entry would be
-    if (this.last >= 0) this.leadOn(this.lastPos + 1);
+    // In an empty directory, ".." points to 2, where the first entry would be.
+    if (this.last >= 0) this.setNextOffset(this.lastPos + 1);
     this.last = -1;
     return this.at - this.base;
   }
 }
 
-/** Where a listing is. */
+/** The state of one handle's listing. */
 interface Listing {
-  /** As DirSink has it. */
+  /** See `DirSink.end`. */
   end: number | null;
-  /** Offsets that go on with it: those that the last reply began with and gave. */
+  /** Offsets that continue the listing: from the start of the last reply to its end. */
   from: number;
   to: number;
 }
 
-/** Between handle numbers: as those of files, they end in the access mode, here O_RDONLY. */
+/** Handle numbers have the access mode in their low bits, as for files; here O_RDONLY. */
 const HANDLE_STEP = 4;
 
 export class DirHandles {
@@ -116,13 +116,13 @@ export class DirHandles {
     this.listings.delete(fh);
   }
 
-  /** Where the listing ends that goes on at `offset`; null when one begins there. */
+  /** The end of the listing that resumes at `offset`; null if a new listing starts there. */
   endAt(fh: number, offset: number): number | null {
     const l = this.listings.get(fh);
     return l === undefined || offset === 0 || offset < l.from || offset > l.to ? null : l.end;
   }
 
-  /** Notes a reply. */
+  /** Records a reply. */
   listed(fh: number, offset: number, packer: DirPacker): void {
     const l = this.listings.get(fh);
     if (l === undefined) return;

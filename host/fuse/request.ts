@@ -1,10 +1,10 @@
 /**
- * One request: its header, where its bytes lie, and the objects its operation fills.
+ * One FUSE request: its header, its buffer, and the result objects that its operation fills.
  *
- * Objects are reused: a channel serves all requests that finish in their tick with one
- * Request over the device's current slot. A request that has to stay (parked, or
- * moving data) is kept: a WRITE holds its slot, so that the payload is not
- * copied; all others are copied out of the slot, because they are short.
+ * Request objects are reused. A channel serves all requests that finish within their tick with one
+ * Request over the device's current slot. A parked or in-flight request must outlive the tick
+ * (`keep`). A WRITE then holds its slot, so that the payload is not copied. All other requests are
+ * short and are copied out of the slot.
  */
 import type { BytePos } from '../core/bytepos.js';
 import { getPos } from '../core/bytepos.js';
@@ -24,7 +24,7 @@ import {
 /** Bytes of one extension's own header: size and type. */
 const EXT_HEADER_BYTES = 8;
 
-export type RequestState = 'running' | 'parked' | 'moving' | 'done';
+export type RequestState = 'running' | 'parked' | 'inFlight' | 'done';
 
 class MutableName implements Name {
   bytes: Uint8Array = new Uint8Array(0);
@@ -35,14 +35,14 @@ class MutableName implements Name {
 export class Request implements Call {
   opcode = 0;
   unique = 0;
-  /** The inode the request is about. */
+  /** The inode number that the request refers to. */
   nodeid = 0;
   uid = 0;
   gid = 0;
   pid = 0;
   suppGid = -1;
 
-  /** The request's bytes; the opcode's fixed structure starts at `off`, all ends at `end`. */
+  /** The request's buffer. The opcode's fixed structure starts at `off`; the body ends at `end`. */
   bytes: Uint8Array = new Uint8Array(0);
   view: DataView = new DataView(new ArrayBuffer(0));
   off = 0;
@@ -52,27 +52,27 @@ export class Request implements Call {
   duringDrain = false;
   state: RequestState = 'done';
   replied = false;
-  /** When it was read, if it was not answered at once and times are wanted; else 0. */
+  /** Arrival time, if the request had to wait and latency is measured; otherwise 0. */
   beganMs = 0;
-  /** Counts parkings, so that the promise of an earlier one is recognized. */
+  /** Incremented each time the request parks, so that a stale wakeup is recognized. */
   turn = 0;
-  /** The caller got a signal while this waited. */
+  /** The caller received a signal while the request was waiting. */
   signalled = false;
   /** A timer will check the caller's pending signals again. */
   signalsPolled = false;
-  /** Of a parked request: it waits for offline data. */
+  /** While parked: the request waits for offline data. */
   waitsForData = false;
-  /** Of a parked request: not even the caller's death ends its wait. */
+  /** While parked: even a fatal signal does not end the wait. */
   uninterruptible = false;
-  /** Of a parked request: takes back what it waits for when it will not run again. */
+  /** While parked: cancels the wait if the request will not run again. */
   abandon: (() => void) | null = null;
-  /** Of a WRITE: keeps READs waiting until its next run. */
+  /** For a WRITE: blocks READs until its next run. */
   hold: Hold | null = null;
   /** The kernel will not cache the attributes in the reply (`offline_waits.ts`). */
   replyIgnored = false;
-  /** How often it has waited for the kernel to know where the file ends. */
-  sizeLooks = 0;
-  /** Of a SETATTR or FALLOCATE: the size that the kernel has, once that was looked up. */
+  /** How many times the request has waited for the kernel's cached size to settle. */
+  sizePolls = 0;
+  /** For SETATTR and FALLOCATE: the kernel's cached size, once it has been probed. */
   kernelSize: BytePos | null = null;
 
   readonly name = new MutableName();
@@ -93,7 +93,7 @@ export class Request implements Call {
 
   constructor(private readonly slots: SlotPool) {}
 
-  /** Takes over a request just read. @returns false when its lengths do not add up */
+  /** Parses a request that was just read. @returns false if its lengths are inconsistent */
   load(slot: Slot, lenBytes: number): boolean {
     const v = slot.view;
     this.slot = slot;
@@ -112,7 +112,7 @@ export class Request implements Call {
     this.duringDrain = false;
     this.hold = null;
     this.replyIgnored = false;
-    this.sizeLooks = 0;
+    this.sizePolls = 0;
     this.kernelSize = null;
     this.signalled = false;
     this.signalsPolled = false;
@@ -127,7 +127,7 @@ export class Request implements Call {
     return extBytes === 0 || this.loadExtensions(this.end, this.end + extBytes);
   }
 
-  /** The out objects as every run of an operation finds them. */
+  /** Resets the result objects before each run of the operation. */
   preset(): void {
     this.entry.ino = 0;
     this.entry.attrCacheable = true;
@@ -147,7 +147,7 @@ export class Request implements Call {
     return getU64(this.view, this.off + o);
   }
 
-  /** The inode number behind a node id. */
+  /** Reads a node id and returns its inode number. */
   node(o: number): number {
     return getNodeId(this.view, this.off + o);
   }
@@ -159,7 +159,7 @@ export class Request implements Call {
 
   /**
    * Finds the NUL-terminated name at byte `o` of the body.
-   * @returns where the byte after the NUL is, or -1 when there is no NUL
+   * @returns the offset after the NUL, or -1 if there is no NUL
    */
   takeName(o: number, into: MutableName = this.name): number {
     const start = this.off + o;
@@ -172,9 +172,9 @@ export class Request implements Call {
     return o + into.len + 1;
   }
 
-  /** The payload of a WRITE, or null when the request is shorter than it says. */
+  /** The payload of a WRITE, or null if the request is shorter than its size field claims. */
   payload(sizeBytes: number): Uint8Array | null {
-    assert(this.slot !== null, 'a WRITE has its slot');
+    assert(this.slot !== null, 'a WRITE must hold its slot');
     return PAYLOAD_OFF + sizeBytes <= this.end ? this.slot.payload.subarray(0, sizeBytes) : null;
   }
 
@@ -199,7 +199,7 @@ export class Request implements Call {
     this.slot = null;
   }
 
-  /** Gives all memory back. */
+  /** Releases the request's buffers and its hold. */
   drop(): void {
     if (this.kept) this.slot?.unhold();
     this.kept = false;

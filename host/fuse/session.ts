@@ -1,12 +1,12 @@
 /**
- * One served mount: device, channel, dispatcher and invalidation put together.
+ * Assembles the device, channel, dispatcher and invalidator that serve one mount.
  *
  *   FuseDevice ── Channel ── Dispatcher ── VfsOps (the file system)
  *                    │           │
  *                    └ Invalidator ┘  KernelDrain (for the lock client)
  *
- * The lock client reaches the drain through `session.drain`; it is given the session after
- * both are made, before `start`.
+ * The lock client reaches the drain through `session.drain`. It is given the session after both are
+ * constructed and before `start`.
  */
 import type { Clock } from '../env/clock.js';
 import type { FuseDevice, FuseEnd } from '../env/fuse/connection.js';
@@ -18,25 +18,25 @@ import type { OpTimes } from '../observe/op_times.js';
 import { Channel } from './channel.js';
 import type { ChannelCounters } from './channel.js';
 import { Dispatcher } from './dispatch.js';
-import { FileEnds } from './eof_reads.js';
+import { EofReads } from './eof_reads.js';
 import { Invalidator, fillsCache } from './invalidate.js';
 import type { DrainCounters } from './invalidate.js';
-import { NewSizes } from './size_replies.js';
+import { SizeReplies } from './size_replies.js';
 import { NodeTable } from './nodes.js';
 
 export interface SessionOptions {
   /** POSIX ACLs are enforced by the kernel; default true. */
   acl?: boolean;
-  /** Names are cached by the kernel where locks allow it; default true. (fuse.md 5.6) */
+  /** The kernel caches dentries where locks allow it; default true (fuse.md 5.6). */
   nameCaching?: boolean;
-  /** Inodes that the kernel may keep; beyond it unused ones are pruned. */
+  /** Limit on inodes cached by the kernel. Beyond it, unused inodes are pruned. */
   inodesMax?: number;
 }
 
 export interface SessionHooks {
   /** The connection ended: unmounted, or aborted by force. Called once. */
   end(why: FuseEnd): void;
-  /** The connection cannot go on and must be aborted (`abortFuse`). */
+  /** The connection cannot continue and must be aborted (`abortFuse`). */
   fatal(message: string): void;
   log(message: string, err?: unknown): void;
 }
@@ -47,18 +47,18 @@ export interface SessionParts {
   vfs: VfsOps;
   ops: OpSource;
   caching: KernelCaching;
-  /** Without it, whoever reads a file whose size changes may see zeros at its end. */
+  /** Without it, a process that reads a file whose size changes may see zeros near EOF. */
   sizes?: KernelSizes;
-  /** Whether the thread of a request was killed. */
+  /** Whether a request's calling thread was killed. */
   isDying(pid: number): boolean;
   /** As in `env/os/pending_signals.ts`. Default: every signal ends a wait for offline data. */
   endsDataWait?(pid: number, fillsCache: boolean): boolean;
 }
 
-/** Code of the error that says what no mount can do without, and this kernel lacks. */
+/** Error code for a kernel that lacks a required FUSE feature. */
 export const KERNEL_REFUSED = 'KERNEL_REFUSED';
 
-const UNSEEN: KernelSizes = {
+const NO_KERNEL_SIZES: KernelSizes = {
   look: () => Promise.resolve(null), isBusy: () => Promise.resolve(false),
 };
 
@@ -109,55 +109,55 @@ export class FuseSession {
       log: (message) => { hooks.log(message); },
       fatal: (message) => { hooks.fatal(message); },
     });
-    const sizes = parts.sizes ?? UNSEEN;
+    const sizes = parts.sizes ?? NO_KERNEL_SIZES;
     const dispatcher = new Dispatcher(this.channel, vfs, this.nodes, parts.caching, drain,
-      new FileEnds(vfs, drain, sizes, parts.clock), new NewSizes(vfs, sizes, parts.clock),
+      new EofReads(vfs, drain, sizes, parts.clock), new SizeReplies(vfs, sizes, parts.clock),
       { nameCaching: opts.nameCaching ?? true });
     this.drain = drain;
     this.counters = this.channel.counters;
     this.drainCounters = drain.counters;
   }
 
-  /** Begins to serve. The mount answers once the kernel's INIT has been read. */
+  /** Starts serving. The mount responds once the kernel's INIT has been read. */
   start(): void {
     this.channel.start();
   }
 
   /**
-   * Resolves when the kernel has agreed to serve the mount, and is known for what it can do.
-   * @throws KERNEL_REFUSED, with its version and what is missing; CONNECTION_ENDED
+   * Resolves when INIT has been negotiated and the kernel's features have been probed.
+   * @throws KERNEL_REFUSED, with the kernel's version and missing features; CONNECTION_ENDED
    */
   async agreed(): Promise<void> {
     const refusal = await this.agreement;
     if (refusal !== null) throw refusal;
   }
 
-  /** Only the first word on this counts. */
+  /** Makes `agreed` fail, unless its outcome is already decided. */
   private refuse(code: string, why: string): void {
     this.agree(new ScoutfsError(code, 'EOPNOTSUPP', {
       message: `this kernel (Linux ${linuxRelease()}) ${why}`,
     }));
   }
 
-  /** What the kernel cannot do and what is done instead, a line each; once it has agreed. */
+  /** One line for each missing kernel feature and its fallback. Valid after `agreed`. */
   fallBacks(): string[] {
     const { kernel } = this.drain;
     return [
-      ...(kernel.dropsNames ? [] : ['names are not cached (no INC_EPOCH, Linux 6.16)']),
+      ...(kernel.dropsNames ? [] : ['dentries are not cached (no INC_EPOCH, Linux 6.16)']),
       ...(kernel.prunes ? []
-        : ['inodes that it keeps without need count as unused (no PRUNE, Linux 6.18)']),
+        : ['cached inodes that are not open are presumed unused (no PRUNE, Linux 6.18)']),
       ...(kernel.mapsDirectHandles ? []
-        : ['files opened to read and write use its page cache (no DIRECT_IO_ALLOW_MMAP, '
+        : ['files opened read-write use the page cache (no DIRECT_IO_ALLOW_MMAP, '
           + 'Linux 6.6)']),
     ];
   }
 
-  /** Protocol minor in use; 0 until the kernel has asked. */
+  /** Protocol minor in use; 0 before INIT. */
   get protocolMinor(): number {
     return this.channel.minor;
   }
 
-  /** Measures how long operations take from now on; null: no more. */
+  /** Starts recording operation latency in `times`; null stops it. */
   measure(times: OpTimes | null): void {
     this.channel.times = times;
   }
@@ -167,17 +167,17 @@ export class FuseSession {
     return [...this.channel.parked()].length;
   }
 
-  /** Inodes the kernel knows now. */
+  /** The number of inodes that the kernel currently references. */
   get nodeCount(): number {
     return this.nodes.count;
   }
 
-  /** How many inodes the kernel has of us. */
+  /** The same as `nodeCount`. */
   get inodes(): number {
     return this.nodes.size;
   }
 
-  /** Numbers of all inodes the kernel knows, for the open map and at unmount. */
+  /** Numbers of all inodes the kernel references, for the open map and at unmount. */
   inos(): IterableIterator<number> {
     return this.nodes.inos();
   }

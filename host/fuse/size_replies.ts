@@ -1,19 +1,19 @@
 /**
- * Callers that have been answered a new size, and may not be done with it.
+ * Tracks callers that have received a new file size and may still be applying it.
  *
- * Such a caller sets the kernel's size, clears the last page from there on, and drops it. In
- * between it can be off the processor, or wait for the page while a READ waits for the cluster
- * lock: then it clears what has been appended since. Nobody sees that while the kernel's size is
- * still the one that it has set, so a larger one waits:
+ * Such a caller sets the kernel's cached size, zeroes the last page from that size on, and drops
+ * the page. In between it can be preempted, or block on the page while a READ waits for the cluster
+ * lock. It then zeroes data that has been appended since. The zeros are invisible while the
+ * kernel's size is still the one that the caller set, so a reply with a larger size waits:
  *
- *   A is answered 100, sets the size, waits for the page ........ clears it, drops it, is done
- *                     another mount appends; B asks, and waits .............................. 110
+ *   A receives 100, sets the size, waits for the page ........... zeroes it, drops it, is done
+ *                     another mount appends; B sends GETATTR and waits ...................... 110
  *
- * A caller is done when it asks again, sleeps or is gone. One that computes looks like one that is
- * not done, so a request waits once and briefly, and no caller is waited for twice. Only open files
- * that another mount has resized are concerned, and not while the kernel's size may be too large:
- * READs wait for an answer then (`eof_reads.ts`), and callers for them.
- * Source: docs/decisions/0024.
+ * A caller is done when it sends another request, sleeps or exits. A CPU-bound caller cannot be
+ * distinguished from one that is not done, so a request waits only once and briefly, and no caller
+ * is waited for twice. This applies only to open files that another mount has resized. It does not
+ * apply while the kernel's size may be too large, because READs then wait for a size reply
+ * (`eof_reads.ts`), and callers wait for those READs. Source: docs/decisions/0024.
  */
 import type { BytePos } from '../core/bytepos.js';
 import { addPos } from '../core/bytepos.js';
@@ -26,49 +26,49 @@ import { MODE_WRITE, Wait } from '../mount/op.js';
 import type { Callers, Node } from './nodes.js';
 import type { Request } from './request.js';
 
-/** Looks at one caller, a millisecond apart. */
-const LOOKS_MAX = 20;
-/** Callers of one file; beyond it the first one counts as done. */
+/** Limit on polls of one caller, which are 1 ms apart. */
+const CALLER_POLLS_MAX = 20;
+/** Limit on tracked callers per file. Beyond it, the oldest counts as done. */
 const CALLERS_MAX = 64;
 
-export class NewSizes {
+export class SizeReplies {
   constructor(private readonly vfs: VfsOps, private readonly kernel: KernelSizes,
     private readonly clock: Clock) {}
 
-  /** The caller is answered attributes. Of several with a new size, any may set it. */
-  answered(r: Request, node: Node, { mode, size }: Attr): void {
-    if (node.mayHaveGrown && size !== node.sizeGiven) node.resized = (mode & S_IFMT) === S_IFREG;
-    node.sizeGiven = size;
+  /** Records an attribute reply. If several callers receive a new size, any of them may set it. */
+  noteReply(r: Request, node: Node, { mode, size }: Attr): void {
+    if (node.mayHaveGrown && size !== node.sizeSent) node.resized = (mode & S_IFMT) === S_IFREG;
+    node.sizeSent = size;
     if (!node.resized || node.handles === 0) return;
     const callers: Callers = node.callers ?? new Map<number, never>();
     node.callers = callers.set(r.pid, { size });
     if (callers.size > CALLERS_MAX) callers.delete(callers.keys().next().value ?? r.pid);
   }
 
-  /** A WRITE of a handle is answered: the kernel's size becomes its end, unless it is larger. */
-  wrote(node: Node, { append, offset, writtenAt }: WriteIn, lenBytes: number): void {
+  /** Records the reply to a write(2). The kernel raises its size to the end of the write. */
+  noteWrite(node: Node, { append, offset, writtenAt }: WriteIn, lenBytes: number): void {
     const end = addPos(offset, lenBytes);
     if (writtenAt !== offset) {
       node.resized = true;
     } else if (append || end >= node.sizeMax) {
-      node.sizeGiven = end;
+      node.sizeSent = end;
       node.resized = false;
     }
   }
 
-  /** The caller asks again. */
-  heard(r: Request, node: Node): void {
+  /** The caller has sent another request, so it has finished applying its size. */
+  noteRequest(r: Request, node: Node): void {
     node.callers?.delete(r.pid);
   }
 
-  /** Before the file's size is answered. @throws Wait for callers with a smaller one */
-  beforeAnswer(r: Request, node: Node | undefined, size: BytePos): void {
+  /** Call before replying with the file's size. @throws Wait for callers with a smaller size */
+  beforeReply(r: Request, node: Node | undefined, size: BytePos): void {
     if (node !== undefined && node.callers !== null) this.requireDone(r, node, size, size);
   }
 
   /**
-   * Before a change that may take the file's end to `end`, or anywhere.
-   * @throws Wait, under I(ino) W so that the kernel's offset of an append stays right
+   * Call before a change that may move EOF to `end`, or by default to any offset.
+   * @throws Wait, under I(ino) W so that the kernel's offset of an append stays correct
    */
   beforeChange(op: Op, r: Request, node: Node | undefined, end: BytePos = Infinity): void {
     if (node === undefined || (node.callers?.size ?? 0) === 0 || r.duringDrain) return;
@@ -79,18 +79,18 @@ export class NewSizes {
 
   private requireDone(r: Request, node: Node, size: BytePos, end: BytePos): void {
     const { callers } = node;
-    this.heard(r, node);
-    if (callers === null || r.sizeLooks > 0 || node.sizeMax > size) return;
-    const behind = [...callers].filter(([, given]) => given.size < end);
-    if (behind.length === 0) return;
-    r.sizeLooks++;
-    throw new Wait(Promise.all(behind.map(([tid]) => this.done(callers, tid))));
+    this.noteRequest(r, node);
+    if (callers === null || r.sizePolls > 0 || node.sizeMax > size) return;
+    const stale = [...callers].filter(([, sent]) => sent.size < end);
+    if (stale.length === 0) return;
+    r.sizePolls++;
+    throw new Wait(Promise.all(stale.map(([tid]) => this.done(callers, tid))));
   }
 
   private async done(callers: Callers, tid: number): Promise<void> {
-    const given = callers.get(tid);
-    const listed = (): boolean => callers.get(tid) === given;
-    for (let nr = 0; nr < LOOKS_MAX && listed() && await this.kernel.isBusy(tid); nr++) {
+    const sent = callers.get(tid);
+    const listed = (): boolean => callers.get(tid) === sent;
+    for (let nr = 0; nr < CALLER_POLLS_MAX && listed() && await this.kernel.isBusy(tid); nr++) {
       await this.clock.sleep(1);
     }
     if (listed()) callers.delete(tid);

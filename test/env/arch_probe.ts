@@ -4,7 +4,7 @@
 import { MemFs, memCaching, memOps } from '../../bench/macro/memfs.js';
 import { CallerMemory } from '../../host/env/os/caller_mem.js';
 import { OP, O_DIRECT } from '../../host/fuse/protocol.js';
-import { pagesOf, restInPage, wholePagesOf } from '../../host/fuse/ranges.js';
+import { pagesOf, offsetInPage, wholePagesOf } from '../../host/fuse/ranges.js';
 import { FuseSession } from '../../host/fuse/session.js';
 import { SimDevice, body } from '../fuse/simdevice.js';
 import { SimClock } from '../lib/simclock.js';
@@ -23,7 +23,7 @@ console.log(JSON.stringify({
   maxPages: Buffer.from(device.answer().body).readUInt16LE(INIT_MAX_PAGES_OFF),
   touched: pagesOf(70_000, 1),
   whole: wholePagesOf(4096, 140_000),
-  rest: restInPage(2n ** 62n + 20_481n),
+  rest: offsetInPage(2n ** 62n + 20_481n),
   lastPageBytes: 2 ** 63 - pagesOf(2n ** 63n - 1n, 1).start,
   oDirect: O_DIRECT,
   // An empty transfer checks the address and nothing else.

@@ -117,12 +117,12 @@ t.test('kernels that cannot serve a mount are refused by name', async (t) => {
   init(old.device, 30);
   t.equal(old.device.answer().error, EOPNOTSUPP, 'nobody is left waiting');
   await t.rejects(old.session.agreed(), { code: 'KERNEL_REFUSED',
-    message: /\(Linux .+\) cannot serve a mount: it speaks FUSE 7\.30; needed is 7\.33/ });
+    message: /\(Linux .+\) cannot serve a mount: it supports FUSE 7\.30; scoutfs needs 7\.33/ });
 
   const bare = simulate();
   const flags = 0xffffffff - 2 ** INIT_BIT.SETXATTR_EXT;
   bare.device.request(OP.INIT, 2, 0, body(7, 45, 131072, flags, 0, new Uint8Array(44)));
-  await t.rejects(bare.session.agreed(), { message: /7\.45 without SETXATTR_EXT; needed/ });
+  await t.rejects(bare.session.agreed(), { message: /7\.45 without SETXATTR_EXT; scoutfs needs/ });
 
   const gone = simulate();
   gone.device.close();
