@@ -1,26 +1,24 @@
 /**
- * Compacting srch files: a mount's piece of the work that the server hands out.
+ * Srch file compaction: one job that the server assigns to a mount.
  *
- *   LOG     all entries of unsorted files, sorted, into one sorted file
- *   SORTED  sorted files merged into one, in pieces: positions are in the struct
- *   DELETE  the blocks of the inputs given back, child by child from the bottom
+ *   LOG     sorts all entries of unsorted files into one sorted file
+ *   SORTED  merges sorted files into one, over several jobs; the struct records the positions
+ *   DELETE  frees the blocks of the inputs, child by child from the bottom
  *
- * The struct (`scoutfs_srch_compact`, 584 bytes) is in the caller's memory; its output
- * file, positions and flags change in place. `compactRun` does a bounded part, so that
- * blocks which it read can be evicted, and says MORE; it returns 0 when the phase is
- * complete (DONE is set) or has to stop with its progress recorded, because enough is
- * dirty or the allocator is low.
+ * The struct (`scoutfs_srch_compact`, 584 bytes) is in the caller's memory; its output file,
+ * positions and flags change in place. `compactRun` does a bounded amount of work, so that the
+ * blocks it read can be evicted, and returns MORE. It returns 0 when the phase is complete (DONE is
+ * set), or when it has to stop with its progress recorded because the dirty limit is reached or the
+ * allocator is low.
  *
- * Merging holds back one entry. It is written when the next one differs and dropped
- * together with an equal one, so no block is ever left empty and pairs cancel wherever
- * they are. A position moves when its entry leaves the reader; before a piece ends the
- * entry that is held back is written, so what the positions have passed is in the output
- * or cancelled. A leaf of the output is added only when there is an entry to put in it,
- * and room for one is made sure of before an entry is taken.
+ * Merging holds back one entry. It is written when the next one differs and dropped together with
+ * an equal one, so no block is ever left empty and pairs cancel wherever they are. A position
+ * advances when its entry leaves the reader. The held entry is written before a job ends, so every
+ * entry before the positions is in the output or has been cancelled. An output leaf is added only
+ * when there is an entry for it, and space for the leaf is reserved before that entry is consumed.
  *
- * Two triggers make rare positions happen, for tests of any reader: PAD fills the first leaf of
- * a LOG phase up to SAFE after its first entry, STOP ends a SORTED piece when an input has come
- * to SAFE.
+ * Two triggers produce rare positions for testing readers. PAD fills the first leaf of a LOG phase
+ * up to SAFE after its first entry. STOP ends a SORTED job when an input reaches SAFE.
  *
  * Spec: srch.md 5.3, 5.4.
  */
@@ -71,22 +69,22 @@ import { sortAdd, sortBegin, sortEntry, sortNr, sortPassEnd, sortPassNext } from
 // @ts-ignore: decorator
 @inline const STOP: i32 = 2;
 
-/** A part of the work is done; call again. */
+/** Part of the work is done; call again. */
 // @ts-ignore: decorator
 @inline const MORE: i32 = 1;
 /** Blocks that one call reads or adds. */
 // @ts-ignore: decorator
 @inline const STEP_BLOCKS: i32 = 16;
-/** Numbers freed by one call. */
+/** Block numbers freed by one call. */
 // @ts-ignore: decorator
 @inline const STEP_FREES: i32 = 1024;
-/** Blocks asked for together. */
+/** Blocks read together. */
 // @ts-ignore: decorator
 @inline const READ_AHEAD: u64 = 8;
-/** Blocks kept for the next leaf beyond the height of the output. */
+/** Blocks reserved for the next leaf, in addition to the height of the output. */
 // @ts-ignore: decorator
 @inline const SPARE_BLOCKS: i32 = 4;
-/** Room in the lists that a deletion leaves. */
+/** Space that a deletion leaves in the allocator lists. */
 // @ts-ignore: decorator
 @inline const DELETE_ROOM: u32 = 2;
 
@@ -97,15 +95,15 @@ let sc: usize = 0;
 let dirtyMax: i32 = 0;
 /** PAD, STOP, or both. */
 let triggers: i32 = 0;
-/** Those of them that had an effect. */
+/** The triggers that had an effect. */
 export let compactFired: i32 = 0;
-/** SORTED: the piece ends when the entry that is held back is written. */
+/** SORTED: the job ends once the held entry is written. */
 let isStopping: bool = false;
-/** The leaf of the output that is being filled, 0: the next entry needs one. */
+/** The output leaf being filled; 0 if the next entry needs a new one. */
 let outLeaf: usize = 0;
 /** Leaves read or added, or numbers freed, since the last MORE. */
 let steps: i32 = 0;
-/** Grows whenever what was read before is done with. */
+/** Incremented whenever previously read blocks are no longer needed. */
 export let compactProgress: i32 = 0;
 /** Entries written, and entries that cancelled each other. */
 export let compactEntries: u32 = 0;
@@ -116,7 +114,7 @@ let logInput: i32 = 0;
 let logBlk: u64 = 0;
 let logWriting: bool = false;
 let logAt: i32 = 0;
-/** Whether this is the first pass, and how many entries that met. */
+/** Whether this is the first pass, and the number of entries that it saw. */
 let logFirst: bool = true;
 let logEntries: u32 = 0;
 
@@ -141,9 +139,8 @@ let isHeld: bool = false;
 const decoded: usize = memory.data(24, 16);
 
 /**
- * Starts a piece of work. Entries of a LOG phase are sorted in a buffer of `bufferBytes`.
- * `dirtyMaxBlocks` bounds the writer set. `armed`: the triggers. @returns 0, or an error for a
- * struct that is wrong
+ * Starts a job. Entries of a LOG phase are sorted in a buffer of `bufferBytes`. `dirtyMaxBlocks`
+ * bounds the writer set. `armed`: the triggers. @returns 0, or an error for an invalid struct
  */
 export function compactStart(alloc: usize, wset: usize, compact: usize, dirtyMaxBlocks: i32,
   armed: i32, buffer: usize, bufferBytes: i32): i32 {
@@ -207,7 +204,7 @@ function setDone(): i32 {
 
 // ---- reading leaves ----
 
-/** Reads leaf `blk`, and asks for those behind it together with it. 0 with `blockErr` */
+/** Reads leaf `blk`, with read-ahead of the following leaves. On failure: 0 and `blockErr`. */
 function leafAhead(sfl: usize, blk: u64): usize {
   const leaf = srchLeaf(sfl, blk);
   if (leaf != 0 || blockErr != NEED_BLOCK) return leaf;
@@ -220,8 +217,8 @@ function leafAhead(sfl: usize, blk: u64): usize {
 }
 
 /**
- * Steps `cur` to the entry at `pos` of a leaf. @returns the position behind it, or
- * -EIO where none can be
+ * Advances `cur` to the entry at `pos` of a leaf. @returns the position after it, or -EIO if no
+ * entry can be there
  */
 function stepEntry(leaf: usize, pos: i32, cur: usize): i32 {
   const bytes = <i32>load<u32>(leaf, SB_BYTES);
@@ -234,7 +231,7 @@ function stepEntry(leaf: usize, pos: i32, cur: usize): i32 {
 
 // ---- writing the output ----
 
-/** Enough is dirty, or the allocator may not have what the next leaf takes. */
+/** The dirty limit is reached, or the allocator may be too low for the next leaf. */
 function mustStop(): bool {
   const height = <u32>load<u8>(sc + SC_OUT, SF_HEIGHT);
   return wsetCount(ws) >= dirtyMax || allocLow(al, height + SPARE_BLOCKS);
@@ -283,7 +280,7 @@ function runLog(): i32 {
   return logWriting ? writePass() : readPass();
 }
 
-/** Offers all entries of some leaves to the sort. */
+/** Feeds all entries of some leaves to the sort. */
 function readPass(): i32 {
   for (; steps < STEP_BLOCKS; steps++) {
     while (logInput < nrInputs() && logBlk >= blocksOf(input(logInput))) {
@@ -311,7 +308,7 @@ function readPass(): i32 {
   return MORE;
 }
 
-/** Writes entries of the sorted pass; what does not fit at all cannot be continued. */
+/** Writes the entries of the sorted pass. A LOG phase that runs out of space cannot resume. */
 function writePass(): i32 {
   for (; logAt < sortNr(); logAt++) {
     if (needsLeaf()) {
@@ -338,7 +335,7 @@ function writePass(): i32 {
 @inline
 function reader(i: i32): usize { return readers + <usize>i * R_BYTES; }
 
-/** Makes the entry at the input's position the reader's. @returns 0, NEED_BLOCK, errors */
+/** Loads the entry at the input's position into the reader. @returns 0, NEED_BLOCK, errors */
 function loadEntry(i: i32): i32 {
   const r = reader(i);
   const sfl = input(i);
@@ -347,7 +344,7 @@ function loadEntry(i: i32): i32 {
     if (leaf == 0) return blockErr;
     const pos = load<u64>(sfl, IN_POS);
     if (pos < <u64>load<u32>(leaf, SB_BYTES)) return loadAt(r, leaf, <i32>pos);
-    // an empty block, or a position behind the last entry
+    // an empty block, or a position after the last entry
     steps++;
     store<u64>(sfl, load<u64>(sfl, IN_BLK) + 1, IN_BLK);
     store<u64>(sfl, 0, IN_POS);
@@ -357,7 +354,7 @@ function loadEntry(i: i32): i32 {
   return 0;
 }
 
-/** The entry before is in the reader when it stood there; else all of the leaf is decoded. */
+/** Continues from the reader's previous entry if adjacent; else decodes from the leaf's start. */
 function loadAt(r: usize, leaf: usize, pos: i32): i32 {
   entryCopy(decoded, r + R_ENTRY);
   let at = <i32>load<u32>(r, R_NEXT);
@@ -378,7 +375,7 @@ function loadAt(r: usize, leaf: usize, pos: i32): i32 {
   return 0;
 }
 
-/** The reader's entry leaves it. */
+/** Consumes the reader's entry. */
 function passEntry(i: i32): void {
   const pos = load<u32>(reader(i), R_NEXT);
   store<u64>(input(i), <u64>pos, IN_POS);
@@ -389,7 +386,7 @@ function passEntry(i: i32): void {
   store<u32>(reader(i), R_EMPTY, R_STATE);
 }
 
-/** The reader with the least entry, all of which are loaded; -1 when all have ended. */
+/** The reader with the least entry; all readers must be loaded. -1 when all have ended. */
 function leastReader(): i32 {
   let best = -1;
   for (let i = 0; i < nrInputs(); i++) {
@@ -440,7 +437,7 @@ function runSorted(): i32 {
     if (needsLeaf()) {
       if (mustStop()) return 0;
       steps++;
-      // the leaf comes with its first entry, but then nothing may be missing
+      // the leaf is added with its first entry, and that must not fail or wait
       e = srchPrepareLeaf(al, ws, sc + SC_OUT, false);
       if (e != 0) return e;
     }

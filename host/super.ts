@@ -1,19 +1,19 @@
 /**
- * A mount: assembles the rows, starts them in order, and takes them down again.
+ * A mount: assembles the layers, starts them in order, and tears them down.
  *
  *   open devices, check supers -> record in the run directory -> core and caches -> lock
  *   client, transaction, client -> control tree
  *   -> quorum and server thread (members) -> connect -> root inode, first transaction
  *   -> FUSE -> background work
  *
- * Everything up to "serving" happens before the mount command returns, so that every
- * failure is its error and leaves no trace. Each part that was started pushes its own
- * undoing; one teardown path runs them in reverse, whatever prefix was reached.
+ * Everything up to serving requests happens before the mount command returns, so every failure is
+ * reported by that command and leaves nothing behind. Each part that starts pushes its own undo
+ * step. One teardown path runs the steps in reverse, however far the start got.
  *
- * Normal unmount: the kernel says the mount is gone; drop inodes (which can delete),
- * stop background work, refuse new locks, last commit, farewell, stop the server.
- * Forced: nothing is written any more and nobody is told; the server fences us.
- * Source: super.md 4, 7, 9; client.md 6, 7.
+ * Normal unmount: the kernel reports the unmount; drop inodes (which can delete them), stop
+ * background work, reject new locks, commit, send the farewell, stop the server. Forced unmount:
+ * nothing more is written or sent, and the server fences us. Source: super.md 4, 7, 9; client.md 6,
+ * 7.
  */
 import { isDying } from './env/os/caps.js';
 import { endsDataWait } from './env/os/pending_signals.js';
@@ -56,13 +56,13 @@ import { asScoutfsError } from './observe/errors.js';
 const MIB = 1024 * 1024;
 const HELPER_MEMORY: HelperMemory = { serverBytes: 192 * MIB, mergeBytes: 192 * MIB };
 
-/** Since the mount began. `requests`: by the kernel's name of the opcode. */
+/** Totals since the mount began. `requests` is keyed by the kernel's opcode name. */
 export interface MountCounters {
   requests: Record<string, number>;
   parked: number;
   moved: number;
   errors: number;
-  /** inodes that the kernel has of us */
+  /** our inodes in the kernel's cache */
   kernelInodes: number;
   core: { calls: number; waits: number; blocksRead: number; crossings: number };
 }
@@ -70,15 +70,15 @@ export interface MountCounters {
 export interface StartOptions {
   /** Calls of the core's exports are counted, for `counters`. */
   countCrossings?: boolean;
-  /** Ends the start when it is aborted, with a reason that goes after "given up". */
+  /** Cancels the start when aborted. The reason is appended to "cancelled". */
   givingUp?: AbortSignal;
 }
 
 export class Mount {
   readonly ident: string;
-  /** Resolves when the mount is gone and everything is put away. */
+  /** Resolves when the mount is gone and teardown is complete. */
   readonly ended: Promise<void>;
-  /** What the person who mounts should know, one line each. */
+  /** One-line warnings for the mount command. */
   readonly warnings: string[] = [];
   private resolveEnded!: () => void;
   private readonly undo: (() => Promise<void> | void)[] = [];
@@ -125,7 +125,7 @@ export class Mount {
     }
   }
 
-  /** Asks the kernel to let the mount go; the rest follows when it has. */
+  /** Unmounts lazily; teardown follows when the kernel releases the mount. */
   async requestUnmount(): Promise<void> {
     if (this.fuse === null) return;
     try {
@@ -135,7 +135,7 @@ export class Mount {
     }
   }
 
-  /** From now on nothing is written and nobody is told: the mount counts as failed. */
+  /** Aborts the mount: nothing more is written or sent, and it counts as failed. */
   force(): void {
     this.forced = true;
     this.client?.force();
@@ -144,11 +144,11 @@ export class Mount {
 
   private abort(fuse: FuseMount): void {
     abortMount(fuse.identity).catch((e: unknown) => {
-      this.log.warn(`the kernel's connection cannot be ended: ${asScoutfsError(e).message}`);
+      this.log.warn(`cannot abort the FUSE connection: ${asScoutfsError(e).message}`);
     });
   }
 
-  /** What requests have cost so far, and the run directory it may be written to. */
+  /** Request cost counters, and the run directory that they may be written to. */
   counters(): { runDir: string; counters: MountCounters } | null {
     const { session, client, runDir } = this;
     if (session === null || client === null || runDir === null) return null;
@@ -174,7 +174,7 @@ export class Mount {
     await this.announce(dir);
     const tree = new ControlTree();
     const client = new MountClient(env, log, vol, tree, (error) => {
-      log.error(`${error.stack ?? error.message}: the mount ends here, nothing more is written`);
+      log.error(`${error.stack ?? error.message}: aborting the mount; nothing more is written`);
       this.force();
     });
     this.client = client;
@@ -225,7 +225,7 @@ export class Mount {
     log.info(`mounted ${vol.dataDevice.path} at ${fuse.dir}`);
   }
 
-  /** Records the mount in the run directory, and clears away what dead ones show there. */
+  /** Records the mount in the run directory, and detaches the control trees of dead mounts. */
   private async announce(dir: string): Promise<void> {
     const { vol } = this;
     await detachDead();
@@ -261,7 +261,7 @@ export class Mount {
     return session;
   }
 
-  /** The kernel is done with us. */
+  /** The kernel has closed the connection. */
   private async end(why: string): Promise<void> {
     if (this.ending) return;
     this.ending = true;
@@ -287,7 +287,7 @@ export class Mount {
       try {
         await fn();
       } catch (e) {
-        this.log.error(`while ending: ${asScoutfsError(e).message}`);
+        this.log.error(`during teardown: ${asScoutfsError(e).message}`);
       }
     }
   }

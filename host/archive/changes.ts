@@ -1,16 +1,16 @@
 /**
- * What changed since a position: inodes in the order of their last change, each as it is now.
+ * The change feed: inodes in the order of their last change, each in its current state.
  *
- * The file system keeps every inode at one place in an index of sequence numbers, that of its last
- * change; a new change moves it to the end. A walk up to the last committed number thus finds each
- * changed inode once, whatever the volume holds, and what moves on meanwhile is found by the next
- * walk. Nothing ever appears at a place that a walk has passed, on any mount. So a place is all
- * that there is to remember:
+ * The file system indexes every inode by the sequence number of its last change; a new change moves
+ * it to the end of the index. A walk up to the last committed sequence number therefore finds each
+ * changed inode once, regardless of the volume's size. An inode that moves during the walk is found
+ * by the next walk. No entry ever appears at a position that a walk has passed, on any mount. So a
+ * position is the only state that a reader needs:
  *
  *   data:5b90d00884b7ab6e:53:11371        index, volume, sequence number, inode
  *
- * is a cursor that is good for as long as the volume exists. What is removed is in no index.
- * Spec: ioctl.md 3, inode.md 10.
+ * This cursor stays valid for the life of the volume. Deleted inodes are in no index. Spec:
+ * ioctl.md 3, inode.md 10.
  */
 import * as fs from 'node:fs';
 import { dirname } from 'node:path';
@@ -27,7 +27,7 @@ import type { SeqIndex, SeqPosition } from './seq_index.js';
 const ROOT_INO = 1n;
 const U64_MAX = (1n << 64n) - 1n;
 const POLL_MS = 1000;
-/** Inodes that are looked at together. */
+/** Inodes examined concurrently. */
 const AHEAD = 16;
 /** Bounds the memory for the paths of one inode: any user can make very many long ones. */
 export const PATHS_BYTES_MAX = 16 * 1024 * 1024;
@@ -41,15 +41,15 @@ const TYPES = {
 export type InodeType = (typeof TYPES)[number] | 'unknown';
 
 /**
- * What the last change was: `created` and as new since, `data` its contents or size, `meta`
- * anything else: names, attributes, xattrs, release, stage. Contents may have changed before that;
- * compare `dataVersion` with that of the copy you have.
+ * The kind of the last change. `created`: unchanged since creation. `data`: contents or size.
+ * `meta`: anything else (names, attributes, xattrs, release, stage). The contents may also have
+ * changed earlier; compare `dataVersion` with that of your copy.
  */
 export type LastChange = 'created' | 'data' | 'meta';
 
-/** An inode that changed, as it is now. */
+/** A changed inode in its current state. */
 export interface Change extends Partial<Omit<FileStat, 'crtime'>> {
-  /** where to go on after this change */
+  /** the cursor for resuming after this change */
   cursor: string;
   ino: bigint;
   type: InodeType;
@@ -58,7 +58,7 @@ export interface Change extends Partial<Omit<FileStat, 'crtime'>> {
   /** set when `paths` has only those that fit in 16 MiB; `links` lists them all */
   pathsTruncated?: true;
   size: bigint;
-  /** unknown for what cannot be asked: symlinks, fifos, sockets and devices */
+  /** absent for inodes that are not opened: symlinks, fifos, sockets and devices */
   last?: LastChange;
 }
 
@@ -67,14 +67,14 @@ export interface ChangesOptions {
   index?: SeqIndex;
   /** a cursor, or `now`; from the beginning if not given */
   since?: string;
-  /** Wait for more at the end instead of returning. */
+  /** Wait for further changes instead of returning. */
   follow?: boolean;
   /** Ends the walk. */
   signal?: AbortSignal;
   clock?: Pick<Clock, 'sleep'>;
 }
 
-/** What a walk asks the mount: a `Filesystem`. */
+/** The part of `Filesystem` that a walk uses. */
 export interface Walked {
   readonly path: string;
   stat(): Promise<{ fsid: bigint; committedSeq: bigint }>;
@@ -84,7 +84,7 @@ export interface Walked {
   links(ino: bigint): AsyncIterable<{ path: Buffer }>;
 }
 
-/** The text of a place. */
+/** Formats a cursor. */
 export function cursorText(index: SeqIndex, fsid: bigint, at: SeqPosition): string {
   return [index, hex16(fsid), at.seq, at.ino].join(':');
 }
@@ -102,12 +102,12 @@ export function parseCursor(text: string): Cursor {
   const at = { seq: BigInt(seq), ino: BigInt(ino) };
   if (fsid === undefined || at.seq > U64_MAX || at.ino > U64_MAX) {
     throw errnoError('EINVAL',
-      `'${text}' is no cursor: give one that a change came with, or 'now'`);
+      `'${text}' is not a cursor: use the cursor of a listed change, or 'now'`);
   }
   return { index: index as SeqIndex, fsid: BigInt(`0x${fsid}`), at };
 }
 
-/** The index and the first place to look at. */
+/** The index and the position to start after. */
 async function start(mount: Walked, o: ChangesOptions): Promise<Cursor> {
   const { fsid, committedSeq } = await mount.stat();
   const index = o.index ?? 'data';
@@ -115,7 +115,7 @@ async function start(mount: Walked, o: ChangesOptions): Promise<Cursor> {
   if (o.since === 'now') return { index, fsid, at: { seq: committedSeq, ino: U64_MAX } };
   const cursor = parseCursor(o.since);
   if (cursor.fsid !== fsid) {
-    throw errnoError('EINVAL', `the cursor '${o.since}' is of another volume; this one is `
+    throw errnoError('EINVAL', `the cursor '${o.since}' belongs to another volume; this one is `
       + hex16(fsid));
   }
   if (o.index !== undefined && o.index !== cursor.index) {
@@ -129,13 +129,13 @@ async function start(mount: Walked, o: ChangesOptions): Promise<Cursor> {
   return cursor;
 }
 
-/** Applies `fn` to some items at a time; results come in order. */
+/** Applies `fn` to several items concurrently; yields the results in order. */
 async function* mapAhead<T, R>(items: AsyncIterable<T>, fn: (item: T) => Promise<R>):
 AsyncGenerator<R, void, undefined> {
   const running: Promise<R>[] = [];
   for await (const item of items) {
     const result = fn(item);
-    // It is thrown when its turn comes; nobody may ever come for it.
+    // The error is thrown when this result is awaited, which may never happen.
     result.catch(() => undefined);
     running.push(result);
     if (running.length >= AHEAD) yield await (running.shift() as Promise<R>);
@@ -176,7 +176,9 @@ function typeOf(inode: fs.BigIntStats): InodeType {
   return TYPES[type] ?? 'unknown';
 }
 
-/** What an inode is now. Only files and directories are opened: devices can do things. */
+/**
+ * An inode's current state. Opens only files and directories: opening a device has side effects.
+ */
 async function describe(mount: Walked, ino: bigint, index: SeqIndex):
 Promise<Described | null> {
   if (ino === ROOT_INO) {
@@ -205,7 +207,7 @@ async function pathsOf(mount: Walked, ino: bigint): Promise<Paths | null> {
   return paths.length === 0 ? null : { paths };
 }
 
-/** The change at a place of the index, or null when the inode is gone or in no directory. */
+/** The change at an index position, or null when the inode is gone or in no directory. */
 async function changeAt(mount: Walked, c: Cursor): Promise<Change | null> {
   const { ino } = c.at;
   try {
@@ -217,14 +219,14 @@ async function changeAt(mount: Walked, c: Cursor): Promise<Change | null> {
     const { errno } = asScoutfsError(e);
     if (errno === 'ESTALE' || errno === 'ENOENT') return null;
     if (errno === 'EPERM') {
-      throw errnoError(errno, 'looking at inodes by number needs root, or CAP_DAC_READ_SEARCH');
+      throw errnoError(errno, 'opening inodes by number needs root or CAP_DAC_READ_SEARCH');
     }
     throw e;
   }
 }
 
 /**
- * Walks what changed, and with `follow` goes on for ever.
+ * Yields the changes. With `follow`, continues indefinitely.
  *
  * ```ts
  * for await (const change of changes(mount, { since: cursor })) {
@@ -236,7 +238,7 @@ async function changeAt(mount: Walked, c: Cursor): Promise<Change | null> {
 export async function* changes(mount: Walked, o: ChangesOptions = {}):
 AsyncGenerator<Change, void, undefined> {
   const { index, fsid, at } = await start(mount, o);
-  // Without a cursor the first place counts too, but no inode has the number 0.
+  // Without a cursor the first position is skipped too, which is harmless: no inode is number 0.
   let passed = at;
   const ended = (): boolean => o.signal?.aborted === true;
   while (!ended()) {

@@ -1,7 +1,7 @@
 /**
- * What a subcommand is: one object that registers its name, group, usage, options
- * and function. Help, usage, the man page and argument errors come from it
- * (frame.ts, man.ts); commands.ts lists them all.
+ * A subcommand is one object that registers its name, group, usage, options and function. Help,
+ * usage, the man page and argument errors come from it (frame.ts, man.ts); commands.ts lists them
+ * all.
  *
  *   export const mkfsCommand: CommandSpec = {
  *     name: 'mkfs', group: 'Core admin', ... , run: async (args, io) => { ...; return 0; },
@@ -40,24 +40,24 @@ export interface Args {
   values(long: string): readonly string[];
 }
 
-/** How a command talks and what it may use. */
+/** A command's output functions and effects. */
 export interface CommandIo {
   env: Env;
   /** `--json` was given: standard output is one JSON object, or one on each line. */
   json: boolean;
-  /** Width of the terminal; 0 when standard output is none. */
+  /** Width of the terminal; 0 when standard output is not a terminal. */
   columns: number;
-  /** The text in a colour, where standard output shows colours to somebody who wants them. */
+  /** Colours the text if standard output supports colour and the user has not disabled it. */
   style(color: 'red' | 'yellow' | 'green' | 'blue', text: string): string;
   /** A line on standard output; dropped with `--json`. */
   out(line: string): void;
-  /** Text on standard output as it is; dropped with `--json`. */
+  /** Text on standard output without a newline added; dropped with `--json`. */
   write(text: string | Uint8Array): void;
   /** A line on standard error. */
   err(line: string): void;
   /** The result as an object: printed with `--json`, else dropped. */
   result(value: object): void;
-  /** Several of them, each on a line. */
+  /** Several results, one per line. */
   results(values: readonly object[]): void;
 }
 
@@ -71,13 +71,13 @@ export interface CommandSpec {
   options: readonly OptionSpec[];
   /** Adds `--json`; `lines` where the result is any number of objects. */
   json?: boolean | 'lines';
-  /** Commands named `NAME WORD`, chosen by the first argument; `run` is for none of them. */
+  /** Commands named `NAME WORD`, chosen by the first argument; `run` is used if none is given. */
   subcommands?: readonly CommandSpec[];
   /** Exit status for wrong arguments: upstream's commands 64, ours 2. */
   usageStatus?: number;
   /** Exit status when `run` throws; default 1. */
   failureStatus?: number;
-  /** The same by what went wrong. */
+  /** The same, depending on the errno. */
   failureStatusOf?(errno: ErrnoName): number;
   /** @returns the exit status; a thrown error becomes the failure line */
   run(args: Args, io: CommandIo): Promise<number>;

@@ -1,14 +1,16 @@
 /**
- * The daemon of one mount: the process that `scoutfs mount` leaves behind.
+ * The daemon of one mount: the process that `scoutfs mount` starts.
  *
- * It assembles the mount, reports on descriptor 3, and then lives until the kernel
- * says that the mount is gone. SIGTERM and SIGINT unmount (signal_unmount.ts); a mount that does
- * not serve yet is given up, also when nobody waits for its report any more. SIGHUP is what
- * logrotate sends: the log is opened anew, everything is committed and the mount goes on. No
- * terminal sends it, because the daemon has none. SIGUSR1 makes the next ending a forced one (no
- * commit, no farewell). SIGUSR2 writes what requests have cost to `debug_counters` in the run
- * directory; with SCOUTFS_COUNT=1 in the environment the calls of the core's exports and the
- * promises made are counted too (both cost time).
+ * It assembles the mount, reports the result on descriptor 3, and runs until the kernel reports the
+ * unmount. Signals:
+ *   - SIGTERM and SIGINT unmount (signal_unmount.ts). A mount that is still starting is cancelled,
+ *     as it is when the parent stops waiting for the report.
+ *   - SIGHUP, which logrotate sends, reopens the log and commits; the mount continues. The daemon
+ *     has no terminal that could send it.
+ *   - SIGUSR1 aborts the mount: no commit and no farewell.
+ *   - SIGUSR2 writes request cost counters to `debug_counters` in the run directory. With
+ *     SCOUTFS_COUNT=1 in the environment, calls into the core and promises are counted too, which
+ *     is slower.
  */
 import { createHook } from 'node:async_hooks';
 import * as fs from 'node:fs';
@@ -24,7 +26,7 @@ import { asScoutfsError } from '../observe/errors.js';
 import { Mount } from '../super.js';
 import type { DaemonConfig } from './mounting/daemon.js';
 import { REPORT_FD } from './mounting/daemon.js';
-import { Leaving } from './mounting/signal_unmount.js';
+import { SignalUnmount } from './mounting/signal_unmount.js';
 import { commitAll } from './mounting/unmounting.js';
 
 const HANGUP_COMMIT_MS = 60_000;
@@ -32,7 +34,7 @@ const HANGUP_COMMIT_MS = 60_000;
 let promises = 0;
 let dumps = 0;
 
-/** Writes the counters; makes no promise itself. */
+/** Writes the counters without creating a promise. */
 function dump(mount: Mount | null): void {
   const c = mount?.counters() ?? null;
   if (c === null) return;
@@ -48,16 +50,16 @@ async function main(): Promise<number> {
   const log = openLog({ level: cfg.logLevel as LogLevel,
     ...(file === null ? {} : { write: (line: string) => { file.write(line); } }) });
   let mount: Mount | null = null;
-  let leaving: Leaving | null = null;
+  let leaving: SignalUnmount | null = null;
   const givingUp = new AbortController();
   const stop = (why: string): void => {
     givingUp.abort(why);
     leaving?.ask();
   };
-  const parent = new Parent(REPORT_FD, () => { stop('because nobody waits for it any more'); });
+  const parent = new Parent(REPORT_FD, () => { stop('because the mount command exited'); });
   for (const s of ['SIGTERM', 'SIGINT']) process.on(s, () => { stop(`by ${s}`); });
   process.on('SIGHUP', () => {
-    log.info('SIGHUP: committing; the mount goes on');
+    log.info('SIGHUP: committing; the volume stays mounted');
     const at = listMounts().find((m) => m.ident === mount?.ident);
     if (at !== undefined) void commitAll(at.mountPoint, HANGUP_COMMIT_MS, realEnv.clock);
   });
@@ -80,13 +82,13 @@ async function main(): Promise<number> {
     return 1;
   }
   if (givingUp.signal.aborted) {
-    // too late to give the start up: it has to be unmounted
+    // too late to cancel the start: unmount instead
     await mount.requestUnmount();
     await mount.ended;
-    parent.report({ error: `given up ${String(givingUp.signal.reason)}`, errno: 'EINTR' });
+    parent.report({ error: `cancelled ${String(givingUp.signal.reason)}`, errno: 'EINTR' });
     return 1;
   }
-  leaving = new Leaving(realEnv.clock, log, mount);
+  leaving = new SignalUnmount(realEnv.clock, log, mount);
   parent.report({ ready: true, ident: mount.ident, warnings: mount.warnings });
   await mount.ended;
   return 0;

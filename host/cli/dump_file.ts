@@ -1,10 +1,10 @@
 /**
- * The file on the command line that a dump is written to or read from; `-` is a pipe.
+ * The dump file named on the command line, for writing or reading; `-` is a pipe.
  *
- * A dump that is not whole never has the name that was asked for: it is written beside it and
- * renamed when it is on the disk. What has that name already is replaced only if it is a dump
- * too, because the other commands have a device in this place. Reading needs to go through a dump
- * before anything is done with it, so what comes out of a pipe is kept in a file meanwhile.
+ * An incomplete dump never has the requested name: it is written to a temporary file in the same
+ * directory and renamed once it is durable. An existing file is replaced only if it is a dump,
+ * because other commands take a device in this argument position. A dump is verified in full before
+ * it is used, so input from a pipe is first copied to a temporary file.
  */
 import * as fs from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -21,11 +21,11 @@ import { UsageError } from './command.js';
 const STDIN = 0;
 const STDOUT = 1;
 const PIPE = '-';
-/** A pipe that takes nothing now is tried again after this. */
+/** Retry delay for a non-blocking pipe that is not ready. */
 const FULL_PIPE_MS = 5;
 const COPY_BYTES = 1 << 20;
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;
-/** What a shell reports of a program that a signal has ended. */
+/** A shell reports 128 + the signal number for a killed process. */
 const SIGNAL_STATUS = 128;
 const SIGNAL_NRS = { SIGINT: 2, SIGTERM: 15, SIGHUP: 1 };
 
@@ -36,15 +36,15 @@ function refuse(message: string): never {
 function failed(path: string, doing: string, e: unknown): ScoutfsError {
   const { errno, code } = asScoutfsError(e);
   const why: Record<string, string> = {
-    ENOSPC: 'no space is left there; write the dump elsewhere',
-    EPIPE: 'who reads the pipe has gone',
+    ENOSPC: 'no space left on device; write the dump elsewhere',
+    EPIPE: 'the reader closed the pipe',
   };
   return new ScoutfsError('DUMP_FILE_IO', errno, {
     message: `${path}: ${doing} failed: ${why[code] ?? strerrorNr(errno)}`, cause: e,
   });
 }
 
-/** Writes all of `bytes`, also to a pipe that does not wait. */
+/** Writes all of `bytes`, even to a non-blocking pipe. */
 async function writeAll(env: Env, fd: number, path: string, bytes: Uint8Array): Promise<void> {
   for (let at = 0; at < bytes.length;) {
     try {
@@ -61,11 +61,11 @@ async function writeAll(env: Env, fd: number, path: string, bytes: Uint8Array): 
   }
 }
 
-/** A file that a new dump may replace: none, an empty one, or an older dump. */
+/** A new dump may replace only an empty file or an older dump, unless forced. */
 async function checkReplaceable(env: Env, path: string, stat: fs.Stats, force: boolean):
 Promise<void> {
-  if (stat.isDirectory()) refuse(`${path}: is a directory; name a file in it`);
-  if (stat.isBlockDevice()) refuse(`${path}: is a device; a dump is written to a file`);
+  if (stat.isDirectory()) refuse(`${path}: is a directory; specify a file in it`);
+  if (stat.isBlockDevice()) refuse(`${path}: is a device; a dump must be written to a file`);
   if (!stat.isFile() || stat.size === 0 || force) return;
   const file = await env.openDevice(path, { readOnly: true, direct: false });
   try {
@@ -73,10 +73,10 @@ Promise<void> {
   } finally {
     await file.close();
   }
-  refuse(`${path}: exists and is no dump; choose another name, or use -f to replace it`);
+  refuse(`${path}: exists and is not a dump; choose another name, or use -f to replace it`);
 }
 
-/** Removes `path` when a signal ends the program. @returns what takes that back */
+/** Removes `path` if a signal terminates the process. @returns a function that cancels this */
 function removeOnSignal(path: string): () => void {
   const stop = (signal: NodeJS.Signals): void => {
     fs.rmSync(path, { force: true });
@@ -96,10 +96,10 @@ function syncDirectory(path: string): void {
 }
 
 /**
- * A new file under another name, which it loses when it is whole.
+ * A file that is written under a temporary name and renamed when complete.
  *
- * It is made once to know that it can be, and again with the first piece: before that a volume is
- * checked, which lets no signal through to whoever would have to clean up.
+ * It is created once as a test and removed, then created again on the first write. In between the
+ * volume is checked, which blocks the signal handler that would remove the file.
  */
 class NewFile {
   private readonly partial: string;
@@ -120,7 +120,7 @@ class NewFile {
     await writeAll(this.env, this.fd, this.path, bytes);
   }
 
-  /** Gives it its name. */
+  /** Syncs the file and renames it to its final name. */
   finish(): void {
     try {
       fs.fsyncSync(this.fd);
@@ -142,7 +142,7 @@ class NewFile {
     try {
       return fs.openSync(this.partial, 'wx', 0o600);
     } catch (e) {
-      throw failed(this.path, 'making it', e);
+      throw failed(this.path, 'creating it', e);
     }
   }
 }
@@ -160,21 +160,21 @@ Promise<T> {
 }
 
 /**
- * Runs `fn` with the place that a dump goes to.
- * @param source the device that is dumped, which is no such place
+ * Runs `fn` with the destination of a dump.
+ * @param source the device being dumped, which must not be the destination
  * @throws BAD_DUMP_FILE (EINVAL), DUMP_FILE_IO; UsageError for a terminal
  */
 export async function withDumpOutput<T>(env: Env, path: string, source: string, force: boolean,
   fn: (sink: DumpSink) => Promise<T>): Promise<T> {
   if (path === PIPE) {
-    if (process.stdout.isTTY) throw new UsageError('a dump is not written to a terminal');
+    if (process.stdout.isTTY) throw new UsageError('refusing to write a dump to a terminal');
     return fn({ write: (bytes) => writeAll(env, STDOUT, 'standard output', bytes) });
   }
   const stat = fs.statSync(path, { throwIfNoEntry: false });
   if (stat === undefined) return writeFile(env, path, fn);
   const from = fs.statSync(source);
   if (stat.ino === from.ino && stat.dev === from.dev) {
-    refuse(`${path}: is what is dumped; name another file`);
+    refuse(`${path}: is the device being dumped; specify another file`);
   }
   await checkReplaceable(env, path, stat, force);
   if (stat.isFile()) return writeFile(env, fs.realpathSync(path), fn);
@@ -187,7 +187,7 @@ export async function withDumpOutput<T>(env: Env, path: string, source: string, 
   }
 }
 
-/** Copies a pipe into a file that has lost its name, and opens that. */
+/** Copies a pipe into an unlinked temporary file, and opens that. */
 async function openPipe(env: Env, fd: number, name: string): Promise<Device> {
   const dir = fs.mkdtempSync(join(tmpdir(), 'scoutfs-dump-'));
   const copy = join(dir, 'dump');
@@ -211,7 +211,7 @@ async function openPipe(env: Env, fd: number, name: string): Promise<Device> {
   }
 }
 
-/** @returns how many bytes came; 0 at the end */
+/** @returns the number of bytes read; 0 at EOF */
 async function readSome(env: Env, fd: number, name: string, buffer: Uint8Array): Promise<number> {
   for (;;) {
     try {
@@ -229,7 +229,7 @@ async function readSome(env: Env, fd: number, name: string, buffer: Uint8Array):
 }
 
 /**
- * Runs `fn` after making sparse files of the given sizes, which are removed again when it fails.
+ * Creates sparse files of the given sizes and runs `fn`. Removes them if `fn` fails.
  * @throws DUMP_FILE_IO (EEXIST and others)
  */
 export async function withNewImages<T>(images: readonly (readonly [path: string, bytes: number])[],
@@ -242,7 +242,7 @@ export async function withNewImages<T>(images: readonly (readonly [path: string,
         made.push(path);
         fs.truncateSync(path, bytes);
       } catch (e) {
-        throw failed(path, `making a file of ${sizeText(bytes)}`, e);
+        throw failed(path, `creating a file of ${sizeText(bytes)}`, e);
       }
     }
     return await fn();
@@ -252,10 +252,10 @@ export async function withNewImages<T>(images: readonly (readonly [path: string,
   }
 }
 
-/** Opens a dump for reading. @throws what opening throws; UsageError for a terminal */
+/** Opens a dump for reading. @throws open errors; UsageError for a terminal */
 export async function openDumpInput(env: Env, path: string): Promise<Device> {
   if (path === PIPE) {
-    if (process.stdin.isTTY) throw new UsageError('a dump is not read from a terminal');
+    if (process.stdin.isTTY) throw new UsageError('refusing to read a dump from a terminal');
     return openPipe(env, STDIN, 'standard input');
   }
   const stat = fs.statSync(path, { throwIfNoEntry: false });

@@ -1,19 +1,18 @@
 /**
- * The configuration of the fencing daemon: upstream's file, a fragment of bash script.
+ * The fence agent's configuration: upstream's file format, a bash fragment.
  *
- * It is sourced by bash, as upstream does, because nothing less reads every such file. The
- * bash that does it is a child of its own with a bounded time: it sources the file, then
- * writes what came of it to descriptor 3, each word ended by a NUL,
+ * As upstream does, we have bash source it, because nothing simpler can read every such file. A
+ * child bash with a time limit sources the file and writes the result to descriptor 3 as
+ * NUL-terminated words:
  *
- *   v NAME VALUE   of every variable with upstream's prefix: they are logged
- *   e NAME VALUE   of every exported one: for the environment of the run command
+ *   v NAME VALUE   each variable with upstream's prefix; these are logged
+ *   e NAME VALUE   each exported variable, for the fence program's environment
  *   end
  *
- * A file that says anything on its standard error (an unknown command, a syntax error) is
- * refused with that line instead of half understood; so is one that ends the shell.
- * A file that was saved with a byte-order mark or Windows' line ends is given to bash without.
- * The file is as trusted as the program that it names: both run with our rights.
- * Spec: cli.md 4, recovery.md 3.3.
+ * A file that writes to standard error (an unknown command, a syntax error) is rejected with that
+ * line rather than partly applied. So is a file that exits the shell. A byte-order mark and CRLF
+ * line endings are removed before bash reads the file. The file is trusted like the program that it
+ * names: both run with our privileges. Spec: cli.md 4, recovery.md 3.3.
  */
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
@@ -26,20 +25,20 @@ export const FENCED_CONFIG_VARIABLE = 'SCOUTFS_FENCED_CONFIG_FILE';
 export const FENCED_CONFIG_DEFAULT = '/etc/scoutfs/scoutfs-fenced.conf';
 const PREFIX = 'SCOUTFS_FENCED_';
 
-/** The variables of the file; help, manual page and example are made from it. */
+/** The configuration variables. The manual page and the example are generated from this list. */
 export const FENCED_VARIABLES = [
   { name: `${PREFIX}DELAY`, example: '2',
-    description: 'Seconds between two looks for requests, 0.1 to 3600; 2 if not set' },
+    description: 'Seconds between polls for fence requests, 0.1 to 3600; default 2' },
   { name: `${PREFIX}RUN`, example: '/usr/libexec/scoutfs-fenced/run/ipmi-remote-host',
-    description: 'The program that cuts a mount off; required' },
+    description: 'The fence program, which stops a mount from accessing the devices; required' },
   { name: `${PREFIX}RUN_ARGS`, example: '',
-    description: 'Arguments for that program, divided by blanks' },
+    description: 'Arguments for the fence program, separated by spaces' },
 ] as const;
 
 const DELAY_DEFAULT_SEC = 2;
 const DELAY_MIN_SEC = 0.1;
 const DELAY_MAX_SEC = 3600;
-/** Sourcing a file takes no longer, if nothing else is said, and yields no more. */
+/** Default time limit and output limit for sourcing the file. */
 const SOURCE_TIMEOUT_MS = 10_000;
 const SOURCE_BYTES_MAX = 1024 * 1024;
 const SAID_CHARS_MAX = 300;
@@ -48,7 +47,7 @@ export interface FencedConfig {
   delayMs: number;
   run: string;
   runArgs: readonly string[];
-  /** All variables with upstream's prefix, in the order of their names: they are logged. */
+  /** All variables with upstream's prefix, sorted by name; they are logged. */
   variables: ReadonlyMap<string, string>;
   /** The environment of the run command. */
   exported: Readonly<Record<string, string>>;
@@ -66,8 +65,8 @@ function delayOf(file: string, text: string | undefined): number {
 }
 
 /**
- * `$1` is the file, or nothing when its text comes on standard input; the builtins are named
- * as such because the file may redefine them.
+ * `$1` is the file, or empty if its text is on standard input. `builtin` is used because the file
+ * may redefine commands.
  */
 const SOURCE_SCRIPT = `if [ -n "$1" ]; then . "$1"; else . <(cat); fi
 builtin set +eu; builtin unset IFS
@@ -80,7 +79,7 @@ interface Sourced {
   exported: Record<string, string>;
 }
 
-/** @throws in one line: the file cannot be read, or bash does not take it */
+/** @throws a one-line error if the file is unreadable or bash rejects it */
 function source(path: string, limitMs: number): Sourced {
   const clean = cleanFile(path);
   const file = clean !== null ? '' : path.includes('/') ? path : `./${path}`;
@@ -99,7 +98,7 @@ function source(path: string, limitMs: number): Sourced {
   const words = (bash.output[3] ?? '').split('\0');
   if (words.at(-2) !== 'end') {
     const how = bash.signal ?? `exit status ${bash.status}`;
-    throw errnoError('EINVAL', `${path}: ended the shell that read it (${how})`);
+    throw errnoError('EINVAL', `${path}: exited the shell that read it (${how})`);
   }
   const found: Sourced = { variables: new Map(), exported: {} };
   for (let i = 0; i + 2 < words.length; i += 3) {
@@ -112,16 +111,16 @@ function source(path: string, limitMs: number): Sourced {
 
 function notSourced(path: string, errno: string, limitMs: number): Error {
   switch (errno) {
-    case 'ENOENT': return errnoError('ENOENT', `${path}: bash reads it and is not installed`);
+    case 'ENOENT': return errnoError('ENOENT', `${path}: bash is required but not installed`);
     case 'ETIMEDOUT': return errnoError('ETIMEDOUT',
-      `${path}: bash was not done with it after ${limitMs / 1000} s`);
+      `${path}: bash did not finish reading it within ${limitMs / 1000} s`);
     case 'ENOBUFS': return errnoError('EINVAL',
       `${path}: more than ${SOURCE_BYTES_MAX} bytes of variables or output`);
     default: return errnoError('EIO', `${path}: bash cannot be run: ${errno}`);
   }
 }
 
-/** @throws in one line: the file cannot be read */
+/** @throws a one-line error if the file is unreadable */
 function checkReadable(path: string): void {
   try {
     if (fs.statSync(path).isDirectory()) throw errnoError('EISDIR', 'a directory');
@@ -142,23 +141,22 @@ function checkProgram(path: string, run: string): void {
   else if (!st.isFile()) refuse('EACCES', 'not a file');
   else if ((st.mode & 0o111) === 0) refuse('EACCES', 'not executable');
   else if (isSpoiledScript(run)) {
-    refuse('EACCES', 'a script that was saved with Windows\' line ends or a byte-order mark ' +
-      'cannot be run: save it as plain text of Unix');
+    refuse('EACCES', 'a script with CRLF line endings or a byte-order mark cannot be run: ' +
+      'convert it to plain Unix text');
   }
 }
 
 /**
  * Reads a configuration.
- * @throws in one line: the file cannot be read, bash does not take it, a variable has no
- *   usable value, or the program cannot be run
+ * @throws a one-line error if the file is unreadable, bash rejects it, a variable is invalid, or
+ *   the program cannot be run
  */
 export function loadFencedConfig(path: string, limitMs = SOURCE_TIMEOUT_MS): FencedConfig {
   checkReadable(path);
   const { variables, exported } = source(path, limitMs);
   const run = variables.get(`${PREFIX}RUN`) ?? '';
   if (run === '') {
-    throw errnoError('EINVAL', `${path}: ${PREFIX}RUN is not set: it names the program that ` +
-      'cuts a mount off');
+    throw errnoError('EINVAL', `${path}: ${PREFIX}RUN is not set: it must name the fence program`);
   }
   checkProgram(path, run);
   return {

@@ -1,8 +1,8 @@
 /**
- * Runs a subcommand: finds it, parses its arguments, reports what goes wrong.
+ * Runs a subcommand: finds it, parses its arguments, reports errors.
  *
- * The rules are those of upstream's program, whose exit codes and failure lines
- * scripts rely on, and what people expect of any command:
+ * The rules are those of upstream's program, whose exit codes and failure lines scripts rely on,
+ * and the usual command-line conventions:
  *
  *   no command, unknown command        usage text on stderr, 1
  *   --help, -h, help [<command>]       the same, or the command's help, on stdout, 0
@@ -12,11 +12,11 @@
  *                                      `scoutfs: <command> failed: <text> (<nr>)`, 1
  *   --help, --usage                    help on stdout, 0
  *
- * The commands that upstream does not have say what is wrong in exactly one line,
- * `scoutfs: <command>: <message>`; their status for wrong arguments is 2.
+ * The commands that upstream does not have report an error in exactly one line, `scoutfs:
+ * <command>: <message>`; their status for wrong arguments is 2.
  *
- * Options are GNU style: any order, `--` ends them, unique prefixes of long names.
- * commander does the parsing; what it says is put into our words.
+ * Options are GNU style: any order, `--` ends them, unique prefixes of long names. commander does
+ * the parsing; its errors are reworded.
  *
  * Spec: cli.md 1.1.
  */
@@ -36,7 +36,7 @@ export interface Streams {
   err(text: string): void;
   /** Width of the terminal that `out` goes to, if it does. */
   columns?: number;
-  /** Whether that terminal shows colours, and nobody has asked for none. */
+  /** Whether that terminal supports colour and the user has not disabled it. */
   colors?: boolean;
 }
 
@@ -91,19 +91,19 @@ function expandPrefixes(argv: readonly string[], options: readonly OptionSpec[])
   });
 }
 
-/** A command that says nothing by itself. */
+/** A commander command that prints nothing itself. */
 function quiet(name: string): Command {
   return new Command(name).helpOption(false).exitOverride()
     .configureOutput({ writeOut: () => undefined, writeErr: () => undefined });
 }
 
-/** What a mistyped word may mean, as commander says it: ` (did you mean --verbose?)`, or ''. */
+/** commander's suggestion for a mistyped word: ` (did you mean --verbose?)`, or ''. */
 function suggestion(message: string): string {
   const meant = /\(Did you mean (.*)\?\)/.exec(message)?.[1];
   return meant === undefined ? '' : ` (did you mean ${meant}?)`;
 }
 
-/** The command that somebody meant, if there is one like it. */
+/** A suggestion for a mistyped command name, or ''. */
 function suggestCommand(word: string, commands: readonly CommandSpec[]): string {
   const c = quiet('scoutfs').helpCommand(false);
   for (const spec of commands) c.addCommand(quiet(lastWord(spec)));
@@ -116,7 +116,7 @@ function suggestCommand(word: string, commands: readonly CommandSpec[]): string 
   return '';
 }
 
-/** commander's complaint in the words of getopt. */
+/** commander's error in getopt's wording. */
 function complaint(e: CommanderError): string {
   const quoted = /'(.*)'/s.exec(e.message)?.[1] ?? '';
   const long = /(--[\w-]+)/.exec(quoted)?.[1];
@@ -217,7 +217,7 @@ function makeIo(env: Env, streams: Streams, json: boolean): CommandIo {
   };
 }
 
-/** A failure of one of our own commands: one line, whatever the message is made of. */
+/** Formats a failure of one of our own commands as exactly one line. */
 function ownLine(spec: CommandSpec, message: string): string {
   return `scoutfs: ${spec.name}: ${message.trim().replace(/\s*\n\s*/g, '; ')}`;
 }
@@ -245,7 +245,7 @@ function reportFailure(spec: CommandSpec, e: unknown, io: CommandIo): number {
   return spec.failureStatusOf?.(err.errno) ?? spec.failureStatus ?? 1;
 }
 
-/** What the program says of itself, or null when the words name a command. */
+/** The output for --version and help, or null if the arguments name a command. */
 function aboutProgram(argv: readonly string[], commands: readonly CommandSpec[]): string | null {
   const [word, of] = argv;
   if (word === '--version') return `scoutfs ${packageVersion()}\n`;

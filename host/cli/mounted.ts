@@ -1,5 +1,5 @@
 /**
- * What the commands that work on a mounted file system have in common.
+ * Shared helpers for the commands that work on a mounted file system.
  *
  * Commands with `-p PATH` use that path, else the environment variable
  * SCOUTFS_MOUNT_PATH, else the working directory. Any file or directory of the mount
@@ -23,7 +23,7 @@ export const PATH_OPTION: OptionSpec = {
   description: 'A path in the filesystem (default: SCOUTFS_MOUNT_PATH or the working directory)',
 };
 
-/** Results that are written together. */
+/** Results per write. */
 const BATCH = 1000;
 
 /** The path that a command with `-p` works on. */
@@ -31,7 +31,7 @@ export function pathOf(args: Args): string {
   return args.value('path') ?? process.env['SCOUTFS_MOUNT_PATH'] ?? '.';
 }
 
-/** Opens the file system that the command is about, runs `fn`, closes it. */
+/** Opens the file system that the command targets, runs `fn`, closes it. */
 export async function withFilesystem<T>(args: Args, fn: (fs: Filesystem) => Promise<T>):
 Promise<T> {
   const fs = await openFilesystem(pathOf(args));
@@ -54,7 +54,7 @@ export async function withFile<T>(path: string, mode: OpenMode,
 }
 
 /**
- * Runs what makes an ioctl; its failure becomes `<what>: <text> (<number>)`.
+ * Runs an ioctl call and rewords its failure as `<what>: <text> (<number>)`.
  * @param as the errno that the command fails with, if not the ioctl's
  */
 export async function saying<T>(what: string, fn: () => Promise<T>, as?: ErrnoName): Promise<T> {
@@ -69,9 +69,8 @@ export async function saying<T>(what: string, fn: () => Promise<T>, as?: ErrnoNa
 }
 
 /**
- * Prints what comes, however much it is: a line for each, with `--json` an object on a line.
- * What was found before a failure is printed. When it goes into a file, a terminal shows how
- * much it is.
+ * Streams results, one line each, or one JSON object per line with `--json`. Results found before a
+ * failure are still printed. If output is redirected, a terminal shows a running count.
  */
 export async function printAll<T>(io: CommandIo, found: AsyncIterable<T> | Iterable<T>,
   line: (one: T, nr: number) => string | Uint8Array, json: (one: T) => object): Promise<void> {
@@ -94,7 +93,7 @@ export async function printAll<T>(io: CommandIo, found: AsyncIterable<T> | Itera
       nr += 1;
       if (nr % BATCH === 0) {
         flush();
-        // On a terminal the results themselves show how far it is.
+        // On a terminal, the results themselves show progress.
         progress ??= await startProgress(process.stderr.isTTY && !process.stdout.isTTY);
         progress.count('found', nr);
       }
@@ -106,8 +105,8 @@ export async function printAll<T>(io: CommandIo, found: AsyncIterable<T> | Itera
 }
 
 /**
- * A name or path, which is bytes, for JSON: as text, and where that would lose something also as
- * `<key>_base64`.
+ * Encodes a name or path (bytes) for JSON: as text, and also as `<key>_base64` if it is not valid
+ * UTF-8.
  */
 export function bytesJson(key: string, bytes: Buffer): Record<string, string> {
   const text = bytes.toString();
@@ -115,7 +114,7 @@ export function bytesJson(key: string, bytes: Buffer): Record<string, string> {
     : { [key]: text, [`${key}_base64`]: bytes.toString('base64') };
 }
 
-/** The value of an option that must be given. @throws UsageError */
+/** The value of a required option. @throws UsageError */
 export function required(args: Args, long: string): string {
   const value = args.value(long);
   if (value === undefined) throw new UsageError(`must provide --${long}`);

@@ -1,6 +1,6 @@
 /**
- * Progress on standard error, for what takes long on a terminal: how far it is, how fast, and how
- * long it will still take.
+ * Progress display on standard error for long operations on a terminal: percentage, rate and
+ * estimated time left.
  *
  *   checking ████████░░░░░░░░ 51% of 98304 metadata blocks, 41000/s, 2 s left
  *   1203000 found, 60000/s
@@ -8,23 +8,23 @@
 import type { Clock } from '../env/clock.js';
 import { realClock } from '../env/clock.js';
 
-/** It moves at most this often. */
+/** Maximum refresh rate. */
 const PROGRESS_PER_SECOND = 5;
-/** Before this the pace says nothing. */
+/** The rate is not meaningful before this time. */
 const PACE_LEAST_MS = 1000;
 const ENDING = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;
 
 export interface Progress {
-  /** `what` is being done to so many of the metadata blocks, or of another unit. */
+  /** Progress of step `what`, in metadata blocks unless another unit is given. */
   update(what: string, done: number, total: number, unit?: string): void;
-  /** What is waited for. */
+  /** Shows a status line. */
   say(line: string): void;
-  /** So many of something of which nobody knows how many there are. */
+  /** Progress when the total is unknown. */
   count(what: string, done: number): void;
   stop(): void;
 }
 
-/** Names that others have given must not look like anything else on a terminal. */
+/** Replaces control characters, so that untrusted names cannot manipulate a terminal. */
 export function printable(text: string): string {
   return text.replace(/[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g, '?');
 }
@@ -36,7 +36,7 @@ function timeLeft(ms: number): string {
   return sec < 7200 ? `${Math.round(sec / 60)} min` : `${(sec / 3600).toFixed(1)} h`;
 }
 
-/** `, 41000/s, 2 s left`; nothing while that cannot be told. `total`: 0 when it is not known. */
+/** `, 41000/s, 2 s left`; empty until the rate is known. `total` is 0 if unknown. */
 export function paceText(done: number, total: number, elapsedMs: number): string {
   if (elapsedMs < PACE_LEAST_MS || done === 0) return '';
   const perMs = done / elapsedMs;
@@ -45,7 +45,7 @@ export function paceText(done: number, total: number, elapsedMs: number): string
   return `, ${rate < 10 ? rate.toFixed(1) : Math.round(rate)}/s${left}`;
 }
 
-/** @param wanted whether anybody sees it; else nothing is shown */
+/** @param wanted false disables the display */
 export async function startProgress(wanted: boolean, clock: Clock = realClock): Promise<Progress> {
   const nothing = (): undefined => undefined;
   if (!wanted) return { update: nothing, say: nothing, count: nothing, stop: nothing };
@@ -60,14 +60,14 @@ export async function startProgress(wanted: boolean, clock: Clock = realClock): 
     for (const signal of ENDING) process.off(signal, end);
     bar.stop();
   };
-  // Else the terminal would be left without a cursor, and without lines that wrap.
+  // Restore the cursor and line wrapping before the signal terminates the process.
   const end = (signal: NodeJS.Signals): void => {
     stop();
     process.kill(process.pid, signal);
   };
   for (const signal of ENDING) process.on(signal, end);
   bar.start(0, 0);
-  /** What is done now; each thing has a pace of its own. */
+  /** Time spent in the current step. Each step has its own rate. */
   const elapsedMs = (now: string): number => {
     const nowMs = clock.monotonicMs();
     if (now !== what) startMs = nowMs;

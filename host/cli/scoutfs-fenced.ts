@@ -1,6 +1,6 @@
 #!/usr/bin/env node
 /**
- * `scoutfs-fenced`: the fencing daemon by the name that service units of upstream use.
+ * `scoutfs-fenced`: the fence agent under the name that upstream's service units use.
  */
 import { realEnv } from '../env/env.js';
 import { fencedCommand } from './commands/fenced.js';

@@ -1,19 +1,19 @@
 #!/usr/bin/env node
 /**
- * The `scoutfs` program: the process around the frame.
+ * The entry point of the `scoutfs` program.
  */
 import { realEnv } from '../env/env.js';
 import { programArguments } from '../env/os/path_bytes.js';
 import type { CommandSpec } from './command.js';
 import { main } from './frame.js';
 
-/** Scripts and units run these again and again: they load nothing of the others. */
+/** Scripts and units run these commands often, so they do not load the others. */
 const ALONE: ReadonlyMap<string, () => Promise<CommandSpec>> = new Map([
   ['mount', async () => (await import('./commands/mount.js')).mountCommand],
   ['umount', async () => (await import('./commands/umount.js')).umountCommand],
 ]);
 
-// A reader that has seen enough (`scoutfs print | head`) is no failure.
+// A closed pipe (`scoutfs print | head`) is not a failure.
 process.stdout.on('error', (e: NodeJS.ErrnoException) => {
   if (e.code === 'EPIPE') process.exit(0);
   throw e;

@@ -1,5 +1,5 @@
 /**
- * Values on the command line: numbers as C reads them, sizes, quorum slots.
+ * Parsers for command-line values: numbers in C syntax, sizes, times and quorum slots.
  *
  * Spec: cli.md 1.2, mkfs.md 1.
  */
@@ -16,7 +16,7 @@ const SIZE_UNITS = 'KMGTP';
 const ADDR_CHARS_MAX = 45;
 const PORT_MAX = 65535;
 const SLOT_PARTS = 3;
-/** Upstream takes a whole second too. */
+/** Upstream also accepts a full second. */
 const NSEC_MAX = 1_000_000_000;
 
 interface Prefix {
@@ -43,7 +43,7 @@ export function parseU64(text: string): bigint {
   return BigInt.asUintN(64, p.value);
 }
 
-/** A u64 that has to be an exact count. @throws UsageError */
+/** A u64 that a JavaScript number can represent exactly. @throws UsageError */
 export function parseCount(text: string): number {
   const n = parseU64(text);
   if (n > BigInt(Number.MAX_SAFE_INTEGER)) throw new UsageError(`value too big: '${text}'`);
@@ -60,9 +60,9 @@ export function parseInRange(text: string, what: string, min: number, max: numbe
 }
 
 /**
- * A size in bytes with an optional unit, as far as 64 bits go; without a unit -1 wraps. K, KB and
- * KiB are all 1024 bytes, in either case, and so on to P; there may be a fraction: 1.5T. Nothing
- * else may follow (upstream ignores it, which makes 10Gx a surprise).
+ * A 64-bit size in bytes with an optional unit; without a unit, -1 wraps. K, KB and KiB all mean
+ * 1024 bytes, in either case, and likewise up to P. A fraction is allowed: 1.5T. Trailing
+ * characters are an error (upstream ignores them and so accepts 10Gx).
  * @throws UsageError
  */
 export function parseSize64(text: string): bigint {
@@ -78,7 +78,7 @@ export function parseSize64(text: string): bigint {
   return bytes;
 }
 
-/** A size that has to be an exact number. @throws UsageError */
+/** A size that a JavaScript number can represent exactly. @throws UsageError */
 export function parseSize(text: string): number {
   const p = numberPrefix(text);
   if (p !== null && p.value < 0n) throw new UsageError(`invalid 64bit value: '${text}'`);
@@ -88,7 +88,7 @@ export function parseSize(text: string): number {
   return Number(bytes);
 }
 
-/** A time as people write it; a number alone is seconds. @throws UsageError */
+/** A duration such as 2min; a plain number is seconds. @throws UsageError */
 export function parseDurationMs(text: string, what: string): number {
   const plain = numberPrefix(text);
   if (plain?.rest === '' && plain.value >= 0n) return Number(plain.value) * 1000;
@@ -99,7 +99,7 @@ export function parseDurationMs(text: string, what: string): number {
   return ms;
 }
 
-/** `<sec>.<nsec>`, the latter a number of nanoseconds and no fraction. @throws UsageError */
+/** `<sec>.<nsec>`, where nsec is a count, not a decimal fraction. @throws UsageError */
 export function parseTimespec(text: string): Timestamp {
   const [sec = '', nsec = '', ...more] = text.split('.');
   if (sec === '' || nsec === '' || more.length > 0) {
@@ -140,7 +140,7 @@ export function parseSlot(text: string): SlotConfig {
   }
   const addr = parseInet(addrText);
   if (addr === null) return refuse(`'${addrText}' is not a numeric IPv4 address`);
-  if (addr === 0 || addr === 0xffffffff) return refuse(`${addrText} is no address of a host`);
+  if (addr === 0 || addr === 0xffffffff) return refuse(`${addrText} is not a host address`);
   const port = numberPrefix(portText);
   if (port?.rest !== '' || port.value < 1n || port.value > BigInt(PORT_MAX)) {
     return refuse(`the port must be between 1 and ${PORT_MAX}`);
@@ -148,7 +148,7 @@ export function parseSlot(text: string): SlotConfig {
   return { nr: Number(nr.value), addr, port: Number(port.value) };
 }
 
-/** All values of `-Q`, at least one, checked among each other. @throws UsageError */
+/** All values of `-Q`, at least one, checked for conflicts. @throws UsageError */
 export function parseSlots(texts: readonly string[]): SlotConfig[] {
   const slots = texts.map(parseSlot);
   try {

@@ -1,6 +1,6 @@
 /**
- * The lines that the offline commands print about a volume: a label, padded, and
- * its value. And the same as an object for `--json`.
+ * The volume description that offline commands print, as padded label and value lines or as an
+ * object for `--json`.
  *
  * Spec: cli.md 1.4, mkfs.md 5.
  */
@@ -51,7 +51,7 @@ export function formatLines(heading: string, lines: readonly VolumeLine[], width
   return [heading, ...body].join('\n');
 }
 
-/** What `--json` says about a volume. */
+/** The `--json` description of a volume. */
 export function volumeJson(sb: SuperBlock): object {
   return {
     fsid: fsidText(sb),

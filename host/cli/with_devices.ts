@@ -1,23 +1,23 @@
 /**
- * Opens devices for a command and closes them whatever happens.
+ * Opens devices for a command and always closes them.
  */
 import type { Device, OpenDeviceOptions } from '../env/device.js';
 import { deviceId } from '../env/device/writers.js';
 import type { Env } from '../env/env.js';
 import { errnoError } from '../observe/errors.js';
 
-/** A device to open: its path and how. */
+/** A device path and its open options. */
 export interface DeviceToOpen {
   path: string;
   opts: OpenDeviceOptions;
 }
 
-/** Exclusive and writable: nobody on this host may use the device. */
+/** Exclusive and writable: no other process on this host may use the device. */
 export function forChange(path: string): DeviceToOpen {
   return { path, opts: { exclusive: true } };
 }
 
-/** Only read, but nobody else may use it meanwhile. */
+/** Read-only and exclusive. */
 export function forReadingAlone(path: string): DeviceToOpen {
   return { path, opts: { readOnly: true, exclusive: true } };
 }
@@ -26,7 +26,7 @@ export function forReading(path: string): DeviceToOpen {
   return { path, opts: { readOnly: true } };
 }
 
-/** Opens all devices in order, runs `fn` with them, closes them. @throws what opening throws */
+/** Opens all devices in order, runs `fn` with them, closes them. @throws open errors */
 export async function withDevices<T>(env: Env, wanted: readonly DeviceToOpen[],
   fn: (devices: Device[]) => Promise<T>): Promise<T> {
   const open: Device[] = [];
@@ -38,7 +38,7 @@ export async function withDevices<T>(env: Env, wanted: readonly DeviceToOpen[],
   }
 }
 
-/** Runs `fn` with a metadata and a data device. @throws EINVAL when they are one */
+/** Runs `fn` with a metadata and a data device. @throws EINVAL when they are the same */
 export async function withPair<T>(env: Env, meta: DeviceToOpen, data: DeviceToOpen,
   fn: (meta: Device, data: Device) => Promise<T>): Promise<T> {
   const id = deviceId(meta.path);

@@ -20,8 +20,8 @@ import { coreModule } from '../env/core_module.js';
 import type { Device } from '../env/device.js';
 import { registerAligned, writeParts } from '../env/device.js';
 import type { Random } from '../env/random.js';
-import type { ShownBlock } from './shared_blocks.js';
-import { SHOWN_MAX } from './shared_blocks.js';
+import type { SharedBlock } from './shared_blocks.js';
+import { SHARED_MAX } from './shared_blocks.js';
 import type { Counters } from '../observe/counters.js';
 import { C } from '../observe/counters.js';
 import { CORE_COUNTERS } from './core_counters.js';
@@ -201,7 +201,7 @@ export class Core {
   /** A negative result as an error; EIO carries the corruption that the core found. */
   error(what: string, r: number): ScoutfsError {
     const errno = errnoName(r);
-    if (errno === 'EIO' && this.corruption.id !== 0) return this.damage(what);
+    if (errno === 'EIO' && this.corruption.id !== 0) return this.corruptionError(what);
     // Readers of another mount's tree retry with newer roots. In our own tree it is corruption.
     const found = errno === 'ESTALE' && this.corruption.id !== 0
       ? `${errno}: ${this.corruptionText()}` : errno;
@@ -209,7 +209,7 @@ export class Core {
   }
 
   /** The most recent corruption as an error. Also used for a block that stays stale. */
-  damage(what: string): ScoutfsError {
+  corruptionError(what: string): ScoutfsError {
     const { id: nr, blkno } = this.corruption;
     const { id } = coreCorruption(nr);
     return new ScoutfsError(id, 'EIO', {
@@ -303,11 +303,11 @@ export class Core {
 
   /**
    * Blocks of a writer set that has been written but not yet forgotten: all of them if there are at
-   * most SHOWN_MAX, otherwise those in `blknos`.
+   * most SHARED_MAX, otherwise those in `blknos`.
    */
-  writtenBlocks(wset: Ptr, blknos: ReadonlySet<number>): ShownBlock[] {
-    const found: ShownBlock[] = [];
-    const all = this.x.wsetCount(wset) <= SHOWN_MAX;
+  writtenBlocks(wset: Ptr, blknos: ReadonlySet<number>): SharedBlock[] {
+    const found: SharedBlock[] = [];
+    const all = this.x.wsetCount(wset) <= SHARED_MAX;
     for (let from = 0; from < this.x.wsetCount(wset); from += WRITE_CHUNK_BLOCKS) {
       for (const { blkno, slot } of this.listSet(wset, from, false)) {
         if (!all && !blknos.has(blkno)) continue;

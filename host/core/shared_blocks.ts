@@ -16,13 +16,13 @@ import type { Device } from '../env/device.js';
 import { WatchedDevice } from '../env/device/watched_device.js';
 
 /** Maximum number of shared blocks. */
-export const SHOWN_MAX = 8;
+export const SHARED_MAX = 8;
 const BLOCK_BYTES = 65536;
 const OFFSETS_AT = 8;
 const BLOCKS_AT = 4096;
 
 /** A block as it is on the device. */
-export interface ShownBlock {
+export interface SharedBlock {
   /** byte offset on the device */
   readonly offset: number;
   readonly bytes: Uint8Array;
@@ -35,7 +35,7 @@ class Window {
 
   constructor(readonly memory: SharedArrayBuffer) {
     this.words = new Int32Array(memory, 0, 2);
-    this.offsets = new Float64Array(memory, OFFSETS_AT, SHOWN_MAX);
+    this.offsets = new Float64Array(memory, OFFSETS_AT, SHARED_MAX);
   }
 
   block(i: number): Uint8Array {
@@ -44,15 +44,15 @@ class Window {
 }
 
 /** The mount's side. */
-export class ShownBlocks {
-  readonly memory = new SharedArrayBuffer(BLOCKS_AT + SHOWN_MAX * BLOCK_BYTES);
+export class SharedBlocks {
+  readonly memory = new SharedArrayBuffer(BLOCKS_AT + SHARED_MAX * BLOCK_BYTES);
   private readonly window = new Window(this.memory);
 
   /** Replaces the shared blocks. Blocks beyond the maximum are ignored. */
-  show(blocks: readonly ShownBlock[]): void {
+  show(blocks: readonly SharedBlock[]): void {
     const { window, window: { words, offsets } } = this;
     Atomics.add(words, 0, 1);
-    const shown = blocks.slice(0, SHOWN_MAX);
+    const shown = blocks.slice(0, SHARED_MAX);
     shown.forEach(({ offset, bytes }, i) => {
       offsets[i] = offset;
       window.block(i).set(bytes);
@@ -63,7 +63,7 @@ export class ShownBlocks {
 }
 
 /** The server's side: a device that serves the shared blocks from memory. */
-export class SeeingDevice extends WatchedDevice {
+export class SharedBlockDevice extends WatchedDevice {
   private readonly window: Window;
   /** Offsets already served from memory in this generation. */
   private readonly served = new Set<number>();

@@ -41,7 +41,7 @@ const RETRY_DELAY_MS = 2000;
 export interface DataBufferDeps {
   clock: Clock;
   /** Whether all further writes are forbidden. */
-  givenUp(): boolean;
+  isAborted(): boolean;
   failed(what: string, e: unknown): void;
 }
 
@@ -207,7 +207,7 @@ export class DataBuffer implements Device {
     throw errnoError('EOPNOTSUPP', `${this.path}: synchronous writes are not supported`);
   }
 
-  /** Makes all buffered blocks durable, retrying as needed. @throws ENOLINK once `givenUp()` */
+  /** Makes all buffered blocks durable, retrying as needed. @throws ENOLINK once `isAborted()` */
   flush(): Promise<void> {
     if (this.held.isEmpty && this.flushing === null && this.next === null) {
       return Promise.resolve();
@@ -250,7 +250,7 @@ export class DataBuffer implements Device {
 
   /** Starts writing queued blocks, merging adjacent ones. */
   private writeOut(): void {
-    while (this.fault === null && this.writing.size < WRITES_MAX && !this.deps.givenUp()) {
+    while (this.fault === null && this.writing.size < WRITES_MAX && !this.deps.isAborted()) {
       if (this.stretches.length === 0) this.stretches = this.takeQueue();
       const write = this.takeWrite();
       if (write === null) return;
@@ -371,7 +371,7 @@ export class DataBuffer implements Device {
       if (delayMs > 0) await clock.sleep(delayMs);
       await Promise.all(this.writing.values());
       waiters.push(...this.dropQueue());
-      if (this.deps.givenUp()) for (const w of waiters) w.reject(errnoError('ENOLINK'));
+      if (this.deps.isAborted()) for (const w of waiters) w.reject(errnoError('ENOLINK'));
       this.requireWritable();
       covered.add(this.held);
       try {
@@ -390,7 +390,7 @@ export class DataBuffer implements Device {
 
   /** @throws ENOLINK */
   private requireWritable(): void {
-    if (this.deps.givenUp()) throw errnoError('ENOLINK');
+    if (this.deps.isAborted()) throw errnoError('ENOLINK');
   }
 
   /** Empties the queue. @returns the waiters of the dropped runs */

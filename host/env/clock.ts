@@ -4,11 +4,11 @@
  * `now` is wall-clock time for inode times, `monotonicMs` never goes back and is
  * what timeouts are measured with. A simulated clock replaces this whole object.
  */
-// The global of this name is an accessor, which costs more than reading the clock.
+// The global `performance` is an accessor, which costs more than reading the clock.
 import { performance } from 'node:perf_hooks';
 
 export interface TimerHandle {
-  /** Stops the timer; nothing happens when it has fired already. */
+  /** Stops the timer; does nothing if it has already fired. */
   cancel(): void;
 }
 
@@ -28,21 +28,21 @@ export interface Clock {
   sleep(delayMs: number): Promise<void>;
 }
 
-/** `2026-01-31 23:59:59` UTC, for lines that people read. */
+/** `2026-01-31 23:59:59` UTC, for human-readable output. */
 export function timeText(t: WallTime): string {
   return new Date(t.sec * 1000).toISOString().slice(0, 19).replace('T', ' ');
 }
 
 const NS_PER_MS = 1_000_000;
 const startMs = Date.now();
-/** What the high-resolution counter lacks to wall time since `startMs`; follows corrections. */
+/** Offset from the high-resolution counter to wall time since `startMs`; tracks clock changes. */
 let counterLagMs = -performance.now();
 
 /** The machine's clock. Wall time is the system's with the high-resolution counter's digits. */
 export const realClock: Clock = {
   now() {
-    // Date.now() says which millisecond it is; the counter, corrected to lie in that one, says
-    // where in it. So time goes back only when the system's does.
+    // Date.now() gives the millisecond; the counter, clamped to that millisecond, gives the
+    // fraction. So time goes backwards only when the system clock does.
     const ms = Date.now();
     const counterMs = performance.now();
     let within = counterMs + counterLagMs - (ms - startMs);

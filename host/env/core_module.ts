@@ -1,5 +1,5 @@
 /**
- * The compiled core, from the package's build folder.
+ * The compiled core, from the package's build directory.
  */
 import { readFileSync } from 'node:fs';
 import { packageUrl } from './paths.js';

@@ -1,20 +1,21 @@
 /**
  * Block devices and image files.
  *
- * A Device reads and writes whole 4096-byte units at byte offsets. Direct I/O
- * (O_DIRECT) is used where the file system below has it, because other hosts
- * write the same devices and a host cache would show stale blocks. Direct I/O
- * needs aligned memory: buffers inside `alignedMemory()` are used as they are,
- * anything else goes through a bounce buffer of the same kind.
+ * A Device reads and writes whole 4096-byte units at byte offsets. Direct I/O (O_DIRECT) is used
+ * where the underlying file system supports it, because other hosts write the same devices and a
+ * host cache would show stale blocks. Direct I/O needs aligned memory: buffers inside
+ * `alignedMemory()` are used as they are, anything else goes through a bounce buffer of the same
+ * kind.
  *
- * A short read or write is an error (EIO), never a partial result. A write-protected device
- * is refused when it is opened for writing: the kernel lets that pass, and then fails writes.
+ * A short read or write is an error (EIO), never a partial result. A write-protected device is
+ * rejected when it is opened for writing, because the kernel would allow the open and fail the
+ * writes.
  */
 import { constants as fsConstants, promises as fsp } from 'node:fs';
 import * as fs from 'node:fs';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { strerrorNr } from '../observe/strerror.js';
-import { inUse, takeAlone } from './device/claim.js';
+import { inUse, lockExclusive } from './device/claim.js';
 import type { LoopReads } from './device/aio_reads.js';
 import { loopReads } from './device/aio_reads.js';
 
@@ -24,7 +25,7 @@ const WASM_PAGE_BYTES = 65536;
 
 export interface Device {
   readonly path: string;
-  /** Size in bytes, as it was looked at last: when opened, or by `refreshSize`. */
+  /** Size in bytes as of opening or the last `refreshSize`. */
   readonly sizeBytes: number;
   readonly isBlockDevice: boolean;
   /** `st_rdev` of a block device as [major, minor]; of an image file those of its file system. */
@@ -35,17 +36,17 @@ export interface Device {
   /** Writes all of `buf` at byte `offset`. Completed writes are durable only after flush. */
   write(offset: number, buf: Uint8Array): Promise<void>;
   writeSync(offset: number, buf: Uint8Array): void;
-  /** Writes `parts` behind each other, as one write; see the function of this name. */
+  /** Writes `parts` contiguously as one write; see the function of this name. */
   writeParts?(offset: number, parts: readonly Uint8Array[]): Promise<void>;
   /** Makes all completed writes durable. */
   flush(): Promise<void>;
   flushSync(): void;
-  /** Looks how large the device is now; devices that cannot grow in use do without. */
+  /** Rereads the device size. Absent for devices that cannot grow while in use. */
   refreshSize?(): void;
   close(): Promise<void>;
 }
 
-/** Writes `parts` behind each other from byte `offset`, together where the device can. */
+/** Writes `parts` contiguously from byte `offset`, as one write if the device supports that. */
 export async function writeParts(device: Device, offset: number, parts: readonly Uint8Array[]):
 Promise<void> {
   if (device.writeParts !== undefined && parts.length > 1) {
@@ -61,7 +62,7 @@ Promise<void> {
 
 export interface OpenDeviceOptions {
   readOnly?: boolean;
-  /** Nobody else of this host may use it: EBUSY with who does (claim.ts). */
+  /** Excludes other users on this host; fails with EBUSY naming the user (claim.ts). */
   exclusive?: boolean;
   /** Try O_DIRECT first; default true. */
   direct?: boolean;
@@ -69,14 +70,14 @@ export interface OpenDeviceOptions {
   loopReads?: boolean;
 }
 
-/** A number and the end of its line. */
+/** A decimal number and a newline. */
 const SIZE_TEXT_MAX_BYTES = 32;
 
 const alignedBuffers = new WeakSet<ArrayBufferLike>();
 
-/** Small pieces are cut from slabs of this size: a memory of its own is expensive to make. */
+/** Small buffers are cut from slabs of this size, because a WebAssembly.Memory is expensive. */
 const SLAB_BYTES = 1 << 20;
-/** What is larger than this gets a memory of its own. */
+/** Larger buffers get their own WebAssembly.Memory. */
 const SLAB_PIECE_MAX_BYTES = WASM_PAGE_BYTES;
 let slab: Uint8Array = new Uint8Array(0);
 
@@ -108,7 +109,7 @@ function isAligned(buf: Uint8Array): boolean {
 
 /** Bounce buffers kept for reuse: wasm memories are expensive to make by the thousand. */
 const BOUNCE_KEPT_MAX = 64;
-/** Larger ones are made for the occasion and left to the collector. */
+/** Larger ones are allocated per use and left to the garbage collector. */
 const BOUNCE_KEPT_BYTES = WASM_PAGE_BYTES;
 const freeBounces: Uint8Array[] = [];
 
@@ -124,14 +125,14 @@ function giveBounce(bounce: Uint8Array | null): void {
 }
 
 /**
- * Code of the error when a thin store, or the file system below an image, has no room. The caller
- * gets EIO as for all others: ENOSPC is about the volume's own space.
+ * The error code for a full thin-provisioned store or backing file system. The errno is EIO, as for
+ * all device errors: ENOSPC is reserved for the volume's own space.
  */
 export const DEVICE_FULL = 'DEVICE_FULL';
 
-/** Larger reads gain nothing by being waited for in the event loop, and are split by devices. */
+/** Larger reads gain nothing from AIO, and devices split them. */
 const LOOP_READ_MAX_BYTES = 128 << 10;
-/** Network block devices: their driver waits for its socket where it may not. */
+/** Network block devices: their driver blocks on its socket despite RWF_NOWAIT. */
 const NBD_MAJOR = 43;
 
 class FileDevice implements Device {
@@ -144,7 +145,7 @@ class FileDevice implements Device {
     readonly majMin: readonly [number, number],
     private readonly handle: fsp.FileHandle,
     private readonly direct: boolean,
-    private readonly letGo: () => void,
+    private readonly unlock: () => void,
     private readonly loop: LoopReads | null,
   ) {}
 
@@ -178,7 +179,7 @@ class FileDevice implements Device {
     const bounce = this.bounce(offset, buf);
     bounce?.set(buf);
     try {
-      // a store that runs full takes a part, and says why when it is asked again
+      // a store that fills up does a short write, and reports the error on the next attempt
       let done = 0;
       for (let n = 1; n > 0 && done < buf.length; done += n) {
         n = (await this.wrap(this.handle.write(bounce ?? buf, done, buf.length - done,
@@ -222,8 +223,8 @@ class FileDevice implements Device {
   }
 
   /**
-   * Devices grow. One that cannot be asked, or has less than before, keeps its size: reading
-   * it says what is wrong with it, and it may come back.
+   * Devices can grow. If the size cannot be read or has shrunk, the old size is kept: a read will
+   * report the problem, and the device may come back.
    */
   refreshSize(): void {
     try {
@@ -234,7 +235,7 @@ class FileDevice implements Device {
     }
   }
 
-  /** The kernel's file stays open: a mount looks with each transaction. */
+  /** The sysfs file stays open, because a mount reads it for each transaction. */
   private blockDeviceSize(): number {
     this.sizeFd ??= fs.openSync(sizeFile(this.majMin), 'r');
     const text = Buffer.alloc(SIZE_TEXT_MAX_BYTES);
@@ -247,7 +248,7 @@ class FileDevice implements Device {
   }
 
   async close(): Promise<void> {
-    this.letGo();
+    this.unlock();
     this.forgetSizeFile();
     await this.handle.close();
   }
@@ -345,12 +346,13 @@ export async function openDevice(path: string, opts: OpenDeviceOptions = {}): Pr
     });
   }
   try {
-    const letGo = opts.exclusive === true ? takeAlone(path, handle.fd, writable) : () => undefined;
+    const unlock = opts.exclusive === true ? lockExclusive(path, handle.fd, writable)
+      : () => undefined;
     const majMin = majMinOf(stat.isBlockDevice() ? stat.rdev : stat.dev);
     const sizeBytes = stat.isBlockDevice() ? blockDeviceSize(majMin) : stat.size;
     const loop = opts.loopReads === true && direct && stat.isBlockDevice() &&
       majMin[0] !== NBD_MAJOR ? loopReads() : null;
-    return new FileDevice(path, sizeBytes, stat.isBlockDevice(), majMin, handle, direct, letGo,
+    return new FileDevice(path, sizeBytes, stat.isBlockDevice(), majMin, handle, direct, unlock,
       loop);
   } catch (e) {
     await handle.close();
@@ -369,7 +371,7 @@ function sizeFile([maj, min]: readonly [number, number]): string {
   return `/sys/dev/block/${maj}:${min}/size`;
 }
 
-/** Bytes that the kernel's file names. */
+/** Converts the sysfs size in sectors to bytes. */
 function bytesOf(text: string): number {
   return Number(text.trim()) * 512;
 }

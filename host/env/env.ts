@@ -20,7 +20,7 @@ import type { StartThread } from './thread.js';
 import { startThread } from './thread.js';
 import type { SystemFiles } from './os/system_files.js';
 
-/** What a mount reaches of the threads behind its requests. */
+/** A mount's access to the threads that make its requests. */
 export interface CallerAccess {
   readonly memory: Pick<CallerMemory, 'read' | 'write'>;
   /** @throws EBADF when it is not open */
@@ -31,7 +31,9 @@ export interface Env {
   readonly clock: Clock;
   readonly random: Random;
   readonly net: Net;
-  /** Who writes and flushes on his own account opens a device for himself (flush_ledger.ts). */
+  /**
+   * Each component that writes and flushes independently opens its own Device (flush_ledger.ts).
+   */
   openDevice(path: string, opts?: OpenDeviceOptions): Promise<Device>;
   readonly startThread: StartThread;
   /** The mounts of this host that use the metadata device at `metaPath`. */

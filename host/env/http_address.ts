@@ -1,6 +1,6 @@
 /**
- * Where a web server listens, as people write it: `9400`, `10.1.2.3:9400`, `[::1]:9400`. A port
- * alone is one of the loopback address, which other hosts cannot reach.
+ * An HTTP listen address: `9400`, `10.1.2.3:9400` or `[::1]:9400`. A port alone means the loopback
+ * address, which other hosts cannot reach.
  */
 import { isIP } from 'node:net';
 import { errnoError } from '../observe/errors.js';
@@ -8,7 +8,7 @@ import { errnoError } from '../observe/errors.js';
 export interface HttpAddress {
   /** An IPv4 or IPv6 address. */
   host: string;
-  /** 0: any that is free. */
+  /** 0 for any free port. */
   port: number;
 }
 

@@ -1,9 +1,9 @@
 /**
- * A small web server that cannot be used to hurt the process it runs in.
+ * A small web server with limits that protect its process from abuse.
  *
- * It answers GET and HEAD, and nothing that a request says but its path gets any further. A
- * request has no body, 8 KiB of headers at most, and 5 s to arrive; a connection lives 30 s and
- * there are 16 at a time. What makes the answers has to bound what they cost.
+ * It serves GET and HEAD, and passes only the path and Host header to the handler. A request has no
+ * body, at most 8 KiB of headers, and 5 s to arrive. A connection lasts at most 30 s, and there are
+ * at most 16. The handler must bound its own cost.
  */
 import * as http from 'node:http';
 import type { AddressInfo, Socket } from 'node:net';
@@ -16,7 +16,7 @@ const CONNECTIONS_MAX = 16;
 const HEADERS_MAX_BYTES = 8192;
 const REQUEST_TIMEOUT_MS = 5000;
 const CONNECTION_MAX_MS = 30_000;
-/** An older connection ends with its next answer, so that none is cut off. */
+/** An older connection is closed after its next response, so that no response is interrupted. */
 const CONNECTION_OLD_MS = 20_000;
 const CHECK_MS = 1000;
 
@@ -33,21 +33,21 @@ export interface HttpServer {
   close(): Promise<void>;
 }
 
-/** The path without its query. `hostHeader`: whom the client thinks that it asks. */
+/** `path` excludes the query. `hostHeader` is the request's Host header. */
 export type HttpHandler = (path: string, hostHeader: string) => HttpAnswer | Promise<HttpAnswer>;
 
 export function plainAnswer(status: number, text: string): HttpAnswer {
   return { status, type: 'text/plain; charset=utf-8', body: `${text}\n` };
 }
 
-/** What keeps us from listening, in words. */
+/** A readable error for a failed listen. */
 function listenError(e: unknown, at: HttpAddress): ScoutfsError {
   const { errno, message } = asScoutfsError(e);
   const where = httpAddressText(at);
   switch (errno) {
     case 'EADDRINUSE': return errnoError(errno, `${where} is in use by another program`);
     case 'EACCES':
-      return errnoError(errno, `${where}: ports below 1024 need rights that this process lacks`);
+      return errnoError(errno, `${where}: ports below 1024 need root privileges`);
     case 'EADDRNOTAVAIL': return errnoError(errno, `${where} is not an address of this host`);
     default: return errnoError(errno, `${where}: ${message}`);
   }
@@ -61,7 +61,7 @@ async function respond(req: http.IncomingMessage, res: http.ServerResponse, hand
   if (method !== 'GET' && method !== 'HEAD') {
     answer = { ...plainAnswer(405, 'only GET and HEAD'), headers: { Allow: 'GET, HEAD' } };
   } else if (length !== undefined || coding !== undefined) {
-    answer = plainAnswer(413, 'a request has no body here');
+    answer = plainAnswer(413, 'request bodies are not accepted');
   } else {
     try {
       answer = await handler((req.url ?? '/').replace(/\?.*$/s, ''), headers.host ?? '');
@@ -73,7 +73,7 @@ async function respond(req: http.IncomingMessage, res: http.ServerResponse, hand
   res.writeHead(answer.status, {
     'Content-Type': answer.type, 'Content-Length': body.length, 'Cache-Control': 'no-store',
     'X-Content-Type-Options': 'nosniff', ...answer.headers,
-    // what else a wrong one wants to say is not listened to
+    // do not read further requests after an error
     ...answer.status >= 400 || isOld() ? { Connection: 'close' } : {},
   });
   res.end(method === 'HEAD' ? undefined : body);
@@ -100,7 +100,7 @@ export function serveHttp(at: HttpAddress, handler: HttpHandler): Promise<HttpSe
   return new Promise((resolve, reject) => {
     server.once('error', (e) => { reject(listenError(e, at)); });
     server.listen(at.port, at.host, () => {
-      server.on('error', () => { /* of accepting: the next connection may come */ });
+      server.on('error', () => { /* an accept error: keep listening */ });
       resolve({
         port: (server.address() as AddressInfo).port,
         close: () => new Promise((done) => {

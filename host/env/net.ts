@@ -1,10 +1,10 @@
 /**
  * TCP and UDP over IPv4.
  *
- * TCP sockets deliver bytes and one `closed` call, after which nothing more comes.
- * Writes made in one tick leave in one segment. Silence of the peer is bounded by
- * `silenceTimeoutMs`: by the kernel where it can be told to (sockopt.ts), otherwise
- * by closing a socket that got nothing back for that long after it wrote.
+ * TCP sockets deliver bytes and one `closed` call, after which nothing more comes. Writes made in
+ * one tick leave in one segment. An unresponsive peer is detected after `silenceTimeoutMs`: by the
+ * kernel if the socket options can be set (sockopt.ts), otherwise by closing a socket that has
+ * received nothing for that long after a write.
  *
  * A simulation replaces the whole `Net`. Source: net.md 1, quorum.md 2.
  */
@@ -63,12 +63,12 @@ export interface ConnectOptions {
 }
 
 export interface Net {
-  /** @throws ETIMEDOUT, ECONNREFUSED and what the system says */
+  /** @throws ETIMEDOUT, ECONNREFUSED and other system errors */
   connect(to: Endpoint, opts: ConnectOptions): Promise<TcpSocket>;
-  /** @throws EADDRINUSE and what the system says */
+  /** @throws EADDRINUSE and other system errors */
   listen(at: Endpoint, silenceTimeoutMs: number, accept: (s: TcpSocket) => void):
   Promise<TcpListener>;
-  /** `closed` is called when receiving fails for good. @throws EADDRINUSE */
+  /** `closed` is called when receiving fails permanently. @throws EADDRINUSE */
   bindUdp(at: Endpoint, received: (bytes: Uint8Array, from: Endpoint) => void,
     closed: (error: ScoutfsError) => void): Promise<UdpSocket>;
   /** Whether an interface that is up and has a carrier has this address. Default: true. */
@@ -179,7 +179,7 @@ class RealSocket implements TcpSocket {
     this.socket.destroy();
   }
 
-  /** Without the kernel's help: nothing came back for the whole time since the first write. */
+  /** Fallback for TCP_USER_TIMEOUT: closes if nothing is received for that long after a write. */
   private emulateUserTimeout(silenceTimeoutMs: number): void {
     let wroteAt = 0;
     let lastWritten = 0;
@@ -193,7 +193,7 @@ class RealSocket implements TcpSocket {
         wroteAt += 1000;
         if (wroteAt >= silenceTimeoutMs) {
           this.socket.destroy(new ScoutfsError('ETIMEDOUT', 'ETIMEDOUT', {
-            message: `no answer for ${silenceTimeoutMs} ms`,
+            message: `no response for ${silenceTimeoutMs} ms`,
           }));
         }
       }
@@ -229,7 +229,7 @@ function listen(at: Endpoint, silenceTimeoutMs: number, accept: (s: TcpSocket) =
 Promise<TcpListener> {
   return new Promise((resolve, reject) => {
     const server = net.createServer({ allowHalfOpen: false }, (socket) => {
-      // The peer may be gone before we got to it.
+      // The peer may have disconnected already.
       if (socket.remoteAddress === undefined) socket.destroy();
       else accept(new RealSocket(socket, silenceTimeoutMs));
     });

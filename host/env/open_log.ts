@@ -1,5 +1,5 @@
 /**
- * The log that people read: one line per message, `<time> <level> <prefix> <text>`.
+ * The human-readable log: one line per message, `<time> <level> <prefix> <text>`.
  *
  * A foreground program logs to standard error, others give a path. Lines are written
  * synchronously, so that nothing is lost when the process is killed. Line breaks in a message
@@ -19,10 +19,10 @@ export interface LogOptions {
 }
 
 const STDERR = 2;
-/** How long a reader gets to empty a pipe before it is tried again. */
+/** Retry delay for a full pipe. */
 const FULL_PIPE_WAIT_MS = 5;
 
-/** Writes all of a line, also where a full pipe takes it piece by piece. */
+/** Writes a whole line, even if a full pipe accepts only part of it at a time. */
 function writeLine(fd: number, line: string): void {
   const bytes = Buffer.from(line);
   for (let at = 0; at < bytes.length;) {

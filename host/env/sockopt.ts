@@ -1,11 +1,10 @@
 /**
  * Socket options that Node does not offer.
  *
- * The cluster connection must notice a dead peer within a bound (net.md 1.1): for
- * an idle socket by keepalive probes one second apart, for a socket with
- * unacknowledged data by the TCP user timeout. Node sets neither, so they are set
- * by `setsockopt` through FFI on the socket's descriptor. Where the FFI module does
- * not load `setTcpTimeouts` says so and net.ts emulates the bound.
+ * The cluster connection must notice a dead peer within a bound (net.md 1.1): for an idle socket by
+ * keepalive probes one second apart, for a socket with unacknowledged data by the TCP user timeout.
+ * Node sets neither, so they are set by `setsockopt` through FFI on the socket's descriptor. Where
+ * the FFI module does not load `setTcpTimeouts` returns false and net.ts emulates the bound.
  */
 import { lazyBindings } from './ffi.js';
 
@@ -22,7 +21,7 @@ const setsockopt = lazyBindings((ffi) =>
   ffi.func('int setsockopt(int fd, int level, int name, const void *val, uint len)'));
 
 /**
- * Bounds the silence of a connected TCP socket: idle for `timeoutMs - 3 s` before the
+ * Sets the dead peer timeouts of a connected TCP socket: idle for `timeoutMs - 3 s` before the
  * first probe, and at most `timeoutMs` with unacknowledged data.
  * @returns false when it cannot be set here
  */

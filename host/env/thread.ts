@@ -4,8 +4,8 @@
  * A thread runs one module with start data; both sides post plain values and get
  * them in order. Errors that escape a thread end it and are reported once.
  *
- * Node needs some 100 ms until a thread has loaded its module. `prepareThread` lets it do so before
- * its start data is known: the thread then stands still until `startThread` wants one.
+ * Node needs about 100 ms to load a thread's module. `prepareThread` does that before the start
+ * data is known; the thread then blocks until `startThread` takes it.
  */
 import { MessageChannel, Worker, isMainThread, parentPort, receiveMessageOnPort, workerData,
 } from 'node:worker_threads';
@@ -18,16 +18,16 @@ export interface Thread<In, Out> {
   post(message: In): void;
   /** Called for every message of the thread. */
   onMessage(fn: (message: Out) => void): void;
-  /** Called once when the thread has ended; `error` is what ended it, if anything did. */
+  /** Called once when the thread has exited; `error` is its uncaught error, if any. */
   onEnd(fn: (error: Error | null) => void): void;
-  /** Ends the thread wherever it is. */
+  /** Terminates the thread immediately. */
   terminate(): Promise<void>;
 }
 
 /** Starts a thread that runs the module `url` with `data`. */
 export type StartThread = <In, Out>(url: URL, data: unknown) => Thread<In, Out>;
 
-/** What a thread is started with before its data is known. */
+/** The workerData of a thread that starts before its data is known. */
 interface PreparedStart extends ThreadStart {
   /** Has the data once `given` is 1. */
   readonly later: MessagePort;
@@ -39,7 +39,7 @@ interface Prepared {
   give(data: unknown): void;
 }
 
-/** By the address of the module. */
+/** By module URL. */
 const prepared = new Map<string, Prepared>();
 
 function newWorker(url: URL, start: Omit<ThreadStart, 'flushes'>,
@@ -50,13 +50,13 @@ function newWorker(url: URL, start: Omit<ThreadStart, 'flushes'>,
   return worker;
 }
 
-/** Lets a thread load its module, for the next `startThread` with it. */
+/** Preloads a thread for the next `startThread` with this module. */
 export function prepareThread(url: URL): void {
   const { port1, port2 } = new MessageChannel();
   const given = new Int32Array(new SharedArrayBuffer(4));
   const start: Omit<PreparedStart, 'flushes'> = { data: null, later: port2, given };
   const worker = newWorker(url, start, [port2]);
-  // one that nobody wants must not keep the process
+  // an unused thread must not keep the process alive
   worker.unref();
   port1.unref();
   prepared.set(url.href, {
@@ -96,11 +96,11 @@ export interface ThreadSelf<In, Out, Data> {
   readonly data: Data;
   post(message: Out): void;
   onMessage(fn: (message: In) => void): void;
-  /** No more messages are expected: lets the thread end when its work has. */
+  /** No more messages are expected: lets the thread exit when its work is done. */
   close(): void;
 }
 
-/** The thread's start data; stands still until there is some. */
+/** The thread's start data; blocks until it is available. */
 function startData(): unknown {
   const { data, later, given } = workerData as Partial<PreparedStart>;
   if (later === undefined || given === undefined) return data;

@@ -31,7 +31,7 @@ export interface OpenMap {
    */
   fetchGroup(group: number, lock: LockPtr): RemoteOpen | Promise<RemoteOpen>;
   /** The same map, requested now and without a lock; only a hint. */
-  askGroup(group: number): Promise<RemoteOpen>;
+  requestGroup(group: number): Promise<RemoteOpen>;
   /** Discards the map cached under the current grant: bits may have been cleared since. */
   forget(group: number): void;
 }

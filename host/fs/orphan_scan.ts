@@ -22,11 +22,11 @@ export interface OrphanSource {
    */
   readOrphans(from: number): Promise<number[]>;
   /** Requests the other mounts' open inodes of a group. */
-  askGroup(group: number): Promise<RemoteOpen>;
+  requestGroup(group: number): Promise<RemoteOpen>;
   /** An orphan is in use on this mount. If only the kernel's cache holds it, it can be evicted. */
-  usedHere(ino: number): void;
+  evictIfCached(ino: number): void;
   /** Resolves when the devices respond and no commit is stuck. @throws EIO, ENOLINK */
-  devicesWork(): Promise<void>;
+  checkDevices(): Promise<void>;
 }
 
 const SCAN_FIRST_INO = 2;
@@ -61,19 +61,19 @@ export class OrphanScan {
         counters.inc(C.orphan_scan_item);
         if (this.openMap.isOpen(ino)) {
           counters.inc(C.orphan_scan_cached);
-          this.source.usedHere(ino);
+          this.source.evictIfCached(ino);
           continue;
         }
         const itsGroup = Math.floor(ino / LOCK_INODE_GROUP_NR);
         if (itsGroup !== group || remote === null) {
-          remote = await this.source.askGroup(itsGroup);
+          remote = await this.source.requestGroup(itsGroup);
           group = itsGroup;
         }
         if (remote.has(ino)) {
           counters.inc(C.orphan_scan_omap_set);
           continue;
         }
-        if (attemptedGroup !== group) await this.source.devicesWork();
+        if (attemptedGroup !== group) await this.source.checkDevices();
         attemptedGroup = group;
         counters.inc(C.orphan_scan_attempts);
         const result = await this.deletes.attempt(ino).catch(() => {

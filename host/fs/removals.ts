@@ -8,8 +8,8 @@
  * The orphan scan finds the inodes that are not tracked here (after a crash, or after an unlink on
  * another mount).
  *
- * An operation that runs out of space waits for pending deletions: `isUnderWay`. An inode that the
- * kernel may evict at any moment counts as pending, until it has been polled so often that a
+ * An operation that runs out of space waits for pending deletions: `hasPendingFrees`. An inode that
+ * the kernel may evict at any moment counts as pending, until it has been polled so often that a
  * process must have it open. Closing it makes it count again. The limit is in polls, not time,
  * because a daemon that gets no CPU time has not read the kernel's messages. Source: inode.md 7,
  * recovery.md 6.
@@ -94,7 +94,7 @@ export class Removals implements SpaceComing {
     return true;
   }
 
-  isUnderWay(): boolean {
+  hasPendingFrees(): boolean {
     for (const [ino, polls] of this.evictable) {
       if (polls === POLLS_MAX) this.evictable.delete(ino);
       else this.evictable.set(ino, polls + 1);
@@ -146,7 +146,7 @@ export class Removals implements SpaceComing {
   private retry(ino: number, nr: number): void {
     if (nr === RETRIES_MAX || this.ending || this.retries.size >= RETRYING_MAX) return;
     const again = (): void => {
-      this.openMap.askGroup(Math.floor(ino / LOCK_INODE_GROUP_NR)).then((remote) => {
+      this.openMap.requestGroup(Math.floor(ino / LOCK_INODE_GROUP_NR)).then((remote) => {
         this.retries.delete(ino);
         if (this.openMap.isOpen(ino)) return;
         if (remote.has(ino)) this.retry(ino, nr + 1);

@@ -1,22 +1,21 @@
 /**
  * This mount as a client of the cluster's server.
  *
- * One loop finds the server on the device, connects, greets, and serves the connection
- * until its socket ends; then again, without limit. Requests made meanwhile wait: they
- * resolve whenever some server has answered. There are no time-outs and no cancellation
- * but the forced end.
+ * One loop finds the server on the device, connects, sends the greeting, and serves the connection
+ * until the socket closes. It repeats indefinitely. Requests made meanwhile wait, and resolve when
+ * some server has responded. They have no timeout and are cancelled only by a forced unmount.
  *
  *   find --none--> wait 100 ms          farewell outstanding: is our mounted client
  *    |connect --failed--> wait 100 ms   item still there? no: we have left
- *    |greet, serve --ended--> at once if it was of use, else after 100 ms
+ *    |greet, serve --ended--> at once if it made progress, else after 100 ms
  *
- * The server's four requests go to injected handlers and are never answered with an
- * error. Source: client.md 2, 3, 7, 8; net.md 7.6.
+ * The server's four requests go to injected handlers and are never given an error response. Source:
+ * client.md 2, 3, 7, 8; net.md 7.6.
  */
 import type { Clock } from '../env/clock.js';
 import type { Endpoint, Net, TcpSocket } from '../env/net.js';
 import { endpointString } from '../env/net.js';
-import type { ShownBlock } from '../core/shared_blocks.js';
+import type { SharedBlock } from '../core/shared_blocks.js';
 import * as F from '../core/format.js';
 import type { Codec, Lock } from '../net/messages.js';
 import {
@@ -33,22 +32,22 @@ import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
 import { LogBudget } from '../observe/refusals.js';
 
 export const RECONNECT_DELAY_MS = 100;
-/** A member that leads serves within a moment of its mount's start: so many looks come sooner. */
-const FIRST_LOOKS = 10;
-const FIRST_LOOK_MS = 10;
+/** A member that becomes leader starts serving almost at once, so the first polls are faster. */
+const FAST_POLLS = 10;
+const FAST_POLL_MS = 10;
 export const CONNECT_TIMEOUT_MS = 1000;
-/** A server that has answered no attempt to connect for so long is called unreachable. */
+/** A server is unreachable when all connection attempts have timed out for this long. */
 const UNREACHABLE_MS = 5000;
-/** Inode numbers asked for at a time. */
+/** Inode numbers requested at a time. */
 export const ALLOC_INODES_NR = 10_240;
-/** While a farewell is unanswered: how often to look whether it was processed. */
+/** While a farewell has no response: interval for checking whether it was processed. */
 const FAREWELL_POLL_MS = 1000;
 
-/** What the server asks of a mount. */
+/** Handlers for the server's requests to a mount. */
 export interface ServerRequests {
-  /** Commit soon; not waited for. */
+  /** Commit soon; the server does not wait for it. */
   syncLogTrees(): void;
-  /** Reduce a lock; call `answer` when done. */
+  /** Downgrade a lock; call `answer` when done. */
   invalidate(lock: Lock, answer: (lock: Lock) => void): void;
   /** The response to our lock request. */
   grant(lock: Lock): void;
@@ -65,19 +64,21 @@ export interface ClientDeps {
   identity: ClientIdentity;
   /** option `tcp_keepalive_timeout_ms` */
   silenceTimeoutMs: number;
-  /** Where a server of this process would be; null when it cannot have one. */
+  /** The address of this process's own server; null if it is not a quorum member. */
   ownServer?: Endpoint | null;
-  /** Where the device says the server is; null when it names none. */
+  /** The server's address according to the quorum blocks; null if there is none. */
   findServer(): Promise<Endpoint | null>;
   /** `findServer` has rejected, `times` in a row. */
-  lookFailed?(error: ScoutfsError, times: number): void;
-  /** Before an answer is used that refers to blocks: the devices may have grown. */
-  blocksCome?(): void;
-  /** Gives metadata blocks to a server of this process. */
-  showBlocks?(blocks: readonly ShownBlock[]): void;
-  /** The server's host has answered no attempt for some time; told again with each further one. */
+  lookupFailed?(error: ScoutfsError, times: number): void;
+  /** Called before using a response that refers to blocks: the devices may have grown. */
+  beforeBlockRefs?(): void;
+  /** Shares metadata blocks with a server in this process. */
+  shareBlocks?(blocks: readonly SharedBlock[]): void;
+  /**
+   * The server's host has been unreachable for some time. Called again after each failed attempt.
+   */
   unreachable?(at: Endpoint): void;
-  /** Is our mounted client item still on the device? Rejects when that cannot be told. */
+  /** Whether our mounted client item is still on the device. Rejects if it cannot be read. */
   isMounted(): Promise<boolean>;
   handlers: ServerRequests;
 }
@@ -85,20 +86,20 @@ export interface ClientDeps {
 export class Client {
   private readonly conn: NetClient;
   private ended = false;
-  private lookFailures = 0;
+  private lookupFailures = 0;
   private loopDone: Promise<void> = Promise.resolve();
   private leave: (() => void) | null = null;
   private wake: (() => void) | null = null;
-  /** Without a server since; null while connected. */
+  /** When the server was lost; null while connected. */
   private lostSinceMs: number | null;
-  /** A server that is lost again and again is told of only so often, and so is its return. */
+  /** Rate-limits the log lines for losing and regaining the server. */
   private readonly losses: LogBudget;
   private lossLogged = true;
-  /** Why the last attempt to reach one failed. */
-  private lostWhy = 'none was looked for yet';
-  /** Since when attempts to reach the server's host have had no answer at all. */
+  /** Why the last connection attempt failed. */
+  private lostWhy = 'not searched for yet';
+  /** Since when connection attempts to the server's host have timed out. */
   private unanswered: { at: Endpoint; sinceMs: number } | null = null;
-  /** Where the server is that the last socket led to. */
+  /** The server address of the last socket. */
   private servedBy: Endpoint | null = null;
   private readonly outstanding = new Set<{ cmd: number; sinceMs: number }>();
 
@@ -113,12 +114,12 @@ export class Client {
       greeted: (term, newServer) => {
         this.lostSinceMs = null;
         if (!this.lossLogged) return;
-        d.log.info(`client: ${newServer ? 'connected to' : 'back at'} the server of term ${term}`);
+        d.log.info(`client: ${newServer ? '' : 're'}connected to the server of term ${term}`);
       },
     }, this.counters);
   }
 
-  /** Starts looking for a server. */
+  /** Starts the connection loop. */
   start(): void {
     this.loopDone = this.loop();
   }
@@ -132,7 +133,9 @@ export class Client {
     return this.conn.peer.hasSocket;
   }
 
-  /** Whether the server runs in this process: it alone can listen at the address of its slot. */
+  /**
+   * Whether the server runs in this process, the only one that can listen at its slot's address.
+   */
   get isServerHere(): boolean {
     const { servedBy, d: { ownServer = null } } = this;
     return this.isConnected && servedBy !== null && ownServer !== null &&
@@ -147,7 +150,7 @@ export class Client {
     };
   }
 
-  /** What waits for a server, or for an answer of it; lock requests are the lock client's. */
+  /** Waits for a server or for its responses. The lock client reports lock requests. */
   pending(): Pending[] {
     const all: Pending[] = [...this.outstanding].map(({ cmd, sinceMs }) =>
       ({ kind: 'request', sinceMs, text: commandName(cmd) }));
@@ -158,7 +161,7 @@ export class Client {
     return all;
   }
 
-  // --- requests; each rejects with the server's errno, or ECONNABORTED or ENOLINK at the end
+  // --- requests; each rejects with the server's errno, or ECONNABORTED or ENOLINK at shutdown
 
   /** Reserves inode numbers. @throws ENOSPC when there are none, EINVAL for numbers that wrap */
   async allocInodes(nr = ALLOC_INODES_NR): Promise<F.NetInodeAlloc> {
@@ -172,7 +175,7 @@ export class Client {
 
   async getLogTrees(): Promise<F.LogTrees> {
     const lt = await this.call(F.NET_CMD_GET_LOG_TREES, EMPTY, null, F.LogTrees);
-    this.d.blocksCome?.();
+    this.d.beforeBlockRefs?.();
     return lt;
   }
 
@@ -180,13 +183,13 @@ export class Client {
     await this.call(F.NET_CMD_COMMIT_LOG_TREES, F.LogTrees, lt, EMPTY);
   }
 
-  showBlocks(blocks: readonly ShownBlock[]): void {
-    this.d.showBlocks?.(blocks);
+  shareBlocks(blocks: readonly SharedBlock[]): void {
+    this.d.shareBlocks?.(blocks);
   }
 
   async getRoots(): Promise<F.NetRoots> {
     const roots = await this.call(F.NET_CMD_GET_ROOTS, EMPTY, null, F.NetRoots);
-    this.d.blocksCome?.();
+    this.d.beforeBlockRefs?.();
     return roots;
   }
 
@@ -236,7 +239,7 @@ export class Client {
     return this.call(F.NET_CMD_STATFS, EMPTY, null, F.NetStatfs);
   }
 
-  /** Asks for a lock; the answer comes to `handlers.grant`. @throws when the end has come */
+  /** Requests a lock; the response goes to `handlers.grant`. @throws after shutdown */
   lock(lock: Lock): void {
     this.conn.request(F.NET_CMD_LOCK, encode(LockPlain, lock), (errno, payload) => {
       if (this.ended) return;
@@ -245,11 +248,11 @@ export class Client {
     });
   }
 
-  // --- the end
+  // --- shutdown
 
   /**
-   * Leaves the cluster: resolves when the server has let us go, however long that takes.
-   * At once when no server ever knew us. Nothing may be requested afterwards.
+   * Leaves the cluster. Resolves when the server has accepted the farewell, however long that
+   * takes, or at once if no server ever greeted us. No request may follow.
    */
   async farewell(): Promise<void> {
     if (!this.wasGreeted || this.ended) return;
@@ -257,7 +260,7 @@ export class Client {
     this.conn.farewell = true;
     this.call(F.NET_CMD_FAREWELL, EMPTY, null, EMPTY).then(() => { this.leave?.(); },
       (e: unknown) => {
-        // We may have left already: the server ended before its answer, but not its work.
+        // We may have left already: the server processed the farewell but stopped before replying.
         if (this.leave === null) return;
         this.counters.inc(C.client_farewell_error);
         this.d.log.error(`client: farewell: ${asScoutfsError(e).message}`);
@@ -275,7 +278,7 @@ export class Client {
     await this.loopDone;
   }
 
-  /** Stops without a farewell: nothing is sent any more, what is outstanding is aborted. */
+  /** Stops without a farewell. Nothing more is sent, and outstanding requests are aborted. */
   async force(): Promise<void> {
     this.end();
     this.conn.close('ECONNABORTED', 'ENOLINK');
@@ -332,7 +335,7 @@ export class Client {
   }
 
   private async loop(): Promise<void> {
-    for (let looks = this.d.ownServer ? 0 : FIRST_LOOKS; !this.isEnded(); looks++) {
+    for (let polls = this.d.ownServer ? 0 : FAST_POLLS; !this.isEnded(); polls++) {
       let useful = false;
       try {
         useful = await this.attempt();
@@ -341,7 +344,7 @@ export class Client {
         this.d.log.debug(`client: ${this.lostWhy}`);
       }
       if (useful || this.isEnded()) continue;
-      await this.sleep(looks < FIRST_LOOKS ? FIRST_LOOK_MS : RECONNECT_DELAY_MS);
+      await this.sleep(polls < FAST_POLLS ? FAST_POLL_MS : RECONNECT_DELAY_MS);
     }
   }
 
@@ -353,18 +356,18 @@ export class Client {
     return this.leave !== null;
   }
 
-  /** One socket, from looking for the server to its end. @returns whether it was of use */
+  /** One connection, from finding the server until it closes. @returns whether it made progress */
   private async attempt(): Promise<boolean> {
     if (this.leave !== null && await this.hasLeft()) {
       this.leave();
       return false;
     }
-    const at = await this.lookForServer();
+    const at = await this.locateServer();
     if (at === null || this.ended) return false;
     const socket = await this.connect(at);
     this.servedBy = at;
     const served = this.conn.serve(socket);
-    // Ended while connecting: the socket must not live on.
+    // Stopped while connecting: close the new socket.
     if (this.isEnded()) this.conn.breakSocket();
     const { useful, error } = await served;
     this.lostSinceMs ??= this.d.clock.monotonicMs();
@@ -388,7 +391,7 @@ export class Client {
     }
   }
 
-  /** A refusal is an answer: a server that starts or is gone. */
+  /** Only timeouts count. A refused connection means that the host is reachable. */
   private noteUnanswered(at: Endpoint, beganMs: number, errno: ErrnoName): void {
     const before = this.unanswered;
     if (errno !== 'ETIMEDOUT') this.unanswered = null;
@@ -399,22 +402,22 @@ export class Client {
     if (this.d.clock.monotonicMs() - sinceMs >= UNREACHABLE_MS) this.d.unreachable?.(at);
   }
 
-  private async lookForServer(): Promise<Endpoint | null> {
+  private async locateServer(): Promise<Endpoint | null> {
     try {
       const at = await this.d.findServer();
-      this.lookFailures = 0;
-      if (at === null) this.lostWhy = 'the quorum blocks name none';
+      this.lookupFailures = 0;
+      if (at === null) this.lostWhy = 'the quorum blocks name no leader';
       return at;
     } catch (e) {
       const error = asScoutfsError(e);
-      this.lostWhy = `cannot look for one: ${error.message}`;
-      this.lookFailures += 1;
-      this.d.lookFailed?.(error, this.lookFailures);
+      this.lostWhy = `cannot locate the leader: ${error.message}`;
+      this.lookupFailures += 1;
+      this.d.lookupFailed?.(error, this.lookupFailures);
       return null;
     }
   }
 
-  /** Has our farewell been processed? What cannot be read is no proof. */
+  /** Whether our farewell has been processed. A read error proves nothing. */
   private async hasLeft(): Promise<boolean> {
     try {
       return !await this.d.isMounted();
@@ -423,7 +426,7 @@ export class Client {
     }
   }
 
-  /** The response can be lost for good (net.md trap 16); the item cannot. */
+  /** The response can be lost permanently (net.md trap 16), so also check the item. */
   private async pollFarewell(): Promise<void> {
     while (this.isLeaving() && !this.isEnded()) {
       await this.d.clock.sleep(FAREWELL_POLL_MS);

@@ -1,6 +1,5 @@
 /**
- * One lock as its mount knows it, and what its modes allow.
- * Source: lock.md 1 and 3.
+ * The client-side state of one lock, and what its modes allow. Source: lock.md 1 and 3.
  */
 import { LOCK_NULL, LOCK_READ, LOCK_WRITE, LOCK_WRITE_ONLY } from '../core/constants.js';
 import type { LockPtr } from '../core/items.js';
@@ -11,30 +10,30 @@ import { GROUP } from './lock_kinds.js';
 import { MODE_READ, MODE_WRITE, MODE_WRITE_ONLY } from './op.js';
 import type { LockMode } from './op.js';
 
-/** A reduction that the server asks for. */
+/** A mode downgrade that the server requested. */
 export interface Invalidation {
   lock: Lock;
   answer: (lock: Lock) => void;
 }
 
-/** One lock as this mount knows it. */
+/** The client-side state of one lock. */
 export class ClientLock {
   mode: LockMode = LOCK_NULL;
-  /** mode before the reduction that is being carried out, or null */
+  /** the mode before the invalidation in progress, or null */
   invalidatingMode: LockMode | null = null;
   requestPending = false;
-  /** the mode that is asked for while a request is pending */
+  /** the requested mode while a request is pending */
   asked: LockMode = LOCK_NULL;
   writeSeq = 0;
   /** Advances whenever what was cached under the lock may have changed; 0: never readable. */
   refreshGen = 0;
-  /** number of grants to this mount when this one came */
+  /** the mount's grant count when this lock was granted */
   grantNr = 0;
   /** seq of the transaction last dirtied under the lock */
   dirtiedSeq = 0;
   readonly users: [number, number, number, number] = [0, 0, 0, 0];
   waiters: (() => void)[] = [];
-  /** Since when somebody has been waiting; null when nobody is. */
+  /** When the current wait began; null without waiters. */
   waitingSinceMs: number | null = null;
   /** waiters by the mode they want */
   readonly waiting: [number, number, number, number] = [0, 0, 0, 0];
@@ -42,10 +41,10 @@ export class ClientLock {
   working = false;
   /** waiters that were woken and have not tried again */
   retries = 0;
-  /** reads of its items in progress, and who waits for their end */
+  /** item reads in progress, and the waiters for their completion */
   reads = 0;
   readWaiters: (() => void)[] = [];
-  /** Of `IdleLocks`: whether it is there, and its neighbours. */
+  /** `IdleLocks` list membership and links. */
   isListed = false;
   idleBefore: ClientLock | null = null;
   idleAfter: ClientLock | null = null;
@@ -68,12 +67,12 @@ export class ClientLock {
   }
 }
 
-/** Does a granted mode serve a user of another? */
+/** Whether a granted mode satisfies a user that wants `wanted`. */
 export function modeServes(granted: number, wanted: number): boolean {
   return granted === wanted || (granted === LOCK_WRITE && wanted === LOCK_READ);
 }
 
-/** Counts by mode in upstream's words. */
+/** Counts by mode, in upstream's format. */
 export function byMode(n: readonly number[]): string {
   return `rd ${n[MODE_READ] ?? 0} wr ${n[MODE_WRITE] ?? 0} wo ${n[MODE_WRITE_ONLY] ?? 0}`;
 }

@@ -1,13 +1,13 @@
 /**
- * How long the stages of a mount's commits have taken, all commits together. A stage that fails
- * does not count; its commit begins anew.
+ * Cumulative time spent in each stage of a mount's commits. A failed stage is not counted; its
+ * commit starts again.
  */
 import type { Clock } from '../env/clock.js';
 
 export const COMMIT_STAGES = [
-  // changed items into the log tree, blocks to the device, flushes of both devices
+  // write dirty items to the log tree, write blocks, flush both devices
   'items', 'blocks', 'devices',
-  // the server's commit, and its answer to who wants the next transaction
+  // the server's commit, and its response that opens the next transaction
   'server', 'next',
 ] as const;
 export type CommitStage = (typeof COMMIT_STAGES)[number];
@@ -23,7 +23,7 @@ export class CommitStages {
     this.sinceMs = this.clock.monotonicMs();
   }
 
-  /** The next one begins. */
+  /** Ends a stage and starts timing the next. */
   ended(stage: CommitStage): void {
     const nowMs = this.clock.monotonicMs();
     this.secs[stage] += (nowMs - this.sinceMs) / 1000;

@@ -1,14 +1,14 @@
 /**
- * Questions about everything that is committed, answered without cluster locks.
+ * Queries over all committed items, without cluster locks.
  *
- * Readers of indexes, totals and srch files ask for ranges with thousands of answers. The core
- * (`assembly/forest_scan.ts`, `srch_search.ts`) merges the trees of one super block and leaves
- * finished records; a batch of them crosses the border at a time. Nobody has to commit or give
- * up a lock for a reader, and its cost follows the answer, not the volume.
+ * Readers of indexes, totals and srch files request ranges with thousands of results. The core
+ * (`assembly/forest_scan.ts`, `srch_search.ts`) merges the trees of one super block and produces
+ * finished records, which cross the JS/WASM boundary in batches. A reader never forces a commit or
+ * a lock revocation, and its cost depends on the result size, not on the volume size.
  *
- * `fresh` answers come from a super block that is read now: all that was committed before the
- * question counts. The others may be five seconds old (`wkic.ts`). When a block was replaced
- * since, a batch ends early, or is read again with a newer super.
+ * `fresh` queries read the super block now, so they see everything committed before the call. Other
+ * queries may be five seconds stale (`wkic.ts`). If a block has been replaced since, the batch ends
+ * early or is read again with a newer super block.
  *
  * Spec: ioctl.md 3 (1, 9, 15, 23) and 6; srch.md 6.
  */
@@ -29,25 +29,25 @@ export const SCAN = {
 } as const;
 export type ScanKind = keyof typeof SCAN;
 
-/** Room for the records of one batch. */
+/** Buffer size for the records of one batch. */
 const BATCH_BYTES = 256 * 1024;
 const SCAN_BYTES = 176;
 const SEARCH_BYTES = 248;
 /** Entries of a search's pass, each of 24 bytes. */
 const PASS_ENTRIES = 16384;
 const ENTRY_BYTES = 24;
-/** How often a reader may find blocks replaced before that is damage. */
+/** Retries after stale blocks before the error counts as corruption. */
 const STALE_MAX = 8;
 
 export interface Batch {
   nr: number;
   records: Uint8Array;
-  /** Where the next batch begins; null: these were the last. */
+  /** Where the next batch begins; null after the last batch. */
   next: Key | null;
 }
 
 export interface Range {
-  /** Start of the lock that protects the range; null when that is more than one. */
+  /** Start of the lock that protects the range; null if the range spans several locks. */
   lockStart: Key | null;
   from: Key;
   last: Key;
@@ -57,15 +57,15 @@ export interface Found {
   /** u64s, ascending. */
   inos: Uint8Array;
   nr: number;
-  /** Where the search goes on; null: it is complete. */
+  /** Where the search continues; null when it is complete. */
   next: SrchEntry | null;
 }
 
 export class Committed {
-  /** Ends when no search is running: they share a buffer. */
+  /** Serializes searches, which share a buffer. */
   private searching: Promise<unknown> = Promise.resolve();
 
-  /** `passEntries`: what a pass of a search can hold. */
+  /** `passEntries`: the capacity of one search pass. */
   constructor(private readonly weak: WeakItems, private readonly passEntries = PASS_ENTRIES) {}
 
   /** The first records of a range, at most `max`. @throws EIO */
@@ -79,8 +79,8 @@ export class Committed {
   }
 
   /**
-   * Inodes that may have an xattr whose name has the hash of `first`, with entries in
-   * [first, last]. `before`: one that was found already. @throws EIO
+   * Inodes that may have an xattr whose name has the hash of `first`, with entries in [first,
+   * last]. `before`: an inode that was already returned. @throws EIO
    */
   search(first: SrchEntry, last: SrchEntry, before: number): Promise<Found> {
     const search = this.searching.then(() => this.retried(true,
@@ -97,7 +97,7 @@ export class Committed {
       if (got !== null) return got;
       const name = sampleName(sample);
       if (stale >= STALE_MAX || name === before) {
-        throw this.weak.core.damage(`reading items of roots ${name}`);
+        throw this.weak.core.corruptionError(`reading items of roots ${name}`);
       }
       before = name;
     }

@@ -28,13 +28,13 @@ export class MountLocks implements CoreLocks {
   }
 
   free(ptr: LockPtr): void {
-    // a record whose items are still cached may not go
+    // a record must not be freed while its items are cached
     this.invalidate(ptr);
     this.ranges.delete(ptr);
     if (!this.forced) this.core.x.lockFree(ptr);
   }
 
-  /** A forced end: what is dirty stays where it is and goes with the process. */
+  /** Forced unmount: dirty items stay in the cache and are discarded with the process. */
   force(): void {
     this.forced = true;
   }

@@ -1,21 +1,21 @@
 /**
- * The mount's allocator of data device blocks, for code that cannot wait.
+ * The mount's data block allocator, for synchronous callers.
  *
- * Free extents live in two btrees of the open transaction: `data_avail`, from which
- * is allocated, and `data_freed`, from which nobody allocates because the committed
- * version may still refer to those blocks. Small requests are served from one cached
- * extent, large ones straight from the tree; freed extents are collected in memory.
+ * Free extents live in two btrees of the open transaction: `data_avail`, which allocations come
+ * from, and `data_freed`, which is not allocated from because the committed version may still refer
+ * to those blocks. Small requests are served from one cached extent, large ones straight from the
+ * tree; freed extents are collected in memory.
  *
  *   data_avail --ext_alloc--> cached (small) or taken (large) --alloc()--> caller
  *   free() --> pending --ext_insert--> data_freed
  *   finish(): cached and taken --> data_avail, pending --> data_freed
  *
- * Everything is done in the caller's tick when the tree's blocks are resident; else
- * `alloc` says 'need-refill', and `refill` waits for what has been started.
+ * Everything is done in the caller's tick if the tree's blocks are resident. Otherwise `alloc`
+ * returns 'need-refill', and `refill` waits for the read that was started.
  *
  * Invariants
- *   - a block is in exactly one of: data_avail, cached, taken, data_freed, pending,
- *     or the caller's hands, at the end of every tick
+ *   - a block is in exactly one of: data_avail, cached, taken, data_freed, pending, or owned by the
+ *     caller, at the end of every tick
  *   - between finish() and begin() nothing is changed: the commit is writing
  *
  * Source: alloc.md 4; vectors core-vectors.json → alloc.data_alloc.
@@ -44,9 +44,9 @@ interface Extent {
 type Which = 'cached' | 'taken';
 
 export class DataExtents {
-  /** The server has no more space: running dry is final. */
+  /** The server has no more free space, so running out is final. */
   low = false;
-  /** Frees that the tree refused because some of their blocks are free already: damage. */
+  /** Frees that the tree rejected because some blocks were already free: corruption. */
   readonly refused: DataRun[] = [];
   private readonly core: Core;
   private avail: Rec | null = null;
@@ -54,9 +54,9 @@ export class DataExtents {
   private endBlkno = Number.MAX_SAFE_INTEGER;
   private open = false;
   private readonly stock: Record<Which, Extent[]> = { cached: [], taken: [] };
-  /** Extents under way from the tree. */
+  /** Fetches from the tree in progress. */
   private readonly refilling: Record<Which, Promise<void> | null> = { cached: null, taken: null };
-  /** Freed and not in the tree yet; ascending, apart from each other. */
+  /** Freed but not yet in the tree; ascending and non-adjacent. */
   private pending: Extent[] = [];
   /** The freed extent that is being inserted. */
   private inserting: Extent | null = null;
@@ -102,9 +102,9 @@ export class DataExtents {
 
   /**
    * Takes 1 .. `count` consecutive blocks.
-   * @returns 'need-refill': wait for `refill(count)` and ask again; 'empty': nothing is
-   *          left in this transaction
-   * @throws EIO when the tree is damaged
+   * @returns 'need-refill': wait for `refill(count)` and retry; 'empty': nothing is left in this
+   *          transaction
+   * @throws EIO when the tree is corrupt
    */
   alloc(count: number): DataRun | 'need-refill' | 'empty' {
     assert(this.open && count > 0, 'data blocks are allocated inside a transaction');
@@ -118,7 +118,7 @@ export class DataExtents {
       this.fromStock(which === 'taken' ? 'cached' : 'taken', count) ?? 'empty';
   }
 
-  /** Waits until `alloc(count)` can be asked again. @throws EIO */
+  /** Waits until `alloc(count)` can be retried. @throws EIO */
   async refill(count: number): Promise<void> {
     const which = count >= LARGE_ALLOC_BLOCKS ? 'taken' : 'cached';
     if (!this.open || this.stock[which].length > 0) return;
@@ -126,8 +126,8 @@ export class DataExtents {
   }
 
   /**
-   * Gives blocks back; they can be allocated again after a later commit.
-   * @throws EINVAL outside of the device or when some of them are freed already
+   * Frees blocks; they can be allocated again after a later commit.
+   * @throws EINVAL outside of the device or on a double free
    */
   free(blkno: number, count: number): void {
     assert(this.open && count > 0, 'data blocks are freed inside a transaction');
@@ -206,7 +206,7 @@ export class DataExtents {
     return wait;
   }
 
-  /** An empty tree, or too little metadata to change it, is no error: a commit comes next. */
+  /** An empty tree, or too little metadata to change it, is not an error: a commit follows. */
   private checkTaken(r: number): void {
     if (r < 0 && r !== -ERRNO.ENOENT && r !== -ERRNO.ENOSPC) {
       throw this.core.error('allocate data extent', r);
@@ -245,7 +245,7 @@ export class DataExtents {
     }
   }
 
-  /** The extent under way is in the tree, refused, or pending again. @throws ENOSPC, EIO */
+  /** Finishes the current insertion: inserted, rejected, or pending again. @throws ENOSPC, EIO */
   private inserted(r: number): void {
     const e = this.inserting;
     assert(e !== null, 'a free is under way');
@@ -275,9 +275,9 @@ export class DataExtents {
   }
 }
 
-/** The same promise; its rejection is always for a later waiter to find. */
+/** Marks a promise as handled; a later waiter still gets its rejection. */
 function observed(p: Promise<void>): Promise<void> {
-  p.catch(() => { /* whoever waits for it gets the error */ });
+  p.catch(() => { /* its waiters get the error */ });
   return p;
 }
 

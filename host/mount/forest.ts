@@ -1,14 +1,14 @@
 /**
  * Reading committed items into the item cache.
  *
- * The core walks the file system tree and every log tree that may hold the key and
- * caches what they agree on; this gives it roots that are new enough, and retries
- * when blocks turn out to have been replaced since.
+ * The core walks the file system tree and every log tree that may hold the key, and caches the
+ * merged result. This module supplies sufficiently new roots, and retries when blocks turn out to
+ * have been replaced.
  *
- * Roots are new enough for a lock when they were asked for after its grant (nobody
- * else can have changed its items since) and after our own last commit (whose items
- * are only in the trees now). So one GET_ROOTS serves many reads. Roots that turn
- * out stale twice in a row are damage: EIO. Source: item.md 5, forest.md 2, block.md 6.
+ * Roots are new enough for a lock if they were requested after its grant (no other mount can have
+ * changed its items since) and after our own last commit (whose items are now only in the trees).
+ * So one GET_ROOTS serves many reads. The same roots turning out stale twice in a row is
+ * corruption: EIO. Source: item.md 5, forest.md 2, block.md 6.
  */
 import type { Core } from '../core/core.js';
 import type { LockPtr } from '../core/items.js';
@@ -23,28 +23,28 @@ export interface ForestDeps {
   core: Core;
   getRoots(): Promise<NetRoots>;
   /**
-   * Commits the open transaction: what is dirty can be evicted afterwards.
+   * Commits the open transaction: dirty items can be evicted afterwards.
    * @returns false when nothing is dirty, so that nothing was gained
    */
   makeRoom(): Promise<boolean>;
   /** Number of grants so far; a lock's `grantNr` is its value when it was granted. */
   grantNr(): number;
   grantNrOf(lock: LockPtr): number;
-  /** The lock is not given up before the function that this returns is called. */
+  /** Keeps the lock from being released until the returned function is called. */
   beginRead(lock: LockPtr): () => void;
-  /** False when all locks have been forgotten: the mount has ended. */
+  /** False once the mount has stopped and dropped all locks. */
   isLive(lock: LockPtr): boolean;
   counters?: Counters;
 }
 
 interface Roots {
   roots: NetRoots;
-  /** when they were asked for, in grants and in commits of ours */
+  /** when they were requested, as counts of our grants and commits */
   grantNr: number;
   barrier: number;
 }
 
-/** Commits that one read asks for when memory is full of dirty items and blocks. */
+/** Maximum commits that one read triggers when memory is full of dirty items and blocks. */
 const COMMITS_MAX = 3;
 
 export class Forest {
@@ -55,7 +55,7 @@ export class Forest {
 
   constructor(private readonly deps: ForestDeps) {}
 
-  /** Brings the range around `key` (32 bytes) into the cache. One read serves all who wait. */
+  /** Brings the range around `key` (32 bytes) into the cache. Concurrent callers share one read. */
   read(lock: LockPtr, key: Uint8Array): Promise<void> {
     const name = `${lock}:${Buffer.from(key).toString('latin1')}`;
     const running = this.reading.get(name);
@@ -79,7 +79,7 @@ export class Forest {
       const r = await this.tryRead(at, lock, key);
       if (r === 0) return;
       if (r === -ERRNO.ENOMEM && commits < COMMITS_MAX) {
-        // the read has evicted all that is clean: only a commit makes room
+        // the read has evicted everything clean: only a commit can free memory
         commits += 1;
         if (await this.deps.makeRoom()) continue;
       }
@@ -90,7 +90,7 @@ export class Forest {
       if (core.x.itemBarrier() !== at.barrier) continue;
       const name = rootsName(at.roots);
       if (name === staleRoots) {
-        throw core.damage(`reading items of roots ${name}`);
+        throw core.corruptionError(`reading items of roots ${name}`);
       }
       staleRoots = name;
     }

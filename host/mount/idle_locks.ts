@@ -1,8 +1,8 @@
 /**
- * The locks that nobody uses, the longest idle first.
+ * The LRU list of unused locks, longest idle first.
  *
- * Every operation takes locks out of it and puts them back, so it is a list through the locks
- * themselves: no hashing, and no memory. What is in it already keeps its place.
+ * Every operation removes and re-adds locks, so this is an intrusive list that needs no hashing and
+ * no allocation. Adding a lock that is already listed keeps its position.
  */
 import type { ClientLock } from './client_lock.js';
 

@@ -1,28 +1,27 @@
 /**
  * Inode numbers that the server gave to this mount.
  *
- * A pool is one range of numbers nobody else has. Directories and other inodes
- * have pools of their own, so that a directory's children share lock groups and
- * directories do not spread over all of them. With `ino_alloc_per_lock` below 1024
- * both use one pool, and the rest of a group is skipped once its share is used: then
- * fewer inodes share one lock. Numbers are never given out twice; what is left at
- * unmount is lost. Source: inode.md 2; vectors fs-vectors.json ino_alloc.
+ * A pool is one range of numbers that only this mount has. Directories and other inodes have pools
+ * of their own, so that a directory's children share lock groups and directories do not spread over
+ * all of them. With `ino_alloc_per_lock` below 1024 both use one pool, and the rest of a group is
+ * skipped once its share is used: then fewer inodes share one lock. Numbers are never given out
+ * twice; what is left at unmount is lost. Source: inode.md 2; vectors fs-vectors.json ino_alloc.
  *
- * Directories take their numbers from the groups of their range in turn, where upstream goes
- * through one group after the other. Two that were made one after the other, such as a
- * directory and its first one inside, then have locks of their own: a mount that fills one of
- * them keeps nobody from filling the other, or from a path through it. A group whose lock another
- * mount has wanted is left out while there are others. A range is used up all the same, so as many
- * directories share as many locks.
+ * Directories take their numbers round-robin from the groups of their range, whereas upstream uses
+ * up one group after another. Two directories created consecutively, such as a directory and its
+ * first subdirectory, then have separate locks. A mount that fills one of them does not block other
+ * mounts from filling the other or resolving a path through it. A group whose lock another mount
+ * has requested is skipped while other groups remain. The whole range is still used, so the number
+ * of directories per lock stays the same.
  */
 import { LOCK_INODE_GROUP_NR } from '../core/constants.js';
 import { assert, errnoError } from '../observe/errors.js';
 import { Wait } from './op.js';
 
-/** Numbers asked for at a time: ten whole groups. */
+/** Numbers requested at a time: ten whole groups. */
 export const INO_REQUEST_NR = 10240;
 
-/** A range of fresh numbers; `nr` may be smaller than asked for, 0 means that none are left. */
+/** A range of fresh numbers; `nr` may be smaller than requested, 0 means that none are left. */
 export interface InoRange {
   first: number;
   nr: number;
@@ -58,9 +57,9 @@ export class InoPool {
   }
 }
 
-/** A range whose groups are used in turn. */
+/** A range whose groups are used round-robin. */
 export class SpreadInoPool {
-  /** What is left of each group, the one first whose turn it is. */
+  /** The remainder of each group; the next group to use is first. */
   private groups: InoRange[] = [];
 
   /** @param wanted whether other mounts have wanted the lock of a number's group */
@@ -110,7 +109,7 @@ export class InoPools {
     this.dirs = new SpreadInoPool(wanted);
   }
 
-  /** A fresh number. @throws Wait while the server is asked; ENOSPC, which ends such a wait */
+  /** A fresh number. @throws Wait during a request to the server; the wait may end in ENOSPC */
   take(isDir: boolean): number {
     const perLock = this.perLock();
     const pool = isDir && perLock === LOCK_INODE_GROUP_NR ? this.dirs : this.others;
@@ -130,7 +129,7 @@ export class InoPools {
     const range = await this.request(INO_REQUEST_NR);
     if (range.nr === 0) throw errnoError('ENOSPC', 'the volume has no inode numbers left');
     if (range.nr < 0 || !Number.isSafeInteger(range.first + range.nr)) throw errnoError('EINVAL');
-    // Of a server that gives more than it was asked for no more is taken.
+    // Ignore any numbers beyond those requested.
     if (pool.empty) pool.fill({ first: range.first, nr: Math.min(range.nr, INO_REQUEST_NR) });
   }
 }

@@ -1,28 +1,26 @@
 /**
  * The client's lock table.
  *
- * A lock covers a range of item keys and is named by the range's first key. Its granted
- * mode says what this mount may cache and change under it:
+ * A lock covers a range of item keys and is named by the range's first key. Its granted mode
+ * determines what this mount may cache and change under it:
  *
  *   null --request--> (read | write | writeOnly) --invalidate--> lower mode
  *
- * `tryLock` is synchronous and counts a user when the granted mode serves; otherwise
- * `request` asks the server (once per lock, whatever modes others wait for) and resolves
- * when it is worth trying again. A reduction asked for by the server starts once every
- * user fits the new mode. From then on the lower mode counts for new users, while
- * the core's lock record keeps the old one until kernel caches are drained, the
- * transaction is committed and items are dropped: what the draining itself waits for
- * works under it (`draining`).
+ * `tryLock` is synchronous and counts a user if the granted mode suffices. Otherwise `request`
+ * sends a request to the server (one per lock, whatever modes other waiters want) and resolves when
+ * a retry may succeed. A downgrade (`reduction`) requested by the server starts once every user
+ * fits the new mode. From then on the lower mode applies to new users. The core's lock record keeps
+ * the old mode until kernel caches are drained, the transaction is committed and items are dropped,
+ * so that requests which the drain waits for can still run (`draining`).
  *
  * Invariants
  *   - at most one request per lock is in flight
- *   - reductions of one lock are carried out one by one in the order of arrival, are
- *     always answered, and never wait for our own requests, nor for waiters beyond the
- *     tick in which a grant woke them
- *   - `mode` never serves more than the server has granted and not asked back
- *   - what was changed under a lock is committed before its items are dropped, whatever the
- *     server says the mode was; a server that grants what was not asked for, or what cannot
- *     follow the mode that is held, is refused
+ *   - downgrades of one lock run one at a time in arrival order, always get a response, and never
+ *     wait for our own requests, nor for waiters beyond the tick in which a grant woke them
+ *   - `mode` never allows more than the server has granted and not revoked
+ *   - changes made under a lock are committed before its items are dropped, whatever old mode the
+ *     server claims; a grant that was not requested, or that cannot follow the held mode, is
+ *     rejected
  *   - a lock that is idle in mode null does not exist
  *
  * Source: lock.md 1 to 5; fuse.md 5; vectors `lock_client_traces`.
@@ -43,7 +41,7 @@ import { IdleLocks } from './idle_locks.js';
 import { LockKind, groupOf, idOf, idOfKey, rangeOf } from './lock_kinds.js';
 import type { LockMode } from './op.js';
 
-/** Locks remembered as lately taken away. */
+/** Number of recently revoked locks that are remembered. */
 const TAKEN_MAX = 4096;
 
 /** The core's lock records. Keys are 32 stored bytes. */
@@ -66,21 +64,21 @@ export interface LockDeps {
   /** Commits the open transaction. */
   commit(): Promise<void>;
   /**
-   * Makes the kernel forget what it caches under the lock before it goes from `from` to
-   * `to` (fuse.md 5.3 steps 2 to 4). Never waits for cluster locks.
+   * Invalidates the kernel's caches under the lock before it goes from `from` to `to` (fuse.md 5.3
+   * steps 2 to 4). Never waits for cluster locks.
    */
   drain(lock: ClientLock, from: LockMode, to: LockMode): Promise<void>;
   /** The quota lock can no longer be read: drop the rules. */
   dropQuotaRules(): void;
   /** the option `lock_idle_count` */
   idleCount(): number;
-  /** Draining or committing failed; the lock is given up all the same. */
+  /** Draining or committing failed; the lock is released anyway. */
   failed(error: ScoutfsError): void;
 }
 
 /**
- * Whether a grant is what was asked for and a server can have got there: everything but
- * reading on, or becoming the writer, it has to ask back first.
+ * Whether a grant matches the request and is a legal transition. From a held mode, only keeping
+ * READ or WRITE_ONLY, or upgrading READ to WRITE, needs no prior revocation.
  */
 function mayFollow(lock: ClientLock, granted: number): boolean {
   const { mode } = lock;
@@ -97,7 +95,7 @@ export class LockClient {
   private grants = 0;
   private recoverOrder: ClientLock[] | null = null;
   private nextRefreshGen = 1;
-  /** How it ends; null while new uses are granted. */
+  /** The kind of shutdown; null while new uses are granted. */
   private ending: 'shutdown' | 'forced' | null = null;
 
   private readonly count: Counters;
@@ -110,7 +108,7 @@ export class LockClient {
     return this.locks.size;
   }
 
-  /** Grants so far: what is learned after the nth grant is new enough for that lock. */
+  /** Grants so far. Roots requested after the nth grant are new enough for that lock. */
   get grantNr(): number {
     return this.grants;
   }
@@ -126,8 +124,8 @@ export class LockClient {
   }
 
   /**
-   * The lock with a user of `mode` counted, if its granted mode serves; null otherwise
-   * (then `request`). Every success needs one `unlock`.
+   * The lock with a user of `mode` counted, if its granted mode suffices; null otherwise (then
+   * `request`). Every success needs one `unlock`.
    */
   tryLock(kind: LockKind, arg: number, mode: LockMode): ClientLock | null {
     const lock = this.find(kind, arg);
@@ -151,7 +149,7 @@ export class LockClient {
   }
 
   /**
-   * Asks for a mode. Resolves when trying again may succeed.
+   * Requests a mode. Resolves when a retry may succeed.
    * @throws (rejects) ESHUTDOWN during unmount, ENOLINK when forced
    */
   request(kind: LockKind, arg: number, mode: LockMode): Promise<void> {
@@ -201,9 +199,9 @@ export class LockClient {
   }
 
   /**
-   * Items of the lock with this core record are being read into the cache. That can outlast
-   * the operation that asked (its caller was killed): until the function that this returns is
-   * called the lock keeps its record, and is not given up.
+   * Starts a read of items into the cache under the lock with this core record. The read can
+   * outlast its operation if the caller is killed. The lock keeps its record and is not released
+   * until the returned function is called.
    */
   beginRead(ptr: LockPtr): () => void {
     const lock = this.byPtr.get(ptr);
@@ -219,15 +217,14 @@ export class LockClient {
     };
   }
 
-  /** Whether a core record is still that of a lock: not after the end of the connection. */
+  /** Whether a core record still belongs to a lock; false after `destroy`. */
   isLive(ptr: LockPtr): boolean {
     return this.byPtr.has(ptr);
   }
 
   /**
-   * The lock while it is being taken away, for requests that the draining waits for: they
-   * still work under its old mode (`invalidatingMode`) and are not counted. A writing one
-   * has to call `markDirty`.
+   * The lock while it is being revoked, for requests that the drain waits for. They still run under
+   * its old mode (`invalidatingMode`) and are not counted as users. A writer must call `markDirty`.
    */
   draining(kind: LockKind, arg: number): ClientLock | null {
     const lock = this.find(kind, arg);
@@ -239,23 +236,23 @@ export class LockClient {
     lock.dirtiedSeq = this.deps.transSeq();
   }
 
-  /** The lock as it is, without a use; for deciding what a reply may let the kernel cache. */
+  /** The lock, without counting a user; for deciding what a reply may let the kernel cache. */
   peek(kind: LockKind, arg: number): ClientLock | null {
     return this.find(kind, arg) ?? null;
   }
 
-  /** Was this lock ever taken away, as far as that is remembered? */
+  /** Whether this lock is among the remembered revocations. */
   wasTaken(kind: LockKind, arg: number): boolean {
     return this.taken.has(idOf(kind, groupOf(kind, arg)));
   }
 
-  /** Was this lock taken away within the last `withinMs`? */
+  /** Whether this lock was revoked within the last `withinMs`. */
   takenLately(kind: LockKind, arg: number, withinMs: number): boolean {
     const at = this.taken.get(idOf(kind, groupOf(kind, arg)));
     return at !== undefined && this.deps.clock.monotonicMs() - at < withinMs;
   }
 
-  /** The server's response to our request. @throws EINVAL for one we did not ask for */
+  /** The server's response to our request. @throws EINVAL for an unexpected grant */
   grant(granted: Lock): void {
     const lock = this.byKey(granted.key);
     if (lock?.requestPending !== true || !lockModesValid(granted) ||
@@ -275,7 +272,7 @@ export class LockClient {
     this.settle(lock);
   }
 
-  /** The server wants a mode back. `answer` is called once, with the same lock. */
+  /** The server revokes a mode. `answer` is called once, with the same lock. */
   invalidate(asked: Lock, answer: (lock: Lock) => void): void {
     const { oldMode, newMode } = asked;
     const lowers = newMode === LOCK_NULL || (oldMode === LOCK_WRITE && newMode === LOCK_READ);
@@ -287,7 +284,7 @@ export class LockClient {
     this.count.inc(C.lock_invalidate_request);
     const lock = this.byKey(asked.key);
     if (lock === undefined) {
-      // It went away around a change of server.
+      // The lock was freed around a failover.
       answer(asked);
       return;
     }
@@ -296,7 +293,7 @@ export class LockClient {
     this.work(lock);
   }
 
-  /** Up to 22 locks from `key` on, ascending, with what they are granted. */
+  /** Up to 22 locks from `key` on, ascending, with their granted modes. */
   recover(key: Key): Lock[] {
     this.count.inc(C.lock_recover_request);
     if (this.recoverOrder === null || isZero(key)) {
@@ -318,21 +315,21 @@ export class LockClient {
   }
 
   /**
-   * No new uses from now on; reductions are still answered, without touching caches,
-   * because others may need the locks to unmount.
+   * Rejects new uses. Downgrades still get a response, without touching caches, because other
+   * mounts may need the locks to unmount.
    */
   shutdown(): void {
     this.ending ??= 'shutdown';
     for (const lock of [...this.locks.values()]) this.wake(lock);
   }
 
-  /** The forced end: whoever waits for a lock fails, because no server will grant it. */
+  /** Forced unmount: all waiters fail, because no server will grant their locks. */
   force(): void {
     this.ending = 'forced';
     this.shutdown();
   }
 
-  /** The connection is gone for good: forgets all locks. */
+  /** The connection is permanently closed: drops all locks. */
   destroy(): void {
     this.shutdown();
     for (const lock of this.locks.values()) this.deps.core.free(lock.ptr);
@@ -348,7 +345,7 @@ export class LockClient {
         l.refreshGen} mode ${l.mode} waiters: ${byMode(l.waiting)} users: ${byMode(l.users)}`);
   }
 
-  /** The locks that somebody waits for. */
+  /** The locks that have waiters. */
   pending(): Pending[] {
     return [...this.locks.values()].flatMap((l) => l.waitingSinceMs === null ? [] : [{
       kind: 'lock' as const, sinceMs: l.waitingSinceMs,
@@ -357,7 +354,7 @@ export class LockClient {
     }]);
   }
 
-  /** Asks the server to take every idle lock back. */
+  /** Releases every idle lock to the server. */
   releaseIdle(): void {
     for (const lock of this.idle.all()) if (!this.release(lock)) return;
   }
@@ -382,7 +379,7 @@ export class LockClient {
     return lock;
   }
 
-  /** Puts a lock that nobody needs on the idle list, or away if it is not granted. */
+  /** Puts an unused lock on the idle list, or frees it if it is not granted. */
   private settle(lock: ClientLock): void {
     if (!lock.isIdle) return;
     if (lock.mode !== LOCK_NULL) {
@@ -403,7 +400,7 @@ export class LockClient {
     lock.waiting.fill(0);
     lock.retries += this.ending === null ? waiters.length : 0;
     for (const w of waiters) w();
-    // Whoever has not tried again when this tick's promises have run has given up.
+    // A waiter that has not retried once this tick's promises have run has been abandoned.
     if (waiters.length > 0) this.deps.clock.after(0, () => { this.endRetries(lock); });
   }
 
@@ -414,13 +411,13 @@ export class LockClient {
     this.settle(lock);
   }
 
-  /** Asks to release the longest idle lock when there are too many; one per acquire. */
+  /** Releases the longest idle lock if there are too many; one per acquire. */
   private releasePressure(): void {
     if (this.locks.size <= this.deps.idleCount()) return;
     if (this.idle.first !== null) this.release(this.idle.first);
   }
 
-  /** Asks to release an idle lock. @returns whether that could be sent */
+  /** Requests the release of an idle lock. @returns whether the request was sent */
   private release(lock: ClientLock): boolean {
     this.count.inc(C.lock_shrink_attempted);
     try {
@@ -438,11 +435,11 @@ export class LockClient {
     return true;
   }
 
-  /** Starts the next reduction once its users fit. */
+  /** Starts the next downgrade once the lock's users fit the new mode. */
   private work(lock: ClientLock): void {
     const next = lock.reductions[0];
-    // A grant and the reduction that follows it often come in one segment: those whom the
-    // grant woke have their turn first, or two mounts could pass a lock on for ever unused.
+    // A grant and the next downgrade often arrive in one segment. The woken waiters run first;
+    // otherwise two mounts could pass a lock back and forth indefinitely without using it.
     if (lock.working || next === undefined || lock.retries > 0) return;
     const [, readers, writers, writeOnly] = lock.users;
     const fits = writers + writeOnly === 0
@@ -456,13 +453,13 @@ export class LockClient {
   }
 
   private async reduce(lock: ClientLock, r: Invalidation): Promise<void> {
-    // What it was here counts; the request of a new server may say otherwise.
+    // Trust our own record of the old mode; a new server's request may differ.
     const held = lock.invalidatingMode ?? LOCK_NULL;
     const from = held === LOCK_NULL ? r.lock.oldMode as LockMode : held;
     const to = r.lock.newMode as LockMode;
     const { ending } = this;
     if (ending === null) await this.writeBack(lock, from, to);
-    // In a loop: nothing may begin a read between its end and the drop.
+    // A loop, because no read may begin between the last read's end and the drop.
     while (!canRead(to) && lock.reads > 0) await this.readsEnded(lock);
     if (ending === null) this.drop(lock, from, to);
     this.deps.core.setMode(lock.ptr, to, lock.writeSeq);
@@ -476,7 +473,7 @@ export class LockClient {
     this.settle(lock);
   }
 
-  /** What the kernel and the transaction hold of it is made durable, for others to read. */
+  /** Makes the kernel's and the transaction's changes under the lock durable for other mounts. */
   private async writeBack(lock: ClientLock, from: LockMode, to: LockMode): Promise<void> {
     try {
       if (lock.kind === LockKind.inode) await this.deps.drain(lock, from, to);
@@ -485,12 +482,12 @@ export class LockClient {
         await this.deps.commit();
       }
     } catch (e) {
-      // After a forced unmount nothing can be kept any more: the answer is what counts.
+      // After a forced unmount nothing can be saved; the response must still be sent.
       this.deps.failed(asScoutfsError(e));
     }
   }
 
-  /** What the new mode does not allow to keep. */
+  /** Drops the cached state that the new mode does not allow. */
   private drop(lock: ClientLock, from: LockMode, to: LockMode): void {
     if (lock.kind === LockKind.quota && !canRead(to)) this.deps.dropQuotaRules();
     if (!canRead(from) || to !== LOCK_READ) this.deps.core.invalidate(lock.ptr);

@@ -1,5 +1,5 @@
 /**
- * Which locks exist: their kinds, the ranges of keys that they cover, and their ids here.
+ * The kinds of lock, the key ranges that they cover, and their local ids.
  *
  * Inodes and the sequence numbers of the indexes are locked in groups of 1024; of every other
  * kind there is one lock. An id is a number for the lock table: group and kind.
@@ -16,7 +16,7 @@ import {
   xattrIndxLockRange, xattrTotlLockRange,
 } from '../core/keys.js';
 
-/** What a lock is about. The argument is an inode number, a seq, or 0. */
+/** What a lock protects. The argument is an inode number, a seq, or 0. */
 export const LockKind = {
   inode: 0, rename: 1, metaSeqIndex: 2, dataSeqIndex: 3, orphan: 4, totals: 5, xattrIndex: 6,
   quota: 7,
@@ -50,7 +50,7 @@ export function idOf(kind: LockKind, group: number): number {
   return group * KINDS + kind;
 }
 
-/** Which lock a start key names, or null for none that exists. */
+/** The id of the lock with this start key, or null if there is no such lock. */
 export function idOfKey(key: Key): number | null {
   const group = (n: bigint): number => Number(n / BigInt(GROUP));
   switch (key.zone) {

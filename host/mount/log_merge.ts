@@ -1,14 +1,14 @@
 /**
  * A mount's share of a log merge: one request in, one completion out.
  *
- * The server hands out a range of keys with the level-1 block of the fs tree that holds
- * it, a list of blocks to write to, and the logs root to read from. The items of all
- * input trees in the range are merged into a copy of that block and its leaves, which
- * only the completion makes part of the volume. Nothing is written outside the request's
- * list, so a job that fails, or is lost with its mount, has changed nothing.
+ * The server assigns a key range, with the level-1 block of the fs tree that holds it, a list of
+ * free blocks, and the logs root to read from. The items of all input trees in the range are merged
+ * into a copy of that block and its leaves. Only the completion makes the copy part of the volume.
+ * Nothing is written outside the request's block list, so a job that fails or is lost with its
+ * mount changes nothing.
  *
- * The logs root may have been replaced while we read; then blocks are stale, the
- * completion says ERROR, and the server hands the range out again.
+ * The logs root may be replaced during the job. Blocks are then stale, the completion has the ERROR
+ * flag, and the server assigns the range again.
  *
  * Works with a core instance of its own (its cache must not fill the mount's), in
  * whatever thread the mount chooses. Source: forest.md 8.7, client.md 5.
@@ -28,19 +28,19 @@ import type { Counters } from '../observe/counters.js';
 import { ERRNO, ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import type { TriggerName } from '../observe/triggers.js';
 
-/** What is merged at a time, if the memory allows: the core needs five times as much. */
+/** Bytes merged at a time, if memory allows: the core needs five times as much. */
 const WINDOW_MAX_BYTES = 2 * 1024 * 1024;
 const WINDOW_SHARE = 1 / 16;
 /** Share of the memory that one job's dirty blocks may fill. */
 const DIRTY_SHARE = 1 / 3;
 const ALLOC_LOW_BLOCKS = 10;
-/** What a merge that is to stop early may make dirty: one leaf is always merged. */
+/** The dirty limit for a forced partial merge; one leaf is always merged. */
 const PARTIAL_DIRTY_BLOCKS = 1;
 const PARTIAL: TriggerName = 'log_merge_force_partial';
-/** Memory of the core, unless told otherwise. */
+/** Default memory of the core. */
 const MEMORY_BYTES = 192 * 1024 * 1024;
 
-/** What became of a job. `error` is for the log; the completion says ERROR then. */
+/** The result of a job. `error` is for the log; the completion then has the ERROR flag. */
 export interface MergeOutcome {
   completion: Uint8Array;
   error: ScoutfsError | null;
@@ -49,7 +49,7 @@ export interface MergeOutcome {
 }
 
 export class LogMergeWorker {
-  /** For other work of the same thread, too. */
+  /** Also used for other work in the same thread. */
   readonly core: Core;
   readonly dirtyMaxBlocks: number;
   private readonly windowBytes: number;
@@ -59,11 +59,11 @@ export class LogMergeWorker {
     this.windowBytes = Math.min(WINDOW_MAX_BYTES, Math.floor(memoryBytes * WINDOW_SHARE));
     this.core = new Core(random, { memoryBytes, mergeWindowBytes: this.windowBytes });
     this.dirtyMaxBlocks = Math.floor(memoryBytes * DIRTY_SHARE / BLOCK_LG_SIZE);
-    this.lookAtSize();
+    this.refreshSize();
   }
 
-  /** Before each piece of work: the device may have grown. */
-  lookAtSize(): void {
+  /** Call before each job: the device may have grown. */
+  refreshSize(): void {
     const { device, fsid } = this;
     device.refreshSize?.();
     this.core.setVolume(device, fsid, Math.floor(device.sizeBytes / BLOCK_LG_SIZE));
@@ -75,8 +75,8 @@ export class LogMergeWorker {
   }
 
   /**
-   * Works on a GET_LOG_MERGE response; the result is what COMMIT_LOG_MERGE carries. `armed` are
-   * triggers.
+   * Processes a GET_LOG_MERGE response; the result is the payload of COMMIT_LOG_MERGE. `armed`
+   * lists the armed triggers.
    */
   async run(request: Uint8Array, armed: readonly TriggerName[] = []): Promise<MergeOutcome> {
     const req = decode(LogMergeRequest, request);
@@ -153,7 +153,7 @@ export class LogMergeWorker {
     }
   }
 
-  /** The item trees that this merge takes in. */
+  /** The input item trees of this merge. */
   private async inputs(req: LogMergeRequest): Promise<BtreeRoot[]> {
     const reader = new TreeReader(this.core);
     const logs = new Rec(this.core, BtreeRoot.size, encode(BtreeRoot, req.logsRoot));

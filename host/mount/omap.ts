@@ -1,12 +1,11 @@
 /**
- * This mount's open inode map: which inodes it has in use, in groups of 1024, and what
- * it has learned of the others.
+ * This mount's open inode map: the inodes that it has in use, in groups of 1024, and cached maps of
+ * the other mounts.
  *
- * A bit is set when an inode enters the cache and cleared when it leaves, both under
- * the inode's cluster lock, so a mount that holds the lock for writing and asks the
- * others sees every user. The answer of the others is valid for the hold of the lock
- * it was asked under, which the lock's write seq names.
- * Source: recovery.md 5, 6; vectors `omap_client_traces`.
+ * A bit is set when an inode enters the cache and cleared when it leaves, both under the inode's
+ * cluster lock, so a mount that holds the lock for writing and queries the others sees every user.
+ * The response is valid for the lock hold during which it was requested, which the lock's write seq
+ * identifies. Source: recovery.md 5, 6; vectors `omap_client_traces`.
  */
 import type { OpenInoMap, OpenInoMapArgs } from '../core/format.js';
 import { OPEN_INO_MAP_BITS, OPEN_INO_MAP_LE64S } from '../core/constants.js';
@@ -14,10 +13,10 @@ import { assert } from '../observe/errors.js';
 
 const WORD_BITS = 64;
 const HALF_BITS = 32;
-/** Answers kept; one per lock in use for deletions. */
+/** Cached responses; one per lock in use for deletions. */
 const REMOTE_MAPS_MAX = 1024;
 
-/** A group's bits as numbers: they are looked at and changed with every request. */
+/** A group's bits as plain numbers, because every request tests or changes them. */
 export class InoBits {
   /** Halves of the words in a message, the lower one first. */
   private readonly halves = new Uint32Array(OPEN_INO_MAP_BITS / HALF_BITS);
@@ -71,7 +70,9 @@ export function omapTest(bits: readonly bigint[], ino: number): boolean {
 export class OmapClient {
   private readonly groups = new Map<number, Group>();
   private readonly remote = new Map<number, RemoteMap>();
-  /** The group that became empty last: with few files one comes and goes all the time. */
+  /**
+   * The most recently emptied group, reused because with few files groups come and go constantly.
+   */
   private spare: Group | null = null;
 
   /** `ask` sends an OPEN_INO_MAP request for a group and resolves with the others' union. */
@@ -108,14 +109,14 @@ export class OmapClient {
     return g !== undefined && g.bits.has(ino);
   }
 
-  /** The answer to the server's request: at once, whatever locks are held. */
+  /** Responds to the server's request immediately, whatever locks are held. */
   answer(args: OpenInoMapArgs): OpenInoMap {
     return { args, bits: (this.groups.get(args.groupNr)?.bits ?? new InoBits()).words() };
   }
 
   /**
-   * Is the inode in use on another mount? To be asked while its inode lock is held for
-   * writing with `writeSeq`; one request per group and hold.
+   * Whether the inode is in use on another mount. The caller holds its inode lock for writing with
+   * `writeSeq`. Sends one request per group and hold.
    */
   async usedElsewhere(ino: number, writeSeq: number): Promise<boolean> {
     const group = omapGroup(ino);

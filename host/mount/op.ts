@@ -4,7 +4,7 @@
  * An operation is a plain synchronous function that runs in one tick and so is
  * atomic: nothing else of this mount runs in between. It has two parts:
  *
- *   1. look: take cluster locks, read items, decide, fail with errno errors;
+ *   1. read: take cluster locks, read items, decide, fail with errno errors;
  *   2. change: take the transaction (`op.hold`), then create, update and delete
  *      items. From `hold` on nothing may be missing, so part 1 has to have read
  *      (or `touch`ed) every key that part 2 creates, updates or deletes under a
@@ -15,17 +15,15 @@
  * and runs the function again from its beginning; locks got so far stay held
  * meanwhile. When everything is there the function finishes without a promise.
  *
- * Long operations (truncate, deletion, large writes) are closures that keep their
- * progress: every run is one transaction at most and ends with a `Wait` for what
- * the next one needs (device writes, a commit, or nothing: a resolved promise).
- * A `Wait` after `hold` therefore leaves the transaction and keeps the changes (there
- * are none yet when `prepareSrch` throws it);
- * the locks stay held, so the operation as a whole is isolated from other mounts.
- * A rejected `ready` ends the operation with that error.
+ * Long operations (truncate, deletion, large writes) are closures that keep their progress: every
+ * run is one transaction at most and ends with a `Wait` for what the next one needs (device writes,
+ * a commit, or nothing: a resolved promise). A `Wait` after `hold` therefore leaves the transaction
+ * and keeps the changes (there are none yet when `prepareSrch` throws it); the locks stay held, so
+ * the operation as a whole is isolated from other mounts. A rejected `ready` ends the operation
+ * with that error.
  *
- * Locks are taken in the order of `inode.md` 1; `lock` keeps the order safe by
- * itself: a lock out of order that is not immediately available makes the
- * operation let go of what it holds before it waits.
+ * Locks are taken in the order of `inode.md` 1, which `lock` enforces: if a lock is out of order
+ * and not immediately available, the operation releases the locks it holds before it waits.
  */
 
 import type { LockPtr } from '../core/items.js';
@@ -67,9 +65,9 @@ export const MODE_WRITE = 2;
 export const MODE_WRITE_ONLY = 3;
 export type LockMode = 0 | 1 | 2 | 3;
 
-/** The operation in progress: what it holds and how it asks for more. */
+/** The operation in progress: the locks that it holds and the means to take more. */
 export interface Op {
-  /** The kernel waits for its end inside a notification, which may hold up others in turn. */
+  /** The kernel waits for this operation inside a notification, which may block other requests. */
   readonly duringDrain?: boolean;
   /** I(ino), in READ or WRITE. @throws Wait */
   lockInode(ino: number, mode: LockMode): LockPtr;
@@ -85,7 +83,7 @@ export interface Op {
   lockIndx(): LockPtr;
   /** INDEX(type, seq), WRITE_ONLY. @throws Wait */
   lockIndex(type: number, seq: number): LockPtr;
-  /** Lets go of every lock: what was looked at does not count any more. */
+  /** Releases every lock. Everything read so far becomes invalid. */
   unlockAll(): void;
   /**
    * The open transaction's seq as it is now; valid for the rest of this tick.

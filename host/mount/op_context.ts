@@ -1,14 +1,13 @@
 /**
- * Operations of this mount: what `host/mount/op.ts` promises, over the lock client,
- * the transaction and the inode pools.
+ * The implementation of `Op` (`host/mount/op.ts`) on top of the lock client, the transaction and
+ * the inode pools.
  *
- * An operation's locks form a list in ascending order (class, then number). One that
- * is granted is counted as a user for as long as the operation lives, so waiting for
- * a later lock never loses an earlier one. A lock that comes before one already held
- * and is not free at once would break the order that prevents deadlocks: then the
- * operation lets go of everything and starts over. What it has been found to need is its
- * plan from then on, taken in order before anything else: without it two mounts could take
- * the same locks from each other for ever, each time one of them had let go.
+ * An operation's locks form a list in ascending order (class, then number). The operation counts as
+ * a user of each granted lock for its whole lifetime, so waiting for a later lock never loses an
+ * earlier one. Waiting for a lock that sorts before a held one would break the order that prevents
+ * deadlocks, so the operation then releases everything and restarts. The locks known to be needed
+ * become its plan, which it takes in order before anything else. Without the plan, two mounts could
+ * livelock, taking the same locks from each other after every restart.
  *
  * The objects are pooled: an operation that waits for nothing allocates nothing.
  * Source: inode.md 1, lock.md 2.2.
@@ -24,7 +23,7 @@ import type { LockMode, Op } from './op.js';
 import { MODE_READ, MODE_WRITE, MODE_WRITE_ONLY, Wait } from './op.js';
 import type { Trans } from './trans.js';
 
-/** Place of each lock kind in the order of acquisition. */
+/** Position of each lock kind in the order of acquisition. */
 const ORDER_OF: Record<LockKind, number> = {
   [LockKind.rename]: 0, [LockKind.inode]: 1, [LockKind.quota]: 2, [LockKind.orphan]: 3,
   [LockKind.totals]: 4, [LockKind.xattrIndex]: 5, [LockKind.metaSeqIndex]: 6,
@@ -36,9 +35,9 @@ const GROUP = 1024;
 const GROUPED: ReadonlySet<LockKind> =
   new Set([LockKind.inode, LockKind.metaSeqIndex, LockKind.dataSeqIndex]);
 const META_SEQ_TYPE = 4;
-/** Locks that there is room for at first. Only a rename of a deep directory holds more. */
+/** Initial capacity for locks. Only a rename of a deep directory holds more. */
 const LOCKS_START = 16;
-/** Bounds what one operation can hold: one per level of the deepest path, and then some. */
+/** Bounds what one operation can hold: one per level of the deepest path, plus a margin. */
 const LOCKS_MAX = 1 << 16;
 
 /** A lock that an operation has turned out to need. */
@@ -109,7 +108,7 @@ export class MountOp implements Op {
     return this.ino;
   }
 
-  /** Lets go of everything; the object can be used again. */
+  /** Releases everything so that the object can be reused. */
   reset(): void {
     this.unlockAll();
     this.ino = 0;
@@ -122,7 +121,7 @@ export class MountOp implements Op {
     this.planOpen = false;
   }
 
-  /** What the drain itself waits for works under the grant that is being given up, uncounted. */
+  /** Requests that the drain waits for run under the grant being revoked, without being counted. */
   private drainingInode(ino: number, mode: LockMode): LockPtr | null {
     const lock = this.table.draining(LockKind.inode, ino);
     const held = lock?.invalidatingMode ?? null;
@@ -162,7 +161,7 @@ export class MountOp implements Op {
     return got.ptr;
   }
 
-  /** Takes what the operation is known to need. In order, so it may be held while waiting. */
+  /** Takes the planned locks. They are in order, so they may be held while waiting. */
   private takePlan(): void {
     for (const { kind, group, mode } of this.plan) {
       this.take(kind, GROUPED.has(kind) ? group * GROUP : 0, group, mode);
@@ -170,7 +169,7 @@ export class MountOp implements Op {
     this.planOpen = false;
   }
 
-  /** Plans what is held, from index `at` on. */
+  /** Adds the held locks from index `at` on to the plan. */
   private noteHeld(at: number): void {
     for (let i = at; i < this.nr; i++) {
       const lock = this.locks[i] ?? null;
@@ -244,7 +243,7 @@ export class MountOp implements Op {
   }
 }
 
-/** Makes and keeps operation objects; implements the file system row's `OpSource`. */
+/** A pool of operation objects; implements the file system layer's `OpSource`. */
 export class MountOps {
   private readonly pool: MountOp[] = [];
   /** Operations in progress. */
@@ -266,7 +265,7 @@ export class MountOps {
     if (this.pool.length < POOL_MAX) this.pool.push(op);
   }
 
-  /** Before a wait that must not keep others out (offline data). */
+  /** Called before a wait that must not block other operations (offline data). */
   unlockAll(op: Op): void {
     assert(op instanceof MountOp, 'an operation of this mount');
     op.unlockAll();

@@ -1,15 +1,14 @@
 /**
- * Mount options: one table from which parsing, range checks, help, control files and
- * documentation come.
+ * Mount options: one table that drives parsing, range checks, help, control files and
+ * documentation.
  *
- * An option list is comma separated. Empty elements are ignored; an unknown element,
- * a missing or malformed value, a value out of range, or a second use of an option
- * that may be given once fails with EINVAL and names the element. Integers are C
- * style: decimal, 0x hexadecimal, leading zero octal; times in ms may have units (10s).
- * Later uses win. Values with commas are quoted, as SELinux contexts are. The options that
- * mount(8) has for every file system are taken: the kernel enforces them, or they mean nothing
- * here.
- * Source: super.md 2, cli.md 2.2; mount(8), FILESYSTEM-INDEPENDENT MOUNT OPTIONS.
+ * An option list is comma separated. Empty elements are ignored; an unknown element, a missing or
+ * malformed value, a value out of range, or a second use of an option that may be given once fails
+ * with EINVAL and names the element. Integers are C style: decimal, 0x hexadecimal, leading zero
+ * octal; times in ms may have units (10s). Later uses win. Values with commas are quoted, as
+ * SELinux contexts are. The options that mount(8) has for every file system are accepted: the
+ * kernel enforces them, or they are ignored. Source: super.md 2, cli.md 2.2; mount(8),
+ * FILESYSTEM-INDEPENDENT MOUNT OPTIONS.
  */
 import {
   QUORUM_DEF_HB_TIMEO_MS, QUORUM_MAX_HB_TIMEO_MS, QUORUM_MIN_HB_TIMEO_MS,
@@ -36,18 +35,18 @@ export interface MountOptions {
   tcpKeepaliveTimeoutMs: number;
   /** Memory of the core, MiB. */
   coreMemoryMb: number;
-  /** Whether the kernel may keep names and attributes while the lock is held. */
+  /** Whether the kernel may cache dentries and attributes while the lock is held. */
   kernelCache: number;
   /** Inodes that the kernel may keep in its caches. */
   kernelInodesMax: number;
   readOnly: boolean;
-  /** Where peers may come from; empty: anywhere. */
+  /** Networks that peers may connect from; empty allows all. */
   peerNetworks: readonly Network[];
-  /** Where metrics are served; null: nowhere. */
+  /** The address for serving metrics; null if disabled. */
   metrics: HttpAddress | null;
   /** The file that metrics are written to for node_exporter; null: none. */
   metricsFile: string | null;
-  /** Generic options that the kernel enforces: passed on as they are. */
+  /** Generic options that the kernel enforces: passed on unchanged. */
   kernelOptions: string[];
 }
 
@@ -72,44 +71,44 @@ interface NumberSpec {
 
 const NUMBER_TABLE = [
   { name: 'data_prealloc_blocks', key: 'dataPreallocBlocks', min: 1, max: 2 ** 52 - 1, def: 2048,
-    live: true, help: 'blocks of 4 KiB preallocated behind written ones at most' },
+    live: true, help: 'maximum number of 4 KiB blocks preallocated after a write' },
   { name: 'data_prealloc_contig_only', key: 'dataPreallocContigOnly', min: 0, max: 1, def: 1,
-    live: true, help: 'preallocate only for files written from their start without gaps' },
+    live: true, help: 'preallocate only for files written contiguously from offset 0' },
   { name: 'ino_alloc_per_lock', key: 'inoAllocPerLock', min: 1, max: 1024, def: 1024, live: true,
-    help: 'inode numbers used of each lock group of 1024' },
+    help: 'inode numbers used from each lock group of 1024' },
   { name: 'lock_idle_count', key: 'lockIdleCount', min: 32, max: 100000, def: 10000, live: true,
-    help: 'cluster locks kept while idle' },
+    help: 'maximum number of cached idle cluster locks' },
   { name: 'log_merge_wait_timeout_ms', key: 'logMergeWaitTimeoutMs', min: 100, max: 60000,
     def: 500, live: true, help: 'how long the server waits for all mounts before a log merge' },
   { name: 'orphan_scan_delay_ms', key: 'orphanScanDelayMs', min: 100, max: 60000, def: 10000,
-    live: true, once: true, help: 'time between scans for deleted inodes that nobody uses' },
+    live: true, once: true, help: 'time between scans for unlinked inodes that are not open' },
   { name: 'quorum_heartbeat_timeout_ms', key: 'quorumHeartbeatTimeoutMs',
     min: QUORUM_MIN_HB_TIMEO_MS, max: QUORUM_MAX_HB_TIMEO_MS, def: QUORUM_DEF_HB_TIMEO_MS,
-    live: true, help: 'silence after which a new leader is elected' },
+    live: true, help: 'time without a heartbeat before a new leader is elected' },
   { name: 'quorum_slot_nr', key: 'quorumSlotNr', min: 0, max: 14, def: null, live: false,
     once: true, help: 'the quorum slot of this mount; without it the mount is a plain client' },
   { name: 'tcp_keepalive_timeout_ms', key: 'tcpKeepaliveTimeoutMs', min: 3001,
     max: 2 ** 31 - 1, def: 24000, live: false,
-    help: 'silence after which a connection is given up' },
+    help: 'time without a response before a connection is closed' },
   { name: 'core_memory_mb', key: 'coreMemoryMb', min: 64, max: 4000, def: 256, live: false,
     own: true, help: 'memory for metadata blocks and items, MiB' },
   { name: 'kernel_cache', key: 'kernelCache', min: 0, max: 1, def: 1, live: false, own: true,
-    help: 'let the kernel keep names and attributes while their lock is held' },
+    help: 'let the kernel cache dentries and attributes while their lock is held' },
   { name: 'kernel_inodes_max', key: 'kernelInodesMax', min: 1000, max: 100_000_000,
     def: 250_000, live: false, own: true,
-    help: 'inodes that the kernel may keep in its caches' },
+    help: 'maximum number of inodes in the kernel\'s caches' },
 ] as const satisfies readonly NumberSpec[];
 
-/** An option of MountOptions that the table lacks would have no value at all. */
+/** Compile-time check: a numeric option missing from the table would have no default. */
 type Forgotten = Exclude<NumberKey, (typeof NUMBER_TABLE)[number]['key']>;
 
-/** Every option with a number. */
+/** All numeric options. */
 export const NUMBER_OPTIONS: [Forgotten] extends [never] ? readonly NumberSpec[] : never =
   NUMBER_TABLE;
 
 interface TextSpec {
   readonly name: string;
-  /** what a missing value lacks */
+  /** the name of the value in help and error messages */
   readonly value: string;
   /** ours, not upstream's */
   readonly own?: boolean;
@@ -118,22 +117,22 @@ interface TextSpec {
   apply(o: MountOptions, text: string): void;
 }
 
-/** Every option with a text. */
+/** All text options. */
 export const TEXT_OPTIONS: readonly TextSpec[] = [
   { name: 'metadev_path', value: 'path', help: 'the metadata device',
     apply(o, text) { o.metadevPath = text; } },
   { name: 'peer_networks', value: 'network', own: true,
-    help: 'IPv4 networks of the cluster, as 10.0.0.0/8+192.168.1.0/24; others are refused',
+    help: 'IPv4 networks of the cluster, such as 10.0.0.0/8+192.168.1.0/24; others are rejected',
     apply(o, text) { o.peerNetworks = parseNetworks(text); } },
   { name: 'metrics', value: '[address:]port', own: true,
-    help: 'serve metrics for Prometheus there; a port alone is one of 127.0.0.1',
+    help: 'serve Prometheus metrics on this address; the default address is 127.0.0.1',
     apply(o, text) { o.metrics = parseHttpAddress(text); } },
   { name: 'metrics_file', value: 'path', own: true,
-    help: 'write metrics to this file, *.prom, for the textfile collector of node_exporter',
+    help: 'write metrics to this *.prom file for the textfile collector of node_exporter',
     apply(o, text) { o.metricsFile = metricsFile(text); } },
 ];
 
-/** @throws EINVAL for what node_exporter would not read, or is a file of another kind */
+/** @throws EINVAL for a path that node_exporter would not read, or that may be some other file */
 function metricsFile(path: string): string {
   if (path.startsWith('/') && path.endsWith('.prom')) return path;
   throw errnoError('EINVAL', 'must be an absolute path that ends with .prom');
@@ -145,17 +144,17 @@ interface FlagSpec {
   apply(o: MountOptions): void;
 }
 
-/** Every option without a value. */
+/** All flag options. */
 export const FLAG_OPTIONS: readonly FlagSpec[] = [
   { name: 'acl', help: 'use and enforce POSIX ACLs (default)', apply(o) { o.acl = true; } },
   { name: 'noacl', help: 'do not use POSIX ACLs', apply(o) { o.acl = false; } },
-  { name: 'ro', help: 'refuse changes through this mount', apply(o) { o.readOnly = true; } },
-  { name: 'rw', help: 'allow changes (default)', apply(o) { o.readOnly = false; } },
+  { name: 'ro', help: 'mount read-only', apply(o) { o.readOnly = true; } },
+  { name: 'rw', help: 'mount read-write (default)', apply(o) { o.readOnly = false; } },
 ];
 
 /**
- * Options of mount(8) and fstab that say nothing to a file system, and those that FUSE has no
- * use for: mandatory locks, versions of inodes, silence. The last two are always in force.
+ * Options of mount(8) and fstab that do not concern the file system, and options that FUSE does not
+ * use: mandatory locks, inode versions, silent. The last two in the list are always enabled.
  */
 const IGNORED = new Set([
   'defaults', 'auto', 'noauto', 'user', 'nouser', 'users', 'group', 'owner', 'nofail',
@@ -164,8 +163,8 @@ const IGNORED = new Set([
 ]);
 
 /**
- * Options of every mount, which mount(8) sees to. Access times are never written on reads,
- * whatever they say. `_netdev` is for systemd.
+ * Generic options that mount(8) handles. Reads never update atime, whatever these options specify.
+ * `_netdev` is for systemd.
  */
 const KERNEL_OPTIONS = new Set([
   'atime', 'noatime', 'diratime', 'nodiratime', 'relatime', 'norelatime', 'strictatime',
@@ -173,7 +172,7 @@ const KERNEL_OPTIONS = new Set([
   'async', 'sync', 'dirsync', 'symfollow', 'nosymfollow', '_netdev',
 ]);
 
-/** Of SELinux; mount(8) takes them away on hosts without it. */
+/** SELinux options; mount(8) removes them on hosts without SELinux. */
 const CONTEXT_OPTIONS = new Set(['context', 'fscontext', 'defcontext', 'rootcontext']);
 
 export function defaultOptions(): MountOptions {
@@ -214,8 +213,8 @@ export function checkOption(name: string, text: string): { spec: NumberSpec; val
 }
 
 /**
- * Changes an option of a mount that is up. @throws EINVAL out of range; EACCES when it
- * cannot be changed any more
+ * Changes an option of a running mount. @throws EINVAL if out of range; EACCES if the option cannot
+ * be changed while mounted
  */
 export function changeOption(o: MountOptions, name: string, text: string): keyof MountOptions {
   const { spec, value } = checkOption(name, text);
@@ -228,9 +227,9 @@ function store(o: MountOptions, spec: NumberSpec, value: number): void {
   (o as unknown as Record<string, unknown>)[spec.key] = value;
 }
 
-/** The elements of an option list; commas between double quotes divide nothing. */
+/** Splits an option list at commas that are outside double quotes. */
 export function splitOptions(list: string): string[] {
-  // A line of fstab that was saved with Windows' line ends may end with the options.
+  // An fstab line with CRLF endings may end with the options.
   const elements = list.replace(/\r$/, '').match(/(?:"[^"]*"|[^,])+/g);
   return [...elements ?? []];
 }

@@ -15,7 +15,7 @@ import type { TreeSpace } from '../core/trees.js';
 import { ERRNO, assert } from '../observe/errors.js';
 import type { ScoutfsError } from '../observe/errors.js';
 
-/** Bytes of entries that one `prepare` is good for, with much to spare. */
+/** Entries that one `prepare` allows, with a wide margin. */
 const ENTRIES_MAX = 1000;
 
 export class SrchLog {
@@ -41,7 +41,7 @@ export class SrchLog {
   /**
    * Makes sure that entries can be added in this tick.
    * @returns null when they can, else what to wait for before trying again
-   * @throws ENOSPC, EIO for a damaged file
+   * @throws ENOSPC, EIO for a corrupt file
    */
   prepare(): Promise<void> | null {
     if (this.preparing !== null) return this.preparing;
@@ -56,12 +56,12 @@ export class SrchLog {
     this.preparing = r.then((done) => {
       if (done < 0) throw this.failure(done);
     }).finally(() => { this.preparing = null; });
-    // Whoever waits for it gets the error; the next one tries for itself.
+    // Its waiters get the error; the next caller retries.
     this.preparing.catch(() => undefined);
     return this.preparing;
   }
 
-  /** Adds the entry of the xattr with this full name, 1..255 bytes; `prepare` came before. */
+  /** Adds the entry of the xattr with this full name, 1..255 bytes; call `prepare` first. */
   add(name: Uint8Array, ino: number, id: number): void {
     assert(this.open && this.room > 0, 'srch entries are prepared before they are added');
     this.room -= 1;
@@ -78,7 +78,7 @@ export class SrchLog {
   }
 
   private failure(r: number): ScoutfsError {
-    return r === -ERRNO.ESTALE ? this.core.damage('the srch log') :
+    return r === -ERRNO.ESTALE ? this.core.corruptionError('the srch log') :
       this.core.error('the srch log', r);
   }
 }

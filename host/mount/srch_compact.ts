@@ -1,12 +1,11 @@
 /**
- * A mount's share of srch compaction: one piece of work in, its progress out.
+ * A mount's share of srch compaction: takes one job and returns its progress.
  *
- * The server hands out a struct that says which files are merged or freed, how far that
- * is, and from which list blocks may be taken. The core works on it until the phase is
- * done or the piece is long enough; then what was written is made durable and the struct
- * goes back. Nothing is written outside its list, so a piece that fails, or is lost with
- * its mount, has changed nothing: it goes back as it came, with ERROR, and a failed
- * write counts as well (upstream forgets about those).
+ * The server sends a struct with the files to merge or free, the progress so far, and the list of
+ * blocks to allocate from. The core works on it until the phase is done or the job reaches its size
+ * limit. The written blocks are then flushed and the struct is returned. Nothing is written outside
+ * its block list, so a job that fails or is lost with its mount changes nothing. A failed job
+ * returns the struct unchanged with ERROR set. That includes write errors, which upstream ignores.
  *
  * Works in the core of the merge thread, between merges. Source: srch.md 5.3, client.md 5.
  */
@@ -23,18 +22,18 @@ import type { TriggerName } from '../observe/triggers.js';
 import type { ScoutfsError } from '../observe/errors.js';
 import { ERRNO, asScoutfsError } from '../observe/errors.js';
 
-/** A piece ends when this much is dirty (32 MiB); a LOG phase has to be one piece. */
+/** A job ends when this much is dirty (32 MiB); a LOG phase must fit in one job. */
 const PIECE_BLOCKS = 512;
 const LIST_HEAD_BYTES = 32;
 const META_AVAIL = 0;
 const META_FREED = 32;
 const CALL_AGAIN = 1;
-/** Bits of the core. */
+/** The core's bit for each trigger. */
 const TRIGGERS: readonly [bit: number, name: TriggerName][] = [
   [1, 'srch_compact_logs_pad_safe'], [2, 'srch_merge_stop_safe'],
 ];
 
-/** What became of a piece of work. `error` is for the log; the struct says ERROR then. */
+/** The result of a job. `error` is for the log; the struct then has the ERROR flag. */
 export interface CompactOutcome {
   completion: Uint8Array;
   error: ScoutfsError | null;
@@ -47,15 +46,15 @@ export interface CompactOutcome {
 
 export class SrchCompactWorker {
   /**
-   * @param core           one with a merge window, which nobody else uses meanwhile
-   * @param dirtyMaxBlocks what its cache may hold dirty
+   * @param core           a core with a merge window, used exclusively during a job
+   * @param dirtyMaxBlocks the limit on dirty blocks in its cache
    */
   constructor(private readonly device: Device, private readonly core: Core,
     private readonly dirtyMaxBlocks: number) {}
 
   /**
-   * Works on an answer of SRCH_GET_COMPACT; the result is for SRCH_COMMIT_COMPACT. `armed` are
-   * triggers.
+   * Processes a SRCH_GET_COMPACT response; the result is the payload of SRCH_COMMIT_COMPACT.
+   * `armed` lists the armed triggers.
    */
   async run(request: Uint8Array, counters?: Counters, armed: readonly TriggerName[] = []):
   Promise<CompactOutcome> {
@@ -119,8 +118,8 @@ export class SrchCompactWorker {
       r = await core.runSteps(() => core.x.srch_compact_run(),
         () => core.x.srch_compact_progress());
     }
-    // the files have items: nobody may have freed their blocks
-    if (r === -ERRNO.ESTALE) throw core.damage('compact srch files');
+    // the files still have items, so their blocks cannot have been freed
+    if (r === -ERRNO.ESTALE) throw core.corruptionError('compact srch files');
     if (r < 0) throw core.error('compact srch files', r);
   }
 }

@@ -1,22 +1,22 @@
 /**
- * One commit for all who wait.
+ * Group commit for concurrent fsync callers.
  *
- * Programs that sync one small change after the other come out of a commit together. The first
- * that syncs again would begin the next commit while the others are still making their changes,
- * and each of them would wait for two. So it waits a moment until as many have come as waited for
- * the last commit, at most half as long as that took. Where nobody came, because the others do
- * not sync, nobody is waited for the next times.
+ * Processes that sync one small change after another return from a commit together. The first to
+ * sync again would start the next commit while the others are still making changes, and each of
+ * those would wait for two commits. So it waits until as many callers have arrived as waited for
+ * the last commit, but at most half as long as that commit took. If no other caller arrives, the
+ * next syncs skip the wait.
  */
 import type { Clock } from '../env/clock.js';
 
 const WAIT_MAX_MS = 10;
-/** After a wait in vain so many syncs go on at once. */
-const AFTER_VAIN = 16;
+/** After a wait that gathered no other caller, this many syncs skip the wait. */
+const SKIP_WAITS = 16;
 
 export class SyncGroup {
   /** Callers that waited for the last commit. */
   private expected = 0;
-  /** Callers that wait for the commit at work, or the next. */
+  /** Callers waiting for the running commit or the next one. */
   private waiting = 0;
   private lastCommitMs = 0;
   private atOnce = 0;
@@ -25,12 +25,12 @@ export class SyncGroup {
 
   constructor(private readonly clock: Clock) {}
 
-  /** A caller has to wait for the commit at work. */
+  /** A caller has joined the running commit. */
   joined(): void {
     this.waiting += 1;
   }
 
-  /** A commit has ended that took so long. */
+  /** A commit has finished after `tookMs`. */
   ended(tookMs: number): void {
     this.expected = this.waiting;
     this.waiting = 0;
@@ -38,7 +38,7 @@ export class SyncGroup {
     this.go();
   }
 
-  /** A caller wants a commit. Resolves when it is time for it. */
+  /** A caller wants a commit. Resolves when the commit should start. */
   async gather(): Promise<void> {
     this.waiting += 1;
     if (this.gathering === null) {
@@ -57,7 +57,7 @@ export class SyncGroup {
   private others(): Promise<void> {
     return new Promise((resolve) => {
       const timer = this.clock.after(Math.min(this.lastCommitMs / 2, WAIT_MAX_MS), () => {
-        if (this.waiting === 1) this.atOnce = AFTER_VAIN;
+        if (this.waiting === 1) this.atOnce = SKIP_WAITS;
         resolve();
       });
       this.go = () => {

@@ -1,18 +1,17 @@
 /**
  * The mount's one open transaction.
  *
- * Everything the mount changes belongs to the transaction that the last GET_LOG_TREES
- * opened: dirty items, freed and allocated blocks, file data of newly mapped blocks.
- * Operations change it in one tick each, so "no holders" needs no counting: a commit
- * begins by refusing new holds, and from then on nobody is inside.
+ * Everything the mount changes belongs to the transaction that the last GET_LOG_TREES opened: dirty
+ * items, freed and allocated blocks, file data of newly mapped blocks. Operations change it in one
+ * tick each, so "no holders" needs no counting: a commit begins by blocking new holds, and from
+ * then on no operation is inside the transaction.
  *
  *   open --commit()--> committing: group A until it succeeds, then group B --> open
  *
- *   A  write dirty items into the log tree; give cached data
- *      extents back; finish the allocator; write blocks; flush both devices; send
- *      COMMIT_LOG_TREES; mark items clean
- *   B  GET_LOG_TREES; start over with what it returns. A server in this process is sent
- *      it right behind COMMIT_LOG_TREES, and makes one commit of both
+ *   A  write dirty items into the log tree; return cached data extents; finish the allocator; write
+ *      blocks; flush both devices; send COMMIT_LOG_TREES; mark items clean
+ *   B  GET_LOG_TREES; open the transaction that it returns. A server in this process gets the
+ *      request directly after COMMIT_LOG_TREES and combines both in one commit
  *
  * Each group is repeated on its own every 2 seconds until it succeeds, because a
  * commit may follow a get only once; only a forced shutdown ends the repetition.
@@ -30,7 +29,7 @@ import {
 import { Rec, TreeSpace } from '../core/trees.js';
 import type { Clock, TimerHandle } from '../env/clock.js';
 import type { Device } from '../env/device.js';
-import type { ShownBlock } from '../core/shared_blocks.js';
+import type { SharedBlock } from '../core/shared_blocks.js';
 import { asScoutfsError, assert, errnoError } from '../observe/errors.js';
 import { C, Counters } from '../observe/counters.js';
 import type { Log } from '../observe/log.js';
@@ -46,24 +45,26 @@ export const SYNC_DEADLINE_MS = 10_000;
 /** After this time without activity on the volume, empty transactions are not committed. */
 export const QUIET_AFTER_MS = 300_000;
 const RETRY_MS = 2000;
-/** So long after free space was looked for nobody looks again. */
+/** After a search for free space, another one is not started for this long. */
 const FRESH_MS = 50;
-/** Files that come and go without bringing space keep nobody from an answer. */
-const VAIN_MAX = 3;
-/** Where a log_trees struct has its srch_file. */
+/**
+ * Limits retries, so that short-lived files that free no space cannot delay ENOSPC indefinitely.
+ */
+const FAILED_SEARCHES_MAX = 3;
+/** Offset of srch_file in a log_trees struct. */
 const SRCH_FILE_OFFSET = 184;
-/** Numbers kept for the commit itself and for operations in a low file system. */
+/** Metadata blocks reserved for the commit itself and for operations when space is low. */
 const META_RESERVE_BLOCKS = 256;
-/** Below this many free data blocks a commit asks for more. */
+/** Below this many free data blocks a commit requests more. */
 const DATA_REFILL_BLOCKS = 65536;
-/** Dirty items written between two looks at the clock: keeps ticks short. */
+/** Dirty items written between yields to the event loop, to keep ticks short. */
 const WRITE_BATCH_ITEMS = 2000;
 /** Item changes that one tick may need memory for. */
 const RESERVE_ITEMS = 128;
 /**
- * With one more dirty item for each so many bytes of the core's memory, items are put into the
- * log tree before the commit, in small batches: changes stand still while a commit does it. Not
- * with fewer, because of a file that is removed soon nothing is written.
+ * After one more dirty item per this many bytes of core memory, items are written to the log tree
+ * ahead of the commit, in small batches, because a commit blocks changes while it writes them. The
+ * threshold is not lower, so that items of short-lived files are never written.
  */
 const EARLY_ITEM_BYTES = 65536;
 const EARLY_BATCH_ITEMS = 200;
@@ -74,23 +75,25 @@ const DIRTY_SLOT_SHARE = 0.5;
 export interface TransClient {
   getLogTrees(): Promise<LogTrees>;
   commitLogTrees(lt: LogTrees): Promise<void>;
-  /** Whether the server is a thread of this process, so one of ours. */
+  /** Whether the server is a thread of this process, and therefore our implementation. */
   readonly isServerHere?: boolean;
-  /** Shows such a server blocks that the commit refers to, and no others any more. */
-  showBlocks?(blocks: readonly ShownBlock[]): void;
+  /**
+   * Shares the blocks that the commit refers to with such a server, replacing any shared before.
+   */
+  shareBlocks?(blocks: readonly SharedBlock[]): void;
 }
 
-/** Files that are being removed: their space is about to come back. */
+/** Files that are being deleted, whose space will soon be free. */
 export interface SpaceComing {
-  /** Grows when space may come that nobody who has looked before knows of. */
+  /** Incremented when space may become free that earlier searches did not know about. */
   readonly news: number;
-  /** Grows while something is done about it. */
+  /** Incremented as the deletions make progress. */
   readonly steps: number;
-  /** Whether there is anything to wait for; asked again and again. */
-  isUnderWay(): boolean;
+  /** Whether any frees are pending; polled repeatedly. */
+  hasPendingFrees(): boolean;
 }
 
-const NOTHING_COMES: SpaceComing = { news: 0, steps: 0, isUnderWay: () => false };
+const NOTHING_COMES: SpaceComing = { news: 0, steps: 0, hasPendingFrees: () => false };
 
 export interface TransDeps {
   core: Core;
@@ -99,7 +102,6 @@ export interface TransDeps {
   dataDevice: Device;
   clock: Clock;
   log: Log;
-  /** Blocks of the data device. */
   counters?: Counters;
 }
 
@@ -122,9 +124,9 @@ export class Trans {
   private readonly dataAvail: Rec;
   private readonly dataFreed: Rec;
   private running: Promise<void> | null = null;
-  /** Items are being put into the log tree while changes go on. */
+  /** Items are being written to the log tree while changes continue. */
   private early: Promise<void> | null = null;
-  /** Dirty items when that was last done. */
+  /** The dirty item count after the last early write. */
   private earlyItems = 0;
   private readonly earlyStep: number;
   private readonly syncs: SyncGroup;
@@ -137,14 +139,14 @@ export class Trans {
   private activeMs = 0;
   /** The deadline of the open transaction has passed without a commit. */
   private isOverdue = false;
-  /** What removed files are about to give back. */
+  /** Space that deleted files are about to free. */
   coming = NOTHING_COMES;
-  /** How often in a row data blocks were looked for in vain, when last, and what was known then. */
-  private readonly vain = { times: 0, atMs: -Infinity, news: 0 };
-  /** The last transaction gave data blocks back. */
-  private gaveBack = false;
+  /** Consecutive failed searches for data blocks, the time of the last, and `coming.news` then. */
+  private readonly failed = { times: 0, atMs: -Infinity, news: 0 };
+  /** The last transaction freed data blocks. */
+  private lastFreedData = false;
   private timer: TimerHandle | null = null;
-  /** What is being repeated because it failed. */
+  /** The failed step that is being retried. */
   private failing: Pending | null = null;
   private readonly counters: Counters;
 
@@ -213,27 +215,29 @@ export class Trans {
   }
 
   /**
-   * Whether a commit may bring data blocks to a mount that has none left: the server has plenty,
-   * or is given some, or was given some by the last commit and may have had no time for all;
-   * or nobody has looked just now, or more files were removed since.
+   * Whether a commit may bring data blocks to a mount that has none left. That is so if the server
+   * has plenty, if this commit frees some, or if the last commit freed some that the server may not
+   * have processed yet. It is also assumed if there was no recent search, or if more files were
+   * deleted since the last one.
    */
-  dataMayCome(): boolean {
-    const { vain } = this;
-    return !this.dataExtents.low || this.gaveBack || this.givesBack || !this.lookedLately ||
-      (vain.times < VAIN_MAX && vain.news !== this.coming.news);
+  mayGetDataBlocks(): boolean {
+    const { failed } = this;
+    return !this.dataExtents.low || this.lastFreedData || this.givesBack ||
+      !this.searchedRecently ||
+      (failed.times < FAILED_SEARCHES_MAX && failed.news !== this.coming.news);
   }
 
-  /** Data blocks were looked for, and there are none. Those who waited run again at once. */
-  dataIsOut(news: number): void {
-    const times = this.lookedLately ? this.vain.times + 1 : 1;
-    Object.assign(this.vain, { times, news, atMs: this.deps.clock.monotonicMs() });
+  /** Records that a search found no data blocks. The waiting operations rerun immediately. */
+  noteNoDataBlocks(news: number): void {
+    const times = this.searchedRecently ? this.failed.times + 1 : 1;
+    Object.assign(this.failed, { times, news, atMs: this.deps.clock.monotonicMs() });
   }
 
-  private get lookedLately(): boolean {
-    return this.deps.clock.monotonicMs() - this.vain.atMs < FRESH_MS;
+  private get searchedRecently(): boolean {
+    return this.deps.clock.monotonicMs() - this.failed.atMs < FRESH_MS;
   }
 
-  /** Whether the open transaction gives data blocks back. */
+  /** Whether the open transaction frees data blocks. */
   get givesBack(): boolean {
     return this.dataExtents.pendingFrees > 0 ||
       this.deps.core.view.getBigUint64(this.dataFreed.ptr, true) > 0n;
@@ -249,8 +253,8 @@ export class Trans {
   }
 
   /**
-   * Makes everything durable that was changed before the call. The next transaction is open then:
-   * only from there on the server counts the changes as stable (ioctl.md 3).
+   * Makes all changes before the call durable. Resolves when the next transaction is open, because
+   * only then does the server count the changes as stable (ioctl.md 3).
    * @throws ENOLINK when forced down
    */
   async sync(): Promise<void> {
@@ -265,7 +269,7 @@ export class Trans {
     if (this.seq === seq) await this.commit();
   }
 
-  /** For an unmount: makes also durable what was changed while a commit kept it waiting. */
+  /** For an unmount: also commits changes that were waiting for a running commit. */
   async syncAll(): Promise<void> {
     if (this.running !== null) await this.running;
     if (this.dirty) await this.commit();
@@ -295,18 +299,18 @@ export class Trans {
     return this.running;
   }
 
-  /** A commit that fails and is repeated. */
+  /** A failing commit that is being retried. */
   pending(): Pending[] {
     return this.failing === null ? [] : [this.failing];
   }
 
-  /** No commit will succeed any more and nothing is written. */
+  /** Forced unmount: no further commit succeeds and nothing is written. */
   force(): void {
     this.forced = true;
     this.timer?.cancel();
   }
 
-  /** The last commit of an unmount; then no more deadlines. */
+  /** The last commit of an unmount; stops the deadline timer. */
   async stop(): Promise<void> {
     this.stopped = true;
     this.timer?.cancel();
@@ -319,7 +323,7 @@ export class Trans {
 
   /** Why a commit has to come before the next change; null when it need not. */
   private commitFirst(): CommitReason | null {
-    // Clean blocks make room for dirty ones, so the slots they are in count too.
+    // Clean blocks are evicted for dirty ones, so their slots count too.
     const { x, slots } = this.deps.core;
     const [forItems, dirtyBlocks] = [2 * x.itemDirtyPages(), x.blockNrDirty()];
     const need = Math.max(META_RESERVE_BLOCKS, forItems);
@@ -338,7 +342,7 @@ export class Trans {
     return null;
   }
 
-  /** A commit that just gave too little is not repeated before something has changed. */
+  /** A commit that just returned too little space is not repeated until something has changed. */
   private mayHelp(): boolean {
     if (this.dirty || !this.askedForMore) {
       this.askedForMore = true;
@@ -348,7 +352,7 @@ export class Trans {
   }
 
   private open(lt: LogTrees): void {
-    this.gaveBack = this.givesBack;
+    this.lastFreedData = this.givesBack;
     this.openedMs = this.deps.clock.monotonicMs();
     this.lt = lt;
     this.seq = lt.getTransSeq;
@@ -380,10 +384,10 @@ export class Trans {
 
   private deadline(): void {
     if (this.stopped || this.forced || this.running !== null) return;
-    // A low file system may have got space back, which only the next transaction is told.
+    // A volume that is low on space may have regained some, which only a new transaction shows.
     if (this.dirty || this.metaLow || !this.isQuiet) {
       this.counters.inc(C.trans_commit_timer);
-      // Only a forced shutdown fails it, which is known.
+      // It fails only on a forced shutdown, which needs no report.
       void this.commit().catch(() => undefined);
     } else {
       this.isOverdue = true;
@@ -401,7 +405,7 @@ export class Trans {
     this.open(next ??
       await this.untilDone('open transaction', () => this.deps.client.getLogTrees()));
     this.stages.ended('next');
-    // The server has not yet counted what its own commit frees: that is worth another look.
+    // The server has not yet counted the blocks that its own commit frees, so check again.
     if (next !== null && this.metaLow) this.openedMs = -Infinity;
     this.syncs.ended(this.deps.clock.monotonicMs() - beganMs);
   }
@@ -416,8 +420,8 @@ export class Trans {
       } catch (e) {
         const err = asScoutfsError(e);
         const sinceMs = this.failing?.sinceMs ?? this.deps.clock.monotonicMs();
-        this.failing = { kind: 'commit', sinceMs, text: `${what} fails: ${err.message}` };
-        this.deps.log.error(`${what} failed, next try in ${RETRY_MS / 1000} s: ${err.message}`);
+        this.failing = { kind: 'commit', sinceMs, text: `${what} is failing: ${err.message}` };
+        this.deps.log.error(`${what} failed, retrying in ${RETRY_MS / 1000} s: ${err.message}`);
         this.stats.retries += 1;
         await this.deps.clock.sleep(RETRY_MS);
       }
@@ -433,7 +437,7 @@ export class Trans {
     const { lt, stages } = this;
     assert(lt !== null, 'a transaction is open');
     stages.begin();
-    // File data of this transaction was all put by now, and nothing comes until the next is open.
+    // All file data of this transaction is submitted; no more is until the next one opens.
     const dataFlushed = this.deps.dataDevice.flush();
     dataFlushed.catch(() => undefined);
     await this.early;
@@ -468,13 +472,14 @@ export class Trans {
   }
 
   /**
-   * Sends the commit. A server in this process gets the request for the next transaction right
-   * behind it, and makes one commit of both; an answer that tells of the transaction that was
-   * open before came too early and is of no use. While metadata is low the server has to commit
-   * what is given back before it can tell how much there is.
+   * Sends the commit. A server in this process gets the request for the next transaction directly
+   * after it, and combines both in one commit. A response that still names the old transaction came
+   * too early and is ignored. While metadata is low the requests are not combined, because the
+   * server has to commit the freed blocks before it can report the free space.
    *
-   * A server that died after that commit has answered neither, and the next one does not know
-   * the old transaction any more: then it is the new one that says that the old was committed.
+   * If the server dies after that commit, neither request gets a response, and the next server no
+   * longer knows the old transaction. The new transaction then shows that the old one was
+   * committed.
    */
   private async handOver(done: LogTrees): Promise<LogTrees | null> {
     const { client } = this.deps;
@@ -482,10 +487,10 @@ export class Trans {
       await client.commitLogTrees(done);
       return null;
     }
-    client.showBlocks?.(this.deps.core.writtenBlocks(this.space.ws, blknosOf(done)));
+    client.shareBlocks?.(this.deps.core.writtenBlocks(this.space.ws, blknosOf(done)));
     const [committed, got] =
       await Promise.allSettled([client.commitLogTrees(done), client.getLogTrees()]);
-    client.showBlocks?.([]);
+    client.shareBlocks?.([]);
     const next = got.status === 'fulfilled' && got.value.getTransSeq !== done.getTransSeq
       ? got.value : null;
     if (committed.status === 'rejected' && next?.commitTransSeq !== done.getTransSeq) {
@@ -494,7 +499,7 @@ export class Trans {
     return next;
   }
 
-  /** Ends when a commit begins, which meets and reports what fails here. Never rejects. */
+  /** Stops when a commit begins; the commit reports any error that occurs here. Never rejects. */
   private async writeEarly(): Promise<void> {
     const { core, clock } = this.deps;
     const { rec, space: { al, ws } } = this;
@@ -508,7 +513,7 @@ export class Trans {
       }
       this.earlyItems = core.x.itemDirtyItems();
     } catch {
-      // Not again in this transaction.
+      // Do not try again in this transaction.
     }
   }
 
@@ -526,10 +531,10 @@ export class Trans {
   }
 }
 
-/** Bytes of clean items let go of when memory for an operation is short. */
+/** Bytes of clean items evicted when an operation is short of memory. */
 const RESERVE_SHRINK_BYTES = 4 * 1024 * 1024;
 
-/** The blocks that a log_trees value refers to itself. */
+/** The blocks that a log_trees value refers to directly. */
 function blknosOf(lt: LogTrees): Set<number> {
   return new Set([lt.metaAvail.ref, lt.metaFreed.ref, lt.itemRoot.ref, lt.bloomRef,
     lt.dataAvail.root.ref, lt.dataFreed.root.ref, lt.srchFile.ref].map((r) => r.blkno));

@@ -1,18 +1,18 @@
 /**
- * Reading committed items without locks, some seconds late.
+ * Weak item reads: committed items without locks, up to a few seconds stale.
  *
- * Totals and indexes are changed by every mount at once and read by nobody under a lock.
- * Their readers take the trees of the last super block on the device: the file system
- * tree, the log trees, and the seq of the merge that runs between them. All three have
- * to come from the same super, or a total would be counted twice while a merge runs.
- * One sample of them serves all reads for five seconds.
+ * Totals and indexes are changed by every mount at once and are never read under a lock. Their
+ * readers take the trees of the last super block on the device: the file system tree, the log
+ * trees, and the seq of the merge that runs between them. All three have to come from the same
+ * super, or a total would be counted twice while a merge runs. One sample of them serves all reads
+ * for five seconds.
  *
- * Upstream keeps the items that it read in pages, too. Here only the roots are kept:
- * the blocks are in the block cache, and who asks often (quotas) keeps answers.
+ * Upstream also caches the items that it read. Here only the roots are cached: the blocks are in
+ * the block cache, and frequent readers (quotas) cache their own results.
  *
- * A block that was replaced since the sample makes a read start over with new roots and
- * nothing of what it had; roots that are stale twice are damage.
- * Source: item.md part 2, forest.md 6.2, xattr.md 8.
+ * If a block was replaced since the sample, the read discards its results and restarts with new
+ * roots. The same roots turning out stale twice is corruption. Source: item.md part 2, forest.md
+ * 6.2, xattr.md 8.
  */
 import type { Core } from '../core/core.js';
 import { BtreeRoot, Key, LOG_MERGE_STATUS_ZONE, LogMergeStatus } from '../core/format.js';
@@ -26,7 +26,7 @@ import { ERRNO, asScoutfsError, assert, errnoError } from '../observe/errors.js'
 
 /** Roots may be used for this long after they were read. */
 export const WEAK_LIFETIME_MS = 5000;
-/** Room for the items of one read: many of the small ones that are read so. */
+/** Buffer size for one read; it holds many of the small items that are read this way. */
 const PAGE_BYTES = 65536;
 const ITEM_HEADER_BYTES = 40;
 const STALE_MAX = 2;
@@ -38,13 +38,13 @@ export interface WeakDeps {
   readonly readSuper: () => Promise<SuperBlock>;
 }
 
-/** Items in key order, all there are from the key asked for to `end`. */
+/** All items from the requested key to `end`, in key order. */
 export interface WeakPage {
   items: { key: Key; val: Uint8Array }[];
   end: Key;
 }
 
-/** What one super block says of the trees. */
+/** The tree roots from one super block. */
 export interface Sample {
   fsRoot: BtreeRoot;
   logsRoot: BtreeRoot;
@@ -62,10 +62,10 @@ export class WeakItems {
   get core(): Core { return this.deps.core; }
 
   /**
-   * Reads items from `key` on, at most to `last`. Totals are resolved, other items are
-   * those that won.
-   * @param lockStart start of the lock that protects the range: bloom bits are its
-   * @throws EIO for damage, EUCLEAN for a damaged merge status
+   * Reads items from `key` on, at most to `last`. Totals are resolved, other items are returned in
+   * their newest version.
+   * @param lockStart start of the lock that protects the range: its key selects the bloom bits
+   * @throws EIO for corruption, EUCLEAN for a corrupt merge status
    */
   async read(lockStart: Key, key: Key, last: Key): Promise<WeakPage> {
     this.stats.reads += 1;
@@ -78,7 +78,7 @@ export class WeakItems {
       this.sample = null;
       const name = sampleName(sample);
       if (stale >= STALE_MAX || name === before) {
-        throw this.deps.core.damage(`reading items of roots ${name}`);
+        throw this.deps.core.corruptionError(`reading items of roots ${name}`);
       }
       before = name;
     }
@@ -95,7 +95,7 @@ export class WeakItems {
     this.sample = null;
   }
 
-  /** The sample in use, or a new one when that is too old; `fresh`: one that begins now. */
+  /** The current sample, or a new one if it is too old. `fresh` forces a new one. */
   async sampled(fresh = false): Promise<Sample> {
     if (fresh) this.sample = null;
     if (this.sample !== null) {
@@ -129,7 +129,7 @@ export class WeakItems {
         return { fsRoot, logsRoot, srchRoot, mergeSeq, atMs };
       } catch (e) {
         if (asScoutfsError(e).errno !== 'ESTALE') throw e;
-        if (stale >= STALE_MAX) throw core.damage('reading the merge status');
+        if (stale >= STALE_MAX) throw core.corruptionError('reading the merge status');
       } finally {
         root.free();
       }

@@ -69,7 +69,7 @@ export function isInside(networks: readonly Network[], addr: number): boolean {
 }
 
 /** Restricts a Net to peers inside `networks`. `refused` is called for every other peer. */
-export function onlyFrom(net: Net, networks: readonly Network[],
+export function restrictToNetworks(net: Net, networks: readonly Network[],
   refused: (from: Endpoint) => void): Net {
   if (networks.length === 0) return net;
   const allowed = (from: Endpoint): boolean => {

@@ -1,10 +1,9 @@
 /**
- * Work that goes on beside operations: merging log trees, compacting srch files, scanning
- * for orphans.
+ * Background work: log merges, srch compaction and orphan scans.
  *
- * Each loop asks, works, and waits; a loop that is stopped ends at its next wait. Merging
- * and compacting run in a thread with a core of its own, because they can take seconds.
- * Source: client.md 5, forest.md 8.7, srch.md 5.3, inode.md 7.
+ * Each loop requests work, does it, and sleeps; a stopped loop exits at its next sleep. Merges and
+ * compactions run in a thread with its own core, because they can take seconds. Source: client.md
+ * 5, forest.md 8.7, srch.md 5.3, inode.md 7.
  */
 import { SRCH_COMPACT_FLAG_ERROR } from '../core/constants.js';
 import type { Env } from '../env/env.js';
@@ -20,7 +19,7 @@ import type { Volume } from './volume.js';
 
 const MERGE_IDLE_MS = 5000;
 const COMPACT_DELAY_DEF_MS = 10_000;
-/** Orphan scans start 80 % to 120 % of the delay after each other. */
+/** The interval between orphan scans is 80% to 120% of the configured delay. */
 const JITTER_LEAST_PERCENT = 80;
 const JITTER_RANGE_PERCENT = 40;
 
@@ -36,19 +35,19 @@ export interface BackgroundDeps {
 }
 
 export class BackgroundLoops {
-  /** Merge requests worked on. */
+  /** Merge requests processed. */
   merges = 0;
-  /** Pieces of compactions that succeeded. */
+  /** Compaction jobs that succeeded. */
   compactions = 0;
   private stopped = false;
   private scanStopped = false;
   private scanning: Promise<void> | null = null;
   private compactMs = COMPACT_DELAY_DEF_MS;
-  /** Ends the pause before a question for compaction work, which then begins anew. */
+  /** Restarts the delay before the next request for compaction work. */
   private putOffCompact: (() => void) | null = null;
-  /** Pauses before scans that were given up. */
+  /** Incremented each time the scan delay is restarted. */
   private scanRound = 0;
-  /** Ends the pause before a scan, which then begins anew. */
+  /** Restarts the delay before the next scan. */
   private putOffScan: (() => void) | null = null;
   private readonly sleepers = new Set<() => void>();
   private readonly running: Promise<void>[] = [];
@@ -65,13 +64,13 @@ export class BackgroundLoops {
     this.running.push(this.mergeLoop(), this.compactLoop());
   }
 
-  /** The delay between scans has changed: the pending scan is put off anew. */
+  /** The scan delay has changed: restarts the pending delay. */
   rescheduleScan(): void {
     this.scanRound += 1;
     this.putOffScan?.();
   }
 
-  /** Time between questions for srch files to compact; setting it starts the time anew. */
+  /** Time between requests for compaction work; setting it restarts the delay. */
   get compactDelayMs(): number { return this.compactMs; }
 
   set compactDelayMs(ms: number) {
@@ -79,7 +78,7 @@ export class BackgroundLoops {
     this.putOffCompact?.();
   }
 
-  /** Ends scanning; resolves when a running scan has ended. */
+  /** Stops scanning; resolves when a running scan has finished. */
   async stopScan(): Promise<void> {
     this.scanStopped = true;
     this.wakeAll();
@@ -168,7 +167,7 @@ export class BackgroundLoops {
     return (complete.flags & 1) === 0;
   }
 
-  /** Waits between two pieces of work, but not after one that succeeded. */
+  /** Sleeps between jobs, except after a successful one. */
   private async compactLoop(): Promise<void> {
     const { d } = this;
     while (!this.isStopped()) {
@@ -202,7 +201,7 @@ export class BackgroundLoops {
     if (request.nr === 0) return false;
     const done = await this.thread.compact(request);
     await client.srchCommitCompact(done);
-    // an error is not worked on again at once, however well its commit went
+    // do not retry a failed job immediately, even if its commit succeeded
     if ((done.flags & SRCH_COMPACT_FLAG_ERROR) !== 0) return false;
     this.compactions += 1;
     return true;

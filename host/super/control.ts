@@ -1,12 +1,11 @@
 /**
- * The control tree of a mount where people and programs find it: a second, small FUSE
- * mount of the same process at the mount's directory in the run directory.
+ * Mounts a mount's control tree: a second, small FUSE mount served by the same process, in the
+ * mount's directory under the run directory.
  *
- * It is a service, never a condition: what cannot be mounted is a warning. A process
- * that dies takes its connection along, so what is left of the tree answers ENOTCONN at
- * once; it is detached when the directory is cleaned (env/rundir.ts). Nothing in this
- * process may touch the tree through the kernel synchronously: it would wait for itself.
- * Decision: docs/decisions/0006-control-tree-is-a-mount.md.
+ * The control tree is optional: failing to mount it is only a warning. If the process dies, its
+ * connection closes, so the tree returns ENOTCONN immediately; it is detached when the directory is
+ * cleaned (env/rundir.ts). This process must never access the tree synchronously through the
+ * kernel, because it would deadlock. Decision: docs/decisions/0006-control-tree-is-a-mount.md.
  */
 import type { LockPtr } from '../core/items.js';
 import { isDying } from '../env/os/caps.js';
@@ -23,7 +22,7 @@ import type { Log } from '../observe/log.js';
 
 /** Shown as the source and after the dot of the type in /proc/mounts. */
 const SOURCE = 'scoutfs-control';
-/** Requests that may wait at a time without memory being made for them. */
+/** Preallocated request slots. */
 const SLOTS = 4;
 
 function nothing(): never {
@@ -32,7 +31,7 @@ function nothing(): never {
 
 /** Operations of the control tree need nothing of a mount. */
 class NoOp implements Op {
-  /** For writes beside mappings: there is nobody to share with. */
+  /** Called for writes to mmapped files; the control tree has no cluster locks. */
   lockInode(_ino: number, _mode: LockMode): LockPtr { return 0; }
   lockRename(): never { return nothing(); }
   lockQuota(): never { return nothing(); }
@@ -53,7 +52,7 @@ const NO_OP = new NoOp();
 
 /**
  * Mounts `tree` at `dir` and serves it.
- * @returns what ends it; null, with a warning, on failure
+ * @returns a function that unmounts it; null, with a warning, on failure
  * @throws KERNEL_REFUSED
  */
 export async function serveControl(clock: Clock, log: Log, tree: ControlTree, dir: string):
@@ -70,7 +69,7 @@ Promise<(() => Promise<void>) | null> {
       fatal: (message) => {
         log.warn(`control tree: ${message}`);
         abortMount(fuse.identity).catch((e: unknown) => {
-          log.warn(`control tree: its connection cannot be ended: ${asScoutfsError(e).message}`);
+          log.warn(`control tree: cannot abort its connection: ${asScoutfsError(e).message}`);
         });
       },
       log: (message) => { log.debug(`control tree: ${message}`); },
@@ -81,7 +80,7 @@ Promise<(() => Promise<void>) | null> {
   } catch (e) {
     await detachControl(dir);
     const error = asScoutfsError(e);
-    // it could not serve the volume either, and nobody has been told of this mount yet
+    // this kernel could not serve the volume either, and the cluster does not know this mount yet
     if (error.code === KERNEL_REFUSED) throw error;
     log.warn(`${dir}: no control files: ${error.message}`);
     return null;

@@ -1,10 +1,10 @@
 /**
- * Free blocks of the data device for the file system, and where they come from when there are none.
+ * Data block allocation for the file system, and reclaiming space when none is left.
  *
- * A file that is removed gives its space back in steps: the kernel lets go of its inode, a
- * deletion frees its extents, a commit hands them to the server, the next transaction gets them.
- * Other mounts have free blocks of their own, which the server asks them for. So nobody is told
- * ENOSPC before a commit that came after all of this has brought nothing.
+ * A deleted file frees its space in steps: the kernel forgets its inode, the deletion frees its
+ * extents, a commit passes them to the server, and the next transaction receives them. Other mounts
+ * also hold free blocks, which the server asks them to return. So ENOSPC is returned only when a
+ * commit after all these steps has brought no space.
  */
 import type { Clock } from '../env/clock.js';
 import type { DataAlloc } from '../fs/block_map.js';
@@ -13,26 +13,26 @@ import type { SpaceComing, Trans } from '../mount/trans.js';
 import type { Counters } from '../observe/counters.js';
 import { C } from '../observe/counters.js';
 
-/** Other mounts were asked for free blocks and get this time to commit. */
+/** Time for other mounts to commit after the server asked them for free blocks. */
 const SHARE_MS = 150;
-const LOOK_DELAY_MS = 10;
-/** Deletions that do nothing are not waited for for ever: they may need a lock of who waits. */
-const IDLE_LOOKS_MAX = 500;
-/** What a long deletion has freed is used while it goes on. */
-const PART_LOOKS = 20;
+const POLL_MS = 10;
+/** Limits the wait for stalled deletions: they may need a lock that the waiter holds. */
+const IDLE_POLLS_MAX = 500;
+/** After this many polls, use the space that a long deletion has freed so far. */
+const PARTIAL_POLLS = 20;
 
-/** Commits so that space comes back; on a full volume once nothing more is on its way. */
+/** Commits to regain space. On a full volume it first waits for pending deletions. */
 export class SpaceMaker {
-  private atWork: Promise<void> | null = null;
+  private running: Promise<void> | null = null;
 
-  /** @param deletions how many are at work */
+  /** @param deletions the number of deletions in progress */
   constructor(private readonly trans: Trans, private readonly clock: Clock,
     private readonly deletions: () => number) {}
 
   run(): Promise<void> {
     if (!this.trans.dataExtents.low) return this.trans.commit();
-    this.atWork ??= this.make().finally(() => { this.atWork = null; });
-    return this.atWork;
+    this.running ??= this.make().finally(() => { this.running = null; });
+    return this.running;
   }
 
   private async make(): Promise<void> {
@@ -45,19 +45,19 @@ export class SpaceMaker {
       await trans.commit();
       if (trans.dataExtents.totalAvail > 0) return;
     }
-    trans.dataIsOut(news);
+    trans.noteNoDataBlocks(news);
   }
 
-  /** Waits until the space of removed files is free, or a good part of it. */
+  /** Waits until the space of deleted files is free, or a substantial part of it. */
   private async removed(): Promise<void> {
     const { trans, trans: { coming } } = this;
     let { steps } = coming;
-    for (let looks = 0, idle = 0; idle < IDLE_LOOKS_MAX; looks++) {
-      // Both are asked: looks are counted.
-      const isUnderWay = coming.isUnderWay();
-      if (!isUnderWay && this.deletions() === 0) return;
-      if (looks >= PART_LOOKS && trans.givesBack) return;
-      await this.clock.sleep(LOOK_DELAY_MS);
+    for (let polls = 0, idle = 0; idle < IDLE_POLLS_MAX; polls++) {
+      // Always call hasPendingFrees(): it counts its calls.
+      const hasPendingFrees = coming.hasPendingFrees();
+      if (!hasPendingFrees && this.deletions() === 0) return;
+      if (polls >= PARTIAL_POLLS && trans.givesBack) return;
+      await this.clock.sleep(POLL_MS);
       idle = coming.steps === steps ? idle + 1 : 0;
       ({ steps } = coming);
     }
@@ -74,7 +74,7 @@ export class DataSpace implements DataAlloc {
   alloc(countBlocks: number): { blkno: number; count: number } | 'ENOBUFS' | 'ENOSPC' {
     const { trans } = this;
     const got = trans.dataExtents.alloc(countBlocks);
-    if (got === 'empty') return trans.dataMayCome() ? 'ENOBUFS' : 'ENOSPC';
+    if (got === 'empty') return trans.mayGetDataBlocks() ? 'ENOBUFS' : 'ENOSPC';
     if (got === 'need-refill') throw new Wait(trans.dataExtents.refill(countBlocks));
     this.counters.inc(C.alloc_alloc_data);
     return got;

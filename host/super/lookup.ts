@@ -19,8 +19,8 @@ import type { Volume } from './volume.js';
 const LOOKUP_MEMORY_BYTES = 16 * 1024 * 1024;
 
 /**
- * The address of the leader that the quorum blocks name, null when they name none. The
- * answer may be stale; connecting shows it. @throws when a block cannot be read
+ * The leader's address according to the quorum blocks, or null if there is none. It may be stale,
+ * which a connection attempt reveals. @throws if a block cannot be read
  */
 export async function findServer(meta: Device, data: Device, fmtVers: number):
 Promise<Endpoint | null> {
@@ -33,8 +33,8 @@ Promise<Endpoint | null> {
 }
 
 /**
- * Looks up whether the volume still records this mount as a client. Asked again and again
- * while there is no server, so the core that reads the tree is made once.
+ * Looks up whether the volume still records this mount as a client. It is polled while there is no
+ * server, so the core that reads the tree is created once.
  */
 export class MountedLookup {
   private reader: TreeReader | null = null;

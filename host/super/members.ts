@@ -1,13 +1,11 @@
 /**
- * What the quorum blocks say of every slot: the control file `debug/members`.
+ * The control file `debug/members`: the state of every slot according to the quorum blocks.
  *
  *   slot <n> addr <ip:port> state <absent|begun|leader|unreadable> rid <16 hex> term <n>
  *
- * `begun` is a mount that takes part or died; `leader` one that was elected and is not
- * known to have stopped. The blocks of a device that does not answer cannot be shown:
- * reading the file fails then (ETIMEDOUT) instead of hanging, and the next reader waits for
- * the same read.
- * Source: quorum.md 4, 7.
+ * `begun` is a mount that is participating or has died. `leader` is one that was elected and is not
+ * known to have stopped. If the device does not respond, reading the file fails with ETIMEDOUT
+ * instead of hanging, and the next reader waits for the same device read. Source: quorum.md 4, 7.
  */
 import type { Clock } from '../env/clock.js';
 import type { Device } from '../env/device.js';
@@ -37,19 +35,19 @@ export function memberLine(slot: Slot, block: F.QuorumBlock | null): string {
     isLeader ? elect?.term ?? 0 : term}`;
 }
 
-/** Reads the slots' blocks for those who read the file. */
+/** Reads the slots' quorum blocks when the file is read. */
 export class MembersView {
   private reading: Promise<string> | null = null;
 
   constructor(private readonly clock: Clock, private readonly device: Device,
     private readonly sb: F.SuperBlock) {}
 
-  /** The text of the file. @throws ETIMEDOUT when the device does not answer */
+  /** The text of the file. @throws ETIMEDOUT when the device does not respond */
   async text(): Promise<string> {
     this.reading ??= this.read().finally(() => { this.reading = null; });
     const late = this.clock.sleep(READ_LIMIT_MS).then(() => null);
     const text = await Promise.race([this.reading, late]);
-    if (text === null) throw errnoError('ETIMEDOUT', `${this.device.path} does not answer`);
+    if (text === null) throw errnoError('ETIMEDOUT', `${this.device.path} is not responding`);
     return text;
   }
 

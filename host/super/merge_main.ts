@@ -1,6 +1,6 @@
 /**
- * The merge thread itself: takes pieces of work, does them one after the other, answers
- * with their completions. Log merges and srch compactions share its core.
+ * The merge thread's entry point: runs jobs one at a time and replies with their completions. Log
+ * merges and srch compactions share its core.
  */
 import type { Env } from '../env/env.js';
 import { realEnv } from '../env/env.js';
@@ -13,7 +13,7 @@ import type { MergeThreadData, WorkAnswer, WorkRequest } from './merge_thread.js
 
 type Self = ThreadSelf<WorkRequest, WorkAnswer, MergeThreadData>;
 
-/** Serves requests with the effects of `env`; resolves when it is ready to. */
+/** Serves requests with the effects of `env`; resolves when it is ready. */
 export async function runMerges(env: Env, self: Self): Promise<void> {
   const { metaPath, fsid, memoryBytes } = self.data;
   const device = await env.openDevice(metaPath);
@@ -21,7 +21,7 @@ export async function runMerges(env: Env, self: Self): Promise<void> {
   const compactions = new SrchCompactWorker(device, merges.core, merges.dirtyMaxBlocks);
   const work = async ({ what, bytes, armed }: WorkRequest): Promise<WorkAnswer> => {
     const counters = new Counters();
-    merges.lookAtSize();
+    merges.refreshSize();
     const { completion, error, fired } = what === 'merge' ? await merges.run(bytes, armed)
       : await compactions.run(bytes, counters, armed);
     merges.addCounts(counters);

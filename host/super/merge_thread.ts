@@ -1,8 +1,8 @@
 /**
  * The thread that merges log trees and compacts srch files, from the mount's side.
  *
- * It is started with the first request and kept: its core's memory is only touched
- * when there is something to do. Requests are worked on and answered in their order.
+ * The thread is started by the first request and then kept, so its core's memory is touched only if
+ * there is work. Requests are processed in order.
  */
 import type { Env } from '../env/env.js';
 import type { Thread } from '../env/thread.js';
@@ -14,7 +14,7 @@ import type { Counters } from '../observe/counters.js';
 import { errnoError } from '../observe/errors.js';
 import type { TriggerName, Triggers } from '../observe/triggers.js';
 
-/** What the thread starts with. */
+/** The thread's startup data. */
 export interface MergeThreadData {
   metaPath: string;
   fsid: bigint;
@@ -22,19 +22,19 @@ export interface MergeThreadData {
   memoryBytes: number;
 }
 
-/** A struct that the server handed out. */
+/** A job that the server assigned. */
 export interface WorkRequest {
   what: 'merge' | 'compact';
   bytes: Uint8Array;
   armed: readonly TriggerName[];
 }
 
-/** What the thread answers a request with. */
+/** The thread's reply to a request. */
 export interface WorkAnswer {
   completion: Uint8Array;
-  /** what the work failed with, for the log; the completion has it in its flags */
+  /** the error for the log; the completion has the ERROR flag */
   error: string | null;
-  /** what it has counted since the answer before */
+  /** counter increments since the previous reply */
   counters: Float64Array;
   fired: readonly TriggerName[];
 }
@@ -46,10 +46,10 @@ interface Waiter {
 
 export class MergeThread {
   private thread: Thread<WorkRequest, WorkAnswer> | null = null;
-  /** Who waits for answers, in the order of the requests. */
+  /** Waiters for replies, in request order. */
   private readonly waiting: Waiter[] = [];
 
-  /** @param failed is told what work failed with */
+  /** @param failed called with the error of a failed job */
   constructor(private readonly env: Env, private readonly vol: Volume,
     private readonly counters: Counters, private readonly triggers: Triggers,
     private readonly failed: (what: WorkRequest['what'], message: string) => void) {}
@@ -60,7 +60,7 @@ export class MergeThread {
       await this.work('merge', encode(LogMergeRequest, request)));
   }
 
-  /** Does a piece of a compaction, likewise. @throws when the thread died */
+  /** Runs a compaction job, likewise. @throws when the thread died */
   async compact(request: SrchCompact): Promise<SrchCompact> {
     return decode(SrchCompact,
       await this.work('compact', encode(SrchCompact, request)));

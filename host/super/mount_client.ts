@@ -1,11 +1,10 @@
 /**
- * One mount's client side put together: core, items, locks, transaction, connection,
- * file system, and the work that goes on in the background.
+ * Assembles the client side of one mount: core, items, locks, transaction, connection, file system
+ * and background work.
  *
- * The parts know each other only through what they are given here. `start` brings the
- * mount to the point where operations can run; `unmount` is the normal way down and
- * needs the server; `destroy` only puts things away.
- * Source: client.md 6, 7; super.md 4, 7.
+ * The parts know each other only through the dependencies injected here. `start` brings the mount
+ * to the point where operations can run. `unmount` is the normal shutdown and needs the server.
+ * `destroy` only releases resources. Source: client.md 6, 7; super.md 4, 7.
  */
 import { Core } from '../core/core.js';
 import { CoreItems } from '../core/item_face.js';
@@ -19,10 +18,10 @@ import { readMetaSuper, readOfflineSuper } from '../disk/super.js';
 import type { Env } from '../env/env.js';
 import { callerGroups, callerHasCapability } from '../env/env.js';
 import { DataBuffer } from '../disk/data_buffer.js';
-import { ShownBlocks } from '../core/shared_blocks.js';
+import { SharedBlocks } from '../core/shared_blocks.js';
 import { devicePending } from '../env/device/watched_device.js';
 import { CallerMemory } from '../env/os/caller_mem.js';
-import { onlyFrom } from '../net/peer_networks.js';
+import { restrictToNetworks } from '../net/peer_networks.js';
 import { FileSystem } from '../fs/fs.js';
 import { callerDescriptors } from '../fs/ioctl/descriptors.js';
 import type { StatfsNumbers } from '../fs/ioctl/stat.js';
@@ -67,16 +66,16 @@ const SLOT_SHARE = 0.6;
 /** Share of the core's memory for items. */
 const ITEM_SHARE = 0.3;
 const MIB = 1024 * 1024;
-/** A starting mount gives up when this many servers of its own have failed. */
+/** A starting mount fails after this many failures of its own server. */
 const SERVER_STARTS_MAX = 3;
-/** Failures in a row to look for the server, ten a second, before a mount that begins gives up. */
-const LOOK_FAILURES_MAX = 50;
-/** A lock taken away less than this ago is not worth kernel caching (fuse.md 5.1). */
+/** A starting mount fails after this many consecutive server lookup errors (ten per second). */
+const LOOKUP_FAILURES_MAX = 50;
+/** A lock revoked within this time is too contended for kernel caching (fuse.md 5.1). */
 const CONTENDED_MS = 200;
-/** Unused inodes of a lock that went away are pruned this much later (fuse.md 5.3 step 8). */
+/** Unused inodes of a released lock are pruned this much later (fuse.md 5.3 step 8). */
 const PRUNE_DELAY_MS = 100;
 
-/** An operation of our own asks nothing of its caller. */
+/** The caller of internal operations. */
 const NO_CALL: Call = {
   uid: 0, gid: 0, pid: 0, suppGid: -1,
   lend: () => new Uint8Array(0),
@@ -102,7 +101,7 @@ export class MountClient {
   readonly client: Client;
   readonly counters = new Counters();
   readonly triggers = new Triggers();
-  /** The data device: what a flush fails to make durable is written again. */
+  /** The data device, with a buffer that rewrites data after a failed flush. */
   private readonly dataDevice: DataBuffer;
   private readonly coreLocks: MountLocks;
   private readonly openMap: MountOpenMap;
@@ -110,21 +109,21 @@ export class MountClient {
   readonly feed: FeedPoll;
   readonly weak: WeakItems;
   member: MemberHandle | null = null;
-  private readonly shown = new ShownBlocks();
+  private readonly shown = new SharedBlocks();
   private memberFiles: MemberFiles | null = null;
-  /** Of the file system in the kernel, as `major:minor`. */
+  /** The file system's device number in the kernel, as `major:minor`. */
   private fsNumber = '';
   private session: KernelSide | null = null;
   private serverFailures = 0;
   /** of the metadata device, as the core knows it */
   private metaBlocks = 0;
-  /** Why the member takes part in elections no more. */
+  /** Why the member no longer takes part in elections. */
   private memberLost: Pending | null = null;
   private giveUpStart: ((error: ScoutfsError) => void) | null = null;
   private unmounting = false;
   private forced = false;
 
-  /** `broken` is called when the mount's core finds an invariant of its own broken. */
+  /** `broken` is called when the mount's core detects a violated invariant. */
   constructor(private readonly env: Env, private readonly log: Log, readonly vol: Volume,
     private readonly control: ControlTree, broken: (error: ScoutfsError) => void) {
     const { options, metaSuper: sb, metaDevice, dataDevice } = vol;
@@ -133,21 +132,21 @@ export class MountClient {
       memoryBytes, slotShare: SLOT_SHARE, onBroken: broken, countCrossings: vol.countCrossings,
       staleNext: () => this.triggers.fires('block_remove_stale'),
     });
-    this.lookAtSizes();
+    this.refreshSizes();
     assert(this.core.x.itemInit(memoryBytes * ITEM_SHARE) !== 0, 'memory for items');
     const lookup = new MountedLookup(env, vol);
     this.client = new Client({
       clock: env.clock, log, counters: this.counters,
-      net: onlyFrom(env.net, options.peerNetworks,
+      net: restrictToNetworks(env.net, options.peerNetworks,
         () => { this.counters.inc(C.net_refused_peers); }),
       identity: { fsid: sb.hdr.fsid, fmtVers: sb.fmtVers, rid: vol.rid,
         quorum: options.quorumSlotNr !== null },
       silenceTimeoutMs: options.tcpKeepaliveTimeoutMs,
       ownServer: presentSlots(sb.qconf).find((s) => s.nr === options.quorumSlotNr)?.at ?? null,
       findServer: () => findServer(metaDevice, dataDevice, sb.fmtVers),
-      lookFailed: (e, times) => { if (times >= LOOK_FAILURES_MAX) this.giveUpStart?.(e); },
-      blocksCome: () => { this.lookAtSizes(); },
-      showBlocks: (blocks) => { this.shown.show(blocks); },
+      lookupFailed: (e, times) => { if (times >= LOOKUP_FAILURES_MAX) this.giveUpStart?.(e); },
+      beforeBlockRefs: () => { this.refreshSizes(); },
+      shareBlocks: (blocks) => { this.shown.show(blocks); },
       unreachable: (at) => { this.member?.leaderUnreachable(at); },
       isMounted: () => lookup.isMounted(),
       handlers: {
@@ -172,7 +171,7 @@ export class MountClient {
       drain: ({ firstIno }, from, to) => this.drain(firstIno, from, to),
       dropQuotaRules: () => { this.fs.quotas.drop(); },
       idleCount: () => options.lockIdleCount,
-      failed: (e) => { log.warn(`giving a lock up: ${e.message}`); },
+      failed: (e) => { log.warn(`releasing a lock: ${e.message}`); },
     });
     this.forest = new Forest({
       core: this.core, getRoots: () => this.client.getRoots(),
@@ -199,14 +198,14 @@ export class MountClient {
       env, log, client: this.client, vol, counters: this.counters, triggers: this.triggers,
       scan: new OrphanScan({
         ...this.openMap.source(this.core),
-        usedHere: (ino) => { this.session?.drain.pruneIdle(ino); },
-        devicesWork: () => this.devicesWork(),
+        evictIfCached: (ino) => { this.session?.drain.pruneIdle(ino); },
+        checkDevices: () => this.checkDevices(),
       }, this.openMap, this.fs.deletes, this.counters),
       orphanDelayMs: () => options.orphanScanDelayMs,
     });
   }
 
-  /** Takes back what the kernel and the file system know under a lock that is given up. */
+  /** Invalidates the kernel's and the file system's caches under a lock that is being revoked. */
   private async drain(firstIno: number, from: LockMode, to: LockMode): Promise<void> {
     await this.session?.drain.drain(firstIno, from, to);
     this.fs.lockLost(firstIno, LOCK_INODE_GROUP_NR, to);
@@ -214,26 +213,26 @@ export class MountClient {
   }
 
   /**
-   * Brings the mount up to its first transaction. Waits for a server, but not for one of
-   * our own that will not come, and not any longer than until `givingUp` is aborted.
-   * @throws what failed; EINTR when it was given up
+   * Brings the mount up to its first transaction. Waits for a server until `givingUp` is aborted,
+   * or until our own server has failed repeatedly.
+   * @throws the failure; EINTR if cancelled
    */
   async start(givingUp?: AbortSignal): Promise<void> {
-    const hopeless = new Promise<never>((_, reject) => { this.giveUpStart = reject; });
+    const startFailed = new Promise<never>((_, reject) => { this.giveUpStart = reject; });
     const giveUp = (): void => {
       const [first] = this.client.pending();
-      this.giveUpStart?.(errnoError('EINTR', `given up ${String(givingUp?.reason)}${
-        first === undefined ? '' : ` while it waited: ${first.text}`}`));
+      this.giveUpStart?.(errnoError('EINTR', `cancelled ${String(givingUp?.reason)}${
+        first === undefined ? '' : ` while waiting: ${first.text}`}`));
     };
     const start = async (): Promise<void> => {
       await this.startOwnMember();
-      // Not before: a member that has begun to start has to be stopped.
+      // Listen only now: a member that has begun to start must be stopped cleanly.
       givingUp?.addEventListener('abort', giveUp);
       if (givingUp?.aborted === true) giveUp();
       else await this.bringUp();
     };
     try {
-      await Promise.race([start(), hopeless]);
+      await Promise.race([start(), startFailed]);
     } finally {
       givingUp?.removeEventListener('abort', giveUp);
       this.giveUpStart = null;
@@ -274,7 +273,7 @@ export class MountClient {
     return this.unmounting || this.forced;
   }
 
-  /** What a commit has to bring to the devices, as far as that is known. */
+  /** Bytes that a commit has to write, as far as known. */
   get unwrittenBytes(): number {
     return this.dataDevice.unwrittenBytes + this.core.x.blockNrDirty() * BLOCK_LG_SIZE;
   }
@@ -291,13 +290,13 @@ export class MountClient {
     }
   }
 
-  /** What waits for something that may take long. */
+  /** Pending waits that may take long. */
   pending(): Pending[] {
     const { metaDevice, dataDevice } = this.vol;
     const parked = this.session?.parkedCount ?? 0;
     const server = this.client.pending();
     const [first] = server;
-    if (first?.kind === 'server') first.text += `; ${parked} operations of programs wait`;
+    if (first?.kind === 'server') first.text += `; ${parked} operations are waiting`;
     return [
       ...server, ...this.locks.pending(), ...this.trans.pending(),
       ...devicePending([metaDevice, dataDevice]), ...this.dataDevice.pending(),
@@ -310,7 +309,7 @@ export class MountClient {
     this.feed.start();
   }
 
-  /** Runs an operation that no request asked for. */
+  /** Runs an internal operation, outside any FUSE request. */
   async runOp<T>(what: string, fn: (op: MountOp) => T): Promise<T> {
     const op = this.ops.begin(false);
     try {
@@ -332,7 +331,7 @@ export class MountClient {
     }
   }
 
-  /** The normal way down: everything is committed and the server told. */
+  /** Normal shutdown: commits everything and sends the farewell. */
   async unmount(): Promise<void> {
     this.unmounting = true;
     await this.loops.stopScan();
@@ -341,18 +340,18 @@ export class MountClient {
     for (const ino of [...this.session?.inos() ?? []]) this.fs.evict(ino);
     await this.fs.deletionsDone();
     await this.loops.stop();
-    // From here on locks are given away without a look at what was changed under them.
+    // After this, locks are released without committing the changes made under them.
     await this.trans.syncAll();
     this.locks.shutdown();
     this.feed.stop();
     await this.trans.stop();
     await this.client.farewell();
     await this.client.stop();
-    // Everything is kept and told by now: an end that cannot be recorded is no failure.
+    // Everything is durable and we have left, so failing to record the stop is not an error.
     await this.stopMember();
   }
 
-  /** Nothing is written any more; the server is not told. */
+  /** Forced shutdown: nothing more is written, and the server is not notified. */
   force(): void {
     this.forced = true;
     this.feed.stop();
@@ -400,7 +399,7 @@ export class MountClient {
         log.error(`quorum: ${e.message}`);
         this.memberLost = {
           kind: 'member', sinceMs: this.env.clock.monotonicMs(),
-          text: `this mount takes part in elections no more: ${e.message}`,
+          text: `this mount no longer takes part in elections: ${e.message}`,
         };
         this.giveUpStart?.(e);
       },
@@ -410,9 +409,9 @@ export class MountClient {
   }
 
   /**
-   * A server of ours could not start, or stopped because of an error. Elections go on for
-   * ever, because a device may come back; but a mount that is starting has nothing to lose,
-   * and of a damaged volume each server finds the same.
+   * Our own server could not start, or stopped with an error. A running mount continues elections
+   * indefinitely, because a device may come back. A starting mount has nothing to lose, so it
+   * fails: on a corrupt volume every server would hit the same error.
    */
   private serverFailed(e: ScoutfsError): void {
     this.serverFailures += 1;
@@ -424,7 +423,7 @@ export class MountClient {
 
   private dataBuffer(): DataBuffer {
     return new DataBuffer(this.vol.dataDevice, {
-      clock: this.env.clock, givenUp: () => this.forced,
+      clock: this.env.clock, isAborted: () => this.forced,
       failed: (what, e) => { this.log.error(`${what}: ${asScoutfsError(e).message}`); },
     });
   }
@@ -485,8 +484,8 @@ export class MountClient {
     });
   }
 
-  /** The volume may fill the devices as they are, and is never told that it has grown. */
-  private lookAtSizes(): void {
+  /** Lets the core address the devices' full current size, because a resize is not announced. */
+  private refreshSizes(): void {
     const { metaDevice, dataDevice, metaSuper } = this.vol;
     metaDevice.refreshSize?.();
     dataDevice.refreshSize?.();
@@ -500,8 +499,8 @@ export class MountClient {
     return readMetaSuper(metaDevice, dataDevice, metaSuper.fmtVers);
   }
 
-  /** Waits for what is being written, and reads a block that no cache has. */
-  private async devicesWork(): Promise<void> {
+  /** Probes the devices: waits for pending writes, then reads an uncached block. */
+  private async checkDevices(): Promise<void> {
     await this.dataDevice.flush();
     await this.trans.committing;
     await this.readSuper();
@@ -509,7 +508,7 @@ export class MountClient {
 
   private async statfsMore(): Promise<StatfsNumbers> {
     const sb = await this.readSuper();
-    // A server that is not ours knows its clients; of that mount's reserve df shows the least.
+    // Only the leader knows the client count; on other mounts df shows the minimum reserve.
     const clients = (await this.member?.state())?.clients ?? 0;
     return {
       fsid: sb.hdr.fsid, rid: this.vol.rid, committedSeq: await this.client.getLastSeq(),
@@ -525,8 +524,8 @@ export class MountClient {
   }
 
   /**
-   * Inodes that the kernel keeps without using them hold open map bits, which keep other
-   * mounts from deleting them. Unhurried, and not while the lock comes and goes.
+   * Unused inodes in the kernel's cache hold open map bits, which keep other mounts from deleting
+   * them. They are pruned after a delay, and not if the lock has been granted again.
    */
   private pruneLater(firstIno: number): void {
     this.env.clock.after(PRUNE_DELAY_MS, () => {
@@ -542,9 +541,9 @@ export class MountClient {
       !this.locks.takenLately(LockKind.inode, ino, CONTENDED_MS);
   }
 
-  /** The server wants our transaction; it does not wait for it. */
+  /** The server requests a commit; it does not wait for it. */
   private syncLogTrees(): void {
     if (this.unmounting || this.forced) return;
-    void this.trans.commit().catch(() => { /* retried inside; only a forced end gets here */ });
+    void this.trans.commit().catch(() => { /* retried inside; only a forced unmount gets here */ });
   }
 }

@@ -1,5 +1,5 @@
 /**
- * The control files of a mount: what each shows and takes.
+ * The control files of a mount.
  *
  *   data_device_maj_min format_version fsid rid      identity
  *   options log_level                                ours: mount options as text; the log
@@ -32,12 +32,12 @@ import type { MemberView } from '../server/quorum/member_protocol.js';
 
 /** Options that upstream does not show as files. */
 const NOT_SHOWN = new Set(['tcp_keepalive_timeout_ms']);
-/** Longest text that a volume option takes. */
+/** Maximum length of a value written to a volume option. */
 const VOLOPT_BYTES_MAX = 31;
 const COMPACT_DELAY_MIN_MS = 1000;
 const COMPACT_DELAY_MAX_MS = 60_000;
 
-/** What the files need of a mount. */
+/** The mount interface that the control files use. */
 export interface ShownMount {
   readonly fsid: bigint;
   readonly rid: bigint;
@@ -45,7 +45,7 @@ export interface ShownMount {
   readonly dataMajMin: readonly [number, number];
   readonly options: Readonly<MountOptions>;
   readonly log: Log;
-  /** Changes an option that may be changed. @throws EINVAL, ESHUTDOWN */
+  /** Changes a live option. @throws EINVAL, ESHUTDOWN */
   setOption(name: string, text: string): void;
   setLogLevel(level: LogLevel): void;
   compactDelayMs: number;
@@ -56,25 +56,25 @@ export interface ShownMount {
   clearVolopt(options: VolumeOptions): Promise<void>;
   /** One line per lock. */
   lockLines(): string[];
-  /** Forgets what weak reads are made from. */
+  /** Drops the cached roots for weak reads. */
   dropWeakItems(): void;
-  /** Forgets answers of quota checks. */
+  /** Drops cached quota check results. */
   dropQuotaChecks(): void;
   isArmed(name: TriggerName): boolean | Promise<boolean>;
   arm(name: TriggerName, on: boolean): void;
-  /** What the quorum blocks say of every slot. @throws ETIMEDOUT */
+  /** The state of every slot according to the quorum blocks. @throws ETIMEDOUT */
   members(): Promise<string>;
-  /** How full the volume is, and what work is left over. @throws what its device answers */
+  /** Space usage and pending background work. @throws device errors */
   volume(): Promise<string>;
-  /** What a commit would have to bring to the devices. */
+  /** Bytes that a commit would have to write. */
   unwrittenBytes(): number;
-  /** Its lines about work that is left over. */
+  /** The lines of `volume` about pending background work. */
   leftOver(): Promise<string[]>;
   /** A debug view of the quorum member's server; empty without one. */
   serverView(name: MemberView): Promise<string>;
 }
 
-/** Fills the tree with everything but a member's own files. */
+/** Adds all control files except those of the quorum member. */
 export function addMountFiles(tree: ControlTree, m: ShownMount): void {
   const [major, minor] = m.dataMajMin;
   tree.add('data_device_maj_min', { read: () => `${major}:${minor}\n` });
@@ -109,7 +109,7 @@ function addOptions(tree: ControlTree, m: ShownMount): void {
   for (const spec of NUMBER_OPTIONS) {
     if (spec.own === true || NOT_SHOWN.has(spec.name)) continue;
     const { name, key, live } = spec;
-    // Only the slot ends with a line break, as upstream.
+    // As upstream, only the slot number ends with a newline.
     const read = live ? () => String(m.options[key]) : () => `${String(m.options[key] ?? -1)}\n`;
     tree.add(`mount_options/${name}`, live
       ? { read, write: (text) => { m.setOption(name, withoutBreak(text)); } } : { read });
@@ -172,7 +172,7 @@ function addDebug(tree: ControlTree, m: ShownMount): void {
   }
 }
 
-/** Without the one line break that echo adds. */
+/** Strips the newline that echo adds. */
 function withoutBreak(text: string): string {
   return text.endsWith('\n') ? text.slice(0, -1) : text;
 }

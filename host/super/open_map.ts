@@ -1,5 +1,6 @@
 /**
- * The open map as the file system uses it, over the mount's map and the server's answers.
+ * The file system's interface to the open inode map, built on the mount's own map and the server's
+ * responses.
  */
 import type { Core } from '../core/core.js';
 import type { LockPtr } from '../core/items.js';
@@ -21,7 +22,7 @@ const ORPHAN_BATCH = 256;
 
 export class MountOpenMap implements OpenMap {
   private readonly map: OmapClient;
-  /** the answer of the last hold of each group's lock */
+  /** the response for the last hold of each group's lock */
   private readonly known = new Map<number, { writeSeq: number; bits: InoBits }>();
 
   constructor(private readonly client: Client, private readonly locks: LockClient) {
@@ -45,24 +46,24 @@ export class MountOpenMap implements OpenMap {
     return this.ask(group, writeSeq);
   }
 
-  /** Answers the server at once, whatever locks are held. */
+  /** Responds to the server immediately, whatever locks are held. */
   answer(args: OpenInoMapArgs): OpenInoMap {
     return this.map.answer(args);
   }
 
   /** What an orphan scan reads: the merged file system tree, roots sampled once per pass. */
-  source(core: Core): Pick<OrphanSource, 'readOrphans' | 'askGroup'> {
+  source(core: Core): Pick<OrphanSource, 'readOrphans' | 'requestGroup'> {
     let root: BtreeRoot | null = null;
     return {
       readOrphans: async (from) => {
         if (from <= ROOT_INO + 1 || root === null) root = (await this.client.getRoots()).fsRoot;
         return readOrphans(core, root, from);
       },
-      askGroup: (group) => this.askGroup(group),
+      requestGroup: (group) => this.requestGroup(group),
     };
   }
 
-  async askGroup(group: number): Promise<InoBits> {
+  async requestGroup(group: number): Promise<InoBits> {
     return InoBits.of((await this.client.openInoMap(group)).bits);
   }
 
@@ -71,14 +72,14 @@ export class MountOpenMap implements OpenMap {
   }
 
   private async ask(group: number, writeSeq: number): Promise<RemoteOpen> {
-    const bits = await this.askGroup(group);
+    const bits = await this.requestGroup(group);
     if (this.known.size > KNOWN_MAX) this.known.clear();
     this.known.set(group, { writeSeq, bits });
     return bits;
   }
 }
 
-/** Groups whose answer is remembered. */
+/** Maximum cached group responses. */
 const KNOWN_MAX = 1024;
 
 function isOrphanKey(k: Key): boolean {
@@ -86,7 +87,7 @@ function isOrphanKey(k: Key): boolean {
     k.second < BigInt(Number.MAX_SAFE_INTEGER) && k.third === 0n && k.fourth === 0;
 }
 
-/** Numbers of inodes with an orphan item, from `from` on; up to the first damaged key. */
+/** Numbers of inodes with an orphan item, from `from` on; up to the first corrupt key. */
 export async function readOrphans(core: Core, fsRoot: BtreeRoot, from: number): Promise<number[]> {
   const root = new Rec(core, BtreeRoot.size);
   BtreeRoot.write(core.view, root.ptr, fsRoot);
@@ -99,7 +100,7 @@ export async function readOrphans(core: Core, fsRoot: BtreeRoot, from: number): 
       }));
       if (at === null) break;
       const key = Key.read(new DataView(at.key.buffer, at.key.byteOffset), 0);
-      // a scan that went on from a damaged key could stay where it is
+      // a scan that continued from a corrupt key might make no progress
       if (!isOrphanKey(key)) break;
       inos.push(Number(key.second));
       ino = Number(key.second) + 1;

@@ -1,21 +1,21 @@
 /**
- * Whether the server that answers works on our devices.
+ * Verifies that the server we connected to uses the same devices as this mount.
  *
- * A copy of a volume (a snapshot, a clone) has the addresses of the original, so its mount on
- * another host joins the original's cluster. There the server refers to blocks that the copy has
- * not, which looks like damage, and what the mount wrote would be missing in the original.
+ * A copy of a volume (a snapshot, a clone) has the original's addresses, so mounting it on another
+ * host joins the original's cluster. That server refers to blocks that the copy lacks, which reads
+ * like corruption, and this mount's writes would be missing from the original.
  *
- * A server answers GET_LOG_TREES when the transaction's seq is in the super block, so one look at
- * our own shows it. On a copy it never comes; some more looks make sure of that.
- * Source: server.md 2, 3.1, 4.2.
+ * A server responds to GET_LOG_TREES only after the transaction's seq is in the super block, so one
+ * read of our super block normally confirms it. On a copy the seq never appears; a few more reads
+ * make sure of that. Source: server.md 2, 3.1, 4.2.
  */
 import type { SuperBlock } from '../core/format.js';
 import type { Clock } from '../env/clock.js';
 import { ScoutfsError } from '../observe/errors.js';
 
-const LOOKS = 50;
+const READS_MAX = 50;
 const BETWEEN_MS = 100;
-/** A server that takes longer to let us go has to do without our farewell. */
+/** Stop waiting for the farewell response after this time. */
 const FAREWELL_MAX_MS = 5000;
 
 export interface Joined {
@@ -41,10 +41,10 @@ export async function startOnSameVolume(m: Joined, start: () => Promise<void>): 
   if (!await isOurs(m)) await refuse(m);
 }
 
-/** A super block that cannot be read, as while the server writes it, proves nothing. */
+/** An unreadable super block, for example during the server's write, proves nothing. */
 async function isOurs(m: Joined): Promise<boolean> {
   let isBehind = false;
-  for (let looks = 0; looks < LOOKS; looks++) {
+  for (let reads = 0; reads < READS_MAX; reads++) {
     if (m.seq() === 0) return true;
     const seq = await m.readSuper().then((sb) => sb.seq, () => null);
     if (seq !== null && seq >= m.seq()) return true;
@@ -58,7 +58,7 @@ async function refuse(m: Joined): Promise<never> {
   await Promise.race([m.farewell(), m.clock.sleep(FAREWELL_MAX_MS)]);
   throw new ScoutfsError('COPY_MOUNTED', 'EBUSY', {
     message: `${m.metaPath}: is a copy (a snapshot?) of a volume that is in use at the same ` +
-      'addresses. Mount the original, or give the copy addresses of its own: ' +
+      'addresses. Mount the original, or give the copy its own addresses: ' +
       `scoutfs change-quorum-config --offline --copy -Q NR,ADDR,PORT ${m.metaPath}`,
   });
 }

@@ -1,6 +1,6 @@
 /**
- * A running mount as its control files see it: reads and changes of values that live in
- * the mount, in its core and in the thread of its quorum member.
+ * Connects the control files to a running mount: reads and changes values in the mount, its core
+ * and its quorum member's thread.
  */
 import type { Clock } from '../env/clock.js';
 import type { MountOptions } from '../mount/options.js';
@@ -18,7 +18,7 @@ import type { ShownMount } from './mount_files.js';
 import { offlineWaits } from './offline_pending.js';
 import type { VolumeView } from './volume_view.js';
 
-/** How long the thread of the quorum member may take to say what waits in it. */
+/** Time limit for the quorum member's thread to report its waits. */
 const THREAD_LIMIT_MS = 1000;
 
 function armTrigger(client: MountClient, name: TriggerName, on: boolean): void {
@@ -26,7 +26,7 @@ function armTrigger(client: MountClient, name: TriggerName, on: boolean): void {
   if (isServerTrigger(name)) client.member?.armTrigger(name, on);
 }
 
-/** Whether it has not fired yet. What fired in one place is disarmed in the other one. */
+/** Whether a trigger is still armed. Firing in one thread disarms it in the other. */
 async function isArmed(client: MountClient, name: TriggerName): Promise<boolean> {
   const { triggers, member } = client;
   if (!isServerTrigger(name)) return triggers.isArmed(name);
@@ -37,11 +37,11 @@ async function isArmed(client: MountClient, name: TriggerName): Promise<boolean>
   return armed;
 }
 
-/** Our waits and those of our server; a thread that does not answer is a wait as well. */
+/** Our waits and our server's. An unresponsive member thread is reported as a wait too. */
 async function pendingText(client: MountClient, clock: Clock): Promise<string> {
   const startMs = clock.monotonicMs();
   const late: Pending = {
-    kind: 'member', sinceMs: startMs, text: 'the thread of the quorum member does not answer',
+    kind: 'member', sinceMs: startMs, text: 'the quorum member thread is not responding',
   };
   const theirs = client.member === null ? '' : await Promise.race([
     client.member.view('pending'),

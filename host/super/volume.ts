@@ -1,13 +1,13 @@
 /**
  * Opening the two devices of a volume for a mount.
  *
- * What has to hold before anything else is started: both devices belong together, this host
- * uses them for nothing else (env/device_claim.ts), the volume is not a copy of one that is
- * mounted beside it, and the quorum slot is configured and free.
+ * Preconditions for starting anything else: both devices belong together, this host uses them for
+ * nothing else (env/device_claim.ts), the volume is not a copy of another mounted one, and the
+ * quorum slot is configured and free.
  *
- * A read-only mount changes metadata like any other (it takes locks, commits, deletes what
- * others removed), but never writes file data: a write-protected data device will do for it.
- * Source: super.md 3.
+ * A read-only mount changes metadata like any other (it takes locks, commits, deletes what others
+ * removed), but never writes file data: a write-protected data device is sufficient. Source:
+ * super.md 3.
  */
 import { CRC_INIT, crc32c } from '../core/crc32c.js';
 import type { SuperBlock } from '../core/format.js';
@@ -26,7 +26,7 @@ import { presentSlots } from '../server/quorum/quorum_block.js';
 
 const RID_DRAWS_MAX = 99;
 const ONES = 0xffffffffffffffffn;
-/** What a device that nobody may write answers to being opened for writing. */
+/** Errors from opening a write-protected device for writing. */
 const PROTECTED: readonly string[] = ['EROFS', 'EACCES', 'EPERM'];
 
 export interface OpenVolume {
@@ -37,7 +37,7 @@ export interface OpenVolume {
   rid: bigint;
 }
 
-/** Memory of the cores beside the mount's own. */
+/** Memory of the cores other than the mount's own. */
 export interface HelperMemory {
   serverBytes: number;
   mergeBytes: number;
@@ -50,7 +50,7 @@ export interface Volume extends OpenVolume {
   countCrossings: boolean;
 }
 
-/** A random mount id: never 0, never all ones. @throws EIO when the source gives no other */
+/** A random mount id: never 0, never all ones. @throws EIO if the source keeps returning those */
 function drawRid(env: Env): bigint {
   for (let i = 0; i < RID_DRAWS_MAX; i++) {
     const rid = env.random.u64();
@@ -123,7 +123,7 @@ async function openData(env: Env, path: string, readOnly: boolean): Promise<Devi
 async function claimDevices(env: Env, metaDevice: WatchedDevice, dataDevice: WatchedDevice,
   sb: SuperBlock): Promise<void> {
   const slots = presentSlots(sb.qconf).map(({ at }) => `${addrText(at.addr)}:${at.port}`);
-  // Containers with networks of their own are hosts of their own, each with its path to the volume.
+  // Containers with their own network namespace are separate hosts with their own device paths.
   const where = [networkNamespace(), ...slots].join();
   const use = {
     volume: sb.hdr.fsid, addresses: crc32c(CRC_INIT, new TextEncoder().encode(where)),
@@ -135,8 +135,8 @@ async function claimDevices(env: Env, metaDevice: WatchedDevice, dataDevice: Wat
   if (twin === null) return;
   throw new ScoutfsError('COPY_MOUNTED', 'EBUSY', {
     message: `${metaDevice.path}: has the contents of a volume that is in use on other devices, ` +
-      `by ${twin}: one is a copy (a snapshot?) of the other, and both would answer at ${
-        slots.join(', ')}. Unmount the other first, or give the copy addresses of its own: ` +
+      `by ${twin}: one is a copy (a snapshot?) of the other, and both would listen at ${
+        slots.join(', ')}. Unmount the other first, or give the copy its own addresses: ` +
       `scoutfs change-quorum-config --offline --copy -Q NR,ADDR,PORT ${metaDevice.path}`,
   });
 }

@@ -1,8 +1,8 @@
 /**
- * The control file `debug/volume`: how full the volume is and what work it has left over, as the
- * last commit says, and how full it was before.
+ * The control file `debug/volume`: space usage and pending background work as of the last commit,
+ * and the history of free space.
  *
- *   meta total 98304 free 60000 reserved 34836        blocks of 64 KiB; reserved: nobody may use it
+ *   meta total 98304 free 60000 reserved 34836        blocks of 64 KiB; reserved is not usable
  *   data total 3145728 free 3100000                   blocks of 4 KiB
  *   log_trees open 2 finalized 0
  *   log_merge seq 1234 secs_since 3.500000000         while one runs; since it was first seen here
@@ -10,11 +10,11 @@
  *   orphans 0                                         256: that many or more
  *   feed_held rid 5a5b0c7e9d1f2a3b addr 10.0.0.2 seq 1200 secs_since 3.500000000
  *                                                     for each mount that holds back the feed
- *   before secs_since 86400.000000000 meta 61000 data 3140000       what was free then
+ *   before secs_since 86400.000000000 meta 61000 data 3140000       free blocks at that time
  *
- * Everything is read from the device, so it needs no server and no lock. Free space is noted
- * from time to time; when there are many notes, every second one goes, so they reach back to
- * when the mount began.
+ * Everything is read from the device, so no server and no lock is needed. Free space is sampled
+ * periodically. When there are too many samples, every second one is dropped, so the history
+ * reaches back to the start of the mount.
  */
 import type { Clock, TimerHandle } from '../env/clock.js';
 import type { Core } from '../core/core.js';
@@ -37,9 +37,9 @@ import { readOrphans } from './open_map.js';
 
 const NOTE_MS = 600_000;
 const NOTES_MAX = 144;
-/** Commits may replace what is being counted: it is begun anew, but not for ever. */
+/** Commits may replace the blocks being counted; the count restarts up to this many times. */
 const TRIES = 5;
-/** More files than this are only counted so far. */
+/** Counting stops at this many files. */
 const SRCH_FILES_MAX = 10_000;
 
 interface Note {
@@ -51,7 +51,7 @@ interface Note {
 export interface VolumeSource {
   readonly core: Core;
   readSuper(): Promise<SuperBlock>;
-  /** Metadata blocks that nobody may use. */
+  /** Reserved metadata blocks. */
   reservedBlocks(): Promise<number>;
   feedHolders(): readonly FeedHolder[];
 }
@@ -63,7 +63,7 @@ export class VolumeView {
 
   constructor(private readonly clock: Clock, private readonly source: VolumeSource) {}
 
-  /** Notes free space from now on. */
+  /** Starts sampling free space. */
   start(): void {
     this.timer = this.clock.after(this.notes.length === 0 ? 0 : NOTE_MS, () => {
       this.note().catch(() => undefined).finally(() => { if (this.timer !== null) this.start(); });
@@ -75,7 +75,7 @@ export class VolumeView {
     this.timer = null;
   }
 
-  /** The text of the file. @throws what reading the device throws */
+  /** The text of the file. @throws device errors */
   async text(): Promise<string> {
     const { sb, meta, data } = await this.free();
     const nowMs = this.clock.monotonicMs();
@@ -104,7 +104,7 @@ export class VolumeView {
     return { sb, meta: sum((f) => f.meta), data: sum((f) => !f.meta) };
   }
 
-  /** The lines about work that is left over: they cost a few blocks, the others may cost many. */
+  /** The lines about pending work. They read a few blocks; the other lines may read many. */
   async leftOver(): Promise<string[]> {
     for (let tries = 1; ; tries++) {
       try {

@@ -42,15 +42,15 @@ t.test('dumps and loads', async (t) => {
   mkdirSync(join(dir, 'folder'));
   writeFileSync(join(dir, 'text'), 'somebody\'s');
 
-  await refused(/ d: exists and is no dump; .* or use -f/, 2, 'dump-metadata', 'm', 'd');
-  await refused(/ text: exists and is no dump/, 2, 'dump-metadata', 'm', 'text');
-  await refused(/ m: is what is dumped/, 2, 'dump-metadata', 'm', 'm');
+  await refused(/ d: exists and is not a dump; .* or use -f/, 2, 'dump-metadata', 'm', 'd');
+  await refused(/ text: exists and is not a dump/, 2, 'dump-metadata', 'm', 'text');
+  await refused(/ m: is the device being dumped/, 2, 'dump-metadata', 'm', 'm');
   await refused(/ folder: is a directory/, 2, 'dump-metadata', 'm', 'folder');
   await refused(/ d: is a data device/, 2, 'dump-metadata', 'd', 'out');
   await refused(/ m2: no scoutfs super block/, 2, 'dump-metadata', 'm2', 'out');
   await refused(/ no\/out: .* No such file/, 2, 'dump-metadata', 'm', 'no/out');
-  await refused(/ \/dev\/full: .* no space is left/, 2, 'dump-metadata', 'm', '/dev/full');
-  await refused(/needs standard output for itself/, 2, 'dump-metadata', '--json', 'm', '-');
+  await refused(/ \/dev\/full: .* no space left/, 2, 'dump-metadata', 'm', '/dev/full');
+  await refused(/cannot be used with FILE -/, 2, 'dump-metadata', '--json', 'm', '-');
   t.same(readdirSync(dir).sort(), ['d', 'd2', 'folder', 'm', 'm2', 'text'], 'nothing is left over');
 
   t.match(await run('dump-metadata', 'm', 'out'),
@@ -60,14 +60,14 @@ t.test('dumps and loads', async (t) => {
   t.match(await run('dump-metadata', '-q', 'm', 'link'), { status: 0, stdout: '', stderr: '' });
   t.ok(readFileSync(join(dir, 'out')).equals(first), 'an older dump is replaced, through a link');
 
-  await refused(/ text: is no dump/, 1, 'load-metadata', 'text', 'm2', 'd2');
+  await refused(/ text: is not a dump/, 1, 'load-metadata', 'text', 'm2', 'd2');
   await refused(/ m: appears to contain .*, use -f/, 1, 'load-metadata', 'out', 'm', 'd2');
   await refused(/are the same/, 1, 'load-metadata', 'out', 'm2', 'm2');
-  await refused(/give them with -Q/, 1, 'load-metadata', '--copy', 'out', 'm2', 'd2');
+  await refused(/specify them with -Q/, 1, 'load-metadata', '--copy', 'out', 'm2', 'd2');
   writeFileSync(join(dir, 'cut'), first.subarray(0, first.length - 1));
   await refused(/ cut: ends at byte \d+, before its end/, 1, 'load-metadata', 'cut', 'm2', 'd2');
 
-  await refused(/ text: making a file of .* File exists/, 1, 'load-metadata', '--create', 'out',
+  await refused(/ text: creating a file of .* File exists/, 1, 'load-metadata', '--create', 'out',
     'new', 'text');
   t.notOk(readdirSync(dir).includes('new'), 'what was made is gone');
   t.equal((await run('load-metadata', '--create', 'out', 'new', 'new2')).status, 0);

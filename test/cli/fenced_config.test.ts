@@ -58,7 +58,7 @@ t.test('a file means the same however an editor saved it', async (t) => {
     { message: `${file}: line 2: no-such: command not found` });
   const program = join(dir, 'program');
   fs.writeFileSync(program, '#!/bin/sh\r\nexit 0\r\n', { mode: 0o755 });
-  t.throws(() => load(`SCOUTFS_FENCED_RUN=${program}`), { message: /saved with Windows' line ends/ });
+  t.throws(() => load(`SCOUTFS_FENCED_RUN=${program}`), { message: /CRLF line endings/ });
 });
 
 t.test('what is logged, what is passed on', async (t) => {
@@ -84,16 +84,15 @@ t.test('refusals name the file, the line and the cause', async (t) => {
     at(`${RUN}if true; then`, 'line 3: syntax error: unexpected end of file'),
     at(`${RUN}A='x`, "line 2: unexpected EOF while looking for matching `''"),
     at(`${RUN}set -u; A=$NO_SUCH`, 'line 2: NO_SUCH: unbound variable'),
-    at(`${RUN}exit 3`, 'ended the shell that read it (exit status 3)'),
-    at(`${RUN}kill -TERM $$`, 'ended the shell that read it (SIGTERM)'),
+    at(`${RUN}exit 3`, 'exited the shell that read it (exit status 3)'),
+    at(`${RUN}kill -TERM $$`, 'exited the shell that read it (SIGTERM)'),
     at(`${RUN}echo warning >&2`, 'warning'),
     at(`${RUN}SCOUTFS_FENCED_X=$(head -c 2000000 /dev/zero | tr '\\0' x)`,
       'more than 1048576 bytes of variables or output'),
     ...['-1', '0', '0.05', '3601', '99999999', '2h', '1e2', '0x2', 'NaN', '.'].map((d) =>
       at(`${RUN}SCOUTFS_FENCED_DELAY=${d}`, `SCOUTFS_FENCED_DELAY '${d}' must be a number of ` +
         'seconds from 0.1 to 3600')),
-    at('SCOUTFS_FENCED_RUN=', 'SCOUTFS_FENCED_RUN is not set: it names the program that cuts a ' +
-      'mount off'),
+    at('SCOUTFS_FENCED_RUN=', 'SCOUTFS_FENCED_RUN is not set: it must name the fence program'),
     at('SCOUTFS_FENCED_RUN=true', 'SCOUTFS_FENCED_RUN true: not an absolute path'),
     at('SCOUTFS_FENCED_RUN=/no/such', 'SCOUTFS_FENCED_RUN /no/such: no such file'),
     at('SCOUTFS_FENCED_RUN=/etc', 'SCOUTFS_FENCED_RUN /etc: not a file'),
@@ -109,12 +108,12 @@ t.test('refusals name the file, the line and the cause', async (t) => {
 
 t.test('a file that does not end, and a host without bash', async (t) => {
   t.throws(() => load(`${RUN}sleep 600`, 1000), { errno: 'ETIMEDOUT',
-    message: `${file}: bash was not done with it after 1 s` });
+    message: `${file}: bash did not finish reading it within 1 s` });
   const path = process.env['PATH'];
   process.env['PATH'] = dir;
   t.teardown(() => { process.env['PATH'] = path; });
   t.throws(() => load(RUN), { errno: 'ENOENT',
-    message: `${file}: bash reads it and is not installed` });
+    message: `${file}: bash is required but not installed` });
 });
 
 t.test('which requests are open', async (t) => {

@@ -44,7 +44,7 @@ t.test('installing, using, removing', async (t) => {
   const theirs = join(sbin, 'umount.fuse');
   fs.writeFileSync(theirs, '#!/bin/sh\n');
   t.match(await scoutfs(dir, ...args), { status: 1, stdout: '',
-    stderr: `scoutfs: install-helpers: ${theirs}: is there already and not ours; ` +
+    stderr: `scoutfs: install-helpers: ${theirs}: exists and is not ours; ` +
       'nothing was changed\n' });
   await scoutfs(dir, ...args, '--remove');
   t.same(filesIn(prefix), [theirs], 'a file of others stays');

@@ -170,7 +170,7 @@ t.test('prepare-empty-data-device', async (t) => {
   imageFile(dir, 'n', 512 * MIB);
   t.match(await scoutfs(dir, cmd, 'm', 'n'), { status: 0,
     stdout: /^Successfully initialized empty data device for scoutfs filesystem:\n/ });
-  t.match(await scoutfs(dir, 'check', 'm', 'n'), { status: 0, stdout: /The volume is sound\.\n$/ });
+  t.match(await scoutfs(dir, 'check', 'm', 'n'), { status: 0, stdout: /The volume is consistent\.\n$/ });
 });
 
 t.test('busy', async (t) => {
@@ -188,7 +188,7 @@ t.test('check', async (t) => {
   const command = `"${process.execPath}" "${programPath('scoutfs')}" check m d`;
   t.match(spawnSync('script', ['-qefc', command, '/dev/null'], {
     cwd: dir, encoding: 'utf8', env: { ...process.env, NODE_OPTIONS: '', TERM: 'xterm' },
-  }), { status: 0, stdout: /checking .*The volume is sound\./s },
+  }), { status: 0, stdout: /checking .*The volume is consistent\./s },
   'on a terminal, with its progress');
   t.match(JSON.parse((await scoutfs(dir, 'check', '--json', 'm', 'd')).stdout),
     { findings: [], summary: { inodes: 1 } });
@@ -197,5 +197,5 @@ t.test('check', async (t) => {
   t.match(await scoutfs(dir, 'check', '--max-findings=0', 'm', 'd'), { status: 2 });
   poke(join(dir, 'm'), 131072 + 60000, Uint8Array.of(1));
   t.match(await scoutfs(dir, 'check', 'm', 'd'),
-    { status: 1, stdout: /CHK_BLOCK_CRC: .*\n(.*\n)*The volume is damaged\.\n$/ });
+    { status: 1, stdout: /CHK_BLOCK_CRC: .*\n(.*\n)*The volume is corrupt\.\n$/ });
 });

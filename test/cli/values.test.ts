@@ -79,8 +79,8 @@ t.test('quorum slots', async (t) => {
     ['0,127.0.0.1,5000,', /NR,ADDR,PORT/], ['15,127.0.0.1,5000', /slot number/],
     ['-1,127.0.0.1,5000', /slot number/], ['x,127.0.0.1,5000', /slot number/],
     [',127.0.0.1,5000', /slot number/], ['0,,5000', /not a numeric IPv4/],
-    ['0,localhost,5000', /not a numeric IPv4/], ['0,0.0.0.0,5000', /no address of a host/],
-    ['0,255.255.255.255,5000', /no address of a host/], ['0,127.0.0.1,0', /port/],
+    ['0,localhost,5000', /not a numeric IPv4/], ['0,0.0.0.0,5000', /not a host address/],
+    ['0,255.255.255.255,5000', /not a host address/], ['0,127.0.0.1,0', /port/],
     ['0,127.0.0.1,65536', /port/], ['0,127.0.0.1,5000x', /port/],
   ];
   for (const [text, why] of bad) t.match(refused(() => parseSlot(text)), why, text);

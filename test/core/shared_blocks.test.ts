@@ -3,15 +3,15 @@
  */
 import t from 'tap';
 import { realClock } from '../../host/env/clock.js';
-import { SeeingDevice, ShownBlocks } from '../../host/core/shared_blocks.js';
+import { SharedBlockDevice, SharedBlocks } from '../../host/core/shared_blocks.js';
 import { SimDevice } from '../lib/sim_device.js';
 
 const BLOCK = 65536;
 
 t.test('shown blocks are read from memory, once', async (t) => {
   const below = new SimDevice('meta', 64 * BLOCK);
-  const shown = new ShownBlocks();
-  const device = new SeeingDevice(below, realClock, shown.memory);
+  const shown = new SharedBlocks();
+  const device = new SharedBlockDevice(below, realClock, shown.memory);
   const fillAt = async (nr: number, lenBytes = BLOCK): Promise<number> => {
     const buf = new Uint8Array(lenBytes);
     await device.read(nr * BLOCK, buf);

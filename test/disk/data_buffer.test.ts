@@ -36,9 +36,9 @@ function loseNext(device: SimDevice, times: number): void {
 }
 
 function held(device: SimDevice, clock: SimClock, lines: string[] = [],
-  givenUp = (): boolean => false): DataBuffer {
+  isAborted = (): boolean => false): DataBuffer {
   return new DataBuffer(device.open(USER), {
-    clock, givenUp, failed: (what, e) => { lines.push(`${what}: ${asScoutfsError(e).message}`); },
+    clock, isAborted, failed: (what, e) => { lines.push(`${what}: ${asScoutfsError(e).message}`); },
   });
 }
 

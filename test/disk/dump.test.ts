@@ -92,10 +92,10 @@ t.test('a damaged dump is refused at its fault, and nothing is written', async (
       const bad = Buffer.from(good);
       bad[at] = (bad[at] ?? 0) ^ 0x40;
       // A longer payload than the file has is found at the end of the file.
-      await refused(bad, 'DUMP_DAMAGED', new RegExp(`is damaged at byte ${start}:`),
+      await refused(bad, 'DUMP_DAMAGED', new RegExp(`is corrupt at byte ${start}:`),
         `byte ${at} of record ${i}`);
     }
-    await refused(good.subarray(0, start), 'DUMP_SHORT', new RegExp(`ends at byte ${start},`),
+    await refused(good.subarray(0, start), 'DUMP_SHORT', new RegExp(`truncated at byte ${start},`),
       `cut before record ${i}`);
     await refused(Buffer.concat([good.subarray(0, start), good.subarray(end)]),
       i === starts.length - 1 ? 'DUMP_SHORT' : 'DUMP_DAMAGED', /byte/, `without record ${i}`);
@@ -104,8 +104,9 @@ t.test('a damaged dump is refused at its fault, and nothing is written', async (
     'cut inside its end');
   await refused(Buffer.concat([good, Buffer.alloc(9)]), 'DUMP_DAMAGED', /9 bytes follow its end/,
     'something behind it');
-  await refused(Buffer.from('#!/bin/sh\nexit 0\n'), 'NOT_A_DUMP', /is no dump/, 'another file');
-  await refused(Buffer.alloc(0), 'NOT_A_DUMP', /is no dump/, 'an empty file');
+  await refused(Buffer.from('#!/bin/sh\nexit 0\n'), 'NOT_A_DUMP', /not a scoutfs metadata dump/,
+    'another file');
+  await refused(Buffer.alloc(0), 'NOT_A_DUMP', /not a scoutfs metadata dump/, 'an empty file');
   t.same(target.log, [], 'nothing was written');
 });
 
@@ -147,7 +148,7 @@ t.test('heads that cannot be used', async (t) => {
       await encodeRecord(RECORD.head, 0, 0, Buffer.from(head)), rest]));
   };
   for (const [head, text] of [
-    ['{"dumpVersion":2,"program":"scoutfs 9.0"}', /made by a newer program \(scoutfs 9.0, .*2;/],
+    ['{"dumpVersion":2,"program":"scoutfs 9.0"}', /written by a newer program \(scoutfs 9.0, .*2;/],
     ['{"dumpVersion":1}', /lacks formatVersion/], ['[', /no JSON/], ['7', /no object/],
   ] as const) {
     await withHead(head);

@@ -23,7 +23,7 @@ const SPREAD_MS = 1500;
 const how = { skip: skipWithoutFuse(), timeout: 1_800_000 };
 
 /** Begins a mount that finds no server, and ends its command. @returns what was said */
-async function givenUp(n: ClusterNode, signal: NodeJS.Signals, afterMs: number | null):
+async function isAborted(n: ClusterNode, signal: NodeJS.Signals, afterMs: number | null):
 Promise<{ status: number | null; err: string }> {
   const command = n.start(n.mountArgs());
   if (afterMs !== null) await sleep(afterMs);
@@ -43,16 +43,16 @@ void t.test('mounts that wait for a server are given up', how, async (tt) => {
   for (let round = 0; round < ROUNDS; round++) {
     for (const n of [member, client]) {
       for (const signal of ['SIGTERM', 'SIGINT'] as const) {
-        const { status, err } = await givenUp(n, signal, null);
+        const { status, err } = await isAborted(n, signal, null);
         tt.equal(status, 1, `${signal} ends the mount of node ${n.nr}`);
-        tt.match(err, new RegExp(`^scoutfs: mount: given up by ${signal}.*no server.*\n$`));
+        tt.match(err, new RegExp(`^scoutfs: mount: cancelled by ${signal}.*no server.*\n$`));
         tt.strictSame(remains(cluster), [], 'and nothing is left');
         // wherever it is by then
-        await givenUp(n, signal, below(SPREAD_MS));
+        await isAborted(n, signal, below(SPREAD_MS));
         await until(() => remains(cluster).length === 0, 'nothing is left at any moment');
       }
       // A command that is killed cannot pass it on: the daemon has to notice by itself.
-      await givenUp(n, 'SIGKILL', null);
+      await isAborted(n, 'SIGKILL', null);
       await until(() => remains(cluster).length === 0, 'nothing is left of a mount without parent');
     }
   }
@@ -62,7 +62,7 @@ void t.test('mounts that wait for a server are given up', how, async (tt) => {
   let late = 0;
   for (let i = 0; i < LATE_ROUNDS; i++) {
     await client.umount();
-    const { status } = await givenUp(client, 'SIGTERM', SPREAD_MS * i / LATE_ROUNDS);
+    const { status } = await isAborted(client, 'SIGTERM', SPREAD_MS * i / LATE_ROUNDS);
     if (status === 1) late++;
     const there = client.pid !== 0;
     tt.notOk(status === 1 && there, 'a daemon of a mount that was given up is gone');

@@ -149,7 +149,7 @@ class LostHosts extends Trial<Loss> {
   protected override async finish(): Promise<void> {
     await super.finish();
     // Those of a host that is stopped do not.
-    const said = this.fencing.complaints.filter((l) => !l.includes('does not answer'));
+    const said = this.fencing.complaints.filter((l) => !l.includes('is not responding'));
     for (const l of said) this.problem(`scoutfs fenced: ${l}`);
     const statuses = await this.fencing.stop();
     if (statuses.some((s) => s !== 0)) {

@@ -132,7 +132,7 @@ class Hosts {
     await this.cluster.umountAll();
     this.t.strictSame(await this.cluster.check(), [], 'check is clean');
     // a mount that starts or ends may be silent for a moment
-    this.t.strictSame(this.fencing.complaints.filter((l) => !l.includes('does not answer')), [],
+    this.t.strictSame(this.fencing.complaints.filter((l) => !l.includes('is not responding')), [],
       'scoutfs fenced had no trouble');
     const statuses = await this.fencing.stop();
     this.t.strictSame(statuses, statuses.map(() => 0), 'and ends when it is told to');

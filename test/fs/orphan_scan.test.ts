@@ -19,9 +19,9 @@ class Scanned {
         .filter((k) => k.zone === ORPHAN_ZONE && Number(k.second) >= from)
         .map((k) => Number(k.second)).sort((a, b) => a - b).slice(0, 2));
     },
-    usedHere: (ino) => { this.used.push(ino); },
-    devicesWork: () => Promise.resolve(),
-    askGroup: (group) => {
+    evictIfCached: (ino) => { this.used.push(ino); },
+    checkDevices: () => Promise.resolve(),
+    requestGroup: (group) => {
       this.asked.push(group);
       return Promise.resolve(this.remote);
     },

@@ -34,7 +34,7 @@ const SLICE_MS = 2000;
 /** So many accesses fail of a device that does not recover. */
 const FOR_GOOD = 1e9;
 /** What the log says while a mount waits for a volume or device that does not recover. */
-const WAITS = /could not start|stopping it|in elections no more|next try in/;
+const WAITS = /could not start|stopping it|no longer takes part in elections|retrying in/;
 /** So many such lines, and more than a slice of time: it may take for ever. */
 const WAIT_LINES = 3;
 /** Said once, however long it lasts: a reason to wait only where the device never recovers. */

@@ -193,7 +193,7 @@ class FakeOpenMap implements OpenMap {
   set(ino: number): void { this.open.add(ino); }
   clear(ino: number): void { this.open.delete(ino); }
   fetchGroup(): RemoteOpen { return this.remote; }
-  askGroup(): Promise<RemoteOpen> { return Promise.resolve(this.remote); }
+  requestGroup(): Promise<RemoteOpen> { return Promise.resolve(this.remote); }
   forget(): void { /* nothing is remembered */ }
 }
 
@@ -231,7 +231,7 @@ export class FakeMount {
     const blocks = o.dataBlocks ?? 100_000;
     this.device = new MemDevice('data', blocks * BLOCK);
     this.buffer = new DataBuffer(this.device, {
-      clock: this.clock, givenUp: () => false, failed: () => undefined,
+      clock: this.clock, isAborted: () => false, failed: () => undefined,
     });
     this.alloc = new FakeAlloc({
       blocks, random: this.random, dry: o.dryChance ?? 0, short: o.shortChance ?? 0,

@@ -190,8 +190,8 @@ void t.test('a device that takes no writes', { skip, timeout: TIMEOUT_MS }, asyn
   const synced = new Promise<void>((resolve, reject) => {
     fs.fsync(fd, (e) => { if (e === null) resolve(); else reject(e); });
   });
-  const wait = await waitOf(rig, 'commit', /fails/);
-  tt.match(wait.text, /^(commit|open transaction) fails: .*(meta\.img|COMMIT_LOG_TREES)/);
+  const wait = await waitOf(rig, 'commit', /is failing/);
+  tt.match(wait.text, /^(commit|open transaction) is failing: .*(meta\.img|COMMIT_LOG_TREES)/);
   await eventually('a line in the log', () => / warn .* waiting: .*commit/.test(rig.logText()));
   fs.rmSync(join(small, 'ballast'));
   await Promise.all([created, synced]);

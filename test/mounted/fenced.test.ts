@@ -125,7 +125,7 @@ void t.test('signals, configurations that cannot be used, --dry-run', async (tt)
   fs.writeFileSync(config, `SCOUTFS_FENCED_RUN=${run}\nSCOUTFS_FENCED_RUN_ARGS="1 2"\n`);
   const dry = fenced('--dry-run', '-c', config);
   tt.match(dry, { status: 0, stderr: '' });
-  tt.match(dry.stdout, new RegExp('mounts of this host below .*run: 0\n' +
+  tt.match(dry.stdout, new RegExp('local mounts under .*run: 0\n' +
     `requests: 0; would run for each: ${run} 1 2\n$`));
   tt.same(calls(dir), [], 'nothing was run');
   env['SCOUTFS_FENCED_CONFIG_FILE'] = config;
@@ -150,7 +150,7 @@ void t.test('SIGHUP reads the configuration again', { skip }, async (tt) => {
   await eventually('the start', () => daemon.out.includes('SCOUTFS_FENCED_DELAY=3600'));
   write('bad');
   daemon.child.kill('SIGHUP');
-  await eventually('the complaint', () => daemon.err.includes('going on with the old'));
+  await eventually('the complaint', () => daemon.err.includes('keeping the old'));
   tt.match(daemon.err, /SCOUTFS_FENCED_DELAY 'bad' must be/);
   write('1800');
   daemon.child.kill('SIGHUP');

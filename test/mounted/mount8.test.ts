@@ -65,7 +65,7 @@ t.test('mounting again', { skip }, async (tt) => {
   tt.match(later, { status: 0 }, 'while the daemon is leaving');
   tt.equal(host.must('cat "$1/file"', rig.mnt), 'text\n');
   tt.match(host.sh('mount -t scoutfs -o "$1" "$2" "$3"', `metadev_path=${rig.meta}`, rig.data,
-    rig.mnt), { status: 32, err: /mounted here already/ }, 'the same volume at the same place');
+    rig.mnt), { status: 32, err: /already mounted here/ }, 'the same volume at the same place');
   host.must('umount "$1"', rig.mnt);
 });
 
@@ -102,7 +102,7 @@ t.test('signals', { skip }, async (tt) => {
   fs.renameSync(log, `${log}.1`);
   process.kill(rig.daemonPid, 'SIGHUP');
   until('a new log', () => fs.existsSync(log) && fs.statSync(log).size > 0);
-  tt.match(fs.readFileSync(log, 'utf8'), /SIGHUP: committing; the mount goes on/);
+  tt.match(fs.readFileSync(log, 'utf8'), /SIGHUP: committing; the volume stays mounted/);
   fs.unlinkSync(log);
   host.must('umount "$1"', rig.mnt);
   tt.match(fs.readFileSync(log, 'utf8'), /the mount ended/, 'no signal is needed');

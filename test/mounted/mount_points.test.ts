@@ -26,7 +26,7 @@ t.test('mount, remount and unmount', { skip: skipWithoutFuse() }, async (t) => {
       `metadev_path=${rig.meta},quorum_slot_nr=0`, rig.data, process.execPath,
       programPath('scoutfs'));
     sh(`mkdir "$dir"; scoutfs mount -o "$options" "$data" "$dir"; echo ${nr} >"$dir/file"`);
-    t.match(sh('scoutfs mount -o "$options" "$data" "$dir" 2>&1 || true'), /mounted here already/);
+    t.match(sh('scoutfs mount -o "$options" "$data" "$dir" 2>&1 || true'), /already mounted here/);
     t.equal(sh('scoutfs umount "$dir"; ls "$dir"'), '', `${name}: scoutfs umount`);
     t.equal(rig.daemonPid, 0, 'the daemon has exited');
 

@@ -44,7 +44,7 @@ function installed(tt: Test, name: string, source: string): void {
   }
   const check = spawnSync('npx', ['scoutfs', 'check', 'd/meta.img', 'd/data.img'],
     { cwd: project, env, encoding: 'utf8' });
-  tt.match(check, { status: 0, stdout: /The volume is sound/ });
+  tt.match(check, { status: 0, stdout: /The volume is consistent/ });
 }
 
 t.test('a packed file', async (tt) => {

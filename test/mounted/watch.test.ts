@@ -76,10 +76,10 @@ void t.test('watch', { skip: skipWithoutFuse() }, async (tt) => {
   const foreign = cursor.replace(/:[0-9a-f]{16}:/, ':0000000000000001:');
   tt.match(rig.scoutfs('watch', '-p', rig.mnt, '--since', foreign), {
     status: 1, out: '',
-    err: /^scoutfs: watch: the cursor .* is of another volume; this one is [0-9a-f]{16}\n$/,
+    err: /^scoutfs: watch: the cursor .* belongs to another volume; this one is [0-9a-f]{16}\n$/,
   });
   tt.match(rig.scoutfs('watch', '-p', rig.mnt, '--since', '12'),
-    { status: 2, err: /^scoutfs: watch: '12' is no cursor/ });
+    { status: 2, err: /^scoutfs: watch: '12' is not a cursor/ });
 
   const ended = new AbortController();
   const followed: string[] = [];

@@ -4,7 +4,7 @@
 import t from 'tap';
 import type { Endpoint, TcpSocket } from '../../host/env/net.js';
 import { parseIpv4 } from '../../host/env/net.js';
-import { isInside, networksString, onlyFrom, parseNetworks } from
+import { isInside, networksString, restrictToNetworks, parseNetworks } from
   '../../host/net/peer_networks.js';
 import { parseOptions, shownOptions } from '../../host/mount/options.js';
 import { C } from '../../host/observe/counters.js';
@@ -55,7 +55,7 @@ t.test('the mount option', async (t) => {
 t.test('sockets and datagrams of others are dropped', async (t) => {
   const net = new SimNet();
   const refused: number[] = [];
-  const guarded = onlyFrom(net, parseNetworks('10.0.0.0/8'), (from) => {
+  const guarded = restrictToNetworks(net, parseNetworks('10.0.0.0/8'), (from) => {
     refused.push(from.addr);
   });
   const accepted: TcpSocket[] = [];

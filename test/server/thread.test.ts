@@ -13,7 +13,7 @@ import { readSupers } from '../../host/disk/super.js';
 import { openDevice } from '../../host/env/device.js';
 import type { Device } from '../../host/env/device.js';
 import { realEnv } from '../../host/env/env.js';
-import { ShownBlocks } from '../../host/core/shared_blocks.js';
+import { SharedBlocks } from '../../host/core/shared_blocks.js';
 import { Client } from '../../host/mount/client.js';
 import type { Lock } from '../../host/net/messages.js';
 import { silentLog } from '../../host/observe/log.js';
@@ -60,7 +60,7 @@ function config(v: Volume, rid = RID): MemberConfig {
   return {
     metaPath: v.metaPath, dataPath: v.dataPath, fsid: v.sb.hdr.fsid, rid, slotNr: 0,
     silenceTimeoutMs: 24_000, coreMemoryBytes: 128 << 20, logLevel: 'error', peerNetworks: [],
-    shown: new ShownBlocks().memory,
+    shown: new SharedBlocks().memory,
     heartbeatTimeoutMs: 10_000, logMergeWaitTimeoutMs: 500,
   };
 }

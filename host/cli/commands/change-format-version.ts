@@ -1,5 +1,5 @@
 /**
- * `scoutfs change-format-version`: raises the format version of a volume at rest.
+ * `scoutfs change-format-version`: raises the format version of an unmounted volume.
  *
  * Spec: cli.md 1.4, mkfs.md 8.2.
  */

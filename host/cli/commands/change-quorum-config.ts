@@ -1,5 +1,5 @@
 /**
- * `scoutfs change-quorum-config`: replaces the quorum slots of a volume at rest.
+ * `scoutfs change-quorum-config`: replaces the quorum slots of an unmounted volume.
  *
  * Spec: cli.md 1.4, mkfs.md 8.3.
  */
@@ -35,12 +35,12 @@ export const changeQuorumConfigCommand: CommandSpec = {
   description: 'Change the quorum configuration of an existing ScoutFS filesystem',
   options: [
     { short: 'Q', long: 'quorum-slot', value: 'NR,ADDR,PORT',
-      description: 'Configure a quorum slot; replaces all that exist' },
+      description: 'Configure a quorum slot; replaces all existing slots' },
     { short: 'F', long: 'offline', description: 'The filesystem is not mounted (required)' },
-    { long: 'copy', description: 'It is a copy, taken while the original was mounted: ' +
-      'do not take its record of mounts for its own' },
-    { long: 'crashed', description: 'All hosts that had it mounted have crashed or were switched ' +
-      'off since; the next mount recovers what they left' },
+    { long: 'copy', description: 'The device is a copy taken while the original was mounted: ' +
+      'ignore its record of active mounts' },
+    { long: 'crashed', description: 'All hosts that had it mounted have since crashed or been ' +
+      'powered off; the next mount recovers their state' },
   ],
   json: true,
   run,

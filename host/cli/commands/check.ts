@@ -1,9 +1,8 @@
 /**
- * `scoutfs check`: walks a whole volume at rest and holds it against the format.
+ * `scoutfs check`: validates a whole unmounted volume against the on-disk format (fsck).
  *
- * Exit status as of grep(1): 0 the volume is sound, 1 it is damaged, 2 it could not
- * be checked. Nothing is written. On a terminal a progress bar goes to standard
- * error.
+ * Exit status, as for grep(1): 0 consistent, 1 corrupt, 2 the check could not run. Nothing is
+ * written. On a terminal, a progress bar goes to standard error.
  */
 import { KINDS, checkVolume } from '../../disk/check.js';
 import type { CheckReport, Finding, FindingId } from '../../disk/check.js';
@@ -27,7 +26,7 @@ function isFindingId(id: string): id is FindingId {
   return id in KINDS;
 }
 
-/** How often each kind was met, with what it means. */
+/** The count and meaning of each kind of finding. */
 function countLines(report: CheckReport): string[] {
   return Object.entries(report.summary.counts).map(([id, n]) =>
     `  ${String(n).padStart(10)} ${id}: ${isFindingId(id) ? KINDS[id] : ''}`);
@@ -52,7 +51,7 @@ function show(report: CheckReport, args: Args, io: CommandIo): void {
   const kinds = countLines(report);
   if (kinds.length > 0) io.out(['Found:', ...kinds].join('\n'));
   io.out(['Volume:', ...summaryLines(report)].join('\n'));
-  io.out(report.findings.length === 0 ? 'The volume is sound.' : 'The volume is damaged.');
+  io.out(report.findings.length === 0 ? 'The volume is consistent.' : 'The volume is corrupt.');
 }
 
 async function run(args: Args, io: CommandIo): Promise<number> {
@@ -77,12 +76,12 @@ export const checkCommand: CommandSpec = {
   name: 'check',
   group: 'User space',
   args: ['META-DEVICE', 'DATA-DEVICE'],
-  description: 'Check the metadata of a filesystem that is not mounted',
+  description: 'Check the metadata of an unmounted filesystem (read-only fsck)',
   options: [
-    { short: 'v', long: 'verbose', description: 'Show notes too: unusual, but no damage' },
+    { short: 'v', long: 'verbose', description: 'Also show notes: unusual but valid states' },
     { short: 'q', long: 'quiet', description: 'Only set the exit status' },
     { long: 'max-findings', value: 'N',
-      description: 'How many findings are shown at most (1000); all are counted' },
+      description: 'Show at most this many findings (default 1000); all are counted' },
   ],
   json: true,
   usageStatus: USAGE_STATUS,

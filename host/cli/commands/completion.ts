@@ -1,11 +1,10 @@
 /**
- * `scoutfs completion`: scripts with which bash, zsh and fish complete commands, options and
- * arguments.
+ * `scoutfs completion`: completion scripts for bash, zsh and fish.
  *
- * They are made from the registrations and have all words in them, so a shell starts no program
- * to complete one; `install-helpers` puts them in place. What an argument may be is known by its
- * name: `a|b` is a choice, FILE, DEVICE, DIR and their like are paths, OPTIONS are those of a
- * mount. A first argument DIR is where a volume is mounted: those are offered, if there are any.
+ * The scripts are generated from the command registrations and contain all words, so completing
+ * starts no process; `install-helpers` installs them. An argument's name determines its
+ * completions: `a|b` is a choice; FILE, DEVICE, DIR and similar names are paths; OPTIONS are mount
+ * options. For a first argument DIR, the scoutfs mount points are offered if there are any.
  */
 import { FLAG_OPTIONS, NUMBER_OPTIONS, TEXT_OPTIONS } from '../../mount/options.js';
 import type { CommandSpec, OptionSpec } from '../command.js';
@@ -15,7 +14,7 @@ import { allOptions } from '../frame.js';
 export const SHELLS = ['bash', 'zsh', 'fish'] as const;
 export type Shell = (typeof SHELLS)[number];
 
-/** How the scripts begin, after what the shell wants first. */
+/** The marker at the start of each script, after any line that the shell requires first. */
 export const COMPLETION_MARK = '# Made by `scoutfs completion\'';
 
 const MOUNT_OPTIONS: readonly { name: string; help: string; hasValue: boolean }[] = [
@@ -37,7 +36,7 @@ function takesMount(c: CommandSpec): boolean {
   return /^\[?DIR\]?$/.test(c.args[0] ?? '');
 }
 
-/** All that may be said after a command. */
+/** The option words of a command. */
 function wordsOf(options: readonly OptionSpec[]): string {
   return options.map((o) => `--${o.long}${o.value === undefined ? '' : '='}`).join(' ');
 }
@@ -50,7 +49,7 @@ function bash(commands: readonly CommandSpec[]): string {
   if [ "$command" = ${c.name} ] && [ "$COMP_CWORD" -gt 2 ]; then
     command="${c.name} \${COMP_WORDS[2]}"
   fi`);
-  // What may follow a word: an option, or the command itself.
+  // The choices that may follow an option or the command itself.
   const after = (c: CommandSpec, words: readonly string[], name: string): string[] => {
     const value = valueOf(name);
     return value.kind !== 'choice' ? []
@@ -208,7 +207,7 @@ function fishText(text: string): string {
   return `'${text.replaceAll('\\', '\\\\').replaceAll('\'', '\\\'')}'`;
 }
 
-/** What fish offers for a value; nothing means files. */
+/** fish's completion flags for a value. */
 function fishValues(name: string): string {
   const value = valueOf(name);
   switch (value.kind) {
@@ -256,12 +255,12 @@ ${lines.join('\n')}
 `;
 }
 
-/** The scripts by their shells. */
+/** The scripts by shell. */
 export function completionScripts(commands: readonly CommandSpec[]): Record<Shell, string> {
   return { bash: bash(commands), zsh: zsh(commands), fish: fish(commands) };
 }
 
-/** The script of a shell for all commands, which are only known when all are loaded. */
+/** The script for a shell. It needs all commands, so they are loaded here. */
 export async function completionScript(shell: Shell): Promise<string> {
   return completionScripts((await import('../commands.js')).COMMANDS)[shell];
 }
@@ -270,14 +269,14 @@ export const completionCommand: CommandSpec = {
   name: 'completion',
   group: 'User space',
   args: [SHELLS.join('|')],
-  description: 'Print what a shell needs to complete commands and options: source <(scoutfs ' +
-    'completion bash); install-helpers puts it in place for everybody',
+  description: 'Print a shell completion script, for example: source <(scoutfs completion bash); ' +
+    'install-helpers installs it for all users',
   options: [],
   usageStatus: 2,
   run: async (args, io) => {
     const shell = SHELLS.find((name) => name === args.positional(0));
     if (shell === undefined) {
-      throw new UsageError(`'${args.positional(0)}' is none of ${SHELLS.join(', ')}`);
+      throw new UsageError(`'${args.positional(0)}' is not one of ${SHELLS.join(', ')}`);
     }
     io.write(await completionScript(shell));
     return 0;

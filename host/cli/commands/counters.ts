@@ -1,8 +1,8 @@
 /**
- * `scoutfs counters`: the counters of a mount, from its directory of control files.
+ * `scoutfs counters`: prints a mount's counters from its control directory.
  *
- * For a mount of ours that is `<run directory>/f.<fsid>.r.<rid>`, for one of a kernel
- * module the same below /sys/fs/scoutfs. Spec: cli.md 1.4.
+ * That is `<run directory>/f.<fsid>.r.<rid>` for our mounts, and the same name under
+ * /sys/fs/scoutfs for the kernel module's. Spec: cli.md 1.4.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
@@ -10,7 +10,7 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 
-/** Between the columns of a table. */
+/** Spaces between table columns. */
 const GAP = 2;
 
 function failure(what: string, path: string, e: unknown): Error {
@@ -18,7 +18,7 @@ function failure(what: string, path: string, e: unknown): Error {
   return errnoError(errno, `failed to ${what} '${path}': ${strerrorNr(errno)}`);
 }
 
-/** Names and values, sorted by name. @throws what a file or the directory refuses; EINVAL */
+/** Names and values, sorted by name. @throws errors from reading the files; EINVAL */
 export function readCounters(dir: string): [name: string, value: string][] {
   const counters = join(dir, 'counters');
   let names: string[];
@@ -40,7 +40,7 @@ export function readCounters(dir: string): [name: string, value: string][] {
   });
 }
 
-/** Names to the left, values to the right. `columns`: of a terminal to fill; 0 for a list. */
+/** Names left-aligned, values right-aligned. `columns`: terminal width, or 0 for a list. */
 export function counterLines(counters: readonly (readonly [string, string])[], columns: number):
 string[] {
   const nameWidth = Math.max(0, ...counters.map(([name]) => name.length));
@@ -66,9 +66,9 @@ export const countersCommand: CommandSpec = {
   name: 'counters',
   group: 'Additional Information',
   args: ['SYSFS-DIR'],
-  description: 'Show the counters of a mount, from its directory of control files',
+  description: 'Show the counters of a mount, from its control directory',
   options: [
-    { short: 't', long: 'table', description: 'As many columns as the terminal is wide' },
+    { short: 't', long: 'table', description: 'Print in columns that fill the terminal' },
   ],
   json: true,
   run: async (args, io) => Promise.resolve(run(args, io)),

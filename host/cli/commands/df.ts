@@ -1,8 +1,7 @@
 /**
- * `scoutfs df`: how much of both devices is used.
+ * `scoutfs df`: space usage of both devices.
  *
- * Free space is the sum of all pools; of metadata the reserve that nobody may use is
- * taken off. Spec: cli.md 1.4.
+ * Free space is the sum of all pools. The metadata reserve is subtracted from it. Spec: cli.md 1.4.
  */
 import type { FilesystemStat, FreePool } from '../../archive/filesystem.js';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../core/constants.js';
@@ -10,7 +9,7 @@ import { sizeText } from '../../disk/sizes.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { PATH_OPTION, saying, withFilesystem } from '../mounted.js';
 
-/** What is used of one device, in blocks. */
+/** Usage of one device, in blocks. */
 export interface Usage {
   name: string;
   blockBytes: number;
@@ -67,7 +66,7 @@ export const dfCommand: CommandSpec = {
   description: 'Show total, used and free space of both devices',
   options: [
     PATH_OPTION,
-    { short: 'h', long: 'human-readable', description: 'Sizes in units instead of blocks' },
+    { short: 'h', long: 'human-readable', description: 'Show sizes with units, not in blocks' },
   ],
   json: true,
   run,

@@ -1,7 +1,7 @@
 /**
- * `scoutfs dump-metadata`: all metadata of a volume at rest in one file.
+ * `scoutfs dump-metadata`: saves all metadata of an unmounted volume to one file.
  *
- * Exit status: 0 dumped, 1 dumped as it is but damaged, 2 no dump was made.
+ * Exit status: 0 dumped, 1 dumped but the volume is corrupt, 2 no dump was written.
  */
 import { BLOCK_LG_SIZE } from '../../core/format.js';
 import { WARNING } from '../../disk/advice.js';
@@ -18,21 +18,21 @@ import { forReadingAlone, withDevice } from '../with_devices.js';
 const FAILED_STATUS = 2;
 const DAMAGED_STATUS = 1;
 
-/** What is wrong with the volume, in a line; or null. */
+/** A one-line warning about corruption in the volume, or null. */
 function damageText(path: string, { head, unreadable }: Dumped): string | null {
   const parts = [
-    ...(head.findingsNr > 0 ? [`scoutfs check finds ${head.findingsNr} faults in it`] : []),
+    ...(head.findingsNr > 0 ? [`scoutfs check finds ${head.findingsNr} errors`] : []),
     ...(unreadable.length > 0 ? [`${unreadable.length} blocks could not be read, the first is ` +
       String(unreadable[0])] : []),
   ];
   return parts.length === 0 ? null
-    : `${WARNING}${path}: is damaged and was dumped as it is: ${parts.join('; ')}`;
+    : `${WARNING}${path}: the volume is corrupt and was dumped unchanged: ${parts.join('; ')}`;
 }
 
 async function run(args: Args, io: CommandIo): Promise<number> {
   const metaPath = args.positional(0);
   const path = args.positional(1);
-  if (io.json && path === '-') throw new UsageError('--json needs standard output for itself');
+  if (io.json && path === '-') throw new UsageError('--json cannot be used with FILE -');
   const progress = await startProgress(process.stderr.isTTY && !args.flag('quiet'));
   let dumped: Dumped;
   try {
@@ -61,14 +61,14 @@ export const dumpMetadataCommand: CommandSpec = {
   name: 'dump-metadata',
   group: 'User space',
   args: ['META-DEVICE', 'FILE'],
-  description: 'Save all metadata of a filesystem that is not mounted in a file',
+  description: 'Back up all metadata of an unmounted filesystem to a file',
   options: [
-    { long: 'anonymous', description: 'Replace names of files and xattrs, targets of symlinks, ' +
-      'values of xattrs and the addresses of hosts' },
-    { long: 'crashed', description: 'All hosts that had it mounted have crashed or were switched ' +
-      'off since' },
-    { short: 'f', long: 'force', description: 'Replace FILE even if it is no dump' },
-    { short: 'q', long: 'quiet', description: 'Say only what is wrong' },
+    { long: 'anonymous', description: 'Anonymize file and xattr names, symlink targets, xattr ' +
+      'values and host addresses' },
+    { long: 'crashed', description: 'All hosts that had it mounted have since crashed or been ' +
+      'powered off' },
+    { short: 'f', long: 'force', description: 'Replace FILE even if it is not a dump' },
+    { short: 'q', long: 'quiet', description: 'Print only warnings and errors' },
   ],
   json: true,
   usageStatus: FAILED_STATUS,

@@ -1,22 +1,20 @@
 /**
- * `scoutfs fenced`, also `scoutfs-fenced`: the daemon that answers fence requests with
- * the administrator's program.
+ * `scoutfs fenced`, also `scoutfs-fenced`: the daemon that handles fence requests by running the
+ * administrator's fence program.
  *
- *   look at <run directory>/<mount>/fence/<rid> of every mount of this host
- *     for each request that is neither fenced nor in error:
+ *   scan <run directory>/<mount>/fence/<rid> of every mount of this host for each request that is
+ *     neither fenced nor in error:
  *       run the program with SCOUTFS_FENCED_REQ_RID and _IP in its environment
  *       exit status 0 -> write 1 to `fenced`, else to `error`
- *   wait, and look again
+ *   wait, and repeat
  *
- * One program runs at a time. A request in error stops its server, and the next one asks
- * again; so does whoever serves after this daemon was stopped in the middle. Requests may
- * vanish at any moment, above all those that a host answers by itself because the mount
- * was its own. A tree whose daemon does not
- * answer is passed over: it has no server that could ask.
+ * One program runs at a time. A failed request stops its server, and the next server repeats the
+ * request. The same happens if this daemon is stopped while the program runs. A request may
+ * disappear at any moment, especially one that the host handles itself because the mount was local.
+ * An unresponsive mount is skipped: it has no working server that could request fencing.
  *
- * SIGHUP reads the configuration anew (one that cannot be used is reported and the old one
- * kept), SIGTERM and SIGINT end the daemon, and its program with it.
- * Spec: cli.md 4, recovery.md 3.2, 3.3.
+ * SIGHUP reloads the configuration; an invalid one is reported and the old one is kept. SIGTERM and
+ * SIGINT stop the daemon and a running program. Spec: cli.md 4, recovery.md 3.2, 3.3.
  */
 import { spawn } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';
@@ -30,11 +28,11 @@ import type { FencedConfig } from '../fenced_config.js';
 import { FENCED_CONFIG_DEFAULT, FENCED_CONFIG_VARIABLE, loadFencedConfig } from
   '../fenced_config.js';
 
-/** How soon signals are noticed. */
+/** Maximum delay before a signal is noticed. */
 const PIECE_MS = 100;
 
 export interface FenceRequest {
-  /** the mount whose server asks */
+  /** the mount whose server made the request */
   ident: string;
   dir: string;
   rid: string;
@@ -42,12 +40,12 @@ export interface FenceRequest {
   reason: string;
 }
 
-/** The file that is to be read. */
+/** The configuration file to read. */
 function configPath(args: Args): string {
   return args.value('config') ?? process.env[FENCED_CONFIG_VARIABLE] ?? FENCED_CONFIG_DEFAULT;
 }
 
-/** Requests in a tree's files that still want an answer. */
+/** The pending requests in a control tree's files. */
 export function openRequests(ident: string, dir: string, files: ReadonlyMap<string, string>):
 FenceRequest[] {
   const found: FenceRequest[] = [];
@@ -56,7 +54,7 @@ FenceRequest[] {
     if (name === undefined) continue;
     const file = (f: string): string | undefined => files.get(`fence/${name}/${f}`)?.trim();
     const [rid, ipv4Addr] = [file('rid'), file('ipv4_addr')];
-    // half of it is gone already
+    // the request disappeared while it was being read
     if (rid === undefined || ipv4Addr === undefined || file('error') === undefined) continue;
     if (fenced.trim() === '1' || file('error') === '1') continue;
     found.push({ ident, dir: join(dir, 'fence', name), rid, ipv4Addr,
@@ -65,7 +63,7 @@ FenceRequest[] {
   return found;
 }
 
-/** All open requests on this host. `silent` is told of mounts that do not answer. */
+/** All pending requests on this host. Calls `silent` for each unresponsive mount. */
 export async function findRequests(silent: (ident: string) => void): Promise<FenceRequest[]> {
   const mounts = listMounts().filter((m) => m.alive);
   const perMount = await Promise.all(mounts.map(async ({ ident }) => {
@@ -83,7 +81,7 @@ function line(r: FenceRequest): string {
 
 class Fenced {
   private stopping = false;
-  /** Look again without waiting. */
+  /** Scan again without waiting. */
   private hurry = false;
   private child: ChildProcess | null = null;
   private readonly silent = new Set<string>();
@@ -136,10 +134,10 @@ class Fenced {
   private reload(): void {
     try {
       this.config = loadFencedConfig(this.path);
-      this.out(`configuration read again, ${this.path}`);
+      this.out(`configuration reloaded, ${this.path}`);
       this.describe();
     } catch (e) {
-      this.err(`error: ${asScoutfsError(e).message}; going on with the old configuration`);
+      this.err(`error: ${asScoutfsError(e).message}; keeping the old configuration`);
     }
     this.hurry = true;
   }
@@ -148,13 +146,13 @@ class Fenced {
     const silent = new Set<string>();
     const requests = await findRequests((ident) => { silent.add(ident); });
     for (const ident of silent) {
-      if (!this.silent.has(ident)) this.err(`mount ${ident} does not answer; passing it over`);
+      if (!this.silent.has(ident)) this.err(`mount ${ident} is not responding; skipping it`);
     }
     this.silent.clear();
     for (const ident of silent) this.silent.add(ident);
     for (const r of requests) {
       if (this.isStopping()) return;
-      // The programs of earlier ones may have taken long.
+      // Check again: fencing for earlier requests may have taken a long time.
       if (await isOpen(r)) await this.fence(r);
     }
   }
@@ -169,10 +167,10 @@ class Fenced {
     if (failure !== null) this.err(`error: rid ${r.rid}: ${this.config.run} ${failure}`);
     const flag = failure === null ? 'fenced' : 'error';
     if (await writeControl(join(r.dir, flag), '1')) this.out(`rid ${r.rid}: ${flag}`);
-    else this.out(`rid ${r.rid}: ${flag}, but nobody asks any more`);
+    else this.out(`rid ${r.rid}: ${flag}, but the request no longer exists`);
   }
 
-  /** Runs the program for one request. @returns null for success, else what went wrong */
+  /** Runs the program for one request. @returns null for success, else the failure */
   private program(r: FenceRequest): Promise<string | null> {
     const { run, runArgs, exported } = this.config;
     return new Promise((resolve) => {
@@ -191,12 +189,12 @@ class Fenced {
       child.on('error', (e) => { end(`cannot be run: ${asScoutfsError(e).message}`); });
       child.on('exit', (status, signal) => {
         if (status === 0) end(null);
-        else end(signal === null ? `exited with status ${status}` : `was ended by ${signal}`);
+        else end(signal === null ? `exited with status ${status}` : `was killed by ${signal}`);
       });
     });
   }
 
-  /** In small pieces, because a timer that is under way keeps the process. */
+  /** Sleeps in short steps, because a pending timer keeps the process alive. */
   private async pause(ms: number): Promise<void> {
     this.hurry = false;
     for (let waitedMs = 0; waitedMs < ms && !this.isStopping() && !this.isHurried();
@@ -215,10 +213,10 @@ async function dryRun(io: CommandIo, path: string, config: FencedConfig): Promis
   io.out(`configuration ${path}`);
   for (const [name, value] of config.variables) io.out(`  ${name}=${value}`);
   const mounts = listMounts().filter((m) => m.alive);
-  io.out(`mounts of this host below ${runRoot()}: ${mounts.length}`);
+  io.out(`local mounts under ${runRoot()}: ${mounts.length}`);
   const silent: string[] = [];
   const requests = await findRequests((ident) => { silent.push(ident); });
-  for (const ident of silent) io.out(`  ${ident} does not answer`);
+  for (const ident of silent) io.out(`  ${ident} is not responding`);
   io.out(`requests: ${requests.length}; would run for each: ${
     [config.run, ...config.runArgs].join(' ')}`);
   for (const r of requests) io.out(`  ${line(r)}`);
@@ -236,13 +234,13 @@ export const fencedCommand: CommandSpec = {
   name: 'fenced',
   group: 'User space',
   args: [],
-  description: 'Answer fence requests of this host\'s mounts with a program',
+  description: 'Run the fence agent for the mounts of this host',
   options: [
     { short: 'c', long: 'config', value: 'FILE',
       description: `Configuration (default: ${FENCED_CONFIG_VARIABLE}, else ${
         FENCED_CONFIG_DEFAULT})` },
     { short: 'n', long: 'dry-run',
-      description: 'Check the configuration, show open requests and what would be run, and end' },
+      description: 'Check the configuration, show pending requests and the command, and exit' },
   ],
   usageStatus: 2,
   run,

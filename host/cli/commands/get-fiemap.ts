@@ -1,5 +1,5 @@
 /**
- * `scoutfs get-fiemap`: the extents of a file, on any file system that can tell them.
+ * `scoutfs get-fiemap`: the extents of a file, on any file system that supports FIEMAP.
  *
  * Spec: cli.md 1.4.
  */
@@ -14,11 +14,11 @@ export const getFiemapCommand: CommandSpec = {
   name: 'get-fiemap',
   group: 'Debugging commands',
   args: ['FILE'],
-  description: 'List the extents of a file: O offline, U unwritten, L the last one',
+  description: 'List the extents of a file: O offline, U unwritten, L last',
   options: [
-    { short: 'P', long: 'physical', description: 'Only where they are on the data device' },
-    { short: 'L', long: 'logical', description: 'Only where they are in the file' },
-    { short: 'b', long: 'byte', description: 'Count bytes, not blocks' },
+    { short: 'P', long: 'physical', description: 'Print only offsets on the data device' },
+    { short: 'L', long: 'logical', description: 'Print only offsets in the file' },
+    { short: 'b', long: 'byte', description: 'Use bytes, not blocks' },
   ],
   json: 'lines',
   run: async (args, io) => {

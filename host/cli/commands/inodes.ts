@@ -1,6 +1,6 @@
 /**
- * `scoutfs walk-inodes`, `ino-path`, `get-referring-entries`, `get-allocated-inos`: inodes by
- * number, for programs that keep numbers and not names.
+ * `scoutfs walk-inodes`, `ino-path`, `get-referring-entries`, `get-allocated-inos`: look up inodes
+ * by number, for applications that store inode numbers rather than paths.
  *
  * Spec: cli.md 1.4.
  */
@@ -51,7 +51,7 @@ export const walkInodesCommand: CommandSpec = {
   },
 };
 
-/** @throws UsageError for 0 too */
+/** @throws UsageError if invalid or 0 */
 function parseIno(text: string): bigint {
   const ino = parseU64(text);
   if (ino === 0n) throw new UsageError('the inode number must not be 0');
@@ -94,16 +94,16 @@ export const getReferringEntriesCommand: CommandSpec = {
 };
 
 const INO: OptionSpec = {
-  short: 'i', long: 'ino', value: 'NUMBER', description: 'The first inode number to look at',
+  short: 'i', long: 'ino', value: 'NUMBER', description: 'The first inode number to check',
 };
 
 export const getAllocatedInosCommand: CommandSpec = {
   name: 'get-allocated-inos',
   group: 'Debugging commands',
   args: [],
-  description: 'List the inode numbers in use from one on, to the end of its group of 1024',
+  description: 'List allocated inode numbers from NUMBER to the end of its group of 1024',
   options: [PATH_OPTION, INO,
-    { short: 's', long: 'single', description: 'Only that number, if it is in use' }],
+    { short: 's', long: 'single', description: 'List only NUMBER, if it is allocated' }],
   json: 'lines',
   run: async (args, io) => {
     const start = parseU64(required(args, 'ino'));

@@ -1,16 +1,16 @@
 /**
- * `scoutfs install-helpers`: puts in place what other programs look for.
+ * `scoutfs install-helpers`: installs the files that other programs need.
  *
  *   /sbin                            helpers of mount(8) and umount(8)
  *   /usr/local/lib/systemd/system    the unit of the fencing daemon
  *   /usr/local/share/man/man8        manual pages
- *   /usr/local/share/...             completion for bash, zsh and fish, where they look for it
+ *   /usr/local/share/...             completion for bash, zsh and fish
  *   <prefix>/{sbin,lib/systemd/system,share}     the same with --prefix
  *
- * mount(8) resets PATH and systemd has its own, so everything names Node and the programs by
- * their absolute paths. A helper that stays behind when those are gone must not keep anybody
- * from unmounting. Files of others are never touched; nothing is written when one of them is
- * in the way. What is ours is known by its first lines, or by leading to our programs.
+ * mount(8) resets PATH and systemd has its own, so all files refer to Node and our programs by
+ * absolute path. A helper that outlives them must not prevent unmounting. Foreign files are never
+ * touched, and nothing is written if one is in the way. Our files are recognized by their first
+ * lines, or by being symlinks to our programs.
  */
 import * as fs from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
@@ -23,10 +23,10 @@ import type { Shell } from './completion.js';
 import { COMPLETION_MARK, SHELLS, completionScript } from './completion.js';
 
 const MARK = 'Made by `scoutfs install-helpers\'';
-/** How manual pages of ours begin. */
+/** The first line of our manual pages. */
 const PAGE_MARK = '.\\" Made by `npm run man\'';
 const HEAD_CHARS = 400;
-/** Where shells look for completion. */
+/** Where each shell searches for completion scripts. */
 const COMPLETIONS: Readonly<Record<Shell, string>> = {
   bash: 'bash-completion/completions/scoutfs', zsh: 'zsh/site-functions/_scoutfs',
   fish: 'fish/vendor_completions.d/scoutfs.fish',
@@ -51,7 +51,7 @@ function placesOf(prefix: string | undefined): Places {
     share: join(dir, 'share') };
 }
 
-/** For the shell. */
+/** Quotes a word for the shell. */
 function quoted(text: string): string {
   return `'${text.replaceAll('\'', '\'\\\'\'')}'`;
 }
@@ -61,9 +61,9 @@ function program(name: string): string {
   return fileURLToPath(programUrl(`cli/${name}.js`));
 }
 
-/** Starts a program; `before` may do without it. */
+/** A shell script that runs a program. `before` is run first and may exec a fallback. */
 function starter(name: string, before = ''): string {
-  return `#!/bin/sh\n# ${MARK}; with --remove it takes this away.\n` +
+  return `#!/bin/sh\n# ${MARK}; remove it with --remove.\n` +
     `node=${quoted(process.execPath)} program=${quoted(program(name))}\n` +
     `${before}exec "$node" "$program" "$@"\n`;
 }
@@ -97,7 +97,7 @@ async function filesFor(p: Places): Promise<Made[]> {
   ];
 }
 
-/** Whose file there is at a path. */
+/** Who owns the file at a path. */
 function ownerOf(path: string): 'nobody' | 'us' | 'others' {
   const st = fs.lstatSync(path, { throwIfNoEntry: false });
   if (st === undefined) return 'nobody';
@@ -116,11 +116,11 @@ function failed(path: string, e: unknown): Error {
   return errnoError(errno, `${path}: ${strerror(errno)}`);
 }
 
-/** Writes all files or, when one of them cannot be, none that was not there before. */
+/** Writes all files. On failure, removes the ones that did not exist before. */
 function install(files: readonly Made[]): void {
   const taken = files.find((f) => ownerOf(f.path) === 'others');
   if (taken !== undefined) {
-    throw errnoError('EEXIST', `${taken.path}: is there already and not ours; nothing was changed`);
+    throw errnoError('EEXIST', `${taken.path}: exists and is not ours; nothing was changed`);
   }
   const made: string[] = [];
   for (const f of files) {
@@ -155,7 +155,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   if (args.flag('remove')) {
     const removed = remove(files);
     for (const path of removed) io.out(`removed ${path}`);
-    if (removed.length === 0) io.out('nothing of ours is installed there');
+    if (removed.length === 0) io.out('nothing to remove');
     io.result({ removed });
     return 0;
   }
@@ -164,8 +164,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
       'package first (npm pack, then npm install -g ./scoutfs-VERSION.tgz)');
   }
   install(files);
-  for (const f of files) io.out(`made ${f.path}`);
-  io.out(`\nmount -t scoutfs, /etc/fstab and umount work with it. For the fencing daemon: ` +
+  for (const f of files) io.out(`installed ${f.path}`);
+  io.out(`\nmount -t scoutfs, /etc/fstab and umount now work. For the fence agent, run ` +
     'systemctl daemon-reload');
   io.result({ made: files.map((f) => f.path) });
   return 0;
@@ -175,12 +175,12 @@ export const installHelpersCommand: CommandSpec = {
   name: 'install-helpers',
   group: 'User space',
   args: [],
-  description: 'Put helpers of mount(8) and umount(8), units, manual pages and completion in place',
+  description: 'Install mount and umount helpers, systemd units, man pages and shell completion',
   options: [
     { long: 'prefix', value: 'DIR',
-      description: 'Into sbin, lib/systemd/system and share there; mount(8) looks in ' +
-        '/sbin only (default)' },
-    { long: 'remove', description: 'Take them away again' },
+      description: 'Install into sbin, lib/systemd/system and share under DIR; mount(8) searches ' +
+        'only /sbin (the default)' },
+    { long: 'remove', description: 'Remove the installed files' },
   ],
   json: true,
   usageStatus: 2,

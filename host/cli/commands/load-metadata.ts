@@ -1,5 +1,5 @@
 /**
- * `scoutfs load-metadata`: makes a volume of what `scoutfs dump-metadata` has saved.
+ * `scoutfs load-metadata`: restores a volume from a file written by `scoutfs dump-metadata`.
  */
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../core/format.js';
 import { WARNING, metaSizeAdvice } from '../../disk/advice.js';
@@ -18,17 +18,17 @@ import { forChange, withPair } from '../with_devices.js';
 const VALUE_COLUMN = 26;
 const USAGE_STATUS = 2;
 
-/** What people have to know about the volume that they have now. */
+/** Warnings about the restored volume. */
 function adviceOn({ sb, hasData, lacksData }: LoadedVolume, { findingsNr }: DumpHead,
   dataPath: string): string[] {
   return [
     ...(findingsNr > 0
-      ? [`the volume was damaged when it was dumped (${findingsNr} faults)`] : []),
-    ...(hasData ? [`${dataPath}: is taken as it is; if the volume was in use after the dump, ` +
-      'files may have data of others now, which --offline avoids where an archive has it'] : []),
-    // The super block is the new volume's and has to stay.
-    ...(lacksData ? [`${dataPath}: lacks the data of the files; copy it behind the super block ` +
-      `before anybody mounts the volume: dd if=OLD-DATA-DEVICE of=${dataPath} bs=256K skip=1 ` +
+      ? [`the volume was corrupt when it was dumped (${findingsNr} errors)`] : []),
+    ...(hasData ? [`${dataPath}: used unchanged; if the volume was written after the dump, files ` +
+      'may now contain other files\' data; use --offline if the data is archived'] : []),
+    // The copy must not overwrite the new volume's super block.
+    ...(lacksData ? [`${dataPath}: lacks the file data; copy everything after the super block ` +
+      `before mounting the volume: dd if=OLD-DATA-DEVICE of=${dataPath} bs=256K skip=1 ` +
       'seek=1 conv=notrunc'] : []),
     metaSizeAdvice(sb.totalMetaBlocks) ?? [],
   ].flat();
@@ -81,21 +81,21 @@ export const loadMetadataCommand: CommandSpec = {
   name: 'load-metadata',
   group: 'User space',
   args: ['FILE', 'META-DEVICE', 'DATA-DEVICE'],
-  description: 'Make a filesystem of the metadata that dump-metadata has saved',
+  description: 'Restore a filesystem from a file written by dump-metadata',
   options: [
-    { long: 'create', description: 'Make both devices as sparse files of the original sizes, to ' +
-      'look at the volume without its data' },
-    { long: 'offline', description: 'Make the data of all files offline, to be staged from the ' +
-      'archive again' },
-    { long: 'without-data', description: 'DATA-DEVICE does not have the data of the files: it is ' +
-      'copied there later, or is not needed' },
-    { long: 'rebuild', description: 'Write all trees anew and use the whole devices, as is done ' +
-      'for devices smaller than the original ones' },
+    { long: 'create', description: 'Create both devices as sparse files of the original sizes, ' +
+      'to inspect the volume without its data' },
+    { long: 'offline', description: 'Mark the data of all files offline, to be staged from the ' +
+      'archive' },
+    { long: 'without-data', description: 'DATA-DEVICE does not contain the file data: it will be ' +
+      'copied later, or is not needed' },
+    { long: 'rebuild', description: 'Rebuild all trees and use the full size of both devices; ' +
+      'implied for devices smaller than the originals' },
     { short: 'Q', long: 'quorum-slot', value: 'NR,ADDR,PORT',
-      description: 'Configure a quorum slot; replaces all that the original had' },
-    { long: 'copy', description: 'Give it an identity of its own, to be used beside the ' +
-      'original; needs -Q with other addresses' },
-    { short: 'f', long: 'force', description: 'Do not look for existing contents' },
+      description: 'Configure a quorum slot; replaces all slots of the original' },
+    { long: 'copy', description: 'Give the volume a new identity, for use alongside the ' +
+      'original; requires -Q with different addresses' },
+    { short: 'f', long: 'force', description: 'Overwrite existing contents of the devices' },
   ],
   json: true,
   usageStatus: USAGE_STATUS,

@@ -1,5 +1,5 @@
 /**
- * `scoutfs mkfs`: makes an empty volume.
+ * `scoutfs mkfs`: creates an empty volume.
  *
  * Spec: cli.md 1.4, mkfs.md 1, 5.
  */
@@ -82,7 +82,7 @@ export const mkfsCommand: CommandSpec = {
       description: 'Use at most this much of the data device' },
     { short: 'z', long: 'data-alloc-zone-blocks', value: 'BLOCKS',
       description: 'Divide the data device into zones of this many 4KB blocks' },
-    { short: 'f', long: 'force', description: 'Do not look for existing contents' },
+    { short: 'f', long: 'force', description: 'Overwrite existing contents of the devices' },
     { short: 'A', long: 'allow-small-size',
       description: 'Allow devices below the minimum size' },
     { short: 'V', long: 'format-version', value: 'VERSION',

@@ -1,14 +1,14 @@
 /**
  * `scoutfs mount`: starts the daemon of a mount.
  *
- * The command returns when the mount serves, or fails with one line. The daemon that
- * stays behind ends when the mount is unmounted. `mount -t scoutfs` gets here through
- * mount.scoutfs: the source is the data device, the metadata device the option
- * metadev_path. `-o remount` changes a mount that is there.
+ * The command returns when the mount serves requests, or fails with a one-line error. The daemon
+ * exits when the mount is unmounted. `mount -t scoutfs` reaches this code through mount.scoutfs:
+ * the source is the data device, and the option metadev_path names the metadata device. `-o
+ * remount` changes an existing mount.
  *
- * A daemon that was unmounted commits and leaves; whoever mounts with its quorum slot
- * meanwhile waits for it, as the second mount of a kernel file system does.
- * Spec: cli.md 2.1; super.md 2.
+ * After an unmount, the daemon still commits and leaves the cluster. A new mount with the same
+ * quorum slot waits for it, as a second mount of a kernel file system would. Spec: cli.md 2.1;
+ * super.md 2.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
@@ -34,7 +34,7 @@ import type { StartedMount } from '../mounting/daemon.js';
 import { startDaemon, waitForExit } from '../mounting/daemon.js';
 import { isRemount, remount } from '../mounting/remount.js';
 
-/** Whoever waits longer for an earlier mount is told so. */
+/** A longer wait for the previous daemon is reported to the user. */
 const PATIENCE_MS = 3000;
 
 export interface MountRequest {
@@ -44,13 +44,13 @@ export interface MountRequest {
   foreground: boolean;
   logPath: string | null;
   logLevel: string;
-  /** Something that the person who waits should know. */
+  /** Reports progress to the user. */
   say?: (line: string) => void;
 }
 
 /**
- * Absolute form of a path that the daemon, which lives in /, will open. The thing itself is
- * not looked at: looking at an automount point asks for the mount that is under way.
+ * The absolute form of a path that the daemon, whose working directory is /, will open. The target
+ * is not stat'ed: on an automount point that would trigger the mount already in progress.
  */
 function absolute(path: string): string {
   try {
@@ -61,7 +61,7 @@ function absolute(path: string): string {
   }
 }
 
-/** What every mount needs of this machine. @throws EOPNOTSUPP, EPERM, ENODEV */
+/** Checks the host's prerequisites for mounting. @throws EOPNOTSUPP, EPERM, ENODEV */
 export function checkHost(): void {
   requireSupportedArch();
   if (process.getuid?.() !== 0) {
@@ -69,7 +69,7 @@ export function checkHost(): void {
   }
   if (!fs.existsSync(FUSE_DEVICE_PATH)) {
     throw errnoError('ENODEV', `${FUSE_DEVICE_PATH} is missing: load the fuse module ` +
-      '(modprobe fuse), or give the container the device');
+      '(modprobe fuse), or pass the device to the container');
   }
   requireProcfs();
 }
@@ -82,7 +82,7 @@ function absoluteOptions(options: string): string {
   }).join(',');
 }
 
-/** Whether two paths lead to one device or image file. */
+/** Whether two paths refer to the same device or image file. */
 function isSameDevice(a: string, b: string): boolean {
   const [x, y] = [a, b].map((path) => fs.statSync(path, { throwIfNoEntry: false }));
   if (x === undefined || y === undefined) return a === b;
@@ -97,12 +97,12 @@ function mountPoint(dir: string, dataDevice: string): string {
   }
   const there = mountAt(path);
   if (there !== undefined && isSameDevice(there.dataDevice, dataDevice)) {
-    throw errnoError('EBUSY', `${dir}: a volume is mounted here already (process ${there.pid})`);
+    throw errnoError('EBUSY', `${dir}: a volume is already mounted here (process ${there.pid})`);
   }
   return path;
 }
 
-/** Waits for the daemon that has the quorum slot and was unmounted already. */
+/** Waits for an already unmounted daemon that still holds the quorum slot. */
 async function waitForLeaving(clock: Clock, slotNr: number | null, metaDevice: string,
   say?: (line: string) => void): Promise<void> {
   if (slotNr === null) return;
@@ -110,15 +110,15 @@ async function waitForLeaving(clock: Clock, slotNr: number | null, metaDevice: s
     isSameDevice(m.metaDevice, metaDevice);
   for (const m of listMounts().filter(isInTheWay)) {
     await waitForExit(clock, m, PATIENCE_MS).catch(async () => {
-      say?.(`waiting for process ${m.pid}, which commits what was mounted on ${m.mountPoint}`);
+      say?.(`waiting for process ${m.pid} to finish unmounting ${m.mountPoint}`);
       await waitForExit(clock, m, Infinity);
     });
   }
 }
 
 /**
- * Mounts again what a daemon with the quorum slot still serves though it is mounted nowhere
- * here: a container keeps a copy of the mount, or a program a file after a lazy unmount.
+ * Reattaches a running daemon with this quorum slot that has no mount point here. That happens when
+ * a container holds a copy of the mount, or a process holds a file after a lazy unmount.
  * @returns the mount, or null when there is no such daemon
  */
 async function mountKept(slotNr: number | null, metaDevice: string, dir: string,
@@ -134,9 +134,9 @@ async function mountKept(slotNr: number | null, metaDevice: string, dir: string,
     ? { ident: kept.ident, warnings: [] } : null;
 }
 
-/** Starts the daemon and waits until it serves. @throws one line that says why it does not */
+/** Starts the daemon and waits until it serves requests. @throws a one-line error */
 export async function mountVolume(clock: Clock, r: MountRequest): Promise<StartedMount> {
-  // wrong options are told apart from a failing mount before anything is started
+  // validate the options before starting anything
   if (parseOptions(r.options).metadevPath === null) {
     throw errnoError('EINVAL',
       'the option metadev_path=PATH is missing: it names the metadata device');
@@ -196,13 +196,13 @@ export const mountCommand: CommandSpec = {
   description: 'Mount a volume',
   options: [
     { short: 'o', long: 'options', value: 'OPTIONS',
-      description: 'Comma separated mount options; metadev_path=PATH is required, ' +
-        'peer_networks=ADDRESS/BITS[+...] refuses peers of other networks' },
+      description: 'Comma-separated mount options; metadev_path=PATH is required, ' +
+        'peer_networks=ADDRESS/BITS[+...] rejects peers from other networks' },
     { short: 'f', long: 'fake', description: 'Check the options, do not mount' },
-    { short: 's', long: 'sloppy', description: 'Pass over options that are not known' },
-    { short: 'v', long: 'verbose', description: 'Say what was mounted' },
+    { short: 's', long: 'sloppy', description: 'Ignore unknown options' },
+    { short: 'v', long: 'verbose', description: 'Print what was mounted' },
     { long: 'log', value: 'FILE',
-      description: 'Where the daemon logs (default: the run directory)' },
+      description: 'The daemon\'s log file (default: scoutfs.log in the run directory)' },
     { long: 'log-level', value: 'LEVEL', description: 'error, warn, info, debug or trace' },
   ],
   json: true,

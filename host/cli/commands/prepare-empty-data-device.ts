@@ -15,7 +15,7 @@ import { forChange, forReading, forReadingAlone, withDevices, withPair } from
 
 const VALUE_COLUMN = 26;
 
-/** Only the checks; the data device may be left out. */
+/** Runs only the checks. The data device is optional. */
 function check(io: CommandIo, metaPath: string, dataPath: string | undefined):
 Promise<SuperBlock> {
   const wanted = [forReading(metaPath), ...(dataPath === undefined ? [] : [forReading(dataPath)])];

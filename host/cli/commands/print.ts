@@ -19,10 +19,10 @@ import { startProgress } from '../progress.js';
 import { fsidText } from '../volume_lines.js';
 import { forReading, withDevice } from '../with_devices.js';
 
-/** Text is written in pieces of about this many characters. */
+/** Text is written in chunks of about this many characters. */
 const PIECE_CHARS = 1 << 20;
 
-/** Collects small pieces of text, since a dump has many. */
+/** Buffers the many small writes of a dump. */
 function buffered(write: (text: string) => void): { add(text: string): void; end(): void } {
   let pieces: string[] = [];
   let chars = 0;
@@ -96,7 +96,7 @@ export const printCommand: CommandSpec = {
   description: 'Print metadata structures',
   options: [
     { short: 'S', long: 'skip-likely-huge',
-      description: 'Leave out free data extents, srch files and file system items' },
+      description: 'Omit free data extents, srch files and file system items' },
   ],
   json: true,
   run,

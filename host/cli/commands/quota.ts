@@ -22,7 +22,7 @@ const RULE: OptionSpec = {
   description: 'PRIO V,S,F V,S,F V,S,F OP LIMIT RF, as quota-list prints it',
 };
 const UNSORTED: OptionSpec = {
-  short: 'U', long: 'unsorted', description: 'In the order of storage instead of that of matching',
+  short: 'U', long: 'unsorted', description: 'Use storage order instead of matching order',
 };
 
 function ruleJson(r: QuotaRule): object {
@@ -30,7 +30,7 @@ function ruleJson(r: QuotaRule): object {
   return { rule: quotaRuleText(r).trim(), priority, names, operation, limit, count };
 }
 
-/** What a user wrote as a rule; like upstream, the complaint goes to standard output. */
+/** Parses a rule. As upstream does, prints a syntax error on standard output. */
 function parse(io: CommandIo, text: string): QuotaRule {
   try {
     return parseQuotaRule(text);
@@ -67,7 +67,7 @@ function rulesOf(args: Args, fs: Filesystem): AsyncIterable<QuotaRule> {
   return args.flag('unsorted') ? fs.quotaRules() : sorted(fs.quotaRules());
 }
 
-/** One of many; the first that fails is shown and ends the command. */
+/** Applies one change of a batch. The first failure is printed and ends the command. */
 async function modifyOne(io: CommandIo, what: string, rule: QuotaRule,
   change: () => Promise<void>): Promise<void> {
   try {
@@ -83,14 +83,14 @@ async function modifyOne(io: CommandIo, what: string, rule: QuotaRule,
 
 export const quotaAddCommand = modify('quota-add', 'Add a quota rule',
   (fs, rule) => fs.addQuotaRule(rule));
-export const quotaDelCommand = modify('quota-del', 'Delete the quota rule that is equal',
+export const quotaDelCommand = modify('quota-del', 'Delete the matching quota rule',
   (fs, rule) => fs.deleteQuotaRule(rule));
 
 export const quotaListCommand: CommandSpec = {
   name: 'quota-list',
   group: 'Core admin',
   args: [],
-  description: 'List the quota rules, the one that decides first at the top',
+  description: 'List the quota rules in matching order',
   options: [PATH, UNSORTED],
   json: 'lines',
   run: async (args, io) => {
@@ -126,12 +126,12 @@ export const quotaRestoreCommand: CommandSpec = {
   name: 'quota-restore',
   group: 'Core admin',
   args: [],
-  description: 'Add the quota rules that standard input has, as quota-list prints them',
+  description: 'Add quota rules from standard input, in the format of quota-list',
   options: [PATH, UNSORTED],
   json: true,
   run: async (args, io) => {
     required(args, 'path');
-    // All are read before the first is added: a typing error changes nothing.
+    // Parse all rules before adding any, so that a syntax error changes nothing.
     const rules: QuotaRule[] = [];
     for await (const line of createInterface({ input: process.stdin })) {
       if (line.trim() !== '') rules.push(parse(io, line));

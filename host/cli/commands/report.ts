@@ -1,15 +1,16 @@
 /**
- * `scoutfs report`: one archive for whoever helps, with all that this host knows of its mounts.
+ * `scoutfs report`: a support bundle with the state of this host's mounts.
  *
- *   README             what it is
- *   doctor.txt, .json  what `scoutfs doctor` says
- *   versions           of scoutfs, Node, the kernel and the system
- *   mounts/<ident>/    all control files, and what the volume's super block says
- *   logs/              the end of each log
- *   system/            memory, queues of the devices, mounts of this type, sockets
+ *   README             a description of the bundle
+ *   doctor.txt, .json  the output of `scoutfs doctor`
+ *   versions           scoutfs, Node, kernel and distribution versions
+ *   mounts/<ident>/    all control files and the mount record
+ *   volumes/           fields of each super block
+ *   logs/              the tail of each log
+ *   system/            memory, device queues, scoutfs mounts, sockets
  *
- * Names that users gave are taken out (doctor/redact.ts) unless they are asked for. The archive is
- * made by tar(1), as every host can open it, and may be read by its owner only.
+ * User-chosen names are redacted (doctor/redact.ts) unless --names is given. The bundle is created
+ * with tar(1), which every host can unpack, and is readable only by its owner.
  */
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
@@ -41,15 +42,15 @@ const SYSTEM_FILES = ['meminfo', 'loadavg', 'uptime', 'net/tcp', 'net/snmp', 'pr
   'pressure/memory'];
 const QUEUE_FILES = ['rotational', 'scheduler', 'write_cache', 'logical_block_size', 'nr_requests'];
 
-const README = `This is what a host knows of its scoutfs mounts: state, logs, versions. It has no
-file of anybody. It was made by \`scoutfs report\`.
+const README = `This bundle has the state, logs and versions of one host's scoutfs mounts. It
+contains no user files. It was created by \`scoutfs report\`.
 
 `;
-const WITHOUT_NAMES = `Paths and names of programs were replaced: <mount point 1> is the same in
-all files. Addresses of hosts, device names below /dev and numbers of inodes are as they were.
+const WITHOUT_NAMES = `Paths and process names are redacted: <mount point 1> means the same in all
+files. Host addresses, device names under /dev and inode numbers are unchanged.
 `;
 
-/** The archive's files; names are taken out of whatever is put there. */
+/** The bundle's files. Everything added is redacted. */
 class Files {
   readonly texts = new Map<string, string>();
 
@@ -59,7 +60,7 @@ class Files {
     this.texts.set(path, this.shown(text));
   }
 
-  /** Each text by itself: in JSON a name may look different. */
+  /** Redacts each string before serializing, because JSON escaping can disguise a name. */
   addJson(path: string, value: object): void {
     const clean: unknown = JSON.parse(toJson(value), (_, x: unknown) =>
       typeof x === 'string' ? this.shown(x) : x);
@@ -110,7 +111,7 @@ async function addAll(facts: Facts, files: Files): Promise<void> {
   addSystem(facts, files);
 }
 
-/** The files in one folder `name`, as .tar.gz. @throws ENOENT without tar */
+/** Packs the files into directory `name` of a .tar.gz. @throws ENOENT without tar */
 function archive(name: string, files: ReadonlyMap<string, string>): Buffer {
   const dir = fs.mkdtempSync(join(tmpdir(), 'scoutfs-report-'));
   try {
@@ -118,7 +119,7 @@ function archive(name: string, files: ReadonlyMap<string, string>): Buffer {
       fs.mkdirSync(dirname(join(dir, name, path)), { recursive: true });
       fs.writeFileSync(join(dir, name, path), text.endsWith('\n') ? text : `${text}\n`);
     }
-    // The owner's name is none of the reader's business.
+    // Do not record the owner's user name.
     const tar = spawnSync('tar', ['--numeric-owner', '-C', dir, '-cf', '-', name],
       { maxBuffer: ARCHIVE_BYTES_MAX });
     if (tar.error !== undefined) {
@@ -132,7 +133,7 @@ function archive(name: string, files: ReadonlyMap<string, string>): Buffer {
   }
 }
 
-/** Opened first: whoever may not write there need not wait for the rest. */
+/** Called first, so that a permission error is reported before the slow part. */
 function create(path: string): number {
   try {
     return fs.openSync(path, 'wx', 0o600);
@@ -154,9 +155,9 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     files.texts.set('README', README + (isOpen ? '' : WITHOUT_NAMES));
     const time = timeText(io.env.clock.now()).replace(/[-:]/g, '').replace(' ', '-');
     fs.writeFileSync(fd, archive(`scoutfs-report-${time}`, files.texts));
-    if (!facts.isRoot) io.err(`${WARNING}devices, logs and mounts that only root sees are missing`);
+    if (!facts.isRoot) io.err(`${WARNING}not root: some devices, logs and mounts are omitted`);
     const nr = files.texts.size;
-    io.out(`made ${path}: ${nr} files${isOpen ? '' : '; names that users gave were taken out'}`);
+    io.out(`created ${path}: ${nr} files${isOpen ? '' : '; paths and process names are redacted'}`);
     io.result({ path, files: nr });
     return 0;
   } catch (e) {
@@ -171,11 +172,10 @@ export const reportCommand: CommandSpec = {
   name: 'report',
   group: 'User space',
   args: ['FILE'],
-  description: 'Put all that this host knows of its mounts into a .tar.gz for whoever helps: ' +
-    'state, logs and versions, no contents of files',
+  description: 'Create a .tar.gz support bundle with the state, logs and versions of this ' +
+    'host\'s mounts; it contains no file data',
   options: [
-    { long: 'names', description: 'Keep paths and names of programs, which may say more than ' +
-      'others should know' },
+    { long: 'names', description: 'Do not redact paths and process names, which may be sensitive' },
   ],
   json: true,
   usageStatus: 2,

@@ -1,8 +1,8 @@
 /**
- * `scoutfs resize-devices`: makes space that was added to the devices part of the volume.
+ * `scoutfs resize-devices`: grows a volume into space that was added to its devices.
  *
- * The volume has to be mounted; its server inserts the new space as free. Sizes that are
- * equal to the present ones, 0 or absent change nothing. Spec: cli.md 1.4, ioctl.md 14.
+ * The volume must be mounted; its server inserts the new space as free extents. A size that is
+ * absent, 0 or equal to the current size changes nothing. Spec: cli.md 1.4, ioctl.md 14.
  */
 import type { BlockUnit } from '../../disk/block.js';
 import { UNITS } from '../../disk/block.js';
@@ -12,7 +12,7 @@ import { UsageError } from '../command.js';
 import { PATH_OPTION, saying, withFilesystem } from '../mounted.js';
 import { parseSize } from '../values.js';
 
-/** A size in whole blocks of its device, with a note when some of it is left out. */
+/** A size in whole blocks of its device. Prints a note if it is rounded down. */
 function blocks(args: Args, io: CommandIo, long: string, unit: BlockUnit): number {
   const text = args.value(long);
   if (text === undefined) return 0;
@@ -41,13 +41,13 @@ export const resizeDevicesCommand: CommandSpec = {
   name: 'resize-devices',
   group: 'Core admin',
   args: [],
-  description: 'Make a mounted volume as large as its devices have become',
+  description: 'Grow a mounted volume after its devices have been enlarged',
   options: [
     PATH_OPTION,
     { short: 'm', long: 'meta-size', value: 'SIZE',
-      description: 'New size of the metadata device; 0: as it is' },
+      description: 'New size of the metadata device; 0 leaves it unchanged' },
     { short: 'd', long: 'data-size', value: 'SIZE',
-      description: 'New size of the data device; 0: as it is' },
+      description: 'New size of the data device; 0 leaves it unchanged' },
   ],
   json: true,
   run,

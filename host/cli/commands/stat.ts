@@ -1,9 +1,9 @@
 /**
- * `scoutfs stat` and `scoutfs statfs`: what a file and a mount have beyond stat(2) and
- * statfs(2), one field a line, or the value of one field.
+ * `scoutfs stat` and `scoutfs statfs`: attributes of a file or mount beyond those of stat(2) and
+ * statfs(2). They print one field per line, or the value of a single field.
  *
- * An ioctl that fails is said, and the exit status is 0 all the same, as upstream's:
- * scripts rely on no further line. Spec: cli.md 1.4.
+ * As upstream does, a failed ioctl is reported but the exit status is 0: scripts rely on there
+ * being no further line. Spec: cli.md 1.4.
  */
 import type { FileStat } from '../../archive/file.js';
 import { timeText } from '../../archive/file.js';
@@ -18,10 +18,10 @@ const FIELD_OPTION: OptionSpec = {
   short: 's', long: 'single-field', value: 'NAME', description: 'Print only the value of a field',
 };
 
-/** Names as they are printed, and where the value is found. */
+/** Printed field names and their accessors. */
 type Fields<S> = readonly (readonly [name: string, text: (s: S) => string])[];
 
-/** Prints what `ask` finds out. */
+/** Prints the result of `ask`. */
 async function show<S>(args: Args, io: CommandIo, fields: Fields<S>, ask: () => Promise<S>):
 Promise<number> {
   const single = args.value('single-field');
@@ -48,7 +48,7 @@ export const statCommand: CommandSpec = {
   name: 'stat',
   group: 'Additional Information',
   args: ['FILE'],
-  description: 'Show the attributes of a file that stat(1) does not know',
+  description: 'Show the scoutfs-specific attributes of a file',
   options: [FIELD_OPTION],
   json: true,
   run: (args, io) => withFile(args.positional(0), 'r', (file) => show<FileStat>(args, io, [

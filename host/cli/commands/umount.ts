@@ -1,7 +1,7 @@
 /**
- * `scoutfs umount`: unmounts, and returns when the daemon has committed, said farewell
- * and ended. umount(8) does the same where its helpers are installed.
- * With --force nothing is committed and the server fences the mount.
+ * `scoutfs umount`: unmounts, and returns when the daemon has committed, left the cluster and
+ * exited. umount(8) does the same if our helpers are installed. With --force nothing is committed,
+ * and the server fences the mount.
  */
 import { realMountPoint, unmountFuse } from '../../env/fuse/mount.js';
 import { mountOn } from '../../env/os/mount_table.js';
@@ -18,7 +18,7 @@ import { parseDurationMs } from '../values.js';
 const DEFAULT_TIMEOUT_SEC = 120;
 const TIMEOUT_MAX_SEC = 1_000_000;
 
-/** The directory's own path, whatever state its mount is in. @throws ENOENT */
+/** The directory's canonical path, even if its mount is hung or dead. @throws ENOENT */
 export function pathOf(dir: string): string {
   try {
     return realMountPoint(dir);
@@ -28,7 +28,7 @@ export function pathOf(dir: string): string {
   }
 }
 
-/** Takes away the mount of a daemon that died. @returns whether there was one */
+/** Detaches the mount of a daemon that died. @returns whether there was one */
 export async function unmountDead(dir: string): Promise<boolean> {
   const there = mountOn(dir);
   const dead = listMounts().find((m) => !m.alive && m.mountPoint === dir &&
@@ -49,7 +49,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   const m = mountAt(dir);
   if (m === undefined) {
     if (!await unmountDead(dir)) throw errnoError('EINVAL', `${dir}: no volume is mounted here`);
-    io.out(`${dir}: the daemon was gone already; the next mount of the volume recovers`);
+    io.out(`${dir}: the daemon had already exited; the next mount of the volume recovers`);
     return 0;
   }
   if (args.flag('force')) {
@@ -71,8 +71,8 @@ export const umountCommand: CommandSpec = {
   args: ['DIR'],
   description: 'Unmount a volume and wait until everything is committed',
   options: [
-    { short: 'l', long: 'lazy', description: 'Detach now, finish when nobody uses it' },
-    { short: 'f', long: 'force', description: 'Give up without a commit; unsynced data is lost' },
+    { short: 'l', long: 'lazy', description: 'Detach now, finish when no longer in use' },
+    { short: 'f', long: 'force', description: 'Abort without committing; unsynced data is lost' },
     { short: 't', long: 'timeout', value: 'TIME',
       description: 'How long to wait: 90 (seconds), 2min, 1h (default 120)' },
   ],

@@ -1,10 +1,10 @@
 /**
- * `scoutfs watch`: what changed since a position, a JSON object on each line.
+ * `scoutfs watch`: lists changes since a cursor, one JSON object per line.
  *
  *   scoutfs watch -p /mnt/a --since "$(cat position)" | while read -r change; do ...
  *
- * Every line has the cursor to go on after it, which is good for ever and on any node. What was
- * removed cannot be seen. host/archive/changes.ts explains why nothing else is missed.
+ * Each line has the cursor for resuming after it. A cursor never expires and is valid on any node.
+ * Deletions are not reported. host/archive/changes.ts explains why no other change is missed.
  */
 import { parseCursor } from '../../archive/changes.js';
 import type { Change, ChangesOptions } from '../../archive/changes.js';
@@ -14,7 +14,7 @@ import { UsageError } from '../command.js';
 import { toJson } from '../json.js';
 import { PATH_OPTION, withFilesystem } from '../mounted.js';
 
-/** Paths are bytes: those that are no text come a second time in base64. */
+/** Paths are bytes. If one is not valid UTF-8, all are also given in base64. */
 function changeJson(c: Change): object {
   const lossless = c.paths.every((path) => Buffer.from(path.toString()).equals(path));
   return {
@@ -31,14 +31,14 @@ export const watchCommand: CommandSpec = {
   name: 'watch',
   group: 'User space',
   args: [],
-  description: 'List what changed since a position, as JSON, each with the position after it',
+  description: 'List changes since a cursor as JSON, each with the cursor for resuming',
   options: [
     PATH_OPTION,
     { short: 's', long: 'since', value: 'CURSOR',
-      description: 'Begin after the change that had this cursor, or with "now"' },
-    { short: 'f', long: 'follow', description: 'Wait for more at the end' },
+      description: 'Start after the change with this cursor; "now" skips existing changes' },
+    { short: 'f', long: 'follow', description: 'Keep running and print new changes' },
     { short: 'i', long: 'index', value: 'data|meta',
-      description: 'Contents of files (data, the default) or any change of any inode (meta)' },
+      description: 'Changes to file data (data, the default) or any inode change (meta)' },
   ],
   json: 'lines',
   usageStatus: 2,

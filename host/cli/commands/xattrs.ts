@@ -1,7 +1,7 @@
 /**
- * `scoutfs list-hidden-xattrs`, `search-xattrs`, `read-xattr-index`, `read-xattr-totals`: what
- * xattrs with tags are for. A name `scoutfs.hide.srch.totl.NAME.1.2.3` is left out of listings,
- * found by search-xattrs, and its value added to the total 1.2.3.
+ * `scoutfs list-hidden-xattrs`, `search-xattrs`, `read-xattr-index`, `read-xattr-totals`: commands
+ * for tagged xattrs. An xattr named `scoutfs.hide.srch.totl.NAME.1.2.3` is omitted from listings,
+ * is found by search-xattrs, and has its value added to the total 1.2.3.
  *
  * Spec: cli.md 1.4, xattr.md 6 to 9.
  */
@@ -15,7 +15,7 @@ const MAJOR_MAX = 255n;
 const FIRST_PRINTABLE = 0x20;
 const LAST_PRINTABLE = 0x7e;
 
-/** A name on a terminal. */
+/** Replaces unprintable bytes for terminal output. */
 function printable(name: Uint8Array): string {
   return Buffer.from(name.map((c) =>
     c < FIRST_PRINTABLE || c > LAST_PRINTABLE ? '?'.charCodeAt(0) : c)).toString('latin1');
@@ -25,7 +25,7 @@ export const listHiddenXattrsCommand: CommandSpec = {
   name: 'list-hidden-xattrs',
   group: 'Additional Information',
   args: ['FILE'],
-  description: 'List the names of a file\'s xattrs that listings leave out',
+  description: 'List the names of a file\'s hidden xattrs',
   options: [],
   json: 'lines',
   run: async (args, io) => {
@@ -81,7 +81,7 @@ export const readXattrIndexCommand: CommandSpec = {
   name: 'read-xattr-index',
   group: 'Additional Information',
   args: ['[FIRST]', '[LAST]'],
-  description: 'List inodes by the positions a.b that their xattrs with the indx tag give them',
+  description: 'List inodes by the index position a.b of their xattrs with the indx tag',
   options: [PATH_OPTION],
   json: 'lines',
   run: async (args, io) => {
@@ -102,7 +102,7 @@ export const readXattrTotalsCommand: CommandSpec = {
   name: 'read-xattr-totals',
   group: 'Additional Information',
   args: [],
-  description: 'List what the values of xattrs with the totl tag add up to: total, number',
+  description: 'List the total and count of the values of xattrs with the totl tag',
   options: [PATH_OPTION],
   json: 'lines',
   run: async (args, io) => {

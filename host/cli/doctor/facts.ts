@@ -7,7 +7,7 @@
  *
  * A timeout is recorded as a fact. Data that this user may not read stays empty.
  */
-import { probeDevice, SeenDevice } from '../../env/device/probe.js';
+import { probeDevice, ProbedDevice } from '../../env/device/probe.js';
 import type { DeviceProbe } from '../../env/device/probe.js';
 import { runBounded } from '../../env/os/run_with_timeout.js';
 import { timeText } from '../../env/clock.js';
@@ -130,7 +130,8 @@ VolumeFacts['writers'] {
     .filter(({ who }) => !who.startsWith('the mount at '));
 }
 
-async function latestEvent(meta: SeenDevice, sb: SuperBlock): Promise<VolumeFacts['latestEvent']> {
+async function latestEvent(meta: ProbedDevice, sb: SuperBlock):
+Promise<VolumeFacts['latestEvent']> {
   let latest: VolumeFacts['latestEvent'] = null;
   for (const { nr } of presentSlots(sb.qconf)) {
     const block = await readQuorumBlock(meta, nr, sb.hdr.fsid).catch(() => null);
@@ -149,14 +150,14 @@ async function probeVolume(system: SystemFiles, pair: readonly string[],
   const probe: VolumeFacts = { meta, data, sb: null, fault: null, mounts, latestEvent: null,
     writers: [...writersOf(meta, all), ...writersOf(data, all)] };
   if (meta.state !== 'read') return probe;
-  const metaSeen = new SeenDevice(meta, sizeOf(system, meta));
+  const metaSeen = new ProbedDevice(meta, sizeOf(system, meta));
   try {
     const { sb } = await readOfflineSuper(metaSeen);
     checkIsMeta(metaSeen, sb);
     probe.sb = sb;
     probe.latestEvent = await latestEvent(metaSeen, sb);
     if (data?.state === 'read') {
-      await readSupers(metaSeen, new SeenDevice(data, sizeOf(system, data)));
+      await readSupers(metaSeen, new ProbedDevice(data, sizeOf(system, data)));
     }
   } catch (e) {
     probe.fault = asScoutfsError(e).message;

@@ -1,10 +1,10 @@
 /**
- * Starting the daemon of a mount, and waiting for it.
+ * Starts the daemon of a mount and waits for it.
  *
- * `startDaemon` runs the daemon as a process of its own session and returns when it
- * serves or has failed. The daemon reports on file descriptor 3, one line of JSON:
- * {"ready":true,"ident":"f.…","warnings":[]} or {"error":"…","errno":"…"}. If the parent is
- * killed while it waits, the daemon notices the closed pipe and undoes everything.
+ * `startDaemon` runs the daemon in its own session and returns when it serves requests or has
+ * failed. The daemon reports on file descriptor 3, one line of JSON:
+ * {"ready":true,"ident":"f.…","warnings":[]} or {"error":"…","errno":"…"}. If the parent is killed
+ * while it waits, the daemon notices the closed pipe and undoes everything.
  */
 import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
@@ -32,13 +32,13 @@ export const REPORT_FD = 3;
 /** Threads for device I/O and kernel notifications: I/O depth plus concurrent invalidations. */
 const THREADPOOL_SIZE = 24;
 const EXIT_POLL_MS = 20;
-/** A daemon that has reported its failure only has to end its process. */
+/** Time for a daemon to exit after it has reported a failure. */
 const FAILED_EXIT_WAIT_MS = 5000;
 
-/** A mount that serves. */
+/** A mount that serves requests. */
 export interface StartedMount {
   ident: string;
-  /** what the person who mounts should know, one line each */
+  /** one-line warnings for the user */
   warnings: readonly string[];
 }
 
@@ -50,7 +50,7 @@ interface Report {
   errno?: string;
 }
 
-/** @returns the mount once it serves. @throws what the daemon failed with */
+/** @returns the mount once it serves requests. @throws the daemon's error */
 export async function startDaemon(clock: Clock, cfg: DaemonConfig): Promise<StartedMount> {
   const main = fileURLToPath(programUrl('cli/daemon_main.js'));
   const log = cfg.logPath === null ? 'inherit' : fs.openSync(cfg.logPath, 'a');
@@ -58,7 +58,7 @@ export async function startDaemon(clock: Clock, cfg: DaemonConfig): Promise<Star
     detached: true,
     cwd: '/',
     stdio: ['ignore', log, log, 'pipe'],
-    // Node would read certificates at its start, and the daemon speaks no TLS.
+    // Node would load the certificates at startup, but the daemon does not use TLS.
     env: { ...process.env, UV_THREADPOOL_SIZE: String(THREADPOOL_SIZE),
       NODE_EXTRA_CA_CERTS: undefined },
   });
@@ -71,7 +71,7 @@ export async function startDaemon(clock: Clock, cfg: DaemonConfig): Promise<Star
     if (report.ready === true) {
       return { ident: report.ident ?? '', warnings: report.warnings ?? [] };
     }
-    // What failed has left nothing behind when the command returns, its process included.
+    // A failed mount leaves nothing behind when the command returns, not even its process.
     await exitOf(clock, child);
     const errno = report.errno !== undefined && report.errno in ERRNO
       ? report.errno as ErrnoName : 'EIO';
@@ -83,7 +83,7 @@ export async function startDaemon(clock: Clock, cfg: DaemonConfig): Promise<Star
   }
 }
 
-/** Waits until a daemon that has failed is gone, but not for ever. */
+/** Waits, with a time limit, for a failed daemon to exit. */
 function exitOf(clock: Clock, child: ReturnType<typeof spawn>): Promise<void> {
   if (child.exitCode !== null || child.signalCode !== null) return Promise.resolve();
   return new Promise((resolve) => {
@@ -103,7 +103,7 @@ function readReport(child: ReturnType<typeof spawn>): Promise<Report> {
       try {
         resolve(JSON.parse(text) as Report);
       } catch {
-        resolve({ error: 'the daemon ended before it could serve (see its log)', errno: 'EIO' });
+        resolve({ error: 'the daemon exited during startup (see its log)', errno: 'EIO' });
       }
     };
     if (pipe === null || pipe === undefined) {
@@ -122,13 +122,13 @@ function readReport(child: ReturnType<typeof spawn>): Promise<Report> {
   });
 }
 
-/** Waits until the daemon of a mount has ended. @throws ETIMEDOUT after `timeoutMs` */
+/** Waits until the daemon of a mount has exited. @throws ETIMEDOUT after `timeoutMs` */
 export async function waitForExit(clock: Clock, m: MountInfo, timeoutMs: number): Promise<void> {
   for (let waitedMs = 0; ; waitedMs += EXIT_POLL_MS) {
     if (!daemonRuns(m)) return;
     if (waitedMs >= timeoutMs) {
       throw new ScoutfsError('ETIMEDOUT', 'ETIMEDOUT', {
-        message: `${m.mountPoint}: the daemon (process ${m.pid}) has not ended after ${
+        message: `${m.mountPoint}: the daemon (process ${m.pid}) has not exited after ${
           Math.round(timeoutMs / 1000)} s`,
       });
     }

@@ -1,5 +1,5 @@
 /**
- * Ends the mount helper when the mount(8) that started it is killed.
+ * Stops the mount helper when the mount(8) that started it is killed.
  *
  * mount(8) does not pass signals on to its helper. An orphaned helper would keep waiting for a
  * server, and mount long after its caller had seen a failure. So the helper watches its parent,

@@ -3,9 +3,9 @@
  *
  *   mount.scoutfs SOURCE DIRECTORY [-sfnv] [-N NS] [-t TYPE] -o OPTIONS
  *
- * into the words of `scoutfs mount [-s] [-f] [-v] -o OPTIONS SOURCE DIRECTORY`, and its
- * outcome into the exit statuses of mount(8). The other flags mean nothing to a daemon that
- * keeps no mount table: -n (do not write mtab), -N and -t (done by mount itself).
+ * into the arguments of `scoutfs mount [-s] [-f] [-v] -o OPTIONS SOURCE DIRECTORY`, and its outcome
+ * into the exit statuses of mount(8). The other flags mean nothing to a daemon that keeps no mount
+ * table: -n (do not write mtab), -N and -t (done by mount itself).
  *
  * `mount -o remount DIR` finds the type fuse.scoutfs in the mount table and runs
  * mount.fuse.scoutfs, which is this helper by another name.
@@ -25,7 +25,7 @@ const WITH_VALUE = new Set(['o', 'N', 't']);
 const FLAGS = new Set(['s', 'f', 'n', 'v', 'w']);
 const PASSED_FLAGS = new Set(['s', 'f', 'v']);
 
-/** Words for `scoutfs mount`, or null when the helper was called wrongly. */
+/** Arguments for `scoutfs mount`, or null for invalid usage. */
 export function mountArguments(argv: readonly string[]): string[] | null {
   const positional: string[] = [];
   const words: string[] = [];

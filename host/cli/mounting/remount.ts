@@ -1,11 +1,11 @@
 /**
- * `mount -o remount,...`: other flags for a mount that is there, above all `ro` and `rw`.
+ * `mount -o remount,...`: changes the flags of an existing mount, mainly `ro` and `rw`.
  *
- * The kernel does it: it refuses `ro` while files are open for writing, and from then on
- * answers writers with EROFS. The daemon stays a member of its cluster. Read-only is a point
- * of durability, too. mount(8) passes on what the mount table and fstab say, so the options
- * of FUSE are known here; those of a volume can be changed in the control tree only, and are
- * passed over, as other file systems do with what they cannot change.
+ * The kernel enforces the change: it rejects `ro` while files are open for writing, and afterwards
+ * fails writes with EROFS. The daemon stays in its cluster. Remounting read-only also commits.
+ * mount(8) passes the options from the mount table and fstab, so FUSE's options are accepted here.
+ * Volume options can be changed only in the control tree. They are ignored here, as other file
+ * systems ignore options that they cannot change.
  */
 import type { Clock } from '../../env/clock.js';
 import { onlyReads } from '../../env/device/writers.js';
@@ -16,7 +16,7 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { parseOptions, splitElement, splitOptions } from '../../mount/options.js';
 import { commitAll } from './unmounting.js';
 
-/** What the kernel shows of every FUSE mount, and of mounts on SELinux hosts. */
+/** Options that the kernel lists for every FUSE mount, or on SELinux hosts. */
 const SHOWN = new Set([
   'remount', 'fd', 'rootmode', 'user_id', 'group_id', 'max_read', 'blksize', 'subtype', 'seclabel',
 ]);
@@ -26,7 +26,7 @@ export function isRemount(options: string): boolean {
   return splitOptions(options).includes('remount');
 }
 
-/** @throws EINVAL when no volume is mounted there; EBUSY naming those who write; EROFS */
+/** @throws EINVAL when no volume is mounted there; EBUSY listing the writers; EROFS */
 export async function remount(clock: Clock, source: string, path: string, options: string,
   fake: boolean): Promise<void> {
   const wanted = parseOptions(splitOptions(options)

@@ -1,15 +1,15 @@
 /**
- * Leaving because a signal says so: the end of a session, `systemctl stop`, a shutdown.
+ * Unmounting on a signal: the end of a session, `systemctl stop`, or a shutdown.
  *
- *   unmount wherever the kernel has it ── busy ─> commit, say who uses it, try again
- *                                                        │ after some seconds, or at the
- *                                                        │ second signal
- *                                                        v
- *                                  detach, end the connection: whoever still uses the mount
- *                                  gets errors, the daemon commits and says farewell
+ *   unmount from every mount point ── busy ─> commit, log the processes that use it, retry
+ *                                                     │ after a few seconds, or on a
+ *                                                     │ second signal
+ *                                                     v
+ *                               detach and abort the connection: remaining users get
+ *                               errors; the daemon commits and leaves the cluster
  *
- * Whoever sent the signal sends SIGKILL next (a container's stop after 10 s, systemd after
- * 90 s), and that would lose what is not committed. So a busy mount is not waited for long.
+ * The sender follows up with SIGKILL (a container runtime after 10 s, systemd after 90 s), which
+ * would lose uncommitted data. So the wait for a busy mount is short.
  */
 import type { Clock } from '../../env/clock.js';
 import { abortMount, unmountFuse } from '../../env/fuse/mount.js';
@@ -22,11 +22,11 @@ import type { Mount } from '../../super.js';
 import { commitAll } from './unmounting.js';
 
 const RETRY_MS = 200;
-/** Programs that were told to end at the same time get this long to do it. */
+/** Time for processes that were signalled at the same moment to exit. */
 const GRACE_MS = 4000;
 const COMMIT_LIMIT_MS = 3000;
 
-export class Leaving {
+export class SignalUnmount {
   private isGone = false;
   private asked = 0;
 
@@ -35,12 +35,12 @@ export class Leaving {
     void mount.ended.then(() => { this.isGone = true; });
   }
 
-  /** Begins to leave; asked again, it waits for nobody. */
+  /** Starts unmounting. A second call stops waiting for users of the mount. */
   ask(): void {
     this.asked += 1;
     if (this.asked > 1) return;
     this.leave().catch((e: unknown) => {
-      this.log.error(`leaving: ${asScoutfsError(e).message}`);
+      this.log.error(`unmount on signal: ${asScoutfsError(e).message}`);
     });
   }
 
@@ -62,15 +62,15 @@ export class Leaving {
         await commitAll(busy, COMMIT_LIMIT_MS, this.clock);
       }
       await this.clock.sleep(RETRY_MS);
-      // Once the mount is gone its number can be that of somebody else's.
+      // Once the mount is gone, another mount may reuse its device number.
       if (this.isOver() || !isHeld(connection)) return;
     }
-    this.log.warn('still in use: those who do get errors from now on');
+    this.log.warn('mount still busy: detaching; open files will return errors');
     await this.unmountAll(minor, true);
     await abortMount(connection);
   }
 
-  /** @returns a place that is in use, or null */
+  /** @returns a busy mount point, or null */
   private async unmountAll(minor: number, lazy: boolean): Promise<string | null> {
     let busy: string | null = null;
     for (const { dir } of mountTable().filter((e) => e.minor === minor).reverse()) {

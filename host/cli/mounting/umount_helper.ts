@@ -1,12 +1,12 @@
 /**
- * What umount(8) runs in its place,
+ * The helper that umount(8) runs:
  *
  *   umount.fuse.scoutfs DIRECTORY [-flnrv] [-N NAMESPACE] [-t TYPE]
  *
- * It unmounts and waits for the last commit: umount is a point of durability. An absolute
- * path whose mount is not in mount(8)'s own table, as after a rename above it, makes umount(8)
- * see the type `fuse` only and look for umount.fuse. That one is ours, too, and passes mounts
- * of others on to `umount -i`, as umount(8) would have done without it.
+ * It unmounts and waits for the final commit, so that unmounting makes data durable. If an absolute
+ * path is not in mount(8)'s own table, for example after a parent directory was renamed, umount(8)
+ * sees only the type `fuse` and runs umount.fuse. We install that helper too. It passes foreign
+ * mounts on to `umount -i`, which is what umount(8) would have done without it.
  *
  * Exit statuses are those of umount(8).
  */
@@ -21,18 +21,18 @@ import { unmountDead } from '../commands/umount.js';
 import { unmountVolume } from './unmounting.js';
 
 const TYPE = 'fuse.scoutfs';
-/** `umount -f` is for mounts that cannot do what they are asked. */
+/** `umount -f` is used on hung mounts, so its wait is limited. */
 const FORCED_WAIT_MS = 30_000;
 
 interface UmountWords {
   dir: string;
   flags: ReadonlySet<string>;
-  /** as `umount -i` takes them */
+  /** flags to pass to `umount -i` */
   passed: readonly string[];
   namespace: boolean;
 }
 
-/** Reads the helper's arguments; null when it was called wrongly. */
+/** Parses the helper's arguments; null for invalid usage. */
 export function umountWords(argv: readonly string[]): UmountWords | null {
   const dirs: string[] = [];
   const flags = new Set<string>();
@@ -81,7 +81,7 @@ Promise<number> {
   } catch (e) {
     if (!w.flags.has('r') || asScoutfsError(e).errno !== 'EBUSY') throw e;
     await remountFuse(m.dataDevice, dir, ['ro']);
-    say(`${dir}: in use, made read-only instead`);
+    say(`${dir}: in use, remounted read-only instead`);
   }
   if (w.flags.has('v')) say(`${dir} unmounted`);
   return 0;

@@ -1,12 +1,11 @@
 /**
- * Waiting for a mount to go, so that whoever waits knows what for.
+ * Waits for an unmount to finish, and reports what it is waiting for.
  *
- *   umount(2) ──> the kernel lets it go ──> the daemon commits, says farewell and ends
+ *   umount(2) ──> the kernel releases it ──> the daemon commits, leaves the cluster and exits
  *
- * Each part can take as long as something else does: a device, a leader, the other members. The
- * daemon knows what, and says so in `debug/pending` of its control tree, which it serves to its
- * end. People get a line after three seconds; on a terminal it goes on telling. One limit holds
- * for all parts.
+ * Each step can block on a device, the leader or other members. The daemon lists the cause in
+ * `debug/pending`, and serves its control tree until it exits. The user gets a message after three
+ * seconds; on a terminal it is updated continuously. One timeout covers all steps.
  */
 import type { Clock } from '../../env/clock.js';
 import { readControl } from '../../env/os/control_access.js';
@@ -22,18 +21,18 @@ import { startProgress } from '../progress.js';
 import { pidPath } from '../../env/os/proc.js';
 
 const POLL_MS = 20;
-/** Whoever waits longer is told what for. */
-const PATIENCE_MS = 3000;
-const LOOK_EVERY_MS = 500;
-const LOOK_LIMIT_MS = 1000;
+/** Longer waits are reported to the user. */
+const REPORT_AFTER_MS = 3000;
+const QUERY_EVERY_MS = 500;
+const QUERY_LIMIT_MS = 1000;
 const MIB = 1024 * 1024;
 
 const LEAVES_LAST = 'the last quorum members leave together, after all other mounts: unmount ' +
-  'these too';
+  'those too';
 
 /**
- * What a mount may wait for, and how a person is told; '' for what nobody can do anything about.
- * What makes others wait comes before them.
+ * The kinds of wait and their messages; '' if the user cannot act on it. Root causes come before
+ * the waits that they cause.
  */
 const CAUSES: readonly [kind: PendingKind, say: (text: string) => string][] = [
   ['device', (text) => `a device: ${text}`],
@@ -41,20 +40,20 @@ const CAUSES: readonly [kind: PendingKind, say: (text: string) => string][] = [
   ['member', (text) => text],
   ['server', (text) => text],
   ['fence', (text) => `a dead mount has to be fenced: ${text}`],
-  ['recovery', (text) => `the leader waits for another mount: ${text}`],
+  ['recovery', (text) => `the leader is waiting for another mount: ${text}`],
   ['farewell', () => LEAVES_LAST],
   ['request', (text) => text === 'FAREWELL' ? LEAVES_LAST : ''],
-  ['lock', () => 'another mount has a lock: scoutfs cluster'],
+  ['lock', () => 'another mount holds a lock: see scoutfs cluster'],
 ];
 
-/** What a mount waits for; '' when it is only busy. */
+/** What a mount is waiting for; '' if it is merely busy. */
 export function causeOf(pending: string): string {
   const lines = parsePending(pending);
   return CAUSES.flatMap(([kind, say]) => lines.filter((l) => l.kind === kind)
     .map((l) => say(l.text))).find((text) => text !== '') ?? '';
 }
 
-/** Bytes that a process has had written to devices; 0 when that cannot be seen. */
+/** Bytes that a process has written to devices; 0 if unavailable. */
 function writtenBytes(pid: number): number {
   return Number(/^write_bytes: (\d+)$/m.exec(realSystem.read(pidPath(pid, 'io')))?.[1] ?? 0);
 }
@@ -67,9 +66,9 @@ function writtenText(bytes: number, ms: number): string {
 export interface WaitOptions {
   /** the mount point's real path */
   dir: string;
-  /** for all that is waited for; null: as long as it takes */
+  /** for all steps together; null for no limit */
   timeoutMs: number | null;
-  /** Something that a person should know. */
+  /** Reports progress to the user. */
   say(line: string): void;
 }
 
@@ -77,12 +76,12 @@ export class UnmountWait {
   private readonly beganMs: number;
   private readonly writtenBefore: number;
   private progress: Progress | null = null;
-  private lookedMs = -Infinity;
+  private queriedMs = -Infinity;
   private cause = '';
-  /** What the daemon still has to bring to the devices, and the most that it was. */
+  /** Bytes that the daemon still has to write, and the peak of that value. */
   private leftBytes = 0;
   private mostBytes = 0;
-  private told = false;
+  private reported = false;
 
   constructor(private readonly clock: Clock, private readonly m: MountInfo,
     private readonly o: WaitOptions) {
@@ -104,14 +103,14 @@ export class UnmountWait {
   }
 
   /**
-   * Waits until something is so. `doing`: what is waited for, unless the daemon knows better
+   * Waits until `isSo` is true. `doing` describes the wait unless the daemon reports a cause.
    * @throws ETIMEDOUT
    */
   async until(isSo: () => boolean, doing: () => string, news?: Promise<void>): Promise<void> {
     try {
       while (!isSo()) {
         await Promise.race([this.clock.sleep(POLL_MS), ...news === undefined ? [] : [news]]);
-        await this.tell(doing);
+        await this.report(doing);
       }
     } finally {
       this.progress?.stop();
@@ -119,7 +118,7 @@ export class UnmountWait {
     }
   }
 
-  private async tell(doing: () => string): Promise<void> {
+  private async report(doing: () => string): Promise<void> {
     const { o: { dir, timeoutMs }, clock } = this;
     const waitedMs = clock.monotonicMs() - this.beganMs;
     const why = (): string => this.cause === '' ? doing() : this.cause;
@@ -128,8 +127,8 @@ export class UnmountWait {
         message: `${dir}: not finished after ${Math.round(timeoutMs / 1000)} s: ${why()}`,
       });
     }
-    if (waitedMs < PATIENCE_MS) return;
-    this.look();
+    if (waitedMs < REPORT_AFTER_MS) return;
+    this.queryDaemon();
     if (process.stderr.isTTY) {
       this.progress ??= await startProgress(true);
       if (this.leftBytes > 0) {
@@ -139,24 +138,24 @@ export class UnmountWait {
       }
       const written = writtenText(writtenBytes(this.m.pid) - this.writtenBefore, waitedMs);
       this.progress.say(`${dir}: ${Math.floor(waitedMs / 1000)} s${written}: ${why()}`);
-    } else if (!this.told && waitedMs >= PATIENCE_MS + LOOK_LIMIT_MS) {
-      this.told = true;
+    } else if (!this.reported && waitedMs >= REPORT_AFTER_MS + QUERY_LIMIT_MS) {
+      this.reported = true;
       this.o.say(`${dir}: waiting: ${why()}`);
     }
   }
 
-  /** Asks the daemon now and then, and waits for no answer. */
-  private look(): void {
+  /** Polls the daemon periodically without waiting for the response. */
+  private queryDaemon(): void {
     const nowMs = this.clock.monotonicMs();
-    if (nowMs - this.lookedMs < LOOK_EVERY_MS) return;
-    this.lookedMs = Infinity;
+    if (nowMs - this.queriedMs < QUERY_EVERY_MS) return;
+    this.queriedMs = Infinity;
     void readControl(controlDirOf(this.m.ident), ['debug/pending', 'debug/unwritten'],
-      LOOK_LIMIT_MS)
+      QUERY_LIMIT_MS)
       .then((files) => {
         this.cause = causeOf(files?.get('debug/pending') ?? '');
         this.leftBytes = Number(files?.get('debug/unwritten') ?? 0);
         this.mostBytes = Math.max(this.mostBytes, this.leftBytes);
-        this.lookedMs = this.clock.monotonicMs();
+        this.queriedMs = this.clock.monotonicMs();
       });
   }
 }

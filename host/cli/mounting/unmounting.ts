@@ -1,13 +1,12 @@
 /**
- * Unmounting a volume so that it is a point of durability: what `scoutfs umount` and the
- * helpers of umount(8) do.
+ * Durable unmount, for `scoutfs umount` and the umount(8) helpers.
  *
- *   commit what only we could lose -> umount(2) -> the kernel let the mount go? -> the daemon
- *                                                  commits, says farewell and ends
+ *   commit if the mount may stay in use -> umount(2) -> once the kernel releases the mount, the
+ *                                                       daemon commits, leaves and exits
  *
- * The kernel keeps the file system when it is mounted in other places too (bind mounts, mount
- * namespaces of containers), or held by open files after a lazy unmount. The daemon then
- * serves on; so that nothing depends on its end, everything is committed before.
+ * The kernel keeps the file system if it is also mounted elsewhere (bind mounts, containers' mount
+ * namespaces), or if files are open after a lazy unmount. The daemon then keeps running. Everything
+ * is committed first, so that durability does not depend on its exit.
  */
 import { spawn } from 'node:child_process';
 import type { Clock } from '../../env/clock.js';
@@ -21,33 +20,33 @@ import { sendSignal } from '../../env/os/signal.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { UnmountWait } from './unmount_wait.js';
 
-/** A lazy or forced unmount is asked for when the mount may not answer. */
+/** A lazy or forced unmount is typically used on a mount that may be unresponsive. */
 const HURRIED_COMMIT_MS = 10_000;
-const COMMITS = 'commits what was changed';
+const COMMITS = 'is committing changes';
 
 export interface Unmounting {
   /** the mount point's real path */
   dir: string;
   /** as `umount -l` */
   lazy: boolean;
-  /** as `umount -f`: requests under way fail */
+  /** as `umount -f`: in-flight requests fail */
   abort?: boolean;
-  /** How long to wait for the daemon's end; null: as long as it takes. */
+  /** How long to wait for the daemon to exit; null for no limit. */
   timeoutMs: number | null;
-  /** Wait, too, while somebody still uses the mount. */
+  /** Also wait while the mount is still in use. */
   untilUnused: boolean;
-  /** Something that a person should know. */
+  /** Reports progress to the user. */
   say(line: string): void;
 }
 
 /**
- * Writes back what the kernel holds and has everything committed: sync(1) -f, then fsync.
- * @returns whether that was done in time
+ * Writes back the kernel's dirty pages and commits: sync(1) -f, then fsync.
+ * @returns whether it finished in time
  */
 export function commitAll(dir: string, limitMs: number | null, clock: Clock): Promise<boolean> {
   // Node passes only UTF-8 as arguments, so printf restores the path from octal escapes.
   const escaped = [...encodePath(`${dir}/`)].map((byte) => `\\${byte.toString(8)}`).join('');
-  // In a group of its own, which is left behind when the mount does not answer.
+  // Runs in its own process group, which is abandoned if the mount does not respond.
   const child = spawn('sh', ['-c', 'd=$(printf "$1") && sync -f "$d" && sync "$d"', 'sh', escaped],
     { stdio: 'ignore', detached: true });
   return new Promise((resolve) => {
@@ -68,7 +67,7 @@ async function detach(m: MountInfo, u: Unmounting, wait: UnmountWait): Promise<v
   const hurry = new AbortController();
   try {
     await wait.during(unmountFuse(u.dir, u.lazy, u.abort, hurry.signal),
-      'the kernel has not let go of it', () => { hurry.abort(); });
+      'the kernel has not released the mount', () => { hurry.abort(); });
   } catch (e) {
     const err = asScoutfsError(e);
     const users = err.errno === 'EBUSY' && m.connection !== null
@@ -80,15 +79,15 @@ async function detach(m: MountInfo, u: Unmounting, wait: UnmountWait): Promise<v
 
 /**
  * Unmounts `m` from one directory.
- * @returns whether the daemon has ended; if not, everything is committed and somebody else
- *   still uses the mount
+ * @returns whether the daemon has exited; if not, everything is committed and the mount is still in
+ *   use elsewhere
  * @throws EBUSY naming the users; ETIMEDOUT
  */
 export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): Promise<boolean> {
   const { connection } = m;
   const wait = new UnmountWait(clock, m, u);
   const others = connection === null ? [] : otherMounts(connection.minor, u.dir);
-  // Of a lazy unmount those who keep it can be named only before.
+  // Users of the mount can be identified only before a lazy unmount.
   const users = connection === null || !u.lazy ? [] : usersOf(connection.minor);
   if (!(u.abort ?? false) && (others.length > 0 || users.length > 0)) {
     const done = await wait.during(

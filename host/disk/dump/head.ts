@@ -1,9 +1,7 @@
 /**
- * What a dump says of itself before its blocks: of which volume it is, in which state, and what
- * it takes to load it.
+ * The head record of a dump: the volume's identity and state, and the requirements for loading it.
  *
- * It comes from a file that anybody may have made, so it is looked at before it is believed.
- * Spec: dump.md 2.
+ * A dump is untrusted input, so the head is validated before use. Spec: dump.md 2.
  */
 import { DUMP_VERSION } from './records.js';
 
@@ -19,13 +17,13 @@ export interface DumpHead {
   totalDataBlocks: number;
   /** Large metadata blocks in the dump. */
   blocks: number;
-  /** Data blocks that files have on the data device; the dump does not contain them. */
+  /** Data blocks mapped by files; the dump does not contain them. */
   mappedDataBlocks: number;
   /** Names and values of xattrs are replaced. */
   anonymous: boolean;
-  /** Mounts had it when it was dumped, or had crashed. */
+  /** Clients recorded as mounted at dump time, whether live or crashed. */
   mountedClients: number;
-  /** What `scoutfs check` found wrong with the volume: the first of them, and how many. */
+  /** The first findings of `scoutfs check`, and their total number. */
   findings: string[];
   findingsNr: number;
 }
@@ -38,20 +36,20 @@ export function encodeHead(head: DumpHead): Uint8Array {
   return Buffer.from(JSON.stringify(head));
 }
 
-/** @returns the head, or what is wrong with it */
+/** @returns the head, or an error message */
 export function decodeHead(bytes: Uint8Array): DumpHead | string {
   let value: unknown;
   try {
     value = JSON.parse(Buffer.from(bytes).toString());
   } catch {
-    return 'its head is no JSON';
+    return 'its head is not JSON';
   }
-  if (typeof value !== 'object' || value === null) return 'its head is no object';
+  if (typeof value !== 'object' || value === null) return 'its head is not an object';
   const head = value as { [K in keyof DumpHead]?: unknown };
   if (typeof head.dumpVersion !== 'number') return 'its head has no version';
   if (head.dumpVersion > DUMP_VERSION) {
-    return `it was made by a newer program (${String(head.program)}, dump version ` +
-      `${head.dumpVersion}; this one knows ${DUMP_VERSION}): load it with that`;
+    return `it was written by a newer program (${String(head.program)}, dump version ` +
+      `${head.dumpVersion}; this one supports ${DUMP_VERSION}): load it with that program`;
   }
   for (const name of NUMBERS) {
     const n = head[name];

@@ -1,15 +1,15 @@
 /**
- * Loads a dump: every block to the number that it had, or, where the devices do not have the
- * room or the data for that, the same files in trees written anew (rebuild/rebuild.ts).
+ * Loads a dump. Every block is written to its original block number. If the devices are too small
+ * for that or lack the file data, the same files are written in rebuilt trees (rebuild/rebuild.ts).
  *
- * The super block of the metadata device makes the volume, so the one that may be there is taken
- * away first and the new one is written last, after everything else has reached the devices. A load
- * that ends in between leaves no volume, and can be repeated.
+ * The metadata device's super block is what makes a volume valid. So any existing one is erased
+ * first, and the new one is written last, after everything else is durable. An interrupted load
+ * leaves no volume and can be repeated.
  *
- * The volume is the original, with the same fsid and the same quorum addresses. Only seq and the
- * next inode number move far ahead, past all that were used after the dump (core/load_gap.ts).
- * Beside the original that is a copy, which needs addresses of its own and, so that no host can
- * take one for the other, an identity: `copy` writes it into the header of every block.
+ * The result is the original volume, with the same fsid and quorum addresses. Only seq and the next
+ * inode number jump ahead, past all values used after the dump (core/load_gap.ts). To run alongside
+ * the original, a copy needs its own addresses, and its own identity so that no host confuses the
+ * two: `copy` writes a new fsid into every block header.
  *
  * Spec: dump.md 4.
  */
@@ -45,7 +45,7 @@ const FSID_OFFSET = 8;
 const UUID_OFFSET = 56;
 const SEQ_OFFSET = 72;
 const NEXT_INO_OFFSET = 80;
-/** Writes that are under way together. */
+/** Maximum concurrent writes. */
 const WRITES_MAX = 8;
 
 export interface LoadOptions extends TargetOptions {
@@ -58,10 +58,10 @@ export interface LoadOptions extends TargetOptions {
   onProgress?: (step: LoadStep, done: number, total: number) => void;
 }
 
-/** The first two are taken when trees are written anew, and do not write. */
+/** The first two steps occur only in a rebuild, and write nothing. */
 export type LoadStep = 'checking' | 'planning' | 'loading';
 
-/** Puts another fsid into a block's header. A damaged block stays damaged. */
+/** Replaces the fsid in a block's header. A corrupt block stays corrupt. */
 function changeFsid(block: Uint8Array, fsid: bigint): void {
   if (checkBlock(block, {}) !== null) return;
   const v = viewOf(block);
@@ -69,7 +69,7 @@ function changeFsid(block: Uint8Array, fsid: bigint): void {
   v.setUint32(0, blockCrc(block), true);
 }
 
-/** The metadata device's super block as it will be. @throws BAD_SLOTS (EINVAL) */
+/** The new super block of the metadata device. @throws BAD_SLOTS (EINVAL) */
 async function newSuper(dump: Dump, opts: LoadOptions): Promise<Uint8Array> {
   const block = (await dump.smallBlock(SUPER_BLKNO)).slice();
   const v = viewOf(block);
@@ -121,14 +121,14 @@ async function writeBlocks(dump: Dump, meta: Device, fsid: bigint | null,
 
 export interface LoadedVolume {
   sb: SuperBlock;
-  /** The trees were written anew. */
+  /** The trees were rebuilt. */
   isAnew: boolean;
-  /** Files have data: as it lies on the data device, or not there yet. */
+  /** Files have data, which is either on the data device or still has to be copied there. */
   hasData: boolean;
   lacksData: boolean;
 }
 
-/** What a load writes beside the large blocks. */
+/** What a load writes in addition to the large blocks. */
 interface Loaded {
   /** The metadata device's super block. */
   superBlock: Uint8Array;
@@ -137,7 +137,7 @@ interface Loaded {
 
 type LoadBlocks = () => Promise<Loaded>;
 
-/** Loads the blocks as they are. */
+/** Loads the blocks unchanged. */
 function exact(dump: Dump, meta: Device, superBlock: Uint8Array, opts: LoadOptions): LoadBlocks {
   return async () => {
     const fsid = opts.copy !== true ? null : SuperBlock.read(viewOf(superBlock), 0).hdr.fsid;
@@ -153,7 +153,7 @@ function exact(dump: Dump, meta: Device, superBlock: Uint8Array, opts: LoadOptio
 }
 
 /**
- * Makes sure that the trees can be written anew, by doing so without writing.
+ * Verifies with a dry run that the trees can be rebuilt.
  * @throws DAMAGED_VOLUME (EUCLEAN), DEVICE_TOO_SMALL (ENOSPC)
  */
 async function anew(dump: Dump, meta: Device, data: Device, sb: SuperBlock, opts: LoadOptions):
@@ -166,8 +166,8 @@ Promise<LoadBlocks> {
   });
   if (findings.length > 0) {
     throw new ScoutfsError('DAMAGED_VOLUME', 'EUCLEAN', {
-      message: `${dump.path}: the volume in it is damaged (${findings.length} faults), and can ` +
-        'only be loaded as it is, into devices of at least ' +
+      message: `${dump.path}: the volume in it is corrupt (${findings.length} errors) and can ` +
+        'only be loaded unchanged, into devices of at least ' +
         `${sizeText(head.totalMetaBlocks * BLOCK_LG_SIZE)} and ` +
         sizeText(head.totalDataBlocks * BLOCK_SM_SIZE),
     });
@@ -196,7 +196,7 @@ Promise<LoadBlocks> {
 }
 
 /**
- * @param dump found to be whole (`openDump`)
+ * @param dump a dump verified by `openDump`
  * @throws DEVICE_TOO_SMALL (ENOSPC), DAMAGED_VOLUME (EUCLEAN), EXISTING_CONTENTS, NO_FILE_DATA,
  *   HAS_FILE_DATA, NO_SLOTS, BAD_SLOTS (EINVAL) before anything is written; DEVICE_IO (EIO)
  */
@@ -218,7 +218,7 @@ Promise<LoadedVolume> {
   for (const [blkno, block] of quorum) await writeBlock(meta, 'small', blkno, block);
   await meta.flush();
   const sb = SuperBlock.read(viewOf(superBlock), 0);
-  // Its own has the totals of the original, which a mount holds against the new devices.
+  // An existing super block has the original's totals, which a mount checks against the devices.
   if (!isItsData || isAnew || opts.copy === true) {
     await writeBlock(data, 'small', SUPER_BLKNO, dataSuperBlock(sb));
     await data.flush();
@@ -229,10 +229,10 @@ Promise<LoadedVolume> {
   return { sb, isAnew, hasData: isMapped && isItsData, lacksData: isMapped && !isItsData };
 }
 
-/** @throws NO_SLOTS (EINVAL) for a copy that would meet its original */
+/** @throws NO_SLOTS (EINVAL) for a copy that would use the original's addresses */
 function checkCopy(opts: LoadOptions): void {
   if (opts.copy !== true || opts.slots !== undefined) return;
   throw new ScoutfsError('NO_SLOTS', 'EINVAL', {
-    message: 'a copy needs addresses of its own: give them with -Q NR,ADDR,PORT',
+    message: 'a copy needs its own addresses: specify them with -Q NR,ADDR,PORT',
   });
 }

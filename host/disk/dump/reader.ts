@@ -1,9 +1,9 @@
 /**
- * Reads a dump from a file: first all of it, to know that it is whole, then block by block.
+ * Reads a dump file: verifies all of it first, then provides its blocks.
  *
- * Nothing is believed before it was looked at. `openDump` goes through every record and refuses a
- * dump at the byte where it is damaged; whoever got a `Dump` can load it without finding half of
- * it missing. It remembers where each block is, 16 bytes for 64 KiB of metadata.
+ * `openDump` validates every record and rejects a dump with the offset of the corruption. So a
+ * `Dump` can be loaded without failing halfway. It keeps an index of the blocks, at 16 bytes per 64
+ * KiB of metadata.
  *
  * Spec: dump.md 1 and 4.
  */
@@ -24,7 +24,7 @@ import {
 } from './records.js';
 import type { RecordHeader } from './records.js';
 
-/** The file is read in pieces of this size. */
+/** The file is read in chunks of this size. */
 const WINDOW_BYTES = 4 << 20;
 const SMALL_FIRST = SUPER_BLKNO;
 const SMALL_LAST = QUORUM_BLKNO + QUORUM_BLOCKS - 1;
@@ -33,19 +33,19 @@ type Progress = (done: number, total: number) => void;
 
 function notWhole(file: Device, at: number): ScoutfsError {
   return new ScoutfsError('DUMP_SHORT', 'EBADMSG', {
-    message: `${file.path}: ends at byte ${at}, before its end record: it was not written or ` +
-      'copied whole; copy it again or make a new dump',
+    message: `${file.path}: truncated at byte ${at}, before its end record; copy it again or ` +
+      'make a new dump',
   });
 }
 
 function damaged(file: Device, at: number, what: string): ScoutfsError {
   return new ScoutfsError('DUMP_DAMAGED', 'EBADMSG', {
-    message: `${file.path}: is damaged at byte ${at}: ${what}; copy it again or make a new dump`,
+    message: `${file.path}: is corrupt at byte ${at}: ${what}; copy it again or make a new dump`,
     data: { offset: at },
   });
 }
 
-/** Bytes of a file around where it is read. */
+/** A read buffer over a file. */
 class Window {
   private start = 0;
   private bytes: Uint8Array = new Uint8Array(0);
@@ -70,7 +70,7 @@ function recordName(h: RecordHeader): string {
   return h.type === RECORD.small ? `small block ${h.place}` : `record ${h.nr}`;
 }
 
-/** Where the payloads of blocks are. */
+/** The location of a block's record. */
 interface Place {
   offset: number;
   header: RecordHeader;
@@ -85,7 +85,7 @@ function unpacked(file: Device, { offset, header }: Place, stored: Uint8Array): 
   }
 }
 
-/** A dump that was found to be whole. */
+/** A verified dump. */
 export class Dump {
   constructor(private readonly window: Window, readonly head: DumpHead,
     readonly small: ReadonlyMap<number, Place>, private readonly blknos: Float64Array,
@@ -156,7 +156,7 @@ function viewAt(bytes: Uint8Array): DataView {
   return new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
 }
 
-/** Goes through a dump once. */
+/** One verification pass over a dump. */
 class Reading {
   private at = MAGIC_BYTES;
   private nr = 0;
@@ -222,7 +222,7 @@ class Reading {
     this.offsets.push(offset);
   }
 
-  /** What the devices are held against is in the head, what they get in the super block. */
+  /** Device sizes are checked against the head, but the super block is written: they must agree. */
   private checkSuper(offset: number, block: Uint8Array, head: DumpHead): void {
     const { file } = this.window;
     const problem = checkBlock(block, { magic: BLOCK_MAGIC_SUPER, blkno: SUPER_BLKNO });
@@ -235,7 +235,7 @@ class Reading {
     }
     if (sb.totalMetaBlocks !== head.totalMetaBlocks || uuidText(sb.uuid) !== head.uuid
       || sb.totalDataBlocks !== head.totalDataBlocks) {
-      throw damaged(file, offset, 'its head is not that of its super block');
+      throw damaged(file, offset, 'its head does not match its super block');
     }
   }
 
@@ -252,7 +252,7 @@ class Reading {
   }
 }
 
-/** Whether a file begins as a dump does. */
+/** Whether a file starts with the dump magic. */
 export async function isDump(file: Device): Promise<boolean> {
   if (file.sizeBytes < MAGIC_BYTES) return false;
   const start = new Uint8Array(MAGIC_BYTES);
@@ -261,14 +261,14 @@ export async function isDump(file: Device): Promise<boolean> {
 }
 
 /**
- * Reads a whole dump and keeps nothing of it but where its blocks are.
- * @param file opened without direct I/O, since records lie anywhere
- * @throws NOT_A_DUMP, BAD_DUMP (EINVAL), DUMP_DAMAGED, DUMP_SHORT (EBADMSG) with the place
+ * Verifies a whole dump and keeps only the index of its blocks.
+ * @param file opened without direct I/O, since records are not aligned
+ * @throws NOT_A_DUMP, BAD_DUMP (EINVAL), DUMP_DAMAGED, DUMP_SHORT (EBADMSG) with the offset
  */
 export async function openDump(file: Device, onProgress?: Progress): Promise<Dump> {
   if (!await isDump(file)) {
     throw new ScoutfsError('NOT_A_DUMP', 'EINVAL', {
-      message: `${file.path}: is no dump of scoutfs dump-metadata`,
+      message: `${file.path}: not a scoutfs metadata dump`,
     });
   }
   return new Reading(new Window(file), onProgress).run();

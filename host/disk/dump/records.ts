@@ -6,10 +6,10 @@
  *  ╘══════════╧══════╧═══════╧═══════╧═════╧══════╛
  *   record: crc 4 | type 4 | nr 8 | place 8 | stored bytes 4 | plain bytes 4 | payload
  *
- * Each record has a checksum over all that follows it in the record, and its own number, so that
- * a change, a gap and an exchange are found where they are. A payload is deflated unless that
- * makes it longer. Each block is a record of its own: what is damaged is one block, and any
- * block can be read without those before it. A file without its end record is not whole.
+ * Each record has a checksum over the rest of the record, and a sequence number, so that modified,
+ * missing and reordered records are detected at their offset. A payload is deflated unless that
+ * makes it longer. Each block is a separate record, so corruption affects one block and any block
+ * can be read on its own. A file without an end record is incomplete.
  *
  * Spec: dump.md 1.
  */
@@ -22,22 +22,22 @@ import { num, setNum } from '../check/keys.js';
 
 export const MAGIC = 'scoutfs metadump';
 export const MAGIC_BYTES = MAGIC.length;
-/** Versions of this file, not of the volume's format. */
+/** The version of the dump format, not of the volume format. */
 export const DUMP_VERSION = 1;
 export const RECORD_BYTES = 32;
-/** Heads name what is wrong with a volume, which is cut to fit. */
+/** The head lists the volume's check findings, which are truncated to fit. */
 export const PAYLOAD_MAX_BYTES = 1 << 20;
-/** Most of what the rest of the levels would save is saved by this one, in a third of the time. */
+/** This level achieves most of the compression of the higher ones in a third of the time. */
 const LEVEL = 3;
 
 export const RECORD = {
-  /** JSON: what the dump is of (`DumpHead`). */
+  /** JSON description of the dump (`DumpHead`). */
   head: 1,
   /** A large metadata block; its place is the block's number. */
   block: 2,
   /** A small one: quorum blocks, and the super block last. */
   small: 3,
-  /** A large one that the device did not give. */
+  /** A large block that could not be read from the device. */
   unreadable: 4,
   /** No payload; its place is the number of blocks. */
   end: 5,
@@ -55,7 +55,7 @@ export interface RecordHeader {
 
 const deflate = promisify<Uint8Array, { level: number }, Buffer>(deflateRaw);
 
-/** A whole record. The payload may be used again when the promise is there. */
+/** Encodes a record. The payload buffer may be reused once the promise settles. */
 export async function encodeRecord(type: RecordType, nr: number, place: number,
   payload: Uint8Array): Promise<Uint8Array> {
   const packed = payload.length === 0 ? payload : await deflate(payload, { level: LEVEL });
@@ -80,7 +80,7 @@ export function readHeader(v: DataView, o: number): RecordHeader {
   };
 }
 
-/** What is wrong with a header's own numbers; null when the payload can be looked for. */
+/** Validates a header's fields. Returns an error message, or null if the payload can be read. */
 export function headerProblem(h: RecordHeader, nr: number): string | null {
   const known = Object.values(RECORD).some((type) => type === h.type);
   const most = h.type === RECORD.head ? PAYLOAD_MAX_BYTES : BLOCK_LG_SIZE;
@@ -90,7 +90,7 @@ export function headerProblem(h: RecordHeader, nr: number): string | null {
   return h.nr === nr ? null : `record ${h.nr} is there instead of record ${nr}`;
 }
 
-/** The payload of a record whose checksum is right. @throws when it cannot be unpacked */
+/** The payload of a record with a valid checksum. @throws when it cannot be unpacked */
 export function plainOf(h: RecordHeader, stored: Uint8Array): Uint8Array {
   if (h.storedBytes === h.plainBytes) return stored;
   const plain = inflateRawSync(stored, { maxOutputLength: h.plainBytes });

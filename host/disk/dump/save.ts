@@ -1,15 +1,15 @@
 /**
- * Dumps the metadata of a volume at rest: every block that anything reaches, as it is.
+ * Dumps the metadata of an unmounted volume: every reachable block, unchanged.
  *
- * `scoutfs check` reads exactly those blocks, damaged ones included, so it is run first, on a
- * device that notes what is read. That also tells what the volume's state is. Then the blocks
- * are read again in the order of the device and written to the dump, quorum blocks before and
- * the super block after them.
+ * `scoutfs check` reads exactly those blocks, including corrupt ones, so it runs first, on a device
+ * wrapper that records the reads. That also yields the volume's state. The blocks are then read
+ * again in device order and written to the dump, after the quorum blocks and before the super
+ * block.
  *
  *   super 16 ─ check ─▶ which blocks ─▶ head │ small 17..31 │ large, ascending │ small 16 │ end
  *
- * Free blocks are left out, and so is the data device: what its super block says is in the
- * metadata device's too. Spec: dump.md 2 and 3.
+ * Free blocks are omitted. So is the data device, whose super block only repeats fields of the
+ * metadata device's. Spec: dump.md 2 and 3.
  */
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, QUORUM_BLKNO, QUORUM_BLOCKS, SUPER_BLKNO } from
   '../../core/format.js';
@@ -36,23 +36,23 @@ import { DUMP_VERSION, RECORD } from './records.js';
 import { BUFFERS, DumpWriter } from './writer.js';
 import type { DumpSink } from './writer.js';
 
-/** Findings that the head of a dump repeats. */
+/** Findings recorded in the head of a dump. */
 const FINDINGS_KEPT = 100;
 const FINDING_CHARS_MAX = 1000;
 const KEY_BYTES = 32;
 /** 127.0.0.1 */
 const LOOPBACK = 0x7f000001;
-/** As the documentation's examples have it. */
+/** As in the documentation's examples. */
 const FIRST_PORT = 12345;
 const SUPER_OFFSET = SUPER_BLKNO * BLOCK_SM_SIZE;
 
-/** What is being done: looking for the blocks, or writing them. */
+/** The current step: finding the blocks, or writing them. */
 export type DumpStep = 'checking' | 'dumping';
 
 export interface DumpOptions {
   /** The name and version that the dump records. */
   program: string;
-  /** All that had it mounted have crashed: do not look for signs of mounts. */
+  /** All hosts that had it mounted have crashed: skip the check for active mounts. */
   isCrashed?: boolean;
   random: Random;
   /** Replace names and values (rebuild/anonymous.ts). */
@@ -64,11 +64,11 @@ export interface Dumped {
   head: DumpHead;
   /** Size of the dump. */
   bytes: number;
-  /** Blocks that the device did not give. */
+  /** Blocks that could not be read. */
   unreadable: number[];
 }
 
-/** The large blocks that are read from `meta` through the device that is returned. */
+/** Wraps `meta` in a device that records which large blocks are read. */
 function watched(meta: Device): { device: Device; isRead: Uint8Array } {
   const isRead = new Uint8Array(Math.floor(meta.sizeBytes / BLOCK_LG_SIZE));
   const device = readOnlyDevice(meta.path, meta.sizeBytes, (offset, buf) => {
@@ -78,7 +78,7 @@ function watched(meta: Device): { device: Device; isRead: Uint8Array } {
   return { device, isRead };
 }
 
-/** A data device that has nothing but the super block that belongs to a metadata device. */
+/** A stand-in data device that contains only the super block matching a metadata device. */
 export function dataStandIn(meta: Device, sb: SuperBlock): Device {
   const block = dataSuperBlock(sb);
   return readOnlyDevice(`the data device of ${meta.path}`, sb.totalDataBlocks * BLOCK_SM_SIZE,
@@ -93,7 +93,7 @@ function findingText(f: Finding): string {
   return `${f.id}: ${f.message}${path}`.slice(0, FINDING_CHARS_MAX);
 }
 
-/** What a dump's head says of a volume that was checked. */
+/** The dump head for a checked volume. */
 function headOf(sb: SuperBlock, report: CheckReport, program: string, blocks: number): DumpHead {
   return {
     dumpVersion: DUMP_VERSION, program, fsid: sb.hdr.fsid.toString(16), uuid: uuidText(sb.uuid),
@@ -133,7 +133,7 @@ class BlockDump {
   }
 }
 
-/** Members on the host that studies the volume, instead of the addresses of its owner's. */
+/** Loopback slots that replace the owner's addresses, for mounting on the host that analyzes it. */
 function loopbackSlots(sb: SuperBlock): SuperBlock['qconf'] {
   const slots = configuredSlots(sb.qconf.slots)
     .map(({ nr }) => ({ nr, addr: LOOPBACK, port: FIRST_PORT + nr }));
@@ -141,8 +141,8 @@ function loopbackSlots(sb: SuperBlock): SuperBlock['qconf'] {
 }
 
 /**
- * Writes the trees anew on the way into the dump. The volume that comes out has another identity,
- * and of what is wrong with the original only the kinds are told: messages have names in them.
+ * Rebuilds the trees while writing the dump. The resulting volume has a new identity. Only the ids
+ * of findings are recorded, because their messages contain names.
  */
 async function dumpAnonymous(meta: Device, { sb }: RawSuper, report: CheckReport,
   writer: DumpWriter, opts: DumpOptions, blocks: number): Promise<DumpHead> {
@@ -175,7 +175,7 @@ async function dumpAnonymous(meta: Device, { sb }: RawSuper, report: CheckReport
   return { ...head, blocks: written };
 }
 
-/** Writes the blocks as they are. */
+/** Writes the blocks unchanged. */
 async function dumpBlocks(meta: Device, isRead: Uint8Array, head: DumpHead, writer: DumpWriter,
   opts: DumpOptions): Promise<number[]> {
   await writer.add(RECORD.head, 0, encodeHead(head));
@@ -193,8 +193,8 @@ async function dumpBlocks(meta: Device, isRead: Uint8Array, head: DumpHead, writ
 }
 
 /**
- * @throws BAD_SUPER (EIO, EINVAL for a data device), IN_USE (EBUSY), CHANGED (EBUSY) when somebody
- *   has written to the volume meanwhile; CHECK_MEMORY (ENOMEM); what the sink throws
+ * @throws BAD_SUPER (EIO, EINVAL for a data device), IN_USE (EBUSY), CHANGED (EBUSY) if the volume
+ *   was written during the dump; CHECK_MEMORY (ENOMEM); the sink's errors
  */
 export async function dumpVolume(meta: Device, sink: DumpSink, opts: DumpOptions):
 Promise<Dumped> {

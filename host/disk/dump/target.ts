@@ -1,10 +1,10 @@
 /**
- * The two devices that a dump is loaded into: are they large enough, and is there anything on
- * them that somebody may want to keep?
+ * Checks the two devices that a dump is loaded into: their size, and whether they hold anything
+ * that must not be overwritten.
  *
- * Files' data is not in a dump. A data device that has the volume's super block is a copy of the
- * original one, or that itself, and stays as it is; any other gets one. When there are files
- * with data, a device without it is refused unless the user says what is to become of them.
+ * A dump has no file data. A data device with the volume's super block is the original or a copy of
+ * it, and is left unchanged; any other device gets a new super block. If files have data, a device
+ * without that data is rejected unless the user specifies how to handle those files.
  *
  * All of this is decided before anything is written. Spec: dump.md 4.
  */
@@ -18,13 +18,13 @@ import { hasSuperMagic, isMetaSuper, readOfflineSuper, uuidText } from '../super
 import type { DumpHead } from './head.js';
 
 export interface TargetOptions {
-  /** Do not look for existing contents. */
+  /** Do not check for existing contents. */
   force?: boolean;
   /** The data device need not have the files' data. */
   withoutData?: boolean;
   /** All file data becomes offline. */
   offline?: boolean;
-  /** Write the trees anew even if the devices are large enough for the old ones. */
+  /** Rebuild the trees even if the devices are large enough for the old ones. */
   rebuild?: boolean;
 }
 
@@ -41,15 +41,15 @@ export function checkSize(dev: Device, unit: 'large' | 'small', needed: number,
 }
 
 /**
- * Whether the trees have to be written anew: they are when a device is smaller than the original,
- * or file data is left out.
- * @throws DEVICE_TOO_SMALL (ENOSPC) for a data device that cannot have the files' data
+ * Whether the trees must be rebuilt: if a device is smaller than the original, or file data is
+ * dropped.
+ * @throws DEVICE_TOO_SMALL (ENOSPC) for a data device that cannot hold the files' data
  */
 export function needsRebuild(meta: Device, data: Device, head: DumpHead,
   opts: TargetOptions): boolean {
   const isEmpty = head.mappedDataBlocks === 0 || opts.offline === true;
   checkSize(data, 'small', isEmpty ? DATA_DEV_START_BLKNO + 1 : head.totalDataBlocks,
-    'use a larger device, or --offline if an archive has the data of the files');
+    'use a larger device, or --offline if the file data is archived');
   return opts.rebuild === true || opts.offline === true
     || deviceBlocks(meta, 'large') < head.totalMetaBlocks
     || deviceBlocks(data, 'small') < head.totalDataBlocks;
@@ -66,7 +66,7 @@ function refuse(code: string, message: string): never {
   throw new ScoutfsError(code, 'EINVAL', { message });
 }
 
-/** mkfs's check, which does not always say how to go on. @throws EXISTING_CONTENTS (EINVAL) */
+/** mkfs's check, with a hint added if its error lacks one. @throws EXISTING_CONTENTS (EINVAL) */
 async function refuseContents(dev: Device): Promise<void> {
   try {
     await checkEmpty(dev);
@@ -87,7 +87,7 @@ export async function checkContents(meta: Device, data: Device, head: DumpHead,
   if (await isItsData(data, head)) {
     if (opts.offline === true && opts.force !== true) {
       refuse('HAS_FILE_DATA', `${data.path}: has the data of the volume's files, which ` +
-        '--offline would give up; leave that out, or use -f');
+        '--offline would discard; omit --offline, or use -f');
     }
     return true;
   }
@@ -96,7 +96,7 @@ export async function checkContents(meta: Device, data: Device, head: DumpHead,
     refuse('NO_FILE_DATA', `${data.path}: lacks the data of the volume's files, ` +
       `${countText(head.mappedDataBlocks, BLOCK_SM_SIZE)} blocks: copy the old data device to ` +
       'it first, or use --offline if an archive has the data, or --without-data to copy it ' +
-      'later or only to look at the volume');
+      'later or only to inspect the volume');
   }
   return false;
 }

@@ -1,19 +1,19 @@
 /**
- * Writes a dump: blocks go in as they are read, records come out in the same order.
+ * Writes a dump. Records are written in the order in which the blocks were added.
  *
- * Compressing is done by zlib's threads, several blocks at a time, while the device is read and
- * the output written. What is under way is bounded, so memory does not grow with the volume.
+ * zlib's threads compress several blocks at a time while the device is read and the output is
+ * written. The number of records in flight is bounded, so memory does not grow with the volume.
  */
 import { MAGIC, RECORD, encodeRecord } from './records.js';
 import type { RecordType } from './records.js';
 
-/** Where a dump goes, piece by piece. */
+/** The destination of a dump. */
 export interface DumpSink {
   write(bytes: Uint8Array): Promise<void>;
 }
 
 const UNDER_WAY_MAX = 16;
-/** Records are collected to pieces of about this size. */
+/** Records are batched into writes of about this size. */
 const PIECE_BYTES = 1 << 20;
 const NOTHING = new Uint8Array(0);
 
@@ -27,10 +27,10 @@ export class DumpWriter {
 
   constructor(private readonly sink: DumpSink) {}
 
-  /** `payload` must stay as it is until the next but `UNDER_WAY_MAX` record was taken. */
+  /** `payload` must stay unchanged until `UNDER_WAY_MAX` more records have been added. */
   async add(type: RecordType, place: number, payload: Uint8Array = NOTHING): Promise<void> {
     const record = encodeRecord(type, this.nr++, place, payload);
-    // Whoever waits for an earlier one learns of its failure; this one's is not unheard.
+    // Avoid an unhandled rejection while earlier records are awaited.
     record.catch(() => undefined);
     this.underWay.push(record);
     if (this.underWay.length >= UNDER_WAY_MAX) await this.takeOne();
@@ -60,5 +60,5 @@ export class DumpWriter {
   }
 }
 
-/** How many blocks a caller needs to keep unchanged: those under way and the one that he reads. */
+/** Buffers that a caller needs: one per record in flight, and one to read into. */
 export const BUFFERS = UNDER_WAY_MAX + 1;

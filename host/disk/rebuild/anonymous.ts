@@ -1,17 +1,17 @@
 /**
- * Replaces what users have written into names, links and xattrs.
+ * Anonymizes user data in names, symlinks and xattrs.
  *
- *   names of entries           others of the same length, in all three items of a link
- *   targets of symlinks        x for each character but /
- *   names of xattrs            others behind the prefix and the tags; numbers that tags need stay
- *   values of xattrs           x for each byte; totals and ACLs stay
+ *   entry names       replaced by names of the same length, in all three items of a link
+ *   symlink targets   x for each character except /
+ *   xattr names       replaced after the prefix and tags; numbers that tags need are kept
+ *   xattr values      x for each byte; totals and ACLs are kept
  *
- * Whatever is computed from a name follows it, so the volume is as sound as it was. Numbers stay:
- * inodes, owners, sizes, times, positions.
+ * Everything derived from a name is recomputed, so the volume stays as consistent as it was.
+ * Numbers are kept: inodes, owners, sizes, times, positions.
  *
- * Entries and xattrs are sorted by hashes of their names, so those of one inode are collected and
- * sorted again: some 100 bytes for each entry of the largest directory. To keep their order would
- * give the names away, since the hash has bits of the name in order (format.md 3.4).
+ * Entries and xattrs are sorted by name hash, so those of one inode are collected and re-sorted, at
+ * about 100 bytes per entry of the largest directory. Keeping their order would leak the names,
+ * because the hash contains bits of the name in order (format.md 3.4).
  */
 import {
   DIRENT_TYPE, Dirent, FS_ZONE, LINK_BACKREF_TYPE, READDIR_TYPE, SYMLINK_TYPE, XATTR_TYPE, Xattr,
@@ -28,18 +28,18 @@ const X = 'x'.charCodeAt(0);
 const SLASH = '/'.charCodeAt(0);
 const TAG_CHARS = 5;
 const FIRST_BYTES = 1 << 16;
-/** Names that the kernel and its modules give. */
+/** Names defined by the kernel and its modules. */
 const WELL_KNOWN = new Set(['security.capability', 'security.selinux', 'security.ima',
   'security.evm']);
 const ACLS = new Set(['system.posix_acl_access', 'system.posix_acl_default']);
-/** Xattrs are searched by name everywhere, so theirs are the same everywhere. */
+/** Xattrs are searched by name across the volume, so they share one replacement scope. */
 const EVERYWHERE = 0;
 
 function viewOf(bytes: Uint8Array): DataView {
   return new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
 }
 
-/** Items that are passed on in key order, whatever order they came in. */
+/** Collects items in any order and emits them in key order. */
 class Sorter {
   //  a record: key 32 | seq 8 | value length 8 | value, padded to 8
   private static readonly HEADER_BYTES = KEY_BYTES + 16;
@@ -79,7 +79,7 @@ class Sorter {
   }
 }
 
-/** The part of a name that its owner chose: where it begins and ends. */
+/** The range of a name that the user chose. */
 function freePart(name: string): [from: number, to: number] {
   if (ACLS.has(name) || WELL_KNOWN.has(name)) return [name.length, name.length];
   let from = name.indexOf('.') + 1;
@@ -95,9 +95,9 @@ function freePart(name: string): [from: number, to: number] {
 
 class Anonymizer implements Stage {
   private readonly sorter = new Sorter();
-  /** What the sorter holds belongs to this inode and type. */
+  /** The inode and type of the items in the sorter. */
   private group = '';
-  /** The xattr whose parts are coming, and the new hash of its name. */
+  /** The current multi-part xattr, and the new hash of its name. */
   private xattrId = -1;
   private xattrHash = 0;
   private keepsValue = false;
@@ -147,7 +147,7 @@ class Anonymizer implements Stage {
       this.xattrId = num(k, 16);
       from = this.xattrName(value);
     } else if (this.xattrId !== num(k, 16)) {
-      // What is left of an inode that was being deleted.
+      // A remnant of an inode that was being deleted.
       this.xattrId = num(k, 16);
       this.xattrHash = crc32c(CRC_INIT, this.names.rename(EVERYWHERE, key));
       this.keepsValue = false;

@@ -1,17 +1,17 @@
 /**
- * Other names for names: as long as the old ones, different for different ones, and nothing that
- * somebody without the key could compare a guess with.
+ * Name replacement for anonymization. Replacements keep the length, stay distinct, and cannot be
+ * used to verify a guess without the key.
  *
- * A long name becomes letters and digits drawn from a keyed hash of it; two names get the same
- * ones too seldom to matter. Short names are too few for that: they are exchanged among each other
- * by a permutation, a Feistel network whose round function is the same hash. Names of common
- * characters stay such, so that a listing can be read.
+ * A long name becomes letters and digits derived from its keyed hash; collisions are negligible.
+ * There are too few short names for that, so they are permuted by a Feistel network whose round
+ * function is the same hash. A name of common characters maps to another such name, so that
+ * listings stay readable.
  *
- * `where` tells spaces apart: the same name has different replacements in two directories.
+ * `where` is the scope: the same name has different replacements in two directories.
  */
 import { hash } from 'node:crypto';
 
-/** From this length on names are drawn: 62^12 is more than 2^71. */
+/** Names of at least this length are hashed: 62^12 is more than 2^71. */
 const DRAWN_BYTES = 12;
 const ROUNDS = 6;
 /** Each symbol takes two bytes of a hash, so that all are about equally likely. */
@@ -21,7 +21,7 @@ const HEADER_BYTES = 12;
 
 const LETTERS = Buffer.from('0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz');
 const COMMON = Buffer.concat([LETTERS, Buffer.from('._-')]);
-/** Whatever a name may contain. */
+/** All bytes that a name may contain. */
 const ANY = Buffer.from(Array.from({ length: 256 }, (_, b) => b).filter((b) =>
   b !== 0 && b !== '/'.charCodeAt(0)));
 
@@ -45,7 +45,7 @@ function isReserved(name: Uint8Array): boolean {
 }
 
 export class Renamer {
-  /** @param key 32 random bytes that nobody keeps */
+  /** @param key 32 random bytes that are discarded afterwards */
   constructor(private readonly key: Uint8Array) {}
 
   /** The replacement of a name of at least one byte. */
@@ -53,7 +53,7 @@ export class Renamer {
     if (name.length >= DRAWN_BYTES) return this.drawn(where, name);
     const common = isCommon(name);
     let next = name;
-    // A permutation comes back to where it began, so this finds a name of the same kind.
+    // Cycle walking: a permutation returns to its start, so this finds a name of the same kind.
     do {
       next = common ? this.exchange(where, next, COMMON, COMMON_INDEX)
         : this.exchange(where, next, ANY, ANY_INDEX);

@@ -1,10 +1,9 @@
 /**
- * Makes all file data offline, as if the archive had released every file: for a data device that
- * has none of it. Files keep their sizes, times and versions, so an agent that knows them brings
- * the data back as ever.
+ * Marks all file data offline, as if every file had been released, for a data device without the
+ * data. Files keep their sizes, times and versions, so an archive agent can stage them as usual.
  *
- * Blocks that were allocated and never written are holes afterwards. Neighbours that are alike
- * now become one extent. Spec: data.md 3, format.md 14.4.
+ * Unwritten extents become holes. Adjacent extents that are now alike are merged. Spec: data.md 3,
+ * format.md 14.4.
  */
 import {
   DATA_EXTENT_TYPE, DataExtentVal, FS_ZONE, INODE_TYPE, SEF_OFFLINE, SEF_UNWRITTEN,
@@ -13,7 +12,7 @@ import { num, setNum, typeOf, zoneOf } from '../check/keys.js';
 import type { MakeStage } from './rebuild.js';
 import type { Item } from './tree.js';
 
-/** Where inodes count their blocks. */
+/** Offsets of the block counts in an inode. */
 const ONLINE_OFFSET = 32;
 const OFFLINE_OFFSET = 40;
 

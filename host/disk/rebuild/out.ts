@@ -1,9 +1,9 @@
 /**
- * The blocks of a volume that is written anew, numbered in the order in which they are finished.
+ * The output blocks of a rebuild, numbered in the order in which they are finished.
  *
- * Trees are built in one go by code that does not wait; what it finishes collects here until
- * `drain` writes it. Nothing refers to a block before it has its number, so a tree's root has
- * the greatest one. Spec: dump.md 5.
+ * The tree builders are synchronous; finished blocks collect here until `drain` writes them. No
+ * block is referenced before it has its number, so a tree's root has the greatest one. Spec:
+ * dump.md 5.
  */
 import { META_DEV_START_BLKNO } from '../../core/format.js';
 import type { BlockRef } from '../../core/format.js';
@@ -27,7 +27,7 @@ export class BlockOut {
     return this.next;
   }
 
-  /** Takes a block whose header is the only thing missing. */
+  /** Adds a block that is complete except for its header. */
   add(block: Uint8Array, magic: number): BlockRef {
     const ref = { blkno: this.next++, seq: this.random.u64() };
     sealBlock(block, { magic, fsid: this.fsid, ...ref });
@@ -35,7 +35,7 @@ export class BlockOut {
     return ref;
   }
 
-  /** Writes what is ready. */
+  /** Writes the finished blocks. */
   async drain(): Promise<void> {
     const { ready } = this;
     if (ready.length === 0) return;

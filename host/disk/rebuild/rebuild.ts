@@ -1,16 +1,17 @@
 /**
- * Writes a volume anew from the items of another: the same files in compact trees, on devices of
- * other sizes.
+ * Rebuilds a volume from the items of another: the same files in compact trees, on devices that may
+ * have different sizes.
  *
  *   source ─▶ stages (offline, anonymous) ─▶ fs tree
  *                                         ├▶ search entries
  *                                         └▶ data blocks in use ─▶ free space
  *
- * What was in log trees is in the fs tree afterwards, mounts that had crashed are forgotten, and
- * nothing is under way: it is the state that the original has when it was recovered, merged and
- * unmounted. Memory does not grow with the number of files.
+ * Log tree items end up in the fs tree, crashed mounts are dropped, and no work is pending. This is
+ * the state that the original would have after recovery, merging and unmounting. Memory does not
+ * grow with the number of files.
  *
- * Who loads a volume has found it to be sound before (`scoutfs check`). Spec: dump.md 5.
+ * Before loading, the caller verifies that the volume is consistent (`scoutfs check`). Spec:
+ * dump.md 5.
  */
 import {
   BLOCK_MAGIC_QUORUM, BLOCK_MAGIC_SUPER, DATA_ALLOC_MAX_ZONES, DATA_EXTENT_TYPE, DataExtentVal,
@@ -38,10 +39,10 @@ import type { Item } from './tree.js';
 const NO_ROOT = { ref: { blkno: 0, seq: 0n }, height: 0 };
 const NO_LIST = { ref: { blkno: 0, seq: 0n }, totalNr: 0, firstNr: 0, flags: 0 };
 
-/** Changes items on their way. What it passes on must be in key order again. */
+/** A filter that transforms items. Its output must be in key order. */
 export interface Stage {
   put(item: Item): void;
-  /** Passes on what it still holds. */
+  /** Emits any items that it still holds. */
   end(): void;
 }
 export type MakeStage = (next: (item: Item) => void) => Stage;
@@ -51,21 +52,21 @@ export interface RebuildOptions {
   totalDataBlocks: number;
   /** Applied to the items in this order. */
   stages?: readonly MakeStage[];
-  /** What identifies the new volume and its members; the source's where absent. */
+  /** The identity and quorum of the new volume; defaults to the source's. */
   identity?: Partial<Pick<SuperBlock, 'uuid' | 'qconf'>> & { fsid?: bigint };
   random: Random;
-  /** Leave extents that cannot be as they are, for whoever studies them. */
+  /** Keep invalid extents, for later analysis. */
   keepFaults?: boolean;
 }
 
 export interface Rebuilt {
   /** For the metadata device. */
   sb: SuperBlock;
-  /** How many blocks the metadata device needs at least. */
+  /** The minimum size of the metadata device in blocks. */
   leastBlocks: number;
 }
 
-/** Where items end: the new tree, and what is learned from them on the way. */
+/** The final consumers of the items: the new fs tree, srch entries and the data block map. */
 class Sinks {
   readonly srch: SrchBuilder;
   readonly data: DataMap;
@@ -103,7 +104,7 @@ class Sinks {
     if (!isGood && !this.keepFaults) {
       throw new ScoutfsError('BAD_EXTENT', 'EIO', {
         message: `inode ${num(key, 0)} has data blocks ${blkno} to ${blkno + len - 1}, which are ` +
-          'in use already or not on the device',
+          'already in use or not on the device',
       });
     }
   }
@@ -129,7 +130,7 @@ function voloptFor(sb: SuperBlock, totalDataBlocks: number): SuperBlock['volopt'
   return fits ? sb.volopt : { setBits: 0n, dataAllocZoneBlocks: 0, futureExpansion: [] };
 }
 
-/** The block of a super block that `rebuild` has made. */
+/** Encodes a super block that `rebuild` returned. */
 export function superBlockOf(sb: SuperBlock): Uint8Array {
   const block = newBlock('small');
   SuperBlock.write(viewOf(block), 0, sb);
@@ -148,8 +149,8 @@ export function quorumBlocks(fsid: bigint): Map<number, Uint8Array> {
 }
 
 /**
- * Writes the large blocks of the new volume, of which the metadata device must have enough.
- * @throws BAD_EXTENT (EIO), what the sink throws
+ * Writes the large blocks of the new volume. The metadata device must be large enough.
+ * @throws BAD_EXTENT (EIO), the sink's errors
  */
 export async function rebuild(meta: Device, sb: SuperBlock, sink: BlockSink,
   opts: RebuildOptions): Promise<Rebuilt> {

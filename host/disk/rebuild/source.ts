@@ -1,7 +1,7 @@
 /**
- * The items of a volume as a mount would see them, in key order: the fs tree with all log trees
- * laid over it, each item in its newest version. It is `scoutfs check`'s walk, which has looked
- * at the volume before; here nothing is reported.
+ * The items of a volume as a mount would see them, in key order: the fs tree overlaid with all log
+ * trees, each item in its newest version. This reuses the walk of `scoutfs check`, which has
+ * already checked the volume, so nothing is reported here.
  *
  * Spec: forest.md 2 and 6.2.
  */
@@ -22,7 +22,7 @@ import { inputSeq, readMerge } from '../check/merge.js';
 import { Reporter } from '../check/report.js';
 import type { Item } from './tree.js';
 
-/** What a walk needs that is not part of a check. */
+/** The context for a walk outside a check. */
 export function walkContext(meta: Device, sb: SuperBlock, report = new Reporter(0)): Context {
   const memory = new MemoryBudget();
   return {
@@ -37,7 +37,7 @@ export function walkContext(meta: Device, sb: SuperBlock, report = new Reporter(
 
 export interface Source {
   items: Generator<Item>;
-  /** Inodes of the volume. */
+  /** The volume's inode count. */
   inodeCount: number;
   /** No item has a greater seq. */
   maxSeq: number;

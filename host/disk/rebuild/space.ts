@@ -1,12 +1,12 @@
 /**
- * The free space of a volume that is written anew.
+ * The free space of a rebuilt volume.
  *
- * Data: what no file has, found in a map of the data blocks that the items were marked in. The
- * tree has each extent twice, by location and by size; the second order is made by going over
- * the map once for each size there is.
+ * Data: the blocks that no extent marked in the data block map. The tree has each free extent
+ * twice, by location and by size. The size order is produced by scanning the map once per size
+ * class.
  *
- * Metadata: all that follows the last tree, as mkfs leaves it: a list of blocks for the server's
- * first commits, the rest in two extents.
+ * Metadata: everything after the last tree, laid out as mkfs does: a list of blocks for the
+ * server's first commits, and the rest in two extents.
  *
  * Spec: format.md 10, mkfs.md 4.
  */
@@ -21,7 +21,7 @@ import type { DataMap } from '../check/accounting.js';
 import type { BlockOut } from './out.js';
 import { TreeBuilder } from './tree.js';
 
-/** As mkfs has it. */
+/** As in mkfs. */
 const LIST_BLOCKS = 1024;
 /** The list's own block, two trees, and a free block for each of them. */
 const OWN_BLOCKS = 5;
@@ -29,7 +29,7 @@ const NOTHING = new Uint8Array(0);
 
 type Extent = readonly [start: number, len: number];
 
-/** The map gives long runs in pieces. */
+/** Joins the long runs that the map returns in pieces. */
 function* whole(runs: Iterable<Extent>): Generator<Extent> {
   let start = 0;
   let len = 0;
@@ -48,7 +48,7 @@ function add(tree: TreeBuilder, key: Key): void {
   tree.add({ key: keyBytes(key), seq: 0, value: NOTHING });
 }
 
-/** @param map where every data block that a file has is marked */
+/** @param map marks every data block that a file maps */
 export async function freeData(out: BlockOut, map: DataMap): Promise<AllocRoot> {
   const tree = new TreeBuilder(out);
   const orders = new Set<number>();
@@ -80,7 +80,7 @@ function oneExtent(out: BlockOut, start: number, len: number): AllocRoot {
   return { totalLen: len, flags: 0, root: tree.finish() };
 }
 
-/** The least blocks of a metadata device on which `next` is the number after the last tree. */
+/** The minimum metadata device size in blocks, if `next` is the block after the last tree. */
 export function leastBlocks(next: number): number {
   return next + OWN_BLOCKS + LIST_BLOCKS;
 }

@@ -1,9 +1,9 @@
 /**
- * Writes search entries into log files, as a mount does when xattrs are made.
+ * Writes search entries into log files, as a mount does when xattrs are created.
  *
- * Entries come in the order of the inodes. Sorting them is what mounts do with log files all the
- * time, so they are left to it. A file is closed when it has as many blocks as a server lets one
- * have. Spec: srch.md 2 and 3, format.md 13.
+ * Entries arrive in inode order. Mounts routinely sort log files, so sorting is left to them. A
+ * file is closed when it reaches the server's block limit for log files. Spec: srch.md 2 and 3,
+ * format.md 13.
  */
 import {
   BLOCK_LG_SIZE, BLOCK_MAGIC_SRCH_BLOCK, BLOCK_MAGIC_SRCH_PARENT, BlockRef, SRCH_BLOCK_SAFE_BYTES,

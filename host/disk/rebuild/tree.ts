@@ -9,9 +9,9 @@
  *   level 1   [closed][ .. open .. ]
  *   level 0   [closed][closed][closed][ .. open .. ]  ◀─ items
  *
- * Blocks are left with some room, so that the first items that a mount adds do not split each of
- * them. Inside a block items lie in key order, which makes the sorted tree a perfectly balanced
- * one. Spec: format.md 9, btree.md 3.
+ * Each block keeps some free space, so that a mount's first insertions do not split it. Items are
+ * stored in key order within a block, so its AVL tree is perfectly balanced. Spec: format.md 9,
+ * btree.md 3.
  */
 import {
   BLOCK_LG_SIZE, BLOCK_MAGIC_BTREE, BTREE_LEAF_ITEM_HASH_BYTES, BTREE_LEAF_ITEM_HASH_NR,
@@ -23,7 +23,7 @@ import { assert } from '../../observe/errors.js';
 import { KEY_BYTES, ONES, compareKeys, setNum } from '../check/keys.js';
 import type { BlockOut } from './out.js';
 
-/** An item; it is only valid until whoever was given it returns. */
+/** An item. It is valid only until the function that received it returns. */
 export interface Item {
   /** The 32 stored bytes. */
   key: Uint8Array;
@@ -36,7 +36,7 @@ const ITEM_BYTES = BtreeItem.size;
 /** AVL offsets count from here. */
 const AVL_BASE = 32;
 const LEAF_END = BLOCK_LG_SIZE - BTREE_LEAF_ITEM_HASH_BYTES;
-/** Room that is left in each block. */
+/** Free space left in each block. */
 const SPARE_BYTES = 6144;
 
 /** A block that takes items in key order. */
@@ -78,7 +78,7 @@ class OpenBlock {
     return this.bytes.slice(o, o + KEY_BYTES);
   }
 
-  /** Makes the block complete but for its header. */
+  /** Completes the block except for its header. */
   close(): Uint8Array {
     const { view: v, nr, level } = this;
     const end = level === 0 ? LEAF_END : BLOCK_LG_SIZE;

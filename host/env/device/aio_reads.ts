@@ -1,30 +1,30 @@
 /**
- * Reads of block devices that the event loop waits for, without a thread.
+ * Block device reads that complete through the event loop, without a thread.
  *
  *   read --io_submit(2)--> device --eventfd--> event loop --io_getevents(2)--> resolved
  *
- * The thread pool wakes two threads for each read, which costs more than all else that we do for
- * it. Here the kernel's asynchronous I/O ("Linux AIO") does the waiting. Only reads go this way:
- * a write may not outlive its process (docs/decisions/0022).
+ * The thread pool wakes two threads for each read, which costs more than all our other work for it.
+ * This module uses Linux AIO instead. It is used only for reads, because a write must not outlive
+ * its process (docs/decisions/0022).
  *
  * Invariants
- *   - io_submit never waits. RWF_NOWAIT makes the kernel refuse (EAGAIN, EOPNOTSUPP) where the
- *     device's queue is full or frozen, or its driver cannot promise it
- *   - whatever does not fill its buffer is left to the thread pool, which reads again and knows
- *     what errors mean. A system that refuses all this has no LoopReads, and loses only time
- *   - memory that the kernel fills is referenced until it has
+ *   - io_submit never blocks. RWF_NOWAIT makes the kernel refuse (EAGAIN, EOPNOTSUPP) where the
+ *     device's queue is full or frozen, or its driver cannot guarantee that
+ *   - a failed or short read falls back to the thread pool, which repeats it and interprets errors.
+ *     A system without AIO has no LoopReads, and is only slower
+ *   - a buffer stays referenced until the kernel has filled it
  */
 import { assert } from '../../observe/errors.js';
 import { HOST_ARCH } from '../arch.js';
 import { loadFfi, restarting } from '../ffi.js';
-import { Lookout, eventLoopReady } from '../fuse/busy_poll.js';
+import { BusyPoll, eventLoopReady } from '../fuse/busy_poll.js';
 import type { PipeHandle } from '../fuse/pipe_handle.js';
 import { pipeMaker, readInLoop } from '../fuse/pipe_handle.js';
 
-/** More at a time go to the thread pool. */
+/** Further concurrent reads go to the thread pool. */
 const READS_MAX = 128;
-/** A good disk has answered by then. */
-const LOOK_MAX_MS = 0.1;
+/** Busy-poll limit: a fast disk completes a read in this time. */
+const POLL_MAX_MS = 0.1;
 
 //  struct iocb                                      struct io_event
 //  ┌──────────┬───────┬────────────┬──────────┐     ┌──────────┬───────┬──────────┬────────┐
@@ -48,24 +48,24 @@ const RWF_NOWAIT = 8;
 const IOCB_FLAG_RESFD = 1;
 const EFD_CLOEXEC_NONBLOCK = 0o2004000;
 
-// Where things lie in the memory that the kernel is told of.
+// Layout of the memory shared with the kernel.
 const CONTEXT_AT = 0;
 const LIST_AT = 4096;
 const IOCBS_AT = 8192;
 const EVENTS_AT = IOCBS_AT + READS_MAX * IOCB_BYTES;
 
 interface Kernel {
-  /** With the context's number, which io_setup(2) gave. */
+  /** Bound to the context from io_setup(2). */
   submit(count: number, list: number): number;
   getEvents(min: number, max: number, events: number): number;
   address(bytes: Uint8Array): number;
   readonly memory: Uint8Array;
   readonly eventFd: number;
-  /** Whether the event loop has something to do; null where it cannot be asked. */
+  /** Whether the event loop has pending events; null if that cannot be queried. */
   readonly loopReady: (() => boolean) | null;
 }
 
-/** Null where the system has no asynchronous I/O for us. */
+/** Null if AIO is unavailable. */
 function openKernel(): Kernel | null {
   const calls = HOST_ARCH?.syscall;
   const ffi = loadFfi();
@@ -86,7 +86,7 @@ function openKernel(): Kernel | null {
   };
 }
 
-/** A read that the kernel has. */
+/** A submitted read. */
 interface Read {
   readonly buf: Uint8Array;
   readonly done: (whole: boolean) => void;
@@ -99,13 +99,13 @@ export class LoopReads {
   private readonly reads: (Read | null)[] = [];
   private readonly bases = new WeakMap<ArrayBufferLike, number>();
 
-  private readonly lookout: Lookout | null;
-  /** It will look before the event loop sleeps. */
-  private looks = false;
+  private readonly busyPoll: BusyPoll | null;
+  /** A busy-poll is scheduled before the event loop sleeps. */
+  private isPollScheduled = false;
 
   constructor(private readonly kernel: Kernel, private readonly handle: PipeHandle) {
-    this.lookout = kernel.loopReady === null ? null
-      : new Lookout(kernel.loopReady, () => performance.now(), LOOK_MAX_MS);
+    this.busyPoll = kernel.loopReady === null ? null
+      : new BusyPoll(kernel.loopReady, () => performance.now(), POLL_MAX_MS);
     const { memory, eventFd } = kernel;
     this.view = new DataView(memory.buffer, memory.byteOffset);
     this.base = kernel.address(memory);
@@ -117,7 +117,7 @@ export class LoopReads {
 
   /**
    * Fills page-aligned `buf` from byte `offset`, through a descriptor opened with O_DIRECT.
-   * @returns null or false when it has not, for whatever reason
+   * @returns null or false if the buffer was not filled, for any reason
    */
   read(fd: number, offset: number, buf: Uint8Array): Promise<boolean> | null {
     const i = this.free.pop();
@@ -133,7 +133,7 @@ export class LoopReads {
       return null;
     }
     if (this.free.length === READS_MAX - 1) this.handle.ref();
-    this.look();
+    this.schedulePoll();
     return new Promise((done) => { this.reads[i] = { buf, done }; });
   }
 
@@ -162,21 +162,21 @@ export class LoopReads {
       this.free.push(i);
       read.done(view.getInt32(at + EVENT_RESULT, true) === read.buf.length);
     }
-    this.look();
-    // Nothing else may keep the process: it has to end when its work has.
+    this.schedulePoll();
+    // An idle eventfd must not keep the process alive.
     if (this.free.length === READS_MAX) this.handle.unref();
   }
 
   /**
-   * Before the event loop goes to sleep, looks out for the end of a lone read, and for what its
-   * reader asks next. Where there are several, one of them has come by then.
+   * Before the event loop sleeps, busy-polls for the completion of a single read and for the
+   * reader's next request. With several reads in flight, one has completed by then anyway.
    */
-  private look(): void {
-    if (this.looks || this.lookout === null || this.free.length < READS_MAX - 1) return;
-    this.looks = true;
+  private schedulePoll(): void {
+    if (this.isPollScheduled || this.busyPoll === null || this.free.length < READS_MAX - 1) return;
+    this.isPollScheduled = true;
     setImmediate(() => {
-      this.looks = false;
-      if (this.free.length >= READS_MAX - 1) this.lookout?.comes();
+      this.isPollScheduled = false;
+      if (this.free.length >= READS_MAX - 1) this.busyPoll?.poll();
     });
   }
 
@@ -197,7 +197,7 @@ export class LoopReads {
 
 let opened: LoopReads | null | undefined;
 
-/** Those of this thread, made when they are first asked for; null where the system has none. */
+/** This thread's instance, created on first use; null if AIO is unavailable. */
 export function loopReads(): LoopReads | null {
   if (opened !== undefined) return opened;
   const make = pipeMaker();

@@ -1,17 +1,17 @@
 /**
- * Keeping others away from the devices of a mount, and a command's devices to itself.
+ * Protects a mount's devices from other users, and gives a command exclusive use of its devices.
  *
  * Tools that write to block devices (mkfs, mkswap, wipefs, pvcreate) open them with O_EXCL
  * and stop at EBUSY. That works against other O_EXCL descriptors only, and each of these
  * excludes all others, while several mounts of one host use the same devices. So
  *
- *   - one descriptor with O_EXCL, the claim, is shared by all mounts of the volume that can
- *     reach each other's processes: it lasts until the last of them has ended, without a gap;
- *   - a mount that sees none of the others (in a PID namespace of its own) tries again and
- *     again to make the claim itself, and has it soon after they have gone;
- *   - locks (locks.ts) tell a claim of this volume from everybody else's, and keep our
- *     own commands away from image files, for which O_EXCL means nothing, from the file
- *     below a loop device, and from a device whose claim is just being handed on.
+ *   - one descriptor with O_EXCL, the claim, is shared by all mounts of the volume that can access
+ *     each other's processes; it lasts without a gap until the last of them has exited;
+ *   - a mount that sees none of the others (in its own PID namespace) keeps trying to make the
+ *     claim itself, and gets it soon after they have exited;
+ *   - locks (locks.ts) distinguish this volume's claim from any other. They also keep our own
+ *     commands away from image files, where O_EXCL has no effect, from the backing file of a loop
+ *     device, and from a device whose claim is being handed over.
  *
  * Descriptors here are only held, never read or written.
  */
@@ -24,10 +24,10 @@ import type { DeviceUse, ListedUse } from './locks.js';
 import { isSameVolume, listUses, shareDevice, takeDevice, usesIn } from './locks.js';
 import { descriptors, processText, userText } from './users.js';
 
-/** How long a claim of somebody unknown may last: one of ours that is being made or given up. */
+/** How long to wait for an unidentified claim: it may be one of ours being made or released. */
 const UNKNOWN_MAX_MS = 3000;
 const RETRY_MS = 50;
-/** Between two attempts to have the claim of mounts that are out of reach. */
+/** Interval between attempts to take over the claim of inaccessible mounts. */
 const FOLLOW_MS = 200;
 const SECTOR_BYTES = 512;
 
@@ -37,13 +37,13 @@ function majMinText(rdev: number): string {
   return `${Math.floor(rdev / 256) % 4096}:${minor}`;
 }
 
-/** @returns the error for a device that somebody else uses */
+/** @returns the error for a device that is in use */
 export function inUse(path: string, rdev: number): ScoutfsError {
   const who = userText(path, rdev === 0 ? null : majMinText(rdev));
   return new ScoutfsError('IN_USE', 'EBUSY', { message: `${path}: in use by ${who}` });
 }
 
-/** The file that a loop device shows as a whole; null for all other devices. */
+/** The backing file of a loop device that maps all of it; null for other devices. */
 function fileBelow(rdev: number): string | null {
   if (rdev === 0) return null;
   const dir = `/sys/dev/block/${majMinText(rdev)}`;
@@ -64,11 +64,11 @@ function rdevOf(st: fs.Stats): number {
 }
 
 /**
- * Takes a device or image file, open as `fd`, for a command alone.
- * @returns what gives back more than closing `fd` does
- * @throws IN_USE (EBUSY) naming who uses it
+ * Takes exclusive use of a device or image file, open as `fd`, for a command.
+ * @returns a function that releases what closing `fd` does not
+ * @throws IN_USE (EBUSY) naming the user
  */
-export function takeAlone(path: string, fd: number, writable: boolean): () => void {
+export function lockExclusive(path: string, fd: number, writable: boolean): () => void {
   const rdev = rdevOf(fs.fstatSync(fd));
   if (!takeDevice(fd, writable)) throw inUse(path, rdev);
   const below = fileBelow(rdev);
@@ -90,7 +90,7 @@ export class DeviceClaim {
     private readonly use: DeviceUse,
   ) {}
 
-  /** @throws IN_USE (EBUSY) naming who uses the device for something else */
+  /** @throws IN_USE (EBUSY) naming the other user of the device */
   static async make(clock: Clock, path: string, use: DeviceUse): Promise<DeviceClaim> {
     const claim = new DeviceClaim(clock, path, rdevOf(await fs.promises.stat(path)), use);
     try {
@@ -111,7 +111,7 @@ export class DeviceClaim {
     for (const fd of this.fds.splice(0)) fs.closeSync(fd);
   }
 
-  /** Locks that this claim holds, as everybody sees them. */
+  /** The locks that this claim holds, as procfs lists them. */
   uses(): ListedUse[] {
     return this.fds.flatMap((fd) => usesIn(fs.readFileSync(`/proc/self/fdinfo/${fd}`, 'utf8')));
   }
@@ -139,7 +139,7 @@ export class DeviceClaim {
     return u.claim && u.rdev === this.rdev && isSameVolume(u, this.use);
   }
 
-  /** @returns false when somebody has it @throws what else opening fails with */
+  /** @returns false if the device is already claimed @throws other open errors */
   private async tryClaim(): Promise<boolean> {
     let fd = -1;
     try {
@@ -154,7 +154,7 @@ export class DeviceClaim {
     return true;
   }
 
-  /** Shares the descriptor of another mount. @returns false when none can be reached */
+  /** Shares the descriptor of another mount. @returns false when none is accessible */
   private join(): boolean {
     for (const d of descriptors((name) => name === this.path || name.startsWith('/dev/'))) {
       if (!usesIn(d.info).some((u) => this.isOurClaim(u))) continue;
@@ -169,7 +169,7 @@ export class DeviceClaim {
     return false;
   }
 
-  /** Waits for the claim of mounts that are out of reach. */
+  /** Keeps trying to take over the claim of inaccessible mounts. */
   private follow(): void {
     this.retry = this.clock.after(FOLLOW_MS, () => {
       this.tryClaim().catch(() => false).then((mine) => {
@@ -179,7 +179,7 @@ export class DeviceClaim {
   }
 }
 
-/** Opens for direct I/O where there is any, so that it can be seen that nobody uses a cache. */
+/** Opens with O_DIRECT if possible, so that an inspection shows no cached access to the device. */
 function openFd(path: string, flags: number, direct = constants.O_DIRECT): Promise<number> {
   return new Promise((resolve, reject) => {
     fs.open(path, flags | direct, (e, fd) => {
@@ -191,11 +191,11 @@ function openFd(path: string, flags: number, direct = constants.O_DIRECT): Promi
 }
 
 /**
- * Looks for a mount of the claimed volume that uses other devices: one of the two is a copy.
- * Both have the same addresses, so they would take each other for nodes of one cluster. Mounts in
- * other network namespaces do not count: they are other hosts, which may reach the same device
- * by paths of their own (a file system of theirs, an iSCSI session, a loop device).
- * @returns who it is, or null
+ * Finds a mount of the claimed volume that uses other devices, which means that one of the two is a
+ * copy. Both have the same addresses, so they would form one cluster. Mounts in other network
+ * namespaces do not count: they are separate hosts, which may reach the same device by their own
+ * paths (another file system, an iSCSI session, a loop device).
+ * @returns a description of that mount, or null
  */
 export function findTwin(claim: DeviceClaim): string | null {
   const mine = claim.uses();
@@ -204,7 +204,7 @@ export function findTwin(claim: DeviceClaim): string | null {
   const all = listUses().filter((u) => isSameVolume(u, own) && u.addresses === own.addresses);
   const here = all.filter((u) => mine.some((m) => m.file === u.file ||
     (u.rdev !== 0 && m.rdev === u.rdev)));
-  // More than ours: the devices are mounted already, so they are no copy of what is mounted.
+  // Other locks on our devices: they are already mounted, so they are not the copy.
   if (here.length > mine.length) return null;
   const twin = all.find((u) => !here.includes(u));
   if (twin === undefined) return null;

@@ -1,19 +1,19 @@
 /**
- * What the users of a device in one process tell each other about its flushes.
+ * Shares flush failures between all users of a device in one process.
  *
- * A failed flush concerns everybody who has written since the last good one, but only the
- * one who asked for it hears of it: the next flush succeeds, also that of another thread,
- * and also without that thread's data. So each opened device looks, after a flush that went
- * well, whether any flush has failed since its oldest write that was not durable began.
- * Flushes that are at work at that moment may have taken the failure: their end is waited for.
- * Who writes and flushes on his own account opens the device for himself.
+ * A failed flush affects every write since the last successful one, but the kernel reports it only
+ * to the caller of that flush. The next flush succeeds, even in another thread whose data was lost.
+ * So after a successful flush, each opened device checks whether any flush has failed since its
+ * oldest non-durable write began. Flushes in progress at that moment may have consumed the error,
+ * so it waits for them first. Each component that writes and flushes independently must open the
+ * device itself.
  *
  *   ╒══════════════════╤═════════════════════╤═════════════════════╤═════╕
- *   │ failures     64×4│ at work, thread 0   │ at work, thread 1   │ ... │   in shared memory
+ *   │ failures     64×4│ in flight, thread 0 │ in flight, thread 1 │ ... │   in shared memory
  *   ╘══════════════════╧═════════════════════╧═════════════════════╧═════╛
  *
- * Devices are told apart by a hash of their paths; two of one hash share their failures,
- * which costs a repetition. Other processes of the host, and other hosts, are not told.
+ * Devices are identified by a hash of their paths. Two devices with the same hash share their
+ * failures, which only causes a retry. Other processes and other hosts are not notified.
  */
 import { isMainThread, workerData } from 'node:worker_threads';
 import type { Clock } from '../clock.js';
@@ -22,12 +22,12 @@ import { writeParts } from '../device.js';
 import { errnoError } from '../../observe/errors.js';
 
 const DEVICES = 64;
-/** The last place is shared by all further threads. */
+/** All further threads share the last slot. */
 const THREADS = 16;
-/** Between two looks at flushes of other threads. */
-const LOOK_DELAY_MS = 1;
+/** Polling interval for the flushes of other threads. */
+const POLL_MS = 1;
 
-/** What a thread is started with. */
+/** A thread's slot in the ledger. */
 export interface LedgerPlace {
   readonly memory: Int32Array;
   readonly thread: number;
@@ -40,7 +40,7 @@ export class FlushLedger {
     memory: new Int32Array(new SharedArrayBuffer(4 * DEVICES * (1 + THREADS))), thread: 0,
   }) {}
 
-  /** A place for a new thread; `left` gives it back. */
+  /** A slot for a new thread; `left` releases it. */
   join(): LedgerPlace {
     let thread = 1;
     while (this.taken.has(thread) && thread < THREADS - 1) thread += 1;
@@ -48,7 +48,9 @@ export class FlushLedger {
     return { memory: this.place.memory, thread };
   }
 
-  /** The thread has ended. What a flush of it would have said is not known: it counts as failed. */
+  /**
+   * The thread has exited. The result of its running flushes is unknown, so they count as failed.
+   */
   left({ memory, thread }: LedgerPlace): void {
     for (let device = 0; device < DEVICES; device++) {
       const at = DEVICES * (1 + thread) + device;
@@ -57,7 +59,7 @@ export class FlushLedger {
     this.taken.delete(thread);
   }
 
-  /** The device with flushes that know of those of other threads. */
+  /** Wraps a device so that its flushes report the failures of other threads' flushes. */
   watch(device: Device, clock: Clock): Device {
     return new LedgerDevice(device, new LedgerLine(this.place, hash(device.path) % DEVICES), clock);
   }
@@ -75,8 +77,8 @@ class LedgerLine {
     Atomics.sub(this.place.memory, this.own, 1);
   }
 
-  /** The threads that have a flush at work. */
-  atWork(): number[] {
+  /** The threads that have a flush in progress. */
+  inFlight(): number[] {
     const found: number[] = [];
     for (let thread = 0; thread < THREADS; thread++) {
       if (this.of(thread) > 0) found.push(thread);
@@ -98,7 +100,7 @@ function hash(path: string): number {
 }
 
 class LedgerDevice implements Device {
-  /** Failures that were known when the oldest write began that is not durable; null: none is. */
+  /** The failure count when the oldest non-durable write began; null if all writes are durable. */
   private known: number | null = null;
   private writing = 0;
 
@@ -163,21 +165,21 @@ class LedgerDevice implements Device {
 
   private async othersDone(): Promise<void> {
     const { line } = this;
-    // One that begins after this cannot have taken a failure from before.
-    for (const thread of line.atWork()) {
-      while (line.of(thread) > 0) await this.clock.sleep(LOOK_DELAY_MS);
+    // A flush that begins after this point cannot have consumed an earlier error.
+    for (const thread of line.inFlight()) {
+      while (line.of(thread) > 0) await this.clock.sleep(POLL_MS);
     }
   }
 
   /** @throws EIO when a flush has failed since `known` was noted */
   private check(known: number | null): void {
     if (known === null || this.line.failures() === known) return;
-    throw errnoError('EIO', `${this.path}: a flush that somebody else asked for failed, ` +
-      'what was written before it may be missing');
+    throw errnoError('EIO', `${this.path}: another flush of this device failed; earlier writes ` +
+      'may be lost');
   }
 }
 
-/** What the thread of a process finds in its `workerData`. */
+/** The contents of a thread's `workerData`. */
 export interface ThreadStart {
   readonly data: unknown;
   readonly flushes: LedgerPlace;

@@ -1,19 +1,19 @@
 /**
- * Locks that tell the whole host which devices and image files its volumes use.
+ * Locks that publish, host-wide, which devices and image files are used by volumes.
  *
- * They are open file description locks (fcntl(2), F_OFD_SETLK) on bytes from 2^62 on, where
- * no device and no image has any. A mount shares the range, a command that changes a device
- * wants all of it for itself. The kernel drops a lock with the last descriptor, however a
- * process ends, and lists all of them in /proc/locks, also those of other PID, mount and
- * network namespaces and of daemons with another run directory. So the place of a shared
- * lock says what it is for:
+ * They are open file description locks (fcntl(2), F_OFD_SETLK) on bytes from 2^62 on, beyond the
+ * end of any device or image. A mount takes a shared lock; a command that changes a device locks
+ * the whole range exclusively. The kernel drops a lock with the last descriptor, however the
+ * process exits. It lists all locks in /proc/locks, including those of other PID, mount and network
+ * namespaces and of daemons with another run directory. So the range of a shared lock encodes its
+ * purpose:
  *
  *   first byte    2^62 │ volume 40 bits │ addresses 20 bits
  *   length - 1    device number 32 bits │ 1: data device │ 1: holds the claim (claim.ts)
  *
- * The device number is 0 for image files; those are told apart by the kernel's own name of
- * the file, `major:minor:inode`. Where locks cannot be had (no FFI, some network file
- * systems) everything here says that nobody else is there.
+ * The device number is 0 for image files, which are identified by the kernel's `major:minor:inode`.
+ * Where locks are unavailable (no FFI, some network file systems), every function here reports no
+ * other user.
  */
 import * as fs from 'node:fs';
 import { lazyBindings, restarting } from '../ffi.js';
@@ -37,11 +37,11 @@ const DATA = 2n;
 
 /** What a mount uses a device for. */
 export interface DeviceUse {
-  /** Tells volumes apart: of the fsid, the low 40 bits count. */
+  /** Identifies the volume: the low 40 bits of the fsid are used. */
   volume: bigint;
   /**
-   * Tells clusters apart: of a hash of the quorum's addresses and of the network namespace that
-   * they are looked for in, the low 20 bits count.
+   * Identifies the cluster: the low 20 bits of a hash of the quorum addresses and the network
+   * namespace are used.
    */
   addresses: number;
   data: boolean;
@@ -69,7 +69,7 @@ function flock(type: number, start: bigint, lenBytes: bigint): DataView {
   return v;
 }
 
-/** @returns false when somebody else has a lock that forbids this one */
+/** @returns false if a conflicting lock exists */
 function setLock(fd: number, lock: DataView): boolean {
   const c = libc();
   if (c === null) return true;
@@ -78,7 +78,7 @@ function setLock(fd: number, lock: DataView): boolean {
   return c.errno() !== EAGAIN && c.errno() !== EACCES;
 }
 
-/** Shares the device behind `fd` for a use. @returns false while a command changes it */
+/** Takes a shared lock on the device. @returns false while a command is changing it */
 export function shareDevice(fd: number, rdev: number, use: DeviceUse, claim: boolean): boolean {
   const start = BASE + (BigInt.asUintN(Number(VOLUME_BITS), use.volume) << ADDRESSES_BITS) +
     BigInt.asUintN(Number(ADDRESSES_BITS), BigInt(use.addresses));
@@ -87,8 +87,8 @@ export function shareDevice(fd: number, rdev: number, use: DeviceUse, claim: boo
 }
 
 /**
- * Takes the device behind `fd` alone. Descriptors that cannot write only look.
- * @returns false when mounts use it, or another command
+ * Takes an exclusive lock on the device. With a read-only descriptor, only tests for conflicts.
+ * @returns false if mounts or another command use it
  */
 export function takeDevice(fd: number, writable: boolean): boolean {
   const lock = flock(F_WRLCK, BASE, 0n);
@@ -130,7 +130,7 @@ export function listUses(): ListedUse[] {
   }
 }
 
-/** Whether two uses are of one volume. */
+/** Whether two uses belong to the same volume. */
 export function isSameVolume(a: DeviceUse, b: DeviceUse): boolean {
   return BigInt.asUintN(Number(VOLUME_BITS), a.volume) ===
     BigInt.asUintN(Number(VOLUME_BITS), b.volume) && a.data === b.data;

@@ -1,12 +1,12 @@
 /**
- * A look at a device or image file that disturbs nobody and always comes to an end.
+ * Probes a device or image file, without side effects and in bounded time.
  *
- * The size is asked for and the first blocks are read, past this host's cache, by a child
- * (run_with_timeout.ts): a path that is away, a suspended device, a hung file system below an image
- * hold up the child alone. No lock is taken, nothing is written.
+ * A child process (run_with_timeout.ts) reads the size and the first blocks, bypassing the page
+ * cache. A lost path, a suspended device or a hung backing file system blocks only the child. No
+ * lock is taken and nothing is written. The child's output:
  *
  *   first line     mode of stat(2), size, major and minor of the device, blocks of 512 bytes in use
- *   second line    free bytes of the file system below an image
+ *   second line    free bytes of an image's backing file system
  *   the rest       what was read from 64 KiB on: super block and quorum blocks
  */
 import { errnoError } from '../../observe/errors.js';
@@ -22,7 +22,7 @@ const SECTOR_BYTES = 512;
 const HEAD_BYTES = 256;
 const [TYPE_BITS, BLOCK_DEVICE, FILE, FOLDER] = [0o170000, 0o060000, 0o100000, 0o040000];
 
-const LOOK = `[ -e "$1" ] || { echo missing; exit 0; }
+const PROBE_SCRIPT = `[ -e "$1" ] || { echo missing; exit 0; }
 stat -L -c '%f %s %t %T %b' -- "$1" && stat -f -c '%a %S' -- "$1" || exit 1
 [ -b "$1" ] || [ -f "$1" ] || exit 0
 [ -r "$1" ] || { echo denied; exit 0; }
@@ -32,14 +32,14 @@ dd if="$1" bs=${BLOCK_BYTES} skip=${SKIPPED} count=${BLOCKS} 2>/dev/null || exit
 
 export interface DeviceProbe {
   path: string;
-  /** `silent`: it did not answer in time */
+  /** `silent`: it did not respond in time */
   state: 'missing' | 'silent' | 'denied' | 'unreadable' | 'read';
   kind: 'block' | 'file' | 'folder' | 'other';
   /** `major:minor` of a block device, else '' */
   majMin: string;
-  /** 0 for a block device: the system knows its size */
+  /** 0 for a block device: sysfs has its size */
   sizeBytes: number;
-  /** What an image could still take of the file system that it lies on, which has so much left. */
+  /** The unallocated size of a sparse image, and the free space of its backing file system. */
   unallocatedBytes: number;
   belowFreeBytes: number;
   /** From 64 KiB on; empty unless it was read. */
@@ -51,14 +51,14 @@ function nothing(path: string, state: DeviceProbe['state']): DeviceProbe {
     belowFreeBytes: 0, blocks: new Uint8Array(0) };
 }
 
-/** The lines before what was read. */
+/** The text lines before the block data. */
 function head(out: Buffer): string {
   return out.subarray(0, HEAD_BYTES).toString('latin1');
 }
 
-/** Looks at a device. Never rejects. */
+/** Probes a device. Never rejects. */
 export async function probeDevice(path: string, timeoutMs: number): Promise<DeviceProbe> {
-  const out = await runBounded(LOOK, [path], timeoutMs);
+  const out = await runBounded(PROBE_SCRIPT, [path], timeoutMs);
   if (out === null) return nothing(path, 'silent');
   const [stat = '', below = '', readable = ''] = head(out).split('\n');
   if (stat === 'missing') return nothing(path, 'missing');
@@ -80,23 +80,23 @@ export async function probeDevice(path: string, timeoutMs: number): Promise<Devi
   };
 }
 
-const refuse = (): never => { throw errnoError('EROFS', 'only looked at'); };
+const refuse = (): never => { throw errnoError('EROFS', 'a probed device is read-only'); };
 
-/** What was read, for those who read devices. */
-export class SeenDevice implements Device {
+/** A read-only Device over the blocks that a probe has read. */
+export class ProbedDevice implements Device {
   readonly path: string;
   readonly isBlockDevice: boolean;
   readonly majMin = [0, 0] as const;
 
-  constructor(private readonly look: DeviceProbe, readonly sizeBytes: number) {
-    this.path = look.path;
-    this.isBlockDevice = look.kind === 'block';
+  constructor(private readonly probe: DeviceProbe, readonly sizeBytes: number) {
+    this.path = probe.path;
+    this.isBlockDevice = probe.kind === 'block';
   }
 
-  /** @throws EIO for what was not read */
+  /** @throws EIO for blocks that the probe did not read */
   readSync(offset: number, buf: Uint8Array): void {
     const at = offset - SKIPPED * BLOCK_BYTES;
-    const bytes = this.look.blocks.subarray(at, at + buf.length);
+    const bytes = this.probe.blocks.subarray(at, at + buf.length);
     if (at < 0 || bytes.length < buf.length) {
       throw errnoError('EIO', `${this.path}: cannot be read at ${offset}`);
     }

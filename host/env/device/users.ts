@@ -1,10 +1,10 @@
 /**
- * Who uses a device, in words: for messages that say "in use".
+ * Describes the user of a device, for "in use" messages.
  *
- * Looked up when something was refused, so it may take a moment. It goes by what procfs and
- * sysfs show: descriptors with locks of ours (locks.ts), then what the kernel itself
- * does with a block device (file systems, swap, device mapper), then whoever has it open.
- * Nothing here opens a file of another file system or asks a daemon.
+ * It runs only after a failure, so it may be slow. It searches procfs and sysfs: first descriptors
+ * with our locks (locks.ts), then kernel users of a block device (file systems, swap, device
+ * mapper), then any process that has it open. It opens no file of another file system and sends no
+ * request to a daemon.
  */
 import * as fs from 'node:fs';
 import { basename, join } from 'node:path';
@@ -19,7 +19,7 @@ export interface Descriptor {
   info: string;
 }
 
-/** Open files whose name `wanted` accepts. Processes of other PID namespaces stay unseen. */
+/** Open files whose name `wanted` accepts. Processes of other PID namespaces are not visible. */
 export function descriptors(wanted: (name: string) => boolean): Descriptor[] {
   const found: Descriptor[] = [];
   for (const pid of processes()) {
@@ -27,7 +27,7 @@ export function descriptors(wanted: (name: string) => boolean): Descriptor[] {
     try {
       fds = fs.readdirSync(pidPath(pid, 'fd'));
     } catch {
-      continue; // ended meanwhile, or not ours to see
+      continue; // exited meanwhile, or not accessible
     }
     for (const fd of fds) {
       try {
@@ -58,7 +58,7 @@ export function processText(pid: number): string {
   }
 }
 
-/** What the kernel does with a block device, `major:minor`; null when it shows nothing. */
+/** The kernel's use of block device `major:minor`; null if none is listed. */
 function kernelUse(path: string, majMin: string): string | null {
   const read = (file: string): string => {
     try {
@@ -79,13 +79,13 @@ function kernelUse(path: string, majMin: string): string | null {
   return read('/proc/swaps').split('\n').some((l) => l.startsWith(`${path} `)) ? 'swap' : null;
 }
 
-/** Who uses the device or image file at `path`; `majMin` of a block device, else null. */
+/** The user of the device or image file at `path`. `majMin` is null unless it is a block device. */
 export function userText(path: string, majMin: string | null): string {
   const names = new Set([path]);
   try {
     names.add(fs.realpathSync(path));
   } catch {
-    // the name has to do
+    // use the name as given
   }
   const open = descriptors((name) => names.has(name)).filter((d) => d.pid !== process.pid);
   const ours = open.find((d) => hasLock(d.info));
@@ -93,6 +93,6 @@ export function userText(path: string, majMin: string | null): string {
   const kernel = majMin === null ? null : kernelUse(path, majMin);
   if (kernel !== null) return kernel;
   const [other] = open;
-  return other === undefined ? 'a program that cannot be seen from here (another container?)'
+  return other === undefined ? 'a process that cannot be seen from here (another container?)'
     : processText(other.pid);
 }

@@ -1,14 +1,13 @@
 /**
- * A device that remembers which of its reads, writes and flushes are at work, so that a
- * device that does not answer can be seen and named. Nothing is timed out: whether a
- * device comes back is not ours to judge.
+ * A device wrapper that tracks in-flight reads, writes and flushes, so that an unresponsive device
+ * can be reported. There are no timeouts: we cannot know whether a device will come back.
  */
 import type { Clock } from '../clock.js';
 import type { Pending } from '../../observe/pending.js';
 import type { Device } from '../device.js';
 import { writeParts } from '../device.js';
 
-/** The accesses at work as waits; devices that nobody watches have none. */
+/** The in-flight accesses as pending waits; unwatched devices have none. */
 export function devicePending(devices: readonly Device[]): Pending[] {
   return devices.flatMap((d) => d instanceof WatchedDevice
     ? d.accesses().map((a): Pending => ({
@@ -16,7 +15,7 @@ export function devicePending(devices: readonly Device[]): Pending[] {
     })) : []);
 }
 
-/** One access that has not ended. */
+/** One in-flight access. */
 export interface DeviceAccess {
   what: 'read' | 'write' | 'flush';
   /** first byte; 0 for a flush */
@@ -25,7 +24,7 @@ export interface DeviceAccess {
 }
 
 export class WatchedDevice implements Device {
-  private readonly atWork = new Set<DeviceAccess>();
+  private readonly inFlight = new Set<DeviceAccess>();
   private claim: { release(): void } | null = null;
 
   constructor(private readonly device: Device, private readonly clock: Clock) {}
@@ -35,9 +34,9 @@ export class WatchedDevice implements Device {
   get isBlockDevice(): boolean { return this.device.isBlockDevice; }
   get majMin(): readonly [number, number] { return this.device.majMin; }
 
-  /** The accesses at work, the oldest first. */
+  /** The in-flight accesses, oldest first. */
   accesses(): DeviceAccess[] {
-    return [...this.atWork];
+    return [...this.inFlight];
   }
 
   read(offset: number, buf: Uint8Array): Promise<void> {
@@ -61,7 +60,7 @@ export class WatchedDevice implements Device {
   flushSync(): void { this.device.flushSync(); }
   refreshSize(): void { this.device.refreshSize?.(); }
 
-  /** Hands over a claim of the device, given back after it is closed. */
+  /** Takes ownership of a claim on the device and releases it after closing. */
   keep(claim: { release(): void }): void {
     this.claim = claim;
   }
@@ -74,11 +73,11 @@ export class WatchedDevice implements Device {
   private async during(what: DeviceAccess['what'], offset: number, work: Promise<void>):
   Promise<void> {
     const access = { what, offset, sinceMs: this.clock.monotonicMs() };
-    this.atWork.add(access);
+    this.inFlight.add(access);
     try {
       await work;
     } finally {
-      this.atWork.delete(access);
+      this.inFlight.delete(access);
     }
   }
 }

@@ -1,14 +1,13 @@
 /**
  * Which processes of this host have a device open for writing.
  *
- * Read from /proc, so it needs no cooperation of those processes; processes in PID
- * namespaces that are not ours to see stay invisible. A process is listed as long as
- * any of its threads may still have a write under way: the kernel closes its files
- * only when the last of them has ended.
+ * Read from /proc, so it needs no cooperation of those processes; processes in PID namespaces that
+ * we cannot see are not found. A process is listed as long as any of its threads may still have a
+ * write in flight: the kernel closes its files only when the last of them has exited.
  *
- * An open file is only looked at (stat) when that cannot hang. One in a FUSE mount would
- * ask that mount's daemon, and this is about daemons that do not answer: files in FUSE
- * mounts other than the one that holds the device itself are passed over.
+ * An open file is stat'ed only if that cannot hang. A file in a FUSE mount would need that mount's
+ * daemon, which may be the unresponsive one. So files in FUSE mounts are skipped, except in the
+ * mount that contains the device itself.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
@@ -28,7 +27,7 @@ const statx = lazyBindings((ffi) =>
 interface Identity {
   /** equal for the same device or image file, however its path is spelled */
   id: string;
-  /** of the file system that it lies in, as `<major>:<minor>` */
+  /** of the file system that contains it, as `<major>:<minor>` */
   holder: string;
 }
 
@@ -47,7 +46,7 @@ export function deviceId(path: string): string | null {
   return identity(path)?.id ?? null;
 }
 
-/** Whether two paths lead to one device or image file; also when that cannot be seen. */
+/** Whether two paths refer to the same device or image file; true if that cannot be determined. */
 export function isSameDevice(a: string, b: string): boolean {
   const [ia, ib] = [deviceId(a), deviceId(b)];
   return a === b || ia === null || ib === null || ia === ib;
@@ -80,7 +79,7 @@ function opens(pidDir: string, device: Identity, forWriting: boolean): boolean {
   let fuse: Map<string, string> | null = null;
   for (const fd of fs.readdirSync(fds)) {
     try {
-      // The name alone asks no file system; what has none is a pipe, a socket or the like.
+      // readlink needs no file system. A name without a slash is a pipe, a socket or similar.
       if (!fs.readlinkSync(join(fds, fd)).startsWith('/')) continue;
       const info = fs.readFileSync(join(pidDir, 'fdinfo', fd), 'utf8');
       const flags = /^flags:\s*([0-7]+)/m.exec(info)?.[1] ?? '2';
@@ -104,7 +103,7 @@ export function onlyReads(pid: number, path: string): boolean {
   try {
     return device !== null && opens(dir, device, false) && !opens(dir, device, true);
   } catch {
-    return false; // gone, or not ours to see
+    return false; // exited, or not accessible
   }
 }
 
@@ -117,7 +116,7 @@ export function deviceWriters(path: string): number[] {
     try {
       return opens(pidPath(pid), device, true);
     } catch {
-      // ended meanwhile, or a kernel thread
+      // exited meanwhile, or a kernel thread
       return false;
     }
   });

@@ -1,44 +1,43 @@
 /**
- * Looking out for the next request instead of going to sleep.
+ * Busy-polls for the next request instead of sleeping.
  *
- * Who gets an answer asks again some ten microseconds later: programs do one thing after the
- * other. If the thread that serves has gone to sleep by then it has to be woken, and where the
- * caller has a processor of its own that takes longer than all the rest. So it looks for
- * LOOK_MAX_MS first, at everything that the event loop waits for, because others have a claim to
- * it as well; timers wait that long.
+ * A process that gets a reply usually sends its next request about ten microseconds later. If the
+ * serving thread is asleep by then it has to be woken, which takes longer than the whole request
+ * when the caller runs on another CPU. So the thread first polls for POLL_MAX_MS. It polls
+ * everything that the event loop waits for, so that other events are not starved; timers are
+ * delayed by that long.
  *
- * Looks in vain take processor time from those who need it: perhaps from the very caller. After
- * each of them in a row twice as many occasions are left out.
+ * Empty polls waste CPU time, possibly the caller's, so polling backs off exponentially.
  */
 
 import { isMainThread } from 'node:worker_threads';
 import type { Ffi } from '../ffi.js';
 
-/** Nine of ten requests of a lone caller come within the first half of it. */
-export const LOOK_MAX_MS = 0.05;
-/** Occasions left out at most. */
-export const REST_MAX = 255;
+/** 90% of a single caller's requests arrive within half of this time. */
+export const POLL_MAX_MS = 0.05;
+/** Maximum number of skipped polls. */
+export const SKIP_MAX = 255;
 
-export class Lookout {
-  /** Occasions to be left out before the next look, and after it if that is in vain. */
+export class BusyPoll {
+  /** Polls to skip before the next one, and after it if it finds nothing. */
   private rest = 0;
   private nextRest = 0;
 
   /**
-   * @param ready whether something has come
-   * @param nowMs a clock that never goes back, finer than `lookMs`
-   * @param lookMs how long it looks at most
+   * @param ready whether an event is pending
+   * @param nowMs a monotonic clock, finer than `pollMs`
+   * @param pollMs the maximum duration of a poll
    */
   constructor(private readonly ready: () => boolean, private readonly nowMs: () => number,
-    private readonly lookMs = LOOK_MAX_MS) {}
+    private readonly pollMs = POLL_MAX_MS) {}
 
-  /** Waits a moment for whatever may come. @returns false when it is time to sleep */
-  comes(): boolean {
+  /** Polls briefly for an event. @returns false when it is time to sleep */
+  poll(): boolean {
     if (this.rest > 0) {
       this.rest -= 1;
       return false;
     }
-    const endMs = this.nowMs() + this.lookMs;
+    const endMs = this.nowMs() + this.pollMs;
     do {
       if (this.ready()) {
         this.nextRest = 0;
@@ -46,19 +45,19 @@ export class Lookout {
       }
     } while (this.nowMs() < endMs);
     this.rest = this.nextRest;
-    this.nextRest = Math.min(REST_MAX, 2 * this.nextRest + 1);
+    this.nextRest = Math.min(SKIP_MAX, 2 * this.nextRest + 1);
     return false;
   }
 }
 
-/** A `struct pollfd`, kept because the kernel writes to it, and its flag for something to read. */
+/** A `struct pollfd`, kept alive because the kernel writes to it, and the readable flag. */
 const POLLED = new Uint8Array(new ArrayBuffer(8));
 const POLLIN = 1;
 
 /**
- * Tells whether any descriptor of the event loop is ready: libuv waits for all of them in one,
- * which can be polled itself. Null where Node does not say which, and in other threads than the
- * main one, whose loop it is.
+ * Returns a function that tests whether any descriptor of the event loop is ready, by polling
+ * libuv's epoll descriptor. Null if Node does not expose that descriptor, and outside the main
+ * thread, which owns the default loop.
  */
 export function eventLoopReady(ffi: Ffi): (() => boolean) | null {
   if (!isMainThread) return null;

@@ -1,6 +1,6 @@
 /**
- * A FUSE connection as the protocol row sees it: `device.ts` is the kernel's, and tests put
- * simulated ones and older kernels' in its place.
+ * A FUSE connection as the protocol layer sees it. `device.ts` implements it for the kernel; tests
+ * substitute simulated and older kernels.
  */
 import type { Slot, SlotPool } from './slots.js';
 
@@ -14,13 +14,13 @@ export interface FuseHandlers {
    */
   request(slot: Slot, lenBytes: number): void;
   /**
-   * When the request before this call began and ended, on the clock of `Clock.monotonicMs`. The
-   * device reads it anyhow, to have timers served in time: measuring requests costs no reading.
+   * The start and end of the previous request, on the clock of `Clock.monotonicMs`. The device
+   * reads the clock anyway to keep timers on time, so measuring latency needs no extra reading.
    */
   served(fromMs: number, toMs: number): void;
-  /** Whether no request waits for something that the event loop brings soon. */
+  /** True unless a request is waiting for something that the event loop will deliver soon. */
   idle(): boolean;
-  /** Called while no request is there. @returns whether the time was used for something */
+  /** Called when no request is pending. @returns whether it did any work */
   spareMoment(): boolean;
   /** No more requests will come. Called once. */
   end(why: FuseEnd): void;
@@ -44,8 +44,8 @@ export interface FuseDevice {
   /** Writes a notification that never sleeps. @returns as notify */
   notifySync(message: Uint8Array): number;
   /**
-   * Serves, before it returns, what the kernel has put into the queue by now; not in a handler.
-   * Missing where requests are read by threads.
+   * Synchronously serves the requests that the kernel has queued so far. Must not be called from a
+   * handler. Absent if requests are read by threads.
    */
   catchUp?(): void;
   /** Stops reading and closes the descriptor. */

@@ -4,15 +4,15 @@
  * Two ways of serving it, one interface:
  *
  *   loop   a libuv pipe handle wakes us when a request is there and reads it; up to
- *          DRAIN_REQUESTS_MAX - 1 more are then read by plain read(2) calls through FFI.
- *          Replies are synchronous write(2)/writev(2) calls in the same tick. Then it looks out
- *          for the next request before it sleeps (`busy_poll.ts`).
+ *          DRAIN_REQUESTS_MAX - 1 more are then read by plain read(2) calls through FFI. Replies
+ *          are synchronous write(2)/writev(2) calls in the same tick. Then it busy-polls for the
+ *          next request before it sleeps (`busy_poll.ts`).
  *   pool   without FFI or the pipe handle: a few asynchronous fs.reads stay outstanding,
  *          replies go by fs.writevSync. Three times slower, and complete.
  *
- * The thread that reads a request answers it: handing it to another one costs more than all
- * that we do for it. Bounding the drain by count and by time keeps timers and sockets of the same
- * loop (heartbeats, lock messages) served within about a millisecond.
+ * The thread that reads a request also replies to it: a handover to another thread would cost more
+ * than the request itself. The drain is bounded by count and time, so that timers and sockets of
+ * the same loop (heartbeats, lock messages) are served within about a millisecond.
  *
  * Notifications may sleep in the kernel until a request is answered, so they go
  * through the thread pool; only those that never sleep may use `notifySync`.
@@ -27,20 +27,20 @@ import { ERRNO, ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { alignedMemory } from '../device.js';
 import { lazyBindings, restarting } from '../ffi.js';
 import type { FuseDevice, FuseEnd, FuseHandlers } from './connection.js';
-import { Lookout, eventLoopReady } from './busy_poll.js';
+import { BusyPoll, eventLoopReady } from './busy_poll.js';
 import { REQUEST_OFF, SLOT_BYTES, SlotPool } from './slots.js';
 import type { Slot } from './slots.js';
 import { asTested } from './older_kernel.js';
 import type { PipeHandle } from './pipe_handle.js';
 import { pipeMaker, readInLoop } from './pipe_handle.js';
 
-/** Requests served per wake-up of the event loop, of those that wait already. */
+/** Already queued requests served per wake-up of the event loop. */
 export const DRAIN_REQUESTS_MAX = 8;
 /** Time after which a wake-up starts no further request. */
 const DRAIN_TIME_MAX_MS = 1;
 /** Room for the largest copied reply: a directory listing or xattr of 1 MiB and its header. */
 export const REPLY_BYTES = (1 << 20) + 4096;
-/** More than the kernel lets wait at a time: a limit against endless callers. */
+/** More than the kernel can queue at once; guards against callers that never stop. */
 const CATCH_UP_REQUESTS_MAX = 4096;
 const REQUEST_BYTES_MAX = SLOT_BYTES - REQUEST_OFF;
 /** Size of the kernel's reply header, which starts every reply. */
@@ -54,7 +54,7 @@ interface Syscalls {
   dup(fd: number): number;
   errno(): number;
   address(bytes: Uint8Array): bigint;
-  /** Whether the event loop has something to do; null where it cannot be asked. */
+  /** Whether the event loop has pending events; null if that cannot be queried. */
   readonly loopReady: (() => boolean) | null;
 }
 
@@ -68,7 +68,7 @@ const loadSyscalls = lazyBindings((ffi): Syscalls => ({
   loopReady: eventLoopReady(ffi),
 }));
 
-/** What all devices share: memory, notifications and the end. */
+/** Shared by both implementations: memory, notifications and shutdown. */
 abstract class BaseDevice implements FuseDevice {
   readonly release = linuxRelease();
   readonly slots: SlotPool;
@@ -157,7 +157,7 @@ class LoopDevice extends BaseDevice {
   private readonly addrs = new WeakMap<Slot, bigint>();
   private slot: Slot;
   private socket: Socket | null = null;
-  private readonly lookout: Lookout | null;
+  private readonly busyPoll: BusyPoll | null;
 
   constructor(fd: number, slots: number | undefined, private readonly sys: Syscalls,
     private readonly makePipe: () => PipeHandle) {
@@ -167,8 +167,8 @@ class LoopDevice extends BaseDevice {
     this.iov64[0] = this.replyAddr;
     this.iov64[1] = BigInt(OUT_HEADER_BYTES);
     this.slot = this.slots.take();
-    this.lookout = sys.loopReady === null ? null
-      : new Lookout(sys.loopReady, () => performance.now());
+    this.busyPoll = sys.loopReady === null ? null
+      : new BusyPoll(sys.loopReady, () => performance.now());
   }
 
   start(handlers: FuseHandlers): void {
@@ -197,7 +197,7 @@ class LoopDevice extends BaseDevice {
   private open(): void {
     const fd = this.sys.dup(this.fd);
     if (fd < 0) throw new ScoutfsError('FUSE_DUP', 'ENOBUFS', { message: 'no free descriptor' });
-    // a read goes into what is the current slot after the callback before it
+    // each read goes into the slot that is current after the previous callback
     const socket = readInLoop(this.makePipe(), fd, () => this.slot.request,
       (lenBytes) => { this.wake(lenBytes); });
     this.socket = socket;
@@ -206,12 +206,12 @@ class LoopDevice extends BaseDevice {
   }
 
   catchUp(): void {
-    // libuv reads its next request into the slot that was current when it was told
+    // libuv reads its next request into the slot that was current when it asked for a buffer
     const waiting = this.slot;
     this.slot = this.slots.take();
     let atMs = performance.now();
     for (let i = 0; i < CATCH_UP_REQUESTS_MAX && !this.ended && this.next(); i++) {
-      atMs = this.tell(atMs);
+      atMs = this.reportServed(atMs);
     }
     this.slot.unhold();
     this.slot = waiting;
@@ -220,28 +220,28 @@ class LoopDevice extends BaseDevice {
   private wake(lenBytes: number): void {
     const startMs = performance.now();
     this.serve(lenBytes);
-    let atMs = this.tell(startMs);
+    let atMs = this.reportServed(startMs);
     let waitingMax = DRAIN_REQUESTS_MAX - 1;
     let came = false;
     while (waitingMax > 0 && !this.ended && atMs - startMs <= DRAIN_TIME_MAX_MS) {
       if (this.next()) {
         if (!came) waitingMax -= 1;
         came = false;
-        atMs = this.tell(atMs);
+        atMs = this.reportServed(atMs);
         continue;
       }
-      // what came was not for us, or somebody needs the event loop to go on
+      // the event was not a FUSE request, or other work needs the event loop
       if (came || this.handlers?.idle() !== true) break;
       if (!this.handlers.spareMoment()) {
-        came = this.lookout?.comes() === true;
+        came = this.busyPoll?.poll() === true;
         if (!came) break;
       }
       atMs = performance.now();
     }
   }
 
-  /** A request was served. @returns now, which is when the next one begins */
-  private tell(fromMs: number): number {
+  /** Reports a served request. @returns the current time, which is the start of the next one */
+  private reportServed(fromMs: number): number {
     const nowMs = performance.now();
     this.handlers?.served(fromMs, nowMs);
     return nowMs;
@@ -283,7 +283,7 @@ class LoopDevice extends BaseDevice {
     if (why !== null) {
       this.end(why);
     } else {
-      // one request was lost to an abort or a signal; the connection may go on
+      // one request was lost to an abort or a signal; the connection may still work
       this.stop();
       this.open();
     }
@@ -345,9 +345,8 @@ export function poolThreads(): number {
 }
 
 /**
- * Wraps a mounted descriptor of /dev/fuse, which the device closes at its end.
- * `plain` forces the variant without FFI and internals; `slots` is how much request memory
- * is made at once.
+ * Wraps a mounted descriptor of /dev/fuse, which the device closes when it stops. `plain` forces
+ * the variant without FFI and Node internals; `slots` is the number of preallocated request slots.
  */
 export function openFuseDevice(fd: number, plain = false, slots?: number): FuseDevice {
   const sys = plain ? null : loadSyscalls();

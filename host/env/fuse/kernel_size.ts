@@ -1,13 +1,13 @@
 /**
- * Which size the kernel has for a file of the mount that this process serves, and who may be
- * setting one.
+ * Reads the size that the kernel has cached for a file of this process's mount, and the state of a
+ * thread that may be changing it.
  *
- * FUSE has no message for that. But a reader has a descriptor of the file, procfs leads through it
- * to the inode without a lookup, and statx(2) with AT_STATX_DONT_SYNC asks no daemon.
+ * FUSE has no message for that. But a reader has a descriptor of the file, procfs resolves it to
+ * the inode without a lookup, and statx(2) with AT_STATX_DONT_SYNC sends no request to the daemon.
  *
- * Procfs may wait for the process that it shows, and that one for us: so all of this happens in the
- * thread pool. What does make a request is left to another process, because a thread that waits
- * for its own daemon would keep a killed one from ever ending.
+ * Reading procfs can block on the target process, which may be waiting for us, so all of this runs
+ * in the thread pool. Anything that does send a request runs in a child process, because a thread
+ * that waits for its own daemon would keep a killed daemon from exiting.
  */
 import { promises as fsp } from 'node:fs';
 import { runCommand } from '../os/run_command.js';
@@ -16,25 +16,25 @@ import { pidPath } from '../os/proc.js';
 
 export interface KernelSize {
   readonly size: bigint;
-  /** Makes the kernel ask for attributes that are not valid any more. Never rejects. */
+  /** Makes the kernel fetch attributes that are no longer valid. Never rejects. */
   refresh(): Promise<unknown>;
 }
 
 export interface KernelSizes {
-  /** Null when the thread is not to be seen, or has no descriptor of the file. Never rejects. */
+  /** Null when the thread is not visible, or has no descriptor of the file. Never rejects. */
   look(tid: number, ino: number): Promise<KernelSize | null>;
-  /** Whether a thread runs, could run, or waits as it does for a locked page. Never rejects. */
+  /** Whether a thread is runnable or in uninterruptible sleep (R or D). Never rejects. */
   isBusy(tid: number): Promise<boolean>;
 }
 
-/** Descriptors that are tried when the thread's system call names none of the file. */
+/** Descriptors tried if the thread's current system call does not name one for the file. */
 const DESCRIPTORS_MAX = 1024;
 
 const text = (path: string): Promise<string> => fsp.readFile(path, 'latin1').catch(() => '');
 
-/** Those that a thread may be reading from, the likely ones first. */
+/** The descriptors that a thread may be reading from, most likely first. */
 async function* descriptors(tid: number): AsyncGenerator<number> {
-  // read(2) and its kin have it as their first argument, sendfile(2) as the second
+  // read(2) and similar calls have it as their first argument, sendfile(2) as the second
   yield* (await text(pidPath(tid, 'syscall'))).split(' ').slice(1, 3).map(Number);
   const all = await fsp.readdir(pidPath(tid, 'fd')).catch(() => []);
   yield* all.map(Number).sort((a, b) => b - a).slice(0, DESCRIPTORS_MAX);
@@ -45,7 +45,7 @@ export function kernelSizes(device: string): KernelSizes {
   return {
     async look(tid, ino) {
       for await (const fd of descriptors(tid)) {
-        // other file systems may hang: they are left alone
+        // do not touch other file systems, which may hang
         if (!(await text(pidPath(tid, `fdinfo/${fd}`))).includes(`\nino:\t${ino}\n`)) continue;
         const path = pidPath(tid, `fd/${fd}`);
         const stat = await cachedStat(path).catch(() => null);

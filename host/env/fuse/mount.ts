@@ -1,19 +1,18 @@
 /**
- * Attaching a FUSE descriptor to a directory, and getting rid of it again.
+ * Mounts and unmounts a FUSE descriptor.
  *
- * The mount is made by mount(8) with the open descriptor as its descriptor 3; the
- * kernel does not wait for INIT, so the caller serves right after. The subtype is an
- * option, not part of the type, which util-linux 2.39 and later would drop. An `x-` option
- * is noted in mount(8)'s own table: only then does `umount /absolute/path` look for the
- * helper of the whole type, which waits for the last commit.
+ * The mount is made by mount(8) with the open descriptor as its descriptor 3; the kernel does not
+ * wait for INIT, so the caller serves right after. The subtype is an option, not part of the type,
+ * which util-linux 2.39 and later would drop. An `x-` option is recorded in mount(8)'s own table:
+ * only then does `umount /absolute/path` look for the helper of the whole type, which waits for the
+ * last commit.
  *
- * A mount point left behind by a dead daemon answers statfs with ENOTCONN; it is detached
- * lazily before mounting. On whatever else is mounted there the new mount is put on top, as
- * with every file system.
+ * A mount left behind by a dead daemon fails statfs with ENOTCONN; it is detached lazily before
+ * mounting. Any other existing mount is covered by the new one, as with every file system.
  *
- * Nothing here touches the mounted tree synchronously: the process that serves it
- * would wait for itself. Nor is an automount point looked at, which would ask for the very
- * mount that is under way. Facts: fuse.md 7 and 4.8; mount(8); autofs(5).
+ * Nothing here accesses the mounted tree synchronously, because the serving process would deadlock.
+ * An automount point is not accessed either, which would trigger the mount already in progress.
+ * Facts: fuse.md 7 and 4.8; mount(8); autofs(5).
  */
 import { promises as fsp } from 'node:fs';
 import * as fs from 'node:fs';
@@ -29,10 +28,10 @@ import { IO_MAX_BYTES } from './slots.js';
 
 export const FUSE_DEVICE_PATH = '/dev/fuse';
 const CONNECTIONS_DIR = '/sys/fs/fuse/connections';
-/** A mount that has not answered statfs by then is taken to be alive but stuck. */
+/** A mount that has not replied to statfs by then is assumed to be alive but hung. */
 const PROBE_TIMEOUT_MS = 3000;
 const READ_AHEAD_KB = 4096;
-/** Noted by mount(8), so that umount(8) asks for the helper of our type. */
+/** Recorded by mount(8), so that umount(8) runs the helper for our type. */
 const NOTED_OPTION = 'x-scoutfs';
 
 export interface FuseMountOptions {
@@ -53,7 +52,7 @@ export interface FuseMount {
   readonly dir: string;
   /** Number of the connection under /sys/fs/fuse/connections (the minor of st_dev). */
   readonly connection: number;
-  /** The same, told apart from later ones with that number. */
+  /** The same, distinguishable from later connections with that number. */
   readonly identity: Connection;
 }
 
@@ -62,8 +61,8 @@ function fail(code: string, errno: ErrnoName, message: string, cause?: unknown):
 }
 
 /**
- * The mount point's real path. Neither the mount point itself nor what is mounted there is
- * asked anything, so it works for dead and for stuck ones.
+ * The mount point's real path. It does not access the mount point or its mount, so it works for
+ * dead and hung mounts.
  */
 export function realMountPoint(dir: string): string {
   try {
@@ -89,7 +88,7 @@ async function isStale(dir: string): Promise<boolean> {
   return stale;
 }
 
-/** Checks the mount point and clears away what a dead daemon left on it. */
+/** Checks the mount point and detaches any mount that a dead daemon left on it. */
 async function prepare(dir: string): Promise<string> {
   const real = realMountPoint(dir);
   let there: MountEntry | null;
@@ -109,7 +108,7 @@ function openDevFuse(): number {
   } catch (e) {
     const { errno } = asScoutfsError(e);
     const why = errno === 'ENOENT' ? 'does not exist (is the fuse module loaded?)'
-      : errno === 'ENODEV' || errno === 'ENXIO' ? 'is there but the kernel has no FUSE'
+      : errno === 'ENODEV' || errno === 'ENXIO' ? 'exists but the kernel has no FUSE support'
         : errno === 'EACCES' || errno === 'EPERM' ? 'may not be opened: permission denied'
           : errno;
     throw fail('NO_FUSE', errno, `${FUSE_DEVICE_PATH} ${why}`, e);
@@ -134,8 +133,8 @@ export async function mountFuse(opts: FuseMountOptions): Promise<FuseMount> {
 }
 
 /**
- * Mounts once more what another process serves through its descriptor `fd`, as mounting a
- * device twice does. @returns false when the descriptor cannot be had
+ * Mounts a connection that another process serves through its descriptor `fd`, like mounting a
+ * device a second time. @returns false if the descriptor is not accessible
  */
 export async function mountServed(opts: FuseMountOptions, pid: number, fd: number):
 Promise<boolean> {
@@ -160,7 +159,7 @@ async function attach(opts: FuseMountOptions, dir: string, fd: number): Promise<
   }
   const { status, stderr } = await runCommand(
     ['mount', '-i', '-t', 'fuse', '-o', options.join(','), source, dir], fd);
-  // where /run cannot be written mount(8) fails to note its options, after it has mounted
+  // if /run is not writable, mount(8) mounts and then fails to record its options
   if (status !== 0 && !/was mounted, but/.test(stderr)) {
     const denied = /permission|must be superuser|not permitted/i.test(stderr);
     throw fail('MOUNT_FAILED', denied ? 'EPERM' : 'EINVAL',
@@ -172,20 +171,20 @@ async function attach(opts: FuseMountOptions, dir: string, fd: number): Promise<
 }
 
 /**
- * The kernel's default of 128 KiB cuts sequential reads into small requests. To be called when
- * INIT is answered: the answer can only lower what there is.
+ * The kernel's default of 128 KiB splits sequential reads into small requests. Call this after the
+ * INIT reply, which can only lower the current value.
  */
 export async function setReadAhead(fuse: FuseMount): Promise<void> {
   try {
     await fsp.writeFile(`/sys/class/bdi/0:${fuse.connection}/read_ahead_kb`, `${READ_AHEAD_KB}`);
   } catch {
-    // only slower
+    // a failure only costs speed
   }
 }
 
 /**
- * Gives a mount other flags; all that are not listed are off afterwards. mount(2) is asked for:
- * the newer interface refuses to reconfigure FUSE when anything is said beside flags.
+ * Changes a mount's flags; any flag that is not listed is cleared. mount(2) is forced, because the
+ * newer mount API refuses to reconfigure FUSE with any option other than flags.
  * @throws EBUSY for `ro` while files are open for writing
  */
 export async function remountFuse(source: string, dir: string, flags: readonly string[]):
@@ -198,8 +197,8 @@ Promise<void> {
 }
 
 /**
- * Unmounts; lazily when asked, which detaches at once and ends when the last file is closed.
- * `abort` is `umount -f`: requests under way fail.
+ * Unmounts. A lazy unmount detaches at once and completes when the last file is closed. `abort` is
+ * `umount -f`: in-flight requests fail.
  */
 export async function unmountFuse(dir: string, lazy = false, abort = false,
   giveUp?: AbortSignal): Promise<void> {
@@ -212,9 +211,8 @@ export async function unmountFuse(dir: string, lazy = false, abort = false,
 }
 
 /**
- * Ends a connection by force: all callers fail at once, a blocked notification returns.
- * For the daemon itself and for a supervisor that outlives it. Of a connection that is gone
- * there is nothing to end.
+ * Aborts a connection: all callers fail at once, and a blocked notification returns. Used by the
+ * daemon itself and by a supervisor that outlives it. Does nothing if the connection is gone.
  */
 export async function abortFuse(connection: number): Promise<void> {
   if (await writeAbort(connection)) return;
@@ -224,14 +222,14 @@ export async function abortFuse(connection: number): Promise<void> {
 }
 
 /**
- * Ends the connection of a mount if the kernel still has it. Its number is given to the next
- * mount at once, which may be somebody else's.
+ * Aborts a mount's connection if the kernel still has it. The check is needed because the number is
+ * reused immediately, possibly by an unrelated mount.
  */
 export async function abortMount(c: Connection): Promise<void> {
   if (isHeld(c)) await abortFuse(c.minor);
 }
 
-/** @returns false when there is no such connection to be seen */
+/** @returns false if no such connection is visible */
 async function writeAbort(connection: number): Promise<boolean> {
   try {
     await fsp.writeFile(`${CONNECTIONS_DIR}/${connection}/abort`, '1');
@@ -242,7 +240,9 @@ async function writeAbort(connection: number): Promise<boolean> {
   }
 }
 
-/** The administrator's limit on request time in seconds; all but 0 would abort waiting mounts. */
+/**
+ * The administrator's limit on request time in seconds; any value but 0 would abort waiting mounts.
+ */
 export async function forcedRequestTimeoutSec(): Promise<number> {
   try {
     return Number(await fsp.readFile('/proc/sys/fs/fuse/default_request_timeout', 'utf8'));

@@ -1,13 +1,13 @@
 /**
- * What mount(8) notes about a mount beside the kernel's table: options that only programs know.
+ * mount(8)'s user-space mount table (utab), which holds options that the kernel does not know.
  *
- * systemd reads both as soon as a mount appears. mount(8) notes `_netdev` only then, so systemd
- * takes the mount for a local one, and orders it before the network as well as after it. The next
- * shutdown breaks that cycle by dropping the stop of some unit: the network may go, or the mount
- * never be stopped, while files are still to be committed. So the note is made ahead, by mount(8)
- * itself when it mounts in pretence: it knows the file's format and locks. A note without a mount
- * changes nothing, and is not made twice.
- * Source: mount(8), systemd.mount(5); systemd's issue 34164.
+ * systemd reads both tables as soon as a mount appears. mount(8) records `_netdev` only after that,
+ * so systemd treats the mount as local and orders it both before and after the network. The next
+ * shutdown breaks that cycle by dropping the stop job of some unit: the network may go down, or the
+ * mount may never be stopped, while data is still uncommitted. So the entry is written in advance
+ * by a fake mount (`mount -f`), because mount(8) knows the file's format and locking. An entry
+ * without a mount has no effect, and is not written twice. Source: mount(8), systemd.mount(5);
+ * systemd's issue 34164.
  */
 import * as fs from 'node:fs';
 import { dirname, resolve } from 'node:path';
@@ -16,15 +16,15 @@ import { linkSafe, readSafe } from '../os/proc.js';
 
 const NETWORK = '_netdev';
 const NOTES = '/run/mount/utab';
-/** There when systemd is process 1: sd_booted(3). */
+/** Exists when systemd is process 1: sd_booted(3). */
 const SYSTEMD = '/run/systemd/system';
 
-/** Whether `options` have to be noted before `source` is mounted on `dir`. */
+/** Whether `options` have to be recorded before `source` is mounted on `dir`. */
 export function isNoteDue(options: readonly string[], source: string, dir: string): boolean {
   if (!options.includes(NETWORK) || !fs.existsSync(SYSTEMD)) return false;
   return !readSafe(NOTES).split('\n').some((line) => {
     const words = line.split(' ').map(unescapePath);
-    // mount(8) has names of its own for some devices
+    // mount(8) canonicalizes some device names
     const from = words.find((w) => w.startsWith('SRC='))?.slice('SRC='.length) ?? '';
     return (from === source || resolve(dirname(from), linkSafe(from)) === source)
       && words.includes(`TARGET=${dir}`) && words.includes(`OPTS=${options.join(',')}`);

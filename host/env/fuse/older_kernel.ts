@@ -1,12 +1,11 @@
 /**
- * A FUSE device that behaves as an older kernel's would: for tests of the fall-backs.
+ * A FUSE device that imitates an older kernel, for testing the fallbacks.
  *
- * SCOUTFS_FUSE_MINOR=37 in the daemon's environment makes this kernel look like one that
- * speaks FUSE 7.37 (Linux 6.1): what came later is missing from the flags that it offers, and
- * notifications that came later are refused as an old kernel refuses them. The daemon's answer
- * goes to the real kernel, which then does what was agreed. So the suites run with
- * fall-backs on any kernel. What old kernels do otherwise with the same flags is not imitated:
- * for that there is `scripts/in-older-kernel`.
+ * SCOUTFS_FUSE_MINOR=37 in the daemon's environment makes this kernel look like one that speaks
+ * FUSE 7.37 (Linux 6.1). Later flags are removed from its INIT request, and later notifications are
+ * rejected as an old kernel would reject them. The daemon's reply goes to the real kernel, which
+ * then behaves as negotiated. So the suites can run with fallbacks on any kernel. Other behaviour
+ * of old kernels is not imitated; use `scripts/in-older-kernel` for that.
  */
 import { ERRNO } from '../../observe/errors.js';
 import type { FuseDevice, FuseHandlers } from './connection.js';
@@ -16,14 +15,14 @@ import type { Slot } from './slots.js';
 export const FUSE_MINOR_VARIABLE = 'SCOUTFS_FUSE_MINOR';
 
 const OP_INIT = 26;
-/** Of an INIT request, behind the header of 40 bytes: where minor and both words of flags are. */
+/** Offsets of the minor version and both flag words in INIT, including the 40-byte header. */
 const [MINOR_AT, LOW_AT, HIGH_AT] = [44, 52, 56];
-/** INIT flags with the minor version that brought them. */
+/** INIT flags with the minor version that introduced them. */
 const FLAG_SINCE: readonly [bit: number, minor: number][] = [
   [28, 33], [29, 33], [30, 36], [32, 36], [33, 36], [34, 38], [35, 38], [36, 39], [37, 40],
   [38, 40], [39, 40], [40, 41], [41, 42], [42, 43],
 ];
-/** Notifications with the minor version that brought them. */
+/** Notifications with the minor version that introduced them. */
 const NOTIFICATION_SINCE = new Map([[7, 40], [8, 44], [9, 45]]);
 
 class OlderKernel implements FuseDevice {
@@ -65,7 +64,7 @@ class OlderKernel implements FuseDevice {
     return (NOTIFICATION_SINCE.get(code) ?? 0) <= this.minor;
   }
 
-  /** Takes from an INIT request what the older kernel would not have offered. */
+  /** Removes from an INIT request what the older kernel would not have offered. */
   private age(slot: Slot): void {
     const put = (at: number, value: number): void => {
       slot.view.setUint32(REQUEST_OFF + at, value, true);
@@ -80,7 +79,7 @@ class OlderKernel implements FuseDevice {
   }
 }
 
-/** The device itself, or as an older kernel's when the environment asks for that. */
+/** The device itself, or wrapped as an older kernel if the environment requests that. */
 export function asTested(device: FuseDevice): FuseDevice {
   const minor = Number(process.env[FUSE_MINOR_VARIABLE] ?? NaN);
   return Number.isInteger(minor) ? new OlderKernel(device, minor) : device;

@@ -1,6 +1,6 @@
 /**
- * Descriptors that Node's event loop waits for, though it has no class for them: /dev/fuse and
- * eventfds. libuv's pipe handle takes any descriptor that can be polled and read.
+ * Adds descriptors to Node's event loop that it has no class for: /dev/fuse and eventfds. libuv's
+ * pipe handle accepts any descriptor that can be polled and read.
  *
  * This is the only file that touches Node's internal pipe binding.
  */
@@ -13,10 +13,10 @@ interface PipeBinding {
   constants: { SOCKET: number };
 }
 
-/** Makes handles; null where this Node has no such binding. */
+/** A factory for handles; null if this Node has no such binding. */
 export function pipeMaker(): (() => PipeHandle) | null {
   try {
-    // Deprecated without a removal date; the other way in for a character device is an addon.
+    // Deprecated without a removal date; the only alternative for a character device is an addon.
     const bindings = process as unknown as { binding(name: string): unknown };
     const found = bindings.binding('pipe_wrap') as Partial<PipeBinding>;
     const { Pipe, constants } = found;
@@ -28,9 +28,9 @@ export function pipeMaker(): (() => PipeHandle) | null {
 }
 
 /**
- * Has the event loop read `fd`, which it closes at its end and after a read error.
- * @param into where the next read goes, asked before each
- * @param got is called after each with how many bytes it gave
+ * Makes the event loop read `fd`. It closes `fd` when destroyed and after a read error.
+ * @param into returns the buffer for the next read
+ * @param got called after each read with the number of bytes
  */
 export function readInLoop(handle: PipeHandle, fd: number, into: () => Uint8Array,
   got: (lenBytes: number) => void): net.Socket {

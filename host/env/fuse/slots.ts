@@ -11,10 +11,10 @@
  * can go to a device with direct I/O without being copied. The same slots are
  * lent to readers, who fill `payload` from the device and reply from it.
  *
- * A slot is in use while its hold count is positive. Slots of the arena are used
- * last in, first out, so that a lone caller touches the same memory again. When all are
- * in use further ones are made one by one and dropped after use; how many there can be is
- * bounded by the callers the kernel lets wait.
+ * A slot is in use while its hold count is positive. Slots of the arena are used last in, first
+ * out, so that a single caller reuses the same memory. When all are in use, extra slots are
+ * allocated individually and dropped after use; their number is bounded by the requests that the
+ * kernel allows in flight.
  */
 import { alignedMemory } from '../device.js';
 import { assert } from '../../observe/errors.js';
@@ -44,7 +44,7 @@ export class Slot {
     this.payload = bytes.subarray(PAYLOAD_OFF);
   }
 
-  /** Somebody beside its first holder uses it. */
+  /** Whether it has more than one holder. */
   get shared(): boolean {
     return this.holds > 1;
   }

@@ -5,19 +5,19 @@
  * cannot go away and its thread id cannot be given to another, so `/proc/<tid>/mem` is
  * that memory. The rules (ioctl.md 5.2):
  *
- *   - thread id 0 is nobody we know: EPERM
+ *   - thread id 0 is an unknown caller: EPERM
  *   - only [addr, addr + len) is touched; what wraps or reaches above the user address
  *     limit is EFAULT
- *   - the file ignores page protection, so the mappings are looked at first: all of the
- *     range must be mapped, readable to be read, writable to be written, else EFAULT
- *   - what cannot be opened for lack of privilege is EPERM, said once; everything else
- *     that fails, short transfers included, is EFAULT
+ *   - the file ignores page protection, so the mappings are checked first: all of the range must be
+ *     mapped, readable to be read, writable to be written, else EFAULT
+ *   - what cannot be opened for lack of privilege is EPERM, logged once; everything else that
+ *     fails, short transfers included, is EFAULT
  *   - the work is done in the thread pool, never in the event loop: memory can be a
  *     mapped file of this very mount, and touching it then waits for our own READ. For
  *     the same reason only a part of the pool may be in such transfers at a time
  *
- * A caller of this must hold no cluster lock, and must not let its request be
- * interrupted meanwhile: once it is answered the thread may be gone and its id reused.
+ * A caller of this must hold no cluster lock, and must not let its request be interrupted
+ * meanwhile: once it has a reply the thread may be gone and its id reused.
  */
 import { existsSync, promises as fsp } from 'node:fs';
 import type { FileHandle } from 'node:fs/promises';
@@ -56,7 +56,7 @@ export class CallerMemory {
 
   private async transfer(tid: number, addr: bigint, bytes: Uint8Array, access: Access):
   Promise<void> {
-    if (tid === 0) throw errnoError('EPERM', 'the caller is in a pid namespace not seen from here');
+    if (tid === 0) throw errnoError('EPERM', 'the caller is not in a visible pid namespace');
     if (addr < 0n || addr + BigInt(bytes.length) > ADDRESS_LIMIT) throw errnoError('EFAULT');
     if (bytes.length === 0) return;
     if (this.transfers >= this.transfersMax) {

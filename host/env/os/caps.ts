@@ -1,12 +1,11 @@
 /**
- * The thread behind a request: its capabilities, and whether it dies.
+ * The thread that made a request: its capabilities, and whether it is being killed.
  *
- * A FUSE request names the calling thread, not what it may do; its effective
- * capabilities are in /proc. They count only in our own user namespace: whoever makes a
- * namespace of his own has all of them there, and none here. When something cannot be
- * read (the caller is gone, or in a pid namespace that we do not see) the answer is no.
- * The user id proves nothing: root may have been stripped of capabilities.
- * Source: ioctl.md 5.4, xattr.md 10.
+ * A FUSE request identifies the calling thread but not its privileges; its effective capabilities
+ * are in /proc. They count only in our own user namespace, because the creator of a user namespace
+ * has all capabilities there and none here. If anything cannot be read (the caller is gone, or in a
+ * PID namespace that we cannot see), the capability is denied. The user id proves nothing: root may
+ * have dropped capabilities. Source: ioctl.md 5.4, xattr.md 10.
  */
 import * as fs from 'node:fs';
 import { pidPath, procRoot } from './proc.js';
@@ -51,8 +50,8 @@ export function groupsOf(pid: number, procDir = procRoot()): number[] {
 }
 
 /**
- * Whether the caller was killed, by whatever signal ends it: Linux then makes SIGKILL pending
- * in each of its threads. Unknown callers live. A synchronous read of procfs.
+ * Whether the caller has received a fatal signal: Linux then makes SIGKILL pending in each of its
+ * threads. Unknown callers count as alive. A synchronous read of procfs.
  */
 export function isDying(pid: number): boolean {
   if (pid === 0) return false;

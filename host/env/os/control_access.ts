@@ -1,30 +1,29 @@
 /**
- * Reading and writing files of other mounts' control trees without getting stuck in them.
+ * Reads and writes the control files of other mounts without the risk of hanging.
  *
- * A control tree is served by its mount's daemon. When that is stopped, or waits for
- * something itself, whoever reads the tree waits too, in the kernel, where nothing but
- * a signal that kills gets it out. Those who ask (the fencing daemon, `scoutfs cluster`)
- * are needed most when a daemon does not answer, so a small shell process does each access
- * in their place, and is killed when it takes too long.
+ * A control tree is served by its mount's daemon. If that daemon is stopped or blocked, a reader
+ * blocks in the kernel until it gets a fatal signal. The readers (the fence agent, `scoutfs
+ * cluster`) are needed most when a daemon is unresponsive. So a small shell process performs each
+ * access, and is killed if it takes too long.
  *
  * Source: cli.md 3; docs/decisions/0006-control-tree-is-a-mount.md.
  */
 import { runBounded } from './run_with_timeout.js';
 
-/** How long a daemon may take to answer; of many files, for each. */
+/** Time limit for a daemon to respond, per file. */
 export const CONTROL_TIMEOUT_MS = 2000;
 
 /**
- * Prints name, text and status of each file that matches, each ended by NUL. One process for a
- * file and no more: on a busy host each waits for its turn.
+ * Prints the NUL-terminated name, contents and status of each matching file. It starts only one
+ * process per file, because on a busy host each process waits to be scheduled.
  */
 const READ = 'cd "$1" || exit 1; shift; for f in $*; do [ -f "$f" ] || continue; ' +
   'printf "%s\\0" "$f"; cat "$f" 2>/dev/null; printf "\\0%s\\0" $?; done';
 const WRITE = 'printf %s "$2" > "$1"';
 
 /**
- * Reads the files below `dir` that match shell patterns without blanks. @returns texts by
- * their paths relative to `dir`; null when the tree did not answer in time, or is gone
+ * Reads the files below `dir` that match shell patterns without spaces. @returns texts by their
+ * paths relative to `dir`; null when the tree did not respond in time, or is gone
  */
 export async function readControl(dir: string, patterns: readonly string[],
   timeoutMs = CONTROL_TIMEOUT_MS): Promise<Map<string, string> | null> {
@@ -34,13 +33,13 @@ export async function readControl(dir: string, patterns: readonly string[],
   const files = new Map<string, string>();
   for (let i = 0; i + 2 < words.length; i += 3) {
     const [name = '', text = '', status] = words.slice(i, i + 3);
-    // What has vanished meanwhile is left out.
+    // Omit files that disappeared meanwhile.
     if (status === '0') files.set(name, text);
   }
   return files;
 }
 
-/** Writes a text to a control file. @returns whether it was taken in time */
+/** Writes a text to a control file. @returns whether it was accepted in time */
 export async function writeControl(path: string, text: string,
   timeoutMs = CONTROL_TIMEOUT_MS): Promise<boolean> {
   return await runBounded(WRITE, [path, text], timeoutMs) !== null;

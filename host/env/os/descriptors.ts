@@ -1,7 +1,7 @@
 /**
- * Descriptors that Node cannot handle by itself: replacing the standard ones, and taking one
- * over from another process (pidfd_getfd(2), since Linux 5.6; the caller must be allowed to
- * trace that process).
+ * Descriptor operations that Node lacks: replacing the standard descriptors, and copying one from
+ * another process (pidfd_getfd(2), since Linux 5.6; the caller must be allowed to trace that
+ * process).
  */
 import { HOST_ARCH } from '../arch.js';
 import { lazyBindings, restarting } from '../ffi.js';
@@ -14,13 +14,13 @@ const load = lazyBindings((ffi) => ({
   close: ffi.func('int close(int fd)'),
 }));
 
-/** Makes standard output and standard error go where `fd` does. @returns whether they do */
+/** Redirects standard output and standard error to `fd`. @returns whether it succeeded */
 export function redirectOutput(fd: number): boolean {
   const c = load();
   return c !== null && c.dup2(fd, STDOUT) >= 0 && c.dup2(fd, STDERR) >= 0;
 }
 
-/** A copy of another process's descriptor; null when it cannot be had. */
+/** A copy of another process's descriptor; null on failure. */
 export function takeDescriptor(pid: number, fd: number): number | null {
   const c = load();
   if (c === null || HOST_ARCH === null) return null;

@@ -1,10 +1,10 @@
 /**
- * Large pages for memory that is used for long.
+ * Transparent huge pages for long-lived memory.
  *
- * Linux gives memory page by page as it is touched. With pages of 4 KiB that is a fault every
- * few operations while caches grow, and in a virtual machine a fault takes longer than the
- * operation. Memory that asks for it comes in pages of 2 MiB instead, where the administrator lets
- * it (`madvise` or `always` in /sys/kernel/mm/transparent_hugepage/enabled).
+ * Linux allocates memory page by page as it is touched. With 4 KiB pages, that is a page fault
+ * every few operations while caches grow, and in a virtual machine a fault takes longer than the
+ * operation. With MADV_HUGEPAGE, memory comes in 2 MiB pages if the administrator allows it
+ * (`madvise` or `always` in /sys/kernel/mm/transparent_hugepage/enabled).
  */
 import { lazyBindings } from '../ffi.js';
 
@@ -15,7 +15,7 @@ const advise = lazyBindings((ffi) => {
   return (bytes: Uint8Array, advice: number) => madvise(ffi.address(bytes), bytes.length, advice);
 });
 
-/** Asks for it; nothing depends on the answer. `bytes` begins on a page boundary. */
+/** Requests huge pages; failure is harmless. `bytes` must begin on a page boundary. */
 export function preferLargePages(bytes: Uint8Array): void {
   advise()?.(bytes, MADV_HUGEPAGE);
 }

@@ -1,9 +1,8 @@
 /**
- * What a host knows of its own mounts, for the agent that fences them.
+ * The state of this host's own mounts, for the local fence agent.
  *
- * The answer comes from the run directory and from who has the metadata device open for
- * writing, so that it needs no cooperation of processes that may be dead.
- * Source: recovery.md 3.
+ * It is derived from the run directory and from the processes that have the metadata device open
+ * for writing, so it needs no cooperation from processes that may be dead. Source: recovery.md 3.
  */
 import type { Clock } from '../clock.js';
 import { deviceWriters, isSameDevice } from '../device/writers.js';
@@ -14,7 +13,7 @@ import {
   daemonRuns, holdsLife, isKernelMount, killMount, listMounts, removeMount,
 } from './rundir.js';
 
-/** Between two looks at an unclear state. */
+/** Polling interval while the state is unclear. */
 const UNCLEAR_PAUSE_MS = 250;
 
 /** What the local agent knows of this host. */
@@ -22,13 +21,13 @@ export interface LocalMounts {
   /** Is this an IPv4 address of this host? */
   isLocal(ipv4Addr: number): boolean;
   /**
-   * What serves the mount `rid` on this host: a daemon, nothing (it died, or the host was
-   * restarted since), or something that is not ours to end. `unclear` while a process
-   * that nobody knows has the device open for writing, or one that lives cannot be seen, as
-   * in another container: it may be that mount.
+   * The state of mount `rid` on this host. `running`: a daemon serves it. `gone`: it died, or the
+   * host has rebooted. `foreign`: we must not kill what serves it. `unclear`: an unknown process
+   * has the device open for writing, or a live daemon is not visible, as in another container;
+   * either may be that mount.
    */
   stateOf(rid: bigint): 'running' | 'gone' | 'foreign' | 'unclear';
-  /** Waits a moment, for what is unclear to become clear. */
+  /** Waits briefly for an unclear state to resolve. */
   pause(): Promise<void>;
   /** Kills the daemon of the mount and waits until it is gone; false when it is not. */
   kill(rid: bigint): Promise<boolean>;
@@ -36,16 +35,16 @@ export interface LocalMounts {
   forget(rid: bigint): void;
 }
 
-/** The mounts of this host, from the run directory and from who has the device open. */
+/** The mounts of this host, from the run directory and from the device's writers. */
 export function hostMounts(clock: Clock, metaPath: string): LocalMounts {
-  // A copy of a volume still lists the mounts of the original: those are none of its business.
+  // A copy of a volume still lists the original's mounts; ignore mounts of other devices.
   const list = (): MountInfo[] => listMounts().filter((m) => isSameDevice(m.metaDevice, metaPath));
   const find = (rid: bigint): MountInfo | undefined => list().find((m) => m.rid === rid);
   return {
     isLocal: isLocalAddr,
     stateOf(rid) {
       const mount = find(rid);
-      // Of our own mount, and of one that a kernel module serves, somebody else has to judge.
+      // Our own mount, and one that the kernel module serves, must be fenced by another agent.
       if ((mount !== undefined && isOwn(mount)) || isKernelMount(rid)) return 'foreign';
       return mount === undefined ? stateOfUnknown(list(), metaPath)
         : stateOfRecorded(mount, list(), metaPath);
@@ -77,7 +76,7 @@ function asSeenHere(m: MountInfo, metaPath: string): MountInfo | null {
 
 function stateOfRecorded(m: MountInfo, all: readonly MountInfo[], metaPath: string):
 'running' | 'gone' | 'unclear' {
-  // Locks say something where our own record shows that they work.
+  // Trust the locks only if our own record shows that they work.
   const locksWork = all.some((o) => isOwn(o) && holdsLife(o) === true);
   const lives = locksWork ? holdsLife(m) : null;
   if (lives === false) return 'gone';
@@ -85,7 +84,7 @@ function stateOfRecorded(m: MountInfo, all: readonly MountInfo[], metaPath: stri
   return lives === null && hiddenMounts() === 0 ? 'gone' : 'unclear';
 }
 
-/** Of a mount without a record: its daemon has another run directory, or is gone. */
+/** The state of a mount without a record: its daemon has another run directory, or is gone. */
 function stateOfUnknown(all: readonly MountInfo[], metaPath: string): 'gone' | 'unclear' {
   const known = new Set<number>([process.pid]);
   let knownHidden = 0;

@@ -1,14 +1,13 @@
 /**
- * The kernel's mount table, which is the only one that knows where things are mounted.
+ * The kernel's mount table, the only authoritative source of where things are mounted.
  *
- * Paths that somebody typed go stale: mounts are moved, bound elsewhere, covered by others,
- * copied into other mount namespaces, and directories above them are renamed. What stays is
- * the number of the connection, the minor of `0:<minor>` in mountinfo; it may be given to
- * another file system later, so the inode number of its entry in sysfs goes with it, which
- * the kernel gives anew to each.
+ * A path given at mount time can go stale: mounts are moved, bound elsewhere, covered by others or
+ * copied into other mount namespaces, and parent directories are renamed. The stable identifier is
+ * the connection number, the minor of `0:<minor>` in mountinfo. It may later be reused by another
+ * file system, so it is paired with the inode number of its sysfs entry, which is new for each.
  *
- * Nothing here asks a mounted file system anything: whoever serves it may be the reason why
- * somebody looks. Source: proc(5), mount_namespaces(7).
+ * Nothing here accesses a mounted file system, because its daemon may be the one that hangs.
+ * Source: proc(5), mount_namespaces(7).
  */
 import * as fs from 'node:fs';
 import { pidPath, readSafe } from './proc.js';
@@ -18,13 +17,13 @@ export interface MountEntry {
   parent: number;
   minor: number;
   dir: string;
-  /** what of the file system is mounted there; `/` unless it is a bind mount */
+  /** the mounted subtree of the file system; `/` unless it is a bind mount */
   root: string;
   type: string;
   source: string;
 }
 
-/** A FUSE connection, told apart from later ones with the same number. */
+/** A FUSE connection, distinguishable from later ones with the same number. */
 export interface Connection {
   /** of its device; the name below /sys/fs/fuse/connections */
   minor: number;
@@ -66,7 +65,7 @@ function isBelow(path: string, dir: string): boolean {
   return path === dir || dir === '/' || path.startsWith(`${dir}/`);
 }
 
-/** What is mounted on `on` and leads to `path`; the mount next to the root when there are more. */
+/** The mount on `on` that contains `path`; the one closest to the root if there are several. */
 function nextMount(path: string, table: readonly MountEntry[], on: (e: MountEntry) => boolean):
 MountEntry | null {
   return table.filter((e) => on(e) && isBelow(path, e.dir))
@@ -92,7 +91,7 @@ MountEntry | null {
   return m?.dir === dir ? m : null;
 }
 
-/** The entry of a connection in sysfs, which is there as long as its file system is. */
+/** The entry of a connection in sysfs, which exists as long as its file system does. */
 function markOf(minor: number): number {
   return fs.statSync(`/sys/class/bdi/0:${minor}`, { throwIfNoEntry: false })?.ino ?? 0;
 }
@@ -103,8 +102,8 @@ export function connectionOf(minor: number): Connection {
 }
 
 /**
- * Whether the kernel still has the file system of a connection, mounted somewhere or only
- * held by open files. Once it has not, the daemon has been told to end.
+ * Whether the kernel still has the file system of a connection, mounted somewhere or only held by
+ * open files. If not, the daemon has been notified to exit.
  */
 export function isHeld(c: Connection, table: readonly MountEntry[] = mountTable()): boolean {
   if (c.mark !== 0) return markOf(c.minor) === c.mark;

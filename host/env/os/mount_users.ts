@@ -1,22 +1,21 @@
 /**
- * Who keeps a FUSE mount in use: other places where it is mounted, and processes that work
- * in it or have its files open.
+ * Finds what keeps a FUSE mount busy: other mount points, and processes that have their working
+ * directory or open files in it.
  *
- * Found by mount ids and device numbers in /proc, never by looking at the files themselves:
- * that would ask the daemon, which may not answer. Processes of PID namespaces that are not
- * ours to see stay invisible.
+ * It uses mount ids and device numbers in /proc and never accesses the files, because the daemon
+ * may be unresponsive. Processes in PID namespaces that we cannot see are not found.
  */
 import { join } from 'node:path';
 import type { MountEntry } from './mount_table.js';
 import { mountOf, mountTable } from './mount_table.js';
 import { linkSafe, namesSafe, pidPath, processes, readSafe } from './proc.js';
 
-/** More are only counted. */
+/** Further users are only counted. */
 const NAMED_MAX = 5;
-/** Of the flags of open(2): everything but reading. */
+/** O_ACCMODE: non-zero unless a file is open read-only. */
 const ACCESS_MODE = 3;
 
-/** `bash (process 12)`; names are anybody's text. */
+/** `bash (process 12)`. The name is untrusted, so it is sanitized. */
 export function processName(pid: number): string {
   const name = readSafe(pidPath(pid, 'comm')).trim().replace(/[^\x20-\x7e]/g, '?');
   return name === '' ? `process ${pid}` : `${name} (process ${pid})`;
@@ -26,9 +25,9 @@ export function processName(pid: number): string {
 class Tables {
   private readonly byNamespace = new Map<string, MountEntry[]>();
 
-  /** @returns the table and whether its namespace was not met before */
+  /** @returns the table and whether its namespace is new */
   of(pid: number): { table: MountEntry[]; first: boolean } {
-    // Threads of the kernel share a namespace, but on Linux 7.3 see none of its mounts.
+    // Kernel threads share a namespace, but on Linux 7.3 see none of its mounts.
     const isProgram = linkSafe(pidPath(pid, 'exe')) !== '';
     const namespace = isProgram ? linkSafe(pidPath(pid, 'ns/mnt')) : '';
     const known = this.byNamespace.get(namespace);
@@ -67,7 +66,7 @@ string | null {
   if (writing) return null;
   const isIn = (path: string): boolean =>
     path.startsWith('/') && mountOf(path, table)?.minor === minor;
-  if (isIn(linkSafe(join(dir, 'cwd')))) return 'works in it';
+  if (isIn(linkSafe(join(dir, 'cwd')))) return 'has its working directory there';
   if (isIn(linkSafe(join(dir, 'root')))) return 'has its root there';
   const device = ` 00:${minor.toString(16).padStart(2, '0')} `;
   const mapped = readSafe(join(dir, 'maps')).split('\n').find((l) => l.includes(device));
@@ -99,7 +98,7 @@ export function usersOf(minor: number, writing = false): MountUser[] {
   });
 }
 
-/** A list that fits a line. */
+/** A list shortened to fit on a line. */
 export function listed(texts: readonly string[]): string {
   const more = texts.length - NAMED_MAX;
   return [...texts.slice(0, NAMED_MAX), ...(more > 0 ? [`${more} more`] : [])].join(', ');

@@ -1,8 +1,8 @@
 /**
- * The process that started this one and waits for its report at the other end of a pipe.
+ * The parent process, which waits for this process's report on a pipe.
  *
- * The report is one line, and then the pipe is closed. If the parent is gone before that,
- * nobody will ever hear: the pipe ends, and whoever wants to know is told.
+ * The report is one line, after which the pipe is closed. If the parent exits first, the pipe
+ * reaches EOF and a callback is called.
  */
 import * as fs from 'node:fs';
 import { Socket } from 'node:net';
@@ -11,7 +11,7 @@ export class Parent {
   private readonly pipe: Socket | null;
   private reported = false;
 
-  /** `gone` is called when the parent ends before it got a report. */
+  /** `gone` is called when the parent exits before it gets a report. */
   constructor(private readonly fd: number, gone: () => void) {
     this.pipe = socketOf(fd);
     this.pipe?.on('error', () => undefined).on('close', () => {
@@ -19,21 +19,21 @@ export class Parent {
     }).resume();
   }
 
-  /** Sends the report. Nothing is thrown: perhaps nobody waits any more. */
+  /** Sends the report. Never throws, even if the parent is gone. */
   report(message: Record<string, unknown>): void {
     if (this.reported) return;
     this.reported = true;
     try {
-      // At once, because the process may end next; a line has room in an empty pipe.
+      // Synchronous, because the process may exit next; one line fits in an empty pipe.
       fs.writeSync(this.fd, `${JSON.stringify(message)}\n`);
     } catch {
-      // nobody waits any more
+      // the parent is gone
     }
     this.pipe?.destroy();
   }
 }
 
-/** Null when the descriptor is no pipe: somebody else started us. */
+/** Null if the descriptor is not a pipe, which means that another program started us. */
 function socketOf(fd: number): Socket | null {
   try {
     return new Socket({ fd, readable: true, writable: false });

@@ -32,7 +32,7 @@ export function readSafe(path: string): string {
   }
 }
 
-/** Where a symbolic link leads; empty when it cannot be read. The target is not looked at. */
+/** The target of a symbolic link; empty if it cannot be read. The target is not accessed. */
 export function linkSafe(path: string): string {
   try {
     return decodePath(fs.readlinkSync(path, 'buffer'));

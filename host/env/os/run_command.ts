@@ -1,12 +1,12 @@
 /**
- * Running a command to its end from a process that has much memory.
+ * Runs a command to completion from a process with a large address space.
  *
- * Node forks: the kernel copies the page tables, and then each page that either side writes. For a
- * daemon with a core that costs several times what a small command like mount(8) itself needs, on
- * the thread that serves. posix_spawn(3) shares the memory until the command runs.
+ * Node uses fork: the kernel copies the page tables, and then each page that either process writes.
+ * For a daemon with a core, that costs several times as much as a small command like mount(8), and
+ * it blocks the serving thread. posix_spawn(3) shares the memory until the exec.
  *
- * The command has ended when nobody holds its standard error any more; only then is it waited for,
- * so a command that hangs holds up neither a thread nor the end of this process.
+ * The command counts as finished when its standard error reaches EOF, and only then is it reaped.
+ * So a hung command blocks neither a thread nor the exit of this process.
  */
 import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
@@ -18,9 +18,9 @@ import { encodePath } from './path_bytes.js';
 import { sendSignal } from './signal.js';
 
 export interface Ended {
-  /** -1 when a signal ended it. */
+  /** -1 when a signal killed it. */
   status: number;
-  /** What it said on standard error. */
+  /** Its standard error output. */
   stderr: string;
 }
 
@@ -36,11 +36,11 @@ interface Libc {
   wait(pid: number, status: Uint8Array, options: number): number;
 }
 
-/** Room for posix_spawn_file_actions_t of any C library. */
+/** Space for posix_spawn_file_actions_t of any C library. */
 const ACTIONS_BYTES = 256;
 const STDERR = 2;
 const WNOHANG = 1;
-/** Where a command finds the descriptor that it is given. */
+/** The number of the descriptor passed to a command. */
 const GIVEN = 3;
 
 const ACTIONS = 'int posix_spawn_file_actions_';
@@ -61,14 +61,14 @@ function failed(command: string): ScoutfsError {
   return new ScoutfsError('NO_COMMAND', 'ENOENT', { message: `cannot run ${command}` });
 }
 
-/** Strings as a C array that ends with a null pointer, and what has to stay as long as it. */
+/** A NULL-terminated C array of strings, and the buffers that must stay alive with it. */
 function strings(c: Libc, words: readonly string[]): { table: Uint8Array; memory: Buffer[] } {
   const memory = words.map((word) => encodePath(`${word}\0`));
   const table = new BigUint64Array([...memory.map((m) => c.address(m)), 0n]);
   return { table: new Uint8Array(table.buffer), memory };
 }
 
-/** Starts it with standard error, and perhaps `given`, as descriptors. @returns its process */
+/** Starts the command with `stderr` and optionally `given` as descriptors. @returns its pid */
 function start(c: Libc, words: readonly string[], stderr: number, given?: number): number {
   const [command = ''] = words;
   const argv = strings(c, words);
@@ -90,7 +90,7 @@ function start(c: Libc, words: readonly string[], stderr: number, given?: number
 
 /**
  * Runs a command with `given` as its descriptor 3. When `giveUp` is aborted the command is killed,
- * and not waited for: it may hang in the kernel. @throws ENOENT when there is none
+ * and not waited for: it may hang in the kernel. @throws ENOENT if the command does not exist
  */
 export async function runCommand(words: readonly string[], given?: number,
   giveUp?: AbortSignal): Promise<Ended> {
@@ -128,12 +128,12 @@ export async function runCommand(words: readonly string[], given?: number,
   }
   c.wait(pid, new Uint8Array(status.buffer), 0);
   const [code = 0] = status;
-  // The low bits say which signal ended it.
+  // The low bits are the terminating signal.
   return { status: (code & 0x7f) === 0 ? code >> 8 : -1,
     stderr: Buffer.concat(text).toString().trim() };
 }
 
-/** The same by Node's own means. */
+/** The fallback that uses Node's spawn. */
 function forked(words: readonly string[], given?: number, giveUp?: AbortSignal): Promise<Ended> {
   const [command = '', ...args] = words;
   return new Promise((resolve, reject) => {

@@ -1,22 +1,22 @@
 /**
- * Shell scripts that do in our place what may never return: reading a file whose daemon is
- * stopped, or a device whose storage is away.
+ * Runs a shell script for an operation that may never return: reading a file whose daemon is
+ * stopped, or a device whose storage is unreachable.
  *
- * Whoever does that himself hangs in the kernel, and so does his end. A child is killed when
- * nothing has come from it for too long; one that cannot die before the storage answers is left
- * behind. Not the whole time counts: of many small things each may take its time on a host that is
- * busy, and what hangs says nothing at all.
+ * Done in-process, this can block uninterruptibly and prevent exit. The child is killed when it has
+ * produced no output for too long; if it cannot die until the storage responds, it is abandoned.
+ * The limit applies to inactivity, not to total time: many small steps may each be slow on a busy
+ * host, whereas a hung step produces nothing.
  */
 import { spawn } from 'node:child_process';
 
-/** Most that is taken of one script. */
+/** Output limit of one script. */
 const OUTPUT_MAX_BYTES = 64 * 1024 * 1024;
 
 /** @returns standard output; null when the script failed, or was silent for `silenceMs` */
 export function runBounded(script: string, args: readonly string[], silenceMs: number):
 Promise<Buffer | null> {
   return new Promise((resolve) => {
-    // A group of its own, so that killing it reaches the process that hangs.
+    // Use a separate process group, so that the kill reaches the process that hangs.
     const child = spawn('/bin/sh', ['-c', script, 'sh', ...args],
       { detached: true, stdio: ['ignore', 'pipe', 'ignore'] });
     const parts: Buffer[] = [];
@@ -29,9 +29,9 @@ Promise<Buffer | null> {
       try {
         if (child.pid !== undefined) process.kill(-child.pid, 'SIGKILL');
       } catch {
-        // it has just ended
+        // it has just exited
       }
-      // What cannot die before its daemon does must not keep us.
+      // A child that cannot die until its daemon does must not keep this process alive.
       child.stdout.destroy();
       child.unref();
       finish(null);

@@ -1,5 +1,5 @@
 /**
- * The run directory: which mounts of this host exist, and whose process serves them.
+ * The run directory: the mounts of this host and the processes that serve them.
  *
  *   <root>/f.<fsid>.r.<rid>/            the control tree of a mount, as upstream names it:
  *                                       a file system that its daemon serves
@@ -10,14 +10,13 @@
  *       mount_point, data_device, meta_device, quorum_slot_nr
  *       connection     "<minor> <mark> <descriptor>" of the FUSE connection, once it is mounted
  *
- * Where a mount is, the kernel says: its table is searched for the connection. The recorded
- * mount point is what was asked for, and counts until the kernel knows the mount.
+ * The kernel's mount table, searched for the connection, determines where a mount is. The recorded
+ * mount point is the requested one, and applies until the kernel lists the mount.
  *
- * The root is /run/scoutfs, or what SCOUTFS_RUN_DIR says. A record whose process is
- * gone is left over from a crash: it says which rid ran here, which is what the local
- * fence agent needs, and it is removed when that rid has been dealt with. A control tree
- * never exists without a record. Nothing here looks into a control tree.
- * Source: cli.md 3.1; super.md 1.
+ * The root is /run/scoutfs, or SCOUTFS_RUN_DIR if set. A record whose process is gone is left over
+ * from a crash. It shows which rid ran here, which the local fence agent needs, and it is removed
+ * once that rid is fenced. A control tree never exists without a record. Nothing here accesses a
+ * control tree. Source: cli.md 3.1; super.md 1.
  */
 import * as fs from 'node:fs';
 import { basename, dirname, join } from 'node:path';
@@ -33,7 +32,7 @@ import { sendSignal } from './signal.js';
 import { decodePath, encodePath } from './path_bytes.js';
 
 const DEFAULT_ROOT = '/run/scoutfs';
-/** Where in the root the records are; hidden from those who look for mounts. */
+/** The records' directory; hidden, so that scans for mounts skip it. */
 const RECORDS = '.mounts';
 /** A file of a record that its daemon keeps locked as long as it lives. */
 const LIFE = 'life';
@@ -46,16 +45,16 @@ const KILL_WAIT_MS = 10_000;
 
 export interface MountInfo {
   ident: string;
-  /** Of its record. */
+  /** The directory of its record. */
   dir: string;
   fsid: bigint;
   rid: bigint;
   pid: number;
-  /** Start time of the process: a later one with the same pid is another. */
+  /** Start time of the process, to detect a reused pid. */
   startTime: string;
   /** The process that served the mount still runs. */
   alive: boolean;
-  /** Where the kernel has it now; where it was asked for when it is mounted nowhere. */
+  /** The current mount point; the requested one if it is not mounted anywhere. */
   mountPoint: string;
   /** Null before it is mounted. `fd` is the daemon's descriptor. */
   connection: Connection & { fd: number } | null;
@@ -81,8 +80,7 @@ export function runRoot(): string {
 function startTime(pid: number): string | null {
   try {
     const fields = statFields(pid);
-    // A zombie serves nothing any more, unless it only waits for its last threads: those
-    // may still have writes under way.
+    // A zombie counts as gone, unless it still has other threads, which may have writes in flight.
     const ended = fields[0] === 'Z' || fields[0] === 'X';
     if (ended && fs.readdirSync(pidPath(pid, 'task')).length <= 1) return null;
     return fields[STAT_START_FIELD] ?? null;
@@ -116,14 +114,14 @@ export function createRunDir(d: MountDescription): string {
   for (const [name, text] of Object.entries(files)) {
     fs.writeFileSync(join(dir, name), encodePath(text));
   }
-  // Stays open: the kernel drops the lock when the last thread of this process has ended.
+  // Stays open: the kernel drops the lock when the last thread of this process has exited.
   takeDevice(fs.openSync(join(dir, LIFE), 'w'), true);
   return dir;
 }
 
 /**
  * Whether the daemon of a mount holds its record's lock, which all PID namespaces can see.
- * @returns null when there is none: locks do not work here, or the daemon is an older one
+ * @returns null if there is no lock file: locks do not work here, or the daemon is an older version
  */
 export function holdsLife(m: MountInfo): boolean | null {
   try {
@@ -136,7 +134,7 @@ export function holdsLife(m: MountInfo): boolean | null {
   }
 }
 
-/** Notes in a mount's record which connection the kernel gave it. */
+/** Records a mount's FUSE connection. */
 export function recordConnection(recordDir: string, fuse: FuseMount): void {
   const { identity: { minor, mark }, fd } = fuse;
   fs.writeFileSync(join(recordDir, 'connection.new'), `${minor} ${mark} ${fd}\n`);
@@ -148,19 +146,19 @@ export function makeControlDir(dir: string): void {
   fs.mkdirSync(dir, { recursive: true, mode: 0o755 });
 }
 
-/** Takes a control tree away, whether or not somebody still serves it. Never rejects. */
+/** Detaches and removes a control tree, whether or not it is still served. Never rejects. */
 export async function detachControl(dir: string): Promise<void> {
   try {
-    // Its parent only: what is mounted there may have nobody to answer for it.
+    // Resolve only the parent: the mount itself may have no daemon to respond.
     const real = join(fs.realpathSync(dirname(dir)), basename(dir));
     if (mountOn(real) !== null) await unmountFuse(real, true);
     fs.rmdirSync(real);
   } catch {
-    // never made, or still mounted: then it is detached by whoever comes next
+    // never created, or still mounted; a later cleanup detaches it
   }
 }
 
-/** Takes the control trees of dead daemons away; their records stay for the fence agent. */
+/** Detaches the control trees of dead daemons; their records stay for the fence agent. */
 export async function detachDead(): Promise<void> {
   for (const m of listMounts()) if (!m.alive) await detachControl(controlDirOf(m.ident));
 }
@@ -203,7 +201,7 @@ function readMount(ident: string, table: readonly MountEntry[]): MountInfo | nul
       metaDevice: file('meta_device'), quorumSlotNr: slot < 0 ? null : slot,
     };
   } catch {
-    // half made or half removed: not a mount
+    // partly created or removed: not a mount
     return null;
   }
 }
@@ -224,12 +222,12 @@ export function listMounts(): MountInfo[] {
 export function mountAt(dir: string): MountInfo | undefined {
   const there = mountOn(dir);
   return listMounts().find((m) => m.alive &&
-    // One that is starting, or whose daemon is older than the notes on connections.
+    // No connection: it is still starting, or its daemon predates connection records.
     (m.connection === null ? m.mountPoint === dir
       : there?.minor === m.connection.minor && isHeld(m.connection)));
 }
 
-/** Whether the kernel has let a mount go whose daemon still runs: it commits and ends. */
+/** Whether a mount is unmounted while its daemon is still committing and exiting. */
 export function isLeaving(m: MountInfo): boolean {
   return m.alive && m.connection !== null && !isHeld(m.connection);
 }
@@ -244,7 +242,7 @@ export function isKernelMount(rid: bigint): boolean {
   }
 }
 
-/** Whether the process that serves or served a mount still runs; its record goes first. */
+/** Whether a mount's daemon still runs. It removes its record before it exits. */
 export function daemonRuns(m: MountInfo): boolean {
   return startTime(m.pid) === m.startTime;
 }

@@ -1,6 +1,6 @@
 /**
- * Text files as people's editors save them: with a byte-order mark, in UTF-16 ("Unicode" in
- * Windows' editors), or with Windows' line ends. They mean what the clean file means.
+ * Normalizes text files as editors may save them: with a byte-order mark, in UTF-16 ("Unicode" in
+ * Windows editors), or with CRLF line endings.
  */
 import * as fs from 'node:fs';
 
@@ -8,7 +8,7 @@ const MARKS: readonly [bytes: readonly number[], encoding: string][] = [
   [[0xef, 0xbb, 0xbf], 'utf-8'], [[0xff, 0xfe], 'utf-16le'], [[0xfe, 0xff], 'utf-16be'],
 ];
 
-/** The clean form of a text; null when the bytes are clean already. */
+/** The normalized text; null if the bytes need no change. */
 export function cleanText(bytes: Uint8Array): string | null {
   const mark = MARKS.find(([m]) => m.every((b, i) => bytes[i] === b));
   if (mark === undefined && !bytes.includes(0x0d)) return null;
@@ -28,7 +28,7 @@ export function decodeSavedText(bytes: Uint8Array): string {
     .replace(/\r\r?\n|\r/g, '\n');
 }
 
-/** The clean form of a file; null when it is clean, or nothing that can be read twice. */
+/** The normalized file; null if it needs no change, or is not a regular file. */
 export function cleanFile(path: string): string | null {
   return fs.statSync(path).isFile() ? cleanText(fs.readFileSync(path)) : null;
 }

@@ -1,6 +1,6 @@
 /**
- * Signals to processes that may end at any moment, also between the look at them and the
- * signal: that is no failure for anybody who wants them to end.
+ * Signals a process that may have exited already, which is not a failure for a caller that wants it
+ * to exit.
  */
 
 /** @returns whether there was such a process. @throws EPERM */

@@ -1,20 +1,20 @@
 /**
- * What the system tells of itself in files: /proc, /sys, /etc, /dev. Reading them asks no other
- * file system and no device, so it does not wait.
+ * Reads system information from /proc, /sys, /etc and /dev. This accesses no other file system and
+ * no device, so it does not block.
  *
- * `systemWith` puts a prepared folder in front: how a machine looks that has another kernel, a
- * broken disk or a full table of sockets.
+ * `systemWith` overlays a prepared directory, so that tests can simulate another kernel, a broken
+ * disk or a full socket table.
  */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { linkSafe, namesSafe, readSafe } from './proc.js';
 
-/** Absolute paths; what is not there, or may not be read, is empty. */
+/** Paths are absolute. A missing or unreadable file is empty. */
 export interface SystemFiles {
   read(path: string): string;
-  /** The names in a folder. */
+  /** The names in a directory. */
   names(path: string): string[];
-  /** Where a symbolic link leads. */
+  /** The target of a symbolic link. */
   link(path: string): string;
   exists(path: string): boolean;
 }
@@ -24,8 +24,8 @@ export const realSystem: SystemFiles = {
 };
 
 /**
- * This system, except for what lies below `root`. A folder there has only what was prepared; an
- * empty file is not there.
+ * This system, overlaid with the files under `root`. A directory there contains only what was
+ * prepared; an empty file counts as missing.
  */
 export function systemWith(root: string): SystemFiles {
   const at = (path: string): string => existsSync(join(root, path)) ? join(root, path) : path;

@@ -1,5 +1,5 @@
 /**
- * Files that others read while they are written anew: they see the old text or the new one.
+ * Atomic file replacement: readers see either the old contents or the new.
  */
 import * as fs from 'node:fs';
 
@@ -8,7 +8,7 @@ export function replaceFile(path: string, text: string): void {
   fs.renameSync(`${path}.new`, path);
 }
 
-/** Nothing happens when it is gone already. */
+/** Does nothing if the file does not exist. */
 export function removeFile(path: string): void {
   fs.rmSync(path, { force: true });
 }

@@ -1,13 +1,13 @@
 /**
- * Which inodes changed, and which there are.
+ * Ioctls that list changed inodes and allocated inode numbers.
  *
  *   1 WALK_INODES         inodes in the order of their meta_seq or data_seq
  *  16 GET_ALLOCATED_INOS  inode numbers in use, up to the end of a group of 1024
  *
- * A walk ends at the greatest seq that is stable in the whole cluster: every change up to there
- * is committed, so the committed trees have it, and no lock is needed that writers would have to
- * give up. An inode that is being changed again is found at its earlier place until that is
- * committed, and then at its new one: who goes on from the last entry misses nothing.
+ * A walk ends at the greatest seq that is stable in the whole cluster. Every change up to there is
+ * in the committed trees, so the walk needs no lock and does not disturb writers. An inode that is
+ * being changed again is found at its old position until the change is committed, and then at its
+ * new one. A caller that resumes from the last entry misses nothing.
  *
  * Spec: ioctl.md 3.
  */
@@ -34,7 +34,7 @@ const RESULT_MAX = 2 ** 31 - 1;
 export interface InodesDeps {
   items: Items;
   committed: Pick<Committed, 'scan'>;
-  /** The greatest seq of which everything is committed on all mounts. */
+  /** The greatest seq up to which all mounts have committed. */
   stableSeq(): Promise<number>;
 }
 
@@ -85,7 +85,7 @@ function typeOf(index: number): number {
   }
 }
 
-/** Of two positions the minor is compared, but where entries lie only major and ino say. */
+/** The range check compares the minor too, although entries are keyed by major and ino only. */
 function isEmpty(arg: ArgOf<'WALK_INODES'>): boolean {
   const { firstMajor, firstMinor, firstIno, lastMajor, lastMinor, lastIno } = arg;
   if (firstMajor !== lastMajor) return firstMajor > lastMajor;

@@ -1,11 +1,11 @@
 /**
- * Names of an inode, found through its links.
+ * Ioctls that find the names of an inode through its back references.
  *
  *   2 INO_PATH               a path, from one of its links up to the root
  *  17 GET_REFERRING_ENTRIES  the links themselves, as records
  *
- * A path is put together from one inode at a time, and no lock is held from one to the next:
- * with renames under way it need never have existed whole.
+ * A path is assembled one inode at a time, and no lock is held between steps. With concurrent
+ * renames, the whole path may never have existed at any one time.
  *
  * Spec: ioctl.md 3.
  */
@@ -23,9 +23,9 @@ const U64_MAX = (1n << 64n) - 1n;
 /** The longest record of one link. */
 const REF_BYTES_MAX = 288;
 const REF_NAME = 29;
-/** Paths that end at a directory without links, one after the other. */
+/** Maximum consecutive attempts that end at a directory without links. */
 const LOST_MAX = 10;
-/** Of the result's header, behind it comes padding that stays as it is. */
+/** Size of the result's header. The padding after it is left untouched. */
 const HEADER_BYTES = 18;
 const SLASH = Uint8Array.of(0x2f);
 const NUL = Uint8Array.of(0);
@@ -67,7 +67,7 @@ export function pathIoctls(d: PathDeps): Handlers {
   };
 }
 
-/** Links of an inode from a place on; none for numbers that no inode can have. @throws Wait */
+/** Links of an inode from a position on; none for invalid inode numbers. @throws Wait */
 function refsOf(items: Items, op: Op, ino: bigint, dirIno: bigint, dirPos: bigint,
   roomBytes: number): Refs | null {
   const number = Number(ino);

@@ -8,11 +8,11 @@
 import type { Device } from '../../env/device.js';
 import type { Env } from '../../env/env.js';
 import { realEnv } from '../../env/env.js';
-import { SeeingDevice } from '../../core/shared_blocks.js';
+import { SharedBlockDevice } from '../../core/shared_blocks.js';
 import { WatchedDevice, devicePending } from '../../env/device/watched_device.js';
 import type { Net } from '../../env/net.js';
 import { endpointString } from '../../env/net.js';
-import { onlyFrom } from '../../net/peer_networks.js';
+import { restrictToNetworks } from '../../net/peer_networks.js';
 import type { ThreadSelf } from '../../env/thread.js';
 import { threadSelf } from '../../env/thread.js';
 import { readSupers } from '../../disk/super.js';
@@ -75,7 +75,7 @@ class MemberThread {
       this.devices.push(device);
       return device;
     };
-    const metaDevice = new SeeingDevice(
+    const metaDevice = new SharedBlockDevice(
       await env.openDevice(config.metaPath), env.clock, config.shown);
     this.devices.push(metaDevice);
     // The agent and the server flush without knowing of each other.
@@ -115,7 +115,7 @@ class MemberThread {
   private guardedNet(): Net {
     const { env, self, counters } = this;
     const refusals = new Refusals(this.log, 'network', () => env.clock.monotonicMs());
-    return onlyFrom(env.net, self.data.peerNetworks, (from) => {
+    return restrictToNetworks(env.net, self.data.peerNetworks, (from) => {
       counters.inc(C.net_refused_peers);
       refusals.note(endpointString(from), 'outside of peer_networks');
     });
