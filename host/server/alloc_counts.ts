@@ -1,5 +1,5 @@
 /**
- * Every structure that owns free blocks, for counting.
+ * Counts the free blocks in every structure that owns some.
  *
  * One walk over a set of roots that must not change (the stable super): the volume's
  * extent trees and server lists, then what log trees, srch compactions and merge work
@@ -35,9 +35,9 @@ export interface VolumeCounts {
 }
 
 /**
- * Counts in the newest stable super block that `read` gives. Commits may go on meanwhile:
- * when a block turns out to be replaced, all starts again with a newer one. The same super
- * being stale twice means that the volume is damaged. @throws EIO then
+ * Counts in the newest stable super block that `read` returns. Commits may continue meanwhile: if a
+ * block has been replaced, the count restarts with a newer super block. @throws EIO if the same
+ * super block is stale twice, which means corruption
  */
 export async function countStable(core: Core, what: string,
   read: () => SuperBlock | Promise<SuperBlock>): Promise<VolumeCounts & { sb: SuperBlock }> {
@@ -50,7 +50,7 @@ export async function countStable(core: Core, what: string,
       if (asScoutfsError(e).errno !== 'ESTALE') throw e;
       if (sb.hdr.seq === staleSeq) {
         throw new ScoutfsError('STALE_TWICE', 'EIO', {
-          message: `${what}: blocks of the stable super block are damaged`, cause: e,
+          message: `${what}: blocks of the stable super block are corrupt`, cause: e,
         });
       }
       staleSeq = sb.hdr.seq;

@@ -1,33 +1,33 @@
 /**
  * Commits of the server: one transaction that all handlers share.
  *
- * A handler holds the commit, changes trees, then applies: `apply` returns when a super
- * block that includes the changes is stable. One handler works at a time (its core calls
- * wait for blocks in between, and half-made changes of two handlers must not mix), but
- * any number wait in apply, and one commit serves them all:
+ * A handler holds the commit, changes trees, then applies: `apply` returns when a super block that
+ * includes the changes is stable. One handler runs at a time (its core calls wait for blocks in
+ * between, and half-made changes of two handlers must not mix), but any number wait in apply, and
+ * one commit serves them all:
  *
  *   hold ... hold ... hold ...  --queue empty, batch full or room short-->  commit, wake all
  *
  * Free blocks. Two pairs of block lists and two extent trees, all in the super:
  *
  *   active pair   what this transaction allocates from and frees into
- *   other pair    other avail is refilled from the core avail tree, other freed emptied
- *                 into the core freed tree, by each commit; everything that clients
- *                 give back goes to other freed
+ *   other pair    other avail is refilled from the core avail tree, other freed emptied into the
+ *                 core freed tree, by each commit; everything that clients return goes to other
+ *                 freed
  *   after a commit the pairs swap; the trees swap when avail is short and freed larger
  *
  * So a block freed in a commit is allocated at the earliest after it is stable.
  *
  * Invariants
- *   - blocks are written and flushed before the super, the super is flushed before
- *     anybody is told
- *   - the super block that was read is written again and flushed before anything else: a
- *     server whose last flush failed may have left it in a cache only, and neither may a
- *     commit in it be called done nor what the one before refers to be written over
+ *   - blocks are written and flushed before the super, the super is flushed before any response is
+ *     sent
+ *   - the super block that was read is rewritten and flushed before anything else. A server whose
+ *     last flush failed may have left it only in a cache; until it is durable, its commit must not
+ *     be reported as done and the previous commit's blocks must not be overwritten
  *   - readers get `stable`, a decoded copy that is replaced in one step
- *   - after any failed commit nothing is written any more: the next server starts from
- *     the last stable super. `fatal` uses the same: dropping everything unwritten is the
- *     undo of a change that broke off in the middle
+ *   - after any failed commit nothing more is written: the next server starts from the last stable
+ *     super. `fatal` relies on this: dropping everything unwritten undoes a change that failed
+ *     halfway
  *
  * Source: server.md 3, alloc.md 6, trans.md 7.
  */
@@ -42,18 +42,18 @@ import { ERRNO, ScoutfsError, asScoutfsError, assert, errnoError } from '../obse
 import { fillFreedList } from './fill_freed.js';
 import { SuperRec, aRootTotal, listTotalNr } from './records.js';
 
-/** What one hold may use, of blocks to allocate and of room for freed ones. */
+/** The budget of one hold, for blocks to allocate and for space to record freed ones. */
 export const HOLD_BLOCKS = 500;
-/** Less than this left: commit before the next handler works. */
+/** With less than this left, commit before the next handler runs. */
 const HOLD_ROOM_BLOCKS = 2 * HOLD_BLOCKS;
 /** Handlers that one commit serves. */
 const BATCH_MAX = 64;
-/** Commits made to find room for one hold before it is refused. */
+/** Commits attempted to make room for one hold before it fails. */
 const ROOM_COMMITS_MAX = 4;
 const FILL_LO_BLOCKS = 4092;
 const FILL_TARGET_BLOCKS = 8185;
 const LIST_HEAD_BYTES = 32;
-/** The two of the super block that are used in turn. */
+/** The super block has two freed lists, used alternately. */
 const FREED_LISTS = 2;
 
 interface Waiter {
@@ -61,7 +61,7 @@ interface Waiter {
   reject: (e: ScoutfsError) => void;
 }
 
-/** One handler's time with the commit. */
+/** One handler's hold on the open commit. */
 export class Hold {
   held = true;
   private availStart: number;
@@ -78,7 +78,7 @@ export class Hold {
     return Math.max(this.availStart - space.availNr, this.freedStart - space.freedRemaining);
   }
 
-  /** Gives up without waiting; what was changed is in the next commit. */
+  /** Releases the hold without waiting; any changes go into the next commit. */
   release(): void {
     if (!this.held) return;
     this.held = false;
@@ -99,7 +99,7 @@ export class Hold {
     this.freedStart = this.commits.space.freedRemaining;
   }
 
-  /** Makes the changes stable and goes on in the next transaction. */
+  /** Makes the changes stable and continues in the next transaction. */
   async again(): Promise<void> {
     await this.apply();
     await this.hold();
@@ -110,11 +110,11 @@ export interface CommitDeps {
   core: Core;
   device: Device;
   counters: Counters;
-  /** Metadata blocks kept back (server.md 6.1). */
+  /** Reserved metadata blocks (server.md 6.1). */
   reservedBlocks(): number;
-  /** Asked by each commit: whether it and the next one are to fill their freed lists. */
+  /** Called by each commit: whether it and the next one should fill their freed lists. */
   fillsFreed?: () => boolean;
-  /** Nothing can be committed any more; called once. */
+  /** No further commit is possible; called once. */
   failed(error: ScoutfsError): void;
 }
 
@@ -129,7 +129,7 @@ export class Commits {
   private fillsLeft = 0;
   private dead: ScoutfsError | null = null;
   private stopping = false;
-  /** The super block that was read is there to stay. */
+  /** The super block that was read is known to be durable. */
   private kept = false;
   private readonly queue: Waiter[] = [];
   private appliers: Waiter[] = [];
@@ -156,7 +156,7 @@ export class Commits {
   get metaAvail(): Ptr { return this.sup.metaAlloc(this.availTree); }
   get metaFreed(): Ptr { return this.sup.metaAlloc(1 - this.availTree); }
 
-  /** Whether the trees change places after the next commit, as they are now. */
+  /** Whether the trees would swap after the next commit, given their current sizes. */
   private get willSwap(): boolean {
     const { core } = this.deps;
     const avail = aRootTotal(core, this.metaAvail);
@@ -164,9 +164,9 @@ export class Commits {
   }
 
   /**
-   * Whether the transactions that follow this commit have no more than the reserve to allocate
-   * from. The tree that is avail now can be short although the other one has plenty, or will have
-   * when this commit has brought there what was given back.
+   * Whether the transactions after this commit have at most the reserve to allocate from. The
+   * current avail tree can be short while the other one has plenty, or will have once this commit
+   * has moved the returned blocks there.
    */
   get metaIsLow(): boolean {
     const { core } = this.deps;
@@ -176,9 +176,9 @@ export class Commits {
     return (avail < 2 * reserved ? Math.max(avail, freed) : avail) <= reserved;
   }
 
-  /** Where lists given back are spliced. */
+  /** The list that returned lists are spliced into. */
   get otherFreed(): Ptr { return this.sup.serverMetaFreed(1 - this.active); }
-  /** Why nothing can be committed any more. */
+  /** Why no further commit is possible. */
   get failure(): ScoutfsError | null { return this.dead; }
 
   nextSeq(): number {
@@ -198,8 +198,8 @@ export class Commits {
   }
 
   /**
-   * Holds, runs `fn`, applies, unless `fn` has released: it changed nothing. An error of `fn`
-   * is thrown at once.
+   * Holds, runs `fn` and applies, unless `fn` released the hold because it changed nothing. An
+   * error of `fn` is thrown at once.
    */
   async transact<T>(fn: (tx: Hold) => Promise<T>): Promise<T> {
     const tx = await this.hold();
@@ -235,14 +235,14 @@ export class Commits {
     return result;
   }
 
-  /** A change broke off and cannot be undone: nothing unwritten may ever be written. */
+  /** A change failed halfway and cannot be undone: nothing unwritten may ever be written. */
   fatal(e: unknown): ScoutfsError {
     const error = asScoutfsError(e);
     this.fail(error);
     return error;
   }
 
-  /** Refuses new holds, waits for the one at work and drops what is not written. */
+  /** Rejects new holds, waits for the active one and drops everything unwritten. */
   async stop(): Promise<void> {
     this.stopping = true;
     for (const w of this.queue.splice(0)) w.reject(stoppingError());
@@ -252,7 +252,7 @@ export class Commits {
     this.space.forget(false);
   }
 
-  /** For Hold: the mutex with room to work. */
+  /** For Hold: takes the mutex and ensures enough free blocks. */
   async enter(): Promise<void> {
     this.deps.counters.inc(C.server_commit_hold);
     await this.lock();
@@ -274,7 +274,7 @@ export class Commits {
     return done;
   }
 
-  /** For Hold: lets the next one work, or commits. */
+  /** For Hold: lets the next handler run, or commits. */
   leave(): void {
     if (this.dead !== null) this.wakeAll(this.dead);
     if (this.dead === null && this.appliers.length < BATCH_MAX) {
@@ -328,7 +328,7 @@ export class Commits {
     }
   }
 
-  /** Writes a commit and tells everybody who waits in apply. Never throws. */
+  /** Writes a commit and wakes all handlers that wait in apply. Never throws. */
   private async commit(): Promise<void> {
     const waiting = this.appliers;
     this.appliers = [];
@@ -381,7 +381,7 @@ export class Commits {
     const { core } = this.deps;
     const { al, ws } = this.space;
     const other = 1 - this.active;
-    // An exhausted tree must not end the server: its trees may swap after this commit.
+    // An exhausted tree must not stop the server: its trees may swap after this commit.
     await this.fillList(this.sup.serverMetaAvail(other), FILL_LO_BLOCKS, FILL_TARGET_BLOCKS, true);
     await core.runAsync('empty freed list', () =>
       core.x.list_empty(al, ws, this.sup.serverMetaFreed(other), this.metaFreed));
@@ -389,7 +389,7 @@ export class Commits {
 
   /**
    * Fills a list from core avail. It must not belong to the running allocator.
-   * @throws ENOSPC when core avail is exhausted, unless that `mayEnd`
+   * @throws ENOSPC when core avail is exhausted, unless `mayEnd` is set
    */
   async fillList(head: Ptr, lo: number, target: number, mayEnd = false): Promise<void> {
     const { core } = this.deps;
@@ -402,14 +402,14 @@ export class Commits {
     if (r < 0 && !(mayEnd && r === -ERRNO.ENOSPC)) throw core.error('fill block list', r);
   }
 
-  /** Gives a whole list back; it becomes allocatable after this commit. */
+  /** Returns a whole list; its blocks become allocatable after this commit. */
   async giveBack(head: Ptr): Promise<void> {
     const { core } = this.deps;
     await core.runAsync('splice block list', () =>
       core.x.list_splice(this.space.al, this.space.ws, this.otherFreed, head));
   }
 
-  /** Runs changes that belong together: if they break off, nothing unwritten is ever written. */
+  /** Runs changes that belong together: if they fail halfway, nothing unwritten is ever written. */
   async atomic<T>(fn: () => Promise<T>): Promise<T> {
     try {
       return await fn();
@@ -419,8 +419,8 @@ export class Commits {
   }
 
   /**
-   * Runs `fn`, which moves lists or extents in and out of `rec`, then `store`s the record
-   * whatever became of it: the lists have changed. @throws what `fn` threw
+   * Runs `fn`, which moves lists or extents in and out of a record, then `store`s the record even
+   * if `fn` failed, because the lists have changed. @throws the error of `fn`
    */
   async storing(fn: () => Promise<void>, store: () => Promise<void>): Promise<void> {
     let failed: unknown = null;

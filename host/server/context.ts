@@ -1,5 +1,5 @@
 /**
- * What the parts of one running server share.
+ * State shared by the parts of one running server.
  *
  * Handlers find the trees through `commits` (dirty super, allocator, seqs) and reach
  * clients through `send`; everything that differs between a thread, a simulation and a
@@ -33,7 +33,7 @@ export interface ServerContext {
   readonly counters: Counters;
   readonly options: ServerOptions;
   readonly triggers: Triggers;
-  /** Metadata blocks kept back for commits (server.md 6.1). */
+  /** Metadata blocks reserved for commits (server.md 6.1). */
   reservedBlocks(): number;
   /** @throws ENOTCONN */
   send(rid: bigint, cmd: number, payload: Uint8Array, done: ResponseFn): void;

@@ -1,23 +1,23 @@
 /**
- * Free data blocks for a mount that has none while others have some.
+ * Rebalances free data blocks when one mount has none while others have some.
  *
- * Each mount keeps up to 4 GiB of free blocks to allocate from, and what it has freed until its
- * next commit; on a small or nearly full volume that may be all there is. So when a get ends
- * with next to nothing the other mounts are asked to commit. Their gets return what they have
- * freed, and half of what there is goes back to the volume, for the next get of the one
- * in need.
+ * Each mount holds up to 4 GiB of free blocks to allocate from, plus the blocks that it has freed
+ * since its last commit. On a small or nearly full volume that may be all the free space. So when a
+ * GET_LOG_TREES leaves a mount with almost nothing, the other mounts are asked to commit. Their
+ * gets return the blocks that they have freed, and half of their free blocks go back to the volume
+ * for the starved mount's next get.
  *
- * A mount that commits because it was asked asks nobody in turn: on a full volume this would
- * never end. Source: alloc.md 7 and 11 (amounts are free).
+ * A mount that commits on request does not trigger requests in turn, which on a full volume would
+ * never stop. Source: alloc.md 7 and 11 (amounts are free).
  */
 import type { ServerContext } from './context.js';
 import type { Finalizer, Ours } from './finalize.js';
 import { moveExtents } from './moves.js';
 import { aRootTotal, type LogTreesRec } from './records.js';
 
-/** With fewer data blocks than these a mount can write next to nothing. */
+/** With fewer data blocks than this, a mount can write almost nothing. */
 const DRY_BLOCKS = 2048;
-/** Who was left dry is remembered for so long. */
+/** How long a starved mount is remembered. */
 const LATELY_MS = 5000;
 
 export class DataShare {
@@ -29,8 +29,9 @@ export class DataShare {
   constructor(private readonly s: ServerContext, private readonly finalizer: Finalizer) {}
 
   /**
-   * Gives half back if another mount has nothing.
-   * @returns how many blocks the mount may get: half of those that nobody has, then
+   * Returns half of the mount's blocks to the volume if another mount is starved.
+   * @returns how many blocks the mount may get; while another is starved, at most half of the
+   * unassigned ones
    */
   async give(lt: LogTreesRec): Promise<number> {
     const { commits, core } = this.s;
@@ -41,7 +42,7 @@ export class DataShare {
     return 0;
   }
 
-  /** A mount's blocks are refilled as far as there were any. */
+  /** Called after a mount's blocks were refilled as far as possible. */
   async filled(ours: Ours): Promise<void> {
     const { lt } = ours;
     const { rid } = lt;

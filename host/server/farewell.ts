@@ -1,17 +1,15 @@
 /**
- * Whom the server lets go.
+ * Decides which farewell requests the server grants.
  *
- * A mount that leaves must leave behind a cluster that still works: members stay until
- * enough others are left to elect a leader, or until everybody is a member and wants to
- * go. Mounts without a slot may always go, and have to be gone before the last members.
+ * An unmount must leave a working cluster behind. A member may leave only if enough others remain
+ * to elect a leader, or if all remaining mounts are members that want to leave. Mounts without a
+ * slot may always leave, and must do so before the last members.
  *
- * Unlike upstream, members that are recorded but not connected do not count among those
- * left to elect: they may be dead, and with their votes counted the last living member
- * was left behind without a majority, waiting for a leader for ever. They still count
- * among those who have to be gone before the last ones go. And the last members go only
- * when none of them has still to report its locks: it would be taken back, the others
- * would leave, and it waited alone.
- * Source: server.md 8.2; vectors `farewell_decisions`.
+ * Unlike upstream, members that are recorded but not connected do not count as remaining voters.
+ * They may be dead, and counting them could leave the last live member without a majority, waiting
+ * for a leader indefinitely. They still have to be gone before the last members leave. The last
+ * members also leave only when none of them still has to report its locks; otherwise that one would
+ * be held back and left waiting alone. Source: server.md 8.2; vectors `farewell_decisions`.
  */
 
 export interface MountedClient {
@@ -20,11 +18,11 @@ export interface MountedClient {
 }
 
 /**
- * Of the waiting requests (in order of arrival) those to reclaim and answer now, in the
- * order to do it in.
+ * Selects from the waiting requests (in arrival order) those to reclaim and respond to now, in the
+ * order in which to do so.
  *
  * @param mounted all mounted client items
- * @param needed  votes that make a leader
+ * @param needed  votes needed to elect a leader
  * @param recovering whether a client's locks are still being reported: it has to wait,
  *        and keeps its place in the count meanwhile
  * @param connected  whether a client has a socket now
@@ -48,7 +46,7 @@ export function mayLeave(requests: readonly bigint[], mounted: readonly MountedC
     }
   }
   let left = waiting.length;
-  // The last ones go together: whoever has to stay for its locks would stay alone.
+  // The last members leave together: one that had to stay to report its locks would be alone.
   const together = !waiting.some((rid) => recovering(rid));
   for (const rid of waiting) {
     const remaining = electors - (connected(rid) ? 1 : 0);

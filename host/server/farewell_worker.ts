@@ -1,12 +1,11 @@
 /**
- * Answers mounts that want to leave.
+ * Handles farewell requests.
  *
- * One worker looks at all waiting requests together (farewell.ts decides), reclaims every
- * mount that may go, and only then answers, so that a mount that was told to go is gone
- * from the volume. It runs when a request comes, when a client has greeted or reported
- * its locks, and when one was reclaimed.
- * Requests of a stopping server stay unanswered; the next one gets them again.
- * Source: server.md 8.1, 8.2.
+ * One worker considers all waiting requests together (farewell.ts decides), reclaims every mount
+ * that may leave, and only then responds. So a mount that gets its response is already gone from
+ * the volume. The worker runs when a request arrives, when a client has greeted or reported its
+ * locks, and when one was reclaimed. A stopping server does not respond; clients resend their
+ * requests to the next server. Source: server.md 8.1, 8.2.
  */
 import type { NetRequest } from '../net/peer.js';
 import { hex16 } from '../observe/log.js';
@@ -16,7 +15,7 @@ import type { MountedClients } from './mounted_clients.js';
 
 export interface FarewellDeps {
   votesNeeded: number;
-  /** whether a client is still to report its locks */
+  /** whether a client still has to report its locks */
   recovering(rid: bigint): boolean;
   /** whether a client has a socket now */
   connected(rid: bigint): boolean;
@@ -25,7 +24,7 @@ export interface FarewellDeps {
   endTransaction(rid: bigint): Promise<void>;
   /** on the monotonic clock */
   nowMs(): number;
-  /** a mount could not be let go */
+  /** a farewell could not be processed */
   failed(e: unknown): void;
 }
 
@@ -39,19 +38,19 @@ export class FarewellWorker {
 
   add(rid: bigint, request: NetRequest): void {
     if (this.stopping) return;
-    // Asked again, it waits for the later answer.
+    // A repeated request replaces the earlier one.
     this.waiting = this.waiting.filter((w) => w.rid !== rid);
     this.waiting.push({ rid, request, sinceMs: this.deps.nowMs() });
     this.kick();
   }
 
-  /** The mounts that wait to be let go. */
+  /** The mounts that are waiting to leave. */
   pending(): Pending[] {
     return this.waiting.map(({ rid, sinceMs }) =>
       ({ kind: 'farewell', sinceMs, text: `rid ${hex16(rid)}` }));
   }
 
-  /** Looks at all waiting requests. */
+  /** Processes all waiting requests. */
   kick(): void {
     if (this.stopping || this.waiting.length === 0) return;
     if (this.running !== null) {
@@ -69,7 +68,7 @@ export class FarewellWorker {
       });
   }
 
-  /** Takes no more; waits for the work at hand. */
+  /** Accepts no more requests and waits for the running work. */
   async stop(): Promise<void> {
     this.stopping = true;
     this.waiting = [];

@@ -16,7 +16,7 @@ import { Rec, TreeReader } from '../core/trees.js';
 import { allLogTrees, isFinalized } from './log_trees_items.js';
 import { readMountedClient } from './mounted_clients.js';
 
-/** Every working mount has ended a transaction that holds the feed back well before this. */
+/** A healthy mount commits a transaction that holds back the feed well within this time. */
 export const FEED_LATE_MS = 15_000;
 
 export interface FeedHolder {

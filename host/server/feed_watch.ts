@@ -1,10 +1,10 @@
 /**
- * Asks mounts to commit that have held back the change feed for too long.
+ * Requests a commit from mounts that have held back the change feed for too long.
  *
  * Working mounts end their transactions by themselves. This is for those that do not: idle mounts
- * of releases without idle commits obey the request, and a stopped daemon fails to answer it, so
- * that it is disconnected and fenced (liveness.ts). Its transaction cannot simply be skipped: it
- * could still commit entries behind a cursor. Spec: trans.md 6.
+ * of releases without idle commits obey the request, and a stopped daemon fails to respond, so that
+ * it is disconnected and fenced (liveness.ts). Its transaction cannot simply be skipped: it could
+ * still commit entries behind a cursor. Spec: trans.md 6.
  */
 import type { TimerHandle } from '../env/clock.js';
 import { asScoutfsError } from '../observe/errors.js';

@@ -1,17 +1,17 @@
 /**
- * Requests that a mount be cut off from the devices.
+ * Fence requests: requests to stop a mount from accessing the devices.
  *
- *   created --agent says done--> fenced --reclaimed--> removed
- *      |--agent failed, or 30 s--> error (the server stops)
+ *   created --agent succeeds--> fenced --reclaimed--> removed |--agent failed, or 30 s--> error
+ *      (the server stops)
  *
- * A rid has at most one request; asking again for whatever reason changes nothing.
- * Neither flag is ever cleared. Requests go with the server: whoever serves next
- * creates them again from what is on the device.
+ * A rid has at most one request; a repeated request, for any reason, changes nothing. Neither flag
+ * is ever cleared. Requests are not persistent: the next server creates them again from the state
+ * on the device.
  *
- * The local agent answers for mounts of this host by itself: a daemon of ours that has
- * left its run directory behind, or that is killed and then gone, can no longer write;
- * nor can one that nobody knows, once no unknown process has the device open for writing.
- * Everything else is left to the administrator's agent. Source: recovery.md 3.
+ * The local agent fences mounts of this host itself. A daemon of ours can no longer write if it has
+ * died and left its record behind, or if it has been killed and has exited. The same holds for an
+ * unknown mount once no unknown process has the device open for writing. All other requests are
+ * left to the administrator's agent. Source: recovery.md 3.
  */
 import type { Clock, TimerHandle } from '../env/clock.js';
 import type { LocalMounts } from '../env/os/local_mounts.js';
@@ -22,16 +22,16 @@ import type { Pending } from '../observe/pending.js';
 
 /** How long an agent may take for one request. */
 export const FENCE_TIMEOUT_MS = 30_000;
-/** While requests are waited for: how many polls pass between two looks. */
-const LOOK_POLLS = 10;
-/** How often the local agent looks at an unclear state, until the request has failed. */
+/** While waiting for requests, the `recheck` callback runs once per this many polls. */
+const RECHECK_POLLS = 10;
+/** How many times the local agent rechecks an unclear state; this lasts until the request fails. */
 const UNCLEAR_PAUSES = 120;
 const UNCLEAR = ': it may be served by a process that cannot be seen from here (another ' +
-  'container?): end that, or write 1 to the request\'s file fenced when it is gone';
+  'container?): stop that process, or write 1 to the request\'s fenced file once it is gone';
 
 export type FenceReason = 'client_recovery' | 'client_reconnect' | 'quorum_block_leader';
 
-/** What the agent sees of a request. */
+/** A request as the agent sees it. */
 export interface FenceView {
   rid: bigint;
   ipv4Addr: number;
@@ -41,14 +41,14 @@ export interface FenceView {
   error: boolean;
 }
 
-/** Cuts off mounts of this host. */
+/** Fences mounts of this host. */
 export interface LocalFenceAgent {
   /**
-   * `fenced` only when that mount certainly cannot write any more; `unclear` is called when
-   * that cannot be told yet.
+   * Returns `fenced` only if the mount certainly cannot write any more. Calls `unclear` if that
+   * cannot be determined yet.
    */
   fence(rid: bigint, ipv4Addr: number, unclear?: () => void): Promise<'fenced' | 'not-local'>;
-  /** Everything of that mount was given back: it need not be remembered. */
+  /** The mount has been reclaimed, so its record can be removed. */
   reclaimed(rid: bigint): void;
 }
 
@@ -59,7 +59,7 @@ interface Request {
   createdMs: number;
   fenced: boolean;
   error: boolean;
-  /** what the local agent cannot tell */
+  /** the local agent cannot determine the mount's state */
   isUnclear: boolean;
   timer: TimerHandle;
 }
@@ -67,11 +67,11 @@ interface Request {
 export class FenceRequests {
   private readonly requests = new Map<bigint, Request>();
 
-  /** `changed` is called after every change, with the rid it was about. */
+  /** `changed` is called after every change, with the affected rid. */
   constructor(private readonly clock: Clock, private readonly local: LocalFenceAgent | null,
     private readonly changed: (rid: bigint) => void) {}
 
-  /** Asks for a mount to be fenced; without effect if that is asked for already. */
+  /** Requests fencing of a mount; does nothing if a request exists. */
   create(rid: bigint, ipv4Addr: number, reason: FenceReason): void {
     if (this.requests.has(rid)) return;
     const timer = this.clock.after(FENCE_TIMEOUT_MS, () => { this.setError(rid); });
@@ -101,7 +101,7 @@ export class FenceRequests {
     this.changed(rid);
   }
 
-  /** The mount need not be fenced any more, unless it is already. */
+  /** Withdraws the request, unless the mount has already been fenced. */
   withdraw(rid: bigint): void {
     if (this.requests.get(rid)?.fenced === false) this.drop(rid);
   }
@@ -140,7 +140,7 @@ export class FenceRequests {
     return [...this.requests.values()].some((r) => r.error);
   }
 
-  /** The requests that are not answered. */
+  /** The requests that are not fenced yet. */
   pending(): Pending[] {
     return [...this.requests.values()].filter((r) => !r.fenced).map((r) => ({
       kind: 'fence', sinceMs: r.createdMs,
@@ -158,16 +158,16 @@ export class FenceRequests {
   }
 
   /**
-   * Waits until every request is fenced. `stopped` ends the wait early; `look` is called now
-   * and then, to withdraw some.
+   * Waits until every request is fenced. `stopped` ends the wait early; `recheck` is called
+   * periodically and may withdraw requests.
    * @throws ETIMEDOUT after `timeoutMs`, EIO when one failed
    */
   async allFenced(timeoutMs: number, stopped: () => boolean,
-    look?: () => Promise<void>): Promise<void> {
+    recheck?: () => Promise<void>): Promise<void> {
     const endMs = this.clock.monotonicMs() + timeoutMs;
     const pollMs = 20;
     for (let n = 1; ; n++) {
-      if (n % LOOK_POLLS === 0) await look?.();
+      if (n % RECHECK_POLLS === 0) await recheck?.();
       const waiting = [...this.requests.values()].filter((r) => !r.fenced);
       const failed = [...this.requests.values()].find((r) => r.error);
       if (failed !== undefined) throw this.failure('EIO', failed, 'the fence agent failed for');
@@ -188,7 +188,7 @@ export class FenceRequests {
   }
 }
 
-/** The agent for this host: a mount at an address of ours that nothing here serves is gone. */
+/** The local agent: a mount at a local address that no local process serves is gone. */
 export function localFenceAgent(host: LocalMounts): LocalFenceAgent {
   return {
     async fence(rid, ipv4Addr, unclear) {

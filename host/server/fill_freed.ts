@@ -1,7 +1,7 @@
 /**
- * Fills the list of freed blocks of a running allocator, for the trigger
- * alloc_fill_freed_list: blocks are taken out of a tree of free extents and freed like blocks
- * of a tree, until the first block of the list has as little room left as is asked for.
+ * Fills the list of freed blocks of a running allocator, for the trigger alloc_fill_freed_list:
+ * blocks are taken out of a tree of free extents and freed like blocks of a tree, until the first
+ * block of the list has only the requested space left.
  *
  * Two lists in this state once wedged upstream's server: each new transaction begins with a
  * list that looks full, although it would begin a fresh block. Source: alloc.md 12 (commit
@@ -12,8 +12,8 @@ import type { TreeSpace } from '../core/trees.js';
 import { ERRNO, assert } from '../observe/errors.js';
 
 /**
- * Moves blocks of the tree `from` into the freed list until at most `roomBlocks` fit in, or
- * until there are no more. @throws EIO; what was taken may then be in neither of them
+ * Moves blocks of the tree `from` into the freed list until at most `roomBlocks` fit in, or until
+ * there are no more. @throws EIO; the moved blocks may then be in neither
  */
 export async function fillFreedList(space: TreeSpace, from: Ptr, roomBlocks: number):
 Promise<void> {

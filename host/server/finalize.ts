@@ -1,20 +1,19 @@
 /**
  * Finalizing log trees and starting a log merge.
  *
- * A merge may only take trees if every item in them is older than every item written
- * afterwards. So all open trees are finalized before any mount is handed a new one: a
- * mount whose tree has grown asks for its next transaction and is kept waiting here,
- * without the commit, while the others are asked to commit and to come here too.
+ * A merge may only take trees if every item in them is older than every item written afterwards. So
+ * all open trees are finalized before any mount is handed a new one: a mount whose tree has grown
+ * asks for its next transaction and is kept waiting here, without the commit, while the others are
+ * asked to commit and reach this point too.
  *
  *   ours stored and open --drain--> FINALIZED, a fresh tree in memory
- *        others open --> SYNC_LOG_TREES once per transaction, wait 5..100 ms, look again
+ *        others open --> SYNC_LOG_TREES once per transaction, wait 5..100 ms, check again
  *        none open   --> status and range items: the merge has started
- *        too late    --> go on with the new tree, the next get tries again
+ *        timeout     --> continue with the new tree; the next get tries again
  *
- * Draining gives back what the tree's mount had for allocating: lists in the commit that
- * finalizes, data extents in as many commits as they need. The item is stored with each
- * step, so that nothing exists only in memory.
- * Source: server.md 5.1, 5.2, 8.3; forest.md 5.3, 7.
+ * Draining returns the free space that the tree's mount held: lists in the commit that finalizes,
+ * data extents in as many commits as they need. The item is stored with each step, so that nothing
+ * exists only in memory. Source: server.md 5.1, 5.2, 8.3; forest.md 5.3, 7.
  */
 import {
   ALLOC_FLAG_LOW, LOG_MERGE_RANGE_ZONE, LOG_MERGE_STATUS_ZONE, LOG_TREES_FINALIZED,
@@ -57,8 +56,8 @@ export class Finalizer {
   constructor(private readonly s: ServerContext) {}
 
   /**
-   * Finalizes `ours` and starts a merge if there is reason to. May give the commit up and
-   * take it again; ends with it held unless it throws.
+   * Finalizes `ours` and starts a merge if there is reason to. May release and retake the commit;
+   * returns with it held unless it throws.
    * @throws ENOLINK when the caller's mount was reclaimed meanwhile
    */
   async finalizeAndStartMerge(tx: Hold, ours: Ours): Promise<void> {
@@ -120,8 +119,8 @@ export class Finalizer {
   }
 
   /**
-   * Runs `fn` and stores `lt` whatever becomes of it, because extents may have moved;
-   * not when it returns false: then the item belongs to somebody else by now.
+   * Runs `fn` and stores `lt` even if `fn` fails, because extents may have moved. If `fn` returns
+   * false, another handler has changed the item and it is not stored.
    */
   private async storing(tx: Hold, lt: LogTreesRec, fn: () => Promise<boolean>): Promise<boolean> {
     await this.dirty(lt);
@@ -134,14 +133,14 @@ export class Finalizer {
     }
   }
 
-  /** Others worked meanwhile: is our tree still as we left it? @throws ENOLINK */
+  /** Other handlers ran meanwhile: verifies that our tree is unchanged. @throws ENOLINK */
   private async checkOurs(tx: Hold, ours: Ours): Promise<void> {
     const same = ours.stored ? await this.isStored(ours.lt) : await this.s.mounted.has(ours.lt.rid);
     if (same) return;
     throw this.lost(tx, ours.lt);
   }
 
-  /** The caller's mount was reclaimed under it: what it has in memory must not be stored. */
+  /** The caller's mount was reclaimed meanwhile, so its in-memory value must not be stored. */
   private lost(tx: Hold, lt: LogTreesRec): Error {
     tx.release();
     return errnoError('ENOLINK', `mount ${lt.rid.toString(16)} was reclaimed`);
@@ -172,7 +171,7 @@ export class Finalizer {
       if (!await mounted.has(lt.rid)) orphans.push(lt.rid);
     }
     for (const rid of orphans) {
-      // upstream's words: its tests look for them
+      // upstream's wording, which its tests search for
       log.warn(`server: reclaiming orphan log trees for rid ${hex16(rid)}`);
       await this.reclaimLogTrees(tx, rid);
       await tx.again();
@@ -193,12 +192,12 @@ export class Finalizer {
     return found;
   }
 
-  /** Asks the open transactions of all other mounts to commit. @returns whom it has asked now */
+  /** Asks the open transactions of all other mounts to commit. @returns the rids asked this time */
   async askOthers(ours: Ours): Promise<bigint[]> {
     return this.sync((await this.scan(ours)).others);
   }
 
-  /** Asks each transaction once to commit. @returns whose were asked now */
+  /** Asks each transaction once to commit. @returns the rids asked this time */
   private sync(others: OpenTrees['others']): bigint[] {
     const { commits, log } = this.s;
     const asked: bigint[] = [];
@@ -232,8 +231,8 @@ export class Finalizer {
   }
 
   /**
-   * Gives back everything but items and bloom block. Stores and commits as often as needed.
-   * @returns false when somebody else changed the item in between
+   * Returns everything except the items and bloom block. Stores and commits as often as needed.
+   * @returns false when another handler changed the item in between
    */
   private async drain(tx: Hold, lt: LogTreesRec): Promise<boolean> {
     const { commits } = this.s;
@@ -256,7 +255,7 @@ export class Finalizer {
     return space.dirty(sup.logsRoot, logTreesKey(lt.rid, lt.nr));
   }
 
-  /** Stores the value; failing that, nothing may be written any more. */
+  /** Stores the value. A failure is fatal: nothing more may be written. */
   private async store(lt: LogTreesRec): Promise<void> {
     const { commits } = this.s;
     try {

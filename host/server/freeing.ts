@@ -36,7 +36,7 @@ export class FreeingWorker {
 
   constructor(private readonly s: ServerContext) {}
 
-  /** Looks for work; what is found is done in the background. */
+  /** Starts processing freeing items in the background. */
   kick(): void {
     if (this.stopping) return;
     if (this.running !== null) {
@@ -52,7 +52,7 @@ export class FreeingWorker {
     });
   }
 
-  /** No more steps are begun; waits for the one at work. */
+  /** Starts no further step and waits for the running one. */
   async stop(): Promise<void> {
     this.stopping = true;
     await this.running;

@@ -1,15 +1,15 @@
 /**
  * The mounts that a server knows: those with a mounted client item.
  *
- * Kept in memory beside the items, so that it can be shown while a commit, or the device,
- * holds everything up. Source: server.md 7.
+ * Kept in memory beside the items, so that it can be shown while a commit, or the device, blocks
+ * other work. Source: server.md 7.
  */
 import type { Endpoint } from '../env/net.js';
 import { endpointString } from '../env/net.js';
 import { hex16 } from '../observe/log.js';
 import type { MountedClient } from './mounted_clients.js';
 
-/** What is known of a mount from elsewhere. */
+/** Mount state that other components track. */
 export interface MountStates {
   isFencing(rid: bigint): boolean;
   isRecovering(rid: bigint): boolean;
@@ -19,7 +19,7 @@ export interface MountStates {
 export class KnownMounts {
   private readonly mounts = new Map<bigint, MountedClient>();
 
-  /** A mount with an item; where it greets from counts, not where it first did. */
+  /** Adds a mount that has an item. The address is that of its latest greeting. */
   add(rid: bigint, addr: Endpoint, quorum: boolean): void {
     this.mounts.set(rid, { rid, addr, quorum });
   }

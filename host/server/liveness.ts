@@ -1,43 +1,42 @@
 /**
- * Mounts that hold a connection and answer nothing on it.
+ * Detects mounts that keep a connection open but do not respond on it.
  *
- * The kernel of a host keeps the sockets of a process alive that is stopped, or that hangs.
- * Everybody who needs one of its locks, or wants to delete an inode, would wait for as long.
- * So of what is asked of a mount something has to come back within the patience that its
- * socket gets too (`tcp_keepalive_timeout_ms`):
+ * A host's kernel keeps the sockets of a stopped or hung process alive. Every mount that needs one
+ * of its locks, or wants to delete an inode, would wait indefinitely. So a mount must respond to
+ * the server's requests within the same timeout as its socket (`tcp_keepalive_timeout_ms`):
  *
- *   asked for its open map, or its locks after a failover     answered at once by every mount
- *   asked to commit, because it holds back the change feed    answered at once, before the commit
- *   asked to give up a lock                                   may take long: commits, the kernel
+ *   open map request, or lock recovery after a failover    every mount responds at once
+ *   commit request, when it holds back the change feed     responds at once, before the commit
+ *   lock invalidation                                      may be slow: commits, the kernel
  *
- * When the former is not answered in time the socket is closed. A mount that lives comes back at
- * once and is sent everything again; one that does not is fenced after the usual 20 s. When the
- * latter takes long, the mount is asked for an open map that nobody wants, to see.
+ * If one of the first two gets no response in time, the socket is closed. A live mount reconnects
+ * at once and is sent everything again; any other is fenced after the usual 20 s. If an
+ * invalidation is slow, the mount is probed with a dummy open map request.
  *
- * Upstream has nothing of this: the kernel that serves its sockets is the mount itself.
+ * Upstream does not need this, because its mount runs in the kernel that serves its sockets.
  * Source: net.md 7, recovery.md 5 (prompt answers).
  */
 import type { Clock, TimerHandle } from '../env/clock.js';
 
-/** How often questions are looked at, in parts of the patience. */
-const LOOKS = 4;
+/** Checks per timeout period. */
+const CHECKS_PER_TIMEOUT = 4;
 
 export interface LivenessDeps {
   clock: Clock;
   patienceMs: number;
   isConnected(rid: bigint): boolean;
-  /** Asks something that every mount answers at once. */
+  /** Sends a request that every mount responds to at once. */
   probe(rid: bigint): void;
-  /** Closes the socket of one that has not answered. */
+  /** Closes the socket of an unresponsive mount. */
   giveUp(rid: bigint): void;
 }
 
-/** Something that a mount was asked and has not answered. */
+/** A request to a mount that has no response yet. */
 export interface Question {
   readonly rid: bigint;
-  /** every mount answers it at once */
+  /** every mount responds to it at once */
   readonly prompt: boolean;
-  /** of the socket that it was last sent on */
+  /** when it was sent on the current socket */
   sinceMs: number;
 }
 
@@ -59,7 +58,7 @@ export class Liveness {
     this.open.delete(q);
   }
 
-  /** A mount has a new socket: it is asked everything again. */
+  /** A mount has a new socket: all requests are resent, so their timers restart. */
   connected(rid: bigint): void {
     const nowMs = this.d.clock.monotonicMs();
     for (const q of this.open) if (q.rid === rid) q.sinceMs = nowMs;
@@ -74,14 +73,14 @@ export class Liveness {
 
   private watch(): void {
     if (this.open.size === 0 || this.stopped) return;
-    this.timer ??= this.d.clock.after(this.d.patienceMs / LOOKS, () => {
+    this.timer ??= this.d.clock.after(this.d.patienceMs / CHECKS_PER_TIMEOUT, () => {
       this.timer = null;
-      this.look();
+      this.check();
       this.watch();
     });
   }
 
-  private look(): void {
+  private check(): void {
     const lateMs = this.d.clock.monotonicMs() - this.d.patienceMs;
     const silent = new Set<bigint>();
     const slow = new Set<bigint>();

@@ -1,22 +1,22 @@
 /**
  * The server's lock service.
  *
- * A lock is named by its start key. For every lock somebody holds or wants there are
- * three lists of clients:
+ * A lock is named by its start key. Every lock that is held or requested has three lists of
+ * clients:
  *
  *   requested (FIFO) --compatible--> granted --conflict--> invalidated --answer--> granted
  *                                                                     or forgotten (NULL)
  *
  * Invariants
  *   - a client is at most once in granted and invalidated together
- *   - while somebody is in invalidated nothing of that lock is granted
+ *   - while a lock has a client in invalidated, no request for it is granted
  *   - a grant is sent before any invalidation of it that follows
  *   - nothing is granted while any client is still reporting the locks it holds
- *   - a client has one request for a lock at a time, and no more locks than LOCKS_MAX; what
- *     it reports comes in ascending order, with seqs that a server can have given
+ *   - a client has one request for a lock at a time, and no more locks than LOCKS_MAX; its
+ *     recovered locks come in ascending order, with seqs that a server could have issued
  *
- * Nothing of this is stored: after a change of server clients report what they hold.
- * Source: lock.md 1.1, 6; vectors `lock_compat`, `lock_server_traces`.
+ * Nothing of this is stored: after a failover clients report what they hold. Source: lock.md 1.1,
+ * 6; vectors `lock_compat`, `lock_server_traces`.
  */
 import type { Key } from '../core/format.js';
 import { LOCK_NULL, LOCK_READ, LOCK_WRITE, LOCK_WRITE_ONLY } from '../core/constants.js';
@@ -37,13 +37,13 @@ export function compatible(granted: number, requested: number, sameClient: boole
     || (granted === requested && granted !== LOCK_WRITE);
 }
 
-/** The mode a conflicting holder is asked to go down to. */
+/** The mode that a conflicting holder is asked to downgrade to. */
 export function reduceTo(granted: number, requested: number): number {
   return granted === LOCK_WRITE && requested === LOCK_READ ? LOCK_READ : LOCK_NULL;
 }
 
 export interface LockServerDeps<Request> {
-  /** Answers a client's request. */
+  /** Responds to a client's request. */
   grant(rid: bigint, request: Request, lock: Lock): void;
   /** Asks a client to reduce a grant; a client that is not connected is ignored. */
   invalidate(rid: bigint, lock: Lock): void;
@@ -53,7 +53,7 @@ export interface LockServerDeps<Request> {
   nextSeq(): number;
   /** Raises the counter to at least `seq`. */
   raiseSeq(seq: number): void;
-  /** Whether a server can have given `seq`. */
+  /** Whether a server could have issued `seq`. */
   seqIsPossible(seq: number): boolean;
   /** Is this client, or (without argument) any client, still reporting its locks? */
   recovering(rid?: bigint): boolean;
@@ -63,7 +63,7 @@ export interface LockServerDeps<Request> {
   nowMs?(): number;
 }
 
-/** Locks that one client holds or wants: more than twice what a mount may keep idle. */
+/** Limit on the locks that one client holds or requests: over twice the largest idle count. */
 const LOCKS_MAX = 262_144;
 
 interface Holder {
@@ -82,7 +82,7 @@ interface ServerLock<Request> {
   granted: Holder[];
   requested: Wanted<Request>[];
   invalidated: Holder[];
-  /** messages since somebody wanted it */
+  /** messages since the lock was created */
   stats: { requests: number; invalidations: number; responses: number; grants: number };
 }
 
@@ -102,7 +102,7 @@ export class LockServer<Request> {
   private readonly locks = new Map<string, ServerLock<Request>>();
   /** entries of each client in all lists */
   private readonly entries = new Map<bigint, number>();
-  /** from where a client was asked to report its locks */
+  /** the key from which each client was asked to report its locks */
   private readonly reporting = new Map<bigint, Key>();
 
   constructor(private readonly deps: LockServerDeps<Request>) {}
@@ -111,11 +111,11 @@ export class LockServer<Request> {
     return this.locks.size;
   }
 
-  /** A client wants a lock in another mode. @throws EINVAL for what no client may send */
+  /** A client wants a lock in another mode. @throws EINVAL for a protocol violation */
   request(rid: bigint, request: Request, lock: Lock): void {
     if (!lockModesValid(lock)) throw violation('invalid lock mode in a request');
     const wanted = this.locks.get(nameOf(lock.key))?.requested ?? [];
-    if (wanted.some((w) => w.rid === rid)) throw violation('a lock is wanted twice at a time');
+    if (wanted.some((w) => w.rid === rid)) throw violation('duplicate request for a lock');
     this.count(rid, 1);
     const l = this.get(lock.key);
     l.stats.requests += 1;
@@ -124,14 +124,14 @@ export class LockServer<Request> {
     this.process(l);
   }
 
-  /** A client has reduced its grant. @throws EINVAL when it was not asked to */
+  /** A client has downgraded its grant. @throws EINVAL when it was not asked to */
   invalidated(rid: bigint, lock: Lock): void {
-    if (!lockModesValid(lock)) throw violation('invalid lock mode in an answer');
+    if (!lockModesValid(lock)) throw violation('invalid lock mode in a response');
     const l = this.locks.get(nameOf(lock.key));
     const at = l?.invalidated.findIndex((h) => h.rid === rid) ?? -1;
     const holder = l?.invalidated[at];
     if (l === undefined || holder === undefined) {
-      throw violation('answer to an invalidation that was not asked for');
+      throw violation('response to an invalidation that was not requested');
     }
     l.stats.responses += 1;
     l.invalidated.splice(at, 1);
@@ -144,12 +144,12 @@ export class LockServer<Request> {
     this.process(l);
   }
 
-  /** First contact of a client: if it may hold locks from before, ask which. */
+  /** A client's first greeting: if it may hold locks from the previous server, request them. */
   greeted(rid: bigint): void {
     if (this.deps.recovering(rid)) this.askReport(rid, keyZeros());
   }
 
-  /** Locks a client holds, ascending; none ends its report. @throws EINVAL, EEXIST */
+  /** Locks a client holds, ascending; an empty list ends its report. @throws EINVAL, EEXIST */
   recoverResponse(rid: bigint, locks: readonly Lock[]): void {
     if (!this.deps.recovering(rid)) throw violation('lock report of a client not in recovery');
     const last = locks.at(-1);
@@ -172,7 +172,7 @@ export class LockServer<Request> {
     this.deps.askRecover(rid, from);
   }
 
-  /** Nothing of a report is taken when a part of it is wrong. */
+  /** Validates a whole report before any of it is applied. */
   private checkReport(rid: bigint, locks: readonly Lock[]): void {
     let from = this.reporting.get(rid) ?? keyZeros();
     for (const lock of locks) {
@@ -183,20 +183,20 @@ export class LockServer<Request> {
       }
       if (compareKeys(lock.key, from) < 0) throw violation('locks are not reported in order');
       if (!this.deps.seqIsPossible(lock.writeSeq)) {
-        throw violation('a lock is reported with a seq that was never given');
+        throw violation('a lock is reported with a seq that was never issued');
       }
       from = incKey(lock.key);
     }
   }
 
-  /** @throws EINVAL when a client comes to hold and want too much */
+  /** @throws EINVAL when a client exceeds LOCKS_MAX */
   private count(rid: bigint, change: number): void {
     const n = (this.entries.get(rid) ?? 0) + change;
-    if (n > LOCKS_MAX) throw violation('more locks than any mount has');
+    if (n > LOCKS_MAX) throw violation('too many locks');
     this.entries.set(rid, n);
   }
 
-  /** All clients have reported or were reclaimed: serves what waited, in key order. */
+  /** All clients have reported or were reclaimed: processes the waiting requests, in key order. */
   recoveryFinished(): void {
     const waiting = [...this.locks.values()].filter((l) => l.requested.length > 0)
       .sort((a, b) => compareKeys(a.key, b.key));
@@ -230,7 +230,7 @@ export class LockServer<Request> {
     ]);
   }
 
-  /** The requests that wait, and for whom: clients that were asked to give the lock up. */
+  /** The waiting requests, each with the holders that were asked to release the lock. */
   pending(): Pending[] {
     return [...this.locks.values()].flatMap((l) => {
       const holders = l.invalidated.map((h) => hex16(h.rid)).join(',');

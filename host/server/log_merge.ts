@@ -1,25 +1,23 @@
 /**
- * Log merges: handing out ranges, taking results, putting them together.
+ * Log merges on the server: assigning ranges, accepting results and splicing them.
  *
  *   range --get--> request (rid, seq) --commit--> completion --splice--> fs tree [+ range]
  *                     |--error, mount gone--> range again
  *
- * The key space is handed out in pieces of at most one level-1 block of the fs tree. While
- * requests are out the fs tree does not change, and `next_range_key` moves past each
- * block handed out, so two requests never share one. When no request is out and nothing
- * more can be handed out, results are spliced in three phases, each step of which marks
- * its completion so that another server can go on:
+ * The key space is handed out in pieces of at most one level-1 block of the fs tree. While requests
+ * are out the fs tree does not change, and `next_range_key` moves past each block handed out, so
+ * two requests never share one. When no request is out and nothing more can be handed out, results
+ * are spliced in three phases, each step of which marks its completion so that another server can
+ * continue:
  *
- *   A  every completion's block replaces its parent block; its lists are given back and
- *      zeroed, which says that it is done
- *      nr_complete >= 8: nothing is handed out while the tree is rebalanced
+ *   A  every completion's block replaces its parent block; its lists are returned and zeroed, which
+ *      marks it as done nr_complete >= 8: nothing is handed out while the tree is rebalanced
  *   B  a completion that stopped early leaves a range of what remains; it is deleted
  *   C  ranges remain: search again from zero
  *   D  none: the inputs become freeing items, then the status is deleted
  *
- * Range items are stored under their start key with the zone replaced and are therefore
- * not in order: every search looks at all of them (trap 8).
- * Source: server.md 5.3 to 5.5, forest.md 8.
+ * Range items are stored under their start key with the zone replaced and are therefore not in
+ * order: every search scans all of them (trap 8). Source: server.md 5.3 to 5.5, forest.md 8.
  */
 import {
   BtreeRoot, Key, LOG_MERGE_COMPLETE_ZONE, LOG_MERGE_COMP_ERROR, LOG_MERGE_COMP_REMAIN,
@@ -42,7 +40,7 @@ import { checkCompletion } from './untrusted.js';
 
 /** Requests and completions that exist at one time. */
 const BATCH_MAX = 8;
-/** 64 MiB of blocks and what the lists need themselves. */
+/** 64 MiB of blocks, plus the list's own overhead. */
 const LIST_BLOCKS = 1028;
 const SUBTREE_HEIGHT = 2;
 const META_AVAIL = 0;
@@ -69,13 +67,13 @@ interface Piece {
   range: LogMergeRange;
   start: Key;
   end: Key;
-  /** end of the level-1 block, from where the next piece is looked for */
+  /** end of the level-1 block, where the search for the next piece starts */
   parentEnd: Key;
   root: Uint8Array;
 }
 
 export class LogMerges {
-  /** `pauseShare`: of what splicing finds to allocate from, the rest that makes it commit. */
+  /** `pauseShare`: splicing commits when this share of its initial free blocks is left. */
   constructor(private readonly s: ServerContext, private readonly freeing: FreeingWorker,
     private readonly pauseShare = 0.25) {}
 
@@ -89,7 +87,7 @@ export class LogMerges {
     return request;
   }
 
-  /** What is found out on the way, that a merge is complete for one, is committed too. */
+  /** Changes made during the search, such as completing a merge, are committed too. */
   private async find(tx: Hold, rid: bigint): Promise<Uint8Array | null> {
     for (let changed = false; ; changed = true) {
       const status = await this.status();
@@ -185,7 +183,7 @@ export class LogMerges {
       try {
         await commits.fillList(rec.ptr + META_AVAIL, LIST_BLOCKS, LIST_BLOCKS);
       } catch (e) {
-        // What was taken exists only in memory: back it goes, or nothing is ever written.
+        // The blocks taken so far exist only in memory: return them, or stop the server.
         await commits.atomic(() => commits.giveBack(rec.ptr + META_AVAIL));
         throw e;
       }
@@ -211,7 +209,7 @@ export class LogMerges {
       encode(LogMergeRange, { start, end }));
   }
 
-  /** COMMIT_LOG_MERGE. @throws ENOENT for what is not requested (any more) */
+  /** COMMIT_LOG_MERGE. @throws ENOENT if there is no such request */
   async commit(rid: bigint, payload: Uint8Array): Promise<void> {
     const received = decode(LogMergeComplete, payload);
     return this.commits.transact(async (tx) => {
@@ -235,7 +233,7 @@ export class LogMerges {
     });
   }
 
-  /** Undoes a request: its range waits again, its lists are given back. Within a hold. */
+  /** Undoes a request: its range is queued again and its lists are returned. Within a hold. */
   private async takeBack(_tx: Hold, key: Uint8Array, stored: Uint8Array, status: LogMergeStatus):
   Promise<void> {
     const { commits } = this;
@@ -258,7 +256,7 @@ export class LogMerges {
     await this.commits.giveBack(rec.ptr + META_FREED);
   }
 
-  /** A mount is gone: its ranges wait for others. Within a hold. */
+  /** A mount is gone: its ranges are queued for other mounts. Within a hold. */
   async reclaim(tx: Hold, rid: bigint): Promise<void> {
     const start = makeKey({ zone: LOG_MERGE_REQUEST_ZONE, first: rid });
     const end = { ...keyOnes(), zone: LOG_MERGE_REQUEST_ZONE, first: rid };
@@ -304,7 +302,7 @@ export class LogMerges {
     this.freeing.kick();
   }
 
-  /** The allocator is running low: everything so far becomes stable, the caller looks again. */
+  /** The allocator is running low: commits the progress, and the caller starts over. */
   private pause(tx: Hold): Promise<void> {
     return tx.again();
   }
@@ -350,7 +348,7 @@ export class LogMerges {
     return remain;
   }
 
-  /** Inputs, those that add inodes first: so the count in the super never falls below zero. */
+  /** The inputs, those that add inodes first, so that the super's count never goes negative. */
   private async inputsToRetire(seq: number): Promise<LogTrees[]> {
     const all: LogTrees[] = [];
     for await (const lt of this.inputs(seq)) all.push(lt);

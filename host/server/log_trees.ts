@@ -1,16 +1,16 @@
 /**
- * The transactions of clients, and what clients read of the volume's trees.
+ * Client transactions, and clients' reads of the volume's roots.
  *
- * A client's get opens a transaction: it receives its log_trees value with lists and
- * extents to allocate from. Its commit replaces the value. The two alternate, each is
- * recognised when it comes again:
+ * A client's get opens a transaction: it receives its log_trees value with lists and extents to
+ * allocate from. Its commit replaces the value. The two alternate, and a resent request of either
+ * kind is recognised:
  *
  *   get     transaction open already (get seq > commit seq): the stored value as it is
  *   commit  commit seq is the received get seq: done before, success
  *
- * Once anything was moved between a value and the volume, the value is stored whatever
- * happens; the answer is sent only when the commit that holds it is stable.
- * Source: server.md 4.1 to 4.4, forest.md 5, alloc.md 7.
+ * Once anything was moved between a value and the volume, the value is stored whatever happens; the
+ * response is sent only when the commit that holds it is stable. Source: server.md 4.1 to 4.4,
+ * forest.md 5, alloc.md 7.
  */
 import {
   ALLOC_FLAG_LOW, ALLOC_LIST_MAX_BLOCKS, LogTrees, NetInodeAlloc, NetRoots,
@@ -36,19 +36,19 @@ import { chooseZones } from './zones.js';
 
 const META_FILL_LO_BLOCKS = 4092;
 const META_FILL_TARGET_BLOCKS = ALLOC_LIST_MAX_BLOCKS;
-/** Nearly full volumes give less; with fewer than this nothing could be deleted either. */
+/** A nearly full volume provides fewer. With less than this, not even a deletion could run. */
 const META_FILL_LEAST_BLOCKS = 1024;
 /** data_avail is refilled below 1 GiB to 4 GiB. */
 const DATA_FILL_LO_BLOCKS = 262144;
 export const DATA_FILL_TARGET_BLOCKS = 1048576;
 const ZONE_BITMAP_BYTES = 128;
-/** Inode numbers given at a time: a hundred times what mounts ask for. */
+/** Maximum inode numbers per request: a hundred times what mounts request. */
 const ALLOC_INODES_MAX = 1_048_576n;
 
 export class LogTreesService {
   readonly finalizer: Finalizer;
   private readonly share: DataShare;
-  private toldOfFreeData = false;
+  private loggedBadFreeCount = false;
 
   /** The last get of each mount, so that a mount's gets follow one another. */
   private readonly gets = new Map<bigint, Promise<void>>();
@@ -103,15 +103,15 @@ export class LogTreesService {
     }
     lt.set(last.bytes);
     if (lt.getTransSeq < lt.commitTransSeq) {
-      throw errnoError('EINVAL', `log_trees of ${rid.toString(16)} committed before it was got`);
+      throw errnoError('EINVAL', `log_trees of ${rid.toString(16)} committed before it was opened`);
     }
     return lt.getTransSeq > lt.commitTransSeq ? 'replay' : 'stored';
   }
 
   /**
-   * The nr of a log tree without one before it: 1. A mount whose last tree was finalized by a
-   * server that died then may have had any, now that it is merged and gone, and upstream's
-   * mounts set bloom bits once for each nr: so it gets one that it cannot have had.
+   * The nr of a log tree that has no predecessor: normally 1. If a mount's last tree was finalized
+   * by a server that then died, and has since been merged, its nr is unknown. Upstream's mounts set
+   * bloom bits once per nr, so such a mount gets a nr that it cannot have had.
    */
   private startNr(isFirst: boolean): number {
     return isFirst ? 1 : this.s.commits.nextSeq();
@@ -119,7 +119,7 @@ export class LogTreesService {
 
   /**
    * Makes the value ready for a transaction and stores it, also when something failed.
-   * @returns what failed
+   * @returns the error, or null
    */
   private async refill(tx: Hold, ours: Ours): Promise<ScoutfsError | null> {
     const { commits } = this.s;
@@ -193,18 +193,18 @@ export class LogTreesService {
   }
 
   /**
-   * More free blocks than the volume has lie behind its end. Mounts know only the size of the
-   * device and would write there; without blocks they can still read.
+   * A free count above the total means that some free blocks lie past the volume's end. Mounts know
+   * only the device size and would write there. Without blocks they can still read.
    */
   private freeDataFits(): boolean {
     const { commits: { sup }, core, log } = this.s;
     const freeBlocks = aRootTotal(core, sup.dataAlloc);
     if (freeBlocks <= sup.totalDataBlocks) return true;
-    if (!this.toldOfFreeData) {
-      log.error(`the volume is damaged: ${freeBlocks} of its ${sup.totalDataBlocks} data blocks ` +
-        'are called free, so none is given out; unmount everywhere and run scoutfs check');
+    if (!this.loggedBadFreeCount) {
+      log.error(`corrupt volume: free data block count ${freeBlocks} exceeds the total ${
+        sup.totalDataBlocks}; data allocation disabled; unmount everywhere and run scoutfs check`);
     }
-    this.toldOfFreeData = true;
+    this.loggedBadFreeCount = true;
     return false;
   }
 
@@ -261,7 +261,7 @@ export class LogTreesService {
       const stored = decode(LogTrees, sized(bytes, LogTrees.size, 'log_trees'));
       if (stored.getTransSeq !== received.getTransSeq) {
         throw errnoError('EIO', `transaction ${received.getTransSeq} of ${rid.toString(16)} ` +
-          `is not the one got last, ${stored.getTransSeq}`);
+          `is not the last one opened, ${stored.getTransSeq}`);
       }
       if (stored.commitTransSeq === received.getTransSeq) return;
       checkLogTrees(this.s, stored, received);
@@ -309,7 +309,7 @@ export class LogTreesService {
     });
   }
 
-  /** ALLOC_INODES: a run of inode numbers that nobody else gets; `nr` 0 when none are left. */
+  /** ALLOC_INODES: an exclusive range of inode numbers; `nr` 0 when none are left. */
   allocInodes(requested: bigint): Promise<Uint8Array> {
     const { commits } = this.s;
     return commits.transact(() => {

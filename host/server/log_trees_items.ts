@@ -1,10 +1,10 @@
 /**
  * Finding log_trees items.
  *
- * Items are keyed (rid, nr), and of each rid only the one with the greatest nr can be
- * open. Volumes can have very many finalized ones, so whoever is interested in open
- * transactions walks backwards from rid to rid and looks at one item each; only statfs,
- * zones and merging look at all of them. Source: forest.md 1, server.md trap 28.
+ * Items are keyed (rid, nr), and of each rid only the one with the greatest nr can be open. Volumes
+ * can have very many finalized ones, so a search for open transactions walks backwards from rid to
+ * rid and reads one item each; only statfs, zones and merging read all of them. Source: forest.md
+ * 1, server.md trap 28.
  */
 import type { Ptr } from '../core/core.js';
 import { Key, LOG_TREES_FINALIZED, LOG_TREES_ZONE, LogTrees } from '../core/format.js';
@@ -37,13 +37,13 @@ export function isOpen(lt: LogTrees): boolean {
   return !isFinalized(lt);
 }
 
-/** @throws EIO for an item under another key than its own: writing it would make a second one */
+/** @throws EIO for an item under the wrong key: writing it would create a second one */
 function itemOf(key: Key, val: Uint8Array): LogTreesItem {
   const bytes = sized(val, LogTrees.size, 'log_trees');
   const lt = decode(LogTrees, bytes);
   if (compareKeys(key, keyOf(lt.rid, lt.nr)) !== 0) {
     throw new ScoutfsError('LOG_TREES_KEY', 'EIO', {
-      message: `log tree ${lt.rid.toString(16)}.${lt.nr} is stored under another key`,
+      message: `log tree ${lt.rid.toString(16)}.${lt.nr} is stored under the wrong key`,
     });
   }
   return { bytes, lt };
@@ -64,7 +64,7 @@ Promise<LogTreesItem | null> {
   return found?.key.first === rid ? found.item : null;
 }
 
-/** The item with the greatest nr of every rid, in falling order of rids. */
+/** The item with the greatest nr of every rid, in descending order of rids. */
 export async function* lastLogTreesOfAll(space: TreeReader, root: Ptr):
 AsyncGenerator<LogTreesItem> {
   let key = logTreesKey(U64_MAX, U64_MAX);

@@ -1,11 +1,10 @@
 /**
  * Mounted client items: which mounts may hold locks and other state.
  *
- * An item is made by a mount's first greeting, before it is answered, and deleted as the
- * last step of reclaiming the mount. Recovery, fencing, farewells, log merging and the
- * unmount of clients all go by its presence. All access is serialised by the commit.
- * A greeting or a reclaim that comes twice changes nothing.
- * Source: server.md 7.
+ * An item is created by a mount's first greeting, before the response, and deleted as the last step
+ * of reclaiming the mount. Recovery, fencing, farewells, log merging and the unmount of clients all
+ * depend on its presence. All access is serialised by the commit. A greeting or a reclaim that
+ * comes twice changes nothing. Source: server.md 7.
  */
 import type { Core, Ptr } from '../core/core.js';
 import {
@@ -21,7 +20,7 @@ import { sized } from './commit.js';
 
 export interface MountedClient {
   rid: bigint;
-  /** where it was when it mounted */
+  /** its address at mount time */
   addr: Endpoint;
   quorum: boolean;
 }
@@ -53,7 +52,7 @@ export class MountedClients {
 
   private get root(): number { return this.commits.sup.mountedClients; }
 
-  /** Makes a new mount durable; one that exists stays as it is. */
+  /** Records a new mount durably; an existing item is left unchanged. */
   record(rid: bigint, addr: Endpoint, quorum: boolean): Promise<void> {
     return this.commits.transact(async () => {
       if (await this.has(rid)) return;
@@ -70,14 +69,14 @@ export class MountedClients {
     return await this.commits.space.lookup(this.root, keyOf(rid)) !== null;
   }
 
-  /** Whether a log tree is certainly the first of its mount. Says so once. */
+  /** Whether a log tree is certainly its mount's first. Returns true only once per mount. */
   takeFirstTree(rid: bigint): boolean {
     return this.treeless.delete(rid);
   }
 
   /**
-   * Deletes whatever `all` lists for the rid, also under a damaged key: the last mounts would wait
-   * for ever for that one to go. Within a hold.
+   * Deletes every item that `all` lists for the rid, even under a corrupt key; otherwise the last
+   * mounts would wait indefinitely for that one to leave. Within a hold.
    */
   async delete(_tx: Hold, rid: bigint): Promise<void> {
     this.treeless.delete(rid);

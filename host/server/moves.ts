@@ -48,8 +48,8 @@ export async function moveAll(commits: Commits, dst: Ptr, src: Ptr): Promise<boo
   const core = commits.space.core;
   const moved = await moveExtents(commits, dst, src, aRootTotal(core, src));
   if (moved === 'exhausted') {
-    // A mount has said that it has more than it had. Who fails here fails for ever, and every
-    // server after it; what there was is moved.
+    // A mount reported a larger total than its tree holds. Failing here would fail every later
+    // server too, and all existing extents have been moved.
     setARootTotal(core, src, 0);
     return true;
   }

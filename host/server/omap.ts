@@ -1,14 +1,14 @@
 /**
- * The server's side of the open inode map: whoever wants to delete an unlinked inode
- * asks which inodes of its group all the other mounts have in use.
+ * The server's side of the open inode map. A client that wants to delete an unlinked inode asks
+ * which inodes of its group the other mounts have in use.
  *
  *   A --request--> server --request--> every other client --bits--> server --union--> A
  *
  * Invariants
- *   - a request is counted as asked of exactly the members of the moment it is handled
+ *   - a request is forwarded to exactly the members at the time it is handled
  *   - nothing is handled while a client of the previous server has not greeted: its
  *     bits would be missing
- *   - a member that is reclaimed counts as having answered
+ *   - a member that is reclaimed counts as having responded
  *
  * Source: recovery.md 5; vectors `omap_server_traces`.
  */
@@ -17,7 +17,7 @@ import { OPEN_INO_MAP_LE64S } from '../core/constants.js';
 import { errnoError } from '../observe/errors.js';
 
 export interface OmapServerDeps<Request> {
-  /** Answers the one who wants to delete; the client may be gone. */
+  /** Responds to the requesting client, which may be gone. */
   respond(rid: bigint, request: Request, map: OpenInoMap): void;
   /** Asks a client for its bits; one that is not connected is ignored. */
   ask(rid: bigint, args: OpenInoMapArgs): void;
@@ -25,7 +25,7 @@ export interface OmapServerDeps<Request> {
   greetingsOutstanding(): boolean;
 }
 
-/** Requests of one client at a time; more than any mount has. */
+/** Limit on one client's concurrent requests; more than any mount makes. */
 const REQUESTS_MAX = 16_384;
 
 interface Gathering<Request> {
@@ -62,7 +62,7 @@ export class OmapServer<Request> {
     }
   }
 
-  /** A client wants the map of a group. @throws EBADMSG for more than it can want */
+  /** A client wants the map of a group. @throws EBADMSG above REQUESTS_MAX */
   request(rid: bigint, request: Request, groupNr: number): void {
     const asking = (this.asking.get(rid) ?? 0) + 1;
     if (asking > REQUESTS_MAX) throw errnoError('EBADMSG', 'more open map requests than inodes');
@@ -74,7 +74,7 @@ export class OmapServer<Request> {
     this.handleQueued();
   }
 
-  /** A client's bits; answers nobody waits for are ignored. */
+  /** A client's bits; unexpected responses are ignored. */
   response(rid: bigint, map: OpenInoMap): void {
     const g = this.gatherings.get(map.args.reqId);
     if (g?.awaited.delete(rid) !== true) return;

@@ -1,21 +1,20 @@
 /**
  * Runs the election agent of a quorum member.
  *
- * The state machine of quorum_agent.ts decides; this gives it datagrams, time and our
- * server's status, and carries out what it asks for, strictly in order: a term is
- * durable before a vote in it leaves. Only heartbeats overtake: while a block is being
- * written, or the server is being waited for, the leader keeps beating.
+ * The state machine in quorum_agent.ts makes the decisions. This module feeds it datagrams, time
+ * and our server's status, and executes its actions strictly in order, so a term is durable before
+ * a vote in it is sent. Only heartbeats bypass the order: the leader keeps sending them while it
+ * writes a block or waits for the server.
  *
- * A datagram counts when it comes from the address of the slot that it names; upstream
- * does not look at that, but sends from there too. Others are counted and logged.
+ * A datagram is accepted only from the address of the slot that it names. Upstream does not check
+ * that, but also sends from that address. Other datagrams are counted and logged.
  *
- * It stands for election only when enough others would vote for it (prevote.ts), and looks
- * whether a leader that it hears can be reached (leader_reachability.ts).
+ * The member stands for election only if enough others would vote for it (prevote.ts). It also
+ * checks whether a leader whose heartbeats arrive is reachable (leader_reachability.ts).
  *
- * A failing block update or socket ends the agent at once, without writing anything:
- * most likely two mounts use one slot. Our server is stopped then. A server that
- * cannot start is not such an error; the member stays in elections.
- * Source: quorum.md 5, 8.
+ * A failing block update or socket stops the agent at once, without writing anything: most likely
+ * two mounts use one slot. Our server is stopped then. A server that cannot start is not such an
+ * error; the member stays in elections. Source: quorum.md 5, 8.
  */
 import type { Clock, TimerHandle } from '../env/clock.js';
 import type { Device } from '../env/device.js';
@@ -79,11 +78,11 @@ export interface QuorumDeps {
   /** read whenever the timeout is set */
   heartbeatTimeoutMs(): number;
   server: ServerControl;
-  /** the role changed; told before a server of ours starts */
+  /** the role changed; called before our server starts */
   roleChanged(isLeader: boolean): void;
   /** this mount has taken part before: its slot must still be its own */
   again?: boolean;
-  /** the agent gave up: the mount no longer takes part */
+  /** the agent failed: the mount no longer takes part */
   failed(error: ScoutfsError): void;
 }
 
@@ -97,12 +96,12 @@ export class Quorum {
   private readonly refusals: Refusals;
   private readonly prevote: PreVote;
   private readonly pace: ElectionPace;
-  /** Since this term was written to our block, the other member's was looked at. */
-  private lookedTerm = -1;
-  /** Why it stands for no election, as it was logged last. */
+  /** The last term for which the other member's block was read after we wrote ours. */
+  private otherReadTerm = -1;
+  /** The last logged reason for not standing for election. */
   private notedPause = '';
   /** Slot of the last heartbeat of our term or a later one. */
-  private heardLeader: number | null = null;
+  private heartbeatSlot: number | null = null;
   private checkingLeader = false;
   private deposing = false;
   private deposedMs = -Infinity;
@@ -126,7 +125,7 @@ export class Quorum {
       standAtMs: () => this.standAtMs(),
       votesNeeded: () => this.votesNeeded(),
     }, term, liveServer, d.clock.monotonicMs());
-    // Upstream's waits for an election timeout, though who is alone has nobody to wait for.
+    // Upstream waits for an election timeout, but a sole member has no other to wait for.
     if (d.slots.length === 1 && !liveServer) this.agent.deadlineMs = d.clock.monotonicMs();
     this.prevote = new PreVote(votesNeeded(d.slots.length) - 1, d.slots.length === 1, term,
       liveServer, d.clock.monotonicMs());
@@ -151,7 +150,7 @@ export class Quorum {
     const [twin, ...more] = d.slots.filter((s) => s !== own);
     const other = twin === undefined || more.length > 0 ? null
       : new OtherMember({ ...d, slotNr: twin.nr });
-    await other?.look();
+    await other?.readBlock();
     const { term, liveServer } = await readStartState(d.device, d.slots, d.fsid, d.slotNr);
     const q = new Quorum(d, other, term, liveServer);
     q.socket = await d.net.bindUdp(own.at, (bytes, from) => { q.datagram(bytes, from); },
@@ -192,39 +191,40 @@ export class Quorum {
       this.d.clock.monotonicMs());
   }
 
-  /** What keeps the member from standing for election, or from leading. */
+  /** What prevents the member from standing for election, or from leading. */
   pending(): Pending[] {
     const other = this.agent.role === 'candidate' ? this.other?.pending() ?? [] : [];
     return [...this.prevote.pending(this.isOnline()), ...other];
   }
 
   /**
-   * Our mount gets no answer at all from the leader at `at`. If that is the one we hear, and
-   * others answer and have no use for it either, it hears nobody: then we stand for election.
+   * Our mount cannot connect to the leader at `at`. If that leader's heartbeats arrive, and the
+   * other members are reachable and cannot use it either, then it can send but not receive. In that
+   * case we stand for election.
    */
   async leaderUnreachable(at: Endpoint): Promise<void> {
     const { d } = this;
     const leader = d.slots.find((s) => s.at.addr === at.addr && s.at.port === at.port);
-    if (leader === undefined || this.checkingLeader || !this.isUseless(leader)) return;
+    if (leader === undefined || this.checkingLeader || !this.isSendOnly(leader)) return;
     this.checkingLeader = true;
     this.prevote.leaderLost(d.clock.monotonicMs());
     const isLost = await this.othersLost(leader);
     this.checkingLeader = false;
-    if (!isLost || !this.isUseless(leader)) return;
-    d.log.warn(`quorum: slot ${leader.nr} leads and does not answer, others do: standing for ` +
-      'election');
+    if (!isLost || !this.isSendOnly(leader)) return;
+    d.log.warn(`quorum: the leader in slot ${leader.nr} is unreachable but other members ` +
+      'are reachable: standing for election');
     this.deposedMs = d.clock.monotonicMs();
     this.deposing = true;
     this.wake?.();
   }
 
   /**
-   * Whether we have heard a leader all the while in which it could not be reached. Who lost the
-   * election in which it won is still a candidate (quorum.md 5.2).
+   * Whether the leader's heartbeats kept arriving for the whole time that it was unreachable. A
+   * member that lost the election to it is still a candidate (quorum.md 5.2).
    */
-  private isUseless(leader: Slot): boolean {
+  private isSendOnly(leader: Slot): boolean {
     const nowMs = this.d.clock.monotonicMs();
-    return !this.isLeader && this.heardLeader === leader.nr && !this.stopping
+    return !this.isLeader && this.heartbeatSlot === leader.nr && !this.stopping
       && nowMs - this.deposedMs >= DEPOSE_PAUSE_MS && this.prevote.steadyForMs(nowMs) >= STEADY_MS;
   }
 
@@ -241,7 +241,7 @@ export class Quorum {
 
   private datagram(bytes: Uint8Array, from: Endpoint): void {
     const msg = decodeQuorumMessage(bytes, this.d.fsid, this.d.slots);
-    const fault = msg === null ? `a datagram of ${bytes.length} bytes that is none of ours`
+    const fault = msg === null ? `an invalid datagram of ${bytes.length} bytes`
       : this.faultOf(msg, from);
     if (msg === null || fault !== null) {
       this.counters.inc(C.quorum_recv_invalid);
@@ -269,12 +269,12 @@ export class Quorum {
     const nowMs = this.d.clock.monotonicMs();
     if (msg.type === QUORUM_MSG_RESIGNATION) this.prevote.leaderResigned(nowMs);
     if (msg.type !== QUORUM_MSG_HEARTBEAT) return;
-    this.heardLeader = msg.from;
+    this.heartbeatSlot = msg.from;
     this.pace.decided();
-    this.prevote.leaderHeard(msg.term, nowMs);
+    this.prevote.heartbeatReceived(msg.term, nowMs);
   }
 
-  /** Somebody asks whether we would vote for it, or would vote for us. */
+  /** Handles a pre-vote request or response. */
   private preVoted(msg: QuorumMsg): void {
     const nowMs = this.d.clock.monotonicMs();
     if (msg.type === QUORUM_MSG_VOTE) this.prevote.answered(msg.from, nowMs);
@@ -285,7 +285,7 @@ export class Quorum {
     this.send({ do: 'send', type, term: 0, to: [msg.from] });
   }
 
-  /** Asks the others whether they would vote for us, when it is time to. @returns if it was */
+  /** Sends pre-vote requests if they are due. @returns whether it did */
   private preVote(): boolean {
     const { agent, d } = this;
     const nowMs = d.clock.monotonicMs();
@@ -294,7 +294,7 @@ export class Quorum {
     this.other?.asked();
     const to = d.slots.map((s) => s.nr).filter((nr) => nr !== d.slotNr);
     this.ask(to);
-    // Packets get lost, and what was asked for in earnest has no other answer.
+    // Packets get lost, so a candidate also repeats its real vote request.
     if (agent.role === 'candidate') {
       this.send({ do: 'send', type: QUORUM_MSG_REQUEST_VOTE, term: agent.term, to });
     }
@@ -305,16 +305,16 @@ export class Quorum {
   private votesNeeded(): number {
     const { agent, d, other } = this;
     if (other === null) return votesNeeded(d.slots.length);
-    return this.lookedTerm === agent.term && other.isGone() ? 1 : 2;
+    return this.otherReadTerm === agent.term && other.isGone() ? 1 : 2;
   }
 
-  private async lookAtOther(other: OtherMember): Promise<void> {
+  private async readOtherBlock(other: OtherMember): Promise<void> {
     const { agent: { term } } = this;
-    const served = await other.look();
+    const served = await other.readBlock();
     if (served > 0 && served >= term) this.agent.leaderSeen(this.d.clock.monotonicMs());
     // A candidate may lead at once.
-    if (this.lookedTerm !== term) this.hasNews = true;
-    this.lookedTerm = term;
+    if (this.otherReadTerm !== term) this.hasNews = true;
+    this.otherReadTerm = term;
   }
 
   private ask(to: readonly number[]): void {
@@ -346,13 +346,13 @@ export class Quorum {
     this.notedPause = text;
   }
 
-  /** Why a well-formed message is not one of another member, or null. */
+  /** Why a well-formed message cannot be from another member, or null. */
   private faultOf(msg: QuorumMsg, from: Endpoint): string | null {
     const { slotNr, slots } = this.d;
     const at = slots.find((s) => s.nr === msg.from)?.at;
-    if (msg.from === slotNr) return 'a message in the name of our own slot';
+    if (msg.from === slotNr) return 'a message claiming to be from our own slot';
     if (at?.addr !== from.addr || at.port !== from.port) {
-      return `a message in the name of slot ${msg.from}`;
+      return `a message claiming to be from slot ${msg.from}`;
     }
     return null;
   }
@@ -365,12 +365,13 @@ export class Quorum {
         if (this.deposing) await this.perform(this.depose());
         await this.perform(this.step(msg));
         this.publishRole();
-        // A look takes the device's time, in which the next datagram comes: with one after each,
-        // the step without a message, which alone ends a split vote, would never come.
+        // Reading the other member's block takes long enough for the next datagram to arrive. With
+        // a read after every datagram, the step without a message, which alone ends a split vote,
+        // would never run.
         if (msg !== null && (this.received.length > 0 || this.isTimeUp())) continue;
         const hasAsked = this.preVote();
-        if (this.other !== null && (hasAsked || this.lookedTerm !== this.agent.term)) {
-          await this.lookAtOther(this.other);
+        if (this.other !== null && (hasAsked || this.otherReadTerm !== this.agent.term)) {
+          await this.readOtherBlock(this.other);
         }
       }
     } catch (e) {
@@ -431,7 +432,7 @@ export class Quorum {
     this.isForced = true;
     this.agent.role = 'follower';
     this.publishRole();
-    this.d.log.error(`quorum: this mount takes part in elections no more: ${error.message}`);
+    this.d.log.error(`quorum: this mount no longer takes part in elections: ${error.message}`);
     this.d.server.stop();
     this.d.failed(error);
     this.wake?.();
@@ -518,7 +519,7 @@ export class Quorum {
     while (this.d.server.status() !== 'down') await this.d.clock.sleep(QUORUM_HB_IVAL_MS / 5);
   }
 
-  /** Waits for `work`; a leader's heartbeats go on meanwhile. */
+  /** Waits for `work`; a leader's heartbeats continue meanwhile. */
   private async beating(work: Promise<void>): Promise<void> {
     let timer: TimerHandle | null = null;
     const beat = (): void => {
@@ -537,7 +538,7 @@ export class Quorum {
   }
 
   private send(a: Action & { do: 'send' }): void {
-    // Who has resigned must not be heard as a leader any more.
+    // After resigning, a member must not send heartbeats.
     if (a.type === QUORUM_MSG_RESIGNATION) this.agent.role = 'follower';
     const bytes = encodeQuorumMessage(this.d.fsid, a.type, a.term, this.d.slotNr);
     for (const nr of a.to) {

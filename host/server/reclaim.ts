@@ -1,11 +1,10 @@
 /**
- * Giving back everything a mount had: after its farewell, or when it was fenced.
+ * Reclaims everything that a mount held, after its farewell or after it was fenced.
  *
  *   locks -> open log tree -> srch compactions -> merge requests -> open map -> its item
  *
- * Every step tolerates that it was done before, and the mounted client item goes last:
- * as long as it exists a later server comes here again. May take several commits.
- * Source: server.md 8.3, recovery.md 4.
+ * Every step is idempotent, and the mounted client item is deleted last: as long as it exists, a
+ * later server repeats the reclaim. May take several commits. Source: server.md 8.3, recovery.md 4.
  */
 import type { ServerContext } from './context.js';
 import type { Finalizer } from './finalize.js';
@@ -20,7 +19,7 @@ export interface ReclaimParts {
   merges: LogMerges;
 }
 
-/** @throws when it could not be finished: the server must stop, a later one goes on */
+/** @throws if it could not finish: the server must stop, and a later one continues */
 export async function reclaimMount(s: ServerContext, parts: ReclaimParts, rid: bigint):
 Promise<void> {
   parts.locks.reclaim(rid);

@@ -1,10 +1,9 @@
 /**
  * Records of the server in core memory.
  *
- * The server's trees are changed by the core, which is told by address where their
- * roots are. So the dirty super block and the log_trees value being worked on live in
- * the core's heap, in their stored form, and calls change the roots inside them in
- * place; single fields are read and written here.
+ * The server's trees are changed by the core, which takes their roots by address. So the dirty
+ * super block and the log_trees value being worked on live in the core's heap, in their stored
+ * form, and calls change the roots inside them in place; single fields are read and written here.
  *
  *   super 1488    seq 72 · next_ino 80 · inode_count 88 · totals 96, 104
  *                 meta_alloc 600, 640 · data_alloc 680 · server_meta_avail 720, 752
@@ -150,7 +149,7 @@ export class LogTreesRec {
   get flags(): number { return u64(this.core.view, this.rec.ptr + 464); }
   set flags(n: number) { setU64(this.core.view, this.rec.ptr + 464, n); }
 
-  /** A tree without contents after this one: allocators are kept, they must be empty or its own. */
+  /** Turns this into the next, empty tree. Allocators are kept; they must be empty or its own. */
   becomeNext(nr: number): void {
     const { view, bytes } = this.core;
     const p = this.rec.ptr;

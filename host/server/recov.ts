@@ -1,11 +1,11 @@
 /**
- * What a new server still has to hear from the clients of the previous one.
+ * Tracks the clients of the previous server that a new server is still waiting for.
  *
- * Per client two things can be outstanding: its greeting and the report of its locks.
- * A client with nothing outstanding leaves the list; when the list is empty recovery
- * is finished, once. Clients that do not make it within 30 s are handed to `expired`
- * to be fenced; they stay on the list until they are reclaimed, because what waits for
- * recovery must wait for them too. Source: recovery.md 2.
+ * Per client two things can be outstanding: its greeting and the report of its locks. A client with
+ * nothing outstanding leaves the list; when the list is empty recovery is finished, once. Clients
+ * that do not recover within 30 s are handed to `expired` to be fenced; they stay on the list until
+ * they are reclaimed, because what waits for recovery must wait for them too. Source: recovery.md
+ * 2.
  */
 import type { Clock, TimerHandle } from '../env/clock.js';
 import { hex16 } from '../observe/log.js';
@@ -13,7 +13,7 @@ import type { Pending } from '../observe/pending.js';
 
 export const RECOV_GREETING = 1;
 export const RECOV_LOCKS = 2;
-/** How long clients may take to come to a new server. */
+/** How long clients may take to recover with a new server. */
 export const RECOVERY_TIMEOUT_MS = 30_000;
 
 export class Recovery {
@@ -23,7 +23,7 @@ export class Recovery {
   private started = false;
   private finished = false;
 
-  /** `done` is called once, when nobody is outstanding any more. */
+  /** `done` is called once, when no client is outstanding. */
   constructor(private readonly clock: Clock, private readonly done: () => void,
     private readonly expired: (rids: bigint[]) => void) {}
 
@@ -44,7 +44,7 @@ export class Recovery {
     this.finishIfDone();
   }
 
-  /** Is any of `bits` outstanding for `rid`, or without `rid` for anybody? */
+  /** Is any of `bits` outstanding for `rid`, or without `rid` for any client? */
   pending(bits: number, rid?: bigint): boolean {
     if (rid !== undefined) return ((this.outstanding.get(rid) ?? 0) & bits) !== 0;
     for (const b of this.outstanding.values()) if ((b & bits) !== 0) return true;
@@ -74,7 +74,7 @@ export class Recovery {
     this.finishIfDone();
   }
 
-  /** The server stops: forgets everything, tells nobody. */
+  /** The server stops: clears the state without calling any callback. */
   stop(): void {
     this.timer?.cancel();
     this.timer = null;

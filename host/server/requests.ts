@@ -1,10 +1,9 @@
 /**
  * Dispatch of clients' requests.
  *
- * Handlers run concurrently and answer in any order. A failure is answered with its
- * errno, except when the server is stopping: then nothing is said, because an error would
- * reach the application although the next server could do what was asked.
- * Source: server.md 4, net.md 6.
+ * Handlers run concurrently and respond in any order. A failure is returned as its errno, except
+ * while the server is stopping. Then no response is sent, because an error would reach the
+ * application although the next server could handle the request. Source: server.md 4, net.md 6.
  */
 import * as F from '../core/format.js';
 import { LockPlain, U64, commandName, decode, encode, viewOf } from '../net/messages.js';
@@ -30,14 +29,14 @@ export interface RequestParts {
 }
 
 export interface RequestHooks {
-  /** Whether errors may be answered. */
+  /** Whether error responses may be sent. */
   answering(): boolean;
-  /** For the log: a request was answered with an error. */
+  /** For the log: a request got an error response. */
   refused(rid: bigint, why: string): void;
 }
 
-/** Requests of one client that are being worked on; more than any mount has. */
-const AT_WORK_MAX = 16_384;
+/** Limit on one client's requests in progress; more than any mount makes. */
+const IN_PROGRESS_MAX = 16_384;
 
 type Handler = (rid: bigint, payload: Uint8Array) => Promise<Uint8Array | undefined>;
 
@@ -45,8 +44,8 @@ const NOTHING = new Uint8Array(0);
 
 export class Requests {
   private readonly table: Readonly<Record<number, Handler>>;
-  private readonly atWork = new Set<Promise<void>>();
-  private readonly atWorkOf = new Map<bigint, number>();
+  private readonly inProgress = new Set<Promise<void>>();
+  private readonly inProgressOf = new Map<bigint, number>();
 
   constructor(private readonly s: ServerContext, private readonly parts: RequestParts,
     private readonly hooks: RequestHooks) {
@@ -87,21 +86,21 @@ export class Requests {
   }
 
   private begin(rid: bigint, request: NetRequest): void {
-    const n = (this.atWorkOf.get(rid) ?? 0) + 1;
-    if (n > AT_WORK_MAX) throw errnoError('EBADMSG', 'more requests than any mount has');
-    this.atWorkOf.set(rid, n);
+    const n = (this.inProgressOf.get(rid) ?? 0) + 1;
+    if (n > IN_PROGRESS_MAX) throw errnoError('EBADMSG', 'too many concurrent requests');
+    this.inProgressOf.set(rid, n);
     const work = this.answer(rid, request).finally(() => {
-      this.atWork.delete(work);
-      const left = (this.atWorkOf.get(rid) ?? 1) - 1;
-      if (left === 0) this.atWorkOf.delete(rid);
-      else this.atWorkOf.set(rid, left);
+      this.inProgress.delete(work);
+      const left = (this.inProgressOf.get(rid) ?? 1) - 1;
+      if (left === 0) this.inProgressOf.delete(rid);
+      else this.inProgressOf.set(rid, left);
     });
-    this.atWork.add(work);
+    this.inProgress.add(work);
   }
 
   /** Waits for all handlers. */
   async stop(): Promise<void> {
-    await Promise.allSettled([...this.atWork]);
+    await Promise.allSettled([...this.inProgress]);
   }
 
   private async answer(rid: bigint, request: NetRequest): Promise<void> {
@@ -114,7 +113,7 @@ export class Requests {
     } catch (e) {
       const error = asScoutfsError(e);
       if (!this.hooks.answering()) return;
-      // ENOENT says that there is nothing to do, or that it is done.
+      // ENOENT means that there is nothing to do, or that it is done.
       if (error.errno !== 'ENOENT') {
         this.s.counters.inc(C.net_refused_requests);
         this.hooks.refused(rid, `${commandName(request.cmd)}: ${error.message}`);

@@ -1,5 +1,5 @@
 /**
- * RESIZE_DEVICES: makes space that was added to the devices free space of the volume.
+ * RESIZE_DEVICES: adds new space on the devices to the volume's free space.
  *
  * Totals never shrink. The new ranges are inserted into the core trees and the totals
  * raised in one commit; equal totals change nothing, so a resent request succeeds.

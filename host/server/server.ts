@@ -3,15 +3,14 @@
  *
  *   down --start--> starting --> up --stop, or anything fatal--> stopping --> down
  *
- * Starting follows a strict order: nothing shared is read before every earlier leader is
- * fenced, and no client is accepted before the lock service knows which clients of the
- * previous server may still hold locks. While up, requests are handled concurrently;
- * what changes trees goes through the commits (commit.ts), one handler at a time.
+ * Starting follows a strict order: nothing shared is read before every earlier leader is fenced,
+ * and no client is accepted before the lock service knows which clients of the previous server may
+ * still hold locks. While up, requests are handled concurrently; tree changes go through the
+ * commits (commit.ts), one handler at a time.
  *
- * When nothing can be committed any more, or a mount cannot be reclaimed, the server
- * stops itself. Requests that were not answered are never answered then: clients send
- * them again to the next server, which recognises what is done.
- * Source: server.md 1, 4, 8, 9; recovery.md 2, 3.4.
+ * When no further commit is possible, or a mount cannot be reclaimed, the server stops itself.
+ * Outstanding requests then get no response: clients resend them to the next server, which
+ * recognises completed ones. Source: server.md 1, 4, 8, 9; recovery.md 2, 3.4.
  */
 import type { SuperBlock } from '../core/format.js';
 import type { Core } from '../core/core.js';
@@ -56,10 +55,10 @@ const SERVER_LISTS_BLOCKS = 2 * 8185;
 /** Transaction lists, srch compaction, merge request, and a log tree of height 3. */
 const CLIENT_RESERVED_BLOCKS = 8185 + 8185 + 1028 + 913;
 const RECLAIM_POLL_MS = 1000;
-/** How long a server that was told to stop may take before it is fenced. */
+/** How long a superseded server may take to stop before it is fenced. */
 const LEAVE_MAX_MS = 10_000;
 const LEAVE_POLL_MS = 50;
-/** Sockets that come while the server is starting. */
+/** Limit on connections that arrive while the server is starting. */
 const EARLY_SOCKETS_MAX = 1024;
 
 export interface ServerDeps {
@@ -77,23 +76,23 @@ export interface ServerDeps {
   term: number;
   /** of our own mount */
   rid: bigint;
-  /** The server's while it runs; its `changed` has to call `fencesChanged`. */
+  /** Owned by the server while it runs; its `changed` callback must call `fencesChanged`. */
   fences: FenceRequests;
   options?: ServerOptions;
-  /** Silence of a client after which its socket is broken. */
+  /** A client's socket is closed after this time without a response. */
   silenceTimeoutMs: number;
-  /** So long after its election an earlier leader is not fenced; default: at once. */
+  /** An earlier leader is not fenced for this long after its election; default 0. */
   heartbeatTimeoutMs?: number;
   log: Log;
   counters: Counters;
   triggers?: Triggers;
-  /** Told after every change of `status`. */
+  /** Called after every change of `status`. */
   changed?(status: ServerStatus): void;
   /** The server stops by itself. */
   failed?(error: ScoutfsError): void;
 }
 
-/** What exists once the volume has been read. */
+/** The parts that exist once the volume has been read. */
 interface Running {
   context: ServerContext;
   net: NetServer;
@@ -109,7 +108,7 @@ interface Running {
   known: KnownMounts;
 }
 
-/** Blocks kept back for commits while `clients` are connected. */
+/** Blocks reserved for commits while `clients` are connected. */
 export function reservedMetaBlocks(clients: number): number {
   return SERVER_LISTS_BLOCKS + Math.max(1, clients) * CLIENT_RESERVED_BLOCKS;
 }
@@ -148,7 +147,7 @@ export class Server {
     }
   }
 
-  /** What waits here for other mounts, or for an agent. */
+  /** Pending waits for other mounts or for a fence agent. */
   pending(): Pending[] {
     const { running } = this;
     const fences = this.deps.fences.pending();
@@ -176,13 +175,13 @@ export class Server {
     }
   }
 
-  /** Stops serving; unwritten changes are dropped. Nobody is told. */
+  /** Stops serving; unwritten changes are dropped. Clients are not notified. */
   stop(): Promise<void> {
     this.stopped ??= this.shutDown();
     return this.stopped;
   }
 
-  /** Stops at once: nothing is written any more, not even a commit at work is finished. */
+  /** Stops at once: nothing more is written, and a commit in progress is abandoned. */
   kill(): Promise<void> {
     this.running?.context.commits.fatal(errnoError('ENOLINK', 'forced to stop'));
     return this.stop();
@@ -190,7 +189,7 @@ export class Server {
 
   /** A fence request has changed. */
   fencesChanged(): void {
-    if (this.state === 'up') this.lookAtFences();
+    if (this.state === 'up') this.processFences();
   }
 
   // ---- starting ----
@@ -200,11 +199,11 @@ export class Server {
     this.deps.changed?.(state);
   }
 
-  private checkGoing(): void {
+  private checkNotStopped(): void {
     if (this.stopped !== null) throw this.stopReason ?? errnoError('ESHUTDOWN');
   }
 
-  /** Fences earlier leaders, except those that stop in order, as they are about to record. */
+  /** Fences earlier leaders, except those that are stopping cleanly and about to record it. */
   private async fenceLeaders(): Promise<void> {
     const { slots, fences, log, counters } = this.deps;
     for (const old of await this.leadersThatStay()) {
@@ -226,28 +225,29 @@ export class Server {
       counters.inc(C.quorum_fence_error);
       throw e;
     }
-    this.checkGoing();
+    this.checkNotStopped();
   }
 
-  /** The earlier leaders, when those that were leaving have recorded it, or take too long. */
+  /** The earlier leaders, after waiting a limited time for stopping ones to record their stop. */
   private async leadersThatStay(): Promise<OldLeader[]> {
     const { env: { clock }, log } = this.deps;
     const endMs = clock.monotonicMs() + LEAVE_MAX_MS;
-    let told = false;
+    let logged = false;
     for (;;) {
       const all = await this.oldLeaders();
-      this.checkGoing();
+      this.checkNotStopped();
       const leaving = all.find((old) => old.isLeaving || this.isJustElected(old));
       if (leaving === undefined || clock.monotonicMs() >= endMs) return all;
-      if (!told) log.info(`server: waiting for the server of slot ${leaving.slot} to stop`);
-      told = true;
+      if (!logged) log.info(`server: waiting for the server of slot ${leaving.slot} to stop`);
+      logged = true;
       await clock.sleep(LEAVE_POLL_MS);
     }
   }
 
   /**
-   * Nobody can have missed its heartbeats yet: its election and ours have crossed, and it is about
-   * to hear of our term. Clocks that disagree cost this patience or some time, never safety.
+   * No member can have missed that leader's heartbeats yet, so its election and ours overlapped,
+   * and it is about to learn of our term. Clock skew can shorten or lengthen this wait, but never
+   * affects safety.
    */
   private isJustElected({ slot, since }: OldLeader): boolean {
     const { env, slotNr, heartbeatTimeoutMs = 0 } = this.deps;
@@ -257,8 +257,8 @@ export class Server {
   }
 
   /**
-   * @throws EAGAIN when another member was elected in our term, or a later one: it has begun after
-   * we were, so it lives, and one of us has to go. Both may find that; then both do.
+   * @throws EAGAIN if another member was elected in our term or a later one. It started after our
+   * election, so it is alive and one of us must stop. If both detect this, both stop.
    */
   private async oldLeaders(): Promise<OldLeader[]> {
     const { metaDevice, slots, slotNr, fsid, term, rid } = this.deps;
@@ -268,7 +268,7 @@ export class Server {
       blocks.push({ slot: nr, block });
       if (nr === slotNr || servedTerm(block) < term) continue;
       throw errnoError('EAGAIN', `slot ${nr} was elected in term ${servedTerm(block)
-      }, we in term ${term}: leaving it to lead`);
+      }, we in term ${term}: stepping down`);
     }
     return leadersToFence(blocks, term, rid);
   }
@@ -279,7 +279,7 @@ export class Server {
     if (at === undefined) throw errnoError('EINVAL', `quorum slot ${slotNr} is not configured`);
     this.listener = await env.net.listen(at, silenceTimeoutMs,
       (socket) => { this.accept(socket); });
-    this.checkGoing();
+    this.checkNotStopped();
   }
 
   private accept(socket: TcpSocket): void {
@@ -296,7 +296,7 @@ export class Server {
     const { metaDevice, dataDevice, fmtVers, core, fsid } = this.deps;
     const sb = await readMetaSuper(metaDevice, dataDevice, fmtVers);
     // The next server may have written since: what was read must not be written again.
-    this.checkGoing();
+    this.checkNotStopped();
     if (sb.hdr.fsid !== fsid) throw errnoError('EINVAL', 'the device holds another volume');
     core.setVolume(metaDevice, fsid, sb.totalMetaBlocks);
     const running = this.assemble(sb);
@@ -311,7 +311,7 @@ export class Server {
       running.recovery.add(rid);
       running.known.add(rid, addr, quorum);
     }
-    this.checkGoing();
+    this.checkNotStopped();
   }
 
   private assemble(sb: SuperBlock): Running {
@@ -319,8 +319,8 @@ export class Server {
     const refusals = new Refusals(log, 'server', () => env.clock.monotonicMs());
     const net: NetServer = new NetServer(env.clock, { fsid, fmtVers, term }, {
       record: (rid, from, quorum) => mounted.record(rid, from, quorum).catch((e: unknown) => {
-        // a server that cannot take anybody in is of no use: perhaps another one can
-        this.fail('cannot take a mount in', e);
+        // a server that cannot record mounts is useless; another one may be able to
+        this.fail('cannot record a new mount', e);
         throw e;
       }),
       greeted: ({ rid, firstContact, quorum, from }) => {
@@ -365,7 +365,7 @@ export class Server {
       nowMs: () => env.clock.monotonicMs(),
       reclaim: (rid) => this.reclaim(rid),
       endTransaction: (rid) => trees.endLastTransaction(rid),
-      failed: (e) => { this.fail('cannot let a mount go', e); },
+      failed: (e) => { this.fail('cannot process a farewell', e); },
     });
     const requests = new Requests(context, { trees, srch, merges, services, farewells }, {
       answering: () => this.state === 'up' && commits.failure === null,
@@ -387,7 +387,7 @@ export class Server {
     for (const socket of early) running.net.accept(socket);
     running.freeing.kick();
     running.feed.start();
-    this.lookAtFences();
+    this.processFences();
   }
 
   // ---- clients that are gone ----
@@ -395,7 +395,7 @@ export class Server {
   private clientLost(rid: bigint, addr: number): void {
     const { running } = this;
     if (running === null) return;
-    // A mount that was let go and never came for the answer needs no fencing.
+    // A mount whose farewell was processed, but which missed the response, needs no fencing.
     this.checkElected().then(() => running.context.mounted.list()).then((all) => {
       if (this.state === 'up' && all.some((m) => m.rid === rid)) {
         this.deps.log.warn(`server: client ${hex16(rid)} reconnect timed out, fencing`);
@@ -419,9 +419,9 @@ export class Server {
   }
 
   /**
-   * Before mounts are fenced: who has heard nothing for a while, because it was stopped or its
-   * network is gone, may have been replaced, and its clients be those of another server.
-   * @throws ESTALE when it was
+   * Call before fencing mounts. A server that has received nothing for a while, because it was
+   * stopped or partitioned, may have been replaced, and its clients may belong to another server.
+   * @throws ESTALE if it was replaced
    */
   private async checkElected(): Promise<void> {
     const { metaDevice, slots, fsid, slotNr, term } = this.deps;
@@ -431,7 +431,7 @@ export class Server {
   }
 
   /** Reclaims fenced mounts one after the other, now and once a second. */
-  private lookAtFences(): void {
+  private processFences(): void {
     if (this.fenceWork !== null) {
       this.fenceAgain = true;
       return;
@@ -441,7 +441,7 @@ export class Server {
       .finally(() => {
         this.fenceWork = null;
         if (this.state !== 'up') return;
-        if (this.fenceAgain) this.lookAtFences();
+        if (this.fenceAgain) this.processFences();
         else this.deps.env.clock.after(RECLAIM_POLL_MS, () => { this.fencesChanged(); });
       });
   }
@@ -498,7 +498,7 @@ export class Server {
     if (running !== null) {
       // The last members leave together: the one that runs us must not strand the others.
       await running.farewells.stop();
-      // Nobody can begin anything new with the trees from here on.
+      // From here on, no handler can start a new change to the trees.
       const committed = running.context.commits.stop();
       await this.fenceWork;
       await running.requests.stop();

@@ -1,9 +1,8 @@
 /**
- * One incarnation of the server, made from what a thread or a simulation has.
+ * One incarnation of the server, built from the resources of a thread or a simulation.
  *
- * An election makes a new incarnation; it never comes back to life. It gets a core and
- * fence requests of its own, so nothing of an earlier one is left.
- * Source: server.md 1, 9; recovery.md 3.
+ * Each election creates a new incarnation, which is never restarted. It has its own core and fence
+ * requests, so no state of an earlier one remains. Source: server.md 1, 9; recovery.md 3.
  */
 import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
@@ -20,26 +19,26 @@ import type { Slot } from './quorum/quorum_block.js';
 import { Server } from './server.js';
 
 export interface ServerRun {
-  /** Resolves when it is up. Rejects when it could not start; everything is put away then. */
+  /** Resolves when it is up. Rejects when it could not start; its resources are released then. */
   start(): Promise<void>;
   /** Stops it, also while it starts. Resolves when it is down and writes nothing any more. */
   stop(): Promise<void>;
-  /** The administrator's agent has cut off a mount, or failed to. */
+  /** The administrator's agent has fenced a mount, or failed to. */
   setFenced(rid: bigint): void;
   setFenceError(rid: bigint): void;
   /** Mounts that are connected. */
   readonly clientCount: number;
   /** Brings the counters up to date with what its core has counted. */
   takeCounts(): void;
-  /** What waits for other mounts, or for a fencing agent. */
+  /** Pending waits for other mounts or for a fence agent. */
   pending(): Pending[];
   /** The lines of a debug view. */
   view(name: ServerView): string[];
 }
 
-/** What a server tells about itself. */
+/** A server's event callbacks. */
 export interface ServerEvents {
-  /** It cannot go on and stops. */
+  /** It cannot continue and stops. */
   failed(error: ScoutfsError): void;
   /** The fence requests have changed. */
   fences(requests: FenceView[]): void;
@@ -62,7 +61,7 @@ export interface ServerParts {
   /** `tcp_keepalive_timeout_ms` */
   silenceTimeoutMs: number;
   coreMemoryBytes: number;
-  /** answers for mounts of this host */
+  /** fences mounts of this host */
   fenceAgent: LocalFenceAgent | null;
   triggers: Triggers;
 }

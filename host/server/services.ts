@@ -1,11 +1,10 @@
 /**
  * The lock service, the open map and recovery, connected to clients.
  *
- * These three only decide; here their decisions become messages and the clients'
- * answers come back. A client that is not connected is left out silently: it is about to
- * be fenced or has left. An answer that makes no sense throws, which breaks the socket it
- * came on. A client joins the open map before its greeting counts as recovered, so that
- * no map is gathered without it (recovery.md trap 17).
+ * Those three only make decisions; this module turns them into messages and delivers the clients'
+ * responses. A client that is not connected is skipped silently: it is about to be fenced or has
+ * left. An invalid response throws, which closes its socket. A client joins the open map before its
+ * greeting counts as recovered, so that no map is gathered without it (recovery.md trap 17).
  * Source: lock.md 6, recovery.md 2 and 5.
  */
 import {
@@ -24,8 +23,8 @@ import { OmapServer } from './omap.js';
 import { RECOV_GREETING, RECOV_LOCKS, type Recovery } from './recov.js';
 import { SEQ_AHEAD_MAX } from './untrusted.js';
 
-/** Requests for open maps are counted from 1 on. */
-const NOBODYS_MAP: OpenInoMapArgs = { groupNr: 0, reqId: 0 };
+/** A dummy request for liveness probes; real request ids start at 1. */
+const PROBE_MAP: OpenInoMapArgs = { groupNr: 0, reqId: 0 };
 
 export class ClientServices {
   readonly locks: LockServer<NetRequest>;
@@ -33,16 +32,16 @@ export class ClientServices {
   private readonly liveness: Liveness;
 
   /**
-   * `patienceMs` is how long a client may take for what it has to answer at once;
+   * `patienceMs` is how long a client may take for a request that needs an immediate response;
    * `lockRecovered` is called when a client has reported its locks.
    */
   constructor(s: ServerContext, private readonly recovery: Recovery,
     private readonly net: NetServer, patienceMs: number, lockRecovered: () => void) {
     this.liveness = new Liveness({
       clock: s.clock, patienceMs, isConnected: (rid) => net.isConnected(rid),
-      probe: (rid) => { this.askOpenMap(rid, NOBODYS_MAP); },
+      probe: (rid) => { this.askOpenMap(rid, PROBE_MAP); },
       giveUp: (rid) => {
-        s.log.warn(`server: ${net.nameOf(rid)} has not answered for ${patienceMs / 1000
+        s.log.warn(`server: ${net.nameOf(rid)} has not responded for ${patienceMs / 1000
         } s: closing its socket`);
         net.breakSocket(rid);
       },
@@ -92,7 +91,7 @@ export class ClientServices {
     this.locks.recoveryFinished();
   }
 
-  /** Asks a connected client to commit. One that does not answer in time is disconnected. */
+  /** Asks a connected client to commit. One that does not respond in time is disconnected. */
   requestCommit(rid: bigint): void {
     if (!this.net.isConnected(rid)) return;
     this.ask(rid, NET_CMD_SYNC_LOG_TREES, new Uint8Array(0), () => undefined);
@@ -115,7 +114,7 @@ export class ClientServices {
     const done: ResponseFn = (errno, response) => {
       this.liveness.answered(question);
       if (errno === null) answered(response);
-      // The connection was given up: the client is reclaimed. Other errors nobody may answer.
+      // ENOTCONN means that the client is being reclaimed. Any other error violates the protocol.
       else if (errno !== 'ENOTCONN') this.net.breakSocket(rid);
     };
     try {

@@ -1,10 +1,10 @@
 /**
  * Srch compactions: handing them out and storing their progress.
  *
- *   files --get--> BUSY (rid, id) --commit, more to do--> PENDING --get--> BUSY ...
- *                     |--commit, merged-->  PENDING for deleting, inputs replaced by output
- *                     |--commit, deleted--> gone, its lists given back
- *                     |--mount gone-->      PENDING again, as stored
+ *   files --get--> BUSY (rid, id) --commit, more to do--> PENDING --get--> BUSY ... |--commit,
+ *                     merged-->  PENDING for deleting, inputs replaced by output |--commit,
+ *                     deleted--> gone, its lists returned |--mount gone-->      PENDING again, as
+ *                     stored
  *
  * A compaction owns its record, its lists and, until it is merged, its output; inputs
  * stay with their own items and are not given to two compactions. A resent commit finds
@@ -75,7 +75,7 @@ export class SrchCompactions {
   private get commits(): Commits { return this.s.commits; }
   private get root(): number { return this.commits.sup.srchRoot; }
 
-  /** SRCH_GET_COMPACT: `nr` 0 in the answer means that there is nothing to do. */
+  /** SRCH_GET_COMPACT: `nr` 0 in the response means that there is nothing to do. */
   get(rid: bigint): Promise<Uint8Array> {
     return this.commits.transact(async (tx) => {
       const { space } = this.commits;
@@ -141,7 +141,7 @@ export class SrchCompactions {
     return null;
   }
 
-  /** Root blocks of the inputs of all compactions at work. */
+  /** Root blocks of the inputs of all compactions in progress. */
   private async busyInputs(): Promise<Set<number>> {
     const [start, end] = typeRange(SRCH_BUSY_TYPE);
     const busy = new Set<number>();
@@ -152,7 +152,7 @@ export class SrchCompactions {
     return busy;
   }
 
-  /** SRCH_COMMIT_COMPACT. @throws ENOENT for what is not busy (any more), EINVAL */
+  /** SRCH_COMMIT_COMPACT. @throws ENOENT if the compaction is not busy, EINVAL */
   async commit(rid: bigint, payload: Uint8Array): Promise<void> {
     const received = decode(SrchCompact, payload);
     return this.commits.transact(async () => {
@@ -222,7 +222,7 @@ export class SrchCompactions {
     }
   }
 
-  /** A mount is gone: what it was compacting waits for somebody else. Within a hold. */
+  /** A mount is gone: its compactions become pending again. Within a hold. */
   async reclaim(_tx: Hold, rid: bigint): Promise<void> {
     const { space } = this.commits;
     const start = makeKey({ zone: SRCH_ZONE, type: SRCH_BUSY_TYPE, second: rid });

@@ -1,10 +1,9 @@
 /**
  * Rotation of srch log files: from a log_trees item to an item of their own.
  *
- * The file becomes a LOG item keyed by its root block and the field in the log_trees
- * value is zeroed; both go into the same commit, so entries are always found exactly
- * once. A resent commit meets the same item again, which is fine.
- * Source: srch.md 3.
+ * The file becomes a LOG item keyed by its root block and the field in the log_trees value is
+ * zeroed; both go into the same commit, so entries are always found exactly once. A resent commit
+ * finds the item already present, which is harmless. Source: srch.md 3.
  */
 import { SRCH_LOG_BLOCK_LIMIT, SRCH_LOG_TYPE, SRCH_ZONE, SrchFile } from '../core/format.js';
 import { keyBytes, makeKey } from '../core/keys.js';

@@ -1,5 +1,5 @@
 /**
- * STATFS: the volume's totals and what is free, of the last stable super.
+ * STATFS: the volume's totals and free space, from the last stable super block.
  *
  * Source: server.md 4.8, trap 18; block.md 6.
  */

@@ -1,14 +1,13 @@
 /**
- * What the server checks of the structures that mounts send back.
+ * Validates the structures that mounts send back to the server.
  *
- * A mount is given a record (its log trees, a compaction, a merge request), works on it, and
- * sends it back. What comes back is stored, and later followed by this server and the next
- * ones, by other mounts, and when the mount is reclaimed. So it must be about what was given,
- * stay inside of the devices, leave the counters of the volume room, and refer to blocks that
- * exist: a reference that nobody can follow would stop every server that reclaims its mount,
- * and every reader of the volume. Lists of blocks are looked through, because the server splices
- * them; deeper than the first blocks of the rest is not looked: those were written by a mount
- * that has the devices.
+ * A mount receives a record (its log trees, a compaction, a merge request), works on it, and sends
+ * it back. The result is stored and later followed by this server, by later servers, by other
+ * mounts, and when the mount is reclaimed. So it must match the record that was sent, stay within
+ * the devices, leave headroom in the volume's counters, and refer to blocks that exist. An
+ * unreadable reference would stop every server that reclaims the mount, and every reader of the
+ * volume. Block lists are checked in full, because the server splices them. Of other structures
+ * only the first blocks are checked, because a mount has write access to the devices anyway.
  * Source: server.md 4.3, 4.5, 5.4, trap 17.
  */
 import {
@@ -30,12 +29,12 @@ import { withRec } from './commit.js';
 import type { ServerContext } from './context.js';
 
 /**
- * No seq is further above those that the server has given: a counter that a peer may raise
- * without a bound is one that it can exhaust.
+ * How far a seq may be ahead of those that the server has issued. Without a bound, a peer could
+ * exhaust the counter.
  */
 export const SEQ_AHEAD_MAX = 2 ** 32;
 const FREE_EXTENT_ZONES = [FREE_EXTENT_BLKNO_ZONE, FREE_EXTENT_ORDER_ZONE];
-/** Of the items that mounts make. */
+/** The zones of the items that mounts create. */
 const ITEM_ZONES = [INODE_INDEX_ZONE, ORPHAN_ZONE, QUOTA_ZONE, XATTR_TOTL_ZONE, XATTR_INDX_ZONE,
   FS_ZONE];
 /** More inodes than a log tree can have items. */
@@ -45,7 +44,7 @@ function references(commits: Commits): References {
   return new References(commits.sup.totalMetaBlocks, commits.sup.totalDataBlocks);
 }
 
-/** A committed log_trees value against the stored one. @throws EINVAL */
+/** Validates a committed log_trees value against the stored one. @throws EINVAL */
 export function checkLogTrees(s: ServerContext, stored: LogTrees, received: LogTrees): void {
   const delta = received.inodeCountDelta;
   if (received.flags !== stored.flags) throw errnoError('EINVAL', 'flags of log_trees changed');
@@ -53,7 +52,7 @@ export function checkLogTrees(s: ServerContext, stored: LogTrees, received: LogT
     throw errnoError('EINVAL', 'finalize_seq of log_trees changed');
   }
   if (received.maxItemSeq > s.commits.seq + SEQ_AHEAD_MAX) {
-    throw errnoError('EINVAL', 'log_trees with a seq that was never given');
+    throw errnoError('EINVAL', 'log_trees with a seq that was never issued');
   }
   if (delta > INODE_DELTA_MAX || delta < -INODE_DELTA_MAX) {
     throw errnoError('EINVAL', 'log_trees with an impossible inode count');
@@ -64,7 +63,7 @@ export function checkLogTrees(s: ServerContext, stored: LogTrees, received: LogT
   }
 }
 
-/** Nothing is referred to twice: it would be given back twice. */
+/** No block is referenced twice, which would free it twice. */
 function areApart(lt: LogTrees): boolean {
   const blknos = [lt.metaAvail.ref, lt.metaFreed.ref, lt.itemRoot.ref, lt.bloomRef,
     lt.dataAvail.root.ref, lt.dataFreed.root.ref, lt.srchFile.ref].map((r) => r.blkno)
@@ -72,7 +71,7 @@ function areApart(lt: LogTrees): boolean {
   return new Set(blknos).size === blknos.length;
 }
 
-/** What is still the same block holds as much as before. */
+/** An unchanged root block must have unchanged totals. */
 function keepsTotals(was: LogTrees, is: LogTrees): boolean {
   const extents = (a: AllocRoot, b: AllocRoot): boolean =>
     !sameRef(a.root.ref, b.root.ref) || (a.totalLen === b.totalLen &&
@@ -80,7 +79,7 @@ function keepsTotals(was: LogTrees, is: LogTrees): boolean {
   return extents(was.dataAvail, is.dataAvail) && extents(was.dataFreed, is.dataFreed);
 }
 
-/** The blocks that a committed value newly refers to. Within a hold. @throws EIO, ESTALE */
+/** Checks the blocks that a committed value newly refers to. Within a hold. @throws EIO, ESTALE */
 export async function checkLogTreesBlocks(s: ServerContext, stored: LogTrees,
   received: LogTrees): Promise<void> {
   await checkLists(s, [stored.metaAvail, stored.metaFreed],
@@ -95,8 +94,8 @@ export async function checkLogTreesBlocks(s: ServerContext, stored: LogTrees,
 }
 
 /**
- * A compaction that comes back against the busy one: the same files in the same phase.
- * Within a hold. @throws EINVAL, EIO
+ * Validates a returned compaction against the busy one: the same files in the same phase. Within a
+ * hold. @throws EINVAL, EIO
  */
 export async function checkCompaction(s: ServerContext, stored: SrchCompact,
   received: SrchCompact): Promise<void> {
@@ -118,7 +117,7 @@ export async function checkCompaction(s: ServerContext, stored: SrchCompact,
   await checkSrchFile(s, stored.out, received.out);
 }
 
-/** A merge that comes back against its request. Within a hold. @throws EINVAL, EIO */
+/** Validates a merge completion against its request. Within a hold. @throws EINVAL, EIO */
 export async function checkCompletion(s: ServerContext, request: LogMergeRequest,
   c: LogMergeComplete): Promise<void> {
   const refs = references(s.commits);
@@ -149,13 +148,13 @@ async function checkBlock(s: ServerContext, ref: BlockRef, magic: number): Promi
     s.core.runAsync('a block that a mount refers to', () => s.core.x.block_check(rec.ptr, magic)));
 }
 
-/** Lists that come back: what a head says is what its blocks hold, or nobody can splice it. */
+/** Validates returned lists: a head must match its blocks, or the list cannot be spliced. */
 async function checkLists(s: ServerContext, was: readonly AllocListHead[],
   is: readonly AllocListHead[]): Promise<void> {
   for (const [i, list] of is.entries()) {
     const old = was[i];
     if (old !== undefined && sameRef(old.ref, list.ref)) {
-      if (!sameCounts(old, list)) throw errnoError('EINVAL', 'a list with other counts');
+      if (!sameCounts(old, list)) throw errnoError('EINVAL', 'a list with inconsistent counts');
       continue;
     }
     if (list.ref.blkno === 0) continue;
@@ -168,14 +167,14 @@ function sameCounts(a: AllocListHead, b: AllocListHead): boolean {
   return a.totalNr === b.totalNr && a.firstNr === b.firstNr;
 }
 
-/** From the root to the first leaf, whose items have to be of `zones`. */
+/** Reads from the root to the first leaf, whose items must be in `zones`. */
 async function checkRoot(s: ServerContext, was: BtreeRoot, is: BtreeRoot,
   zones: readonly number[] = ITEM_ZONES): Promise<void> {
   if (is.height === 0 || (sameRef(was.ref, is.ref) && was.height === is.height)) return;
   const first = await withRec(s.core, encode(BtreeRoot, is), (rec) =>
     s.commits.space.next(rec.ptr, keyBytes(keyZeros())));
   if (first !== null && !zones.includes(Key.read(viewOf(first.key), 0).zone)) {
-    throw errnoError('EINVAL', 'a tree of other items than it is said to have');
+    throw errnoError('EINVAL', 'a tree with items of the wrong zone');
   }
 }
 

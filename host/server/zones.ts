@@ -1,12 +1,11 @@
 /**
  * Data zones: which parts of the data device a mount is given extents from.
  *
- * With the option set the device is divided into at most 1024 zones. Each log_trees
- * item records the zones its data_avail extents touch. A mount's refill prefers zones
- * that only it has (exclusive), then zones that nobody has (vacant), then anything, so
- * that mounts writing at the same time stay apart. Bits recorded with another zone size
- * are translated through the block ranges they stand for. Pure policy.
- * Source: alloc.md 7.1, server.md 6.2.
+ * With the option set the device is divided into at most 1024 zones. Each log_trees item records
+ * the zones its data_avail extents touch. A mount's refill prefers zones that only it has
+ * (exclusive), then zones that no mount has (vacant), then anything, so that mounts writing at the
+ * same time stay apart. Bits recorded with another zone size are translated through the block
+ * ranges they stand for. Pure policy. Source: alloc.md 7.1, server.md 6.2.
  */
 import { DATA_ALLOC_MAX_ZONES, DATA_ALLOC_ZONE_BYTES, type LogTrees } from '../core/format.js';
 

@@ -164,7 +164,7 @@ export const SERVER_MUTATIONS: readonly Mutation[] = [
     name: 'leader-for-ever',
     rule: 'a leader that is silent is none, and others get our vote (quorum.md 5.2)',
     apply: () => patch(PreVote, 'hasLeader', () => function f(this: Open) {
-      return Number(this['leaderHeardMs']) > 0;
+      return Number(this['lastHeartbeatMs']) > 0;
     }),
   },
   {

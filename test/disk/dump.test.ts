@@ -100,7 +100,7 @@ t.test('a damaged dump is refused at its fault, and nothing is written', async (
     await refused(Buffer.concat([good.subarray(0, start), good.subarray(end)]),
       i === starts.length - 1 ? 'DUMP_SHORT' : 'DUMP_DAMAGED', /byte/, `without record ${i}`);
   }
-  await refused(good.subarray(0, good.length - 5), 'DUMP_SHORT', /not written or copied whole/,
+  await refused(good.subarray(0, good.length - 5), 'DUMP_SHORT', /truncated at byte/,
     'cut inside its end');
   await refused(Buffer.concat([good, Buffer.alloc(9)]), 'DUMP_DAMAGED', /9 bytes follow its end/,
     'something behind it');
@@ -149,7 +149,7 @@ t.test('heads that cannot be used', async (t) => {
   };
   for (const [head, text] of [
     ['{"dumpVersion":2,"program":"scoutfs 9.0"}', /written by a newer program \(scoutfs 9.0, .*2;/],
-    ['{"dumpVersion":1}', /lacks formatVersion/], ['[', /no JSON/], ['7', /no object/],
+    ['{"dumpVersion":1}', /lacks formatVersion/], ['[', /not JSON/], ['7', /not an object/],
   ] as const) {
     await withHead(head);
     await t.rejects(loadFrom(path, meta, data), { code: 'BAD_DUMP', message: text }, head);

@@ -189,7 +189,7 @@ t.test('a log tree under the key of another is damage, not one to retire for eve
       (i.key.first === dead.rid ? { ...i, key: { ...i.key, second: 255n } } : i)));
   });
   const e = await failure(w, SimMount.start(w.host(1), v));
-  t.match(e.message, /log tree [0-9a-f]+\.1 is stored under another key/);
+  t.match(e.message, /log tree [0-9a-f]+\.1 is stored under the wrong key/);
 });
 
 t.test('a damaged orphan item does not keep the scan for ever', async (t) => {

@@ -227,7 +227,7 @@ t.test('lock requests and reports that no client sends', async (t) => {
   locks.request(RID, 1, { key: keyZeros(), writeSeq: 0, oldMode: 0, newMode: 1 });
   locks.request(0x88n, 2, { key: keyZeros(), writeSeq: 0, oldMode: 0, newMode: 2 });
   t.throws(() => { locks.request(0x88n, 3, { key: keyZeros(), writeSeq: 0, oldMode: 0, newMode: 2 }); },
-    { message: /wanted twice/ });
+    { message: /duplicate request/ });
 });
 
 t.test('a request whose answer is refused stays outstanding', async (t) => {

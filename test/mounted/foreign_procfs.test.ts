@@ -45,12 +45,12 @@ t.test('callers are looked up in the namespace of the daemon', { skip }, async (
     next_pid 1000; report 'user with the pid of root' $user setfattr -n scoutfs.hide.x -v 1 file
     next_pid 2000; report 'root with the pid of a user' setfattr -n scoutfs.hide.x -v 1 file
     next_pid 3000; scoutfs list-hidden-xattrs file | grep hide
-    scoutfs umount "$MNT" 2>&1 | grep -o 'bash (process 1) works in it'
+    scoutfs umount "$MNT" 2>&1 | grep -o 'bash (process 1) has its working directory there'
     cd /; report unmounted scoutfs umount "$MNT"
     report clean scoutfs check "$META" "$DATA"`);
   t.strictSame(lines, ['user with the pid of root: no', 'root with the pid of a user: yes',
     // This ioctl writes to the caller's memory.
-    'scoutfs.hide.x', 'bash (process 1) works in it', 'unmounted: yes', 'clean: yes']);
+    'scoutfs.hide.x', 'bash (process 1) has its working directory there', 'unmounted: yes', 'clean: yes']);
 });
 
 t.test('a /proc that is mounted later grants nothing', { skip }, async (t) => {

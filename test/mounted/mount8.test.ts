@@ -98,7 +98,7 @@ t.test('signals', { skip }, async (tt) => {
   const counts = host.must('for d in "$1"/*; do ls "$d" | wc -l; done', rig.mnt);
   tt.equal(counts, `${FILES}\n`.repeat(2), 'all files are there, though the mount was in use');
   const log = join(rig.run, 'scoutfs.log');
-  tt.match(fs.readFileSync(log, 'utf8'), /in use: sleep \(process \d+\) works in it/);
+  tt.match(fs.readFileSync(log, 'utf8'), /in use: sleep \(process \d+\) has its working directory there/);
   fs.renameSync(log, `${log}.1`);
   process.kill(rig.daemonPid, 'SIGHUP');
   until('a new log', () => fs.existsSync(log) && fs.statSync(log).size > 0);

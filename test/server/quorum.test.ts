@@ -182,7 +182,7 @@ t.test('who was cut off and returns does not depose a leader', async (t) => {
       cut(c, [away], how);
       await c.clock.advance(awayMs);
       t.match(c.members[away]?.pending(), how === 'out' ? []
-        : [{ kind: 'member', text: /^hears no leader, and too few other members answer / }]);
+        : [{ kind: 'member', text: /^no leader, and too few other members respond / }]);
       cut(c, []);
       await c.clock.advance(20_000);
       t.same(c.leaders(), [leader], `${how} for ${awayMs} ms`);
@@ -342,7 +342,7 @@ t.test('with two slots, a member that is not there holds up nobody for long', as
   await c.clock.advance(60_000);
   await c.join(1);
   await c.clock.advance(1000);
-  t.match(c.members[1]?.pending(), [{ text: /^slot 0 may be there and has not answered/ }]);
+  t.match(c.members[1]?.pending(), [{ text: /^slot 0 may be running but has not responded/ }]);
   await c.clock.advance(1000);
   t.same(c.leaders(), [1], 'it died without a word');
   t.same(c.members[1]?.pending(), []);

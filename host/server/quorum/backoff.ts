@@ -4,10 +4,10 @@
  *   failures in a row   1    2    3    4     5     6 ...
  *   pause               1 s  2 s  4 s  8 s  16 s  30 s ...
  *
- * A damaged volume fails every server at once. Without a pause the same member would be
- * elected again about three times a second, each time fencing, reading, writing its quorum
- * block and logging. The pause is the failing member's own: it votes, and others stand,
- * as ever. A server that ran for a while before it failed begins a new row.
+ * On a corrupt volume every server fails at once. Without a pause, the same member would be elected
+ * about three times a second, each time fencing, reading, writing its quorum block and logging. The
+ * pause applies only to the failing member: it still votes, and others stand as usual. A server
+ * that ran for a while before it failed resets the sequence.
  *
  * Spec: quorum.md 5.2 step 10 (upstream has no pause; timeouts may be longer, quorum.md 10).
  */
@@ -15,7 +15,7 @@
 /** Pause after the first failure; each further one in a row doubles it. */
 export const STAND_PAUSE_MIN_MS = 1000;
 export const STAND_PAUSE_MAX_MS = 30_000;
-/** A server that was up for so long had nothing wrong with it from the start. */
+/** A server that ran this long did not fail at startup. */
 export const SERVER_RAN_MS = 30_000;
 
 export class StandBackoff {

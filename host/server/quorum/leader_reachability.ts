@@ -1,26 +1,26 @@
 /**
- * What a member makes of a leader that it hears and cannot reach.
+ * Handling of a leader whose heartbeats arrive but which cannot be reached.
  *
- * A leader that hears nobody but is heard keeps the others from electing another one. They
- * notice that it takes no connections; `reach` tells whether that is the leader's network or
- * one's own: ours is well when as many other members answer, if only by refusing, as an election
- * takes. Fewer may have been cut off together with us. Then the others are asked (prevote.ts): a
- * leader that any of them can work with stays.
+ * A leader that can send but not receive still sends heartbeats, which prevents an election. The
+ * other members notice that it accepts no connections. `reach` determines whether the fault is in
+ * the leader's network or in ours: ours is healthy if as many other members respond, even with a
+ * refusal, as an election needs. Fewer might be in the same partition as we are. Then the others
+ * are asked (prevote.ts), and the leader stays if any of them can work with it.
  *
  * Upstream has no such rule. Spec: quorum.md 5.2.
  */
 import type { Endpoint, Net } from '../../env/net.js';
 import { asScoutfsError } from '../../observe/errors.js';
 
-/** A member deposes a leader that it cannot reach so often at most. */
+/** Minimum interval between attempts to depose an unreachable leader. */
 export const DEPOSE_PAUSE_MS = 60_000;
-/** Its heartbeats have come for so long: who was cut off has just not found it again. */
+/** Heartbeats must have arrived for this long, to rule out a partition that has just healed. */
 export const STEADY_MS = 5000;
-/** How long the others have to say that they have a leader. */
+/** Time for the others to object that they have a working leader. */
 export const OBJECTION_MS = 300;
 const REACH_TIMEOUT_MS = 1000;
 
-/** How many of these hosts answer a connection attempt, if only with a refusal. */
+/** How many of these hosts respond to a connection attempt, even with a refusal. */
 export async function reach(net: Net, hosts: readonly Endpoint[]): Promise<number> {
   const answers = await Promise.all(hosts.map(async (at) => {
     try {

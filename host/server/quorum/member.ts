@@ -6,15 +6,15 @@
  *                                         v              v
  *                                       down <------- stopping
  *
- * One incarnation of the server is one `ServerRun`; a new election makes a new one. The
- * agent only ever sees the status, so a start that takes long, fails, or is given up
- * half-way never delays a heartbeat. After a failure of its own server the member pauses
- * before it stands again (backoff.ts).
+ * One incarnation of the server is one `ServerRun`; a new election makes a new one. The agent only
+ * ever sees the status, so a start that takes long, fails, or is cancelled halfway never delays a
+ * heartbeat. After a failure of its own server the member pauses before it stands again
+ * (backoff.ts).
  *
- * An agent whose device or socket fails leaves at once, as upstream's does. When its server
- * is down a new one begins, again and again until that succeeds: a device that was away
- * for a moment must not leave a volume without a server. Only a slot that is not ours any
- * more, or a block that is damaged, ends it for good.
+ * An agent whose device or socket fails stops at once, as upstream's does. Once its server is down,
+ * a new agent is started, with retries until that succeeds: a brief device outage must not leave a
+ * volume without a server. Only losing the slot to another mount, or a corrupt quorum block, is
+ * permanent.
  *
  * Runs in a thread of its own beside a mount (worker.ts), or anywhere in a simulation.
  * Source: server.md 1, 9; quorum.md 5.
@@ -51,19 +51,19 @@ export interface MemberDeps {
   slots: readonly Slot[];
   heartbeatTimeoutMs(): number;
   makeServer(term: number, events: ServerEvents): ServerRun;
-  /** told before a server of ours starts */
+  /** called before our server starts */
   roleChanged(isLeader: boolean): void;
   serverChanged(status: ServerStatus): void;
   /** A server of ours could not start or stops because of an error, or the agent failed. */
   serverFailed(error: ScoutfsError): void;
   fencesChanged(requests: FenceView[]): void;
-  /** The member takes part in elections no more. */
+  /** The member permanently stops taking part in elections. */
   failed(error: ScoutfsError): void;
 }
 
 /**
- * A server that starts finds that another member leads, or is told to stop because of that: slow
- * hosts elect one more now and then.
+ * A starting server finds that another member leads, or is stopped for that reason. This is not an
+ * error: slow hosts occasionally elect a second leader.
  */
 const SUPERSEDED: readonly string[] = ['EAGAIN', 'ESHUTDOWN'];
 
@@ -166,7 +166,7 @@ class ServerRunner implements ServerControl {
   }
 }
 
-/** Pause before a new agent begins. */
+/** Delay before a new agent starts. */
 const RESTART_MS = 1000;
 
 export class Member {
@@ -211,7 +211,7 @@ export class Member {
     return this.runner.current?.view(name) ?? [];
   }
 
-  /** What waits in our server; why the member does not take part, or does not stand. */
+  /** Our server's pending waits, and why the member is not taking part or not standing. */
   pending(): Pending[] {
     if (this.away !== null) return [this.away];
     const { sinceMs, text } = this.runner.pause(this.d.clock.monotonicMs());
@@ -232,7 +232,7 @@ export class Member {
     this.runner.current?.setFenceError(rid);
   }
 
-  /** Our mount gets no answer at all from the leader at `at`. */
+  /** Our mount cannot connect to the leader at `at`. */
   leaderUnreachable(at: Endpoint): void {
     void this.quorum.leaderUnreachable(at);
   }
@@ -274,7 +274,7 @@ export class Member {
     this.restarting ??= this.restart().finally(() => { this.restarting = null; });
   }
 
-  /** Begins anew when the server is down; tries until it succeeds. */
+  /** Starts a new agent once the server is down; retries until it succeeds. */
   private async restart(): Promise<void> {
     const { clock, log } = this.d;
     for (;;) {
@@ -302,7 +302,7 @@ export class Member {
   private noteAway(error: ScoutfsError): void {
     this.away = {
       kind: 'member', sinceMs: this.away?.sinceMs ?? this.d.clock.monotonicMs(),
-      text: `taking part in no election until this works: ${error.message}`,
+      text: `not taking part in elections until this is fixed: ${error.message}`,
     };
   }
 

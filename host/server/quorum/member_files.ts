@@ -1,6 +1,5 @@
 /**
- * What a quorum member shows in its mount's directory of control files, and takes there
- * from fence agents.
+ * A quorum member's control files, including those that fence agents write.
  *
  *   quorum/is_leader, quorum/status
  *   fence/<rid of the victim>/   rid ipv4_addr reason elapsed_secs   fenced error
@@ -14,7 +13,7 @@ import type { ControlTree } from '../../observe/control.js';
 import { hex16 } from '../../observe/log.js';
 import type { FenceView } from '../fence.js';
 
-/** Status of a member that is not there yet. */
+/** Status of a member that has not started yet. */
 const NOT_STARTED = 'role 0 (follower)\n';
 
 /** The member as far as its files are concerned; a MemberHandle is one. */
@@ -41,7 +40,7 @@ export class MemberFiles {
     this.member = member;
   }
 
-  /** The requests of our server, all of them. */
+  /** Updates the files from the complete list of our server's requests. */
   fences(requests: readonly FenceView[]): void {
     if (this.closed) return;
     for (const rid of [...this.requests.keys()]) {

@@ -1,5 +1,5 @@
 /**
- * What a mount and the thread of its quorum member say to each other.
+ * The messages between a mount and the thread of its quorum member.
  *
  *   mount                                   thread
  *     | start data (MemberConfig) ------------> opens devices, binds, begins
@@ -33,7 +33,7 @@ export const SERVER_VIEWS = [
 ] as const;
 export type ServerView = (typeof SERVER_VIEWS)[number];
 
-/** Debug views of the member; what waits is its own and its server's. */
+/** Debug views of the member; `pending` covers both the member and its server. */
 export const MEMBER_VIEWS = [...SERVER_VIEWS, 'pending'] as const;
 export type MemberView = (typeof MEMBER_VIEWS)[number];
 
@@ -50,7 +50,7 @@ export interface MemberConfig extends MemberOptions {
   /** memory of the server's core */
   coreMemoryBytes: number;
   logLevel: LogLevel;
-  /** where the mount shows blocks that it has written (shared_blocks.ts) */
+  /** where the mount shares blocks that it has written (shared_blocks.ts) */
   shown: SharedArrayBuffer;
 }
 

@@ -2,9 +2,9 @@
  * A mount's handle on its quorum member, which runs in a thread of its own so that a
  * long commit of the server never delays a file operation, nor the reverse a heartbeat.
  *
- * `stop` leaves cleanly. `force` ends the thread where it is: nothing is sent or written
- * any more, as after a crash, so the next leader fences this mount. A thread that ends
- * by itself has failed and is reported once.
+ * `stop` leaves cleanly. `force` terminates the thread immediately: nothing more is sent or
+ * written, as after a crash, so the next leader fences this mount. A thread that exits by itself
+ * has failed, which is reported once.
  */
 import type { Env } from '../../env/env.js';
 import type { Endpoint } from '../../env/net.js';
@@ -20,7 +20,7 @@ import type {
 } from './member_protocol.js';
 import type { ServerStatus } from './quorum_agent.js';
 
-/** Whom the member tells what happens. */
+/** Callbacks for the member's events. */
 export interface MemberEvents {
   role?(isLeader: boolean): void;
   server?(status: ServerStatus): void;
@@ -28,11 +28,11 @@ export interface MemberEvents {
   serverFailed?(error: ScoutfsError): void;
   /** The fence requests of our server have changed; empty without one. */
   fences?(requests: FenceView[]): void;
-  /** The member takes part in nothing any more; the mount goes on as a plain client. */
+  /** The member has stopped permanently; the mount continues as a plain client. */
   failed?(error: ScoutfsError): void;
 }
 
-/** What the thread says about itself when asked. */
+/** The thread's reply to a status request. */
 export interface MemberState {
   /** the status file (quorum.md 8) */
   text: string;
@@ -42,7 +42,7 @@ export interface MemberState {
   armed: readonly TriggerName[];
 }
 
-/** Of a member that takes part in nothing. */
+/** The state of a stopped member. */
 const GONE: MemberState = {
   text: 'role 0 (follower)\n', counters: new Float64Array(0), clients: 0, armed: [],
 };
@@ -77,7 +77,7 @@ export class MemberHandle {
     });
   }
 
-  /** Says early that this process will start a member. */
+  /** Preloads the thread, for a process that will start a member. */
   static prepare(): void {
     prepareThread(WORKER);
   }
@@ -133,7 +133,7 @@ export class MemberHandle {
     this.post({ type: 'log-level', level });
   }
 
-  /** The administrator's agent has cut this mount off, or could not. */
+  /** The administrator's agent has fenced this mount, or failed to. */
   setFenced(rid: bigint): void {
     this.post({ type: 'fenced', rid });
   }
@@ -142,19 +142,19 @@ export class MemberHandle {
     this.post({ type: 'fence-error', rid });
   }
 
-  /** The leader at `at` does not answer at all. */
+  /** The leader at `at` is unreachable. */
   leaderUnreachable(at: Endpoint): void {
     this.post({ type: 'unreachable', at });
   }
 
-  /** Stops our server, resigns, leaves. @throws EIO when the end could not be recorded */
+  /** Stops our server, resigns, leaves. @throws EIO if the stop could not be recorded */
   async stop(): Promise<void> {
     this.post({ type: 'stop' });
     await this.gone;
     if (this.stopError !== null) throw this.stopError;
   }
 
-  /** Ends it where it is. */
+  /** Terminates the thread immediately. */
   async force(): Promise<void> {
     this.ended = true;
     await this.thread.terminate();
@@ -224,7 +224,7 @@ export class MemberHandle {
     this.views.clear();
     if (!unexpected) return;
     const failure = new ScoutfsError('MEMBER_THREAD', 'EIO', {
-      message: `the quorum member's thread ended: ${error?.message ?? 'for no known reason'}`,
+      message: `the quorum member's thread exited: ${error?.message ?? 'unknown reason'}`,
       cause: error,
     });
     this.log.error(failure.message);

@@ -1,48 +1,48 @@
 /**
- * What a member asks the others before it stands for election: would you vote for me?
+ * Pre-vote: before standing for election, a member asks the others whether they would vote for it.
  *
- *   REQUEST_VOTE of term 0   to all others, while it hears no leader and its time comes near
- *   VOTE of term 0           the answer of who hears it, and no leader either
- *   HEARTBEAT of term 0      the answer of who leads, or hears a leader
+ *   REQUEST_VOTE of term 0   sent to all others when heartbeats are missing and the timeout nears
+ *   VOTE of term 0           the reply of a member that has no leader either
+ *   HEARTBEAT of term 0      the reply of the leader, or of a member that receives its heartbeats
  *
- * A member that stands alone raises its term for nothing, and when the others hear it again,
- * that term deposes a leader who served them all the while. So it stands only when as many
- * have answered as an election takes: who was cut off, alone or in a group, who is heard and
- * hears nobody, or who is missed by one side only, waits, and then hears the leader. Nobody
- * is ever elected in term 0, and upstream's members take a message of a lower term for none:
- * they neither answer nor mind, stand by themselves, and get our vote.
+ * A member that stands alone raises its term uselessly, and when it is reachable again that term
+ * deposes a leader that was serving the others. So it stands only when as many members have replied
+ * as an election needs. A member that is partitioned (alone or in a minority), that can send but
+ * not receive, or that has lost only one direction of a link, waits and later receives the leader's
+ * heartbeats. No leader is ever elected in term 0, and upstream's members ignore messages of a
+ * lower term: they do not reply, they stand on their own, and they get our vote.
  *
- * Asking begins before the leader's time is up, so that a dead one is replaced no later. Who
- * was out of touch, and may have a leader, listens for a moment before it stands: its
- * heartbeats may come later than the answers of others who were away, too.
+ * Pre-voting starts before the heartbeat timeout expires, so that it does not delay failover. A
+ * member that was partitioned, and may still have a leader, waits briefly before it stands: the
+ * leader's heartbeats may arrive later than the replies of other members that were partitioned too.
  *
- * The same question tells whether a leader that is heard and cannot be reached
- * (leader_reachability.ts) is of use to anybody else: then it is not deposed.
+ * The same request determines whether an unreachable leader whose heartbeats arrive
+ * (leader_reachability.ts) works for any other member; if so, it is not deposed.
  *
- * The first time that a member stands after its start it asks nobody if the quorum blocks show no
- * server: there is none to depose, and its later term shows the offline tools that it is there.
+ * A member skips the pre-vote for its first election after starting if the quorum blocks show no
+ * server. There is no leader to depose, and its higher term shows offline tools that it is running.
  *
- * With two slots nobody else is asked, as either may lead alone. A member whose own cable is out
- * knows at least that, and does not stand. Replies make the carrier irrelevant: members on one
- * host reach each other without it, and may be a majority.
+ * With two slots no reply is needed, because either member may lead alone. A member whose own link
+ * has no carrier does not stand. Replies make the carrier irrelevant: members on one host reach
+ * each other without it, and may be a majority.
  *
  * Spec: quorum.md 2, 5.2, 10. Ongaro's dissertation, 9.6 (pre-vote).
  */
 import type { Pending } from '../../observe/pending.js';
 
-/** Between two questions. */
+/** Interval between pre-vote requests. */
 const ASK_MS = 200;
-/** An answer, or a resignation, counts for so long. */
+/** How long a reply or a resignation stays valid. */
 const FRESH_MS = 1000;
-/** A leader that our mount cannot reach is none to us; the mount says so again and again. */
+/** How long an unreachable leader counts as absent; the mount keeps renewing the report. */
 const LOST_MS = 5000;
-/** Heartbeats come ten times a second: after this silence a leader is not heard. */
+/** Heartbeats come ten times a second; after this gap the leader counts as silent. */
 const SILENCE_MS = 500;
-/** A longer silence is more than a slow host. */
+/** A longer gap is not explained by a slow host. */
 const GAP_MS = 2000;
-/** How long others have to answer before a member stands that may have a leader. */
+/** How long a member that may still have a leader waits for heartbeats before it stands. */
 const LISTEN_MS = 1000;
-/** Asking begins so long before a member would stand; shorter timeouts have a part of it. */
+/** Pre-voting starts this long before the election, or AHEAD_PART of a shorter timeout. */
 const AHEAD_MAX_MS = 2000;
 const AHEAD_PART = 0.6;
 const RETRY_MS = 50;
@@ -50,70 +50,70 @@ const RETRY_MS = 50;
 export class PreVote {
   private readonly answers = new Map<number, number>();
   private askedMs = -Infinity;
-  /** The term whose leader may live: heard, and not known to have resigned. */
+  /** The term whose leader may be alive: seen, and not known to have resigned. */
   private ledTerm: number;
-  private leaderHeardMs: number;
-  /** Since when its heartbeats come without a gap. */
+  private lastHeartbeatMs: number;
+  /** Since when its heartbeats have arrived without a gap. */
   private steadyMs: number;
   private lostMs = -Infinity;
   private objectedMs = -Infinity;
   private resignedMs = -Infinity;
   private isFirst: boolean;
-  /** Enough have answered without a break since then. */
+  /** Since when enough members have replied without interruption. */
   private enoughMs: number | null = null;
   private refusedMs: number | null = null;
 
   /**
-   * `needed`: others that an election takes; `isAlone`: there are none. `led`: the blocks show
-   * a running server of `term`.
+   * `needed`: votes of others that an election needs; `isAlone`: there are no others. `led`: the
+   * blocks show a running server of `term`.
    */
   constructor(private readonly needed: number, private readonly isAlone: boolean, term: number,
     led: boolean, nowMs: number) {
     this.ledTerm = led ? term : -1;
-    this.leaderHeardMs = led ? nowMs : -Infinity;
+    this.lastHeartbeatMs = led ? nowMs : -Infinity;
     this.steadyMs = nowMs;
     this.isFirst = !led;
   }
 
   /** A heartbeat of our term or a later one. */
-  leaderHeard(term: number, nowMs: number): void {
+  heartbeatReceived(term: number, nowMs: number): void {
     this.isFirst = false;
-    if (term !== this.ledTerm || nowMs - this.leaderHeardMs >= GAP_MS) this.steadyMs = nowMs;
+    if (term !== this.ledTerm || nowMs - this.lastHeartbeatMs >= GAP_MS) this.steadyMs = nowMs;
     this.ledTerm = term;
-    this.leaderHeardMs = nowMs;
+    this.lastHeartbeatMs = nowMs;
     this.enoughMs = null;
     this.refusedMs = null;
     this.answers.clear();
   }
 
-  /** The leader of our term or a later one has resigned: it was heard, and has no successor. */
+  /** The leader of our term or a later one has resigned, so there is no leader to depose. */
   leaderResigned(nowMs: number): void {
     this.ledTerm = -1;
-    this.leaderHeardMs = -Infinity;
+    this.lastHeartbeatMs = -Infinity;
     this.resignedMs = nowMs;
   }
 
-  /** Whether somebody leads as far as we know: then nobody would get our vote. */
+  /** Whether we have a working leader; if so, no other member would get our vote. */
   hasLeader(nowMs: number): boolean {
-    return this.isHeard(nowMs) && nowMs - this.lostMs >= LOST_MS;
+    return this.hasHeartbeats(nowMs) && nowMs - this.lostMs >= LOST_MS;
   }
 
   /** How long the leader's heartbeats have come without a gap. */
   steadyForMs(nowMs: number): number {
-    return this.isHeard(nowMs) ? nowMs - this.steadyMs : 0;
+    return this.hasHeartbeats(nowMs) ? nowMs - this.steadyMs : 0;
   }
 
-  /** Our mount cannot reach the leader that we hear. */
+  /** Our mount cannot reach the leader whose heartbeats we receive. */
   leaderLost(nowMs: number): void {
     this.lostMs = nowMs;
   }
 
-  /** Somebody has a leader. */
+  /** Another member has a leader. */
   objected(nowMs: number): void {
     this.objectedMs = nowMs;
   }
 
-  /** Whether somebody has said since then that there is a leader. */
+  /** Whether another member has reported a leader since `sinceMs`. */
   hasObjection(sinceMs: number): boolean {
     return this.objectedMs >= sinceMs;
   }
@@ -131,13 +131,13 @@ export class PreVote {
 
   asked(nowMs: number, isOnline: boolean): void {
     this.askedMs = nowMs;
-    this.look(nowMs, isOnline);
+    this.update(nowMs, isOnline);
   }
 
-  /** Whether to stand now, in a term after `term`: 0, or when to look again. */
+  /** Whether to stand now, in a term after `term`: 0, or when to check again. */
   standAtMs(term: number, nowMs: number, isOnline: boolean): number {
     if (this.isAlone) return 0;
-    this.look(nowMs, isOnline);
+    this.update(nowMs, isOnline);
     const { enoughMs } = this;
     const listenMs = this.ledTerm === term ? LISTEN_MS : 0;
     if (this.isFirst || nowMs - this.resignedMs < FRESH_MS
@@ -152,15 +152,15 @@ export class PreVote {
 
   pending(isOnline: boolean): Pending[] {
     return this.refusedMs === null ? [] : [{ kind: 'member', sinceMs: this.refusedMs,
-      text: `hears no leader, and ${isOnline ? 'too few other members answer to elect one'
-        : 'the network of its own address is down'}: standing for no election` }];
+      text: `no leader, and ${isOnline ? 'too few other members respond to elect one'
+        : 'the network of its own address is down'}: not standing for election` }];
   }
 
-  private isHeard(nowMs: number): boolean {
-    return nowMs - this.leaderHeardMs < SILENCE_MS;
+  private hasHeartbeats(nowMs: number): boolean {
+    return nowMs - this.lastHeartbeatMs < SILENCE_MS;
   }
 
-  private look(nowMs: number, isOnline: boolean): void {
+  private update(nowMs: number, isOnline: boolean): void {
     let nr = 0;
     for (const atMs of this.answers.values()) if (nowMs - atMs < FRESH_MS) nr += 1;
     // Only a member that would lead without any reply depends on its carrier.

@@ -6,12 +6,11 @@
  *       ^                      |                          |
  *       +----- a message of a higher term ---------------+
  *
- * `step` is told the time, the one datagram received (or none) and what our own server
- * is doing, and returns what has to be done, in order. Writing comes before sending: a
- * term is durable before anybody hears of it, and a stop before the resignation that
- * lets others lead (they would fence a leader that has not recorded its stop). The
- * leader's heartbeats must not wait for those writes: while they are under way the
- * driver asks `heartbeatIfDue`.
+ * `step` receives the time, one datagram (or none) and our own server's status, and returns the
+ * actions to perform, in order. Writes come before sends: a term is durable before any other member
+ * learns of it, and a stop is durable before the resignation that lets others lead (they would
+ * fence a leader that has not recorded its stop). The leader's heartbeats must not wait for those
+ * writes, so the driver calls `heartbeatIfDue` while they are in flight.
  *
  * Invariants
  *   - terms only increase; at most one vote is given per term, a candidate's own counted,
@@ -19,7 +18,7 @@
  *     not remembered
  *   - an election starts only in a step that found no message, so that a late wake-up
  *     does not overlook heartbeats that are waiting
- *   - leadership ends when the server is down, whoever stopped it
+ *   - leadership ends when the server is down, for whatever reason
  *
  * Source: quorum.md 2, 3, 5; vectors `election_traces`.
  */
@@ -53,7 +52,7 @@ export interface AgentConfig {
   /** configured slots, ours included */
   present: readonly number[];
   heartbeatTimeoutMs(): number;
-  /** drawn anew every time it is set */
+  /** a new random value for each call */
   electionTimeoutMs(): number;
   /** Time before which this member does not stand (backoff.ts, prevote.ts); 0 for none. */
   standAtMs?(): number;
@@ -61,7 +60,7 @@ export interface AgentConfig {
   votesNeeded?(): number;
 }
 
-/** Votes that make a leader, with `slots` configured ones. */
+/** Votes needed to elect a leader with `slots` configured slots. */
 export function votesNeeded(slots: number): number {
   return slots < 3 ? 1 : Math.floor(slots / 2) + 1;
 }
@@ -94,7 +93,7 @@ export class QuorumAgent {
   /** The last term in which it was a candidate: its vote was its own. */
   private stoodTerm = 0;
 
-  /** The first thing to do. */
+  /** The initial actions. */
   begin(): Action[] {
     return [{ do: 'write', event: QUORUM_EVENT_BEGIN, term: this.term }];
   }
@@ -135,19 +134,19 @@ export class QuorumAgent {
     return this.toOthers(QUORUM_MSG_HEARTBEAT, this.term);
   }
 
-  /** The blocks show a server of our term or a later one: its heartbeats are to come. */
+  /** The blocks show a server of our term or a later one: wait for its heartbeats. */
   leaderSeen(nowMs: number): void {
     if (this.role !== 'leader') this.deadlineMs = nowMs + this.cfg.heartbeatTimeoutMs();
   }
 
-  /** Stands although a leader's heartbeats come, because it can be heard and not reached. */
+  /** Stands although heartbeats arrive, because the leader is unreachable. */
   depose(nowMs: number): Action[] {
     const out: Action[] = [];
     if (this.role !== 'leader' && this.serverTerm === 0) this.stand(nowMs, out);
     return out;
   }
 
-  /** What a clean exit does. */
+  /** The actions of a clean exit. */
   exit(server: ServerStatus): Action[] {
     const out: Action[] = [];
     if (this.serverTerm !== 0) {
@@ -179,7 +178,7 @@ export class QuorumAgent {
     this.votedFor = NO_VOTE;
     this.voteBits = 1 << this.cfg.slot;
     this.electionWait(nowMs);
-    // Upstream sends first; a term that others know of is better on disk already.
+    // Upstream sends first; we make the term durable before others learn of it.
     out.push({ do: 'write', event: QUORUM_EVENT_TERM, term: this.term });
     out.push(...this.toOthers(QUORUM_MSG_REQUEST_VOTE, this.term));
   }
@@ -224,8 +223,8 @@ export class QuorumAgent {
   private voteFor(msg: QuorumMsg | null, out: Action[]): void {
     if (this.role !== 'follower' || msg?.type !== QUORUM_MSG_REQUEST_VOTE) return;
     if (this.votedFor !== NO_VOTE || this.term === this.startTerm) return;
-    // Upstream votes here: a leader that resigned could help another one into its own term,
-    // whose server the clients then took for the one they had lost.
+    // Upstream votes here. A leader that resigned could then help elect another in the same term,
+    // and clients would mistake the new server for the one they had lost.
     if (this.term === this.stoodTerm) return;
     this.votedFor = msg.from;
     out.push({ do: 'send', type: QUORUM_MSG_VOTE, term: this.term, to: [msg.from] });

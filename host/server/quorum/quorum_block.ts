@@ -1,5 +1,5 @@
 /**
- * The quorum configuration, the slots' event blocks, and what they tell.
+ * The quorum configuration, the slots' event blocks, and the state derived from them.
  *
  *   small block 17 + slot of the metadata device
  *  ╒══════════╤═══════════╤═══════╤══════╤═══════╤═══════╤══════╤═════╤═══════╕
@@ -7,9 +7,8 @@
  *  ╘══════════╧═══════════╧═══════╧══════╧═══════╧═══════╧══════╧═════╧═══════╛
  *                           40 bytes each: write_nr, rid, term, time
  *
- * A slot's block is written only by the mount in that slot, and read by everybody:
- * clients find the server in it, new servers the leaders they have to fence.
- * Source: quorum.md 1, 4, 6, 7.
+ * A slot's block is written only by the mount in that slot, and read by all mounts: clients find
+ * the server in it, new servers the leaders they have to fence. Source: quorum.md 1, 4, 6, 7.
  */
 import type { Device } from '../../env/device.js';
 import { alignedMemory } from '../../env/device.js';
@@ -41,7 +40,7 @@ export function presentSlots(qconf: F.QuorumConfig): Slot[] {
     ? [{ nr, at: { addr: s.addr.addr, port: s.addr.port } }] : []);
 }
 
-/** Members must be able to hear each other. @throws EINVAL for a slot outside of `networks` */
+/** Members must be able to reach each other. @throws EINVAL for a slot outside of `networks` */
 export function checkSlotsInside(slots: readonly Slot[], networks: readonly Network[]): void {
   const outside = slots.find((s) => !isInside(networks, s.at.addr));
   if (outside === undefined) return;
@@ -119,7 +118,7 @@ Promise<F.QuorumBlock> {
 const SLOT_STOLEN = 'QUORUM_SLOT_STOLEN';
 const BAD_BLOCK = 'QUORUM_BLOCK';
 
-/** Whether a failure says that the slot's block is not what we wrote: there is no going on. */
+/** Whether an error means that the slot's block is not what we wrote, which is permanent. */
 export function isSlotLost(error: ScoutfsError): boolean {
   return error.code === SLOT_STOLEN || error.code === BAD_BLOCK;
 }
@@ -134,7 +133,7 @@ function event(block: F.QuorumBlock, kind: number): F.QuorumBlockEvent {
 export class OwnQuorumBlock {
   private last: Promise<void> = Promise.resolve();
 
-  /** `again`: this mount has begun in the slot before, and nobody else may have since. */
+  /** `again`: this mount has begun in the slot before, and no other mount may have since. */
   constructor(private readonly device: Device, private readonly fsid: bigint,
     private readonly rid: bigint, private readonly slot: number,
     private readonly again = false) {}
@@ -176,11 +175,10 @@ export interface StartState {
 }
 
 /**
- * Reads all slots; blocks of others that cannot be read are skipped. Our own must be read:
- * it is read again for every event, and with a term below those that it holds nobody would
- * find our server. A leader that our own slot's
- * block shows is a mount that died: a slot is used by one mount at a time, so nobody has
- * to wait for its heartbeats. @throws EIO when our own block cannot be read
+ * Reads all slots, skipping unreadable blocks of other slots. Our own block must be readable: it is
+ * read again for every event, and with a term below those that it holds, clients would not find our
+ * server. A leader recorded in our own slot is a mount that died, because a slot is used by one
+ * mount at a time, so its heartbeats are not awaited. @throws EIO if our own block cannot be read
  */
 export async function readStartState(device: Device, slots: readonly Slot[], fsid: bigint,
   ownSlot: number): Promise<StartState> {
@@ -216,7 +214,7 @@ number | null {
 }
 
 /**
- * Where clients find the server, as far as the device tells; it may be gone already.
+ * The server's address according to the device; the server may already be gone.
  * @returns null when there is none  @throws EIO when any slot's block cannot be read
  */
 export async function findServer(device: Device, slots: readonly Slot[], fsid: bigint):
@@ -290,7 +288,7 @@ Uint8Array {
   return bytes;
 }
 
-/** Terms of others stay below, so that the next one can always be counted up. */
+/** Upper limit for received terms, so that the next term can always be represented. */
 const TERM_MAX = 2n ** 52n;
 
 /** A valid datagram of a configured slot of this volume, or null. */

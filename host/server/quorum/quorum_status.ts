@@ -1,7 +1,6 @@
 /**
- * What a quorum member shows of itself: the `status` file of its `quorum` directory,
- * with the last message to and from every slot and a table of heartbeat gaps of a
- * second and more.
+ * A quorum member's `quorum/status` file, with the last message to and from every slot and a table
+ * of heartbeat gaps of a second and more.
  *
  * Source: quorum.md 8.
  */

@@ -1,23 +1,23 @@
 /**
- * With two quorum slots: whether the other member is there.
+ * With two quorum slots: detects whether the other member is running.
  *
- * One vote elects a leader then, so that a member can go on when the other one is dead. Two that
- * begin at the same moment would both elect themselves, and one would have the other's healthy
+ * One vote then elects a leader, so that a member can continue when the other is dead. Two members
+ * that start at the same moment would both elect themselves, and one would have the other's healthy
  * host powered off. So a candidate leads by its own vote only when the other member is gone:
  *
- *   its block says that it left, or was never there        at once
- *   it answers nothing, though asked for a while           what a crash leaves behind
- *   the same, after a sign of life                         a whole heartbeat timeout
+ *   its block shows that it left or never started          at once
+ *   it has not responded to requests for a while           the state after a crash
+ *   the same, after a sign of life                         after a whole heartbeat timeout
  *
- * A sign of life is a datagram, or a change of its block, which also tells of a member whose
- * thread or network stands still. Events carry the time of their host's clock: one that is only
- * just past is a sign, too; nothing relies on that.
+ * A sign of life is a datagram or a change of its block; the latter also reveals a member whose
+ * thread or network is stalled. Events carry the time of their host's clock, and a very recent one
+ * counts as a sign too, but safety does not rely on that.
  *
- * The block is looked at after our own term was written to ours. Of two candidates one at least
- * sees the other's, however long either was held up in between.
+ * The other block is read after our own term has been written. Of two candidates, at least one
+ * therefore sees the other's term, however long either was delayed in between.
  *
- * Upstream's member elects itself without a question; it votes when it is asked first.
- * Source: quorum.md 1, 4, 5.2.
+ * Upstream's member elects itself without asking, but votes if it is asked first. Source: quorum.md
+ * 1, 4, 5.2.
  */
 import type { Clock } from '../../env/clock.js';
 import type { Device } from '../../env/device.js';
@@ -26,10 +26,10 @@ import type { QuorumBlock } from '../../core/format.js';
 import type { Pending } from '../../observe/pending.js';
 import { readQuorumBlock, servedTerm } from './quorum_block.js';
 
-/** How long it is asked before its silence counts; with short heartbeat timeouts a part of it. */
+/** How long it must ignore requests to count as gone; SILENT_PART of a short heartbeat timeout. */
 const SILENT_MAX_MS = 1500;
 const SILENT_PART = 0.5;
-/** A longer pause between two questions or looks: we were held up ourselves, or had a leader. */
+/** A longer gap between two requests or reads means that we were stalled, or had a leader. */
 const GAP_MS = 1000;
 
 export interface OtherMemberDeps {
@@ -42,7 +42,7 @@ export interface OtherMemberDeps {
 
 export class OtherMember {
   private writeNr = -1;
-  private lookedMs = -Infinity;
+  private readMs = -Infinity;
   private hasLeft = false;
   private signMs = -Infinity;
   private askedMs = -Infinity;
@@ -50,13 +50,13 @@ export class OtherMember {
 
   constructor(private readonly d: OtherMemberDeps) {}
 
-  /** Reads its block. @returns the term of its server if that changed since the last look, or 0 */
-  async look(): Promise<number> {
+  /** Reads its block. @returns the term of its server if that changed since the last read, or 0 */
+  async readBlock(): Promise<number> {
     const { d } = this;
     const block = await readQuorumBlock(d.device, d.slotNr, d.fsid).catch(() => null);
     const nowMs = d.clock.monotonicMs();
-    const isFirst = nowMs - this.lookedMs > GAP_MS;
-    this.lookedMs = nowMs;
+    const isFirst = nowMs - this.readMs > GAP_MS;
+    this.readMs = nowMs;
     if (block === null || block.writeNr === this.writeNr) return 0;
     this.writeNr = block.writeNr;
     const [begin, end] = [block.events[QUORUM_EVENT_BEGIN], block.events[QUORUM_EVENT_END]];
@@ -89,7 +89,7 @@ export class OtherMember {
   /** What a candidate waits for. */
   pending(): Pending[] {
     return this.isGone() ? [] : [{ kind: 'member', sinceMs: this.askingSinceMs,
-      text: `slot ${this.d.slotNr} may be there and has not answered: not leading without its vote`,
+      text: `slot ${this.d.slotNr} may be running but has not responded: waiting for its vote`,
     }];
   }
 

@@ -1,9 +1,8 @@
 /**
  * The thread of a quorum member: its election agent and, while it leads, the server.
  *
- * The thread has devices, sockets and a core of its own and shares nothing with the
- * mount but messages (member_protocol.ts). It ends when it was told to stop and has put
- * everything away.
+ * The thread has devices, sockets and a core of its own and shares nothing with the mount but
+ * messages (member_protocol.ts). It exits after a stop message, once it has released its resources.
  */
 import type { Device } from '../../env/device.js';
 import type { Env } from '../../env/env.js';
@@ -78,9 +77,9 @@ class MemberThread {
     const metaDevice = new SharedBlockDevice(
       await env.openDevice(config.metaPath), env.clock, config.shown);
     this.devices.push(metaDevice);
-    // The agent and the server flush without knowing of each other.
+    // A separate Device, because the agent and the server flush independently.
     const quorumDevice = await open(config.metaPath);
-    // Only looked at, so it may be write-protected.
+    // Only read, so it may be write-protected.
     const dataDevice = await open(config.dataPath, true);
     const { meta: sb } = await readSupers(metaDevice, dataDevice);
     if (sb.hdr.fsid !== config.fsid) {
@@ -111,7 +110,7 @@ class MemberThread {
     });
   }
 
-  /** The sockets of this host, for peers that may be peers. */
+  /** This host's sockets, restricted to peer_networks. */
   private guardedNet(): Net {
     const { env, self, counters } = this;
     const refusals = new Refusals(this.log, 'network', () => env.clock.monotonicMs());
