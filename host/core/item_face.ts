@@ -4,7 +4,7 @@
  * Each call crosses the JS/WASM boundary once, with numeric arguments only; keys with 64-bit fields
  * go through key register A. The result is a length, ABSENT, or an error. A cache miss calls
  * `onMissing`, which must throw (the mount throws `Wait` and reads the range). In an operation's
- * modify phase a miss is a bug in the operation, and throws ITEM_NOT_COVERED.
+ * write phase a miss is a bug in the operation, and throws ITEM_NOT_COVERED.
  *
  * Source: item.md 3; host/core/items.ts documents each call.
  */

@@ -102,7 +102,7 @@ export interface Items {
   touchName(lock: LockPtr, dirIno: number, nameLen: number, pos: number): void;
   /**
    * Builds the dirent value (32 bytes + name) for (ino, type, pos, name) in the window and creates
-   * all three entry items (dirent, readdir, link backref). Only for the modify phase. `dirLock`
+   * all three entry items (dirent, readdir, link backref). Only for the write phase. `dirLock`
    * covers the directory, `inoLock` the target.
    */
   createEntry(dirLock: LockPtr, inoLock: LockPtr, dirIno: number, ino: number, type: number,

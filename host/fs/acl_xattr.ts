@@ -80,7 +80,7 @@ export class Acls {
     if (change === null && !setsMode) return;
     const { hold, clock } = this.cx;
     hold.begin(op);
-    hold.will(inode, false);
+    hold.declareUpdate(inode, false);
     hold.hold(op, true);
 
     if (change !== null) this.xattrs.applyParts(lock, change);

@@ -62,12 +62,12 @@ export class BlockCache {
 
   private async load(blkno: number, ino: number, version: number): Promise<void> {
     const { drops } = this;
-    const buf = this.buffers.take(BLOCK_BYTES);
+    const buf = this.buffers.acquire(BLOCK_BYTES);
     try {
       await this.device.read(blkno * BLOCK_BYTES, buf);
       if (drops === this.drops) this.put(blkno, ino, version, buf);
     } finally {
-      this.buffers.give(buf);
+      this.buffers.release(buf);
     }
   }
 }
@@ -82,7 +82,7 @@ export class Buffers {
   private readonly free = new Map<number, Uint8Array[]>();
 
   /** A buffer of exactly `lenBytes`; its contents are undefined. */
-  take(lenBytes: number): Uint8Array {
+  acquire(lenBytes: number): Uint8Array {
     const shift = classOf(lenBytes);
     const list = this.listOf(shift);
     let buf = list.pop();
@@ -95,7 +95,7 @@ export class Buffers {
     return buf.length === lenBytes ? buf : buf.subarray(0, lenBytes);
   }
 
-  give(buf: Uint8Array): void {
+  release(buf: Uint8Array): void {
     const shift = classOf(buf.length);
     const list = this.listOf(shift);
     if (list.length >= FREE_PER_CLASS_MAX) return;

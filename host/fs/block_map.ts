@@ -1,17 +1,15 @@
 /**
- * Where file blocks go on the data device: mapping for writes, preallocation,
- * fallocate, and giving blocks up.
+ * Maps file blocks to data device blocks: mapping for writes, preallocation, fallocate and freeing.
  *
- * All of it happens in the change part of an operation: extents and allocator
- * were made known before. Space can nevertheless run out in the middle, and the
- * allocator may find one of its own blocks missing. Then the work done so far is
- * complete in itself and the function says how far it came and why it stopped; the
- * caller stores the inode, waits for the reason (a commit, a read) and goes on in
- * another transaction.
+ * All of this runs in the write phase of an operation, after the read phase has cached the extents
+ * and the allocator's blocks. Space can still run out midway, and the allocator can still miss one
+ * of its own blocks. The work done so far is then consistent, and the function returns how far it
+ * got and why it stopped. The caller stores the inode, waits for the commit or read, and continues
+ * in another transaction.
  *
- * Preallocation follows the two policies of data.md 2. They decide for one block;
- * a write of many blocks asks for as many as it still needs if that is more, so
- * that large writes become large extents at once. Source: data.md 2, 6, 7.
+ * Preallocation follows the two policies of data.md 2, which are defined for a single block. A
+ * multi-block write requests all the blocks that it still needs if that is more, so large writes
+ * get large extents immediately. Source: data.md 2, 6, 7.
  */
 import { SEF_OFFLINE, SEF_UNWRITTEN } from '../core/constants.js';
 import type { LockPtr } from '../core/items.js';
@@ -23,21 +21,21 @@ import type { InodeRec } from './inode_item.js';
 
 /** The mount's allocator of data device blocks. */
 export interface DataAlloc {
-  /** Called once: nothing is 'ENOSPC' before this has come back. */
+  /** Called once. The allocator does not return 'ENOSPC' while these frees are pending. */
   expect?(coming: SpaceComing): void;
   /**
-   * Takes 1 .. `countBlocks` contiguous blocks.
-   * @returns 'ENOBUFS': a commit brings more; 'ENOSPC': none is left
+   * Allocates 1 .. `countBlocks` contiguous blocks.
+   * @returns 'ENOBUFS' if a commit will provide more blocks; 'ENOSPC' if none are left
    * @throws Wait before anything is changed
    */
   alloc(countBlocks: number): { blkno: number; count: number } | 'ENOBUFS' | 'ENOSPC';
-  /** Gives blocks back; they can be used after the next commit. @throws Wait before any change */
+  /** Frees blocks, which become reusable after the next commit. @throws Wait before any change */
   free(blkno: number, countBlocks: number): void;
-  /** Makes sure that allocating and freeing in this tick misses nothing. @throws Wait */
+  /** Caches the blocks that allocating and freeing need in this tick. @throws Wait */
   prepare(): void;
 }
 
-/** Why a change ended before its end. */
+/** Why a change stopped early. */
 export type Stop = 'ENOBUFS' | 'ENOSPC' | Promise<unknown>;
 
 export interface PreallocOptions {
@@ -46,7 +44,7 @@ export interface PreallocOptions {
   contigOnly: boolean;
 }
 
-/** Called with each mapped piece of a write: device blocks, and whether they were just mapped. */
+/** Called for each mapped run of a write, with its device blocks and whether they are new. */
 export type MappedRun = (block: number, lenBlocks: number, blkno: number, isNew: boolean) => void;
 
 /** Largest single allocation of fallocate, in blocks. */
@@ -62,8 +60,8 @@ export class BlockMap {
     private readonly options: PreallocOptions,
   ) {}
 
-  /** The look part of mapping blocks `first .. last` for a write. @throws Wait, EIO */
-  lookWrite(lock: LockPtr, ino: number, first: number, last: number): void {
+  /** The read phase of mapping blocks `first .. last` for a write. @throws Wait, EIO */
+  prefetchWrite(lock: LockPtr, ino: number, first: number, last: number): void {
     if (!this.options.contigOnly) {
       const region = first - first % this.options.preallocBlocks;
       if (this.extents.find(lock, ino, Math.max(region - 1, 0), this.e) &&
@@ -71,14 +69,14 @@ export class BlockMap {
         this.extents.find(lock, ino, region, this.e);
       }
     }
-    this.extents.look(lock, ino, first, last, Infinity);
+    this.extents.prefetch(lock, ino, first, last, Infinity);
     this.alloc.prepare();
   }
 
   /**
-   * Maps `first .. last` as written blocks, telling `run` every piece in order.
-   * Mapped offline extents must have been refused before.
-   * @returns null when all is mapped, else why it stopped; `run` was told what is mapped
+   * Maps `first .. last` as written blocks and calls `run` for each run, in order. The caller must
+   * already have rejected mapped offline extents.
+   * @returns null if everything was mapped, else why it stopped; `run` has seen all mapped runs
    */
   mapWrite(
     lock: LockPtr, inode: InodeRec, first: number, last: number, run: MappedRun,
@@ -106,9 +104,9 @@ export class BlockMap {
   }
 
   /**
-   * The policy: which blocks to allocate when `b` is written and is not mapped.
-   * `inside` is the unmapped offline extent that contains b. Fills the result into a new Ext
-   * whose flags are the extent's.
+   * The preallocation policy: the blocks to allocate when the unmapped block `b` is written.
+   * `inside` is the unmapped offline extent that contains `b`, if any. Returns a new Ext with that
+   * extent's flags.
    */
   prealloc(lock: LockPtr, inode: InodeRec, b: number, inside: Ext | null): Ext {
     const { preallocBlocks: max, contigOnly } = this.options;
@@ -177,16 +175,16 @@ export class BlockMap {
     }
   }
 
-  /** The look part of `fallocate` and `remove`. @throws Wait, EIO */
-  lookRange(lock: LockPtr, ino: number, first: number, last: number, extentsMax: number): void {
-    this.extents.look(lock, ino, first, last, extentsMax);
+  /** The read phase of `fallocate` and `remove`. @throws Wait, EIO */
+  prefetchRange(lock: LockPtr, ino: number, first: number, last: number, extentsMax: number): void {
+    this.extents.prefetch(lock, ino, first, last, extentsMax);
     this.alloc.prepare();
   }
 
   /**
    * Reserves unwritten blocks in the holes and offline extents of `first .. last`, at most
    * `extentsMax` extents.
-   * @returns the block where to go on (past `last`: done) and why it stopped early
+   * @returns the block to continue at (past `last` when done) and why it stopped early
    */
   fallocate(
     lock: LockPtr, inode: InodeRec, first: number, last: number, extentsMax: number,
@@ -212,9 +210,9 @@ export class BlockMap {
   }
 
   /**
-   * Removes what blocks `first .. last` map, at most `extentsMax` extents; `offline` leaves
-   * offline extents where blocks existed. A null `inode` leaves the counters alone.
-   * @returns the block where to go on, or 0 when nothing is left
+   * Unmaps blocks `first .. last`, at most `extentsMax` extents. With `offline`, blocks that
+   * existed become offline extents. With a null `inode`, the block counters are not updated.
+   * @returns the block to continue at, or 0 when nothing is left
    */
   remove(
     lock: LockPtr, ino: number, inode: InodeRec | null, first: number, last: number,
@@ -231,7 +229,7 @@ export class BlockMap {
       b = start + len;
       if (offline && e.blkno === 0 && (e.flags & SEF_OFFLINE) !== 0) continue;
       if (e.blkno !== 0) {
-        const stop = this.giveUp(e.blkno + (start - e.start), len);
+        const stop = this.freeBlocks(e.blkno + (start - e.start), len);
         if (stop !== null) return { next: start, stop };
       }
       this.extents.set(lock, ino, inode, newExt(start, len, 0, offline ? SEF_OFFLINE : 0));
@@ -239,8 +237,8 @@ export class BlockMap {
     return { next: b, stop: null };
   }
 
-  /** Gives device blocks back. @returns why that did not happen */
-  giveUp(blkno: number, countBlocks: number): Stop | null {
+  /** Frees device blocks. @returns null on success, else what to wait for */
+  freeBlocks(blkno: number, countBlocks: number): Stop | null {
     try {
       this.alloc.free(blkno, countBlocks);
       return null;

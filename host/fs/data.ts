@@ -1,20 +1,19 @@
 /**
- * Reading and writing file data, and looking for data and holes.
+ * Reads and writes file data, and implements SEEK_DATA and SEEK_HOLE.
  *
- * A read maps its range under I(ino), reads what is on the device, and holds the
- * lock until the bytes are there. A write maps and changes items in one tick,
- * and gives its blocks to the device's buffer in the same tick; O_DIRECT also waits for the
- * device. A commit makes the buffer durable before it is sent (super.md 6), so a crash never
- * leaves an item that points at blocks whose data was not written.
+ * A read maps its range under I(ino) and holds the lock until the device read completes. A write
+ * maps blocks, updates items and passes its data to the device's write buffer, all in one tick.
+ * O_DIRECT also waits for the device. The buffer is made durable before a commit is sent (super.md
+ * 6), so a crash never leaves an item that points at blocks whose data was not written.
  *
- * Blocks written in part need their other bytes: zeros when the block is new or
- * lies behind the end, else the old contents (`block_cache.ts`). Bytes behind the
- * end of a file may be anything on the device: a mount that died may have appended
- * there without a commit. Whatever moves the end makes them zero (`space.ts`).
+ * A partly written block is completed with zeros if it is new or past EOF, and otherwise with its
+ * old contents (`block_cache.ts`). Bytes past EOF are undefined on the device, because a mount may
+ * have appended there and crashed before its commit. Every operation that moves EOF zeroes them
+ * (`space.ts`).
  *
- * One request is at most 1 MiB and normally one transaction. When space runs out
- * in the middle, what was mapped is finished and the rest goes on after a commit.
- * Source: data.md 4, 5, 9; fuse.md 5.2.
+ * A request is at most 1 MiB and normally takes one transaction. If space runs out midway, the
+ * mapped part is written and the rest continues after a commit. Source: data.md 4, 5, 9; fuse.md
+ * 5.2.
  */
 import { SEF_OFFLINE, SEF_UNWRITTEN, SQ_OP_DATA } from '../core/constants.js';
 import type { BytePos } from '../core/bytepos.js';
@@ -44,7 +43,7 @@ const EMPTY = new Uint8Array(0);
 export const SEEK_DATA = 3;
 export const SEEK_HOLE = 4;
 
-/** A piece of a read or write: `lenBlocks` device blocks. */
+/** A contiguous run of `lenBlocks` device blocks within a read or write. */
 interface Piece {
   block: number;
   lenBlocks: number;
@@ -56,11 +55,11 @@ interface Progress {
   /** Offset of the first byte in the file; null before the first transaction. */
   start: BytePos | null;
   doneBytes: number;
-  /** Less than the data when the file ends before (page write-back), or sizes do. */
+  /** Bytes to write. Less than the data if writeback reaches EOF, or a write the size limit. */
   endBytes: number;
   /** O_DIRECT: the device writes of the last transaction. */
   io: Promise<void> | null;
-  /** To wait for before going on. */
+  /** What to wait for before the next transaction. */
   ready: Promise<unknown> | null;
   full: boolean;
 }
@@ -70,7 +69,7 @@ export class Data {
   private readonly e = newExt();
 
   constructor(private readonly d: DataContext, private readonly space: Space) {
-    d.writer.changes = (ino) => { d.blocks.small.forget(ino); };
+    d.writer.onChange = (ino) => { d.blocks.small.forget(ino); };
   }
 
   /** @throws Wait, EISDIR, EINVAL, EPERM, EIO */
@@ -84,7 +83,7 @@ export class Data {
     const first = blockOf(r.offset);
     const from = restOf(r.offset);
     const last = first + Math.floor((from + lenBytes - 1) / BLOCK_BYTES);
-    const mayWait = r.direct ? undefined : (): void => { requireAsked(call, r); };
+    const mayWait = r.direct ? undefined : (): void => { requireMayWait(call, r); };
     this.space.requireOnline(lock, inode, first, last, WAIT_READ, mayWait);
     if (r.forWrite) {
       this.space.requireOnline(lock, inode, 0, blocksTo(inode.size) - 1, WAIT_WRITE, mayWait);
@@ -100,7 +99,7 @@ export class Data {
     if (pieces.every((p) => d.device.readHeld(p.blkno * BLOCK_BYTES, placeIn(image, first, p)))) {
       return out;
     }
-    // who reads directly wants to know what the device has
+    // Direct reads bypass the small-file cache, because they must reflect the device.
     const [piece] = pieces;
     if (!r.direct && piece !== undefined && pieces.length === 1 &&
         d.blocks.small.read(ino, inode.dataVersion, piece.blkno, placeIn(image, first, piece))) {
@@ -109,7 +108,7 @@ export class Data {
     return this.readPieces(op, call, ino, r, first, image, pieces, out);
   }
 
-  /** The pieces on the device; everything else of `image` becomes zeros. @throws Wait, EIO */
+  /** Returns the runs to read from the device and zeroes the rest of `image`. @throws Wait, EIO */
   private mapRead(lock: LockPtr, ino: number, first: number, last: number, image: Uint8Array):
   Piece[] {
     const { e } = this;
@@ -174,17 +173,17 @@ export class Data {
       try {
         await repeat(() => { this.writeStep(op, ino, w, p); });
       } catch (e) {
-        // What is written counts: the next call finds out why there was no more.
+        // Return a short write. The caller's next write gets the error.
         if (w.cached || p.doneBytes === 0) throw e;
         if (e instanceof Wait) e.abandon?.();
         break;
       }
     }
-    // What lies behind the end of the file is dropped by write-back, and counts as written.
+    // Writeback discards data past EOF but reports it as written.
     return w.cached ? w.data.length : p.doneBytes;
   }
 
-  /** One transaction of a write: maps and sends as much as it can. @throws see `write` */
+  /** One transaction of a write: maps and submits as much as it can. @throws see `write` */
   private writeStep(op: Op, ino: number, w: WriteIn, p: Progress): void {
     const { d } = this;
     const lock = op.lockInode(ino, MODE_WRITE);
@@ -196,7 +195,7 @@ export class Data {
       if (inode.retained) {
         // Failing the writeback would make the kernel fail the next direct read of any process.
         w.discarded = true;
-        d.writer.refused(ino, errnoError('EPERM'));
+        d.writer.deferError(ino, errnoError('EPERM'));
         p.endBytes = 0;
       }
       if (p.endBytes <= p.doneBytes) {
@@ -218,15 +217,15 @@ export class Data {
     const last = first + Math.floor((end - 1) / BLOCK_BYTES);
     const busy = d.guard.conflict(ino, first, last) ?? d.writer.room();
     if (busy !== null) throw new Wait(busy);
-    d.map.lookWrite(lock, ino, first, last);
+    d.map.prefetchWrite(lock, ino, first, last);
     this.checkExtents(lock, ino, first, last);
     const head = this.oldBlock(lock, inode, first, first, from, end);
     const tail = last === first ? head : this.oldBlock(lock, inode, last, first, from, end);
     const caps = w.cached ? null : d.xattrs.planNoFileCaps(lock, inode);
-    const gap = first > blockOf(inode.size) ? this.space.lookEnd(lock, inode) : null;
+    const gap = first > blockOf(inode.size) ? this.space.planZeroPastEof(lock, inode) : null;
     const { hold } = d.cx;
     hold.begin(op);
-    hold.will(inode, true);
+    hold.declareUpdate(inode, true);
     hold.hold(op, true);
 
     const offlineBefore = inode.offlineBlocks;
@@ -247,8 +246,8 @@ export class Data {
     if (caps !== null) d.xattrs.applyParts(lock, caps);
     inode.touch(d.cx.clock.now(), true);
     hold.update(lock, inode);
-    if (gap !== null) this.space.sendTail(inode, gap);
-    // offline blocks behind the end are written over; a size change may be waiting for them
+    if (gap !== null) this.space.zeroTail(inode, gap);
+    // The write replaced offline blocks past EOF, which a size change may be waiting for.
     if (inode.offlineBlocks < offlineBefore) d.waiters.changed(ino);
 
     // An append that lands beyond the kernel's EOF is followed by a STORE of its last byte.
@@ -262,7 +261,7 @@ export class Data {
     else if (stop !== null) p.ready = this.readyOf(stop);
   }
 
-  /** Nothing was mapped. @throws Wait or ENOSPC */
+  /** Handles a step that mapped nothing. @throws Wait or ENOSPC */
   private stopped(p: Progress, stop: Stop | null): void {
     if (stop === 'ENOSPC' || stop === null) {
       if (p.doneBytes === 0) throw errnoError('ENOSPC');
@@ -279,8 +278,8 @@ export class Data {
   }
 
   /**
-   * Old contents of a block that `from .. end`, counted in bytes from block `first`, covers in
-   * part, up to the end of the file; null where they are zeros.
+   * Returns the old contents, up to EOF, of a block that the write covers only partly; null if they
+   * are zeros or not needed. `from .. end` is the write's byte range, relative to block `first`.
    * @throws Wait while they are being read
    */
   private oldBlock(lock: LockPtr, inode: InodeRec, block: number, first: number, from: number,
@@ -308,8 +307,8 @@ export class Data {
   }
 
   /**
-   * Sends `data`, which begins `from` bytes behind the start of block `first`; whole blocks,
-   * zeros around.
+   * Submits `data`, which starts `from` bytes into block `first`, as whole blocks. Partial blocks
+   * are completed from `head` and `tail`, or with zeros.
    */
   private send(inode: InodeRec, data: Uint8Array, first: number, from: number, pieces: Piece[],
     head: Uint8Array | null, tail: Uint8Array | null, direct: boolean): Promise<void> | null {
@@ -318,9 +317,9 @@ export class Data {
     const end = from + data.length;
     const last = first + Math.floor((end - 1) / BLOCK_BYTES);
     const wholeEnd = from === 0 ? first + Math.floor(end / BLOCK_BYTES) : first;
-    // Blocks first .. wholeEnd - 1 go out of the request's memory, the others out of `image`.
+    // Blocks first .. wholeEnd - 1 are written from the request's buffer, the rest from `image`.
     const imageBlocks = last + 1 - wholeEnd;
-    const image = imageBlocks > 0 ? d.buffers.take(imageBlocks * BLOCK_BYTES) : EMPTY;
+    const image = imageBlocks > 0 ? d.buffers.acquire(imageBlocks * BLOCK_BYTES) : EMPTY;
     if (imageBlocks > 0) {
       fillImage(image, (wholeEnd - first) * BLOCK_BYTES, data, from,
         first === wholeEnd ? head : null, tail);
@@ -354,17 +353,17 @@ export class Data {
         data.length <= SMALL_FILE_BYTES && inode.size === data.length) {
       d.blocks.small.put(ino, inode.dataVersion, lastPiece.blkno, data);
     }
-    if (imageBlocks > 0) d.buffers.give(image);
+    if (imageBlocks > 0) d.buffers.release(image);
     return io;
   }
 
-  /** @throws EIO for a mapping outside the device, or mapped and offline but not for staging */
+  /** @throws EIO for an extent outside the device, or mapped and OFFLINE without UNWRITTEN */
   private checkExtent(ino: number, e: Ext): void {
     if (e.blkno === 0) return;
     if ((e.blkno + e.len) * BLOCK_BYTES > this.d.device.sizeBytes || e.flags === SEF_OFFLINE) {
       throw new ScoutfsError('EXTENT_MAPPING', 'EIO', {
         message: `inode ${ino}: block ${e.start} maps to device block ${e.blkno} ` +
-          `(length ${e.len}, flags ${e.flags}), which is not possible`,
+          `(length ${e.len}, flags ${e.flags}), which is invalid`,
       });
     }
   }
@@ -396,17 +395,17 @@ export class Data {
 
 /**
  * Checks that a READ that fills pages may wait for offline data. Readahead may not: no application
- * has asked for all of it, and its pages would stay locked. When it fails, the kernel requests the
+ * has requested all of it, and its pages would stay locked. When it fails, the kernel requests the
  * one page that is needed. Nor may the daemon's own page fault, on a caller's buffer that is mapped
  * from this mount: it would block a pool thread.
  * @throws EAGAIN, EFAULT
  */
-function requireAsked(call: Call, r: ReadIn): void {
+function requireMayWait(call: Call, r: ReadIn): void {
   if (r.size > PAGE_BYTES) throw errnoError('EAGAIN');
   if (isOwnThread(call.pid)) throw errnoError('EFAULT');
 }
 
-/** The part of a range's memory, from block `first` on, that a piece belongs to. */
+/** The part of `image`, which starts at block `first`, that holds a piece. */
 function placeIn(image: Uint8Array, first: number, p: Piece): Uint8Array {
   const at = (p.block - first) * BLOCK_BYTES;
   return image.subarray(at, at + p.lenBlocks * BLOCK_BYTES);
@@ -419,8 +418,8 @@ export function requireFile(inode: InodeRec): void {
 }
 
 /**
- * Lays `data` over zeros and old contents. `image` starts `at` bytes and the data `from` bytes
- * behind the start of the write's first block.
+ * Copies `data` over zeros and old contents. `image` starts at byte `at` and `data` at byte `from`,
+ * both relative to the write's first block.
  */
 function fillImage(image: Uint8Array, at: number, data: Uint8Array, from: number,
   head: Uint8Array | null, tail: Uint8Array | null): void {

@@ -1,5 +1,5 @@
 /**
- * The parts that operations on file data share, put together once for each mount (`fs.ts`).
+ * The components that file data operations share, constructed once per mount (`fs.ts`).
  */
 import type { DataBuffer } from '../disk/data_buffer.js';
 import type { Counters } from '../observe/counters.js';
@@ -13,7 +13,7 @@ import type { DataGuard } from './guard.js';
 import type { Inodes } from './inode.js';
 import type { Xattrs } from './xattr.js';
 
-/** What data operations work with, beside the context. */
+/** The dependencies of data operations, in addition to the file system context. */
 export interface DataContext {
   readonly cx: FsContext;
   readonly inodes: Inodes;

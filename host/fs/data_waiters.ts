@@ -1,35 +1,34 @@
 /**
- * Operations that wait for offline data to be brought back from the archive.
+ * Operations that wait for offline data to be staged from the archive.
  *
- * A waiter is a place in a file (inode and block) and the kind of operation. It
- * holds no lock and no transaction. It is woken when it may be able to go on: its block
- * is offline no more, here or by another mount (`offline_watch.ts`), or an archive agent
- * reported an error, which then is the operation's error. The whole operation starts again;
- * it may find the next offline block and wait for that.
- * Source: data.md 4.
+ * A waiter records an inode, a block and the kind of operation. It holds no lock and no
+ * transaction. It is woken when its block comes online, on this mount or another
+ * (`offline_watch.ts`), or when an archive agent reports an error, which the operation then
+ * returns. A woken operation restarts from the beginning and may wait again for the next offline
+ * block. Source: data.md 4.
  */
 import { Wait } from '../mount/op.js';
 import type { ScoutfsError } from '../observe/errors.js';
 import { errnoError } from '../observe/errors.js';
 
-/** What waits; the values are those of the archive interface. */
+/** The kinds of waiting operation. The values are those of the archive interface. */
 export const WAIT_READ = 1;
 export const WAIT_WRITE = 2;
 export const WAIT_CHANGE_SIZE = 4;
 
-/** Operations that may wait at a time. */
+/** Limit on concurrently waiting operations. */
 const WAITERS_MAX = 65536;
 
 export interface DataWaiter {
   readonly ino: number;
   readonly block: number;
   readonly op: number;
-  /** on the monotonic clock */
+  /** Monotonic time. */
   readonly sinceMs: number;
   wake(error: ScoutfsError | null): void;
 }
 
-/** A place that operations wait for, with all their kinds. */
+/** A block that operations wait for. `op` is the union of their WAIT_ bits. */
 export interface WaitedFor {
   ino: number;
   block: number;
@@ -42,12 +41,12 @@ export class DataWaiters {
 
   constructor(private readonly nowMs: () => number) {}
 
-  /** Operations that wait now. */
+  /** The number of waiting operations. */
   get count(): number {
     return this.nr;
   }
 
-  /** Registers a waiter. @returns what the operation throws @throws EAGAIN with too many */
+  /** Registers a waiter. @returns the `Wait` to throw @throws EAGAIN if there are too many */
   wait(ino: number, block: number, op: number): Wait {
     if (this.nr >= WAITERS_MAX) throw errnoError('EAGAIN', 'too many operations wait for data');
     let wake: DataWaiter['wake'] = () => undefined;
@@ -67,19 +66,19 @@ export class DataWaiters {
     return new Wait(ready, { unlock: true, abandon: () => { this.remove(waiter); } });
   }
 
-  /** Wakes everyone who waits for data of `ino`. */
+  /** Wakes all waiters of `ino`. */
   changed(ino: number): void {
     for (const w of this.of(ino)) w.wake(null);
   }
 
-  /** Blocks `first .. last` are offline no more: wakes those who wait for one of them. */
+  /** Wakes the waiters for blocks `first .. last`, which are no longer offline. */
   online(ino: number, first: number, last: number): void {
     for (const w of this.of(ino)) if (w.block >= first && w.block <= last) w.wake(null);
   }
 
   /**
-   * Ends operations of the kinds `ops` that wait for one of the blocks `first .. last`.
-   * @returns how many
+   * Fails the operations of the kinds `ops` that wait for one of the blocks `first .. last`.
+   * @returns the number of failed operations
    */
   fail(ino: number, first: number, last: number, ops: number, error: ScoutfsError): number {
     const failed = this.of(ino).filter((w) =>
@@ -88,7 +87,7 @@ export class DataWaiters {
     return failed.length;
   }
 
-  /** The first `max` places behind (`ino`, `block`) that somebody waits for, in order. */
+  /** The first `max` blocks with waiters after (`ino`, `block`), in ascending order. */
   after(ino: bigint, block: bigint, max: number): WaitedFor[] {
     const places: WaitedFor[] = [];
     for (const at of this.inodes()) {

@@ -1,90 +1,89 @@
 /**
- * File data on its way to the device: whole blocks go into the data device's buffer, and a
- * write(2) is answered.
+ * Submits file data to the device and reports deferred write errors. A write(2) returns once its
+ * blocks are in the data device's write buffer.
  *
- * What the device refuses later is written again until it takes it, and no commit is sent
- * before, so nothing is lost by it as long as the mount lives. But whoever wrote the file has a
- * right to know: the next fsync or close of it, or the fsync that waits already, fails with that
- * error, once.
- * Source: data.md 5, trans.md 5.
+ * A device write that fails later is retried until it succeeds, and no commit is sent before then,
+ * so no data is lost while the mount is running. The application is still notified: a pending fsync
+ * of the file, or else its next fsync or close, fails once with that error. Source: data.md 5,
+ * trans.md 5.
  */
 import type { DataBuffer } from '../disk/data_buffer.js';
 import { DEVICE_FULL } from '../env/device.js';
 import { asScoutfsError } from '../observe/errors.js';
 
-/** Whole blocks for one place of the device. */
+/** Whole blocks to write at one device offset. */
 export interface DeviceWrite {
   offset: number;
   bytes: Uint8Array;
 }
 
-/** Files with errors that nobody has asked for; more are in the log only. */
+/** Limit on files with unreported errors. Further errors are only logged. */
 const ERRORS_MAX = 10_000;
 
 export class DataWriter {
-  /** Is told of each inode whose data changes. */
-  changes: (ino: number) => void = () => undefined;
+  /** Called for each inode whose data changes. */
+  onChange: (ino: number) => void = () => undefined;
   private readonly errors = new Map<number, Error>();
   private readonly waiting = new Map<number, Set<(e: Error) => void>>();
 
   constructor(private readonly buffer: DataBuffer) {
-    buffer.late = (ino, e) => { this.refused(ino, e); };
+    buffer.late = (ino, e) => { this.deferError(ino, e); };
   }
 
-  /** What has to be waited for before anything is changed that `send` follows, or null. */
+  /** Backpressure: what to wait for before making changes that lead to `send`; null if nothing. */
   room(): Promise<void> | null {
     return this.buffer.room();
   }
 
   /**
-   * Takes blocks of an inode; their memory may be used again after it.
-   * @param told resolve when the device has them, and reject if it refuses them
+   * Submits blocks of an inode. The caller may reuse their memory afterwards.
+   * @param direct return a promise that settles with the result of the device writes
    */
-  send(ino: number, writes: readonly DeviceWrite[], told = false): Promise<void> | null {
-    this.changes(ino);
+  send(ino: number, writes: readonly DeviceWrite[], direct = false): Promise<void> | null {
+    this.onChange(ino);
     const ios: Promise<void>[] = [];
     for (const w of writes) {
-      const io = this.buffer.put(w.offset, w.bytes, ino, told);
+      const io = this.buffer.put(w.offset, w.bytes, ino, direct);
       if (io !== null) ios.push(io);
     }
-    return told ? Promise.all(ios).then(() => undefined) : null;
+    return direct ? Promise.all(ios).then(() => undefined) : null;
   }
 
-  /** Waits for `sync`, and fails with what the device has refused of the inode. */
+  /** Waits for `sync`, but fails if a device write of the inode fails or has failed. */
   async synced(ino: number, sync: () => Promise<void>): Promise<void> {
-    this.requireGood(ino);
-    let tell: (e: Error) => void = () => undefined;
-    const refused = new Promise<void>((_, reject) => { tell = reject; });
+    this.throwDeferredError(ino);
+    let fail: (e: Error) => void = () => undefined;
+    const failed = new Promise<void>((_, reject) => { fail = reject; });
     const set = this.waiting.get(ino) ?? new Set();
-    this.waiting.set(ino, set.add(tell));
+    this.waiting.set(ino, set.add(fail));
     try {
-      await Promise.race([sync(), refused]);
+      await Promise.race([sync(), failed]);
     } finally {
-      set.delete(tell);
+      set.delete(fail);
       if (set.size === 0) this.waiting.delete(ino);
     }
   }
 
-  /** @throws what the device has refused of the inode, once */
-  requireGood(ino: number): void {
+  /** @throws the inode's deferred write error, once */
+  throwDeferredError(ino: number): void {
     const error = this.errors.get(ino);
     if (error === undefined) return;
     this.errors.delete(ino);
     throw error;
   }
 
-  /** Nobody uses the inode here any more. */
+  /** Discards the error of an inode that this mount no longer uses. */
   forget(ino: number): void {
     this.errors.delete(ino);
   }
 
-  /** A write that was already answered has failed: the next fsync or close reports it. */
-  refused(ino: number, e: unknown): void {
+  /** A write that was already acknowledged has failed: the next fsync or close reports it. */
+  deferError(ino: number, e: unknown): void {
     const error = asScoutfsError(e);
-    // The store below is full. It gets room one day, and whoever needs the data there waits.
+    // The backing store is full. The write is retried until there is space, and fsync waits.
     if (error.code === DEVICE_FULL) return;
     const waiting = this.waiting.get(ino);
     if (waiting === undefined && this.errors.size < ERRORS_MAX) this.errors.set(ino, error);
-    for (const tell of waiting ?? []) tell(error);
+    for (const fail of waiting ?? []) fail(error);
   }
 }

@@ -147,13 +147,13 @@ export class Deletes {
     const may = this.check(lock, ino);
     if (may !== 'delete') return { result: may, stop: null };
     const inode = inodes.read(lock, ino);
-    if (inode.isReg) map.lookRange(lock, ino, 0, BLOCK_MAX, DELETE_BATCH_EXTENTS);
+    if (inode.isReg) map.prefetchRange(lock, ino, 0, BLOCK_MAX, DELETE_BATCH_EXTENTS);
     const { parts, sides } = this.findXattrs(op, lock, ino);
     const chunks = this.findTargetItems(lock, inode);
     const orphanLock = op.lockOrphan();
     const { items, hold } = cx;
     hold.begin(op);
-    hold.willDelete(inode);
+    hold.declareDelete(inode);
     hold.hold(op, false);
     if (sides.some((s) => s.srch !== null)) op.prepareSrch();
 

@@ -127,7 +127,7 @@ export class Dirs {
     const ino = op.allocIno(isDir);
     const lock = op.lockInode(ino, MODE_WRITE);
     const pos = dir.nextReaddirPos;
-    this.inodes.lookNew(lock, ino);
+    this.inodes.prepareNew(lock, ino);
     this.entries.prepareAdd(dirLock, lock, dirIno, ino, pos, name, true);
     if (what.target !== undefined) this.prepareTarget(lock, ino, targetLen + 1);
 
@@ -138,8 +138,8 @@ export class Dirs {
     const acls = inode.isLnk ? [] : this.acls.inherit(dirLock, dir, lock, inode, what.umask);
     const { hold } = this.cx;
     hold.begin(op);
-    hold.will(inode, true);
-    hold.will(dir, false);
+    hold.declareUpdate(inode, true);
+    hold.declareUpdate(dir, false);
     hold.hold(op, true);
 
     if (what.target !== undefined) {
@@ -163,7 +163,7 @@ export class Dirs {
     const dir = this.liveDir(dirLock, dirIno);
     const ino = op.allocIno(false);
     const lock = op.lockInode(ino, MODE_WRITE);
-    this.inodes.lookNew(lock, ino);
+    this.inodes.prepareNew(lock, ino);
     const now = this.cx.clock.now();
     const inode = this.inodes.fresh(dir, ino, mode, caller.uid, caller.gid, now);
     this.cx.quotas.check(op, SQ_OP_INODE, inode);
@@ -172,8 +172,8 @@ export class Dirs {
     const acls = this.acls.inherit(dirLock, dir, lock, inode, umask);
     const { hold } = this.cx;
     hold.begin(op);
-    hold.will(inode, true);
-    hold.will(dir, false);
+    hold.declareUpdate(inode, true);
+    hold.declareUpdate(dir, false);
     hold.hold(op, true);
 
     this.inodes.create(op, lock, inode);
@@ -201,8 +201,8 @@ export class Dirs {
     const orphanLock = inode.nlink === 0 ? op.lockOrphan() : 0;
     const { hold } = this.cx;
     hold.begin(op);
-    hold.will(inode, false);
-    hold.will(dir, false);
+    hold.declareUpdate(inode, false);
+    hold.declareUpdate(dir, false);
     hold.hold(op, true);
 
     if (inode.nlink === 0) this.inodes.deleteOrphan(orphanLock, lock, ino);
@@ -239,8 +239,8 @@ export class Dirs {
     const orphanLock = last ? op.lockOrphan() : 0;
     const { hold } = this.cx;
     hold.begin(op);
-    hold.will(inode, false);
-    hold.will(dir, false);
+    hold.declareUpdate(inode, false);
+    hold.declareUpdate(dir, false);
     hold.hold(op, false);
 
     if (last) this.inodes.createOrphan(orphanLock, lock, inode.ino);

@@ -10,7 +10,7 @@
  *   set     replace a part of one extent, or of a hole, by another mapping
  *
  * A change reads the neighbouring extents, plans at most three removals and three insertions, and
- * applies them. Everything it reads must be cached before the transaction is entered: `look`
+ * applies them. Everything it reads must be cached before the transaction is entered: `prefetch`
  * walks the extents around the blocks that an operation will change, which caches the whole key
  * range.
  *
@@ -93,7 +93,7 @@ export class Extents {
    * and every key between them. Stops early after `extentsMax` extents.
    * @throws Wait, EIO
    */
-  look(lock: LockPtr, ino: number, first: number, last: number, extentsMax: number): void {
+  prefetch(lock: LockPtr, ino: number, first: number, last: number, extentsMax: number): void {
     let past = 0;
     let more = this.find(lock, ino, Math.max(first - 1, 0), this.f);
     for (let n = 0; more && n < extentsMax + LOOKAHEAD_EXTENTS + 1; n++) {

@@ -1,10 +1,10 @@
 /**
- * The file system of a mount, as the kernel's requests see it.
+ * The file system of a mount: the implementation of `VfsOps`.
  *
- * This class only connects: it turns the border's objects (`vfs.ts`) into calls
- * of the parts, keeps the open map exact for what the kernel names, and tells
- * `Removals` what the kernel lets go. Each part says which locks it takes.
- * Source: inode.md 13, dir.md 11, data.md 11, xattr.md 10, super.md 5 and 9.
+ * This class only connects components. It translates the API's objects (`vfs.ts`) into calls to
+ * them, keeps the open map in step with the kernel's references, and notifies `Removals` when the
+ * kernel releases an inode. Each component documents the locks it takes. Source: inode.md 13,
+ * dir.md 11, data.md 11, xattr.md 10, super.md 5 and 9.
  */
 import { DATA_DEV_START_BLKNO, ROOT_INO } from '../core/constants.js';
 import type { BytePos } from '../core/bytepos.js';
@@ -62,10 +62,10 @@ const O_ACCMODE = 3;
 const O_WRONLY = 1;
 const O_RDWR = 2;
 const O_NOATIME = 0o1000000;
-/** How long after its arrival the server's answer may be used by the request that asked. */
+/** How long the server's statfs reply stays valid for the request that fetched it. */
 const STATFS_AGE_MAX_MS = 50;
 
-/** Everything the file system is built on. */
+/** The dependencies of the file system. */
 export interface FsDeps {
   items: Items;
   /** Background operations: deletions. */
@@ -80,16 +80,16 @@ export interface FsDeps {
   prealloc: PreallocOptions;
   counters?: Counters;
   totals: TotalSource;
-  /** The server's counts. */
+  /** Fetches block and inode counts from the server. */
   statfs(): Promise<NetStatfs>;
   /** Commits and waits. */
   sync(): Promise<void>;
   /** Commits because space ran out in the open transaction. */
   requestCommit(): Promise<void>;
   callers: Callers;
-  /** What the kernel has cached of files; default: nothing. */
+  /** Access to the kernel's cache of files. By default nothing is cached. */
   kernel?: KernelCache;
-  /** What ioctls need beside the file system. */
+  /** Additional dependencies of the ioctls. */
   ioctl: Pick<IoctlDeps, 'memory' | 'committed' | 'stableSeq' | 'statfsMore' | 'allocDetail'
     | 'resizeDevices' | 'readOnly' | 'fileOf' | 'checkWritableMount'>;
   /** A background task failed; the orphan scan will try again. */
@@ -117,7 +117,7 @@ export class FileSystem implements VfsOps {
   private readonly data: Data;
   private readonly writer: DataWriter;
   private readonly scratch = new InodeRec();
-  /** Answers to statfs requests that are about to run again. */
+  /** Server replies for statfs requests that are about to run again. */
   private readonly stats = new WeakMap<Op, { value: NetStatfs; atMs: number }>();
 
   constructor(private readonly deps: FsDeps) {
@@ -191,8 +191,8 @@ export class FileSystem implements VfsOps {
 
   getattr(op: Op, _call: Call, ino: number, out: AttrOut): void {
     const inode = this.inodes.read(op.lockInode(ino, MODE_READ), ino, this.scratch);
-    // removed by another mount: whoever uses it last deletes it
-    if (inode.nlink === 0 && this.cx.openMap.isOpen(ino)) this.removals.unnamed(ino);
+    // Unlinked by another mount. The last mount that uses the inode deletes it.
+    if (inode.nlink === 0 && this.cx.openMap.isOpen(ino)) this.removals.markUnlinked(ino);
     fillAttr(inode, out.attr);
   }
 
@@ -234,7 +234,7 @@ export class FileSystem implements VfsOps {
   tmpfile(op: Op, call: Call, dir: number, mode: number, umask: number, flags: number,
     out: EntryOut, open: OpenOut): void {
     const inode = this.dirs.tmpfile(op, call, dir, typed(mode, S_IFREG), umask);
-    this.removals.unnamed(inode.ino);
+    this.removals.markUnlinked(inode.ino);
     this.entry(inode, out);
     open.fh = flags;
   }
@@ -255,7 +255,7 @@ export class FileSystem implements VfsOps {
 
   link(op: Op, _call: Call, ino: number, newDir: number, newName: Name, out: EntryOut): void {
     const inode = this.dirs.link(op, ino, newDir, newName);
-    this.removals.named(ino);
+    this.removals.markLinked(ino);
     this.entry(inode, out);
   }
 
@@ -269,21 +269,22 @@ export class FileSystem implements VfsOps {
     if ((flags & O_ACCMODE) !== O_WRONLY && (flags & O_NOATIME) === 0) {
       this.openedInodes.opened(ino);
     }
-    // All that a handle has to remember.
+    // The open flags are the only state that a handle needs.
     out.fh = flags;
   }
 
   /**
-   * From now on a mapping may store into pages without notice, which must not happen while a
-   * part of the file is offline. So there will be none before all of it is back.
-   * @throws Wait until there are none
+   * Drops the file's cached pages before an O_RDWR open. After the open, mmap can dirty pages
+   * without notice, which must not happen while part of the file is offline. No page is filled
+   * again until the whole file is online.
+   * @throws Wait until the pages are dropped
    */
   private dropPages(op: Op, ino: number): void {
     const { guard, exclusive, deps: { clock } } = this;
     if (!guard.mayHavePages(ino)) return;
     const release = guard.holdPages(ino, ALL_BLOCKS.first, ALL_BLOCKS.last);
     throw new Wait(exclusive.dropPages(op, { ino, ...ALL_BLOCKS }).finally(() => {
-      // Not before this operation has run again: READs have to find the handle.
+      // Release only after this operation has run again, so that READs see the new handle.
       clock.after(0, release);
     }), { uninterruptible: true });
   }
@@ -308,7 +309,7 @@ export class FileSystem implements VfsOps {
   }
 
   flush(ino: number): void {
-    this.writer.requireGood(ino);
+    this.writer.throwDeferredError(ino);
   }
 
   fallocate(op: Op, _call: Call, ino: number, _fh: number, mode: number, offset: BytePos,
@@ -336,14 +337,14 @@ export class FileSystem implements VfsOps {
 
   statfs(op: Op, _call: Call, out: StatfsOut): void {
     const { clock } = this.deps;
-    const answer = this.stats.get(op);
+    const reply = this.stats.get(op);
     this.stats.delete(op);
-    if (answer === undefined || clock.monotonicMs() - answer.atMs > STATFS_AGE_MAX_MS) {
+    if (reply === undefined || clock.monotonicMs() - reply.atMs > STATFS_AGE_MAX_MS) {
       throw new Wait(this.deps.statfs().then((value) => {
         this.stats.set(op, { value, atMs: clock.monotonicMs() });
       }));
     }
-    fillStatfs(answer.value, out);
+    fillStatfs(reply.value, out);
   }
 
   setxattr(op: Op, call: Call, ino: number, name: Name, value: Uint8Array, flags: number,
@@ -372,7 +373,7 @@ export class FileSystem implements VfsOps {
     this.ioctls.run(op, call, ino, req, out);
   }
 
-  /** I(group) is reduced to `to`: those who wait for data of its inodes look again. */
+  /** I(group) was downgraded to `to`. At NULL, drops caches and rechecks offline data waiters. */
   lockLost(firstIno: number, nr: number, to: LockMode): void {
     if (to !== MODE_NULL) return;
     this.blocks.drop(firstIno, nr);
@@ -389,9 +390,9 @@ export class FileSystem implements VfsOps {
     fillAttr(inode, out.attr);
   }
 
-  /** Resolves when no deletion is running any more; none will be tried again. */
+  /** Resolves when all running deletions have finished. Failed ones are not retried. */
   deletionsDone(): Promise<void> {
-    return this.removals.end();
+    return this.removals.stop();
   }
 }
 

@@ -1,22 +1,22 @@
 /**
- * What accesses to file data have to know of each other.
+ * Coordinates concurrent access to file data.
  *
- * Operations are atomic in their tick, but reading the device takes longer than a tick. When
- * blocks of an inode are given up while a read of it is in flight, it may have seen what a new
- * owner put there, and is done again. Writes need nothing: the device's buffer has them at once.
+ * Operations are atomic within their tick, but a device read takes longer than a tick. If blocks of
+ * an inode are freed while a read of it is in flight, the read may return another file's data, so
+ * it is repeated. Writes need no protection, because the device's buffer takes them immediately.
  *
- * Two things are known of pages that the kernel fills: in which inodes there may be any, and of
- * which blocks none may be filled now, because those that are there are being dropped.
+ * The guard also tracks the kernel's page cache: which inodes may have cached pages, and which
+ * blocks must not be filled now because their pages are being dropped.
  *
- * Who gives data away or brings it back in several transactions shuts everybody out of the
- * blocks until he is done (`exclude`), and lets the reads that have begun come to their end.
+ * Operations that release or stage data over several transactions block other I/O to those blocks
+ * until they finish (`exclude`). They also wait for reads that have already started.
  *
- * Whoever waits here waits for somebody who holds I(ino) in WRITE already
- * and wants locks that come later in the order: never for himself. Source: data.md 5, 8.
+ * These waits cannot deadlock. The operation that is waited for already holds I(ino) in WRITE, and
+ * needs only locks that come later in the lock order. Source: data.md 5, 8.
  */
 
-/** Blocks that others have to stay out of. */
-interface Shut {
+/** A block range that other operations must not access until `done`. */
+interface BlockedRange {
   first: number;
   last: number;
   done: Promise<void>;
@@ -24,16 +24,16 @@ interface Shut {
 
 /** A read in flight. */
 export interface ReadToken {
-  /** Blocks of the inode were given up since the read began. */
+  /** Blocks of the inode were freed since the read started. */
   stale: boolean;
-  /** Called at its end. */
+  /** Called when the read completes. */
   ended: (() => void) | null;
 }
 
 export class DataGuard {
-  private readonly excluded = new Map<number, Set<Shut>>();
+  private readonly excluded = new Map<number, Set<BlockedRange>>();
   private readonly reads = new Map<number, Set<ReadToken>>();
-  private readonly holds = new Map<number, Set<Shut>>();
+  private readonly holds = new Map<number, Set<BlockedRange>>();
   private readonly cached = new Set<number>();
 
   /** What an access to blocks `first .. last` has to wait for, or null. */
@@ -53,7 +53,7 @@ export class DataGuard {
     token.ended?.();
   }
 
-  /** Resolves when the reads that are in flight now have ended. */
+  /** Resolves when the reads that are now in flight have completed. */
   async readsEnded(ino: number): Promise<void> {
     await Promise.all([...this.reads.get(ino) ?? []].map((token) => new Promise<void>((done) => {
       const before = token.ended;
@@ -65,11 +65,11 @@ export class DataGuard {
   }
 
   /**
-   * Makes later accesses to blocks `first .. last` wait until the returned function is called.
-   * Nothing may be in their way (`conflict`).
+   * Makes later accesses to blocks `first .. last` wait until the returned function is called. The
+   * caller must have checked that there is no `conflict`.
    */
   exclude(ino: number, first: number, last: number): () => void {
-    return shut(this.excluded, ino, first, last);
+    return block(this.excluded, ino, first, last);
   }
 
   /** What a READ that fills pages of blocks `first .. last` has to wait for, or null. */
@@ -79,10 +79,10 @@ export class DataGuard {
 
   /** Makes READs that would fill pages of these blocks wait until the function is called. */
   holdPages(ino: number, first: number, last: number): () => void {
-    return shut(this.holds, ino, first, last);
+    return block(this.holds, ino, first, last);
   }
 
-  /** The kernel has pages of the inode from now on, at the latest when a READ is answered. */
+  /** Records that the kernel caches pages of the inode, at the latest after the READ's reply. */
   filled(ino: number): void {
     this.cached.add(ino);
   }
@@ -91,13 +91,13 @@ export class DataGuard {
     return this.cached.has(ino);
   }
 
-  /** The kernel has none of the inode any more, nor of `nr` inodes from it on. */
+  /** Records that the kernel has no pages of the `nr` inodes that start at `ino`. */
   noPages(ino: number, nr = 1): void {
     if (nr === 1) this.cached.delete(ino);
     else for (const i of this.cached) if (i >= ino && i < ino + nr) this.cached.delete(i);
   }
 
-  /** Blocks of the inode were given up: reads in flight do not count. */
+  /** Blocks of the inode were freed, so reads in flight must be repeated. */
   unmapped(ino: number): void {
     for (const token of this.reads.get(ino) ?? []) token.stale = true;
   }
@@ -108,10 +108,11 @@ export class DataGuard {
   }
 }
 
-/** @returns what opens them again */
-function shut(map: Map<number, Set<Shut>>, ino: number, first: number, last: number): () => void {
+/** Blocks access to a range. @returns a function that unblocks it */
+function block(map: Map<number, Set<BlockedRange>>, ino: number, first: number, last: number):
+  () => void {
   let end = (): void => undefined;
-  const s: Shut = { first, last, done: new Promise((resolve) => { end = resolve; }) };
+  const s: BlockedRange = { first, last, done: new Promise((resolve) => { end = resolve; }) };
   const set = map.get(ino) ?? new Set();
   map.set(ino, set.add(s));
   return () => {
@@ -120,7 +121,7 @@ function shut(map: Map<number, Set<Shut>>, ino: number, first: number, last: num
   };
 }
 
-function overlapping(set: ReadonlySet<Shut> | undefined, first: number, last: number):
+function overlapping(set: ReadonlySet<BlockedRange> | undefined, first: number, last: number):
 Promise<void> | null {
   for (const w of set ?? []) {
     if (w.first <= last && first <= w.last) return w.done;

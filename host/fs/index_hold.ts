@@ -6,7 +6,7 @@
  * WRITE_ONLY locks on the groups of 1024 seqs, which have to be held before the transaction is
  * entered. The seq of the transaction decides which groups these are, so the order is:
  *
- *   begin (take the seq) > will (each inode) > hold (locks in order, transaction)
+ *   begin (take the seq) > declare (each inode) > hold (locks in order, transaction)
  *   > update (each inode)
  *
  * All of that happens in one tick, in which the seq cannot change. The I(ino)
@@ -51,7 +51,7 @@ export class IndexHold {
   }
 
   /** Declares that `inode` will be updated. `setsData`: its data seq will be set too. */
-  will(inode: InodeRec, setsData: boolean): void {
+  declareUpdate(inode: InodeRec, setsData: boolean): void {
     this.add(INODE_INDEX_META_SEQ_TYPE, this.seq);
     if (inode.loadedMetaSeq !== NO_SEQ) this.add(INODE_INDEX_META_SEQ_TYPE, inode.loadedMetaSeq);
     if (inode.isReg && (setsData || inode.loadedDataSeq === NO_SEQ)) {
@@ -61,7 +61,7 @@ export class IndexHold {
   }
 
   /** Declares that `inode`'s index items will be deleted. */
-  willDelete(inode: InodeRec): void {
+  declareDelete(inode: InodeRec): void {
     this.add(INODE_INDEX_META_SEQ_TYPE, inode.loadedMetaSeq);
     if (inode.isReg) this.add(INODE_INDEX_DATA_SEQ_TYPE, inode.loadedDataSeq);
   }

@@ -1,5 +1,5 @@
 /**
- * Inodes: reading them, making new ones, and what stat shows of them.
+ * Reads and creates inodes, and converts them to stat attributes.
  *
  * Source: inode.md 3, 8, 13. The item itself is in `inode_item.ts`, index items
  * and the transaction in `index_hold.ts`, deletion in `delete.ts`.
@@ -24,8 +24,8 @@ export class Inodes {
   constructor(private readonly cx: FsContext) {}
 
   /**
-   * The inode's item, decoded.
-   * @throws Wait; ENOENT when there is none; EIO when it is damaged
+   * Reads and decodes the inode's item.
+   * @throws Wait; ENOENT if it does not exist; EIO if it is corrupt
    */
   read(lock: LockPtr, ino: number, into: InodeRec = new InodeRec()): InodeRec {
     const { items, formatVersion } = this.cx;
@@ -46,14 +46,15 @@ export class Inodes {
     return this.cx.items.lookup(lock, FS_ZONE, ino, INODE_TYPE, 0, 0, 0) !== ABSENT;
   }
 
-  /** The look part of creating `ino`: its key becomes known. @throws Wait */
-  lookNew(lock: LockPtr, ino: number): void {
+  /** The read phase of creating `ino`: caches its key. @throws Wait */
+  prepareNew(lock: LockPtr, ino: number): void {
     this.cx.items.touch(lock, FS_ZONE, ino, INODE_TYPE, 0, 0, 0);
   }
 
   /**
-   * A new inode in `dir` as a record: owner, group and set-gid inherited, times now.
-   * Umask or default ACL are not applied yet (`acl_xattr.ts`). Nothing is stored.
+   * Builds the record of a new inode in `dir`, with its owner, inherited group and set-gid bit, and
+   * the current time. The umask or default ACL is not applied yet (`acl_xattr.ts`). Nothing is
+   * stored.
    */
   fresh(dir: InodeRec, ino: number, mode: number, uid: number, gid: number, now: WallTime):
   InodeRec {
@@ -78,14 +79,14 @@ export class Inodes {
     return r;
   }
 
-  /** Stores a new inode. The change part; `hold.will(inode, ...)` was called. */
+  /** Stores a new inode. Write phase; requires `hold.declareUpdate(inode, ...)`. */
   create(op: Op, lock: LockPtr, inode: InodeRec): void {
     this.cx.openMap.set(inode.ino);
     this.cx.hold.create(lock, inode);
     op.addInodeCount(1);
   }
 
-  /** Marks an inode whose last link goes away. The change part. */
+  /** Creates the orphan item of an inode that loses its last link. Write phase. */
   createOrphan(orphanLock: LockPtr, lock: LockPtr, ino: number): void {
     this.cx.items.createForce(orphanLock, lock, ORPHAN_ZONE, 0, ORPHAN_TYPE, ino, 0, 0);
   }
@@ -95,10 +96,10 @@ export class Inodes {
   }
 }
 
-/** Attributes as stat shows them. */
+/** Fills in the attributes that stat reports. */
 export function fillAttr(r: InodeRec, a: Attr): void {
   a.ino = r.ino;
-  // A link is stored with a NUL, which nobody who reads it gets.
+  // A symlink's stored size includes a NUL, which readlink does not return.
   a.size = r.isLnk && r.size > 0 ? addPos(r.size, -1) : r.size;
   a.blocks = Math.max(0, (r.onlineBlocks + r.offlineBlocks) * SECTORS_PER_BLOCK);
   a.atimeSec = r.atimeSec;
@@ -117,7 +118,7 @@ export function fillAttr(r: InodeRec, a: Attr): void {
   a.blksize = BLOCK_BYTES;
 }
 
-/** The stored device number, (major << 20) | minor, as system calls have it. */
+/** Converts the stored device number, (major << 20) | minor, to the system call encoding. */
 export function rdevToUser(rdev: number): number {
   const major = rdev >>> 20;
   const minor = rdev & 0xfffff;

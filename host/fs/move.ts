@@ -107,9 +107,9 @@ export class Moves {
 
   /** @throws Wait until the bytes past EOF are zeroed */
   private cleanEnd(lock: LockPtr, inode: InodeRec): void {
-    const tail = this.space.lookEnd(lock, inode);
+    const tail = this.space.planZeroPastEof(lock, inode);
     if (tail === null) return;
-    this.space.sendTail(inode, tail);
+    this.space.zeroTail(inode, tail);
     const busy = this.d.guard.conflict(inode.ino, tail.block, tail.block);
     if (busy !== null) throw new Wait(busy);
   }
@@ -119,11 +119,11 @@ export class Moves {
     const pair = this.read(op, m.from, m.to);
     m.check(pair);
     const { from, to } = pair;
-    map.lookRange(pair.fromLock, m.from, at, lastOf(m), BATCH_EXTENTS);
+    map.prefetchRange(pair.fromLock, m.from, at, lastOf(m), BATCH_EXTENTS);
     const { parts, next, failed } = this.plan(pair, m, at);
     hold.begin(op);
-    hold.will(from, true);
-    hold.will(to, !m.stage);
+    hold.declareUpdate(from, true);
+    hold.declareUpdate(to, !m.stage);
     hold.hold(op, false);
 
     const now = clock.now();
@@ -159,7 +159,7 @@ export class Moves {
       extents.find(toLock, m.to, place.start, e);
       // An earlier STAGE may have preallocated blocks here.
       const stop = e.blkno === 0 ? null
-        : map.giveUp(e.blkno + (place.start - e.start), place.len);
+        : map.freeBlocks(e.blkno + (place.start - e.start), place.len);
       if (stop !== null) return stop;
       extents.set(toLock, m.to, to, place);
     } else {
@@ -182,7 +182,7 @@ export class Moves {
       const part = newExt(start, Math.min(extEnd(s), last + 1) - start,
         s.blkno + (start - s.start), s.flags);
       const place = placeOf(m, start);
-      extents.look(pair.toLock, m.to, place, place + part.len - 1, Infinity);
+      extents.prefetch(pair.toLock, m.to, place, place + part.len - 1, Infinity);
       const failed = m.stage ? this.stageParts(pair.toLock, m, part, parts)
         : this.isFree(pair.toLock, m.to, place, part.len) ? null : 'EINVAL';
       if (failed !== null) return { parts, next: start, failed };

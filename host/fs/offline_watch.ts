@@ -1,12 +1,12 @@
 /**
- * Waits for offline data that another mount may have brought back.
+ * Wakes offline data waiters when another mount has staged their data.
  *
- * Another mount that stages takes the inode's lock from us. So when the lock has been away the
- * places that operations here wait for are looked at again, under a READ lock and once for all of
- * them, and only who can go on is woken. If each woke and took the lock that it needs itself,
- * those who wait on two mounts, one of them to write, would take it from each other for
- * ever. For the same reason nobody looks when the lock was only reduced to READ: what others
- * read they do not change. Source: data.md 4.
+ * A mount that stages a file takes the inode's lock from this one. After losing the lock, this
+ * mount rechecks the blocks that its operations wait for, once for all waiters and under a READ
+ * lock. It wakes only the waiters that can continue. If every waiter woke and took its own lock,
+ * waiters on two mounts, one of them a writer, would take the lock from each other indefinitely.
+ * For the same reason there is no recheck after a downgrade to READ: a mount that only reads
+ * changes nothing. Source: data.md 4.
  */
 import { SEF_OFFLINE } from '../core/constants.js';
 import type { Clock } from '../env/clock.js';
@@ -19,8 +19,8 @@ import type { Extents } from './ext.js';
 import type { Inodes } from './inode.js';
 import type { OpSource } from './vfs.js';
 
-/** A mount that stages has the lock for so long before it is asked for it again. */
-const LOOK_DELAY_MS = 20;
+/** How long a staging mount keeps the lock before this mount requests it again. */
+const RECHECK_DELAY_MS = 20;
 
 export interface WatchDeps {
   waiters: DataWaiters;
@@ -36,32 +36,32 @@ export class OfflineWatch {
 
   constructor(private readonly d: WatchDeps) {}
 
-  /** Another mount has had the lock of inodes `firstIno .. firstIno + nr - 1`, or has it. */
+  /** Call when another mount has taken the lock of inodes `firstIno .. firstIno + nr - 1`. */
   lockLost(firstIno: number, nr: number): void {
     for (const ino of this.d.waiters.inodes()) {
       if (ino < firstIno || ino >= firstIno + nr || this.due.has(ino)) continue;
       this.due.add(ino);
-      this.d.clock.after(LOOK_DELAY_MS, () => {
+      this.d.clock.after(RECHECK_DELAY_MS, () => {
         this.due.delete(ino);
-        void this.look(ino);
+        void this.recheck(ino);
       });
     }
   }
 
-  private async look(ino: number): Promise<void> {
+  private async recheck(ino: number): Promise<void> {
     const { ops, waiters } = this.d;
     const op = ops.begin(false);
     try {
       for (const w of await repeat(() => this.online(op, ino))) w.wake(null);
     } catch {
-      // Whoever waits finds out himself.
+      // Wake all waiters. Each one gets the error when it runs again.
       waiters.changed(ino);
     } finally {
       ops.end(op);
     }
   }
 
-  /** Those whose block is not offline any more. @throws Wait, ENOENT, EIO */
+  /** The waiters whose block is no longer offline. @throws Wait, ENOENT, EIO */
   private online(op: Op, ino: number): DataWaiter[] {
     const { inodes, extents, waiters } = this.d;
     const lock = op.lockInode(ino, MODE_READ);

@@ -107,10 +107,10 @@ export class Releases {
   private step(op: Op, lock: LockPtr, inode: InodeRec, first: number, last: number,
     offline: boolean): { next: number; stop: Stop | null } {
     const { map, cx: { hold }, waiters, counters } = this.d;
-    map.lookRange(lock, inode.ino, first, last, TRUNCATE_BATCH_EXTENTS);
+    map.prefetchRange(lock, inode.ino, first, last, TRUNCATE_BATCH_EXTENTS);
     const offlineBefore = inode.offlineBlocks;
     hold.begin(op);
-    hold.will(inode, false);
+    hold.declareUpdate(inode, false);
     hold.hold(op, false);
     const done = map.remove(lock, inode.ino, inode, first, last, offline, TRUNCATE_BATCH_EXTENTS);
     this.d.blocks.small.forget(inode.ino);

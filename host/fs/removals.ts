@@ -61,12 +61,12 @@ export class Removals implements SpaceComing {
   }
 
   /** The inode has no links but is in use. */
-  unnamed(ino: number): void {
+  markUnlinked(ino: number): void {
     this.used.add(ino);
   }
 
   /** The inode was linked again. */
-  named(ino: number): void {
+  markLinked(ino: number): void {
     this.used.delete(ino);
     this.evictable.delete(ino);
   }
@@ -105,7 +105,7 @@ export class Removals implements SpaceComing {
   }
 
   /** Stops retries and resolves when all running deletions have finished. */
-  async end(): Promise<void> {
+  async stop(): Promise<void> {
     this.ending = true;
     for (const { timer } of this.retries.values()) timer.cancel();
     this.retries.clear();

@@ -97,10 +97,10 @@ export class Renames {
     const last = replaced !== null && isLastLink(replaced.inode);
     const orphanLock = last ? op.lockOrphan() : 0;
     hold.begin(op);
-    hold.will(from.dir, false);
-    hold.will(moved.inode, false);
-    hold.will(to.dir, false);
-    if (replaced !== null) hold.will(replaced.inode, false);
+    hold.declareUpdate(from.dir, false);
+    hold.declareUpdate(moved.inode, false);
+    hold.declareUpdate(to.dir, false);
+    if (replaced !== null) hold.declareUpdate(replaced.inode, false);
     hold.hold(op, true);
 
     const now = this.cx.clock.now();
@@ -144,7 +144,7 @@ export class Renames {
     const all = new Map([from, to].map(({ lock, dir }) => [dir, lock]));
     for (const { lock, inode } of [a, b]) all.set(inode, lock);
     hold.begin(op);
-    for (const inode of all.keys()) hold.will(inode, false);
+    for (const inode of all.keys()) hold.declareUpdate(inode, false);
     hold.hold(op, true);
 
     entries.remove(from.lock, a.lock, from.dir.ino, a.entry, from.name);

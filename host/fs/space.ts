@@ -1,11 +1,10 @@
 /**
- * Changing a file's size and attributes, and reserving its space.
+ * Implements setattr, truncate and fallocate.
  *
- * A file that shrinks loses its extents behind the new end in batches, one
- * transaction each. Until the last is gone its TRUNCATE flag says so, on disk:
- * whoever next wants to change the size or write, on any mount, finishes the job
- * first. Shrinking by few extents is done with the size change at once, and the
- * flag is never seen.
+ * When a file shrinks, its extents past the new EOF are removed in batches, one transaction each.
+ * The inode's TRUNCATE flag stays set on disk until the last one is gone. The next size change or
+ * write, on any mount, completes the truncate first. If only a few extents are removed, that
+ * happens in the same transaction as the size change, and the flag is never set.
  *
  * Source: inode.md 8 (setattr), 9 and 10; data.md 4, 6, 7.
  */
@@ -37,14 +36,14 @@ import {
 
 /** Extents removed in one transaction. */
 export const TRUNCATE_BATCH_EXTENTS = 32;
-/** Extents made by fallocate in one transaction. */
+/** Extents created by fallocate in one transaction. */
 const FALLOCATE_BATCH_EXTENTS = 8;
 const FALLOC_KEEP_SIZE = 1;
 const PERM_BITS = 0o7777;
 const ATTRS = SET_MODE | SET_UID | SET_GID | SET_ATIME | SET_MTIME | SET_ATIME_NOW |
   SET_MTIME_NOW | SET_KILL_SUIDGID;
 
-/** A block in the middle of which a file ends, or will. */
+/** A block that contains the current or future EOF. */
 export interface Tail {
   blkno: number;
   block: number;
@@ -91,10 +90,10 @@ export class Space {
   }
 
   private setAttrs(op: Op, lock: LockPtr, inode: InodeRec, set: SetAttr): InodeRec {
-    const acl = this.lookChmod(lock, inode, set);
+    const acl = this.planChmod(lock, inode, set);
     const { hold, clock } = this.d.cx;
     hold.begin(op);
-    hold.will(inode, false);
+    hold.declareUpdate(inode, false);
     hold.hold(op, false);
     this.acls.store(lock, acl);
     applyAttrs(inode, set, clock.now());
@@ -102,14 +101,14 @@ export class Space {
     return inode;
   }
 
-  /** What a new mode does to the access ACL. @throws Wait, EIO; EOPNOTSUPP for symlinks */
-  private lookChmod(lock: LockPtr, inode: InodeRec, set: SetAttr): PartsChange[] {
+  /** Plans the access ACL update for a new mode. @throws Wait, EIO; EOPNOTSUPP for symlinks */
+  private planChmod(lock: LockPtr, inode: InodeRec, set: SetAttr): PartsChange[] {
     if ((set.valid & SET_MODE) === 0) return [];
     if (inode.isLnk) throw errnoError('EOPNOTSUPP');
     return this.acls.planChmod(lock, inode, set.mode);
   }
 
-  /** The size and all else that `set` gives, in one transaction. */
+  /** Applies the size and all other attributes of `set` in one transaction. */
   private setSize(op: Op, lock: LockPtr, inode: InodeRec, set: SetAttr): InodeRec {
     const { map, guard, cx } = this.d;
     const { ino } = inode;
@@ -120,19 +119,19 @@ export class Space {
     }
     const shrinking = inode.size >= size;
     const first = blocksTo(size);
-    const zero = size < inode.size ? this.lookTail(lock, inode, size)
-      : size > inode.size ? this.lookEnd(lock, inode) : null;
-    if (shrinking) map.lookRange(lock, ino, first, BLOCK_MAX, TRUNCATE_BATCH_EXTENTS);
+    const zero = size < inode.size ? this.readTail(lock, inode, size)
+      : size > inode.size ? this.planZeroPastEof(lock, inode) : null;
+    if (shrinking) map.prefetchRange(lock, ino, first, BLOCK_MAX, TRUNCATE_BATCH_EXTENTS);
     const offline = inode.offlineBlocks;
-    const acl = this.lookChmod(lock, inode, set);
+    const acl = this.planChmod(lock, inode, set);
     const { hold } = cx;
     hold.begin(op);
-    hold.will(inode, true);
+    hold.declareUpdate(inode, true);
     hold.hold(op, false);
 
     const now = cx.clock.now();
     if (size !== inode.size) inode.newDataVersion(hold.transSeq);
-    // A data seq from before a load stays until the version has made its jump.
+    // A data seq from before a metadata load is kept until the data version has jumped.
     if (size !== inode.size || !inode.predatesLoad(hold.transSeq)) inode.dataSeq = hold.transSeq;
     inode.size = size;
     inode.touch(now, true);
@@ -145,26 +144,26 @@ export class Space {
     this.acls.store(lock, acl);
     if ((set.valid & ATTRS) !== 0) applyAttrs(inode, set, now);
     hold.update(lock, inode);
-    if (zero !== null) this.sendTail(inode, zero);
+    if (zero !== null) this.zeroTail(inode, zero);
     if (inode.offlineBlocks < offline) this.d.waiters.changed(ino);
     return inode;
   }
 
   /**
-   * The block that holds the end, when the device has anything but zeros behind it: they
-   * would come to light when the file grows without writing there. Appends of a mount that
-   * died before its commit leave such bytes. @throws Wait as `lookTail`
+   * Returns the block that contains EOF if it has non-zero bytes past EOF on the device. Extending
+   * the file without writing there would expose them. A mount that appends and crashes before its
+   * commit leaves such bytes. @throws Wait as `readTail`
    */
-  lookEnd(lock: LockPtr, inode: InodeRec): Tail | null {
-    const tail = this.lookTail(lock, inode, inode.size);
+  planZeroPastEof(lock: LockPtr, inode: InodeRec): Tail | null {
+    const tail = this.readTail(lock, inode, inode.size);
     return tail?.bytes.subarray(tail.keep).some((b) => b !== 0) === true ? tail : null;
   }
 
   /**
-   * The block that holds byte `size`, when it has contents.
-   * @throws Wait while they are read or written
+   * Returns the block that contains byte `size`, if it has written data.
+   * @throws Wait while the block is being read or written
    */
-  private lookTail(lock: LockPtr, inode: InodeRec, size: BytePos): Tail | null {
+  private readTail(lock: LockPtr, inode: InodeRec, size: BytePos): Tail | null {
     const keep = restOf(size);
     if (keep === 0) return null;
     const { e } = this;
@@ -179,18 +178,18 @@ export class Space {
     return { blkno, block, keep, bytes: this.d.blocks.get(blkno, inode.ino, inode.version) };
   }
 
-  /** Makes what lies behind a tail's kept bytes zero on the device. */
-  sendTail(inode: InodeRec, tail: Tail): void {
+  /** Zeroes the tail block on the device after its first `keep` bytes. */
+  zeroTail(inode: InodeRec, tail: Tail): void {
     const { buffers, writer, blocks } = this.d;
-    const buf = buffers.take(BLOCK_BYTES);
+    const buf = buffers.acquire(BLOCK_BYTES);
     buf.fill(0);
     buf.set(tail.bytes.subarray(0, tail.keep));
     blocks.put(tail.blkno, inode.ino, inode.version, buf);
     void writer.send(inode.ino, [{ offset: tail.blkno * BLOCK_BYTES, bytes: buf }]);
-    buffers.give(buf);
+    buffers.release(buf);
   }
 
-  /** Removes what a truncation left behind; nothing to do for other inodes. Never throws Wait. */
+  /** Completes an unfinished truncate, if the inode has one. Never throws Wait. */
   async finishTruncate(op: Op, ino: number): Promise<void> {
     for (;;) {
       const { done, stop } = await repeat(() => this.truncateStep(op, ino));
@@ -205,10 +204,10 @@ export class Space {
     const inode = this.d.inodes.read(lock, ino);
     if (!inode.truncating) return { done: true, stop: null };
     const first = blocksTo(inode.size);
-    map.lookRange(lock, ino, first, BLOCK_MAX, TRUNCATE_BATCH_EXTENTS);
+    map.prefetchRange(lock, ino, first, BLOCK_MAX, TRUNCATE_BATCH_EXTENTS);
     const offline = inode.offlineBlocks;
     cx.hold.begin(op);
-    cx.hold.will(inode, false);
+    cx.hold.declareUpdate(inode, false);
     cx.hold.hold(op, false);
 
     const { next, stop } = map.remove(lock, ino, inode, first, BLOCK_MAX, false,
@@ -220,7 +219,7 @@ export class Space {
     return { done: next === 0, stop };
   }
 
-  /** Waits for what stopped a batch. @throws ENOSPC */
+  /** Waits until a stopped batch can continue. @throws ENOSPC */
   async ready(stop: Stop | null): Promise<void> {
     if (stop === 'ENOSPC') throw errnoError('ENOSPC');
     if (stop === 'ENOBUFS') await this.d.requestCommit();
@@ -270,10 +269,10 @@ export class Space {
       // Growing changes the data version, and the archive's copy could not be staged afterwards.
       this.requireOnline(lock, inode, 0, blocksTo(inode.size) - 1, WAIT_CHANGE_SIZE);
     }
-    map.lookRange(lock, ino, first, last, FALLOCATE_BATCH_EXTENTS);
-    const gap = keepSize || end <= inode.size ? null : this.lookEnd(lock, inode);
+    map.prefetchRange(lock, ino, first, last, FALLOCATE_BATCH_EXTENTS);
+    const gap = keepSize || end <= inode.size ? null : this.planZeroPastEof(lock, inode);
     cx.hold.begin(op);
-    cx.hold.will(inode, false);
+    cx.hold.declareUpdate(inode, false);
     cx.hold.hold(op, true);
 
     const done = map.fallocate(lock, inode, first, last, FALLOCATE_BATCH_EXTENTS);
@@ -286,13 +285,13 @@ export class Space {
       inode.newDataVersion(cx.hold.transSeq);
     }
     cx.hold.update(lock, inode);
-    if (grows && gap !== null) this.sendTail(inode, gap);
+    if (grows && gap !== null) this.zeroTail(inode, gap);
     return done;
   }
 
   /**
-   * Goes on when none of the blocks `first .. last` is offline.
-   * @throws Wait without locks until it may be online; what `mayWait` does, called before
+   * Returns only if none of the blocks `first .. last` is offline.
+   * @throws Wait, which releases all locks; or the error of `mayWait`, which is called first
    */
   requireOnline(lock: LockPtr, inode: InodeRec, first: number, last: number, waitOp: number,
     mayWait?: () => void): void {
@@ -309,7 +308,7 @@ export class Space {
   }
 }
 
-/** Mode, owner and times as given; ctime always. */
+/** Applies the mode, owner and times that `set` specifies. Always updates ctime. */
 function applyAttrs(inode: InodeRec, set: SetAttr, now: WallTime): void {
   const { valid } = set;
   if ((valid & SET_KILL_SUIDGID) !== 0) inode.killSuidgid();

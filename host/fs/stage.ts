@@ -43,7 +43,7 @@ export class Stages {
     const { buffers, waiters } = this.d;
     const last = first + Math.ceil(bytes.length / BLOCK_BYTES) - 1;
     // page-aligned, for the device
-    const image = buffers.take((last - first + 1) * BLOCK_BYTES);
+    const image = buffers.acquire((last - first + 1) * BLOCK_BYTES);
     image.set(bytes);
     image.fill(0, bytes.length);
     try {
@@ -53,7 +53,7 @@ export class Stages {
       });
       return Math.min(bytes.length, (next - first) * BLOCK_BYTES);
     } finally {
-      buffers.give(image);
+      buffers.release(image);
       waiters.online(ino, first, last);
     }
   }
@@ -83,9 +83,9 @@ export class Stages {
     check(inode);
     const full = writer.room();
     if (full !== null) throw new Wait(full);
-    map.lookWrite(lock, ino, first, last);
+    map.prefetchWrite(lock, ino, first, last);
     hold.begin(op);
-    hold.will(inode, false);
+    hold.declareUpdate(inode, false);
     hold.hold(op, true);
 
     const offlineBefore = inode.offlineBlocks;

@@ -1,5 +1,5 @@
 /**
- * The border between the FUSE dispatcher and the file system.
+ * The API between the FUSE dispatcher and the file system.
  *
  * The dispatcher (`host/fuse/dispatch.ts`) decodes a request, runs one method of
  * `VfsOps`, and encodes what the method left in its `out` object. The rules:
@@ -11,26 +11,26 @@
  *   - When the promise of a `Wait` rejects, the operation fails with that error.
  *   - The locks of `op` stay held until the reply is written; the dispatcher ends
  *     the op, not the method.
- *   - Methods that return `Promise<void> | undefined` (or a value or a promise of
- *     it) may move data: the promise is awaited. It may reject with `Wait` only if
- *     the method can run again from its start. Returning no promise is the fast path.
- *   - Failures are thrown as ScoutfsError (or any error with an errno `code`).
- *     Everything else is logged and answered EIO.
- *   - `out` objects, names and data belong to the request: valid until the
- *     method has returned or its promise has settled, not longer.
- *   - A caller that gets a signal while it waits for offline data (`Wait.isOffline`), or is
- *     killed while it waits for anything, is answered EINTR and its op is ended; the method
- *     is then not called again. Other waits ignore signals.
+ *   - Methods that return `Promise<void> | undefined` (or a value or a promise of it) may do device
+ *     I/O: the promise is awaited. It may reject with `Wait` only if the method can run again from
+ *     its start. Returning no promise is the fast path.
+ *   - Failures are thrown as ScoutfsError (or any error with an errno `code`). Everything else is
+ *     logged and returned as EIO.
+ *   - `out` objects, names and data belong to the request: they are valid only until the method has
+ *     returned or its promise has settled.
+ *   - A caller that receives a signal while it waits for offline data (`Wait.isOffline`), or is
+ *     killed while it waits for anything, gets EINTR and its op is ended; the method is then not
+ *     called again. Other waits ignore signals.
  *
- * Everything here is named by inode number. The dispatcher counts the kernel's references and
+ * Inodes are identified by number throughout. The dispatcher counts the kernel's references and
  * handles of every node and calls `evict` once when both have gone.
  *
- * Long timeouts: a reply lets the kernel cache attributes or a name when the
- * `...Cacheable` field of the out object is true (it is preset to true) *and*
- * `KernelCaching.mayCache` says so of the covering lock when the reply is written.
+ * Long timeouts: a reply lets the kernel cache attributes or a dentry when the `...Cacheable` field
+ * of the out object is true (it is preset to true) *and* `KernelCaching.mayCache` allows it for the
+ * covering lock when the reply is written.
  *
- * Offsets and sizes of files are BytePos, checked to be at most 2^63 - 1 when they enter.
- * Inode numbers and positions in directories are numbers.
+ * File offsets and sizes are BytePos, validated on entry to be at most 2^63 - 1. Inode numbers and
+ * directory positions are numbers.
  *
  * Spec: data.md 11, dir.md 11, inode.md 13, super.md 9, xattr.md 10.
  */
@@ -38,7 +38,7 @@ import type { BytePos } from '../core/bytepos.js';
 import type { Seconds } from '../core/seconds.js';
 import type { Op } from '../mount/op.js';
 
-/** Who asks. Permission was checked by the kernel (`default_permissions`). */
+/** The calling process. The kernel has checked its permissions (`default_permissions`). */
 export interface Caller {
   readonly uid: number;
   readonly gid: number;
@@ -49,13 +49,13 @@ export interface Caller {
 /** The request behind an operation. */
 export interface Call extends Caller {
   /**
-   * Of creating requests: the parent directory's group when the caller is a
-   * member of it beside its own gid (decides set-gid stripping), else -1.
+   * For create requests: the parent directory's group if it is one of the caller's supplementary
+   * groups, else -1. It decides whether set-gid is stripped.
    */
   readonly suppGid: number;
   /**
-   * Page-aligned memory (good for direct I/O) of at least 1 MiB + 4 KiB that
-   * stays valid until the reply is written. The same memory at every call.
+   * Returns a page-aligned buffer, suitable for direct I/O, of at least 1 MiB + 4 KiB. It stays
+   * valid until the reply is written. Every call returns the same buffer.
    */
   lend(): Uint8Array;
 }
@@ -67,7 +67,7 @@ export interface Name {
   readonly len: number;
 }
 
-/** Attributes as the kernel wants them. `blocks` counts 512 byte units. */
+/** Attributes in the kernel's format. `blocks` counts 512 byte units. */
 export interface Attr {
   ino: number;
   size: BytePos;
@@ -95,15 +95,15 @@ export interface AttrOut {
   attrCacheable: boolean;
 }
 
-/** A name resolved. `ino` 0 is a negative entry: the name does not exist. */
+/** The result of a lookup. `ino` 0 is a negative entry: the name does not exist. */
 export interface EntryOut extends AttrOut {
   ino: number;
-  /** Preset to true; false forbids the kernel to cache the name. */
+  /** Preset to true; false forbids the kernel to cache the dentry. */
   entryCacheable: boolean;
 }
 
 export interface OpenOut {
-  /** Handle number, handed back with every request on the handle; preset to 0. */
+  /** Handle number, passed back with every request on the handle; preset to 0. */
   fh: number;
   /** Preset to false. True makes the handle bypass the page cache on every kernel. */
   direct: boolean;
@@ -160,21 +160,21 @@ export interface WriteIn {
   readonly offset: BytePos;
   /** The payload; page-aligned memory. */
   readonly data: Uint8Array;
-  /** O_APPEND: `offset` is not to be trusted, write at the size and set `writtenAt`. */
+  /** O_APPEND: ignore `offset`, write at EOF and set `writtenAt`. */
   readonly append: boolean;
   /**
-   * Page cache write-back: I(ino) is held W (else fail with EIO: a bug) and the op is a
-   * `duringDrain` one. May wait for blocks and commits, not for inode locks or offline
-   * data. Is clipped at the file's size. (fuse.md 5.2 rule 4)
+   * Page cache writeback: I(ino) is held W (else fail with EIO: a bug) and the op is a
+   * `duringDrain` one. May wait for blocks and commits, not for inode locks or offline data. The
+   * data is clipped at EOF. (fuse.md 5.2 rule 4)
    */
   readonly cached: boolean;
   /** The kernel keeps the data in its page cache as well. */
   readonly buffered?: boolean;
-  /** O_DIRECT: answered when the device has the data. */
+  /** O_DIRECT: the write completes when the device has the data. */
   readonly direct?: boolean;
   /** Clear set-uid, and set-gid if group-executable, in the same transaction. */
   readonly killSuidgid: boolean;
-  /** Preset to `offset`; the offset the data really went to. */
+  /** Preset to `offset`. The offset at which the data was actually written. */
   writtenAt: BytePos;
   /** Set to true when the mode changed, which the kernel does not expect. */
   modeChanged?: boolean;
@@ -182,19 +182,19 @@ export interface WriteIn {
   discarded?: boolean;
 }
 
-/** Where readdir puts entries. */
+/** Receives the entries of readdir. */
 export interface DirSink {
   /**
-   * The first position that is not listed. A listing that begins has null: readdir sets it to
-   * where the next new entry would be, so that whoever renames what he reads comes to an end.
-   * Without it everything is listed.
+   * The first position that is not listed. It is null for a new listing, and readdir then sets it
+   * to the position of the next new entry, so that a process that renames each entry it reads
+   * terminates. If it is undefined, everything is listed.
    */
   end?: number | null;
   /**
    * Adds one entry of the directory. `pos` is its position (at least 2), `type` a DT_ value,
    * the name is `len` bytes of `bytes` from `off`.
-   * @returns false when full: stop. The entry that got false was not used, but
-   *          its position was: offer the next existing entry until false or the end.
+   * @returns false when the buffer is full. The rejected entry's position is still used, so
+   *          keep adding entries until this returns false or the directory ends.
    */
   add(ino: number, pos: number, type: number, bytes: Uint8Array, off: number, len: number): boolean;
 }
@@ -216,9 +216,9 @@ export interface IoctlIn {
   readonly cmd: number;
   /** The caller's argument: an address in the caller's memory, or the value itself. */
   readonly arg: bigint;
-  /** What the kernel copied in for the command's encoded direction and size. */
+  /** The bytes that the kernel copied in, per the command's encoded direction and size. */
   readonly input: Uint8Array;
-  /** What it can copy out. */
+  /** The maximum that the kernel copies out. */
   readonly outMaxBytes: number;
   readonly isDir: boolean;
 }
@@ -239,12 +239,12 @@ export const RENAME_WHITEOUT = 4;
 export const XATTR_CREATE = 1;
 export const XATTR_REPLACE = 2;
 
-/** What the file system does for the kernel. See the head of this file for the rules. */
+/** The operations that the file system provides. The file header has the rules. */
 export interface VfsOps {
   /** Resolves a name; a missing one is `out.ino` = 0, not an error. */
   lookup(op: Op, call: Call, dir: number, name: Name, out: EntryOut): void;
   /**
-   * An inode from a file handle: LOOKUP of "." and "..". @throws ENOENT when it has no link left
+   * Finds an inode for a file handle (LOOKUP of "." and ".."). @throws ENOENT if it has no links
    */
   byNumber(op: Op, call: Call, ino: number, out: EntryOut): void;
   /** The parent of a directory (the root's is the root): LOOKUP of ".." and readdir's "..". */
@@ -256,7 +256,7 @@ export interface VfsOps {
   /** The target's bytes. */
   readlink(op: Op, call: Call, ino: number): Uint8Array;
   symlink(op: Op, call: Call, dir: number, name: Name, target: Name, out: EntryOut): void;
-  /** `mode` is as the caller gave it, with the type; umask and default ACL are ours to apply. */
+  /** `mode` is the caller's, including the type. The method applies the umask or default ACL. */
   mknod(op: Op, call: Call, dir: number, name: Name, mode: number, umask: number, rdev: number,
     out: EntryOut): void;
   mkdir(op: Op, call: Call, dir: number, name: Name, mode: number, umask: number,
@@ -274,24 +274,24 @@ export interface VfsOps {
 
   /** O_RDWR (flags & 3 = 2) needs I(ino) W. Never O_TRUNC or O_CREAT. */
   open(op: Op, call: Call, ino: number, flags: number, out: OpenOut): void;
-  /** Not a waiting operation: the handle is gone. */
+  /** Closes a handle. Must not wait. */
   release(ino: number, fh: number): void;
   /**
-   * Reads up to `size` bytes; short only at the end of the file. The pieces may lie in
-   * `call.lend()` or anywhere else and stay untouched until the reply is written.
+   * Reads up to `size` bytes; the result is short only at EOF. It may be in `call.lend()` or any
+   * other buffer, and must not change until the reply is written.
    */
   read(op: Op, call: Call, ino: number, read: ReadIn): Uint8Array | Promise<Uint8Array>;
   /** @returns bytes written */
   write(op: Op, call: Call, ino: number, write: WriteIn): number | Promise<number>;
   /**
-   * No request is there: a moment for a small piece of work that can wait no longer than this tick.
-   * @returns whether there was one
+   * Called when no request is pending, to do a small piece of background work within this tick.
+   * @returns whether there was any work
    */
   spareMoment?(): boolean;
   fsync(op: Op, call: Call, ino: number, dataOnly: boolean): Promise<void> | undefined;
   /**
-   * A handle that may have written is being closed. File systems that answer writes late have it.
-   * @throws what went wrong with data of the file since somebody was told
+   * Called on close of a handle that may have written. Needed only if writes are deferred.
+   * @throws a write error of the file that has not been reported yet
    */
   flush?(ino: number): void;
   /** `mode` is fallocate's. */
@@ -302,7 +302,7 @@ export interface VfsOps {
 
   opendir(op: Op, call: Call, ino: number, out: OpenOut): void;
   releasedir(ino: number, fh: number): void;
-  /** Offers the entries at or after position `pos` to `sink` until it is full. */
+  /** Adds the entries at or after position `pos` to `sink` until it is full. */
   readdir(op: Op, call: Call, ino: number, fh: number, pos: number, sink: DirSink): void;
 
   statfs(op: Op, call: Call, out: StatfsOut): void;
@@ -316,61 +316,60 @@ export interface VfsOps {
   listxattr(op: Op, call: Call, ino: number): Uint8Array;
   /** @throws ENODATA */
   removexattr(op: Op, call: Call, ino: number, name: Name): void;
-  /** @throws ENOTTY for commands it does not know */
+  /** @throws ENOTTY for unknown commands */
   ioctl(op: Op, call: Call, ino: number, ioctl: IoctlIn, out: IoctlOut): Promise<void> | undefined;
 }
 
 /** How operations begin and end; implemented by the mount's client. */
 export interface OpSource {
   /**
-   * An operation that holds nothing yet.
+   * Begins an operation that holds no locks yet.
    *
-   * `duringDrain`: the kernel waits for this request inside a notification of the
-   * drain in progress, so `lockInode` succeeds under the grant that is still held
-   * although the lock admits nobody else, and the operation does not count as a
-   * user that keeps the drain from starting; `KernelDrain.drain` resolves only after all
-   * of them in its group have ended. It must not begin waits for inode locks; without
-   * the grant it fails with EIO. (fuse.md 5.2 rules 4-6)
+   * With `duringDrain`, a notification of the current drain is waiting for this request.
+   * `lockInode` then succeeds under the grant that is still held, although the lock admits no other
+   * operation. The operation does not count as a user that delays the start of the drain, but
+   * `KernelDrain.drain` resolves only after all such operations in its group have ended. It must
+   * not wait for inode locks; without the grant it fails with EIO (fuse.md 5.2 rules 4-6).
    */
   begin(duringDrain: boolean): Op;
-  /** Lets go of all that the operation holds or waits for; the op may be reused. */
+  /** Releases everything that the operation holds and cancels its waits. The op may be reused. */
   end(op: Op): void;
 }
 
-/** What the lock client knows about cached values. */
+/** The lock client's policy on what the kernel may cache. */
 export interface KernelCaching {
   /**
-   * Whether the kernel may keep what was read under I(ino) in this tick: the lock is
-   * held in READ or WRITE, is not draining, and was not taken away in the last 200 ms.
+   * Whether the kernel may cache what was read under I(ino) in this tick: the lock is held in READ
+   * or WRITE, is not draining, and was not revoked in the last 200 ms.
    */
   mayCache(ino: number): boolean;
 }
 
-/** Names of the lock modes as the drain sees them: `host/mount/op.ts` MODE_*. */
+/** Lock modes, with the values of MODE_* in `host/mount/op.ts`. */
 export type DrainMode = 0 | 1 | 2 | 3;
 
 /**
  * The kernel cache drain (fuse.md 5.3 steps 2-4), implemented by `host/fuse/invalidate.ts`.
  *
- * The lock client calls `drain` when no operation holds I(group) any more and
- * before it commits, drops items and answers the server. While it runs,
- * `OpSource.begin(true)` operations still use the old grant. Never rejects.
+ * The lock client calls `drain` when no operation holds I(group) any more and before it commits,
+ * drops items and replies to the server. While it runs, `OpSource.begin(true)` operations still use
+ * the old grant. Never rejects.
  */
 export interface KernelDrain {
   /** Inodes `firstIno .. firstIno + 1023`. `toMode` is MODE_NULL or MODE_READ. */
   drain(firstIno: number, fromMode: DrainMode, toMode: DrainMode): Promise<void>;
   /**
-   * After a drain to MODE_NULL is answered: makes the kernel forget unused inodes of the group
-   * (step 8), so that `evict` can run for them. Unhurried.
+   * Call after responding to an invalidation to MODE_NULL. Makes the kernel forget the group's
+   * unused inodes (step 8), so that `evict` can run for them. Runs in the background.
    */
   prune(firstIno: number): void;
-  /** As prune, of one inode that the kernel may have no use for any more. */
+  /** Like `prune`, for one inode that may now be unused. */
   pruneIdle(ino: number): void;
   /**
-   * Makes the kernel ask for attributes and ACLs again, after a change that it cannot know of
-   * from the request and its reply. Before the reply: whoever sees that sees the change.
+   * Invalidates the kernel's attributes and ACLs after a change that it cannot infer from the
+   * request and its reply. Call before the reply, so that the caller sees the change on return.
    */
   dropAttributes(ino: number): Promise<void>;
-  /** Drops cached pages of a byte range after a change that no WRITE of the kernel made. */
+  /** Drops cached pages of a byte range after a change that did not come from a WRITE. */
   dropPages(ino: number, offset: BytePos, lenBytes: number): Promise<void>;
 }

@@ -143,7 +143,7 @@ export class Xattrs {
     const side = this.sideOf(op, tags, bytes, ino, change.id, old?.value ?? null, value);
     const { hold } = this.cx;
     hold.begin(op);
-    hold.will(inode, false);
+    hold.declareUpdate(inode, false);
     hold.hold(op, true);
     if (side.srch !== null) op.prepareSrch();
 

@@ -164,10 +164,10 @@ function change({ extents, cx: { hold } }: DataContext, op: Op, lock: LockPtr, i
   const offlineBlocks = want.xFlags === ATTR_SIZE_OFFLINE ? blocksTo(toPos(want.size)) : 0;
   if (offlineBlocks > 0) {
     if (extents.find(lock, inode.ino, 0, newExt())) throw errnoError('EINVAL');
-    extents.look(lock, inode.ino, 0, offlineBlocks - 1, 0);
+    extents.prefetch(lock, inode.ino, 0, offlineBlocks - 1, 0);
   }
   hold.begin(op);
-  hold.will(inode, false);
+  hold.declareUpdate(inode, false);
   hold.hold(op, true);
 
   if (offlineBlocks > 0) {
