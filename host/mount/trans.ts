@@ -437,7 +437,7 @@ export class Trans {
     const { lt, stages } = this;
     assert(lt !== null, 'a transaction is open');
     stages.begin();
-    // All file data of this transaction is submitted; no more is until the next one opens.
+    // All file data of this transaction is submitted; none follows until the next one opens.
     const dataFlushed = this.deps.dataDevice.flush();
     dataFlushed.catch(() => undefined);
     await this.early;

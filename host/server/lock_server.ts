@@ -4,7 +4,7 @@
  * A lock is named by its start key. Every lock that is held or requested has three lists of
  * clients:
  *
- *   requested (FIFO) --compatible--> granted --conflict--> invalidated --answer--> granted
+ *   requested (FIFO) --compatible--> granted --conflict--> invalidated --reply---> granted
  *                                                                     or forgotten (NULL)
  *
  * Invariants

@@ -97,7 +97,7 @@ async function filesFor(p: Places): Promise<Made[]> {
   ];
 }
 
-/** Who owns the file at a path. */
+/** The owner of the file at a path. */
 function ownerOf(path: string): 'nobody' | 'us' | 'others' {
   const st = fs.lstatSync(path, { throwIfNoEntry: false });
   if (st === undefined) return 'nobody';

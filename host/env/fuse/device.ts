@@ -14,7 +14,7 @@
  * than the request itself. The drain is bounded by count and time, so that timers and sockets of
  * the same loop (heartbeats, lock messages) are served within about a millisecond.
  *
- * Notifications may sleep in the kernel until a request is answered, so they go
+ * Notifications may sleep in the kernel until a request has its reply, so they go
  * through the thread pool; only those that never sleep may use `notifySync`.
  *
  * This is the only file that calls the kernel through FFI on this descriptor.

@@ -9,7 +9,7 @@
  * A request is read to byte 4016 of a slot: the 40 byte header and the 40 byte
  * WRITE header end on the page boundary and the payload starts there, so that it
  * can go to a device with direct I/O without being copied. The same slots are
- * lent to readers, who fill `payload` from the device and reply from it.
+ * lent to readers, which fill `payload` from the device and reply from it.
  *
  * A slot is in use while its hold count is positive. Slots of the arena are used last in, first
  * out, so that a single caller reuses the same memory. When all are in use, extra slots are

@@ -4,7 +4,7 @@
  *   <root>/f.<fsid>.r.<rid>/            the control tree of a mount, as upstream names it:
  *                                       a file system that its daemon serves
  *   <root>/.mounts/f.<fsid>.r.<rid>/    its record, plain files that outlive the daemon
- *       pid            "<pid> <start time>": the daemon; the start time tells a reused pid
+ *       pid            "<pid> <start time>": the daemon; the start time detects a reused pid
  *       life           locked by the daemon as long as it lives, for other PID namespaces
  *       fsid, rid      16 hex digits
  *       mount_point, data_device, meta_device, quorum_slot_nr
