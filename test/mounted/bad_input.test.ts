@@ -183,7 +183,7 @@ void t.test('the mount point and the address', { skip }, async (tt) => {
   const pid = rig.daemonPid;
   const other = await makeRig(tt, 'bad-second');
   refused(tt, 'busy', mount(rig),
-    new RegExp(`mnt: a volume is mounted here already \\(process ${pid}\\)`));
+    new RegExp(`mnt: a volume is already mounted here \\(process ${pid}\\)`));
   fs.mkdirSync(join(rig.dir, 'mnt2'));
   refused(tt, 'a slot that is in use', mount(rig, { dir: join(rig.dir, 'mnt2') }),
     new RegExp(`quorum slot 0 is in use by the mount at .*mnt \\(process ${pid}\\)`));

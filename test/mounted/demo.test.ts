@@ -77,7 +77,7 @@ void t.test('three nodes', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   await new Promise((resolve) => { setTimeout(resolve, 1500); });
   demo.child.kill('SIGINT');
   tt.equal(await demo.ended, 0, demo.err);
-  tt.match(demo.out, /node0: cannot leave, ending it/);
+  tt.match(demo.out, /node0: cannot unmount cleanly; aborting/);
   tt.strictSame(left(rig), [], 'nothing is left');
 
   demo = start(rig, '--nodes', '3', folder);
