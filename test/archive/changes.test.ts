@@ -6,9 +6,9 @@ t.test('cursors are read back', async (t) => {
   const max = (1n << 64n) - 1n;
   for (const at of [{ seq: 0n, ino: 0n }, { seq: 53n, ino: 11371n }, { seq: max, ino: max }]) {
     const text = cursorText('meta', 0xabcn, at);
-    t.same(parseCursor(text), { index: 'meta', fsid: 0xabcn, at }, text);
+    t.strictSame(parseCursor(text), { index: 'meta', fsid: 0xabcn, at }, text);
   }
-  t.same(parseCursor('data:5b90d00884b7ab6e:53:11371'),
+  t.strictSame(parseCursor('data:5b90d00884b7ab6e:53:11371'),
     { index: 'data', fsid: 0x5b90d00884b7ab6en, at: { seq: 53n, ino: 11371n } },
     'as the first release wrote it');
 });

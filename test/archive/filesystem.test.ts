@@ -50,13 +50,14 @@ t.test('walks go on after the last entry', async (t) => {
       return found.length;
     },
   });
-  t.same(await all(fs.inodes('data')), index);
+  t.strictSame(await all(fs.inodes('data')), index);
   t.ok(calls.length > 1 && !calls.includes(0), 'nothing follows the greatest position');
-  t.same(await all(fs.inodes('data', { seq: 8n, ino: 1n }, { seq: 9n, ino: 0n })), [index[5000]]);
+  t.strictSame(await all(fs.inodes('data', { seq: 8n, ino: 1n }, { seq: 9n, ino: 0n })),
+    [index[5000]]);
   const walk = fs.inodes('data');
-  t.same((await walk.next()).value, index[0]);
-  t.same(await walk.return(), { value: undefined, done: true }, 'a walk may be left');
-  t.same(afterSeq({ seq: 1n, minor: 0xffffffff, ino: MAX }), { seq: 2n, minor: 0, ino: 0n });
+  t.strictSame((await walk.next()).value, index[0]);
+  t.strictSame(await walk.return(), { value: undefined, done: true }, 'a walk may be left');
+  t.strictSame(afterSeq({ seq: 1n, minor: 0xffffffff, ino: MAX }), { seq: 2n, minor: 0, ino: 0n });
 });
 
 t.test('search', async (t) => {
@@ -71,7 +72,7 @@ t.test('search', async (t) => {
       return found.length;
     },
   });
-  t.same(await all(fs.search('scoutfs.srch.ü')), inos);
+  t.strictSame(await all(fs.search('scoutfs.srch.ü')), inos);
 });
 
 t.test('links of an inode', async (t) => {
@@ -107,9 +108,10 @@ t.test('links of an inode', async (t) => {
       return Math.min(left.length, 2);
     },
   });
-  t.same(await all(fs.paths(9n)), links.map(([, , path]) => path));
-  t.same(await all(fs.paths(8n)), [], 'an inode without links');
-  t.same((await all(fs.referringEntries(9n))).map((e) => [e.dirIno, e.dirPos, e.name.toString()]),
+  t.strictSame(await all(fs.paths(9n)), links.map(([, , path]) => path));
+  t.strictSame(await all(fs.paths(8n)), [], 'an inode without links');
+  t.strictSame((await all(fs.referringEntries(9n))).map((e) => [e.dirIno, e.dirPos,
+    e.name.toString()]),
     links);
 });
 
@@ -138,9 +140,10 @@ t.test('totals, index, waiters', async (t) => {
       return 2;
     },
   });
-  t.same(await all(fs.totals()), [{ name: [1n, 2n, MAX], total: -1n, count: 1n }], 'signed sums');
-  t.same(await all(fs.xattrIndex()), [{ major: 255, minor: MAX - 1n, ino: MAX }]);
-  t.same(await all(fs.waiters()), [{ ino: 5n, iblock: 6n, ops: ['read', 'change_size'] }]);
+  t.strictSame(await all(fs.totals()), [{ name: [1n, 2n, MAX], total: -1n, count: 1n }],
+    'signed sums');
+  t.strictSame(await all(fs.xattrIndex()), [{ major: 255, minor: MAX - 1n, ino: MAX }]);
+  t.strictSame(await all(fs.waiters()), [{ ino: 5n, iblock: 6n, ops: ['read', 'change_size'] }]);
   t.equal(await fs.failWaiters({ ino: 5n, op: 'change_size' }), 2);
 });
 
@@ -158,7 +161,7 @@ t.test('pools: again with more room', async (t) => {
       return 1;
     },
   });
-  t.same(await fs.freePools(), []);
+  t.strictSame(await fs.freePools(), []);
   t.match(await all(fs.quotaRules()), [{ priority: 9, limit: MAX, operation: 'inode' }]);
 });
 
@@ -193,7 +196,7 @@ t.test('files', async (t) => {
   const mib = 1 << 20;
   const pieces = [Buffer.alloc(mib - 1, 'a'), Buffer.alloc(2 * mib, 'b'), Buffer.from('c')];
   t.equal(await file.stage(pieces, { dataVersion: 3n, offset: 4096 }), BigInt(3 * mib));
-  t.same(staged, [[4096n, mib], [BigInt(4096 + mib), mib], [BigInt(4096 + 2 * mib), mib]],
+  t.strictSame(staged, [[4096n, mib], [BigInt(4096 + mib), mib], [BigInt(4096 + 2 * mib), mib]],
     'whole blocks, however the source cuts them');
   t.equal(contents, Buffer.concat(pieces).toString('latin1'));
   await t.rejects(file.stage(Buffer.from('x'), { dataVersion: 4n }),
@@ -202,7 +205,7 @@ t.test('files', async (t) => {
   t.match(await file.attributes(), { size: MAX, ctime: { sec: -1n } }, 'a volume of version 1');
   await t.rejects(file.attributes('size', 'retention'), { code: 'EOPNOTSUPP' });
   await file.setAttributes({ size: 5n, dataVersion: 3n, offline: true });
-  t.same((await all(file.hiddenXattrs())).map(String), ['scoutfs.hide.a', 'scoutfs.hide.b']);
+  t.strictSame((await all(file.hiddenXattrs())).map(String), ['scoutfs.hide.a', 'scoutfs.hide.b']);
 });
 
 t.test('what is closed or not there', async (t) => {

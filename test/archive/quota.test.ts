@@ -18,8 +18,10 @@ const rule = fc.record({
 }) as fc.Arbitrary<QuotaRule>;
 
 t.test('any rule is read back', async (t) => {
-  const rules = fc.sample(rule, { seed: 7, numRuns: 200 });
-  t.same(rules.map((r) => ruleFromStored(storedRule(parseQuotaRule(quotaRuleText(r))))), rules);
+  // Some of fast-check's records have no prototype; their clones are plain objects.
+  const rules = structuredClone(fc.sample(rule, { seed: 7, numRuns: 200 }));
+  t.strictSame(rules.map((r) => ruleFromStored(storedRule(parseQuotaRule(quotaRuleText(r))))),
+    rules);
 });
 
 t.test('upstream\'s lines and their order', async (t) => {
@@ -29,8 +31,8 @@ t.test('upstream\'s lines and their order', async (t) => {
     (queries[query]?.out ?? '').split('\n').filter((l) => l !== '');
   const sorted = lines('scoutfs quota-list');
   t.equal(sorted.length, 4);
-  t.same(lines('scoutfs quota-list -U').map(parseQuotaRule).sort(byDecision).map(quotaRuleText),
-    sorted);
+  t.strictSame(lines('scoutfs quota-list -U').map(parseQuotaRule).sort(byDecision)
+    .map(quotaRuleText), sorted);
 });
 
 t.test('what is wrong is named', async (t) => {

@@ -33,9 +33,10 @@ const UPSTREAM = {
 t.test('every command of upstream is there', async (t) => {
   for (const group of GROUPS.slice(0, 5)) {
     const want = UPSTREAM[group as keyof typeof UPSTREAM].split(' ');
-    t.same(COMMANDS.filter((c) => c.group === group).map((c) => c.name), want, group);
+    t.strictSame(COMMANDS.filter((c) => c.group === group).map((c) => c.name), want, group);
   }
-  t.same(COMMANDS.filter((c) => c.json === undefined).map((c) => c.name), ['fenced', 'completion'],
+  t.strictSame(COMMANDS.filter((c) => c.json === undefined).map((c) => c.name),
+    ['fenced', 'completion'],
     'all but the daemon and what a shell reads have --json');
 });
 
@@ -106,14 +107,14 @@ t.test('another file system', async (t) => {
     err: `${what}: Inappropriate ioctl for device (25)\n`
       + `scoutfs: ${name} failed: Inappropriate ioctl for device (25)\n`,
   });
-  t.same(await run('walk-inodes -p / meta_seq 0 1'),
+  t.strictSame(await run('walk-inodes -p / meta_seq 0 1'),
     fails('walk-inodes', 'walk_inodes ioctl failed'));
-  t.same(await run('get-attr-x /etc/passwd'),
+  t.strictSame(await run('get-attr-x /etc/passwd'),
     fails('get-attr-x', 'attr_x ioctl failed on \'/etc/passwd\''));
-  t.same(await run('ino-path -p /nonexistent 5'), {
+  t.strictSame(await run('ino-path -p /nonexistent 5'), {
     status: 1, out: '', err: 'failed to open \'/nonexistent\': No such file or directory (2)\n'
       + 'scoutfs: ino-path failed: No such file or directory (2)\n',
   });
-  t.same(await run('stat /etc/passwd'),
+  t.strictSame(await run('stat /etc/passwd'),
     { status: 0, out: '', err: 'ioctl failed: Inappropriate ioctl for device (25)\n' });
 });

@@ -75,12 +75,12 @@ t.test('seen from the leader', async (t) => {
     leader: { slot: 0, address: '10.0.0.1:7000', rid: hex16(1n), term: 9 },
     here: [{ rid: hex16(1n), slot: 0, role: 'leader', term: 9, answers: true }],
   });
-  t.same(c?.members?.map((m) => [m.state, m.alive, m.heardSecs, m.mountPoint]), [
+  t.strictSame(c?.members?.map((m) => [m.state, m.alive, m.heardSecs, m.mountPoint]), [
     ['leader', true, null, '/mnt/1'], ['begun', false, 5.25, null],
     ['stale_leader', null, null, null], ['absent', false, null, null]]);
-  t.same(c?.mounts?.map((m) => [m.state, m.member, m.mountPoint]), [
+  t.strictSame(c?.mounts?.map((m) => [m.state, m.member, m.mountPoint]), [
     ['connected', true, '/mnt/1'], ['lost', true, null], ['recovering', false, null]]);
-  t.same(c?.waiting.map((w) => w.kind), ['lock', 'recovery', 'request'], 'the longest first');
+  t.strictSame(c?.waiting.map((w) => w.kind), ['lock', 'recovery', 'request'], 'the longest first');
   const text = c === undefined ? '' : clusterLines(c).join('\n');
   t.match(text, /^volume 000000000000000a: led by slot 0 at 10\.0\.0\.1:7000 in term 9\n/);
   t.match(text, /\n {2}2 +10\.0\.0\.3:7000 +stale_leader +\? +- +0+3 +-\n/);
@@ -96,8 +96,9 @@ t.test('seen from followers and plain clients', async (t) => {
   const client = answer(8n, null, { 'debug/members': MEMBERS, 'debug/pending': '' });
   const [c] = clustersOf([follower, client]);
   t.equal(c?.mounts, null);
-  t.same(c?.members?.map((m) => m.alive), [true, true, null, false], 'by heartbeats, by process');
-  t.same(c?.here.map((h) => [h.slot, h.role]), [[1, 'follower'], [null, null]]);
+  t.strictSame(c?.members?.map((m) => m.alive), [true, true, null, false],
+    'by heartbeats, by process');
+  t.strictSame(c?.here.map((h) => [h.slot, h.role]), [[1, 'follower'], [null, null]]);
   const text = c === undefined ? '' : clusterLines(c).join('\n');
   t.match(text, /only the leader lists all mounts/);
   t.match(text, /No pending waits\.$/);
@@ -107,9 +108,10 @@ t.test('trees that say nothing, or nonsense', async (t) => {
   const [c, other, ...more] = clustersOf([
     answer(1n, 0, null, { stopped: true }), answer(2n, 1, null),
     answer(3n, null, { 'debug/members': 'x\n\n', 'debug/pending': '\u0000\nlock' }, { fsid: 11n })]);
-  t.same(more, []);
+  t.strictSame(more, []);
   t.match(c, { leader: null, members: null, mounts: null });
-  t.same(c?.waiting.map((w) => w.text), ['process 101 is stopped', 'process 102 is not responding']);
+  t.strictSame(c?.waiting.map((w) => w.text),
+    ['process 101 is stopped', 'process 102 is not responding']);
   t.match(c === undefined ? '' : clusterLines(c).join('\n'), /leader unknown[^]*could read the quorum/);
   t.equal(other?.fsid, hex16(11n));
   t.doesNotThrow(() => other === undefined ? [] : clusterLines(other));

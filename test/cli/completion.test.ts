@@ -36,17 +36,17 @@ function inBash(line: string): string[] {
 }
 
 t.test('bash', async (t) => {
-  t.same(inBash('scoutfs moun'), ['mount']);
-  t.same(inBash('scoutfs help mk'), ['mkfs']);
-  t.same(inBash('scoutfs mkfs --quor'), ['--quorum-slot=']);
+  t.strictSame(inBash('scoutfs moun'), ['mount']);
+  t.strictSame(inBash('scoutfs help mk'), ['mkfs']);
+  t.strictSame(inBash('scoutfs mkfs --quor'), ['--quorum-slot=']);
   t.ok(inBash('scoutfs ').includes('doctor'));
-  t.same(inBash('scoutfs watch --index='), ['data', 'meta']);
-  t.same(inBash('scoutfs watch -i m'), ['meta']);
-  t.same(inBash('scoutfs completion z'), ['zsh']);
-  t.same(inBash('scoutfs mount -o quorum_s'), ['quorum_slot_nr=']);
-  t.same(inBash('scoutfs mount -o metadev_path=/dev/x,ro,noa'), ['/dev/x,ro,noacl']);
-  t.same(inBash('scoutfs mount -o metadev_path=/de'), [], 'then bash offers files');
-  t.same(inBash('scoutfs nonsense --x'), []);
+  t.strictSame(inBash('scoutfs watch --index='), ['data', 'meta']);
+  t.strictSame(inBash('scoutfs watch -i m'), ['meta']);
+  t.strictSame(inBash('scoutfs completion z'), ['zsh']);
+  t.strictSame(inBash('scoutfs mount -o quorum_s'), ['quorum_slot_nr=']);
+  t.strictSame(inBash('scoutfs mount -o metadev_path=/dev/x,ro,noa'), ['/dev/x,ro,noacl']);
+  t.strictSame(inBash('scoutfs mount -o metadev_path=/de'), [], 'then bash offers files');
+  t.strictSame(inBash('scoutfs nonsense --x'), []);
 });
 
 t.test('fish', { skip: skipWithout('fish') }, async (t) => {
@@ -54,8 +54,9 @@ t.test('fish', { skip: skipWithout('fish') }, async (t) => {
     `source '${folder}/scoutfs.fish'; complete -C ${JSON.stringify(line)}`]);
   t.match(inFish('scoutfs moun'), [/^mount\tMount a volume/]);
   t.match(inFish('scoutfs mkfs --quor'), [/^--quorum-slot\t/]);
-  t.same(inFish('scoutfs watch --index=m').map((word) => word.split('\t')[0]), ['--index=meta']);
-  t.same(inFish('scoutfs completion z'), ['zsh']);
+  t.strictSame(inFish('scoutfs watch --index=m').map((word) => word.split('\t')[0]),
+    ['--index=meta']);
+  t.strictSame(inFish('scoutfs completion z'), ['zsh']);
   t.ok(inFish('scoutfs mount -o ro,noa').some((word) => word.startsWith('ro,noacl')));
 });
 
@@ -69,6 +70,6 @@ t.test('zsh', { skip: skipWithout('zsh') }, async (t) => {
     zpty -w z 'scoutfs() { printf "\\100%s\\100" "$*" }'
     ${lines.map((line) => `zpty -w z $'${line}\\t'; zpty -r -m z out '*@*@*'; print -r -- "$out"`)
       .join('\n')}`]).join('\n');
-  t.same([...out.matchAll(/@([^@]*)@/g)].map((m) => m[1]?.trim()),
+  t.strictSame([...out.matchAll(/@([^@]*)@/g)].map((m) => m[1]?.trim()),
     ['mount', 'mkfs --quorum-slot', 'watch --index meta']);
 });

@@ -53,8 +53,8 @@ t.test('only what is new is sent', async (t) => {
   const log = new TrackLog();
   for (let seq = 1; seq <= 700; seq++) log.add(seq, seq, null);
   t.equal(log.since(0).at.length, 600);
-  t.same(log.since(698).at, [699, 700]);
-  t.same(log.since(700).reads, []);
+  t.strictSame(log.since(698).at, [699, 700]);
+  t.strictSame(log.since(700).reads, []);
 });
 
 /** Whatever looks like markup or code, in all places where names come from elsewhere. */
@@ -116,11 +116,11 @@ t.test('names stay text', { skip: skipWithoutBrowser() }, async (t) => {
   t.equal(await page.value('document.querySelectorAll("img, main script").length'), 0);
   t.equal(await page.value('window.evil'), undefined);
   t.ok(await page.value('document.documentElement.scrollWidth <= 400'), 'a phone shows its width');
-  t.same(await page.value(`[...document.querySelectorAll(
+  t.strictSame(await page.value(`[...document.querySelectorAll(
     'button, select, summary, [role=img], [role=region], table')].filter((e) =>
     (e.getAttribute('aria-label') ?? e.textContent ?? '') === '').length`), 0, 'all have names');
   await page.until(
     'document.querySelector(".plot").getAttribute("aria-label").includes("reads 1")');
   t.pass('a chart says its numbers');
-  t.same(page.complaints, []);
+  t.strictSame(page.complaints, []);
 });

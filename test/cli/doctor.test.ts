@@ -191,13 +191,14 @@ t.test('lines for people', async (t) => {
   const style = (color: string, text: string): string => `<${color}>${text}`;
   const f = { check: 'x', level: 'trouble' as const, subject: '/mnt/\u001b[2J\n\u202eb', text: 'hurts',
     advice: 'do' };
-  t.same(findingLines(f, { style }), [`<red>trouble  x${' '.repeat(17)}/mnt/?[2J??b: hurts`,
+  t.strictSame(findingLines(f, { style }), [`<red>trouble  x${' '.repeat(17)}/mnt/?[2J??b: hurts`,
     `${' '.repeat(27)}-> do`], 'names stay text');
   const long = { ...f, subject: '', text: 'many words '.repeat(6).trim(), advice: 'word '.repeat(9).trim() };
-  t.same(findingLines(long, { style: (_, text) => text }, 70).map((line) => line.slice(27)), [
+  t.strictSame(findingLines(long, { style: (_, text) => text }, 70).map((line) => line.slice(27)), [
     'many words many words many words many words', 'many words many words',
     '-> word word word word word word word word', '   word'], 'they fit the terminal');
-  t.same(problemLines(['2026-01-01T00:00:00.000Z error old', '2026-01-03T00:00:00.000Z info fine',
+  t.strictSame(problemLines(['2026-01-01T00:00:00.000Z error old',
+    '2026-01-03T00:00:00.000Z info fine',
     'FATAL ERROR: heap out of memory', '2026-01-03T00:00:01.000Z warn a', ''].join('\n'),
   '2026-01-02T00:00:00').map((l) => [l.level, l.text]),
   [['error', 'FATAL ERROR: heap out of memory'], ['warn', 'a']]);

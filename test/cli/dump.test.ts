@@ -51,7 +51,8 @@ t.test('dumps and loads', async (t) => {
   await refused(/ no\/out: .* No such file/, 2, 'dump-metadata', 'm', 'no/out');
   await refused(/ \/dev\/full: .* no space left/, 2, 'dump-metadata', 'm', '/dev/full');
   await refused(/cannot be used with FILE -/, 2, 'dump-metadata', '--json', 'm', '-');
-  t.same(readdirSync(dir).sort(), ['d', 'd2', 'folder', 'm', 'm2', 'text'], 'nothing is left over');
+  t.strictSame(readdirSync(dir).sort(), ['d', 'd2', 'folder', 'm', 'm2', 'text'],
+    'nothing is left over');
 
   t.match(await run('dump-metadata', 'm', 'out'),
     { status: 0, stdout: /^Dumped 5 .* of m to out, .*KB\.\n$/, stderr: '' });

@@ -39,7 +39,8 @@ t.test('a file is what bash makes of it', async (t) => {
     ['echo to nobody; IFS=:; set -eu; printf() { :; }; SCOUTFS_FENCED_RUN_ARGS=a:b', ['a:b']],
     ['SCOUTFS_FENCED_RUN_ARGS=', []],
   ];
-  for (const [text, args] of cases) t.same(load(RUN + text).runArgs, args, JSON.stringify(text));
+  for (const [text, args] of cases) t.strictSame(load(RUN + text).runArgs, args,
+    JSON.stringify(text));
 });
 
 t.test('a file means the same however an editor saved it', async (t) => {
@@ -52,7 +53,7 @@ t.test('a file means the same however an editor saved it', async (t) => {
   })) {
     fs.writeFileSync(file, bytes);
     const { run, runArgs } = loadFencedConfig(file);
-    t.same([run, ...runArgs], ['/bin/true', 'one', 'two'], what);
+    t.strictSame([run, ...runArgs], ['/bin/true', 'one', 'two'], what);
   }
   t.throws(() => load(`${RUN}no-such\r\n`),
     { message: `${file}: line 2: no-such: command not found` });
@@ -65,12 +66,13 @@ t.test('what is logged, what is passed on', async (t) => {
   const c = load(`${RUN}export PASS='s e' LINES2='a\nb'\nMINE=2\nHIDDEN=3\nexport MINE GONE\n` +
     'SCOUTFS_FENCED_DELAY=0.5\nSCOUTFS_FENCED_X=y\nunset HOME');
   const { PASS, LINES2, MINE, PATH } = c.exported;
-  t.same({ PASS, LINES2, MINE, PATH },
+  t.strictSame({ PASS, LINES2, MINE, PATH },
     { PASS: 's e', LINES2: 'a\nb', MINE: '2', PATH: process.env['PATH'] });
   for (const name of ['GONE', 'HIDDEN', 'SCOUTFS_FENCED_X', 'HOME']) {
     t.notOk(name in c.exported, `${name} is not passed on`);
   }
-  t.same([...c.variables], [['SCOUTFS_FENCED_DELAY', '0.5'], ['SCOUTFS_FENCED_RUN', '/bin/true'],
+  t.strictSame([...c.variables],
+    [['SCOUTFS_FENCED_DELAY', '0.5'], ['SCOUTFS_FENCED_RUN', '/bin/true'],
     ['SCOUTFS_FENCED_X', 'y']]);
   t.equal(c.delayMs, 500);
   t.equal(load(RUN).delayMs, 2000, 'upstream\'s default');
@@ -128,6 +130,6 @@ t.test('which requests are open', async (t) => {
     ...files(d ?? '', {}, 'ipv4_addr'), ...files(e ?? '', {}, 'error'),
     ['fence/strange/fenced', '0'], ['quorum/status', ''],
   ]));
-  t.same(found, [{ ident: 'f.a.r.b', dir: `/run/x/fence/${a}`, rid: a, ipv4Addr: '10.0.0.1',
+  t.strictSame(found, [{ ident: 'f.a.r.b', dir: `/run/x/fence/${a}`, rid: a, ipv4Addr: '10.0.0.1',
     reason: 'client_recovery' }]);
 });

@@ -38,11 +38,12 @@ t.test('the program', async (t) => {
   t.match(near.stderr, /\n\nscoutfs: unrecognized command: 'mout' \(did you mean .*\bmount\b.*\?\)\n$/);
   t.notMatch((await scoutfs(dir, 'nonsense')).stderr, /did you mean/);
   for (const word of ['--help', '-h', 'help']) {
-    t.same(await scoutfs(dir, word), { status: 0, stdout: none.stderr, stderr: '' }, word);
+    t.strictSame(await scoutfs(dir, word), { status: 0, stdout: none.stderr, stderr: '' }, word);
   }
   const { version } = JSON.parse(readFileSync(join(repoDir, 'package.json'), 'utf8')) as
     { version: string };
-  t.same(await scoutfs(dir, '--version'), { status: 0, stdout: `scoutfs ${version}\n`, stderr: '' });
+  t.strictSame(await scoutfs(dir, '--version'),
+    { status: 0, stdout: `scoutfs ${version}\n`, stderr: '' });
 });
 
 t.test('help of a command', async (t) => {
@@ -54,7 +55,8 @@ t.test('help of a command', async (t) => {
     t.match(r.stdout, /^Usage: mkfs \[OPTION\.\.\.\] META-DEVICE DATA-DEVICE\n/);
     t.match(r.stdout, /\n {2}-Q, --quorum-slot=NR,ADDR,PORT\n/);
   }
-  t.same(await scoutfs(dir, 'help', 'mkfs'), await scoutfs(dir, 'mkfs', '--help'), 'help NAME');
+  t.strictSame(await scoutfs(dir, 'help', 'mkfs'), await scoutfs(dir, 'mkfs', '--help'),
+    'help NAME');
   const usage = await scoutfs(dir, 'mkfs', '--usage');
   t.equal(usage.status, 0);
   t.match(usage.stdout, /^Usage: mkfs \[-Q\|--quorum-slot=NR,ADDR,PORT\]/);
@@ -114,20 +116,21 @@ Promise<{ status: number; out: string; err: string }> {
 
 t.test('failures', async (t) => {
   const failing = { run: () => Promise.reject(errnoError('EBUSY', 'meta: in use')) };
-  t.same(await run(failing), {
+  t.strictSame(await run(failing), {
     status: 1, out: '',
     err: 'meta: in use\nscoutfs: x failed: Device or resource busy (16)\n',
   });
   const json = await run(failing, '--json');
-  t.same(JSON.parse(json.out), { error: { code: 'EBUSY', errno: 'EBUSY', message: 'meta: in use' } });
+  t.strictSame(JSON.parse(json.out),
+    { error: { code: 'EBUSY', errno: 'EBUSY', message: 'meta: in use' } });
   t.match(json.err, /failed: Device or resource busy \(16\)/);
   t.match(await run({ run: () => Promise.reject(errnoError('EPERM')) }),
     { status: 1, err: 'scoutfs: x failed: Operation not permitted (1)\n' }, 'no message');
   t.match(await run({ run: () => Promise.reject(new Error('bug')) }),
     { status: 1, err: 'bug\nscoutfs: x failed: Input/output error (5)\n' }, 'not one of ours');
-  t.same(await run({ ...failing, group: 'User space' }),
+  t.strictSame(await run({ ...failing, group: 'User space' }),
     { status: 1, out: '', err: 'scoutfs: x: meta: in use\n' }, 'one line for our own commands');
-  t.same(await run({ group: 'User space', run: () => Promise.reject(new Error('a\n b')) }),
+  t.strictSame(await run({ group: 'User space', run: () => Promise.reject(new Error('a\n b')) }),
     { status: 1, out: '', err: 'scoutfs: x: a; b\n' }, 'whatever the message is');
   t.match(await run({ run: async () => 7 }), { status: 7, err: '' });
 });
@@ -153,10 +156,11 @@ t.test('arguments', async (t) => {
   const parsed = async (...args: string[]): Promise<unknown> =>
     JSON.parse((await run(spec, '--json', ...args)).out);
   const big = '18446744073709551615';
-  t.same(await parsed('a'), { a: 'a', b: null, all: [], last: null, f: false, g: false, big });
-  t.same(await parsed('a', '-fo1', '--option=2', 'b', '--option', '3', '-g'),
+  t.strictSame(await parsed('a'),
+    { a: 'a', b: null, all: [], last: null, f: false, g: false, big });
+  t.strictSame(await parsed('a', '-fo1', '--option=2', 'b', '--option', '3', '-g'),
     { a: 'a', b: 'b', all: ['1', '2', '3'], last: '3', f: true, g: true, big });
-  t.same(await parsed('-fg', '--', '-1', '--flag'),
+  t.strictSame(await parsed('-fg', '--', '-1', '--flag'),
     { a: '-1', b: '--flag', all: [], last: null, f: true, g: true, big });
   t.match(await parsed('a', '--opt=x=y', '--fl'), { all: ['x=y'], f: true }, 'prefixes');
 });

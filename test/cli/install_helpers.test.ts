@@ -24,7 +24,7 @@ t.test('installing, using, removing', async (t) => {
   const files = filesIn(prefix);
   for (const f of files) t.ok(first.stdout.includes(`made ${f}\n`), f);
   const sbin = join(prefix, 'sbin');
-  t.same(fs.readdirSync(sbin).sort(),
+  t.strictSame(fs.readdirSync(sbin).sort(),
     ['mount.fuse.scoutfs', 'mount.scoutfs', 'umount.fuse', 'umount.fuse.scoutfs']);
   for (const name of ['mount.scoutfs', 'umount.fuse.scoutfs']) {
     const r = spawnSync(join(sbin, name), [], { env: { PATH: '/none' }, encoding: 'utf8' });
@@ -38,8 +38,8 @@ t.test('installing, using, removing', async (t) => {
 
   t.equal((await scoutfs(dir, ...args)).status, 0, 'again');
   const removed = await scoutfs(dir, ...args, '--remove', '--json');
-  t.same((JSON.parse(removed.stdout) as { removed: string[] }).removed.sort(), files);
-  t.same(filesIn(prefix), [], 'all are gone');
+  t.strictSame((JSON.parse(removed.stdout) as { removed: string[] }).removed.sort(), files);
+  t.strictSame(filesIn(prefix), [], 'all are gone');
 
   const theirs = join(sbin, 'umount.fuse');
   fs.writeFileSync(theirs, '#!/bin/sh\n');
@@ -47,5 +47,5 @@ t.test('installing, using, removing', async (t) => {
     stderr: `scoutfs: install-helpers: ${theirs}: exists and is not ours; ` +
       'nothing was changed\n' });
   await scoutfs(dir, ...args, '--remove');
-  t.same(filesIn(prefix), [theirs], 'a file of others stays');
+  t.strictSame(filesIn(prefix), [theirs], 'a file of others stays');
 });

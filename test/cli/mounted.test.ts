@@ -51,7 +51,7 @@ t.test('df at the edges', async (t) => {
   t.equal(data?.percent, 0n, 'a volume without data blocks');
   const human = usageLines(usages(statfs(65536n, 1048576n),
     [pool(true, RESERVED + 16384n), pool(false, 524288n)]), true);
-  t.same(human, [
+  t.strictSame(human, [
     '    Type  Size   Total    Used    Free  Use%  ',
     'MetaData  64KB  4.00GB  3.00GB  1.00GB    75  ',
     '    Data   4KB  4.00GB  2.00GB  2.00GB    50  ',
@@ -69,13 +69,13 @@ t.test('counters', async (t) => {
   put('a', '-12\n');
   put('c', '1234\n');
   const counters = readCounters(dir);
-  t.same(counters, [['a', '-12'], ['b_long_name', '7'], ['c', '1234']], 'sorted');
-  t.same(counterLines(counters, 0),
+  t.strictSame(counters, [['a', '-12'], ['b_long_name', '7'], ['c', '1234']], 'sorted');
+  t.strictSame(counterLines(counters, 0),
     ['a            -12', 'b_long_name    7', 'c           1234']);
-  t.same(counterLines(counters, 34),
+  t.strictSame(counterLines(counters, 34),
     ['a            -12  c           1234', 'b_long_name    7'], 'columns fill the width');
   t.equal(counterLines(counters, 33).length, 3, 'and never more');
-  t.same(counterLines([], 80), []);
+  t.strictSame(counterLines([], 80), []);
   put('d', 'many\n');
   t.throws(() => readCounters(dir), { code: 'EINVAL' }, 'what is no number');
   t.throws(() => readCounters(join(dir, 'none')),

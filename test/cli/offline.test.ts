@@ -109,8 +109,8 @@ t.test('mkfs warns of what will surprise', async (t) => {
     t.notMatch(r.stdout, /warning/, 'standard output is upstream\'s');
     return r.stderr.split('\n').filter((l) => l.startsWith('scoutfs: warning: '));
   };
-  t.same(await warnings(1, 'm'), []);
-  t.same(await warnings(3, 'm'), []);
+  t.strictSame(await warnings(1, 'm'), []);
+  t.strictSame(await warnings(3, 'm'), []);
   t.match(await warnings(2, 'm'), [/two quorum slots: one vote wins/]);
   t.match(await warnings(1, 'small'), [/metadata device of 8\.00GB: .*ENOSPC/]);
   t.equal((await warnings(2, 'small')).length, 2);

@@ -38,7 +38,7 @@ t.test('without it the source is compiled', async (tt) => {
         [join(folder, 'scoutfs.js'), ...words], { encoding: 'utf8' });
       return { status, stdout, stderr };
     });
-    tt.same(there, here, words.join(' '));
-    tt.notSame(`${here?.stdout}${here?.stderr}`, '', 'it says something');
+    tt.strictSame(there, here, words.join(' '));
+    tt.strictNotSame(`${here?.stdout}${here?.stderr}`, '', 'it says something');
   }
 });

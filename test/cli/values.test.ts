@@ -72,8 +72,8 @@ t.test('addresses as inet_aton reads them', async (t) => {
 });
 
 t.test('quorum slots', async (t) => {
-  t.same(parseSlot('0,127.0.0.1,5000'), { nr: 0, addr: 0x7f000001, port: 5000 });
-  t.same(parseSlot('14,192.168.255.1,65535'), { nr: 14, addr: 0xc0a8ff01, port: 65535 });
+  t.strictSame(parseSlot('0,127.0.0.1,5000'), { nr: 0, addr: 0x7f000001, port: 5000 });
+  t.strictSame(parseSlot('14,192.168.255.1,65535'), { nr: 14, addr: 0xc0a8ff01, port: 65535 });
   const bad: [string, RegExp][] = [
     ['', /NR,ADDR,PORT/], ['0', /NR,ADDR,PORT/], ['0,127.0.0.1', /NR,ADDR,PORT/],
     ['0,127.0.0.1,5000,', /NR,ADDR,PORT/], ['15,127.0.0.1,5000', /slot number/],

@@ -36,7 +36,7 @@ function firstRun(seed: number): ReturnType<typeof Cluster.run> {
 t.test('a run is its seed', { timeout: LIMIT_MS }, async (t) => {
   const first = await firstRun(2);
   const again = await Cluster.run(2);
-  t.same(again.trace, first.trace, 'the same seed, the same events at the same times');
+  t.strictSame(again.trace, first.trace, 'the same seed, the same events at the same times');
   t.not((await firstRun(3)).trace.length, first.trace.length, 'another seed, another run');
   t.ok(first.faults > 0 && first.operations > 0, 'something happened');
 });
@@ -47,7 +47,7 @@ t.test('no fault breaks a promise', { timeout: LIMIT_MS }, async (t) => {
   for (let seed = 1; seed <= SEEDS; seed++) {
     const r = await firstRun(seed);
     runs.delete(seed);
-    t.same(r.violations, [], `npm run sim -- --seed ${seed} --trace`);
+    t.strictSame(r.violations, [], `npm run sim -- --seed ${seed} --trace`);
     for (const [rule, n] of Object.entries(r.looks) as [string, number][]) {
       looks.set(rule, (looks.get(rule) ?? 0) + n);
     }
@@ -65,5 +65,5 @@ t.test('broken rules are noticed', { timeout: LIMIT_MS }, async (t) => {
     const found = await caughtIn(m, 1, m.seeds);
     t.ok(found !== null, `${m.name}: ${m.rule}`);
   }
-  t.same(names.filter((n) => !MUTATIONS.some((m) => m.name === n)), [], 'all exist');
+  t.strictSame(names.filter((n) => !MUTATIONS.some((m) => m.name === n)), [], 'all exist');
 });

@@ -101,8 +101,8 @@ for (const nr of [1, 2, 4]) {
     // Of each mount: the locks of its files and of the quota, one of the next 1024 files.
     const commits = nr * CREATES / COMMIT_EVERY;
     const alike = { invalidations: 0, gets: commits, commits };
-    t.same(cold, { ...alike, locks: 2 * nr, inodes: nr });
-    t.same(warm, { ...alike, locks: nr, inodes: 0 });
+    t.strictSame(cold, { ...alike, locks: 2 * nr, inodes: nr });
+    t.strictSame(warm, { ...alike, locks: nr, inodes: 0 });
     await end(r);
   });
 }
@@ -151,19 +151,19 @@ function handedOver(times: number, forced: [number, number], locksEach = 1): Cos
 
 t.test('A creates, B looks', async (t) => {
   // Two locks each way: the directory's and the new inode's. Only A has anything to commit.
-  t.same(await turns(aDir, async (a, b, dir, nr) => {
+  t.strictSame(await turns(aDir, async (a, b, dir, nr) => {
     const ino = await create(a, dir, `f${nr}`);
     await b.kernel.lookup(dir, `f${nr}`);
     await b.kernel.getattr(ino);
   }), handedOver(2 * ROUNDS, [ROUNDS, 0], 2));
-  t.same(await turns(aDir, async (a, b, dir, nr) => {
+  t.strictSame(await turns(aDir, async (a, b, dir, nr) => {
     await create(a, dir, `f${nr}`);
     await b.kernel.readdir(dir);
   }), handedOver(2 * ROUNDS, [ROUNDS, 0]), 'lists');
 });
 
 t.test('A and B write in turn to one file', async (t) => {
-  t.same(await turns(aFile, async (a, b, f) => {
+  t.strictSame(await turns(aFile, async (a, b, f) => {
     await a.kernel.write(f, 0, BYTES);
     await b.kernel.write(f, 0, BYTES);
   }), handedOver(2 * ROUNDS, [ROUNDS, ROUNDS]));
@@ -173,33 +173,33 @@ t.test('A and B write in turn to one file', async (t) => {
       await m.client.trans.sync();
     }
   });
-  t.same(synced.forced, [0, 0], 'what is committed is not committed again');
+  t.strictSame(synced.forced, [0, 0], 'what is committed is not committed again');
   t.equal(synced.commits, 2 * ROUNDS);
 });
 
 t.test('A writes, B reads', async (t) => {
-  t.same(await turns(aFile, async (a, b, f) => {
+  t.strictSame(await turns(aFile, async (a, b, f) => {
     await a.kernel.write(f, 0, BYTES);
     await b.kernel.read(f, 0, BYTES.length);
   }), handedOver(2 * ROUNDS, [ROUNDS, 0]));
 });
 
 t.test('A and B read', async (t) => {
-  t.same(await turns(aFile, async (a, b, f) => {
+  t.strictSame(await turns(aFile, async (a, b, f) => {
     await a.kernel.read(f, 0, BYTES.length);
     await b.kernel.read(f, 0, BYTES.length);
   }), handedOver(0, [0, 0]), 'nothing at all');
 });
 
 t.test('A and B create in one directory', async (t) => {
-  t.same(await turns(aDir, async (a, b, dir, nr) => {
+  t.strictSame(await turns(aDir, async (a, b, dir, nr) => {
     await create(a, dir, `a${nr}`);
     await create(b, dir, `b${nr}`);
   }), handedOver(2 * ROUNDS, [ROUNDS, ROUNDS]));
 });
 
 t.test('A and B create in directories of their own', async (t) => {
-  t.same(await turns(aDir, async (a, b, dir, nr) => {
+  t.strictSame(await turns(aDir, async (a, b, dir, nr) => {
     const other = nr === 0 ? (await b.kernel.mkdir(ROOT_INO, 'e')).ino
       : (await b.kernel.lookup(ROOT_INO, 'e'))?.ino ?? 0;
     await create(a, dir, `a${nr}`);
@@ -214,5 +214,5 @@ t.test('A creates, B removes', async (t) => {
   });
   // B removes the entry in one transaction and the inode in a later one, and A asks for both
   // locks back after each; the last removal waits for the next round.
-  t.same(cost, handedOver(2 * ROUNDS, [ROUNDS, 2 * ROUNDS - 1], 2));
+  t.strictSame(cost, handedOver(2 * ROUNDS, [ROUNDS, 2 * ROUNDS - 1], 2));
 });

@@ -46,7 +46,7 @@ t.test('the next mount removes what a clean unmount has left', async (t) => {
     await w.run(leave(next));
     const { summary, findings } = await checkVolume(v.meta, v.data);
     t.match(summary, { orphans: 0, inodes: 1 });
-    t.same(findings, []);
+    t.strictSame(findings, []);
   }
 });
 
@@ -118,7 +118,8 @@ t.test('an unmount that meets a scan does not wait for the time of the next one'
       return w.clock.sleep(100).then(getRoots);
     };
   }));
-  t.same([counters.get('orphan_scan'), counters.get('orphan_scan_empty')], [1, 0], 'under way');
+  t.strictSame([counters.get('orphan_scan'), counters.get('orphan_scan_empty')], [1, 0],
+    'under way');
   const first = await w.run(Promise.race([
     m.unmount().then(() => 'unmount'), w.clock.sleep(2000).then(() => 'delay')]));
   t.equal(first, 'unmount');

@@ -47,7 +47,7 @@ for (const [name, c] of Object.entries(CASES)) {
     for (const accessMs of [150, 400]) {
       const wrong = [];
       for (let seed = 1; seed <= SEEDS; seed++) wrong.push(...await elect(c, accessMs, seed));
-      t.same(wrong, [], `${accessMs} ms for each access`);
+      t.strictSame(wrong, [], `${accessMs} ms for each access`);
     }
   });
 }

@@ -370,17 +370,17 @@ void t.test('the trigger for stale blocks makes one be read again', async (tt) =
   s.core.addCounts(counted);
   const { blocksRead } = s.core.stats;
   armed = true;
-  tt.same(await lookup(), want);
-  tt.same(await lookup(), want);
+  tt.strictSame(await lookup(), want);
+  tt.strictSame(await lookup(), want);
   tt.equal(s.core.stats.blocksRead, blocksRead + 1, 'once');
   const before = counted.at(C.block_cache_remove_stale);
   s.core.addCounts(counted);
   tt.equal(counted.at(C.block_cache_remove_stale), before + 1, 'and it was counted');
   await s.space.update(root.ptr, key(1), val(5, 5));
   armed = true;
-  tt.same(await lookup(), val(5, 5), 'dirty blocks are never dropped');
+  tt.strictSame(await lookup(), val(5, 5), 'dirty blocks are never dropped');
   await commitSpace(s);
-  tt.same(await lookup(), val(5, 5));
+  tt.strictSame(await lookup(), val(5, 5));
 });
 
 /** A first use of an allocator over these lists, as an error message or 'ok'. */

@@ -31,16 +31,16 @@ t.test('every declared call is exported', (t) => {
   const { x } = rawCore<Record<string, unknown>>({ memoryBytes: 2 << 20 });
   const names = declared('host/core/item_exports.ts', 'ItemExports');
   t.ok(names.length > 50, `${names.length} item calls`);
-  t.same(names.filter((n) => typeof x[n] !== 'function'), []);
+  t.strictSame(names.filter((n) => typeof x[n] !== 'function'), []);
   const core = declared('host/core/exports.ts', 'CoreExports');
   t.ok(core.length > 40, `${core.length} tree calls`);
-  t.same(core.filter((n) => x[n] === undefined), []);
+  t.strictSame(core.filter((n) => x[n] === undefined), []);
   t.end();
 });
 
 t.test('both sides mean the same places and numbers', (t) => {
   const at = (name: string): number => constant('assembly/window.ts', name);
-  t.same(ITEM_WINDOWS, {
+  t.strictSame(ITEM_WINDOWS, {
     keyA: at('KEY_A'), keyB: at('KEY_B'), found: at('KEY_FOUND'), missing: at('KEY_MISSING'),
     val: at('VAL_WINDOW'), name: at('NAME_WINDOW'),
   });

@@ -25,16 +25,16 @@ t.test('sums', (t) => {
   set(DST, 100n, 1n);
   set(SRC, -30n, 1n);
   t.equal(x.deltaCombine(12, DST, 16, SRC, 16), 1);
-  t.same(get(DST), [70n, 2n]);
+  t.strictSame(get(DST), [70n, 2n]);
   set(SRC, -70n, -2n);
   t.equal(x.deltaCombine(12, DST, 16, SRC, 16), 2, 'both sums zero is null');
-  t.same(get(DST), [0n, 0n]);
+  t.strictSame(get(DST), [0n, 0n]);
   set(SRC, 5n, 0n);
   t.equal(x.deltaCombine(12, DST, 16, SRC, 16), 1, 'count zero alone is not null');
   set(DST, 2n ** 63n - 1n, 0n);
   set(SRC, 1n, 0n);
   t.equal(x.deltaCombine(12, DST, 16, SRC, 16), 1);
-  t.same(get(DST), [-(2n ** 63n), 0n], 'sums wrap');
+  t.strictSame(get(DST), [-(2n ** 63n), 0n], 'sums wrap');
   t.end();
 });
 
@@ -47,6 +47,6 @@ t.test('wrong lengths and other zones change nothing', (t) => {
     t.equal(x.deltaCombine(zone, DST, 16, SRC, 16), 0);
     t.equal(x.deltaCombine(zone, DST, 3, SRC, 7), 0);
   }
-  t.same(get(DST), [1n, 1n]);
+  t.strictSame(get(DST), [1n, 1n]);
   t.end();
 });

@@ -58,14 +58,14 @@ t.test('an entry is three items with one value', (t) => {
   c.items.createEntry(lock, lock, DIR, 1030, 4, 7, len);
   const want = dirent(1030, 0x6466774629c146cdn, 7, 4, 'hello.txt');
   t.equal(c.items.lookupName(lock, DIR, setName(c, 'hello.txt')), want.length);
-  t.same(Buffer.from(c.value(want.length)), want);
+  t.strictSame(Buffer.from(c.value(want.length)), want);
   t.equal(c.items.found.type, DIRENT);
   t.equal(c.items.found.secondBig, 0x6466774629c146cdn);
   t.equal(c.items.found.third, 7);
   t.equal(c.items.lookup(lock, FS, DIR, READDIR, 7, 0, 0), want.length);
-  t.same(Buffer.from(c.value(want.length)), want);
+  t.strictSame(Buffer.from(c.value(want.length)), want);
   t.equal(c.items.lookup(lock, FS, 1030, BACKREF, DIR, 7, 0), want.length);
-  t.same(Buffer.from(c.value(want.length)), want);
+  t.strictSame(Buffer.from(c.value(want.length)), want);
   t.equal(c.items.lookupName(lock, DIR, setName(c, 'hello.txx')), ABSENT);
   const again = (): void => {
     c.items.createEntry(lock, lock, DIR, 1030, 4, 7, setName(c, 'hello.txt'));

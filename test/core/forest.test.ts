@@ -56,7 +56,7 @@ t.test('versions: greatest seq, first at equal seqs, tombstones hide', async (t)
   await f.commit();
   f.core.x.blockEvictAll();
   t.equal(await f.read(lock, denseKey(50)), 0);
-  t.same([1, 2, 3, 4, 5, 6, 99].map((n) => value(f, lock, n)), [
+  t.strictSame([1, 2, 3, 4, 5, 6, 99].map((n) => value(f, lock, n)), [
     valueOf(1, 1, 8), valueOf(2, 5, 8), valueOf(3, 7, 8), null, valueOf(5, 6, 8), null, null]);
   t.equal(f.core.x.itemDirtyItems(), 0);
   t.equal(cached(f, lock, 0), true, 'one small forest is known over the whole lock');
@@ -73,7 +73,7 @@ t.test('a new tree with the nr of an earlier one has its own bits', async (t) =>
   await f.commit();
   f.core.x.blockEvictAll();
   t.equal(await f.read(lock, denseKey(1)), 0);
-  t.same(value(f, lock, 1), valueOf(1, 9, 8));
+  t.strictSame(value(f, lock, 1), valueOf(1, 9, 8));
 });
 
 t.test('log trees without the bits, without items and without blooms are skipped', async (t) => {
@@ -87,7 +87,7 @@ t.test('log trees without the bits, without items and without blooms are skipped
   await f.commit();
   f.core.x.blockEvictAll();
   t.equal(await f.read(lock, denseKey(1)), 0);
-  t.same(value(f, lock, 1), valueOf(1, 1, 8));
+  t.strictSame(value(f, lock, 1), valueOf(1, 1, 8));
 });
 
 t.test('an empty forest covers the whole lock; the lock must allow reading', async (t) => {
@@ -114,7 +114,8 @@ t.test('existing coverage wins over what is read', async (t) => {
   f.core.x.itemInvalidate();
   t.equal(cached(f, lock, 50), false);
   t.equal(await f.read(lock, denseKey(50)), 0);
-  t.same([1, 2, 3].map((n) => value(f, lock, n)), [null, valueOf(2, 1, 8), new Uint8Array(0)]);
+  t.strictSame([1, 2, 3].map((n) => value(f, lock, n)),
+    [null, valueOf(2, 1, 8), new Uint8Array(0)]);
   t.equal(f.core.x.itemDirtyItems(), 2);
 });
 
@@ -163,7 +164,7 @@ t.test('a full cache of dirty pages refuses to read; clean ones make room', asyn
   await f.commit();
   for (let n = 0; n < 600; n += 7) {
     if (!cached(f, lock, n)) t.equal(await f.read(lock, denseKey(n)), 0, `read ${n}`);
-    t.same(value(f, lock, n), valueOf(n, 1, 896), { diagnostic: false });
+    t.strictSame(value(f, lock, n), valueOf(n, 1, 896), { diagnostic: false });
   }
   let r = 0;
   for (let n = 0; n < 600 && r === 0; n++) {
@@ -196,7 +197,7 @@ t.test('next hint: least key of any tree, tombstones included', async (t) => {
   await f.addLog({ rid: 3n, nr: 1, blooms: [lock], items: [item(60, 2, 8)] });
   await f.commit();
   f.coldBlocks = true;
-  t.same([await hint(0), await hint(11), await hint(21), await hint(51), await hint(61)],
+  t.strictSame([await hint(0), await hint(11), await hint(21), await hint(51), await hint(61)],
     [10, 20, 50, 60, ENOENT]);
 });
 
@@ -210,7 +211,7 @@ t.test('bloom bits and totals of the vectors', async (t) => {
   const at = new Rec(f.core, 32);
   for (const k of cv.key_hashes) {
     at.set(hexBytes(k.bytes));
-    t.same([0, 1, 2].map((i) => f.core.x.bloomBit(at.ptr, i)), k.bloom_nrs);
+    t.strictSame([0, 1, 2].map((i) => f.core.x.bloomBit(at.ptr, i)), k.bloom_nrs);
   }
   const { totl_merge: merges } = vectors('fs-vectors.json') as { totl_merge: {
     contribs: { seq: number; total: string; count: string; from: string }[];
@@ -228,7 +229,7 @@ t.test('bloom bits and totals of the vectors', async (t) => {
     }
     const present = f.core.x.totlResolve(at.ptr);
     t.equal(present, BigInt(v.total) === 0n && BigInt(v.count) === 0n ? 0 : 1);
-    t.same([f.core.view.getBigInt64(at.ptr, true), f.core.view.getBigInt64(at.ptr + 8, true)],
+    t.strictSame([f.core.view.getBigInt64(at.ptr, true), f.core.view.getBigInt64(at.ptr + 8, true)],
       [BigInt(v.total), BigInt(v.count)]);
   }
   await Promise.resolve();
@@ -294,9 +295,9 @@ t.test('totals are resolved by source, in pieces of any size', async (t) => {
   await f.commit();
   f.coldBlocks = true;
   const want = ['1: 151, 2', '2: 157, 3', '4: 50, 1'];
-  t.same(await weakTotals(f, 30, 8192), want);
-  t.same(await weakTotals(f, 30, 56), want, 'one item a call');
-  t.same(await weakTotals(f, 0, 8192), ['1: 151, 2', '2: 207, 4', '4: 50, 1'],
+  t.strictSame(await weakTotals(f, 30, 8192), want);
+  t.strictSame(await weakTotals(f, 30, 56), want, 'one item a call');
+  t.strictSame(await weakTotals(f, 0, 8192), ['1: 151, 2', '2: 207, 4', '4: 50, 1'],
     'without a merge all finalized trees are inputs');
 });
 

@@ -220,19 +220,19 @@ async function check(t: Test, name: string, state: string): Promise<void> {
       known.set(e.path.toString('latin1'), ino);
       if (ino !== e.ino) wrong.push(`${e.path.toString('latin1')}: ${ino}, not ${e.ino}`);
     }
-    t.same(wrong.slice(0, 5), [], `${entries.length} paths are found`);
+    t.strictSame(wrong.slice(0, 5), [], `${entries.length} paths are found`);
     const inos = await allInodes(v);
     const listed = new Set(entries.map((e) => e.ino));
-    t.same([...listed].filter((i) => !inos.has(i)), [], 'every inode has its item');
+    t.strictSame([...listed].filter((i) => !inos.has(i)), [], 'every inode has its item');
     const waiting = await orphans(v);
     t.equal(waiting.length, name === 'dirty-crash' ? 10 : 0, 'orphans');
-    t.same([...inos].filter((i) => !listed.has(i)), waiting,
+    t.strictSame([...inos].filter((i) => !listed.has(i)), waiting,
       'there are no other inodes but orphans');
     const file = join(fixturesDir, name, `queries${state}.json`);
     const queries = JSON.parse(readFileSync(file, 'utf8')) as
       { queries: Record<string, { out: string }> };
     const want = (queries.queries['scoutfs read-xattr-totals']?.out ?? '').split('\n');
-    t.same(await totals(v), want.filter((l) => l !== ''), 'totals');
+    t.strictSame(await totals(v), want.filter((l) => l !== ''), 'totals');
     t.ok(v.core.x.itemPages() * 16_384 <= 8 << 20, 'within its memory');
     v.core.x.pageVerify();
     await v.dev.close();

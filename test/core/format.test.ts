@@ -166,12 +166,12 @@ t.test('the fields of the sample items', async (t) => {
     const item = all.items.find((i) => i.what.startsWith(prefix));
     return new DataView(hexBytes(item?.bytes ?? '').buffer);
   };
-  t.same(format.DataExtentVal.read(view('data extent'), 0),
+  t.strictSame(format.DataExtentVal.read(view('data extent'), 0),
     { blkno: 12345, flags: format.SEF_UNWRITTEN });
   t.match(format.Dirent.read(view('dirent'), 0), { ino: 1025, pos: 2, type: format.DT_REG });
-  t.same(format.Xattr.read(view('xattr part'), 0), { valLen: 5, nameLen: 9 });
+  t.strictSame(format.Xattr.read(view('xattr part'), 0), { valLen: 5, nameLen: 9 });
   t.equal(BigInt.asIntN(64, format.XattrTotlVal.read(view('totl'), 0).total), -5n);
-  t.same(format.QuorumSlot.read(view('quorum slot'), 0).addr,
+  t.strictSame(format.QuorumSlot.read(view('quorum slot'), 0).addr,
     { family: format.AF_IPV4, port: 12345, addr: 0x0a010203 });
   const msg = view('quorum message');
   t.match(format.QuorumMessage.read(msg, 0),
@@ -183,7 +183,7 @@ t.test('the fields of the sample items', async (t) => {
 
 t.test('vectors: xattr_parts', async (t) => {
   for (const v of all.xattr_parts) {
-    t.same(xattrParts(v.name_len, v.val_len),
+    t.strictSame(xattrParts(v.name_len, v.val_len),
       { totalBytes: v.total_bytes, nr: v.parts, lastBytes: v.last_part_bytes },
       `name ${v.name_len} value ${v.val_len}`);
   }

@@ -49,11 +49,11 @@ t.test('what each operation answers', (t) => {
   t.equal(outcome(() => { items.delete(lock, ...dense(7)); }), 'ENOENT');
   items.create(lock, ...dense(7), c.setValue(val));
   t.equal(items.lookup(lock, ...dense(7)), 3);
-  t.same(c.value(3), val);
+  t.strictSame(c.value(3), val);
   t.equal(outcome(() => { items.create(lock, ...dense(7), 0); }), 'EEXIST');
   items.update(lock, ...dense(7), c.setValue(valueOf(7, 1, 896)));
   t.equal(items.lookup(lock, ...dense(7)), 896);
-  t.same(c.value(896), valueOf(7, 1, 896));
+  t.strictSame(c.value(896), valueOf(7, 1, 896));
   t.equal(outcome(() => { items.update(lock, ...dense(7), 897); }), 'ITEM_LOCK', 'too long');
   t.equal(c.core.x.itemDirtyItems(), 1);
   items.delete(lock, ...dense(7));
@@ -186,13 +186,13 @@ t.test('invalidation trims, drops and bisects; a dirty item in the range traps',
     outcome(() => { c.items.touch(lock, ...dense(n)); }) !== 'NOT_CACHED';
   c.fill(lock, denseKey(0), denseEnd(59), items);
   c.invalidate(denseKey(20), denseEnd(29));
-  t.same([19, 20, 25, 29, 30].map(known), [true, false, false, false, true], 'bisected');
+  t.strictSame([19, 20, 25, 29, 30].map(known), [true, false, false, false, true], 'bisected');
   t.equal(c.items.next(lock, ...dense(30), 59), 8);
   t.equal(c.items.found.second, 30);
   t.equal(outcome(() => c.items.next(lock, ...dense(19), 59)), 8, 'the item before the hole');
   t.equal(outcome(() => c.items.next(lock, ...dense(20), 59)), 'NOT_CACHED');
   c.invalidate(denseKey(10), denseEnd(34));
-  t.same([9, 10, 34, 35].map(known), [true, false, false, true], 'trimmed at both sides');
+  t.strictSame([9, 10, 34, 35].map(known), [true, false, false, true], 'trimmed at both sides');
   c.core.x.pageVerify();
   c.range(denseKey(10), denseEnd(34));
   t.equal(c.core.x.itemRangeCached(), 0);
@@ -319,7 +319,7 @@ t.test('64-bit fields: all ones, beyond 2^53, wide keys', (t) => {
   t.equal(c.items.lookupWide(lock, key), 1);
   t.throws(() => c.items.next(lock, 10, 0, 4, 0, 0, 0, 2 ** 64), { code: 'ITEM_KEY' },
     '2^64 stands for all ones; no number holds what it finds');
-  t.same(c.items.found.wide(), key);
+  t.strictSame(c.items.found.wide(), key);
   t.equal(c.items.next(lock, 10, 0, 4, 0, 0, 0, 5), ABSENT);
   t.equal(c.items.nextWide(lock, key, key), 1);
   c.items.deleteWide(lock, key);

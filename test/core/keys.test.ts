@@ -56,14 +56,14 @@ t.test('vectors: keys', async (t) => {
     const key = keyOf(v);
     const bytes = hexBytes(v.bytes);
     t.equal(bytesHex(keyBytes(key)), v.bytes, `${v.what}: stored form`);
-    t.same(readKey(bytes), key, `${v.what}: read back`);
+    t.strictSame(readKey(bytes), key, `${v.what}: read back`);
     t.equal(fnv1a32(bytes).toString(16).padStart(8, '0'), v.fnv1a32, `${v.what}: hash32`);
     t.equal(leafHashBucket(bytes), v.leaf_hash_bucket, `${v.what}: bucket`);
     t.equal(fnv1a64(bytes).toString(16).padStart(16, '0'), v.fnv1a64, `${v.what}: hash64`);
-    t.same(bloomBits(bytes), v.bloom_bits, `${v.what}: bloom bits`);
+    t.strictSame(bloomBits(bytes), v.bloom_bits, `${v.what}: bloom bits`);
     const text = `${v.zone}.${v.first}.${v.type}.${v.second}.${v.third}.${v.fourth}`;
     t.equal(keyToString(key), text, `${v.what}: text`);
-    t.same(keyFromString(text), key, `${v.what}: from text`);
+    t.strictSame(keyFromString(text), key, `${v.what}: from text`);
   }
 });
 
@@ -106,11 +106,11 @@ t.test('lock ranges of whole zones and single keys', async (t) => {
   const ones = '18446744073709551615';
   const text = (r: { start: Key; end: Key }): string[] =>
     [keyToString(r.start), keyToString(r.end)];
-  t.same(text(renameLockRange()), ['20.0.4.0.0.0', '20.0.4.0.0.0']);
-  t.same(text(orphanLockRange()), ['8.0.4.0.0.0', `8.0.4.${ones}.0.0`]);
-  t.same(text(xattrTotlLockRange()), ['12.0.0.0.0.0', `12.${ones}.255.${ones}.${ones}.255`]);
-  t.same(text(xattrIndxLockRange()), ['14.0.0.0.0.0', `14.${ones}.255.${ones}.${ones}.255`]);
-  t.same(text(quotaLockRange()), ['10.0.0.0.0.0', `10.${ones}.255.${ones}.${ones}.255`]);
+  t.strictSame(text(renameLockRange()), ['20.0.4.0.0.0', '20.0.4.0.0.0']);
+  t.strictSame(text(orphanLockRange()), ['8.0.4.0.0.0', `8.0.4.${ones}.0.0`]);
+  t.strictSame(text(xattrTotlLockRange()), ['12.0.0.0.0.0', `12.${ones}.255.${ones}.${ones}.255`]);
+  t.strictSame(text(xattrIndxLockRange()), ['14.0.0.0.0.0', `14.${ones}.255.${ones}.${ones}.255`]);
+  t.strictSame(text(quotaLockRange()), ['10.0.0.0.0.0', `10.${ones}.255.${ones}.${ones}.255`]);
 });
 
 const u64 = fc.oneof(fc.bigInt({ min: 0n, max: 0xffffffffffffffffn }),
@@ -135,7 +135,7 @@ t.test('stored keys step as key objects do, and back again', async (t) => {
   }));
   fc.assert(fc.property(anyKey, (k) =>
     compareKeys(k, keyOnes()) === 0 || compareKeys(incKey(k), k) === 1));
-  t.same(incKey(keyOnes()), keyZeros(), 'the last key wraps');
+  t.strictSame(incKey(keyOnes()), keyZeros(), 'the last key wraps');
 });
 
 t.test('text that is no key is refused', async (t) => {
@@ -143,6 +143,6 @@ t.test('text that is no key is refused', async (t) => {
     '-1.0.0.0.0.0', '1.0x2.0.0.0.0', ' 1.2.3.4.5.6']) {
     t.throws(() => keyFromString(s), { code: 'BAD_KEY' }, `'${s}'`);
   }
-  t.same(keyFromString(keyToString(makeKey({ zone: 16, first: 7n }))),
+  t.strictSame(keyFromString(keyToString(makeKey({ zone: 16, first: 7n }))),
     makeKey({ zone: 16, first: 7n }));
 });

@@ -22,7 +22,7 @@ t.test('shown blocks are read from memory, once', async (t) => {
   };
   t.equal(await fillAt(0), 0, 'nothing is shown');
   show(3, 4);
-  t.same([await fillAt(3), await fillAt(4), await fillAt(5)], [3, 4, 0]);
+  t.strictSame([await fillAt(3), await fillAt(4), await fillAt(5)], [3, 4, 0]);
   t.equal(await fillAt(3), 0, 'the second time it is the device that tells');
   t.equal(await fillAt(4, 4096), 0, 'whole blocks only');
   show(4, 3);

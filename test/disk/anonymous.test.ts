@@ -52,7 +52,7 @@ t.test('a volume of upstream', { skip: skipWithoutZstd() }, async (t) => {
   const [meta, data] = [new MemDevice('meta', old.sizeBytes), new MemDevice('data', 2 ** 30)];
   await loadFrom(path, meta, data);
   const [now, before] = [await checkVolume(meta, data), await checkVolume(old, data)];
-  t.same([now.findings, now.notes], [[], []], 'check is clean');
+  t.strictSame([now.findings, now.notes], [[], []], 'check is clean');
   for (const what of ['inodes', 'directories', 'entries', 'xattrs', 'extents'] as const) {
     t.equal(now.summary[what], before.summary[what], what);
   }
@@ -63,12 +63,12 @@ t.test('a volume of upstream', { skip: skipWithoutZstd() }, async (t) => {
     t.ok(lengths(is[kind]).join() === lengths(was[kind]).join(), `${kind} of the same lengths`);
   }
   const known = new Set(was.names.filter((name) => name.length > 3));
-  t.same(is.names.filter((name) => known.has(name)), [], 'no name is left');
+  t.strictSame(is.names.filter((name) => known.has(name)), [], 'no name is left');
   t.ok(is.targets.every((target) => /^[x/]*\0?$/.test(target)), 'no target is left');
   // A short name can be replaced by another one that was there.
   const own = was.xattrs.filter((name) => name.length > 'user.abc'.length &&
     !/^(system\.posix_acl_|security\.(selinux|capability))/.test(name));
-  t.same(own.filter((name) => is.xattrs.includes(name)), [], 'no name of an xattr is left');
+  t.strictSame(own.filter((name) => is.xattrs.includes(name)), [], 'no name of an xattr is left');
 });
 
 t.test('replacements of names', async (t) => {

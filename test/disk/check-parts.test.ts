@@ -33,7 +33,7 @@ t.test('tags and numbers', async (t) => {
   for (const c of v.xattr_tags) {
     const tags = parseTags(c.name);
     if (c.ret === 0) {
-      t.same(tags, { hide: c.hide === 1, indx: c.indx === 1, srch: c.srch === 1,
+      t.strictSame(tags, { hide: c.hide === 1, indx: c.indx === 1, srch: c.srch === 1,
         totl: c.totl === 1 }, c.name);
     } else {
       t.equal(tags, null, c.name);
@@ -60,7 +60,7 @@ t.test('srch entries', async (t) => {
     got.push(`${e.getBigUint64(0, true)} ${e.getBigUint64(8, true)} ${e.getBigUint64(16, true)}`);
   });
   t.equal(r.problem, '');
-  t.same(got, fv.srch_entries.map((e) => `${BigInt(`0x${e.hash}`)} ${e.ino} ${e.id}`));
+  t.strictSame(got, fv.srch_entries.map((e) => `${BigInt(`0x${e.hash}`)} ${e.ino} ${e.id}`));
   for (const [blk, height] of cv.srch.height_for_blk) {
     t.equal(heightFor(blk + 1), height, `height for block ${blk}`);
   }
@@ -184,7 +184,7 @@ t.test('totals resolve as readers resolve them', { skip: skipWithoutZstd() }, as
     }
     const r = await checkVolume(v.meta, v.data);
     const found = r.findings.filter((f) => f.id === 'CHK_TOTL').map((f) => f.message);
-    t.same(found, c.total === 0 && c.count === 0 ? []
+    t.strictSame(found, c.total === 0 && c.count === 0 ? []
       : [`a total differs from its xattrs by ${c.total}, its count by ${c.count}`],
     JSON.stringify(c.contribute));
   }

@@ -39,8 +39,8 @@ t.test('volumes written by upstream', { skip: skipWithoutZstd() }, async (t) => 
     await meta.close();
     await data.close();
     reports.set(name, r);
-    t.same(r.findings, [], `${name}: no findings`);
-    t.same([...new Set(r.notes.map((n) => n.id))].sort(), notes, `${name}: notes`);
+    t.strictSame(r.findings, [], `${name}: no findings`);
+    t.strictSame([...new Set(r.notes.map((n) => n.id))].sort(), notes, `${name}: notes`);
     t.ok(steps.length > 0 && steps.every(([done, total]) => done <= total), `${name}: progress`);
   }
   for (const name of ['small-tree', 'two-mounts']) {

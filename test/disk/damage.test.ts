@@ -23,7 +23,7 @@ t.test('damage', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
   for (const [name, base, r, cases] of await victims(t)) {
     await t.test(name, async (t) => {
       const clean = await check(base);
-      t.same(clean.findings, [], 'sound before');
+      t.strictSame(clean.findings, [], 'sound before');
       for (const c of cases) {
         const v = base.fork();
         c.hurt(v, r);
@@ -32,7 +32,7 @@ t.test('damage', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
         const ids = [...new Set(list.map((f) => f.id))].sort();
         ids.forEach((id) => seen.add(id));
         const want = [c.id, ...c.also ?? []].sort();
-        if (!t.same(ids, want, `${c.id}: ${c.what}`)) {
+        if (!t.strictSame(ids, want, `${c.id}: ${c.what}`)) {
           for (const f of list.slice(0, 5)) t.comment(JSON.stringify(f));
         }
       }
@@ -42,6 +42,6 @@ t.test('damage', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
     const missing = (Object.keys(KINDS) as FindingId[])
       .filter((id) => !seen.has(id) && !KINDS[id].startsWith('note:')
         && !NOT_FROM_DAMAGE.includes(id));
-    t.same(missing, []);
+    t.strictSame(missing, []);
   });
 });

@@ -62,11 +62,11 @@ t.test('what a failed flush loses is written again, in its newest version', asyn
     await clock.until(late, 60_000);
     await clock.until(d.flush(), 60_000);
     t.equal(lines.length, 1);
-    t.same(d.pending(), []);
+    t.strictSame(d.pending(), []);
     device.cut();
     const found = unit(0, 600);
     device.peek(0, found);
-    t.same([0, 4, 5, 6, 7, 8, 599].map((nr) => found[nr * UNIT]), [1, 1, 2, 2, 3, 1, 1]);
+    t.strictSame([0, 4, 5, 6, 7, 8, 599].map((nr) => found[nr * UNIT]), [1, 1, 2, 2, 3, 1, 1]);
   }
 });
 
@@ -143,7 +143,7 @@ t.test('each owner hears of an outage once', async (t) => {
   for (let i = 0; i < 4; i++) void d.put(i * MIB, unit(1, MIB / UNIT), 5 + i % 2);
   const flushed = d.flush();
   await clock.advance(5000);
-  t.same(told.sort(), [5, 6]);
+  t.strictSame(told.sort(), [5, 6]);
   device.faults = null;
   await clock.until(flushed, 10_000);
 });

@@ -43,12 +43,12 @@ t.test('volumes written by upstream', { skip: skipWithoutZstd() }, async (t) => 
     const data = await openDevice(paths.data, { readOnly: true });
     const dumpPath = join(sub, 'dump');
     const { head, unreadable } = await dumpTo(dumpPath, meta);
-    t.same([head.findingsNr, unreadable], [0, []], `${name}: is sound`);
+    t.strictSame([head.findingsNr, unreadable], [0, []], `${name}: is sound`);
     const newMeta = new MemDevice('new-meta', meta.sizeBytes + BLOCK_LG_SIZE);
     const newData = new MemDevice('new-data', data.sizeBytes);
     await loadFrom(dumpPath, newMeta, newData);
     t.equal(printed(newMeta), printed(meta), `${name}: prints the same`);
-    t.same(await checkVolume(newMeta, newData), await checkVolume(meta, data),
+    t.strictSame(await checkVolume(newMeta, newData), await checkVolume(meta, data),
       `${name}: check says the same`);
     await readSupers(newMeta, newData);
     await meta.close();
@@ -107,7 +107,7 @@ t.test('a damaged dump is refused at its fault, and nothing is written', async (
   await refused(Buffer.from('#!/bin/sh\nexit 0\n'), 'NOT_A_DUMP', /not a scoutfs metadata dump/,
     'another file');
   await refused(Buffer.alloc(0), 'NOT_A_DUMP', /not a scoutfs metadata dump/, 'an empty file');
-  t.same(target.log, [], 'nothing was written');
+  t.strictSame(target.log, [], 'nothing was written');
 });
 
 t.test('records with good checksums that belong elsewhere', async (t) => {
@@ -136,7 +136,7 @@ t.test('records with good checksums that belong elsewhere', async (t) => {
       ...records.map((r, i) => i === nr ? other : r)]));
     await t.rejects(loadFrom(path, target.device, data), { code: 'DUMP_DAMAGED' }, what);
   }
-  t.same(target.log, [], 'nothing was written');
+  t.strictSame(target.log, [], 'nothing was written');
 });
 
 t.test('heads that cannot be used', async (t) => {
@@ -178,8 +178,8 @@ t.test('a copy has an identity and addresses of its own', async (t) => {
   await loadFrom(path, meta, data, { ...copy, slots: [{ ...SLOT, port: 4001 }] });
   const [old, now] = [await readOfflineSuper(from), await readSupers(meta, data)];
   t.not(now.meta.hdr.fsid, old.sb.hdr.fsid);
-  t.notSame(now.meta.uuid, old.sb.uuid);
-  t.same((await checkVolume(meta, data)).findings, [], 'every block has the new fsid');
+  t.strictNotSame(now.meta.uuid, old.sb.uuid);
+  t.strictSame((await checkVolume(meta, data)).findings, [], 'every block has the new fsid');
 });
 
 t.test('a damaged volume is dumped and loaded as it is', async (t) => {

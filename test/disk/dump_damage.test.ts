@@ -36,7 +36,7 @@ t.test('damaged volumes', { skip: skipWithoutZstd() }, async (t) => {
       await dumpTo(path, v.meta);
       const [meta, data] = [new MemDevice('m', v.meta.sizeBytes), new MemDevice('d', v.data.sizeBytes)];
       await loadFrom(path, meta, data);
-      t.same(said(await checkVolume(meta, data)), said(before), what);
+      t.strictSame(said(await checkVolume(meta, data)), said(before), what);
       await dumpTo(path, v.meta, { anonymous: true });
       await loadFrom(path, meta, data, { force: true });
       t.ok((await checkVolume(meta, data)).summary.items > 0, `${what}, anonymous`);

@@ -117,26 +117,26 @@ t.test('hostile', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
   await t.test('a block that cannot be read', async (t) => {
     const blkno = rich.sb().fsRoot.ref.blkno;
     const r = await checkVolume(new FailingDevice(rich.meta, blkno * 65536), rich.data);
-    t.same(r.findings.map((f) => f.id), ['CHK_BLOCK_READ']);
+    t.strictSame(r.findings.map((f) => f.id), ['CHK_BLOCK_READ']);
     t.ok(r.notes.some((n) => n.id === 'CHK_SKIPPED'), 'says what was left out');
     const s = await checkVolume(new FailingDevice(rich.meta, 65536), rich.data);
-    t.same(s.findings.map((f) => f.id), ['CHK_BLOCK_READ'], 'the super block');
+    t.strictSame(s.findings.map((f) => f.id), ['CHK_BLOCK_READ'], 'the super block');
   });
 
   await t.test('devices that are too small', async (t) => {
     const tiny = new OverlayDevice(rich.meta, 4096);
     const r = await checkVolume(tiny, rich.data);
-    t.same(r.findings.map((f) => f.id), ['CHK_SUPER_SIZE']);
+    t.strictSame(r.findings.map((f) => f.id), ['CHK_SUPER_SIZE']);
     const short = new OverlayDevice(rich.data, 1 << 20);
     const s = await checkVolume(rich.meta, short);
-    t.same([...new Set(s.findings.map((f) => f.id))], ['CHK_SUPER_SIZE']);
+    t.strictSame([...new Set(s.findings.map((f) => f.id))], ['CHK_SUPER_SIZE']);
   });
 
   await t.test('the memory limit', async (t) => {
     await t.rejects(checkVolume(rich.meta, rich.data, { memoryLimitBytes: 300000 }),
       { code: 'CHECK_MEMORY', errno: 'ENOMEM' });
     const r = await checkVolume(rich.meta, rich.data, { memoryLimitBytes: 8 << 20 });
-    t.same(r.findings, [], 'a small volume needs little');
+    t.strictSame(r.findings, [], 'a small volume needs little');
   });
 
   await t.test('findings say where', async (t) => {
@@ -145,7 +145,7 @@ t.test('hostile', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
     v.editValue({ zone: 16, first: BigInt(ino), type: 4 }, (b) => { b.setUint8(0, 77); });
     v.editValue({ zone: 16, first: 1n, type: 4 }, (b) => { b.setUint8(0, 77); });
     const { findings } = await checkVolume(v.meta, v.data);
-    t.same(findings.map((f) => [f.id, f.ino, f.path]),
+    t.strictSame(findings.map((f) => [f.id, f.ino, f.path]),
       [['CHK_DIR_SIZE', 1, '/'], ['CHK_DIR_SIZE', ino, '/d/e']]);
   });
 

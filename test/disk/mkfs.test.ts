@@ -57,9 +57,10 @@ t.test('vectors: volumes', async (t) => {
     for (const b of v.blocks) await checkBytes(t, b.device === 'meta' ? meta : data, b);
     const places = (which: string): string[] => v.blocks
       .filter((b) => b.device === which).map((b) => `${b.byte_offset}+${b.size}`).sort();
-    t.same(m.log.filter((l) => l !== 'flush').sort(), places('meta'), `${v.name}: no more blocks`);
-    t.same(d.log, [...places('data'), 'flush'], `${v.name}: no more data blocks`);
-    t.same(m.log.slice(-2), ['65536+4096', 'flush'], `${v.name}: the super block is last`);
+    t.strictSame(m.log.filter((l) => l !== 'flush').sort(), places('meta'),
+      `${v.name}: no more blocks`);
+    t.strictSame(d.log, [...places('data'), 'flush'], `${v.name}: no more data blocks`);
+    t.strictSame(m.log.slice(-2), ['65536+4096', 'flush'], `${v.name}: the super block is last`);
     t.equal(remarks.map((r) => `${r.replace(/^err: /, '')}\n`).join(''), v.stderr);
     t.match(await readSupers(meta, data), { meta: { fmtVers: v.inputs.format_version } },
       `${v.name}: can be mounted`);
@@ -112,17 +113,17 @@ t.test('vectors: the layout of a volume of 64 GiB each', async (t) => {
   const table = root.length - LEAF_HASH_BYTES;
   const buckets = Array.from({ length: LEAF_HASH_BYTES / 2 }, (_, i) =>
     [i, v.getUint16(table + 2 * i, true)]);
-  t.same(buckets.filter(([, off]) => off !== 0), want.fs_root.hash_buckets);
+  t.strictSame(buckets.filter(([, off]) => off !== 0), want.fs_root.hash_buckets);
   const list = await readBlock(meta, 'large', want.server_meta_avail_0.blkno);
   const { start, nr, first, last } = want.server_meta_avail_0;
   t.match(AllocListBlock.read(viewOf(list), 0), { start, nr });
   const entry = (i: number): number =>
     Number(viewOf(list).getBigUint64(AllocListBlock.size + i * 8, true));
-  t.same([entry(0), entry(nr - 1)], [first, last]);
+  t.strictSame([entry(0), entry(nr - 1)], [first, last]);
   t.equal(sb.dataAlloc.root.ref.blkno, want.data_alloc.blkno);
   const extents = freeExtents(await readBlock(meta, 'large', want.data_alloc.blkno));
   t.match(extents, want.data_alloc.items.map(({ zone, end, len }) => ({ zone, ends: end, len })));
-  t.same(sb.metaAlloc.map((a) => [a.root.ref.blkno, a.totalLen]),
+  t.strictSame(sb.metaAlloc.map((a) => [a.root.ref.blkno, a.totalLen]),
     want.meta_alloc.map((a) => [a.blkno, a.len]));
   await meta.close();
   await data.close();
@@ -185,7 +186,7 @@ t.test('refusals, with nothing written', async (t) => {
     await t.rejects(mkfs(meta.device, data.device,
       { slots: [SLOT], allowSmallSize: true, ...r.opts }, envWith([])),
     { code: r.code, errno: 'EINVAL' }, r.what);
-    t.same([...meta.log, ...data.log], [], `${r.what}: nothing written`);
+    t.strictSame([...meta.log, ...data.log], [], `${r.what}: nothing written`);
     await meta.device.close();
     await data.device.close();
   }
@@ -197,7 +198,7 @@ t.test('the least sizes that hold a volume', async (t) => {
   const meta = await imageDevice(dir, 'meta.img', 1033 * 65536);
   const data = await imageDevice(dir, 'data.img', 65 * 4096);
   const sb = await mkfs(meta, data, { slots: [SLOT], allowSmallSize: true }, envWith([]));
-  t.same(sb.metaAlloc.map((r) => r.totalLen), [1, 1]);
+  t.strictSame(sb.metaAlloc.map((r) => r.totalLen), [1, 1]);
   t.equal(sb.dataAlloc.totalLen, 1);
   t.equal(checkBlock(await readBlock(meta, 'large', 1030), { blkno: 1030, seq: 1n }), null);
   await meta.close();
@@ -215,7 +216,7 @@ t.test('limits', async (t) => {
   }, envWith(remarks));
   t.equal(sb.totalMetaBlocks, 2048);
   t.equal(sb.totalDataBlocks, 262144);
-  t.same(remarks, [
+  t.strictSame(remarks, [
     'out: Limiting use of 256.00MB meta device to 128.00MB',
     'err: 128.00MB too small for min 64.00GB meta device, allowing with -A',
     'out: Device size limit of 2.00GB for data device is greater than 1.00GB available, ignored.',

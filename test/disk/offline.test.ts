@@ -95,7 +95,7 @@ t.test('vectors: offline_tools', async (t) => {
   await check(meta);
   await prepareEmptyDataDevice(meta, fresh);
   await check(fresh);
-  t.same(steps, [], 'every step was made');
+  t.strictSame(steps, [], 'every step was made');
   t.match(await readSupers(meta, fresh), { meta: { totalDataBlocks: 262144 } },
     'the new pair can be mounted');
 });
@@ -110,7 +110,7 @@ t.test('only the bytes of the change are touched', async (t) => {
   await changeFormatVersion(meta, data, 2);
   const diff = [...(await superBytes(meta)).entries()]
     .filter(([i, b]) => b !== before[i]).map(([i]) => i);
-  t.same(diff.filter((i) => i > 3), [40]);
+  t.strictSame(diff.filter((i) => i > 3), [40]);
 });
 
 t.test('change-format-version', async (t) => {
@@ -125,7 +125,7 @@ t.test('change-format-version', async (t) => {
   await t.rejects(readSupers(meta, data), { code: 'BAD_SUPER' }, 'cannot be mounted');
   const m = recorded(meta);
   t.match(await changeFormatVersion(m.device, data, 2), { changed: true });
-  t.same(m.log, [], 'the first copy was right already');
+  t.strictSame(m.log, [], 'the first copy was right already');
   t.match(await readSupers(meta, data), { data: { fmtVers: 2 } });
   await t.rejects(changeFormatVersion(meta, data, 1), { code: 'VERSION_DOWNGRADE', errno: 'EPERM' },
     'downgrade');
@@ -142,10 +142,11 @@ t.test('change-quorum-config', async (t) => {
   await t.rejects(changeQuorumConfig(meta, []), { code: 'BAD_SLOTS' });
   const m = recorded(meta);
   await changeQuorumConfig(m.device, slots);
-  t.same(m.log, [`${SUPER_OFFSET}+4096`, 'flush'], 'quorum blocks are not touched');
+  t.strictSame(m.log, [`${SUPER_OFFSET}+4096`, 'flush'], 'quorum blocks are not touched');
   const { sb } = await readOfflineSuper(meta);
   t.equal(sb.qconf.version, 2);
-  t.same(sb.qconf.slots.map((s) => s.addr.family), [1, ...Array.from({ length: 14 }, () => 0)],
+  t.strictSame(sb.qconf.slots.map((s) => s.addr.family),
+    [1, ...Array.from({ length: 14 }, () => 0)],
     'slot 3 is gone');
 });
 

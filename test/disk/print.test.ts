@@ -136,14 +136,15 @@ t.test('vectors: srch_entries', async (t) => {
   for (const e of entries) {
     const { entry, bytes } = decodeSrchEntry(new DataView(hexBytes(e.bytes).buffer), 0, prev);
     t.equal(bytes, e.bytes.length / 2);
-    t.same(entry, { hash: BigInt(`0x${e.hash}`), ino: BigInt(e.ino), id: BigInt(e.id) }, e.bytes);
+    t.strictSame(entry, { hash: BigInt(`0x${e.hash}`), ino: BigInt(e.ino), id: BigInt(e.id) },
+      e.bytes);
     prev = entry;
   }
 });
 
 t.test('lines of tokens', async (t) => {
-  t.same(tokenLines('  x: ', [], 3), { text: '  x: ', counted: true });
+  t.strictSame(tokenLines('  x: ', [], 3), { text: '  x: ', counted: true });
   const tokens = Array.from({ length: 30 }, (_, i) => `${1000 + i},${i}`);
   const { text } = tokenLines('  x: ', tokens, 3);
-  t.same(text.split(/\s+/).filter((w) => w !== '' && w !== 'x:'), tokens, 'nothing is lost');
+  t.strictSame(text.split(/\s+/).filter((w) => w !== '' && w !== 'x:'), tokens, 'nothing is lost');
 });

@@ -43,7 +43,7 @@ t.test('trees written anew for smaller devices', { skip: skipWithoutZstd() }, as
     const [meta, data] = [new MemDevice('meta', 100 << 20), new MemDevice('data', 16 * 2 ** 30)];
     await loadFrom(path, meta, data);
     const report = await checkVolume(meta, data);
-    t.same([report.findings, report.notes], [[], []], `${name}: check is clean`);
+    t.strictSame([report.findings, report.notes], [[], []], `${name}: check is clean`);
     const now = await readSupers(meta, data);
     t.equal(itemsOf(meta, now.meta), itemsOf(old, sb), `${name}: has the same items`);
     t.equal(now.meta.totalMetaBlocks, 1600);
@@ -51,7 +51,7 @@ t.test('trees written anew for smaller devices', { skip: skipWithoutZstd() }, as
     const small = new MemDevice('small', 1 << 20);
     await loadFrom(path, meta, small, { force: true, offline: true });
     const offline = await checkVolume(meta, small);
-    t.same(offline.findings, [], `${name}: check is clean without file data`);
+    t.strictSame(offline.findings, [], `${name}: check is clean without file data`);
     t.equal(offline.summary.mappedDataBlocks, 0);
     t.equal(offline.summary.entries, report.summary.entries);
     await old.close();
@@ -75,7 +75,7 @@ t.test('a metadata device that is just large enough', { skip: skipWithoutZstd() 
     { code: 'DEVICE_TOO_SMALL' });
   const enough = new MemDevice('enough', needed * BLOCK_LG_SIZE);
   await loadFrom(path, enough, data);
-  t.same((await checkVolume(enough, data)).findings, []);
+  t.strictSame((await checkVolume(enough, data)).findings, []);
 });
 
 t.test('a tree of three levels', async (t) => {
@@ -102,5 +102,5 @@ t.test('a tree of three levels', async (t) => {
   let seen = 0;
   while (cursor.next()) seen++;
   t.equal(seen, items);
-  t.same([report.findings, report.notes], [[], []]);
+  t.strictSame([report.findings, report.notes], [[], []]);
 });

@@ -116,7 +116,7 @@ t.test('blocks', async (t) => {
   block.fill(0x33);
   sealBlock(block, hdr);
   await writeBlock(dev, 'large', 3, block);
-  t.same(await readChecked(dev, 'large', 3, hdr), block);
+  t.strictSame(await readChecked(dev, 'large', 3, hdr), block);
   t.equal(checkBlock(block, { ...hdr, seq: 8n }), 'seq is 0x9, not 0x8');
   t.equal(checkBlock(block, { ...hdr, fsid: 8n }), 'fsid is 0x7, not 0x8');
   t.equal(checkBlock(block, { ...hdr, blkno: 4 }), 'blkno is 0x3, not 0x4');

@@ -35,7 +35,8 @@ t.test('transfers', async (t) => {
   const rw = pages(2, PROT_READ | PROT_WRITE);
   await memory.write(tid, rw + BigInt(PAGE) - 3n, bytes('across'));
   t.equal(text(await memory.read(tid, rw + BigInt(PAGE) - 3n, 6)), 'across', 'what was written');
-  t.same(await memory.read(tid, rw + BigInt(PAGE) + 3n, 2), new Uint8Array(2), 'and nothing else');
+  t.strictSame(await memory.read(tid, rw + BigInt(PAGE) + 3n, 2), new Uint8Array(2),
+    'and nothing else');
   await memory.write(tid, 0n, new Uint8Array(0));
   const many = await Promise.all(Array.from({ length: 50 }, () => memory.read(tid, rw, PAGE)));
   t.ok(many.every((b) => text(b.subarray(PAGE - 3)) === 'acr'), 'more at once than may run');
@@ -59,7 +60,7 @@ t.test('transfers', async (t) => {
   await fails('a range that wraps', 'EFAULT', memory.read(tid, 2n ** 64n - 8n, 16));
   await fails('nobody', 'EPERM', memory.read(0, rw, 1));
   await fails('a thread that is gone', 'EFAULT', memory.read(2 ** 22 + 1, rw, 1));
-  t.same(warnings, []);
+  t.strictSame(warnings, []);
 });
 
 t.test('mappings', async (t) => {

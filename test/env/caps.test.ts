@@ -44,8 +44,8 @@ t.test('this process', { skip: process.getuid?.() === 0 ? false : 'not root' }, 
   t.equal(hasCapability(0, CAP_SYS_ADMIN), false);
   // Node adds the effective group
   const groups = (all: number[]): number[] => all.filter((g) => g !== process.getegid?.()).sort();
-  t.same(groups(groupsOf(process.pid)), groups(process.getgroups?.() ?? []));
-  t.same(groupsOf(0), []);
-  t.same(groupsOf(2 ** 22 + 1), []);
+  t.strictSame(groups(groupsOf(process.pid)), groups(process.getgroups?.() ?? []));
+  t.strictSame(groupsOf(0), []);
+  t.strictSame(groupsOf(2 ** 22 + 1), []);
   t.end();
 });

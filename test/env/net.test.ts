@@ -26,7 +26,7 @@ t.test('bytes both ways, then the end', async (t) => {
   });
   const socket = await realNet.connect(listener.local,
     { timeoutMs: 1000, silenceTimeoutMs: SILENCE_MS });
-  t.same(socket.remote, listener.local);
+  t.strictSame(socket.remote, listener.local);
   const echoed = await new Promise<string>((resolve) => {
     let text = '';
     socket.start({
@@ -70,6 +70,6 @@ t.test('datagrams', async (t) => {
   const arrived = new Promise<void>((resolve) => { wake = resolve; });
   b.send(new TextEncoder().encode('vote'), a.local);
   await arrived;
-  t.same(got, [`vote from ${endpointString(b.local)}`]);
+  t.strictSame(got, [`vote from ${endpointString(b.local)}`]);
   await Promise.all([a.close(), b.close()]);
 });

@@ -8,23 +8,23 @@ import { runCommand } from '../../host/env/os/run_command.js';
 import { tempDir } from '../lib/shared.js';
 
 t.test('status and standard error come back', async (tt) => {
-  tt.same(await runCommand(['true']), { status: 0, stderr: '' });
-  tt.same(await runCommand(['sh', '-c', 'echo "$0 $1" >&2; exit 32', 'a  b', '']),
+  tt.strictSame(await runCommand(['true']), { status: 0, stderr: '' });
+  tt.strictSame(await runCommand(['sh', '-c', 'echo "$0 $1" >&2; exit 32', 'a  b', '']),
     { status: 32, stderr: 'a  b' });
-  tt.same(await runCommand(['sh', '-c', 'kill -9 $$']), { status: -1, stderr: '' });
+  tt.strictSame(await runCommand(['sh', '-c', 'kill -9 $$']), { status: -1, stderr: '' });
 });
 
 t.test('a command that is given up is killed, and not waited for', async (tt) => {
   const hurry = new AbortController();
   const ended = runCommand(['sh', '-c', 'echo $$ >&2; exec sleep 600'], undefined, hurry.signal);
   setTimeout(() => { hurry.abort(); }, 200);
-  tt.same(await ended, { status: -1, stderr: '' });
+  tt.strictSame(await ended, { status: -1, stderr: '' });
 });
 
 t.test('more than a pipe holds is read while it runs', async (tt) => {
   const script = 'head -c 300000 /dev/zero | tr "\\0" x >&2';
   const { status, stderr } = await runCommand(['sh', '-c', script]);
-  tt.same([status, stderr.length], [0, 300_000]);
+  tt.strictSame([status, stderr.length], [0, 300_000]);
 });
 
 t.test('it has the environment, the given descriptor, and no other', async (tt) => {
@@ -49,5 +49,5 @@ t.test('a command that is not there', async (tt) => {
 t.test('many at once', async (tt) => {
   const numbers = Array.from({ length: 40 }, (_, nr) => nr);
   const ended = await Promise.all(numbers.map((nr) => runCommand(['sh', '-c', `exit ${nr}`])));
-  tt.same(ended.map((e) => e.status), numbers);
+  tt.strictSame(ended.map((e) => e.status), numbers);
 });

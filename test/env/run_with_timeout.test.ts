@@ -26,6 +26,6 @@ t.test('control files come back as they are', async (t) => {
   fs.mkdirSync(join(dir, 'd'));
   for (const [name, text] of Object.entries(texts)) fs.writeFileSync(join(dir, name), text);
   fs.symlinkSync('/proc/self/mem', join(dir, 'unreadable'));
-  t.same(Object.fromEntries(await readControl(dir, ['*', 'd/*', 'none*']) ?? []), texts);
+  t.strictSame(Object.fromEntries(await readControl(dir, ['*', 'd/*', 'none*']) ?? []), texts);
   t.equal(await readControl(join(dir, 'gone'), ['*']), null);
 });

@@ -39,7 +39,7 @@ t.test('the next start takes the prepared thread, and its own data', async (tt) 
   prepareThread(module);
   const memory = new Int32Array(new SharedArrayBuffer(4));
   const [first, second] = await Promise.all([said({ memory }), said('second')]);
-  tt.same([first.data, second.data], [{ memory }, 'second']);
+  tt.strictSame([first.data, second.data], [{ memory }, 'second']);
   tt.ok(first.threadId < second.threadId, 'the thread that was there before');
 });
 
@@ -51,6 +51,6 @@ t.test('a prepared thread that nobody wants ends with the process', (tt) => {
     setTimeout(() => {}, 300);
   `);
   const { status, signal } = spawnSync(process.execPath, [program], { timeout: 60_000 });
-  tt.same([status, signal], [0, null]);
+  tt.strictSame([status, signal], [0, null]);
   tt.end();
 });

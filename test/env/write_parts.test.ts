@@ -31,6 +31,6 @@ t.test('parts lie behind each other on the device', async (t) => {
   await writeParts(device, 44 * UNIT, [new Uint8Array(UNIT).fill(44), units(45)]);
   await writeParts(device, 46 * UNIT, [units(46)]);
   const bytes = fs.readFileSync(path);
-  t.same(Array.from({ length: 47 }, (_, i) => bytes[i * UNIT + 17]),
+  t.strictSame(Array.from({ length: 47 }, (_, i) => bytes[i * UNIT + 17]),
     Array.from({ length: 47 }, (_, i) => i));
 });

@@ -222,9 +222,9 @@ t.test('files that change while a move waits for them are looked at again', asyn
   await f.write(0, Buffer.alloc(2 * BLOCK, 1));
   await g.write(0, source);
   const behind = { fromOff: 0n, toOff: BigInt(4 * BLOCK), len: BigInt(3 * BLOCK) };
-  t.same(await Promise.all([a.release(0, 2), a.move(g, behind)]), [0, 'ENODATA']);
+  t.strictSame(await Promise.all([a.release(0, 2), a.move(g, behind)]), [0, 'ENODATA']);
   const { dataVersion } = await a.stat();
-  t.same(await a.blocks(), [0, 2], 'what is offline can still be staged');
+  t.strictSame(await a.blocks(), [0, 2], 'what is offline can still be staged');
   t.ok((await g.read(0, 3 * BLOCK)).equals(source), 'nothing has moved');
   t.equal(await a.stage(0, Buffer.alloc(2 * BLOCK, 1), { dataVersion }), 2 * BLOCK);
 });
@@ -236,7 +236,7 @@ t.test('a write whose file is released half way is a short one', async (t) => {
   const writing = f.write(2 * BLOCK, Buffer.alloc(12 * BLOCK, 2));
   t.equal(await a.release(0, 1), 0);
   await t.rejects(writing, { message: /^short write: \d+ of 49152$/ });
-  t.same((await a.blocks())[1], 1);
+  t.strictSame((await a.blocks())[1], 1);
 });
 
 t.test('a write over offline blocks behind the end wakes who waits for them', async (t) => {
@@ -247,7 +247,7 @@ t.test('a write over offline blocks behind the end wakes who waits for them', as
   t.equal(await new Archive(f).release(1, 1), 0);
   const growing = f.setattr({ valid: SET_SIZE, size: 3 * BLOCK });
   await new Promise((resolve) => { setImmediate(resolve); });
-  t.same(waited(), [1]);
+  t.strictSame(waited(), [1]);
   await f.write(BLOCK, Buffer.alloc(BLOCK, 2));
-  if (t.same(waited(), [])) t.equal((await growing).size, 3 * BLOCK);
+  if (t.strictSame(waited(), [])) t.equal((await growing).size, 3 * BLOCK);
 });

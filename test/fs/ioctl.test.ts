@@ -49,7 +49,7 @@ t.test('every ioctl of the vectors', async (t) => {
     t.equal(io.cmd, v.value, name);
     t.equal(io.nr, v.nr, name);
     t.equal(io.arg.size, v.size, `${name}: size`);
-    t.same(ours(io.arg as never), flat(v.struct), `${name}: fields`);
+    t.strictSame(ours(io.arg as never), flat(v.struct), `${name}: fields`);
     const input = !v.struct_read_by_fs ? 'none' : v.fuse_in_size > 0 ? 'request' : 'memory';
     t.equal(io.input, input, `${name}: what is read`);
     const output = v.struct_written_by_fs === null ? 'none'
@@ -69,11 +69,11 @@ t.test('elements of arrays, and flags', async (t) => {
     [table.XattrIndexEntry, 'xattr_index_entry'], [table.QuotaRule, 'quota_rule'],
   ];
   for (const [struct, name] of elements) {
-    t.same(ours(struct as never), flat(`scoutfs_ioctl_${name}`), name);
+    t.strictSame(ours(struct as never), flat(`scoutfs_ioctl_${name}`), name);
     t.equal((struct as Struct<never>).size, V.structs[`scoutfs_ioctl_${name}`]?.size, name);
   }
   // the path has no size of its own, and bit fields have no offsets
-  t.same(ours(table.InoPathResult as never),
+  t.strictSame(ours(table.InoPathResult as never),
     flat('scoutfs_ioctl_ino_path_result').filter(([name]) => name !== 'path'));
   t.equal(table.AllocDetailEntry.size, V.structs['scoutfs_ioctl_alloc_detail_entry']?.size);
   const constant = (name: string): bigint => BigInt(V.constants[`SCOUTFS_${name}`] ?? '-1');
@@ -86,10 +86,10 @@ t.test('elements of arrays, and flags', async (t) => {
 t.test('values survive their stored form', async (t) => {
   const all = { ino: 2n ** 64n - 1n, iblock: 2n ** 53n + 1n, op: 255 };
   const bytes = table.DataWaitingEntry.encodeAll([{}, all]);
-  t.same(table.DataWaitingEntry.decodeAll(bytes, 2), [{ ino: 0n, iblock: 0n, op: 0 }, all]);
+  t.strictSame(table.DataWaitingEntry.decodeAll(bytes, 2), [{ ino: 0n, iblock: 0n, op: 0 }, all]);
   const { arg } = table.IOCTLS.DATA_WAIT_ERR;
   t.equal(arg.decode(arg.encode({ err: -5n })).err, -5n, 'signed');
   const rule = { nameVal: [1n, 2n ** 64n - 1n, 3n], nameSource: [1, 2, 3] };
   const back = table.QuotaRule.decode(table.QuotaRule.encode(rule));
-  t.same([back.nameVal, back.nameSource, back.limit], [rule.nameVal, rule.nameSource, 0n]);
+  t.strictSame([back.nameVal, back.nameSource, back.limit], [rule.nameVal, rule.nameSource, 0n]);
 });

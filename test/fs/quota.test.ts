@@ -31,9 +31,9 @@ void t.test('vectors', (t) => {
   for (const v of all) {
     const bytes = Buffer.from(v.val_hex, 'hex');
     const rule = QuotaRuleVal.read(new DataView(bytes.buffer, bytes.byteOffset), 0);
-    t.same(Buffer.from(ruleBytes(rule)), bytes, v.text);
+    t.strictSame(Buffer.from(ruleBytes(rule)), bytes, v.text);
     t.equal(ruleState(rule) !== 'invalid', v.valid === 1, v.text);
-    if (/^\d/.test(v.text)) t.same(ruleBytes(ruleOf(v.text)), new Uint8Array(bytes), v.text);
+    if (/^\d/.test(v.text)) t.strictSame(ruleBytes(ruleOf(v.text)), new Uint8Array(bytes), v.text);
     t.strictSame(ruleKey(bytes), { ...v.key, first: BigInt(v.key.first),
       second: BigInt(v.key.second), third: BigInt(v.key.third) }, v.text);
   }

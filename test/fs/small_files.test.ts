@@ -32,11 +32,11 @@ void t.test('what was written is read from memory, until others may have changed
   const read = async (expected: Uint8Array, what: string, by = m): Promise<number> => {
     const before = v.data.stats.reads;
     const bytes = await w.run(by.kernel.read(ino, 0, 4 * SIZE));
-    t.same(Buffer.from(bytes).equals(Buffer.from(expected)), true, what);
+    t.strictSame(Buffer.from(bytes).equals(Buffer.from(expected)), true, what);
     return v.data.stats.reads - before;
   };
   t.equal(await read(of(1), 'after an fsync'), 0, 'the device is not asked');
-  t.same(await w.run(k.read(ino, UNIT, 10)), of(1, 10), 'a part');
+  t.strictSame(Buffer.from(await w.run(k.read(ino, UNIT, 10))), of(1, 10), 'a part');
   await w.run(k.setattr(ino, { valid: SET_MODE, mode: 0o600 }));
   t.equal(await read(of(1), 'with another mode'), 0, 'other attributes change nothing');
   const before = v.data.stats.reads;
@@ -79,7 +79,7 @@ void t.test('what was written is read from memory, until others may have changed
   await w.run(archive.move(from, ino, { fromBlock: 0, toBlock: 0, lenBlocks: 3,
     stageVersion: version }));
   await w.run(k.fsync(ino));
-  t.same(await w.run(k.read(ino, 0, SIZE)), of(9), 'staged by moving blocks');
+  t.strictSame(Buffer.from(await w.run(k.read(ino, 0, SIZE))), of(9), 'staged by moving blocks');
   await w.run(other.unmount());
 
   const late = await w.run(k.writeFile(ROOT_INO, 'h', of(10)));
@@ -94,7 +94,7 @@ void t.test('what was written is read from memory, until others may have changed
   dying.crash();
   const there = await w.run(k.readBy(late, 0, SIZE, true));
   t.equal(there[0], 11, 'a mount wrote in place before it died');
-  t.same(await w.run(k.read(late, 0, SIZE)), there, 'and its bytes are what everybody reads');
+  t.strictSame(await w.run(k.read(late, 0, SIZE)), there, 'and its bytes are what everybody reads');
   await w.run(m.unmount());
 });
 

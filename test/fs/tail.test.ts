@@ -53,10 +53,10 @@ for (const [i, [what, grow]] of GROW.entries()) {
     const size = Number((await w.run(m.kernel.getattr(ino))).size);
     const bytes = await w.run(m.kernel.read(ino, 0, size));
     t.ok(size > SIZE && bytes.length === size);
-    t.same(bytes.subarray(0, SIZE), new Uint8Array(SIZE).fill(7 + i), 'what was there');
+    t.strictSame(bytes.subarray(0, SIZE), new Uint8Array(SIZE).fill(7 + i), 'what was there');
     t.notOk(bytes.includes(JUNK), 'zeros and what was written');
     await w.run(m.unmount());
-    t.same((await checkVolume(v.meta, v.data)).findings, []);
+    t.strictSame((await checkVolume(v.meta, v.data)).findings, []);
   });
 }
 
@@ -75,5 +75,5 @@ t.test('a mount that had the lock meanwhile wrote in place and died', async (t) 
   const bytes = await w.run(m.kernel.read(ino, 0, 3 * UNIT));
   t.notOk(bytes.includes(JUNK), 'and never comes to light');
   await w.run(m.unmount());
-  t.same((await checkVolume(v.meta, v.data)).findings, []);
+  t.strictSame((await checkVolume(v.meta, v.data)).findings, []);
 });

@@ -214,7 +214,7 @@ void t.test('equal hashes, ids and replaced values', async (t) => {
   t.equal(await f.get('user.first'), 'c');
   await f.remove('user.first');
   await f.set('user.first', 'd');
-  t.notSame(ids(), before, 'a new one does not');
+  t.strictNotSame(ids(), before, 'a new one does not');
   await f.m.run((op) => { op.lockInode(f.ino, MODE_READ); });
   t.strictSame(f.bad(), []);
 });
@@ -321,9 +321,10 @@ void t.test('a total that is no number stops deletion', async (t) => {
 void t.test('tags end where the name ends', async (t) => {
   const name = Buffer.from('scoutfs.hide.hide.x');
   t.strictSame(parseTags(name.subarray(0, 18)), null, 'hide. twice');
-  t.same(parseTags(name.subarray(0, 17)), { hide: true, indx: false, srch: false, totl: false },
+  t.strictSame(parseTags(name.subarray(0, 17)),
+    { hide: true, indx: false, srch: false, totl: false },
     'the second one is not whole');
-  t.same(parseTags(name.subarray(0, 13))?.hide, false, 'shorter than 14 bytes');
+  t.strictSame(parseTags(name.subarray(0, 13))?.hide, false, 'shorter than 14 bytes');
   // the value goes on where the name stops
   const f = await File.make();
   t.equal(await f.set('scoutfs.hide.srch', '.x'), 'ok');

@@ -106,10 +106,11 @@ t.test('INIT', async (t) => {
   }
   t.equal(out.readUInt32LE(20), 1 << 20, 'max_write');
   await tick();
-  t.same(sim.device.notifications.map((n) => n.code), [8, 9], 'INC_EPOCH and PRUNE are probed');
+  t.strictSame(sim.device.notifications.map((n) => n.code), [8, 9],
+    'INC_EPOCH and PRUNE are probed');
 
   await sim.session.agreed();
-  t.same(sim.session.fallBacks(), []);
+  t.strictSame(sim.session.fallBacks(), []);
 });
 
 t.test('kernels that cannot serve a mount are refused by name', async (t) => {
@@ -150,13 +151,13 @@ t.test('a kernel of 2021: a short INIT, no INC_EPOCH, no PRUNE', async (t) => {
   t.equal(device.answer().error, 0);
   await session.drain.drain(0, MODE.write, MODE.null);
   t.notOk(device.notifications.some((n) => n.code === 8), 'INC_EPOCH is not sent again');
-  t.same(fatal, []);
+  t.strictSame(fatal, []);
 
   const ino = nodeOf(made, 0);
   session.drain.prune(0);
-  t.same(evicted, [], 'it was named a moment ago');
+  t.strictSame(evicted, [], 'it was named a moment ago');
   await sleep(1500);
-  t.same(evicted, [ino], 'now it counts as unused');
+  t.strictSame(evicted, [ino], 'now it counts as unused');
   t.notOk(device.notifications.some((n) => n.code === 9), 'PRUNE is not sent again');
   vfs.getattr = () => { throw errnoError('ENOENT'); };
   device.request(OP.GETATTR, 8, ino, body(0, 0, 0n));
@@ -182,7 +183,7 @@ t.test('requests that do not add up', async (t) => {
   device.request(OP.MKDIR, 18, 1, body(0o755, 0, 'd'), body(24, 32, 1, 7));
   t.equal(device.answer().error, EIO, 'an extension longer than the request');
   device.request(OP.BATCH_FORGET, 20, 0, body(1000, 0, 5n, 1n));
-  t.same(device.replies, [], 'a batch that claims too much is cut');
+  t.strictSame(device.replies, [], 'a batch that claims too much is cut');
   device.request(63, 22, 1, new Uint8Array(0));
   t.equal(device.answer().error, ENOSYS, 'an opcode from the future');
   for (const opcode of [OP.COPY_FILE_RANGE, OP.COPY_FILE_RANGE_64, OP.BMAP, OP.POLL, OP.ACCESS]) {
@@ -206,7 +207,7 @@ t.test('who asks', async (t) => {
   mkdir(device, 10, 'a');
   device.request(OP.MKDIR, 12, 1, Buffer.concat([body(0o755, 0), Buffer.from('b\0')]),
     body(16, 32, 1, 777));
-  t.same(calls, [{ uid: 1000, gid: 100, pid: 4242, suppGid: -1 },
+  t.strictSame(calls, [{ uid: 1000, gid: 100, pid: 4242, suppGid: -1 },
     { uid: 1000, gid: 100, pid: 4242, suppGid: 777 }]);
 });
 
@@ -218,14 +219,14 @@ t.test('who is killed does not wait for a device', async (t) => {
   device.request(OP.FSYNC, 10, 1, body(0n, 0, 0));
   device.request(OP.INTERRUPT, 11, 0, body(10n));
   await sleep(POLL_MS);
-  t.same(device.replies, [], 'other signals change nothing');
+  t.strictSame(device.replies, [], 'other signals change nothing');
   state.dying = true;
   await sleep(2 * POLL_MS);
   const { unique, error } = device.answer();
-  t.same([unique, error, ops.open], [10, EINTR, 1], 'answered, while the work goes on');
+  t.strictSame([unique, error, ops.open], [10, EINTR, 1], 'answered, while the work goes on');
   written();
   await tick();
-  t.same([device.replies, ops.open], [[], 0], 'nobody is told of its end');
+  t.strictSame([device.replies, ops.open], [[], 0], 'nobody is told of its end');
   t.equal(session.counters.interrupted, 1);
 });
 
@@ -261,29 +262,30 @@ t.test('waiting', async (t) => {
   t.equal(device.mayLookOut, false, 'promises have to run while a request waits for one');
   mkdir(device, 12, 'interrupted');
   mkdir(device, 14, 'failed');
-  t.same(device.replies, []);
+  t.strictSame(device.replies, []);
   t.equal(ops.open, 3, 'operations stay open while they wait');
   lookup(device, 16, 'other');
   t.equal(device.answer().unique, 16, 'another request passes');
 
   device.request(OP.INTERRUPT, 13, 0, body(12n));
-  t.same(device.replies, [], 'signals do not end waits for locks and blocks');
+  t.strictSame(device.replies, [], 'signals do not end waits for locks and blocks');
   state.dying = true;
   await sleep(POLL_MS);
   const { unique, error } = device.answer();
-  t.same([unique, error], [12, EINTR], 'unless they kill the caller, which is noticed');
+  t.strictSame([unique, error], [12, EINTR], 'unless they kill the caller, which is noticed');
   device.request(OP.LISTXATTR, 30, 1, body(0, 0));
   device.request(OP.INTERRUPT, 31, 0, body(30n));
   await sleep(POLL_MS);
-  t.same(device.replies, [], 'a steady wait goes on although the caller is killed');
+  t.strictSame(device.replies, [], 'a steady wait goes on although the caller is killed');
   await sleep(2 * POLL_MS);
   t.equal(device.answer().body.readUInt32LE(0), 3, 'to its end');
   state.dying = false;
   device.request(OP.READLINK, 28, 1, body(new Uint8Array(0)));
   device.request(OP.INTERRUPT, 29, 0, body(28n));
-  t.same([device.answer().error, abandoned], [EINTR, 1], 'a wait for data ends at any signal');
+  t.strictSame([device.answer().error, abandoned], [EINTR, 1],
+    'a wait for data ends at any signal');
   device.request(OP.INTERRUPT, 13, 0, body(99n));
-  t.same(device.replies, [], 'an interrupt of nothing is ignored');
+  t.strictSame(device.replies, [], 'an interrupt of nothing is ignored');
   t.equal(ops.open, 2);
 
   waits[2]?.failed(errnoError('EIO'));
@@ -291,7 +293,7 @@ t.test('waiting', async (t) => {
   t.equal(device.answer().error, EIO, 'what cannot be had is the error');
   waits[0]?.done();
   await tick();
-  t.same(device.replies, [], 'still missing: parked again');
+  t.strictSame(device.replies, [], 'still missing: parked again');
   t.equal(waits.length, 4);
   ready = true;
   waits[1]?.done();
@@ -317,7 +319,7 @@ t.test('waiting', async (t) => {
   ready = true;
   waits[0]?.done();
   await tick();
-  t.same(device.replies, []);
+  t.strictSame(device.replies, []);
 });
 
 t.test('replies nobody takes', async (t) => {
@@ -332,7 +334,7 @@ t.test('replies nobody takes', async (t) => {
   device.refuse.push(ENOENT);
   mkdir(device, 10, 'aborted');
   t.equal(session.nodeCount, 1, 'no reference is counted');
-  t.same(evicted, [2]);
+  t.strictSame(evicted, [2]);
   device.refuse.push(-22);
   mkdir(device, 12, 'refused');
   t.equal(device.answer().error, EIO, 'a refused reply is answered otherwise');
@@ -418,7 +420,7 @@ t.test('draining', async (t) => {
   t.equal(session.drainCounters.repeats, 3);
 
   await session.drain.drain(0, MODE.write, MODE.null);
-  t.same(device.notifications.splice(0), [], 'nothing given, nothing sent');
+  t.strictSame(device.notifications.splice(0), [], 'nothing given, nothing sent');
 
   lookup(device, 12, 'd');
   device.answer();
@@ -441,7 +443,7 @@ t.test('draining', async (t) => {
   device.request(OP.GETATTR, 16, 1, body(0, 0, 0n));
   t.equal(device.answer().body.readBigUInt64LE(0), 0n, 'not cacheable during a drain');
   device.request(OP.SETATTR, 18, 1, body(8, 0, 0n, 0n, new Uint8Array(64)));
-  t.same(ops.begun, [false, true], 'a size change uses the grant that is still held');
+  t.strictSame(ops.begun, [false, true], 'a size change uses the grant that is still held');
   await tick();
   letGo();
   await draining;
@@ -450,7 +452,7 @@ t.test('draining', async (t) => {
   device.notifications.length = 0;
   device.request(OP.GETXATTR, 24, 1, body(100, 0, 'system.posix_acl_access'));
   await session.drain.drain(0, MODE.write, MODE.null);
-  t.same(device.notifications.map((n) => n.code), [2], 'cached ACLs are dropped');
+  t.strictSame(device.notifications.map((n) => n.code), [2], 'cached ACLs are dropped');
   device.request(OP.GETXATTR, 26, 1, body(100, 0, 'user.other'));
   await session.drain.drain(0, MODE.write, MODE.null);
   t.equal(device.notifications.length, 1, 'other xattrs are not cached');
@@ -473,16 +475,16 @@ t.test('packing a directory', (t) => {
   };
   packer.begin(16, 4000);
   packer.dots(0, 1, 1);
-  t.same(offsets(packer.finish()), [1, 2], 'empty');
+  t.strictSame(offsets(packer.finish()), [1, 2], 'empty');
   packer.begin(16, 4000);
   packer.dots(1, 1, 1);
   for (const pos of [7, 9]) t.equal(packer.add(5, pos, 8, name, 0, 5), true);
-  t.same(offsets(packer.finish()), [7, 9, 10], 'gaps are jumped, the end is one more');
+  t.strictSame(offsets(packer.finish()), [7, 9, 10], 'gaps are jumped, the end is one more');
   packer.begin(16, 64);
   t.equal(packer.add(5, 3, 8, name, 0, 5), true);
   t.equal(packer.add(5, 4, 8, name, 0, 5), true);
   t.equal(packer.add(5, 40, 8, name, 0, 5), false, 'full');
-  t.same(offsets(packer.finish()), [4, 40], 'the one that does not fit gives its position');
+  t.strictSame(offsets(packer.finish()), [4, 40], 'the one that does not fit gives its position');
   packer.begin(16, 10);
   t.equal(packer.add(5, 3, 8, name, 0, 5), false);
   t.equal(packer.finish(), 0);
@@ -490,15 +492,17 @@ t.test('packing a directory', (t) => {
 });
 
 t.test('ranges and numbers', (t) => {
-  t.same(pagesOf(5000, 1), { start: 4096, end: 8192 });
-  t.same(pagesOf(0, 4096), { start: 0, end: 4096 });
-  t.same(pagesOf(2n ** 53n + 4097n, 1), { start: 2 ** 53 + 4096, end: 2 ** 53 + 8192 });
-  t.same(pagesOf(2n ** 63n - 1n, 1), { start: 2 ** 63 - 4096, end: 2 ** 63 }, 'the last page');
-  t.same(merge([{ start: 8, end: 9 }, { start: 0, end: 4 }, { start: 4, end: 6 }]),
+  t.strictSame(pagesOf(5000, 1), { start: 4096, end: 8192 });
+  t.strictSame(pagesOf(0, 4096), { start: 0, end: 4096 });
+  t.strictSame(pagesOf(2n ** 53n + 4097n, 1), { start: 2 ** 53 + 4096, end: 2 ** 53 + 8192 });
+  t.strictSame(pagesOf(2n ** 63n - 1n, 1), { start: 2 ** 63 - 4096, end: 2 ** 63 },
+    'the last page');
+  t.strictSame(merge([{ start: 8, end: 9 }, { start: 0, end: 4 }, { start: 4, end: 6 }]),
     [{ start: 0, end: 6 }, { start: 8, end: 9 }]);
-  t.same(subtract([{ start: 0, end: Infinity }], [{ start: 4, end: 8 }, { start: 0, end: 2 }]),
+  t.strictSame(subtract([{ start: 0, end: Infinity }],
+    [{ start: 4, end: 8 }, { start: 0, end: 2 }]),
     [{ start: 2, end: 4 }, { start: 8, end: Infinity }]);
-  t.same(subtract([{ start: 0, end: 4 }], [{ start: 0, end: 8 }]), []);
+  t.strictSame(subtract([{ start: 0, end: 4 }], [{ start: 0, end: 8 }]), []);
   t.equal(overlaps([{ start: 0, end: 4 }], { start: 4, end: 5 }), false);
   const v = new DataView(new ArrayBuffer(8));
   for (const n of [0, 1, -1, -1000, 2 ** 40, -(2 ** 40) - 7, 2 ** 63 - 4096]) {
@@ -529,5 +533,5 @@ t.test('a drain that begins when a killed size change lets go does not run it ag
   device.request(OP.INTERRUPT, 6, 0, body(4n));
   await tick();
   t.equal(device.answer().error, EINTR);
-  t.same({ runs, open: ops.open, drained }, { runs: 1, open: 0, drained: true });
+  t.strictSame({ runs, open: ops.open, drained }, { runs: 1, open: 0, drained: true });
 });

@@ -149,9 +149,9 @@ t.test('two mounts stay exact', { skip: missing ?? false, timeout: RUN_MS + 60_0
     return null;
   };
   const found = await Promise.all(Object.entries(LOOPS).map(([name, loop]) => run(name, loop)));
-  t.same(found.filter((f) => f !== null), [], 'nothing stale');
+  t.strictSame(found.filter((f) => f !== null), [], 'nothing stale');
   const report = await cluster.report();
-  t.same(report.problems, []);
+  t.strictSame(report.problems, []);
   const moved = report.movements;
   t.ok(moved.every((m) => m > 20), `locks moved ${moved.join(' and ')} times`);
   t.ok(Object.values(rounds).every((n) => n > 5), `rounds: ${JSON.stringify(rounds)}`);
@@ -166,5 +166,5 @@ t.test('stores to shared mappings are seen on the other mount',
     const [a, b] = cluster.dirs;
     t.equal(await ops('mmap-pingpong', join(a, 'page'), join(b, 'page'),
       String(PINGPONG_ROUNDS)), '');
-    t.same((await cluster.report()).problems, []);
+    t.strictSame((await cluster.report()).problems, []);
   });

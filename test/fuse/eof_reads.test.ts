@@ -101,9 +101,9 @@ t.test('a padded page goes before the size grows over it', async (t) => {
   const f = await served();
   f.read();
   await f.write(50n, 10, O_APPEND)();
-  t.same(f.notified(), [NOTIFY.INVAL_INODE, NOTIFY.STORE]);
+  t.strictSame(f.notified(), [NOTIFY.INVAL_INODE, NOTIFY.STORE]);
   await f.write(110n, 10, O_APPEND)();
-  t.same(f.notified(), [], 'once');
+  t.strictSame(f.notified(), [], 'once');
 });
 
 t.test('a size is raised before a change only if it is too small', async (t) => {
@@ -115,7 +115,7 @@ t.test('a size is raised before a change only if it is too small', async (t) => 
     f.kernel.size = size;
     f.device.onNotify = () => new Promise(() => undefined);
     t.equal(await f.cut(200n)(300), 104, 'answered also when the page stays locked');
-    t.same(f.notified(), want, `the kernel has ${size}`);
+    t.strictSame(f.notified(), want, `the kernel has ${size}`);
     f.cut(300n);
     t.equal(f.kernel.looks, 1, 'one look for each time that others had the lock');
   }

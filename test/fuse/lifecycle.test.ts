@@ -48,7 +48,7 @@ t.test('a dead daemon\'s mount is cleared away', { skip: missing ?? false }, asy
   const next = await Daemon.spawn(daemon.dir);
   t.teardown(() => next.stop());
   await next.mount({});
-  t.same(fs.readdirSync(daemon.dir), [], 'mounted afresh');
+  t.strictSame(fs.readdirSync(daemon.dir), [], 'mounted afresh');
   const mounts = fs.readFileSync('/proc/mounts', 'utf8').split('\n')
     .filter((l) => l.includes(` ${daemon.dir} `));
   t.equal(mounts.length, 1, 'not on top of the old one');
@@ -82,7 +82,7 @@ t.test('umount -l serves open files on', { skip: missing ?? false }, async (t) =
     t.teardown(() => daemon.stop());
     const fd = fs.openSync(join(daemon.dir, 'f'), 'w+');
     await unmountFuse(daemon.dir, true);
-    t.same(fs.readdirSync(daemon.dir), [], 'detached');
+    t.strictSame(fs.readdirSync(daemon.dir), [], 'detached');
     fs.writeSync(fd, 'late');
     const back = Buffer.alloc(4);
     fs.readSync(fd, back, 0, 4, 0);

@@ -31,7 +31,7 @@ async function names(t: Test, dir: string): Promise<void> {
   t.equal(errnoOf(() => fs.readFileSync(p('none'))), 'ENOENT');
   fs.renameSync(p('d', 'a'), p('b'));
   t.equal(fs.readFileSync(p('b'), 'utf8'), 'one');
-  t.same(fs.readdirSync(p('d')), []);
+  t.strictSame(fs.readdirSync(p('d')), []);
   fs.linkSync(p('b'), p('c'));
   t.equal(fs.statSync(p('c')).nlink, 2);
   fs.unlinkSync(p('b'));
@@ -62,7 +62,7 @@ function attributes(t: Test, dir: string): void {
   fs.utimesSync(f, new Date(-1_000_000), 4_000_000_000.25);
   const st = fs.statSync(f);
   t.equal(st.mode & 0o7777, 0o640);
-  t.same([st.uid, st.gid, st.size, st.blocks], [12, 34, 5, 8]);
+  t.strictSame([st.uid, st.gid, st.size, st.blocks], [12, 34, 5, 8]);
   t.equal(st.atimeMs, -1_000_000);
   t.equal(st.mtimeMs, 4_000_000_000_250);
   t.ok(Math.abs(st.birthtimeMs - Date.now()) < 60_000, 'STATX gives the birth time');
@@ -112,9 +112,9 @@ function listing(t: Test, dir: string): void {
   fs.mkdirSync(d);
   const want = Array.from({ length: 3000 }, (_, i) => `file-with-a-longer-name-${i}`);
   for (const name of want) fs.closeSync(fs.openSync(join(d, name), 'w'));
-  t.same(fs.readdirSync(d).sort(), [...want].sort(), 'nothing twice, nothing missing');
+  t.strictSame(fs.readdirSync(d).sort(), [...want].sort(), 'nothing twice, nothing missing');
   for (const name of want.slice(0, 2990)) fs.unlinkSync(join(d, name));
-  t.same(fs.readdirSync(d).sort(), want.slice(2990).sort());
+  t.strictSame(fs.readdirSync(d).sort(), want.slice(2990).sort());
   const types = fs.readdirSync(d, { withFileTypes: true });
   t.ok(types.every((e) => e.isFile()), 'entries have types');
   fs.rmSync(d, { recursive: true });
@@ -131,7 +131,8 @@ for (const plain of [false, true]) {
       listing(t, daemon.dir);
       const state = await daemon.state();
       t.ok(state.minor >= 36, 'INIT was answered');
-      t.same(state.log.filter((l) => !l.includes('INC_EPOCH') && !l.includes('names at once')), []);
+      t.strictSame(state.log.filter((l) =>
+        !l.includes('INC_EPOCH') && !l.includes('names at once')), []);
       t.equal(state.unexpected, 0);
     });
 }
@@ -168,7 +169,7 @@ t.test('system calls that Node lacks', { skip: noCc ?? false }, async (t) => {
   t.equal(await ops('listxattr', p('a')), 'user.one');
   t.equal(await ops('removexattr', p('a'), 'user.one'), '');
   t.equal(await ops('removexattr', p('a'), 'user.one'), 'errno 61');
-  t.same((await ops('mmap-shared', p('mapped'))).split('\n'),
+  t.strictSame((await ops('mmap-shared', p('mapped'))).split('\n'),
     ['mapping stored', 'direct read stored', 'after write wrote']);
   t.equal(fs.readFileSync(p('mapped')).subarray(4096, 4102).toString(), 'closed',
     'dirty pages are written when the mapping goes');
@@ -181,10 +182,10 @@ t.test('offsets in a listing', { skip: noCc ?? false }, async (t) => {
   t.teardown(() => daemon.stop());
   const dir = join(daemon.dir, 'd');
   fs.mkdirSync(dir);
-  t.same((await ops('list', dir)).split('\n'), ['. 1 4', '.. 2 4'], 'an empty directory');
+  t.strictSame((await ops('list', dir)).split('\n'), ['. 1 4', '.. 2 4'], 'an empty directory');
   for (const name of ['a', 'b', 'c', 'd']) fs.writeFileSync(join(dir, name), '');
   fs.unlinkSync(join(dir, 'a'));
   fs.unlinkSync(join(dir, 'c'));
-  t.same((await ops('list', dir)).split('\n'), ['. 1 4', '.. 3 4', 'b 5 8', 'd 6 8'],
+  t.strictSame((await ops('list', dir)).split('\n'), ['. 1 4', '.. 3 4', 'b 5 8', 'd 6 8'],
     'each offset is the position of the next existing entry');
 });

@@ -28,7 +28,7 @@ t.test('a notification that is blocked for an hour ends nothing', async (t) => {
   let drained = false;
   const draining = drain.drain(0, MODE_WRITE, MODE_NULL).then(() => { drained = true; });
   await clock.advance(HOUR_MS);
-  t.same([drained, fatal], [false, []]);
+  t.strictSame([drained, fatal], [false, []]);
   t.match(log, [/pages of inode 5 after 30 s/]);
   t.equal(log.length, 1, 'said once');
   back();
@@ -53,7 +53,7 @@ t.test('only pages that were filled are waited for', async (t) => {
   }
   await drain.dropPages(5, 4096, 4096);
   await drain.drain(0, MODE_WRITE, MODE_NULL);
-  t.same(asked, [[4096, 4096], [0, 4096], [7 * 4096, 4096]]);
+  t.strictSame(asked, [[4096, 4096], [0, 4096], [7 * 4096, 4096]]);
   asked.length = 0;
   for (let page = 0; page < 400; page += 4) {
     drain.filled(node, { start: page * 4096, end: (page + (page === 8 ? 3 : 1)) * 4096 });

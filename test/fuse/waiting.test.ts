@@ -83,8 +83,8 @@ t.test('a signal does not end a wait, killing does', { skip: noCc ?? false }, as
   t.equal((await daemon.state()).interrupted, 1);
   await daemon.call('release', { op: 'mkdir' });
   t.equal(await signalled, '', 'who was only signalled gets what was asked for');
-  t.same(fs.readdirSync(daemon.dir).sort(), ['d', 'other']);
-  t.same(fs.readdirSync(join(daemon.dir, 'other')), [], 'that of the killed did not run');
+  t.strictSame(fs.readdirSync(daemon.dir).sort(), ['d', 'other']);
+  t.strictSame(fs.readdirSync(join(daemon.dir, 'other')), [], 'that of the killed did not run');
 });
 
 t.test('an exception is answered EIO and the mount stays', { skip: missing ?? false },
@@ -141,21 +141,22 @@ t.test('a drain takes back names and attributes', { skip: missing ?? false }, as
   fs.writeFileSync(p('f'), 'data');
   stat('f')();
   stat('none')();
-  t.same(await caused(daemon, stat('f')), [], 'cached');
-  t.same(await caused(daemon, stat('none')), [], 'cached as missing');
+  t.strictSame(await caused(daemon, stat('f')), [], 'cached');
+  t.strictSame(await caused(daemon, stat('none')), [], 'cached as missing');
   await daemon.call('drain', { ino: 0, from: WRITE, to: READ });
-  t.same(await caused(daemon, stat('f')), [], 'others only read: kept');
+  t.strictSame(await caused(daemon, stat('f')), [], 'others only read: kept');
   await daemon.call('drain', { ino: 1024, from: WRITE, to: NULL });
-  t.same(await caused(daemon, stat('f')), [], 'another group: kept');
+  t.strictSame(await caused(daemon, stat('f')), [], 'another group: kept');
   await daemon.call('drain', { ino: 0, from: WRITE, to: NULL });
-  t.same(await caused(daemon, stat('f')), ['GETATTR', 'LOOKUP', 'STATX'], 'asked again');
-  t.same(await caused(daemon, stat('none')), ['LOOKUP']);
+  t.strictSame(await caused(daemon, stat('f')), ['GETATTR', 'LOOKUP', 'STATX'], 'asked again');
+  t.strictSame(await caused(daemon, stat('none')), ['LOOKUP']);
   const { epochs } = (await daemon.state()).drain;
   t.equal(epochs, 1);
   await daemon.call('caching', { on: false });
   await daemon.call('drain', { ino: 0, from: WRITE, to: NULL });
   stat('f')();
-  t.same(await caused(daemon, stat('f')), ['GETATTR', 'LOOKUP', 'STATX'], 'no lock: no caching');
+  t.strictSame(await caused(daemon, stat('f')), ['GETATTR', 'LOOKUP', 'STATX'],
+    'no lock: no caching');
   await daemon.call('drain', { ino: 0, from: WRITE, to: NULL });
   t.equal((await daemon.state()).drain['epochs'], 2, 'no epoch without a name given out');
 });
@@ -222,7 +223,7 @@ t.test('a drain writes dirty mappings back', { skip: noCc ?? false }, async (t) 
   const f = join(daemon.dir, 'f');
   const end = await dirtyMapping(f);
   const wrote = await caused(daemon, () => daemon.call('drain', { ino: 0, from: WRITE, to: READ }));
-  t.same(wrote, ['WRITE'], 'open for reading and writing: to READ as well');
+  t.strictSame(wrote, ['WRITE'], 'open for reading and writing: to READ as well');
   const direct = fs.openSync(f, 'r+');
   const back = Buffer.alloc(5);
   fs.readSync(direct, back, 0, 5, 0);
@@ -305,7 +306,7 @@ t.test('prune makes the kernel forget', { skip: missing ?? false }, async (t) =>
   t.equal((await daemon.state()).nodes, 51);
   await daemon.call('prune', { ino: 0 });
   await until(async () => (await daemon.state()).nodes === 2, 'forgets');
-  t.same((await daemon.state()).inos.sort(), [1, ino], 'the root and the open file stay');
+  t.strictSame((await daemon.state()).inos.sort(), [1, ino], 'the root and the open file stay');
   fs.closeSync(fd);
 });
 

@@ -140,7 +140,7 @@ t.test('extents outside of the data area are damage to whoever meets them', asyn
       t.equal((await failure(w, op())).code, 'EXTENT_ITEM', `${blkno}`);
     }
     await w.run(m.unmount());
-    t.same(v.data.violations, [], 'the device is not asked');
+    t.strictSame(v.data.violations, [], 'the device is not asked');
   }
 });
 
@@ -216,7 +216,7 @@ t.test('data that was never written is not read once the mount is given up', asy
   const bytes = new Uint8Array(4096).fill(7);
   await w.run(m.kernel.write(ino, 0, bytes));
   t.equal((await failure(w, m.kernel.fsync(ino))).errno, 'EIO');
-  t.same(await w.run(m.kernel.read(ino, 0, 4096)), bytes);
+  t.strictSame(await w.run(m.kernel.read(ino, 0, 4096)), bytes);
   m.client.force();
   v.data.faults = null;
   const writes = v.data.stats.writes;

@@ -35,7 +35,7 @@ t.setTimeout(nightly() ? 8 * 3600 * 1000 : 300_000);
 t.test('volumes survive damage', async (t) => {
   const count = nightly() ? LONG_CASES : SHORT_CASES;
   const totals = await fuzzVolumes(1, count, (line) => { t.comment(line); });
-  t.same(totals.failures, []);
+  t.strictSame(totals.failures, []);
   t.comment(totalsText(totals));
   t.equal(totals.cases, count, 'all of them');
   t.ok(totals.withFindings > totals.cases / 2, 'most of the damage is seen by check');
@@ -44,26 +44,27 @@ t.test('volumes survive damage', async (t) => {
 
 t.test('volumes that once hung a mount or led it astray', async (t) => {
   for (const seed of ONCE_FAILED) {
-    t.same((await fuzzVolumes(seed, 1, (line) => { t.comment(line); })).failures, [], `${seed}`);
+    t.strictSame((await fuzzVolumes(seed, 1, (line) => { t.comment(line); })).failures, [],
+      `${seed}`);
   }
 });
 
 t.test('an fsync that waits for a data device that never recovers is ended by force', async (t) => {
   for (const seed of DATA_REFUSED) {
     const { failures, forced } = await fuzzVolumes(seed, 1, (line) => { t.comment(line); });
-    t.same({ failures, forced }, { failures: [], forced: 1 }, `${seed}`);
+    t.strictSame({ failures, forced }, { failures: [], forced: 1 }, `${seed}`);
   }
 });
 
 t.test('the fields of a structure', (t) => {
   const at = (codec: Parameters<typeof fieldsOf>[0], name: string): [number, number][] =>
     fieldsOf(codec).filter((f) => f.name === name).map((f) => [f.off, f.len]);
-  t.same(at(Inode, 'nlink'), [[72, 4]]);
-  t.same(at(Inode, 'uid'), [[76, 4]]);
-  t.same(at(BtreeItem, 'valLen'), [[50, 2]]);
-  t.same(at(LogTrees, 'dataAvail.root.ref.blkno'), [[120, 8]]);
-  t.same(at(SuperBlock, 'nextIno'), [[80, 8]]);
-  t.same(at(BtreeItem, 'padding'), [[7, 1], [35, 5], [53, 3]]);
+  t.strictSame(at(Inode, 'nlink'), [[72, 4]]);
+  t.strictSame(at(Inode, 'uid'), [[76, 4]]);
+  t.strictSame(at(BtreeItem, 'valLen'), [[50, 2]]);
+  t.strictSame(at(LogTrees, 'dataAvail.root.ref.blkno'), [[120, 8]]);
+  t.strictSame(at(SuperBlock, 'nextIno'), [[80, 8]]);
+  t.strictSame(at(BtreeItem, 'padding'), [[7, 1], [35, 5], [53, 3]]);
   t.equal(fieldsOf(SuperBlock).reduce((n, f) => n + f.len, 0), SuperBlock.size, 'all bytes');
   t.end();
 });
@@ -71,7 +72,7 @@ t.test('the fields of a structure', (t) => {
 t.test('bases and damage', async (t) => {
   const bases = await made;
   for (const b of bases) {
-    t.same((await checkVolume(b.meta, b.data)).findings, [], `${b.name} is sound`);
+    t.strictSame((await checkVolume(b.meta, b.data)).findings, [], `${b.name} is sound`);
   }
   const kinds = new Set(bases.flatMap((b) => b.map.kinds));
   for (const kind of ['super', 'quorum', 'log parent', 'fs leaf item', 'log inode', 'fs symlink',
@@ -88,7 +89,7 @@ t.test('bases and damage', async (t) => {
       return { v, lines: damageVolume(v, base.map, seeded(seed)) };
     };
     const { v, lines } = run();
-    t.same(run().lines, lines, `seed ${seed} does the same again`);
+    t.strictSame(run().lines, lines, `seed ${seed} does the same again`);
     if ((await checkVolume(v.meta, v.data)).findings.length > 0) changed += 1;
     const sealed = new Uint8Array(4096);
     v.meta.readSync(BLOCK, sealed);
@@ -108,7 +109,7 @@ t.test('the oracle sees writes outside of the rules', async (t) => {
   const free = v.allocMeta();
   const oracle = new WriteOracle(meta, data);
   meta.writeSync(free * BLOCK, new Uint8Array(BLOCK));
-  t.same(oracle.violations, [], 'a free block may be written');
+  t.strictSame(oracle.violations, [], 'a free block may be written');
   meta.writeSync(inUse * BLOCK, new Uint8Array(BLOCK));
   meta.writeSync(15 * 4096, new Uint8Array(4096));
   data.writeSync(16 * 4096, new Uint8Array(4096));

@@ -16,7 +16,7 @@ for (const side of SIDE_NAMES) {
   t.test(`hostile to: ${side}`, async (t) => {
     const count = (nightly() ? LONG : SHORT)[side] ?? 0;
     const totals = await fuzzWire(side, 1, count, (line) => { t.comment(line); });
-    t.same(totals.failures, []);
+    t.strictSame(totals.failures, []);
     t.comment(totalsText(side, totals));
     t.equal(totals.cases, count, 'all of them');
     t.ok(totals.messages > count * 200, `${totals.messages} messages`);

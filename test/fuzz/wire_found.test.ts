@@ -34,7 +34,7 @@ t.test('a mount cannot use up inode numbers', async (t) => {
   const first = decode(F.NetInodeAlloc, await trees.allocInodes(2n ** 64n - 1n));
   const second = decode(F.NetInodeAlloc, await trees.allocInodes(10n));
   t.equal(first.nr, 1_048_576);
-  t.same(second, { ino: first.ino + first.nr, nr: 10 });
+  t.strictSame(second, { ino: first.ino + first.nr, nr: 10 });
   await ts.server.stop();
 });
 
@@ -88,7 +88,7 @@ t.test('a mount that says it has more free data than it has is reclaimed', async
   }, RID);
   t.equal(ts.server.status, 'up');
   await ts.server.stop();
-  t.same(await damage(v), [], 'and everything is accounted for');
+  t.strictSame(await damage(v), [], 'and everything is accounted for');
 });
 
 /** A server with one volume, whose mounts are those in `mounted`. */
@@ -157,7 +157,7 @@ t.test('nothing is asked for after the farewell', async (t) => {
   const s = await greet(net, NODE, 1);
   await send(s, request(F.NET_CMD_FAREWELL, NONE, true), 2);
   await send(s, request(F.NET_CMD_GET_LOG_MERGE, NONE, true), 3);
-  t.same(told, ['greeted', `request ${F.NET_CMD_FAREWELL}`,
+  t.strictSame(told, ['greeted', `request ${F.NET_CMD_FAREWELL}`,
     'refused: GET_LOG_MERGE request after the farewell']);
 });
 
@@ -263,7 +263,7 @@ t.test('a request whose answer is refused stays outstanding', async (t) => {
     await settle();
     t.equal(s.closed, n === 0, n === 0 ? 'an answer of 8 bytes' : 'an answer');
   }
-  t.same(grants, [1]);
+  t.strictSame(grants, [1]);
   await clock.until(client.force());
 });
 

@@ -77,7 +77,7 @@ t.test('a host that answers nothing for five seconds is told of', async (t) => {
   const w = new World();
   w.client.start();
   await w.clock.advance(20_000);
-  t.same(w.unreachable, [], 'one that refuses is there');
+  t.strictSame(w.unreachable, [], 'one that refuses is there');
   w.net.passes = () => false;
   await w.clock.advance(4900);
   w.net.passes = () => true;
@@ -85,7 +85,7 @@ t.test('a host that answers nothing for five seconds is told of', async (t) => {
   w.net.passes = () => false;
   const cutMs = w.clock.monotonicMs();
   await w.clock.advance(4900);
-  t.same(w.unreachable, []);
+  t.strictSame(w.unreachable, []);
   await w.clock.advance(400);
   const [firstMs = 0] = w.unreachable;
   t.ok(firstMs >= cutMs + 5000 && firstMs <= cutMs + 5200);
@@ -100,13 +100,13 @@ t.test('requests wait for a server and survive it', async (t) => {
   t.ok(w.attempts >= 9 && w.attempts <= 11, 'one attempt every 100 ms');
   await w.serve(7);
   await w.clock.advance(200);
-  t.same(w.log, ['record', 'greeted true']);
+  t.strictSame(w.log, ['record', 'greeted true']);
   await w.stopServer();
   w.onRequest = (r) => { r.respond(null, encode(U64, 17)); };
   await w.serve(8);
   await w.clock.advance(200);
   t.equal(await seq, 17);
-  t.same(w.log, ['record', 'greeted true', 'greeted true'], 'recorded once');
+  t.strictSame(w.log, ['record', 'greeted true', 'greeted true'], 'recorded once');
 });
 
 t.test('a socket that was of use is replaced at once', async (t) => {
@@ -141,10 +141,10 @@ t.test('answers to the server', async (t) => {
   ask(F.NET_CMD_LOCK_RECOVER, new Uint8Array(32));
   ask(F.NET_CMD_OPEN_INO_MAP, encode(F.OpenInoMapArgs, { groupNr: 3, reqId: 4 }));
   await settle();
-  t.same(got, [0, 48, 8, 144]);
+  t.strictSame(got, [0, 48, 8, 144]);
   w.client.lock({ key: keyZeros(), writeSeq: 0, oldMode: 0, newMode: 2 });
   await settle();
-  t.same(w.log.slice(2), ['sync', 'invalidate 1', 'grant 2 seq 9']);
+  t.strictSame(w.log.slice(2), ['sync', 'invalidate 1', 'grant 2 seq 9']);
   const { attempts } = w;
   ask(F.NET_CMD_STATFS, new Uint8Array(0));
   await w.clock.advance(2000);

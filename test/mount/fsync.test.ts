@@ -49,7 +49,7 @@ t.test('accesses of the devices for one fsync', async (t) => {
   for (let i = 0; i < BEFORE; i++) await world.run(file(mount, `before${i}`));
   const counts = counted(volume);
   await world.run(file(mount, 'counted'));
-  t.same(counts, {
+  t.strictSame(counts, {
     'mount data write': 1, 'mount data flush': 1,
     'mount meta write': 1, 'mount meta flush': 1,
     'server meta write': 3, 'server meta flush': 2,
@@ -75,7 +75,7 @@ t.test('programs that sync side by side share commits', async (t) => {
   const commits = stats.commits - before;
   t.ok(commits >= ROUNDS && commits <= ROUNDS + 3, `${commits} commits for ${PROGRAMS * ROUNDS}`);
   const { 'mount meta write': blocks = 0, 'server meta write': ofServer = 0, ...rest } = counts;
-  t.same(rest, {
+  t.strictSame(rest, {
     'mount data write': commits, 'mount data flush': commits, 'mount meta flush': commits,
     'server meta flush': 2 * commits,
   }, 'nothing is read, and what one commit flushes is flushed for all');

@@ -210,7 +210,7 @@ t.test('locks as upstream', async (t) => {
       await act(m, trace.name, s);
       await settle();
       // What is dropped locally after an unlock of another group has no name here.
-      t.same(m.effects, s.effects, `${trace.name} step ${i}`);
+      t.strictSame(m.effects, s.effects, `${trace.name} step ${i}`);
       m.effects = [];
     }
   }
@@ -226,7 +226,7 @@ t.test('the open map as upstream', async (t) => {
       else {
         const map = omap.answer({ groupNr: s.group ?? 0, reqId: s.req_id ?? 0 });
         const bits = Array.from({ length: 1024 }, (_, i) => i).filter((i) => omapTest(map.bits, i));
-        t.same({ bits, ...map.args }, {
+        t.strictSame({ bits, ...map.args }, {
           bits: s.sent[0]?.bits, groupNr: s.sent[0]?.group, reqId: s.sent[0]?.req_id });
       }
     }
@@ -239,7 +239,8 @@ t.test('an open map answer lasts as long as the hold of the lock', async (t) => 
     asked++;
     return { args: { groupNr, reqId: 0 }, bits: [2n, ...Array.from({ length: 15 }, () => 0n)] };
   });
-  t.same(await Promise.all([omap.usedElsewhere(4097, 7), omap.usedElsewhere(4098, 7)]), [true, false]);
+  t.strictSame(await Promise.all([omap.usedElsewhere(4097, 7), omap.usedElsewhere(4098, 7)]),
+    [true, false]);
   t.equal(asked, 1);
   await omap.usedElsewhere(4097, 8);
   t.equal(asked, 2);
@@ -257,7 +258,7 @@ t.test('lock ranges', async (t) => {
     xattr_totl: R.xattrTotlLockRange(), xattr_indx: R.xattrIndxLockRange(),
     quota: R.quotaLockRange(),
   };
-  t.same(v.lock_ranges.map((r) => r.name).sort(), Object.keys(ranges).sort());
+  t.strictSame(v.lock_ranges.map((r) => r.name).sort(), Object.keys(ranges).sort());
   for (const r of v.lock_ranges) {
     const range = ranges[r.name];
     if (range === undefined) continue;
@@ -286,7 +287,7 @@ t.test('while a lock is drained it still works under its old mode', async (t) =>
   m.locks.markDirty(lock);
   m.finishDrain();
   await settle();
-  t.same(m.effects.map((e) => e['local'] ?? e['send']), [
+  t.strictSame(m.effects.map((e) => e['local'] ?? e['send']), [
     'commit transaction', 'drop cached items', 'invalidated'], 'what came meanwhile is committed');
   t.equal(m.locks.lockCount, 0);
   t.equal(m.records.size, 0);

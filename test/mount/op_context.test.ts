@@ -77,20 +77,20 @@ t.test('what comes too early is taken in order the next time', async (t) => {
   };
   table.free.add('w5').add('w9');
   t.notOk(run(rename));
-  t.same(table.held, [], 'a lock out of order lets go of the others');
+  t.strictSame(table.held, [], 'a lock out of order lets go of the others');
   t.notOk(run(rename));
-  t.same(table.asked, ['r2 with nothing'], 'the first of them is waited for alone');
+  t.strictSame(table.asked, ['r2 with nothing'], 'the first of them is waited for alone');
   table.free.add('r2').delete('w5');
   t.notOk(run(rename));
-  t.same(table.asked[1], 'w5 with r2', 'and kept while the later ones are waited for');
+  t.strictSame(table.asked[1], 'w5 with r2', 'and kept while the later ones are waited for');
   table.free.add('w5');
   t.ok(run(rename));
-  t.same(table.held, ['r2', 'w5', 'w9']);
+  t.strictSame(table.held, ['r2', 'w5', 'w9']);
   op.reset();
-  t.same(table.held, []);
+  t.strictSame(table.held, []);
   table.free.clear();
   t.notOk(run(() => { op.lockInode(7 * GROUP, MODE_WRITE); }));
-  t.same(table.asked.at(-1), 'w7 with nothing', 'another operation has no plan');
+  t.strictSame(table.asked.at(-1), 'w7 with nothing', 'another operation has no plan');
 });
 
 t.test('a lock wanted in a higher mode is asked for before the later ones', async (t) => {
@@ -102,10 +102,10 @@ t.test('a lock wanted in a higher mode is asked for before the later ones', asyn
   };
   table.free.add('r3').add('r4');
   t.notOk(run(upgrade));
-  t.same(table.asked, ['w3 with nothing'], 'nothing later is held meanwhile');
+  t.strictSame(table.asked, ['w3 with nothing'], 'nothing later is held meanwhile');
   table.free.add('w3');
   t.ok(run(upgrade));
-  t.same(table.held, ['w3', 'r4'], 'read is served by write');
+  t.strictSame(table.held, ['w3', 'r4'], 'read is served by write');
 });
 
 t.test('write-back that has let go asks for no lock whose drain waits for it', async (t) => {
@@ -121,5 +121,5 @@ t.test('write-back that has let go asks for no lock whose drain waits for it', a
   table.free.add('w6').delete('w1');
   table.given = 1;
   t.ok(run(writeBack));
-  t.same(table.asked, []);
+  t.strictSame(table.asked, []);
 });

@@ -30,9 +30,9 @@ Promise<{ error: string; farewells: number; looks: number }> {
 
 t.test('a volume is taken for a copy only when it stays behind', async (t) => {
   const damage = new Error('damage');
-  t.same(await join(7, [7]), { error: '', farewells: 0, looks: 1 }, 'one look is enough');
-  t.same(await join(7, [9]), { error: '', farewells: 0, looks: 1 });
-  t.same(await join(7, ['unreadable', 6, 6, 7]), { error: '', farewells: 0, looks: 4 });
+  t.strictSame(await join(7, [7]), { error: '', farewells: 0, looks: 1 }, 'one look is enough');
+  t.strictSame(await join(7, [9]), { error: '', farewells: 0, looks: 1 });
+  t.strictSame(await join(7, ['unreadable', 6, 6, 7]), { error: '', farewells: 0, looks: 4 });
   t.match(await join(7, ['unreadable']), { error: '', farewells: 0 });
   t.match(await join(7, [6]), { error: /m: is a copy/, farewells: 1 });
   t.match(await join(7, [6], damage), { error: /m: is a copy/, farewells: 1 });

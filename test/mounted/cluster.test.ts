@@ -81,12 +81,12 @@ void t.test('three members', { skip, timeout: TIMEOUT_MS }, async (tt) => {
 
   const all = clusterOf(a);
   tt.equal(all.members?.length, 3);
-  tt.same(all.members?.map((m) => m.address), nodes.map((n) => `${n.addr}:${port}`));
-  tt.same(all.members?.map((m) => m.rid), nodes.map((n) => n.rid));
-  tt.same(all.members?.map((m) => m.mountPoint), nodes.map((n) => n.mnt));
+  tt.strictSame(all.members?.map((m) => m.address), nodes.map((n) => `${n.addr}:${port}`));
+  tt.strictSame(all.members?.map((m) => m.rid), nodes.map((n) => n.rid));
+  tt.strictSame(all.members?.map((m) => m.mountPoint), nodes.map((n) => n.mnt));
   tt.ok(all.members?.every((m) => m.alive === true), 'all are alive');
-  tt.same(all.members?.map((m) => m.state).sort(), ['begun', 'begun', 'leader']);
-  tt.same(all.mounts?.map((m) => m.rid).sort(), nodes.map((n) => n.rid).sort());
+  tt.strictSame(all.members?.map((m) => m.state).sort(), ['begun', 'begun', 'leader']);
+  tt.strictSame(all.mounts?.map((m) => m.rid).sort(), nodes.map((n) => n.rid).sort());
   tt.ok(all.mounts?.every((m) => m.state === 'connected' && m.member));
   const leader = nodes[all.leader?.slot ?? -1];
   if (leader === undefined) throw new Error('no leader');
@@ -116,7 +116,7 @@ void t.test('three members', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   tt.strictSame(rig.check(), [], 'the volume is sound');
 });
 
-type Test = Pick<typeof t, 'equal' | 'match' | 'ok' | 'same'>;
+type Test = Pick<typeof t, 'equal' | 'match' | 'ok' | 'strictSame'>;
 
 /** A stopped mount holds a lock that another one wants. */
 async function waitsForMount(tt: Test, leader: Node, follower: Node, other: Node): Promise<void> {
@@ -139,7 +139,7 @@ async function waitsForMount(tt: Test, leader: Node, follower: Node, other: Node
   other.signal('SIGCONT');
   await work;
   await eventually('the end in the log', () => follower.logText().includes('no longer waiting'));
-  tt.same(clusterOf(leader).waiting.filter((w) => w.secs >= 1), [], 'nothing waits any more');
+  tt.strictSame(clusterOf(leader).waiting.filter((w) => w.secs >= 1), [], 'nothing waits any more');
 }
 
 /** The leader dies: until another one serves, operations wait for a server. */
@@ -153,7 +153,8 @@ async function waitsForServer(tt: Test, leader: Node, follower: Node, other: Nod
   const after = clusterOf(follower);
   tt.ok([follower.nr, other.nr].includes(after.leader?.slot ?? -1), 'another one leads');
   await eventually('the end of recovery', () => clusterOf(follower).waiting.length === 0);
-  tt.same(clusterOf(follower).mounts?.map((m) => m.rid).sort(), [follower.rid, other.rid].sort(),
+  tt.strictSame(clusterOf(follower).mounts?.map((m) => m.rid).sort(),
+    [follower.rid, other.rid].sort(),
     'the dead one is gone');
 }
 
@@ -196,6 +197,6 @@ void t.test('a device that takes no writes', { skip, timeout: TIMEOUT_MS }, asyn
   fs.rmSync(join(small, 'ballast'));
   await Promise.all([created, synced]);
   fs.closeSync(fd);
-  tt.same(clusterOf(rig).waiting.filter((w) => w.secs >= 1), []);
+  tt.strictSame(clusterOf(rig).waiting.filter((w) => w.secs >= 1), []);
   rig.umount();
 });

@@ -67,10 +67,10 @@ function shapes(tt: Test, tree: Tree, rig: Rig): void {
   tt.match(tree.read('rid'), /^[0-9a-f]{16}\n$/);
   tt.match(tree.read('format_version'), /^[12]\n$/);
   tt.match(tree.read('data_device_maj_min'), /^\d+:\d+\n$/);
-  tt.same(list('counters'), COUNTER_NAMES.slice(0, OWN_START).sort(), 'all 202 counters');
+  tt.strictSame(list('counters'), COUNTER_NAMES.slice(0, OWN_START).sort(), 'all 202 counters');
   tt.equal(list('counters').length, 202);
   tt.match(tree.read('counters/lock_lock'), /^\d+\n$/);
-  tt.same(list('mount_options'), [
+  tt.strictSame(list('mount_options'), [
     'data_prealloc_blocks', 'data_prealloc_contig_only', 'ino_alloc_per_lock', 'lock_idle_count',
     'log_merge_wait_timeout_ms', 'metadev_path', 'orphan_scan_delay_ms',
     'quorum_heartbeat_timeout_ms', 'quorum_slot_nr']);
@@ -84,7 +84,7 @@ function shapes(tt: Test, tree: Tree, rig: Rig): void {
   const status = tree.read('quorum/status').trimEnd().split('\n');
   tt.ok(status.length >= 8 && status.every((l) => l.split(' ').length >= 2), 'status');
   tt.match(status[4], /^role 2 \(leader\)$/);
-  tt.same(list('fence'), []);
+  tt.strictSame(list('fence'), []);
   const key = '\\d+\\.\\d+\\.\\d+\\.\\d+\\.\\d+\\.\\d+';
   const lock = new RegExp(`^start ${key} end ${key} refresh_gen \\d+ mode [0-3] waiters: ` +
     'rd \\d+ wr \\d+ wo \\d+ users: rd \\d+ wr \\d+ wo \\d+$');
@@ -208,20 +208,20 @@ function commands(tt: Test, tree: Tree, rig: Rig): void {
   tt.match(df[1], /^MetaData {2}64KB +98304 +\d+ +\d+ +\d+ {2}$/);
   tt.match(df[2], /^ {4}Data {3}4KB +1048576 +\d+ +\d+ +0 {2}$/);
   const statfs = lines('statfs', '-p', join(rig.mnt, 'a'));
-  tt.same(statfs.map((l) => l.slice(0, 18).trim()),
+  tt.strictSame(statfs.map((l) => l.slice(0, 18).trim()),
     ['fsid', 'rid', 'committed_seq', 'total_meta_blocks', 'total_data_blocks']);
   tt.equal(statfs[1]?.slice(18), tree.read('rid').trim());
   tt.equal(rig.must('statfs', '-p', rig.mnt, '-s', 'fsid'), tree.read('fsid'));
   const stat = lines('stat', join(rig.mnt, 'merge'));
-  tt.same(stat.map((l) => l.slice(0, 18).trim()),
+  tt.strictSame(stat.map((l) => l.slice(0, 18).trim()),
     ['meta_seq', 'data_seq', 'data_version', 'online_blocks', 'offline_blocks', 'crtime']);
   tt.match(stat[5], /^crtime {12}\d+\.\d{9}$/);
   tt.equal(rig.must('stat', '--single-field=online_blocks', join(rig.mnt, 'merge')), '1\n');
   const unknown = rig.scoutfs('stat', '-s', 'size', rig.mnt);
-  tt.same([unknown.status, unknown.err],
+  tt.strictSame([unknown.status, unknown.err],
     [1, 'unknown field: \'size\'\nscoutfs: stat failed: Invalid argument (22)\n']);
   const foreign = rig.scoutfs('stat', rig.dir);
-  tt.same([foreign.status, foreign.out, foreign.err],
+  tt.strictSame([foreign.status, foreign.out, foreign.err],
     [0, '', 'ioctl failed: Inappropriate ioctl for device (25)\n'], 'upstream\'s exit status');
   const counters = lines('counters', rig.control);
   tt.equal(counters.length, 202);
@@ -244,7 +244,7 @@ function ioctls(tt: Test, rig: Rig): void {
   fs.closeSync(fd);
 }
 
-type Test = Pick<typeof t, 'equal' | 'match' | 'notMatch' | 'ok' | 'same' | 'throws'>;
+type Test = Pick<typeof t, 'equal' | 'match' | 'notMatch' | 'ok' | 'strictSame' | 'throws'>;
 
 void t.test('control tree and commands', { skip }, async (tt) => {
   const rig = new Rig('control');
@@ -269,7 +269,7 @@ void t.test('control tree and commands', { skip }, async (tt) => {
   tt.notOk(fs.existsSync(dead), 'and gone when its rid was reclaimed');
   tt.match(tree.read('rid'), /^[0-9a-f]{16}\n$/, 'the new one shows its own');
   rig.umount();
-  tt.same(fs.readdirSync(rig.run).sort(), ['.mounts'], 'nothing is left');
-  tt.same(rig.idents, []);
-  tt.same(rig.check(), [], 'the volume is sound');
+  tt.strictSame(fs.readdirSync(rig.run).sort(), ['.mounts'], 'nothing is left');
+  tt.strictSame(rig.idents, []);
+  tt.strictSame(rig.check(), [], 'the volume is sound');
 });

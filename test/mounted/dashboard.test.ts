@@ -52,7 +52,7 @@ void t.test('a leader dies while somebody looks', {
   tt.match(await page.value(PICTURE), `slot ${leader.slot} – dead`);
   const next = await cluster.newLeader(leader);
   await page.until(`${PICTURE}.includes("leader, slot ${next.slot} ")`);
-  tt.same(page.complaints, [], 'no error, and nothing that the policy forbids');
+  tt.strictSame(page.complaints, [], 'no error, and nothing that the policy forbids');
 
   command.child.kill('SIGINT');
   tt.equal(await command.ended, 0, 'Ctrl-C ends it');

@@ -68,7 +68,7 @@ exit 0`);
   // The local agent may see the death first: then the request is gone before the answer.
   await eventually('the daemon to say so', () => daemon.out.includes(`rid ${rid}: fenced`));
   const call = [`args -a 'b' c`, `rid ${rid}`, `ip ${first.addr}`, 'extra s p '];
-  tt.same(calls(rig.dir).map((l) => l.trim()), [...call, ...call].map((l) => l.trim()),
+  tt.strictSame(calls(rig.dir).map((l) => l.trim()), [...call, ...call].map((l) => l.trim()),
     'arguments and environment, twice');
   tt.notOk(isRunning(pid), 'the program did its work');
   const ident = second.ident;
@@ -78,7 +78,7 @@ exit 0`);
   tt.match(daemon.out, new RegExp(`rid ${rid}: error\n`), 'the failure was written');
   tt.match(second.logText(), /server: could not start: .*fence/, 'and stopped the server');
   tt.equal(fs.readFileSync(join(second.mnt, 'file'), 'utf8'), 'text');
-  tt.same(fs.readdirSync(join(second.control, 'fence')), [], 'no request is left');
+  tt.strictSame(fs.readdirSync(join(second.control, 'fence')), [], 'no request is left');
 
   try {
     fs.closeSync(fd);
@@ -127,7 +127,7 @@ void t.test('signals, configurations that cannot be used, --dry-run', async (tt)
   tt.match(dry, { status: 0, stderr: '' });
   tt.match(dry.stdout, new RegExp('local mounts under .*run: 0\n' +
     `requests: 0; would run for each: ${run} 1 2\n$`));
-  tt.same(calls(dir), [], 'nothing was run');
+  tt.strictSame(calls(dir), [], 'nothing was run');
   env['SCOUTFS_FENCED_CONFIG_FILE'] = config;
   tt.match(fenced('-n'), { status: 0 }, 'named by the environment');
   tt.match(spawnSync(process.execPath, [programPath('scoutfs'), 'fenced', '-n'],

@@ -86,7 +86,7 @@ void t.test('the table of ioctl.md 8', { skip }, async (tt) => {
 
   const given = handleOf(p('a', 'b', 'file'));
   tt.equal(given.type, 0x81);
-  tt.same(given.bytes, handMade(ino, 4).bytes, 'ino as LE64, then 4 zero bytes');
+  tt.strictSame(given.bytes, handMade(ino, 4).bytes, 'ino as LE64, then 4 zero bytes');
   tt.throws(() => handleOf(p('a'), 8), new RegExp(`errno ${EOVERFLOW}`), '12 bytes are needed');
 
   let root = fs.openSync(rig.mnt, 'r');
@@ -145,7 +145,7 @@ void t.test('handles and names that change', { skip }, async (tt) => {
     tt.pass('a handle with its parent', { skip: 'this kernel gives none (before 6.13)' });
   } else {
     tt.equal(leaf.type & 0xff, 0x82);
-    tt.same(leaf.bytes, Buffer.concat([handMade(inoOf('old', 'leaf'), 4).bytes,
+    tt.strictSame(leaf.bytes, Buffer.concat([handMade(inoOf('old', 'leaf'), 4).bytes,
       handMade(inoOf('old'), 4).bytes]), 'both numbers, each as LE64 and 4 zero bytes');
     dropCaches();
     tt.equal(pathBehind(root, leaf), p('old', 'leaf'), 'a file is connected by its parent');

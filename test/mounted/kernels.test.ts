@@ -35,7 +35,7 @@ t.test('a kernel that cannot serve is refused by the mount command', { skip }, a
   const r = rig.scoutfs(...rig.mountArgs());
   tt.not(r.status, 0);
   tt.match(r.err, /^scoutfs: mount: this kernel \(Linux .+\) cannot serve a mount: .*7\.32 .*\n$/);
-  tt.same(rig.idents, [], 'no record is left');
+  tt.strictSame(rig.idents, [], 'no record is left');
   tt.notOk(fs.readFileSync('/proc/mounts', 'utf8').includes(rig.dir), 'and nothing is mounted');
 });
 
@@ -55,7 +55,7 @@ async function twoMounts(tt: Test): Promise<void> {
   fs.writeFileSync(join(a, 'x'), '');
   fs.renameSync(join(a, 'x'), join(a, 'y'));
   fs.writeFileSync(join(b, 'z'), '');
-  tt.same(fs.readdirSync(a).sort(), ['y', 'z'], 'a rename, and then another node\'s change');
+  tt.strictSame(fs.readdirSync(a).sort(), ['y', 'z'], 'a rename, and then another node\'s change');
   fs.unlinkSync(join(b, 'y'));
   tt.notOk(fs.existsSync(join(a, 'y')), 'names are not remembered');
 

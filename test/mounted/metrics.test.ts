@@ -96,7 +96,7 @@ void t.test('the examples name what there is', async (tt) => {
     const names = new Set(text.match(/\bscoutfs_\w+/g)
       ?.map((n) => n.replace(/_(bucket|sum|count)$/, '')));
     tt.ok(names.size > 8);
-    tt.same([...names].filter((n) => !page.includes(`\`${n}\``)), [], name);
+    tt.strictSame([...names].filter((n) => !page.includes(`\`${n}\``)), [], name);
   }
   const rules = spawnSync('promtool',
     ['check', 'rules', join(repoDir, 'packaging', 'prometheus-rules.yml')], { encoding: 'utf8' });

@@ -36,7 +36,7 @@ void t.test('data leaves and comes back', { skip: skipWithoutFuse() }, async (tt
   const lost = join(rig.mnt, 'lost');
   fs.writeFileSync(lost, '');
   rig.must('setattr', '-V', '7', '-s', '10000', '-o', '-t', '5.6', lost);
-  tt.same(JSON.parse(rig.must('get-attr-x', '--json', '-v', '-f', '-c', '-s', lost)),
+  tt.strictSame(JSON.parse(rig.must('get-attr-x', '--json', '-v', '-f', '-c', '-s', lost)),
     { data_version: '7', offline_blocks: '3', ctime: '5.6', size: '10000' });
   rig.must('punch-offline', '-o', '0', '-l', '4096', '-V', '7', lost);
   tt.equal(rig.must('get-attr-x', '-f', lost), '2\n');

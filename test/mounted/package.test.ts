@@ -52,7 +52,8 @@ t.test('a packed file', async (tt) => {
     '--pack-destination', dir)) as [{ filename: string; files: { path: string }[] }];
   const paths = packed.files.map((f) => f.path);
   tt.ok(paths.length < FILES_MAX, `${paths.length} files`);
-  tt.same(paths.filter((p) => /\.map$|^(test|bench|assembly|host|dist\/(test|bench))\//.test(p)), []);
+  tt.strictSame(paths.filter((p) =>
+    /\.map$|^(test|bench|assembly|host|dist\/(test|bench))\//.test(p)), []);
   installed(tt, 'packed', join(dir, packed.filename));
 });
 

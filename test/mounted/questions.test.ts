@@ -32,7 +32,7 @@ for (const name of ['small-tree', 'two-mounts']) {
       if (OF_THE_MOUNT.test(line)) continue;
       const [, command = '', ...words] = line.split(' ');
       const got = rig.scoutfs(command, '-p', rig.mnt, ...words);
-      tt.same(got, { status: want.rc, out: want.out, err: want.err }, line);
+      tt.strictSame(got, { status: want.rc, out: want.out, err: want.err }, line);
       asked += 1;
     }
     tt.ok(asked >= 10, `${asked} questions`);

@@ -50,24 +50,24 @@ void t.test('watch', { skip: skipWithoutFuse() }, async (tt) => {
   c.ok(c.mknod(p('fifo'), c.S.IFIFO | 0o600));
   commit();
   const first = await changes();
-  tt.same(names(first).sort(), ['again dir/a', 'empty', '\ufffd'].sort(), 'regular files');
+  tt.strictSame(names(first).sort(), ['again dir/a', 'empty', '\ufffd'].sort(), 'regular files');
   const a = first.find((one) => one.paths.length === 2);
   tt.match(a, { type: 'file', size: 4n, last: 'data', onlineBlocks: 1n, offlineBlocks: 0n });
   tt.match(first.find((one) => names([one])[0] === 'empty'), { last: 'created', size: 0n });
   const all = await changes(undefined, 'meta');
-  tt.same(all.map((one) => `${names([one]).join()} ${one.type}`).sort(),
+  tt.strictSame(all.map((one) => `${names([one]).join()} ${one.type}`).sort(),
     ['. directory', 'again dir/a file', 'dir directory', 'empty file', 'fifo fifo',
       'link symlink', '\ufffd file'].sort(), 'everything, and nothing blocks');
 
   const cursor = first.at(-1)?.cursor ?? '';
-  tt.same(await changes(cursor), [], 'nothing since');
+  tt.strictSame(await changes(cursor), [], 'nothing since');
   fs.appendFileSync(p('dir/a'), 'more');
   fs.chmodSync(p('empty'), 0o600);
   fs.unlinkSync(p('link'));
   commit();
-  tt.same(names(await changes(cursor)), ['again dir/a']);
+  tt.strictSame(names(await changes(cursor)), ['again dir/a']);
   const meta = await changes(all.at(-1)?.cursor, 'meta');
-  tt.same(names(meta).sort(), ['.', 'again dir/a', 'empty'].sort());
+  tt.strictSame(names(meta).sort(), ['.', 'again dir/a', 'empty'].sort());
   tt.equal(meta.find((one) => names([one])[0] === 'empty')?.last, 'meta');
 
   const lines = rig.must('watch', '-p', rig.mnt, '--since', first[0]?.cursor ?? '')

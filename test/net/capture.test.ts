@@ -91,16 +91,16 @@ t.test('upstream\'s mount and our server', async (t) => {
 
   /** Fields that are determined by the conversation. */
   const compare = (m: Recorded, a: Received, name: string): void => {
-    t.same(a.header, m.header, name);
+    t.strictSame(a.header, m.header, name);
     if (m.header.error !== 0) return;
     switch (m.header.cmd) {
       case F.NET_CMD_GREETING:
-        t.same(decode(F.NetGreeting, a.payload),
+        t.strictSame(decode(F.NetGreeting, a.payload),
           { ...decode(F.NetGreeting, m.payload), fsid: v.fsid }, name);
         break;
       case F.NET_CMD_LOCK: {
         const [is, was] = [decode(LockGrant, a.payload), decode(LockGrant, m.payload)];
-        t.same({ ...is, writeSeq: 0 }, { ...was, writeSeq: 0 }, name);
+        t.strictSame({ ...is, writeSeq: 0 }, { ...was, writeSeq: 0 }, name);
         t.equal(is.writeSeq === 0, was.writeSeq === 0, `${name} write seq`);
         if (is.writeSeq !== 0) t.ok(is.writeSeq > lastSeq, `${name} rising`);
         lastSeq = Math.max(lastSeq, is.writeSeq);
@@ -110,7 +110,7 @@ t.test('upstream\'s mount and our server', async (t) => {
         const [is, was] = [decode(F.LogTrees, a.payload), decode(F.LogTrees, m.payload)];
         const known = (lt: F.LogTrees): unknown => [lt.rid, lt.nr, lt.flags, lt.finalizeSeq,
           lt.dataAllocZoneBlocks, lt.metaAvail.flags, lt.dataAvail.flags];
-        t.same(known(is), known(was), name);
+        t.strictSame(known(is), known(was), name);
         t.equal(is.commitTransSeq, got.getTransSeq, `${name}: the commit before`);
         t.ok(is.getTransSeq > lastSeq, `${name}: a new seq`);
         if (was.commitTransSeq === 0) {
@@ -126,7 +126,7 @@ t.test('upstream\'s mount and our server', async (t) => {
         break;
       case F.NET_CMD_STATFS: {
         const [is, was] = [decode(F.NetStatfs, a.payload), decode(F.NetStatfs, m.payload)];
-        t.same([is.totalMetaBlocks, is.totalDataBlocks],
+        t.strictSame([is.totalMetaBlocks, is.totalDataBlocks],
           [was.totalMetaBlocks, was.totalDataBlocks], name);
         break;
       }
@@ -238,13 +238,13 @@ t.test('upstream\'s server and our client', async (t) => {
   t.notOk(server.closed);
   const lockGrants = messages.filter((m) => !m.fromClient && m.header.response &&
     m.header.cmd === F.NET_CMD_LOCK);
-  t.same(grants, lockGrants.map((m) => decode(LockGrant, m.payload)), 'every grant arrives');
+  t.strictSame(grants, lockGrants.map((m) => decode(LockGrant, m.payload)), 'every grant arrives');
   for (const m of messages) {
     if (m.fromClient || !m.header.response) continue;
     const result = results.get(m.header.id);
     if (m.header.error !== 0) t.match(result, { errno: 'ENOENT' });
     else if (m.header.cmd === F.NET_CMD_GET_LOG_TREES) {
-      t.same(result, decode(F.LogTrees, m.payload), `log trees ${m.header.id}`);
+      t.strictSame(result, decode(F.LogTrees, m.payload), `log trees ${m.header.id}`);
     }
   }
   await Promise.all(left);

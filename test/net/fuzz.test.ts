@@ -56,7 +56,7 @@ t.test('messages arrive as they were sent, however the stream is cut', async (t)
         at += n;
       }
       await settle();
-      t.same(got.map((g) => ({ ...g.header, payload: g.payload })),
+      t.strictSame(got.map((g) => ({ ...g.header, payload: g.payload })),
         messages.map((m) => ({ ...m, dataLen: m.payload.length, payload: [...m.payload] })));
     }), { numRuns: 60, seed: SEED });
 });
@@ -77,10 +77,10 @@ t.test('a pause holds everything back in order', async (t) => {
       new Uint8Array(0)));
   }
   await settle();
-  t.same(got, [1, 2]);
+  t.strictSame(got, [1, 2]);
   framed.resume();
   await settle();
-  t.same(got, [1, 2, 3, 4]);
+  t.strictSame(got, [1, 2, 3, 4]);
 });
 
 t.test('nothing a stranger sends harms the server', async (t) => {
@@ -117,7 +117,7 @@ t.test('nothing a stranger sends harms the server', async (t) => {
       await settle();
     }), { numRuns: 300, seed: SEED });
   await clock.advance(60_000);
-  t.same(told, []);
+  t.strictSame(told, []);
   t.equal(server.clientCount, 0);
 });
 

@@ -136,7 +136,7 @@ t.test('a recovery response has exactly the locks it counts', async (t) => {
   const lock = { key: F.Key.read(viewOf(new Uint8Array(32)), 0), writeSeq: 7, oldMode: 1, newMode: 1 };
   const good = encode(LockRecover, [lock, lock]);
   t.equal(good.length, 8 + 96);
-  t.same(LockRecover.read(viewOf(good), 0), [lock, lock]);
+  t.strictSame(LockRecover.read(viewOf(good), 0), [lock, lock]);
   t.throws(() => LockRecover.read(viewOf(good.subarray(0, 103)), 0), { code: 'BAD_LOCK_RECOVER' });
   t.throws(() => LockRecover.read(viewOf(good.subarray(0, 4)), 0), { code: 'BAD_LOCK_RECOVER' });
   const many = encode(LockRecover, Array.from({ length: 23 }, () => lock));

@@ -71,8 +71,8 @@ t.test('sockets and datagrams of others are dropped', async (t) => {
     await settle();
     t.equal(closed, from === parseIpv4('11.0.0.1'));
   }
-  t.same([accepted.length, datagrams], [1, [9]]);
-  t.same(refused, [parseIpv4('11.0.0.1'), parseIpv4('11.0.0.1')]);
+  t.strictSame([accepted.length, datagrams], [1, [9]]);
+  t.strictSame(refused, [parseIpv4('11.0.0.1'), parseIpv4('11.0.0.1')]);
   t.equal(asScoutfsError(await guarded.connect({ addr: 1, port: 1 },
     { timeoutMs: 1, silenceTimeoutMs: 1 }).catch((e: unknown) => e)).errno, 'EACCES');
 });

@@ -151,16 +151,18 @@ function part(effects: readonly Effect[], pick: (e: Effect) => boolean): string[
 }
 
 interface Same {
-  same(found: unknown, wanted: unknown, msg: string): boolean;
+  strictSame(found: unknown, wanted: unknown, msg: string): boolean;
 }
 
 function same(t: Same, got: readonly Effect[], wanted: readonly Effect[], what: string): void {
-  t.same(part(got, (e) => e['wire'] === 'client->server'),
+  t.strictSame(part(got, (e) => e['wire'] === 'client->server'),
     part(wanted, (e) => e['wire'] === 'client->server'), `${what}: to the server`);
-  t.same(part(got, (e) => e['wire'] === 'server->client'),
+  t.strictSame(part(got, (e) => e['wire'] === 'server->client'),
     part(wanted, (e) => e['wire'] === 'server->client'), `${what}: to the client`);
-  t.same(part(got, (e) => 'client' in e), part(wanted, (e) => 'client' in e), `${what}: client`);
-  t.same(part(got, (e) => 'server' in e), part(wanted, (e) => 'server' in e), `${what}: server`);
+  t.strictSame(part(got, (e) => 'client' in e), part(wanted, (e) => 'client' in e),
+    `${what}: client`);
+  t.strictSame(part(got, (e) => 'server' in e), part(wanted, (e) => 'server' in e),
+    `${what}: server`);
 }
 
 /** Runs a script of one action per step of the trace. */
@@ -249,13 +251,13 @@ t.test('a greeting answered in vain by a new server', async (t) => {
   p.effects = [];
   await p.connect();
   await p.deliver();
-  t.same(part(p.effects, (e) => 'server' in e || 'client' in e), [
+  t.strictSame(part(p.effects, (e) => 'server' in e || 'client' in e), [
     JSON.stringify({ client: 'handles', cmd: 'SYNC_LOG_TREES', id: 1 }),
     JSON.stringify({ server: 'response', cmd: 'SYNC_LOG_TREES' }),
   ], 'first contact is not told twice, and nothing queued was lost');
   p.effects = [];
   await p.clock.advance(30_000);
-  t.same(p.effects, [], 'nobody is fenced');
+  t.strictSame(p.effects, [], 'nobody is fenced');
 });
 
 t.test('a client that comes back too late is refused before it is answered', async (t) => {
@@ -266,10 +268,10 @@ t.test('a client that comes back too late is refused before it is answered', asy
   p.effects = [];
   await p.connect();
   await p.deliver();
-  t.same(part(p.effects, (e) => e['wire'] === 'server->client'), []);
+  t.strictSame(part(p.effects, (e) => e['wire'] === 'server->client'), []);
   t.equal(p.client.peer.hasSocket, false);
   await p.clock.advance(30_000);
-  t.same(part(p.effects, (e) => 'server' in e), [], 'and not fenced a second time');
+  t.strictSame(part(p.effects, (e) => 'server' in e), [], 'and not fenced a second time');
 });
 
 t.test('a mount whose socket ends while it is recorded', async (t) => {
@@ -290,7 +292,7 @@ t.test('a mount whose socket ends while it is recorded', async (t) => {
     }
     p.effects = [];
     await p.clock.advance(30_000);
-    t.same(p.effects, returns ? [] : [{ server: 'fence request', rid: Number(RID) }],
+    t.strictSame(p.effects, returns ? [] : [{ server: 'fence request', rid: Number(RID) }],
       returns ? 'it is not fenced' : 'nobody else would ever ask for it: it is fenced');
   }
 });
@@ -304,7 +306,7 @@ t.test('a socket that never greets is forgotten quietly', async (t) => {
   await p.clock.advance(10_000);
   socket.destroy();
   await p.clock.advance(30_000);
-  t.same(p.effects, []);
+  t.strictSame(p.effects, []);
   t.equal(server.clientCount, 0);
 });
 
@@ -312,11 +314,11 @@ t.test('a client of another volume is refused and not fenced', async (t) => {
   const p = new Pair(FSID + 1n);
   await p.connect();
   await p.deliver();
-  t.same(p.effects.map((e) => [e['wire'], e['cmd'], e['response']]), [
+  t.strictSame(p.effects.map((e) => [e['wire'], e['cmd'], e['response']]), [
     ['client->server', 'GREETING', false], ['server->client', 'GREETING', true]]);
   p.effects = [];
   await p.clock.advance(30_000);
-  t.same(p.effects, []);
+  t.strictSame(p.effects, []);
   t.equal(p.client.peer.hasSocket, false);
 });
 
@@ -337,10 +339,10 @@ t.test('a late answer to an earlier server is dropped', async (t) => {
   t.equal(p.held.length, 2);
   p.held[0]?.respond(null);
   await p.deliver();
-  t.same(p.effects, [], 'the answer to the request of term 7 goes nowhere');
+  t.strictSame(p.effects, [], 'the answer to the request of term 7 goes nowhere');
   p.held[1]?.respond(null);
   await p.deliver();
-  t.same(part(p.effects, (e) => 'server' in e), [
+  t.strictSame(part(p.effects, (e) => 'server' in e), [
     JSON.stringify({ server: 'response', cmd: 'SYNC_LOG_TREES' })]);
 });
 
@@ -358,7 +360,7 @@ t.test('a first greeting answered in vain does not get the mount fenced', async 
   'what was sent meanwhile arrives');
   p.effects = [];
   await p.clock.advance(30_000);
-  t.same(p.effects, []);
+  t.strictSame(p.effects, []);
 });
 
 t.test('a farewell answered in vain is answered again above what the client has seen', async (t) => {
@@ -376,7 +378,7 @@ t.test('a farewell answered in vain is answered again above what the client has 
   p.effects = [];
   await p.connect();
   await p.deliver();
-  t.same(part(p.effects, (e) => 'client' in e), [
+  t.strictSame(part(p.effects, (e) => 'client' in e), [
     JSON.stringify({ client: 'response', cmd: 'FAREWELL', error: 0 })]);
 });
 
@@ -391,7 +393,7 @@ t.test('an invalid message ends the socket and nothing else', async (t) => {
   p.effects = [];
   await p.connect();
   await p.deliver();
-  t.same(part(p.effects, (e) => 'client' in e), [
+  t.strictSame(part(p.effects, (e) => 'client' in e), [
     JSON.stringify({ client: 'response', cmd: 'GET_LOG_TREES', error: 0 })]);
 });
 
@@ -402,7 +404,7 @@ t.test('a server asks its clients only what clients answer', async (t) => {
   p.client.request(F.NET_CMD_SYNC_LOG_TREES, NONE, () => undefined);
   p.effects = [];
   await p.deliver();
-  t.same(part(p.effects, (e) => 'server' in e), []);
+  t.strictSame(part(p.effects, (e) => 'server' in e), []);
   t.equal(p.client.peer.hasSocket, false);
 });
 

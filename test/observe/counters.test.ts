@@ -34,8 +34,8 @@ t.test("every name of the specification's table, with its prefix", async (t) => 
 t.test('the core keeps its counters in the order in which the host reads them', async (t) => {
   const text = readFileSync(join(repoDir, 'assembly', 'count.ts'), 'utf8');
   const names = [...text.matchAll(/^export const N_(\w+): i32 = (\d+);$/gm)];
-  t.same(names.map((m) => m[1]?.toLowerCase()), CORE_COUNTERS);
-  t.same(names.map((m) => Number(m[2])), CORE_COUNTERS.map((_, i) => i));
+  t.strictSame(names.map((m) => m[1]?.toLowerCase()), CORE_COUNTERS);
+  t.strictSame(names.map((m) => Number(m[2])), CORE_COUNTERS.map((_, i) => i));
   t.match(text, `memory.data(${CORE_COUNTERS.length * 8}, 8)`, 'room for all');
 });
 
@@ -63,7 +63,7 @@ t.test('counting', async (t) => {
   b.inc(C.trans_commit_timer);
   b.addSnapshot(a.snapshot());
   t.equal(b.get('trans_commit_timer'), 3);
-  t.same([...b.entries(false)].filter(([, v]) => v !== 0), [['trans_commit_timer', 3]]);
-  t.same([...b.entries(true)].filter(([, v]) => v !== 0),
+  t.strictSame([...b.entries(false)].filter(([, v]) => v !== 0), [['trans_commit_timer', 3]]);
+  t.strictSame([...b.entries(true)].filter(([, v]) => v !== 0),
     [['trans_commit_timer', 3], ['data_staged_blocks', 4096]]);
 });

@@ -23,7 +23,7 @@ t.test('lines', async (t) => {
   log.debug('not written');
   log.error('two\nlines\\');
   log.withPrefix('server').warn('slow');
-  t.same(lines.map((l) => l.replace(TIME, '')), [
+  t.strictSame(lines.map((l) => l.replace(TIME, '')), [
     'info f.112233.r.abcdef mounted\n',
     'error f.112233.r.abcdef two\\nlines\\\\\n',
     'warn server slow\n',

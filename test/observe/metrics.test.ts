@@ -61,9 +61,9 @@ t.test('names follow the conventions, and series are few', async (t) => {
 
 t.test('every value is there, and goes when nobody knows it', async (t) => {
   const values = valuesOf(sample);
-  t.same(Object.keys(values).sort(), METRICS.map((m) => m.name).sort());
-  t.same(values['scoutfs_quorum_role'], { none: 0, follower: 0, candidate: 0, leader: 1 });
-  t.same(values['scoutfs_volume_free_bytes'], { metadata: 10, data: 500 });
+  t.strictSame(Object.keys(values).sort(), METRICS.map((m) => m.name).sort());
+  t.strictSame(values['scoutfs_quorum_role'], { none: 0, follower: 0, candidate: 0, leader: 1 });
+  t.strictSame(values['scoutfs_volume_free_bytes'], { metadata: 10, data: 500 });
   const without = valuesOf({ ...sample, space: null, mounts: null, work: null });
   t.notOk('scoutfs_volume_free_bytes' in without);
   t.notOk('scoutfs_server_mounts' in without);
@@ -75,9 +75,9 @@ t.test('times fall into the bucket below whose bound they are', async (t) => {
   for (const ms of [0.001, 0.01, 0.0101, 60_000, 60_001]) own.add(0, ms);
   own.add(-1, 5);
   const { buckets, sum } = own.histogram(0);
-  t.same([buckets[0], buckets[1], buckets.at(-2), buckets.at(-1)], [2, 1, 1, 1]);
+  t.strictSame([buckets[0], buckets[1], buckets.at(-2), buckets.at(-1)], [2, 1, 1, 1]);
   t.equal(sum.toFixed(3), '120.001');
-  t.same(own.histogram(1).buckets.filter((n) => n > 0), [], 'other kinds have nothing');
+  t.strictSame(own.histogram(1).buckets.filter((n) => n > 0), [], 'other kinds have nothing');
   t.equal(OP_KINDS[KIND_OF_OP[OP.MKDIR] ?? -1], 'create');
   t.equal(OP_KINDS[KIND_OF_OP[OP.STATFS] ?? -1], 'other');
   t.equal(KIND_OF_OP[OP.BATCH_FORGET], -1, 'nobody waits for it');
@@ -89,9 +89,9 @@ t.test('the manual page says what is registered', async (t) => {
 });
 
 t.test('addresses and files', async (t) => {
-  t.same(parseHttpAddress('9400'), { host: '127.0.0.1', port: 9400 });
-  t.same(parseHttpAddress('10.1.2.3:80'), { host: '10.1.2.3', port: 80 });
-  t.same(parseHttpAddress('[::1]:9400'), { host: '::1', port: 9400 });
+  t.strictSame(parseHttpAddress('9400'), { host: '127.0.0.1', port: 9400 });
+  t.strictSame(parseHttpAddress('10.1.2.3:80'), { host: '10.1.2.3', port: 80 });
+  t.strictSame(parseHttpAddress('[::1]:9400'), { host: '::1', port: 9400 });
   for (const bad of ['', '0', '65536', 'host:9400', ':9400', '1.2.3:9400', '::1:9400', '9400x',
     '10.0.0.1', '[10.0.0.1]:9400', '1.2.3.4:', '-1']) {
     t.throws(() => parseOptions(`metrics=${bad}`), { errno: 'EINVAL', message: /malformed/ },
@@ -194,7 +194,7 @@ t.test('an address that cannot be had', async (t) => {
   const taken = await started(t, `metrics=${port}`);
   t.equal(taken.warning,
     `metrics unavailable, retrying: 127.0.0.1:${port} is in use by another program`);
-  t.same(taken.lines, [`warn ${taken.warning}`]);
+  t.strictSame(taken.lines, [`warn ${taken.warning}`]);
   const foreign = await started(t, 'metrics=192.0.2.1:9400');
   t.match(foreign.warning, '192.0.2.1:9400 is not an address of this host');
 });

@@ -14,7 +14,7 @@ import { SimClock } from '../lib/simclock.js';
 t.test('lines', async (t) => {
   const line = pendingLine({ kind: 'fence', sinceMs: 500, text: 'rid 1 addr 10.0.0.1' }, 2000.25);
   t.equal(line, 'fence secs_since 1.500250000 rid 1 addr 10.0.0.1');
-  t.same(parsePending(`${line}\nnonsense\nlock secs_since x y\n`),
+  t.strictSame(parsePending(`${line}\nnonsense\nlock secs_since x y\n`),
     [{ kind: 'fence', secs: 1.50025, text: 'rid 1 addr 10.0.0.1' }]);
   t.match(pendingLine({ kind: 'lock', sinceMs: 10, text: '' }, 0), /^lock secs_since 0\.000000000 $/);
 });
@@ -28,17 +28,17 @@ t.test('a device that does not answer', async (t) => {
   const written = device.write(8192, new Uint8Array(4096).fill(7));
   await clock.advance(3000);
   const nowMs = clock.monotonicMs();
-  t.same(devicePending([device]).map((p) => pendingLine(p, nowMs)),
+  t.strictSame(devicePending([device]).map((p) => pendingLine(p, nowMs)),
     ['device secs_since 3.000000000 write meta offset 8192']);
   release();
   await written;
-  t.same(devicePending([device, slow]), [], 'done; and nobody watches the other');
+  t.strictSame(devicePending([device, slow]), [], 'done; and nobody watches the other');
   const buf = new Uint8Array(4096);
   await device.read(8192, buf);
   t.equal(buf[0], 7, 'it is the same device');
   slow.failWrites = true;
   await t.rejects(device.write(0, buf));
-  t.same(device.accesses(), [], 'failures end as well');
+  t.strictSame(device.accesses(), [], 'failures end as well');
 });
 
 t.test('the log tells of long waits', async (t) => {
@@ -50,13 +50,13 @@ t.test('the log tells of long waits', async (t) => {
   }), () => pending);
   watch.start();
   await clock.advance(60_000);
-  t.same(lines, [], 'nothing waits');
+  t.strictSame(lines, [], 'nothing waits');
   const sinceMs = clock.monotonicMs();
   pending = [{ kind: 'request', sinceMs: sinceMs + 500, text: 'STATFS' },
     { kind: 'server', sinceMs, text: 'no server: refused' },
     ...Array.from({ length: 4 }, () => ({ kind: 'lock' as const, sinceMs: sinceMs + 900, text: 'k' }))];
   await clock.advance(LONG_WAIT_MS - 1);
-  t.same(lines, [], 'not for long yet');
+  t.strictSame(lines, [], 'not for long yet');
   await clock.advance(4001);
   t.match(lines, [/^warn waiting: server for 1\d s \(no server: refused\)/]);
   await clock.advance(200_000);

@@ -49,7 +49,7 @@ async function violations(run: Promise<void>): Promise<string[]> {
 t.test('random cuts', async (t) => {
   const figures = newFigures();
   for (let seed = 1; seed <= SEEDS; seed++) {
-    t.same(await violations(randomCuts({ seed, figures })), [], `seed ${seed}`);
+    t.strictSame(await violations(randomCuts({ seed, figures })), [], `seed ${seed}`);
   }
   t.comment(figuresText(figures));
   t.notOk(harmlessTooOften(figures), 'cuts put something at risk');
@@ -59,7 +59,7 @@ t.test('random cuts', async (t) => {
 t.test('a cut at every write and flush', async (t) => {
   const figures = newFigures();
   for (let seed = 1; seed <= WORKLOADS; seed++) {
-    t.same(await violations(everyEvent({ seed, figures })), [], `workload ${seed}`);
+    t.strictSame(await violations(everyEvent({ seed, figures })), [], `workload ${seed}`);
   }
   t.comment(figuresText(figures));
   t.notOk(harmlessTooOften(figures), 'cuts put something at risk');
@@ -72,7 +72,7 @@ t.test('the same seed is the same run', async (t) => {
     await randomCuts({ seed: 4711, figures });
     runs.push(figures);
   }
-  t.same(runs[0], runs[1]);
+  t.strictSame(runs[0], runs[1]);
   t.ok((runs[0]?.events ?? 0) > 0);
 });
 
@@ -120,7 +120,7 @@ t.test('a failed flush that is taken for done is seen', async (t) => {
 t.test('devices that fail', async (t) => {
   const figures = { seeds: 0, failed: 0, calls: 0 };
   for (let seed = 1; seed <= FAILING; seed++) {
-    t.same(await violations(failingRun(seed, figures)), [], `seed ${seed}`);
+    t.strictSame(await violations(failingRun(seed, figures)), [], `seed ${seed}`);
   }
   t.comment(`${figures.failed} failed operations, ${figures.calls} calls that succeeded`);
   t.ok(figures.failed > FAILING && figures.calls > FAILING);

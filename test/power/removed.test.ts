@@ -57,7 +57,7 @@ async function fullVolume(): Promise<Full> {
 async function end({ w, v, m }: Full): Promise<void> {
   m.kernel.forgetAll();
   await w.run(m.unmount());
-  t.same((await checkVolume(v.meta, v.data)).findings, []);
+  t.strictSame((await checkVolume(v.meta, v.data)).findings, []);
 }
 
 /** Writes where nothing was yet. */

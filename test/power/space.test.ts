@@ -37,7 +37,7 @@ t.test('a file is written and removed again and again', async (t) => {
   const v = await simVolume(w, { dataBytes: 64 * MIB });
   const m = await w.run(SimMount.start(w.host(1), v));
   for (let round = 0; round < 8; round++) {
-    t.same(await write(w, m, 'file', 40), { mib: 40, error: '' }, `round ${round}`);
+    t.strictSame(await write(w, m, 'file', 40), { mib: 40, error: '' }, `round ${round}`);
     await w.run(m.kernel.unlink(ROOT_INO, 'file'));
   }
   t.equal((await write(w, m, 'all', 100)).error, 'ENOSPC');
@@ -45,7 +45,7 @@ t.test('a file is written and removed again and again', async (t) => {
   t.equal((await write(w, m, 'more', 100)).error, 'ENOSPC');
   t.ok(w.clock.monotonicMs() - startMs < FULL_MAX_MS, 'a full volume says so soon');
   await w.run(m.unmount());
-  t.same((await checkVolume(v.meta, v.data)).findings, []);
+  t.strictSame((await checkVolume(v.meta, v.data)).findings, []);
 });
 
 t.test('mounts share what there is', async (t) => {
@@ -53,15 +53,16 @@ t.test('mounts share what there is', async (t) => {
   const v = await simVolume(w, { dataBytes: 128 * MIB });
   const a = await w.run(SimMount.start(w.host(1), v));
   const b = await w.run(SimMount.start(w.host(2), v, { slotNr: null }));
-  t.same(await write(w, b, 'b', 30), { mib: 30, error: '' }, 'the first mount has taken all');
+  t.strictSame(await write(w, b, 'b', 30), { mib: 30, error: '' }, 'the first mount has taken all');
   const rest = await write(w, a, 'rest', 200);
   t.equal(rest.error, 'ENOSPC');
   t.ok(rest.mib > 70, `${rest.mib} MiB`);
   await write(w, b, 'last', 200);
   await w.run(a.kernel.unlink(ROOT_INO, 'rest'));
   await w.clock.advance(100);
-  t.same(await write(w, b, 'new', 30), { mib: 30, error: '' }, 'what another mount has removed');
+  t.strictSame(await write(w, b, 'new', 30), { mib: 30, error: '' },
+    'what another mount has removed');
   await w.run(b.unmount());
   await w.run(a.unmount());
-  t.same((await checkVolume(v.meta, v.data)).findings, []);
+  t.strictSame((await checkVolume(v.meta, v.data)).findings, []);
 });

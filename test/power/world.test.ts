@@ -41,16 +41,16 @@ async function story(t: Test, seed: number): Promise<{ trace: string; names: str
   const again = await w.run(SimMount.start(w.host(1), v));
   const found = await names(again, w);
   await w.run(again.unmount());
-  t.same(await findings(v), [], `seed ${seed}`);
-  t.same([...v.meta.violations, ...v.data.violations], []);
+  t.strictSame(await findings(v), [], `seed ${seed}`);
+  t.strictSame([...v.meta.violations, ...v.data.violations], []);
   return { trace: trace(), names: found };
 }
 
 t.test('a run is its seed', async (t) => {
   const first = await story(t, 1);
-  t.same(await story(t, 1), first, 'the same seed, the same writes at the same times');
+  t.strictSame(await story(t, 1), first, 'the same seed, the same writes at the same times');
   t.not((await story(t, 2)).trace, first.trace, 'another seed, another run');
-  t.same(first.names, ['a', 'b', 'c'], 'what was synced is there, and no more');
+  t.strictSame(first.names, ['a', 'b', 'c'], 'what was synced is there, and no more');
 });
 
 t.test('a killed mount is fenced by the next one on its host', async (t) => {
@@ -65,9 +65,9 @@ t.test('a killed mount is fenced by the next one on its host', async (t) => {
   await w.clock.advance(60_000);
   t.equal(v.meta.stats.writes, writes, 'the dead write nothing');
   const next = await w.run(SimMount.start(w.host(1), v));
-  t.same(await names(next, w), ['kept']);
+  t.strictSame(await names(next, w), ['kept']);
   await w.run(next.unmount());
-  t.same(await findings(v), []);
+  t.strictSame(await findings(v), []);
 });
 
 t.test('three mounts on two hosts', async (t) => {
@@ -86,7 +86,7 @@ t.test('three mounts on two hosts', async (t) => {
   t.equal((await names(a, w)).length, 8, 'what the dead held was given back');
   await w.run(c.unmount());
   await w.run(a.unmount());
-  t.same(await findings(v), []);
+  t.strictSame(await findings(v), []);
 });
 
 t.test('a device loses what was not flushed, unit by unit', (t) => {
@@ -107,7 +107,7 @@ t.test('a device loses what was not flushed, unit by unit', (t) => {
     const whole = Buffer.from(seen).equals(Buffer.concat([
       Buffer.alloc(UNIT, first), Buffer.alloc(UNIT, second)]));
     const known = first >= 1 && first <= 3 && (second === 1 || second === 2);
-    t.same([before, whole, known], [[3, 2, 2], true, true], `seed ${seed}`);
+    t.strictSame([before, whole, known], [[3, 2, 2], true, true], `seed ${seed}`);
     torn ||= first === 1 && second === 2;
     older ||= first === 2;
   }
@@ -125,5 +125,5 @@ t.test('a device fails on demand', async (t) => {
       await f().then(() => errnos.push('ok'), (e: unknown) => errnos.push(asScoutfsError(e).errno));
     }
   }
-  t.same(errnos, ['ok', 'EIO', 'ok', 'ok', 'EIO', 'ok', 'ok', 'EIO', 'ok']);
+  t.strictSame(errnos, ['ok', 'EIO', 'ok', 'ok', 'EIO', 'ok', 'ok', 'EIO', 'ok']);
 });

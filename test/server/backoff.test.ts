@@ -25,7 +25,7 @@ t.test('pauses', async (t) => {
   const b = new StandBackoff();
   t.equal(b.standAtMs, 0, 'none before a failure');
   const pauses = Array.from({ length: 7 }, (_, i) => b.failed(100_000 * i));
-  t.same(pauses, [1000, 2000, 4000, 8000, 16_000, 30_000, 30_000]);
+  t.strictSame(pauses, [1000, 2000, 4000, 8000, 16_000, 30_000, 30_000]);
   t.equal(b.standAtMs, 600_000 + STAND_PAUSE_MAX_MS);
   b.up(1_000_000);
   t.equal(b.failed(1_000_000 + SERVER_RAN_MS - 1), STAND_PAUSE_MAX_MS, 'one that hardly ran');
@@ -109,7 +109,7 @@ t.test('alone with damage', async (t) => {
     }
     const m = await w.join(0);
     await w.clock.advance(130_000);
-    t.same(w.gaps(0), [1, 2, 4, 8, 16, 30, 30, 30], `${how}: seconds between two servers`);
+    t.strictSame(w.gaps(0), [1, 2, 4, 8, 16, 30, 30, 30], `${how}: seconds between two servers`);
     w.good.add(0);
     w.failAfterUp.clear();
     await w.clock.advance(STAND_PAUSE_MAX_MS);

@@ -240,10 +240,10 @@ t.test('the leader dies: the next one fences it and everybody goes on', async (t
   const before = w.nodes.map((n) => n.commits);
   await until(w, () => w.nodes.every((n) => !n.alive || n.commits > (before[n.nr] ?? 0) + 2), 40_000);
   await until(w, () => got, 5000);
-  t.same(w.fenced, [first.rid], 'once, for whatever reasons');
+  t.strictSame(w.fenced, [first.rid], 'once, for whatever reasons');
   t.notOk(await isMounted(w.v, first.rid), 'and was reclaimed');
   await leaveAll(w);
-  t.same(await damage(w.v), []);
+  t.strictSame(await damage(w.v), []);
 });
 
 t.test('the leader leaves: nobody is fenced and it takes about a second', async (t) => {
@@ -257,10 +257,10 @@ t.test('the leader leaves: nobody is fenced and it takes about a second', async 
   const before = w.nodes.map((n) => n.commits);
   await until(w, () => w.nodes.every((n) => !n.alive || n.commits > (before[n.nr] ?? 0) + 1), 6000);
   await left;
-  t.same(w.fenced, []);
+  t.strictSame(w.fenced, []);
   t.ok(leader(w) !== undefined && leader(w) !== first);
   await leaveAll(w);
-  t.same(await damage(w.v), []);
+  t.strictSame(await damage(w.v), []);
 });
 
 t.test('a plain client dies: its locks come back after the fence', async (t) => {
@@ -277,9 +277,9 @@ t.test('a plain client dies: its locks come back after the fence', async (t) => 
   void member.use(3, 2).then(() => { got = true; });
   const tookMs = await until(w, () => got, 30_000);
   t.ok(tookMs >= 19_000, `not before it had 20 s to come back (${tookMs} ms)`);
-  t.same(w.fenced, [victim.rid]);
+  t.strictSame(w.fenced, [victim.rid]);
   await leaveAll(w);
-  t.same(await damage(w.v), []);
+  t.strictSame(await damage(w.v), []);
 });
 
 t.test('a short loss of the network costs nothing', async (t) => {
@@ -294,9 +294,9 @@ t.test('a short loss of the network costs nothing', async (t) => {
   w.cut.clear();
   const { commits } = far;
   await until(w, () => far.commits > commits + 2, 10_000);
-  t.same(w.fenced, []);
+  t.strictSame(w.fenced, []);
   await leaveAll(w);
-  t.same(await damage(w.v), []);
+  t.strictSame(await damage(w.v), []);
 });
 
 t.test('everybody loses power: the first to come back cleans up', async (t) => {
@@ -314,10 +314,10 @@ t.test('everybody loses power: the first to come back cleans up', async (t) => {
   t.notOk(locked, 'locks wait for the clients of before');
   const tookMs = await until(w, () => locked, 40_000);
   t.ok(tookMs > 20_000, `${tookMs} ms`);
-  t.same([...w.fenced].sort(), [0x100n, 0x101n, 0x102n]);
+  t.strictSame([...w.fenced].sort(), [0x100n, 0x101n, 0x102n]);
   for (const rid of [0x100n, 0x101n, 0x102n]) t.notOk(await isMounted(w.v, rid));
   await leaveAll(w);
-  t.same(await damage(w.v), []);
+  t.strictSame(await damage(w.v), []);
 });
 
 /** Histories that are run every time; the first left a member behind once. */
@@ -386,6 +386,6 @@ t.test('random deaths, departures, arrivals and losses of the network', async (t
     await until(w, () => w.nodes.every((n) => !n.alive || n.isLeaving
       || n.commits > (before.get(n) ?? 0) + 1), 150_000);
     await leaveAll(w);
-    t.same(await damage(w.v), [], `seed ${seed}`);
+    t.strictSame(await damage(w.v), [], `seed ${seed}`);
   }
 });

@@ -23,20 +23,20 @@ t.test('handlers that come together share a commit', async (t) => {
   await Promise.all(Array.from({ length: 200 }, () => trees.allocInodes(1n)));
   t.ok(context.commits.stable.hdr.seq >= before + 4n, 'a batch is bounded');
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('blocks are durable before the super block, and that before the answer', async (t) => {
   const v = await makeVolume();
   const { device, log } = recorded(v.meta);
   const ts = await startServer(v, { metaDevice: device });
-  t.same(log.splice(0), [SUPER_WRITE, 'flush'], 'what is read is made durable first');
+  t.strictSame(log.splice(0), [SUPER_WRITE, 'flush'], 'what is read is made durable first');
   await mount(ts, 5n);
   const at = log.indexOf(SUPER_WRITE);
   t.ok(at > 2);
   t.equal(log[at - 1], 'flush');
   t.ok(log.slice(0, at - 1).every((w) => w.endsWith('+65536')), 'blocks only');
-  t.same(log.slice(at + 1), ['flush']);
+  t.strictSame(log.slice(at + 1), ['flush']);
   await ts.server.stop();
   t.equal(log.length, at + 2, 'stopping writes nothing');
 });
@@ -46,11 +46,11 @@ t.test('what is written is never what the stable super refers to', async (t) => 
   const ts = await startServer(v);
   for (let rid = 1n; rid < 30n; rid++) {
     // A crash between any two commits leaves the earlier state whole.
-    if (rid % 10n === 0n) t.same(await damage(copyVolume(v)), []);
+    if (rid % 10n === 0n) t.strictSame(await damage(copyVolume(v)), []);
     await mount(ts, rid);
   }
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('a super block never refers to blocks whose flush has failed', async (t) => {
@@ -64,7 +64,7 @@ t.test('a super block never refers to blocks whose flush has failed', async (t) 
   t.notOk(log.includes(SUPER_WRITE), 'the next flush would succeed without them');
   v.meta.faults = null;
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('a failed commit is an error for all and the end of the server', async (t) => {
@@ -74,10 +74,10 @@ t.test('a failed commit is an error for all and the end of the server', async (t
   const { trees } = partsOf(ts);
   power.writesLeft = 2;
   const failed = await Promise.all([1n, 2n].map((n) => errnoOf(trees.allocInodes(n))));
-  t.same(failed, ['EIO', 'EIO']);
+  t.strictSame(failed, ['EIO', 'EIO']);
   await until(() => ts.server.status === 'down', 'down');
   t.ok(await errnoOf(trees.allocInodes(1n)));
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('a change that broke off is never written', async (t) => {
@@ -88,10 +88,10 @@ t.test('a change that broke off is never written', async (t) => {
   const broken = errnoOf(commits.transact(async () => {
     await commits.atomic(() => Promise.reject(errnoError('EIO', 'half way')));
   }));
-  t.same(await Promise.all([recording, broken]), ['EIO', 'EIO']);
+  t.strictSame(await Promise.all([recording, broken]), ['EIO', 'EIO']);
   await until(() => ts.server.status === 'down', 'down');
   t.notOk(await isMounted(v, 7n), 'nor what shared its commit');
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('a greeting may be recorded again', async (t) => {
@@ -99,7 +99,8 @@ t.test('a greeting may be recorded again', async (t) => {
   const ts = await startServer(v);
   await mount(ts, 5n, true);
   await mount(ts, 5n, false);
-  t.same((await partsOf(ts).context.mounted.list()).map((m) => [m.rid, m.quorum]), [[5n, true]]);
+  t.strictSame((await partsOf(ts).context.mounted.list()).map((m) => [m.rid, m.quorum]),
+    [[5n, true]]);
   await ts.server.stop();
 });
 
@@ -119,7 +120,7 @@ t.test('a holder measures what it used, and room comes from commits', async (t) 
   }
   t.ok(core.stats.calls > 0);
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 // alloc.md 12, commit deadlock
@@ -143,5 +144,5 @@ t.test('freed lists without room do not stop commits', async (t) => {
   const lists = commits.stable.serverMetaFreed.map((l) => l.totalNr);
   t.ok(lists.every((nr) => nr < 8185), `${lists.join(' and ')} blocks are left in the lists`);
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });

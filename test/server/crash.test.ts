@@ -164,9 +164,9 @@ t.test('power fails at any write of the server', async (t) => {
   const whole = await Run.start(copyVolume(formatted), 1, 1e9);
   await story(whole);
   const writes = 1e9 - whole.power.writesLeft;
-  t.same(await whole.wrong(), [], `without a crash, ${writes} writes`);
+  t.strictSame(await whole.wrong(), [], `without a crash, ${writes} writes`);
   await whole.ts.server.stop();
-  t.same(await damage(whole.v), []);
+  t.strictSame(await damage(whole.v), []);
   const below = seeded(20260101);
   for (let i = 0; i < RUNS; i++) {
     const at = 1 + below(writes);
@@ -174,11 +174,11 @@ t.test('power fails at any write of the server', async (t) => {
     try {
       await story(run);
       if (run.restarts === 0) await run.failover();
-      t.same(await run.wrong(), [], `write ${at}: nothing acknowledged is missing`);
+      t.strictSame(await run.wrong(), [], `write ${at}: nothing acknowledged is missing`);
     } catch (e) {
       t.fail(`write ${at}: ${asScoutfsError(e).stack ?? ''}`);
     }
     await run.ts.server.stop();
-    t.same(await damage(run.v), [], `write ${at}: sound`);
+    t.strictSame(await damage(run.v), [], `write ${at}: sound`);
   }
 });

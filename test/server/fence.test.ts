@@ -29,11 +29,11 @@ t.test('a request per mount, until it is reclaimed', async (t) => {
   await clock.advance(60_000);
   t.equal(f.failed, false, 'a fenced request does not time out');
   f.remove(7n);
-  t.same(f.list(), []);
-  t.same(changed, [7n, 7n, 7n]);
+  t.strictSame(f.list(), []);
+  t.strictSame(changed, [7n, 7n, 7n]);
   f.setFenced(7n);
   f.setError(7n);
-  t.same(f.list(), [], 'a request that is gone stays gone');
+  t.strictSame(f.list(), [], 'a request that is gone stays gone');
 });
 
 t.test('an agent that does not answer', async (t) => {
@@ -68,15 +68,15 @@ t.test('mounts of this host are fenced at once', async (t) => {
   f.create(9n, 0x0a000001, 'client_recovery');
   f.create(6n, 0x7f000001, 'client_recovery');
   await settle();
-  t.same(f.list().map((r) => [r.rid, r.fenced]),
+  t.strictSame(f.list().map((r) => [r.rid, r.fenced]),
     [[7n, true], [8n, true], [9n, false], [6n, false]], 'what is not ours to end is not fenced');
-  t.same(killed, [7n]);
+  t.strictSame(killed, [7n]);
   f.create(5n, 0x7f000001, 'client_recovery');
   await settle();
   t.equal(f.list().find((r) => r.rid === 5n)?.fenced, false, 'who cannot be killed is not fenced');
   f.remove(8n);
   f.removeAll();
-  t.same(forgotten, [8n], 'only what was reclaimed is forgotten');
+  t.strictSame(forgotten, [8n], 'only what was reclaimed is forgotten');
 });
 
 t.test('recovery of clients', async (t) => {
@@ -92,7 +92,7 @@ t.test('recovery of clients', async (t) => {
   t.equal(r.pending(RECOV_GREETING, 1n), false);
   r.finish(1n, RECOV_LOCKS);
   await clock.advance(30_000);
-  t.same(expired, [[2n]]);
+  t.strictSame(expired, [[2n]]);
   t.equal(done, 0, 'who is fenced is waited for');
   r.finish(2n, RECOV_GREETING | RECOV_LOCKS);
   r.finish(2n, RECOV_GREETING | RECOV_LOCKS);
@@ -127,7 +127,7 @@ t.test('an unknown process that has the device open may be the mount', async (t)
   await ended(reader);
   const writer = open('r+');
   await once(writer.stdout, 'data');
-  t.same(deviceWriters(path), [writer.pid]);
+  t.strictSame(deviceWriters(path), [writer.pid]);
   t.equal(host.stateOf(123n), 'unclear');
   await ended(writer);
   t.equal(host.stateOf(123n), 'gone', 'nothing is left that could write');

@@ -52,7 +52,7 @@ t.test('no tree is handed out before all are finalized', async (t) => {
     else t.ok(lt.getTransSeq > seq, 'newer than the merge');
   }
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('a mount that does not commit delays the others only for a while', async (t) => {
@@ -67,13 +67,13 @@ t.test('a mount that does not commit delays the others only for a while', async 
   await a.transaction(ts, 2048, 5);
   t.equal((await a.get(ts)).nr, 2, 'given up waiting');
   t.equal(await mergeSeq(ts), null);
-  t.same([m.asked, other.asked], [['sync'], ['sync']], 'one request for one transaction');
+  t.strictSame([m.asked, other.asked], [['sync'], ['sync']], 'one request for one transaction');
   await a.commit(ts);
   await a.get(ts);
-  t.same([m.asked, other.asked], [['sync'], ['sync']], 'no storm');
+  t.strictSame([m.asked, other.asked], [['sync'], ['sync']], 'no storm');
   await Promise.all([m.client.stop(), other.client.stop()]);
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('the open tree of a mount that is gone is reclaimed before merging', async (t) => {
@@ -89,10 +89,10 @@ t.test('the open tree of a mount that is gone is reclaimed before merging', asyn
   await a.get(ts);
   const [lt] = await treesOf(ts, 6n);
   t.ok(lt !== undefined && isFinalized(lt) && lt.commitTransSeq === lt.getTransSeq);
-  t.same([lt?.metaAvail.totalNr, lt?.dataAvail.totalLen], [0, 0]);
+  t.strictSame([lt?.metaAvail.totalNr, lt?.dataAvail.totalLen], [0, 0]);
   t.ok(await mergeSeq(ts));
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('fragmented data is drained over several commits', async (t) => {
@@ -115,7 +115,7 @@ t.test('fragmented data is drained over several commits', async (t) => {
   await tx.apply();
   t.notOk(await commits.transact((tx2) => finalizer.reclaimLogTrees(tx2, 5n)), 'only once');
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('a mount reclaimed while its get waits is not given a tree', async (t) => {
@@ -132,7 +132,7 @@ t.test('a mount reclaimed while its get waits is not given a tree', async (t) =>
   t.equal(await getting, 'ENOLINK');
   t.equal((await treesOf(ts, 5n)).length, 1);
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('two gets of one mount at a time are one transaction', async (t) => {
@@ -141,7 +141,7 @@ t.test('two gets of one mount at a time are one transaction', async (t) => {
   await mount(ts, 5n);
   const { trees } = partsOf(ts);
   const [one, two] = await Promise.all([trees.get(5n), trees.get(5n)]);
-  t.same(one, two);
+  t.strictSame(one, two);
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });

@@ -41,7 +41,7 @@ t.test('an answer in time', async (t) => {
   await w.clock.advance(PATIENCE_MS - 1);
   w.liveness.answered(q);
   await w.clock.advance(10 * PATIENCE_MS);
-  t.same(w.told, []);
+  t.strictSame(w.told, []);
 });
 
 t.test('no answer: the socket goes, and the next one gets as long', async (t) => {
@@ -49,16 +49,16 @@ t.test('no answer: the socket goes, and the next one gets as long', async (t) =>
   w.liveness.asked(RID, true);
   w.liveness.answered(w.liveness.asked(8n, true));
   await w.clock.advance(PATIENCE_MS - 1);
-  t.same(w.told, []);
+  t.strictSame(w.told, []);
   await w.clock.advance(PATIENCE_MS / 4 + 1);
-  t.same(w.told, [`give up ${RID}`]);
+  t.strictSame(w.told, [`give up ${RID}`]);
   await w.clock.advance(5 * PATIENCE_MS);
-  t.same(w.told, [`give up ${RID}`], 'without a socket there is nothing to close');
+  t.strictSame(w.told, [`give up ${RID}`], 'without a socket there is nothing to close');
   w.back(RID);
   await w.clock.advance(PATIENCE_MS - 1);
-  t.same(w.told.length, 1);
+  t.strictSame(w.told.length, 1);
   await w.clock.advance(PATIENCE_MS / 4 + 1);
-  t.same(w.told, [`give up ${RID}`, `give up ${RID}`]);
+  t.strictSame(w.told, [`give up ${RID}`, `give up ${RID}`]);
 });
 
 t.test('what may take long is no reason, as long as something is answered', async (t) => {
@@ -66,11 +66,11 @@ t.test('what may take long is no reason, as long as something is answered', asyn
   const q: Question = w.liveness.asked(RID, false);
   await w.clock.advance(5 * PATIENCE_MS);
   t.ok(w.told.length >= 10, 'it is asked again and again');
-  t.same([...new Set(w.told)], [`probe ${RID}`]);
+  t.strictSame([...new Set(w.told)], [`probe ${RID}`]);
   w.alive = false;
   w.told.length = 0;
   await w.clock.advance(2 * PATIENCE_MS);
-  t.same(w.told, [`probe ${RID}`, `give up ${RID}`], 'one open probe is enough');
+  t.strictSame(w.told, [`probe ${RID}`, `give up ${RID}`], 'one open probe is enough');
   w.back(RID);
   w.liveness.answered(q);
   w.liveness.stop();

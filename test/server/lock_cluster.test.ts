@@ -282,5 +282,5 @@ t.test('a grant and the reduction behind it in one segment', async (t) => {
   t.equal(c.held.length, 1, 'who was granted the lock gets to use it');
   c.release(0);
   await c.drain();
-  t.same([c.waiting, c.faults], [0, []]);
+  t.strictSame([c.waiting, c.faults], [0, []]);
 });

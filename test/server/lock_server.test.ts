@@ -140,7 +140,7 @@ t.test('the lock service', async (t) => {
         ret = -ERRNO[asScoutfsError(e).errno];
       }
       if (s.ret !== undefined) t.equal(ret, s.ret, `${trace.name} step ${at}`);
-      t.same(sent, s.sent, `${trace.name} step ${at}`);
+      t.strictSame(sent, s.sent, `${trace.name} step ${at}`);
       sent = [];
       at++;
     }
@@ -203,7 +203,7 @@ t.test('the open map service', async (t) => {
           args: { groupNr: s.group ?? 0, reqId: s.req_id ?? 0 }, bits: bitsOf(s.bits as number[]),
         });
       }
-      t.same(sent, s.sent, `${trace.name} step ${i}`);
+      t.strictSame(sent, s.sent, `${trace.name} step ${i}`);
       sent = [];
     }
   }
@@ -221,8 +221,8 @@ t.test('whom the server lets go', async (t) => {
       requests.push(...s.new_requests.map(BigInt));
       const go = mayLeave(requests, mounted, c.votes_needed,
         (rid) => rid === BigInt(c.in_lock_recovery), () => true);
-      t.same(go.map(Number), s.reclaimed, `${c.name} step ${i}`);
-      t.same(go.map(Number), s.answered);
+      t.strictSame(go.map(Number), s.reclaimed, `${c.name} step ${i}`);
+      t.strictSame(go.map(Number), s.answered);
       requests = requests.filter((r) => !go.includes(r));
       mounted = mounted.filter((m) => !go.includes(m.rid));
     }
@@ -233,16 +233,16 @@ t.test('the last members go together or not yet', async (t) => {
   const mounted = [1n, 2n].map((rid) => ({ rid, quorum: true }));
   const go = (recovering: bigint[]): bigint[] =>
     mayLeave([1n, 2n], mounted, 2, (rid) => recovering.includes(rid), () => true);
-  t.same(go([2n]), [], 'who still reports its locks would stay alone');
-  t.same(go([]), [1n, 2n]);
+  t.strictSame(go([2n]), [], 'who still reports its locks would stay alone');
+  t.strictSame(go([]), [1n, 2n]);
 });
 
 t.test('members that are not connected do not elect', async (t) => {
   const mounted = [1n, 2n, 3n, 4n].map((rid) => ({ rid, quorum: true }));
   const go = (requests: bigint[], dead: bigint[]): bigint[] =>
     mayLeave(requests, mounted, 2, () => false, (rid) => !dead.includes(rid));
-  t.same(go([1n, 2n, 3n], []), [1n, 2n]);
-  t.same(go([1n, 2n, 3n], [4n]), [1n], 'two living ones have to stay');
-  t.same(go([1n, 2n, 3n, 4n], []), [1n, 2n, 3n, 4n]);
-  t.same(go([1n, 2n], [1n, 4n]), [1n], 'who is not there anyway may go');
+  t.strictSame(go([1n, 2n, 3n], []), [1n, 2n]);
+  t.strictSame(go([1n, 2n, 3n], [4n]), [1n], 'two living ones have to stay');
+  t.strictSame(go([1n, 2n, 3n, 4n], []), [1n, 2n, 3n, 4n]);
+  t.strictSame(go([1n, 2n], [1n, 4n]), [1n], 'who is not there anyway may go');
 });

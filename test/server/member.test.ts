@@ -81,17 +81,17 @@ t.test('elected, up, left', async (t) => {
   const w = new World();
   const m = await w.join();
   await w.clock.advance(300);
-  t.same(w.told, ['leader', 'starting'], 'the role is known before a server starts');
+  t.strictSame(w.told, ['leader', 'starting'], 'the role is known before a server starts');
   w.servers[0]?.up();
   await w.clock.advance(10);
   t.equal(m.serverStatus, 'up');
   w.servers[0]?.events.fences([]);
   m.setFenced(3n);
-  t.same(w.servers[0]?.fenced, [3n]);
+  t.strictSame(w.servers[0]?.fenced, [3n]);
   const left = m.stop();
   await w.clock.advance(500);
   await left;
-  t.same(w.told.slice(2), ['up', 'fences 0', 'stopping', 'fences 0', 'down', 'follower']);
+  t.strictSame(w.told.slice(2), ['up', 'fences 0', 'stopping', 'fences 0', 'down', 'follower']);
 });
 
 t.test('a server that cannot start is tried again in a later term', async (t) => {
@@ -103,13 +103,13 @@ t.test('a server that cannot start is tried again in a later term', async (t) =>
   t.equal(m.serverStatus, 'down');
   t.equal(m.isLeader, false);
   await w.clock.advance(900);
-  t.same(w.servers.map((s) => s.term), [1], 'not before the pause is over');
+  t.strictSame(w.servers.map((s) => s.term), [1], 'not before the pause is over');
   await w.clock.advance(400);
-  t.same(w.servers.map((s) => s.term), [1, 2]);
+  t.strictSame(w.servers.map((s) => s.term), [1, 2]);
   w.servers[1]?.broken('EAGAIN');
   await w.clock.advance(20);
   t.equal(m.serverStatus, 'down');
-  t.same(w.errors, ['server: could not start: EIO'], 'that another one leads is no error');
+  t.strictSame(w.errors, ['server: could not start: EIO'], 'that another one leads is no error');
   await m.force();
 });
 
@@ -127,7 +127,7 @@ t.test('a server that breaks down is stopped once and replaced', async (t) => {
   t.equal(w.servers.length, 1, 'no second one before the first is down');
   await w.clock.advance(2000);
   t.equal(w.servers[0]?.stops, 1);
-  t.same(w.servers.map((s) => s.term), [1, 2]);
+  t.strictSame(w.servers.map((s) => s.term), [1, 2]);
   w.servers[0]?.events.failed(errnoError('EIO'));
   t.equal(m.serverStatus, 'starting', 'what an earlier one says means nothing');
   await m.force();
@@ -147,7 +147,7 @@ t.test('leaving while the server starts', async (t) => {
     else server?.broken('ESHUTDOWN');
     await w.clock.advance(10);
     t.equal(m.serverStatus, 'down', 'coming up late changes nothing');
-    t.same(w.errors, [], 'nor is it an error not to');
+    t.strictSame(w.errors, [], 'nor is it an error not to');
   }
 });
 
@@ -170,7 +170,7 @@ t.test('an agent whose device fails for a while begins again', async (t) => {
   t.equal(w.servers.length, 1, 'no election without a block to record it in');
   w.device.failWrites = false;
   await w.clock.advance(3000);
-  t.same(w.servers.map((s) => s.term), [1, 2], 'a new server of a later term');
+  t.strictSame(w.servers.map((s) => s.term), [1, 2], 'a new server of a later term');
   t.notOk(w.told.includes('failed'));
   w.servers[1]?.up();
   await w.clock.advance(100);

@@ -34,23 +34,23 @@ t.test('quorum and fence files', async (t) => {
   member.isLeader = true;
   t.equal(await tree.read('quorum/is_leader'), '1', 'as it is when it is read');
   const one = 'fence/0000000000000007';
-  t.same([...tree.find(one)?.children?.keys() ?? []].sort(),
+  t.strictSame([...tree.find(one)?.children?.keys() ?? []].sort(),
     ['elapsed_secs', 'error', 'fenced', 'ipv4_addr', 'reason', 'rid']);
   t.equal(await tree.read(`${one}/rid`), '0000000000000007');
   t.equal(await tree.read(`${one}/ipv4_addr`), '192.168.77.10');
   t.equal(await tree.read(`${one}/reason`), 'client_reconnect');
   t.equal(await tree.read(`${one}/elapsed_secs`), '1');
   t.equal(await tree.read(`${one}/fenced`), '0');
-  t.same(set, []);
+  t.strictSame(set, []);
   await tree.write(`${one}/fenced`, '1\n');
-  t.same(set, ['fenced 7']);
+  t.strictSame(set, ['fenced 7']);
   t.equal(await tree.read(`${one}/fenced`), '1');
   await t.rejects(tree.write(`${one}/rid`, '1'), { code: 'EACCES' });
   files.fences([request(8n)]);
   t.equal(tree.find(one), null, 'gone with its request');
   const two = 'fence/0000000000000008';
   await tree.write(`${two}/error`, 'x');
-  t.same(set, ['fenced 7', 'error 8'], 'whatever is written');
+  t.strictSame(set, ['fenced 7', 'error 8'], 'whatever is written');
   t.equal(await tree.read(`${two}/error`), '1');
   files.close();
   files.fences([request(9n)]);

@@ -74,12 +74,12 @@ t.test('a grown tree is finalized, merged and freed', async (t) => {
   const done = await workAll(ts, v, RID);
   t.ok(done > 0, `${done} requests`);
   t.equal(await status(ts), null, 'the merge is complete');
-  t.same(await valueInFs(ts, 2049), new Uint8Array(890).fill(1));
+  t.strictSame(await valueInFs(ts, 2049), new Uint8Array(890).fill(1));
   await partsOf(ts).freeing.stop();
   const trees = await logTreesOf(ts);
-  t.same(trees.map((l) => [l.rid, l.nr]), [[RID, 2]]);
+  t.strictSame(trees.map((l) => [l.rid, l.nr]), [[RID, 2]]);
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('a merge that comes back with other counts of its blocks is refused', async (t) => {
@@ -104,7 +104,7 @@ t.test('a merge that comes back with other counts of its blocks is refused', asy
   t.equal(await errnoOf(merges.commit(RID, completion)), null, 'as it should be');
   await workAll(ts, v, RID);
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('what came later wins, and a client that fails gives its range back', async (t) => {
@@ -126,7 +126,7 @@ t.test('what came later wins, and a client that fails gives its range back', asy
   t.equal((await valueInFs(ts, 2049))?.length, 890);
   t.equal(await valueInFs(ts, 2048 + 100 * 600), null);
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('several mounts merge into a tall tree at the same time', async (t) => {
@@ -186,7 +186,7 @@ t.test('several mounts merge into a tall tree at the same time', async (t) => {
   t.equal((await valueInFs(ts, 2048 + (10 * 1200 + 1199) * 3))?.length, 700);
   await partsOf(ts).freeing.stop();
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('splicing pauses for commits whenever it runs low', async (t) => {
@@ -207,7 +207,7 @@ t.test('splicing pauses for commits whenever it runs low', async (t) => {
   t.ok(context.commits.stable.hdr.seq > before + 2n, 'several commits');
   t.equal((await valueInFs(ts, 2049))?.length, 200);
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('ranges are taken in the order of their full keys', async (t) => {
@@ -234,7 +234,7 @@ t.test('ranges are taken in the order of their full keys', async (t) => {
   });
   const one = decode(LogMergeRequest, await partsOf(ts).merges.get(RID));
   t.equal(one.start.first, 2048n, 'although it is stored behind the other');
-  t.same(one.end, early.end);
+  t.strictSame(one.end, early.end);
   await ts.server.stop();
 });
 

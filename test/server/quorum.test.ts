@@ -113,19 +113,19 @@ t.test('one member elects itself', async (t) => {
   const c = new Cluster(1);
   const q = await c.join(0);
   await c.clock.advance(400);
-  t.same(c.leaders(), [0]);
-  t.same(c.servers[0]?.started, [1]);
+  t.strictSame(c.leaders(), [0]);
+  t.strictSame(c.servers[0]?.started, [1]);
   t.equal(c.roles[0], true);
   await c.clock.advance(200);
-  t.same(await c.events(0), [0, 1, 1, 1, 0, 0], 'BEGIN TERM ELECT FENCE');
-  t.same(await findServer(c.device, c.slots, FSID), c.slots[0]?.at);
+  t.strictSame(await c.events(0), [0, 1, 1, 1, 0, 0], 'BEGIN TERM ELECT FENCE');
+  t.strictSame(await findServer(c.device, c.slots, FSID), c.slots[0]?.at);
   t.match(q.status(), /^quorum_slot_nr 0\nterm 1\nserver_start_term 1\nserver_event 3\n/);
   t.match(q.status(), /\nrole 2 \(leader\)\nvote_for -1\nvote_bits 0x1 \(count 1\)\ntimeout_in/);
   await c.clock.advance(1);
   const stopped = q.stop();
   await c.clock.advance(1000);
   await stopped;
-  t.same(await c.events(0), [0, 1, 1, 1, 1, 1], 'STOP END');
+  t.strictSame(await c.events(0), [0, 1, 1, 1, 1, 1], 'STOP END');
   t.equal(await findServer(c.device, c.slots, FSID), null);
   t.equal(c.roles[0], false);
 });
@@ -138,12 +138,12 @@ t.test('three members: one leader, a new one when it dies, and when it leaves', 
   t.equal(c.leaders().length, 1);
   if (first === undefined) return;
   await c.clock.advance(30_000);
-  t.same(c.leaders(), [first], 'heartbeats keep it');
+  t.strictSame(c.leaders(), [first], 'heartbeats keep it');
   const dead = c.members[first];
   const forced = dead?.force();
   await c.clock.advance(9000);
   await forced;
-  t.same(c.leaders().filter((i) => i !== first), [], 'nobody stands before the timeout');
+  t.strictSame(c.leaders().filter((i) => i !== first), [], 'nobody stands before the timeout');
   await c.clock.advance(3000);
   const [second] = c.leaders().filter((i) => i !== first);
   t.ok(second !== undefined, 'another leads');
@@ -185,9 +185,9 @@ t.test('who was cut off and returns does not depose a leader', async (t) => {
         : [{ kind: 'member', text: /^no leader, and too few other members respond / }]);
       cut(c, []);
       await c.clock.advance(20_000);
-      t.same(c.leaders(), [leader], `${how} for ${awayMs} ms`);
-      t.same(c.members.map((m) => m.agent.term), Array(3).fill(term), 'nobody has stood');
-      t.same(c.members[away]?.pending(), []);
+      t.strictSame(c.leaders(), [leader], `${how} for ${awayMs} ms`);
+      t.strictSame(c.members.map((m) => m.agent.term), Array(3).fill(term), 'nobody has stood');
+      t.strictSame(c.members[away]?.pending(), []);
     }
   }
 });
@@ -196,15 +196,15 @@ t.test('two followers, each cut off alone, return at once', async (t) => {
   const { c, leader } = await elected();
   c.net.passes = (from, to) => from === to;
   await c.clock.advance(30_000);
-  t.same(c.leaders(), [leader], 'nobody can do without it');
+  t.strictSame(c.leaders(), [leader], 'nobody can do without it');
   // They hear each other before they hear the leader.
   const at = c.slots[leader]?.at.addr;
   c.net.passes = (from, to) => from === to || (from !== at && to !== at);
   await c.clock.advance(800);
   c.net.passes = () => true;
   await c.clock.advance(20_000);
-  t.same(c.leaders(), [leader]);
-  t.same(c.servers[leader]?.started.length, 1);
+  t.strictSame(c.leaders(), [leader]);
+  t.strictSame(c.servers[leader]?.started.length, 1);
 });
 
 t.test('two of five are cut off together', async (t) => {
@@ -218,8 +218,8 @@ t.test('two of five are cut off together', async (t) => {
     const { term } = c.members[now]?.agent ?? { term: 0 };
     cut(c, []);
     await c.clock.advance(20_000);
-    t.same(c.leaders(), [now], 'which leads on when the others are back');
-    t.same(c.members.map((m) => m.agent.term), Array(5).fill(term));
+    t.strictSame(c.leaders(), [now], 'which leads on when the others are back');
+    t.strictSame(c.members.map((m) => m.agent.term), Array(5).fill(term));
   }
 });
 
@@ -228,10 +228,10 @@ t.test('a network that keeps a follower and the leader apart leaves it to lead',
   const pair = [c.slots[leader]?.at.addr, c.slots[away]?.at.addr];
   c.net.passes = (from, to) => from === to || !(pair.includes(from) && pair.includes(to));
   await c.clock.advance(60_000);
-  t.same(c.leaders(), [leader]);
+  t.strictSame(c.leaders(), [leader]);
   c.net.passes = () => true;
   await c.clock.advance(20_000);
-  t.same(c.leaders(), [leader]);
+  t.strictSame(c.leaders(), [leader]);
 });
 
 t.test('a leader dies while a member is away', async (t) => {
@@ -241,7 +241,7 @@ t.test('a leader dies while a member is away', async (t) => {
   const dead = c.members[leader]?.force();
   await c.clock.advance(20_000);
   await dead;
-  t.same(c.leaders().filter((i) => i !== leader), [], 'one of three is no majority');
+  t.strictSame(c.leaders().filter((i) => i !== leader), [], 'one of three is no majority');
   cut(c, []);
   await c.clock.advance(3000);
   const now = c.leaders().filter((i) => i !== leader);
@@ -260,7 +260,7 @@ t.test('with two slots, a member whose cable is out deposes nobody', async (t) =
   await c.clock.advance(500);
   cut(c, []);
   await c.clock.advance(20_000);
-  t.same(c.leaders(), [leader]);
+  t.strictSame(c.leaders(), [leader]);
   // It cannot know better when the fault is elsewhere.
   cut(c, [away]);
   await c.clock.advance(12_000);
@@ -317,7 +317,7 @@ t.test('two members that begin at once never lead both', async (t) => {
       c.net.passes = () => true;
       await c.clock.advance(2000);
       const started = c.servers.map((s) => s.started.length);
-      t.same(started.sort(), [0, 1], `deaf for ${deafMs} ms, ${apartMs} ms apart`);
+      t.strictSame(started.sort(), [0, 1], `deaf for ${deafMs} ms, ${apartMs} ms apart`);
     }
   }
 });
@@ -326,26 +326,26 @@ t.test('with two slots, a member that is not there holds up nobody for long', as
   const c = new Cluster(2);
   const one = await c.join(0);
   await c.clock.advance(400);
-  t.same(c.leaders(), [0], 'the other was never there');
+  t.strictSame(c.leaders(), [0], 'the other was never there');
   const two = await c.join(1);
   await c.clock.advance(1000);
   const left = one.stop();
   await c.clock.advance(500);
   await left;
-  t.same(c.leaders(), [1], 'it has left');
+  t.strictSame(c.leaders(), [1], 'it has left');
   const again = await c.join(0);
   await c.clock.advance(60_000);
   const gone = [again.force(), two.stop()];
   await c.clock.advance(1000);
   await Promise.all(gone);
-  t.same(c.leaders(), []);
+  t.strictSame(c.leaders(), []);
   await c.clock.advance(60_000);
   await c.join(1);
   await c.clock.advance(1000);
   t.match(c.members[1]?.pending(), [{ text: /^slot 0 may be running but has not responded/ }]);
   await c.clock.advance(1000);
-  t.same(c.leaders(), [1], 'it died without a word');
-  t.same(c.members[1]?.pending(), []);
+  t.strictSame(c.leaders(), [1], 'it died without a word');
+  t.strictSame(c.members[1]?.pending(), []);
 });
 
 t.test('a dead leader is replaced as soon as its time is up', async (t) => {
@@ -354,7 +354,7 @@ t.test('a dead leader is replaced as soon as its time is up', async (t) => {
     const dead = c.members[leader]?.force();
     await c.clock.advance(9800);
     const rest = (): number[] => c.leaders().filter((i) => i !== leader);
-    t.same(rest(), []);
+    t.strictSame(rest(), []);
     await c.clock.advance(1500);
     await dead;
     t.equal(rest().length, 1, `${slots} slots`);
@@ -385,12 +385,12 @@ async function deposing(t: Test, role: 'follower' | 'candidate'): Promise<void> 
   for (const i of [one, two]) if (c.members[i] !== undefined) c.members[i].agent.role = role;
   c.net.passes = (from, to) => to !== at.addr || from === to;
   await c.clock.advance(30_000);
-  t.same(c.leaders(), [leader], 'its heartbeats keep the others quiet');
+  t.strictSame(c.leaders(), [leader], 'its heartbeats keep the others quiet');
   await lost(one, { addr: 99, port: 1 });
   await lost(one, c.slots[two]?.at);
-  t.same(c.leaders(), [leader], 'only whom it hears is meant');
+  t.strictSame(c.leaders(), [leader], 'only whom it hears is meant');
   await lost(one);
-  t.same(c.leaders(), [leader], 'the other one can work with it, as far as it knows');
+  t.strictSame(c.leaders(), [leader], 'the other one can work with it, as far as it knows');
   await lost(two);
   await c.clock.advance(1000);
   const now = c.leaders().filter((i) => i !== leader);
@@ -412,7 +412,7 @@ t.test('who alone cannot reach the leader deposes nobody', async (t) => {
   cut(c, [one], 'out');
   await c.clock.advance(10_000);
   await lost(one);
-  t.same(terms(), before, 'it is its own network that does not work');
+  t.strictSame(terms(), before, 'it is its own network that does not work');
   // It was away, and its mount has not connected yet.
   cut(c, [one]);
   await c.clock.advance(10_000);
@@ -420,17 +420,17 @@ t.test('who alone cannot reach the leader deposes nobody', async (t) => {
   await c.clock.advance(1000);
   await lost(two);
   await lost(one);
-  t.same(terms(), before, 'it has heard the leader for a second, not all the while');
+  t.strictSame(terms(), before, 'it has heard the leader for a second, not all the while');
   // Only connections fail, and only its own.
   await c.clock.advance(10_000);
   for (let n = 0; n < 10; n++) await lost(one);
-  t.same(terms(), before, 'the others can work with it');
+  t.strictSame(terms(), before, 'the others can work with it');
   await lost(two);
   t.ok(Math.min(...terms()) > (before[0] ?? 0), 'nobody can');
   const later = terms();
   await lost(one);
   await lost(two);
-  t.same(terms(), later, 'the next one is another leader');
+  t.strictSame(terms(), later, 'the next one is another leader');
 });
 
 t.test('two of five that nobody hears depose nobody, though they reach each other', async (t) => {
@@ -444,7 +444,7 @@ t.test('two of five that nobody hears depose nobody, though they reach each othe
   }
   cut(c, []);
   await c.clock.advance(3000);
-  t.same(c.leaders(), [leader]);
+  t.strictSame(c.leaders(), [leader]);
 });
 
 t.test('heartbeats go on while a block is being written', async (t) => {
@@ -462,7 +462,7 @@ t.test('heartbeats go on while a block is being written', async (t) => {
   if (q === undefined) throw new Error('no member');
   const stopping = q.stop();
   await c.clock.advance(25_000);
-  t.same(c.leaders(), [leader], 'the others keep hearing it');
+  t.strictSame(c.leaders(), [leader], 'the others keep hearing it');
   c.device.gate = null;
   release();
   await c.clock.advance(1000);
@@ -478,13 +478,13 @@ t.test('a server that does not start leaves the member in elections', async (t) 
   if (server === undefined) throw new Error('no server');
   server.autoUp = false;
   await c.clock.advance(400);
-  t.same(server.started, [1]);
+  t.strictSame(server.started, [1]);
   server.become('down');
   await settle();
   await c.clock.advance(50);
-  t.same((await c.events(0)).slice(2, 5), [1, 0, 1], 'ELECT and STOP, never FENCE');
+  t.strictSame((await c.events(0)).slice(2, 5), [1, 0, 1], 'ELECT and STOP, never FENCE');
   await c.clock.advance(400);
-  t.same(server.started, [1, 2]);
+  t.strictSame(server.started, [1, 2]);
 });
 
 t.test('two mounts in one slot', async (t) => {
@@ -497,7 +497,7 @@ t.test('two mounts in one slot', async (t) => {
   await new OwnQuorumBlock(c.device, FSID, 999n, 0).record(F.QUORUM_EVENT_BEGIN, 1, c.clock.now());
   server?.become('down');
   await c.clock.advance(500);
-  t.same(c.failures, ['QUORUM_SLOT_STOLEN']);
-  t.same(c.leaders(), []);
+  t.strictSame(c.failures, ['QUORUM_SLOT_STOLEN']);
+  t.strictSame(c.leaders(), []);
   t.equal(server?.status(), 'down');
 });

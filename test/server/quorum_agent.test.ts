@@ -95,13 +95,14 @@ t.test('elections go as upstream', async (t) => {
       const actions = step.start === true ? agent.begin() : agent.step(at, msg, server);
       if (actions.some((a) => a.do === 'start-server')) server = 'starting';
       if (actions.some((a) => a.do === 'stop-server')) server = 'stopping';
-      t.same(actions.flatMap(textOf), writesFirst(step.actions), `${trace.name} at ${at}`);
-      t.same({
+      t.strictSame(actions.flatMap(textOf), writesFirst(step.actions), `${trace.name} at ${at}`);
+      t.strictSame({
         role: agent.role, term: agent.term, vote_for: agent.votedFor, vote_bits: agent.voteBits,
         deadline_in_ms: agent.deadlineMs - at,
       }, step.after, `${trace.name} at ${at}`);
     }
-    t.same(agent.exit(server).flatMap(textOf), writesFirst(trace.exit_actions), `${trace.name} exit`);
+    t.strictSame(agent.exit(server).flatMap(textOf), writesFirst(trace.exit_actions),
+      `${trace.name} exit`);
   }
 });
 
@@ -111,8 +112,8 @@ t.test('no vote is given in the term the mount started in', async (t) => {
   }, 5, false, 0);
   const ask = (term: number): Action[] =>
     agent.step(10, { type: F.QUORUM_MSG_REQUEST_VOTE, term, from: 1 }, 'down');
-  t.same(ask(5), [], 'a vote of before the restart is not remembered');
-  t.same(ask(6).flatMap(textOf), ['write TERM term 6', 'send VOTE term 6 to 1']);
+  t.strictSame(ask(5), [], 'a vote of before the restart is not remembered');
+  t.strictSame(ask(6).flatMap(textOf), ['write TERM term 6', 'send VOTE term 6 to 1']);
 });
 
 t.test('a member that stood in a term gives no vote in it', async (t) => {
@@ -127,17 +128,18 @@ t.test('a member that stood in a term gives no vote in it', async (t) => {
   t.equal(agent.role, 'follower', 'its server has failed');
   const ask = (term: number): string[] =>
     agent.step(410, { type: F.QUORUM_MSG_REQUEST_VOTE, term, from: 2 }, 'down').flatMap(textOf);
-  t.same(ask(6), [], 'a second leader of the term would be taken for the first');
-  t.same(ask(7), ['write TERM term 7', 'send VOTE term 7 to 2']);
+  t.strictSame(ask(6), [], 'a second leader of the term would be taken for the first');
+  t.strictSame(ask(7), ['write TERM term 7', 'send VOTE term 7 to 2']);
 });
 
 t.test('a late wake-up with heartbeats waiting does not stand', async (t) => {
   const agent = new QuorumAgent({
     slot: 0, present: [0, 1, 2], heartbeatTimeoutMs: () => 10_000, electionTimeoutMs: () => 300,
   }, 5, true, 0);
-  t.same(agent.step(50_000, { type: F.QUORUM_MSG_HEARTBEAT, term: 5, from: 1 }, 'down'), []);
+  t.strictSame(agent.step(50_000, { type: F.QUORUM_MSG_HEARTBEAT, term: 5, from: 1 }, 'down'), []);
   t.equal(agent.role, 'follower');
-  t.same(agent.step(50_001, { type: F.QUORUM_MSG_REQUEST_VOTE, term: 4, from: 2 }, 'down'), []);
+  t.strictSame(agent.step(50_001, { type: F.QUORUM_MSG_REQUEST_VOTE, term: 4, from: 2 }, 'down'),
+    []);
   t.equal(agent.role, 'follower');
 });
 
@@ -163,7 +165,7 @@ t.test('earlier leaders to fence, and where clients connect', async (t) => {
       }
       return { slot, block };
     });
-    t.same(leadersToFence(blocks, c.our_term, BigInt(c.our_rid))
+    t.strictSame(leadersToFence(blocks, c.our_term, BigInt(c.our_rid))
       .map((r) => ({ slot: r.slot, rid: `0x${r.rid.toString(16)}` })), c.fence_requests, `case ${nr}`);
     t.equal(serverSlot(blocks) ?? -1, c.server_slot_seen_by_clients, `case ${nr}`);
   }
@@ -176,7 +178,7 @@ t.test('datagrams', async (t) => {
   for (const m of v.quorum_messages) {
     t.equal(Buffer.from(encodeQuorumMessage(fsid, m.type, 7, m.from)).toString('hex'), m.hex, m.name);
     const bytes = new Uint8Array(Buffer.from(m.hex, 'hex'));
-    t.same(decodeQuorumMessage(bytes, fsid, SLOTS), { type: m.type, term: 7, from: m.from });
+    t.strictSame(decodeQuorumMessage(bytes, fsid, SLOTS), { type: m.type, term: 7, from: m.from });
     t.equal(decodeQuorumMessage(bytes, fsid + 1n, SLOTS), null, 'of another volume');
     t.equal(decodeQuorumMessage(bytes, fsid, [SLOTS[1] as Slot]), null, 'of no configured slot');
     t.equal(decodeQuorumMessage(bytes.subarray(0, 31), fsid, SLOTS), null, 'short');
@@ -192,7 +194,7 @@ t.test('the quorum block of a running leader', async (t) => {
   const block = decodeQuorumBlock(bytes, 0, 0x1122334455667788n);
   t.equal(block.events[F.QUORUM_EVENT_ELECT]?.term, 7);
   t.equal(block.events[F.QUORUM_EVENT_STOP]?.term, 0);
-  t.same(Buffer.from(encodeQuorumBlock(block)), Buffer.from(bytes));
+  t.strictSame(Buffer.from(encodeQuorumBlock(block)), Buffer.from(bytes));
   t.throws(() => decodeQuorumBlock(bytes, 1, 0x1122334455667788n), { message: /block number/ });
   t.throws(() => decodeQuorumBlock(bytes, 0, 5n), { message: /fsid/ });
   bytes[100] = 1;
@@ -208,7 +210,7 @@ t.test('a configuration that cannot work is refused in one line', async (t) => {
         : { family: F.AF_IPV4, addr: s[0], port: s[1] } };
     }),
   });
-  t.same(checkQuorumConfig(conf([[0x0a000001, 1]]), 0),
+  t.strictSame(checkQuorumConfig(conf([[0x0a000001, 1]]), 0),
     [{ nr: 0, at: { addr: 0x0a000001, port: 1 } }]);
   const bad: [F.QuorumConfig, number | null, RegExp][] = [
     [conf([]), null, /^no quorum slot is configured$/],

@@ -53,7 +53,7 @@ t.test('a mount greets, works and leaves', async (t) => {
   t.notOk(await isMounted(v, 0x50n));
   await m.client.stop();
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('two mounts share a lock', async (t) => {
@@ -66,7 +66,7 @@ t.test('two mounts share a lock', async (t) => {
   await until(() => a.grants.length === 1, 'grant to a');
   b.client.lock({ ...LOCK, newMode: LOCK_READ });
   await until(() => b.grants.length === 1, 'grant to b');
-  t.same(a.asked, [`invalidate ${LOCK_WRITE}->${LOCK_READ}`]);
+  t.strictSame(a.asked, [`invalidate ${LOCK_WRITE}->${LOCK_READ}`]);
   b.openInos[0] = 5n;
   const map = await a.client.openInoMap(1);
   t.equal(map.bits[0], 5n);
@@ -79,7 +79,7 @@ t.test('two mounts share a lock', async (t) => {
   await leaving;
   await a.client.stop();
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('a server that is stopped finishes letting the last members go', async (t) => {
@@ -98,7 +98,7 @@ t.test('a server that is stopped finishes letting the last members go', async (t
   t.notOk(await isMounted(v, 0x51n), 'the other would have waited for a leader for ever');
   await left;
   await Promise.all([a.client.stop(), b.client.stop()]);
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('the next server hears of locks before it grants any', async (t) => {
@@ -114,7 +114,7 @@ t.test('the next server hears of locks before it grants any', async (t) => {
   await one.server.stop();
   const two = await startServer(v, { env: one.deps.env });
   const again = await m.client.getLogTrees();
-  t.same(again, lt, 'the transaction is still open');
+  t.strictSame(again, lt, 'the transaction is still open');
   await until(() => m.asked.includes('recover'), 'lock recovery');
   t.notOk(partsOf(two).recovery.pending(3), 'recovered');
   const other = connect(one.net, v, 0x51n);
@@ -124,7 +124,7 @@ t.test('the next server hears of locks before it grants any', async (t) => {
   t.ok(m.asked.includes(`invalidate ${LOCK_WRITE}->${LOCK_NULL}`));
   await Promise.all([m.client.stop(), other.client.stop()]);
   await two.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('a mount that never comes back is fenced and reclaimed', async (t) => {
@@ -144,7 +144,7 @@ t.test('a mount that never comes back is fenced and reclaimed', async (t) => {
   t.notOk(recovery.pending(3));
   t.notOk(await isMounted(crashed, 0x50n));
   await two.server.stop();
-  t.same(await damage(crashed), []);
+  t.strictSame(await damage(crashed), []);
 });
 
 t.test('a server that was replaced without hearing of it fences nobody', async (t) => {
@@ -162,7 +162,7 @@ t.test('a server that was replaced without hearing of it fences nobody', async (
       await block.record(QUORUM_EVENT_ELECT, two.deps.term + 1, clock.now());
     }
     await clock.advance(31_000);
-    t.same(two.fences.list().map((f) => f.rid), replaced ? [] : [0x50n]);
+    t.strictSame(two.fences.list().map((f) => f.rid), replaced ? [] : [0x50n]);
     t.equal(two.server.status, replaced ? 'down' : 'up');
     t.equal(two.server.failure?.errno, replaced ? 'ESTALE' : undefined);
     await two.server.stop();
@@ -196,7 +196,7 @@ t.test('an earlier leader is fenced unless it stops in order', async (t) => {
     const ended = errnoOf(startServer(copy, { clock, fences, heartbeatTimeoutMs: 10_000 })
       .then((two) => two.server.stop()));
     t.equal(await clock.until(ended, 30_000), stopsMs === null ? 'ETIMEDOUT' : null, what);
-    t.same([...rids], asked ? [9n] : [], what);
+    t.strictSame([...rids], asked ? [9n] : [], what);
   }
 });
 
@@ -206,7 +206,7 @@ t.test('a fence that fails stops the server', async (t) => {
   ts.fences.create(9n, 0, 'client_reconnect');
   ts.fences.setError(9n);
   await until(() => ts.server.status === 'down', 'down');
-  t.same(ts.fences.list(), [], 'requests go with the server');
+  t.strictSame(ts.fences.list(), [], 'requests go with the server');
   t.equal(ts.server.failure?.errno, 'EIO');
 });
 

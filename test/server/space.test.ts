@@ -38,9 +38,9 @@ t.test('volume options are checked, and shown when they are durable', async (t) 
   await setting;
   t.equal(read().dataAllocZoneBlocks, 2 * MIB_BLOCKS);
   await clearVolopt(s, volopt(1n, 0));
-  t.same([read().setBits, read().dataAllocZoneBlocks], [0n, 0]);
+  t.strictSame([read().setBits, read().dataAllocZoneBlocks], [0n, 0]);
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('metadata is not low while one of the two trees has enough', async (t) => {
@@ -56,7 +56,7 @@ t.test('metadata is not low while one of the two trees has enough', async (t) =>
     await commits.transact((tx) => finalizer.reclaimLogTrees(tx, 5n));
   }
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('mounts get data from zones of their own', async (t) => {
@@ -75,7 +75,7 @@ t.test('mounts get data from zones of their own', async (t) => {
   const { finalizer } = partsOf(ts).trees;
   await commits.transact((tx) => finalizer.reclaimLogTrees(tx, 6n));
   await ts.server.stop();
-  t.same(await damage(v), [], 'also the zones of the reclaimed one');
+  t.strictSame(await damage(v), [], 'also the zones of the reclaimed one');
 });
 
 t.test('bits of another zone size stand for block ranges', async (t) => {
@@ -90,8 +90,8 @@ t.test('bits of another zone size stand for block ranges', async (t) => {
   const { exclusive, vacant } = await chooseZones(items(), 2n, 100, 550);
   const list = (b: ZoneBits): number[] =>
     Array.from({ length: 1024 }, (_, z) => z).filter((z) => b.has(z));
-  t.same(list(exclusive), [1, 2]);
-  t.same(list(vacant), [3, 4, 5]);
+  t.strictSame(list(exclusive), [1, 2]);
+  t.strictSame(list(vacant), [3, 4, 5]);
 });
 
 t.test('devices only grow', async (t) => {
@@ -113,10 +113,10 @@ t.test('devices only grow', async (t) => {
   t.equal(await resize(...grown), null);
   t.equal(await resize(...grown), null, 'a replay changes nothing');
   const fs = decode(NetStatfs, await statfs(s));
-  t.same([fs.totalMetaBlocks, fs.totalDataBlocks], grown);
+  t.strictSame([fs.totalMetaBlocks, fs.totalDataBlocks], grown);
   t.equal(fs.freeDataBlocks, grown[1] - 64);
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('inode numbers run out with success, and never repeat', async (t) => {
@@ -127,9 +127,9 @@ t.test('inode numbers run out with success, and never repeat', async (t) => {
     decode(NetInodeAlloc, await trees.allocInodes(n));
   const one = await alloc(10n);
   const two = await alloc(0n);
-  t.same([two.ino, two.nr], [one.ino + 10, 0]);
+  t.strictSame([two.ino, two.nr], [one.ino + 10, 0]);
   const many = await alloc(2n ** 64n - 1n);
-  t.same([many.ino, many.nr], [one.ino + 10, 2 ** 20], 'nobody gets all at once');
+  t.strictSame([many.ino, many.nr], [one.ino + 10, 2 ** 20], 'nobody gets all at once');
   await partsOf(ts).context.commits.transact(() => {
     partsOf(ts).context.commits.sup.nextIno = Number.MAX_SAFE_INTEGER - 5;
     return Promise.resolve();

@@ -65,9 +65,9 @@ t.test('a long log file is rotated once', async (t) => {
   const c = new FakeClient(v, 5n);
   await writeBlockOf(v, file(3000, 15));
   await commitFile(ts, c, file(3000, 15));
-  t.same(await keys(ts), []);
+  t.strictSame(await keys(ts), []);
   await commitFile(ts, c, file(3000, 16));
-  t.same(await keys(ts), ['4.3000.0'], 'also when the commit comes twice');
+  t.strictSame(await keys(ts), ['4.3000.0'], 'also when the commit comes twice');
   t.equal((await c.get(ts)).srchFile.ref.blkno, 0);
   await ts.server.stop();
 });
@@ -84,7 +84,7 @@ t.test('compactions are handed out, stored and finished', async (t) => {
   t.equal((await get(5n)).nr, 0, 'three are too few');
   await insertFiles(ts, 4, [file(3004, 20)]);
   const sc = await get(5n);
-  t.same([sc.id, sc.nr, sc.flags], [3001, 4, SRCH_COMPACT_FLAG_LOG]);
+  t.strictSame([sc.id, sc.nr, sc.flags], [3001, 4, SRCH_COMPACT_FLAG_LOG]);
   t.equal(sc.metaAvail.firstNr, 8185);
   t.equal((await get(6n)).nr, 0, 'inputs are not given twice');
   t.equal(await errnoOf(commit(6n, sc, SRCH_COMPACT_FLAG_LOG)), 'ENOENT', "another mount's");
@@ -92,7 +92,7 @@ t.test('compactions are handed out, stored and finished', async (t) => {
   await commit(5n, { ...sc, out: file(9, 9) }, SRCH_COMPACT_FLAG_LOG | SRCH_COMPACT_FLAG_ERROR);
   t.ok((await keys(ts)).includes('12.3001.0'));
   const again = await get(6n);
-  t.same(again.out, sc.out, 'what failed is forgotten');
+  t.strictSame(again.out, sc.out, 'what failed is forgotten');
   const inputs = [{ sfl: file(9, 9), blk: 0, pos: 0 }, ...again.inputs.slice(1)];
   const foreign = { ...again, inputs };
   t.equal(await errnoOf(commit(6n, foreign, SRCH_COMPACT_FLAG_LOG | SRCH_COMPACT_FLAG_DONE)),
@@ -104,11 +104,11 @@ t.test('compactions are handed out, stored and finished', async (t) => {
   const more = await get(5n);
   t.equal(more.out.ref.blkno, 3100, 'progress is kept');
   await commit(5n, more, SRCH_COMPACT_FLAG_LOG | SRCH_COMPACT_FLAG_DONE);
-  t.same(await keys(ts), ['8.2.3100', '12.3001.0'], 'the output has replaced the inputs');
+  t.strictSame(await keys(ts), ['8.2.3100', '12.3001.0'], 'the output has replaced the inputs');
   const del = await get(5n);
   t.equal(del.flags, SRCH_COMPACT_FLAG_DELETE);
   await commit(5n, del, SRCH_COMPACT_FLAG_DELETE | SRCH_COMPACT_FLAG_DONE);
-  t.same(await keys(ts), ['8.2.3100']);
+  t.strictSame(await keys(ts), ['8.2.3100']);
   t.equal(await errnoOf(commit(5n, del, SRCH_COMPACT_FLAG_DELETE)), 'ENOENT', 'a replay');
   await ts.server.stop();
 });
@@ -120,14 +120,14 @@ t.test('sorted files are compacted with those of their size', async (t) => {
   await insertFiles(ts, 8, [2, 3, 16, 17, 18, 19, 20, 300].map((b) => file(3000 + b, b)));
   const sc = decode(SrchCompact, await srch.get(5n));
   t.equal(sc.flags, SRCH_COMPACT_FLAG_SORTED);
-  t.same(sc.inputs.map((i) => i.sfl.blocks), [16, 17, 18, 19]);
+  t.strictSame(sc.inputs.map((i) => i.sfl.blocks), [16, 17, 18, 19]);
   t.equal(decode(SrchCompact, await srch.get(6n)).nr, 0);
   const { commits } = partsOf(ts).context;
   await commits.transact((tx) => srch.reclaim(tx, 5n));
   await commits.transact((tx) => srch.reclaim(tx, 5n));
   t.ok((await keys(ts)).includes('12.3016.0'), 'pending again, with its lists');
   const next = decode(SrchCompact, await srch.get(6n));
-  t.same(next.inputs, sc.inputs);
+  t.strictSame(next.inputs, sc.inputs);
   t.equal(await errnoOf(srch.commit(6n, encode(SrchCompact, {
     ...next, inputs: next.inputs.map((i) => ({ ...i, sfl: file(77, 77) })),
     flags: SRCH_COMPACT_FLAG_SORTED | SRCH_COMPACT_FLAG_DONE,

@@ -107,7 +107,7 @@ t.test('a member serves its mount', async (t) => {
   t.ok(lt.getTransSeq > lt.commitTransSeq, 'a transaction is open');
   t.ok(lt.metaAvail.totalNr > 4000, 'with blocks to allocate from');
   t.ok(lt.dataAvail.totalLen >= 262144);
-  t.same(await client.getLogTrees(), lt, 'asking again gives the same');
+  t.strictSame(await client.getLogTrees(), lt, 'asking again gives the same');
   await client.commitLogTrees(lt);
   await client.commitLogTrees(lt);
   const next = await client.getLogTrees();
@@ -121,14 +121,14 @@ t.test('a member serves its mount', async (t) => {
   const roots = await client.getRoots();
   t.ok(roots.logsRoot.height > 0);
   t.ok(await client.getLastSeq() < next.getTransSeq, 'an open transaction is not shown');
-  t.same(roots.fsRoot.ref, BlockRef.read(new DataView(refBytes(v.sb.fsRoot).buffer), 0));
+  t.strictSame(roots.fsRoot.ref, BlockRef.read(new DataView(refBytes(v.sb.fsRoot).buffer), 0));
   t.match(await member.status(), /role 2 \(leader\)/);
   t.equal(await isMounted(v, RID), true);
   await client.farewell();
   await client.stop();
   t.equal(await isMounted(v, RID), false);
   await member.stop();
-  t.same(roles, [true, false]);
+  t.strictSame(roles, [true, false]);
   const block = await readQuorumBlock(v.meta, 0, v.sb.hdr.fsid);
   const [begin, , elect, fence, stop, end] = block.events;
   t.equal(elect?.term, stop?.term, 'the stop is recorded');

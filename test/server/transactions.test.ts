@@ -17,7 +17,7 @@ t.test('a volume that was only served is sound', async (t) => {
   await mount(ts, 5n);
   await ts.server.stop();
   t.equal(ts.server.status, 'down');
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('many transactions account for every block', async (t) => {
@@ -36,7 +36,7 @@ t.test('many transactions account for every block', async (t) => {
   t.ok(fs.freeMetaBlocks < fs.totalMetaBlocks && fs.freeMetaBlocks > fs.totalMetaBlocks - 200);
   t.equal(fs.freeDataBlocks, fs.totalDataBlocks - 64);
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('the last seq counts only commits that are stable', async (t) => {
@@ -77,7 +77,7 @@ t.test('gets and commits that come again change nothing', async (t) => {
   await mount(ts, 5n);
   const c = new FakeClient(v, 5n);
   const first = await partsOf(ts).trees.get(5n);
-  t.same(await partsOf(ts).trees.get(5n), first, 'the open transaction as it is');
+  t.strictSame(await partsOf(ts).trees.get(5n), first, 'the open transaction as it is');
   c.open(first);
   await c.item(2048, new Uint8Array(10));
   const bytes = await c.commit(ts);
@@ -88,7 +88,7 @@ t.test('gets and commits that come again change nothing', async (t) => {
   t.ok(next.getTransSeq > next.commitTransSeq);
   t.equal(await errnoOf(partsOf(ts).trees.commit(5n, bytes)), 'EIO', 'of an earlier transaction');
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('a log tree has no nr that its mount has had', async (t) => {
@@ -127,7 +127,7 @@ t.test('values with references outside the device are refused', async (t) => {
   t.equal(await commit({ flags: 1 }), 'EINVAL', 'only the server finalizes');
   t.equal(await commit({}), null);
   await ts.server.stop();
-  t.same(await damage(v), []);
+  t.strictSame(await damage(v), []);
 });
 
 t.test('a list that cannot be read fails its owner, not the server', async (t) => {

@@ -84,7 +84,7 @@ const comments = ['host', 'assembly', 'test', 'bench'].flatMap((dir) => filesBel
 
 t.test('places that comments name', async (t) => {
   t.ok(comments.length > 2000, `${comments.length} comments`);
-  t.same(comments.flatMap(({ file, text }) =>
+  t.strictSame(comments.flatMap(({ file, text }) =>
     missingPlaces(text, file).map((m) => `${file}: ${m}`)), [],
   'pages, headings, traps');
 });
@@ -99,7 +99,7 @@ t.test('vectors that comments name', async (t) => {
     named.push(...names.map((n): [string, string] => [file, n.split('.')[0] ?? '']));
   }
   t.ok(named.length > 30, `${named.length} names`);
-  t.same(named.filter(([, member]) => !members.has(member)), [], 'members of no vector file');
+  t.strictSame(named.filter(([, member]) => !members.has(member)), [], 'members of no vector file');
 });
 
 /** Targets of headings: explicit ids, and the names that headings get by themselves. */
@@ -124,7 +124,7 @@ function brokenLinks(text: string, from: string): string[] {
 
 t.test('decisions have numbers of their own', async (t) => {
   const numbers = decisions.map((d) => d.slice(0, 4));
-  t.same(numbers.filter((nr, i) => numbers.indexOf(nr) !== i), [], 'given twice');
+  t.strictSame(numbers.filter((nr, i) => numbers.indexOf(nr) !== i), [], 'given twice');
   for (const d of decisions) {
     t.match(textOf(join('docs', 'decisions', d)), `# ${Number(d.slice(0, 4))}. `, d);
   }
@@ -132,7 +132,7 @@ t.test('decisions have numbers of their own', async (t) => {
 
 t.test('every page of the specification is in its table', async (t) => {
   const table = textOf(join('docs', 'spec', 'README.md'));
-  t.same(readdirSync(join(repoDir, 'docs', 'spec'))
+  t.strictSame(readdirSync(join(repoDir, 'docs', 'spec'))
     .filter((f) => f !== 'README.md' && !table.includes(`](${f})`)), []);
 });
 
@@ -148,5 +148,5 @@ t.test('links, places and files that pages name', async (t) => {
     missing.push(...[...brokenLinks(text, page), ...files, ...missingPlaces(plain, page)]
       .map((m) => `${page}: ${m}`));
   }
-  t.same(missing, [], 'what does not exist');
+  t.strictSame(missing, [], 'what does not exist');
 });

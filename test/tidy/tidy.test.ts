@@ -93,7 +93,7 @@ t.test('every source file opens with an essay', async (t) => {
   t.ok(files.length > 0, 'there are source files');
   const bare = files.filter((f) =>
     !/^(#!.*\n)?\/\*\*\n/.test(readFileSync(join(repoDir, f), 'utf8')));
-  t.same(bare, [], 'files without one');
+  t.strictSame(bare, [], 'files without one');
 });
 
 t.test('lines fit the screen', async (t) => {
@@ -103,13 +103,21 @@ t.test('lines fit the screen', async (t) => {
       if (line.length > LINE_CHARS_MAX) wide.push(`${f}:${i + 1}`);
     });
   }
-  t.same(wide, [], `lines of more than ${LINE_CHARS_MAX} characters`);
+  t.strictSame(wide, [], `lines of more than ${LINE_CHARS_MAX} characters`);
 });
 
 t.test('paths of processes in procfs come from pidPath', async (t) => {
   const direct = sourceFiles(['host'], '.ts').filter((f) => f !== 'host/env/os/proc.ts' &&
     /\/proc\/\$\{[^}]*[pt]id|['`]\/proc\/?['`]/i.test(readFileSync(join(repoDir, f), 'utf8')));
   t.strictSame(direct, [], '/proc may belong to another PID namespace (host/env/os/proc.ts)');
+});
+
+t.test('tests compare strictly', async (t) => {
+  // Methods of `x` and `this` belong to our own test kits, not to node-tap.
+  const loose = /(?<!\bx|\bthis)\.(same|notSame)\(/;
+  const files = sourceFiles(['test'], '.ts')
+    .filter((f) => loose.test(readFileSync(join(repoDir, f), 'utf8')));
+  t.strictSame(files, [], 'use strictSame or strictNotSame: loosely, 1n equals 1');
 });
 
 t.test('every dependency has a reason in docs/dependencies.md', async (t) => {

@@ -49,14 +49,14 @@ Promise<number | string> {
 
 t.test('extents of a file', async (t) => {
   const f = await File.make({ waitChance: 0.2 });
-  t.same(await extents(f), [], 'none');
+  t.strictSame(await extents(f), [], 'none');
   await f.write(0, Buffer.alloc(6 * BLOCK, 1));
   const archive = new Archive(f);
   t.equal(await archive.release(2, 1), 0);
   await f.fallocate(1, 8 * BLOCK, 2 * BLOCK);
   const found = await extents(f);
-  t.same(texts(found), ['0+2', '2+1 offline', '3+3', '8+2 unwritten!']);
-  t.same(found.map((e) => e.physical > 0n), [true, false, true, true]);
+  t.strictSame(texts(found), ['0+2', '2+1 offline', '3+3', '8+2 unwritten!']);
+  t.strictSame(found.map((e) => e.physical > 0n), [true, false, true, true]);
 
   t.equal(await fiemap(f, { length: 1n }), 1, 'counted, with no room for any');
   t.equal(await fiemap(f, { start: 4096n, length: 8192n, extentCount: 9 }), 2, 'what it touches');

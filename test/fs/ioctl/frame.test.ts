@@ -91,7 +91,7 @@ t.test('answers in batches', async (t) => {
   const walk = (failAt: bigint, entriesPtr = at): Promise<number | string> => ask(served,
     'WALK_INODES', { input: WALK.encode({ firstMajor: failAt, entriesPtr }) });
   t.equal(await walk(9n), 4);
-  t.same([...buffer.subarray(0, 6)], [0xee, 1, 2, 3, 4, 0xee]);
+  t.strictSame([...buffer.subarray(0, 6)], [0xee, 1, 2, 3, 4, 0xee]);
   t.equal(await walk(2n), 2, 'what was stored before an error counts');
   t.equal(await walk(0n), 'EIO');
   t.equal(await walk(9n, 8n), 'EFAULT');

@@ -98,7 +98,7 @@ function nodes(name: string, run: (t: Test, r: Rig) => Promise<void>): void {
     await w.run(run(t, { w, v, a, b, commit }));
     await w.run(b.unmount());
     await w.run(a.unmount());
-    t.same((await checkVolume(v.meta, v.data)).findings, []);
+    t.strictSame((await checkVolume(v.meta, v.data)).findings, []);
   });
 }
 

@@ -45,7 +45,7 @@ t.test('statfs_more', async (t) => {
   const out = newOut();
   const served = ioctlsOf({ statfsMore: () => Promise.resolve(STATFS) });
   t.equal(await ask(served, 'STATFS_MORE', {}, out), 0);
-  t.same(IOCTLS.STATFS_MORE.arg.decode(out.data), {
+  t.strictSame(IOCTLS.STATFS_MORE.arg.decode(out.data), {
     fsid: STATFS.fsid, rid: STATFS.rid, committedSeq: 77n, totalMetaBlocks: 1000n,
     totalDataBlocks: 2n ** 40n, reservedMetaBlocks: 34681n,
   });
@@ -69,7 +69,7 @@ t.test('alloc_detail', async (t) => {
   t.equal(await pools(ptr, 4n), 4, 'the number of pools');
   t.equal(asked, 1, 'asked once, though the operation ran several times');
   t.equal(out.data.length, 0, 'nothing through the kernel');
-  t.same(AllocDetailEntry.decodeAll(buffer, 4), [
+  t.strictSame(AllocDetailEntry.decodeAll(buffer, 4), [
     { id: 0n, blocks: 5n, type: 0, flags: ALLOC_META | ALLOC_AVAIL },
     { id: 2n ** 63n, blocks: 2n ** 33n, type: 0, flags: 0 },
     { id: 7n, blocks: 0n, type: 0, flags: ALLOC_META },
@@ -107,5 +107,5 @@ t.test('resize_devices', async (t) => {
   admin = false;
   t.equal(await resize(5n, 7n, O.O_RDWR), 'EPERM', 'opened for reading, too');
   t.equal(await resize(5n, 7n, O.O_WRONLY), 'EBADF', 'which is looked at first');
-  t.same(asked, [[5, 7], [4, 0]], 'each request is sent once');
+  t.strictSame(asked, [[5, 7], [4, 0]], 'each request is sent once');
 });
