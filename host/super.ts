@@ -15,6 +15,7 @@
  * nothing more is written or sent, and the server fences us. Source: super.md 4, 7, 9; client.md 6,
  * 7.
  */
+import { REPORT_FILE } from './archiver/agent_report.js';
 import { isDying } from './env/os/caps.js';
 import { endsDataWait } from './env/os/pending_signals.js';
 import { requireProcfs } from './env/os/proc.js';
@@ -190,6 +191,7 @@ export class Mount {
     tree.add('opened_inodes', { read: () => client.fs.openedInodes.text() });
     const metrics = new MountMetrics(env.clock, client, shown);
     tree.add('debug/metrics', { read: () => metrics.text() });
+    tree.add(REPORT_FILE, metrics.agentFile);
     tree.add('debug/summary', { read: () => summaryText(tree) });
     const metricsShown = MetricsThread.start(env, log, vol.options, metrics,
       { fsid: vol.metaSuper.hdr.fsid, dir });

@@ -111,3 +111,73 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} is rejecting connections or messages ({{ $labels.what }})'
           description: 'The log lists the source addresses. Restrict access with peer_networks and a firewall.'
+
+  # These need an archive agent (docs/archiver.md). For details, run `scoutfs archive status`.
+  - name: scoutfs-archive
+    rules:
+      # The second part covers a mount that was restarted without its agent.
+      - alert: ScoutfsArchiveAgentDown
+        expr: scoutfs_archive_agent_up == 0 or (0 * max_over_time(scoutfs_archive_agent_up[7d]) and scoutfs_server_connected unless scoutfs_archive_agent_up)
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: 'No archive agent is running for {{ $labels.mountpoint }} on {{ $labels.instance }}'
+          description: 'Reads of released files on this mount block. Start scoutfs-archive@.service.'
+
+      - alert: ScoutfsArchiveDataLost
+        expr: max by (fsid) (scoutfs_archive_lost_bytes) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $value | humanize1024 }}B of volume {{ $labels.fsid }} has no good copy on any target'
+          description: 'Reads of the affected released files fail with EIO. `scoutfs archive ls` shows them as lost.'
+
+      - alert: ScoutfsArchiveCopiesOverdue
+        expr: max by (fsid) (scoutfs_archive_uncopied_bytes and scoutfs_archive_uncopied_age_seconds > scoutfs_archive_copy_delay_seconds + 3600)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $value | humanize1024 }}B of volume {{ $labels.fsid }} has no copy, and the oldest file is over an hour late'
+          description: 'A target is unavailable, the agents cannot keep up, or a file never stops changing.'
+
+      - alert: ScoutfsArchiveBadCopies
+        expr: max by (fsid) (scoutfs_archive_bad_copies) > 0 or sum by (fsid) (increase(scoutfs_archive_bad_copies_found_total[1h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: 'A target of volume {{ $labels.fsid }} has lost or corrupted copies'
+          description: 'The agent replaces them from another target. Its log names the target; check that storage.'
+
+      - alert: ScoutfsArchiveTargetUnavailable
+        expr: scoutfs_archive_targets{state!="up"} > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $value }} archive targets are in state {{ $labels.state }} for {{ $labels.instance }}'
+          description: 'Files that lack a copy on them are not released, so the data device can fill up.'
+
+      - alert: ScoutfsArchiveTargetErrors
+        expr: increase(scoutfs_archive_target_errors_total[1h]) > 10
+        labels: { severity: warning }
+        annotations:
+          summary: 'Target operations of the agent on {{ $labels.instance }} fail repeatedly'
+
+      - alert: ScoutfsArchiveAgentFailing
+        expr: scoutfs_archive_failing_tasks > 0 or scoutfs_archive_status_age_seconds > 900
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The archive agent for {{ $labels.mountpoint }} on {{ $labels.instance }} is failing or stalled'
+
+      - alert: ScoutfsArchiveFilesFail
+        expr: max by (fsid) (scoutfs_archive_failed_files) > 0
+        for: 2h
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $value }} files of volume {{ $labels.fsid }} cannot be copied or staged'
+
+      # Raise the threshold for tape and cold storage classes.
+      - alert: ScoutfsArchiveStageSlow
+        expr: histogram_quantile(0.99, rate(scoutfs_archive_stage_duration_seconds_bucket[30m])) > 600
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'p99 stage latency is {{ $value | humanizeDuration }} on {{ $labels.mountpoint }} of {{ $labels.instance }}'

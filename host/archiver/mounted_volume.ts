@@ -331,6 +331,10 @@ export class MountedVolume implements Volume, AsyncDisposable {
     }
   }
 
+  writeControlFile(name: string, text: string): Promise<void> {
+    return this.root.writeControlFile(this.ident, name, text);
+  }
+
   async openedInodes(afterSerial: number): Promise<{ serial: number; ino: bigint }[]> {
     const text = await this.root.readControlFile(this.ident, 'opened_inodes');
     return [...text.matchAll(/^(\d+) (\d+)$/gm)]

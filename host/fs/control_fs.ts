@@ -124,7 +124,7 @@ export class ControlFs implements VfsOps {
   write(_op: Op, call: Call, ino: number, write: WriteIn): number {
     const { file } = this.node(ino);
     if (file?.write === undefined) throw errnoError('EACCES');
-    if (write.data.length > WRITTEN_BYTES_MAX) throw errnoError('EINVAL');
+    if (write.data.length > (file.bytesMax ?? WRITTEN_BYTES_MAX)) throw errnoError('EINVAL');
     this.outcomes.of(call, () => file.write?.(decoder.decode(write.data)));
     return write.data.length;
   }

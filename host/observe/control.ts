@@ -22,6 +22,8 @@ export interface ControlFile {
   read?(): string | Promise<string>;
   /** Handles the data of one write(2). @throws or rejects with the error for the writer */
   write?(text: string): void | Promise<void>;
+  /** The size limit of one write, if not that of sysfs. */
+  bytesMax?: number;
   /** Has write permission bits although it is read-only, like some of upstream's files. */
   looksWritable?: boolean;
 }

@@ -4,6 +4,7 @@
  *   data_device_maj_min format_version fsid rid      identity
  *   options log_level                                ours: mount options as text; the log
  *   opened_inodes                                    ours: for archive agents, fs/opened_inodes.ts
+ *   archive_agent                                    ours: agent reports, metrics/agent_file.ts
  *   counters/<name>                                  upstream's 202
  *   mount_options/<name> volume_options/<name>       changeable while mounted
  *   srch/compact_delay_ms

@@ -22,6 +22,7 @@ import { metricsPage } from '../../host/super/metrics/page.js';
 import type { Sample } from '../../host/super/metrics/sample.js';
 import { MetricsThread } from '../../host/super/metrics/serve.js';
 import { METRICS, valuesOf } from '../../host/super/metrics/table.js';
+import { sampleReport } from '../archiver/sample_report.js';
 import { freePort } from '../lib/mounted.js';
 import { repoDir, tempDir } from '../lib/shared.js';
 
@@ -42,6 +43,7 @@ const sample: Sample = {
   space: { metadata: { total: 100, free: 10 }, data: { total: 1000, free: 500 }, inodes: 11 },
   work: { openLogTrees: 3, finalizedLogTrees: 0, mergeSecs: 1, orphans: 2, srchLogs: 1,
     srchSorted: 2, srchCompacting: 3 },
+  agent: sampleReport(),
   process: { cpuSecs: 1.5, residentBytes: 12, startSec: 13 },
 };
 

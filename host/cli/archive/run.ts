@@ -4,8 +4,13 @@
  * which is safe at any step.
  */
 import { runAgent, runOnce } from '../../archiver/agent/agent.js';
+import { REPORT_FILE } from '../../archiver/agent_report.js';
+import { Context } from '../../archiver/context.js';
+import { Monitor } from '../../archiver/monitor.js';
+import { Stats } from '../../archiver/stats.js';
 import { Stop } from '../../archiver/tasks.js';
 import { openLog } from '../../env/open_log.js';
+import { nameThisProcessAgent } from '../../env/os/archive_agents.js';
 import type { Args, CommandIo } from '../command.js';
 import { printable } from '../progress.js';
 import {
@@ -48,6 +53,7 @@ export const runCommand = archiveCommand({
   ],
   run: async (args, io) => {
     if (args.flag('once')) return once(args, io);
+    nameThisProcessAgent();
     await using volume = await openVolume(args);
     const log = openLog();
     const stop = new Stop(io.env.clock);
@@ -56,10 +62,18 @@ export const runCommand = archiveCommand({
       stop.stop();
     };
     for (const signal of SIGNALS) process.on(signal, end);
+    const noStage = args.flag('no-stage');
+    const [effects, stats] = [effectsOf(volume, io, log), new Stats()];
+    const monitor =
+      new Monitor(effects, stats, !noStage, (text) => volume.writeControlFile(REPORT_FILE, text));
+    // A volume without an archive must not get a report.
+    await (await Context.open(effects))[Symbol.asyncDispose]();
+    monitor.start();
     try {
-      await runAgent(effectsOf(volume, io, log), stop, { noStage: args.flag('no-stage') });
+      await runAgent(effects, stop, { noStage, stats });
     } finally {
       end();
+      await monitor.end();
     }
     log.info('the agent has stopped');
     return 0;

@@ -12,14 +12,16 @@ import { realTargetIo } from '../../env/archive_io.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import { makeLog } from '../../observe/log.js';
+import { bytesText, counted } from '../amounts.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { PATH_OPTION, pathOf } from '../mounted.js';
 import type { Progress } from '../progress.js';
 import { printable, startProgress } from '../progress.js';
 
+export { ageText, bytesText, counted } from '../amounts.js';
+
 const MIB = 1 << 20;
 const PROGRESS_MS = 200;
-const UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB', 'EiB'];
 
 type Subcommand = Omit<CommandSpec, 'group' | 'usageStatus' | 'options'> &
   Partial<Pick<CommandSpec, 'options'>>;
@@ -86,27 +88,8 @@ export function showBytes(progress: Progress, what: string, done: number, total:
   progress.update(what, Math.floor(Math.min(done, total) / MIB), Math.ceil(total / MIB), 'MiB');
 }
 
-/** `512 B`, `1.5 GiB` */
-export function bytesText(bytes: number): string {
-  const power = Math.min(UNITS.length - 1, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
-  return `${(bytes / 1024 ** power).toFixed(power === 0 ? 0 : 1)} ${UNITS[power] ?? ''}`;
-}
-
-/** `1 file`, `2 files` */
-export function counted(count: number, one: string, many = `${one}s`): string {
-  return `${count} ${count === 1 ? one : many}`;
-}
-
 export function amountText({ files, bytes }: { files: number; bytes: number }): string {
   return `${counted(files, 'file')}, ${bytesText(bytes)}`;
-}
-
-/** `45 s`, `12 min`, `3.5 h`, `2.0 d` */
-export function ageText(ms: number): string {
-  const sec = Math.max(0, Math.round(ms / 1000));
-  if (sec < 120) return `${sec} s`;
-  if (sec < 7200) return `${Math.round(sec / 60)} min`;
-  return sec < 172_800 ? `${(sec / 3600).toFixed(1)} h` : `${(sec / 86_400).toFixed(1)} d`;
 }
 
 /** The keys of `--json` are in snake case, as in the other commands. Names in `keep` are data. */

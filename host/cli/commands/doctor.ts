@@ -1,7 +1,7 @@
 /**
  * `scoutfs doctor`: checks a host, a mount or a volume, and reports problems with advice.
  *
- * It changes nothing, takes no lock, sends nothing to other hosts, and finishes within seconds even
+ * It changes nothing, contacts no other host or archive target, and finishes within seconds even
  * if a device or daemon hangs. The checks are in doctor/. The exit status follows the convention of
  * monitoring plugins: 0 healthy, 1 warnings, 2 findings of level `trouble`, 3 the checks could not
  * run. --json prints { "worst", "findings": [{ "check", "level", "subject", "text", "advice" }] }.
@@ -9,6 +9,7 @@
  */
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
+import { ARCHIVE_CHECKS } from '../doctor/archive_checks.js';
 import { CLUSTER_CHECKS } from '../doctor/cluster_checks.js';
 import { DEVICE_CHECKS } from '../doctor/device_checks.js';
 import type { Target } from '../doctor/facts.js';
@@ -19,7 +20,9 @@ import { HOST_CHECKS } from '../doctor/host_checks.js';
 import { VOLUME_CHECKS } from '../doctor/volume_checks.js';
 import { printable } from '../progress.js';
 
-const CHECKS = [...HOST_CHECKS, ...DEVICE_CHECKS, ...CLUSTER_CHECKS, ...VOLUME_CHECKS];
+const CHECKS = [
+  ...HOST_CHECKS, ...DEVICE_CHECKS, ...CLUSTER_CHECKS, ...VOLUME_CHECKS, ...ARCHIVE_CHECKS,
+];
 const STATUS: Readonly<Record<Level, number>> = { ok: 0, note: 0, warning: 1, trouble: 2 };
 const CANNOT_RUN_STATUS = 3;
 const COLORS = { ok: 'green', note: 'blue', warning: 'yellow', trouble: 'red' } as const;

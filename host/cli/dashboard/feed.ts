@@ -11,6 +11,7 @@ import type { MountInfo } from '../../env/os/rundir.js';
 import type { MetricValues } from '../../super/metrics/table.js';
 import type { Answer, Cluster } from '../cluster_view.js';
 import { clustersOf } from '../cluster_view.js';
+import { archiveOf } from './archive.js';
 import type { PageFinding, PageState, PageVolume } from './state.js';
 import type { Change, Reading } from './track.js';
 import { TrackLog, changeBetween, together } from './track.js';
@@ -252,6 +253,7 @@ function volumeOf(c: Cluster, answers: readonly Answer[],
   });
   return {
     fsid: c.fsid, leader: c.leader, members: c.members, mounts: c.mounts, waiting: c.waiting,
+    archive: archiveOf(answers.filter((a) => c.here.some((h) => h.ident === a.mount.ident))),
     here: c.here.map((h) => ({
       ident: h.ident, rid: h.rid, mountPoint: h.mountPoint, slot: h.slot, role: h.role,
       answers: h.answers,

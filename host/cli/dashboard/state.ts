@@ -50,7 +50,25 @@ export interface PageWait {
   text: string;
 }
 
+export interface PageArchive {
+  /** null unless an agent on this host is running */
+  volume: Record<'agents' | 'archivedBytes' | 'containers' | 'uncopiedFiles' | 'uncopiedBytes' |
+    'uncopiedAgeSec' | 'lostContainers' | 'lostBytes' | 'failedFiles' | 'queued', number> &
+    { complete: boolean } | null;
+  /** Since the local agents started. */
+  stages: { count: number; meanSecs: number; p99BelowSecs: number | null };
+  targets: readonly (Record<'name' | 'kind' | 'state', string> &
+    Record<'missingCopies' | 'badCopies' | 'errors', number>)[];
+  agents: readonly {
+    mountPoint: string;
+    state: 'running' | 'running, no staging' | 'failing' | 'not running';
+    counters: Record<'copiedBytes' | 'releasedBytes' | 'stagedBytes', number> | null;
+  }[];
+}
+
 export interface PageVolume {
+  /** null if no archive agent has run on a local mount */
+  archive: PageArchive | null;
   fsid: string;
   leader: { slot: number; address: string; rid: string; term: number } | null;
   members: readonly PageMember[] | null;

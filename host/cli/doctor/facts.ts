@@ -7,6 +7,8 @@
  *
  * A timeout is recorded as a fact. Data that this user may not read stays empty.
  */
+import { REPORT_FILE } from '../../archiver/agent_report.js';
+import { STATE_DIR } from '../../archiver/state.js';
 import { probeDevice, ProbedDevice } from '../../env/device/probe.js';
 import type { DeviceProbe } from '../../env/device/probe.js';
 import { runBounded } from '../../env/os/run_with_timeout.js';
@@ -27,6 +29,7 @@ import type { SuperBlock } from '../../core/format.js';
 import { checkIsMeta, readOfflineSuper, readSupers } from '../../disk/super.js';
 import { presentSlots, readQuorumBlock } from '../../server/quorum/quorum_block.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { parsePending } from '../../observe/pending.js';
 import { isStopped } from '../commands/cluster.js';
 import { CLUSTER_FILES, clustersOf } from '../cluster_view.js';
 import type { Facts, LogLine, LogFacts, MountFacts, VolumeFacts } from './finding.js';
@@ -48,7 +51,7 @@ export const MOUNT_FILES = [
   ...CLUSTER_FILES, 'fence/*/*', 'debug/volume', 'log_level',
   'mount_options/quorum_heartbeat_timeout_ms', 'debug/trigger/*',
   'counters/net_recv_invalid_message', 'counters/quorum_recv_invalid', 'counters/corrupt_*',
-  'counters/srch_compact_error', 'counters/quorum_fence_error',
+  'counters/srch_compact_error', 'counters/quorum_fence_error', REPORT_FILE,
 ] as const;
 
 /** What to check. Empty means the host and all its mounts. */
@@ -104,13 +107,26 @@ export function isDevicePath(path: string): boolean {
   return path.startsWith('/dev/') && !path.startsWith('/dev/shm/');
 }
 
+/**
+ * This lookup is doctor's only access to a mounted volume. A child process does it, and only if the
+ * mount responds and is not waiting for anything but offline data.
+ */
+async function hasArchive(mount: MountInfo, files: MountFacts['files']): Promise<boolean> {
+  if (files?.get(REPORT_FILE) !== '' || mount.connection === null) return false;
+  const waits = parsePending(files.get('debug/pending') ?? '');
+  if (waits.some(({ kind, secs }) => kind !== 'offline' && secs >= 1)) return false;
+  const out = await runBounded('stat -c "%u %a" "$1"', [`${mount.mountPoint}/${STATE_DIR}`],
+    CONTROL_TIMEOUT_MS);
+  return out?.toString() === '0 700\n';
+}
+
 async function probeMount(system: SystemFiles, mount: MountInfo): Promise<MountFacts> {
   // A stopped process cannot respond, so do not wait for it.
   const stopped = isStopped(mount.pid);
   const files = stopped ? null
     : await readControl(controlDirOf(mount.ident), MOUNT_FILES, TREE_TIMEOUT_MS);
   const log = system.link(pidPath(mount.pid, `fd/${STDERR}`));
-  return { mount, files, stopped,
+  return { mount, files, stopped, hasArchive: await hasArchive(mount, files),
     logPath: log.startsWith('/') && !isDevicePath(log) ? log : null };
 }
 

@@ -44,6 +44,8 @@ export interface LogFacts {
 export interface MountFacts extends Answer {
   /** Null if the log cannot be located. */
   logPath: string | null;
+  /** The volume has an archive. Probed only while no agent has reported. */
+  hasArchive?: boolean;
 }
 
 /** Both devices of a volume that is mounted here or was given on the command line. */

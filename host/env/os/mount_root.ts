@@ -66,6 +66,12 @@ export class MountRoot {
     }
   }
 
+  /** @throws ENOENT where the mount has no such file */
+  writeControlFile(ident: string, name: string, text: string): Promise<void> {
+    return fs.promises.writeFile(join(controlDirOf(ident), name), text,
+      { flag: fs.constants.O_WRONLY });
+  }
+
   close(): Promise<void> {
     return this.handle.close();
   }

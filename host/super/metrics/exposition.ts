@@ -11,11 +11,13 @@ import { METRICS } from './table.js';
 type Value = MetricValue<string> & { metricName?: string };
 
 /** Prometheus buckets are cumulative. */
-function histogramValues(name: string, labels: Record<string, string>, h: Histogram): Value[] {
+function histogramValues(m: Metric, labels: Record<string, string>, h: Histogram): Value[] {
+  const { name } = m;
+  const bounds = (m.type === 'histogram' ? m.boundsSec : undefined) ?? TIME_BOUNDS_SEC;
   let below = 0;
   const buckets = h.buckets.map((n, i) => {
     below += n;
-    const le = i < TIME_BOUNDS_SEC.length ? String(TIME_BOUNDS_SEC[i]) : '+Inf';
+    const le = i < bounds.length ? String(bounds[i]) : '+Inf';
     return { metricName: `${name}_bucket`, labels: { ...labels, le }, value: below };
   });
   return [...buckets, { metricName: `${name}_sum`, labels, value: h.sum },
@@ -28,7 +30,7 @@ function valuesFor(m: Metric, found: MetricValues[string] | undefined): Value[] 
   const label = 'label' in m ? m.label.name : '';
   return Object.entries(found).flatMap(([name, value]: [string, number | Histogram]) => {
     const labels = { [label]: name };
-    return typeof value === 'number' ? [{ labels, value }] : histogramValues(m.name, labels, value);
+    return typeof value === 'number' ? [{ labels, value }] : histogramValues(m, labels, value);
   });
 }
 

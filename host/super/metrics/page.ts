@@ -50,7 +50,8 @@ export function metricsPage(): string {
   const groups = METRIC_GROUPS.map((group) => [
     '', `## ${group}`, '', '| metric | type | description |', '|---|---|---|',
     ...METRICS.filter((m) => m.group === group).map(rowOf),
-    ...group === 'Operations' ? ['', `Bucket bounds: ${TIME_BOUNDS_SEC.join(', ')} seconds.`] : [],
+    ...METRICS.flatMap((m) => m.group === group && m.type === 'histogram'
+      ? ['', `Bucket bounds: ${(m.boundsSec ?? TIME_BOUNDS_SEC).join(', ')} seconds.`] : []),
   ].join('\n'));
   return `${HEAD}${options.join('')}${MIDDLE}${groups.join('\n')}\n`;
 }

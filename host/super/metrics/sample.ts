@@ -5,6 +5,7 @@
  * the server does not respond in time, the previous value is used. Free space is requested at most
  * every ten seconds, because the server has to read blocks for it.
  */
+import type { AgentReport } from '../../archiver/agent_report.js';
 import type { Clock } from '../../env/clock.js';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../core/constants.js';
 import type { NetStatfs } from '../../core/format.js';
@@ -53,6 +54,8 @@ export interface Sample {
     openLogTrees: number; finalizedLogTrees: number; mergeSecs: number; orphans: number;
     srchLogs: number; srchSorted: number; srchCompacting: number;
   } | null;
+  /** Null if no archive agent has run on this mount. */
+  agent: AgentReport | null;
   process: { cpuSecs: number; residentBytes: number; startSec: number };
 }
 
@@ -62,6 +65,7 @@ export interface SampleSource {
   shown: ShownMount;
   session: { counters: ChannelCounters; inodes: number; parkedCount: number };
   times: OpTimes;
+  agentFile: { readonly report: AgentReport | null };
 }
 
 export class Sampler {
@@ -98,6 +102,7 @@ export class Sampler {
       commits: client.trans.stats, commitStages: client.trans.stages.secs,
       core: client.core.stats, waits: waitsOf(this.waits),
       quorum: this.quorum, mounts: this.mounts, space: this.space, work: this.work,
+      agent: this.s.agentFile.report,
       process: { cpuSecs: (user + system) / 1e6, residentBytes: process.memoryUsage.rss(),
         startSec: this.startSec },
     };

@@ -18,6 +18,7 @@ import { hex16 } from '../../observe/log.js';
 import { OpTimes } from '../../observe/op_times.js';
 import type { MountClient } from '../mount_client.js';
 import type { ShownMount } from '../mount_files.js';
+import { AgentFile } from './agent_file.js';
 import type { FromMetrics, MetricsThreadData, ToMetrics } from './metrics_main.js';
 import { Sampler } from './sample.js';
 import type { MetricValues } from './table.js';
@@ -27,6 +28,7 @@ const MEASURED_MS = 60_000;
 const STOP_LIMIT_MS = 1000;
 
 export class MountMetrics {
+  readonly agentFile: AgentFile;
   private readonly times = new OpTimes();
   private session: FuseSession | null = null;
   private always = false;
@@ -35,14 +37,16 @@ export class MountMetrics {
   private readonly sampler = new Promise<Sampler>((resolve) => { this.serves = resolve; });
 
   constructor(private readonly clock: Clock, private readonly client: MountClient,
-    private readonly shown: ShownMount) {}
+    private readonly shown: ShownMount) {
+    this.agentFile = new AgentFile(clock);
+  }
 
   /** Called when the mount starts serving requests. */
   attach(session: FuseSession): void {
-    const { clock, client, shown, times } = this;
+    const { clock, client, shown, times, agentFile } = this;
     this.session = session;
     if (this.always) session.measure(times);
-    this.serves(new Sampler({ clock, client, shown, session, times }));
+    this.serves(new Sampler({ clock, client, shown, session, times, agentFile }));
   }
 
   /** Measures latency for the lifetime of the mount. */

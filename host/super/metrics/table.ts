@@ -11,13 +11,14 @@ import type { CounterName } from '../../observe/counters.js';
 import type { Histogram } from '../../observe/op_times.js';
 import { OP_KINDS } from '../../observe/op_times.js';
 import { PENDING_KINDS } from '../../observe/pending.js';
+import { ARCHIVE } from './archive_table.js';
 import type { Sample } from './sample.js';
 import { MOUNT_STATES, QUORUM_ROLES } from './sample.js';
 
 /** In the order of docs/metrics.md. */
 export const METRIC_GROUPS = [
-  'Operations', 'Commits', 'Locks', 'Caches', 'Volume', 'Offline data', 'Cluster', 'Faults',
-  'Process',
+  'Operations', 'Commits', 'Locks', 'Caches', 'Volume', 'Offline data', 'Archive manager',
+  'Cluster', 'Faults', 'Process',
 ] as const;
 
 export interface MetricLabel {
@@ -49,7 +50,9 @@ interface Labelled extends Registered {
 interface Timed extends Registered {
   type: 'histogram';
   label: MetricLabel;
-  histograms(s: Sample): readonly Histogram[];
+  /** default: TIME_BOUNDS_SEC */
+  boundsSec?: readonly number[];
+  histograms(s: Sample): readonly Histogram[] | null;
 }
 
 export type Metric = Single | Labelled | Timed;
@@ -244,8 +247,8 @@ const PROCESS: readonly Metric[] = [
 ];
 
 export const METRICS: readonly Metric[] = [
-  ...OPERATIONS, ...COMMITS, ...LOCKS, ...CACHES, ...VOLUME, ...OFFLINE, ...CLUSTER, ...FAULTS,
-  ...PROCESS,
+  ...OPERATIONS, ...COMMITS, ...LOCKS, ...CACHES, ...VOLUME, ...OFFLINE, ...ARCHIVE, ...CLUSTER,
+  ...FAULTS, ...PROCESS,
 ];
 
 /** Numbers by metric, and where it has a label by that; metrics without one now are left out. */
@@ -263,7 +266,8 @@ export function valuesOf(s: Sample): MetricValues {
       const value = m.read(s);
       if (value !== null) all[m.name] = value;
     } else if (m.type === 'histogram') {
-      all[m.name] = byLabel(m.label, m.histograms(s));
+      const histograms = m.histograms(s);
+      if (histograms !== null) all[m.name] = byLabel(m.label, histograms);
     } else {
       const values = m.readAll(s);
       if (values !== null) all[m.name] = byLabel(m.label, values);

@@ -7,6 +7,7 @@
  */
 import { SERIES } from '../state.js';
 import type { PageFinding, PageState, PageVolume, Track } from '../state.js';
+import { archivePanel, archiveProblems } from './archive.js';
 import { Charts } from './charts.js';
 import { byId, html, table } from './elements.js';
 import { nodesOf, picture } from './picture.js';
@@ -67,6 +68,7 @@ function summary({ volumes }: PageState): { text: string; isHealthy: boolean } {
     ...v.members !== null && v.leader === null ? ['There is no leader'] : [],
     ...(v.mounts ?? []).filter((m) => m.state !== 'connected' && m.mountPoint === null)
       .map((m) => `${m.address} is ${m.state}`),
+    ...archiveProblems(v),
   ]);
   const mounts = volumes.reduce((n, v) => n + v.here.length, 0);
   if (mounts === 0) return { text: 'No volume is mounted on this host.', isHealthy: false };
@@ -194,6 +196,7 @@ function show(state: PageState): void {
   const { text, isHealthy } = summary(state);
   showStatus(text, isHealthy);
   showMounts(state);
+  byId('archives').replaceChildren(...state.volumes.flatMap(archivePanel));
   showVolumes(state);
   showDoctor(state);
   showTrack();

@@ -1,0 +1,115 @@
+/**
+ * The report that an agent writes to its mount's control file `archive_agent` every few seconds.
+ * Metrics, `doctor` and the dashboard read it there, so they never touch the volume or a target.
+ *
+ * Invariant: a report contains only numbers, enumerated values and target names. Every user can
+ * read control files, and `scoutfs report` collects them, so error messages, file names and target
+ * locations stay out. `parseReport` drops everything else.
+ */
+import { errnoError } from '../observe/errors.js';
+import type { Counters, Latency } from './stats.js';
+import { COUNTERS, LATENCY_BOUNDS_MS } from './stats.js';
+
+export const REPORT_FILE = 'archive_agent';
+export const REPORT_EVERY_MS = 5000;
+/** An agent whose last report is older than this counts as not running. */
+export const REPORT_VALID_MS = 30_000;
+
+export const TARGET_STATES = ['up', 'down', 'full', 'refused', 'corrupt'] as const;
+const TARGET_KINDS = ['folder', 's3', 'command'] as const;
+const TARGET_NAME = /^[\w-]{1,32}$/;
+const TARGET_NUMBERS = ['errors', 'missingCopies', 'badCopies'] as const;
+const VOLUME_NUMBERS = [
+  'ageSec', 'agents', 'archivedBytes', 'containers', 'uncopiedFiles', 'uncopiedBytes',
+  'uncopiedAgeSec', 'afterSec', 'lostContainers', 'lostBytes', 'failedFiles', 'queued',
+] as const;
+
+export type TargetReport = Record<(typeof TARGET_NUMBERS)[number], number> & {
+  name: string;
+  kind: (typeof TARGET_KINDS)[number];
+  state: (typeof TARGET_STATES)[number];
+};
+
+/** The state of the whole archive, `ageSec` ago. Unless `complete`, `uncopied*` are minimums. */
+export type VolumeReport = Record<(typeof VOLUME_NUMBERS)[number], number> & { complete: boolean };
+
+export interface AgentReport {
+  /** Distinguishes the agents of one mount. */
+  startedMs: number;
+  /** false in an agent's last report */
+  running: boolean;
+  stages: boolean;
+  failingLoops: number;
+  counters: Counters;
+  stageLatency: Latency;
+  targets: TargetReport[];
+  /** null until the agent has read it */
+  volume: VolumeReport | null;
+}
+
+function invalid(what: string): Error {
+  return errnoError('EINVAL', `${REPORT_FILE}: invalid ${what}`);
+}
+
+function fieldsOf(value: unknown, what: string): Record<string, unknown> {
+  if (typeof value !== 'object' || value === null) throw invalid(what);
+  return value as Record<string, unknown>;
+}
+
+function listOf(value: unknown, what: string): unknown[] {
+  if (!Array.isArray(value)) throw invalid(what);
+  return value;
+}
+
+function numberOf(value: unknown, what: string): number {
+  if (typeof value !== 'number' || !Number.isFinite(value) || value < 0) throw invalid(what);
+  return value;
+}
+
+function numbersOf<K extends string>(f: Record<string, unknown>, keys: readonly K[]):
+Record<K, number> {
+  return Object.fromEntries(keys.map((key) => [key, numberOf(f[key], key)])) as Record<K, number>;
+}
+
+function targetOf(value: unknown): TargetReport {
+  const f = fieldsOf(value, 'target');
+  const { name } = f;
+  const kind = TARGET_KINDS.find((k) => k === f['kind']);
+  const state = TARGET_STATES.find((s) => s === f['state']);
+  if (typeof name !== 'string' || !TARGET_NAME.test(name) || kind === undefined ||
+    state === undefined) throw invalid('target');
+  return { name, kind, state, ...numbersOf(f, TARGET_NUMBERS) };
+}
+
+/** @throws EINVAL */
+export function parseReport(text: string): AgentReport {
+  let json: unknown;
+  try {
+    json = JSON.parse(text);
+  } catch {
+    throw invalid('JSON');
+  }
+  const f = fieldsOf(json, 'report');
+  const latency = fieldsOf(f['stageLatency'], 'stageLatency');
+  const counts = listOf(latency['counts'], 'counts').map((n) => numberOf(n, 'counts'));
+  if (counts.length !== LATENCY_BOUNDS_MS.length + 1) throw invalid('counts');
+  const volume = f['volume'] === null ? null : fieldsOf(f['volume'], 'volume');
+  return {
+    ...numbersOf(f, ['startedMs', 'failingLoops']),
+    running: f['running'] === true, stages: f['stages'] === true,
+    counters: numbersOf(fieldsOf(f['counters'], 'counters'), COUNTERS),
+    stageLatency: { counts, ...numbersOf(latency, ['sumMs']) },
+    targets: listOf(f['targets'], 'targets').map(targetOf),
+    volume: volume &&
+      { ...numbersOf(volume, VOLUME_NUMBERS), complete: volume['complete'] === true },
+  };
+}
+
+/** Parses the control file. @returns null if no agent has reported, or the file is absent */
+export function reportIn(files: ReadonlyMap<string, string> | null): AgentReport | null {
+  try {
+    return parseReport(files?.get(REPORT_FILE) ?? '');
+  } catch {
+    return null;
+  }
+}

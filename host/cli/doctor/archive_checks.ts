@@ -1,0 +1,94 @@
+/**
+ * Checks of the archive manager. They use only the agents' reports in the control trees, so a hung
+ * target cannot block them. A volume without an archive gets no finding.
+ */
+import type { AgentReport, TargetReport } from '../../archiver/agent_report.js';
+import { reportIn } from '../../archiver/agent_report.js';
+import { ageText, bytesText, counted } from '../amounts.js';
+import type { Check, Facts, Finding, MountFacts } from './finding.js';
+import { note, trouble, warning } from './finding.js';
+
+/** A copy is overdue this long after the policy's `after`. The alert rules use the same values. */
+const OVERDUE_SEC = 3600;
+const STALE_SEC = 900;
+const DETAILS = "run 'scoutfs archive status' on this mount for details";
+
+const TARGET_TEXTS: Readonly<Record<Exclude<TargetReport['state'], 'up'>, string>> = {
+  down: 'is unreachable', full: 'is full', refused: 'refuses access',
+  corrupt: 'returns different data than was written',
+};
+
+interface Agent {
+  dir: string;
+  fsid: bigint;
+  report: AgentReport;
+}
+
+function agents(f: Facts): Agent[] {
+  return f.mounts.flatMap(({ mount, files }) => {
+    const report = reportIn(files);
+    return report?.running === true ? [{ dir: mount.mountPoint, fsid: mount.fsid, report }] : [];
+  });
+}
+
+/** The agent with the newest figures for each volume. */
+function oneAgentPerVolume(f: Facts): Agent[] {
+  const oldestFirst = agents(f).filter(({ report }) => report.volume !== null)
+    .sort((a, b) => (b.report.volume?.ageSec ?? 0) - (a.report.volume?.ageSec ?? 0));
+  return [...new Map(oldestFirst.map((agent) => [agent.fsid, agent])).values()];
+}
+
+function agentFindings({ mount, files, hasArchive }: MountFacts): Finding[] {
+  const [dir, report] = [mount.mountPoint, reportIn(files)];
+  if (report === null && hasArchive !== true) return [];
+  if (report?.running !== true) {
+    return [warning(dir, 'no archive agent is running: reads of released files on this mount block',
+      "start 'scoutfs archive run', or enable the unit scoutfs-archive@.service")];
+  }
+  const ageSec = report.volume?.ageSec ?? 0;
+  return [
+    ...report.failingLoops === 0 ? [] : [warning(dir,
+      `the agent has ${counted(report.failingLoops, 'failing task')}`, DETAILS)],
+    ...ageSec < STALE_SEC ? [] : [warning(dir,
+      `the agent has not read the archive's status for ${ageText(ageSec * 1000)}`, 'see its log')],
+    ...report.stages ? []
+      : [note(dir, 'the agent runs with --no-stage: reads of released files fail with ENODATA')],
+  ];
+}
+
+function targetFindings({ dir, report }: Agent): Finding[] {
+  const level = report.targets.some(({ state }) => state === 'up') ? warning : trouble;
+  return report.targets.flatMap(({ name, state }) => state === 'up' ? []
+    : [level(dir, `target ${name} ${TARGET_TEXTS[state]}`, DETAILS)]);
+}
+
+function copyFindings({ dir, report: { volume: v, targets } }: Agent): Finding[] {
+  if (v === null) return [];
+  return [
+    ...v.lostContainers === 0 ? [] : [trouble(dir,
+      `${bytesText(v.lostBytes)} in ${counted(v.lostContainers, 'container')} has no good copy`,
+      "find the files with 'scoutfs archive ls'; if the objects can be recovered, put them back "
+        + "and run 'scoutfs archive verify'")],
+    ...targets.flatMap(({ name, badCopies, missingCopies }) => badCopies > 0
+      ? [warning(dir, `target ${name} has ${counted(badCopies, 'bad copy', 'bad copies')}`,
+        'the agent replaces them from another target; check this target\'s storage')]
+      : missingCopies > 0
+        ? [note(dir, `target ${name} still lacks ${counted(missingCopies, 'container')}`)] : []),
+    ...v.uncopiedAgeSec < v.afterSec + OVERDUE_SEC ? [] : [warning(dir,
+      `${v.complete ? '' : 'at least '}${counted(v.uncopiedFiles, 'file')} (${
+        bytesText(v.uncopiedBytes)}) without a copy, the oldest for ${
+        ageText(v.uncopiedAgeSec * 1000)}`, DETAILS)],
+    ...v.failedFiles === 0 ? []
+      : [warning(dir, `${counted(v.failedFiles, 'file')} could not be copied or staged`, DETAILS)],
+  ];
+}
+
+export const ARCHIVE_CHECKS: readonly Check[] = [
+  { name: 'archive agent', find: (f) => f.mounts.flatMap(agentFindings),
+    okText: (f) => agents(f).length === 0 ? ''
+      : `running on ${counted(agents(f).length, 'mount')}` },
+  { name: 'archive targets', find: (f) => agents(f).flatMap(targetFindings),
+    okText: (f) => oneAgentPerVolume(f).length === 0 ? '' : 'no target errors' },
+  { name: 'archive copies', find: (f) => oneAgentPerVolume(f).flatMap(copyFindings),
+    okText: (f) => oneAgentPerVolume(f).length === 0 ? '' : 'no bad or overdue copies' },
+];

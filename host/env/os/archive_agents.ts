@@ -1,0 +1,38 @@
+/**
+ * Archive agents as processes. An agent keeps its mount busy, so an unmount has to stop it first.
+ * Agents are recognized by their process name.
+ */
+import * as fs from 'node:fs';
+import type { Clock } from '../clock.js';
+import { namesSafe, pidPath, readSafe } from './proc.js';
+import { sendSignal } from './signal.js';
+
+/** At most 15 bytes. */
+const AGENT_NAME = 'scoutfs-archive';
+const POLL_MS = 20;
+const TERM_WAIT_MS = 20_000;
+const KILL_WAIT_MS = 10_000;
+
+/** Unlike `process.title`, this leaves the command line visible. */
+export function nameThisProcessAgent(): void {
+  fs.writeFileSync('/proc/self/comm', AGENT_NAME);
+}
+
+export function isAgent(pid: number): boolean {
+  return readSafe(pidPath(pid, 'comm')).trim() === AGENT_NAME;
+}
+
+/** A zombie keeps its files until its last thread has exited. */
+function holdsFiles(pid: number): boolean {
+  return isAgent(pid) && namesSafe(pidPath(pid, 'task'))
+    .some((tid) => namesSafe(pidPath(pid, `task/${tid}/fd`)).length > 0);
+}
+
+/** Sends SIGTERM, then SIGKILL, which is safe for an agent at any step. Waits for the exit. */
+export async function stopAgents(clock: Clock, pids: readonly number[]): Promise<void> {
+  for (const [signal, waitMs] of [['SIGTERM', TERM_WAIT_MS], ['SIGKILL', KILL_WAIT_MS]] as const) {
+    for (const pid of pids.filter(holdsFiles)) sendSignal(pid, signal);
+    const deadlineMs = clock.monotonicMs() + waitMs;
+    while (pids.some(holdsFiles) && clock.monotonicMs() < deadlineMs) await clock.sleep(POLL_MS);
+  }
+}

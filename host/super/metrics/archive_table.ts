@@ -1,0 +1,89 @@
+/**
+ * The metrics of the archive manager, taken from the report of this mount's agent. A mount on which
+ * no agent has run has none of them. While the agent is down, only `agent_up` remains.
+ */
+import type { AgentReport, TargetReport, VolumeReport } from '../../archiver/agent_report.js';
+import { TARGET_STATES } from '../../archiver/agent_report.js';
+import type { Counters } from '../../archiver/stats.js';
+import { LATENCY_BOUNDS_MS } from '../../archiver/stats.js';
+import type { Sample } from './sample.js';
+import type { Metric } from './table.js';
+
+const group = 'Archive manager';
+export const STAGE_BOUNDS_SEC = LATENCY_BOUNDS_MS.map((ms) => ms / 1000);
+
+function live({ agent }: Sample): AgentReport | null {
+  return agent?.running === true ? agent : null;
+}
+
+/** null until the agent has read the archive's status */
+function targetsOf(s: Sample): readonly TargetReport[] | null {
+  const agent = live(s);
+  return agent === null || agent.volume === null ? null : agent.targets;
+}
+
+function ofVolume(name: string, key: Exclude<keyof VolumeReport, 'complete'>, help: string):
+Metric {
+  return { name: `scoutfs_archive_${name}`, group, type: 'gauge',
+    help: `${help}; the same on every mount`, read: (s) => live(s)?.volume?.[key] ?? null };
+}
+
+function ofTargets(name: string, key: 'errors' | 'missingCopies' | 'badCopies', help: string):
+Metric {
+  return { name: `scoutfs_archive_${name}`, group, type: key === 'errors' ? 'counter' : 'gauge',
+    help, read: (s) => targetsOf(s)?.reduce((sum, target) => sum + target[key], 0) ?? null };
+}
+
+function ofAgent(name: string, key: keyof Counters, help: string): Metric {
+  return { name: `scoutfs_archive_${name}_total`, group, type: 'counter', help,
+    read: (s) => live(s)?.counters[key] ?? null };
+}
+
+export const ARCHIVE: readonly Metric[] = [
+  { name: 'scoutfs_archive_agent_up', group, type: 'gauge',
+    help: '1 if this mount\'s agent has reported within 30 seconds, else 0; absent until an agent '
+      + 'has run on this mount',
+    read: ({ agent }) => agent === null ? null : Number(agent.running) },
+  { name: 'scoutfs_archive_failing_tasks', group, type: 'gauge',
+    help: 'Tasks of this agent, such as copy or catalogue, whose last attempt failed',
+    read: (s) => live(s)?.failingLoops ?? null },
+  { name: 'scoutfs_archive_status_age_seconds', group, type: 'gauge',
+    help: 'Age of the figures that describe the whole archive',
+    read: (s) => live(s)?.volume?.ageSec ?? null },
+  ofVolume('archived_bytes', 'archivedBytes', 'File data that has a copy, counted once'),
+  ofVolume('uncopied_files', 'uncopiedFiles',
+    'Files that need a copy and have none (a lower bound during a large backlog)'),
+  ofVolume('uncopied_bytes', 'uncopiedBytes', 'Size of the files without a copy'),
+  ofVolume('uncopied_age_seconds', 'uncopiedAgeSec', 'Age of the oldest change without a copy'),
+  ofVolume('copy_delay_seconds', 'afterSec', 'The policy\'s `after`'),
+  ofVolume('lost_bytes', 'lostBytes', 'File data in containers that have no good copy'),
+  ofVolume('failed_files', 'failedFiles', 'Files whose last copy or stage failed'),
+  ofVolume('stage_requests', 'queued', 'Pending batch stage requests'),
+  ofTargets('bad_copies', 'badCopies',
+    'Container copies found corrupt or missing and not yet replaced; the same on every mount'),
+  ofTargets('missing_copies', 'missingCopies',
+    'Container copies that the policy requires and a target lacks; the same on every mount'),
+  { name: 'scoutfs_archive_targets', group, type: 'gauge',
+    help: 'Targets by state, as seen from this host',
+    label: { name: 'state', values: TARGET_STATES },
+    readAll: (s) => {
+      const targets = targetsOf(s);
+      return targets &&
+        TARGET_STATES.map((state) => targets.filter((target) => target.state === state).length);
+    } },
+  ofTargets('target_errors_total', 'errors', 'Failed target operations of this agent'),
+  ofAgent('copied_bytes', 'copiedBytes', 'File data copied by this agent'),
+  ofAgent('verified_bytes', 'verifiedBytes', 'Data read by this agent to verify copies'),
+  ofAgent('bad_copies_found', 'badCopies', 'Copies that this agent found corrupt or missing'),
+  ofAgent('healed_copies', 'healedCopies', 'Copies that this agent made from another copy'),
+  ofAgent('failed_waits', 'failedWaiters',
+    'Waits for offline data that this agent ended with an error'),
+  { name: 'scoutfs_archive_stage_duration_seconds', group, type: 'histogram',
+    help: 'Time from the agent seeing a blocked process to the data being online',
+    label: { name: 'trigger', values: ['waiter'] }, boundsSec: STAGE_BOUNDS_SEC,
+    histograms: (s) => {
+      const latency = live(s)?.stageLatency;
+      return latency === undefined ? null
+        : [{ buckets: latency.counts, sum: latency.sumMs / 1000 }];
+    } },
+];
