@@ -11,6 +11,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { Clock } from '../env/clock.js';
 import { unmountFuse } from '../env/fuse/mount.js';
+import { stopAgents } from '../env/os/archive_agents.js';
 import type { MountInfo } from '../env/os/rundir.js';
 import { controlDirOf, detachControl, listMounts } from '../env/os/rundir.js';
 import { sendSignal } from '../env/os/signal.js';
@@ -18,6 +19,7 @@ import { addrText } from '../disk/quorum_slots.js';
 import type { SlotConfig } from '../disk/quorum_slots.js';
 import { errnoError } from '../observe/errors.js';
 import type { CommandIo } from './command.js';
+import { agentsOf, startDemoArchive } from './demo_archive.js';
 import { waitForExit } from './mounting/daemon.js';
 import { mountVolume } from './commands/mount.js';
 
@@ -49,7 +51,7 @@ class DemoCluster {
   private readonly nodes: DemoNode[];
 
   constructor(private readonly io: CommandIo, private readonly folder: string,
-    slots: readonly SlotConfig[]) {
+    slots: readonly SlotConfig[], private readonly withArchive: boolean) {
     this.nodes = slots.map((s) =>
       ({ nr: s.nr, dir: join(folder, `node${s.nr}`), address: `${addrText(s.addr)}:${s.port}` }));
   }
@@ -67,7 +69,7 @@ class DemoCluster {
     for (const s of signals) process.on(s, stop);
     try {
       await this.start();
-      this.printIntro();
+      this.printIntro(await this.startArchive());
       while (this.interrupts === 0 && this.alive().length > 0) await this.clock.sleep(POLL_MS);
     } finally {
       await this.end();
@@ -110,7 +112,14 @@ class DemoCluster {
     return this.records().filter((m) => m.alive);
   }
 
-  private printIntro(): void {
+  private async startArchive(): Promise<string> {
+    if (this.interrupts > 0) return '';
+    const alive = this.alive();
+    const mounts = this.nodes.flatMap((n) => alive.filter((m) => m.mountPoint === n.dir));
+    return startDemoArchive(this.io, this.folder, mounts, this.withArchive);
+  }
+
+  private printIntro(archive: string): void {
     if (this.interrupts > 0) return;
     const mounts = this.alive();
     const pidOf = (n: DemoNode): number => mounts.find((m) => m.mountPoint === n.dir)?.pid ?? 0;
@@ -132,7 +141,7 @@ Try in another terminal, as root:
     kill -9 ${pidOf(last)}                                  # node ${last.nr} dies; others continue
     tail -f ${join(this.folder, 'node*.log')}
 
-Ctrl-C unmounts all of them. The volume stays in ${this.folder}.
+${archive}Ctrl-C unmounts all of them. The volume stays in ${this.folder}.
 `);
     this.io.result({
       folder: this.folder,
@@ -149,11 +158,14 @@ Ctrl-C unmounts all of them. The volume stays in ${this.folder}.
     const alive = mounts.filter((m) => m.alive);
     if (alive.length > 0) this.io.out(`unmounting ${alive.length} nodes`);
     const before = this.interrupts;
+    // Not awaited yet: an agent on a hung mount can exit only after the mount is aborted.
+    const agents = stopAgents(this.clock, mounts.flatMap(agentsOf));
     await Promise.all(alive.map(async (m) => {
       // Unmount lazily, so that a process's working directory cannot keep the mount busy.
       await unmountFuse(m.mountPoint, true).catch(() => undefined);
       if (!await this.hasLeft(m, before)) await this.force(m);
     }));
+    await agents;
     for (const m of mounts) await detachControl(controlDirOf(m.ident));
     // Include dead nodes: a fenced node leaves only its dead mount behind.
     for (const n of this.nodes) await unmountFuse(n.dir, true).catch(() => undefined);
@@ -181,6 +193,6 @@ Ctrl-C unmounts all of them. The volume stays in ${this.folder}.
 
 /** Runs until interrupted. `folder` must already contain a volume with these `slots`. */
 export async function runDemoCluster(io: CommandIo, folder: string,
-  slots: readonly SlotConfig[]): Promise<void> {
-  await new DemoCluster(io, folder, slots).run();
+  slots: readonly SlotConfig[], withArchive: boolean): Promise<void> {
+  await new DemoCluster(io, folder, slots, withArchive).run();
 }

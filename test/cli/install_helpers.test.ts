@@ -35,6 +35,8 @@ t.test('installing, using, removing', async (t) => {
   t.match(foreign, { status: 32, stderr: /^umount: .*none: no / });
   const unit = fs.readFileSync(join(prefix, 'lib/systemd/system/scoutfs-fenced.service'), 'utf8');
   t.match(unit, new RegExp(`^ExecStart="${process.execPath}" "/.*/scoutfs-fenced.js"$`, 'm'));
+  t.match(fs.readFileSync(join(prefix, 'lib/systemd/system/scoutfs-archive@.service'), 'utf8'),
+    new RegExp(`^ExecStart="${process.execPath}" "/.*/scoutfs.js" archive run -p %f `, 'm'));
 
   t.equal((await scoutfs(dir, ...args)).status, 0, 'again');
   const removed = await scoutfs(dir, ...args, '--remove', '--json');

@@ -2,7 +2,8 @@
  * `scoutfs demo` (run by `npm start`): creates a volume on two sparse image files and mounts it.
  *
  * A later run mounts the same volume again. All files are in one directory, which can be deleted
- * after unmounting. With --nodes it runs a cluster (demo_cluster.ts).
+ * after unmounting. With --nodes it runs a cluster (demo_cluster.ts), and with --archive the
+ * archive manager (demo_archive.ts).
  */
 import * as fs from 'node:fs';
 import { join, resolve } from 'node:path';
@@ -15,6 +16,7 @@ import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { readOfflineSuper } from '../../disk/super.js';
 import { errnoError } from '../../observe/errors.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { startDemoArchive } from '../demo_archive.js';
 import { NODES_MAX, demoSlots, runDemoCluster } from '../demo_cluster.js';
 import { checkHost, mountVolume } from './mount.js';
 import { parseInRange } from '../values.js';
@@ -89,7 +91,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     const slots = await makeVolume(io, folder, count, args.value('port'));
     const advice = slotAdvice(count);
     if (advice !== null) io.err(WARNING + advice);
-    await runDemoCluster(io, folder, slots);
+    await runDemoCluster(io, folder, slots, args.flag('archive'));
     return 0;
   }
   checkHost();
@@ -104,6 +106,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
       foreground: false, logPath: join(folder, 'scoutfs.log'), logLevel: 'info',
     });
   }
+  const archive =
+    await startDemoArchive(io, folder, [mountAt(dir) ?? []].flat(), args.flag('archive'));
   io.out(`
 A scoutfs volume is mounted at
 
@@ -113,7 +117,7 @@ Try:    cp -a /usr/share/doc ${dir}/ && du -sh ${dir}/doc
         df -h ${dir}
         tail -f ${join(folder, 'scoutfs.log')}
 
-Stop:   npx scoutfs umount ${dir}
+${archive}Stop:   npx scoutfs umount ${dir}
 Check:  npx scoutfs check ${join(folder, 'meta.img')} ${join(folder, 'data.img')}
 `);
   io.result({ dir, folder });
@@ -128,6 +132,7 @@ export const demoCommand: CommandSpec = {
   options: [
     { short: 'n', long: 'nodes', value: 'N',
       description: `Mount it N times (1 to ${NODES_MAX}) as a cluster, until Ctrl-C` },
+    { long: 'archive', description: 'Also run the archive manager, with a target in FOLDER' },
     { short: 'P', long: 'port', value: 'PORT', description: 'Quorum port (default 19700)' },
   ],
   json: true,

@@ -2,7 +2,7 @@
  * `scoutfs install-helpers`: installs the files that other programs need.
  *
  *   /sbin                            helpers of mount(8) and umount(8)
- *   /usr/local/lib/systemd/system    the unit of the fencing daemon
+ *   /usr/local/lib/systemd/system    the units of the fencing daemon and the archive agent
  *   /usr/local/share/man/man8        manual pages
  *   /usr/local/share/...             completion for bash, zsh and fish
  *   <prefix>/{sbin,lib/systemd/system,share}     the same with --prefix
@@ -32,8 +32,7 @@ const COMPLETIONS: Readonly<Record<Shell, string>> = {
   fish: 'fish/vendor_completions.d/scoutfs.fish',
 };
 
-const UNIT = 'scoutfs-fenced.service';
-const UNIT_PROGRAM = /^ExecStart=.*$/m;
+const UNIT_PROGRAM = /^ExecStart=\S*/m;
 
 interface Places {
   sbin: string;
@@ -81,15 +80,19 @@ interface Made {
 async function filesFor(p: Places): Promise<Made[]> {
   const helper = (name: string, text: string): Made =>
     ({ path: join(p.sbin, name), text, mode: 0o755 });
-  const unit = fs.readFileSync(packageUrl(`packaging/${UNIT}`), 'utf8').replace(UNIT_PROGRAM,
-    () => `ExecStart="${process.execPath}" "${program('scoutfs-fenced')}"`.replaceAll('%', '%%'));
+  const unit = (name: string, command: string): Made => {
+    const text = fs.readFileSync(packageUrl(`packaging/${name}`), 'utf8').replace(UNIT_PROGRAM,
+      () => `ExecStart="${process.execPath}" "${program(command)}"`.replaceAll('%', '%%'));
+    return { path: join(p.units, name), text: `# ${MARK}\n${text}`, mode: 0o644 };
+  };
   const pages = fs.readdirSync(packageUrl('docs/man')).filter((name) => name.endsWith('.8'));
   return [
     helper('mount.scoutfs', starter('mount.scoutfs')),
     helper('mount.fuse.scoutfs', starter('mount.scoutfs')),
     helper('umount.fuse.scoutfs', starter('umount.fuse.scoutfs', WITHOUT_NODE)),
     helper('umount.fuse', starter('umount.fuse.scoutfs', WITHOUT_MOUNTS + WITHOUT_NODE)),
-    { path: join(p.units, UNIT), text: `# ${MARK}\n${unit}`, mode: 0o644 },
+    unit('scoutfs-fenced.service', 'scoutfs-fenced'),
+    unit('scoutfs-archive@.service', 'scoutfs'),
     ...pages.map((name) => ({ path: join(p.share, 'man/man8', name), mode: 0o644,
       text: fs.readFileSync(packageUrl(`docs/man/${name}`), 'utf8') })),
     ...await Promise.all(SHELLS.map(async (shell) => ({ path: join(p.share, COMPLETIONS[shell]),

@@ -11,6 +11,7 @@
 import { spawn } from 'node:child_process';
 import type { Clock } from '../../env/clock.js';
 import { unmountFuse } from '../../env/fuse/mount.js';
+import { isAgent, stopAgents } from '../../env/os/archive_agents.js';
 import { listed, otherMounts, usersOf } from '../../env/os/mount_users.js';
 import { isHeld } from '../../env/os/mount_table.js';
 import { encodePath } from '../../env/os/path_bytes.js';
@@ -94,7 +95,15 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
       commitAll(u.dir, u.lazy ? HURRIED_COMMIT_MS : u.timeoutMs, clock), COMMITS, () => undefined);
     if (!done) u.say(`${u.dir}: not everything could be committed before unmounting`);
   }
-  await detach(m, u, wait);
+  await detach(m, u, wait).catch(async (e: unknown) => {
+    const isBusy = asScoutfsError(e).errno === 'EBUSY' && connection !== null;
+    const pids = isBusy ? usersOf(connection.minor).map((x) => x.pid) : [];
+    // Other users may still need the agent, and would make the unmount fail anyway.
+    if (pids.length === 0 || !pids.every(isAgent)) throw e;
+    await stopAgents(clock, pids);
+    u.say(`${u.dir}: stopped the archive agent`);
+    await detach(m, u, wait);
+  });
   if (others.length > 0) {
     u.say(`${u.dir}: unmounted here; the volume is still ${listed(others)}`);
     return false;

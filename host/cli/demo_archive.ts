@@ -1,0 +1,86 @@
+/**
+ * The demo's archive: a directory target beside the images, and one agent per mount.
+ *
+ * Agents run in their own sessions, like the daemons, and exit when their mount is unmounted.
+ */
+import { spawn } from 'node:child_process';
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import { REPORT_FILE, reportIn } from '../archiver/agent_report.js';
+import { STATE_DIR } from '../archiver/state.js';
+import { WARNING } from '../disk/advice.js';
+import { isAgent } from '../env/os/archive_agents.js';
+import { readControl } from '../env/os/control_access.js';
+import { usersOf } from '../env/os/mount_users.js';
+import { runCommand } from '../env/os/run_command.js';
+import type { MountInfo } from '../env/os/rundir.js';
+import { controlDirOf } from '../env/os/rundir.js';
+import { programUrl } from '../env/paths.js';
+import { hex16 } from '../observe/log.js';
+import type { CommandIo } from './command.js';
+
+const SCOUTFS = fileURLToPath(programUrl('cli/scoutfs.js'));
+const POLL_MS = 100;
+const START_LIMIT_MS = 30_000;
+
+function shellWord(path: string): string {
+  return /^[\w/.,+-]+$/.test(path) ? path : `'${path.replaceAll("'", "'\\''")}'`;
+}
+
+export function agentsOf({ connection }: MountInfo): number[] {
+  return connection === null ? [] : usersOf(connection.minor).map((u) => u.pid).filter(isAgent);
+}
+
+async function startAgent(io: CommandIo, mount: MountInfo, logPath: string): Promise<void> {
+  if (agentsOf(mount).length > 0) return;
+  const log = fs.openSync(logPath, 'a');
+  const child = spawn(process.execPath, [SCOUTFS, 'archive', 'run', '-p', mount.mountPoint], {
+    detached: true, cwd: '/', stdio: ['ignore', log, log],
+    env: { ...process.env, UV_THREADPOOL_SIZE: '16' },
+  });
+  fs.closeSync(log);
+  child.unref();
+  const { clock } = io.env;
+  for (const endMs = clock.monotonicMs() + START_LIMIT_MS; clock.monotonicMs() < endMs;) {
+    const report = reportIn(await readControl(controlDirOf(mount.ident), [REPORT_FILE]));
+    if (report?.running === true) return;
+    if (child.exitCode !== null) break;
+    await clock.sleep(POLL_MS);
+  }
+  io.err(`${WARNING}the archive agent of ${mount.mountPoint} has not started: see ${logPath}`);
+}
+
+/**
+ * Starts the agents if the volume has an archive, and creates one first if `create` is set.
+ * A failure is a warning: the volume is usable without an archive.
+ * @returns the text that introduces the archive; '' if there is none
+ */
+export async function startDemoArchive(io: CommandIo, folder: string, mounts: readonly MountInfo[],
+  create: boolean): Promise<string> {
+  const [first, last] = [mounts[0], mounts.at(-1)];
+  if (first === undefined || last === undefined) return '';
+  // A target belongs to one volume, and the images can be deleted and created again.
+  const target = join(folder, `archive-${hex16(first.fsid).slice(0, 6)}`);
+  if (!fs.existsSync(join(first.mountPoint, STATE_DIR)) || !fs.existsSync(target)) {
+    if (!create) return '';
+    const policy = join(folder, 'policy.yaml');
+    fs.writeFileSync(policy, `targets:\n  demo: {folder: ${JSON.stringify(target)}}\nafter: 10s\n`);
+    const { status, stderr } = await runCommand(
+      [process.execPath, SCOUTFS, 'archive', 'init', '-p', first.mountPoint, policy]);
+    if (status !== 0) {
+      io.err(`${WARNING}the demo runs without an archive: ${stderr.trim()}`);
+      return '';
+    }
+  }
+  await Promise.all(mounts.map((m) => startAgent(io, m, join(folder, 'archive.log'))));
+  const [file, same] = [first, last].map((m) => shellWord(join(m.mountPoint, 'numbers')));
+  return `An archive agent copies new files to ${target}.
+Watch a file leave the volume and come back when it is read:
+
+    seq 1000000 > ${file ?? ''} && npx scoutfs archive copy ${file ?? ''}
+    npx scoutfs archive release ${file ?? ''} && npx scoutfs archive ls ${file ?? ''}
+    tail -n 1 ${same ?? ''} && npx scoutfs archive ls ${same ?? ''}
+
+`;
+}
