@@ -132,10 +132,12 @@ async function probe(ctx: Context, target: PooledTarget): Promise<void> {
 
 function volumeReport({ status, ctx, atMs }: Reading, monotonicMs: number): VolumeReport {
   const { archived, uncopied, lost } = status;
+  // A killed agent still looks alive beside its successor, so count mounts.
+  const mounts = new Set(status.agents.filter((a) => a.alive).map((a) => a.id.split('.')[0]));
   return {
     ageSec: (monotonicMs - atMs) / SECOND_MS,
     // The first reading can precede this agent's first heartbeat.
-    agents: Math.max(1, status.agents.filter((agent) => agent.alive).length),
+    agents: Math.max(1, mounts.size),
     archivedBytes: archived.bytes, containers: archived.containers,
     uncopiedFiles: uncopied.files, uncopiedBytes: uncopied.bytes, complete: uncopied.complete,
     uncopiedAgeSec: uncopied.oldestAgeMs / SECOND_MS, afterSec: ctx.policy.afterMs / SECOND_MS,
