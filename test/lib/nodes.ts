@@ -159,11 +159,11 @@ Promise<void> {
 
 /** A volume with a slot per node. `separate`: every node has a run directory of its own. */
 export async function makeNodes(name: string, count: number, opts: { separate?: boolean;
-  slots?: number; metaBytes?: number } = {}): Promise<{ rig: Rig; nodes: Node[]; port: number;
-  end: () => void }> {
+  slots?: number; metaBytes?: number; dataBytes?: number } = {}):
+Promise<{ rig: Rig; nodes: Node[]; port: number; end: () => void }> {
   const rig = new Rig(name);
   // every client raises the reserve
-  rig.makeImages(opts.metaBytes ?? (5 + 3 * count) * GIB);
+  rig.makeImages(opts.metaBytes ?? (5 + 3 * count) * GIB, opts.dataBytes);
   const nodes = Array.from({ length: count }, (_, nr) =>
     new Node(rig, nr, opts.separate === true ? join(rig.dir, `run${nr}`) : rig.run));
   const port = await freePort();
