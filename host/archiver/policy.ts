@@ -89,7 +89,7 @@ export interface Policy {
   keepMs: number | null;
 }
 
-/** What rules look at. */
+/** The file attributes that rules match on. */
 export interface FileFacts {
   /** Every name of the file as raw bytes, relative to the root of the volume: no leading slash. */
   paths: readonly Uint8Array[];
@@ -102,7 +102,7 @@ export interface FileFacts {
 export interface Placement {
   /** Indexes into `policy.rules`, ascending: the first matching rule of each name. */
   rules: number[];
-  /** All targets that any of these rules asks for. */
+  /** All targets that any of these rules requires. */
   copies: string[];
   /** False when there are no copies, or when any of these rules has `release: never`. */
   release: boolean;

@@ -34,7 +34,7 @@ export function durationOrNever(value: Value | undefined, defaultMs: number | nu
   return isNever(value) ? null : value.parse(parseDuration, `never or ${DURATION}`);
 }
 
-/** For switches that are on unless they say `never`. */
+/** For switches that are on unless set to `never`. */
 export function isAllowed(value: Value | undefined): boolean {
   return value?.parse((text) => /^(?:never|no|false|off)$/i.test(text) ? false :
     /^(?:auto|yes|true|on)$/i.test(text) || null, 'never or auto') ?? true;

@@ -41,7 +41,7 @@ export type StageResult =
 export interface StageOptions {
   /** A process is waiting. */
   urgent?: boolean;
-  /** Nobody asked for the data, so stop at the high watermark. */
+  /** No process is waiting for the data, so stop at the high watermark. */
   speculative?: boolean;
   /** Stage only the segments in this container. */
   container?: bigint;

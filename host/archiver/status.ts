@@ -3,7 +3,7 @@
  * running agent and changes nothing.
  *
  * The cost is linear in what is wrong or pending, not in the size of the volume: files without a
- * copy lie ahead of the copy cursor, and failed files and damaged containers are found by search.
+ * copy lie ahead of the copy cursor, and failed files and corrupt containers are found by search.
  * A `StatusReader` remembers the pending files, so polling reads only what has changed since.
  */
 import { asScoutfsError } from '../observe/errors.js';

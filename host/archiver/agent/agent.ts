@@ -6,7 +6,7 @@
  *   keeper        catalogue, heal, sweep
  *
  * A loop that fails logs the error, backs off and tries again; the others are not affected. The
- * agent ends only when it is told to, or when its mount is gone. A policy change stops all loops
+ * agent exits only on request, or when its mount is gone. A policy change stops all loops
  * and starts them again with a new context.
  */
 import { asScoutfsError } from '../../observe/errors.js';

@@ -65,7 +65,7 @@ export class Cursor {
     this.isHeld = false;
   }
 
-  /** Stops saving until `rewind`. The walk goes on, so that other work is not held up. */
+  /** Stops saving until `rewind`. The walk continues, so that other work is not held up. */
   hold(): void {
     this.isHeld = true;
   }

@@ -25,7 +25,7 @@ export type { CatalogueDeps, Maintained, MaintainOptions };
 
 /** The `code` of the error for a volume that must not write to its targets. */
 export const NOT_OWNER = 'ARCHIVE_NOT_OWNER';
-/** How many of the newest parts the ownership check looks at. */
+/** How many of the newest parts the ownership check examines. */
 const OWNERSHIP_PARTS = 8;
 
 export interface Coverage {

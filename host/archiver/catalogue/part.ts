@@ -29,7 +29,7 @@ const GZIP_HEADER_BYTES = 10;
 const BLOCK_HEADER = Buffer.from('1f8b08040000000000ff080053430400', 'hex');
 const KEY = /^n\/((\d{12})\.(\d{1,16})-[0-9a-f]{16})(?:\.[0-9a-f]{8})?\.gz$/;
 
-/** What the key of a part says. Replicas that replace a corrupt object share its id. */
+/** The fields encoded in a part's key. Replicas that replace a corrupt object share its id. */
 export interface PartName {
   /** `NUMBER.TIME-RANDOM`; ids sort by number, then time. */
   id: string;

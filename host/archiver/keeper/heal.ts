@@ -1,6 +1,6 @@
 /**
  * Gives containers the copies that they lack: after corruption, after an outage, and for a new
- * target. It finds them by searching for the `repair` mark, so the cost is linear in the damage.
+ * target. It finds them by searching for the `repair` mark, so the cost is linear in their number.
  *
  * A new copy is streamed from a good one under a new key. Without any good copy the container's
  * files are rescued one by one, because most members of a corrupt container are still intact: they

@@ -62,7 +62,7 @@ class Run {
     }
   }
 
-  /** Keeps a talkative program from blocking on a full pipe. */
+  /** Keeps a verbose program from blocking on a full pipe. */
   discardOutput(): void {
     const chunks = this.child.stdout[Symbol.asyncIterator]();
     const drain = async (): Promise<void> => {

@@ -108,7 +108,7 @@ export class S3Target implements Target {
   async thaw(key: string): Promise<void> {
     const head = await this.head(key);
     if (stateOf(head) !== 'cold') return;
-    // Intelligent-Tiering moves the object back for good, and refuses a number of days.
+    // Intelligent-Tiering moves the object back permanently, and refuses a number of days.
     const days = head.header('x-amz-archive-status') === undefined
       ? `<Days>${RESTORE_DAYS}</Days>` : '';
     await this.client.call({

@@ -1,5 +1,5 @@
 /**
- * `scoutfs archive status`: what has no copy, what is damaged, and the state of targets and
+ * `scoutfs archive status`: what has no copy, what is corrupt, and the state of targets and
  * agents. The exit status is 0 whenever the status could be read; `problems` lists what is wrong.
  */
 import type { ArchiveStatus, TargetStatus } from '../../archiver/status.js';

@@ -48,7 +48,7 @@ export function escapePath(path: string): string {
   });
 }
 
-/** The text of an error. That of a system call names a path in /proc, which helps nobody. */
+/** The text of an error. A system call's own message names an unhelpful path in /proc. */
 export function reasonOf(e: unknown): string {
   const { errno, message } = asScoutfsError(e);
   return message.includes('/proc/self/fd') ? strerrorNr(errno) : message;
