@@ -12,7 +12,7 @@
 import type { BytePos } from '../../host/core/bytepos.js';
 import type { Seconds } from '../../host/core/seconds.js';
 import {
-  addPos, blockOf, blocksTo, distance, maxPos, posOfBlock, restOf,
+  addPos, blockOf, blocksRoundUp, distance, maxPos, posOfBlock, offsetInBlock,
 } from '../../host/core/bytepos.js';
 import type {
   AttrOut, Call, DirSink, EntryOut, KernelCaching, Name, OpSource, ReadIn, SetAttr, StatfsOut,
@@ -476,7 +476,7 @@ export class MemFs implements VfsOps {
     const a = out.attr;
     a.ino = inode.ino;
     a.size = inode.size;
-    a.blocks = blocksTo(inode.size) * 8;
+    a.blocks = blocksRoundUp(inode.size) * 8;
     [a.atimeSec, a.atimeNsec] = inode.atime;
     [a.mtimeSec, a.mtimeNsec] = inode.mtime;
     [a.ctimeSec, a.ctimeNsec] = inode.ctime;
@@ -549,7 +549,7 @@ function chunkOf(pos: BytePos): number {
 
 /** Where in its chunk a byte is. */
 function inChunk(pos: BytePos): number {
-  return (blockOf(pos) % CHUNK_BLOCKS) * BLOCK_BYTES + restOf(pos);
+  return (blockOf(pos) % CHUNK_BLOCKS) * BLOCK_BYTES + offsetInBlock(pos);
 }
 
 function killSuidgid(inode: Inode): void {

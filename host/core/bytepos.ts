@@ -66,13 +66,13 @@ export function blockOf(p: BytePos): number {
 }
 
 /** Offset of `p` within its block. */
-export function restOf(p: BytePos): number {
+export function offsetInBlock(p: BytePos): number {
   return typeof p === 'number' ? p % BLOCK_SM_SIZE : Number(p & BLOCK_MASK);
 }
 
 /** Number of blocks that `p` bytes occupy, rounded up. */
-export function blocksTo(p: BytePos): number {
-  return restOf(p) === 0 ? blockOf(p) : blockOf(p) + 1;
+export function blocksRoundUp(p: BytePos): number {
+  return offsetInBlock(p) === 0 ? blockOf(p) : blockOf(p) + 1;
 }
 
 /** Byte offset of the start of a block. */

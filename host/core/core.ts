@@ -87,7 +87,7 @@ export class Core {
   private readonly reads = new Map<Ptr, Promise<ScoutfsError | null>>();
   private device: Device | null = null;
   private broken: ScoutfsError | null = null;
-  /** The corruption behind the last EIO or ESTALE result. Id 0: no block was corrupt. */
+  /** The corruption that caused the last EIO or ESTALE result. Id 0: no block was corrupt. */
   private corruption = { id: 0, blkno: 0 };
   /** JS/WASM boundary crossings through `run`, and how often it had to wait for reads. */
   readonly stats = { calls: 0, waits: 0, blocksRead: 0, blocksWritten: 0, crossings: 0 };

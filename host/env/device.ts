@@ -75,7 +75,7 @@ const SIZE_TEXT_MAX_BYTES = 32;
 
 const alignedBuffers = new WeakSet<ArrayBufferLike>();
 
-/** Small buffers are cut from slabs of this size, because a WebAssembly.Memory is expensive. */
+/** Small buffers come from slabs of this size, because a WebAssembly.Memory is expensive. */
 const SLAB_BYTES = 1 << 20;
 /** Larger buffers get their own WebAssembly.Memory. */
 const SLAB_PIECE_MAX_BYTES = WASM_PAGE_BYTES;

@@ -18,7 +18,7 @@
 import { SEF_OFFLINE, SEF_UNWRITTEN, SQ_OP_DATA } from '../core/constants.js';
 import type { BytePos } from '../core/bytepos.js';
 import {
-  addPos, blockOf, blocksTo, distance, maxPos, minPos, posOfBlock, restOf, roomAt,
+  addPos, blockOf, blocksRoundUp, distance, maxPos, minPos, posOfBlock, offsetInBlock, roomAt,
 } from '../core/bytepos.js';
 import type { LockPtr } from '../core/items.js';
 import { PAGE_BYTES } from '../env/arch.js';
@@ -81,12 +81,12 @@ export class Data {
     const lenBytes = Math.min(r.size, distance(r.offset, inode.size));
     if (lenBytes <= 0) return EMPTY;
     const first = blockOf(r.offset);
-    const from = restOf(r.offset);
+    const from = offsetInBlock(r.offset);
     const last = first + Math.floor((from + lenBytes - 1) / BLOCK_BYTES);
     const mayWait = r.direct ? undefined : (): void => { requireMayWait(call, r); };
     this.space.requireOnline(lock, inode, first, last, WAIT_READ, mayWait);
     if (r.forWrite) {
-      this.space.requireOnline(lock, inode, 0, blocksTo(inode.size) - 1, WAIT_WRITE, mayWait);
+      this.space.requireOnline(lock, inode, 0, blocksRoundUp(inode.size) - 1, WAIT_WRITE, mayWait);
     }
     const held = r.direct || op.duringDrain === true ? null : d.guard.held(ino, first, last);
     if (held !== null) throw new Wait(held);
@@ -207,12 +207,12 @@ export class Data {
       if (p.endBytes <= 0) throw errnoError('EFBIG');
       if (inode.retained) throw errnoError('EPERM');
       if (p.start === null) d.cx.quotas.check(op, SQ_OP_DATA, inode);
-      this.space.requireOnline(lock, inode, 0, blocksTo(inode.size) - 1, WAIT_WRITE);
+      this.space.requireOnline(lock, inode, 0, blocksRoundUp(inode.size) - 1, WAIT_WRITE);
     }
     // From here on all bytes are counted from the start of block `first`.
     const pos = addPos(start, p.doneBytes);
     const first = blockOf(pos);
-    const from = restOf(pos);
+    const from = offsetInBlock(pos);
     const end = from + p.endBytes - p.doneBytes;
     const last = first + Math.floor((end - 1) / BLOCK_BYTES);
     const busy = d.guard.conflict(ino, first, last) ?? d.writer.room();

@@ -11,7 +11,7 @@
  */
 import type { BytePos } from '../core/bytepos.js';
 import {
-  addPos, blockOf, isPos, maxPos, minPos, posOfBlock, restOf,
+  addPos, blockOf, isPos, maxPos, minPos, posOfBlock, offsetInBlock,
 } from '../core/bytepos.js';
 import { SEF_OFFLINE } from '../core/constants.js';
 import type { LockPtr } from '../core/items.js';
@@ -216,7 +216,7 @@ export class Moves {
 
 /** The last source block to move. */
 function lastOf(m: Move): number {
-  return restOf(m.end) === 0 ? blockOf(m.end) - 1 : blockOf(m.end);
+  return offsetInBlock(m.end) === 0 ? blockOf(m.end) - 1 : blockOf(m.end);
 }
 
 /** The target block for a source block. */
@@ -226,5 +226,5 @@ function placeOf(m: Move, block: number): number {
 
 /** The target offset for a source offset. */
 function targetOf(m: Move, pos: BytePos): BytePos {
-  return addPos(posOfBlock(placeOf(m, blockOf(pos))), restOf(pos));
+  return addPos(posOfBlock(placeOf(m, blockOf(pos))), offsetInBlock(pos));
 }

@@ -8,7 +8,7 @@
  * Both keep the size, times and data version. A stale version is rejected, because the archive copy
  * then differs from the file. Source: data.md 6 and 8, ioctl.md 3.
  */
-import { blocksTo } from '../core/bytepos.js';
+import { blocksRoundUp } from '../core/bytepos.js';
 import type { LockPtr } from '../core/items.js';
 import type { Op } from '../mount/op.js';
 import { MODE_WRITE } from '../mount/op.js';
@@ -64,7 +64,7 @@ export class Releases {
   private behindEnd(op: Op, ino: number): BlockRange | null {
     const lock = op.lockInode(ino, MODE_WRITE);
     const { onlineBlocks, size } = this.d.inodes.read(lock, ino);
-    const first = blocksTo(size);
+    const first = blocksRoundUp(size);
     if (onlineBlocks > 0 || size === 0) return null;
     return this.d.extents.find(lock, ino, first, this.e) ? { first, last: BLOCK_MAX } : null;
   }

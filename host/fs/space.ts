@@ -10,7 +10,7 @@
  */
 import type { BytePos } from '../core/bytepos.js';
 import {
-  addPos, blockOf, blocksTo, isPos, minPos, posOfBlock, restOf,
+  addPos, blockOf, blocksRoundUp, isPos, minPos, posOfBlock, offsetInBlock,
 } from '../core/bytepos.js';
 import { INO_FLAG_TRUNCATE, SEF_OFFLINE, SEF_UNWRITTEN, SQ_OP_DATA } from '../core/constants.js';
 import type { LockPtr } from '../core/items.js';
@@ -115,10 +115,10 @@ export class Space {
     const { size } = set;
     if (!isPos(size)) throw errnoError('EFBIG');
     if (size > 0 && size !== inode.size) {
-      this.requireOnline(lock, inode, 0, blocksTo(size) - 1, WAIT_CHANGE_SIZE);
+      this.requireOnline(lock, inode, 0, blocksRoundUp(size) - 1, WAIT_CHANGE_SIZE);
     }
     const shrinking = inode.size >= size;
-    const first = blocksTo(size);
+    const first = blocksRoundUp(size);
     const zero = size < inode.size ? this.readTail(lock, inode, size)
       : size > inode.size ? this.planZeroPastEof(lock, inode) : null;
     if (shrinking) map.prefetchRange(lock, ino, first, BLOCK_MAX, TRUNCATE_BATCH_EXTENTS);
@@ -164,7 +164,7 @@ export class Space {
    * @throws Wait while the block is being read or written
    */
   private readTail(lock: LockPtr, inode: InodeRec, size: BytePos): Tail | null {
-    const keep = restOf(size);
+    const keep = offsetInBlock(size);
     if (keep === 0) return null;
     const { e } = this;
     const block = blockOf(size);
@@ -203,7 +203,7 @@ export class Space {
     const lock = op.lockInode(ino, MODE_WRITE);
     const inode = this.d.inodes.read(lock, ino);
     if (!inode.truncating) return { done: true, stop: null };
-    const first = blocksTo(inode.size);
+    const first = blocksRoundUp(inode.size);
     map.prefetchRange(lock, ino, first, BLOCK_MAX, TRUNCATE_BATCH_EXTENTS);
     const offline = inode.offlineBlocks;
     cx.hold.begin(op);
@@ -234,7 +234,7 @@ export class Space {
     const end = addPos(offset, lenBytes);
     if (!isPos(end)) throw errnoError('EFBIG');
     const keepSize = (mode & FALLOC_KEEP_SIZE) !== 0;
-    const last = blocksTo(end) - 1;
+    const last = blocksRoundUp(end) - 1;
     const first = blockOf(offset);
     const lock = op.lockInode(ino, MODE_WRITE);
     const inode = this.d.inodes.read(lock, ino);
@@ -267,7 +267,7 @@ export class Space {
     cx.quotas.check(op, SQ_OP_DATA, inode);
     if (!keepSize && end > inode.size) {
       // Growing changes the data version, and the archive's copy could not be staged afterwards.
-      this.requireOnline(lock, inode, 0, blocksTo(inode.size) - 1, WAIT_CHANGE_SIZE);
+      this.requireOnline(lock, inode, 0, blocksRoundUp(inode.size) - 1, WAIT_CHANGE_SIZE);
     }
     map.prefetchRange(lock, ino, first, last, FALLOCATE_BATCH_EXTENTS);
     const gap = keepSize || end <= inode.size ? null : this.planZeroPastEof(lock, inode);

@@ -71,7 +71,7 @@ export class DataExtents {
    * @param endBlkno number of blocks of the data device
    */
   begin(avail: Rec, freed: Rec, low: boolean, endBlkno = Number.MAX_SAFE_INTEGER): void {
-    assert(this.inserting === null, 'no data extent is under way between transactions');
+    assert(this.inserting === null, 'no data extent is in progress between transactions');
     this.avail = avail;
     this.freed = freed;
     this.low = low;
@@ -248,7 +248,7 @@ export class DataExtents {
   /** Finishes the current insertion: inserted, rejected, or pending again. @throws ENOSPC, EIO */
   private inserted(r: number): void {
     const e = this.inserting;
-    assert(e !== null, 'a free is under way');
+    assert(e !== null, 'a free is in progress');
     if (r === -ERRNO.EINVAL) this.refused.push({ blkno: e.start, count: e.len });
     else if (r < 0) {
       this.putBack();

@@ -2,7 +2,7 @@
  * The srch log of the open transaction: where entries of `.srch.` xattrs are appended.
  *
  * The file's struct is in the log_trees record that the commit sends; its blocks belong
- * to the transaction's writer set. An operation calls `prepare` first in its change part,
+ * to the transaction's writer set. An operation calls `prepare` first in its write phase,
  * before it has changed anything: that is where blocks may be missing. From then until
  * the end of the tick `add` needs nothing and cannot fail.
  *
@@ -33,7 +33,7 @@ export class SrchLog {
 
   /** Starts over with a transaction's file, a `scoutfs_srch_file` at `file`. */
   begin(file: Ptr): void {
-    assert(this.preparing === null, 'no srch block is under way between transactions');
+    assert(this.preparing === null, 'no srch block is in progress between transactions');
     this.file = file;
     this.open = true;
   }

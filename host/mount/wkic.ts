@@ -158,7 +158,7 @@ export class WeakItems {
       });
       if (nr === -ERRNO.ESTALE) return null;
       if (nr < 0) throw core.error('reading items', nr);
-      assert(compareKeys(end, last) <= 0, 'an answer ends where it was asked to');
+      assert(compareKeys(end, last) <= 0, 'a result must end within the requested range');
       return { items: itemsAt(core, out.ptr, nr), end };
     } finally {
       for (const r of [fs, logs, bloom, from, out]) r.free();

@@ -209,7 +209,7 @@ export class Finalizer {
       } catch (e) {
         const err = asScoutfsError(e);
         if (err.errno !== 'ENOTCONN') throw err;
-        log.debug(`server: cannot ask ${rid.toString(16)} to sync: ${err.message}`);
+        log.debug(`server: cannot send a sync request to ${rid.toString(16)}: ${err.message}`);
       }
     }
     this.lastSyncSeq = commits.seq;

@@ -14,7 +14,7 @@
  * invalidation is slow, the mount is probed with a dummy open map request.
  *
  * Upstream does not need this, because its mount runs in the kernel that serves its sockets.
- * Source: net.md 7, recovery.md 5 (prompt answers).
+ * Source: net.md 7, recovery.md 5 (prompt replies).
  */
 import type { Clock, TimerHandle } from '../env/clock.js';
 

@@ -159,7 +159,7 @@ async function checkLists(s: ServerContext, was: readonly AllocListHead[],
     }
     if (list.ref.blkno === 0) continue;
     await withRec(s.core, encode(AllocListHead, list), (rec) =>
-      s.core.runAsync('a list that a mount gives back', () => s.core.x.list_check(rec.ptr)));
+      s.core.runAsync('a list that a mount returns', () => s.core.x.list_check(rec.ptr)));
   }
 }
 

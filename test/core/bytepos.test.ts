@@ -34,8 +34,8 @@ t.test('as bigints compute it', (t) => {
       && P.minPos(p, q) === P.toPos(a < b ? a : b) && P.maxPos(p, q) === P.toPos(a < b ? b : a)
       && Math.sign(P.distance(p, q)) === (a < b ? 1 : a > b ? -1 : 0)
       && (!near || P.distance(p, q) === Number(b - a))
-      && BigInt(P.blockOf(p)) === a / 4096n && BigInt(P.restOf(p)) === a % 4096n
-      && BigInt(P.blocksTo(p)) === (a + 4095n) / 4096n
+      && BigInt(P.blockOf(p)) === a / 4096n && BigInt(P.offsetInBlock(p)) === a % 4096n
+      && BigInt(P.blocksRoundUp(p)) === (a + 4095n) / 4096n
       && P.posOfBlock(P.blockOf(p)) === P.toPos(a - a % 4096n);
   }), { numRuns: 2000 });
   t.end();

@@ -7,7 +7,7 @@
  *
  * Spec: attrx.md, ioctl.md 3.
  */
-import { blocksTo, isPos, toPos } from '../../core/bytepos.js';
+import { blocksRoundUp, isPos, toPos } from '../../core/bytepos.js';
 import { INO_FLAG_RETENTION, SEF_OFFLINE } from '../../core/constants.js';
 import type { LockPtr } from '../../core/items.js';
 import { toU64 } from '../../core/u64.js';
@@ -22,7 +22,7 @@ import type { Exclusive } from '../exclusive.js';
 import { ALL_BLOCKS } from '../exclusive.js';
 import { newExt } from '../ext.js';
 import type { InodeRec } from '../inode_item.js';
-import type { Answer, Asked, Handlers, Step, Store } from './frame.js';
+import type { StepResult, Invocation, Handlers, Step, Store } from './frame.js';
 import { InodeAttrX } from './table.js';
 import type { ArgOf } from './table.js';
 
@@ -69,12 +69,12 @@ export function attrXIoctls(d: AttrXDeps): Handlers {
     }
     if ((xMask & V2_MASK) !== 0n && data.cx.formatVersion < 2) throw errnoError('EOPNOTSUPP');
   };
-  const set = (asked: Asked, want: AttrX): Step => {
+  const set = (inv: Invocation, want: AttrX): Step => {
     if (d.readOnly) throw errnoError('EROFS');
-    if (!asked.capable(CAP_SYS_ADMIN)) throw errnoError('EPERM');
+    if (!inv.capable(CAP_SYS_ADMIN)) throw errnoError('EPERM');
     if (want.xMask === 0n) return () => ({ result: 0 });
     checkMasks(want);
-    return (op) => setStep(d, op, asked.ino, want);
+    return (op) => setStep(d, op, inv.ino, want);
   };
 
   return {
@@ -83,19 +83,19 @@ export function attrXIoctls(d: AttrXDeps): Handlers {
       checkMasks(arg);
       return (op) => {
         const inode = data.inodes.read(op.lockInode(ino, MODE_READ), ino);
-        return { result: 0, stores: asked(arg.xMask, valuesOf(inode), argPtr) };
+        return { result: 0, stores: inv(arg.xMask, valuesOf(inode), argPtr) };
       };
     },
 
-    SET_ATTR_X: (asked) => set(asked, asked.arg),
+    SET_ATTR_X: (inv) => set(inv, inv.arg),
 
-    SETATTR_MORE: (asked) => {
-      if (!asked.opened('write')) throw errnoError('EBADF');
-      const { dataVersion, iSize, flags, ...times } = asked.arg;
+    SETATTR_MORE: (inv) => {
+      if (!inv.opened('write')) throw errnoError('EBADF');
+      const { dataVersion, iSize, flags, ...times } = inv.arg;
       if ((flags & ~ATTR_SIZE_OFFLINE) !== 0n) throw errnoError('EINVAL');
       const xMask = ATTR_CTIME | ATTR_CRTIME | ATTR_SIZE
         | (dataVersion === 0n ? 0n : ATTR_DATA_VERSION);
-      return set(asked, {
+      return set(inv, {
         ...times, xMask, xFlags: flags, dataVersion, size: iSize, metaSeq: 0n, dataSeq: 0n,
         onlineBlocks: 0n, offlineBlocks: 0n, bits: 0n, projectId: 0n,
       });
@@ -114,7 +114,7 @@ function valuesOf(r: InodeRec): Uint8Array {
 }
 
 /** The stores for the requested fields; adjacent fields are merged. */
-function asked(mask: bigint, values: Uint8Array, argPtr: bigint): Store[] {
+function inv(mask: bigint, values: Uint8Array, argPtr: bigint): Store[] {
   const pieces: [number, number][] = [];
   for (const [bit, from, to] of PLACES) {
     if ((mask & bit) === 0n) continue;
@@ -144,7 +144,7 @@ function check(inode: InodeRec, want: AttrX): void {
 
 /** Runs with writers excluded: once retention is set, no page may remain writable through mmap. */
 function setStep({ data, exclusive }: AttrXDeps, op: Op, ino: number, want: AttrX):
-Promise<Answer> {
+Promise<StepResult> {
   const read = (lock: LockPtr): InodeRec => {
     const inode = data.inodes.read(lock, ino);
     check(inode, want);
@@ -161,7 +161,7 @@ Promise<Answer> {
 /** @throws Wait, ENOSPC; EINVAL when marking a file offline that already has extents */
 function change({ extents, cx: { hold } }: DataContext, op: Op, lock: LockPtr, inode: InodeRec,
   want: AttrX): void {
-  const offlineBlocks = want.xFlags === ATTR_SIZE_OFFLINE ? blocksTo(toPos(want.size)) : 0;
+  const offlineBlocks = want.xFlags === ATTR_SIZE_OFFLINE ? blocksRoundUp(toPos(want.size)) : 0;
   if (offlineBlocks > 0) {
     if (extents.find(lock, inode.ino, 0, newExt())) throw errnoError('EINVAL');
     extents.prefetch(lock, inode.ino, 0, offlineBlocks - 1, 0);

@@ -25,7 +25,7 @@ import type { Releases } from '../release.js';
 import type { Stages } from '../stage.js';
 import { STAGE_MAX_BYTES } from '../stage.js';
 import type { CallerDescriptors } from './descriptors.js';
-import type { Answer, Asked, Handlers, Step } from './frame.js';
+import type { StepResult, Invocation, Handlers, Step } from './frame.js';
 import { once } from './once.js';
 import type { ArgOf } from './table.js';
 
@@ -47,7 +47,7 @@ export interface DataDeps extends Pick<CallerDescriptors, 'fileOf'> {
 }
 
 const DONE: Step = () => ({ result: 0 });
-const done = (): Answer => ({ result: 0 });
+const done = (): StepResult => ({ result: 0 });
 
 /** The blocks of a byte range that is not empty. @throws `errno` when it wraps or is not aligned */
 function blocksOf(offset: bigint, length: bigint, errno: ErrnoName): BlockRange {
@@ -66,51 +66,51 @@ export function dataIoctls(d: DataDeps): Handlers {
   const checkMount = (): void => { if (d.readOnly) throw errnoError('EROFS'); };
 
   return {
-    RELEASE: (asked) => {
-      const { arg: { offset, length, dataVersion }, ino } = asked;
+    RELEASE: (inv) => {
+      const { arg: { offset, length, dataVersion }, ino } = inv;
       if (length === 0n) return DONE;
       const range = blocksOf(offset, length, 'EINVAL');
       checkMount();
       return (op) => d.releases.release(op, ino, range, (inode) => {
-        checkFile(asked, inode);
+        checkFile(inv, inode);
         checkVersion(inode, dataVersion);
       }).then(done);
     },
 
-    STAGE: (asked) => {
-      const { offset, length } = asked.arg;
+    STAGE: (inv) => {
+      const { offset, length } = inv.arg;
       if (length < 0 || offset + BigInt(length) > U64_END || offset % BLOCK_BYTES !== 0n) {
         throw errnoError('EINVAL');
       }
       if (length === 0) return DONE;
       checkMount();
-      return stageStep(d, asked);
+      return stageStep(d, inv);
     },
 
-    MOVE_BLOCKS: (asked) => {
-      const { fromFd, fromOff, toOff, len, flags } = asked.arg;
+    MOVE_BLOCKS: (inv) => {
+      const { fromFd, fromOff, toOff, len, flags } = inv.arg;
       if (len === 0n) return DONE;
       if (fromOff + len > U64_END || toOff + len > U64_END) throw errnoError('EOVERFLOW');
-      const found = d.fileOf(asked.call, Number(BigInt.asIntN(32, fromFd)));
+      const found = d.fileOf(inv.call, Number(BigInt.asIntN(32, fromFd)));
       const source = typeof found === 'number' ? () => found : once(() => found);
       return (op) => {
         const from = source();
-        if (from === asked.ino || (flags & ~MOVE_STAGE) !== 0n) throw errnoError('EINVAL');
+        if (from === inv.ino || (flags & ~MOVE_STAGE) !== 0n) throw errnoError('EINVAL');
         checkMount();
-        const move = planMove(d, op, asked, from);
+        const move = planMove(d, op, inv, from);
         return move === null ? { result: 0 } : d.moves.move(op, move).then(done);
       };
     },
 
-    PUNCH_OFFLINE: (asked) => {
-      const { arg: { offset, len, dataVersion, flags }, ino } = asked;
+    PUNCH_OFFLINE: (inv) => {
+      const { arg: { offset, len, dataVersion, flags }, ino } = inv;
       if (len === 0n) return DONE;
       const range = blocksOf(offset, len, 'EOVERFLOW');
       if (flags !== 0n) throw errnoError('EINVAL');
       checkMount();
       return (op) => {
-        checkFile(asked, d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
-        if (!d.permissions.may(op, asked.call, ino, MAY_WRITE)) throw errnoError('EACCES');
+        checkFile(inv, d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
+        if (!d.permissions.may(op, inv.call, ino, MAY_WRITE)) throw errnoError('EACCES');
         return d.releases.punch(op, ino, range, (inode) => {
           checkVersion(inode, dataVersion);
           if (inode.retained) throw errnoError('EPERM');
@@ -120,25 +120,25 @@ export function dataIoctls(d: DataDeps): Handlers {
   };
 }
 
-function checkFile(asked: Asked, inode: InodeRec): void {
-  if (!inode.isReg || !asked.opened('write')) throw errnoError('EINVAL');
+function checkFile(inv: Invocation, inode: InodeRec): void {
+  if (!inode.isReg || !inv.opened('write')) throw errnoError('EINVAL');
 }
 
 /** Stages piece by piece. Each piece is read from the caller while no lock is held. */
-function stageStep(d: DataDeps, asked: Asked<ArgOf<'STAGE'>>): Step {
-  const { arg: { offset, length, bufPtr, dataVersion }, ino } = asked;
+function stageStep(d: DataDeps, inv: Invocation<ArgOf<'STAGE'>>): Step {
+  const { arg: { offset, length, bufPtr, dataVersion }, ino } = inv;
   const end = offset + BigInt(length);
   const check = (inode: InodeRec): void => {
-    checkFile(asked, inode);
+    checkFile(inv, inode);
     const size = BigInt(inode.size);
-    if ((asked.openFlags & NOT_FOR_STAGING) !== 0 || end > size
+    if ((inv.openFlags & NOT_FOR_STAGING) !== 0 || end > size
       || (end % BLOCK_BYTES !== 0n && end !== size)) throw errnoError('EINVAL');
     checkVersion(inode, dataVersion);
   };
   let staged = 0;
   return (op) => {
     check(d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
-    const bytes = asked.load(bufPtr + BigInt(staged), Math.min(length - staged, STAGE_MAX_BYTES));
+    const bytes = inv.load(bufPtr + BigInt(staged), Math.min(length - staged, STAGE_MAX_BYTES));
     const first = Number(offset / BLOCK_BYTES) + staged / Number(BLOCK_BYTES);
     return d.stages.stage(op, ino, first, bytes, check).then((n) => {
       staged += n;
@@ -148,9 +148,9 @@ function stageStep(d: DataDeps, asked: Asked<ArgOf<'STAGE'>>): Step {
 }
 
 /** Runs the checks that depend on the files. @returns null when there is nothing to move */
-function planMove(d: DataDeps, op: Op, asked: Asked<ArgOf<'MOVE_BLOCKS'>>, fromIno: number):
+function planMove(d: DataDeps, op: Op, inv: Invocation<ArgOf<'MOVE_BLOCKS'>>, fromIno: number):
 Move | null {
-  const { arg: { fromOff, toOff, len, flags, dataVersion }, ino, call } = asked;
+  const { arg: { fromOff, toOff, len, flags, dataVersion }, ino, call } = inv;
   const stage = flags === MOVE_STAGE;
   const pair = d.moves.read(op, fromIno, ino);
   const { from, to } = pair;

@@ -3,15 +3,15 @@
  *
  *   look up --> check open mode and capability --> read the struct once --> the group's handler
  *                                                                                │ steps
- *   result, reply <-- release all locks, write the caller's memory <-- answer <──┘
+ *   result, reply <-- release all locks, write the caller's memory <-- outcome <─┘
  *                                 └── more: another step ──>
  *
  * A handler is called once per request. It validates the struct and returns the operation as a
  * function, its step (`host/mount/op.ts`: synchronous, restarted after a `Wait`). State that
- * survives a restart lives in the step's closure. A step ends with an answer. The frame writes the
- * answer's output to the caller's memory only after releasing every lock: the address can be a
+ * survives a restart lives in the step's closure. A step ends with an outcome. The frame writes the
+ * outcome's output to the caller's memory only after releasing every lock: the address can be a
  * mapped file of this very mount, and a page fault there arrives as a READ that may need those
- * locks. After an answer with `more`, the output is written and the step is called again, so the
+ * locks. After an outcome with `more`, the output is written and the step is called again, so the
  * daemon's memory use never depends on a count that the caller chose.
  *
  * A wait ends early if the caller is killed, except while the caller's memory is being written or a
@@ -37,7 +37,7 @@ export interface Store {
   bytes: Uint8Array;
 }
 
-export interface Answer {
+export interface StepResult {
   /** The system call's result, not negative; with `more`, the total so far. */
   result: number;
   /** A prefix of the struct, which the kernel copies back with the reply. */
@@ -51,8 +51,8 @@ export interface Answer {
  * One operation. A step that moves data returns a promise: it keeps its locks and must not throw
  * `Wait`.
  */
-export type Step = (op: Op) => Answer | Promise<Answer>;
-export type Handler<N extends IoctlName> = (asked: Asked<ArgOf<N>>) => Step;
+export type Step = (op: Op) => StepResult | Promise<StepResult>;
+export type Handler<N extends IoctlName> = (inv: Invocation<ArgOf<N>>) => Step;
 /** The handlers of one group. */
 export type Handlers = { readonly [N in IoctlName]?: Handler<N> };
 
@@ -69,7 +69,7 @@ const BY_CMD = new Map<number, [IoctlName, Ioctl]>(
   Object.entries(IOCTLS).map(([name, io]) => [io.cmd, [name as IoctlName, io]]));
 
 /** A request as its handler sees it. */
-export class Asked<A = unknown> {
+export class Invocation<A = unknown> {
   /** The decoded struct; empty for ioctls that read none. */
   arg = {} as A;
   private op: Op | null = null;
@@ -94,7 +94,7 @@ export class Asked<A = unknown> {
   capable(capability: number): boolean { return this.d.capable(this.call, capability); }
 
   /**
-   * Reads the caller's memory; the result is cached until the next answer. Call it before taking
+   * Reads the caller's memory; the result is cached until the next outcome. Call it before taking
    * locks, because it releases any that are held. @throws Wait, EFAULT, EPERM
    */
   load(addr: bigint, lenBytes: number): Uint8Array {
@@ -117,26 +117,26 @@ export class Asked<A = unknown> {
 class Run {
   private decoded = false;
   private step: Step | null = null;
-  private answer: Answer | null = null;
+  private outcome: StepResult | null = null;
   private stores: Store[] = [];
-  /** The result of the answers that are already stored. */
+  /** The result of the outcomes that are already stored. */
   private done = 0;
   private failed = false;
 
   constructor(private readonly io: Ioctl, private readonly handler: Handler<IoctlName>,
-    private readonly asked: Asked, private readonly req: IoctlIn,
+    private readonly inv: Invocation, private readonly req: IoctlIn,
     private readonly memory: FrameDeps['memory'], private readonly carried: Carried | null) {}
 
   /** @throws Wait, and the ioctl's errors */
-  go(op: Op): Answer {
-    this.asked.runs(op);
+  go(op: Op): StepResult {
+    this.inv.runs(op);
     try {
       while (!this.failed) {
-        const answer = this.answer ?? this.take(op);
+        const outcome = this.outcome ?? this.take(op);
         if (this.stores.length > 0) this.store(op);
-        if (answer.more !== true) return answer;
-        this.done = answer.result;
-        this.answer = null;
+        if (outcome.more !== true) return outcome;
+        this.done = outcome.result;
+        this.outcome = null;
       }
     } catch (e) {
       if (this.done === 0 || !PARTIAL.has(this.io.nr)) throw e;
@@ -148,35 +148,35 @@ class Run {
     return { result: this.done };
   }
 
-  private take(op: Op): Answer {
+  private take(op: Op): StepResult {
     this.step ??= this.begin();
     const got = this.step(op);
-    if (!(got instanceof Promise)) return this.took(got);
-    throw new Wait(got.then((answer) => this.took(answer)), { uninterruptible: true });
+    if (!(got instanceof Promise)) return this.accept(got);
+    throw new Wait(got.then((outcome) => this.accept(outcome)), { uninterruptible: true });
   }
 
-  private took(answer: Answer): Answer {
-    this.asked.used();
-    this.answer = answer;
-    this.stores = (answer.stores ?? []).filter((s) => s.bytes.length > 0);
-    return answer;
+  private accept(outcome: StepResult): StepResult {
+    this.inv.used();
+    this.outcome = outcome;
+    this.stores = (outcome.stores ?? []).filter((s) => s.bytes.length > 0);
+    return outcome;
   }
 
   private begin(): Step {
     if (!this.decoded) this.decode();
-    const step = this.handler(this.asked as Asked<never>);
-    this.asked.used();
+    const step = this.handler(this.inv as Invocation<never>);
+    this.inv.used();
     return step;
   }
 
   /** Decodes the struct once, from the request or from the caller's memory. */
   private decode(): void {
-    const { asked, req, io: { arg, input } } = this;
+    const { inv, req, io: { arg, input } } = this;
     if (input !== 'none') {
-      const bytes = input === 'memory' ? asked.load(req.arg, arg.size) : req.input;
+      const bytes = input === 'memory' ? inv.load(req.arg, arg.size) : req.input;
       if (bytes.length < arg.size) throw errnoError('EINVAL');
-      asked.arg = arg.decode(bytes);
-      asked.used();
+      inv.arg = arg.decode(bytes);
+      inv.used();
     }
     this.decoded = true;
   }
@@ -195,7 +195,7 @@ class Run {
     op.unlockAll();
     const storing = async (): Promise<void> => {
       for (const { addr, bytes } of stores) {
-        await this.memory.write(this.asked.call.pid, addr, bytes);
+        await this.memory.write(this.inv.call.pid, addr, bytes);
       }
     };
     throw new Wait(storing(), { uninterruptible: true });
@@ -214,9 +214,9 @@ export class IoctlFrame {
     const run = this.runs.get(call) ?? this.begin(call, ino, req);
     this.runs.delete(call);
     try {
-      const answer = run.go(op);
-      out.data = run.reply(answer.reply ?? NOTHING);
-      out.result = answer.result;
+      const outcome = run.go(op);
+      out.data = run.reply(outcome.reply ?? NOTHING);
+      out.result = outcome.result;
     } catch (e) {
       if (!(e instanceof Wait)) throw e;
       this.runs.set(call, run);
@@ -243,16 +243,16 @@ export class IoctlFrame {
     if (handler === undefined) throw errnoError('ENOTTY');
     const d = carried === null ? this.d
       : { memory: carried, capable: (caller: Caller, nr: number) => this.d.capable(caller, nr) };
-    const asked = new Asked(d, call, ino, req);
+    const inv = new Invocation(d, call, ino, req);
     if (io.ownChecks !== true) {
-      if (io.opened !== undefined && !asked.opened(io.opened)) throw errnoError('EBADF');
-      if (io.capability !== undefined && !asked.capable(io.capability)) throw errnoError('EPERM');
+      if (io.opened !== undefined && !inv.opened(io.opened)) throw errnoError('EBADF');
+      if (io.capability !== undefined && !inv.capable(io.capability)) throw errnoError('EPERM');
     }
     // Without a pid the caller's memory is unreachable: fail before doing any work.
     const reaches = io.buffers || io.input === 'memory' || io.output === 'memory';
     if (call.pid === 0 && carried === null && reaches) {
       throw errnoError('EPERM');
     }
-    return new Run(io, handler, asked, req, d.memory, carried);
+    return new Run(io, handler, inv, req, d.memory, carried);
   }
 }

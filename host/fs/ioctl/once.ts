@@ -10,11 +10,11 @@ import { Wait } from '../../mount/op.js';
 import type { Step } from './frame.js';
 
 /** @returns a function that returns the result, or throws `Wait` until it is available */
-export function once<T>(ask: () => Promise<T>): () => T {
-  let answer: { value: T } | null = null;
+export function once<T>(fetch: () => Promise<T>): () => T {
+  let result: { value: T } | null = null;
   return () => {
-    if (answer !== null) return answer.value;
-    throw new Wait(ask().then((value) => { answer = { value }; }));
+    if (result !== null) return result.value;
+    throw new Wait(fetch().then((value) => { result = { value }; }));
   };
 }
 

@@ -14,7 +14,7 @@ import type { Permissions } from '../permission.js';
 import { MAY_READ } from '../permission.js';
 import type { Xattrs } from '../xattr.js';
 import { parseTags } from '../xattr_tags.js';
-import type { Asked, Handlers, Step } from './frame.js';
+import type { Invocation, Handlers, Step } from './frame.js';
 import { ListxattrHidden, SEARCH_END, SearchXattrs } from './table.js';
 import type { ArgOf } from './table.js';
 
@@ -34,10 +34,10 @@ export interface XattrDeps {
 
 export function xattrIoctls(d: XattrDeps): Handlers {
   return {
-    LISTXATTR_HIDDEN: (asked) => (op) => {
-      const { arg, ino } = asked;
+    LISTXATTR_HIDDEN: (inv) => (op) => {
+      const { arg, ino } = inv;
       const lock = op.lockInode(ino, MODE_READ);
-      if (!d.permissions.may(op, asked.call, ino, MAY_READ)) throw errnoError('EACCES');
+      if (!d.permissions.may(op, inv.call, ino, MAY_READ)) throw errnoError('EACCES');
       // Xattr ids come from a counter, so they are safe integers.
       const id = arg.idPos > BigInt(Number.MAX_SAFE_INTEGER) ? Number.MAX_SAFE_INTEGER
         : Number(arg.idPos);
@@ -50,19 +50,19 @@ export function xattrIoctls(d: XattrDeps): Handlers {
       };
     },
 
-    SEARCH_XATTRS: (asked) => {
-      const { arg } = asked;
+    SEARCH_XATTRS: (inv) => {
+      const { arg } = inv;
       if (arg.nameBytes > NAME_MAX_BYTES) throw errnoError('EINVAL');
       if (arg.nrInodes === 0n || arg.lastIno < arg.nextIno) return () => ({ result: 0 });
-      const name = asked.load(arg.namePtr, arg.nameBytes);
+      const name = inv.load(arg.namePtr, arg.nameBytes);
       if (parseTags(name)?.srch !== true) throw errnoError('EINVAL');
-      return searchStep(d, asked, fnv1a64(name));
+      return searchStep(d, inv, fnv1a64(name));
     },
   };
 }
 
-function searchStep(d: XattrDeps, { arg, argPtr }: Asked<ArgOf<'SEARCH_XATTRS'>>, hash: bigint):
-Step {
+function searchStep(d: XattrDeps, { arg, argPtr }: Invocation<ArgOf<'SEARCH_XATTRS'>>,
+  hash: bigint): Step {
   const max = arg.nrInodes > RESULT_MAX ? Number(RESULT_MAX) : Number(arg.nrInodes);
   const last = { hash, ino: arg.lastIno, id: U64_MAX };
   let first: Found['next'] = { hash, ino: arg.nextIno, id: 0n };
