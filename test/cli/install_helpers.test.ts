@@ -22,7 +22,7 @@ t.test('installing, using, removing', async (t) => {
   const first = await scoutfs(dir, ...args);
   t.equal(first.status, 0, first.stderr);
   const files = filesIn(prefix);
-  for (const f of files) t.ok(first.stdout.includes(`made ${f}\n`), f);
+  for (const f of files) t.ok(first.stdout.includes(`installed ${f}\n`), f);
   const sbin = join(prefix, 'sbin');
   t.strictSame(fs.readdirSync(sbin).sort(),
     ['mount.fuse.scoutfs', 'mount.scoutfs', 'umount.fuse', 'umount.fuse.scoutfs']);

@@ -11,7 +11,8 @@ const sum = (numbers: readonly number[]): number => numbers.reduce((a, b) => a +
 /** @param answers of one volume. @returns null if no agent has run on any of its local mounts */
 export function archiveOf(answers: readonly Answer[]): PageArchive | null {
   const mounts = answers.filter(({ files }) => files !== null)
-    .map(({ mount, files }) => ({ mountPoint: mount.mountPoint, report: reportIn(files) }));
+    .map(({ mount, files }) => ({ mountPoint: mount.mountPoint, report: reportIn(files) }))
+    .sort((a, b) => a.mountPoint.localeCompare(b.mountPoint));
   if (mounts.every(({ report }) => report === null)) return null;
   const live = mounts.flatMap(({ report }) => report?.running === true ? [report] : []);
   const [newest] = live.filter(({ volume }) => volume !== null)
