@@ -456,8 +456,10 @@ export class Channel {
 
   private fail(r: Request, e: unknown): void {
     const err = asScoutfsError(e);
+    const raw = e as NodeJS.ErrnoException | null;
+    // A system call of the daemon that fails, with EMFILE for example, must show in the log.
     const known = e instanceof ScoutfsError ? e.code !== 'ASSERT'
-      : (e as NodeJS.ErrnoException | null)?.code === err.errno;
+      : raw?.code === err.errno && raw.syscall === undefined;
     const what = `${OP_NAMES[r.opcode] ?? r.opcode} of inode ${r.nodeid}`;
     if (!known) {
       this.counters.unexpected++;
