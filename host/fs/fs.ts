@@ -177,10 +177,10 @@ export class FileSystem implements VfsOps {
     return this.dirs.parentOf(op, dir);
   }
 
-  evict(ino: number): void {
+  evict(ino: number, isCached = false): void {
     if (ino === ROOT_INO) return;
     this.cx.openMap.clear(ino);
-    this.guard.noPages(ino);
+    if (!isCached) this.guard.noPages(ino);
     this.writer.forget(ino);
     this.removals.evicted(ino);
   }

@@ -249,8 +249,11 @@ export interface VfsOps {
   byNumber(op: Op, call: Call, ino: number, out: EntryOut): void;
   /** The parent of a directory (the root's is the root): LOOKUP of ".." and readdir's "..". */
   parentOf(op: Op, call: Call, dir: number): number;
-  /** The kernel dropped its last reference and the last handle is closed. Not a request. */
-  evict(ino: number): void;
+  /**
+   * The inode is no longer in use on this mount. Not a request.
+   * @param isCached the kernel cannot prune, and still has the inode and its pages
+   */
+  evict(ino: number, isCached?: boolean): void;
   getattr(op: Op, call: Call, ino: number, out: AttrOut): void;
   setattr(op: Op, call: Call, ino: number, set: SetAttr, out: AttrOut): Promise<void> | undefined;
   /** The target's bytes. */

@@ -127,7 +127,7 @@ export class NodeTable {
    * @param maxNodes the table's limit
    * @param onFull   called when the limit is exceeded, and again after every further batch
    */
-  constructor(private readonly evict: (ino: number) => void,
+  constructor(private readonly evict: (ino: number, isCached: boolean) => void,
     private readonly maxNodes = Infinity, private readonly onFull: () => void = () => undefined) {
     this.pruneAt = maxNodes + 1;
     this.batchNodes = Math.min(PRUNE_BATCH_MAX_NODES, Math.ceil(maxNodes / PRUNE_SHARE));
@@ -198,12 +198,12 @@ export class NodeTable {
     const set = this.groups.get(nr);
     set?.delete(node);
     if (set?.size === 0) this.groups.delete(nr);
-    this.evict(node.ino);
+    this.evict(node.ino, false);
   }
 
   /** The kernel still caches the inode but it is unused, so other mounts may delete it. */
   unused(node: Node): void {
-    this.evict(node.ino);
+    this.evict(node.ino, true);
   }
 
   private add(ino: number): Node {

@@ -73,9 +73,9 @@ export class FuseSession {
 
   constructor(parts: SessionParts, hooks: SessionHooks, opts: SessionOptions = {}) {
     const { device, vfs } = parts;
-    this.nodes = new NodeTable((ino) => {
+    this.nodes = new NodeTable((ino, isCached) => {
       try {
-        vfs.evict(ino);
+        vfs.evict(ino, isCached);
       } catch (e) {
         hooks.log(`evict of inode ${ino} failed: ${asScoutfsError(e).message}`, e);
       }

@@ -264,6 +264,23 @@ def partly(here, there):
     finish(program, 'the program')
 
 
+def unused(here, there):
+    """A release drops the pages of an inode that counts as unused, where the kernel cannot prune it."""
+    path = here + '/unused'
+    put(path, DATA)
+    fd = os.open(path, os.O_RDONLY)
+    os.utime(there + '/unused')
+    same(read_rest(fd), DATA, 'the data')
+    ino = os.fstat(fd).st_ino
+    os.close(fd)
+    time.sleep(2.5)
+    release(path)
+    program = child(lambda: same(get(path), DATA, 'the data'))
+    await_waiter(here, ino)
+    step('the stager', stage_file, path, DATA)
+    finish(program, 'the program')
+
+
 def state(pid):
     return get('/proc/%d/stat' % pid).rsplit(b') ', 1)[1][:1].decode()
 

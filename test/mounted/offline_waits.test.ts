@@ -63,7 +63,7 @@ for (const minor of [undefined, OLD_MINOR]) {
     for (const waiter of WAITERS) await run('matrix', waiter);
     for (const size of ['5000', '70000']) await run('resized', size);
     for (const kind of ['stop', 'handled', 'stop_then_term']) await run('signals', kind);
-    for (const name of ['renamed', 'partly', 'retained']) await run(name);
+    for (const name of ['renamed', 'partly', 'unused', 'retained']) await run(name);
     await cluster.umountAll();
     t.strictSame(await cluster.check(), []);
     t.strictSame(cluster.complaints(), []);
