@@ -1,11 +1,12 @@
 /**
- * Damaged volumes are dumped as they are: what `scoutfs check` says of the loaded one is what it
- * said of the original. An anonymous dump of them can be made and loaded, whatever is left.
+ * Dumps preserve corruption: `scoutfs check` reports the same findings for the loaded volume as for
+ * the original. An anonymous dump of a corrupt volume can also be made and loaded.
  */
 import { join } from 'node:path';
 import t from 'tap';
 import { checkVolume } from '../../host/disk/check.js';
 import type { CheckReport } from '../../host/disk/check.js';
+import { readOfflineSuper, writeSuper } from '../../host/disk/super.js';
 import { dumpTo, loadFrom } from '../lib/dumps.js';
 import { MemDevice } from '../lib/memdevice.js';
 import { nightly } from '../lib/mounted.js';
@@ -36,6 +37,10 @@ t.test('damaged volumes', { skip: skipWithoutZstd() }, async (t) => {
       await dumpTo(path, v.meta);
       const [meta, data] = [new MemDevice('m', v.meta.sizeBytes), new MemDevice('d', v.data.sizeBytes)];
       await loadFrom(path, meta, data);
+      // A load advances these counters, which would hide numbers that are too high for them.
+      const { block, sb } = await readOfflineSuper(meta);
+      const { seq, nextIno } = v.sb();
+      await writeSuper(meta, block, { ...sb, seq, nextIno });
       t.strictSame(said(await checkVolume(meta, data)), said(before), what);
       await dumpTo(path, v.meta, { anonymous: true });
       await loadFrom(path, meta, data, { force: true });
