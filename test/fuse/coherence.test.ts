@@ -20,6 +20,10 @@ import { fuseMissing, ops, opsHelper } from './harness.js';
 const { promises: fsp } = fs;
 const missing = fuseMissing();
 const RUN_MS = Number(process.env['SCOUTFS_STRESS_SEC'] ?? 4) * 1000;
+/** Every loop runs this many rounds, however long they take. Each round moves a lock both ways. */
+const ROUNDS_MIN = 25;
+/** Only a hang takes this long. */
+const HANG_MS = 600_000;
 const PINGPONG_ROUNDS = 100;
 const OVERWRITE_BYTES = 20_000;
 
@@ -130,7 +134,9 @@ const LOOPS: Record<string, Loop> = {
   },
 };
 
-t.test('two mounts stay exact', { skip: missing ?? false, timeout: RUN_MS + 60_000 }, async (t) => {
+t.setTimeout(RUN_MS + 2 * HANG_MS);
+
+t.test('two mounts stay exact', { skip: missing ?? false, timeout: RUN_MS + HANG_MS }, async (t) => {
   const cluster = await startCluster();
   t.teardown(() => cluster.stop());
   const end = Date.now() + RUN_MS;
@@ -141,7 +147,7 @@ t.test('two mounts stay exact', { skip: missing ?? false, timeout: RUN_MS + 60_0
     const at = (node: number, ...names: string[]): string =>
       join(cluster.dirs[node === 0 ? 0 : 1], name, ...names);
     let i = 0;
-    for (; Date.now() < end; i++) {
+    for (; i < ROUNDS_MIN || Date.now() < end; i++) {
       const bad = await loop(at, i, Math.random() < 0.5 ? 0 : 1);
       if (bad !== null) return `${name}, round ${i}: ${bad}`;
     }
@@ -154,7 +160,7 @@ t.test('two mounts stay exact', { skip: missing ?? false, timeout: RUN_MS + 60_0
   t.strictSame(report.problems, []);
   const moved = report.movements;
   t.ok(moved.every((m) => m > 20), `locks moved ${moved.join(' and ')} times`);
-  t.ok(Object.values(rounds).every((n) => n > 5), `rounds: ${JSON.stringify(rounds)}`);
+  t.ok(Object.values(rounds).every((n) => n >= ROUNDS_MIN), `rounds: ${JSON.stringify(rounds)}`);
   t.ok(report.drains.every((d) => (d['epochs'] ?? 0) > 0 && (d['attrs'] ?? 0) > 0
     && (d['pages'] ?? 0) > 0), 'names, attributes and pages were taken back');
 });

@@ -156,7 +156,7 @@ export async function ops(...args: string[]): Promise<string> {
   const binary = opsHelper();
   if (binary === null) throw new Error('no C compiler');
   try {
-    return (await exec(binary, args, { timeout: 20_000 })).stdout.trim();
+    return (await exec(binary, args, { timeout: 300_000 })).stdout.trim();
   } catch (e) {
     const { stdout } = e as { stdout?: string };
     if (stdout?.startsWith('errno') === true) return stdout.trim();

@@ -21,7 +21,7 @@ import type { Cluster } from '../../host/cli/cluster_view.js';
 import type { CheckReport } from '../../host/disk/check.js';
 import { sendSignal } from '../../host/env/os/signal.js';
 import type { Result } from './mounted.js';
-import { freePort, isRunning } from './mounted.js';
+import { freePort, isRunning, umountArgs } from './mounted.js';
 import { Background } from './nodes.js';
 import { programPath, tempDir } from './shared.js';
 
@@ -123,7 +123,7 @@ export class ClusterNode {
   /** Resolves when its daemon has said farewell and ended. */
   async umount(): Promise<void> {
     const { pid } = this;
-    await promisify(execFile)('umount', ['-i', this.mnt]);
+    await promisify(execFile)('bash', umountArgs(this.mnt));
     // A test beside this one may have copied all mounts into a namespace of its own for a moment.
     await until(() => !isRunning(pid), `node ${this.nr}: its daemon has ended`);
   }

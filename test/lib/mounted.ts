@@ -30,6 +30,17 @@ export function nightly(): boolean {
   return process.env['SCOUTFS_NIGHTLY'] === '1';
 }
 
+/** For tap's `skip`: false in scripts/nightly, else the reason. */
+export function skipUnlessNightly(): false | string {
+  return nightly() ? false : 'nightly only';
+}
+
+/** For tap's `skip`: false when `program` is on PATH, else the reason. */
+export function skipWithout(program: string): false | string {
+  const found = spawnSync('sh', ['-c', 'command -v "$0"', program]).status === 0;
+  return found ? false : `no ${program}`;
+}
+
 export interface Result {
   status: number;
   out: string;
@@ -55,6 +66,20 @@ export function freePort(): Promise<number> {
       });
     });
   });
+}
+
+/**
+ * Arguments for bash that run umount(8) on `dir`, retrying for 30 s while the mount is busy.
+ *
+ * Other processes hold brief references to any mount. In particular `scoutfs doctor`, run by a
+ * concurrent test, calls statfs(2) on every scoutfs mount of the machine, and the mount is busy
+ * until its daemon replies. A leaked descriptor does not go away, so it still fails the unmount.
+ */
+export function umountArgs(dir: string): string[] {
+  return ['-c', `until out=$(LC_ALL=C umount -i "$0" 2>&1); do
+    [[ $out == *busy* ]] && ((++tries < 300)) || { echo "$out" >&2; exit 1; }
+    sleep 0.1
+  done`, dir];
 }
 
 export class Rig {
@@ -130,7 +155,7 @@ export class Rig {
    */
   umount(): void {
     const pid = this.daemonPid;
-    execFileSync('umount', ['-i', this.mnt]);
+    execFileSync('bash', umountArgs(this.mnt));
     for (let waitedMs = 0; waitedMs < COMMAND_TIMEOUT_MS && isRunning(pid); waitedMs += 5) {
       sleepMs(5);
     }

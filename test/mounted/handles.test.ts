@@ -2,7 +2,8 @@
  * File handles on a real mount: the table of ioctl.md 8 row by row, with warm and cold
  * caches and after a remount, and the traps of export.md 5 that a mount can show.
  */
-import { execFileSync } from 'node:child_process';
+import { execFileSync, spawn, spawnSync } from 'node:child_process';
+import { once } from 'node:events';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
@@ -12,8 +13,8 @@ import { Rig, skipWithoutFuse, sleepMs } from '../lib/mounted.js';
 
 const skip = skipWithoutFuse();
 const [ESTALE, EOVERFLOW, EPERM] = [-116, 75, -1];
-/** The kernel's own work behind a call is done by then, 20 ms each. */
-const RETRIES = 250;
+/** Polls, 20 ms apart, for work that the kernel does after a call has returned. */
+const RETRIES = 3000;
 const O_PATH = 0o10000000;
 const O_DIRECTORY = 0o200000;
 
@@ -190,4 +191,17 @@ void t.test('handles and names that change', { skip }, async (tt) => {
   fs.closeSync(root);
   rig.umount();
   tt.strictSame(rig.check(), [], 'check is clean');
+});
+
+void t.test('the rig waits for another process to leave the mount', { skip }, async (tt) => {
+  const rig = new Rig('handle-busy');
+  tt.teardown(() => { rig.end(); });
+  await rig.mkfs();
+  rig.mount();
+  const holder = spawn('sh', ['-c', 'read _; sleep 1'], { cwd: rig.mnt });
+  tt.not(spawnSync('umount', ['-i', rig.mnt]).status, 0, 'the mount is busy');
+  holder.stdin.end();
+  await once(holder.stdin, 'close');
+  rig.umount();
+  tt.equal(fs.statSync(rig.mnt).dev, fs.statSync(rig.dir).dev, 'unmounted');
 });
