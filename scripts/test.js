@@ -6,10 +6,15 @@
  *   node scripts/test.js mounted           the others: real mounts, alone and in clusters
  *   node scripts/test.js long              scripts/nightly: all tests that have a nightly variant
  *   node scripts/test.js quick disk fs/    only the files whose path contains one of the words
+ *   node scripts/test.js quick --strict-skips
+ *                                          as in CI: a skip that test/expected-skips.txt does not
+ *                                          list is a failure
  *
  * Each finished file prints a line with its number, its duration, and `failed` if it failed.
- * Failures are repeated at the end, because often only the tail of a long log is kept. The last
- * line is `N passed, N failed`; it counts assertions, excluding skipped and to-do ones.
+ * Skips, by reason, and failures are listed at the end, because often only the tail of a long log
+ * is kept. The last line is `N passed, N failed, N skipped`. It counts assertions; a skipped
+ * subtest counts once. The exit status is 0 only if nothing failed and something passed. A file
+ * that neither runs nor skips a test fails.
  *
  * Every file runs in its own process, as when it is run by hand. `tap run` would load its hooks
  * into each process, which costs as much CPU time as most test files. node-tap's own async hooks
@@ -23,6 +28,8 @@ import { build } from 'esbuild';
 import { Parser } from 'tap-parser';
 
 const ROOT = resolve(import.meta.dirname, '..', 'dist', 'test');
+const EXPECTED_SKIPS = 'test/expected-skips.txt';
+const STRICT_SKIPS = '--strict-skips';
 /** Parallel garbage collection costs more than it saves while all cores are busy. */
 const NODE_OPTIONS = ['--single-threaded-gc', '--import', join(ROOT, 'lib', 'no_async_hooks.js')];
 /** Directories whose tests use real mounts. */
@@ -39,6 +46,8 @@ const TIMEOUT_S = 900;
 const LONG_TIMEOUT_S = 30_000;
 /** Maximum lines of node-tap diagnostics per failure. */
 const DETAIL_LINES = 30;
+/** Maximum file names in the line of one skip reason. */
+const SKIP_FILES_MAX = 5;
 const TOTALS = /^# \{ total: \d+(?:, pass: (\d+))?(?:, fail: (\d+))?.*\}$/gm;
 
 /** `longest` are the files that take longest, the longest first; `env` is given to all. */
@@ -46,22 +55,27 @@ const GROUPS = {
   quick: {
     has: (path) => !MOUNTED.test(path) || path === END_TO_END,
     jobs: 3,
-    longest: ['cluster/cluster', 'fuzz/volumes', 'power/power', 'cli/offline', 'core/merge',
-      'core/btree', 'core/hostile_blocks', 'server/merge', 'fuse/waiting', 'mounted/package'],
+    longest: ['cluster/cluster', 'fuzz/volumes', 'power/power', 'cli/offline',
+      'core/merge', 'core/btree', 'disk/damage', 'disk/dump_damage', 'disk/rebuild',
+      'core/hostile_blocks', 'server/merge', 'archiver/catalogue/writing', 'cluster/feed',
+      'release/compatibility', 'fuse/waiting', 'mounted/package'],
   },
   mounted: {
     has: (path) => MOUNTED.test(path) && path !== END_TO_END,
     // Each waits for half of its time, so that four of them keep two cores busy.
     jobs: 4,
-    longest: ['failover/namespaces', 'failover/reclaim', 'coherence/srch', 'failover/failover',
-      'mounted/enospc', 'coherence/data', 'mounted/mount8', 'failover/storage',
-      'coherence/locks', 'mounted/archive', 'mounted/bad_input', 'mounted/demo', 'mounted/cluster',
-      'failover/members', 'coherence/names', 'failover/orphans', 'mounted/fixtures'],
+    longest: ['failover/namespaces', 'failover/reclaim', 'mounted/older_kernel', 'coherence/srch',
+      'failover/failover', 'mounted/offline_waits', 'mounted/archive_rebuild', 'mounted/enospc',
+      'coherence/data', 'mounted/mount8', 'failover/storage', 'mounted/examples',
+      'mounted/agent_cluster', 'mounted/agent', 'failover/no_carrier', 'coherence/locks',
+      'mounted/archive', 'mounted/archive_restore', 'mounted/bad_input', 'mounted/demo',
+      'mounted/cluster', 'mounted/doctor', 'mounted/dashboard', 'failover/members',
+      'coherence/names', 'failover/orphans', 'mounted/fixtures'],
   },
   long: {
     // The tests in coherence/ call nightly() through their kit.
     has: (path) => path.startsWith('coherence/') ||
-      readFileSync(join(ROOT, path), 'utf8').includes('nightly()'),
+      /[nN]ightly\(\)/.test(readFileSync(join(ROOT, path), 'utf8')),
     // One cluster alone fills 26 GiB of images.
     jobs: 1,
     longest: [],
@@ -97,7 +111,53 @@ function filesOf({ has, longest }, words) {
     ...names.filter((name) => !longest.includes(name))];
 }
 
-/** Runs a file. @returns its TAP, and how many assertions passed and failed */
+/** The entries of the list of expected skips. */
+function readExpectedSkips() {
+  const lines = readFileSync(resolve(import.meta.dirname, '..', EXPECTED_SKIPS), 'utf8').split('\n');
+  return lines.flatMap((line, i) => {
+    if (/^\s*(#|$)/.test(line)) return [];
+    const fields = line.split('|').map((field) => field.trim());
+    if (fields.length !== 3 || fields.includes('')) {
+      console.error(`${EXPECTED_SKIPS}:${i + 1}: expected FILE | REASON | WHY CI ACCEPTS IT`);
+      process.exit(2);
+    }
+    return [{ file: fields[0], reason: fields[1] }];
+  });
+}
+
+/** The assertions in TAP text; a skipped subtest is one assertion. */
+function assertionsOf(tap) {
+  return Parser.parse(tap, { flat: true }).filter(([kind]) => kind === 'assert')
+    .map(([, result]) => result);
+}
+
+/** The skips of a file. `expected` lists the allowed ones; null allows all. */
+function skipsOf(name, tap, expected) {
+  // Parsing is slow, and most files skip nothing.
+  if (!/# SKIP/i.test(tap)) return [];
+  return assertionsOf(tap).filter((result) => result.skip).map((result) => {
+    const reason = result.skip === true ? 'no reason given' : result.skip;
+    const allowed = expected?.some((entry) =>
+      (entry.file === '*' || entry.file === name) && reason.startsWith(entry.reason)) ?? true;
+    return { file: name, test: result.fullname, reason, allowed };
+  });
+}
+
+/** Counts a finished file. `problems` are its failures other than failed assertions. */
+function resultOf(name, tap, exit, expected) {
+  const totals = [...tap.matchAll(TOTALS)].pop();
+  const [passed, failed] = [Number(totals?.[1] ?? 0), Number(totals?.[2] ?? 0)];
+  const skips = skipsOf(name, tap, expected);
+  const problems = skips.filter((skip) => !skip.allowed).map((skip) =>
+    `${skip.test}: skipped (${skip.reason}), but ${EXPECTED_SKIPS} does not list that`);
+  // A crash outside every assertion shows only in the exit status.
+  if (failed === 0 && exit !== 'status 0') problems.push(`exited with ${exit} before the last test`);
+  else if (passed + failed + skips.length === 0) problems.push('neither ran nor skipped a test');
+  return { name, tap, passed, failed: failed + problems.length, problems,
+    skips: skips.filter((skip) => skip.allowed) };
+}
+
+/** Runs a file. @returns its TAP, and how it exited */
 function run(name, env) {
   const file = `${name}.test.js`;
   const child = spawn(process.execPath, [...NODE_OPTIONS, join(ROOT, file)], {
@@ -109,25 +169,20 @@ function run(name, env) {
   child.stdout.on('data', (bytes) => { text.push(bytes); });
   return new Promise((done) => {
     child.on('close', (status, signal) => {
-      const tap = Buffer.concat(text).toString();
-      const totals = [...tap.matchAll(TOTALS)].pop();
-      const [passed, failed] = [Number(totals?.[1] ?? 0), Number(totals?.[2] ?? 0)];
-      // A crash outside every assertion shows only in the exit status.
-      const died = failed === 0 && (status !== 0 || totals === undefined);
-      done({ name, tap, passed, failed: died ? 1 : failed,
-        died: died ? `exited with ${signal ?? `status ${status}`} before the last test` : null });
+      done({ tap: Buffer.concat(text).toString(), exit: signal ?? `status ${status}` });
     });
   });
 }
 
-/** Runs files, `jobs` at a time. @returns the result of `run` for each */
-async function runAll(names, { jobs, env }) {
+/** Runs files, `jobs` at a time. @returns `resultOf` each */
+async function runAll(names, { jobs, env }, expected) {
   const left = [...names];
   const results = [];
   const job = async () => {
     for (let name = left.shift(); name !== undefined; name = left.shift()) {
       const startMs = performance.now();
-      const result = await run(name, env);
+      const { tap, exit } = await run(name, env);
+      const result = resultOf(name, tap, exit, expected);
       results.push(result);
       const seconds = Math.round((performance.now() - startMs) / 1000);
       console.log(`${String(results.length).padStart(4)}/${names.length} ${
@@ -150,22 +205,38 @@ function detail(diag) {
 }
 
 /** A line for each failed assertion of a file, followed by its diagnostics. */
-function failures({ name, tap, died }) {
-  const failed = Parser.parse(tap, { flat: true })
-    .filter(([kind, result]) => kind === 'assert' && !result.ok && !result.todo && !result.skip)
-    .flatMap(([, result]) => [`failed: ${name}: ${result.fullname}`, ...detail(result.diag)]);
-  return died === null ? failed : [...failed, `failed: ${name}: ${died}`];
+function failures({ name, tap, problems }) {
+  const failed = assertionsOf(tap).filter((result) => !result.ok && !result.todo && !result.skip)
+    .flatMap((result) => [`failed: ${name}: ${result.fullname}`, ...detail(result.diag)]);
+  return [...failed, ...problems.map((problem) => `failed: ${name}: ${problem}`)];
 }
 
-const [group, ...words] = process.argv.slice(2);
+/** A line for each reason, with the number of skips and their files. */
+function skipLines(skips) {
+  return [...new Set(skips.map((skip) => skip.reason))].sort().map((reason) => {
+    const same = skips.filter((skip) => skip.reason === reason);
+    const files = [...new Set(same.map((skip) => skip.file))].sort();
+    const more = files.length - SKIP_FILES_MAX;
+    return `skipped: ${reason}: ${same.length} in ${files.slice(0, SKIP_FILES_MAX).join(', ')}${
+      more > 0 ? ` and ${more} more` : ''}`;
+  });
+}
+
+const args = process.argv.slice(2);
+const [group, ...words] = args.filter((arg) => arg !== STRICT_SKIPS);
 const names = group in GROUPS ? filesOf(GROUPS[group], words) : [];
 if (names.length === 0) {
-  console.error(`usage: node scripts/test.js ${Object.keys(GROUPS).join('|')} [WORD...]: no such test`);
+  console.error(`usage: node scripts/test.js ${Object.keys(GROUPS).join('|')} [${
+    STRICT_SKIPS}] [WORD...]: no such test`);
   process.exit(2);
 }
+const expected = args.includes(STRICT_SKIPS) ? readExpectedSkips() : null;
 await bundleTap();
-const results = await runAll(names, GROUPS[group]);
+const results = await runAll(names, GROUPS[group], expected);
+const skips = results.flatMap((r) => r.skips);
+const [passed, failed] = ['passed', 'failed'].map((of) => results.reduce((n, r) => n + r[of], 0));
+for (const line of skipLines(skips)) console.log(line);
 for (const line of results.filter((r) => r.failed > 0).flatMap(failures)) console.log(line);
-const sum = (of) => results.reduce((total, r) => total + r[of], 0);
-console.log(`\n${sum('passed')} passed, ${sum('failed')} failed`);
-process.exitCode = sum('failed') === 0 ? 0 : 1;
+if (passed + failed === 0) console.log('failed: every test was skipped');
+console.log(`\n${passed} passed, ${failed} failed, ${skips.length} skipped`);
+process.exitCode = failed === 0 && passed > 0 ? 0 : 1;

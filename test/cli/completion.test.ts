@@ -7,16 +7,13 @@ import { join } from 'node:path';
 import t from 'tap';
 import { COMMANDS } from '../../host/cli/commands.js';
 import { completionScripts } from '../../host/cli/commands/completion.js';
+import { skipWithout } from '../lib/mounted.js';
 import { tempDir } from '../lib/shared.js';
 
 const { dir: folder, remove } = tempDir('completion');
 t.teardown(remove);
 for (const [shell, text] of Object.entries(completionScripts(COMMANDS))) {
   writeFileSync(join(folder, `scoutfs.${shell}`), text);
-}
-
-function skipWithout(shell: string): false | string {
-  return spawnSync(shell, ['--version']).error === undefined ? false : `no ${shell}`;
 }
 
 /** What a shell's program says. @throws when it complains */

@@ -11,6 +11,7 @@ import { probeDevice } from '../../host/disk/probe.js';
 import { openDevice } from '../../host/env/device.js';
 import { realEnv } from '../../host/env/env.js';
 import { imageDevice, imageFile } from '../lib/image.js';
+import { skipWithout } from '../lib/mounted.js';
 import { tempDir } from '../lib/shared.js';
 
 const MIB = 2 ** 20;
@@ -88,16 +89,12 @@ t.test('the real tools', async (t) => {
     [/FAT/, 'mkfs.vfat', []],
   ];
   for (const [what, cmd, args] of tools) {
-    const path = imageFile(dir, 'img', 512 * MIB);
-    try {
-      execFileSync(cmd, [...args, path], { stdio: 'ignore' });
-    } catch (e) {
-      t.comment(`${cmd} cannot be used here: ${(e as Error).message.split('\n')[0] ?? ''}`);
-      continue;
-    }
-    const dev = await openDevice(path);
-    t.match(await probeDevice(dev), what, cmd);
-    await dev.close();
+    await t.test(cmd, { skip: skipWithout(cmd) }, async (t) => {
+      const path = imageFile(dir, 'img', 512 * MIB);
+      execFileSync(cmd, [...args, path], { stdio: 'pipe' });
+      const dev = await openDevice(path);
+      t.match(await probeDevice(dev), what, cmd);
+      await dev.close();
+    });
   }
-  t.pass();
 });

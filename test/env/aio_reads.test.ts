@@ -30,13 +30,13 @@ function numberOf(buf: Uint8Array, unit: number): number {
   return new DataView(buf.buffer, buf.byteOffset).getUint32(unit * UNIT, true);
 }
 
-type Test = Pick<typeof t, 'teardown' | 'comment'>;
+type Test = Pick<typeof t, 'teardown' | 'pass'>;
 
 /** A loop device on `path`, or `path` itself where there is none. */
 async function openLoop(tt: Test, path: string): Promise<Device> {
   const r = spawnSync('losetup', ['-f', '--show', '--direct-io=on', path], { encoding: 'utf8' });
   const dev = r.status === 0 ? r.stdout.trim() : path;
-  if (dev === path) tt.comment('no loop devices here: only the thread pool is tried');
+  if (dev === path) tt.pass('on a block device', { skip: 'no loop devices' });
   const device = await openDevice(dev, { loopReads: true });
   tt.teardown(async () => {
     await device.close();
@@ -52,7 +52,7 @@ void t.test('reads give what is there', { skip }, async (tt) => {
   tt.teardown(remove);
   image(join(dir, 'image'));
   const device = await openLoop(tt, join(dir, 'image'));
-  tt.comment(loopReads() === null ? 'no asynchronous I/O here' : 'with asynchronous I/O');
+  if (loopReads() === null) tt.pass('with Linux AIO', { skip: 'no Linux AIO' });
   const wrong: number[] = [];
   await Promise.all(Array.from({ length: MANY }, async (_, i) => {
     // a few are too large for the event loop

@@ -4,7 +4,7 @@
  * all, several times, and short interruptions that nobody is fenced for.
  */
 import t from 'tap';
-import { nightly } from '../lib/mounted.js';
+import { nightly, skipWithout } from '../lib/mounted.js';
 import { havePacketFilter, skipWithoutNetns } from '../lib/netns.js';
 import type { Fault, Loss } from './lost_hosts.js';
 import { FAULTS, loseHosts } from './lost_hosts.js';
@@ -31,7 +31,9 @@ t.setTimeout(LIMIT_MS);
 const how = { skip: skipWithoutNetns(), timeout: LIMIT_MS };
 void t.test('three hosts lose one', how, async (tt) => {
   const filters = havePacketFilter();
-  if (!filters) tt.comment('no packet filter (package nftables): only cables are cut');
+  if (!filters) {
+    tt.pass('one-way partitions', { skip: skipWithout('nft') || 'no nftables in this kernel' });
+  }
   const possible = (fault: Fault): Fault =>
     fault === 'kill' || fault === 'stop' || filters ? fault : 'cable';
   const losses = (nightly() ? longForm() : shortForm())

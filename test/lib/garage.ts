@@ -38,7 +38,10 @@ export interface Garage {
 
 /** The `skip` option of a test. */
 export function skipWithoutGarage(): false | string {
-  return spawnSync('garage', ['--version']).status === 0 ? false : 'garage is not on PATH';
+  if (spawnSync('garage', ['--version']).status === 0) return false;
+  // .ci/run can install Garage only with micromamba.
+  const installable = spawnSync('micromamba', ['--version']).error === undefined;
+  return installable ? 'garage is not on PATH' : 'neither garage nor micromamba is on PATH';
 }
 
 async function freePorts(count: number): Promise<number[]> {

@@ -8,7 +8,7 @@ import { createSocket } from 'node:dgram';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { Rig, freePort, processesOf, sh, skipWithoutFuse } from '../lib/mounted.js';
+import { Rig, freePort, processesOf, sh, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
 import type { Result } from '../lib/mounted.js';
 import { repoDir } from '../lib/shared.js';
 
@@ -101,7 +101,7 @@ void t.test('devices', { skip }, async (tt) => {
     sh(`truncate -s 64M ${ext4} && mkfs.ext4 -q ${ext4} 2>&1`);
     refused(tt, 'ext4', mount(rig, { meta: ext4 }), /ext4\.img: no scoutfs super block/);
   } else {
-    tt.comment('no mkfs.ext4: the foreign device is not tried');
+    tt.pass('ext4', { skip: 'no mkfs.ext4' });
   }
   refused(tt, 'check of the wrong order', rig.scoutfs('check', none, rig.data),
     /failed to open '.*none\.img': No such file/, 2);
@@ -212,7 +212,7 @@ void t.test('the machine', { skip }, async (tt) => {
     refused(tt, 'not root', run('setpriv', ['--reuid', '65534', 'env', 'NODE_OPTIONS=', process.execPath, ...words]),
       /mounting needs root/);
   } else {
-    tt.comment('no setpriv, or the program is not readable for others: "not root" is not tried');
+    tt.pass('not root', { skip: skipWithout('setpriv') || 'only root can read the checkout' });
   }
   if (spawnable('unshare', '-m', 'true')) {
     const within = (prepare: string): Result => run('unshare', ['-m', 'bash', '-c',
@@ -223,7 +223,7 @@ void t.test('the machine', { skip }, async (tt) => {
     refused(tt, 'a /dev/fuse that is something else',
       within('mount --bind /dev/null /dev/fuse'), /cannot mount on .*mnt: /);
   } else {
-    tt.comment('unshare does not work here: a machine without /dev/fuse is not tried');
+    tt.pass('no /dev/fuse', { skip: 'no mount namespaces' });
   }
   tt.strictSame(traces(rig), [], 'nothing is left');
   rig.mount();
@@ -271,7 +271,7 @@ void t.test('mount.scoutfs', { skip }, async (tt) => {
       fs.unlinkSync(HELPER);
     }
   } else {
-    tt.comment(`${HELPER} exists: mount -t scoutfs is not tried`);
+    tt.pass('mount -t scoutfs', { skip: `a mount helper is installed at ${HELPER}` });
   }
   tt.strictSame(traces(rig), [], 'nothing is left');
   tt.strictSame(rig.check(), [], 'the volume is sound');

@@ -13,10 +13,11 @@ const { O_EXCL, O_RDONLY } = fs.constants;
 const WATCH_MS = nightly() ? 20_000 : 300;
 
 /** A loop device over a file, or null where there are none; taken away when the test ends. */
-function loop(tt: Pick<typeof t, 'teardown' | 'comment'>, ...args: string[]): string | null {
+function loop(tt: Pick<typeof t, 'teardown' | 'pass'>, ...args: string[]): string | null {
   const r = spawnSync('losetup', ['-f', '--show', ...args], { encoding: 'utf8' });
   if (r.status !== 0) {
-    tt.comment(`no loop devices: ${r.error?.message ?? r.stderr.trim()}`);
+    const reason = r.error?.message ?? r.stderr.trim();
+    tt.pass('on a block device', { skip: `no loop devices: ${reason}` });
     return null;
   }
   const dev = r.stdout.trim();

@@ -165,7 +165,7 @@ void t.test('a device that takes no writes', { skip, timeout: TIMEOUT_MS }, asyn
   fs.mkdirSync(small);
   const mounted = spawnSync('mount', ['-t', 'tmpfs', '-o', 'size=64M', 'none', small]);
   if (mounted.status !== 0) {
-    tt.comment(`no tmpfs can be mounted: ${mounted.stderr.toString()}`);
+    tt.pass('a full device', { skip: `cannot mount a tmpfs: ${mounted.stderr.toString().trim()}` });
     return;
   }
   tt.teardown(() => { spawnSync('umount', ['-l', small]); });

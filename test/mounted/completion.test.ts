@@ -5,7 +5,7 @@ import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { Rig, skipWithoutFuse } from '../lib/mounted.js';
+import { Rig, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
 
 t.test('umount is offered mounted volumes', { skip: skipWithoutFuse() }, async (t) => {
   const rig = new Rig('completion it\'s');
@@ -23,7 +23,8 @@ t.test('umount is offered mounted volumes', { skip: skipWithoutFuse() }, async (
     COMP_WORDS=(scoutfs umount "$2") COMP_CWORD=2 COMP_POINT=\${#COMP_LINE}; _scoutfs
     eval "printf '%s\\n' \${COMPREPLY[@]}"`);
   t.equal(bash, rig.mnt);
-  if (spawnSync('fish', ['--version']).error !== undefined) return;
-  const fish = say('fish', ['--no-config'], 'source $argv[1]; __scoutfs_mounts');
-  t.ok(fish.split('\n').includes(rig.mnt), fish);
+  await t.test('fish', { skip: skipWithout('fish') }, async (t) => {
+    const fish = say('fish', ['--no-config'], 'source $argv[1]; __scoutfs_mounts');
+    t.ok(fish.split('\n').includes(rig.mnt), fish);
+  });
 });

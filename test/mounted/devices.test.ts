@@ -34,7 +34,7 @@ function openFlags(pid: number, path: string): number[] {
   });
 }
 
-type Test = Pick<typeof t, 'equal' | 'ok' | 'strictSame' | 'comment'>;
+type Test = Pick<typeof t, 'equal' | 'ok' | 'strictSame' | 'pass'>;
 
 /** A volume on these devices works, and its daemon reads and writes them directly. */
 async function tryDevices(tt: Test, rig: Rig, meta: string, data: string): Promise<void> {
@@ -45,7 +45,7 @@ async function tryDevices(tt: Test, rig: Rig, meta: string, data: string): Promi
   for (const path of [meta, data]) {
     const flags = openFlags(rig.daemonPid, path);
     tt.ok(flags.length > 0, `${path} is open`);
-    if (!directWorks(path)) tt.comment(`no direct I/O on ${path}`);
+    if (!directWorks(path)) tt.pass(path, { skip: 'no direct I/O on this file system' });
     else tt.ok(flags.every((f) => (f & O_DIRECT) !== 0), `${path} is opened for direct I/O`);
   }
   sh('mkdir d; seq 100000 > d/numbers; seq 50000 >> d/numbers; sync d/numbers', rig.mnt);
@@ -76,8 +76,8 @@ void t.test('block devices', { skip }, async (tt) => {
   for (const image of [rig.meta, rig.data]) {
     const r = spawnSync('losetup', ['-f', '--show', image], { encoding: 'utf8' });
     if (r.status !== 0) {
-      tt.comment(`no loop devices here, block devices are not tried: ${
-        r.error?.message ?? r.stderr.trim()}`);
+      const reason = r.error?.message ?? r.stderr.trim();
+      tt.pass('on block devices', { skip: `no loop devices: ${reason}` });
       return;
     }
     loops.push(r.stdout.trim());

@@ -17,7 +17,7 @@ import { realEnv } from '../../host/env/env.js';
 import { decodeQuorumBlock, encodeQuorumBlock } from '../../host/server/quorum/quorum_block.js';
 import { ClusterMounts, until } from '../lib/clustermounts.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
-import { Rig, freePort, nightly, sh, skipWithoutFuse } from '../lib/mounted.js';
+import { Rig, freePort, sh, skipUnlessNightly, skipWithoutFuse } from '../lib/mounted.js';
 import { NetHosts, skipWithoutNetns } from '../lib/netns.js';
 import { setXattr } from '../lib/posix.js';
 import { tempDir } from '../lib/shared.js';
@@ -192,7 +192,7 @@ function reports(tt: Pick<typeof t, 'match' | 'notMatch' | 'equal'>, rig: Rig): 
 }
 
 /** Hosts with networks of their own, where nobody runs scoutfs-fenced. */
-void t.test('three hosts', { skip: nightly() ? skipWithoutNetns() : 'only in scripts/nightly',
+void t.test('three hosts', { skip: skipUnlessNightly() || skipWithoutNetns(),
   timeout: TIMEOUT_MS }, async (tt) => {
   const { dir, remove } = tempDir('doctor-hosts');
   const net = new NetHosts(dir, 3);
@@ -282,7 +282,7 @@ void t.test('a small volume with two slots', { skip, timeout: TIMEOUT_MS }, asyn
     [['a device has shrunk', 'devices', 'trouble', /is more than .*data\.img has/]]);
   fs.mkdirSync(tight);
   if (spawnSync('mount', ['-t', 'tmpfs', '-o', 'size=64M', 'none', tight]).status !== 0) {
-    tt.comment('no tmpfs can be mounted');
+    tt.pass('a sparse image that cannot grow', { skip: 'cannot mount a tmpfs' });
     return;
   }
   const image = join(tight, 'data.img');

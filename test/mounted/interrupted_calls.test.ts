@@ -23,7 +23,7 @@ t.test('reads of a block device survive EINTR', { skip }, async (t) => {
     if (loop !== '') execFileSync('losetup', ['-d', loop]);
   });
   if (loop === '') {
-    t.pass('no loop device could be set up', { skip: true });
+    t.pass('on a block device', { skip: 'no loop devices' });
     return;
   }
   rig.must(...rig.mountArgs().map((arg) => arg === rig.data ? loop : arg));

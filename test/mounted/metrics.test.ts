@@ -11,10 +11,11 @@ import t from 'tap';
 import type { Histogram } from '../../host/observe/op_times.js';
 import type { MetricValues } from '../../host/super/metrics/table.js';
 import { eventually } from '../lib/nodes.js';
-import { Rig, freePort, skipWithoutFuse } from '../lib/mounted.js';
+import { Rig, freePort, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
 import { repoDir } from '../lib/shared.js';
 
 const skip = skipWithoutFuse();
+const WITH_PROMTOOL = { skip: skipWithout('promtool') };
 const FILE_BYTES = 40_960;
 
 function values(rig: Rig): MetricValues {
@@ -63,7 +64,7 @@ void t.test('numbers follow what is done', { skip }, async (tt) => {
   tt.match(text, `scoutfs_staged_bytes_total{fsid="`);
   tt.match(text, `,mountpoint="${rig.mnt}"} ${FILE_BYTES}\n`);
   const promtool = spawnSync('promtool', ['check', 'metrics'], { input: text, encoding: 'utf8' });
-  if (promtool.error === undefined) tt.match(promtool, { status: 0, stderr: '' });
+  tt.match(promtool, { status: 0, stderr: '' }, 'promtool accepts the metrics', WITH_PROMTOOL);
   rig.umount();
   await tt.rejects(fetch(`http://127.0.0.1:${port}/metrics`), 'nobody answers after the unmount');
 });
@@ -100,5 +101,5 @@ void t.test('the examples name what there is', async (tt) => {
   }
   const rules = spawnSync('promtool',
     ['check', 'rules', join(repoDir, 'packaging', 'prometheus-rules.yml')], { encoding: 'utf8' });
-  if (rules.error === undefined) tt.match(rules, { status: 0 });
+  tt.match(rules, { status: 0 }, 'promtool accepts the alert rules', WITH_PROMTOOL);
 });

@@ -20,12 +20,14 @@ mkdir mnt/d; echo text >mnt/d/a; mv mnt/d/a mnt/d/b; ln mnt/d/b mnt/c; echo more
 dd if=mnt/c of=mnt/e conv=fsync status=none; cat mnt/d/b mnt/e; ls mnt mnt/d | xargs
 $s umount mnt; ls -A mnt | wc -l`;
 
+const skip = skipWithoutFuse() || (process.arch !== 'x64' && 'user-mode-linux needs x86-64');
+
 t.setTimeout(LIMIT_SECS * 1000);
-t.test('a volume under Linux 6.1', { skip: skipWithoutFuse() }, (tt) => {
+t.test('a volume under Linux 6.1', { skip }, (tt) => {
   const r = spawnSync('scripts/in-older-kernel', [`uname -r; ${STORY}`], {
     encoding: 'utf8', env: { ...process.env, NODE_OPTIONS: '', LIMIT: String(LIMIT_SECS) },
   });
-  if (r.status === MISSING) tt.comment(`skipped: ${r.stderr}`);
+  if (r.status === MISSING) tt.pass('the guest starts', { skip: r.stderr.trim() });
   else {
     tt.equal(r.status, 0, r.stderr);
     // what a console shows

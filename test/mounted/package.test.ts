@@ -9,7 +9,7 @@ import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Test } from 'tap';
 import t from 'tap';
-import { nightly, skipWithoutFuse } from '../lib/mounted.js';
+import { skipUnlessNightly, skipWithoutFuse } from '../lib/mounted.js';
 import { repoDir, tempDir } from '../lib/shared.js';
 
 const FILES_MAX = 130;
@@ -34,7 +34,11 @@ function installed(tt: Test, name: string, source: string): void {
   writeFileSync(join(project, 'a.js'), 'import { Mount, ScoutfsError, format, mkfs } from "scoutfs";\n' +
     'console.log(typeof Mount.start, typeof mkfs, ScoutfsError.name, format.SuperBlock.size > 0);');
   tt.equal(run(project, 'node', 'a.js').trim(), 'function function ScoutfsError true', 'the library');
-  if (skipWithoutFuse() !== false) return;
+  const skip = skipWithoutFuse();
+  if (skip !== false) {
+    tt.pass('a mount works', { skip });
+    return;
+  }
   run(project, 'npx', 'scoutfs', 'demo', 'd');
   try {
     writeFileSync(join(project, 'd', 'mnt', 'file'), 'text');
@@ -57,7 +61,7 @@ t.test('a packed file', async (tt) => {
   installed(tt, 'packed', join(dir, packed.filename));
 });
 
-t.test('a git address', { skip: nightly() ? false : 'the long form' }, async (tt) => {
+t.test('a git address', { skip: skipUnlessNightly() }, async (tt) => {
   run(dir, 'git', 'clone', '-q', repoDir, 'clone');
   installed(tt, 'git', `git+file://${join(dir, 'clone')}`);
 });

@@ -9,7 +9,7 @@
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { Rig, nightly } from '../lib/mounted.js';
+import { Rig, skipUnlessNightly } from '../lib/mounted.js';
 import { programPath } from '../lib/shared.js';
 import { boot, skipWithoutSystemd } from '../lib/systemd.js';
 
@@ -19,7 +19,7 @@ const WHERE = '/srv/volume';
 const UNIT_SECS = 500;
 const LIMIT_MS = 900_000;
 
-const how = { skip: nightly() ? skipWithoutSystemd() : 'the long form', timeout: LIMIT_MS };
+const how = { skip: skipUnlessNightly() || skipWithoutSystemd(), timeout: LIMIT_MS };
 t.setTimeout(LIMIT_MS);
 
 t.test('boot, write, power off', how, async (tt) => {

@@ -1,0 +1,92 @@
+/**
+ * The test runner (scripts/test.js), run on a scratch checkout with small test files: its counts,
+ * its exit status, and the list of expected skips.
+ */
+import { spawnSync } from 'node:child_process';
+import * as fs from 'node:fs';
+import { dirname, join } from 'node:path';
+import t from 'tap';
+import { repoDir, tempDir } from '../lib/shared.js';
+
+const TESTS = {
+  'good/passes': "t.test('a', async (t) => { t.pass('one'); t.pass('two'); });",
+  'good/skips': `t.test('whole', { skip: 'needs root' }, async (t) => { t.fail('not run'); });
+    t.test('part', async (t) => { t.equal(1, 2, 'nested', { skip: 'no tool: #1' }); });`,
+  'good/skips_too': "t.test('whole', { skip: 'needs root' }, async () => {});",
+  'bad/fails': "t.pass('one'); t.equal(1, 2, 'wrong');",
+  'bad/crashes': "t.pass('one'); process.kill(process.pid, 'SIGKILL');",
+  'bad/registers_nothing': '',
+};
+
+const { dir, remove } = tempDir('scoutfs-runner');
+t.teardown(remove);
+
+function write(path: string, text: string): void {
+  fs.mkdirSync(dirname(join(dir, path)), { recursive: true });
+  fs.writeFileSync(join(dir, path), text);
+}
+
+write('package.json', '{ "type": "module" }');
+write('scripts/test.js', fs.readFileSync(join(repoDir, 'scripts', 'test.js'), 'utf8'));
+write('dist/test/lib/no_async_hooks.js', '');
+for (const [name, code] of Object.entries(TESTS)) {
+  write(`dist/test/${name}.test.js`, `import t from 'tap';\n${code}\n`);
+}
+fs.symlinkSync(join(repoDir, 'node_modules'), join(dir, 'node_modules'));
+
+/** Runs the runner. `lines` is its output without progress and diagnostics. */
+function run(...args: string[]): { status: number | null; lines: string[] } {
+  const r = spawnSync(process.execPath, [join(dir, 'scripts', 'test.js'), 'quick', ...args],
+    { encoding: 'utf8', env: { PATH: process.env['PATH'] } });
+  return { status: r.status, lines: (r.stdout + r.stderr).split('\n').filter((l) => /^\S/.test(l)) };
+}
+
+t.test('skips are counted and explained', async (t) => {
+  t.strictSame(run('good/'), { status: 0, lines: [
+    'skipped: needs root: 2 in good/skips, good/skips_too',
+    'skipped: no tool: #1: 1 in good/skips',
+    '2 passed, 0 failed, 3 skipped',
+  ] });
+});
+
+t.test('a run in which nothing passes fails', async (t) => {
+  t.strictSame(run('skips_too'), { status: 1, lines: [
+    'skipped: needs root: 1 in good/skips_too',
+    'failed: every test was skipped',
+    '0 passed, 0 failed, 1 skipped',
+  ] });
+});
+
+t.test('failures, crashes and files without tests', async (t) => {
+  const { status, lines } = run('bad/');
+  t.equal(status, 1);
+  t.equal(lines.pop(), '1 passed, 3 failed, 0 skipped');
+  t.strictSame(lines.sort(), [
+    'failed: bad/crashes: exited with SIGKILL before the last test',
+    'failed: bad/fails: wrong',
+    'failed: bad/registers_nothing: neither ran nor skipped a test',
+  ]);
+});
+
+t.test('--strict-skips accepts only the listed skips', async (t) => {
+  write('test/expected-skips.txt', '# comment\n\ngood/skips | needs root | why\n* | no tool | why\n');
+  t.strictSame(run('--strict-skips', 'good/'), { status: 1, lines: [
+    'skipped: needs root: 1 in good/skips',
+    'skipped: no tool: #1: 1 in good/skips',
+    'failed: good/skips_too: whole: skipped (needs root), but test/expected-skips.txt does not ' +
+      'list that',
+    '2 passed, 1 failed, 2 skipped',
+  ] });
+  write('test/expected-skips.txt', '* | needs root\n');
+  t.strictSame(run('--strict-skips', 'good/'), { status: 2,
+    lines: ['test/expected-skips.txt:1: expected FILE | REASON | WHY CI ACCEPTS IT'] });
+});
+
+t.test('the committed list is valid, and names only existing files', async (t) => {
+  const list = fs.readFileSync(join(repoDir, 'test', 'expected-skips.txt'), 'utf8');
+  write('test/expected-skips.txt', list);
+  t.strictSame(run('--strict-skips', 'passes'),
+    { status: 0, lines: ['2 passed, 0 failed, 0 skipped'] });
+  t.strictSame([...list.matchAll(/^[\w/]+/gm)].map(([name]) => name)
+    .filter((name) => !fs.existsSync(join(repoDir, 'test', `${name}.test.ts`))), []);
+});
