@@ -1,4 +1,4 @@
-/** Cursors: their text is what archives keep for years. */
+/** The text form of cursors, which archives store for years. */
 import t from 'tap';
 import { cursorText, parseCursor } from '../../host/archive/changes.js';
 

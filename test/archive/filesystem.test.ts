@@ -1,6 +1,6 @@
 /**
- * The library for programs that use a mount, over a kernel made of functions: how long answers go
- * on, that 64 bits stay exact, and that the memory a call points to is passed along.
+ * The client library over a fake kernel: continuation of long results, exact 64-bit values, and
+ * passing the buffers that an ioctl points to.
  */
 import t from 'tap';
 import type { Test } from 'tap';

@@ -1,4 +1,4 @@
-/** The text form of quota rules: what upstream printed is read and printed the same. */
+/** The text form of quota rules: upstream's output is parsed and printed unchanged. */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import fc from 'fast-check';

@@ -1,6 +1,6 @@
 /**
- * What the macro benchmark makes of its rounds: medians, ratios to the base, the comparison with
- * an earlier run, a page on which names stay text, and options that it refuses before it begins.
+ * The macro benchmark's reports: medians, ratios to the baseline, comparison with an earlier run,
+ * escaping of names in the page, and options that are rejected up front.
  */
 import { spawnSync } from 'node:child_process';
 import { fileURLToPath } from 'node:url';

@@ -1,6 +1,6 @@
 /**
- * The commands of the archive interfaces without a mount: what is wrong with arguments is said
- * before anything is opened, and a path that is no scoutfs gives one clear failure.
+ * The archive interface commands without a mount: argument errors are reported before anything is
+ * opened, and a path outside scoutfs gives one clear error.
  */
 import t from 'tap';
 import { COMMANDS } from '../../host/cli/commands.js';

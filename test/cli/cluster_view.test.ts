@@ -1,6 +1,6 @@
 /**
- * What `scoutfs cluster` makes of the files of control trees: of members and clients, of
- * several volumes, and of trees that answer nothing or nonsense.
+ * How `scoutfs cluster` interprets control trees: members and clients, several volumes, and trees
+ * that do not respond or return garbage.
  */
 import t from 'tap';
 import * as F from '../../host/core/format.js';

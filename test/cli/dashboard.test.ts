@@ -1,6 +1,6 @@
 /**
- * The dashboard without mounts: how counters become lines, who gets the page, and that names of
- * users and peers stay text in it.
+ * The dashboard without mounts: turning counters into charts, access control, and escaping of user
+ * and peer names.
  */
 import t from 'tap';
 import { Feed } from '../../host/cli/dashboard/feed.js';

@@ -1,7 +1,7 @@
 /**
- * What `scoutfs doctor` says of machines that this one is not: files of /proc, /sys and /etc, what
- * devices and control trees have shown, are prepared. Each row is a trouble that has to be named,
- * and none of them is named before. Troubles on real mounts: test/mounted/doctor.test.ts.
+ * `scoutfs doctor` on fake machines, with prepared files of /proc, /sys and /etc, devices and
+ * control trees. Each row is a problem that must be reported once it is injected, and not before.
+ * Problems on real mounts: test/mounted/doctor.test.ts.
  */
 import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';

@@ -1,6 +1,6 @@
 /**
- * `scoutfs dump-metadata` and `load-metadata` as people type them: pipes, and every file and
- * device that is not what they meant.
+ * The commands `scoutfs dump-metadata` and `load-metadata`: pipes, and every kind of wrong file or
+ * device.
  */
 import { execFileSync } from 'node:child_process';
 import { mkdirSync, readFileSync, readdirSync, symlinkSync, writeFileSync } from

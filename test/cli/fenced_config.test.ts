@@ -1,6 +1,6 @@
 /**
- * The configuration of the fencing daemon: what bash makes of the file is what is used, and
- * what bash complains of is refused in one line.
+ * The fencing daemon's configuration: bash evaluates the file, and a bash error is reported in one
+ * line.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';

@@ -1,6 +1,6 @@
 /**
- * The frame as a program: usage, help, argument errors and exit codes as upstream
- * has them, and the manual page.
+ * The command-line framework, run as a program: upstream's usage, help, argument errors and exit
+ * codes, and the man page.
  */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';

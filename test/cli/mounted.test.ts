@@ -1,6 +1,6 @@
 /**
- * What df and counters print, without a mount: df of upstream's volumes against what
- * upstream printed, counters of a made-up directory.
+ * The output of df and counters, without a mount: df is compared with upstream's output for
+ * upstream's volumes, and counters reads a fake directory.
  */
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';

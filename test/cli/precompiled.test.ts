@@ -1,6 +1,6 @@
 /**
- * Programs that start from compiled code (scripts/precompile.js): this Node accepts it, and they
- * do the same without.
+ * Programs that start from precompiled code (scripts/precompile.js): this Node accepts the code,
+ * and the programs behave the same without it.
  */
 import { execFileSync, spawnSync } from 'node:child_process';
 import { copyFileSync, cpSync, mkdirSync, readdirSync } from 'node:fs';

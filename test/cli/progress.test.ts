@@ -1,5 +1,5 @@
 /**
- * What progress says of pace, time left, and what an unmount waits for.
+ * Progress output: rate, time left, and what an unmount is waiting for.
  */
 import t from 'tap';
 import { paceText } from '../../host/cli/progress.js';

@@ -1,16 +1,16 @@
 /**
- * One fault in a cluster that is otherwise well: some hosts are cut off for a while and return.
+ * A single fault in a healthy cluster: some hosts are partitioned for a while and then return.
  *
- * The faults that the nemesis draws overlap, so that hardly a host is above suspicion. Here
- * it is known who was well all the while, and more can be asked:
+ * The nemesis's faults overlap, so hardly any host is known to be healthy. Here the healthy hosts
+ * are known, which allows stronger assertions:
  *
  *   - no healthy host is fenced
- *   - a leader that most members could hear all the while still leads when the others are back
- *   - service does not stand still: whoever is well can create a file and sync it
+ *   - a leader that most members could always reach still leads when the others are back
+ *   - service continues: every healthy host can create a file and sync it
  *
- * In some runs the members that were away are of upstream's kind, which stand for election
- * without asking: then another leader may follow, but a healthy host is not fenced either.
- * Source: quorum.md 5, 6; decisions 14 and 16.
+ * In some runs the partitioned members behave like upstream's, which stand for election without a
+ * pre-vote. The leader may then change, but still no healthy host is fenced. Source: quorum.md 5,
+ * 6; decisions 14 and 16.
  */
 import { ROOT_INO } from '../../host/core/constants.js';
 import { asScoutfsError } from '../../host/observe/errors.js';

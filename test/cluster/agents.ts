@@ -1,10 +1,9 @@
 /**
- * The archive of a simulated cluster: brings back what operations wait for.
+ * The archive agents of a simulated cluster, which stage the data that operations wait for.
  *
- * An agent runs on each mount and asks now and then who waits there (DATA_WAITING); the data
- * comes back through that mount or through any other, a piece at a time. What was released
- * behind the end of a file cannot be staged, and is punched. The archive gives fresh bytes each
- * time: so a stage that did not reach the file would be noticed.
+ * An agent on each mount polls its waiters (DATA_WAITING), and stages the data in pieces through
+ * that mount or any other. Released blocks past EOF cannot be staged and are punched. Each stage
+ * uses fresh bytes, so that one that did not reach the file is detected.
  */
 import { ROOT_INO } from '../../host/core/constants.js';
 import { asScoutfsError } from '../../host/observe/errors.js';

@@ -1,6 +1,6 @@
 /**
- * Simulated clusters: a run is its seed, some seeds without a violation, and some broken
- * rules that are noticed. scripts/nightly runs many seeds and all broken rules.
+ * Simulated clusters: a seed determines its run, some seeds pass without a violation, and some
+ * mutations are detected. scripts/nightly runs many seeds and all mutations.
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';

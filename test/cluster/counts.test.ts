@@ -1,10 +1,10 @@
 /**
- * What it costs that others exist, in messages and commits, exactly.
+ * The exact cost of clustering, in messages and commits.
  *
- * Several mounts in one simulated world, without background work: the same operations lead
- * to the same messages every time. Mounts that keep to directories of their own must not
- * cost each other anything; those that share pay one commit for each time that written
- * items change hands, and nothing for what is only read.
+ * Several mounts run in one simulation without background work, so the same operations always
+ * produce the same messages. Mounts that stay in their own directories must not add cost to each
+ * other. Sharing costs one commit each time dirty items move to another mount, and none for items
+ * that are only read.
  */
 import t from 'tap';
 import {

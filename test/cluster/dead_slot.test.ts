@@ -1,6 +1,6 @@
 /**
- * The leader's host is gone for good; the others fence it, go on, and unmount. Its slot can be
- * taken out of the configuration then, and the volume is used without it.
+ * The leader's host is lost permanently; the others fence it, continue, and unmount. Its slot can
+ * then be removed from the configuration, and the volume works without it.
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';

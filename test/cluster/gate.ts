@@ -1,10 +1,9 @@
 /**
- * A process can be stopped (SIGSTOP, a virtual machine that is not scheduled) and go on:
- * meanwhile what should have happened to it waits.
+ * Stopping and resuming a process (SIGSTOP, or a virtual machine that is not scheduled). Its events
+ * are queued while it is stopped.
  *
- * Timers that ran out and datagrams and bytes that came are handed over, timers first and
- * each in an event of its own, when the process goes on. Threads have gates of their own
- * behind the gate of their process.
+ * On resume, expired timers are delivered first, then received datagrams and bytes, each in its own
+ * event. Each thread has its own gate behind the gate of its process.
  */
 import type { SimClock } from '../lib/simclock.js';
 

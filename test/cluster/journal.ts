@@ -1,10 +1,9 @@
 /**
- * What is committed, read from the devices.
+ * Which transactions are committed, read from the devices.
  *
- * Whenever a server begins to write a super block, its log trees are read from the
- * device: they say which transaction of each mount was committed last. Which super block
- * is on the device now, or was kept by a power cut, then says what is durable.
- * Source: server.md 4.3, forest.md 1.
+ * Whenever a server starts to write a super block, its log trees are read from the device. They
+ * identify each mount's last committed transaction. The super block that is now on the device, or
+ * that survived a power cut, then determines what is durable. Source: server.md 4.3, forest.md 1.
  */
 import { SUPER_BLKNO, SuperBlock } from '../../host/core/format.js';
 import { LOG_TREES_FINALIZED, LOG_TREES_ZONE, LogTrees, NetRoots } from

@@ -1,10 +1,10 @@
 /**
  * `npm run sim -- --seed N [--seeds N] [--processes N] [--trace]`: runs seeds of the cluster
- * simulator. `npm run sim -- --mutations`: breaks one rule after the other until the
- * simulator notices.
+ * simulator. `npm run sim -- --mutations`: injects each mutation in turn and runs until the
+ * simulator detects it.
  *
- * Ends with 0 when no seed showed a violation, or every broken rule was noticed; with 1
- * otherwise; with 2 for bad arguments.
+ * Exits with 0 if no seed found a violation, or every mutation was detected; with 2 for bad
+ * arguments; and with 1 otherwise.
  */
 import type { RunOptions } from './cluster.js';
 import { MUTATIONS, mutationNamed } from './mutations.js';

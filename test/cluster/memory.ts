@@ -1,11 +1,10 @@
 /**
- * WebAssembly memories that are used again.
+ * Reuse of WebAssembly memories.
  *
- * Every core has a memory of its own, and to get one from the system takes longer than all
- * that a simulated mount does in it. So memories are kept: what a run has taken comes back,
- * zeroed, to the next. Smaller ones are slabs that outlive a run (alignedMemory), and so are
- * those of held blocks: they are never given out twice. A run that mounts again and again takes
- * more than are kept; those are left to the collector.
+ * Every core has its own memory, and allocating one takes longer than all of a simulated mount's
+ * work in it. A run's memories are therefore zeroed and passed to the next run. Smaller memories
+ * are slabs that outlive a run (alignedMemory), as are those of held blocks; they are never reused.
+ * A run that mounts repeatedly allocates more than the pool keeps; the rest is garbage collected.
  */
 import { CHUNKS_BYTES } from '../../host/disk/held_blocks.js';
 

@@ -1,18 +1,17 @@
 /**
- * What the file system of a simulated cluster must contain.
+ * The expected contents of a simulated cluster's file system.
  *
- * Operations change it in the tick in which the real ones do (observe.ts), so it is the
- * state that every mount has to see in that very tick: cluster locks must make the cluster
- * look like one machine. Every change is kept with its undo and the transaction it
- * belongs to, because the transactions of a mount that dies are lost as far as they were
- * not committed.
+ * An operation changes the model in the same tick as the real file system (observe.ts). Every mount
+ * must see that state in that tick: cluster locks must make the cluster behave like one machine.
+ * Each change is recorded with its undo and its transaction, because a dead mount's uncommitted
+ * transactions are lost.
  *
  *   mount killed  -->  undecided: its last transactions may or may not be committed
- *   first look of others at what they touched (their locks kept it hidden until the mount
- *   was reclaimed)  -->  decided by what the super block on the device says
+ *   first access by others to what they changed (their locks kept it hidden until the mount
+ *   was reclaimed)  -->  decided by the super block on the device
  *
- * Data that a lost transaction wrote over old data of a file may be there or not, block by
- * block (data.md: in place), until it has been read once.
+ * If a lost transaction overwrote file data in place (data.md), each block may have the old or the
+ * new contents until it is first read.
  */
 import type { U64 } from '../../host/core/u64.js';
 import type { Committed, Journal } from './journal.js';

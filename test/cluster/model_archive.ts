@@ -1,10 +1,9 @@
 /**
- * What archive operations change in the model, with the way back.
+ * The changes that archive operations make to the model, and their undo.
  *
- * Each transaction of such an operation is a change like others, and may be lost like others.
- * Nothing of it is in place: a block is given up, or gets new space. But moved blocks keep
- * their space: what is written to it in the target after the move may be found in the source
- * when both are lost.
+ * Each transaction of such an operation is an ordinary change and may be lost. None writes in
+ * place: a block is freed or newly allocated. Moved blocks keep their location, however. Data
+ * written to the target after a move may appear in the source if both changes are lost.
  */
 import type { ArchiveStep, Blocks } from '../lib/archive_steps.js';
 import { offlineBlocks } from '../lib/archive_steps.js';

@@ -1,5 +1,5 @@
 /**
- * How a mutation is written: methods of the real program are replaced, and put back.
+ * Helpers for mutations, which replace methods of the real program and restore them afterwards.
  */
 
 export interface Mutation {

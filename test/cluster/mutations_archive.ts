@@ -1,5 +1,5 @@
 /**
- * Broken rules of data that is given to an archive and comes back.
+ * Mutations of release and stage.
  */
 import { BlockMap } from '../../host/fs/block_map.js';
 import { WAIT_READ } from '../../host/fs/data_waiters.js';

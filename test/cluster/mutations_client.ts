@@ -1,5 +1,5 @@
 /**
- * Broken rules of the mount's side: connection, locks, transaction, files.
+ * Mutations of the client: connection, locks, transactions and files.
  */
 import { DataBuffer } from '../../host/disk/data_buffer.js';
 import { IndexHold } from '../../host/fs/index_hold.js';

@@ -1,6 +1,6 @@
 /**
- * Broken rules of what is done about flushes that fail (decision 17). In their runs devices
- * always fail (outage.ts).
+ * Mutations of the handling of failed flushes (decision 17). Their runs always include device
+ * failures (outage.ts).
  */
 import { DataBuffer } from '../../host/disk/data_buffer.js';
 import { Trans } from '../../host/mount/trans.js';

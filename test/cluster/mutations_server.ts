@@ -1,5 +1,5 @@
 /**
- * Broken rules of the server's side: election, fencing, recovery, locks, commits.
+ * Mutations of the server: election, fencing, recovery, locks and commits.
  */
 import { NetRoots, QUORUM_MSG_HEARTBEAT } from '../../host/core/format.js';
 import { encode } from '../../host/net/messages.js';

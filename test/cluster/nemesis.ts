@@ -1,12 +1,12 @@
 /**
- * Draws faults from the seed and does them.
+ * Injects faults that are drawn from the seed.
  *
- * Packets are lost, doubled and late all the time; now and then connections are reset,
- * hosts cut off from some or all others in one direction or both, processes stopped or
- * killed, hosts switched off, clocks set; device operations are slow or fail. A third of it
- * meets the host with the server, and some of that in the middle of a commit (`ambush`).
- * What was cut or stopped comes back after some time, dead mounts are mounted again. Search
- * files are ended early, so that there are some to compact.
+ * Packets are constantly lost, duplicated and delayed. Occasionally connections are reset, hosts
+ * are partitioned from some or all others in one or both directions, processes are stopped or
+ * killed, hosts are powered off, and clocks are stepped. Device operations are slow or fail. A
+ * third of the faults hit the server's host, some of them during a commit (`ambush`). Partitions
+ * and stops end after a while, and dead mounts are mounted again. Search files are rotated early,
+ * so that there are some to compact.
  */
 import type { Cluster, Member } from './cluster.js';
 import { Outages } from './outage.js';

@@ -1,9 +1,9 @@
 /**
- * Holds every operation of a mount against the model, in the tick in which it happens.
+ * Validates every operation of a mount against the model, in the tick in which it happens.
  *
- * The file system's methods are synchronous and throw `Wait` until everything is there
- * (op.ts); the run that returns, or throws an errno, is the moment at which the operation
- * took place. There the model must give the same answer, and changes in the same way.
+ * The file system's methods are synchronous and throw `Wait` until all their inputs are available
+ * (op.ts). The operation takes effect in the attempt that returns or throws an errno. At that point
+ * the model must give the same result and make the same change.
  */
 import type { DataBuffer } from '../../host/disk/data_buffer.js';
 import type { Attr, EntryOut, Name } from '../../host/fs/vfs.js';

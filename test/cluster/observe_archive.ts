@@ -1,10 +1,10 @@
 /**
- * Holds archive operations of a mount against the model, transaction by transaction.
+ * Validates archive operations of a mount against the model, transaction by transaction.
  *
- * Before each the file has to be what the model says: the same blocks offline, the same data
- * version, whoever changed them on whichever mount. What the transaction may do says
- * `archive_steps.ts`; what it did the model does too. Also here: every data version, because
- * it has to change with the contents and with nothing else.
+ * Before each transaction the file must match the model in its offline blocks and data version,
+ * whichever mount changed them. `archive_steps.ts` defines what the transaction may do, and the
+ * model then makes the same change. Every data version is also validated here: it must change
+ * exactly when the contents do.
  */
 import { StatMore } from '../../host/fs/ioctl/table.js';
 import type { ErrnoName } from '../../host/observe/errors.js';

@@ -1,9 +1,9 @@
 /**
- * Files that were open elsewhere when they were removed, and a cluster that is unmounted then.
+ * Files that were unlinked while open on another mount, followed by an unmount of the cluster.
  *
- * Who closes such a file last deletes it if it knows that the name is gone. A mount whose lock
- * was taken back for the removal does not, and leaves the inode, as upstream's does: whoever
- * mounts next has to find it. A mount that has lost a device leaves such inodes to the others.
+ * The mount that closes such a file last deletes it if it knows of the unlink. A mount whose lock
+ * was revoked for the unlink does not know, and leaves the inode as upstream does; the next mount
+ * must find it. A mount that has lost a device leaves such inodes to the others.
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';

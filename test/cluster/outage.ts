@@ -1,12 +1,12 @@
 /**
  * Devices that fail for one host, once or until they are repaired, and a power cut afterwards.
  *
- * A flush that fails may have lost what was written before it, and the next one succeeds all the
- * same. Nobody sees that as long as the power stays on: so every outage ends with a cut, soon
- * after the device is well again, when fsync has answered those who waited and commits have
- * gone on. What was promised until then has to be there.
+ * A failed flush may lose earlier writes even though the next flush succeeds. The loss is invisible
+ * while the power stays on. Every outage therefore ends with a power cut soon after the device
+ * recovers, once blocked fsyncs have returned and commits have resumed. Everything acknowledged
+ * until then must survive.
  *
- * Draws come from a generator of their own, so that runs without outages stay what they are.
+ * Outages use a separate random generator, so that they do not alter runs without outages.
  */
 import type { Fate } from '../lib/sim_device.js';
 import { seeded } from '../lib/core.js';

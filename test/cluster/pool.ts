@@ -1,9 +1,9 @@
 /**
- * Jobs of the simulator, in this process or in several.
+ * Runs simulator jobs in this process or in several.
  *
- * A run is its seed wherever it runs, so jobs need nothing but their arguments and are
- * handed to whichever process is free. A child is this program again, started with
- * `--worker`; it is replaced after some jobs, so that nothing can pile up over a night.
+ * A run depends only on its seed, so a job needs only its arguments and goes to any idle process. A
+ * child is this program started with `--worker`. It is replaced after some jobs, so that leaks
+ * cannot accumulate during a nightly run.
  */
 import { fork } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';

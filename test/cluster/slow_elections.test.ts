@@ -1,6 +1,6 @@
 /**
- * Elections on a metadata device that is busy: recording a term takes longer than an election
- * timeout, for all members or for one. They find a leader all the same, and fence nobody.
+ * Elections on a busy metadata device, where recording a term takes longer than an election timeout
+ * for one or all members. A leader is still elected, and no host is fenced.
  */
 import t from 'tap';
 import { SimMount, simVolume } from '../lib/simmount.js';

@@ -1,11 +1,10 @@
 /**
- * Members that start at the same moment on loaded machines: their threads stand still for up to
- * some seconds, and their devices are slow. Nobody is dead, so no host may be fenced, and everybody
- * is mounted soon.
+ * Members that start simultaneously on loaded machines: their threads stall for seconds, and their
+ * devices are slow. No host is dead, so none may be fenced, and all must mount soon.
  *
- * Then all begin anew: after a clean unmount, a power cut, or the death of one that comes back at
- * once. With two slots a member may elect itself, so this is where both could.
- * Source: quorum.md 1, 5, 6; decision 16.
+ * Then all restart after a clean unmount, a power cut, or a crash of one that returns immediately.
+ * With two slots a member may elect itself, so both could do so here. Source: quorum.md 1, 5, 6;
+ * decision 16.
  */
 import t from 'tap';
 import { silentLog } from '../../host/observe/log.js';

@@ -1,15 +1,14 @@
 /**
  * The network of a simulated cluster: latency, loss, partitions, broken connections.
  *
- * TCP is what applications see of it: bytes arrive in order, in other pieces than they
- * were written in, or the connection ends. What cannot pass (a partition, a host without
- * power) waits as retransmissions do, and both ends give up after `silenceTimeoutMs`. The
- * end of a process resets its connections; a host without power resets nothing. UDP
- * packets are dropped, doubled, delayed and overtake each other.
+ * TCP is modelled as applications see it: bytes arrive in order but in different chunks, or the
+ * connection closes. During a partition or a power loss, data waits as if retransmitted, and both
+ * ends time out after `silenceTimeoutMs`. A process that exits resets its connections; a host
+ * without power does not. UDP packets are dropped, duplicated, delayed and reordered.
  *
- *   wire.block(a, b)    nothing passes from a to b any more, until `heal`
+ *   wire.block(a, b)    blocks all traffic from a to b until `heal`
  *
- * All chance comes from the seed; every fault is counted in `faults`.
+ * All randomness comes from the seed; every fault is counted in `faults`.
  */
 import type { ConnectOptions, Endpoint, TcpEvents, TcpListener, TcpSocket, UdpSocket }
   from '../../host/env/net.js';

@@ -1,11 +1,10 @@
 /**
- * What the applications of a simulated cluster do: operations drawn from the seed, on
- * directories that all mounts share and on one of their own.
+ * The workload of a simulated cluster: operations drawn from the seed, in shared directories and in
+ * one private directory per mount.
  *
- * A worker is one caller on one mount. It looks names up as a path walk does, works on
- * what it finds, and gives its references back, sometimes only after it has kept an open
- * file across the deletions of others. Failures are the model's business (observe.ts);
- * here an errno is the end of one operation.
+ * A worker is one caller on one mount. It looks up names like a path walk, operates on what it
+ * finds, and releases its references. Sometimes it keeps a file open while others delete it. The
+ * model validates failures (observe.ts); here an errno only ends the operation.
  */
 import { ROOT_INO } from '../../host/core/constants.js';
 import { SET_SIZE } from '../../host/fs/vfs.js';

@@ -1,10 +1,10 @@
 /**
- * A simulated world for clusters: hosts whose processes can be stopped, whose clocks are
- * wrong, whose network and devices fail, and whose fence agent is slow or fails.
+ * A simulated environment for clusters: processes can be stopped, clocks are wrong, the network and
+ * devices fail, and the fence agent is slow or fails.
  *
- * The fence agent keeps upstream's contract: when it answers, the mount cannot write any
- * more, not even what it had under way. Everything that happens is noted in `trace`,
- * together with the simulated time; the notes of two runs of one seed are equal.
+ * The fence agent keeps upstream's contract: once it replies, the mount cannot write, and its
+ * writes in flight are cancelled. Every event is recorded in `trace` with the simulated time. Two
+ * runs of one seed have equal traces.
  */
 import type { Clock, TimerHandle } from '../../host/env/clock.js';
 import type { Device } from '../../host/env/device.js';

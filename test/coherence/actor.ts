@@ -1,5 +1,5 @@
 /**
- * A helper process: runs the tasks it is told (`tasks.ts`), one at a time.
+ * A helper process that runs the requested tasks (`tasks.ts`), one at a time.
  */
 import { TASKS } from './tasks.js';
 

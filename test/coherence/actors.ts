@@ -1,4 +1,4 @@
-/** Processes that run the tasks of `tasks.ts`, so that calls are made at once. */
+/** Processes that run the tasks of `tasks.ts`, to make concurrent calls. */
 import { fork } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';
 import { fileURLToPath } from 'node:url';

@@ -1,14 +1,14 @@
 /**
- * Attributes, xattrs and ACLs on several mounts: after each change through one mount all
- * mounts answer the same, by path and through descriptors that were opened before.
+ * Attributes, xattrs and ACLs on several mounts: after each change through one mount, all mounts
+ * return the same values, by path and through descriptors opened earlier.
  *
  * | row of the acceptance catalogue | case |
  * |---|---|
  * | basic-posix-consistency, attributes | modes, owners and times; sizes |
- * | inode-items-updated | the same after everybody mounted anew |
- * | basic-posix-acl, two mounts | ACLs decide everywhere |
- * | lock-ex-race-processes | xattrs set from everywhere |
- * | lock-shrink-consistency | idle locks given back |
+ * | inode-items-updated | unchanged after all nodes remount |
+ * | basic-posix-acl, two mounts | ACLs are enforced on all mounts |
+ * | lock-ex-race-processes | xattrs set from all mounts |
+ * | lock-shrink-consistency | idle locks released |
  */
 import * as fs from 'node:fs';
 import * as c from '../lib/syscalls.js';

@@ -1,6 +1,6 @@
 /**
- * File data on several mounts: what one writes the others read with their next call, by new
- * and by old descriptors, through the page cache, directly, and through mappings.
+ * File data on several mounts: a write on one is visible to the next read on the others, through
+ * new and old descriptors, the page cache, direct I/O and mmap.
  *
  * | row of the acceptance catalogue | case |
  * |---|---|

@@ -1,6 +1,6 @@
 /**
- * Files whose end is elsewhere than the kernel believes: the zeros that it puts behind an end must
- * reach neither readers nor the file (docs/decisions/0024).
+ * Files whose size differs from the kernel's cached size: the zeros that the kernel fills in past
+ * EOF must reach neither readers nor the file (docs/decisions/0024).
  */
 import * as fs from 'node:fs';
 import * as c from '../lib/syscalls.js';

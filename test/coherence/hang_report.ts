@@ -1,6 +1,6 @@
 /**
- * What is known of a cluster in which an operation does not end: whether the others get on,
- * what they are at, which locks are waited for, and how all of it looks a little later.
+ * Diagnostics for a hung operation in a cluster: whether other workers make progress, what they are
+ * doing, which locks are awaited, and a second sample a little later.
  */
 import * as fs from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';

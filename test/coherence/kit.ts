@@ -1,11 +1,11 @@
 /**
- * What the tests of several real mounts share.
+ * Shared code for tests with several real mounts.
  *
- * `runCases` runs cases on one volume with four mounts, and with two in scripts/nightly. A case
- * gets a directory of its own and works in this process, on any of the mounts: a change is
- * made through one and must be seen through all of them by the very next call. Where calls
- * have to be made at once, actors make them: processes that run a task of `tasks.ts`.
- * At the end everything is unmounted, the volume is checked, and no log has an error.
+ * `runCases` runs cases on one volume with four mounts, and with two in scripts/nightly. Each case
+ * gets its own directory and runs in this process. A change made through one mount must be visible
+ * through all of them in the very next call. Concurrent calls come from actors: processes that run
+ * a task of `tasks.ts`. At the end everything is unmounted, the volume is checked, and no log may
+ * contain an error.
  */
 import * as fs from 'node:fs';
 import type { Test } from 'tap';

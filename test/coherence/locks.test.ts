@@ -1,19 +1,19 @@
 /**
- * Locks that go back and forth between real mounts: nothing is lost while many processes change
- * the same things, no lock is left with users, and idle ones come and go.
+ * Lock contention between real mounts: no update is lost while many processes change the same
+ * objects, no lock leaks users, and idle locks are released and acquired again.
  *
  * | row of the acceptance catalogue | case |
  * |---|---|
  * | createmany-parallel-mounts | creates in directories of their own |
  * | lock-refleak | no lock keeps users |
- * | lock-shrink-read-race | idle locks given back under readers |
+ * | lock-shrink-read-race | idle locks released under readers |
  * | persistent-item-vers | times set after a remount |
  * | lock-ex-race-processes | in attributes.test.ts |
  * | lock-shrink-consistency | in attributes.test.ts |
  *
- * Beside the catalogue: mounts that fill neighbouring directories, or move files between their own,
- * do not take locks from each other; batches of creates and removals in one directory.
- * lock-pr-cw-conflict needs the ioctl that walks indexes and has no test here.
+ * Additional cases: mounts that fill neighbouring directories, or move files between their own, do
+ * not revoke each other's locks; batches of creates and removals in one directory.
+ * lock-pr-cw-conflict needs the index walk ioctl and has no test here.
  */
 import * as fs from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';

@@ -1,6 +1,6 @@
 /**
- * Names on several mounts: what one creates, links, renames or removes all others see at once,
- * also where they had looked before and been told that there is nothing.
+ * Names on several mounts: a create, link, rename or removal on one is visible on all others at
+ * once, even if they have cached a negative dentry.
  *
  * | row of the acceptance catalogue | case |
  * |---|---|

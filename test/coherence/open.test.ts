@@ -1,13 +1,13 @@
 /**
- * Files that are removed while somebody has them open, on whichever mount: their contents stay
- * until the last one has let go, and then they are gone, from the count of inodes too.
+ * Files that are unlinked while open on any mount: their contents remain until the last close. They
+ * are then deleted, and the inode count drops.
  *
  * | row of the acceptance catalogue | case |
  * |---|---|
  * | inode-deletion | removed by one, open on others; open by several; a mount that leaves |
  * | o_tmpfile | files without a name |
  * | export-lookup-evict-race | handles and evictions |
- * | export-get-name-parent | handles after everybody mounted anew |
+ * | export-get-name-parent | handles after all nodes remount |
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { handMade, openHandle } from '../lib/handles.js';

@@ -1,13 +1,13 @@
 /**
- * Shared work that stops in rare places, and is gone on with by whoever asks next.
+ * Background work that stops at rare positions and is resumed by the next mount that requests work.
  *
  * | row of acceptance.md | here |
  * |---|---|
  * | srch-safe-merge-pos | compactions that stop at a block's safe offset |
  * | totl-merge-read (its trigger) | log merges that stop after a leaf |
  *
- * Afterwards every name is there on all mounts, and `check` finds an odd number of entries for
- * each live name and an even one for all others.
+ * Afterwards all mounts find every name, and `check` finds an odd number of entries for each live
+ * name and an even number for all others.
  */
 import * as fs from 'node:fs';
 import { until } from '../lib/clustermounts.js';

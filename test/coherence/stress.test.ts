@@ -1,6 +1,6 @@
 /**
- * The stress run in small: seconds on two and on four mounts. Its long form is
- * `node dist/test/coherence/stress.js --minutes 10 --mounts 4`.
+ * A stress run of a few seconds on two and on four mounts. For a long run, use `node
+ * dist/test/coherence/stress.js --minutes 10 --mounts 4`.
  */
 import t from 'tap';
 import { skipWithoutFuse } from '../lib/mounted.js';

@@ -1,13 +1,13 @@
 /**
- * The stress of the FUSE boundary on the real system: many processes on several mounts of one
- * volume read, write, map, list, create, rename and remove, and each looks whether what it saw
- * can be true (`stress_worker.ts`).
+ * Stress test of the FUSE layer on real mounts. Many processes on several mounts of one volume
+ * read, write, mmap, list, create, rename and remove, and each validates its results
+ * (`stress_worker.ts`).
  *
  *   node dist/test/coherence/stress.js --minutes 10 --mounts 4 [--seed N] [--processes N]
  *
- * Processes are killed at random and started again. A process whose operation does not end is
- * told with the locks that are waited for (`hang_report.ts`), and ends the run. Afterwards everything is unmounted and
- * checked. Ends with 1 when anything was wrong.
+ * Processes are killed at random and restarted. A hung operation is reported with the awaited locks
+ * (`hang_report.ts`) and ends the run. Afterwards everything is unmounted and checked. Exits with 1
+ * on any failure.
  */
 import { fork } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';

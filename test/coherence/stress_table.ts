@@ -1,5 +1,5 @@
 /**
- * What the processes of the stress run know of each object, in memory that they share.
+ * The state of each object of the stress test, in shared memory.
  *
  *   per object, 32-bit words
  *   ╒══════╤═══════╤══════╤═══════╕
@@ -10,13 +10,12 @@
  *   │ ops │ sinceMs │ kind │ pid  │      what it is doing, and since when
  *   ╘═════╧═════════╧══════╧══════╛
  *
- * A writer counts `begun` up, makes its change, and sets `done` to the same number. Whoever
- * reads `done` before a call and `begun` after it knows which changes the call may and which it
- * must have seen: this is the clock that all processes share. The numbers wrap nowhere near a
- * run's length.
+ * A writer increments `begun`, makes its change, and sets `done` to the same number. A reader that
+ * samples `done` before a call and `begun` after it knows which changes the call must see and which
+ * it may see. The counters are thus a clock shared by all processes. They do not wrap within a run.
  *
- * A writer that is killed leaves its lock; whoever finds that takes it over, and then nobody
- * knows whether the change was made: `done` stays behind until the next one is.
+ * A killed writer leaves its lock held, and the next process to find it takes it over. Whether the
+ * change was made is then unknown, so `done` lags until the next change completes.
  */
 import * as koffi from 'koffi';
 import { closeSync, ftruncateSync, openSync } from 'node:fs';

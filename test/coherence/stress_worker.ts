@@ -1,12 +1,12 @@
 /**
- * One process of the stress run: changes and looks at objects through one mount, at random.
+ * One process of the stress test: changes and reads objects at random through one mount.
  *
- * Objects are of kinds; each says how its n-th change is made and what may be seen after the
- * n-th. A look reads `done` before and `begun` after it (`stress_table.ts`): what it saw has to
- * be the outcome of one of the changes between. A worker keeps descriptors and mappings of the
- * files that stay the same inode, so that old ones are tried as well as new ones.
+ * Each kind of object defines its n-th change and the state after it. A read samples `done` before
+ * and `begun` after it (`stress_table.ts`), and must return the result of a change in that range. A
+ * worker keeps descriptors and mappings of files whose inode does not change, so that both old and
+ * new ones are tested.
  *
- * Tells the first things that were stale through IPC, and its operations by kind at the end.
+ * Reports the first stale results through IPC, and its operation counts at the end.
  */
 import { release } from 'node:os';
 import * as c from '../lib/syscalls.js';

@@ -1,9 +1,9 @@
 /**
- * What the helper processes of these tests do on one mount each.
+ * The tasks of the helper processes, each on one mount.
  *
- * A task is a plain function of system calls, run by an actor (`actors.ts`) while others run
- * in other processes. It answers what it saw; a string that begins with "bad:" is something
- * that must not happen. Paths are of the mount that the caller chose.
+ * A task is a plain function that makes system calls. Actors (`actors.ts`) run tasks concurrently
+ * in separate processes. A task returns what it observed; a string that starts with "bad:" is a
+ * violation. The caller's paths select the mount.
  */
 import { basename } from 'node:path';
 import { handMade, openHandle } from '../lib/handles.js';

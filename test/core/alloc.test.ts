@@ -1,6 +1,6 @@
 /**
- * Allocators, merge, AVL and the quirks against the vectors: what upstream's algorithms
- * did with the same calls over blocks handed out in ascending order.
+ * Allocators, merge, AVL and quirks against the vectors, which record upstream's results for the
+ * same calls with blocks allocated in ascending order.
  */
 import t from 'tap';
 import { AllocListHead } from '../../host/core/format.js';

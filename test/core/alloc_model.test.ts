@@ -1,8 +1,8 @@
 /**
- * Free extents and block lists against plain models, over a cache of few slots that
- * loses every block it may lose at every read: two trees of extents and the map of
- * who owns which block; and a server in small, with its double buffering and a client,
- * in which after every commit each block number is in exactly one place.
+ * Free extents and block lists against simple models, with a small cache that evicts every
+ * evictable block at each read. One model has two extent trees and the owner of each block. The
+ * other is a minimal server with double buffering and a client, in which each block number must be
+ * in exactly one place after every commit.
  */
 import t from 'tap';
 import fc from 'fast-check';

@@ -1,7 +1,7 @@
 /**
- * The block cache: sharing of reads, read errors, stale copies, dirty blocks that
- * stale readers meet, writer sets, and each trap of block.md 10 that a cache can
- * fall into. Damaged allocators are here too: they reach the cache first.
+ * The block cache: shared reads, read errors, stale copies, dirty blocks found by stale readers,
+ * writer sets, and each trap of block.md 10 that applies to a cache. Corrupt allocators are tested
+ * here too, because they affect the cache first.
  */
 import t from 'tap';
 import { crc32c } from '../../host/core/crc32c.js';

@@ -1,7 +1,6 @@
 /**
- * The border between host and core: the exports are those that TypeScript declares,
- * the windows are where both sides think they are, and the face crosses the border once
- * per operation.
+ * The JS/WASM boundary: the exports match the TypeScript declarations, both sides agree on the
+ * memory windows, and the API crosses the boundary once per operation.
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,7 +1,7 @@
 /**
- * The btree against the vectors (shape, items, one leaf byte for byte, quirks) and
- * against a plain model under random operations, with blocks evicted between and
- * during calls and allocators that run dry.
+ * The btree against the vectors (shape, items, one leaf byte for byte, quirks) and against a plain
+ * model under random operations, with blocks evicted between and during calls and allocators that
+ * run out of blocks.
  */
 import t from 'tap';
 import fc from 'fast-check';

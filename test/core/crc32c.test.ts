@@ -1,4 +1,4 @@
-/** The checksum against the vectors, at every alignment and when cut into pieces. */
+/** The checksum against the vectors, at every alignment and computed incrementally. */
 import t from 'tap';
 import { crc32c } from '../../host/core/crc32c.js';
 import { vectors } from '../lib/shared.js';

@@ -1,6 +1,6 @@
 /**
- * Entries and xattrs found by name: equal hashes, several ids and parts, damaged values,
- * all three items or none.
+ * Entries and xattrs found by name: equal hashes, several ids and parts, corrupt values, all three
+ * items or none.
  */
 import t from 'tap';
 import { ABSENT } from '../../host/core/items.js';

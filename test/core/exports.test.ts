@@ -1,8 +1,7 @@
 /**
- * The interfaces that TypeScript declares for the core's calls against the module:
- * every call exists with as many parameters, numbers are numbers and 64-bit integers
- * are bigints, nothing returns a value that the declaration does not have, and what
- * the module exports beyond that is known.
+ * Compares the TypeScript declarations of the core's functions with the module: each function
+ * exists with the same parameter count, 64-bit integers are bigints and other values are numbers,
+ * no function returns an undeclared value, and all additional exports are known.
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,7 +1,7 @@
 /**
- * Volumes written by upstream, read through the forest and the item cache alone: every
- * path of the manifest is found by name, every inode is there, nothing else is but the
- * orphans, and the totals are those that upstream reported.
+ * Volumes written by upstream, read through only the forest and the item cache. Every path of the
+ * manifest is found by name, every inode exists, the only other inodes are orphans, and the totals
+ * match upstream's.
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,6 +1,6 @@
 /**
- * Checksums and hashes of the host against every vector, and the property that lets a checksum
- * be computed in pieces.
+ * Checksums and hashes of the host against every vector, and the property that lets a checksum be
+ * computed incrementally.
  */
 import t from 'tap';
 import fc from 'fast-check';

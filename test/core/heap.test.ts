@@ -1,6 +1,6 @@
 /**
- * The heap: blocks never overlap, everything comes back, a full heap says so, and
- * wrong frees trap with their id.
+ * The heap: blocks never overlap, all memory is reclaimed, exhaustion is reported, and invalid
+ * frees trap with their id.
  */
 import t from 'tap';
 import { rawCore, seeded, TEST_BASE } from '../lib/core.js';

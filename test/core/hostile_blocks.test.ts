@@ -1,8 +1,7 @@
 /**
- * Blocks that an enemy wrote, with right checksums: whatever stands in them, every call
- * ends with a result or an error, no invariant of the core breaks, and the core goes on
- * working with sound blocks. Fields are changed at random where they matter: counts,
- * links, offsets, lengths, references, windows and numbers.
+ * Crafted blocks with valid checksums. Whatever they contain, every call returns a result or an
+ * error, no invariant of the core breaks, and the core still works with valid blocks. Significant
+ * fields are changed at random: counts, links, offsets, lengths, references, windows and numbers.
  */
 import t from 'tap';
 import fc from 'fast-check';

@@ -1,7 +1,6 @@
 /**
- * Pages of the item cache that hold several types of items of one inode, split over and
- * over: a directory's inode item, entries by name and entries by position lie behind each
- * other, and every one of them must stay findable.
+ * Repeated splits of item cache pages that hold several item types of one inode. A directory's
+ * inode item, entries by name and entries by position are adjacent, and each must still be found.
  */
 import t from 'tap';
 import { Core } from '../../host/core/core.js';

@@ -1,5 +1,5 @@
 /**
- * Blocks that a mount shows to its server: read from memory once, and from the device else.
+ * Blocks that a mount shares with its server: read from memory once, and otherwise from the device.
  */
 import t from 'tap';
 import { realClock } from '../../host/env/clock.js';

@@ -1,6 +1,6 @@
 /**
- * Srch files in the core: the encoding against the vectors, appending over blocks,
- * commits and a cold cache, growth, damage, and running out of space without a trace.
+ * Srch files in the core: the encoding against the vectors, appending over blocks, commits and a
+ * cold cache, growth, corruption, and running out of space without side effects.
  */
 import { closeSync, openSync, readSync } from 'node:fs';
 import t, { type Test } from 'tap';

@@ -1,7 +1,7 @@
 /**
- * Compaction of srch files against a model: what comes out is what occurs an odd number
- * of times, in order, whatever the number of passes and pieces; and the rules for
- * positions, empty blocks, damage and deletion.
+ * Compaction of srch files against a model: the output is the sorted set of entries that occur an
+ * odd number of times, for any number of passes and pieces. Also the rules for positions, empty
+ * blocks, corruption and deletion.
  */
 import t from 'tap';
 import type { SrchEntry } from '../../host/core/format.js';

@@ -1,5 +1,6 @@
 /**
- * Anonymous dumps: as sound as the original, of the same shape, and without a word of its users.
+ * Anonymous dumps are as consistent as the original, have the same structure, and contain no user
+ * data.
  */
 import { join } from 'node:path';
 import t from 'tap';

@@ -1,7 +1,6 @@
 /**
- * The parts of the check that can be held against vectors or a simple model:
- * names and numbers of tagged xattrs, srch entries, the resolution of totals, the
- * map of data blocks and the ledger.
+ * The parts of the check that can be compared with vectors or a simple model: names and numbers of
+ * tagged xattrs, srch entries, the resolution of totals, the map of data blocks and the ledger.
  */
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';

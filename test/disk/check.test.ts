@@ -1,7 +1,6 @@
 /**
- * Volumes written by upstream are clean: no findings, and only the notes that
- * their history explains. Counts are held against upstream's own records of the
- * same volumes (`manifest.jsonl`).
+ * Volumes written by upstream are clean: no findings, and only the notes that their history
+ * explains. Counts are compared with upstream's own records of the same volumes (`manifest.jsonl`).
  */
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';

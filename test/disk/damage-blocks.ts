@@ -1,5 +1,5 @@
 /**
- * Damage to super blocks, quorum blocks, headers and the inside of btree blocks.
+ * Corruption of super blocks, quorum blocks, headers and btree block internals.
  */
 import { BLOCK_LG_SIZE, BlockRef } from '../../host/core/format.js';
 import { ONES_KEY, compareKey, encode, item, key, viewOf } from '../lib/damage.js';

@@ -1,6 +1,6 @@
 /**
- * Damage to file system items: inodes, entries, links, symlinks, extents, xattrs,
- * totals, indexes, quota rules.
+ * Corruption of file system items: inodes, entries, links, symlinks, extents, xattrs, totals,
+ * indexes, quota rules.
  */
 import { Inode } from '../../host/core/format.js';
 import type { Case, Item, Victim } from '../lib/damage.js';

@@ -1,5 +1,5 @@
 /**
- * Damage to free space, log trees, merges and srch files.
+ * Corruption of free space, log trees, merges and srch files.
  */
 import { BLOCK_MAGIC_BTREE, BlockRef, LogMergeComplete, LogMergeFreeing, LogMergeRequest,
   LogMergeStatus, SrchCompact, SrchFile } from '../../host/core/format.js';

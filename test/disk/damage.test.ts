@@ -1,10 +1,9 @@
 /**
- * Every kind of damage is named.
+ * `check` identifies every kind of corruption.
  *
- * Each case takes a sound volume under an overlay, breaks one rule with all
- * checksums made again, and says exactly which kinds of findings must come out:
- * the one that is meant, and those that follow from it. A kind of damage that no
- * case produces fails the last test.
+ * Each case puts an overlay on a consistent volume, breaks one rule, and recomputes all checksums.
+ * It lists exactly the expected kinds of findings: the intended one and its consequences. The last
+ * test fails if no case produces some kind.
  */
 import t from 'tap';
 import { KINDS, checkVolume } from '../../host/disk/check.js';

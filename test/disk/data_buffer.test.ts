@@ -1,7 +1,7 @@
 /**
- * The buffer before the data device: reads see the newest contents, flushes make durable what was
- * there when they began, and what a device refuses or loses is written again; whoever flushes the
- * same device hears of it.
+ * The write buffer of the data device: reads return the newest contents, a flush makes all earlier
+ * writes durable, and failed or lost writes are retried. Other users that flush the same device are
+ * notified.
  */
 import t from 'tap';
 import type { Test } from 'tap';

@@ -1,6 +1,6 @@
 /**
- * Dumps of metadata: each volume of upstream comes back block for block, and what is no whole
- * dump is refused at its fault before the devices are touched.
+ * Metadata dumps: each upstream volume is restored block for block. An incomplete or corrupt dump
+ * is rejected, with the location of the fault, before the devices are written.
  */
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';

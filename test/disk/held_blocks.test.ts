@@ -1,4 +1,4 @@
-/** Where the contents of held blocks lie. */
+/** Where the contents of held blocks are stored. */
 import t from 'tap';
 import { CHUNK_BYTES, HeldBlocks } from '../../host/disk/held_blocks.js';
 

@@ -1,9 +1,9 @@
 /**
- * Volumes made by an enemy, and devices that fail: a check reports, ends, keeps to
- * its memory and never throws for what it reads.
+ * Crafted volumes and failing devices: `check` reports, terminates, uses bounded memory, and never
+ * throws because of what it reads.
  *
- * The enemy knows the checksum: random words of random blocks in use are changed
- * and the blocks are sealed again, from a fixed seed.
+ * Random words of random used blocks are changed, from a fixed seed, and the checksums are
+ * recomputed.
  */
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';

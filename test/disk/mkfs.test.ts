@@ -1,7 +1,6 @@
 /**
- * mkfs against the volumes that upstream's mkfs wrote: every block, byte for byte,
- * nothing else, in the order that makes the super block of the metadata device
- * the last thing durable; and what it refuses.
+ * mkfs against volumes written by upstream's mkfs: it writes the same blocks byte for byte and no
+ * others, and the metadata super block becomes durable last. Also the input that it rejects.
  */
 import { createHash } from 'node:crypto';
 import t from 'tap';

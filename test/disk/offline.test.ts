@@ -1,6 +1,6 @@
 /**
- * The commands that change the super blocks of a volume at rest: the bytes of the
- * vectors, and everything they have to refuse.
+ * The commands that change the super blocks of an unmounted volume: their output against the
+ * vectors, and the input that they must reject.
  */
 import { createHash } from 'node:crypto';
 import t from 'tap';

@@ -1,6 +1,6 @@
 /**
- * The dump equals upstream's, line by line, on every volume that upstream wrote;
- * and it survives damage anywhere, saying where.
+ * The output equals upstream's, line by line, for every volume that upstream wrote. Printing
+ * survives corruption anywhere and reports its location.
  */
 import t from 'tap';
 import { readBlock, sealBlock, viewOf, writeBlock } from '../../host/disk/block.js';

@@ -1,7 +1,6 @@
 /**
- * Signatures that mkfs must not overwrite: written by hand for each entry of the
- * table, by the real tools where they are installed, and absent from empty devices
- * and from scoutfs itself.
+ * Signatures that mkfs must not overwrite: handwritten ones for each table entry, and those of the
+ * real tools. None is detected on empty devices or on scoutfs itself.
  */
 import { execFileSync } from 'node:child_process';
 import { openSync, closeSync, writeSync } from 'node:fs';

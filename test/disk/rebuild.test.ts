@@ -1,6 +1,6 @@
 /**
- * Volumes whose trees are written anew: the same items on devices of other sizes, and nothing
- * that `scoutfs check` has a word about.
+ * Volumes with rebuilt trees: the same items on devices of other sizes, and no findings from
+ * `scoutfs check`.
  */
 import { createHash } from 'node:crypto';
 import { mkdirSync, rmSync } from 'node:fs';

@@ -1,7 +1,6 @@
 /**
- * What a mount has to refuse: devices that are swapped, truncated, foreign, not
- * formatted or damaged; the error names the device and the cause. And blocks that
- * are not what a reference says.
+ * Devices that a mount must reject: swapped, truncated, foreign, unformatted or corrupt. The error
+ * names the device and the cause. Also blocks that do not match their reference.
  */
 import t from 'tap';
 import { checkBlock, newBlock, readBlock, readChecked, sealBlock, viewOf, writeBlock } from

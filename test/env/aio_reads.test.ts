@@ -1,7 +1,7 @@
 /**
- * Reads that the event loop waits for, of loop devices: on an image, and on files that fail and
- * hang (faulty_device.ts). Where the system has no loop devices or no asynchronous I/O, the
- * same reads go through the thread pool and have to give the same.
+ * Asynchronous reads of loop devices, backed by an image and by files that fail or hang
+ * (faulty_device.ts). Without loop devices or Linux AIO, the same reads use the thread pool and
+ * must give the same results.
  */
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';

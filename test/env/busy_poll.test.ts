@@ -1,5 +1,5 @@
 /**
- * When the thread that serves the kernel looks out for a request, and when it lets that be.
+ * When the FUSE thread busy-polls for requests, and when it backs off.
  */
 import t from 'tap';
 import { POLL_MAX_MS, BusyPoll, SKIP_MAX } from '../../host/env/fuse/busy_poll.js';

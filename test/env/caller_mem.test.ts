@@ -1,6 +1,6 @@
 /**
- * The memory of callers: what may be read and written, and what is refused with which error.
- * The caller is this process itself, whose mappings are known.
+ * Access to a caller's memory: what may be read and written, and the error for each rejected
+ * access. The caller is this process, whose mappings are known.
  */
 import { readFileSync } from 'node:fs';
 import koffi from 'koffi';

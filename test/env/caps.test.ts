@@ -1,5 +1,5 @@
 /**
- * Capabilities of callers, read from a procfs of the test's and from the real one.
+ * Capabilities of callers, read from a fake procfs and from the real one.
  */
 import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,6 +1,6 @@
 /**
- * The machine's clock: wall time that never goes back while the system's does not, and that
- * stays within a millisecond of it.
+ * The real clock: its wall time goes backwards only if the system clock does, and stays within a
+ * millisecond of it.
  */
 import t from 'tap';
 import { realClock } from '../../host/env/clock.js';

@@ -1,6 +1,6 @@
 /**
- * Claims of image files, between descriptors of one process: the kernel does not care whose
- * they are. Block devices and other processes are tried with mounts (test/mounted).
+ * Claims on image files, between descriptors of one process; the kernel does not distinguish their
+ * owners. test/mounted covers block devices and other processes.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';

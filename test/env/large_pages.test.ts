@@ -1,5 +1,5 @@
 /**
- * Memory that asks for large pages is marked so by the kernel.
+ * The kernel marks memory for which huge pages were requested.
  */
 import t from 'tap';
 import * as fs from 'node:fs';

@@ -1,5 +1,5 @@
 /**
- * Real sockets on the loopback address: bytes, ends, time-outs, the address in use.
+ * Real sockets on the loopback address: data, closing, timeouts and EADDRINUSE.
  */
 import t from 'tap';
 import type { TcpSocket } from '../../host/env/net.js';

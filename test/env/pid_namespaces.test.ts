@@ -1,6 +1,6 @@
 /**
- * What a host's fence agent says of daemons in another PID namespace, as containers have: only
- * what it knows.
+ * A host's fence agent and daemons in another PID namespace, as in containers: the agent reports
+ * only what it can verify.
  */
 import { spawn, spawnSync } from 'node:child_process';
 import type { ChildProcessByStdio } from 'node:child_process';

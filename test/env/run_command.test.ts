@@ -1,5 +1,5 @@
 /**
- * Commands that a daemon runs: what comes back of them, and what they get.
+ * Commands that a daemon runs: their input and their results.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';

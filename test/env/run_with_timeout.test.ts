@@ -1,6 +1,6 @@
 /**
- * Scripts that may hang: what they say comes back, however long all of it takes, and who is silent
- * is given up.
+ * Scripts that may hang: output is returned however long the script runs, and a script that stays
+ * silent times out.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';

@@ -1,6 +1,6 @@
 /**
- * Threads that load their module before their start data is known: they get it, once, and one that
- * nobody wants does not keep the process.
+ * Threads that load their module before their start data is known: they receive it once, and an
+ * unused thread does not keep the process alive.
  */
 import { spawnSync } from 'node:child_process';
 import { writeFileSync } from 'node:fs';

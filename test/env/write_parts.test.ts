@@ -1,5 +1,5 @@
 /**
- * Parts in different memory that are written as one piece of a device.
+ * Separate buffers that are written to one contiguous range of a device.
  */
 import t from 'tap';
 import * as fs from 'node:fs';

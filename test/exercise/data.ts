@@ -1,11 +1,10 @@
 /**
- * Random reads and writes of every kind against files in memory.
+ * Random reads and writes of every kind, compared with an in-memory model.
  *
- * A few files, each a window of bytes that begins at a base offset: two at 0, one across
- * 4 GiB, one across 2^53. Each has several handles at a time (cached, direct, O_DIRECT,
- * appending) and at times a shared mapping that outlives many operations. Every operation
- * is made on the file and on the model; every read, by whatever way, must show the model.
- * What must fail (punching holes and the like) must change nothing.
+ * Each file is a window of bytes at a base offset: two at 0, one across 4 GiB, one across 2^53.
+ * Each has several open handles (cached, direct, O_DIRECT, appending), and sometimes a long-lived
+ * shared mapping. Every operation is applied to the file and to the model, and every kind of read
+ * must match the model. Operations that must fail, such as punching holes, must change nothing.
  */
 import * as c from '../lib/syscalls.js';
 import { Journal, Random, Weighted } from './exerciser.js';

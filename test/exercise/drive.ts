@@ -1,6 +1,6 @@
 /**
- * Drives exercisers on one mount: several at once, with remounts between, and a check of
- * the volume at the end.
+ * Runs several exercisers concurrently on one mount, with periodic remounts and a final check of
+ * the volume.
  */
 import type { ChildProcess } from 'node:child_process';
 import { fork } from 'node:child_process';

@@ -1,7 +1,6 @@
 /**
- * A short run of the exercisers on a real mount; long ones are `run.ts`'s, and the
- * nightly's. That they would notice a difference is shown where there is one: when bytes and
- * names change behind their backs.
+ * A short run of the exercisers on a real mount; `run.ts` and scripts/nightly do long runs.
+ * Changing bytes and names externally proves that the exercisers detect mismatches.
  */
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';

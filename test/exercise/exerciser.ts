@@ -1,11 +1,10 @@
 /**
- * What the exercisers share: random choices from a seed, the record of what was done last,
- * and how a difference between the mount and the model is told.
+ * Shared code of the exercisers: seeded random choices, the log of recent operations, and mismatch
+ * reports.
  *
- * An exerciser makes one operation per `step`, on the mount and on its model in memory, and
- * compares what both answer. Same seed, same operations: they depend on nothing but the seed
- * and their number. Several run at once in processes of their own (`worker.ts`), each in a
- * directory of its own, so that every one stays replayable.
+ * Each `step` applies one operation to the mount and to the in-memory model, and compares the
+ * results. An operation depends only on the seed and its sequence number. Concurrent exercisers
+ * each have their own process (`worker.ts`) and directory, so that each can be replayed.
  */
 
 /** Operations that a difference shows. */

@@ -1,11 +1,10 @@
 /**
  * Random operations on names and attributes against a tree in memory (`tree.ts`).
  *
- * Directories and names are few, so that operations meet: half of what is asked must be
- * refused, with the errno that the model says. Files stay open while their names go, move
- * and come back. What is looked at, and after each remount everything, must be what the
- * model holds: types, modes, owners, counts, sizes, times that were set, xattrs, targets,
- * contents, inode numbers, and listings in their order.
+ * There are few directories and names, so operations collide: half must fail, with the errno that
+ * the model predicts. Files stay open while their names are removed, moved and recreated. Whatever
+ * is read, and the whole tree after each remount, must match the model: types, modes, owners,
+ * counts, sizes, explicitly set times, xattrs, targets, contents, inode numbers and listing order.
  */
 import * as c from '../lib/syscalls.js';
 import type { Res, Time } from '../lib/syscalls.js';

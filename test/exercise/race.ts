@@ -1,9 +1,9 @@
 /**
  * Random operations of several processes in one tree, in the manner of fsstress.
  *
- * Nobody can say what each must answer, but what it may: an errno that a race explains,
- * never EIO, ESTALE, or one that belongs to another call. What all of them left behind must
- * agree with itself (`inconsistencies`), and the checker must find the volume sound.
+ * Exact results are unpredictable, but an error must be one that a race explains: never EIO,
+ * ESTALE, or an errno of another call. The final tree must be self-consistent (`inconsistencies`),
+ * and `check` must find nothing.
  */
 import { basename, dirname, join } from 'node:path';
 import * as c from '../lib/syscalls.js';

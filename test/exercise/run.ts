@@ -4,8 +4,8 @@
  *   node dist/test/exercise/run.js data|names|race [--seed N] [--ops N]
  *     [--processes N] [--remount OPS]
  *
- * Same arguments, same operations, but for `race`. A difference is told with the operations
- * before it.
+ * The same arguments produce the same operations, except for `race`. A mismatch is printed with the
+ * preceding operations.
  */
 import { parseArgs } from 'node:util';
 import { drive } from './drive.js';

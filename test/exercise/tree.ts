@@ -1,10 +1,10 @@
 /**
  * A file system tree in memory: what the names exerciser expects of a mount.
  *
- * Only what POSIX and the specification say: names in order of creation, link counts, a
- * directory's size as the sum of its name lengths, inheritance from set-gid directories,
- * and the errno of each operation in the order in which Linux checks. Times are known only
- * after they were set and until something else sets them.
+ * It models only what POSIX and the specification define: names in order of creation, link counts,
+ * a directory's size as the sum of its name lengths, inheritance from set-gid directories, and the
+ * errno of each operation in the order in which Linux checks. Times are known only after they were
+ * set and until something else sets them.
  */
 import * as c from '../lib/syscalls.js';
 import type { Res } from '../lib/syscalls.js';

@@ -1,7 +1,7 @@
 /**
- * One exerciser in a process of its own, driven over the process's channel:
- * `run N` makes N operations, `pause` closes everything, `resume` opens and compares.
- * Each is answered by its counts or, once and for all, by the difference.
+ * One exerciser in its own process, controlled over IPC: `run N` performs N operations, `pause`
+ * closes everything, and `resume` reopens and compares. The reply is the operation counts, or a
+ * mismatch, which is final.
  *
  *   node worker.js data|names|race DIRECTORY SEED
  */

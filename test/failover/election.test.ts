@@ -1,10 +1,10 @@
 /**
- * The heartbeat timeout is what an operator may set, and the time after which a leader that died
- * has a successor (row quorum-heartbeat-timeout of the acceptance catalogue).
+ * The heartbeat timeout is configurable and determines the failover time (row
+ * quorum-heartbeat-timeout of the acceptance catalogue).
  *
- * From the leader's death until another member leads it takes the timeout, at least a second
- * less and at most five more. The common run tries 3 s, scripts/nightly the default and nearly
- * three times that as well.
+ * After the leader dies, another member must lead within the timeout, minus one or plus five
+ * seconds. The default run uses 3 s; scripts/nightly also uses the default timeout and nearly three
+ * times that.
  */
 import * as fs from 'node:fs';
 import t from 'tap';

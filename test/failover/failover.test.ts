@@ -1,6 +1,6 @@
 /**
- * Small forms of what `kills.js` and `many.js` do: leaders that are killed in a row, several
- * mounts on one machine, and mounting again and again. scripts/nightly runs the long ones.
+ * Short runs of `kills.js` and `many.js`: consecutive leader kills, several mounts on one machine,
+ * and repeated mounting. scripts/nightly does the long runs.
  */
 import t from 'tap';
 import { nightly, skipWithoutFuse } from '../lib/mounted.js';

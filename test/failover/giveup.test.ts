@@ -1,10 +1,9 @@
 /**
- * Mounts that wait for a server are given up: the command is interrupted, terminated or killed,
- * wherever it is (row setup-error-teardown of the acceptance catalogue). No daemon, mount, record
- * or file may be left, and afterwards all mount.
+ * Aborting a mount that waits for a server: the command is interrupted, terminated or killed at any
+ * point (row setup-error-teardown of the acceptance catalogue). No daemon, mount, record or file
+ * may remain, and all nodes can mount afterwards.
  *
- * In scripts/nightly mounts that find a server are interrupted as well: they are either given
- * up or serve.
+ * scripts/nightly also interrupts mounts that find a server. They must either abort or work.
  */
 import * as fs from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';

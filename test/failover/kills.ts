@@ -1,14 +1,13 @@
 /**
- * Kills of leaders in a row: three members and a plain client work, the leader's process is
- * killed, another member takes over, and the killed one mounts again, all without anybody's
- * help.
+ * Consecutive leader kills. Three members and a plain client run a workload, the leader's daemon is
+ * killed, another member takes over, and the killed node mounts again, all without operator action.
  *
  *   node dist/test/failover/kills.js --kills 100 [--heartbeat-ms 2000]
  *
- * Prints how long it took until an operation that was begun after the kill, and that needs a
- * server, was completed: the first one anywhere, and the slowest node's. Ends with 1 when an
- * operation of a survivor failed, a synced file is not what it was, or the check finds
- * something. The median of the first ones has to be within the heartbeat timeout plus 2 s.
+ * Prints the time until an operation that started after the kill and needs a server completes, for
+ * the fastest and for the slowest node. Exits with 1 if a survivor's operation failed, a synced
+ * file changed, or `check` finds something. The median of the fastest times must be within the
+ * heartbeat timeout plus 2 s.
  */
 import { parseArgs } from 'node:util';
 import { ifProgram } from '../lib/program.js';

@@ -1,10 +1,10 @@
 /**
- * Work on one mount while nodes come and go: files made and synced, renamed, removed, and those
- * of all nodes read again.
+ * The workload of one mount while nodes join and leave: it creates, syncs, renames and removes
+ * files, and reads the files of all nodes.
  *
- * The work is done by a process of its own, which tells of each file that it has synced; what
- * fails is told with its errno and ends it. `Load` is its parent's side. Contents follow
- * from the name (`crashContents`), so whoever knows a name knows what has to be there.
+ * A child process does the work and reports each file that it has synced. On a failure it reports
+ * the errno and exits. `Load` is the parent's side. Contents are derived from the name
+ * (`crashContents`), so a name is enough to verify a file.
  */
 import { fork } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';

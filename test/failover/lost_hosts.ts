@@ -1,15 +1,15 @@
 /**
- * Three hosts, each with a network of its own, work on one volume and lose one of them in every
- * way: its daemon is killed, it stops, its cable is cut, a packet filter drops what comes in,
- * what goes out, or both.
+ * Three hosts in separate network namespaces use one volume and lose one host: its daemon is killed
+ * or stopped, its link goes down, or a packet filter drops incoming traffic, outgoing traffic or
+ * both.
  *
  *   node dist/test/failover/lost_hosts.js leader:in follower:cable follower:stop:short
  *
- * `scoutfs fenced` runs on every host and has a power switch. A host that stays away is fenced,
- * by the others alone, and mounts again; one that is `short` away is waited for. Nobody else
- * may be fenced and no operation of the others may fail; what is fenced answers that it is gone
- * and nothing else; what was synced is there, and the volume is sound. A follower that is cut off
- * says in its log and to `scoutfs cluster` that it has no server, and whoever waits can be killed.
+ * `scoutfs fenced` runs on every host with a power switch. A host that stays away is fenced by the
+ * others without operator action, and mounts again; after a `short` outage it is not fenced. No
+ * other host may be fenced, and no operation on the others may fail. A fenced mount returns only
+ * errors. Synced data survives, and the volume is consistent. A partitioned follower reports in its
+ * log and in `scoutfs cluster` that it has no server, and blocked processes can be killed.
  */
 import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';

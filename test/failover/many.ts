@@ -1,11 +1,10 @@
 /**
- * Many mounts, and mounting very often.
+ * Many simultaneous mounts, and many mount cycles.
  *
  *   node dist/test/failover/many.js --mounts 24         # as many on this machine, with memory
  *   node dist/test/failover/many.js --cycles 1000       # mounted and unmounted in a row
  *
- * Nothing may be left of either: no process, mount, record or file, and no block of the volume
- * that is not accounted for. Ends with 1 when something is.
+ * Nothing may leak: no process, mount, record, file or block of the volume. Exits with 1 on a leak.
  */
 import * as fs from 'node:fs';
 import { parseArgs } from 'node:util';

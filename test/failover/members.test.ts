@@ -1,14 +1,14 @@
 /**
- * Members and clients that come and go in good order, all at once and under load.
+ * Members and clients that mount and unmount cleanly, concurrently and under load.
  *
  * | row of the acceptance catalogue | test |
  * |---|---|
- * | mount-unmount-race | everybody mounts and unmounts at random, with dirty data |
+ * | mount-unmount-race | all nodes mount and unmount at random, with dirty data |
  * | client-unmount-recovery | the leader leaves while clients leave |
- * | lock-recover-invalidate | the leader leaves again and again under load |
+ * | lock-recover-invalidate | the leader leaves repeatedly under load |
  *
- * One member is always to spare. Nobody dies, so nobody may be fenced, and no daemon may have
- * logged an error. The common run has a few rounds, scripts/nightly as many as upstream.
+ * There is always one spare member. No node dies, so none may be fenced, and no daemon may log an
+ * error. The default run has a few rounds; scripts/nightly has as many as upstream.
  */
 import * as fs from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';

@@ -1,7 +1,7 @@
 /**
- * Hosts of a cluster that are lost in every way (lost_hosts.ts): in the common run the leader in
- * some of them, a follower that hears nothing, and one that comes back; in scripts/nightly leaders and followers in
- * all, several times, and short interruptions that nobody is fenced for.
+ * Loss of cluster hosts (lost_hosts.ts). The default run covers some faults of the leader, a
+ * follower that receives nothing, and a follower that returns. scripts/nightly covers all faults of
+ * leaders and followers several times, and short outages that must not cause fencing.
  */
 import t from 'tap';
 import { nightly, skipWithout } from '../lib/mounted.js';

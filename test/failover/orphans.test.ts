@@ -1,13 +1,13 @@
 /**
- * What mounts that are gone leave behind, and who takes care of it.
+ * Cleanup of what departed mounts leave behind.
  *
  * | row of the acceptance catalogue | test |
  * |---|---|
- * | orphan-inodes | inodes without names: while they are open, after the death of who had them open, in a race |
+ * | orphan-inodes | unlinked inodes: while open, after their mount dies, and in a race |
  * | orphan-log-trees | a log tree that was not closed with its mount |
  *
- * Scans see orphans in the file system tree only, so log trees are merged before anything is
- * expected of them. That an inode is gone shows in the count of inodes, which df shows too.
+ * Scans find orphans only in the file system tree, so the tests merge log trees first. Deletion is
+ * observed through the inode count that df shows.
  */
 import * as fs from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';

@@ -1,11 +1,11 @@
 /**
- * Mounts on hosts of their own are lost together: one client, all clients, the leader, and
+ * Simultaneous loss of mounts on separate hosts: one client, all clients, the leader, and
  * everything (row fence-and-reclaim of the acceptance catalogue).
  *
- * Whoever serves then has them fenced by `scoutfs fenced` and its program, each at the address
- * that it was mounted from and for the reason that applies; only what was lost on the leader's
- * own host needs no program. Nobody else is fenced. What was lost is reclaimed and mounts again,
- * what it had synced is there, and all read what all write.
+ * The server has them fenced by `scoutfs fenced` and its program, each with its address and the
+ * applicable reason. Mounts on the leader's own host need no program. No other mount is fenced. The
+ * lost mounts are reclaimed and mount again, their synced data survives, and all mounts see each
+ * other's writes.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';

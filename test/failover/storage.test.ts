@@ -1,7 +1,7 @@
 /**
- * Hosts of a cluster that lose their devices (storage.ts): in the common run a leader and a
- * follower whose metadata device fails, and a leader whose one hangs; in scripts/nightly both
- * devices of both in both ways, and daemons that are killed meanwhile.
+ * Cluster hosts that lose their devices (storage.ts). The default run covers a failing metadata
+ * device on a leader and on a follower, and a hanging one on a leader. scripts/nightly covers every
+ * combination of role, device and fault, and daemons that are killed during the fault.
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';

@@ -1,17 +1,16 @@
 /**
- * A host loses its storage while its network goes on: its metadata or data device answers EIO,
- * or nothing at all.
+ * A host loses its storage but keeps its network: its metadata or data device returns EIO or hangs.
  *
  *   node dist/test/failover/storage.js leader:meta:fail follower:data:hang follower:meta:fail:kill
  *
- * Three hosts with networks of their own work on one volume; each sees it through devices that
- * can be made to fail (faulty_device.ts), and has `scoutfs fenced` with a power switch. The host
- * that is cut off says in its log and to `scoutfs cluster` what it waits for, and answers EIO,
- * waits, or answers rightly; whoever waits can be killed. The others go on: a leader whose
- * metadata device fails is fenced by them, a follower is left alone, because its device may come
- * back. They wait only for locks that it holds, and for a leader whose device hangs. When the
- * devices are well again, or the host was fenced and has mounted again, everything that was
- * synced is there and the volume is sound.
+ * Three hosts in separate network namespaces use one volume. Each accesses it through devices that
+ * can fail (faulty_device.ts), and runs `scoutfs fenced` with a power switch. The affected host
+ * reports what it waits for in its log and in `scoutfs cluster`. Its operations return EIO, block,
+ * or return correct results, and blocked processes can be killed. The other hosts continue. They
+ * fence a leader whose metadata device fails, but not a follower, because its device may recover.
+ * They wait only for locks that the host holds, and for a leader whose device hangs. After the
+ * devices recover, or the host is fenced and mounts again, all synced data is present and the
+ * volume is consistent.
  */
 import { fork } from 'node:child_process';
 import * as fs from 'node:fs';

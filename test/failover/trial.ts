@@ -1,9 +1,9 @@
 /**
- * What trials of a cluster on hosts of their own have in common: a load on every node, the
- * problems that were seen, and what is worth being told.
+ * Shared code for failover trials on separate hosts: a workload on every node, the problems found,
+ * and progress notes.
  *
- * A trial puts the cluster through one loss after the other and then sees what is left of it;
- * a trial that breaks off tells the ends of all logs.
+ * A trial injects one fault after another and then verifies the cluster. An aborted trial reports
+ * the tail of every log.
  */
 import type { ClusterNode, ClusterMounts } from '../lib/clustermounts.js';
 import { NetHosts } from '../lib/netns.js';

@@ -1,6 +1,6 @@
 /**
- * Files whose data leaves and comes back: random operations against a model that knows which
- * blocks are offline, with random waits, short allocations and commits in between.
+ * Release and stage: random operations against a model that knows which blocks are offline, with
+ * random waits, short allocations and commits in between.
  */
 import t from 'tap';
 import { SET_SIZE } from '../../host/fs/vfs.js';

@@ -1,6 +1,6 @@
 /**
- * Files that reach beyond 2^53, where numbers are not exact, and up to 2^63 - 1, where
- * they end: random operations in a window there against a model, and the edges.
+ * File offsets beyond 2^53, where JavaScript numbers are inexact, and up to the limit of 2^63 - 1:
+ * random operations in a window against a model, and edge cases.
  */
 import t from 'tap';
 import { POS_MAX, toPos } from '../../host/core/bytepos.js';

@@ -1,7 +1,7 @@
 /**
- * File data: random reads, writes, truncations and reservations against a model
- * held in memory, with random waits, short allocations, pools that run dry and
- * commits in between; and the rules that the model does not show.
+ * File data: random reads, writes, truncations and reservations against a model held in memory,
+ * with random waits, short allocations, exhausted pools and commits in between; and the rules that
+ * the model does not cover.
  */
 import t from 'tap';
 import { DATA_EXTENT_TYPE, FS_ZONE } from '../../host/core/format.js';

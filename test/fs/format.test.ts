@@ -1,4 +1,4 @@
-/** What the file system row stores and reports, against the vectors: entries, statfs, devices. */
+/** What the file system layer stores and reports, against the vectors: entries, statfs, devices. */
 import t from 'tap';
 import { INODE_TYPE } from '../../host/core/constants.js';
 import { NetStatfs } from '../../host/core/format.js';

@@ -1,7 +1,7 @@
 /**
- * The file system row under a real kernel: system calls and ordinary tools on a
- * FUSE mount of the test's item cache, with random waits, then a check of every
- * item. All calls are asynchronous or in other processes, never blocking.
+ * The file system layer under a real kernel: system calls and ordinary tools on a FUSE mount of the
+ * test's item cache, with random waits, then a check of every item. All calls are asynchronous or
+ * in other processes, never blocking.
  */
 import { execFile, fork } from 'node:child_process';
 import { mkdtempSync, promises as fs, rmSync } from 'node:fs';

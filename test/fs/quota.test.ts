@@ -1,6 +1,6 @@
 /**
- * Quotas: rules against the vectors, which rule decides, where checks are made, and what
- * is remembered for how long.
+ * Quotas: rules against the vectors, rule precedence, where checks are made, and how long results
+ * are cached.
  */
 import t from 'tap';
 import { QuotaRuleVal } from '../../host/core/format.js';

@@ -1,7 +1,7 @@
 /**
- * A FUSE daemon for mounted tests of the file system row: the real operations on
- * the item cache of the tests, with random waits. Arguments: mount point, seed.
- * Answers the message 'check' with what is wrong with the items.
+ * A FUSE daemon for mounted tests of the file system layer: the real operations on the item cache
+ * of the tests, with random waits. Arguments: mount point, seed. Replies to the message 'check'
+ * with the inconsistencies of the items.
  */
 import { isDying } from '../../host/env/os/caps.js';
 import { realClock } from '../../host/env/clock.js';

@@ -1,6 +1,6 @@
 /**
- * Small files are read from memory after they were written, and only as long as what is there
- * is what everybody else would read.
+ * Small files are read from memory after a write, but only while the cached data equals what other
+ * mounts would read.
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';

@@ -1,6 +1,6 @@
 /**
- * Bytes behind the end of a file, which a mount that died left on the device when it
- * appended without a commit, never come to light when the file grows.
+ * Stale bytes past EOF, left on the device by a mount that died after an uncommitted append, are
+ * never exposed when the file grows.
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';

@@ -1,6 +1,6 @@
 /**
- * System calls at offsets where numbers are not exact, and at the end of all files, on
- * a real mount of the in-memory file system.
+ * System calls at offsets where JavaScript numbers are inexact, and at the maximum file size, on a
+ * real mount of the in-memory file system.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';

@@ -1,12 +1,12 @@
 /**
- * Two mounts of one in-memory file system in one process, kept coherent by nothing but a
- * lock per group of inodes and the drain: the smallest cluster the FUSE row can have.
+ * Two mounts of one in-memory file system in one process, kept coherent only by a lock per inode
+ * group and the drain: the smallest cluster that exercises the FUSE layer.
  *
  *   mode of each node per group: null, read or write; one writer or several readers.
- *   request ──> conflicting holder drains (no users left, kernel caches taken back) ──> grant
+ *   request ──> conflicting holder drains (no users left, kernel caches invalidated) ──> grant
  *
- * Forked by the coherence test with the two mount points; sends { ready } or { error },
- * and answers any message with its counters and what went wrong.
+ * Forked by the coherence test with the two mount points; sends { ready } or { error }, and replies
+ * to any message with its counters and errors.
  */
 import { LOCK_INODE_GROUP_NR } from '../../host/core/constants.js';
 import { isDying } from '../../host/env/os/caps.js';

@@ -1,10 +1,10 @@
 /**
- * Two mounts of one file system, every change made through one and looked for through either:
- * contents, sizes, names, links, appends, mappings, while locks move back and forth.
+ * Two mounts of one file system under lock contention. Every change is made through one mount and
+ * verified through both: contents, sizes, names, links, appends and mmap.
  *
- * Each loop below keeps to its own files and is sequential, so whatever it finds that it did not
- * put there is a stale cache; several loops run at once, so drains overlap with requests.
- * `SCOUTFS_STRESS_SEC` makes it longer.
+ * Each loop is sequential and uses its own files, so any unexpected result is a stale cache.
+ * Several loops run concurrently, so drains overlap with requests. `SCOUTFS_STRESS_SEC` lengthens
+ * the run.
  */
 import * as fs from 'node:fs';
 import { fork, spawnSync } from 'node:child_process';

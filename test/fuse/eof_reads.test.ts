@@ -1,6 +1,6 @@
 /**
- * READs and changes at the end of a file, against a kernel whose size the test decides: the orders
- * of events that a real one (`coherence/ends`) has only by chance.
+ * READs and changes at EOF, against a fake kernel whose cached size the test controls. It forces
+ * orders of events that a real kernel (`coherence/ends`) produces only by chance.
  */
 import t from 'tap';
 import { SET_SIZE } from '../../host/fs/vfs.js';

@@ -1,7 +1,7 @@
 /**
- * Starts the test daemon (`serve.ts`), mounts it, and cleans up whatever happens.
+ * Starts the test daemon (`serve.ts`), mounts it, and always cleans up.
  *
- * Tests that need the machine's FUSE ask `fuseMissing()` first and skip with what it says.
+ * Tests that need FUSE call `fuseMissing()` first and use its result as the skip reason.
  */
 import { execFile, execFileSync, fork, spawnSync } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';

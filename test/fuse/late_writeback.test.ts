@@ -1,6 +1,6 @@
 /**
- * Mapped pages beside write(2) on kernels that drop pages before their write-back has arrived
- * (before Linux 6.16), against a model of what such a kernel does with one page.
+ * mmap combined with write(2) on kernels that drop pages before their writeback has arrived (before
+ * Linux 6.16), against a model of one page in such a kernel.
  */
 import t from 'tap';
 import { realClock } from '../../host/env/clock.js';

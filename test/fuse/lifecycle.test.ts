@@ -1,6 +1,5 @@
 /**
- * Beginnings and ends of a mount: refusals in one line, dead daemons, lazy unmounts,
- * aborted connections.
+ * Mounting and unmounting: one-line errors, dead daemons, lazy unmounts, aborted connections.
  */
 import * as fs from 'node:fs';
 import { execFileSync } from 'node:child_process';

@@ -1,6 +1,6 @@
 /**
- * Mapped pages beside write(2): a page that was read before a WRITE is executed, and made
- * dirty by a mapping, is not written over it afterwards (docs/decisions/0015).
+ * mmap combined with write(2): writeback of a page that was read before a WRITE and dirtied through
+ * mmap does not overwrite the WRITE's data (docs/decisions/0015).
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';

@@ -1,6 +1,6 @@
 /**
- * A device that pauses holds up the kernel, which writes dirty pages before it drops them:
- * whoever takes caches back waits for that, however long it takes.
+ * A stalled device blocks the kernel, which writes dirty pages back before it drops them. Cache
+ * invalidation waits for that indefinitely.
  */
 import t from 'tap';
 import { Invalidator } from '../../host/fuse/invalidate.js';

@@ -1,6 +1,6 @@
 /**
- * What each system call costs in FUSE requests with long timeouts, as in the table of
- * fuse.md 3 ("all long"), and that nothing on the way makes a promise.
+ * What each system call costs in FUSE requests with long timeouts, as in the table of fuse.md 3
+ * ("all long"), and that the fast path allocates no promise.
  */
 import * as fs from 'node:fs';
 import { release } from 'node:os';

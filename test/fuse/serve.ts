@@ -1,9 +1,9 @@
 /**
- * The daemon that the mounted tests talk to: the in-memory file system, with handles for holding
- * operations back and for driving drains. Runs as a forked child, so that the tests can make
- * blocking calls on the mount.
+ * The daemon of the mounted tests: the in-memory file system, with commands to block operations and
+ * to trigger drains. It runs as a forked child, so that the tests can make blocking calls on the
+ * mount.
  *
- * Commands arrive as { id, cmd, ...args } and are answered { id, result } or { id, error }.
+ * Commands arrive as { id, cmd, ...args } and the reply is { id, result } or { id, error }.
  */
 import { createHook } from 'node:async_hooks';
 import { isDying } from '../../host/env/os/caps.js';

@@ -1,5 +1,5 @@
 /**
- * A FUSE device without a kernel: the test writes requests and reads what was answered.
+ * A FUSE device without a kernel: the test writes requests and reads the replies.
  */
 import type { FuseDevice, FuseHandlers } from '../../host/env/fuse/connection.js';
 import { REQUEST_OFF, SlotPool } from '../../host/env/fuse/slots.js';

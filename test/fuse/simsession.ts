@@ -1,6 +1,6 @@
 /**
  * A session over the file system in memory, with a simulated device and clock and one open file:
- * for tests that decide what the kernel has and does.
+ * for tests that control the kernel's state and behaviour.
  */
 import t from 'tap';
 import { MemFs, memCaching, memOps } from '../../bench/macro/memfs.js';

@@ -1,6 +1,7 @@
 /**
- * A larger size waits for callers that may still clear the page behind an earlier one. The test
- * decides who is busy; `coherence/ends` has the real kernel, and these orders only by chance.
+ * A reply with a larger size waits for callers that may still zero the page past the earlier EOF.
+ * The test controls which callers are busy; the real kernel (`coherence/ends`) produces these
+ * orders only by chance.
  */
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';

@@ -1,6 +1,6 @@
 /**
- * Requests that wait, and caches that are taken back while they do: parking,
- * interruption, notifications that the kernel blocks, the drain of fuse.md 5.3.
+ * Requests that wait, and cache invalidation during the wait: parking, interruption, notifications
+ * that the kernel blocks, the drain of fuse.md 5.3.
  */
 import * as fs from 'node:fs';
 import { spawn, spawnSync } from 'node:child_process';

@@ -1,12 +1,12 @@
 /**
- * The volumes that are damaged: small, sound, and between them with one of every
- * structure. They are made by simulated mounts, so every run makes the same ones.
+ * The fuzzer's base volumes: small, consistent, and together containing every on-disk structure.
+ * Simulated mounts create them, so they are the same in every run.
  *
- *   files    everything in log trees of a mount that left
+ *   files    everything in log trees of a mount that unmounted
  *   crash    two mounts were killed: open log trees, clients, orphans, lost transactions
  *   merged   a log tree was merged: a file system tree of several levels
- *   merge, freeing, compact    states that exist only while work is under way
- *   wire-two-nodes             written by upstream, where its volumes are there
+ *   merge, freeing, compact    states that exist only while work is in progress
+ *   wire-two-nodes             written by upstream, if its volumes are available
  */
 import { ROOT_INO } from '../../host/core/constants.js';
 import { BLOCK_SM_SIZE } from '../../host/core/format.js';

@@ -1,11 +1,10 @@
 /**
- * One damaged volume and everything that is done with it: check, print, mount, a walk over
- * everything, some changes, unmount or crash, mount again.
+ * One fuzzer case on a corrupt volume: check, print, mount, a full walk, some changes, an unmount
+ * or crash, and another mount.
  *
- * A case is its seed: base, damage, failing device operations and what is done with the
- * mount are drawn from it. It fails for what a damaged volume must never lead to: an error
- * that is ours, an operation that never ends, a write outside of the volume's rules, a
- * rejection that nobody handles, memory without a bound. It cannot fail for an errno.
+ * The seed determines the base volume, the corruption, the failing device operations and the
+ * workload. A case fails on an internal error, a hung operation, an illegal write, an unhandled
+ * rejection or unbounded memory use. An errno is never a failure.
  */
 import { checkVolume } from '../../host/disk/check.js';
 import { printVolume } from '../../host/disk/print.js';

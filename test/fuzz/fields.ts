@@ -1,9 +1,9 @@
 /**
- * Where the fields of a structure are, found out from its codec.
+ * The field offsets of a structure, derived from its codec.
  *
- * Each byte of a zeroed structure is set in turn; the member that then reads differently
- * is the one that the byte belongs to. So there is no second table of layouts that could
- * be wrong. Bytes that no member sees are padding, which damage may reach as well.
+ * Each byte of a zeroed structure is set in turn, and belongs to the member whose value changes.
+ * This avoids a second table of layouts that could be wrong. Bytes that affect no member are
+ * padding, which may be corrupted too.
  */
 
 /** A run of bytes that are read as one number. `name` is the member's path. */

@@ -1,5 +1,5 @@
 /**
- * What the fuzzer of volumes has found, each in its smallest form.
+ * Minimal regression tests for the findings of the volume fuzzer.
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';

@@ -1,11 +1,11 @@
 /**
- * Damages a volume as a seed says, and makes every checksum again, so that readers
- * believe what they read.
+ * Corrupts a volume according to a seed, and recomputes all checksums so that readers accept the
+ * blocks.
  *
- * Three layers: single fields of a structure as it lies there (counts, offsets, links of
- * AVL trees); whole items, with the block around them laid out soundly again, which gets
- * past the structure checks and reaches whoever uses the item; and blocks, which are torn,
- * zeroed, replaced by older ones, or referred to from where they do not belong.
+ * There are three levels. Single fields are changed in place (counts, offsets, AVL links). Whole
+ * items are changed and their block is rebuilt, which passes the structure checks and reaches the
+ * code that uses the item. Whole blocks are torn, zeroed, replaced by older versions, or referenced
+ * from the wrong place.
  */
 import { BlockRef } from '../../host/core/format.js';
 import type { Key } from '../../host/core/format.js';

@@ -1,18 +1,17 @@
 /**
- * Holds every write of a mount against the rules of the volume it was given.
+ * Validates every write of a mount against the volume's allocation state.
  *
  *   metadata device   the super block and the quorum blocks, 4 KiB each; else one or more blocks
- *                     of 64 KiB that the super block in force calls free: in `meta_alloc`, or in
+ *                     of 64 KiB that the current super block marks free: in `meta_alloc`, or in
  *                     a list of the server, of a log tree, a compaction or a merge
- *   data device       blocks of 4 KiB behind the super block that are or were in a tree of free
- *                     data, or mapped by a file when the volume was damaged
+ *   data device       blocks of 4 KiB after the super block that are or were in a tree of free
+ *                     data, or mapped by a file when the volume was corrupted
  *
- * The super block in force is the one that the device holds: a write of it that failed may
- * have changed it or not. What it calls free is read leniently, because the volume is damaged:
- * whatever one could take for a free block number counts as free. So a violation here is one
- * under any reading of the metadata. What cannot be decided so is left alone: a block that
- * damaged lists call free may be in use.
- * Source: block.md 3, alloc.md 9.1, trans.md 7.
+ * The current super block is the one on the device; a failed write may or may not have changed it.
+ * Free space is read leniently because the volume is corrupt: any plausible free block number
+ * counts as free. A violation is therefore a violation under every interpretation of the metadata.
+ * Undecidable cases are ignored: a block that corrupt lists mark free may be in use. Source:
+ * block.md 3, alloc.md 9.1, trans.md 7.
  */
 import {
   ALLOC_LIST_MAX_BLOCKS, BLOCK_LG_SIZE, BLOCK_SM_SIZE, BtreeBlock, BtreeItem,

@@ -1,10 +1,9 @@
 /**
- * Everything that lives in a sound volume, as places that can be damaged.
+ * All live structures of a consistent volume, as targets for corruption.
  *
- * The walk follows every root from the super block, once per block, and notes each
- * structure under a kind such as `fs leaf`, `fs inode` or `alloc list`: a fuzzer draws a
- * kind first, so that rare structures are hit as often as common ones. Spec: format.md 4
- * to 15, alloc.md 9.1.
+ * The walk follows every root from the super block, once per block, and records each structure
+ * under a kind such as `fs leaf`, `fs inode` or `alloc list`: a fuzzer draws a kind first, so that
+ * rare structures are hit as often as common ones. Spec: format.md 4 to 15, alloc.md 9.1.
  */
 import {
   AllocListBlock, BLOCK_LG_SIZE, BTREE_LEAF_ITEM_HASH_BYTES, BTREE_LEAF_ITEM_HASH_NR, BlockRef,

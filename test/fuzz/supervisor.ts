@@ -1,9 +1,8 @@
 /**
- * Runs the cases of a fuzzer in a process of their own, seed after seed.
+ * Runs a fuzzer's cases in a child process, one seed after another.
  *
- * The process tells when a case begins and what came of it. When one takes too long, or the
- * process's memory grows without a bound, or it dies, the seed has failed; another process
- * goes on with the next one.
+ * The child reports the start and the result of each case. A seed fails if it times out, exceeds
+ * the memory limit or kills the child. A new child then continues with the next seed.
  */
 import { fork } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';

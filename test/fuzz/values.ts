@@ -1,6 +1,6 @@
 /**
- * Values that programs tend to be wrong about: the ends of ranges, what is near them, what
- * is near the value that was there, and the numbers of other things in the same volume.
+ * Values that often expose bugs: range limits and their neighbours, values near the original, and
+ * the identifiers of other objects in the volume.
  */
 export type Below = (n: number) => number;
 

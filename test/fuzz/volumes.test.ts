@@ -1,6 +1,6 @@
 /**
- * The fuzzer of volumes in its short form, and whether it would see what it is there to see.
- * The long form is part of scripts/nightly.
+ * A short run of the volume fuzzer, and tests that it detects failures. scripts/nightly does the
+ * long run.
  */
 import t from 'tap';
 import { CRC_INIT, crc32c } from '../../host/core/crc32c.js';

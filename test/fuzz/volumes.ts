@@ -1,12 +1,11 @@
 /**
- * The fuzzer of volumes: damages them seed by seed, and reads, mounts and changes them.
+ * The volume fuzzer: for each seed it corrupts a volume, then reads, mounts and modifies it.
  *
- *   node dist/test/fuzz/volumes.js --seed 123 --verbose     one case, told step by step
+ *   node dist/test/fuzz/volumes.js --seed 123 --verbose     one case, traced step by step
  *   node dist/test/fuzz/volumes.js --from 1 --count 20000   many
  *
- * Many cases run in a process of their own under a supervisor, which ends it when a case
- * takes too long or its memory grows without a bound, notes the seed, and goes on with the
- * next. Ends with 1 when any case failed.
+ * Multiple cases run in a child process. A supervisor kills it when a case times out or exceeds the
+ * memory limit, records the seed, and continues with the next. Exits with 1 if any case failed.
  */
 import { fileURLToPath } from 'node:url';
 import { parseArgs } from 'node:util';

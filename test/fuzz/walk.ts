@@ -1,9 +1,9 @@
 /**
- * What callers do with a mounted volume, without believing anything that it says: every
- * operation on everything that can be reached, within bounds, and then changes.
+ * The workload on a mounted, untrusted volume: every operation on every reachable object, within
+ * bounds, followed by modifications.
  *
- * An operation may fail with any errno. It may not fail with an error that is ours: an
- * assertion, an error of the language, a broken invariant.
+ * An operation may fail with any errno, but not with an internal error: an assertion, a JavaScript
+ * error or a broken invariant.
  */
 import { ROOT_INO } from '../../host/core/constants.js';
 import { isPos } from '../../host/core/bytepos.js';

@@ -1,6 +1,5 @@
 /**
- * The fuzzer of protocols in its short form. The long form, a million messages of each side,
- * is part of scripts/nightly.
+ * A short run of the protocol fuzzer. scripts/nightly sends about a million messages per side.
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';

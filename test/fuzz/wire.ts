@@ -1,12 +1,12 @@
 /**
- * The fuzzer of protocols: hostile clients, servers and election datagrams, seed by seed.
+ * The protocol fuzzer: hostile clients, servers and election datagrams, seed by seed.
  *
  *   node dist/test/fuzz/wire.js --from 1 --count 500            many of each side
- *   node dist/test/fuzz/wire.js --side quorum --seed 7 --verbose    one case, told step by step
+ *   node dist/test/fuzz/wire.js --side quorum --seed 7 --verbose    one case, traced step by step
  *
- * Sides are `server` (a client is hostile), `client` (a server is) and `quorum`. A seed is a
- * world of its own that takes some thousand messages. Cases run under a supervisor, as those
- * of volumes.ts. Ends with 1 when any case failed.
+ * The sides are `server` (with a hostile client), `client` (with a hostile server) and `quorum`.
+ * Each seed is a separate simulation of a few thousand messages. Cases run under a supervisor, as
+ * in volumes.ts. Exits with 1 if any case failed.
  */
 import { fileURLToPath } from 'node:url';
 import { parseArgs } from 'node:util';

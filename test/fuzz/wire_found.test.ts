@@ -1,5 +1,5 @@
 /**
- * What the fuzzer of protocols has found, each as the few messages that did it.
+ * Minimal regression tests for the findings of the protocol fuzzer.
  */
 import t from 'tap';
 import * as F from '../../host/core/format.js';

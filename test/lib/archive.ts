@@ -1,6 +1,6 @@
 /**
- * The archive's side of a file on a mount without a cluster (`fakemount.ts`): its ioctls, with
- * this process as the caller.
+ * The archive ioctls of a file on a mount without a cluster (`fakemount.ts`), with this process as
+ * the caller.
  */
 import { constants as O } from 'node:fs';
 import koffi from 'koffi';

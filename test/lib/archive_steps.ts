@@ -1,11 +1,11 @@
 /**
  * What archive operations do to files, transaction by transaction.
  *
- * `watchArchive` tells of each transaction of such an operation in the tick in which it is
- * made, with all blocks of the files before and after it; `wrongIn` holds that against the
- * specification. An operation may end after any of its transactions (a crash, an error), so a
- * block in its range is either done or as it was; when it has succeeded, all are done
- * (`undone`). Source: data.md 3 and 8.
+ * `watchArchive` reports each transaction of such an operation in the tick in which it happens,
+ * with all blocks of the files before and after it. `wrongIn` validates that against the
+ * specification. An operation may stop after any transaction (a crash, an error), so each block in
+ * its range is either done or unchanged. After success, all are done (`undone`). Source: data.md 3
+ * and 8.
  */
 import { SEF_OFFLINE, SEF_UNWRITTEN } from '../../host/core/constants.js';
 import type { LockPtr } from '../../host/core/items.js';

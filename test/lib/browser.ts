@@ -1,9 +1,9 @@
 /**
- * Chromium without a window, driven through its debugging pipe: a page is opened, asked what it
- * shows, clicked, and photographed.
+ * Headless Chromium, driven through its debugging pipe: opens a page, queries it, clicks, and takes
+ * screenshots.
  *
- * The pipe is a pair of descriptors (3 and 4) that carry JSON, each message ended by NUL. Only
- * the addresses that a test opens are looked at; the browser's own services are switched off.
+ * The pipe is a pair of descriptors (3 and 4) that carry JSON, each message ended by NUL. Only the
+ * addresses that a test opens are accessed; the browser's own services are disabled.
  */
 import { spawn, spawnSync } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';

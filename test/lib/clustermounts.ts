@@ -1,15 +1,14 @@
 /**
  * Clusters of real mounts for tests: N daemons of one volume on this machine.
  *
- * The volume is on sparse image files. The first `members` nodes have a quorum slot each, with
- * a loopback address of its own (127.0.0.1, 127.0.0.2, ...) and a port that was free; the
- * others are plain clients. All share one run directory, so that the daemons' local fence
- * agent knows them, unless a node has a `host`: then it is a machine of its own, with the
- * command prefix (a network namespace) and the run directory of that host.
+ * The volume is on sparse image files. The first `members` nodes have a quorum slot each, with a
+ * loopback address of its own (127.0.0.1, 127.0.0.2, ...) and a port that was free; the others are
+ * plain clients. All share one run directory, so that the daemons' local fence agent can fence
+ * them, unless a node has a `host`: then it is a separate machine, with the command prefix (a
+ * network namespace) and the run directory of that host.
  *
- * Nodes are killed, stopped, unmounted and mounted again by the test. Everything that waits
- * gives up after a while with an error that names the node and shows the end of its log. At
- * the end of the test whatever is left is killed and unmounted.
+ * Tests kill, stop, unmount and remount nodes. Every wait has a timeout, whose error names the node
+ * and shows the tail of its log. Remaining daemons are killed and unmounted when the test ends.
  */
 import { execFile, spawn, spawnSync } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';

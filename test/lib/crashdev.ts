@@ -1,5 +1,5 @@
 /**
- * A simulated device as one host sees it whose power fails at a chosen write.
+ * One host's view of a simulated device, with a power failure at a chosen write.
  *
  * When `writesLeft` is used up the device loses what was not flushed, or part of it
  * (test/lib/sim_device.ts), and every later operation of this host fails. The device

@@ -1,9 +1,9 @@
 /**
- * Editing volumes below the file system, to damage them or to build rare states.
+ * Editing volumes below the file system, to corrupt them or to build rare states.
  *
- * A Victim is a volume under overlays. Whatever is edited gets its checksum made
- * again, so that a case breaks exactly the one rule it is about. Btree blocks are
- * rewritten whole from a list of items: sorted array, balanced links, hash table.
+ * A Victim is a volume under overlays. The checksum of every edited block is recomputed, so that a
+ * case breaks exactly the one rule it is about. Btree blocks are rewritten whole from a list of
+ * items: sorted array, balanced links, hash table.
  */
 import { crc32c } from '../../host/core/crc32c.js';
 import { leafHashBucket } from '../../host/core/keys.js';

@@ -1,6 +1,6 @@
 /**
- * Free extent trees and block lists in tests: a short way to call what the core does
- * with them, and readers of what became of them.
+ * Free extent trees and block lists in tests: wrappers for the core's operations, and readers of
+ * the results.
  */
 import { AllocListHead, AllocRoot, BtreeRoot, Key } from '../../host/core/format.js';
 import { Rec } from '../../host/core/trees.js';

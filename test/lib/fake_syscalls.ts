@@ -1,6 +1,6 @@
 /**
- * A kernel for programs that use a mount: ioctls are answered by functions, pointers in their
- * arguments lead to the memory that the caller passed along. What it did not pass is not there.
+ * A fake kernel for the client library. Functions implement the ioctls, and pointers in their
+ * arguments resolve only to buffers that the caller passed.
  */
 import type { Syscalls } from '../../host/env/os/syscalls.js';
 import { IOCTLS } from '../../host/fs/ioctl/table.js';

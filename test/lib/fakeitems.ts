@@ -1,11 +1,10 @@
 /**
- * An item cache for tests of the file system row: a sorted map that is strict
- * where the real one must be able to rely on its callers.
+ * An item cache for tests of the file system layer: a sorted map that enforces what the real cache
+ * assumes of its callers.
  *
- * It knows what the running attempt has looked at. From `hold` on (the change
- * part) a key that was not looked at is a failure, as is any call under a lock that
- * does not cover the key or has the wrong mode. Looking can be made to throw
- * `Wait` at random, once per key until the knowledge is forgotten.
+ * It tracks the keys that the current attempt has read. After `hold` (the change phase), using an
+ * unread key is a failure. So is any call under a lock that does not cover the key or has the wrong
+ * mode. Reads can throw `Wait` at random, once per key until the tracking is reset.
  */
 import { crc32c } from '../../host/core/crc32c.js';
 import {

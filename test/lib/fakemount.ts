@@ -1,8 +1,8 @@
 /**
- * A mount without a cluster for tests of the file system row: the strict item
- * cache, locks that are always granted (after a random wait), transactions that
- * change their seq at random, an allocator that can run dry, and a device in
- * memory. `call` does what the FUSE channel does with an operation.
+ * A mount without a cluster for tests of the file system layer: the strict item cache, locks that
+ * are always granted (after a random wait), transactions that change their seq at random, an
+ * allocator that can run out of space, and a device in memory. `call` does what the FUSE channel
+ * does with an operation.
  */
 import { CallerMemory } from '../../host/env/os/caller_mem.js';
 import { DataBuffer } from '../../host/disk/data_buffer.js';

@@ -1,14 +1,13 @@
 /**
- * Devices of one host that fail or hang on command, for daemons that really run.
+ * Devices of one host that fail or hang on command, for real daemons.
  *
  *   daemon -- pread, pwrite, fdatasync --> kernel --> this process --> image files
  *
- * A process of its own serves a small FUSE file system, a file for each image. The images are
- * everybody's; whatever is done to these files is one host's trouble. In mode `fail` all that
- * reads, writes and flushes gets EIO. In mode `hang` it gets no answer until the mode changes
- * and is done then, unless its caller has died: that is answered at once and never done, so
- * that a killed daemon can end and has written its last. In mode `slow` writes take as long as on
- * an old disk.
+ * A separate process serves a small FUSE file system with one file per image. The images are
+ * shared, but a fault in these files affects only one host. In mode `fail`, reads, writes and
+ * flushes return EIO. In mode `hang`, they block until the mode changes and are then executed. If
+ * the caller dies, its request is completed at once and never executed, so that a killed daemon can
+ * exit and writes nothing afterwards. In mode `slow`, writes take as long as on an old disk.
  */
 import { fork } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';

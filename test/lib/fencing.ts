@@ -1,15 +1,14 @@
 /**
- * Fencing of a cluster's hosts as in a machine room: `scoutfs fenced` runs on each of them, with
- * a configuration like upstream's, and has a power switch that everybody shares.
+ * Fencing as in a data centre: `scoutfs fenced` runs on each host, with a configuration like
+ * upstream's and a shared power switch.
  *
  *   host 0: scoutfs fenced --run--> power-switch -+
  *   host 1: scoutfs fenced --run--> power-switch -+--> SIGKILL for the daemon that has the rid
  *   host 2: scoutfs fenced --run--> power-switch -+    in the run directory of the address
  *
- * The power switch is a shell script. It succeeds when that daemon is gone with all its
- * threads, also one that was stopped, or when no daemon of that host has the rid. Of each call
- * it writes down what it was given, and what it did. It reaches all hosts whatever their
- * networks do, because it is not on them.
+ * The power switch is a shell script. It succeeds when that daemon and all its threads have exited,
+ * even if it was stopped, or when no daemon on that host has the rid. It logs the arguments and the
+ * action of each call. It is out of band, so network faults do not affect it.
  */
 import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';

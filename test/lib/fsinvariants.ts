@@ -1,7 +1,6 @@
 /**
- * Everything that must be true of the items of a file system between two
- * operations: dir.md 2, inode.md 3, 4 and 7, data.md 1, xattr.md 1 and 2.
- * Returns what is wrong, one line each.
+ * The invariants of a file system's items between operations: dir.md 2, inode.md 3, 4 and 7,
+ * data.md 1, xattr.md 1 and 2. Returns the violations, one line each.
  */
 import {
   DATA_EXTENT_TYPE, DIRENT_TYPE, DataExtentVal, Dirent, FS_ZONE, INODE_INDEX_ZONE, INODE_TYPE,

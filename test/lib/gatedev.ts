@@ -1,6 +1,6 @@
 /**
- * A device in memory whose reads wait at a gate, fail on request, and are counted by
- * block, for tests of what happens while a read is under way.
+ * A device in memory whose reads wait at a gate, fail on request, and are counted by block, for
+ * tests of what happens while a read is in flight.
  */
 import { SimDevice } from './sim_device.js';
 

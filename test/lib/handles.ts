@@ -1,5 +1,5 @@
 /**
- * File handles, by the system calls that Node has no functions for.
+ * File handles, through system calls that Node does not expose.
  *
  *   struct file_handle  handle_bytes u32 │ handle_type i32 │ bytes ...
  */

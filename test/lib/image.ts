@@ -1,5 +1,5 @@
 /**
- * Image files as devices, and a device that notes what is written to it.
+ * Image files as devices, and a device that records its writes.
  */
 import { closeSync, ftruncateSync, openSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,4 +1,4 @@
-/** Running ioctls of a file system row as the FUSE channel does, with this process as caller. */
+/** Runs ioctls of the file system layer as the FUSE channel does, with this process as caller. */
 import { CallerMemory } from '../../host/env/os/caller_mem.js';
 import type { IoctlFrame } from '../../host/fs/ioctl/frame.js';
 import type { IoctlDeps } from '../../host/fs/ioctl.js';

@@ -1,6 +1,6 @@
 /**
- * Compares a mounted volume, entry by entry, with a manifest that upstream's kernel
- * module gave of the same volume.
+ * Compares a mounted volume, entry by entry, with a manifest of the same volume made with
+ * upstream's kernel module.
  */
 import { createHash } from 'node:crypto';
 import * as fs from 'node:fs';

@@ -1,5 +1,5 @@
 /**
- * Running one merge job in tests, from its start to its end or to where it stops.
+ * Runs one merge job in tests, until it completes or stops.
  */
 import { Rec } from '../../host/core/trees.js';
 import { keyBytes } from './treespace.js';

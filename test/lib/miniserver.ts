@@ -1,8 +1,8 @@
 /**
- * The server's handling of free metadata blocks in small: two list pairs and two extent
- * trees that swap roles, trees of its own, one client with a tree and lists of its own,
- * and a tree that is being freed. `account` finds every block number of the volume and
- * says which are lost or in two places. Source: alloc.md 6, 7, 9.1.
+ * A minimal model of the server's free metadata blocks: two list pairs and two extent trees that
+ * swap roles, trees of its own, one client with a tree and lists of its own, and a tree that is
+ * being freed. `account` finds every block number of the volume and reports which are lost or in
+ * two places. Source: alloc.md 6, 7, 9.1.
  */
 import { AllocListHead, Key } from '../../host/core/format.js';
 import { Rec, TreeSpace } from '../../host/core/trees.js';

@@ -1,9 +1,9 @@
 /**
  * Real mounts for tests: volumes on sparse image files, and the compiled command.
  *
- * Every rig has a folder of its own with images, mount point and run directory, and
- * unmounts, or kills, what is left at its end. Tests that use it need root and
- * /dev/fuse and say so in one line when they are missing.
+ * Every rig has its own directory with images, a mount point and a run directory. At its end it
+ * unmounts or kills whatever remains. Tests that use it need root and /dev/fuse, and are skipped
+ * without them.
  */
 import { execFileSync, spawnSync } from 'node:child_process';
 import { closeSync, existsSync, mkdirSync, openSync, readFileSync, readdirSync, truncateSync }

@@ -5,12 +5,12 @@
  *   namespace h1 ── veth ──┼── bridge in a namespace of its own
  *   namespace h2 ── veth ──╯
  *
- * Only the network is apart: files, devices and processes are this machine's, and mounts are
- * seen by all, because commands enter the network namespace alone. `cut` takes a host's
- * cable out, or has a packet filter on the host drop what comes in, what goes out, or both;
- * `join` ends that. The filter differs from the cable: who sends is told EPERM. Without it
- * (`nft`, package nftables) the cable has to do. Needs root, `ip` (package iproute2) and
- * `nsenter` (util-linux); whoever has no right to make namespaces is told why.
+ * Only the network is separate. Commands enter only the network namespace, so files, devices,
+ * processes and mounts are shared. `cut` takes a host's link down, or makes a packet filter drop
+ * its incoming traffic, outgoing traffic or both; `join` undoes that. Unlike a link failure, the
+ * filter makes sends fail with EPERM. Without `nft` (package nftables), only link failures are
+ * available. Needs root, `ip` (package iproute2) and `nsenter` (util-linux); the skip reason says
+ * why namespaces cannot be created.
  */
 import { spawnSync } from 'node:child_process';
 import { mkdirSync } from 'node:fs';

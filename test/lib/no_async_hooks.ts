@@ -1,9 +1,9 @@
 /**
- * Loaded before a test by `scripts/test.js` (`node --import`): takes node-tap's asynchronous hooks away.
+ * Loaded before a test by `scripts/test.js` (`node --import`): disables node-tap's async hooks.
  *
- * With them node-tap follows every promise, to know which subtest an error belongs to that nobody
- * catches. A simulated cluster makes millions of promises, and following them takes a third of its
- * processor time. Without them such an error ends the process, which fails the file as well.
+ * node-tap uses them to track every promise, so that it can attribute an uncaught error to a
+ * subtest. A simulated cluster creates millions of promises, and tracking them takes a third of its
+ * CPU time. Without the hooks an uncaught error ends the process, which also fails the file.
  */
 import hooks from 'node:async_hooks';
 import { syncBuiltinESMExports } from 'node:module';

@@ -1,8 +1,8 @@
 /**
  * A device over another one: reads fall through, writes stay in memory.
  *
- * Lets a test damage a volume of many gigabytes hundreds of times without copying
- * it: every case starts with a fresh overlay.
+ * Lets a test corrupt a volume of many gigabytes hundreds of times without copying it: every case
+ * starts with a fresh overlay.
  */
 import type { Device } from '../../host/env/device.js';
 

@@ -1,6 +1,6 @@
 /**
- * System calls that Node has no functions for, for tests only: xattrs without following
- * links, and ioctl.
+ * System calls that Node does not expose, for tests only: xattrs without following links, and
+ * ioctl.
  */
 import koffi from 'koffi';
 

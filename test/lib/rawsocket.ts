@@ -1,6 +1,6 @@
 /**
- * One end of a simulated TCP connection that anything can be written to, and that keeps the
- * whole messages that arrive.
+ * One end of a simulated TCP connection that sends arbitrary bytes and collects the complete
+ * messages it receives.
  */
 import { HEADER_BYTES, readHeader, viewOf } from '../../host/net/messages.js';
 import type { Header } from '../../host/net/messages.js';

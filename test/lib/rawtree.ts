@@ -1,6 +1,6 @@
 /**
- * Btree blocks written by hand, as others may write them: items chained to the left with
- * the wrong heights of mkfs, parents with few children, empty leaves.
+ * Btree blocks written by hand, as other implementations may write them: items chained to the left
+ * with the wrong heights of mkfs, parents with few children, empty leaves.
  */
 import { crc32c } from '../../host/core/crc32c.js';
 import { BLOCK_MAGIC_BTREE } from '../../host/core/format.js';

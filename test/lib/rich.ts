@@ -1,11 +1,10 @@
 /**
- * A small volume with one of everything, and the states of merges and compactions
- * that upstream's volumes were not caught in.
+ * A small volume with one of every structure, and the merge and compaction states that upstream's
+ * recorded volumes lack.
  *
- * `enrich` adds inodes of every kind, extents, xattrs with all tags, a quota rule
- * and an orphan to a volume. The other functions build what exists only while a
- * merge or compaction is under way. All of them leave a sound volume; the tests
- * say so before they damage anything.
+ * `enrich` adds inodes of every kind, extents, xattrs with all tags, a quota rule and an orphan to
+ * a volume. The other functions build what exists only while a merge or compaction is in progress.
+ * All of them leave a consistent volume, which the tests verify before they corrupt anything.
  */
 import { addPos } from '../../host/core/bytepos.js';
 import { crc32c } from '../../host/core/crc32c.js';

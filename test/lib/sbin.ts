@@ -1,7 +1,6 @@
 /**
- * A host of its own for tests of mount(8) and umount(8): a mount namespace with the project's
- * helpers in /sbin, where an installation puts them, and with a table of mount(8) that nobody
- * else writes. Everything vanishes with the namespace.
+ * A private host for tests of mount(8) and umount(8): a mount namespace with our helpers installed
+ * in /sbin, and a private utab. Everything disappears with the namespace.
  */
 import { spawn, spawnSync } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';

@@ -1,7 +1,6 @@
 /**
- * Where the tests find what upstream gave us: the machine-readable parts of the
- * specification (test/vectors), and volumes, traffic and ioctls recorded from
- * upstream (test/fixtures).
+ * Locations of the reference data: the machine-readable parts of the specification (test/vectors),
+ * and volumes, traffic and ioctls recorded from upstream (test/fixtures).
  */
 import { execFileSync, spawnSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';

@@ -1,6 +1,6 @@
 /**
- * An archive agent's calls on a simulated mount, as a program makes them: by ioctl, on a file
- * that is open to read and write. Blocks are of 4 KiB.
+ * An archive agent's calls on a simulated mount, as a program makes them: by ioctl, on a file that
+ * is open read-write. Blocks are 4 KiB.
  */
 import type { ArgOf, IoctlName } from '../../host/fs/ioctl/table.js';
 import { DataWaitingEntry, IOCTLS, StatMore, WALK_META_SEQ, WalkInodesEntry } from

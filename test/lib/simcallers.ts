@@ -1,7 +1,7 @@
 /**
- * The memory and the descriptors of those who make system calls in a simulated world.
+ * The memory and the descriptors of callers in a simulation.
  *
- * Each buffer has an address range of its own, so that an access outside of it is found. A
+ * Each buffer has an address range of its own, so that an access outside of it is detected. A
  * descriptor's number is the inode that it is open on.
  */
 import type { CallerFile } from '../../host/env/os/caller_file.js';

@@ -1,7 +1,6 @@
 /**
- * A clock that stands still until told otherwise. Timers fire in order of time, then
- * of creation; promises settle between two timers, so that a simulated system runs as
- * far as it can before time moves on.
+ * A clock that advances only on request. Timers fire in order of time, then of creation; promises
+ * settle between two timers, so that a simulated system runs as far as it can before time moves on.
  */
 import type { Clock, TimerHandle, WallTime } from '../../host/env/clock.js';
 

@@ -1,13 +1,13 @@
 /**
- * What the kernel and its callers do with a mount, without a kernel.
+ * Simulates the kernel and its callers for a mount.
  *
- * Each method is one system call on inode numbers: it runs the operation as the FUSE
- * channel does (again after every `Wait`, locks kept until the answer), and counts
- * references and handles in the same node table, so that an inode is evicted when
- * `forget` and `release` have given everything back. Nothing is cached.
+ * Each method is one system call on inode numbers: it runs the operation as the FUSE channel does
+ * (again after every `Wait`, locks kept until the reply), and counts references and handles in the
+ * same node table, so that an inode is evicted when `forget` and `release` have dropped all
+ * references. Nothing is cached.
  *
- * `done`, where a method takes it, is called in the tick in which the operation has made
- * its change, before anything else can happen: tests keep their models with it.
+ * `done`, where a method takes it, is called in the tick in which the operation has made its
+ * change, before anything else can happen: tests use it to update their models.
  */
 import type { BytePos } from '../../host/core/bytepos.js';
 import { toPos } from '../../host/core/bytepos.js';

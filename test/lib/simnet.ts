@@ -1,7 +1,7 @@
 /**
- * A network in memory. TCP bytes wait in their pipe until `deliver` moves them, so a
- * test decides what arrives, what is lost with a socket and in which order; with
- * `auto` they move by themselves in the next promise round. Hosts can be cut off.
+ * A network in memory. TCP bytes wait in their pipe until `deliver` moves them, so a test decides
+ * what arrives, what is lost with a socket and in which order; with `auto` they move by themselves
+ * in the next promise round. Hosts can be partitioned.
  */
 import type { Endpoint, Net, TcpEvents, TcpListener, TcpSocket, UdpSocket }
   from '../../host/env/net.js';

@@ -1,11 +1,10 @@
 /**
- * A simulated world: hosts with addresses, processes on them, devices that all can reach,
- * one clock, one network, and one seed from which all chance comes.
+ * A simulated world: hosts with addresses, processes on them, devices that all can reach, one
+ * clock, one network, and one seed for all randomness.
  *
- * Nothing in it touches the machine: two worlds of one seed to which the same is done do
- * the same, write for write. A process (and each of its threads) has an `Env` of its own;
- * killing it ends its timers, sockets and device operations wherever they are, and what
- * code of it still runs finds that nothing answers any more.
+ * It has no real side effects: the same seed and the same calls produce the same writes. Each
+ * process and thread has its own `Env`. Killing a process cancels its timers, sockets and device
+ * operations, and any of its code that still runs never gets a reply.
  *
  *   const w = new SimWorld(seed);
  *   const v = await simVolume(w);                       (simmount.ts)

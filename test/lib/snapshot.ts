@@ -1,9 +1,9 @@
 /**
- * What a tree of files is made of, as text: one line for each entry, so that trees on
- * different file systems, or one tree at different times, can be compared.
+ * A text snapshot of a file tree: one line for each entry, so that trees on different file systems,
+ * or one tree at different times, can be compared.
  *
- * Times are those that cp can set. A directory's size and link count are the file
- * system's own business; links of other files are counted and grouped within the tree.
+ * Times are those that cp can set. A directory's size and link count depend on the file system and
+ * are left out; links of other files are counted and grouped within the tree.
  */
 import { createHash } from 'node:crypto';
 import * as fs from 'node:fs';

@@ -1,14 +1,14 @@
 /**
- * Linux's system calls as they are, for tests.
+ * Raw Linux system calls for tests.
  *
- * Node hides too much of them: flags, errnos, nanoseconds, whole calls. Here each is one
- * function of the C library, called in the calling thread, which answers its result or the
- * name of its errno ("EEXIST"), so that a test can compare both with `equal`. Paths are
- * strings or bytes. Only for mounts that another process serves: every call may block.
+ * Node hides flags, errnos, nanoseconds and whole calls. Each function here calls the C library in
+ * the current thread and returns the result or the errno name ("EEXIST"), so that a test can check
+ * either with `equal`. Paths are strings or bytes. Every call may block, so use them only on mounts
+ * that another process serves.
  *
- * `as` runs a function with the identity of another user. Linux keeps identities per thread,
- * and the raw calls change only the main thread's, which is the one that makes our calls;
- * the saved user id stays root, so the way back is open.
+ * `as` runs a function with the identity of another user. Linux keeps identities per thread, and
+ * the raw calls change only the main thread's, which is the one that makes our calls; the saved
+ * user id stays root, so it can switch back.
  */
 import { constants } from 'node:os';
 import koffi from 'koffi';

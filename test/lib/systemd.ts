@@ -1,9 +1,9 @@
 /**
- * A host that boots and shuts down: systemd as process 1 of its own namespaces, on this machine's
- * files with an overlay, so that units can be written and programs installed without a trace.
- * It shares the network with this machine. Its target ends with `systemctl poweroff`, and then
- * every process of it is killed, as by a power switch. Its console is a terminal, which systemd
- * asks for; script(1) makes it and keeps what is said there.
+ * A host that boots and shuts down: systemd as process 1 in private namespaces, on an overlay of
+ * this machine's files, so that installed units and programs leave no trace. It shares this
+ * machine's network. Its target ends with `systemctl poweroff`, which kills all its processes like
+ * a power switch. systemd needs a terminal as its console; script(1) provides one and records the
+ * output.
  */
 import { spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, readFileSync, rmdirSync, writeFileSync } from 'node:fs';

@@ -1,6 +1,6 @@
 /**
- * What a volume at rest has in use, and waiting until merges have brought that down:
- * deleted items stay in log trees until they are merged.
+ * The space used by an unmounted volume, and waiting for merges to reduce it. Deleted items stay in
+ * log trees until they are merged.
  */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,5 +1,5 @@
 /**
- * Sound volumes in different states, and the cases of damage that suit each of them.
+ * Consistent volumes in different states, and the corruption cases that apply to each.
  */
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';

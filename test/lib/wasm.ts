@@ -1,6 +1,6 @@
 /**
- * The exports of a wasm module: functions with the types of their parameters and
- * results, which JavaScript's own reflection does not tell.
+ * The exports of a wasm module: functions with the types of their parameters and results, which
+ * JavaScript's own reflection does not expose.
  */
 
 export interface WasmFunction {

@@ -1,6 +1,6 @@
 /**
- * The xattr system calls with all their arguments, for tests of limits and errors. Paths are
- * followed no further than they say (the `l` forms).
+ * The xattr system calls with all their arguments, for tests of limits and errors. Symlinks are not
+ * followed (the `l` forms).
  */
 import koffi from 'koffi';
 import { errnoName } from '../../host/observe/errors.js';

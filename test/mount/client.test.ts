@@ -1,6 +1,6 @@
 /**
- * The client's connect loop, its requests and its ways to leave, against a server made
- * of the accepting end of the connection.
+ * The client's connect loop, requests and shutdown paths, against a fake server built from the
+ * accepting end of the connection.
  */
 import t from 'tap';
 import * as F from '../../host/core/format.js';

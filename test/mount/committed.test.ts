@@ -1,7 +1,6 @@
 /**
- * Reading what is committed, in batches: against a model, with trees that hide and repeat
- * each other, blocks that have to be brought in again and again, and srch files with more
- * matches than a pass holds.
+ * Reading committed items in batches, against a model: trees that shadow and duplicate each other,
+ * blocks that must be read repeatedly, and srch files with more matches than fit in one pass.
  */
 import t from 'tap';
 import type { SrchEntry } from '../../host/core/format.js';

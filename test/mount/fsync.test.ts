@@ -1,9 +1,9 @@
 /**
- * What one fsync asks of the devices: counted, never timed.
+ * The device operations of one fsync: counted, never timed.
  *
  * A mount whose server is a thread of its own process creates a file, writes a block to it and
- * syncs it. The mount's blocks and the file's data are flushed side by side, then the server's
- * blocks, then the super block; what the server looks at it was given.
+ * syncs it. The mount's blocks and the file's data are flushed concurrently, then the server's
+ * blocks, then the super block; the server gets the blocks it needs from the mount's memory.
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';

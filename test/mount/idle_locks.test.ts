@@ -1,5 +1,5 @@
 /**
- * The list of idle locks against an array that does the same.
+ * The list of idle locks against an array as its model.
  */
 import t from 'tap';
 import { ClientLock } from '../../host/mount/client_lock.js';

@@ -1,5 +1,5 @@
 /**
- * The memory of merges.
+ * The memory use of merges.
  */
 import t from 'tap';
 import { Core } from '../../host/core/core.js';

@@ -1,6 +1,5 @@
 /**
- * Operations and their locks: order, and that they end while others take every lock away that
- * is not in use.
+ * Operations and their locks: lock order, and progress while other mounts revoke every unused lock.
  */
 import t from 'tap';
 import { modeServes } from '../../host/mount/client_lock.js';

@@ -1,7 +1,6 @@
 /**
- * POSIX ACLs on a real mount, by the tools people use and as processes meet them: what
- * decides about access, what is inherited, what chmod does, and that all of it is the same
- * as on a local file system and after a remount.
+ * POSIX ACLs on a real mount, using the standard tools: access checks, inheritance and chmod.
+ * Results must match a local file system and survive a remount.
  */
 import { execFileSync, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';

@@ -1,13 +1,13 @@
 /**
- * File data that leaves and comes back, on real mounts and with foreign processes as callers
- * (`test/lib/agent.py`): what an archive agent does all day.
+ * Release and stage on real mounts, with other processes as callers (`test/lib/agent.py`): the
+ * normal work of an archive agent.
  *
  * | row of the acceptance catalogue | case |
  * |---|---|
  * | archive-light-cycle, simple-staging | created, released, staged under readers, removed |
- * | stage-multi-part | back in pieces while others read |
- * | stage-release-race-alloc | released and staged at once |
- * | offline-extent-waiting | who is killed, or gets an error; staged or taken by another mount |
+ * | stage-multi-part | staged in pieces while others read |
+ * | stage-release-race-alloc | released and staged concurrently |
+ * | offline-extent-waiting | waiters that are killed or failed; staged or taken by another mount |
  */
 import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';

@@ -1,7 +1,7 @@
 /**
- * What users and machines get wrong when mounting: each mistake is answered with one
- * line that names the thing and the cause, with status 1 (2 for a wrong command line),
- * and leaves nothing behind: no daemon, no entry in the run directory, no mount.
+ * Mount errors caused by the user or the machine. Each produces one line that names the object and
+ * the cause, and exit status 1 (2 for a usage error). It leaves no daemon, run directory entry or
+ * mount.
  */
 import { spawnSync } from 'node:child_process';
 import { createSocket } from 'node:dgram';

@@ -1,6 +1,6 @@
 /**
- * Devices in use are busy: for tools that open them with O_EXCL, for our own commands, and
- * for a copy of the volume, as long as any mount of this host has them.
+ * While any mount on this host uses a device, it is busy for tools that open it with O_EXCL, for
+ * our own commands, and for a copy of the volume.
  */
 import { spawn, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';

@@ -1,7 +1,7 @@
 /**
- * `scoutfs cluster` on real mounts: members, leader and mounts of a cluster of three; what
- * it shows, and what the logs say, while operations wait for a stopped mount, for a lost
- * server and for a device that takes no writes.
+ * `scoutfs cluster` on real mounts: the members, leader and mounts of a three-node cluster. Also
+ * its output and the logs while operations wait for a stopped mount, a lost server, or a device
+ * that rejects writes.
  */
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';

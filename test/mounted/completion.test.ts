@@ -1,5 +1,5 @@
 /**
- * Shells complete where volumes are mounted, whatever the mount point is called.
+ * Shell completion offers the mount points of volumes, whatever their names.
  */
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';

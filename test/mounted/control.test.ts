@@ -1,7 +1,7 @@
 /**
- * The control tree of a real mount: names, formats and modes; values that are live when
- * read; values out of range that are the error of the write(2) itself; options that take
- * effect; and what is left when the daemon dies. And the commands that read from a mount.
+ * The control tree of a real mount: names, formats and modes; live values; write(2) failing for
+ * values out of range; options taking effect; and the state after the daemon dies. Also the
+ * commands that read from a mount.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';

@@ -1,6 +1,6 @@
 /**
- * A copy of a volume on a host that reaches the original's cluster: it is refused, whatever has
- * changed since it was made, and the original goes on without having to fence anybody.
+ * A copy of a volume on a host that can reach the original's cluster: its mount is rejected,
+ * whatever has changed since the copy, and the original continues without fencing any host.
  */
 import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';

@@ -1,6 +1,6 @@
 /**
- * Damage below a mount: what lies in a damaged block cannot be read, and is the only
- * thing that cannot. Programs get EIO, the log gets the kind of damage and the block.
+ * Corruption under a mount: only the contents of the corrupt block become unreadable. Applications
+ * get EIO, and the log names the kind of corruption and the block.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';

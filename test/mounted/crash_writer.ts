@@ -3,14 +3,14 @@
  *
  *   crash_writer DIR RECORDS SEED
  *
- * Every file is one of a batch; only the last of a batch is synced. What has been
- * achieved goes to RECORDS, which lies outside the mount, one line when it is done:
+ * Files are written in batches; only the last of a batch is synced. Each completed step adds a line
+ * to RECORDS, which is outside the mount:
  *
- *   created NAME      written and closed, nothing promised
+ *   created NAME      written and closed, no guarantee
  *   synced NAME       its fsync returned: it must survive
- *   removed NAME      unlinked, and the directory's fsync returned: it must stay away
+ *   removed NAME      unlinked, and the directory's fsync returned: it must not reappear
  *
- * Contents follow from the name (crashContents), so nothing else has to be recorded.
+ * Contents are derived from the name (crashContents), so nothing else has to be recorded.
  */
 import { createHash } from 'node:crypto';
 import * as fs from 'node:fs';

@@ -1,6 +1,6 @@
 /**
- * `scoutfs dashboard` on a cluster of three, in a real browser: somebody looks around on the page,
- * by mouse and by keyboard, while the leader is killed.
+ * `scoutfs dashboard` on a cluster of three, in a real browser: the page is navigated by mouse and
+ * keyboard, while the leader is killed.
  */
 import * as fs from 'node:fs';
 import t from 'tap';

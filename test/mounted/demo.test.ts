@@ -1,6 +1,6 @@
 /**
- * The demo of a cluster: it mounts, says what to try, and leaves no mount and no process
- * behind, whatever was done to its nodes.
+ * The cluster demo: it mounts, suggests commands, and leaves no mount or process behind, whatever
+ * happened to its nodes.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';

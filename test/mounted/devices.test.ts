@@ -1,6 +1,5 @@
 /**
- * What a volume may lie on: image files and block devices, with direct I/O wherever the
- * system has it.
+ * Supported backing storage: image files and block devices, with direct I/O where available.
  */
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';

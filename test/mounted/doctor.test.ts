@@ -1,6 +1,6 @@
 /**
- * `scoutfs doctor` on real mounts: silent on a healthy cluster, and a table of troubles, each of
- * which is made for real and has to be named. Troubles that this machine cannot have are in
+ * `scoutfs doctor` on real mounts: no findings on a healthy cluster, and a table of real faults
+ * that it must report. Faults that cannot be produced on this machine are in
  * test/cli/doctor.test.ts.
  */
 import { spawn, spawnSync } from 'node:child_process';

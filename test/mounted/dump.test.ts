@@ -1,6 +1,6 @@
 /**
- * Volumes whose trees were written anew from a dump, mounted: each file is what upstream's kernel
- * module says it was, and a volume without its data gets it back from an archive.
+ * Mounts volumes whose trees were rebuilt from a dump: each file matches upstream's manifest, and a
+ * volume without its data stages it from an archive.
  */
 import { closeSync, openSync, readFileSync, renameSync, statSync, truncateSync, writeFileSync } from
   'node:fs';

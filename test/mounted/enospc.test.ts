@@ -1,11 +1,10 @@
 /**
- * A volume that is filled to its end and emptied again, over and over: metadata with
- * large xattrs, data with writes and fallocate.
+ * Repeatedly fills and empties a volume: metadata with large xattrs, and data with writes and
+ * fallocate.
  *
- * Whatever the full volume refuses, it refuses with ENOSPC and leaves nothing of; what
- * takes nothing (removal, truncation, unmounting, writing over what is there) goes on
- * working. Afterwards everything that was free is free again, block by block, every
- * time. `check` looks at the full and at the emptied volume.
+ * On the full volume, an operation that fails returns ENOSPC and has no effect. Operations that
+ * need no space (removal, truncation, unmounting, overwriting) still work. After each round, every
+ * block that was free is free again. `check` runs on the full and on the emptied volume.
  *
  * One round in CI, 10 in scripts/nightly and on a larger device. Spec: trans.md 9, alloc.md
  * 7, 8; data.md 2, 5; acceptance.md 6 (enospc).

@@ -1,7 +1,7 @@
 /**
- * The fencing daemon on real mounts: two hosts that know each other by their addresses
- * and devices only. One is stopped in its tracks; the other, elected, may serve only when
- * the administrator's program has cut the first one off.
+ * The fencing daemon on real mounts, with two hosts that share only the network and the devices.
+ * One is stopped. The other is elected, but may serve only after the administrator's program has
+ * fenced the first.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';

@@ -1,7 +1,7 @@
 /**
- * Volumes that upstream's kernel module wrote, mounted here and compared entry by entry
- * with what upstream said of them: read-only, read-write, and after a crash. The common run
- * looks at some of the entries again when they can be written.
+ * Mounts volumes written by upstream's kernel module and compares each entry with upstream's
+ * manifest: read-only, read-write, and after a crash. The default run compares only a sample in the
+ * read-write mount.
  */
 import t from 'tap';
 import { compareManifest } from '../lib/manifest.js';

@@ -1,7 +1,7 @@
 /**
- * The archive ioctls on real mounts, with other programs as callers: answers recorded from
- * upstream's module, memory that is not what it should be, callers that are killed, and what one
- * mount asks while another one changes things.
+ * The archive ioctls on real mounts, with other programs as callers: results recorded from
+ * upstream's module, invalid buffers, killed callers, and queries on one mount during changes on
+ * another.
  */
 import { spawn, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';

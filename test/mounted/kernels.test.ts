@@ -1,6 +1,6 @@
 /**
- * Kernels that lack what this one has, as `host/env/fuse/older_kernel.ts` makes them: refused before
- * the mount counts as made, or served with the fall-backs.
+ * Older kernels, as emulated by `host/env/fuse/older_kernel.ts`: the mount either fails before it
+ * reports success, or works with the fallbacks.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';

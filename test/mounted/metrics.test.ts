@@ -1,6 +1,6 @@
 /**
- * The metrics of a real mount: they follow what is done with it, and an address that cannot be had
- * keeps nobody from mounting.
+ * The metrics of a real mount reflect its activity, and an unavailable listen address does not
+ * prevent mounting.
  */
 import { spawn, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';

@@ -1,10 +1,10 @@
 /**
  * Very many files: all in one directory, and as many over many directories.
  *
- * They are created, listed whole (every name once), looked up at random after a remount
- * (names that are not there too), listed by seeking, and deleted; then the volume is as
- * it was. After each step the daemon's memory is held against its limits, and `check`
- * looks at the full and at the emptied volume.
+ * The files are created, listed (every name exactly once), looked up at random after a remount
+ * (including missing names), listed with seeks, and deleted. The volume must then be back in its
+ * initial state. The daemon's memory is compared with its limits after each step, and `check` runs
+ * on the full and on the emptied volume.
  *
  * A million each in scripts/nightly, a small number otherwise. Spec: dir.md 2 (positions),
  * acceptance.md 6 (createmany, large directories).

@@ -1,7 +1,7 @@
 /**
- * A volume among the tools that every Linux has: mount(8) and umount(8) with our helpers. After
- * umount everything is committed, whatever way the mount was named; the next mount waits for
- * the one that leaves; flags change by remounting; mounts lie on top of each other.
+ * mount(8) and umount(8) with our helpers. After umount everything is committed, however the mount
+ * was named. A new mount waits for the previous one to exit, a remount changes flags, and mounts
+ * can be stacked.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';

@@ -1,6 +1,6 @@
 /**
- * The commands of archive agents on a real mount, as docs/archive.md shows them: data leaves, is
- * waited for, and comes back; attributes and quota rules are set and shown.
+ * The commands of archive agents on a real mount, as docs/archive.md shows them: data is released,
+ * waited for and staged; attributes and quota rules are set and shown.
  */
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';

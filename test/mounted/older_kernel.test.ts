@@ -1,7 +1,6 @@
 /**
- * Under a real Linux 6.1, where `scripts/in-older-kernel` can run one: a volume is made, mounted,
- * used and unmounted. `kernels.test.ts` and the suites that the script runs at night tell
- * more.
+ * Creates, mounts, uses and unmounts a volume under a real Linux 6.1, if `scripts/in-older-kernel`
+ * can run one. `kernels.test.ts` and that script's default suites cover more.
  */
 import { spawnSync } from 'node:child_process';
 import t from 'tap';

@@ -1,8 +1,8 @@
 /**
- * The package as others get it: packed, installed into an empty project, and used there. Nothing
- * but what the package holds and depends on is at hand then.
+ * The package as users get it: packed, installed into an empty project, and used there with only
+ * its own files and dependencies.
  *
- * The long form installs it from a git address as well, where npm builds it first.
+ * The nightly run also installs it from a git URL, where npm builds it first.
  */
 import { execFileSync, spawnSync } from 'node:child_process';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';

@@ -1,6 +1,5 @@
 /**
- * The archive's questions on a real mount of volumes that upstream wrote: the commands print
- * what upstream's printed there.
+ * The archive query commands on real mounts of upstream's volumes: their output equals upstream's.
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,7 +1,6 @@
 /**
- * Daemons that die in the middle of work: what had been synced is there after the next
- * mount, which needs nobody's help, and the volume is sound at every moment, also before
- * it is mounted again.
+ * Daemons that die under load: synced data is present after the next mount, which needs no operator
+ * action. The volume is always consistent, even before that mount.
  *
  * 20 rounds in scripts/nightly, fewer otherwise.
  */

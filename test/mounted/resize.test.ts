@@ -1,7 +1,7 @@
 /**
- * `scoutfs resize-devices` on a cluster that works: the image files grow under both mounts,
- * the volume follows, and either mount uses and reads what has come in.
- * Source: acceptance.md resize-devices; server.md 4.7.
+ * `scoutfs resize-devices` on a running cluster: the image files grow under both mounts, the volume
+ * follows, and either mount uses and reads the new space. Source: acceptance.md resize-devices;
+ * server.md 4.7.
  */
 import * as fs from 'node:fs';
 import t from 'tap';

@@ -1,10 +1,9 @@
 /**
- * A mount unit of systemd: mounted at boot, stopped at shutdown right after many files were
- * written, before the network goes, and all of them are there. The helpers are those that
- * install-helpers writes.
+ * A systemd mount unit is mounted at boot. At a shutdown right after many writes, it is unmounted
+ * before the network stops, and no file is lost. The helpers are those that install-helpers writes.
  *
- * systemd must know the mount for one that needs the network from its first moment on
- * (host/env/fuse/mount_notes.ts): the stop of `wire.service` is what it drops else.
+ * systemd must treat the mount as a network mount from the start (host/env/fuse/mount_notes.ts).
+ * Otherwise it drops the stop job of `wire.service`.
  */
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';

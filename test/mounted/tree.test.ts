@@ -1,6 +1,6 @@
 /**
- * A real tree, copied with cp -a: equal to its source in contents and metadata, equal
- * again after a remount, and gone without a trace in the volume when it is deleted.
+ * A real tree, copied with cp -a: equal to its source in contents and metadata, equal again after a
+ * remount, and fully freed when it is deleted.
  *
  * The tree is this project's own tools, about 2,000 entries; in scripts/nightly it is
  * /usr/share (or what SCOUTFS_TREE says).

@@ -1,5 +1,5 @@
 /**
- * An unmount on a terminal, while the data device is slow: people see how far it is.
+ * An unmount on a terminal shows its progress while the data device is slow.
  */
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';

@@ -1,6 +1,6 @@
 /**
- * What changed since a position, on a real mount: each change once, with what it was, and a cursor
- * that goes on exactly there, also for another process.
+ * The change feed on a real mount: each change is reported once with its kind, and a cursor resumes
+ * at exactly that position, also in another process.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';

@@ -1,6 +1,6 @@
 /**
- * Xattrs on a real mount: sizes, flags and errors of the system calls as a local file
- * system has them, and who may use which names.
+ * Xattrs on a real mount: sizes, flags and errors of the system calls as on a local file system,
+ * and the permissions for each namespace.
  */
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';

@@ -1,11 +1,11 @@
 /**
- * The conversation of two upstream nodes, played again with one of them replaced by ours.
+ * Replays the captured traffic of two upstream nodes, with one of them replaced by ours.
  *
  * The capture has every message between upstream's server and the mount of another node. The
- * mount's part is played to our server, which must send what upstream's sent: the same
- * commands, ids, seqs, errors and lengths in the same order, and every field that does not
- * depend on which blocks and seqs a server happens to give. Then the server's part is
- * played to our client, whose messages must be those of upstream's mount byte for byte.
+ * mount's part is played to our server, which must send what upstream's sent: the same commands,
+ * ids, seqs, errors and lengths in the same order, and every field that does not depend on which
+ * blocks and seqs a server happens to assign. Then the server's part is played to our client, whose
+ * messages must be those of upstream's mount byte for byte.
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,5 +1,5 @@
 /**
- * docs/spec/net.md against the code: every command with its number, who asks, the sizes, and
+ * docs/spec/net.md against the code: every command with its number, its sender, the sizes, and
  * files that exist.
  */
 import { existsSync, readFileSync } from 'node:fs';

@@ -1,6 +1,5 @@
 /**
- * The connection fed with what no well-behaved peer sends, and with what it sends in
- * pieces of any size.
+ * Feeds the connection invalid input, and valid input in chunks of any size.
  */
 import t from 'tap';
 import * as fc from 'fast-check';

@@ -1,9 +1,9 @@
 /**
- * The connection against upstream's recorded conversations (`net_traces`): a client
- * with rid 42 and a server of term 7, later 9. What goes over the wire in each
- * direction, what reaches handlers and callbacks, who is fenced, has to be equal and in
- * the same order; only the interleaving of the two directions is free. The traces
- * that show upstream's hazards (net.md 12) have the behaviour wanted instead.
+ * The connection against upstream's recorded conversations (`net_traces`): a client with rid 42 and
+ * a server of term 7, later 9. The messages in each direction, the calls of handlers and callbacks,
+ * and the fenced clients must be equal and in the same order; only the interleaving of the two
+ * directions may differ. The traces that show upstream's hazards (net.md 12) expect the corrected
+ * behaviour instead.
  */
 import t from 'tap';
 import * as F from '../../host/core/format.js';

@@ -1,6 +1,5 @@
 /**
- * Waits: their lines, accesses of a device at work, and what the log says when something
- * waits for long.
+ * Pending waits: their status lines, device I/O in flight, and the log messages for long waits.
  */
 import t from 'tap';
 import { WatchedDevice, devicePending } from '../../host/env/device/watched_device.js';

@@ -1,10 +1,10 @@
 /**
- * The archive of a mount whose power will fail: notes what its operations change, and brings back
- * what others wait for.
+ * The archive agent of a mount in a power-cut test: records the changes of its operations, and
+ * stages data that other operations wait for.
  *
- * Every transaction of an archive operation is a change of its own, in the tick in which it is
- * made, and is held against the specification there (`test/lib/archive_steps.ts`). So after a cut
- * each is there as a whole or not at all. So is every data version.
+ * Each transaction of an archive operation is a separate change, and is validated against the
+ * specification in the tick in which it happens (`test/lib/archive_steps.ts`). After a power cut,
+ * each transaction and each data version is therefore present completely or not at all.
  */
 import type { InodeRec } from '../../host/fs/inode_item.js';
 import { asScoutfsError } from '../../host/observe/errors.js';

@@ -1,5 +1,5 @@
 /**
- * Reads a whole mount through its system calls and holds it against a state of the model.
+ * Reads a whole mount through its system calls and compares it with a state of the model.
  */
 import { ROOT_INO } from '../../host/core/constants.js';
 import { layoutOf, offlineBlocks } from '../lib/archive_steps.js';

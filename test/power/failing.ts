@@ -2,10 +2,10 @@
  * Devices that fail while a mount works on them: single operations, or all of some kind
  * for a while.
  *
- * Calls may answer EIO meanwhile and leave no change, or wait. What must hold: nothing
- * that succeeded is lost or wrong; commits are repeated until they succeed; when the
- * devices are well again everything goes on without a remount, and `check` is clean. After
- * the unmount nothing is at risk: the power fails, and all is there.
+ * During the fault, calls may block, or return EIO and change nothing. Nothing that succeeded may
+ * be lost or corrupted, and commits are retried until they succeed. When the devices recover, work
+ * continues without a remount and `check` is clean. A power cut after the unmount must lose
+ * nothing.
  */
 import { checkVolume } from '../../host/disk/check.js';
 import type { DeviceIo, Fate } from '../lib/sim_device.js';

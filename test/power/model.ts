@@ -1,17 +1,16 @@
 /**
  * A model of a file system that knows what a crash may leave.
  *
- * Every change is noted with the seq of the transaction it was made in, in the tick in
- * which the mount made it. A crash must leave the state at one commit boundary: all
- * changes up to some seq S and none after it, S being at least what the last completed
- * sync covered. `stateAt(S)` is that state.
+ * Every change is recorded with the seq of the transaction it was made in, in the tick in which the
+ * mount made it. A crash must leave the state at one commit boundary: all changes up to some seq S
+ * and none after it, S being at least what the last completed sync covered. `stateAt(S)` is that
+ * state.
  *
- * One thing is not transactional, as on upstream: bytes that are written over blocks
- * which a committed file already has go in place. So for every block that existed at S,
- * what later transactions wrote into the very same block is acceptable as well
- * (`Block.later`), a whole 4 KiB version of it at a time, until the file gave the
- * block up. A block that is moved stays the same: what is written to it in the other file is
- * acceptable in the first. Source: trans.md 8, data.md 5 and 8.
+ * As in upstream, one thing is not transactional: a committed file's blocks are overwritten in
+ * place. For every block that existed at S, any whole 4 KiB version that a later transaction wrote
+ * to it is therefore also acceptable (`Block.later`), until the file frees the block. A moved block
+ * keeps its identity: data written to it in the other file is acceptable in the first. Source:
+ * trans.md 8, data.md 5 and 8.
  */
 import type { U64 } from '../../host/core/u64.js';
 

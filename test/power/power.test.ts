@@ -1,9 +1,9 @@
 /**
  * Power cuts of whole mounts (power.ts has the rules), and devices that fail.
  *
- * The short form proves that the driver works, sees what it must see, and finds nothing in
- * some seeds. The long one (SCOUTFS_NIGHTLY=1) is 2,000 seeds and every write of 30
- * workloads; `node dist/test/power/run.js` runs any of it.
+ * The default run verifies that the driver works, detects injected bugs, and finds nothing in some
+ * seeds. The nightly run (SCOUTFS_NIGHTLY=1) covers 2,000 seeds and every write of 30 workloads.
+ * `node dist/test/power/run.js` runs any part of it.
  */
 import t from 'tap';
 import { DataBuffer } from '../../host/disk/data_buffer.js';

@@ -5,14 +5,14 @@
  *   run --event--> image + moment of the model --> recovery --> compare --> check
  *        \--event--> ...                              \--event--> image --> ...
  *
- * A cut does not end the run that it is taken of: the devices are copied as they would be
- * after it, so that one run gives as many cuts as it has writes and flushes. Each image is
- * mounted in a world of its own. Recoveries can be cut as well, and so on.
+ * A cut does not stop the run: the devices are copied as they would be after it, so that one run
+ * gives as many cuts as it has writes and flushes. Each image is mounted in a separate simulation.
+ * Recoveries can be cut as well, and so on.
  *
- * What must hold of every image: `check` finds nothing; mounting succeeds; the tree
- * equals the model at a commit boundary at or behind the last completed sync (model.ts);
- * it still does after log trees were merged and orphans deleted; after the unmount
- * `check` finds nothing again and counts as many inodes as there are names for.
+ * For every image: `check` finds nothing; mounting succeeds; the tree equals the model at a commit
+ * boundary at or after the last completed sync (model.ts); it still does after log trees were
+ * merged and orphans deleted; after the unmount `check` finds nothing again and counts exactly the
+ * inodes that have names.
  */
 import { checkVolume } from '../../host/disk/check.js';
 import type { Fate, DeviceIo } from '../lib/sim_device.js';

@@ -1,6 +1,6 @@
 /**
- * Whoever writes to a full volume from which files were removed gets their space, at whatever
- * moment the kernel lets go of them; and is told ENOSPC when none is on its way.
+ * A writer on a full volume gets the space of removed files, whenever the kernel releases them. It
+ * gets ENOSPC if no space is about to be freed.
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';

@@ -3,11 +3,11 @@
  *
  *     node dist/test/power/run.js --seeds 2000 --from 1      random cuts
  *     node dist/test/power/run.js --workloads 30             cuts at every write and flush
- *     node dist/test/power/run.js --failing 500              devices that answer EIO
+ *     node dist/test/power/run.js --failing 500              devices that return EIO
  *     node dist/test/power/run.js --mutation 'no flush before the commit' --seeds 20
  *
- * Ends with the figures; exits with 1 when there was a violation, or when too many cuts
- * put nothing at risk. Same seed, same run.
+ * Prints statistics, and exits with 1 when there was a violation, or when too many cuts put nothing
+ * at risk. Same seed, same run.
  */
 import { parseArgs } from 'node:util';
 import { failingRun } from './failing.js';

@@ -1,6 +1,6 @@
 /**
- * Space that was freed on a small volume can be used at once, by whichever mount; and a full
- * one says so soon.
+ * Space that was freed on a small volume is immediately usable by any mount, and a full volume
+ * returns ENOSPC promptly.
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';

@@ -1,11 +1,10 @@
 /**
  * Random file system operations on one mount, and what they do to the model.
  *
- * Some workers make one system call after the other, so several are in flight at any
- * time. Each picks what to do and to what from the model as it is now; another worker may
- * be faster, then the call fails and nothing is noted. Every change is noted in the tick
- * in which the mount made it. Calls may fail with the errnos that a race, a full volume
- * or a failing device explains, and no others.
+ * Several workers issue system calls concurrently. Each picks an operation and a target from the
+ * current model. If another worker gets there first, the call fails and nothing is recorded. Every
+ * change is recorded in the tick in which the mount made it. Calls may fail only with errnos that a
+ * race, a full volume or a failing device explains.
  */
 import { ROOT_INO } from '../../host/core/constants.js';
 import {

@@ -1,6 +1,6 @@
 /**
- * The simulated world itself: the same seed does the same, a cut loses only what was not
- * synced, dead mounts are fenced, several mounts share a volume, devices tear and fail.
+ * The simulated world itself: a seed is deterministic, a power cut loses only what was not synced,
+ * dead mounts are fenced, several mounts share a volume, devices tear and fail.
  */
 import t from 'tap';
 import type { Test } from 'tap';

@@ -1,6 +1,6 @@
 /**
- * Members whose own servers fail at once: they stand again after growing pauses, while
- * they go on voting and the others stand as ever.
+ * Members whose servers fail immediately: they stand for election again with increasing backoff.
+ * They keep voting, and the other members are not delayed.
  */
 import t from 'tap';
 import * as F from '../../host/core/format.js';

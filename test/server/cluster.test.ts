@@ -1,8 +1,8 @@
 /**
- * Whole clusters in one process: quorum members with real servers and cores, clients
- * with real lock tables, one simulated network, clock and pair of devices. Nodes die,
- * leave and lose their network; what has to hold is that the others go on, that the dead
- * are fenced before anything of theirs is reused, and that the volume checks clean.
+ * Whole clusters in one process: quorum members with real servers and cores, clients with real lock
+ * tables, one simulated network, clock and pair of devices. Nodes die, leave and lose their
+ * network; the others must continue, dead nodes must be fenced before their resources are reused,
+ * and `check` must be clean.
  */
 import t from 'tap';
 import type { Env } from '../../host/env/env.js';

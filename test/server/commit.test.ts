@@ -1,5 +1,5 @@
 /**
- * Commits: what shares one, what is flushed when, and what happens when one fails.
+ * Commits: batching, flush order and failure handling.
  */
 import t from 'tap';
 import { SUPER_BLKNO } from '../../host/core/format.js';

@@ -1,7 +1,7 @@
 /**
- * The server's host loses power at any write, with or without the writes that were not
- * flushed. The next server goes on from what is on the device, requests are sent again,
- * and in the end nothing that was acknowledged is missing and every block is accounted for.
+ * The server's host loses power at any write, with or without the writes that were not flushed. The
+ * next server continues from the on-disk state, requests are sent again, and in the end nothing
+ * that was acknowledged is missing and every block is accounted for.
  */
 import t from 'tap';
 import { keyBytes } from '../../host/core/keys.js';

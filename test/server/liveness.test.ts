@@ -1,5 +1,5 @@
 /**
- * Mounts that answer, that take long for what may take long, and that answer nothing.
+ * Mounts that reply promptly, that are legitimately slow, and that never reply.
  */
 import t from 'tap';
 import type { Question } from '../../host/server/liveness.js';

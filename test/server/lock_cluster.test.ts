@@ -2,9 +2,9 @@
  * Lock clients and the lock service together, under random use, message delays and
  * changes of server, from a seed.
  *
- * What has to hold at every moment: users of one lock on different mounts have modes
- * that go together; a mount that gives up a writing mode has committed; later holders
- * have greater write seqs. In the end nobody waits.
+ * Invariants: the users of one lock on different mounts have compatible modes; a mount commits
+ * before it releases a write mode; later holders have greater write seqs. At the end no request is
+ * waiting.
  */
 import t from 'tap';
 import * as fc from 'fast-check';

@@ -1,5 +1,5 @@
 /**
- * A quorum member with servers that come up, fail to, take long and break down.
+ * A quorum member whose servers start, fail to start, start slowly, or fail later.
  */
 import t from 'tap';
 import * as F from '../../host/core/format.js';

@@ -1,6 +1,6 @@
 /**
- * Members in one simulated network with one simulated device: who leads, what the
- * blocks say, and that heartbeats wait for nothing.
+ * Members on one simulated network and device: which member leads, the contents of the quorum
+ * blocks, and that heartbeats never block.
  */
 import t from 'tap';
 import type { Test } from 'tap';

@@ -1,5 +1,5 @@
 /**
- * Space: volume options, zones, growth, counting, and replies that may come again.
+ * Space: volume options, zones, growth, counting, and replies to resent requests.
  */
 import t from 'tap';
 import { ALLOC_FLAG_LOW, NetInodeAlloc, NetResizeDevices, NetStatfs, VolumeOptions } from

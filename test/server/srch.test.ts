@@ -1,5 +1,5 @@
 /**
- * Srch compactions: rotation, handing out, progress, replays, and mounts that go away.
+ * Srch compactions: rotation, assignment, progress, replays, and mounts that leave.
  */
 import t from 'tap';
 import {

@@ -1,6 +1,6 @@
 /**
- * A real member thread on real image files and sockets: elected, serving a client,
- * letting it go, leaving; and the ways in which it cannot begin.
+ * A real member thread on real image files and sockets: election, serving a client, the client's
+ * farewell, shutdown, and startup failures.
  */
 import t from 'tap';
 import type { SuperBlock } from '../../host/core/format.js';

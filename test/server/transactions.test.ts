@@ -1,6 +1,6 @@
 /**
- * Transactions of clients: get and commit alternate, each may come again, and every block
- * is where it belongs after any number of them.
+ * Transactions of clients: get and commit alternate, each may be resent, and every block is
+ * accounted for after any number of them.
  */
 import t from 'tap';
 import { LogTrees, NetStatfs } from '../../host/core/format.js';

@@ -1,7 +1,7 @@
 /**
- * Our server takes over volumes that upstream's servers left behind: in mid-merge,
- * crashed, with log trees of several mounts. Everything is fenced, merged and freed, and
- * the volume stays sound with the inodes and data it had.
+ * Our server takes over volumes that upstream's servers left behind: in mid-merge, crashed, with
+ * log trees of several mounts. Everything is fenced, merged and freed, and the volume stays
+ * consistent and keeps its inodes and data.
  */
 import t from 'tap';
 import { NetStatfs } from '../../host/core/format.js';

@@ -1,7 +1,7 @@
 /**
- * What comments and pages refer to exists: pages of docs/ with the headings and traps that
- * are named by number (forest.md 5.1, net.md trap 16), members of test/vectors, links and
- * their anchors, and files of the repository.
+ * References in comments and docs must resolve: pages of docs/ with their numbered headings and
+ * traps (forest.md 5.1, net.md trap 16), members of test/vectors, links and their anchors, and
+ * files of the repository.
  */
 import { existsSync, readFileSync, readdirSync } from 'node:fs';
 import { dirname, join } from 'node:path';

@@ -1,7 +1,7 @@
 /**
- * House rules that no compiler knows: the two lint rules of our own do catch what
- * they exist for, every source file opens with an essay, lines are at most 100
- * characters, and every dependency has a reason written down.
+ * Repository rules that the compiler does not check: our two lint rules detect violations, every
+ * source file has a header comment, lines have at most 100 characters, tests compare strictly, and
+ * every dependency has a documented reason.
  */
 import { existsSync, readFileSync, readdirSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,6 +1,6 @@
 /**
- * Ioctls that read what is committed: their checks in order, and answers that take several
- * batches, from a reader that never gives more than a few.
+ * Ioctls that read committed state: the order of their checks, and results that span several
+ * batches from a reader that returns only a few items at a time.
  */
 import { constants as O } from 'node:fs';
 import koffi from 'koffi';

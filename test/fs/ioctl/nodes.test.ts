@@ -1,9 +1,9 @@
 /**
- * Each of the 25 ioctls while another node changes what it asks for or works on.
+ * Each of the 25 ioctls while another node changes the objects that it reads or modifies.
  *
- * Two mounts of one simulated cluster: `a` leads and asks, `b` changes. Nothing runs by itself
- * but what the calls start, so that a seed gives the same order of events each time. Long
- * answers are taken a few records at a time, with changes between the calls.
+ * Two mounts of one simulated cluster: `a` is the leader and issues the ioctls, and `b` makes
+ * changes. There is no background work, so a seed always gives the same order of events. Long
+ * results are read a few records at a time, with changes between the calls.
  */
 import type { Test } from 'tap';
 import t from 'tap';

@@ -1,6 +1,6 @@
 /**
- * Links, inode numbers, hidden names and quota rules as callers of ioctls get them: every check
- * in its order, answers that take several calls, and callers who may not ask.
+ * The ioctls for links, inode numbers, hidden xattrs and quota rules: the order of checks, results
+ * that span several calls, and unprivileged callers.
  */
 import { constants as O } from 'node:fs';
 import koffi from 'koffi';

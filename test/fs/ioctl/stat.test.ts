@@ -1,4 +1,7 @@
-/** Ioctls whose answers are made elsewhere: what they store, and asking once. */
+/**
+ * Ioctls whose results are computed elsewhere: what they store, and that they send only one
+ * request.
+ */
 import { constants as O } from 'node:fs';
 import koffi from 'koffi';
 import t from 'tap';

@@ -1,7 +1,7 @@
 /**
- * What `ioctl-vectors.json` says beside numbers and layouts (those are in `../ioctl.test.ts`):
- * constants, bits that are refused, limits, and requests as a kernel sent them. The constants are
- * compared as a whole, so that one that is added to the vectors is missed here.
+ * The contents of `ioctl-vectors.json` other than numbers and layouts (those are in
+ * `../ioctl.test.ts`): constants, rejected bits, limits, and requests as a kernel sent them. The
+ * constants are compared as a whole, so that the test fails if the vectors gain one.
  */
 import t from 'tap';
 import { PATH_BYTES, SEARCH_INODES } from '../../../host/archive/filesystem.js';

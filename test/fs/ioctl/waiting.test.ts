@@ -1,4 +1,6 @@
-/** DATA_WAITING and DATA_WAIT_ERR: checks, order, continuation, and whom an error ends. */
+/**
+ * DATA_WAITING and DATA_WAIT_ERR: checks, order, continuation, and which waiters an error fails.
+ */
 import koffi from 'koffi';
 import t from 'tap';
 import { DataWaitingEntry } from '../../../host/fs/ioctl/table.js';

@@ -1,9 +1,9 @@
 /**
- * Rows of upstream's test catalogue (acceptance.md 2 to 4) that need one mount and no
- * private ioctl, by their names there; those of single calls are in the areas beside:
- * simple-readdir in readdir.ts, o_tmpfile in tmpfile.ts, renameat2-noreplace and
- * mkdir-rename-rmdir in rename.ts, inode-items-updated in mounts.test.ts, and
- * basic-block-counts' part without release and stage in fields.ts.
+ * Rows of upstream's test catalogue (acceptance.md 2 to 4) that need one mount and no private
+ * ioctl, under their upstream names. Rows that test one system call are in the neighbouring files:
+ * simple-readdir in readdir.ts, o_tmpfile in tmpfile.ts, renameat2-noreplace and mkdir-rename-rmdir
+ * in rename.ts, inode-items-updated in mounts.test.ts, and basic-block-counts' part without release
+ * and stage in fields.ts.
  */
 import { spawn } from 'node:child_process';
 import { writeFileSync } from 'node:fs';

@@ -1,5 +1,5 @@
 /**
- * chmod(2): who may, which bits stay, and what a group membership has to do with it.
+ * chmod(2): permission checks, which bits are kept, and the effect of group membership.
  */
 import * as c from '../../lib/syscalls.js';
 import { OTHER, USER, fdOf, get, put, tick } from './kit.js';

@@ -1,5 +1,5 @@
 /**
- * chown(2): owners, groups, and the set-id bits that fall with a change.
+ * chown(2): owners, groups, and the set-id bits that a change clears.
  */
 import * as c from '../../lib/syscalls.js';
 import { OTHER, USER, fdOf, put, tick } from './kit.js';

@@ -1,7 +1,7 @@
 /**
- * fallocate(2) and lseek(2) with SEEK_DATA and SEEK_HOLE. Only modes 0 and KEEP_SIZE exist;
- * all others answer EOPNOTSUPP and change nothing. Reserved blocks that nothing was written
- * to are not counted in st_blocks, as upstream's are not. data.md 7 and 9, inode.md 3.
+ * fallocate(2) and lseek(2) with SEEK_DATA and SEEK_HOLE. Only modes 0 and KEEP_SIZE exist; all
+ * others return EOPNOTSUPP and change nothing. As in upstream, st_blocks does not count unwritten
+ * blocks. data.md 7 and 9, inode.md 3.
  */
 import * as c from '../../lib/syscalls.js';
 import { fdOf, get, put, tick } from './kit.js';

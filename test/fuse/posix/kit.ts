@@ -1,10 +1,10 @@
 /**
  * Runs areas of the POSIX suite on one real mount.
  *
- * An area is a function that gets a fresh directory and a tap test. `both` runs a case
- * twice, as root and as an unprivileged user in a directory of its own; what depends on
- * privilege says `as(USER, ...)` itself. Whatever an area did, the volume must be sound
- * after it: the runner unmounts, runs `scoutfs check`, and expects no finding.
+ * An area is a function that gets a fresh directory and a tap test. `both` runs a case twice, as
+ * root and as an unprivileged user in a directory of its own; what depends on privilege says
+ * `as(USER, ...)` itself. Whatever an area did, the volume must be consistent after it: the runner
+ * unmounts, runs `scoutfs check`, and expects no finding.
  */
 import { chmodSync } from 'node:fs';
 import { release } from 'node:os';

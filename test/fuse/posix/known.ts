@@ -1,8 +1,7 @@
 /**
- * What a call changed beside what it was asked for is known to the kernel when it returns:
- * set-id bits, capabilities, ACL masks, times, counts. The attributes that the kernel has are
- * compared with those of the volume after every call, and a program that somebody without
- * privileges has written runs without its owner's.
+ * The kernel's cached attributes reflect a call's side effects when it returns: set-id bits,
+ * capabilities, ACL masks, times and counts. They are compared with the volume's after every call.
+ * A program that an unprivileged user has modified runs without its owner's privileges.
  */
 import { spawnSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';

@@ -1,5 +1,5 @@
 /**
- * Mapped files: private and shared, with reads and writes beside them, behind the end.
+ * mmap: private and shared mappings, combined with reads and writes, and access past EOF.
  */
 import { spawnSync } from 'node:child_process';
 import { join } from 'node:path';

@@ -1,6 +1,6 @@
 /**
- * What needs more than one mount of a volume: read-only mounts, and that everything an
- * operation changed is there again after unmounting and mounting.
+ * Cases that mount a volume more than once: read-only mounts, and persistence of every change
+ * across a remount.
  */
 import { chmodSync, mkdirSync } from 'node:fs';
 import { createHash } from 'node:crypto';

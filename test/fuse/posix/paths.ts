@@ -1,8 +1,8 @@
 /**
- * What every call that takes a path answers when the path is wrong: a table of calls times
- * a table of paths. Names of 255 bytes and paths of 4095 bytes work, one more does not;
- * links may be followed 40 times; search permission is asked in every directory and write
- * permission in the last, and the errors come in the order in which the walk meets them.
+ * The errors of every system call for invalid paths: a table of calls times a table of paths. Names
+ * of 255 bytes and paths of 4095 bytes work, and longer ones fail. Up to 40 symlinks are followed.
+ * Search permission is checked in every directory and write permission in the last. Errors are
+ * reported in path walk order.
  */
 import * as c from '../../lib/syscalls.js';
 import { NAME_255, NAME_256, OTHER, ROOT, USER, put } from './kit.js';

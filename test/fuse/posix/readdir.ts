@@ -1,6 +1,6 @@
 /**
- * Listing directories: positions, the offsets that each entry gives, resuming at any of
- * them, and stability while entries come and go. dir.md 5.
+ * Listing directories: positions, the offsets that each entry gives, resuming at any of them, and
+ * stability while entries are added and removed. dir.md 5.
  */
 import * as c from '../../lib/syscalls.js';
 import { fdOf, put } from './kit.js';

@@ -1,5 +1,6 @@
 /**
- * Who owns what is created: umask, set-gid directories, set-id bits in the asked mode.
+ * Ownership and mode of new files: umask, set-gid directories, and set-id bits in the requested
+ * mode.
  */
 import * as c from '../../lib/syscalls.js';
 import { OTHER, USER, put } from './kit.js';

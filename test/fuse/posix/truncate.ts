@@ -1,6 +1,6 @@
 /**
- * truncate(2), ftruncate(2): every alignment, zeros behind the old end, sizes up to the
- * largest, and the errors of both.
+ * truncate(2), ftruncate(2): every alignment, zeros past the old EOF, sizes up to the largest, and
+ * the errors of both.
  */
 import * as c from '../../lib/syscalls.js';
 import { OTHER, USER, fdOf, get, put, tick } from './kit.js';

@@ -1,13 +1,12 @@
 /**
- * A mount whose server is hostile, beside one whose server is not.
+ * A mount with a hostile server, next to a mount with a correct one.
  *
- * Host 1 has a member, its server and a mount; host 2 a mount that works through a relay
- * (hostile_link.ts) which changes and invents messages. What the client refuses ends the
- * connection and changes nothing: its locks, its transaction and its requests are as before.
- * In some worlds only locks and forms are wrong, in others also log trees and roots: then the
- * mount can be led astray, but must neither fail by its own fault nor write outside of what
- * mounts may write. In the end it is ended by force, which always works, and the other mount
- * goes on.
+ * Host 1 has a member, its server and a mount. Host 2 has a mount that connects through a relay
+ * (hostile_link.ts), which alters and injects messages. A message that the client rejects closes
+ * the connection and leaves its locks, transaction and requests unchanged. Some runs falsify only
+ * locks and message formats; others also falsify log trees and roots. The mount can then be misled,
+ * but must not hit an internal error or write where mounts may not. Finally a forced unmount must
+ * succeed, and the other mount must keep working.
  */
 import * as F from '../../../host/core/format.js';
 import { ROOT_INO } from '../../../host/core/constants.js';

@@ -1,10 +1,10 @@
 /**
- * Messages as a hostile peer makes them: valid ones, and what chance does to them.
+ * The messages of a hostile peer: valid ones, and random mutations of them.
  *
- * A draft is a message whose header fields can each be wrong independently of its payload.
- * Chance changes fields of the header or of the payload's structure, cuts or prolongs the
- * payload with or without saying so, or replaces it; values are those that programs tend to
- * be wrong about, and numbers that exist in the world: rids, blocks, keys, seqs of others.
+ * A draft is a message whose header fields can each be wrong independently of its payload. A
+ * mutation changes header or payload fields, truncates or extends the payload with or without
+ * updating its length, or replaces it. Values are boundary values and identifiers that exist in the
+ * simulation: other nodes' rids, blocks, keys and seqs.
  */
 import { PAYLOAD_BYTES_MAX, HEADER_BYTES, commandName, viewOf } from '../../../host/net/messages.js';
 import { payloadCodec } from '../../../host/net/payloads.js';

@@ -1,12 +1,12 @@
 /**
- * A server that turns hostile, as its client sees it: a relay between the two that changes
- * what the server says and says things of its own.
+ * A hostile server, implemented as a relay that alters the real server's messages and injects its
+ * own.
  *
- *   client --(requests, answers)--> relay --> server
- *   client <-- changed, invented -- relay <-- (answers, requests)
+ *   client --(requests, replies)--> relay --> server
+ *   client <-- altered, injected -- relay <-- (replies, requests)
  *
- * The relay numbers what it sends by itself, and translates what the client acknowledges, so
- * that the true server loses nothing: what the client refuses, it sends again.
+ * The relay assigns its own sequence numbers and translates the client's acknowledgements. The real
+ * server therefore loses nothing, and resends what the client rejects.
  */
 import * as F from '../../../host/core/format.js';
 import type { ConnectOptions, Endpoint, TcpEvents, TcpSocket } from '../../../host/env/net.js';

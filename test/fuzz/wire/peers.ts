@@ -1,5 +1,5 @@
 /**
- * The client beside the hostile one: it keeps to the rules, with the real client's code.
+ * The correct client that runs next to the hostile one, using the real client code.
  */
 import { LogTrees } from '../../../host/core/format.js';
 import { compareKeys, inodeLockRange, keyToString } from '../../../host/core/keys.js';

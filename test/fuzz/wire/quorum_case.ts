@@ -1,12 +1,13 @@
 /**
- * Three members of a quorum, and datagrams of anybody in the name of anybody.
+ * Three quorum members that receive datagrams from any source, claiming any slot.
  *
- * A datagram is a valid one of a slot with chance's changes, from that slot's address or from
- * another. What a member must refuse, it counts, and it and its block are as before. What it
- * must take as another member's changes its role and term by the rules of elections: terms
- * only rise, blocks stay sound, nobody gives up. When the storm is over somebody leads.
- * Whoever can send from a slot's address can use up the terms and vote for two; that no rule
- * prevents, so forged terms are near, and two may lead in one term (the later server fences).
+ * Each datagram is a valid one with random mutations, sent from its slot's address or another. A
+ * member counts a datagram that it must reject, and neither the member nor its block changes. A
+ * datagram that it must accept changes its role and term by the election rules: terms only
+ * increase, blocks stay valid, and no member exits. A leader exists afterwards. A sender at a
+ * slot's address can exhaust the terms and vote twice, which the protocol cannot prevent. Forged
+ * terms are therefore close to the current one, and two leaders in one term are allowed (the later
+ * server fences).
  */
 import * as F from '../../../host/core/format.js';
 import { crc32c } from '../../../host/core/crc32c.js';

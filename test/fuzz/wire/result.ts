@@ -1,5 +1,5 @@
 /**
- * What became of one seed of the fuzzer of protocols.
+ * The result of one seed of the protocol fuzzer.
  */
 export interface WireResult {
   /** sent by the hostile side */

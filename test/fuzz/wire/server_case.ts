@@ -1,11 +1,11 @@
 /**
- * A server and a client that is hostile to it, beside one that is not.
+ * A server with one hostile client and one correct client.
  *
- * The hostile client greets as one of three mounts of its own and then sends what chance
- * makes of messages. Most are sent one by one: then it is known whether the message was
- * refused (an error, a closed connection) and the server is held against server_state.ts;
- * others come as bursts. In between the honest mount works, time passes, connections are
- * lost, mounts fenced. In the end the server stops and another one starts on what it left.
+ * The hostile client greets as one of its three mounts and then sends randomly mutated messages.
+ * Most are sent singly, so that a rejection (an error or a closed connection) can be attributed and
+ * the server validated with server_state.ts; others are sent in bursts. In between, the correct
+ * mount works, time passes, connections drop and mounts are fenced. Finally the server stops, and a
+ * new one starts from its on-disk state.
  */
 import * as F from '../../../host/core/format.js';
 import { Core } from '../../../host/core/core.js';

@@ -1,15 +1,15 @@
 /**
- * What a server has, and what of it a client with its own rid may change.
+ * A server's state, and the parts that a client may change under its own rid.
  *
- * A refused message changes nothing of `whole`. An accepted one of client X may change
+ * A rejected message does not change `whole`. An accepted one of client X may change
  *
- *   super     next_ino and the seq counter upwards, by no more than a client may ask for at a
+ *   super     next_ino and the seq counter upwards, by no more than a client may request at a
  *             time; totals upwards to the devices' sizes; the volume option within its range
- *   logs      X's own log trees, and finalized ones of anybody by merging them
+ *   logs      X's own log trees, and any finalized ones by merging them
  *   mounted   X's own item
- *   locks     X's own entries; what others hold only by asking them, and they know of it
+ *   locks     X's own entries; those of others only by sending them an invalidation
  *
- * Everything else is `others`: it stays as it is, byte for byte.
+ * Everything else is `others`: it must stay unchanged, byte for byte.
  */
 import { SuperBlock } from '../../../host/core/format.js';
 import type { SuperBlock as SuperValue } from '../../../host/core/format.js';
