@@ -113,8 +113,8 @@ function filesOf({ has, longest }, words) {
 
 /** The entries of the list of expected skips. */
 function readExpectedSkips() {
-  const lines = readFileSync(resolve(import.meta.dirname, '..', EXPECTED_SKIPS), 'utf8').split('\n');
-  return lines.flatMap((line, i) => {
+  const text = readFileSync(resolve(import.meta.dirname, '..', EXPECTED_SKIPS), 'utf8');
+  return text.split('\n').flatMap((line, i) => {
     if (/^\s*(#|$)/.test(line)) return [];
     const fields = line.split('|').map((field) => field.trim());
     if (fields.length !== 3 || fields.includes('')) {
@@ -150,9 +150,14 @@ function resultOf(name, tap, exit, expected) {
   const skips = skipsOf(name, tap, expected);
   const problems = skips.filter((skip) => !skip.allowed).map((skip) =>
     `${skip.test}: skipped (${skip.reason}), but ${EXPECTED_SKIPS} does not list that`);
-  // A crash outside every assertion shows only in the exit status.
-  if (failed === 0 && exit !== 'status 0') problems.push(`exited with ${exit} before the last test`);
-  else if (passed + failed + skips.length === 0) problems.push('neither ran nor skipped a test');
+  if (failed === 0 && exit !== 'status 0') {
+    // A crash outside every assertion shows only in the exit status.
+    problems.push(`exited with ${exit} before the last test`);
+  } else if (failed === 0 && totals === undefined && skips.length > 0) {
+    problems.push('exited before the last test');
+  } else if (passed + failed + skips.length === 0) {
+    problems.push('neither ran nor skipped a test');
+  }
   return { name, tap, passed, failed: failed + problems.length, problems,
     skips: skips.filter((skip) => skip.allowed) };
 }

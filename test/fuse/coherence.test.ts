@@ -23,7 +23,7 @@ const RUN_MS = Number(process.env['SCOUTFS_STRESS_SEC'] ?? 4) * 1000;
 /** Every loop runs this many rounds, however long they take. Each round moves a lock both ways. */
 const ROUNDS_MIN = 25;
 /** Only a hang takes this long. */
-const HANG_MS = 600_000;
+const LIMIT_MS = RUN_MS + 600_000;
 const PINGPONG_ROUNDS = 100;
 const OVERWRITE_BYTES = 20_000;
 
@@ -134,9 +134,9 @@ const LOOPS: Record<string, Loop> = {
   },
 };
 
-t.setTimeout(RUN_MS + 2 * HANG_MS);
+t.setTimeout(2 * LIMIT_MS);
 
-t.test('two mounts stay exact', { skip: missing ?? false, timeout: RUN_MS + HANG_MS }, async (t) => {
+t.test('two mounts stay exact', { skip: missing ?? false, timeout: LIMIT_MS }, async (t) => {
   const cluster = await startCluster();
   t.teardown(() => cluster.stop());
   const end = Date.now() + RUN_MS;

@@ -38,7 +38,8 @@ fs.symlinkSync(join(repoDir, 'node_modules'), join(dir, 'node_modules'));
 function run(...args: string[]): { status: number | null; lines: string[] } {
   const r = spawnSync(process.execPath, [join(dir, 'scripts', 'test.js'), 'quick', ...args],
     { encoding: 'utf8', env: { PATH: process.env['PATH'] } });
-  return { status: r.status, lines: (r.stdout + r.stderr).split('\n').filter((l) => /^\S/.test(l)) };
+  const lines = (r.stdout + r.stderr).split('\n').filter((line) => /^\S/.test(line));
+  return { status: r.status, lines };
 }
 
 t.test('skips are counted and explained', async (t) => {
@@ -69,7 +70,8 @@ t.test('failures, crashes and files without tests', async (t) => {
 });
 
 t.test('--strict-skips accepts only the listed skips', async (t) => {
-  write('test/expected-skips.txt', '# comment\n\ngood/skips | needs root | why\n* | no tool | why\n');
+  write('test/expected-skips.txt',
+    '# comment\n\ngood/skips | needs root | why\n* | no tool | why\n');
   t.strictSame(run('--strict-skips', 'good/'), { status: 1, lines: [
     'skipped: needs root: 1 in good/skips',
     'skipped: no tool: #1: 1 in good/skips',
