@@ -115,11 +115,10 @@ export class Snapshot {
   async lookup(path: readonly Buffer[], dir = ROOT_INO): Promise<Entry | null> {
     const [name, ...rest] = path;
     if (name === undefined) return null;
-    for await (const line of this.linesOf(`${hex(dir)} ${name.toString('hex')} `)) {
-      const entry = parseEntry(line);
-      return rest.length === 0 ? entry : this.lookup(rest, entry.inode.ino);
-    }
-    return null;
+    const { value: line } = await this.linesOf(`${hex(dir)} ${name.toString('hex')} `).next();
+    if (line === undefined) return null;
+    const entry = parseEntry(line);
+    return rest.length === 0 ? entry : this.lookup(rest, entry.inode.ino);
   }
 
   /** Visits an entry and everything below it. Directories in `visited` are skipped. */

@@ -2,12 +2,17 @@
  * Writing and maintaining the catalogue on a simulated cluster. `SEED=n` runs one random history.
  */
 import t from 'tap';
-import { takeOver } from '../../../host/archiver/catalogue/adopt.js';
+import {
+  importLedgers, markMissingCopies, takeOver,
+} from '../../../host/archiver/catalogue/adopt.js';
 import type { CatalogueDeps } from '../../../host/archiver/catalogue/catalogue.js';
 import { Catalogue } from '../../../host/archiver/catalogue/catalogue.js';
 import { Children } from '../../../host/archiver/catalogue/children.js';
 import { InoSet } from '../../../host/archiver/catalogue/ino_set.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
+import {
+  DEAD, createLedgerFile, ledgerPath, objectName, readLedger,
+} from '../../../host/archiver/ledger.js';
 import { STATE_DIR, State } from '../../../host/archiver/state.js';
 import type { Clock } from '../../../host/env/clock.js';
 import { randomFrom } from '../../../host/env/random.js';
@@ -325,4 +330,33 @@ t.test('a volume that did not write the newest part writes nothing until it adop
   t.strictSame(await clone.catalogued(), clone.names());
   t.strictSame(await clone.catalogued(clone.targets, original.nowMs), original.names());
   t.equal((await original.catalogue().ownership()).owned, false);
+});
+
+t.test('adopting merges ledgers, restarts grace periods and finds deleted copies', async (t) => {
+  const newer = await World.create(1);
+  const older = await World.create(2, newer.targets);
+  const copy = { size: 1, sha256: '0'.repeat(64), gaps: [], written: 1, verified: 1 };
+  const set = async (w: World, id: bigint, name: string, value: object): Promise<void> => {
+    await createLedgerFile(w.deps().volume, id);
+    w.mount.setXattr(ledgerPath(id), name, JSON.stringify(value));
+  };
+  const near = (fact: Parameters<typeof objectName>[0], key: string): string =>
+    objectName(fact, { target: 'near', key });
+  await set(older, 1n, near('put', 'c/first'), { since: 1 });
+  await set(older, 2n, near('copy', 'c/deleted'), copy);
+  await set(newer, 1n, near('copy', 'c/first'), copy);
+  await set(newer, 1n, near('old', 'c/first'), { since: 1, seq: '1' });
+  await set(newer, 1n, near('copy', 'c/second'), copy);
+  await set(newer, 1n, DEAD, { since: 1 });
+  for (const key of ['c/first', 'c/second']) await newer.targets[0].put(key, [Buffer.of(1)]);
+  await newer.write();
+
+  const deps = older.deps();
+  await importLedgers(deps, await snapshotOf(newer.targets, ARCHIVE));
+  t.equal(await markMissingCopies(deps, older.targets), 1);
+  const [merged, deleted] = [await readLedger(deps.volume, 1n), await readLedger(deps.volume, 2n)];
+  t.strictSame([merged?.dead, merged?.uploads, merged?.copies.map((c) => [c.key, c.old, c.bad])],
+    [null, [], [['c/first', { since: older.nowMs }, null], ['c/second', null, null]]]);
+  t.strictSame([deleted?.repair, deleted?.copies[0]?.bad?.reason],
+    [true, 'not found on the target']);
 });

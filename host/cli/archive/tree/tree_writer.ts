@@ -168,7 +168,8 @@ export class TreeWriter implements Visitor<Level> {
 
   private attempt(place: Place | null): Attempt {
     return (what, step) => step.then(() => true, (e: unknown) => {
-      rethrowIfFatal(e);
+      // ext4 also reports ENOSPC for xattrs that exceed its limit for one inode.
+      if (this.isScoutfs || asScoutfsError(e).errno !== 'ENOSPC') rethrowIfFatal(e);
       this.o.report.problem(place, 'attribute', `cannot set ${what}: ${reasonOf(e)}`);
       return false;
     });
