@@ -193,7 +193,7 @@ void t.test('the systemd unit', { ...how, skip: nightly() ? skipWithoutSystemd()
 timeout 200 cat /srv/volume/file
 systemctl stop srv-volume.mount; echo "stop $?"
 systemctl show ${unit} -p ActiveState -p Result | sort
-systemctl poweroff --no-block\n`);
+systemctl poweroff --no-block 2>/dev/null\n`);
     const said = boot(rig.dir, {
       'srv-volume.mount': `[Mount]\nWhat=${rig.data}\nWhere=/srv/volume\nType=scoutfs\n` +
         `TimeoutSec=200\nOptions=metadev_path=${rig.meta},quorum_slot_nr=0,_netdev\n`,
