@@ -1,6 +1,6 @@
 /**
- * What `scoutfs install-helpers` puts in place works without PATH, and goes away again; files of
- * others stay.
+ * The helpers that `scoutfs install-helpers` installs work without PATH and can be removed again.
+ * Other files are left alone.
  */
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';

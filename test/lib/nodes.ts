@@ -1,7 +1,7 @@
 /**
- * Several real mounts of one volume on this host, each with an address of its own from
- * 127/8, a mount point, a log and, if asked for, a run directory: hosts that know nothing
- * of each other but their devices and the network.
+ * Several real mounts of one volume on this machine. Each has its own address in 127/8, a mount
+ * point, a log and optionally a run directory. They act as hosts that share only their devices and
+ * the network.
  */
 import { spawn, spawnSync } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';

@@ -1,5 +1,5 @@
 /**
- * The allow list of peer networks: what it may say, and whom it keeps out.
+ * The allow list of peer networks: its syntax, and the peers that it rejects.
  */
 import t from 'tap';
 import type { Endpoint, TcpSocket } from '../../host/env/net.js';

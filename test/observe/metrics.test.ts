@@ -1,6 +1,6 @@
 /**
- * What a mount says to Prometheus: names, buckets, the manual page, and the thread that serves
- * it, with a mount that is only numbers.
+ * A mount's Prometheus metrics: names, buckets, the manual page, and the thread that serves them,
+ * with a fake mount.
  */
 import { readFileSync } from 'node:fs';
 import * as http from 'node:http';
