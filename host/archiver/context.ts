@@ -37,6 +37,8 @@ export const DEFAULT_TUNING = {
   smallBytes: 1 << 20,
   /** File operations in flight per step. */
   fileParallel: 8,
+  /** Descriptors that one batch may keep open. */
+  openFiles: 200,
   waiterBusyPollMs: 5,
   waiterIdlePollMs: 100,
   pollMs: SECOND_MS,

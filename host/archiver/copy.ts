@@ -24,6 +24,7 @@ import {
   DONE, REPAIR, createLedgerFile, ledgerPath, newContainerId, wantName,
 } from './ledger.js';
 import { requestRepair, setFact, upload } from './objects.js';
+import type { OpenFiles } from './open_files.js';
 import type { FileRecord, RecordId, Segment } from './record.js';
 import {
   FAILED, SEGMENTS_MAX, compareRecordIds, createRecord, readRecords, recordName, removeReferences,
@@ -149,7 +150,7 @@ class Copier {
   readonly result: CopyResult = { blockedOn: new Set() };
   private readonly containers = new Semaphore(CONTAINERS_PARALLEL);
 
-  constructor(private readonly ctx: Context) {}
+  constructor(private readonly ctx: Context, private readonly files: OpenFiles) {}
 
   async copyPacked(files: readonly Candidate[]): Promise<void> {
     const parts = files.map((file): Part => ({ file, offset: 0, length: file.size }));
@@ -158,6 +159,7 @@ class Copier {
       if (segment !== undefined) await this.record(file, [segment]);
     });
     await this.markDone(id);
+    await this.files.close(files.map((file) => file.ino));
   }
 
   async copySegmented(c: Candidate): Promise<void> {
@@ -246,12 +248,12 @@ class Copier {
   /** Reads a small part into memory. @returns null when the file changed or failed */
   private async load(part: Part): Promise<{ member: Member; data: Uint8Array[] } | null> {
     try {
-      await using file = await this.ctx.volume.open(part.file.ino);
-      if (file === null) return null;
-      const member = await memberOf(file, part);
-      const data: Uint8Array[] = [];
-      for await (const chunk of this.read(file, part)) data.push(chunk);
-      return await isUnchanged(file, part.file) ? { member, data } : null;
+      return await this.files.use(part.file.ino, async (file) => {
+        const member = await memberOf(file, part);
+        const data: Uint8Array[] = [];
+        for await (const chunk of this.read(file, part)) data.push(chunk);
+        return await isUnchanged(file, part.file) ? { member, data } : null;
+      });
     } catch (e) {
       await markFailed(this.ctx, part.file.ino, 'copy', e);
       return null;
@@ -278,18 +280,18 @@ class Copier {
     const { version, generation, size, dataSeq } = c;
     const record: FileRecord = { version, generation, size, dataSeq, segments };
     try {
-      await using file = await this.ctx.volume.open(c.ino);
-      if (file === null) return;
-      if (!await createRecord(file, record)) {
-        // Another agent was faster. No record names our containers.
-        await removeReferences(file, record);
-        return;
-      }
-      this.ctx.stats.counters.copiedFiles++;
-      this.ctx.stats.counters.copiedBytes += segments.reduce((sum, s) => sum + s.length, 0);
-      if (!c.hasLeftovers) return;
-      await removeRecordsBefore(file, record);
-      await file.removeXattr(FAILED);
+      await this.files.use(c.ino, async (file) => {
+        if (!await createRecord(file, record)) {
+          // Another agent was faster. No record names our containers.
+          await removeReferences(file, record);
+          return;
+        }
+        this.ctx.stats.counters.copiedFiles++;
+        this.ctx.stats.counters.copiedBytes += segments.reduce((sum, s) => sum + s.length, 0);
+        if (!c.hasLeftovers) return;
+        await removeRecordsBefore(file, record);
+        await file.removeXattr(FAILED);
+      });
     } catch (e) {
       await markFailed(this.ctx, c.ino, 'copy', e);
     }
@@ -323,8 +325,8 @@ function pack(files: Candidate[], containerBytes: number): Candidate[][] {
  * @param committedSeq read before the candidates were inspected
  */
 export async function copyFiles(ctx: Context, candidates: readonly Candidate[],
-  committedSeq: bigint): Promise<CopyResult> {
-  const copier = new Copier(ctx);
+  committedSeq: bigint, open: OpenFiles): Promise<CopyResult> {
+  const copier = new Copier(ctx, open);
   // A walk can list an inode twice, and a container must not hold it twice.
   const files = [...new Map(candidates.map((c) => [c.ino, c])).values()]
     .filter((c) => c.dataSeq <= committedSeq);

@@ -68,7 +68,9 @@ export async function inspect(ctx: Pick<Context, 'volume' | 'place'>, file: Inod
   const { ino, posix } = file;
   if (posix.type !== 'file' || posix.nlink === 0) return null;
   const stat = known ?? await file.stat();
-  const [names, paths] = await Promise.all([file.hiddenXattrNames(), ctx.volume.paths(ino)]);
+  // A link that is made after the open moves the inode in the index, so it is seen later.
+  const [names, paths] =
+    await Promise.all([file.hiddenXattrNames(), ctx.volume.paths(ino, posix.nlink)]);
   if (paths.length === 0 || paths.some(isStatePath)) return null;
   const flags = names.includes(SAM_FLAGS) ? await readFlags(file) : 0n;
   const records = await readRecords(file, names);
@@ -166,6 +168,8 @@ export async function markFailed(ctx: Context, ino: bigint, step: 'copy' | 'rele
   why: unknown, { once = step === 'stage', invalid }: MarkOptions = {}): Promise<void> {
   if (isFatal(why)) throw why;
   ctx.stop.check();
+  // The file was deleted or changed meanwhile.
+  if (asScoutfsError(why).errno === 'ESTALE') return;
   const reason = asScoutfsError(why).message.slice(0, REASON_CHARS_MAX);
   ctx.stats.counters.failedFiles++;
   ctx.log.warn(`cannot ${step} ${await describeFile(ctx.volume, ino)}: ${reason}`);

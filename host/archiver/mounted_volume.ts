@@ -108,7 +108,7 @@ export class MountedInode implements Inode {
       // Opening a device or a FIFO would have side effects.
       if (!['file', 'directory'].includes(this.posix.type)) return await fn(this.first);
       let file = this.files.get(mode) ?? (mode === 'scan' ? this.files.get('r') : undefined);
-      if (file === undefined) this.files.set(mode, file = this.reopen(mode));
+      if (file === undefined) this.files.set(mode, file = this.upgrade(mode));
       return await fn(await file);
     } catch (e) {
       return rethrow(e);
@@ -198,6 +198,13 @@ export class MountedInode implements Inode {
     await Promise.allSettled([...this.files.values()].map(async (file) => (await file).close()));
   }
 
+  private async upgrade(mode: OpenMode): Promise<ArchiveFile> {
+    const file = await this.reopen(mode);
+    // Thousands of files are open during a batch, so each keeps one descriptor only.
+    if (this.posix.type === 'file' && this.first.mode === 'path') await this.first.close();
+    return file;
+  }
+
   private mayBlock<T>(fn: (file: ArchiveFile) => Promise<T>): Promise<T> {
     return this.blocking?.run(() => this.with('scan', fn)) ?? this.with('scan', fn);
   }
@@ -280,13 +287,13 @@ export class MountedVolume implements Volume, AsyncDisposable {
     return this.opened(this.root.resolve(path), null);
   }
 
-  async paths(ino: bigint): Promise<Buffer[]> {
+  async paths(ino: bigint, max = Infinity): Promise<Buffer[]> {
     const paths: Buffer[] = [];
     let bytes = 0;
     for await (const path of mapped(this.fs.links(ino), (link) => link.path)) {
       paths.push(path);
       bytes += path.length;
-      if (bytes > PATHS_BYTES_MAX) break;
+      if (paths.length >= max || bytes > PATHS_BYTES_MAX) break;
     }
     return paths;
   }

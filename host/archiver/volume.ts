@@ -150,8 +150,8 @@ export interface Volume {
   open(ino: bigint): Promise<Inode | null>;
   /** Does not follow a final symlink. @returns null when the path does not exist */
   openPath(path: string | Buffer): Promise<Inode | null>;
-  /** All paths of an inode; none for the root and for an unlinked inode. */
-  paths(ino: bigint): Promise<Buffer[]>;
+  /** The paths of an inode, up to `max`; none for the root and for an unlinked inode. */
+  paths(ino: bigint, max?: number): Promise<Buffer[]>;
   /** The directory entries that name an inode; none for the root and for an unlinked inode. */
   links(ino: bigint): Promise<{ dirIno: bigint; name: Buffer }[]>;
   /** The inode numbers in use, from `start` to the end of its group of 1024, ascending. */

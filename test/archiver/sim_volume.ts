@@ -338,13 +338,13 @@ export class SimVolume implements Volume {
     return node === undefined ? null : new SimInode(this, node);
   }
 
-  async paths(ino: bigint): Promise<Buffer[]> {
+  async paths(ino: bigint, max = Infinity): Promise<Buffer[]> {
     await this.step('paths');
     const lock = (of: bigint): void => {
       for (const { dirIno } of this.mount.get(of)?.links ?? []) lock(dirIno);
     };
     lock(ino);
-    return this.mount.cluster.pathsOf(ino).map((path) => Buffer.from(path, 'latin1'));
+    return this.mount.cluster.pathsOf(ino).slice(0, max).map((path) => Buffer.from(path, 'latin1'));
   }
 
   async links(ino: bigint): Promise<{ dirIno: bigint; name: Buffer }[]> {

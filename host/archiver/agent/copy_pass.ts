@@ -14,6 +14,7 @@ import type { Candidate } from '../copy.js';
 import { copyFiles, planCopy } from '../copy.js';
 import type { FileView } from '../inspect.js';
 import { LedgerCache, inspect, markFailed, readFailure } from '../inspect.js';
+import { OpenFiles } from '../open_files.js';
 import { FAILED } from '../record.js';
 import { releaseFile, whyNotReleasable } from '../release.js';
 import type { Stager } from '../stage.js';
@@ -33,18 +34,17 @@ export async function copyNow(ctx: Context, inos: readonly bigint[]): Promise<Se
   const { committedSeq } = await ctx.volume.stat();
   const ledgers = new LedgerCache(ctx);
   const candidates: Candidate[] = [];
+  await using open = new OpenFiles(ctx);
   await forEachLimit(inos, ctx.tuning.fileParallel, async (ino) => {
-    try {
-      await using file = await ctx.volume.open(ino);
-      const view = file === null ? null : await inspect(ctx, file);
-      const candidate = file === null || view === null ? null
-        : await planCopy(ctx, file, view, ledgers);
-      if (candidate !== null) candidates.push(candidate);
-    } catch (e) {
-      await markFailed(ctx, ino, 'copy', e);
-    }
+    await open.use(ino, async (file) => {
+      const view = await inspect(ctx, file);
+      const candidate = view === null ? null : await planCopy(ctx, file, view, ledgers);
+      if (candidate === null) return;
+      candidates.push(candidate);
+      open.keep(file);
+    }).catch((e: unknown) => markFailed(ctx, ino, 'copy', e));
   });
-  return (await copyFiles(ctx, candidates, committedSeq)).blockedOn;
+  return (await copyFiles(ctx, candidates, committedSeq, open)).blockedOn;
 }
 
 export class CopyPass {
@@ -72,7 +72,8 @@ export class CopyPass {
     const restedNs = BigInt(ctx.now() - ctx.policy.afterMs) * 1_000_000n;
     const isRested = (at: Position, file: Inode): boolean =>
       at.seq <= restedSeq || file.posix.ctimeNs <= restedNs;
-    return this.walk(this.cursor, shares, timeline.committedSeq, (at) => this.visit(at, isRested));
+    return this.walk(this.cursor, shares, timeline.committedSeq,
+      (at, file) => this.visit(at, file, isRested(at, file)));
   }
 
   /** Rescans one batch. @returns whether more is due */
@@ -87,8 +88,8 @@ export class CopyPass {
     await cursor.assign(shares);
     if (cursor.hasReached(endSeq) && !this.blockedOn.has(cursor)) return false;
     const released = await readCursor(ctx.state, 'release');
-    const more = await this.walk(cursor, shares, endSeq, (at) =>
-      this.visit(at, () => true, async (file, view) => {
+    const more = await this.walk(cursor, shares, endSeq, (at, file) =>
+      this.visit(at, file, true, async (view) => {
         if (!isBefore(released[shareOf(at.ino)] ?? START, at)) await this.offer(file, view);
       }));
     if (!more) await cursor.advance(endOf(endSeq), true);
@@ -159,7 +160,7 @@ export class CopyPass {
   }
 
   private async walk(cursor: Cursor, shares: readonly number[], lastSeq: bigint,
-    visit: (at: Position) => Promise<Visit>): Promise<boolean> {
+    visit: (at: Position, file: Inode) => Promise<Visit>): Promise<boolean> {
     const { ctx } = this;
     const { committedSeq } = this.timeline;
     await cursor.assign(shares);
@@ -170,8 +171,14 @@ export class CopyPass {
     const candidates: Candidate[] = [];
     let passed: Position | null = null;
     let [visited, isEarly] = [0, false];
-    const visits = mapAhead(cursor.ahead(lastSeq), ctx.tuning.fileParallel, async (at) =>
-      ({ at, found: await visit(at) }));
+    await using open = new OpenFiles(ctx);
+    const visits = mapAhead(cursor.ahead(lastSeq), ctx.tuning.fileParallel, async (at) => ({
+      at, found: await open.use(at.ino, async (file) => {
+        const found = file.posix.type === 'file' ? await visit(at, file) : null;
+        if (found !== null) open.keep(file);
+        return found;
+      }).catch((e: unknown) => markFailed(ctx, at.ino, 'copy', e, { once: true }).then(() => null)),
+    }));
     for await (const { at, found } of visits) {
       ctx.stop.check();
       isEarly = found === 'early';
@@ -180,7 +187,7 @@ export class CopyPass {
       passed = at;
       if (++visited === ctx.tuning.batchFiles) break;
     }
-    const { blockedOn } = await copyFiles(ctx, candidates, committedSeq);
+    const { blockedOn } = await copyFiles(ctx, candidates, committedSeq, open);
     if (blockedOn.size > 0) {
       cursor.hold();
       this.blockedOn.set(cursor, new Set([...this.blockedOn.get(cursor) ?? [], ...blockedOn]));
@@ -192,27 +199,20 @@ export class CopyPass {
     return more;
   }
 
-  private async visit(at: Position, isRested: (at: Position, file: Inode) => boolean,
-    also?: (file: Inode, view: FileView) => Promise<void>): Promise<Visit> {
+  private async visit(at: Position, file: Inode, isRested: boolean,
+    also?: (view: FileView) => Promise<void>): Promise<Visit> {
     const { ctx } = this;
-    try {
-      await using file = await ctx.volume.open(at.ino);
-      if (file?.posix.type !== 'file') return null;
-      const stat = await file.stat();
-      // It has changed again and will be listed at its new place.
-      if (stat.metaSeq > at.seq) return null;
-      const view = await inspect(ctx, file, stat);
-      if (view === null) return null;
-      await this.requests.note(file, view.flags);
-      // Marking a file moves it in the index, so it must not be tried again at once.
-      const { failure } = view;
-      if (failure?.step === 'copy' && failure.version === String(stat.dataVersion)) return null;
-      const candidate = await planCopy(ctx, file, view, this.ledgers);
-      if (candidate === null) await also?.(file, view);
-      return candidate === null || isRested(at, file) ? candidate : 'early';
-    } catch (e) {
-      await markFailed(ctx, at.ino, 'copy', e, { once: true });
-      return null;
-    }
+    const stat = await file.stat();
+    // It has changed again and will be listed at its new place.
+    if (stat.metaSeq > at.seq) return null;
+    const view = await inspect(ctx, file, stat);
+    if (view === null) return null;
+    await this.requests.note(file, view.flags);
+    // Marking a file moves it in the index, so it must not be tried again at once.
+    const { failure } = view;
+    if (failure?.step === 'copy' && failure.version === String(stat.dataVersion)) return null;
+    const candidate = await planCopy(ctx, file, view, this.ledgers);
+    if (candidate === null) await also?.(view);
+    return candidate === null || isRested ? candidate : 'early';
   }
 }

@@ -9,6 +9,7 @@ import type { MountedVolume } from '../../archiver/mounted_volume.js';
 import { openMountedVolume } from '../../archiver/mounted_volume.js';
 import { openTarget } from '../../archiver/targets/open.js';
 import { realTargetIo } from '../../env/archive_io.js';
+import { descriptorLimit } from '../../env/os/mount_root.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import { makeLog } from '../../observe/log.js';
@@ -20,6 +21,8 @@ import { printable, startProgress } from '../progress.js';
 
 export { ageText, bytesText, counted } from '../amounts.js';
 
+/** Up to four batches are copied at a time, and transfers need descriptors too. */
+const DESCRIPTOR_SHARE = 5;
 const MIB = 1 << 20;
 const PROGRESS_MS = 200;
 
@@ -53,6 +56,7 @@ export function effectsOf(volume: MountedVolume, io: CommandIo, log = warningLog
   const { clock, random } = io.env;
   return {
     volume, clock, random, log, process: { host: hostname(), pid: process.pid },
+    tuning: { openFiles: Math.floor(descriptorLimit() / DESCRIPTOR_SHARE) },
     openTarget: (spec) => openTarget(spec, { clock, random, io: realTargetIo }),
   };
 }

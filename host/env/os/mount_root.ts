@@ -12,10 +12,16 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { mountOf, mountTable } from './mount_table.js';
 import { encodePath, realPath } from './path_bytes.js';
+import { readSafe } from './proc.js';
 import { controlDirOf } from './rundir.js';
 
 const ROOT_INO = 1n;
 const THREADS_DEFAULT = 4;
+
+/** RLIMIT_NOFILE, which Node has raised to its hard limit. */
+export function descriptorLimit(): number {
+  return Number(/^Max open files +(\d+)/m.exec(readSafe('/proc/self/limits'))?.[1] ?? 1024);
+}
 
 export class MountRoot {
   /** A path of the root that stays valid after a lazy unmount or a rename above it. */

@@ -319,7 +319,7 @@ keep: ${keep}s
     const victims = sent.filter((o) => o.target === this.flaky.name &&
       this.flaky.objects.has(o.key) && o.recordedMs !== null);
     const victim = victims[this.below(victims.length)];
-    if (victim === undefined) return;
+    if (victim === undefined || this.flaky.unmounted) return;
     this.trace(`rot ${victim.key}`);
     if (this.below(4) === 0) {
       this.flaky.objects.delete(victim.key);

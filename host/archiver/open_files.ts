@@ -1,0 +1,45 @@
+/**
+ * Keeps small files open from the decision to copy them until they have their record. Opening by
+ * inode number takes several requests, which would otherwise be half the cost of copying one.
+ *
+ * Large files are not kept: an open descriptor keeps the blocks of a deleted file allocated.
+ */
+import type { Context } from './context.js';
+import { forEachLimit } from './tasks.js';
+import type { Inode } from './volume.js';
+
+export class OpenFiles implements AsyncDisposable {
+  private readonly kept = new Map<bigint, Inode>();
+
+  constructor(private readonly ctx: Context) {}
+
+  /** Runs `fn` on an open inode. @returns null when the inode does not exist */
+  async use<T>(ino: bigint, fn: (file: Inode) => Promise<T>): Promise<T | null> {
+    const file = this.kept.get(ino) ?? await this.ctx.volume.open(ino);
+    if (file === null) return null;
+    try {
+      return await fn(file);
+    } finally {
+      if (this.kept.get(ino) !== file) await file[Symbol.asyncDispose]();
+    }
+  }
+
+  /** Call it within `use`. */
+  keep(file: Inode): void {
+    const { smallBytes, openFiles } = this.ctx.tuning;
+    if (file.posix.size > smallBytes || this.kept.size >= openFiles) return;
+    if (!this.kept.has(file.ino)) this.kept.set(file.ino, file);
+  }
+
+  async close(inos: readonly bigint[]): Promise<void> {
+    await forEachLimit(inos, this.ctx.tuning.fileParallel, async (ino) => {
+      const file = this.kept.get(ino);
+      this.kept.delete(ino);
+      await file?.[Symbol.asyncDispose]();
+    });
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close([...this.kept.keys()]);
+  }
+}
