@@ -78,6 +78,7 @@ export class Stager {
   /** Large segments in transfer, so that a waiter and a batch do not both fetch one. */
   private readonly inFlight = new Map<string, Promise<unknown>>();
   private readonly thaws = new Map<string, { pollMs: number; nextMs: number }>();
+  private readonly thawPolls = new Map<string, Promise<string | null>>();
   private readonly locations = new Map<string, string>();
   private reservedBytes = 0;
   private wanted = { bytes: 0, untilMs: 0 };
@@ -228,9 +229,16 @@ export class Stager {
   }
 
   /** Requests a thaw once, then polls at growing intervals. @returns null once it is readable */
-  async thaw(target: PooledTarget, copy: Copy): Promise<string | null> {
-    const { clock, tuning, log } = this.ctx;
+  thaw(target: PooledTarget, copy: Copy): Promise<string | null> {
     const name = `${copy.target}:${copy.key}`;
+    const poll = this.thawPolls.get(name) ??
+      this.pollThaw(target, copy, name).finally(() => this.thawPolls.delete(name));
+    this.thawPolls.set(name, poll);
+    return poll;
+  }
+
+  private async pollThaw(target: PooledTarget, copy: Copy, name: string): Promise<string | null> {
+    const { clock, tuning, log } = this.ctx;
     const waiting = `target ${copy.target}: ${copy.key} is being restored from cold storage`;
     const before = this.thaws.get(name);
     if (before !== undefined && clock.monotonicMs() < before.nextMs) return waiting;

@@ -44,6 +44,8 @@ t.test('bash', async (t) => {
   t.strictSame(inBash('scoutfs mount -o metadev_path=/dev/x,ro,noa'), ['/dev/x,ro,noacl']);
   t.strictSame(inBash('scoutfs mount -o metadev_path=/de'), [], 'then bash offers files');
   t.strictSame(inBash('scoutfs nonsense --x'), []);
+  t.strictSame(inBash('scoutfs archive sta'), ['status', 'stage']);
+  t.strictSame(inBash('scoutfs archive run --o'), ['--once']);
 });
 
 t.test('fish', { skip: skipWithout('fish') }, async (t) => {
@@ -54,13 +56,17 @@ t.test('fish', { skip: skipWithout('fish') }, async (t) => {
   t.strictSame(inFish('scoutfs watch --index=m').map((word) => word.split('\t')[0]),
     ['--index=meta']);
   t.strictSame(inFish('scoutfs completion z'), ['zsh']);
+  t.match(inFish('scoutfs archive ini'), [/^init\t/]);
+  t.strictSame(inFish('scoutfs archive stage --').map((word) => word.split('\t')[0]).sort(),
+    ['--help', '--json', '--no-wait', '--path', '--usage']);
   t.ok(inFish('scoutfs mount -o ro,noa').some((word) => word.startsWith('ro,noacl')));
 });
 
 t.test('zsh', { skip: skipWithout('zsh') }, async (t) => {
   // A terminal of its own, in which TAB is pressed.
   // What it runs is printed between marks that are not in the lines themselves.
-  const lines = ['scoutfs moun', 'scoutfs mkfs --quor', 'scoutfs watch --index m'];
+  const lines = ['scoutfs moun', 'scoutfs mkfs --quor', 'scoutfs watch --index m',
+    'scoutfs archive ru', 'scoutfs archive run --onc'];
   const out = say('zsh', ['-f', '-c', `zmodload zsh/zpty; zpty z zsh -f -i
     zpty -w z 'PS1=; autoload -U compinit; compinit -u -D'
     zpty -w z "source '${folder}/scoutfs.zsh'"
@@ -68,5 +74,5 @@ t.test('zsh', { skip: skipWithout('zsh') }, async (t) => {
     ${lines.map((line) => `zpty -w z $'${line}\\t'; zpty -r -m z out '*@*@*'; print -r -- "$out"`)
       .join('\n')}`]).join('\n');
   t.strictSame([...out.matchAll(/@([^@]*)@/g)].map((m) => m[1]?.trim()),
-    ['mount', 'mkfs --quorum-slot', 'watch --index meta']);
+    ['mount', 'mkfs --quorum-slot', 'watch --index meta', 'archive run', 'archive run --once']);
 });

@@ -9,7 +9,7 @@
  * agent exits only on request, or when its mount is gone. A policy change stops all loops
  * and starts them again with a new context.
  */
-import { asScoutfsError } from '../../observe/errors.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Effects } from '../context.js';
 import { Context, MINUTE_MS } from '../context.js';
 import { Healer } from '../keeper/heal.js';
@@ -120,13 +120,16 @@ class Agent {
 
   /** Returns when the context stops. @throws when the mount is gone */
   async run(): Promise<void> {
-    const { ctx, roster, timeline } = this;
-    await timeline.load();
-    await timeline.tick();
-    await roster.beat(ctx, this.activity);
+    const { ctx, timeline } = this;
+    const isReadOnly = await this.join();
     const steps = {
-      waiters: () => this.waiters.poll(), ...this.ownSteps(), ...this.shareSteps(),
-      ...this.keeperSteps(),
+      waiters: () => this.waiters.poll(),
+      control: async () => {
+        await timeline.tick();
+        await ctx.checkPolicy();
+        return ctx.tuning.pollMs;
+      },
+      ...isReadOnly ? {} : { ...this.ownSteps(), ...this.shareSteps(), ...this.keeperSteps() },
     };
     const loops = Object.entries(steps).map(([name, step]) => loop(ctx, name, step));
     const ended = Promise.allSettled(loops).then(() => this.waiters.drain());
@@ -137,18 +140,34 @@ class Agent {
     patience.stop();
     // It also reports a mount that is gone.
     await timeline.tick();
-    await timeline.save();
+    if (!isReadOnly) await timeline.save().catch(() => undefined);
+  }
+
+  /** Takes a share of the work. @returns true on a read-only mount, which can only fail waiters */
+  private async join(): Promise<boolean> {
+    const { ctx, roster, timeline } = this;
+    await timeline.tick();
+    try {
+      await roster.beat(ctx, this.activity);
+      await timeline.load();
+    } catch (e) {
+      const { errno, message } = asScoutfsError(e);
+      if (isFatal(e)) throw e;
+      if (errno === 'EROFS' && this.options.noStage === true) return true;
+      if (errno === 'EROFS') {
+        throw errnoError(errno, 'a read-only mount cannot stage: mount it read-write, or use '
+          + '--no-stage to fail reads of released files');
+      }
+      // Staging must work even when, for example, the metadata device is full.
+      ctx.log.error(`heartbeat: ${message}`);
+    }
+    return false;
   }
 
   private ownSteps(): Record<string, () => Promise<number>> {
     const { ctx, roster, timeline } = this;
     const { tuning } = ctx;
     return {
-      control: async () => {
-        await timeline.tick();
-        await ctx.checkPolicy();
-        return tuning.pollMs;
-      },
       heartbeat: async () => {
         await ctx.stop.sleep(tuning.heartbeatMs);
         // Without this, a target that is back would show as down until its next use.
@@ -295,7 +314,8 @@ Promise<void> {
       ctx.targets.all.map((target) => target.name).join(', ')}`);
     stats.errors.clear();
     await new Agent(ctx, roster, options).run().finally(forget);
-    if (stop.stopped as boolean) await roster.leave(ctx.state);
+    // A heartbeat that cannot be removed expires.
+    if (stop.stopped as boolean) await roster.leave(ctx.state).catch(() => undefined);
   }
 }
 

@@ -13,37 +13,39 @@ import type { Manager } from './world.js';
 export interface Mutation {
   name: string;
   invariant: number;
+  /** Almost every seed detects it, so it is in the default test run. */
+  isQuick?: boolean;
   edits: (readonly [file: string, from: string, to: string])[];
 }
 
 export const MUTATIONS: readonly Mutation[] = [
   { name: 'release trusts the version', invariant: 1,
     edits: [['release.js', '!await matches(ctx, file, segment)', 'false']] },
-  { name: 'one copy is enough to release', invariant: 1,
+  { name: 'one copy is enough to release', invariant: 1, isQuick: true,
     edits: [['release.js', 'missing.size === 0', 'true']] },
   { name: 'no read-back', invariant: 1,
     edits: [['objects.js', 'await checkObject(target, key, stored, target.io.cold);', '']] },
-  { name: 'small segments are staged unchecked', invariant: 2,
+  { name: 'small segments are staged unchecked', invariant: 2, isQuick: true,
     edits: [['stage_plan.js', ".digest('hex') !== segment.sha256", ' === null']] },
   { name: 'large segments are staged unchecked', invariant: 2,
     edits: [['stage_plan.js', 'relative) !== segment.sha256', 'relative) === null']] },
   { name: 'removal ignores keep', invariant: 3,
     edits: [['keeper/sweep.js', 'seq <= this.seqs.expired && this.ctx.now() - mark.since >= keepMs',
       'true']] },
-  { name: 'keys are used again', invariant: 3,
+  { name: 'keys are used again', invariant: 3, isQuick: true,
     edits: [['ledger.js', 'random.bytes(8)', '[0]']] },
   { name: 'unknown objects are deleted', invariant: 3,
     edits: [['keeper/verify.js', 'yield entry;', 'await target.io.delete(entry.key);']] },
-  { name: 'release passes the catalogue', invariant: 4,
+  { name: 'release passes the catalogue', invariant: 4, isQuick: true,
     edits: [['release.js', '!coverage.covers(view.ino, view.stat.metaSeq)', 'false'],
       ['agent/release_pass.js', 'at.seq > coverage.seq', 'false']] },
-  { name: 'the ledger is not committed before the upload', invariant: 5,
+  { name: 'the ledger is not committed before the upload', invariant: 5, isQuick: true,
     edits: [['objects.js', 'await ctx.volume.sync();', '']] },
   { name: 'a late agent replaces a record', invariant: 5,
     edits: [['record.js', "encodeRecord(record), 'create')", 'encodeRecord(record))']] },
   { name: 'an outage fails readers', invariant: 5,
     edits: [['stage.js', 'postponed.set(need, reason);', ';']] },
-  { name: 'release marks the file', invariant: 6,
+  { name: 'release marks the file', invariant: 6, isQuick: true,
     edits: [['release.js', 'let bytes = 0;',
       "let bytes = 0; await file.setXattr('scoutfs.hide.arc.released', Buffer.alloc(0));"]] },
 ];

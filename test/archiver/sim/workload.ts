@@ -37,8 +37,16 @@ export class Workload {
 
   /** Starts one operation. */
   start(mount: SimMount): void {
+    this.track(this.operate(mount));
+  }
+
+  startRead(mount: SimMount, path: string): void {
+    this.track(mount.read(path));
+  }
+
+  private track(operation: Promise<unknown>): void {
     this.blocked++;
-    void this.operate(mount).catch((e: unknown) => {
+    void operation.catch((e: unknown) => {
       const { errno, message } = asScoutfsError(e);
       if (!EXPECTED.includes(errno)) this.oracles.violate(5, `a user got ${errno}: ${message}`);
     }).finally(() => this.blocked--);

@@ -4,7 +4,7 @@
  *
  *   chaos    users work while agents, daemons and targets are killed, stalled and corrupted
  *   calm     faults stop; every file must get its copies, and every blocked user must continue
- *   idle     files are released, read, verified and repacked; no ctime may change
+ *   idle     files are released, read, verified and healed; no ctime may change
  *   empty    all files are deleted; all containers must go
  *
  * Only one target of a run ever returns wrong bytes, so one copy of a released file is intact.
@@ -60,8 +60,8 @@ const SHORT_CHAOS_MS = 25_000;
 const PHASE_LIMIT_MS = 900_000;
 const FOREIGN_KEY = 'c/1000.abcd.tar';
 const RECORD_OR_FAILED = /hide\.(arc\.\d|srch\.arc\.failed)/;
-const CHANGING_STEP =
-  /^(setx|removex|touch|release|stage|move|write|truncate|create|unlink|sync|target (put|get|del|ab|th).* [cn]\/)/;
+const CHANGING_STEP = new RegExp('^(setx|removex|touch|release|stage|move|write|truncate|create|'
+  + 'unlink|sync|target (put|get|delete|abort|thaw).* [cn]/)');
 
 interface Process {
   volume: SimVolume;
@@ -293,7 +293,8 @@ keep: ${keep}s
     if (this.below(2) === 0) for (const process of [...mount.processes]) process.kill();
     mount.crash((ino) => {
       const before = mount.undo.get(ino);
-      if (!before || countBlocks(before, 'offline') > 0 || isOpenInAgent(cluster, ino)) return false;
+      if (!before || countBlocks(before, 'offline') > 0) return false;
+      if (isOpenInAgent(cluster, ino)) return false;
       oracles.tampered.add(ino);
       return true;
     });
@@ -313,14 +314,20 @@ keep: ${keep}s
     });
   }
 
-  /** Corrupts or removes a container that the other target has too. */
+  /** Corrupts or removes a container, preferably one with a released file, and may read that. */
   private rot(): void {
     const sent = [...this.oracles.objects.values()].filter((o) => !o.isDeleted);
     const victims = sent.filter((o) => o.target === this.flaky.name &&
       this.flaky.objects.has(o.key) && o.recordedMs !== null);
-    const victim = victims[this.below(victims.length)];
+    const released = userFiles(this.cluster).filter(({ node }) => countBlocks(node, 'offline') > 0);
+    const file = released[this.below(released.length + 1)];
+    const victim = file === undefined ? victims[this.below(victims.length)]
+      : victims.findLast((o) => o.members.some((member) => member.ino === file.node.ino));
     if (victim === undefined || this.flaky.unmounted) return;
     this.trace(`rot ${victim.key}`);
+    if (file !== undefined && this.below(3) > 0) {
+      this.workload.startRead(this.mounts[this.below(2)] as SimMount, file.path);
+    }
     if (this.below(4) === 0) {
       this.flaky.objects.delete(victim.key);
       return;
@@ -337,7 +344,7 @@ keep: ${keep}s
     while (clock.monotonicMs() < endMs && this.oracles.violations.length === 0) {
       this.workload.start(this.mounts[below(2)] as SimMount);
       const event = below(isRandom ? 120 : 25);
-      if (event < 4) this.rot();
+      if (event < 4 || event > 113) this.rot();
       else if (event < 6) this.oracles.checkCatalogue();
       else if (isRandom && event < 9) this.disturb(this.flaky, 3 + below(2));
       else if (isRandom && event < 11) void this.runOnce();
@@ -402,6 +409,7 @@ keep: ${keep}s
       [...node.xattrs.keys()].filter((name) => RECORD_OR_FAILED.test(name)).join())
       .map(({ node: { ino, ctimeNs } }) => ({ ino, ctimeNs }));
     oracles.copiedTwice.clear();
+    for (let count = 0; count < 3; count++) this.rot();
     let unread = 0;
     for (const [i, { path, node }] of userFiles(cluster).entries()) {
       const expected = contentsOf(node);

@@ -1,0 +1,430 @@
+/**
+ * The agent's behaviour in scripted situations on the simulated cluster: what it does and when.
+ * The safety of its steps under faults is the subject of `sim.test.ts`.
+ */
+import t from 'tap';
+import { runAgent, runOnce } from '../../host/archiver/agent/agent.js';
+import type { Effects } from '../../host/archiver/context.js';
+import { Context, DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/context.js';
+import { segmentRanges } from '../../host/archiver/copy.js';
+import { SEGMENTS_MAX, encodeRecord } from '../../host/archiver/record.js';
+import {
+  checkPolicyChange, forgetTarget, initArchive, newTargets, readPolicy, storePolicy,
+} from '../../host/archiver/setup.js';
+import type { ArchiveStatus } from '../../host/archiver/status.js';
+import { StatusReader } from '../../host/archiver/status.js';
+import { Stop } from '../../host/archiver/tasks.js';
+import { randomFrom } from '../../host/env/random.js';
+import { errnoError } from '../../host/observe/errors.js';
+import { silentLog } from '../../host/observe/log.js';
+import { seeded } from '../lib/core.js';
+import { SimClock } from '../lib/simclock.js';
+import { MemoryTarget } from './memory_target.js';
+import { SimCluster, countBlocks } from './sim_cluster.js';
+import type { SimVolume } from './sim_volume.js';
+
+const FLAGS = 'scoutfs.hide.sam_flags';
+const TWO = 'targets: {near: {folder: /n}, far: {folder: /f}}\nrules: [{copies: [near, far]}]\n';
+const ONE = 'targets: {near: {folder: /n}}\nrules: [{copies: [near]}]\n';
+const AT_ONCE = 'after: 0s\nrelease: {idle: 0s}\n';
+const ON_DEMAND = 'after: 0s\n';
+
+function bytesOf(name: string, length = 5000): Buffer {
+  return Buffer.alloc(length, `<${name}>`);
+}
+
+class Scene {
+  readonly clock = new SimClock();
+  readonly cluster = new SimCluster(this.clock);
+  readonly mount = this.cluster.mount();
+  readonly near = new MemoryTarget('near');
+  readonly far: MemoryTarget;
+  private readonly below = seeded(7);
+
+  constructor(isCold: boolean) {
+    this.far = new MemoryTarget('far', isCold);
+  }
+
+  static async start(policy: string, isCold = false): Promise<Scene> {
+    const s = new Scene(isCold);
+    await s.clock.until(initArchive(s.effects(), readPolicy(Buffer.from(policy), 'policy')));
+    return s;
+  }
+
+  effects(volume = this.mount.volume()): Effects {
+    return {
+      volume, clock: this.clock, log: silentLog, process: { host: 'sim', pid: 1 },
+      random: randomFrom((length) => Uint8Array.from({ length }, () => this.below(256))),
+      openTarget: ({ name }) => (name === 'near' ? this.near : this.far),
+      tuning: { segmentBytes: 65_536, smallBytes: 8192, waiterBusyPollMs: 100,
+        waiterIdlePollMs: 500 },
+    };
+  }
+
+  with<T>(fn: (ctx: Context) => Promise<T>, volume?: SimVolume): Promise<T> {
+    return this.clock.until((async () => {
+      await using ctx = await Context.open(this.effects(volume));
+      return await fn(ctx);
+    })());
+  }
+
+  /** @returns what was left undone */
+  once(volume?: SimVolume): Promise<string[]> {
+    return this.with(async (ctx) => (await runOnce(ctx)).undone, volume);
+  }
+
+  agent(mount = this.mount, noStage = false): SimVolume {
+    const volume = mount.volume();
+    void runAgent(this.effects(volume), new Stop(this.clock), { noStage });
+    return volume;
+  }
+
+  status(): Promise<ArchiveStatus> {
+    this.cluster.commitAll();
+    return this.with((ctx) => new StatusReader(ctx).read({ probe: true }));
+  }
+
+  setPolicy(text: string): Promise<void> {
+    const { policy } = readPolicy(Buffer.from(text), 'policy');
+    return this.with(async (ctx) => {
+      const added = await newTargets(ctx, policy);
+      await checkPolicyChange(ctx, policy, added);
+      await storePolicy(ctx, text, added);
+    });
+  }
+
+  async write(...names: string[]): Promise<void> {
+    for (const name of names) await this.mount.write(name, bytesOf(name));
+  }
+
+  read(name: string): Promise<Buffer> {
+    return this.clock.until(this.mount.read(name), 10 * MINUTE_MS);
+  }
+
+  offline(...names: string[]): string[] {
+    return names.filter((name) => countBlocks(this.mount.find(name), 'offline') > 0);
+  }
+
+  copied(...names: string[]): string[] {
+    return names.filter((name) => {
+      const { xattrs, dataVersion } = this.mount.find(name);
+      return xattrs.has(`scoutfs.hide.arc.${dataVersion}`);
+    });
+  }
+
+  flags(name: string): string | undefined {
+    return this.mount.find(name).xattrs.get(FLAGS)?.toString();
+  }
+
+  containers(target = this.near): string[] {
+    return [...target.objects.keys()].filter((key) => key.startsWith('c/'));
+  }
+
+  /** Flips a bit in a file's data. */
+  corrupt(target: MemoryTarget, name: string): void {
+    for (const key of this.containers(target)) {
+      const at = target.objects.get(key)?.bytes.indexOf(bytesOf(name)) ?? -1;
+      if (at >= 0) target.corrupt(key, at);
+    }
+  }
+}
+
+void t.test('a file is copied once it has rested, and status counts it until then', async (t) => {
+  const s = await Scene.start(`${ONE}after: 5m\n`);
+  await s.write('old');
+  await s.clock.advance(6 * MINUTE_MS);
+  await s.write('new');
+  t.strictSame((await s.status()).uncopied,
+    { files: 2, bytes: 10_000, oldestAgeMs: 6 * MINUTE_MS, complete: true });
+  t.strictSame(await s.once(), []);
+  t.strictSame(s.copied('old', 'new'), ['old'], 'although no agent has run before');
+  t.equal((await s.status()).uncopied.files, 1);
+  await s.clock.advance(5 * MINUTE_MS);
+  await s.once();
+  t.strictSame(s.copied('old', 'new'), ['old', 'new']);
+  t.equal((await s.status()).uncopied.files, 0);
+});
+
+void t.test('release goes from high to low in order of last use', async (t) => {
+  const s = await Scene.start(`${ONE}after: 0s\nrelease: {high: 80%, low: 50%, stay: 10m}\n`);
+  s.cluster.capacityBytes = 20 * 4096;
+  const names = ['f0', 'f1', 'f2', 'f3', 'f4', 'f5', 'f6', 'f7'];
+  for (const name of names.slice(0, 7)) {
+    await s.write(name);
+    await s.once();
+  }
+  await s.read('f1');
+  await s.once();
+  await s.write('f7');
+  await s.once();
+  t.strictSame(s.offline(...names), [], 'at 80 %, but all were used within `stay`');
+  await s.clock.advance(11 * MINUTE_MS);
+  await s.once();
+  t.strictSame(s.offline(...names), ['f0', 'f2', 'f3']);
+});
+
+void t.test('a waiter that needs more than the free space makes room', async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  s.cluster.capacityBytes = 20 * 4096;
+  await s.mount.write('big', bytesOf('big', 60_000));
+  await s.once();
+  await s.setPolicy(`${ONE}after: 0s\nrelease: {high: 90%, low: 80%, stay: 0s}\n`);
+  await s.write('a', 'b', 'c', 'd', 'e', 'f');
+  s.agent();
+  t.strictSame(await s.read('big'), bytesOf('big', 60_000));
+});
+
+void t.test('a target that is down holds up only its own files', async (t) => {
+  const s = await Scene.start(`targets: {near: {folder: /n}, far: {folder: /f}}
+rules: [{match: a, copies: [near]}, {match: b, copies: [far]}, {copies: [near, far]}]
+${AT_ONCE}`);
+  s.near.unmounted = true;
+  await s.write('a', 'b', 'both');
+  s.agent();
+  await s.clock.advance(MINUTE_MS);
+  t.strictSame(s.copied('a', 'b', 'both'), ['b', 'both']);
+  t.strictSame(s.offline('a', 'b', 'both'), ['b']);
+  const { targets: [near], uncopied } = await s.status();
+  t.strictSame([near?.reachable, near?.missingCopies, near?.problems[0]?.kind, uncopied.files],
+    [false, 1, 'down', 1]);
+  s.near.unmounted = false;
+  await s.clock.advance(MINUTE_MS);
+  t.strictSame(s.offline('a', 'b', 'both'), ['a', 'b', 'both']);
+  t.strictSame((await s.status()).targets.flatMap((target) => target.problems), []);
+});
+
+void t.test('a full or lying target is reported, and keeps nothing', async (t) => {
+  const faults = { full: { capacityBytes: 0 }, corrupt: { corruptPuts: true } };
+  for (const [kind, fault] of Object.entries(faults)) {
+    const s = await Scene.start(ONE + AT_ONCE);
+    Object.assign(s.near, fault);
+    await s.write('a');
+    t.match((await s.once()).join('\n'), /files are waiting for a copy on near/);
+    t.strictSame([s.copied('a'), s.containers()], [[], []]);
+    t.equal((await s.status()).targets[0]?.problems[0]?.kind, kind);
+  }
+});
+
+void t.test('one unreadable file does not stop the others, and is retried', async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  await s.write('a', 'b', 'c');
+  const volume = s.mount.volume();
+  let reads = 0;
+  volume.onStep = (op) => {
+    if (op === 'read' && ++reads === 2) throw errnoError('EIO', 'bad sector');
+  };
+  t.strictSame(await s.once(volume), ['1 files failed']);
+  t.strictSame(s.offline('a', 'b', 'c'), ['a', 'c']);
+  const { failed, uncopied } = await s.status();
+  t.strictSame([failed.examples.map((f) => `${f.path.toString()} ${f.reason}`), uncopied.files],
+    [['b bad sector'], 1]);
+  t.strictSame(await s.once(), []);
+  t.strictSame([s.offline('b'), (await s.status()).failed.files], [['b'], 0]);
+});
+
+void t.test('a corrupt copy is bypassed, healed, and deleted after keep', async (t) => {
+  const s = await Scene.start(`${TWO + AT_ONCE}keep: 1d\n`);
+  await s.write('a');
+  await s.once();
+  await s.setPolicy(`${TWO + ON_DEMAND}keep: 1d\n`);
+  const [bad] = s.containers();
+  s.corrupt(s.near, 'a');
+  const agent = s.agent();
+  t.strictSame(await s.read('a'), bytesOf('a'));
+  await s.clock.advance(MINUTE_MS);
+  agent.kill();
+  t.equal(s.containers().length, 2);
+  await s.once();
+  await s.clock.advance(DAY_MS / 2);
+  await s.once();
+  t.equal(s.containers().length, 2, 'not before keep');
+  await s.clock.advance(DAY_MS);
+  await s.once();
+  t.strictSame(s.containers().map((key) => key === bad), [false]);
+});
+
+void t.test('without a good copy a read fails, and the other members are rescued', async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  await s.write('a', 'b');
+  await s.once();
+  await s.setPolicy(ONE + ON_DEMAND);
+  s.corrupt(s.near, 'a');
+  s.agent();
+  await t.rejects(s.read('a'), { code: 'EIO' });
+  s.mount.setXattr('a', FLAGS, '17');
+  await s.clock.advance(MINUTE_MS);
+  t.equal(s.flags('a'), '18', 'a gateway request fails too');
+  t.strictSame(s.offline('a', 'b'), ['a']);
+  t.equal(s.containers().filter((key) => s.near.objects.get(key)?.bytes.includes(bytesOf('b')))
+    .length, 2, 'b has a new copy');
+  const { lost, failed, targets } = await s.status();
+  t.strictSame([lost, failed.files, targets[0]?.badCopies], [{ containers: 1, bytes: 5000 }, 1, 1]);
+});
+
+void t.test('verification finds rot in a file that nobody reads', async (t) => {
+  const s = await Scene.start(TWO + AT_ONCE);
+  await s.write('a');
+  await s.once();
+  s.corrupt(s.far, 'a');
+  await s.clock.advance(89 * DAY_MS);
+  await s.once();
+  t.equal(s.containers(s.far).length, 1);
+  await s.clock.advance(2 * DAY_MS);
+  await s.once();
+  t.strictSame([s.containers(s.far).length, s.offline('a')], [2, ['a']]);
+});
+
+void t.test('a sparse container is repacked twice, and its files stay readable', async (t) => {
+  const s = await Scene.start(`${ONE + AT_ONCE}keep: 1h\n`);
+  const names = Array.from({ length: 30 }, (_, i) => `f${i + 10}`);
+  await s.write(...names);
+  await s.once();
+  const sizes: number[] = [];
+  for (const kept of [names.filter((_, i) => i % 3 === 1), ['f14', 'f35']]) {
+    for (const name of names) {
+      if (!kept.includes(name) && s.mount.lookup(name) !== undefined) s.mount.unlink(name);
+    }
+    for (let pass = 0; pass < 3; pass++) {
+      await s.clock.advance(2 * HOUR_MS);
+      t.strictSame(await s.once(), []);
+    }
+    sizes.push(...s.containers().map((key) => s.near.objects.get(key)?.bytes.length ?? 0));
+  }
+  t.strictSame(sizes.map((size) => Math.floor(size / 6656)), [10, 2]);
+  s.agent();
+  for (const name of ['f14', 'f35']) t.strictSame(await s.read(name), bytesOf(name));
+});
+
+void t.test('a cold copy is thawed once per container, and only when it is needed', async (t) => {
+  const s = await Scene.start(TWO + AT_ONCE, true);
+  await s.write('a', 'b', 'c');
+  await s.once();
+  await s.setPolicy(TWO + ON_DEMAND);
+  let thaws = 0;
+  s.far.onStep = ({ op, phase }) => { if (op === 'thaw' && phase === 'done') thaws++; };
+  s.agent();
+  await s.read('a');
+  s.near.failing = 'down';
+  const reads = Promise.all([s.mount.read('b'), s.mount.read('c')]);
+  await s.clock.advance(4 * MINUTE_MS);
+  t.equal(thaws, 0, 'a short outage of the warm target costs no restore');
+  await s.clock.advance(10 * MINUTE_MS);
+  t.strictSame([thaws, s.offline('b', 'c')], [1, ['b', 'c']]);
+  s.far.finishThaws();
+  t.strictSame(await s.clock.until(reads, 6 * MINUTE_MS), [bytesOf('b'), bytesOf('c')]);
+});
+
+void t.test("the gateway's flags", async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  s.mount.mkdir('.sgwtmp');
+  await s.write('object', 'part', '.sgwtmp/part');
+  s.mount.setXattr('part', FLAGS, '4');
+  await s.once();
+  t.strictSame(s.copied('object', 'part', '.sgwtmp/part'), ['object']);
+  await s.setPolicy(`${ONE}after: 1h\n`);
+  await s.write('online');
+  s.near.failing = 'down';
+  s.mount.setXattr('object', FLAGS, '11');
+  s.mount.setXattr('online', FLAGS, '1');
+  const first = s.agent();
+  await s.clock.advance(20_000);
+  t.strictSame([s.flags('object'), s.flags('online'), (await s.status()).queued], ['11', '0', 1]);
+  first.kill();
+  s.near.failing = null;
+  s.agent();
+  await s.clock.advance(5000);
+  t.strictSame([s.flags('object'), s.offline('object'), (await s.status()).queued], ['8', [], 0],
+    'the request survives a restart');
+});
+
+void t.test('agents share the work, take over, and serve their own waiters', async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  const other = s.cluster.mount();
+  const first = s.agent();
+  s.agent(other, true);
+  await s.clock.advance(25_000);
+  const shares = async (): Promise<unknown> =>
+    (await s.status()).agents.filter((a) => a.alive).map((a) => [a.shares, a.keeper]);
+  t.strictSame(await shares(), [[8, true], [8, false]]);
+  const names = ['a', 'b', 'c', 'd', 'e', 'f'];
+  await s.write(...names);
+  await s.clock.advance(40_000);
+  t.strictSame(s.offline(...names), names);
+  const copied = (await s.status()).agents.map((agent) => agent.counters.copiedFiles);
+  t.strictSame([copied.includes(0), (copied[0] ?? 0) + (copied[1] ?? 0)], [false, 6]);
+  await t.rejects(s.clock.until(other.read('a')), { code: 'ENODATA' });
+  t.strictSame(await s.read('a'), bytesOf('a'));
+  first.kill();
+  await s.write(...names.map((name) => `${name}2`));
+  await s.clock.advance(2 * MINUTE_MS);
+  t.strictSame(await shares(), [[16, true]]);
+  t.equal(s.offline(...names.map((name) => `${name}2`)).length, 6);
+});
+
+void t.test('three waiters bring back the rest of their container', async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  await s.write('a', 'b', 'c', 'd', 'e');
+  await s.once();
+  await s.setPolicy(ONE + ON_DEMAND);
+  s.agent();
+  for (const name of ['a', 'b']) await s.read(name);
+  await s.clock.advance(5000);
+  t.strictSame(s.offline('c', 'd', 'e'), ['c', 'd', 'e']);
+  await s.read('c');
+  await s.clock.advance(5000);
+  t.strictSame(s.offline('d', 'e'), []);
+});
+
+void t.test('a target leaves only after its files have another copy', async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  const farOnly = `targets: {far: {folder: /f}}\nrules: [{copies: [far]}]\n${AT_ONCE}`;
+  await s.write('a');
+  await s.once();
+  await t.rejects(s.setPolicy(farOnly), /near has the last copy of 1 released files, such as "a"/);
+  await t.rejects(s.with((ctx) => forgetTarget(ctx, 'near')), /last copy/);
+  t.equal(s.far.objects.size, 0, 'a refused policy writes nothing');
+  await s.setPolicy(TWO + AT_ONCE);
+  t.strictSame(await s.once(), []);
+  t.strictSame([s.containers(s.far).length, s.offline('a')], [1, ['a']]);
+  await t.rejects(s.with((ctx) => forgetTarget(ctx, 'near')), /a rule still asks/);
+  await s.setPolicy(farOnly);
+  t.equal(await s.with((ctx) => forgetTarget(ctx, 'near')), 1);
+  t.equal(s.containers().length, 1, 'nothing is deleted');
+  s.near.failing = 'down';
+  s.agent();
+  t.strictSame(await s.read('a'), bytesOf('a'));
+});
+
+void t.test('an unmounted target gets no new marker from a change of policy', async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  s.near.objects.clear();
+  await s.setPolicy(ONE + ON_DEMAND);
+  await t.rejects(s.setPolicy(ONE.replace('/n', '/empty')), /needs a new target name/);
+  t.equal(s.near.objects.size, 0);
+});
+
+void t.test('an idle agent makes few calls, writes no object, and reads no file', async (t) => {
+  const s = await Scene.start(TWO + AT_ONCE);
+  await s.write(...Array.from({ length: 200 }, (_, i) => `f${i}`));
+  const agent = s.agent();
+  await s.clock.advance(12 * MINUTE_MS);
+  const objects = s.near.objects.size;
+  let calls = 0;
+  agent.onStep = (op) => { if (op !== 'waiters') calls++; };
+  await s.clock.advance(20 * MINUTE_MS);
+  t.equal(s.near.objects.size, objects);
+  t.ok(calls / 1200 < 5, `${calls / 1200} calls per second`);
+});
+
+void t.test('segments skip holes, and the largest record fits into an xattr', (t) => {
+  const GIB = 2 ** 30;
+  const data = (offset: number, length: number) => ({ offset, length, state: 'online' as const });
+  t.strictSame(segmentRanges(2 ** 50 + 1, [data(0, 4096), data(2 ** 50, 4096)], GIB),
+    [{ offset: 0, length: GIB }, { offset: 2 ** 50, length: 1 }]);
+  t.equal(segmentRanges(1000 * GIB, [data(0, 1000 * GIB)], GIB).length, 250);
+  const segment = { offset: 2 ** 52, length: 2 ** 52, container: 2n ** 64n - 1n, at: 2 ** 30,
+    sha256: 'f'.repeat(64) };
+  t.ok(encodeRecord({ version: 1n, generation: 0, size: 2 ** 53, dataSeq: 2n ** 64n,
+    segments: Array.from({ length: SEGMENTS_MAX }, () => segment) }).length < 65_535);
+  t.end();
+});
