@@ -24,11 +24,20 @@ export interface Ffi {
 }
 
 interface Koffi extends Omit<Ffi, 'func'> {
+  config(settings: { resident_async_pools: number }): unknown;
   load(path: null): Pick<Ffi, 'func'>;
 }
 
+/** Each further call in flight maps and unmaps its own memory, which triples its CPU time. */
+const ASYNC_CALLS_RESIDENT = 32;
+
 function load(): Ffi {
   const koffi = createRequire(import.meta.url)('koffi') as Koffi;
+  try {
+    koffi.config({ resident_async_pools: ASYNC_CALLS_RESIDENT });
+  } catch {
+    // The application has used koffi already, so its settings stay.
+  }
   const self = koffi.load(null);
   return {
     func: (prototype) => self.func(prototype),
