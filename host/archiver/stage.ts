@@ -336,14 +336,14 @@ export class Stager {
     await forEachLimit(run, tuning.fileParallel, async (need) => {
       const at = rangeIn(copy, need).offset - offset;
       try {
-        const isIntact = data === null ? await stageFromStream(volume, need, fetch)
+        const staged = data === null ? await stageFromStream(volume, need, fetch)
           : await stageFromMemory(volume, need, data.subarray(at, at + need.segment.length));
-        if (!isIntact) {
+        if (staged === null) {
           corrupt.push(need);
           return;
         }
-        stats.counters.stagedSegments++;
-        stats.counters.stagedBytes += need.offlineBytes;
+        stats.counters.stagedSegments += Math.sign(staged);
+        stats.counters.stagedBytes += staged;
         results.set(need, DONE);
       } catch (e) {
         if (failureOf(e) !== null) throw e;

@@ -107,19 +107,21 @@ async function stillOffline(file: Inode, need: Need): Promise<Range[]> {
   return offlineIn(await offlineExtents(file, stat), need.segment, stat.size);
 }
 
-/** Stages a segment that is in memory. @returns false when its SHA-256 is wrong */
+/** Stages a segment that is in memory. @returns the bytes staged; null for a wrong SHA-256 */
 export async function stageFromMemory(volume: Volume, need: Need, data: Uint8Array):
-Promise<boolean> {
+Promise<number | null> {
   const { segment } = need;
-  if (createHash('sha256').update(data).digest('hex') !== segment.sha256) return false;
+  if (createHash('sha256').update(data).digest('hex') !== segment.sha256) return null;
   await using file = await volume.open(need.ino);
-  if (file === null) return true;
+  if (file === null) return 0;
+  let staged = 0;
   for (const { offset, length } of await stillOffline(file, need)) {
     const bytes = data.subarray(offset - segment.offset, offset - segment.offset + length);
     await file.stage(bytes.length === length ? bytes : Buffer.concat([bytes], length), offset,
       need.version);
+    staged += length;
   }
-  return true;
+  return staged;
 }
 
 /** Writes the wanted ranges of a stream to the same offsets of `temp`. @returns its SHA-256 */
@@ -159,25 +161,27 @@ Promise<string> {
 /**
  * Stages a segment of any size through an unnamed file, whose blocks are then moved.
  * @param fetch not called when nothing is offline any more
- * @returns false when the SHA-256 is wrong
+ * @returns the bytes staged; null for a wrong SHA-256
  */
 export async function stageFromStream(volume: Volume, need: Need,
-  fetch: () => AsyncIterable<Uint8Array>): Promise<boolean> {
+  fetch: () => AsyncIterable<Uint8Array>): Promise<number | null> {
   const { segment } = need;
   await using file = await volume.open(need.ino);
-  if (file === null) return true;
+  if (file === null) return 0;
   const ranges = await stillOffline(file, need);
   const last = ranges.at(-1);
-  if (last === undefined) return true;
+  if (last === undefined) return 0;
   const relative = ranges.map((range) => ({ ...range, offset: range.offset - segment.offset }));
   await using temp = await volume.tempFile();
-  if (await spool(temp, fetch(), relative) !== segment.sha256) return false;
+  if (await spool(temp, fetch(), relative) !== segment.sha256) return null;
   // A range that is not a multiple of a block must end at the source's EOF. Blocks past the data
   // exist already, because only the last block can be padded.
   await temp.truncate(last.offset + last.length - segment.offset);
+  let staged = 0;
   for (const range of ranges) {
     try {
       await temp.stageInto(file, { ...range, from: range.offset - segment.offset }, need.version);
+      staged += range.length;
     } catch (e) {
       // Another node was faster, unless the range is still entirely offline.
       const isRace = ['EINVAL', 'ENOENT'].includes(asScoutfsError(e).errno) &&
@@ -186,5 +190,5 @@ export async function stageFromStream(volume: Volume, need: Need,
       if (!isRace) throw e;
     }
   }
-  return true;
+  return staged;
 }

@@ -355,6 +355,10 @@ void t.test('agents share the work, take over, and serve their own waiters', asy
   await t.rejects(s.clock.until(other.read('a')), { code: 'ENODATA' });
   t.strictSame(await s.read('a'), bytesOf('a'));
   first.kill();
+  const second = s.agent();
+  await s.clock.advance(15_000);
+  t.strictSame(await shares(), [[8, true], [8, false]], 'a successor replaces its predecessor');
+  second.kill();
   await s.write(...names.map((name) => `${name}2`));
   await s.clock.advance(2 * MINUTE_MS);
   t.strictSame(await shares(), [[16, true]]);

@@ -94,7 +94,17 @@ export class Roster {
   /** Divides the work among the live agents and publishes this agent's heartbeat. */
   async beat(ctx: Context, activity: Activity): Promise<void> {
     const { heartbeatMs } = ctx.tuning;
-    const others = (await readHeartbeats(ctx.state)).filter((beat) => beat.id !== this.id);
+    let others = (await readHeartbeats(ctx.state)).filter((beat) => beat.id !== this.id);
+    if (this.beats === 0) {
+      // An entry of this mount is most likely that of a killed predecessor, whose shares would
+      // wait for its timeout. An agent that is alive after all writes its entry again.
+      const rid = this.id.slice(0, this.id.indexOf('.'));
+      const isHere = (other: Heartbeat): boolean => other.id.startsWith(rid);
+      for (const { id } of others.filter(isHere)) {
+        await ctx.state.agentsFile.removeXattr(AGENT + id);
+      }
+      others = others.filter((other) => !isHere(other));
+    }
     const live: Heartbeat[] = [];
     for (const other of others) {
       const silentMs = this.silence(ctx, other);
@@ -122,11 +132,9 @@ export class Roster {
     const nowMs = ctx.clock.monotonicMs();
     let seen = this.seen.get(other.id);
     if (seen === undefined) {
-      // An entry that this mount had before we started is most likely our predecessor's. For
-      // others the wall clock gives a first estimate. The next beat of a live agent corrects both.
+      // The wall clock gives a first estimate, which the next beat of a live agent corrects.
       const deadMs = MISSED_BEATS_MAX * ctx.tuning.heartbeatMs;
-      const isPredecessor = this.beats === 0 && other.id.split('.')[0] === this.id.split('.')[0];
-      const ageMs = isPredecessor ? deadMs : Math.min(Math.max(0, ctx.now() - other.at), deadMs);
+      const ageMs = Math.min(Math.max(0, ctx.now() - other.at), deadMs);
       seen = { beat: other.beat, sinceMs: nowMs - ageMs };
     } else if (seen.beat !== other.beat) {
       seen = { beat: other.beat, sinceMs: nowMs };
