@@ -55,7 +55,7 @@ const GROUPS = {
   quick: {
     has: (path) => !MOUNTED.test(path) || path === END_TO_END,
     jobs: 3,
-    longest: ['cluster/cluster', 'fuzz/volumes', 'power/power', 'cli/offline',
+    longest: ['cluster/cluster', 'fuzz/volumes', 'power/power', 'archiver/sim', 'cli/offline',
       'core/merge', 'core/btree', 'disk/damage', 'disk/dump_damage', 'disk/rebuild',
       'core/hostile_blocks', 'server/merge', 'archiver/catalogue/writing', 'cluster/feed',
       'release/compatibility', 'fuse/waiting', 'mounted/package'],
@@ -65,6 +65,7 @@ const GROUPS = {
     // Each waits for half of its time, so that four of them keep two cores busy.
     jobs: 4,
     longest: ['failover/namespaces', 'failover/reclaim', 'mounted/older_kernel', 'coherence/srch',
+      'mounted/archive_operation', 'mounted/archive_overflow', 'mounted/archiver',
       'failover/failover', 'mounted/offline_waits', 'mounted/archive_rebuild', 'mounted/enospc',
       'coherence/data', 'mounted/mount8', 'failover/storage', 'mounted/examples',
       'mounted/agent_cluster', 'mounted/agent', 'failover/no_carrier', 'coherence/locks',
