@@ -16,7 +16,7 @@ import { WAIT_OPS, openFilesystem } from '../archive/filesystem.js';
 import { afterSeq } from '../archive/seq_index.js';
 import type { MountRoot } from '../env/os/mount_root.js';
 import { findMountRoot } from '../env/os/mount_root.js';
-import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
+import { ScoutfsError, asScoutfsError, assert, errnoError } from '../observe/errors.js';
 import { mountIdent } from '../observe/log.js';
 import { Semaphore } from './tasks.js';
 import type {
@@ -223,7 +223,8 @@ class MountedTempFile implements TempFile {
 
   stageInto(to: Inode, move: { from: number; offset: number; length: number }, stage: bigint):
   Promise<void> {
-    return (to as MountedInode).with('manage', (file) => file.moveFrom(this.file,
+    assert(to instanceof MountedInode, 'blocks move within one volume');
+    return to.with('manage', (file) => file.moveFrom(this.file,
       { fromOffset: move.from, toOffset: move.offset, length: move.length, stage }));
   }
 

@@ -68,7 +68,9 @@ async function claim(effects: Effects, specs: readonly TargetSpec[], id: string)
     await withTarget(effects, spec, async (target) => {
       await writeMarker(target, id, TARGET_README);
       // The catalogue needs listings, which a bucket's policy may forbid.
-      for await (const _ of target.list('n/')) break;
+      const listing = target.list('n/')[Symbol.asyncIterator]();
+      await listing.next();
+      await listing.return?.();
     });
   }
 }

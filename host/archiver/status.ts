@@ -19,7 +19,7 @@ import { liveTotals } from './keeper/members.js';
 import { isGood, readLedger } from './ledger.js';
 import { FAILED, QUEUED } from './record.js';
 import type { TargetProblem } from './target_pool.js';
-import { isFatal, mapAhead } from './tasks.js';
+import { inBatches, isFatal, mapAhead } from './tasks.js';
 import type { Position, Space } from './volume.js';
 import { isBefore } from './volume.js';
 
@@ -110,7 +110,9 @@ export class StatusReader {
     const { failed, uncopied } = await this.failedFiles();
     const pending = [...new Map([...this.pending, ...uncopied]).values()];
     let queued = 0;
-    for await (const _ of ctx.volume.search(QUEUED)) queued++;
+    for await (const inos of inBatches(ctx.volume.search(QUEUED), ctx.tuning.batchFiles)) {
+      queued += inos.length;
+    }
     const { high, low } = ctx.policy.release;
     const live = [...totals.values()];
     return {

@@ -218,20 +218,20 @@ class SimTempFile implements TempFile {
   /** Moves two blocks at a time, so that a kill can leave part of a range offline. */
   async stageInto(to: Inode, move: { from: number; offset: number; length: number },
     version: bigint): Promise<void> {
-    const file = to as SimInode;
+    if (!(to instanceof SimInode)) throw errnoError('EXDEV');
     if (move.from % BLOCK_BYTES !== 0 || move.offset % BLOCK_BYTES !== 0 ||
       (move.length % BLOCK_BYTES !== 0 && move.from + move.length !== this.size)) {
       throw errnoError('EINVAL');
     }
     for (let start = 0; start < move.length; start += 2 * BLOCK_BYTES) {
-      await file.call('move', (node) => {
+      await to.call('move', (node) => {
         if (node.dataVersion !== version) throw errnoError('ESTALE');
         for (const at of [start, start + BLOCK_BYTES].filter((a) => a < move.length)) {
           const [fromNr, nr] = [(move.from + at) / BLOCK_BYTES, (move.offset + at) / BLOCK_BYTES];
           const bytes = this.blocks.get(fromNr);
           if (bytes === undefined) continue;
           if (node.blocks.get(nr)?.state !== 'offline') throw errnoError('EINVAL');
-          file.stageBlock(node, nr, bytes);
+          to.stageBlock(node, nr, bytes);
           node.size = Math.max(node.size,
             nr * BLOCK_BYTES + Math.min(BLOCK_BYTES, this.size - fromNr * BLOCK_BYTES));
           this.blocks.delete(fromNr);

@@ -49,7 +49,7 @@ async function loop(ctx: Context, name: string, step: () => Promise<number>): Pr
       stats.errors.delete(name);
     } catch (e) {
       if (isMountGone(e)) stop.stop();
-      if (isFatal(e) || (stop.stopped as boolean)) return;
+      if (isFatal(e) || ctx.stop.stopped) return;
       const { message } = asScoutfsError(e);
       if (![...stats.errors.values()].includes(message)) ctx.log.error(`${name}: ${message}`);
       stats.errors.set(name, message);

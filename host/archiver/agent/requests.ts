@@ -14,7 +14,7 @@ import { markFailed } from '../inspect.js';
 import { QUEUED } from '../record.js';
 import type { StageResult, Stager } from '../stage.js';
 import { encodeJson } from '../stored.js';
-import { forEachLimit, inBatches, isFatal, mapAhead } from '../tasks.js';
+import { forEachLimit, inBatches, isFatal } from '../tasks.js';
 import type { Inode, Position } from '../volume.js';
 import { Cursor, endOf, shareOf } from './cursor.js';
 
@@ -53,9 +53,7 @@ export class Requests {
     await cursor.assign(shares);
     cursor.follow(copyCursor);
     for await (const batch of inBatches(cursor.ahead(committedSeq), ctx.tuning.batchFiles)) {
-      for await (const _ of mapAhead(batch, ctx.tuning.fileParallel, (at) => this.visit(at))) {
-        ctx.stop.check();
-      }
+      await forEachLimit(batch, ctx.tuning.fileParallel, (at) => this.visit(at));
       await cursor.advance(batch.at(-1) as Position, true);
     }
     await cursor.advance(endOf(committedSeq), false);
@@ -84,6 +82,7 @@ export class Requests {
   }
 
   private async visit({ ino }: Position): Promise<void> {
+    this.ctx.stop.check();
     try {
       await using file = await this.ctx.volume.open(ino);
       if (file?.posix.type === 'file') await this.note(file, await readFlags(file));

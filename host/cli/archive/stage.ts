@@ -60,7 +60,7 @@ async function stageByReading({ path }: NamedFile): Promise<void> {
     for await (const extent of file.extents(from)) {
       if (!extent.unknown || extent.offset >= size) continue;
       from = extent.offset > from ? extent.offset : from;
-      for await (const _ of file.read(from, 1)) break;
+      await file.read(from, 1).next();
       from += BigInt(BLOCK_BYTES);
       isDone = false;
       break;

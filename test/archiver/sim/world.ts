@@ -116,8 +116,8 @@ class World {
     for (const nr of [0, 1]) this.startAgent(nr);
     await this.chaos();
     this.hasFaults = false;
-    for (const phase of [this.calm, this.idle, this.empty]) {
-      if (oracles.violations.length === 0) await phase.call(this);
+    for (const phase of ['calm', 'idle', 'empty'] as const) {
+      if (oracles.violations.length === 0) await this[phase]();
     }
     this.isOver = true;
     await oracles.finish();
