@@ -7,10 +7,13 @@ import { runAgent, runOnce } from '../../host/archiver/agent/agent.js';
 import type { Effects } from '../../host/archiver/context.js';
 import { Context, DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/context.js';
 import { segmentRanges } from '../../host/archiver/copy.js';
+import { LedgerCache } from '../../host/archiver/inspect.js';
 import { SEGMENTS_MAX, encodeRecord } from '../../host/archiver/record.js';
+import { releaseFile } from '../../host/archiver/release.js';
 import {
   checkPolicyChange, forgetTarget, initArchive, newTargets, readPolicy, storePolicy,
 } from '../../host/archiver/setup.js';
+import { Stager } from '../../host/archiver/stage.js';
 import type { ArchiveStatus } from '../../host/archiver/status.js';
 import { StatusReader } from '../../host/archiver/status.js';
 import { Stop } from '../../host/archiver/tasks.js';
@@ -363,6 +366,32 @@ void t.test('agents share the work, take over, and serve their own waiters', asy
   await s.clock.advance(2 * MINUTE_MS);
   t.strictSame(await shares(), [[16, true]]);
   t.equal(s.offline(...names.map((name) => `${name}2`)).length, 6);
+});
+
+void t.test("a copy that blocks on a released file is served despite 'parallel: 1'", async (t) => {
+  const s = await Scene.start(ONE.replace('/n', '/n, parallel: 1') + ON_DEMAND);
+  await s.write('a');
+  const volume = s.agent();
+  let isUploading = false;
+  const resume = new Promise<() => void>((found) => {
+    volume.onStep = (op) => {
+      isUploading ||= op.includes('arc.put.');
+      if (op !== 'listxattr' || !isUploading) return undefined;
+      volume.onStep = null;
+      return new Promise((resolve) => { found(resolve); });
+    };
+  });
+  const proceed = await s.clock.until(resume, MINUTE_MS);
+  // While that copy holds the only slot, another process copies and releases the file.
+  await s.once();
+  await s.with(async (ctx) => releaseFile(ctx, new Stager(ctx), s.mount.find('a').ino,
+    new LedgerCache(ctx), await ctx.catalogue.coverage()));
+  t.strictSame(s.offline('a'), ['a']);
+  const read = s.mount.read('a');
+  await s.clock.advance(5000);
+  t.strictSame(s.offline('a'), ['a'], "the user's stage is queued for the slot");
+  proceed();
+  t.strictSame(await s.clock.until(read, MINUTE_MS), bytesOf('a'));
 });
 
 void t.test('three waiters bring back the rest of their container', async (t) => {

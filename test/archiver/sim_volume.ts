@@ -66,7 +66,7 @@ class SimInode implements Inode {
   }
 
   hiddenXattrNames(): Promise<string[]> {
-    return this.call('listxattr', (node) => [...node.xattrs.keys()].filter(isHidden).sort());
+    return this.call('list hidden', (node) => [...node.xattrs.keys()].filter(isHidden).sort());
   }
 
   getXattr(name: string): Promise<Buffer | null> {

@@ -66,7 +66,10 @@ export class WaiterService {
     const waiters = this.mode === 'own' && reading.size === 0 ? []
       : (await volume.waiters()).filter((w) => this.mode !== 'own' || reading.has(w.ino));
     const nowMs = clock.monotonicMs();
-    const current = new Map(waiters.map((waiter) => [`${waiter.ino}:${waiter.offset}`, waiter]));
+    // A read of this process needs an attempt of its own. An earlier attempt for the same block
+    // may be queued for the very transfer slot that the reading copy holds.
+    const current = new Map(waiters.map((waiter) =>
+      [`${waiter.ino}:${waiter.offset}:${reading.has(waiter.ino)}`, waiter]));
     for (const [key, wait] of this.waits) {
       if (!wait.isServing && !current.has(key)) this.waits.delete(key);
     }

@@ -116,7 +116,7 @@ export class Oracles implements Observer {
   readonly tampered = new Set<bigint>();
   /** Files with a stage request. */
   readonly requested = new Set<bigint>();
-  /** Files that got a reference from a second, late copy. */
+  /** Files on which a second, late copy has set or removed its reference. */
   readonly copiedTwice = new Set<bigint>();
   readonly seen = { releases: 0, stages: 0, deletes: 0, catalogueChecks: 0, recopies: 0 };
   archiveId = '';
@@ -210,12 +210,11 @@ export class Oracles implements Observer {
     const record = RECORD.exec(name);
     const isExcused = this.isExcused(node.ino);
     if (record !== null || REFERENCE.test(name)) {
+      if (record === null && containersOf(node).length > 0 &&
+        !containersOf(node).some((id) => name.includes(id))) this.copiedTwice.add(node.ino);
       if (value === null) return;
       if (node.xattrs.has(name)) this.violate(5, `replaced ${name} of inode ${node.ino}`);
-      if (record === null) {
-        if (containersOf(node).length > 0) this.copiedTwice.add(node.ino);
-        return;
-      }
+      if (record === null) return;
       this.noteRecord(value);
       if (record[2] === undefined) return;
       this.seen.recopies++;

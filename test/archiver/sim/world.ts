@@ -398,7 +398,9 @@ keep: ${keep}s
       this.required(cluster.pathsOf(node.ino), this.hasSpare, true) !== null);
     if (this.settings.idle !== 'never') {
       await this.until(() => {
-        const file = releasable().find(({ node }) =>
+        // A partly offline file that fallocate has grown cannot get a record of its new version.
+        const file = releasable().find(({ node }) => (countBlocks(node, 'offline') === 0 ||
+          [...node.xattrs.keys()].some((n) => n.split('.')[3] === String(node.dataVersion))) &&
           [...node.blocks.values()].some((b) => b.state === 'online' && b.bytes.some(Boolean)));
         return file && `${file.path} (${file.node.ino}) is not released`;
       });
