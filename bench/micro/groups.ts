@@ -9,7 +9,7 @@ import { AllocRoot } from '../../host/core/format.js';
 import { Core } from '../../host/core/core.js';
 import { crc32c } from '../../host/core/crc32c.js';
 import { ITEM_WINDOWS } from '../../host/core/item_exports.js';
-import { CoreItems, KeyWindow } from '../../host/core/item_face.js';
+import { CoreItems, KeyWindow } from '../../host/core/item_api.js';
 import type { WideKey } from '../../host/core/items.js';
 import { Rec } from '../../host/core/trees.js';
 import { randomFrom } from '../../host/env/random.js';

@@ -30,7 +30,7 @@ export function grown(bytes: Uint8Array, maxBytes: number): Uint8Array {
 }
 
 /** The result of an ioctl, and its struct after the call. */
-export interface Answered<N extends IoctlName> {
+export interface IoctlReply<N extends IoctlName> {
   result: number;
   arg: ArgOf<N>;
 }
@@ -93,7 +93,7 @@ export class Descriptor {
    * @throws the ioctl's errno; the message begins with its name
    */
   protected async call<N extends IoctlName>(name: N, values: Partial<ArgOf<N>> = {},
-    memory: readonly Uint8Array[] = []): Promise<Answered<N>> {
+    memory: readonly Uint8Array[] = []): Promise<IoctlReply<N>> {
     const { arg } = IOCTLS[name];
     const bytes = arg.encode(values);
     try {

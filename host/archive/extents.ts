@@ -29,15 +29,15 @@ export interface FileExtent {
   last: boolean;
 }
 
-type Ask = (bytes: Uint8Array) => Promise<unknown>;
+type FiemapCall = (bytes: Uint8Array) => Promise<unknown>;
 
 /** One batch of extents, beginning at byte `start`. */
-async function some(ask: Ask, start: bigint): Promise<FileExtent[]> {
+async function some(fiemap: FiemapCall, start: bigint): Promise<FileExtent[]> {
   const bytes = new Uint8Array(CARRY_BYTES);
   const view = new DataView(bytes.buffer);
   view.setUint32(0, IOCTLS.FIEMAP.cmd, true);
   Fiemap.write(view, CARRY_ARG, { start, length: U64_MAX - start, extentCount: ROOM });
-  await ask(bytes);
+  await fiemap(bytes);
   const { mappedExtents } = Fiemap.read(view, CARRY_ARG);
   return Array.from({ length: mappedExtents }, (_, i) => {
     const e = FiemapExtent.read(view, CARRY_ARG + Fiemap.size + i * FiemapExtent.size);
@@ -52,14 +52,14 @@ async function some(ask: Ask, start: bigint): Promise<FileExtent[]> {
 /** The extents that end after byte `from`, in order. @throws EOPNOTSUPP without FIEMAP */
 export async function* extentsOf(sys: Syscalls, fd: number, from = 0n):
 AsyncGenerator<FileExtent, void, undefined> {
-  const carried: Ask = (bytes) => sys.ioctl(fd, CARRY, bytes);
-  const plain: Ask = (bytes) => sys.ioctl(fd, IOCTLS.FIEMAP.cmd, bytes.subarray(CARRY_ARG));
-  let ask = carried;
+  const carried: FiemapCall = (bytes) => sys.ioctl(fd, CARRY, bytes);
+  const plain: FiemapCall = (bytes) => sys.ioctl(fd, IOCTLS.FIEMAP.cmd, bytes.subarray(CARRY_ARG));
+  let fiemap = carried;
   for (let start = from; ;) {
-    const found = await some(ask, start).catch((e: unknown) => {
-      if (ask !== carried || asScoutfsError(e).errno !== 'ENOTTY') throw e;
-      ask = plain;
-      return some(ask, start);
+    const found = await some(fiemap, start).catch((e: unknown) => {
+      if (fiemap !== carried || asScoutfsError(e).errno !== 'ENOTTY') throw e;
+      fiemap = plain;
+      return some(fiemap, start);
     });
     yield* found;
     const end = found.at(-1);

@@ -21,7 +21,7 @@ import type { ErrnoName } from '../observe/errors.js';
 import { changes } from './changes.js';
 import type { Change, ChangesOptions } from './changes.js';
 import { Descriptor, FIRST_BUFFER_BYTES, grown, openPath } from './descriptor.js';
-import type { Answered } from './descriptor.js';
+import type { IoctlReply } from './descriptor.js';
 import type { ArchiveFile, OpenMode } from './file.js';
 import { directoryPrefix } from './long_paths.js';
 import { createTemporaryFile, openFile, openInode, statInode } from './open.js';
@@ -212,7 +212,7 @@ export class Filesystem extends Descriptor {
   ): AsyncGenerator<Required<SeqPosition>, void, undefined> {
     const entries = new Uint8Array(WALK_ENTRIES * WalkInodesEntry.size);
     for (let from: SeqPosition | null = first; from !== null;) {
-      const { result }: Answered<'WALK_INODES'> = await this.call('WALK_INODES', {
+      const { result }: IoctlReply<'WALK_INODES'> = await this.call('WALK_INODES', {
         firstMajor: from.seq, firstMinor: from.minor ?? 0, firstIno: from.ino,
         lastMajor: last.seq, lastMinor: last.minor ?? 0, lastIno: last.ino,
         entriesPtr: this.addressOf(entries), nrEntries: WALK_ENTRIES,
@@ -286,7 +286,7 @@ export class Filesystem extends Descriptor {
     let bytes: Uint8Array = new Uint8Array(FIRST_BUFFER_BYTES);
     let at: { dirIno: bigint; dirPos: bigint } | null = { dirIno: 0n, dirPos: 0n };
     while (at !== null) {
-      const { result }: Answered<'GET_REFERRING_ENTRIES'> = await this.call(
+      const { result }: IoctlReply<'GET_REFERRING_ENTRIES'> = await this.call(
         'GET_REFERRING_ENTRIES', {
           ino, ...at, entriesPtr: this.addressOf(bytes), entriesBytes: BigInt(bytes.length),
         }, [bytes]);
@@ -309,7 +309,7 @@ export class Filesystem extends Descriptor {
     for (let next: bigint | null = 0n; next !== null;) {
       if (next > 0n) bytes = grown(bytes, SEARCH_INODES * BigUint64Array.BYTES_PER_ELEMENT);
       const inos = new BigUint64Array(bytes.buffer);
-      const { result, arg }: Answered<'SEARCH_XATTRS'> = await this.call('SEARCH_XATTRS', {
+      const { result, arg }: IoctlReply<'SEARCH_XATTRS'> = await this.call('SEARCH_XATTRS', {
         nextIno: next, lastIno: U64_MAX, namePtr: this.addressOf(nameBytes),
         nameBytes: nameBytes.length, inodesPtr: this.addressOf(bytes),
         nrInodes: BigInt(inos.length),
@@ -324,7 +324,7 @@ export class Filesystem extends Descriptor {
   async *totals(from: TotalName = [0n, 0n, 0n]): AsyncGenerator<Total, void, undefined> {
     let bytes: Uint8Array = new Uint8Array(FIRST_BUFFER_BYTES);
     for (let at: TotalName | null = from; at !== null;) {
-      const { result }: Answered<'READ_XATTR_TOTALS'> = await this.call('READ_XATTR_TOTALS', {
+      const { result }: IoctlReply<'READ_XATTR_TOTALS'> = await this.call('READ_XATTR_TOTALS', {
         posName: [...at], totalsPtr: this.addressOf(bytes), totalsBytes: BigInt(bytes.length),
       }, [bytes]);
       const found = XattrTotal.decodeAll(bytes, result).map((t): Total => ({
@@ -348,7 +348,7 @@ export class Filesystem extends Descriptor {
   ): AsyncGenerator<XattrIndexPosition, void, undefined> {
     const bytes = new Uint8Array(INDEX_ENTRIES * XattrIndexEntry.size);
     for (let from: XattrIndexPosition | null = first; from !== null;) {
-      const { result }: Answered<'READ_XATTR_INDEX'> = await this.call('READ_XATTR_INDEX', {
+      const { result }: IoctlReply<'READ_XATTR_INDEX'> = await this.call('READ_XATTR_INDEX', {
         firstMajor: from.major, firstMinor: from.minor, firstIno: from.ino,
         lastMajor: last.major, lastMinor: last.minor, lastIno: last.ino,
         entriesPtr: this.addressOf(bytes), entriesNr: BigInt(INDEX_ENTRIES),

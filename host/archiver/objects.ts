@@ -149,7 +149,7 @@ export async function upload(ctx: Context, ledger: Inode, id: bigint,
   return confirmed;
 }
 
-/** Asks the keeper to give a container a good copy on each of these targets. */
+/** Requests that the keeper give a container a good copy on each of these targets. */
 export async function requestRepair(ctx: Context, id: bigint, targets: readonly string[]):
 Promise<void> {
   await using ledger = await ctx.volume.openPath(ledgerPath(id));

@@ -1,5 +1,5 @@
 /**
- * The xattrs of a user's file: records, which say where its data is, and references, which keep
+ * The xattrs of a user's file: records, which state where its data is, and references, which keep
  * containers alive.
  *
  *   scoutfs.hide.arc.VERSION[.GENERATION]

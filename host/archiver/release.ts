@@ -48,7 +48,7 @@ async function matches(ctx: Context, file: Inode, segment: Segment): Promise<boo
   return hash.digest('hex') === segment.sha256;
 }
 
-/** The record says that everything outside its segments is zero. */
+/** The record states that everything outside its segments is zero. */
 async function hasDataOutside(ctx: Context, file: Inode, record: FileRecord,
   extents: readonly Extent[]): Promise<boolean> {
   for (const range of uncovered(record.segments, record.size)) {

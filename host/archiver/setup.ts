@@ -186,7 +186,7 @@ export async function forgetTarget(ctx: Context, name: string): Promise<number> 
   const remaining = ctx.policy.targets.map((spec) => spec.name).filter((n) => n !== name);
   await checkNoLastCopy(ctx, [name], remaining);
   if (ctx.policy.rules.some((rule) => rule.copies.includes(name))) {
-    throw errnoError('EBUSY', `a rule still asks for copies on ${name}: change it with `
+    throw errnoError('EBUSY', `a rule still requires copies on ${name}: change it with `
       + "'scoutfs archive policy FILE' first");
   }
   let forgotten = 0;

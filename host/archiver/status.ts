@@ -105,7 +105,7 @@ export class StatusReader {
     const reporters = alive.length > 0 || lastOnce === null ? alive : [lastOnce];
     const totals = await liveTotals(ctx.volume);
     const targets = await this.targets(reporters.flatMap((r) => r.problems), options);
-    const lost = await this.countDamage(targets, totals);
+    const lost = await this.countCorrupt(targets, totals);
     const complete = await this.walkPending(committedSeq, options);
     const { failed, uncopied } = await this.failedFiles();
     const pending = [...new Map([...this.pending, ...uncopied]).values()];
@@ -153,7 +153,7 @@ export class StatusReader {
     }));
   }
 
-  private async countDamage(targets: readonly TargetStatus[],
+  private async countCorrupt(targets: readonly TargetStatus[],
     totals: ReadonlyMap<bigint, { bytes: number }>): Promise<ArchiveStatus['lost']> {
     const lost = { containers: 0, bytes: 0 };
     for await (const id of markedContainers(this.ctx.volume)) {

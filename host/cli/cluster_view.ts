@@ -85,7 +85,7 @@ export interface Cluster {
 }
 
 /** A mount and the contents of its control files by path; null if the tree did not respond. */
-export interface Answer {
+export interface MountReply {
   mount: MountInfo;
   files: ReadonlyMap<string, string> | null;
   /** The daemon's process is stopped. */
@@ -104,7 +104,7 @@ function linesOf(text: string | undefined): Fields[] {
   return (text ?? '').split('\n').filter((l) => l !== '').map(fieldsOf);
 }
 
-function hereOf({ mount, files }: Answer): HereMount {
+function hereOf({ mount, files }: MountReply): HereMount {
   const status = files?.get('quorum/status') ?? '';
   const term = /^term (\d+)$/m.exec(status)?.[1];
   return {
@@ -116,7 +116,7 @@ function hereOf({ mount, files }: Answer): HereMount {
 }
 
 /** Seconds since any local member last received a datagram from a slot. */
-function secsSinceDatagram(answers: readonly Answer[], slot: number): number | null {
+function secsSinceDatagram(answers: readonly MountReply[], slot: number): number | null {
   const line = new RegExp(
     `^last_recv from ${slot} term \\d+ type \\d+ secs_since (\\d+\\.\\d+)$`, 'm');
   const secs = answers.flatMap((a) => {
@@ -126,7 +126,7 @@ function secsSinceDatagram(answers: readonly Answer[], slot: number): number | n
   return secs.length === 0 ? null : Math.min(...secs);
 }
 
-function mountsOf(answers: readonly Answer[]): ClusterMount[] | null {
+function mountsOf(answers: readonly MountReply[]): ClusterMount[] | null {
   const leader = answers.find((a) => a.files?.get('quorum/is_leader') === '1');
   if (leader === undefined) return null;
   return linesOf(leader.files?.get('debug/mounts')).map((f) => ({
@@ -135,11 +135,11 @@ function mountsOf(answers: readonly Answer[]): ClusterMount[] | null {
   }));
 }
 
-function mountPointOf(answers: readonly Answer[], rid: string | undefined): string | null {
+function mountPointOf(answers: readonly MountReply[], rid: string | undefined): string | null {
   return answers.find((a) => hex16(a.mount.rid) === rid)?.mount.mountPoint ?? null;
 }
 
-function membersOf(answers: readonly Answer[], mounts: readonly ClusterMount[] | null):
+function membersOf(answers: readonly MountReply[], mounts: readonly ClusterMount[] | null):
 ClusterMember[] | null {
   const source = answers.find((a) => (a.files?.get('debug/members') ?? '') !== '');
   if (source === undefined) return null;
@@ -161,8 +161,8 @@ ClusterMember[] | null {
   });
 }
 
-function isAlive(answers: readonly Answer[], mounts: readonly ClusterMount[] | null, rid: string,
-  heardSecs: number | null): boolean | null {
+function isAlive(answers: readonly MountReply[], mounts: readonly ClusterMount[] | null,
+  rid: string, heardSecs: number | null): boolean | null {
   const own = answers.find((a) => hex16(a.mount.rid) === rid);
   if (own !== undefined) return own.mount.alive && !own.stopped;
   const mount = mounts?.find((m) => m.rid === rid);
@@ -171,7 +171,7 @@ function isAlive(answers: readonly Answer[], mounts: readonly ClusterMount[] | n
   return null;
 }
 
-function waitsOf(a: Answer): ClusterWait[] {
+function waitsOf(a: MountReply): ClusterWait[] {
   const { ident, mountPoint, pid } = a.mount;
   if (a.files === null) {
     const state = a.stopped ? 'is stopped' : 'is not responding';
@@ -182,7 +182,7 @@ function waitsOf(a: Answer): ClusterWait[] {
 }
 
 /** Combines the control files of one volume's mounts. */
-function clusterOf(fsid: string, answers: readonly Answer[]): Cluster {
+function clusterOf(fsid: string, answers: readonly MountReply[]): Cluster {
   const mounts = mountsOf(answers);
   const members = membersOf(answers, mounts);
   const leader = members?.find((m) => m.state === 'leader');
@@ -196,7 +196,7 @@ function clusterOf(fsid: string, answers: readonly Answer[]): Cluster {
 }
 
 /** One cluster per volume, in the order of their fsids. */
-export function clustersOf(answers: readonly Answer[]): Cluster[] {
+export function clustersOf(answers: readonly MountReply[]): Cluster[] {
   const fsids = [...new Set(answers.map((a) => hex16(a.mount.fsid)))].sort();
   return fsids.map((fsid) =>
     clusterOf(fsid, answers.filter((a) => hex16(a.mount.fsid) === fsid)));

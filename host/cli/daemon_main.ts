@@ -54,7 +54,7 @@ async function main(): Promise<number> {
   const givingUp = new AbortController();
   const stop = (why: string): void => {
     givingUp.abort(why);
-    leaving?.ask();
+    leaving?.request();
   };
   const parent = new Parent(REPORT_FD, () => { stop('because the mount command exited'); });
   for (const s of ['SIGTERM', 'SIGINT']) process.on(s, () => { stop(`by ${s}`); });

@@ -56,15 +56,15 @@ async function startAgent(io: CommandIo, mount: MountInfo, logPath: string): Pro
  * A failure is a warning: the volume is usable without an archive.
  * @returns the text that introduces the archive; '' if there is none
  */
-export async function startDemoArchive(io: CommandIo, folder: string, mounts: readonly MountInfo[],
+export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: readonly MountInfo[],
   create: boolean): Promise<string> {
   const [first, last] = [mounts[0], mounts.at(-1)];
   if (first === undefined || last === undefined) return '';
   // A target belongs to one volume, and the images can be deleted and created again.
-  const target = join(folder, `archive-${hex16(first.fsid).slice(0, 6)}`);
+  const target = join(baseDir, `archive-${hex16(first.fsid).slice(0, 6)}`);
   if (!fs.existsSync(join(first.mountPoint, STATE_DIR)) || !fs.existsSync(target)) {
     if (!create) return '';
-    const policy = join(folder, 'policy.yaml');
+    const policy = join(baseDir, 'policy.yaml');
     fs.writeFileSync(policy, `targets:\n  demo: {folder: ${JSON.stringify(target)}}\nafter: 10s\n`);
     const { status, stderr } = await runCommand(
       [process.execPath, SCOUTFS, 'archive', 'init', '-p', first.mountPoint, policy]);
@@ -73,7 +73,7 @@ export async function startDemoArchive(io: CommandIo, folder: string, mounts: re
       return '';
     }
   }
-  await Promise.all(mounts.map((m) => startAgent(io, m, join(folder, 'archive.log'))));
+  await Promise.all(mounts.map((m) => startAgent(io, m, join(baseDir, 'archive.log'))));
   const [file, same] = [first, last].map((m) => shellWord(join(m.mountPoint, 'numbers')));
   return `An archive agent copies new files to ${target}.
 Watch a file leave the volume and come back when it is read:

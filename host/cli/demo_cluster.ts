@@ -50,10 +50,10 @@ class DemoCluster {
   private interruptedMs = 0;
   private readonly nodes: DemoNode[];
 
-  constructor(private readonly io: CommandIo, private readonly folder: string,
+  constructor(private readonly io: CommandIo, private readonly baseDir: string,
     slots: readonly SlotConfig[], private readonly withArchive: boolean) {
     this.nodes = slots.map((s) =>
-      ({ nr: s.nr, dir: join(folder, `node${s.nr}`), address: `${addrText(s.addr)}:${s.port}` }));
+      ({ nr: s.nr, dir: join(baseDir, `node${s.nr}`), address: `${addrText(s.addr)}:${s.port}` }));
   }
 
   async run(): Promise<void> {
@@ -97,9 +97,9 @@ class DemoCluster {
   private async mount(n: DemoNode): Promise<void> {
     fs.mkdirSync(n.dir, { recursive: true });
     await mountVolume(this.clock, {
-      dataDevice: join(this.folder, 'data.img'), dir: n.dir,
-      options: `metadev_path=${join(this.folder, 'meta.img')},quorum_slot_nr=${n.nr},${OPTIONS}`,
-      foreground: false, logPath: join(this.folder, `node${n.nr}.log`), logLevel: 'info',
+      dataDevice: join(this.baseDir, 'data.img'), dir: n.dir,
+      options: `metadev_path=${join(this.baseDir, 'meta.img')},quorum_slot_nr=${n.nr},${OPTIONS}`,
+      foreground: false, logPath: join(this.baseDir, `node${n.nr}.log`), logLevel: 'info',
     });
   }
 
@@ -116,7 +116,7 @@ class DemoCluster {
     if (this.interrupts > 0) return '';
     const alive = this.alive();
     const mounts = this.nodes.flatMap((n) => alive.filter((m) => m.mountPoint === n.dir));
-    return startDemoArchive(this.io, this.folder, mounts, this.withArchive);
+    return startDemoArchive(this.io, this.baseDir, mounts, this.withArchive);
   }
 
   private printIntro(archive: string): void {
@@ -139,12 +139,12 @@ Try in another terminal, as root:
     npx scoutfs dashboard                          # the same and more on a web page
     echo hello > ${first.dir}/file; cat ${(second ?? first).dir}/file
     kill -9 ${pidOf(last)}                                  # node ${last.nr} dies; others continue
-    tail -f ${join(this.folder, 'node*.log')}
+    tail -f ${join(this.baseDir, 'node*.log')}
 
-${archive}Ctrl-C unmounts all of them. The volume stays in ${this.folder}.
+${archive}Ctrl-C unmounts all of them. The volume stays in ${this.baseDir}.
 `);
     this.io.result({
-      folder: this.folder,
+      folder: this.baseDir,
       nodes: this.nodes.map((n) => ({
         slot: n.nr, address: n.address, dir: n.dir, pid: pidOf(n),
         ident: mounts.find((m) => m.mountPoint === n.dir)?.ident ?? null,
@@ -191,8 +191,8 @@ ${archive}Ctrl-C unmounts all of them. The volume stays in ${this.folder}.
   }
 }
 
-/** Runs until interrupted. `folder` must already contain a volume with these `slots`. */
-export async function runDemoCluster(io: CommandIo, folder: string,
+/** Runs until interrupted. `baseDir` must already contain a volume with these `slots`. */
+export async function runDemoCluster(io: CommandIo, baseDir: string,
   slots: readonly SlotConfig[], withArchive: boolean): Promise<void> {
-  await new DemoCluster(io, folder, slots, withArchive).run();
+  await new DemoCluster(io, baseDir, slots, withArchive).run();
 }

@@ -41,7 +41,7 @@ const DELAY_MAX_SEC = 3600;
 /** Default time limit and output limit for sourcing the file. */
 const SOURCE_TIMEOUT_MS = 10_000;
 const SOURCE_BYTES_MAX = 1024 * 1024;
-const SAID_CHARS_MAX = 300;
+const MESSAGE_CHARS_MAX = 300;
 
 export interface FencedConfig {
   delayMs: number;
@@ -89,9 +89,9 @@ function source(path: string, limitMs: number): Sourced {
     timeout: limitMs, killSignal: 'SIGKILL', maxBuffer: SOURCE_BYTES_MAX,
   });
   if (bash.error !== undefined) throw notSourced(path, asScoutfsError(bash.error).errno, limitMs);
-  const said = bash.stderr.split('\n', 1)[0]?.slice(0, SAID_CHARS_MAX) ?? '';
-  if (said !== '') {
-    const named = clean === null ? said : said.replace(/^\/dev\/fd\/\d+: /, `${path}: `);
+  const message = bash.stderr.split('\n', 1)[0]?.slice(0, MESSAGE_CHARS_MAX) ?? '';
+  if (message !== '') {
+    const named = clean === null ? message : message.replace(/^\/dev\/fd\/\d+: /, `${path}: `);
     const isNamed = named.startsWith(`${clean === null ? file : path}: `);
     throw errnoError('EINVAL', isNamed ? named : `${path}: ${named}`);
   }

@@ -234,11 +234,11 @@ function reportUsage(spec: CommandSpec, e: UsageError, streams: Streams): number
 
 function reportFailure(spec: CommandSpec, e: unknown, io: CommandIo): number {
   const err = asScoutfsError(e);
-  const said = err.message !== err.code;
+  const hasMessage = err.message !== err.code;
   if (spec.group === OWN_GROUP) {
-    io.err(ownLine(spec, said ? err.message : strerrorNr(err.errno)));
+    io.err(ownLine(spec, hasMessage ? err.message : strerrorNr(err.errno)));
   } else {
-    if (said) io.err(err.message);
+    if (hasMessage) io.err(err.message);
     io.err(`scoutfs: ${spec.name} failed: ${strerrorNr(err.errno)}`);
   }
   io.result({ error: { code: err.code, errno: err.errno, message: err.message } });

@@ -57,7 +57,7 @@ export async function withFile<T>(path: string, mode: OpenMode,
  * Runs an ioctl call and rewords its failure as `<what>: <text> (<number>)`.
  * @param as the errno that the command fails with, if not the ioctl's
  */
-export async function saying<T>(what: string, fn: () => Promise<T>, as?: ErrnoName): Promise<T> {
+export async function explain<T>(what: string, fn: () => Promise<T>, as?: ErrnoName): Promise<T> {
   try {
     return await fn();
   } catch (e) {

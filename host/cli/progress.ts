@@ -18,7 +18,7 @@ export interface Progress {
   /** Progress of step `what`, in metadata blocks unless another unit is given. */
   update(what: string, done: number, total: number, unit?: string): void;
   /** Shows a status line. */
-  say(line: string): void;
+  print(line: string): void;
   /** Progress when the total is unknown. */
   count(what: string, done: number): void;
   stop(): void;
@@ -48,7 +48,7 @@ export function paceText(done: number, total: number, elapsedMs: number): string
 /** @param wanted false disables the display */
 export async function startProgress(wanted: boolean, clock: Clock = realClock): Promise<Progress> {
   const nothing = (): undefined => undefined;
-  if (!wanted) return { update: nothing, say: nothing, count: nothing, stop: nothing };
+  if (!wanted) return { update: nothing, print: nothing, count: nothing, stop: nothing };
   const { default: { Format, SingleBar } } = await import('cli-progress');
   let [text, what, startMs] = ['', '', clock.monotonicMs()];
   const bar = new SingleBar({
@@ -82,7 +82,7 @@ export async function startProgress(wanted: boolean, clock: Clock = realClock): 
       bar.setTotal(total);
       bar.update(done);
     },
-    say: (line) => { text = printable(line).slice(0, process.stderr.columns - 1); },
+    print: (line) => { text = printable(line).slice(0, process.stderr.columns - 1); },
     count: (now, done) => {
       text = `${done} ${now}${paceText(done, 0, elapsedMs(now))}`;
       bar.update(done);

@@ -2,7 +2,7 @@
  * The raw calls of the core's item cache, locks and forest as TypeScript sees them. They are
  * documented at their definitions: assembly/lock.ts, item.ts, entry.ts, item_range.ts,
  * item_batch.ts, item_write.ts, page.ts, pages.ts, forest.ts, forest_scan.ts.
- * test/core/border.test.ts compares this interface with the module's exports.
+ * test/core/boundary.test.ts compares this interface with the module's exports.
  */
 
 type Ptr = number;

@@ -20,7 +20,7 @@ const CONNECTION_MAX_MS = 30_000;
 const CONNECTION_OLD_MS = 20_000;
 const CHECK_MS = 1000;
 
-export interface HttpAnswer {
+export interface HttpReply {
   status: number;
   /** The Content-Type. */
   type: string;
@@ -34,9 +34,9 @@ export interface HttpServer {
 }
 
 /** `path` excludes the query. `hostHeader` is the request's Host header. */
-export type HttpHandler = (path: string, hostHeader: string) => HttpAnswer | Promise<HttpAnswer>;
+export type HttpHandler = (path: string, hostHeader: string) => HttpReply | Promise<HttpReply>;
 
-export function plainAnswer(status: number, text: string): HttpAnswer {
+export function plainReply(status: number, text: string): HttpReply {
   return { status, type: 'text/plain; charset=utf-8', body: `${text}\n` };
 }
 
@@ -55,26 +55,26 @@ function listenError(e: unknown, at: HttpAddress): ScoutfsError {
 
 async function respond(req: http.IncomingMessage, res: http.ServerResponse, handler: HttpHandler,
   isOld: () => boolean): Promise<void> {
-  let answer: HttpAnswer;
+  let reply: HttpReply;
   const { headers, method } = req;
   const { 'content-length': length, 'transfer-encoding': coding } = headers;
   if (method !== 'GET' && method !== 'HEAD') {
-    answer = { ...plainAnswer(405, 'only GET and HEAD'), headers: { Allow: 'GET, HEAD' } };
+    reply = { ...plainReply(405, 'only GET and HEAD'), headers: { Allow: 'GET, HEAD' } };
   } else if (length !== undefined || coding !== undefined) {
-    answer = plainAnswer(413, 'request bodies are not accepted');
+    reply = plainReply(413, 'request bodies are not accepted');
   } else {
     try {
-      answer = await handler((req.url ?? '/').replace(/\?.*$/s, ''), headers.host ?? '');
+      reply = await handler((req.url ?? '/').replace(/\?.*$/s, ''), headers.host ?? '');
     } catch (e) {
-      answer = plainAnswer(503, asScoutfsError(e).message);
+      reply = plainReply(503, asScoutfsError(e).message);
     }
   }
-  const body = Buffer.from(answer.body as string);
-  res.writeHead(answer.status, {
-    'Content-Type': answer.type, 'Content-Length': body.length, 'Cache-Control': 'no-store',
-    'X-Content-Type-Options': 'nosniff', ...answer.headers,
+  const body = Buffer.from(reply.body as string);
+  res.writeHead(reply.status, {
+    'Content-Type': reply.type, 'Content-Length': body.length, 'Cache-Control': 'no-store',
+    'X-Content-Type-Options': 'nosniff', ...reply.headers,
     // do not read further requests after an error
-    ...answer.status >= 400 || isOld() ? { Connection: 'close' } : {},
+    ...reply.status >= 400 || isOld() ? { Connection: 'close' } : {},
   });
   res.end(method === 'HEAD' ? undefined : body);
 }

@@ -185,7 +185,7 @@ export class FileSystem implements VfsOps {
     this.removals.evicted(ino);
   }
 
-  spareMoment(): boolean {
+  doIdleWork(): boolean {
     return this.removals.deleteNext();
   }
 

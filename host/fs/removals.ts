@@ -32,7 +32,7 @@ const RETRYING_MAX = 10_000;
 const POLLS_MAX = 50;
 
 export class Removals implements SpaceComing {
-  news = 0;
+  changes = 0;
   /** Inodes without links that the kernel uses. */
   private readonly used = new Set<number>();
   /** Those of them that have data and may be evicted at any moment, with their poll counts. */
@@ -114,7 +114,7 @@ export class Removals implements SpaceComing {
   }
 
   private expectEviction(ino: number): void {
-    this.news += 1;
+    this.changes += 1;
     this.evictable.set(ino, 0);
   }
 

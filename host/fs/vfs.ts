@@ -290,7 +290,7 @@ export interface VfsOps {
    * Called when no request is pending, to do a small piece of background work within this tick.
    * @returns whether there was any work
    */
-  spareMoment?(): boolean;
+  doIdleWork?(): boolean;
   fsync(op: Op, call: Call, ino: number, dataOnly: boolean): Promise<void> | undefined;
   /**
    * Called on close of a handle that may have written. Needed only if writes are deferred.

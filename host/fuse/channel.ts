@@ -72,8 +72,8 @@ export interface ChannelHooks {
   /** Called when an admitted request has finished. */
   finished(r: Request): void;
   forget(ino: number, count: number): void;
-  /** See `VfsOps.spareMoment`. */
-  spareMoment?(): boolean;
+  /** See `VfsOps.doIdleWork`. */
+  doIdleWork?(): boolean;
   /** INIT has completed, so notifications may be sent. */
   ready(): void;
   /** The kernel lacks a required feature, and its INIT was rejected. */
@@ -137,7 +137,7 @@ export class Channel {
       request: (slot, lenBytes) => { this.receive(slot, lenBytes); },
       served: (fromMs, toMs) => { this.served(fromMs, toMs); },
       idle: () => this.isIdle(),
-      spareMoment: () => this.hooks.spareMoment?.() === true,
+      doIdleWork: () => this.hooks.doIdleWork?.() === true,
       end: (why) => {
         for (const r of this.waiting.values()) if (r.state === 'parked') this.finish(r);
         this.hooks.end(why);

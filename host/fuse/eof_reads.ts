@@ -97,7 +97,7 @@ export class EofReads {
     if (!node.mayHaveGrown) return;
     op.lockInode(node.ino, MODE_WRITE);
     if (r.kernelSize === null) {
-      throw uninterruptibleWait(this.kernel.look(r.pid, node.ino).then((seen) => {
+      throw uninterruptibleWait(this.kernel.probe(r.pid, node.ino).then((seen) => {
         r.kernelSize = seen?.size ?? node.sizeMax;
       }));
     }
@@ -161,7 +161,7 @@ export class EofReads {
   /** Lowers `sizeMax` to the kernel's size. If that is too large, starts a refresh and sleeps. */
   private async probe(node: Node, pid: number, size: BytePos, nr: number): Promise<boolean> {
     const startMs = this.clock.monotonicMs();
-    const seen = await this.kernel.look(pid, node.ino);
+    const seen = await this.kernel.probe(pid, node.ino);
     if (seen !== null && startMs >= (this.unsettledUntilMs.get(node) ?? 0)) {
       node.sizeMax = maxPos(toPos(seen.size), this.probes.get(node)?.later ?? size);
     }

@@ -10,7 +10,7 @@
  *   request  len u32 │ opcode u32 │ unique u64 │ nodeid u64 │ uid │ gid │ pid │ extlen u16 │ pad
  *   reply    len u32 │ -errno i32 │ unique u64
  *
- * Written from the public protocol description; fuse.md 2 says which parts are used and why.
+ * Written from the public protocol description; fuse.md 2 lists which parts are used and why.
  */
 import type { BytePos } from '../core/bytepos.js';
 import { getPos, setPos } from '../core/bytepos.js';

@@ -59,7 +59,7 @@ export interface SessionParts {
 export const KERNEL_REFUSED = 'KERNEL_REFUSED';
 
 const NO_KERNEL_SIZES: KernelSizes = {
-  look: () => Promise.resolve(null), isBusy: () => Promise.resolve(false),
+  probe: () => Promise.resolve(null), isBusy: () => Promise.resolve(false),
 };
 
 export class FuseSession {
@@ -89,7 +89,7 @@ export class FuseSession {
       nowMs: () => parts.clock.monotonicMs(),
       after: (delayMs, fn) => { parts.clock.after(delayMs, fn); },
       finished: (r) => { drain.finished(r); },
-      spareMoment: () => vfs.spareMoment?.() === true,
+      doIdleWork: () => vfs.doIdleWork?.() === true,
       forget: (ino, count) => { this.nodes.forget(ino, count); },
       ready: () => {
         void drain.probe(this.channel.agreed('DIRECT_IO_ALLOW_MMAP'))

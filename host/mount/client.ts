@@ -47,8 +47,8 @@ const FAREWELL_POLL_MS = 1000;
 export interface ServerRequests {
   /** Commit soon; the server does not wait for it. */
   syncLogTrees(): void;
-  /** Downgrade a lock; call `answer` when done. */
-  invalidate(lock: Lock, answer: (lock: Lock) => void): void;
+  /** Downgrade a lock; call `reply` when done. */
+  invalidate(lock: Lock, reply: (lock: Lock) => void): void;
   /** The response to our lock request. */
   grant(lock: Lock): void;
   /** Up to 22 locks from `key` on. */

@@ -13,7 +13,7 @@ import type { LockMode } from './op.js';
 /** A mode downgrade that the server requested. */
 export interface Invalidation {
   lock: Lock;
-  answer: (lock: Lock) => void;
+  reply: (lock: Lock) => void;
 }
 
 /** The client-side state of one lock. */
@@ -23,7 +23,7 @@ export class ClientLock {
   invalidatingMode: LockMode | null = null;
   requestPending = false;
   /** the requested mode while a request is pending */
-  asked: LockMode = LOCK_NULL;
+  requestedMode: LockMode = LOCK_NULL;
   writeSeq = 0;
   /** Advances whenever what was cached under the lock may have changed; 0: never readable. */
   refreshGen = 0;

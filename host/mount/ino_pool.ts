@@ -97,7 +97,7 @@ export class InoPools {
   private readonly refills = new Map<Pool, Promise<void>>();
 
   /**
-   * @param request asks the server for numbers
+   * @param request gets numbers from the server
    * @param perLock the option `ino_alloc_per_lock` as it is now
    * @param wanted whether other mounts have wanted the lock of a number's group
    */
@@ -120,12 +120,12 @@ export class InoPools {
   private refill(pool: Pool): Promise<void> {
     const running = this.refills.get(pool);
     if (running !== undefined) return running;
-    const refill = this.ask(pool).finally(() => { this.refills.delete(pool); });
+    const refill = this.fetch(pool).finally(() => { this.refills.delete(pool); });
     this.refills.set(pool, refill);
     return refill;
   }
 
-  private async ask(pool: Pool): Promise<void> {
+  private async fetch(pool: Pool): Promise<void> {
     const range = await this.request(INO_REQUEST_NR);
     if (range.nr === 0) throw errnoError('ENOSPC', 'the volume has no inode numbers left');
     if (range.nr < 0 || !Number.isSafeInteger(range.first + range.nr)) throw errnoError('EINVAL');

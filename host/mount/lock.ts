@@ -84,7 +84,8 @@ function mayFollow(lock: ClientLock, granted: number): boolean {
   const { mode } = lock;
   const on = (mode === LOCK_READ && (granted === LOCK_READ || granted === LOCK_WRITE)) ||
     (mode === LOCK_WRITE_ONLY && granted === LOCK_WRITE_ONLY);
-  return granted === lock.asked && lock.invalidatingMode === null && (mode === LOCK_NULL || on);
+  return granted === lock.requestedMode && lock.invalidatingMode === null &&
+    (mode === LOCK_NULL || on);
 }
 
 export class LockClient {
@@ -171,7 +172,7 @@ export class LockClient {
       }
       this.count.inc(C.lock_grant_request);
       lock.requestPending = true;
-      lock.asked = mode;
+      lock.requestedMode = mode;
     }
     this.idle.delete(lock);
     lock.waiting[mode] += 1;
@@ -272,24 +273,24 @@ export class LockClient {
     this.settle(lock);
   }
 
-  /** The server revokes a mode. `answer` is called once, with the same lock. */
-  invalidate(asked: Lock, answer: (lock: Lock) => void): void {
-    const { oldMode, newMode } = asked;
+  /** The server revokes a mode. `reply` is called once, with the same lock. */
+  invalidate(request: Lock, reply: (lock: Lock) => void): void {
+    const { oldMode, newMode } = request;
     const lowers = newMode === LOCK_NULL || (oldMode === LOCK_WRITE && newMode === LOCK_READ);
-    if (!lockModesValid(asked) || !lowers) {
+    if (!lockModesValid(request) || !lowers) {
       throw new ScoutfsError('LOCK_PROTOCOL', 'EINVAL', {
         message: `a lock to be reduced from mode ${oldMode} to ${newMode}`,
       });
     }
     this.count.inc(C.lock_invalidate_request);
-    const lock = this.byKey(asked.key);
+    const lock = this.byKey(request.key);
     if (lock === undefined) {
       // The lock was freed around a failover.
-      answer(asked);
+      reply(request);
       return;
     }
     this.idle.delete(lock);
-    lock.reductions.push({ lock: asked, answer });
+    lock.reductions.push({ lock: request, reply });
     this.work(lock);
   }
 
@@ -430,7 +431,7 @@ export class LockClient {
       return false;
     }
     lock.requestPending = true;
-    lock.asked = LOCK_NULL;
+    lock.requestedMode = LOCK_NULL;
     this.idle.delete(lock);
     return true;
   }
@@ -466,7 +467,7 @@ export class LockClient {
     this.noteTaken(lock.id);
     lock.invalidatingMode = null;
     this.count.inc(C.lock_invalidate_response);
-    r.answer(r.lock);
+    r.reply(r.lock);
     lock.reductions.shift();
     lock.working = false;
     this.work(lock);

@@ -75,8 +75,8 @@ export class OmapClient {
    */
   private spare: Group | null = null;
 
-  /** `ask` sends an OPEN_INO_MAP request for a group and resolves with the others' union. */
-  constructor(private readonly ask: (groupNr: number) => Promise<OpenInoMap>) {}
+  /** `request` sends an OPEN_INO_MAP request for a group and resolves with the others' union. */
+  constructor(private readonly request: (groupNr: number) => Promise<OpenInoMap>) {}
 
   /** The inode is in use here from now on. It must not be already. */
   set(ino: number): void {
@@ -110,7 +110,7 @@ export class OmapClient {
   }
 
   /** Responds to the server's request immediately, whatever locks are held. */
-  answer(args: OpenInoMapArgs): OpenInoMap {
+  reply(args: OpenInoMapArgs): OpenInoMap {
     return { args, bits: (this.groups.get(args.groupNr)?.bits ?? new InoBits()).words() };
   }
 
@@ -122,7 +122,7 @@ export class OmapClient {
     const group = omapGroup(ino);
     let map = this.remote.get(group);
     if (map?.writeSeq !== writeSeq) {
-      const bits = this.ask(group).then((m) => m.bits);
+      const bits = this.request(group).then((m) => m.bits);
       map = { writeSeq, bits };
       this.remember(group, map);
       bits.catch(() => { if (this.remote.get(group)?.bits === bits) this.remote.delete(group); });
@@ -132,7 +132,7 @@ export class OmapClient {
 
   /** The others' bits of a group without a lock, as a hint for scans. */
   async hint(groupNr: number): Promise<readonly bigint[]> {
-    return (await this.ask(groupNr)).bits;
+    return (await this.request(groupNr)).bits;
   }
 
   private remember(group: number, map: RemoteMap): void {

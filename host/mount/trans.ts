@@ -86,14 +86,14 @@ export interface TransClient {
 /** Files that are being deleted, whose space will soon be free. */
 export interface SpaceComing {
   /** Incremented when space may become free that earlier searches did not know about. */
-  readonly news: number;
+  readonly changes: number;
   /** Incremented as the deletions make progress. */
   readonly steps: number;
   /** Whether any frees are pending; polled repeatedly. */
   hasPendingFrees(): boolean;
 }
 
-const NOTHING_COMES: SpaceComing = { news: 0, steps: 0, hasPendingFrees: () => false };
+const NOTHING_COMES: SpaceComing = { changes: 0, steps: 0, hasPendingFrees: () => false };
 
 export interface TransDeps {
   core: Core;
@@ -133,7 +133,7 @@ export class Trans {
   private dirty = false;
   private forced = false;
   private stopped = false;
-  private askedForMore = false;
+  private requestedMore = false;
   private openedMs = 0;
   /** When this mount last committed changes or learned of activity on the volume. */
   private activeMs = 0;
@@ -141,8 +141,8 @@ export class Trans {
   private isOverdue = false;
   /** Space that deleted files are about to free. */
   coming = NOTHING_COMES;
-  /** Consecutive failed searches for data blocks, the time of the last, and `coming.news` then. */
-  private readonly failed = { times: 0, atMs: -Infinity, news: 0 };
+  /** Consecutive failed searches for data blocks, the time of the last, `coming.changes` then. */
+  private readonly failed = { times: 0, atMs: -Infinity, changes: 0 };
   /** The last transaction freed data blocks. */
   private lastFreedData = false;
   private timer: TimerHandle | null = null;
@@ -224,13 +224,13 @@ export class Trans {
     const { failed } = this;
     return !this.dataExtents.low || this.lastFreedData || this.givesBack ||
       !this.searchedRecently ||
-      (failed.times < FAILED_SEARCHES_MAX && failed.news !== this.coming.news);
+      (failed.times < FAILED_SEARCHES_MAX && failed.changes !== this.coming.changes);
   }
 
   /** Records that a search found no data blocks. The waiting operations rerun immediately. */
-  noteNoDataBlocks(news: number): void {
+  noteNoDataBlocks(changes: number): void {
     const times = this.searchedRecently ? this.failed.times + 1 : 1;
-    Object.assign(this.failed, { times, news, atMs: this.deps.clock.monotonicMs() });
+    Object.assign(this.failed, { times, changes, atMs: this.deps.clock.monotonicMs() });
   }
 
   private get searchedRecently(): boolean {
@@ -344,8 +344,8 @@ export class Trans {
 
   /** A commit that just returned too little space is not repeated until something has changed. */
   private mayHelp(): boolean {
-    if (this.dirty || !this.askedForMore) {
-      this.askedForMore = true;
+    if (this.dirty || !this.requestedMore) {
+      this.requestedMore = true;
       return true;
     }
     return false;

@@ -3,7 +3,7 @@
  *
  * Each mount holds up to 4 GiB of free blocks to allocate from, plus the blocks that it has freed
  * since its last commit. On a small or nearly full volume that may be all the free space. So when a
- * GET_LOG_TREES leaves a mount with almost nothing, the other mounts are asked to commit. Their
+ * GET_LOG_TREES leaves a mount with almost nothing, the other mounts get a commit request. Their
  * gets return the blocks that they have freed, and half of their free blocks go back to the volume
  * for the starved mount's next get.
  *
@@ -23,8 +23,8 @@ const LATELY_MS = 5000;
 export class DataShare {
   /** When mounts were left without blocks, by rid. */
   private readonly dry = new Map<bigint, number>();
-  /** Mounts that were asked to commit, until they have. */
-  private readonly asked = new Set<bigint>();
+  /** Mounts that were sent a commit request, until they commit. */
+  private readonly notified = new Set<bigint>();
 
   constructor(private readonly s: ServerContext, private readonly finalizer: Finalizer) {}
 
@@ -46,12 +46,12 @@ export class DataShare {
   async filled(ours: Ours): Promise<void> {
     const { lt } = ours;
     const { rid } = lt;
-    const wasAsked = this.asked.delete(rid);
+    const wasNotified = this.notified.delete(rid);
     this.dry.delete(rid);
     if (aRootTotal(this.s.core, lt.dataAvail) >= DRY_BLOCKS) return;
     this.dry.set(rid, this.s.clock.monotonicMs());
-    if (wasAsked) return;
-    for (const other of await this.finalizer.askOthers(ours)) this.asked.add(other);
+    if (wasNotified) return;
+    for (const other of await this.finalizer.syncOthers(ours)) this.notified.add(other);
   }
 
   private isDry(rid: bigint): boolean {

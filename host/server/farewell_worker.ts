@@ -81,9 +81,9 @@ export class FarewellWorker {
       (rid) => this.deps.recovering(rid), (rid) => this.deps.connected(rid));
     for (const rid of chosen) await this.deps.reclaim(rid);
     const leaving = new Set(chosen);
-    const answer = this.waiting.filter((w) => leaving.has(w.rid));
+    const granted = this.waiting.filter((w) => leaving.has(w.rid));
     this.waiting = this.waiting.filter((w) => !leaving.has(w.rid));
-    for (const { request } of answer) request.respond(null);
+    for (const { request } of granted) request.respond(null);
     // A member may wait indefinitely. It never commits again, so its open transaction would hold
     // back the change feed and log merges.
     for (const rid of rids) {

@@ -3,8 +3,8 @@
  *
  * A merge may only take trees if every item in them is older than every item written afterwards. So
  * all open trees are finalized before any mount is handed a new one: a mount whose tree has grown
- * asks for its next transaction and is kept waiting here, without the commit, while the others are
- * asked to commit and reach this point too.
+ * requests its next transaction and is kept waiting here, without the commit, while the others are
+ * requested to commit and reach this point too.
  *
  *   ours stored and open --drain--> FINALIZED, a fresh tree in memory
  *        others open --> SYNC_LOG_TREES once per transaction, wait 5..100 ms, check again
@@ -50,7 +50,7 @@ interface OpenTrees {
 }
 
 export class Finalizer {
-  /** Transactions up to this seq have been asked to sync. */
+  /** Transactions up to this seq have been sent a sync request. */
   private lastSyncSeq = 0;
 
   constructor(private readonly s: ServerContext) {}
@@ -192,20 +192,20 @@ export class Finalizer {
     return found;
   }
 
-  /** Asks the open transactions of all other mounts to commit. @returns the rids asked this time */
-  async askOthers(ours: Ours): Promise<bigint[]> {
+  /** Requests a commit from all other open transactions. @returns the rids notified this time */
+  async syncOthers(ours: Ours): Promise<bigint[]> {
     return this.sync((await this.scan(ours)).others);
   }
 
-  /** Asks each transaction once to commit. @returns the rids asked this time */
+  /** Sends each transaction one commit request. @returns the rids notified this time */
   private sync(others: OpenTrees['others']): bigint[] {
     const { commits, log } = this.s;
-    const asked: bigint[] = [];
+    const notified: bigint[] = [];
     for (const { rid, getTransSeq } of others) {
       if (getTransSeq <= this.lastSyncSeq) continue;
       try {
         this.s.send(rid, NET_CMD_SYNC_LOG_TREES, new Uint8Array(0), () => undefined);
-        asked.push(rid);
+        notified.push(rid);
       } catch (e) {
         const err = asScoutfsError(e);
         if (err.errno !== 'ENOTCONN') throw err;
@@ -213,7 +213,7 @@ export class Finalizer {
       }
     }
     this.lastSyncSeq = commits.seq;
-    return asked;
+    return notified;
   }
 
   private async finalizeOurs(tx: Hold, ours: Ours): Promise<void> {

@@ -28,11 +28,11 @@ export interface LivenessDeps {
   /** Sends a request that every mount responds to at once. */
   probe(rid: bigint): void;
   /** Closes the socket of an unresponsive mount. */
-  giveUp(rid: bigint): void;
+  disconnect(rid: bigint): void;
 }
 
 /** A request to a mount that has no response yet. */
-export interface Question {
+export interface OpenRequest {
   readonly rid: bigint;
   /** every mount responds to it at once */
   readonly prompt: boolean;
@@ -41,20 +41,20 @@ export interface Question {
 }
 
 export class Liveness {
-  private readonly open = new Set<Question>();
+  private readonly open = new Set<OpenRequest>();
   private timer: TimerHandle | null = null;
   private stopped = false;
 
   constructor(private readonly d: LivenessDeps) {}
 
-  asked(rid: bigint, prompt: boolean): Question {
+  sent(rid: bigint, prompt: boolean): OpenRequest {
     const q = { rid, prompt, sinceMs: this.d.clock.monotonicMs() };
     this.open.add(q);
     this.watch();
     return q;
   }
 
-  answered(q: Question): void {
+  replied(q: OpenRequest): void {
     this.open.delete(q);
   }
 
@@ -91,7 +91,7 @@ export class Liveness {
       if (q.prompt) (isLate ? silent : probed).add(q.rid);
       else if (isLate) slow.add(q.rid);
     }
-    for (const rid of silent) this.d.giveUp(rid);
+    for (const rid of silent) this.d.disconnect(rid);
     for (const rid of slow) if (!silent.has(rid) && !probed.has(rid)) this.d.probe(rid);
   }
 }

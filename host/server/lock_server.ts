@@ -37,7 +37,7 @@ export function compatible(granted: number, requested: number, sameClient: boole
     || (granted === requested && granted !== LOCK_WRITE);
 }
 
-/** The mode that a conflicting holder is asked to downgrade to. */
+/** The mode that a conflicting holder must downgrade to. */
 export function reduceTo(granted: number, requested: number): number {
   return granted === LOCK_WRITE && requested === LOCK_READ ? LOCK_READ : LOCK_NULL;
 }
@@ -45,10 +45,10 @@ export function reduceTo(granted: number, requested: number): number {
 export interface LockServerDeps<Request> {
   /** Responds to a client's request. */
   grant(rid: bigint, request: Request, lock: Lock): void;
-  /** Asks a client to reduce a grant; a client that is not connected is ignored. */
+  /** Requests that a client reduce a grant; a client that is not connected is ignored. */
   invalidate(rid: bigint, lock: Lock): void;
-  /** Asks a client for its locks from `key` on. */
-  askRecover(rid: bigint, key: Key): void;
+  /** Requests a client's locks from `key` on. */
+  requestRecover(rid: bigint, key: Key): void;
   /** Next value of the server's counter. */
   nextSeq(): number;
   /** Raises the counter to at least `seq`. */
@@ -102,7 +102,7 @@ export class LockServer<Request> {
   private readonly locks = new Map<string, ServerLock<Request>>();
   /** entries of each client in all lists */
   private readonly entries = new Map<bigint, number>();
-  /** the key from which each client was asked to report its locks */
+  /** the key from which each client has to report its locks */
   private readonly reporting = new Map<bigint, Key>();
 
   constructor(private readonly deps: LockServerDeps<Request>) {}
@@ -124,7 +124,7 @@ export class LockServer<Request> {
     this.process(l);
   }
 
-  /** A client has downgraded its grant. @throws EINVAL when it was not asked to */
+  /** A client has downgraded its grant. @throws EINVAL when that was not requested */
   invalidated(rid: bigint, lock: Lock): void {
     if (!lockModesValid(lock)) throw violation('invalid lock mode in a response');
     const l = this.locks.get(nameOf(lock.key));
@@ -146,7 +146,7 @@ export class LockServer<Request> {
 
   /** A client's first greeting: if it may hold locks from the previous server, request them. */
   greeted(rid: bigint): void {
-    if (this.deps.recovering(rid)) this.askReport(rid, keyZeros());
+    if (this.deps.recovering(rid)) this.requestReport(rid, keyZeros());
   }
 
   /** Locks a client holds, ascending; an empty list ends its report. @throws EINVAL, EEXIST */
@@ -164,12 +164,12 @@ export class LockServer<Request> {
       this.get(lock.key).granted.push({ rid, mode: lock.newMode });
       this.deps.raiseSeq(lock.writeSeq);
     }
-    this.askReport(rid, incKey(last.key));
+    this.requestReport(rid, incKey(last.key));
   }
 
-  private askReport(rid: bigint, from: Key): void {
+  private requestReport(rid: bigint, from: Key): void {
     this.reporting.set(rid, from);
-    this.deps.askRecover(rid, from);
+    this.deps.requestRecover(rid, from);
   }
 
   /** Validates a whole report before any of it is applied. */
@@ -230,7 +230,7 @@ export class LockServer<Request> {
     ]);
   }
 
-  /** The waiting requests, each with the holders that were asked to release the lock. */
+  /** The waiting requests, each with the holders that have to release the lock. */
   pending(): Pending[] {
     return [...this.locks.values()].flatMap((l) => {
       const holders = l.invalidated.map((h) => hex16(h.rid)).join(',');
@@ -279,14 +279,14 @@ export class LockServer<Request> {
 
   private invalidateConflicts(l: ServerLock<Request>, want: Wanted<Request>): void {
     const keep: Holder[] = [];
-    const asked: Holder[] = [];
+    const revoked: Holder[] = [];
     for (const h of l.granted) {
-      (compatible(h.mode, want.mode, h.rid === want.rid) ? keep : asked).push(h);
+      (compatible(h.mode, want.mode, h.rid === want.rid) ? keep : revoked).push(h);
     }
-    if (asked.length === 0) return;
+    if (revoked.length === 0) return;
     l.granted = keep;
-    l.invalidated = asked;
-    for (const h of asked) {
+    l.invalidated = revoked;
+    for (const h of revoked) {
       l.stats.invalidations += 1;
       this.deps.invalidate(h.rid, {
         key: l.key, writeSeq: 0, oldMode: h.mode, newMode: reduceTo(h.mode, want.mode),

@@ -1,5 +1,5 @@
 /**
- * The server's side of the open inode map. A client that wants to delete an unlinked inode asks
+ * The server's side of the open inode map. A client that wants to delete an unlinked inode queries
  * which inodes of its group the other mounts have in use.
  *
  *   A --request--> server --request--> every other client --bits--> server --union--> A
@@ -19,8 +19,8 @@ import { errnoError } from '../observe/errors.js';
 export interface OmapServerDeps<Request> {
   /** Responds to the requesting client, which may be gone. */
   respond(rid: bigint, request: Request, map: OpenInoMap): void;
-  /** Asks a client for its bits; one that is not connected is ignored. */
-  ask(rid: bigint, args: OpenInoMapArgs): void;
+  /** Requests a client's bits; one that is not connected is ignored. */
+  request(rid: bigint, args: OpenInoMapArgs): void;
   /** Has a client of the previous server not greeted yet? */
   greetingsOutstanding(): boolean;
 }
@@ -39,7 +39,7 @@ interface Gathering<Request> {
 export class OmapServer<Request> {
   private readonly members = new Set<bigint>();
   private readonly gatherings = new Map<number, Gathering<Request>>();
-  private readonly asking = new Map<bigint, number>();
+  private readonly inFlight = new Map<bigint, number>();
   /** waiting for greetings, oldest first */
   private queued: Gathering<Request>[] = [];
   private nextReqId = 1;
@@ -54,19 +54,19 @@ export class OmapServer<Request> {
   /** A client left or was fenced; one that never connected is fine. */
   remove(rid: bigint): void {
     this.members.delete(rid);
-    this.asking.delete(rid);
+    this.inFlight.delete(rid);
     this.queued = this.queued.filter((g) => g.rid !== rid);
     for (const g of [...this.gatherings.values()]) {
       if (g.rid === rid) this.gatherings.delete(g.args.reqId);
-      else if (g.awaited.delete(rid)) this.finishIfAnswered(g);
+      else if (g.awaited.delete(rid)) this.finishIfComplete(g);
     }
   }
 
   /** A client wants the map of a group. @throws EBADMSG above REQUESTS_MAX */
   request(rid: bigint, request: Request, groupNr: number): void {
-    const asking = (this.asking.get(rid) ?? 0) + 1;
-    if (asking > REQUESTS_MAX) throw errnoError('EBADMSG', 'more open map requests than inodes');
-    this.asking.set(rid, asking);
+    const inFlight = (this.inFlight.get(rid) ?? 0) + 1;
+    if (inFlight > REQUESTS_MAX) throw errnoError('EBADMSG', 'more open map requests than inodes');
+    this.inFlight.set(rid, inFlight);
     this.queued.push({
       rid, request, args: { groupNr, reqId: this.nextReqId++ }, awaited: new Set(),
       bits: Array.from({ length: OPEN_INO_MAP_LE64S }, () => 0n),
@@ -79,7 +79,7 @@ export class OmapServer<Request> {
     const g = this.gatherings.get(map.args.reqId);
     if (g?.awaited.delete(rid) !== true) return;
     g.bits = g.bits.map((b, i) => b | (map.bits[i] ?? 0n));
-    this.finishIfAnswered(g);
+    this.finishIfComplete(g);
   }
 
   /** Recovery of the clients is complete. */
@@ -97,13 +97,13 @@ export class OmapServer<Request> {
   private gather(g: Gathering<Request>): void {
     for (const rid of this.members) if (rid !== g.rid) g.awaited.add(rid);
     this.gatherings.set(g.args.reqId, g);
-    for (const rid of [...g.awaited]) this.deps.ask(rid, g.args);
-    this.finishIfAnswered(g);
+    for (const rid of [...g.awaited]) this.deps.request(rid, g.args);
+    this.finishIfComplete(g);
   }
 
-  private finishIfAnswered(g: Gathering<Request>): void {
+  private finishIfComplete(g: Gathering<Request>): void {
     if (g.awaited.size > 0 || !this.gatherings.delete(g.args.reqId)) return;
-    this.asking.set(g.rid, Math.max(0, (this.asking.get(g.rid) ?? 0) - 1));
+    this.inFlight.set(g.rid, Math.max(0, (this.inFlight.get(g.rid) ?? 0) - 1));
     this.deps.respond(g.rid, g.request, { args: g.args, bits: g.bits });
   }
 }

@@ -109,7 +109,7 @@ export class Quorum {
   private stopping = false;
   private isForced = false;
   private wasLeader = false;
-  private hasNews = false;
+  private hasEvent = false;
   private lastServerEvent = QUORUM_EVENT_BEGIN;
   private done: Promise<void> = Promise.resolve();
 
@@ -134,7 +134,7 @@ export class Quorum {
     this.refusals = new Refusals(d.log, 'quorum', () => d.clock.monotonicMs());
     this.block = new OwnQuorumBlock(d.device, d.fsid, d.rid, d.slotNr, d.again);
     d.server.onChange(() => {
-      this.hasNews = true;
+      this.hasEvent = true;
       this.wake?.();
     });
   }
@@ -233,10 +233,10 @@ export class Quorum {
     const others = d.slots.filter((s) => s !== leader && s.nr !== d.slotNr);
     const needed = Math.max(1, votesNeeded(d.slots.length) - 1);
     if (await reach(d.net, others.map((s) => s.at)) < needed) return false;
-    const askedMs = d.clock.monotonicMs();
-    this.ask(others.map((s) => s.nr));
+    const polledMs = d.clock.monotonicMs();
+    this.poll(others.map((s) => s.nr));
     await d.clock.sleep(OBJECTION_MS);
-    return !prevote.hasObjection(askedMs);
+    return !prevote.hasObjection(polledMs);
   }
 
   private datagram(bytes: Uint8Array, from: Endpoint): void {
@@ -251,7 +251,7 @@ export class Quorum {
     if (this.received.length >= RECEIVED_MAX) return;
     this.counters.inc(RECV_COUNTERS[msg.type] ?? C.quorum_recv_invalid);
     this.traffic.received(msg);
-    this.other?.heard();
+    this.other?.noteMessage();
     if (msg.term === 0) {
       this.preVoted(msg);
       return;
@@ -277,7 +277,7 @@ export class Quorum {
   /** Handles a pre-vote request or response. */
   private preVoted(msg: QuorumMsg): void {
     const nowMs = this.d.clock.monotonicMs();
-    if (msg.type === QUORUM_MSG_VOTE) this.prevote.answered(msg.from, nowMs);
+    if (msg.type === QUORUM_MSG_VOTE) this.prevote.replied(msg.from, nowMs);
     if (msg.type === QUORUM_MSG_HEARTBEAT) this.prevote.objected(nowMs);
     if (msg.type !== QUORUM_MSG_REQUEST_VOTE) return;
     const type = this.isLeader || this.prevote.hasLeader(nowMs)
@@ -289,11 +289,11 @@ export class Quorum {
   private preVote(): boolean {
     const { agent, d } = this;
     const nowMs = d.clock.monotonicMs();
-    if (nowMs < this.askAtMs()) return false;
-    this.prevote.asked(nowMs, this.isOnline());
-    this.other?.asked();
+    if (nowMs < this.pollAtMs()) return false;
+    this.prevote.polled(nowMs, this.isOnline());
+    this.other?.polled();
     const to = d.slots.map((s) => s.nr).filter((nr) => nr !== d.slotNr);
-    this.ask(to);
+    this.poll(to);
     // Packets get lost, so a candidate also repeats its real vote request.
     if (agent.role === 'candidate') {
       this.send({ do: 'send', type: QUORUM_MSG_REQUEST_VOTE, term: agent.term, to });
@@ -313,17 +313,17 @@ export class Quorum {
     const served = await other.readBlock();
     if (served > 0 && served >= term) this.agent.leaderSeen(this.d.clock.monotonicMs());
     // A candidate may lead at once.
-    if (this.otherReadTerm !== term) this.hasNews = true;
+    if (this.otherReadTerm !== term) this.hasEvent = true;
     this.otherReadTerm = term;
   }
 
-  private ask(to: readonly number[]): void {
+  private poll(to: readonly number[]): void {
     this.send({ do: 'send', type: QUORUM_MSG_REQUEST_VOTE, term: 0, to });
   }
 
-  private askAtMs(): number {
+  private pollAtMs(): number {
     return this.isLeader ? Infinity
-      : this.prevote.askAtMs(this.agent.deadlineMs, this.d.heartbeatTimeoutMs());
+      : this.prevote.pollAtMs(this.agent.deadlineMs, this.d.heartbeatTimeoutMs());
   }
 
   /** False if a missing carrier can be the reason why other members are silent. */
@@ -369,8 +369,8 @@ export class Quorum {
         // a read after every datagram, the step without a message, which alone ends a split vote,
         // would never run.
         if (msg !== null && (this.received.length > 0 || this.isTimeUp())) continue;
-        const hasAsked = this.preVote();
-        if (this.other !== null && (hasAsked || this.otherReadTerm !== this.agent.term)) {
+        const hasPolled = this.preVote();
+        if (this.other !== null && (hasPolled || this.otherReadTerm !== this.agent.term)) {
           await this.readOtherBlock(this.other);
         }
       }
@@ -446,12 +446,12 @@ export class Quorum {
 
   /** The oldest datagram; null once the deadline passed or the server's status changed. */
   private async nextMessage(): Promise<QuorumMsg | null> {
-    if (this.isIdle()) await this.sleepUntil(Math.min(this.agent.deadlineMs, this.askAtMs()));
+    if (this.isIdle()) await this.sleepUntil(Math.min(this.agent.deadlineMs, this.pollAtMs()));
     // After a stall timers run before sockets are read: heartbeats may be waiting there.
     if (this.isIdle() && this.isTimeUp()) {
       await this.sleepUntil(this.d.clock.monotonicMs() + 1);
     }
-    this.hasNews = false;
+    this.hasEvent = false;
     return this.received.shift() ?? null;
   }
 
@@ -460,7 +460,7 @@ export class Quorum {
   }
 
   private isIdle(): boolean {
-    return this.received.length === 0 && !this.hasNews && !this.stopping;
+    return this.received.length === 0 && !this.hasEvent && !this.stopping;
   }
 
   private sleepUntil(atMs: number): Promise<void> {

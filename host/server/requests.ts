@@ -89,7 +89,7 @@ export class Requests {
     const n = (this.inProgressOf.get(rid) ?? 0) + 1;
     if (n > IN_PROGRESS_MAX) throw errnoError('EBADMSG', 'too many concurrent requests');
     this.inProgressOf.set(rid, n);
-    const work = this.answer(rid, request).finally(() => {
+    const work = this.reply(rid, request).finally(() => {
       this.inProgress.delete(work);
       const left = (this.inProgressOf.get(rid) ?? 1) - 1;
       if (left === 0) this.inProgressOf.delete(rid);
@@ -103,7 +103,7 @@ export class Requests {
     await Promise.allSettled([...this.inProgress]);
   }
 
-  private async answer(rid: bigint, request: NetRequest): Promise<void> {
+  private async reply(rid: bigint, request: NetRequest): Promise<void> {
     try {
       const handler = this.table[request.cmd];
       if (handler === undefined) {

@@ -126,7 +126,7 @@ export class Server {
   constructor(private readonly deps: ServerDeps) {}
 
   get status(): ServerStatus { return this.state; }
-  /** Why the server stopped by itself, null when it was asked to. */
+  /** Why the server stopped by itself, null when it stopped on request. */
   get failure(): ScoutfsError | null { return this.stopReason; }
   /** Mounts that are connected, for the reserve that df shows. */
   get clientCount(): number { return this.running?.net.clientCount ?? 0; }

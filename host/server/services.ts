@@ -39,8 +39,8 @@ export class ClientServices {
     private readonly net: NetServer, patienceMs: number, lockRecovered: () => void) {
     this.liveness = new Liveness({
       clock: s.clock, patienceMs, isConnected: (rid) => net.isConnected(rid),
-      probe: (rid) => { this.askOpenMap(rid, PROBE_MAP); },
-      giveUp: (rid) => {
+      probe: (rid) => { this.requestOpenMap(rid, PROBE_MAP); },
+      disconnect: (rid) => {
         s.log.warn(`server: ${net.nameOf(rid)} has not responded for ${patienceMs / 1000
         } s: closing its socket`);
         net.breakSocket(rid);
@@ -49,12 +49,12 @@ export class ClientServices {
     this.locks = new LockServer<NetRequest>({
       grant: (_rid, request, lock) => { request.respond(null, encode(LockGrant, lock)); },
       invalidate: (rid, lock) => {
-        this.ask(rid, NET_CMD_LOCK, encode(LockPlain, lock), (payload) => {
+        this.request(rid, NET_CMD_LOCK, encode(LockPlain, lock), (payload) => {
           this.locks.invalidated(rid, decode(LockPlain, payload));
         });
       },
-      askRecover: (rid, key) => {
-        this.ask(rid, NET_CMD_LOCK_RECOVER, keyBytes(key), (payload) => {
+      requestRecover: (rid, key) => {
+        this.request(rid, NET_CMD_LOCK_RECOVER, keyBytes(key), (payload) => {
           this.locks.recoverResponse(rid, decode(LockRecover, payload));
         });
       },
@@ -70,7 +70,7 @@ export class ClientServices {
     });
     this.omap = new OmapServer<NetRequest>({
       respond: (_rid, request, map) => { request.respond(null, encode(OpenInoMap, map)); },
-      ask: (rid, args) => { this.askOpenMap(rid, args); },
+      request: (rid, args) => { this.requestOpenMap(rid, args); },
       greetingsOutstanding: () => recovery.pending(RECOV_GREETING),
     });
   }
@@ -91,10 +91,10 @@ export class ClientServices {
     this.locks.recoveryFinished();
   }
 
-  /** Asks a connected client to commit. One that does not respond in time is disconnected. */
+  /** Sends a commit request to a client. One that does not respond in time is disconnected. */
   requestCommit(rid: bigint): void {
     if (!this.net.isConnected(rid)) return;
-    this.ask(rid, NET_CMD_SYNC_LOG_TREES, new Uint8Array(0), () => undefined);
+    this.request(rid, NET_CMD_SYNC_LOG_TREES, new Uint8Array(0), () => undefined);
   }
 
   /** The server stops. */
@@ -102,25 +102,25 @@ export class ClientServices {
     this.liveness.stop();
   }
 
-  private askOpenMap(rid: bigint, args: OpenInoMapArgs): void {
-    this.ask(rid, NET_CMD_OPEN_INO_MAP, encode(OpenInoMapArgs, args), (payload) => {
+  private requestOpenMap(rid: bigint, args: OpenInoMapArgs): void {
+    this.request(rid, NET_CMD_OPEN_INO_MAP, encode(OpenInoMapArgs, args), (payload) => {
       this.omap.response(rid, decode(OpenInoMap, payload));
     });
   }
 
-  private ask(rid: bigint, cmd: number, payload: Uint8Array,
-    answered: (payload: Uint8Array) => void): void {
-    const question = this.liveness.asked(rid, cmd !== NET_CMD_LOCK);
+  private request(rid: bigint, cmd: number, payload: Uint8Array,
+    replied: (payload: Uint8Array) => void): void {
+    const open = this.liveness.sent(rid, cmd !== NET_CMD_LOCK);
     const done: ResponseFn = (errno, response) => {
-      this.liveness.answered(question);
-      if (errno === null) answered(response);
+      this.liveness.replied(open);
+      if (errno === null) replied(response);
       // ENOTCONN means that the client is being reclaimed. Any other error violates the protocol.
       else if (errno !== 'ENOTCONN') this.net.breakSocket(rid);
     };
     try {
       this.net.send(rid, cmd, payload, done);
     } catch (e) {
-      this.liveness.answered(question);
+      this.liveness.replied(open);
       if (asScoutfsError(e).errno !== 'ENOTCONN') throw e;
     }
   }

@@ -3,7 +3,7 @@
  *
  * A deleted file frees its space in steps: the kernel forgets its inode, the deletion frees its
  * extents, a commit passes them to the server, and the next transaction receives them. Other mounts
- * also hold free blocks, which the server asks them to return. So ENOSPC is returned only when a
+ * also hold free blocks, which they return on server request. So ENOSPC is returned only when a
  * commit after all these steps has brought no space.
  */
 import type { Clock } from '../env/clock.js';
@@ -13,7 +13,7 @@ import type { SpaceComing, Trans } from '../mount/trans.js';
 import type { Counters } from '../observe/counters.js';
 import { C } from '../observe/counters.js';
 
-/** Time for other mounts to commit after the server asked them for free blocks. */
+/** Time for other mounts to commit after the server requested their free blocks. */
 const SHARE_MS = 150;
 const POLL_MS = 10;
 /** Limits the wait for stalled deletions: they may need a lock that the waiter holds. */
@@ -37,15 +37,15 @@ export class SpaceMaker {
 
   private async make(): Promise<void> {
     const { trans, clock } = this;
-    let news = 0;
+    let changes = 0;
     for (let i = 0; i < 2; i++) {
       if (i > 0) await clock.sleep(SHARE_MS);
       await this.removed();
-      news = trans.coming.news;
+      changes = trans.coming.changes;
       await trans.commit();
       if (trans.dataExtents.totalAvail > 0) return;
     }
-    trans.noteNoDataBlocks(news);
+    trans.noteNoDataBlocks(changes);
   }
 
   /** Waits until the space of deleted files is free, or a substantial part of it. */

@@ -9,9 +9,9 @@ import { threadSelf } from '../env/thread.js';
 import { LogMergeWorker } from '../mount/log_merge.js';
 import { SrchCompactWorker } from '../mount/srch_compact.js';
 import { Counters } from '../observe/counters.js';
-import type { MergeThreadData, WorkAnswer, WorkRequest } from './merge_thread.js';
+import type { MergeThreadData, WorkReply, WorkRequest } from './merge_thread.js';
 
-type Self = ThreadSelf<WorkRequest, WorkAnswer, MergeThreadData>;
+type Self = ThreadSelf<WorkRequest, WorkReply, MergeThreadData>;
 
 /** Serves requests with the effects of `env`; resolves when it is ready. */
 export async function runMerges(env: Env, self: Self): Promise<void> {
@@ -19,7 +19,7 @@ export async function runMerges(env: Env, self: Self): Promise<void> {
   const device = await env.openDevice(metaPath);
   const merges = new LogMergeWorker(device, fsid, env.random, memoryBytes);
   const compactions = new SrchCompactWorker(device, merges.core, merges.dirtyMaxBlocks);
-  const work = async ({ what, bytes, armed }: WorkRequest): Promise<WorkAnswer> => {
+  const work = async ({ what, bytes, armed }: WorkRequest): Promise<WorkReply> => {
     const counters = new Counters();
     merges.refreshSize();
     const { completion, error, fired } = what === 'merge' ? await merges.run(bytes, armed)
@@ -33,5 +33,5 @@ export async function runMerges(env: Env, self: Self): Promise<void> {
   });
 }
 
-const self = threadSelf<WorkRequest, WorkAnswer, MergeThreadData>();
+const self = threadSelf<WorkRequest, WorkReply, MergeThreadData>();
 if (self !== null) await runMerges(realEnv, self);

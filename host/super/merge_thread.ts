@@ -30,7 +30,7 @@ export interface WorkRequest {
 }
 
 /** The thread's reply to a request. */
-export interface WorkAnswer {
+export interface WorkReply {
   completion: Uint8Array;
   /** the error for the log; the completion has the ERROR flag */
   error: string | null;
@@ -40,12 +40,12 @@ export interface WorkAnswer {
 }
 
 interface Waiter {
-  resolve(answer: WorkAnswer): void;
+  resolve(reply: WorkReply): void;
   reject(e: Error): void;
 }
 
 export class MergeThread {
-  private thread: Thread<WorkRequest, WorkAnswer> | null = null;
+  private thread: Thread<WorkRequest, WorkReply> | null = null;
   /** Waiters for replies, in request order. */
   private readonly waiting: Waiter[] = [];
 
@@ -75,24 +75,24 @@ export class MergeThread {
   private async work(what: WorkRequest['what'], bytes: Uint8Array): Promise<Uint8Array> {
     this.thread ??= this.start();
     const thread = this.thread;
-    const answer = await new Promise<WorkAnswer>((resolve, reject) => {
+    const reply = await new Promise<WorkReply>((resolve, reject) => {
       this.waiting.push({ resolve, reject });
       thread.post({ what, bytes, armed: this.triggers.list() });
     });
-    this.counters.addSnapshot(answer.counters);
-    for (const name of answer.fired) this.triggers.fires(name);
-    if (answer.error !== null) this.failed(what, answer.error);
-    return answer.completion;
+    this.counters.addSnapshot(reply.counters);
+    for (const name of reply.fired) this.triggers.fires(name);
+    if (reply.error !== null) this.failed(what, reply.error);
+    return reply.completion;
   }
 
-  private start(): Thread<WorkRequest, WorkAnswer> {
+  private start(): Thread<WorkRequest, WorkReply> {
     const { metaDevice, metaSuper: sb } = this.vol;
     const data: MergeThreadData = {
       metaPath: metaDevice.path, fsid: sb.hdr.fsid, memoryBytes: this.vol.memory.mergeBytes,
     };
-    const thread = this.env.startThread<WorkRequest, WorkAnswer>(
+    const thread = this.env.startThread<WorkRequest, WorkReply>(
       programUrl('super/merge_main.js'), data);
-    thread.onMessage((answer) => { this.waiting.shift()?.resolve(answer); });
+    thread.onMessage((reply) => { this.waiting.shift()?.resolve(reply); });
     thread.onEnd((error) => {
       if (this.thread === thread) this.thread = null;
       const e = error ?? errnoError('ECONNABORTED', 'the merge thread ended');

@@ -7,7 +7,7 @@
  * `destroy` only releases resources. Source: client.md 6, 7; super.md 4, 7.
  */
 import { Core } from '../core/core.js';
-import { CoreItems } from '../core/item_face.js';
+import { CoreItems } from '../core/item_api.js';
 import { ITEM_WINDOWS } from '../core/item_exports.js';
 import type { LockPtr } from '../core/items.js';
 import {
@@ -119,7 +119,7 @@ export class MountClient {
   private metaBlocks = 0;
   /** Why the member no longer takes part in elections. */
   private memberLost: Pending | null = null;
-  private giveUpStart: ((error: ScoutfsError) => void) | null = null;
+  private failStart: ((error: ScoutfsError) => void) | null = null;
   private unmounting = false;
   private forced = false;
 
@@ -144,16 +144,16 @@ export class MountClient {
       silenceTimeoutMs: options.tcpKeepaliveTimeoutMs,
       ownServer: presentSlots(sb.qconf).find((s) => s.nr === options.quorumSlotNr)?.at ?? null,
       findServer: () => findServer(metaDevice, dataDevice, sb.fmtVers),
-      lookupFailed: (e, times) => { if (times >= LOOKUP_FAILURES_MAX) this.giveUpStart?.(e); },
+      lookupFailed: (e, times) => { if (times >= LOOKUP_FAILURES_MAX) this.failStart?.(e); },
       beforeBlockRefs: () => { this.refreshSizes(); },
       shareBlocks: (blocks) => { this.shown.show(blocks); },
       unreachable: (at) => { this.member?.leaderUnreachable(at); },
       isMounted: () => lookup.isMounted(),
       handlers: {
         grant: (lock) => { this.locks.grant(lock); },
-        invalidate: (lock, answer) => { this.locks.invalidate(lock, answer); },
+        invalidate: (lock, reply) => { this.locks.invalidate(lock, reply); },
         recoverLocks: (key) => this.locks.recover(key),
-        openInoMap: (args) => this.openMap.answer(args),
+        openInoMap: (args) => this.openMap.reply(args),
         syncLogTrees: () => { this.syncLogTrees(); },
       },
     });
@@ -218,24 +218,24 @@ export class MountClient {
    * @throws the failure; EINTR if cancelled
    */
   async start(givingUp?: AbortSignal): Promise<void> {
-    const startFailed = new Promise<never>((_, reject) => { this.giveUpStart = reject; });
-    const giveUp = (): void => {
+    const startFailed = new Promise<never>((_, reject) => { this.failStart = reject; });
+    const cancel = (): void => {
       const [first] = this.client.pending();
-      this.giveUpStart?.(errnoError('EINTR', `cancelled ${String(givingUp?.reason)}${
+      this.failStart?.(errnoError('EINTR', `cancelled ${String(givingUp?.reason)}${
         first === undefined ? '' : ` while waiting: ${first.text}`}`));
     };
     const start = async (): Promise<void> => {
       await this.startOwnMember();
       // Listen only now: a member that has begun to start must be stopped cleanly.
-      givingUp?.addEventListener('abort', giveUp);
-      if (givingUp?.aborted === true) giveUp();
+      givingUp?.addEventListener('abort', cancel);
+      if (givingUp?.aborted === true) cancel();
       else await this.bringUp();
     };
     try {
       await Promise.race([start(), startFailed]);
     } finally {
-      givingUp?.removeEventListener('abort', giveUp);
-      this.giveUpStart = null;
+      givingUp?.removeEventListener('abort', cancel);
+      this.failStart = null;
     }
   }
 
@@ -401,7 +401,7 @@ export class MountClient {
           kind: 'member', sinceMs: this.env.clock.monotonicMs(),
           text: `this mount no longer takes part in elections: ${e.message}`,
         };
-        this.giveUpStart?.(e);
+        this.failStart?.(e);
       },
     });
     files.show(member);
@@ -416,7 +416,7 @@ export class MountClient {
   private serverFailed(e: ScoutfsError): void {
     this.serverFailures += 1;
     if (this.serverFailures < SERVER_STARTS_MAX) return;
-    this.giveUpStart?.(new ScoutfsError('NO_SERVER', e.errno, {
+    this.failStart?.(new ScoutfsError('NO_SERVER', e.errno, {
       message: `no server can run: ${e.message}`, cause: e,
     }));
   }

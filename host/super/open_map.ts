@@ -43,12 +43,12 @@ export class MountOpenMap implements OpenMap {
     const writeSeq = this.locks.writeSeqOf(ptr);
     const known = this.known.get(group);
     if (known?.writeSeq === writeSeq) return known.bits;
-    return this.ask(group, writeSeq);
+    return this.request(group, writeSeq);
   }
 
   /** Responds to the server immediately, whatever locks are held. */
-  answer(args: OpenInoMapArgs): OpenInoMap {
-    return this.map.answer(args);
+  reply(args: OpenInoMapArgs): OpenInoMap {
+    return this.map.reply(args);
   }
 
   /** What an orphan scan reads: the merged file system tree, roots sampled once per pass. */
@@ -71,7 +71,7 @@ export class MountOpenMap implements OpenMap {
     this.known.delete(group);
   }
 
-  private async ask(group: number, writeSeq: number): Promise<RemoteOpen> {
+  private async request(group: number, writeSeq: number): Promise<RemoteOpen> {
     const bits = await this.requestGroup(group);
     if (this.known.size > KNOWN_MAX) this.known.clear();
     this.known.set(group, { writeSeq, bits });

@@ -4,14 +4,14 @@
  */
 import t from 'tap';
 import * as F from '../../host/core/format.js';
-import type { Answer } from '../../host/cli/cluster_view.js';
+import type { MountReply } from '../../host/cli/cluster_view.js';
 import { clusterLines, clustersOf } from '../../host/cli/cluster_view.js';
 import { viewOf } from '../../host/net/messages.js';
 import { hex16 } from '../../host/observe/log.js';
 import { memberLine } from '../../host/super/members.js';
 
 function answer(rid: bigint, slot: number | null, files: Record<string, string> | null,
-  over: Partial<Answer['mount']> & { stopped?: boolean } = {}): Answer {
+  over: Partial<MountReply['mount']> & { stopped?: boolean } = {}): MountReply {
   const { stopped, ...mount } = over;
   return {
     stopped: stopped ?? false,

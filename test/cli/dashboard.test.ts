@@ -5,7 +5,7 @@
 import t from 'tap';
 import { Feed } from '../../host/cli/dashboard/feed.js';
 import { Pages } from '../../host/cli/dashboard/pages.js';
-import { PAGE_FOLDER } from '../../host/cli/commands/dashboard.js';
+import { PAGE_DIR } from '../../host/cli/commands/dashboard.js';
 import { TrackLog, changeBetween, quantile, together } from '../../host/cli/dashboard/track.js';
 import type { Reading } from '../../host/cli/dashboard/track.js';
 import { realClock } from '../../host/env/clock.js';
@@ -70,7 +70,7 @@ function fakeFeed(): Feed {
   };
   return new Feed({
     clock: realClock, mounts: () => [mount],
-    ask: async () => ({ mount, stopped: false, files: new Map([
+    query: async () => ({ mount, stopped: false, files: new Map([
       ['quorum/status', 'term 3\nrole 2 (leader)\n'], ['quorum/is_leader', '1'],
       ['debug/members', `slot 0 addr ${word} state leader rid 00000000000000ab term 3\n`],
       ['debug/mounts', `rid 00000000000000ab addr 1.2.3.4:5 quorum 1 state ${word}\n`],
@@ -84,22 +84,22 @@ function fakeFeed(): Feed {
 }
 
 t.test('who gets the page', async (t) => {
-  const pages = new Pages(PAGE_FOLDER, 'secret', fakeFeed());
-  t.match(await pages.answer('/secret/', '127.0.0.1:80'), { status: 200, type: /^text\/html/ });
-  t.match(await pages.answer('/secret/', 'localhost:8000'), { status: 200 }, 'through a tunnel');
-  t.match(await pages.answer('/secret/state/0', 'localhost'),
+  const pages = new Pages(PAGE_DIR, 'secret', fakeFeed());
+  t.match(await pages.reply('/secret/', '127.0.0.1:80'), { status: 200, type: /^text\/html/ });
+  t.match(await pages.reply('/secret/', 'localhost:8000'), { status: 200 }, 'through a tunnel');
+  t.match(await pages.reply('/secret/state/0', 'localhost'),
     { status: 200, type: 'application/json' });
   for (const [path, host] of [['/', 'localhost'], ['/secret', 'localhost'],
     ['/Secret/', 'localhost'], ['//', 'localhost'], ['/secret/../x', 'localhost'], ['/secret/x.js', 'localhost'],
     ['/secret/', 'evil.example:80'], ['/secret/', ''], ['/secret/', 'localhost.evil.example']]) {
-    t.match(await pages.answer(path ?? '', host ?? ''), { status: 404 }, `${path} of ${host}`);
+    t.match(await pages.reply(path ?? '', host ?? ''), { status: 404 }, `${path} of ${host}`);
   }
 });
 
 t.test('names stay text', { skip: skipWithoutBrowser() }, async (t) => {
   const feed = fakeFeed();
   await feed.start();
-  const pages = new Pages(PAGE_FOLDER, 'secret', feed);
+  const pages = new Pages(PAGE_DIR, 'secret', feed);
   const server = await pages.serve({ host: '127.0.0.1', port: 0 });
   const page = await Browser.start();
   t.teardown(async () => {

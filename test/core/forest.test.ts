@@ -5,7 +5,7 @@
 import fc from 'fast-check';
 import t from 'tap';
 import { ITEM_WINDOWS } from '../../host/core/item_exports.js';
-import { KeyWindow } from '../../host/core/item_face.js';
+import { KeyWindow } from '../../host/core/item_api.js';
 import { ABSENT } from '../../host/core/items.js';
 import type { WideKey } from '../../host/core/items.js';
 import { Rec } from '../../host/core/trees.js';

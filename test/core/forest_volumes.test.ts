@@ -10,7 +10,7 @@ import type { Test } from 'tap';
 import { Core } from '../../host/core/core.js';
 import { BtreeRoot, LogMergeStatus, SuperBlock } from '../../host/core/format.js';
 import { ITEM_WINDOWS } from '../../host/core/item_exports.js';
-import { CoreItems, KeyWindow } from '../../host/core/item_face.js';
+import { CoreItems, KeyWindow } from '../../host/core/item_api.js';
 import { ABSENT } from '../../host/core/items.js';
 import type { WideKey } from '../../host/core/items.js';
 import { Rec, TreeReader } from '../../host/core/trees.js';

@@ -4,7 +4,7 @@
  */
 import t from 'tap';
 import { Core } from '../../host/core/core.js';
-import { CoreItems } from '../../host/core/item_face.js';
+import { CoreItems } from '../../host/core/item_api.js';
 import { ITEM_WINDOWS } from '../../host/core/item_exports.js';
 import { inodeLockRange, keyBytes } from '../../host/core/keys.js';
 import {

@@ -20,7 +20,7 @@ async function served() {
     return Promise.resolve(kernel.size === null ? null : { size: kernel.size, refresh });
   };
   const { device, vfs, ino, send, lastUnique, loseLock } =
-    await simSession({ look, isBusy: () => Promise.resolve(false) });
+    await simSession({ probe: look, isBusy: () => Promise.resolve(false) });
   /** @returns what tells the length of the answer so much later, its error, or that it waits */
   const ask = (opcode: number, ...parts: Parameters<typeof body>) => {
     const answer = send(TID, opcode, ino, ...parts);

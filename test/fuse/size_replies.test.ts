@@ -19,7 +19,7 @@ const [A, B, C] = [11, 12, 13];
 async function served() {
   const busy = new Set([A]);
   const { device, vfs, ino, send, loseLock } = await simSession({
-    look: () => Promise.resolve(null), isBusy: (tid) => Promise.resolve(busy.has(tid)),
+    probe: () => Promise.resolve(null), isBusy: (tid) => Promise.resolve(busy.has(tid)),
   });
   send(B, OP.OPENDIR, ROOT, 0, 0);
   let grownBytes = 0;

@@ -207,7 +207,7 @@ t.test('lock requests and reports that no client sends', async (t) => {
   const recovering = new Set([RID]);
   let seq = 5;
   const locks = new LockServer<number>({
-    grant: () => undefined, invalidate: () => undefined, askRecover: () => undefined,
+    grant: () => undefined, invalidate: () => undefined, requestRecover: () => undefined,
     nextSeq: () => ++seq, raiseSeq: (n) => { seq = Math.max(seq, n); },
     seqIsPossible: (n) => n <= seq + 2 ** 32,
     recovering: (rid) => rid === undefined ? recovering.size > 0 : recovering.has(rid),

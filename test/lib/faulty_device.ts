@@ -267,7 +267,7 @@ async function main(dir: string, images: Record<string, string>): Promise<void> 
   const device = openFuseDevice(fd);
   const server = new Server(device, Object.keys(images), Object.values(images));
   device.start({ request: (slot) => { server.request(slot); }, served: () => undefined,
-    idle: () => false, spareMoment: () => false, end: () => { process.exit(0); } });
+    idle: () => false, doIdleWork: () => false, end: () => { process.exit(0); } });
   process.on('message', (m: Told) => {
     server.setMode(m);
     process.send?.({} satisfies Says);

@@ -5,7 +5,7 @@
 import type { Core } from '../../host/core/core.js';
 import { NEED_BLOCK } from '../../host/core/core.js';
 import { ITEM_WINDOWS } from '../../host/core/item_exports.js';
-import { CoreItems, KeyWindow } from '../../host/core/item_face.js';
+import { CoreItems, KeyWindow } from '../../host/core/item_api.js';
 import { Key } from '../../host/core/format.js';
 import type { WideKey } from '../../host/core/items.js';
 import { Rec } from '../../host/core/trees.js';

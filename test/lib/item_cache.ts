@@ -4,7 +4,7 @@
  */
 import { Core } from '../../host/core/core.js';
 import { randomFrom } from '../../host/env/random.js';
-import { CoreItems, KeyWindow } from '../../host/core/item_face.js';
+import { CoreItems, KeyWindow } from '../../host/core/item_api.js';
 import { ITEM_WINDOWS } from '../../host/core/item_exports.js';
 import type { WideKey } from '../../host/core/items.js';
 import { seeded } from './core.js';

@@ -3,7 +3,7 @@
  * mount does: writes items into its log tree, frees and allocates blocks, commits.
  */
 import { Core } from '../../host/core/core.js';
-import { KeyWindow } from '../../host/core/item_face.js';
+import { KeyWindow } from '../../host/core/item_api.js';
 import { ITEM_WINDOWS } from '../../host/core/item_exports.js';
 import { BtreeRoot, FS_ZONE, INODE_TYPE, LogTrees, MOUNTED_CLIENT_ZONE, type Key } from
   '../../host/core/format.js';

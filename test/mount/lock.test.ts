@@ -224,7 +224,7 @@ t.test('the open map as upstream', async (t) => {
       if (m?.[1] === 'cache') omap.set(Number(m[2]));
       else if (m?.[1] === 'evict') omap.clear(Number(m[2]));
       else {
-        const map = omap.answer({ groupNr: s.group ?? 0, reqId: s.req_id ?? 0 });
+        const map = omap.reply({ groupNr: s.group ?? 0, reqId: s.req_id ?? 0 });
         const bits = Array.from({ length: 1024 }, (_, i) => i).filter((i) => omapTest(map.bits, i));
         t.strictSame({ bits, ...map.args }, {
           bits: s.sent[0]?.bits, groupNr: s.sent[0]?.group, reqId: s.sent[0]?.req_id });

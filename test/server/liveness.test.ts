@@ -2,7 +2,7 @@
  * Mounts that reply promptly, that are legitimately slow, and that never reply.
  */
 import t from 'tap';
-import type { Question } from '../../host/server/liveness.js';
+import type { OpenRequest } from '../../host/server/liveness.js';
 import { Liveness } from '../../host/server/liveness.js';
 import { SimClock } from '../lib/simclock.js';
 
@@ -20,10 +20,10 @@ class World {
     isConnected: (rid) => !this.away.has(rid),
     probe: (rid) => {
       this.told.push(`probe ${rid}`);
-      const q = this.liveness.asked(rid, true);
-      if (this.alive) this.liveness.answered(q);
+      const q = this.liveness.sent(rid, true);
+      if (this.alive) this.liveness.replied(q);
     },
-    giveUp: (rid) => {
+    disconnect: (rid) => {
       this.told.push(`give up ${rid}`);
       this.away.add(rid);
     },
@@ -37,17 +37,17 @@ class World {
 
 t.test('an answer in time', async (t) => {
   const w = new World();
-  const q = w.liveness.asked(RID, true);
+  const q = w.liveness.sent(RID, true);
   await w.clock.advance(PATIENCE_MS - 1);
-  w.liveness.answered(q);
+  w.liveness.replied(q);
   await w.clock.advance(10 * PATIENCE_MS);
   t.strictSame(w.told, []);
 });
 
 t.test('no answer: the socket goes, and the next one gets as long', async (t) => {
   const w = new World();
-  w.liveness.asked(RID, true);
-  w.liveness.answered(w.liveness.asked(8n, true));
+  w.liveness.sent(RID, true);
+  w.liveness.replied(w.liveness.sent(8n, true));
   await w.clock.advance(PATIENCE_MS - 1);
   t.strictSame(w.told, []);
   await w.clock.advance(PATIENCE_MS / 4 + 1);
@@ -63,7 +63,7 @@ t.test('no answer: the socket goes, and the next one gets as long', async (t) =>
 
 t.test('what may take long is no reason, as long as something is answered', async (t) => {
   const w = new World();
-  const q: Question = w.liveness.asked(RID, false);
+  const q: OpenRequest = w.liveness.sent(RID, false);
   await w.clock.advance(5 * PATIENCE_MS);
   t.ok(w.told.length >= 10, 'it is asked again and again');
   t.strictSame([...new Set(w.told)], [`probe ${RID}`]);
@@ -72,9 +72,9 @@ t.test('what may take long is no reason, as long as something is answered', asyn
   await w.clock.advance(2 * PATIENCE_MS);
   t.strictSame(w.told, [`probe ${RID}`, `give up ${RID}`], 'one open probe is enough');
   w.back(RID);
-  w.liveness.answered(q);
+  w.liveness.replied(q);
   w.liveness.stop();
-  w.liveness.asked(RID, true);
+  w.liveness.sent(RID, true);
   await w.clock.advance(5 * PATIENCE_MS);
   t.equal(w.told.length, 2, 'a server that has stopped asks nobody');
 });

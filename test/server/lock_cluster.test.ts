@@ -129,7 +129,7 @@ class Cluster {
           });
         }));
       },
-      askRecover: (rid, key) => {
+      requestRecover: (rid, key) => {
         this.pipes[Number(rid)]?.toClient.push(current(() => {
           const locks = this.clients[Number(rid)]?.recover(key) ?? [];
           this.pipes[Number(rid)]?.toServer.push(current(() => {

@@ -105,7 +105,7 @@ t.test('the lock service', async (t) => {
           new: MODES[l.newMode],
         });
       },
-      askRecover: (rid, key) => {
+      requestRecover: (rid, key) => {
         sent.push({
           to: Number(rid), msg: 'recover', first: Number(key.first), fourth: key.fourth,
           zone: key.zone,
@@ -151,7 +151,7 @@ t.test('the lock service', async (t) => {
 
 t.test('reports of clients not in recovery are errors', async (t) => {
   const service = new LockServer<number>({
-    grant: () => undefined, invalidate: () => undefined, askRecover: () => undefined,
+    grant: () => undefined, invalidate: () => undefined, requestRecover: () => undefined,
     nextSeq: () => 1, raiseSeq: () => undefined, seqIsPossible: () => true, recovering: () => false,
     recovered: () => undefined,
   });
@@ -182,7 +182,7 @@ t.test('the open map service', async (t) => {
           req_id: map.args.reqId, bits: nrsOf(map.bits), error: 0,
         });
       },
-      ask: (rid, args) => {
+      request: (rid, args) => {
         sent.push({ to: Number(rid), msg: 'request', group: args.groupNr, req_id: args.reqId });
       },
       greetingsOutstanding: () => recov.pending(RECOV_GREETING),

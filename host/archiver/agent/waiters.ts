@@ -2,7 +2,7 @@
  * Serves the processes of this mount that are blocked on offline data.
  *
  * The segment that a process waits for comes first. The rest of its file follows in the
- * background, and so does the rest of a container that several processes have asked for.
+ * background, and so does the rest of a container that several processes have requested.
  *
  * Invariant: serving a waiter never waits for an xattr change of a user's file. A blocked writer
  * holds the kernel's inode lock, so such a change would wait for that very waiter.

@@ -3,7 +3,7 @@
  * overwritten with contents that have no copy yet.
  *
  * It reads all parts once, oldest first, and keeps only the inodes that have a name which occurs in
- * the path. The result is a hint: the caller loads a snapshot of that part and looks again.
+ * the path. The result is a hint: the caller loads a snapshot of that part and checks again.
  */
 import type { Inode, Link } from './line.js';
 import { ROOT_INO, decodeLine, inoOfLine, typeOf } from './line.js';

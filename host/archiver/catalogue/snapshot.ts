@@ -137,7 +137,7 @@ export class Snapshot {
 
   /**
    * The entries that a walk from the root does not reach, named after their inode numbers.
-   * The caller walks each of them with the same `visited` before it asks for the next.
+   * The caller walks each of them with the same `visited` before it requests the next.
    */
   async *strays(visited: InoBitmap): AsyncGenerator<Entry, void, undefined> {
     for await (const lines of this.unplaced.read()) {

@@ -1,6 +1,6 @@
 /**
  * Finds the files that need a container. Deleting a file removes its references, so a search for
- * the reference gives the answer and no list of deletions is needed.
+ * the reference decides it and no list of deletions is needed.
  *
  * A search sees committed changes only. Before acting on an empty result, the caller reads the
  * ledger and then calls `State.settle`.

@@ -2,7 +2,7 @@
  * Verifies copies, and finds objects on a target that the volume does not know.
  *
  * Invariants
- *   - an unreachable target says nothing about its objects: only a missing object or wrong bytes
+ *   - an unreachable target proves nothing about its objects: only a missing object or wrong bytes
  *     mark a copy bad
  *   - unknown objects are reported and never deleted
  */

@@ -5,7 +5,7 @@
  *   - requests go only to the configured endpoint; a redirect is an error
  *   - every body has a signed Content-MD5, so the payload itself need not be hashed for signing
  *   - text from the server has the keys removed before it reaches an error
- *   - an error is `missing` only if the server says so in the S3 protocol, not through a proxy page
+ *   - an error is `missing` only if the server reports it in the S3 protocol, not in a proxy page
  */
 import { createHash } from 'node:crypto';
 import type { XmlElement } from '@rgrove/parse-xml';

@@ -21,25 +21,25 @@ export class Watchdog {
   /** The result of `call`. @throws down on timeout or close; the call itself is not stopped */
   wait<T>(what: string, call: Promise<T>): Promise<T> {
     return new Promise((resolve, reject) => {
-      const giveUp = (why: string): void => {
-        this.waiting.delete(giveUp);
+      const abandon = (why: string): void => {
+        this.waiting.delete(abandon);
         timer.cancel();
         this.stuck++;
         reject(new TargetError('down', this.target, `${what}: ${why}`));
       };
       const timer = this.clock.after(this.timeoutMs,
-        () => { giveUp(`no progress for ${this.timeoutMs / 1000} s`); });
-      this.waiting.add(giveUp);
+        () => { abandon(`no progress for ${this.timeoutMs / 1000} s`); });
+      this.waiting.add(abandon);
       void call.then(resolve, reject).then(() => {
         timer.cancel();
-        if (!this.waiting.delete(giveUp)) this.stuck--;
+        if (!this.waiting.delete(abandon)) this.stuck--;
       });
-      if (this.isClosed) giveUp('closed');
+      if (this.isClosed) abandon('closed');
     });
   }
 
   close(): void {
     this.isClosed = true;
-    for (const giveUp of this.waiting) giveUp('closed');
+    for (const abandon of this.waiting) abandon('closed');
   }
 }

@@ -37,7 +37,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     await importLedgers(deps, snapshot, (done) => { progress.count('containers', done); });
   const records = await importRecords(deps, snapshot,
     (done) => { progress.update('comparing', done, snapshot.size, 'names'); });
-  progress.say('checking the containers');
+  progress.print('checking the containers');
   const missing = await markMissingCopies(deps, store.reachable);
   const parts = await takeOver(deps, store);
   progress.stop();

@@ -123,7 +123,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   });
   await writer.setTopProject(root);
   const strays = await createTree(writer, snapshot, root);
-  progress.say('checking the containers');
+  progress.print('checking the containers');
   const missing = await markMissingCopies(recovery.deps(volume), store.reachable);
   // No user may write in the transaction whose number the records have as their data_seq.
   await volume.sync();

@@ -28,7 +28,7 @@ async function once(args: Args, io: CommandIo): Promise<number> {
       if (stats.readBytes < stats.plannedBytes) {
         showBytes(progress, 'copying', stats.readBytes, stats.plannedBytes);
       } else {
-        progress.say(`copied ${c.copiedFiles} files, released ${c.releasedFiles}`);
+        progress.print(`copied ${c.copiedFiles} files, released ${c.releasedFiles}`);
       }
     }, () => runOnce(ctx, { noStage: args.flag('no-stage') }));
     io.out(`copied ${amountText({ files: c.copiedFiles, bytes: c.copiedBytes })}; released ${
@@ -45,7 +45,7 @@ async function once(args: Args, io: CommandIo): Promise<number> {
 export const runCommand = archiveCommand({
   name: 'run',
   args: [],
-  description: 'Run the agent: copy, release, stage, verify and repair as the policy says',
+  description: 'Run the agent: copy, release, stage, verify and repair according to the policy',
   options: [
     { long: 'once', description: 'Do all work that is due and exit; status 1 if some is left' },
     { long: 'no-stage',

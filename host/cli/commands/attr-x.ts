@@ -7,7 +7,7 @@
  * Spec: cli.md 1.4, attrx.md.
  */
 import type { AttributeName, Attributes, NewAttributes, Timestamp } from '../../archive/file.js';
-import { saying, withFile } from '../mounted.js';
+import { explain, withFile } from '../mounted.js';
 import type { Args, CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { parseInRange, parseSize64, parseTimespec, parseU64 } from '../values.js';
@@ -62,7 +62,7 @@ export const getAttrXCommand: CommandSpec = {
     const chosen = ATTRS.filter(({ long }) => args.flag(long));
     const wanted = chosen.length === 0 ? ATTRS : chosen;
     const file = args.positional(0);
-    const got = await withFile(file, 'r', (f) => saying(`attr_x ioctl failed on '${file}'`,
+    const got = await withFile(file, 'r', (f) => explain(`attr_x ioctl failed on '${file}'`,
       () => f.attributes(...wanted.map(({ name }) => name))));
     for (const { long, name } of wanted) {
       io.out(wanted.length === 1 ? text(got[name]) : `${long}: ${text(got[name])}`);
@@ -117,7 +117,7 @@ export const setAttrXCommand: CommandSpec = {
     const file = args.positional(0);
     const wanted = newAttributes(args);
     if (ATTRS.some(({ long }) => args.flag(long))) {
-      await withFile(file, 'r', (f) => saying(`attr_x ioctl failed on '${file}'`,
+      await withFile(file, 'r', (f) => explain(`attr_x ioctl failed on '${file}'`,
         () => f.setAttributes(wanted)));
     }
     io.result({ set: ATTRS.filter(({ name }) => name in wanted).map(({ long }) => long) });
@@ -156,7 +156,7 @@ export const setattrCommand: CommandSpec = {
       ctime: ctime === undefined ? ZERO : parseTimespec(ctime),
       crtime: crtime === undefined ? ZERO : parseTimespec(crtime), dataVersion, size, offline,
     };
-    await withFile(file, 'r+', (f) => saying(`setattr_more ioctl failed on '${file}'`,
+    await withFile(file, 'r+', (f) => explain(`setattr_more ioctl failed on '${file}'`,
       () => f.setAttributesMore(wanted)));
     io.result({ size, data_version: dataVersion, offline });
     return 0;

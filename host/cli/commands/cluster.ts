@@ -11,7 +11,7 @@ import { CONTROL_TIMEOUT_MS, readControl } from '../../env/os/control_access.js'
 import type { MountInfo } from '../../env/os/rundir.js';
 import { controlDirOf, listMounts, mountAt, runRoot } from '../../env/os/rundir.js';
 import { errnoError } from '../../observe/errors.js';
-import type { Answer } from '../cluster_view.js';
+import type { MountReply } from '../cluster_view.js';
 import { CLUSTER_FILES, clusterLines, clustersOf } from '../cluster_view.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { pathOf } from './umount.js';
@@ -28,7 +28,7 @@ export function isStopped(pid: number): boolean {
 }
 
 /** The live mounts to query. @throws ENOENT, EINVAL when there are none */
-function mountsToAsk(dir: string | undefined): MountInfo[] {
+function mountsToQuery(dir: string | undefined): MountInfo[] {
   if (dir !== undefined) {
     const mount = mountAt(pathOf(dir));
     if (mount === undefined) throw errnoError('EINVAL', `${dir}: no volume is mounted here`);
@@ -41,7 +41,7 @@ function mountsToAsk(dir: string | undefined): MountInfo[] {
   return mounts;
 }
 
-async function ask(mount: MountInfo): Promise<Answer> {
+async function query(mount: MountInfo): Promise<MountReply> {
   // A stopped process cannot respond, so do not wait for it.
   const stopped = isStopped(mount.pid);
   const files = stopped ? null
@@ -50,7 +50,7 @@ async function ask(mount: MountInfo): Promise<Answer> {
 }
 
 async function run(args: Args, io: CommandIo): Promise<number> {
-  const clusters = clustersOf(await Promise.all(mountsToAsk(args.optional(0)).map(ask)));
+  const clusters = clustersOf(await Promise.all(mountsToQuery(args.optional(0)).map(query)));
   clusters.forEach((c, i) => {
     if (i > 0) io.out('');
     for (const line of clusterLines(c)) io.out(line);

@@ -29,7 +29,7 @@ function valueOf(name: string): Value {
   const plain = name.replace(/[[\].]/g, '');
   if (/^[a-z0-9_]+(\|[a-z0-9_]+)+$/.test(plain)) return { kind: 'choice', words: plain.split('|') };
   if (plain === 'OPTIONS') return { kind: 'options' };
-  return { kind: /FILE|DEVICE|DIR|PATH|FOLDER/.test(plain) ? 'path' : 'other' };
+  return { kind: /FILE|DEVICE|DIR|PATH/.test(plain) ? 'path' : 'other' };
 }
 
 function takesMount(c: CommandSpec): boolean {

@@ -12,7 +12,7 @@ import type { MountInfo } from '../../env/os/rundir.js';
 import { controlDirOf, listMounts, mountAt } from '../../env/os/rundir.js';
 import { packageUrl } from '../../env/paths.js';
 import { errnoError } from '../../observe/errors.js';
-import type { Answer } from '../cluster_view.js';
+import type { MountReply } from '../cluster_view.js';
 import { CLUSTER_FILES } from '../cluster_view.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { examine } from './doctor.js';
@@ -26,9 +26,9 @@ const LOOPBACK = '127.0.0.1';
 const TOKEN_BYTES = 16;
 const PORT_MAX = 65535;
 /** The longest that one slow mount may delay an update. */
-const ANSWER_LIMIT_MS = 1500;
+const REPLY_LIMIT_MS = 1500;
 /** Where scripts/bundle.js puts the page. */
-export const PAGE_FOLDER = packageUrl('dist/program/page/');
+export const PAGE_DIR = packageUrl('dist/program/page/');
 
 function newToken(random: Random): string {
   return Buffer.from(random.bytes(TOKEN_BYTES)).toString('hex');
@@ -38,14 +38,14 @@ function newToken(random: Random): string {
 const READ = '[ -e "$1/debug/summary" ] || exec echo null; exec cat "$1/debug/summary"';
 
 async function read(dir: string): Promise<ReadonlyMap<string, string> | null> {
-  const text = await runBounded(READ, [dir], ANSWER_LIMIT_MS);
+  const text = await runBounded(READ, [dir], REPLY_LIMIT_MS);
   if (text === null) return null;
   const texts = JSON.parse(text.toString()) as Record<string, string> | null;
-  return texts === null ? readControl(dir, CLUSTER_FILES, ANSWER_LIMIT_MS)
+  return texts === null ? readControl(dir, CLUSTER_FILES, REPLY_LIMIT_MS)
     : new Map(Object.entries(texts));
 }
 
-async function ask(mount: MountInfo): Promise<Answer> {
+async function query(mount: MountInfo): Promise<MountReply> {
   const stopped = mount.alive && isStopped(mount.pid);
   const files = !mount.alive || stopped ? null : await read(controlDirOf(mount.ident));
   return { mount, files, stopped };
@@ -68,10 +68,10 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   // Imported lazily, so that other commands do not load the web server.
   const { Pages } = await import('../dashboard/pages.js');
   const feed = new Feed({
-    clock, mounts: chosen(args.optional(0)), ask,
+    clock, mounts: chosen(args.optional(0)), query,
     doctor: async () => examine(await gather(env, {})),
   });
-  const pages = new Pages(PAGE_FOLDER, newToken(env.random), feed);
+  const pages = new Pages(PAGE_DIR, newToken(env.random), feed);
   const server = await pages.serve(at);
   await feed.start();
   const url = `http://${LOOPBACK}:${server.port}/${pages.token}/`;

@@ -7,7 +7,7 @@
 import { WAIT_OPS } from '../../archive/filesystem.js';
 import type { CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { PATH_OPTION, printAll, required, saying, withFilesystem } from '../mounted.js';
+import { PATH_OPTION, printAll, required, explain, withFilesystem } from '../mounted.js';
 import { parseSize64, parseU64 } from '../values.js';
 
 const ERRNO_MAX = 4095;
@@ -26,7 +26,7 @@ export const dataWaitingCommand: CommandSpec = {
   run: async (args, io) => {
     const ino = parseU64(required(args, 'inode'));
     const after = { ino, iblock: parseU64(required(args, 'block')) };
-    await withFilesystem(args, (fs) => saying('data_waiting ioctl failed', () =>
+    await withFilesystem(args, (fs) => explain('data_waiting ioctl failed', () =>
       printAll(io, fs.waiters(after),
         (w) => `ino ${w.ino} iblock ${w.iblock} ops ${w.ops.join(',')}`, (w) => w)));
     return 0;
@@ -69,7 +69,7 @@ export const dataWaitErrCommand: CommandSpec = {
       throw new UsageError(`op '${opText}' must be one of ${WAIT_OPS.join(', ')}`);
     }
     const errno = parseErr(required(args, 'err'));
-    const found = await withFilesystem(args, (fs) => saying('data_wait_err ioctl failed',
+    const found = await withFilesystem(args, (fs) => explain('data_wait_err ioctl failed',
       () => fs.failWaiters({ ino, offset, count, op, errno }), 'EIO'));
     io.out(`data_wait_err found ${found} waiters.`);
     io.result({ found });

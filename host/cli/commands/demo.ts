@@ -32,8 +32,8 @@ const DEFAULT_PORT = 19700;
 const PORT_MAX = 65535;
 
 /** The slots of the volume in a directory; null without images. @throws EIO if not a volume */
-async function slotsIn(folder: string): Promise<SlotConfig[] | null> {
-  const [metaPath, dataPath] = [join(folder, 'meta.img'), join(folder, 'data.img')];
+async function slotsIn(baseDir: string): Promise<SlotConfig[] | null> {
+  const [metaPath, dataPath] = [join(baseDir, 'meta.img'), join(baseDir, 'data.img')];
   if (!fs.existsSync(metaPath) || !fs.existsSync(dataPath)) return null;
   const meta = await openDevice(metaPath, { readOnly: true });
   try {
@@ -47,21 +47,21 @@ async function slotsIn(folder: string): Promise<SlotConfig[] | null> {
  * Creates the images and the volume unless they exist. @returns the quorum slots
  * @throws EINVAL if the existing volume has different slots
  */
-async function makeVolume(io: CommandIo, folder: string, nodes: number, portText?: string):
+async function makeVolume(io: CommandIo, baseDir: string, nodes: number, portText?: string):
 Promise<SlotConfig[]> {
   const port = parseInRange(portText ?? String(DEFAULT_PORT), 'port', 1, PORT_MAX);
-  const there = await slotsIn(folder);
+  const there = await slotsIn(baseDir);
   if (there !== null) {
     const text = there.map((s) => `${addrText(s.addr)}:${s.port}`).join(', ');
     if (there.length !== nodes || (portText !== undefined && there[0]?.port !== port)) {
-      throw errnoError('EINVAL', `${folder}: the existing volume has quorum slots ${text}: ` +
+      throw errnoError('EINVAL', `${baseDir}: the existing volume has quorum slots ${text}: ` +
         'use the same node count and port, or another directory');
     }
     return there;
   }
   const slots = demoSlots(nodes, port);
-  const [metaPath, dataPath] = [join(folder, 'meta.img'), join(folder, 'data.img')];
-  fs.mkdirSync(folder, { recursive: true });
+  const [metaPath, dataPath] = [join(baseDir, 'meta.img'), join(baseDir, 'data.img')];
+  fs.mkdirSync(baseDir, { recursive: true });
   const more = slots.length - 1;
   const metaBytes = META_BYTES + more * META_BYTES_PER_NODE;
   const dataBytes = DATA_BYTES + more * DATA_BYTES_PER_NODE;
@@ -87,27 +87,27 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   if (nodes !== undefined) {
     const count = parseInRange(nodes, 'nodes', 1, NODES_MAX);
     checkHost();
-    const folder = resolve(args.optional(0) ?? join('demo', `nodes-${count}`));
-    const slots = await makeVolume(io, folder, count, args.value('port'));
+    const baseDir = resolve(args.optional(0) ?? join('demo', `nodes-${count}`));
+    const slots = await makeVolume(io, baseDir, count, args.value('port'));
     const advice = slotAdvice(count);
     if (advice !== null) io.err(WARNING + advice);
-    await runDemoCluster(io, folder, slots, args.flag('archive'));
+    await runDemoCluster(io, baseDir, slots, args.flag('archive'));
     return 0;
   }
   checkHost();
-  const folder = resolve(args.optional(0) ?? 'demo');
-  const dir = join(folder, 'mnt');
-  await makeVolume(io, folder, 1, args.value('port'));
+  const baseDir = resolve(args.optional(0) ?? 'demo');
+  const dir = join(baseDir, 'mnt');
+  await makeVolume(io, baseDir, 1, args.value('port'));
   fs.mkdirSync(dir, { recursive: true });
   if (mountAt(dir) === undefined) {
     await mountVolume(io.env.clock, {
-      dataDevice: join(folder, 'data.img'), dir,
-      options: `metadev_path=${join(folder, 'meta.img')},quorum_slot_nr=0`,
-      foreground: false, logPath: join(folder, 'scoutfs.log'), logLevel: 'info',
+      dataDevice: join(baseDir, 'data.img'), dir,
+      options: `metadev_path=${join(baseDir, 'meta.img')},quorum_slot_nr=0`,
+      foreground: false, logPath: join(baseDir, 'scoutfs.log'), logLevel: 'info',
     });
   }
   const archive =
-    await startDemoArchive(io, folder, [mountAt(dir) ?? []].flat(), args.flag('archive'));
+    await startDemoArchive(io, baseDir, [mountAt(dir) ?? []].flat(), args.flag('archive'));
   io.out(`
 A scoutfs volume is mounted at
 
@@ -115,24 +115,24 @@ A scoutfs volume is mounted at
 
 Try:    cp -a /usr/share/doc ${dir}/ && du -sh ${dir}/doc
         df -h ${dir}
-        tail -f ${join(folder, 'scoutfs.log')}
+        tail -f ${join(baseDir, 'scoutfs.log')}
 
 ${archive}Stop:   npx scoutfs umount ${dir}
-Check:  npx scoutfs check ${join(folder, 'meta.img')} ${join(folder, 'data.img')}
+Check:  npx scoutfs check ${join(baseDir, 'meta.img')} ${join(baseDir, 'data.img')}
 `);
-  io.result({ dir, folder });
+  io.result({ dir, folder: baseDir });
   return 0;
 }
 
 export const demoCommand: CommandSpec = {
   name: 'demo',
   group: 'User space',
-  args: ['[FOLDER]'],
-  description: 'Create a volume on two image files in FOLDER (default ./demo) and mount it',
+  args: ['[DIR]'],
+  description: 'Create a volume on two image files in DIR (default ./demo) and mount it',
   options: [
     { short: 'n', long: 'nodes', value: 'N',
       description: `Mount it N times (1 to ${NODES_MAX}) as a cluster, until Ctrl-C` },
-    { long: 'archive', description: 'Also run the archive manager, with a target in FOLDER' },
+    { long: 'archive', description: 'Also run the archive manager, with a target in DIR' },
     { short: 'P', long: 'port', value: 'PORT', description: 'Quorum port (default 19700)' },
   ],
   json: true,

@@ -7,7 +7,7 @@ import type { FilesystemStat, FreePool } from '../../archive/filesystem.js';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../core/constants.js';
 import { sizeText } from '../../disk/sizes.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
-import { PATH_OPTION, saying, withFilesystem } from '../mounted.js';
+import { PATH_OPTION, explain, withFilesystem } from '../mounted.js';
 
 /** Usage of one device, in blocks. */
 export interface Usage {
@@ -52,8 +52,8 @@ export function usageLines(devices: readonly Usage[], human: boolean): string[] 
 
 async function run(args: Args, io: CommandIo): Promise<number> {
   const devices = await withFilesystem(args, async (fs) => usages(
-    await saying('statfs_more ioctl failed', () => fs.stat(), 'EIO'),
-    await saying('alloc_detail ioctl failed', () => fs.freePools(), 'EIO')));
+    await explain('statfs_more ioctl failed', () => fs.stat(), 'EIO'),
+    await explain('alloc_detail ioctl failed', () => fs.freePools(), 'EIO')));
   for (const line of usageLines(devices, args.flag('human-readable'))) io.out(line);
   io.result({ devices });
   return 0;

@@ -16,10 +16,10 @@ import { startProgress } from '../progress.js';
 import { forReadingAlone, withDevice } from '../with_devices.js';
 
 const FAILED_STATUS = 2;
-const DAMAGED_STATUS = 1;
+const CORRUPT_STATUS = 1;
 
 /** A one-line warning about corruption in the volume, or null. */
-function damageText(path: string, { head, unreadable }: Dumped): string | null {
+function corruptionText(path: string, { head, unreadable }: Dumped): string | null {
   const parts = [
     ...(head.findingsNr > 0 ? [`scoutfs check finds ${head.findingsNr} errors`] : []),
     ...(unreadable.length > 0 ? [`${unreadable.length} blocks could not be read, the first is ` +
@@ -51,10 +51,10 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     io.out(`Dumped ${countText(head.blocks, BLOCK_LG_SIZE)} metadata blocks of ${metaPath} to ` +
       `${path}, ${sizeText(bytes)}.`);
   }
-  const damage = damageText(metaPath, dumped);
-  if (damage !== null) io.err(damage);
+  const corruption = corruptionText(metaPath, dumped);
+  if (corruption !== null) io.err(corruption);
   io.result({ metaDevice: metaPath, file: path, bytes, ...head, unreadable });
-  return damage === null ? 0 : DAMAGED_STATUS;
+  return corruption === null ? 0 : CORRUPT_STATUS;
 }
 
 export const dumpMetadataCommand: CommandSpec = {

@@ -6,7 +6,7 @@
 import type { FileExtent } from '../../archive/extents.js';
 import type { CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { printAll, saying, withFile } from '../mounted.js';
+import { printAll, explain, withFile } from '../mounted.js';
 
 const flag = (isSet: boolean, letter: string): string => (isSet ? letter : '.');
 
@@ -25,7 +25,7 @@ export const getFiemapCommand: CommandSpec = {
     const [physical, logical] = [args.flag('physical'), args.flag('logical')];
     if (physical && logical) throw new UsageError('--physical and --logical exclude each other');
     const path = args.positional(0);
-    await withFile(path, 'r', (file) => saying(`fiemap ioctl failed on '${path}'`, async () => {
+    await withFile(path, 'r', (file) => explain(`fiemap ioctl failed on '${path}'`, async () => {
       const unit = args.flag('byte') ? 1n : (await file.inode()).blksize;
       const line = (e: FileExtent, nr: number): string => {
         const [at, on, length] = [e.offset / unit, e.physical / unit, e.length / unit];

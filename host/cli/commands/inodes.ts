@@ -7,7 +7,7 @@
 import type { SeqIndex, SeqPosition } from '../../archive/seq_index.js';
 import type { CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { PATH_OPTION, bytesJson, printAll, required, saying, withFilesystem } from '../mounted.js';
+import { PATH_OPTION, bytesJson, printAll, required, explain, withFilesystem } from '../mounted.js';
 import { parseInRange, parseU64 } from '../values.js';
 
 const HEADER_EVERY = 25;
@@ -43,7 +43,7 @@ export const walkInodesCommand: CommandSpec = {
     }
     const [first, last] = [parsePosition(args.positional(1)), parsePosition(args.positional(2))];
     const header = columns('#', 'major', 'minor', 'ino');
-    await withFilesystem(args, (fs) => saying('walk_inodes ioctl failed', () =>
+    await withFilesystem(args, (fs) => explain('walk_inodes ioctl failed', () =>
       printAll(io, fs.inodes(index, first, last), ({ seq, minor, ino }, nr) =>
         `${nr % HEADER_EVERY === 0 ? `${header}\n` : ''}${columns(nr, seq, minor, ino)}`,
       ({ seq, minor, ino }) => ({ major: seq, minor, ino }))));
@@ -67,7 +67,7 @@ export const inoPathCommand: CommandSpec = {
   json: 'lines',
   run: async (args, io) => {
     const ino = parseIno(args.positional(0));
-    await withFilesystem(args, (fs) => saying('ino_path ioctl failed', () =>
+    await withFilesystem(args, (fs) => explain('ino_path ioctl failed', () =>
       printAll(io, fs.links(ino), ({ path }) => path, ({ path, dirIno, dirPos }) =>
         ({ ...bytesJson('path', path), dir_ino: dirIno, dir_pos: dirPos }))));
     return 0;
@@ -83,7 +83,7 @@ export const getReferringEntriesCommand: CommandSpec = {
   json: 'lines',
   run: async (args, io) => {
     const ino = parseIno(args.positional(0));
-    await withFilesystem(args, (fs) => saying('get_referring_entries ioctl failed', () =>
+    await withFilesystem(args, (fs) => explain('get_referring_entries ioctl failed', () =>
       printAll(io, fs.referringEntries(ino), (e) => Buffer.concat([
         Buffer.from(`dir ${e.dirIno} pos ${e.dirPos} type ${e.type} name `), e.name,
       ]), (e) => ({
@@ -108,7 +108,7 @@ export const getAllocatedInosCommand: CommandSpec = {
   run: async (args, io) => {
     const start = parseU64(required(args, 'ino'));
     const inos = await withFilesystem(args, (fs) =>
-      saying('get_allocated_inos ioctl failed', () => fs.allocatedInos(start)));
+      explain('get_allocated_inos ioctl failed', () => fs.allocatedInos(start)));
     await printAll(io, args.flag('single') ? inos.filter((ino) => ino === start) : inos, String,
       (ino) => ({ ino }));
     return 0;

@@ -101,9 +101,9 @@ async function filesFor(p: Places): Promise<Made[]> {
 }
 
 /** The owner of the file at a path. */
-function ownerOf(path: string): 'nobody' | 'us' | 'others' {
+function ownerOf(path: string): 'none' | 'us' | 'others' {
   const st = fs.lstatSync(path, { throwIfNoEntry: false });
-  if (st === undefined) return 'nobody';
+  if (st === undefined) return 'none';
   if (st.isSymbolicLink()) {
     const to = basename(fs.readlinkSync(path));
     return /^u?mount\.(fuse\.)?scoutfs(\.js)?$/.test(to) ? 'us' : 'others';
@@ -127,7 +127,7 @@ function install(files: readonly Made[]): void {
   }
   const made: string[] = [];
   for (const f of files) {
-    const isNew = ownerOf(f.path) === 'nobody';
+    const isNew = ownerOf(f.path) === 'none';
     try {
       fs.mkdirSync(dirname(f.path), { recursive: true });
       fs.writeFileSync(`${f.path}.new`, f.text, { mode: f.mode });

@@ -45,7 +45,7 @@ export interface MountRequest {
   logPath: string | null;
   logLevel: string;
   /** Reports progress to the user. */
-  say?: (line: string) => void;
+  print?: (line: string) => void;
 }
 
 /**
@@ -104,13 +104,13 @@ function mountPoint(dir: string, dataDevice: string): string {
 
 /** Waits for an already unmounted daemon that still holds the quorum slot. */
 async function waitForLeaving(clock: Clock, slotNr: number | null, metaDevice: string,
-  say?: (line: string) => void): Promise<void> {
+  print?: (line: string) => void): Promise<void> {
   if (slotNr === null) return;
   const isInTheWay = (m: MountInfo): boolean => m.quorumSlotNr === slotNr && isLeaving(m) &&
     isSameDevice(m.metaDevice, metaDevice);
   for (const m of listMounts().filter(isInTheWay)) {
     await waitForExit(clock, m, PATIENCE_MS).catch(async () => {
-      say?.(`waiting for process ${m.pid} to finish unmounting ${m.mountPoint}`);
+      print?.(`waiting for process ${m.pid} to finish unmounting ${m.mountPoint}`);
       await waitForExit(clock, m, Infinity);
     });
   }
@@ -147,7 +147,7 @@ export async function mountVolume(clock: Clock, r: MountRequest): Promise<Starte
   const dir = mountPoint(r.dir, dataDevice);
   const parsed = parseOptions(options);
   const { quorumSlotNr, metadevPath } = parsed;
-  await waitForLeaving(clock, quorumSlotNr, metadevPath ?? '', r.say);
+  await waitForLeaving(clock, quorumSlotNr, metadevPath ?? '', r.print);
   const kept = await mountKept(quorumSlotNr, metadevPath ?? '', dir, parsed);
   if (kept !== null) return kept;
   let logPath = r.logPath;
@@ -179,7 +179,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   const { ident, warnings } = await mountVolume(io.env.clock, {
     dataDevice: args.positional(0), dir: args.positional(1), options,
     foreground: false,
-    logPath: args.value('log') ?? null, logLevel, say: (line) => { io.err(line); },
+    logPath: args.value('log') ?? null, logLevel, print: (line) => { io.err(line); },
   });
   for (const line of warnings) io.err(WARNING + line);
   if (args.flag('verbose')) {

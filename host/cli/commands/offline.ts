@@ -19,7 +19,7 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { parseVersion } from './attr-x.js';
 import type { Args, CommandSpec, OptionSpec } from '../command.js';
-import { required, saying, withFile } from '../mounted.js';
+import { required, explain, withFile } from '../mounted.js';
 import { parseSize64, parseU64 } from '../values.js';
 
 const BLOCK = 4096n;
@@ -64,7 +64,7 @@ export const releaseCommand: CommandSpec = {
     await using file = await (args.flag('force') ? openFile(path, 'manage')
       : openUnlessRunning(path));
     const length = given === 0n ? ((await file.inode()).size + BLOCK - 1n) / BLOCK * BLOCK : given;
-    await saying('release ioctl failed', () => file.release({ dataVersion, offset, length }));
+    await explain('release ioctl failed', () => file.release({ dataVersion, offset, length }));
     io.result({ offset, length, data_version: dataVersion });
     return 0;
   },
@@ -126,7 +126,7 @@ export const stageCommand: CommandSpec = {
     const [from, to] = [args.positional(0), args.positional(1)];
     const dataVersion = versionOf(args);
     const [offset, given] = [sizeOf(args, 'offset'), sizeOf(args, 'length')];
-    const copy = await saying(`failed to stat '${from}'`, () => stat(from, { bigint: true }));
+    const copy = await explain(`failed to stat '${from}'`, () => stat(from, { bigint: true }));
     const length = given !== 0n ? given : copy.size;
     await withFile(to, 'manage', async (file) => {
       const inode = await file.inode();
@@ -157,7 +157,7 @@ export const punchOfflineCommand: CommandSpec = {
     const [offset, length] = [parseSize64(required(args, 'offset')),
       parseSize64(required(args, 'length'))];
     const dataVersion = parseU64(required(args, 'data-version'));
-    await withFile(args.positional(0), 'r+', (file) => saying('punch_offline ioctl failed',
+    await withFile(args.positional(0), 'r+', (file) => explain('punch_offline ioctl failed',
       () => file.punchOffline({ offset, length, dataVersion })));
     io.result({ offset, length, data_version: dataVersion });
     return 0;
@@ -180,7 +180,7 @@ export const moveBlocksCommand: CommandSpec = {
     const [fromOffset, length, toOffset] = [parseSize64(required(args, 'from-offset')),
       parseSize64(required(args, 'length')), parseSize64(required(args, 'to-offset'))];
     await withFile(from, 'r+', (source) => withFile(to, 'r+', (target) =>
-      saying(`ioctl failed on '${to}'`,
+      explain(`ioctl failed on '${to}'`,
         () => target.moveFrom(source, { fromOffset, length, toOffset }))));
     io.result({ from_offset: fromOffset, length, to_offset: toOffset });
     return 0;

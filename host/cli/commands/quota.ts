@@ -14,7 +14,7 @@ import type { QuotaRule } from '../../archive/quota.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
-import { PATH_OPTION, printAll, required, saying, withFilesystem } from '../mounted.js';
+import { PATH_OPTION, printAll, required, explain, withFilesystem } from '../mounted.js';
 
 const PATH: OptionSpec = { ...PATH_OPTION, description: 'A path in the filesystem' };
 const RULE: OptionSpec = {
@@ -50,7 +50,7 @@ function modify(name: string, description: string,
       required(args, 'path');
       const rule = parse(io, required(args, 'rule'));
       await withFilesystem(args, (fs) =>
-        saying('MOD_QUOTA_RULE ioctl failed', () => change(fs, rule)));
+        explain('MOD_QUOTA_RULE ioctl failed', () => change(fs, rule)));
       io.result(ruleJson(rule));
       return 0;
     },
@@ -95,7 +95,7 @@ export const quotaListCommand: CommandSpec = {
   json: 'lines',
   run: async (args, io) => {
     required(args, 'path');
-    await withFilesystem(args, (fs) => saying('GET_QUOTA_RULES ioctl failed', () =>
+    await withFilesystem(args, (fs) => explain('GET_QUOTA_RULES ioctl failed', () =>
       printAll(io, rulesOf(args, fs), quotaRuleText, ruleJson)));
     return 0;
   },

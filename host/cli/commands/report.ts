@@ -77,8 +77,8 @@ function addSystem({ system, volumes }: Facts, files: Files): void {
     .filter((line) => /\bscoutfs\b/.test(line) && !line.startsWith('#')).join('\n');
   files.add('system/mountinfo', ofOurs(system.read('/proc/self/mountinfo')));
   files.add('system/fstab', ofOurs(system.read('/etc/fstab')));
-  const looks = volumes.flatMap((v) => v.data === null ? [v.meta] : [v.meta, v.data]);
-  files.addJson('system/devices.json', looks.map((d) => ({
+  const probes = volumes.flatMap((v) => v.data === null ? [v.meta] : [v.meta, v.data]);
+  files.addJson('system/devices.json', probes.map((d) => ({
     ...d, blocks: d.blocks.length, sizeBytes: sizeOf(system, d),
     queue: d.majMin === '' ? null : Object.fromEntries(QUEUE_FILES.map((name) =>
       [name, system.read(`${diskOf(system, d.majMin)}/queue/${name}`).trim()])),

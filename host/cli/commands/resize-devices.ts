@@ -9,7 +9,7 @@ import { UNITS } from '../../disk/block.js';
 import { sizeText } from '../../disk/sizes.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { PATH_OPTION, saying, withFilesystem } from '../mounted.js';
+import { PATH_OPTION, explain, withFilesystem } from '../mounted.js';
 import { parseSize } from '../values.js';
 
 /** A size in whole blocks of its device. Prints a note if it is rounded down. */
@@ -32,7 +32,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   const meta = BigInt(blocks(args, io, 'meta-size', 'large'));
   const data = BigInt(blocks(args, io, 'data-size', 'small'));
   await withFilesystem(args, (fs) =>
-    saying('resize_devices ioctl failed', () => fs.resizeDevices(meta, data)));
+    explain('resize_devices ioctl failed', () => fs.resizeDevices(meta, data)));
   io.result({ meta_blocks: meta, data_blocks: data });
   return 0;
 }

@@ -21,15 +21,15 @@ const FIELD_OPTION: OptionSpec = {
 /** Printed field names and their accessors. */
 type Fields<S> = readonly (readonly [name: string, text: (s: S) => string])[];
 
-/** Prints the result of `ask`. */
-async function show<S>(args: Args, io: CommandIo, fields: Fields<S>, ask: () => Promise<S>):
+/** Prints the result of `query`. */
+async function show<S>(args: Args, io: CommandIo, fields: Fields<S>, query: () => Promise<S>):
 Promise<number> {
   const single = args.value('single-field');
   const wanted = fields.filter(([name]) => single === undefined || single === name);
   if (wanted.length === 0) throw errnoError('EINVAL', `unknown field: '${single ?? ''}'`);
   let s: S;
   try {
-    s = await ask();
+    s = await query();
   } catch (e) {
     const { code, errno } = asScoutfsError(e);
     const message = strerrorNr(errno);

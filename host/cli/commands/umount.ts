@@ -58,7 +58,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     await unmountFuse(dir, true).catch(() => undefined);
   } else {
     await unmountVolume(io.env.clock, m, {
-      dir, timeoutMs, lazy: args.flag('lazy'), untilUnused: true, say: (line) => { io.err(line); },
+      dir, timeoutMs, lazy: args.flag('lazy'), untilUnused: true,
+      print: (line) => { io.err(line); },
     });
   }
   io.result({ dir, ident: m.ident });

@@ -8,7 +8,7 @@
 import type { XattrIndexPosition } from '../../archive/filesystem.js';
 import { errnoError } from '../../observe/errors.js';
 import type { CommandSpec } from '../command.js';
-import { PATH_OPTION, bytesJson, printAll, saying, withFile, withFilesystem } from '../mounted.js';
+import { PATH_OPTION, bytesJson, printAll, explain, withFile, withFilesystem } from '../mounted.js';
 import { parseU64 } from '../values.js';
 
 const MAJOR_MAX = 255n;
@@ -29,7 +29,7 @@ export const listHiddenXattrsCommand: CommandSpec = {
   options: [],
   json: 'lines',
   run: async (args, io) => {
-    await withFile(args.positional(0), 'r', (file) => saying('listxattr_hidden ioctl failed', () =>
+    await withFile(args.positional(0), 'r', (file) => explain('listxattr_hidden ioctl failed', () =>
       printAll(io, file.hiddenXattrs(), printable, (name) => bytesJson('name', name))));
     return 0;
   },
@@ -43,7 +43,7 @@ export const searchXattrsCommand: CommandSpec = {
   options: [PATH_OPTION],
   json: 'lines',
   run: async (args, io) => {
-    await withFilesystem(args, (fs) => saying('search_xattrs ioctl failed', () =>
+    await withFilesystem(args, (fs) => explain('search_xattrs ioctl failed', () =>
       printAll(io, fs.search(args.positional(0)), String, (ino) => ({ ino }))));
     return 0;
   },
@@ -91,7 +91,7 @@ export const readXattrIndexCommand: CommandSpec = {
       throw errnoError('EINVAL', `first index position ${positionText(first)} must be less than `
         + `last index position ${positionText(last)}`);
     }
-    await withFilesystem(args, (fs) => saying('read_xattr_index ioctl failed', () =>
+    await withFilesystem(args, (fs) => explain('read_xattr_index ioctl failed', () =>
       printAll(io, fs.xattrIndex(first, last), (e) => `${e.major}.${e.minor} = ${e.ino}`,
         ({ major, minor, ino }) => ({ major, minor, ino }))));
     return 0;
@@ -106,7 +106,7 @@ export const readXattrTotalsCommand: CommandSpec = {
   options: [PATH_OPTION],
   json: 'lines',
   run: async (args, io) => {
-    await withFilesystem(args, (fs) => saying('read_xattr_totals ioctl failed', () =>
+    await withFilesystem(args, (fs) => explain('read_xattr_totals ioctl failed', () =>
       printAll(io, fs.totals(), (t) => `${t.name.join('.')} = ${t.total}, ${t.count}`,
         ({ name, total, count }) => ({ name, total, count }))));
     return 0;

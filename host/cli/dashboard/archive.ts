@@ -3,14 +3,14 @@
  */
 import { reportIn } from '../../archiver/agent_report.js';
 import { STAGE_BOUNDS_SEC } from '../../super/metrics/archive_table.js';
-import type { Answer } from '../cluster_view.js';
+import type { MountReply } from '../cluster_view.js';
 import type { PageArchive } from './state.js';
 
 const sum = (numbers: readonly number[]): number => numbers.reduce((a, b) => a + b, 0);
 
-/** @param answers of one volume. @returns null if no agent has run on any of its local mounts */
-export function archiveOf(answers: readonly Answer[]): PageArchive | null {
-  const mounts = answers.filter(({ files }) => files !== null)
+/** @param replies of one volume. @returns null if no agent has run on any of its local mounts */
+export function archiveOf(replies: readonly MountReply[]): PageArchive | null {
+  const mounts = replies.filter(({ files }) => files !== null)
     .map(({ mount, files }) => ({ mountPoint: mount.mountPoint, report: reportIn(files) }))
     .sort((a, b) => a.mountPoint.localeCompare(b.mountPoint));
   if (mounts.every(({ report }) => report === null)) return null;

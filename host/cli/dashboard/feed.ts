@@ -9,7 +9,7 @@ import { hostname } from 'node:os';
 import type { Clock, TimerHandle } from '../../env/clock.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import type { MetricValues } from '../../super/metrics/table.js';
-import type { Answer, Cluster } from '../cluster_view.js';
+import type { MountReply, Cluster } from '../cluster_view.js';
 import { clustersOf } from '../cluster_view.js';
 import { archiveOf } from './archive.js';
 import type { PageFinding, PageState, PageVolume } from './state.js';
@@ -36,7 +36,7 @@ export interface FeedSource {
   /** The mounts to show, including dead ones. */
   mounts(): readonly MountInfo[];
   /** Reads the files of `debug/summary`. */
-  ask(mount: MountInfo): Promise<Answer>;
+  query(mount: MountInfo): Promise<MountReply>;
   doctor(): Promise<readonly PageFinding[]>;
 }
 
@@ -56,8 +56,8 @@ export class Feed {
   private polledMs = -Infinity;
   private alive = '';
   private readonly lastResponses =
-    new Map<string, { files: NonNullable<Answer['files']>; atMs: number }>();
-  private answers: readonly Answer[] = [];
+    new Map<string, { files: NonNullable<MountReply['files']>; atMs: number }>();
+  private replies: readonly MountReply[] = [];
   private readonly waiting = new Set<() => void>();
   private timer: TimerHandle | null = null;
   private polling = false;
@@ -77,7 +77,7 @@ export class Feed {
   }
 
   /** Long poll: resolves when there is a state newer than `seq`, or after LONG_POLL_MS. */
-  async news(seq: number): Promise<PageState> {
+  async stateAfter(seq: number): Promise<PageState> {
     this.watched();
     if (seq !== 0 && seq === this.seq) {
       await new Promise<void>((resolve) => {
@@ -135,52 +135,52 @@ export class Feed {
     const alive = aliveOf(mounts);
     if (alive !== this.alive) this.showDead(mounts);
     this.alive = alive;
-    const answers = await Promise.all(mounts.map(async (mount) => {
-      const none: Answer = { mount, files: null, stopped: false };
-      return this.orPrevious(await this.s.ask(mount).catch(() => none));
+    const replies = await Promise.all(mounts.map(async (mount) => {
+      const none: MountReply = { mount, files: null, stopped: false };
+      return this.orPrevious(await this.s.query(mount).catch(() => none));
     }));
     const { sec, nsec } = this.s.clock.now();
-    this.draw(answers, sec + nsec / 1e9);
-    this.show(answers);
+    this.draw(replies, sec + nsec / 1e9);
+    this.show(replies);
   }
 
   /** Substitutes the previous response for a missing one while it is still valid. */
-  private orPrevious(answer: Answer): Answer {
-    const { mount: { ident, alive }, files, stopped } = answer;
+  private orPrevious(reply: MountReply): MountReply {
+    const { mount: { ident, alive }, files, stopped } = reply;
     const nowMs = this.s.clock.monotonicMs();
     if (files !== null) {
       this.lastResponses.set(ident, { files, atMs: nowMs });
-      return answer;
+      return reply;
     }
     const last = this.lastResponses.get(ident);
     if (alive && !stopped && last !== undefined && nowMs - last.atMs < RESPONSE_VALID_MS) {
-      return { ...answer, files: last.files };
+      return { ...reply, files: last.files };
     }
     this.lastResponses.delete(ident);
-    return answer;
+    return reply;
   }
 
   /** Shows dead daemons immediately, using the previous responses: the poll may take a while. */
   private showDead(mounts: readonly MountInfo[]): void {
-    this.show(this.answers.flatMap((a) => {
+    this.show(this.replies.flatMap((a) => {
       const mount = mounts.find((m) => m.ident === a.mount.ident);
       return mount === undefined ? [] : [{ ...a, mount, files: mount.alive ? a.files : null }];
     }));
   }
 
-  private show(answers: readonly Answer[]): void {
-    this.answers = answers;
-    this.volumes = clustersOf(answers).map((c) => volumeOf(c, answers, this.readings));
+  private show(replies: readonly MountReply[]): void {
+    this.replies = replies;
+    this.volumes = clustersOf(replies).map((c) => volumeOf(c, replies, this.readings));
     this.seq += 1;
     for (const wake of this.waiting) wake();
     this.waiting.clear();
   }
 
   /** Adds the next point to each track. A substituted response repeats the last point. */
-  private draw(answers: readonly Answer[], atSec: number): void {
+  private draw(replies: readonly MountReply[], atSec: number): void {
     const changes: Change[] = [];
     const seq = this.seq + 1;
-    for (const { mount: { ident }, files } of answers) {
+    for (const { mount: { ident }, files } of replies) {
       const text = files?.get(METRICS_FILE);
       const before = this.readings.get(ident);
       const values = parseValues(text);
@@ -243,7 +243,7 @@ function bytes(values: MetricValues, name: string, kind: string): number {
   return typeof found === 'number' ? found : 0;
 }
 
-function volumeOf(c: Cluster, answers: readonly Answer[],
+function volumeOf(c: Cluster, replies: readonly MountReply[],
   readings: ReadonlyMap<string, Reading>): PageVolume {
   const reported = c.here.map((h) => readings.get(h.ident)?.values)
     .find((v) => v?.['scoutfs_volume_size_bytes'] !== undefined);
@@ -253,11 +253,11 @@ function volumeOf(c: Cluster, answers: readonly Answer[],
   });
   return {
     fsid: c.fsid, leader: c.leader, members: c.members, mounts: c.mounts, waiting: c.waiting,
-    archive: archiveOf(answers.filter((a) => c.here.some((h) => h.ident === a.mount.ident))),
+    archive: archiveOf(replies.filter((a) => c.here.some((h) => h.ident === a.mount.ident))),
     here: c.here.map((h) => ({
       ident: h.ident, rid: h.rid, mountPoint: h.mountPoint, slot: h.slot, role: h.role,
       answers: h.answers,
-      alive: answers.find((a) => a.mount.ident === h.ident)?.mount.alive === true,
+      alive: replies.find((a) => a.mount.ident === h.ident)?.mount.alive === true,
     })),
     space: reported === undefined ? null
       : { data: spaceOf('data'), metadata: spaceOf('metadata') },

@@ -6,7 +6,7 @@ import type { AgentReport, TargetReport } from '../../archiver/agent_report.js';
 import { reportIn } from '../../archiver/agent_report.js';
 import { ageText, bytesText, counted } from '../amounts.js';
 import type { Check, Facts, Finding, MountFacts } from './finding.js';
-import { note, trouble, warning } from './finding.js';
+import { note, problem, warning } from './finding.js';
 
 /** A copy is overdue this long after the policy's `after`. The alert rules use the same values. */
 const OVERDUE_SEC = 3600;
@@ -57,7 +57,7 @@ function agentFindings({ mount, files, hasArchive }: MountFacts): Finding[] {
 }
 
 function targetFindings({ dir, report }: Agent): Finding[] {
-  const level = report.targets.some(({ state }) => state === 'up') ? warning : trouble;
+  const level = report.targets.some(({ state }) => state === 'up') ? warning : problem;
   return report.targets.flatMap(({ name, state }) => state === 'up' ? []
     : [level(dir, `target ${name} ${TARGET_TEXTS[state]}`, DETAILS)]);
 }
@@ -65,7 +65,7 @@ function targetFindings({ dir, report }: Agent): Finding[] {
 function copyFindings({ dir, report: { volume: v, targets } }: Agent): Finding[] {
   if (v === null) return [];
   return [
-    ...v.lostContainers === 0 ? [] : [trouble(dir,
+    ...v.lostContainers === 0 ? [] : [problem(dir,
       `${bytesText(v.lostBytes)} in ${counted(v.lostContainers, 'container')} has no good copy`,
       "find the files with 'scoutfs archive ls'; if the objects can be recovered, put them back "
         + "and run 'scoutfs archive verify'")],

@@ -13,7 +13,7 @@ import type { Cluster, ClusterMember, ClusterWait } from '../cluster_view.js';
 import { openRequests } from '../commands/fenced.js';
 import { controlDirOf } from '../../env/os/rundir.js';
 import type { Check, Finding, VolumeFacts } from './finding.js';
-import { note, trouble, warning } from './finding.js';
+import { note, problem, warning } from './finding.js';
 import { hasFenceAgent } from './host_checks.js';
 import { pidPath } from '../../env/os/proc.js';
 
@@ -45,7 +45,7 @@ const quorum: Check = {
     }
     const local = slots.filter((s) => s.at.addr >>> 24 === LOOPBACK);
     if (local.length > 0 && local.length < slots.length) {
-      found.push(trouble(v.meta.path, `quorum slot ${local[0]?.nr} has the loopback address ${
+      found.push(problem(v.meta.path, `quorum slot ${local[0]?.nr} has the loopback address ${
         ipv4String(local[0]?.at.addr ?? 0)}, which other hosts cannot reach`,
       'run scoutfs change-quorum-config with an address that all members can reach'));
     }
@@ -79,17 +79,17 @@ function unreachable(c: Cluster, m: ClusterMember): Finding[] {
   const since = m.heardSecs === null ? '' : ` for ${Math.floor(m.heardSecs)} s`;
   if (isHere || m.state === 'absent') return [];
   if (m.state === 'unreadable') {
-    return [trouble(place, 'its quorum block is corrupt or unreadable', 'scoutfs check')];
+    return [problem(place, 'its quorum block is corrupt or unreadable', 'scoutfs check')];
   }
   if (m.state === 'leader' && m.heardSecs !== null && m.heardSecs >= NO_HEARTBEAT_SEC) {
-    return [trouble(place, `no heartbeat from the leader${since}`, 'check that its host is up ' +
+    return [problem(place, `no heartbeat from the leader${since}`, 'check that its host is up ' +
       `and that firewalls allow UDP and TCP port ${port} in both directions`)];
   }
   if (m.alive === false && mayReconnect(c, m)) {
     return [note(place, 'the leader is waiting for this member to reconnect',
       'check again in 30 s')];
   }
-  return m.alive !== false ? [] : [trouble(place, `this member has been unreachable${since}`,
+  return m.alive !== false ? [] : [problem(place, `this member has been unreachable${since}`,
     `check that its host is up and can reach port ${port} on the others, or it will be fenced`)];
 }
 
@@ -108,7 +108,7 @@ const members: Check = {
     const there = all.filter((m) => !isMissing(m)).length;
     const needed = Math.floor(all.length / 2) + 1;
     if (all.length > 2 && there <= needed) {
-      const finding = there < needed ? trouble : warning;
+      const finding = there < needed ? problem : warning;
       found.push(finding(`volume ${c.fsid}`, `${there} of ${all.length} members are up and ${
         needed} are needed: ${there < needed ? 'no leader can be elected'
           : 'one more failure blocks the cluster'}`,
@@ -159,12 +159,12 @@ const daemons: Check = {
   name: 'daemons',
   okText: (f) => f.mounts.length > 0 ? 'all are responding' : '',
   find: (f) => [
-    ...f.dead.map((dir) => trouble(dir, 'its daemon has died: processes get "Transport endpoint ' +
+    ...f.dead.map((dir) => problem(dir, 'its daemon has died: processes get "Transport endpoint ' +
       'is not connected"', 'mount it again; see its log for the cause')),
     ...f.mounts.flatMap(({ mount: m, files, stopped }) => stopped
-      ? [trouble(m.mountPoint, `its daemon (process ${m.pid}) is stopped: mounts that need its ` +
+      ? [problem(m.mountPoint, `its daemon (process ${m.pid}) is stopped: mounts that need its ` +
         'locks are blocked', `kill -CONT ${m.pid}`)]
-      : files !== null ? [] : [trouble(m.mountPoint,
+      : files !== null ? [] : [problem(m.mountPoint,
         `its daemon (process ${m.pid}) is not responding`, 
         'see its log; if this persists, run scoutfs umount -f and mount again')]),
     ...f.mounts.flatMap(({ mount: m }) => {
@@ -204,7 +204,7 @@ const waits: Check = {
     const all = clusters.flatMap((c) => c.waiting);
     return [
       ...all.filter((w) => w.secs >= WAIT_SEC && WAIT_ADVICE[w.kind] !== undefined)
-        .map((w) => trouble(w.mountPoint, `has waited for ${w.kind.replace('_', ' ')} for ${
+        .map((w) => problem(w.mountPoint, `has waited for ${w.kind.replace('_', ' ')} for ${
           Math.floor(w.secs)} s: ${w.text}`, WAIT_ADVICE[w.kind])),
       ...all.filter((w) => w.kind === 'offline').map(offlineWait),
     ];
@@ -223,7 +223,7 @@ const fences: Check = {
         `${secs} s; its locks stay held until it is fenced`;
       return hasFenceAgent(f.system)
         ? warning(m.mountPoint, `${text}; scoutfs-fenced is running`, 'check the fence program')
-        : trouble(m.mountPoint, `${text}; scoutfs-fenced is not running on this host`,
+        : problem(m.mountPoint, `${text}; scoutfs-fenced is not running on this host`,
           `make sure that the mount is dead, then echo 1 > ${r.dir}/fenced; and run scoutfs ` +
           'fenced');
     });

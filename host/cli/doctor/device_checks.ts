@@ -13,7 +13,7 @@ import { presentSlots } from '../../server/quorum/quorum_block.js';
 import { reservedMetaBlocks } from '../../server/server.js';
 import { sizeOf } from './facts.js';
 import type { Check, Facts, Finding, VolumeFacts } from './finding.js';
-import { note, trouble, warning } from './finding.js';
+import { note, problem, warning } from './finding.js';
 
 /** A metadata device smaller than this multiple of the reserve fills up quickly. */
 const RESERVE_SHARE = 1.5;
@@ -36,13 +36,13 @@ export function diskOf(system: SystemFiles, majMin: string): string {
   return parts.length < 2 ? own : `/sys/block/${parts.at(-2) ?? ''}`;
 }
 
-function answers({ path, state, kind }: DeviceProbe): Finding[] {
+function responds({ path, state, kind }: DeviceProbe): Finding[] {
   switch (state) {
-    case 'missing': return [trouble(path, 'does not exist', 'check the path to the device')];
-    case 'silent': return [trouble(path, 'is not responding: reads and writes block',
+    case 'missing': return [problem(path, 'does not exist', 'check the path to the device')];
+    case 'silent': return [problem(path, 'is not responding: reads and writes block',
       'repair the path to the device; mounts resume when it is back')];
     case 'denied': return [];
-    case 'unreadable': return [trouble(path, kind === 'block' || kind === 'file'
+    case 'unreadable': return [problem(path, kind === 'block' || kind === 'file'
       ? 'cannot be read' : 'is neither a block device nor an image file',
     'see the kernel log: dmesg')];
     case 'read': return [];
@@ -58,7 +58,7 @@ function brokenDisks(system: SystemFiles, path: string, majMin: string): Finding
   const paths = system.names(`${own}/slaves`).filter((name) =>
     isBroken(stateOf(`/sys/block/${name}`)));
   return [
-    ...isBroken(stateOf(own)) ? [trouble(path, `the kernel reports it as ${stateOf(own)}`,
+    ...isBroken(stateOf(own)) ? [problem(path, `the kernel reports it as ${stateOf(own)}`,
       'repair the path to the device')] : [],
     ...paths.map((name) => warning(path, `the path ${name} to it is ${
       stateOf(`/sys/block/${name}`)}`, 'repair it before the next one fails')),
@@ -71,8 +71,8 @@ const devices: Check = {
   name: 'devices',
   okText: (f) => whole(f) ? 'the devices respond and belong to the same volume' : '',
   find: (f) => [
-    ...everyDevice(f, answers),
-    ...f.volumes.flatMap(({ fault }) => fault === null ? [] : [trouble('', fault,
+    ...everyDevice(f, responds),
+    ...f.volumes.flatMap(({ fault }) => fault === null ? [] : [problem('', fault,
       'specify the metadata device first; if these are the right devices, unmount everywhere and ' +
       'run scoutfs check')]),
     ...everyDevice(f, ({ path, majMin }) => brokenDisks(f.system, path, majMin)),
@@ -84,7 +84,7 @@ const protection: Check = {
   okText: (f) => whole(f) ? 'the devices are writable' : '',
   find: (f) => everyDevice(f, ({ path, majMin }, { meta }) =>
     majMin === '' || f.system.read(`/sys/dev/block/${majMin}/ro`).trim() !== '1' ? []
-      : [trouble(path, `the ${path === meta.path ? 'metadata' : 'data'} device is write-protected`,
+      : [problem(path, `the ${path === meta.path ? 'metadata' : 'data'} device is write-protected`,
         `blockdev --setrw ${path}`)]),
 };
 
@@ -106,7 +106,7 @@ const sizes: Check = {
     const reserve = 2 * reservedMetaBlocks(mounts);
     const sizeOfBlocks = (nr: number): string => sizeText(nr * UNITS.large.bytes);
     if (sb.totalMetaBlocks < reserve * RESERVE_SHARE) {
-      const finding = sb.totalMetaBlocks <= reserve ? trouble : warning;
+      const finding = sb.totalMetaBlocks <= reserve ? problem : warning;
       found.push(finding(meta.path, `of ${sizeOfBlocks(sb.totalMetaBlocks)} of metadata ${
         sizeOfBlocks(reserve)} are reserved for ${mounts} mount${mounts === 1 ? '' : 's'}: new ` +
         'files fail with ENOSPC while much of the device is free',
@@ -150,11 +150,11 @@ const caches: Check = {
     const type = f.system.read(`${scsi}/${f.system.names(scsi)[0] ?? ''}/cache_type`).trim();
     if (type.startsWith('write back') &&
       f.system.read(`${disk}/queue/write_cache`).trim() === 'write through') {
-      return [trouble(path, 'has a write-back cache that the kernel is set not to flush: synced ' +
+      return [problem(path, 'has a write-back cache that the kernel is set not to flush: synced ' +
         'data is lost on power failure', `echo "write back" > ${disk}/queue/write_cache`)];
     }
     const isShared = sb !== null && presentSlots(sb.qconf).length > 1;
-    return isShared && f.system.exists(`${disk}/bcache`) ? [trouble(path, 'is a host-local cache ' +
+    return isShared && f.system.exists(`${disk}/bcache`) ? [problem(path, 'is a host-local cache ' +
       '(bcache): other hosts read stale blocks', 'mount the backing device')] : [];
   }),
 };
@@ -176,8 +176,8 @@ const others: Check = {
   name: 'other users',
   okText: (f) => whole(f) ? 'no other process is writing to the devices' : '',
   find: (f) => [
-    ...f.volumes.flatMap(({ writers, mounts }) => writers.map(({ path, who }) =>
-      (mounts.length > 0 ? trouble : note)(path, `${who} has it open for writing`,
+    ...f.volumes.flatMap(({ writers, mounts }) => writers.map(({ path, writer }) =>
+      (mounts.length > 0 ? problem : note)(path, `${writer} has it open for writing`,
         mounts.length > 0 ? 'stop that process: its writes corrupt the volume' : ''))),
     ...everyDevice(f, ({ path, majMin }) => {
       const [holder] = majMin === '' ? [] : f.system.names(`/sys/dev/block/${majMin}/holders`);

@@ -68,9 +68,9 @@ export function problemLines(text: string, sinceTime: string): LogLine[] {
     const m = /^(\d{4}-\d\d-\d\dT[\d:.]+Z) (\w+) (.*)$/.exec(line);
     time = m?.[1] ?? time;
     if (time < sinceTime) continue;
-    const [level, said] = m === null && line.startsWith(FATAL) ? ['error', line]
+    const [level, message] = m === null && line.startsWith(FATAL) ? ['error', line]
       : [m?.[2] ?? '', m?.[3] ?? ''];
-    if (level === 'error' || level === 'warn') found.push({ time, level, text: said });
+    if (level === 'error' || level === 'warn') found.push({ time, level, text: message });
   }
   return found;
 }
@@ -141,9 +141,9 @@ VolumeFacts['writers'] {
   if (probe?.state !== 'read') return [];
   const known = new Set(mounts.map((m) => m.pid));
   return deviceWriters(probe.path).filter((pid) => !known.has(pid))
-    .map((pid) => ({ path: probe.path, who: processText(pid) }))
+    .map((pid) => ({ path: probe.path, writer: processText(pid) }))
     // Skip daemons in containers that have their own run directory.
-    .filter(({ who }) => !who.startsWith('the mount at '));
+    .filter(({ writer }) => !writer.startsWith('the mount at '));
 }
 
 async function latestEvent(meta: ProbedDevice, sb: SuperBlock):
@@ -237,9 +237,9 @@ async function deadMounts({ dir, devices }: Target, all: readonly MountInfo[]): 
   const entries = mountTable().filter((e) => e.type === 'fuse.scoutfs' &&
     (only === null || e.id === only) &&
     !all.some((m) => m.alive && m.connection?.minor === e.minor));
-  const answers = await Promise.all(entries.map((e) =>
+  const results = await Promise.all(entries.map((e) =>
     runBounded('LC_ALL=C stat -f "$1" 2>&1; true', [e.dir], CONTROL_TIMEOUT_MS)));
-  return entries.filter((_, i) => answers[i]?.includes('not connected') === true).map((e) => e.dir);
+  return entries.filter((_, i) => results[i]?.includes('not connected') === true).map((e) => e.dir);
 }
 
 /** @throws EINVAL for a directory without a mount */
@@ -258,10 +258,10 @@ export async function gather(env: Env, target: Target): Promise<Facts> {
     : await Promise.all([...new Map(wanted.map((m) => [m.metaDevice, m.dataDevice]))]
       .map((pair) => probeVolume(system, pair,
         mounts.filter((m) => m.mount.metaDevice === pair[0]), all)));
-  const folder = volumes.find((v) => v.meta.kind === 'folder')?.meta.path;
-  if (folder !== undefined) {
-    throw errnoError('EINVAL', (devices?.length ?? 0) < 2 ? `${folder}: no volume is mounted here`
-      : `${folder}: is a directory; specify one mount point, or the devices of a volume`);
+  const dirPath = volumes.find((v) => v.meta.kind === 'folder')?.meta.path;
+  if (dirPath !== undefined) {
+    throw errnoError('EINVAL', (devices?.length ?? 0) < 2 ? `${dirPath}: no volume is mounted here`
+      : `${dirPath}: is a directory; specify one mount point, or the devices of a volume`);
   }
   return {
     nowSec, isRoot: process.getuid?.() === 0, system, mounts, volumes,

@@ -7,7 +7,7 @@
 import type { DeviceProbe } from '../../env/device/probe.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import type { SuperBlock } from '../../core/format.js';
-import type { Answer, Cluster } from '../cluster_view.js';
+import type { MountReply, Cluster } from '../cluster_view.js';
 
 /**
  * In increasing severity. A note is informational. A warning means that a failure is likely later.
@@ -41,7 +41,7 @@ export interface LogFacts {
 }
 
 /** A local mount and the contents of its control files. */
-export interface MountFacts extends Answer {
+export interface MountFacts extends MountReply {
   /** Null if the log cannot be located. */
   logPath: string | null;
   /** The volume has an archive. Probed only while no agent has reported. */
@@ -58,7 +58,7 @@ export interface VolumeFacts {
   /** Mounts of this host that use it. */
   mounts: readonly MountFacts[];
   /** Other processes that have a device open for writing, e.g. `bash (process 12)`. */
-  writers: readonly { path: string; who: string }[];
+  writers: readonly { path: string; writer: string }[];
   /** Latest time in a quorum block, in seconds since 1970, and its slot. */
   latestEvent: { sec: number; slot: number } | null;
 }
@@ -87,7 +87,7 @@ const atLevel = (level: Level): MakeFinding => (subject, text, advice = '') =>
   ({ level, subject, text, advice });
 export const note = atLevel('note');
 export const warning = atLevel('warning');
-export const trouble = atLevel('trouble');
+export const problem = atLevel('trouble');
 
 /** The highest level among the findings. */
 export function worstOf(findings: readonly Finding[]): Level {

@@ -11,7 +11,7 @@ import { presentSlots } from '../../server/quorum/quorum_block.js';
 import { splitOptions } from '../../mount/options.js';
 import { sizeText } from '../../disk/sizes.js';
 import type { Check, Facts, Finding } from './finding.js';
-import { note, trouble, warning } from './finding.js';
+import { note, problem, warning } from './finding.js';
 import { pidPath, procRoot } from '../../env/os/proc.js';
 
 /** The first Linux version with each feature, and the effect on earlier versions. */
@@ -42,7 +42,7 @@ const kernel: Check = {
   find({ system, mounts }) {
     const version = release(system);
     if (isBefore(version, OLDEST) && mounts.length === 0) {
-      return [trouble('', `Linux ${version} is too old to mount unless its vendor has backported ` +
+      return [problem('', `Linux ${version} is too old to mount unless its vendor has backported ` +
         'FUSE features', `use Linux ${OLDEST.join('.')} or later, preferably 6.18`)];
     }
     const without = FEATURES.filter(([major, minor]) => isBefore(version, [major, minor]));
@@ -57,7 +57,7 @@ const fuse: Check = {
   find({ system }) {
     const found: Finding[] = [];
     if (!system.exists('/dev/fuse')) {
-      found.push(trouble('/dev/fuse', 'is missing: nothing can be mounted',
+      found.push(problem('/dev/fuse', 'is missing: nothing can be mounted',
         'modprobe fuse, or pass the device to the container'));
     }
     for (const name of ['default_request_timeout', 'max_request_timeout']) {
@@ -101,13 +101,13 @@ const helpers: Check = {
     if (missing.length > 0) {
       const text = `not installed: ${missing.join(', ')}; umount(8) returns before everything ` +
         'is committed, and mount(8) does not know the file system type';
-      const finding = fstabEntries(system).length > 0 ? trouble : note;
+      const finding = fstabEntries(system).length > 0 ? problem : note;
       return [finding('', text, 'scoutfs install-helpers')];
     }
     return paths.flatMap((path) => {
       const gone = missingProgram(system, path);
       return gone === undefined ? []
-        : [trouble(path, `runs ${gone}, which no longer exists`, 'scoutfs install-helpers')];
+        : [problem(path, `runs ${gone}, which no longer exists`, 'scoutfs install-helpers')];
     });
   },
 };

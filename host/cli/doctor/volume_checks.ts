@@ -8,7 +8,7 @@ import { hex16 } from '../../observe/log.js';
 import { FEED_LATE_MS } from '../../server/feed_holders.js';
 import { fieldsOf } from '../cluster_view.js';
 import type { Check, Facts, Finding, LogLine, MountFacts } from './finding.js';
-import { note, trouble, warning } from './finding.js';
+import { note, problem, warning } from './finding.js';
 
 const HOUR_SEC = 3600;
 const DAY_SEC = 24 * HOUR_SEC;
@@ -81,7 +81,7 @@ function forecast(s: Space): number {
 function shortage(subject: string, s: Space): Finding[] {
   const text = `${sizeText(s.free * s.blockBytes)} of ${sizeText(s.total * s.blockBytes)} are ` +
     `left for ${s.kind}`;
-  if (s.free <= s.total * FULL_PART) return [trouble(subject, text, ADVICE[s.kind])];
+  if (s.free <= s.total * FULL_PART) return [problem(subject, text, ADVICE[s.kind])];
   const days = forecast(s);
   if (days < FORECAST_DAYS) {
     return [warning(subject, `${text}, enough for ${days < 2 ? `${Math.round(days * 24)} hours`
@@ -135,7 +135,7 @@ const feed: Check = {
     if (secs * 1000 < FEED_LATE_MS) return [];
     const rid = line.get('rid') ?? '';
     const here = f.mounts.find(({ mount }) => hex16(mount.rid) === rid)?.mount.mountPoint;
-    return [trouble(m.mount.mountPoint, `mount ${rid} at ${line.get('addr') ?? ''}${
+    return [problem(m.mount.mountPoint, `mount ${rid} at ${line.get('addr') ?? ''}${
       here === undefined ? '' : ` (${here})`} has held back the change feed for ${secs} s: ` +
       `watch and walk-inodes list nothing from seq ${line.get('seq') ?? ''} on`,
     'run scoutfs doctor on that host; the feed continues when the mount commits or is fenced')];
@@ -146,13 +146,13 @@ function counterOf(m: MountFacts, name: string): number {
   return Number(m.files?.get(`counters/${name}`)?.trim() ?? 0);
 }
 
-const damage: Check = {
+const corruption: Check = {
   name: 'damage',
   okText: (f) => f.mounts.some((m) => m.files !== null) ? 'no corruption detected' : '',
   find: (f) => f.mounts.flatMap((m) => {
     const names = [...m.files?.keys() ?? []].filter((name) => name.startsWith('counters/corrupt_'))
       .map((name) => name.slice('counters/'.length)).filter((name) => counterOf(m, name) > 0);
-    return names.length === 0 ? [] : [trouble(m.mount.mountPoint, 'detected corrupt metadata: ' +
+    return names.length === 0 ? [] : [problem(m.mount.mountPoint, 'detected corrupt metadata: ' +
       names.join(', '), 'unmount everywhere, then run scoutfs check')];
   }),
 };
@@ -201,7 +201,7 @@ function firstLine(text: string): string {
   return text.split('\\n', 1)[0] ?? '';
 }
 
-const DAMAGE = /\b(BLOCK|BTREE|ALLOC|SRCH)_[A-Z_]+\b|corrupt|damaged|checksum/;
+const CORRUPTION = /\b(BLOCK|BTREE|ALLOC|SRCH)_[A-Z_]+\b|corrupt|damaged|checksum/;
 
 const logs: Check = {
   name: 'logs',
@@ -210,10 +210,10 @@ const logs: Check = {
     const found: Finding[] = [];
     const kinds = kindsOf(lines.filter((l) => l.level === 'error'));
     for (const { last, nr } of kinds.slice(0, MESSAGES_MAX)) {
-      const isDamage = DAMAGE.test(last.text);
-      found.push((isDamage ? trouble : warning)(path, `${nr === 1 ? '' : `${nr} times, last `}${
+      const isCorrupt = CORRUPTION.test(last.text);
+      found.push((isCorrupt ? problem : warning)(path, `${nr === 1 ? '' : `${nr} times, last `}${
         last.time}: ${firstLine(last.text).slice(0, MESSAGE_CHARS)}`,
-      isDamage ? 'unmount everywhere, then run scoutfs check' : ''));
+      isCorrupt ? 'unmount everywhere, then run scoutfs check' : ''));
     }
     const more = kinds.length - MESSAGES_MAX;
     if (more > 0) found.push(warning(path, `${more} more kinds of errors in the last 24 hours`));
@@ -227,4 +227,4 @@ const logs: Check = {
 };
 
 export const VOLUME_CHECKS: readonly Check[] =
-  [space, backlog, feed, damage, peers, settings, logs];
+  [space, backlog, feed, corruption, peers, settings, logs];

@@ -21,7 +21,7 @@ const SHOWN = new Set([
   'remount', 'fd', 'rootmode', 'user_id', 'group_id', 'max_read', 'blksize', 'subtype', 'seclabel',
 ]);
 
-/** Whether an option list asks for a remount. */
+/** Whether an option list requests a remount. */
 export function isRemount(options: string): boolean {
   return splitOptions(options).includes('remount');
 }

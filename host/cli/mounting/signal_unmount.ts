@@ -28,7 +28,7 @@ const COMMIT_LIMIT_MS = 3000;
 
 export class SignalUnmount {
   private isGone = false;
-  private asked = 0;
+  private requests = 0;
 
   constructor(private readonly clock: Clock, private readonly log: Log,
     private readonly mount: Mount) {
@@ -36,9 +36,9 @@ export class SignalUnmount {
   }
 
   /** Starts unmounting. A second call stops waiting for users of the mount. */
-  ask(): void {
-    this.asked += 1;
-    if (this.asked > 1) return;
+  request(): void {
+    this.requests += 1;
+    if (this.requests > 1) return;
     this.leave().catch((e: unknown) => {
       this.log.error(`unmount on signal: ${asScoutfsError(e).message}`);
     });
@@ -55,7 +55,7 @@ export class SignalUnmount {
       return;
     }
     const { minor } = connection;
-    for (let waitedMs = 0; waitedMs < GRACE_MS && this.asked < 2; waitedMs += RETRY_MS) {
+    for (let waitedMs = 0; waitedMs < GRACE_MS && this.requests < 2; waitedMs += RETRY_MS) {
       const busy = await this.unmountAll(minor, false);
       if (waitedMs === 0 && busy !== null) {
         this.log.info(`in use: ${listed(usersOf(minor).map((u) => u.text))}`);

@@ -61,29 +61,29 @@ export function umountWords(argv: readonly string[]): UmountWords | null {
   return { dir, flags, passed, namespace: passed.includes('-N') };
 }
 
-async function passOn(w: UmountWords, say: (line: string) => void): Promise<number> {
+async function passOn(w: UmountWords, print: (line: string) => void): Promise<number> {
   const { status, stderr } = await runCommand(['umount', '-i', ...w.passed, '--', w.dir]);
-  if (stderr !== '') say(stderr.replace(/^umount: /, ''));
+  if (stderr !== '') print(stderr.replace(/^umount: /, ''));
   return status < 0 ? EXIT_FAILURE : status;
 }
 
-async function unmount(clock: Clock, w: UmountWords, say: (line: string) => void):
+async function unmount(clock: Clock, w: UmountWords, print: (line: string) => void):
 Promise<number> {
   const dir = realMountPoint(w.dir);
   const m = w.namespace || mountOn(dir)?.type !== TYPE ? undefined : mountAt(dir);
-  if (m === undefined) return !w.namespace && await unmountDead(dir) ? 0 : passOn(w, say);
+  if (m === undefined) return !w.namespace && await unmountDead(dir) ? 0 : passOn(w, print);
   const abort = w.flags.has('f');
   try {
     await unmountVolume(clock, m, {
       dir, abort, lazy: w.flags.has('l'), timeoutMs: abort ? FORCED_WAIT_MS : null,
-      untilUnused: false, say,
+      untilUnused: false, print,
     });
   } catch (e) {
     if (!w.flags.has('r') || asScoutfsError(e).errno !== 'EBUSY') throw e;
     await remountFuse(m.dataDevice, dir, ['ro']);
-    say(`${dir}: in use, remounted read-only instead`);
+    print(`${dir}: in use, remounted read-only instead`);
   }
-  if (w.flags.has('v')) say(`${dir} unmounted`);
+  if (w.flags.has('v')) print(`${dir} unmounted`);
   return 0;
 }
 
@@ -95,11 +95,11 @@ export async function umountHelper(clock: Clock, argv: readonly string[],
     err('usage: umount.fuse.scoutfs DIR [-flnrv] [-N NAMESPACE] [-t TYPE]\n');
     return EXIT_USAGE;
   }
-  const say = (line: string): void => { err(`umount: ${line.replace(/\s*\n\s*/g, '; ')}\n`); };
+  const print = (line: string): void => { err(`umount: ${line.replace(/\s*\n\s*/g, '; ')}\n`); };
   try {
-    return await unmount(clock, words, say);
+    return await unmount(clock, words, print);
   } catch (e) {
-    say(asScoutfsError(e).message);
+    print(asScoutfsError(e).message);
     return EXIT_FAILURE;
   }
 }

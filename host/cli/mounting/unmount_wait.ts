@@ -34,7 +34,7 @@ const LEAVES_LAST = 'the last quorum members leave together, after all other mou
  * The kinds of wait and their messages; '' if the user cannot act on it. Root causes come before
  * the waits that they cause.
  */
-const CAUSES: readonly [kind: PendingKind, say: (text: string) => string][] = [
+const CAUSES: readonly [kind: PendingKind, print: (text: string) => string][] = [
   ['device', (text) => `a device: ${text}`],
   ['commit', (text) => text],
   ['member', (text) => text],
@@ -49,8 +49,8 @@ const CAUSES: readonly [kind: PendingKind, say: (text: string) => string][] = [
 /** What a mount is waiting for; '' if it is merely busy. */
 export function causeOf(pending: string): string {
   const lines = parsePending(pending);
-  return CAUSES.flatMap(([kind, say]) => lines.filter((l) => l.kind === kind)
-    .map((l) => say(l.text))).find((text) => text !== '') ?? '';
+  return CAUSES.flatMap(([kind, print]) => lines.filter((l) => l.kind === kind)
+    .map((l) => print(l.text))).find((text) => text !== '') ?? '';
 }
 
 /** Bytes that a process has written to devices; 0 if unavailable. */
@@ -69,7 +69,7 @@ export interface WaitOptions {
   /** for all steps together; null for no limit */
   timeoutMs: number | null;
   /** Reports progress to the user. */
-  say(line: string): void;
+  print(line: string): void;
 }
 
 export class UnmountWait {
@@ -89,14 +89,14 @@ export class UnmountWait {
     this.writtenBefore = writtenBytes(m.pid);
   }
 
-  /** Waits for `work`. @throws ETIMEDOUT after `giveUp` was called */
-  async during<T>(work: Promise<T>, doing: string, giveUp: () => void): Promise<T> {
+  /** Waits for `work`. @throws ETIMEDOUT after `cancel` was called */
+  async during<T>(work: Promise<T>, doing: string, cancel: () => void): Promise<T> {
     let isOver = false;
     const over = work.then(() => { isOver = true; }, () => { isOver = true; });
     try {
       await this.until(() => isOver, () => doing, over);
     } catch (e) {
-      giveUp();
+      cancel();
       throw e;
     }
     return work;
@@ -106,10 +106,10 @@ export class UnmountWait {
    * Waits until `isSo` is true. `doing` describes the wait unless the daemon reports a cause.
    * @throws ETIMEDOUT
    */
-  async until(isSo: () => boolean, doing: () => string, news?: Promise<void>): Promise<void> {
+  async until(isSo: () => boolean, doing: () => string, wakeup?: Promise<void>): Promise<void> {
     try {
       while (!isSo()) {
-        await Promise.race([this.clock.sleep(POLL_MS), ...news === undefined ? [] : [news]]);
+        await Promise.race([this.clock.sleep(POLL_MS), ...wakeup === undefined ? [] : [wakeup]]);
         await this.report(doing);
       }
     } finally {
@@ -137,10 +137,10 @@ export class UnmountWait {
         return;
       }
       const written = writtenText(writtenBytes(this.m.pid) - this.writtenBefore, waitedMs);
-      this.progress.say(`${dir}: ${Math.floor(waitedMs / 1000)} s${written}: ${why()}`);
+      this.progress.print(`${dir}: ${Math.floor(waitedMs / 1000)} s${written}: ${why()}`);
     } else if (!this.reported && waitedMs >= REPORT_AFTER_MS + QUERY_LIMIT_MS) {
       this.reported = true;
-      this.o.say(`${dir}: waiting: ${why()}`);
+      this.o.print(`${dir}: waiting: ${why()}`);
     }
   }
 

@@ -37,7 +37,7 @@ export interface Unmounting {
   /** Also wait while the mount is still in use. */
   untilUnused: boolean;
   /** Reports progress to the user. */
-  say(line: string): void;
+  print(line: string): void;
 }
 
 /**
@@ -93,7 +93,7 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
   if (!(u.abort ?? false) && (others.length > 0 || users.length > 0)) {
     const done = await wait.during(
       commitAll(u.dir, u.lazy ? HURRIED_COMMIT_MS : u.timeoutMs, clock), COMMITS, () => undefined);
-    if (!done) u.say(`${u.dir}: not everything could be committed before unmounting`);
+    if (!done) u.print(`${u.dir}: not everything could be committed before unmounting`);
   }
   await detach(m, u, wait).catch(async (e: unknown) => {
     const isBusy = asScoutfsError(e).errno === 'EBUSY' && connection !== null;
@@ -101,11 +101,11 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
     // Other users may still need the agent, and would make the unmount fail anyway.
     if (pids.length === 0 || !pids.every(isAgent)) throw e;
     await stopAgents(clock, pids);
-    u.say(`${u.dir}: stopped the archive agent`);
+    u.print(`${u.dir}: stopped the archive agent`);
     await detach(m, u, wait);
   });
   if (others.length > 0) {
-    u.say(`${u.dir}: unmounted here; the volume is still ${listed(others)}`);
+    u.print(`${u.dir}: unmounted here; the volume is still ${listed(others)}`);
     return false;
   }
   if (!u.untilUnused && connection !== null && isHeld(connection)) return false;

@@ -156,7 +156,7 @@ function exact(dump: Dump, meta: Device, superBlock: Uint8Array, opts: LoadOptio
  * Verifies with a dry run that the trees can be rebuilt.
  * @throws DAMAGED_VOLUME (EUCLEAN), DEVICE_TOO_SMALL (ENOSPC)
  */
-async function anew(dump: Dump, meta: Device, data: Device, sb: SuperBlock, opts: LoadOptions):
+async function rebuilt(dump: Dump, meta: Device, data: Device, sb: SuperBlock, opts: LoadOptions):
 Promise<LoadBlocks> {
   const { head } = dump;
   const from = dump.device();
@@ -207,7 +207,7 @@ Promise<LoadedVolume> {
   const isAnew = needsRebuild(meta, data, dump.head, opts);
   const isItsData = await checkContents(meta, data, dump.head, opts);
   const loadBlocks = isAnew
-    ? await anew(dump, meta, data, SuperBlock.read(viewOf(planned), 0), opts)
+    ? await rebuilt(dump, meta, data, SuperBlock.read(viewOf(planned), 0), opts)
     : exact(dump, meta, planned, opts);
   if (await hasSuperMagic(meta)) {
     await writeBlock(meta, 'small', SUPER_BLKNO, newBlock('small'));

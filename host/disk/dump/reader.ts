@@ -38,7 +38,7 @@ function notWhole(file: Device, at: number): ScoutfsError {
   });
 }
 
-function damaged(file: Device, at: number, what: string): ScoutfsError {
+function corrupt(file: Device, at: number, what: string): ScoutfsError {
   return new ScoutfsError('DUMP_DAMAGED', 'EBADMSG', {
     message: `${file.path}: is corrupt at byte ${at}: ${what}; copy it again or make a new dump`,
     data: { offset: at },
@@ -80,7 +80,7 @@ function unpacked(file: Device, { offset, header }: Place, stored: Uint8Array): 
   try {
     return plainOf(header, stored);
   } catch (e) {
-    throw damaged(file, offset,
+    throw corrupt(file, offset,
       `${recordName(header)} cannot be unpacked (${asScoutfsError(e).message})`);
   }
 }
@@ -141,7 +141,7 @@ export class Dump {
 
   async smallBlock(blkno: number): Promise<Uint8Array> {
     const place = this.small.get(blkno);
-    if (place === undefined) throw damaged(this.window.file, 0, `small block ${blkno} is missing`);
+    if (place === undefined) throw corrupt(this.window.file, 0, `small block ${blkno} is missing`);
     return this.plain(place);
   }
 
@@ -175,10 +175,10 @@ class Reading {
       const { at } = this;
       const header = readHeader(viewAt(await this.window.get(at, RECORD_BYTES)), 0);
       const problem = headerProblem(header, this.nr);
-      if (problem !== null) throw damaged(file, at, problem);
+      if (problem !== null) throw corrupt(file, at, problem);
       const record = await this.window.get(at, RECORD_BYTES + header.storedBytes);
       if (crc32c(CRC_INIT, record.subarray(4)) !== header.crc) {
-        throw damaged(file, at, `the checksum of ${recordName(header)} does not match`);
+        throw corrupt(file, at, `the checksum of ${recordName(header)} does not match`);
       }
       this.nr++;
       this.at += record.length;
@@ -204,7 +204,7 @@ class Reading {
     if (header.type === RECORD.small) {
       if (header.place < SMALL_FIRST || header.place > SMALL_LAST
         || header.plainBytes !== BLOCK_SM_SIZE || this.small.has(header.place)) {
-        throw damaged(file, offset, `small block ${header.place} does not belong there`);
+        throw corrupt(file, offset, `small block ${header.place} does not belong there`);
       }
       this.small.set(header.place, place);
       if (header.place === SUPER_BLKNO) this.checkSuper(offset, plain, this.head);
@@ -213,7 +213,7 @@ class Reading {
     if (header.type === RECORD.head || header.place <= this.lastBlkno
       || header.plainBytes !== (header.type === RECORD.block ? BLOCK_LG_SIZE : 0)
       || header.place >= this.head.totalMetaBlocks) {
-      throw damaged(file, offset, `${recordName(header)} does not belong there`);
+      throw corrupt(file, offset, `${recordName(header)} does not belong there`);
     }
     this.seen++;
     this.lastBlkno = header.place;
@@ -226,26 +226,26 @@ class Reading {
   private checkSuper(offset: number, block: Uint8Array, head: DumpHead): void {
     const { file } = this.window;
     const problem = checkBlock(block, { magic: BLOCK_MAGIC_SUPER, blkno: SUPER_BLKNO });
-    if (problem !== null) throw damaged(file, offset, `its super block: ${problem}`);
+    if (problem !== null) throw corrupt(file, offset, `its super block: ${problem}`);
     let sb: SuperBlock;
     try {
       sb = SuperBlock.read(viewAt(block), 0);
     } catch (e) {
-      throw damaged(file, offset, `its super block: ${asScoutfsError(e).message}`);
+      throw corrupt(file, offset, `its super block: ${asScoutfsError(e).message}`);
     }
     if (sb.totalMetaBlocks !== head.totalMetaBlocks || uuidText(sb.uuid) !== head.uuid
       || sb.totalDataBlocks !== head.totalDataBlocks) {
-      throw damaged(file, offset, 'its head does not match its super block');
+      throw corrupt(file, offset, 'its head does not match its super block');
     }
   }
 
   private end(at: number, { place }: RecordHeader): Dump {
     const { file } = this.window;
     if (this.head === null || place !== this.seen || !this.small.has(SUPER_BLKNO)) {
-      throw damaged(file, at, `it ends after ${this.seen} blocks instead of ${place}`);
+      throw corrupt(file, at, `it ends after ${this.seen} blocks instead of ${place}`);
     }
     if (this.at !== file.sizeBytes) {
-      throw damaged(file, this.at, `${file.sizeBytes - this.at} bytes follow its end`);
+      throw corrupt(file, this.at, `${file.sizeBytes - this.at} bytes follow its end`);
     }
     return new Dump(this.window, this.head, this.small, Float64Array.from(this.blknos),
       Float64Array.from(this.offsets));

@@ -39,8 +39,8 @@ function majMinText(rdev: number): string {
 
 /** @returns the error for a device that is in use */
 export function inUse(path: string, rdev: number): ScoutfsError {
-  const who = userText(path, rdev === 0 ? null : majMinText(rdev));
-  return new ScoutfsError('IN_USE', 'EBUSY', { message: `${path}: in use by ${who}` });
+  const user = userText(path, rdev === 0 ? null : majMinText(rdev));
+  return new ScoutfsError('IN_USE', 'EBUSY', { message: `${path}: in use by ${user}` });
 }
 
 /** The backing file of a loop device that maps all of it; null for other devices. */

@@ -20,7 +20,7 @@ const BLOCK_BYTES = 4096;
 const BLOCKS = 16;
 const SECTOR_BYTES = 512;
 const HEAD_BYTES = 256;
-const [TYPE_BITS, BLOCK_DEVICE, FILE, FOLDER] = [0o170000, 0o060000, 0o100000, 0o040000];
+const [TYPE_BITS, BLOCK_DEVICE, FILE, DIR] = [0o170000, 0o060000, 0o100000, 0o040000];
 
 const PROBE_SCRIPT = `[ -e "$1" ] || { echo missing; exit 0; }
 stat -L -c '%f %s %t %T %b' -- "$1" && stat -f -c '%a %S' -- "$1" || exit 1
@@ -66,7 +66,7 @@ export async function probeDevice(path: string, timeoutMs: number): Promise<Devi
   const [free, unit] = below.split(' ');
   const type = parseInt(mode, 16) & TYPE_BITS;
   const kind = type === BLOCK_DEVICE ? 'block' : type === FILE ? 'file'
-    : type === FOLDER ? 'folder' : 'other';
+    : type === DIR ? 'folder' : 'other';
   const start = stat.length + below.length + readable.length + 3;
   const blocks = readable === 'readable' ? out.subarray(start) : new Uint8Array(0);
   return {

@@ -21,7 +21,7 @@ export interface FuseHandlers {
   /** True unless a request is waiting for something that the event loop will deliver soon. */
   idle(): boolean;
   /** Called when no request is pending. @returns whether it did any work */
-  spareMoment(): boolean;
+  doIdleWork(): boolean;
   /** No more requests will come. Called once. */
   end(why: FuseEnd): void;
 }

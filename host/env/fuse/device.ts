@@ -206,7 +206,7 @@ class LoopDevice extends BaseDevice {
   }
 
   catchUp(): void {
-    // libuv reads its next request into the slot that was current when it asked for a buffer
+    // libuv reads its next request into the slot that was current when it requested a buffer
     const waiting = this.slot;
     this.slot = this.slots.take();
     let atMs = performance.now();
@@ -232,7 +232,7 @@ class LoopDevice extends BaseDevice {
       }
       // the event was not a FUSE request, or other work needs the event loop
       if (came || this.handlers?.idle() !== true) break;
-      if (!this.handlers.spareMoment()) {
+      if (!this.handlers.doIdleWork()) {
         came = this.busyPoll?.poll() === true;
         if (!came) break;
       }

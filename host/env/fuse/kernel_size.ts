@@ -22,7 +22,7 @@ export interface KernelSize {
 
 export interface KernelSizes {
   /** Null when the thread is not visible, or has no descriptor of the file. Never rejects. */
-  look(tid: number, ino: number): Promise<KernelSize | null>;
+  probe(tid: number, ino: number): Promise<KernelSize | null>;
   /** Whether a thread is runnable or in uninterruptible sleep (R or D). Never rejects. */
   isBusy(tid: number): Promise<boolean>;
 }
@@ -43,7 +43,7 @@ async function* descriptors(tid: number): AsyncGenerator<number> {
 /** @param device of the mount, as `major:minor` */
 export function kernelSizes(device: string): KernelSizes {
   return {
-    async look(tid, ino) {
+    async probe(tid, ino) {
       for await (const fd of descriptors(tid)) {
         // do not touch other file systems, which may hang
         if (!(await text(pidPath(tid, `fdinfo/${fd}`))).includes(`\nino:\t${ino}\n`)) continue;

@@ -201,9 +201,9 @@ Promise<void> {
  * `umount -f`: in-flight requests fail.
  */
 export async function unmountFuse(dir: string, lazy = false, abort = false,
-  giveUp?: AbortSignal): Promise<void> {
+  cancel?: AbortSignal): Promise<void> {
   const { status, stderr } = await runCommand(
-    ['umount', '-i', ...(lazy ? ['-l'] : []), ...(abort ? ['-f'] : []), dir], undefined, giveUp);
+    ['umount', '-i', ...(lazy ? ['-l'] : []), ...(abort ? ['-f'] : []), dir], undefined, cancel);
   if (status === 0) return;
   const busy = /busy/i.test(stderr);
   throw fail('UMOUNT_FAILED', busy ? 'EBUSY' : 'EINVAL',

@@ -41,7 +41,7 @@ class OlderKernel implements FuseDevice {
       },
       served: (fromMs, toMs) => { handlers.served(fromMs, toMs); },
       idle: () => handlers.idle(),
-      spareMoment: () => handlers.spareMoment(),
+      doIdleWork: () => handlers.doIdleWork(),
       end: (why) => { handlers.end(why); },
     });
   }

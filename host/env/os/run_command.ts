@@ -89,15 +89,15 @@ function start(c: Libc, words: readonly string[], stderr: number, given?: number
 }
 
 /**
- * Runs a command with `given` as its descriptor 3. When `giveUp` is aborted the command is killed,
+ * Runs a command with `given` as its descriptor 3. When `cancel` is aborted the command is killed,
  * and not waited for: it may hang in the kernel. @throws ENOENT if the command does not exist
  */
 export async function runCommand(words: readonly string[], given?: number,
-  giveUp?: AbortSignal): Promise<Ended> {
+  cancel?: AbortSignal): Promise<Ended> {
   const c = libc();
   const ends = new Int32Array(2);
   if (c === null || c.pipe(new Uint8Array(ends.buffer), O_CLOEXEC) !== 0) {
-    return forked(words, given, giveUp);
+    return forked(words, given, cancel);
   }
   const [reading = 0, writing = 0] = ends;
   const stderr = new Socket({ fd: reading, readable: true, writable: false });
@@ -115,14 +115,14 @@ export async function runCommand(words: readonly string[], given?: number,
     sendSignal(pid, 'SIGKILL');
     stderr.destroy();
   };
-  giveUp?.addEventListener('abort', kill);
+  cancel?.addEventListener('abort', kill);
   await new Promise<void>((done) => {
     stderr.on('data', (bytes: Buffer) => { text.push(bytes); }).on('error', () => undefined)
       .on('close', () => { done(); });
   });
-  giveUp?.removeEventListener('abort', kill);
+  cancel?.removeEventListener('abort', kill);
   const status = new Int32Array(1);
-  if (giveUp?.aborted === true) {
+  if (cancel?.aborted === true) {
     c.wait(pid, new Uint8Array(status.buffer), WNOHANG);
     return { status: -1, stderr: '' };
   }
@@ -134,18 +134,18 @@ export async function runCommand(words: readonly string[], given?: number,
 }
 
 /** The fallback that uses Node's spawn. */
-function forked(words: readonly string[], given?: number, giveUp?: AbortSignal): Promise<Ended> {
+function forked(words: readonly string[], given?: number, cancel?: AbortSignal): Promise<Ended> {
   const [command = '', ...args] = words;
   return new Promise((resolve, reject) => {
     const child = spawn(command, args, {
       stdio: ['ignore', 'ignore', 'pipe', ...given === undefined ? [] : [given]],
-      ...giveUp === undefined ? {} : { signal: giveUp, killSignal: 'SIGKILL' as const },
+      ...cancel === undefined ? {} : { signal: cancel, killSignal: 'SIGKILL' as const },
     });
     let stderr = '';
     child.stderr?.setEncoding('utf8');
     child.stderr?.on('data', (s: string) => { stderr += s; });
     child.on('error', () => {
-      if (giveUp?.aborted === true) resolve({ status: -1, stderr: '' });
+      if (cancel?.aborted === true) resolve({ status: -1, stderr: '' });
       else reject(failed(command));
     });
     child.on('close', (status) => { resolve({ status: status ?? -1, stderr: stderr.trim() }); });

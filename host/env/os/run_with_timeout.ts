@@ -25,7 +25,7 @@ Promise<Buffer | null> {
       clearTimeout(timer);
       resolve(output);
     };
-    const giveUp = (): void => {
+    const abandon = (): void => {
       try {
         if (child.pid !== undefined) process.kill(-child.pid, 'SIGKILL');
       } catch {
@@ -36,12 +36,12 @@ Promise<Buffer | null> {
       child.unref();
       finish(null);
     };
-    const timer = setTimeout(giveUp, silenceMs);
+    const timer = setTimeout(abandon, silenceMs);
     child.stdout.on('data', (b: Buffer) => {
       timer.refresh();
       parts.push(b);
       lenBytes += b.length;
-      if (lenBytes > OUTPUT_MAX_BYTES) giveUp();
+      if (lenBytes > OUTPUT_MAX_BYTES) abandon();
     });
     child.on('error', () => { finish(null); });
     child.on('close', (status) => { finish(status === 0 ? Buffer.concat(parts) : null); });

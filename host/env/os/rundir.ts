@@ -176,10 +176,10 @@ function readConnection(dir: string): MountInfo['connection'] {
   return { minor, mark, fd };
 }
 
-function whereIs(c: Connection | null, asked: string, table: readonly MountEntry[]): string {
-  if (c === null || !isHeld(c, table)) return asked;
+function whereIs(c: Connection | null, given: string, table: readonly MountEntry[]): string {
+  if (c === null || !isHeld(c, table)) return given;
   const dirs = table.filter((e) => e.minor === c.minor).map((e) => e.dir);
-  return dirs.includes(asked) ? asked : dirs[0] ?? asked;
+  return dirs.includes(given) ? given : dirs[0] ?? given;
 }
 
 function readMount(ident: string, table: readonly MountEntry[]): MountInfo | null {

@@ -14,7 +14,7 @@
  * Invariant: MANAGE allows nothing that the caller could not do by opening the file for writing,
  * ETXTBSY aside. The daemon cannot evaluate security modules as open(2) does, so write permission
  * is not enough: the caller needs CAP_DAC_OVERRIDE and CAP_SYS_ADMIN. `fd` is the descriptor of
- * the call itself; FUSE does not say which bind mount a request came through, and that mount may
+ * the call itself; FUSE does not report which bind mount a request came through, and that mount may
  * be read-only. The wrapped ioctl then makes all its own checks. Spec: ioctl.md 7.
  */
 import { CAP_DAC_OVERRIDE, CAP_SYS_ADMIN } from '../../env/os/caps.js';

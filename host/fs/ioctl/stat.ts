@@ -4,7 +4,7 @@
  *   5 STAT_MORE       attributes of the open file or directory
  *  10 STATFS_MORE     attributes of the volume, through any descriptor
  *  12 ALLOC_DETAIL    one entry per pool of free space; all of them or EOVERFLOW
- *  14 RESIZE_DEVICES  asks the server to use the space added to the devices
+ *  14 RESIZE_DEVICES  makes the server use the space added to the devices
  *
  * Spec: ioctl.md 3.
  */

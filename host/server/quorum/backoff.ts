@@ -39,7 +39,7 @@ export class StandBackoff {
     return this.pauseMs;
   }
 
-  /** The server has stopped because it was asked to. */
+  /** The server has stopped on request. */
   stopped(nowMs: number): void {
     if (this.upAtMs !== null && nowMs - this.upAtMs >= SERVER_RAN_MS) this.pauseMs = 0;
     this.upAtMs = null;

@@ -5,7 +5,7 @@
  * other members notice that it accepts no connections. `reach` determines whether the fault is in
  * the leader's network or in ours: ours is healthy if as many other members respond, even with a
  * refusal, as an election needs. Fewer might be in the same partition as we are. Then the others
- * are asked (prevote.ts), and the leader stays if any of them can work with it.
+ * are polled (prevote.ts), and the leader stays if any of them can work with it.
  *
  * Upstream has no such rule. Spec: quorum.md 5.2.
  */
@@ -22,7 +22,7 @@ const REACH_TIMEOUT_MS = 1000;
 
 /** How many of these hosts respond to a connection attempt, even with a refusal. */
 export async function reach(net: Net, hosts: readonly Endpoint[]): Promise<number> {
-  const answers = await Promise.all(hosts.map(async (at) => {
+  const replies = await Promise.all(hosts.map(async (at) => {
     try {
       const socket = await net.connect(at,
         { timeoutMs: REACH_TIMEOUT_MS, silenceTimeoutMs: REACH_TIMEOUT_MS });
@@ -33,5 +33,5 @@ export async function reach(net: Net, hosts: readonly Endpoint[]): Promise<numbe
       return asScoutfsError(e).errno === 'ECONNREFUSED';
     }
   }));
-  return answers.filter((answered) => answered).length;
+  return replies.filter((replied) => replied).length;
 }

@@ -1,5 +1,5 @@
 /**
- * Pre-vote: before standing for election, a member asks the others whether they would vote for it.
+ * Pre-vote: before standing for election, a member checks whether the others would vote for it.
  *
  *   REQUEST_VOTE of term 0   sent to all others when heartbeats are missing and the timeout nears
  *   VOTE of term 0           the reply of a member that has no leader either
@@ -31,7 +31,7 @@
 import type { Pending } from '../../observe/pending.js';
 
 /** Interval between pre-vote requests. */
-const ASK_MS = 200;
+const POLL_LEAD_MS = 200;
 /** How long a reply or a resignation stays valid. */
 const FRESH_MS = 1000;
 /** How long an unreachable leader counts as absent; the mount keeps renewing the report. */
@@ -48,8 +48,8 @@ const AHEAD_PART = 0.6;
 const RETRY_MS = 50;
 
 export class PreVote {
-  private readonly answers = new Map<number, number>();
-  private askedMs = -Infinity;
+  private readonly replies = new Map<number, number>();
+  private polledMs = -Infinity;
   /** The term whose leader may be alive: seen, and not known to have resigned. */
   private ledTerm: number;
   private lastHeartbeatMs: number;
@@ -83,7 +83,7 @@ export class PreVote {
     this.lastHeartbeatMs = nowMs;
     this.enoughMs = null;
     this.refusedMs = null;
-    this.answers.clear();
+    this.replies.clear();
   }
 
   /** The leader of our term or a later one has resigned, so there is no leader to depose. */
@@ -118,19 +118,19 @@ export class PreVote {
     return this.objectedMs >= sinceMs;
   }
 
-  answered(slot: number, nowMs: number): void {
-    this.answers.set(slot, nowMs);
+  replied(slot: number, nowMs: number): void {
+    this.replies.set(slot, nowMs);
   }
 
-  /** When to ask, for a member that stands at `deadlineMs`. */
-  askAtMs(deadlineMs: number, timeoutMs: number): number {
+  /** When to poll, for a member that stands at `deadlineMs`. */
+  pollAtMs(deadlineMs: number, timeoutMs: number): number {
     if (this.isAlone) return Infinity;
     const aheadMs = Math.min(AHEAD_MAX_MS, timeoutMs * AHEAD_PART);
-    return Math.max(this.askedMs + ASK_MS, deadlineMs - aheadMs);
+    return Math.max(this.polledMs + POLL_LEAD_MS, deadlineMs - aheadMs);
   }
 
-  asked(nowMs: number, isOnline: boolean): void {
-    this.askedMs = nowMs;
+  polled(nowMs: number, isOnline: boolean): void {
+    this.polledMs = nowMs;
     this.update(nowMs, isOnline);
   }
 
@@ -162,7 +162,7 @@ export class PreVote {
 
   private update(nowMs: number, isOnline: boolean): void {
     let nr = 0;
-    for (const atMs of this.answers.values()) if (nowMs - atMs < FRESH_MS) nr += 1;
+    for (const atMs of this.replies.values()) if (nowMs - atMs < FRESH_MS) nr += 1;
     // Only a member that would lead without any reply depends on its carrier.
     const isEnough = nr >= this.needed && (nr > 0 || isOnline || this.ledTerm < 0);
     this.enoughMs = isEnough ? this.enoughMs ?? nowMs : null;

@@ -215,7 +215,7 @@ export class QuorumAgent {
     this.serverTerm = 0;
   }
 
-  /** The server whose start this very step asked for is not down. */
+  /** The server whose start this very step requested is not down. */
   private startsServer(out: readonly Action[]): boolean {
     return out.some((a) => a.do === 'start-server');
   }

@@ -16,7 +16,7 @@
  * The other block is read after our own term has been written. Of two candidates, at least one
  * therefore sees the other's term, however long either was delayed in between.
  *
- * Upstream's member elects itself without asking, but votes if it is asked first. Source: quorum.md
+ * Upstream's member elects itself without polling, but votes if polled first. Source: quorum.md
  * 1, 4, 5.2.
  */
 import type { Clock } from '../../env/clock.js';
@@ -45,8 +45,8 @@ export class OtherMember {
   private readMs = -Infinity;
   private hasLeft = false;
   private signMs = -Infinity;
-  private askedMs = -Infinity;
-  private askingSinceMs = 0;
+  private polledMs = -Infinity;
+  private pollingSinceMs = 0;
 
   constructor(private readonly d: OtherMemberDeps) {}
 
@@ -66,15 +66,15 @@ export class OtherMember {
   }
 
   /** A datagram came from it. */
-  heard(): void {
+  noteMessage(): void {
     this.signMs = this.d.clock.monotonicMs();
   }
 
-  /** It was asked for its vote. */
-  asked(): void {
+  /** Its vote was requested. */
+  polled(): void {
     const nowMs = this.d.clock.monotonicMs();
-    if (nowMs - this.askedMs > GAP_MS) this.askingSinceMs = nowMs;
-    this.askedMs = nowMs;
+    if (nowMs - this.polledMs > GAP_MS) this.pollingSinceMs = nowMs;
+    this.polledMs = nowMs;
   }
 
   /** Whether we may lead without its vote. */
@@ -82,13 +82,13 @@ export class OtherMember {
     if (this.hasLeft) return true;
     const nowMs = this.d.clock.monotonicMs();
     const timeoutMs = this.d.heartbeatTimeoutMs();
-    return nowMs - this.signMs >= timeoutMs && nowMs - this.askedMs <= GAP_MS
-      && nowMs - this.askingSinceMs >= Math.min(SILENT_MAX_MS, timeoutMs * SILENT_PART);
+    return nowMs - this.signMs >= timeoutMs && nowMs - this.polledMs <= GAP_MS
+      && nowMs - this.pollingSinceMs >= Math.min(SILENT_MAX_MS, timeoutMs * SILENT_PART);
   }
 
   /** What a candidate waits for. */
   pending(): Pending[] {
-    return this.isGone() ? [] : [{ kind: 'member', sinceMs: this.askingSinceMs,
+    return this.isGone() ? [] : [{ kind: 'member', sinceMs: this.pollingSinceMs,
       text: `slot ${this.d.slotNr} may be running but has not responded: waiting for its vote`,
     }];
   }

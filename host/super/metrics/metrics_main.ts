@@ -3,14 +3,14 @@
  * node_exporter.
  *
  * Network input is parsed here, never in the thread that serves the mount. That thread is only
- * asked for values, at most once a second. A failed bind is retried, because the mount's previous
+ * polled for values, at most once a second. A failed bind is retried, because the mount's previous
  * daemon may still hold the address while it exits.
  */
 import { realClock } from '../../env/clock.js';
 import type { HttpAddress } from '../../env/http_address.js';
 import { httpAddressText } from '../../env/http_address.js';
-import type { HttpAnswer, HttpServer } from '../../env/http_server.js';
-import { plainAnswer, serveHttp } from '../../env/http_server.js';
+import type { HttpReply, HttpServer } from '../../env/http_server.js';
+import { plainReply, serveHttp } from '../../env/http_server.js';
 import type { ThreadSelf } from '../../env/thread.js';
 import { threadSelf } from '../../env/thread.js';
 import { removeFile, replaceFile } from '../../env/os/whole_file.js';
@@ -29,13 +29,13 @@ export interface MetricsThreadData {
 export type ToMetrics = { type: 'values'; values: MetricValues } | { type: 'stop' };
 
 export type FromMetrics =
-  | { type: 'ask' }
+  | { type: 'collect' }
   /** Startup is complete. `warning` is set if the listener could not be opened. */
   | { type: 'ready'; warning: string | null }
   | { type: 'info' | 'warn'; text: string };
 
 const FRESH_MS = 1000;
-const ANSWER_LIMIT_MS = 3000;
+const REPLY_LIMIT_MS = 3000;
 const LISTEN_AGAIN_MS = 10_000;
 const FILE_EVERY_MS = 15_000;
 const clock = realClock;
@@ -43,8 +43,8 @@ const clock = realClock;
 class MetricsThread {
   private readonly exposition: Exposition;
   private last: { text: string; atMs: number } | null = null;
-  private asking: Promise<string> | null = null;
-  private answer: ((values: MetricValues) => void) | null = null;
+  private collecting: Promise<string> | null = null;
+  private reply: ((values: MetricValues) => void) | null = null;
   private server: HttpServer | null = null;
   private fileFails = false;
 
@@ -55,7 +55,7 @@ class MetricsThread {
   async start(): Promise<void> {
     const { self, self: { data: { at, file } } } = this;
     self.onMessage((m) => {
-      if (m.type === 'values') this.answer?.(m.values);
+      if (m.type === 'values') this.reply?.(m.values);
       else void this.stop();
     });
     let warning: string | null = null;
@@ -86,9 +86,9 @@ class MetricsThread {
     });
   }
 
-  private async respond(path: string): Promise<HttpAnswer> {
-    if (path === '/') return plainAnswer(200, 'A scoutfs mount. Its metrics are at /metrics.');
-    if (path !== '/metrics') return plainAnswer(404, 'not found; metrics are at /metrics');
+  private async respond(path: string): Promise<HttpReply> {
+    if (path === '/') return plainReply(200, 'A scoutfs mount. Its metrics are at /metrics.');
+    if (path !== '/metrics') return plainReply(404, 'not found; metrics are at /metrics');
     return { status: 200, type: this.exposition.contentType, body: await this.text() };
   }
 
@@ -98,20 +98,20 @@ class MetricsThread {
     if (last !== null && clock.monotonicMs() - last.atMs < FRESH_MS) {
       return Promise.resolve(last.text);
     }
-    this.asking ??= this.ask().finally(() => { this.asking = null; });
-    return this.asking;
+    this.collecting ??= this.collect().finally(() => { this.collecting = null; });
+    return this.collecting;
   }
 
-  private async ask(): Promise<string> {
+  private async collect(): Promise<string> {
     const values = await new Promise<MetricValues>((resolve, reject) => {
-      const timer = clock.after(ANSWER_LIMIT_MS, () => {
+      const timer = clock.after(REPLY_LIMIT_MS, () => {
         reject(errnoError('ETIMEDOUT', 'the mount is not responding'));
       });
-      this.answer = (got) => {
+      this.reply = (got) => {
         timer.cancel();
         resolve(got);
       };
-      this.self.post({ type: 'ask' });
+      this.self.post({ type: 'collect' });
     });
     const text = await this.exposition.text(values);
     this.last = { text, atMs: clock.monotonicMs() };

@@ -77,7 +77,7 @@ export class Sampler {
   private spaceAtMs = -Infinity;
   private work: Sample['work'] = null;
   private workAtMs = -Infinity;
-  private asking = false;
+  private collecting = false;
   private readonly startSec: number;
 
   constructor(private readonly s: SampleSource) {
@@ -131,11 +131,11 @@ export class Sampler {
   private sampleSpace(): void {
     const { clock, client: { client } } = this.s;
     const nowMs = clock.monotonicMs();
-    if (this.asking || nowMs - this.spaceAtMs < SPACE_AGE_MS) return;
-    this.asking = true;
+    if (this.collecting || nowMs - this.spaceAtMs < SPACE_AGE_MS) return;
+    this.collecting = true;
     this.spaceAtMs = nowMs;
     client.statfs().then((s) => { this.space = spaceOf(s); }, () => undefined)
-      .finally(() => { this.asking = false; });
+      .finally(() => { this.collecting = false; });
   }
 
   /** Not awaited, because it reads from the device. Only the leader does this. */

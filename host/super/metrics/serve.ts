@@ -107,7 +107,7 @@ export class MetricsThread {
     });
     const ready = new Promise<string | null>((resolve) => {
       thread.onMessage((m) => {
-        if (m.type === 'ask') void answer(thread, log, mount);
+        if (m.type === 'collect') void reply(thread, log, mount);
         else if (m.type !== 'ready') log[m.type](m.text);
         else if (m.warning === null) {
           if (at !== null) log.info(`metrics are at ${httpAddressText(at)}`);
@@ -131,7 +131,7 @@ export class MetricsThread {
   }
 }
 
-async function answer(thread: Thread<ToMetrics, FromMetrics>, log: Log,
+async function reply(thread: Thread<ToMetrics, FromMetrics>, log: Log,
   mount: MetricsOfMount): Promise<void> {
   try {
     thread.post({ type: 'values', values: await mount.values() });

@@ -16,7 +16,7 @@ import * as units from './units.js';
 
 const POLL_AGAIN_MS = 100;
 const FAILED_MS = 1000;
-const ANSWER_MAX_MS = 6000;
+const REPLY_MAX_MS = 6000;
 const POINTS_MAX = 600;
 /** Shorter waits are normal and are not shown. */
 const WAIT_SHOWN_SECS = 1;
@@ -48,14 +48,14 @@ function setText(element: HTMLElement, text: string): void {
 /** Appends new points and drops the tracks of mounts that are gone. */
 function keep(state: PageState): void {
   for (const name of tracks.keys()) if (!(name in state.tracks)) tracks.delete(name);
-  for (const [name, news] of Object.entries(state.tracks)) {
+  for (const [name, added] of Object.entries(state.tracks)) {
     const known = tracks.get(name);
     if (known === undefined) {
-      tracks.set(name, news);
+      tracks.set(name, added);
       continue;
     }
     for (const column of ['at', ...SERIES] as const) {
-      known[column] = [...known[column], ...news[column]].slice(-POINTS_MAX);
+      known[column] = [...known[column], ...added[column]].slice(-POINTS_MAX);
     }
   }
 }
@@ -205,10 +205,10 @@ function show(state: PageState): void {
 async function poll(): Promise<void> {
   let againMs = POLL_AGAIN_MS;
   try {
-    const answer = await fetch(`state/${last?.seq ?? 0}`,
-      { signal: AbortSignal.timeout(ANSWER_MAX_MS) });
-    if (!answer.ok) throw new Error(String(answer.status));
-    const state = await answer.json() as PageState;
+    const response = await fetch(`state/${last?.seq ?? 0}`,
+      { signal: AbortSignal.timeout(REPLY_MAX_MS) });
+    if (!response.ok) throw new Error(String(response.status));
+    const state = await response.json() as PageState;
     if (last !== null && state.seq < last.seq) tracks.clear();
     keep(state);
     if (isPaused()) last = { ...last ?? state, seq: state.seq };

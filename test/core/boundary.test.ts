@@ -6,7 +6,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { ITEM_WINDOWS, NOT_COVERED } from '../../host/core/item_exports.js';
-import { CoreItems } from '../../host/core/item_face.js';
+import { CoreItems } from '../../host/core/item_api.js';
 import { VAL_MAX_BYTES } from '../../host/core/items.js';
 import { counted, rawCore } from '../lib/core.js';
 import { TestCache, WRITE, WRITE_ONLY, denseEnd, denseKey } from '../lib/item_cache.js';
