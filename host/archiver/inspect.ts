@@ -1,5 +1,5 @@
 /**
- * The archive state of one file: what the policy wants for it, and what the ledgers say it has.
+ * The archive state of one file: the copies that the policy requires, and those in the ledgers.
  * Copy, release, `ls` and `status` all judge a file here.
  *
  * Invariant: a ledger is read after the file's record and references, or was `done` when it was

@@ -276,7 +276,7 @@ export class Stager {
 
   /** @returns why there is no room, or null */
   private async checkSpace(bytes: number, options: StageOptions): Promise<StageResult | null> {
-    // A small urgent stage just tries: that is faster than asking.
+    // A small urgent stage just tries: that is faster than querying the free space.
     if (options.urgent === true && bytes <= this.ctx.tuning.smallBytes) return null;
     const { totalBytes, freeBytes } = await this.ctx.volume.space();
     const left = freeBytes - this.reservedBytes - bytes;

@@ -116,32 +116,32 @@ function hereOf({ mount, files }: MountReply): HereMount {
 }
 
 /** Seconds since any local member last received a datagram from a slot. */
-function secsSinceDatagram(answers: readonly MountReply[], slot: number): number | null {
+function secsSinceDatagram(replies: readonly MountReply[], slot: number): number | null {
   const line = new RegExp(
     `^last_recv from ${slot} term \\d+ type \\d+ secs_since (\\d+\\.\\d+)$`, 'm');
-  const secs = answers.flatMap((a) => {
+  const secs = replies.flatMap((a) => {
     const found = line.exec(a.files?.get('quorum/status') ?? '')?.[1];
     return found === undefined ? [] : [Number(found)];
   });
   return secs.length === 0 ? null : Math.min(...secs);
 }
 
-function mountsOf(answers: readonly MountReply[]): ClusterMount[] | null {
-  const leader = answers.find((a) => a.files?.get('quorum/is_leader') === '1');
+function mountsOf(replies: readonly MountReply[]): ClusterMount[] | null {
+  const leader = replies.find((a) => a.files?.get('quorum/is_leader') === '1');
   if (leader === undefined) return null;
   return linesOf(leader.files?.get('debug/mounts')).map((f) => ({
     rid: f.get('rid') ?? '', address: f.get('addr') ?? '', member: f.get('quorum') === '1',
-    state: f.get('state') ?? '', mountPoint: mountPointOf(answers, f.get('rid')),
+    state: f.get('state') ?? '', mountPoint: mountPointOf(replies, f.get('rid')),
   }));
 }
 
-function mountPointOf(answers: readonly MountReply[], rid: string | undefined): string | null {
-  return answers.find((a) => hex16(a.mount.rid) === rid)?.mount.mountPoint ?? null;
+function mountPointOf(replies: readonly MountReply[], rid: string | undefined): string | null {
+  return replies.find((a) => hex16(a.mount.rid) === rid)?.mount.mountPoint ?? null;
 }
 
-function membersOf(answers: readonly MountReply[], mounts: readonly ClusterMount[] | null):
+function membersOf(replies: readonly MountReply[], mounts: readonly ClusterMount[] | null):
 ClusterMember[] | null {
-  const source = answers.find((a) => (a.files?.get('debug/members') ?? '') !== '');
+  const source = replies.find((a) => (a.files?.get('debug/members') ?? '') !== '');
   if (source === undefined) return null;
   const lines = linesOf(source.files?.get('debug/members'));
   const leaderTerm = Math.max(0, ...lines.filter((f) => f.get('state') === 'leader')
@@ -152,18 +152,18 @@ ClusterMember[] | null {
     const shown = f.get('state') ?? '';
     const term = Number(f.get('term'));
     const state = shown === 'leader' && term < leaderTerm ? 'stale_leader' : shown;
-    const heardSecs = secsSinceDatagram(answers, slot);
+    const heardSecs = secsSinceDatagram(replies, slot);
     return {
       slot, address: f.get('addr') ?? '', state, term, rid: /^0*$/.test(rid) ? null : rid,
-      heardSecs, mountPoint: mountPointOf(answers, rid),
-      alive: state === 'absent' ? false : isAlive(answers, mounts, rid, heardSecs),
+      heardSecs, mountPoint: mountPointOf(replies, rid),
+      alive: state === 'absent' ? false : isAlive(replies, mounts, rid, heardSecs),
     };
   });
 }
 
-function isAlive(answers: readonly MountReply[], mounts: readonly ClusterMount[] | null,
+function isAlive(replies: readonly MountReply[], mounts: readonly ClusterMount[] | null,
   rid: string, heardSecs: number | null): boolean | null {
-  const own = answers.find((a) => hex16(a.mount.rid) === rid);
+  const own = replies.find((a) => hex16(a.mount.rid) === rid);
   if (own !== undefined) return own.mount.alive && !own.stopped;
   const mount = mounts?.find((m) => m.rid === rid);
   if (mount !== undefined) return mount.state === 'connected';
@@ -182,24 +182,24 @@ function waitsOf(a: MountReply): ClusterWait[] {
 }
 
 /** Combines the control files of one volume's mounts. */
-function clusterOf(fsid: string, answers: readonly MountReply[]): Cluster {
-  const mounts = mountsOf(answers);
-  const members = membersOf(answers, mounts);
+function clusterOf(fsid: string, replies: readonly MountReply[]): Cluster {
+  const mounts = mountsOf(replies);
+  const members = membersOf(replies, mounts);
   const leader = members?.find((m) => m.state === 'leader');
   return {
     fsid,
     leader: leader === undefined ? null
       : { slot: leader.slot, address: leader.address, rid: leader.rid ?? '', term: leader.term },
-    members, mounts, here: answers.map(hereOf),
-    waiting: answers.flatMap(waitsOf).sort((a, b) => b.secs - a.secs),
+    members, mounts, here: replies.map(hereOf),
+    waiting: replies.flatMap(waitsOf).sort((a, b) => b.secs - a.secs),
   };
 }
 
 /** One cluster per volume, in the order of their fsids. */
-export function clustersOf(answers: readonly MountReply[]): Cluster[] {
-  const fsids = [...new Set(answers.map((a) => hex16(a.mount.fsid)))].sort();
+export function clustersOf(replies: readonly MountReply[]): Cluster[] {
+  const fsids = [...new Set(replies.map((a) => hex16(a.mount.fsid)))].sort();
   return fsids.map((fsid) =>
-    clusterOf(fsid, answers.filter((a) => hex16(a.mount.fsid) === fsid)));
+    clusterOf(fsid, replies.filter((a) => hex16(a.mount.fsid) === fsid)));
 }
 
 /** Rows as lines of left-aligned columns. */

@@ -68,7 +68,7 @@ async function keepAlive(stop: Stop, { clock, tuning }: Context, delayMs: number
 }
 
 /**
- * Runs `work` while waiters are served. Whoever reads files needs this: another agent can release
+ * Runs `work` while waiters are served. Any reader of files needs this: another agent can release
  * a file at any time, and the read then waits for a stage on this mount.
  */
 export async function whileServing<T>(ctx: Context, waiters: WaiterService,
