@@ -36,6 +36,9 @@ const NODE_OPTIONS = ['--single-threaded-gc', '--import', join(ROOT, 'lib', 'no_
 const MOUNTED = /^(mounted|coherence|failover|exercise|fuse\/posix)\//;
 /** The one mounted test in the quick suite: an end-to-end test. It needs the npm registry. */
 const END_TO_END = 'mounted/package.test.js';
+/** These mount nothing, but would take `npm test` beyond five minutes. */
+const SLOW = /^archiver\/(sim|catalogue\/writing)\.test/;
+const isQuick = (path) => path === END_TO_END || !(MOUNTED.test(path) || SLOW.test(path));
 /**
  * Only TLS clients need these certificates, but every Node process reads them at startup, which
  * doubles its startup time.
@@ -53,20 +56,21 @@ const TOTALS = /^# \{ total: \d+(?:, pass: (\d+))?(?:, fail: (\d+))?.*\}$/gm;
 /** `longest` are the files that take longest, the longest first; `env` is given to all. */
 const GROUPS = {
   quick: {
-    has: (path) => !MOUNTED.test(path) || path === END_TO_END,
+    has: isQuick,
     jobs: 3,
-    longest: ['cluster/cluster', 'fuzz/volumes', 'power/power', 'archiver/sim', 'cli/offline',
+    longest: ['cluster/cluster', 'fuzz/volumes', 'power/power', 'cli/offline',
       'core/merge', 'core/btree', 'disk/damage', 'disk/dump_damage', 'disk/rebuild',
-      'core/hostile_blocks', 'server/merge', 'archiver/catalogue/writing', 'cluster/feed',
+      'core/hostile_blocks', 'server/merge', 'cluster/feed',
       'release/compatibility', 'fuse/waiting', 'mounted/package'],
   },
   mounted: {
-    has: (path) => MOUNTED.test(path) && path !== END_TO_END,
+    has: (path) => !isQuick(path),
     // Each waits for half of its time, so that four of them keep two cores busy.
     jobs: 4,
     longest: ['failover/namespaces', 'failover/reclaim', 'mounted/older_kernel', 'coherence/srch',
       'mounted/archive_operation', 'mounted/archive_overflow', 'mounted/archiver',
-      'failover/failover', 'mounted/offline_waits', 'mounted/archive_rebuild', 'mounted/enospc',
+      'archiver/sim', 'failover/failover', 'mounted/offline_waits',
+      'mounted/archive_rebuild', 'mounted/enospc',
       'coherence/data', 'mounted/mount8', 'failover/storage', 'mounted/examples',
       'mounted/agent_cluster', 'mounted/agent', 'failover/no_carrier', 'coherence/locks',
       'mounted/archive', 'mounted/archive_restore', 'mounted/bad_input', 'mounted/demo',

@@ -419,7 +419,7 @@ void t.test('a target leaves only after its files have another copy', async (t) 
   await s.setPolicy(TWO + AT_ONCE);
   t.strictSame(await s.once(), []);
   t.strictSame([s.containers(s.far).length, s.offline('a')], [1, ['a']]);
-  await t.rejects(s.with((ctx) => forgetTarget(ctx, 'near')), /a rule still asks/);
+  await t.rejects(s.with((ctx) => forgetTarget(ctx, 'near')), /a rule still requires copies on near/);
   await s.setPolicy(farOnly);
   t.equal(await s.with((ctx) => forgetTarget(ctx, 'near')), 1);
   t.equal(s.containers().length, 1, 'nothing is deleted');

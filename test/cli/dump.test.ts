@@ -61,12 +61,12 @@ t.test('dumps and loads', async (t) => {
   t.match(await run('dump-metadata', '-q', 'm', 'link'), { status: 0, stdout: '', stderr: '' });
   t.ok(readFileSync(join(dir, 'out')).equals(first), 'an older dump is replaced, through a link');
 
-  await refused(/ text: is not a dump/, 1, 'load-metadata', 'text', 'm2', 'd2');
+  await refused(/ text: not a scoutfs metadata dump/, 1, 'load-metadata', 'text', 'm2', 'd2');
   await refused(/ m: appears to contain .*, use -f/, 1, 'load-metadata', 'out', 'm', 'd2');
   await refused(/are the same/, 1, 'load-metadata', 'out', 'm2', 'm2');
   await refused(/specify them with -Q/, 1, 'load-metadata', '--copy', 'out', 'm2', 'd2');
   writeFileSync(join(dir, 'cut'), first.subarray(0, first.length - 1));
-  await refused(/ cut: ends at byte \d+, before its end/, 1, 'load-metadata', 'cut', 'm2', 'd2');
+  await refused(/ cut: truncated at byte \d+, before its end/, 1, 'load-metadata', 'cut', 'm2', 'd2');
 
   await refused(/ text: creating a file of .* File exists/, 1, 'load-metadata', '--create', 'out',
     'new', 'text');

@@ -56,7 +56,7 @@ t.test('a dead daemon\'s mount is cleared away', { skip: missing ?? false }, asy
 t.test('a connection that is gone is no failure to who ends it', { skip: missing ?? false },
   (t) => {
     // In a mount namespace of its own: the kernel's control files are not mounted at first.
-    const module = join(repoDir, 'dist', 'host', 'env', 'fuse-mount.js');
+    const module = join(repoDir, 'dist', 'host', 'env', 'fuse', 'mount.js');
     const program = `import { abortFuse } from ${JSON.stringify(module)};
       await abortFuse(${GONE}); await abortFuse(${GONE}); console.log('done');`;
     const out = execFileSync('unshare', ['-m', '--propagation', 'private', 'sh', '-c',

@@ -283,7 +283,7 @@ t.test('more free data blocks than the volume has are not given out', async (t) 
   t.equal((await w.run(m.kernel.read(ino, 0, 8192))).length, 5000, 'files can still be read');
   await w.run(m.unmount());
   t.equal(v.data.stats.writes, writes);
-  const told = errors.filter((text) => /of its 70 data blocks.*run scoutfs check/.test(text));
+  const told = errors.filter((text) => /exceeds the total 70;.*run scoutfs check/.test(text));
   t.equal(told.length, 1, 'the log says why, once');
 });
 
