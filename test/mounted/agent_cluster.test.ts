@@ -1,9 +1,10 @@
 /**
  * A running archive, end to end: three mounts, one of them idle, and the example agent on the other
  * two. A real tree is copied in and released. Ordinary programs then read it on both active mounts
- * at once and must get the original bytes. Everything is released again before each program.
+ * at once and must get the original bytes.
  *
- * The default run takes a sample of /usr/share/doc, the nightly run all of it.
+ * The default run takes a sample of /usr/share/doc and releases it again before each program. The
+ * nightly run takes all of it, and runs all programs at the same time.
  */
 import { execFile } from 'node:child_process';
 import * as fs from 'node:fs';
@@ -74,15 +75,18 @@ void t.test('a real tree on three mounts', { skip: skipWithoutFuse() }, async (t
   }, 'the agents release the tree', LIMIT_MS);
   tt.equal(next, files.length, 'all files are archived and released');
 
-  for (const [name, command] of Object.entries(PROGRAMS)) {
+  const programs = Object.entries(PROGRAMS);
+  for (const round of nightly() ? [programs] : programs.map((program) => [program])) {
     for (const path of files) {
       await using file = await openFile(first.p('tree', path), 'manage');
       await file.release({ dataVersion: (await file.stat()).dataVersion });
     }
-    const expected = await shell(command, original, join(cluster.dir, 'copy'));
-    const got = await Promise.all(active.map((n) =>
-      shell(command, n.p('tree'), n.p(`copy${n.nr}`))));
-    tt.strictSame(got, [expected, expected], name);
+    await Promise.all(round.map(async ([name, command]) => {
+      const expected = await shell(command, original, join(cluster.dir, 'copy'));
+      const got = await Promise.all(active.map((n) =>
+        shell(command, n.p('tree'), n.p(`copy${n.nr}`))));
+      tt.strictSame(got, [expected, expected], name);
+    }));
   }
 
   tt.strictSame(agents.map((agent) => [agent.isRunning, agent.errors]), [[true, ''], [true, '']]);
