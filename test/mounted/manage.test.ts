@@ -45,7 +45,7 @@ void t.test('manage', { skip: skipWithoutFuse() }, async (tt) => {
   const caller = async (code: string, how: { setup?: string; prefix?: string[] } = {}):
   Promise<string> => {
     const { setup = '', prefix = [] } = how;
-    const [program = '', ...args] = [
+    const [program, ...args] = [
       ...setup === '' ? [] : ['unshare', '-m', 'sh', '-ec', `${setup}; exec "$@"`, 'sh'],
       ...prefix, 'python3', '-c', CALLER + code];
     return (await run(program, args, { cwd: a.mnt })).stdout.trim().replaceAll('\n', ' ');
