@@ -71,6 +71,14 @@ export interface Rule {
   release: boolean;
 }
 
+/** The periodic comparison of online data with the SHA-256 in its record. */
+export interface VerifyOnline {
+  /** The interval in which every online file is read once. */
+  everyMs: number | null;
+  /** The limit for each agent. Above 0. */
+  bytesPerSec: number;
+}
+
 export interface Policy {
   targets: TargetSpec[];
   rules: Rule[];
@@ -89,6 +97,12 @@ export interface Policy {
   keepMs: number | null;
   /** The agents maintain the quota totals. Absent when off, so that the policy's id is stable. */
   quotas?: true;
+  /** Absent without the key, so that the policy's id is stable. Read it with `verifyOnlineOf`. */
+  verifyOnline?: VerifyOnline;
+}
+
+export function verifyOnlineOf(policy: Pick<Policy, 'verifyOnline'>): VerifyOnline {
+  return policy.verifyOnline ?? { everyMs: 90 * 86_400_000, bytesPerSec: 32 << 20 };
 }
 
 /** The file attributes that rules match on. */

@@ -6,10 +6,10 @@
  *     one xattr as JSON
  *   - any other input throws BAD_POLICY with one line that names the position and the cause
  */
-import type { Policy, Rule } from './policy.js';
-import { globMatcher } from './policy.js';
+import type { Policy, Rule, VerifyOnline } from './policy.js';
+import { globMatcher, verifyOnlineOf } from './policy.js';
 import { duration, durationOrNever, isAllowed, isNever, parseTargets } from './policy_targets.js';
-import { nearest, parseBytes, parseFraction } from './policy_values.js';
+import { nearest, parseBytes, parseFraction, parseRate } from './policy_values.js';
 import type { Value } from './policy_yaml.js';
 import { policyError, quote, readYaml } from './policy_yaml.js';
 
@@ -115,13 +115,30 @@ function parseRelease(section: Value | undefined): Policy['release'] {
     idleMs: durationOrNever(f.idle, null) };
 }
 
+function parseKeep(value: Value | undefined): number | null {
+  return value?.text().toLowerCase() === 'forever' ? null : durationOrNever(value, DEFAULTS.keepMs);
+}
+
+/** A single value is short for `{every: VALUE}`. */
+function parseVerifyOnline(section: Value): VerifyOnline {
+  const f = section.isMapping() ? section.fields(['every', 'rate']) : { every: section };
+  const defaults = verifyOnlineOf({});
+  const bytesPerSec = f.rate?.parse(parseRate, 'bytes per second, such as 32M or 32M/s');
+  if (f.rate !== undefined && bytesPerSec === 0) {
+    throw f.rate.error('rate must be above 0; to disable the pass, write verify_online: never');
+  }
+  return { everyMs: durationOrNever(f.every, defaults.everyMs),
+    bytesPerSec: bytesPerSec ?? defaults.bytesPerSec };
+}
+
 /** @param fileName appears in errors @throws BAD_POLICY */
 export function parsePolicy(bytes: Uint8Array, fileName: string): Policy {
   if (bytes.length > POLICY_BYTES_MAX) {
     throw policyError(fileName, `larger than ${POLICY_BYTES_MAX / 1024} KiB; is this the policy?`);
   }
   const root = readYaml(bytes, fileName);
-  const f = root.fields(['targets', 'rules', 'after', 'release', 'keep', 'quotas']);
+  const f = root.fields(
+    ['targets', 'rules', 'after', 'release', 'keep', 'quotas', 'verify_online']);
   const quotas = f.quotas?.parse((text) => /^(?:on|yes|true)$/i.test(text) ||
     (/^(?:off|no|false)$/i.test(text) ? false : null), 'on or off') ?? false;
   if (f.targets === undefined && f.quotas === undefined) {
@@ -136,8 +153,9 @@ export function parsePolicy(bytes: Uint8Array, fileName: string): Policy {
     rules: parseRules(f.rules, targets.map(({ name }) => name)),
     afterMs: duration(f.after, DEFAULTS.afterMs),
     release: parseRelease(f.release),
-    keepMs: durationOrNever(f.keep, DEFAULTS.keepMs),
+    keepMs: parseKeep(f.keep),
     ...quotas ? { quotas } : {},
+    ...f.verify_online === undefined ? {} : { verifyOnline: parseVerifyOnline(f.verify_online) },
   };
   const stored = Buffer.byteLength(JSON.stringify(policy));
   if (stored > STORED_BYTES_MAX) {

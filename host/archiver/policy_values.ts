@@ -33,6 +33,11 @@ export function parseBytes(text: string): number | null {
   return Number.isSafeInteger(whole) ? whole : null;
 }
 
+/** Bytes per second: a size, with or without `/s`. */
+export function parseRate(text: string): number | null {
+  return parseBytes(text.replace(/ ?(?:\/|per ) ?s(?:ec(?:ond)?)?$/i, ''));
+}
+
 /** Spelled-out and long units as multiples of those that `parseTimeMs` knows. */
 const TIME_UNITS: readonly [names: RegExp, factor: number, unit: string][] = [
   [/^(?:ms|msecs?|milliseconds?)$/i, 1, 'ms'], [/^(?:s|secs?|seconds?)$/i, 1, 's'],

@@ -96,6 +96,10 @@ export class Value {
     return nodes.map((node) => new Value(this.source, key, node, this.offset));
   }
 
+  isMapping(): boolean {
+    return archiveLibs().yaml.isMap(this.node);
+  }
+
   entries(): [key: Value, value: Value][] {
     if (!archiveLibs().yaml.isMap(this.node)) {
       throw this.error(`${this.key} must be a mapping of the form 'key: value'`);

@@ -4,7 +4,7 @@
 import fc from 'fast-check';
 import t from 'tap';
 import type { FileFacts, Policy } from '../../host/archiver/policy.js';
-import { compileRules } from '../../host/archiver/policy.js';
+import { compileRules, verifyOnlineOf } from '../../host/archiver/policy.js';
 import { POLICY_BYTES_MAX, parsePolicy } from '../../host/archiver/policy_parser.js';
 import { parseBytes, parseDuration, parseFraction } from '../../host/archiver/policy_values.js';
 import { ScoutfsError } from '../../host/observe/errors.js';
@@ -69,6 +69,7 @@ t.test('defaults and short forms', async (t) => {
   t.equal(parse(`${TWO}release: {high: 50%}`).release.low, 0.4);
   t.equal(parse(`${TWO}after: 0s`).afterMs, 0);
   t.equal(parse(`${TWO}keep: Never`).keepMs, null);
+  t.strictSame(parse(`${TWO}keep: Forever`), parse(`${TWO}keep: never`));
   t.strictSame(parse(`${TWO}rules: [{uid: 010, copies: &x [b, a]}, {copies: *x}]`).rules,
     [{ uid: [10], copies: ['b', 'a'], release: true }, { copies: ['b', 'a'], release: true }]);
   for (const [url, addressing, region] of [
@@ -77,6 +78,23 @@ t.test('defaults and short forms', async (t) => {
     ['http://[::1]:3900/bucket', 'path', 'us-east-1']] as const) {
     t.hasStrict(parse(`targets: {a: {s3: "${url}", keys: /k}}`).targets[0],
       { url: url.replace(/\/$/, ''), addressing, region });
+  }
+});
+
+t.test('verify_online', async (t) => {
+  const MIB = 1 << 20;
+  t.notOk('verifyOnline' in parse(TWO), 'without the key, the id of the policy does not change');
+  const table: [text: string, everyMs: number | null, bytesPerSec: number][] = [
+    ['', 90 * DAY, 32 * MIB],
+    ['verify_online: {}', 90 * DAY, 32 * MIB],
+    ['verify_online: never', null, 32 * MIB],
+    ['verify_online: 30d', 30 * DAY, 32 * MIB],
+    ['verify_online: {every: never, rate: 8M}', null, 8 * MIB],
+    ['verify_online: {every: 1w, rate: 8M/s}', 7 * DAY, 8 * MIB],
+    ['verify_online:\n  rate: 1.5 GiB / sec', 90 * DAY, 1536 * MIB],
+  ];
+  for (const [text, everyMs, bytesPerSec] of table) {
+    t.strictSame(verifyOnlineOf(parse(TWO + text)), { everyMs, bytesPerSec }, text);
   }
 });
 
@@ -135,6 +153,12 @@ t.test('errors name the position and the way out', async (t) => {
     ['targets:\n\ta: 1', 'line 2, column 1: indent with spaces'],
     [`${TWO}keep: 1d\nkeep: 2d`, "line 3, column 1: duplicate key 'keep'"],
     [`${TWO}keep: 30`, 'line 2, column 7: keep must be never or a duration with a unit'],
+    [`${TWO}verify_online: {rate: 0M/s}`, 'column 23: rate must be above 0'],
+    [`${TWO}verify_online: {rate: 32M/h}`, 'rate must be bytes per second'],
+    [`${TWO}verify_online: {rate: 100 Mbit/s}`, 'rate must be bytes per second'],
+    [`${TWO}verify_online: {evry: 1d}`, "(did you mean 'every'?)"],
+    [`${TWO}verify_online: 32M`, 'verify_online must be never or a duration'],
+    [`${TWO}verify-online: 1d`, "(did you mean 'verify_online'?)"],
     [`${TWO}keep:`, 'keep has no value'],
     [`${TWO}release: {high: 70%, low: 80%}`, 'column 27: low must not be above high (70%)'],
     [`${TWO}---\n${TWO}`, 'single YAML document'],
