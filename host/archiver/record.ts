@@ -3,7 +3,7 @@
  * containers alive.
  *
  *   scoutfs.hide.arc.VERSION[.GENERATION]
- *       {"size":N,"dataSeq":"N","segments":[[offset,length,"CONTAINER",at,"SHA256"],...]}
+ *       {"size":N,"dataSeq":"N","mtime":"NS","segments":[[offset,length,"CONTAINER",at,"SHA"],...]}
  *   scoutfs.hide.srch.totl.arc.6386275.CONTAINER.0       bytes of this file in that container
  *
  * Invariants
@@ -15,7 +15,7 @@
  */
 import { isQuotaXattr } from './quota/accounts.js';
 import {
-  ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, listOf, malformed, sha256Of, u64Of,
+  ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, listOf, malformed, sha256Of, textOf, u64Of,
 } from './stored.js';
 import type { Inode, InodeStat } from './volume.js';
 
@@ -25,6 +25,8 @@ export const TOTALS_ID = 6386275n;
 export const SEGMENTS_MAX = 400;
 /** Why the last copy or stage failed: {"step","reason","at"}. */
 export const FAILED = `${ARC_SEARCHABLE}failed`;
+/** The file's bytes differed from a copy of the same version: {"since","kept":[RECORD,...]}. */
+export const CONFLICT = `${ARC_SEARCHABLE}conflict`;
 /** A batch stage is pending. */
 export const QUEUED = `${ARC_SEARCHABLE}queued`;
 
@@ -51,7 +53,23 @@ export interface RecordId {
 export interface FileRecord extends RecordId {
   size: number;
   dataSeq: bigint;
+  /** The file's mtime when it was copied, for recovering this version after a later change. */
+  mtimeNs?: bigint;
   segments: Segment[];
+}
+
+/** The value of the xattr `CONFLICT`. */
+export interface Conflict {
+  since: number;
+  /** The names of the records that stay until an administrator decides, oldest first. */
+  kept: string[];
+}
+
+/** @throws EUCLEAN */
+export function decodeConflict(value: Uint8Array): Conflict {
+  const f = decodeJson(value, CONFLICT);
+  return { since: countOf(f['since'], CONFLICT),
+    kept: listOf(f['kept'], CONFLICT).map((name) => textOf(name, CONFLICT)) };
 }
 
 export function recordName(id: RecordId): string {
@@ -76,7 +94,7 @@ export function isManagerXattr(name: string): boolean {
 
 export function encodeRecord(r: FileRecord): Buffer {
   return encodeJson({
-    size: r.size, dataSeq: r.dataSeq,
+    size: r.size, dataSeq: r.dataSeq, mtime: r.mtimeNs,
     segments: r.segments.map((s) => [s.offset, s.length, s.container, s.at, s.sha256]),
   });
 }
@@ -97,7 +115,9 @@ export function decodeRecord(id: RecordId, value: Uint8Array): FileRecord {
     end = s.offset + s.length;
     return s;
   });
-  return { ...id, size, dataSeq: u64Of(fields['dataSeq'], what), segments };
+  const { mtime } = fields;
+  return { ...id, size, dataSeq: u64Of(fields['dataSeq'], what), segments,
+    ...typeof mtime === 'string' && /^-?\d{1,28}$/.test(mtime) ? { mtimeNs: BigInt(mtime) } : {} };
 }
 
 export function compareRecordIds(a: RecordId, b: RecordId): number {

@@ -23,15 +23,12 @@ import { isMountGone } from '../volume.js';
 import type { Inode } from './line.js';
 import { typeOf } from './line.js';
 import type { PartStore } from './part_store.js';
-import { currentRecord } from './records.js';
+import { currentRecord, xattrMap } from './records.js';
 import type { Snapshot } from './snapshot.js';
 import { NO_CHAIN, StateFiles } from './state.js';
 import type { CatalogueDeps } from './writer.js';
 
 export const componentsOf = (path: string): Buffer[] => path.split('/').map((c) => Buffer.from(c));
-
-const xattrMap = (inode: Inode): Map<string, Buffer> =>
-  new Map(inode.xattrs.map(({ name, value }) => [name.toString('latin1'), value]));
 
 /** The ledger of a container as a snapshot has it; null if it has none. @throws EUCLEAN */
 export async function ledgerIn(snapshot: Snapshot, id: bigint): Promise<Ledger | null> {

@@ -64,6 +64,8 @@ export interface Inode {
   /** Of a symlink. */
   target: Buffer;
   holes: Hole[];
+  /** Some xattrs or names were left out, because they do not fit into a line. */
+  incomplete?: true;
 }
 
 export interface Tombstone {
@@ -97,6 +99,7 @@ export function encodeLine(line: Inode | Tombstone): string {
     crtime: unlessZero(line.crtime), version: unlessZero(line.version),
     data_seq: unlessZero(line.dataSeq), project: unlessZero(line.project),
     retention: line.retention ? true : undefined,
+    incomplete: line.incomplete,
     target: line.target.length === 0 ? undefined : encodeBytes(line.target),
     holes: unlessEmpty(line.holes.map((hole) => hole.map(String))),
     xattrs: unlessEmpty(line.xattrs.map((x) => [encodeBytes(x.name), encodeBytes(x.value)])),
@@ -165,6 +168,7 @@ export function decodeLine(text: string): Inode | Tombstone {
     rdev: u64('rdev'), atime: time('atime'), mtime: time('mtime'), ctime: time('ctime'),
     crtime: time('crtime'), version: u64('version'), dataSeq: u64('data_seq'),
     project: u64('project'), retention: json['retention'] === true,
+    ...json['incomplete'] === true ? { incomplete: true } : {},
     links: pairs(json['links'], 'links', (dir, name) => ({
       dir: integer(dir, 'links', 1, Number.MAX_SAFE_INTEGER), name: bytes(name, 'links'),
     })),

@@ -6,7 +6,7 @@
  *   - a target that cannot be listed is recorded as unreachable, never treated as empty
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import type { Target } from '../targets/target.js';
+import type { ObjectEntry, Target } from '../targets/target.js';
 import { collect, failureOf } from '../targets/target.js';
 import type { PartName } from './part.js';
 import { PART_BYTES_MAX, PART_PREFIX, Part, parsePartKey } from './part.js';
@@ -18,7 +18,7 @@ export interface Replica {
 
 export interface ListedPart extends PartName {
   /** In the order of the targets. */
-  replicas: Replica[];
+  replicas: (Replica & { size: number })[];
 }
 
 /** Why a replica could not be read. `corrupt` includes an object that has disappeared. */
@@ -41,12 +41,12 @@ export class PartStore {
   static async list(targets: readonly Target[], archive: string): Promise<PartStore> {
     const store = new PartStore(archive);
     const listings = await Promise.allSettled(targets.map(async (target) => {
-      const keys: string[] = [];
-      for await (const { key } of target.list(PART_PREFIX)) keys.push(key);
-      return { target, keys: keys.sort() };
+      const entries: ObjectEntry[] = [];
+      for await (const entry of target.list(PART_PREFIX)) entries.push(entry);
+      return { target, entries: entries.sort((a, b) => (a.key < b.key ? -1 : 1)) };
     }));
     for (const listing of listings) {
-      if (listing.status === 'fulfilled') store.add(listing.value.target, listing.value.keys);
+      if (listing.status === 'fulfilled') store.add(listing.value.target, listing.value.entries);
       else if (failureOf(listing.reason) === null) throw listing.reason;
       else store.unreachable.push(asScoutfsError(listing.reason).message);
     }
@@ -68,9 +68,9 @@ export class PartStore {
     return null;
   }
 
-  private add(target: Target, keys: readonly string[]): void {
+  private add(target: Target, entries: readonly ObjectEntry[]): void {
     this.reachable.push(target);
-    for (const key of keys) {
+    for (const { key, size } of entries) {
       const name = parsePartKey(key);
       if (name === null) continue;
       let part = this.byId.get(name.id);
@@ -79,7 +79,7 @@ export class PartStore {
         this.byId.set(name.id, part);
         this.parts.push(part);
       }
-      part.replicas.push({ target, key });
+      part.replicas.push({ target, key, size });
     }
   }
 }

@@ -5,8 +5,13 @@ import type { FileRecord } from '../record.js';
 import { compareRecordIds, decodeRecord, parseRecordName, recordFor } from '../record.js';
 import type { Inode } from './line.js';
 
+/** By names with one character per byte. */
+export function xattrMap({ xattrs }: Inode): Map<string, Buffer> {
+  return new Map(xattrs.map(({ name, value }) => [name.toString('latin1'), value]));
+}
+
 /** The records of a file, latest first. A malformed one locates no data and is left out. */
-function recordsOf(inode: Inode): FileRecord[] {
+export function recordsOf(inode: Inode): FileRecord[] {
   return inode.xattrs.flatMap(({ name, value }) => {
     const id = parseRecordName(name.toString('latin1'));
     try {

@@ -1,0 +1,221 @@
+/**
+ * Searches the catalogue's history for what its newest lines lack: the last archived version of a
+ * file, and ledgers that the volume has lost. Recovery reads these lines, and the keeper deletes
+ * nothing that they need.
+ *
+ * A line is an earlier state of a file if it has the same inode, the same directory entry (as after
+ * a save by rename) or the same path (as after its directory was replaced).
+ *
+ * Invariants
+ *   - lines are offered newest first
+ *   - inode numbers are reused after a rebuild, so one identifies an inode only with its crtime
+ *   - each part has the ancestors of its files, so no part depends on another one
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import type { Ledger } from '../ledger.js';
+import { decodeLedger, ledgerPath } from '../ledger.js';
+import { ARC } from '../stored.js';
+import type { Inode, Link } from './line.js';
+import { ROOT_INO, decodeLine, typeOf } from './line.js';
+import type { Part } from './part.js';
+import type { ListedPart, PartStore } from './part_store.js';
+import { recordsOf, xattrMap } from './records.js';
+
+/** Number, mode and, if it has exactly one that is text, the name of a line as JSON. */
+const HEAD = /^\{"ino":(\d+),"mode":(\d+),(?:"uid":\d+,"gid":\d+,"links":\[\[\d+,("[^"\\]*")\]\])?/;
+
+/** A file whose earlier states are wanted. */
+export interface Wanted {
+  inode: Pick<Inode, 'ino' | 'crtime' | 'links'>;
+  /** Relative to the root, without a leading slash; null if unknown. */
+  path: Buffer | null;
+}
+
+export interface Earlier {
+  inode: Inode;
+  part: ListedPart;
+  /** False for another inode that had the file's name. */
+  isSameInode: boolean;
+}
+
+export interface SearchOptions {
+  /** Parts with a higher number are left out. */
+  lastNumber?: number | undefined;
+  warn: (message: string) => void;
+  progress?: (done: number, total: number) => void;
+}
+
+/** The lines of one part. They are decoded on demand, because few are ever needed. */
+export class PartLines {
+  /** Of regular files, newest first. `name` is JSON text, or null if it needs decoding. */
+  readonly files: { ino: number; name: string | null; text: string }[] = [];
+  private readonly directories = new Map<number, string | Inode | null>();
+
+  /** @throws BAD_CATALOGUE */
+  constructor(part: Part) {
+    for (const lines of part.batches()) {
+      for (const text of lines) {
+        const [, ino, mode, name = null] = HEAD.exec(text) ?? [];
+        const type = typeOf({ mode: Number(mode) });
+        if (type === 'file') this.files.push({ ino: Number(ino), name, text });
+        else if (type === 'directory') this.directories.set(Number(ino), text);
+      }
+    }
+    this.files.reverse();
+  }
+
+  hasDirectory(ino: number): boolean {
+    return this.directories.has(ino);
+  }
+
+  directory(ino: number): Inode | null {
+    const found = this.directories.get(ino) ?? null;
+    if (typeof found !== 'string') return found;
+    const inode = decoded(found);
+    this.directories.set(ino, inode);
+    return inode;
+  }
+
+  /** With one character per byte; null if it does not lead to the root. */
+  pathOf(link: Link): string | null {
+    const names: string[] = [];
+    for (let at: Link | undefined = link; at !== undefined; at = this.directory(at.dir)?.links[0]) {
+      // Concurrent renames can leave a cycle.
+      if (names.push(at.name.toString('latin1')) > this.directories.size + 1) break;
+      if (at.dir === ROOT_INO) return names.reverse().join('/');
+    }
+    return null;
+  }
+}
+
+/** Null for a deletion or an invalid line. */
+export function decoded(text: string): Inode | null {
+  try {
+    const line = decodeLine(text);
+    return 'deleted' in line ? null : line;
+  } catch {
+    return null;
+  }
+}
+
+const entryKey = ({ dir, name }: Link): string => `entry ${dir}/${name.toString('latin1')}`;
+
+class Search<W extends Wanted> {
+  readonly open: Set<W>;
+  private readonly byKey = new Map<string, W[]>();
+  private readonly inos = new Set<number>();
+  private readonly names = new Set<string>();
+  /** The crtime of the wanted files' directories, from the newest line of each. */
+  private readonly born = new Map<number, bigint>();
+  private readonly unborn = new Set<number>();
+
+  constructor(wanted: readonly W[]) {
+    this.open = new Set(wanted);
+    for (const each of wanted) {
+      const { inode: { ino, crtime, links }, path } = each;
+      this.inos.add(ino);
+      this.add(`inode ${ino} ${crtime}`, each);
+      for (const link of links) {
+        this.add(entryKey(link), each);
+        this.names.add(JSON.stringify(link.name.toString()));
+        this.unborn.add(link.dir);
+      }
+      if (path === null) continue;
+      this.add(`path ${path.toString('latin1')}`, each);
+      this.names.add(JSON.stringify(path.subarray(path.lastIndexOf('/') + 1).toString()));
+    }
+  }
+
+  /** The lines of a part that have xattrs of the manager, with the files that they match. */
+  *matches(lines: PartLines): Generator<[W, Inode]> {
+    for (const dir of this.unborn) {
+      if (!lines.hasDirectory(dir)) continue;
+      this.born.set(dir, lines.directory(dir)?.crtime ?? 0n);
+      this.unborn.delete(dir);
+    }
+    for (const { ino, name, text } of lines.files) {
+      if (name !== null && !this.names.has(name) && !this.inos.has(ino)) continue;
+      const inode = text.includes(ARC) ? decoded(text) : null;
+      if (inode === null) continue;
+      const keys = [`inode ${ino} ${inode.crtime}`, ...inode.links.flatMap((link) => [
+        ...lines.directory(link.dir)?.crtime === this.born.get(link.dir) ? [entryKey(link)] : [],
+        `path ${lines.pathOf(link) ?? ''}`,
+      ])];
+      for (const each of new Set(keys.flatMap((key) => this.byKey.get(key) ?? []))) {
+        if (this.open.has(each)) yield [each, inode];
+      }
+    }
+  }
+
+  private add(key: string, wanted: W): void {
+    const list = this.byKey.get(key);
+    if (list === undefined) this.byKey.set(key, [wanted]);
+    else list.push(wanted);
+  }
+}
+
+async function search<W extends Wanted>(store: PartStore, wanted: readonly W[], o: SearchOptions,
+  accept: (wanted: W, inode: Inode, part: ListedPart) => Promise<boolean> | boolean):
+Promise<{ isCertain: boolean }> {
+  const state = new Search(wanted);
+  const parts = store.parts.filter(({ number }) => number <= (o.lastNumber ?? Infinity)).reverse();
+  let isCertain = store.unreachable.length === 0;
+  for (const [i, listed] of parts.entries()) {
+    if (state.open.size === 0) break;
+    let mayExist = false as boolean;
+    const part = await store.read(listed, ({ corrupt, message }) => {
+      mayExist ||= !corrupt;
+      o.warn(message);
+    });
+    if (part === null && mayExist) isCertain = false;
+    let lines: PartLines | null = null;
+    try {
+      lines = part && new PartLines(part);
+    } catch (e) {
+      if (asScoutfsError(e).code !== 'BAD_CATALOGUE') throw e;
+      o.warn(`catalogue part ${listed.number}: ${asScoutfsError(e).message}`);
+    }
+    for (const [each, inode] of lines === null ? [] : state.matches(lines)) {
+      if (await accept(each, inode, listed)) state.open.delete(each);
+    }
+    o.progress?.(i + 1, parts.length);
+  }
+  return { isCertain };
+}
+
+/**
+ * Offers each file the lines that have a record, its own newest one included, until `accept`
+ * returns true. Reads every part at most once. Memory is linear in `wanted`.
+ * @returns `isCertain` is false if a target or a part was unreachable
+ */
+export function findEarlier<W extends Wanted>(store: PartStore, wanted: readonly W[],
+  o: SearchOptions, accept: (wanted: W, earlier: Earlier) => Promise<boolean> | boolean):
+Promise<{ isCertain: boolean }> {
+  return search(store, wanted, o, (each, inode, part) => recordsOf(inode).length > 0 &&
+    accept(each, { inode, part,
+      isSameInode: inode.ino === each.inode.ino && inode.crtime === each.inode.crtime }));
+}
+
+export interface FoundLedger {
+  ledger: Ledger;
+  inode: Inode;
+  part: ListedPart;
+}
+
+/** The newest line of each of these ledgers that names a copy. */
+export async function findLedgers(store: PartStore, ids: Iterable<bigint>, o: SearchOptions):
+Promise<{ found: Map<bigint, FoundLedger>; isCertain: boolean }> {
+  const found = new Map<bigint, FoundLedger>();
+  const wanted = [...ids].map((id) =>
+    ({ id, inode: { ino: 0, crtime: 0n, links: [] }, path: Buffer.from(ledgerPath(id)) }));
+  const { isCertain } = await search(store, wanted, o, ({ id }, inode, part) => {
+    try {
+      const ledger = decodeLedger(id, xattrMap(inode));
+      if (ledger.copies.length > 0) found.set(id, { ledger, inode, part });
+    } catch (e) {
+      if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
+    }
+    return found.has(id);
+  });
+  return { found, isCertain };
+}
