@@ -201,8 +201,8 @@ class Copier {
       for (const name of copies) await ledger.setXattr(wantName(name), encodeJson({}));
       const placed = new Map<Part, Segment>();
       const sizeHint = parts.reduce((sum, part) => sum + HEADER_BYTES + part.length, 0);
-      const confirmed = await withSlots(targets, () =>
-        upload(ctx, ledger, id, targets, this.stream(id, parts, placed), sizeHint));
+      const confirmed = await withSlots(targets, (held) =>
+        upload(ctx, ledger, id, held, this.stream(id, parts, placed), sizeHint));
       if (confirmed.length === 0) {
         this.blocked(copies);
         return id;

@@ -16,7 +16,7 @@ import {
   REPAIR, encodeCopy, ledgerPath, newContainerKey, objectName, wantName,
 } from './ledger.js';
 import { encodeJson } from './stored.js';
-import type { PooledTarget } from './target_pool.js';
+import type { HeldTarget, PooledTarget } from './target_pool.js';
 import { putAll } from './targets/fan_out.js';
 import { failureOf } from './targets/target.js';
 import type { Inode } from './volume.js';
@@ -41,7 +41,7 @@ Promise<boolean> {
 }
 
 /** A whole object. The stream throws at its end if size or SHA-256 are wrong. */
-export async function* readChecked(target: PooledTarget, key: string, expected: StoredCopy):
+export async function* readChecked(target: HeldTarget, key: string, expected: StoredCopy):
 AsyncGenerator<Uint8Array, StoredCopy, undefined> {
   const o = { target: target.name, key };
   const hash = createHash('sha256');
@@ -58,7 +58,7 @@ AsyncGenerator<Uint8Array, StoredCopy, undefined> {
 }
 
 /** Reads a warm object; compares only the size of a cold one. @returns whether it was read */
-export async function checkObject(target: PooledTarget, key: string, expected: StoredCopy,
+export async function checkObject(target: HeldTarget, key: string, expected: StoredCopy,
   cold: boolean): Promise<boolean> {
   if (!cold) {
     try {
@@ -75,7 +75,7 @@ export async function checkObject(target: PooledTarget, key: string, expected: S
   return false;
 }
 
-export async function deleteObject(target: PooledTarget, key: string): Promise<void> {
+export async function deleteObject(target: Pick<PooledTarget, 'io'>, key: string): Promise<void> {
   for await (const upload of target.io.unfinished(key)) {
     if (upload.key === key) await target.io.abort(upload);
   }
@@ -90,7 +90,7 @@ export async function abandon(ctx: Context, ledger: Inode, o: ObjectId): Promise
 }
 
 /** Nothing ever needed a failed upload, so its writer deletes it without waiting for `keep`. */
-async function discard(ctx: Context, ledger: Inode, target: PooledTarget, key: string):
+async function discard(ctx: Context, ledger: Inode, target: HeldTarget, key: string):
 Promise<void> {
   const o = { target: target.name, key };
   const deleted = await deleteObject(target, key).then(() => true, () => false);
@@ -99,15 +99,14 @@ Promise<void> {
 }
 
 /**
- * Writes one stream to several targets under a new key, and records the confirmed copies. The
- * caller holds the targets' slots.
+ * Writes one stream to several targets under a new key, and records the confirmed copies.
  * @param source returns the size, SHA-256 and gaps of what it has yielded
  * @returns the targets with a confirmed copy
  * @throws what the source throws
  */
 export async function upload(ctx: Context, ledger: Inode, id: bigint,
-  targets: readonly PooledTarget[], source: AsyncGenerator<Uint8Array, Written>,
-  sizeHint: number): Promise<PooledTarget[]> {
+  targets: readonly HeldTarget[], source: AsyncGenerator<Uint8Array, Written>,
+  sizeHint: number): Promise<HeldTarget[]> {
   const key = newContainerKey(id, ctx.random);
   for (const { name } of targets) {
     await setFact(ctx, ledger, objectName('put', { target: name, key }));
@@ -135,7 +134,7 @@ export async function upload(ctx: Context, ledger: Inode, id: bigint,
       return null;
     }
   }));
-  const confirmed: PooledTarget[] = [];
+  const confirmed: HeldTarget[] = [];
   for (const [i, target] of targets.entries()) {
     const [o, copy, now] = [{ target: target.name, key }, checked[i] ?? null, ctx.now()];
     if (copy === null) {

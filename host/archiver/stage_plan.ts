@@ -2,12 +2,12 @@
  * The volume's side of staging: which segments a file needs, and writing checked data into it.
  *
  * Invariants
- *   - no byte reaches the file before the SHA-256 of its whole segment was checked
+ *   - no byte reaches the file before the SHA-256 of its whole segment was checked, which
+ *     `fetch.ts` does
  *   - only offline blocks are written, so holes stay holes
  *   - only calls are used that a blocked writer does not block: no xattr change and no fsync of
  *     the file itself
  */
-import { createHash } from 'node:crypto';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import type { RecordId, Segment } from './record.js';
 import { readRecords, recordFor, recordIds } from './record.js';
@@ -107,11 +107,10 @@ async function stillOffline(file: Inode, need: Need): Promise<Range[]> {
   return offlineIn(await offlineExtents(file, stat), need.segment, stat.size);
 }
 
-/** Stages a segment that is in memory. @returns the bytes staged; null for a wrong SHA-256 */
+/** Stages a checked segment that is in memory. @returns the bytes staged */
 export async function stageFromMemory(volume: Volume, need: Need, data: Uint8Array):
-Promise<number | null> {
+Promise<number> {
   const { segment } = need;
-  if (createHash('sha256').update(data).digest('hex') !== segment.sha256) return null;
   await using file = await volume.open(need.ino);
   if (file === null) return 0;
   let staged = 0;
@@ -124,10 +123,9 @@ Promise<number | null> {
   return staged;
 }
 
-/** Writes the wanted ranges of a stream to the same offsets of `temp`. @returns its SHA-256 */
+/** Writes the wanted ranges of a stream to the same offsets of `temp`. */
 async function spool(temp: TempFile, data: AsyncIterable<Uint8Array>, wanted: readonly Range[]):
-Promise<string> {
-  const hash = createHash('sha256');
+Promise<void> {
   let [parts, start, end, first]: [Uint8Array[], number, number, number] = [[], 0, 0, 0];
   let writing = Promise.resolve();
   const write = async (bytes: Uint8Array, from: number): Promise<void> => {
@@ -146,7 +144,6 @@ Promise<string> {
   };
   try {
     for await (const chunk of data) {
-      hash.update(chunk);
       parts.push(chunk);
       end += chunk.length;
       if (end - start >= WRITE_BYTES) await flush();
@@ -155,16 +152,15 @@ Promise<string> {
   } finally {
     await writing;
   }
-  return hash.digest('hex');
 }
 
 /**
  * Stages a segment of any size through an unnamed file, whose blocks are then moved.
- * @param fetch not called when nothing is offline any more
- * @returns the bytes staged; null for a wrong SHA-256
+ * @param fetch not called when nothing is offline any more; throws for a wrong SHA-256
+ * @returns the bytes staged
  */
 export async function stageFromStream(volume: Volume, need: Need,
-  fetch: () => AsyncIterable<Uint8Array>): Promise<number | null> {
+  fetch: () => AsyncIterable<Uint8Array>): Promise<number> {
   const { segment } = need;
   await using file = await volume.open(need.ino);
   if (file === null) return 0;
@@ -173,7 +169,7 @@ export async function stageFromStream(volume: Volume, need: Need,
   if (last === undefined) return 0;
   const relative = ranges.map((range) => ({ ...range, offset: range.offset - segment.offset }));
   await using temp = await volume.tempFile();
-  if (await spool(temp, fetch(), relative) !== segment.sha256) return null;
+  await spool(temp, fetch(), relative);
   // A range that is not a multiple of a block must end at the source's EOF. Blocks past the data
   // exist already, because only the last block can be padded.
   await temp.truncate(last.offset + last.length - segment.offset);

@@ -1,6 +1,12 @@
 /**
- * The targets of a policy as the agent uses them: with the marker check, a limit on parallel
- * transfers, and a record of failures that makes callers back off.
+ * The targets of a policy as the agent and the commands use them: with the marker check, a limit on
+ * parallel transfers, retries, and a record of failures that makes callers back off.
+ *
+ * There are two ways to transfer an object, and both keep to the target's `parallel`:
+ *   - `target.io.get` and `put` take a slot for that one call, ahead of the queued containers.
+ *     Catalogue parts use this.
+ *   - `withSlots` holds one slot of each target for a whole task, which may read and write at
+ *     once. The task must use the views that it is given, or it would wait for its own slot.
  *
  * Reads and writes are tracked separately, because a full or read-only target can still stage.
  * Tasks acquire several targets in order of name, so they cannot deadlock.
@@ -11,8 +17,10 @@ import type { Log } from '../observe/log.js';
 import type { TargetSpec } from './policy.js';
 import { nowMs } from './stored.js';
 import { checkMarker, withMarker } from './targets/marker.js';
+import type { RetryBudget } from './targets/retry.js';
+import { withRetries } from './targets/retry.js';
 import type { Target } from './targets/target.js';
-import { failureOf } from './targets/target.js';
+import { TargetError, failureOf } from './targets/target.js';
 import type { Turn } from './tasks.js';
 import { Semaphore } from './tasks.js';
 
@@ -20,6 +28,25 @@ const BACKOFF_FIRST_MS = 500;
 /** A probe detects cheaply that a target is up again; other write failures cost an upload. */
 const BACKOFF_DOWN_MAX_MS = 10_000;
 const BACKOFF_WRITE_MAX_MS = 300_000;
+
+/** A transfer that fails after this long has run into a timeout. */
+const TIMED_OUT_MS = 10_000;
+
+export interface Retries {
+  /** For calls on `PooledTarget.io`. */
+  single: RetryBudget;
+  /** For tasks in `withSlots`. */
+  held: RetryBudget;
+}
+
+/** The agent repeats its tasks by itself, and must fail over to another target at once. */
+const AGENT_RETRIES: Retries = {
+  single: { transferMs: 1500, probeMs: 0 }, held: { transferMs: 0, probeMs: 0 },
+};
+
+/** A target whose slot the caller holds. Its `io` does not wait for another one. */
+export type HeldTarget = Pick<PooledTarget, 'name' | 'io' | 'succeeded' | 'failed'> &
+  { readonly isHeld: true };
 
 export type Access = 'read' | 'write';
 
@@ -35,17 +62,90 @@ export interface TargetProblem {
 export class PooledTarget {
   readonly name: string;
   readonly io: Target;
-  readonly slots: Semaphore;
   /** Failed operations since the start. */
   errors = 0;
+  private readonly slots: Semaphore;
+  private readonly held: HeldTarget;
+  /** The error of the latest task that timed out in its slot. */
+  private timeout: TargetError | null = null;
+  private borrowers = 0;
   private readonly failing = new Map<Access,
     { problem: TargetProblem; backoffMs: number; retryAtMs: number }>();
 
   constructor(readonly spec: TargetSpec, private readonly raw: Target,
-    private readonly archiveId: string, private readonly clock: Clock, private readonly log: Log) {
+    private readonly archiveId: string, private readonly clock: Clock, private readonly log: Log,
+    retries: Retries) {
     this.name = spec.name;
-    this.io = withMarker(raw, archiveId);
     this.slots = new Semaphore(spec.parallel);
+    this.io = this.limited(withMarker(withRetries(raw, clock, retries.single), archiveId));
+    this.held = {
+      name: spec.name, isHeld: true,
+      io: withMarker(withRetries(raw, clock, retries.held), archiveId),
+      succeeded: (access) => { this.succeeded(access); },
+      failed: (access, e) => { this.failed(access, e); },
+    };
+  }
+
+  /** Runs a task that holds one transfer slot. */
+  withSlot<T>(task: (held: HeldTarget) => Promise<T>, turn?: Turn): Promise<T> {
+    return this.slots.run(async () => {
+      const startMs = this.clock.monotonicMs();
+      try {
+        return await task(this.held);
+      } catch (e) {
+        if (this.clock.monotonicMs() - startMs >= TIMED_OUT_MS) this.noteTimeout(e);
+        throw e;
+      }
+    }, turn);
+  }
+
+  /**
+   * Runs a task for which the holder of a slot is waiting, such as the stage of a file that a copy
+   * reads. It takes no slot, and while it runs neither do the calls on `io`.
+   */
+  async withBorrowedSlot<T>(task: (held: HeldTarget) => Promise<T>): Promise<T> {
+    this.borrowers++;
+    try {
+      return await task(this.held);
+    } finally {
+      this.borrowers--;
+    }
+  }
+
+  private noteTimeout(e: unknown): void {
+    if (e instanceof TargetError && e.kind === 'down' && e.target === this.name) this.timeout = e;
+  }
+
+  /** @returns the function that releases the slot @throws if the target timed out meanwhile */
+  private async acquire(): Promise<() => void> {
+    if (this.borrowers > 0) return () => undefined;
+    const before = this.timeout;
+    const release = await new Promise<() => void>((acquired) => {
+      void this.slots.run(() => new Promise<void>(acquired), { urgent: true });
+    });
+    if (this.timeout === null || this.timeout === before) return release;
+    // The caller has waited through one timeout already.
+    release();
+    throw this.timeout;
+  }
+
+  private limited(target: Target): Target {
+    const acquire = (): Promise<() => void> => this.acquire();
+    return {
+      ...target,
+      async put(key, data, options) {
+        const release = await acquire();
+        await target.put(key, data, options).finally(release);
+      },
+      async *get(key, range) {
+        const release = await acquire();
+        try {
+          yield* target.get(key, range);
+        } finally {
+          release();
+        }
+      },
+    };
   }
 
   problem(access: Access): TargetProblem | null {
@@ -99,8 +199,9 @@ export class TargetPool {
   readonly all: readonly PooledTarget[];
 
   constructor(specs: readonly TargetSpec[], open: (spec: TargetSpec) => Target, archiveId: string,
-    clock: Clock, log: Log) {
-    this.all = specs.map((spec) => new PooledTarget(spec, open(spec), archiveId, clock, log));
+    clock: Clock, log: Log, retries = AGENT_RETRIES) {
+    this.all = specs.map((spec) =>
+      new PooledTarget(spec, open(spec), archiveId, clock, log, retries));
   }
 
   /** Ledgers can name targets that the policy no longer has. */
@@ -121,6 +222,11 @@ export class TargetPool {
     return targets.filter((_, i) => reachable[i]);
   }
 
+  /** See `PooledTarget.withBorrowedSlot`. */
+  withBorrowedSlots<T>(task: () => Promise<T>): Promise<T> {
+    return this.all.reduce((inner, target) => () => target.withBorrowedSlot(inner), task)();
+  }
+
   problems(): TargetProblem[] {
     return this.all.flatMap((t) => [t.problem('read') ?? [], t.problem('write') ?? []].flat());
   }
@@ -130,9 +236,18 @@ export class TargetPool {
   }
 }
 
-/** Runs a task that holds one transfer slot of each target. */
-export function withSlots<T>(targets: readonly PooledTarget[], task: () => Promise<T>,
-  turn?: Turn): Promise<T> {
-  const [first, ...rest] = [...new Set(targets)].sort((a, b) => (a.name < b.name ? -1 : 1));
-  return first === undefined ? task() : first.slots.run(() => withSlots(rest, task, turn), turn);
+/**
+ * Runs a task that holds one transfer slot of each target.
+ * @param task receives the targets in the given order; one that is listed twice has one slot
+ */
+export function withSlots<T>(targets: readonly PooledTarget[],
+  task: (held: HeldTarget[]) => Promise<T>, turn?: Turn): Promise<T> {
+  const views = new Map<PooledTarget, HeldTarget>();
+  const acquire = ([first, ...rest]: PooledTarget[]): Promise<T> => first === undefined
+    ? task(targets.map((target) => views.get(target) as HeldTarget))
+    : first.withSlot((held) => {
+      views.set(first, held);
+      return acquire(rest);
+    }, turn);
+  return acquire([...new Set(targets)].sort((a, b) => (a.name < b.name ? -1 : 1)));
 }

@@ -19,7 +19,7 @@ import { DEAD, REPAIR, isGood, ledgerPath, readLedgerOf } from '../ledger.js';
 import { isBadObject, markBad, readChecked, retire, setFact, upload } from '../objects.js';
 import type { Stager } from '../stage.js';
 import { encodeJson } from '../stored.js';
-import type { PooledTarget } from '../target_pool.js';
+import type { HeldTarget, PooledTarget } from '../target_pool.js';
 import { withSlots } from '../target_pool.js';
 import { failureOf } from '../targets/target.js';
 import { forEachLimit, isFatal } from '../tasks.js';
@@ -114,10 +114,10 @@ export class Healer {
   Promise<'written' | 'bad' | 'unreadable'> {
     const { ctx, stager } = this;
     const from = ctx.targets.get(source.target);
-    if (await stager.whyUnreadable(from, source, true) !== null) return 'unreadable';
+    if (await stager.fetcher.whyUnreadable(from, source, true) !== null) return 'unreadable';
     try {
-      const confirmed = await withSlots([from, ...targets], () =>
-        upload(ctx, file, id, targets, readChecked(from, source.key, source), source.size));
+      const confirmed = await withSlots([from, ...targets], ([reader, ...writers]) => upload(ctx,
+        file, id, writers, readChecked(reader as HeldTarget, source.key, source), source.size));
       for (const { name } of confirmed) ctx.log.info(`container ${id}: new copy on ${name}`);
       ctx.stats.counters.healedCopies += confirmed.length;
       return 'written';
@@ -128,7 +128,7 @@ export class Healer {
         return 'bad';
       }
       if (failureOf(e) === null) throw e;
-      if (failureOf(e) === 'cold') await stager.thaw(from, source);
+      if (failureOf(e) === 'cold') await stager.fetcher.thaw(from, source);
       else from.failed('read', e);
       return 'unreadable';
     }

@@ -25,7 +25,7 @@ import {
   abandon, deleteObject, isBadObject, markBad, readChecked, retire, setFact, upload,
 } from '../objects.js';
 import { encodeJson } from '../stored.js';
-import type { PooledTarget } from '../target_pool.js';
+import type { HeldTarget } from '../target_pool.js';
 import { failureOf } from '../targets/target.js';
 import { inBatches, isFatal } from '../tasks.js';
 import type { Inode } from '../volume.js';
@@ -211,13 +211,13 @@ class Sweep {
     if (isUncertain || files.length === 0 || target === undefined) return false;
     await ctx.checkOwner();
     const ranges = files.map(({ segment }) => ({ offset: segment.at, length: segment.length }));
-    async function* source(): AsyncGenerator<Uint8Array, Written> {
-      const data = readChecked(target as PooledTarget, copy.key, copy);
+    async function* source(held: HeldTarget): AsyncGenerator<Uint8Array, Written> {
+      const data = readChecked(held, copy.key, copy);
       return { ...yield* repack(data, copy, ranges), packedFiles: files.length };
     }
     try {
-      const confirmed = await target.slots.run(() =>
-        upload(ctx, file, ledger.id, [target], source(), copy.size));
+      const confirmed = await target.withSlot((held) =>
+        upload(ctx, file, ledger.id, [held], source(held), copy.size));
       if (confirmed.length === 0) return false;
     } catch (e) {
       if (isBadObject(e)) await markBad(ctx, ledger.id, copy, e);

@@ -44,7 +44,7 @@ export async function verifyCopy(ctx: Context, id: bigint, copy: Copy): Promise<
   if (!target.isWorthTrying('read')) return 'unreachable';
   let wasRead: boolean;
   try {
-    wasRead = await target.slots.run(() => checkObject(target, copy.key, copy, copy.cold));
+    wasRead = await target.withSlot((held) => checkObject(held, copy.key, copy, copy.cold));
   } catch (e) {
     ctx.stop.check();
     if (isBadObject(e)) {

@@ -1,0 +1,329 @@
+/**
+ * The one reader of archived file data: it chooses a copy, joins ranges, thaws, keeps to the
+ * targets' slots and checks each segment. It needs no volume and changes no object.
+ *
+ * A call makes one attempt. Copies are tried in this order: good ones (warm before cold, then in
+ * the order of the policy), replaced ones, bad ones. A bad container usually still has intact
+ * members, and every segment is checked anyway.
+ *
+ * Invariants
+ *   - a sink gets a small segment only after its SHA-256 has matched, and the stream of a large one
+ *     ends without an error only if it has matched
+ *   - a segment is lost only when every copy was tried and is missing or corrupt. An unreachable
+ *     target or a cold object mean "retry".
+ */
+import { createHash } from 'node:crypto';
+import { asScoutfsError } from '../observe/errors.js';
+import { storedRange } from './container_repack.js';
+import type { Context, Tuning } from './context.js';
+import type { Copy, Ledger } from './ledger.js';
+import { isBadObject, mismatch } from './objects.js';
+import type { Segment } from './record.js';
+import type { HeldTarget, PooledTarget } from './target_pool.js';
+import type { Range } from './targets/target.js';
+import { collect, failureOf } from './targets/target.js';
+import { Semaphore, forEachLimit, groupBy } from './tasks.js';
+
+/** Small segments that are at most this far apart are fetched with one request. */
+const JOIN_GAP_BYTES = 256 << 10;
+const JOIN_BYTES_MAX = 8 << 20;
+const CONTAINERS_PARALLEL = 4;
+/** Bounds the memory and the temporary space of batches. Waiters do not queue here. */
+const BATCH_FETCHES_MAX = 2;
+const THAW_POLL_FIRST_MS = 1000;
+const THAWS_MAX = 100_000;
+
+/** A `Context` is one. */
+export interface FetchDeps extends Pick<Context, 'clock' | 'log' | 'stop' | 'targets' | 'policy'> {
+  tuning: Pick<Tuning, 'smallBytes' | 'fileParallel' | 'thawPollMs'>;
+  stats?: { fetchedBytes: number };
+  now(): number;
+}
+
+export type Copies = Pick<Ledger, 'wants' | 'copies'>;
+
+export interface Wanted {
+  segment: Segment;
+}
+
+/**
+ * Receives the segments, in any order and several at a time. `write` and `stream` run in a slot of
+ * the target, so they must not use a target themselves.
+ */
+export interface Sink<W extends Wanted> {
+  /** A small segment. */
+  write(item: W, data: Uint8Array): Promise<void>;
+  /**
+   * A large segment. Its bytes are unchecked until the stream has ended. Errors of the stream
+   * (`isReadError`) must pass through; the call is then repeated with the next copy.
+   */
+  stream(item: W, read: () => AsyncIterable<Uint8Array>): Promise<void>;
+  /** Surrounds each request. If it does not call `transfer`, the items count as delivered. */
+  admit?(items: readonly W[], transfer: () => Promise<void>): Promise<void>;
+  /** Whether a task that holds a slot may be waiting for this item. */
+  blocksSlot?(item: W): boolean;
+  /** A copy is missing or corrupt. */
+  badCopy?(container: bigint, copy: Copy, error: unknown): Promise<void>;
+  /** Takes an error of the sink or the ledger, and the items that it leaves undelivered. */
+  failed?(items: readonly W[], error: unknown): void;
+}
+
+export interface FetchOptions {
+  /** A process is waiting. */
+  urgent?: boolean;
+  /** The targets to try first, in this order. */
+  prefer?: readonly string[];
+}
+
+/** Why a segment was not delivered. */
+export interface Unfetched {
+  outcome: 'retry' | 'lost';
+  reason: string;
+}
+
+/** The state of one call. */
+interface Job<W extends Wanted> {
+  sink: Sink<W>;
+  options: FetchOptions;
+  /** null for a delivered item */
+  results: Map<W, Unfetched | null>;
+}
+
+/** Whether an error comes from a target or an object, and not from a sink. */
+export function isReadError(e: unknown): boolean {
+  return failureOf(e) !== null || isBadObject(e);
+}
+
+/** Where a copy has a segment; null if it was left out. */
+export function rangeIn(copy: Pick<Copy, 'gaps'>, segment: Segment): Range | null {
+  return storedRange(copy.gaps, { offset: segment.at, length: segment.length });
+}
+
+/** Items of one container that one request fetches. */
+function joinNear<W extends Wanted>(items: readonly W[], smallBytes: number): W[][] {
+  const runs: W[][] = [];
+  let [start, end, isOpen] = [0, 0, false];
+  for (const item of [...items].sort((a, b) => a.segment.at - b.segment.at)) {
+    const { at, length } = item.segment;
+    const isSmall = length <= smallBytes;
+    if (!isOpen || !isSmall || at - end > JOIN_GAP_BYTES || at + length - start > JOIN_BYTES_MAX) {
+      runs.push([]);
+      start = at;
+    }
+    runs.at(-1)?.push(item);
+    [end, isOpen] = [at + length, isSmall];
+  }
+  return runs;
+}
+
+function wrongSha256(copy: Copy, segment: Segment): Error {
+  return mismatch(copy, `has the wrong SHA-256 for the member at ${segment.at}`);
+}
+
+async function* checked(chunks: AsyncIterable<Uint8Array>, copy: Copy, segment: Segment):
+AsyncGenerator<Uint8Array> {
+  const hash = createHash('sha256');
+  for await (const chunk of chunks) {
+    hash.update(chunk);
+    yield chunk;
+  }
+  if (hash.digest('hex') !== segment.sha256) throw wrongSha256(copy, segment);
+}
+
+export class Fetcher {
+  private readonly batchFetches = new Semaphore(BATCH_FETCHES_MAX);
+  private readonly thaws = new Map<string, { pollMs: number; nextMs: number }>();
+  private readonly thawPolls = new Map<string, Promise<string | null>>();
+  private readonly locations = new Map<string, string>();
+
+  /** @param copiesOf called again after each copy: repacking may have replaced the object */
+  constructor(private readonly d: FetchDeps,
+    private readonly copiesOf: (container: bigint) => Promise<Copies | null>) {}
+
+  /**
+   * Fetches segments, sorted by container and offset.
+   * @returns the items that the targets did not deliver
+   * @throws errors of the sink and the ledgers, unless the sink has `failed`
+   */
+  async fetch<W extends Wanted>(items: readonly W[], sink: Sink<W>, options: FetchOptions = {}):
+  Promise<Map<W, Unfetched>> {
+    const job: Job<W> = { sink, options, results: new Map() };
+    const containers = [...groupBy(items, (item) => item.segment.container)]
+      .sort(([a], [b]) => (a < b ? -1 : 1));
+    await forEachLimit(containers, CONTAINERS_PARALLEL, async ([id, members]) => {
+      try {
+        await this.fetchContainer(id, members, job);
+      } catch (e) {
+        if (sink.failed === undefined) throw e;
+        sink.failed(members.filter((item) => !job.results.has(item)), e);
+      }
+    });
+    return new Map([...job.results].filter((entry): entry is [W, Unfetched] => entry[1] !== null));
+  }
+
+  private ordered(ledger: Copies | null, prefer: readonly string[] = []): Copy[] {
+    const { rules, targets } = this.d.policy;
+    // A container does not know its rule, but rules with the same targets rarely differ in order.
+    const rule = rules.find(({ copies }) => copies.length === ledger?.wants.length &&
+      copies.every((name) => ledger.wants.includes(name)));
+    const names = [...prefer, ...rule?.copies ?? [], ...targets.map((target) => target.name)];
+    const rank = (c: Copy): number =>
+      (c.bad !== null ? 4 : c.old !== null ? 2 : 0) + Number(c.cold);
+    return (ledger?.copies ?? []).filter((c) => this.d.targets.find(c.target) !== undefined)
+      .sort((a, b) => rank(a) - rank(b) || names.indexOf(a.target) - names.indexOf(b.target));
+  }
+
+  private async fetchContainer<W extends Wanted>(id: bigint, items: readonly W[], job: Job<W>):
+  Promise<void> {
+    const { d } = this;
+    const { results } = job;
+    const tried = new Set<string>();
+    const postponed = new Map<W, string>();
+    let lastError = `container ${id} has no copy on any target`;
+    let mayThaw = true;
+    for (let open = items; open.length > 0; open = open.filter((item) => !results.has(item))) {
+      const copy = this.ordered(await this.copiesOf(id), job.options.prefer)
+        .find((c) => !tried.has(`${c.target}:${c.key}`));
+      if (copy === undefined) {
+        for (const item of open) {
+          const reason = postponed.get(item);
+          results.set(item, reason === undefined ? { outcome: 'lost', reason: lastError }
+            : { outcome: 'retry', reason });
+        }
+        return;
+      }
+      tried.add(`${copy.target}:${copy.key}`);
+      const target = d.targets.get(copy.target);
+      const held = open.filter((item) => rangeIn(copy, item.segment) !== null);
+      await forEachLimit(joinNear(held, d.tuning.smallBytes), BATCH_FETCHES_MAX, async (run) => {
+        d.stop.check();
+        let reason = await this.whyUnreadable(target, copy, mayThaw);
+        try {
+          if (reason === null) await this.fetchRun(target, copy, run, job);
+        } catch (e) {
+          if (isBadObject(e)) {
+            lastError = asScoutfsError(e).message;
+            await job.sink.badCopy?.(id, copy, e);
+          } else {
+            reason = await this.readFailure(target, copy, e);
+          }
+        }
+        if (reason !== null) for (const item of run) postponed.set(item, reason);
+      });
+      // Thawing is slow and costs money: a warm target gets some time to come back first.
+      const since = target.problem('read')?.since;
+      if (since !== undefined && d.now() - since < d.tuning.thawPollMs) mayThaw = false;
+    }
+  }
+
+  /** @throws what is no failure of the target */
+  private async readFailure(target: PooledTarget, copy: Copy, e: unknown): Promise<string> {
+    if (failureOf(e) === null) throw e;
+    this.d.stop.check();
+    if (failureOf(e) === 'cold') return await this.thaw(target, copy) ?? asScoutfsError(e).message;
+    target.failed('read', e);
+    return asScoutfsError(e).message;
+  }
+
+  /** @returns null when a read is worth trying */
+  async whyUnreadable(target: PooledTarget, copy: Copy, mayThaw: boolean): Promise<string | null> {
+    if (!target.isWorthTrying('read')) return target.problem('read')?.message ?? null;
+    const isThawing = this.thaws.has(`${copy.target}:${copy.key}`);
+    if (!copy.cold && !isThawing) return null;
+    return mayThaw || isThawing ? this.thaw(target, copy) : `target ${copy.target} is cold`;
+  }
+
+  /** Requests a thaw once, then polls at growing intervals. @returns null once it is readable */
+  thaw(target: PooledTarget, copy: Copy): Promise<string | null> {
+    const name = `${copy.target}:${copy.key}`;
+    const poll = this.thawPolls.get(name) ??
+      this.pollThaw(target, copy, name).finally(() => this.thawPolls.delete(name));
+    this.thawPolls.set(name, poll);
+    return poll;
+  }
+
+  private async pollThaw(target: PooledTarget, copy: Copy, name: string): Promise<string | null> {
+    const { clock, tuning, log } = this.d;
+    const waiting = `target ${copy.target}: ${copy.key} is being restored from cold storage`;
+    const before = this.thaws.get(name);
+    if (before !== undefined && clock.monotonicMs() < before.nextMs) return waiting;
+    const pollMs = Math.min(2 * (before?.pollMs ?? THAW_POLL_FIRST_MS / 2), tuning.thawPollMs);
+    if (this.thaws.size >= THAWS_MAX) this.thaws.clear();
+    try {
+      const { state } = await target.io.stat(copy.key);
+      if (state === 'warm') {
+        this.thaws.delete(name);
+        return null;
+      }
+      this.thaws.set(name, { pollMs, nextMs: clock.monotonicMs() + pollMs });
+      if (state === 'cold') {
+        await target.io.thaw(copy.key);
+        log.info(waiting);
+      }
+      return waiting;
+    } catch (e) {
+      // The read that follows finds the object missing and marks it.
+      if (isBadObject(e)) return null;
+      target.failed('read', e);
+      return asScoutfsError(e).message;
+    }
+  }
+
+  /** The position of a range on the medium, as a key for sorting. */
+  private async placeOf(target: PooledTarget, copy: Copy, offset: number): Promise<string> {
+    const name = `${copy.target}:${copy.key}`;
+    if (this.locations.size >= THAWS_MAX) this.locations.clear();
+    const location = this.locations.get(name) ??
+      await target.io.locate(copy.key).catch(() => null) ?? '';
+    this.locations.set(name, location);
+    return `${location} ${copy.key} ${String(offset).padStart(16, '0')}`;
+  }
+
+  /** Delivers the items of one request. @throws errors of target, object and sink */
+  private async fetchRun<W extends Wanted>(target: PooledTarget, copy: Copy, run: readonly W[],
+    job: Job<W>): Promise<void> {
+    const { sink, options: { urgent = false } } = job;
+    const task = async (held: HeldTarget): Promise<void> => {
+      const transfer = (): Promise<void> => this.transfer(held, copy, run, job);
+      await (sink.admit?.(run, transfer) ?? transfer());
+      for (const item of run) job.results.set(item, null);
+    };
+    if (run.some((item) => sink.blocksSlot?.(item))) return target.withBorrowedSlot(task);
+    const place = await this.placeOf(target, copy, (run[0] as W).segment.at);
+    const inSlot = (): Promise<void> => target.withSlot(task, { urgent, place });
+    return urgent ? inSlot() : this.batchFetches.run(inSlot, { place });
+  }
+
+  private async transfer<W extends Wanted>(target: HeldTarget, copy: Copy, run: readonly W[],
+    { sink, results }: Job<W>): Promise<void> {
+    const { tuning, stats } = this.d;
+    const rangeOf = ({ segment }: W): Range => rangeIn(copy, segment) as Range;
+    const [first, last] = [run[0] as W, rangeOf(run.at(-1) as W)];
+    const { offset } = rangeOf(first);
+    async function* read(): AsyncGenerator<Uint8Array> {
+      const range = { offset, length: last.offset + last.length - offset };
+      for await (const chunk of target.io.get(copy.key, range)) {
+        if (stats !== undefined) stats.fetchedBytes += chunk.length;
+        yield chunk;
+      }
+      target.succeeded('read');
+    }
+    if (first.segment.length > tuning.smallBytes) {
+      return sink.stream(first, () => checked(read(), copy, first.segment));
+    }
+    const data = await collect(read());
+    const corrupt: Segment[] = [];
+    await forEachLimit(run, tuning.fileParallel, async (item) => {
+      const { segment } = item;
+      const at = rangeOf(item).offset - offset;
+      const bytes = data.subarray(at, at + segment.length);
+      if (createHash('sha256').update(bytes).digest('hex') !== segment.sha256) {
+        corrupt.push(segment);
+        return;
+      }
+      await sink.write(item, bytes);
+      results.set(item, null);
+    });
+    if (corrupt[0] !== undefined) throw wrongSha256(copy, corrupt[0]);
+  }
+}
