@@ -24,13 +24,15 @@ import { realScratch } from '../../env/scratch.js';
 import { errnoError } from '../../observe/errors.js';
 import type { Args, CommandIo } from '../command.js';
 import { checkFolders, readPolicyFile } from './policy_file.js';
-import { AT_OPTION, GAPS_OPTION, Recovery, catalogueJson, catalogueText } from './recovery.js';
+import {
+  AT_OPTION, GAPS_OPTION, Recovery, catalogueJson, catalogueText, countsText,
+} from './recovery.js';
 import { archiveCommand, counted, openVolume } from './session.js';
-import { cached, fillOffline } from './tree/contents.js';
-import { Directory, UNFINISHED_MODE, unless } from './tree/directory.js';
-import { Report } from './tree/report.js';
-import type { Level } from './tree/tree_writer.js';
-import { TreeWriter } from './tree/tree_writer.js';
+import { cached, fillOffline } from '../../archiver/restore/contents.js';
+import { Directory, UNFINISHED_MODE, unless } from '../../archiver/restore/directory.js';
+import { Report } from '../../archiver/restore/report.js';
+import type { Level } from '../../archiver/restore/tree_writer.js';
+import { TreeWriter } from '../../archiver/restore/tree_writer.js';
 
 /** @returns the part that an interrupted rebuild was reading @throws unless it may run here */
 async function checkVolume(volume: Volume): Promise<string | null> {
@@ -132,7 +134,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   await takeOver(recovery.deps(volume), store);
   progress.stop();
 
-  io.out(`Rebuilt from ${catalogueText(snapshot)}: ${report.toString()}.`);
+  io.out(`Rebuilt from ${catalogueText(snapshot)}: ${countsText(report)}.`);
   if (strays > 0) io.out(`In lost+found: ${counted(strays, 'inode')} without a valid path.`);
   if (missing > 0) io.out(`Missing on the targets: ${counted(missing, 'container object')}.`);
   if (report.problemCount > 0) io.out(`Incomplete: ${counted(report.problemCount, 'problem')}.`);

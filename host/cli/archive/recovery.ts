@@ -11,6 +11,7 @@ import { Snapshot } from '../../archiver/catalogue/snapshot.js';
 import type { Policy } from '../../archiver/policy.js';
 import { parsePolicy } from '../../archiver/policy_parser.js';
 import { parseDuration } from '../../archiver/policy_values.js';
+import type { Report } from '../../archiver/restore/report.js';
 import type { State } from '../../archiver/state.js';
 import { nowMs } from '../../archiver/stored.js';
 import { readMarker, withMarker } from '../../archiver/targets/marker.js';
@@ -26,6 +27,7 @@ import type { Args, CommandIo, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import type { Progress } from '../progress.js';
 import { printable, startProgress } from '../progress.js';
+import { bytesText, counted } from './session.js';
 
 export const AT_OPTION: OptionSpec = { long: 'at', value: 'TIME',
   description: 'Use the catalogue as of this time: 2026-01-31T12:00, @SECONDS, or an age like 2h' };
@@ -102,7 +104,7 @@ export class Recovery implements AsyncDisposable {
 
   /** A line on standard error that the progress bar does not overwrite. */
   readonly err = (line: string): void => {
-    this.io.err(process.stderr.isTTY ? `\r\x1b[K${line}` : line);
+    this.io.err(process.stderr.isTTY ? `\r\x1b[K${printable(line)}` : printable(line));
   };
 
   /** Prints each message once. */
@@ -160,4 +162,15 @@ export function catalogueJson({ store }: Recovery, { chain }: Snapshot): object 
 
 export function catalogueText({ chain }: Snapshot): string {
   return `catalogue part ${chain.head.number} of ${utcText(chain.head.timeMs)}`;
+}
+
+export function countsText({ counts }: Report): string {
+  const { files, directories, other, hard_links: links, unchanged, bytes } = counts;
+  return [
+    `${counted(files, 'file')} (${bytesText(Number(bytes))})`,
+    ...directories > 0 ? [counted(directories, 'directory', 'directories')] : [],
+    ...other > 0 ? [counted(other, 'symlink or special file', 'symlinks or special files')] : [],
+    ...links > 0 ? [counted(links, 'hard link')] : [],
+    ...unchanged > 0 ? [`${unchanged} already there`] : [],
+  ].join(', ');
 }

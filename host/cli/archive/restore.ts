@@ -25,14 +25,14 @@ import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { readPolicyFile } from './policy_file.js';
 import {
-  AT_OPTION, GAPS_OPTION, Recovery, catalogueJson, catalogueText, storedPolicy,
+  AT_OPTION, GAPS_OPTION, Recovery, catalogueJson, catalogueText, countsText, storedPolicy,
 } from './recovery.js';
 import { archiveCommand, counted, openVolume } from './session.js';
-import { cached, fillOnline } from './tree/contents.js';
-import { Directory, unless } from './tree/directory.js';
-import { Report, escapePath } from './tree/report.js';
-import type { Level } from './tree/tree_writer.js';
-import { TreeWriter } from './tree/tree_writer.js';
+import { cached, fillOnline } from '../../archiver/restore/contents.js';
+import { Directory, unless } from '../../archiver/restore/directory.js';
+import { Report, escapePath } from '../../archiver/restore/report.js';
+import type { Level } from '../../archiver/restore/tree_writer.js';
+import { TreeWriter } from '../../archiver/restore/tree_writer.js';
 
 /** A path in the volume. The first `existing` names lead to the directory `directory`. */
 interface Source {
@@ -162,7 +162,7 @@ async function restore(args: Args, io: CommandIo, recovery: Recovery, source: So
 
   const destination = join(directory, ...entries.map(({ name }) => decodePath(name)));
   io.out(`Restored ${escapePath(destination)} from ${catalogueText(snapshot)}: `
-    + `${report.toString()}.`);
+    + `${countsText(report)}.`);
   if (report.problemCount > 0) io.out(`Incomplete: ${counted(report.problemCount, 'problem')}.`);
   io.result({ destination, catalogue: catalogueJson(recovery, snapshot), ...report.toJson() });
   return report.problemCount > 0 || recovery.hasGaps ? 1 : 0;

@@ -1,11 +1,18 @@
 /**
- * System calls for creating a file tree that `node:fs` lacks: special files, timestamps in
- * nanoseconds, a hard link to an open file, and syncfs(2).
+ * System calls for creating a file tree, with those that `node:fs` lacks: special files, timestamps
+ * in nanoseconds, a hard link to an open file, and syncfs(2).
  *
  * Paths are bytes. An inode is addressed through /proc/self/fd, whose links resolve to the inode
  * itself, also for an O_PATH descriptor of a symlink and for a file without a name.
  */
+import * as fs from 'node:fs';
+import { promisify } from 'node:util';
 import { syscall } from './syscalls.js';
+
+export const { constants } = fs;
+export const { chmod, chown, lstat, mkdir, rename, stat, symlink, unlink } = fs.promises;
+export const open = promisify(fs.open);
+export const ftruncate = promisify(fs.ftruncate);
 
 const AT_FDCWD = -100;
 const AT_SYMLINK_FOLLOW = 0x400;

@@ -8,13 +8,13 @@
  *   - a second run continues an interrupted one: it recognizes what the first has created
  *   - one failing entry is reported and does not stop the others; a full or lost destination does
  */
-import { constants } from 'node:fs';
 import type { BigIntStats } from 'node:fs';
-import type { ArchiveFile } from '../../../archive/file.js';
-import type { Inode } from '../../../archiver/catalogue/line.js';
-import { typeOf } from '../../../archiver/catalogue/line.js';
-import type { Entry, Visitor } from '../../../archiver/catalogue/snapshot.js';
-import { ScoutfsError, asScoutfsError } from '../../../observe/errors.js';
+import type { ArchiveFile } from '../../archive/file.js';
+import type { Inode } from '../catalogue/line.js';
+import { typeOf } from '../catalogue/line.js';
+import type { Entry, Visitor } from '../catalogue/snapshot.js';
+import { constants } from '../../env/os/tree_calls.js';
+import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import type { Attempt } from './attributes.js';
 import {
   clearRetention, removeAcls, seal, setPosixAttributes, setProject,

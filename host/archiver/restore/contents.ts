@@ -8,23 +8,21 @@
  *   - holes stay holes
  */
 import { createHash } from 'node:crypto';
-import * as fs from 'node:fs';
-import { promisify } from 'node:util';
-import type { ArchiveFile } from '../../../archive/file.js';
-import type { Hole, Inode } from '../../../archiver/catalogue/line.js';
-import { currentRecord, hasData } from '../../../archiver/catalogue/records.js';
-import { storedRange } from '../../../archiver/container_repack.js';
-import type { Copy } from '../../../archiver/ledger.js';
-import type { FileRecord, Segment } from '../../../archiver/record.js';
-import { encodeRecord, recordName, referenceName } from '../../../archiver/record.js';
-import type { Target } from '../../../archiver/targets/target.js';
-import { failureOf } from '../../../archiver/targets/target.js';
-import { BLOCK_BYTES, roundUpToBlock } from '../../../archiver/volume.js';
-import { asScoutfsError } from '../../../observe/errors.js';
+import type { ArchiveFile } from '../../archive/file.js';
+import type { Hole, Inode } from '../catalogue/line.js';
+import { currentRecord, hasData } from '../catalogue/records.js';
+import { storedRange } from '../container_repack.js';
+import type { Copy } from '../ledger.js';
+import type { FileRecord, Segment } from '../record.js';
+import { encodeRecord, recordName, referenceName } from '../record.js';
+import type { Target } from '../targets/target.js';
+import { failureOf } from '../targets/target.js';
+import { BLOCK_BYTES, roundUpToBlock } from '../volume.js';
+import { ftruncate } from '../../env/os/tree_calls.js';
+import { asScoutfsError } from '../../observe/errors.js';
 import { Problem } from './report.js';
 
 const CACHED_CONTAINERS = 1000;
-const ftruncate = promisify(fs.ftruncate);
 
 /** The stored objects of a container. */
 export type CopiesOf = (container: bigint) => Promise<readonly Copy[]>;

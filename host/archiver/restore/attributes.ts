@@ -8,13 +8,12 @@
  *   - an attribute that cannot be set is reported and does not stop the others
  *   - a file never gets a setuid or setgid bit without its owner
  */
-import * as fs from 'node:fs/promises';
-import type { ArchiveFile } from '../../../archive/file.js';
-import { timestampOf } from '../../../archive/file.js';
-import type { Inode } from '../../../archiver/catalogue/line.js';
-import { typeOf } from '../../../archiver/catalogue/line.js';
-import { isManagerXattr } from '../../../archiver/record.js';
-import { pathOfFd, setTimes } from '../../../env/os/tree_calls.js';
+import type { ArchiveFile } from '../../archive/file.js';
+import { timestampOf } from '../../archive/file.js';
+import type { Inode } from '../catalogue/line.js';
+import { typeOf } from '../catalogue/line.js';
+import { isManagerXattr } from '../record.js';
+import { chmod, chown, pathOfFd, setTimes } from '../../env/os/tree_calls.js';
 import { unless } from './directory.js';
 
 const ACLS = ['system.posix_acl_access', 'system.posix_acl_default'];
@@ -32,14 +31,14 @@ export async function removeAcls(file: ArchiveFile): Promise<void> {
 export async function setPosixAttributes(file: ArchiveFile, inode: Inode, isScoutfs: boolean,
   attempt: Attempt): Promise<void> {
   const path = pathOfFd(file.fd);
-  const isOwned = await attempt('owner', fs.chown(path, inode.uid, inode.gid));
+  const isOwned = await attempt('owner', chown(path, inode.uid, inode.gid));
   for (const { name, value } of inode.xattrs) {
     const text = name.toString('latin1');
     if (isManagerXattr(text) || (!isScoutfs && text.startsWith('scoutfs.'))) continue;
     await attempt(`xattr ${name.toString()}`, file.setXattr(name, value));
   }
   if (typeOf(inode) !== 'symlink') {
-    await attempt('mode', fs.chmod(path, inode.mode & 0o7777 & (isOwned ? ~0 : ~SET_ID_BITS)));
+    await attempt('mode', chmod(path, inode.mode & 0o7777 & (isOwned ? ~0 : ~SET_ID_BITS)));
   }
   await attempt('times', setTimes(file.fd, inode.atime, inode.mtime));
 }

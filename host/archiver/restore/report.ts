@@ -4,11 +4,9 @@
  * Every problem is printed at once on standard error. Names are escaped there, so that they cannot
  * control a terminal or forge a line.
  */
-import { decodePath } from '../../../env/os/path_bytes.js';
-import { asScoutfsError } from '../../../observe/errors.js';
-import { strerrorNr } from '../../../observe/strerror.js';
-import { printable } from '../../progress.js';
-import { bytesText, counted } from '../session.js';
+import { decodePath } from '../../env/os/path_bytes.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import { strerrorNr } from '../../observe/strerror.js';
 
 /** The JSON result lists at most this many problems. */
 const PROBLEMS_MAX = 10_000;
@@ -66,22 +64,11 @@ export class Report {
   problem(place: Place | null, kind: ProblemKind, reason: string): void {
     const path = namesOf(place).map(decodePath).join('/') || '.';
     if (this.problemCount++ < PROBLEMS_MAX) this.problems.push({ path, kind, reason });
-    this.err(`${escapePath(path)}: ${printable(reason)}`);
+    this.err(`${escapePath(path)}: ${reason}`);
   }
 
   toJson(): object {
     return { ...this.counts, bytes: Number(this.counts.bytes), problem_count: this.problemCount,
       problems: this.problems };
-  }
-
-  toString(): string {
-    const { files, directories, other, hard_links: links, unchanged, bytes } = this.counts;
-    return [
-      `${counted(files, 'file')} (${bytesText(Number(bytes))})`,
-      ...directories > 0 ? [counted(directories, 'directory', 'directories')] : [],
-      ...other > 0 ? [counted(other, 'symlink or special file', 'symlinks or special files')] : [],
-      ...links > 0 ? [counted(links, 'hard link')] : [],
-      ...unchanged > 0 ? [`${unchanged} already there`] : [],
-    ].join(', ');
   }
 }

@@ -5,27 +5,25 @@
  * component, resolves it from the descriptor, and does not follow a symlink. That also holds if
  * another user renames or replaces entries meanwhile, and for paths longer than PATH_MAX.
  */
-import * as fs from 'node:fs';
-import { promisify } from 'node:util';
-import { ArchiveFile } from '../../../archive/file.js';
-import { createTemporaryFile } from '../../../archive/open.js';
-import type { Inode } from '../../../archiver/catalogue/line.js';
-import { isSafeName, typeOf } from '../../../archiver/catalogue/line.js';
-import { O_PATH } from '../../../env/arch.js';
-import { realSyscalls } from '../../../env/os/syscalls.js';
-import { linkOpenFile, makeNode, pathOfFd } from '../../../env/os/tree_calls.js';
-import { realRandom } from '../../../env/random.js';
-import { asScoutfsError, assert, errnoError } from '../../../observe/errors.js';
+import { ArchiveFile } from '../../archive/file.js';
+import { createTemporaryFile } from '../../archive/open.js';
+import type { Inode } from '../catalogue/line.js';
+import { isSafeName, typeOf } from '../catalogue/line.js';
+import { O_PATH } from '../../env/arch.js';
+import { realSyscalls } from '../../env/os/syscalls.js';
+import {
+  constants, linkOpenFile, makeNode, mkdir, open, pathOfFd, rename, symlink, unlink,
+} from '../../env/os/tree_calls.js';
+import { realRandom } from '../../env/random.js';
+import { asScoutfsError, assert, errnoError } from '../../observe/errors.js';
 
 const { O_CREAT, O_DIRECTORY, O_EXCL, O_NOFOLLOW, O_NONBLOCK, O_RDONLY, O_RDWR, S_IFMT } =
-  fs.constants;
+  constants;
 /**
  * The mode of a directory until its entries are complete. The sticky bit has no effect with these
  * permissions; it identifies the directories of an interrupted run.
  */
 export const UNFINISHED_MODE = 0o1700;
-
-const open = promisify(fs.open);
 
 /** Resolves to null if the promise fails with one of these errnos. */
 export function unless<T>(promise: Promise<T>, ...errnos: string[]): Promise<T | null> {
@@ -62,7 +60,7 @@ export class Directory implements AsyncDisposable {
 
   /** @returns false if the name exists */
   async makeDirectory(name: Buffer): Promise<boolean> {
-    return await unless(fs.promises.mkdir(this.pathOf(name), UNFINISHED_MODE), 'EEXIST') !== null;
+    return await unless(mkdir(this.pathOf(name), UNFINISHED_MODE), 'EEXIST') !== null;
   }
 
   /** Creates a symlink or special file and opens it with O_PATH. */
@@ -70,7 +68,7 @@ export class Directory implements AsyncDisposable {
     const type = inode.mode & S_IFMT;
     if (typeOf(inode) !== 'symlink') await makeNode(this.pathOf(name), type, inode.rdev);
     else if (inode.target.includes(0)) throw errnoError('EINVAL', 'invalid symlink target');
-    else await fs.promises.symlink(inode.target, this.pathOf(name));
+    else await symlink(inode.target, this.pathOf(name));
     const node = await this.openEntry(name);
     const { mode, nlink } = await node.inode();
     if ((Number(mode) & S_IFMT) === type && nlink === 1n) return node;
@@ -104,11 +102,11 @@ export class Directory implements AsyncDisposable {
   }
 
   async rename(from: Buffer, to: Buffer): Promise<void> {
-    await fs.promises.rename(this.pathOf(from), this.pathOf(to));
+    await rename(this.pathOf(from), this.pathOf(to));
   }
 
   async unlink(name: Buffer): Promise<void> {
-    await unless(fs.promises.unlink(this.pathOf(name)), 'ENOENT');
+    await unless(unlink(this.pathOf(name)), 'ENOENT');
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
