@@ -18,6 +18,7 @@ import { ChunkJoiner, checksumLine, isChecksumsPath, trailer } from './container
 import { BLOCK, corruptTar, decodeHeader, decodeRecords, latin1, padded } from './tar.js';
 import type { Range } from './targets/target.js';
 import { collect } from './targets/target.js';
+import { groupBy } from './tasks.js';
 
 /** Keeps the ledger's value below the 64 KiB limit of an xattr. */
 export const GAPS_MAX = 2000;
@@ -189,4 +190,67 @@ AsyncGenerator<Uint8Array, StoredCopy> {
   for (const bytes of trailer(member.path, lines, member.mtimeSec)) yield* out.write(bytes);
   yield* out.flush();
   return { size: out.size, sha256: out.sha256, gaps: position.gaps };
+}
+
+/** What an object contains, for one that no ledger describes. */
+export interface Scan {
+  size: number;
+  sha256: string;
+  /** `start` is the offset of a member's headers, and `offset` that of its data. */
+  members: (Range & { start: number; sha256: string })[];
+  hashes: Set<string>;
+  /** The offset of the checksum member. */
+  end: number;
+}
+
+/** Reads a whole object and hashes each member. @throws BAD_CONTAINER */
+export async function scanContainer(data: AsyncIterable<Uint8Array>): Promise<Scan> {
+  let size = 0;
+  const chunks = (async function* () {
+    for await (const chunk of data) {
+      size += chunk.length;
+      yield chunk;
+    }
+  })();
+  const reader = new Reader(chunks);
+  const members: Scan['members'] = [];
+  try {
+    for (let start = 0; ;) {
+      const { bytes, path, size: length } = await readHeaders(reader);
+      if (isChecksumsPath(path)) {
+        await reader.skipToEnd();
+        return { size, sha256: reader.hash.digest('hex'), members, end: start,
+          hashes: new Set(members.map((member) => member.sha256)) };
+      }
+      const hash = createHash('sha256');
+      for await (const piece of reader.take(length)) hash.update(piece);
+      await collect(reader.take(padded(length) - length));
+      members.push({ start, offset: start + bytes.length, length, sha256: hash.digest('hex') });
+      start += bytes.length + padded(length);
+    }
+  } finally {
+    await chunks.return();
+  }
+}
+
+/**
+ * Gaps under which the members of a scanned object lie where these segments expect them.
+ * @returns `found`: the positions of the segments that the object has
+ */
+export function gapsOfScan(scan: Scan,
+  segments: readonly { at: number; length: number; sha256: string }[]):
+{ gaps: Gap[]; found: Set<number> } {
+  const byHash = groupBy(segments.toSorted((a, b) => a.at - b.at), (segment) => segment.sha256);
+  const [gaps, found] = [[] as Gap[], new Set<number>()];
+  let removed = 0;
+  for (const { start, offset, sha256 } of scan.members) {
+    const at = byHash.get(sha256)?.find((segment) => segment.at >= offset + removed)?.at;
+    if (at === undefined) continue;
+    if (at > offset + removed) gaps.push([start + removed, at - offset - removed]);
+    removed = at - offset;
+    found.add(at);
+  }
+  const end = segments.reduce((max, { at, length }) => Math.max(max, at + padded(length)), 0);
+  if (end > scan.end + removed) gaps.push([scan.end + removed, end - scan.end - removed]);
+  return { gaps, found };
 }

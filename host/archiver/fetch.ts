@@ -38,6 +38,8 @@ export interface FetchDeps extends Pick<Context, 'clock' | 'log' | 'stop' | 'tar
   tuning: Pick<Tuning, 'smallBytes' | 'fileParallel' | 'thawPollMs'>;
   stats?: { fetchedBytes: number };
   now(): number;
+  /** Replaces the target's backoff after a failed read. */
+  isWorthTrying?(target: PooledTarget): Promise<boolean>;
 }
 
 export type Copies = Pick<Ledger, 'wants' | 'copies'>;
@@ -79,6 +81,8 @@ export interface FetchOptions {
 export interface Unfetched {
   outcome: 'retry' | 'lost';
   reason: string;
+  /** A cold copy was requested. */
+  isThawing?: true;
 }
 
 /** The state of one call. */
@@ -178,7 +182,7 @@ export class Fetcher {
     const { d } = this;
     const { results } = job;
     const tried = new Set<string>();
-    const postponed = new Map<W, string>();
+    const postponed = new Map<W, Unfetched>();
     let lastError = `container ${id} has no copy on any target`;
     let mayThaw = true;
     for (let open = items; open.length > 0; open = open.filter((item) => !results.has(item))) {
@@ -186,9 +190,7 @@ export class Fetcher {
         .find((c) => !tried.has(`${c.target}:${c.key}`));
       if (copy === undefined) {
         for (const item of open) {
-          const reason = postponed.get(item);
-          results.set(item, reason === undefined ? { outcome: 'lost', reason: lastError }
-            : { outcome: 'retry', reason });
+          results.set(item, postponed.get(item) ?? { outcome: 'lost', reason: lastError });
         }
         return;
       }
@@ -208,7 +210,13 @@ export class Fetcher {
             reason = await this.readFailure(target, copy, e);
           }
         }
-        if (reason !== null) for (const item of run) postponed.set(item, reason);
+        if (reason === null) return;
+        const isThawing = this.thaws.has(`${copy.target}:${copy.key}`);
+        for (const item of run) {
+          const later: Unfetched =
+            { ...postponed.get(item), outcome: 'retry', reason, ...isThawing && { isThawing } };
+          postponed.set(item, later);
+        }
       });
       // Thawing is slow and costs money: a warm target gets some time to come back first.
       const since = target.problem('read')?.since;
@@ -227,7 +235,8 @@ export class Fetcher {
 
   /** @returns null when a read is worth trying */
   async whyUnreadable(target: PooledTarget, copy: Copy, mayThaw: boolean): Promise<string | null> {
-    if (!target.isWorthTrying('read')) return target.problem('read')?.message ?? null;
+    const isUp = await this.d.isWorthTrying?.(target) ?? target.isWorthTrying('read');
+    if (!isUp) return target.problem('read')?.message ?? null;
     const isThawing = this.thaws.has(`${copy.target}:${copy.key}`);
     if (!copy.cold && !isThawing) return null;
     return mayThaw || isThawing ? this.thaw(target, copy) : `target ${copy.target} is cold`;

@@ -89,7 +89,7 @@ export class Stager {
   async stage(needs: readonly Need[], options: StageOptions): Promise<Map<Need, StageResult>> {
     const results = new Map<Need, StageResult>();
     const unfetched = await this.fetcher.fetch(needs, this.sink(options, results), options);
-    for (const [need, result] of unfetched) results.set(need, result);
+    for (const [need, { outcome, reason }] of unfetched) results.set(need, { outcome, reason });
     return results;
   }
 

@@ -159,7 +159,11 @@ export class PooledTarget {
 
   /** Probes the target, unless it is backing off. */
   async isReachable(access: Access): Promise<boolean> {
-    if (!this.isWorthTrying(access)) return false;
+    return this.isWorthTrying(access) && await this.probe(access);
+  }
+
+  /** Reads the marker, and records the result. */
+  async probe(access: Access): Promise<boolean> {
     try {
       await checkMarker(this.raw, this.archiveId);
     } catch (e) {

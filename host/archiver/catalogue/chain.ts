@@ -11,8 +11,9 @@
  */
 import { ScoutfsError } from '../../observe/errors.js';
 import type { Part } from './part.js';
-import { numberOfId } from './part.js';
+import { numberOfId, parsePartKey, partKey } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
+import { partsUpTo } from './part_times.js';
 
 export interface Chain {
   /** The newest part that was read. */
@@ -22,11 +23,15 @@ export interface Chain {
   complete: boolean;
   /** The ids of needed parts that no reachable target has intact, newest first. */
   gaps: string[];
+  /** With `atMs`: a later part shows that none is missing between `head` and that time. */
+  isFinal: boolean;
 }
 
 export interface ChainOptions {
   /** Use the newest part written at or before this time. */
   atMs?: number | undefined;
+  /** With `atMs`: stamps after this time are wrong. */
+  nowMs?: number;
   /** Use this part, whatever its time. */
   headId?: string | undefined;
   /** Reports a replica that could not be used. */
@@ -37,12 +42,37 @@ function noCatalogue(message: string): ScoutfsError {
   return new ScoutfsError('NO_CATALOGUE', 'ENOENT', { message });
 }
 
-async function findHead(store: PartStore, o: ChainOptions,
-  read: (listed: ListedPart) => Promise<Part | null>, gaps: string[]): Promise<[ListedPart, Part]> {
-  const candidates = store.parts.filter(({ id, timeMs }) =>
-    o.headId === undefined ? timeMs <= (o.atMs ?? Infinity) : id === o.headId);
+type Read = (listed: ListedPart) => Promise<Part | null>;
+
+function candidatesOf(store: PartStore, o: ChainOptions): ListedPart[] {
+  if (o.headId !== undefined) return store.parts.filter(({ id }) => id === o.headId);
+  if (o.atMs === undefined) return [...store.parts];
+  const { parts, warning } = partsUpTo(store.parts, o.atMs, o.nowMs ?? Infinity);
+  if (warning !== null) o.warn(warning);
+  return parts;
+}
+
+/**
+ * Adds a gap if the part that was the newest at `atMs` may have expired or be lost.
+ * @returns whether it is certain that it has not
+ */
+async function checkSuccessor(store: PartStore, last: ListedPart, atMs: number, read: Read,
+  gaps: string[]): Promise<boolean> {
+  const next = store.parts[store.parts.indexOf(last) + 1];
+  if (next === undefined) return false;
+  if (next.number <= last.number + 1) return next.timeMs > atMs;
+  const previous = (await read(next))?.header.previous ?? null;
+  if (previous === null) return false;
+  const { number = 0, timeMs = 0 } = parsePartKey(partKey(previous)) ?? {};
+  const isFinal = number <= last.number || (number === last.number + 1 && timeMs > atMs);
+  if (!isFinal) gaps.push(previous);
+  return isFinal;
+}
+
+async function findHead(store: PartStore, o: ChainOptions, candidates: readonly ListedPart[],
+  read: Read, gaps: string[]): Promise<[ListedPart, Part]> {
   let incomplete: [ListedPart, Part] | undefined;
-  for (const listed of candidates.reverse()) {
+  for (const listed of candidates.toReversed()) {
     const part = await read(listed);
     if (part === null) gaps.push(listed.id);
     else if (part.header.base !== null) return [listed, part];
@@ -67,7 +97,11 @@ export async function readChain(store: PartStore, o: ChainOptions,
   const read = (listed: ListedPart): Promise<Part | null> =>
     store.read(listed, ({ message }) => { o.warn(message); });
   const gaps: string[] = [];
-  const [head, first] = await findHead(store, o, read, gaps);
+  const candidates = candidatesOf(store, o);
+  const last = candidates.at(-1);
+  const isFinal = last !== undefined && o.headId === undefined && o.atMs !== undefined &&
+    await checkSuccessor(store, last, o.atMs, read, gaps);
+  const [head, first] = await findHead(store, o, candidates, read, gaps);
   const base = first.header.base ?? 0;
   const needed = store.parts.filter(({ number }) => number >= base && number <= head.number);
   let parts = 0;
@@ -85,5 +119,23 @@ export async function readChain(store: PartStore, o: ChainOptions,
       id = part.header.previous;
     }
   }
-  return { head, parts, complete: first.header.base !== null, gaps };
+  return { head, parts, complete: first.header.base !== null, gaps, isFinal };
+}
+
+/** The first part after `number` whose whole chain is listed, and which is not left over alone. */
+export async function firstCompleteAfter(store: PartStore, number: number,
+  warn: (message: string) => void): Promise<ListedPart | null> {
+  // For each part, the number of the first predecessor that is missing.
+  const missing = new Map<string, number>();
+  let found: ListedPart | null = null;
+  for (const listed of store.parts) {
+    const header = (await store.read(listed, ({ message }) => { warn(message); }))?.header;
+    if (header === undefined) continue;
+    const { previous, base } = header;
+    if (found !== null && (previous === null || missing.has(previous))) return found;
+    const lost = previous === null ? -1 : missing.get(previous) ?? numberOfId(previous);
+    missing.set(listed.id, lost);
+    found = listed.number > number && base !== null && lost < base ? listed : null;
+  }
+  return found;
 }

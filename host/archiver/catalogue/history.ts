@@ -1,77 +1,107 @@
 /**
- * Finds the last part at which a path could be restored, for a file that was deleted or was
- * overwritten with contents that have no copy yet.
+ * Finds the last state of paths that the newest snapshot lacks, because they were deleted or moved.
+ * Which version of a file's data is used is decided later, in `restore/versions.ts`.
  *
  * It reads all parts once, oldest first, and keeps only the inodes that have a name which occurs in
- * the path. The result is a hint: the caller loads a snapshot of that part and checks again.
+ * one of the paths.
+ *
+ * Invariant: as in a snapshot, a line counts only for the parts whose base includes it. The line
+ * that deleted it may be in a part that has expired.
  */
-import type { Inode, Link } from './line.js';
-import { ROOT_INO, decodeLine, inoOfLine, typeOf } from './line.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import type { SearchOptions } from './earlier.js';
+import { decoded } from './earlier.js';
+import type { Inode } from './line.js';
+import { ROOT_INO, inoOfLine, typeOf } from './line.js';
 import type { Part } from './part.js';
-import type { PartStore } from './part_store.js';
-import { currentRecord, hasData } from './records.js';
+import type { ListedPart, PartStore } from './part_store.js';
+import type { Entry } from './snapshot.js';
 
-/** Whether an inode can be created again. */
-export function isRestorable(inode: Inode): boolean {
-  return typeOf(inode) !== 'file' || !hasData(inode) || currentRecord(inode) !== null;
+type Path = readonly Buffer[];
+
+export interface LastState {
+  /** The last part at which the path existed. */
+  part: ListedPart;
+  /** One for each name of the path. */
+  entries: Entry[];
 }
 
-const placeOf = ({ dir, name }: Link): string => `${dir}/${name.toString('latin1')}`;
+interface Line {
+  inode: Inode;
+  /** Of its part. */
+  number: number;
+  places: string[];
+}
 
-class PathTracker {
-  private readonly byPlace = new Map<string, { ino: number; isRestorable: boolean }>();
-  private readonly placesOf = new Map<number, string[]>();
+class Tracker {
+  private readonly byPlace = new Map<string, Line>();
+  private readonly byIno = new Map<number, Line>();
 
-  constructor(private readonly path: readonly Buffer[]) {}
+  /** @param names with one character per byte */
+  constructor(private readonly names: ReadonlySet<string>) {}
 
-  get isRestorable(): boolean {
-    let at: { ino: number; isRestorable: boolean } | undefined =
-      { ino: ROOT_INO, isRestorable: true };
-    for (const name of this.path) at &&= this.byPlace.get(placeOf({ dir: at.ino, name }));
-    return at?.isRestorable ?? false;
+  /** The inodes along a path, from lines of the parts since `base`. */
+  resolve(path: readonly string[], base: number): Inode[] | null {
+    const inodes: Inode[] = [];
+    for (const name of path) {
+      const parent = inodes.at(-1);
+      if (parent !== undefined && typeOf(parent) !== 'directory') return null;
+      const line = this.byPlace.get(`${parent?.ino ?? ROOT_INO}/${name}`);
+      if (line === undefined || line.number < base) return null;
+      inodes.push(line.inode);
+    }
+    return inodes;
   }
 
-  apply(part: Part): void {
+  /** @throws BAD_CATALOGUE */
+  apply(part: Part, number: number): void {
     if (part.header.previous === null) {
       this.byPlace.clear();
-      this.placesOf.clear();
+      this.byIno.clear();
     }
-    for (const lines of part.batches()) for (const line of lines) this.applyLine(line);
+    for (const lines of part.batches()) for (const text of lines) this.applyLine(text, number);
   }
 
-  private applyLine(line: string): void {
-    const ino = inoOfLine(line) ?? 0;
-    for (const place of this.placesOf.get(ino) ?? []) {
-      if (this.byPlace.get(place)?.ino === ino) this.byPlace.delete(place);
+  private applyLine(text: string, number: number): void {
+    const ino = inoOfLine(text) ?? 0;
+    const before = this.byIno.get(ino);
+    for (const place of before?.places ?? []) {
+      if (this.byPlace.get(place) === before) this.byPlace.delete(place);
     }
-    this.placesOf.delete(ino);
-    let inode;
-    try {
-      inode = decodeLine(line);
-    } catch {
-      // The snapshot reports it.
-      return;
-    }
-    if ('deleted' in inode) return;
-    const places = inode.links.filter(({ name }) => this.path.some((each) => each.equals(name)))
-      .map(placeOf);
-    if (places.length > 0) this.placesOf.set(ino, places);
-    for (const place of places) this.byPlace.set(place, { ino, isRestorable: isRestorable(inode) });
+    this.byIno.delete(ino);
+    const inode = decoded(text);
+    const places = (inode?.links ?? []).flatMap(({ dir, name }) =>
+      this.names.has(name.toString('latin1')) ? `${dir}/${name.toString('latin1')}` : []);
+    if (inode === null || places.length === 0) return;
+    const line = { inode, number, places };
+    this.byIno.set(ino, line);
+    for (const place of places) this.byPlace.set(place, line);
   }
 }
 
-/** @returns the id of the part, or null if the path was never restorable */
-export async function lastPartWith(store: PartStore, path: readonly Buffer[],
-  o: { warn: (message: string) => void; progress?: (done: number, total: number) => void }):
-Promise<string | null> {
-  const tracker = new PathTracker(path);
-  let found: string | null = null;
+/** A path that never existed has no entry in the result. */
+export async function lastStates(store: PartStore, paths: readonly Path[], o: SearchOptions):
+Promise<Map<Path, LastState>> {
+  const texts = new Map(paths.map((path) => [path, path.map((name) => name.toString('latin1'))]));
+  const tracker = new Tracker(new Set([...texts.values()].flat()));
+  const found = new Map<Path, { part: ListedPart; inodes: Inode[] }>();
   for (const [i, listed] of store.parts.entries()) {
     const part = await store.read(listed, ({ message }) => { o.warn(message); });
     if (part === null) continue;
-    tracker.apply(part);
-    if (tracker.isRestorable) found = listed.id;
+    try {
+      tracker.apply(part, listed.number);
+    } catch (e) {
+      if (asScoutfsError(e).code !== 'BAD_CATALOGUE') throw e;
+      o.warn(`catalogue part ${listed.number}: ${asScoutfsError(e).message}`);
+    }
+    for (const [path, text] of texts) {
+      const inodes = tracker.resolve(text, part.header.base ?? 0);
+      if (inodes !== null) found.set(path, { part: listed, inodes });
+    }
     o.progress?.(i + 1, store.parts.length);
   }
-  return found;
+  return new Map([...found].map(([path, { part, inodes }]) => [path, { part,
+    entries: inodes.map((inode, i) =>
+      ({ name: path[i] as Buffer, nlink: inode.links.length, inode: { ...inode, links: [] } })),
+  }]));
 }

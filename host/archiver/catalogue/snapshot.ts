@@ -72,7 +72,7 @@ export class Snapshot {
   invalidLines = 0;
   private readonly entries: LineFile;
   private readonly unplaced: LineFile;
-  private readonly index: { dir: string; offset: number }[] = [];
+  private readonly index: { place: string; offset: number }[] = [];
   private readonly directories = new InoBitmap();
 
   private constructor(private readonly o: SnapshotOptions) {
@@ -135,6 +135,13 @@ export class Snapshot {
     return visitor.leave(directory, entry);
   }
 
+  /** Adds an entry and the directories below it to `visited`, as a walk would. */
+  async skip({ inode }: Entry, visited: InoBitmap): Promise<void> {
+    if (typeOf(inode) !== 'directory') return;
+    visited.add(inode.ino);
+    await this.markBelow(inode.ino, visited);
+  }
+
   /**
    * The entries that a walk from the root does not reach, named after their inode numbers.
    * The caller walks each of them with the same `visited` before it requests the next.
@@ -175,7 +182,7 @@ export class Snapshot {
     let [low, high] = [0, this.index.length];
     while (high - low > 1) {
       const middle = (low + high) >>> 1;
-      if ((this.index[middle]?.dir ?? '') < prefix.slice(0, HEX_DIGITS)) low = middle;
+      if ((this.index[middle]?.place ?? '') < prefix) low = middle;
       else high = middle;
     }
     for await (const lines of this.entries.read(this.index[low]?.offset)) {
@@ -267,7 +274,7 @@ export class Snapshot {
         const offset = this.entries.size;
         if (isPlaced && offset >= (this.index.at(-1)?.offset ?? -Infinity) + INDEX_STEP_BYTES) {
           // A slice of the line would keep its whole batch in memory.
-          this.index.push({ dir: hex(parseInt(dir, 16)), offset });
+          this.index.push({ place: Buffer.from(`${place} `).toString(), offset });
         }
         const file = isPlaced ? this.entries : this.unplaced;
         if (file.add(line)) await file.flush();

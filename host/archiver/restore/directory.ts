@@ -10,9 +10,10 @@ import { createTemporaryFile } from '../../archive/open.js';
 import type { Inode } from '../catalogue/line.js';
 import { isSafeName, typeOf } from '../catalogue/line.js';
 import { O_PATH } from '../../env/arch.js';
+import { encodePath } from '../../env/os/path_bytes.js';
 import { realSyscalls } from '../../env/os/syscalls.js';
 import {
-  constants, linkOpenFile, makeNode, mkdir, open, pathOfFd, rename, symlink, unlink,
+  constants, linkOpenFile, makeNode, mkdir, open, pathOfFd, rename, stat, symlink, unlink,
 } from '../../env/os/tree_calls.js';
 import { realRandom } from '../../env/random.js';
 import { asScoutfsError, assert, errnoError } from '../../observe/errors.js';
@@ -31,6 +32,11 @@ export function unless<T>(promise: Promise<T>, ...errnos: string[]): Promise<T |
     if (!errnos.includes(asScoutfsError(e).errno)) throw e;
     return null;
   });
+}
+
+/** Follows symlinks. */
+export async function isDirectory(path: string): Promise<boolean> {
+  return (await unless(stat(encodePath(path)), 'ENOENT', 'ENOTDIR'))?.isDirectory() ?? false;
 }
 
 export function temporaryName(): Buffer {

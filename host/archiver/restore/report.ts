@@ -4,11 +4,13 @@
  * Every problem is printed at once on standard error. Names are escaped there, so that they cannot
  * control a terminal or forge a line.
  */
+import { timeText } from '../../env/clock.js';
 import { decodePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
+import type { Inode } from '../catalogue/line.js';
 
-/** The JSON result lists at most this many problems. */
+/** The JSON result lists at most this many problems, and as many older files. */
 const PROBLEMS_MAX = 10_000;
 
 /** A path as a linked list. The name has one character per byte. */
@@ -23,8 +25,22 @@ export interface Place {
  * - `cold`: the copy is being retrieved from a cold storage class
  * - `failed`: not created for another reason
  * - `attribute`: created, but without an attribute
+ * - `no_data`: created by `rebuild`, but no reachable target has a good copy of its data
+ * - `newer_unreachable`: created in an older version, although a newer one had a copy
+ * - `conflict`: created, but its bytes may be corrupt
+ * - `not_found`: one of several paths is not in the catalogue
  */
-export type ProblemKind = 'not_archived' | 'exists' | 'cold' | 'failed' | 'attribute';
+export type ProblemKind = 'not_archived' | 'exists' | 'cold' | 'failed' | 'attribute' | 'no_data' |
+  'newer_unreachable' | 'conflict' | 'not_found';
+
+/** A file that came back without its last changes. */
+export interface Older {
+  path: string;
+  size: number;
+  mtime_ms: number;
+  /** What happened to the newer contents. */
+  newer: 'not_copied' | 'unreachable';
+}
 
 export class Problem extends Error {
   constructor(readonly kind: ProblemKind, message: string) {
@@ -36,6 +52,10 @@ export function namesOf(place: Place | null): Buffer[] {
   const names: Buffer[] = [];
   for (let at = place; at !== null; at = at.parent) names.push(Buffer.from(at.name, 'latin1'));
   return names.reverse();
+}
+
+export function pathOf(place: Place | null): string {
+  return namesOf(place).map(decodePath).join('/') || '.';
 }
 
 /** Backslashes, control characters and bytes that are not UTF-8 become `\xNN`. */
@@ -56,19 +76,31 @@ export class Report {
   readonly counts = { files: 0, directories: 0, other: 0, hard_links: 0, unchanged: 0, bytes: 0n };
   readonly problems: { path: string; kind: ProblemKind; reason: string }[] = [];
   problemCount = 0;
+  readonly older: Older[] = [];
+  olderCount = 0;
   /** Entries that were handled, with any outcome. */
   done = 0;
 
   constructor(private readonly err: (line: string) => void) {}
 
   problem(place: Place | null, kind: ProblemKind, reason: string): void {
-    const path = namesOf(place).map(decodePath).join('/') || '.';
+    const path = pathOf(place);
     if (this.problemCount++ < PROBLEMS_MAX) this.problems.push({ path, kind, reason });
     this.err(`${escapePath(path)}: ${reason}`);
   }
 
+  olderVersion(place: Place, { size, mtime }: Inode, newer: Older['newer']): void {
+    const [path, ms] = [pathOf(place), Number(mtime / 1_000_000n)];
+    if (this.olderCount++ < PROBLEMS_MAX) {
+      this.older.push({ path, size: Number(size), mtime_ms: ms, newer });
+    }
+    const time = timeText({ sec: Math.floor(ms / 1000), nsec: 0 });
+    this.err(`${escapePath(path)}: older version (${size} bytes, mtime ${time} UTC)${
+      newer === 'not_copied' ? '; its last change had not been copied to a target' : ''}`);
+  }
+
   toJson(): object {
     return { ...this.counts, bytes: Number(this.counts.bytes), problem_count: this.problemCount,
-      problems: this.problems };
+      problems: this.problems, older_count: this.olderCount, older: this.older };
   }
 }

@@ -12,7 +12,7 @@ import type { BigIntStats } from 'node:fs';
 import type { ArchiveFile } from '../../archive/file.js';
 import type { Inode } from '../catalogue/line.js';
 import { typeOf } from '../catalogue/line.js';
-import type { Entry, Visitor } from '../catalogue/snapshot.js';
+import type { Entry } from '../catalogue/snapshot.js';
 import { constants } from '../../env/os/tree_calls.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import type { Attempt } from './attributes.js';
@@ -23,6 +23,8 @@ import type { Directory } from './directory.js';
 import { UNFINISHED_MODE, reopen, temporaryName, unless } from './directory.js';
 import type { Place, Report } from './report.js';
 import { Problem, namesOf, reasonOf } from './report.js';
+import type { DirectoryCreator, Item } from './steps.js';
+import type { Leaf } from './versions.js';
 
 const PARALLEL = 8;
 const FATAL = new Set(['ENOSPC', 'EROFS', 'ENOTCONN', 'ECONNABORTED']);
@@ -32,10 +34,10 @@ export interface TreeOptions {
   mode: 'rebuild' | 'restore' | 'overwrite';
   report: Report;
   /** Gives an empty, unnamed file its contents. @throws Problem */
-  fill(file: ArchiveFile, inode: Inode): Promise<void>;
-  /** Whether to leave out an entry of the top directory. */
-  skip?(name: Buffer): boolean;
-  progress(): void;
+  fill(file: ArchiveFile, leaf: Leaf): Promise<void>;
+  /** The destination has this version now, from this run or an earlier one. */
+  placed?(place: Place, leaf: Leaf): void;
+  progress?(): void;
 }
 
 /** A directory whose entries are being created. */
@@ -66,18 +68,16 @@ function rethrowIfFatal(e: unknown): void {
   }
 }
 
-export class TreeWriter implements Visitor<Level> {
-  private readonly sources = new Map<number, LinkSource>();
+export class TreeWriter implements DirectoryCreator<Level> {
+  readonly top: Level;
+  private readonly sources = new Map<string, LinkSource>();
   private readonly running = new Set<Promise<void>>();
   private fatal: { error: unknown } | null = null;
 
-  private constructor(readonly top: Level, private readonly isScoutfs: boolean,
-    private readonly o: TreeOptions) {}
-
-  static async create(directory: Directory, o: TreeOptions): Promise<TreeWriter> {
-    const isScoutfs = await directory.file.stat().then(() => true, () => false);
-    return new TreeWriter({ directory, place: null, isOurs: o.mode === 'rebuild', existed: true,
-      project: null, pending: new Set() }, isScoutfs, o);
+  constructor(directory: Directory, private readonly isScoutfs: boolean,
+    private readonly o: TreeOptions) {
+    this.top = { directory, place: null, isOurs: o.mode === 'rebuild', existed: true,
+      project: null, pending: new Set() };
   }
 
   /** For `rebuild`, whose top directory is the root: symlinks inherit its project id. */
@@ -85,9 +85,9 @@ export class TreeWriter implements Visitor<Level> {
     await setProject(this.top.directory.file, root, null, this.attempt(null));
   }
 
-  async enter(parent: Level, { name, inode }: Entry): Promise<Level | null> {
+  async enter(parent: Level, { name, inode, role }: Entry & Pick<Item, 'role'>):
+  Promise<Level | null> {
     this.throwIfFatal();
-    if (parent === this.top && this.o.skip?.(name) === true) return null;
     const place = { parent: parent.place, name: name.toString('latin1') };
     let directory: Directory | null = null;
     try {
@@ -99,13 +99,14 @@ export class TreeWriter implements Visitor<Level> {
       const { mode, uid } = await directory.file.inode();
       const isUnfinished = (Number(mode) & 0o1777) === UNFINISHED_MODE &&
         Number(uid) === process.geteuid?.();
-      const isOurs = isUnfinished || this.o.mode !== 'restore';
+      const isOurs = isUnfinished || (this.o.mode !== 'restore' && role !== 'ancestor');
       if (isUnfinished && parent.existed) await removeAcls(directory.file);
       if (isOurs && this.isScoutfs) {
         await setProject(directory.file, inode, existed ? null : parent.project,
           this.attempt(place));
       }
-      this.o.report.counts[isOurs ? 'directories' : 'unchanged']++;
+      if (isOurs) this.o.report.counts.directories++;
+      else if (role !== 'ancestor') this.o.report.counts.unchanged++;
       return { directory, place, isOurs, existed, project: isOurs ? inode.project : null,
         pending: new Set() };
     } catch (e) {
@@ -127,10 +128,9 @@ export class TreeWriter implements Visitor<Level> {
     if (this.isScoutfs) await seal(directory.file, inode, this.o.mode === 'rebuild', attempt);
   }
 
-  async leaf(level: Level, entry: Entry): Promise<void> {
+  async leaf(level: Level, entry: Leaf): Promise<void> {
     while (this.running.size >= PARALLEL) await Promise.race(this.running);
     this.throwIfFatal();
-    if (level === this.top && this.o.skip?.(entry.name) === true) return;
     const place = { parent: level.place, name: entry.name.toString('latin1') };
     const task = this.create(level, place, entry)
       .catch((e: unknown) => { this.failed(place, e); })
@@ -152,13 +152,19 @@ export class TreeWriter implements Visitor<Level> {
     this.throwIfFatal();
   }
 
+  /** Waits for the entries of all directories. */
+  async drainAll(): Promise<void> {
+    await Promise.all(this.running);
+    this.throwIfFatal();
+  }
+
   private throwIfFatal(): void {
     if (this.fatal !== null) throw this.fatal.error;
   }
 
   private advance(): void {
     this.o.report.done++;
-    this.o.progress();
+    this.o.progress?.();
   }
 
   private failed(place: Place | null, e: unknown): void {
@@ -175,10 +181,10 @@ export class TreeWriter implements Visitor<Level> {
     });
   }
 
-  private async create(level: Level, place: Place, entry: Entry): Promise<void> {
-    const { inode, name } = entry;
-    const source = this.sources.get(inode.ino);
-    if (source !== undefined && --source.namesLeft === 0) this.sources.delete(inode.ino);
+  private async create(level: Level, place: Place, entry: Leaf): Promise<void> {
+    const { id, inode, name } = entry;
+    const source = this.sources.get(id);
+    if (source !== undefined && --source.namesLeft === 0) this.sources.delete(id);
     await using old =
       level.existed ? await unless(level.directory.openEntry(name), 'ENOENT') : null;
     await using made = old === null || this.o.mode === 'overwrite'
@@ -186,6 +192,12 @@ export class TreeWriter implements Visitor<Level> {
     const file = made ?? old;
     if (file === null) return;
     if (made === null) {
+      // The newest contents are there, so it does not matter which ones the targets have.
+      if (this.o.mode === 'restore' && inode !== entry.newest &&
+        await isSame(file, await file.inode(), entry.newest)) {
+        this.o.report.counts.unchanged++;
+        return;
+      }
       await this.keep(level, file, place, inode, source);
     } else if (source !== undefined) {
       this.o.report.counts.hard_links++;
@@ -193,10 +205,11 @@ export class TreeWriter implements Visitor<Level> {
       this.o.report.counts[typeOf(inode) === 'file' ? 'files' : 'other']++;
       this.o.report.counts.bytes += inode.size;
     }
+    this.o.placed?.(place, entry);
     if (made !== null || this.o.mode === 'rebuild') await this.finish(file, place, inode);
     if (source === undefined && entry.nlink > 1) {
       const { ino } = await file.inode();
-      this.sources.set(inode.ino, { place, ino, namesLeft: entry.nlink - 1 });
+      this.sources.set(id, { place, ino, namesLeft: entry.nlink - 1 });
     }
   }
 
@@ -215,11 +228,16 @@ export class TreeWriter implements Visitor<Level> {
     }
   }
 
-  private async makeOrReplace(level: Level, place: Place, { name, inode }: Entry,
+  private async makeOrReplace(level: Level, place: Place, leaf: Leaf,
     source: LinkSource | undefined, replace: boolean): Promise<ArchiveFile> {
-    const { directory } = level;
+    const [{ directory }, { name, inode }] = [level, leaf];
+    if (leaf.refusal !== null) throw leaf.refusal;
+    if (replace && leaf.awaitsTarget) {
+      throw new Problem('exists', 'not replaced by an older version while the target with the '
+        + 'newest one is unreachable; use --to for another destination');
+    }
     const first = replace ? temporaryName() : name;
-    const file = source === undefined ? await this.make(level, place, first, inode)
+    const file = source === undefined ? await this.make(level, place, first, leaf)
       : await this.link(directory, first, inode, source);
     try {
       if (replace) await directory.rename(first, name);
@@ -233,8 +251,8 @@ export class TreeWriter implements Visitor<Level> {
     }
   }
 
-  private async make(level: Level, place: Place, name: Buffer, inode: Inode):
-  Promise<ArchiveFile> {
+  private async make(level: Level, place: Place, name: Buffer, leaf: Leaf): Promise<ArchiveFile> {
+    const { inode } = leaf;
     const attempt = this.attempt(place);
     const setAttributes = async (file: ArchiveFile): Promise<void> => {
       if (level.existed && typeOf(inode) !== 'symlink') await removeAcls(file);
@@ -243,7 +261,7 @@ export class TreeWriter implements Visitor<Level> {
     if (typeOf(inode) === 'file') {
       return level.directory.makeFile(name, async (file) => {
         if (this.isScoutfs) await setProject(file, inode, level.project, attempt);
-        await this.o.fill(file, inode);
+        await this.o.fill(file, leaf);
         await setAttributes(file);
       });
     }

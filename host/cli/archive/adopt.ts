@@ -9,14 +9,16 @@ import { Catalogue } from '../../archiver/catalogue/catalogue.js';
 import { State } from '../../archiver/state.js';
 import { errnoError } from '../../observe/errors.js';
 import type { Args, CommandIo } from '../command.js';
-import { GAPS_OPTION, Recovery, catalogueJson, catalogueText, storedPolicy } from './recovery.js';
+import {
+  GAPS_OPTION, catalogueJson, catalogueText, openRecovery, storedPolicy,
+} from './recovery.js';
 import { archiveCommand, counted, openVolume } from './session.js';
 
 async function run(args: Args, io: CommandIo): Promise<number> {
   await using volume = await openVolume(args);
   await using state = await State.open(volume);
   await using recovery =
-    await Recovery.open(args, io, await storedPolicy(state), (await state.archiveId()).id);
+    await openRecovery(args, io, await storedPolicy(state), (await state.archiveId()).id);
   const { store, progress } = recovery;
   const deps = recovery.deps(volume);
   const catalogue = new Catalogue(deps);

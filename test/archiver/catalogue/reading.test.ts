@@ -3,7 +3,7 @@
  */
 import { gunzipSync } from 'node:zlib';
 import t from 'tap';
-import { lastPartWith } from '../../../host/archiver/catalogue/history.js';
+import { lastStates } from '../../../host/archiver/catalogue/history.js';
 import { InoSet } from '../../../host/archiver/catalogue/ino_set.js';
 import { LINE_BYTES_MAX, decodeLine, encodeLine } from '../../../host/archiver/catalogue/line.js';
 import { Part, PartBuilder } from '../../../host/archiver/catalogue/part.js';
@@ -121,10 +121,9 @@ t.test('the latest line counts, at any time', async (t) => {
   await t.rejects(at(999), { code: 'NO_CATALOGUE' });
 
   const store = await PartStore.list(targets, ARCHIVE);
-  const last = (...names: string[]): Promise<string | null> =>
-    lastPartWith(store, names.map((name) => Buffer.from(name)), { warn: () => undefined });
-  t.strictSame([await last('d', 'a'), await last('d', 'b'), await last('b')],
-    [idOf(1), idOf(3), null]);
+  const paths = ['d/a', 'd/b', 'b'].map((path) => path.split('/').map((name) => Buffer.from(name)));
+  const states = await lastStates(store, paths, { warn: () => undefined });
+  t.strictSame(paths.map((path) => states.get(path)?.part.id), [idOf(1), idOf(3), undefined]);
 });
 
 t.test('a corrupt or missing part comes from another target, or is a gap', async (t) => {

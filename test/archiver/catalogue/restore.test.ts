@@ -2,22 +2,15 @@
  * `archive restore --policy` with catalogues that no volume would write, and with symlinks in the
  * way: it must write only below its destination. Needs no mount.
  */
-import { createHash } from 'node:crypto';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { Test } from 'tap';
-import { decodeLedger, objectName } from '../../../host/archiver/ledger.js';
-import { encodeRecord, recordName } from '../../../host/archiver/record.js';
-import { encodeJson } from '../../../host/archiver/stored.js';
 import { parseAt } from '../../../host/cli/archive/recovery.js';
-import { fillOnline } from '../../../host/archiver/restore/contents.js';
-import { Directory } from '../../../host/archiver/restore/directory.js';
 import type { Ran } from '../../lib/cli.js';
 import { scoutfs } from '../../lib/cli.js';
 import { tempDir } from '../../lib/shared.js';
-import { MemoryTarget } from '../memory_target.js';
-import { ARCHIVE, DIR, FILE, ROOT, SYMLINK, inode, keyOf, line, part } from './crafted.js';
+import { ARCHIVE, DIR, FILE, ROOT, SYMLINK, keyOf, line, part } from './crafted.js';
 
 function archiveWith(t: Test, parts: (outside: string) => Record<number, Buffer>):
 { dir: string; list(name: string): string[]; restore(...args: string[]): Promise<Ran> } {
@@ -84,33 +77,6 @@ t.test('a gap stops it unless it is accepted, and then it still fails', async (t
   t.strictSame(a.list('to'), []);
   t.match(await a.restore('/', '--allow-gaps'), { status: 1, stderr: /warning: .*part 2/ });
   t.strictSame(a.list('to'), ['to/a', 'to/b']);
-});
-
-t.test('a cold, repacked copy is thawed, and the file appears only when it is read', async (t) => {
-  const { dir, remove } = tempDir('restore');
-  t.teardown(remove);
-  const [target, key] = [new MemoryTarget('far', true), 'c/1.00.tar'];
-  await target.put(key, [Buffer.from('..data..')]);
-  const sha256 = createHash('sha256').update('data').digest('hex');
-  const record = { version: 1n, generation: 0, size: 4, dataSeq: 1n,
-    segments: [{ offset: 0, length: 4, container: 1n, at: 102, sha256 }] };
-  const file = inode(2, FILE, [], { size: 4n, version: 1n,
-    xattrs: [{ name: Buffer.from(recordName(record)), value: encodeRecord(record) }] });
-  await using directory = await Directory.open(dir);
-  const restore = async (gaps: number[][]): Promise<void> => {
-    const { copies } = decodeLedger(1n, new Map([[objectName('copy', { target: 'far', key }),
-      encodeJson({ size: 8, sha256, gaps, cold: true, written: 0, verified: 0 })]]));
-    const sources = { copiesOf: async () => copies, targets: [target], thawed: new Set<string>(),
-      warn: (message: string) => { t.fail(message); } };
-    const made = await directory.makeFile(Buffer.from('f'), (f) => fillOnline(f, file, sources));
-    await made.close();
-  };
-  await t.rejects(restore([[0, 100]]), { message: /requested from cold storage/ });
-  target.finishThaws();
-  await t.rejects(restore([[0, 103]]), { message: /no longer in container 1/ });
-  t.strictSame(fs.readdirSync(dir), []);
-  await restore([[0, 100]]);
-  t.equal(fs.readFileSync(join(dir, 'f'), 'utf8'), 'data');
 });
 
 t.test('times', async (t) => {

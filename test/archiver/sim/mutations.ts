@@ -44,7 +44,7 @@ export const MUTATIONS: readonly Mutation[] = [
   { name: 'a late agent replaces a record', invariant: 5,
     edits: [['record.js', "encodeRecord(record), 'create')", 'encodeRecord(record))']] },
   { name: 'an outage fails readers', invariant: 5,
-    edits: [['fetch.js', 'postponed.set(item, reason);', ';']] },
+    edits: [['fetch.js', 'postponed.set(item, later);', ';']] },
   { name: 'release marks the file', invariant: 6, isQuick: true,
     edits: [['release.js', 'let bytes = 0;',
       "let bytes = 0; await file.setXattr('scoutfs.hide.arc.released', Buffer.alloc(0));"]] },

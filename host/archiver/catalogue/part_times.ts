@@ -1,0 +1,61 @@
+/**
+ * Finds the parts that were written up to a point in time, although their stamps may be wrong.
+ *
+ * Part numbers give the order. A stamp is the wall clock of its writer, which can jump in either
+ * direction. The stamps that are trusted are the longest non-decreasing subsequence of those that
+ * are not in the future; of several, the one with the newest parts. Any other part was written at
+ * an unknown time between its trusted neighbours.
+ *
+ * Invariant: if another reading of the stamps would select another part, there is a warning.
+ */
+import type { PartName } from './part.js';
+
+export interface PartsUpTo<P> {
+  /** Ascending. The last one is trusted, and its stamp is not after the time. */
+  parts: P[];
+  warning: string | null;
+}
+
+/** @param parts ascending by number */
+export function trustedParts<P extends PartName>(parts: readonly P[], limitMs: number): P[] {
+  // tails[n] ends a subsequence of n + 1 parts, and is the newest part that does.
+  const tails: P[] = [];
+  const before = new Map<P, P | undefined>();
+  for (const part of parts.filter(({ timeMs }) => timeMs <= limitMs)) {
+    let [low, high] = [0, tails.length];
+    while (low < high) {
+      const middle = (low + high) >>> 1;
+      if ((tails[middle] as P).timeMs <= part.timeMs) low = middle + 1;
+      else high = middle;
+    }
+    before.set(part, tails[low - 1]);
+    tails[low] = part;
+  }
+  const trusted: P[] = [];
+  for (let part = tails.at(-1); part !== undefined; part = before.get(part)) trusted.push(part);
+  return trusted.reverse();
+}
+
+/** @param parts ascending by number */
+export function partsUpTo<P extends PartName>(parts: readonly P[], atMs: number, nowMs: number):
+PartsUpTo<P> {
+  // The clock of this host may be the wrong one, and the user knows the date.
+  const limitMs = Math.max(nowMs, atMs);
+  const trusted = trustedParts(parts, limitMs);
+  const last = trusted.findLast(({ timeMs }) => timeMs <= atMs);
+  const next = trusted.find(({ timeMs }) => timeMs > atMs) ?? null;
+  if (last === undefined) return { parts: [], warning: null };
+  const upTo = parts.slice(0, parts.indexOf(last) + 1);
+  const unknown = parts.slice(upTo.length, next === null ? undefined : parts.indexOf(next));
+  const contradicting = upTo.find(({ timeMs }) => timeMs > atMs && timeMs <= limitMs);
+  // A later part with an earlier stamp is evidence for the same doubt in the other direction.
+  const skipped = unknown[0] ?? parts.slice(upTo.length).find(({ timeMs }) => timeMs <= atMs);
+  const warnings = [
+    ...contradicting === undefined ? [] : [`part ${last.number} may be newer than the requested `
+      + `time, because the earlier part ${contradicting.number} has a later timestamp`],
+    ...skipped === undefined ? [] : [`part ${skipped.number} has an unreliable timestamp and may `
+      + `be closer to the requested time than part ${last.number}`],
+  ];
+  return { parts: upTo,
+    warning: warnings.length === 0 ? null : `a clock was wrong: catalogue ${warnings.join('; ')}` };
+}

@@ -1,0 +1,336 @@
+/**
+ * Which archived data the targets have now, from their listings and the ledgers.
+ *
+ * A catalogue can be older than the targets: a container may have been healed or repacked under a
+ * key that its ledger does not name yet, and a ledger may be lost. `examine` then searches the
+ * catalogue's history, and as the last resort reads the object and finds members by their SHA-256.
+ *
+ * Invariants
+ *   - `reachable` needs an object that is listed now with its size, is not marked bad and holds
+ *     the segment
+ *   - a target that cannot be listed is down, never empty
+ *   - nothing is written, and nothing is thawed
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import { findLedgers } from '../catalogue/earlier.js';
+import type { Scan } from '../container_repack.js';
+import { gapsOfScan, scanContainer } from '../container_repack.js';
+import type { Copies } from '../fetch.js';
+import { Fetcher, rangeIn } from '../fetch.js';
+import type { Copy, ObjectId } from '../ledger.js';
+import { containerOfKey, containerTimeMs } from '../ledger.js';
+import type { FileRecord, Segment } from '../record.js';
+import { failureOf } from '../targets/target.js';
+import { groupBy } from '../tasks.js';
+import type { Recovery } from './recovery.js';
+
+const CACHED_CONTAINERS = 10_000;
+/** Up to this many containers are listed one by one; then one listing of all is cheaper. */
+const SINGLE_LISTINGS_MAX = 8;
+
+/**
+ * From best to worst:
+ * - `suspect`: listed, but marked bad or with another size; not known to be unreadable
+ * - `down`: on a target of the policy that cannot be reached
+ * - `dropped`: on a target that is not in the policy
+ * - `gone`: its copies are missing or corrupt
+ * - `unknown`: no ledger names a copy with it
+ */
+const REACHES = ['reachable', 'suspect', 'down', 'dropped', 'gone', 'unknown'] as const;
+export type Reach = (typeof REACHES)[number];
+
+export interface Availability {
+  reach: Reach;
+  /** Why it is not `reachable`. */
+  reason: string;
+}
+
+export type LedgerSource = (id: bigint) => Promise<Copies | null>;
+
+interface Listed extends ObjectId {
+  size: number;
+}
+
+interface Container extends Copies {
+  id: bigint;
+  listed: Listed[];
+  /** Those of `copies` that the ledger sources do not have. */
+  learned: Copy[];
+  /** The listed objects that no ledger names, once they were read; null if that failed. */
+  scans: Map<Listed, Scan | null>;
+  /** While there are such objects: the segments that were asked for, by their position. */
+  asked: Map<number, Segment>;
+  /** What the scans show about `asked`; null when it must be computed again. */
+  scanned: { copy: Copy; found: Set<number> }[] | null;
+  /** Whether the suspect copies have a segment intact, by its position. */
+  tested: Map<number, boolean>;
+  isSearched: boolean;
+}
+
+const REACHABLE: Availability = { reach: 'reachable', reason: '' };
+const rankOf = ({ reach }: Availability): number => REACHES.indexOf(reach);
+const isSame = (a: ObjectId, b: ObjectId): boolean => a.target === b.target && a.key === b.key;
+const unnamedOf = (c: Container): Listed[] =>
+  c.listed.filter((o) => !c.copies.some((copy) => isSame(copy, o)));
+
+/** A copy of the same bytes in another object. `verified` makes the agent read it soon. */
+const twinOf = (copy: Copy, { target, key }: ObjectId, cold: boolean): Copy =>
+  ({ ...copy, target, key, cold, verified: 0, bad: null, old: null });
+
+export class Holdings {
+  private readonly cache = new Map<bigint, Promise<Container>>();
+  /** Containers with facts that cannot be loaded again. */
+  private readonly pinned = new Map<bigint, Container>();
+  private readonly listings = new Map<string, Promise<Map<bigint | null, Listed[]>>>();
+  private readonly up: Set<string>;
+  private loads = 0;
+
+  /** @param sources a later one has the newer facts about an object */
+  constructor(private readonly recovery: Recovery, private readonly sources: LedgerSource[]) {
+    this.up = new Set(recovery.store.reachable.map((target) => target.name));
+  }
+
+  /** That of the record's worst segment. */
+  async availability({ segments }: FileRecord): Promise<Availability> {
+    let worst = REACHABLE;
+    for (const segment of segments) {
+      const each = this.ofSegment(await this.container(segment.container), segment);
+      if (rankOf(each) > rankOf(worst)) worst = each;
+    }
+    return worst;
+  }
+
+  /** Looks harder for the segments that are not `reachable`. It may read parts and objects. */
+  async examine(records: readonly FileRecord[]): Promise<void> {
+    const open = new Map<Container, Segment[]>();
+    const all = groupBy(records.flatMap((record) => record.segments), (s) => s.container);
+    for (const [id, segments] of all) {
+      const c = await this.container(id);
+      const lacking = this.lacking(c, segments);
+      // Without any object, only a lost ledger is worth a search: it names the targets.
+      if (lacking.length === 0 || (c.listed.length === 0 && c.copies.length > 0)) continue;
+      this.pinned.set(id, c);
+      open.set(c, lacking);
+    }
+    await this.searchLedgers([...open.keys()]);
+    for (const [c, segments] of open) {
+      for (const object of unnamedOf(c)) {
+        if (c.scans.has(object) || this.lacking(c, segments).length === 0) continue;
+        await this.scan(c, object);
+      }
+      await this.test(c, segments.filter((s) =>
+        !c.tested.has(s.at) && this.ofSegment(c, s).reach === 'suspect'));
+    }
+  }
+
+  /** Whether any reachable target has an object of each container of the record. */
+  async isListed({ segments }: FileRecord): Promise<boolean> {
+    for (const { container } of segments) {
+      if ((await this.container(container)).listed.length === 0) return false;
+    }
+    return true;
+  }
+
+  /** Every object that is worth reading. One that was not examined comes with guessed gaps. */
+  readonly copiesOf = async (id: bigint): Promise<Copies> => {
+    const c = await this.container(id);
+    const known = [...c.copies, ...this.scannedOf(c).map(({ copy }) => copy)];
+    const guesses = c.listed.filter((o) => !known.some((copy) => isSame(copy, o))).map((o) => ({
+      ...this.copyOf(c, o, { size: o.size, sha256: '', gaps: [] }), old: { since: 0 },
+      gaps: known.find((copy) => copy.size === o.size)?.gaps ?? [],
+    }));
+    const unlisted = { since: 0, reason: 'not found on the target' };
+    return { wants: c.wants, copies: [...guesses, ...known.filter((o) => this.up.has(o.target))
+      .map((copy) => c.listed.some((o) => isSame(o, copy)) ? copy : { ...copy, bad: unlisted })] };
+  };
+
+  /** The copies that the ledger sources lack, for `rebuild` to record. */
+  *discovered(): Generator<Copies & { id: bigint }> {
+    for (const c of this.pinned.values()) {
+      const scanned = this.scannedOf(c).filter(({ found }) => found.size > 0);
+      const copies = [...c.learned, ...scanned.map(({ copy }) => copy)];
+      if (copies.length > 0) yield { id: c.id, wants: c.wants, copies };
+    }
+  }
+
+  private lacking(c: Container, segments: readonly Segment[]): Segment[] {
+    for (const segment of segments) this.ask(c, segment);
+    return segments.filter((segment) => this.ofSegment(c, segment).reach !== 'reachable');
+  }
+
+  private ask(c: Container, segment: Segment): void {
+    if (c.asked.has(segment.at) || unnamedOf(c).length === 0) return;
+    this.pinned.set(c.id, c);
+    c.asked.set(segment.at, segment);
+    c.scanned = null;
+  }
+
+  private ofSegment(c: Container, segment: Segment): Availability {
+    this.ask(c, segment);
+    const [best] = c.copies.filter((copy) => rangeIn(copy, segment) !== null)
+      .map((copy) => this.ofCopy(c, copy, segment)).sort((a, b) => rankOf(a) - rankOf(b));
+    if (best === REACHABLE || this.isScanned(c, segment)) return REACHABLE;
+    return best ?? { reach: 'unknown', reason: `its data is no longer in container ${c.id}` };
+  }
+
+  private isScanned(c: Container, { sha256 }: Segment): boolean {
+    return [...c.scans.values()].some((scan) => scan?.hashes.has(sha256));
+  }
+
+  private ofCopy(c: Container, copy: Copy, segment: Segment): Availability {
+    const { target, key, bad } = copy;
+    const where = `target ${target}: ${key}`;
+    if (!this.up.has(target)) {
+      if (bad !== null) return { reach: 'gone', reason: `${where} is marked bad` };
+      return this.recovery.pool.find(target) === undefined
+        ? { reach: 'dropped', reason: `the policy lacks target ${target}` }
+        : { reach: 'down', reason: `target ${target} is unreachable` };
+    }
+    const listed = c.listed.find((o) => isSame(o, copy));
+    if (listed === undefined) return { reach: 'gone', reason: `${where} is missing` };
+    if (bad === null && listed.size === copy.size) return REACHABLE;
+    if (c.tested.get(segment.at) === false) return { reach: 'gone', reason: `${where} is corrupt` };
+    return { reach: 'suspect',
+      reason: `${where} ${bad === null ? 'has the wrong size' : 'is marked bad'}` };
+  }
+
+  private container(id: bigint): Promise<Container> {
+    const pinned = this.pinned.get(id);
+    if (pinned !== undefined) return Promise.resolve(pinned);
+    if (this.cache.size >= CACHED_CONTAINERS) this.cache.clear();
+    const container = this.cache.get(id) ?? this.load(id);
+    this.cache.set(id, container);
+    return container;
+  }
+
+  private async load(id: bigint): Promise<Container> {
+    const prefix = ++this.loads > SINGLE_LISTINGS_MAX ? 'c/' : `c/${id}.`;
+    const listings = await Promise.all([...this.up].map((name) => this.listing(name, prefix)));
+    const c: Container = {
+      id, wants: [], copies: [], listed: listings.flatMap((listing) => listing.get(id) ?? []),
+      learned: [], scans: new Map(), asked: new Map(), scanned: null, tested: new Map(),
+      isSearched: false,
+    };
+    for (const source of this.sources) {
+      const ledger = await source(id).catch((e: unknown) => {
+        if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
+        this.recovery.warn(asScoutfsError(e).message);
+        return null;
+      });
+      if (ledger === null) continue;
+      c.wants = ledger.wants;
+      c.copies = [...c.copies.filter((a) => !ledger.copies.some((b) => isSame(a, b))),
+        ...ledger.copies];
+    }
+    this.learnTwins(c);
+    return c;
+  }
+
+  private listing(name: string, prefix: string): Promise<Map<bigint | null, Listed[]>> {
+    const list = async (): Promise<Map<bigint | null, Listed[]>> => {
+      const objects: Listed[] = [];
+      try {
+        for await (const { key, size } of this.recovery.pool.get(name).io.list(prefix)) {
+          objects.push({ target: name, key, size });
+        }
+      } catch (e) {
+        if (failureOf(e) === null) throw e;
+        this.recovery.warn(asScoutfsError(e).message);
+        this.up.delete(name);
+      }
+      return groupBy(this.up.has(name) ? objects : [], ({ key }) => containerOfKey(key));
+    };
+    const listing = this.listings.get(`${name}:${prefix}`) ?? list();
+    this.listings.set(`${name}:${prefix}`, listing);
+    return listing;
+  }
+
+  /** A key is never used for other bytes, so this is a target that was renamed or mirrored. */
+  private learnTwins(c: Container): void {
+    for (const object of unnamedOf(c)) {
+      const twin = c.copies.find((copy) => copy.key === object.key && copy.size === object.size);
+      if (twin !== undefined) this.learn(c, twinOf(twin, object, this.isCold(object)));
+    }
+  }
+
+  private learn(c: Container, copy: Copy): void {
+    c.copies.push(copy);
+    c.learned.push(copy);
+    this.pinned.set(c.id, c);
+  }
+
+  private isCold({ target }: ObjectId): boolean {
+    return this.recovery.pool.get(target).io.cold;
+  }
+
+  private copyOf(c: Container, object: Listed, stored: Pick<Copy, 'size' | 'sha256' | 'gaps'>):
+  Copy {
+    return { ...object, ...stored, cold: this.isCold(object), written: containerTimeMs(c.id),
+      verified: 0, bad: null, old: null };
+  }
+
+  private async searchLedgers(containers: readonly Container[]): Promise<void> {
+    const wanted = containers.filter((c) =>
+      !c.isSearched && (c.copies.length === 0 || unnamedOf(c).length > 0));
+    if (wanted.length === 0) return;
+    const { store, search } = this.recovery;
+    const { found } = await findLedgers(store, wanted.map((c) => c.id), search);
+    for (const c of wanted) {
+      c.isSearched = true;
+      const { wants = [], copies = [] } = found.get(c.id)?.ledger ?? {};
+      if (c.wants.length === 0) c.wants = wants;
+      for (const copy of copies) {
+        if (!c.copies.some((known) => isSame(known, copy))) this.learn(c, copy);
+      }
+      this.learnTwins(c);
+    }
+  }
+
+  private async scan(c: Container, object: Listed): Promise<void> {
+    const target = this.recovery.pool.get(object.target);
+    c.scans.set(object, null);
+    if (target.io.cold) {
+      // Healing copies an object unchanged, and the agent checks a cold one by its size, too.
+      const twin = c.copies.find((copy) => copy.size === object.size);
+      if (twin !== undefined) this.learn(c, twinOf(twin, object, true));
+      return;
+    }
+    try {
+      c.scans.set(object, await target.withSlot(({ io }) => scanContainer(io.get(object.key))));
+      c.scanned = null;
+    } catch (e) {
+      const { code, message } = asScoutfsError(e);
+      if (failureOf(e) === null && code !== 'BAD_CONTAINER') throw e;
+      this.recovery.warn(failureOf(e) === null ? `target ${target.name}: ${object.key}: ${message}`
+        : message);
+    }
+  }
+
+  private scannedOf(c: Container): NonNullable<Container['scanned']> {
+    c.scanned ??= [...c.scans].flatMap(([object, scan]) => {
+      if (scan === null) return [];
+      const { gaps, found } = gapsOfScan(scan, [...c.asked.values()]);
+      const { size, sha256 } = scan;
+      return { copy: this.copyOf(c, object, { size, sha256, gaps }), found };
+    });
+    return c.scanned;
+  }
+
+  /** Most members of a bad object are intact, and an older version must not replace those. */
+  private async test(c: Container, segments: readonly Segment[]): Promise<void> {
+    const copies = c.copies.filter((copy) => c.listed.some((o) => isSame(o, copy)));
+    if (segments.length === 0 || copies.some((copy) => copy.cold)) return;
+    const fetcher = new Fetcher(this.recovery.fetchDeps(),
+      () => Promise.resolve({ wants: c.wants, copies }));
+    const items = segments.map((segment) => ({ segment }));
+    const unfetched = await fetcher.fetch(items, {
+      write: () => Promise.resolve(),
+      async stream(_, read) {
+        for (const chunks = read()[Symbol.asyncIterator](); (await chunks.next()).done !== true;);
+      },
+    });
+    for (const item of items) {
+      c.tested.set(item.segment.at, unfetched.get(item)?.outcome !== 'lost');
+    }
+  }
+}

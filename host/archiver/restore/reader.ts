@@ -1,0 +1,130 @@
+/**
+ * The contents of the regular files that `restore` creates. The small segments of a batch of files
+ * are fetched ahead into memory, by container; large ones are streamed into their file.
+ *
+ * Invariants
+ *   - `fill` succeeds only if the SHA-256 of every segment has matched; the file has no name yet
+ *   - no copy is marked and no object is changed; a cold one is thawed
+ *   - holes stay holes
+ */
+import type { ArchiveFile } from '../../archive/file.js';
+import { ftruncate } from '../../env/os/tree_calls.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import type { Inode } from '../catalogue/line.js';
+import type { Copies, Sink, Unfetched, Wanted } from '../fetch.js';
+import { Fetcher } from '../fetch.js';
+import type { FileRecord, Segment } from '../record.js';
+import { failureOf } from '../targets/target.js';
+import { BLOCK_BYTES } from '../volume.js';
+import type { Recovery } from './recovery.js';
+import { Problem } from './report.js';
+
+const ZEROS = Buffer.alloc(BLOCK_BYTES);
+
+const keyOf = ({ container, at }: Segment): string => `${container} ${at}`;
+
+/** Writes a sparse file without its blocks of zeros. */
+async function writeSparse(file: ArchiveFile, bytes: Uint8Array, offset: number): Promise<void> {
+  let start = 0;
+  for (let at = 0; at < bytes.length;) {
+    const end = Math.min(bytes.length, at + BLOCK_BYTES - (offset + at) % BLOCK_BYTES);
+    if (ZEROS.subarray(0, end - at).equals(bytes.subarray(at, end))) {
+      if (at > start) await file.write(bytes.subarray(start, at), offset + start);
+      start = end;
+    }
+    at = end;
+  }
+  if (start < bytes.length) await file.write(bytes.subarray(start), offset + start);
+}
+
+export class Reader {
+  private readonly fetcher: Fetcher;
+  private readonly smallBytes: number;
+  private ahead = new Map<string, Uint8Array | Unfetched>();
+
+  constructor(private readonly recovery: Recovery, copiesOf: (id: bigint) => Promise<Copies>) {
+    const deps = recovery.fetchDeps();
+    this.fetcher = new Fetcher(deps, copiesOf);
+    this.smallBytes = deps.tuning.smallBytes;
+  }
+
+  /** The segments of a record that `prefetch` keeps in memory. */
+  smallSegments({ segments }: FileRecord): Segment[] {
+    return segments.filter((segment) => segment.length <= this.smallBytes);
+  }
+
+  /** Replaces the previous batch, whose files must be complete. */
+  async prefetch(segments: readonly Segment[]): Promise<void> {
+    const ahead = this.ahead = new Map<string, Uint8Array | Unfetched>();
+    const items = [...new Map(segments.map((segment) => [keyOf(segment), { segment }])).values()];
+    const unfetched = await this.fetch(items, {
+      write({ segment }, bytes) {
+        // A view would keep the whole response in memory.
+        ahead.set(keyOf(segment), Buffer.from(bytes));
+        return Promise.resolve();
+      },
+      stream: () => Promise.resolve(),
+    });
+    for (const [{ segment }, why] of unfetched) ahead.set(keyOf(segment), why);
+  }
+
+  /** Writes the archived contents into an empty file. @throws Problem */
+  async fill(file: ArchiveFile, inode: Inode, record: FileRecord | null): Promise<void> {
+    let isCold = false;
+    for (const segment of record?.segments ?? []) {
+      const why = await this.fillSegment(file, inode, segment);
+      if (why === undefined) continue;
+      if (why.isThawing !== true) throw new Problem('failed', `no readable copy: ${why.reason}`);
+      // The other segments are requested, too.
+      isCold = true;
+    }
+    if (isCold) {
+      throw new Problem('cold', 'requested from cold storage; run the same command again later');
+    }
+    if (inode.size > 0n) await ftruncate(file.fd, Number(inode.size));
+  }
+
+  private async fillSegment(file: ArchiveFile, inode: Inode, segment: Segment):
+  Promise<Unfetched | undefined> {
+    const write = async (bytes: Uint8Array, offset: number): Promise<void> => {
+      await (inode.holes.length > 0 ? writeSparse(file, bytes, offset) : file.write(bytes, offset));
+    };
+    const ahead = this.ahead.get(keyOf(segment));
+    if (ahead !== undefined) {
+      if (!(ahead instanceof Uint8Array)) return ahead;
+      await write(ahead, segment.offset);
+      return undefined;
+    }
+    const item = { segment };
+    let offset = segment.offset;
+    const unfetched = await this.fetch([item], {
+      write: (_, bytes) => write(bytes, offset),
+      async stream(_, read) {
+        // The bytes of a corrupt copy must not remain where this one has a hole.
+        if (offset > segment.offset) await ftruncate(file.fd, offset = segment.offset);
+        for await (const bytes of read()) {
+          await write(bytes, offset);
+          offset += bytes.length;
+        }
+      },
+    });
+    return unfetched.get(item);
+  }
+
+  private async fetch(items: readonly Wanted[], sink: Sink<Wanted>):
+  Promise<Map<Wanted, Unfetched>> {
+    const bad: [bigint, string][] = [];
+    const unfetched = await this.fetcher.fetch(items, { ...sink,
+      badCopy(id, { target, key }, e) {
+        bad.push([id, failureOf(e) === null ? `target ${target}: ${key}: SHA-256 mismatch`
+          : asScoutfsError(e).message]);
+        return Promise.resolve();
+      },
+    }, { urgent: true });
+    const failed = new Set([...unfetched.keys()].map(({ segment }) => segment.container));
+    for (const [id, reason] of bad) {
+      this.recovery.warn(failed.has(id) ? reason : `${reason}; used another copy`);
+    }
+    return unfetched;
+  }
+}

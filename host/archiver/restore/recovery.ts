@@ -1,0 +1,253 @@
+/**
+ * What `restore`, `rebuild` and `adopt` share: the targets of a policy, and reading the catalogue
+ * from them. These commands run once, so their reads are repeated after a "try later".
+ *
+ * Invariant: a catalogue with a gap is used only with `allowGaps`, and the command then fails.
+ */
+import type { Clock } from '../../env/clock.js';
+import { timeText } from '../../env/clock.js';
+import type { Random } from '../../env/random.js';
+import type { Scratch } from '../../env/scratch.js';
+import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
+import type { Log } from '../../observe/log.js';
+import { makeLog } from '../../observe/log.js';
+import type { CatalogueDeps } from '../catalogue/catalogue.js';
+import type { Chain } from '../catalogue/chain.js';
+import { firstCompleteAfter } from '../catalogue/chain.js';
+import type { SearchOptions } from '../catalogue/earlier.js';
+import { numberOfId } from '../catalogue/part.js';
+import { PartStore } from '../catalogue/part_store.js';
+import { Snapshot } from '../catalogue/snapshot.js';
+import { DEFAULT_TUNING } from '../context.js';
+import type { FetchDeps } from '../fetch.js';
+import type { Policy, TargetSpec } from '../policy.js';
+import { nowMs } from '../stored.js';
+import type { PooledTarget } from '../target_pool.js';
+import { TargetPool } from '../target_pool.js';
+import { readMarker } from '../targets/marker.js';
+import type { RetryBudget } from '../targets/retry.js';
+import { withRetries } from '../targets/retry.js';
+import type { Target } from '../targets/target.js';
+import { Stop } from '../tasks.js';
+import type { Volume } from '../volume.js';
+
+const BUDGET: RetryBudget = { transferMs: 30_000, probeMs: 1500 };
+/** A target that has failed a read and then the probe is left alone for this long. */
+const DEAD_MS = 300_000;
+const WARNINGS_MAX = 1000;
+
+export interface RecoveryProgress {
+  update(what: string, done: number, total: number, unit: string): void;
+  count(what: string, done: number): void;
+  print(line: string): void;
+  stop(): void;
+}
+
+export interface RecoveryEffects {
+  clock: Clock;
+  random: Random;
+  scratch: Scratch;
+  openTarget(spec: TargetSpec): Target;
+  /** A line for standard error. It can contain control characters. */
+  err(line: string): void;
+  progress?: RecoveryProgress;
+}
+
+export interface RecoveryOptions {
+  atMs?: number | undefined;
+  allowGaps?: boolean;
+}
+
+const ignore = (): void => undefined;
+const NO_PROGRESS = { update: ignore, count: ignore, print: ignore, stop: ignore };
+
+export const utcText = (ms: number): string =>
+  `${timeText({ sec: Math.floor(ms / 1000), nsec: 0 })} UTC`;
+
+export function catalogueText({ chain }: { chain: Chain }): string {
+  return `catalogue part ${chain.head.number} of ${utcText(chain.head.timeMs)}`;
+}
+
+/** The archive that the targets belong to. */
+async function archiveOf(targets: readonly Target[]): Promise<string> {
+  const markers = await Promise.allSettled(targets.map(readMarker));
+  const ids = new Set(markers.flatMap((m) => m.status === 'fulfilled' ? m.value ?? [] : []));
+  const [id, other] = ids;
+  if (other !== undefined) {
+    throw errnoError('EINVAL', 'the targets of this policy belong to different archives; '
+      + 'remove those that you do not mean');
+  }
+  if (id !== undefined) return id;
+  throw errnoError('ENOENT', `no archive found: ${markers.map((m, i) => m.status === 'rejected'
+    ? asScoutfsError(m.reason).message : `target ${targets[i]?.name ?? ''} has no marker`)
+    .join('; ')}; check the locations in the policy`);
+}
+
+export class Recovery implements AsyncDisposable {
+  pool!: TargetPool;
+  store!: PartStore;
+  /** Whether a snapshot that was used lacks anything. */
+  hasGaps = false;
+  /** Whether newer versions may exist than those that were used. */
+  mayBeStale = false;
+  readonly atMs: number | undefined;
+  readonly progress: RecoveryProgress;
+  private readonly log: Log;
+  private readonly warned = new Set<string>();
+  private readonly probes = new Map<PooledTarget, { result: Promise<boolean>; untilMs: number }>();
+
+  private constructor(readonly effects: RecoveryEffects, readonly policy: Policy,
+    private readonly o: RecoveryOptions, private readonly opened: ReadonlyMap<TargetSpec, Target>) {
+    this.atMs = o.atMs;
+    this.progress = effects.progress ?? NO_PROGRESS;
+    this.log = makeLog('warn', (_, text) => { this.warn(text); });
+  }
+
+  /** @param archiveId null to take it from the targets */
+  static async open(effects: RecoveryEffects, policy: Policy, archiveId: string | null,
+    o: RecoveryOptions = {}): Promise<Recovery> {
+    const { clock } = effects;
+    const opened = new Map<TargetSpec, Target>();
+    const recovery = new Recovery(effects, policy, o, opened);
+    try {
+      if (policy.targets.length === 0) throw errnoError('EINVAL', 'the policy has no targets');
+      for (const spec of policy.targets) opened.set(spec, effects.openTarget(spec));
+      const id = archiveId ??
+        await archiveOf([...opened.values()].map((target) => withRetries(target, clock, BUDGET)));
+      recovery.pool = new TargetPool(policy.targets, (spec) => opened.get(spec) as Target, id,
+        clock, recovery.log, { single: BUDGET, held: BUDGET });
+      recovery.store = await PartStore.list(recovery.pool.all.map((target) => target.io), id);
+      for (const message of recovery.store.unreachable) recovery.warn(message);
+      return recovery;
+    } catch (e) {
+      await recovery[Symbol.asyncDispose]();
+      throw e;
+    }
+  }
+
+  readonly err = (line: string): void => { this.effects.err(line); };
+
+  /** Prints each message once. */
+  readonly warn = (message: string): void => {
+    if (!this.warned.has(message)) this.err(`warning: ${message}`);
+    if (this.warned.size < WARNINGS_MAX) this.warned.add(message);
+  };
+
+  /** For searches through the catalogue's history. */
+  get search(): SearchOptions {
+    return { warn: this.warn,
+      progress: (done, total) => { this.progress.update('searching', done, total, 'parts'); } };
+  }
+
+  deps(volume: Volume): CatalogueDeps {
+    const { clock, random } = this.effects;
+    return { volume, clock, random, targets: this.pool.all.map((target) => target.io),
+      archiveId: this.store.archive, log: this.log };
+  }
+
+  fetchDeps(): FetchDeps {
+    const { clock } = this.effects;
+    return {
+      clock, log: this.log, stop: new Stop(clock), targets: this.pool, policy: this.policy,
+      // There is no later attempt, so a cold copy is requested at once.
+      tuning: { ...DEFAULT_TUNING, thawPollMs: 0 },
+      now: () => nowMs(clock), isWorthTrying: (target) => this.isWorthTrying(target),
+    };
+  }
+
+  /** The snapshot at `atMs`, or of the part `headId`. */
+  async load(headId?: string): Promise<Snapshot> {
+    const { clock, scratch } = this.effects;
+    const atMs = headId === undefined ? this.atMs : undefined;
+    const snapshot = await Snapshot.load(this.store, {
+      atMs, nowMs: nowMs(clock), headId, scratch, warn: this.warn,
+      progress: (what, done, total, unit) => { this.progress.update(what, done, total, unit); },
+    }).catch(async (e: unknown) => {
+      const isTooEarly = atMs !== undefined && asScoutfsError(e).code === 'NO_CATALOGUE';
+      const beginning = isTooEarly ? await this.beginningAfter(0, atMs) : null;
+      throw beginning === null ? e : errnoError('ENOENT', `${beginning}; give --at a later time`);
+    });
+    try {
+      await this.checkFlaws(snapshot, atMs);
+      return snapshot;
+    } catch (e) {
+      await snapshot.close();
+      throw e;
+    }
+  }
+
+  /**
+   * Notes whether parts that are newer than a chain may exist out of reach.
+   * @param written the number of the volume's newest part before the listing, if there is a volume
+   */
+  checkCurrent({ head, isFinal }: Chain, written: number | null = null): void {
+    if (isFinal) return;
+    const newest = this.store.parts.at(-1)?.number ?? head.number;
+    if (written !== null && written > newest) {
+      this.warn(`the volume has written catalogue part ${written}, which no reachable target has`);
+    } else if (written !== newest && this.store.unreachable.length > 0) {
+      this.warn('an unreachable target may have newer catalogue parts; make it available, or '
+        + 'remove it from the policy if it is lost');
+    } else {
+      return;
+    }
+    this.mayBeStale = true;
+  }
+
+  /** The exit status of a command that has reported this many problems. */
+  status(problems: number): 0 | 1 {
+    return problems > 0 || this.hasGaps || this.mayBeStale ? 1 : 0;
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    this.progress.stop();
+    for (const target of this.opened.values()) target.close();
+    return Promise.resolve();
+  }
+
+  private async checkFlaws({ chain, invalidLines }: Snapshot, atMs: number | undefined):
+  Promise<void> {
+    const { head, gaps, complete } = chain;
+    const flaws = [
+      ...gaps.length === 0 ? [] : [`catalogue part ${gaps.map(numberOfId).reverse().join(', ')} is `
+        + 'missing or corrupt on all reachable targets'],
+      ...invalidLines === 0 ? [] : [`${invalidLines} catalogue lines are invalid`],
+      ...complete ? [] : ['the first scan of the volume had not finished'],
+    ].join('; ');
+    if (flaws === '') return;
+    if (this.o.allowGaps === true) {
+      this.hasGaps = true;
+      this.warn(flaws);
+      return;
+    }
+    // Single parts outlive their chain if they have the last archived version of a file.
+    const mayBeExpired = atMs !== undefined && this.store.unreachable.length === 0 &&
+      gaps.every((id) => this.store.find(id) === undefined);
+    const beginning = mayBeExpired ? await this.beginningAfter(head.number, atMs) : null;
+    throw new ScoutfsError('CATALOGUE_GAP', 'EIO', { message: beginning === null
+      ? `${flaws}: make all targets available, choose another time with --at, or accept the loss `
+        + 'with --allow-gaps'
+      : `${beginning}; earlier parts are missing or have expired: give --at a later time, or use `
+        + 'those that remain with --allow-gaps' });
+  }
+
+  private async beginningAfter(number: number, atMs: number): Promise<string | null> {
+    const first = await firstCompleteAfter(this.store, number, this.warn);
+    return first === null || first.timeMs <= atMs ? null
+      : `the catalogue begins at ${utcText(first.timeMs)}`;
+  }
+
+  /** One unreadable object must not fail the others, as the agent's backoff would. */
+  private isWorthTrying(target: PooledTarget): Promise<boolean> {
+    if (target.problem('read') === null) return Promise.resolve(true);
+    const { clock } = this.effects;
+    const last = this.probes.get(target);
+    if (last !== undefined && clock.monotonicMs() < last.untilMs) return last.result;
+    const result = target.probe('read').then((isUp) => {
+      this.probes.set(target, { result, untilMs: isUp ? 0 : clock.monotonicMs() + DEAD_MS });
+      return isUp;
+    });
+    this.probes.set(target, { result, untilMs: Infinity });
+    return result;
+  }
+}

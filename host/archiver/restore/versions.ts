@@ -1,0 +1,298 @@
+/**
+ * Chooses the version of each file that `restore` and `rebuild` create: the newest one whose data
+ * is within reach. The candidates are the records of the file's line, latest first, and then those
+ * of earlier lines (`catalogue/earlier.ts`).
+ *
+ * `plan` walks the tree once and settles the doubtful files in bounded batches. Its choices are
+ * kept in a scratch file; memory holds one index entry for each file that gets another record.
+ *
+ * Invariants
+ *   - data of another inode comes with that inode's owner, mode and xattrs, so no user gains access
+ *   - a file that is older, has no data within reach, or has a conflict is always reported
+ *   - a file with data and without a record is refused, never created with zeros
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import type { Wanted } from '../catalogue/earlier.js';
+import { findEarlier } from '../catalogue/earlier.js';
+import type { Inode } from '../catalogue/line.js';
+import { decodeLine, encodeLine, typeOf } from '../catalogue/line.js';
+import { currentRecord, hasData, recordsOf, xattrMap } from '../catalogue/records.js';
+import type { Entry } from '../catalogue/snapshot.js';
+import { LineFile } from '../catalogue/sorter.js';
+import { compileRules } from '../policy.js';
+import type { FileRecord } from '../record.js';
+import { CONFLICT, compareRecordIds, decodeConflict, recordFor, recordName } from '../record.js';
+import { encodeJson } from '../stored.js';
+import type { Contents } from './contents.js';
+import type { Availability, Holdings, Reach } from './holdings.js';
+import type { Recovery } from './recovery.js';
+import type { Place, Report } from './report.js';
+import { Problem } from './report.js';
+import type { Item, Steps } from './steps.js';
+
+/** Each batch reads the catalogue's history once. */
+const BATCH_FILES = 50_000;
+
+/** Anything but a directory, in the version to create. */
+export interface Leaf extends Entry {
+  /** The same for all names of an inode. */
+  id: string;
+  /** Null if the file has no blocks, and for other types. */
+  contents: Contents | null;
+  /** The newest line; `inode` differs from it for an older version. */
+  newest: Inode;
+  /** Why it cannot be created. */
+  refusal: Problem | null;
+  /** Whether a newer version is on a target that is only down. */
+  awaitsTarget: boolean;
+  /** Reports what the user must know about it, once it is in the destination. */
+  report(report: Report, place: Place): void;
+}
+
+/** A record, and the line that it was found in. */
+interface Candidate {
+  line: Inode;
+  record: FileRecord;
+  isOlder: boolean;
+  isSameInode: boolean;
+}
+
+interface Choice extends Candidate {
+  /** Of the newest version that had a copy and was passed over. */
+  missed: Availability | null;
+}
+
+/** The search for one inode. */
+interface Doubt {
+  newest: Inode;
+  /** The latest record of the newest contents that was seen. */
+  reference: FileRecord | null;
+  missed: Availability | null;
+  /** The newest candidate that a ledger has a copy of, in case none is within reach. */
+  spare: Choice | null;
+  choice: Choice | null;
+}
+
+const idOf = ({ ino, crtime, version }: Inode): string => `${ino} ${crtime} ${version}`;
+
+const hasSameBytes = (a: FileRecord, b: FileRecord): boolean => a.size === b.size &&
+  a.segments.length === b.segments.length && a.segments.every((s, i) =>
+    s.sha256 === b.segments[i]?.sha256 && s.offset === b.segments[i].offset);
+
+function usableRecord(line: Inode): FileRecord | null {
+  const record = currentRecord(line);
+  return record !== null && record.size <= line.size ? record : null;
+}
+
+/** Whether a record was made of the contents that the newest line describes. */
+function isOfNewest(newest: Inode, line: Inode, record: FileRecord, isSameInode: boolean): boolean {
+  if (record.size > newest.size) return false;
+  // A rebuild changes the inode number and the data_seq, and keeps all of these.
+  const isRebuilt = line.crtime === newest.crtime && line.version === newest.version &&
+    line.size === newest.size && line.mtime === newest.mtime;
+  const { version, dataSeq } = isSameInode ? newest : line;
+  return (isSameInode || isRebuilt) &&
+    recordFor([record], { dataVersion: version, dataSeq }) !== null;
+}
+
+/** The line of the file as it is created. */
+function inodeOf(newest: Inode, { line, record, isOlder, isSameInode }: Candidate): Inode {
+  if (!isOlder) return newest;
+  // Size, mtime and holes of a line describe only its own contents.
+  const isOfLine = isOfNewest(line, line, record, true);
+  const { size, version, mtime, holes } = isOfLine ? line : { size: BigInt(record.size),
+    version: record.version, mtime: record.mtimeNs ?? line.mtime, holes: [] };
+  return { ...isSameInode ? newest : line, ino: newest.ino, links: [],
+    size, version, mtime, holes };
+}
+
+/** @param keepsAll the record's data is in doubt, so that its predecessors are still needed */
+function contentsOf({ line, record }: Candidate, keepsAll: boolean): Contents {
+  const mark = xattrMap(line).get(CONFLICT);
+  if (mark === undefined && !keepsAll) return { record, kept: [], conflict: null };
+  const earlier = recordsOf(line).filter((each) => compareRecordIds(each, record) < 0);
+  if (mark === undefined) return { record, kept: earlier, conflict: null };
+  let conflict = { since: 0, kept: earlier.map(recordName).reverse() };
+  try {
+    const { since, kept } = decodeConflict(mark);
+    conflict = { since, kept: kept.filter((name) => conflict.kept.includes(name)) };
+  } catch (e) {
+    if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
+  }
+  return { record, conflict: conflict.kept.length === 0 ? null : encodeJson(conflict),
+    kept: earlier.filter((each) => keepsAll || conflict.kept.includes(recordName(each))) };
+}
+
+export function reportIncomplete(report: Report, place: Place | null, inode: Inode): void {
+  if (inode.incomplete !== true) return;
+  report.problem(place, 'attribute', 'the catalogue lacks some of its xattrs or names');
+}
+
+export class Versions implements AsyncDisposable {
+  private readonly choices: LineFile;
+  private readonly index = new Map<string, [start: number, end: number]>();
+  private readonly place: ReturnType<typeof compileRules>;
+  /** The data that is good enough for not looking further. */
+  private readonly accepted: readonly Reach[];
+
+  /**
+   * `rebuild` creates files offline, so it need not give up a version whose target is only down.
+   */
+  constructor(private readonly recovery: Recovery, private readonly holdings: Holdings,
+    private readonly mode: 'rebuild' | 'restore') {
+    this.choices = new LineFile(recovery.effects.scratch);
+    this.place = compileRules(recovery.policy);
+    this.accepted = ['reachable', 'suspect', ...mode === 'rebuild' ? ['down' as const] : []];
+  }
+
+  async plan(steps: Steps): Promise<void> {
+    let [batch, done]: [Item[], number] = [[], 0];
+    for await (const { kind, item } of steps) {
+      if (kind !== 'leaf' || typeOf(item.inode) !== 'file' || !hasData(item.inode)) continue;
+      this.recovery.progress.count('files checked', ++done);
+      const record = usableRecord(item.inode);
+      if (record !== null && (await this.holdings.availability(record)).reach === 'reachable') {
+        continue;
+      }
+      if (record === null && this.isNeverCopied(item)) continue;
+      if (batch.push(item) < BATCH_FILES) continue;
+      await this.settle(batch);
+      batch = [];
+    }
+    await this.settle(batch);
+    await this.choices.flush();
+  }
+
+  /** Call `plan` first, with the same items. */
+  async leafOf({ name, nlink, inode: newest }: Item): Promise<Leaf> {
+    const leaf: Leaf = {
+      name, nlink, inode: newest, newest, id: idOf(newest), contents: null, refusal: null,
+      awaitsTarget: false, report: (report, place) => { reportIncomplete(report, place, newest); },
+    };
+    if (typeOf(newest) !== 'file' || !hasData(newest)) return leaf;
+    const choice = await this.choiceOf(newest);
+    if (choice === null) {
+      const reason = `its ${newest.size} bytes had not been copied to a target`;
+      return { ...leaf, refusal: new Problem('not_archived', reason) };
+    }
+    const { reach, reason } = await this.holdings.availability(choice.record);
+    if (reach === 'unknown') return { ...leaf, refusal: new Problem('not_archived', reason) };
+    if (this.mode === 'restore' && !this.accepted.includes(reach)) {
+      return { ...leaf, refusal: new Problem('failed', `no readable copy: ${reason}`) };
+    }
+    const inode = inodeOf(newest, choice);
+    return {
+      ...leaf, inode, contents: contentsOf(choice, reach !== 'reachable'),
+      awaitsTarget: choice.isOlder && choice.missed?.reach === 'down',
+      report: (report, place) => {
+        // `restore` has checked the bytes by then.
+        if (this.mode === 'rebuild' && reach !== 'reachable') {
+          report.problem(place, 'no_data', `no good copy on a reachable target: ${reason}`);
+        }
+        this.report(report, place, newest, inode, choice);
+      },
+    };
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.choices.close();
+  }
+
+  private report(report: Report, place: Place, newest: Inode, inode: Inode, choice: Choice): void {
+    const { isOlder, missed, line } = choice;
+    if (isOlder) report.olderVersion(place, inode, missed === null ? 'not_copied' : 'unreachable');
+    if (isOlder && missed !== null) {
+      report.problem(place, 'newer_unreachable',
+        `a newer version had a copy, but ${missed.reason}`);
+    }
+    if ([newest, line].some((each) => xattrMap(each).has(CONFLICT))) {
+      report.problem(place, 'conflict', 'its bytes differed from an earlier copy of the same '
+        + `version and may be corrupt; ${this.mode === 'rebuild' ? "see 'scoutfs archive resolve'"
+          : 'restore that copy with --at'}`);
+    }
+    reportIncomplete(report, place, inode);
+  }
+
+  /** Scratch files can be millions, and a search for them would read the history in vain. */
+  private isNeverCopied({ inode, path, role, nlink }: Item): boolean {
+    if (path === null || role === 'named' || nlink > 1 || recordsOf(inode).length > 0) return false;
+    return this.place({ ...inode, paths: [Buffer.from(path, 'latin1')] }).copies.length === 0;
+  }
+
+  private async settle(items: readonly Item[]): Promise<void> {
+    const doubts = new Map<string, Doubt>();
+    const wanted: (Wanted & { doubt: Doubt; lastNumber: number })[] = [];
+    await this.holdings.examine(items.flatMap(({ inode }) => usableRecord(inode) ?? []));
+    for (const { inode, dir, path, lastNumber } of items) {
+      if (this.index.has(idOf(inode))) continue;
+      let doubt = doubts.get(idOf(inode));
+      if (doubt === undefined) {
+        doubt = { newest: inode, reference: null, missed: null, spare: null, choice: null };
+        doubts.set(idOf(inode), doubt);
+        await this.offer(doubt, inode, true);
+      }
+      if (doubt.choice !== null) continue;
+      const bytes = path === null ? null : Buffer.from(path, 'latin1');
+      const name = bytes?.subarray(bytes.lastIndexOf('/') + 1);
+      const links = name === undefined ? [] : [{ dir, name }];
+      wanted.push({ doubt, lastNumber, path: bytes, inode: { ...inode, links } });
+    }
+    const { store, search } = this.recovery;
+    const lastNumber = wanted.reduce((max, each) => Math.max(max, each.lastNumber), 0);
+    const { isCertain } = await findEarlier(store, wanted, { ...search, lastNumber },
+      (each, { inode, part, isSameInode }) =>
+        part.number <= each.lastNumber && this.offer(each.doubt, inode, isSameInode));
+    if (!isCertain && wanted.length > 0) {
+      this.recovery.warn('some catalogue parts are unreachable; they may have later versions');
+      this.recovery.mayBeStale = true;
+    }
+    for (const [id, doubt] of doubts) await this.store(id, doubt);
+  }
+
+  /** Considers the records of a line. @returns whether the search has ended */
+  private async offer(doubt: Doubt, line: Inode, isSameInode: boolean): Promise<boolean> {
+    for (const record of doubt.choice === null ? recordsOf(line) : []) {
+      // A record that does not fit its own line is corrupt.
+      if (record.version >= line.version && !isOfNewest(line, line, record, true)) continue;
+      if (isOfNewest(doubt.newest, line, record, isSameInode)) doubt.reference ??= record;
+      const isOlder = doubt.reference === null || !hasSameBytes(doubt.reference, record);
+      if (await this.holdings.isListed(record)) await this.holdings.examine([record]);
+      const availability = await this.holdings.availability(record);
+      const choice = { line, record, isOlder, isSameInode, missed: doubt.missed };
+      if (this.accepted.includes(availability.reach)) {
+        doubt.choice = choice;
+        break;
+      }
+      doubt.missed ??= availability;
+      if (availability.reach !== 'unknown') doubt.spare ??= choice;
+    }
+    return doubt.choice !== null;
+  }
+
+  private async store(id: string, doubt: Doubt): Promise<void> {
+    const choice = doubt.choice ?? doubt.spare;
+    if (choice === null) return;
+    const { line, record, ...facts } = choice;
+    const own = line === doubt.newest ? usableRecord(line) : null;
+    if (own !== null && compareRecordIds(own, record) === 0) return;
+    const start = this.choices.size;
+    const isFull =
+      this.choices.add(JSON.stringify([facts, recordName(record), encodeLine(line)]));
+    this.index.set(id, [start, this.choices.size]);
+    if (isFull) await this.choices.flush();
+  }
+
+  private async choiceOf(newest: Inode): Promise<Choice | null> {
+    const range = this.index.get(idOf(newest));
+    if (range === undefined) {
+      const record = usableRecord(newest);
+      return record && { line: newest, record, isOlder: false, isSameInode: true, missed: null };
+    }
+    const { value: lines } = await this.choices.read(...range).next();
+    const [facts, name, json] =
+      JSON.parse(lines?.[0] ?? '') as [Omit<Choice, 'line' | 'record'>, string, string];
+    const line = decodeLine(json) as Inode;
+    return { ...facts, line,
+      record: recordsOf(line).find((each) => recordName(each) === name) as FileRecord };
+  }
+}
