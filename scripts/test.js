@@ -77,7 +77,7 @@ const GROUPS = {
       'mounted/older_kernel', 'coherence/srch',
       'mounted/archive_operation', 'mounted/archive_overflow', 'mounted/archiver',
       'archiver/sim', 'failover/failover', 'mounted/offline_waits',
-      'mounted/archive_rebuild', 'mounted/enospc', 'coherence/file_locks',
+      'mounted/json_keys', 'mounted/archive_rebuild', 'mounted/enospc', 'coherence/file_locks',
       'coherence/data', 'mounted/mount8', 'failover/storage', 'mounted/examples',
       'mounted/agent_cluster', 'mounted/agent', 'failover/no_carrier', 'coherence/locks',
       'mounted/archive', 'mounted/archive_restore', 'mounted/bad_input', 'mounted/demo',

@@ -91,6 +91,8 @@ export class Rig {
   readonly mnt: string;
   readonly run: string;
   readonly log: string;
+  /** The `scoutfs` program that it runs. */
+  program = programPath('scoutfs');
   private readonly remove: () => void;
 
   constructor(name: string) {
@@ -113,7 +115,7 @@ export class Rig {
   /** Runs the command. */
   scoutfs(...args: string[]): Result {
     // Without env, the test runner would load itself into the command and its daemon.
-    const words = ['NODE_OPTIONS=', process.execPath, programPath('scoutfs'), ...args];
+    const words = ['NODE_OPTIONS=', process.execPath, this.program, ...args];
     const r = spawnSync('env', words, {
       encoding: 'utf8', env: this.env,
       timeout: COMMAND_TIMEOUT_MS, maxBuffer: 1 << 28,

@@ -1,16 +1,17 @@
 /**
  * The package keeps everything that its releases offered (test/fixtures/releases), and the
  * comparison itself accepts additions and reports each kind of incompatible change.
+ * The `--json` keys need a mount, so mounted/json_keys.test.ts compares them.
  */
-import { readFileSync, readdirSync, writeFileSync } from 'node:fs';
+import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { CommandSpec } from '../../host/cli/command.js';
 import { repoDir, tempDir } from '../lib/shared.js';
-import type { Surface } from './surface.js';
-import {
-  SNAPSHOT_DIR, commandBreaks, describeCommands, describeRelease, releaseBreaks,
-} from './surface.js';
+import type { JsonKeys } from './json_keys.js';
+import { addKeys, jsonBreaks } from './json_keys.js';
+import { readSnapshots } from './snapshots.js';
+import { commandBreaks, describeCommands, describeRelease, releaseBreaks } from './surface.js';
 import { describeTypes, typeBreaks } from './types.js';
 
 /** The second release corrected these: values above 2^53 were rounded, and are now bigint. */
@@ -21,10 +22,9 @@ const SUPERSEDED: Partial<Record<string, string[]>> = {
 
 t.test('nothing that a release offered is removed or changed incompatibly', async (t) => {
   const now = await describeRelease(repoDir);
-  const snapshots = readdirSync(SNAPSHOT_DIR).filter((name) => name.endsWith('.json'));
+  const snapshots = readSnapshots();
   t.ok(snapshots.length >= 2, 'there are snapshots');
-  for (const name of snapshots) {
-    const was = JSON.parse(readFileSync(join(SNAPSHOT_DIR, name), 'utf8')) as Surface;
+  for (const [name, was] of snapshots) {
     t.strictSame(releaseBreaks(was, now), SUPERSEDED[name] ?? [], name);
   }
 });
@@ -104,4 +104,21 @@ t.test('commands: additions pass, incompatible changes are reported', async (t) 
   ];
   for (const change of compatible) t.equal(breaks(change), 0, JSON.stringify(change));
   for (const change of incompatible) t.not(breaks(change), 0, JSON.stringify(change));
+});
+
+t.test('--json: additions pass, removed keys and changed types are reported', async (t) => {
+  const keysOf = (output: object): JsonKeys => {
+    const keys = {};
+    addKeys(keys, 'c', output);
+    return keys;
+  };
+  const was = { size: 1, error: null, list: [{ name: 'a' }, { name: null }] };
+  const breaks = (change: object): string[] =>
+    jsonBreaks(keysOf(was), keysOf({ ...was, ...change }));
+  t.strictSame(breaks({ more: 1, error: 'e', list: [{ name: 'b', more: true }] }), []);
+  t.strictSame(breaks({ size: '1' }), ['c --json .size: was number, is now string']);
+  t.strictSame(breaks({ size: null }), ['c --json .size: was number, is now null']);
+  t.strictSame(breaks({ list: [{ title: 'a' }] }), ['c --json .list[].name: removed']);
+  t.strictSame(breaks({ list: [{ name: 'a' }, { name: 1 }] }),
+    ['c --json .list[].name: was null|string, is now number|string']);
 });

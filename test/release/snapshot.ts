@@ -4,10 +4,13 @@
  *   node dist/test/release/snapshot.js BUILT-CHECKOUT NAME
  *
  * Run it once for each release, on a checkout of that release. Never run it to make a test pass.
+ * It needs root, because it records the `--json` keys on a real mount.
  */
 import { writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
-import { SNAPSHOT_DIR, describeRelease } from './surface.js';
+import { recordJsonKeys } from './json_scenario.js';
+import { SNAPSHOT_DIR } from './snapshots.js';
+import { describeRelease } from './surface.js';
 
 const [dir, name] = process.argv.slice(2);
 if (dir === undefined || name === undefined) {
@@ -21,6 +24,13 @@ function section(value: object): string {
     : `{\n${Object.entries(value).map(([k, v]) => `"${k}": ${JSON.stringify(v)}`).join(',\n')}\n}`;
 }
 
-const sections = Object.entries(await describeRelease(resolve(dir)))
+const surface = await describeRelease(resolve(dir));
+const json = await recordJsonKeys(resolve(dir, 'dist/program/lib/scoutfs.js'));
+const commands = surface.facts.flatMap((f) => /^command (.*): option --json/.exec(f)?.[1] ?? []);
+const unrecorded = commands.filter((command) => !(`${command} --json` in json) &&
+  !commands.some((other) => other.startsWith(`${command} `)));
+if (unrecorded.length > 0) throw new Error(`add to json_scenario.ts: ${unrecorded.join(', ')}`);
+
+const sections = Object.entries({ ...surface, json })
   .map(([key, value]: [string, object]) => `"${key}": ${section(value)}`);
 writeFileSync(join(SNAPSHOT_DIR, `${name}.json`), `{\n${sections.join(',\n')}\n}\n`);

@@ -7,11 +7,10 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import type { CommandSpec } from '../../host/cli/command.js';
+import { withSubcommands } from '../../host/cli/command.js';
 import { repoDir } from '../lib/shared.js';
 import type { TypeGraph } from './types.js';
 import { describeTypes, typeBreaks } from './types.js';
-
-export const SNAPSHOT_DIR = join(repoDir, 'test', 'fixtures', 'releases');
 
 export interface Surface extends TypeGraph {
   /** One line for each thing that must stay exactly as it is. */
@@ -25,8 +24,9 @@ interface Manifest {
   exports: { '.': { types: string; default: string } };
 }
 
-export function describeCommands(commands: readonly CommandSpec[]):
+export function describeCommands(topLevel: readonly CommandSpec[]):
 Pick<Surface, 'facts' | 'positionals'> {
+  const commands = withSubcommands(topLevel);
   const facts = commands.flatMap((c) => [
     ...c.options.flatMap((o) => {
       const option = `--${o.long}${o.value === undefined ? '' : ' VALUE'}`;
