@@ -61,6 +61,8 @@ export interface CopyResult {
 /** A range of a candidate on its way into a container. */
 interface Part extends Range {
   file: Candidate;
+  /** For a file with segments: the total length of all its ranges. */
+  stored?: number;
   /** Set once the range is in a confirmed container. */
   segment?: Segment;
 }
@@ -132,7 +134,7 @@ async function isUnchanged(file: Inode, c: Candidate): Promise<boolean> {
 }
 
 async function memberOf(file: Inode, part: Part): Promise<Member> {
-  const { file: c, offset, length } = part;
+  const { file: c, offset, length, stored } = part;
   const xattrs: { name: Buffer; value: Buffer }[] = [];
   for (const name of await file.xattrNames()) {
     const value = await file.getXattr(name);
@@ -142,7 +144,11 @@ async function memberOf(file: Inode, part: Part): Promise<Member> {
   return {
     path: length === c.size ? c.path : segmentPath(c.path, offset), size: length, mode, uid, gid,
     atime: timestampOf(atimeNs), mtime: timestampOf(mtimeNs), ctime: timestampOf(ctimeNs), xattrs,
-    comment: encodeJson({ ino: c.ino, version: c.version, size: c.size, offset }).toString(),
+    // The recipe in targets/readme.ts relies on these fields and their order.
+    comment: encodeJson({
+      ino: c.ino, version: c.version, size: c.size, offset,
+      ...stored === undefined ? {} : { generation: c.generation, dataSeq: c.dataSeq, stored },
+    }).toString(),
   };
 }
 
@@ -167,8 +173,9 @@ class Copier {
     try {
       await using file = await this.ctx.volume.open(c.ino);
       if (file === null) return;
-      parts = segmentRanges(c.size, await file.extents(), this.ctx.tuning.segmentBytes)
-        .map((range) => ({ ...range, file: c }));
+      const ranges = segmentRanges(c.size, await file.extents(), this.ctx.tuning.segmentBytes);
+      const stored = ranges.reduce((sum, range) => sum + range.length, 0);
+      parts = ranges.map((range) => ({ ...range, file: c, stored }));
       if (!await isUnchanged(file, c)) return;
     } catch (e) {
       await markFailed(this.ctx, c.ino, 'copy', e);

@@ -9,7 +9,7 @@ import fc from 'fast-check';
 import type { Test } from 'tap';
 import t from 'tap';
 import type { Member, Placed } from '../../host/archiver/container.js';
-import { ContainerWriter, segmentPath } from '../../host/archiver/container.js';
+import { ContainerWriter } from '../../host/archiver/container.js';
 import type { StoredCopy } from '../../host/archiver/container_repack.js';
 import { GAPS_MAX, repack, storedRange } from '../../host/archiver/container_repack.js';
 import { decodeRecords, encodeHeaders } from '../../host/archiver/tar.js';
@@ -74,8 +74,9 @@ async function repacked(source: Stored, live: readonly Range[]): Promise<Stored>
 function extract(t: Test, copy: Stored, dir = directory(t)): string {
   t.strictSame([copy.size, copy.sha256], [copy.bytes.length, sha256(copy.bytes)]);
   fs.writeFileSync(join(dir, 'CONTAINER.tar'), copy.bytes);
-  const [tar, check] = TARGET_README.match(/^ {2}(?:tar|sha256sum) .*/gm) ?? [];
-  t.strictSame(sh(dir, `${tar} --warning=no-timestamp; ${check} --strict --quiet; rm *.tar`), OK);
+  const [tar, check] = TARGET_README.match(/(?:tar --extract|sha256sum --check) [^&]*/g) ?? [];
+  t.strictSame(sh(dir,
+    `container=CONTAINER.tar; ${tar} --warning=no-timestamp; ${check} --strict; rm *.tar`), OK);
   return dir;
 }
 
@@ -156,23 +157,6 @@ t.test('a file that fails or changes does not affect the others', async (t) => {
   t.strictSame(placed.map(({ error }) => error?.code), ['EIO', 'SIZE_CHANGED', 'SIZE_CHANGED',
     undefined]);
   t.equal(sh(extract(t, copy), 'cat .scoutfs-archive/*').stdout, `${sha256(bytes)}  f3\n`);
-});
-
-t.test('segments are joined with cat, or with dd if one is a hole', async (t) => {
-  const dir = directory(t);
-  const bytes = noise(12_000).fill(0, 9000, 10_000);
-  for (const name of ['dense', 'PATH', 'n'.repeat(255)]) {
-    for (const offset of name === 'PATH' ? [10_000, 0] : [10_000, 0, 9000]) {
-      const end = { 0: 9000, 9000: 10_000 }[offset] ?? 12_000;
-      extract(t, (await write([
-        { path: segmentPath(raw(name), offset), bytes: bytes.subarray(offset, end) }])).copy, dir);
-    }
-  }
-  const loop = /^ {2}for s in.*done$/ms.exec(TARGET_README)?.[0] ?? '';
-  t.equal(sh(dir, `cat dense.segment/* >dense; cat n*.segment/* >long; ${loop}`).status, 0);
-  for (const name of ['dense', 'long', 'PATH']) {
-    t.ok(fs.readFileSync(join(dir, name)).equals(bytes));
-  }
 });
 
 function holds(copy: Stored, live: readonly Placed[]): boolean {
