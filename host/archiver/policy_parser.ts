@@ -164,3 +164,13 @@ export function parsePolicy(bytes: Uint8Array, fileName: string): Policy {
   }
   return policy;
 }
+
+/** The patterns of a valid policy as they were written, which a `Policy` does not keep. */
+export function writtenPatterns(text: string):
+{ rule: number; written: string; pattern: string }[] {
+  const field = (mapping: Value, key: string): Value[] =>
+    mapping.entries().find(([, value]) => value.key === key)?.[1].items() ?? [];
+  return field(readYaml(Buffer.from(text), 'policy'), 'rules').flatMap((value, rule) =>
+    field(value, 'match').map((item) =>
+      ({ rule, written: item.text(), pattern: parsePattern(item) })));
+}

@@ -3,7 +3,7 @@
  * policy in the volume.
  */
 import { checkUninitialized, initArchive } from '../../archiver/setup.js';
-import { checkFolders, createFolders, readPolicyFile } from './policy_file.js';
+import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';
 import { archiveCommand, effectsOf, openVolume } from './session.js';
 
 export const initCommand = archiveCommand({
@@ -15,7 +15,7 @@ export const initCommand = archiveCommand({
     await using volume = await openVolume(args);
     const effects = effectsOf(volume, io);
     await checkUninitialized(effects);
-    checkFolders(file.policy, volume);
+    const warnings = await checkPolicyFile(file, volume, io);
     createFolders(file.policy.targets);
     const id = await initArchive(effects, file);
     const targets = file.policy.targets.map((target) => target.name);
@@ -23,7 +23,7 @@ export const initCommand = archiveCommand({
       : `Created archive ${id} on ${targets.join(', ')}.`);
     io.out(`Run 'scoutfs archive run' beside each mount to ${
       targets.length === 0 ? 'count quota usage' : 'copy, release and stage files'}.`);
-    io.result({ id, targets });
+    io.result({ id, targets, warnings });
     return 0;
   },
 });

@@ -2,13 +2,14 @@
  * `scoutfs archive policy [FILE] [--dry-run]`: shows, changes or tries out the policy. A dry run
  * of a file needs no archive, so a policy can be tried before `init`.
  */
-import type { Effects } from '../../archiver/context.js';
 import { dryRun } from '../../archiver/dry_run.js';
-import type { Policy, Rule } from '../../archiver/policy.js';
+import type { MountedVolume } from '../../archiver/mounted_volume.js';
+import type { Rule } from '../../archiver/policy.js';
+import type { PolicyFile } from '../../archiver/setup.js';
 import { checkPolicyChange, newTargets, storePolicy } from '../../archiver/setup.js';
 import type { CommandIo } from '../command.js';
 import { printable } from '../progress.js';
-import { checkFolders, createFolders, readPolicyFile } from './policy_file.js';
+import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';
 import {
   amountText, archiveCommand, bytesText, effectsOf, openVolume, snakeCase, withArchive,
   withProgress,
@@ -22,10 +23,13 @@ function ruleText({ copies, release, ...conditions }: Rule): string {
     + (release || copies.length === 0 ? '' : ', never released'));
 }
 
-async function showDryRun(effects: Effects, policy: Policy, io: CommandIo): Promise<number> {
+async function showDryRun(volume: MountedVolume, file: PolicyFile, io: CommandIo):
+Promise<number> {
+  const { policy } = file;
+  const warnings = await checkPolicyFile(file, volume, io);
   let inodes = 0;
   const result = await withProgress(io, (progress) => { progress.count('inodes', inodes); },
-    () => dryRun(effects, policy, (count) => { inodes = count; }));
+    () => dryRun(effectsOf(volume, io), policy, (count) => { inodes = count; }));
   for (const [i, amount] of result.rules.entries()) {
     io.out(`rule ${i + 1}: ${amountText(amount)} (${ruleText(policy.rules[i] as Rule)})`);
   }
@@ -36,7 +40,7 @@ async function showDryRun(effects: Effects, policy: Policy, io: CommandIo): Prom
   io.out(`would be released now: ${amountText(result.release)}`);
   io.out(`can be released when space is needed: ${amountText(result.releasable)}`);
   if (result.unreadable > 0) io.out(`unreadable inodes: ${result.unreadable}`);
-  io.result(snakeCase({ dryRun: true, ...result }, ['targets']) as object);
+  io.result(snakeCase({ dryRun: true, ...result, warnings }, ['targets']) as object);
   return 0;
 }
 
@@ -51,24 +55,26 @@ export const policyCommand = archiveCommand({
     const file = path === undefined ? null : readPolicyFile(path);
     if (file !== null && args.flag('dry-run')) {
       await using volume = await openVolume(args);
-      checkFolders(file.policy, volume);
-      return await showDryRun(effectsOf(volume, io), file.policy, io);
+      return await showDryRun(volume, file, io);
     }
     return withArchive(args, io, async (ctx, volume) => {
-      if (args.flag('dry-run')) return showDryRun(ctx.effects, ctx.policy, io);
+      if (args.flag('dry-run')) {
+        return showDryRun(volume, { policy: ctx.policy, text: ctx.policyText }, io);
+      }
       if (file === null) {
         io.write(ctx.policyText.endsWith('\n') ? ctx.policyText : `${ctx.policyText}\n`);
         io.result({ text: ctx.policyText, policy: snakeCase(ctx.policy) });
         return 0;
       }
-      checkFolders(file.policy, volume);
+      const warnings = await checkPolicyFile(file, volume, io);
       const added = await newTargets(ctx, file.policy);
-      const warnings = await checkPolicyChange(ctx, file.policy, added);
+      const outages = await checkPolicyChange(ctx, file.policy, added);
       createFolders(added);
       await storePolicy(ctx, file.text, added);
-      for (const warning of warnings) ctx.log.warn(warning);
+      for (const outage of outages) ctx.log.warn(outage);
       io.out('Stored the policy. Running agents apply it within seconds.');
-      io.result({ stored: true, new_targets: added.map((spec) => spec.name), warnings });
+      io.result({ stored: true, new_targets: added.map((spec) => spec.name),
+        warnings: [...warnings, ...outages] });
       return 0;
     });
   },

@@ -1,17 +1,20 @@
 /**
- * Reads a policy file for `init` and `policy`, and prepares its directory targets.
+ * Reads a policy file, checks it against the volume, and prepares its directory targets.
  */
 import * as fs from 'node:fs';
-import { dirname } from 'node:path';
 import type { MountedVolume } from '../../archiver/mounted_volume.js';
 import type { Policy, TargetSpec } from '../../archiver/policy.js';
 import { POLICY_BYTES_MAX } from '../../archiver/policy_parser.js';
+import { policyWarnings } from '../../archiver/policy_warnings.js';
 import type { PolicyFile } from '../../archiver/setup.js';
 import { readPolicy } from '../../archiver/setup.js';
+import { WARNING } from '../../disk/advice.js';
 import { readSmallFile } from '../../env/archive_io.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
+import type { CommandIo } from '../command.js';
 import { printable } from '../progress.js';
+import { fsidAt, possibleMountsOf } from './volume_mounts.js';
 
 /** `-` is standard input. @throws with line and column */
 export function readPolicyFile(path: string): PolicyFile {
@@ -26,18 +29,16 @@ export function readPolicyFile(path: string): PolicyFile {
 }
 
 /** @throws when a directory target is inside the volume, or two of them are the same directory */
-export function checkFolders(policy: Policy, volume: MountedVolume): void {
+async function checkFolders(policy: Policy, fsid: bigint): Promise<void> {
   const seen = new Map<string, string>();
   for (const spec of policy.targets) {
     if (spec.kind !== 'folder') continue;
-    const stat = (path: string): fs.BigIntStats | undefined =>
-      (fs.existsSync(path) ? fs.statSync(path, { bigint: true }) : undefined);
-    const found = stat(spec.folder);
-    if ((found ?? stat(dirname(spec.folder)))?.dev === volume.root.dev) {
+    if (await fsidAt(spec.folder) === fsid) {
       throw errnoError('EINVAL', `target ${spec.name}: ${printable(spec.folder)} is inside the `
         + 'volume that it should protect: choose a directory on other storage');
     }
-    if (found === undefined) continue;
+    if (!fs.existsSync(spec.folder)) continue;
+    const found = fs.statSync(spec.folder, { bigint: true });
     const same = seen.get(`${found.dev}:${found.ino}`);
     if (same !== undefined) {
       throw errnoError('EINVAL', `targets ${same} and ${spec.name} are the same directory: give `
@@ -45,6 +46,20 @@ export function checkFolders(policy: Policy, volume: MountedVolume): void {
     }
     seen.set(`${found.dev}:${found.ino}`, spec.name);
   }
+}
+
+/**
+ * Refuses directory targets that would not protect the volume, and prints warnings about likely
+ * mistakes. It changes nothing.
+ * @returns the warnings, for `--json`
+ */
+export async function checkPolicyFile(file: PolicyFile, volume: MountedVolume, io: CommandIo):
+Promise<string[]> {
+  const { fsid } = await volume.stat();
+  await checkFolders(file.policy, fsid);
+  const warnings = await policyWarnings(file, volume, possibleMountsOf(fsid));
+  for (const warning of warnings) io.err(WARNING + warning);
+  return warnings;
 }
 
 /** Creates the directories of new targets. A missing parent is more likely a typo or unmounted. */

@@ -6,16 +6,17 @@ import { Directory } from '../../archiver/restore/directory.js';
 import { mountedCreator } from '../../archiver/restore/mounted_creator.js';
 import { checkVolume, rebuild } from '../../archiver/restore/rebuild.js';
 import type { Args, CommandIo } from '../command.js';
-import { checkFolders, readPolicyFile } from './policy_file.js';
+import { checkPolicyFile, readPolicyFile } from './policy_file.js';
 import {
   AT_OPTION, GAPS_OPTION, catalogueJson, catalogueText, countsText, openRecovery, printFindings,
 } from './recovery.js';
 import { archiveCommand, counted, openVolume } from './session.js';
 
 async function run(args: Args, io: CommandIo): Promise<number> {
-  const { policy, text } = readPolicyFile(args.positional(0));
+  const file = readPolicyFile(args.positional(0));
+  const { policy, text } = file;
   await using volume = await openVolume(args);
-  checkFolders(policy, volume);
+  const warnings = await checkPolicyFile(file, volume, io);
   // Before any target is contacted, which can take long.
   await checkVolume(volume);
   await using recovery = await openRecovery(args, io, policy, null);
@@ -30,7 +31,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   printFindings(io, recovery, report);
   io.out("All data is offline. Start 'scoutfs archive run' to read it.");
   io.result({ catalogue: catalogueJson(recovery, result), ...report.toJson(),
-    lost_and_found: strays, missing_copies: missing });
+    lost_and_found: strays, missing_copies: missing, warnings });
   return result.status;
 }
 

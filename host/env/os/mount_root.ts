@@ -10,7 +10,7 @@ import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
-import { mountOf, mountTable } from './mount_table.js';
+import { isScoutfs, mountOf, mountTable } from './mount_table.js';
 import { encodePath, realPath } from './path_bytes.js';
 import { readSafe } from './proc.js';
 import { controlDirOf } from './rundir.js';
@@ -92,7 +92,7 @@ export async function findMountRoot(path: string): Promise<MountRoot> {
     const { errno } = asScoutfsError(e);
     throw errnoError(errno, `cannot access ${JSON.stringify(path)}: ${strerrorNr(errno)}`);
   }
-  if (!/^(fuse\.|fuseblk\.)?scoutfs$/.test(mountOf(real, mountTable())?.type ?? '')) {
+  if (!isScoutfs(mountOf(real, mountTable()))) {
     throw errnoError('EINVAL',
       `${JSON.stringify(real)} is not in a scoutfs mount: name one with -p PATH`);
   }

@@ -55,6 +55,11 @@ export function isVolume(e: MountEntry | null): e is MountEntry {
   return e?.type === 'fuse.scoutfs' || e?.type === 'fuseblk.scoutfs';
 }
 
+/** As `isVolume`, but a mount of upstream's kernel module counts too. */
+export function isScoutfs(e: MountEntry | null): e is MountEntry {
+  return e?.type === 'scoutfs' || isVolume(e);
+}
+
 /** Undoes the octal escapes of mountinfo. */
 export function unescapePath(s: string): string {
   // Only ASCII is escaped; all other bytes are left as they are.

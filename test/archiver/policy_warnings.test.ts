@@ -1,0 +1,73 @@
+/**
+ * Warnings about policies that are valid but probably mistaken.
+ */
+import t from 'tap';
+import { compileRules } from '../../host/archiver/policy.js';
+import { policyWarnings } from '../../host/archiver/policy_warnings.js';
+import type { PolicyFile } from '../../host/archiver/setup.js';
+import { readPolicy } from '../../host/archiver/setup.js';
+import { Scene } from './scene.js';
+
+const MOUNTS = [{ dir: '/mnt/a', root: '/' }, { dir: '/data', root: '/' },
+  { dir: '/mnt/a/bound', root: '/home/ann' }];
+
+const s = new Scene(false);
+for (const path of ['index', 'data', 'home', 'home/ann', 'home/ann/cache', 'Smith, J']) {
+  s.mount.mkdir(path);
+}
+await s.write('notes');
+
+function policyWith(match: string, more = ''): PolicyFile {
+  return readPolicy(Buffer.from('targets: {a: {folder: /a}}\nrules:\n  - {uid: 5, copies: []}\n'
+    + `  - copies: []\n    match: ${match}\n  - {copies: [a]}\n${more}`), 'policy');
+}
+
+function warningsOf(match: string, more = ''): Promise<string[]> {
+  return s.clock.until(policyWarnings(policyWith(match, more), s.mount.volume(), MOUNTS));
+}
+
+t.test('a suspicious pattern is named, with what to write instead', async (t) => {
+  const mount = (dir: string, fix: string): string => `starts with the mount point '${dir}', but `
+    + `patterns start at the root of the volume: write '${fix}'`;
+  const directory = (path: string, fix: string): string => `names the directory '${path}', but `
+    + `matches only files: write '${fix}' for the files below it`;
+  const list = (fix: string): string =>
+    `is one pattern, not a list: write ${fix}, or \\, for a comma in a name`;
+  const table: [pattern: string, warning: string][] = [
+    ['/mnt/a/index/**', mount('/mnt/a', 'index/**')],
+    ['mnt/a/index/', mount('/mnt/a', 'index/**')],
+    ['/mnt/a', mount('/mnt/a', '**')],
+    ['/data/*.db', mount('/data', '*.db')],
+    ['/mnt/a/bound/cache/', mount('/mnt/a/bound', 'home/ann/cache/**')],
+    ['index', directory('index', 'index/')],
+    ['/home/ann', directory('home/ann', '/home/ann/')],
+    ['{tmp,index}', directory('index', '{tmp,index}/')],
+    ['home/*/cache', directory('home/ann/cache', 'home/*/cache/')],
+    ['**/cache', directory('home/ann/cache', '**/cache/')],
+    ['*.tmp,*.bak', list("['*.tmp', '*.bak']")],
+    ['index/, **/*.{a,b},', list("['index/', '**/*.{a,b}']")],
+  ];
+  for (const [pattern, warning] of table) {
+    t.strictSame(await warningsOf(`["ok/", "${pattern}"]`),
+      [`rule 2: pattern '${pattern}' ${warning}`]);
+  }
+  t.match(await warningsOf('tmp/, scratch/'), [/not a list/], 'a list without brackets');
+});
+
+t.test('intended patterns cause no warning', async (t) => {
+  for (const pattern of ['index/', 'index/**', '/index/*', 'home/*', '**', 'notes', 'absent',
+    '**/core', '**/*.{tmp,bak}', 'a[,.]b', 'a\\,b', 'Smith, J/', 'data/*.db', '/mnt/ab/']) {
+    t.strictSame(await warningsOf(`'${pattern}'`), [], pattern);
+  }
+  const file = { paths: [Buffer.from('a,b')], size: 1, uid: 0, gid: 0, project: 0 };
+  t.strictSame(compileRules(policyWith("'a\\,b'").policy)(file).rules, [1], 'an escaped comma');
+});
+
+t.test('a keep under a day', async (t) => {
+  for (const keep of ['0', '6m', '23h']) {
+    t.match(await warningsOf('x', `keep: ${keep}`), [/^keep is less than a day.*forever/], keep);
+  }
+  for (const keep of ['1d', 'never', 'forever']) {
+    t.strictSame(await warningsOf('x', `keep: ${keep}`), [], keep);
+  }
+});
