@@ -293,7 +293,8 @@ export class Fetcher {
     job: Job<W>): Promise<void> {
     const { sink, options: { urgent = false } } = job;
     const task = async (held: HeldTarget): Promise<void> => {
-      const transfer = (): Promise<void> => this.transfer(held, copy, run, job);
+      const transfer = (): Promise<void> => this.transfer(held, copy, run, job)
+        .catch((e: unknown) => this.salvage(held, copy, run, job, e));
       await (sink.admit?.(run, transfer) ?? transfer());
       for (const item of run) job.results.set(item, null);
     };
@@ -301,6 +302,17 @@ export class Fetcher {
     const place = await this.placeOf(target, copy, (run[0] as W).segment.at);
     const inSlot = (): Promise<void> => target.withSlot(task, { urgent, place });
     return urgent ? inSlot() : this.batchFetches.run(inSlot, { place });
+  }
+
+  /** A joined request fails as a whole on a truncated object, so this repeats it up to EOF. */
+  private async salvage<W extends Wanted>(target: HeldTarget, copy: Copy, run: readonly W[],
+    job: Job<W>, error: unknown): Promise<never> {
+    if (failureOf(error) !== 'missing' || run.length === 1) throw error;
+    const { size } = await target.io.stat(copy.key);
+    const intact = run.filter(({ segment }) =>
+      (rangeIn(copy, segment) as Range).offset + segment.length <= size);
+    if (intact.length > 0) await this.transfer(target, copy, intact, job);
+    throw error;
   }
 
   private async transfer<W extends Wanted>(target: HeldTarget, copy: Copy, run: readonly W[],

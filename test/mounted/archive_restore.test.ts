@@ -70,6 +70,45 @@ t.test('restore', { skip }, async (t) => {
   t.strictSame(fs.readdirSync(rig.mnt).sort(), ['.scoutfs-archive', 'note', 'note.old', 'top']);
 });
 
+t.test('many paths, older versions, and a target that is down', { skip }, async (t) => {
+  const rig = await newRig(t);
+  const [list, out] = [join(rig.dir, 'list'), join(rig.dir, 'out')];
+  const odd = `"d/$(printf 'a\\nb\\377')"`;
+  sh(`mkdir d e; echo odd >${odd}; echo linked >d/x; ln d/x e/y; echo first >e/edited; `
+    + `find d/* e/y -print0 >${list}`, rig.mnt);
+  rig.mustArchive('run', '--once');
+  fs.writeFileSync(rig.policy, fs.readFileSync(rig.policy, 'utf8').replace('0s', '1h'));
+  rig.mustArchive('policy', rig.policy);
+  sh('rm -r d e/y; echo second >e/new; mv e/new e/edited', rig.mnt);
+  rig.mustArchive('run', '--once');
+
+  t.match(rig.mustArchive('restore', '--files-from', list), { files: 2, hard_links: 1 });
+  t.equal(sh(`cat ${odd} e/y; stat -c %h d/x`, rig.mnt).trim(), 'odd\nlinked\n2');
+  t.match(rig.mustArchive('restore', 'e'), { files: 0, older_count: 0 }, 'the newest is there');
+  t.match(rig.mustArchive('restore', 'e/edited', join(rig.mnt, 'd/x'), '--to', out),
+    { destination: out, older: [{ path: 'e/edited', size: 6, newer: 'not_copied' }] });
+  t.equal(sh('cat e/edited d/x', out).trim(), 'first\nlinked');
+  t.match(rig.archive('restore', 'e', rig.dir), { status: 1, out: /is not in the mount/ });
+  fs.writeFileSync(list, 'e\n');
+  t.match(rig.archive('restore', '--files-from', list), { status: 2 }, 'lines instead of NULs');
+
+  fs.renameSync(join(rig.dir, 'far'), join(rig.dir, 'unmounted'));
+  rig.mustArchive('restore', 'd/x', '--to', join(out, 'x'));
+  t.match(rig.archive('restore', 'd/x', '--policy', rig.policy, '--to', join(out, 'x')),
+    { status: 1, json: { catalogue: { may_be_stale: true } } }, 'only the volume knows the newest');
+  fs.renameSync(join(rig.dir, 'unmounted'), join(rig.dir, 'far'));
+
+  await rig.wipe();
+  t.match(rig.mustArchive('rebuild', rig.policy), { older: [{ path: 'e/edited' }] });
+  rig.mustArchive('run', '--once');
+  sh('mv near/c near.c; mv far/c far.c', rig.dir);
+  t.match(rig.archive('restore', 'e/edited'), { status: 1, err: /^edited: no readable copy/m },
+    'an offline file without a copy is not "already there"');
+  sh('mv near.c near/c; mv far.c far/c', rig.dir);
+  t.equal(await rig.withAgent(() => fs.promises.readFile(join(rig.mnt, 'e/edited'), 'utf8')),
+    'first\n');
+});
+
 t.test('an older dump is loaded offline and adopts the archive', { skip }, async (t) => {
   const rig = await newRig(t);
   const dump = join(rig.dir, 'dump');

@@ -9,11 +9,15 @@
  *   - every needed part that cannot be read is returned as a gap
  *   - an incomplete first scan is used only if there is no complete catalogue before it
  */
-import { ScoutfsError } from '../../observe/errors.js';
+import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
+import { PartLines } from './earlier.js';
+import { ROOT_INO } from './line.js';
 import type { Part } from './part.js';
 import { numberOfId, parsePartKey, partKey } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import { partsUpTo } from './part_times.js';
+
+const CLOCK_SKEW_MS = 600_000;
 
 export interface Chain {
   /** The newest part that was read. */
@@ -44,10 +48,28 @@ function noCatalogue(message: string): ScoutfsError {
 
 type Read = (listed: ListedPart) => Promise<Part | null>;
 
-function candidatesOf(store: PartStore, o: ChainOptions): ListedPart[] {
-  if (o.headId !== undefined) return store.parts.filter(({ id }) => id === o.headId);
-  if (o.atMs === undefined) return [...store.parts];
-  const { parts, warning } = partsUpTo(store.parts, o.atMs, o.nowMs ?? Infinity);
+/** A time before which no part was written; 0 if unknown. A reset clock is far earlier. */
+async function createdMs(store: PartStore, read: Read): Promise<number> {
+  const newest = store.parts.at(-1);
+  const part = newest === undefined ? null : await read(newest);
+  try {
+    const crtime = (part && new PartLines(part).directory(ROOT_INO)?.crtime) ?? 0n;
+    return Math.max(0, Number(crtime / 1_000_000n) - CLOCK_SKEW_MS);
+  } catch (e) {
+    if (asScoutfsError(e).code !== 'BAD_CATALOGUE') throw e;
+    return 0;
+  }
+}
+
+async function candidatesOf(store: PartStore, o: ChainOptions, read: Read): Promise<ListedPart[]> {
+  const { headId, atMs, nowMs = Infinity } = o;
+  if (headId !== undefined) return store.parts.filter(({ id }) => id === headId);
+  if (atMs === undefined) return store.parts;
+  const isOrdered = store.parts.every(({ timeMs }, i, all) => timeMs >= (all[i - 1]?.timeMs ?? 0));
+  const created = isOrdered ? 0 : await createdMs(store, read);
+  // The clock of mkfs can be the wrong one, too.
+  const isPlausible = store.parts.some(({ timeMs }) => timeMs >= created && timeMs <= nowMs);
+  const { parts, warning } = partsUpTo(store.parts, atMs, nowMs, isPlausible ? created : 0);
   if (warning !== null) o.warn(warning);
   return parts;
 }
@@ -57,12 +79,16 @@ function candidatesOf(store: PartStore, o: ChainOptions): ListedPart[] {
  * @returns whether it is certain that it has not
  */
 async function checkSuccessor(store: PartStore, last: ListedPart, atMs: number, read: Read,
-  gaps: string[]): Promise<boolean> {
+  gaps: string[], warn: ChainOptions['warn']): Promise<boolean> {
   const next = store.parts[store.parts.indexOf(last) + 1];
   if (next === undefined) return false;
   if (next.number <= last.number + 1) return next.timeMs > atMs;
   const previous = (await read(next))?.header.previous ?? null;
-  if (previous === null) return false;
+  if (previous === null) {
+    warn(`catalogue parts between ${last.number} and ${next.number} may have expired, so part ${
+      last.number} may be older than the state at the requested time`);
+    return false;
+  }
   const { number = 0, timeMs = 0 } = parsePartKey(partKey(previous)) ?? {};
   const isFinal = number <= last.number || (number === last.number + 1 && timeMs > atMs);
   if (!isFinal) gaps.push(previous);
@@ -97,10 +123,10 @@ export async function readChain(store: PartStore, o: ChainOptions,
   const read = (listed: ListedPart): Promise<Part | null> =>
     store.read(listed, ({ message }) => { o.warn(message); });
   const gaps: string[] = [];
-  const candidates = candidatesOf(store, o);
+  const candidates = await candidatesOf(store, o, read);
   const last = candidates.at(-1);
   const isFinal = last !== undefined && o.headId === undefined && o.atMs !== undefined &&
-    await checkSuccessor(store, last, o.atMs, read, gaps);
+    await checkSuccessor(store, last, o.atMs, read, gaps, o.warn);
   const [head, first] = await findHead(store, o, candidates, read, gaps);
   const base = first.header.base ?? 0;
   const needed = store.parts.filter(({ number }) => number >= base && number <= head.number);

@@ -3,10 +3,10 @@
  *
  * Part numbers give the order. A stamp is the wall clock of its writer, which can jump in either
  * direction. The stamps that are trusted are the longest non-decreasing subsequence of those that
- * are not in the future; of several, the one with the newest parts. Any other part was written at
- * an unknown time between its trusted neighbours.
+ * are possible: neither in the future, nor before the volume was made. Of several, the one with the
+ * newest parts is used. Any other part was written at an unknown time between its neighbours.
  *
- * Invariant: if another reading of the stamps would select another part, there is a warning.
+ * Invariant: if the order of the stamps puts the selected part in doubt, there is a warning.
  */
 import type { PartName } from './part.js';
 
@@ -17,11 +17,11 @@ export interface PartsUpTo<P> {
 }
 
 /** @param parts ascending by number */
-export function trustedParts<P extends PartName>(parts: readonly P[], limitMs: number): P[] {
+function trustedParts<P extends PartName>(parts: readonly P[]): P[] {
   // tails[n] ends a subsequence of n + 1 parts, and is the newest part that does.
   const tails: P[] = [];
   const before = new Map<P, P | undefined>();
-  for (const part of parts.filter(({ timeMs }) => timeMs <= limitMs)) {
+  for (const part of parts) {
     let [low, high] = [0, tails.length];
     while (low < high) {
       const middle = (low + high) >>> 1;
@@ -37,19 +37,21 @@ export function trustedParts<P extends PartName>(parts: readonly P[], limitMs: n
 }
 
 /** @param parts ascending by number */
-export function partsUpTo<P extends PartName>(parts: readonly P[], atMs: number, nowMs: number):
-PartsUpTo<P> {
+export function partsUpTo<P extends PartName>(parts: readonly P[], atMs: number, nowMs: number,
+  createdMs = 0): PartsUpTo<P> {
   // The clock of this host may be the wrong one, and the user knows the date.
   const limitMs = Math.max(nowMs, atMs);
-  const trusted = trustedParts(parts, limitMs);
+  const isPossible = ({ timeMs }: P): boolean => timeMs >= createdMs && timeMs <= limitMs;
+  const trusted = trustedParts(parts.filter(isPossible));
   const last = trusted.findLast(({ timeMs }) => timeMs <= atMs);
   const next = trusted.find(({ timeMs }) => timeMs > atMs) ?? null;
   if (last === undefined) return { parts: [], warning: null };
   const upTo = parts.slice(0, parts.indexOf(last) + 1);
   const unknown = parts.slice(upTo.length, next === null ? undefined : parts.indexOf(next));
-  const contradicting = upTo.find(({ timeMs }) => timeMs > atMs && timeMs <= limitMs);
+  const contradicting = upTo.find((part) => isPossible(part) && part.timeMs > last.timeMs);
   // A later part with an earlier stamp is evidence for the same doubt in the other direction.
-  const skipped = unknown[0] ?? parts.slice(upTo.length).find(({ timeMs }) => timeMs <= atMs);
+  const skipped = unknown[0] ??
+    parts.slice(upTo.length).find((part) => isPossible(part) && part.timeMs <= atMs);
   const warnings = [
     ...contradicting === undefined ? [] : [`part ${last.number} may be newer than the requested `
       + `time, because the earlier part ${contradicting.number} has a later timestamp`],

@@ -192,9 +192,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
     const file = made ?? old;
     if (file === null) return;
     if (made === null) {
-      // The newest contents are there, so it does not matter which ones the targets have.
-      if (this.o.mode === 'restore' && inode !== entry.newest &&
-        await isSame(file, await file.inode(), entry.newest)) {
+      if (await this.hasNewest(file, entry)) {
         this.o.report.counts.unchanged++;
         return;
       }
@@ -211,6 +209,19 @@ export class TreeWriter implements DirectoryCreator<Level> {
       const { ino } = await file.inode();
       this.sources.set(id, { place, ino, namesLeft: entry.nlink - 1 });
     }
+  }
+
+  /**
+   * Whether an existing file has the newest contents, although the targets cannot deliver them.
+   * @throws Problem if it only seems to, because it is offline
+   */
+  private async hasNewest(old: ArchiveFile, { inode, newest, refusal }: Leaf): Promise<boolean> {
+    if (this.o.mode !== 'restore' || (inode === newest && refusal === null) ||
+      !await isSame(old, await old.inode(), newest)) return false;
+    await using readable = this.isScoutfs ? await reopen(old) : null;
+    if (readable === null || Number((await readable.stat()).offlineBlocks) === 0) return true;
+    throw refusal ?? new Problem('exists', 'exists, but it is offline and its copy is out of '
+      + 'reach; use --overwrite or --to for an older version');
   }
 
   /** Accepts an existing entry if an earlier run has created it. @throws Problem */

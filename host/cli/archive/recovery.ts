@@ -58,9 +58,10 @@ export async function openRecovery(args: Args, io: CommandIo, policy: Policy,
   }, policy, archiveId, { atMs, allowGaps: args.flag('allow-gaps') });
 }
 
-export function catalogueJson({ store }: Recovery, { chain }: { chain: Chain }): object {
+export function catalogueJson({ store, mayBeStale }: Recovery, { chain }: { chain: Chain }):
+object {
   return { part: chain.head.number, time_ms: chain.head.timeMs, gaps: chain.gaps.map(numberOfId),
-    complete: chain.complete, unreachable: store.unreachable };
+    complete: chain.complete, unreachable: store.unreachable, may_be_stale: mayBeStale };
 }
 
 /** The last lines of the output; the files are named on standard error. */

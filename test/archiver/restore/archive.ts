@@ -1,0 +1,217 @@
+/**
+ * An archive on two targets in memory, written by hand and not by the agent, and `restore` and
+ * `rebuild` on it. Waiting takes no real time.
+ */
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import type { Test } from 'tap';
+import type { Inode, Xattr } from '../../../host/archiver/catalogue/line.js';
+import { encodeLine } from '../../../host/archiver/catalogue/line.js';
+import { ContainerWriter } from '../../../host/archiver/container.js';
+import type { StoredCopy } from '../../../host/archiver/container_repack.js';
+import { repack } from '../../../host/archiver/container_repack.js';
+import { encodeCopy, ledgerDir, objectName } from '../../../host/archiver/ledger.js';
+import { parsePolicy } from '../../../host/archiver/policy_parser.js';
+import type { FileRecord, Segment } from '../../../host/archiver/record.js';
+import { encodeRecord, recordName } from '../../../host/archiver/record.js';
+import type { Rebuilt } from '../../../host/archiver/restore/rebuild.js';
+import { rebuild } from '../../../host/archiver/restore/rebuild.js';
+import type { RecoveryOptions } from '../../../host/archiver/restore/recovery.js';
+import { Recovery } from '../../../host/archiver/restore/recovery.js';
+import type { Report } from '../../../host/archiver/restore/report.js';
+import type { Restored } from '../../../host/archiver/restore/restore.js';
+import { restore } from '../../../host/archiver/restore/restore.js';
+import type { Leaf } from '../../../host/archiver/restore/versions.js';
+import { MARKER_KEY } from '../../../host/archiver/targets/marker.js';
+import type { Target } from '../../../host/archiver/targets/target.js';
+import { collect } from '../../../host/archiver/targets/target.js';
+import type { Volume } from '../../../host/archiver/volume.js';
+import { realRandom } from '../../../host/env/random.js';
+import { tempDir } from '../../lib/shared.js';
+import { SimClock } from '../../lib/simclock.js';
+import { ARCHIVE, DIR, FILE, ROOT, inode, keyOf, line, part } from '../catalogue/crafted.js';
+import { memoryScratch } from '../catalogue/oracle.js';
+import { MemoryTarget } from '../memory_target.js';
+import { SimCluster } from '../sim_cluster.js';
+import { CountingTarget } from './counting_target.js';
+
+const STATE_INO = 1_000_000;
+
+export const xattr = (name: string, value: string | Buffer): Xattr =>
+  ({ name: Buffer.from(name), value: Buffer.from(value) });
+
+export function recordOf(version: number, segment: Segment, more: Partial<FileRecord> = {}): Xattr {
+  const record = { version: BigInt(version), generation: 0, size: segment.length,
+    dataSeq: BigInt(version), segments: [segment], ...more };
+  return xattr(recordName(record), encodeRecord(record));
+}
+
+/** The line of a file whose data_seq and mtime in seconds equal its version. */
+export function file(ino: number, links: [number, string][], version: number, size: number,
+  xattrs: Xattr[] = [], more: Partial<Inode> = {}): string {
+  const n = BigInt(version);
+  return encodeLine(inode(ino, FILE, links, { version: n, dataSeq: n, mtime: n * 1_000_000_000n,
+    crtime: BigInt(ino), size: BigInt(size), xattrs, ...more }));
+}
+
+export const archived = (ino: number, links: [number, string][], segment: Segment,
+  more: Partial<Inode> = {}): string =>
+  file(ino, links, 1, segment.length, [recordOf(1, segment), ...more.xattrs ?? []],
+    Object.fromEntries(Object.entries(more).filter(([key]) => key !== 'xattrs')));
+
+/** `PATH KIND` of each problem, and `PATH older NEWER` of each older file. */
+export function findings({ report }: { report: Report }): string[] {
+  return [...report.problems.map(({ path, kind }) => `${path} ${kind}`),
+    ...report.older.map(({ path, newer }) => `${path} older ${newer}`)].sort();
+}
+
+class InstantClock extends SimClock {
+  override sleep(delayMs: number): Promise<void> {
+    return this.advance(delayMs);
+  }
+}
+
+export interface Options extends RecoveryOptions {
+  /** Those in the policy. */
+  targets?: string[];
+  overwrite?: boolean;
+}
+
+export class Archive {
+  readonly clock = new InstantClock();
+  readonly near = new MemoryTarget('near');
+  readonly far: MemoryTarget;
+  readonly counted: Record<string, CountingTarget>;
+  readonly dir: string;
+  /** Standard error of the last command. */
+  err = '';
+  /** The xattrs of the ledgers. The next part has those in `unwritten`. */
+  readonly ledgers = new Map<bigint, Xattr[]>();
+  readonly unwritten = new Set<bigint>();
+  private readonly stored = new Map<bigint, StoredCopy & { bytes: Buffer }>();
+  private parts = 0;
+
+  constructor(t: Test, isFarCold = false) {
+    const { dir, remove } = tempDir('restore');
+    t.teardown(remove);
+    this.dir = dir;
+    this.far = new MemoryTarget('far', isFarCold);
+    this.counted = { near: new CountingTarget(this.near), far: new CountingTarget(this.far) };
+    this.putWarm(MARKER_KEY, Buffer.from(JSON.stringify({ format: 1, archive: ARCHIVE })));
+  }
+
+  /** Stores a container and notes its ledger. @returns a segment for each of the contents */
+  async pack<T extends (string | Buffer)[]>(targets: MemoryTarget[], ...contents: T):
+  Promise<{ [K in keyof T]: Segment }> {
+    const container = BigInt(this.stored.size + 1);
+    const mtime = { sec: 0, nsec: 0 };
+    const writer = new ContainerWriter(String(container), mtime);
+    const segments: Segment[] = [];
+    const bytes = await collect((async function* () {
+      for (const [i, data] of contents.map((each) => Buffer.from(each)).entries()) {
+        const placed = yield* writer.add({ path: Buffer.from(`m${i}`), size: data.length,
+          mode: 0, uid: 0, gid: 0, mtime }, [data]);
+        writer.confirm(placed);
+        const { offset: at, length, sha256 } = placed;
+        segments.push({ offset: 0, length, container, at, sha256 });
+      }
+      yield* writer.finish();
+    })());
+    this.stored.set(container, { bytes, size: bytes.length, sha256: writer.sha256, gaps: [] });
+    for (const target of targets) await this.copy(container, target, '00');
+    return segments as { [K in keyof T]: Segment };
+  }
+
+  /** Stores another copy; with `only`, a repacked one. */
+  async copy(id: bigint, target: MemoryTarget, suffix: string, only?: Segment[]): Promise<void> {
+    const whole = this.stored.get(id) as StoredCopy & { bytes: Buffer };
+    let stored: StoredCopy = whole;
+    const key = `c/${id}.${suffix}.tar`;
+    await target.put(key, only === undefined ? [whole.bytes] : (async function* () {
+      const source = (async function* () { yield whole.bytes; })();
+      stored = yield* repack(source, whole, only.map(({ at, length }) => ({ offset: at, length })));
+    })());
+    this.ledgers.set(id, [...this.ledgers.get(id) ?? [],
+      xattr(objectName('copy', { target: target.name, key }),
+        encodeCopy({ ...stored, cold: target.cold, written: 0, verified: 0 }))]);
+    this.unwritten.add(id);
+  }
+
+  /** Writes the next part, with the root and the changed ledgers. */
+  part(lines: string[], o: { base?: number; targets?: MemoryTarget[] } = {}): void {
+    const ledgers = [...this.unwritten].flatMap((id) => {
+      const dir = STATE_INO + 2 + Number(id & 0xffn);
+      return [line(dir, DIR, [[STATE_INO + 1, ledgerDir(id).slice(-2)]]),
+        line(Archive.ledgerIno(id), FILE, [[dir, String(id)]],
+          { xattrs: this.ledgers.get(id) ?? [] })];
+    });
+    this.unwritten.clear();
+    const bytes = part(++this.parts, [ROOT, line(STATE_INO, DIR, [[1, '.scoutfs-archive']]),
+      line(STATE_INO + 1, DIR, [[STATE_INO, 'containers']]), ...ledgers, ...lines],
+    { base: o.base ?? 1 });
+    this.putWarm(keyOf(this.parts), bytes, o.targets);
+  }
+
+  static ledgerIno(id: bigint): number {
+    return STATE_INO + 1000 + Number(id);
+  }
+
+  /** Restores into `to`, which is emptied first unless `keep` is set. */
+  async restore(paths: string | string[], o: Options & { keep?: boolean } = {}): Promise<Restored> {
+    const to = join(this.dir, 'to');
+    if (o.keep !== true) fs.rmSync(to, { recursive: true, force: true });
+    fs.mkdirSync(to, { recursive: true });
+    await using recovery = await this.open(o);
+    const sources = [paths].flat().map((shown) => ({ shown, existing: 0,
+      names: shown.split('/').filter(Boolean).map((name) => Buffer.from(name)) }));
+    return await restore(recovery,
+      { sources, isList: Array.isArray(paths), to, overwrite: o.overwrite ?? false, mount: null });
+  }
+
+  /** The files that `restore` has written. */
+  files(): Record<string, string> {
+    const to = join(this.dir, 'to');
+    return Object.fromEntries(fs.readdirSync(to, { recursive: true, encoding: 'utf8' })
+      .filter((path) => fs.lstatSync(join(to, path)).isFile())
+      .map((path) => [path, fs.readFileSync(join(to, path), 'utf8')]));
+  }
+
+  stat(path: string): fs.Stats {
+    return fs.lstatSync(join(this.dir, 'to', path));
+  }
+
+  /** Rebuilds a simulated volume. The leaves are only recorded. */
+  async rebuild(o: Options = {}): Promise<Rebuilt & { leaves: Map<string, Leaf>; volume: Volume }> {
+    const volume = new SimCluster(this.clock).mount().volume();
+    const leaves = new Map<string, Leaf>();
+    await using recovery = await this.open(o);
+    const result = await rebuild<string>(recovery, volume, Archive.policy(o), () => ({
+      begin: async () => '',
+      enter: async (parent, { name }) => `${parent}${name.toString()}/`,
+      leaf: async (parent, leaf) => { leaves.set(parent + leaf.name.toString(), leaf); },
+      leave: async () => undefined,
+      drain: async () => undefined,
+    }));
+    return { ...result, leaves, volume };
+  }
+
+  private static policy({ targets = ['near', 'far'] }: Options): string {
+    const specs = targets.map((name) => `${name}: {folder: /${name}, parallel: 1}`);
+    return `targets: {${specs.join(', ')}}\n`
+      + `rules: [{match: "**/*.tmp", copies: []}, {copies: [${targets.join(', ')}]}]\n`;
+  }
+
+  private open(o: Options): Promise<Recovery> {
+    this.err = '';
+    for (const target of Object.values(this.counted)) target.reset();
+    return Recovery.open({
+      clock: this.clock, random: realRandom, scratch: memoryScratch,
+      openTarget: ({ name }) => this.counted[name]?.io as Target,
+      err: (text) => { this.err += `${text}\n`; },
+    }, parsePolicy(Buffer.from(Archive.policy(o)), 'policy'), null, o);
+  }
+
+  private putWarm(key: string, bytes: Buffer, targets = [this.near, this.far]): void {
+    for (const target of targets) target.objects.set(key, { bytes, state: 'warm' });
+  }
+}

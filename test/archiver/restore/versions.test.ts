@@ -1,0 +1,186 @@
+/**
+ * Which version of each file `restore` and `rebuild` choose, what they report, and their status.
+ */
+import t from 'tap';
+import { rangeIn } from '../../../host/archiver/fetch.js';
+import { objectName, readLedger } from '../../../host/archiver/ledger.js';
+import { CONFLICT, referenceName } from '../../../host/archiver/record.js';
+import type { Contents } from '../../../host/archiver/restore/contents.js';
+import { recordXattrs } from '../../../host/archiver/restore/contents.js';
+import { DIR, deleted, keyOf, line } from '../catalogue/crafted.js';
+import { Archive, archived, file, findings, recordOf, xattr } from './archive.js';
+
+t.test('a file whose last change has no copy comes back older', async (t) => {
+  const a = new Archive(t);
+  const [edited, renamed, bare, lost] =
+    await a.pack([a.near, a.far], 'edited', 'secret', 'bare', 'lost');
+  a.part([archived(2, [[1, 'edited']], edited), archived(4, [[1, 'bare']], bare),
+    archived(3, [[1, 'renamed']], renamed, { mode: 0o100600, xattrs: [xattr('user.old', '')] }),
+    archived(5, [[1, 'lost-xattrs']], lost)]);
+  a.part([
+    file(2, [[1, 'edited']], 2, 50, [recordOf(1, edited, { mtimeNs: 7_000_000_000n })],
+      { holes: [[0n, 1n]] }),
+    deleted(3), file(6, [[1, 'renamed']], 1, 9, [xattr('user.new', '')]),
+    file(4, [[1, 'moved']], 3, 2), file(5, [[1, 'lost-xattrs']], 1, 4),
+  ]);
+  const older = ['edited', 'moved', 'renamed'].map((path) => `${path} older not_copied`);
+  const restored = await a.restore('/');
+  t.strictSame([restored.status, findings(restored)], [0, older]);
+  t.strictSame(a.files(),
+    { edited: 'edited', 'lost-xattrs': 'lost', moved: 'bare', renamed: 'secret' });
+  t.strictSame(['edited', 'moved'].map((path) => a.stat(path).mtimeMs), [7000, 1000]);
+  t.equal(a.stat('renamed').mode, 0o100600, "another inode's data keeps its permissions");
+  t.match(a.err, /^edited: older version \(6 bytes, mtime 1970-01-01 00:00:07 UTC\)/m);
+  const again = await a.restore('/', { keep: true });
+  t.strictSame([again.status, again.report.counts.unchanged, findings(again)], [0, 4, older]);
+
+  const rebuilt = await a.rebuild();
+  t.strictSame([rebuilt.status, findings(rebuilt)], [0, older]);
+  t.match(rebuilt.leaves.get('edited')?.inode, { size: 6n, version: 1n });
+  t.strictSame(rebuilt.leaves.get('edited')?.inode.holes, []);
+  t.strictSame(rebuilt.leaves.get('renamed')?.inode.xattrs.map(({ name }) => name.toString())
+    .filter((name) => name.startsWith('user.')), ['user.old']);
+});
+
+t.test('a file that never had a copy is named and not created', async (t) => {
+  const a = new Archive(t);
+  a.part([file(2, [[1, 'x.tmp']], 1, 5)]);
+  const scratch = await a.rebuild();
+  t.strictSame([scratch.status, findings(scratch), scratch.leaves.size],
+    [1, ['x.tmp not_archived'], 0]);
+  t.equal(a.counted['near']?.gets.filter((key) => key === keyOf(1)).length, 1,
+    'the history is not searched for a file whose rule has no copies');
+  a.part([file(3, [[1, 'new']], 1, 5)]);
+  t.strictSame(findings(await a.restore('/')), ['new not_archived', 'x.tmp not_archived']);
+  t.strictSame(a.files(), {});
+});
+
+t.test('the newest copy is out of reach', async (t) => {
+  const a = new Archive(t);
+  const [first] = await a.pack([a.near, a.far], 'first');
+  a.part([archived(2, [[1, 'f']], first)]);
+  const [second, only] = await a.pack([a.near], 'second', 'only');
+  a.part([file(2, [[1, 'f']], 2, 6, [recordOf(1, first), recordOf(2, second)]),
+    archived(3, [[1, 'only']], only)]);
+  t.match(await a.rebuild(), { status: 0 });
+  const downgraded = ['f newer_unreachable', 'f older unreachable'];
+
+  const dropped = await a.rebuild({ targets: ['far'] });
+  t.strictSame([dropped.status, findings(dropped)], [1, [...downgraded, 'only no_data']]);
+  t.strictSame([...dropped.leaves].map(([path, { inode }]) => [path, inode.version]),
+    [['f', 1n], ['only', 1n]], 'a target that left the policy counts as lost');
+
+  await a.restore('f');
+  a.near.failing = 'down';
+  const down = await a.rebuild();
+  t.strictSame([down.status, findings(down)], [1, ['f no_data', 'only no_data']]);
+  t.match(down.leaves.get('f')?.contents, { record: { version: 2n }, kept: [{ version: 1n }] },
+    'a target that is only down may come back');
+  t.strictSame(findings(await a.restore('f', { keep: true, overwrite: true })), ['f exists']);
+  t.strictSame(a.files(), { f: 'second' }, 'an outage does not downgrade an existing file');
+  t.strictSame(findings(await a.restore('/')), [...downgraded, 'only failed']);
+  t.strictSame(a.files(), { f: 'first' });
+
+  a.near.failing = null;
+  a.near.objects.delete('c/2.00.tar');
+  t.strictSame(findings(await a.rebuild()), [...downgraded, 'only no_data']);
+});
+
+t.test('a truncated or bad object still gives its intact members', async (t) => {
+  const a = new Archive(t);
+  const [old] = await a.pack([a.near], 'old');
+  const [intact, cut] = await a.pack([a.near], 'intact', 'cut');
+  a.part([file(2, [[1, 'intact']], 2, 6, [recordOf(1, old), recordOf(2, intact)]),
+    file(3, [[1, 'cut']], 2, 3, [recordOf(1, old), recordOf(2, cut)])]);
+  const object = a.near.objects.get('c/2.00.tar') ?? { bytes: Buffer.alloc(0) };
+  const { bytes } = object;
+  const expected = ['cut newer_unreachable', 'cut older unreachable'];
+  for (const isMarked of [false, true]) {
+    object.bytes = isMarked ? Buffer.from(bytes).fill(0, cut.at) : bytes.subarray(0, cut.at);
+    if (isMarked) {
+      a.ledgers.get(2n)?.push(xattr(objectName('bad', { target: 'near', key: 'c/2.00.tar' }),
+        '{"since":0,"reason":""}'));
+      a.unwritten.add(2n);
+      a.part([]);
+    }
+    t.strictSame(findings(await a.restore('/')), expected);
+    t.strictSame(a.files(), { cut: 'old', intact: 'intact' });
+    t.strictSame(findings(await a.rebuild()), [...expected, 'intact no_data']);
+  }
+});
+
+t.test('objects that the ledgers of the snapshot do not name are found', async (t) => {
+  const a = new Archive(t);
+  const [gone, second, , fourth, last] =
+    await a.pack([a.near], 'gone', '2nd', 'dead', '4th', 'last');
+  const [orphan] = await a.pack([a.far], 'orphan');
+  const [unknown] = await a.pack([a.far], 'unknown');
+  a.unwritten.delete(3n);
+  a.part([...[gone, second, fourth, last].map((s, i) => archived(2 + i, [[1, `f${i}`]], s)),
+    archived(6, [[1, 'orphan']], orphan), archived(7, [[1, 'unknown']], unknown)]);
+  a.part([deleted(Archive.ledgerIno(2n))]);
+  await a.copy(1n, a.far, '01', [second, fourth]);
+  const o = { targets: ['far'] };
+  t.strictSame(findings(await a.restore('/', o)), ['f0 failed', 'f3 failed']);
+  t.strictSame(a.files(), { f1: '2nd', f2: '4th', orphan: 'orphan', unknown: 'unknown' });
+
+  const rebuilt = await a.rebuild(o);
+  t.strictSame(findings(rebuilt), ['f0 no_data', 'f3 no_data']);
+  const staged = await Promise.all([gone, second, fourth, last, orphan, unknown].map(async (s) => {
+    const copy = (await readLedger(rebuilt.volume, s.container))?.copies
+      .find(({ target }) => target === 'far');
+    const range = copy && rangeIn(copy, s);
+    return range && a.far.objects.get(copy.key)?.bytes
+      .toString('utf8', range.offset, range.offset + range.length);
+  }));
+  t.strictSame(staged, [null, '2nd', '4th', null, 'orphan', 'unknown'],
+    'the new ledgers are right');
+});
+
+t.test('several copies with different gaps, and a target under another name', async (t) => {
+  const a = new Archive(t);
+  const [x, y] = await a.pack([], 'x', 'y');
+  await a.copy(1n, a.near, '01', [x]);
+  await a.copy(1n, a.near, '02', [y]);
+  a.part([archived(2, [[1, 'x']], x), archived(3, [[1, 'y']], y)]);
+  for (const [key, object] of a.near.objects) a.far.objects.set(key, object);
+  for (const targets of [['near'], ['far']]) {
+    t.match(await a.restore('/', { targets }), { status: 0 });
+    t.strictSame(a.files(), { x: 'x', y: 'y' });
+    t.match(await a.rebuild({ targets }), { status: 0 });
+  }
+});
+
+t.test('conflicts and incomplete lines are problems', async (t) => {
+  const a = new Archive(t);
+  const [[first], [good], [rotten]] = [await a.pack([a.near], 'v1'), await a.pack([a.near], 'good'),
+    await a.pack([a.near], 'g0od')];
+  const mark = '{"since":5,"kept":["scoutfs.hide.arc.1","scoutfs.hide.arc.2"]}';
+  a.part([line(3, DIR, [[1, 'd']], { incomplete: true }),
+    file(4, [[3, 'empty']], 0, 0, [], { incomplete: true }),
+    file(2, [[1, 'f']], 2, 4, [recordOf(1, first), recordOf(2, good),
+      recordOf(2, rotten, { generation: 1 }), xattr(CONFLICT, mark)])]);
+  const expected = ['d attribute', 'd/empty attribute', 'f conflict'];
+  t.strictSame(findings(await a.restore('/')), expected);
+  const rebuilt = await a.rebuild();
+  t.strictSame([rebuilt.status, findings(rebuilt)], [1, expected]);
+  const xattrs = new Map(recordXattrs(rebuilt.leaves.get('f')?.contents as Contents, 9n));
+  t.equal(xattrs.get(CONFLICT)?.toString(), mark);
+  t.ok([1n, 2n, 3n].every((id) => xattrs.has(referenceName(id))));
+  t.strictSame(['1', '2', '2.1'].map((id) =>
+    /"dataSeq":"(\d+)"/.exec(String(xattrs.get(`scoutfs.hide.arc.${id}`)))?.[1]), ['0', '9', '9']);
+});
+
+t.test('an unreachable target may have newer parts', async (t) => {
+  const a = new Archive(t);
+  const [data] = await a.pack([a.near, a.far], 'data');
+  a.part([archived(2, [[1, 'f']], data)]);
+  a.part([]);
+  a.part([deleted(2)], { targets: [a.near] });
+  a.near.unmounted = true;
+  t.strictSame([(await a.restore('f')).status, (await a.rebuild()).status], [1, 1]);
+  t.match(a.err, /an unreachable target may have newer catalogue parts/);
+  t.strictSame(a.files(), { f: 'data' });
+  t.match(await a.restore('f', { atMs: 1500 }), { status: 0 }, 'but none before a known one');
+  t.match(await a.rebuild({ targets: ['far'] }), { status: 0 });
+});
