@@ -8,13 +8,17 @@
 import * as fs from 'node:fs';
 import { dirname } from 'node:path';
 import { openFilesystem } from '../../archive/filesystem.js';
+import type { MountPoint } from '../../archiver/policy_warnings.js';
+import { NESTED_ROOT } from '../../env/fuse/nested_root.js';
 import type { MountEntry } from '../../env/os/mount_table.js';
 import { isHeld, isScoutfs, mountOf, mountTable } from '../../env/os/mount_table.js';
 import { decodePath, encodePath, realPath } from '../../env/os/path_bytes.js';
+import type { MountInfo } from '../../env/os/rundir.js';
 import { listMounts } from '../../env/os/rundir.js';
 
 /** As the kernel's limit. */
 const SYMLINKS_MAX = 40;
+const NESTED = new RegExp(`^/${NESTED_ROOT}(?:/|$)`);
 
 function orNull<T>(call: () => T): T | null {
   try {
@@ -34,8 +38,8 @@ function existingPart(path: string, symlinks = 0): string {
   return existingPart(target.startsWith('/') ? target : `${dirname(path)}/${target}`, symlinks + 1);
 }
 
-function recordedFsid(mount: MountEntry): bigint | undefined {
-  return listMounts().find(({ connection: c }) => c?.minor === mount.minor && isHeld(c))?.fsid;
+function recordOf(mount: MountEntry): MountInfo | undefined {
+  return listMounts().find(({ connection: c }) => c?.minor === mount.minor && isHeld(c));
 }
 
 /** @param path absolute; it need not exist @returns null outside scoutfs, or if the mount fails */
@@ -44,7 +48,7 @@ export async function fsidAt(path: string): Promise<bigint | null> {
   const mount = mountOf(real, mountTable());
   if (!isScoutfs(mount)) return null;
   try {
-    const recorded = recordedFsid(mount);
+    const recorded = recordOf(mount)?.fsid;
     if (recorded !== undefined) return recorded;
     await using filesystem = await openFilesystem(mount.dir);
     return (await filesystem.stat()).fsid;
@@ -54,6 +58,12 @@ export async function fsidAt(path: string): Promise<bigint | null> {
 }
 
 /** The scoutfs mounts that are not known to be of another volume. No mount is accessed. */
-export function possibleMountsOf(fsid: bigint): MountEntry[] {
-  return mountTable().filter((mount) => isScoutfs(mount) && (recordedFsid(mount) ?? fsid) === fsid);
+export function possibleMountsOf(fsid: bigint): MountPoint[] {
+  return mountTable().filter(isScoutfs).flatMap((mount) => {
+    const record = recordOf(mount);
+    if (record !== undefined && record.fsid !== fsid) return [];
+    // Most daemons serve the volume in a subdirectory of their FUSE connection.
+    const isNested = record?.connection?.isNested ?? mount.type !== 'scoutfs';
+    return [{ dir: mount.dir, root: isNested ? mount.root.replace(NESTED, '/') : mount.root }];
+  });
 }
