@@ -77,6 +77,7 @@ const GROUPS = {
       'mounted/older_kernel', 'coherence/srch',
       'mounted/archive_operation', 'mounted/archive_overflow', 'mounted/archiver',
       'archiver/sim', 'failover/failover', 'mounted/offline_waits',
+      'mounted/archive_safety_copies', 'mounted/archive_disaster', 'mounted/archive_safety_policy',
       'mounted/json_keys', 'mounted/archive_rebuild', 'mounted/enospc', 'coherence/file_locks',
       'coherence/data', 'mounted/mount8', 'failover/storage', 'mounted/examples',
       'mounted/agent_cluster', 'mounted/agent', 'failover/no_carrier', 'coherence/locks',
