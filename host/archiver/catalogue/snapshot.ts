@@ -7,7 +7,7 @@
  *
  * Parts are not atomic snapshots and may be corrupt, so links need not form a tree. Invariants:
  *   - every name that is returned is one safe path component and is unique in its directory
- *   - a walk visits each directory once, so it ends even if links form a cycle
+ *   - links can form a cycle, so a walk (`restore/steps.ts`) visits each directory only once
  *   - no inode is dropped: one with an unsafe name, a name that a later line claims, or no path
  *     to the root is returned by `strays`
  */
@@ -36,14 +36,6 @@ export interface Entry {
 export interface SnapshotOptions extends ChainOptions {
   scratch: Scratch;
   progress?: (what: string, done: number, total: number, unit: string) => void;
-}
-
-export interface Visitor<D> {
-  /** @returns the context for a directory's entries, or null to skip them */
-  enter(parent: D, entry: Entry): Promise<D | null>;
-  leave(directory: D, entry: Entry): Promise<void>;
-  /** Anything but a directory. */
-  leaf(parent: D, entry: Entry): Promise<void>;
 }
 
 const hex = (n: number): string => n.toString(16).padStart(HEX_DIGITS, '0');
@@ -119,20 +111,6 @@ export class Snapshot {
     if (line === undefined) return null;
     const entry = parseEntry(line);
     return rest.length === 0 ? entry : this.lookup(rest, entry.inode.ino);
-  }
-
-  /** Visits an entry and everything below it. Directories in `visited` are skipped. */
-  async walk<D>(parent: D, entry: Entry, visitor: Visitor<D>, visited = new InoBitmap()):
-  Promise<void> {
-    if (typeOf(entry.inode) !== 'directory') return visitor.leaf(parent, entry);
-    if (visited.has(entry.inode.ino)) return;
-    visited.add(entry.inode.ino);
-    const directory = await visitor.enter(parent, entry);
-    if (directory === null) return this.markBelow(entry.inode.ino, visited);
-    for await (const child of this.children(entry.inode.ino)) {
-      await this.walk(directory, child, visitor, visited);
-    }
-    return visitor.leave(directory, entry);
   }
 
   /** Adds an entry and the directories below it to `visited`, as a walk would. */

@@ -6,7 +6,7 @@
  */
 import { timeText } from '../../env/clock.js';
 import { decodePath } from '../../env/os/path_bytes.js';
-import { asScoutfsError } from '../../observe/errors.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import type { Inode } from '../catalogue/line.js';
 
@@ -70,6 +70,14 @@ export function escapePath(path: string): string {
 export function reasonOf(e: unknown): string {
   const { errno, message } = asScoutfsError(e);
   return message.includes('/proc/self/fd') ? strerrorNr(errno) : message;
+}
+
+/** For `.catch`: rethrows the error of a system call with the path that the user gave. */
+export function cannot(verb: string, path: string): (e: unknown) => never {
+  return (e) => {
+    const { errno } = asScoutfsError(e);
+    throw errnoError(errno, `cannot ${verb} ${escapePath(path)}: ${strerrorNr(errno)}`);
+  };
 }
 
 export class Report {

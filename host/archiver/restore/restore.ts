@@ -12,8 +12,7 @@
 import { basename, dirname, join } from 'node:path';
 import { decodePath, encodePath } from '../../env/os/path_bytes.js';
 import { lstat, mkdir, pathOfFd, syncFilesystem } from '../../env/os/tree_calls.js';
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { strerrorNr } from '../../observe/strerror.js';
+import { errnoError } from '../../observe/errors.js';
 import { ledgerIn } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { isSafeName } from '../catalogue/line.js';
@@ -26,7 +25,7 @@ import { Holdings } from './holdings.js';
 import { Reader } from './reader.js';
 import type { Recovery } from './recovery.js';
 import type { Place } from './report.js';
-import { Problem, Report, escapePath, pathOf } from './report.js';
+import { Problem, Report, cannot, escapePath, pathOf } from './report.js';
 import type { Path } from './selection.js';
 import { Selection } from './selection.js';
 import type { Step, Steps } from './steps.js';
@@ -92,7 +91,7 @@ async function destinationOf({ sources, isList, to, mount }: RestoreOptions): Pr
   }
   const path = isList ? [] : sources[0]?.names ?? [];
   const top = path.slice(0, -1);
-  if (path.length === 0) await unless(mkdir(encodePath(to)), 'EEXIST');
+  if (path.length === 0) await unless(mkdir(encodePath(to)), 'EEXIST').catch(cannot('create', to));
   if (path.length === 0 || await isDirectory(to)) return { directory: to, top };
   const rename = encodePath(basename(to));
   if (!isSafeName(rename)) throw errnoError('EINVAL', `${escapePath(to)}: invalid destination`);
@@ -192,10 +191,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   const report = new Report(recovery.err);
   const sources = withoutFailures(o, selection, report);
   const { directory, top: above, rename } = await destinationOf({ ...o, sources });
-  await using top = await Directory.open(encodePath(directory)).catch((e: unknown) => {
-    const { errno } = asScoutfsError(e);
-    throw errnoError(errno, `cannot open ${escapePath(directory)}: ${strerrorNr(errno)}`);
-  });
+  await using top = await Directory.open(encodePath(directory)).catch(cannot('open', directory));
 
   // The volume also knows the copies that were made after the snapshot.
   const { mount } = o;

@@ -10,13 +10,12 @@ import { StateFiles } from '../../archiver/catalogue/state.js';
 import type { MountedVolume } from '../../archiver/mounted_volume.js';
 import { isDirectory, unless } from '../../archiver/restore/directory.js';
 import type { Recovery } from '../../archiver/restore/recovery.js';
-import { escapePath } from '../../archiver/restore/report.js';
+import { cannot, escapePath } from '../../archiver/restore/report.js';
 import type { RestoreOptions, Source } from '../../archiver/restore/restore.js';
 import { restore } from '../../archiver/restore/restore.js';
 import { State } from '../../archiver/state.js';
 import { decodePath, encodePath, realPath } from '../../env/os/path_bytes.js';
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { strerrorNr } from '../../observe/strerror.js';
+import { errnoError } from '../../observe/errors.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { readPolicyFile } from './policy_file.js';
@@ -58,10 +57,7 @@ async function pathsOf(args: Args): Promise<string[]> {
     throw new UsageError('--files-from and --policy cannot both read standard input');
   }
   const bytes = await (list === '-' ? buffer(process.stdin) : fs.readFile(encodePath(list)))
-    .catch((e: unknown) => {
-      const { errno } = asScoutfsError(e);
-      throw errnoError(errno, `cannot read ${escapePath(list)}: ${strerrorNr(errno)}`);
-    });
+    .catch(cannot('read', list));
   if (!bytes.includes(0) && bytes.at(-1) === 0x0a) {
     throw new UsageError('--files-from needs paths that end with NUL, as from find -print0; '
       + "convert lines with tr '\\n' '\\0'");

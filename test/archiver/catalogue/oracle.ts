@@ -11,9 +11,10 @@ import type { Inode } from '../../../host/archiver/catalogue/line.js';
 import { ROOT_INO } from '../../../host/archiver/catalogue/line.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
 import { currentRecord } from '../../../host/archiver/catalogue/records.js';
-import type { Entry, Visitor } from '../../../host/archiver/catalogue/snapshot.js';
+import type { Entry } from '../../../host/archiver/catalogue/snapshot.js';
 import { Snapshot } from '../../../host/archiver/catalogue/snapshot.js';
 import { storedRange } from '../../../host/archiver/container_repack.js';
+import { childItem, stepsOf } from '../../../host/archiver/restore/steps.js';
 import type { Scratch } from '../../../host/env/scratch.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { MemoryTarget } from '../memory_target.js';
@@ -50,24 +51,18 @@ export async function snapshotOf(targets: readonly MemoryTarget[], archiveId: st
 /** Everything that a rebuild would visit, by inode number. */
 export async function namespaceOf(snapshot: Snapshot): Promise<Map<number, Found>> {
   const found = new Map<number, Found>();
-  const note = (parent: string, { name, inode }: Entry): string => {
-    const path = parent + name.toString('latin1');
-    found.set(inode.ino, { inode, paths: [...found.get(inode.ino)?.paths ?? [], path] });
-    return `${path}/`;
-  };
-  const visitor: Visitor<string> = {
-    enter: async (parent, entry) => note(parent, entry),
-    leaf: async (parent, entry) => { note(parent, entry); },
-    leave: async () => undefined,
-  };
   const visited = new InoBitmap();
   visited.add(ROOT_INO);
-  for await (const entry of snapshot.children(ROOT_INO)) {
-    await snapshot.walk('', entry, visitor, visited);
-  }
-  for await (const entry of snapshot.strays(visited)) {
-    await snapshot.walk('lost+found/', entry, visitor, visited);
-  }
+  const walk = async (prefix: string, entry: Entry): Promise<void> => {
+    for await (const { kind, item } of stepsOf(snapshot, childItem(null, entry, 0), visited)) {
+      if (kind === 'leave') continue;
+      const { inode, path } = item;
+      const paths = [...found.get(inode.ino)?.paths ?? [], prefix + (path ?? '')];
+      found.set(inode.ino, { inode, paths });
+    }
+  };
+  for await (const entry of snapshot.children(ROOT_INO)) await walk('', entry);
+  for await (const entry of snapshot.strays(visited)) await walk('lost+found/', entry);
   return found;
 }
 
