@@ -176,6 +176,20 @@ groups:
           summary: '{{ $value | humanize1024 }}B of volume {{ $labels.fsid }} has no good copy on any target'
           description: 'Reads of the affected released files fail with EIO. `scoutfs archive ls` shows them as lost.'
 
+      - alert: ScoutfsArchiveConflict
+        expr: max by (fsid) (scoutfs_archive_conflicts) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $value }} files of volume {{ $labels.fsid }} differ from their archived copies'
+          description: 'The data device may have corrupted them. Both sides are kept until `scoutfs archive resolve`; `scoutfs archive status` names the files.'
+
+      - alert: ScoutfsArchiveClockJump
+        expr: max by (fsid) (scoutfs_archive_clock_jump_seconds) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: 'The clock of a host of volume {{ $labels.fsid }} has jumped by {{ $value | humanizeDuration }}'
+          description: 'The archive manager deletes nothing because of it. Check the time on all hosts.'
+
       - alert: ScoutfsArchiveCopiesOverdue
         expr: max by (fsid) (scoutfs_archive_uncopied_bytes and scoutfs_archive_uncopied_age_seconds > scoutfs_archive_copy_delay_seconds + 3600)
         for: 5m

@@ -22,7 +22,10 @@ const TARGET_NUMBERS = ['errors', 'missingCopies', 'badCopies'] as const;
 const VOLUME_NUMBERS = [
   'ageSec', 'agents', 'archivedBytes', 'containers', 'uncopiedFiles', 'uncopiedBytes',
   'uncopiedAgeSec', 'afterSec', 'lostContainers', 'lostBytes', 'failedFiles', 'queued',
+  'conflicts', 'clockJumpSec',
 ] as const;
+/** An agent of an earlier release does not report these. */
+const VOLUME_DEFAULTS = { conflicts: 0, clockJumpSec: 0 };
 
 export type TargetReport = Record<(typeof TARGET_NUMBERS)[number], number> & {
   name: string;
@@ -100,8 +103,8 @@ export function parseReport(text: string): AgentReport {
     counters: numbersOf(fieldsOf(f['counters'], 'counters'), COUNTERS),
     stageLatency: { counts, ...numbersOf(latency, ['sumMs']) },
     targets: listOf(f['targets'], 'targets').map(targetOf),
-    volume: volume &&
-      { ...numbersOf(volume, VOLUME_NUMBERS), complete: volume['complete'] === true },
+    volume: volume && { ...numbersOf({ ...VOLUME_DEFAULTS, ...volume }, VOLUME_NUMBERS),
+      complete: volume['complete'] === true },
   };
 }
 

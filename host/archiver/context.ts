@@ -5,11 +5,12 @@
 import { createHash } from 'node:crypto';
 import type { Clock } from '../env/clock.js';
 import type { Random } from '../env/random.js';
-import { ScoutfsError } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
 import type { CatalogueDeps } from './catalogue/catalogue.js';
-import { Catalogue, NOT_OWNER } from './catalogue/catalogue.js';
+import { Catalogue } from './catalogue/catalogue.js';
 import { CONTAINER_BYTES_MAX, SEGMENT_BYTES } from './container.js';
+import type { Uptime } from './elapsed.js';
+import { Mender } from './mender.js';
 import type { FileFacts, Placement, Policy, TargetSpec } from './policy.js';
 import { compileRules } from './policy.js';
 import { parsePolicy } from './policy_parser.js';
@@ -63,6 +64,8 @@ export interface Effects {
   openTarget(spec: TargetSpec): Target;
   /** Identifies this process in `status`. */
   process: { host: string; pid: number };
+  /** Counts towards `keep`. By default only the time within this process does. */
+  uptime?: () => Uptime;
   tuning?: Partial<Tuning>;
   catalogue?: Pick<CatalogueDeps, 'limits' | 'baseIntervalMs'>;
 }
@@ -79,6 +82,8 @@ export class Context implements AsyncDisposable {
   readonly place: (file: FileFacts) => Placement;
   readonly targets: TargetPool;
   readonly catalogue: Catalogue;
+  readonly mender: Mender;
+  readonly uptime: () => Uptime;
   readonly stop: Stop;
   /** How often this process is reading each inode; see `readRange`. */
   readonly reading = new Map<bigint, number>();
@@ -94,8 +99,12 @@ export class Context implements AsyncDisposable {
     this.place = compileRules(this.policy);
     this.targets = new TargetPool(this.policy.targets, (spec) => effects.openTarget(spec),
       archive.id, clock, log);
-    this.catalogue = new Catalogue({ volume, clock, random, log, archiveId: archive.id,
+    const { host, pid } = effects.process;
+    const uptime = effects.uptime ?? (() => ({ boot: `${host}:${pid}`, ms: clock.monotonicMs() }));
+    this.uptime = uptime;
+    this.catalogue = new Catalogue({ volume, clock, random, log, uptime, archiveId: archive.id,
       targets: this.targets.all.map((target) => target.io), ...effects.catalogue });
+    this.mender = new Mender(this);
     this.stop = new Stop(clock);
     this.stop.onStop(() => { this.targets.close(); });
   }
@@ -116,9 +125,8 @@ export class Context implements AsyncDisposable {
   }
 
   /** Call it before every write, delete and release. @throws NOT_OWNER */
-  async checkOwner(): Promise<void> {
-    const { owned, reason } = await this.catalogue.ownership();
-    if (!owned) throw new ScoutfsError(NOT_OWNER, 'EPERM', { message: reason });
+  checkOwner(): Promise<void> {
+    return this.catalogue.checkOwner();
   }
 
   /** Stops the context if the volume has another policy by now. @throws the stop error */

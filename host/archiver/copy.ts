@@ -4,16 +4,18 @@
  * Order of the steps for a container
  *   1. create the ledger; upload and confirm the objects (`objects.ts`)
  *   2. for each unchanged file, set the references and then the record
- *   3. remove that file's earlier records
+ *   3. remove that file's earlier records, if the new one has all its copies
  *   4. mark the ledger `done`
  *
  * Invariants
  *   - a file gets a record only if its version and `dataSeq` were the same before and after it was
  *     read, and that `dataSeq` was committed: any later write then has a higher `dataSeq`
  *   - a file gets a record only if every segment has a confirmed copy on at least one target
+ *   - a record with other bytes never replaces one of the same data; that is a conflict
  */
 import { timestampOf } from '../archive/file.js';
 import { errnoError } from '../observe/errors.js';
+import { differsFrom, markConflict } from './conflict.js';
 import type { Member, Placed } from './container.js';
 import { ContainerWriter, segmentPath } from './container.js';
 import type { StoredCopy } from './container_repack.js';
@@ -21,13 +23,13 @@ import type { Context } from './context.js';
 import type { FileView, LedgerCache } from './inspect.js';
 import { markFailed, protectionOf, readRange } from './inspect.js';
 import {
-  DONE, REPAIR, createLedgerFile, ledgerPath, newContainerId, wantName,
+  DONE, REPAIR, createLedgerFile, lackingTargets, ledgerPath, newContainerId, wantName,
 } from './ledger.js';
 import { requestRepair, setFact, upload } from './objects.js';
 import type { OpenFiles } from './open_files.js';
 import type { FileRecord, RecordId, Segment } from './record.js';
 import {
-  FAILED, SEGMENTS_MAX, compareRecordIds, createRecord, readRecords, recordName, removeReferences,
+  FAILED, SEGMENTS_MAX, createRecord, removeRecordsBefore, removeReferences, setReferences,
 } from './record.js';
 import { encodeJson } from './stored.js';
 import { withSlots } from './target_pool.js';
@@ -46,6 +48,9 @@ export interface Candidate extends RecordId {
   path: Buffer;
   size: number;
   dataSeq: bigint;
+  mtimeNs: bigint;
+  /** An unusable record of the same data, with which the new copy must agree. */
+  earlier: FileRecord | null;
   /** false when the file is all hole */
   hasData: boolean;
   copies: readonly string[];
@@ -65,41 +70,47 @@ interface Part extends Range {
   stored?: number;
   /** Set once the range is in a confirmed container. */
   segment?: Segment;
-}
-
-/** Removes the records before `id`. The caller saw the file fully online at `id.version`. */
-async function removeRecordsBefore(file: Inode, id: RecordId): Promise<void> {
-  for (const record of await readRecords(file)) {
-    if (compareRecordIds(record, id) >= 0) continue;
-    await removeReferences(file, record);
-    await file.removeXattr(recordName(record));
-  }
+  /** Every target of the rule has that container. */
+  isComplete?: boolean;
 }
 
 /**
- * Decides whether a file needs a copy. If its containers only lack a target, or it needs no copy
- * any more, this function does what is necessary itself.
+ * obsolete     the file needs no copy any more, so its records can go once it has rested: a file
+ *              that is being overwritten is empty for a moment
+ * unrecorded   it has offline data and no record of that
+ */
+export type Plan = Candidate | 'obsolete' | 'unrecorded' | null;
+
+/** Removes the records of an `obsolete` file. */
+export function removeObsolete(file: Inode, { stat }: FileView): Promise<void> {
+  return removeRecordsBefore(file, { version: stat.dataVersion, generation: 0 });
+}
+
+/**
+ * Decides whether a file needs a copy. If its containers only lack a target, this function requests
+ * that itself.
  */
 export async function planCopy(ctx: Context, file: Inode, view: FileView, ledgers: LedgerCache):
-Promise<Candidate | null> {
+Promise<Plan> {
   const { stat, record, placement } = view;
   const isOnline = stat.offlineBlocks === 0;
   const isCurrent = record?.version === stat.dataVersion;
+  if (!isOnline && record === null) return 'unrecorded';
+  // A repair of the volume can drop a reference. The file is then visited again.
+  if (!isOnline && record !== null && await setReferences(file, [record], view.names)) return null;
   if (placement.copies.length === 0 || stat.size === 0) {
-    if (isOnline && view.records.some((r) => r.version < stat.dataVersion)) {
-      await removeRecordsBefore(file, { version: stat.dataVersion, generation: 0 });
-    }
-    return null;
+    return isOnline && view.records.some((r) => r.version < stat.dataVersion) ? 'obsolete' : null;
   }
   if (isCurrent || !isOnline) {
     const { unusable, lacking } = await protectionOf(ctx, view, ledgers);
     for (const { ledger, targets } of lacking) {
-      if (ledger.repair && targets.every((name) => ledger.wants.includes(name))) continue;
+      const requested = ledger.repair ? lackingTargets(ctx.policy, ledger) : [];
+      if (targets.every((name) => requested.includes(name))) continue;
       await requestRepair(ctx, ledger.id, targets);
       ledgers.forget(ledger.id);
     }
-    // An agent that was killed after step 2 leaves earlier records behind.
-    if (unusable === null && isOnline && record !== null && view.records.length > 1) {
+    // Earlier records are left while a copy was lacking, or by an agent that was killed.
+    if (unusable === null && lacking.length === 0 && isCurrent && view.records.length > 1) {
       await removeRecordsBefore(file, record);
     }
     if (unusable === null || !isOnline) return null;
@@ -108,7 +119,8 @@ Promise<Candidate | null> {
   return {
     ino: view.ino, path: view.paths[0] as Buffer, size: stat.size, version: stat.dataVersion,
     generation: isCurrent ? record.generation + 1 : 0, dataSeq: stat.dataSeq,
-    hasData: stat.onlineBlocks > 0, copies: placement.copies,
+    mtimeNs: view.posix.mtimeNs, earlier: record, hasData: stat.onlineBlocks > 0,
+    copies: placement.copies,
     hasLeftovers: view.records.length > 0 || view.failure !== null,
   };
 }
@@ -161,8 +173,8 @@ class Copier {
   async copyPacked(files: readonly Candidate[]): Promise<void> {
     const parts = files.map((file): Part => ({ file, offset: 0, length: file.size }));
     const id = await this.writeContainer(parts);
-    await forEachLimit(parts, this.ctx.tuning.fileParallel, async ({ file, segment }) => {
-      if (segment !== undefined) await this.record(file, [segment]);
+    await forEachLimit(parts, this.ctx.tuning.fileParallel, async (part) => {
+      if (part.segment !== undefined) await this.record(part.file, [part]);
     });
     await this.markDone(id);
     await this.files.close(files.map((file) => file.ino));
@@ -187,7 +199,7 @@ class Copier {
       if (isComplete) ids.push(await this.writeContainer([part]));
       isComplete &&= part.segment !== undefined;
     });
-    if (isComplete) await this.record(c, parts.flatMap((part) => part.segment ?? []));
+    if (isComplete) await this.record(c, parts);
     for (const id of ids) await this.markDone(id);
   }
 
@@ -215,7 +227,8 @@ class Copier {
         return id;
       }
       if (confirmed.length < copies.length) await setFact(ctx, ledger, REPAIR);
-      for (const [part, segment] of placed) part.segment = segment;
+      const isComplete = confirmed.length === copies.length;
+      for (const [part, segment] of placed) Object.assign(part, { segment, isComplete });
       return id;
     });
   }
@@ -283,25 +296,38 @@ class Copier {
     }
   }
 
-  private async record(c: Candidate, segments: Segment[]): Promise<void> {
-    const { version, generation, size, dataSeq } = c;
-    const record: FileRecord = { version, generation, size, dataSeq, segments };
+  private async record(c: Candidate, parts: readonly Part[]): Promise<void> {
+    const { version, generation, size, dataSeq, mtimeNs, earlier } = c;
+    const segments = parts.flatMap((part) => part.segment ?? []);
+    const record: FileRecord = { version, generation, size, dataSeq, mtimeNs, segments };
     try {
       await this.files.use(c.ino, async (file) => {
+        if (earlier !== null && await this.disagrees(file, record, earlier)) {
+          await markConflict(this.ctx, file, earlier);
+        }
         if (!await createRecord(file, record)) {
           // Another agent was faster. No record names our containers.
-          await removeReferences(file, record);
+          await removeReferences(file, record, []);
           return;
         }
         this.ctx.stats.counters.copiedFiles++;
         this.ctx.stats.counters.copiedBytes += segments.reduce((sum, s) => sum + s.length, 0);
         if (!c.hasLeftovers) return;
-        await removeRecordsBefore(file, record);
+        await removeRecordsBefore(file, record, parts.every((part) => part.isComplete));
         await file.removeXattr(FAILED);
       });
     } catch (e) {
       await markFailed(this.ctx, c.ino, 'copy', e);
     }
+  }
+
+  private async disagrees(file: Inode, record: FileRecord, earlier: FileRecord): Promise<boolean> {
+    const textOf = ({ segments }: FileRecord, key: 'length' | 'sha256'): string =>
+      segments.map((s) => `${s.offset} ${s[key]}`).join();
+    if (textOf(record, 'length') !== textOf(earlier, 'length')) {
+      return differsFrom(this.ctx, file, earlier);
+    }
+    return textOf(record, 'sha256') !== textOf(earlier, 'sha256');
   }
 
   private async markDone(id: bigint | null): Promise<void> {

@@ -137,14 +137,15 @@ export async function protectionOf(ctx: Pick<Context, 'policy'>, view: FileView,
     const id = segment.container;
     if (!view.names.includes(referenceName(id))) return unusable(`no reference to container ${id}`);
     const ledger = await ledgers.get(id);
-    if (ledger?.dead !== null) return unusable(`container ${id} was removed`);
+    if (ledger === null) return unusable(`container ${id} has no ledger`);
+    // The mark is final, so online data is copied again. References protect what is offline.
+    if (ledger.dead !== null && view.stat.onlineBlocks > 0) {
+      return unusable(`container ${id} was removed`);
+    }
     const good = ledger.copies.filter((c) => isGood(c) && configured.includes(c.target));
     const present = good.filter((c) => holds(c, segment)).map((c) => c.target);
     const targets = view.placement.copies.filter((name) => !present.includes(name));
-    // Healing works on whole containers, so it cannot fill a gap.
-    if (present.length === 0 || good.some((c) => targets.includes(c.target))) {
-      return unusable(`container ${id} has no good copy`);
-    }
+    if (present.length === 0) return unusable(`container ${id} has no good copy`);
     result.present = result.present.filter((name) => present.includes(name));
     if (targets.length > 0) result.lacking.push({ ledger, targets });
   }
@@ -163,18 +164,21 @@ export interface MarkOptions {
   once?: boolean;
   /** This record does not match the file's contents. */
   invalid?: FileRecord;
+  /** The caller has logged the reason. */
+  isLogged?: boolean;
 }
 
 /** Logs why a step failed for a file, and marks the file for the hourly retry. */
-export async function markFailed(ctx: Context, ino: bigint, step: 'copy' | 'release' | 'stage',
-  why: unknown, { once = step === 'stage', invalid }: MarkOptions = {}): Promise<void> {
+export async function markFailed(ctx: Context, ino: bigint,
+  step: 'copy' | 'release' | 'stage' | 'verify', why: unknown,
+  { once = step === 'stage', invalid, isLogged = false }: MarkOptions = {}): Promise<void> {
   if (isFatal(why)) throw why;
   ctx.stop.check();
   // The file was deleted or changed meanwhile.
   if (asScoutfsError(why).errno === 'ESTALE') return;
   const reason = asScoutfsError(why).message.slice(0, REASON_CHARS_MAX);
   ctx.stats.counters.failedFiles++;
-  ctx.log.warn(`cannot ${step} ${await describeFile(ctx.volume, ino)}: ${reason}`);
+  if (!isLogged) ctx.log.warn(`cannot ${step} ${await describeFile(ctx.volume, ino)}: ${reason}`);
   try {
     await using file = await ctx.volume.open(ino);
     if (file?.posix.type !== 'file') return;

@@ -1,8 +1,10 @@
 /**
- * Ledgers: one empty file per container, `.scoutfs-archive/containers/XX/ID`, whose xattrs list
- * the container's objects on the targets.
+ * Ledgers: one file without data per container, `.scoutfs-archive/containers/XX/ID`, whose xattrs
+ * list the container's objects on the targets.
  *
- *   arc.want.TARGET       {}                  the target should have a copy
+ *   arc.want.TARGET       {since?}            the target should have a copy; `since` if it was
+ *                                             added later, for some of the members
+ *   arc.more.TARGET       {since}             a member may be in none of the target's copies
  *   arc.put.TARGET:KEY    {since}             an upload was started
  *   arc.copy.TARGET:KEY   {size,sha256,gaps,cold,written,verified}    the upload was confirmed
  *   arc.bad.TARGET:KEY    {since,reason}      the object is missing or corrupt
@@ -18,7 +20,9 @@
  *   - `old` and `dead` are final: such objects are still read, but never permit a release
  */
 import type { Random } from '../env/random.js';
+import { asScoutfsError } from '../observe/errors.js';
 import type { Gap } from './container_repack.js';
+import type { Policy } from './policy.js';
 import {
   ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, listOf, sha256Of, textOf, u64Of,
 } from './stored.js';
@@ -34,6 +38,7 @@ export const REPAIR = `${ARC_SEARCHABLE}repair`;
 const ID_RANDOM_BITS = 20n;
 const OBJECT_XATTR = /^scoutfs\.hide\.arc\.(put|copy|bad|old)\.(.+):([^:]+)$/s;
 const WANT = `${ARC}want.`;
+const MORE = `${ARC}more.`;
 
 export interface ObjectId {
   target: string;
@@ -70,6 +75,10 @@ export interface Copy extends ObjectId, CopyInfo {
 export interface Ledger {
   id: bigint;
   wants: string[];
+  /** Those of `wants` that the container was not written for. */
+  added: string[];
+  /** Targets whose copies lack a member that belongs there. */
+  more: string[];
   copies: Copy[];
   uploads: (ObjectId & { since: number })[];
   /** includes abandoned uploads, which have no copy */
@@ -110,6 +119,10 @@ export function wantName(target: string): string {
   return WANT + target;
 }
 
+export function moreName(target: string): string {
+  return MORE + target;
+}
+
 export function objectName(fact: 'put' | 'copy' | 'bad' | 'old', o: ObjectId): string {
   return `${ARC}${fact}.${o.target}:${o.key}`;
 }
@@ -147,11 +160,15 @@ export function decodeLedger(id: bigint, xattrs: ReadonlyMap<string, Uint8Array>
     return value === undefined ? null : decode(decodeJson(value, what), what);
   };
   const ledger: Ledger = {
-    id, wants: [], copies: [], uploads: [], old: [], done: xattrs.has(DONE),
+    id, wants: [], added: [], more: [], copies: [], uploads: [], old: [], done: xattrs.has(DONE),
     dead: get(DEAD, retiredOf), repair: xattrs.has(REPAIR),
   };
   for (const [name, value] of xattrs) {
-    if (name.startsWith(WANT)) ledger.wants.push(name.slice(WANT.length));
+    if (name.startsWith(MORE)) ledger.more.push(name.slice(MORE.length));
+    if (name.startsWith(WANT)) {
+      ledger.wants.push(name.slice(WANT.length));
+      if ('since' in decodeJson(value, what)) ledger.added.push(name.slice(WANT.length));
+    }
     const [, fact, target, key] = OBJECT_XATTR.exec(name) ?? [];
     if (target === undefined || key === undefined) continue;
     const o = { target, key };
@@ -185,10 +202,15 @@ export async function readLedger(volume: Volume, id: bigint): Promise<Ledger | n
   return file === null ? null : await readLedgerOf(file, id);
 }
 
-/** Creates an empty ledger file. @returns false when it exists */
+/** Creates a ledger without facts. @returns false when it exists */
 export async function createLedgerFile(volume: Volume, id: bigint): Promise<boolean> {
-  await volume.create(ledgerDir(id), 'directory');
-  return volume.create(ledgerPath(id), 'file');
+  await volume.create(ledgerDir(id), 'directory').catch(async (e: unknown) => {
+    if (asScoutfsError(e).errno !== 'ENOENT') throw e;
+    for (const dir of [CONTAINERS_DIR, ledgerDir(id)]) await volume.create(dir, 'directory');
+  });
+  if (!await volume.create(ledgerPath(id), 'file')) return false;
+  await volume.pad(ledgerPath(id));
+  return true;
 }
 
 /** The IDs of all containers. */
@@ -206,4 +228,22 @@ export async function* ledgerIds(volume: Volume): AsyncGenerator<bigint, void, u
 /** Whether a copy counts towards the policy. */
 export function isGood(copy: Copy): boolean {
   return copy.bad === null && copy.old === null;
+}
+
+/** Whether no file needs the container. */
+export function isUnused({ dead }: Ledger): boolean {
+  return dead !== null && dead.needed !== true;
+}
+
+/** The targets of the policy that should have members of a container, and may lack some. */
+export function lackingTargets(policy: Pick<Policy, 'targets'>, ledger: Ledger): string[] {
+  if (isUnused(ledger)) return [];
+  return policy.targets.map((target) => target.name).filter((name) => {
+    const copies = ledger.copies.filter((c) => c.target === name && c.old === null);
+    if (!ledger.wants.includes(name) || copies.some((c) => isGood(c) && c.gaps.length === 0)) {
+      return false;
+    }
+    // Copies with gaps can hold different members.
+    return copies.length === 0 || !copies.every(isGood) || ledger.more.includes(name);
+  });
 }

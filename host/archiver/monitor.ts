@@ -142,6 +142,7 @@ function volumeReport({ status, ctx, atMs }: Reading, monotonicMs: number): Volu
     uncopiedFiles: uncopied.files, uncopiedBytes: uncopied.bytes, complete: uncopied.complete,
     uncopiedAgeSec: uncopied.oldestAgeMs / SECOND_MS, afterSec: ctx.policy.afterMs / SECOND_MS,
     lostContainers: lost.containers, lostBytes: lost.bytes, failedFiles: status.failed.files,
-    queued: status.queued,
+    queued: status.queued, conflicts: status.conflicts.files,
+    clockJumpSec: Math.abs(status.clockJump?.byMs ?? 0) / SECOND_MS,
   };
 }

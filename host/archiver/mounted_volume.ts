@@ -15,6 +15,7 @@ import type { Filesystem } from '../archive/filesystem.js';
 import { WAIT_OPS, openFilesystem } from '../archive/filesystem.js';
 import type { QuotaRule } from '../archive/quota.js';
 import { afterSeq } from '../archive/seq_index.js';
+import { dropCachedPages } from '../env/archive_io.js';
 import type { MountRoot } from '../env/os/mount_root.js';
 import { findMountRoot } from '../env/os/mount_root.js';
 import { watchWaiterSignal } from '../env/os/waiter_signal.js';
@@ -22,8 +23,8 @@ import { ScoutfsError, asScoutfsError, assert, errnoError } from '../observe/err
 import { mountIdent } from '../observe/log.js';
 import { Semaphore } from './tasks.js';
 import type {
-  DirEntry, Extent, Inode, InodeStat, Position, PosixStat, Space, TempFile, Volume, VolumeStat,
-  Waiter,
+  DirEntry, Extent, Inode, InodeStat, Link, Position, PosixStat, Space, TempFile, Volume,
+  VolumeStat, Waiter,
 } from './volume.js';
 import { BLOCK_BYTES, INO_MAX, MOUNT_GONE } from './volume.js';
 
@@ -139,6 +140,11 @@ export class MountedInode implements Inode {
     return this.with('scan', (file) => listed(file.hiddenXattrs(), (n) => n.toString('latin1')));
   }
 
+  async *eachHiddenXattrName(): AsyncGenerator<string> {
+    const file = await this.with('scan', (open) => Promise.resolve(open));
+    yield* mapped(file.hiddenXattrs(), (name) => name.toString('latin1'));
+  }
+
   getXattr(name: string): Promise<Buffer | null> {
     return this.with('scan', (file) => file.getXattr(bytesOf(name)));
   }
@@ -166,6 +172,14 @@ export class MountedInode implements Inode {
   async read(offset: number, length: number): Promise<Uint8Array> {
     const pieces = await this.mayBlock((file) => listed(file.read(offset, length), (p) => p));
     return pieces.length === 1 ? pieces[0] as Uint8Array : Buffer.concat(pieces);
+  }
+
+  sync(): Promise<void> {
+    return this.mayBlock((file) => file.sync());
+  }
+
+  dropCache(): Promise<void> {
+    return this.mayBlock((file) => dropCachedPages(file.fd));
   }
 
   extents(): Promise<Extent[]> {
@@ -317,8 +331,9 @@ export class MountedVolume implements Volume, AsyncDisposable {
     return paths;
   }
 
-  links(ino: bigint): Promise<{ dirIno: bigint; name: Buffer }[]> {
-    return listed(this.fs.referringEntries(ino), ({ dirIno, name }) => ({ dirIno, name }));
+  links(ino: bigint): Promise<Link[]> {
+    return listed(this.fs.referringEntries(ino),
+      ({ dirIno, dirPos, name }) => ({ dirIno, position: dirPos, name }));
   }
 
   allocatedInos(start: bigint): Promise<bigint[]> {
@@ -332,6 +347,10 @@ export class MountedVolume implements Volume, AsyncDisposable {
     } catch (e) {
       return isErrno(e, 'EEXIST') ? false : rethrow(e);
     }
+  }
+
+  async pad(path: string): Promise<void> {
+    await this.root.setSize(path, 1).catch((e: unknown) => isErrno(e, 'ENOENT') || rethrow(e));
   }
 
   async unlink(path: string): Promise<void> {

@@ -13,7 +13,7 @@ import type { StoredCopy } from './container_repack.js';
 import type { Context } from './context.js';
 import type { Copy, CopyInfo, ObjectId } from './ledger.js';
 import {
-  REPAIR, encodeCopy, ledgerPath, newContainerKey, objectName, wantName,
+  REPAIR, encodeCopy, ledgerPath, moreName, newContainerKey, objectName, wantName,
 } from './ledger.js';
 import { encodeJson } from './stored.js';
 import type { HeldTarget, PooledTarget } from './target_pool.js';
@@ -22,6 +22,8 @@ import { failureOf } from './targets/target.js';
 import type { Inode } from './volume.js';
 
 const MISMATCH = 'ARCHIVE_MISMATCH';
+
+export type Verdict = 'good' | 'bad' | 'unreachable';
 
 /** What the source of an upload reports about its stream. */
 export type Written = StoredCopy & Pick<CopyInfo, 'packedFiles'>;
@@ -148,12 +150,15 @@ export async function upload(ctx: Context, ledger: Inode, id: bigint,
   return confirmed;
 }
 
-/** Requests that the keeper give a container a good copy on each of these targets. */
+/** Requests that the keeper give each of these targets the members that belong there. */
 export async function requestRepair(ctx: Context, id: bigint, targets: readonly string[]):
 Promise<void> {
   await using ledger = await ctx.volume.openPath(ledgerPath(id));
   if (ledger === null) return;
-  for (const name of targets) await ledger.setXattr(wantName(name), encodeJson({}), 'create');
+  for (const name of targets) {
+    await setFact(ctx, ledger, wantName(name));
+    await setFact(ctx, ledger, moreName(name));
+  }
   await setFact(ctx, ledger, REPAIR);
 }
 
@@ -171,4 +176,24 @@ export async function markBad(ctx: Context, id: bigint, copy: Copy, why: unknown
     ctx.log.error(`bad copy: ${reason}`);
   }
   await setFact(ctx, ledger, REPAIR);
+}
+
+/** Asks a target whether it has a copy with its size, and marks the copy if it has not. */
+export async function probeCopy(ctx: Context, id: bigint, copy: Copy): Promise<Verdict> {
+  const target = ctx.targets.find(copy.target);
+  if (target?.isWorthTrying('read') !== true) return 'unreachable';
+  try {
+    const { size } = await target.io.stat(copy.key);
+    if (size !== copy.size) throw mismatch(copy, 'has the wrong size');
+    return 'good';
+  } catch (e) {
+    ctx.stop.check();
+    if (isBadObject(e)) {
+      await markBad(ctx, id, copy, e);
+      return 'bad';
+    }
+    if (failureOf(e) === null) throw e;
+    target.failed('read', e);
+    return 'unreachable';
+  }
 }

@@ -11,6 +11,7 @@
  *   - a record is removed only when a later one exists, or the file was seen online at a later
  *     version. Copying the same version again, because its copies were lost or its bytes changed,
  *     creates the next generation. A concurrent release thus never leaves a file without a record.
+ *   - a record that `CONFLICT` names is never removed
  *   - a container holds at most one segment of a file
  */
 import { isQuotaXattr } from './quota/accounts.js';
@@ -21,6 +22,8 @@ import type { Inode, InodeStat } from './volume.js';
 
 /** First number of the totals that references add up to: "arc" in ASCII. */
 export const TOTALS_ID = 6386275n;
+/** Earlier records that a file keeps while its latest one lacks a copy. */
+const EARLIER_MAX = 3;
 /** More would not fit into one xattr value. */
 export const SEGMENTS_MAX = 400;
 /** Why the last copy or stage failed: {"step","reason","at"}. */
@@ -157,14 +160,52 @@ export function recordFor(records: readonly FileRecord[],
     ?? records.find((r) => r.version < stat.dataVersion && r.dataSeq === stat.dataSeq) ?? null;
 }
 
-/** Sets the references, then the record. @returns false when that record exists already */
-export async function createRecord(file: Inode, record: FileRecord): Promise<boolean> {
-  for (const s of record.segments) {
+export async function readConflict(file: Inode): Promise<Conflict | null> {
+  const value = await file.getXattr(CONFLICT);
+  return value && decodeConflict(value);
+}
+
+/** Sets the references of records, except those in `names`. @returns whether it has set any */
+export async function setReferences(file: Inode, records: readonly FileRecord[],
+  names: readonly string[] = []): Promise<boolean> {
+  const lacking = records.flatMap((record) => record.segments)
+    .filter((s) => !names.includes(referenceName(s.container)));
+  for (const s of lacking) {
     await file.setXattr(referenceName(s.container), Buffer.from(String(s.length)));
   }
+  return lacking.length > 0;
+}
+
+/** Sets the references, then the record. @returns false when that record exists already */
+export async function createRecord(file: Inode, record: FileRecord): Promise<boolean> {
+  await setReferences(file, [record]);
   return file.setXattr(recordName(record), encodeRecord(record), 'create');
 }
 
-export async function removeReferences(file: Inode, record: FileRecord): Promise<void> {
-  for (const s of record.segments) await file.removeXattr(referenceName(s.container));
+/** @param others the records that stay; a resolved conflict leaves two with the same containers */
+export async function removeReferences(file: Inode, record: FileRecord,
+  others: readonly FileRecord[]): Promise<void> {
+  const used = new Set(others.flatMap(({ segments }) => segments.map((s) => s.container)));
+  for (const { container } of record.segments) {
+    if (!used.has(container)) await file.removeXattr(referenceName(container));
+  }
+}
+
+/**
+ * Removes the records before `id`, which the caller saw as the file's current or online version.
+ * @param isComplete false while `id` lacks a copy. The oldest record, which had all of them, and
+ *   the latest few then stay.
+ */
+export async function removeRecordsBefore(file: Inode, id: RecordId, isComplete = true):
+Promise<void> {
+  const records = await readRecords(file);
+  // Read second: the mark names a record before the next one exists.
+  const kept = (await readConflict(file))?.kept ?? [];
+  const earlier =
+    records.filter((r) => compareRecordIds(r, id) < 0 && !kept.includes(recordName(r)));
+  const obsolete = isComplete ? earlier : earlier.slice(EARLIER_MAX - 1, -1);
+  for (const record of obsolete) {
+    await removeReferences(file, record, records.filter((r) => !obsolete.includes(r)));
+    await file.removeXattr(recordName(record));
+  }
 }

@@ -3,32 +3,27 @@
  *
  * Invariant: blocks are released only if
  *   - every target of the file's rule has a confirmed, good copy of them
- *   - their SHA-256, computed now, equals that of the copy. The data version is not enough: an
- *     overwrite before a crash, and STAGE by the file's owner, change bytes and keep the version.
- *   - the catalogue has the file as it is now, so that the targets alone can bring it back
+ *   - the targets have just shown that, and have the file in their catalogue, so that any one of
+ *     them can bring it back (`release_evidence.ts`)
+ *   - their SHA-256, computed now, equals that of the copy. The data version is not enough
+ *     (`conflict.ts`).
  */
-import { createHash } from 'node:crypto';
-import { asScoutfsError, errnoError } from '../observe/errors.js';
+import { asScoutfsError } from '../observe/errors.js';
+import { DIFFERS, hasDataOutside, matches, reportConflict } from './conflict.js';
 import type { Context } from './context.js';
 import { STAGE_REQUESTED } from './gateway.js';
 import type { FileView, LedgerCache } from './inspect.js';
-import { inspect, markFailed, protectionOf, readRange } from './inspect.js';
+import { inspect, markFailed, protectionOf } from './inspect.js';
 import type { FileRecord, Segment } from './record.js';
+import type { Evidence, Objection } from './release_evidence.js';
 import type { Stager } from './stage.js';
-import { clip, uncovered } from './stage_plan.js';
-import type { Extent, Inode } from './volume.js';
+import { clip } from './stage_plan.js';
+import type { Inode } from './volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from './volume.js';
 
-export interface Coverage {
-  covers(ino: bigint, metaSeq: bigint): boolean;
-}
+export type ReleaseResult = { outcome: 'released'; bytes: number } | Objection;
 
-export type ReleaseResult =
-  | { outcome: 'released'; bytes: number }
-  /** `uncatalogued` goes away with the next catalogue part. */
-  | { outcome: 'refused' | 'uncatalogued'; reason: string };
-
-/** Why a file must stay online; null if only hash and catalogue remain to be checked. */
+/** Why a file must stay online; null if only hash and targets remain to be checked. */
 export async function whyNotReleasable(ctx: Context, view: FileView, ledgers: LedgerCache):
 Promise<string | null> {
   if (view.placement.copies.length === 0) return 'the policy makes no copy of it';
@@ -38,27 +33,6 @@ Promise<string | null> {
   const { unusable, lacking } = await protectionOf(ctx, view, ledgers);
   const missing = new Set(lacking.flatMap((l) => l.targets));
   return unusable ?? (missing.size === 0 ? null : `it has no copy on ${[...missing].join(', ')}`);
-}
-
-async function matches(ctx: Context, file: Inode, segment: Segment): Promise<boolean> {
-  const hash = createHash('sha256');
-  for await (const chunk of readRange(ctx, file, segment.offset, segment.length)) {
-    hash.update(chunk);
-  }
-  return hash.digest('hex') === segment.sha256;
-}
-
-/** The record states that everything outside its segments is zero. */
-async function hasDataOutside(ctx: Context, file: Inode, record: FileRecord,
-  extents: readonly Extent[]): Promise<boolean> {
-  for (const range of uncovered(record.segments, record.size)) {
-    for (const { offset, length } of clip(extents, 'online', range)) {
-      for await (const chunk of readRange(ctx, file, offset, length)) {
-        if (chunk.some((byte) => byte !== 0)) return true;
-      }
-    }
-  }
-  return false;
 }
 
 /** @returns the online segments, or null when the file differs from its record */
@@ -81,27 +55,26 @@ async function checkedSegments(ctx: Context, stager: Stager, file: Inode, view: 
   return online;
 }
 
-async function releaseOpen(ctx: Context, stager: Stager, file: Inode, ledgers: LedgerCache,
-  coverage: Coverage): Promise<ReleaseResult> {
+async function releaseOpen(ctx: Context, stager: Stager, file: Inode, evidence: Evidence):
+Promise<ReleaseResult> {
   const view = await inspect(ctx, file);
   if (view === null) return { outcome: 'refused', reason: 'it is not a regular file with a name' };
   if (view.stat.onlineBlocks === 0) return { outcome: 'released', bytes: 0 };
   // A mark moves the file in the index, so it must not be tried again at once.
   if (view.failure?.step === 'release') return { outcome: 'refused', reason: view.failure.reason };
-  const reason = await whyNotReleasable(ctx, view, ledgers);
+  const reason = await whyNotReleasable(ctx, view, evidence.ledgers);
   if (reason !== null) return { outcome: 'refused', reason };
-  if (!coverage.covers(view.ino, view.stat.metaSeq)) {
-    return { outcome: 'uncatalogued', reason: 'the catalogue does not have its last change yet' };
-  }
   const record = view.record as FileRecord;
+  const early = await evidence.check(view, record.segments);
+  if (early !== null) return early;
   const segments = await checkedSegments(ctx, stager, file, view, record);
   if (segments === null) {
-    if ((await file.stat()).dataVersion !== record.version) throw errnoError('ESTALE');
-    const differs = errnoError('EUCLEAN', 'its contents differ from its copy; copying it again');
-    await markFailed(ctx, view.ino, 'release', differs, { invalid: record });
-    await stager.stageFiles([view.ino]);
-    return { outcome: 'refused', reason: differs.message };
+    await reportConflict(ctx, stager, file, record, 'release');
+    return { outcome: 'refused', reason: DIFFERS };
   }
+  // This asks the targets again only if hashing has taken long.
+  const late = await evidence.check(view, segments);
+  if (late !== null) return late;
   let bytes = 0;
   for (const { offset, length } of segments) {
     await file.release(offset, roundUpToBlock(length), record.version);
@@ -113,13 +86,13 @@ async function releaseOpen(ctx: Context, stager: Stager, file: Inode, ledgers: L
   return { outcome: 'released', bytes };
 }
 
-/** The caller has checked ownership and policy. A file that fails is marked. */
-export async function releaseFile(ctx: Context, stager: Stager, ino: bigint, ledgers: LedgerCache,
-  coverage: Coverage): Promise<ReleaseResult> {
+/** A file that fails is marked. */
+export async function releaseFile(ctx: Context, stager: Stager, ino: bigint, evidence: Evidence):
+Promise<ReleaseResult> {
   try {
     await using file = await ctx.volume.open(ino);
     if (file === null) return { outcome: 'refused', reason: 'it was deleted' };
-    return await releaseOpen(ctx, stager, file, ledgers, coverage);
+    return await releaseOpen(ctx, stager, file, evidence);
   } catch (e) {
     const { errno, message } = asScoutfsError(e);
     if (errno === 'ESTALE') return { outcome: 'refused', reason: 'it was changed meanwhile' };

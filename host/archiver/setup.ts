@@ -12,9 +12,11 @@ import { asScoutfsError, errnoError } from '../observe/errors.js';
 import type { Context, Effects } from './context.js';
 import { describeFile, holds } from './inspect.js';
 import { membersOf } from './keeper/members.js';
+import type { Copy } from './ledger.js';
 import {
-  isGood, ledgerIds, ledgerPath, objectName, readLedger, readLedgerOf, wantName,
+  isGood, ledgerIds, ledgerPath, moreName, objectName, readLedger, readLedgerOf, wantName,
 } from './ledger.js';
+import { probeCopy } from './objects.js';
 import type { Policy, TargetSpec } from './policy.js';
 import { parsePolicy } from './policy_parser.js';
 import { NOT_INITIALIZED, State } from './state.js';
@@ -59,7 +61,8 @@ Promise<void> {
     const owner = await withTarget(effects, spec, readMarker);
     if (owner === null || owner === id) continue;
     throw errnoError('EEXIST', `target ${spec.name} holds another archive (${owner}): give this `
-      + "one its own directory or prefix, or recover that one with 'scoutfs archive rebuild'");
+      + "one its own directory or prefix, or recover that one with 'scoutfs archive rebuild' "
+      + "(with 'scoutfs archive adopt POLICY' if it is this volume's)");
   }
 }
 
@@ -104,25 +107,30 @@ export async function initArchive(effects: Effects, { policy, text }: PolicyFile
   return id;
 }
 
-/** @throws EBUSY when a released file has no good copy on any of the remaining targets */
+/** @throws EBUSY unless the remaining targets show now a good copy of every released file */
 async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
   remaining: readonly string[]): Promise<void> {
   await ctx.state.settle(ctx.clock);
+  await ctx.mender.restoreLedgers(await ctx.mender.missingLedgers());
   const files = new Set<bigint>();
   for await (const id of ledgerIds(ctx.volume)) {
     const copies = (await readLedger(ctx.volume, id))?.copies ?? [];
-    const others = copies.filter((c) => remaining.includes(c.target) && isGood(c));
-    if (!copies.some((c) => leaving.includes(c.target)) ||
-      others.some((c) => c.gaps.length === 0)) continue;
-    for (const { ino, segment, isOffline } of (await membersOf(ctx.volume, id)).files) {
-      if (isOffline && !others.some((c) => holds(c, segment))) files.add(ino);
+    if (!copies.some((c) => leaving.includes(c.target))) continue;
+    const others: Copy[] = [];
+    for (const copy of copies.filter((c) => remaining.includes(c.target) && isGood(c))) {
+      if (await probeCopy(ctx, id, copy) === 'good') others.push(copy);
+    }
+    if (others.some((c) => c.gaps.length === 0)) continue;
+    for (const { ino, segment, isOnlyArchived } of (await membersOf(ctx.volume, id)).files) {
+      if (isOnlyArchived && !others.some((c) => holds(c, segment))) files.add(ino);
     }
   }
   const [first] = files;
   if (first === undefined) return;
   throw errnoError('EBUSY', `target ${leaving.join(', ')} has the last copy of ${files.size} `
     + `released files, such as ${await describeFile(ctx.volume, first)}: add another target to `
-    + 'their rule and let the agent copy them, or stage or delete them');
+    + 'their rule and let the agent copy them, or stage or delete them'
+    + ctx.targets.problems().map((problem) => `; ${problem.message}`).join(''));
 }
 
 /** The names among `names` that some ledger has a copy on. */
@@ -174,8 +182,7 @@ export async function storePolicy(ctx: Context, text: string, added: readonly Ta
 Promise<void> {
   await checkUnclaimed(ctx.effects, added, ctx.archive.id);
   await claim(ctx.effects, added, ctx.archive.id);
-  await ctx.state.set('policy', { text });
-  await ctx.volume.sync();
+  await ctx.state.setPolicy(text);
 }
 
 /**
@@ -195,6 +202,7 @@ export async function forgetTarget(ctx: Context, name: string): Promise<number> 
     if (file === null) continue;
     const ledger = await readLedgerOf(file, id);
     if (ledger.wants.includes(name)) await file.removeXattr(wantName(name));
+    if (ledger.more.includes(name)) await file.removeXattr(moreName(name));
     const objects = [...ledger.copies, ...ledger.uploads, ...ledger.old];
     for (const o of objects.filter(({ target }) => target === name)) {
       if (await file.removeXattr(objectName('copy', o))) forgotten++;

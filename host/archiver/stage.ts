@@ -11,7 +11,7 @@ import { asScoutfsError } from '../observe/errors.js';
 import type { Context } from './context.js';
 import type { FetchOptions, Sink } from './fetch.js';
 import { Fetcher, isReadError } from './fetch.js';
-import { readLedger } from './ledger.js';
+import { CATALOGUE_UNREACHABLE, UNREACHABLE_TEXT } from './mender.js';
 import { markBad } from './objects.js';
 import type { Need } from './stage_plan.js';
 import { planStage, stageFromMemory, stageFromStream, stageZeros } from './stage_plan.js';
@@ -24,6 +24,8 @@ export type StageResult =
   /** `error` is a failure of the volume, which may or may not go away. */
   | { outcome: 'retry' | 'error' | 'lost'; reason: string };
 
+type Planned = Need[] | StageResult;
+
 export interface StageOptions extends FetchOptions {
   /** No process is waiting for the data, so stop at the high watermark. */
   speculative?: boolean;
@@ -32,6 +34,7 @@ export interface StageOptions extends FetchOptions {
 }
 
 const DONE: StageResult = { outcome: 'done' };
+const CATALOGUE_UNREAD: StageResult = { outcome: 'retry', reason: UNREACHABLE_TEXT };
 const SEVERITY = ['done', 'retry', 'error', 'lost'];
 
 export class Stager {
@@ -42,7 +45,7 @@ export class Stager {
   private wanted = { bytes: 0, untilMs: 0 };
 
   constructor(private readonly ctx: Context) {
-    this.fetcher = new Fetcher(ctx, (id) => readLedger(ctx.volume, id));
+    this.fetcher = new Fetcher(ctx, (id) => ctx.mender.ledgerOf(id));
   }
 
   /** Free space that staging is waiting for; the release pass provides it. */
@@ -55,35 +58,27 @@ export class Stager {
   Promise<Map<bigint, StageResult>> {
     const results = new Map<bigint, StageResult>();
     const needs: Need[] = [];
-    await forEachLimit(inos, this.ctx.tuning.fileParallel, async (ino) => {
-      const planned = await this.plan(ino);
+    for (const [ino, planned] of await this.planAll(inos)) {
       results.set(ino, Array.isArray(planned) ? DONE : planned);
-      if (!Array.isArray(planned)) return;
+      if (!Array.isArray(planned)) continue;
       needs.push(...planned.filter(({ segment }) =>
         segment.container === (options.container ?? segment.container)));
-    });
+    }
     for (const [{ ino }, result] of await this.stage(needs, options)) {
       const before = results.get(ino) ?? DONE;
       if (SEVERITY.indexOf(result.outcome) > SEVERITY.indexOf(before.outcome)) {
         results.set(ino, result);
       }
     }
+    // Only now: a writer that waits for the file would block the change of its xattrs.
+    const recovered = needs.filter((need) => need.isRecovered && results.get(need.ino) === DONE);
+    await this.ctx.mender.restoreRecords([...new Set(recovered.map((need) => need.ino))]);
     return results;
   }
 
   /** The segments that a file needs. Stages at once what needs no target. */
-  async plan(ino: bigint): Promise<Need[] | StageResult> {
-    try {
-      await using file = await this.ctx.volume.open(ino);
-      if (file?.posix.type !== 'file') return [];
-      const plan = await planStage(file);
-      await stageZeros(file, plan);
-      if (plan.needs !== null) return plan.needs;
-      if ((await file.stat()).dataVersion !== plan.version) return await this.plan(ino);
-      return { outcome: 'lost', reason: `the archive has no copy of version ${plan.version}` };
-    } catch (e) {
-      return this.volumeFailure(e, this.ctx.tuning.smallBytes);
-    }
+  async plan(ino: bigint): Promise<Planned> {
+    return (await this.planAll([ino])).get(ino) ?? [];
   }
 
   async stage(needs: readonly Need[], options: StageOptions): Promise<Map<Need, StageResult>> {
@@ -93,9 +88,43 @@ export class Stager {
     return results;
   }
 
+  private async planAll(inos: readonly bigint[]): Promise<Map<bigint, Planned>> {
+    const plans = new Map<bigint, Planned>();
+    const planEach = (some: readonly bigint[]): Promise<void> =>
+      forEachLimit(some, this.ctx.tuning.fileParallel, async (ino) => {
+        plans.set(ino, await this.planOne(ino));
+      });
+    await planEach(inos);
+    const unrecorded = inos.filter((ino) => plans.get(ino) === CATALOGUE_UNREAD);
+    await this.ctx.mender.findRecords(unrecorded);
+    await planEach(unrecorded);
+    return plans;
+  }
+
+  private async planOne(ino: bigint): Promise<Planned> {
+    try {
+      await using file = await this.ctx.volume.open(ino);
+      if (file?.posix.type !== 'file') return [];
+      let isUnknown = false as boolean;
+      const plan = await planStage(file, (stat) => {
+        const record = this.ctx.mender.recordOf(file, stat);
+        isUnknown = record === 'unknown';
+        return typeof record === 'string' ? null : record;
+      });
+      await stageZeros(file, plan);
+      if (plan.needs !== null) return plan.needs;
+      if ((await file.stat()).dataVersion !== plan.version) return await this.planOne(ino);
+      return isUnknown ? CATALOGUE_UNREAD
+        : { outcome: 'lost', reason: `the archive has no copy of version ${plan.version}` };
+    } catch (e) {
+      return this.volumeFailure(e, this.ctx.tuning.smallBytes);
+    }
+  }
+
   private volumeFailure(e: unknown, bytes: number): StageResult {
     if (isFatal(e)) throw e;
-    const { errno, message } = asScoutfsError(e);
+    const { code, errno, message } = asScoutfsError(e);
+    if (code === CATALOGUE_UNREACHABLE) return { outcome: 'retry', reason: message };
     if (errno === 'ESTALE') return { outcome: 'retry', reason: 'the file was changed' };
     return errno === 'ENOSPC' ? this.waitForSpace(bytes) : { outcome: 'error', reason: message };
   }

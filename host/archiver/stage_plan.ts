@@ -9,7 +9,7 @@
  *     the file itself
  */
 import { asScoutfsError, errnoError } from '../observe/errors.js';
-import type { RecordId, Segment } from './record.js';
+import type { FileRecord, RecordId, Segment } from './record.js';
 import { readRecords, recordFor, recordIds } from './record.js';
 import type { Range } from './targets/target.js';
 import type { Extent, Inode, InodeStat, TempFile, Volume } from './volume.js';
@@ -22,6 +22,8 @@ export interface Need {
   ino: bigint;
   version: bigint;
   record: RecordId;
+  /** The record comes from the catalogue, because the file has lost it. */
+  isRecovered: boolean;
   segment: Segment;
   offlineBytes: number;
 }
@@ -69,16 +71,19 @@ function offlineIn(extents: readonly Extent[], segment: Segment, size: number): 
   return clip(extents, 'offline', { offset: segment.offset, length: end - segment.offset });
 }
 
-export async function planStage(file: Inode): Promise<Plan> {
+/** @param recover called if the file has no record of its data */
+export async function planStage(file: Inode, recover: (stat: InodeStat) => FileRecord | null):
+Promise<Plan> {
   const stat = await file.stat();
   const version = stat.dataVersion;
   if (stat.offlineBlocks === 0) return { version, needs: [], zeros: [] };
   const [records, extents] = await Promise.all([readRecords(file), offlineExtents(file, stat)]);
-  const record = recordFor(records, stat);
+  const own = recordFor(records, stat);
+  const record = own ?? recover(stat);
   if (record === null) return { version, needs: null, zeros: [] };
   const needs = record.segments.map((segment) => ({
     ino: file.ino, version, record: { version: record.version, generation: record.generation },
-    segment,
+    isRecovered: own === null, segment,
     offlineBytes: offlineIn(extents, segment, stat.size).reduce((sum, r) => sum + r.length, 0),
   }));
   return {
@@ -101,9 +106,9 @@ async function stillOffline(file: Inode, need: Need): Promise<Range[]> {
   const [stat, names] = await Promise.all([file.stat(), file.hiddenXattrNames()]);
   // A later generation can describe other bytes under the same version.
   const latest = recordIds(names).find((id) => id.version === need.record.version);
-  if (stat.dataVersion !== need.version || latest?.generation !== need.record.generation) {
-    throw errnoError('ESTALE');
-  }
+  const isLatest = latest === undefined ? need.isRecovered
+    : latest.generation === need.record.generation;
+  if (stat.dataVersion !== need.version || !isLatest) throw errnoError('ESTALE');
   return offlineIn(await offlineExtents(file, stat), need.segment, stat.size);
 }
 

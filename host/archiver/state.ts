@@ -1,17 +1,21 @@
 /**
- * The manager's state in the volume: `.scoutfs-archive/`, which holds only empty files with
- * xattrs. Those change atomically, also when the data device is full.
+ * The manager's state in the volume: `.scoutfs-archive/`, whose files have xattrs and no data.
+ * Those change atomically, also when the data device is full.
  *
  *   state             arc.id {id,created}, arc.policy {text}, arc.cursor.NAME, arc.clock, ...
- *   agents            arc.agent.ID: heartbeats (`agents.ts`)
+ *   agents            arc.agent.ID: heartbeats (`agent/roster.ts`)
+ *   places            where each directory was when its files were judged (`agent/places.ts`)
  *   catalogue, children, parts   the catalogue's own state (`catalogue/`)
  *   containers/XX/ID  ledgers (`ledger.ts`)
+ *   spare             a directory with copies of arc.id and arc.policy, and arc.head
  *
- * The directory must belong to root and have mode 0700: its contents decide which programs run as
- * root and which data is released.
+ * Invariants
+ *   - the directory belongs to root and has mode 0700: its contents decide which programs run as
+ *     root and which data is released
+ *   - only id and policy cannot be derived again, so the next open creates any other lost file
  */
 import type { Clock } from '../env/clock.js';
-import { ScoutfsError, errnoError } from '../observe/errors.js';
+import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
 import { ARC, countOf, encodeJson, getJson, textOf } from './stored.js';
 import type { Fields } from './stored.js';
 import type { Inode, Volume } from './volume.js';
@@ -19,6 +23,12 @@ import type { Inode, Volume } from './volume.js';
 export const STATE_DIR = '.scoutfs-archive';
 export const STATE_FILE = `${STATE_DIR}/state`;
 export const AGENTS_FILE = `${STATE_DIR}/agents`;
+export const PLACES_FILE = `${STATE_DIR}/places`;
+export const SPARE_DIR = `${STATE_DIR}/spare`;
+/** `state` is last: the others exist once it does. */
+const FILES = ['catalogue', 'children', 'parts', 'places', 'spare/anchor', 'agents', 'state']
+  .map((name) => `${STATE_DIR}/${name}`);
+const VITAL = [`${ARC}policy`, `${ARC}id`];
 /** The `code` of the error for a volume on which `init` has not run. */
 export const NOT_INITIALIZED = 'ARCHIVE_NOT_INITIALIZED';
 
@@ -40,7 +50,8 @@ export function isStatePath(path: Buffer): boolean {
 
 function notInitialized(): ScoutfsError {
   return new ScoutfsError(NOT_INITIALIZED, 'ENOENT',
-    { message: "this volume has no archive: run 'scoutfs archive init POLICY'" });
+    { message: "this volume has no archive: run 'scoutfs archive init POLICY', or "
+      + `'scoutfs archive adopt POLICY' if it has lost ${STATE_DIR}` });
 }
 
 async function checkDirectory(volume: Volume): Promise<void> {
@@ -53,6 +64,51 @@ async function checkDirectory(volume: Volume): Promise<void> {
   }
 }
 
+/** Creates whatever is missing in the directory. */
+async function createFiles(volume: Volume): Promise<void> {
+  for (const dir of [`${STATE_DIR}/containers`, SPARE_DIR]) await volume.create(dir, 'directory');
+  for (const path of FILES) {
+    await using file = await volume.openPath(path);
+    if (file === null && path === PLACES_FILE) {
+      // A directory without a place counts as never judged, so all files are judged again. An
+      // archive without this file can also have empty ledgers, which the sweep pads.
+      await using state = await volume.openPath(STATE_FILE);
+      for (const name of ['rescan', 'swept']) await state?.removeXattr(ARC + name);
+    }
+    if (file === null) await volume.create(path, 'file');
+    if (file === null || file.posix.size === 0) await volume.pad(path);
+  }
+}
+
+/** Id and policy, in the order of `VITAL`, each from `state` or else from its copy. */
+async function readVital(volume: Volume):
+Promise<{ values: (Buffer | null)[]; isInBoth: boolean }> {
+  await using file = await volume.openPath(STATE_FILE);
+  await using spare = await volume.openPath(SPARE_DIR);
+  const result = { values: [] as (Buffer | null)[], isInBoth: true };
+  for (const name of VITAL) {
+    const [own = null, copy = null] = [await file?.getXattr(name), await spare?.getXattr(name)];
+    result.values.push(own ?? copy);
+    result.isInBoth &&= own !== null && copy?.equals(own) === true;
+  }
+  return result;
+}
+
+/** Restores the files of an archive that still has its id and policy, and the copy of those. */
+async function restoreFiles(volume: Volume): Promise<void> {
+  const { values, isInBoth } = await readVital(volume);
+  if (values.includes(null)) return;
+  await createFiles(volume);
+  if (isInBoth) return;
+  await using file = await volume.openPath(STATE_FILE);
+  await using spare = await volume.openPath(SPARE_DIR);
+  for (const [i, name] of VITAL.entries()) {
+    // The policy may be changing, so `state` is never overwritten.
+    await file?.setXattr(name, values[i] as Buffer, 'create');
+    await spare?.setXattr(name, await file?.getXattr(name) ?? values[i] as Buffer);
+  }
+}
+
 export class State implements AsyncDisposable {
   private constructor(private readonly volume: Volume, readonly file: Inode,
     readonly agentsFile: Inode) {}
@@ -61,16 +117,17 @@ export class State implements AsyncDisposable {
   static async create(volume: Volume): Promise<State> {
     await volume.create(STATE_DIR, 'directory');
     await checkDirectory(volume);
-    await volume.create(`${STATE_DIR}/containers`, 'directory');
-    for (const name of ['catalogue', 'children', 'parts', 'agents', 'state']) {
-      await volume.create(`${STATE_DIR}/${name}`, 'file');
-    }
+    await createFiles(volume);
     return State.open(volume);
   }
 
   /** @throws NOT_INITIALIZED; EPERM when the directory is not private to root */
   static async open(volume: Volume): Promise<State> {
     await checkDirectory(volume);
+    await restoreFiles(volume).catch((e: unknown) => {
+      // Staging and `status` work without the missing parts, or report them.
+      if (!['EROFS', 'ENOSPC', 'EDQUOT'].includes(asScoutfsError(e).errno)) throw e;
+    });
     const file = await volume.openPath(STATE_FILE);
     const agentsFile = file === null ? null : await volume.openPath(AGENTS_FILE);
     if (file !== null && agentsFile !== null) return new State(volume, file, agentsFile);
@@ -117,10 +174,29 @@ export class State implements AsyncDisposable {
     return textOf(f['text'], 'arc.policy');
   }
 
+  /** Whether this is still the state that the directory has, with its id and policy. */
+  async isIntact(): Promise<boolean> {
+    const inos = new Map<string, bigint>();
+    await using dir = await this.volume.openPath(STATE_DIR);
+    for await (const { name, ino } of dir?.entries() ?? []) {
+      inos.set(`${STATE_DIR}/${name.toString()}`, ino);
+    }
+    if (inos.get(STATE_FILE) !== this.file.ino || inos.get(AGENTS_FILE) !== this.agentsFile.ino ||
+      !FILES.every((path) => inos.has(path.startsWith(SPARE_DIR) ? SPARE_DIR : path))) return false;
+    return await this.get('id') !== null && await this.get('policy') !== null;
+  }
+
+  async setPolicy(text: string): Promise<void> {
+    await this.set('policy', { text });
+    await restoreFiles(this.volume);
+    await this.volume.sync();
+  }
+
   /** Stores the policy and, last, the id, which marks the volume as initialized. */
   async initialize(id: ArchiveId, policyText: string): Promise<void> {
     await this.set('policy', { text: policyText });
     await this.set('id', id);
+    await restoreFiles(this.volume);
     await this.volume.sync();
   }
 

@@ -3,27 +3,31 @@
  * running agent and changes nothing.
  *
  * The cost is linear in what is wrong or pending, not in the size of the volume: files without a
- * copy lie ahead of the copy cursor, and failed files and corrupt containers are found by search.
+ * copy lie ahead of the copy cursor or below a directory that has just moved, and failed files,
+ * conflicts and corrupt containers are found by search.
  * A `StatusReader` remembers the pending files, so polling reads only what has changed since.
  */
 import { asScoutfsError } from '../observe/errors.js';
 import { hex16 } from '../observe/log.js';
+import { UNRECORDED } from './agent/copy_pass.js';
 import { START, earliest, endOf, later, readCursor, shareOf } from './agent/cursor.js';
+import { Places, filesBelow, movesCursor } from './agent/places.js';
 import type { Heartbeat } from './agent/roster.js';
 import { MISSED_BEATS_MAX, readHeartbeats } from './agent/roster.js';
 import type { CatalogueStatus } from './catalogue/catalogue.js';
 import type { Context } from './context.js';
+import type { ClockJump } from './elapsed.js';
+import { readElapsed } from './elapsed.js';
 import { LedgerCache, inspect, protectionOf, readFailure } from './inspect.js';
-import { lackingTargets, markedContainers } from './keeper/heal.js';
-import { liveTotals } from './keeper/members.js';
-import { isGood, readLedger } from './ledger.js';
-import { FAILED, QUEUED } from './record.js';
+import { liveTotals, markedContainers, membersOf } from './keeper/members.js';
+import { isGood, lackingTargets, readLedger } from './ledger.js';
+import { CONFLICT, FAILED, QUEUED, readConflict } from './record.js';
 import type { TargetProblem } from './target_pool.js';
 import { inBatches, isFatal, mapAhead } from './tasks.js';
-import type { Position, Space } from './volume.js';
-import { isBefore } from './volume.js';
+import type { Inode, Position, Space } from './volume.js';
+import { ROOT_INO, isBefore } from './volume.js';
 
-const EXAMPLES_MAX = 10;
+const EXAMPLES_DEFAULT = 10;
 const PENDING_MAX = 500_000;
 const FAILED_READ_MAX = 1000;
 
@@ -60,6 +64,13 @@ export interface ArchiveStatus {
     files: number;
     examples: { ino: bigint; path: Buffer; step: string; reason: string }[];
   };
+  /** Files whose bytes differed from a copy of the same version. Both sides are kept. */
+  conflicts: { files: number; examples: { ino: bigint; path: Buffer; since: number }[] };
+  /** Inodes that the catalogue lacks, or has without all their xattrs and names. */
+  uncatalogued: { inodes: number; examples: { ino: bigint; path: Buffer }[] };
+  /** Containers that files refer to and that have no ledger; null when it was not probed. */
+  lostLedgers: number | null;
+  clockJump: ClockJump | null;
   /** pending batch stage requests */
   queued: number;
   /** Blocks that processes on this mount are waiting for. */
@@ -76,6 +87,8 @@ export interface StatusOptions {
   probe?: boolean;
   /** The most inodes that this call reads ahead of the copy cursor. */
   inodesMax?: number;
+  /** The most files that each list names. */
+  examplesMax?: number;
   onProgress?: (inodes: number) => void;
 }
 
@@ -83,6 +96,8 @@ interface Pending {
   at: Position;
   bytes: number;
   sinceMs: number;
+  /** It is offline without a record, so it cannot get a copy. */
+  isUnrecorded?: true;
 }
 
 export class StatusReader {
@@ -106,9 +121,15 @@ export class StatusReader {
     const totals = await liveTotals(ctx.volume);
     const targets = await this.targets(reporters.flatMap((r) => r.problems), options);
     const lost = await this.countCorrupt(targets, totals);
-    const complete = await this.walkPending(committedSeq, options);
-    const { failed, uncopied } = await this.failedFiles();
-    const pending = [...new Map([...this.pending, ...uncopied]).values()];
+    const { examplesMax = EXAMPLES_DEFAULT } = options;
+    const isWalked = await this.walkPending(committedSeq, options);
+    const moved = await this.movedFiles(committedSeq, options.inodesMax ?? Infinity);
+    const { failed, uncopied } = await this.failedFiles(examplesMax);
+    const complete = isWalked && moved.complete;
+    const pending = [...new Map([...this.pending, ...moved.files, ...uncopied]).values()]
+      .filter((file) => file.isUnrecorded !== true);
+    const catalogue = await ctx.catalogue.status();
+    const flawed = [...new Set([...catalogue.failed, ...catalogue.incomplete])].map(BigInt);
     let queued = 0;
     for await (const inos of inBatches(ctx.volume.search(QUEUED), ctx.tuning.batchFiles)) {
       queued += inos.length;
@@ -128,7 +149,10 @@ export class StatusReader {
         oldestAgeMs: pending.reduce((oldest, p) => Math.max(oldest, now - p.sinceMs), 0),
       },
       lost, failed, queued, waiters: (await ctx.volume.waiters()).length, targets, agents, lastOnce,
-      catalogue: await ctx.catalogue.status(),
+      catalogue, conflicts: await this.conflicts(examplesMax),
+      uncatalogued: { inodes: flawed.length, examples: await this.named(flawed, examplesMax) },
+      lostLedgers: options.probe === true ? await this.lostLedgers() : null,
+      clockJump: (await readElapsed(ctx)).jump,
     };
   }
 
@@ -160,7 +184,7 @@ export class StatusReader {
       const ledger = await readLedger(this.ctx.volume, id);
       if (ledger === null) continue;
       const bytes = totals.get(id)?.bytes ?? 0;
-      const lacking = lackingTargets(this.ctx, ledger);
+      const lacking = lackingTargets(this.ctx.policy, ledger);
       for (const target of targets.filter(({ name }) => lacking.includes(name))) {
         target.missingCopies++;
         target.missingBytes += bytes;
@@ -177,24 +201,101 @@ export class StatusReader {
     return lost;
   }
 
+  /** Totals are up to 10 s old, so each missing ledger is confirmed by its files. */
+  private async lostLedgers(): Promise<number> {
+    let count = 0;
+    for (const id of await this.ctx.mender.missingLedgers()) {
+      if ((await membersOf(this.ctx.volume, id)).files.length > 0) count++;
+    }
+    return count;
+  }
+
+  private async named(inos: readonly bigint[], max: number):
+  Promise<{ ino: bigint; path: Buffer }[]> {
+    const named = [];
+    for (const ino of inos.slice(0, max)) {
+      const [path] = await this.ctx.volume.paths(ino, 1).catch(() => []);
+      named.push({ ino, path: path ?? Buffer.from(ino === ROOT_INO ? '.' : `inode ${ino}`) });
+    }
+    return named;
+  }
+
+  private async conflicts(examplesMax: number): Promise<ArchiveStatus['conflicts']> {
+    const { volume } = this.ctx;
+    const conflicts: ArchiveStatus['conflicts'] = { files: 0, examples: [] };
+    for await (const ino of volume.search(CONFLICT)) {
+      if (++conflicts.files > examplesMax) continue;
+      await using file = await volume.open(ino);
+      const [conflict, [path]] = [file && await readConflict(file), await volume.paths(ino, 1)];
+      if (conflict === null || path === undefined) conflicts.files--;
+      else conflicts.examples.push({ ino, path, since: conflict.since });
+    }
+    return conflicts;
+  }
+
   /** @returns null unless the inode is a file that needs a copy */
   private async pendingAt(at: Position, ledgers: LedgerCache): Promise<Pending | null> {
     try {
       await using file = await this.ctx.volume.open(at.ino);
-      const view = file === null ? null : await inspect(this.ctx, file);
-      if (view === null || view.stat.size === 0 || view.placement.copies.length === 0) return null;
-      const isCopied = view.record !== null && (view.failure === null ||
-        (await protectionOf(this.ctx, view, ledgers)).unusable === null);
-      if (isCopied) return null;
-      const { mtimeNs, ctimeNs } = view.posix;
-      // A failure mark moves ctime, but mtime can be much older than the file's arrival.
-      const sinceNs = view.failure === null ? ctimeNs
-        : mtimeNs > view.stat.crtimeNs ? mtimeNs : view.stat.crtimeNs;
-      return { at, bytes: view.stat.size, sinceMs: Number(sinceNs / 1_000_000n) };
+      return file && await this.pendingOf(file, at, ledgers);
     } catch (e) {
       if (isFatal(e)) throw e;
       return null;
     }
+  }
+
+  private async pendingOf(file: Inode, at: Position, ledgers: LedgerCache):
+  Promise<Pending | null> {
+    const { ctx } = this;
+    const view = await inspect(ctx, file);
+    if (view === null || view.stat.size === 0) return null;
+    if (view.record === null && view.stat.offlineBlocks > 0) {
+      return view.failure === null ? { at, bytes: 0, sinceMs: 0, isUnrecorded: true } : null;
+    }
+    if (view.placement.copies.length === 0) return null;
+    if (view.record !== null) {
+      const { unusable, lacking } = await protectionOf(ctx, view, ledgers);
+      // Copies that were requested count for their target instead.
+      const isRequested = lacking.every(({ ledger, targets }) =>
+        targets.every((name) => lackingTargets(ctx.policy, ledger).includes(name)));
+      if (unusable === null ? isRequested : view.failure === null) return null;
+    }
+    const { mtimeNs, ctimeNs } = view.posix;
+    // A failure mark moves ctime, but mtime can be much older than the file's arrival.
+    const sinceNs = view.failure === null ? ctimeNs
+      : mtimeNs > view.stat.crtimeNs ? mtimeNs : view.stat.crtimeNs;
+    return { at, bytes: view.stat.size, sinceMs: Number(sinceNs / 1_000_000n) };
+  }
+
+  /** The files that need a copy below the renamed directories that no agent has handled yet. */
+  private async movedFiles(committedSeq: bigint, inodesMax: number):
+  Promise<{ files: Map<bigint, Pending>; complete: boolean }> {
+    const { ctx, ctx: { volume } } = this;
+    const found = { files: new Map<bigint, Pending>(), complete: true };
+    await using places = await Places.open(ctx);
+    if (places === null) return found;
+    const { positions } = await movesCursor(ctx);
+    const ledgers = new LedgerCache(ctx);
+    let inodes = 0;
+    const isOver = (): boolean => ++inodes > inodesMax || found.files.size >= PENDING_MAX;
+    for (const index of [volume.inodes(earliest(positions), committedSeq),
+      volume.recentInodes(committedSeq)]) {
+      for await (const at of index) {
+        if (!isBefore(positions[shareOf(at.ino)] ?? START, at)) continue;
+        if (isOver()) return { ...found, complete: false };
+        await using dir = await places.movedTo(at.ino) && await volume.open(at.ino);
+        if (dir === null) continue;
+        const sinceMs = Number(dir.posix.ctimeNs / 1_000_000n);
+        const files = filesBelow(volume, at.ino,
+          (file) => this.pendingOf(file, { ...at, ino: file.ino }, ledgers),
+          (_, e) => { if (isFatal(e)) throw e; });
+        for await (const file of files) {
+          if (isOver()) return { ...found, complete: false };
+          if (file !== null) found.files.set(file.at.ino, { ...file, sinceMs });
+        }
+      }
+    }
+    return found;
   }
 
   /** @returns whether the walk has reached the end of the index */
@@ -222,23 +323,29 @@ export class StatusReader {
     return true;
   }
 
-  private async failedFiles():
+  private async failedFiles(examplesMax: number):
   Promise<{ failed: ArchiveStatus['failed']; uncopied: Map<bigint, Pending> }> {
     const { volume } = this.ctx;
     const failed: ArchiveStatus['failed'] = { files: 0, examples: [] };
     const uncopied = new Map<bigint, Pending>();
     const ledgers = new LedgerCache(this.ctx);
     for await (const ino of volume.search(FAILED)) {
-      if (++failed.files > FAILED_READ_MAX) continue;
+      if (++failed.files > Math.max(FAILED_READ_MAX, examplesMax)) continue;
       const found = await this.pendingAt({ seq: 0n, ino }, ledgers);
       if (found !== null) uncopied.set(ino, found);
-      if (failed.examples.length === EXAMPLES_MAX) continue;
+      if (failed.examples.length === examplesMax) continue;
       await using file = await volume.open(ino);
       const failure = file === null ? null : await readFailure(file)
         .catch((e: unknown) => ({ step: 'read', reason: asScoutfsError(e).message }));
       const [path] = await volume.paths(ino);
       if (failure === null || path === undefined) failed.files--;
       else failed.examples.push({ ino, path, step: failure.step, reason: failure.reason });
+    }
+    // No agent has come to these yet.
+    const unrecorded = [...this.pending].flatMap(([ino, file]) => (file.isUnrecorded ? ino : []));
+    failed.files += unrecorded.length;
+    for (const file of await this.named(unrecorded, examplesMax - failed.examples.length)) {
+      failed.examples.push({ ...file, step: 'stage', reason: UNRECORDED });
     }
     return { failed, uncopied };
   }

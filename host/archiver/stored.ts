@@ -21,6 +21,11 @@ export function nowMs(clock: Pick<Clock, 'now'>): number {
   return sec * 1000 + Math.floor(nsec / 1e6);
 }
 
+/** A time in the future is from a wrong clock, and must not postpone anything until then. */
+export function isOlder(timeMs: number, now: number, ageMs: number): boolean {
+  return Math.abs(now - timeMs) >= ageMs;
+}
+
 export function malformed(what: string): ScoutfsError {
   return new ScoutfsError('ARCHIVE_MALFORMED', 'EUCLEAN',
     { message: `malformed archive metadata: ${what}` });

@@ -69,6 +69,13 @@ export interface DirEntry {
   next: bigint;
 }
 
+/** A directory entry that names an inode. Every rename gives it a new position. */
+export interface Link {
+  dirIno: bigint;
+  position: bigint;
+  name: Buffer;
+}
+
 /** An unnamed file in the volume; closing it, or a kill, frees it. */
 export interface TempFile extends AsyncDisposable {
   write(bytes: Uint8Array, offset: number): Promise<void>;
@@ -89,6 +96,8 @@ export interface Inode extends AsyncDisposable {
   xattrNames(): Promise<string[]>;
   /** Names with the tag `hide`. Regular files and directories only. */
   hiddenXattrNames(): Promise<string[]>;
+  /** The same names, for an inode that has too many for a list. */
+  eachHiddenXattrName(): AsyncIterable<string>;
   /** @returns null when the xattr does not exist */
   getXattr(name: string): Promise<Buffer | null>;
   /** @returns false when `create` found the xattr, or `replace` did not */
@@ -100,6 +109,10 @@ export interface Inode extends AsyncDisposable {
 
   /** Returns fewer bytes only at EOF. Blocks while the range is offline. */
   read(offset: number, length: number): Promise<Uint8Array>;
+  /** Writes back what was written through mmap, which changes the data version only then. */
+  sync(): Promise<void>;
+  /** Makes the next read come from the data device, not from the page cache. */
+  dropCache(): Promise<void>;
   extents(): Promise<Extent[]>;
   /** Offset and length are multiples of a block. @throws ESTALE for another version */
   release(offset: number, length: number, version: bigint): Promise<void>;
@@ -158,11 +171,13 @@ export interface Volume {
   /** The paths of an inode, up to `max`; none for the root and for an unlinked inode. */
   paths(ino: bigint, max?: number): Promise<Buffer[]>;
   /** The directory entries that name an inode; none for the root and for an unlinked inode. */
-  links(ino: bigint): Promise<{ dirIno: bigint; name: Buffer }[]>;
+  links(ino: bigint): Promise<Link[]>;
   /** The inode numbers in use, from `start` to the end of its group of 1024, ascending. */
   allocatedInos(start: bigint): Promise<bigint[]>;
   /** Creates an empty file (0600) or directory (0700). @returns false when the name exists */
   create(path: string, type: 'file' | 'directory'): Promise<boolean>;
+  /** Gives a file the size 1, as a hole, so that clean-ups of empty files leave it alone. */
+  pad(path: string): Promise<void>;
   /** Removes a file, if it exists. */
   unlink(path: string): Promise<void>;
   tempFile(): Promise<TempFile>;

@@ -96,6 +96,15 @@ const libc = lazyBindings((ffi) => ({
   fadvise: ffi.func('int posix_fadvise(int fd, int64_t offset, int64_t length, int advice)'),
 }));
 
+/** Evicts a file's clean pages from the thread pool, because a FUSE mount can make it wait. */
+export function dropCachedPages(fd: number): Promise<void> {
+  return new Promise((resolve) => {
+    const call = libc()?.fadvise;
+    if (call === undefined) resolve();
+    else call.async(fd, 0, 0, POSIX_FADV_DONTNEED, () => { resolve(); });
+  });
+}
+
 export const realTargetIo: TargetIo = {
   files: fs.promises,
   dropCache: (fd) => { libc()?.fadvise(fd, 0, 0, POSIX_FADV_DONTNEED); },

@@ -10,6 +10,7 @@ import { LedgerCache, inspect, protectionOf } from '../../host/archiver/inspect.
 import { SEGMENTS_MAX, encodeRecord } from '../../host/archiver/record.js';
 import { releaseFile } from '../../host/archiver/release.js';
 import { forgetTarget } from '../../host/archiver/setup.js';
+import { Evidence } from '../../host/archiver/release_evidence.js';
 import { Stager } from '../../host/archiver/stage.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { AT_ONCE, FLAGS, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
@@ -267,7 +268,7 @@ void t.test("a copy that blocks on a released file is served despite 'parallel: 
   // While that copy holds the only slot, another process copies and releases the file.
   await s.once();
   await s.with(async (ctx) => releaseFile(ctx, new Stager(ctx), s.mount.find('a').ino,
-    new LedgerCache(ctx), await ctx.catalogue.coverage()));
+    await Evidence.gather(ctx)));
   t.strictSame(s.offline('a'), ['a']);
   const read = s.mount.read('a');
   await s.clock.advance(5000);

@@ -91,6 +91,10 @@ t.test('doctor', async (t) => {
     [mountWith(sampleReport({}, { lostContainers: 1, lostBytes: 2048 })),
       /^trouble archive copies: 2\.0 KiB in 1 container/],
     [mountWith(sampleReport({}, { uncopiedAgeSec: 4000 })), /^warning archive copies: 2 files/],
+    [mountWith(sampleReport({}, { conflicts: 2 })),
+      /^trouble archive copies: the contents of 2 files/],
+    [mountWith(sampleReport({}, { clockJumpSec: 7200 })),
+      /^warning archive copies: a host's clock/],
     [mountWith(sampleReport({}, { failedFiles: 1 })), /^warning archive copies: 1 file could not/],
   ];
   for (const [mount, wanted] of cases) {
@@ -146,6 +150,8 @@ t.test('alerts fire', { skip }, async (t) => {
     test('AgentDown', true, { server_connected: '1x30', archive_agent_up: '1x10 stale' }),
     test('CopiesOverdue', true, late(11_000)),
     test('DataLost', true, { archive_lost_bytes: '5x30' }),
+    test('Conflict', true, { archive_conflicts: '1x30' }),
+    test('ClockJump', true, { archive_clock_jump_seconds: '86400x30' }),
     test('BadCopies', true, { archive_bad_copies_found_total: '0x10 1x20' }),
     test('TargetUnavailable', true, { 'archive_targets{state="full"}': '1x30' }),
     test('TargetErrors', true, { archive_target_errors_total: '0+1x30' }),

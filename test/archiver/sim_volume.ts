@@ -5,8 +5,8 @@
  * the process. The calls of a killed process never return.
  */
 import type {
-  DirEntry, Extent, Inode, InodeStat, Position, PosixStat, Space, TempFile, Volume, VolumeStat,
-  Waiter,
+  DirEntry, Extent, Inode, InodeStat, Link, Position, PosixStat, Space, TempFile, Volume,
+  VolumeStat, Waiter,
 } from '../../host/archiver/volume.js';
 import { BLOCK_BYTES, MOUNT_GONE } from '../../host/archiver/volume.js';
 import { ScoutfsError, errnoError } from '../../host/observe/errors.js';
@@ -69,6 +69,10 @@ class SimInode implements Inode {
     return this.call('list hidden', (node) => [...node.xattrs.keys()].filter(isHidden).sort());
   }
 
+  async *eachHiddenXattrName(): AsyncGenerator<string> {
+    yield* await this.hiddenXattrNames();
+  }
+
   getXattr(name: string): Promise<Buffer | null> {
     return this.call(`getxattr ${name}`, (node) => node.xattrs.get(name) ?? null);
   }
@@ -106,6 +110,10 @@ class SimInode implements Inode {
       await this.volume.step('read done');
     }
   }
+
+  /** The model has no page cache. */
+  sync(): Promise<void> { return this.volume.sync(); }
+  dropCache(): Promise<void> { return Promise.resolve(); }
 
   extents(): Promise<Extent[]> {
     return this.call('extents', (node) => {
@@ -360,10 +368,12 @@ export class SimVolume implements Volume {
     return this.mount.cluster.pathsOf(ino).slice(0, max).map((path) => Buffer.from(path, 'latin1'));
   }
 
-  async links(ino: bigint): Promise<{ dirIno: bigint; name: Buffer }[]> {
+  async links(ino: bigint): Promise<Link[]> {
     await this.step('links');
-    return (this.mount.get(ino)?.links ?? [])
-      .map(({ dirIno, name }) => ({ dirIno, name: Buffer.from(name, 'latin1') }));
+    const { nodes } = this.mount.cluster;
+    return (this.mount.get(ino)?.links ?? []).map(({ dirIno, name }) => ({ dirIno,
+      position: nodes.get(dirIno)?.entries.get(name)?.position ?? 0n,
+      name: Buffer.from(name, 'latin1') }));
   }
 
   async allocatedInos(start: bigint): Promise<bigint[]> {
@@ -381,6 +391,11 @@ export class SimVolume implements Volume {
     if (this.mount.lookup(path) !== undefined) return false;
     this.mount.create(path, type === 'file' ? S_IFREG | 0o600 : S_IFDIR | 0o700);
     return true;
+  }
+
+  async pad(path: string): Promise<void> {
+    await this.step('truncate');
+    if (this.mount.lookup(path) !== undefined) await this.mount.truncate(path, 1);
   }
 
   async unlink(path: string): Promise<void> {

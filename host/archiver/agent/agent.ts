@@ -1,8 +1,8 @@
 /**
  * The agent: one process beside each mount, made of independent loops.
  *
- *   every agent   waiters, heartbeat, reads
- *   per share     copy, rescan, retry, flags, requests, release
+ *   every agent   waiters, heartbeat, reads, state, clock
+ *   per share     copy, moves, rescan, retry, flags, requests, release, online
  *   keeper        catalogue, heal, sweep
  *   with quotas   quota per share, limits on the keeper
  *
@@ -18,13 +18,17 @@ import type { Effects } from '../context.js';
 import { Context, MINUTE_MS } from '../context.js';
 import { Healer } from '../keeper/heal.js';
 import { Keeper } from '../keeper/keeper.js';
+import { verifyOnlineOf } from '../policy.js';
 import { updateExceededRules } from '../quota/exceeded.js';
 import { QuotaPass } from '../quota/quota_pass.js';
 import { Stager } from '../stage.js';
+import { State } from '../state.js';
 import { Stats } from '../stats.js';
 import { Stop, isFatal } from '../tasks.js';
 import { isMountGone } from '../volume.js';
 import { CopyPass } from './copy_pass.js';
+import { MovesPass } from './moves_pass.js';
+import { OnlinePass } from './online_pass.js';
 import { ReleasePass, touchReadFiles } from './release_pass.js';
 import { Requests } from './requests.js';
 import type { Activity, Heartbeat } from './roster.js';
@@ -36,6 +40,7 @@ import { WaiterService } from './waiters.js';
 const CATALOGUE_POLLS_MIN = 2;
 const QUOTA_POLLS = 2;
 const KEEPER_POLLS = 10;
+const STATE_POLLS = 30;
 const BACKOFF_POLLS_MAX = 30;
 const STOP_POLLS = 5;
 /** With thousands of limits, the pause after checking them is this multiple of the duration. */
@@ -103,6 +108,8 @@ class Agent {
   private readonly timeline: Timeline;
   private readonly requests: Requests;
   private readonly copy: CopyPass;
+  private readonly moves: MovesPass;
+  private readonly online: OnlinePass;
   private readonly release: ReleasePass;
   private readonly healer: Healer;
   private readonly keeper: Keeper;
@@ -115,6 +122,8 @@ class Agent {
     this.timeline = new Timeline(ctx);
     this.requests = new Requests(ctx, this.stager);
     this.copy = new CopyPass(ctx, this.timeline, this.stager, this.requests);
+    this.moves = new MovesPass(ctx);
+    this.online = new OnlinePass(ctx, this.stager);
     this.release = new ReleasePass(ctx, this.timeline, this.stager, roster);
     this.healer = new Healer(ctx, this.stager);
     this.keeper = new Keeper(ctx);
@@ -139,9 +148,11 @@ class Agent {
         await ctx.checkPolicy();
         return ctx.tuning.pollMs;
       },
-      ...isReadOnly ? {} : { heartbeat: () => this.heartbeat(), ...this.quotaSteps() },
+      ...isReadOnly ? {} :
+        { heartbeat: () => this.heartbeat(), state: () => this.checkState(), ...this.quotaSteps() },
       ...isReadOnly || !hasTargets ? {}
-        : { reads: () => this.recordReads(), ...this.shareSteps(), ...this.keeperSteps() },
+        : { reads: () => this.recordReads(), clock: () => this.countTime(), ...this.shareSteps(),
+          ...this.keeperSteps() },
     };
     const loops = Object.entries(steps).map(([name, step]) => loop(ctx, name, step));
     const ended = Promise.allSettled(loops).then(() => this.waiters.drain());
@@ -162,6 +173,7 @@ class Agent {
     try {
       await roster.beat(ctx, this.activity);
       await timeline.load();
+      await this.moves.start();
     } catch (e) {
       const { errno, message } = asScoutfsError(e);
       if (isFatal(e)) throw e;
@@ -185,6 +197,24 @@ class Agent {
     }
     if (!ctx.stop.stopped) await this.roster.beat(ctx, this.activity);
     return 0;
+  }
+
+  /** This agent may have the last copy of id and policy. It starts again on the new files. */
+  private async checkState(): Promise<number> {
+    const { ctx } = this;
+    if (!await ctx.state.isIntact()) {
+      await using state = await State.create(ctx.volume);
+      if (await state.get('id') === null) await state.initialize(ctx.archive, ctx.policyText);
+      ctx.log.warn("the manager's state in the volume was removed; restored it");
+      ctx.stop.stop();
+    }
+    return STATE_POLLS * ctx.tuning.pollMs;
+  }
+
+  /** Each host counts its own uptime, so that `keep` advances whichever of them is up. */
+  private async countTime(): Promise<number> {
+    await this.ctx.catalogue.tick();
+    return this.ctx.tuning.catalogueMs;
   }
 
   private async recordReads(): Promise<number> {
@@ -218,8 +248,15 @@ class Agent {
     const { pollMs, retryMs, catalogueMs } = ctx.tuning;
     // Waiting a fraction of `after` collects files into larger containers.
     const copyMs = Math.max(pollMs, Math.min(MINUTE_MS, ctx.policy.afterMs / 5));
+    const onlineMs = Math.max(KEEPER_POLLS * pollMs,
+      Math.min(retryMs, (verifyOnlineOf(ctx.policy).everyMs ?? Infinity) / 4));
     return {
       copy: async () => (await copy.run(roster.shares) ? 0 : copyMs),
+      moves: async () => {
+        await this.moves.run(roster.shares, timeline.committedSeq);
+        return pollMs;
+      },
+      online: async () => (await this.online.run(roster.shares) ? 0 : onlineMs),
       rescan: async () => (await copy.rescan(roster.shares) ? pollMs : KEEPER_POLLS * pollMs),
       retry: async () => {
         await copy.retryFailed(roster.shares, retryMs / 2);
@@ -235,6 +272,7 @@ class Agent {
       },
       release: async () => {
         if (await release.run()) return 0;
+        if (release.lagging.size > 0) await this.catchUpCatalogue();
         if (release.needsCatalogue === null) return pollMs;
         const idleMs = release.needsCatalogue === 'idle' ? ctx.policy.release.idleMs ?? 0 : 0;
         await keeper.writeCatalogue(
@@ -242,6 +280,15 @@ class Agent {
         return pollMs;
       },
     };
+  }
+
+  /** A ledger has changed since the last part, or a target has missed parts. */
+  private async catchUpCatalogue(): Promise<void> {
+    const names = [...this.release.lagging];
+    this.release.lagging.clear();
+    if ((await this.ctx.targets.writable(names)).length === 0) return;
+    await this.keeper.writeCatalogue(0);
+    await this.keeper.fillCatalogue();
   }
 
   private keeperSteps(): Record<string, () => Promise<number>> {
@@ -252,6 +299,7 @@ class Agent {
       (roster.isKeeper ? await step() : keeperMs);
     return {
       catalogue: asKeeper(async () => {
+        await keeper.restoreLedgersIfDue();
         await keeper.writeCatalogue(0);
         await keeper.maintainCatalogue(false);
         // Removal waits for a part, so a short `keep` needs parts more often.
@@ -301,7 +349,16 @@ class Agent {
     await settle();
     if (ctx.policy.quotas === true) await attempt('quota', () => this.chargeAll());
     if (ctx.policy.targets.length === 0) return [...undone];
+    await ctx.catalogue.tick();
+    await attempt('ledgers', async () => {
+      const lost = await keeper.restoreLedgersIfDue();
+      if (lost > 0) undone.add(`${lost} lost ledgers could not be restored`);
+    });
+    await attempt('online', async () => { while (await this.online.run(shares)); });
     await attempt('copy', async () => {
+      await this.moves.start();
+      const hasMoved = await this.moves.run(shares, timeline.committedSeq);
+      if (hasMoved || ctx.stats.counters.failedFiles > 0) await settle();
       await copy.retryFailed(shares, 0);
       while (await copy.rescan(shares));
       while (await copy.run(shares));
@@ -325,7 +382,16 @@ class Agent {
       await keeper.maintainCatalogue(false);
       await keeper.auditIfDue();
     });
-    await attempt('release', async () => { while (await release.run()); });
+    await attempt('release', async () => {
+      while (await release.run());
+      if (release.lagging.size > 0) {
+        await settle();
+        await this.catchUpCatalogue();
+        await release.rewind();
+        while (await release.run());
+      }
+      for (const reason of release.postponed) undone.add(`a file was not released: ${reason}`);
+    });
     await timeline.save();
     const blocked = copy.blockedTargets;
     if (blocked.length > 0) undone.add(`files are waiting for a copy on ${blocked.join(', ')}`);

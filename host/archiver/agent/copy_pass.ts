@@ -8,42 +8,58 @@
  * When no target of some file's rule accepts it, the cursor is held: the walk continues for the
  * other files, and is repeated from the saved position once one of those targets is back.
  */
-import { asScoutfsError } from '../../observe/errors.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Context } from '../context.js';
-import type { Candidate } from '../copy.js';
-import { copyFiles, planCopy } from '../copy.js';
+import type { Candidate, Plan } from '../copy.js';
+import { copyFiles, planCopy, removeObsolete } from '../copy.js';
 import type { FileView } from '../inspect.js';
 import { LedgerCache, inspect, markFailed, readFailure } from '../inspect.js';
 import { OpenFiles } from '../open_files.js';
 import { FAILED } from '../record.js';
 import { releaseFile, whyNotReleasable } from '../release.js';
+import { Evidence } from '../release_evidence.js';
 import type { Stager } from '../stage.js';
-import { countOf, u64Of } from '../stored.js';
+import { countOf, isOlder, u64Of } from '../stored.js';
 import { forEachLimit, inBatches, mapAhead } from '../tasks.js';
 import type { Inode, Position } from '../volume.js';
 import { isBefore } from '../volume.js';
 import { Cursor, START, earliest, endOf, later, readCursor, shareOf } from './cursor.js';
+import { Places } from './places.js';
 import type { Requests } from './requests.js';
 import type { Timeline } from './timeline.js';
 
 /** `early`: the file needs a copy but has not rested for `after`; the walk stops before it. */
-type Visit = Candidate | null | 'early';
+type Visit = Exclude<Plan, 'obsolete'> | 'early';
+
+export const UNRECORDED = 'it is offline, and its record is lost or it never had one';
+
+/** Restores lost records from the catalogue, and marks the files for which that fails. */
+async function recoverRecords(ctx: Context, inos: readonly bigint[]): Promise<void> {
+  if (inos.length === 0) return;
+  for (const ino of (await ctx.mender.restoreRecords(inos)).keys()) {
+    await markFailed(ctx, ino, 'stage', errnoError('ENODATA', UNRECORDED));
+  }
+}
 
 /** Copies those of the files that need it now, whatever their age or earlier failures. */
 export async function copyNow(ctx: Context, inos: readonly bigint[]): Promise<Set<string>> {
   const { committedSeq } = await ctx.volume.stat();
   const ledgers = new LedgerCache(ctx);
-  const candidates: Candidate[] = [];
+  const [candidates, unrecorded]: [Candidate[], bigint[]] = [[], []];
   await using open = new OpenFiles(ctx);
   await forEachLimit(inos, ctx.tuning.fileParallel, async (ino) => {
     await open.use(ino, async (file) => {
       const view = await inspect(ctx, file);
-      const candidate = view === null ? null : await planCopy(ctx, file, view, ledgers);
-      if (candidate === null) return;
-      candidates.push(candidate);
+      if (view === null) return;
+      const plan = await planCopy(ctx, file, view, ledgers);
+      if (plan === 'obsolete') await removeObsolete(file, view);
+      if (plan === 'unrecorded') unrecorded.push(ino);
+      if (plan === null || typeof plan === 'string') return;
+      candidates.push(plan);
       open.keep(file);
     }).catch((e: unknown) => markFailed(ctx, ino, 'copy', e));
   });
+  await recoverRecords(ctx, unrecorded);
   return (await copyFiles(ctx, candidates, committedSeq, open)).blockedOn;
 }
 
@@ -104,7 +120,7 @@ export class CopyPass {
       for (const ino of found.filter((i) => shares.includes(shareOf(i)))) {
         await using file = await ctx.volume.open(ino).catch(() => null);
         const at = file === null ? Infinity : (await readFailure(file).catch(() => null))?.at;
-        if (ctx.now() - (at ?? 0) >= olderThanMs) due.set(ino, at);
+        if (at !== Infinity && isOlder(at ?? 0, ctx.now(), olderThanMs)) due.set(ino, at);
       }
       if (due.size === 0) continue;
       const staged = await this.stager.stageFiles([...due.keys()], { speculative: true });
@@ -133,7 +149,7 @@ export class CopyPass {
       const started = countOf(stored['started'], 'arc.rescan');
       const endSeq = u64Of(stored['endSeq'], 'arc.rescan');
       const epoch = `${ctx.policyId}.${started}`;
-      if (ctx.now() - started < ctx.tuning.rescanMs ||
+      if (!isOlder(started, ctx.now(), ctx.tuning.rescanMs) ||
         isBefore(earliest(await readCursor(ctx.state, 'rescan', epoch)), endOf(endSeq))) {
         return { epoch, endSeq };
       }
@@ -154,8 +170,7 @@ export class CopyPass {
     } catch (e) {
       if (asScoutfsError(e).errno !== 'EPERM') throw e;
       // A file under retention cannot be touched. It was due when the cursor passed it.
-      await ctx.checkOwner();
-      await releaseFile(ctx, this.stager, view.ino, ledgers, await ctx.catalogue.coverage());
+      await releaseFile(ctx, this.stager, view.ino, await Evidence.gather(ctx));
     }
   }
 
@@ -168,13 +183,16 @@ export class CopyPass {
       this.blockedOn.delete(cursor);
       await cursor.rewind();
     }
-    const candidates: Candidate[] = [];
+    const [candidates, unrecorded]: [Candidate[], bigint[]] = [[], []];
     let passed: Position | null = null;
     let [visited, isEarly] = [0, false];
     await using open = new OpenFiles(ctx);
+    await using places = cursor.hasReached(lastSeq) ? null : await Places.open(ctx);
     const visits = mapAhead(cursor.ahead(lastSeq), ctx.tuning.fileParallel, async (at) => ({
       at, found: await open.use(at.ino, async (file) => {
-        const found = file.posix.type === 'file' ? await visit(at, file) : null;
+        if (file.posix.type !== 'file') return null;
+        await places?.enterAncestors(at.ino);
+        const found = await visit(at, file);
         if (found !== null) open.keep(file);
         return found;
       }).catch((e: unknown) => markFailed(ctx, at.ino, 'copy', e, { once: true }).then(() => null)),
@@ -183,11 +201,13 @@ export class CopyPass {
       ctx.stop.check();
       isEarly = found === 'early';
       if (found === 'early') break;
-      if (found !== null) candidates.push(found);
+      if (found === 'unrecorded') unrecorded.push(at.ino);
+      else if (found !== null) candidates.push(found);
       passed = at;
       if (++visited === ctx.tuning.batchFiles) break;
     }
     const { blockedOn } = await copyFiles(ctx, candidates, committedSeq, open);
+    await recoverRecords(ctx, unrecorded);
     if (blockedOn.size > 0) {
       cursor.hold();
       this.blockedOn.set(cursor, new Set([...this.blockedOn.get(cursor) ?? [], ...blockedOn]));
@@ -211,8 +231,12 @@ export class CopyPass {
     // Marking a file moves it in the index, so it must not be tried again at once.
     const { failure } = view;
     if (failure?.step === 'copy' && failure.version === String(stat.dataVersion)) return null;
-    const candidate = await planCopy(ctx, file, view, this.ledgers);
-    if (candidate === null) await also?.(view);
-    return candidate === null || isRested ? candidate : 'early';
+    const plan = await planCopy(ctx, file, view, this.ledgers);
+    if (plan === null) await also?.(view);
+    if (plan === 'unrecorded') return failure === null ? plan : null;
+    if (plan !== null && !isRested) return 'early';
+    if (plan !== 'obsolete') return plan;
+    await removeObsolete(file, view);
+    return null;
   }
 }

@@ -114,7 +114,12 @@ export class Cursor {
     const saved = await readCursor(this.state, this.name, this.epoch);
     const shares = saved.map((at, share) =>
       (this.shares.includes(share) ? later(at, this.positionOf(share)) : at));
+    await this.store(shares);
+  }
+
+  /** Sets the saved positions of all shares. */
+  async store(positions: readonly Position[]): Promise<void> {
     await this.state.set(`cursor.${this.name}`,
-      { epoch: this.epoch, shares: shares.map(({ seq, ino }) => [seq, ino]) });
+      { epoch: this.epoch, shares: positions.map(({ seq, ino }) => [seq, ino]) });
   }
 }

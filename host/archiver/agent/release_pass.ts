@@ -4,13 +4,14 @@
  * `stay` ago. It never passes a file that the catalogue does not have yet.
  *
  * A file that is skipped comes in front of the cursor again when it gets its record, when its
- * container is healed, or with the rescan.
+ * container is healed, or with the rescan. For one that only waits for a target, the cursor is
+ * held: the walk continues for the others, and is repeated from the saved position after a pause.
  */
 import { hex16 } from '../../observe/log.js';
 import type { Context } from '../context.js';
-import { LedgerCache } from '../inspect.js';
 import { recordIds } from '../record.js';
 import { releaseFile } from '../release.js';
+import { Evidence } from '../release_evidence.js';
 import type { Stager } from '../stage.js';
 import { countOf } from '../stored.js';
 import { forEachLimit, isFatal, mapAhead } from '../tasks.js';
@@ -23,11 +24,18 @@ import type { Timeline } from './timeline.js';
 /** Ownership and policy are checked again after this many files. */
 const BATCH_FILES = 1000;
 const MOUNTS_MAX = 256;
+/** The pause before postponed files are tried again doubles up to this many `tuning.pollMs`. */
+const RETRY_POLLS_MAX = 60;
 
 export class ReleasePass {
   /** Files are due but not in the catalogue yet: for lack of space, or because they are idle. */
   needsCatalogue: 'space' | 'idle' | null = null;
+  /** The targets whose catalogue lacks a file that is due. The caller clears it. */
+  readonly lagging = new Set<string>();
+  /** Why files that are due were left online, since the cursor was last rewound. */
+  readonly postponed = new Set<string>();
   private readonly cursor: Cursor;
+  private retry = { polls: 1, atMs: Infinity };
   private isDraining = false;
   private measuredSeq = -1n;
 
@@ -38,6 +46,26 @@ export class ReleasePass {
 
   /** Releases one batch. @returns whether more is due */
   async run(): Promise<boolean> {
+    const { ctx } = this;
+    if (ctx.clock.monotonicMs() >= this.retry.atMs) await this.rewind();
+    if (await this.releaseBatch()) return true;
+    if (this.postponed.size === 0) {
+      this.retry.polls = 1;
+    } else if (this.retry.atMs === Infinity) {
+      const polls = Math.min(2 * this.retry.polls, RETRY_POLLS_MAX);
+      this.retry = { polls, atMs: ctx.clock.monotonicMs() + polls * ctx.tuning.pollMs };
+    }
+    return false;
+  }
+
+  /** Goes back to the first postponed file. */
+  async rewind(): Promise<void> {
+    await this.cursor.rewind();
+    this.postponed.clear();
+    this.retry.atMs = Infinity;
+  }
+
+  private async releaseBatch(): Promise<boolean> {
     const { ctx, cursor, timeline } = this;
     const { idleMs, stayMs } = ctx.policy.release;
     await cursor.assign(this.roster.shares);
@@ -68,11 +96,13 @@ export class ReleasePass {
       passed = at;
     }
     if (chosen.length > 0) {
-      await ctx.checkPolicy();
-      await ctx.checkOwner();
-      const ledgers = new LedgerCache(ctx);
+      const evidence = await Evidence.gather(ctx);
       await forEachLimit(chosen, ctx.tuning.fileParallel, async (ino) => {
-        await releaseFile(ctx, this.stager, ino, ledgers, coverage);
+        const result = await releaseFile(ctx, this.stager, ino, evidence);
+        if (result.outcome !== 'uncatalogued' && result.outcome !== 'unreachable') return;
+        cursor.hold();
+        this.postponed.add(result.reason);
+        for (const name of result.lagging ?? []) this.lagging.add(name);
       });
       // Freed blocks are counted, and can be used again, only after a commit.
       await ctx.volume.sync();

@@ -154,6 +154,9 @@ export class WaiterService {
       if (result?.outcome === 'done') {
         ctx.stats.addStageLatency(ctx.clock.monotonicMs() - wait.sinceMs);
         this.busyUntilMs = ctx.clock.monotonicMs() + BUSY_MS;
+        if (need.isRecovered) {
+          this.startOnce(`record ${ino}`, () => ctx.mender.restoreRecords([ino]));
+        }
       }
       if (this.mode === 'serve' && (wait.attempts === 0 || result?.outcome === 'done')) {
         this.prefetch(need, needs, wait.attempts === 0);

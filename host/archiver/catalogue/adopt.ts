@@ -14,19 +14,18 @@ import {
   CONTAINERS_DIR, DEAD, REPAIR, createLedgerFile, decodeLedger, ledgerIds, ledgerPath, objectName,
   readLedgerOf,
 } from '../ledger.js';
-import { createRecord, readRecords, recordFor } from '../record.js';
 import { encodeJson, nowMs } from '../stored.js';
 import type { Target } from '../targets/target.js';
-import { failureOf } from '../targets/target.js';
-import type { Volume } from '../volume.js';
-import { isMountGone } from '../volume.js';
+import { failureOf, unlessMissing } from '../targets/target.js';
 import type { Inode } from './line.js';
-import { typeOf } from './line.js';
+import { numberOfId } from './part.js';
 import type { PartStore } from './part_store.js';
-import { currentRecord, xattrMap } from './records.js';
+import { xattrMap } from './records.js';
 import type { Snapshot } from './snapshot.js';
 import { NO_CHAIN, StateFiles } from './state.js';
 import type { CatalogueDeps } from './writer.js';
+
+export type AdoptDeps = Omit<CatalogueDeps, 'uptime'>;
 
 export const componentsOf = (path: string): Buffer[] => path.split('/').map((c) => Buffer.from(c));
 
@@ -47,7 +46,8 @@ async function* ledgerLines(snapshot: Snapshot): AsyncGenerator<[bigint, Inode]>
 }
 
 /** @returns whether the volume had no ledger for the container */
-async function importLedger(d: CatalogueDeps, id: bigint, line: Inode): Promise<boolean> {
+export async function importLedger(d: Pick<CatalogueDeps, 'volume' | 'clock'>, id: bigint,
+  line: Inode): Promise<boolean> {
   const xattrs = xattrMap(line);
   const theirs = decodeLedger(id, xattrs);
   xattrs.delete(DEAD);
@@ -69,7 +69,7 @@ async function importLedger(d: CatalogueDeps, id: bigint, line: Inode): Promise<
 }
 
 /** Adds the facts of a snapshot's ledgers to the volume. @returns how many ledgers are new */
-export async function importLedgers(d: CatalogueDeps, snapshot: Snapshot,
+export async function importLedgers(d: AdoptDeps, snapshot: Snapshot,
   progress: (done: number) => void = () => undefined): Promise<number> {
   let [done, added] = [0, 0];
   for await (const [id, line] of ledgerLines(snapshot)) {
@@ -84,40 +84,11 @@ export async function importLedgers(d: CatalogueDeps, snapshot: Snapshot,
   return added;
 }
 
-/** Whether the volume has the same contents as the line, and no record of them. */
-async function importRecord(volume: Volume, line: Inode): Promise<boolean> {
-  const record = currentRecord(line);
-  if (record === null) return false;
-  await using file = await volume.open(BigInt(line.ino));
-  if (file?.posix.type !== 'file') return false;
-  const stat = await file.stat();
-  const isSame = stat.crtimeNs === line.crtime && stat.dataVersion === line.version &&
-    stat.dataSeq === line.dataSeq && BigInt(stat.size) === line.size;
-  return isSame && stat.offlineBlocks > 0 && recordFor(await readRecords(file), stat) === null &&
-    await createRecord(file, record);
-}
-
-/** Gives offline files the records of copies that were made after the dump. @returns how many */
-export async function importRecords(d: CatalogueDeps, snapshot: Snapshot,
-  progress: (done: number) => void = () => undefined): Promise<number> {
-  let [done, added] = [0, 0];
-  for await (const { inode } of snapshot.all()) {
-    try {
-      if (typeOf(inode) === 'file' && await importRecord(d.volume, inode)) added++;
-    } catch (e) {
-      if (isMountGone(e)) throw e;
-      d.log.warn(`inode ${inode.ino}: cannot set its record: ${asScoutfsError(e).message}`);
-    }
-    progress(++done);
-  }
-  return added;
-}
-
-async function containerKeys(d: CatalogueDeps, target: Target): Promise<Set<string> | null> {
-  const keys = new Set<string>();
+async function containerSizes(d: AdoptDeps, target: Target): Promise<Map<string, number> | null> {
+  const sizes = new Map<string, number>();
   try {
-    for await (const { key } of target.list('c/')) keys.add(key);
-    return keys;
+    for await (const { key, size } of target.list('c/')) sizes.set(key, size);
+    return sizes;
   } catch (e) {
     if (failureOf(e) === null) throw e;
     d.log.warn(`${asScoutfsError(e).message}; its copies were not checked`);
@@ -125,22 +96,27 @@ async function containerKeys(d: CatalogueDeps, target: Target): Promise<Set<stri
   }
 }
 
-/** Marks the copies that the other volume has deleted. @returns how many */
-export async function markMissingCopies(d: CatalogueDeps, targets: readonly Target[]):
+/** Marks the copies that a target does not have with their size. @returns how many */
+export async function markMissingCopies(d: AdoptDeps, targets: readonly Target[]):
 Promise<number> {
-  const listings = new Map<string, Set<string> | null>();
-  for (const target of targets) listings.set(target.name, await containerKeys(d, target));
   const since = nowMs(d.clock);
   let marked = 0;
-  for await (const id of ledgerIds(d.volume)) {
-    await using file = await d.volume.openPath(ledgerPath(id));
-    if (file === null) continue;
-    for (const copy of (await readLedgerOf(file, id)).copies) {
-      if (copy.bad !== null || listings.get(copy.target)?.has(copy.key) !== false) continue;
-      await file.setXattr(REPAIR, encodeJson({ since }));
-      await file.setXattr(objectName('bad', copy),
-        encodeJson({ since, reason: 'not found on the target' }));
-      marked++;
+  for (const target of targets) {
+    const sizes = await containerSizes(d, target);
+    for await (const id of sizes === null ? [] : ledgerIds(d.volume)) {
+      await using file = await d.volume.openPath(ledgerPath(id));
+      if (file === null) continue;
+      for (const copy of (await readLedgerOf(file, id)).copies) {
+        if (copy.target !== target.name || copy.bad !== null) continue;
+        // A running agent may have written the object since the listing.
+        const size = sizes?.get(copy.key) ??
+          (await target.stat(copy.key).catch(unlessMissing))?.size;
+        if (size === copy.size) continue;
+        await file.setXattr(REPAIR, encodeJson({ since }));
+        await file.setXattr(objectName('bad', copy), encodeJson({ since,
+          reason: size === undefined ? 'not found on the target' : 'has the wrong size' }));
+        marked++;
+      }
     }
   }
   return marked;
@@ -151,10 +127,12 @@ Promise<number> {
  * volume's own parts, `keep` after its first base.
  * @returns how many parts were not known
  */
-export async function takeOver(d: CatalogueDeps, store: PartStore): Promise<number> {
+export async function takeOver(d: AdoptDeps, store: PartStore): Promise<number> {
   await using files = await StateFiles.open(d.volume);
   const timeMs = store.parts.reduce((max, part) => Math.max(max, part.timeMs), 0);
-  const [first, last] = [store.parts[0]?.number ?? 1, store.parts.at(-1)?.number ?? 0];
+  const entered = numberOfId(await files.lastEntered() ?? '0');
+  const [first, newest] = [store.parts[0]?.number ?? 1, store.parts.at(-1)];
+  const last = Math.max(entered, newest?.number ?? 0);
   // From here on the volume's own chain must not continue: the newest parts are not in it.
   await files.update((state) => ({
     ...NO_CHAIN, next: Math.max(state.next, last + 1), timeMs: Math.max(state.timeMs, timeMs),
@@ -168,6 +146,7 @@ export async function takeOver(d: CatalogueDeps, store: PartStore): Promise<numb
     await files.setPart(part.number, { ...entry, ids: [...entry.ids, part.id] });
     added++;
   }
+  if (newest !== undefined && newest.number > entered) await files.setLastEntered(newest.id);
   await files.update(() => ({ rebuilding: null }));
   await d.volume.sync();
   return added;

@@ -2,9 +2,9 @@
  * The catalogue as the agent uses it. The catalogue is the namespace of the volume, stored on
  * every target, so that released files can be found again from the targets alone.
  *
- *   writing   writer.ts, collector.ts, describe.ts, children.ts, state.ts, maintain.ts
+ *   writing   writer.ts, collector.ts, describe.ts, children.ts, state.ts, maintain.ts, coverage.ts
  *   format    part.ts, line.ts
- *   reading   part_store.ts, chain.ts, snapshot.ts, sorter.ts, history.ts, adopt.ts
+ *   reading   part_store.ts, chain.ts, snapshot.ts, sorter.ts, earlier.ts, needs.ts, adopt.ts
  *
  * Invariants
  *   - if `covers` is true for a file, a confirmed part has its current state, a path to it and the
@@ -12,14 +12,23 @@
  *   - nothing is written or deleted while the newest parts on a target are not this volume's
  *   - all state is in the volume, so any number of agents may call any method at any time
  */
-import { ScoutfsError } from '../../observe/errors.js';
+import { ScoutfsError, errnoError } from '../../observe/errors.js';
+import type { Elapsed } from '../elapsed.js';
+import { nowMs } from '../stored.js';
+import { takeOver } from './adopt.js';
+import type { TargetCoverage } from './coverage.js';
+import { PartEntries, coverageOfTargets } from './coverage.js';
+import type { InoSet } from './ino_set.js';
 import type { Maintained, MaintainOptions } from './maintain.js';
 import { maintain } from './maintain.js';
+import type { Needs, NeedsOptions } from './needs.js';
+import { needsOf } from './needs.js';
 import { numberOfId, parsePartKey, partKey } from './part.js';
 import { PartStore } from './part_store.js';
+import type { CatalogueState, PartEntry } from './state.js';
 import { StateFiles } from './state.js';
 import type { CatalogueDeps } from './writer.js';
-import { coveredSeq, writePart } from './writer.js';
+import { confirmHead, coveredSeq, tick, writePart } from './writer.js';
 
 export type { CatalogueDeps, Maintained, MaintainOptions };
 
@@ -27,11 +36,20 @@ export type { CatalogueDeps, Maintained, MaintainOptions };
 export const NOT_OWNER = 'ARCHIVE_NOT_OWNER';
 /** How many of the newest parts the ownership check examines. */
 const OWNERSHIP_PARTS = 8;
+const INCOMPLETE_SHOWN_MAX = 1000;
 
 export interface Coverage {
   /** Changes up to this sequence number are in the catalogue; 0 until the first base is done. */
   seq: bigint;
   covers(ino: bigint, metaSeq: bigint): boolean;
+}
+
+/** The catalogue as a listing of the targets shows it. */
+export interface Survey {
+  targets: Map<string, TargetCoverage>;
+  /** Whether any inode lacks a complete line. */
+  hasFlaws: boolean;
+  isFlawed(ino: bigint): boolean;
 }
 
 export interface Ownership {
@@ -50,10 +68,15 @@ export interface CatalogueStatus {
   scanning: boolean;
   /** Inodes that cannot be read. They are not released. */
   failed: number[];
+  /** Inodes with more xattrs or names than a line takes, up to 1000. They are not released. */
+  incomplete: number[];
   rebuilding: boolean;
 }
 
 export class Catalogue {
+  private readonly entries = new PartEntries();
+  private readonly pinned = new Set<number>();
+
   constructor(private readonly d: CatalogueDeps) {}
 
   /**
@@ -75,7 +98,7 @@ export class Catalogue {
     return total;
   }
 
-  /** What may be released. */
+  /** What some target has. Reads only the volume. */
   async coverage(): Promise<Coverage> {
     await using files = await StateFiles.open(this.d.volume);
     const state = await files.read();
@@ -84,55 +107,153 @@ export class Catalogue {
     return { seq, covers: (ino, metaSeq) => seq > 0n && metaSeq <= seq && !failed.has(ino) };
   }
 
-  /** The highest sequence number that was covered at a time; 0 if none was. */
-  async coveredAt(timeMs: number): Promise<bigint> {
+  /** What each target has. Lists each target once. @throws NOT_OWNER */
+  async survey(): Promise<Survey> {
+    await using files = await StateFiles.open(this.d.volume);
+    const { state, store } = await this.listAsOwner(files);
+    const failed = new Set(state.failed);
+    return {
+      targets: await this.coverageIn(files, state, store),
+      hasFlaws: failed.size > 0 || !state.incomplete.isEmpty,
+      isFlawed: (ino) => failed.has(Number(ino)) || state.incomplete.has(Number(ino)),
+    };
+  }
+
+  /** Counts the time that has passed, and logs a jump of the clock. */
+  async tick(): Promise<Elapsed> {
+    await using files = await StateFiles.open(this.d.volume);
+    return await tick(this.d, await files.read());
+  }
+
+  /** The highest sequence number that has been covered for this long; 0 if there is none. */
+  async coveredFor(ageMs: number): Promise<bigint> {
     await using files = await StateFiles.open(this.d.volume);
     const state = await files.read();
     // While the chain is being replaced, an older one is what a rebuild would use.
-    if (state.base === null) return 0n;
-    return (await files.coversAt(state, timeMs))?.seq ?? 0n;
+    return state.base === null ? 0n : (await this.coversAt(files, state, ageMs))?.seq ?? 0n;
+  }
+
+  /**
+   * What the live files need. Reads the whole catalogue from the targets.
+   * @returns null while there is no complete catalogue
+   * @throws NOT_OWNER; EAGAIN if a part cannot be read
+   */
+  async needs(o: Omit<NeedsOptions, 'headId' | 'warn'>): Promise<Needs | null> {
+    await using files = await StateFiles.open(this.d.volume);
+    const { state, store } = await this.listAsOwner(files);
+    if (state.head === null || state.base === null) return null;
+    for (let n = state.floor; store.unreachable.length > 0 && n < state.next; n++) {
+      const entry = await this.entries.get(files, state, n);
+      if (entry?.confirmed !== true || store.find(entry.ids[0] ?? '') !== undefined) continue;
+      throw errnoError('EAGAIN', `nothing is deleted while catalogue part ${n} cannot be read: `
+        + store.unreachable.join('; '));
+    }
+    return await needsOf(store,
+      { ...o, headId: state.head, warn: (message) => { this.d.log.warn(message); } });
+  }
+
+  /** Includes the group of every inode that the catalogue has. */
+  async groups(): Promise<InoSet> {
+    await using files = await StateFiles.open(this.d.volume);
+    return (await files.read()).groups;
+  }
+
+  list(): Promise<PartStore> {
+    return PartStore.list(this.d.targets, this.d.archiveId);
   }
 
   /** Whether this volume may write to the targets and delete from them. Lists each target once. */
   async ownership(): Promise<Ownership> {
-    // A part is entered in the volume before it is written, so the listing must come first.
-    const store = await PartStore.list(this.d.targets, this.d.archiveId);
+    const store = await this.list();
     await using files = await StateFiles.open(this.d.volume);
-    if ((await files.read()).rebuilding !== null) {
-      return { owned: false,
-        reason: "a rebuild of this volume has not finished: run 'scoutfs archive rebuild' again" };
-    }
-    for (const part of store.parts.slice(-OWNERSHIP_PARTS).reverse()) {
-      // Expired parts lose their entries, possibly after the listing.
-      if (await files.knows(part) || part.number < (await files.read()).floor) continue;
-      return { owned: false, reason: `another volume wrote catalogue part ${part.number} to `
-        + `target ${part.replicas[0]?.target.name ?? ''}, so this one is a clone or an older `
-        + "dump; if the other volume is no longer used, run 'scoutfs archive adopt'" };
-    }
-    return { owned: true, reason: '' };
+    const { owned, reason } = await judge(files, store);
+    return { owned, reason };
+  }
+
+  /** Call it before every write, delete and release. @throws NOT_OWNER */
+  async checkOwner(): Promise<void> {
+    await using files = await StateFiles.open(this.d.volume);
+    await this.listAsOwner(files);
   }
 
   /** Fills lagging targets, repairs corrupt parts and deletes expired ones. @throws NOT_OWNER */
   async maintain(o: MaintainOptions): Promise<Maintained> {
-    await this.checkOwner();
     await using files = await StateFiles.open(this.d.volume);
-    return await maintain(this.d, files, o);
+    const { state, store } = await this.listAsOwner(files);
+    const expired = o.keepMs === null ? undefined : await this.coversAt(files, state, o.keepMs);
+    return await maintain(this.d, files, state, store, {
+      floor: Math.max(state.floor, expired?.base ?? 0), pinned: this.pinned,
+      entryOf: (number) => this.entries.get(files, state, number),
+      coverage: () => this.coverageIn(files, state, store),
+    }, o);
   }
 
   async status(): Promise<CatalogueStatus> {
     await using files = await StateFiles.open(this.d.volume);
     const state = await files.read();
     const { head } = state;
+    const incomplete: number[] = [];
+    for (const ino of state.incomplete) if (incomplete.push(ino) === INCOMPLETE_SHOWN_MAX) break;
     return {
       part: head === null ? null : numberOfId(head),
       partMs: head === null ? null : parsePartKey(partKey(head))?.timeMs ?? null,
       coveredSeq: coveredSeq(state), baseMs: state.base === null ? null : state.baseMs,
-      scanning: state.scan !== null, failed: state.failed, rebuilding: state.rebuilding !== null,
+      scanning: state.scan !== null, failed: state.failed, incomplete,
+      rebuilding: state.rebuilding !== null,
     };
   }
 
-  private async checkOwner(): Promise<void> {
-    const { owned, reason } = await this.ownership();
-    if (!owned) throw new ScoutfsError(NOT_OWNER, 'EPERM', { message: reason });
+  private async coversAt(files: StateFiles, state: CatalogueState, ageMs: number):
+  Promise<PartEntry['covers']> {
+    const { ms } = await tick(this.d, state);
+    return files.coversAt(state, { timeMs: nowMs(this.d.clock), elapsedMs: ms }, ageMs);
   }
+
+  private coverageIn(files: StateFiles, state: CatalogueState, store: PartStore):
+  Promise<Map<string, TargetCoverage>> {
+    return coverageOfTargets(this.d.volume, this.d.targets.map((target) => target.name),
+      (number) => this.entries.get(files, state, number), state, store);
+  }
+
+  /** Every part that `state` names as confirmed was written before `store` was listed. */
+  private async listAsOwner(files: StateFiles):
+  Promise<{ state: CatalogueState; store: PartStore }> {
+    const state = await files.read();
+    const store = await this.list();
+    const { owned, reason, hasLostState } = await judge(files, store);
+    if (!owned) throw new ScoutfsError(NOT_OWNER, 'EPERM', { message: reason });
+    if (!hasLostState) {
+      await confirmHead(this.d, files, state);
+      return { state, store };
+    }
+    this.d.log.warn('catalogue: its state in the volume was lost; starting a new base');
+    await takeOver(this.d, store);
+    return { state: await files.read(), store };
+  }
+}
+
+type Judgement = Ownership & { hasLostState: boolean };
+
+/** A part is entered in the volume before it is written, so `store` must be listed first. */
+async function judge(files: StateFiles, store: PartStore): Promise<Judgement> {
+  const not = (reason: string): Judgement => ({ owned: false, reason, hasLostState: false });
+  const entered = await files.lastEntered();
+  const lastOwn = entered === null ? 0 : numberOfId(entered);
+  const { rebuilding, next } = await files.read();
+  if (rebuilding !== null) {
+    return not("a rebuild of this volume has not finished: run 'scoutfs archive rebuild' again");
+  }
+  let hasLostState = next <= Math.max(lastOwn, store.parts.at(-1)?.number ?? 0);
+  for (const part of store.parts.slice(-OWNERSHIP_PARTS).reverse()) {
+    const entry = await files.part(part.number);
+    // Expired parts lose their entries, possibly after the listing.
+    if (entry?.ids.includes(part.id) === true || part.number < (await files.read()).floor) continue;
+    // This volume has used every number up to its newest part, so only the entry is lost.
+    hasLostState = entry === null && (part.number < lastOwn || part.id === entered);
+    if (hasLostState) continue;
+    return not(`another volume wrote catalogue part ${part.number} to target ${
+      part.replicas[0]?.target.name ?? ''}, so this one is a clone or an older dump, or has lost `
+      + "its state; if no other volume uses the archive, run 'scoutfs archive adopt'");
+  }
+  return { owned: true, reason: '', hasLostState };
 }

@@ -9,6 +9,7 @@
  *   - with a file, a part has its ancestors and the ledgers of its containers
  *   - an inode is recorded as deleted only after a lookup by number has failed, and a directory
  *     only after all its known children are accounted for
+ *   - with the deletion of a file, a part has the file that took its name (`addSuccessors`)
  *   - an inode that cannot be read goes to `failed` and does not stop the others
  */
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
@@ -16,6 +17,7 @@ import { ledgerPath } from '../ledger.js';
 import type { Inode as OpenInode, Volume } from '../volume.js';
 import { isMountGone } from '../volume.js';
 import type { Children, Known, Tail } from './children.js';
+import type { Description } from './describe.js';
 import { describe } from './describe.js';
 import { InoSet, groupOf } from './ino_set.js';
 import type { Inode } from './line.js';
@@ -24,6 +26,7 @@ import { PartBuilder } from './part.js';
 import { containersOf } from './records.js';
 
 const PARALLEL = 4;
+const RELISTINGS_MAX = 3;
 
 export interface PartLimits {
   /** Changed inodes that start a new part. */
@@ -60,6 +63,8 @@ export class Collector {
   readonly part = new PartBuilder();
   /** With the reason. */
   readonly failed = new Map<number, string>();
+  /** The inodes that got a line, and whether it is incomplete. */
+  readonly described = new Map<number, boolean>();
   /** Removals are left over for the next part, which must start from the same changes. */
   isUnfinished = false;
   /** The groups of the inodes that got a line. */
@@ -96,6 +101,34 @@ export class Collector {
       for (const dir of dirs) await this.resolveAll(dir, await this.leavers(dir));
       await this.drain();
     }
+  }
+
+  /**
+   * Describes the children of the directories that have lost one, as far as the walk has not come
+   * to them. A file that is saved by rename would otherwise be in this part only as deleted.
+   * @param ahead the inodes that the walk has not passed
+   */
+  async addSuccessors(ahead: () => AsyncIterable<number>): Promise<void> {
+    const dirs =
+      [...this.directories].filter(([, d]) => d.removed.length > 0 && d.listing !== null);
+    if (dirs.length === 0) return;
+    const present = (): InoSet =>
+      dirs.reduce((all, [, d]) => all.union(d.listing?.inos ?? InoSet.EMPTY), InoSet.EMPTY);
+    let listed = present();
+    const inos: number[] = [];
+    for await (const ino of ahead()) {
+      if (listed.has(ino) && inos.push(ino) === this.o.limits.inodes) break;
+    }
+    await this.add(inos);
+    // It was replaced once more since the listing.
+    for (let round = 0; round < RELISTINGS_MAX && this.vanished.size > 0; round++) {
+      await this.finish();
+      for (const [dir] of dirs) await this.resolveAll(dir, await this.leavers(dir));
+      const before = listed;
+      listed = present();
+      await this.add([...listed.minus(before)].slice(0, this.o.limits.inodes));
+    }
+    await this.finish();
   }
 
   /** Call before the part is written. */
@@ -151,7 +184,7 @@ export class Collector {
         return;
       }
       await this.enqueueLedgers(found.inode);
-      this.record(found.inode);
+      this.record(found);
       if (typeOf(found.inode) === 'directory' && found.metaSeq >= this.o.listFromSeq) {
         this.toList.push(ino);
       }
@@ -169,13 +202,13 @@ export class Collector {
     }
   }
 
-  private record(inode: Inode): void {
-    const line = encodeLine(inode);
+  private record({ inode, line }: Description): void {
     if (Buffer.byteLength(line) > LINE_BYTES_MAX) {
       throw new ScoutfsError('TOO_LARGE', 'E2BIG',
         { message: `its names and xattrs exceed ${LINE_BYTES_MAX >> 20} MiB` });
     }
     this.part.add(line);
+    this.described.set(inode.ino, inode.incomplete === true);
     this.groups.add(groupOf(inode.ino));
     for (const { dir } of inode.links) {
       this.directory(dir).added.push(inode.ino);
@@ -256,6 +289,7 @@ export class Collector {
         return false;
       }
       this.part.add(encodeLine({ ino, deleted: true }));
+      this.described.set(ino, false);
     }
     this.removals++;
     return true;

@@ -5,27 +5,53 @@
  * part describes it again. Two things must hold even until then:
  *   - the holes belong to the data version of the line, or a rebuilt file would read as zeros
  *   - the record of a file is not lost when a later generation replaces it during the listing
+ *
+ * Any user can give an inode more xattrs or names than a line takes. It then gets an `incomplete`
+ * line, with its ACLs and records, because the paths of other files can depend on it.
  */
+import { asScoutfsError } from '../../observe/errors.js';
 import { isQuotaXattr } from '../quota/accounts.js';
-import { parseRecordName } from '../record.js';
+import { isManagerXattr, parseRecordName } from '../record.js';
 import type { Inode as OpenInode, InodeStat, Volume } from '../volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume.js';
 import type { Hole, Inode, Xattr } from './line.js';
-import { ROOT_INO } from './line.js';
+import { LINE_BYTES_MAX, ROOT_INO, encodeLine } from './line.js';
 
 /** Further holes come back as zeros. */
 const HOLES_MAX = 100_000;
+/** What an incomplete line keeps of the names. */
+const LINKS_MAX = 1000;
+const ACLS = ['system.posix_acl_access', 'system.posix_acl_default'];
 
-async function xattrsOf(file: OpenInode, hasHidden: boolean): Promise<Xattr[]> {
-  const names = [...await file.xattrNames(), ...hasHidden ? await file.hiddenXattrNames() : []];
+const isEssential = (name: string): boolean => ACLS.includes(name) || isManagerXattr(name);
+
+async function xattrsOf(file: OpenInode, hasHidden: boolean):
+Promise<Pick<Inode, 'xattrs' | 'incomplete'>> {
+  // listxattr(2) cannot return more than 64 KiB of names.
+  const visible = await file.xattrNames().catch((e: unknown) => {
+    if (asScoutfsError(e).errno !== 'E2BIG') throw e;
+    return null;
+  });
+  const names = [...visible ?? ACLS, ...hasHidden ? await file.hiddenXattrNames() : []];
   const xattrs: Xattr[] = [];
+  let bytes = 0;
   // Quota charges are derived from the inode, and an agent sets them again after a restore.
   for (const name of new Set(names.filter((n) => !isQuotaXattr(n)).sort())) {
+    if (bytes > LINE_BYTES_MAX && !isEssential(name)) continue;
     const value = await file.getXattr(name);
     if (value !== null) xattrs.push({ name: Buffer.from(name, 'latin1'), value });
     else if (parseRecordName(name) !== null) return xattrsOf(file, hasHidden);
+    bytes += value?.length ?? 0;
   }
-  return xattrs;
+  return { xattrs, ...visible === null ? { incomplete: true } : {} };
+}
+
+function fitted(whole: Inode): { inode: Inode; line: string } {
+  const line = encodeLine(whole);
+  if (Buffer.byteLength(line) <= LINE_BYTES_MAX) return { inode: whole, line };
+  const inode: Inode = { ...whole, incomplete: true, links: whole.links.slice(0, LINKS_MAX),
+    xattrs: whole.xattrs.filter(({ name }) => isEssential(name.toString('latin1'))) };
+  return { inode, line: encodeLine(inode) };
 }
 
 async function holesOf(file: OpenInode, stat: InodeStat): Promise<Hole[]> {
@@ -44,6 +70,7 @@ async function holesOf(file: OpenInode, stat: InodeStat): Promise<Hole[]> {
 
 export interface Description {
   inode: Inode;
+  line: string;
   /** 0 for symlinks and special files. */
   metaSeq: bigint;
 }
@@ -72,10 +99,10 @@ async function read(volume: Volume, ino: number): Promise<Description | null> {
     size: BigInt(data?.size ?? 0), version: data?.dataVersion ?? 0n, dataSeq: data?.dataSeq ?? 0n,
     project: stat?.projectId ?? 0n, retention: data?.retention ?? false,
     holes: data === null ? [] : await holesOf(file, data),
-    xattrs: await xattrsOf(file, stat !== null),
+    ...await xattrsOf(file, stat !== null),
     target: posix.type === 'symlink' ? await file.readlink() : Buffer.alloc(0),
     links: (await volume.links(BigInt(ino))).map((l) => ({ dir: Number(l.dirIno), name: l.name })),
   };
   if (inode.links.length === 0 && ino !== ROOT_INO) return null;
-  return { inode, metaSeq: stat?.metaSeq ?? 0n };
+  return { ...fitted(inode), metaSeq: stat?.metaSeq ?? 0n };
 }

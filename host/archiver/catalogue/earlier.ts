@@ -45,6 +45,13 @@ export interface SearchOptions {
   progress?: (done: number, total: number) => void;
 }
 
+export interface Searched {
+  /** No listed part was out of reach. */
+  isAllRead: boolean;
+  /** Also, all targets were listed: what was not found does not exist. */
+  isCertain: boolean;
+}
+
 /** The lines of one part. They are decoded on demand, because few are ever needed. */
 export class PartLines {
   /** Of regular files, newest first. `name` is JSON text, or null if it needs decoding. */
@@ -156,10 +163,10 @@ class Search<W extends Wanted> {
 
 async function search<W extends Wanted>(store: PartStore, wanted: readonly W[], o: SearchOptions,
   accept: (wanted: W, inode: Inode, part: ListedPart) => Promise<boolean> | boolean):
-Promise<{ isCertain: boolean }> {
+Promise<Searched> {
   const state = new Search(wanted);
   const parts = store.parts.filter(({ number }) => number <= (o.lastNumber ?? Infinity)).reverse();
-  let isCertain = store.unreachable.length === 0;
+  let isAllRead = true;
   for (const [i, listed] of parts.entries()) {
     if (state.open.size === 0) break;
     let mayExist = false as boolean;
@@ -167,7 +174,7 @@ Promise<{ isCertain: boolean }> {
       mayExist ||= !corrupt;
       o.warn(message);
     });
-    if (part === null && mayExist) isCertain = false;
+    if (part === null && mayExist) isAllRead = false;
     let lines: PartLines | null = null;
     try {
       lines = part && new PartLines(part);
@@ -180,17 +187,16 @@ Promise<{ isCertain: boolean }> {
     }
     o.progress?.(i + 1, parts.length);
   }
-  return { isCertain };
+  return { isAllRead, isCertain: isAllRead && store.unreachable.length === 0 };
 }
 
 /**
  * Offers each file the lines that have a record, its own newest one included, until `accept`
  * returns true. Reads every part at most once. Memory is linear in `wanted`.
- * @returns `isCertain` is false if a target or a part was unreachable
  */
 export function findEarlier<W extends Wanted>(store: PartStore, wanted: readonly W[],
   o: SearchOptions, accept: (wanted: W, earlier: Earlier) => Promise<boolean> | boolean):
-Promise<{ isCertain: boolean }> {
+Promise<Searched> {
   return search(store, wanted, o, (each, inode, part) => recordsOf(inode).length > 0 &&
     accept(each, { inode, part,
       isSameInode: inode.ino === each.inode.ino && inode.crtime === each.inode.crtime }));
@@ -204,11 +210,11 @@ export interface FoundLedger {
 
 /** The newest line of each of these ledgers that names a copy. */
 export async function findLedgers(store: PartStore, ids: Iterable<bigint>, o: SearchOptions):
-Promise<{ found: Map<bigint, FoundLedger>; isCertain: boolean }> {
+Promise<Searched & { found: Map<bigint, FoundLedger> }> {
   const found = new Map<bigint, FoundLedger>();
   const wanted = [...ids].map((id) =>
     ({ id, inode: { ino: 0, crtime: 0n, links: [] }, path: Buffer.from(ledgerPath(id)) }));
-  const { isCertain } = await search(store, wanted, o, ({ id }, inode, part) => {
+  const searched = await search(store, wanted, o, ({ id }, inode, part) => {
     try {
       const ledger = decodeLedger(id, xattrMap(inode));
       if (ledger.copies.length > 0) found.set(id, { ledger, inode, part });
@@ -217,5 +223,5 @@ Promise<{ found: Map<bigint, FoundLedger>; isCertain: boolean }> {
     }
     return found.has(id);
   });
-  return { found, isCertain };
+  return { ...searched, found };
 }

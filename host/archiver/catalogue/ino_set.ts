@@ -33,6 +33,16 @@ export class InoSet {
     return this.edges.length === 0;
   }
 
+  has(ino: number): boolean {
+    let [low, high] = [0, this.edges.length];
+    while (low < high) {
+      const middle = (low + high) >>> 1;
+      if ((this.edges[middle] ?? 0) <= ino) low = middle + 1;
+      else high = middle;
+    }
+    return low % 2 === 1;
+  }
+
   /** The differences between successive edges, in base 36. */
   toString(): string {
     return this.edges.map((edge, i) => (edge - (this.edges[i - 1] ?? 0)).toString(36)).join(',');

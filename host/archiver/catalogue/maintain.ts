@@ -3,19 +3,21 @@
  *
  * Invariants
  *   - only parts that the volume wrote or adopted are copied or deleted
- *   - a part is deleted only if a later base has been complete for `keep`
+ *   - a part is deleted only if a later base has been complete for `keep`, is on the same target,
+ *     and no live file has its last archived version in that part
  *   - a copy is written under a new key, because an earlier attempt may have used any other
  *   - if a part of the current chain is lost on all targets, the chain is dropped: releases stop
  *     until a new base is complete
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import { nowMs } from '../stored.js';
 import type { Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
+import type { TargetCoverage } from './coverage.js';
+import { isOnTarget } from './coverage.js';
 import { PART_PREFIX, Part, parsePartKey, partKey } from './part.js';
-import type { ListedPart } from './part_store.js';
-import { PartStore, readReplica } from './part_store.js';
-import type { CatalogueState, StateFiles } from './state.js';
+import type { ListedPart, PartStore } from './part_store.js';
+import { readReplica } from './part_store.js';
+import type { CatalogueState, PartEntry, StateFiles } from './state.js';
 import { NO_CHAIN } from './state.js';
 import type { CatalogueDeps } from './writer.js';
 import { putPart } from './writer.js';
@@ -25,11 +27,24 @@ export interface MaintainOptions {
   keepMs: number | null;
   /** Read every part on every target, instead of trusting the listings. */
   verify?: boolean;
+  /** Finds the parts that live files still need. Without it, none are deleted. */
+  neededParts?: () => Promise<ReadonlySet<number>>;
+}
+
+/** What a pass takes from its `Catalogue`. */
+export interface MaintainTools {
+  /** The lowest part number that `keep` protects. */
+  floor: number;
+  entryOf(number: number): Promise<PartEntry | null>;
+  coverage(): Promise<Map<string, TargetCoverage>>;
+  /** The result of the last `neededParts`, which is expensive. */
+  pinned: Set<number>;
 }
 
 export interface Maintained {
   /** Objects copied to a target that lacked them or had them corrupt. */
   filled: number;
+  /** Corrupt objects whose target had no intact one of the same part. */
   corrupt: number;
   pruned: number;
   /** Parts that no target has intact. */
@@ -46,44 +61,57 @@ class Maintenance {
   private readonly failing = new Set<Target>();
 
   constructor(private readonly d: CatalogueDeps, private readonly files: StateFiles,
-    private readonly state: CatalogueState, private readonly store: PartStore) {
+    private readonly state: CatalogueState, private readonly store: PartStore,
+    private readonly tools: MaintainTools) {
     this.result.errors.push(...store.unreachable);
   }
 
-  async run({ keepMs, verify = false }: MaintainOptions): Promise<void> {
-    const { files, state, store, result } = this;
-    const floor = keepMs === null ? state.floor
-      : (await files.coversAt(state, nowMs(this.d.clock) - keepMs))?.base ?? state.floor;
-    const onAll = (part: ListedPart): boolean =>
-      store.reachable.every((target) => part.replicas.some((r) => r.target === target));
-    const kept = store.parts.filter((part) => part.number >= floor);
-    for (const part of kept.reverse().filter((each) => verify || !onAll(each))) {
-      if (await files.knows(part)) await this.fill(part, verify);
-      else result.unknown.push(part.id);
+  async run({ verify = false, neededParts }: MaintainOptions): Promise<void> {
+    const { files, state, store, result, tools: { floor } } = this;
+    // Those below the floor of the state are left because files need them.
+    const kept = store.parts.filter(({ number }) => number >= floor || number < state.floor);
+    for (const part of kept.reverse()) {
+      const entry = await this.tools.entryOf(part.number);
+      if (!verify && store.reachable.every(({ name }) => isOnTarget(part, entry, name))) continue;
+      if (await files.knows(part)) await this.fill(part, entry, verify);
+      else if (part.number >= floor) result.unknown.push(part.id);
     }
     const isChainIntact = await this.findLost();
     if (!isChainIntact) {
       this.d.log.warn('catalogue: a needed part is lost on all targets; starting a new base');
       await files.update((now) => now.base === state.base ? NO_CHAIN : {});
     }
+    const coverage = await this.tools.coverage();
     // Older parts are the best that is left while the current chain has a gap.
-    if (isChainIntact && state.base !== null && floor > state.floor) await this.prune(floor);
+    if (!isChainIntact || state.base === null || floor <= state.floor) return;
+    for (const target of store.reachable) {
+      if ((coverage.get(target.name)?.base ?? 0) < floor) this.failing.add(target);
+    }
+    if (neededParts !== undefined) await this.prune(floor, neededParts);
   }
 
-  private async fill(part: ListedPart, verify: boolean): Promise<void> {
+  private async fill(part: ListedPart, entry: PartEntry | null, verify: boolean): Promise<void> {
     const { d, result } = this;
     let good: Part | null = null;
     let isCertain = this.store.unreachable.length === 0;
     const have = new Set<Target>();
+    const corrupt: { target: Target; message: string }[] = [];
     for (const replica of part.replicas) {
-      const read: Awaited<ReturnType<typeof readReplica>> = good !== null && !verify ? good
+      const isTrusted = !verify && replica.size === (entry?.size ?? replica.size);
+      const read: Awaited<ReturnType<typeof readReplica>> = good !== null && isTrusted ? good
         : await readReplica(replica, d.archiveId, part.id);
       if (read instanceof Part) good = read;
+      else if (read.corrupt) corrupt.push({ target: replica.target, message: read.message });
       else result.errors.push(read.message);
       if (read instanceof Part || !read.corrupt) have.add(replica.target);
-      else result.corrupt++;
       isCertain &&= read instanceof Part || read.corrupt;
     }
+    // A corrupt object that was replaced stays until its part expires.
+    for (const { message } of corrupt.filter(({ target }) => !have.has(target))) {
+      result.corrupt++;
+      result.errors.push(message);
+    }
+    part.replicas = part.replicas.filter(({ target }) => have.has(target));
     if (good === null) {
       // An interrupted upload can leave a truncated object, which nothing needs.
       const isNeeded = (await this.files.part(part.number))?.confirmed === true ||
@@ -95,8 +123,12 @@ class Maintenance {
       if (have.has(target) || this.failing.has(target)) continue;
       const key = partKey(part.id, d.random.bytes(4));
       const error = await putPart(d, target, key, part.id, good.bytes);
-      if (error === null) result.filled++;
-      else this.fail(target, error);
+      if (error !== null) {
+        this.fail(target, error);
+        continue;
+      }
+      result.filled++;
+      part.replicas.push({ target, key, size: good.bytes.length });
     }
   }
 
@@ -119,14 +151,25 @@ class Maintenance {
     return isIntact;
   }
 
-  private async prune(floor: number): Promise<void> {
-    const { files, store } = this;
+  private async prune(floor: number, neededParts: () => Promise<ReadonlySet<number>>):
+  Promise<void> {
+    const { files, store, state, tools: { pinned } } = this;
+    const expired: ListedPart[] = [];
     for (const part of store.parts.filter(({ number }) => number < floor)) {
-      if (!await files.knows(part)) continue;
-      for (const { target, key } of part.replicas) {
-        await this.attempt(target, () => target.delete(key));
+      if (await files.knows(part)) expired.push(part);
+    }
+    if (expired.some(({ number, replicas }) => number >= state.floor && !pinned.has(number) &&
+      replicas.some(({ target }) => !this.failing.has(target)))) {
+      const needed = await neededParts();
+      pinned.clear();
+      for (const number of needed) pinned.add(number);
+      for (const part of expired.filter(({ number }) => !pinned.has(number))) {
+        for (const { target, key } of part.replicas) {
+          await this.attempt(target, () => target.delete(key));
+        }
+        this.result.pruned++;
+        if (part.number < state.floor && this.isEverywhere) await files.removePart(part.number);
       }
-      this.result.pruned++;
     }
     for (const target of store.reachable) {
       await this.attempt(target, async () => {
@@ -138,10 +181,16 @@ class Maintenance {
         }
       });
     }
-    // The entries are needed until every target has deleted its objects.
-    if (store.unreachable.length > 0 || this.failing.size > 0) return;
-    await files.update((state) => ({ floor: Math.max(state.floor, floor) }));
-    for (let number = this.state.floor; number < floor; number++) await files.removePart(number);
+    if (!this.isEverywhere) return;
+    await files.update((now) => ({ floor: Math.max(now.floor, floor) }));
+    for (let number = state.floor; number < floor; number++) {
+      if (!pinned.has(number)) await files.removePart(number);
+    }
+  }
+
+  /** The entry of a part is needed until every target has deleted its objects. */
+  private get isEverywhere(): boolean {
+    return this.store.unreachable.length === 0 && this.failing.size === 0;
   }
 
   private async attempt(target: Target, action: () => Promise<void>): Promise<void> {
@@ -159,11 +208,10 @@ class Maintenance {
   }
 }
 
-export async function maintain(d: CatalogueDeps, files: StateFiles, o: MaintainOptions):
-Promise<Maintained> {
-  // In this order every part that the state names as confirmed is in the listing.
-  const state = await files.read();
-  const pass = new Maintenance(d, files, state, await PartStore.list(d.targets, d.archiveId));
+/** @param state read before `store` was listed, so that every confirmed part is in the listing */
+export async function maintain(d: CatalogueDeps, files: StateFiles, state: CatalogueState,
+  store: PartStore, tools: MaintainTools, o: MaintainOptions): Promise<Maintained> {
+  const pass = new Maintenance(d, files, state, store, tools);
   await pass.run(o);
   await d.volume.sync();
   return pass.result;

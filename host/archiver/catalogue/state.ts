@@ -3,6 +3,7 @@
  *
  *   .scoutfs-archive/catalogue   arc.state.REVISION: the chain and the cursors
  *   .scoutfs-archive/parts       arc.part.NUMBER: the parts that this volume wrote or adopted
+ *   .scoutfs-archive/spare       arc.head: the newest of those, in case the two files are lost
  *
  * Invariants
  *   - the state changes by compare-and-swap: the next revision is created with XATTR_CREATE, and
@@ -10,15 +11,16 @@
  *   - a part's entry is durable before its upload starts
  */
 import { errnoError } from '../../observe/errors.js';
-import { STATE_DIR } from '../state.js';
+import { SPARE_DIR, STATE_DIR } from '../state.js';
 import type { Fields } from '../stored.js';
 import {
-  ARC, countOf, encodeJson, fieldsOf, getJson, listOf, malformed, textOf, u64Of,
+  ARC, countOf, encodeJson, fieldsOf, getJson, isOlder, listOf, malformed, textOf, u64Of,
 } from '../stored.js';
 import type { Inode, Position, Volume } from '../volume.js';
 import { InoSet } from './ino_set.js';
 
 const STATE_FORMAT = 1;
+const HEAD = `${ARC}head`;
 const REVISION = `${ARC}state.`;
 
 export interface CatalogueState {
@@ -43,6 +45,10 @@ export interface CatalogueState {
   groups: InoSet;
   /** Inodes before the cursor that could not be read; every part retries them. */
   failed: number[];
+  /** Includes every inode whose line is `incomplete`. */
+  incomplete: InoSet;
+  /** The count of `elapsed.ts` at the newest part. */
+  elapsedMs: number;
   /** The id of the part that an unfinished rebuild reads. */
   rebuilding: string | null;
 }
@@ -52,14 +58,18 @@ export interface PartEntry {
   ids: string[];
   timeMs: number;
   confirmed: boolean;
+  /** Of the object. Format 1 does not require it. */
+  size?: number | undefined;
+  /** The count of `elapsed.ts` at `timeMs`; without it, the part is older than that count. */
+  elapsedMs?: number | undefined;
   /** Present once the part is confirmed and its chain has a complete base. */
-  covers?: { seq: bigint; base: number };
+  covers?: { seq: bigint; base: number; failed?: number[] };
 }
 
 /** Forgets the chain, so that the next part starts a scan of the whole volume. */
 export const NO_CHAIN = {
   head: null, base: null, baseMs: 0, scan: null, cursor: { seq: 0n, ino: 0n }, failed: [],
-  groups: InoSet.EMPTY,
+  groups: InoSet.EMPTY, incomplete: InoSet.EMPTY,
 } satisfies Partial<CatalogueState>;
 
 function decodeState(revision: number, f: Fields): CatalogueState {
@@ -70,32 +80,33 @@ function decodeState(revision: number, f: Fields): CatalogueState {
   const cursor = fieldsOf(f['cursor'], what);
   const scan = f['scan'] === null ? null : fieldsOf(f['scan'], what);
   const groups = InoSet.parse(textOf(f['groups'], what));
-  if (groups === null) throw malformed(what);
+  const incomplete = InoSet.parse(textOf(f['incomplete'] ?? '', what));
+  if (groups === null || incomplete === null) throw malformed(what);
   return {
     revision, next: count(f['next']), floor: count(f['floor']), head: text(f['head']),
     timeMs: count(f['timeMs']), base: f['base'] === null ? null : count(f['base']),
     baseMs: count(f['baseMs']),
     scan: scan && { from: count(scan['from']), ino: count(scan['ino']) },
     cursor: { seq: u64Of(cursor['seq'], what), ino: u64Of(cursor['ino'], what) },
-    groups, failed: listOf(f['failed'], what).map(count),
-    rebuilding: text(f['rebuilding']),
+    groups, incomplete, failed: listOf(f['failed'], what).map(count),
+    elapsedMs: count(f['elapsedMs'] ?? 0), rebuilding: text(f['rebuilding']),
   };
 }
 
 export async function openStateFile(volume: Volume, name: string): Promise<Inode> {
   const file = await volume.openPath(`${STATE_DIR}/${name}`);
   if (file !== null) return file;
-  throw errnoError('ENOENT', `${STATE_DIR}/${name} is missing: create it as an empty file, `
-    + "then run 'scoutfs archive adopt'");
+  throw errnoError('ENOENT', `${STATE_DIR}/${name} is missing: run 'scoutfs archive adopt'`);
 }
 
 export class StateFiles implements AsyncDisposable {
-  private constructor(private readonly file: Inode, private readonly parts: Inode) {}
+  private constructor(private readonly volume: Volume, private readonly file: Inode,
+    private readonly parts: Inode) {}
 
   static async open(volume: Volume): Promise<StateFiles> {
     const file = await openStateFile(volume, 'catalogue');
     try {
-      return new StateFiles(file, await openStateFile(volume, 'parts'));
+      return new StateFiles(volume, file, await openStateFile(volume, 'parts'));
     } catch (e) {
       await file[Symbol.asyncDispose]();
       throw e;
@@ -105,7 +116,8 @@ export class StateFiles implements AsyncDisposable {
   async read(): Promise<CatalogueState> {
     const revision = Math.max(0, ...await this.revisions());
     if (revision === 0) {
-      return { ...NO_CHAIN, revision, next: 1, floor: 1, timeMs: 0, rebuilding: null };
+      return { ...NO_CHAIN, revision, next: 1, floor: 1, timeMs: 0, elapsedMs: 0,
+        rebuilding: null };
     }
     const fields = await getJson(this.file, REVISION + String(revision));
     return fields === null ? this.read() : decodeState(revision, fields);
@@ -115,8 +127,8 @@ export class StateFiles implements AsyncDisposable {
   async swap(from: CatalogueState, changes: Partial<CatalogueState>):
   Promise<CatalogueState | null> {
     const state = { ...from, ...changes, revision: from.revision + 1 };
-    const value = encodeJson(
-      { format: STATE_FORMAT, ...state, groups: state.groups.toString(), revision: undefined });
+    const value = encodeJson({ format: STATE_FORMAT, ...state, groups: state.groups.toString(),
+      incomplete: state.incomplete.toString(), revision: undefined });
     if (!await this.file.setXattr(REVISION + String(state.revision), value, 'create')) return null;
     // The create also succeeds when that revision has come and gone.
     const revisions = await this.revisions();
@@ -138,11 +150,16 @@ export class StateFiles implements AsyncDisposable {
     if (f === null) return null;
     const what = `catalogue part ${number}`;
     const covers = f['covers'] === undefined ? null : fieldsOf(f['covers'], what);
+    const optional = (value: unknown): number | undefined =>
+      (value === undefined ? value : countOf(value, what));
     return {
       ids: listOf(f['ids'], what).map((id) => textOf(id, what)), timeMs: countOf(f['timeMs'], what),
-      confirmed: f['confirmed'] === true,
-      ...covers &&
-        { covers: { seq: u64Of(covers['seq'], what), base: countOf(covers['base'], what) } },
+      confirmed: f['confirmed'] === true, size: optional(f['size']),
+      elapsedMs: optional(f['elapsedMs']),
+      ...covers && { covers: {
+        seq: u64Of(covers['seq'], what), base: countOf(covers['base'], what),
+        failed: listOf(covers['failed'] ?? [], what).map((ino) => countOf(ino, what)),
+      } },
     };
   }
 
@@ -154,24 +171,39 @@ export class StateFiles implements AsyncDisposable {
     await this.parts.setXattr(`${ARC}part.${number}`, encodeJson(entry));
   }
 
+  /** The id of the newest part that this volume has started to write or has adopted. */
+  async lastEntered(): Promise<string | null> {
+    await using spare = await this.volume.openPath(SPARE_DIR);
+    const f = spare && await getJson(spare, HEAD);
+    return f && textOf(f['id'], HEAD);
+  }
+
+  async setLastEntered(id: string): Promise<void> {
+    await using spare = await this.volume.openPath(SPARE_DIR);
+    await spare?.setXattr(HEAD, encodeJson({ id }));
+  }
+
   async removePart(number: number): Promise<void> {
     await this.parts.removeXattr(`${ARC}part.${number}`);
   }
 
-  /** What the newest confirmed part written at or before a time covers. */
-  async coversAt(state: CatalogueState, timeMs: number): Promise<PartEntry['covers']> {
-    // Times ascend with numbers. A number without an entry counts as too new, which is safe.
+  /** What the newest confirmed part covers that is `ageMs` old by the clock and by the count. */
+  async coversAt(state: CatalogueState, now: { timeMs: number; elapsedMs: number }, ageMs: number):
+  Promise<PartEntry['covers']> {
+    const isOld = (entry: PartEntry): boolean =>
+      now.elapsedMs - (entry.elapsedMs ?? 0) >= ageMs && isOlder(entry.timeMs, now.timeMs, ageMs);
+    // Counts ascend with numbers. A number without an entry counts as too new, which is safe.
     let [low, high] = [state.floor - 1, state.next];
     while (high - low > 1) {
       const middle = Math.floor((low + high) / 2);
       let entry = null;
       for (let n = middle; entry === null && n < high; n++) entry = await this.part(n);
-      if (entry !== null && entry.timeMs <= timeMs) low = middle;
+      if (entry !== null && isOld(entry)) low = middle;
       else high = middle;
     }
     for (let number = low; number >= state.floor; number--) {
       const entry = await this.part(number);
-      if (entry?.covers !== undefined && entry.timeMs <= timeMs) return entry.covers;
+      if (entry?.covers !== undefined && isOld(entry)) return entry.covers;
     }
     return undefined;
   }

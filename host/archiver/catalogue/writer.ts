@@ -20,8 +20,10 @@ import type { Clock } from '../../env/clock.js';
 import type { Random } from '../../env/random.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
-import { STATE_DIR } from '../state.js';
-import { nowMs } from '../stored.js';
+import type { Elapsed, Uptime } from '../elapsed.js';
+import { recordElapsed } from '../elapsed.js';
+import { SPARE_DIR, STATE_DIR } from '../state.js';
+import { isOlder, nowMs } from '../stored.js';
 import type { Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import type { Position, Volume } from '../volume.js';
@@ -30,7 +32,7 @@ import { Children } from './children.js';
 import type { PartLimits } from './collector.js';
 import { Collector, PART_LIMITS } from './collector.js';
 import { InoSet, firstOfGroup, groupOf } from './ino_set.js';
-import { Part, partId, partKey } from './part.js';
+import { Part, numberOfId, partId, partKey } from './part.js';
 import { readReplica } from './part_store.js';
 import type { CatalogueState, StateFiles } from './state.js';
 import { openStateFile } from './state.js';
@@ -44,6 +46,8 @@ const GROUPS_PER_PART = 20_000;
 /** More would not fit into the state's xattr. */
 const FAILED_MAX = 1000;
 const GROUP_RUNS_MAX = 1000;
+/** Entries of the meta index that are searched for the successors of deleted files. */
+const AHEAD_MAX = 200_000;
 
 export interface CatalogueDeps {
   volume: Volume;
@@ -53,6 +57,7 @@ export interface CatalogueDeps {
   clock: Pick<Clock, 'now'>;
   random: Random;
   log: Pick<Log, 'warn' | 'info'>;
+  uptime: () => Uptime;
   limits?: Partial<PartLimits>;
   baseIntervalMs?: number;
 }
@@ -83,10 +88,12 @@ export async function putPart(d: CatalogueDeps, target: Target, key: string, id:
 }
 
 async function managerFiles(volume: Volume): Promise<Set<number>> {
-  await using dir = await volume.openPath(STATE_DIR);
   const inos = new Set<number>();
-  for await (const { name, ino } of dir?.entries() ?? []) {
-    if (name.toString() !== 'containers') inos.add(Number(ino));
+  for (const path of [STATE_DIR, SPARE_DIR]) {
+    await using dir = await volume.openPath(path);
+    for await (const { name, ino } of dir?.entries() ?? []) {
+      if (name.toString() !== 'containers') inos.add(Number(ino));
+    }
   }
   return inos;
 }
@@ -102,6 +109,19 @@ async function collectChanges(volume: Volume, collector: Collector, from: Positi
   }
   await collector.add(batch);
   return lastSeq < from.seq ? from : { seq: lastSeq, ino: INO_MAX };
+}
+
+/** The inodes after `cursor`, the most recent changes first. */
+async function* inodesAhead(volume: Volume, cursor: Position): AsyncGenerator<number> {
+  await volume.sync();
+  const { committedSeq } = await volume.stat();
+  let count = 0;
+  for (const index of [volume.recentInodes(committedSeq), volume.inodes(cursor, INO_MAX)]) {
+    for await (const { ino } of index) {
+      if (count++ === AHEAD_MAX) return;
+      yield Number(ino);
+    }
+  }
 }
 
 /** @returns the next inode number, or SCANNED */
@@ -127,7 +147,7 @@ async function collect(d: CatalogueDeps, state: CatalogueState, collector: Colle
   const batch = Math.min(BATCH_INODES, d.limits?.inodes ?? BATCH_INODES);
   const timeMs = nowMs(d.clock);
   const isBaseDue = state.base === null ||
-    timeMs - state.baseMs >= (d.baseIntervalMs ?? BASE_INTERVAL_MS);
+    isOlder(state.baseMs, timeMs, d.baseIntervalMs ?? BASE_INTERVAL_MS);
   const scan = state.scan ?? (isBaseDue ? { from: state.next, ino: 1 } : null);
   const cursor = await collectChanges(d.volume, collector, state.cursor, lastSeq, batch);
   const ino = scan !== null && state.base !== null
@@ -135,6 +155,7 @@ async function collect(d: CatalogueDeps, state: CatalogueState, collector: Colle
     : cursor.ino === INO_MAX ? SCANNED : 1;
   await collector.add(state.failed);
   await collector.finish();
+  await collector.addSuccessors(() => inodesAhead(d.volume, cursor));
 
   const failed = [...collector.failed.keys()];
   for (const [each, why] of collector.failed) {
@@ -145,7 +166,11 @@ async function collect(d: CatalogueDeps, state: CatalogueState, collector: Colle
       `catalogue: ${failed.length} inodes cannot be read; run 'scoutfs doctor'` });
   }
   const groups = state.groups.union(InoSet.of([...collector.groups])).coarsened(GROUP_RUNS_MAX);
-  const next = { ...state, scan, failed, groups };
+  const linesWith = (isIncomplete: boolean): InoSet =>
+    InoSet.of([...collector.described].flatMap(([each, is]) => (is === isIncomplete ? each : [])));
+  const incomplete =
+    state.incomplete.minus(linesWith(false)).union(linesWith(true)).coarsened(GROUP_RUNS_MAX);
+  const next = { ...state, scan, failed, groups, incomplete };
   if (collector.isUnfinished) return next;
   if (scan === null) return { ...next, cursor };
   // The older base may have the only line of an inode that cannot be read now.
@@ -153,6 +178,24 @@ async function collect(d: CatalogueDeps, state: CatalogueState, collector: Colle
     return { ...next, cursor, scan: { from: scan.from, ino } };
   }
   return { ...next, cursor, scan: null, base: scan.from, baseMs: timeMs };
+}
+
+/** Counts the time that has passed. */
+export function tick(d: CatalogueDeps, state: CatalogueState): Promise<Elapsed> {
+  return recordElapsed(d, state.elapsedMs);
+}
+
+/** Completes the entry of the newest part. A kill can leave that to the next writer. */
+export async function confirmHead(d: CatalogueDeps, files: StateFiles, state: CatalogueState):
+Promise<void> {
+  const { head, base, failed } = state;
+  const entry = head === null ? null : await files.part(numberOfId(head));
+  if (head === null || entry === null || entry.confirmed) return;
+  // Its age counts from now: only now is it certain that a target has it.
+  await files.setPart(numberOfId(head), {
+    ...entry, timeMs: nowMs(d.clock), elapsedMs: (await tick(d, state)).ms, confirmed: true,
+    ...base === null ? {} : { covers: { seq: coveredSeq(state), base, failed } },
+  });
 }
 
 /**
@@ -163,6 +206,7 @@ async function collect(d: CatalogueDeps, state: CatalogueState, collector: Colle
 export async function writePart(d: CatalogueDeps, files: StateFiles, lastSeq: bigint,
   checkOwner: () => Promise<void>): Promise<PartOutcome> {
   const state = await files.read();
+  await confirmHead(d, files, state);
   await using childrenFile = await openStateFile(d.volume, 'children');
   const collector = new Collector({
     volume: d.volume, children: new Children(childrenFile, d.random),
@@ -177,15 +221,18 @@ export async function writePart(d: CatalogueDeps, files: StateFiles, lastSeq: bi
 
   await checkOwner();
   await collector.storeAdditions();
-  const timeMs = Math.max(nowMs(d.clock), state.timeMs + 1);
+  // Numbers give the order. A time that was forced to ascend would stay wrong after a clock jump.
+  const [timeMs, elapsedMs] = [nowMs(d.clock), (await tick(d, state)).ms];
   const id = partId(state.next, timeMs, d.random.bytes(8));
-  const claimed = await files.swap(state, { next: state.next + 1, timeMs });
+  const claimed = await files.swap(state, { next: state.next + 1, timeMs, elapsedMs });
   if (claimed === null) return { lines: 0, more: true };
-  await files.setPart(state.next, { ids: [id], timeMs, confirmed: false });
-  await d.volume.sync();
-
   const { base } = after;
   const bytes = collector.part.finish({ archive: d.archiveId, id, previous: state.head, base });
+  await files.setPart(state.next,
+    { ids: [id], timeMs, elapsedMs, size: bytes.length, confirmed: false });
+  await files.setLastEntered(id);
+  await d.volume.sync();
+
   const outcomes = await Promise.all(d.targets.map((t) => putPart(d, t, partKey(id), id, bytes)));
   const errors = outcomes.filter((outcome) => outcome !== null);
   if (errors.length === outcomes.length) {
@@ -194,12 +241,11 @@ export async function writePart(d: CatalogueDeps, files: StateFiles, lastSeq: bi
   }
   for (const error of errors) d.log.warn(`catalogue part ${state.next}: ${error}`);
 
-  const { cursor, scan, baseMs, groups, failed } = after;
-  const changes = { head: id, base, baseMs, cursor, scan, groups, failed };
-  if (await files.swap(claimed, changes) === null) return { lines: 0, more: true };
-  // Its age counts from now: only now is it certain that a target has it.
-  await files.setPart(state.next, { ids: [id], timeMs: Math.max(timeMs, nowMs(d.clock)),
-    confirmed: true, ...base === null ? {} : { covers: { seq: coveredSeq(after), base } } });
+  const { cursor, scan, baseMs, groups, failed, incomplete } = after;
+  const confirmed =
+    await files.swap(claimed, { head: id, base, baseMs, cursor, scan, groups, failed, incomplete });
+  if (confirmed === null) return { lines: 0, more: true };
+  await confirmHead(d, files, confirmed);
   await collector.storeRemovals();
   await d.volume.sync();
   const isScanning = scan !== null && scan.ino !== SCANNED;

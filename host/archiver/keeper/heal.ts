@@ -2,49 +2,48 @@
  * Gives containers the copies that they lack: after corruption, after an outage, and for a new
  * target. It finds them by searching for the `repair` mark, so the cost is linear in their number.
  *
- * A new copy is streamed from a good one under a new key. Without any good copy the container's
- * files are rescued one by one, because most members of a corrupt container are still intact: they
- * are staged and then copied again. Once no file needs it, the container is dead. Dead containers
- * get no new copies, and their bad ones are retired, so that they raise no further alarm.
+ * A new copy is streamed from a good one under a new key, whole or with only the members that
+ * belong on its target (`allotment.ts`). Files without any good copy are rescued one by one,
+ * because most members of a corrupt container are still intact: they are staged and then copied
+ * again. Once no file needs it, the container is dead. Dead containers get no new copies, and their
+ * bad ones are retired, so that they raise no further alarm.
  *
  * Invariant: the mark is removed only after the container's online files were offered for release
- * again, and is set again if the ledger has changed meanwhile.
+ * again, and is set again if the ledger or a member's rule has changed meanwhile.
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import { copyNow } from '../agent/copy_pass.js';
+import { repack } from '../container_repack.js';
 import type { Context } from '../context.js';
-import { markFailed } from '../inspect.js';
+import { holds, markFailed } from '../inspect.js';
 import type { Copy, Ledger } from '../ledger.js';
-import { DEAD, REPAIR, isGood, ledgerPath, readLedgerOf } from '../ledger.js';
-import { isBadObject, markBad, readChecked, retire, setFact, upload } from '../objects.js';
+import {
+  DEAD, REPAIR, isGood, isUnused, lackingTargets, ledgerPath, moreName, readLedgerOf, wantName,
+} from '../ledger.js';
+import {
+  isBadObject, markBad, readChecked, requestRepair, retire, setFact, upload,
+} from '../objects.js';
+import type { Segment } from '../record.js';
 import type { Stager } from '../stage.js';
 import { encodeJson } from '../stored.js';
 import type { HeldTarget, PooledTarget } from '../target_pool.js';
 import { withSlots } from '../target_pool.js';
 import { failureOf } from '../targets/target.js';
 import { forEachLimit, isFatal } from '../tasks.js';
-import type { Inode, Volume } from '../volume.js';
-import { isNeeded, membersOf } from './members.js';
+import type { Inode } from '../volume.js';
+import type { Placed } from './allotment.js';
+import { allotmentOf, placedMembers, withinGapLimit } from './allotment.js';
+import { isNeeded, markedContainers, membersOf } from './members.js';
 import { verifyCopy } from './verify.js';
 
-/** The IDs of the containers with a `repair` mark. */
-export async function* markedContainers(volume: Volume): AsyncGenerator<bigint, void, undefined> {
-  for await (const ino of volume.search(REPAIR)) {
-    const path = (await volume.paths(ino))[0]?.toString() ?? '';
-    const id = /\/(\d{1,20})$/.exec(path)?.[1];
-    if (id !== undefined && path === ledgerPath(BigInt(id))) yield BigInt(id);
-  }
-}
+type Outcome = 'written' | 'bad' | 'unreadable';
 
-function isUnused({ dead }: Ledger): boolean {
-  return dead !== null && dead.needed !== true;
-}
-
-/** The targets of the policy that should have a good copy of a container and do not. */
-export function lackingTargets(ctx: Pick<Context, 'policy'>, ledger: Ledger): string[] {
-  if (isUnused(ledger)) return [];
-  return ctx.policy.targets.map((target) => target.name).filter((name) =>
-    ledger.wants.includes(name) && !ledger.copies.some((c) => c.target === name && isGood(c)));
+/** The copies on the policy's targets, the best source first. */
+function sourcesOf(ctx: Context, ledger: Ledger): Copy[] {
+  const rank = (c: Copy): number =>
+    (c.old === null ? 0 : 4) + (c.cold ? 2 : 0) + Math.sign(c.gaps.length);
+  return ledger.copies.filter((c) => ctx.targets.find(c.target) !== undefined)
+    .sort((a, b) => rank(a) - rank(b));
 }
 
 export class Healer {
@@ -74,50 +73,110 @@ export class Healer {
     const { ctx } = this;
     await using file = await ctx.volume.openPath(ledgerPath(id));
     if (file === null) return true;
-    let ledger = await readLedgerOf(file, id);
-    if (lackingTargets(ctx, ledger).length > 0) {
-      await this.fill(file, ledger);
-      ledger = await readLedgerOf(file, id);
-      if (lackingTargets(ctx, ledger).length > 0) return false;
-    }
+    const before = await readLedgerOf(file, id);
+    if (lackingTargets(ctx.policy, before).length > 0) await this.fill(file, before);
+    const ledger = await readLedgerOf(file, id);
+    const lacking = lackingTargets(ctx.policy, ledger);
+    if (lacking.length > 0) return false;
     this.rescuedMs.delete(id);
+    for (const name of ledger.more) await file.removeXattr(moreName(name));
     const isReplaced = (copy: Copy): boolean =>
       ledger.copies.some((other) => other.target === copy.target && isGood(other));
     await retire(ctx, file,
       ledger.copies.filter((copy) => copy.bad !== null && (isUnused(ledger) || isReplaced(copy))));
     if (!isUnused(ledger)) await this.offerMembers(id);
     await file.removeXattr(REPAIR);
-    if (lackingTargets(ctx, await readLedgerOf(file, id)).length === 0) return true;
+    const isSplit = ledger.wants.length < before.wants.length ||
+      ledger.copies.some((copy) => isGood(copy) && copy.gaps.length > 0);
+    if (isSplit && !isUnused(ledger)) await this.requestMissing(ledger);
+    if (lackingTargets(ctx.policy, await readLedgerOf(file, id)).length === 0) return true;
     await setFact(ctx, file, REPAIR);
     return false;
   }
 
-  private async fill(file: Inode, ledger: Ledger): Promise<void> {
-    const { ctx } = this;
-    const rank = (c: Copy): number => (c.old === null ? 0 : 2) + Number(c.cold);
-    const copies = ledger.copies.filter((c) => ctx.targets.find(c.target) !== undefined)
-      .sort((a, b) => rank(a) - rank(b));
-    const sources = copies.filter((c) => c.bad === null);
-    if (sources.length === 0) return this.rescue(file, ledger, copies);
-    const targets = await ctx.targets.writable(lackingTargets(ctx, ledger));
-    if (targets.length === 0) return;
-    await ctx.checkOwner();
-    for (const source of sources) {
-      const outcome = await this.copyFrom(file, ledger.id, source, targets);
-      if (outcome !== 'bad' && (outcome === 'written' || source.cold)) return;
-    }
-    const after = await readLedgerOf(file, ledger.id);
-    if (after.copies.every((c) => c.bad !== null)) await this.rescue(file, after, []);
+  /** The copy pass leaves a file to a repair that is under way, which may not have seen it. */
+  private async requestMissing(ledger: Ledger): Promise<void> {
+    const { files } = await placedMembers(this.ctx, ledger.id);
+    const good = sourcesOf(this.ctx, ledger).filter(isGood);
+    const names = new Set(files.filter((member) => member.isCurrent).flatMap((member) =>
+      member.targets.filter((name) =>
+        !good.some((copy) => copy.target === name && holds(copy, member.segment)))));
+    if (names.size > 0) await requestRepair(this.ctx, ledger.id, [...names]);
   }
 
-  private async copyFrom(file: Inode, id: bigint, source: Copy, targets: readonly PooledTarget[]):
-  Promise<'written' | 'bad' | 'unreadable'> {
+  private async fill(file: Inode, ledger: Ledger): Promise<void> {
+    const { ctx } = this;
+    const { id } = ledger;
+    const sources = sourcesOf(ctx, ledger).filter((c) => c.bad === null);
+    const lacking = lackingTargets(ctx.policy, ledger);
+    const targets = sources.length === 0 ? [] : await ctx.targets.writable(lacking);
+    if (targets.length === 0 && sources.some((c) => c.gaps.length === 0)) return;
+    const members = await placedMembers(ctx, id);
+    if (targets.length > 0) await ctx.checkOwner();
+    for (const source of targets.length === 0 ? [] : sources) {
+      const outcome = await this.fillFrom(file, id, source, targets, members);
+      // Thawing costs money, so one cold source is enough.
+      if (outcome === 'unreadable' && source.cold) break;
+    }
+    const after = await readLedgerOf(file, id);
+    const left = sourcesOf(ctx, after).filter((c) => c.bad === null);
+    const stranded = members.files.filter((m) => !left.some((copy) => holds(copy, m.segment)));
+    for (const name of lacking) await this.settleTarget(file, after, members, name);
+    if (left.length > 0 && stranded.length === 0) return;
+    await this.rescue(file, id, stranded.filter((m) => m.isCurrent).map((m) => m.ino),
+      sourcesOf(ctx, ledger).filter((c) => c.bad !== null));
+  }
+
+  /** Sends each target what it lacks, as far as `source` has it. */
+  private async fillFrom(file: Inode, id: bigint, source: Copy, targets: readonly PooledTarget[],
+    members: Placed): Promise<Outcome> {
+    const ledger = await readLedgerOf(file, id);
+    const whole: PooledTarget[] = [];
+    const jobs: [PooledTarget[], Segment[] | null][] = [];
+    for (const target of targets.filter((each) => each.isWorthTrying('write'))) {
+      const { isWhole, missing } = allotmentOf(this.ctx.policy, ledger, members, target.name);
+      const held = missing.filter((segment) => holds(source, segment));
+      const hasNone = !ledger.copies.some((c) => c.target === target.name && isGood(c));
+      if (isWhole && (held.length > 0 || (hasNone && missing.length === 0))) whole.push(target);
+      if (!isWhole) for (const group of withinGapLimit(held)) jobs.push([[target], group]);
+    }
+    if (whole.length > 0) jobs.unshift([whole, null]);
+    for (const [to, only] of jobs) {
+      const outcome = await this.copyFrom(file, id, source, to, only);
+      if (outcome !== 'written') return outcome;
+    }
+    return 'written';
+  }
+
+  /** Records whether a target has all that belongs there, which its copies alone do not show. */
+  private async settleTarget(file: Inode, ledger: Ledger, members: Placed, name: string):
+  Promise<void> {
+    const { ctx } = this;
+    const { isWhole, missing } = allotmentOf(ctx.policy, ledger, members, name);
+    const copies = ledger.copies.filter((copy) => copy.target === name);
+    if (missing.length > 0) {
+      if (copies.some(isGood)) await setFact(ctx, file, moreName(name));
+      return;
+    }
+    if (!copies.some(isGood) && (isWhole || !ledger.done)) return;
+    if (!copies.some(isGood)) await file.removeXattr(wantName(name));
+    await file.removeXattr(moreName(name));
+    await retire(ctx, file, copies.filter((copy) => copy.bad !== null));
+  }
+
+  /** @param only the members to send; null for all that the source has */
+  private async copyFrom(file: Inode, id: bigint, source: Copy, targets: readonly PooledTarget[],
+    only: readonly Segment[] | null): Promise<Outcome> {
     const { ctx, stager } = this;
     const from = ctx.targets.get(source.target);
     if (await stager.fetcher.whyUnreadable(from, source, true) !== null) return 'unreadable';
     try {
-      const confirmed = await withSlots([from, ...targets], ([reader, ...writers]) => upload(ctx,
-        file, id, writers, readChecked(reader as HeldTarget, source.key, source), source.size));
+      const confirmed = await withSlots([from, ...targets], ([reader, ...writers]) => {
+        const data = readChecked(reader as HeldTarget, source.key, source);
+        const ranges = only?.map(({ at, length }) => ({ offset: at, length }));
+        return upload(ctx, file, id, writers,
+          ranges === undefined ? data : repack(data, source, ranges), source.size);
+      });
       for (const { name } of confirmed) ctx.log.info(`container ${id}: new copy on ${name}`);
       ctx.stats.counters.healedCopies += confirmed.length;
       return 'written';
@@ -127,6 +186,8 @@ export class Healer {
         await markBad(ctx, id, source, e);
         return 'bad';
       }
+      // Corruption can break a tar header before the checksum shows it.
+      if (failureOf(e) === null && await verifyCopy(ctx, id, source) === 'bad') return 'bad';
       if (failureOf(e) === null) throw e;
       if (failureOf(e) === 'cold') await stager.fetcher.thaw(from, source);
       else from.failed('read', e);
@@ -134,30 +195,28 @@ export class Healer {
     }
   }
 
-  private async rescue(file: Inode, ledger: Ledger, badCopies: readonly Copy[]): Promise<void> {
+  /** @param inos the files whose contents are in no good copy */
+  private async rescue(file: Inode, id: bigint, inos: readonly bigint[],
+    badCopies: readonly Copy[]): Promise<void> {
     const { ctx } = this;
     const nowMs = ctx.clock.monotonicMs();
-    if (nowMs - (this.rescuedMs.get(ledger.id) ?? -Infinity) < ctx.tuning.retryMs) return;
+    if (nowMs - (this.rescuedMs.get(id) ?? -Infinity) < ctx.tuning.retryMs) return;
     // The target may have returned wrong bytes only for a while.
     for (const copy of badCopies) {
-      if (await verifyCopy(ctx, ledger.id, copy) !== 'bad') return;
+      if (await verifyCopy(ctx, id, copy) !== 'bad') return;
     }
-    this.rescuedMs.set(ledger.id, nowMs);
-    await this.rescueFiles(ledger.id);
+    this.rescuedMs.set(id, nowMs);
+    if (inos.length > 0) {
+      ctx.log.error(`container ${id} has no good copy; rescuing its ${inos.length} files`);
+      for (const [ino, result] of await this.stager.stageFiles(inos)) {
+        if (result.outcome !== 'lost') continue;
+        await markFailed(ctx, ino, 'stage', new Error(result.reason));
+      }
+      await copyNow(ctx, inos);
+    }
     await ctx.state.settle(ctx.clock);
-    if (isNeeded(await membersOf(ctx.volume, ledger.id))) return;
+    if (isNeeded(await membersOf(ctx.volume, id))) return;
     await file.setXattr(DEAD, encodeJson({ since: ctx.now() }));
-  }
-
-  private async rescueFiles(id: bigint): Promise<void> {
-    const { ctx } = this;
-    const inos = (await membersOf(ctx.volume, id)).files.map((member) => member.ino);
-    if (inos.length === 0) return;
-    ctx.log.error(`container ${id} has no good copy; rescuing its ${inos.length} files`);
-    for (const [ino, result] of await this.stager.stageFiles(inos)) {
-      if (result.outcome === 'lost') await markFailed(ctx, ino, 'stage', new Error(result.reason));
-    }
-    await copyNow(ctx, inos);
   }
 
   /** Release has skipped these files while a copy was missing. */

@@ -2,20 +2,23 @@
  * The schedule of the work that only one agent needs to do. The times of the last sweep and audit
  * are in the volume, so that restarts, takeovers and `run --once` keep to the schedule.
  */
-import { asScoutfsError } from '../../observe/errors.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { Places } from '../agent/places.js';
 import type { Context } from '../context.js';
 import { DAY_MS } from '../context.js';
-import { countOf } from '../stored.js';
+import { countOf, isOlder } from '../stored.js';
 import { failureOf } from '../targets/target.js';
 import { Semaphore } from '../tasks.js';
 import { sweep } from './sweep.js';
 import { unknownObjects } from './verify.js';
+import { catalogueNeeds } from './witness.js';
 
 const UNKNOWN_LOGGED_MAX = 10;
 
 export class Keeper {
   private readonly writing = new Semaphore(1);
   private wroteMs = -Infinity;
+  private checkedLedgersMs = -Infinity;
 
   constructor(private readonly ctx: Context) {}
 
@@ -52,8 +55,28 @@ export class Keeper {
 
   /** Fills lagging targets with catalogue parts and deletes expired parts. */
   async maintainCatalogue(verify: boolean): Promise<void> {
+    const { ctx } = this;
+    const neededParts = async (): Promise<Set<number>> => {
+      const needs = await catalogueNeeds(ctx, new Set());
+      if (needs === null) throw errnoError('EAGAIN', 'the catalogue is starting a new base');
+      return needs.parts;
+    };
     await this.writing.run(() =>
-      this.ctx.catalogue.maintain({ keepMs: this.ctx.policy.keepMs, verify }));
+      ctx.catalogue.maintain({ keepMs: ctx.policy.keepMs, verify, neededParts }));
+  }
+
+  /** Only fills lagging targets. */
+  async fillCatalogue(): Promise<void> {
+    await this.writing.run(() => this.ctx.catalogue.maintain({ keepMs: null }));
+  }
+
+  /** Restores lost ledgers, at most once per `tuning.retryMs`. @returns how many are still lost */
+  async restoreLedgersIfDue(): Promise<number> {
+    const { clock, mender, tuning } = this.ctx;
+    if (clock.monotonicMs() - this.checkedLedgersMs < tuning.retryMs) return 0;
+    const outcomes = await mender.restoreLedgers(await mender.missingLedgers());
+    this.checkedLedgersMs = clock.monotonicMs();
+    return [...outcomes.values()].filter((outcome) => outcome === 'unknown').length;
   }
 
   /** Weekly: verifies the catalogue and reports unknown objects. */
@@ -61,6 +84,8 @@ export class Keeper {
     const { ctx } = this;
     if (!await this.isDue('audit', ctx.tuning.rescanMs)) return;
     await this.maintainCatalogue(true);
+    await using places = await Places.open(ctx);
+    await places?.prune();
     const unknown: Record<string, number> = {};
     for (const target of ctx.targets.all) {
       let count = 0;
@@ -81,6 +106,6 @@ export class Keeper {
   private async isDue(name: string, intervalMs: number): Promise<boolean> {
     const last = await this.ctx.state.get(name);
     return last?.['policy'] !== this.ctx.policyId ||
-      Math.abs(this.ctx.now() - countOf(last['at'], `arc.${name}`)) >= intervalMs;
+      isOlder(countOf(last['at'], `arc.${name}`), this.ctx.now(), intervalMs);
   }
 }

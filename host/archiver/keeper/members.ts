@@ -5,16 +5,28 @@
  * A search sees committed changes only. Before acting on an empty result, the caller reads the
  * ledger and then calls `State.settle`.
  */
+import { REPAIR, ledgerPath } from '../ledger.js';
 import type { Segment } from '../record.js';
-import { TOTALS_ID, readRecords, referenceName } from '../record.js';
+import {
+  TOTALS_ID, readConflict, readRecords, recordFor, recordName, referenceName,
+} from '../record.js';
 import { mapAhead } from '../tasks.js';
 import type { Volume } from '../volume.js';
 
 const PARALLEL = 8;
 
+export interface Member {
+  ino: bigint;
+  segment: Segment;
+  /** The segment has the file's present contents, not those of an earlier record. */
+  isCurrent: boolean;
+  /** The data device does not have these bytes: the file is offline, or they are a kept copy. */
+  isOnlyArchived: boolean;
+}
+
 export interface Members {
-  files: { ino: bigint; segment: Segment; isOffline: boolean }[];
-  /** Some inode with a reference could not be opened, so `files` may be incomplete. */
+  files: Member[];
+  /** Some inode with a reference cannot be opened or has lost its record. */
   isUncertain: boolean;
 }
 
@@ -25,10 +37,14 @@ export async function membersOf(volume: Volume, id: bigint): Promise<Members> {
     await using file = await volume.open(ino);
     if (file === null) return null;
     if (file.posix.type !== 'file') return [];
-    const isOffline = (await file.stat()).offlineBlocks > 0;
-    return (await readRecords(file)).flatMap((record) => record.segments)
-      .filter((segment) => segment.container === id)
-      .map((segment) => ({ ino, segment, isOffline }));
+    const [stat, records] = [await file.stat(), await readRecords(file)];
+    const current = recordFor(records, stat);
+    if (current === null && stat.offlineBlocks > 0) members.isUncertain = true;
+    const kept = records.some((r) => r !== current) ? (await readConflict(file))?.kept ?? [] : [];
+    return records.flatMap((record) => record.segments.filter((s) => s.container === id)
+      .map((segment): Member => ({ ino, segment, isCurrent: record === current,
+        isOnlyArchived: record === current ? stat.offlineBlocks > 0
+          : kept.includes(recordName(record)) })));
   });
   for await (const files of found) {
     if (files === null) members.isUncertain = true;
@@ -49,4 +65,13 @@ Promise<Map<bigint, { bytes: number; files: number }>> {
     if (count > 0) totals.set(id, { bytes: total, files: count });
   }
   return totals;
+}
+
+/** The IDs of the containers with a `repair` mark. */
+export async function* markedContainers(volume: Volume): AsyncGenerator<bigint, void, undefined> {
+  for await (const ino of volume.search(REPAIR)) {
+    const path = (await volume.paths(ino))[0]?.toString() ?? '';
+    const id = /\/(\d{1,20})$/.exec(path)?.[1];
+    if (id !== undefined && path === ledgerPath(BigInt(id))) yield BigInt(id);
+  }
 }

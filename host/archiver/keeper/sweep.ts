@@ -4,37 +4,49 @@
  * Removal has three stages
  *   1. a container that no file refers to is marked `dead`; a replaced object is marked `old`
  *   2. a catalogue part records that mark, and `keep` passes
- *   3. a second search still finds no file that needs the object; it is deleted
+ *   3. a second search still finds no file that needs the object, and no live file in the
+ *      catalogue does; it is deleted
+ *
+ * Reading the catalogue is expensive. A first round over the ledgers therefore only collects those
+ * that have reached stage 3 or are due for a repack, and a second round does that work.
  *
  * Invariants
  *   - the marks are final, and release checks them after a file has its references. A search that
  *     starts after the mark was read and all mounts have committed therefore finds every released
  *     file that depends on the object.
+ *   - a replaced object is deleted only after its target has just shown the replacement
  *   - an object is deleted before its ledger entry, so a kill leaves no unknown object
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import type { Needs } from '../catalogue/needs.js';
 import { repack } from '../container_repack.js';
 import type { Context } from '../context.js';
 import { holds } from '../inspect.js';
 import type { Copy, Ledger, ObjectId, Retired } from '../ledger.js';
 import {
-  DEAD, DONE, REPAIR, containerTimeMs, isGood, ledgerIds, ledgerPath, objectName, readLedgerOf,
+  DEAD, DONE, REPAIR, containerTimeMs, isGood, lackingTargets, ledgerIds, ledgerPath, objectName,
+  readLedgerOf,
 } from '../ledger.js';
 import type { Written } from '../objects.js';
 import {
-  abandon, deleteObject, isBadObject, markBad, readChecked, retire, setFact, upload,
+  abandon, deleteObject, isBadObject, markBad, probeCopy, readChecked, retire, setFact, upload,
 } from '../objects.js';
-import { encodeJson } from '../stored.js';
+import type { Segment } from '../record.js';
+import { encodeJson, isOlder } from '../stored.js';
 import type { HeldTarget } from '../target_pool.js';
 import { failureOf } from '../targets/target.js';
 import { inBatches, isFatal } from '../tasks.js';
 import type { Inode } from '../volume.js';
-import { lackingTargets } from './heal.js';
+import { distinct } from './allotment.js';
+import type { Members } from './members.js';
 import { isNeeded, liveTotals, membersOf } from './members.js';
 import { verifyCopy } from './verify.js';
+import { catalogueNeeds } from './witness.js';
 
 /** Ledgers that share one wait for all mounts to commit. */
 const BATCH_LEDGERS = 256;
+/** Containers and their members that share one reading of the catalogue; bounds memory. */
+const WITNESS_MEMBERS_MAX = 100_000;
 /** What a member costs besides its data: headers, padding and its checksum line. */
 const MEMBER_OVERHEAD_BYTES = 2048;
 /** The least that a repack must save; a container has a trailer even when it is empty. */
@@ -45,23 +57,57 @@ interface Entry {
   metaSeq: bigint;
 }
 
+function isSparse(copy: Copy, live: { bytes: number; files: number }): boolean {
+  const liveBytes = live.bytes + live.files * MEMBER_OVERHEAD_BYTES;
+  return 2 * liveBytes < copy.size && copy.size - liveBytes >= REPACK_SAVES_BYTES;
+}
+
 class Sweep {
   /** Containers with work that could not be done. */
   failures = 0;
   private settled: Promise<unknown> | null = null;
+  /** The containers whose next step waits for the catalogue's answer. */
+  private readonly questions = new Set<bigint>();
+  /** That answer, in the second round. */
+  private needs: Needs | null = null;
 
   constructor(private readonly ctx: Context,
     private readonly totals: ReadonlyMap<bigint, { bytes: number; files: number }>,
     /** What the catalogue covers now, and what it covered `keep` ago. */
-    private readonly seqs: { covered: bigint; expired: bigint }) {}
+    private readonly seqs: { covered: bigint; expired: bigint },
+    /** The wall clock has just jumped, so it does not show that anything is old. */
+    private readonly isClockSuspect: boolean) {}
+
+  /** Reads the catalogue, and visits the containers that have waited for that. */
+  async secondRound(): Promise<void> {
+    const { ctx, questions } = this;
+    while (questions.size > 0) {
+      const ids = new Set<bigint>();
+      let members = 0;
+      for (const id of questions) {
+        questions.delete(id);
+        ids.add(id);
+        members += 1 + (this.totals.get(id)?.files ?? 0);
+        if (members >= WITNESS_MEMBERS_MAX) break;
+      }
+      this.needs = await catalogueNeeds(ctx, ids).catch((e: unknown) => {
+        this.noteFailure(e, 'sweep');
+        return null;
+      });
+      if (this.needs === null) return;
+      for await (const batch of inBatches(ids, BATCH_LEDGERS)) await this.run(batch);
+    }
+  }
 
   async run(ids: readonly bigint[]): Promise<void> {
     const { volume } = this.ctx;
     const entries: Entry[] = [];
+    await this.ctx.checkPolicy();
     for (const id of ids) {
       await this.guarded(id, async () => {
         await using file = await volume.openPath(ledgerPath(id));
         if (file === null) return;
+        if (file.posix.size === 0) await volume.pad(ledgerPath(id));
         const ledger = await readLedgerOf(file, id);
         entries.push({ ledger, metaSeq: (await file.stat()).metaSeq });
       });
@@ -80,23 +126,45 @@ class Sweep {
       this.ctx.stop.check();
       await work();
     } catch (e) {
-      if (isFatal(e) || asScoutfsError(e).errno === 'EPERM') throw e;
-      this.ctx.stop.check();
-      this.ctx.log.warn(`container ${id}: ${asScoutfsError(e).message}`);
-      this.failures++;
+      this.noteFailure(e, `container ${id}`);
     }
   }
 
+  private noteFailure(e: unknown, subject: string): void {
+    if (isFatal(e) || asScoutfsError(e).errno === 'EPERM') throw e;
+    this.ctx.stop.check();
+    this.ctx.log.warn(`${subject}: ${asScoutfsError(e).message}`);
+    this.failures++;
+  }
+
   /** The files of a container, including all that had a reference when its ledger was read. */
-  private async members(id: bigint): ReturnType<typeof membersOf> {
+  private async members(id: bigint): Promise<Members> {
     await (this.settled ??= this.ctx.state.settle(this.ctx.clock));
     return membersOf(this.ctx.volume, id);
+  }
+
+  /** @returns false in the first round, after entering the container for the second */
+  private hasAnswer(id: bigint): boolean {
+    if (this.needs === null) this.questions.add(id);
+    return this.needs !== null;
+  }
+
+  /** The segments that either witness needs. A file that only the catalogue knows is repaired. */
+  private async neededSegments(id: bigint, { files }: Members): Promise<Segment[]> {
+    const known = new Set(files.map((member) => member.ino));
+    const needs = this.needs?.byContainer.get(id) ?? [];
+    for (const { ino, line } of needs.filter((need) => !known.has(need.ino))) {
+      await using file = await this.ctx.volume.open(ino);
+      if (file?.posix.type === 'file') await this.ctx.mender.restore(file, line);
+    }
+    return distinct([...files, ...needs].map(({ segment }) => segment));
   }
 
   private async visit(file: Inode, entry: Entry): Promise<void> {
     const { ctx } = this;
     const { ledger } = entry;
-    const isAbandoned = (sinceMs: number): boolean => ctx.now() - sinceMs >= ctx.tuning.abandonMs;
+    const isAbandoned = (sinceMs: number): boolean =>
+      !this.isClockSuspect && isOlder(sinceMs, ctx.now(), ctx.tuning.abandonMs);
     const isWriterGone = isAbandoned(containerTimeMs(ledger.id));
     for (const o of ledger.uploads) if (isAbandoned(o.since)) await abandon(ctx, file, o);
     if (ledger.dead !== null) {
@@ -109,7 +177,8 @@ class Sweep {
       // Its writer was killed after it had set some records.
       if (!ledger.done) await setFact(ctx, file, DONE);
     }
-    if (!ledger.repair && (ledger.done || isWriterGone) && lackingTargets(ctx, ledger).length > 0) {
+    if (!ledger.repair && (ledger.done || isWriterGone) &&
+      lackingTargets(ctx.policy, ledger).length > 0) {
       await setFact(ctx, file, REPAIR);
     }
     for (const old of ledger.old) await this.visitOld(file, entry, old);
@@ -117,47 +186,55 @@ class Sweep {
       const spec = ctx.targets.find(copy.target)?.spec;
       if (spec === undefined) continue;
       if (spec.repack && await this.repackIfSparse(file, ledger, copy)) continue;
-      if (spec.verifyMs === null || ctx.now() - copy.verified < spec.verifyMs) continue;
+      if (spec.verifyMs === null || !isOlder(copy.verified, ctx.now(), spec.verifyMs)) continue;
+      if (this.needs !== null) continue;
       if (await verifyCopy(ctx, ledger.id, copy) === 'unreachable') this.failures++;
     }
   }
 
-  /** Whether a mark has been in the catalogue for `keep`. */
-  private async hasExpired(file: Inode, entry: Entry, name: string, mark: Retired):
-  Promise<boolean> {
+  /** @returns the sequence number of a mark that has been in the catalogue for `keep`, or null */
+  private async expiredAt(file: Inode, entry: Entry, name: string, mark: Retired):
+  Promise<bigint | null> {
     const { keepMs } = this.ctx.policy;
     // A stored number can be from the volume that this one was rebuilt from.
     const seq = mark.seq !== undefined && mark.seq < entry.metaSeq ? mark.seq : entry.metaSeq;
-    if (keepMs === null) return false;
-    if (seq <= this.seqs.expired && this.ctx.now() - mark.since >= keepMs) return true;
+    if (keepMs === null) return null;
+    if (seq <= this.seqs.expired && isOlder(mark.since, this.ctx.now(), keepMs)) return seq;
     // Remember where the catalogue has the mark, because later changes move the ledger.
     if (name !== DEAD && mark.seq === undefined && seq <= this.seqs.covered) {
       await file.setXattr(name, encodeJson({ since: mark.since, seq }), 'replace');
     }
-    return false;
+    return null;
   }
 
   private isTooYoung(copy: Copy | undefined): boolean {
-    return copy?.cold === true && this.ctx.now() - copy.written < this.ctx.tuning.coldKeepMs;
+    return copy?.cold === true && (this.isClockSuspect ||
+      !isOlder(copy.written, this.ctx.now(), this.ctx.tuning.coldKeepMs));
   }
 
   /** @returns whether files still need the container */
   private async visitDead(file: Inode, entry: Entry, dead: Retired): Promise<boolean> {
     const { ctx } = this;
     const { ledger } = entry;
-    const isDue = dead.needed !== true && await this.hasExpired(file, entry, DEAD, dead);
-    if (!isDue && dead.needed !== true && !this.totals.has(ledger.id)) return false;
-    const needed = isNeeded(await this.members(ledger.id));
-    if (needed !== (dead.needed === true)) {
+    const wasNeeded = dead.needed === true;
+    const seq = wasNeeded ? null : await this.expiredAt(file, entry, DEAD, dead);
+    if (seq === null && !wasNeeded && !this.totals.has(ledger.id)) return false;
+    const members = await this.members(ledger.id);
+    let needed = isNeeded(members);
+    if (!needed && (seq !== null || wasNeeded)) {
+      if (!this.hasAnswer(ledger.id)) return wasNeeded;
+      needed = (await this.neededSegments(ledger.id, members)).length > 0;
+    }
+    if (needed !== wasNeeded) {
       // `keep` starts again when the last file goes.
       await file.setXattr(DEAD, encodeJson({ since: ctx.now(), ...needed ? { needed } : {} }));
     }
-    if (needed || !isDue) return needed;
+    if (needed || seq === null) return needed;
     const objects = new Map([...ledger.copies, ...ledger.old]
       .map((o) => [objectName('old', o), o]));
     let isEmpty = ledger.uploads.length === 0;
     for (const o of objects.values()) {
-      if (!await this.remove(file, ledger, o)) isEmpty = false;
+      if (!await this.remove(file, ledger, o, seq)) isEmpty = false;
     }
     if (isEmpty) await ctx.volume.unlink(ledgerPath(ledger.id));
     return false;
@@ -165,17 +242,33 @@ class Sweep {
 
   private async visitOld(file: Inode, entry: Entry, old: ObjectId & Retired): Promise<void> {
     const { ledger } = entry;
-    if (!await this.hasExpired(file, entry, objectName('old', old), old)) return;
-    if (ledger.copies.some((c) => c.target === old.target && c.key === old.key)) {
-      const { files, isUncertain } = await this.members(ledger.id);
-      const successors = ledger.copies.filter((c) => c.target === old.target && isGood(c));
-      if (isUncertain || !files.every((f) => successors.some((c) => holds(c, f.segment)))) return;
+    const seq = await this.expiredAt(file, entry, objectName('old', old), old);
+    if (seq === null) return;
+    const copy = ledger.copies.find((c) => c.target === old.target && c.key === old.key);
+    if (copy === undefined || await this.isReplaced(ledger, copy)) {
+      await this.remove(file, ledger, old, seq);
     }
-    await this.remove(file, ledger, old);
+  }
+
+  /** Whether the copy's target has everything that is needed of it in other objects. */
+  private async isReplaced(ledger: Ledger, copy: Copy): Promise<boolean> {
+    const { ctx } = this;
+    if (!this.hasAnswer(ledger.id)) return false;
+    const members = await this.members(ledger.id);
+    const needed = (await this.neededSegments(ledger.id, members)).filter((s) => holds(copy, s));
+    const successors: Copy[] = [];
+    for (const other of ledger.copies.filter((c) => c.target === copy.target && isGood(c))) {
+      // Nothing is deleted on a target that has left the policy.
+      const verdict = ctx.targets.find(other.target) === undefined ? 'good'
+        : await probeCopy(ctx, ledger.id, other);
+      if (verdict === 'good') successors.push(other);
+      if (verdict === 'unreachable') this.failures++;
+    }
+    return !members.isUncertain && needed.every((s) => successors.some((c) => holds(c, s)));
   }
 
   /** Deletes an object, then its entries. @returns false when it has to stay for now */
-  private async remove(file: Inode, ledger: Ledger, o: ObjectId): Promise<boolean> {
+  private async remove(file: Inode, ledger: Ledger, o: ObjectId, seq: bigint): Promise<boolean> {
     const { ctx } = this;
     const target = ctx.targets.find(o.target);
     const copy = ledger.copies.find((c) => c.target === o.target && c.key === o.key);
@@ -186,7 +279,12 @@ class Sweep {
         this.failures++;
         return false;
       }
-      await ctx.checkOwner();
+      // A rebuild from this target alone uses its own catalogue, which may be behind.
+      const covered = (await ctx.catalogue.survey()).targets.get(o.target)?.seq ?? 0n;
+      if (copy !== undefined && covered < seq) {
+        this.failures++;
+        return false;
+      }
       // The deletion of the last file may be uncommitted, and a crash would bring the file back.
       await ctx.volume.sync();
       await deleteObject(target, o.key);
@@ -202,18 +300,21 @@ class Sweep {
     const { keepMs } = ctx.policy;
     const live = this.totals.get(ledger.id);
     // Before `done`, files can still get references.
-    if (live === undefined || !ledger.done || copy.cold || keepMs === null ||
-      ctx.now() - copy.written < keepMs || copy.packedFiles === live.files) return false;
-    const liveBytes = live.bytes + live.files * MEMBER_OVERHEAD_BYTES;
-    if (2 * liveBytes >= copy.size || copy.size - liveBytes < REPACK_SAVES_BYTES) return false;
-    const { files, isUncertain } = await this.members(ledger.id);
+    if (live === undefined || !ledger.done || copy.cold || keepMs === null || this.isClockSuspect ||
+      !isOlder(copy.written, ctx.now(), keepMs) || copy.packedFiles === live.files ||
+      !isSparse(copy, live) || !this.hasAnswer(ledger.id)) return false;
+    const members = await this.members(ledger.id);
+    const ranges = (await this.neededSegments(ledger.id, members)).filter((s) => holds(copy, s))
+      .map(({ at, length }) => ({ offset: at, length }));
+    const bytes = ranges.reduce((sum, range) => sum + range.length, 0);
     const [target] = await ctx.targets.writable([copy.target]);
-    if (isUncertain || files.length === 0 || target === undefined) return false;
+    if (members.isUncertain || ranges.length === 0 || target === undefined ||
+      !isSparse(copy, { bytes, files: ranges.length })) return false;
     await ctx.checkOwner();
-    const ranges = files.map(({ segment }) => ({ offset: segment.at, length: segment.length }));
+    const packedFiles = new Set(members.files.map((member) => member.ino)).size;
     async function* source(held: HeldTarget): AsyncGenerator<Uint8Array, Written> {
       const data = readChecked(held, copy.key, copy);
-      return { ...yield* repack(data, copy, ranges), packedFiles: files.length };
+      return { ...yield* repack(data, copy, ranges), packedFiles };
     }
     try {
       const confirmed = await target.withSlot((held) =>
@@ -234,13 +335,12 @@ class Sweep {
 export async function sweep(ctx: Context): Promise<number> {
   const { keepMs } = ctx.policy;
   await ctx.checkOwner();
+  const { jump } = await ctx.catalogue.tick();
   const pass = new Sweep(ctx, await liveTotals(ctx.volume), {
     covered: (await ctx.catalogue.coverage()).seq,
-    expired: keepMs === null ? 0n : await ctx.catalogue.coveredAt(ctx.now() - keepMs),
-  });
-  for await (const ids of inBatches(ledgerIds(ctx.volume), BATCH_LEDGERS)) {
-    await ctx.checkPolicy();
-    await pass.run(ids);
-  }
+    expired: keepMs === null ? 0n : await ctx.catalogue.coveredFor(keepMs),
+  }, jump !== null && jump.ageMs < Math.min(ctx.tuning.retryMs, keepMs ?? Infinity));
+  for await (const ids of inBatches(ledgerIds(ctx.volume), BATCH_LEDGERS)) await pass.run(ids);
+  await pass.secondRound();
   return pass.failures;
 }

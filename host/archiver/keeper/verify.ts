@@ -12,13 +12,12 @@ import type { Copy } from '../ledger.js';
 import {
   containerOfKey, encodeCopy, ledgerIds, ledgerPath, objectName, readLedger,
 } from '../ledger.js';
+import type { Verdict } from '../objects.js';
 import { checkObject, isBadObject, markBad } from '../objects.js';
 import type { PooledTarget } from '../target_pool.js';
 import type { ObjectEntry } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import { isFatal } from '../tasks.js';
-
-export type Verdict = 'good' | 'bad' | 'unreachable';
 
 /**
  * The copies on these targets. Retired objects are left out: they only wait for their deletion.

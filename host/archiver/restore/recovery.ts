@@ -11,7 +11,7 @@ import type { Scratch } from '../../env/scratch.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import { makeLog } from '../../observe/log.js';
-import type { CatalogueDeps } from '../catalogue/catalogue.js';
+import type { AdoptDeps } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { firstCompleteAfter } from '../catalogue/chain.js';
 import type { SearchOptions } from '../catalogue/earlier.js';
@@ -139,7 +139,7 @@ export class Recovery implements AsyncDisposable {
       progress: (done, total) => { this.progress.update('searching', done, total, 'parts'); } };
   }
 
-  deps(volume: Volume): CatalogueDeps {
+  deps(volume: Volume): AdoptDeps {
     const { clock, random } = this.effects;
     return { volume, clock, random, targets: this.pool.all.map((target) => target.io),
       archiveId: this.store.archive, log: this.log };

@@ -1,64 +1,90 @@
 /**
- * `scoutfs archive adopt`: makes a volume that was loaded from an older dump the owner of its
- * archive again. The steps and their invariants are in `archiver/catalogue/adopt.ts`.
+ * `scoutfs archive adopt [POLICY]`: restores the manager's state from the targets, after an older
+ * dump was loaded or the state was lost. The steps and their invariants are in `archiver/adopt.ts`.
  */
-import {
-  importLedgers, importRecords, markMissingCopies, takeOver,
-} from '../../archiver/catalogue/adopt.js';
-import { Catalogue } from '../../archiver/catalogue/catalogue.js';
-import { State } from '../../archiver/state.js';
-import { errnoError } from '../../observe/errors.js';
+import type { Adopted } from '../../archiver/adopt.js';
+import { adoptArchive, restoreIdentity } from '../../archiver/adopt.js';
+import type { Effects } from '../../archiver/context.js';
+import { Context } from '../../archiver/context.js';
+import type { MountedVolume } from '../../archiver/mounted_volume.js';
+import { NOT_INITIALIZED } from '../../archiver/state.js';
+import { asScoutfsError } from '../../observe/errors.js';
 import type { Args, CommandIo } from '../command.js';
-import {
-  GAPS_OPTION, catalogueJson, catalogueText, openRecovery, storedPolicy,
-} from './recovery.js';
-import { archiveCommand, counted, openVolume } from './session.js';
+import { bytesJson } from '../mounted.js';
+import { pathText } from './files.js';
+import { checkPolicyFile, readPolicyFile } from './policy_file.js';
+import { GAPS_OPTION, catalogueJson, catalogueText, openRecovery } from './recovery.js';
+import { archiveCommand, counted, effectsOf, openVolume } from './session.js';
+
+/** The JSON result lists at most this many files. */
+const PROBLEMS_MAX = 10_000;
+
+async function openArchive(args: Args, io: CommandIo, volume: MountedVolume, effects: Effects):
+Promise<Context> {
+  const path = args.optional(0);
+  const file = path === undefined ? null : readPolicyFile(path);
+  try {
+    const ctx = await Context.open(effects);
+    if (file !== null && file.text !== ctx.policyText) {
+      ctx.log.warn("using the volume's own policy; change it with 'scoutfs archive policy FILE'");
+    }
+    return ctx;
+  } catch (e) {
+    if (file === null || asScoutfsError(e).code !== NOT_INITIALIZED) throw e;
+  }
+  await checkPolicyFile(file, volume, io);
+  await using recovery = await openRecovery(args, io, file.policy, null);
+  await restoreIdentity(recovery, volume, file.text);
+  return await Context.open(effects);
+}
+
+function summary({ chain, parts, containers, records }: Adopted): string {
+  if (chain !== null) {
+    return `Adopted the archive up to ${catalogueText({ chain })}: ${counted(parts, 'newer part')}`
+      + `, ${counted(containers, 'newer container')}, `
+      + `copies of ${counted(records, 'offline file')}.`;
+  }
+  return containers + records === 0 ? 'This volume owns its archive; there is nothing to adopt.'
+    : `Restored ${counted(containers, 'ledger')} and ${counted(records, 'record')}.`;
+}
 
 async function run(args: Args, io: CommandIo): Promise<number> {
   await using volume = await openVolume(args);
-  await using state = await State.open(volume);
-  await using recovery =
-    await openRecovery(args, io, await storedPolicy(state), (await state.archiveId()).id);
-  const { store, progress } = recovery;
-  const deps = recovery.deps(volume);
-  const catalogue = new Catalogue(deps);
-  if ((await catalogue.status()).rebuilding) {
-    throw errnoError('EBUSY', (await catalogue.ownership()).reason);
-  }
-  if (store.unreachable.length > 0 && !args.flag('allow-gaps')) {
-    throw errnoError('EAGAIN', 'an unreachable target may have the newest catalogue parts: make it '
-      + 'available, or continue without it with --allow-gaps');
-  }
-  if ((await catalogue.ownership()).owned) {
-    io.out('This volume owns its archive; there is nothing to adopt.');
-    io.result({ adopted: false });
-    return 0;
-  }
-  await using snapshot = await recovery.load();
-  const containers =
-    await importLedgers(deps, snapshot, (done) => { progress.count('containers', done); });
-  const records = await importRecords(deps, snapshot,
-    (done) => { progress.update('comparing', done, snapshot.size, 'names'); });
-  progress.print('checking the containers');
-  const missing = await markMissingCopies(deps, store.reachable);
-  const parts = await takeOver(deps, store);
-  progress.stop();
+  await using ctx = await openArchive(args, io, volume, effectsOf(volume, io));
+  await using recovery = await openRecovery(args, io, ctx.policy, ctx.archive.id);
+  const problems: object[] = [];
+  const result = await adoptArchive(ctx, recovery, {
+    allowGaps: args.flag('allow-gaps'),
+    onLoss: async (ino, reason) => {
+      const [path = Buffer.from(`inode ${ino}`)] = await volume.paths(ino, 1);
+      if (problems.length < PROBLEMS_MAX) problems.push({ ...bytesJson('path', path), reason });
+      recovery.err(`${pathText(path)}: ${reason}`);
+    },
+  });
+  recovery.progress.stop();
 
-  io.out(`Adopted the archive up to ${catalogueText(snapshot)}: `
-    + `${counted(parts, 'newer part')}, ${counted(containers, 'newer container')}, `
-    + `copies of ${counted(records, 'offline file')}.`);
-  if (missing > 0) io.out(`Missing on the targets: ${counted(missing, 'container object')}.`);
-  io.out("Files that are newer than this volume stay available for the time 'keep':\n"
-    + `  scoutfs archive restore PATH --at @${Math.floor(snapshot.chain.head.timeMs / 1000)}`);
-  io.result({ adopted: true, catalogue: catalogueJson(recovery, snapshot), parts, containers,
-    records, missing_copies: missing });
-  return recovery.hasGaps ? 1 : 0;
+  const { chain, parts, containers, records, missingCopies, withoutData } = result;
+  io.out(summary(result));
+  if (missingCopies > 0) {
+    io.out(`Missing on the targets: ${counted(missingCopies, 'container object')}.`);
+  }
+  if (withoutData > 0) io.out(`Without data: ${counted(withoutData, 'offline file')}.`);
+  if (recovery.mayBeStale) io.out('Possibly outdated: newer catalogue parts may exist.');
+  if (chain !== null) {
+    io.out("Files that are newer than this volume stay available for the time 'keep':\n"
+      + `  scoutfs archive restore PATH --at @${Math.floor(chain.head.timeMs / 1000)}`);
+  }
+  io.result({
+    adopted: chain !== null, ...chain && { catalogue: catalogueJson(recovery, { chain }) }, parts,
+    containers, records, missing_copies: missingCopies, problem_count: withoutData, problems,
+  });
+  return result.status;
 }
 
 export const adoptCommand = archiveCommand({
   name: 'adopt',
-  args: [],
-  description: 'Take over the archive after an older metadata dump was loaded',
+  args: ['[POLICY-FILE]'],
+  description: "Restore the manager's state from the targets, after a loss or an older dump",
   options: [GAPS_OPTION],
   run,
 });

@@ -33,7 +33,7 @@ export function pathText(path: Buffer): string {
 export class FileArguments {
   failed = 0;
   private readonly failures: object[] = [];
-  private readonly paths: string[];
+  private paths: string[];
 
   constructor(private readonly args: Args, private readonly io: CommandIo,
     private readonly command: string) {
@@ -48,6 +48,11 @@ export class FileArguments {
   get volumePath(): string {
     return this.args.value('path') ?? this.paths.find((path) => fs.existsSync(encodePath(path)))
       ?? this.paths[0] ?? '.';
+  }
+
+  /** Makes the command cover the whole volume. */
+  useRoot(root: string): void {
+    this.paths = [root];
   }
 
   get status(): number {
@@ -82,6 +87,7 @@ export class FileArguments {
     let bytes = 0;
     if (!process.stderr.isTTY) return bytes;
     const silent = new FileArguments(this.args, { ...this.io, err: () => undefined }, this.command);
+    silent.paths = this.paths;
     for await (const { size } of silent.files(dev)) bytes += size;
     return bytes;
   }

@@ -11,7 +11,7 @@ import { SAM_FLAGS, STAGE_REQUESTED, readFlags } from '../../archiver/gateway.js
 import type { FileView } from '../../archiver/inspect.js';
 import { LedgerCache, inspect, protectionOf, readFailure } from '../../archiver/inspect.js';
 import { MountedInode, openMountedVolume } from '../../archiver/mounted_volume.js';
-import { FAILED, readRecords, recordFor } from '../../archiver/record.js';
+import { CONFLICT, FAILED, readRecords, recordFor } from '../../archiver/record.js';
 import { isFatal, mapAhead } from '../../archiver/tasks.js';
 import { BLOCK_BYTES } from '../../archiver/volume.js';
 import type { CommandIo } from '../command.js';
@@ -23,7 +23,7 @@ import { archiveCommand, bytesText, isRoot, messageOf, withArchive } from './ses
 
 const FILES_PARALLEL = 8;
 
-type UserView = Pick<FileView, 'stat' | 'record' | 'flags' | 'failure'>;
+type UserView = Pick<FileView, 'stat' | 'names' | 'record' | 'flags' | 'failure'>;
 
 interface Row extends UserView {
   file: NamedFile;
@@ -40,7 +40,7 @@ export async function readAsUser(path: Buffer): Promise<UserView> {
   await using file = await MountedInode.of(opened, () => Promise.resolve(opened), null);
   const [stat, names] = await Promise.all([file.stat(), file.hiddenXattrNames()]);
   return {
-    stat, record: recordFor(await readRecords(file, names), stat),
+    stat, names, record: recordFor(await readRecords(file, names), stat),
     flags: names.includes(SAM_FLAGS) ? await readFlags(file) : 0n,
     failure: names.includes(FAILED) ? await readFailure(file) : null,
   };
@@ -73,6 +73,7 @@ function stateOf({ stat }: Row): string {
 function line(row: Row): string {
   const notes = [
     ...(row.flags & STAGE_REQUESTED) === 0n ? [] : ['stage requested'],
+    ...row.names.includes(CONFLICT) ? ['conflict'] : [],
     ...row.failure === null ? [] : [`${row.failure.step} failed: ${printable(row.failure.reason)}`],
   ];
   return [
@@ -88,6 +89,7 @@ function json(row: Row): object {
     ...bytesJson('path', file.path), ino: file.ino, size: stat.size, state: stateOf(row), archive,
     online_bytes: stat.onlineBlocks * BLOCK_BYTES, offline_bytes: stat.offlineBlocks * BLOCK_BYTES,
     data_version: stat.dataVersion, copies, missing, segments: row.record?.segments ?? [],
+    conflict: row.names.includes(CONFLICT),
     stage_requested: (row.flags & STAGE_REQUESTED) !== 0n,
     failure: failure && { step: failure.step, reason: failure.reason, at: failure.at },
   };

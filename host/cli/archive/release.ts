@@ -5,8 +5,8 @@
 import { whileServing } from '../../archiver/agent/agent.js';
 import { WaiterService } from '../../archiver/agent/waiters.js';
 import type { Context } from '../../archiver/context.js';
-import { LedgerCache } from '../../archiver/inspect.js';
 import { releaseFile } from '../../archiver/release.js';
+import { Evidence } from '../../archiver/release_evidence.js';
 import { Stager } from '../../archiver/stage.js';
 import { forEachLimit, inBatches } from '../../archiver/tasks.js';
 import type { NamedFile } from './files.js';
@@ -23,13 +23,12 @@ async function releaseBatch(ctx: Context, stager: Stager, batch: readonly NamedF
     if (attempt > 0) {
       await ctx.state.settle(ctx.clock);
       await ctx.catalogue.write({ drain: true });
+      await ctx.catalogue.maintain({ keepMs: null });
     }
-    await ctx.checkPolicy();
-    await ctx.checkOwner();
-    const [coverage, ledgers] = [await ctx.catalogue.coverage(), new LedgerCache(ctx)];
+    const evidence = await Evidence.gather(ctx);
     const left: NamedFile[] = [];
     await forEachLimit(open, ctx.tuning.fileParallel, async (file) => {
-      const result = await releaseFile(ctx, stager, file.ino, ledgers, coverage);
+      const result = await releaseFile(ctx, stager, file.ino, evidence);
       if (result.outcome === 'uncatalogued' && attempt < CATALOGUE_ATTEMPTS) {
         left.push(file);
         return;

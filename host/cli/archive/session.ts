@@ -10,6 +10,7 @@ import { openMountedVolume } from '../../archiver/mounted_volume.js';
 import { openTarget } from '../../archiver/targets/open.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { descriptorLimit } from '../../env/os/mount_root.js';
+import { hostUptime } from '../../env/os/uptime.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import { makeLog } from '../../observe/log.js';
@@ -55,7 +56,7 @@ export function warningLog(io: CommandIo): Log {
 export function effectsOf(volume: MountedVolume, io: CommandIo, log = warningLog(io)): Effects {
   const { clock, random } = io.env;
   return {
-    volume, clock, random, log, process: { host: hostname(), pid: process.pid },
+    volume, clock, random, log, process: { host: hostname(), pid: process.pid }, uptime: hostUptime,
     tuning: { openFiles: Math.floor(descriptorLimit() / DESCRIPTOR_SHARE) },
     openTarget: (spec) => openTarget(spec, { clock, random, io: realTargetIo }),
   };

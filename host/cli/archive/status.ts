@@ -2,6 +2,8 @@
  * `scoutfs archive status`: what has no copy, what is corrupt, and the state of targets and
  * agents. The exit status is 0 whenever the status could be read; `problems` lists what is wrong.
  */
+import { DIFFERS } from '../../archiver/conflict.js';
+import { jumpText } from '../../archiver/elapsed.js';
 import type { ArchiveStatus, TargetStatus } from '../../archiver/status.js';
 import { StatusReader } from '../../archiver/status.js';
 import { silentLog } from '../../observe/log.js';
@@ -11,6 +13,8 @@ import { pathText } from './files.js';
 import {
   ageText, amountText, archiveCommand, bytesText, counted, snakeCase, withArchive, withProgress,
 } from './session.js';
+
+const EXAMPLES_MAX = 100;
 
 const percent = (fraction: number): string => `${Math.round(fraction * 100)}%`;
 
@@ -26,6 +30,16 @@ function targetProblems(t: TargetStatus): string[] {
   ];
 }
 
+/** A line for each named file, and one for the rest. */
+function fileProblems<T extends { path: Buffer }>(count: number, examples: readonly T[],
+  text: (path: string, file: T) => string, rest: string): string[] {
+  return [
+    ...examples.map((file) => text(`'${pathText(file.path)}'`, file)),
+    ...count <= examples.length ? []
+      : [`${count - examples.length} more files ${rest}; --all lists them`],
+  ];
+}
+
 /** What needs an administrator's attention, one sentence each. */
 export function problemsOf(s: ArchiveStatus): string[] {
   const alive = s.agents.filter((agent) => agent.alive);
@@ -36,9 +50,16 @@ export function problemsOf(s: ArchiveStatus): string[] {
     ...s.lost.containers === 0 ? [] : [`${counted(s.lost.containers, 'container')} (${
       bytesText(s.lost.bytes)}) without any good copy: find the files with 'scoutfs archive ls'`],
     ...s.targets.flatMap(targetProblems),
-    ...s.failed.examples.map((f) => `cannot ${f.step} '${pathText(f.path)}': ${f.reason}`),
-    ...s.failed.files <= s.failed.examples.length ? []
-      : [`${s.failed.files - s.failed.examples.length} more files have failed`],
+    ...s.lostLedgers === null || s.lostLedgers === 0 ? [] : [`the volume has lost the ledgers of ${
+      counted(s.lostLedgers, 'container')}: the agent or 'scoutfs archive adopt' restores them`],
+    ...fileProblems(s.conflicts.files, s.conflicts.examples, (path) => `${path}: ${DIFFERS}`,
+      'differ from their copies'),
+    ...fileProblems(s.failed.files, s.failed.examples,
+      (path, f) => `cannot ${f.step} ${path}: ${f.reason}`, 'have failed'),
+    ...fileProblems(s.uncatalogued.inodes, s.uncatalogued.examples, (path) => `${path} is `
+      + 'unreadable or has too many xattrs or links for the catalogue; nothing in it is released',
+    'are not in the catalogue'),
+    ...s.clockJump === null ? [] : [jumpText(s.clockJump)],
     ...s.waiters === 0 || alive.some((agent) => agent.here) ? []
       : ["processes are waiting for data, and this mount has no agent: run 'scoutfs archive run'"],
     ...loopErrors,
@@ -73,18 +94,23 @@ export const statusCommand = archiveCommand({
   name: 'status',
   args: [],
   description: 'Show data without a copy, bad copies, waiters, targets and agents',
+  options: [{ long: 'all',
+    description: `Name every file with a problem, not only ${EXAMPLES_MAX}` }],
   run: (args, io) => withArchive(args, io, async (ctx) => {
     let inodes = 0;
     // Only committed changes can be seen.
     await ctx.volume.sync();
     const status = await withProgress(io, (progress) => { progress.count('changes', inodes); },
-      () => new StatusReader(ctx).read({ probe: true, onProgress: (n) => { inodes = n; } }));
+      () => new StatusReader(ctx).read({ probe: true, onProgress: (n) => { inodes = n; },
+        examplesMax: args.flag('all') ? Infinity : EXAMPLES_MAX }));
     const problems = problemsOf(status);
     for (const [label, text] of lines(status)) io.out(`${label.padEnd(12)} ${text}`);
     if (ctx.policy.quotas === true) io.out(`${'quotas'.padEnd(12)} on; see 'scoutfs quota report'`);
     for (const problem of problems) io.out(`${io.style('red', 'problem'.padEnd(12))} ${problem}`);
-    const examples = status.failed.examples.map((f) => ({ ...f, ...bytesJson('path', f.path) }));
-    io.result(snakeCase({ ...status, failed: { ...status.failed, examples }, problems },
+    const lists = (['failed', 'conflicts', 'uncatalogued'] as const).map((key): [string, object] =>
+      [key, { ...status[key],
+        examples: status[key].examples.map((f) => ({ ...f, ...bytesJson('path', f.path) })) }]);
+    io.result(snakeCase({ ...status, ...Object.fromEntries(lists), problems },
       ['targetErrors']) as object);
     return 0;
   }, { log: silentLog }),

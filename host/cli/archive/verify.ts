@@ -7,11 +7,13 @@ import { copiesOn, unknownObjects, verifyCopy } from '../../archiver/keeper/veri
 import type { PooledTarget } from '../../archiver/target_pool.js';
 import { isFatal, mapAhead } from '../../archiver/tasks.js';
 import { errnoError } from '../../observe/errors.js';
-import type { CommandIo } from '../command.js';
+import type { Args, CommandIo } from '../command.js';
+import { UsageError } from '../command.js';
 import { printable } from '../progress.js';
 import {
   archiveCommand, bytesText, counted, messageOf, showBytes, withArchive, withProgress,
 } from './session.js';
+import { runVerifyOnline } from './verify_online.js';
 
 const COPIES_PARALLEL = 4;
 
@@ -54,12 +56,10 @@ Promise<Report> {
   return report;
 }
 
-export const verifyCommand = archiveCommand({
-  name: 'verify',
-  args: ['[TARGET]'],
-  description: 'Read all copies, or those of one target, and mark bad ones for repair',
-  run: (args, io) => withArchive(args, io, async (ctx) => {
-    const name = args.optional(0);
+function runVerifyCopies(args: Args, io: CommandIo): Promise<number> {
+  return withArchive(args, io, async (ctx) => {
+    const [name, more] = args.rest();
+    if (more !== undefined) throw new UsageError('give one TARGET, or --online with paths');
     const targets = ctx.targets.all.filter((target) => target.name === (name ?? target.name));
     if (ctx.targets.all.length === 0) throw errnoError('ENOENT', 'the policy has no targets');
     if (targets.length === 0) {
@@ -85,5 +85,14 @@ export const verifyCommand = archiveCommand({
     io.result({ ...report, bytes, catalogue });
     return report.bad.length + report.unreachable + report.errors.length + corrupt + lost === 0
       ? 0 : 1;
-  }),
+  });
+}
+
+export const verifyCommand = archiveCommand({
+  name: 'verify',
+  args: ['[TARGET|PATH...]'],
+  description: 'Read all copies, or those of one target, and mark bad ones for repair',
+  options: [{ long: 'online',
+    description: 'Compare the online data of the volume, or of each PATH, with its SHA-256' }],
+  run: (args, io) => (args.flag('online') ? runVerifyOnline : runVerifyCopies)(args, io),
 });

@@ -10,6 +10,7 @@ import { lsCommand } from '../archive/ls.js';
 import { policyCommand } from '../archive/policy.js';
 import { rebuildCommand } from '../archive/rebuild.js';
 import { releaseCommand } from '../archive/release.js';
+import { resolveCommand } from '../archive/resolve.js';
 import { restoreCommand } from '../archive/restore.js';
 import { runCommand } from '../archive/run.js';
 import { stageCommand } from '../archive/stage.js';
@@ -29,7 +30,8 @@ export const archiveCommand: CommandSpec = {
   usageStatus: 2,
   subcommands: [
     initCommand, policyCommand, runCommand, statusCommand, lsCommand, copyCommand, releaseCommand,
-    stageCommand, verifyCommand, forgetCommand, restoreCommand, rebuildCommand, adoptCommand,
+    stageCommand, verifyCommand, resolveCommand, forgetCommand, restoreCommand, rebuildCommand,
+    adoptCommand,
   ],
   run: (args) => Promise.reject(new UsageError(`unrecognized command '${args.positional(0)}'`)),
 };

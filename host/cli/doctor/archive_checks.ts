@@ -70,6 +70,13 @@ function copyFindings({ dir, report: { volume: v, targets } }: Agent): Finding[]
       `${bytesText(v.lostBytes)} in ${counted(v.lostContainers, 'container')} has no good copy`,
       "find the files with 'scoutfs archive ls'; if the objects can be recovered, put them back "
         + "and run 'scoutfs archive verify'")],
+    ...v.conflicts === 0 ? [] : [problem(dir,
+      `the contents of ${counted(v.conflicts, 'file')} differ from their copy; both are kept`,
+      "list them with 'scoutfs archive status', check the data device, and decide with "
+        + "'scoutfs archive resolve'")],
+    ...v.clockJumpSec === 0 ? [] : [warning(dir,
+      `a host's clock has jumped by ${ageText(v.clockJumpSec * 1000)} within the last day`,
+      "check the time on all hosts; the jump does not count towards 'keep'")],
     ...targets.flatMap(({ name, badCopies, missingCopies }) => badCopies > 0
       ? [warning(dir, `target ${name} has ${counted(badCopies, 'bad copy', 'bad copies')}`,
         'the agent replaces them from another target; check this target\'s storage')]

@@ -61,6 +61,7 @@ export class Settler {
   run(): void {
     const { plan, plan: { edits } } = this;
     edits.dirty.add(ROOT_INO);
+    for (const [ino, kinds] of plan.losses.kinds) if (kinds.has('xattrs')) edits.dirty.add(ino);
     for (let round = 0; edits.dirty.size > 0; round++) {
       if (round === ROUNDS_MAX) throw ambiguous('the directory entries contradict each other');
       const nodes = loadNodes(edits, [...edits.dirty]);
@@ -242,7 +243,8 @@ export class Settler {
       crtime: valid(inode.crtime),
     };
     const old = node.item?.value ?? new Uint8Array(0);
-    const isSame = old.length > 0
+    // An archive agent must also see an inode that may have lost its records.
+    const isSame = old.length > 0 && this.plan.losses.kinds.get(node.ino)?.has('xattrs') !== true
       && Buffer.compare(old, inodeValue(fixed, sb.fmtVers).subarray(0, old.length)) === 0;
     // The root's item is always new, so that a later scan prefers this tree to the damaged one.
     const seq = isSame && node.ino !== ROOT_INO ? node.item?.seq ?? 0 : edits.seq;

@@ -54,6 +54,10 @@ export class MountRoot {
     else await (await fs.promises.open(this.resolve(path), 'wx', 0o600)).close();
   }
 
+  setSize(path: string, size: number): Promise<void> {
+    return fs.promises.truncate(this.resolve(path), size);
+  }
+
   unlink(path: string): Promise<void> {
     return fs.promises.unlink(this.resolve(path));
   }

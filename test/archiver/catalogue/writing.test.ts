@@ -27,6 +27,8 @@ import { namespaceOf, snapshotOf } from './oracle.js';
 const ARCHIVE = 'test';
 const DAY_MS = 24 * 3600_000;
 
+const neededParts = async () => new Set<number>();
+
 class World {
   nowMs = 1e12;
   readonly warnings: string[] = [];
@@ -52,6 +54,7 @@ class World {
 
   deps(more: Partial<CatalogueDeps> = {}): CatalogueDeps {
     return { volume: this.mount.volume(), targets: this.targets, archiveId: ARCHIVE,
+      uptime: () => ({ boot: 'host', ms: this.nowMs }),
       clock: this.clock, log: { warn: (text) => this.warnings.push(text), info: () => undefined },
       random: randomFrom((n) => Uint8Array.from({ length: n }, () => this.below(256))), ...more };
   }
@@ -139,7 +142,8 @@ async function randomHistory(seed: number): Promise<{ violations: string[]; chec
       resolve(null);
     };
     const catalogue = w.catalogue({ volume, ...options });
-    catalogue.write().then(() => catalogue.maintain({ keepMs: 2000 })).then(resolve, reject);
+    catalogue.write().then(() => catalogue.maintain({ keepMs: 2000, neededParts }))
+      .then(resolve, reject);
   });
   for (let round = 0; round < 25; round++) {
     w.nowMs += 1000;
@@ -284,10 +288,10 @@ t.test('parts are deleted when a later base has been complete for keep', async (
     if (day > 0 && day % 3 === 0) w.mount.unlink(`day${day - 1}`);
     await w.write();
     history.set(w.nowMs, w.names());
-    t.equal(await w.catalogue().coveredAt(w.nowMs), (await w.catalogue().coverage()).seq);
+    t.equal(await w.catalogue().coveredFor(0), (await w.catalogue().coverage()).seq);
     if (day === 16) near.objects.set(foreign, { bytes: Buffer.of(), state: 'warm' });
     far.failing = day === 12 ? 'down' : null;
-    await w.catalogue().maintain({ keepMs: 5 * DAY_MS });
+    await w.catalogue().maintain({ keepMs: 5 * DAY_MS, neededParts });
   }
   const numbers = (target: MemoryTarget): number[] =>
     w.keys(target).map((k) => parseInt(k.slice(2), 10));
@@ -296,7 +300,7 @@ t.test('parts are deleted when a later base has been complete for keep', async (
   for (const [timeMs, names] of [...history].slice(-6)) {
     t.strictSame(await w.catalogued(w.targets, timeMs), names);
   }
-  t.equal(await w.catalogue().coveredAt(w.nowMs - 20 * DAY_MS), 0n);
+  t.equal(await w.catalogue().coveredFor(20 * DAY_MS), 0n);
 });
 
 t.test('an inode that cannot be read is not covered and does not stop the others', async (t) => {

@@ -1,0 +1,84 @@
+/**
+ * Finds renamed directories (`places.ts`) with a cursor that has no delay, and brings those of
+ * their files that need a copy in front of the copy cursor again.
+ *
+ * Invariant: a directory gets its new place only after all files below it were judged.
+ */
+import type { Context } from '../context.js';
+import { planCopy } from '../copy.js';
+import { LedgerCache, inspect, markFailed } from '../inspect.js';
+import { inBatches, mapAhead } from '../tasks.js';
+import type { Position } from '../volume.js';
+import { copyNow } from './copy_pass.js';
+import { Cursor, endOf, shareOf } from './cursor.js';
+import { Places, filesBelow, movesCursor } from './places.js';
+
+export class MovesPass {
+  private readonly cursor: Cursor;
+
+  constructor(private readonly ctx: Context) {
+    this.cursor = new Cursor(ctx.volume, ctx.state, 'moves', ctx.policyId);
+  }
+
+  /** Call it before any file is judged under the policy. */
+  async start(): Promise<void> {
+    const { positions, isStored } = await movesCursor(this.ctx);
+    if (isStored) return;
+    await this.ctx.checkPolicy();
+    await this.cursor.store(positions);
+  }
+
+  /** @returns whether any directory had moved */
+  async run(shares: readonly number[], committedSeq: bigint): Promise<boolean> {
+    const { ctx, cursor } = this;
+    await using places = await Places.open(ctx);
+    if (places === null) return false;
+    await cursor.assign(shares);
+    let found = 0;
+    for await (const batch of inBatches(cursor.ahead(committedSeq), ctx.tuning.batchFiles)) {
+      found += await this.visit(places, batch);
+      await cursor.advance(batch.at(-1) as Position, true);
+    }
+    await cursor.advance(endOf(committedSeq), false);
+    // A directory that keeps changing stays ahead of the committed sequence number.
+    const recent = ctx.volume.recentInodes(committedSeq);
+    for await (const batch of inBatches(recent, ctx.tuning.batchFiles)) {
+      found += await this.visit(places, batch.filter(({ ino }) => shares.includes(shareOf(ino))));
+    }
+    return found > 0;
+  }
+
+  private async visit(places: Places, batch: readonly Position[]): Promise<number> {
+    const { ctx } = this;
+    let found = 0;
+    const links = mapAhead(batch, ctx.tuning.fileParallel, async ({ ino }) =>
+      ({ ino, link: await places.movedTo(ino) }));
+    for await (const { ino, link } of links) {
+      ctx.stop.check();
+      if (link === null) continue;
+      await places.enterAncestors(ino);
+      await this.judgeFiles(ino);
+      await places.settle(ino, link);
+      found++;
+    }
+    return found;
+  }
+
+  private async judgeFiles(dir: bigint): Promise<void> {
+    const { ctx } = this;
+    const ledgers = new LedgerCache(ctx);
+    const untouchable = filesBelow(ctx.volume, dir, async (file) => {
+      ctx.stop.check();
+      const view = await inspect(ctx, file);
+      const plan = view && await planCopy(ctx, file, view, ledgers);
+      if (plan === null || typeof plan === 'string') return null;
+      if (view?.stat.retention === true) return file.ino;
+      await file.touch();
+      return null;
+    }, (ino, e) => markFailed(ctx, ino, 'copy', e, { once: true }));
+    for await (const batch of inBatches(untouchable, ctx.tuning.batchFiles)) {
+      const inos = batch.filter((ino) => ino !== null);
+      if (inos.length > 0) await copyNow(ctx, inos);
+    }
+  }
+}

@@ -1,0 +1,70 @@
+/**
+ * The periodic comparison of online data with its recorded SHA-256 (`verify_online`).
+ *
+ * It goes by inode number, because a file that is read often keeps moving ahead in the meta index.
+ *
+ *   state: arc.online.SHARE   {started, ino}: the next inode of a pass, or null after its end
+ *
+ * Invariant: on average the pass reads no faster than the policy's rate.
+ */
+import { firstOfGroup, groupOf } from '../catalogue/ino_set.js';
+import { verifyOnline } from '../conflict.js';
+import type { Context } from '../context.js';
+import { verifyOnlineOf } from '../policy.js';
+import type { Stager } from '../stage.js';
+import { countOf, isOlder } from '../stored.js';
+import { shareOf } from './cursor.js';
+
+/** Opening an inode counts as reading this much, which limits the pass over small files. */
+const INODE_BYTES = 32 << 10;
+const SLEEP_MIN_MS = 100;
+
+export class OnlinePass {
+  private owedMs = 0;
+
+  constructor(private readonly ctx: Context, private readonly stager: Stager) {}
+
+  /** Works for about `tuning.catalogueMs` on what is due. @returns whether more is due */
+  async run(shares: readonly number[]): Promise<boolean> {
+    const { ctx } = this;
+    const { everyMs } = verifyOnlineOf(ctx.policy);
+    if (everyMs === null) return false;
+    const untilMs = ctx.clock.monotonicMs() + ctx.tuning.catalogueMs;
+    for (const share of shares) {
+      const name = `online.${share}`;
+      const stored = await ctx.state.get(name);
+      let started = countOf(stored?.['started'] ?? ctx.archive.created, name);
+      const from = stored?.['ino'] == null ? null : countOf(stored['ino'], name);
+      if (from === null && !isOlder(started, ctx.now(), everyMs)) continue;
+      if (from === null) started = ctx.now();
+      const ino = await this.walk(share, from ?? 1, untilMs);
+      await ctx.state.set(name, { started, ino });
+      if (ino !== null) return true;
+    }
+    return false;
+  }
+
+  /** @returns the inode to continue with; null at the end */
+  private async walk(share: number, from: number, untilMs: number): Promise<number | null> {
+    const { ctx } = this;
+    for (const group of (await ctx.catalogue.groups()).from(groupOf(from))) {
+      const first = BigInt(Math.max(from, firstOfGroup(group)));
+      if (shareOf(first) !== share) continue;
+      for (const ino of await ctx.volume.allocatedInos(first)) {
+        ctx.stop.check();
+        await verifyOnline(ctx, this.stager, ino, (bytes) => this.pace(bytes));
+        await this.pace(INODE_BYTES);
+        if (ctx.clock.monotonicMs() >= untilMs) return Number(ino) + 1;
+      }
+    }
+    return null;
+  }
+
+  private async pace(bytes: number): Promise<void> {
+    this.owedMs += 1000 * bytes / verifyOnlineOf(this.ctx.policy).bytesPerSec;
+    if (this.owedMs < SLEEP_MIN_MS) return;
+    const delayMs = this.owedMs;
+    this.owedMs = 0;
+    await this.ctx.stop.sleep(delayMs);
+  }
+}

@@ -1,0 +1,132 @@
+/**
+ * What the catalogue's live files need: the second witness for every deletion. The volume's
+ * references alone are not enough, because a repair can drop them, and because they go with a file
+ * that was replaced although its successor has no copy yet.
+ *
+ * A live file needs the containers of the records in its newest line. Until one of those has all
+ * its copies, it also needs its earlier versions (`earlier.ts`), back to the first that has.
+ *
+ * Invariant: the result comes from parts that were read now; with a gap there is no result.
+ */
+import { errnoError } from '../../observe/errors.js';
+import type { Segment } from '../record.js';
+import { readChain } from './chain.js';
+import type { Wanted } from './earlier.js';
+import { PartLines, decoded, findEarlier } from './earlier.js';
+import { InoBitmap } from './ino_set.js';
+import type { Inode } from './line.js';
+import { inoOfLine } from './line.js';
+import type { Part } from './part.js';
+import type { PartStore } from './part_store.js';
+import { hasData, recordsOf } from './records.js';
+
+/** Files whose history is searched in one pass over the catalogue; bounds memory. */
+const WANTED_MAX = 200_000;
+/** The container of each segment of a record, which is JSON within a JSON string. */
+const CONTAINER = /,\\"(\d{1,20})\\",\d+,\\"[0-9a-f]{64}\\"\]/g;
+const RECORD = /\["scoutfs\.hide\.arc\.\d[\d.]*","\{/;
+
+export interface Need {
+  /** The live file. */
+  ino: bigint;
+  segment: Segment;
+  /** The line with the record: the file's own, or that of the file which it has replaced. */
+  line: Inode;
+}
+
+export interface Needs {
+  /** Of the containers in question. */
+  byContainer: Map<bigint, Need[]>;
+  /** The numbers of the parts with a needed earlier version. */
+  parts: Set<number>;
+}
+
+export interface NeedsOptions {
+  /** The newest confirmed part. */
+  headId: string;
+  containers: ReadonlySet<bigint>;
+  /** Containers that lack a copy. */
+  incomplete: ReadonlySet<bigint>;
+  /** Whether a file will never get a copy, so that nothing waits for one. */
+  isExempt(ino: bigint): Promise<boolean>;
+  warn: (message: string) => void;
+}
+
+class Witness {
+  readonly needs: Needs = { byContainer: new Map(), parts: new Set() };
+  private readonly seen = new InoBitmap();
+  private wanted: Wanted[] = [];
+
+  constructor(private readonly store: PartStore, private readonly o: NeedsOptions) {}
+
+  async run(): Promise<void> {
+    const { headId, warn } = this.o;
+    const chain = await readChain(this.store, { headId, warn }, (part) => this.readPart(part));
+    if (chain.gaps.length > 0 || !chain.complete) throw unreadable();
+    await this.searchHistory();
+  }
+
+  private async readPart(part: Part): Promise<void> {
+    const lines = new PartLines(part);
+    const newest = new Set<string>();
+    for (const text of [...part.batches()].flat().reverse()) {
+      const ino = inoOfLine(text);
+      if (ino === null || this.seen.has(ino)) continue;
+      this.seen.add(ino);
+      newest.add(text);
+    }
+    for (const { text } of lines.files) {
+      const inode = newest.delete(text) && this.mayMatter(text) ? decoded(text) : null;
+      if (inode === null || this.note(inode.ino, inode) || !hasData(inode)) continue;
+      const [link] = inode.links;
+      const path = link === undefined ? null : lines.pathOf(link);
+      this.wanted.push({ inode: { ino: inode.ino, crtime: inode.crtime, links: inode.links },
+        path: path === null ? null : Buffer.from(path, 'latin1') });
+    }
+    if (this.wanted.length >= WANTED_MAX) await this.searchHistory();
+  }
+
+  /** Saves decoding the usual line, whose containers are complete and not in question. */
+  private mayMatter(text: string): boolean {
+    const ids = [...text.matchAll(CONTAINER)].map(([, id = '']) => BigInt(id));
+    return ids.length === 0 || !RECORD.test(text) ||
+      ids.some((id) => this.o.containers.has(id) || this.o.incomplete.has(id));
+  }
+
+  /** Enters the segments of a line. @returns whether one of its records has all its copies */
+  private note(ino: number, line: Inode): boolean {
+    const records = recordsOf(line);
+    for (const segment of records.flatMap((record) => record.segments)) {
+      if (!this.o.containers.has(segment.container)) continue;
+      const list = this.needs.byContainer.get(segment.container) ?? [];
+      this.needs.byContainer.set(segment.container, list);
+      list.push({ ino: BigInt(ino), segment, line });
+    }
+    return records.some((record) =>
+      !record.segments.some((segment) => this.o.incomplete.has(segment.container)));
+  }
+
+  private async searchHistory(): Promise<void> {
+    const { wanted, o } = this;
+    this.wanted = [];
+    const checked = new Set<Wanted>();
+    const { isAllRead } = await findEarlier(this.store, wanted, o, async (file, earlier) => {
+      if (!checked.has(file) && await o.isExempt(BigInt(file.inode.ino))) return true;
+      checked.add(file);
+      this.needs.parts.add(earlier.part.number);
+      return this.note(file.inode.ino, earlier.inode);
+    });
+    if (!isAllRead) throw unreadable();
+  }
+}
+
+function unreadable(): Error {
+  return errnoError('EAGAIN', 'nothing is deleted while a part of the catalogue cannot be read');
+}
+
+/** Reads the whole catalogue. @throws EAGAIN, NO_CATALOGUE */
+export async function needsOf(store: PartStore, o: NeedsOptions): Promise<Needs> {
+  const witness = new Witness(store, o);
+  await witness.run();
+  return witness.needs;
+}

@@ -1,0 +1,83 @@
+/**
+ * Decides which members of a container a target gets. The files of a container had the same rule
+ * when it was written, but renames and policy changes can separate them.
+ *
+ * Invariant: a target is sent a member only if the member's own rule names the target, or if it
+ * was sent that member before. The rule of a deleted member is unknown, so it goes to an added
+ * target only if every rule with copies names that target.
+ */
+import { GAPS_MAX } from '../container_repack.js';
+import type { Context } from '../context.js';
+import { holds, inspect } from '../inspect.js';
+import type { Ledger } from '../ledger.js';
+import { isGood } from '../ledger.js';
+import type { Policy } from '../policy.js';
+import type { Segment } from '../record.js';
+import { BLOCK, padded } from '../tar.js';
+import { mapAhead } from '../tasks.js';
+import type { Member, Members } from './members.js';
+import { membersOf } from './members.js';
+
+/** Two headers and a block of data: members that are closer have no other one between them. */
+const MEMBER_DISTANCE_MIN = 7 * BLOCK;
+
+export interface Placed extends Members {
+  files: (Member & { targets: readonly string[] })[];
+}
+
+export interface Allotment {
+  /** The target may have every byte of the container. */
+  isWhole: boolean;
+  /** The segments that it should have and that no good copy on it holds, in order. */
+  missing: Segment[];
+}
+
+/** The members of a container, with the targets of their rules. */
+export async function placedMembers(ctx: Context, id: bigint): Promise<Placed> {
+  const { files, isUncertain } = await membersOf(ctx.volume, id);
+  const placed: Placed = { files: [], isUncertain };
+  const found = mapAhead(files, ctx.tuning.fileParallel, async (member) => {
+    await using file = await ctx.volume.open(member.ino);
+    const view = file === null ? null : await inspect(ctx, file);
+    return { ...member, targets: view?.placement.copies ?? [] };
+  });
+  for await (const member of found) placed.files.push(member);
+  return placed;
+}
+
+export function allotmentOf(policy: Policy, ledger: Ledger, members: Placed, target: string):
+Allotment {
+  const copies = ledger.copies.filter((copy) => copy.target === target);
+  const allowed = members.files.filter(({ segment, targets }) =>
+    targets.includes(target) || copies.some((copy) => holds(copy, segment)));
+  const mayHaveDeleted = !ledger.added.includes(target) ||
+    policy.rules.every((rule) => rule.copies.length === 0 || rule.copies.includes(target));
+  return {
+    isWhole: copies.some((copy) => copy.gaps.length === 0) ||
+      (mayHaveDeleted && allowed.length === members.files.length),
+    missing: distinct(allowed.map(({ segment }) => segment))
+      .filter((segment) => !copies.some((copy) => isGood(copy) && holds(copy, segment))),
+  };
+}
+
+/** Sorted by position. Two records of a file can name the same member. */
+export function distinct(segments: readonly Segment[]): Segment[] {
+  return [...new Map(segments.map((s) => [s.at, s])).values()].sort((a, b) => a.at - b.at);
+}
+
+/** Splits sorted segments so that each group can be cut out of its container exactly. */
+export function withinGapLimit(segments: readonly Segment[]): Segment[][] {
+  const groups: Segment[][] = [];
+  let [gaps, end] = [Infinity, 0];
+  for (const segment of segments) {
+    if (segment.at - end >= MEMBER_DISTANCE_MIN) gaps++;
+    // There is also a gap before the first and after the last member.
+    if (gaps > GAPS_MAX - 2) {
+      groups.push([]);
+      gaps = 0;
+    }
+    groups.at(-1)?.push(segment);
+    end = segment.at + padded(segment.length);
+  }
+  return groups;
+}

@@ -1,0 +1,33 @@
+/**
+ * Asks the catalogue what its live files need (`catalogue/needs.ts`), with what only the volume
+ * knows: which containers lack a copy, and which files never get one.
+ */
+import type { Needs } from '../catalogue/needs.js';
+import type { Context } from '../context.js';
+import { inspect } from '../inspect.js';
+import { lackingTargets, readLedger } from '../ledger.js';
+import { isFatal } from '../tasks.js';
+import { markedContainers } from './members.js';
+
+async function isExempt(ctx: Context, ino: bigint): Promise<boolean> {
+  ctx.stop.check();
+  try {
+    await using file = await ctx.volume.open(ino);
+    const view = file === null ? null : await inspect(ctx, file);
+    return view?.placement.copies.length === 0 && view.stat.offlineBlocks === 0;
+  } catch (e) {
+    if (isFatal(e)) throw e;
+    return false;
+  }
+}
+
+/** @returns null while there is no complete catalogue @throws EAGAIN if a part cannot be read */
+export async function catalogueNeeds(ctx: Context, containers: ReadonlySet<bigint>):
+Promise<Needs | null> {
+  const incomplete = new Set<bigint>();
+  for await (const id of markedContainers(ctx.volume)) {
+    const ledger = await readLedger(ctx.volume, id);
+    if (ledger === null || lackingTargets(ctx.policy, ledger).length > 0) incomplete.add(id);
+  }
+  return ctx.catalogue.needs({ containers, incomplete, isExempt: (ino) => isExempt(ctx, ino) });
+}

@@ -1,0 +1,114 @@
+/**
+ * Ends a conflict (`conflict.ts`) in favour of the bytes on disk or of the kept copy.
+ *
+ * Invariants
+ *   - the losing side is archived and in the catalogue first, so `restore --at` has it for `keep`
+ *   - blocks are given up for the kept copy only after all of it was read with the right SHA-256
+ *   - the mark goes last, so an interrupted run can be repeated
+ */
+import { errnoError } from '../observe/errors.js';
+import { copyNow } from './agent/copy_pass.js';
+import { differsFrom, verifyOnline } from './conflict.js';
+import type { Context } from './context.js';
+import type { FileView } from './inspect.js';
+import { LedgerCache, inspect, protectionOf } from './inspect.js';
+import { markBad } from './objects.js';
+import type { FileRecord } from './record.js';
+import {
+  CONFLICT, createRecord, readConflict, readRecords, recordName, removeRecordsBefore,
+} from './record.js';
+import type { Stager } from './stage.js';
+import { encodeJson } from './stored.js';
+import type { Inode } from './volume.js';
+import { roundUpToBlock } from './volume.js';
+
+export type Side = 'disk' | 'copy';
+
+/** The archived bytes from before the latest conflict. @throws ENOENT if there is no conflict */
+export async function keptRecord(file: Inode): Promise<FileRecord> {
+  const conflict = await readConflict(file);
+  if (conflict === null) throw errnoError('ENOENT', 'it has no conflict');
+  const kept = (await readRecords(file)).filter((r) => conflict.kept.includes(recordName(r)));
+  const record = kept.findLast(({ version }) => version === kept[0]?.version);
+  if (record !== undefined) return record;
+  throw errnoError('ENODATA', "the record of its kept copy is lost; use '--keep disk'");
+}
+
+/** Reads a record's data from the targets and checks it. `write` can get a range again. */
+export async function readArchived(ctx: Context, stager: Stager, record: FileRecord,
+  write: (bytes: Uint8Array, offset: number) => Promise<unknown> | undefined): Promise<void> {
+  const [unread] = await stager.fetcher.fetch(record.segments.map((segment) => ({ segment })), {
+    write: async ({ segment }, data) => { await write(data, segment.offset); },
+    stream: async ({ segment }, read) => {
+      let { offset } = segment;
+      for await (const chunk of read()) {
+        await write(chunk, offset);
+        offset += chunk.length;
+      }
+    },
+    badCopy: (id, copy, e) => markBad(ctx, id, copy, e),
+  });
+  if (unread === undefined) return;
+  const [, { outcome, reason }] = unread;
+  throw outcome === 'lost' ? errnoError('EIO', `the kept copy cannot be read: ${reason}`)
+    : errnoError('EAGAIN', `the kept copy cannot be read now: ${reason}; try again later`);
+}
+
+/** Archives the bytes on disk, unless their rule asks for no copy. */
+async function archiveDisk(ctx: Context, stager: Stager, file: Inode): Promise<FileView> {
+  const verdict = await verifyOnline(ctx, stager, file.ino);
+  if (verdict.outcome === 'failed') throw errnoError('EIO', verdict.reason);
+  await ctx.state.settle(ctx.clock);
+  await copyNow(ctx, [file.ino]);
+  await ctx.state.settle(ctx.clock);
+  await ctx.catalogue.write({ drain: true });
+  const view = await inspect(ctx, file);
+  if (view === null) throw errnoError('ENOENT', 'it was deleted');
+  if (view.placement.copies.length === 0 || view.stat.size === 0) return view;
+  const { unusable } = await protectionOf(ctx, view, new LedgerCache(ctx));
+  if (unusable === null || view.stat.onlineBlocks === 0) return view;
+  throw errnoError('EAGAIN', 'the contents on disk must be archived first, which has failed: '
+    + (ctx.targets.problems()[0]?.message ?? unusable));
+}
+
+async function replaceWithKept(ctx: Context, stager: Stager, file: Inode, view: FileView,
+  kept: FileRecord): Promise<void> {
+  const { version } = kept;
+  await readArchived(ctx, stager, kept, () => undefined);
+  const record = { ...kept, generation: (view.record ?? kept).generation + 1 };
+  const changed = errnoError('EAGAIN', 'it was changed meanwhile; run the command again');
+  if (!await createRecord(file, record)) throw changed;
+  await file.release(0, roundUpToBlock(view.stat.size), version);
+  await ctx.volume.sync();
+  // If this has to wait for space, the file stays released, with the right record.
+  if (view.stat.onlineBlocks > 0) await stager.stageFiles([file.ino]);
+  const [latest] = await readRecords(file);
+  if (encodeJson(latest?.segments).compare(encodeJson(kept.segments)) !== 0 ||
+    await differsFrom(ctx, file, record)) throw changed;
+}
+
+/** The caller serves this process's waiters. @throws with the cause and the way out */
+export async function resolveConflict(ctx: Context, stager: Stager, ino: bigint, side: Side):
+Promise<void> {
+  await using file = await ctx.volume.open(ino);
+  if (file === null || await readConflict(file) === null) {
+    throw errnoError('ENOENT', 'it has no conflict');
+  }
+  const kept = side === 'copy' ? await keptRecord(file) : null;
+  const checkUnwritten = async (): Promise<void> => {
+    if (kept === null || kept.version === (await file.stat()).dataVersion) return;
+    throw errnoError('EINVAL', 'it was written after the conflict: save the kept copy with '
+      + "'--to FILE', merge the two, then use '--keep disk'");
+  };
+  await checkUnwritten();
+  const view = await archiveDisk(ctx, stager, file);
+  await checkUnwritten();
+  if (kept !== null) await replaceWithKept(ctx, stager, file, view, kept);
+  await file.removeXattr(CONFLICT);
+  const after = await inspect(ctx, file);
+  if (after?.record != null) {
+    const { unusable, lacking } = await protectionOf(ctx, after, new LedgerCache(ctx));
+    if (unusable === null && lacking.length === 0) await removeRecordsBefore(file, after.record);
+  }
+  await ctx.volume.sync();
+}

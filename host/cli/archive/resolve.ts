@@ -1,0 +1,105 @@
+/**
+ * `scoutfs archive resolve PATH... --keep disk|copy`: ends conflicts between the bytes on disk and
+ * an archived copy of the same version. `--to FILE` saves the kept copy for a comparison instead.
+ */
+import * as fs from 'node:fs/promises';
+import { whileServing } from '../../archiver/agent/agent.js';
+import { WaiterService } from '../../archiver/agent/waiters.js';
+import type { Context } from '../../archiver/context.js';
+import { readConflict } from '../../archiver/record.js';
+import type { Side } from '../../archiver/resolve.js';
+import { keptRecord, readArchived, resolveConflict } from '../../archiver/resolve.js';
+import { Stager } from '../../archiver/stage.js';
+import { isFatal } from '../../archiver/tasks.js';
+import { encodePath } from '../../env/os/path_bytes.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { strerrorNr } from '../../observe/strerror.js';
+import type { Args, CommandIo } from '../command.js';
+import { UsageError } from '../command.js';
+import { printable } from '../progress.js';
+import type { NamedFile } from './files.js';
+import { FileArguments, pathText } from './files.js';
+import { archiveCommand, counted, messageOf, withArchive } from './session.js';
+
+/** The new file is private, and is removed unless all of it was checked. */
+async function saveKept(ctx: Context, stager: Stager, { ino }: NamedFile, to: string):
+Promise<void> {
+  await using file = await ctx.volume.open(ino);
+  if (file === null) throw errnoError('ENOENT', 'it was deleted');
+  const record = await keptRecord(file);
+  const out = await fs.open(encodePath(to), 'wx', 0o600).catch((e: unknown) => {
+    const { errno } = asScoutfsError(e);
+    throw errnoError(errno, `cannot create '${printable(to)}': ${strerrorNr(errno)}`);
+  });
+  try {
+    await readArchived(ctx, stager, record, async (bytes, offset) => {
+      for (let at = 0; at < bytes.length;) {
+        at += (await out.write(bytes, at, bytes.length - at, offset + at)).bytesWritten;
+      }
+    });
+    await out.truncate(record.size);
+    await out.sync();
+  } catch (e) {
+    await fs.unlink(encodePath(to));
+    throw e;
+  } finally {
+    await out.close();
+  }
+}
+
+function sideOf(args: Args): Side | null {
+  const [keep, to] = [args.value('keep'), args.value('to')];
+  if (to !== undefined && keep === undefined && args.rest().length === 1) return null;
+  if (to === undefined && (keep === 'disk' || keep === 'copy')) return keep;
+  throw new UsageError("give '--keep disk', '--keep copy', or one file and '--to FILE'");
+}
+
+async function hasConflict(ctx: Context, ino: bigint): Promise<boolean> {
+  await using file = await ctx.volume.open(ino);
+  return file !== null && await readConflict(file) !== null;
+}
+
+function run(args: Args, io: CommandIo): Promise<number> {
+  const [side, to = ''] = [sideOf(args), args.value('to')];
+  const named = new FileArguments(args, io, 'resolve');
+  return withArchive(args, io, async (ctx, volume) => {
+    const stager = new Stager(ctx);
+    let [files, found] = [0, 0];
+    await whileServing(ctx, new WaiterService(ctx, stager, 'own'), async () => {
+      for await (const file of named.files(volume.root.dev)) {
+        try {
+          if (!await hasConflict(ctx, file.ino)) continue;
+          found++;
+          if (side === null) await saveKept(ctx, stager, file, to);
+          else await resolveConflict(ctx, stager, file.ino, side);
+          files++;
+          io.out(`${pathText(file.path)}: ${side === null ? `saved its copy as ${printable(to)}`
+            : side === 'disk' ? 'kept the contents on disk' : 'has the contents of its copy'}`);
+        } catch (e) {
+          if (isFatal(e)) throw e;
+          named.fail(file.path, messageOf(e));
+        }
+      }
+    });
+    if (found + named.failed === 0) {
+      throw errnoError('ENOENT',
+        "none of these files has a conflict; 'scoutfs archive status' lists those that have");
+    }
+    if (side !== null) io.out(`resolved ${counted(files, 'conflict')}`);
+    io.result({ files, kept: side, ...named.result });
+    return named.status;
+  }, { path: named.volumePath });
+}
+
+export const resolveCommand = archiveCommand({
+  name: 'resolve',
+  args: ['PATH...'],
+  description: 'Decide between the contents on disk and an archived copy that differs from them',
+  options: [
+    { long: 'keep', value: 'SIDE',
+      description: 'disk: accept the contents on disk; copy: replace them with the earlier copy' },
+    { long: 'to', value: 'FILE',
+      description: 'Decide nothing: write the earlier copy to a new file, to compare the two' },
+  ],
+  run,
+});

@@ -1,0 +1,43 @@
+/**
+ * `scoutfs archive verify --online [PATH...]`: reads online data from the data device and compares
+ * it with the SHA-256 of its copy. A file that differs is marked as a conflict.
+ */
+import { whileServing } from '../../archiver/agent/agent.js';
+import { WaiterService } from '../../archiver/agent/waiters.js';
+import { verifyOnline } from '../../archiver/conflict.js';
+import { Stager } from '../../archiver/stage.js';
+import { mapAhead } from '../../archiver/tasks.js';
+import { silentLog } from '../../observe/log.js';
+import type { Args, CommandIo } from '../command.js';
+import { FileArguments } from './files.js';
+import { bytesText, counted, showBytes, withArchive, withProgress } from './session.js';
+
+export function runVerifyOnline(args: Args, io: CommandIo): Promise<number> {
+  const named = new FileArguments(args, io, 'verify');
+  return withArchive(args, io, async (ctx, volume) => {
+    if (args.rest().length === 0) named.useRoot(volume.root.path);
+    const stager = new Stager(ctx);
+    const counts = { good: 0, conflict: 0, failed: 0, unchecked: 0 };
+    const totalBytes = await named.totalBytes(volume.root.dev);
+    let [bytes, doneBytes] = [0, 0];
+    await withProgress(io,
+      (progress) => { showBytes(progress, 'verifying', doneBytes, totalBytes); },
+      () => whileServing(ctx, new WaiterService(ctx, stager, 'own'), async () => {
+        const verdicts = mapAhead(named.files(volume.root.dev), ctx.tuning.fileParallel,
+          async (file) =>
+            ({ file, verdict: await verifyOnline(ctx, stager, file.ino, (n) => { bytes += n; }) }));
+        for await (const { file, verdict } of verdicts) {
+          doneBytes += file.size;
+          counts[verdict.outcome]++;
+          if ('reason' in verdict) named.fail(file.path, verdict.reason);
+        }
+      }));
+    await ctx.volume.sync();
+    const { good, conflict: conflicts, failed, unchecked } = counts;
+    io.out(`${counted(good, 'good file')} (${bytesText(bytes)} read), ${
+      counted(conflicts, 'conflict')}, ${failed} unreadable; ${unchecked} not compared `
+      + 'because they are offline, empty or without a copy');
+    io.result({ good, conflicts, unchecked, bytes, ...named.result });
+    return named.status;
+  }, { path: named.volumePath, log: silentLog });
+}
