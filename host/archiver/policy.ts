@@ -9,8 +9,8 @@
  *   - every name in `copies` is the name of a target, and appears once in its rule
  *   - 0 <= release.low <= release.high <= 1
  */
-import { archiveLibs } from '../env/load_archive_libs.js';
 import { assert } from '../observe/errors.js';
+import { globMatcher } from './glob.js';
 
 interface CommonSpec {
   /** Letters, digits, `_` and `-`, at most 32: safe in xattr names and metric labels. */
@@ -122,21 +122,6 @@ export interface Placement {
   copies: string[];
   /** False when there are no copies, or when any of these rules has `release: never`. */
   release: boolean;
-}
-
-/**
- * Compiles one pattern with `*`, `**`, `?`, `[...]`, `{a,b}` and backslash escapes.
- * @throws when it is not valid
- */
-export function globMatcher(pattern: string): (path: string) => boolean {
-  // picomatch would read the parentheses of "Copy (1)" as a group of a regular expression.
-  const literal = pattern.replace(/\\.|[()|"+]/gs, (c) => c.length === 1 ? `\\${c}` : c);
-  // Names may begin with a dot and contain newlines.
-  const regex = archiveLibs().picomatch.makeRe(literal, {
-    dot: true, flags: 's', windows: false, nonegate: true, noextglob: true, posix: true,
-    fastpaths: false, strictSlashes: true, strictBrackets: true, debug: true,
-  });
-  return (path) => regex.test(path);
 }
 
 function compileRule(rule: Rule): (path: string, file: FileFacts) => boolean {

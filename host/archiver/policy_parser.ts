@@ -6,8 +6,9 @@
  *     one xattr as JSON
  *   - any other input throws BAD_POLICY with one line that names the position and the cause
  */
+import { globMatcher } from './glob.js';
 import type { Policy, Rule, VerifyOnline } from './policy.js';
-import { globMatcher, verifyOnlineOf } from './policy.js';
+import { verifyOnlineOf } from './policy.js';
 import { duration, durationOrNever, isAllowed, isNever, parseTargets } from './policy_targets.js';
 import { nearest, parseBytes, parseFraction, parseRate } from './policy_values.js';
 import type { Value } from './policy_yaml.js';
@@ -32,7 +33,6 @@ function parsePattern(value: Value): string {
     throw refuse('is negated, which is not supported; put a rule for the exception first');
   }
   if (/(?:^|\/)\.\.(?:\/|$)/.test(text)) throw refuse("contains '..' and would never match");
-  // picomatch would read {1..12} as the single characters 1 and 2.
   if (/\{[^{}]*\.\./.test(text)) throw refuse('has a range in braces; use [0-9] or {1,2,3}');
   // Paths are relative to the root of the volume, and only files are matched.
   const pattern = text.replace(/\/+/g, '/').replace(/\/$/, '/**').replace(/^(?:\.?\/)+/, '');

@@ -6,7 +6,7 @@
  * search for directories is bounded, so a large volume can have a directory that is not found.
  */
 import type { Policy } from './policy.js';
-import { globMatcher } from './policy.js';
+import { globMatcher } from './glob.js';
 import { writtenPatterns } from './policy_parser.js';
 import { quote } from './policy_yaml.js';
 import type { Volume } from './volume.js';

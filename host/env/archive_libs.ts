@@ -6,5 +6,4 @@
  */
 export { parseXml } from '@rgrove/parse-xml';
 export { default as aws4 } from 'aws4';
-export { default as picomatch } from 'picomatch';
 export * as yaml from 'yaml';

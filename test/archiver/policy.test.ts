@@ -223,6 +223,15 @@ t.test('patterns', async (t) => {
     ['Copy (1)/a+b|"c"$^', ['Copy (1)/a+b|"c"$^'], ['Copy 1/aab']],
     ['?[äö].{jpg,png}', ['üä.jpg', 'xö.png'], ['ä.jpg', 'xa.png']],
     ['[!a]\\*', ['b*'], ['a*', 'bb']],
+    ['?', ['😀', 'ä'], ['ab', '']],
+    ['\\d[\\w]', ['dw'], ['1a']],
+    ['{a,b/**,c{1,2}}/[[:digit:]x-z]', ['a/1', 'b/q/r/y', 'c2/z'], ['c/1', 'a/w', 'b/1']],
+    ['a [x].{b}', ['a x.{b}', 'a [x].{b}'], ['a x.b']],
+    ['a**b', ['ab', 'axb'], ['a/b']],
+    // A backtracking matcher would not finish these.
+    [`**/${'*_'.repeat(40)}*.tmp`, [`${'_'.repeat(250)}.tmp`], ['_'.repeat(250)]],
+    [`${'{a,a}'.repeat(60)}b`, [`${'a'.repeat(60)}b`], ['a'.repeat(61)]],
+    [`${'**/a/'.repeat(30)}b`, [`${'a/'.repeat(2000)}b`], [`${'a/'.repeat(2000)}c`]],
     ['**', ['a', '.a/b', '\n', ' '], []],
   ];
   for (const [pattern, hits, misses] of table) {
