@@ -15,6 +15,7 @@
  */
 import { createHash } from 'node:crypto';
 import { ChunkJoiner, checksumLine, isChecksumsPath, trailer } from './container.js';
+import { longestAscending } from './subsequence.js';
 import { BLOCK, corruptTar, decodeHeader, decodeRecords, latin1, padded } from './tar.js';
 import type { Range } from './targets/target.js';
 import { collect } from './targets/target.js';
@@ -22,6 +23,8 @@ import { groupBy } from './tasks.js';
 
 /** Keeps the ledger's value below the 64 KiB limit of an xattr. */
 export const GAPS_MAX = 2000;
+/** Up to this many members with the same contents are each tried for each such segment. */
+const DUPLICATES_MAX = 32;
 /** Far above any real pax header; bounds the memory that a corrupt size field can claim. */
 const HEADER_BYTES_MAX = 64 << 20;
 
@@ -233,6 +236,25 @@ export async function scanContainer(data: AsyncIterable<Uint8Array>): Promise<Sc
   }
 }
 
+/** The members that may be each segment, with the bytes that are then missing before them. */
+function* matchesOf(scan: Scan, segments: readonly { at: number; sha256: string }[]):
+Generator<Scan['members'][number] & { shift: number }> {
+  const byHash = groupBy(scan.members, (member) => member.sha256);
+  const byOffset = new Map(scan.members.map((member) => [member.offset, member]));
+  for (const [sha256, same] of groupBy(segments.toSorted((a, b) => a.at - b.at), (s) => s.sha256)) {
+    const members = byHash.get(sha256) ?? [];
+    for (const [i, { at }] of same.entries()) {
+      // An unchanged object has it at the same offset, and a repacked one in the same order.
+      const likely = members.length <= DUPLICATES_MAX ? members
+        : new Set([byOffset.get(at), members[i], members.at(i - same.length)]);
+      for (const member of likely) {
+        if (member?.sha256 !== sha256 || member.offset > at) continue;
+        yield { ...member, shift: at - member.offset };
+      }
+    }
+  }
+}
+
 /**
  * Gaps under which the members of a scanned object lie where these segments expect them.
  * @returns `found`: the positions of the segments that the object has
@@ -240,15 +262,15 @@ export async function scanContainer(data: AsyncIterable<Uint8Array>): Promise<Sc
 export function gapsOfScan(scan: Scan,
   segments: readonly { at: number; length: number; sha256: string }[]):
 { gaps: Gap[]; found: Set<number> } {
-  const byHash = groupBy(segments.toSorted((a, b) => a.at - b.at), (segment) => segment.sha256);
+  // Files can have the same contents. Gaps only add up, so the true shifts never decrease.
+  const matches =
+    [...matchesOf(scan, segments)].sort((a, b) => a.offset - b.offset || b.shift - a.shift);
   const [gaps, found] = [[] as Gap[], new Set<number>()];
   let removed = 0;
-  for (const { start, offset, sha256 } of scan.members) {
-    const at = byHash.get(sha256)?.find((segment) => segment.at >= offset + removed)?.at;
-    if (at === undefined) continue;
-    if (at > offset + removed) gaps.push([start + removed, at - offset - removed]);
-    removed = at - offset;
-    found.add(at);
+  for (const { start, offset, shift } of longestAscending(matches, (match) => match.shift)) {
+    if (shift > removed) gaps.push([start + removed, shift - removed]);
+    removed = shift;
+    found.add(offset + shift);
   }
   const end = segments.reduce((max, { at, length }) => Math.max(max, at + padded(length)), 0);
   if (end > scan.end + removed) gaps.push([scan.end + removed, end - scan.end - removed]);

@@ -8,6 +8,7 @@
  *
  * Invariant: if the order of the stamps puts the selected part in doubt, there is a warning.
  */
+import { longestAscending } from '../subsequence.js';
 import type { PartName } from './part.js';
 
 export interface PartsUpTo<P> {
@@ -17,32 +18,12 @@ export interface PartsUpTo<P> {
 }
 
 /** @param parts ascending by number */
-function trustedParts<P extends PartName>(parts: readonly P[]): P[] {
-  // tails[n] ends a subsequence of n + 1 parts, and is the newest part that does.
-  const tails: P[] = [];
-  const before = new Map<P, P | undefined>();
-  for (const part of parts) {
-    let [low, high] = [0, tails.length];
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      if ((tails[middle] as P).timeMs <= part.timeMs) low = middle + 1;
-      else high = middle;
-    }
-    before.set(part, tails[low - 1]);
-    tails[low] = part;
-  }
-  const trusted: P[] = [];
-  for (let part = tails.at(-1); part !== undefined; part = before.get(part)) trusted.push(part);
-  return trusted.reverse();
-}
-
-/** @param parts ascending by number */
 export function partsUpTo<P extends PartName>(parts: readonly P[], atMs: number, nowMs: number,
   createdMs = 0): PartsUpTo<P> {
   // The clock of this host may be the wrong one, and the user knows the date.
   const limitMs = Math.max(nowMs, atMs);
   const isPossible = ({ timeMs }: P): boolean => timeMs >= createdMs && timeMs <= limitMs;
-  const trusted = trustedParts(parts.filter(isPossible));
+  const trusted = longestAscending(parts.filter(isPossible), (part) => part.timeMs);
   const last = trusted.findLast(({ timeMs }) => timeMs <= atMs);
   const next = trusted.find(({ timeMs }) => timeMs > atMs) ?? null;
   if (last === undefined) return { parts: [], warning: null };

@@ -84,6 +84,7 @@ export class Holdings {
   private readonly listings = new Map<string, Promise<Map<bigint | null, Listed[]>>>();
   private readonly up: Set<string>;
   private loads = 0;
+  private isRecorded = false;
 
   /** @param sources a later one has the newer facts about an object */
   constructor(private readonly recovery: Recovery, private readonly sources: LedgerSource[]) {
@@ -144,8 +145,9 @@ export class Holdings {
       .map((copy) => c.listed.some((o) => isSame(o, copy)) ? copy : { ...copy, bad: unlisted })] };
   };
 
-  /** The copies that the ledger sources lack, for `rebuild` to record. */
+  /** The copies that the ledger sources lack, for `rebuild` to record. Call it after `plan`. */
   *discovered(): Generator<Copies & { id: bigint }> {
+    this.isRecorded = true;
     for (const c of this.pinned.values()) {
       const scanned = this.scannedOf(c).filter(({ found }) => found.size > 0);
       const copies = [...c.learned, ...scanned.map(({ copy }) => copy)];
@@ -173,7 +175,9 @@ export class Holdings {
     return best ?? { reach: 'unknown', reason: `its data is no longer in container ${c.id}` };
   }
 
-  private isScanned(c: Container, { sha256 }: Segment): boolean {
+  private isScanned(c: Container, { at, sha256 }: Segment): boolean {
+    // The agent finds a segment only where the recorded gaps put it.
+    if (this.isRecorded) return this.scannedOf(c).some(({ found }) => found.has(at));
     return [...c.scans.values()].some((scan) => scan?.hashes.has(sha256));
   }
 

@@ -4,6 +4,7 @@
 import t from 'tap';
 import { rangeIn } from '../../../host/archiver/fetch.js';
 import { objectName, readLedger } from '../../../host/archiver/ledger.js';
+import type { Segment } from '../../../host/archiver/record.js';
 import { CONFLICT, referenceName } from '../../../host/archiver/record.js';
 import type { Contents } from '../../../host/archiver/restore/contents.js';
 import { recordXattrs } from '../../../host/archiver/restore/contents.js';
@@ -135,6 +136,27 @@ t.test('objects that the ledgers of the snapshot do not name are found', async (
   }));
   t.strictSame(staged, [null, '2nd', '4th', null, 'orphan', 'unknown'],
     'the new ledgers are right');
+});
+
+t.test('a deleted file with the contents of a live one does not mislead the search', async (t) => {
+  const a = new Archive(t);
+  const contents = ['dead', 'same', 'x', 'same', 'twin', 'twin', 'y', 'twin',
+    ...Array<string>(40).fill('many')];
+  const segments = await a.pack([a.near], ...contents);
+  const live = [2, 3, 5, 6, 20, 30, 47];
+  a.part(live.map((i) => archived(2 + i, [[1, `f${i}`]], segments[i] as Segment)));
+  for (const only of [undefined, segments.slice(1), live.map((i) => segments[i] as Segment)]) {
+    a.far.objects.delete('c/1.01.tar');
+    await a.copy(1n, a.far, '01', only);
+    const rebuilt = await a.rebuild({ targets: ['far'] });
+    const copy = (await readLedger(rebuilt.volume, 1n))?.copies.find((c) => c.target === 'far');
+    const staged = live.map((i) => {
+      const range = copy && rangeIn(copy, segments[i] as Segment);
+      return range && a.far.objects.get(copy.key)?.bytes
+        .toString('utf8', range.offset, range.offset + range.length);
+    });
+    t.strictSame([rebuilt.status, staged], [0, live.map((i) => contents[i])]);
+  }
 });
 
 t.test('several copies with different gaps, and a target under another name', async (t) => {
