@@ -2,7 +2,7 @@
  * Ends a conflict (`conflict.ts`) in favour of the bytes on disk or of the kept copy.
  *
  * Invariants
- *   - the losing side is archived and in the catalogue first, so `restore --at` has it for `keep`
+ *   - the bytes on disk are archived and in the catalogue first, if their rule asks for a copy
  *   - blocks are given up for the kept copy only after all of it was read with the right SHA-256
  *   - the mark goes last, so an interrupted run can be repeated
  */
@@ -15,7 +15,7 @@ import { LedgerCache, inspect, protectionOf } from './inspect.js';
 import { markBad } from './objects.js';
 import type { FileRecord } from './record.js';
 import {
-  CONFLICT, createRecord, readConflict, readRecords, recordName, removeRecordsBefore,
+  CONFLICT, FAILED, createRecord, readConflict, readRecords, recordName, removeRecordsBefore,
 } from './record.js';
 import type { Stager } from './stage.js';
 import { encodeJson } from './stored.js';
@@ -54,6 +54,10 @@ export async function readArchived(ctx: Context, stager: Stager, record: FileRec
     : errnoError('EAGAIN', `the kept copy cannot be read now: ${reason}; try again later`);
 }
 
+function isNeverCopied({ placement, stat }: FileView): boolean {
+  return placement.copies.length === 0 && stat.offlineBlocks === 0;
+}
+
 /** Archives the bytes on disk, unless their rule asks for no copy. */
 async function archiveDisk(ctx: Context, stager: Stager, file: Inode): Promise<FileView> {
   const verdict = await verifyOnline(ctx, stager, file.ino);
@@ -64,7 +68,7 @@ async function archiveDisk(ctx: Context, stager: Stager, file: Inode): Promise<F
   await ctx.catalogue.write({ drain: true });
   const view = await inspect(ctx, file);
   if (view === null) throw errnoError('ENOENT', 'it was deleted');
-  if (view.placement.copies.length === 0 || view.stat.size === 0) return view;
+  if (isNeverCopied(view) || view.stat.size === 0) return view;
   const { unusable } = await protectionOf(ctx, view, new LedgerCache(ctx));
   if (unusable === null || view.stat.onlineBlocks === 0) return view;
   throw errnoError('EAGAIN', 'the contents on disk must be archived first, which has failed: '
@@ -87,6 +91,24 @@ async function replaceWithKept(ctx: Context, stager: Stager, file: Inode, view: 
     await differsFrom(ctx, file, record)) throw changed;
 }
 
+/** Removes the records that the conflict has kept, and the failure mark that names one. */
+async function removeLoser(ctx: Context, file: Inode): Promise<void> {
+  const view = await inspect(ctx, file);
+  if (view?.record == null) return;
+  const { record } = view;
+  const invalid = view.failure?.invalid;
+  if (invalid === recordName(record) && isNeverCopied(view)) {
+    // No copy will replace this record, so the next comparison would find the conflict again.
+    await removeRecordsBefore(file, { ...record, generation: record.generation + 1 });
+  } else {
+    const { unusable, lacking } = await protectionOf(ctx, view, new LedgerCache(ctx));
+    if (unusable === null && lacking.length === 0) await removeRecordsBefore(file, record);
+  }
+  if (invalid !== undefined && await file.getXattr(invalid) === null) {
+    await file.removeXattr(FAILED);
+  }
+}
+
 /** The caller serves this process's waiters. @throws with the cause and the way out */
 export async function resolveConflict(ctx: Context, stager: Stager, ino: bigint, side: Side):
 Promise<void> {
@@ -105,10 +127,6 @@ Promise<void> {
   await checkUnwritten();
   if (kept !== null) await replaceWithKept(ctx, stager, file, view, kept);
   await file.removeXattr(CONFLICT);
-  const after = await inspect(ctx, file);
-  if (after?.record != null) {
-    const { unusable, lacking } = await protectionOf(ctx, after, new LedgerCache(ctx));
-    if (unusable === null && lacking.length === 0) await removeRecordsBefore(file, after.record);
-  }
+  await removeLoser(ctx, file);
   await ctx.volume.sync();
 }

@@ -354,7 +354,9 @@ class Agent {
       const lost = await keeper.restoreLedgersIfDue();
       if (lost > 0) undone.add(`${lost} lost ledgers could not be restored`);
     });
-    await attempt('online', async () => { while (await this.online.run(shares)); });
+    // A whole pass can take days, so copies and releases wait only for its first step.
+    let isVerifying = false as boolean;
+    await attempt('online', async () => { isVerifying = await this.online.run(shares); });
     await attempt('copy', async () => {
       await this.moves.start();
       const hasMoved = await this.moves.run(shares, timeline.committedSeq);
@@ -393,6 +395,9 @@ class Agent {
       for (const reason of release.postponed) undone.add(`a file was not released: ${reason}`);
     });
     await timeline.save();
+    await attempt('online', async () => {
+      while (isVerifying) isVerifying = await this.online.run(shares);
+    });
     const blocked = copy.blockedTargets;
     if (blocked.length > 0) undone.add(`files are waiting for a copy on ${blocked.join(', ')}`);
     if (requests.pending > 0) undone.add(`${requests.pending} stage requests are pending`);

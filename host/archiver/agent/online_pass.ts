@@ -28,7 +28,8 @@ export class OnlinePass {
   async run(shares: readonly number[]): Promise<boolean> {
     const { ctx } = this;
     const { everyMs } = verifyOnlineOf(ctx.policy);
-    if (everyMs === null) return false;
+    // Until the catalogue has a base, it does not know all groups of inodes.
+    if (everyMs === null || (await ctx.catalogue.coverage()).seq === 0n) return false;
     const untilMs = ctx.clock.monotonicMs() + ctx.tuning.catalogueMs;
     for (const share of shares) {
       const name = `online.${share}`;

@@ -1,0 +1,64 @@
+/** When online data is compared with its checksums, and conflicts of files that get no copy. */
+import t from 'tap';
+import { verifyOnline } from '../../host/archiver/conflict.js';
+import { DAY_MS, MINUTE_MS } from '../../host/archiver/context.js';
+import { resolveConflict } from '../../host/archiver/resolve.js';
+import { Stager } from '../../host/archiver/stage.js';
+import { ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
+
+const SCRATCH = 'targets: {near: {folder: /n}}\n'
+  + 'rules: [{match: "*.tmp", copies: []}, {copies: [near]}]\n';
+
+function corruptOnDisk(s: Scene, name: string): void {
+  s.mount.find(name).blocks.set(0, { bytes: Buffer.alloc(4096, 'x'), state: 'online' });
+}
+
+for (const side of ['disk', 'copy'] as const) {
+  await t.test(`--keep ${side} ends the conflict of a file whose rule has no copies`, async (t) => {
+    const s = await Scene.start(SCRATCH + ON_DEMAND);
+    await s.write('a');
+    await s.once();
+    s.mount.rename('a', 'a.tmp');
+    corruptOnDisk(s, 'a.tmp');
+    const expected = side === 'disk' ? await s.read('a.tmp') : bytesOf('a');
+    const { ino } = s.mount.find('a.tmp');
+    const verify = (): Promise<string> =>
+      s.with(async (ctx) => (await verifyOnline(ctx, new Stager(ctx), ino)).outcome);
+    t.strictSame(await verify(), 'conflict');
+    await s.with((ctx) => resolveConflict(ctx, new Stager(ctx), ino, side));
+    t.strictSame(await verify(), side === 'disk' ? 'unchecked' : 'good');
+    const { conflicts, failed } = await s.status();
+    t.strictSame([conflicts.files, failed.files], [0, 0]);
+    t.ok((await s.read('a.tmp')).equals(expected));
+  });
+}
+
+await t.test('the periodic pass waits until the catalogue lists the inodes', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  corruptOnDisk(s, 'a');
+  s.mount.unlink('.scoutfs-archive/catalogue');
+  await s.clock.advance(91 * DAY_MS);
+  await s.once();
+  await s.once();
+  t.strictSame((await s.status()).conflicts.files, 1);
+});
+
+await t.test('a long periodic pass does not delay the copies of a single run', async (t) => {
+  const s = await Scene.start(`${ONE}${ON_DEMAND}verify_online: {every: 1d, rate: 1K}\n`);
+  await s.write(...Array.from({ length: 100 }, (_, i) => `old${i}`));
+  await s.once();
+  await s.clock.advance(2 * DAY_MS);
+  await s.write('new');
+  corruptOnDisk(s, 'old99');
+  const startMs = s.clock.monotonicMs();
+  let copiedMs = Infinity;
+  s.near.onStep = ({ op, key }) => {
+    if (op !== 'put' || !key.startsWith('c/')) return;
+    copiedMs = Math.min(copiedMs, s.clock.monotonicMs() - startMs);
+  };
+  await s.once();
+  t.ok(copiedMs < 15 * MINUTE_MS, `copied after ${copiedMs} ms`);
+  t.strictSame((await s.status()).conflicts.files, 1, 'the pass is completed');
+});
