@@ -165,7 +165,12 @@ export class Mender {
     const open = lost.filter((id) => this.ledgers.get(id) === undefined);
     for (const id of open) this.ledgers.waiting.add(id);
     if (open.length > 0) await this.search(() => this.searchLedgers(this.ledgers.take()));
-    return new Map(lost.map((id) => [id, this.ledgers.get(id) ?? 'restored']));
+    const outcomes = new Map<bigint, Search<'restored'>>();
+    for (const id of lost) {
+      // There is also no answer if it has expired, or if another caller's search has failed.
+      outcomes.set(id, await this.isLost(id) ? this.ledgers.get(id) ?? 'unknown' : 'restored');
+    }
+    return outcomes;
   }
 
   /** A ledger for reading its container. @throws CATALOGUE_UNREACHABLE */

@@ -19,6 +19,7 @@ import {
 import { probeCopy } from './objects.js';
 import type { Policy, TargetSpec } from './policy.js';
 import { parsePolicy } from './policy_parser.js';
+import { referenceName } from './record.js';
 import { NOT_INITIALIZED, State } from './state.js';
 import { encodeJson, nowMs, textOf } from './stored.js';
 import { checkMarker, readMarker, writeMarker } from './targets/marker.js';
@@ -121,8 +122,15 @@ async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
       if (await probeCopy(ctx, id, copy) === 'good') others.push(copy);
     }
     if (others.some((c) => c.gaps.length === 0)) continue;
-    for (const { ino, segment, isOnlyArchived } of (await membersOf(ctx.volume, id)).files) {
+    const members = await membersOf(ctx.volume, id);
+    for (const { ino, segment, isOnlyArchived } of members.files) {
       if (isOnlyArchived && !others.some((c) => holds(c, segment))) files.add(ino);
+    }
+    if (!members.isUncertain) continue;
+    // A file that has lost its record can need any part of the container.
+    const recorded = new Set(members.files.filter((m) => m.isCurrent).map((m) => m.ino));
+    for await (const ino of ctx.volume.search(referenceName(id))) {
+      if (!recorded.has(ino)) files.add(ino);
     }
   }
   const [first] = files;

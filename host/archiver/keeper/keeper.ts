@@ -19,6 +19,7 @@ export class Keeper {
   private readonly writing = new Semaphore(1);
   private wroteMs = -Infinity;
   private checkedLedgersMs = -Infinity;
+  private witnessFailedMs = -Infinity;
 
   constructor(private readonly ctx: Context) {}
 
@@ -57,12 +58,17 @@ export class Keeper {
   async maintainCatalogue(verify: boolean): Promise<void> {
     const { ctx } = this;
     const neededParts = async (): Promise<Set<number>> => {
-      const needs = await catalogueNeeds(ctx, new Set());
+      const needs = await catalogueNeeds(ctx, new Set()).catch((e: unknown) => {
+        this.witnessFailedMs = ctx.clock.monotonicMs();
+        throw e;
+      });
       if (needs === null) throw errnoError('EAGAIN', 'the catalogue is starting a new base');
       return needs.parts;
     };
-    await this.writing.run(() =>
-      ctx.catalogue.maintain({ keepMs: ctx.policy.keepMs, verify, neededParts }));
+    // The caller repeats a failed step within seconds, and each attempt reads the whole catalogue.
+    const mayDelete = ctx.clock.monotonicMs() - this.witnessFailedMs >= ctx.tuning.retryMs;
+    await this.writing.run(() => ctx.catalogue.maintain(
+      { keepMs: ctx.policy.keepMs, verify, ...mayDelete && { neededParts } }));
   }
 
   /** Only fills lagging targets. */
