@@ -394,6 +394,18 @@ export class Filesystem extends Descriptor {
     }
   }
 
+  /**
+   * The rules that apply to the caller's user and groups, and to the project of the path that was
+   * opened, with their totals. Needs no privileges. @throws ENOTTY on upstream's module
+   */
+  async *ownQuota(): AsyncGenerator<{ rule: QuotaRule; total: bigint; count: bigint }> {
+    for (let index = 0; ; index++) {
+      const { result, arg } = await this.call('GET_OWN_QUOTA', { index });
+      if (result === 0) return;
+      yield { rule: ruleFromStored(arg), total: arg.total, count: arg.count };
+    }
+  }
+
   /** @throws EEXIST when there is an equal rule */
   async addQuotaRule(rule: QuotaRule): Promise<void> {
     await this.call('ADD_QUOTA_RULE', storedRule(rule));

@@ -11,6 +11,7 @@ import type { AgentReport, TargetReport, VolumeReport } from './agent_report.js'
 import { REPORT_EVERY_MS } from './agent_report.js';
 import type { Effects } from './context.js';
 import { Context, MINUTE_MS, SECOND_MS } from './context.js';
+import { unmaintainedLimits } from './quota/status.js';
 import type { Stats } from './stats.js';
 import type { ArchiveStatus } from './status.js';
 import { StatusReader } from './status.js';
@@ -29,6 +30,8 @@ interface Reading {
   status: ArchiveStatus;
   ctx: Context;
   atMs: number;
+  /** Quota limits, if the policy does not count usage. */
+  limits: number;
 }
 
 export class Monitor {
@@ -112,7 +115,8 @@ export class Monitor {
       const reader = new StatusReader(ctx);
       while (!ctx.stop.stopped && await ctx.state.policyText() === ctx.policyText) {
         const atMs = clock.monotonicMs();
-        this.last = { status: await reader.read({ inodesMax: INODES_MAX }), ctx, atMs };
+        const limits = await unmaintainedLimits(ctx.volume, ctx.policy);
+        this.last = { status: await reader.read({ inodesMax: INODES_MAX }), ctx, atMs, limits };
         const pauseMs = PAUSE_FACTOR * (clock.monotonicMs() - atMs);
         await this.publish();
         await ctx.stop.sleep(Math.min(PAUSE_MAX_MS, Math.max(REPORT_EVERY_MS, pauseMs)));
@@ -130,7 +134,7 @@ async function probe(ctx: Context, target: PooledTarget): Promise<void> {
   }
 }
 
-function volumeReport({ status, ctx, atMs }: Reading, monotonicMs: number): VolumeReport {
+function volumeReport({ status, ctx, atMs, limits }: Reading, monotonicMs: number): VolumeReport {
   const { archived, uncopied, lost } = status;
   // A killed agent still looks alive beside its successor, so count mounts.
   const mounts = new Set(status.agents.filter((a) => a.alive).map((a) => a.id.split('.')[0]));
@@ -142,6 +146,7 @@ function volumeReport({ status, ctx, atMs }: Reading, monotonicMs: number): Volu
     uncopiedFiles: uncopied.files, uncopiedBytes: uncopied.bytes, complete: uncopied.complete,
     uncopiedAgeSec: uncopied.oldestAgeMs / SECOND_MS, afterSec: ctx.policy.afterMs / SECOND_MS,
     lostContainers: lost.containers, lostBytes: lost.bytes, failedFiles: status.failed.files,
+    unmaintainedLimits: limits,
     queued: status.queued, conflicts: status.conflicts.files,
     clockJumpSec: Math.abs(status.clockJump?.byMs ?? 0) / SECOND_MS,
   };

@@ -9,6 +9,7 @@
  *     lock of a blocked writer.
  */
 import type { BigIntStats } from 'node:fs';
+import { dirname } from 'node:path';
 import type { ArchiveFile, OpenMode } from '../archive/file.js';
 import { timestampOf } from '../archive/file.js';
 import type { Filesystem } from '../archive/filesystem.js';
@@ -21,6 +22,7 @@ import { findMountRoot } from '../env/os/mount_root.js';
 import { watchWaiterSignal } from '../env/os/waiter_signal.js';
 import { ScoutfsError, asScoutfsError, assert, errnoError } from '../observe/errors.js';
 import { mountIdent } from '../observe/log.js';
+import { STATE_DIR, isStatePath } from './state.js';
 import { Semaphore } from './tasks.js';
 import type {
   DirEntry, Extent, Inode, InodeStat, Link, Position, PosixStat, Space, TempFile, Volume,
@@ -271,7 +273,7 @@ export class MountedVolume implements Volume, AsyncDisposable {
     return { fsid, rid, committedSeq };
   }
 
-  /** statfs(2) adds both devices, so it cannot show that the data device is full. */
+  /** statfs(2) adds both devices on upstream's module and with `statfs_sum`. */
   async space(): Promise<Space> {
     const [stat, pools] = await Promise.all([this.fs.stat(), this.fs.freePools()]).catch(rethrow);
     const free = pools.reduce((sum, pool) => sum + (pool.meta ? 0 : Number(pool.blocks)), 0);
@@ -342,7 +344,12 @@ export class MountedVolume implements Volume, AsyncDisposable {
 
   async create(path: string, type: 'file' | 'directory'): Promise<boolean> {
     try {
-      await this.root.create(path, type);
+      await this.root.create(path, type).catch(async (e: unknown) => {
+        if (!isErrno(e, 'EDQUOT') || !isStatePath(Buffer.from(dirname(path)))) throw e;
+        await this.exemptFromQuotas(dirname(path));
+        await this.root.create(path, type);
+      });
+      if (path === STATE_DIR) await this.exemptFromQuotas(path);
       return true;
     } catch (e) {
       return isErrno(e, 'EEXIST') ? false : rethrow(e);
@@ -358,7 +365,10 @@ export class MountedVolume implements Volume, AsyncDisposable {
   }
 
   async tempFile(): Promise<TempFile> {
-    const file = await this.fs.createTemporaryFile(this.root.resolve('.')).catch(rethrow);
+    // Staging continues while the state directory is missing.
+    const dir = await this.exemptFromQuotas(STATE_DIR).then(() => STATE_DIR,
+      (e: unknown) => (isErrno(e, 'ENOENT') ? '.' : rethrow(e)));
+    const file = await this.fs.createTemporaryFile(this.root.resolve(dir)).catch(rethrow);
     return new MountedTempFile(file, this.root);
   }
 
@@ -410,6 +420,16 @@ export class MountedVolume implements Volume, AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await Promise.allSettled([this.dir.close(), this.fs.close(), this.root.close()]);
+  }
+
+  /** Keeps the manager's new files from inheriting a project or group, which can have a limit. */
+  private async exemptFromQuotas(path: string): Promise<void> {
+    await using dir = await this.fs.openFile(this.root.resolve(path), 'scan');
+    const [{ projectId }, { uid, gid }] = await Promise.all([dir.attributes(), dir.inode()]);
+    // `State.open` refuses a directory that a user has put there.
+    if (uid !== 0n) return;
+    if ((projectId ?? 0n) !== 0n) await dir.setAttributes({ projectId: 0n });
+    if (gid !== 0n) await this.root.makePrivate(dir.fd);
   }
 
   private async opened(what: bigint | Buffer, blocking: Semaphore | null): Promise<Inode | null> {

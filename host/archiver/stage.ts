@@ -124,7 +124,10 @@ export class Stager {
   private volumeFailure(e: unknown, bytes: number): StageResult {
     if (isFatal(e)) throw e;
     const { code, errno, message } = asScoutfsError(e);
-    if (code === CATALOGUE_UNREACHABLE) return { outcome: 'retry', reason: message };
+    // Only a custom quota rule that also matches root can refuse a temporary file.
+    if (code === CATALOGUE_UNREACHABLE || errno === 'EDQUOT') {
+      return { outcome: 'retry', reason: message };
+    }
     if (errno === 'ESTALE') return { outcome: 'retry', reason: 'the file was changed' };
     return errno === 'ENOSPC' ? this.waitForSpace(bytes) : { outcome: 'error', reason: message };
   }

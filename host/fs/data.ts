@@ -213,7 +213,18 @@ export class Data {
     const pos = addPos(start, p.doneBytes);
     const first = blockOf(pos);
     const from = offsetInBlock(pos);
-    const end = from + p.endBytes - p.doneBytes;
+    let end = from + p.endBytes - p.doneBytes;
+    if (w.cached && !d.cx.quotas.allowsWriteback(op, inode)) {
+      // Over quota, writeback changes allocated blocks and discards the pages of holes.
+      const run = this.runAt(lock, ino, first);
+      end = Math.min(end, run.lenBlocks * BLOCK_BYTES);
+      if (run.isHole) {
+        w.discarded = true;
+        d.writer.deferError(ino, errnoError('EDQUOT'));
+        p.doneBytes += end - from;
+        return;
+      }
+    }
     const last = first + Math.floor((end - 1) / BLOCK_BYTES);
     const busy = d.guard.conflict(ino, first, last) ?? d.writer.room();
     if (busy !== null) throw new Wait(busy);
@@ -259,6 +270,14 @@ export class Data {
     p.io = this.send(inode, data, first, from, pieces, head, tail, w.direct === true);
     if (stop === 'ENOSPC') p.full = true;
     else if (stop !== null) p.ready = this.readyOf(stop);
+  }
+
+  /** The hole or extent from a block on. @throws Wait */
+  private runAt(lock: LockPtr, ino: number, block: number): { isHole: boolean; lenBlocks: number } {
+    const { e } = this;
+    if (!this.d.extents.find(lock, ino, block, e)) return { isHole: true, lenBlocks: Infinity };
+    const isHole = e.start > block;
+    return { isHole, lenBlocks: (isHole ? e.start : extEnd(e)) - block };
   }
 
   /** Handles a step that mapped nothing. @throws Wait or ENOSPC */

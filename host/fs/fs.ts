@@ -88,6 +88,8 @@ export interface FsDeps {
   totals: TotalSource;
   /** Fetches block and inode counts from the server. */
   statfs(): Promise<NetStatfs>;
+  /** statfs(2) adds the blocks of the metadata device. */
+  statfsSum?: boolean;
   /** Commits and waits. */
   sync(): Promise<void>;
   /** Commits because space ran out in the open transaction. */
@@ -165,6 +167,7 @@ export class FileSystem implements VfsOps {
       ...deps.ioctl, items, formatVersion, inodes: this.inodes, xattrs: this.xattrs,
       quotas: this.quotas, permissions: new Permissions(this.inodes, this.acls, deps.callers),
       capable: (caller, capability) => deps.callers.capable(caller, capability),
+      groups: (caller) => deps.callers.groups(caller),
       data: d, exclusive, openMap, waiters: this.waiters,
       releases: new Releases(d, this.space, exclusive),
       stages: new Stages(d, this.space, exclusive), moves: new Moves(d, this.space, exclusive),
@@ -366,7 +369,7 @@ export class FileSystem implements VfsOps {
         this.stats.set(op, { value, atMs: clock.monotonicMs() });
       }));
     }
-    fillStatfs(reply.value, out);
+    fillStatfs(reply.value, out, this.deps.statfsSum === true);
   }
 
   setxattr(op: Op, call: Call, ino: number, name: Name, value: Uint8Array, flags: number,

@@ -17,7 +17,7 @@
  * have no rules. Source: quota.md 2 to 4.
  */
 import {
-  FORMAT_VERSION_FEAT_QUOTA, QUOTA_RULE_TYPE, QUOTA_ZONE, QuotaRuleVal,
+  FORMAT_VERSION_FEAT_QUOTA, QUOTA_RULE_TYPE, QUOTA_ZONE, QuotaRuleVal, SQ_NS_GID, SQ_OP_DATA,
 } from '../core/format.js';
 import type { Items, LockPtr, WideKey } from '../core/items.js';
 import { ABSENT } from '../core/items.js';
@@ -101,22 +101,52 @@ export class Quotas {
    * phase, under the I() locks. `quotaOp`: SQ_OP_INODE or SQ_OP_DATA. @throws Wait, EDQUOT, EIO
    */
   check(op: Op, quotaOp: number, inode: InodeRec): void {
-    if (this.empty) return;
+    if (this.isExceeded(op, quotaOp, inode)) throw errnoError('EDQUOT');
+  }
+
+  /**
+   * Whether mmap writeback may allocate blocks. A lock that is being revoked waits for its
+   * writeback, so that does not wait for the QUOTA lock in turn. @throws Wait, EIO
+   */
+  allowsWriteback(op: Op, inode: InodeRec): boolean {
+    if (op.duringDrain === true && this.rules === null) return true;
+    return !this.isExceeded(op, SQ_OP_DATA, inode);
+  }
+
+  /**
+   * The rule number `index` among those that match a user, any of their groups and a project, with
+   * the total that it compares. @returns null after the last one @throws Wait, EIO
+   */
+  applying(op: Op, who: Omit<QuotaAttrs, 'gid'>, gids: readonly bigint[], index: number):
+  Promise<{ rule: QuotaRuleVal; total: bigint; count: bigint }> | null {
+    const groups = new Set(gids);
+    let found = 0;
+    for (const rule of this.rules ?? this.readRules(op)) {
+      const selected = rule.nameVal.find((value, i) =>
+        rule.nameSource[i] === SQ_NS_GID && rule.nameFlags[i] !== 0 && groups.has(value));
+      const attrs = { ...who, gid: selected ?? gids[0] ?? 0n };
+      if (!ruleMatches(rule, rule.op, attrs) || found++ < index) continue;
+      return this.totals.read(totalName(rule, attrs))
+        .then((sum) => ({ rule, total: sum?.total ?? 0n, count: sum?.count ?? 0n }));
+    }
+    return null;
+  }
+
+  private isExceeded(op: Op, quotaOp: number, inode: InodeRec): boolean {
+    if (this.empty) return false;
     const { projHi, projLo, uid, gid } = inode;
     const name = `${quotaOp} ${projHi} ${projLo} ${uid} ${gid}`;
     const known = this.results.get(name);
-    if (known !== undefined && this.age(known) < RESULT_AGE_MAX_MS) {
-      if (known.over) throw errnoError('EDQUOT');
-      return;
-    }
+    if (known !== undefined && this.age(known) < RESULT_AGE_MAX_MS) return known.over;
     const rules = this.rules ?? this.readRules(op);
-    if (rules.length === 0) return;
+    if (rules.length === 0) return false;
     const attrs = {
       proj: (BigInt(projHi) << 32n) | BigInt(projLo), uid: BigInt(uid), gid: BigInt(gid),
     };
     const rule = rules.find((r) => ruleMatches(r, quotaOp, attrs));
-    if (rule === undefined) this.keep(name, false);
-    else throw new Wait(this.fetchTotal(name, rule, attrs));
+    if (rule !== undefined) throw new Wait(this.fetchTotal(name, rule, attrs));
+    this.keep(name, false);
+    return false;
   }
 
   private age(r: Result): number {

@@ -42,6 +42,8 @@ export interface MountOptions {
   kernelInodesMax: number;
   /** Whether freed metadata blocks are reused first; null: only in an image file. */
   metaReuse: number | null;
+  /** Whether statfs(2) adds the blocks of both devices, as upstream does. */
+  statfsSum: number;
   readOnly: boolean;
   /** Read-only, outside the cluster, and without writing to the devices. */
   noRecovery: boolean;
@@ -112,6 +114,8 @@ const NUMBER_TABLE = [
     help: 'maximum number of inodes in the kernel\'s caches' },
   { name: 'meta_reuse', key: 'metaReuse', min: 0, max: 1, def: null, live: false, own: true,
     help: 'as the leader, reuse freed metadata blocks first; the default is 1 for an image file' },
+  { name: 'statfs_sum', key: 'statfsSum', min: 0, max: 1, def: 0, live: false, own: true,
+    help: 'let statfs(2) and df add the metadata device to the data device, as upstream does' },
 ] as const satisfies readonly NumberSpec[];
 
 /** Compile-time check: a numeric option missing from the table would have no default. */

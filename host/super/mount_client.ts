@@ -515,6 +515,7 @@ export class MountClient {
         get preallocBlocks() { return vol.options.dataPreallocBlocks; },
         get contigOnly() { return vol.options.dataPreallocContigOnly === 1; },
       },
+      statfsSum: vol.options.statfsSum === 1,
       statfs: () => {
         this.counters.inc(C.statfs);
         if (this.triggers.fires('statfs_lock_purge')) this.locks.releaseIdle();

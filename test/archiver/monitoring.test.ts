@@ -74,8 +74,8 @@ t.test('the control file follows the life of the agent', async (t) => {
 
 t.test('doctor', async (t) => {
   const facts = { mounts: [mountWith(null), mountWith(null, { files: null })] } as unknown as Facts;
-  t.strictSame(ARCHIVE_CHECKS.flatMap((c) => [...c.find(facts), c.okText(facts)]), ['', '', ''],
-    'silent without an archive');
+  t.strictSame(ARCHIVE_CHECKS.flatMap((c) => [...c.find(facts), c.okText(facts)]),
+    ARCHIVE_CHECKS.map(() => ''), 'silent without an archive');
   t.strictSame(findings(mountWith(sampleReport())), [], 'healthy');
   const cases: [MountFacts, RegExp][] = [
     [mountWith(null, { hasArchive: true }), /^warning archive agent: no archive agent/],

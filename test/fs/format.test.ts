@@ -81,11 +81,14 @@ void t.test('statfs', (t) => {
     s.freeDataBlocks = v.free_data_blocks;
     s.inodeCount = v.inode_count;
     const out = { blocks: 0, bfree: 0, bavail: 0, files: 0, ffree: 0, bsize: 0, nameMax: 0 };
-    fillStatfs(s, out);
+    fillStatfs(s, out, true);
     t.strictSame(out, {
       blocks: v.f_blocks, bfree: v.f_bfree, bavail: v.f_bfree, files: v.f_files,
       ffree: v.f_ffree, bsize: v.f_bsize, nameMax: v.f_namelen,
     });
+    fillStatfs(s, out, false);
+    t.strictSame([out.blocks, out.bfree, out.bavail, out.files],
+      [v.total_data_blocks, v.free_data_blocks, v.free_data_blocks, v.f_files]);
   }
   t.end();
 });

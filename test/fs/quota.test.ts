@@ -173,7 +173,7 @@ void t.test('writing and reserving', async (t) => {
   t.equal(await errno(f.fallocate(0, 0, 100_000)), 'EDQUOT');
   t.strictSame(new Map(m.items.store), before);
   await f.write(4096, Buffer.alloc(904, 7), { cached: true });
-  t.pass('write-back of pages is not checked');
+  t.pass('mmap writeback may change allocated blocks');
   await f.setattr({ valid: SET_SIZE, size: 100 });
   await m.run((op) => {
     m.fs.setxattr(op, m.caller, f.ino, nameOf('user.a'), Buffer.from('b'), 0);

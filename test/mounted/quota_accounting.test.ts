@@ -138,6 +138,9 @@ void t.test('quotas', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t
     accounting: 'current', other_rules: 0, accounts: [{ kind: 'user', id: '4001', name: null,
       files: '2', files_limit: '100', bytes: '8192', bytes_limit: '8192', exceeded: ['bytes'] }] });
   t.match((await quota('report')).out, /\nuser +4001 +- +2 +100 +8\.0 KiB +8\.0 KiB +bytes\n/);
+  const order = async (...args: string[]): Promise<string[] | null> =>
+    (await quota('report', ...args)).out.match(/(?<=^user +)\d+/gm);
+  t.strictSame([await order(), await order('--sort', 'id')], [['4002', '4001'], ['4001', '4002']]);
   await quota('remove', '--user', '4001');
   await becomes('no limit any more', 1, append);
 

@@ -1,13 +1,16 @@
 /**
- * Whether anything maintains the quota totals, for `scoutfs quota`.
+ * Whether anything maintains the quota totals, for `scoutfs quota`, `archive policy` and `doctor`.
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import { earliest, readCursor, shareOf } from '../agent/cursor.js';
 import { MISSED_BEATS_MAX, readHeartbeats } from '../agent/roster.js';
 import type { Effects } from '../context.js';
 import { Context } from '../context.js';
+import type { Policy } from '../policy.js';
 import { NOT_INITIALIZED } from '../state.js';
+import type { Volume } from '../volume.js';
 import { isBefore } from '../volume.js';
+import { limitOf } from './accounts.js';
 import { QUOTA_CURSOR } from './quota_pass.js';
 
 /** A shorter backlog is normal, and is charged within seconds. */
@@ -15,6 +18,17 @@ export const BACKLOG_INODES = 5000;
 
 /** `behind`: an agent is running, and at least BACKLOG_INODES changes are not charged yet. */
 export type Accounting = 'no_policy' | 'off' | 'no_agent' | 'behind' | 'current';
+
+/** The number of limits that nothing would maintain under a policy. */
+export async function unmaintainedLimits(volume: Volume, policy: Policy): Promise<number> {
+  if (policy.quotas === true) return 0;
+  const rules = await volume.quotaRules().catch((e: unknown) => {
+    // A volume of format 1 has no quotas.
+    if (asScoutfsError(e).errno !== 'EOPNOTSUPP') throw e;
+    return [];
+  });
+  return rules.filter((rule) => limitOf(rule)?.isExceeded === false).length;
+}
 
 export async function accountingState(effects: Effects): Promise<Accounting> {
   await using ctx = await Context.open(effects).catch((e: unknown) => {

@@ -1,6 +1,6 @@
 /**
- * The PATH arguments of `ls`, `copy`, `release` and `stage`: regular files, and all regular files
- * below directories. Symlinks below a directory and other mounts are not followed.
+ * The PATH arguments of `ls`, `du`, `copy`, `release` and `stage`: regular files, and all regular
+ * files below directories. Symlinks below a directory and other mounts are not followed.
  *
  * One path that fails is reported and does not stop the others; the exit status is then 1.
  */
@@ -24,6 +24,9 @@ export interface NamedFile {
   path: Buffer;
   ino: bigint;
   size: number;
+  nlink: number;
+  /** the position of the argument that it was found under */
+  argument: number;
 }
 
 export function pathText(path: Buffer): string {
@@ -33,7 +36,7 @@ export function pathText(path: Buffer): string {
 export class FileArguments {
   failed = 0;
   private readonly failures: object[] = [];
-  private paths: string[];
+  paths: string[];
 
   constructor(private readonly args: Args, private readonly io: CommandIo,
     private readonly command: string) {
@@ -73,11 +76,11 @@ export class FileArguments {
 
   /** @param dev the volume's device number */
   async *files(dev: bigint): AsyncGenerator<NamedFile, void, undefined> {
-    for (const path of this.paths.map(encodePath)) {
+    for (const [argument, path] of this.paths.map(encodePath).entries()) {
       const stats = await this.attempt(path, () => fs.promises.stat(path, { bigint: true }));
       if (stats === null) continue;
       if (stats.dev !== dev) this.fail(path, 'it is in another file system');
-      else if (stats.isFile() || stats.isDirectory()) yield* this.below(path, stats);
+      else if (stats.isFile() || stats.isDirectory()) yield* this.below(path, stats, argument);
       else this.fail(path, 'it is not a regular file or a directory');
     }
   }
@@ -101,8 +104,12 @@ export class FileArguments {
     }
   }
 
-  private async *below(path: Buffer, stats: fs.BigIntStats): AsyncGenerator<NamedFile> {
-    if (stats.isFile()) yield { path, ino: stats.ino, size: Number(stats.size) };
+  private async *below(path: Buffer, stats: fs.BigIntStats, argument: number):
+  AsyncGenerator<NamedFile> {
+    if (stats.isFile()) {
+      const { ino, size, nlink } = stats;
+      yield { path, ino, size: Number(size), nlink: Number(nlink), argument };
+    }
     if (!stats.isDirectory()) return;
     const names = await this.attempt(path, () => fs.promises.readdir(path, 'buffer')) ?? [];
     const prefix = path.at(-1) === 0x2f ? path : Buffer.concat([path, Buffer.from('/')]);
@@ -118,7 +125,7 @@ export class FileArguments {
       return { child, found: await this.attempt(child, lstat) };
     });
     for await (const { child, found } of children) {
-      if (found?.dev === stats.dev) yield* this.below(child, found);
+      if (found?.dev === stats.dev) yield* this.below(child, found, argument);
     }
   }
 }

@@ -6,12 +6,14 @@ import type { MountedVolume } from '../../archiver/mounted_volume.js';
 import type { Policy, TargetSpec } from '../../archiver/policy.js';
 import { POLICY_BYTES_MAX } from '../../archiver/policy_parser.js';
 import { policyWarnings } from '../../archiver/policy_warnings.js';
+import { unmaintainedLimits } from '../../archiver/quota/status.js';
 import type { PolicyFile } from '../../archiver/setup.js';
 import { readPolicy } from '../../archiver/setup.js';
 import { WARNING } from '../../disk/advice.js';
 import { readSmallFile } from '../../env/archive_io.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
+import { counted } from '../amounts.js';
 import type { CommandIo } from '../command.js';
 import { printable } from '../progress.js';
 import { fsidAt, possibleMountsOf } from './volume_mounts.js';
@@ -58,6 +60,11 @@ Promise<string[]> {
   const { fsid } = await volume.stat();
   await checkFolders(file.policy, fsid);
   const warnings = await policyWarnings(file, volume, possibleMountsOf(fsid));
+  const limits = await unmaintainedLimits(volume, file.policy);
+  if (limits > 0) {
+    warnings.push(`the volume has ${counted(limits, 'quota limit')}, but this policy does not `
+      + "count usage, so limits are not enforced correctly: add 'quotas: on'");
+  }
   for (const warning of warnings) io.err(WARNING + warning);
   return warnings;
 }

@@ -44,7 +44,7 @@ export function isRoot(): boolean {
 
 /** Opens the volume of `-p PATH`, or of `path`. @throws unless the caller is root */
 export async function openVolume(args: Args, path = pathOf(args)): Promise<MountedVolume> {
-  if (!isRoot()) throw errnoError('EPERM', "this needs root; users can run 'ls' and 'stage'");
+  if (!isRoot()) throw errnoError('EPERM', "this needs root; users can run 'ls', 'du' and 'stage'");
   return openMountedVolume(path);
 }
 

@@ -4,6 +4,7 @@
  */
 import { adoptCommand } from '../archive/adopt.js';
 import { copyCommand } from '../archive/copy.js';
+import { duCommand } from '../archive/du.js';
 import { forgetCommand } from '../archive/forget.js';
 import { initCommand } from '../archive/init.js';
 import { lsCommand } from '../archive/ls.js';
@@ -29,9 +30,9 @@ export const archiveCommand: CommandSpec = {
   json: true,
   usageStatus: 2,
   subcommands: [
-    initCommand, policyCommand, runCommand, statusCommand, lsCommand, copyCommand, releaseCommand,
-    stageCommand, verifyCommand, resolveCommand, forgetCommand, restoreCommand, rebuildCommand,
-    adoptCommand,
+    initCommand, policyCommand, runCommand, statusCommand, lsCommand, duCommand, copyCommand,
+    releaseCommand, stageCommand, verifyCommand, resolveCommand, forgetCommand, restoreCommand,
+    rebuildCommand, adoptCommand,
   ],
   run: (args) => Promise.reject(new UsageError(`unrecognized command '${args.positional(0)}'`)),
 };

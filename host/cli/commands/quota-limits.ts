@@ -5,9 +5,12 @@
  * (archiver/quota/accounts.ts). Other rules are never changed. Each command warns if nothing
  * maintains the totals, because a limit then has no effect.
  */
+import { openFilesystem } from '../../archive/filesystem.js';
 import type { MountedVolume } from '../../archiver/mounted_volume.js';
 import { openMountedVolume } from '../../archiver/mounted_volume.js';
-import type { Account, AccountKind, Limit, Resource } from '../../archiver/quota/accounts.js';
+import type {
+  Account, AccountKind, Limit, Resource, Usage,
+} from '../../archiver/quota/accounts.js';
 import {
   ACCOUNT_KINDS, RESOURCES, accountKey, limitOf, readUsage, ruleOf,
 } from '../../archiver/quota/accounts.js';
@@ -43,6 +46,9 @@ const ACCOUNT_OPTIONS: readonly OptionSpec[] = [
   { short: 'g', long: 'group', value: 'NAME', description: 'A group name or gid' },
   { long: 'project', value: 'NAME', description: 'A project id, or a name from /etc/projid' },
 ];
+
+const SORT_KEYS = [...RESOURCES, 'id'] as const;
+type SortKey = (typeof SORT_KEYS)[number];
 
 type Maxima = Record<Resource, bigint | null>;
 
@@ -188,9 +194,55 @@ interface Row extends Account {
   exceeded: Resource[];
 }
 
-async function readRows(volume: MountedVolume, limits: readonly Limit[], only: Account | null):
-Promise<Row[]> {
-  const usage = await readUsage(volume);
+/** What a report shows. */
+interface Figures {
+  limits: Limit[];
+  otherRules: number;
+  usage: Map<string, Usage>;
+  /** null for a user, who cannot read the agents' state */
+  accounting: Accounting | null;
+}
+
+async function readAll(args: Args, io: CommandIo): Promise<Figures> {
+  await using volume = await openVolume(args);
+  return { ...await readLimits(volume), usage: await readUsage(volume),
+    accounting: await warnOfAccounting(volume, io) };
+}
+
+/** The accounts of the caller that have a limit. */
+async function readOwn(args: Args, only: Account | null): Promise<Figures> {
+  const own: Figures = { limits: [], otherRules: 0, usage: new Map(), accounting: null };
+  await using fs = await openFilesystem(pathOf(args));
+  try {
+    for await (const { rule, total, count } of fs.ownQuota()) {
+      const limit = limitOf(rule);
+      if (limit === null) {
+        own.otherRules++;
+        continue;
+      }
+      own.limits.push(limit);
+      own.usage.set(accountKey(limit), { ...limit, files: count, bytes: total });
+    }
+  } catch (e) {
+    if (asScoutfsError(e).errno !== 'ENOTTY') throw e;
+    throw errnoError('EPERM', 'this mount shows quotas only to root: run it with sudo');
+  }
+  if (only !== null && !own.usage.has(accountKey(only))) {
+    throw errnoError('EPERM', `no limit of ${accountKey(only)} applies to you here; only root can `
+      + 'see other accounts');
+  }
+  return own;
+}
+
+function sortKeyIn(args: Args): SortKey {
+  const given = args.value('sort') ?? 'bytes';
+  const key = SORT_KEYS.find((k) => k === given);
+  if (key !== undefined) return key;
+  throw new UsageError(`--sort '${printable(given)}' must be one of ${SORT_KEYS.join(', ')}`);
+}
+
+/** Users, groups and projects; within each kind the largest usage first, or the lowest id. */
+function rowsOf({ limits, usage }: Figures, only: Account | null, sort: SortKey): Row[] {
   const byAccount = groupBy(limits, accountKey);
   const accounts = only !== null ? [only]
     : [...new Map([...usage.values(), ...limits].map((a) => [accountKey(a), a])).values()];
@@ -198,24 +250,26 @@ Promise<Row[]> {
     const ids = accounts.filter((a) => a.kind === kind).map((a) => a.id)
       .sort((a, b) => (a < b ? -1 : 1));
     const names = new Map(lookUpIds(kind, ids.map(String)).map(({ id, name }) => [id, name]));
-    return ids.map((id) => {
+    const rows = ids.map((id) => {
       const used = usage.get(accountKey({ kind, id })) ?? { files: 0n, bytes: 0n };
       const max = maximaOf(byAccount.get(accountKey({ kind, id })) ?? []);
       return { kind, id, name: names.get(id) ?? null, used, max,
         exceeded: RESOURCES.filter((r) => max[r] !== null && used[r] >= max[r]) };
     });
+    return sort === 'id' ? rows : rows.sort((a, b) => Number(b.used[sort] - a.used[sort]));
   });
 }
 
 const reportCommand = quotaSubcommand({
   name: 'report',
-  description: 'Show the usage and limits of all users, groups and projects, or of one',
-  options: [],
+  description: 'Show the usage and limits of users, groups and projects; without root, your own',
+  options: [{ long: 'sort', value: 'KEY',
+    description: 'bytes (default) or files: the largest usage first; id: the lowest id first' }],
   run: async (args, io) => {
-    const only = accountIn(args);
-    await using volume = await openVolume(args);
-    const { limits, otherRules } = await readLimits(volume);
-    const rows = await readRows(volume, limits, only);
+    const [only, sort] = [accountIn(args), sortKeyIn(args)];
+    const figures = isRoot() ? await readAll(args, io) : await readOwn(args, only);
+    const { otherRules, accounting } = figures;
+    const rows = rowsOf(figures, only, sort);
     const size = (bytes: bigint | null): string => bytes === null ? '-' : bytesText(Number(bytes));
     for (const line of tableLines([
       ['TYPE', 'ID', 'NAME', 'FILES', 'LIMIT', 'BYTES', 'LIMIT', 'EXCEEDED'],
@@ -223,11 +277,14 @@ const reportCommand = quotaSubcommand({
         kind, String(id), printable(name ?? '-'), String(used.files), String(max.files ?? '-'),
         size(used.bytes), size(max.bytes), exceeded.join(', ')]),
     ])) io.out(line);
+    if (accounting === null && rows.length + otherRules === 0) {
+      io.out('No limit applies to you here.');
+    }
     if (otherRules > 0) {
       io.out(`Not shown: ${counted(otherRules, 'other rule')}; see 'scoutfs quota-list'.`);
     }
     io.result({
-      accounting: await warnOfAccounting(volume, io), other_rules: otherRules,
+      accounting, other_rules: otherRules,
       accounts: rows.map(({ kind, id, name, used, max, exceeded }) => ({
         kind, id, name, files: used.files, files_limit: max.files, bytes: used.bytes,
         bytes_limit: max.bytes, exceeded })),

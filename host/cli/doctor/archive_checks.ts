@@ -91,6 +91,13 @@ function copyFindings({ dir, report: { volume: v, targets } }: Agent): Finding[]
   ];
 }
 
+function quotaFindings({ dir, report: { volume } }: Agent): Finding[] {
+  const limits = volume?.unmaintainedLimits ?? 0;
+  return limits === 0 ? [] : [warning(dir,
+    `the volume has ${counted(limits, 'quota limit')}, but nothing counts usage`,
+    "add 'quotas: on' to the policy with 'scoutfs archive policy FILE'")];
+}
+
 export const ARCHIVE_CHECKS: readonly Check[] = [
   { name: 'archive agent', find: (f) => f.mounts.flatMap(agentFindings),
     okText: (f) => agents(f).length === 0 ? ''
@@ -99,4 +106,6 @@ export const ARCHIVE_CHECKS: readonly Check[] = [
     okText: (f) => oneAgentPerVolume(f).length === 0 ? '' : 'no target errors' },
   { name: 'archive copies', find: (f) => oneAgentPerVolume(f).flatMap(copyFindings),
     okText: (f) => oneAgentPerVolume(f).length === 0 ? '' : 'no bad or overdue copies' },
+  { name: 'quota accounting', find: (f) => oneAgentPerVolume(f).flatMap(quotaFindings),
+    okText: () => '' },
 ];

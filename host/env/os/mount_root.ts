@@ -54,6 +54,12 @@ export class MountRoot {
     else await (await fs.promises.open(this.resolve(path), 'wx', 0o600)).close();
   }
 
+  /** Makes a directory private, with root's group and without the set-group-ID bit. */
+  async makePrivate(fd: number): Promise<void> {
+    await promisify(fs.fchown)(fd, -1, 0);
+    await promisify(fs.fchmod)(fd, 0o700);
+  }
+
   setSize(path: string, size: number): Promise<void> {
     return fs.promises.truncate(this.resolve(path), size);
   }

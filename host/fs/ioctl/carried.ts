@@ -15,20 +15,19 @@
  */
 import { errnoError } from '../../observe/errors.js';
 import type { IoctlIn } from '../vfs.js';
+import { MAGIC_EXTENSION } from './table.js';
 
 export const CARRY_BYTES = 16368;
 /** Offset of the wrapped struct. */
 export const CARRY_ARG = 8;
 export const IOC_WRITE = 1;
 export const IOC_READ_WRITE = 3;
-/** Differs from upstream's 0xe8, so that upstream's future numbers cannot collide with ours. */
-const MAGIC = 0xe9;
 const CMD_SIZE_SHIFT = 16;
 const CMD_SIZE_MASK = 0x3fff;
 
 /** The command number of one of our own ioctls. */
 export function extensionCmd(nr: number, direction: number, sizeBytes: number): number {
-  return ((direction << 30) | (sizeBytes << CMD_SIZE_SHIFT) | (MAGIC << 8) | nr) >>> 0;
+  return ((direction << 30) | (sizeBytes << CMD_SIZE_SHIFT) | (MAGIC_EXTENSION << 8) | nr) >>> 0;
 }
 
 export const CARRY = extensionCmd(1, IOC_READ_WRITE, CARRY_BYTES);

@@ -4,16 +4,20 @@
  *  20 GET_QUOTA_RULES  rules in stored form and order; the iterator is the position to resume at
  *  21 ADD_QUOTA_RULE   EEXIST if an equal rule exists
  *  22 DEL_QUOTA_RULE   ENOENT if no equal rule exists
+ *     GET_OWN_QUOTA    ours, unprivileged: one rule that applies to the caller, with its total
  *
  * A rule is changed under the QUOTA lock in WRITE mode, which invalidates every mount's cached
  * rules. The next create or write on any mount therefore uses the new ones. Spec: quota.md 5.
  */
 import { FORMAT_VERSION_FEAT_QUOTA, QuotaRuleVal } from '../../core/format.js';
+import { MODE_READ } from '../../mount/op.js';
 import { errnoError } from '../../observe/errors.js';
+import type { Inodes } from '../inode.js';
 import type { Quotas, RulePos } from '../quota.js';
 import { mayBeAdded } from '../quota_rule.js';
+import type { Caller } from '../vfs.js';
 import type { Handlers, Step } from './frame.js';
-import { GetQuotaRules, QuotaRule } from './table.js';
+import { GetQuotaRules, IOCTLS, QuotaRule } from './table.js';
 import type { ArgOf } from './table.js';
 
 /** Rules per batch. */
@@ -24,7 +28,9 @@ const ITERATOR_BYTES = 16;
 const RESULT_MAX = BigInt(2 ** 31 - 1);
 
 export interface QuotaDeps {
-  quotas: Pick<Quotas, 'list' | 'change'>;
+  quotas: Pick<Quotas, 'list' | 'change' | 'applying'>;
+  inodes: Inodes;
+  groups(caller: Caller): readonly number[];
   formatVersion: number;
 }
 
@@ -65,5 +71,20 @@ export function quotaIoctls(d: QuotaDeps): Handlers {
     },
     ADD_QUOTA_RULE: ({ arg }) => change(arg, true),
     DEL_QUOTA_RULE: ({ arg }) => change(arg, false),
+    GET_OWN_QUOTA: ({ arg: { index }, call, ino }) => {
+      checkFormat();
+      const gids = [call.gid, ...d.groups(call)].map(BigInt);
+      return (op) => {
+        const { projHi, projLo } = d.inodes.read(op.lockInode(ino, MODE_READ), ino);
+        const who = { uid: BigInt(call.uid), proj: (BigInt(projHi) << 32n) | BigInt(projLo) };
+        const found = d.quotas.applying(op, who, gids, index);
+        op.unlockAll();
+        return found?.then(({ rule, total, count }) => {
+          const reply = IOCTLS.GET_OWN_QUOTA.arg.encode({ total, count, index });
+          QuotaRuleVal.write(new DataView(reply.buffer, reply.byteOffset), 0, rule);
+          return { result: 1, reply };
+        }) ?? { result: 0 };
+      };
+    },
   };
 }

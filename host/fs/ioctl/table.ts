@@ -117,6 +117,12 @@ export const QuotaRule = new Struct(48, {
 export const GetQuotaRules = new Struct(32, {
   iterator: [0, 'u64', 2], rulesPtr: [16, 'u64'], rulesNr: [24, 'u64'],
 });
+/** `index` is the only input. */
+const GetOwnQuota = new Struct(72, {
+  nameVal: [0, 'u64', 3], limit: [24, 'u64'], prio: [32, 'u8'], op: [33, 'u8'],
+  ruleFlags: [34, 'u8'], nameSource: [35, 'u8', 3], nameFlags: [38, 'u8', 3],
+  total: [48, 'u64'], count: [56, 'u64'], index: [64, 'u32'],
+});
 const ReadXattrIndex = new Struct(72, {
   flags: [0, 'u64'], firstMinor: [8, 'u64'], firstIno: [16, 'u64'], firstMajor: [24, 'u8'],
   lastMinor: [32, 'u64'], lastIno: [40, 'u64'], lastMajor: [48, 'u8'], entriesPtr: [56, 'u64'],
@@ -174,6 +180,8 @@ const WR = 3;
 const MAGIC = 0xe8;
 /** The type byte of the generic file system ioctls. */
 const MAGIC_GENERIC = 'f'.charCodeAt(0);
+/** Our own ioctls have another type byte, so that upstream's future numbers cannot collide. */
+export const MAGIC_EXTENSION = 0xe9;
 const BUFFERS = true;
 
 function row<const F extends Record<string, Field>>(nr: number, dir: number, arg: Struct<F>,
@@ -224,6 +232,8 @@ export const IOCTLS = {
   INJECT_TOTL_DELTA: row(25, W, InjectTotlDelta, 'totals', 'request', 'none', false, ADMIN),
   // Generic. The kernel does not forward it to FUSE, so it arrives through CARRY (`carried.ts`).
   FIEMAP: row(11, WR, Fiemap, 'extents', 'request', 'reply', BUFFERS, {}, MAGIC_GENERIC),
+  // Ours (ioctl.md 7.3).
+  GET_OWN_QUOTA: row(4, WR, GetOwnQuota, 'quota', 'request', 'reply', false, V2, MAGIC_EXTENSION),
 } as const;
 
 export type IoctlName = keyof typeof IOCTLS;
