@@ -9,7 +9,6 @@
  */
 import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
-import { join } from 'node:path';
 import t from 'tap';
 import type { Test } from 'tap';
 import { describeTree, makeTree } from '../archiver/catalogue/tree.js';
@@ -37,9 +36,9 @@ async function fill(rig: SafetyRig): Promise<{ manifest: Manifest; reference: st
   rig.sh('mkdir odd; echo the first line of a rotten file >rotten; seq 50000 >>rotten');
   rig.sh('seq 7000 >victim');
   await makeTree(rig.file('odd'), 3 << 20);
-  execFileSync('cp', ['-a', join(repoDir, 'docs'), join(repoDir, 'host'), rig.mnt]);
+  execFileSync('cp', ['-a', '--parents', 'host/archiver', 'host/cli', rig.mnt], { cwd: repoDir });
   // By inode number, so that the leaf has only copied source files on any file system.
-  rig.sh(`file=$(find host -type f -printf '%i %p\\n' | sort -n | sed -n '200s/[0-9]* //p')
+  rig.sh(`file=$(find host -type f -printf '%i %p\\n' | sort -n | sed -n '110s/[0-9]* //p')
     setfattr -n user.in-the-lost-leaf "$file"; ln "$file" linked`);
   const reference = rig.releaseWithIsolatedRecord('victim');
   rig.mustArchive('stage', rig.file('victim'));
