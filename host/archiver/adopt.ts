@@ -16,7 +16,7 @@ import { importLedgers, markMissingCopies, takeOver } from './catalogue/adopt.js
 import type { Chain } from './catalogue/chain.js';
 import { findLedgers } from './catalogue/earlier.js';
 import type { Context } from './context.js';
-import { LedgerCache, holds, markFailed } from './inspect.js';
+import { LedgerCache, holds, inspect, markFailed } from './inspect.js';
 import { liveTotals } from './keeper/members.js';
 import { containerOfKey } from './ledger.js';
 import { readRecords, recordFor, setReferences } from './record.js';
@@ -108,6 +108,16 @@ async function whyNoData(ctx: Context, ino: bigint, targets: ReadonlySet<string>
   return null;
 }
 
+/** Whether a file should have a record. That of an online file is its only checksum. */
+async function lacksRecord(ctx: Context, ino: bigint): Promise<boolean> {
+  await using file = await ctx.volume.open(ino);
+  if (file?.posix.type !== 'file') return false;
+  const stat = await file.stat();
+  if (recordFor(await readRecords(file), stat) !== null) return false;
+  return stat.offlineBlocks > 0 ||
+    (stat.onlineBlocks > 0 && (await inspect(ctx, file))?.placement.copies[0] !== undefined);
+}
+
 /** Restores lost records and reports the files without data. */
 async function checkFiles(ctx: Context, recovery: Recovery, targets: ReadonlySet<string>,
   o: AdoptOptions): Promise<Pick<Adopted, 'records' | 'withoutData'>> {
@@ -121,16 +131,19 @@ async function checkFiles(ctx: Context, recovery: Recovery, targets: ReadonlySet
   const positions = ctx.volume.inodes(START, await ctx.state.settle(ctx.clock));
   async function* unrecorded(): AsyncGenerator<bigint> {
     let done = 0;
-    for await (const { ino, why } of mapAhead(positions, ctx.tuning.fileParallel,
-      async (at) => ({ ino: at.ino, why: await whyNoData(ctx, at.ino, targets, ledgers) }))) {
+    const checks = mapAhead(positions, ctx.tuning.fileParallel, async ({ ino }) => ({ ino,
+      why: await lacksRecord(ctx, ino) ? UNRECORDED : await whyNoData(ctx, ino, targets, ledgers),
+    }));
+    for await (const { ino, why } of checks) {
       recovery.progress.count('inodes', ++done);
       if (why === UNRECORDED) yield ino;
       else if (why !== null) await lose(ino, why);
     }
   }
   for await (const inos of inBatches(unrecorded(), SEARCH_FILES)) {
-    counts.records += inos.length - (await ctx.mender.restoreRecords(inos)).size;
+    await ctx.mender.restoreRecords(inos);
     for (const ino of inos) {
+      if (!await lacksRecord(ctx, ino)) counts.records++;
       const why = await whyNoData(ctx, ino, targets, ledgers);
       if (why !== null) await lose(ino, why);
     }

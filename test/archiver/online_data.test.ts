@@ -1,9 +1,12 @@
 /** When online data is compared with its checksums, and conflicts of files that get no copy. */
 import t from 'tap';
+import { adoptArchive } from '../../host/archiver/adopt.js';
 import { verifyOnline } from '../../host/archiver/conflict.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/context.js';
 import { resolveConflict } from '../../host/archiver/resolve.js';
+import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { Stager } from '../../host/archiver/stage.js';
+import { memoryScratch } from './catalogue/oracle.js';
 import { ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 
 const SCRATCH = 'targets: {near: {folder: /n}}\n'
@@ -61,4 +64,22 @@ await t.test('a long periodic pass does not delay the copies of a single run', a
   await s.once();
   t.ok(copiedMs < 15 * MINUTE_MS, `copied after ${copiedMs} ms`);
   t.strictSame((await s.status()).conflicts.files, 1, 'the pass is completed');
+});
+
+await t.test('adopt restores the checksums of an online file that lost its record', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  for (const name of [...s.mount.find('a').xattrs.keys()]) s.mount.setXattr('a', name, null);
+  corruptOnDisk(s, 'a');
+  await s.write('new');
+  const { status, records } = await s.with(async (ctx) => {
+    const effects = { ...ctx.effects, scratch: memoryScratch, err: () => undefined };
+    await using recovery = await Recovery.open(effects, ctx.policy, ctx.archive.id);
+    return await adoptArchive(ctx, recovery, { onLoss: () => undefined });
+  });
+  t.strictSame([status, records], [0, 1]);
+  await s.once();
+  const { ino } = s.mount.find('a');
+  t.match(await s.with((ctx) => verifyOnline(ctx, new Stager(ctx), ino)), { outcome: 'conflict' });
 });

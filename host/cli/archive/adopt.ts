@@ -42,7 +42,7 @@ function summary({ chain, parts, containers, records }: Adopted): string {
   if (chain !== null) {
     return `Adopted the archive up to ${catalogueText({ chain })}: ${counted(parts, 'newer part')}`
       + `, ${counted(containers, 'newer container')}, `
-      + `copies of ${counted(records, 'offline file')}.`;
+      + `copies of ${counted(records, 'file')}.`;
   }
   return containers + records === 0 ? 'This volume owns its archive; there is nothing to adopt.'
     : `Restored ${counted(containers, 'ledger')} and ${counted(records, 'record')}.`;
