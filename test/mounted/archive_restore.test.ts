@@ -115,7 +115,8 @@ t.test('an older dump is loaded offline and adopts the archive', { skip }, async
   const read = (name: string): Promise<string> => fs.promises.readFile(join(rig.mnt, name), 'utf8');
   sh('mkdir d; echo -n old >d/old; echo -n before >changed; echo -n gone >deleted', rig.mnt);
   rig.mustArchive('run', '--once');
-  t.strictSame(rig.mustArchive('adopt'), { adopted: false });
+  t.strictSame(rig.mustArchive('adopt'), { adopted: false, parts: 0, containers: 0, records: 0,
+    missing_copies: 0, problem_count: 0, problems: [] });
   sh('echo -n pending >copied-after-the-dump', rig.mnt);
   rig.umount();
   rig.must('dump-metadata', rig.meta, dump);
