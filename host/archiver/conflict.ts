@@ -10,6 +10,7 @@
  */
 import { createHash } from 'node:crypto';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
+import { BUSY_TEXT, isBusy } from './busy.js';
 import type { Context } from './context.js';
 import { describeFile, inspect, markFailed, readRange } from './inspect.js';
 import type { FileRecord, Segment } from './record.js';
@@ -107,6 +108,7 @@ Promise<OnlineVerdict> {
   } catch (e) {
     const { errno, message } = asScoutfsError(e);
     if (errno === 'ESTALE') return { outcome: 'unchecked' };
+    if (isBusy(e)) return { outcome: 'failed', reason: BUSY_TEXT };
     await markFailed(ctx, ino, 'verify', e);
     return { outcome: 'failed', reason: message };
   }

@@ -138,6 +138,8 @@ export class Fetcher {
   private readonly batchFetches = new Semaphore(BATCH_FETCHES_MAX);
   private readonly thaws = new Map<string, { pollMs: number; nextMs: number }>();
   private readonly thawPolls = new Map<string, Promise<string | null>>();
+  /** Objects that a lifecycle rule has made cold, which their ledgers may not show yet. */
+  private readonly turnedCold = new Set<string>();
   private readonly locations = new Map<string, string>();
 
   /** @param copiesOf called again after each copy: repacking may have replaced the object */
@@ -174,6 +176,7 @@ export class Fetcher {
     const rank = (c: Copy): number =>
       (c.bad !== null ? 4 : c.old !== null ? 2 : 0) + Number(c.cold);
     return (ledger?.copies ?? []).filter((c) => this.d.targets.find(c.target) !== undefined)
+      .map((c) => (this.turnedCold.has(`${c.target}:${c.key}`) ? { ...c, cold: true } : c))
       .sort((a, b) => rank(a) - rank(b) || names.indexOf(a.target) - names.indexOf(b.target));
   }
 
@@ -206,6 +209,11 @@ export class Fetcher {
           if (isBadObject(e)) {
             lastError = asScoutfsError(e).message;
             await job.sink.badCopy?.(id, copy, e);
+          } else if (failureOf(e) === 'cold' && !copy.cold) {
+            // It gets another turn, after the warm copies.
+            if (this.turnedCold.size >= THAWS_MAX) this.turnedCold.clear();
+            this.turnedCold.add(`${copy.target}:${copy.key}`);
+            tried.delete(`${copy.target}:${copy.key}`);
           } else {
             reason = await this.readFailure(target, copy, e);
           }

@@ -6,6 +6,7 @@
  * read. A container that is marked dead after that is still protected by those references.
  */
 import { asScoutfsError } from '../observe/errors.js';
+import { isBusy, markBusy } from './busy.js';
 import { storedRange } from './container_repack.js';
 import type { Context } from './context.js';
 import { NO_ARCHIVE, SAM_FLAGS, isGatewayScratch, readFlags } from './gateway.js';
@@ -176,6 +177,7 @@ export async function markFailed(ctx: Context, ino: bigint,
   ctx.stop.check();
   // The file was deleted or changed meanwhile.
   if (asScoutfsError(why).errno === 'ESTALE') return;
+  if (isBusy(why)) return markBusy(ctx.volume, ino);
   const reason = asScoutfsError(why).message.slice(0, REASON_CHARS_MAX);
   ctx.stats.counters.failedFiles++;
   if (!isLogged) ctx.log.warn(`cannot ${step} ${await describeFile(ctx.volume, ino)}: ${reason}`);

@@ -17,6 +17,7 @@ import { WAIT_OPS, openFilesystem } from '../archive/filesystem.js';
 import type { QuotaRule } from '../archive/quota.js';
 import { afterSeq } from '../archive/seq_index.js';
 import { dropCachedPages } from '../env/archive_io.js';
+import { realClock } from '../env/clock.js';
 import type { MountRoot } from '../env/os/mount_root.js';
 import { findMountRoot } from '../env/os/mount_root.js';
 import { watchWaiterSignal } from '../env/os/waiter_signal.js';
@@ -35,6 +36,10 @@ const NS_PER_SEC = 1_000_000_000n;
 const THREADS_RESERVED = 2;
 /** Bounds memory: any user can give a file very many long names. */
 const PATHS_BYTES_MAX = 16 << 20;
+const LEASE_WAIT_FIRST_MS = 4;
+const LEASE_WAIT_MAX_MS = 128;
+const LEASE_BUDGET_MS = 1000;
+const LEASE_WINDOW_MS = 10_000;
 
 function isErrno(e: unknown, ...errnos: string[]): boolean {
   return errnos.includes(asScoutfsError(e).errno);
@@ -260,6 +265,7 @@ class MountedTempFile implements TempFile {
 
 export class MountedVolume implements Volume, AsyncDisposable {
   private readonly blocking: Semaphore;
+  private leaseWaits = { leftMs: 0, untilMs: 0 };
 
   constructor(readonly root: MountRoot, readonly fs: Filesystem, private readonly dir: ArchiveFile,
     private readonly ident: string) {
@@ -432,10 +438,31 @@ export class MountedVolume implements Volume, AsyncDisposable {
     if (gid !== 0n) await this.root.makePrivate(dir.fd);
   }
 
+  /**
+   * Most holders give up a lease within milliseconds, so a refused open is repeated. One budget
+   * for all files keeps a user with many leases from delaying the others.
+   */
+  private async openDespiteLease(ino: bigint, mode: OpenMode): Promise<ArchiveFile> {
+    for (let delayMs = LEASE_WAIT_FIRST_MS; ; delayMs *= 2) {
+      try {
+        return await this.fs.openFile(ino, mode);
+      } catch (e) {
+        const nowMs = realClock.monotonicMs();
+        if (nowMs >= this.leaseWaits.untilMs) {
+          this.leaseWaits = { leftMs: LEASE_BUDGET_MS, untilMs: nowMs + LEASE_WINDOW_MS };
+        }
+        const allowedMs = Math.min(LEASE_WAIT_MAX_MS, this.leaseWaits.leftMs);
+        if (!isErrno(e, 'EAGAIN') || delayMs > allowedMs) throw e;
+        this.leaseWaits.leftMs -= delayMs;
+        await realClock.sleep(delayMs);
+      }
+    }
+  }
+
   private async opened(what: bigint | Buffer, blocking: Semaphore | null): Promise<Inode | null> {
     try {
       return await MountedInode.of(await this.fs.openFile(what, 'path'),
-        (ino, mode) => this.fs.openFile(ino, mode), blocking);
+        (ino, mode) => this.openDespiteLease(ino, mode), blocking);
     } catch (e) {
       return isErrno(e, 'ENOENT', 'ESTALE', 'ENOTDIR') ? null : rethrow(e);
     }

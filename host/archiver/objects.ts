@@ -197,3 +197,10 @@ export async function probeCopy(ctx: Context, id: bigint, copy: Copy): Promise<V
     return 'unreachable';
   }
 }
+
+/** Changes what a ledger states about a copy, unless the copy was removed meanwhile. */
+export async function updateCopy(ctx: Context, id: bigint, copy: Copy, changes: Partial<CopyInfo>):
+Promise<void> {
+  await using ledger = await ctx.volume.openPath(ledgerPath(id));
+  await ledger?.setXattr(objectName('copy', copy), encodeCopy({ ...copy, ...changes }), 'replace');
+}

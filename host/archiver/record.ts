@@ -30,6 +30,8 @@ export const SEGMENTS_MAX = 400;
 export const FAILED = `${ARC_SEARCHABLE}failed`;
 /** The file's bytes differed from a copy of the same version: {"since","kept":[RECORD,...]}. */
 export const CONFLICT = `${ARC_SEARCHABLE}conflict`;
+/** The file was leased when a cursor came to it. */
+export const BUSY = `${ARC_SEARCHABLE}busy`;
 /** A batch stage is pending. */
 export const QUEUED = `${ARC_SEARCHABLE}queued`;
 

@@ -9,6 +9,7 @@
  *     (`conflict.ts`).
  */
 import { asScoutfsError } from '../observe/errors.js';
+import { BUSY_TEXT, isBusy } from './busy.js';
 import { DIFFERS, hasDataOutside, matches, reportConflict } from './conflict.js';
 import type { Context } from './context.js';
 import { STAGE_REQUESTED } from './gateway.js';
@@ -97,6 +98,6 @@ Promise<ReleaseResult> {
     const { errno, message } = asScoutfsError(e);
     if (errno === 'ESTALE') return { outcome: 'refused', reason: 'it was changed meanwhile' };
     await markFailed(ctx, ino, 'release', e);
-    return { outcome: 'refused', reason: message };
+    return { outcome: 'refused', reason: isBusy(e) ? BUSY_TEXT : message };
   }
 }

@@ -70,7 +70,8 @@ Promise<void> {
 async function claim(effects: Effects, specs: readonly TargetSpec[], id: string): Promise<void> {
   for (const spec of specs) {
     await withTarget(effects, spec, async (target) => {
-      await writeMarker(target, id, TARGET_README);
+      const warning = await writeMarker(target, id, TARGET_README);
+      if (warning !== null) effects.log.warn(warning);
       // The catalogue needs listings, which a bucket's policy may forbid.
       const listing = target.list('n/')[Symbol.asyncIterator]();
       await listing.next();

@@ -8,6 +8,7 @@
  * unreachable target, a cold object or a full disk mean "retry".
  */
 import { asScoutfsError } from '../observe/errors.js';
+import { BUSY_TEXT, isBusy } from './busy.js';
 import type { Context } from './context.js';
 import type { FetchOptions, Sink } from './fetch.js';
 import { Fetcher, isReadError } from './fetch.js';
@@ -129,6 +130,7 @@ export class Stager {
       return { outcome: 'retry', reason: message };
     }
     if (errno === 'ESTALE') return { outcome: 'retry', reason: 'the file was changed' };
+    if (isBusy(e)) return { outcome: 'retry', reason: BUSY_TEXT };
     return errno === 'ENOSPC' ? this.waitForSpace(bytes) : { outcome: 'error', reason: message };
   }
 

@@ -14,6 +14,7 @@ import { START, earliest, endOf, later, readCursor, shareOf } from './agent/curs
 import { Places, filesBelow, movesCursor } from './agent/places.js';
 import type { Heartbeat } from './agent/roster.js';
 import { MISSED_BEATS_MAX, readHeartbeats } from './agent/roster.js';
+import { isBusy } from './busy.js';
 import type { CatalogueStatus } from './catalogue/catalogue.js';
 import type { Context } from './context.js';
 import type { ClockJump } from './elapsed.js';
@@ -21,10 +22,10 @@ import { readElapsed } from './elapsed.js';
 import { LedgerCache, inspect, protectionOf, readFailure } from './inspect.js';
 import { liveTotals, markedContainers, membersOf } from './keeper/members.js';
 import { isGood, lackingTargets, readLedger } from './ledger.js';
-import { CONFLICT, FAILED, QUEUED, readConflict } from './record.js';
+import { BUSY, CONFLICT, FAILED, QUEUED, readConflict } from './record.js';
 import type { TargetProblem } from './target_pool.js';
 import { inBatches, isFatal, mapAhead } from './tasks.js';
-import type { Inode, Position, Space } from './volume.js';
+import type { Inode, Position, PosixStat, Space } from './volume.js';
 import { ROOT_INO, isBefore } from './volume.js';
 
 const EXAMPLES_DEFAULT = 10;
@@ -235,12 +236,16 @@ export class StatusReader {
 
   /** @returns null unless the inode is a file that needs a copy */
   private async pendingAt(at: Position, ledgers: LedgerCache): Promise<Pending | null> {
+    let posix: PosixStat | undefined;
     try {
       await using file = await this.ctx.volume.open(at.ino);
+      posix = file?.posix;
       return file && await this.pendingOf(file, at, ledgers);
     } catch (e) {
       if (isFatal(e)) throw e;
-      return null;
+      // Nothing shows that a leased file has a copy.
+      return isBusy(e) && posix !== undefined && posix.size > 0
+        ? { at, bytes: posix.size, sinceMs: Number(posix.ctimeNs / 1_000_000n) } : null;
     }
   }
 
@@ -340,6 +345,12 @@ export class StatusReader {
       const [path] = await volume.paths(ino);
       if (failure === null || path === undefined) failed.files--;
       else failed.examples.push({ ino, path, step: failure.step, reason: failure.reason });
+    }
+    let leased = 0;
+    for await (const ino of volume.search(BUSY)) {
+      if (++leased > FAILED_READ_MAX) break;
+      const found = await this.pendingAt({ seq: 0n, ino }, ledgers);
+      if (found !== null) uncopied.set(ino, found);
     }
     // No agent has come to these yet.
     const unrecorded = [...this.pending].flatMap(([ino, file]) => (file.isUnrecorded ? ino : []));

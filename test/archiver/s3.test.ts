@@ -7,6 +7,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Test } from 'tap';
 import t from 'tap';
+import { writeMarker } from '../../host/archiver/targets/marker.js';
 import { parseKeys } from '../../host/archiver/targets/s3_keys.js';
 import { partBytesFor } from '../../host/archiver/targets/s3_upload.js';
 import type { Target, TargetEnv } from '../../host/archiver/targets/target.js';
@@ -279,4 +280,38 @@ t.test('forms of the keys file', async (t) => {
   t.match(parseKeys(Buffer.from(`${KEYS_TEXT}[b]\naws_access_key_id = B`)), /^line 4: a second/);
   t.match(parseKeys(Buffer.from(`access_key = ${id}`)), /^no secret key/);
   t.match(parseKeys(Buffer.from(`access_key = ${id}\nsecret_key = “x”`)), /^line 2: /);
+});
+
+t.test('claiming a target tests a multipart upload', async (t) => {
+  const claim = async (fault: Fault): Promise<string> => {
+    const { s3, target } = await setup(t);
+    s3.fault = fault;
+    return writeMarker(target, 'id', 'readme').then(String, (e: unknown) => `refused ${String(e)}`);
+  };
+  const start = (change: (body: string) => string): Fault => ({ op }, serve) => {
+    const reply = serve();
+    return op === 'CreateMultipartUpload' ? { ...reply, body: change(String(reply.body)) } : reply;
+  };
+  t.equal(await claim(start((body) => body.replaceAll('UploadResult', 'Upload'))), 'null',
+    'the root element can have any name');
+  t.match(await claim(start(() => '<Other></Other>')), /^target \w+: the server ignores multipart/);
+  t.match(await claim(({ op }, serve) =>
+    (op === 'UploadPart' ? errorReply(403, 'AccessDenied') : serve())), /^refused .*AccessDenied/);
+});
+
+t.test('a refused read requests a restore, whatever HEAD states', async (t) => {
+  for (const header of ['ongoing-request="false"', 'ongoing-request="false", expiry-date="x"']) {
+    const { s3, target } = await setup(t, ', class: GLACIER');
+    await target.put('c/a', [SMALL]);
+    s3.fault = ({ op }, serve) => {
+      const reply = serve();
+      return op !== 'HeadObject' ? reply
+        : { ...reply, headers: { ...reply.headers, 'x-amz-restore': header } };
+    };
+    t.match(await outcome(collect(target.get('c/a'))), /^cold/);
+    t.equal((await target.stat('c/a')).state, 'cold');
+    await target.thaw('c/a');
+    t.equal(s3.requests.filter(({ op }) => op === 'RestoreObject').length, 1);
+    t.equal((await target.stat('c/a')).state, 'warm', 'the next read is tried');
+  }
 });

@@ -44,7 +44,7 @@ export function skipWithoutGarage(): false | string {
   return installable ? 'garage is not on PATH' : 'neither garage nor micromamba is on PATH';
 }
 
-async function freePorts(count: number): Promise<number[]> {
+export async function freePorts(count: number): Promise<number[]> {
   const servers = Array.from({ length: count }, () => createServer().listen(0, '127.0.0.1'));
   await Promise.all(servers.map((server) => once(server, 'listening')));
   const ports = servers.map((server) => (server.address() as AddressInfo).port);

@@ -2,7 +2,7 @@
  * The agent: one process beside each mount, made of independent loops.
  *
  *   every agent   waiters, heartbeat, reads, state, clock
- *   per share     copy, moves, rescan, retry, flags, requests, release, online
+ *   per share     copy, moves, rescan, retry, busy, flags, requests, release, online
  *   keeper        catalogue, heal, sweep
  *   with quotas   quota per share, limits on the keeper
  *
@@ -21,11 +21,13 @@ import { Keeper } from '../keeper/keeper.js';
 import { verifyOnlineOf } from '../policy.js';
 import { updateExceededRules } from '../quota/exceeded.js';
 import { QuotaPass } from '../quota/quota_pass.js';
+import { BUSY } from '../record.js';
 import { Stager } from '../stage.js';
 import { State } from '../state.js';
 import { Stats } from '../stats.js';
-import { Stop, isFatal } from '../tasks.js';
+import { Stop, inBatches, isFatal } from '../tasks.js';
 import { isMountGone } from '../volume.js';
+import { awaitLeases, retryBusy } from './busy_pass.js';
 import { CopyPass } from './copy_pass.js';
 import { MovesPass } from './moves_pass.js';
 import { OnlinePass } from './online_pass.js';
@@ -262,6 +264,10 @@ class Agent {
         await copy.retryFailed(roster.shares, retryMs / 2);
         return retryMs;
       },
+      busy: async () => {
+        await retryBusy(ctx, roster.shares);
+        return KEEPER_POLLS * pollMs;
+      },
       flags: async () => {
         await requests.scan(roster.shares, timeline.committedSeq, copy.cursor);
         return pollMs;
@@ -325,15 +331,29 @@ class Agent {
     if (quota.pending > 0) throw errnoError('EAGAIN', `${quota.pending} inodes are not charged`);
   }
 
+  private async settle(): Promise<void> {
+    await this.ctx.state.settle(this.ctx.clock);
+    await this.timeline.tick();
+  }
+
+  /** Copies the files that leases have held back. @returns how many still have a lease */
+  private async copyLeased(): Promise<number> {
+    const { ctx, roster: { shares } } = this;
+    await ctx.volume.sync();
+    for await (const inos of inBatches(ctx.volume.search(BUSY), ctx.tuning.batchFiles)) {
+      await awaitLeases(ctx, inos);
+    }
+    const { freed, left } = await retryBusy(ctx, shares);
+    if (freed > 0) await this.settle();
+    while (freed > 0 && await this.copy.run(shares));
+    return left;
+  }
+
   /** Does everything that is due, in an order that lets each step see the previous one's work. */
   async once(): Promise<string[]> {
     const { ctx, timeline, copy, requests, release, healer, keeper } = this;
     const { shares } = this.roster;
     const undone = new Set<string>();
-    const settle = async (): Promise<void> => {
-      await ctx.state.settle(ctx.clock);
-      await timeline.tick();
-    };
     const attempt = async (name: string, work: () => Promise<unknown>): Promise<void> => {
       try {
         await work();
@@ -346,7 +366,7 @@ class Agent {
     };
     await timeline.load();
     await touchReadFiles(ctx);
-    await settle();
+    await this.settle();
     if (ctx.policy.quotas === true) await attempt('quota', () => this.chargeAll());
     if (ctx.policy.targets.length === 0) return [...undone];
     await ctx.catalogue.tick();
@@ -360,10 +380,14 @@ class Agent {
     await attempt('copy', async () => {
       await this.moves.start();
       const hasMoved = await this.moves.run(shares, timeline.committedSeq);
-      if (hasMoved || ctx.stats.counters.failedFiles > 0) await settle();
+      if (hasMoved || ctx.stats.counters.failedFiles > 0) await this.settle();
       await copy.retryFailed(shares, 0);
       while (await copy.rescan(shares));
       while (await copy.run(shares));
+    });
+    await attempt('busy', async () => {
+      const left = await this.copyLeased();
+      if (left > 0) undone.add(`${left} files have a lease of another process`);
     });
     await attempt('requests', async () => {
       await requests.scan(shares, timeline.committedSeq, copy.cursor);
@@ -378,7 +402,7 @@ class Agent {
       const left = await healer.run();
       if (left > 0) undone.add(`${left} containers lack a copy`);
     });
-    await settle();
+    await this.settle();
     await attempt('catalogue', async () => {
       await keeper.writeCatalogue(0);
       await keeper.maintainCatalogue(false);
@@ -387,7 +411,7 @@ class Agent {
     await attempt('release', async () => {
       while (await release.run());
       if (release.lagging.size > 0) {
-        await settle();
+        await this.settle();
         await this.catchUpCatalogue();
         await release.rewind();
         while (await release.run());

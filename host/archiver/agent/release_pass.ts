@@ -8,6 +8,7 @@
  * held: the walk continues for the others, and is repeated from the saved position after a pause.
  */
 import { hex16 } from '../../observe/log.js';
+import { isBusy, markBusy } from '../busy.js';
 import type { Context } from '../context.js';
 import { recordIds } from '../record.js';
 import { releaseFile } from '../release.js';
@@ -139,6 +140,7 @@ export class ReleasePass {
     } catch (e) {
       // The copy cursor reports such a file.
       if (isFatal(e)) throw e;
+      if (isBusy(e)) await markBusy(this.ctx.volume, at.ino);
       return 0;
     }
   }

@@ -13,6 +13,7 @@
  *   - an inode that cannot be read goes to `failed` and does not stop the others
  */
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
+import { isBusy } from '../busy.js';
 import { ledgerPath } from '../ledger.js';
 import type { Inode as OpenInode, Volume } from '../volume.js';
 import { isMountGone } from '../volume.js';
@@ -63,6 +64,8 @@ export class Collector {
   readonly part = new PartBuilder();
   /** With the reason. */
   readonly failed = new Map<number, string>();
+  /** Leased files. The caller marks them, which brings them into a later part. */
+  readonly busy = new Set<number>();
   /** The inodes that got a line, and whether it is incomplete. */
   readonly described = new Map<number, boolean>();
   /** Removals are left over for the next part, which must start from the same changes. */
@@ -173,7 +176,8 @@ export class Collector {
 
   private fail(ino: number, e: unknown): void {
     if (isMountGone(e) || !(e instanceof ScoutfsError) || e.code === 'ASSERT') throw e;
-    this.failed.set(ino, asScoutfsError(e).message);
+    if (isBusy(e)) this.busy.add(ino);
+    else this.failed.set(ino, asScoutfsError(e).message);
   }
 
   private async visit(ino: number): Promise<void> {

@@ -20,8 +20,10 @@ import type { Clock } from '../../env/clock.js';
 import type { Random } from '../../env/random.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
+import { markBusy } from '../busy.js';
 import type { Elapsed, Uptime } from '../elapsed.js';
 import { recordElapsed } from '../elapsed.js';
+import { BUSY } from '../record.js';
 import { SPARE_DIR, STATE_DIR } from '../state.js';
 import { isOlder, nowMs } from '../stored.js';
 import type { Target } from '../targets/target.js';
@@ -141,6 +143,13 @@ async function collectBase(volume: Volume, collector: Collector, from: number, g
   return SCANNED;
 }
 
+async function hasBusyFiles(volume: Volume): Promise<boolean> {
+  const found = volume.search(BUSY)[Symbol.asyncIterator]();
+  const { done } = await found.next();
+  await found.return?.();
+  return done !== true;
+}
+
 /** Step 1. @returns the state after the part */
 async function collect(d: CatalogueDeps, state: CatalogueState, collector: Collector,
   lastSeq: bigint): Promise<CatalogueState> {
@@ -157,6 +166,7 @@ async function collect(d: CatalogueDeps, state: CatalogueState, collector: Colle
   await collector.finish();
   await collector.addSuccessors(() => inodesAhead(d.volume, cursor));
 
+  for (const each of collector.busy) await markBusy(d.volume, BigInt(each));
   const failed = [...collector.failed.keys()];
   for (const [each, why] of collector.failed) {
     if (!state.failed.includes(each)) d.log.warn(`catalogue: cannot read inode ${each}: ${why}`);
@@ -174,7 +184,8 @@ async function collect(d: CatalogueDeps, state: CatalogueState, collector: Colle
   if (collector.isUnfinished) return next;
   if (scan === null) return { ...next, cursor };
   // The older base may have the only line of an inode that cannot be read now.
-  if (ino !== SCANNED || (state.base !== null && failed.length > 0)) {
+  if (ino !== SCANNED || (state.base !== null &&
+    (failed.length + collector.busy.size > 0 || await hasBusyFiles(d.volume)))) {
     return { ...next, cursor, scan: { from: scan.from, ino } };
   }
   return { ...next, cursor, scan: null, base: scan.from, baseMs: timeMs };

@@ -21,7 +21,7 @@ import {
   DEAD, REPAIR, isGood, isUnused, lackingTargets, ledgerPath, moreName, readLedgerOf, wantName,
 } from '../ledger.js';
 import {
-  isBadObject, markBad, readChecked, requestRepair, retire, setFact, upload,
+  isBadObject, markBad, readChecked, requestRepair, retire, setFact, updateCopy, upload,
 } from '../objects.js';
 import type { Segment } from '../record.js';
 import type { Stager } from '../stage.js';
@@ -189,8 +189,9 @@ export class Healer {
       // Corruption can break a tar header before the checksum shows it.
       if (failureOf(e) === null && await verifyCopy(ctx, id, source) === 'bad') return 'bad';
       if (failureOf(e) === null) throw e;
-      if (failureOf(e) === 'cold') await stager.fetcher.thaw(from, source);
-      else from.failed('read', e);
+      if (failureOf(e) !== 'cold') from.failed('read', e);
+      else if (source.cold) await stager.fetcher.thaw(from, source);
+      else await updateCopy(ctx, id, source, { cold: true });
       return 'unreadable';
     }
   }

@@ -29,7 +29,8 @@ import {
 } from '../ledger.js';
 import type { Written } from '../objects.js';
 import {
-  abandon, deleteObject, isBadObject, markBad, probeCopy, readChecked, retire, setFact, upload,
+  abandon, deleteObject, isBadObject, markBad, probeCopy, readChecked, retire, setFact, updateCopy,
+  upload,
 } from '../objects.js';
 import type { Segment } from '../record.js';
 import { encodeJson, isOlder } from '../stored.js';
@@ -294,7 +295,10 @@ class Sweep {
     return true;
   }
 
-  /** Writes a copy again without its dead members, if they are more than half of it. */
+  /**
+   * Writes a copy again without its dead members, if they are more than half of it.
+   * @returns whether the copy's entry has changed
+   */
   private async repackIfSparse(file: Inode, ledger: Ledger, copy: Copy): Promise<boolean> {
     const { ctx } = this;
     const { keepMs } = ctx.policy;
@@ -321,6 +325,10 @@ class Sweep {
         upload(ctx, file, ledger.id, [held], source(held), copy.size));
       if (confirmed.length === 0) return false;
     } catch (e) {
+      if (failureOf(e) === 'cold') {
+        await updateCopy(ctx, ledger.id, copy, { cold: true });
+        return true;
+      }
       if (isBadObject(e)) await markBad(ctx, ledger.id, copy, e);
       else if (failureOf(e) === null) await verifyCopy(ctx, ledger.id, copy);
       throw e;

@@ -9,11 +9,9 @@
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Context } from '../context.js';
 import type { Copy } from '../ledger.js';
-import {
-  containerOfKey, encodeCopy, ledgerIds, ledgerPath, objectName, readLedger,
-} from '../ledger.js';
+import { containerOfKey, ledgerIds, ledgerPath, objectName, readLedger } from '../ledger.js';
 import type { Verdict } from '../objects.js';
-import { checkObject, isBadObject, markBad } from '../objects.js';
+import { checkObject, isBadObject, markBad, updateCopy } from '../objects.js';
 import type { PooledTarget } from '../target_pool.js';
 import type { ObjectEntry } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
@@ -43,7 +41,7 @@ export async function verifyCopy(ctx: Context, id: bigint, copy: Copy): Promise<
   if (!target.isWorthTrying('read')) return 'unreachable';
   let wasRead: boolean;
   try {
-    wasRead = await target.withSlot((held) => checkObject(held, copy.key, copy, copy.cold));
+    wasRead = await target.withSlot((held) => checkObject(held, copy.key, copy, held.io.cold));
   } catch (e) {
     ctx.stop.check();
     if (isBadObject(e)) {
@@ -58,10 +56,11 @@ export async function verifyCopy(ctx: Context, id: bigint, copy: Copy): Promise<
   // The size of a cold object does not refute the wrong bytes that a reader has seen.
   if (!wasRead && copy.bad !== null) return 'bad';
   if (wasRead) ctx.stats.counters.verifiedBytes += copy.size;
+  // A lifecycle rule can move an object to a cold class, and back.
+  await updateCopy(ctx, id, copy, { verified: ctx.now(), cold: !wasRead });
+  if (copy.bad === null) return 'good';
   await using ledger = await ctx.volume.openPath(ledgerPath(id));
-  await ledger?.setXattr(objectName('copy', copy), encodeCopy({ ...copy, verified: ctx.now() }),
-    'replace');
-  if (copy.bad !== null) await ledger?.removeXattr(objectName('bad', copy));
+  await ledger?.removeXattr(objectName('bad', copy));
   return 'good';
 }
 

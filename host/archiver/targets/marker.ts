@@ -39,16 +39,30 @@ function foreign(target: Target, owner: string): TargetError {
     `belongs to another archive (${owner}); give each archive its own directory or prefix`);
 }
 
-/** Claims a target for an archive. Does nothing if it has this archive's marker already. */
+/**
+ * Claims a target for an archive. Does nothing if it has this archive's marker already.
+ * @returns a warning about the target
+ */
 export async function writeMarker(target: Target, archiveId: string, readme: string):
-Promise<void> {
+Promise<string | null> {
   const owner = await readMarker(target);
-  if (owner === archiveId) return;
+  if (owner === archiveId) return null;
   if (owner !== null) throw foreign(target, owner);
   const marker = `${JSON.stringify({ format: FORMAT, archive: archiveId })}\n`;
-  await target.put(README_KEY, [Buffer.from(readme)], { warm: true });
+  // A target that cannot take large objects is refused now, not at the first large file.
+  const warning = await (target.putAsLarge?.(README_KEY, Buffer.from(readme)) ??
+    target.put(README_KEY, [Buffer.from(readme)], { warm: true }).then(() => null));
+  const stored = await collect(target.get(README_KEY), 2 * readme.length).catch((e: unknown) => {
+    if (failureOf(e) !== null) throw e;
+    return null;
+  });
+  if (stored?.toString() !== readme) {
+    throw new TargetError('refused', target.name,
+      `${README_KEY} does not read back as it was written; check the server or program`);
+  }
   await target.put(MARKER_KEY, [Buffer.from(marker)], { warm: true });
   await checkMarker(target, archiveId);
+  return warning;
 }
 
 /** A health probe. @throws TargetError unless the target is reachable and is this archive's */

@@ -11,21 +11,24 @@ import type { HttpResponse } from '../../env/http_client.js';
 import type { S3Spec } from '../policy.js';
 import type { S3Request } from './s3_client.js';
 import { Retries, S3Client, S3Error, children, field } from './s3_client.js';
-import { S3Uploader, partBytesFor } from './s3_upload.js';
+import { NO_MULTIPART, S3Uploader, partBytesFor } from './s3_upload.js';
 import type {
   Chunks, ObjectEntry, ObjectStat, PutOptions, Range, Target, TargetEnv, Upload,
 } from './target.js';
-import { checkKey, checkPrefix, checkRange, isKey, unlessMissing } from './target.js';
+import { checkKey, checkPrefix, checkRange, failureOf, isKey, unlessMissing } from './target.js';
 
 /** GLACIER_IR and the infrequent-access classes can be read at once. */
 const COLD_CLASSES = new Set(['GLACIER', 'DEEP_ARCHIVE']);
 /** How long a restored copy stays readable. */
 const RESTORE_DAYS = 7;
+const REMEMBERED_MAX = 100_000;
 const ALREADY_THAWING = new Set(['RestoreAlreadyInProgress', 'ObjectAlreadyInActiveTierError']);
 
 function stateOf(head: HttpResponse): ObjectStat['state'] {
-  const restore = head.header('x-amz-restore');
-  if (restore !== undefined) return restore.includes('ongoing-request="true"') ? 'thawing' : 'warm';
+  const restore = head.header('x-amz-restore') ?? '';
+  if (restore.includes('ongoing-request="true"')) return 'thawing';
+  // Some servers send ongoing-request="false" also when no restore was ever requested.
+  if (restore.includes('expiry-date')) return 'warm';
   return COLD_CLASSES.has(head.header('x-amz-storage-class') ?? '') ||
     head.header('x-amz-archive-status') !== undefined ? 'cold' : 'warm';
 }
@@ -42,6 +45,10 @@ export class S3Target implements Target {
   readonly cold: boolean;
   private readonly client: S3Client;
   private readonly uploader: S3Uploader;
+  /** Objects whose last read was refused as cold, although HEAD states that they are warm. */
+  private readonly refused = new Set<string>();
+  /** Objects with a restore request, which a server may end without an expiry date. */
+  private readonly requested = new Set<string>();
 
   constructor(private readonly spec: S3Spec, private readonly env: TargetEnv) {
     this.name = spec.name;
@@ -56,7 +63,20 @@ export class S3Target implements Target {
     if (this.spec.storageClass !== null && options.warm !== true) {
       headers['X-Amz-Storage-Class'] = this.spec.storageClass;
     }
-    await this.uploader.put(key, data, headers, partBytesFor(options.sizeHint));
+    await this.uploader.put(key, data, headers, partBytesFor(options.sizeHint), false);
+  }
+
+  async putAsLarge(key: string, bytes: Uint8Array): Promise<string | null> {
+    checkKey(this.name, key);
+    try {
+      await this.uploader.put(key, [bytes], {}, partBytesFor(), true);
+      return null;
+    } catch (e) {
+      if (!(e instanceof S3Error) || e.s3Code !== NO_MULTIPART) throw e;
+      await this.put(key, [bytes], { warm: true });
+      return `target ${this.name}: the server ignores multipart uploads, so containers above 8 MiB `
+        + 'cannot be written to it; upgrade or replace the server';
+    }
   }
 
   async *get(key: string, range?: Range): AsyncGenerator<Uint8Array> {
@@ -78,6 +98,9 @@ export class S3Target implements Target {
         yield* this.download(request, cursor);
         return;
       } catch (e) {
+        if (failureOf(e) === 'cold' && (await this.stat(key)).state === 'warm') {
+          this.move(key, this.requested, this.refused);
+        }
         if (cursor.at > start) retries.reset();
         await retries.after(this.client.failure(request, e));
       }
@@ -86,7 +109,7 @@ export class S3Target implements Target {
 
   async stat(key: string): Promise<ObjectStat> {
     const head = await this.head(key);
-    return { size: Number(head.header('content-length')), state: stateOf(head) };
+    return { size: Number(head.header('content-length')), state: this.stateOf(key, head) };
   }
 
   async *list(prefix: string): AsyncGenerator<ObjectEntry> {
@@ -107,7 +130,7 @@ export class S3Target implements Target {
 
   async thaw(key: string): Promise<void> {
     const head = await this.head(key);
-    if (stateOf(head) !== 'cold') return;
+    if (this.stateOf(key, head) !== 'cold') return;
     // Intelligent-Tiering moves the object back permanently, and refuses a number of days.
     const days = head.header('x-amz-archive-status') === undefined
       ? `<Days>${RESTORE_DAYS}</Days>` : '';
@@ -118,6 +141,7 @@ export class S3Target implements Target {
     }).catch((e: unknown) => {
       if (!(e instanceof S3Error && ALREADY_THAWING.has(e.s3Code))) throw e;
     });
+    this.move(key, this.refused, this.requested);
   }
 
   async *unfinished(prefix: string): AsyncGenerator<Upload> {
@@ -148,6 +172,19 @@ export class S3Target implements Target {
 
   close(): void {
     this.client.close();
+  }
+
+  private stateOf(key: string, head: HttpResponse): ObjectStat['state'] {
+    const state = stateOf(head);
+    if (state === 'thawing') return state;
+    if (this.refused.has(key)) return 'cold';
+    return this.requested.has(key) && head.header('x-amz-restore') !== undefined ? 'warm' : state;
+  }
+
+  private move(key: string, from: Set<string>, to: Set<string>): void {
+    from.delete(key);
+    if (to.size >= REMEMBERED_MAX) to.clear();
+    to.add(key);
   }
 
   private async head(key: string): Promise<HttpResponse> {

@@ -99,6 +99,9 @@ export class Retries {
   }
 }
 
+/** For the replies of uploads, whose root element servers name differently. */
+export const ANY_ROOT = 'document in XML';
+
 export class S3Client {
   /** What precedes every key in the bucket: empty, or ending with a slash. */
   readonly prefix: string;
@@ -170,7 +173,7 @@ export class S3Client {
     // A request can fail after the server has sent status 200.
     if (xml?.name === 'Error') throw this.replyError(request, response, xml);
     if (root === undefined) return response;
-    if (xml?.name === root) return xml;
+    if (xml !== null && [xml.name, ANY_ROOT].includes(root)) return xml;
     throw this.error(request, 'down', `the reply is not a ${root}; check the URL and addressing`);
   }
 

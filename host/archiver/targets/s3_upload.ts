@@ -10,8 +10,11 @@
  *     remains visible to `unfinished`
  */
 import type { S3Client, S3Request } from './s3_client.js';
-import { S3Error, field } from './s3_client.js';
+import { ANY_ROOT, S3Error, field } from './s3_client.js';
 import type { Chunks } from './target.js';
+
+/** The `s3Code` of the error for a server that ignores the start of a multipart upload. */
+export const NO_MULTIPART = 'NoUploadId';
 
 const MIB = 1 << 20;
 const PART_BYTES = 8 * MIB;
@@ -57,15 +60,15 @@ export class S3Uploader {
 
   constructor(private readonly client: S3Client) {}
 
-  async put(key: string, data: Chunks, headers: Record<string, string>, partBytes: number):
-  Promise<void> {
+  async put(key: string, data: Chunks, headers: Record<string, string>, partBytes: number,
+    isMultipart: boolean): Promise<void> {
     let uploadId: string | null = null;
     const etags: Promise<string>[] = [];
     const failures: unknown[] = [];
     let size = 0;
     try {
       for await (const { chunks, isLast } of partsOf(data, partBytes)) {
-        if (isLast && uploadId === null) {
+        if (isLast && uploadId === null && !isMultipart) {
           await this.client.call({ method: 'PUT', key, headers, body: chunks });
           return;
         }
@@ -102,9 +105,9 @@ export class S3Uploader {
 
   private async create(key: string, headers: Record<string, string>): Promise<string> {
     const request: S3Request = { method: 'POST', key, query: { uploads: '' }, headers, body: [] };
-    const id = field(await this.client.call(request, 'InitiateMultipartUploadResult'), 'UploadId');
-    if (id === '') throw this.client.error(request, 'down', 'the reply has no upload id');
-    return id;
+    const id = field(await this.client.call(request, ANY_ROOT), 'UploadId');
+    if (id !== '') return id;
+    throw this.client.error(request, 'down', 'the reply has no upload id', NO_MULTIPART);
   }
 
   private async putPart(key: string, uploadId: string, nr: number, body: Uint8Array[]):
@@ -125,7 +128,7 @@ export class S3Uploader {
       await this.client.call({
         method: 'POST', key, query: { uploadId }, headers: { 'Content-Type': 'application/xml' },
         body: [Buffer.from(`<CompleteMultipartUpload>${parts}</CompleteMultipartUpload>`)],
-      }, 'CompleteMultipartUploadResult');
+      }, ANY_ROOT);
     } catch (e) {
       if (!(e instanceof S3Error) || e.s3Code !== 'NoSuchUpload') throw e;
       // An earlier attempt may have succeeded with its reply lost.

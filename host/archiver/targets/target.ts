@@ -92,6 +92,11 @@ export interface Target {
   readonly cold: boolean;
   /** Stores a stream of any length with bounded memory. If the stream throws, nothing is stored. */
   put(key: string, data: Chunks, options?: PutOptions): Promise<void>;
+  /**
+   * Stores a small, warm object with the requests that a large one needs, where they differ.
+   * @returns a warning if the target ignores those requests
+   */
+  putAsLarge?(key: string, bytes: Uint8Array): Promise<string | null>;
   /** The whole object, or a range of it. Errors are thrown by the iteration. */
   get(key: string, range?: Range): AsyncIterable<Uint8Array>;
   stat(key: string): Promise<ObjectStat>;

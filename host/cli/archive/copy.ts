@@ -3,8 +3,10 @@
  * for `after`. The steps and checks are the agent's.
  */
 import { whileServing } from '../../archiver/agent/agent.js';
+import { awaitLeases } from '../../archiver/agent/busy_pass.js';
 import { copyNow } from '../../archiver/agent/copy_pass.js';
 import { WaiterService } from '../../archiver/agent/waiters.js';
+import { BUSY_TEXT, isBusy } from '../../archiver/busy.js';
 import type { Context } from '../../archiver/context.js';
 import { LedgerCache, inspect, protectionOf } from '../../archiver/inspect.js';
 import { Healer } from '../../archiver/keeper/heal.js';
@@ -37,7 +39,7 @@ async function check(ctx: Context, ino: bigint, ledgers: LedgerCache): Promise<C
     };
   } catch (e) {
     if (isFatal(e)) throw e;
-    return { reason: messageOf(e), lacking: [] };
+    return { reason: isBusy(e) ? BUSY_TEXT : messageOf(e), lacking: [] };
   }
 }
 
@@ -48,15 +50,22 @@ async function copyBatch(ctx: Context, healer: Healer, batch: readonly NamedFile
   let [exempt, open] = [0, batch];
   for (const isLast of [false, true]) {
     const [ledgers, lacking, left] = [new LedgerCache(ctx), new Set<bigint>(), [] as NamedFile[]];
+    const leased: bigint[] = [];
     await forEachLimit(open, ctx.tuning.fileParallel, async (file) => {
       const result = await check(ctx, file.ino, ledgers);
       if (result === 'exempt') exempt++;
       if (typeof result === 'string') return;
       if (isLast) named.fail(file.path, result.reason);
+      if (result.reason === BUSY_TEXT) leased.push(file.ino);
       for (const id of result.lacking) lacking.add(id);
       left.push(file);
     });
     if (!isLast) for (const id of lacking) await healer.heal(id);
+    if (!isLast && leased.length > 0) {
+      await awaitLeases(ctx, leased);
+      await ctx.state.settle(ctx.clock);
+      await copyNow(ctx, leased);
+    }
     open = left;
   }
   return exempt;

@@ -3,7 +3,9 @@
  * checks are the agent's; a catalogue part is written first if the files need one.
  */
 import { whileServing } from '../../archiver/agent/agent.js';
+import { awaitLeases } from '../../archiver/agent/busy_pass.js';
 import { WaiterService } from '../../archiver/agent/waiters.js';
+import { BUSY_TEXT } from '../../archiver/busy.js';
 import type { Context } from '../../archiver/context.js';
 import { releaseFile } from '../../archiver/release.js';
 import { Evidence } from '../../archiver/release_evidence.js';
@@ -26,16 +28,19 @@ async function releaseBatch(ctx: Context, stager: Stager, batch: readonly NamedF
       await ctx.catalogue.maintain({ keepMs: null });
     }
     const evidence = await Evidence.gather(ctx);
-    const left: NamedFile[] = [];
+    const [left, leased]: [NamedFile[], bigint[]] = [[], []];
     await forEachLimit(open, ctx.tuning.fileParallel, async (file) => {
       const result = await releaseFile(ctx, stager, file.ino, evidence);
-      if (result.outcome === 'uncatalogued' && attempt < CATALOGUE_ATTEMPTS) {
+      const isLeased = attempt === 0 && 'reason' in result && result.reason === BUSY_TEXT;
+      if (isLeased) leased.push(file.ino);
+      if (isLeased || (result.outcome === 'uncatalogued' && attempt < CATALOGUE_ATTEMPTS)) {
         left.push(file);
         return;
       }
       if (result.outcome !== 'released') named.fail(file.path, `not released: ${result.reason}`);
       onDone(file);
     });
+    await awaitLeases(ctx, leased);
     open = left;
   }
 }

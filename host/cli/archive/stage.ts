@@ -6,6 +6,7 @@
  * agents, as the S3 gateway does.
  */
 import { openFile } from '../../archive/open.js';
+import { isBusy } from '../../archiver/busy.js';
 import type { Context } from '../../archiver/context.js';
 import { STAGE_FAILED, STAGE_REQUESTED, changeFlags } from '../../archiver/gateway.js';
 import { openMountedVolume } from '../../archiver/mounted_volume.js';
@@ -45,7 +46,9 @@ async function offlineFiles(batch: readonly NamedFile[], named: FileArguments): 
         place: [container, at].map((n) => String(n).padStart(20, '0')).join(),
       });
     } catch (e) {
-      named.fail(file.path, messageOf(e));
+      // Staging waits for the lease to end, and does nothing if the file is online.
+      if (isBusy(e)) found.push({ ...file, offlineBytes: 0, place: '' });
+      else named.fail(file.path, messageOf(e));
     }
   });
   return [...new Map(found.map((file) => [file.ino, file])).values()]
