@@ -28,6 +28,8 @@ export interface Objection {
   reason: string;
   /** The targets whose catalogue is behind. */
   lagging?: string[];
+  /** The next part lifts the refusal if the user has removed its cause meanwhile. */
+  isOfLastPart?: true;
 }
 
 interface Container {
@@ -60,8 +62,8 @@ export class Evidence {
       if (container.metaSeq > metaSeq) ({ metaSeq } = container);
     }
     if (await this.hasFlawedLine(view.ino)) {
-      return { outcome: 'refused', reason: 'the catalogue cannot store all xattrs and names of the '
-        + "file or of a directory above it; see 'scoutfs archive status'" };
+      return { outcome: 'refused', isOfLastPart: true, reason: 'the catalogue cannot store all '
+        + "xattrs and names of the file or of a directory above it; see 'scoutfs archive status'" };
     }
     const lagging = view.placement.copies.filter((name) => {
       const { seq = 0n, failed = [] } = this.survey.targets.get(name) ?? {};

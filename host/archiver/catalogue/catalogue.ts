@@ -7,8 +7,8 @@
  *   reading   part_store.ts, chain.ts, snapshot.ts, sorter.ts, earlier.ts, needs.ts, adopt.ts
  *
  * Invariants
- *   - if `covers` is true for a file, a confirmed part has its current state, a path to it and the
- *     ledgers of its containers
+ *   - if a survey's `seq` for a target has reached a file that has not failed, that target has the
+ *     file's current state, a path to it and the ledgers of its containers
  *   - nothing is written or deleted while the newest parts on a target are not this volume's
  *   - all state is in the volume, so any number of agents may call any method at any time
  */
@@ -41,7 +41,6 @@ const INCOMPLETE_SHOWN_MAX = 1000;
 export interface Coverage {
   /** Changes up to this sequence number are in the catalogue; 0 until the first base is done. */
   seq: bigint;
-  covers(ino: bigint, metaSeq: bigint): boolean;
 }
 
 /** The catalogue as a listing of the targets shows it. */
@@ -101,10 +100,7 @@ export class Catalogue {
   /** What some target has. Reads only the volume. */
   async coverage(): Promise<Coverage> {
     await using files = await StateFiles.open(this.d.volume);
-    const state = await files.read();
-    const seq = coveredSeq(state);
-    const failed = new Set(state.failed.map(BigInt));
-    return { seq, covers: (ino, metaSeq) => seq > 0n && metaSeq <= seq && !failed.has(ino) };
+    return { seq: coveredSeq(await files.read()) };
   }
 
   /** What each target has. Lists each target once. @throws NOT_OWNER */

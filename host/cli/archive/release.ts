@@ -33,7 +33,9 @@ async function releaseBatch(ctx: Context, stager: Stager, batch: readonly NamedF
       const result = await releaseFile(ctx, stager, file.ino, evidence);
       const isLeased = attempt === 0 && 'reason' in result && result.reason === BUSY_TEXT;
       if (isLeased) leased.push(file.ino);
-      if (isLeased || (result.outcome === 'uncatalogued' && attempt < CATALOGUE_ATTEMPTS)) {
+      const needsPart = result.outcome === 'uncatalogued' ? attempt < CATALOGUE_ATTEMPTS
+        : attempt === 0 && 'isOfLastPart' in result;
+      if (isLeased || needsPart) {
         left.push(file);
         return;
       }

@@ -29,6 +29,13 @@ const DAY_MS = 24 * 3600_000;
 
 const neededParts = async () => new Set<number>();
 
+/** Whether the catalogue on some target has an inode's last change. */
+async function coveredBy(catalogue: Catalogue) {
+  const targets = [...(await catalogue.survey()).targets.values()];
+  return (node: { ino: bigint; metaSeq: bigint }) => targets.some(({ seq, failed }) =>
+    seq > 0n && node.metaSeq <= seq && !failed.includes(Number(node.ino)));
+}
+
 class World {
   nowMs = 1e12;
   readonly warnings: string[] = [];
@@ -150,11 +157,11 @@ async function randomHistory(seed: number): Promise<{ violations: string[]; chec
     for (let n = w.below(8); n > 0; n--) changeSomething(w, mounts[w.below(2)] ?? w.mount);
     if (w.below(3) > 0) w.cluster.commitAll();
     await Promise.all(w.below(4) === 0 ? [agent(0), agent(1)] : [agent(w.below(2))]);
-    const coverage = await w.catalogue().coverage();
+    const covers = await coveredBy(w.catalogue());
     const nodes = w.cluster.committedNodes();
     for (const name of w.names()) {
       const node = nodes.get(BigInt(parseInt(name, 10)));
-      if (node !== undefined && coverage.covers(node.ino, node.metaSeq)) covered.add(node.ino);
+      if (node !== undefined && covers(node)) covered.add(node.ino);
     }
     if (covered.size === 0) continue;
     // An inode that was once covered may have been released, and may change at any time after.
@@ -234,7 +241,7 @@ t.test('a file in a directory that keeps changing has its path', async (t) => {
   w.mount.create('busy/later');
   w.mount.commit();
   await w.catalogue().write();
-  t.ok((await w.catalogue().coverage()).covers(file.ino, file.metaSeq));
+  t.ok((await coveredBy(w.catalogue()))(file));
   t.ok((await w.catalogued()).includes(`${file.ino} busy/file`));
 });
 
@@ -310,8 +317,7 @@ t.test('an inode that cannot be read is not covered and does not stop the others
   const links = volume.links.bind(volume);
   volume.links = (ino) => ino === bad.ino ? Promise.reject(errnoError('EIO')) : links(ino);
   await w.write({ volume });
-  const coverage = await w.catalogue().coverage();
-  t.strictSame([bad, good].map((node) => coverage.covers(node.ino, node.metaSeq)), [false, true]);
+  t.strictSame([bad, good].map(await coveredBy(w.catalogue())), [false, true]);
   t.match(w.warnings, [new RegExp(`cannot read inode ${bad.ino}`)]);
   await w.write();
   t.strictSame(await w.catalogued(), w.names());
