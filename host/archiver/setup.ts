@@ -115,6 +115,7 @@ async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
   await ctx.state.settle(ctx.clock);
   await ctx.mender.restoreLedgers(await ctx.mender.missingLedgers());
   const files = new Set<bigint>();
+  let hasKept = false;
   for await (const id of ledgerIds(ctx.volume)) {
     const copies = (await readLedger(ctx.volume, id))?.copies ?? [];
     if (!copies.some((c) => leaving.includes(c.target))) continue;
@@ -124,8 +125,10 @@ async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
     }
     if (others.some((c) => c.gaps.length === 0)) continue;
     const members = await membersOf(ctx.volume, id);
-    for (const { ino, segment, isOnlyArchived } of members.files) {
-      if (isOnlyArchived && !others.some((c) => holds(c, segment))) files.add(ino);
+    for (const member of members.files) {
+      if (!member.isOnlyArchived || others.some((c) => holds(c, member.segment))) continue;
+      files.add(member.ino);
+      hasKept ||= !member.isCurrent;
     }
     if (!members.isUncertain) continue;
     // A file that has lost its record can need any part of the container.
@@ -139,6 +142,7 @@ async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
   throw errnoError('EBUSY', `target ${leaving.join(', ')} has the last copy of ${files.size} `
     + `released files, such as ${await describeFile(ctx.volume, first)}: add another target to `
     + 'their rule and let the agent copy them, or stage or delete them'
+    + (hasKept ? "; for the kept copy of a conflict, run 'scoutfs archive resolve'" : '')
     + ctx.targets.problems().map((problem) => `; ${problem.message}`).join(''));
 }
 

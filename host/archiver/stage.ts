@@ -85,6 +85,10 @@ export class Stager {
   async stage(needs: readonly Need[], options: StageOptions): Promise<Map<Need, StageResult>> {
     const results = new Map<Need, StageResult>();
     const unfetched = await this.fetcher.fetch(needs, this.sink(options, results), options);
+    // Another agent may have made the only copy on a target that a newer policy has added.
+    if ([...unfetched.values()].some(({ outcome }) => outcome === 'lost')) {
+      await this.ctx.checkPolicy();
+    }
     for (const [need, { outcome, reason }] of unfetched) results.set(need, { outcome, reason });
     return results;
   }

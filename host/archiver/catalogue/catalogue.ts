@@ -15,9 +15,10 @@
 import { ScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Elapsed } from '../elapsed.js';
 import { nowMs } from '../stored.js';
+import type { Target } from '../targets/target.js';
 import { takeOver } from './adopt.js';
 import type { TargetCoverage } from './coverage.js';
-import { PartEntries, coverageOfTargets } from './coverage.js';
+import { PartEntries, coverageOfTargets, isOnTarget } from './coverage.js';
 import type { InoSet } from './ino_set.js';
 import type { Maintained, MaintainOptions } from './maintain.js';
 import { maintain } from './maintain.js';
@@ -89,7 +90,8 @@ export class Catalogue {
     const { committedSeq } = await this.d.volume.stat();
     const total = { parts: 0, lines: 0, more: false };
     do {
-      const { lines, more } = await writePart(this.d, files, committedSeq, () => this.checkOwner());
+      const { lines, more } =
+        await writePart(this.d, files, committedSeq, (from) => this.upToDate(files, from));
       total.parts += lines > 0 ? 1 : 0;
       total.lines += lines;
       total.more = more;
@@ -203,6 +205,20 @@ export class Catalogue {
   Promise<PartEntry['covers']> {
     const { ms } = await tick(this.d, state);
     return files.coversAt(state, { timeMs: nowMs(this.d.clock), elapsedMs: ms }, ageMs);
+  }
+
+  /** The targets that list every confirmed part from a number on. @throws NOT_OWNER */
+  private async upToDate(files: StateFiles, from: number):
+  Promise<{ targets: Target[]; errors: string[] }> {
+    const { state, store } = await this.listAsOwner(files);
+    let targets = store.reachable;
+    for (let number = from; number < state.next; number++) {
+      const entry = await this.entries.get(files, state, number);
+      if (entry?.confirmed !== true) continue;
+      const part = store.find(entry.ids[0] ?? '');
+      targets = targets.filter(({ name }) => isOnTarget(part, entry, name));
+    }
+    return { targets, errors: [...store.unreachable] };
   }
 
   private coverageIn(files: StateFiles, state: CatalogueState, store: PartStore):

@@ -7,7 +7,8 @@
  * a save by rename) or the same path (as after its directory was replaced).
  *
  * Invariants
- *   - lines are offered newest first
+ *   - lines are offered newest first, but those that match only by path come after all others:
+ *     after a directory rename, the path has belonged to an unrelated file
  *   - inode numbers are reused after a rebuild, so one identifies an inode only with its crtime
  *   - each part has the ancestors of its files, so no part depends on another one
  */
@@ -23,6 +24,9 @@ import { recordsOf, xattrMap } from './records.js';
 
 /** Number, mode and, if it has exactly one that is text, the name of a line as JSON. */
 const HEAD = /^\{"ino":(\d+),"mode":(\d+),(?:"uid":\d+,"gid":\d+,"links":\[\[\d+,("[^"\\]*")\]\])?/;
+
+/** The lines that match only by path and are remembered for each file; bounds memory. */
+const DEFERRED_MAX = 8;
 
 /** A file whose earlier states are wanted. */
 export interface Wanted {
@@ -134,7 +138,7 @@ class Search<W extends Wanted> {
   }
 
   /** The lines of a part that have xattrs of the manager, with the files that they match. */
-  *matches(lines: PartLines): Generator<[W, Inode]> {
+  *matches(lines: PartLines): Generator<[file: W, line: Inode, isByPath: boolean]> {
     for (const dir of this.unborn) {
       if (!lines.hasDirectory(dir)) continue;
       this.born.set(dir, lines.directory(dir)?.crtime ?? 0n);
@@ -144,12 +148,14 @@ class Search<W extends Wanted> {
       if (name !== null && !this.names.has(name) && !this.inos.has(ino)) continue;
       const inode = text.includes(ARC) ? decoded(text) : null;
       if (inode === null) continue;
-      const keys = [`inode ${ino} ${inode.crtime}`, ...inode.links.flatMap((link) => [
-        ...lines.directory(link.dir)?.crtime === this.born.get(link.dir) ? [entryKey(link)] : [],
-        `path ${lines.pathOf(link) ?? ''}`,
-      ])];
-      for (const each of new Set(keys.flatMap((key) => this.byKey.get(key) ?? []))) {
-        if (this.open.has(each)) yield [each, inode];
+      const entries = inode.links
+        .filter((link) => lines.directory(link.dir)?.crtime === this.born.get(link.dir));
+      const direct = new Set([`inode ${ino} ${inode.crtime}`, ...entries.map(entryKey)]
+        .flatMap((key) => this.byKey.get(key) ?? []));
+      const byPath =
+        inode.links.flatMap((link) => this.byKey.get(`path ${lines.pathOf(link) ?? ''}`) ?? []);
+      for (const each of new Set([...direct, ...byPath])) {
+        if (this.open.has(each)) yield [each, inode, !direct.has(each)];
       }
     }
   }
@@ -166,6 +172,7 @@ async function search<W extends Wanted>(store: PartStore, wanted: readonly W[], 
 Promise<Searched> {
   const state = new Search(wanted);
   const parts = store.parts.filter(({ number }) => number <= (o.lastNumber ?? Infinity)).reverse();
+  const deferred = new Map<W, [Inode, ListedPart][]>();
   let isAllRead = true;
   for (const [i, listed] of parts.entries()) {
     if (state.open.size === 0) break;
@@ -182,10 +189,22 @@ Promise<Searched> {
       if (asScoutfsError(e).code !== 'BAD_CATALOGUE') throw e;
       o.warn(`catalogue part ${listed.number}: ${asScoutfsError(e).message}`);
     }
-    for (const [each, inode] of lines === null ? [] : state.matches(lines)) {
-      if (await accept(each, inode, listed)) state.open.delete(each);
+    for (const [each, inode, isByPath] of lines === null ? [] : state.matches(lines)) {
+      if (!isByPath || each.inode.links.length === 0) {
+        if (await accept(each, inode, listed)) state.open.delete(each);
+        continue;
+      }
+      const list = deferred.get(each) ?? [];
+      const isNew = recordsOf(inode).length > 0 &&
+        !list.some(([{ ino, ctime }]) => ino === inode.ino && ctime === inode.ctime);
+      if (isNew && list.length < DEFERRED_MAX) deferred.set(each, [...list, [inode, listed]]);
     }
     o.progress?.(i + 1, parts.length);
+  }
+  for (const each of state.open) {
+    for (const [inode, part] of deferred.get(each) ?? []) {
+      if (await accept(each, inode, part)) break;
+    }
   }
   return { isAllRead, isCertain: isAllRead && store.unreachable.length === 0 };
 }

@@ -70,7 +70,8 @@ class Maintenance {
     const { files, state, store, result, tools: { floor } } = this;
     // Those below the floor of the state are left because files need them.
     const kept = store.parts.filter(({ number }) => number >= floor || number < state.floor);
-    for (const part of kept.reverse()) {
+    // Oldest first, so that an interruption leaves no gap.
+    for (const part of kept) {
       const entry = await this.tools.entryOf(part.number);
       if (!verify && store.reachable.every(({ name }) => isOnTarget(part, entry, name))) continue;
       if (await files.knows(part)) await this.fill(part, entry, verify);

@@ -14,6 +14,8 @@
  *   - step 3 fails if another agent has changed the state since step 1, so a part with a higher
  *     number has later observations
  *   - the commit in step 3 makes everything that the part describes durable before it is visible
+ *   - a target that has missed a part gets later ones only after it (`maintain.ts`), unless no
+ *     other target accepts them: a gap would hide the older, complete catalogue that it has
  *   - the cursors move only after one target has returned the part intact
  */
 import type { Clock } from '../../env/clock.js';
@@ -86,7 +88,12 @@ export async function putPart(d: CatalogueDeps, target: Target, key: string, id:
     return asScoutfsError(e).message;
   }
   const result = await readReplica({ target, key }, d.archiveId, id);
-  return result instanceof Part ? null : result.message;
+  if (result instanceof Part) return null;
+  // A listing cannot show corruption, so the object would count as this target's copy of the part.
+  if (result.corrupt) {
+    await target.delete(key).catch((e: unknown) => { if (failureOf(e) === null) throw e; });
+  }
+  return result.message;
 }
 
 async function managerFiles(volume: Volume): Promise<Set<number>> {
@@ -211,11 +218,13 @@ Promise<void> {
 
 /**
  * Writes one part with changes up to `lastSeq`, unless there is nothing to write.
- * @param checkOwner throws if the volume must not write to the targets
+ * @param upToDate lists the targets that have all parts from a number on, and the errors of those
+ *   that are unreachable; throws if the volume must not write to the targets
  * @throws CATALOGUE_NOT_WRITTEN if no target has the part
  */
 export async function writePart(d: CatalogueDeps, files: StateFiles, lastSeq: bigint,
-  checkOwner: () => Promise<void>): Promise<PartOutcome> {
+  upToDate: (from: number) => Promise<{ targets: Target[]; errors: string[] }>):
+Promise<PartOutcome> {
   const state = await files.read();
   await confirmHead(d, files, state);
   await using childrenFile = await openStateFile(d.volume, 'children');
@@ -230,7 +239,7 @@ export async function writePart(d: CatalogueDeps, files: StateFiles, lastSeq: bi
     after.failed.join() === state.failed.join();
   if (lines === 0 && changesNothing) return { lines, more: false };
 
-  await checkOwner();
+  const { targets, errors } = await upToDate(after.base ?? after.scan?.from ?? state.next);
   await collector.storeAdditions();
   // Numbers give the order. A time that was forced to ascend would stay wrong after a clock jump.
   const [timeMs, elapsedMs] = [nowMs(d.clock), (await tick(d, state)).ms];
@@ -244,13 +253,16 @@ export async function writePart(d: CatalogueDeps, files: StateFiles, lastSeq: bi
   await files.setLastEntered(id);
   await d.volume.sync();
 
-  const outcomes = await Promise.all(d.targets.map((t) => putPart(d, t, partKey(id), id, bytes)));
-  const errors = outcomes.filter((outcome) => outcome !== null);
-  if (errors.length === outcomes.length) {
-    throw new ScoutfsError('CATALOGUE_NOT_WRITTEN', 'EAGAIN',
-      { message: `no target has accepted catalogue part ${state.next}: ${errors.join('; ')}` });
+  const putOn = async (some: readonly Target[]): Promise<boolean> => {
+    const outcomes = await Promise.all(some.map((t) => putPart(d, t, partKey(id), id, bytes)));
+    errors.push(...outcomes.filter((outcome) => outcome !== null));
+    return outcomes.includes(null);
+  };
+  if (!await putOn(targets) && !await putOn(d.targets.filter((t) => !targets.includes(t)))) {
+    throw new ScoutfsError('CATALOGUE_NOT_WRITTEN', 'EAGAIN', { message:
+      `no target has accepted catalogue part ${state.next}: ${[...new Set(errors)].join('; ')}` });
   }
-  for (const error of errors) d.log.warn(`catalogue part ${state.next}: ${error}`);
+  for (const error of new Set(errors)) d.log.warn(`catalogue part ${state.next}: ${error}`);
 
   const { cursor, scan, baseMs, groups, failed, incomplete } = after;
   const confirmed =

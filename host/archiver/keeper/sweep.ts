@@ -114,12 +114,24 @@ class Sweep {
       });
     }
     this.settled = null;
-    for (const entry of entries) {
+    const restored = await this.restoreEmptied(entries);
+    for (const entry of entries.filter(({ ledger }) => !restored.has(ledger.id))) {
       await this.guarded(entry.ledger.id, async () => {
         await using file = await volume.openPath(ledgerPath(entry.ledger.id));
         if (file !== null) await this.visit(file, entry);
       });
     }
+  }
+
+  /** A repair can drop the xattrs of a ledger and keep its file. @returns the restored ones */
+  private async restoreEmptied(entries: readonly Entry[]): Promise<Set<bigint>> {
+    const ids = entries.filter(({ ledger }) => ledger.copies.length === 0 &&
+      this.totals.has(ledger.id)).map(({ ledger }) => ledger.id);
+    const outcomes = await this.ctx.mender.restoreLedgers(ids).catch((e: unknown) => {
+      this.noteFailure(e, 'sweep');
+      return [];
+    });
+    return new Set([...outcomes].flatMap(([id, outcome]) => (outcome === 'restored' ? id : [])));
   }
 
   private async guarded(id: bigint, work: () => Promise<void>): Promise<void> {

@@ -5,9 +5,8 @@
 import type { Needs } from '../catalogue/needs.js';
 import type { Context } from '../context.js';
 import { inspect } from '../inspect.js';
-import { lackingTargets, readLedger } from '../ledger.js';
+import { lackingTargets, ledgerIds, readLedger } from '../ledger.js';
 import { isFatal } from '../tasks.js';
-import { markedContainers } from './members.js';
 
 async function isExempt(ctx: Context, ino: bigint): Promise<boolean> {
   ctx.stop.check();
@@ -25,9 +24,16 @@ async function isExempt(ctx: Context, ino: bigint): Promise<boolean> {
 export async function catalogueNeeds(ctx: Context, containers: ReadonlySet<bigint>):
 Promise<Needs | null> {
   const incomplete = new Set<bigint>();
-  for await (const id of markedContainers(ctx.volume)) {
-    const ledger = await readLedger(ctx.volume, id);
-    if (ledger === null || lackingTargets(ctx.policy, ledger).length > 0) incomplete.add(id);
+  // A dead container needs no repair and has no mark, but it can have the version that a file has
+  // replaced. Unless that one reached all its targets, the version before it is still needed.
+  for await (const id of ledgerIds(ctx.volume)) {
+    ctx.stop.check();
+    const ledger = await readLedger(ctx.volume, id).catch((e: unknown) => {
+      if (isFatal(e)) throw e;
+      return null;
+    });
+    const lacking = ledger && lackingTargets(ctx.policy, { ...ledger, dead: null });
+    if (lacking?.length !== 0) incomplete.add(id);
   }
   return ctx.catalogue.needs({ containers, incomplete, isExempt: (ino) => isExempt(ctx, ino) });
 }

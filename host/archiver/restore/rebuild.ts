@@ -16,6 +16,7 @@ import type { Chain } from '../catalogue/chain.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { Inode } from '../catalogue/line.js';
 import { ROOT_INO, typeOf } from '../catalogue/line.js';
+import { hasData } from '../catalogue/records.js';
 import type { Entry } from '../catalogue/snapshot.js';
 import { Snapshot } from '../catalogue/snapshot.js';
 import { StateFiles } from '../catalogue/state.js';
@@ -84,6 +85,12 @@ async function lostAndFound(snapshot: Snapshot, root: Inode): Promise<Entry> {
   }
 }
 
+/** A lost ledger is created again as another inode, which takes the name of its earlier line. */
+function isStrayLedger({ name, inode }: Entry): boolean {
+  return typeOf(inode) === 'file' && inode.uid === 0 && inode.size <= 1n && !hasData(inode) &&
+    /^\d+-\d{18,20}$/.test(name.toString());
+}
+
 /** The whole tree, and then lost+found with the entries that have no valid path. */
 async function* allSteps(snapshot: Snapshot, root: Inode, onStray?: () => void): Steps {
   const { number } = snapshot.chain.head;
@@ -95,6 +102,7 @@ async function* allSteps(snapshot: Snapshot, root: Inode, onStray?: () => void):
   }
   let item: Item | null = null;
   for await (const stray of snapshot.strays(visited)) {
+    if (isStrayLedger(stray)) continue;
     if (item === null) {
       item = { ...childItem(null, await lostAndFound(snapshot, root), number), path: null };
       yield { kind: 'enter', item };

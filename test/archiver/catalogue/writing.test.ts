@@ -257,7 +257,7 @@ t.test('nothing is covered until a target has returned the part intact', async (
   await w.write();
   t.strictSame(await w.catalogued([far]), w.names());
   near.corruptPuts = false;
-  t.match(await w.catalogue().maintain({ keepMs: null, verify: true }), { filled: 1, corrupt: 2 });
+  t.match(await w.catalogue().maintain({ keepMs: null, verify: true }), { filled: 1, corrupt: 0 });
   t.strictSame(await w.catalogued([near]), w.names());
 });
 
@@ -269,8 +269,8 @@ t.test('a lagging target is filled, and a lost part starts a new base', async (t
     w.mount.create(name);
     await w.write();
   }
-  t.match(await w.catalogued([far]), { 0: /^0+2\./ }, 'the gap is reported');
-  t.equal((await w.catalogue().maintain({ keepMs: DAY_MS })).filled, 1);
+  t.strictSame(await w.catalogued([far]), w.names().slice(0, 1), 'it gets no part after a gap');
+  t.equal((await w.catalogue().maintain({ keepMs: DAY_MS })).filled, 2);
   t.strictSame(await w.catalogued([far]), w.names());
 
   near.objects.delete(w.keys(near)[1] ?? '');
