@@ -51,6 +51,13 @@ export class MemoryTarget implements Target {
     return [...this.objects.values()].reduce((sum, { bytes }) => sum + bytes.length, 0);
   }
 
+  /** A copy without faults in which every object is warm. Using it does not disturb this one. */
+  frozen(): MemoryTarget {
+    const copy = new MemoryTarget(this.name);
+    for (const [key, { bytes }] of this.objects) copy.objects.set(key, { bytes, state: 'warm' });
+    return copy;
+  }
+
   /** Flips one bit of a stored object. */
   corrupt(key: string, offset: number): void {
     const object = this.find(key);
@@ -172,7 +179,7 @@ export class MemoryTarget implements Target {
   }
 }
 
-function flipped(bytes: Buffer, offset: number): Buffer {
+export function flipped(bytes: Buffer, offset: number): Buffer {
   const copy = Buffer.from(bytes);
   if (offset < copy.length) copy.writeUInt8(copy.readUInt8(offset) ^ 1, offset);
   return copy;

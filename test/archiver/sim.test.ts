@@ -4,7 +4,8 @@
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';
-import { MUTATIONS, loadManager } from './sim/mutations.js';
+import { loadManager } from './sim/manager.js';
+import { MUTATIONS } from './sim/mutations.js';
 import { Tally, detect, everyStep } from './sim/runs.js';
 import { simulate } from './sim/world.js';
 
@@ -20,7 +21,7 @@ void t.test('random faults keep all invariants', async (t) => {
     tally.add(`seed ${seed}`, await simulate(manager, { seed }));
   }
   t.strictSame(tally.failures, []);
-  for (const what of ['releases', 'stages', 'deletes', 'catalogueChecks', 'new copy', 'stalls',
+  for (const what of ['releases', 'stages', 'deletes', 'promises checked', 'new copy', 'stalls',
     'killed agent', 'killed daemon', 'killed target', 'ctimes compared']) {
     t.ok((tally.counts[what] ?? 0) > 0, `the runs had ${what}`);
   }
@@ -34,7 +35,7 @@ void t.test('a kill at any step keeps all invariants', async (t) => {
 });
 
 for (const mutation of MUTATIONS.filter((m) => nightly() || m.isQuick === true)) {
-  void t.test(`invariant ${mutation.invariant} detects: ${mutation.name}`, async (t) => {
+  void t.test(`the ${mutation.check} check detects: ${mutation.name}`, async (t) => {
     t.not(await detect(mutation, 1, MUTATION_SEEDS_MAX), null);
   });
 }

@@ -152,6 +152,14 @@ export class SimCluster {
     return nodes;
   }
 
+  /** An unmounted copy of the committed state, as from a metadata dump. */
+  clone(clock = this.clock): SimCluster {
+    const copy = new SimCluster(clock, this.fsid);
+    for (const [ino, node] of this.committedNodes()) copy.nodes.set(ino, cloneNode(node));
+    const { capacityBytes, lastSeq, lastRid, inodesMade } = this;
+    return Object.assign(copy, { capacityBytes, lastSeq, lastRid, inodesMade });
+  }
+
   /** The committed meta index. */
   index(after: Position, lastSeq: bigint): Position[] {
     const limit = lastSeq < this.committedSeq ? lastSeq : this.committedSeq;

@@ -17,7 +17,7 @@ import { storedRange } from '../../../host/archiver/container_repack.js';
 import { childItem, stepsOf } from '../../../host/archiver/restore/steps.js';
 import type { Scratch } from '../../../host/env/scratch.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
-import { MemoryTarget } from '../memory_target.js';
+import type { MemoryTarget } from '../memory_target.js';
 
 export const memoryScratch: Scratch = {
   async create() {
@@ -39,11 +39,7 @@ export interface Found {
 /** The snapshot of a frozen copy of the targets. @throws NO_CATALOGUE */
 export async function snapshotOf(targets: readonly MemoryTarget[], archiveId: string,
   atMs?: number): Promise<Snapshot> {
-  const frozen = targets.map((target) => {
-    const copy = new MemoryTarget(target.name);
-    for (const [key, object] of target.objects) copy.objects.set(key, { ...object });
-    return copy;
-  });
+  const frozen = targets.map((target) => target.frozen());
   return Snapshot.load(await PartStore.list(frozen, archiveId),
     { scratch: memoryScratch, atMs, warn: () => undefined });
 }

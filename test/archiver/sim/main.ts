@@ -5,40 +5,51 @@
  *   node dist/test/archiver/sim/main.js --seeds 500 [--first N]     random faults
  *   node dist/test/archiver/sim/main.js --first N --trace           every step of one seed
  *   node dist/test/archiver/sim/main.js --every-step [--first N]    one kill at each step in turn
- *   node dist/test/archiver/sim/main.js --mutations [--seeds N]
+ *   node dist/test/archiver/sim/main.js --mutations [--seeds N] [--match TEXT]
+ *
+ * `--faults rot,clock` replaces the classes of faults that each seed chooses (see `faults.ts`).
+ * `--ignore REGEXP` continues after the violations that match.
  */
 import { parseArgs } from 'node:util';
-import { MUTATIONS, loadManager } from './mutations.js';
+import { FAULTS } from './faults.js';
+import { loadManager } from './manager.js';
+import { MUTATIONS } from './mutations.js';
 import { Tally, detect, everyStep } from './runs.js';
 import { simulate } from './world.js';
 
 const { values } = parseArgs({ options: {
   seeds: { type: 'string' }, first: { type: 'string', default: '1' }, trace: { type: 'boolean' },
   'every-step': { type: 'boolean' }, stride: { type: 'string', default: '1' },
-  mutations: { type: 'boolean' },
+  mutations: { type: 'boolean' }, match: { type: 'string', default: '' },
+  faults: { type: 'string' }, ignore: { type: 'string' },
 } });
 const first = Number(values.first);
+const faults = values.faults?.split(',').filter((name) => name !== '').map((name) => {
+  const fault = FAULTS.find((each) => each === name);
+  if (fault === undefined) throw new Error(`--faults: ${name} is not one of ${FAULTS.join()}`);
+  return fault;
+});
+const ignore = values.ignore === undefined ? undefined : new RegExp(values.ignore);
 const print = (line: string): void => { process.stdout.write(`${line}\n`); };
 
 if (values.mutations === true) {
-  for (const mutation of MUTATIONS) {
+  for (const mutation of MUTATIONS.filter(({ name }) => name.includes(values.match))) {
     const found = await detect(mutation, first, Number(values.seeds ?? 100));
-    print(`${mutation.invariant} ${mutation.name}: ${
+    print(`${mutation.check}: ${mutation.name}: ${
       found === null ? 'NOT DETECTED' : `seed ${found.seed}: ${found.text}`}`);
     if (found === null) process.exitCode = 1;
   }
 } else {
   const manager = await loadManager();
-  const tally = new Tally();
+  const tally = new Tally(print);
   if (values['every-step'] === true) {
     await everyStep(manager, first, Number(values.stride), tally);
   } else {
     for (let seed = first; seed < first + Number(values.seeds ?? 1); seed++) {
-      tally.add(`seed ${seed}`,
-        await simulate(manager, { seed, ...values.trace === true ? { trace: print } : {} }));
+      const trace = values.trace === true ? print : undefined;
+      tally.add(`seed ${seed}`, await simulate(manager, { seed, faults, trace, ignore }));
     }
   }
-  for (const failure of tally.failures) print(failure);
   print(`${tally.runs} runs, ${tally.failures.length} failed, kills at ${tally.killedAt.size} `
     + `kinds of steps; ${JSON.stringify(tally.counts)}`);
   if (tally.failures.length > 0) process.exitCode = 1;

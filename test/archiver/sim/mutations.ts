@@ -1,91 +1,95 @@
 /**
- * Known bugs that the oracles must detect, at least one for each invariant.
- *
- * A mutation replaces text in a copy of the compiled manager, so the manager needs no test hooks.
- * A pattern that no longer occurs exactly once is an error.
+ * Known bugs that the oracles must detect, at least one for each check and each class of fault.
+ * `manager.ts` applies their edits.
  */
-import * as fs from 'node:fs';
-import { dirname, join, relative, resolve } from 'node:path';
-import { fileURLToPath, pathToFileURL } from 'node:url';
-import { tempDir } from '../../lib/shared.js';
-import type { Manager } from './world.js';
+import type { Fault } from './faults.js';
+import type { Edit } from './manager.js';
+import type { Check } from './site.js';
 
 export interface Mutation {
   name: string;
-  invariant: number;
+  check: Check;
+  /** The faults that expose it. By default each seed chooses its own. */
+  faults?: Fault[];
   /** Almost every seed detects it, so it is in the default test run. */
   isQuick?: boolean;
-  edits: (readonly [file: string, from: string, to: string])[];
+  edits: Edit[];
 }
 
 export const MUTATIONS: readonly Mutation[] = [
-  { name: 'release trusts the version', invariant: 1,
+  { name: 'release trusts the version', check: 'release', faults: ['rot'],
     edits: [['release.js', '!await matches(ctx, file, segment)', 'false']] },
-  { name: 'one copy is enough to release', invariant: 1, isQuick: true,
-    edits: [['release.js', 'missing.size === 0', 'true']] },
-  { name: 'no read-back', invariant: 1,
+  { name: 'one copy is enough to release', check: 'release', isQuick: true,
+    edits: [['release.js', 'missing.size === 0', 'true'],
+      ['release_evidence.js', 'missing.length > 0', 'false']] },
+  { name: 'no read-back', check: 'release',
     edits: [['objects.js', 'await checkObject(target, key, stored, target.io.cold);', '']] },
-  { name: 'small segments are staged unchecked', invariant: 2, isQuick: true,
+  { name: 'small segments are staged unchecked', check: 'read', isQuick: true,
     edits: [['fetch.js', "(bytes).digest('hex') !== segment.sha256", '(bytes) === null']] },
-  { name: 'large segments are staged unchecked', invariant: 2,
+  { name: 'large segments are staged unchecked', check: 'read',
     edits: [['fetch.js', "hash.digest('hex') !== segment.sha256", 'false']] },
-  { name: 'removal ignores keep', invariant: 3,
-    edits: [['keeper/sweep.js', 'seq <= this.seqs.expired && this.ctx.now() - mark.since >= keepMs',
-      'true']] },
-  { name: 'keys are used again', invariant: 3, isQuick: true,
+  { name: 'removal ignores keep', check: 'retention',
+    edits: [['keeper/sweep.js',
+      'seq <= this.seqs.expired && isOlder(mark.since, this.ctx.now(), keepMs)', 'true']] },
+  { name: 'keys are used again', check: 'retention', isQuick: true,
     edits: [['ledger.js', 'random.bytes(8)', '[0]']] },
-  { name: 'unknown objects are deleted', invariant: 3,
+  { name: 'unknown objects are deleted', check: 'retention',
     edits: [['keeper/verify.js', 'yield entry;', 'await target.io.delete(entry.key);']] },
-  { name: 'release passes the catalogue', invariant: 4, isQuick: true,
-    edits: [['release.js', '!coverage.covers(view.ino, view.stat.metaSeq)', 'false'],
+  { name: 'release passes the catalogue', check: 'recovery', isQuick: true,
+    edits: [['release_evidence.js', 'lagging.length === 0', 'true'],
       ['agent/release_pass.js', 'at.seq > coverage.seq', 'false']] },
-  { name: 'the ledger is not committed before the upload', invariant: 5, isQuick: true,
+  { name: 'the ledger is not committed before the upload', check: 'progress', isQuick: true,
     edits: [['objects.js', 'await ctx.volume.sync();', '']] },
-  { name: 'a late agent replaces a record', invariant: 5,
+  { name: 'a late agent replaces a record', check: 'progress',
     edits: [['record.js', "encodeRecord(record), 'create')", 'encodeRecord(record))']] },
-  { name: 'an outage fails readers', invariant: 5,
+  { name: 'an outage fails readers', check: 'read',
     edits: [['fetch.js', 'postponed.set(item, later);', ';']] },
-  { name: 'release marks the file', invariant: 6, isQuick: true,
+  { name: 'release marks the file', check: 'ctime', isQuick: true,
     edits: [['release.js', 'let bytes = 0;',
       "let bytes = 0; await file.setXattr('scoutfs.hide.arc.released', Buffer.alloc(0));"]] },
+
+  { name: 'release trusts the ledger', check: 'release', faults: ['objects', 'wipe'], isQuick: true,
+    edits: [['release_evidence.js', 'probeCopy(this.ctx, segment.container, copy)', "'good'"]] },
+  { name: 'release needs no reachable copy', check: 'release', faults: ['wipe'],
+    edits: [['release_evidence.js', "found.includes('good')", 'true']] },
+  { name: "one target's catalogue is enough to release", check: 'recovery', faults: [],
+    edits: [['release_evidence.js', 'lagging.length === 0',
+      'lagging.length < view.placement.copies.length']] },
+  { name: 'a corrupt part stays on its target', check: 'recovery', faults: [],
+    edits: [['catalogue/writer.js', 'if (result.corrupt)', 'if (false)']] },
+  { name: 'a target gets parts after a gap', check: 'recovery', faults: [],
+    edits: [['catalogue/catalogue.js', 'isOnTarget(part, entry, name)', 'true']] },
+  { name: 'deletion does not ask the catalogue', check: 'retention', faults: ['xattrs'],
+    edits: [['catalogue/needs.js', 'list.push({ ino: BigInt(ino), segment, line });', '']] },
+  { name: 'pruning drops the last archived version', check: 'recovery', faults: [],
+    edits: [['catalogue/needs.js', 'this.needs.parts.add(earlier.part.number);', '']] },
+  { name: 'keep trusts the wall clock', check: 'retention', faults: ['clock'],
+    edits: [['catalogue/state.js', 'now.elapsedMs - (entry.elapsedMs ?? 0) >= ageMs', 'true']] },
+  { name: 'corruption replaces the good copy', check: 'rot', faults: ['rot'], isQuick: true,
+    edits: [['conflict.js', 'kept.includes(name)', 'true']] },
+  { name: 'online data is never compared', check: 'rot', faults: ['rot'],
+    edits: [['conflict.js', 'await differsFrom(ctx, file, record, pace)', 'false']] },
+  { name: 'lost records stay lost', check: 'read', faults: ['xattrs'],
+    edits: [['mender.js', 'file.isLine(inode)', 'false']] },
+  { name: 'lost ledgers stay lost', check: 'read', faults: ['ledgers'],
+    edits: [['mender.js', 'found.get(id)?.inode', 'undefined']] },
+  { name: 'lost state files stay lost', check: 'progress', faults: ['state'],
+    edits: [['state.js', 'values.includes(null)', 'true']] },
+  { name: 'rebuild does not look for earlier versions', check: 'recovery', faults: [],
+    isQuick: true,
+    edits: [['restore/versions.js', 'part.number <= each.lastNumber', 'false']] },
+  { name: 'rebuild does not list older files', check: 'report', faults: [],
+    edits: [['restore/report.js', 'this.olderCount++ < PROBLEMS_MAX', 'false']] },
+  { name: 'rebuild is silent about files without data', check: 'report', faults: [], isQuick: true,
+    edits: [['restore/versions.js', "this.mode === 'rebuild' && reach !== 'reachable'", 'false']] },
+  { name: 'rebuild names every file and creates none', check: 'recovery', faults: [], isQuick: true,
+    edits: [['restore/versions.js', "reach === 'unknown')", 'true)']] },
+  { name: 'adopt is silent about files without data', check: 'report', faults: ['adopt'],
+    edits: [['adopt.js', 'await o.onLoss(ino, reason);', '']] },
+  { name: 'forget drops the last copy', check: 'read', faults: ['forget'],
+    edits: [['setup.js', 'files.add(member.ino);', '']] },
+  { name: 'a target gets whole containers', check: 'placement', faults: ['policy'],
+    edits: [['keeper/allotment.js', 'allowed.length === members.files.length', 'true']] },
+  { name: 'renamed directories wait for the rescan', check: 'placement', faults: [],
+    edits: [['agent/moves_pass.js', 'await this.judgeFiles(ino);', '']] },
 ];
-
-const ENTRY_POINTS = ['agent/agent.js', 'context.js', 'setup.js', 'tasks.js'];
-const ORIGINAL = fileURLToPath(new URL('../../../host/archiver', import.meta.url));
-
-async function importFrom(dir: string): Promise<Manager> {
-  const modules = await Promise.all(ENTRY_POINTS.map((file) =>
-    import(pathToFileURL(join(dir, file)).href) as Promise<object>));
-  return Object.assign({}, ...modules) as Manager;
-}
-
-/** The targets are shared with the original, because their error class must be the same. */
-function isCopied(path: string): boolean {
-  return !/^(\.\.|targets)\//.test(relative(ORIGINAL, path));
-}
-
-export async function loadManager(mutation?: Mutation): Promise<Manager> {
-  if (mutation === undefined) return importFrom(ORIGINAL);
-  const { dir, remove } = tempDir('archiver-mutation');
-  try {
-    fs.writeFileSync(join(dir, 'package.json'), '{"type":"module"}');
-    for (const file of fs.readdirSync(ORIGINAL, { recursive: true, encoding: 'utf8' })) {
-      const source = join(ORIGINAL, file);
-      if (!file.endsWith('.js') || !isCopied(source)) continue;
-      let text = fs.readFileSync(source, 'utf8').replace(/from '(\.[^']+)'/g, (all, to: string) => {
-        const path = resolve(dirname(source), to);
-        return isCopied(path) ? all : `from '${pathToFileURL(path).href}'`;
-      });
-      for (const [, from, to] of mutation.edits.filter(([edited]) => edited === file)) {
-        const parts = text.split(from);
-        if (parts.length !== 2) throw new Error(`${file} has ${parts.length - 1} times: ${from}`);
-        text = parts.join(to);
-      }
-      fs.mkdirSync(dirname(join(dir, file)), { recursive: true });
-      fs.writeFileSync(join(dir, file), text.replace(/^\/\/# sourceMappingURL.*/m, ''));
-    }
-    return await importFrom(dir);
-  } finally {
-    remove();
-  }
-}

@@ -1,354 +1,272 @@
 /**
- * The six invariants of the archive manager, checked against what the simulated volume and targets
- * see. Nothing here uses the agent's code: containers, records and ledgers are parsed again from
- * the format's description. Only invariant 4 uses the reader of `rebuild`, which is its subject.
+ * The checks of single steps of the archive manager: each release, staged block, upload, deletion
+ * and xattr change is compared with the history and with the bytes on the targets. `recovery.ts`
+ * checks what a rebuild returns.
  *
- *   1  a released block has a confirmed copy of its bytes on each target of its rule
- *   2  every staged byte is right, and no read fails while a copy is intact
- *   3  an object is written once, and deleted only after nothing has needed it for `keep`
- *   4  every released file can be found again from the targets alone
- *   5  kills and double work lose nothing: records never change, objects are never unknown
- *   6  release, stage, verification and repacking change no xattr of a user's file
+ * Records and ledgers never decide which data is right or needed. Only the last two checks, of the
+ * xattr protocol itself, look at their names.
  */
-import { checkReleasedFiles } from '../catalogue/oracle.js';
 import type { MemoryTarget } from '../memory_target.js';
-import type { Observer, SimCluster, SimNode } from '../sim_cluster.js';
-import { contentsOf, countBlocks, isFile } from '../sim_cluster.js';
+import type { Observer, SimNode } from '../sim_cluster.js';
+import { countBlocks } from '../sim_cluster.js';
 import type { SimVolume } from '../sim_volume.js';
+import type { Blocks, Entry } from './history.js';
+import { blockId, dataOf, nameOf, since, writtenBlocks } from './history.js';
+import { JUST_NOW_MS, POLICY_LAG_MS, mayBeUnreadable } from './limits.js';
+import type { Recovery } from './recovery.js';
+import type { Process, Site } from './site.js';
+import { TUNING } from './site.js';
+import type { SentObject } from './stored.js';
 
-const BLOCK = 4096;
 const RECORD = /^scoutfs\.hide\.arc\.(\d+)(?:\.(\d+))?$/;
-const REFERENCE = /^scoutfs\.hide\.srch\.totl\.arc\.6386275\.\d+\.0$/;
-const FACT = /^scoutfs\.hide\.arc\.(put|copy|bad)\.(.+)$/;
+const REFERENCE = /^scoutfs\.hide\.srch\.totl\.arc\.6386275\.(\d+)\.0$/;
+const UPLOAD = 'scoutfs.hide.arc.put.';
 const GATEWAY = ['scoutfs.hide.sam_flags', 'scoutfs.hide.srch.arc.queued'];
-/** An agent may use a ledger that it has read this long ago. */
-const LEDGER_AGE_MS = 1000;
-
-export interface Violation {
-  invariant: number;
-  text: string;
-}
-
-interface Comment {
-  ino: string;
-  offset: number;
-}
-
-interface StoredRecord {
-  dataSeq: string;
-  segments: unknown[][];
-}
-
-interface TarMember {
-  ino: bigint;
-  offset: number;
-  data: Buffer;
-}
-
-/** A container as an agent has sent it. */
-export interface SentObject {
-  target: string;
-  key: string;
-  container: string;
-  bytes: Buffer;
-  members: TarMember[];
-  /** when it was first read back correctly */
-  confirmedMs: number | null;
-  /** when it got its `copy` fact */
-  recordedMs: number | null;
-  badMs: number | null;
-  isDeleted: boolean;
-}
-
-export interface Rules {
-  keepMs: number;
-  abandonMs: number;
-  /** The targets that must have a copy before a release; null if there must be no release. */
-  required(paths: readonly string[], by: SimVolume): string[] | null;
-}
-
-function tarMembers(bytes: Buffer): TarMember[] {
-  const members: TarMember[] = [];
-  let comment: Comment | null = null;
-  for (let at = 0; at + 512 <= bytes.length && bytes[at] !== 0;) {
-    const size = parseInt(bytes.toString('latin1', at + 124, at + 135), 8);
-    const data = bytes.subarray(at + 512, at + 512 + size);
-    if (bytes.toString('latin1', at + 156, at + 157) === 'x') {
-      const json = /\d+ comment=(.*)\n$/.exec(data.toString('latin1'))?.[1];
-      comment = json === undefined ? null : JSON.parse(json) as Comment;
-    } else if (comment !== null) {
-      members.push({ ino: BigInt(comment.ino), offset: comment.offset, data });
-    }
-    at += 512 + Math.ceil(size / 512) * 512;
-  }
-  return members;
-}
-
-const parsed = new WeakMap<Buffer, StoredRecord>();
-
-/** The containers of the record that describes a file now. */
-function containersOf(node: SimNode): string[] {
-  const records = [...node.xattrs].flatMap(([name, value]) => {
-    const [, version, generation = '0'] = RECORD.exec(name) ?? [];
-    if (version === undefined) return [];
-    const json = parsed.get(value) ?? JSON.parse(value.toString()) as StoredRecord;
-    parsed.set(value, json);
-    const fits = BigInt(version) === node.dataVersion || BigInt(json.dataSeq) === node.dataSeq;
-    return fits ? [{ rank: Number(version) * 1000 + Number(generation), json }] : [];
-  }).sort((a, b) => b.rank - a.rank);
-  return records[0]?.json.segments.map((segment) => String(segment[2])) ?? [];
-}
-
-function hasBlock(object: SentObject, node: SimNode, nr: number): boolean {
-  const bytes = node.blocks.get(nr)?.bytes ?? Buffer.alloc(BLOCK);
-  return object.members.some(({ ino, offset, data }) => {
-    const at = nr * BLOCK - offset;
-    return ino === node.ino && at >= 0 && at < data.length &&
-      Buffer.concat([data.subarray(at, at + BLOCK)], BLOCK).equals(bytes);
-  });
-}
+const MARKS = ['scoutfs.hide.srch.arc.failed', 'scoutfs.hide.srch.arc.conflict'];
+/** An agent does not try a target again at once after an outage. */
+const BACKOFF_MS = 12_000;
 
 export class Oracles implements Observer {
-  readonly violations: Violation[] = [];
-  /** by `TARGET:KEY` */
-  readonly objects = new Map<string, SentObject>();
-  /** Files whose bytes changed without a new version. */
-  readonly tampered = new Set<bigint>();
-  /** Files with a stage request. */
-  readonly requested = new Set<bigint>();
-  /** Files on which a second, late copy has set or removed its reference. */
-  readonly copiedTwice = new Set<bigint>();
-  readonly seen = { releases: 0, stages: 0, deletes: 0, catalogueChecks: 0, recopies: 0 };
-  archiveId = '';
-  private readonly startedKeys = new Set<string>();
-  private readonly lastNeededMs = new Map<string, number>();
-  private needed = new Set<string>();
-  /** Containers that were given up, or had a bad copy, so that their files may be copied again. */
-  private readonly troubled = new Set<string>();
-  /** Containers whose writer was so slow that the keeper may take them for abandoned. */
-  private readonly overdue = new Set<string>();
-  private readonly names = new Map<bigint, { untilMs: number; paths: string[] }[]>();
-  private readonly recopied = new Set<bigint>();
-  private readonly pendingUploads = new Set<{ ino: bigint; name: string; id: string }>();
+  readonly processes = new WeakMap<SimVolume, Process>();
+  /** The uids of the files on which a second, late copy has set or removed its reference. */
+  readonly copiedTwice = new Set<number>();
+  /** A fault has changed the manager's state or the clock, so any file may be copied again. */
+  isStateFaulty = false;
+  /** When the upload of each `TARGET:KEY` began. */
+  private readonly startedMs = new Map<string, number>();
+  private readonly pendingUploads = new Map<string, bigint>();
   private readonly durableUploads = new Set<string>();
-  private readonly pendingBad = new Set<{ object: SentObject; ino: bigint; name: string }>();
-  private readonly checks: Promise<void>[] = [];
+  /** Containers that were given up or had a bad copy, so that their files may be copied again. */
+  private readonly troubled = new Set<string>();
+  private readonly recopied = new Set<number>();
 
-  constructor(private readonly cluster: SimCluster, private readonly targets: MemoryTarget[],
-    private readonly rules: Rules) {
-    cluster.observer = this;
-    cluster.onCommit = () => { this.noteNeeds(); };
+  constructor(private readonly site: Site, private readonly recovery: Recovery,
+    private readonly requested: ReadonlySet<number>) {}
+
+  /** Watches the site's volume. */
+  attach(): void {
+    this.site.cluster.observer = this;
+    this.site.cluster.onCommit = () => { this.noteCommit(); };
   }
 
-  private get nowMs(): number {
-    return this.cluster.clock.monotonicMs();
-  }
-
-  violate(invariant: number, text: string): void {
-    this.violations.push({ invariant, text: `${(this.nowMs / 1000).toFixed(3)} s: ${text}` });
-  }
-
-  /** Call it before names change, and before a crash. */
-  noteNames(): void {
-    for (const node of this.cluster.nodes.values()) {
-      if (!isFile(node) || this.isState(node)) continue;
-      const history = this.names.get(node.ino) ?? [];
-      history.push({ untilMs: this.nowMs, paths: this.cluster.pathsOf(node.ino) });
-      this.names.set(node.ino, history);
-    }
-  }
-
-  /** The targets that have a confirmed copy of all of these blocks. */
-  holders(node: SimNode, blocks: readonly number[], goodAtMs = this.nowMs): string[] {
-    const usable = [...this.objects.values()].filter((o) => !o.isDeleted &&
-      o.confirmedMs !== null && (o.badMs === null || o.badMs >= goodAtMs));
-    const written = blocks.filter((nr) => node.blocks.get(nr)?.bytes.some((byte) => byte !== 0));
-    return this.targets.map(({ name }) => name).filter((name) =>
-      written.every((nr) => usable.some((o) => o.target === name && hasBlock(o, node, nr))));
-  }
-
-  release(node: SimNode, blocks: readonly number[], by: SimVolume): void {
-    this.seen.releases++;
+  release(node: SimNode, nrs: readonly number[], by: SimVolume): void {
+    const { site, site: { history, stored } } = this;
+    // `resolve --keep copy` gives up the bytes on disk, as the administrator has asked.
+    if (by.onStep === null) return;
+    site.count('releases');
+    const [entry, process] = [history.of(node), this.processes.get(by) as Process];
+    const blocks = nrs.flatMap((nr) => blockId(nr, node.blocks.get(nr)?.bytes as Buffer));
     // A rename can race with a release. Any names since the agent opened the file will do.
     const openedMs = Math.min(...[...by.openInodes].filter(({ ino }) => ino === node.ino)
-      .map((open) => open.openedMs));
-    const earlier = (this.names.get(node.ino) ?? []).filter((n) => n.untilMs >= openedMs);
-    const holders = this.holders(node, blocks, openedMs - LEDGER_AGE_MS);
-    const paths = this.cluster.pathsOf(node.ino);
-    if (![paths, ...earlier.map((n) => n.paths)].some((names) =>
-      this.rules.required(names, by)?.every((target) => holders.includes(target)))) {
-      this.violate(1, `released ${paths.join()} with copies on [${holders.join()}]`);
+      .map((open) => open.openedMs)) - 1;
+    const holders = [...site.targets.keys()].filter((name) =>
+      stored.wasSent(name, blocks, (o) => o.isConfirmed && !o.isDeleted));
+    const rules = history.placements(entry, openedMs, site.recently(process, POLICY_LAG_MS))
+      .filter((rule) => rule.isReleasable && rule.copies.every((name) => holders.includes(name)));
+    if (rules.length === 0) {
+      site.violate('release', `released ${nameOf(entry)} with copies on [${holders.join()}]`);
+      return;
     }
-    // Reading the catalogue is the most expensive check.
-    if (this.seen.releases % 6 === 1) this.checkCatalogue([node]);
+    const copies = holders.filter((name) => rules.every((rule) => rule.copies.includes(name)));
+    if (blocks.length > 0) this.checkEvidence(entry, blocks, copies, process);
+    this.recovery.noteRelease(entry, copies, openedMs);
   }
 
   stage(node: SimNode, nr: number, bytes: Buffer): void {
-    this.seen.stages++;
-    const block = node.blocks.get(nr);
-    if (block === undefined) this.violate(2, `staged into a hole of inode ${node.ino}`);
-    else if (!block.bytes.equals(bytes)) this.violate(2, `staged wrong bytes into ${node.ino}`);
+    const { site } = this;
+    site.count('stages');
+    const entry = site.history.of(node);
+    const [id] = blockId(nr, bytes);
+    const { good, rotten } = dataOf(entry);
+    const isRight = [...good, ...rotten].some((blocks) =>
+      blocks.find((each) => each.startsWith(`${nr}:`)) === id);
+    if (!node.blocks.has(nr)) site.violate('read', `staged into a hole of ${nameOf(entry)}`);
+    else if (!isRight) site.violate('read', `staged wrong bytes into ${nameOf(entry)}`);
   }
 
-  /** The simulation always leaves one copy intact. */
   failWaiter(node: SimNode, block: number): void {
-    this.violate(5, `failed a reader of block ${block} of inode ${node.ino}`);
+    const entry = this.site.history.of(node);
+    this.site.count('failed readers');
+    if (mayBeUnreadable(this.site, dataOf(entry))) return;
+    this.site.violate('read', `failed a reader of block ${block} of ${nameOf(entry)}`);
   }
 
-  /** Whether a failure justifies a new copy of a file, or a failure mark. */
-  isExcused(ino: bigint): boolean {
-    return this.tampered.has(ino) || this.recopied.has(ino) ||
-      [...this.cluster.nodes.get(ino)?.xattrs.keys() ?? []].some((name) =>
-        REFERENCE.test(name) && this.troubled.has(name.split('.').at(-2) ?? ''));
-  }
-
-  xattr(node: SimNode, name: string, value: Buffer | null): void {
-    if (this.isState(node)) {
-      this.ledgerFact(node, name, value);
-      return;
-    }
-    const record = RECORD.exec(name);
-    const isExcused = this.isExcused(node.ino);
-    if (record !== null || REFERENCE.test(name)) {
-      if (record === null && containersOf(node).length > 0 &&
-        !containersOf(node).some((id) => name.includes(id))) this.copiedTwice.add(node.ino);
-      if (value === null) return;
-      if (node.xattrs.has(name)) this.violate(5, `replaced ${name} of inode ${node.ino}`);
-      if (record === null) return;
-      this.noteRecord(value);
-      if (record[2] === undefined) return;
-      this.seen.recopies++;
-      if (!isExcused) this.violate(6, `copied inode ${node.ino} again for no reason`);
-      this.recopied.add(node.ino);
-    } else if (GATEWAY.includes(name) ? !this.requested.has(node.ino)
-      : name !== 'scoutfs.hide.srch.arc.failed' || (value !== null && !isExcused)) {
-      this.violate(6, `changed ${name} of inode ${node.ino} to ${String(value)}`);
+  putStarted(target: MemoryTarget, key: string, by: Process): void {
+    const name = `${target.name}:${key}`;
+    if (this.startedMs.has(name)) this.site.violate('retention', `${name} is written twice`);
+    this.startedMs.set(name, this.site.recently(by, 1000));
+    if (key.startsWith('c/') && !this.durableUploads.has(name) && !this.isStateFaulty) {
+      this.site.violate('progress', `${name} is in no committed ledger`);
     }
   }
 
-  putStarted(target: string, key: string): void {
-    const name = `${target}:${key}`;
-    if (this.startedKeys.has(name)) this.violate(3, `${name} is written twice`);
-    this.startedKeys.add(name);
+  putDone(target: MemoryTarget, key: string, bytes: Buffer, by: Process): void {
+    const { site, site: { history, stored } } = this;
+    if (key.startsWith('n/')) {
+      if (target.corruptPuts) stored.miswritten.push({ target, key, by });
+      const isAlone = history.layout.targets.some((name) => name !== target.name &&
+        (site.outages.get(name)?.untilMs ?? -Infinity) > site.recently(by, JUST_NOW_MS));
+      if (isAlone && site.outages.has(target.name)) stored.soleWriters.add(target.name);
+    }
     if (!key.startsWith('c/')) return;
-    if (!this.durableUploads.has(name)) this.violate(5, `${name} is in no committed ledger`);
-  }
-
-  putDone(target: string, key: string, bytes: Buffer): void {
-    if (!key.startsWith('c/')) return;
-    this.objects.set(`${target}:${key}`, {
-      target, key, container: key.slice(2).split('.')[0] ?? '', bytes, members: tarMembers(bytes),
-      confirmedMs: null, recordedMs: null, badMs: null, isDeleted: false,
-    });
+    const object = stored.add(target, key, bytes);
+    const fromMs = site.recently(by, POLICY_LAG_MS);
+    for (const { blocks: [id] } of object.members) {
+      // Repacking sends bytes to a target that has them already.
+      if (id === undefined || stored.wasSent(target.name, [id], (o) => o !== object)) continue;
+      const owners = [...history.owners.get(id) ?? []];
+      const isAllowed = owners.some((entry) => {
+        // Limit 9.
+        const earlier = entry.versions.find(({ data, untilMs }) => untilMs !== Infinity &&
+          [...data.good, ...data.rotten].some((blocks) => blocks.includes(id)));
+        return history.placements(entry, Math.min(fromMs, earlier?.fromMs ?? Infinity) - 1)
+          .some((rule) => rule.copies.includes(target.name));
+      });
+      if (owners[0] === undefined || isAllowed) continue;
+      site.violate('placement', `sent ${nameOf(owners[0])} to ${target.name}, against its rule`);
+    }
   }
 
   /** An agent has received a whole object, or the size of a cold one. */
-  readBack(target: string, key: string, received: Buffer | number): void {
-    const object = this.objects.get(`${target}:${key}`);
+  readBack(target: MemoryTarget, key: string, received: Buffer | number): void {
+    const object = this.site.stored.objects.get(`${target.name}:${key}`);
     if (object === undefined) return;
-    if (typeof received === 'number' ? received === object.bytes.length
-      : received.equals(object.bytes)) object.confirmedMs ??= this.nowMs;
+    object.isConfirmed ||= typeof received === 'number' ? received === object.bytes.length
+      : received.equals(object.bytes);
   }
 
-  deleting(target: string, key: string): void {
-    const name = `${target}:${key}`;
-    if (!this.startedKeys.has(name) && !this.durableUploads.has(name) &&
-      ![...this.pendingUploads].some(({ id }) => id === name)) {
-      this.violate(3, `deleted ${name}, which is unknown`);
+  deleting(target: MemoryTarget, key: string, by: Process): void {
+    const { site } = this;
+    const name = `${target.name}:${key}`;
+    if (!target.objects.has(key)) {
+      const object = site.stored.objects.get(name);
+      if (object !== undefined) object.isDeleted = true;
+      return;
     }
-    const object = this.objects.get(name);
-    if (object === undefined || object.isDeleted) return;
-    this.seen.deletes++;
-    this.noteNeeds();
-    const { container } = object;
-    const expiredMs = this.nowMs - this.rules.keepMs;
-    const users = [...this.cluster.committedNodes().values()]
-      .filter((node) => containersOf(node).includes(container));
-    const isReplaced = [...this.objects.values()].some((o) => o !== object &&
-      o.target === target && o.container === container && (o.recordedMs ?? Infinity) <= expiredMs &&
-      !o.isDeleted && users.every((node) => o.members.some((m) => m.ino === node.ino)));
-    const isUnused = !this.needed.has(container) &&
-      (this.lastNeededMs.get(container) ?? -Infinity) <= expiredMs;
-    if (object.recordedMs !== null && !isUnused && !isReplaced) {
-      this.violate(3, `deleted ${name}, which ${users.length} files need, and was last needed at ${
-        this.lastNeededMs.get(container) ?? 0} ms`);
+    site.count('deletes');
+    const startedMs = this.startedMs.get(name);
+    if (startedMs === undefined) site.violate('retention', `deleted ${name}, which is unknown`);
+    // The key has the time of the part; a later copy of it has a longer key.
+    const ageMs = site.nowMs - (startedMs ?? 0);
+    const isCorrupt = site.stored.returnsWrongBytes.has(target.name) ||
+      site.stored.faultyCatalogues.has(target.name) ||
+      site.stored.miswritten.some((part) => part.target === target && part.key === key);
+    if (/^n\/[^.]+\.[^.]+\.gz$/.test(key) && ageMs < site.keepMs && !isCorrupt) {
+      site.violate('retention', `deleted ${name} after ${ageMs} ms`);
     }
+    const object = site.stored.objects.get(name);
+    if (object === undefined) return;
+    const owners = object.members.flatMap(({ blocks }) =>
+      blocks.flatMap((id) => [...site.history.owners.get(id) ?? []]));
+    for (const entry of new Set(owners)) this.checkDeletion(object, entry, by);
     object.isDeleted = true;
   }
 
-  /** Checks that the targets alone have these files, or all released ones. */
-  checkCatalogue(nodes?: readonly SimNode[]): void {
-    const released = nodes ?? [...this.cluster.committedNodes().values()]
-      .filter((node) => countBlocks(node, 'offline') > 0);
-    this.seen.catalogueChecks++;
-    const at = (this.nowMs / 1000).toFixed(3);
-    const files = released.map((node) => {
-      const known = [...this.names.get(node.ino) ?? [], { paths: this.cluster.pathsOf(node.ino) }]
-        .flatMap((n) => n.paths).map((path) => path.slice(path.lastIndexOf('/') + 1));
-      return {
-        ino: node.ino, contents: contentsOf(node),
-        check: ({ paths }: { paths: string[] }) => (paths.some((path) =>
-          known.some((name) => path.endsWith(name)) || path.startsWith('lost+found/')) ? null
-          : `has the names ${paths.join()}`),
-      };
-    });
-    this.checks.push(checkReleasedFiles(this.targets, this.archiveId, files).then((found) => {
-      for (const text of found) this.violations.push({ invariant: 4, text: `${at} s: ${text}` });
-    }));
+  /** Whether a failure justifies a new copy of a file, or a failure mark. */
+  isExcused(node: SimNode): boolean {
+    const hasRot = this.site.history.of(node).versions
+      .some(({ data }) => data.good.length + data.rotten.length > 1);
+    return this.isStateFaulty || hasRot || this.recopied.has(node.uid) ||
+      [...node.xattrs.keys()].some((name) => this.troubled.has(REFERENCE.exec(name)?.[1] ?? '-'));
   }
 
-  async finish(): Promise<void> {
-    await Promise.all(this.checks);
+  xattr(node: SimNode, name: string, value: Buffer | null): void {
+    const { site } = this;
+    if (site.cluster.pathsOf(node.ino)[0]?.startsWith('.scoutfs-archive') === true) {
+      const ledger = node.links[0]?.name ?? '';
+      if (/\.arc\.(dead|bad\.)/.test(name)) this.troubled.add(ledger);
+      if (name.startsWith(UPLOAD) && value !== null) this.pendingUploads.set(name, node.ino);
+      return;
+    }
+    const record = RECORD.exec(name);
+    const container = REFERENCE.exec(name)?.[1];
+    const file = nameOf(site.history.of(node));
+    if (record === null && container === undefined) {
+      const isAllowed = GATEWAY.includes(name) ? this.requested.has(node.uid)
+        : MARKS.includes(name) && (value === null || this.isExcused(node));
+      if (!isAllowed) site.violate('ctime', `changed ${name} of ${file} to ${String(value)}`);
+      return;
+    }
+    if (container !== undefined) {
+      if (node.xattrs.has(`scoutfs.hide.arc.${node.dataVersion}`)) this.copiedTwice.add(node.uid);
+      // Its writer was so slow that the keeper may take the container for abandoned.
+      const ageMs = (site.clock.now().sec + 1) * 1000 - Number(BigInt(container) >> 20n);
+      if (ageMs >= TUNING.abandonMs) this.troubled.add(container);
+    }
+    if (value === null || record === null) return;
+    if (node.xattrs.has(name)) site.violate('progress', `replaced ${name} of ${file}`);
+    if (record[2] === undefined) return;
+    site.count('recopies');
+    if (!this.isExcused(node)) site.violate('ctime', `copied ${file} again for no reason`);
+    this.recopied.add(node.uid);
   }
 
-  private isState(node: SimNode): boolean {
-    return this.cluster.pathsOf(node.ino)[0]?.startsWith('.scoutfs-archive') ?? false;
-  }
-
-  private noteRecord(value: Buffer): void {
-    const { sec } = this.cluster.clock.now();
-    for (const segment of (JSON.parse(value.toString()) as StoredRecord).segments) {
-      const id = String(segment[2]);
-      if ((sec + 1) * 1000 - Number(BigInt(id) >> 20n) < this.rules.abandonMs) continue;
-      this.overdue.add(id);
-      this.troubled.add(id);
+  /** A release must have seen one copy, and must have noticed each that is missing. */
+  private checkEvidence(entry: Entry, blocks: Blocks, copies: readonly string[], by: Process):
+  void {
+    const { site, site: { stored } } = this;
+    const fromMs = site.recently(by, JUST_NOW_MS);
+    const isThere = (name: string): boolean =>
+      stored.wasSent(name, blocks, (o) => o.isConfirmed && !o.isDeleted && o.lostMs >= fromMs);
+    const wasDown = (name: string): boolean => {
+      const outage = site.outages.get(name);
+      return outage !== undefined && outage.fromMs < fromMs && outage.untilMs > site.nowMs;
+    };
+    if (![...site.targets.keys()].some((name) => isThere(name) && !wasDown(name))) {
+      site.violate('release', `released ${nameOf(entry)}, but no reachable target has its copy`);
+    }
+    for (const name of copies) {
+      if (isThere(name) || (site.outages.get(name)?.untilMs ?? -Infinity) > fromMs - BACKOFF_MS) {
+        continue;
+      }
+      site.violate('release', `released ${nameOf(entry)}, whose copy on ${name} is missing`);
     }
   }
 
-  private ledgerFact(node: SimNode, name: string, value: Buffer | null): void {
-    if (name === 'scoutfs.hide.arc.dead') this.troubled.add(node.links[0]?.name ?? '');
-    const [, fact, id = ''] = FACT.exec(name) ?? [];
-    if (fact === 'put' && value !== null) this.pendingUploads.add({ ino: node.ino, name, id });
-    const object = this.objects.get(id);
-    if (object === undefined) return;
-    if (fact === 'copy' && value !== null) object.recordedMs ??= this.nowMs;
-    if (fact === 'bad') {
-      this.troubled.add(object.container);
-      this.pendingBad.add({ object, ino: node.ino, name });
-      if (value === null) object.badMs = null;
-    }
-  }
-
-  private noteNeeds(): void {
-    const nodes = this.cluster.committedNodes();
-    for (const container of this.needed) this.lastNeededMs.set(container, this.nowMs);
-    this.needed = new Set();
-    for (const node of nodes.values()) {
-      if (node.dataVersion === 0n) continue;
-      for (const container of containersOf(node)) {
-        if (!this.overdue.has(container) || countBlocks(node, 'offline') > 0) {
-          this.needed.add(container);
-        }
+  private checkDeletion(object: SentObject, entry: Entry, by: Process): void {
+    const { site, site: { history, stored } } = this;
+    const { name } = object.target;
+    const what = `deleted ${name}:${object.key}, which has`;
+    const isLastOn = (blocks: Blocks): boolean =>
+      blocks.length > 0 && stored.has(name, blocks) && !stored.has(name, blocks, object);
+    const archived = this.recovery.lastArchived(entry, name);
+    for (const version of entry.versions) {
+      const { data, fromMs, untilMs } = version;
+      const blocks = writtenBlocks(data);
+      if (!data.archivedOn.has(name) || data.good.length > 1 || !isLastOn(blocks)) continue;
+      const isRuled = history.placements(entry, fromMs).every((r) => r.copies.includes(name));
+      const isElsewhere =
+        site.survivors.some((other) => other !== name && stored.has(other, blocks));
+      if (stored.hasFault([name], blocks)) {
+        // The object may be one that was replaced, and the fault may have hit its replacement.
+        const isRecent = stored.wasSent(name, blocks.slice(0, 1), (o) =>
+          o.lostMs !== Infinity && o.lostMs >= site.recently(by, JUST_NOW_MS));
+        if (untilMs !== Infinity || isElsewhere || isRecent ||
+          stored.hasFault([name], blocks, 'corrupt') ||
+          countBlocks(entry.node as SimNode, 'offline') === 0) continue;
+        site.violate('retention', `${what} the last intact copy of ${nameOf(entry)}`);
+      } else if (untilMs === Infinity && data.rotten.length > 0 && (isRuled || !isElsewhere)) {
+        site.violate('rot', `${what} the copy of ${nameOf(entry)} from before its corruption`);
+      } else if (untilMs === Infinity && !isElsewhere &&
+        countBlocks(entry.node as SimNode, 'offline') > 0) {
+        site.violate('retention', `${what} the only copy of the released file ${nameOf(entry)}`);
+      } else if (isRuled && untilMs > site.nowMs - site.keepMs) {
+        site.violate('retention', `${what} ${nameOf(entry)} as it was ${
+          Math.max(0, site.nowMs - untilMs)} ms ago`);
+      } else if (version === archived && !since(entry.versions, untilMs).some((later) =>
+        later.data.good.some((each) => stored.wasSent(name, each)))) {
+        site.violate('retention', `${what} the last archived version of ${nameOf(entry)}`);
       }
     }
-    for (const upload of this.pendingUploads) {
-      if (nodes.get(upload.ino)?.xattrs.has(upload.name) !== true) continue;
-      this.durableUploads.add(upload.id);
-      this.pendingUploads.delete(upload);
-    }
-    // A crash can lose a mark, so it counts from its commit.
-    for (const { object, ino, name } of this.pendingBad) {
-      if (nodes.get(ino)?.xattrs.has(name) === true) object.badMs ??= this.nowMs;
+  }
+
+  private noteCommit(): void {
+    if (this.pendingUploads.size === 0) return;
+    const nodes = this.site.cluster.committedNodes();
+    for (const [name, ino] of this.pendingUploads) {
+      if (nodes.get(ino)?.xattrs.has(name) !== true) continue;
+      this.durableUploads.add(name.slice(UPLOAD.length));
+      this.pendingUploads.delete(name);
     }
   }
 }

@@ -8,6 +8,7 @@ import type {
 import { TargetError } from '../../../host/archiver/targets/target.js';
 import type { MemoryTarget } from '../memory_target.js';
 import type { Oracles } from './oracles.js';
+import type { Process } from './site.js';
 
 export class ProcessTarget implements Target {
   readonly name: string;
@@ -15,13 +16,14 @@ export class ProcessTarget implements Target {
   private isClosed = false;
 
   constructor(private readonly target: MemoryTarget, private readonly oracles: Oracles,
-    private readonly onStep: (op: string) => Promise<void>) {
+    private readonly process: Process,
+    private readonly onStep: (op: string, key: string) => Promise<void>) {
     ({ name: this.name, cold: this.cold } = target);
   }
 
   async put(key: string, data: Chunks, options?: PutOptions): Promise<void> {
     await this.step('put', key);
-    this.oracles.putStarted(this.name, key);
+    this.oracles.putStarted(this.target, key, this.process);
     await this.target.put(key, this.sending(key, data), options);
     await this.step('put done', key);
   }
@@ -34,13 +36,13 @@ export class ProcessTarget implements Target {
       yield chunk;
       await this.step('get chunk', key);
     }
-    if (range === undefined) this.oracles.readBack(this.name, key, Buffer.concat(chunks));
+    if (range === undefined) this.oracles.readBack(this.target, key, Buffer.concat(chunks));
   }
 
   async stat(key: string): Promise<ObjectStat> {
     await this.step('stat', key);
     const stat = await this.target.stat(key);
-    if (this.cold) this.oracles.readBack(this.name, key, stat.size);
+    if (this.cold) this.oracles.readBack(this.target, key, stat.size);
     return stat;
   }
 
@@ -52,7 +54,7 @@ export class ProcessTarget implements Target {
   async delete(key: string): Promise<void> {
     await this.step('delete', key);
     if (this.target.failing === null && !this.target.unmounted) {
-      this.oracles.deleting(this.name, key);
+      this.oracles.deleting(this.target, key, this.process);
     }
     await this.target.delete(key);
     await this.step('delete done', key);
@@ -88,11 +90,11 @@ export class ProcessTarget implements Target {
       yield chunk;
       await this.step('put chunk', key);
     }
-    this.oracles.putDone(this.name, key, Buffer.concat(chunks));
+    this.oracles.putDone(this.target, key, Buffer.concat(chunks), this.process);
   }
 
   private async step(op: string, key: string): Promise<void> {
-    await this.onStep(`target ${op} ${/^[cn]\//.exec(key)?.[0] ?? 'marker'}`);
+    await this.onStep(`target ${op} ${/^[cn]\//.exec(key)?.[0] ?? 'marker'}`, key);
     if (this.isClosed) throw new TargetError('down', this.name, 'closed');
   }
 }

@@ -1,10 +1,12 @@
 /**
  * Series of simulation runs, shared by the test and the command line.
  */
+import { VICTIMS } from './hosts.js';
+import type { Manager } from './manager.js';
+import { loadManager } from './manager.js';
 import type { Mutation } from './mutations.js';
-import { loadManager } from './mutations.js';
-import type { Manager, RunResult } from './world.js';
-import { VICTIMS, simulate } from './world.js';
+import type { RunResult } from './world.js';
+import { simulate } from './world.js';
 
 export class Tally {
   runs = 0;
@@ -12,11 +14,14 @@ export class Tally {
   readonly counts: Record<string, number> = {};
   readonly killedAt = new Set<string>();
 
+  constructor(private readonly onFailure?: (line: string) => void) {}
+
   add(name: string, result: RunResult): void {
     this.runs++;
     const [first] = result.violations;
     if (first !== undefined) {
-      this.failures.push(`${name}: invariant ${first.invariant}: ${first.text}`);
+      this.failures.push(`${name} [${result.faults.join()}]: ${first.check}: ${first.text}`);
+      this.onFailure?.(this.failures.at(-1) ?? '');
     }
     for (const [what, count] of Object.entries(result.counts)) {
       this.counts[what] = (this.counts[what] ?? 0) + count;
@@ -38,13 +43,13 @@ Promise<void> {
   }
 }
 
-/** The first seed in which the oracle of the mutation's own invariant reports a violation. */
+/** The first seed in which the mutation's own check reports a violation. */
 export async function detect(mutation: Mutation, first: number, seeds: number):
 Promise<{ seed: number; text: string } | null> {
-  const manager = await loadManager(mutation);
+  const manager = await loadManager(mutation.edits);
   for (let seed = first; seed < first + seeds; seed++) {
-    const { violations } = await simulate(manager, { seed });
-    const found = violations.find(({ invariant }) => invariant === mutation.invariant);
+    const { violations } = await simulate(manager, { seed, faults: mutation.faults });
+    const found = violations.find(({ check }) => check === mutation.check);
     if (found !== undefined) return { seed, text: found.text };
   }
   return null;

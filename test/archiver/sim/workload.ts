@@ -1,134 +1,157 @@
 /**
- * What users do in the simulation: random file operations on one mount.
+ * What users do in the simulation: random file operations on one mount. Every change is entered in
+ * the history before an agent can see it.
  *
- * The directory decides the rule: `tmp` is never copied, `one` has one copy, `pin` is never
+ * The top directory decides the rule: `tmp` is never copied, `one` has one copy, `pin` is never
  * released, and everything else has all copies.
  */
 import { asScoutfsError } from '../../../host/observe/errors.js';
-import type { SimCluster, SimMount, SimNode } from '../sim_cluster.js';
-import { countBlocks, isFile } from '../sim_cluster.js';
-import type { Oracles } from './oracles.js';
+import type { SimMount } from '../sim_cluster.js';
+import { S_IFREG } from '../sim_cluster.js';
+import { NOTE, linksOf, userFiles } from './history.js';
+import type { Site } from './site.js';
 
-export const DIRECTORIES = ['a', 'a/b', 'c', 'one', 'pin', 'tmp'];
-const PLACES = ['a', 'a', 'a', 'a/b', 'a/b', 'c', 'c', 'one', 'pin', 'tmp'];
+export const FLAGS = 'scoutfs.hide.sam_flags';
+const DIRECTORIES = ['a', 'a/b', 'c', 'one', 'pin', 'tmp'];
+const PLACES = ['a', 'a', 'a', 'a/b', 'a/b', 'c', 'c', 'one', 'one', 'pin', 'tmp'];
 const NAMES = ['f', 'g', 'h\n', '\xff\xfe'];
-const FLAGS = 'scoutfs.hide.sam_flags';
-/** Errors that concurrent users and crashes cause. */
-const EXPECTED = ['ENOENT', 'ESTALE', 'EEXIST', 'ENOSPC', 'ENOTCONN', 'ENOTEMPTY'];
-
-export function userFiles(cluster: SimCluster): { path: string; node: SimNode }[] {
-  return [...cluster.nodes.values()].filter(isFile)
-    .map((node) => ({ path: cluster.pathsOf(node.ino)[0] ?? '.', node }))
-    .filter(({ path }) => !path.startsWith('.'));
-}
-
-export function isOpenInAgent(cluster: SimCluster, ino: bigint): boolean {
-  return [...cluster.mounts].some((mount) => mount.isUp && [...mount.processes].some((process) =>
-    [...process.openInodes].some((open) => open.ino === ino)));
-}
+/** Errors that concurrent users and crashes cause. The oracles judge EIO when an agent sends it. */
+const EXPECTED = ['ENOENT', 'ESTALE', 'EEXIST', 'ENOSPC', 'ENOTCONN', 'ENOTEMPTY', 'EIO'];
+/** Shorter contents would not be unique. */
+const BYTES_MIN = 12;
 
 export class Workload {
   /** Operations that have not returned, because they wait for offline data. */
   blocked = 0;
+  /** The uids of the files with a stage request. */
+  readonly requested = new Set<number>();
   private fills = 0;
 
-  constructor(private readonly cluster: SimCluster, private readonly oracles: Oracles,
-    private readonly below: (n: number) => number) {}
+  constructor(private readonly site: Site) {}
 
-  /** Starts one operation. */
-  start(mount: SimMount): void {
-    this.track(this.operate(mount));
+  /** Creates those of the workload's directories that do not exist. */
+  makeDirectories(): void {
+    const { history, mounts: [mount] } = this.site;
+    for (const path of DIRECTORIES) {
+      if (mount !== undefined && !mount.lookup(path)) mount.mkdir(path).uid = history.newUid();
+    }
+    this.observe();
   }
 
-  startRead(mount: SimMount, path: string): void {
-    this.track(mount.read(path));
+  /** Starts one operation. */
+  start(): void {
+    this.track(this.operate(this.site.pick(this.site.mounts)));
+  }
+
+  startRead(path: string): void {
+    this.track(this.site.pick(this.site.mounts).read(path));
+  }
+
+  /** Brings files under another rule without changing their inodes. */
+  swapDirectories(a: string, b: string): void {
+    const mount = this.site.pick(this.site.mounts);
+    this.site.trace(`user swaps ${a} and ${b}`);
+    if (!mount.lookup(a) || !mount.lookup(b)) return;
+    for (const [from, to] of [[a, 'x'], [b, a], ['x', b]] as const) {
+      mount.rename(from, to);
+      this.observe();
+    }
+    this.site.count('directory renames');
+  }
+
+  private observe(): void {
+    this.site.history.observe(this.site.cluster);
   }
 
   private track(operation: Promise<unknown>): void {
     this.blocked++;
     void operation.catch((e: unknown) => {
       const { errno, message } = asScoutfsError(e);
-      if (!EXPECTED.includes(errno)) this.oracles.violate(5, `a user got ${errno}: ${message}`);
-    }).finally(() => this.blocked--);
+      if (!EXPECTED.includes(errno)) this.site.violate('read', `a user got ${errno}: ${message}`);
+    }).finally(() => {
+      this.blocked--;
+      this.observe();
+    });
   }
 
   /** Bytes that differ from those of any other call, in every block. */
   private bytes(length: number): Buffer {
     const bytes = Buffer.alloc(length, `${++this.fills};`);
-    for (let at = 0; at + 8 <= length; at += 512) bytes.writeUInt32LE(at, at + 4);
+    for (let at = 0; at + BYTES_MIN <= length; at += 512) bytes.writeUInt32LE(at, at + 8);
     return bytes;
   }
 
-  private pick<T>(items: readonly T[]): T {
-    return items[this.below(items.length)] as T;
-  }
-
   private size(): number {
-    return 1 + this.below(this.pick([100, 5000, 5000, 12_000, 12_000, 50_000]));
+    return BYTES_MIN + this.site.below(this.site.pick([100, 5000, 5000, 12_000, 12_000, 50_000]));
   }
 
   private newPath(): string {
-    return `${this.pick(PLACES)}/${this.pick(NAMES)}`;
+    return `${this.site.pick(PLACES)}/${this.site.pick(NAMES)}`;
   }
 
   private async operate(mount: SimMount): Promise<void> {
-    const files = userFiles(this.cluster);
-    const what = this.below(100);
+    const { site, site: { below } } = this;
+    const files = userFiles(site.cluster);
+    const what = below(100);
     if (files.length < 4 || what < 22) {
       // A burst, so that containers have several members.
-      for (let count = 1 + this.below(4); count > 0; count--) await this.rewrite(mount);
+      for (let count = 1 + below(4); count > 0; count--) await this.rewrite(mount, this.newPath());
       return;
     }
-    const { path, node } = this.pick(files);
-    const offset = this.below(node.size + 1);
-    if (what < 50) await mount.read(path, this.below(2) * offset);
-    else if (what < 58) await mount.write(path, this.bytes(1 + (this.size() >> 2)), offset);
-    else if (what < 61) await mount.truncate(path, this.below(node.size + 20_000));
-    else if (what < 64) mount.growByFallocate(path, node.size + 1 + this.below(9000));
-    else if (what < 68) mount.setXattr(path, 'user.note', this.bytes(10));
-    else if (what < 73) this.request(mount, path);
-    else if (what < 79) this.tamper(mount, path);
-    else this.changeNames(mount, path, what);
+    const { path, node } = site.pick(files);
+    const offset = below(node.size + 1);
+    site.trace(`user operation ${what} on ${JSON.stringify(path)}, uid ${node.uid}`);
+    if (what < 46) await mount.read(path, below(2) * offset);
+    else if (what < 55) await mount.write(path, this.bytes(BYTES_MIN + (this.size() >> 2)), offset);
+    else if (what < 58) await mount.truncate(path, BYTES_MIN + below(node.size + 20_000));
+    else if (what < 61) mount.growByFallocate(path, node.size + 1 + below(9000));
+    else if (what < 64) mount.setXattr(path, NOTE, this.bytes(BYTES_MIN));
+    else if (what < 67) this.changeOwner(mount, path);
+    else if (what < 71) this.request(mount, path);
+    else if (what < 79) await this.saveByRename(mount, path);
+    else if (what < 87) mount.unlink(path);
+    else if (what < 94) mount.rename(path, this.newPath());
+    else if (what < 97) mount.link(path, this.newPath());
+    else this.swapDirectories(site.pick(['c', 'one', 'a/b']), site.pick(['tmp', 'pin']));
   }
 
-  private async rewrite(mount: SimMount): Promise<void> {
-    const path = this.newPath();
-    if (mount.lookup(path) !== undefined) await mount.truncate(path, 0);
+  private async rewrite(mount: SimMount, path: string): Promise<void> {
+    const { site, site: { below } } = this;
+    if (mount.lookup(path) === undefined) mount.create(path).uid = site.history.newUid();
+    else await mount.truncate(path, 0);
+    site.trace(`user writes ${JSON.stringify(path)}, uid ${mount.find(path).uid}`);
     await mount.write(path, this.bytes(this.size()));
     // A hole of more than a segment.
-    if (this.below(8) === 0) await mount.write(path, this.bytes(3000), 60_000 + this.below(30_000));
+    if (below(8) === 0) await mount.write(path, this.bytes(3000), 60_000 + below(30_000));
+    this.observe();
   }
 
-  private changeNames(mount: SimMount, path: string, what: number): void {
-    this.oracles.noteNames();
-    if (what < 88) {
-      mount.unlink(path);
-    } else if (what < 95) {
-      mount.rename(path, this.newPath());
-    } else if (what < 98) {
-      mount.link(path, this.newPath());
-    } else {
-      // Brings files under another rule without changing their inodes.
-      const [a, b] = [this.pick(['c', 'one']), this.pick(['tmp', 'pin'])];
-      for (const [from, to] of [[a, 'x'], [b, a], ['x', b]] as const) mount.rename(from, to);
-    }
+  /** As an editor does it. Sometimes the temporary name lasts long enough to be catalogued. */
+  private async saveByRename(mount: SimMount, path: string): Promise<void> {
+    const { site, site: { history, below } } = this;
+    const temporary = `${path}~`;
+    await this.rewrite(mount, temporary);
+    if (below(3) === 0) await site.clock.sleep(below(8000));
+    const [old, saved] = [mount.find(path), mount.find(temporary)];
+    mount.rename(temporary, path);
+    this.observe();
+    if (old.links.length > 0) return;
+    history.of(old).savedAs = { entry: history.of(saved), atMs: site.nowMs,
+      link: linksOf(site.cluster, saved).at(-1) ?? '' };
+    site.count('saves by rename');
+  }
+
+  private changeOwner(mount: SimMount, path: string): void {
+    const node = mount.dirty(mount.find(path).ino);
+    node.gid = ++this.fills;
+    node.mode = S_IFREG | this.site.below(0o1000);
+    node.ctimeNs = mount.cluster.nowNs();
   }
 
   /** RestoreObject of the S3 gateway. Bit 8 is one that the agent must keep. */
   private request(mount: SimMount, path: string): void {
     const node = mount.find(path);
-    this.oracles.requested.add(node.ino);
+    this.requested.add(node.uid);
     mount.setXattr(path, FLAGS, String(Number(node.xattrs.get(FLAGS) ?? 8) | 1));
-  }
-
-  /** STAGE by the file's owner changes bytes and keeps the version. */
-  private tamper(mount: SimMount, path: string): void {
-    const { ino, blocks, size } = mount.find(path);
-    const nr = this.pick([...blocks.keys()]) as number | undefined;
-    // Between an agent's checksum and its release, nothing could detect it.
-    if (nr === undefined || (nr + 1) * 4096 > size || isOpenInAgent(this.cluster, ino) ||
-      countBlocks(mount.find(path), 'offline') > 0) return;
-    this.oracles.tampered.add(ino);
-    mount.dirty(ino).blocks.set(nr, { bytes: this.bytes(4096), state: 'online' });
   }
 }

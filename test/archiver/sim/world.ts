@@ -1,47 +1,52 @@
 /**
- * One seeded run of the archive manager: two mounts with an agent and users on each, and three
- * targets.
+ * One seeded run of the archive manager: two hosts with an agent and users on each, and two or
+ * three targets.
  *
- *   chaos    users work while agents, daemons and targets are killed, stalled and corrupted
- *   calm     faults stop; every file must get its copies, and every blocked user must continue
+ *   chaos    users and the administrator work, faults happen, and rebuilds are tried on the side
+ *   calm     faults stop; every file must be readable or reported, get its copies, and be
+ *            recoverable from each target alone
+ *   chaos and calm again, now with everything promised and with the loss of the volume
+ *   moved    directories are renamed; their files must get the copies of the new rule in time
  *   idle     files are released, read, verified and healed; no ctime may change
  *   empty    all files are deleted; all containers must go
  *
- * Only one target of a run ever returns wrong bytes, so one copy of a released file is intact.
+ * Half of the seeds end before `idle`, and three of four before `empty`.
+ *
+ * Faults can destroy every copy of a file. `limits.ts` lists what the oracles accept.
  */
-import type * as Agent from '../../../host/archiver/agent/agent.js';
-import type * as Contexts from '../../../host/archiver/context.js';
-import type * as Setup from '../../../host/archiver/setup.js';
-import type * as Tasks from '../../../host/archiver/tasks.js';
-import { randomFrom } from '../../../host/env/random.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
-import { makeLog } from '../../../host/observe/log.js';
-import { seeded } from '../../lib/core.js';
-import { SimClock } from '../../lib/simclock.js';
-import { MemoryTarget } from '../memory_target.js';
-import type { SimMount } from '../sim_cluster.js';
-import { SimCluster, contentsOf, countBlocks } from '../sim_cluster.js';
-import type { SimVolume } from '../sim_volume.js';
-import type { Violation } from './oracles.js';
+import type { SimMount, SimNode } from '../sim_cluster.js';
+import { countBlocks } from '../sim_cluster.js';
+import { Administrator } from './administrator.js';
+import { Commands } from './commands.js';
+import type { Fault } from './faults.js';
+import { FAULTS, Faults } from './faults.js';
+import type { Entry } from './history.js';
+import { blocksOf, dataOf, includes, nameOf, userFiles } from './history.js';
+import type { OnlyFault } from './hosts.js';
+import { Hosts } from './hosts.js';
+import { mayBeUnreadable } from './limits.js';
+import type { Manager } from './manager.js';
 import { Oracles } from './oracles.js';
-import { ProcessTarget } from './process_target.js';
-import { DIRECTORIES, Workload, isOpenInAgent, userFiles } from './workload.js';
-
-/** The code under test; a mutation is another instance of it. */
-export type Manager = typeof Agent & typeof Contexts & typeof Setup & typeof Tasks;
-
-export const VICTIMS = ['agent', 'daemon', 'target'] as const;
-export type Victim = (typeof VICTIMS)[number];
+import { Recovery } from './recovery.js';
+import type { Violation } from './site.js';
+import { Site, TUNING } from './site.js';
+import { FLAGS, Workload } from './workload.js';
 
 export interface RunOptions {
   seed: number;
-  /** Instead of random faults: a short run with this one, at a step that changes something. */
-  only?: { step: number; victim: Victim };
-  trace?: (line: string) => void;
+  /** Instead of the subset that the seed chooses. */
+  faults?: readonly Fault[] | undefined;
+  /** Violations that do not count, so that a known bug does not hide others. */
+  ignore?: RegExp | undefined;
+  /** A short run without random faults. */
+  only?: OnlyFault;
+  trace?: ((line: string) => void) | undefined;
 }
 
 export interface RunResult {
   violations: Violation[];
+  faults: readonly Fault[];
   /** how often things happened */
   counts: Record<string, number>;
   /** the kinds of steps at which something was killed */
@@ -49,322 +54,164 @@ export interface RunResult {
   steps: number;
 }
 
-const TUNING = {
-  containerBytes: 40_000, segmentBytes: 16_384, smallBytes: 6000, batchFiles: 6, fileParallel: 3,
-  waiterBusyPollMs: 250, waiterIdlePollMs: 1000, pollMs: 1000, heartbeatMs: 4000,
-  catalogueMs: 20_000, retryMs: 40_000, rescanMs: 100_000, abandonMs: 60_000, thawPollMs: 4000,
-  coldKeepMs: 30_000,
-};
-const CHAOS_MS = 100_000;
+const CHAOS_MS = [35_000, 80_000] as const;
 const SHORT_CHAOS_MS = 25_000;
-const PHASE_LIMIT_MS = 900_000;
+const PHASE_LIMIT_MS = 500_000;
+/** What copying may take after `after` when nothing fails. The weekly rescan takes longer. */
+const COPY_LIMIT_MS = 35_000;
+const VERIFY_ONLINE_SEC = 60;
 const FOREIGN_KEY = 'c/1000.abcd.tar';
 const RECORD_OR_FAILED = /hide\.(arc\.\d|srch\.arc\.failed)/;
-const CHANGING_STEP = new RegExp('^(setx|removex|touch|release|stage|move|write|truncate|create|'
-  + 'unlink|sync|target (put|get|delete|abort|thaw).* [cn]/)');
-
-interface Process {
-  volume: SimVolume;
-  stoppedUntilMs: number;
-}
+const STATE_FAULTS: readonly Fault[] = ['xattrs', 'ledgers', 'state', 'clock', 'rebuild', 'adopt',
+  'forget', 'wipe'];
 
 class World {
-  readonly result: RunResult = { violations: [], counts: {}, killedAt: new Set(), steps: 0 };
-  private readonly clock = new SimClock();
-  private readonly cluster = new SimCluster(this.clock);
-  private readonly below: (n: number) => number;
-  private readonly targets: MemoryTarget[];
-  /** the target that can return wrong bytes */
-  private readonly flaky: MemoryTarget;
-  private readonly oracles: Oracles;
+  private readonly site: Site;
   private readonly workload: Workload;
-  private readonly mounts: SimMount[];
-  private readonly knowsSpare = new WeakSet<SimVolume>();
-  private readonly settings: { after: number; stay: number; idle: string; keep: number };
-  private hasSpare = false;
-  private hasFaults = false;
-  private isOver = false;
+  private readonly commands: Commands;
+  private readonly recovery: Recovery;
+  private readonly oracles: Oracles;
+  private readonly faults: Faults;
+  private readonly hosts: Hosts;
+  private readonly admin: Administrator;
+  private readonly enabled: readonly Fault[];
 
-  constructor(private readonly manager: Manager, private readonly options: RunOptions) {
-    const below = this.below = seeded(Math.imul(options.seed + 1, 0x9e3779b1));
-    const pick = <T>(...items: T[]): T => items[below(items.length)] as T;
+  constructor(manager: Manager, private readonly options: RunOptions) {
+    const site = this.site = new Site(manager, options.seed, options.trace, options.ignore);
     const isShort = options.only !== undefined;
-    this.settings = isShort ? { after: 0, stay: 0, idle: '2s', keep: 4 } : {
-      after: pick(0, 0, 4), stay: pick(0, 6), idle: pick('0s', '8s', '20s', 'never'),
-      keep: pick(0, 20, 60),
+    const parallel = 1 + options.seed % 3;
+    const verifyOnline = options.seed % 2 === 0 ? `${VERIFY_ONLINE_SEC}s` : 'never';
+    site.settings = isShort ? { after: 0, stay: 0, idle: '2s', keep: 4, parallel, verifyOnline } : {
+      after: site.pick([0, 0, 4]), stay: site.pick([0, 6]), keep: site.pick([0, 20, 20, 60]),
+      idle: site.pick(['0s', '8s', '20s', 'never']), parallel, verifyOnline,
     };
-    this.targets = [new MemoryTarget('near'), new MemoryTarget('far', !isShort && below(4) === 0),
-      new MemoryTarget('spare')];
-    for (const target of this.targets) target.chunkBytes = 7000;
-    this.flaky = this.target('near');
-    this.cluster.capacityBytes = pick(110, 160, 1000) * 4096;
-    this.oracles = new Oracles(this.cluster, this.targets, {
-      keepMs: this.settings.keep * 1000, abandonMs: TUNING.abandonMs,
-      required: (paths, by) => this.required(paths, this.knowsSpare.has(by), true),
-    });
-    this.workload = new Workload(this.cluster, this.oracles, below);
-    this.mounts = [this.cluster.mount(), this.cluster.mount()];
+    // Few kinds in one run, because some faults hide the consequences of others.
+    const chosen = FAULTS.filter(() => site.below(4) === 0);
+    this.enabled = isShort ? [] : options.faults ?? chosen;
+    const both = [site.addTarget('near'), site.addTarget('far', !isShort && site.below(4) === 0)];
+    site.history.layout = { targets: both, one: ['far'], pin: both, rest: both };
+    site.cluster.capacityBytes = site.pick([110, 160, 1000]) * 4096;
+    this.workload = new Workload(site);
+    this.commands = new Commands(site, () => this.hosts.commandEffects());
+    this.recovery = new Recovery(site, this.commands);
+    this.oracles = new Oracles(site, this.recovery, this.workload.requested);
+    this.faults = new Faults(site, this.commands, this.workload);
+    this.hosts = new Hosts(site, this.oracles, this.faults, options.only);
+    this.admin = new Administrator(site, this.commands, this.recovery, this.hosts, this.workload);
   }
 
-  async run(): Promise<void> {
-    const { clock, oracles, mounts } = this;
-    for (const path of DIRECTORIES) mounts[0]?.mkdir(path);
-    oracles.archiveId = await clock.until(
-      this.manager.initArchive(this.effects(this.spawn(0)), this.policy()));
-    this.flaky.objects.set(FOREIGN_KEY, { bytes: Buffer.from('not ours'), state: 'warm' });
-    this.hasFaults = true;
-    for (const nr of [0, 1]) this.startAgent(nr);
-    await this.chaos();
-    this.hasFaults = false;
-    for (const phase of ['calm', 'idle', 'empty'] as const) {
-      if (oracles.violations.length === 0) await this[phase]();
+  async run(): Promise<RunResult> {
+    const { site, hosts } = this;
+    site.trace(`faults: ${this.enabled.join()}; ${JSON.stringify(site.settings)}`);
+    this.oracles.attach();
+    this.workload.makeDirectories();
+    await site.clock.until(
+      site.manager.initArchive(hosts.commandEffects(), site.policy(site.history.layout)));
+    site.cluster.commitAll();
+    site.target('near').objects.set(FOREIGN_KEY, { bytes: Buffer.from('foreign'), state: 'warm' });
+    for (const host of [0, 1]) hosts.startAgent(host);
+    const phases = this.options.only !== undefined ? [() => this.chaos(SHORT_CHAOS_MS, [])] : [
+      () => this.chaos(CHAOS_MS[0], this.enabled.filter((fault) => !STATE_FAULTS.includes(fault))),
+      () => this.calm(), () => this.chaos(CHAOS_MS[1], this.enabled),
+    ];
+    phases.push(() => this.calm(), () => this.moved());
+    // The last two phases find little and take a third of the time.
+    if (this.options.seed % 4 < 2) phases.push(() => this.idle());
+    if (this.options.seed % 4 === 1) phases.push(() => this.empty());
+    for (const phase of phases) {
+      if (this.hasFailed) break;
+      await phase().catch((e: unknown) => {
+        site.violate('progress', `a command failed: ${asScoutfsError(e).stack ?? ''}`);
+      });
     }
-    this.isOver = true;
-    await oracles.finish();
-    this.result.violations = oracles.violations;
-    Object.assign(this.result.counts, oracles.seen);
+    const [{ violations, counts }, { killedAt, steps }] = [site, hosts];
+    return { violations, counts, faults: this.enabled, killedAt, steps };
   }
 
-  private target(name: string): MemoryTarget {
-    return this.targets.find((target) => target.name === name) as MemoryTarget;
+  private get hasFailed(): boolean {
+    return this.site.violations.length > 0;
   }
 
-  private count(what: string, by = 1): void {
-    this.result.counts[what] = (this.result.counts[what] ?? 0) + by;
-  }
-
-  private trace(text: string): void {
-    this.options.trace?.(`${(this.clock.monotonicMs() / 1000).toFixed(3)} ${text}`);
-  }
-
-  private policy(): Setup.PolicyFile {
-    const { after, stay, idle, keep } = this.settings;
-    const names = this.hasSpare ? ['near', 'far', 'spare'] : ['near', 'far'];
-    return this.manager.readPolicy(Buffer.from(`targets:
-${names.map((name) => `  ${name}: {folder: /${name}, verify: 80s, parallel: ${
-  1 + this.options.seed % 3}}`).join('\n')}
-rules:
-  - {match: "tmp/**", copies: []}
-  - {match: "one/**", copies: [far]}
-  - {match: "pin/**", copies: [near, far], release: never}
-  - {copies: [${names.join()}]}
-after: ${after}s
-release: {high: 60%, low: 40%, stay: ${stay}s, idle: ${idle}}
-keep: ${keep}s
-`), 'policy');
-  }
-
-  /** The rules of `policy`, evaluated without the manager. */
-  private required(paths: readonly string[], hasSpare: boolean, toRelease: boolean):
-  string[] | null {
-    const tops = paths.map((path) => path.split('/')[0]);
-    const copies = tops.flatMap((top) => (top === 'tmp' ? [] : top === 'one' ? ['far']
-      : top !== 'pin' && hasSpare ? ['near', 'far', 'spare'] : ['near', 'far']));
-    return toRelease && (copies.length === 0 || tops.includes('pin')) ? null : copies;
-  }
-
-  private spawn(nr: number): Process {
-    const process = { volume: (this.mounts[nr] as SimMount).volume(), stoppedUntilMs: 0 };
-    process.volume.onStep = (op) => this.step(process, op);
-    return process;
-  }
-
-  private effects(process: Process): Contexts.Effects {
-    const { volume } = process;
-    return {
-      volume, clock: this.clock, tuning: TUNING, process: { host: 'sim', pid: 1 },
-      random: randomFrom((length) => Uint8Array.from({ length }, () => this.below(256))),
-      catalogue: { limits: { inodes: 12, removals: 5, smallDirectoryBytes: 4 },
-        baseIntervalMs: 70_000 },
-      log: makeLog('info', (level, text) => {
-        this.trace(`mount ${volume.mount.rid} ${level}: ${text}`);
-        if (/assertion|is not a function|of (undefined|null)|malformed/.test(text)) {
-          this.oracles.violate(5, `the agent logged: ${text}`);
-        }
-        for (const word of ['new copy', 'cold storage', 'bad copy']) {
-          if (text.includes(word)) this.count(word);
-        }
-      }),
-      openTarget: ({ name }) => {
-        if (name === 'spare') this.knowsSpare.add(volume);
-        return new ProcessTarget(this.target(name), this.oracles, async (op) => {
-          if (!volume.isKilled) await this.step(process, op, this.target(name));
-          if (volume.isKilled) await new Promise(() => undefined);
-        });
-      },
-    };
-  }
-
-  /** Runs an agent, and starts another one after it is killed, as a service manager does. */
-  private startAgent(nr: number): void {
-    const { clock, manager } = this;
-    const process = this.spawn(nr);
-    let hasEnded = false;
-    manager.runAgent(this.effects(process), new manager.Stop(clock)).catch((e: unknown) => {
-      if (process.volume.mount.isUp) this.oracles.violate(5, `an agent ended: ${String(e)}`);
-    }).finally(() => { hasEnded = true; });
-    const watch = (): void => {
-      if (!hasEnded && !process.volume.isKilled) {
-        clock.after(2000, watch);
-        return;
-      }
-      process.volume.kill();
-      // Sometimes for long enough that the other agent takes over.
-      clock.after(this.hasFaults && this.below(4) === 0 ? 40_000 : 500,
-        () => { this.startAgent(nr); });
-    };
-    watch();
-  }
-
-  /** A third agent for all shares, as from cron. */
-  private async runOnce(): Promise<void> {
-    const process = this.spawn(this.below(2));
-    try {
-      await using ctx = await this.manager.Context.open(this.effects(process));
-      await this.manager.runOnce(ctx);
-      this.count('once');
-    } catch (e) {
-      this.trace(`once: ${asScoutfsError(e).message}`);
-    }
-    process.volume.kill();
-  }
-
-  private async changePolicy(): Promise<void> {
-    if (this.hasSpare) return;
-    this.hasSpare = true;
-    // The administrator tries again until it works.
-    for (let isStored = false; !isStored;) {
-      const process = this.spawn(0);
-      process.volume.onStep = null;
-      const file = this.policy();
-      try {
-        await using ctx = await this.manager.Context.open(
-          { ...this.effects(process), openTarget: ({ name }) => this.target(name) });
-        await this.manager.storePolicy(ctx, file.text, file.policy.targets.slice(2));
-        isStored = true;
-      } catch {
-        await this.clock.sleep(5000);
-      }
-      process.volume.kill();
-    }
-    this.count('policy changes');
-  }
-
-  private step(process: Process, op: string, target?: MemoryTarget): Promise<void> | undefined {
-    const { clock, below } = this;
-    const isChange = CHANGING_STEP.test(op) && !op.includes('arc.agent.');
-    if (isChange) this.trace(`mount ${process.volume.mount.rid} ${op} ${target?.name ?? ''}`);
-    if (this.isOver) process.volume.kill();
-    const { only } = this.options;
-    if (this.hasFaults && isChange && ++this.result.steps === only?.step) {
-      this.kill(only.victim, process, op, target);
-    } else if (this.hasFaults && only === undefined && below(isChange ? 150 : 8000) === 0) {
-      const victim = VICTIMS[below(5)];
-      if (victim !== undefined) this.kill(victim, process, op, target);
-      else this.stall(process);
-    }
-    const stalledMs = process.stoppedUntilMs - clock.monotonicMs();
-    if (stalledMs > 0) return clock.sleep(stalledMs);
-    return below(isChange ? 3 : 40) === 0 ? clock.sleep(below(40)) : undefined;
-  }
-
-  /** SIGSTOP, sometimes for longer than a takeover or than `abandonMs`. */
-  private stall(process: Process): void {
-    this.count('stalls');
-    const stallMs = this.below(this.below(3) === 0 ? 100_000 : 8000);
-    process.stoppedUntilMs = this.clock.monotonicMs() + stallMs;
-    this.trace(`stall on mount ${process.volume.mount.rid} until ${process.stoppedUntilMs}`);
-  }
-
-  private kill(victim: Victim, process: Process, op: string, target?: MemoryTarget): void {
-    this.trace(`kill ${victim} of mount ${process.volume.mount.rid} at ${op}`);
-    this.count(`killed ${victim}`);
-    this.result.killedAt.add(`${victim} at ${op.replace(/[.:](near|far|spare|\d).*/, '')}`);
-    if (victim === 'agent') process.volume.kill();
-    else if (victim === 'daemon') this.crash(process.volume.mount);
-    else this.disturb(target ?? this.targets[this.below(3)] as MemoryTarget, this.below(3));
-  }
-
-  private crash(mount: SimMount): void {
-    if (!mount.isUp) return;
-    const { cluster, oracles } = this;
-    oracles.noteNames();
-    // Half of the time the whole host fails.
-    if (this.below(2) === 0) for (const process of [...mount.processes]) process.kill();
-    mount.crash((ino) => {
-      const before = mount.undo.get(ino);
-      if (!before || countBlocks(before, 'offline') > 0) return false;
-      if (isOpenInAgent(cluster, ino)) return false;
-      oracles.tampered.add(ino);
-      return true;
-    });
-    this.mounts[this.mounts.indexOf(mount)] = cluster.mount();
-  }
-
-  private disturb(target: MemoryTarget, how: number): void {
-    this.trace(`disturb ${target.name} ${how}`);
-    if (how === 0) target.failing = 'down';
-    else if (how === 1) target.unmounted = true;
-    else if (how === 2) target.capacityBytes = 0;
-    else if (how === 3) target.corruptPuts = true;
-    else target.corruptGets = true;
-    this.clock.after(1000 + this.below(20_000), () => {
-      Object.assign(target, { failing: null, unmounted: false, capacityBytes: Infinity,
-        corruptPuts: false, corruptGets: false });
-    });
-  }
-
-  /** Corrupts or removes a container, preferably one with a released file, and may read that. */
-  private rot(): void {
-    const sent = [...this.oracles.objects.values()].filter((o) => !o.isDeleted);
-    const victims = sent.filter((o) => o.target === this.flaky.name &&
-      this.flaky.objects.has(o.key) && o.recordedMs !== null);
-    const released = userFiles(this.cluster).filter(({ node }) => countBlocks(node, 'offline') > 0);
-    const file = released[this.below(released.length + 1)];
-    const victim = file === undefined ? victims[this.below(victims.length)]
-      : victims.findLast((o) => o.members.some((member) => member.ino === file.node.ino));
-    if (victim === undefined || this.flaky.unmounted) return;
-    this.trace(`rot ${victim.key}`);
-    if (file !== undefined && this.below(3) > 0) {
-      this.workload.startRead(this.mounts[this.below(2)] as SimMount, file.path);
-    }
-    if (this.below(4) === 0) {
-      this.flaky.objects.delete(victim.key);
-      return;
-    }
-    for (const { data } of victim.members.filter(() => this.below(4) > 0)) {
-      this.flaky.corrupt(victim.key, data.byteOffset - victim.bytes.byteOffset);
-    }
-  }
-
-  private async chaos(): Promise<void> {
-    const { clock, below } = this;
+  private async chaos(ms: number, enabled: readonly Fault[]): Promise<void> {
+    const { site, site: { below }, faults } = this;
     const isRandom = this.options.only === undefined;
-    const endMs = clock.monotonicMs() + (isRandom ? CHAOS_MS : SHORT_CHAOS_MS);
-    while (clock.monotonicMs() < endMs && this.oracles.violations.length === 0) {
-      this.workload.start(this.mounts[below(2)] as SimMount);
-      const event = below(isRandom ? 120 : 25);
-      if (event < 4 || event > 113) this.rot();
-      else if (event < 6) this.oracles.checkCatalogue();
-      else if (isRandom && event < 9) this.disturb(this.flaky, 3 + below(2));
-      else if (isRandom && event < 11) void this.runOnce();
-      else if (isRandom && event === 11) void this.changePolicy();
+    site.trace('phase: chaos');
+    this.hosts.hasFaults = true;
+    const endMs = site.nowMs + ms;
+    while (site.nowMs < endMs && !this.hasFailed) {
+      this.workload.start();
+      await site.clock.advance(0);
+      const event = below(isRandom ? 100 : 25);
+      const any = site.target(site.pick(site.survivors));
+      if (event < 4) faults.spoilObject('near', below(4) === 0);
+      else if (isRandom && event < 6) faults.disturb(site.target('near'), 3 + below(2));
+      else if (isRandom && event < 8) faults.disturb(any, below(3));
+      else if (isRandom && event < 10) void this.hosts.runOnce();
+      for (const fault of enabled) await this.inject(fault);
       await this.pass(below(below(4) === 0 ? 6000 : 1200));
+      await this.maybeDrill();
     }
+    this.hosts.hasFaults = false;
+  }
+
+  /** Called for each user operation, of which a phase has about 60. */
+  private async inject(fault: Fault): Promise<void> {
+    const { site, faults, admin } = this;
+    const oneIn = { objects: 8, parts: 20, wipe: 40, rot: 7, xattrs: 15, ledgers: 25, state: 30,
+      clock: 18, policy: 25, forget: 40, rebuild: 40, adopt: 15 }[fault];
+    if (site.below(oneIn) !== 0) return;
+    if (STATE_FAULTS.includes(fault)) this.oracles.isStateFaulty = true;
+    const target = site.pick(site.survivors);
+    await {
+      objects: () => { faults.spoilObject(target, site.below(3) > 0); },
+      parts: () => { faults.spoilPart(target); },
+      wipe: () => {
+        if (admin.isBusy || site.survivors.length < 2) return;
+        const keepsMarker = site.below(3) === 0;
+        faults.wipe(target, keepsMarker);
+        if (!keepsMarker) admin.replace(target, site.below(40_000));
+      },
+      rot: () => (site.below(5) > 0 ? faults.rot() : admin.resolveConflicts(1)),
+      xattrs: () => { faults.loseXattrs(); },
+      ledgers: () => { faults.loseLedgers(); },
+      state: () => { faults.loseStateFile(); },
+      clock: () => { faults.jumpClock(); },
+      policy: () => { admin.changePolicy(); },
+      forget: () => { if (!admin.isBusy) admin.replace(target); },
+      rebuild: () => admin.rebuild(),
+      adopt: () => admin.dumpOrAdopt(),
+    }[fault]();
+  }
+
+  /** A rebuild is expensive, so it prefers a target that has made a promise during an outage. */
+  private async maybeDrill(): Promise<void> {
+    const { site, site: { below, survivors } } = this;
+    const suspect = survivors.find((name) => this.recovery.untested.has(name) &&
+      (site.outages.get(name)?.untilMs ?? 0) > site.nowMs);
+    if (suspect === undefined ? below(9) > 0 : below(2) > 0) return;
+    const targets = suspect === undefined && below(4) === 0 ? survivors
+      : [suspect ?? site.pick(survivors)];
+    const { problems } = await this.recovery.drill(targets);
+    for (const { check, text } of problems) site.violate(check, text);
   }
 
   private async pass(ms: number): Promise<void> {
-    await this.clock.advance(ms);
-    if (this.below(3) === 0) this.target('far').finishThaws();
+    const { site } = this;
+    await site.clock.advance(ms);
+    if (site.below(3) === 0) site.target('far').finishThaws();
+    await this.admin.proceed();
   }
 
   /** Lets time pass until `missing` has nothing to report. */
-  private async until(missing: () => string | undefined): Promise<void> {
-    const endMs = this.clock.monotonicMs() + PHASE_LIMIT_MS;
-    for (let what = missing(); what !== undefined; what = missing()) {
-      if (this.oracles.violations.length > 0) return;
-      if (this.clock.monotonicMs() > endMs) {
-        this.oracles.violate(5, `no progress: ${what}`);
+  private async until(missing: () => string | undefined | Promise<string | undefined>,
+    check: Violation['check'] = 'progress', limitMs = PHASE_LIMIT_MS): Promise<void> {
+    const { site } = this;
+    const endMs = site.nowMs + limitMs;
+    while (!this.hasFailed) {
+      const what = await missing();
+      if (what === undefined) return;
+      if (site.nowMs > endMs) {
+        site.violate(check, `after ${limitMs / 1000} s without faults, ${what}`);
         return;
       }
       await this.pass(3000);
@@ -372,91 +219,198 @@ keep: ${keep}s
   }
 
   private async calm(): Promise<void> {
-    const { cluster, oracles } = this;
+    const { site, site: { stored, hostClocks }, admin, commands } = this;
+    site.trace('phase: calm');
     // Files that are never released could otherwise keep a reader waiting for space indefinitely.
-    cluster.capacityBytes = 2 ** 30;
+    const { capacityBytes } = site.cluster;
+    site.cluster.capacityBytes = 2 ** 30;
+    if (hostClocks[0].offsetSec !== hostClocks[1].offsetSec) this.faults.jumpClock();
     await this.until(() => {
+      if (admin.isBusy) return `a command still fails: ${admin.lastError}`;
       if (this.workload.blocked > 0) return `${this.workload.blocked} users are blocked`;
-      for (const { path, node } of userFiles(cluster)) {
-        const flags = Number(node.xattrs.get('scoutfs.hide.sam_flags') ?? 8);
-        if (flags !== 8) return `${path} has the flags ${flags}`;
-        // Only a release notices that bytes have changed under the same version.
-        if (oracles.tampered.has(node.ino)) continue;
-        const holders = oracles.holders(node, [...node.blocks.keys()]);
-        const lacking = this.required(cluster.pathsOf(node.ino), this.hasSpare, false)
-          ?.filter((name) => !holders.includes(name)) ?? [];
-        if (lacking.length > 0) return `${path} (${node.ino}) has no copy on ${lacking.join()}`;
-      }
-      return undefined;
+      const endMs = Math.max(this.hosts.impairedUntilMs,
+        ...site.survivors.map((name) => site.outages.get(name)?.untilMs ?? 0));
+      return endMs >= site.nowMs ? 'a fault continues' : undefined;
     });
-    oracles.checkCatalogue();
+    if (stored.hasFaults) {
+      await this.until(() => commands.verify().then(
+        (isComplete) => (isComplete ? undefined : 'verify cannot reach a copy'),
+        (e: unknown) => `verify fails: ${asScoutfsError(e).message}`));
+      await this.readAll(site.history.files.filter((file) => mayBeUnreadable(site, dataOf(file))));
+    }
+    await this.resolveConflicts();
+    await this.until(() => this.uncopied() ?? this.unserved());
+    await this.settleCatalogue();
+    site.cluster.capacityBytes = capacityBytes;
+  }
+
+  /** Each file reads back as it was written, or `status` names it; it is then deleted. */
+  private async readAll(entries: readonly (Entry & { node: SimNode })[]): Promise<void> {
+    const { site } = this;
+    const failed: Entry[] = [];
+    let unread = entries.length;
+    for (const entry of entries) {
+      const mount = site.pick(site.mounts);
+      mount.read(site.cluster.pathsOf(entry.node.ino)[0] ?? '').then(() => {
+        const { good, rotten } = dataOf(entry);
+        if (includes([...good, ...rotten], blocksOf(entry.node))) return;
+        site.violate('read', `${nameOf(entry)} reads back differently`);
+      }, () => failed.push(entry)).finally(() => unread--);
+    }
+    await this.until(() => (unread > 0 ? `${unread} files cannot be read` : undefined));
+    for (const entry of failed) {
+      const { ino } = entry.node as SimNode;
+      await this.until(async () => {
+        const { failed: { examples } } = await this.commands.status();
+        const isNamed = examples.some((example) => example.ino === ino) ||
+          countBlocks(entry.node as SimNode, 'offline') === 0;
+        return isNamed ? undefined : `status does not name the unreadable file ${nameOf(entry)}`;
+      }, 'report', COPY_LIMIT_MS);
+      site.count('lost files');
+      this.admin.remove(ino);
+    }
+  }
+
+  /** Every file whose bytes have changed on the data device must be reported. */
+  private async resolveConflicts(): Promise<void> {
+    const { site, site: { history }, commands } = this;
+    const corrupt = (): typeof history.files =>
+      history.files.filter((entry) => !includes(dataOf(entry).good, blocksOf(entry.node)));
+    // What counts for a released file is what a reader gets.
+    await this.readAll(corrupt());
+    if (site.settings.verifyOnline === 'never' && corrupt().length > 0) {
+      await commands.verifyOnline(history.files.map(({ node }) => node.ino));
+    }
+    await this.until(async () => {
+      const files = corrupt();
+      const reported = files.length === 0 ? [] : await commands.conflicts();
+      const entry = files.find(({ node }) => !reported.includes(node.ino));
+      return entry && `status does not name the corrupt file ${nameOf(entry)}`;
+    }, 'rot', 3 * VERIFY_ONLINE_SEC * 1000);
+    await this.until(async () => (await this.admin.resolveConflicts(Infinity) ? undefined
+      : `resolve fails: ${this.admin.lastError}`), 'rot');
+    await this.readAll(corrupt());
+    const [left] = corrupt();
+    if (left !== undefined) site.violate('rot', `${nameOf(left)} is corrupt after resolve`);
+  }
+
+  /** A file that lacks an intact copy on a target of its rule. */
+  private uncopied(): string | undefined {
+    const { history, stored } = this.site;
+    for (const entry of history.files) {
+      const lacking = history.placement(entry).copies
+        .filter((name) => !dataOf(entry).good.some((blocks) => stored.has(name, blocks)));
+      if (lacking.length > 0) return `${nameOf(entry)} has no copy on ${lacking.join()}`;
+    }
+    return undefined;
+  }
+
+  private unserved(): string | undefined {
+    // Bit 2 stays after a request that failed because no copy was intact.
+    const entry = this.site.history.files
+      .find(({ node }) => (Number(node.xattrs.get(FLAGS) ?? 8) & ~2) !== 8);
+    return entry && `${nameOf(entry)} has the flags ${String(entry.node.xattrs.get(FLAGS))}`;
+  }
+
+  /** Waits for `ls` and the catalogue. From then on every target owes all files of its rules. */
+  private async settleCatalogue(): Promise<void> {
+    const { site, site: { history, stored }, commands } = this;
+    await this.until(async () => {
+      const files = history.files.filter(({ node }) => blocksOf(node).length > 0);
+      const rows = await commands.ls(files.map(({ node }) => node.ino));
+      const entry = files.find((each, i) =>
+        history.placement(each).copies.some((name) => rows[i]?.includes(name) !== true));
+      return entry && `ls does not show ${nameOf(entry)} as copied`;
+    });
+    site.cluster.commitAll();
+    const seq = site.cluster.committedSeq;
+    await this.until(async () => ((await commands.catalogue()).coveredSeq < seq
+      ? 'status shows no new catalogue part' : undefined));
+    if (this.hasFailed) return;
+    // The keeper fills the targets that have missed a part within its next interval.
+    if (stored.hasFaults || site.outages.size > 0) await this.pass(TUNING.catalogueMs + 5000);
+    stored.forgetFaults();
+    this.recovery.noteSettled();
+    for (const name of site.survivors) {
+      const { result, problems } = await this.recovery.drill([name]);
+      for (const { check, text } of problems) site.violate(check, text);
+      const hasAll = history.files.every((entry) => history.placement(entry).copies.includes(name));
+      if (hasAll && result?.status !== 0) site.violate('report', `rebuild from ${name} fails`);
+    }
+  }
+
+  private async moved(): Promise<void> {
+    const { site } = this;
+    site.trace('phase: moved');
+    site.cluster.capacityBytes = 2 ** 30;
+    this.workload.swapDirectories(site.pick(['tmp', 'one']), site.pick(['c', 'a/b']));
+    site.cluster.commitAll();
+    const { uncopied, targets } = await this.commands.status();
+    const lacking = this.uncopied();
+    const isQuiet = uncopied.files === 0 && targets.every((target) => target.missingCopies === 0);
+    if (lacking !== undefined && isQuiet) {
+      site.violate('placement', `status shows nothing to copy after a rename, but ${lacking}`);
+    }
+    // A copy from a cold target waits for its restore.
+    if (site.target('far').cold) await this.until(() => this.uncopied());
+    const limitMs = site.settings.after * 1000 + COPY_LIMIT_MS;
+    await this.until(() => this.uncopied(), 'placement', limitMs);
   }
 
   private async idle(): Promise<void> {
-    const { cluster, oracles } = this;
-    const releasable = (): ReturnType<typeof userFiles> => userFiles(cluster).filter(({ node }) =>
-      this.required(cluster.pathsOf(node.ino), this.hasSpare, true) !== null);
-    if (this.settings.idle !== 'never') {
+    const { site, site: { history }, oracles } = this;
+    site.trace('phase: idle');
+    const releasable = history.files.filter((entry) => history.placement(entry).isReleasable);
+    if (site.settings.idle !== 'never') {
       await this.until(() => {
         // A partly offline file that fallocate has grown cannot get a record of its new version.
-        const file = releasable().find(({ node }) => (countBlocks(node, 'offline') === 0 ||
+        const entry = releasable.find(({ node }) => (countBlocks(node, 'offline') === 0 ||
           [...node.xattrs.keys()].some((n) => n.split('.')[3] === String(node.dataVersion))) &&
           [...node.blocks.values()].some((b) => b.state === 'online' && b.bytes.some(Boolean)));
-        return file && `${file.path} (${file.node.ino}) is not released`;
+        return entry && `${nameOf(entry)} is not released`;
       });
     }
     // Files whose copying is complete: one record, of their version, and no failure mark.
-    const settled = releasable().filter(({ node }) => countBlocks(node, 'offline') > 0 &&
-      !oracles.requested.has(node.ino) && `scoutfs.hide.arc.${node.dataVersion}` ===
+    const settled = releasable.filter(({ node }) => countBlocks(node, 'offline') > 0 &&
+      !this.workload.requested.has(node.uid) && `scoutfs.hide.arc.${node.dataVersion}` ===
       [...node.xattrs.keys()].filter((name) => RECORD_OR_FAILED.test(name)).join())
-      .map(({ node: { ino, ctimeNs } }) => ({ ino, ctimeNs }));
+      .map(({ node }) => ({ node, ctimeNs: node.ctimeNs }));
     oracles.copiedTwice.clear();
-    for (let count = 0; count < 3; count++) this.rot();
-    let unread = 0;
-    for (const [i, { path, node }] of userFiles(cluster).entries()) {
-      const expected = contentsOf(node);
-      unread++;
-      (this.mounts[i % 2] as SimMount).read(path).then((bytes) => {
-        if (!bytes.equals(expected)) oracles.violate(2, `${path} reads back differently`);
-      }, (e: unknown) => { oracles.violate(5, `${path}: ${String(e)}`); }).finally(() => unread--);
-    }
-    await this.until(() => (unread > 0 ? `${unread} files cannot be read` : undefined));
-    await this.pass(30_000);
-    for (const { ino, ctimeNs } of settled) {
-      if (oracles.isExcused(ino) || oracles.copiedTwice.has(ino)) continue;
-      this.count('ctimes compared');
-      if (cluster.nodes.get(ino)?.ctimeNs !== ctimeNs) oracles.violate(6, `ctime of ${ino} moved`);
+    for (let count = 0; count < 3; count++) this.faults.spoilObject('near', site.below(4) === 0);
+    await this.readAll(history.files);
+    await this.pass(20_000);
+    for (const { node, ctimeNs } of settled) {
+      if (history.of(node).node === null || oracles.isExcused(node) ||
+        oracles.copiedTwice.has(node.uid)) continue;
+      site.count('ctimes compared');
+      if (node.ctimeNs !== ctimeNs) site.violate('ctime', `${nameOf(history.of(node))} changed`);
     }
   }
 
   private async empty(): Promise<void> {
-    const { cluster, oracles } = this;
-    oracles.checkCatalogue();
-    oracles.noteNames();
+    const { site, site: { cluster, counts } } = this;
+    site.trace('phase: empty');
     for (const { node } of userFiles(cluster)) {
-      for (const path of cluster.pathsOf(node.ino)) this.mounts[0]?.unlink(path);
+      for (const path of cluster.pathsOf(node.ino)) (site.mounts[0] as SimMount).unlink(path);
     }
+    site.history.observe(cluster);
     await this.until(() => {
       const ledger = [...cluster.nodes.keys()].map((ino) => cluster.pathsOf(ino)[0] ?? '')
         .find((path) => /containers\/..\//.test(path));
       return ledger && `${ledger} is not removed`;
     });
     // A kill between two facts, or an upload that outlasts its ledger, leaves an unknown object.
-    const left = this.targets.flatMap((target) => [...target.objects.keys()])
+    const left = site.survivors.flatMap((name) => [...site.target(name).objects.keys()])
       .filter((key) => key.startsWith('c/') && key !== FOREIGN_KEY);
-    this.count('leaked objects', left.length);
+    site.count('leaked objects', left.length);
     const faults = ['killed agent', 'killed daemon', 'killed target', 'stalls', 'once']
-      .reduce((sum, name) => sum + (this.result.counts[name] ?? 0), 0);
-    if (left.length > 3 * faults) oracles.violate(5, `objects are left: ${left.join()}`);
-    if (!this.flaky.objects.has(FOREIGN_KEY)) oracles.violate(3, 'an unknown object was deleted');
-    this.count('repacked', [...oracles.objects.values()].filter((o) => o.recordedMs !== null &&
-      [...oracles.objects.values()].some((other) => other.container === o.container &&
-        other.members.length > o.members.length)).length);
+      .reduce((sum, name) => sum + (counts[name] ?? 0), site.outages.size);
+    if (left.length > 3 * faults && !this.oracles.isStateFaulty && !this.hasFailed) {
+      site.violate('progress', `objects are left: ${left.join()}`);
+    }
   }
 }
 
-export async function simulate(manager: Manager, options: RunOptions): Promise<RunResult> {
-  const world = new World(manager, options);
-  await world.run();
-  return world.result;
+export function simulate(manager: Manager, options: RunOptions): Promise<RunResult> {
+  return new World(manager, options).run();
 }

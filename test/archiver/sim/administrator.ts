@@ -1,0 +1,227 @@
+/**
+ * What the administrator does in the simulation, following the manual: policy changes, the
+ * replacement and retirement of targets, and the recovery of the volume.
+ *
+ * A task is a list of commands. One that fails is tried again later, and the next one waits for it.
+ */
+import { asScoutfsError } from '../../../host/observe/errors.js';
+import type { SimCluster } from '../sim_cluster.js';
+import { countBlocks } from '../sim_cluster.js';
+import type { Commands, Recovered } from './commands.js';
+import type { Data, Layout } from './history.js';
+import { blocksOf, dataOf, includes, nameOf, userFiles, userNodes } from './history.js';
+import type { Hosts } from './hosts.js';
+import { mayBeUnreadable } from './limits.js';
+import type { Recovery } from './recovery.js';
+import type { Site } from './site.js';
+import { restricted } from './site.js';
+import type { Workload } from './workload.js';
+
+const RETRY_MS = 5000;
+const TARGETS_MAX = 3;
+
+export class Administrator {
+  /** Why the first pending command has failed. */
+  lastError = '';
+  private pending: (() => Promise<unknown>)[] = [];
+  private retryAtMs = 0;
+  /** Contents for which `resolve --keep copy` was tried, and those whose kept copy is lost. */
+  private readonly reverted = new WeakSet<Data>();
+  private readonly lostCopies = new WeakSet<Data>();
+  private dump: { cluster: SimCluster; layout: Layout; atMs: number; archived: number[] } | null =
+    null;
+
+  constructor(private readonly site: Site, private readonly commands: Commands,
+    private readonly recovery: Recovery, private readonly hosts: Hosts,
+    private readonly workload: Workload) {}
+
+  get isBusy(): boolean {
+    return this.pending.length > 0;
+  }
+
+  /** Runs the next pending command, if it is due. */
+  async proceed(): Promise<void> {
+    const { site, pending: [command] } = this;
+    if (command === undefined || site.nowMs < this.retryAtMs) return;
+    try {
+      await command();
+      this.pending.shift();
+    } catch (e) {
+      this.lastError = asScoutfsError(e).message;
+      site.trace(`admin: ${this.lastError}`);
+    }
+    this.retryAtMs = site.nowMs + RETRY_MS;
+  }
+
+  /** Adds a target, or gives one rule other targets. */
+  changePolicy(): void {
+    const { site } = this;
+    if (this.isBusy) return;
+    const { layout, layout: { targets } } = site.history;
+    if (targets.length < TARGETS_MAX && site.below(2) === 0) {
+      const name = this.newTarget();
+      this.setPolicy({ ...layout, targets: [...targets, name], rest: [...layout.rest, name] });
+    } else {
+      const copies = [...new Set([site.pick(targets), site.pick(targets)])];
+      this.setPolicy({ ...layout, [site.pick(['one', 'pin', 'rest'])]: copies });
+    }
+  }
+
+  /** Puts a new target in the place of one that is wiped or is to be retired. */
+  replace(old: string, delayMs = 0): void {
+    const { site, site: { history: { layout } } } = this;
+    const name = this.newTarget();
+    const swap = (names: string[]): string[] => names.map((each) => (each === old ? name : each));
+    const next = { one: swap(layout.one), pin: swap(layout.pin), rest: swap(layout.rest) };
+    this.retryAtMs = site.nowMs + delayMs;
+    this.setPolicy({ ...next, targets: [...layout.targets, name] });
+    let refusals = 0;
+    const refused = async (e: unknown): Promise<never> => {
+      // As the message advises.
+      const isBusy = asScoutfsError(e).errno === 'EBUSY';
+      if (isBusy && ++refusals % 3 === 0) await this.stageOrDelete(old);
+      throw e;
+    };
+    this.pending.push(async () => {
+      await this.commands.forget(old).catch(refused);
+      site.trace(`admin: forgot ${old}`);
+      site.forgotten.add(old);
+      site.count('forgotten targets');
+    });
+    this.setPolicy({ ...next, targets: swap(layout.targets) }, refused);
+  }
+
+  /** The volume is lost, and perhaps all targets but one. */
+  async rebuild(): Promise<void> {
+    const { site, site: { history, stored } } = this;
+    const intact = site.survivors.filter((name) => !stored.faultyCatalogues.has(name));
+    if (intact.length === 0) return;
+    const targets = site.below(2) === 0 ? site.survivors : [site.pick(intact)];
+    const { result, problems } = await this.recovery.drill(targets);
+    for (const { check, text } of problems) site.violate(check, text);
+    if (result === null) return;
+    site.trace(`admin: continues on the volume that was rebuilt from ${targets.join()}`);
+    site.count('rebuilds');
+    history.layout = restricted(history.layout, targets);
+    this.continueOn(result, true);
+  }
+
+  /** Dumps the metadata. The next call loses the volume, loads that dump and adopts the archive. */
+  async dumpOrAdopt(): Promise<void> {
+    const { site, site: { history, stored }, dump } = this;
+    if (this.isBusy) return;
+    const blocksOfFile = (uid: number): readonly string[] =>
+      userFiles(dump?.cluster ?? site.cluster).flatMap(({ node }) =>
+        (node.uid === uid ? blocksOf(node) : []));
+    if (dump?.layout !== history.layout) {
+      site.cluster.commitAll();
+      site.trace('admin: dumps the metadata');
+      const archived = history.files.filter((entry) => history.placement(entry).copies
+        .some((name) => dataOf(entry).archivedOn.has(name))).map(({ uid }) => uid);
+      this.dump =
+        { cluster: site.cluster.clone(), layout: history.layout, atMs: site.nowMs, archived };
+      return;
+    }
+    const result = await this.commands.adopt(dump.cluster);
+    if (typeof result === 'string') {
+      if (!stored.hasFaults) site.violate('recovery', `adopt refuses: ${result}`);
+      return;
+    }
+    site.trace(`admin: adopt exits ${result.status} and names ${JSON.stringify(result.named)}`);
+    site.count('adoptions');
+    const isFresh = site.nowMs - dump.atMs < site.keepMs;
+    const expected = dump.archived.filter((uid) =>
+      isFresh && !stored.hasFault([...site.targets.keys()], blocksOfFile(uid)));
+    const entries = expected.flatMap((uid) => history.entries.get(uid) ?? []);
+    for (const { check, text } of this.recovery.checkAdopted(result, entries)) {
+      site.violate(check, text);
+    }
+    this.continueOn(result, false);
+  }
+
+  /** Resolves some of the conflicts that `status` shows. @returns whether it shows none */
+  async resolveConflicts(count: number): Promise<boolean> {
+    const { site, site: { history } } = this;
+    const inos = await this.commands.conflicts().catch(() => null);
+    for (const ino of inos?.slice(0, count) ?? []) {
+      const node = site.cluster.nodes.get(ino);
+      if (node === undefined) continue;
+      const entry = history.of(node);
+      const data = dataOf(entry);
+      const canRevert = data.rotten.length > 0 && !this.lostCopies.has(data);
+      const side = canRevert && (this.reverted.has(data) || site.below(3) > 0) ? 'copy' : 'disk';
+      site.trace(`admin: resolves ${nameOf(entry)}, keeping the ${side}`);
+      if (side === 'copy') this.reverted.add(data);
+      else if (!includes(data.good, blocksOf(node))) history.noteResolved(node);
+      await this.commands.resolve(ino, side).then(() => { site.count(`kept ${side}`); },
+        (e: unknown) => {
+          this.lastError = `${nameOf(entry)}: ${asScoutfsError(e).message}`;
+          site.trace(`admin: ${this.lastError}`);
+          // fallocate counts as a write, after which the kept copy can only be saved elsewhere.
+          const isGrown = asScoutfsError(e).errno === 'EINVAL' && data.dataVersions.size > 1;
+          if (isGrown || mayBeUnreadable(site, data)) this.lostCopies.add(data);
+        });
+    }
+    return inos?.length === 0;
+  }
+
+  /** Deletes a file that has been reported as lost. */
+  remove(ino: bigint): void {
+    const { site } = this;
+    for (const path of site.cluster.pathsOf(ino)) site.mounts[0]?.unlink(path);
+    site.mounts[0]?.commit();
+    site.history.observe(site.cluster);
+  }
+
+  private continueOn({ cluster, staged, older }: Recovered, isRebuilt: boolean): void {
+    const { site, site: { history } } = this;
+    [this.pending, this.dump] = [[], null];
+    this.hosts.replaceVolume(cluster);
+    const uids = new Set([0]);
+    const rank = ({ path }: { path: string }): number => Number(older.includes(path));
+    for (const { node } of userNodes(cluster).sort((a, b) => rank(a) - rank(b))) {
+      // lost+found is new, and an earlier version can come back beside its renamed inode.
+      if (uids.has(node.uid)) node.uid = history.newUid();
+      uids.add(node.uid);
+      const read = staged.nodes.get(node.ino);
+      if (read === undefined || countBlocks(read, 'offline') > 0) {
+        for (const path of cluster.pathsOf(node.ino)) site.mounts[0]?.unlink(path);
+        continue;
+      }
+      // The model's offline blocks remember their bytes.
+      for (const [nr, { state }] of node.blocks) {
+        node.blocks.set(nr, { bytes: read.blocks.get(nr)?.bytes as Buffer, state });
+      }
+    }
+    history.observe(cluster, true);
+    this.recovery.noteNewVolume(cluster, isRebuilt);
+    this.workload.makeDirectories();
+    cluster.commitAll();
+  }
+
+  private async stageOrDelete(old: string): Promise<void> {
+    const { site } = this;
+    await this.resolveConflicts(Infinity);
+    for (const entry of site.history.files) {
+      if (countBlocks(entry.node, 'offline') === 0) continue;
+      if (mayBeUnreadable(site, dataOf(entry))) {
+        site.trace(`admin: deletes ${nameOf(entry)}, which was lost with ${old}`);
+        this.remove(entry.node.ino);
+      } else {
+        this.workload.startRead(site.cluster.pathsOf(entry.node.ino)[0] ?? '');
+      }
+    }
+  }
+
+  private newTarget(): string {
+    return this.site.addTarget(`new${this.site.targets.size}`);
+  }
+
+  private setPolicy(layout: Layout, refused?: (e: unknown) => Promise<never>): void {
+    this.pending.push(async () => {
+      await this.commands.policy(layout).catch(refused);
+      this.site.trace(`admin: policy ${JSON.stringify(layout)}`);
+      this.site.count('policy changes');
+    });
+  }
+}

@@ -1,0 +1,210 @@
+/**
+ * The commands of `scoutfs archive` on a simulated volume, reduced to what they tell their user.
+ * The manager's own code makes every decision. Paths have one character per byte.
+ */
+import type { Context, Effects } from '../../../host/archiver/context.js';
+import type { Policy } from '../../../host/archiver/policy.js';
+import type { Side } from '../../../host/archiver/resolve.js';
+import type { Recovery } from '../../../host/archiver/restore/recovery.js';
+import type { Stager } from '../../../host/archiver/stage.js';
+import type { ArchiveStatus } from '../../../host/archiver/status.js';
+import { encodePath } from '../../../host/env/os/path_bytes.js';
+import { asScoutfsError } from '../../../host/observe/errors.js';
+import { SimClock } from '../../lib/simclock.js';
+import { memoryScratch } from '../catalogue/oracle.js';
+import type { SimMount } from '../sim_cluster.js';
+import { SimCluster, countBlocks } from '../sim_cluster.js';
+import { SimCreator } from './creator.js';
+import type { Layout } from './history.js';
+import { userFiles } from './history.js';
+import type { Site } from './site.js';
+
+/** Of `rebuild` and `adopt`. */
+export interface Outcome {
+  status: number;
+  /** The files that it has reported as lost or not created. */
+  named: string[];
+  /** The files that it has listed as older. */
+  older: string[];
+  /** The number of the newest part that it has used. */
+  part: number;
+  hasGaps: boolean;
+}
+
+/** What a new volume has after `rebuild` or `adopt`, and after reading all of its files. */
+export interface Recovered extends Outcome {
+  /** As the command has left it. */
+  cluster: SimCluster;
+  /** A copy in which all files were staged. Those that still have offline blocks get EIO. */
+  staged: SimCluster;
+}
+
+function pathsOf(files: readonly { path: string }[]): string[] {
+  return files.map(({ path }) => encodePath(path).toString('latin1'));
+}
+
+export class Commands {
+  /** @param effects of a new process on a mount of the site */
+  constructor(private readonly site: Site, private readonly effects: () => Effects) {}
+
+  /** The targets that `ls` shows for each file. */
+  ls(inos: readonly bigint[]): Promise<string[][]> {
+    const { manager } = this.site;
+    return this.run(async (ctx) => {
+      const ledgers = new manager.LedgerCache(ctx);
+      const rows = [];
+      for (const ino of inos) {
+        await using file = await ctx.volume.open(ino);
+        const view = file === null ? null : await manager.inspect(ctx, file);
+        rows.push(view === null ? [] : (await manager.protectionOf(ctx, view, ledgers)).present);
+      }
+      return rows;
+    });
+  }
+
+  status(): Promise<ArchiveStatus> {
+    return this.run(async (ctx) => {
+      await ctx.volume.sync();
+      return new this.site.manager.StatusReader(ctx).read({ probe: true, examplesMax: 1000 });
+    });
+  }
+
+  /** The catalogue's line of `status`. */
+  catalogue(): Promise<ArchiveStatus['catalogue']> {
+    return this.run((ctx) => ctx.catalogue.status());
+  }
+
+  /** @returns whether everything could be read */
+  verify(): Promise<boolean> {
+    const { manager } = this.site;
+    return this.run(async (ctx) => {
+      let isComplete = true;
+      for await (const { id, copy } of manager.copiesOn(ctx, ctx.targets.all, [])) {
+        if (await manager.verifyCopy(ctx, id, copy) === 'unreachable') isComplete = false;
+      }
+      await ctx.catalogue.maintain({ keepMs: null, verify: true });
+      return isComplete;
+    });
+  }
+
+  /** `verify --online` */
+  verifyOnline(inos: readonly bigint[]): Promise<void> {
+    return this.serving(async (ctx, stager) => {
+      for (const ino of inos) await this.site.manager.verifyOnline(ctx, stager, ino);
+    });
+  }
+
+  /** The files with a conflict that `status` names. */
+  async conflicts(): Promise<bigint[]> {
+    return (await this.status()).conflicts.examples.map(({ ino }) => ino);
+  }
+
+  resolve(ino: bigint, side: Side): Promise<void> {
+    return this.serving((ctx, stager) => this.site.manager.resolveConflict(ctx, stager, ino, side));
+  }
+
+  policy(layout: Layout): Promise<void> {
+    const { site, site: { manager } } = this;
+    const { policy, text } = site.policy(layout);
+    return this.run(async (ctx) => {
+      const added = await manager.newTargets(ctx, policy);
+      await manager.checkPolicyChange(ctx, policy, added);
+      await manager.storePolicy(ctx, text, added);
+      site.history.layout = layout;
+    });
+  }
+
+  forget(target: string): Promise<number> {
+    return this.run((ctx) => this.site.manager.forgetTarget(ctx, target));
+  }
+
+  /**
+   * `rebuild --allow-gaps` on a new volume. It reads a frozen copy of the targets and has its own
+   * clock, so it does not disturb the site.
+   * @returns the message if it refuses
+   */
+  rebuild(layout: Layout): Promise<Recovered | string> {
+    const { manager } = this.site;
+    const { policy, text } = this.site.policy(layout);
+    return this.recover((clock) => new SimCluster(clock), async (effects, mount) => {
+      await using recovery = await this.openRecovery(effects, policy, null);
+      const { status, report, chain } = await manager.rebuild(recovery, effects.volume, text,
+        () => new SimCreator(manager, mount));
+      return { status, named: pathsOf(report.problems), older: pathsOf(report.older),
+        part: chain.head.number, hasGaps: recovery.hasGaps };
+    });
+  }
+
+  /** `load-metadata --offline`, then `adopt --allow-gaps`. @returns the message if it refuses */
+  adopt(dump: SimCluster): Promise<Recovered | string> {
+    const { manager } = this.site;
+    return this.recover((clock) => {
+      const cluster = dump.clone(clock);
+      for (const { node: { blocks } } of userFiles(cluster)) {
+        for (const [nr, { bytes, state }] of blocks) {
+          if (state === 'online') blocks.set(nr, { bytes, state: 'offline' });
+        }
+      }
+      return cluster;
+    }, async (effects, { cluster }) => {
+      await using ctx = await manager.Context.open(effects);
+      await using recovery = await this.openRecovery(effects, ctx.policy, ctx.archive.id);
+      const named: string[] = [];
+      const { status, chain } = await manager.adoptArchive(ctx, recovery,
+        { allowGaps: true, onLoss: (ino) => { named.push(...cluster.pathsOf(ino)); } });
+      return { status, named, older: [], part: chain?.head.number ?? 0, hasGaps: recovery.hasGaps };
+    });
+  }
+
+  private openRecovery(effects: Effects, policy: Policy, id: string | null): Promise<Recovery> {
+    const err = (line: string): void => { this.site.trace(`  ${JSON.stringify(line)}`); };
+    return this.site.manager.Recovery.open({ ...effects, scratch: memoryScratch, err }, policy, id,
+      { allowGaps: true });
+  }
+
+  private async recover(makeVolume: (clock: SimClock) => SimCluster,
+    command: (effects: Effects, mount: SimMount) => Promise<Outcome>):
+  Promise<Recovered | string> {
+    const { site, site: { manager } } = this;
+    const clock = new SimClock(site.hostClocks[0].now().sec + 1);
+    const targets = new Map([...site.targets].map(([name, target]) => [name, target.frozen()]));
+    const staged = makeVolume(clock);
+    staged.capacityBytes = 2 ** 30;
+    const mount = staged.mount();
+    const effects = site.effects(mount.volume(), clock, targets);
+    let outcome: Outcome;
+    try {
+      outcome = await clock.until(command(effects, mount));
+    } catch (e) {
+      return asScoutfsError(e).message;
+    }
+    mount.commit();
+    const cluster = staged.clone(site.hostClocks[0]);
+    await clock.until((async () => {
+      await using ctx = await manager.Context.open(effects);
+      await new manager.Stager(ctx).stageFiles(userFiles(staged)
+        .filter(({ node }) => countBlocks(node, 'offline') > 0).map(({ node }) => node.ino));
+    })());
+    return { ...outcome, cluster, staged };
+  }
+
+  /** Runs a command that reads files, which an agent can release meanwhile. */
+  private serving(command: (ctx: Context, stager: Stager) => Promise<void>): Promise<void> {
+    const { manager } = this.site;
+    return this.run((ctx) => {
+      const stager = new manager.Stager(ctx);
+      const waiters = new manager.WaiterService(ctx, stager, 'own');
+      return manager.whileServing(ctx, waiters, () => command(ctx, stager));
+    });
+  }
+
+  /** Runs a command while the site's time passes. */
+  private run<T>(command: (ctx: Context) => Promise<T>): Promise<T> {
+    const { site } = this;
+    const effects = this.effects();
+    return site.clock.until((async () => {
+      await using ctx = await site.manager.Context.open(effects);
+      return await command(ctx);
+    })(), 600_000);
+  }
+}

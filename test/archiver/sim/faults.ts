@@ -1,0 +1,177 @@
+/**
+ * The faults that destroy something: on targets, on the data device, in the manager's state and in
+ * the clocks. Each tells the history or the stored data what it has hit, and nothing else.
+ */
+import type { MemoryTarget } from '../memory_target.js';
+import { flipped } from '../memory_target.js';
+import type { SimCluster, SimMount, SimNode } from '../sim_cluster.js';
+import { countBlocks } from '../sim_cluster.js';
+import type { Commands } from './commands.js';
+import { BLOCK, blocksOf, dataOf, nameOf, userFiles } from './history.js';
+import type { Site } from './site.js';
+import type { Workload } from './workload.js';
+
+/** A run has kills, stalls, outages and corruption on one target, and a random subset of these. */
+export const FAULTS = ['objects', 'parts', 'wipe', 'rot', 'xattrs', 'ledgers', 'state', 'clock',
+  'policy', 'forget', 'rebuild', 'adopt'] as const;
+export type Fault = (typeof FAULTS)[number];
+
+const YEAR_SEC = 365 * 86_400;
+const STATE_FILES = ['state', 'agents', 'catalogue', 'children', 'parts', 'places'];
+
+export function isOpenInAgent(cluster: SimCluster, ino: bigint): boolean {
+  return [...cluster.mounts].some((mount) => mount.isUp && [...mount.processes].some((process) =>
+    [...process.openInodes].some((open) => open.ino === ino)));
+}
+
+export class Faults {
+  constructor(private readonly site: Site, private readonly commands: Commands,
+    private readonly workload: Workload) {}
+
+  /** Makes a target fail for some time: down, unmounted, full, or with wrong bytes in or out. */
+  disturb(target: MemoryTarget, how: number): void {
+    const { site } = this;
+    if (site.isWiped(target.name) || (site.outages.get(target.name)?.untilMs ?? -1) >= site.nowMs) {
+      return;
+    }
+    const ms = 1000 + site.below(site.below(4) === 0 ? 45_000 : 20_000);
+    site.trace(`fault: disturb ${target.name} ${how} for ${ms} ms`);
+    site.outages.set(target.name,
+      { fromMs: how < 2 ? site.nowMs : Infinity, untilMs: site.nowMs + ms });
+    if (how === 0) target.failing = 'down';
+    else if (how === 1) target.unmounted = true;
+    else if (how === 2) target.capacityBytes = 0;
+    else if (how === 3) target.corruptPuts = true;
+    else target.corruptGets = true;
+    if (how === 4) site.stored.returnsWrongBytes.add(target.name);
+    site.clock.after(ms, () => {
+      Object.assign(target, { failing: null, unmounted: false, capacityBytes: Infinity,
+        corruptPuts: false, corruptGets: false });
+    });
+  }
+
+  /** Corrupts or removes a container, preferably one with a file's data, and may read that file. */
+  spoilObject(name: string, isRemoved: boolean): void {
+    const { site, site: { stored, below } } = this;
+    const present = [...stored.objects.values()].filter((o) =>
+      o.target.name === name && o.isConfirmed && o.target.objects.has(o.key));
+    const files = userFiles(site.cluster);
+    const file = files[below(files.length + 2)];
+    const id = file && site.pick(blocksOf(file.node));
+    const victim = id === undefined ? present[below(present.length)]
+      : present.findLast((o) => o.members.some((member) => member.blocks.includes(id)));
+    if (victim === undefined || victim.target.unmounted) return;
+    site.trace(`fault: ${isRemoved ? 'remove' : 'corrupt'} ${name}:${victim.key}`);
+    site.count('spoiled objects');
+    if (file !== undefined && below(2) > 0) this.workload.startRead(file.path);
+    if (isRemoved) stored.lose(victim.target, victim.key, site.nowMs);
+    for (const member of victim.members.filter(() => !isRemoved && below(4) > 0)) {
+      stored.corrupt(victim, member);
+    }
+  }
+
+  spoilPart(name: string): void {
+    const { site } = this;
+    const target = site.target(name);
+    const keys = [...target.objects.keys()].filter((key) => key.startsWith('n/'));
+    const key = keys.at(-1 - site.below(6));
+    if (key === undefined || target.unmounted) return;
+    site.trace(`fault: spoil ${name}:${key}`);
+    site.count('spoiled parts');
+    site.stored.faultyCatalogues.add(name);
+    if (site.below(2) === 0) target.objects.delete(key);
+    else target.corrupt(key, 100);
+  }
+
+  /** Removes all objects of a target. Without its marker it is down for good. */
+  wipe(name: string, keepsMarker: boolean): void {
+    const { site } = this;
+    const target = site.target(name);
+    site.trace(`fault: wipe ${name}${keepsMarker ? ', except its marker' : ''}`);
+    site.count('wipes');
+    for (const key of [...target.objects.keys()]) {
+      if (!keepsMarker || key.includes('/')) site.stored.lose(target, key, site.nowMs);
+    }
+    if (!keepsMarker) site.outages.set(name, { fromMs: site.nowMs, untilMs: Infinity });
+  }
+
+  /** Flips a bit on the data device. STAGE by a file's owner has the same effect. */
+  async rot(): Promise<void> {
+    const { site, site: { history } } = this;
+    const files = history.files.filter(({ node }) => countBlocks(node, 'online') > 0);
+    const entry = files[site.below(files.length)];
+    if (entry === undefined) return;
+    const [data, { ino }] = [dataOf(entry), entry.node];
+    const [copies] = await this.commands.ls([ino]).catch(() => []);
+    site.cluster.commitAll();
+    const node = site.cluster.nodes.get(ino);
+    if (copies === undefined || node === undefined || dataOf(entry) !== data) return;
+    for (const target of copies) data.archivedOn.add(target);
+    const [nr, block] = site.pick([...node.blocks]) as [number, { bytes: Buffer; state: string }];
+    if (block.state !== 'online' || isOpenInAgent(site.cluster, node.ino)) return;
+    site.trace(`fault: rot in block ${nr} of ${nameOf(entry)}, copies on [${copies.join()}]`);
+    site.count('rot');
+    const at = site.below(Math.min(BLOCK, node.size - nr * BLOCK));
+    node.blocks.set(nr, { bytes: flipped(block.bytes, at), state: 'online' });
+    history.noteRot(node);
+  }
+
+  /** As `repair` does after the loss of a metadata leaf. The inode does not move in the index. */
+  loseXattrs(): void {
+    const { site } = this;
+    site.cluster.commitAll();
+    const files = userFiles(site.cluster);
+    const released = files.filter(({ node }) => countBlocks(node, 'offline') > 0);
+    const file = released[site.below(released.length + 1)] ?? files[site.below(files.length)];
+    if (file === undefined) return;
+    const pattern = site.pick([/\.arc\./, /\.arc\./, /hide\.arc\./, /\.totl\./]);
+    site.trace(`fault: ${nameOf(site.history.of(file.node))} loses ${pattern.source}`);
+    site.count('lost xattrs');
+    site.hasLostLocations = true;
+    dropXattrs(file.node, pattern);
+  }
+
+  loseLedgers(): void {
+    const { site } = this;
+    const paths = [...site.cluster.nodes.keys()].map((ino) => site.cluster.pathsOf(ino)[0] ?? '')
+      .filter((path) => /containers\/..\//.test(path));
+    const isAll = site.below(4) === 0;
+    for (const path of paths.filter(() => isAll || site.below(5) === 0)) this.loseFile(path);
+    site.count('lost ledgers');
+    site.hasLostLocations = true;
+  }
+
+  loseStateFile(): void {
+    this.loseFile(`.scoutfs-archive/${this.site.pick(STATE_FILES)}`);
+    this.site.count('lost state files');
+  }
+
+  /** Sets the wall clock of one host or of both, or corrects them. */
+  jumpClock(): void {
+    const { site, site: { hostClocks } } = this;
+    const isWrong = hostClocks.some((clock) => clock.offsetSec !== 0);
+    const offsetSec = isWrong ? 0 : site.pick([YEAR_SEC, YEAR_SEC, 90, -90, -YEAR_SEC]);
+    const clocks = isWrong || site.below(3) > 0 ? hostClocks : [site.pick(hostClocks)];
+    for (const clock of clocks) clock.offsetSec = offsetSec;
+    site.trace(`fault: clock offsets ${hostClocks.map((clock) => clock.offsetSec).join()}`);
+    site.count('clock jumps');
+  }
+
+  /** Removes a file of the manager, or only its xattrs. */
+  private loseFile(path: string): void {
+    const { site } = this;
+    const mount = site.mounts[0] as SimMount;
+    site.cluster.commitAll();
+    const node = mount.lookup(path);
+    if (node === undefined) return;
+    const isUnlinked = site.below(2) === 0;
+    site.trace(`fault: lose ${isUnlinked ? '' : 'the xattrs of '}${path}`);
+    if (isUnlinked) mount.unlink(path);
+    else dropXattrs(node, /^/);
+    mount.commit();
+  }
+}
+
+function dropXattrs(node: SimNode, pattern: RegExp): void {
+  for (const name of [...node.xattrs.keys()]) if (pattern.test(name)) node.xattrs.delete(name);
+}

@@ -1,0 +1,180 @@
+/**
+ * The manager's processes on the two hosts, and the faults that hit them at a step: kills of an
+ * agent, a daemon or a host, stalls, and outages of a target.
+ */
+import type { Effects } from '../../../host/archiver/context.js';
+import { asScoutfsError } from '../../../host/observe/errors.js';
+import { makeLog } from '../../../host/observe/log.js';
+import type { MemoryTarget } from '../memory_target.js';
+import type { SimCluster, SimMount } from '../sim_cluster.js';
+import { countBlocks } from '../sim_cluster.js';
+import type { Faults } from './faults.js';
+import { isOpenInAgent } from './faults.js';
+import type { Oracles } from './oracles.js';
+import { ProcessTarget } from './process_target.js';
+import type { Process, Site } from './site.js';
+
+export const VICTIMS = ['agent', 'daemon', 'target'] as const;
+export type Victim = (typeof VICTIMS)[number];
+
+/** Instead of random faults: this one, at a step that changes something. */
+export interface OnlyFault {
+  step: number;
+  victim: Victim;
+}
+
+const CHANGING_STEP = new RegExp('^(setx|removex|touch|release|stage|move|write|truncate|create|'
+  + 'unlink|sync|target (put|get|delete|abort|thaw).* [cn]/)');
+
+export class Hosts {
+  hasFaults = false;
+  /** The steps that have changed something while faults were on. */
+  steps = 0;
+  /** The kinds of steps at which something was killed. */
+  readonly killedAt = new Set<string>();
+  /** Until then an agent can be stalled or waiting for its restart. */
+  impairedUntilMs = 0;
+
+  constructor(private readonly site: Site, private readonly oracles: Oracles,
+    private readonly faults: Faults, private readonly only?: OnlyFault) {}
+
+  /** For an administrator's command. No fault is aimed at it, and its calls take no time. */
+  commandEffects(): Effects {
+    const process = this.spawn(0);
+    process.volume.onStep = null;
+    return this.effects(process);
+  }
+
+  /** Runs an agent, and starts another one after it is killed, as a service manager does. */
+  startAgent(host: number): void {
+    const { site, site: { clock, manager } } = this;
+    const process = this.spawn(host);
+    let hasEnded = false;
+    manager.runAgent(this.effects(process), new manager.Stop(clock)).catch((e: unknown) => {
+      if (process.volume.mount.isUp) site.violate('progress', `an agent ended: ${String(e)}`);
+    }).finally(() => { hasEnded = true; });
+    const watch = (): void => {
+      if (!hasEnded && !process.volume.isKilled) {
+        clock.after(2000, watch);
+        return;
+      }
+      process.volume.kill();
+      // Sometimes for long enough that the other agent takes over.
+      const delayMs = this.hasFaults && site.below(4) === 0 ? 40_000 : 500;
+      this.impairedUntilMs = Math.max(this.impairedUntilMs, site.nowMs + delayMs);
+      clock.after(delayMs, () => { this.startAgent(host); });
+    };
+    watch();
+  }
+
+  /** A third agent for all shares, as from cron. */
+  async runOnce(): Promise<void> {
+    const { site, site: { manager } } = this;
+    const process = this.spawn(site.below(2));
+    site.count('once');
+    try {
+      await using ctx = await manager.Context.open(this.effects(process));
+      await manager.runOnce(ctx);
+    } catch (e) {
+      site.trace(`once: ${asScoutfsError(e).message}`);
+    }
+    process.volume.kill();
+  }
+
+  /** Both hosts fail, and come up with another volume. The agents then start by themselves. */
+  replaceVolume(cluster: SimCluster): void {
+    const { site } = this;
+    for (const mount of site.mounts) {
+      for (const process of [...mount.processes]) process.kill();
+      mount.crash();
+    }
+    cluster.capacityBytes = site.cluster.capacityBytes;
+    site.cluster = cluster;
+    site.mounts = [cluster.mount(), cluster.mount()];
+    this.oracles.attach();
+  }
+
+  private spawn(host: number): Process {
+    const process = { host, volume: (this.site.mounts[host] as SimMount).volume(), stalls: [] };
+    process.volume.onStep = (op) => this.step(process, op);
+    this.oracles.processes.set(process.volume, process);
+    return process;
+  }
+
+  private effects(process: Process): Effects {
+    const { site } = this;
+    const { volume, host } = process;
+    return {
+      ...site.effects(volume, site.hostClocks[host === 0 ? 0 : 1]),
+      process: { host: `host${host}`, pid: 1 },
+      log: makeLog('info', (level, text) => {
+        site.trace(`mount ${volume.mount.rid} ${level}: ${text}`);
+        if (/assertion|is not a function|of (undefined|null)|malformed/.test(text)) {
+          site.violate('progress', `the agent logged: ${text}`);
+        }
+        for (const word of ['new copy', 'cold storage', 'bad copy']) {
+          if (text.includes(word)) site.count(word);
+        }
+      }),
+      openTarget: ({ name }) => {
+        const target = site.target(name);
+        return new ProcessTarget(target, this.oracles, process, async (op, key) => {
+          if (!volume.isKilled && volume.onStep !== null) await this.step(process, op, target, key);
+          if (volume.isKilled) await new Promise(() => undefined);
+        });
+      },
+    };
+  }
+
+  private step(process: Process, op: string, target?: MemoryTarget, key = ''):
+  Promise<void> | undefined {
+    const { site, site: { clock, below }, only } = this;
+    const isChange = CHANGING_STEP.test(op) && !op.includes('arc.agent.');
+    const { rid } = process.volume.mount;
+    if (isChange) site.trace(`mount ${rid} ${op} ${target?.name ?? ''} ${key}`);
+    if (this.hasFaults && isChange && ++this.steps === only?.step) {
+      this.kill(only.victim, process, op, target);
+    } else if (this.hasFaults && only === undefined && below(isChange ? 200 : 10_000) === 0) {
+      const victim = VICTIMS[below(5)];
+      if (victim !== undefined) this.kill(victim, process, op, target);
+      else this.stall(process);
+    }
+    const stalledMs = (process.stalls.at(-1)?.untilMs ?? 0) - site.nowMs;
+    if (stalledMs > 0) return clock.sleep(stalledMs);
+    return below(isChange ? 3 : 40) === 0 ? clock.sleep(below(40)) : undefined;
+  }
+
+  /** SIGSTOP, sometimes for longer than a takeover or than `abandonMs`. */
+  private stall(process: Process): void {
+    const { site, site: { below, nowMs } } = this;
+    if ((process.stalls.at(-1)?.untilMs ?? 0) > nowMs) return;
+    site.count('stalls');
+    const untilMs = nowMs + below(below(4) === 0 ? 100_000 : 8000);
+    process.stalls.push({ fromMs: nowMs, untilMs });
+    this.impairedUntilMs = Math.max(this.impairedUntilMs, untilMs);
+    site.trace(`fault: stall on mount ${process.volume.mount.rid} until ${untilMs}`);
+  }
+
+  private kill(victim: Victim, process: Process, op: string, target?: MemoryTarget): void {
+    const { site } = this;
+    site.trace(`fault: kill ${victim} of mount ${process.volume.mount.rid} at ${op}`);
+    site.count(`killed ${victim}`);
+    this.killedAt.add(`${victim} at ${op.replace(/[.:](near|far|new|\d).*/, '')}`);
+    if (victim === 'agent') process.volume.kill();
+    else if (victim === 'daemon') this.crash(process.volume.mount);
+    else this.faults.disturb(target ?? site.target(site.pick(site.survivors)), site.below(3));
+  }
+
+  private crash(mount: SimMount): void {
+    if (!mount.isUp) return;
+    const { site, site: { cluster } } = this;
+    // Half of the time the whole host fails.
+    if (site.below(2) === 0) for (const process of [...mount.processes]) process.kill();
+    mount.crash((ino) => {
+      const before = mount.undo.get(ino);
+      return !!before && countBlocks(before, 'offline') === 0 && !isOpenInAgent(cluster, ino);
+    });
+    site.mounts[site.mounts.indexOf(mount)] = cluster.mount();
+    site.history.observe(cluster, true);
+  }
+}

@@ -1,0 +1,61 @@
+/**
+ * The exemptions of the oracles. Each is a limit of the archive manager that the manual states.
+ *
+ *   1  A fault that hits every copy of a file loses it, and so do the loss of its record or
+ *      ledger together with the catalogue parts that have them. The file must be reported.
+ *   2  `rebuild`, `adopt` and release check that an object exists with its size, and do not read
+ *      it. A corrupt copy is found by `verify`, or when the file is read.
+ *   3  A target that has lost catalogue parts promises nothing by itself until it is filled again.
+ *      A rebuild from it alone cannot notice that the newest parts are missing. One that has
+ *      missed parts can have a gap while it is filled, or if no other target has accepted a part.
+ *   4  Release and deletion rely on what they saw moments before, and a policy change or a rename
+ *      does not stop a batch that has begun.
+ *   5  Online data is not checked on reads. Corruption goes unnoticed in a file that has no copy
+ *      yet or needs none, if the file is modified before it is verified, or between the checksum
+ *      of a release and the release itself.
+ *   6  A target holds a file only while the file's rule names it. An earlier version is not kept
+ *      for a file that was empty meanwhile, that was deleted and created again, or that was both
+ *      renamed and saved by rename before the catalogue had its new name. A file without an
+ *      archived version comes back, listed as older, as the file that last had its path.
+ *   7  A part is not an atomic snapshot: a file that was renamed or deleted just before the loss
+ *      can come back under an earlier name or in lost+found.
+ *   8  A metadata dump knows nothing of later changes, and one that is older than `keep` can refer
+ *      to deleted containers. After `adopt`, recovery needs the first new catalogue base.
+ *   9  Deleted files and earlier versions in a container follow the rule under which it was
+ *      written: they are copied with it to a target that replaces one of that rule.
+ */
+import type { Data } from './history.js';
+import type { Site } from './site.js';
+
+/** Limit 4, for the time between the check of an object and the step that relies on it. */
+export const JUST_NOW_MS = 6000;
+/** Limit 4, for a batch that continues under the earlier policy or name. */
+export const POLICY_LAG_MS = 15_000;
+
+/** Limits 2 and 3: a part was corrupted as it was written, and its writer could not remove it. */
+export function noteUncheckedParts({ stored }: Site): void {
+  for (const { target, key, by: { volume, stalls } } of stored.miswritten) {
+    const isInterrupted = volume.isKilled || !volume.mount.isUp || stalls.length > 0;
+    if (isInterrupted && target.objects.has(key)) stored.faultyCatalogues.add(target.name);
+  }
+}
+
+/** Limit 3: whether the catalogue of a target can have a gap without a fault on it. */
+export function mayHaveGap(site: Site, name: string): boolean {
+  const newest = [...site.target(name).objects.keys()].filter((key) => key.startsWith('n/')).sort();
+  const isFilling = newest.at(-1)?.split('.').length === 4;
+  return isFilling || site.stored.soleWriters.has(name);
+}
+
+/** Limit 1: whether faults have hit a file on every target that has it. */
+export function mayBeUnreadable(site: Site, data: Data): boolean {
+  const { stored } = site;
+  if (site.hasLostLocations && stored.faultyCatalogues.size > 0) return true;
+  return [...data.good, ...data.rotten].some((blocks) => {
+    const isFaulty = (name: string): boolean =>
+      stored.hasFault([name], blocks) || stored.returnsWrongBytes.has(name);
+    return [...site.targets.keys()].some(isFaulty) &&
+      site.survivors.every((name) =>
+        isFaulty(name) || site.forgotten.has(name) || !stored.has(name, blocks));
+  });
+}

@@ -1,0 +1,71 @@
+/**
+ * Loads the code under test. A mutation replaces text in a copy of the compiled manager, so the
+ * manager needs no test hooks. A pattern that does not occur exactly once is an error.
+ */
+import * as fs from 'node:fs';
+import { dirname, join, relative, resolve } from 'node:path';
+import { fileURLToPath, pathToFileURL } from 'node:url';
+import type * as Agent from '../../../host/archiver/agent/agent.js';
+import type * as Waiters from '../../../host/archiver/agent/waiters.js';
+import type * as Adopt from '../../../host/archiver/adopt.js';
+import type * as Conflict from '../../../host/archiver/conflict.js';
+import type * as Contexts from '../../../host/archiver/context.js';
+import type * as Inspect from '../../../host/archiver/inspect.js';
+import type * as Verify from '../../../host/archiver/keeper/verify.js';
+import type * as Resolve from '../../../host/archiver/resolve.js';
+import type * as Contents from '../../../host/archiver/restore/contents.js';
+import type * as Rebuild from '../../../host/archiver/restore/rebuild.js';
+import type * as Recovery from '../../../host/archiver/restore/recovery.js';
+import type * as Setup from '../../../host/archiver/setup.js';
+import type * as Stage from '../../../host/archiver/stage.js';
+import type * as Status from '../../../host/archiver/status.js';
+import type * as Tasks from '../../../host/archiver/tasks.js';
+import { tempDir } from '../../lib/shared.js';
+
+export type Manager = typeof Agent & typeof Contexts & typeof Setup & typeof Tasks & typeof Inspect
+  & typeof Stage & typeof Status & typeof Verify & typeof Contents & typeof Rebuild
+  & typeof Recovery & typeof Adopt & typeof Conflict & typeof Resolve & typeof Waiters;
+
+export type Edit = readonly [file: string, from: string, to: string];
+
+const ENTRY_POINTS = ['agent/agent.js', 'context.js', 'setup.js', 'tasks.js', 'inspect.js',
+  'stage.js', 'status.js', 'keeper/verify.js', 'restore/rebuild.js', 'restore/recovery.js',
+  'restore/contents.js', 'adopt.js', 'conflict.js', 'resolve.js', 'agent/waiters.js'];
+const ORIGINAL = fileURLToPath(new URL('../../../host/archiver', import.meta.url));
+
+async function importFrom(dir: string): Promise<Manager> {
+  const modules = await Promise.all(ENTRY_POINTS.map((file) =>
+    import(pathToFileURL(join(dir, file)).href) as Promise<object>));
+  return Object.assign({}, ...modules) as Manager;
+}
+
+/** The targets are shared with the original, because their error class must be the same. */
+function isCopied(path: string): boolean {
+  return !/^(\.\.|targets)\//.test(relative(ORIGINAL, path));
+}
+
+export async function loadManager(edits: readonly Edit[] = []): Promise<Manager> {
+  if (edits.length === 0) return importFrom(ORIGINAL);
+  const { dir, remove } = tempDir('archiver-mutation');
+  try {
+    fs.writeFileSync(join(dir, 'package.json'), '{"type":"module"}');
+    for (const file of fs.readdirSync(ORIGINAL, { recursive: true, encoding: 'utf8' })) {
+      const source = join(ORIGINAL, file);
+      if (!file.endsWith('.js') || !isCopied(source)) continue;
+      let text = fs.readFileSync(source, 'utf8').replace(/from '(\.[^']+)'/g, (all, to: string) => {
+        const path = resolve(dirname(source), to);
+        return isCopied(path) ? all : `from '${pathToFileURL(path).href}'`;
+      });
+      for (const [, from, to] of edits.filter(([edited]) => edited === file)) {
+        const parts = text.split(from);
+        if (parts.length !== 2) throw new Error(`${file} has ${parts.length - 1} times: ${from}`);
+        text = parts.join(to);
+      }
+      fs.mkdirSync(dirname(join(dir, file)), { recursive: true });
+      fs.writeFileSync(join(dir, file), text.replace(/^\/\/# sourceMappingURL.*/m, ''));
+    }
+    return await importFrom(dir);
+  } finally {
+    remove();
+  }
+}

@@ -1,0 +1,211 @@
+/**
+ * The installation that one run simulates: a volume with two hosts, its targets, and the history.
+ * The workload, the faults and the oracles share it.
+ */
+import type { Effects } from '../../../host/archiver/context.js';
+import type { PolicyFile } from '../../../host/archiver/setup.js';
+import type { Clock } from '../../../host/env/clock.js';
+import { randomFrom } from '../../../host/env/random.js';
+import { silentLog } from '../../../host/observe/log.js';
+import { seeded } from '../../lib/core.js';
+import { SimClock } from '../../lib/simclock.js';
+import { MemoryTarget } from '../memory_target.js';
+import type { SimMount } from '../sim_cluster.js';
+import { SimCluster } from '../sim_cluster.js';
+import type { SimVolume } from '../sim_volume.js';
+import type { Layout } from './history.js';
+import { History } from './history.js';
+import type { Manager } from './manager.js';
+import { StoredData } from './stored.js';
+
+export const TUNING = {
+  containerBytes: 40_000, segmentBytes: 16_384, smallBytes: 6000, batchFiles: 6, fileParallel: 3,
+  waiterBusyPollMs: 250, waiterIdlePollMs: 1000, pollMs: 1000, heartbeatMs: 4000,
+  catalogueMs: 20_000, retryMs: 40_000, rescanMs: 100_000, abandonMs: 60_000, thawPollMs: 4000,
+  coldKeepMs: 30_000,
+};
+
+/** What the oracles check. */
+export type Check =
+  /** A release has confirmed copies, and has looked at them. */
+  | 'release'
+  /** Readers get the bytes that were written, or an error if no copy is intact. */
+  | 'read'
+  /** Objects are written once, and deleted only after nothing has needed them for `keep`. */
+  | 'retention'
+  /** `rebuild` and `adopt` return what the manual promises. */
+  | 'recovery'
+  /** What is lost, is reported as lost. */
+  | 'report'
+  /** Corruption on the data device does not replace a good copy. */
+  | 'rot'
+  /** Bytes reach the targets of their rule in time, and no others. */
+  | 'placement'
+  /** Kills and double work cost only time and space. */
+  | 'progress'
+  /** Release, staging, verification and repacking change no xattr of a user's file. */
+  | 'ctime';
+
+export interface Violation {
+  check: Check;
+  text: string;
+}
+
+export interface Settings {
+  after: number;
+  stay: number;
+  idle: string;
+  keep: number;
+  parallel: number;
+  verifyOnline: string;
+}
+
+export interface Process {
+  host: number;
+  volume: SimVolume;
+  /** When it was stopped by SIGSTOP. */
+  stalls: { fromMs: number; untilMs: number }[];
+}
+
+/** A host's clock: the wall time can be wrong, monotonic time cannot. */
+class HostClock implements Clock {
+  offsetSec = 0;
+
+  constructor(private readonly clock: SimClock) {}
+
+  now(): ReturnType<Clock['now']> {
+    const { sec, nsec } = this.clock.now();
+    return { sec: sec + this.offsetSec, nsec };
+  }
+
+  monotonicMs(): number {
+    return this.clock.monotonicMs();
+  }
+
+  after(delayMs: number, fn: () => void): ReturnType<Clock['after']> {
+    return this.clock.after(delayMs, fn);
+  }
+
+  sleep(delayMs: number): Promise<void> {
+    return this.clock.sleep(delayMs);
+  }
+}
+
+export class Site {
+  readonly clock = new SimClock();
+  readonly hostClocks = [new HostClock(this.clock), new HostClock(this.clock)] as const;
+  cluster = new SimCluster(this.hostClocks[0]);
+  mounts: SimMount[] = [this.cluster.mount(), this.cluster.mount()];
+  readonly history = new History(() => this.nowMs);
+  readonly stored = new StoredData();
+  /** Including those that have left the policy. */
+  readonly targets = new Map<string, MemoryTarget>();
+  /** The last time at which each target did not work. The end of a wiped one is Infinity. */
+  readonly outages = new Map<string, { fromMs: number; untilMs: number }>();
+  /** The targets whose copies `forget` has dropped. They can still be in the policy. */
+  readonly forgotten = new Set<string>();
+  readonly violations: Violation[] = [];
+  /** How often things happened. */
+  readonly counts: Record<string, number> = {};
+  readonly below: (n: number) => number;
+  settings!: Settings;
+  /** A fault has removed records or ledgers. */
+  hasLostLocations = false;
+
+  constructor(readonly manager: Manager, seed: number,
+    private readonly print?: (line: string) => void, private readonly ignored?: RegExp) {
+    this.below = seeded(Math.imul(seed + 1, 0x9e3779b1));
+  }
+
+  get nowMs(): number {
+    return this.clock.monotonicMs();
+  }
+
+  get keepMs(): number {
+    return this.settings.keep * 1000;
+  }
+
+  pick<T>(items: readonly T[]): T {
+    return items[this.below(items.length)] as T;
+  }
+
+  count(what: string, by = 1): void {
+    this.counts[what] = (this.counts[what] ?? 0) + by;
+  }
+
+  trace(text: string): void {
+    this.print?.(`${(this.nowMs / 1000).toFixed(3)} ${text}`);
+  }
+
+  violate(check: Check, text: string): void {
+    if (this.ignored?.test(`${check}: ${text}`) === true) return;
+    this.trace(`VIOLATION ${check}: ${text}`);
+    this.violations.push({ check, text: `${(this.nowMs / 1000).toFixed(3)} s: ${text}` });
+  }
+
+  addTarget(name: string, isCold = false): string {
+    const target = new MemoryTarget(name, isCold);
+    target.chunkBytes = 7000;
+    this.targets.set(name, target);
+    return name;
+  }
+
+  target(name: string): MemoryTarget {
+    return this.targets.get(name) as MemoryTarget;
+  }
+
+  isWiped(name: string): boolean {
+    return this.outages.get(name)?.untilMs === Infinity;
+  }
+
+  /** The targets of the policy that still have their marker. */
+  get survivors(): string[] {
+    return this.history.layout.targets.filter((name) => !this.isWiped(name));
+  }
+
+  policy({ targets, one, pin, rest }: Layout): PolicyFile {
+    const { after, stay, idle, keep, parallel, verifyOnline } = this.settings;
+    return this.manager.readPolicy(Buffer.from(`targets:
+${targets.map((name) => `  ${name}: {folder: /${name}, verify: 80s, parallel: ${parallel}}`)
+    .join('\n')}
+rules:
+  - {match: "tmp/**", copies: []}
+  - {match: "one/**", copies: [${one.join()}]}
+  - {match: "pin/**", copies: [${pin.join()}], release: never}
+  - {copies: [${rest.join()}]}
+after: ${after}s
+release: {high: 60%, low: 40%, stay: ${stay}s, idle: ${idle}}
+keep: ${keep}s
+verify_online: ${verifyOnline}
+`), 'policy');
+  }
+
+  /** The effects of a process that no oracle watches and no fault hits. */
+  effects(volume: SimVolume, clock: Clock, targets = this.targets): Effects {
+    return {
+      volume, clock, log: silentLog, tuning: TUNING, process: { host: 'sim', pid: 1 },
+      random: randomFrom((length) => Uint8Array.from({ length }, () => this.below(256))),
+      catalogue: { limits: { inodes: 12, removals: 5, smallDirectoryBytes: 4 },
+        baseIntervalMs: 70_000 },
+      openTarget: ({ name }) => targets.get(name) as MemoryTarget,
+    };
+  }
+
+  /** The earliest time that is "just now" for a process. The time of a stall does not count. */
+  recently(process: Process, ms: number): number {
+    let startMs = this.nowMs - ms;
+    for (const { fromMs, untilMs } of process.stalls.toReversed()) {
+      if (untilMs >= startMs) startMs = Math.min(startMs, fromMs - ms);
+    }
+    return startMs;
+  }
+}
+
+/** A layout without some targets. A rule that loses all of its targets gets the first other one. */
+export function restricted(layout: Layout, targets: string[]): Layout {
+  const keep = (names: string[]): string[] => {
+    const kept = names.filter((name) => targets.includes(name));
+    return kept.length > 0 ? kept : targets.slice(0, 1);
+  };
+  return { targets, one: keep(layout.one), pin: keep(layout.pin), rest: keep(layout.rest) };
+}

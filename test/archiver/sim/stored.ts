@@ -1,0 +1,137 @@
+/**
+ * The file data on the simulated targets, as `tar` shows it, and the faults that were injected into
+ * it. Data is identified by its bytes, so neither records nor ledgers are needed.
+ */
+import type { MemoryTarget } from '../memory_target.js';
+import type { Blocks } from './history.js';
+import { BLOCK, blockId } from './history.js';
+import type { Process } from './site.js';
+
+export interface Member {
+  /** The position of its data in the object. */
+  at: number;
+  length: number;
+  blocks: Blocks;
+}
+
+/** A container as an agent has sent it. */
+export interface SentObject {
+  target: MemoryTarget;
+  key: string;
+  bytes: Buffer;
+  members: Member[];
+  /** An agent has read it back correctly. */
+  isConfirmed: boolean;
+  /** An agent has deleted it. */
+  isDeleted: boolean;
+  /** When a fault removed it. */
+  lostMs: number;
+}
+
+function tarMembers(bytes: Buffer): Member[] {
+  const members: Member[] = [];
+  let offset: number | null = null;
+  for (let at = 0; at + 512 <= bytes.length && bytes[at] !== 0;) {
+    const length = parseInt(bytes.toString('latin1', at + 124, at + 135), 8);
+    const data = bytes.subarray(at + 512, at + 512 + length);
+    if (bytes.toString('latin1', at + 156, at + 157) === 'x') {
+      const json = /\d+ comment=(.*)\n$/.exec(data.toString('latin1'))?.[1];
+      offset = json === undefined ? null : (JSON.parse(json) as { offset: number }).offset;
+    } else if (offset !== null) {
+      const first = offset / BLOCK;
+      const blocks = Array.from({ length: Math.ceil(length / BLOCK) }, (_, i) =>
+        blockId(first + i, data.subarray(i * BLOCK, (i + 1) * BLOCK))).flat();
+      members.push({ at: at + 512, length, blocks });
+      offset = null;
+    }
+    at += 512 + Math.ceil(length / 512) * 512;
+  }
+  return members;
+}
+
+export class StoredData {
+  /** by `TARGET:KEY` */
+  readonly objects = new Map<string, SentObject>();
+  /** Targets on which a fault has removed or corrupted a catalogue part. */
+  readonly faultyCatalogues = new Set<string>();
+  /** Catalogue parts that a target has stored with a flipped bit. */
+  miswritten: { target: MemoryTarget; key: string; by: Process }[] = [];
+  /** Targets that were sent a catalogue part while another one failed. */
+  readonly soleWriters = new Set<string>();
+  /** Targets that have delivered wrong bytes for intact objects. */
+  readonly returnsWrongBytes = new Set<string>();
+  /** `TARGET BLOCK-ID` of the blocks that a fault has hit, and how. */
+  private readonly faults = new Map<string, Set<'missing' | 'corrupt'>>();
+  /** By block id. */
+  private readonly places = new Map<string, { object: SentObject; member: Member }[]>();
+
+  add(target: MemoryTarget, key: string, bytes: Buffer): SentObject {
+    const object = { target, key, bytes, members: tarMembers(bytes), isConfirmed: false,
+      isDeleted: false, lostMs: Infinity };
+    this.objects.set(`${target.name}:${key}`, object);
+    for (const member of object.members) {
+      for (const id of member.blocks) {
+        this.places.set(id, [...this.places.get(id) ?? [], { object, member }]);
+      }
+    }
+    return object;
+  }
+
+  /** Whether every block was sent to a target in an object that `accept` accepts. */
+  wasSent(target: string, blocks: Blocks,
+    accept: (object: SentObject, member: Member) => boolean = () => true): boolean {
+    return blocks.every((id) => this.places.get(id)?.some(({ object, member }) =>
+      object.target.name === target && accept(object, member)));
+  }
+
+  /** Whether a target has these blocks now, in confirmed and intact members. */
+  has(target: string, blocks: Blocks, except?: SentObject): boolean {
+    return this.wasSent(target, blocks, (object, { at, length }) =>
+      object !== except && object.isConfirmed &&
+      object.target.objects.get(object.key)?.bytes.subarray(at, at + length)
+        .equals(object.bytes.subarray(at, at + length)) === true);
+  }
+
+  noteFault(target: string, blocks: Blocks, kind: 'missing' | 'corrupt'): void {
+    for (const name of blocks.map((id) => `${target} ${id}`)) {
+      this.faults.set(name, (this.faults.get(name) ?? new Set<typeof kind>()).add(kind));
+    }
+  }
+
+  /** Whether a fault has hit one of these blocks on one of the targets. */
+  hasFault(targets: readonly string[], blocks: Blocks, kind?: 'missing' | 'corrupt'): boolean {
+    return targets.some((target) => blocks.some((id) => {
+      const kinds = this.faults.get(`${target} ${id}`);
+      return kinds !== undefined && (kind === undefined || kinds.has(kind));
+    }));
+  }
+
+  get hasFaults(): boolean {
+    return this.faults.size + this.faultyCatalogues.size + this.returnsWrongBytes.size +
+      this.miswritten.length > 0;
+  }
+
+  /** After `verify` has run and the agents have replaced the bad copies. */
+  forgetFaults(): void {
+    this.faults.clear();
+    this.faultyCatalogues.clear();
+    this.returnsWrongBytes.clear();
+    this.miswritten = [];
+    this.soleWriters.clear();
+  }
+
+  /** Removes an object, as a careless administrator or a lifecycle rule does. */
+  lose(target: MemoryTarget, key: string, nowMs: number): void {
+    target.objects.delete(key);
+    if (key.startsWith('n/')) this.faultyCatalogues.add(target.name);
+    const object = this.objects.get(`${target.name}:${key}`);
+    if (object === undefined) return;
+    object.lostMs = nowMs;
+    this.noteFault(target.name, object.members.flatMap((member) => member.blocks), 'missing');
+  }
+
+  corrupt(object: SentObject, member: Member): void {
+    object.target.corrupt(object.key, member.at);
+    this.noteFault(object.target.name, member.blocks, 'corrupt');
+  }
+}
