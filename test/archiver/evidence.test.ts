@@ -82,6 +82,18 @@ void t.test('a target that has lost its catalogue gets it again before a release
   t.strictSame(s.offline('a'), ['a']);
 });
 
+void t.test('a part that is lost on all targets is replaced in the same run', async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  await s.write('a');
+  await s.once();
+  const parts = (): string[] => [...s.near.objects.keys()].filter((key) => key.startsWith('n/'));
+  await s.once();
+  for (const key of parts()) s.near.objects.delete(key);
+  t.strictSame(await s.once(), []);
+  t.not((await s.status()).catalogue.baseMs, null);
+  t.ok(parts().length > 0);
+});
+
 void t.test('forget needs a copy that another target shows now', async (t) => {
   const s = await Scene.start(TWO + AT_ONCE);
   await s.write('a');

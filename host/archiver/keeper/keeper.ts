@@ -4,6 +4,7 @@
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { Places } from '../agent/places.js';
+import type { MaintainOptions } from '../catalogue/catalogue.js';
 import type { Context } from '../context.js';
 import { DAY_MS } from '../context.js';
 import { countOf, isOlder } from '../stored.js';
@@ -67,13 +68,12 @@ export class Keeper {
     };
     // The caller repeats a failed step within seconds, and each attempt reads the whole catalogue.
     const mayDelete = ctx.clock.monotonicMs() - this.witnessFailedMs >= ctx.tuning.retryMs;
-    await this.writing.run(() => ctx.catalogue.maintain(
-      { keepMs: ctx.policy.keepMs, verify, ...mayDelete && { neededParts } }));
+    await this.maintain({ keepMs: ctx.policy.keepMs, verify, ...mayDelete && { neededParts } });
   }
 
   /** Only fills lagging targets. */
   async fillCatalogue(): Promise<void> {
-    await this.writing.run(() => this.ctx.catalogue.maintain({ keepMs: null }));
+    await this.maintain({ keepMs: null });
   }
 
   /** Restores lost ledgers, at most once per `tuning.retryMs`. @returns how many are still lost */
@@ -107,6 +107,12 @@ export class Keeper {
       }
     }
     await ctx.state.set('audit', { at: ctx.now(), policy: ctx.policyId, unknown });
+  }
+
+  private async maintain(options: MaintainOptions): Promise<void> {
+    const { lost } = await this.writing.run(() => this.ctx.catalogue.maintain(options));
+    // The targets cannot rebuild the volume until a new base has replaced the lost part.
+    if (lost.length > 0) await this.writeCatalogue(0);
   }
 
   private async isDue(name: string, intervalMs: number): Promise<boolean> {
