@@ -206,7 +206,10 @@ export async function readLedger(volume: Volume, id: bigint): Promise<Ledger | n
 export async function createLedgerFile(volume: Volume, id: bigint): Promise<boolean> {
   await volume.create(ledgerDir(id), 'directory').catch(async (e: unknown) => {
     if (asScoutfsError(e).errno !== 'ENOENT') throw e;
-    for (const dir of [CONTAINERS_DIR, ledgerDir(id)]) await volume.create(dir, 'directory');
+    // A blocked reader needs its ledger before the agent has restored a removed state directory.
+    for (const dir of [STATE_DIR, CONTAINERS_DIR, ledgerDir(id)]) {
+      await volume.create(dir, 'directory');
+    }
   });
   if (!await volume.create(ledgerPath(id), 'file')) return false;
   await volume.pad(ledgerPath(id));

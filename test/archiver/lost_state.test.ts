@@ -56,6 +56,16 @@ void t.test('a running agent restores the whole directory, and then only stages'
   t.match((await s.status()).owner, { owned: false, reason: /archive adopt/ });
 });
 
+void t.test('a read succeeds before the agent notices that the directory is gone', async (t) => {
+  const s = await released();
+  s.agent();
+  await s.clock.advance(MINUTE_MS + 5000);
+  remove(s, /^/, false);
+  t.strictSame(await s.read('a'), bytesOf('a'));
+  await s.clock.advance(MINUTE_MS);
+  t.match(await s.status(), { failed: { files: 0 }, owner: { owned: false } });
+});
+
 void t.test('a reader of a file without a record waits for the catalogue', async (t) => {
   const s = await released();
   dropHiddenXattrs(s, 'a');
