@@ -94,9 +94,14 @@ async function replaceWithKept(ctx: Context, stager: Stager, file: Inode, view: 
 /** Removes the records that the conflict has kept, and the failure mark that names one. */
 async function removeLoser(ctx: Context, file: Inode): Promise<void> {
   const view = await inspect(ctx, file);
-  if (view?.record == null) return;
+  if (view === null) return;
   const { record } = view;
   const invalid = view.failure?.invalid;
+  if (record === null) {
+    // The file was emptied or needs no copy. The copy pass removes its records.
+    if (invalid !== undefined) await file.removeXattr(FAILED);
+    return;
+  }
   if (invalid === recordName(record) && isNeverCopied(view)) {
     // No copy will replace this record, so the next comparison would find the conflict again.
     await removeRecordsBefore(file, { ...record, generation: record.generation + 1 });

@@ -36,6 +36,19 @@ for (const side of ['disk', 'copy'] as const) {
   });
 }
 
+await t.test('--keep disk clears the failure of a file that was truncated to 0', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  corruptOnDisk(s, 'a');
+  const { ino } = s.mount.find('a');
+  await s.with((ctx) => verifyOnline(ctx, new Stager(ctx), ino));
+  await s.mount.truncate('a', 0);
+  await s.with((ctx) => resolveConflict(ctx, new Stager(ctx), ino, 'disk'));
+  const { conflicts, failed } = await s.status();
+  t.strictSame([conflicts.files, failed.files], [0, 0]);
+});
+
 await t.test('the periodic pass waits until the catalogue lists the inodes', async (t) => {
   const s = await Scene.start(ONE + ON_DEMAND);
   await s.write('a');

@@ -128,6 +128,15 @@ export function reportIncomplete(report: Report, place: Place | null, inode: Ino
   report.problem(place, 'attribute', 'the catalogue lacks some of its xattrs or names');
 }
 
+/** A file without data has no record to which a rebuild could attach the kept copy. */
+function reportWithoutData(report: Report, place: Place, inode: Inode): void {
+  if (xattrMap(inode).has(CONFLICT)) {
+    report.problem(place, 'conflict', 'it had a conflict before it was emptied; restore the '
+      + 'earlier copy with --at');
+  }
+  reportIncomplete(report, place, inode);
+}
+
 export class Versions implements AsyncDisposable {
   private readonly choices: LineFile;
   private readonly index = new Map<string, [start: number, end: number]>();
@@ -167,7 +176,7 @@ export class Versions implements AsyncDisposable {
   async leafOf({ name, nlink, inode: newest }: Item): Promise<Leaf> {
     const leaf: Leaf = {
       name, nlink, inode: newest, newest, id: idOf(newest), contents: null, refusal: null,
-      awaitsTarget: false, report: (report, place) => { reportIncomplete(report, place, newest); },
+      awaitsTarget: false, report: (report, place) => { reportWithoutData(report, place, newest); },
     };
     if (typeOf(newest) !== 'file' || !hasData(newest)) return leaf;
     const choice = await this.choiceOf(newest);

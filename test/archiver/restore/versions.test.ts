@@ -193,6 +193,16 @@ t.test('conflicts and incomplete lines are problems', async (t) => {
     /"dataSeq":"(\d+)"/.exec(String(xattrs.get(`scoutfs.hide.arc.${id}`)))?.[1]), ['0', '9', '9']);
 });
 
+t.test('the conflict of a file that was truncated to 0 is a problem', async (t) => {
+  const a = new Archive(t);
+  const [good] = await a.pack([a.near], 'good');
+  const mark = xattr(CONFLICT, '{"since":5,"kept":["scoutfs.hide.arc.1"]}');
+  a.part([file(2, [[1, 'f']], 2, 0, [recordOf(1, good), mark])]);
+  for (const result of [await a.restore('/'), await a.rebuild()]) {
+    t.strictSame([result.status, findings(result)], [1, ['f conflict']]);
+  }
+});
+
 t.test('an unreachable target may have newer parts', async (t) => {
   const a = new Archive(t);
   const [data] = await a.pack([a.near, a.far], 'data');
