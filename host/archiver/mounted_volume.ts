@@ -27,7 +27,7 @@ import { STATE_DIR, isStatePath } from './state.js';
 import { Semaphore } from './tasks.js';
 import type {
   DirEntry, Extent, Inode, InodeStat, Link, Position, PosixStat, Space, TempFile, Volume,
-  VolumeStat, Waiter,
+  VolumeStat, Waiter, WaiterErrno,
 } from './volume.js';
 import { BLOCK_BYTES, INO_MAX, MOUNT_GONE } from './volume.js';
 
@@ -391,17 +391,18 @@ export class MountedVolume implements Volume, AsyncDisposable {
   }
 
   waiters(): Promise<Waiter[]> {
-    return listed(this.fs.waiters(),
-      (w) => ({ ino: w.ino, offset: Number(w.iblock) * BLOCK_BYTES }));
+    return listed(this.fs.waiters(), (w) => ({ ino: w.ino, offset: Number(w.iblock) * BLOCK_BYTES,
+      needsAll: w.ops.some((op) => op !== 'read') }));
   }
 
   watchWaiters(listener: () => void): (() => void) | null {
     return watchWaiterSignal(this.ident, listener);
   }
 
-  async failWaiters(ino: bigint, offset: number, count: number, errno: 'EIO' | 'ENODATA'):
-  Promise<void> {
+  async failWaiters(ino: bigint, offset: number, count: number, errno: WaiterErrno,
+    only?: 'needsAll'): Promise<void> {
     for (const op of WAIT_OPS) {
+      if (only !== undefined && op === 'read') continue;
       // ESTALE: no process of this mount uses the inode any more.
       await this.fs.failWaiters({ ino, offset, count, op, errno })
         .catch((e: unknown) => isErrno(e, 'ESTALE') || rethrow(e));

@@ -16,10 +16,12 @@ import { STAGE_REQUESTED } from './gateway.js';
 import type { FileView, LedgerCache } from './inspect.js';
 import { inspect, markFailed, protectionOf } from './inspect.js';
 import type { FileRecord, Segment } from './record.js';
-import type { Evidence, Objection } from './release_evidence.js';
+import type { Objection } from './release_evidence.js';
+import { Evidence } from './release_evidence.js';
 import type { Stager } from './stage.js';
+import { BEING_EXECUTED } from './stage.js';
 import { clip } from './stage_plan.js';
-import type { Inode } from './volume.js';
+import type { Extent, Inode } from './volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from './volume.js';
 
 export type ReleaseResult = { outcome: 'released'; bytes: number } | Objection;
@@ -36,28 +38,53 @@ Promise<string | null> {
   return unusable ?? (missing.size === 0 ? null : `it has no copy on ${[...missing].join(', ')}`);
 }
 
+/** Chooses the segments or pieces to release. */
+export type SegmentFilter = (segment: Segment) => boolean;
+
+/**
+ * What can be hashed of a segment that has online blocks. Part of one is left by an interrupted
+ * stage or release, which is completed here, and by streaming it in pieces.
+ */
+async function wholeUnits(ctx: Context, stager: Stager, file: Inode, segment: Segment,
+  extents: readonly Extent[], filter: SegmentFilter | null): Promise<Segment[]> {
+  const offline = clip(extents, 'offline', segment).reduce((sum, range) => sum + range.length, 0);
+  if (offline === 0 && (filter?.(segment) ?? true)) return [segment];
+  let pieces = stager.pieces.known(segment);
+  if (pieces === undefined && filter?.(segment) === false) return [];
+  if (pieces === undefined && offline > (await ctx.volume.space()).freeBytes) {
+    const split = await stager.pieces.split(file.ino, segment);
+    if (!Array.isArray(split)) return [];
+    if (split.length > 1) pieces = split;
+  }
+  if (pieces !== undefined) {
+    return pieces.filter((piece) => clip(extents, 'offline', piece).length === 0 &&
+      clip(extents, 'online', piece).length > 0 && (filter?.(piece) ?? true));
+  }
+  const staged = await stager.stageFiles([file.ino], { container: segment.container });
+  return staged.get(file.ino)?.outcome === 'done' ? [segment] : [];
+}
+
 /** @returns the online segments, or null when the file differs from its record */
 async function checkedSegments(ctx: Context, stager: Stager, file: Inode, view: FileView,
-  record: FileRecord): Promise<Segment[] | null> {
-  const isPlain = view.stat.offlineBlocks === 0 && record.segments[0]?.length === record.size;
+  filter: SegmentFilter | null): Promise<Segment[] | null> {
+  const record = view.record as FileRecord;
+  const isPlain = view.stat.offlineBlocks === 0 && record.segments[0]?.length === record.size &&
+    filter === null;
   const extents = isPlain ? [] : await file.extents();
   if (await hasDataOutside(ctx, file, record, extents)) return null;
   const online: Segment[] = [];
   for (const segment of record.segments) {
     if (!isPlain && clip(extents, 'online', segment).length === 0) continue;
-    // An interrupted stage or release leaves part of a segment, which cannot be hashed.
-    if (clip(extents, 'offline', segment).length > 0) {
-      const staged = await stager.stageFiles([file.ino], { container: segment.container });
-      if (staged.get(file.ino)?.outcome !== 'done') continue;
+    for (const unit of await wholeUnits(ctx, stager, file, segment, extents, filter)) {
+      if (!await matches(ctx, file, unit)) return null;
+      online.push(unit);
     }
-    if (!await matches(ctx, file, segment)) return null;
-    online.push(segment);
   }
   return online;
 }
 
-async function releaseOpen(ctx: Context, stager: Stager, file: Inode, evidence: Evidence):
-Promise<ReleaseResult> {
+async function releaseOpen(ctx: Context, stager: Stager, file: Inode, evidence: Evidence,
+  filter: SegmentFilter | null): Promise<ReleaseResult> {
   const view = await inspect(ctx, file);
   if (view === null) return { outcome: 'refused', reason: 'it is not a regular file with a name' };
   if (view.stat.onlineBlocks === 0) return { outcome: 'released', bytes: 0 };
@@ -66,15 +93,17 @@ Promise<ReleaseResult> {
   const reason = await whyNotReleasable(ctx, view, evidence.ledgers);
   if (reason !== null) return { outcome: 'refused', reason };
   const record = view.record as FileRecord;
-  const early = await evidence.check(view, record.segments);
+  // A file that is partly offline is likely being streamed, which keeps moving it in the index.
+  const seq = view.stat.offlineBlocks > 0 ? await stager.lines.seqOf(file) : view.stat.metaSeq;
+  const early = await evidence.check(view, record.segments, seq);
   if (early !== null) return early;
-  const segments = await checkedSegments(ctx, stager, file, view, record);
+  const segments = await checkedSegments(ctx, stager, file, view, filter);
   if (segments === null) {
     await reportConflict(ctx, stager, file, record, 'release');
     return { outcome: 'refused', reason: DIFFERS };
   }
   // This asks the targets again only if hashing has taken long.
-  const late = await evidence.check(view, segments);
+  const late = await evidence.check(view, segments, seq);
   if (late !== null) return late;
   let bytes = 0;
   for (const { offset, length } of segments) {
@@ -82,22 +111,46 @@ Promise<ReleaseResult> {
     bytes += roundUpToBlock(length);
   }
   bytes = Math.min(bytes, view.stat.onlineBlocks * BLOCK_BYTES);
-  ctx.stats.counters.releasedFiles += Math.sign(bytes);
+  ctx.stats.counters.releasedFiles += filter === null ? Math.sign(bytes) : 0;
   ctx.stats.counters.releasedBytes += bytes;
   return { outcome: 'released', bytes };
 }
 
-/** A file that fails is marked. */
-export async function releaseFile(ctx: Context, stager: Stager, ino: bigint, evidence: Evidence):
-Promise<ReleaseResult> {
+async function releaseOrMark(ctx: Context, stager: Stager, ino: bigint, evidence: Evidence,
+  filter: SegmentFilter | null): Promise<ReleaseResult> {
   try {
     await using file = await ctx.volume.open(ino);
     if (file === null) return { outcome: 'refused', reason: 'it was deleted' };
-    return await releaseOpen(ctx, stager, file, evidence);
+    return await releaseOpen(ctx, stager, file, evidence, filter);
   } catch (e) {
     const { errno, message } = asScoutfsError(e);
     if (errno === 'ESTALE') return { outcome: 'refused', reason: 'it was changed meanwhile' };
+    if (errno === 'ETXTBSY') return { outcome: 'refused', reason: BEING_EXECUTED };
     await markFailed(ctx, ino, 'release', e);
     return { outcome: 'refused', reason: isBusy(e) ? BUSY_TEXT : message };
   }
+}
+
+/** Two releases of one file would stage again what the other has just released, to hash it. */
+function inTurn(stager: Stager, ino: bigint, release: () => Promise<ReleaseResult>):
+Promise<ReleaseResult> {
+  const { releases } = stager;
+  const turn = (releases.get(ino) ?? Promise.resolve()).then(release, release).finally(() => {
+    if (releases.get(ino) === turn) releases.delete(ino);
+  });
+  releases.set(ino, turn);
+  return turn;
+}
+
+/** A file that fails is marked. */
+export function releaseFile(ctx: Context, stager: Stager, ino: bigint, evidence: Evidence):
+Promise<ReleaseResult> {
+  return inTurn(stager, ino, () => releaseOrMark(ctx, stager, ino, evidence, null));
+}
+
+/** Releases part of a file. @throws NOT_OWNER */
+export function releaseSegments(ctx: Context, stager: Stager, ino: bigint, filter: SegmentFilter):
+Promise<ReleaseResult> {
+  return inTurn(stager, ino, async () =>
+    releaseOrMark(ctx, stager, ino, await Evidence.gather(ctx), filter));
 }

@@ -52,9 +52,13 @@ export class Evidence {
     return new Evidence(ctx, await ctx.catalogue.survey());
   }
 
-  /** @returns null if the file's segments may be released */
-  async check(view: FileView, segments: readonly Segment[]): Promise<Objection | null> {
-    let { metaSeq } = view.stat;
+  /**
+   * @param lineSeq the file's last change that the catalogue must have (`known_lines.ts`)
+   * @returns null if the file's segments may be released
+   */
+  async check(view: FileView, segments: readonly Segment[], lineSeq = view.stat.metaSeq):
+  Promise<Objection | null> {
+    let metaSeq = lineSeq;
     for (const segment of segments) {
       const container = await this.container(segment.container);
       const objection = await this.checkCopies(container, segment, view.placement.copies);

@@ -9,16 +9,26 @@
  */
 import { asScoutfsError } from '../observe/errors.js';
 import { BUSY_TEXT, isBusy } from './busy.js';
+import { KnownLines } from './catalogue/known_lines.js';
 import type { Context } from './context.js';
 import type { FetchOptions, Sink } from './fetch.js';
 import { Fetcher, isReadError } from './fetch.js';
 import { CATALOGUE_UNREACHABLE, UNREACHABLE_TEXT } from './mender.js';
 import { markBad } from './objects.js';
+import { Pieces } from './pieces.js';
 import type { Need } from './stage_plan.js';
-import { planStage, stageFromMemory, stageFromStream, stageZeros } from './stage_plan.js';
+import {
+  offlineBytesOf, planStage, stageFromMemory, stageFromStream, stageZeros,
+} from './stage_plan.js';
 import { forEachLimit, isFatal } from './tasks.js';
+import { BLOCK_BYTES } from './volume.js';
 
 const SPACE_WANTED_MS = 30_000;
+
+export const TOO_LARGE = 'it is larger than the data device, so it can only be read piece by '
+  + 'piece, through a read-only descriptor';
+/** Upstream's module stages only through a writable descriptor, which execve(2) excludes. */
+export const BEING_EXECUTED = 'it is being executed';
 
 export type StageResult =
   | { outcome: 'done' }
@@ -40,6 +50,10 @@ const SEVERITY = ['done', 'retry', 'error', 'lost'];
 
 export class Stager {
   readonly fetcher: Fetcher;
+  readonly pieces: Pieces;
+  readonly lines: KnownLines;
+  /** The last release of each file that this process is releasing; see `release.ts`. */
+  readonly releases = new Map<bigint, Promise<unknown>>();
   /** Large segments in transfer, so that a waiter and a batch do not both fetch one. */
   private readonly inFlight = new Map<string, Promise<unknown>>();
   private reservedBytes = 0;
@@ -47,6 +61,8 @@ export class Stager {
 
   constructor(private readonly ctx: Context) {
     this.fetcher = new Fetcher(ctx, (id) => ctx.mender.ledgerOf(id));
+    this.pieces = new Pieces(ctx, this.fetcher);
+    this.lines = new KnownLines(ctx);
   }
 
   /** Free space that staging is waiting for; the release pass provides it. */
@@ -62,6 +78,10 @@ export class Stager {
     for (const [ino, planned] of await this.planAll(inos)) {
       results.set(ino, Array.isArray(planned) ? DONE : planned);
       if (!Array.isArray(planned)) continue;
+      if (options.container === undefined && await this.exceedsDevice(ino, planned)) {
+        results.set(ino, { outcome: 'error', reason: TOO_LARGE });
+        continue;
+      }
       needs.push(...planned.filter(({ segment }) =>
         segment.container === (options.container ?? segment.container)));
     }
@@ -91,6 +111,17 @@ export class Stager {
     }
     for (const [need, { outcome, reason }] of unfetched) results.set(need, { outcome, reason });
     return results;
+  }
+
+  /** Whether a file can never be wholly online. */
+  async exceedsDevice(ino: bigint, needs: readonly Need[]): Promise<boolean> {
+    const { tuning, volume } = this.ctx;
+    if (offlineBytesOf(needs) <= tuning.smallBytes) return false;
+    await using file = await volume.open(ino);
+    // Staging meets the same error and reports it.
+    const stat = await file?.stat().catch(() => undefined);
+    const blocks = stat === undefined ? 0 : stat.onlineBlocks + stat.offlineBlocks;
+    return blocks * BLOCK_BYTES > (await volume.space()).totalBytes;
   }
 
   private async planAll(inos: readonly bigint[]): Promise<Map<bigint, Planned>> {
@@ -135,6 +166,7 @@ export class Stager {
     }
     if (errno === 'ESTALE') return { outcome: 'retry', reason: 'the file was changed' };
     if (isBusy(e)) return { outcome: 'retry', reason: BUSY_TEXT };
+    if (errno === 'ETXTBSY') return { outcome: 'retry', reason: BEING_EXECUTED };
     return errno === 'ENOSPC' ? this.waitForSpace(bytes) : { outcome: 'error', reason: message };
   }
 

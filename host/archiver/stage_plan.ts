@@ -36,6 +36,10 @@ export interface Plan {
   zeros: Range[];
 }
 
+export function offlineBytesOf(needs: readonly Need[]): number {
+  return needs.reduce((sum, need) => sum + need.offlineBytes, 0);
+}
+
 /** The parts of a range that lie in extents of one state. */
 export function clip(extents: readonly Extent[], state: Extent['state'], range: Range): Range[] {
   return extents.flatMap((e) => {

@@ -131,7 +131,11 @@ export interface Inode extends AsyncDisposable {
 export interface Waiter {
   ino: bigint;
   offset: number;
+  /** It writes or truncates, and so continues only when the whole file is online. */
+  needsAll?: boolean;
 }
+
+export type WaiterErrno = 'EIO' | 'ENODATA' | 'ENOSPC' | 'ETXTBSY';
 
 export interface VolumeStat {
   fsid: bigint;
@@ -191,8 +195,9 @@ export interface Volume {
   waiters(): Promise<Waiter[]>;
   /** Calls `listener` for new waiters. @returns a function that cancels it; null if unsupported */
   watchWaiters?(listener: () => void): (() => void) | null;
-  /** Fails the processes that are blocked on a range of a file. */
-  failWaiters(ino: bigint, offset: number, length: number, errno: 'EIO' | 'ENODATA'): Promise<void>;
+  /** Fails the processes that are blocked on a range of a file, or only those with `needsAll`. */
+  failWaiters(ino: bigint, offset: number, length: number, errno: WaiterErrno, only?: 'needsAll'):
+  Promise<void>;
   /** The inodes that applications opened for reading on this mount, oldest first. */
   openedInodes(afterSerial: number): Promise<{ serial: number; ino: bigint }[]>;
 }

@@ -52,6 +52,7 @@ export interface SimWaiter {
   block: number;
   /** null for an application */
   process: SimVolume | null;
+  needsAll: boolean;
   wake(errno?: ErrnoName): void;
 }
 
@@ -370,7 +371,7 @@ export class SimMount {
         node.blocks.set(nr, { bytes: block, state: 'online' });
       }
       node.size = Math.max(node.size, end);
-    });
+    }, true);
   }
 
   async truncate(path: string, size: number): Promise<void> {
@@ -385,7 +386,7 @@ export class SimMount {
         }
       }
       node.size = size;
-    });
+    }, true);
     this.cluster.wakeWaiters();
   }
 
@@ -413,7 +414,7 @@ export class SimMount {
 
   /** Runs `then` at a moment at which no block of a range is offline. */
   async whenOnline<T>(ino: bigint, offset: number, length: number, process: SimVolume | null,
-    then: (node: SimNode) => T): Promise<T> {
+    then: (node: SimNode) => T, needsAll = false): Promise<T> {
     for (;;) {
       const node = this.get(ino);
       if (node === undefined) throw errnoError('ESTALE');
@@ -421,7 +422,7 @@ export class SimMount {
         (nr + 1) * BLOCK_BYTES > offset && nr * BLOCK_BYTES < offset + length).map(([nr]) => nr));
       if (block === Infinity) return then(node);
       await new Promise<void>((resolve, reject) => {
-        const waiter: SimWaiter = { ino, block, process, wake: (errno) => {
+        const waiter: SimWaiter = { ino, block, process, needsAll, wake: (errno) => {
           this.waiters.delete(waiter);
           if (errno === undefined) resolve();
           else reject(errnoError(errno));

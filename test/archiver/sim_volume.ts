@@ -6,7 +6,7 @@
  */
 import type {
   DirEntry, Extent, Inode, InodeStat, Link, Position, PosixStat, Space, TempFile, Volume,
-  VolumeStat, Waiter,
+  VolumeStat, Waiter, WaiterErrno,
 } from '../../host/archiver/volume.js';
 import { BLOCK_BYTES, MOUNT_GONE } from '../../host/archiver/volume.js';
 import { ScoutfsError, errnoError } from '../../host/observe/errors.js';
@@ -410,16 +410,18 @@ export class SimVolume implements Volume {
 
   async waiters(): Promise<Waiter[]> {
     await this.step('waiters');
-    return [...this.mount.waiters].map(({ ino, block }) => ({ ino, offset: block * BLOCK_BYTES }));
+    return [...this.mount.waiters]
+      .map(({ ino, block, needsAll }) => ({ ino, offset: block * BLOCK_BYTES, needsAll }));
   }
 
-  async failWaiters(ino: bigint, offset: number, length: number, errno: 'EIO' | 'ENODATA'):
-  Promise<void> {
+  async failWaiters(ino: bigint, offset: number, length: number, errno: WaiterErrno,
+    only?: 'needsAll'): Promise<void> {
     await this.step('fail waiters');
     const node = this.mount.get(ino);
     for (const waiter of [...this.mount.waiters]) {
       const at = waiter.block * BLOCK_BYTES;
       if (node?.ino !== waiter.ino || at < offset || at >= offset + length) continue;
+      if (only !== undefined && !waiter.needsAll) continue;
       this.mount.cluster.observer.failWaiter?.(node, waiter.block, errno, this);
       waiter.wake(errno);
     }

@@ -120,7 +120,8 @@ class Agent {
     private readonly options: AgentOptions) {
     this.stager = new Stager(ctx);
     this.waiters = new WaiterService(ctx, this.stager,
-      options.noStage === true ? 'refuse' : 'serve');
+      options.noStage === true ? 'refuse' : 'serve',
+      () => this.keeper.writeCatalogue(CATALOGUE_POLLS_MIN * ctx.tuning.pollMs));
     this.timeline = new Timeline(ctx);
     this.requests = new Requests(ctx, this.stager);
     this.copy = new CopyPass(ctx, this.timeline, this.stager, this.requests);

@@ -2,7 +2,8 @@
  * Serves the processes of this mount that are blocked on offline data.
  *
  * The segment that a process waits for comes first. The rest of its file follows in the
- * background, and so does the rest of a container that several processes have requested.
+ * background, and so does the rest of a container that several processes have requested. A file
+ * that is larger than the free space is streamed instead (`streaming.ts`).
  *
  * Invariant: serving a waiter never waits for an xattr change of a user's file. A blocked writer
  * holds the kernel's inode lock, so such a change would wait for that very waiter.
@@ -13,10 +14,12 @@ import { MINUTE_MS } from '../context.js';
 import { markFailed } from '../inspect.js';
 import { referenceName } from '../record.js';
 import type { StageResult, Stager } from '../stage.js';
+import { BEING_EXECUTED } from '../stage.js';
 import type { Need } from '../stage_plan.js';
 import { Stop, inBatches, isFatal } from '../tasks.js';
 import type { Waiter } from '../volume.js';
 import { roundUpToBlock } from '../volume.js';
+import { Streaming } from './streaming.js';
 
 /** Polling stays fast for this long after the last waiter. */
 const BUSY_MS = 2000;
@@ -28,6 +31,7 @@ const RETRY_MAX_MS = 1000;
 const ERRORS_MAX = 5;
 const PREFETCH_AFTER_WAITERS = 3;
 const PREFETCHES_MAX = 16;
+const PROGRAM_ATTEMPTS = 8;
 const WHOLE_FILE = Number.MAX_SAFE_INTEGER;
 
 interface Wait {
@@ -44,12 +48,15 @@ export class WaiterService {
   private readonly background = new Set<string>();
   private recent = { sinceMs: 0, byContainer: new Map<bigint, number>() };
   private busyUntilMs = 0;
+  private readonly streaming: Streaming;
 
   /**
    * @param mode `refuse` fails all waiters with ENODATA; `own` serves only this process's reads
    */
   constructor(private readonly ctx: Context, private readonly stager: Stager,
-    private readonly mode: 'serve' | 'refuse' | 'own') {}
+    private readonly mode: 'serve' | 'refuse' | 'own', writeCatalogue?: () => Promise<void>) {
+    this.streaming = new Streaming(ctx, stager, (work) => { this.start(work); }, writeCatalogue);
+  }
 
   get count(): number {
     return this.waits.size;
@@ -113,7 +120,7 @@ export class WaiterService {
     while (this.tasks.size > 0) await Promise.all(this.tasks);
   }
 
-  private start(work: Promise<void>): void {
+  private start(work: Promise<unknown>): void {
     const task = work.catch((e: unknown) => {
       if (!isFatal(e)) this.ctx.log.warn(`stage: ${asScoutfsError(e).message}`);
     }).then(() => { this.tasks.delete(task); });
@@ -138,18 +145,24 @@ export class WaiterService {
     }
   }
 
-  private async serve({ ino, offset }: Waiter, wait: Wait): Promise<void> {
+  private async serve(waiter: Waiter, wait: Wait): Promise<void> {
     const { ctx, stager } = this;
+    const { ino, offset } = waiter;
     if (this.mode === 'refuse') {
       await ctx.volume.failWaiters(ino, 0, WHOLE_FILE, 'ENODATA');
       return;
     }
     const planned = await stager.plan(ino);
     const needs = Array.isArray(planned) ? planned : [];
-    const need = needs.find(({ segment: s }) =>
+    let need = needs.find(({ segment: s }) =>
       s.offset <= offset && offset < roundUpToBlock(s.offset + s.length));
     let result: StageResult | undefined = Array.isArray(planned) ? undefined : planned;
-    if (need !== undefined) {
+    const step = need === undefined ? null
+      : await this.streaming.prepare(waiter, need, needs, ctx.clock.monotonicMs() - wait.sinceMs);
+    if (step !== null && 'outcome' in step) {
+      result = step;
+    } else if (need !== undefined) {
+      need = step?.need ?? need;
       result = (await stager.stage([need], { urgent: true })).get(need);
       if (result?.outcome === 'done') {
         ctx.stats.addStageLatency(ctx.clock.monotonicMs() - wait.sinceMs);
@@ -159,13 +172,30 @@ export class WaiterService {
         }
       }
       if (this.mode === 'serve' && (wait.attempts === 0 || result?.outcome === 'done')) {
-        this.prefetch(need, needs, wait.attempts === 0);
+        this.prefetch(need, step?.ahead ?? needs, step === null && wait.attempts === 0);
       }
     }
+    if (result?.outcome === 'retry' && result.reason === BEING_EXECUTED) await this.unblock(ino);
     if (result?.outcome === 'error' && ++wait.errors < ERRORS_MAX) return;
     if (result?.outcome === 'lost' || result?.outcome === 'error') {
       await this.fail(ino, need, result.reason);
     }
+  }
+
+  /**
+   * On upstream's module a program cannot be staged while its execve(2) waits. That call fails, so
+   * that the next one finds the program online.
+   */
+  private async unblock(ino: bigint): Promise<void> {
+    const { ctx, stager } = this;
+    await ctx.volume.failWaiters(ino, 0, WHOLE_FILE, 'ETXTBSY');
+    this.startOnce(`program ${ino}`, async () => {
+      for (let attempt = 0; attempt < PROGRAM_ATTEMPTS && !ctx.stop.stopped; attempt++) {
+        await ctx.stop.sleep(ctx.tuning.waiterBusyPollMs * 2 ** attempt);
+        const result = (await stager.stageFiles([ino], { urgent: true })).get(ino);
+        if (result?.outcome !== 'retry') return;
+      }
+    });
   }
 
   private async fail(ino: bigint, need: Need | undefined, reason: string): Promise<void> {

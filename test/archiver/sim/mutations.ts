@@ -18,7 +18,7 @@ export interface Mutation {
 
 export const MUTATIONS: readonly Mutation[] = [
   { name: 'release trusts the version', check: 'release', faults: ['rot'],
-    edits: [['release.js', '!await matches(ctx, file, segment)', 'false']] },
+    edits: [['release.js', '!await matches(ctx, file, unit)', 'false']] },
   { name: 'one copy is enough to release', check: 'release', isQuick: true,
     edits: [['release.js', 'missing.size === 0', 'true'],
       ['release_evidence.js', 'missing.length > 0', 'false']] },

@@ -1,0 +1,44 @@
+/**
+ * Recognizes files that have moved in the meta index although the catalogue still describes them
+ * correctly, as after staging, release or a read. Their release need not wait for another part.
+ *
+ * Invariant: a line is remembered only if its inode had not changed since the catalogue covered it.
+ * The parts up to that sequence number therefore have that line. It contains the ctime, so no later
+ * change can lead back to it.
+ */
+import { createHash } from 'node:crypto';
+import type { Context } from '../context.js';
+import type { Inode } from '../volume.js';
+import { describe } from './describe.js';
+import { encodeLine } from './line.js';
+
+const FILES_MAX = 1000;
+
+export class KnownLines {
+  private readonly lines = new Map<bigint, { digest: string; seq: bigint }>();
+
+  constructor(private readonly ctx: Pick<Context, 'volume' | 'catalogue'>) {}
+
+  /**
+   * Remembers the file's line if the catalogue has it, so call it before staging too.
+   * @returns the sequence number that a target's catalogue must cover to describe the file
+   */
+  async seqOf(file: Inode): Promise<bigint> {
+    const { ctx, lines } = this;
+    // In this order: an inode that moves before a part reaches it is missing from that part.
+    const coverage = await ctx.catalogue.coverage();
+    const found = await describe(ctx.volume, Number(file.ino));
+    const { metaSeq } = await file.stat();
+    if (found === null || found.inode.incomplete === true) return metaSeq;
+    const digest = createHash('sha256').update(encodeLine({ ...found.inode, atime: 0n }))
+      .digest('hex');
+    const known = lines.get(file.ino);
+    if (known?.digest === digest && known.seq < metaSeq) return known.seq;
+    lines.delete(file.ino);
+    if (metaSeq > coverage.seq) return metaSeq;
+    const [oldest = 0n] = lines.keys();
+    if (lines.size >= FILES_MAX) lines.delete(oldest);
+    lines.set(file.ino, { digest, seq: coverage.seq });
+    return metaSeq;
+  }
+}
