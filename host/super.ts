@@ -221,6 +221,7 @@ export class Mount {
     });
     tree.add(CORRUPTION_FILE, client.corruption);
     tree.add('opened_inodes', { read: () => client.fs.openedInodes.text() });
+    tree.add('waiting_users', { read: () => client.fs.waiters.usersText() });
     tree.add('unlinked_inodes', { read: () => client.fs.removals.unlinkedText() });
     const hostSync = this.startHostSync(client);
     tree.add('debug/sync', { read: () => hostSync.text() });

@@ -99,6 +99,8 @@ export class Context implements AsyncDisposable {
     this.place = compileRules(this.policy);
     this.targets = new TargetPool(this.policy.targets, (spec) => effects.openTarget(spec),
       archive.id, clock, log);
+    // With a single target, a command has nothing else to do than to wait for it.
+    this.targets.skips.silent = this.policy.targets.length > 1;
     const { host, pid } = effects.process;
     const uptime = effects.uptime ?? (() => ({ boot: `${host}:${pid}`, ms: clock.monotonicMs() }));
     this.uptime = uptime;

@@ -1,5 +1,6 @@
 /**
  * Copies files to their targets: small files packed into containers, large ones in segments.
+ * `copy_queue.ts` decides when.
  *
  * Order of the steps for a container
  *   1. create the ledger; upload and confirm the objects (`objects.ts`)
@@ -29,16 +30,23 @@ import { requestRepair, setFact, upload } from './objects.js';
 import type { OpenFiles } from './open_files.js';
 import type { FileRecord, RecordId, Segment } from './record.js';
 import {
-  FAILED, SEGMENTS_MAX, createRecord, removeRecordsBefore, removeReferences, setReferences,
+  FAILED, createRecord, readRecords, recordName, removeRecordsBefore, removeReferences,
+  setReferences,
 } from './record.js';
+import { encodeNote, findResumed, resumeName } from './resume.js';
+import { segmentRanges, totalLength } from './segments.js';
 import { encodeJson } from './stored.js';
+import type { HeldTarget, PooledTarget } from './target_pool.js';
 import { withSlots } from './target_pool.js';
+import { StallError } from './targets/stall.js';
 import type { Range } from './targets/target.js';
-import { Semaphore, forEachLimit, groupBy, mapAhead } from './tasks.js';
-import type { Extent, Inode } from './volume.js';
+import type { Semaphore } from './tasks.js';
+import { forEachLimit, mapAhead } from './tasks.js';
+import type { Inode } from './volume.js';
+import { BLOCK_BYTES } from './volume.js';
 
 /** One container is read back while the next is written. */
-const CONTAINERS_PARALLEL = 2;
+export const CONTAINERS_PARALLEL = 2;
 /** Approximate size of a member's headers. */
 const HEADER_BYTES = 2048;
 
@@ -51,21 +59,21 @@ export interface Candidate extends RecordId {
   mtimeNs: bigint;
   /** An unusable record of the same data, with which the new copy must agree. */
   earlier: FileRecord | null;
-  /** false when the file is all hole */
-  hasData: boolean;
+  /** The allocated size; 0 when the file is all hole. */
+  dataBytes: number;
   copies: readonly string[];
   /** It has earlier records or a failure mark, which a new record makes obsolete. */
   hasLeftovers: boolean;
 }
 
-export interface CopyResult {
-  /** Files were left without a record because none of these targets accepted them. */
-  blockedOn: Set<string>;
+export interface Queued extends Candidate {
+  /** May have the file open. */
+  open: OpenFiles;
 }
 
 /** A range of a candidate on its way into a container. */
 interface Part extends Range {
-  file: Candidate;
+  file: Queued;
   /** For a file with segments: the total length of all its ranges. */
   stored?: number;
   /** Set once the range is in a confirmed container. */
@@ -119,25 +127,10 @@ Promise<Plan> {
   return {
     ino: view.ino, path: view.paths[0] as Buffer, size: stat.size, version: stat.dataVersion,
     generation: isCurrent ? record.generation + 1 : 0, dataSeq: stat.dataSeq,
-    mtimeNs: view.posix.mtimeNs, earlier: record, hasData: stat.onlineBlocks > 0,
+    mtimeNs: view.posix.mtimeNs, earlier: record, dataBytes: stat.onlineBlocks * BLOCK_BYTES,
     copies: placement.copies,
     hasLeftovers: view.records.length > 0 || view.failure !== null,
   };
-}
-
-/** The cells with data, for the smallest cell size (a power of two times `bytes`) that fits. */
-export function segmentRanges(size: number, extents: readonly Extent[], bytes: number): Range[] {
-  const ranges: Range[] = [];
-  for (const extent of extents) {
-    if (extent.state === 'unwritten') continue;
-    const end = Math.min(size, extent.offset + extent.length);
-    for (let at = Math.floor(extent.offset / bytes) * bytes; at < end; at += bytes) {
-      if (ranges.at(-1)?.offset === at) continue;
-      if (ranges.length === SEGMENTS_MAX) return segmentRanges(size, extents, 2 * bytes);
-      ranges.push({ offset: at, length: Math.min(bytes, size - at) });
-    }
-  }
-  return ranges;
 }
 
 async function isUnchanged(file: Inode, c: Candidate): Promise<boolean> {
@@ -164,78 +157,115 @@ async function memberOf(file: Inode, part: Part): Promise<Member> {
   };
 }
 
-class Copier {
-  readonly result: CopyResult = { blockedOn: new Set() };
-  private readonly containers = new Semaphore(CONTAINERS_PARALLEL);
+/** `blocked`: no target has accepted it. The ledger, if any, still needs `done`. */
+interface Container {
+  id: bigint | null;
+  isBlocked: boolean;
+}
 
-  constructor(private readonly ctx: Context, private readonly files: OpenFiles) {}
+/** Its methods return false if files were left out because no target accepted them. */
+export class Copier {
+  /** @param containers limits the containers that are written at once */
+  constructor(private readonly ctx: Context, private readonly containers: Semaphore) {}
 
-  async copyPacked(files: readonly Candidate[]): Promise<void> {
+  /** @param files with the same targets */
+  async copyPacked(files: readonly Queued[]): Promise<boolean> {
     const parts = files.map((file): Part => ({ file, offset: 0, length: file.size }));
-    const id = await this.writeContainer(parts);
+    const { id, isBlocked } = await this.writeContainer(parts);
     await forEachLimit(parts, this.ctx.tuning.fileParallel, async (part) => {
       if (part.segment !== undefined) await this.record(part.file, [part]);
+      await part.file.open.close([part.file.ino]);
     });
     await this.markDone(id);
-    await this.files.close(files.map((file) => file.ino));
+    return !isBlocked;
   }
 
-  async copySegmented(c: Candidate): Promise<void> {
-    let parts: Part[];
+  async copySegmented(c: Queued): Promise<boolean> {
+    const { ctx } = this;
+    const ranges = await this.rangesOf(c);
+    if (ranges === null) return true;
+    const stored = totalLength(ranges);
+    const note = await resumeName(ctx, c, ranges);
+    const resumed = ranges.length > 1 ? await findResumed(ctx, note, c) : null;
+    const parts = ranges.map((range): Part =>
+      ({ ...range, file: c, stored, ...resumed?.get(range.offset) }));
+    let [isWhole, isAccepted] = [true, true] as [boolean, boolean];
+    await forEachLimit(parts, CONTAINERS_PARALLEL, async (part) => {
+      if (!isWhole || part.segment?.length === part.length) return;
+      const { id, isBlocked } = await this.writeContainer([part]);
+      isWhole &&= part.segment !== undefined;
+      isAccepted &&= !isBlocked;
+      if (part.segment === undefined) await this.markDone(id);
+      else if (resumed !== null) await this.noteSegment(note, part.segment);
+    });
+    // After an outage the next attempt continues with these segments.
+    if (!isAccepted) return false;
+    if (isWhole) await this.record(c, parts);
+    for (const { segment } of parts) await this.markDone(segment?.container ?? null, note);
+    return true;
+  }
+
+  /** @returns null when the file has changed, has failed, or was copied while it was queued */
+  private async rangesOf(c: Candidate): Promise<Range[] | null> {
     try {
       await using file = await this.ctx.volume.open(c.ino);
-      if (file === null) return;
-      const ranges = segmentRanges(c.size, await file.extents(), this.ctx.tuning.segmentBytes);
-      const stored = ranges.reduce((sum, range) => sum + range.length, 0);
-      parts = ranges.map((range) => ({ ...range, file: c, stored }));
-      if (!await isUnchanged(file, c)) return;
+      if (file === null || await file.getXattr(recordName(c)) !== null) return null;
+      const extents = await file.extents();
+      return await isUnchanged(file, c) ? segmentRanges(c.size, extents, this.ctx.tuning) : null;
     } catch (e) {
       await markFailed(this.ctx, c.ino, 'copy', e);
-      return;
+      return null;
     }
-    const ids: (bigint | null)[] = [];
-    let isComplete = true as boolean;
-    await forEachLimit(parts, CONTAINERS_PARALLEL, async (part) => {
-      if (isComplete) ids.push(await this.writeContainer([part]));
-      isComplete &&= part.segment !== undefined;
-    });
-    if (isComplete) await this.record(c, parts);
-    for (const id of ids) await this.markDone(id);
   }
 
-  /** Sets `segment` in the parts that are now safely stored. @returns the container, if any */
-  private writeContainer(parts: readonly Part[]): Promise<bigint | null> {
+  private async noteSegment(name: string, segment: Segment): Promise<void> {
+    await using ledger = await this.ctx.volume.openPath(ledgerPath(segment.container));
+    await ledger?.setXattr(name, encodeNote(segment));
+    await this.ctx.volume.sync();
+  }
+
+  /** Sets `segment` in the parts that are now safely stored. */
+  private writeContainer(parts: readonly Part[]): Promise<Container> {
     const { ctx } = this;
     const { copies } = (parts[0] as Part).file;
     return this.containers.run(async () => {
       ctx.stop.check();
       const targets = await ctx.targets.writable(copies);
-      if (targets.length === 0) return this.blocked(copies);
+      if (targets.length === 0) return { id: null, isBlocked: true };
       await ctx.checkOwner();
       let id: bigint;
       do id = newContainerId(ctx.now(), ctx.random);
       while (!await createLedgerFile(ctx.volume, id));
       await using ledger = await ctx.volume.openPath(ledgerPath(id));
-      if (ledger === null) return this.blocked(copies);
+      if (ledger === null) return { id: null, isBlocked: true };
       for (const name of copies) await ledger.setXattr(wantName(name), encodeJson({}));
       const placed = new Map<Part, Segment>();
       const sizeHint = parts.reduce((sum, part) => sum + HEADER_BYTES + part.length, 0);
-      const confirmed = await withSlots(targets, (held) =>
+      const confirmed = await this.withResponsive(targets, (held) =>
         upload(ctx, ledger, id, held, this.stream(id, parts, placed), sizeHint));
-      if (confirmed.length === 0) {
-        this.blocked(copies);
-        return id;
-      }
+      if (confirmed.length === 0) return { id, isBlocked: true };
       if (confirmed.length < copies.length) await setFact(ctx, ledger, REPAIR);
       const isComplete = confirmed.length === copies.length;
       for (const [part, segment] of placed) Object.assign(part, { segment, isComplete });
-      return id;
+      return { id, isBlocked: false };
     });
   }
 
-  private blocked(copies: readonly string[]): null {
-    for (const name of copies) this.result.blockedOn.add(name);
-    return null;
+  /** Holds a slot of each target. An agent leaves out jammed ones, if a warm one remains. */
+  private async withResponsive(targets: readonly PooledTarget[],
+    write: (held: HeldTarget[]) => Promise<HeldTarget[]>): Promise<HeldTarget[]> {
+    for (;;) {
+      const usable = targets.filter((target) => target.isWorthTrying('write'));
+      if (usable.length === 0) return [];
+      const free = usable.filter((target) => !target.isJammed);
+      const isChoice = this.ctx.targets.skips.transfers && free.some((target) => !target.io.cold);
+      try {
+        return await withSlots(isChoice ? free : usable, write,
+          { hasAlternative: isChoice && usable.length > 1 });
+      } catch (e) {
+        if (!(e instanceof StallError)) throw e;
+      }
+    }
   }
 
   private async *stream(container: bigint, parts: readonly Part[], placed: Map<Part, Segment>):
@@ -268,7 +298,7 @@ class Copier {
   /** Reads a small part into memory. @returns null when the file changed or failed */
   private async load(part: Part): Promise<{ member: Member; data: Uint8Array[] } | null> {
     try {
-      return await this.files.use(part.file.ino, async (file) => {
+      return await part.file.open.use(part.file.ino, async (file) => {
         const member = await memberOf(file, part);
         const data: Uint8Array[] = [];
         for await (const chunk of this.read(file, part)) data.push(chunk);
@@ -296,18 +326,18 @@ class Copier {
     }
   }
 
-  private async record(c: Candidate, parts: readonly Part[]): Promise<void> {
+  private async record(c: Queued, parts: readonly Part[]): Promise<void> {
     const { version, generation, size, dataSeq, mtimeNs, earlier } = c;
     const segments = parts.flatMap((part) => part.segment ?? []);
     const record: FileRecord = { version, generation, size, dataSeq, mtimeNs, segments };
     try {
-      await this.files.use(c.ino, async (file) => {
+      await c.open.use(c.ino, async (file) => {
         if (earlier !== null && await this.disagrees(file, record, earlier)) {
           await markConflict(this.ctx, file, earlier);
         }
         if (!await createRecord(file, record)) {
-          // Another agent was faster. No record names our containers.
-          await removeReferences(file, record, []);
+          // Another agent was faster. Its record can name the segments that both have resumed.
+          await removeReferences(file, record, await readRecords(file));
           return;
         }
         this.ctx.stats.counters.copiedFiles++;
@@ -330,48 +360,11 @@ class Copier {
     return textOf(record, 'sha256') !== textOf(earlier, 'sha256');
   }
 
-  private async markDone(id: bigint | null): Promise<void> {
+  /** @param note of `resume.ts` */
+  private async markDone(id: bigint | null, note?: string): Promise<void> {
     if (id === null) return;
     await using ledger = await this.ctx.volume.openPath(ledgerPath(id));
     if (ledger !== null) await setFact(this.ctx, ledger, DONE);
+    if (note !== undefined) await ledger?.removeXattr(note);
   }
-}
-
-/** Cuts files with the same targets into containers, in order of path. */
-function pack(files: Candidate[], containerBytes: number): Candidate[][] {
-  const containers: Candidate[][] = [];
-  let bytes = Infinity;
-  for (const file of files.sort((a, b) => Buffer.compare(a.path, b.path))) {
-    if (bytes + file.size > containerBytes) {
-      containers.push([]);
-      bytes = 0;
-    }
-    containers.at(-1)?.push(file);
-    bytes += file.size;
-  }
-  return containers;
-}
-
-/**
- * Copies files and commits their records. A file that fails is marked; one that changed is left to
- * the next walk.
- * @param committedSeq read before the candidates were inspected
- */
-export async function copyFiles(ctx: Context, candidates: readonly Candidate[],
-  committedSeq: bigint, open: OpenFiles): Promise<CopyResult> {
-  const copier = new Copier(ctx, open);
-  // A walk can list an inode twice, and a container must not hold it twice.
-  const files = [...new Map(candidates.map((c) => [c.ino, c])).values()]
-    .filter((c) => c.dataSeq <= committedSeq);
-  ctx.stats.plannedBytes = files.reduce((sum, c) => sum + c.size, ctx.stats.readBytes);
-  const isPacked = (c: Candidate): boolean => c.hasData && c.size <= ctx.tuning.segmentBytes;
-  const groups = groupBy(files.filter(isPacked), (c) => [...c.copies].sort().join());
-  const jobs = [
-    ...[...groups.values()].flatMap((group) => pack(group, ctx.tuning.containerBytes))
-      .map((members) => () => copier.copyPacked(members)),
-    ...files.filter((c) => !isPacked(c)).map((c) => () => copier.copySegmented(c)),
-  ];
-  await forEachLimit(jobs, CONTAINERS_PARALLEL, (job) => job());
-  if (jobs.length > 0) await ctx.volume.sync();
-  return copier.result;
 }

@@ -4,7 +4,7 @@
  *
  * A call makes one attempt. Copies are tried in this order: good ones (warm before cold, then in
  * the order of the policy), replaced ones, bad ones. A bad container usually still has intact
- * members, and every segment is checked anyway.
+ * members, and every segment is checked anyway. A read that stalls fails over to another warm copy.
  *
  * Invariants
  *   - a sink gets a small segment only after its SHA-256 has matched, and the stream of a large one
@@ -20,15 +20,19 @@ import type { Copy, Ledger } from './ledger.js';
 import { isBadObject, mismatch } from './objects.js';
 import type { Segment } from './record.js';
 import type { HeldTarget, PooledTarget } from './target_pool.js';
+import { StallError } from './targets/stall.js';
 import type { Range } from './targets/target.js';
 import { collect, failureOf } from './targets/target.js';
+import type { Turn } from './tasks.js';
 import { Semaphore, forEachLimit, groupBy } from './tasks.js';
 
 /** Small segments that are at most this far apart are fetched with one request. */
 const JOIN_GAP_BYTES = 256 << 10;
 const JOIN_BYTES_MAX = 8 << 20;
 const CONTAINERS_PARALLEL = 4;
-/** Bounds the memory and the temporary space of batches. Waiters do not queue here. */
+/** Ledgers that are read at once, and `locate` calls per target, for any number of waiters. */
+const LOOKUPS_PARALLEL = 8;
+/** Per target. Bounds the memory and the temporary space of batches. Waiters do not queue here. */
 const BATCH_FETCHES_MAX = 2;
 const THAW_POLL_FIRST_MS = 1000;
 const THAWS_MAX = 100_000;
@@ -75,6 +79,10 @@ export interface FetchOptions {
   urgent?: boolean;
   /** The targets to try first, in this order. */
   prefer?: readonly string[];
+  /** Users take turns on each target. */
+  user?: number;
+  /** Asked when the turn has come; false if the process has stopped waiting. */
+  isWanted?: () => boolean;
 }
 
 /** Why a segment was not delivered. */
@@ -83,6 +91,8 @@ export interface Unfetched {
   reason: string;
   /** A cold copy was requested. */
   isThawing?: true;
+  /** The targets that are down and the objects that are thawing. Absent for other reasons. */
+  waitsFor?: string[];
 }
 
 /** The state of one call. */
@@ -134,13 +144,23 @@ AsyncGenerator<Uint8Array> {
   if (hash.digest('hex') !== segment.sha256) throw wrongSha256(copy, segment);
 }
 
+/** A view whose reads throw StallError. The stalled call keeps the slot. */
+function failingOnStall(held: HeldTarget): HeldTarget {
+  const get: HeldTarget['io']['get'] = (key, range) =>
+    held.watch.streamUnlessStalled(held.io.get(key, range), (end) => { held.retain(end); });
+  return { ...held, io: { ...held.io, get } };
+}
+
 export class Fetcher {
-  private readonly batchFetches = new Semaphore(BATCH_FETCHES_MAX);
+  private readonly queues = new Map<string, { batches: Semaphore; lookups: Semaphore }>();
+  /** The reads that have not started yet. */
+  private readonly queuedLedgers = new Map<bigint, Promise<Copies | null>>();
+  private readonly ledgerReads = new Semaphore(LOOKUPS_PARALLEL);
   private readonly thaws = new Map<string, { pollMs: number; nextMs: number }>();
   private readonly thawPolls = new Map<string, Promise<string | null>>();
   /** Objects that a lifecycle rule has made cold, which their ledgers may not show yet. */
   private readonly turnedCold = new Set<string>();
-  private readonly locations = new Map<string, string>();
+  private readonly locations = new Map<string, Promise<string | null>>();
 
   /** @param copiesOf called again after each copy: repacking may have replaced the object */
   constructor(private readonly d: FetchDeps,
@@ -156,15 +176,38 @@ export class Fetcher {
     const job: Job<W> = { sink, options, results: new Map() };
     const containers = [...groupBy(items, (item) => item.segment.container)]
       .sort(([a], [b]) => (a < b ? -1 : 1));
-    await forEachLimit(containers, CONTAINERS_PARALLEL, async ([id, members]) => {
+    const guarded = async (members: readonly W[], work: () => Promise<void>): Promise<void> => {
       try {
-        await this.fetchContainer(id, members, job);
+        await work();
       } catch (e) {
         if (sink.failed === undefined) throw e;
         sink.failed(members.filter((item) => !job.results.has(item)), e);
       }
-    });
+    };
+    // Each target has its own queue, so that a slow one does not hold up the others.
+    const firstTargets = new Map<bigint, string>();
+    if (containers.length > CONTAINERS_PARALLEL && this.d.targets.all.length > 1) {
+      await forEachLimit(containers, LOOKUPS_PARALLEL, async ([id]) => {
+        const ledger = await this.copiesOf(id).catch(() => null);
+        firstTargets.set(id, this.ordered(ledger, options.prefer)[0]?.target ?? '');
+      });
+    }
+    const queues = [...groupBy(containers, ([id]) => firstTargets.get(id)).values()];
+    await forEachLimit(queues, queues.length, (queue) =>
+      forEachLimit(queue, CONTAINERS_PARALLEL, ([id, members]) =>
+        guarded(members, () => this.fetchContainer(id, members, job))));
     return new Map([...job.results].filter((entry): entry is [W, Unfetched] => entry[1] !== null));
+  }
+
+  /** Callers share a read only until it starts, so none gets an older state than it asked for. */
+  private readLedger(id: bigint): Promise<Copies | null> {
+    const read = this.queuedLedgers.get(id) ?? Promise.resolve().then(() =>
+      this.ledgerReads.run(() => {
+        this.queuedLedgers.delete(id);
+        return this.copiesOf(id);
+      }));
+    this.queuedLedgers.set(id, read);
+    return read;
   }
 
   private ordered(ledger: Copies | null, prefer: readonly string[] = []): Copy[] {
@@ -174,7 +217,8 @@ export class Fetcher {
       copies.every((name) => ledger.wants.includes(name)));
     const names = [...prefer, ...rule?.copies ?? [], ...targets.map((target) => target.name)];
     const rank = (c: Copy): number =>
-      (c.bad !== null ? 4 : c.old !== null ? 2 : 0) + Number(c.cold);
+      (c.bad !== null ? 8 : c.old !== null ? 4 : 0) + (c.cold ? 2 : 0) +
+      Number(this.d.targets.get(c.target).hasStalledTransfer);
     return (ledger?.copies ?? []).filter((c) => this.d.targets.find(c.target) !== undefined)
       .map((c) => (this.turnedCold.has(`${c.target}:${c.key}`) ? { ...c, cold: true } : c))
       .sort((a, b) => rank(a) - rank(b) || names.indexOf(a.target) - names.indexOf(b.target));
@@ -189,8 +233,9 @@ export class Fetcher {
     let lastError = `container ${id} has no copy on any target`;
     let mayThaw = true;
     for (let open = items; open.length > 0; open = open.filter((item) => !results.has(item))) {
-      const copy = this.ordered(await this.copiesOf(id), job.options.prefer)
-        .find((c) => !tried.has(`${c.target}:${c.key}`));
+      const ledger = await this.readLedger(id);
+      const [copy, ...others] = this.ordered(ledger, job.options.prefer)
+        .filter((c) => !tried.has(`${c.target}:${c.key}`));
       if (copy === undefined) {
         for (const item of open) {
           results.set(item, postponed.get(item) ?? { outcome: 'lost', reason: lastError });
@@ -203,10 +248,14 @@ export class Fetcher {
       await forEachLimit(joinNear(held, d.tuning.smallBytes), BATCH_FETCHES_MAX, async (run) => {
         d.stop.check();
         let reason = await this.whyUnreadable(target, copy, mayThaw);
+        const hasAlternative = d.targets.skips.silent &&
+          others.some((other) => other.target !== copy.target && this.isAtHand(other, run));
         try {
-          if (reason === null) await this.fetchRun(target, copy, run, job);
+          reason ??= await this.fetchRun(target, copy, run, job, hasAlternative);
         } catch (e) {
-          if (isBadObject(e)) {
+          if (e instanceof StallError) {
+            reason = e.message;
+          } else if (isBadObject(e)) {
             lastError = asScoutfsError(e).message;
             await job.sink.badCopy?.(id, copy, e);
           } else if (failureOf(e) === 'cold' && !copy.cold) {
@@ -221,8 +270,13 @@ export class Fetcher {
         if (reason === null) return;
         const isThawing = this.thaws.has(`${copy.target}:${copy.key}`);
         for (const item of run) {
+          const before = postponed.get(item);
           const later: Unfetched =
-            { ...postponed.get(item), outcome: 'retry', reason, ...isThawing && { isThawing } };
+            { ...before, outcome: 'retry', reason, ...isThawing && { isThawing } };
+          if (isThawing || target.problem('read') !== null) {
+            const obstacle = isThawing ? `${copy.target}:${copy.key}` : copy.target;
+            later.waitsFor = [...before?.waitsFor ?? [], obstacle];
+          }
           postponed.set(item, later);
         }
       });
@@ -230,6 +284,20 @@ export class Fetcher {
       const since = target.problem('read')?.since;
       if (since !== undefined && d.now() - since < d.tuning.thawPollMs) mayThaw = false;
     }
+  }
+
+  /** Whether a copy can probably deliver the items without delay. */
+  private isAtHand(copy: Copy, run: readonly Wanted[]): boolean {
+    const target = this.d.targets.get(copy.target);
+    return !copy.cold && copy.bad === null && target.problem('read') === null && !target.isJammed &&
+      run.every((item) => rangeIn(copy, item.segment) !== null);
+  }
+
+  private queuesOf({ name }: PooledTarget): { batches: Semaphore; lookups: Semaphore } {
+    const queues = this.queues.get(name) ??
+      { batches: new Semaphore(BATCH_FETCHES_MAX), lookups: new Semaphore(LOOKUPS_PARALLEL) };
+    this.queues.set(name, queues);
+    return queues;
   }
 
   /** @throws what is no failure of the target */
@@ -267,7 +335,7 @@ export class Fetcher {
     const pollMs = Math.min(2 * (before?.pollMs ?? THAW_POLL_FIRST_MS / 2), tuning.thawPollMs);
     if (this.thaws.size >= THAWS_MAX) this.thaws.clear();
     try {
-      const { state } = await target.io.stat(copy.key);
+      const { state } = await this.queuesOf(target).lookups.run(() => target.io.stat(copy.key));
       if (state === 'warm') {
         this.thaws.delete(name);
         return null;
@@ -287,29 +355,42 @@ export class Fetcher {
   }
 
   /** The position of a range on the medium, as a key for sorting. */
-  private async placeOf(target: PooledTarget, copy: Copy, offset: number): Promise<string> {
+  private async placeOf(target: PooledTarget, copy: Copy, offset: number, turn: Turn):
+  Promise<string> {
     const name = `${copy.target}:${copy.key}`;
     if (this.locations.size >= THAWS_MAX) this.locations.clear();
     const location = this.locations.get(name) ??
-      await target.io.locate(copy.key).catch(() => null) ?? '';
+      this.queuesOf(target).lookups.run(() => target.io.locate(copy.key), turn).catch(() => null);
     this.locations.set(name, location);
-    return `${location} ${copy.key} ${String(offset).padStart(16, '0')}`;
+    return `${await location ?? ''} ${copy.key} ${String(offset).padStart(16, '0')}`;
   }
 
-  /** Delivers the items of one request. @throws errors of target, object and sink */
+  /**
+   * Delivers the items of one request.
+   * @returns why it was not sent, or null
+   * @throws errors of target, object and sink
+   */
   private async fetchRun<W extends Wanted>(target: PooledTarget, copy: Copy, run: readonly W[],
-    job: Job<W>): Promise<void> {
-    const { sink, options: { urgent = false } } = job;
-    const task = async (held: HeldTarget): Promise<void> => {
+    job: Job<W>, hasAlternative: boolean): Promise<string | null> {
+    const { sink, options: { urgent = false, user = -1, isWanted } } = job;
+    const { errors } = target;
+    const task = async (slot: HeldTarget): Promise<string | null> => {
+      if (isWanted?.() === false) return 'no process is waiting any more';
+      // Otherwise each queued request would run into the same timeout.
+      const problem = target.errors === errors ? null : target.problem('read');
+      if (problem !== null && this.d.isWorthTrying === undefined) return problem.message;
+      const held = hasAlternative ? failingOnStall(slot) : slot;
       const transfer = (): Promise<void> => this.transfer(held, copy, run, job)
         .catch((e: unknown) => this.salvage(held, copy, run, job, e));
       await (sink.admit?.(run, transfer) ?? transfer());
       for (const item of run) job.results.set(item, null);
+      return null;
     };
     if (run.some((item) => sink.blocksSlot?.(item))) return target.withBorrowedSlot(task);
-    const place = await this.placeOf(target, copy, (run[0] as W).segment.at);
-    const inSlot = (): Promise<void> => target.withSlot(task, { urgent, place });
-    return urgent ? inSlot() : this.batchFetches.run(inSlot, { place });
+    const place = await this.placeOf(target, copy, (run[0] as W).segment.at, { urgent, user });
+    const inSlot = (): Promise<string | null> =>
+      target.withSlot(task, { urgent, place, user, hasAlternative });
+    return urgent ? inSlot() : this.queuesOf(target).batches.run(inSlot, { place });
   }
 
   /** A joined request fails as a whole on a truncated object, so this repeats it up to EOF. */

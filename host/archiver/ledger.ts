@@ -11,6 +11,7 @@
  *   arc.old.TARGET:KEY    {since,seq?}        the object was replaced or abandoned
  *   arc.done              {since}             the writer has set all references
  *   arc.dead              {since,seq?,needed?}   no file refers to the container
+ *   srch.arc.resume.HASH                      a segment of an unfinished copy (`resume.ts`)
  *   srch.arc.repair       {since}             a wanted copy may be missing or bad
  *
  * Invariants
@@ -113,6 +114,13 @@ export function ledgerDir(id: bigint): string {
 
 export function ledgerPath(id: bigint): string {
   return `${ledgerDir(id)}/${id}`;
+}
+
+/** @returns null if the inode is no ledger */
+export async function containerOfInode(volume: Volume, ino: bigint): Promise<bigint | null> {
+  const path = (await volume.paths(ino))[0]?.toString() ?? '';
+  const id = /\/(\d{1,20})$/.exec(path)?.[1];
+  return id !== undefined && path === ledgerPath(BigInt(id)) ? BigInt(id) : null;
 }
 
 export function wantName(target: string): string {

@@ -395,6 +395,12 @@ export class MountedVolume implements Volume, AsyncDisposable {
       needsAll: w.ops.some((op) => op !== 'read') }));
   }
 
+  async waitingUsers(): Promise<Map<bigint, number>> {
+    const text = await this.root.readControlFile(this.ident, 'waiting_users');
+    return new Map([...text.matchAll(/^(\d+) (\d+)$/gm)]
+      .map(([, ino = '', uid]) => [BigInt(ino), Number(uid)]));
+  }
+
   watchWaiters(listener: () => void): (() => void) | null {
     return watchWaiterSignal(this.ident, listener);
   }

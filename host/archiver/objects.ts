@@ -17,7 +17,7 @@ import {
 } from './ledger.js';
 import { encodeJson } from './stored.js';
 import type { HeldTarget, PooledTarget } from './target_pool.js';
-import { putAll } from './targets/fan_out.js';
+import { startPuts } from './targets/fan_out.js';
 import { failureOf } from './targets/target.js';
 import type { Inode } from './volume.js';
 
@@ -103,7 +103,7 @@ Promise<void> {
 /**
  * Writes one stream to several targets under a new key, and records the confirmed copies.
  * @param source returns the size, SHA-256 and gaps of what it has yielded
- * @returns the targets with a confirmed copy
+ * @returns the targets with a confirmed copy. In an agent, stalled ones may follow later.
  * @throws what the source throws
  */
 export async function upload(ctx: Context, ledger: Inode, id: bigint,
@@ -118,36 +118,64 @@ export async function upload(ctx: Context, ledger: Inode, id: bigint,
   async function* chunks(): AsyncGenerator<Uint8Array> {
     stored = yield* source;
   }
-  const outcomes = await putAll(targets.map((t) => t.io), key, chunks(), { sizeHint })
+  const watches = ctx.targets.skips.transfers ? targets.map((target) => target.watch) : [];
+  const puts = await startPuts(targets.map((t) => t.io), key, chunks(), { sizeHint }, watches)
     .catch(async (e: unknown) => {
       for (const target of targets) await discard(ctx, ledger, target, key);
       throw e;
     });
-  const checked = await Promise.all(targets.map(async (target, i) => {
+  const confirmed = new Set<HeldTarget>();
+  const running = new Set(targets);
+  let check = (): void => undefined;
+  const ends = targets.map(async (target, i) => {
     try {
-      const outcome = outcomes[i];
-      if (outcome?.status === 'rejected') throw outcome.reason;
-      if (stored === null) throw mismatch({ target: target.name, key }, 'is incomplete');
-      await checkObject(target, key, stored, target.io.cold);
-      target.succeeded('write');
-      return stored;
-    } catch (e) {
-      if (!ctx.stop.stopped) target.failed('write', e);
-      return null;
+      if (await confirm(ctx, id, target, key, puts[i] as Promise<void>, stored)) {
+        confirmed.add(target);
+      }
+    } finally {
+      running.delete(target);
+      check();
     }
-  }));
-  const confirmed: HeldTarget[] = [];
+  });
+  const ended = Promise.allSettled(ends);
+  const isRestStalled = new Promise<void>((resolve) => {
+    check = () => {
+      if (confirmed.size > 0 && [...running].every(({ watch }) => watch.isStalled)) resolve();
+    };
+    for (const watch of watches) watch.onChange(check);
+  });
+  await (watches.length === 0 ? ended : Promise.race([ended, isRestStalled]));
   for (const [i, target] of targets.entries()) {
-    const [o, copy, now] = [{ target: target.name, key }, checked[i] ?? null, ctx.now()];
-    if (copy === null) {
-      await discard(ctx, ledger, target, key);
-    } else if (await ledger.removeXattr(objectName('put', o))) {
-      await ledger.setXattr(objectName('copy', o),
-        encodeCopy({ ...copy, cold: target.io.cold, written: now, verified: now }), 'create');
-      confirmed.push(target);
-    }
+    if (running.has(target)) target.retain(ends[i] as Promise<void>);
   }
-  return confirmed;
+  if (running.size > 0) ctx.targets.leave(id, ended);
+  else await Promise.all(ends);
+  return targets.filter((target) => confirmed.has(target));
+}
+
+/** Waits for one target's upload, checks it and records the outcome. @returns whether it counts */
+async function confirm(ctx: Context, id: bigint, target: HeldTarget, key: string,
+  put: Promise<void>, stored: Written | null): Promise<boolean> {
+  const o = { target: target.name, key };
+  let copy: Written | null = null;
+  try {
+    await put;
+    if (stored === null) throw mismatch(o, 'is incomplete');
+    await checkObject(target, key, stored, target.io.cold);
+    target.succeeded('write');
+    copy = stored;
+  } catch (e) {
+    if (!ctx.stop.stopped) target.failed('write', e);
+  }
+  // The caller may have closed the ledger by now.
+  await using ledger = await ctx.volume.openPath(ledgerPath(id));
+  if (ledger === null) return false;
+  if (copy === null) await discard(ctx, ledger, target, key);
+  if (copy === null || !await ledger.removeXattr(objectName('put', o))) return false;
+  const now = ctx.now();
+  await ledger.setXattr(objectName('copy', o),
+    encodeCopy({ ...copy, cold: target.io.cold, written: now, verified: now }), 'create');
+  return true;
 }
 
 /** Requests that the keeper give each of these targets the members that belong there. */

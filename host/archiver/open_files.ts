@@ -10,6 +10,8 @@ import type { Inode } from './volume.js';
 
 export class OpenFiles implements AsyncDisposable {
   private readonly kept = new Map<bigint, Inode>();
+  /** A copy can outlast the walk that opened its file, so the last user closes it. */
+  private readonly users = new Map<Inode, number>();
 
   constructor(private readonly ctx: Context) {}
 
@@ -17,10 +19,14 @@ export class OpenFiles implements AsyncDisposable {
   async use<T>(ino: bigint, fn: (file: Inode) => Promise<T>): Promise<T | null> {
     const file = this.kept.get(ino) ?? await this.ctx.volume.open(ino);
     if (file === null) return null;
+    this.users.set(file, (this.users.get(file) ?? 0) + 1);
     try {
       return await fn(file);
     } finally {
-      if (this.kept.get(ino) !== file) await file[Symbol.asyncDispose]();
+      const others = (this.users.get(file) ?? 1) - 1;
+      if (others === 0) this.users.delete(file);
+      else this.users.set(file, others);
+      if (others === 0 && this.kept.get(ino) !== file) await file[Symbol.asyncDispose]();
     }
   }
 
@@ -35,7 +41,7 @@ export class OpenFiles implements AsyncDisposable {
     await forEachLimit(inos, this.ctx.tuning.fileParallel, async (ino) => {
       const file = this.kept.get(ino);
       this.kept.delete(ino);
-      await file?.[Symbol.asyncDispose]();
+      if (file !== undefined && !this.users.has(file)) await file[Symbol.asyncDispose]();
     });
   }
 

@@ -173,7 +173,7 @@ export async function setReferences(file: Inode, records: readonly FileRecord[],
   const lacking = records.flatMap((record) => record.segments)
     .filter((s) => !names.includes(referenceName(s.container)));
   for (const s of lacking) {
-    await file.setXattr(referenceName(s.container), Buffer.from(String(s.length)));
+    await file.setXattr(referenceName(s.container), Buffer.from(String(s.length)), 'create');
   }
   return lacking.length > 0;
 }

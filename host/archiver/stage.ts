@@ -33,7 +33,7 @@ export const BEING_EXECUTED = 'it is being executed';
 export type StageResult =
   | { outcome: 'done' }
   /** `error` is a failure of the volume, which may or may not go away. */
-  | { outcome: 'retry' | 'error' | 'lost'; reason: string };
+  | { outcome: 'retry' | 'error' | 'lost'; reason: string; waitsFor?: string[] };
 
 type Planned = Need[] | StageResult;
 
@@ -109,7 +109,9 @@ export class Stager {
     if ([...unfetched.values()].some(({ outcome }) => outcome === 'lost')) {
       await this.ctx.checkPolicy();
     }
-    for (const [need, { outcome, reason }] of unfetched) results.set(need, { outcome, reason });
+    for (const [need, { outcome, reason, waitsFor }] of unfetched) {
+      results.set(need, { outcome, reason, ...waitsFor && { waitsFor } });
+    }
     return results;
   }
 

@@ -20,6 +20,8 @@ const WRITE_BYTES = 1 << 20;
 /** A segment with offline blocks. */
 export interface Need {
   ino: bigint;
+  /** The uid of the file. */
+  owner: number;
   version: bigint;
   record: RecordId;
   /** The record comes from the catalogue, because the file has lost it. */
@@ -87,7 +89,7 @@ Promise<Plan> {
   if (record === null) return { version, needs: null, zeros: [] };
   const needs = record.segments.map((segment) => ({
     ino: file.ino, version, record: { version: record.version, generation: record.generation },
-    isRecovered: own === null, segment,
+    owner: file.posix.uid, isRecovered: own === null, segment,
     offlineBytes: offlineIn(extents, segment, stat.size).reduce((sum, r) => sum + r.length, 0),
   }));
   return {

@@ -161,6 +161,7 @@ export class StatusReader {
   Promise<TargetStatus[]> {
     const unknown = (await this.ctx.state.get('audit'))?.['unknown'] as
       Record<string, number> | undefined;
+    if (probe === true) this.ctx.targets.skips.silent = true;
     return Promise.all(this.ctx.targets.all.map(async (target) => {
       const reachable = probe === true ? await target.isReachable('read') : null;
       const problems = [

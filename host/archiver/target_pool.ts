@@ -8,17 +8,23 @@
  *   - `withSlots` holds one slot of each target for a whole task, which may read and write at
  *     once. The task must use the views that it is given, or it would wait for its own slot.
  *
+ * A target that hangs must delay only what needs it (`targets/stall.ts`). It is *silent* while its
+ * marker or catalogue listing is stalled, and then counts as down. It is *jammed* while stalled
+ * transfers hold all its slots; tasks that have an alternative then do not queue for one.
+ *
  * Reads and writes are tracked separately, because a full or read-only target can still stage.
  * Tasks acquire several targets in order of name, so they cannot deadlock.
  */
 import type { Clock } from '../env/clock.js';
 import { asScoutfsError, assert } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
+import { PART_PREFIX } from './catalogue/part.js';
 import type { TargetSpec } from './policy.js';
 import { nowMs } from './stored.js';
 import { checkMarker, withMarker } from './targets/marker.js';
 import type { RetryBudget } from './targets/retry.js';
 import { withRetries } from './targets/retry.js';
+import { StallError, StallGuard, StallWatch, withWatch } from './targets/stall.js';
 import type { Target } from './targets/target.js';
 import { TargetError, failureOf } from './targets/target.js';
 import type { Turn } from './tasks.js';
@@ -45,8 +51,20 @@ const AGENT_RETRIES: Retries = {
 };
 
 /** A target whose slot the caller holds. Its `io` does not wait for another one. */
-export type HeldTarget = Pick<PooledTarget, 'name' | 'io' | 'succeeded' | 'failed'> &
-  { readonly isHeld: true };
+export interface HeldTarget extends Pick<PooledTarget, 'name' | 'io' | 'succeeded' | 'failed'> {
+  /** Of the calls on this `io`. */
+  readonly watch: StallWatch;
+  /** Keeps the slot until `work` has ended, even if the task returns earlier. */
+  retain(work: Promise<unknown>): void;
+}
+
+/** What the users of a pool do not wait for. */
+export interface Skips {
+  /** Calls that should be prompt and have stalled. */
+  silent: boolean;
+  /** Stalled uploads and stage requests. Only an agent lives long enough to finish them in the background. */
+  transfers: boolean;
+}
 
 export type Access = 'read' | 'write';
 
@@ -65,38 +83,72 @@ export class PooledTarget {
   /** Failed operations since the start. */
   errors = 0;
   private readonly slots: Semaphore;
-  private readonly held: HeldTarget;
+  private readonly heldIo: Target;
+  private readonly guard: StallGuard;
+  private readonly probeIo: Target;
+  private probing: Promise<void> | null = null;
+  private stalledSlots = 0;
   /** The error of the latest task that timed out in its slot. */
   private timeout: TargetError | null = null;
   private borrowers = 0;
   private readonly failing = new Map<Access,
-    { problem: TargetProblem; backoffMs: number; retryAtMs: number }>();
+    { problem: TargetProblem; backoffMs: number; retryAtMs: number; isStall: boolean }>();
 
-  constructor(readonly spec: TargetSpec, private readonly raw: Target,
-    private readonly archiveId: string, private readonly clock: Clock, private readonly log: Log,
-    retries: Retries) {
+  constructor(readonly spec: TargetSpec, raw: Target, private readonly archiveId: string,
+    private readonly clock: Clock, private readonly log: Log, retries: Retries,
+    private readonly pool: Pick<TargetPool, 'skips' | 'noteStall'>) {
     this.name = spec.name;
     this.slots = new Semaphore(spec.parallel);
-    this.io = this.limited(withMarker(withRetries(raw, clock, retries.single), archiveId));
-    this.held = {
-      name: spec.name, isHeld: true,
-      io: withMarker(withRetries(raw, clock, retries.held), archiveId),
+    this.guard = new StallGuard(spec.name, clock, () => pool.skips.silent, spec.kind !== 'folder');
+    this.probeIo = this.guard.wrap(raw);
+    this.io = this.limited(
+      withMarker(this.guard.wrap(withRetries(raw, clock, retries.single)), archiveId));
+    this.heldIo = withMarker(withRetries(raw, clock, retries.held), archiveId);
+  }
+
+  get isJammed(): boolean {
+    return this.stalledSlots >= this.spec.parallel;
+  }
+
+  get hasStalledTransfer(): boolean {
+    return this.stalledSlots > 0;
+  }
+
+  /** Runs a task that holds one transfer slot. @throws StallError if jammed and `hasAlternative` */
+  async withSlot<T>(task: (held: HeldTarget) => Promise<T>, turn: Turn = {}): Promise<T> {
+    await this.acquireSlot(turn);
+    const retained: Promise<unknown>[] = [];
+    const held = this.hold(retained);
+    held.watch.onChange(() => {
+      this.stalledSlots += held.watch.isStalled ? 1 : -1;
+      if (this.isJammed) this.slots.turnAway(new StallError(this.name));
+      if (held.watch.isStalled) this.pool.noteStall();
+    });
+    const startMs = this.clock.monotonicMs();
+    try {
+      return await task(held);
+    } catch (e) {
+      if (this.clock.monotonicMs() - startMs >= TIMED_OUT_MS) this.noteTimeout(e);
+      throw e;
+    } finally {
+      if (retained.length === 0) this.slots.release();
+      else void Promise.allSettled(retained).then(() => { this.slots.release(); });
+    }
+  }
+
+  private async acquireSlot(turn: Turn): Promise<void> {
+    if (turn.hasAlternative === true && this.isJammed) throw new StallError(this.name);
+    await this.slots.acquire(turn);
+  }
+
+  private hold(retained: Promise<unknown>[]): HeldTarget {
+    const watch = new StallWatch(this.name, this.clock);
+    return {
+      name: this.name, io: withWatch(this.heldIo, watch), watch,
+      retain: (work) => { retained.push(work); },
       succeeded: (access) => { this.succeeded(access); },
       failed: (access, e) => { this.failed(access, e); },
     };
-  }
-
-  /** Runs a task that holds one transfer slot. */
-  withSlot<T>(task: (held: HeldTarget) => Promise<T>, turn?: Turn): Promise<T> {
-    return this.slots.run(async () => {
-      const startMs = this.clock.monotonicMs();
-      try {
-        return await task(this.held);
-      } catch (e) {
-        if (this.clock.monotonicMs() - startMs >= TIMED_OUT_MS) this.noteTimeout(e);
-        throw e;
-      }
-    }, turn);
   }
 
   /**
@@ -106,13 +158,14 @@ export class PooledTarget {
   async withBorrowedSlot<T>(task: (held: HeldTarget) => Promise<T>): Promise<T> {
     this.borrowers++;
     try {
-      return await task(this.held);
+      return await task(this.hold([]));
     } finally {
       this.borrowers--;
     }
   }
 
   private noteTimeout(e: unknown): void {
+    if (e instanceof StallError) return;
     if (e instanceof TargetError && e.kind === 'down' && e.target === this.name) this.timeout = e;
   }
 
@@ -120,9 +173,8 @@ export class PooledTarget {
   private async acquire(): Promise<() => void> {
     if (this.borrowers > 0) return () => undefined;
     const before = this.timeout;
-    const release = await new Promise<() => void>((acquired) => {
-      void this.slots.run(() => new Promise<void>(acquired), { urgent: true });
-    });
+    await this.acquireSlot({ urgent: true, hasAlternative: this.pool.skips.silent });
+    const release = (): void => { this.slots.release(); };
     if (this.timeout === null || this.timeout === before) return release;
     // The caller has waited through one timeout already.
     release();
@@ -152,26 +204,42 @@ export class PooledTarget {
     return this.failing.get(access)?.problem ?? null;
   }
 
-  /** False while backing off after a failure. */
+  /** False while silent, and while backing off after a failure. */
   isWorthTrying(access: Access): boolean {
-    return this.clock.monotonicMs() >= (this.failing.get(access)?.retryAtMs ?? 0);
+    if (this.guard.isSilent && this.problem(access) === null) {
+      this.failed(access, new StallError(this.name));
+    }
+    return !this.guard.isSilent && !this.isBackingOff(access);
+  }
+
+  private isBackingOff(access: Access): boolean {
+    return this.clock.monotonicMs() < (this.failing.get(access)?.retryAtMs ?? 0);
   }
 
   /** Probes the target, unless it is backing off. */
   async isReachable(access: Access): Promise<boolean> {
-    return this.isWorthTrying(access) && await this.probe(access);
+    return !this.isBackingOff(access) && await this.probe(access);
   }
 
-  /** Reads the marker, and records the result. */
+  /** Reads the marker, and records the result. Concurrent callers share one read. */
   async probe(access: Access): Promise<boolean> {
     try {
-      await checkMarker(this.raw, this.archiveId);
+      await (this.probing ??= this.checkHealth().finally(() => { this.probing = null; }));
     } catch (e) {
       this.failed(access, e);
       return false;
     }
     this.succeeded('read');
+    if (this.failing.get('write')?.isStall === true) this.succeeded('write');
     return true;
+  }
+
+  private async checkHealth(): Promise<void> {
+    await checkMarker(this.probeIo, this.archiveId);
+    if (!this.guard.isOpen('list')) return;
+    const entries = this.probeIo.list(PART_PREFIX)[Symbol.asyncIterator]();
+    await entries.next();
+    await entries.return?.();
   }
 
   succeeded(access: Access): void {
@@ -188,24 +256,58 @@ export class PooledTarget {
     if (before?.problem.kind !== kind) this.log.warn(message);
     this.errors++;
     // Concurrent failures count as one attempt.
-    if (!this.isWorthTrying(access)) return;
+    if (this.isBackingOff(access)) return;
     const backoffMs = Math.min(2 * (before?.backoffMs ?? BACKOFF_FIRST_MS / 2),
       access === 'read' || kind === 'down' ? BACKOFF_DOWN_MAX_MS : BACKOFF_WRITE_MAX_MS);
     const since = before?.problem.since ?? nowMs(this.clock);
     this.failing.set(access, {
       problem: { target: this.name, access, kind, message, since },
-      backoffMs, retryAtMs: this.clock.monotonicMs() + backoffMs,
+      backoffMs, retryAtMs: this.clock.monotonicMs() + backoffMs, isStall: e instanceof StallError,
     });
   }
 }
 
 export class TargetPool {
   readonly all: readonly PooledTarget[];
+  readonly skips: Skips = { silent: false, transfers: false };
+  /** The containers whose upload or repair is running in the background. */
+  readonly unfinished = new Set<bigint>();
+  private readonly stallListeners = new Set<() => void>();
 
   constructor(specs: readonly TargetSpec[], open: (spec: TargetSpec) => Target, archiveId: string,
     clock: Clock, log: Log, retries = AGENT_RETRIES) {
     this.all = specs.map((spec) =>
-      new PooledTarget(spec, open(spec), archiveId, clock, log, retries));
+      new PooledTarget(spec, open(spec), archiveId, clock, log, retries, this));
+  }
+
+  noteStall(): void {
+    for (const listener of [...this.stallListeners]) listener();
+  }
+
+  /**
+   * Waits for the work on a container. An agent leaves it running when a transfer stalls, and
+   * continues with other containers.
+   * @returns null if the work is unfinished, or earlier work on the container is
+   */
+  async unlessStalled<T>(id: bigint, start: () => Promise<T>): Promise<T | null> {
+    if (!this.skips.transfers) return start();
+    if (this.unfinished.has(id)) return null;
+    const work = start();
+    return new Promise((resolve, reject) => {
+      const leave = (): void => {
+        this.stallListeners.delete(leave);
+        this.leave(id, work);
+        resolve(null);
+      };
+      this.stallListeners.add(leave);
+      void work.then(resolve, reject).then(() => this.stallListeners.delete(leave));
+    });
+  }
+
+  /** Lets work run in the background. If it fails, the ledger still shows what is to be done. */
+  leave(id: bigint, work: Promise<unknown>): void {
+    this.unfinished.add(id);
+    void work.catch(() => undefined).then(() => this.unfinished.delete(id));
   }
 
   /** Ledgers can name targets that the policy no longer has. */

@@ -38,6 +38,14 @@ export class Stop {
     if (this.stopped) throw new ScoutfsError(STOPPED, 'EINTR', { message: 'interrupted' });
   }
 
+  /** Waits for `work`, but at most for `limitMs`. @throws its error, if it fails by then */
+  waitFor(work: Promise<unknown>, limitMs: number): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const timer = this.clock.after(limitMs, resolve);
+      void work.then(() => { resolve(); }, reject).then(() => { timer.cancel(); });
+    });
+  }
+
   /** Returns early when stopped. Does not keep the process alive. */
   sleep(delayMs: number): Promise<void> {
     if (this.stopped) return Promise.resolve();
@@ -59,45 +67,99 @@ export interface Turn {
   urgent?: boolean;
   /** Tasks are admitted in ascending cycles of this key, like an elevator, so none starves. */
   place?: string;
+  /** Users take turns, each with an elevator of its own. */
+  user?: number | string;
+  /** `Semaphore.turnAway` applies to this task. */
+  hasAlternative?: boolean;
+}
+
+interface Queued {
+  place: string;
+  hasAlternative: boolean;
+  admit: () => void;
+  reject: (error: Error) => void;
+}
+
+/** The tasks of one priority. */
+class FairQueue {
+  /** In the order of their turns. */
+  private readonly users = new Map<number | string, { tasks: Queued[]; lastPlace: string }>();
+
+  push(user: number | string, task: Queued, lastPlace: string): void {
+    const queue = this.users.get(user) ?? { tasks: [], lastPlace };
+    this.users.set(user, queue);
+    queue.tasks.push(task);
+  }
+
+  shift(): Queued | undefined {
+    const [first] = this.users;
+    if (first === undefined) return undefined;
+    const [user, { tasks, lastPlace }] = first;
+    const next = tasks.reduce((a, b) => {
+      const isAhead = b.place >= lastPlace;
+      return (isAhead === a.place >= lastPlace ? b.place < a.place : isAhead) ? b : a;
+    });
+    tasks.splice(tasks.indexOf(next), 1);
+    this.users.delete(user);
+    if (tasks.length > 0) this.users.set(user, { tasks, lastPlace: next.place });
+    return next;
+  }
+
+  turnAway(error: Error): void {
+    for (const [user, queue] of this.users) {
+      for (const task of queue.tasks) if (task.hasAlternative) task.reject(error);
+      queue.tasks = queue.tasks.filter((task) => !task.hasAlternative);
+      if (queue.tasks.length === 0) this.users.delete(user);
+    }
+  }
 }
 
 export class Semaphore {
   private used = 0;
   private lastPlace = '';
-  private readonly queue: { urgent: boolean; place: string; admit: () => void }[] = [];
+  private readonly urgent = new FairQueue();
+  private readonly others = new FairQueue();
 
   constructor(private readonly limit: number) {}
 
-  async run<T>(task: () => Promise<T>, { urgent = false, place }: Turn = {}): Promise<T> {
-    if (this.used < this.limit) {
-      this.used++;
-      this.lastPlace = place ?? this.lastPlace;
-    } else {
-      await new Promise<void>((admit) => {
-        this.queue.push({ urgent, place: place ?? this.lastPlace, admit });
-      });
-    }
+  async run<T>(task: () => Promise<T>, turn?: Turn): Promise<T> {
+    const queued = this.acquire(turn);
+    if (queued !== null) await queued;
     try {
       return await task();
     } finally {
-      this.admitNext();
+      this.release();
     }
   }
 
-  private admitNext(): void {
-    const rank = (t: { urgent: boolean; place: string }): number =>
-      (t.urgent ? 0 : 2) + (t.place >= this.lastPlace ? 0 : 1);
-    let next = this.queue[0];
+  /** @returns null if the caller was admitted at once */
+  acquire({ urgent = false, place = this.lastPlace, user = -1, hasAlternative = false }: Turn = {}):
+  Promise<void> | null {
+    if (this.used < this.limit) {
+      this.used++;
+      this.lastPlace = place;
+      return null;
+    }
+    return new Promise((admit, reject) => {
+      (urgent ? this.urgent : this.others)
+        .push(user, { place, hasAlternative, admit, reject }, this.lastPlace);
+    });
+  }
+
+  release(): void {
+    const next = this.urgent.shift() ?? this.others.shift();
     if (next === undefined) {
       this.used--;
       return;
     }
-    for (const t of this.queue) {
-      if (rank(t) < rank(next) || (rank(t) === rank(next) && t.place < next.place)) next = t;
-    }
-    this.queue.splice(this.queue.indexOf(next), 1);
     this.lastPlace = next.place;
     next.admit();
+  }
+
+  /** Fails the queued tasks that have an alternative. */
+  turnAway(error: Error): void {
+    this.urgent.turnAway(error);
+    this.others.turnAway(error);
   }
 }
 

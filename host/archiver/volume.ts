@@ -133,6 +133,8 @@ export interface Waiter {
   offset: number;
   /** It writes or truncates, and so continues only when the whole file is online. */
   needsAll?: boolean;
+  /** See `Volume.waitingUsers`. */
+  uid?: number;
 }
 
 export type WaiterErrno = 'EIO' | 'ENODATA' | 'ENOSPC' | 'ETXTBSY';
@@ -193,6 +195,8 @@ export interface Volume {
   deleteQuotaRule(rule: QuotaRule): Promise<void>;
 
   waiters(): Promise<Waiter[]>;
+  /** The uid of a process that waits for each inode. Empty where the mount does not know. */
+  waitingUsers?(): Promise<Map<bigint, number>>;
   /** Calls `listener` for new waiters. @returns a function that cancels it; null if unsupported */
   watchWaiters?(listener: () => void): (() => void) | null;
   /** Fails the processes that are blocked on a range of a file, or only those with `needsAll`. */

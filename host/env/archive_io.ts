@@ -25,6 +25,8 @@ export interface Child {
 
 export interface TargetIo {
   files: Pick<typeof fs.promises, 'open' | 'mkdir' | 'rename' | 'unlink' | 'stat' | 'opendir'>;
+  /** The size of the thread pool that runs the calls of `files`. */
+  threads?: number;
   /** Evicts the clean pages of a file, so that the next read comes from the medium. */
   dropCache(fd: number): void;
   /** Runs a program without a shell, in a process group of its own. */
@@ -107,6 +109,7 @@ export function dropCachedPages(fd: number): Promise<void> {
 
 export const realTargetIo: TargetIo = {
   files: fs.promises,
+  threads: Number(process.env['UV_THREADPOOL_SIZE']) || 4,
   dropCache: (fd) => { libc()?.fadvise(fd, 0, 0, POSIX_FADV_DONTNEED); },
   spawn,
   httpClient,

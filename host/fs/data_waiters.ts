@@ -25,6 +25,7 @@ export interface DataWaiter {
   readonly op: number;
   /** Monotonic time. */
   readonly sinceMs: number;
+  uid?: number;
   wake(error: ScoutfsError | null): void;
 }
 
@@ -37,6 +38,8 @@ export interface WaitedFor {
 
 export class DataWaiters {
   private readonly byIno = new Map<number, Set<DataWaiter>>();
+  /** The keys of `byIno`, ascending; null after a change. A listing asks for them per page. */
+  private sorted: number[] | null = null;
   private nr = 0;
   /** Called for each new waiter. */
   onWait: (() => void) | null = null;
@@ -63,10 +66,12 @@ export class DataWaiters {
       ino, block, op, sinceMs: this.nowMs(), wake: (error) => { wake(error); },
     };
     const set = this.byIno.get(ino) ?? new Set();
+    if (set.size === 0) this.sorted = null;
     this.byIno.set(ino, set.add(waiter));
     this.nr += 1;
     this.onWait?.();
-    return new Wait(ready, { unlock: true, abandon: () => { this.remove(waiter); } });
+    return new Wait(ready, { unlock: true, abandon: () => { this.remove(waiter); },
+      noteUser: (uid) => { waiter.uid = uid; } });
   }
 
   /** Wakes all waiters of `ino`. */
@@ -93,9 +98,10 @@ export class DataWaiters {
   /** The first `max` blocks with waiters after (`ino`, `block`), in ascending order. */
   after(ino: bigint, block: bigint, max: number): WaitedFor[] {
     const places: WaitedFor[] = [];
+    const first = Number(ino);
     for (const at of this.inodes()) {
       if (places.length >= max) break;
-      if (at < ino) continue;
+      if (at < first) continue;
       const ops = new Map<number, number>();
       for (const w of this.of(at)) {
         if (at > ino || w.block > block) ops.set(w.block, (ops.get(w.block) ?? 0) | w.op);
@@ -107,20 +113,28 @@ export class DataWaiters {
     return places.slice(0, max);
   }
 
+  /** The control file `waiting_users`: `INO UID` of the oldest waiter of each inode. */
+  usersText(): string {
+    return [...this.byIno].map(([ino, [oldest]]) =>
+      (oldest?.uid === undefined ? '' : `${ino} ${oldest.uid}\n`)).join('');
+  }
+
   /** The waiters of an inode. */
   of(ino: number): DataWaiter[] {
     return [...this.byIno.get(ino) ?? []];
   }
 
   /** Inodes with waiters, ascending. */
-  inodes(): number[] {
-    return [...this.byIno.keys()].sort((a, b) => a - b);
+  inodes(): readonly number[] {
+    return this.sorted ??= [...this.byIno.keys()].sort((a, b) => a - b);
   }
 
   private remove(w: DataWaiter): void {
     const set = this.byIno.get(w.ino);
     if (set?.delete(w) !== true) return;
     this.nr -= 1;
-    if (set.size === 0) this.byIno.delete(w.ino);
+    if (set.size > 0) return;
+    this.byIno.delete(w.ino);
+    this.sorted = null;
   }
 }

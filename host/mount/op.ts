@@ -38,6 +38,8 @@ export interface WaitOptions {
    * data is in flight.
    */
   uninterruptible?: boolean;
+  /** Receives the uid of the process that waits, if the driver knows it. */
+  noteUser?: ((uid: number) => void) | undefined;
 }
 
 /** Thrown when something is missing; the driver awaits `ready` and runs the operation again. */
@@ -45,6 +47,7 @@ export class Wait extends Error {
   readonly unlock: boolean;
   readonly abandon: (() => void) | undefined;
   readonly uninterruptible: boolean;
+  readonly noteUser: WaitOptions['noteUser'];
 
   constructor(readonly ready: Promise<unknown>, options?: WaitOptions) {
     // Capturing a stack takes longer than most operations, and nothing ever prints this one.
@@ -55,6 +58,7 @@ export class Wait extends Error {
     this.unlock = options?.unlock ?? false;
     this.abandon = options?.abandon;
     this.uninterruptible = options?.uninterruptible ?? false;
+    this.noteUser = options?.noteUser;
   }
 
   /** A wait for offline data: it has no time limit, holds no lock, and signals can end it. */

@@ -6,6 +6,7 @@
  *   cluster_key                                      ours: key ids, net/key/key_ring.ts
  *   opened_inodes                                    ours: for archive agents, fs/opened_inodes.ts
  *   unlinked_inodes                                  ours: likewise, fs/removals.ts
+ *   waiting_users                                    ours: likewise, fs/data_waiters.ts
  *   archive_agent                                    ours: agent reports, metrics/agent_file.ts
  *   counters/<name>                                  upstream's 202
  *   mount_options/<name> volume_options/<name>       changeable while mounted

@@ -5,10 +5,10 @@
 import t from 'tap';
 import { runOnce } from '../../host/archiver/agent/agent.js';
 import { Context, DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/context.js';
-import { segmentRanges } from '../../host/archiver/copy.js';
 import { LedgerCache, inspect, protectionOf } from '../../host/archiver/inspect.js';
 import { SEGMENTS_MAX, encodeRecord } from '../../host/archiver/record.js';
 import { releaseFile } from '../../host/archiver/release.js';
+import { segmentRanges } from '../../host/archiver/segments.js';
 import { forgetTarget } from '../../host/archiver/setup.js';
 import { Evidence } from '../../host/archiver/release_evidence.js';
 import { Stager } from '../../host/archiver/stage.js';
@@ -371,10 +371,11 @@ void t.test('a new agent opens no file that an earlier one has dealt with', asyn
 
 void t.test('segments skip holes, and the largest record fits into an xattr', (t) => {
   const GIB = 2 ** 30;
+  const sizes = { segmentBytes: GIB, smallBytes: 2 ** 20 };
   const data = (offset: number, length: number) => ({ offset, length, state: 'online' as const });
-  t.strictSame(segmentRanges(2 ** 50 + 1, [data(0, 4096), data(2 ** 50, 4096)], GIB),
-    [{ offset: 0, length: GIB }, { offset: 2 ** 50, length: 1 }]);
-  t.equal(segmentRanges(1000 * GIB, [data(0, 1000 * GIB)], GIB).length, 250);
+  t.strictSame(segmentRanges(2 ** 50 + 1, [data(0, 4096), data(2 ** 50, 4096)], sizes),
+    [{ offset: 0, length: 4096 }, { offset: 2 ** 50, length: 1 }]);
+  t.equal(segmentRanges(1000 * GIB, [data(0, 1000 * GIB)], sizes).length, 250);
   const segment = { offset: 2 ** 52, length: 2 ** 52, container: 2n ** 64n - 1n, at: 2 ** 30,
     sha256: 'f'.repeat(64) };
   t.ok(encodeRecord({ version: 1n, generation: 0, size: 2 ** 53, dataSeq: 2n ** 64n,

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Test } from 'tap';
 import t from 'tap';
-import { putAll } from '../../host/archiver/targets/fan_out.js';
+import { startPuts } from '../../host/archiver/targets/fan_out.js';
 import { withMarker, writeMarker } from '../../host/archiver/targets/marker.js';
 import type { Target } from '../../host/archiver/targets/target.js';
 import { collect } from '../../host/archiver/targets/target.js';
@@ -191,6 +191,10 @@ t.test('command: close kills the program and its children', async (t) => {
   t.notOk(isRunning());
   t.match(await outcome(target.stat('x')), /^down: .*closed/);
 });
+
+async function putAll(...args: Parameters<typeof startPuts>) {
+  return Promise.allSettled(await startPuts(...args));
+}
 
 t.test('putAll: one target fails, the others get everything', async (t) => {
   const [a, b, c, d] = [new MemoryTarget('a'), new MemoryTarget('b'), new MemoryTarget('c'),

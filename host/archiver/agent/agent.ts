@@ -142,6 +142,7 @@ class Agent {
   /** Returns when the context stops. @throws when the mount is gone */
   async run(): Promise<void> {
     const { ctx, timeline } = this;
+    Object.assign(ctx.targets.skips, { silent: true, transfers: true });
     const isReadOnly = await this.join();
     const hasTargets = ctx.policy.targets.length > 0;
     const steps = {
@@ -158,7 +159,8 @@ class Agent {
           ...this.keeperSteps() },
     };
     const loops = Object.entries(steps).map(([name, step]) => loop(ctx, name, step));
-    const ended = Promise.allSettled(loops).then(() => this.waiters.drain());
+    const ended = Promise.allSettled(loops)
+      .then(() => Promise.all([this.waiters.drain(), this.copy.queue.drain()]));
     await Promise.race(loops);
     // A call can be blocked on an offline file, until the next context or agent stages it.
     const patience = new Stop(ctx.clock);

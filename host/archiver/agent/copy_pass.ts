@@ -5,13 +5,13 @@
  *   rescan   walks from the start, weekly and after a policy change. It finds files that came
  *            under another rule, and offers files that release has skipped to it again.
  *
- * When no target of some file's rule accepts it, the cursor is held: the walk continues for the
- * other files, and is repeated from the saved position once one of those targets is back.
+ * The files go to the `CopyQueue`. An agent walks on while they are copied (`copy_progress.ts`).
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Context } from '../context.js';
 import type { Candidate, Plan } from '../copy.js';
-import { copyFiles, planCopy, removeObsolete } from '../copy.js';
+import { planCopy, removeObsolete } from '../copy.js';
+import { CopyQueue } from '../copy_queue.js';
 import type { FileView } from '../inspect.js';
 import { LedgerCache, inspect, markFailed, readFailure } from '../inspect.js';
 import { OpenFiles } from '../open_files.js';
@@ -23,6 +23,7 @@ import { countOf, isOlder, u64Of } from '../stored.js';
 import { forEachLimit, inBatches, mapAhead } from '../tasks.js';
 import type { Inode, Position } from '../volume.js';
 import { isBefore } from '../volume.js';
+import { CopyProgress } from './copy_progress.js';
 import { Cursor, START, earliest, endOf, later, readCursor, shareOf } from './cursor.js';
 import { Places } from './places.js';
 import type { Requests } from './requests.js';
@@ -60,24 +61,27 @@ export async function copyNow(ctx: Context, inos: readonly bigint[]): Promise<Se
     }).catch((e: unknown) => markFailed(ctx, ino, 'copy', e));
   });
   await recoverRecords(ctx, unrecorded);
-  return (await copyFiles(ctx, candidates, committedSeq, open)).blockedOn;
+  return (await new CopyQueue(ctx).copy(candidates, committedSeq, open)).blockedOn;
 }
 
 export class CopyPass {
   readonly cursor: Cursor;
-  private rescanCursor: Cursor | null = null;
-  private readonly blockedOn = new Map<Cursor, Set<string>>();
+  readonly queue: CopyQueue;
+  private readonly changes: CopyProgress;
+  private rescanning: CopyProgress | null = null;
   private readonly ledgers: LedgerCache;
 
   constructor(private readonly ctx: Context, private readonly timeline: Timeline,
     private readonly stager: Stager, private readonly requests: Requests) {
     this.cursor = new Cursor(ctx.volume, ctx.state, 'copy');
+    this.queue = new CopyQueue(ctx);
+    this.changes = new CopyProgress(ctx, this.queue, this.cursor);
     this.ledgers = new LedgerCache(ctx);
   }
 
   /** The targets that files are waiting for. */
   get blockedTargets(): string[] {
-    return [...new Set([...this.blockedOn.values()].flatMap((names) => [...names]))];
+    return [...new Set([...this.changes.blockedOn, ...this.rescanning?.blockedOn ?? []])];
   }
 
   /** Copies one batch of changed files. @returns whether more is due */
@@ -88,7 +92,7 @@ export class CopyPass {
     const restedNs = BigInt(ctx.now() - ctx.policy.afterMs) * 1_000_000n;
     const isRested = (at: Position, file: Inode): boolean =>
       at.seq <= restedSeq || file.posix.ctimeNs <= restedNs;
-    return this.walk(this.cursor, shares, timeline.committedSeq,
+    return this.walk(this.changes, shares, timeline.committedSeq,
       (at, file) => this.visit(at, file, isRested(at, file)));
   }
 
@@ -96,19 +100,19 @@ export class CopyPass {
   async rescan(shares: readonly number[]): Promise<boolean> {
     const { ctx } = this;
     const { epoch, endSeq } = await this.currentRescan();
-    if (this.rescanCursor?.epoch !== epoch) {
-      if (this.rescanCursor !== null) this.blockedOn.delete(this.rescanCursor);
-      this.rescanCursor = new Cursor(ctx.volume, ctx.state, 'rescan', epoch);
+    if (this.rescanning?.cursor.epoch !== epoch) {
+      this.rescanning =
+        new CopyProgress(ctx, this.queue, new Cursor(ctx.volume, ctx.state, 'rescan', epoch));
     }
-    const cursor = this.rescanCursor;
-    await cursor.assign(shares);
-    if (cursor.hasReached(endSeq) && !this.blockedOn.has(cursor)) return false;
+    const progress = this.rescanning;
+    await progress.assign(shares);
+    if (progress.cursor.hasReached(endSeq) && progress.isSettled) return false;
     const released = await readCursor(ctx.state, 'release');
-    const more = await this.walk(cursor, shares, endSeq, (at, file) =>
+    const more = await this.walk(progress, shares, endSeq, (at, file) =>
       this.visit(at, file, true, async (view) => {
         if (!isBefore(released[shareOf(at.ino)] ?? START, at)) await this.offer(file, view);
       }));
-    if (!more) await cursor.advance(endOf(endSeq), true);
+    if (!more && progress.isSettled) await progress.cursor.save(endOf(endSeq));
     return more;
   }
 
@@ -174,15 +178,15 @@ export class CopyPass {
     }
   }
 
-  private async walk(cursor: Cursor, shares: readonly number[], lastSeq: bigint,
+  private async walk(progress: CopyProgress, shares: readonly number[], lastSeq: bigint,
     visit: (at: Position, file: Inode) => Promise<Visit>): Promise<boolean> {
     const { ctx } = this;
     const { committedSeq } = this.timeline;
-    await cursor.assign(shares);
-    if ((await ctx.targets.writable([...this.blockedOn.get(cursor) ?? []])).length > 0) {
-      this.blockedOn.delete(cursor);
-      await cursor.rewind();
-    }
+    const { cursor } = progress;
+    await progress.assign(shares);
+    await progress.save();
+    await progress.retry();
+    while (this.queue.isBusy && !ctx.stop.stopped) await ctx.stop.sleep(ctx.tuning.pollMs / 10);
     const [candidates, unrecorded]: [Candidate[], bigint[]] = [[], []];
     let passed: Position | null = null;
     let [visited, isEarly] = [0, false];
@@ -206,17 +210,25 @@ export class CopyPass {
       passed = at;
       if (++visited === ctx.tuning.batchFiles) break;
     }
-    const { blockedOn } = await copyFiles(ctx, candidates, committedSeq, open);
     await recoverRecords(ctx, unrecorded);
-    if (blockedOn.size > 0) {
-      cursor.hold();
-      this.blockedOn.set(cursor, new Set([...this.blockedOn.get(cursor) ?? [], ...blockedOn]));
-    }
     const more = visited === ctx.tuning.batchFiles;
-    if (passed !== null) await ctx.checkPolicy();
     const to = more || isEarly ? passed : endOf(lastSeq);
-    if (to !== null) await cursor.advance(to, passed !== null);
+    if (to === null) return more;
+    await cursor.advance(to, false);
+    // Saving would itself be a change to walk over.
+    if (passed === null) return more;
+    const copies = this.queue.copy(candidates, committedSeq, open);
+    progress.add(to, copies);
+    await this.waitFor(copies);
+    await progress.save();
     return more;
+  }
+
+  /** An agent waits only briefly, which lets a quick copy use the files that the walk has open. */
+  private async waitFor(copies: Promise<unknown>): Promise<void> {
+    const { stop, targets, tuning } = this.ctx;
+    const ended = copies.catch(() => undefined);
+    await (targets.skips.transfers ? stop.waitFor(ended, tuning.pollMs) : ended);
   }
 
   private async visit(at: Position, file: Inode, isRested: boolean,

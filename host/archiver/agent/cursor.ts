@@ -111,10 +111,18 @@ export class Cursor {
   async advance(to: Position, save: boolean): Promise<void> {
     for (const share of this.shares) this.walked[share] = later(this.positionOf(share), to);
     if (!save || this.isHeld) return;
+    await this.saveEach((share) => this.positionOf(share));
+  }
+
+  /** Saves a position up to which all work is done, although the walk is further. */
+  save(to: Position): Promise<void> {
+    return this.saveEach(() => to);
+  }
+
+  private async saveEach(positionOf: (share: number) => Position): Promise<void> {
     const saved = await readCursor(this.state, this.name, this.epoch);
-    const shares = saved.map((at, share) =>
-      (this.shares.includes(share) ? later(at, this.positionOf(share)) : at));
-    await this.store(shares);
+    await this.store(saved.map((at, share) =>
+      (this.shares.includes(share) ? later(at, positionOf(share)) : at)));
   }
 
   /** Sets the saved positions of all shares. */

@@ -14,16 +14,20 @@ import { markFailed } from '../inspect.js';
 import { QUEUED } from '../record.js';
 import type { StageResult, Stager } from '../stage.js';
 import { encodeJson } from '../stored.js';
+import { STALL_MS } from '../targets/stall.js';
 import { forEachLimit, inBatches, isFatal } from '../tasks.js';
 import type { Inode, Position } from '../volume.js';
 import { Cursor, endOf, readCursor, shareOf } from './cursor.js';
 
 const ERRORS_MAX = 5;
 const RETRY_MAX_MS = 30_000;
+/** The most files that are being staged, in units of `tuning.batchFiles`. */
+const BATCHES_MAX = 4;
 
 export class Requests {
   private readonly cursor: Cursor;
   private readonly queue = new Map<bigint, { attempts: number; errors: number; dueMs: number }>();
+  private readonly staging = new Set<bigint>();
   private searched = { shares: '', atMs: -Infinity };
 
   constructor(private readonly ctx: Context, private readonly stager: Stager) {
@@ -60,7 +64,7 @@ export class Requests {
     await cursor.advance(endOf(committedSeq), false);
   }
 
-  /** Makes one attempt for each request that is due. */
+  /** Makes one attempt for each request that is due. An agent leaves slow ones running. */
   async serve(shares: readonly number[]): Promise<void> {
     const { ctx } = this;
     const nowMs = ctx.clock.monotonicMs();
@@ -70,11 +74,25 @@ export class Requests {
       }
       this.searched = { shares: shares.join(), atMs: nowMs };
     }
-    const due = [...this.queue].filter(([, entry]) => entry.dueMs <= nowMs).map(([ino]) => ino);
+    const due = [...this.queue].filter(([, entry]) => entry.dueMs <= nowMs).map(([ino]) => ino)
+      .filter((ino) => !this.staging.has(ino));
     for await (const inos of inBatches(due, ctx.tuning.batchFiles)) {
+      if (this.staging.size >= BATCHES_MAX * ctx.tuning.batchFiles) return;
+      const work = this.stage(inos);
+      await (ctx.targets.skips.transfers ? ctx.stop.waitFor(work, STALL_MS) : work);
+    }
+  }
+
+  /** After an error the requests are still queued and due. */
+  private async stage(inos: readonly bigint[]): Promise<void> {
+    const { ctx } = this;
+    for (const ino of inos) this.staging.add(ino);
+    try {
       const results = await this.stager.stageFiles(inos);
       await forEachLimit([...results], ctx.tuning.fileParallel, ([ino, result]) =>
         this.finish(ino, result).catch((e: unknown) => markFailed(ctx, ino, 'stage', e)));
+    } finally {
+      for (const ino of inos) this.staging.delete(ino);
     }
   }
 

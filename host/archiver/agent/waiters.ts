@@ -5,6 +5,9 @@
  * background, and so does the rest of a container that several processes have requested. A file
  * that is larger than the free space is streamed instead (`streaming.ts`).
  *
+ * Waiters queue on the target that has their data, where users take turns. Those whose targets are
+ * down or thawing are *parked*: of all that wait for the same thing, only one is tried at a time.
+ *
  * Invariant: serving a waiter never waits for an xattr change of a user's file. A blocked writer
  * holds the kernel's inode lock, so such a change would wait for that very waiter.
  */
@@ -16,7 +19,7 @@ import { referenceName } from '../record.js';
 import type { StageResult, Stager } from '../stage.js';
 import { BEING_EXECUTED } from '../stage.js';
 import type { Need } from '../stage_plan.js';
-import { Stop, inBatches, isFatal } from '../tasks.js';
+import { Semaphore, Stop, inBatches, isFatal } from '../tasks.js';
 import type { Waiter } from '../volume.js';
 import { roundUpToBlock } from '../volume.js';
 import { Streaming } from './streaming.js';
@@ -25,7 +28,13 @@ import { Streaming } from './streaming.js';
 const BUSY_MS = 2000;
 /** The interval of an idle agent whose mount signals new waiters, in units of `tuning.pollMs`. */
 const WATCHED_POLLS = 2;
-const SERVING_MAX = 1024;
+/** Waiters whose records are read at once. */
+const PLANS_PARALLEL = 16;
+/** Listing many waiters is expensive; the pause after it is this multiple of its duration. */
+const LISTING_PAUSE_FACTOR = 4;
+const IDLE_LISTING_PAUSE_FACTOR = 100;
+const FEW_WAITERS = 128;
+const THAW_RETRY_MAX_MS = 30_000;
 const RETRY_MAX_MS = 1000;
 /** An error of the volume that repeats this often fails the waiters. */
 const ERRORS_MAX = 5;
@@ -40,10 +49,30 @@ interface Wait {
   attempts: number;
   errors: number;
   isServing: boolean;
+  waiter: Waiter;
+  /** Its user and the listing that found it. Such groups take turns at being planned. */
+  group: string;
+  /** The process is no longer waiting. */
+  isGone: boolean;
+  parked: Parked | null;
+}
+
+/** The waiters with the same `waitsFor`. */
+interface Parked {
+  key: string;
+  /** The next one to try is first. */
+  waits: Set<Wait>;
+  sinceMs: number;
+  notBeforeMs: number;
+  isTrying: boolean;
 }
 
 export class WaiterService {
   private readonly waits = new Map<string, Wait>();
+  private readonly parked = new Map<string, Parked>();
+  private readonly plans = new Semaphore(PLANS_PARALLEL);
+  private readonly listing = { endMs: -Infinity, tookMs: 0, isStale: true };
+  private isSignalled = false;
   private readonly tasks = new Set<Promise<void>>();
   private readonly background = new Set<string>();
   private recent = { sinceMs: 0, byContainer: new Map<bigint, number>() };
@@ -71,37 +100,101 @@ export class WaiterService {
 
   /** Starts serving new waiters. @returns the delay until the next poll */
   async poll(): Promise<number> {
-    const { volume, clock, tuning, reading } = this.ctx;
+    const { clock, tuning } = this.ctx;
+    if (this.isListingDue()) await this.list();
+    const nowMs = clock.monotonicMs();
+    for (const parked of this.parked.values()) {
+      const [wait] = parked.waits;
+      if (parked.isTrying) continue;
+      if (wait === undefined) this.parked.delete(parked.key);
+      else if (nowMs >= parked.notBeforeMs) this.start(this.probe(parked, wait));
+    }
+    return nowMs < this.busyUntilMs ? tuning.waiterBusyPollMs : tuning.waiterIdlePollMs;
+  }
+
+  private isListingDue(): boolean {
+    if (this.waits.size <= FEW_WAITERS) return true;
+    const { endMs, tookMs, isStale } = this.listing;
+    const factor = isStale || !this.isSignalled ? LISTING_PAUSE_FACTOR : IDLE_LISTING_PAUSE_FACTOR;
+    return this.ctx.clock.monotonicMs() - endMs >= factor * tookMs;
+  }
+
+  private async list(): Promise<void> {
+    const { volume, clock, reading } = this.ctx;
+    const startMs = clock.monotonicMs();
+    this.listing.isStale = false;
     const waiters = this.mode === 'own' && reading.size === 0 ? []
       : (await volume.waiters()).filter((w) => this.mode !== 'own' || reading.has(w.ino));
-    const nowMs = clock.monotonicMs();
     // A read of this process needs an attempt of its own. An earlier attempt for the same block
     // may be queued for the very transfer slot that the reading copy holds.
     const current = new Map(waiters.map((waiter) =>
       [`${waiter.ino}:${waiter.offset}:${reading.has(waiter.ino)}`, waiter]));
+    const isContended = current.size > 1 && [...current.keys()].some((key) => !this.waits.has(key));
+    const users = isContended ? await volume.waitingUsers?.() : undefined;
+    const nowMs = clock.monotonicMs();
+    Object.assign(this.listing, { endMs: nowMs, tookMs: nowMs - startMs });
     for (const [key, wait] of this.waits) {
-      if (!wait.isServing && !current.has(key)) this.waits.delete(key);
+      wait.isGone = !current.has(key);
+      if (!wait.isGone || wait.isServing) continue;
+      this.waits.delete(key);
+      wait.parked?.waits.delete(wait);
     }
     for (const [key, waiter] of current) {
       let wait = this.waits.get(key);
       if (wait === undefined) {
-        wait = { sinceMs: nowMs, notBeforeMs: 0, attempts: 0, errors: 0, isServing: false };
+        const uid = users?.get(waiter.ino);
+        wait = { sinceMs: nowMs, notBeforeMs: 0, attempts: 0, errors: 0, isServing: false,
+          waiter: uid === undefined ? waiter : { ...waiter, uid }, isGone: false, parked: null,
+          group: `${uid ?? ''} ${nowMs}` };
         this.waits.set(key, wait);
         this.busyUntilMs = nowMs + BUSY_MS;
       }
-      if (wait.isServing || nowMs < wait.notBeforeMs || this.tasks.size >= SERVING_MAX) continue;
-      this.start(this.attempt(waiter, wait));
+      wait.waiter.needsAll = waiter.needsAll === true;
+      if (wait.isServing || wait.parked !== null) continue;
+      if (nowMs >= wait.notBeforeMs) this.start(this.attempt(wait));
+      else this.listing.isStale = true;
     }
-    return nowMs < this.busyUntilMs ? tuning.waiterBusyPollMs : tuning.waiterIdlePollMs;
+  }
+
+  /** Tries one of the parked waiters, and all of them if its obstacle has gone. */
+  private async probe(parked: Parked, wait: Wait): Promise<void> {
+    parked.isTrying = true;
+    parked.waits.delete(wait);
+    wait.parked = null;
+    try {
+      await this.attempt(wait);
+    } finally {
+      const nowMs = this.ctx.clock.monotonicMs();
+      const thawMs = parked.key.includes(':') ? (nowMs - parked.sinceMs) / 10 : 0;
+      parked.notBeforeMs = nowMs + Math.max(RETRY_MAX_MS, Math.min(THAW_RETRY_MAX_MS, thawMs));
+      parked.isTrying = false;
+      if (!parked.waits.has(wait)) {
+        for (const other of parked.waits) other.parked = null;
+        parked.waits.clear();
+      }
+    }
+  }
+
+  private park(wait: Wait, waitsFor: readonly string[]): void {
+    const key = [...waitsFor].sort().join();
+    const nowMs = this.ctx.clock.monotonicMs();
+    wait.parked = this.parked.get(key) ??
+      { key, waits: new Set(), sinceMs: nowMs, notBeforeMs: nowMs + RETRY_MAX_MS, isTrying: false };
+    this.parked.set(key, wait.parked);
+    wait.parked.waits.add(wait);
   }
 
   /** A step for the agent's loop. It sleeps until the next signal, if the mount sends any. */
   loopStep(): () => Promise<number> {
     const { clock, stop, tuning, volume } = this.ctx;
     let pause = new Stop(clock);
-    const wake = (): void => { pause.stop(); };
+    const wake = (): void => {
+      this.listing.isStale = true;
+      pause.stop();
+    };
     const unwatch = volume.watchWaiters?.(wake) ?? null;
     if (unwatch === null) return () => this.poll();
+    this.isSignalled = true;
     stop.onStop(() => {
       unwatch();
       wake();
@@ -133,13 +226,14 @@ export class WaiterService {
     this.start(work().then(() => undefined).finally(() => this.background.delete(key)));
   }
 
-  private async attempt(waiter: Waiter, wait: Wait): Promise<void> {
+  private async attempt(wait: Wait): Promise<void> {
     const { clock, tuning } = this.ctx;
     wait.isServing = true;
     try {
-      await this.serve(waiter, wait);
+      await this.serve(wait.waiter, wait);
     } finally {
       wait.isServing = false;
+      this.listing.isStale ||= wait.parked === null;
       wait.notBeforeMs = clock.monotonicMs() +
         Math.min(RETRY_MAX_MS, tuning.waiterBusyPollMs * 2 ** wait.attempts++);
     }
@@ -147,12 +241,12 @@ export class WaiterService {
 
   private async serve(waiter: Waiter, wait: Wait): Promise<void> {
     const { ctx, stager } = this;
-    const { ino, offset } = waiter;
+    const { ino, offset, uid } = waiter;
     if (this.mode === 'refuse') {
       await ctx.volume.failWaiters(ino, 0, WHOLE_FILE, 'ENODATA');
       return;
     }
-    const planned = await stager.plan(ino);
+    const planned = await this.plans.run(() => stager.plan(ino), { user: wait.group });
     const needs = Array.isArray(planned) ? planned : [];
     let need = needs.find(({ segment: s }) =>
       s.offset <= offset && offset < roundUpToBlock(s.offset + s.length));
@@ -163,7 +257,11 @@ export class WaiterService {
       result = step;
     } else if (need !== undefined) {
       need = step?.need ?? need;
-      result = (await stager.stage([need], { urgent: true })).get(need);
+      result = (await stager.stage([need],
+        { urgent: true, user: uid ?? need.owner, isWanted: () => !wait.isGone })).get(need);
+      if (result?.outcome === 'retry' && result.waitsFor !== undefined) {
+        this.park(wait, result.waitsFor);
+      }
       if (result?.outcome === 'done') {
         ctx.stats.addStageLatency(ctx.clock.monotonicMs() - wait.sinceMs);
         this.busyUntilMs = ctx.clock.monotonicMs() + BUSY_MS;
@@ -172,7 +270,8 @@ export class WaiterService {
         }
       }
       if (this.mode === 'serve' && (wait.attempts === 0 || result?.outcome === 'done')) {
-        this.prefetch(need, step?.ahead ?? needs, step === null && wait.attempts === 0);
+        const isNew = step === null && wait.attempts === 0 && wait.parked === null;
+        this.prefetch(need, step?.ahead ?? needs, isNew);
       }
     }
     if (result?.outcome === 'retry' && result.reason === BEING_EXECUTED) await this.unblock(ino);

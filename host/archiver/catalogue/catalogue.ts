@@ -18,7 +18,9 @@ import { nowMs } from '../stored.js';
 import type { Target } from '../targets/target.js';
 import { takeOver } from './adopt.js';
 import type { TargetCoverage } from './coverage.js';
-import { PartEntries, coverageOfTargets, isOnTarget } from './coverage.js';
+import {
+  PartEntries, coverageOfTargets, fullTargets, isOnTarget, newestComplete,
+} from './coverage.js';
 import type { InoSet } from './ino_set.js';
 import type { Maintained, MaintainOptions } from './maintain.js';
 import { maintain } from './maintain.js';
@@ -133,10 +135,11 @@ export class Catalogue {
 
   /**
    * What the live files need. Reads the whole catalogue from the targets.
+   * @param target judge by the newest complete catalogue that this target has
    * @returns null while there is no complete catalogue
    * @throws NOT_OWNER; EAGAIN if a part cannot be read
    */
-  async needs(o: Omit<NeedsOptions, 'headId' | 'warn'>): Promise<Needs | null> {
+  async needs(o: Omit<NeedsOptions, 'headId' | 'warn'>, target?: string): Promise<Needs | null> {
     await using files = await StateFiles.open(this.d.volume);
     const { state, store } = await this.listAsOwner(files);
     if (state.head === null || state.base === null) return null;
@@ -146,8 +149,16 @@ export class Catalogue {
       throw errnoError('EAGAIN', `nothing is deleted while catalogue part ${n} cannot be read: `
         + store.unreachable.join('; '));
     }
-    return await needsOf(store,
-      { ...o, headId: state.head, warn: (message) => { this.d.log.warn(message); } });
+    const entryOf = (n: number): Promise<PartEntry | null> => this.entries.get(files, state, n);
+    const headId = target === undefined ? state.head
+      : (await entryOf(await newestComplete(entryOf, state, store, target)))?.ids[0];
+    return headId === undefined ? null
+      : await needsOf(store, { ...o, headId, warn: (message) => { this.d.log.warn(message); } });
+  }
+
+  /** The targets that had no space for the last part that they were sent. */
+  fullTargets(): Promise<string[]> {
+    return fullTargets(this.d.volume);
   }
 
   /** Includes the group of every inode that the catalogue has. */

@@ -3,6 +3,7 @@
  * target of its rule, because any one of them may be the only survivor.
  *
  *   catalogue: arc.target.NAME   {part}: the newest part whose whole chain the target was seen with
+ *              arc.full.NAME     {}: it had no space for the last part that it was sent
  *
  * Invariant: a listing overrides the stored number, which serves only while the target is down.
  */
@@ -20,6 +21,20 @@ export interface TargetCoverage {
   failed: readonly number[];
   /** The oldest part that this needs; 0 if the target could not be listed. */
   base: number;
+}
+
+const FULL = `${ARC}full.`;
+
+export async function markFull(volume: Volume, name: string, isFull: boolean): Promise<void> {
+  await using file = await openStateFile(volume, 'catalogue');
+  if (isFull) await file.setXattr(FULL + name, encodeJson({}), 'create');
+  else if (await file.getXattr(FULL + name) !== null) await file.removeXattr(FULL + name);
+}
+
+export async function fullTargets(volume: Volume): Promise<string[]> {
+  await using file = await openStateFile(volume, 'catalogue');
+  return (await file.hiddenXattrNames()).filter((name) => name.startsWith(FULL))
+    .map((name) => name.slice(FULL.length));
 }
 
 /** Whether a target lists a part with the size that was written. */
@@ -46,7 +61,7 @@ export class PartEntries {
 }
 
 /** The newest part that a target has together with all parts that it needs; 0 if there is none. */
-async function newestComplete(entryOf: (number: number) => Promise<PartEntry | null>,
+export async function newestComplete(entryOf: (number: number) => Promise<PartEntry | null>,
   state: CatalogueState, store: PartStore, name: string): Promise<number> {
   let newest: { number: number; base: number } | null = null;
   for (let number = numberOfId(state.head ?? '0'); number >= state.floor; number--) {

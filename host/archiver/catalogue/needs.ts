@@ -14,7 +14,7 @@ import { readChain } from './chain.js';
 import type { Wanted } from './earlier.js';
 import { PartLines, decoded, findEarlier } from './earlier.js';
 import { InoBitmap } from './ino_set.js';
-import type { Inode } from './line.js';
+import type { Inode, Link } from './line.js';
 import { inoOfLine } from './line.js';
 import type { Part } from './part.js';
 import type { PartStore } from './part_store.js';
@@ -29,6 +29,8 @@ const RECORD = /\["scoutfs\.hide\.arc\.\d[\d.]*","\{/;
 export interface Need {
   /** The live file. */
   ino: bigint;
+  /** Its names, with one character per byte in `path`. */
+  names: readonly (Link & { path: string | null })[];
   segment: Segment;
   /** The line with the record: the file's own, or that of the file which it has replaced. */
   line: Inode;
@@ -55,7 +57,7 @@ export interface NeedsOptions {
 class Witness {
   readonly needs: Needs = { byContainer: new Map(), parts: new Set() };
   private readonly seen = new InoBitmap();
-  private wanted: Wanted[] = [];
+  private wanted: (Wanted & Pick<Need, 'names'>)[] = [];
 
   constructor(private readonly store: PartStore, private readonly o: NeedsOptions) {}
 
@@ -77,11 +79,12 @@ class Witness {
     }
     for (const { text } of lines.files) {
       const inode = newest.delete(text) && this.mayMatter(text) ? decoded(text) : null;
-      if (inode === null || this.note(inode.ino, inode) || !hasData(inode)) continue;
-      const [link] = inode.links;
-      const path = link === undefined ? null : lines.pathOf(link);
+      if (inode === null) continue;
+      const names = inode.links.map((link) => ({ ...link, path: lines.pathOf(link) }));
+      if (this.note(inode.ino, names, inode) || !hasData(inode)) continue;
+      const path = names[0]?.path ?? null;
       this.wanted.push({ inode: { ino: inode.ino, crtime: inode.crtime, links: inode.links },
-        path: path === null ? null : Buffer.from(path, 'latin1') });
+        path: path === null ? null : Buffer.from(path, 'latin1'), names });
     }
     if (this.wanted.length >= WANTED_MAX) await this.searchHistory();
   }
@@ -94,13 +97,13 @@ class Witness {
   }
 
   /** Enters the segments of a line. @returns whether one of its records has all its copies */
-  private note(ino: number, line: Inode): boolean {
+  private note(ino: number, names: Need['names'], line: Inode): boolean {
     const records = recordsOf(line);
     for (const segment of records.flatMap((record) => record.segments)) {
       if (!this.o.containers.has(segment.container)) continue;
       const list = this.needs.byContainer.get(segment.container) ?? [];
       this.needs.byContainer.set(segment.container, list);
-      list.push({ ino: BigInt(ino), segment, line });
+      list.push({ ino: BigInt(ino), names, segment, line });
     }
     return records.some((record) =>
       !record.segments.some((segment) => this.o.incomplete.has(segment.container)));
@@ -114,7 +117,7 @@ class Witness {
       if (!checked.has(file) && await o.isExempt(BigInt(file.inode.ino))) return true;
       checked.add(file);
       this.needs.parts.add(earlier.part.number);
-      return this.note(file.inode.ino, earlier.inode);
+      return this.note(file.inode.ino, file.names, earlier.inode);
     });
     if (!isAllRead) throw unreadable();
   }

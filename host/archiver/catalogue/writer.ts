@@ -35,6 +35,7 @@ import { INO_MAX } from '../volume.js';
 import { Children } from './children.js';
 import type { PartLimits } from './collector.js';
 import { Collector, PART_LIMITS } from './collector.js';
+import { markFull } from './coverage.js';
 import { InoSet, firstOfGroup, groupOf } from './ino_set.js';
 import { Part, numberOfId, partId, partKey } from './part.js';
 import { readReplica } from './part_store.js';
@@ -85,8 +86,10 @@ export async function putPart(d: CatalogueDeps, target: Target, key: string, id:
     await target.put(key, [bytes], { warm: true, sizeHint: bytes.length });
   } catch (e) {
     if (failureOf(e) === null) throw e;
+    if (failureOf(e) === 'full') await markFull(d.volume, target.name, true);
     return asScoutfsError(e).message;
   }
+  await markFull(d.volume, target.name, false);
   const result = await readReplica({ target, key }, d.archiveId, id);
   if (result instanceof Part) return null;
   // A listing cannot show corruption, so the object would count as this target's copy of the part.

@@ -28,6 +28,7 @@ import type { Stager } from '../stage.js';
 import { encodeJson } from '../stored.js';
 import type { HeldTarget, PooledTarget } from '../target_pool.js';
 import { withSlots } from '../target_pool.js';
+import { StallError } from '../targets/stall.js';
 import { failureOf } from '../targets/target.js';
 import { forEachLimit, isFatal } from '../tasks.js';
 import type { Inode } from '../volume.js';
@@ -41,7 +42,8 @@ type Outcome = 'written' | 'bad' | 'unreadable';
 /** The copies on the policy's targets, the best source first. */
 function sourcesOf(ctx: Context, ledger: Ledger): Copy[] {
   const rank = (c: Copy): number =>
-    (c.old === null ? 0 : 4) + (c.cold ? 2 : 0) + Math.sign(c.gaps.length);
+    (c.old === null ? 0 : 8) + (c.cold ? 4 : 0) + Math.sign(c.gaps.length) +
+    (ctx.targets.get(c.target).hasStalledTransfer ? 2 : 0);
   return ledger.copies.filter((c) => ctx.targets.find(c.target) !== undefined)
     .sort((a, b) => rank(a) - rank(b));
 }
@@ -58,7 +60,7 @@ export class Healer {
     for await (const id of markedContainers(this.ctx.volume)) {
       this.ctx.stop.check();
       try {
-        if (!await this.heal(id)) left++;
+        if (await this.ctx.targets.unlessStalled(id, () => this.heal(id)) !== true) left++;
       } catch (e) {
         if (isFatal(e) || asScoutfsError(e).errno === 'EPERM') throw e;
         this.ctx.log.warn(`cannot repair container ${id}: ${asScoutfsError(e).message}`);
@@ -109,7 +111,8 @@ export class Healer {
     const { id } = ledger;
     const sources = sourcesOf(ctx, ledger).filter((c) => c.bad === null);
     const lacking = lackingTargets(ctx.policy, ledger);
-    const targets = sources.length === 0 ? [] : await ctx.targets.writable(lacking);
+    const targets = sources.length === 0 ? []
+      : (await ctx.targets.writable(lacking)).filter((target) => !target.isJammed);
     if (targets.length === 0 && sources.some((c) => c.gaps.length === 0)) return;
     const members = await placedMembers(ctx, id);
     if (targets.length > 0) await ctx.checkOwner();
@@ -176,12 +179,13 @@ export class Healer {
         const ranges = only?.map(({ at, length }) => ({ offset: at, length }));
         return upload(ctx, file, id, writers,
           ranges === undefined ? data : repack(data, source, ranges), source.size);
-      });
+      }, { hasAlternative: ctx.targets.skips.transfers });
       for (const { name } of confirmed) ctx.log.info(`container ${id}: new copy on ${name}`);
       ctx.stats.counters.healedCopies += confirmed.length;
       return 'written';
     } catch (e) {
       ctx.stop.check();
+      if (e instanceof StallError) return 'unreadable';
       if (isBadObject(e)) {
         await markBad(ctx, id, source, e);
         return 'bad';

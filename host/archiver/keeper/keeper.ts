@@ -48,11 +48,22 @@ export class Keeper {
     const { ctx } = this;
     if (!await this.isDue('swept', this.sweepIntervalMs)) return 0;
     const at = ctx.now();
+    const { deletedObjects } = ctx.stats.counters;
     const failures = await sweep(ctx);
+    if (ctx.stats.counters.deletedObjects > deletedObjects) await this.catchUpFullTargets();
     // After a failure, the next sweep comes as early as the retry of a file.
     const earlyMs = failures > 0 ? Math.max(0, this.sweepIntervalMs - ctx.tuning.retryMs) : 0;
     await ctx.state.set('swept', { at: at - earlyMs, policy: ctx.policyId });
     return failures;
+  }
+
+  /** Space that has become free goes to the catalogue first. */
+  private async catchUpFullTargets(): Promise<void> {
+    if ((await this.ctx.catalogue.fullTargets()).length === 0) return;
+    await this.writeCatalogue(0).catch((e: unknown) => {
+      if (asScoutfsError(e).code !== 'CATALOGUE_NOT_WRITTEN') throw e;
+    });
+    await this.fillCatalogue();
   }
 
   /** Fills lagging targets with catalogue parts and deletes expired parts. */

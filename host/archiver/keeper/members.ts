@@ -5,7 +5,7 @@
  * A search sees committed changes only. Before acting on an empty result, the caller reads the
  * ledger and then calls `State.settle`.
  */
-import { REPAIR, ledgerPath } from '../ledger.js';
+import { REPAIR, containerOfInode } from '../ledger.js';
 import type { Segment } from '../record.js';
 import {
   TOTALS_ID, readConflict, readRecords, recordFor, recordName, referenceName,
@@ -70,8 +70,7 @@ Promise<Map<bigint, { bytes: number; files: number }>> {
 /** The IDs of the containers with a `repair` mark. */
 export async function* markedContainers(volume: Volume): AsyncGenerator<bigint, void, undefined> {
   for await (const ino of volume.search(REPAIR)) {
-    const path = (await volume.paths(ino))[0]?.toString() ?? '';
-    const id = /\/(\d{1,20})$/.exec(path)?.[1];
-    if (id !== undefined && path === ledgerPath(BigInt(id))) yield BigInt(id);
+    const id = await containerOfInode(volume, ino);
+    if (id !== null) yield id;
   }
 }

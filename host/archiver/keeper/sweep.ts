@@ -7,6 +7,8 @@
  *   3. a second search still finds no file that needs the object, and no live file in the
  *      catalogue does; it is deleted
  *
+ * On a target that has no space for that part, `full_target.ts` replaces stage 2.
+ *
  * Reading the catalogue is expensive. A first round over the ledgers therefore only collects those
  * that have reached stage 3 or are due for a repack, and a second round does that work.
  *
@@ -39,6 +41,7 @@ import { failureOf } from '../targets/target.js';
 import { inBatches, isFatal } from '../tasks.js';
 import type { Inode } from '../volume.js';
 import { distinct } from './allotment.js';
+import { FullTargets } from './full_target.js';
 import type { Members } from './members.js';
 import { isNeeded, liveTotals, membersOf } from './members.js';
 import { verifyCopy } from './verify.js';
@@ -77,7 +80,7 @@ class Sweep {
     /** What the catalogue covers now, and what it covered `keep` ago. */
     private readonly seqs: { covered: bigint; expired: bigint },
     /** The wall clock has just jumped, so it does not show that anything is old. */
-    private readonly isClockSuspect: boolean) {}
+    private readonly isClockSuspect: boolean, private readonly full: FullTargets) {}
 
   /** Reads the catalogue, and visits the containers that have waited for that. */
   async secondRound(): Promise<void> {
@@ -96,6 +99,7 @@ class Sweep {
         return null;
       });
       if (this.needs === null) return;
+      await this.full.readCatalogues(ids).catch((e: unknown) => { this.noteFailure(e, 'sweep'); });
       for await (const batch of inBatches(ids, BATCH_LEDGERS)) await this.run(batch);
     }
   }
@@ -185,6 +189,7 @@ class Sweep {
     } else if (ledger.done ? !this.totals.has(ledger.id) : isWriterGone) {
       if (!isNeeded(await this.members(ledger.id))) {
         await setFact(ctx, file, DEAD);
+        if (this.isOnFullTarget(ledger)) this.hasAnswer(ledger.id);
         return;
       }
       // Its writer was killed after it had set some records.
@@ -201,7 +206,9 @@ class Sweep {
       if (spec.repack && await this.repackIfSparse(file, ledger, copy)) continue;
       if (spec.verifyMs === null || !isOlder(copy.verified, ctx.now(), spec.verifyMs)) continue;
       if (this.needs !== null) continue;
-      if (await verifyCopy(ctx, ledger.id, copy) === 'unreachable') this.failures++;
+      const verdict =
+        await ctx.targets.unlessStalled(ledger.id, () => verifyCopy(ctx, ledger.id, copy));
+      if (verdict === null || verdict === 'unreachable') this.failures++;
     }
   }
 
@@ -231,6 +238,7 @@ class Sweep {
     const { ledger } = entry;
     const wasNeeded = dead.needed === true;
     const seq = wasNeeded ? null : await this.expiredAt(file, entry, DEAD, dead);
+    if (seq === null && !wasNeeded && await this.visitUncatalogued(file, entry, dead)) return false;
     if (seq === null && !wasNeeded && !this.totals.has(ledger.id)) return false;
     const members = await this.members(ledger.id);
     let needed = isNeeded(members);
@@ -251,6 +259,40 @@ class Sweep {
     }
     if (isEmpty) await ctx.volume.unlink(ledgerPath(ledger.id));
     return false;
+  }
+
+  private isOnFullTarget({ copies }: Ledger): boolean {
+    return copies.some((copy) => this.full.names.includes(copy.target));
+  }
+
+  /** A dead container whose mark cannot reach the catalogue. @returns whether it was removed */
+  private async visitUncatalogued(file: Inode, { ledger, metaSeq }: Entry, dead: Retired):
+  Promise<boolean> {
+    const { ctx, full } = this;
+    if (ctx.policy.keepMs === null || !this.isOnFullTarget(ledger)) return false;
+    const age = await full.ageOf(file, dead);
+    // The mark is in a part, and a change of the ledger would start `keep` again.
+    if (age === 'unknown' && metaSeq <= this.seqs.covered) return false;
+    if (age === 'young' || isNeeded(await this.members(ledger.id))) return false;
+    if (!this.hasAnswer(ledger.id)) return false;
+    if (!await full.judge(file, ledger.id, dead, this.needs as Needs) || age !== 'expired') {
+      return false;
+    }
+    let isEmpty = ledger.uploads.length === 0 && ledger.old.length === 0;
+    for (const copy of ledger.copies) {
+      const isRemoved =
+        full.names.includes(copy.target) && await this.remove(file, ledger, copy, metaSeq);
+      isEmpty &&= isRemoved;
+    }
+    if (isEmpty) await ctx.volume.unlink(ledgerPath(ledger.id));
+    return isEmpty;
+  }
+
+  /** Whether a target that is behind may delete nevertheless, to make room for its catalogue. */
+  private async mayDeleteEarly(ledger: Ledger, target: string): Promise<boolean> {
+    return ledger.dead !== null && this.needs !== null && this.full.names.includes(target) &&
+      (await this.ctx.catalogue.fullTargets()).includes(target) &&
+      this.full.isUnneeded(ledger.id, this.needs);
   }
 
   private async visitOld(file: Inode, entry: Entry, old: ObjectId & Retired): Promise<void> {
@@ -294,7 +336,7 @@ class Sweep {
       }
       // A rebuild from this target alone uses its own catalogue, which may be behind.
       const covered = (await ctx.catalogue.survey()).targets.get(o.target)?.seq ?? 0n;
-      if (copy !== undefined && covered < seq) {
+      if (copy !== undefined && covered < seq && !await this.mayDeleteEarly(ledger, o.target)) {
         this.failures++;
         return false;
       }
@@ -324,7 +366,7 @@ class Sweep {
       .map(({ at, length }) => ({ offset: at, length }));
     const bytes = ranges.reduce((sum, range) => sum + range.length, 0);
     const [target] = await ctx.targets.writable([copy.target]);
-    if (members.isUncertain || ranges.length === 0 || target === undefined ||
+    if (members.isUncertain || ranges.length === 0 || target === undefined || target.isJammed ||
       !isSparse(copy, { bytes, files: ranges.length })) return false;
     await ctx.checkOwner();
     const packedFiles = new Set(members.files.map((member) => member.ino)).size;
@@ -355,11 +397,12 @@ class Sweep {
 export async function sweep(ctx: Context): Promise<number> {
   const { keepMs } = ctx.policy;
   await ctx.checkOwner();
-  const { jump } = await ctx.catalogue.tick();
+  const { jump, ms } = await ctx.catalogue.tick();
   const pass = new Sweep(ctx, await liveTotals(ctx.volume), {
     covered: (await ctx.catalogue.coverage()).seq,
     expired: keepMs === null ? 0n : await ctx.catalogue.coveredFor(keepMs),
-  }, jump !== null && jump.ageMs < Math.min(ctx.tuning.retryMs, keepMs ?? Infinity));
+  }, jump !== null && jump.ageMs < Math.min(ctx.tuning.retryMs, keepMs ?? Infinity),
+  await FullTargets.find(ctx, ms));
   for await (const ids of inBatches(ledgerIds(ctx.volume), BATCH_LEDGERS)) await pass.run(ids);
   await pass.secondRound();
   return pass.failures;

@@ -13,6 +13,7 @@ import { containerOfKey, ledgerIds, ledgerPath, objectName, readLedger } from '.
 import type { Verdict } from '../objects.js';
 import { checkObject, isBadObject, markBad, updateCopy } from '../objects.js';
 import type { PooledTarget } from '../target_pool.js';
+import { StallError } from '../targets/stall.js';
 import type { ObjectEntry } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import { isFatal } from '../tasks.js';
@@ -41,7 +42,8 @@ export async function verifyCopy(ctx: Context, id: bigint, copy: Copy): Promise<
   if (!target.isWorthTrying('read')) return 'unreachable';
   let wasRead: boolean;
   try {
-    wasRead = await target.withSlot((held) => checkObject(held, copy.key, copy, held.io.cold));
+    wasRead = await target.withSlot((held) => checkObject(held, copy.key, copy, held.io.cold),
+      { hasAlternative: ctx.targets.skips.transfers });
   } catch (e) {
     ctx.stop.check();
     if (isBadObject(e)) {
@@ -49,7 +51,7 @@ export async function verifyCopy(ctx: Context, id: bigint, copy: Copy): Promise<
       return 'bad';
     }
     if (failureOf(e) === null) throw e;
-    target.failed('read', e);
+    if (!(e instanceof StallError)) target.failed('read', e);
     return 'unreachable';
   }
   target.succeeded('read');

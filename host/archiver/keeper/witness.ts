@@ -21,8 +21,8 @@ async function isExempt(ctx: Context, ino: bigint): Promise<boolean> {
 }
 
 /** @returns null while there is no complete catalogue @throws EAGAIN if a part cannot be read */
-export async function catalogueNeeds(ctx: Context, containers: ReadonlySet<bigint>):
-Promise<Needs | null> {
+export async function catalogueNeeds(ctx: Context, containers: ReadonlySet<bigint>,
+  target?: string): Promise<Needs | null> {
   const incomplete = new Set<bigint>();
   // A dead container needs no repair and has no mark, but it can have the version that a file has
   // replaced. Unless that one reached all its targets, the version before it is still needed.
@@ -35,5 +35,6 @@ Promise<Needs | null> {
     const lacking = ledger && lackingTargets(ctx.policy, { ...ledger, dead: null });
     if (lacking?.length !== 0) incomplete.add(id);
   }
-  return ctx.catalogue.needs({ containers, incomplete, isExempt: (ino) => isExempt(ctx, ino) });
+  return ctx.catalogue.needs({ containers, incomplete, isExempt: (ino) => isExempt(ctx, ino) },
+    target);
 }

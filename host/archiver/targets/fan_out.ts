@@ -2,8 +2,11 @@
  * Streams one source to several targets at once.
  *
  * The source is read once, at the pace of the slowest target that has not failed, and at most one
- * chunk is held. A target that fails drops out and does not disturb the others.
+ * chunk is held. A target that fails drops out and does not disturb the others. So does one
+ * that stalls, if the caller allows it.
  */
+import type { StallWatch } from './stall.js';
+import { StallError } from './stall.js';
 import type { Chunks, PutOptions, Target } from './target.js';
 
 /** A one-chunk channel from the source to one `put`. */
@@ -14,7 +17,7 @@ class Branch {
 
   /** Resolves when the receiver has taken the item or has stopped. */
   async send(item: NonNullable<Branch['item']>): Promise<void> {
-    this.item = item;
+    if (this.open) this.item = item;
     this.signal();
     while (this.open && this.item === item) await this.changed();
   }
@@ -29,6 +32,13 @@ class Branch {
       if (item.done === true) return;
       yield item.value;
     }
+  }
+
+  /** Fails the upload, if the source is waiting for it. */
+  drop(error: Error): void {
+    if (!this.open || this.item === null) return;
+    this.item = { error };
+    this.close();
   }
 
   close(): void {
@@ -50,31 +60,46 @@ class Branch {
 
 /**
  * Puts `data` on every target. Stops reading it when all targets have failed.
- * @returns the outcome for each target, in order
+ * @param watches one for each target, or none. A stalled target is dropped while a warm one works,
+ *   from which it can be repaired.
+ * @returns once the source has ended: the outcome for each target, in order
  * @throws what the source throws, after all targets have discarded their uploads
  */
-export async function putAll(targets: readonly Target[], key: string, data: Chunks,
-  options?: PutOptions): Promise<PromiseSettledResult<void>[]> {
-  const branches: Branch[] = [];
-  const outcomes = Promise.allSettled(targets.map(async (target) => {
-    const branch = new Branch();
-    branches.push(branch);
+export async function startPuts(targets: readonly Target[], key: string, data: Chunks,
+  options?: PutOptions, watches: readonly StallWatch[] = []): Promise<Promise<void>[]> {
+  const branches = targets.map(() => new Branch());
+  const puts = targets.map(async (target, i) => {
+    const branch = branches[i] as Branch;
     try {
       await target.put(key, branch.chunks(), options);
     } finally {
       branch.close();
     }
-  }));
+  });
+  const ended = Promise.allSettled(puts);
+  const dropStalled = (): void => {
+    const isStalled = (i: number): boolean => watches[i]?.isStalled === true;
+    const isWorking = (i: number): boolean => branches[i]?.open === true && !isStalled(i);
+    if (!targets.some(({ cold }, i) => !cold && isWorking(i))) return;
+    for (const [i, { name }] of targets.entries()) {
+      if (isStalled(i)) branches[i]?.drop(new StallError(name));
+    }
+  };
+  const forget = watches.map((watch) => watch.onChange(dropStalled));
   try {
     for await (const value of data) {
-      await Promise.all(branches.map((branch) => branch.send({ value })));
+      const sent = Promise.all(branches.map((branch) => branch.send({ value })));
+      dropStalled();
+      await sent;
       if (!branches.some((branch) => branch.open)) break;
     }
   } catch (error) {
     await Promise.all(branches.map((branch) => branch.send({ error })));
-    await outcomes;
+    await ended;
     throw error;
+  } finally {
+    for (const each of forget) each();
   }
-  await Promise.all(branches.map((branch) => branch.send({ done: true, value: undefined })));
-  return outcomes;
+  for (const branch of branches) void branch.send({ done: true, value: undefined });
+  return puts;
 }

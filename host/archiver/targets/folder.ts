@@ -5,12 +5,14 @@
  *   - an object is written as `.NAME.ID.partial`, synced, renamed, and its directories synced
  *   - the root is never created: if it is absent, its file system is probably not mounted
  *   - objects hold every user's data, so only their owner can read them
- *   - while a call hangs (a dead NFS server), no new operation takes another pool thread
+ *   - a call can hang (a dead NFS server), so a target takes at most half of Node's thread pool,
+ *     and starts no new operation after a timeout
  */
 import type { FileHandle } from 'node:fs/promises';
 import { posix } from 'node:path';
 import type { TargetIo } from '../../env/archive_io.js';
 import type { FolderSpec } from '../policy.js';
+import { Semaphore } from '../tasks.js';
 import type {
   Chunks, ObjectEntry, ObjectStat, Range, Target, TargetEnv, TargetFailure, Upload,
 } from './target.js';
@@ -42,46 +44,49 @@ export class FolderTarget implements Target {
   private readonly root: string;
   private readonly files: TargetIo['files'];
   private readonly watchdog: Watchdog;
+  private readonly threads: Semaphore;
 
   constructor(spec: FolderSpec, private readonly env: TargetEnv) {
     this.name = spec.name;
     this.root = spec.folder;
     this.files = env.io.files;
     this.watchdog = new Watchdog(spec.name, env.clock, TIMEOUT_MS);
+    this.threads = new Semaphore(Math.max(1, Math.floor((env.io.threads ?? Infinity) / 2)));
   }
 
   async put(key: string, data: Chunks): Promise<void> {
     const path = this.pathOf(key);
     const id = Buffer.from(this.env.random.bytes(8)).toString('hex');
     const partial = this.partialOf({ key, id });
-    const call = <T>(promise: Promise<T>): Promise<T> => this.call(path, promise, 'down');
+    const call = <T>(start: () => Promise<T>): Promise<T> => this.call(path, start, 'down');
     const dirs = [this.root];
     for (const name of key.split('/').slice(0, -1)) {
       const dir = posix.join(dirs.at(-1) ?? '', name);
-      await call(ignoring(this.files.mkdir(dir, 0o700), 'EEXIST'));
+      await call(() => ignoring(this.files.mkdir(dir, 0o700), 'EEXIST'));
       dirs.push(dir);
     }
-    const file = await call(this.files.open(partial, 'wx', 0o600));
+    const file = await call(() => this.files.open(partial, 'wx', 0o600));
     try {
       await this.write(path, file, data);
-      await call(file.close());
-      await call(this.files.rename(partial, path));
+      await call(() => file.close());
+      await call(() => this.files.rename(partial, path));
     } catch (e) {
-      const cleanup = file.close().finally(() => this.files.unlink(partial)).catch(() => undefined);
-      if (this.watchdog.stuck === 0) await call(cleanup).catch(() => undefined);
+      const cleanup = this.threads.run(() => file.close().finally(() => this.files.unlink(partial)))
+        .catch(() => undefined);
+      if (this.watchdog.stuck === 0) await this.watchdog.wait(path, cleanup).catch(() => undefined);
       throw e;
     }
     // Also the parents: another process may have created a directory and not synced it yet.
-    for (const dir of dirs.reverse()) await call(this.syncDirectory(dir));
+    for (const dir of dirs.reverse()) await call(() => this.syncDirectory(dir));
   }
 
   async *get(key: string, range?: Range): AsyncGenerator<Uint8Array> {
     const path = this.pathOf(key);
     if (range !== undefined) checkRange(range);
-    const file = await this.call(path, this.files.open(path, 'r'));
+    const file = await this.call(path, () => this.files.open(path, 'r'));
     try {
       const { offset, length } = range ??
-        { offset: 0, length: (await this.call(path, file.stat())).size };
+        { offset: 0, length: (await this.call(path, () => file.stat())).size };
       const end = offset + length;
       const readFrom = (at: number): Promise<Buffer> | null => {
         const read = at < end ? this.read(path, file, at, Math.min(READ_BYTES, end - at)) : null;
@@ -96,13 +101,13 @@ export class FolderTarget implements Target {
         yield chunk;
       }
     } finally {
-      file.close().catch(() => undefined);
+      this.threads.run(() => file.close()).catch(() => undefined);
     }
   }
 
   async stat(key: string): Promise<ObjectStat> {
     const path = this.pathOf(key);
-    const stats = await this.call(path, this.files.stat(path));
+    const stats = await this.call(path, () => this.files.stat(path));
     if (!stats.isFile()) throw new TargetError('missing', this.name, `${path} is not a file`);
     return { size: stats.size, state: 'warm' };
   }
@@ -117,8 +122,8 @@ export class FolderTarget implements Target {
 
   async delete(key: string): Promise<void> {
     const path = this.pathOf(key);
-    await this.call(path, this.files.unlink(path)).catch(unlessMissing);
-    await this.call(path, this.syncDirectory(posix.dirname(path))).catch(unlessMissing);
+    await this.call(path, () => this.files.unlink(path)).catch(unlessMissing);
+    await this.call(path, () => this.syncDirectory(posix.dirname(path))).catch(unlessMissing);
   }
 
   async thaw(key: string): Promise<void> {
@@ -136,7 +141,7 @@ export class FolderTarget implements Target {
   async abort(upload: Upload): Promise<void> {
     checkKey(this.name, upload.id);
     const path = this.partialOf(upload);
-    await this.call(path, this.files.unlink(path)).catch(unlessMissing);
+    await this.call(path, () => this.files.unlink(path)).catch(unlessMissing);
   }
 
   locate(): Promise<null> {
@@ -166,10 +171,10 @@ export class FolderTarget implements Target {
   }
 
   /** Waits for a system call and classifies its error. `absent` is the class of ENOENT. */
-  private async call<T>(path: string, promise: Promise<T>, absent: TargetFailure = 'missing'):
-  Promise<T> {
+  private async call<T>(path: string, start: () => Promise<T>,
+    absent: TargetFailure = 'missing'): Promise<T> {
     try {
-      return await this.watchdog.wait(path, promise);
+      return await this.watchdog.wait(path, this.threads.run(start));
     } catch (e) {
       if (e instanceof TargetError) throw e;
       const kind = FAILURES[codeOf(e)] ?? 'down';
@@ -180,7 +185,8 @@ export class FolderTarget implements Target {
   }
 
   private async checkRoot(): Promise<void> {
-    const stats = await this.watchdog.wait(this.root, this.files.stat(this.root).catch(() => null));
+    const stats = await this.watchdog.wait(this.root,
+      this.threads.run(() => this.files.stat(this.root)).catch(() => null));
     if (stats?.isDirectory() !== true) {
       throw new TargetError('down', this.name, `${this.root} ${
         stats === null ? 'does not exist; mount or create it' : 'is not a directory'}`);
@@ -189,15 +195,17 @@ export class FolderTarget implements Target {
 
   /** Syncs as it goes, so that neither dirty pages nor the time of one fsync grow with the size. */
   private async write(path: string, file: FileHandle, data: Chunks): Promise<void> {
-    const call = <T>(promise: Promise<T>): Promise<T> => this.call(path, promise, 'down');
+    const call = <T>(start: () => Promise<T>): Promise<T> => this.call(path, start, 'down');
     const sync = async (): Promise<void> => {
-      await call(file.sync());
+      await call(() => file.sync());
       // The read-back that confirms a copy must come from the medium, not from the page cache.
       this.env.io.dropCache(file.fd);
     };
     let unsynced = 0;
     for await (const chunk of data) {
-      for (let at = 0; at < chunk.length;) at += (await call(file.write(chunk, at))).bytesWritten;
+      for (let at = 0; at < chunk.length;) {
+        at += (await call(() => file.write(chunk, at))).bytesWritten;
+      }
       unsynced += chunk.length;
       if (unsynced >= SYNC_BYTES) {
         await sync();
@@ -212,7 +220,7 @@ export class FolderTarget implements Target {
   Promise<Buffer> {
     const buffer = Buffer.allocUnsafe(length);
     const attempt = (): Promise<{ bytesRead: number } | null> => this.call(path,
-      file.read(buffer, 0, length, offset).catch((e: unknown) => {
+      () => file.read(buffer, 0, length, offset).catch((e: unknown) => {
         if (codeOf(e) === 'EIO') return null;
         throw e;
       }));
@@ -235,10 +243,10 @@ export class FolderTarget implements Target {
     checkPrefix(this.name, prefix);
     this.checkResponsive();
     const path = posix.join(this.root, below);
-    const dir = await this.call(path, this.files.opendir(path)).catch(unlessMissing);
+    const dir = await this.call(path, () => this.files.opendir(path)).catch(unlessMissing);
     if (dir === null) return;
     try {
-      for (let entry; (entry = await this.call(path, dir.read(), 'down')) !== null;) {
+      for (let entry; (entry = await this.call(path, () => dir.read(), 'down')) !== null;) {
         const name = below + entry.name;
         if (!entry.isDirectory()) yield name;
         else if (isKey(name) && (name.startsWith(prefix) || prefix.startsWith(`${name}/`))) {
@@ -246,7 +254,7 @@ export class FolderTarget implements Target {
         }
       }
     } finally {
-      dir.close().catch(() => undefined);
+      this.threads.run(() => dir.close()).catch(() => undefined);
     }
   }
 }

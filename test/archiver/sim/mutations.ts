@@ -60,7 +60,7 @@ export const MUTATIONS: readonly Mutation[] = [
   { name: 'a target gets parts after a gap', check: 'recovery', faults: [],
     edits: [['catalogue/catalogue.js', 'isOnTarget(part, entry, name)', 'true']] },
   { name: 'deletion does not ask the catalogue', check: 'retention', faults: ['xattrs'],
-    edits: [['catalogue/needs.js', 'list.push({ ino: BigInt(ino), segment, line });', '']] },
+    edits: [['catalogue/needs.js', 'list.push({ ino: BigInt(ino), names, segment, line });', '']] },
   { name: 'pruning drops the last archived version', check: 'recovery', faults: [],
     edits: [['catalogue/needs.js', 'this.needs.parts.add(earlier.part.number);', '']] },
   { name: 'keep trusts the wall clock', check: 'retention', faults: ['clock'],
