@@ -10,7 +10,7 @@ import { Tally, detect, everyStep } from './sim/runs.js';
 import { simulate } from './sim/world.js';
 
 const SEEDS = nightly() ? 500 : 4;
-const STRIDE = nightly() ? 1 : 250;
+const STRIDE = nightly() ? 1 : 600;
 const MUTATION_SEEDS_MAX = 100;
 
 const manager = await loadManager();

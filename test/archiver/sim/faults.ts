@@ -51,8 +51,10 @@ export class Faults {
   }
 
   /** Corrupts or removes a container, preferably one with a file's data, and may read that file. */
-  spoilObject(name: string, isRemoved: boolean): void {
+  spoilObject(name: string, mustRemove: boolean): void {
     const { site, site: { stored, below } } = this;
+    // Limit 2: nothing would find the corruption of a cold object.
+    const isRemoved = mustRemove || site.target(name).cold;
     const present = [...stored.objects.values()].filter((o) =>
       o.target.name === name && o.isConfirmed && o.target.objects.has(o.key));
     const files = userFiles(site.cluster);

@@ -4,7 +4,7 @@
  *   1  A fault that hits every copy of a file loses it, and so do the loss of its record or
  *      ledger together with the catalogue parts that have them. The file must be reported.
  *   2  `rebuild`, `adopt` and release check that an object exists with its size, and do not read
- *      it. A corrupt copy is found by `verify`, or when the file is read.
+ *      it. A corrupt copy is found by `verify`, or when the file is read; a cold one only then.
  *   3  A target that has lost catalogue parts promises nothing by itself until it is filled again.
  *      A rebuild from it alone cannot notice that the newest parts are missing. One that has
  *      missed parts can have a gap while it is filled, or if no other target has accepted a part.
