@@ -26,6 +26,8 @@ export interface Outcome {
   named: string[];
   /** The files that it has listed as older. */
   older: string[];
+  /** After `adopt`: the files for which `status` shows a conflict. */
+  conflicts?: bigint[];
   /** The number of the newest part that it has used. */
   part: number;
   hasGaps: boolean;
@@ -152,7 +154,9 @@ export class Commands {
       const named: string[] = [];
       const { status, chain } = await manager.adoptArchive(ctx, recovery,
         { allowGaps: true, onLoss: (ino) => { named.push(...cluster.pathsOf(ino)); } });
-      return { status, named, older: [], part: chain?.head.number ?? 0, hasGaps: recovery.hasGaps };
+      const { conflicts } = await new manager.StatusReader(ctx).read({ examplesMax: 1000 });
+      return { status, named, older: [], part: chain?.head.number ?? 0, hasGaps: recovery.hasGaps,
+        conflicts: conflicts.examples.map(({ ino }) => ino) };
     });
   }
 

@@ -124,7 +124,8 @@ class Comparison {
     if (version === undefined) {
       this.fail('recovery', `returns ${nameOf(entry)} with contents that it never had`);
     } else if (!includes(version.data.good, blocksOf(node))) {
-      if (this.isIn(result.named, node) || version.untilMs !== Infinity) return;
+      if (this.isIn(result.named, node) || result.conflicts?.includes(node.ino) === true ||
+        version.untilMs !== Infinity) return;
       this.fail('rot', `returns ${nameOf(entry)} with its corrupt bytes, and no command says so`);
     } else if (!isOlder && version.data.mtimeNs !== node.mtimeNs &&
       since(entry.versions, version.untilMs).some(({ data }) => data.mtimeNs === node.mtimeNs)) {
