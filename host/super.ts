@@ -228,6 +228,7 @@ export class Mount {
     const metrics = new MountMetrics(env.clock, client, shown);
     tree.add('debug/metrics', { read: () => metrics.text() });
     tree.add(REPORT_FILE, metrics.agentFile);
+    client.spaceWaits.hasAgent = () => metrics.agentFile.hasReport;
     tree.add('debug/summary', { read: () => summaryText(tree) });
     const metricsShown = MetricsThread.start(env, log, vol.options, metrics,
       { fsid: vol.metaSuper.hdr.fsid, dir });

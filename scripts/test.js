@@ -75,6 +75,7 @@ const GROUPS = {
     isolated: true,
     longest: ['failover/namespaces', 'failover/reclaim', 'failover/deployment',
       'mounted/older_kernel', 'coherence/srch',
+      'mounted/archive_never_full', 'mounted/archive_space',
       'mounted/archive_operation', 'mounted/archive_overflow', 'mounted/archiver',
       'archiver/sim', 'failover/failover', 'mounted/offline_waits',
       'mounted/archive_safety_copies', 'mounted/archive_disaster', 'mounted/archive_safety_policy',

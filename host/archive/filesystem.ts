@@ -473,7 +473,7 @@ export class Filesystem extends Descriptor {
    * @param dir a directory of the mount; default: the path that this object was opened with
    */
   createTemporaryFile(dir: string | Buffer = this.path): Promise<ArchiveFile> {
-    return createTemporaryFile(dir, this.sys);
+    return createTemporaryFile(dir, this.sys, true);
   }
 }
 

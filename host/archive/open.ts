@@ -94,9 +94,13 @@ Promise<fs.BigIntStats> {
   return await node.inode();
 }
 
-/** Creates an unnamed file in the file system of the directory `dir`. */
-export async function createTemporaryFile(dir: string | Buffer, sys: Syscalls):
-Promise<ArchiveFile> {
-  const fd = await openPath(dir, O_TMPFILE | O_RDWR, TEMPORARY_FILE_MODE);
+/**
+ * Creates an unnamed file in the file system of the directory `dir`.
+ * @param isForStaging sets O_NOATIME, which lets root write into the reserve for staging
+ */
+export async function createTemporaryFile(dir: string | Buffer, sys: Syscalls,
+  isForStaging = false): Promise<ArchiveFile> {
+  const flags = O_TMPFILE | O_RDWR | (isForStaging ? O_NOATIME : 0);
+  const fd = await openPath(dir, flags, TEMPORARY_FILE_MODE);
   return new ArchiveFile(sys, fd, `temporary file in ${dir.toString()}`, 'r+');
 }

@@ -81,6 +81,12 @@ function posixOf(s: BigIntStats): PosixStat {
   };
 }
 
+/** The calls that can block on a user's file. */
+class BlockingCalls extends Semaphore {
+  /** Those that need the kernel's inode lock, which a waiting writer holds. */
+  readonly locking = new Set<{ ino: bigint }>();
+}
+
 /** Opens further descriptors only when a call needs them. */
 export class MountedInode implements Inode {
   readonly ino: bigint;
@@ -92,7 +98,7 @@ export class MountedInode implements Inode {
 
   private constructor(private readonly first: ArchiveFile, stats: BigIntStats,
     private readonly reopen: (mode: OpenMode) => Promise<ArchiveFile>,
-    private readonly blocking: Semaphore | null) {
+    private readonly blocking: BlockingCalls | null) {
     this.ino = stats.ino;
     this.posix = posixOf(stats);
     this.files.set(first.mode, Promise.resolve(first));
@@ -103,7 +109,7 @@ export class MountedInode implements Inode {
    * @param blocking limits the calls that can block; null for the manager's own files
    */
   static async of(first: ArchiveFile, reopen: (ino: bigint, mode: OpenMode) => Promise<ArchiveFile>,
-    blocking: Semaphore | null): Promise<MountedInode> {
+    blocking: BlockingCalls | null): Promise<MountedInode> {
     try {
       const stats = await first.inode();
       return new MountedInode(first, stats, (mode) => reopen(stats.ino, mode), blocking);
@@ -158,7 +164,7 @@ export class MountedInode implements Inode {
 
   async setXattr(name: string, value: Uint8Array, only?: 'create' | 'replace'): Promise<boolean> {
     try {
-      await this.mayBlock((file) =>
+      await this.locksInode((file) =>
         file.setXattr(bytesOf(name), value, only === undefined ? {} : { [only]: true }));
       return true;
     } catch (e) {
@@ -168,7 +174,7 @@ export class MountedInode implements Inode {
   }
 
   removeXattr(name: string): Promise<boolean> {
-    return this.mayBlock((file) => file.removeXattr(bytesOf(name)));
+    return this.locksInode((file) => file.removeXattr(bytesOf(name)));
   }
 
   async touch(): Promise<void> {
@@ -182,7 +188,7 @@ export class MountedInode implements Inode {
   }
 
   sync(): Promise<void> {
-    return this.mayBlock((file) => file.sync());
+    return this.locksInode((file) => file.sync());
   }
 
   dropCache(): Promise<void> {
@@ -235,6 +241,12 @@ export class MountedInode implements Inode {
     return file;
   }
 
+  private locksInode<T>(fn: (file: ArchiveFile) => Promise<T>): Promise<T> {
+    const call = { ino: this.ino };
+    this.blocking?.locking.add(call);
+    return this.mayBlock(fn).finally(() => this.blocking?.locking.delete(call));
+  }
+
   private mayBlock<T>(fn: (file: ArchiveFile) => Promise<T>): Promise<T> {
     return this.blocking?.run(() => this.with('scan', fn)) ?? this.with('scan', fn);
   }
@@ -264,12 +276,12 @@ class MountedTempFile implements TempFile {
 }
 
 export class MountedVolume implements Volume, AsyncDisposable {
-  private readonly blocking: Semaphore;
+  private readonly blocking: BlockingCalls;
   private leaseWaits = { leftMs: 0, untilMs: 0 };
 
   constructor(readonly root: MountRoot, readonly fs: Filesystem, private readonly dir: ArchiveFile,
     private readonly ident: string) {
-    this.blocking = new Semaphore(Math.max(1, root.threads - THREADS_RESERVED));
+    this.blocking = new BlockingCalls(Math.max(1, root.threads - THREADS_RESERVED));
   }
 
   async stat(): Promise<VolumeStat> {
@@ -401,6 +413,10 @@ export class MountedVolume implements Volume, AsyncDisposable {
       .map(([, ino = '', uid]) => [BigInt(ino), Number(uid)]));
   }
 
+  lockWaits(): bigint[] {
+    return [...this.blocking.locking].map((call) => call.ino);
+  }
+
   watchWaiters(listener: () => void): (() => void) | null {
     return watchWaiterSignal(this.ident, listener);
   }
@@ -466,7 +482,8 @@ export class MountedVolume implements Volume, AsyncDisposable {
     }
   }
 
-  private async opened(what: bigint | Buffer, blocking: Semaphore | null): Promise<Inode | null> {
+  private async opened(what: bigint | Buffer, blocking: BlockingCalls | null):
+  Promise<Inode | null> {
     try {
       return await MountedInode.of(await this.fs.openFile(what, 'path'),
         (ino, mode) => this.openDespiteLease(ino, mode), blocking);

@@ -92,6 +92,8 @@ export interface Policy {
     stayMs: number;
     /** A file that was unused for this long is released at any fill level. */
     idleMs: number | null;
+    /** Absent without the key, so that the policy's id is stable. See `spaceWaitMsOf`. */
+    waitMs?: number | null;
   };
   /** How long old versions and removed files can be restored. */
   keepMs: number | null;
@@ -99,6 +101,12 @@ export interface Policy {
   quotas?: true;
   /** Absent without the key, so that the policy's id is stable. Read it with `verifyOnlineOf`. */
   verifyOnline?: VerifyOnline;
+}
+
+/** How long writers wait for space while a target is failing; null for no limit. */
+export function spaceWaitMsOf({ release: { waitMs = 300_000 } }: Pick<Policy, 'release'>):
+number | null {
+  return waitMs;
 }
 
 export function verifyOnlineOf(policy: Pick<Policy, 'verifyOnline'>): VerifyOnline {

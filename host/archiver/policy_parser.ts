@@ -103,7 +103,7 @@ function parseRules(section: Value | undefined, targets: string[]): Rule[] {
 }
 
 function parseRelease(section: Value | undefined): Policy['release'] {
-  const f = section?.fields(['high', 'low', 'stay', 'idle']) ?? {};
+  const f = section?.fields(['high', 'low', 'stay', 'idle', 'wait']) ?? {};
   const percentage = 'a percentage from 0% to 100%';
   const high = f.high?.parse(parseFraction, percentage) ?? DEFAULTS.high;
   const low = f.low?.parse(parseFraction, percentage) ??
@@ -112,7 +112,13 @@ function parseRelease(section: Value | undefined): Policy['release'] {
     throw f.low.error(`low must not be above high (${Number((high * 100).toFixed(6))}%)`);
   }
   return { high, low, stayMs: duration(f.stay, DEFAULTS.stayMs),
-    idleMs: durationOrNever(f.idle, null) };
+    idleMs: durationOrNever(f.idle, null),
+    ...f.wait === undefined ? {} : { waitMs: parseWait(f.wait) } };
+}
+
+/** `never` means that writers never wait. */
+function parseWait(value: Value): number | null {
+  return value.text().toLowerCase() === 'forever' ? null : durationOrNever(value, 0) ?? 0;
 }
 
 function parseKeep(value: Value | undefined): number | null {

@@ -16,13 +16,14 @@
  */
 import type { Clock } from '../env/clock.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
+import { AGENTS_FILE } from './space_protocol.js';
 import { ARC, countOf, encodeJson, getJson, textOf } from './stored.js';
 import type { Fields } from './stored.js';
 import type { Inode, Volume } from './volume.js';
 
 export const STATE_DIR = '.scoutfs-archive';
 export const STATE_FILE = `${STATE_DIR}/state`;
-export const AGENTS_FILE = `${STATE_DIR}/agents`;
+export { AGENTS_FILE };
 export const PLACES_FILE = `${STATE_DIR}/places`;
 export const SPARE_DIR = `${STATE_DIR}/spare`;
 /** `state` is last: the others exist once it does. */

@@ -199,6 +199,8 @@ export interface Volume {
   waitingUsers?(): Promise<Map<bigint, number>>;
   /** Calls `listener` for new waiters. @returns a function that cancels it; null if unsupported */
   watchWaiters?(listener: () => void): (() => void) | null;
+  /** The inodes for which this process is in a call that needs the kernel's inode lock. */
+  lockWaits?(): bigint[];
   /** Fails the processes that are blocked on a range of a file, or only those with `needsAll`. */
   failWaiters(ino: bigint, offset: number, length: number, errno: WaiterErrno, only?: 'needsAll'):
   Promise<void>;

@@ -74,6 +74,7 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
     }
   }
   await Promise.all(mounts.map((m) => startAgent(io, m, join(baseDir, 'archive.log'))));
+  const overflowGib = Math.ceil(1.25 * fs.statSync(join(baseDir, 'data.img')).size / 2 ** 30);
   const [file, same] = [first, last].map((m) => shellWord(join(m.mountPoint, 'numbers')));
   return `An archive agent copies new files to ${target}.
 Watch a file leave the volume and come back when it is read:
@@ -81,6 +82,11 @@ Watch a file leave the volume and come back when it is read:
     seq 1000000 > ${file ?? ''} && npx scoutfs archive copy ${file ?? ''}
     npx scoutfs archive release ${file ?? ''} && npx scoutfs archive ls ${file ?? ''}
     tail -n 1 ${same ?? ''} && npx scoutfs archive ls ${same ?? ''}
+
+Write more than the data device holds. The writer waits while the agent frees space
+(the target needs ${overflowGib} GiB):
+
+    for i in $(seq ${overflowGib * 8}); do head -c 128M /dev/zero > ${file ?? ''}.$i; done
 
 `;
 }

@@ -44,6 +44,16 @@ export interface DataAlloc {
   prepare(): void;
 }
 
+/** Keeps writers out of the reserve for staging, and lets them wait for the archive agents. */
+export interface SpaceGate {
+  /** The blocks that a writer of this file may allocate now. */
+  roomBlocks(ino: number): number;
+  /** What to throw when that is 0. `hasData`: the file has online blocks. */
+  waitForRoom(ino: number, hasData: boolean): Wait;
+  /** What to throw when the allocator has returned 'ENOSPC': that error, or a `Wait`. */
+  whenFull(ino: number, hasData: boolean): Error;
+}
+
 /** Why a change stopped early. */
 export type Stop = 'ENOBUFS' | 'ENOSPC' | Promise<unknown>;
 
@@ -85,10 +95,12 @@ export class BlockMap {
   /**
    * Maps `first .. last` as written blocks and calls `run` for each run, in order. The caller must
    * already have rejected mapped offline extents.
+   * @param roomBlocks limits preallocation
    * @returns null if everything was mapped, else why it stopped; `run` has seen all mapped runs
    */
   mapWrite(
     lock: LockPtr, inode: InodeRec, first: number, last: number, run: MappedRun,
+    roomBlocks = Infinity,
   ): Stop | null {
     const { e } = this;
     const { ino } = inode;
@@ -104,7 +116,7 @@ export class BlockMap {
         b += len;
         continue;
       }
-      const got = this.allocate(lock, inode, b, last - b + 1, has ? e : null);
+      const got = this.allocate(lock, inode, b, last - b + 1, has ? e : null, roomBlocks);
       if (typeof got === 'string' || got instanceof Promise) return got;
       run(b, got.len, got.blkno, true);
       b += got.len;
@@ -148,6 +160,7 @@ export class BlockMap {
   /** Allocates for an unmapped block and maps up to `wanted` blocks from it as written. */
   private allocate(
     lock: LockPtr, inode: InodeRec, b: number, wanted: number, inside: Ext | null,
+    roomBlocks: number,
   ): Ext | Stop {
     const want = this.prealloc(lock, inode, b, inside);
     const { ino } = inode;
@@ -157,7 +170,7 @@ export class BlockMap {
       want.start = b;
       want.len = here;
     }
-    const got = this.take(want.len);
+    const got = this.take(Math.min(want.len, Math.max(here, roomBlocks)));
     if (typeof got === 'string' || got instanceof Promise) return got;
     let { start } = want;
     if (start + got.count <= b) start = b - got.count + 1;
@@ -169,6 +182,21 @@ export class BlockMap {
     const blkno = got.blkno + (b - start);
     this.extents.set(lock, ino, inode, newExt(b, len, blkno, 0));
     return newExt(b, len, blkno, 0);
+  }
+
+  /**
+   * The first block of `first .. last` that needs an allocation, or `last + 1`. Stops early, at a
+   * block that is mapped, after `extentsMax` extents. @throws Wait, EIO
+   */
+  firstUnmapped(lock: LockPtr, ino: number, first: number, last: number, extentsMax = Infinity):
+  number {
+    const { e } = this;
+    let b = first;
+    for (let n = 0; n < extentsMax && b <= last; n++) {
+      if (!this.extents.find(lock, ino, b, e) || e.start > b || e.blkno === 0) break;
+      b = extEnd(e);
+    }
+    return Math.min(b, last + 1);
   }
 
   private holeBlocks(lock: LockPtr, ino: number, b: number): number {

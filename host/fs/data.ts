@@ -21,13 +21,13 @@ import {
   addPos, blockOf, blocksRoundUp, distance, maxPos, minPos, posOfBlock, offsetInBlock, roomAt,
 } from '../core/bytepos.js';
 import type { LockPtr } from '../core/items.js';
-import { PAGE_BYTES } from '../env/arch.js';
+import { O_NOATIME, PAGE_BYTES } from '../env/arch.js';
 import { isOwnThread } from '../env/os/caller_mem.js';
 import type { Op } from '../mount/op.js';
 import { MODE_READ, MODE_WRITE, Wait } from '../mount/op.js';
 import { C } from '../observe/counters.js';
 import { ScoutfsError, errnoError } from '../observe/errors.js';
-import type { Stop } from './block_map.js';
+import type { SpaceGate, Stop } from './block_map.js';
 import { repeat } from './context.js';
 import type { DataContext } from './data_context.js';
 import { WAIT_READ, WAIT_WRITE } from './data_waiters.js';
@@ -230,6 +230,8 @@ export class Data {
     if (busy !== null) throw new Wait(busy);
     d.map.prefetchWrite(lock, ino, first, last);
     this.checkExtents(lock, ino, first, last);
+    const gate = p.start === null && mayWaitForSpace(op, inode, w) ? d.gate : null;
+    const room = gate === null ? Infinity : this.requireRoom(gate, lock, inode, first, last);
     const head = this.oldBlock(lock, inode, first, first, from, end);
     const tail = last === first ? head : this.oldBlock(lock, inode, last, first, from, end);
     const caps = w.cached ? null : d.xattrs.planNoFileCaps(lock, inode);
@@ -239,14 +241,12 @@ export class Data {
     hold.declareUpdate(inode, true);
     hold.hold(op, true);
 
-    const offlineBefore = inode.offlineBlocks;
-    const pieces: Piece[] = [];
-    const stop = d.map.mapWrite(lock, inode, first, last, (block, lenBlocks, blkno) => {
-      pieces.push({ block, lenBlocks, blkno });
-    });
+    const [offlineBefore, pieces] = [inode.offlineBlocks, [] as Piece[]];
+    const stop = d.map.mapWrite(lock, inode, first, last, (block, lenBlocks, blkno) =>
+      pieces.push({ block, lenBlocks, blkno }), room);
     const mapped = pieces.at(-1);
     if (mapped === undefined) {
-      this.stopped(p, stop);
+      this.stopped(p, stop, inode, gate);
       return;
     }
     const to = Math.min(end, (mapped.block + mapped.lenBlocks - first) * BLOCK_BYTES);
@@ -280,10 +280,20 @@ export class Data {
     return { isHole, lenBlocks: (isHole ? e.start : extEnd(e)) - block };
   }
 
+  /** @returns the blocks that the write may allocate @throws Wait if it needs some and has none */
+  private requireRoom(gate: SpaceGate, lock: LockPtr, inode: InodeRec, first: number, last: number):
+  number {
+    const room = gate.roomBlocks(inode.ino);
+    if (room > 0 || this.d.map.firstUnmapped(lock, inode.ino, first, last) > last) return room;
+    throw gate.waitForRoom(inode.ino, inode.onlineBlocks > 0);
+  }
+
   /** Handles a step that mapped nothing. @throws Wait or ENOSPC */
-  private stopped(p: Progress, stop: Stop | null): void {
+  private stopped(p: Progress, stop: Stop | null, inode: InodeRec, gate: SpaceGate | null): void {
     if (stop === 'ENOSPC' || stop === null) {
-      if (p.doneBytes === 0) throw errnoError('ENOSPC');
+      if (p.doneBytes === 0) {
+        throw gate?.whenFull(inode.ino, inode.onlineBlocks > 0) ?? errnoError('ENOSPC');
+      }
       p.full = true;
       return;
     }
@@ -425,6 +435,15 @@ export class Data {
 function requireMayWait(call: Call, r: ReadIn): void {
   if (r.size > PAGE_BYTES) throw errnoError('EAGAIN');
   if (isOwnThread(call.pid)) throw errnoError('EFAULT');
+}
+
+/**
+ * Whether a write stops at the reserve and waits. Release waits for writeback, and other mounts for
+ * a drain. A stager's temporary file is what the reserve is for.
+ */
+function mayWaitForSpace(op: Op, inode: InodeRec, w: WriteIn): boolean {
+  const isStaging = inode.nlink === 0 && inode.uid === 0 && (w.fh & O_NOATIME) !== 0;
+  return !w.cached && op.duringDrain !== true && !isStaging;
 }
 
 /** The part of `image`, which starts at block `first`, that holds a piece. */

@@ -22,7 +22,7 @@ import type { AtimeOptions } from './access_times.js';
 import { AccessTimes } from './access_times.js';
 import { Acls, aclName } from './acl_xattr.js';
 import { BlockCache, Buffers } from './block_cache.js';
-import type { DataAlloc, PreallocOptions } from './block_map.js';
+import type { DataAlloc, PreallocOptions, SpaceGate } from './block_map.js';
 import { BlockMap } from './block_map.js';
 import type { FsContext, OpenMap } from './context.js';
 import type { DataContext } from './data_context.js';
@@ -35,6 +35,7 @@ import { BLOCK_BYTES, Extents } from './ext.js';
 import type { KernelCache } from './exclusive.js';
 import { ALL_BLOCKS, Exclusive, NO_CACHE } from './exclusive.js';
 import { DataGuard } from './guard.js';
+import { HiddenXattrs } from './hidden_xattrs.js';
 import { IndexHold } from './index_hold.js';
 import type { IoctlFrame } from './ioctl/frame.js';
 import type { IoctlDeps } from './ioctl.js';
@@ -74,6 +75,7 @@ export interface FsDeps {
   ops: OpSource;
   openMap: OpenMap;
   dataAlloc: DataAlloc;
+  spaceGate?: SpaceGate;
   dataDevice: DataBuffer;
   clock: Clock;
   formatVersion: number;
@@ -111,6 +113,7 @@ export class FileSystem implements VfsOps {
   readonly deletes: Deletes;
   readonly removals: Removals;
   readonly quotas: Quotas;
+  readonly hiddenXattrs: HiddenXattrs;
   private readonly cx: FsContext;
   private readonly inodes: Inodes;
   private readonly guard = new DataGuard();
@@ -143,6 +146,7 @@ export class FileSystem implements VfsOps {
     this.xattrs = new Xattrs(this.cx, this.inodes);
     this.acls = new Acls(this.cx, this.inodes, this.xattrs);
     this.dirs = new Dirs(this.cx, this.inodes, this.acls, deps.largeDirBytes);
+    this.hiddenXattrs = new HiddenXattrs(this.dirs, this.xattrs);
     this.renames = new Renames(this.cx, this.inodes, this.dirs);
     const extents = new Extents(items, DATA_DEV_START_BLKNO,
       () => Math.floor(dataDevice.sizeBytes / BLOCK_BYTES));
@@ -152,7 +156,7 @@ export class FileSystem implements VfsOps {
     this.writer = new DataWriter(dataDevice);
     const d: DataContext = {
       cx: this.cx, inodes: this.inodes, xattrs: this.xattrs, extents, guard,
-      waiters: this.waiters,
+      waiters: this.waiters, gate: deps.spaceGate ?? null,
       map: new BlockMap(extents, deps.dataAlloc, deps.prealloc),
       blocks: this.blocks, buffers, device: dataDevice, writer: this.writer,
       counters: deps.counters ?? new Counters(),

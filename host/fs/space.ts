@@ -253,9 +253,11 @@ export class Space {
     let stop = stopped;
     while (next <= last) {
       if (stop === 'ENOBUFS') this.d.counters.inc(C.data_fallocate_enobufs_retry);
-      await this.ready(stop);
-      ({ next, stop } = await repeat(
-        () => this.fallocateStep(op, ino, next, last, end, keepSize)));
+      // After a partial step, the next one decides whether to wait for space.
+      if (stop !== 'ENOSPC') await this.ready(stop);
+      const at = next;
+      ({ next, stop } = await repeat(() => this.fallocateStep(op, ino, at, last, end, keepSize)));
+      if (stop === 'ENOSPC' && next === at) throw errnoError('ENOSPC');
     }
   }
 
@@ -270,12 +272,24 @@ export class Space {
       this.requireOnline(lock, inode, 0, blocksRoundUp(inode.size) - 1, WAIT_CHANGE_SIZE);
     }
     map.prefetchRange(lock, ino, first, last, FALLOCATE_BATCH_EXTENTS);
+    // No release can make room for more than the device holds.
+    const fits = (last - first + 1) * BLOCK_BYTES <= this.d.device.sizeBytes;
+    const { gate } = this.d;
+    const room = gate?.roomBlocks(ino) ?? Infinity;
+    const allowed = room === Infinity ? last
+      : Math.min(last, map.firstUnmapped(lock, ino, first, last, FALLOCATE_BATCH_EXTENTS) + room - 1);
+    if (allowed < first && gate !== null) {
+      throw fits ? gate.waitForRoom(ino, inode.onlineBlocks > 0) : errnoError('ENOSPC');
+    }
     const gap = keepSize || end <= inode.size ? null : this.planZeroPastEof(lock, inode);
     cx.hold.begin(op);
     cx.hold.declareUpdate(inode, false);
     cx.hold.hold(op, true);
 
-    const done = map.fallocate(lock, inode, first, last, FALLOCATE_BATCH_EXTENTS);
+    const done = map.fallocate(lock, inode, first, allowed, FALLOCATE_BATCH_EXTENTS);
+    if (done.next === first && done.stop === 'ENOSPC' && fits && gate !== null) {
+      throw gate.whenFull(ino, inode.onlineBlocks > 0);
+    }
     if (done.next === first) return done;
     const size = minPos(posOfBlock(done.next), end);
     const grows = !keepSize && size > inode.size;

@@ -46,6 +46,8 @@ type Which = 'cached' | 'taken';
 export class DataExtents {
   /** The server has no more free space, so running out is final. */
   low = false;
+  /** `totalAvail` when the transaction was opened. */
+  openedAvail = 0;
   /** Frees that the tree rejected because some blocks were already free: corruption. */
   readonly refused: DataRun[] = [];
   private readonly core: Core;
@@ -80,6 +82,7 @@ export class DataExtents {
     this.stock.taken = [];
     this.pending = [];
     this.open = true;
+    this.openedAvail = this.totalAvail;
   }
 
   /** Blocks that can be allocated: in the tree and in memory. */

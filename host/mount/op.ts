@@ -61,7 +61,7 @@ export class Wait extends Error {
     this.noteUser = options?.noteUser;
   }
 
-  /** A wait for offline data: it has no time limit, holds no lock, and signals can end it. */
+  /** A wait for offline data or for space: it is long, holds no lock, and signals can end it. */
   get isOffline(): boolean {
     return this.unlock && !this.uninterruptible;
   }

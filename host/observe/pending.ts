@@ -12,12 +12,13 @@
  *   device    read, write or flush in flight
  *   member    why the quorum member cannot take part in elections
  *   offline   inode whose data has to be staged
+ *   space     writers that wait for the archive agents to free data blocks
  *
  * Times are on the monotonic clock. The format is ours; `secs_since` is as in upstream's
  * quorum/status (quorum.md 8).
  */
 
-/** Waits for the cluster or a device: all kinds except `offline`. */
+/** Waits for the cluster or a device: all kinds except `offline` and `space`. */
 export const PENDING_KINDS = [
   'server', 'request', 'lock', 'commit', 'device', 'member', 'fence', 'recovery', 'farewell',
   'lock_request',
@@ -25,7 +26,7 @@ export const PENDING_KINDS = [
 export type PendingKind = (typeof PENDING_KINDS)[number];
 
 export interface Pending {
-  kind: PendingKind | 'offline';
+  kind: PendingKind | 'offline' | 'space';
   sinceMs: number;
   text: string;
 }

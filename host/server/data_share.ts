@@ -17,12 +17,16 @@ import { aRootTotal, type LogTreesRec } from './records.js';
 
 /** With fewer data blocks than this, a mount can write almost nothing. */
 const DRY_BLOCKS = 2048;
+/** Of fewer blocks than this, a mount returns none even to one that has nothing. */
+const KEPT_BLOCKS = 128;
 /** How long a starved mount is remembered. */
 const LATELY_MS = 5000;
 
 export class DataShare {
   /** When mounts were left without blocks, by rid. */
   private readonly dry = new Map<bigint, number>();
+  /** Those of them that have no block at all. */
+  private readonly empty = new Set<bigint>();
   /** Mounts that were sent a commit request, until they commit. */
   private readonly notified = new Set<bigint>();
 
@@ -37,7 +41,10 @@ export class DataShare {
     const { commits, core } = this.s;
     if (![...this.dry.keys()].some((rid) => rid !== lt.rid && this.isDry(rid))) return Infinity;
     const have = aRootTotal(core, lt.dataAvail);
-    if (have < 2 * DRY_BLOCKS) return Math.ceil(aRootTotal(core, commits.sup.dataAlloc) / 2);
+    const unassigned = aRootTotal(core, commits.sup.dataAlloc);
+    const isLastResort = unassigned === 0 &&
+      [...this.empty].some((rid) => rid !== lt.rid && this.isDry(rid));
+    if (have < (isLastResort ? KEPT_BLOCKS : 2 * DRY_BLOCKS)) return Math.ceil(unassigned / 2);
     await moveExtents(commits, commits.sup.dataAlloc, lt.dataAvail, Math.floor(have / 2));
     return 0;
   }
@@ -48,7 +55,10 @@ export class DataShare {
     const { rid } = lt;
     const wasNotified = this.notified.delete(rid);
     this.dry.delete(rid);
-    if (aRootTotal(this.s.core, lt.dataAvail) >= DRY_BLOCKS) return;
+    this.empty.delete(rid);
+    const have = aRootTotal(this.s.core, lt.dataAvail);
+    if (have >= DRY_BLOCKS) return;
+    if (have === 0) this.empty.add(rid);
     this.dry.set(rid, this.s.clock.monotonicMs());
     if (wasNotified) return;
     for (const other of await this.finalizer.syncOthers(ours)) this.notified.add(other);
@@ -58,6 +68,7 @@ export class DataShare {
     const sinceMs = this.dry.get(rid) ?? -Infinity;
     if (this.s.clock.monotonicMs() - sinceMs < LATELY_MS) return true;
     this.dry.delete(rid);
+    this.empty.delete(rid);
     return false;
   }
 }

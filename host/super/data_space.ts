@@ -14,8 +14,18 @@ import type { Trans } from '../mount/trans.js';
 import type { Counters } from '../observe/counters.js';
 import { C } from '../observe/counters.js';
 
-/** Time for other mounts to commit after the server requested their free blocks. */
-const SHARE_MS = 150;
+/** The longest wait for a mount that holds free blocks. A dead one is usually fenced by then. */
+const HELD_BLOCKS_MS = 60_000;
+/** The same when no mount is known to hold any: one may have freed some since its last commit. */
+const FREED_BLOCKS_MS = 5000;
+/** Upstream's server never requests free blocks back, so there is no answer to wait for. */
+const NO_SHARING_MS = 150;
+const SHARE_POLL_MIN_MS = 5;
+const SHARE_POLL_MAX_MS = 250;
+/** Other writers can take the blocks first. This many answers without any end the search. */
+const ANSWERS_MAX = 16;
+/** Each mount keeps a few blocks (`server/data_share.ts`), so fewer are not worth another round. */
+const SCRAP_BLOCKS = 512;
 const POLL_MS = 10;
 /** Limits the wait for stalled deletions: they may need a lock that the waiter holds. */
 const IDLE_POLLS_MAX = 500;
@@ -29,6 +39,16 @@ const SEARCH_PAUSE_MS = 50;
 const FAILED_SEARCHES_MAX = 3;
 const NO_DELETIONS: SpaceComing = { changes: 0, steps: 0, hasPendingFrees: () => false };
 
+/** What the server knows about the other mounts. */
+export interface OtherMounts {
+  /** Whether the server requests their free blocks for a mount that has none. */
+  sharesBlocks(): boolean;
+  /** All transactions up to this seq are committed. */
+  committedSeq(): Promise<number>;
+  /** Of the whole volume, as committed. */
+  freeBlocks(): Promise<number>;
+}
+
 /** Commits to regain space. On a full volume it first waits for pending deletions. */
 export class SpaceMaker {
   /** Space that deleted files are about to free. */
@@ -39,12 +59,18 @@ export class SpaceMaker {
 
   /** @param deletions the number of deletions in progress */
   constructor(private readonly trans: Trans, private readonly clock: Clock,
-    private readonly deletions: () => number) {}
+    private readonly deletions: () => number, private readonly others: OtherMounts) {}
 
   run(): Promise<void> {
     if (!this.trans.tree.dataExtents.low) return this.trans.commit();
     this.running ??= this.make().finally(() => { this.running = null; });
     return this.running;
+  }
+
+  /** Commits once, after pending deletions. */
+  async reclaim(): Promise<void> {
+    await this.removed();
+    await this.trans.commit();
   }
 
   /**
@@ -64,15 +90,29 @@ export class SpaceMaker {
   }
 
   private async make(): Promise<void> {
-    const { trans, clock } = this;
-    let changes = 0;
-    for (let i = 0; i < 2; i++) {
-      if (i > 0) await clock.sleep(SHARE_MS);
+    const { trans, clock, others } = this;
+    let changes: number;
+    // A commit that brings nothing makes the server ask the others. Their commits are the answer.
+    let asked: { seq: number; atMs: number } | null = null;
+    for (let pollMs = SHARE_POLL_MIN_MS, answers = 0; ;) {
       await this.removed();
       changes = this.coming.changes;
+      const isAnswered = asked !== null && await others.committedSeq() >= asked.seq;
       await trans.commit();
       if (trans.tree.dataExtents.totalAvail > 0) return;
+      if (asked !== null) {
+        const isHeld = await others.freeBlocks() >= SCRAP_BLOCKS;
+        const limitMs = !others.sharesBlocks() ? NO_SHARING_MS
+          : isHeld ? HELD_BLOCKS_MS : FREED_BLOCKS_MS;
+        if (isAnswered ? !isHeld || ++answers === ANSWERS_MAX
+          : clock.monotonicMs() - asked.atMs >= limitMs) break;
+      }
+      if (asked === null || isAnswered) asked = { seq: trans.seq - 1, atMs: clock.monotonicMs() };
+      await clock.sleep(pollMs);
+      pollMs = Math.min(2 * pollMs, SHARE_POLL_MAX_MS);
     }
+    // Another commit may have brought blocks meanwhile.
+    if (trans.tree.dataExtents.totalAvail > 0) return;
     // The waiting operations rerun immediately, and see this.
     const times = this.searchedRecently ? this.failed.times + 1 : 1;
     this.failed = { times, changes, atMs: clock.monotonicMs() };

@@ -6,6 +6,7 @@
  * to the point where operations can run. `unmount` is the normal shutdown and needs the server.
  * `destroy` only releases resources. Source: client.md 6, 7; super.md 4, 7.
  */
+import { AGENTS_FILE, DEMAND, PROMISE } from '../archiver/space_protocol.js';
 import { Core } from '../core/core.js';
 import { CoreItems } from '../core/item_api.js';
 import { ITEM_WINDOWS } from '../core/item_exports.js';
@@ -55,6 +56,7 @@ import type { ControlTree } from '../observe/control.js';
 import { CorruptionLog, corruptionOf } from '../observe/corruption_log.js';
 import { C, Counters } from '../observe/counters.js';
 import type { Log } from '../observe/log.js';
+import { hex16 } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
 import { Triggers } from '../observe/triggers.js';
 import { countStable } from '../server/alloc_counts.js';
@@ -70,6 +72,7 @@ import { FeedPoll } from './feed_poll.js';
 import { MountedLookup, findServer } from './lookup.js';
 import { NoRecoveryClient } from './no_recovery.js';
 import { MountOpenMap } from './open_map.js';
+import { SpaceWaits } from './space_waits.js';
 
 /** Share of the core's memory for block slots; items get most of the rest. */
 const SLOT_SHARE = 0.6;
@@ -125,6 +128,7 @@ export class MountClient {
   readonly loops: BackgroundLoops;
   readonly feed: FeedPoll;
   readonly weak: WeakItems;
+  readonly spaceWaits: SpaceWaits;
   member: MemberHandle | null = null;
   private readonly shown = new SharedBlocks();
   private memberFiles: MemberFiles | null = null;
@@ -214,7 +218,9 @@ export class MountClient {
       readSuper: async () => (await readOfflineSuper(vol.metaDevice, vol.metaSuper.hdr.fsid)).sb,
     });
     this.feed = this.makeFeedPoll();
-    this.fs = this.makeFs();
+    const space = this.makeSpaceMaker();
+    this.spaceWaits = this.makeSpaceWaits(space);
+    this.fs = this.makeFs(space);
     this.loops = this.makeLoops();
   }
 
@@ -381,6 +387,7 @@ export class MountClient {
   /** Normal shutdown: commits everything and sends the farewell. */
   async unmount(): Promise<void> {
     this.unmounting = true;
+    await this.spaceWaits.stop();
     await this.loops.stopScan();
     await this.fs.atimes?.store();
     this.counters.inc(C.trans_commit_sync_fs);
@@ -404,6 +411,7 @@ export class MountClient {
   force(): void {
     this.forced = true;
     this.feed.stop();
+    void this.spaceWaits.stop();
     this.trans.force();
     this.fs.atimes?.abandon();
     this.coreLocks.force();
@@ -497,14 +505,39 @@ export class MountClient {
     });
   }
 
-  private makeFs(): FileSystem {
+  private async freeDataBlocks(): Promise<number> {
+    return (await this.client.statfs()).freeDataBlocks;
+  }
+
+  private makeSpaceMaker(): SpaceMaker {
+    return new SpaceMaker(this.trans, this.env.clock, () => this.fs.deletes.count, {
+      sharesBlocks: () => this.client.isServerOurs,
+      committedSeq: () => this.client.getLastSeq(), freeBlocks: () => this.freeDataBlocks(),
+    });
+  }
+
+  private makeSpaceWaits(space: SpaceMaker): SpaceWaits {
+    const demand = DEMAND + hex16(this.vol.rid);
+    return new SpaceWaits({
+      clock: this.env.clock, pool: this.trans.tree.dataExtents, transSeq: () => this.trans.seq,
+      reclaim: () => space.reclaim(), freeBlocks: () => this.freeDataBlocks(),
+      readPromises: () => this.runOp("reading the agents' promises",
+        (op) => this.fs.hiddenXattrs.read(op, AGENTS_FILE, PROMISE)),
+      publish: async (value) => {
+        const [what, xattrs] = ['requesting space from the agents', this.fs.hiddenXattrs];
+        const ino = await this.runOp(what, (op) => xattrs.resolve(op, AGENTS_FILE));
+        if (ino !== null) await this.runOp(what, (op) => { xattrs.write(op, ino, demand, value); });
+      },
+    });
+  }
+
+  private makeFs(space: SpaceMaker): FileSystem {
     const { vol, env, log } = this;
     const items = new CoreItems(this.core, (lock) => this.missing(lock));
-    const space = new SpaceMaker(this.trans, env.clock, () => this.fs.deletes.count);
     return new FileSystem({
       items, ops: this.ops, openMap: this.openMap,
       dataAlloc: new DataSpace(this.trans.tree.dataExtents, space, this.counters),
-      dataDevice: this.dataDevice, clock: env.clock,
+      spaceGate: this.spaceWaits, dataDevice: this.dataDevice, clock: env.clock,
       formatVersion: Math.min(vol.metaSuper.fmtVers, FORMAT_VERSION_MAX),
       acl: vol.options.acl, largeDirBytes: vol.options.coreMemoryMb * MIB * LARGE_DIR_SHARE,
       atime: !updatesAtime(vol.options) ? undefined : {

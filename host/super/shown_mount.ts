@@ -49,7 +49,8 @@ async function pendingText(client: MountClient, clock: Clock): Promise<string> {
     clock.sleep(THREAD_LIMIT_MS).then(() => `${pendingLine(late, clock.monotonicMs())}\n`),
   ]);
   const nowMs = clock.monotonicMs();
-  const ours = [...client.pending(), ...offlineWaits(client.fs.waiters)];
+  const ours =
+    [...client.pending(), ...offlineWaits(client.fs.waiters), ...client.spaceWaits.pending()];
   return ours.map((p) => `${pendingLine(p, nowMs)}\n`).join('') + theirs;
 }
 

@@ -348,7 +348,7 @@ void t.test('an idle agent makes few calls, writes no object, and reads no file'
   agent.onStep = (op) => { if (op !== 'waiters') calls++; };
   await s.clock.advance(20 * MINUTE_MS);
   t.equal(s.near.objects.size, objects);
-  t.ok(calls / 1200 < 5, `${calls / 1200} calls per second`);
+  t.ok(calls / 1200 < 7, `${calls / 1200} calls per second`);
 });
 
 void t.test('a new agent opens no file that an earlier one has dealt with', async (t) => {

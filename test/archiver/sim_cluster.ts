@@ -11,6 +11,7 @@ import { BLOCK_BYTES, ROOT_INO, isBefore } from '../../host/archiver/volume.js';
 import type { Clock } from '../../host/env/clock.js';
 import type { ErrnoName } from '../../host/observe/errors.js';
 import { errnoError } from '../../host/observe/errors.js';
+import { SimSpace } from './sim_space.js';
 import { SimVolume } from './sim_volume.js';
 
 export const S_IFMT = 0o170000;
@@ -93,6 +94,9 @@ export class SimCluster {
   readonly mounts = new Set<SimMount>();
   observer: Observer = {};
   capacityBytes = 2 ** 30;
+  /** Whether writers wait for space, and how often one has. */
+  writersWait = false;
+  spaceWaits = 0;
   /** Called after each commit. */
   onCommit: (() => void) | null = null;
   private lastSeq = 1n;
@@ -216,9 +220,12 @@ export class SimMount {
   readonly waiters = new Set<SimWaiter>();
   readonly processes = new Set<SimVolume>();
   readonly opens: bigint[] = [];
+  readonly space: SimSpace;
   isUp = true;
 
-  constructor(readonly cluster: SimCluster, readonly rid: bigint) {}
+  constructor(readonly cluster: SimCluster, readonly rid: bigint) {
+    this.space = new SimSpace(this);
+  }
 
   /** The view of a new process on this mount. */
   volume(): SimVolume {
@@ -358,10 +365,12 @@ export class SimMount {
   /** Creates the file if necessary. Waits until it is online. */
   async write(path: string, bytes: Uint8Array, offset = 0): Promise<void> {
     const { ino } = this.lookup(path) ?? this.create(path);
-    await this.whenOnline(ino, 0, Infinity, null, ({ blocks }) => {
+    await this.space.write(ino, () => this.whenOnline(ino, 0, Infinity, null, ({ blocks }) => {
       const [first, end] = [Math.floor(offset / BLOCK_BYTES), offset + bytes.length];
       const nrs = Array.from({ length: Math.ceil(end / BLOCK_BYTES) - first }, (_, i) => first + i);
-      this.cluster.reserve(nrs.filter((nr) => !blocks.has(nr)).length);
+      const needed = nrs.filter((nr) => !blocks.has(nr)).length;
+      if (this.cluster.writersWait) this.space.admit(ino, needed, blocks.size > 0);
+      this.cluster.reserve(needed);
       const node = this.changeData(ino);
       for (const nr of nrs) {
         const block = Buffer.from(node.blocks.get(nr)?.bytes ?? Buffer.alloc(BLOCK_BYTES));
@@ -371,7 +380,7 @@ export class SimMount {
         node.blocks.set(nr, { bytes: block, state: 'online' });
       }
       node.size = Math.max(node.size, end);
-    }, true);
+    }, true));
   }
 
   async truncate(path: string, size: number): Promise<void> {

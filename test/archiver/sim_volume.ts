@@ -47,6 +47,24 @@ class SimInode implements Inode {
   /** Runs `fn` on the inode, atomically. */
   async call<T>(op: string, fn: (node: SimNode) => T): Promise<T> {
     await this.volume.step(op);
+    return this.apply(fn);
+  }
+
+  /** The same under the kernel's inode lock. */
+  private async callLocked<T>(op: string, fn: (node: SimNode) => T): Promise<T> {
+    const { volume, ino } = this;
+    await volume.step(op);
+    if (volume.mount.space.isLocked(ino)) {
+      const call = { ino };
+      volume.locking.add(call);
+      await volume.mount.space.unlocked(ino);
+      volume.locking.delete(call);
+      await volume.step('inode lock');
+    }
+    return this.apply(fn);
+  }
+
+  private apply<T>(fn: (node: SimNode) => T): T {
     if (this.isClosed) throw errnoError('EBADF');
     const node = this.volume.mount.get(this.ino);
     if (node === undefined) throw errnoError('ESTALE');
@@ -78,7 +96,7 @@ class SimInode implements Inode {
   }
 
   setXattr(name: string, value: Uint8Array, only?: 'create' | 'replace'): Promise<boolean> {
-    return this.call(`setxattr ${name}`, (node) => {
+    return this.callLocked(`setxattr ${name}`, (node) => {
       if (value.length > XATTR_VALUE_MAX) throw errnoError('E2BIG');
       if (only !== undefined && node.xattrs.has(name) === (only === 'create')) return false;
       this.changeXattr(node, name, Buffer.from(value));
@@ -87,7 +105,7 @@ class SimInode implements Inode {
   }
 
   removeXattr(name: string): Promise<boolean> {
-    return this.call(`removexattr ${name}`, (node) => {
+    return this.callLocked(`removexattr ${name}`, (node) => {
       if (!node.xattrs.has(name)) return false;
       this.changeXattr(node, name, null);
       return true;
@@ -261,6 +279,7 @@ export class SimVolume implements Volume {
   isKilled = false;
   tempBlocks = 0;
   readonly openInodes = new Set<{ ino: bigint; openedMs: number }>();
+  readonly locking = new Set<{ ino: bigint }>();
   private cachedTotals = { atMs: -Infinity, nodes: [] as [string, number][] };
 
   constructor(readonly mount: SimMount) {}
@@ -412,6 +431,10 @@ export class SimVolume implements Volume {
     await this.step('waiters');
     return [...this.mount.waiters]
       .map(({ ino, block, needsAll }) => ({ ino, offset: block * BLOCK_BYTES, needsAll }));
+  }
+
+  lockWaits(): bigint[] {
+    return [...this.locking].map((call) => call.ino);
   }
 
   async failWaiters(ino: bigint, offset: number, length: number, errno: WaiterErrno,

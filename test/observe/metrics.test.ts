@@ -33,7 +33,7 @@ const times = new OpTimes();
 const sample: Sample = {
   members: { up: 2, down: 1, unmounted: 0 }, reservedBytes: 1,
   counter: (name) => name.length, times, channel: new ChannelCounters(), parked: 1,
-  kernelInodes: 2, locks: 3, offlineWaiters: 4, isConnected: true,
+  kernelInodes: 2, locks: 3, offlineWaiters: 4, spaceWaiters: 0, isConnected: true,
   commits: { retries: 5, itemsWritten: 6 },
   commitStages: { items: 1, blocks: 2, devices: 3, server: 4, next: 5 },
   core: { calls: 1, waits: 1, blocksRead: 7, blocksWritten: 8 },

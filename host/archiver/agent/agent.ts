@@ -1,7 +1,7 @@
 /**
  * The agent: one process beside each mount, made of independent loops.
  *
- *   every agent   waiters, heartbeat, reads, state, clock
+ *   every agent   waiters, heartbeat, reads, state, clock, space, survey
  *   per share     copy, moves, rescan, retry, busy, flags, requests, release, online
  *   keeper        catalogue, heal, sweep
  *   with quotas   quota per share, limits on the keeper
@@ -31,6 +31,7 @@ import { awaitLeases, retryBusy } from './busy_pass.js';
 import { CopyPass } from './copy_pass.js';
 import { MovesPass } from './moves_pass.js';
 import { OnlinePass } from './online_pass.js';
+import { Pressure } from './pressure.js';
 import { ReleasePass, touchReadFiles } from './release_pass.js';
 import { Requests } from './requests.js';
 import type { Activity, Heartbeat } from './roster.js';
@@ -108,6 +109,7 @@ class Agent {
   readonly stager: Stager;
   readonly waiters: WaiterService;
   private readonly timeline: Timeline;
+  private readonly pressure: Pressure;
   private readonly requests: Requests;
   private readonly copy: CopyPass;
   private readonly moves: MovesPass;
@@ -123,11 +125,12 @@ class Agent {
       options.noStage === true ? 'refuse' : 'serve',
       () => this.keeper.writeCatalogue(CATALOGUE_POLLS_MIN * ctx.tuning.pollMs));
     this.timeline = new Timeline(ctx);
+    this.pressure = new Pressure(ctx, this.timeline, this.stager);
     this.requests = new Requests(ctx, this.stager);
-    this.copy = new CopyPass(ctx, this.timeline, this.stager, this.requests);
+    this.copy = new CopyPass(ctx, this.timeline, this.stager, this.requests, this.pressure);
     this.moves = new MovesPass(ctx);
     this.online = new OnlinePass(ctx, this.stager);
-    this.release = new ReleasePass(ctx, this.timeline, this.stager, roster);
+    this.release = new ReleasePass(ctx, this.timeline, this.stager, roster, this.pressure);
     this.healer = new Healer(ctx, this.stager);
     this.keeper = new Keeper(ctx);
   }
@@ -169,6 +172,7 @@ class Agent {
     // It also reports a mount that is gone.
     await timeline.tick();
     if (!isReadOnly) await timeline.save().catch(() => undefined);
+    await this.pressure.leave().catch(() => undefined);
   }
 
   /** Takes a share of the work. @returns true on a read-only mount, which can only fail waiters */
@@ -249,14 +253,16 @@ class Agent {
   }
 
   private shareSteps(): Record<string, () => Promise<number>> {
-    const { ctx, roster, timeline, copy, requests, release, keeper } = this;
+    const { ctx, roster, timeline, copy, requests, release, keeper, pressure } = this;
     const { pollMs, retryMs, catalogueMs } = ctx.tuning;
     // Waiting a fraction of `after` collects files into larger containers.
     const copyMs = Math.max(pollMs, Math.min(MINUTE_MS, ctx.policy.afterMs / 5));
     const onlineMs = Math.max(KEEPER_POLLS * pollMs,
       Math.min(retryMs, (verifyOnlineOf(ctx.policy).everyMs ?? Infinity) / 4));
     return {
-      copy: async () => (await copy.run(roster.shares) ? 0 : copyMs),
+      space: () => pressure.poll(),
+      survey: () => pressure.survey(),
+      copy: async () => (await copy.run(roster.shares) ? 0 : pressure.pause(copyMs)),
       moves: async () => {
         await this.moves.run(roster.shares, timeline.committedSeq);
         return pollMs;
@@ -282,11 +288,11 @@ class Agent {
       release: async () => {
         if (await release.run()) return 0;
         if (release.lagging.size > 0) await this.catchUpCatalogue();
-        if (release.needsCatalogue === null) return pollMs;
+        if (release.needsCatalogue === null) return pressure.pause(pollMs);
         const idleMs = release.needsCatalogue === 'idle' ? ctx.policy.release.idleMs ?? 0 : 0;
-        await keeper.writeCatalogue(
-          Math.max(CATALOGUE_POLLS_MIN * pollMs, Math.min(catalogueMs, idleMs / 4)));
-        return pollMs;
+        await keeper.writeCatalogue(pressure.restMs(
+          Math.max(CATALOGUE_POLLS_MIN * pollMs, Math.min(catalogueMs, idleMs / 4))));
+        return pressure.pause(pollMs);
       },
     };
   }

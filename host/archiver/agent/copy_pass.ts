@@ -26,6 +26,7 @@ import { isBefore } from '../volume.js';
 import { CopyProgress } from './copy_progress.js';
 import { Cursor, START, earliest, endOf, later, readCursor, shareOf } from './cursor.js';
 import { Places } from './places.js';
+import type { Pressure } from './pressure.js';
 import type { Requests } from './requests.js';
 import type { Timeline } from './timeline.js';
 
@@ -72,7 +73,8 @@ export class CopyPass {
   private readonly ledgers: LedgerCache;
 
   constructor(private readonly ctx: Context, private readonly timeline: Timeline,
-    private readonly stager: Stager, private readonly requests: Requests) {
+    private readonly stager: Stager, private readonly requests: Requests,
+    private readonly pressure: Pressure) {
     this.cursor = new Cursor(ctx.volume, ctx.state, 'copy');
     this.queue = new CopyQueue(ctx);
     this.changes = new CopyProgress(ctx, this.queue, this.cursor);
@@ -87,9 +89,10 @@ export class CopyPass {
   /** Copies one batch of changed files. @returns whether more is due */
   async run(shares: readonly number[]): Promise<boolean> {
     const { ctx, timeline } = this;
-    const restedSeq = timeline.seqOlderThan(ctx.policy.afterMs);
+    const afterMs = this.pressure.restMs(ctx.policy.afterMs);
+    const restedSeq = timeline.seqOlderThan(afterMs);
     // The timeline knows nothing about the time before an agent first ran; ctime does.
-    const restedNs = BigInt(ctx.now() - ctx.policy.afterMs) * 1_000_000n;
+    const restedNs = BigInt(ctx.now() - afterMs) * 1_000_000n;
     const isRested = (at: Position, file: Inode): boolean =>
       at.seq <= restedSeq || file.posix.ctimeNs <= restedNs;
     return this.walk(this.changes, shares, timeline.committedSeq,
@@ -185,7 +188,8 @@ export class CopyPass {
     const { cursor } = progress;
     await progress.assign(shares);
     await progress.save();
-    await progress.retry();
+    if (!cursor.hasReached(lastSeq)) await this.pressure.readDemands();
+    await progress.retry(this.pressure.waitedFor);
     while (this.queue.isBusy && !ctx.stop.stopped) await ctx.stop.sleep(ctx.tuning.pollMs / 10);
     const [candidates, unrecorded]: [Candidate[], bigint[]] = [[], []];
     let passed: Position | null = null;
@@ -195,6 +199,11 @@ export class CopyPass {
     const visits = mapAhead(cursor.ahead(lastSeq), ctx.tuning.fileParallel, async (at) => ({
       at, found: await open.use(at.ino, async (file) => {
         if (file.posix.type !== 'file') return null;
+        // Setting the record would wait for the writer's inode lock, and the writer for us.
+        if (this.pressure.waitedFor.has(at.ino)) {
+          progress.skipped.add(at.ino);
+          return null;
+        }
         await places?.enterAncestors(at.ino);
         const found = await visit(at, file);
         if (found !== null) open.keep(file);

@@ -17,6 +17,8 @@ interface Batch {
 export class CopyProgress {
   /** The targets that files are waiting for. */
   readonly blockedOn = new Set<string>();
+  /** Files whose writers waited for space. One that fails does not move its file in the index. */
+  readonly skipped = new Set<bigint>();
   private readonly overflowed = new Set<Lane>();
   private batches: Batch[] = [];
 
@@ -25,7 +27,11 @@ export class CopyProgress {
 
   /** Whether all that the cursor has passed is done. */
   get isSettled(): boolean {
-    return this.batches.length === 0 && this.blockedOn.size === 0 && this.overflowed.size === 0;
+    return this.batches.length === 0 && !this.hasLeftOut;
+  }
+
+  private get hasLeftOut(): boolean {
+    return this.blockedOn.size > 0 || this.overflowed.size > 0 || this.skipped.size > 0;
   }
 
   async assign(shares: readonly number[]): Promise<void> {
@@ -33,9 +39,10 @@ export class CopyProgress {
   }
 
   /** Rewinds the cursor if files that were left out can be copied now. */
-  async retry(): Promise<void> {
-    const hasRoom = [...this.overflowed].some((lane) => this.queue.hasRoom(lane));
-    if (hasRoom || (await this.ctx.targets.writable([...this.blockedOn])).length > 0) {
+  async retry(waitedFor: ReadonlySet<bigint>): Promise<void> {
+    const isClear = [...this.overflowed].some((lane) => this.queue.hasRoom(lane)) ||
+      [...this.skipped].some((ino) => !waitedFor.has(ino));
+    if (isClear || (await this.ctx.targets.writable([...this.blockedOn])).length > 0) {
       await this.rewind();
     }
   }
@@ -69,7 +76,7 @@ export class CopyProgress {
       else earlier.to = batch.to;
     }
     this.batches = running;
-    if (done === null || this.blockedOn.size > 0 || this.overflowed.size > 0) return;
+    if (done === null || this.hasLeftOut) return;
     await this.ctx.checkPolicy();
     await this.cursor.save(done);
   }
@@ -84,5 +91,6 @@ export class CopyProgress {
     this.batches = [];
     this.blockedOn.clear();
     this.overflowed.clear();
+    this.skipped.clear();
   }
 }

@@ -1,7 +1,8 @@
 /**
  * Chooses the files to release. The meta index is in order of last use, so the cursor walks from
  * the oldest change on: always up to `idle` ago, and from the high down to the low watermark up to
- * `stay` ago. It never passes a file that the catalogue does not have yet.
+ * `stay` ago, or under pressure up to the present. It never passes a file that the catalogue does
+ * not have yet.
  *
  * A file that is skipped comes in front of the cursor again when it gets its record, when its
  * container is healed, or with the rescan. For one that only waits for a target, the cursor is
@@ -12,6 +13,7 @@ import { isBusy, markBusy } from '../busy.js';
 import type { Context } from '../context.js';
 import { recordIds } from '../record.js';
 import { releaseFile } from '../release.js';
+import type { Objection } from '../release_evidence.js';
 import { Evidence } from '../release_evidence.js';
 import type { Stager } from '../stage.js';
 import { countOf } from '../stored.js';
@@ -19,6 +21,7 @@ import { forEachLimit, isFatal, mapAhead } from '../tasks.js';
 import type { Position } from '../volume.js';
 import { BLOCK_BYTES } from '../volume.js';
 import { Cursor, endOf } from './cursor.js';
+import type { Pressure } from './pressure.js';
 import type { Roster } from './roster.js';
 import type { Timeline } from './timeline.js';
 
@@ -27,6 +30,8 @@ const BATCH_FILES = 1000;
 const MOUNTS_MAX = 256;
 /** The pause before postponed files are tried again doubles up to this many `tuning.pollMs`. */
 const RETRY_POLLS_MAX = 60;
+
+const BEING_WRITTEN: Objection = { outcome: 'unreachable', reason: 'it is being written' };
 
 export class ReleasePass {
   /** Files are due but not in the catalogue yet: for lack of space, or because they are idle. */
@@ -41,7 +46,8 @@ export class ReleasePass {
   private measuredSeq = -1n;
 
   constructor(private readonly ctx: Context, private readonly timeline: Timeline,
-    private readonly stager: Stager, private readonly roster: Roster) {
+    private readonly stager: Stager, private readonly roster: Roster,
+    private readonly pressure: Pressure) {
     this.cursor = new Cursor(ctx.volume, ctx.state, 'release');
   }
 
@@ -53,7 +59,7 @@ export class ReleasePass {
     if (this.postponed.size === 0) {
       this.retry.polls = 1;
     } else if (this.retry.atMs === Infinity) {
-      const polls = Math.min(2 * this.retry.polls, RETRY_POLLS_MAX);
+      const polls = Math.min(2 * this.retry.polls, this.pressure.isOn ? 1 : RETRY_POLLS_MAX);
       this.retry = { polls, atMs: ctx.clock.monotonicMs() + polls * ctx.tuning.pollMs };
     }
     return false;
@@ -72,7 +78,7 @@ export class ReleasePass {
     await cursor.assign(this.roster.shares);
     const excessBytes = await this.excessBytes();
     const idleSeq = idleMs === null ? 0n : timeline.seqOlderThan(idleMs);
-    const staySeq = excessBytes > 0 ? timeline.seqOlderThan(stayMs) : 0n;
+    const staySeq = excessBytes > 0 ? timeline.seqOlderThan(this.pressure.restMs(stayMs)) : 0n;
     const lastSeq = idleSeq > staySeq ? idleSeq : staySeq;
     this.needsCatalogue = null;
     if (cursor.hasReached(lastSeq)) return false;
@@ -99,7 +105,8 @@ export class ReleasePass {
     if (chosen.length > 0) {
       const evidence = await Evidence.gather(ctx);
       await forEachLimit(chosen, ctx.tuning.fileParallel, async (ino) => {
-        const result = await releaseFile(ctx, this.stager, ino, evidence);
+        const result = this.pressure.waitedFor.has(ino) ? BEING_WRITTEN
+          : await releaseFile(ctx, this.stager, ino, evidence);
         if (result.outcome !== 'uncatalogued' && result.outcome !== 'unreachable') return;
         cursor.hold();
         this.postponed.add(result.reason);
@@ -117,6 +124,10 @@ export class ReleasePass {
   private async excessBytes(): Promise<number> {
     const wantedBytes = Math.max(this.stager.wantedBytes, this.roster.wantedBytes);
     const { committedSeq } = this.timeline;
+    if (this.pressure.isOn) {
+      this.measuredSeq = -1n;
+      return Math.max(0, this.pressure.goalBytes - (await this.ctx.volume.space()).freeBytes);
+    }
     // Only a commit changes the fill level.
     if (!this.isDraining && wantedBytes === 0 && committedSeq === this.measuredSeq) return 0;
     const { totalBytes, freeBytes } = await this.ctx.volume.space();

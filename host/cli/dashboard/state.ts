@@ -6,7 +6,8 @@
 /** Chart series: one value per second, null where no mount responded. */
 export const SERIES = [
   'reads', 'writes', 'names', 'changes', 'readBytes', 'writtenBytes', 'typicalSecs', 'slowSecs',
-  'stagedBytes', 'releasedBytes', 'waiting', 'offlineWaiters', 'lockWaits', 'lockHandovers',
+  'stagedBytes', 'releasedBytes', 'waiting', 'offlineWaiters', 'spaceWaiters',
+  'lockWaits', 'lockHandovers',
 ] as const;
 export type SeriesName = (typeof SERIES)[number];
 

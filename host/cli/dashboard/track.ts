@@ -93,6 +93,7 @@ export function changeBetween(before: Reading | undefined, now: Reading): Change
     stagedBytes: rate('scoutfs_staged_bytes_total'),
     releasedBytes: rate('scoutfs_released_bytes_total'),
     waiting: single(now.values, 'scoutfs_operations_waiting'),
+    spaceWaiters: single(now.values, 'scoutfs_space_waiters'),
     offlineWaiters: single(now.values, 'scoutfs_offline_waiters'),
     lockWaits: rate('scoutfs_lock_waits_total'),
     lockHandovers: rate('scoutfs_lock_handovers_total'),

@@ -206,6 +206,13 @@ function offlineWait({ mountPoint, secs, text }: ClusterWait): Finding {
     'lists all requests, and scoutfs ino-path shows the files');
 }
 
+/** Waiting for space is normal while writers are faster than the agents. */
+function spaceWait({ mountPoint, secs, text }: ClusterWait): Finding {
+  return (secs < WAIT_SEC ? note : warning)(mountPoint,
+    `writers have waited ${Math.floor(secs)} s for space on the data device: ${text}`,
+    'the archive agents are freeing space; scoutfs archive status shows what delays them');
+}
+
 const waits: Check = {
   name: 'waits',
   okText: (f) => f.mounts.length > 0 ? `nothing has waited for ${WAIT_SEC} s` : '',
@@ -216,6 +223,7 @@ const waits: Check = {
         .map((w) => problem(w.mountPoint, `has waited for ${w.kind.replace('_', ' ')} for ${
           Math.floor(w.secs)} s: ${w.text}`, WAIT_ADVICE[w.kind])),
       ...all.filter((w) => w.kind === 'offline').map(offlineWait),
+      ...all.filter((w) => w.kind === 'space').map(spaceWait),
     ];
   },
 };

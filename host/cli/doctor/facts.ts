@@ -118,7 +118,9 @@ export function isDevicePath(path: string): boolean {
 async function hasArchive(mount: MountInfo, files: MountFacts['files']): Promise<boolean> {
   if (files?.get(REPORT_FILE) !== '' || mount.connection === null) return false;
   const waits = parsePending(files.get('debug/pending') ?? '');
-  if (waits.some(({ kind, secs }) => kind !== 'offline' && secs >= 1)) return false;
+  if (waits.some(({ kind, secs }) => !['offline', 'space'].includes(kind) && secs >= 1)) {
+    return false;
+  }
   const out = await runBounded('stat -c "%u %a" "$1"', [`${mount.mountPoint}/${STATE_DIR}`],
     CONTROL_TIMEOUT_MS);
   return out?.toString() === '0 700\n';

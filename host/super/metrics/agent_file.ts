@@ -15,6 +15,10 @@ export class AgentFile implements ControlFile {
 
   constructor(private readonly clock: Clock) {}
 
+  get hasReport(): boolean {
+    return this.last !== null;
+  }
+
   /** null if no agent has run on this mount */
   get report(): AgentReport | null {
     if (this.last === null) return null;

@@ -42,6 +42,7 @@ export interface Sample {
   kernelInodes: number;
   locks: number;
   offlineWaiters: number;
+  spaceWaiters: number;
   isConnected: boolean;
   commits: { retries: number; itemsWritten: number };
   /** Total seconds spent in each commit stage. */
@@ -112,6 +113,7 @@ export class Sampler {
       counter: (name) => counters.at(C[name]),
       times, channel: session.counters, parked: session.parkedCount,
       kernelInodes: session.inodes, locks: client.locks.lockCount,
+      spaceWaiters: client.spaceWaits.count,
       offlineWaiters: client.fs.waiters.count, isConnected: client.client.isConnected,
       commits: client.trans.stats, commitStages: client.trans.stages.secs,
       core: client.core.stats, waits: waitsOf(this.waits),

@@ -39,7 +39,8 @@ const CHARTS: readonly ChartSpec[] = [
     { name: 'releasedBytes', label: 'released' }] },
   { title: 'Waiting operations', unit: units.count, lines: [
     { name: 'waiting', label: 'total' },
-    { name: 'offlineWaiters', label: 'for offline data' }] },
+    { name: 'offlineWaiters', label: 'for offline data' },
+    { name: 'spaceWaiters', label: 'for space' }] },
   { title: 'Locks per second', unit: units.count, lines: [
     { name: 'lockWaits', label: 'waits' },
     { name: 'lockHandovers', label: 'revocations' }] },

@@ -1,0 +1,313 @@
+/**
+ * The agent's side of waiting for space (`../space_protocol.ts`).
+ *
+ * Pressure begins when a writer on any mount, or a stager, waits for space, and lasts until the
+ * data device is down to the low watermark. Meanwhile copy and release ignore `after` and `stay`.
+ * Every condition of a safe release still applies.
+ *
+ * Invariants
+ *   - the promise is renewed by a loop that never waits for a target or a user's file
+ *   - the agent gives up only if the files that could still be released are too few, or after
+ *     `release.wait` without progress
+ */
+import { hex16 } from '../../observe/log.js';
+import type { Context } from '../context.js';
+import { HOUR_MS, MINUTE_MS } from '../context.js';
+import { STAGE_REQUESTED } from '../gateway.js';
+import { inspect } from '../inspect.js';
+import { REPAIR } from '../ledger.js';
+import { spaceWaitMsOf } from '../policy.js';
+import type { SpaceDemand, SpacePromise } from '../space_protocol.js';
+import { ALL_SEQS, DEMAND, Leases, PROMISE, demandOf } from '../space_protocol.js';
+import type { Stager } from '../stage.js';
+import { countOf, encodeJson, getJson, isOlder } from '../stored.js';
+import { Stop, isFatal } from '../tasks.js';
+import type { Position, Space } from '../volume.js';
+import { BLOCK_BYTES, isBefore } from '../volume.js';
+import { START, earliest, readCursor, shareOf } from './cursor.js';
+import type { Timeline } from './timeline.js';
+
+const RESERVE_SHARE = 1 / 16;
+const RESERVE_BYTES_MAX = 16 * 2 ** 30;
+/** In units of `tuning.heartbeatMs`. A stopped agent leaves one interval for its restart. */
+const VALID_BEATS = 3;
+const POLLS_PER_INTERVAL = 4;
+/** A commit or survey is followed by a pause of this multiple of its duration. */
+const PAUSE_FACTOR = 3;
+/** With healthy targets, a lack of progress has causes that take long, such as a failover. */
+const HEALTHY_STALL_MS = 10 * MINUTE_MS;
+
+/** The space that writers leave for staging. It stays above the high watermark. */
+export function reserveBytesOf(totalBytes: number, high: number): number {
+  return Math.floor(Math.min(RESERVE_BYTES_MAX,
+    totalBytes * Math.min(RESERVE_SHARE, Math.max(RESERVE_SHARE / 4, (1 - high) / 2))));
+}
+
+export class Pressure {
+  isOn = false;
+  /** Files whose writers wait. They are about to change, and their inode lock is held. */
+  waitedFor: ReadonlySet<bigint> = new Set();
+  /** Under pressure, the free space at which release stops. */
+  goalBytes = 0;
+  private readonly leases: Leases<SpaceDemand>;
+  private readonly published = new Map<string, { text: string; atMs: number }>();
+  private rid = '';
+  private space: Space = { totalBytes: 0, freeBytes: 0 };
+  private demands: SpaceDemand[] = [];
+  private exhaustedSeq = 0n;
+  private progress = { atMs: 0, doneBytes: 0, readBytes: 0, errors: 0 };
+  private feed = { seq: 0n, atMs: 0 };
+  private endedMs = -Infinity;
+  /** The files that the last surveys counted. One that is rewritten in place never rests. */
+  private readonly counted = new Map<bigint, { dataSeq: bigint; blocks: number; isHot: boolean }>();
+  private wakeup: Stop;
+
+  constructor(private readonly ctx: Context, private readonly timeline: Timeline,
+    private readonly stager: Stager) {
+    this.leases = new Leases(ctx.clock, demandOf);
+    this.wakeup = new Stop(ctx.clock);
+    ctx.stop.onStop(() => { this.wakeup.stop(); });
+  }
+
+  /** Replaces `after` or `stay`. Files that are in use right now are still left alone. */
+  restMs(policyMs: number): number {
+    return this.isOn ? Math.min(policyMs, this.ctx.tuning.pollMs) : policyMs;
+  }
+
+  /** Sleeps, but under pressure only until the next poll. @returns 0, the delay of a loop */
+  async pause(delayMs: number): Promise<number> {
+    if (!this.ctx.stop.stopped) await this.wakeup.sleep(delayMs);
+    return 0;
+  }
+
+  /** Reads the demands, and renews the promise. @returns the delay until the next poll */
+  async poll(): Promise<number> {
+    const { ctx, ctx: { tuning, volume } } = this;
+    if (this.rid === '') await this.start();
+    await this.readDemands();
+    const { wantedBytes } = this.stager;
+    if (this.isOn || this.demands.length > 0 || wantedBytes > 0 || this.isDue(PROMISE)) {
+      this.space = await volume.space();
+    }
+    const isStarved = wantedBytes > this.space.freeBytes;
+    await this.publish(DEMAND, isStarved ? { seq: 0n, inos: [], stageBytes: wantedBytes } : null);
+    this.update();
+    await this.publish(PROMISE, this.promise());
+    if (!this.isOn) return tuning.pollMs;
+    const commitMs = await this.advanceFeed();
+    const { wakeup } = this;
+    this.wakeup = new Stop(ctx.clock);
+    wakeup.stop();
+    return Math.min(2 * tuning.pollMs,
+      Math.max(tuning.pollMs / POLLS_PER_INTERVAL, PAUSE_FACTOR * commitMs));
+  }
+
+  /**
+   * Walks end below the oldest open transaction, which can be this mount's.
+   * @returns how long the commit took
+   */
+  private async advanceFeed(): Promise<number> {
+    const { ctx: { clock, state, volume, tuning }, timeline } = this;
+    await timeline.tick();
+    const atMs = clock.monotonicMs();
+    if (timeline.committedSeq > this.feed.seq) this.feed = { seq: timeline.committedSeq, atMs };
+    if (atMs - this.feed.atMs < tuning.pollMs / 2) return 0;
+    await state.agentsFile.touch();
+    await volume.sync();
+    await timeline.tick();
+    return clock.monotonicMs() - atMs;
+  }
+
+  /** Shortens the promise of an agent that stops. */
+  async leave(): Promise<void> {
+    if (this.rid === '') return;
+    await this.publish(DEMAND, null);
+    this.published.delete(PROMISE);
+    const promise = this.promise();
+    await this.publish(PROMISE, promise && { ...promise, blockedOn: [] }, 1);
+  }
+
+  /** Call it before a batch, to learn of the latest writers. */
+  async readDemands(): Promise<void> {
+    const { agentsFile } = this.ctx.state;
+    const values = new Map<string, Uint8Array>();
+    for (const name of await agentsFile.hiddenXattrNames()) {
+      const value = name.startsWith(DEMAND) ? await agentsFile.getXattr(name) : null;
+      if (value !== null) values.set(name, value);
+    }
+    const live = this.leases.live(values);
+    this.demands = [...live.values()];
+    this.waitedFor = new Set(this.demands.flatMap((demand) => demand.inos));
+    // An owner that is alive after all writes its entry again.
+    for (const name of values.keys()) if (!live.has(name)) await agentsFile.removeXattr(name);
+  }
+
+  /** Decides whether the demands can still be met. @returns the delay until the next survey */
+  async survey(): Promise<number> {
+    const { ctx, demands } = this;
+    const startMs = ctx.clock.monotonicMs();
+    if (startMs - this.progress.atMs < ctx.tuning.pollMs) {
+      this.exhaustedSeq = 0n;
+    } else if (this.isOn) {
+      const { committedSeq } = await ctx.volume.stat();
+      const isHopeful = await this.canFree(committedSeq);
+      const wasOff = !(this.isOn as boolean);
+      if (isHopeful || wasOff) this.exhaustedSeq = 0n;
+      // Only the writers that this survey knew of: their files were not counted.
+      else this.exhaustedSeq = demands.map((d) => d.seq).filter((seq) => seq <= committedSeq)
+        .reduce((a, b) => (a > b ? a : b), 1n);
+    }
+    const pauseMs = this.exhaustedSeq > 0n ? 0 : PAUSE_FACTOR * (ctx.clock.monotonicMs() - startMs);
+    return Math.max(ctx.tuning.pollMs / (this.isOn ? 2 : 1), pauseMs);
+  }
+
+  /** Removes the promises of mounts that are long gone. */
+  private async start(): Promise<void> {
+    const { ctx, ctx: { state: { agentsFile } } } = this;
+    for (const name of await agentsFile.hiddenXattrNames()) {
+      if (!name.startsWith(PROMISE)) continue;
+      const at = await getJson(agentsFile, name).then((f) => countOf(f?.['at'], name))
+        .catch(() => 0);
+      if (isOlder(at, ctx.now(), HOUR_MS)) await agentsFile.removeXattr(name);
+    }
+    this.rid = hex16((await ctx.volume.stat()).rid);
+  }
+
+  private get reserveBytes(): number {
+    return reserveBytesOf(this.space.totalBytes, this.ctx.policy.release.high);
+  }
+
+  private get stageBytes(): number {
+    return Math.max(0, ...this.demands.map((demand) => demand.stageBytes));
+  }
+
+  private update(): void {
+    const { ctx, space: { totalBytes, freeBytes } } = this;
+    const nowMs = ctx.clock.monotonicMs();
+    const wasOn = this.isOn;
+    this.goalBytes = Math.max(totalBytes * (1 - ctx.policy.release.low),
+      2 * this.reserveBytes + this.stageBytes);
+    const isExhausted = this.exhaustedSeq > 0n || this.isStalled;
+    this.isOn = this.demands.length > 0 || (wasOn && freeBytes < this.goalBytes && !isExhausted);
+    if (this.isOn) this.noteProgress(!wasOn && (nowMs - this.endedMs > MINUTE_MS || !this.isAiling));
+    if (this.isOn && !wasOn && nowMs - this.endedMs > MINUTE_MS) {
+      ctx.log.info('processes are waiting for space: ignoring after and stay');
+    }
+    if (this.isOn || !wasOn) return;
+    [this.endedMs, this.exhaustedSeq] = [nowMs, 0n];
+    this.counted.clear();
+  }
+
+  private get targetErrors(): number {
+    return this.ctx.targets.all.reduce((sum, target) => sum + target.errors, 0);
+  }
+
+  /** Whether a target or a loop is failing. */
+  private get isAiling(): boolean {
+    const { targets, stats } = this.ctx;
+    return targets.problems().length > 0 || stats.errors.has('copy') || stats.errors.has('release');
+  }
+
+  /** A long copy is progress too, unless targets fail and it is merely repeated. */
+  private noteProgress(isNew: boolean): void {
+    const { ctx: { clock, stats: { counters, readBytes } }, progress, targetErrors: errors } = this;
+    const doneBytes = counters.releasedBytes + (this.isAiling ? 0 : counters.copiedBytes);
+    if (isNew || doneBytes > progress.doneBytes ||
+      (readBytes > progress.readBytes && errors === progress.errors)) {
+      this.progress = { atMs: clock.monotonicMs(), doneBytes, readBytes, errors };
+    }
+  }
+
+  private get isStalled(): boolean {
+    const { ctx, progress } = this;
+    const waitMs = spaceWaitMsOf(ctx.policy) ?? Infinity;
+    return this.isOn && ctx.clock.monotonicMs() - progress.atMs >=
+      (this.isAiling ? waitMs : Math.max(waitMs, HEALTHY_STALL_MS));
+  }
+
+  private promise(): Omit<SpacePromise, 'at' | 'validMs'> | null {
+    const { ctx } = this;
+    if (spaceWaitMsOf(ctx.policy) === 0) return null;
+    const exhaustedSeq = this.isStalled ? ALL_SEQS : this.exhaustedSeq;
+    // When a reader cannot be served anyway, writers may finish: their files can then be released.
+    const reserveBytes = this.reserveBytes + (exhaustedSeq > 0n ? 0 : this.stageBytes);
+    const blockedOn = (ctx.volume.lockWaits?.() ?? []).filter((ino) => this.waitedFor.has(ino));
+    return { reserveBytes, exhaustedSeq, blockedOn };
+  }
+
+  private isDue(kind: string): boolean {
+    const { clock, tuning } = this.ctx;
+    const atMs = this.published.get(kind)?.atMs ?? -Infinity;
+    return clock.monotonicMs() - atMs >= tuning.heartbeatMs;
+  }
+
+  /** Writes this agent's entry if it has changed or is due for renewal. */
+  private async publish(kind: string, value: object | null, beats = VALID_BEATS): Promise<void> {
+    const { ctx, ctx: { state: { agentsFile } } } = this;
+    const name = `${kind}${this.rid}${kind === DEMAND ? '.stage' : ''}`;
+    const text = encodeJson(value).toString();
+    const isSame = this.published.get(kind)?.text === text;
+    if (isSame && !this.isDue(kind)) return;
+    if (value !== null) {
+      await agentsFile.setXattr(name,
+        encodeJson({ at: ctx.now(), validMs: beats * ctx.tuning.heartbeatMs, ...value }));
+    } else if (!isSame) {
+      await agentsFile.removeXattr(name);
+    }
+    this.published.set(kind, { text, atMs: ctx.clock.monotonicMs() });
+  }
+
+  /**
+   * Whether the files of all shares that the cursors have not settled could meet the demands. A
+   * file that changes during the walk moves past `committedSeq`, where the second walk finds it.
+   */
+  private async canFree(committedSeq: bigint): Promise<boolean> {
+    const { volume, state } = this.ctx;
+    const { freeBytes } = await volume.space();
+    let missingBytes = Math.max(this.reserveBytes, this.stageBytes) - freeBytes;
+    const cursors =
+      { copy: await readCursor(state, 'copy'), release: await readCursor(state, 'release') };
+    const from = earliest([...cursors.copy, ...cursors.release]);
+    for (const walk of [volume.inodes(from, committedSeq), volume.recentInodes(committedSeq)]) {
+      for await (const at of walk) {
+        this.ctx.stop.check();
+        const bytes = await this.releasableBytes(at, cursors);
+        missingBytes -= bytes;
+        if (bytes > 0 && missingBytes <= 0) return true;
+      }
+    }
+    // The files of a container that lacks a copy come before the cursor again once it is healed.
+    for await (const ino of volume.search(REPAIR)) if (ino > 0n) return true;
+    // Space that was freed meanwhile is no longer in any file.
+    return (await volume.space()).freeBytes > freeBytes;
+  }
+
+  private async releasableBytes(at: Position,
+    cursors: Record<'copy' | 'release', readonly Position[]>): Promise<number> {
+    const { ctx } = this;
+    if (this.waitedFor.has(at.ino) || ctx.state.isOwnInode(at.ino)) return 0;
+    try {
+      await using file = await ctx.volume.open(at.ino);
+      if (file?.posix.type !== 'file') return 0;
+      const stat = await file.stat();
+      const view = stat.onlineBlocks === 0 ? null : await inspect(ctx, file, stat);
+      if (view?.placement.release !== true || view.placement.copies.length === 0 ||
+        (view.flags & STAGE_REQUESTED) !== 0n || stat.size === 0) return 0;
+      const isCopied = view.record?.version === stat.dataVersion;
+      if (view.failure?.step === (isCopied ? 'release' : 'copy') &&
+        view.failure.version === String(stat.dataVersion)) return 0;
+      const cursor = cursors[isCopied ? 'release' : 'copy'][shareOf(at.ino)] ?? START;
+      if (!isBefore(cursor, { seq: stat.metaSeq, ino: at.ino }) ||
+        (!isCopied && stat.offlineBlocks > 0)) return 0;
+      const { dataSeq, onlineBlocks: blocks } = stat;
+      const last = this.counted.get(at.ino);
+      const isHot = last?.blocks === blocks && (last.isHot || last.dataSeq !== dataSeq);
+      this.counted.set(at.ino, { dataSeq, blocks, isHot });
+      return isHot && !isCopied ? 0 : blocks * BLOCK_BYTES;
+    } catch (e) {
+      // The copy cursor reports such a file.
+      if (isFatal(e)) throw e;
+      return 0;
+    }
+  }
+}

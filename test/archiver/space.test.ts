@@ -1,0 +1,231 @@
+/**
+ * Writers wait for space, in the simulator: scripted cases, and seeded runs in which every wait
+ * must end in data or in ENOSPC. The nightly form runs 300 seeds.
+ */
+import t from 'tap';
+import { runAgent } from '../../host/archiver/agent/agent.js';
+import { MINUTE_MS, SECOND_MS } from '../../host/archiver/context.js';
+import { Stop } from '../../host/archiver/tasks.js';
+import { asScoutfsError } from '../../host/observe/errors.js';
+import { seeded } from '../lib/core.js';
+import { nightly } from '../lib/mounted.js';
+import { ONE, Scene, bytesOf } from './scene.js';
+import type { SimMount } from './sim_cluster.js';
+import type { SimVolume } from './sim_volume.js';
+
+const KIB = 1024;
+const DEVICE_BYTES = 512 * KIB;
+const PIECE_BYTES = 16 * KIB;
+const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? (nightly() ? 300 : 4));
+t.setTimeout(600_000 + SEEDS * 30_000);
+const PINNED = 'targets: {near: {folder: /n}}\n'
+  + 'rules: [{match: "pin*", copies: [near], release: never}, {copies: [near]}]\n';
+
+async function start(policy: string): Promise<Scene> {
+  const s = await Scene.start(policy);
+  s.cluster.capacityBytes = DEVICE_BYTES;
+  s.cluster.writersWait = true;
+  return s;
+}
+
+/** @returns 'ok' or the errno */
+async function put(s: Scene, name: string, bytes = 48 * KIB, mount = s.mount): Promise<string> {
+  const data = bytesOf(name, bytes);
+  try {
+    for (let at = 0; at < bytes; at += PIECE_BYTES) {
+      await mount.write(name, data.subarray(at, at + PIECE_BYTES), at);
+      await s.clock.sleep(20);
+    }
+    return 'ok';
+  } catch (e) {
+    return asScoutfsError(e).errno;
+  }
+}
+
+/** Writes files up to the first failure. */
+async function fill(s: Scene, prefix: string, count: number, mount = s.mount):
+Promise<{ result: string; names: string[]; lastMs: number }> {
+  const names: string[] = [];
+  let [result, lastMs] = ['ok', 0];
+  while (result === 'ok' && names.length < count) {
+    const [name, startMs] = [`${prefix}${names.length}`, s.clock.monotonicMs()];
+    result = await s.clock.until(put(s, name, undefined, mount), 30 * MINUTE_MS);
+    lastMs = s.clock.monotonicMs() - startMs;
+    if (result === 'ok') names.push(name);
+  }
+  return { result, names, lastMs };
+}
+
+async function withAgent(policy: string): Promise<Scene> {
+  const s = await start(policy);
+  s.agent();
+  await s.clock.advance(2 * SECOND_MS);
+  return s;
+}
+
+void t.test('three times the device is written and read, oldest released first', async (tt) => {
+  const s = await withAgent(ONE);
+  const { result, names } = await fill(s, 'f', 32);
+  tt.equal(result, 'ok');
+  tt.strictSame(s.offline('f0', 'f1', 'f31'), ['f0', 'f1']);
+  for (const name of names) tt.ok((await s.read(name)).equals(bytesOf(name, 48 * KIB)), name);
+  await s.clock.advance(MINUTE_MS);
+  await s.clock.until(put(s, 'late', 4 * KIB));
+  await s.clock.advance(MINUTE_MS);
+  tt.strictSame(s.copied('late'), [], '`after` applies again');
+});
+
+void t.test('the agent of another mount frees space', async (tt) => {
+  const s = await withAgent(ONE);
+  tt.equal((await fill(s, 'f', 24, s.cluster.mount())).result, 'ok');
+});
+
+void t.test('ENOSPC comes promptly', async (tt) => {
+  for (const [why, s, prefix, limitMs] of [
+    ['without an agent', await start(ONE), 'f', SECOND_MS],
+    ['with wait: never', await withAgent(`${ONE}release: {wait: never}\n`), 'f', SECOND_MS],
+    ['when nothing can be released', await withAgent(PINNED), 'pin', 10 * SECOND_MS],
+  ] as const) {
+    const { result, lastMs } = await fill(s, prefix, 20);
+    tt.strictSame([result, lastMs < limitMs], ['ENOSPC', true], `${why}: ${lastMs} ms`);
+    const next = await fill(s, `${prefix}-next`, 20);
+    tt.strictSame([next.result, next.lastMs < limitMs], ['ENOSPC', true], 'and again');
+  }
+});
+
+void t.test('a file that is larger than the device fails, and the next one fits', async (tt) => {
+  const s = await withAgent(ONE);
+  tt.equal(await s.clock.until(put(s, 'huge', 2 * DEVICE_BYTES), MINUTE_MS), 'ENOSPC');
+  tt.equal((await fill(s, 'f', 3)).result, 'ok');
+});
+
+void t.test('writers leave a reserve for readers', async (tt) => {
+  const s = await withAgent(PINNED);
+  await s.clock.until(put(s, 'old', 8 * KIB));
+  tt.equal((await fill(s, 'pin', 20)).result, 'ENOSPC');
+  tt.strictSame(s.offline('old'), ['old']);
+  tt.ok((await s.read('old')).equals(bytesOf('old', 8 * KIB)));
+});
+
+void t.test('the wait is bounded while the target fails', async (tt) => {
+  for (const how of ['down', 'full'] as const) {
+    const s = await withAgent(`${ONE}release: {wait: 1m}\n`);
+    if (how === 'down') s.near.failing = 'down';
+    else s.near.capacityBytes = s.near.usedBytes + 8 * KIB;
+    const { result, names, lastMs } = await fill(s, 'f', 20);
+    tt.strictSame([result, lastMs >= MINUTE_MS, lastMs < 2 * MINUTE_MS], ['ENOSPC', true, true],
+      `${how}: ${lastMs} ms`);
+    tt.strictSame(s.offline(...names), [], 'nothing was released without a copy');
+    tt.ok((await fill(s, 'g', 20)).lastMs < 5 * SECOND_MS, 'the next writer does not wait again');
+    [s.near.failing, s.near.capacityBytes] = [null, Infinity];
+    await s.clock.advance(2 * MINUTE_MS);
+    tt.equal((await fill(s, 'h', 20)).result, 'ok', 'the target is back');
+  }
+});
+
+void t.test('a short outage only delays the writer', async (tt) => {
+  const s = await withAgent(ONE);
+  s.near.failing = 'down';
+  s.clock.after(MINUTE_MS, () => { s.near.failing = null; });
+  tt.equal((await fill(s, 'f', 20)).result, 'ok');
+});
+
+void t.test('the promise of an agent that is gone expires', async (tt) => {
+  for (const [how, limitMs] of [['killed', 32_000], ['stopped', 12_000]] as const) {
+    const s = await start(ONE);
+    const [volume, stop] = [s.mount.volume(), new Stop(s.clock)];
+    void runAgent(s.effects(volume), stop);
+    await s.clock.advance(2 * SECOND_MS);
+    if (how === 'killed') volume.kill();
+    else stop.stop();
+    const { result, lastMs } = await fill(s, 'f', 20);
+    tt.strictSame([result, lastMs < limitMs], ['ENOSPC', true], `${how}: ${lastMs} ms`);
+  }
+});
+
+void t.test("an agent that is blocked by a writer's inode lock lets it pass", async (tt) => {
+  const s = await start(`${PINNED}after: 0s\n`);
+  const volume = s.agent();
+  let appended = null as Promise<string> | null;
+  volume.onStep = async (op) => {
+    if (appended !== null || !op.startsWith('setxattr scoutfs.hide.arc.1')) return;
+    // The device fills up, and the file is written, just before it gets its record.
+    appended = (async () => {
+      for (let nr = 0; s.mount.space.waits.count === 0; nr++) {
+        void put(s, `f${nr}`, PIECE_BYTES);
+        await s.clock.sleep(300);
+      }
+      return s.mount.write('log', bytesOf('more'), 4 * KIB).then(() => 'ok', String);
+    })();
+    while (s.mount.space.waits.count < 2) await s.clock.sleep(10);
+  };
+  await s.clock.until(put(s, 'log', 4 * KIB));
+  await s.clock.advance(10 * SECOND_MS);
+  tt.equal(await s.clock.until(appended ?? Promise.resolve('never written'), MINUTE_MS), 'ok');
+});
+
+/** Three writers and a reader on two mounts, while agents are killed and the target fails. */
+async function run(seed: number): Promise<{ problems: string[]; waits: number }> {
+  const below = seeded(seed);
+  const isPinning = seed % 3 === 0;
+  const s = await start(`${PINNED}after: ${['0s', '5m'][below(2)] ?? ''}\n`);
+  const mounts = [s.mount, s.cluster.mount()];
+  const agentOf = (mount: SimMount): SimVolume => {
+    const volume = s.agent(mount);
+    volume.onStep = () => (below(20) === 0 ? s.clock.sleep(below(100)) : undefined);
+    return volume;
+  };
+  const agents = mounts.map(agentOf);
+  await s.clock.advance(2 * SECOND_MS);
+  const [problems, written]: [string[], [string, number][]] = [[], []];
+  let isWriting = true as boolean;
+  const writers = Promise.all([0, 1, 2].map(async (writer) => {
+    for (let nr = 0; nr < 10; nr++) {
+      const name = `${isPinning && below(2) === 0 ? 'pin' : 'f'}${writer}.${nr}`;
+      const bytes = (1 + below(80)) * KIB;
+      const result = await put(s, name, bytes, mounts[writer % 2]);
+      if (result === 'ok') written.push([name, bytes]);
+      else if (result !== 'ENOSPC' || !isPinning) problems.push(`${name}: ${result}`);
+      await s.clock.sleep(below(500));
+    }
+  })).finally(() => { isWriting = false; });
+  const check = async ([name, bytes]: [string, number]): Promise<void> => {
+    const found = await mounts[below(2)]?.read(name);
+    if (found?.equals(bytesOf(name, bytes)) !== true) problems.push(`${name} differs`);
+  };
+  const reader = (async () => {
+    while (isWriting) {
+      await s.clock.sleep(below(3000));
+      const file = written[below(written.length + 1)];
+      if (file !== undefined) await check(file);
+    }
+  })();
+  void (async () => {
+    for (let faults = 0; faults < 6 && isWriting; faults++) {
+      await s.clock.sleep(below(10_000));
+      const nr = below(3);
+      if (nr === 2) s.near.failing = 'down';
+      else agents[nr]?.kill();
+      await s.clock.sleep(below(nr === 2 ? 20_000 : 5000));
+      if (nr === 2) s.near.failing = null;
+      else agents[nr] = agentOf(mounts[nr] as SimMount);
+    }
+  })();
+  try {
+    await s.clock.until(writers, 8 * MINUTE_MS);
+    // Files that are never released can leave a reader less than its segment.
+    if (isPinning) s.cluster.capacityBytes *= 2;
+    await s.clock.until(reader, 5 * MINUTE_MS);
+    for (const file of written) await s.clock.until(check(file), 5 * MINUTE_MS);
+  } catch (e) {
+    problems.push(`deadlock: ${asScoutfsError(e).message}`);
+  }
+  return { problems, waits: s.cluster.spaceWaits };
+}
+
+void t.test('every wait ends in data, or in ENOSPC if files are pinned', async (tt) => {
+  for (let seed = 1; seed <= SEEDS; seed++) {
+    const { problems, waits } = await run(seed);
+    tt.strictSame([problems, waits > 0], [[], true], `seed ${seed}: ${waits} waits`);
+  }
+});
