@@ -123,6 +123,16 @@ void t.test('the wait is bounded while the target fails', async (tt) => {
   }
 });
 
+void t.test('releases count as progress after an unrelated target has failed', async (tt) => {
+  const s = await withAgent('targets: {near: {folder: /n}, far: {folder: /f}}\n'
+    + 'rules: [{match: "far*", copies: [far]}, {copies: [near]}]\nrelease: {wait: 20s}\n');
+  tt.equal((await fill(s, 'f', 100)).result, 'ok');
+  s.far.failing = 'down';
+  await s.clock.until(put(s, 'far', 4 * KIB));
+  const { result, names } = await fill(s, 'g', 100);
+  tt.strictSame([result, names.length], ['ok', 100]);
+});
+
 void t.test('a short outage only delays the writer', async (tt) => {
   const s = await withAgent(ONE);
   s.near.failing = 'down';

@@ -55,7 +55,7 @@ export class Pressure {
   private space: Space = { totalBytes: 0, freeBytes: 0 };
   private demands: SpaceDemand[] = [];
   private exhaustedSeq = 0n;
-  private progress = { atMs: 0, doneBytes: 0, readBytes: 0, errors: 0 };
+  private progress = { atMs: 0, freedBytes: 0, copiedBytes: 0, readBytes: 0, errors: 0 };
   private feed = { seq: 0n, atMs: 0 };
   private endedMs = -Infinity;
   /** The files that the last surveys counted. One that is rewritten in place never rests. */
@@ -211,10 +211,11 @@ export class Pressure {
   /** A long copy is progress too, unless targets fail and it is merely repeated. */
   private noteProgress(isNew: boolean): void {
     const { ctx: { clock, stats: { counters, readBytes } }, progress, targetErrors: errors } = this;
-    const doneBytes = counters.releasedBytes + (this.isAiling ? 0 : counters.copiedBytes);
-    if (isNew || doneBytes > progress.doneBytes ||
+    const { releasedBytes: freedBytes, copiedBytes } = counters;
+    if (isNew || freedBytes > progress.freedBytes ||
+      (copiedBytes > progress.copiedBytes && !this.isAiling) ||
       (readBytes > progress.readBytes && errors === progress.errors)) {
-      this.progress = { atMs: clock.monotonicMs(), doneBytes, readBytes, errors };
+      this.progress = { atMs: clock.monotonicMs(), freedBytes, copiedBytes, readBytes, errors };
     }
   }
 
