@@ -133,6 +133,22 @@ void t.test('releases count as progress after an unrelated target has failed', a
   tt.strictSame([result, names.length], ['ok', 100]);
 });
 
+void t.test('a reader does not prolong the wait for a target that is down', async (tt) => {
+  const s = await withAgent('targets: {near: {folder: /n}, far: {folder: /f}}\n'
+    + 'rules: [{match: "far*", copies: [far]}, {copies: [near]}]\nrelease: {wait: 1m}\n');
+  await s.clock.until(put(s, 'old', 4 * KIB));
+  s.far.failing = 'down';
+  let isReading = true as boolean;
+  void (async () => {
+    while (isReading) {
+      await s.clock.sleep(20 * SECOND_MS);
+      await s.mount.read('old');
+    }
+  })();
+  const { result, lastMs } = await fill(s, 'far', 20).finally(() => { isReading = false; });
+  tt.strictSame([result, lastMs < 2 * MINUTE_MS], ['ENOSPC', true], `${lastMs} ms`);
+});
+
 void t.test('a short outage only delays the writer', async (tt) => {
   const s = await withAgent(ONE);
   s.near.failing = 'down';

@@ -211,7 +211,9 @@ export class Pressure {
   /** A long copy is progress too, unless targets fail and it is merely repeated. */
   private noteProgress(isNew: boolean): void {
     const { ctx: { clock, stats: { counters, readBytes } }, progress, targetErrors: errors } = this;
-    const { releasedBytes: freedBytes, copiedBytes } = counters;
+    const { releasedBytes, stagedBytes, copiedBytes } = counters;
+    // Releasing what a reader has just staged gives the writers nothing.
+    const freedBytes = releasedBytes - stagedBytes;
     if (isNew || freedBytes > progress.freedBytes ||
       (copiedBytes > progress.copiedBytes && !this.isAiling) ||
       (readBytes > progress.readBytes && errors === progress.errors)) {
