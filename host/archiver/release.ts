@@ -16,6 +16,7 @@ import { STAGE_REQUESTED } from './gateway.js';
 import type { FileView, LedgerCache } from './inspect.js';
 import { inspect, markFailed, protectionOf } from './inspect.js';
 import type { FileRecord, Segment } from './record.js';
+import { BUSY } from './record.js';
 import type { Objection } from './release_evidence.js';
 import { Evidence } from './release_evidence.js';
 import type { Stager } from './stage.js';
@@ -90,6 +91,8 @@ async function releaseOpen(ctx: Context, stager: Stager, file: Inode, evidence: 
   if (view.stat.onlineBlocks === 0) return { outcome: 'released', bytes: 0 };
   // A mark moves the file in the index, so it must not be tried again at once.
   if (view.failure?.step === 'release') return { outcome: 'refused', reason: view.failure.reason };
+  // The catalogue's cursor may have passed it without a line. Removing the mark moves it again.
+  if (view.names.includes(BUSY)) return { outcome: 'refused', reason: BUSY_TEXT };
   const reason = await whyNotReleasable(ctx, view, evidence.ledgers);
   if (reason !== null) return { outcome: 'refused', reason };
   const record = view.record as FileRecord;

@@ -5,7 +5,7 @@
 import { whileServing } from '../../archiver/agent/agent.js';
 import { awaitLeases } from '../../archiver/agent/busy_pass.js';
 import { WaiterService } from '../../archiver/agent/waiters.js';
-import { BUSY_TEXT } from '../../archiver/busy.js';
+import { BUSY_TEXT, unmarkBusy } from '../../archiver/busy.js';
 import type { Context } from '../../archiver/context.js';
 import { releaseFile } from '../../archiver/release.js';
 import { Evidence } from '../../archiver/release_evidence.js';
@@ -43,6 +43,7 @@ async function releaseBatch(ctx: Context, stager: Stager, batch: readonly NamedF
       onDone(file);
     });
     await awaitLeases(ctx, leased);
+    for (const ino of leased) await unmarkBusy(ctx.volume, ino);
     open = left;
   }
 }
