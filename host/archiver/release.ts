@@ -98,7 +98,8 @@ async function releaseOpen(ctx: Context, stager: Stager, file: Inode, evidence: 
   const record = view.record as FileRecord;
   // A file that is partly offline is likely being streamed, which keeps moving it in the index.
   const seq = view.stat.offlineBlocks > 0 ? await stager.lines.seqOf(file) : view.stat.metaSeq;
-  const early = await evidence.check(view, record.segments, seq);
+  // Asking for every segment at each step behind a reader would take quadratic time.
+  const early = await evidence.check(view, filter === null ? record.segments : [], seq);
   if (early !== null) return early;
   const segments = await checkedSegments(ctx, stager, file, view, filter);
   if (segments === null) {

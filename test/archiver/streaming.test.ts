@@ -52,9 +52,16 @@ void t.test('one reader', async (t) => {
   s.agent();
   await s.clock.advance(MINUTE_MS);
   const before = parts(s);
+  const stat = s.near.stat.bind(s.near);
+  let stats = 0;
+  s.near.stat = (...args) => {
+    stats++;
+    return stat(...args);
+  };
   const { isSame, most } = await s.clock.until(stream(s), HOUR_MS);
   t.ok(isSame, 'reads four times the device');
   t.ok(most <= 5 * SEGMENT, `with ${most / SEGMENT} segments online`);
+  t.ok(stats <= 3 * SIZE / SEGMENT, `and ${stats} checks of objects`);
   t.strictSame(s.offline('other'), [], 'other files stay online');
   t.equal(parts(s), before, 'no release has waited for a catalogue part');
   t.strictSame((await s.status()).failed.files, 0);
