@@ -1,5 +1,5 @@
 /**
- * How mounts and agents agree on waiting for space: two kinds of xattr on `.scoutfs-archive/agents`.
+ * How mounts and agents agree on waiting for space: through xattrs on `.scoutfs-archive/agents`.
  * They reach every mount without a network message, and other programs ignore them.
  *
  *   arc.promise.RID   an agent keeps a reserve for staging, and frees space on demand

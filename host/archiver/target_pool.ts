@@ -62,7 +62,7 @@ export interface HeldTarget extends Pick<PooledTarget, 'name' | 'io' | 'succeede
 export interface Skips {
   /** Calls that should be prompt and have stalled. */
   silent: boolean;
-  /** Stalled uploads and stage requests. Only an agent lives long enough to finish them in the background. */
+  /** Stalled uploads and stage requests. Only an agent lives long enough to finish them later. */
   transfers: boolean;
 }
 

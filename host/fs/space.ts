@@ -277,7 +277,8 @@ export class Space {
     const { gate } = this.d;
     const room = gate?.roomBlocks(ino) ?? Infinity;
     const allowed = room === Infinity ? last
-      : Math.min(last, map.firstUnmapped(lock, ino, first, last, FALLOCATE_BATCH_EXTENTS) + room - 1);
+      : Math.min(last,
+        map.firstUnmapped(lock, ino, first, last, FALLOCATE_BATCH_EXTENTS) + room - 1);
     if (allowed < first && gate !== null) {
       throw fits ? gate.waitForRoom(ino, inode.onlineBlocks > 0) : errnoError('ENOSPC');
     }

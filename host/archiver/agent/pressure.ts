@@ -189,8 +189,9 @@ export class Pressure {
       2 * this.reserveBytes + this.stageBytes);
     const isExhausted = this.exhaustedSeq > 0n || this.isStalled;
     this.isOn = this.demands.length > 0 || (wasOn && freeBytes < this.goalBytes && !isExhausted);
-    if (this.isOn) this.noteProgress(!wasOn && (nowMs - this.endedMs > MINUTE_MS || !this.isAiling));
-    if (this.isOn && !wasOn && nowMs - this.endedMs > MINUTE_MS) {
+    const hasRested = nowMs - this.endedMs > MINUTE_MS;
+    if (this.isOn) this.noteProgress(!wasOn && (hasRested || !this.isAiling));
+    if (this.isOn && !wasOn && hasRested) {
       ctx.log.info('processes are waiting for space: ignoring after and stay');
     }
     if (this.isOn || !wasOn) return;
