@@ -94,6 +94,16 @@ export interface StartOptions {
   waiting?: (line: string) => void;
 }
 
+function addClientFiles(tree: ControlTree, client: MountClient): void {
+  tree.add('debug/file_locks', {
+    read: () => `${client.fileLocks?.describe().join('\n') ?? 'scope local reason option'}\n`,
+  });
+  tree.add(CORRUPTION_FILE, client.corruption);
+  tree.add('opened_inodes', { read: () => client.fs.openedInodes.text() });
+  tree.add('waiting_users', { read: () => client.fs.waiters.usersText() });
+  tree.add('unlinked_inodes', { read: () => client.fs.removals.unlinkedText() });
+}
+
 export class Mount {
   readonly ident: string;
   /** Resolves when the mount is gone and teardown is complete. */
@@ -216,13 +226,7 @@ export class Mount {
     });
     const shown = shownMount(env.clock, client, vol, log, view);
     addMountFiles(tree, shown);
-    tree.add('debug/file_locks', {
-      read: () => `${client.fileLocks?.describe().join('\n') ?? 'scope local reason option'}\n`,
-    });
-    tree.add(CORRUPTION_FILE, client.corruption);
-    tree.add('opened_inodes', { read: () => client.fs.openedInodes.text() });
-    tree.add('waiting_users', { read: () => client.fs.waiters.usersText() });
-    tree.add('unlinked_inodes', { read: () => client.fs.removals.unlinkedText() });
+    addClientFiles(tree, client);
     const hostSync = this.startHostSync(client);
     tree.add('debug/sync', { read: () => hostSync.text() });
     const metrics = new MountMetrics(env.clock, client, shown);
