@@ -170,13 +170,13 @@ void t.test('scoutfs archive', { skip: skipWithoutFuse() }, async (t) => {
     t.match(must('verify'), /^unknown +near c\/stranger\n\d+ good copies .*, 0 bad/);
   });
 
-  await t.test('bytes that changed under the same version are copied again', async (t) => {
+  await t.test('bytes that changed under the same version get a copy of their own', async (t) => {
     const changed = randomBytes(5000);
     {
       await using file = await openFile(p('d/small'), 'r+');
       await file.stage(changed, await file.stat());
     }
-    t.match(archive('release', 'd/small').err, /its contents differ from its copy/);
+    t.match(archive('release', 'd/small').err, /differ from its archived copy; both are kept/);
     must('run', '--once');
     must('release', 'd/small');
     must('stage', 'd');
