@@ -136,7 +136,8 @@ t.test('an older dump is loaded offline and adopts the archive', { skip }, async
   t.equal(await rig.withAgent(() => read('d/old')), 'old', 'it stages without being the owner');
   t.equal(objects(), before, 'and writes nothing');
 
-  t.match(rig.mustArchive('adopt'), { adopted: true, containers: 1, records: 1 });
+  // The agent may have restored the record of 'copied-after-the-dump' already.
+  t.match(rig.mustArchive('adopt'), { adopted: true, containers: 1, problem_count: 0 });
   rig.mustArchive('run', '--once');
   const names = ['changed', 'deleted', 'copied-after-the-dump', 'new'];
   t.strictSame(await rig.withAgent(() => Promise.all(names.map(read))),
