@@ -78,7 +78,9 @@ void t.test('a mount without an agent waits for the agent of another', options, 
 
   // The promise of a paused agent stays valid for 20 s at least.
   agent.child.kill('SIGSTOP');
-  const writer = new Background(spawn('dd', ['if=/dev/zero', `of=${join(b.mnt, 'waits')}`, 'bs=1M']));
+  // A write that has begun is completed, and two of 1 MiB would fill this device's reserve.
+  const writer =
+    new Background(spawn('dd', ['if=/dev/zero', `of=${join(b.mnt, 'waits')}`, 'bs=16K']));
   started.push(writer);
   await eventually('the wait', () => /^space secs_since [1-9]/m.test(control(b, 'debug/pending')));
   const stored = run('python3', ['-c', MMAP_STORE, join(b.mnt, 'mapped')]);
