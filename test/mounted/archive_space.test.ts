@@ -68,7 +68,9 @@ void t.test('a mount without an agent waits for the agent of another', options, 
   // cp uses copy_file_range where it can.
   for (let nr = 0; nr < 5; nr++) await run('cp', [source, join(b.mnt, `copy${nr}`)]);
   tt.match(agent.err, /waiting for space/);
-  await tt.resolves(run('fallocate', ['-l', '16M', join(b.mnt, 'allocated')]), 'fallocate');
+  // Each call is smaller than the reserve: a larger one can fail, as the manual's limits say.
+  await tt.resolves(run('sh', ['-ec', 'for at in $(seq 0 31); do '
+    + 'fallocate -o $((at * 512))K -l 512K "$0"; done', join(b.mnt, 'allocated')]), 'fallocate');
   await run('rm', [join(b.mnt, 'allocated')]);
   const restored = join(b.mnt, 'restored');
   await fs.promises.writeFile(join(b.mnt, 'ballast'), Buffer.alloc(24 * MIB, 1));
