@@ -60,6 +60,8 @@ interface OpenTrees {
 export class Finalizer {
   /** Transactions up to this seq have been sent a sync request. */
   private lastSyncSeq = 0;
+  /** The mounts that have not replied to their sync request yet. */
+  private readonly unanswered = new Set<bigint>();
   /** The open transaction of each rid's last tree, or FINALIZED. Null while a merge runs. */
   private lastTrees: Map<bigint, number> | null = null;
   /** `mounted.deletions` when every open tree was found to have its mount. */
@@ -211,20 +213,26 @@ export class Finalizer {
     return found;
   }
 
-  /** Requests a commit from all other open transactions. @returns the rids notified this time */
+  /**
+   * Requests a commit from all other open transactions. The request is repeated if the mount has
+   * replied: one that overtakes the reply to the mount's get only joins the commit that is ending.
+   * @returns the rids notified this time
+   */
   async syncOthers(ours: Ours): Promise<bigint[]> {
     const trees = this.lastTrees ?? await this.readLastTrees();
-    return this.sync(openTreesOf(trees, ours.lt.rid).others);
+    return this.sync(openTreesOf(trees, ours.lt.rid).others, true);
   }
 
   /** Sends each transaction one commit request. @returns the rids notified this time */
-  private sync(others: OpenTrees['others']): bigint[] {
+  private sync(others: OpenTrees['others'], mayRepeat = false): bigint[] {
     const { commits, log } = this.s;
     const notified: bigint[] = [];
     for (const { rid, getTransSeq } of others) {
-      if (getTransSeq <= this.lastSyncSeq) continue;
+      if (getTransSeq <= this.lastSyncSeq && (!mayRepeat || this.unanswered.has(rid))) continue;
       try {
-        this.s.send(rid, NET_CMD_SYNC_LOG_TREES, new Uint8Array(0), () => undefined);
+        this.s.send(rid, NET_CMD_SYNC_LOG_TREES, new Uint8Array(0),
+          () => { this.unanswered.delete(rid); });
+        this.unanswered.add(rid);
         notified.push(rid);
       } catch (e) {
         const err = asScoutfsError(e);

@@ -76,6 +76,24 @@ t.test('a mount that does not commit delays the others only for a while', async 
   t.strictSame(await damage(v), []);
 });
 
+t.test('a mount without data blocks repeats its request for a commit', async (t) => {
+  const v = await makeVolume({ dataBytes: 32 << 20 });
+  const ts = await startServer(v);
+  const holder = connect(ts.net, v, 6n);
+  await holder.client.getLogTrees();
+  await mount(ts, 5n);
+  const starved = new FakeClient(v, 5n);
+  // The holder replies without a commit, as when the request has overtaken the reply to its get.
+  await until(async () => {
+    await starved.transaction(ts, 2048, 1);
+    return holder.asked.length >= 2;
+  }, 'a second request');
+  t.strictSame(holder.asked.slice(0, 2), ['sync', 'sync']);
+  await holder.client.stop();
+  await ts.server.stop();
+  t.strictSame(await damage(v), []);
+});
+
 t.test('the open tree of a mount that is gone is reclaimed before merging', async (t) => {
   const v = await lowVolume();
   const ts = await startServer(v);
