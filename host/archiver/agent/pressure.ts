@@ -36,6 +36,8 @@ const POLLS_PER_INTERVAL = 4;
 const PAUSE_FACTOR = 3;
 /** With healthy targets, a lack of progress has causes that take long, such as a failover. */
 const HEALTHY_STALL_MS = 10 * MINUTE_MS;
+/** Reading for a copy stops counting as progress once this many polls have seen target errors. */
+const FAILURES_MAX = 3;
 
 /** The space that writers leave for staging. It stays above the high watermark. */
 export function reserveBytesOf(totalBytes: number, high: number): number {
@@ -55,7 +57,9 @@ export class Pressure {
   private space: Space = { totalBytes: 0, freeBytes: 0 };
   private demands: SpaceDemand[] = [];
   private exhaustedSeq = 0n;
-  private progress = { atMs: 0, freedBytes: 0, copiedBytes: 0, readBytes: 0, errors: 0 };
+  private progress = { atMs: 0, freedBytes: 0, copiedBytes: 0 };
+  /** `failures` counts the polls that saw new errors, since a copy or release last succeeded. */
+  private reading = { readBytes: 0, errors: 0, failures: 0 };
   private feed = { seq: 0n, atMs: 0 };
   private endedMs = -Infinity;
   /** The files that the last surveys counted. One that is rewritten in place never rests. */
@@ -209,16 +213,19 @@ export class Pressure {
     return targets.problems().length > 0 || stats.errors.has('copy') || stats.errors.has('release');
   }
 
-  /** A long copy is progress too, unless targets fail and it is merely repeated. */
+  /** A long copy is progress too, unless targets keep failing and it is merely repeated. */
   private noteProgress(isNew: boolean): void {
-    const { ctx: { clock, stats: { counters, readBytes } }, progress, targetErrors: errors } = this;
+    const { ctx: { clock, stats: { counters, readBytes } }, progress, reading } = this;
     const { releasedBytes, stagedBytes, copiedBytes } = counters;
     // Releasing what a reader has just staged gives the writers nothing.
     const freedBytes = releasedBytes - stagedBytes;
-    if (isNew || freedBytes > progress.freedBytes ||
-      (copiedBytes > progress.copiedBytes && !this.isAiling) ||
-      (readBytes > progress.readBytes && errors === progress.errors)) {
-      this.progress = { atMs: clock.monotonicMs(), freedBytes, copiedBytes, readBytes, errors };
+    const hasSucceeded = isNew || freedBytes > progress.freedBytes ||
+      (copiedBytes > progress.copiedBytes && !this.isAiling);
+    const errors = this.targetErrors;
+    const failures = hasSucceeded ? 0 : reading.failures + (errors > reading.errors ? 1 : 0);
+    this.reading = { readBytes, errors, failures };
+    if (hasSucceeded || (readBytes > reading.readBytes && failures < FAILURES_MAX)) {
+      this.progress = { atMs: clock.monotonicMs(), freedBytes, copiedBytes };
     }
   }
 
@@ -282,7 +289,8 @@ export class Pressure {
     }
     // The files of a container that lacks a copy come before the cursor again once it is healed.
     for await (const ino of volume.search(REPAIR)) if (ino > 0n) return true;
-    // Space that was freed meanwhile is no longer in any file.
+    // Space that was freed meanwhile is no longer in any file, and is counted after a commit.
+    await volume.sync();
     return (await volume.space()).freeBytes > freeBytes;
   }
 
@@ -301,7 +309,9 @@ export class Pressure {
       if (view.failure?.step === (isCopied ? 'release' : 'copy') &&
         view.failure.version === String(stat.dataVersion)) return 0;
       const cursor = cursors[isCopied ? 'release' : 'copy'][shareOf(at.ino)] ?? START;
-      if (!isBefore(cursor, { seq: stat.metaSeq, ino: at.ino }) ||
+      // A record that is newer than `stat` has moved the file, in a transaction that no walk sees.
+      const seq = isCopied ? (await file.stat()).metaSeq : stat.metaSeq;
+      if (!isBefore(cursor, { seq, ino: at.ino }) ||
         (!isCopied && stat.offlineBlocks > 0)) return 0;
       const { dataSeq, onlineBlocks: blocks } = stat;
       const last = this.counted.get(at.ino);
