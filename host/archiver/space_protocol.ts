@@ -19,6 +19,8 @@ export const DEMAND = `${ARC}demand.`;
 export const ALL_SEQS = BigInt(Number.MAX_SAFE_INTEGER);
 /** Keeps an entry within the size limit of an xattr. */
 export const INOS_MAX = 3000;
+/** An entry whose renewal was not observed counts as new while its time is this recent. */
+const SKEW_MAX_MS = 300_000;
 
 export interface Lease {
   /** the time of the last renewal, by the owner's clock */
@@ -82,7 +84,8 @@ export class Leases<T extends Lease> {
         continue;
       }
       // A renewal came after the previous read, which corrects the estimate of a wrong clock.
-      const ageMs = Math.min(Math.max(0, nowMs(this.clock) - entry.at), monotonicMs - this.readMs);
+      const ageMs = Math.min(Math.max(0, nowMs(this.clock) - entry.at - SKEW_MAX_MS),
+        monotonicMs - this.readMs);
       const last = before.get(name);
       const seen = last?.at === entry.at ? last : { at: entry.at, sinceMs: monotonicMs - ageMs };
       this.seen.set(name, seen);

@@ -46,12 +46,24 @@ export interface DataAlloc {
 
 /** Keeps writers out of the reserve for staging, and lets them wait for the archive agents. */
 export interface SpaceGate {
-  /** The blocks that a writer of this file may allocate now. */
-  roomBlocks(ino: number): number;
-  /** What to throw when that is 0. `hasData`: the file has online blocks. */
-  waitForRoom(ino: number, hasData: boolean): Wait;
+  /** The blocks that a writer of this file may allocate now: 0, or at least `needBlocks`. */
+  roomBlocks(ino: number, needBlocks: number): number;
+  /**
+   * What to throw when that is 0.
+   * @param hasData the file has online blocks
+   * @param needBlocks what the call needs to finish
+   */
+  waitForRoom(ino: number, hasData: boolean, needBlocks: number): Wait;
+  /**
+   * Precedes the first allocation of a call that can wait many times.
+   * @param missingBlocks counts the blocks that the call needs, which are at most `maxBlocks`
+   * @throws Wait until the agents know of the call, if it will have to wait for them
+   */
+  announce(ino: number, hasData: boolean, maxBlocks: number, missingBlocks: () => number): void;
+  /** That call has ended. */
+  withdraw(ino: number): void;
   /** What to throw when the allocator has returned 'ENOSPC': that error, or a `Wait`. */
-  whenFull(ino: number, hasData: boolean): Error;
+  whenFull(ino: number, hasData: boolean, needBlocks: number): Error;
 }
 
 /** Why a change stopped early. */
@@ -197,6 +209,23 @@ export class BlockMap {
       b = extEnd(e);
     }
     return Math.min(b, last + 1);
+  }
+
+  /**
+   * The blocks of `first .. last` that need an allocation, as far as `extentsMax` extents reach.
+   * @throws Wait, EIO
+   */
+  unmappedBlocks(lock: LockPtr, ino: number, first: number, last: number, extentsMax = Infinity):
+  number {
+    const { e } = this;
+    let blocks = 0;
+    for (let n = 0, b = first; n < extentsMax && b <= last; n++) {
+      if (!this.extents.find(lock, ino, b, e) || e.start > last) return blocks + last + 1 - b;
+      const end = Math.min(extEnd(e), last + 1);
+      blocks += e.blkno === 0 ? end - b : Math.max(0, e.start - b);
+      b = end;
+    }
+    return blocks;
   }
 
   private holeBlocks(lock: LockPtr, ino: number, b: number): number {

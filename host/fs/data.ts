@@ -231,7 +231,7 @@ export class Data {
     d.map.prefetchWrite(lock, ino, first, last);
     this.checkExtents(lock, ino, first, last);
     const gate = p.start === null && mayWaitForSpace(op, inode, w) ? d.gate : null;
-    const room = gate === null ? Infinity : this.requireRoom(gate, lock, inode, first, last);
+    const room = this.requireRoom(gate, lock, inode, first, last);
     const head = this.oldBlock(lock, inode, first, first, from, end);
     const tail = last === first ? head : this.oldBlock(lock, inode, last, first, from, end);
     const caps = w.cached ? null : d.xattrs.planNoFileCaps(lock, inode);
@@ -280,19 +280,28 @@ export class Data {
     return { isHole, lenBlocks: (isHole ? e.start : extEnd(e)) - block };
   }
 
-  /** @returns the blocks that the write may allocate @throws Wait if it needs some and has none */
-  private requireRoom(gate: SpaceGate, lock: LockPtr, inode: InodeRec, first: number, last: number):
-  number {
-    const room = gate.roomBlocks(inode.ino);
-    if (room > 0 || this.d.map.firstUnmapped(lock, inode.ino, first, last) > last) return room;
-    throw gate.waitForRoom(inode.ino, inode.onlineBlocks > 0);
+  /**
+   * A request cannot wait once it has begun, so it needs room for all its blocks.
+   * @returns the blocks that the write may allocate @throws Wait if they are too few
+   */
+  private requireRoom(gate: SpaceGate | null, lock: LockPtr, inode: InodeRec, first: number,
+    last: number): number {
+    const { ino } = inode;
+    // A write that cannot wait may use the reserve, but not for preallocation.
+    if (gate === null) return this.d.gate?.roomBlocks(ino, 0) ?? Infinity;
+    const ample = gate.roomBlocks(ino, last - first + 1);
+    if (ample > 0) return ample;
+    const needBlocks = this.d.map.unmappedBlocks(lock, ino, first, last);
+    const room = gate.roomBlocks(ino, needBlocks);
+    if (room >= needBlocks) return room;
+    throw gate.waitForRoom(ino, inode.onlineBlocks > 0, needBlocks);
   }
 
   /** Handles a step that mapped nothing. @throws Wait or ENOSPC */
   private stopped(p: Progress, stop: Stop | null, inode: InodeRec, gate: SpaceGate | null): void {
     if (stop === 'ENOSPC' || stop === null) {
       if (p.doneBytes === 0) {
-        throw gate?.whenFull(inode.ino, inode.onlineBlocks > 0) ?? errnoError('ENOSPC');
+        throw gate?.whenFull(inode.ino, inode.onlineBlocks > 0, 1) ?? errnoError('ENOSPC');
       }
       p.full = true;
       return;

@@ -38,6 +38,8 @@ import {
 export const TRUNCATE_BATCH_EXTENTS = 32;
 /** Extents created by fallocate in one transaction. */
 const FALLOCATE_BATCH_EXTENTS = 8;
+/** Extents that fallocate reads to estimate how many blocks it needs. */
+const ESTIMATE_EXTENTS = 1024;
 const FALLOC_KEEP_SIZE = 1;
 const PERM_BITS = 0o7777;
 const ATTRS = SET_MODE | SET_UID | SET_GID | SET_ATIME | SET_MTIME | SET_ATIME_NOW |
@@ -50,6 +52,16 @@ export interface Tail {
   /** Bytes that belong to the file. */
   keep: number;
   bytes: Uint8Array;
+}
+
+/** What stays the same over the transactions of an fallocate. */
+interface Allocation {
+  ino: number;
+  last: number;
+  end: BytePos;
+  keepSize: boolean;
+  /** False if the range is larger than the device, so that no release can make room for it. */
+  fits: boolean;
 }
 
 export class Space {
@@ -240,29 +252,48 @@ export class Space {
     const inode = this.d.inodes.read(lock, ino);
     if (!inode.isReg) throw errnoError(inode.isDir ? 'EISDIR' : 'EINVAL');
     if (inode.retained) throw errnoError('EPERM');
-    if (inode.truncating) return this.fallocateRest(op, ino, first, last, end, keepSize, null);
-    const { next, stop } = this.fallocateStep(op, ino, first, last, end, keepSize);
-    if (next > last) return undefined;
-    return this.fallocateRest(op, ino, next, last, end, keepSize, stop);
+    const { gate, map, device } = this.d;
+    const fits = (last - first + 1) * BLOCK_BYTES <= device.sizeBytes;
+    const call: Allocation = { ino, last, end, keepSize, fits };
+    const failed = (e: unknown): never => {
+      // After a Wait the call runs again.
+      if (!(e instanceof Wait)) gate?.withdraw(ino);
+      throw e;
+    };
+    try {
+      if (fits) {
+        gate?.announce(ino, inode.onlineBlocks > 0, last - first + 1,
+          () => map.unmappedBlocks(lock, ino, first, last, ESTIMATE_EXTENTS));
+      }
+      const { next, stop } =
+        inode.truncating ? { next: first, stop: null } : this.fallocateStep(op, call, first);
+      if (next <= last) {
+        return this.fallocateRest(op, call, next, stop).then(() => gate?.withdraw(ino), failed);
+      }
+    } catch (e) {
+      failed(e);
+    }
+    gate?.withdraw(ino);
+    return undefined;
   }
 
-  private async fallocateRest(op: Op, ino: number, from: number, last: number, end: BytePos,
-    keepSize: boolean, stopped: Stop | null): Promise<void> {
-    await this.finishTruncate(op, ino);
+  private async fallocateRest(op: Op, call: Allocation, from: number, stopped: Stop | null):
+  Promise<void> {
+    await this.finishTruncate(op, call.ino);
     let next = from;
     let stop = stopped;
-    while (next <= last) {
+    while (next <= call.last) {
       if (stop === 'ENOBUFS') this.d.counters.inc(C.data_fallocate_enobufs_retry);
       // After a partial step, the next one decides whether to wait for space.
       if (stop !== 'ENOSPC') await this.ready(stop);
       const at = next;
-      ({ next, stop } = await repeat(() => this.fallocateStep(op, ino, at, last, end, keepSize)));
+      ({ next, stop } = await repeat(() => this.fallocateStep(op, call, at)));
       if (stop === 'ENOSPC' && next === at) throw errnoError('ENOSPC');
     }
   }
 
-  private fallocateStep(op: Op, ino: number, first: number, last: number, end: BytePos,
-    keepSize: boolean): { next: number; stop: Stop | null } {
+  private fallocateStep(op: Op, { ino, last, end, keepSize, fits }: Allocation, first: number):
+  { next: number; stop: Stop | null } {
     const { map, cx } = this.d;
     const lock = op.lockInode(ino, MODE_WRITE);
     const inode = this.d.inodes.read(lock, ino);
@@ -272,15 +303,17 @@ export class Space {
       this.requireOnline(lock, inode, 0, blocksRoundUp(inode.size) - 1, WAIT_CHANGE_SIZE);
     }
     map.prefetchRange(lock, ino, first, last, FALLOCATE_BATCH_EXTENTS);
-    // No release can make room for more than the device holds.
-    const fits = (last - first + 1) * BLOCK_BYTES <= this.d.device.sizeBytes;
     const { gate } = this.d;
-    const room = gate?.roomBlocks(ino) ?? Infinity;
-    const allowed = room === Infinity ? last
-      : Math.min(last,
-        map.firstUnmapped(lock, ino, first, last, FALLOCATE_BATCH_EXTENTS) + room - 1);
+    // After a wait the call starts again. The gate decides only about a step that allocates.
+    const hole = gate === null ? first
+      : map.firstUnmapped(lock, ino, first, last, FALLOCATE_BATCH_EXTENTS);
+    const allowed =
+      Math.min(last, hole - 1 + (hole > first ? 0 : gate?.roomBlocks(ino, 1) ?? Infinity));
+    const hasData = inode.onlineBlocks > 0;
     if (allowed < first && gate !== null) {
-      throw fits ? gate.waitForRoom(ino, inode.onlineBlocks > 0) : errnoError('ENOSPC');
+      if (!fits) throw errnoError('ENOSPC');
+      throw gate.waitForRoom(ino, hasData,
+        map.unmappedBlocks(lock, ino, first, last, ESTIMATE_EXTENTS));
     }
     const gap = keepSize || end <= inode.size ? null : this.planZeroPastEof(lock, inode);
     cx.hold.begin(op);
@@ -289,7 +322,8 @@ export class Space {
 
     const done = map.fallocate(lock, inode, first, allowed, FALLOCATE_BATCH_EXTENTS);
     if (done.next === first && done.stop === 'ENOSPC' && fits && gate !== null) {
-      throw gate.whenFull(ino, inode.onlineBlocks > 0);
+      throw gate.whenFull(ino, hasData,
+        map.unmappedBlocks(lock, ino, first, last, FALLOCATE_BATCH_EXTENTS));
     }
     if (done.next === first) return done;
     const size = minPos(posOfBlock(done.next), end);

@@ -48,6 +48,8 @@ export class DataExtents {
   low = false;
   /** `totalAvail` when the transaction was opened. */
   openedAvail = 0;
+  /** The blocks that all earlier transactions have allocated. */
+  spentBlocks = 0;
   /** Frees that the tree rejected because some blocks were already free: corruption. */
   readonly refused: DataRun[] = [];
   private readonly core: Core;
@@ -55,6 +57,7 @@ export class DataExtents {
   private freed: Rec | null = null;
   private endBlkno = Number.MAX_SAFE_INTEGER;
   private open = false;
+  private allocatedBlocks = 0;
   private readonly stock: Record<Which, Extent[]> = { cached: [], taken: [] };
   /** Fetches from the tree in progress. */
   private readonly refilling: Record<Which, Promise<void> | null> = { cached: null, taken: null };
@@ -83,6 +86,7 @@ export class DataExtents {
     this.pending = [];
     this.open = true;
     this.openedAvail = this.totalAvail;
+    this.spentBlocks = this.allocatedBlocks;
   }
 
   /** Blocks that can be allocated: in the tree and in memory. */
@@ -111,6 +115,12 @@ export class DataExtents {
    */
   alloc(count: number): DataRun | 'need-refill' | 'empty' {
     assert(this.open && count > 0, 'data blocks are allocated inside a transaction');
+    const got = this.take(count);
+    if (typeof got !== 'string') this.allocatedBlocks += got.count;
+    return got;
+  }
+
+  private take(count: number): DataRun | 'need-refill' | 'empty' {
     const which = count >= LARGE_ALLOC_BLOCKS ? 'taken' : 'cached';
     const got = this.fromStock(which, count);
     if (got !== null) return got;

@@ -520,6 +520,7 @@ export class MountClient {
     const demand = DEMAND + hex16(this.vol.rid);
     return new SpaceWaits({
       clock: this.env.clock, pool: this.trans.tree.dataExtents, transSeq: () => this.trans.seq,
+      localPromise: PROMISE + hex16(this.vol.rid),
       reclaim: () => space.reclaim(), freeBlocks: () => this.freeDataBlocks(),
       readPromises: () => this.runOp("reading the agents' promises",
         (op) => this.fs.hiddenXattrs.read(op, AGENTS_FILE, PROMISE)),

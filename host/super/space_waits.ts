@@ -8,6 +8,11 @@
  * Free blocks lie in a pool per mount, and the total is known only as of each mount's last commit.
  * So a transaction leaves its proportional part of the reserve in its pool, and then commits.
  *
+ * A waiting writer holds the kernel's inode lock, so the agent of this mount must not set an xattr
+ * on its file. The demand names such files, also between two waits of one call. If the agent is
+ * blocked all the same, the writer may use the reserve. That is too little for a large fallocate,
+ * which therefore enters the demand before it changes its file.
+ *
  * Invariants
  *   - a waiting writer holds no cluster lock and no transaction
  *   - the promises are never read on behalf of an operation that holds a lock
@@ -32,13 +37,22 @@ const RENEW_MS = 1000;
 const DEMAND_VALID_MS = 30_000;
 /** A demand outlives its writers, so that the next one gets the agents' verdict at once. */
 const LINGER_MS = 2000;
+/** A writer that blocks the agent, and cannot finish, fails after this time. */
+const BLOCKING_MS = 30_000;
 /** Below 1, so that commits reach the reserve in a few steps. */
 const KEPT_SHARE = 0.75;
+/** An fallocate of up to this size is treated like a write request: it is not announced. */
+const UNANNOUNCED_BLOCKS = 256;
 
 export interface SpaceWaitDeps {
   clock: Clock;
-  /** This mount's free blocks, now and when its transaction was opened. */
-  pool: { readonly totalAvail: number; readonly openedAvail: number };
+  /**
+   * This mount's free blocks, now and when its transaction was opened, and the blocks that its
+   * earlier transactions have allocated.
+   */
+  pool: { readonly totalAvail: number; readonly openedAvail: number; readonly spentBlocks: number };
+  /** The name of the promise of this mount's agent. */
+  localPromise: string;
   transSeq(): number;
   /** Waits for pending deletions, and commits. */
   reclaim(): Promise<void>;
@@ -52,6 +66,9 @@ export interface SpaceWaitDeps {
 interface Waiter {
   ino: number;
   sinceMs: number;
+  /** What the call needs to finish. */
+  needBlocks: number;
+  blockingSinceMs?: number | undefined;
   /** The file has blocks, which can be released once its writer has failed. */
   hasData: boolean;
   /** The allocator has failed; otherwise the writer has only reached the reserve. */
@@ -67,7 +84,13 @@ export class SpaceWaits implements SpaceGate {
   private promises: SpacePromise[] = [];
   private hadPromise = false;
   private reserveBlocks = 0;
-  private freeBlocks = Infinity;
+  private measured = { freeBlocks: Infinity, spentBlocks: 0 };
+  /** The inodes whose kernel lock the agent of this mount is waiting for. */
+  private blockedOn: readonly bigint[] = [];
+  /** The files of announced calls, and when each call was last active. */
+  private readonly announced = new Map<number, number>();
+  /** The files whose writers were woken and have not got their blocks yet, and since when. */
+  private readonly woken = new Map<number, number>();
   private refreshedMs = -Infinity;
   private refreshing: Promise<void> | null = null;
   private serving: Promise<void> | null = null;
@@ -93,29 +116,39 @@ export class SpaceWaits implements SpaceGate {
         this.reserveBlocks}` }];
   }
 
-  roomBlocks(ino: number): number {
-    if (!this.hadPromise && !this.hasAgent()) return Infinity;
-    // An error reaches the writers when they have to wait.
-    if (!this.isFresh && !this.isStopped) this.refresh().catch(() => undefined);
-    if (this.reserveBlocks === 0 || this.exempt.delete(ino)) return Infinity;
-    if (this.isShort) return 0;
+  roomBlocks(ino: number, needBlocks: number): number {
+    const blocks = this.allowance(ino, needBlocks);
+    if (blocks > 0 && needBlocks > 0) this.woken.delete(ino);
+    return blocks;
+  }
+
+  waitForRoom(ino: number, hasData: boolean, needBlocks: number): Wait {
+    if (this.isShort(needBlocks)) return this.wait({ ino, hasData, needBlocks, isEmpty: false });
+    return new Wait(this.d.reclaim().then(() => this.measure()));
+  }
+
+  whenFull(ino: number, hasData: boolean, needBlocks: number): Error {
+    return this.promises.length === 0 && this.isFresh ? errnoError('ENOSPC')
+      : this.wait({ ino, hasData, needBlocks, isEmpty: true });
+  }
+
+  announce(ino: number, hasData: boolean, maxBlocks: number, missingBlocks: () => number): void {
+    if (maxBlocks <= UNANNOUNCED_BLOCKS || !this.hasAgent() || this.isStopped) return;
+    if (!this.isFresh) {
+      throw new Wait(this.refresh().catch(() => undefined),
+        { unlock: true, uninterruptible: true });
+    }
+    if (this.reserveBlocks === 0 || this.announced.has(ino)) return;
     const { totalAvail, openedAvail } = this.d.pool;
-    // The allocator refills an empty pool.
-    if (totalAvail === 0) return 1;
-    const kept = Math.floor(openedAvail * KEPT_SHARE * this.reserveBlocks / this.freeBlocks);
-    return Math.max(0, totalAvail - kept);
+    const spare = this.freeBlocks - Math.max(0, openedAvail - totalAvail) - this.reserveBlocks;
+    if (maxBlocks <= spare || missingBlocks() <= Math.max(0, spare)) return;
+    this.announced.set(ino, this.d.clock.monotonicMs());
+    throw this.wait({ ino, hasData, needBlocks: 1, isEmpty: false });
   }
 
-  waitForRoom(ino: number, hasData: boolean): Wait {
-    if (this.isShort) return this.wait(ino, hasData, false);
-    return new Wait(this.d.reclaim().then(async () => {
-      this.freeBlocks = await this.d.freeBlocks();
-    }));
-  }
-
-  whenFull(ino: number, hasData: boolean): Error {
-    const isHopeless = (this.promises.length === 0 && this.isFresh) || this.blocksAgent(ino);
-    return isHopeless ? errnoError('ENOSPC') : this.wait(ino, hasData, true);
+  withdraw(ino: number): void {
+    this.announced.delete(ino);
+    this.woken.delete(ino);
   }
 
   /** Withdraws the demand. Call it before the last commit. */
@@ -128,24 +161,55 @@ export class SpaceWaits implements SpaceGate {
     return this.d.clock.monotonicMs() - this.refreshedMs < FRESH_MS;
   }
 
-  private get isShort(): boolean {
-    return this.freeBlocks < this.reserveBlocks;
+  /** Of the whole volume, as committed. This mount's commits count at once. */
+  private get freeBlocks(): number {
+    const { freeBlocks, spentBlocks } = this.measured;
+    return Math.max(0, freeBlocks - (this.d.pool.spentBlocks - spentBlocks));
   }
 
-  private blocksAgent(ino: number): boolean {
-    return this.promises.some((p) => p.blockedOn.includes(BigInt(ino)));
+  private async measure(): Promise<void> {
+    const { spentBlocks } = this.d.pool;
+    this.measured = { freeBlocks: await this.d.freeBlocks(), spentBlocks };
   }
 
-  private wait(ino: number, hasData: boolean, isEmpty: boolean): Wait {
+  /** The agents free at least twice the reserve, so a writer never waits for more than that. */
+  private isShort(needBlocks = 0): boolean {
+    const { freeBlocks, reserveBlocks } = this;
+    return freeBlocks < reserveBlocks + Math.min(needBlocks, Math.max(0, reserveBlocks - 1));
+  }
+
+  private allowance(ino: number, needBlocks: number): number {
+    if (!this.hadPromise && !this.hasAgent()) return Infinity;
+    // An error reaches the writers when they have to wait.
+    if (!this.isFresh && !this.isStopped) this.refresh().catch(() => undefined);
+    if (this.announced.has(ino)) this.announced.set(ino, this.d.clock.monotonicMs());
+    if (this.reserveBlocks === 0 || (needBlocks > 0 && this.exempt.delete(ino))) return Infinity;
+    if (this.isShort(needBlocks)) return 0;
+    const { totalAvail, openedAvail } = this.d.pool;
+    const kept = Math.floor(openedAvail * KEPT_SHARE * this.reserveBlocks / this.freeBlocks);
+    if (totalAvail - kept >= needBlocks) return totalAvail - kept;
+    // A commit does not help a pool that is unused. The allocator refills one that runs empty.
+    return totalAvail >= openedAvail ? needBlocks : 0;
+  }
+
+  private wait(request: Omit<Waiter, 'sinceMs' | 'wake'>): Wait {
     let abandon = (): void => undefined;
     const ready = new Promise<void>((resolve, reject) => {
-      const waiter: Waiter = { ino, hasData, isEmpty, sinceMs: this.d.clock.monotonicMs(),
+      const waiter: Waiter = { ...request, sinceMs: this.d.clock.monotonicMs(),
         wake: (error) => {
-          abandon();
-          if (error === null) resolve();
-          else reject(error);
+          if (error === null) {
+            this.waiters.delete(waiter);
+            this.woken.set(waiter.ino, this.d.clock.monotonicMs());
+            resolve();
+          } else {
+            abandon();
+            reject(error);
+          }
         } };
-      abandon = () => { this.waiters.delete(waiter); };
+      abandon = () => {
+        this.waiters.delete(waiter);
+        this.withdraw(waiter.ino);
+      };
       this.waiters.add(waiter);
     });
     this.serving ??= this.serve();
@@ -155,9 +219,12 @@ export class SpaceWaits implements SpaceGate {
   private refresh(): Promise<void> {
     this.refreshing ??= (async () => {
       try {
-        const promises = [...this.leases.live(await this.d.readPromises()).values()];
-        if (promises.length > 0) this.freeBlocks = await this.d.freeBlocks();
+        const live = this.leases.live(await this.d.readPromises());
+        const promises = [...live.values()];
+        if (promises.length > 0) await this.measure();
         this.promises = promises;
+        // Each mount has its own kernel inodes, so the call of another agent is only slow.
+        this.blockedOn = live.get(this.d.localPromise)?.blockedOn ?? [];
         this.hadPromise ||= promises.length > 0;
         this.reserveBlocks =
           Math.ceil(Math.max(0, ...promises.map((p) => p.reserveBytes)) / BLOCK_SM_SIZE);
@@ -172,7 +239,8 @@ export class SpaceWaits implements SpaceGate {
   /** Runs while there are writers or a demand. Never rejects. */
   private async serve(): Promise<void> {
     const { clock } = this.d;
-    const demand: Demand = { seq: null, inos: null, renewedMs: -Infinity, neededMs: -Infinity };
+    const demand: Demand =
+      { seq: null, inos: null, needBlocks: 0, renewedMs: -Infinity, neededMs: -Infinity };
     do {
       try {
         await this.poll(demand);
@@ -180,7 +248,8 @@ export class SpaceWaits implements SpaceGate {
         for (const waiter of [...this.waiters]) waiter.wake(asScoutfsError(e));
       }
       const isOver = this.isStopped || clock.monotonicMs() - demand.neededMs >= LINGER_MS;
-      if (this.waiters.size === 0 && isOver && demand.inos !== null) {
+      if (this.isStopped) this.announced.clear();
+      if (this.waiters.size + this.announced.size === 0 && isOver && demand.inos !== null) {
         [demand.seq, demand.inos] = [null, null];
         // A demand that cannot be removed expires.
         await this.d.publish(null).catch(() => undefined);
@@ -204,33 +273,56 @@ export class SpaceWaits implements SpaceGate {
         await this.refresh();
       }
       if (this.promises.length > 0) demand.neededMs = d.clock.monotonicMs();
+      demand.needBlocks = judged.reduce((most, w) => Math.max(most, w.needBlocks), 0);
       for (const waiter of judged) if (this.waiters.has(waiter)) this.judge(waiter, demand);
-    } else if (!this.isShort) {
+    } else if (!this.isShort(demand.needBlocks)) {
       demand.seq = null;
     }
-    const inos = [...new Set([...this.waiters].map((w) => w.ino))].slice(0, INOS_MAX);
+    const inos = this.lockedInos();
     const isSame = inos.join() === (demand.inos ?? []).join() && (inos.length === 0 || !isRenewal);
     if (isSame || this.promises.length === 0) return;
-    if (inos.length > 0) demand.seq ??= BigInt(d.transSeq());
+    if (this.waiters.size > 0) demand.seq ??= BigInt(d.transSeq());
     [demand.inos, demand.renewedMs] = [inos, d.clock.monotonicMs()];
     await d.publish(encodeJson({ at: nowMs(d.clock), validMs: DEMAND_VALID_MS,
       seq: demand.seq ?? 0n, inos: inos.map(BigInt), stageBytes: 0 } satisfies SpaceDemand));
   }
 
+  /** The files for the demand. A call that was killed between two waits expires here. */
+  private lockedInos(): number[] {
+    const monotonicMs = this.d.clock.monotonicMs();
+    const waiting = new Set([...this.waiters].map((w) => w.ino));
+    for (const [ino, activeMs] of this.announced) {
+      if (waiting.has(ino)) this.announced.set(ino, monotonicMs);
+      else if (monotonicMs - activeMs >= DEMAND_VALID_MS) this.announced.delete(ino);
+    }
+    for (const [ino, sinceMs] of this.woken) {
+      if (monotonicMs - sinceMs >= LINGER_MS) this.woken.delete(ino);
+    }
+    return [...new Set([...this.announced.keys(), ...waiting, ...this.woken.keys()])]
+      .slice(0, INOS_MAX).sort((a, b) => a - b);
+  }
+
   private judge(waiter: Waiter, demand: Demand): void {
     const { promises } = this;
     const { seq } = demand;
+    const monotonicMs = this.d.clock.monotonicMs();
+    const hasBlocks = !waiter.isEmpty || this.d.pool.totalAvail > 0;
+    waiter.blockingSinceMs = this.blockedOn.includes(BigInt(waiter.ino))
+      ? waiter.blockingSinceMs ?? monotonicMs : undefined;
     if (promises.length === 0) {
       // Without an agent there is no reserve.
       waiter.wake(waiter.isEmpty ? errnoError('ENOSPC') : null);
-    } else if (!this.isShort && (!waiter.isEmpty || this.d.pool.totalAvail > 0)) {
+    } else if (!this.isShort(waiter.needBlocks) && hasBlocks) {
+      if (this.announced.has(waiter.ino) && demand.inos?.includes(waiter.ino) !== true) return;
       // A verdict does not cover what is written from now on.
       demand.seq = null;
       waiter.wake(null);
-    } else if (this.blocksAgent(waiter.ino)) {
+    } else if (waiter.blockingSinceMs !== undefined && hasBlocks &&
+      this.freeBlocks >= waiter.needBlocks) {
       this.exempt.add(waiter.ino);
       waiter.wake(null);
-    } else if (seq !== null && promises.every((p) => p.exhaustedSeq >= seq)) {
+    } else if ((seq !== null && promises.every((p) => p.exhaustedSeq >= seq)) ||
+      monotonicMs - (waiter.blockingSinceMs ?? Infinity) >= BLOCKING_MS) {
       // The agents can release this file now, which may be enough for the other writers.
       if (waiter.hasData) demand.seq = null;
       waiter.wake(errnoError('ENOSPC'));
@@ -243,6 +335,8 @@ interface Demand {
   seq: bigint | null;
   /** null while it is not published */
   inos: number[] | null;
+  /** The largest request of the latest writers. */
+  needBlocks: number;
   renewedMs: number;
   /** When a writer last waited. */
   neededMs: number;

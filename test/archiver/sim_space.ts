@@ -7,6 +7,7 @@ import { AGENTS_FILE, DEMAND, PROMISE } from '../../host/archiver/space_protocol
 import { BLOCK_BYTES } from '../../host/archiver/volume.js';
 import { Wait } from '../../host/mount/op.js';
 import { errnoError } from '../../host/observe/errors.js';
+import { hex16 } from '../../host/observe/log.js';
 import { SpaceWaits } from '../../host/super/space_waits.js';
 import type { SimMount } from './sim_cluster.js';
 
@@ -25,7 +26,8 @@ export class SimSpace {
     });
     this.waits = new SpaceWaits({
       clock: cluster.clock,
-      pool: { get totalAvail() { return poolBlocks(); }, openedAvail: 0 },
+      pool: { get totalAvail() { return poolBlocks(); }, openedAvail: 0, spentBlocks: 0 },
+      localPromise: PROMISE + hex16(mount.rid),
       transSeq: () => Number(mount.seq ?? cluster.nextSeq()),
       reclaim: () => ifUp(() => { mount.commit(); }),
       freeBlocks: () => ifUp(() => this.freeBlocks),
@@ -44,8 +46,10 @@ export class SimSpace {
     if (blocks === 0) return;
     this.needed.set(ino, blocks);
     const { waits } = this;
-    if (waits.roomBlocks(Number(ino)) === 0) throw waits.waitForRoom(Number(ino), hasData);
-    if (blocks > this.freeBlocks) throw waits.whenFull(Number(ino), hasData);
+    if (waits.roomBlocks(Number(ino), blocks) === 0) {
+      throw waits.waitForRoom(Number(ino), hasData, blocks);
+    }
+    if (blocks > this.freeBlocks) throw waits.whenFull(Number(ino), hasData, blocks);
   }
 
   /** Repeats a write after each wait for space. */

@@ -1,10 +1,12 @@
 /**
  * Writers wait for space, in the simulator: scripted cases, and seeded runs in which every wait
- * must end in data or in ENOSPC. The nightly form runs 300 seeds.
+ * must end in data or in ENOSPC. The nightly form runs 300 seeds; SCOUTFS_SEED and SCOUTFS_SEEDS
+ * set the first one and their number.
  */
 import t from 'tap';
 import { runAgent } from '../../host/archiver/agent/agent.js';
 import { MINUTE_MS, SECOND_MS } from '../../host/archiver/context.js';
+import { TargetError } from '../../host/archiver/targets/target.js';
 import { Stop } from '../../host/archiver/tasks.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';
@@ -16,6 +18,7 @@ import type { SimVolume } from './sim_volume.js';
 const KIB = 1024;
 const DEVICE_BYTES = 512 * KIB;
 const PIECE_BYTES = 16 * KIB;
+const FIRST_SEED = Number(process.env['SCOUTFS_SEED'] ?? 1);
 const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? (nightly() ? 300 : 4));
 t.setTimeout(600_000 + SEEDS * 30_000);
 const PINNED = 'targets: {near: {folder: /n}}\n'
@@ -149,6 +152,24 @@ void t.test('a reader does not prolong the wait for a target that is down', asyn
   tt.strictSame([result, lastMs < 2 * MINUTE_MS], ['ENOSPC', true], `${lastMs} ms`);
 });
 
+void t.test('a long copy is progress after one target error, but not after many', async (tt) => {
+  for (const [failures, expected] of [[1, 'ok'], [Infinity, 'ENOSPC']] as const) {
+    const s = await start(`${ONE}release: {wait: 20s}\n`);
+    // Each read is prompt, and the copy of a container takes longer than `wait`.
+    s.agent().onStep = (op) => (op === 'read' ? s.clock.sleep(4 * SECOND_MS) : undefined);
+    await s.clock.advance(2 * SECOND_MS);
+    let failed = 0;
+    s.near.onStep = ({ op, key, phase }) => {
+      if (op !== 'put' || !key.startsWith('c/') || phase !== 'done' || failed === failures) return;
+      failed++;
+      throw new TargetError('down', 'near', 'connection reset');
+    };
+    const { result, lastMs } = await fill(s, 'f', 12);
+    tt.strictSame([result, failed > 0, lastMs < 5 * MINUTE_MS], [expected, true, true],
+      `${failed} errors: ${lastMs} ms`);
+  }
+});
+
 void t.test('a short outage only delays the writer', async (tt) => {
   const s = await withAgent(ONE);
   s.near.failing = 'down';
@@ -190,18 +211,58 @@ void t.test("an agent that is blocked by a writer's inode lock lets it pass", as
   tt.equal(await s.clock.until(appended ?? Promise.resolve('never written'), MINUTE_MS), 'ok');
 });
 
-/** Three writers and a reader on two mounts, while agents are killed and the target fails. */
-async function run(seed: number): Promise<{ problems: string[]; waits: number }> {
-  const below = seeded(seed);
-  const isPinning = seed % 3 === 0;
-  const s = await start(`${PINNED}after: ${['0s', '5m'][below(2)] ?? ''}\n`);
-  const mounts = [s.mount, s.cluster.mount()];
-  const agentOf = (mount: SimMount): SimVolume => {
+/** Kills agents and takes the target down, each time while a writer waits. */
+class Faults {
+  kills = 0;
+  outages = 0;
+  /** Since then, and until `endMs`, the manual allows ENOSPC because of a long fault. */
+  long = { startMs: Infinity, endMs: Infinity };
+  private readonly agents: SimVolume[];
+
+  constructor(private readonly s: Scene, private readonly mounts: readonly SimMount[],
+    private readonly below: (n: number) => number) {
+    this.agents = mounts.map((mount) => this.startAgent(mount));
+  }
+
+  async run(hasLongFault: boolean, isOver: () => boolean): Promise<void> {
+    const { s, s: { clock }, below } = this;
+    for (let nr = 0; nr < 6; nr++) {
+      await clock.sleep(below(nr === 0 ? 500 : 5000));
+      while (!isOver() && this.mounts.every((m) => m.space.waits.count === 0)) await clock.sleep(50);
+      if (isOver()) return;
+      const isLong = hasLongFault && nr === 0;
+      if (isLong) this.long.startMs = clock.monotonicMs();
+      if (below(3) === 0) {
+        this.outages++;
+        s.near.failing = 'down';
+        await clock.sleep(isLong ? 3 * MINUTE_MS : below(20_000));
+        s.near.failing = null;
+      } else {
+        this.kills++;
+        const victims = isLong ? [0, 1] : [below(2)];
+        for (const i of victims) this.agents[i]?.kill();
+        await clock.sleep(isLong ? MINUTE_MS : below(5000));
+        for (const i of victims) this.agents[i] = this.startAgent(this.mounts[i] as SimMount);
+      }
+      if (isLong) this.long.endMs = clock.monotonicMs() + 30 * SECOND_MS;
+    }
+  }
+
+  private startAgent(mount: SimMount): SimVolume {
+    const { s, below } = this;
     const volume = s.agent(mount);
     volume.onStep = () => (below(20) === 0 ? s.clock.sleep(below(100)) : undefined);
     return volume;
-  };
-  const agents = mounts.map(agentOf);
+  }
+}
+
+/** Three writers and a reader on two mounts, while agents are killed and the target fails. */
+async function run(seed: number): Promise<{ problems: string[]; summary: string }> {
+  const below = seeded(seed);
+  const isPinning = seed % 3 === 0;
+  const s = await start(`${PINNED}after: ${['0s', '5m'][below(2)] ?? ''}\nrelease: {wait: 2m}\n`);
+  const mounts = [s.mount, s.cluster.mount()];
+  const faults = new Faults(s, mounts, below);
   await s.clock.advance(2 * SECOND_MS);
   const [problems, written]: [string[], [string, number][]] = [[], []];
   let isWriting = true as boolean;
@@ -210,9 +271,11 @@ async function run(seed: number): Promise<{ problems: string[]; waits: number }>
       const name = `${isPinning && below(2) === 0 ? 'pin' : 'f'}${writer}.${nr}`;
       const bytes = (1 + below(80)) * KIB;
       const result = await put(s, name, bytes, mounts[writer % 2]);
+      const [atMs, { startMs, endMs }] = [s.clock.monotonicMs(), faults.long];
+      const mayFail = isPinning || (atMs > startMs && atMs < endMs);
       if (result === 'ok') written.push([name, bytes]);
-      else if (result !== 'ENOSPC' || !isPinning) problems.push(`${name}: ${result}`);
-      await s.clock.sleep(below(500));
+      else if (result !== 'ENOSPC' || !mayFail) problems.push(`${name}: ${result}`);
+      await s.clock.sleep(below(result === 'ok' || isPinning ? 500 : 30_000));
     }
   })).finally(() => { isWriting = false; });
   const check = async ([name, bytes]: [string, number]): Promise<void> => {
@@ -226,19 +289,9 @@ async function run(seed: number): Promise<{ problems: string[]; waits: number }>
       if (file !== undefined) await check(file);
     }
   })();
-  void (async () => {
-    for (let faults = 0; faults < 6 && isWriting; faults++) {
-      await s.clock.sleep(below(10_000));
-      const nr = below(3);
-      if (nr === 2) s.near.failing = 'down';
-      else agents[nr]?.kill();
-      await s.clock.sleep(below(nr === 2 ? 20_000 : 5000));
-      if (nr === 2) s.near.failing = null;
-      else agents[nr] = agentOf(mounts[nr] as SimMount);
-    }
-  })();
+  void faults.run(seed % 4 === 0, () => !isWriting);
   try {
-    await s.clock.until(writers, 8 * MINUTE_MS);
+    await s.clock.until(writers, 10 * MINUTE_MS);
     // Files that are never released can leave a reader less than its segment.
     if (isPinning) s.cluster.capacityBytes *= 2;
     await s.clock.until(reader, 5 * MINUTE_MS);
@@ -246,12 +299,15 @@ async function run(seed: number): Promise<{ problems: string[]; waits: number }>
   } catch (e) {
     problems.push(`deadlock: ${asScoutfsError(e).message}`);
   }
-  return { problems, waits: s.cluster.spaceWaits };
+  const { kills, outages } = faults;
+  if (kills + outages === 0) problems.push('no fault struck a waiting writer');
+  return { problems, summary: `${s.cluster.spaceWaits} waits, ${kills} kills, ${outages} outages, ${
+    30 - written.length} failed files` };
 }
 
-void t.test('every wait ends in data, or in ENOSPC if files are pinned', async (tt) => {
-  for (let seed = 1; seed <= SEEDS; seed++) {
-    const { problems, waits } = await run(seed);
-    tt.strictSame([problems, waits > 0], [[], true], `seed ${seed}: ${waits} waits`);
+void t.test('every wait ends in data, or in ENOSPC where the manual allows it', async (tt) => {
+  for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
+    const { problems, summary } = await run(seed);
+    tt.strictSame(problems, [], `seed ${seed}: ${summary}`);
   }
 });

@@ -13,7 +13,7 @@ import {
   XATTR_INDX_ZONE, XATTR_TOTL_ZONE,
 } from '../../host/core/format.js';
 import type { LockPtr } from '../../host/core/items.js';
-import type { DataAlloc } from '../../host/fs/block_map.js';
+import type { DataAlloc, SpaceGate } from '../../host/fs/block_map.js';
 import type { OpenMap, RemoteOpen } from '../../host/fs/context.js';
 import type { Callers } from '../../host/fs/permission.js';
 import type { FsDeps } from '../../host/fs/fs.js';
@@ -44,6 +44,7 @@ export interface FakeOptions {
   acl?: boolean;
   /** The ioctls refuse changes, as on a mount with `ro`. */
   readOnly?: boolean;
+  spaceGate?: (m: FakeMount) => SpaceGate;
 }
 
 /** Data blocks, handed out ascending; freed ones come back with the next commit. */
@@ -239,7 +240,8 @@ export class FakeMount {
     this.prealloc = {
       preallocBlocks: o.preallocBlocks ?? 2048, contigOnly: o.contigOnly ?? true,
     };
-    this.fs = new FileSystem(this.deps(o));
+    const spaceGate = o.spaceGate?.(this);
+    this.fs = new FileSystem({ ...this.deps(o), ...spaceGate && { spaceGate } });
     this.makeRoot(o.formatVersion ?? 2);
   }
 

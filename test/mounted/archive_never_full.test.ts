@@ -103,6 +103,7 @@ void t.test(`3 x ${TREE_BYTES / MIB} MiB onto a device of ${DEVICE_BYTES / MIB} 
       `written in ${Math.round((Date.now() - startMs) / 1000)} s, with ${kills} agents killed`);
     await reader;
     tt.strictSame(reads.filter((read) => read !== 'ok'), [], `${reads.length} released files read`);
+    if (nightly()) tt.strictSame([hasRsync, kills, reads.length > 0], [true, KILLS, true]);
     const diffs = [['cp', b], ['rsync', a], ['tar', b]] as const;
     tt.strictSame(await Promise.all(diffs.map(([name, node]) =>
       run('diff -r "$1" "$2"', tree, join(node.mnt, name)))), ['ok', 'ok', 'ok'], 'diff -r');

@@ -68,9 +68,7 @@ void t.test('a mount without an agent waits for the agent of another', options, 
   // cp uses copy_file_range where it can.
   for (let nr = 0; nr < 5; nr++) await run('cp', [source, join(b.mnt, `copy${nr}`)]);
   tt.match(agent.err, /waiting for space/);
-  // Each call is smaller than the reserve: a larger one can fail, as the manual's limits say.
-  await tt.resolves(run('sh', ['-ec', 'for at in $(seq 0 31); do '
-    + 'fallocate -o $((at * 512))K -l 512K "$0"; done', join(b.mnt, 'allocated')]), 'fallocate');
+  await tt.resolves(run('fallocate', ['-l', '16M', join(b.mnt, 'allocated')]), 'fallocate');
   await run('rm', [join(b.mnt, 'allocated')]);
   const restored = join(b.mnt, 'restored');
   await fs.promises.writeFile(join(b.mnt, 'ballast'), Buffer.alloc(24 * MIB, 1));
@@ -80,9 +78,8 @@ void t.test('a mount without an agent waits for the agent of another', options, 
 
   // The promise of a paused agent stays valid for 20 s at least.
   agent.child.kill('SIGSTOP');
-  // A write that has begun is completed, and two of 1 MiB would fill this device's reserve.
   const writer =
-    new Background(spawn('dd', ['if=/dev/zero', `of=${join(b.mnt, 'waits')}`, 'bs=16K']));
+    new Background(spawn('dd', ['if=/dev/zero', `of=${join(b.mnt, 'waits')}`, 'bs=1M']));
   started.push(writer);
   await eventually('the wait', () => /^space secs_since [1-9]/m.test(control(b, 'debug/pending')));
   const stored = run('python3', ['-c', MMAP_STORE, join(b.mnt, 'mapped')]);

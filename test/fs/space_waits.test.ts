@@ -1,0 +1,207 @@
+/**
+ * write(2) and fallocate(2) at the reserve, with the daemon's `SpaceWaits` on a simulated clock.
+ * The test plays the agent: it publishes the promise, reads the demand and frees blocks.
+ */
+import t from 'tap';
+import type { SpaceDemand } from '../../host/archiver/space_protocol.js';
+import { PROMISE, demandOf } from '../../host/archiver/space_protocol.js';
+import { decodeJson, encodeJson, nowMs } from '../../host/archiver/stored.js';
+import { SpaceWaits } from '../../host/super/space_waits.js';
+import { File, errno } from '../lib/fakefile.js';
+import { FakeMount } from '../lib/fakemount.js';
+
+const BLOCK = 4096;
+const MIB = 1 << 20;
+const DEVICE_BYTES = 32 * MIB;
+const RESERVE_BYTES = 2 * MIB;
+
+class Rig {
+  readonly m: FakeMount;
+  demand: SpaceDemand | null = null;
+  blockedOn: bigint[] = [];
+  /** What the agent's clock is ahead of the mount's. */
+  skewMs = 0;
+  /** When the agent was killed. */
+  endedMs = Infinity;
+  onPublish = (): void => undefined;
+  private freeBlocks: number;
+  private openedAvail: number;
+  private allocatedBlocks = 0;
+  private spentBlocks = 0;
+
+  constructor(freeBytes: number, agent: 'local' | 'remote') {
+    this.openedAvail = this.freeBlocks = freeBytes / BLOCK;
+    this.m = new FakeMount({ dataBlocks: DEVICE_BYTES / BLOCK,
+      spaceGate: (m) => this.makeGate(m, agent) });
+    const { alloc } = this.m;
+    const take = alloc.alloc.bind(alloc);
+    alloc.alloc = (blocks) => {
+      const got = this.freeBlocks === 0 ? 'ENOSPC' : take(Math.min(blocks, this.freeBlocks));
+      if (typeof got === 'string') return got;
+      this.freeBlocks -= got.count;
+      this.allocatedBlocks += got.count;
+      return got;
+    };
+  }
+
+  get freeBytes(): number {
+    return this.freeBlocks * BLOCK;
+  }
+
+  file(): Promise<File> {
+    return File.make({}, this.m);
+  }
+
+  commit(): void {
+    [this.openedAvail, this.spentBlocks] = [this.freeBlocks, this.allocatedBlocks];
+    this.m.newSeq();
+  }
+
+  release(bytes: number): void {
+    this.freeBlocks += bytes / BLOCK;
+    this.commit();
+  }
+
+  /** @returns a function that lets time pass, and returns 'waiting' or how the call has ended */
+  start(call: Promise<unknown>): (ms?: number) => Promise<string> {
+    let result = 'waiting';
+    void errno(call).then((ended) => { result = ended; });
+    return async (ms = 3000) => {
+      await this.m.clock.advance(ms);
+      return result;
+    };
+  }
+
+  private makeGate({ clock }: FakeMount, agent: string): SpaceWaits {
+    const [free, opened, spent] =
+      [() => this.freeBlocks, () => this.openedAvail, () => this.spentBlocks];
+    const waits = new SpaceWaits({
+      clock, localPromise: `${PROMISE}local`, transSeq: () => this.m.transSeq,
+      pool: { get totalAvail() { return free(); }, get openedAvail() { return opened(); },
+        get spentBlocks() { return spent(); } },
+      reclaim: () => Promise.resolve().then(() => { this.commit(); }),
+      freeBlocks: () => Promise.resolve(this.openedAvail),
+      readPromises: () => {
+        const ageMs = Math.max(clock.monotonicMs() % 10_000, clock.monotonicMs() - this.endedMs);
+        return Promise.resolve(new Map([[PROMISE + agent, encodeJson({
+          at: nowMs(clock) - ageMs + this.skewMs, validMs: 30_000, reserveBytes: RESERVE_BYTES,
+          exhaustedSeq: 0n, blockedOn: this.blockedOn })]]));
+      },
+      publish: (value) => Promise.resolve().then(() => {
+        this.demand = value && demandOf(decodeJson(value, 'demand'));
+        this.onPublish();
+      }),
+    });
+    waits.hasAgent = () => agent === 'local';
+    return waits;
+  }
+}
+
+void t.test("another mount's agent is never blocked by this mount's inode lock", async (tt) => {
+  const r = new Rig(0, 'remote');
+  const f = await r.file();
+  const after = r.start(f.fallocate(0, 0, 16 * MIB));
+  await after();
+  r.release(8 * MIB);
+  await after();
+  // Its setxattr on that file is merely slow.
+  r.blockedOn = [BigInt(f.ino)];
+  tt.strictSame([await after(), r.freeBytes > MIB], ['waiting', true], 'at the reserve');
+  r.release(12 * MIB);
+  tt.equal(await after(), 'ok');
+});
+
+void t.test('an fallocate that blocks the local agent ends', async (tt) => {
+  for (const [lenBytes, expected] of [[7.5 * MIB, 'ok'], [16 * MIB, 'ENOSPC']] as const) {
+    const r = new Rig(8 * MIB, 'local');
+    const f = await r.file();
+    const after = r.start(f.fallocate(0, 0, lenBytes));
+    tt.equal(await after(), 'waiting');
+    r.blockedOn = [BigInt(f.ino)];
+    tt.equal(await after(40_000), expected);
+    tt.ok(expected === 'ok' || r.freeBytes > MIB, 'a call that cannot finish leaves the reserve');
+  }
+});
+
+void t.test('a writer that blocks the agent on a full device waits for a release', async (tt) => {
+  const r = new Rig(0, 'local');
+  const f = await r.file();
+  r.blockedOn = [BigInt(f.ino)];
+  const after = r.start(f.write(0, Buffer.alloc(BLOCK, 1)));
+  tt.equal(await after(), 'waiting');
+  r.release(BLOCK);
+  tt.equal(await after(), 'ok');
+});
+
+void t.test('the local agent knows of an fallocate that will wait, until it ends', async (tt) => {
+  const r = new Rig(8 * MIB, 'local');
+  const f = await r.file();
+  const demands: [inos: bigint[], hasBlocks: boolean][] = [];
+  r.onPublish = () => { demands.push([r.demand?.inos ?? [], r.m.alloc.used.size > 0]); };
+  const after = r.start(f.fallocate(0, 0, 16 * MIB));
+  tt.equal(await after(), 'waiting');
+  tt.strictSame(demands[0], [[BigInt(f.ino)], false], 'before there is anything to copy');
+  r.release(4 * MIB);
+  tt.equal(await after(), 'waiting');
+  tt.ok(demands.every(([inos]) => inos.length === 1), 'and between its waits');
+  r.release(8 * MIB);
+  tt.equal(await after(5000), 'ok');
+  tt.equal(r.demand, null);
+  demands.length = 0;
+  r.release(4 * MIB);
+  tt.equal(await r.start(f.fallocate(0, 0, 18 * MIB))(), 'ok');
+  tt.strictSame(demands, [], 'no demand if the missing blocks are free');
+});
+
+void t.test('an fallocate that is larger than the device never waits', async (tt) => {
+  for (const agent of ['local', 'remote'] as const) {
+    const r = new Rig(24 * MIB, agent);
+    const f = await r.file();
+    tt.equal(await r.start(f.fallocate(0, 0, DEVICE_BYTES + MIB))(), 'ENOSPC', agent);
+    tt.equal(r.demand, null);
+  }
+});
+
+void t.test('large writes leave the reserve to writeback', async (tt) => {
+  for (const isSynced of [false, true]) {
+    for (const freeBytes of [8 * MIB, 8.25 * MIB, 8.5 * MIB, 8.75 * MIB]) {
+      const r = new Rig(freeBytes, 'local');
+      const f = await r.file();
+      const after = r.start((async () => {
+        for (let at = 0; at < 12 * MIB; at += MIB) {
+          await f.write(at, Buffer.alloc(MIB, 1));
+          if (isSynced) r.commit();
+        }
+      })());
+      tt.equal(await after(), 'waiting');
+      // The manual promises three quarters.
+      tt.ok(r.freeBytes >= 0.75 * RESERVE_BYTES, `${r.freeBytes} of ${freeBytes} bytes are left`);
+      r.release(16 * MIB);
+      tt.equal(await after(), 'ok');
+    }
+  }
+});
+
+void t.test('an overwrite needs no space', async (tt) => {
+  const r = new Rig(RESERVE_BYTES + MIB, 'local');
+  const f = await r.file();
+  for (let nr = 0; nr < 2; nr++) {
+    tt.equal(await r.start(f.write(0, Buffer.alloc(MIB, nr)))(), 'ok');
+    r.commit();
+  }
+});
+
+void t.test('clock skew does not expire a promise, and silence does', async (tt) => {
+  for (const skewMs of [-120_000, -30_000, 120_000]) {
+    const r = new Rig(MIB, 'remote');
+    r.skewMs = skewMs;
+    const after = r.start((await r.file()).fallocate(0, 0, 4 * MIB));
+    tt.equal(await after(60_000), 'waiting', `${skewMs} ms`);
+    r.endedMs = 60_000;
+    tt.equal(await after(32_000), 'ENOSPC', 'the agent was killed');
+  }
+  const r = new Rig(MIB, 'remote');
+  r.endedMs = -600_000;
+  tt.equal(await r.start((await r.file()).fallocate(0, 0, 4 * MIB))(), 'ENOSPC',
+    'the agent ended long ago');
+});
