@@ -56,7 +56,8 @@ t.test('no tree is handed out before all are finalized', async (t) => {
 });
 
 t.test('a mount that does not commit delays the others only for a while', async (t) => {
-  const v = await lowVolume();
+  // Each mount gets data blocks, so that only finalizing requests commits.
+  const v = await makeVolume({ metaBytes: LOW_META_BYTES });
   const ts = await startServer(v, { options: { logMergeWaitTimeoutMs: 150 } });
   const m = connect(ts.net, v, 6n);
   const other = connect(ts.net, v, 7n);
