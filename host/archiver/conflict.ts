@@ -39,7 +39,9 @@ Promise<boolean> {
 /** The record states that everything outside its segments is zero. */
 export async function hasDataOutside(ctx: Context, file: Inode, record: FileRecord,
   extents: readonly Extent[]): Promise<boolean> {
-  for (const range of uncovered(record.segments, record.size)) {
+  // fallocate(2) can have grown the file.
+  const grown = { offset: record.size, length: file.posix.size - record.size };
+  for (const range of [...uncovered(record.segments, record.size), grown]) {
     for (const { offset, length } of clip(extents, 'online', range)) {
       for await (const chunk of readRange(ctx, file, offset, length)) {
         if (chunk.some((byte) => byte !== 0)) return true;

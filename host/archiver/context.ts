@@ -5,6 +5,7 @@
 import { createHash } from 'node:crypto';
 import type { Clock } from '../env/clock.js';
 import type { Random } from '../env/random.js';
+import { asScoutfsError } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
 import type { CatalogueDeps } from './catalogue/catalogue.js';
 import { Catalogue } from './catalogue/catalogue.js';
@@ -15,7 +16,7 @@ import type { FileFacts, Placement, Policy, TargetSpec } from './policy.js';
 import { compileRules } from './policy.js';
 import { parsePolicy } from './policy_parser.js';
 import type { ArchiveId } from './state.js';
-import { State } from './state.js';
+import { NOT_INITIALIZED, State } from './state.js';
 import { Stats } from './stats.js';
 import { nowMs } from './stored.js';
 import { TargetPool } from './target_pool.js';
@@ -112,7 +113,16 @@ export class Context implements AsyncDisposable {
   }
 
   /** @throws NOT_INITIALIZED */
-  static async open(effects: Effects, stats = new Stats()): Promise<Context> {
+  static open(effects: Effects, stats = new Stats()): Promise<Context> {
+    return Context.openOnce(effects, stats).catch((e: unknown) => {
+      // A file that was lost during the first attempt is restored by the second.
+      const { code, errno } = asScoutfsError(e);
+      if (code !== NOT_INITIALIZED && errno !== 'ESTALE') throw e;
+      return Context.openOnce(effects, stats);
+    });
+  }
+
+  private static async openOnce(effects: Effects, stats: Stats): Promise<Context> {
     const state = await State.open(effects.volume);
     try {
       return new Context(effects, state, await state.archiveId(), await state.policyText(), stats);

@@ -3,7 +3,7 @@
  * records of files. A repair of the volume can drop either, and so can a clean-up by root.
  *
  * Invariants
- *   - a record is used only for a file that has the crtime, size and version of its line
+ *   - a record is used only for a file that has the crtime and the data of its line
  *   - nothing that the volume still has is replaced
  *   - "not in the catalogue" is concluded only after all parts were read from all targets
  *   - one search runs at a time and serves all callers that are waiting: it can read every part
@@ -40,10 +40,13 @@ const UNCERTAIN_POLLS = 10;
 export type Search<T> = T | 'absent' | 'unknown';
 
 function describes(line: Line, file: Inode, stat: InodeStat): boolean {
+  const isSameSeq = line.dataSeq === stat.dataSeq;
+  if (line.crtime !== stat.crtimeNs || line.size > BigInt(stat.size)) return false;
+  // fallocate(2) raises the version and the size, and leaves the data as it is.
+  if (line.version < stat.dataVersion) return isSameSeq && line.ino === Number(file.ino);
   // A rebuild changes the data_seq, and utimes(2) the mtime.
-  return line.crtime === stat.crtimeNs && line.version === stat.dataVersion &&
-    line.size === BigInt(stat.size) &&
-    (line.dataSeq === stat.dataSeq || line.mtime === file.posix.mtimeNs);
+  return line.version === stat.dataVersion && line.size === BigInt(stat.size) &&
+    (isSameSeq || line.mtime === file.posix.mtimeNs);
 }
 
 /**

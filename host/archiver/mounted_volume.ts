@@ -223,7 +223,8 @@ export class MountedInode implements Inode {
   }
 
   entries(from?: bigint): AsyncIterable<DirEntry> {
-    return mapped(this.first.entries(from), ({ name, ino, next }) => ({ name, ino, next }));
+    return mapped(this.first.entries(from),
+      ({ name, ino, type, next }) => ({ name, ino, isFile: type === 'file', next }));
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

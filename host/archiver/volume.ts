@@ -65,6 +65,7 @@ export interface Extent {
 export interface DirEntry {
   name: Buffer;
   ino: bigint;
+  isFile: boolean;
   /** Continues a listing after this entry. A name that is added later comes after it. */
   next: bigint;
 }

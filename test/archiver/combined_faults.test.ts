@@ -2,9 +2,12 @@
 import t from 'tap';
 import { findEarlier } from '../../host/archiver/catalogue/earlier.js';
 import { Context, DAY_MS } from '../../host/archiver/context.js';
+import { verifyOnline } from '../../host/archiver/conflict.js';
+import { catalogueNeeds } from '../../host/archiver/keeper/witness.js';
 import { Stager } from '../../host/archiver/stage.js';
 import { namespaceOf, snapshotOf } from './catalogue/oracle.js';
 import type { MemoryTarget } from './memory_target.js';
+import { flipped } from './memory_target.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 
 function has(s: Scene, target: MemoryTarget, name: string): boolean {
@@ -121,4 +124,117 @@ void t.test('an agent with an outdated policy does not give a file up', async (t
   t.strictSame(s.offline('a'), ['a']);
   await t.rejects(s.clock.until(new Stager(outdated).stageFiles([s.mount.find('a').ino])));
   t.ok(outdated.stop.stopped, 'it continues with the new policy instead');
+});
+
+/** The paths that a rebuild from one target would create. */
+async function cataloguedPaths(s: Scene, target = s.near): Promise<string[]> {
+  const namespace = await namespaceOf(await snapshotOf([target], (await s.status()).id));
+  return [...namespace.values()].flatMap((found) => found.paths)
+    .filter((path) => !path.startsWith('.')).sort();
+}
+
+void t.test('a save by rename at any step of a part leaves the name in the catalogue', async (t) => {
+  for (const isTemporaryOld of [false, true]) {
+    for (let at = 0, steps = Infinity; at < steps; at++) {
+      const s = await Scene.start(ONE + ON_DEMAND);
+      const other = s.cluster.mount();
+      await s.write('doc', 'gone');
+      await s.once();
+      s.mount.unlink('gone');
+      s.mount.setXattr('doc', 'user.note', 'changed');
+      if (isTemporaryOld) await s.write('doc~');
+      s.cluster.commitAll();
+      const volume = s.mount.volume();
+      steps = 0;
+      volume.onStep = () => {
+        if (steps++ !== at) return undefined;
+        if (!isTemporaryOld) other.create('doc~');
+        other.rename('doc~', 'doc');
+        return undefined;
+      };
+      await s.with((ctx) => ctx.catalogue.write(), volume);
+      const paths = await cataloguedPaths(s);
+      if (!paths.includes('doc')) t.fail(`after a rename at step ${at}: ${paths.join()}`);
+    }
+    t.pass(`the temporary file is ${isTemporaryOld ? 'older' : 'newer'} than the part's changes`);
+  }
+});
+
+function loseRecords(s: Scene, path: string): void {
+  s.cluster.commitAll();
+  const { xattrs } = s.mount.find(path);
+  for (const name of [...xattrs.keys()]) if (name.includes('.arc.')) xattrs.delete(name);
+}
+
+void t.test('a lost record is restored from a line before a fallocate', async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  await s.write('a');
+  await s.once();
+  s.mount.growByFallocate('a', 9000);
+  loseRecords(s, 'a');
+  s.agent();
+  t.strictSame(await s.read('a'), Buffer.concat([bytesOf('a')], 9000));
+});
+
+void t.test('a file that has lost its record and replaced another keeps its container', async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  for (const name of ['a', 'b']) {
+    await s.write(name);
+    await s.once();
+  }
+  const [container] = [...s.mount.find('a').xattrs.keys()]
+    .flatMap((name) => /\.(\d{10,})\.0$/.exec(name)?.[1] ?? []).map(BigInt) as [bigint];
+  loseRecords(s, 'a');
+  s.mount.rename('a', 'b');
+  await writeCatalogue(s);
+  const needs = await s.with((ctx) => catalogueNeeds(ctx, new Set([container])));
+  t.strictSame(needs?.byContainer.get(container)?.map(({ ino }) => ino), [s.mount.find('b').ino]);
+});
+
+void t.test('corruption in the bytes that fallocate has added is a conflict', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  s.mount.growByFallocate('a', 6000);
+  s.cluster.commitAll();
+  const { ino, blocks } = s.mount.find('a');
+  blocks.set(1, { bytes: flipped(blocks.get(1)?.bytes as Buffer, 5500 - 4096), state: 'online' });
+  t.match(await s.with((ctx) => verifyOnline(ctx, new Stager(ctx), ino)), { outcome: 'conflict' });
+});
+
+void t.test('an agent that was stopped while the state was lost reuses no part number', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  for (const name of ['a', 'b']) {
+    await s.write(name);
+    await s.once();
+  }
+  await s.write('c');
+  s.cluster.commitAll();
+  const volume = s.mount.volume();
+  let resume = (): void => undefined;
+  const resumed = new Promise<void>((resolve) => { resume = resolve; });
+  volume.onStep = (op) => (/^setxattr .*arc\.state\./.test(op) ? resumed : undefined);
+  const stopped = Context.open(s.effects(volume)).then((ctx) => ctx.catalogue.write());
+  await s.clock.advance(1000);
+  await writeCatalogue(s);
+  s.mount.find('.scoutfs-archive/catalogue').xattrs.clear();
+  resume();
+  await s.clock.until(stopped);
+  t.strictSame(await s.once(), []);
+  t.strictSame(await cataloguedPaths(s), ['a', 'b', 'c']);
+});
+
+void t.test('a command starts although the state file is lost at any step of that', async (t) => {
+  let steps = Infinity;
+  for (let at = 0; at < steps; at++) {
+    const s = await Scene.start(ONE + ON_DEMAND);
+    const volume = s.mount.volume();
+    steps = 0;
+    volume.onStep = () => {
+      if (steps++ === at) s.mount.unlink('.scoutfs-archive/state');
+      return undefined;
+    };
+    await s.with(() => Promise.resolve(), volume);
+  }
+  t.ok(steps > 10);
 });

@@ -11,7 +11,7 @@ import type {
 import { BLOCK_BYTES, MOUNT_GONE } from '../../host/archiver/volume.js';
 import { ScoutfsError, errnoError } from '../../host/observe/errors.js';
 import type { SimMount, SimNode } from './sim_cluster.js';
-import { S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, contentsOf, countBlocks } from './sim_cluster.js';
+import { S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, contentsOf, countBlocks, isFile } from './sim_cluster.js';
 
 const XATTR_VALUE_MAX = 65535;
 const TOTALS_STALE_MS = 10_000;
@@ -190,12 +190,14 @@ class SimInode implements Inode {
 
   async *entries(from = 0n): AsyncGenerator<DirEntry> {
     for (let next = from; ;) {
+      const { nodes } = this.volume.mount.cluster;
       const batch = await this.call('readdir', (node) =>
-        [...node.entries].filter(([, entry]) => entry.position >= next).slice(0, BATCH_ENTRIES));
+        [...node.entries].filter(([, entry]) => entry.position >= next).slice(0, BATCH_ENTRIES)
+          .map(([name, entry]) => ({ ...entry, name, node: nodes.get(entry.ino) as SimNode })));
       if (batch.length === 0) return;
-      for (const [name, { ino, position }] of batch) {
+      for (const { name, ino, node, position } of batch) {
         next = position + 1n;
-        yield { name: Buffer.from(name, 'latin1'), ino, next };
+        yield { name: Buffer.from(name, 'latin1'), ino, isFile: isFile(node), next };
       }
     }
   }

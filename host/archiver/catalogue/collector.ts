@@ -5,18 +5,19 @@
  * see a file and never its directory. The collector therefore follows references by itself.
  *
  * Invariants
- *   - an inode gets one line in a part, and a second only if its directory is deleted meanwhile
+ *   - an inode gets one line in a part, and a second only if it has changed its name meanwhile
  *   - with a file, a part has its ancestors and the ledgers of its containers
  *   - an inode is recorded as deleted only after a lookup by number has failed, and a directory
  *     only after all its known children are accounted for
- *   - with the deletion of a file, a part has the file that took its name (`addSuccessors`)
+ *   - with the deletion of a file, a part has the file that took its name (`addSuccessors`). The
+ *     deletion is therefore recorded only after a listing of its directory.
  *   - an inode that cannot be read goes to `failed` and does not stop the others
  */
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { isBusy } from '../busy.js';
 import { ledgerPath } from '../ledger.js';
-import type { Inode as OpenInode, Volume } from '../volume.js';
-import { isMountGone } from '../volume.js';
+import type { DirEntry, Inode as OpenInode, Position, Volume } from '../volume.js';
+import { isBefore, isMountGone } from '../volume.js';
 import type { Children, Known, Tail } from './children.js';
 import type { Description } from './describe.js';
 import { describe } from './describe.js';
@@ -28,6 +29,8 @@ import { containersOf } from './records.js';
 
 const PARALLEL = 4;
 const RELISTINGS_MAX = 3;
+/** The newest names of a directory that are searched for successors. */
+const SUCCESSORS_MAX = 50_000;
 
 export interface PartLimits {
   /** Changed inodes that start a new part. */
@@ -46,8 +49,8 @@ export interface CollectorOptions {
   volume: Volume;
   children: Children;
   limits: PartLimits;
-  /** A directory with a lower `metaSeq` was compared with its known children by an earlier part. */
-  listFromSeq: bigint;
+  /** Earlier parts have described the inodes up to here, and listed those that are directories. */
+  cursor: Position;
   /** The files of the manager, other than ledgers. They get no line. */
   ignored: ReadonlySet<number>;
 }
@@ -55,10 +58,21 @@ export interface CollectorOptions {
 interface Directory {
   /** Children that got a line with a link in this directory. */
   added: number[];
+  /** Those links, as `nameKey`. */
+  names: Set<string>;
   /** Known children that have left, and got a line. */
   removed: number[];
   listing: { inos: InoSet; tail: Tail | null } | null;
 }
+
+interface Listing {
+  inos: InoSet;
+  end: Tail;
+  /** At least the last `SUCCESSORS_MAX` entries that are regular files. */
+  newest: DirEntry[];
+}
+
+const nameKey = (ino: number | bigint, name: Buffer): string => `${ino}/${name.toString('latin1')}`;
 
 export class Collector {
   readonly part = new PartBuilder();
@@ -78,7 +92,7 @@ export class Collector {
   /** Seen, found deleted, and not yet recorded. */
   private readonly vanished = new Set<number>();
   private queue: number[] = [];
-  private toList: number[] = [];
+  private readonly toList: number[] = [];
   private removals = 0;
   private removalsFromBytes = 0;
 
@@ -97,41 +111,14 @@ export class Collector {
   /** Compares the changed directories with their known children and records what has left. */
   async finish(): Promise<void> {
     this.removalsFromBytes = this.part.textBytes;
-    while (this.toList.length > 0 || this.vanished.size > 0) {
-      for (const ino of this.vanished) await this.resolve(ino);
-      const dirs = this.toList;
-      this.toList = [];
-      for (const dir of dirs) await this.resolveAll(dir, await this.leavers(dir));
+    // Other vanished inodes wait for the listing of their directory, which has changed too.
+    const orphaning = (): number[] =>
+      [...this.vanished].filter((ino) => this.directories.get(ino)?.added[0] !== undefined);
+    while (this.toList.length > 0 || orphaning().length > 0) {
+      for (const ino of orphaning()) await this.resolve(ino);
+      for (const dir of this.toList.splice(0)) await this.compare(dir);
       await this.drain();
     }
-  }
-
-  /**
-   * Describes the children of the directories that have lost one, as far as the walk has not come
-   * to them. A file that is saved by rename would otherwise be in this part only as deleted.
-   * @param ahead the inodes that the walk has not passed
-   */
-  async addSuccessors(ahead: () => AsyncIterable<number>): Promise<void> {
-    const dirs =
-      [...this.directories].filter(([, d]) => d.removed.length > 0 && d.listing !== null);
-    if (dirs.length === 0) return;
-    const present = (): InoSet =>
-      dirs.reduce((all, [, d]) => all.union(d.listing?.inos ?? InoSet.EMPTY), InoSet.EMPTY);
-    let listed = present();
-    const inos: number[] = [];
-    for await (const ino of ahead()) {
-      if (listed.has(ino) && inos.push(ino) === this.o.limits.inodes) break;
-    }
-    await this.add(inos);
-    // It was replaced once more since the listing.
-    for (let round = 0; round < RELISTINGS_MAX && this.vanished.size > 0; round++) {
-      await this.finish();
-      for (const [dir] of dirs) await this.resolveAll(dir, await this.leavers(dir));
-      const before = listed;
-      listed = present();
-      await this.add([...listed.minus(before)].slice(0, this.o.limits.inodes));
-    }
-    await this.finish();
   }
 
   /** Call before the part is written. */
@@ -152,7 +139,8 @@ export class Collector {
   }
 
   private directory(ino: number): Directory {
-    const directory = this.directories.get(ino) ?? { added: [], removed: [], listing: null };
+    const directory = this.directories.get(ino)
+      ?? { added: [], names: new Set<string>(), removed: [], listing: null };
     this.directories.set(ino, directory);
     return directory;
   }
@@ -189,7 +177,7 @@ export class Collector {
       }
       await this.enqueueLedgers(found.inode);
       this.record(found);
-      if (typeOf(found.inode) === 'directory' && found.metaSeq >= this.o.listFromSeq) {
+      if (typeOf(found.inode) === 'directory' && found.metaSeq >= this.o.cursor.seq) {
         this.toList.push(ino);
       }
     } catch (e) {
@@ -214,26 +202,75 @@ export class Collector {
     this.part.add(line);
     this.described.set(inode.ino, inode.incomplete === true);
     this.groups.add(groupOf(inode.ino));
-    for (const { dir } of inode.links) {
+    for (const { dir, name } of inode.links) {
       this.directory(dir).added.push(inode.ino);
+      this.directory(dir).names.add(nameKey(inode.ino, name));
       this.enqueue(dir);
     }
   }
 
-  /** Lists a directory. @returns the known children that it no longer has */
-  private async leavers(dir: number): Promise<InoSet> {
+  /** Lists a directory, and gives a line to the known children that it no longer has. */
+  private async compare(dir: number): Promise<void> {
     const known = await this.o.children.load(dir);
+    const listing = await this.withDirectory(dir, async (open) =>
+      (known.tail === null ? null : await this.list(open, known)) ?? await this.list(open, null));
+    if (listing === null) return;
+    const { inos, end } = listing;
+    const directory = this.directory(dir);
+    directory.listing = { inos, tail: end.size > this.o.limits.smallDirectoryBytes ? end : null };
+    await this.resolveAll(dir, known.inos.minus(inos));
+    if (directory.removed.length === 0) return;
+    await this.withDirectory(dir, (open) => this.addSuccessors(open, listing));
+  }
+
+  /** @returns null if it is unreadable, or deleted, which a later part finds in its parent */
+  private async withDirectory<T>(dir: number, use: (open: OpenInode) => Promise<T>):
+  Promise<T | null> {
     try {
       await using open = await this.o.volume.open(BigInt(dir));
-      // Its parent has changed too, and a later part finds the deletion there.
-      if (open === null) return InoSet.EMPTY;
-      const listing = (known.tail === null ? null : await this.list(open, known))
-        ?? await this.list(open, null);
-      this.directory(dir).listing = listing;
-      return known.inos.minus(listing?.inos ?? known.inos);
+      return open === null ? null : await use(open);
     } catch (e) {
       this.fail(dir, e);
-      return InoSet.EMPTY;
+      return null;
+    }
+  }
+
+  /**
+   * Describes the files whose names are newer than the chain. A file that is saved by rename would
+   * otherwise be in this part only as deleted: the meta index shows its successor late.
+   *
+   * A rename moves a name to the end of its directory. So the search goes backwards, up to a file
+   * that an earlier part has as it is now; that part has also listed the directory.
+   */
+  private async addSuccessors(dir: OpenInode, { newest, end }: Listing): Promise<void> {
+    const { names } = this.directory(Number(dir.ino));
+    let [entries, next] = [newest, end.next];
+    // A listing ends where the directory ended at its start.
+    for (let round = 0; round < RELISTINGS_MAX; round++) {
+      for await (const entry of dir.entries(next)) {
+        next = entry.next;
+        if (entry.isFile && entries.push(entry) >= 2 * SUCCESSORS_MAX) break;
+      }
+      let isReplacedAgain = false;
+      for (const { ino, name } of entries.slice(-SUCCESSORS_MAX).reverse()) {
+        if (names.has(nameKey(ino, name)) || this.o.ignored.has(Number(ino))) continue;
+        if (await this.isUnchanged(ino)) break;
+        this.seen.add(Number(ino));
+        await this.visit(Number(ino));
+        isReplacedAgain ||= !names.has(nameKey(ino, name));
+      }
+      if (!isReplacedAgain) return;
+      entries = [];
+    }
+  }
+
+  private async isUnchanged(ino: bigint): Promise<boolean> {
+    try {
+      await using file = await this.o.volume.open(ino);
+      return file !== null && !isBefore(this.o.cursor, { seq: (await file.stat()).metaSeq, ino });
+    } catch (e) {
+      if (isMountGone(e)) throw e;
+      return false;
     }
   }
 
@@ -242,20 +279,22 @@ export class Collector {
    * directory is the sum of its name lengths, so it shows whether a known name was removed.
    * @returns null if the whole directory must be listed
    */
-  private async list(dir: OpenInode, known: Known | null): Promise<Directory['listing']> {
+  private async list(dir: OpenInode, known: Known | null): Promise<Listing | null> {
     const tail = { ...known?.tail ?? { size: 0, next: 0n } };
-    const inos: number[] = [];
+    const [inos, newest]: [number[], DirEntry[]] = [[], []];
     // A name that is added after the stat fails the comparison, or hides a removal until the next.
     for (let attempts = 3; attempts > 0; attempts--) {
       const size = known === null ? null : (await dir.stat()).size;
-      for await (const { ino, name, next } of dir.entries(tail.next)) {
-        inos.push(Number(ino));
-        tail.size += name.length;
-        tail.next = next;
+      for await (const entry of dir.entries(tail.next)) {
+        inos.push(Number(entry.ino));
+        tail.size += entry.name.length;
+        tail.next = entry.next;
+        if (entry.isFile && newest.push(entry) === 2 * SUCCESSORS_MAX) {
+          newest.splice(0, SUCCESSORS_MAX);
+        }
       }
       if (size === null || size === tail.size) {
-        return { inos: InoSet.of(inos).union(known?.inos ?? InoSet.EMPTY),
-          tail: tail.size > this.o.limits.smallDirectoryBytes ? tail : null };
+        return { inos: InoSet.of(inos).union(known?.inos ?? InoSet.EMPTY), end: tail, newest };
       }
     }
     return null;

@@ -167,8 +167,9 @@ export class StateFiles implements AsyncDisposable {
     return (await this.part(number))?.ids.includes(id) ?? false;
   }
 
-  async setPart(number: number, entry: PartEntry): Promise<void> {
-    await this.parts.setXattr(`${ARC}part.${number}`, encodeJson(entry));
+  /** @returns false when the condition `only` does not hold */
+  setPart(number: number, entry: PartEntry, only?: 'create'): Promise<boolean> {
+    return this.parts.setXattr(`${ARC}part.${number}`, encodeJson(entry), only);
   }
 
   /** The id of the newest part that this volume has started to write or has adopted. */

@@ -51,8 +51,6 @@ const GROUPS_PER_PART = 20_000;
 /** More would not fit into the state's xattr. */
 const FAILED_MAX = 1000;
 const GROUP_RUNS_MAX = 1000;
-/** Entries of the meta index that are searched for the successors of deleted files. */
-const AHEAD_MAX = 200_000;
 
 export interface CatalogueDeps {
   volume: Volume;
@@ -123,19 +121,6 @@ async function collectChanges(volume: Volume, collector: Collector, from: Positi
   return lastSeq < from.seq ? from : { seq: lastSeq, ino: INO_MAX };
 }
 
-/** The inodes after `cursor`, the most recent changes first. */
-async function* inodesAhead(volume: Volume, cursor: Position): AsyncGenerator<number> {
-  await volume.sync();
-  const { committedSeq } = await volume.stat();
-  let count = 0;
-  for (const index of [volume.recentInodes(committedSeq), volume.inodes(cursor, INO_MAX)]) {
-    for await (const { ino } of index) {
-      if (count++ === AHEAD_MAX) return;
-      yield Number(ino);
-    }
-  }
-}
-
 /** @returns the next inode number, or SCANNED */
 async function collectBase(volume: Volume, collector: Collector, from: number, groups: InoSet,
   batchInodes: number): Promise<number> {
@@ -174,7 +159,6 @@ async function collect(d: CatalogueDeps, state: CatalogueState, collector: Colle
     : cursor.ino === INO_MAX ? SCANNED : 1;
   await collector.add(state.failed);
   await collector.finish();
-  await collector.addSuccessors(() => inodesAhead(d.volume, cursor));
 
   for (const each of collector.busy) await markBusy(d.volume, BigInt(each));
   const failed = [...collector.failed.keys()];
@@ -233,7 +217,7 @@ Promise<PartOutcome> {
   await using childrenFile = await openStateFile(d.volume, 'children');
   const collector = new Collector({
     volume: d.volume, children: new Children(childrenFile, d.random),
-    limits: { ...PART_LIMITS, ...d.limits }, listFromSeq: state.cursor.seq,
+    limits: { ...PART_LIMITS, ...d.limits }, cursor: state.cursor,
     ignored: await managerFiles(d.volume),
   });
   const after = await collect(d, state, collector, lastSeq);
@@ -251,8 +235,9 @@ Promise<PartOutcome> {
   if (claimed === null) return { lines: 0, more: true };
   const { base } = after;
   const bytes = collector.part.finish({ archive: d.archiveId, id, previous: state.head, base });
-  await files.setPart(state.next,
-    { ids: [id], timeMs, elapsedMs, size: bytes.length, confirmed: false });
+  const entry = { ids: [id], timeMs, elapsedMs, size: bytes.length, confirmed: false };
+  // After a loss of the state, the swap also succeeds for an agent whose state is outdated.
+  if (!await files.setPart(state.next, entry, 'create')) return { lines: 0, more: true };
   await files.setLastEntered(id);
   await d.volume.sync();
 

@@ -193,6 +193,12 @@ export class Administrator {
         node.blocks.set(nr, { bytes: read.blocks.get(nr)?.bytes as Buffer, state });
       }
     }
+    // Limit 1: the lost volume has written objects after its last catalogue part.
+    const facts = new Set([...cluster.nodes.values()].flatMap(({ xattrs }) => [...xattrs.keys()]));
+    for (const [name, object] of site.stored.objects) {
+      object.isConfirmed &&= facts.has(`scoutfs.hide.arc.copy.${name}`);
+    }
+    site.isRecovered = true;
     history.observe(cluster, true);
     this.recovery.noteNewVolume(cluster, isRebuilt);
     this.workload.makeDirectories();

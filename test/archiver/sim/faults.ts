@@ -119,8 +119,10 @@ export class Faults {
   }
 
   /** As `repair` does after the loss of a metadata leaf. The inode does not move in the index. */
-  loseXattrs(): void {
+  async loseXattrs(): Promise<void> {
     const { site } = this;
+    const hasBase = !site.isRecovered ||
+      await this.commands.catalogue().then(({ baseMs }) => baseMs !== null, () => false);
     site.cluster.commitAll();
     const files = userFiles(site.cluster);
     const released = files.filter(({ node }) => countBlocks(node, 'offline') > 0);
@@ -130,6 +132,10 @@ export class Faults {
     site.trace(`fault: ${nameOf(site.history.of(file.node))} loses ${pattern.source}`);
     site.count('lost xattrs');
     site.hasLostLocations = true;
+    // Limit 1.
+    for (const name of hasBase ? [] : site.targets.keys()) {
+      site.stored.noteFault(name, blocksOf(file.node), 'missing');
+    }
     dropXattrs(file.node, pattern);
   }
 

@@ -241,8 +241,11 @@ export class History {
   }
 
   private observeRollback(entry: Entry, node: SimNode): void {
-    const earlier = entry.versions.findLast(({ data }) =>
+    const alike = entry.versions.filter(({ data }) =>
       data.mtimeNs === node.mtimeNs && data.dataVersions.has(node.dataVersion));
+    // The two sides of a resolved conflict differ only in their bytes.
+    const earlier = alike.findLast(({ data }) => includes(data.good, blocksOf(node)))
+      ?? alike.at(-1);
     if (earlier === undefined) {
       this.addData(entry, node);
       return;

@@ -2,7 +2,8 @@
  * The exemptions of the oracles. Each is a limit of the archive manager that the manual states.
  *
  *   1  A fault that hits every copy of a file loses it, and so do the loss of its record or
- *      ledger together with the catalogue parts that have them. The file must be reported.
+ *      ledger together with the catalogue parts that have them, or before the first catalogue base
+ *      of a recovered volume. The file must be reported. Objects that no part knows do not count.
  *   2  `rebuild`, `adopt` and release check that an object exists with its size, and do not read
  *      it. A corrupt copy is found by `verify`, or when the file is read; a cold one only then.
  *   3  A target that has lost catalogue parts promises nothing by itself until it is filled again.
@@ -21,8 +22,8 @@
  *      can come back under an earlier name or in lost+found.
  *   8  A metadata dump knows nothing of later changes, and one that is older than `keep` can refer
  *      to deleted containers. After `adopt`, recovery needs the first new catalogue base.
- *   9  Deleted files and earlier versions in a container follow the rule under which it was
- *      written: they are copied with it to a target that replaces one of that rule.
+ *   9  Deleted files, earlier versions and superseded copies in a container follow the rule under
+ *      which it was written: they go with it to a target of that rule, or to its replacement.
  */
 import type { Data } from './history.js';
 import type { Site } from './site.js';

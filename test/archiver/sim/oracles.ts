@@ -17,6 +17,7 @@ import type { Recovery } from './recovery.js';
 import type { Process, Site } from './site.js';
 import { TUNING } from './site.js';
 import type { SentObject } from './stored.js';
+import { containerOf } from './stored.js';
 
 const RECORD = /^scoutfs\.hide\.arc\.(\d+)(?:\.(\d+))?$/;
 const REFERENCE = /^scoutfs\.hide\.srch\.totl\.arc\.6386275\.(\d+)\.0$/;
@@ -34,6 +35,8 @@ export class Oracles implements Observer {
   isStateFaulty = false;
   /** When the upload of each `TARGET:KEY` began. */
   private readonly startedMs = new Map<string, number>();
+  /** When the batch of each container began, at the earliest. */
+  private readonly writtenMs = new Map<string, number>();
   private readonly pendingUploads = new Map<string, bigint>();
   private readonly durableUploads = new Set<string>();
   /** Containers that were given up or had a bad copy, so that their files may be copied again. */
@@ -95,6 +98,9 @@ export class Oracles implements Observer {
     const name = `${target.name}:${key}`;
     if (this.startedMs.has(name)) this.site.violate('retention', `${name} is written twice`);
     this.startedMs.set(name, this.site.recently(by, 1000));
+    if (!this.writtenMs.has(containerOf(key))) {
+      this.writtenMs.set(containerOf(key), this.site.recently(by, POLICY_LAG_MS));
+    }
     if (key.startsWith('c/') && !this.durableUploads.has(name) && !this.isStateFaulty) {
       this.site.violate('progress', `${name} is in no committed ledger`);
     }
@@ -111,6 +117,7 @@ export class Oracles implements Observer {
     if (!key.startsWith('c/')) return;
     const object = stored.add(target, key, bytes);
     const fromMs = site.recently(by, POLICY_LAG_MS);
+    const writtenMs = this.writtenMs.get(containerOf(key)) ?? fromMs;
     for (const { blocks: [id] } of object.members) {
       // Repacking sends bytes to a target that has them already.
       if (id === undefined || stored.wasSent(target.name, [id], (o) => o !== object)) continue;
@@ -119,7 +126,11 @@ export class Oracles implements Observer {
         // Limit 9.
         const earlier = entry.versions.find(({ data, untilMs }) => untilMs !== Infinity &&
           [...data.good, ...data.rotten].some((blocks) => blocks.includes(id)));
-        return history.placements(entry, Math.min(fromMs, earlier?.fromMs ?? Infinity) - 1)
+        const isSuperseded = stored.containersWith(id) > 1 ||
+          history.placements(entry, writtenMs).some((rule) => rule.copies.length === 0);
+        const sinceMs = Math.min(fromMs, earlier?.fromMs ?? Infinity,
+          isSuperseded ? writtenMs : Infinity);
+        return history.placements(entry, sinceMs - 1)
           .some((rule) => rule.copies.includes(target.name));
       });
       if (owners[0] === undefined || isAllowed) continue;

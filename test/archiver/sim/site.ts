@@ -111,6 +111,8 @@ export class Site {
   settings!: Settings;
   /** A fault has removed records or ledgers. */
   hasLostLocations = false;
+  /** The volume comes from `rebuild` or `adopt`. */
+  isRecovered = false;
 
   constructor(readonly manager: Manager, seed: number,
     private readonly print?: (line: string) => void, private readonly ignored?: RegExp) {

@@ -28,6 +28,11 @@ export interface SentObject {
   lostMs: number;
 }
 
+/** The part of a key that all objects of a container share. */
+export function containerOf(key: string): string {
+  return key.split('.')[0] as string;
+}
+
 function tarMembers(bytes: Buffer): Member[] {
   const members: Member[] = [];
   let offset: number | null = null;
@@ -82,6 +87,10 @@ export class StoredData {
     accept: (object: SentObject, member: Member) => boolean = () => true): boolean {
     return blocks.every((id) => this.places.get(id)?.some(({ object, member }) =>
       object.target.name === target && accept(object, member)));
+  }
+
+  containersWith(id: string): number {
+    return new Set(this.places.get(id)?.map(({ object }) => containerOf(object.key))).size;
   }
 
   /** Whether a target has these blocks now, in confirmed and intact members. */

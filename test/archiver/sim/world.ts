@@ -172,7 +172,7 @@ class World {
         if (!keepsMarker) admin.replace(target, site.below(40_000));
       },
       rot: () => (site.below(5) > 0 ? faults.rot() : admin.resolveConflicts(1)),
-      xattrs: () => { faults.loseXattrs(); },
+      xattrs: () => faults.loseXattrs(),
       ledgers: () => { faults.loseLedgers(); },
       state: () => { faults.loseStateFile(); },
       clock: () => { faults.jumpClock(); },
