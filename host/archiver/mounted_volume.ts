@@ -23,7 +23,8 @@ import { findMountRoot } from '../env/os/mount_root.js';
 import { watchWaiterSignal } from '../env/os/waiter_signal.js';
 import { ScoutfsError, asScoutfsError, assert, errnoError } from '../observe/errors.js';
 import { mountIdent } from '../observe/log.js';
-import { STATE_DIR, isStatePath } from './state.js';
+import { LockWaits } from './lock_waits.js';
+import { ANCHOR_FILE, STATE_DIR, isStatePath } from './state.js';
 import { Semaphore } from './tasks.js';
 import type {
   DirEntry, Extent, Inode, InodeStat, Link, Position, PosixStat, Space, TempFile, Volume,
@@ -83,8 +84,7 @@ function posixOf(s: BigIntStats): PosixStat {
 
 /** The calls that can block on a user's file. */
 class BlockingCalls extends Semaphore {
-  /** Those that need the kernel's inode lock, which a waiting writer holds. */
-  readonly locking = new Set<{ ino: bigint }>();
+  readonly locks = new LockWaits(realClock);
 }
 
 /** Opens further descriptors only when a call needs them. */
@@ -223,8 +223,13 @@ export class MountedInode implements Inode {
   }
 
   entries(from?: bigint): AsyncIterable<DirEntry> {
-    return mapped(this.first.entries(from),
+    const entries = mapped(this.first.entries(from),
       ({ name, ino, type, next }) => ({ name, ino, isFile: type === 'file', next }));
+    const { blocking, ino } = this;
+    return blocking === null ? entries : { [Symbol.asyncIterator]: () => ({
+      next: () => blocking.locks.onDirectory(ino, entries.next()),
+      return: () => entries.return(undefined),
+    }) };
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -243,9 +248,8 @@ export class MountedInode implements Inode {
   }
 
   private locksInode<T>(fn: (file: ArchiveFile) => Promise<T>): Promise<T> {
-    const call = { ino: this.ino };
-    this.blocking?.locking.add(call);
-    return this.mayBlock(fn).finally(() => this.blocking?.locking.delete(call));
+    const result = this.mayBlock(fn);
+    return this.blocking?.locks.onFile(this.ino, result) ?? result;
   }
 
   private mayBlock<T>(fn: (file: ArchiveFile) => Promise<T>): Promise<T> {
@@ -278,6 +282,7 @@ class MountedTempFile implements TempFile {
 
 export class MountedVolume implements Volume, AsyncDisposable {
   private readonly blocking: BlockingCalls;
+  private anchor: Promise<Inode | null> | null = null;
   private leaseWaits = { leftMs: 0, untilMs: 0 };
 
   constructor(readonly root: MountRoot, readonly fs: Filesystem, private readonly dir: ArchiveFile,
@@ -300,8 +305,13 @@ export class MountedVolume implements Volume, AsyncDisposable {
     return { totalBytes: total * BLOCK_BYTES, freeBytes: free * BLOCK_BYTES };
   }
 
-  sync(): Promise<void> {
-    return this.dir.sync().catch(rethrow);
+  /** fsync(2) takes the inode lock. That of the root can be held by a user, and users need it. */
+  async sync(): Promise<void> {
+    const opening = this.anchor ??= this.openAnchor();
+    const anchor = await opening;
+    if (anchor !== null) return anchor.sync();
+    if (this.anchor === opening) this.anchor = null;
+    await this.dir.sync().catch(rethrow);
   }
 
   async *inodes(after: Position, lastSeq: bigint): AsyncGenerator<Position> {
@@ -414,8 +424,9 @@ export class MountedVolume implements Volume, AsyncDisposable {
       .map(([, ino = '', uid]) => [BigInt(ino), Number(uid)]));
   }
 
-  lockWaits(): bigint[] {
-    return [...this.blocking.locking].map((call) => call.ino);
+  lockWaits(inos: ReadonlySet<bigint>): Promise<bigint[]> {
+    return this.blocking.locks.among(inos, (ino) =>
+      this.links(ino).then((links) => links.map(({ dirIno }) => dirIno), () => []));
   }
 
   watchWaiters(listener: () => void): (() => void) | null {
@@ -449,7 +460,18 @@ export class MountedVolume implements Volume, AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
+    await (await this.anchor)?.[Symbol.asyncDispose]();
     await Promise.allSettled([this.dir.close(), this.fs.close(), this.root.close()]);
+  }
+
+  /** @returns null without an archive, and for a user other than root */
+  private async openAnchor(): Promise<Inode | null> {
+    const file = await this.openPath(ANCHOR_FILE).catch(() => null);
+    const isOwn = file?.posix.type === 'file' && file.posix.uid === 0;
+    // The first call opens the descriptor, and a failure of that would be permanent.
+    if (isOwn && await file.stat().then(() => true, () => false)) return file;
+    await file?.[Symbol.asyncDispose]();
+    return null;
   }
 
   /** Keeps the manager's new files from inheriting a project or group, which can have a limit. */
@@ -486,7 +508,8 @@ export class MountedVolume implements Volume, AsyncDisposable {
   private async opened(what: bigint | Buffer, blocking: BlockingCalls | null):
   Promise<Inode | null> {
     try {
-      return await MountedInode.of(await this.fs.openFile(what, 'path'),
+      const opening = this.fs.openFile(what, 'path');
+      return await MountedInode.of(await this.blocking.locks.onDirectory(null, opening),
         (ino, mode) => this.openDespiteLease(ino, mode), blocking);
     } catch (e) {
       return isErrno(e, 'ENOENT', 'ESTALE', 'ENOTDIR') ? null : rethrow(e);

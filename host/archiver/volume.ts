@@ -200,8 +200,8 @@ export interface Volume {
   waitingUsers?(): Promise<Map<bigint, number>>;
   /** Calls `listener` for new waiters. @returns a function that cancels it; null if unsupported */
   watchWaiters?(listener: () => void): (() => void) | null;
-  /** The inodes for which this process is in a call that needs the kernel's inode lock. */
-  lockWaits?(): bigint[];
+  /** Those of the files whose kernel inode lock a call of this process may be waiting for. */
+  lockWaits?(inos: ReadonlySet<bigint>): Promise<bigint[]>;
   /** Fails the processes that are blocked on a range of a file, or only those with `needsAll`. */
   failWaiters(ino: bigint, offset: number, length: number, errno: WaiterErrno, only?: 'needsAll'):
   Promise<void>;

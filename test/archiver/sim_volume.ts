@@ -435,8 +435,8 @@ export class SimVolume implements Volume {
       .map(({ ino, block, needsAll }) => ({ ino, offset: block * BLOCK_BYTES, needsAll }));
   }
 
-  lockWaits(): bigint[] {
-    return [...this.locking].map((call) => call.ino);
+  lockWaits(inos: ReadonlySet<bigint>): Promise<bigint[]> {
+    return Promise.resolve([...this.locking].map(({ ino }) => ino).filter((ino) => inos.has(ino)));
   }
 
   async failWaiters(ino: bigint, offset: number, length: number, errno: WaiterErrno,

@@ -96,7 +96,8 @@ export class Pressure {
     const isStarved = wantedBytes > this.space.freeBytes;
     await this.publish(DEMAND, isStarved ? { seq: 0n, inos: [], stageBytes: wantedBytes } : null);
     this.update();
-    await this.publish(PROMISE, this.promise());
+    const blockedOn = this.waitedFor.size === 0 ? [] : await volume.lockWaits?.(this.waitedFor);
+    await this.publish(PROMISE, this.promise(blockedOn ?? []));
     if (!this.isOn) return tuning.pollMs;
     const commitMs = await this.advanceFeed();
     const { wakeup } = this;
@@ -127,8 +128,7 @@ export class Pressure {
     if (this.rid === '') return;
     await this.publish(DEMAND, null);
     this.published.delete(PROMISE);
-    const promise = this.promise();
-    await this.publish(PROMISE, promise && { ...promise, blockedOn: [] }, 1);
+    await this.publish(PROMISE, this.promise([]), 1);
   }
 
   /** Call it before a batch, to learn of the latest writers. */
@@ -236,13 +236,12 @@ export class Pressure {
       (this.isAiling ? waitMs : Math.max(waitMs, HEALTHY_STALL_MS));
   }
 
-  private promise(): Omit<SpacePromise, 'at' | 'validMs'> | null {
+  private promise(blockedOn: bigint[]): Omit<SpacePromise, 'at' | 'validMs'> | null {
     const { ctx } = this;
     if (spaceWaitMsOf(ctx.policy) === 0) return null;
     const exhaustedSeq = this.isStalled ? ALL_SEQS : this.exhaustedSeq;
     // When a reader cannot be served anyway, writers may finish: their files can then be released.
     const reserveBytes = this.reserveBytes + (exhaustedSeq > 0n ? 0 : this.stageBytes);
-    const blockedOn = (ctx.volume.lockWaits?.() ?? []).filter((ino) => this.waitedFor.has(ino));
     return { reserveBytes, exhaustedSeq, blockedOn };
   }
 
