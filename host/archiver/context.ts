@@ -71,6 +71,11 @@ export interface Effects {
   catalogue?: Pick<CatalogueDeps, 'limits' | 'baseIntervalMs'>;
 }
 
+/** Whether a target, or an agent's loop that frees space, is failing. */
+export function isAiling({ targets, stats }: Context): boolean {
+  return targets.problems().length > 0 || stats.errors.has('copy') || stats.errors.has('release');
+}
+
 export class Context implements AsyncDisposable {
   readonly volume: Volume;
   readonly clock: Clock;

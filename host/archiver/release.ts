@@ -96,8 +96,9 @@ async function releaseOpen(ctx: Context, stager: Stager, file: Inode, evidence: 
   const reason = await whyNotReleasable(ctx, view, evidence.ledgers);
   if (reason !== null) return { outcome: 'refused', reason };
   const record = view.record as FileRecord;
-  // A file that is partly offline is likely being streamed, which keeps moving it in the index.
-  const seq = view.stat.offlineBlocks > 0 ? await stager.lines.seqOf(file) : view.stat.metaSeq;
+  // Staging moves a file in the index, and so does a release behind a streaming reader.
+  const seq = view.stat.offlineBlocks > 0 || stager.lines.has(file.ino)
+    ? await stager.lines.seqOf(file) : view.stat.metaSeq;
   // Asking for every segment at each step behind a reader would take quadratic time.
   const early = await evidence.check(view, filter === null ? record.segments : [], seq);
   if (early !== null) return early;

@@ -11,6 +11,7 @@ import { asScoutfsError } from '../observe/errors.js';
 import { BUSY_TEXT, isBusy } from './busy.js';
 import { KnownLines } from './catalogue/known_lines.js';
 import type { Context } from './context.js';
+import { isAiling } from './context.js';
 import type { FetchOptions, Sink } from './fetch.js';
 import { Fetcher, isReadError } from './fetch.js';
 import { CATALOGUE_UNREACHABLE, UNREACHABLE_TEXT } from './mender.js';
@@ -21,6 +22,7 @@ import {
   offlineBytesOf, planStage, stageFromMemory, stageFromStream, stageZeros,
 } from './stage_plan.js';
 import { forEachLimit, isFatal } from './tasks.js';
+import type { Inode, Space } from './volume.js';
 import { BLOCK_BYTES } from './volume.js';
 
 const SPACE_WANTED_MS = 30_000;
@@ -57,6 +59,8 @@ export class Stager {
   /** Large segments in transfer, so that a waiter and a batch do not both fetch one. */
   private readonly inFlight = new Map<string, Promise<unknown>>();
   private reservedBytes = 0;
+  /** The last measurement, and what had been staged by then. */
+  private fill: { atMs: number; stagedBytes: number; space: Promise<Space> } | null = null;
   private wanted = { bytes: 0, untilMs: 0 };
 
   constructor(private readonly ctx: Context) {
@@ -149,6 +153,7 @@ export class Stager {
         isUnknown = record === 'unknown';
         return typeof record === 'string' ? null : record;
       });
+      if (plan.needs !== null && plan.needs.length > 0) await this.rememberLine(file);
       await stageZeros(file, plan);
       if (plan.needs !== null) return plan.needs;
       if ((await file.stat()).dataVersion !== plan.version) return await this.planOne(ino);
@@ -157,6 +162,25 @@ export class Stager {
     } catch (e) {
       return this.volumeFailure(e, this.ctx.tuning.smallBytes);
     }
+  }
+
+  /** Lets a file be released again without a new catalogue part (`agent/staged_pass.ts`). */
+  private async rememberLine(file: Inode): Promise<void> {
+    // For a small file this costs more than its data, and such files fill a device slowly.
+    if (file.posix.size <= this.ctx.tuning.smallBytes && !await this.isReleaseLate()) return;
+    await this.lines.noteStage(file).catch((e: unknown) => { if (isFatal(e)) throw e; });
+  }
+
+  private async isReleaseLate(): Promise<boolean> {
+    const { ctx, ctx: { clock, policy, tuning, volume, stats: { counters } } } = this;
+    if (isAiling(ctx)) return true;
+    if (this.fill === null || clock.monotonicMs() - this.fill.atMs >= tuning.pollMs) {
+      this.fill =
+        { atMs: clock.monotonicMs(), stagedBytes: counters.stagedBytes, space: volume.space() };
+    }
+    const { stagedBytes, space } = this.fill;
+    const { freeBytes, totalBytes } = await space;
+    return 1 - (freeBytes - counters.stagedBytes + stagedBytes) / totalBytes >= policy.release.high;
   }
 
   private volumeFailure(e: unknown, bytes: number): StageResult {

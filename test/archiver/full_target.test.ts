@@ -3,7 +3,7 @@
  */
 import t from 'tap';
 import { HOUR_MS } from '../../host/archiver/context.js';
-import { ONE, Scene, TWO, bytesOf } from './scene.js';
+import { AT_ONCE, ONE, Scene, TWO, bytesOf } from './scene.js';
 
 const KEEP = 'after: 0s\nkeep: 8h\n';
 
@@ -60,3 +60,28 @@ void t.test('a full target keeps the data of a file that has lost its xattrs', a
   await runFor(s, 24);
   t.ok(isKept());
 });
+
+for (const [name, policy, fail] of [
+  ['the only target is full', ONE, (s) => { s.near.capacityBytes = s.near.usedBytes; }],
+  ['one of two targets is full', TWO, (s) => { s.far.capacityBytes = s.far.usedBytes; }],
+  ['one of two targets is down', TWO, (s) => { s.far.failing = 'down'; }],
+] as [string, string, (s: Scene) => void][]) {
+  for (const [size, count] of [[100_000, 8], [5000, 70]] as const) {
+    void t.test(`${count} files are read through a small device while ${name}`, async (t) => {
+      const s = await Scene.start(policy + AT_ONCE);
+      const names = Array.from({ length: count }, (_, nr) => `file${nr}`);
+      for (const each of names) await s.mount.write(each, bytesOf(each, size));
+      await s.once();
+      await s.setPolicy(policy);
+      await s.once();
+      s.cluster.capacityBytes = 400_000;
+      fail(s);
+      await s.write('unrelated');
+      s.agent();
+      for (const each of [...names, ...names.slice(-4)]) {
+        if (!(await s.read(each)).equals(bytesOf(each, size))) t.fail(`${each} differs`);
+      }
+      t.not(s.offline(...names).length, 0, 'they were released again');
+    });
+  }
+}

@@ -1,7 +1,7 @@
 /**
  * The agent: one process beside each mount, made of independent loops.
  *
- *   every agent   waiters, heartbeat, reads, state, clock, space, survey
+ *   every agent   waiters, heartbeat, reads, state, clock, space, survey, staged
  *   per share     copy, moves, rescan, retry, busy, flags, requests, release, online
  *   keeper        catalogue, heal, sweep
  *   with quotas   quota per share, limits on the keeper
@@ -36,6 +36,7 @@ import { ReleasePass, touchReadFiles } from './release_pass.js';
 import { Requests } from './requests.js';
 import type { Activity, Heartbeat } from './roster.js';
 import { Roster } from './roster.js';
+import { releaseStaged } from './staged_pass.js';
 import { Timeline } from './timeline.js';
 import { WaiterService } from './waiters.js';
 
@@ -262,6 +263,8 @@ class Agent {
     return {
       space: () => pressure.poll(),
       survey: () => pressure.survey(),
+      staged: async () =>
+        (await releaseStaged(ctx, this.stager, pressure) ? 0 : pressure.pause(pollMs)),
       copy: async () => (await copy.run(roster.shares) ? 0 : pressure.pause(copyMs)),
       moves: async () => {
         await this.moves.run(roster.shares, timeline.committedSeq);

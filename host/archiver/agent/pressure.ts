@@ -12,7 +12,7 @@
  */
 import { hex16 } from '../../observe/log.js';
 import type { Context } from '../context.js';
-import { HOUR_MS, MINUTE_MS } from '../context.js';
+import { HOUR_MS, MINUTE_MS, isAiling } from '../context.js';
 import { STAGE_REQUESTED } from '../gateway.js';
 import { inspect } from '../inspect.js';
 import { REPAIR } from '../ledger.js';
@@ -194,7 +194,7 @@ export class Pressure {
     const isExhausted = this.exhaustedSeq > 0n || this.isStalled;
     this.isOn = this.demands.length > 0 || (wasOn && freeBytes < this.goalBytes && !isExhausted);
     const hasRested = nowMs - this.endedMs > MINUTE_MS;
-    if (this.isOn) this.noteProgress(!wasOn && (hasRested || !this.isAiling));
+    if (this.isOn) this.noteProgress(!wasOn && (hasRested || !isAiling(this.ctx)));
     if (this.isOn && !wasOn && hasRested) {
       ctx.log.info('processes are waiting for space: ignoring after and stay');
     }
@@ -207,12 +207,6 @@ export class Pressure {
     return this.ctx.targets.all.reduce((sum, target) => sum + target.errors, 0);
   }
 
-  /** Whether a target or a loop is failing. */
-  private get isAiling(): boolean {
-    const { targets, stats } = this.ctx;
-    return targets.problems().length > 0 || stats.errors.has('copy') || stats.errors.has('release');
-  }
-
   /** A long copy is progress too, unless targets keep failing and it is merely repeated. */
   private noteProgress(isNew: boolean): void {
     const { ctx: { clock, stats: { counters, readBytes } }, progress, reading } = this;
@@ -220,7 +214,7 @@ export class Pressure {
     // Releasing what a reader has just staged gives the writers nothing.
     const freedBytes = releasedBytes - stagedBytes;
     const hasSucceeded = isNew || freedBytes > progress.freedBytes ||
-      (copiedBytes > progress.copiedBytes && !this.isAiling);
+      (copiedBytes > progress.copiedBytes && !isAiling(this.ctx));
     const errors = this.targetErrors;
     const failures = hasSucceeded ? 0 : reading.failures + (errors > reading.errors ? 1 : 0);
     this.reading = { readBytes, errors, failures };
@@ -233,7 +227,7 @@ export class Pressure {
     const { ctx, progress } = this;
     const waitMs = spaceWaitMsOf(ctx.policy) ?? Infinity;
     return this.isOn && ctx.clock.monotonicMs() - progress.atMs >=
-      (this.isAiling ? waitMs : Math.max(waitMs, HEALTHY_STALL_MS));
+      (isAiling(this.ctx) ? waitMs : Math.max(waitMs, HEALTHY_STALL_MS));
   }
 
   private promise(blockedOn: bigint[]): Omit<SpacePromise, 'at' | 'validMs'> | null {

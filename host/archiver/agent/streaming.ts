@@ -149,8 +149,6 @@ export class Streaming {
       ...need, segment,
       offlineBytes: clip(extents, 'offline', segment).reduce((sum, r) => sum + r.length, 0),
     })) ?? need).filter((need) => need.offlineBytes > 0);
-    // Staging is about to move the file in the meta index.
-    if (units.length > 1) await stager.lines.seqOf(file).catch((e: unknown) => { this.failed(e); });
     return { units, hasOnline: extents.some((extent) => extent.state === 'online') };
   }
 

@@ -12,15 +12,29 @@ import type { Inode } from '../volume.js';
 import { describe } from './describe.js';
 import { encodeLine } from './line.js';
 
-const FILES_MAX = 1000;
+const FILES_MAX = 50_000;
 
 export class KnownLines {
+  /** In the order of their last use. */
   private readonly lines = new Map<bigint, { digest: string; seq: bigint }>();
+  /** When the files that are still to be released again were last staged, oldest first. */
+  readonly stagedMs = new Map<bigint, number>();
 
-  constructor(private readonly ctx: Pick<Context, 'volume' | 'catalogue'>) {}
+  constructor(private readonly ctx: Pick<Context, 'volume' | 'catalogue' | 'clock'>) {}
+
+  has(ino: bigint): boolean {
+    return this.lines.has(ino);
+  }
+
+  /** Call it before staging, which moves the file in the index. */
+  async noteStage(file: Inode): Promise<void> {
+    await this.seqOf(file);
+    this.stagedMs.delete(file.ino);
+    if (this.has(file.ino)) this.stagedMs.set(file.ino, this.ctx.clock.monotonicMs());
+  }
 
   /**
-   * Remembers the file's line if the catalogue has it, so call it before staging too.
+   * Remembers the file's line if the catalogue has it.
    * @returns the sequence number that a target's catalogue must cover to describe the file
    */
   async seqOf(file: Inode): Promise<bigint> {
@@ -31,14 +45,14 @@ export class KnownLines {
     const { metaSeq } = await file.stat();
     if (found === null || found.inode.incomplete === true) return metaSeq;
     const digest = createHash('sha256').update(encodeLine({ ...found.inode, atime: 0n }))
-      .digest('hex');
+      .digest('base64');
     const known = lines.get(file.ino);
-    if (known?.digest === digest && known.seq < metaSeq) return known.seq;
+    const seq = known?.digest === digest && known.seq < metaSeq ? known.seq : metaSeq;
     lines.delete(file.ino);
-    if (metaSeq > coverage.seq) return metaSeq;
+    if (seq > coverage.seq) return seq;
     const [oldest = 0n] = lines.keys();
-    if (lines.size >= FILES_MAX) lines.delete(oldest);
-    lines.set(file.ino, { digest, seq: coverage.seq });
-    return metaSeq;
+    if (lines.size >= FILES_MAX) for (const map of [lines, this.stagedMs]) map.delete(oldest);
+    lines.set(file.ino, { digest, seq });
+    return seq;
   }
 }

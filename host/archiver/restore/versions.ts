@@ -260,10 +260,9 @@ export class Versions implements AsyncDisposable {
 
   /** Considers the records of a line. @returns whether the search has ended */
   private async offer(doubt: Doubt, line: Inode, isSameInode: boolean): Promise<boolean> {
-    // Only a record of the newest contents is better than a version that was found before.
-    const isBetter = (record: FileRecord): boolean => doubt.choice === null ||
-      (doubt.choice.isOlder && isSameInode && isOfNewest(doubt.newest, line, record, true));
-    for (const record of recordsOf(line).filter(isBetter)) {
+    // A version of the file itself goes before one of the file that had its name.
+    const isWanted = doubt.choice === null || (isSameInode && !doubt.choice.isSameInode);
+    for (const record of isWanted ? recordsOf(line) : []) {
       // A record that does not fit its own line is corrupt.
       if (record.version >= line.version && !isOfNewest(line, line, record, true)) continue;
       if (isOfNewest(doubt.newest, line, record, isSameInode)) doubt.reference ??= record;

@@ -335,7 +335,9 @@ class World {
       const { result, problems } = await this.recovery.drill([name]);
       for (const { check, text } of problems) site.violate(check, text);
       const hasAll = history.files.every((entry) => history.placement(entry).copies.includes(name));
-      if (hasAll && result?.status !== 0) site.violate('report', `rebuild from ${name} fails`);
+      // A crash during an overwrite leaves a conflict, which an agent can find at any time.
+      if (!hasAll || result?.status === 0 || (await commands.conflicts()).length > 0) continue;
+      site.violate('report', `rebuild from ${name} fails`);
     }
   }
 

@@ -1,0 +1,37 @@
+/**
+ * Keeps an archive readable while a target cannot take catalogue parts.
+ *
+ * Staging moves a file past what that target's catalogue covers, so the release cursor leaves the
+ * file online, and readers would fill the device. This pass releases the files that this agent has
+ * staged and whose lines the catalogue still has (`catalogue/known_lines.ts`), oldest first.
+ */
+import type { Context } from '../context.js';
+import { isAiling } from '../context.js';
+import { releaseFile } from '../release.js';
+import { Evidence } from '../release_evidence.js';
+import type { Stager } from '../stage.js';
+import type { Pressure } from './pressure.js';
+
+/** Ownership and policy are checked again after this many files. */
+const BATCH_FILES = 1000;
+
+/** Releases one batch, if a process waits for space. @returns whether it has freed any */
+export async function releaseStaged(ctx: Context, stager: Stager, pressure: Pressure):
+Promise<boolean> {
+  const { stagedMs } = stager.lines;
+  if (!pressure.isOn || stagedMs.size === 0 || !isAiling(ctx)) return false;
+  const excessBytes = pressure.goalBytes - (await ctx.volume.space()).freeBytes;
+  const restedMs = ctx.clock.monotonicMs() - pressure.restMs(ctx.policy.release.stayMs);
+  let evidence: Evidence | null = null;
+  let freedBytes = 0;
+  for (const [ino, atMs] of [...stagedMs].slice(0, BATCH_FILES)) {
+    if (freedBytes >= excessBytes || atMs > restedMs) break;
+    if (pressure.waitedFor.has(ino) || stagedMs.get(ino) !== atMs) continue;
+    const result = await releaseFile(ctx, stager, ino, evidence ??= await Evidence.gather(ctx));
+    if (result.outcome === 'released') freedBytes += result.bytes;
+    if (result.outcome !== 'unreachable' && stagedMs.get(ino) === atMs) stagedMs.delete(ino);
+  }
+  // Freed blocks are counted, and can be used again, only after a commit.
+  if (freedBytes > 0) await ctx.volume.sync();
+  return freedBytes > 0;
+}
