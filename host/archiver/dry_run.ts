@@ -9,7 +9,7 @@ import type { Policy } from './policy.js';
 import { compileRules } from './policy.js';
 import { nowMs } from './stored.js';
 import { isFatal, mapAhead } from './tasks.js';
-import type { Space } from './volume.js';
+import type { Position, Space, Volume } from './volume.js';
 import { BLOCK_BYTES } from './volume.js';
 
 export interface Amount {
@@ -38,6 +38,13 @@ function add(amount: Amount | undefined, bytes: number): void {
   amount.bytes += bytes;
 }
 
+/** The meta index ends below the oldest open transaction, which can be another mount's. */
+async function* allInodes(volume: Volume): AsyncGenerator<Position> {
+  const { committedSeq } = await volume.stat();
+  yield* volume.inodes(START, committedSeq);
+  yield* volume.recentInodes(committedSeq);
+}
+
 export async function dryRun({ volume, clock }: Effects, policy: Policy,
   onProgress: (inodes: number) => void): Promise<DryRun> {
   const none = (): Amount => ({ files: 0, bytes: 0 });
@@ -52,8 +59,7 @@ export async function dryRun({ volume, clock }: Effects, policy: Policy,
   const usedBytes = totalBytes - freeBytes;
   const excessBytes = usedBytes >= high * totalBytes ? usedBytes - low * totalBytes : 0;
   const judge = { volume, place: compileRules(policy) };
-  const positions = volume.inodes(START, (await volume.stat()).committedSeq);
-  const views = mapAhead(positions, DEFAULT_TUNING.fileParallel, async ({ ino }) => {
+  const views = mapAhead(allInodes(volume), DEFAULT_TUNING.fileParallel, async ({ ino }) => {
     try {
       await using file = await volume.open(ino);
       return file === null ? null : await inspect(judge, file);

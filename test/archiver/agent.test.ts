@@ -5,11 +5,12 @@
 import t from 'tap';
 import { runOnce } from '../../host/archiver/agent/agent.js';
 import { Context, DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/context.js';
+import { dryRun } from '../../host/archiver/dry_run.js';
 import { LedgerCache, inspect, protectionOf } from '../../host/archiver/inspect.js';
 import { SEGMENTS_MAX, encodeRecord } from '../../host/archiver/record.js';
 import { releaseFile } from '../../host/archiver/release.js';
 import { segmentRanges } from '../../host/archiver/segments.js';
-import { forgetTarget } from '../../host/archiver/setup.js';
+import { forgetTarget, readPolicy } from '../../host/archiver/setup.js';
 import { Evidence } from '../../host/archiver/release_evidence.js';
 import { Stager } from '../../host/archiver/stage.js';
 import { errnoError } from '../../host/observe/errors.js';
@@ -381,4 +382,12 @@ void t.test('segments skip holes, and the largest record fits into an xattr', (t
   t.ok(encodeRecord({ version: 1n, generation: 0, size: 2 ** 53, dataSeq: 2n ** 64n,
     segments: Array.from({ length: SEGMENTS_MAX }, () => segment) }).length < 65_535);
   t.end();
+});
+
+void t.test('a dry run counts a new file while another mount has an open transaction', async (t) => {
+  const s = await Scene.start(ONE);
+  s.cluster.mount().mkdir('uncommitted');
+  await s.write('new');
+  const { policy } = readPolicy(Buffer.from(ONE), 'policy');
+  t.match(await s.clock.until(dryRun(s.effects(), policy, () => undefined)), { copy: { files: 1 } });
 });

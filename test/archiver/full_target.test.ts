@@ -74,7 +74,7 @@ for (const [name, policy, fail] of [
       await s.once();
       await s.setPolicy(policy);
       await s.once();
-      s.cluster.capacityBytes = 400_000;
+      s.cluster.capacityBytes = 100 * 4096;
       fail(s);
       await s.write('unrelated');
       s.agent();

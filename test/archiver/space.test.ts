@@ -311,3 +311,18 @@ void t.test('every wait ends in data, or in ENOSPC where the manual allows it', 
     tt.strictSame(problems, [], `seed ${seed}: ${summary}`);
   }
 });
+
+void t.test('quota accounting does not push waiting writers into the reserve', async (t) => {
+  const s = await start(`${ONE}quotas: on\n`);
+  s.near.failing = 'down';
+  s.agent();
+  await s.clock.advance(2 * SECOND_MS);
+  const writers = Array.from({ length: 12 }, (_, nr) => {
+    s.mount.create(`file${nr}`).uid = 1000 + nr;
+    return s.clock.sleep(100 * nr).then(() => put(s, `file${nr}`, 64 * KIB));
+  });
+  await s.clock.advance(MINUTE_MS);
+  t.ok(DEVICE_BYTES - s.cluster.usedBytes() >= DEVICE_BYTES / 16, 'the reserve is left');
+  s.near.failing = null;
+  t.strictSame(new Set(await s.clock.until(Promise.all(writers), 30 * MINUTE_MS)), new Set(['ok']));
+});

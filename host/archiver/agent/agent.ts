@@ -238,12 +238,15 @@ class Agent {
   }
 
   private quotaSteps(): Record<string, () => Promise<number>> {
-    const { ctx, roster, timeline } = this;
+    const { ctx, roster, timeline, pressure } = this;
     if (ctx.policy.quotas !== true) return {};
-    const quota = new QuotaPass(ctx);
+    const quota = new QuotaPass(ctx, (ino) => pressure.waitedFor.has(ino));
     const quotaMs = QUOTA_POLLS * ctx.tuning.pollMs;
     return {
-      quota: async () => (await quota.run(roster.shares, timeline.committedSeq) ? 0 : quotaMs),
+      quota: async () => {
+        if (ctx.policy.targets.length > 0) await pressure.readDemands();
+        return await quota.run(roster.shares, timeline.committedSeq) ? 0 : quotaMs;
+      },
       limits: async () => {
         const startMs = ctx.clock.monotonicMs();
         if (roster.isKeeper) await updateExceededRules(ctx.volume);

@@ -42,7 +42,9 @@ export class QuotaPass {
   private readonly visiting = new Set<bigint>();
   private hasChanges = false;
 
-  constructor(private readonly ctx: Context) {
+  /** @param isWaitedFor whether a file's writer waits for space, which holds its inode lock */
+  constructor(private readonly ctx: Context,
+    private readonly isWaitedFor: (ino: bigint) => boolean = () => false) {
     this.cursor = new Cursor(ctx.volume, ctx.state, QUOTA_CURSOR);
   }
 
@@ -131,6 +133,7 @@ export class QuotaPass {
     const timeout = new Stop(ctx.clock);
     try {
       if (visiting.has(ino)) throw errnoError('EBUSY', 'it is locked');
+      if (this.isWaitedFor(ino)) throw errnoError('EBUSY', 'its writer is waiting for space');
       visiting.add(ino);
       const changed = await Promise.race([
         chargeInode(ctx.volume, ino).finally(() => visiting.delete(ino)),

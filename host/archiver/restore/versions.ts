@@ -106,10 +106,9 @@ function inodeOf(newest: Inode, { line, record, isOlder, isSameInode }: Candidat
     size, version, mtime, holes };
 }
 
-/** @param keepsAll the record's data is in doubt, so that its predecessors are still needed */
-function contentsOf({ line, record }: Candidate, keepsAll: boolean): Contents {
+/** A line has earlier records only while they are needed, as when its own record lacks a copy. */
+function contentsOf({ line, record }: Candidate): Contents {
   const mark = xattrMap(line).get(CONFLICT);
-  if (mark === undefined && !keepsAll) return { record, kept: [], conflict: null };
   const earlier = recordsOf(line).filter((each) => compareRecordIds(each, record) < 0);
   if (mark === undefined) return { record, kept: earlier, conflict: null };
   let conflict = { since: 0, kept: earlier.map(recordName).reverse() };
@@ -119,8 +118,8 @@ function contentsOf({ line, record }: Candidate, keepsAll: boolean): Contents {
   } catch (e) {
     if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
   }
-  return { record, conflict: conflict.kept.length === 0 ? null : encodeJson(conflict),
-    kept: earlier.filter((each) => keepsAll || conflict.kept.includes(recordName(each))) };
+  return { record, kept: earlier,
+    conflict: conflict.kept.length === 0 ? null : encodeJson(conflict) };
 }
 
 export function reportIncomplete(report: Report, place: Place | null, inode: Inode): void {
@@ -191,7 +190,7 @@ export class Versions implements AsyncDisposable {
     }
     const inode = inodeOf(newest, choice);
     return {
-      ...leaf, inode, contents: contentsOf(choice, reach !== 'reachable'),
+      ...leaf, inode, contents: contentsOf(choice),
       awaitsTarget: choice.isOlder && choice.missed?.reach === 'down',
       report: (report, place) => {
         // `restore` has checked the bytes by then.
