@@ -63,7 +63,9 @@ t.test('the newest copy is out of reach', async (t) => {
   const [second, only] = await a.pack([a.near], 'second', 'only');
   a.part([file(2, [[1, 'f']], 2, 6, [recordOf(1, first), recordOf(2, second)]),
     archived(3, [[1, 'only']], only)]);
-  t.match(await a.rebuild(), { status: 0 });
+  const both = await a.rebuild();
+  t.match([both.status, both.leaves.get('f')?.contents?.kept], [0, [{ version: 1n }]],
+    'the earlier record stays until far has the new version');
   const downgraded = ['f newer_unreachable', 'f older unreachable'];
 
   const dropped = await a.rebuild({ targets: ['far'] });
