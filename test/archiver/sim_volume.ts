@@ -11,7 +11,9 @@ import type {
 import { BLOCK_BYTES, MOUNT_GONE } from '../../host/archiver/volume.js';
 import { ScoutfsError, errnoError } from '../../host/observe/errors.js';
 import type { SimMount, SimNode } from './sim_cluster.js';
-import { S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, contentsOf, countBlocks, isFile } from './sim_cluster.js';
+import {
+  S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, contentsOf, countBlocks, isFile,
+} from './sim_cluster.js';
 
 const XATTR_VALUE_MAX = 65535;
 const TOTALS_STALE_MS = 10_000;
