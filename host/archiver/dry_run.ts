@@ -41,8 +41,10 @@ function add(amount: Amount | undefined, bytes: number): void {
 /** The meta index ends below the oldest open transaction, which can be another mount's. */
 async function* allInodes(volume: Volume): AsyncGenerator<Position> {
   const { committedSeq } = await volume.stat();
-  yield* volume.inodes(START, committedSeq);
-  yield* volume.recentInodes(committedSeq);
+  const recent = new Map<bigint, Position>();
+  for await (const at of volume.recentInodes(committedSeq)) recent.set(at.ino, at);
+  for await (const at of volume.inodes(START, committedSeq)) if (!recent.has(at.ino)) yield at;
+  yield* recent.values();
 }
 
 export async function dryRun({ volume, clock }: Effects, policy: Policy,

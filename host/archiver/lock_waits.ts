@@ -9,7 +9,9 @@
 import type { Clock } from '../env/clock.js';
 
 /** A call on a directory is normally answered much sooner, also under load. */
-const DIRECTORY_BLOCKED_MS = 3000;
+const BLOCKED_MS = 3000;
+/** Without a writer in the call's directory, a cluster lock is the likelier cause. */
+const BLOCKED_ELSEWHERE_MS = 20_000;
 
 export class LockWaits {
   private readonly files = new Set<{ ino: bigint }>();
@@ -34,14 +36,15 @@ export class LockWaits {
   async among(inos: ReadonlySet<bigint>, dirsOf: (ino: bigint) => Promise<bigint[]>):
   Promise<bigint[]> {
     const direct = [...this.files].map(({ ino }) => ino).filter((ino) => inos.has(ino));
-    const blockedMs = this.clock.monotonicMs() - DIRECTORY_BLOCKED_MS;
-    const dirs = [...this.directories].flatMap((c) => (c.sinceMs <= blockedMs ? [c.ino] : []));
-    if (dirs.length === 0) return direct;
+    const blockedFor = (ms: number): (bigint | null)[] => [...this.directories]
+      .filter(({ sinceMs }) => this.clock.monotonicMs() - sinceMs >= ms).map(({ ino }) => ino);
+    const dirs = blockedFor(BLOCKED_MS);
     const inside: bigint[] = [];
-    for (const ino of inos) {
+    for (const ino of dirs.some((dir) => dir !== null) ? inos : []) {
       if ((await dirsOf(ino)).some((dir) => dirs.includes(dir))) inside.push(ino);
     }
     // A rename also locks a directory that does not have the file yet.
-    return inside.length > 0 ? [...new Set([...direct, ...inside])] : [...inos];
+    return inside.length === 0 && blockedFor(BLOCKED_ELSEWHERE_MS).length > 0 ? [...inos]
+      : [...new Set([...direct, ...inside])];
   }
 }

@@ -30,7 +30,7 @@ import type {
   DirEntry, Extent, Inode, InodeStat, Link, Position, PosixStat, Space, TempFile, Volume,
   VolumeStat, Waiter, WaiterErrno,
 } from './volume.js';
-import { BLOCK_BYTES, INO_MAX, MOUNT_GONE } from './volume.js';
+import { BLOCK_BYTES, INO_MAX, MOUNT_GONE, ROOT_INO } from './volume.js';
 
 const NS_PER_SEC = 1_000_000_000n;
 /** Threads that are left for staging. */
@@ -509,7 +509,9 @@ export class MountedVolume implements Volume, AsyncDisposable {
   Promise<Inode | null> {
     try {
       const opening = this.fs.openFile(what, 'path');
-      return await MountedInode.of(await this.blocking.locks.onDirectory(null, opening),
+      // Opening a directory by number can look it up in its parent.
+      const dir = typeof what === 'bigint' ? null : ROOT_INO;
+      return await MountedInode.of(await this.blocking.locks.onDirectory(dir, opening),
         (ino, mode) => this.openDespiteLease(ino, mode), blocking);
     } catch (e) {
       return isErrno(e, 'ENOENT', 'ESTALE', 'ENOTDIR') ? null : rethrow(e);

@@ -168,7 +168,7 @@ export class Stager {
   private async rememberLine(file: Inode): Promise<void> {
     // For a small file this costs more than its data, and such files fill a device slowly.
     if (file.posix.size <= this.ctx.tuning.smallBytes && !await this.isReleaseLate()) return;
-    await this.lines.noteStage(file).catch((e: unknown) => { if (isFatal(e)) throw e; });
+    await this.lines.seqOf(file).catch((e: unknown) => { if (isFatal(e)) throw e; });
   }
 
   private async isReleaseLate(): Promise<boolean> {
@@ -223,6 +223,7 @@ export class Stager {
         const staged = await staging;
         ctx.stats.counters.stagedSegments += Math.sign(staged);
         ctx.stats.counters.stagedBytes += staged;
+        this.lines.noteStaged(need.ino);
         results.set(need, DONE);
       } catch (e) {
         if (isReadError(e)) throw e;

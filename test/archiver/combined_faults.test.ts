@@ -8,6 +8,7 @@ import { Stager } from '../../host/archiver/stage.js';
 import { namespaceOf, snapshotOf } from './catalogue/oracle.js';
 import type { MemoryTarget } from './memory_target.js';
 import { flipped } from './memory_target.js';
+import { S_IFLNK } from './sim_cluster.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 
 function has(s: Scene, target: MemoryTarget, name: string): boolean {
@@ -134,7 +135,8 @@ async function cataloguedPaths(s: Scene, target = s.near): Promise<string[]> {
 }
 
 void t.test('a save by rename at any step of a part leaves the name in the catalogue', async (t) => {
-  for (const isTemporaryOld of [false, true]) {
+  for (const kind of ['new file', 'older file', 'symlink']) {
+    const isTemporaryOld = kind === 'older file';
     for (let at = 0, steps = Infinity; at < steps; at++) {
       const s = await Scene.start(ONE + ON_DEMAND);
       const other = s.cluster.mount();
@@ -148,7 +150,7 @@ void t.test('a save by rename at any step of a part leaves the name in the catal
       steps = 0;
       volume.onStep = () => {
         if (steps++ !== at) return undefined;
-        if (!isTemporaryOld) other.create('doc~');
+        if (!isTemporaryOld) other.create('doc~', kind === 'symlink' ? S_IFLNK | 0o777 : undefined);
         other.rename('doc~', 'doc');
         return undefined;
       };
@@ -156,7 +158,7 @@ void t.test('a save by rename at any step of a part leaves the name in the catal
       const paths = await cataloguedPaths(s);
       if (!paths.includes('doc')) t.fail(`after a rename at step ${at}: ${paths.join()}`);
     }
-    t.pass(`the temporary file is ${isTemporaryOld ? 'older' : 'newer'} than the part's changes`);
+    t.pass(`replaced by a ${kind}`);
   }
 });
 
@@ -237,4 +239,24 @@ void t.test('a command starts although the state file is lost at any step of tha
     await s.with(() => Promise.resolve(), volume);
   }
   t.ok(steps > 10);
+});
+
+void t.test('the successors in many directories are spread over several parts', async (t) => {
+  const s = await Scene.start(`${ONE}after: 1d\n`);
+  const dirs = Array.from({ length: 12 }, (_, nr) => `d${nr}`);
+  for (const dir of dirs) {
+    s.mount.mkdir(dir);
+    for (let nr = 0; nr < 10; nr++) s.mount.create(`${dir}/f${nr}`);
+  }
+  await writeCatalogue(s);
+  for (const dir of dirs) s.mount.unlink(`${dir}/f0`);
+  s.cluster.commitAll();
+  for (const dir of dirs) for (let nr = 1; nr < 10; nr++) s.mount.setXattr(`${dir}/f${nr}`, 'user.a', '');
+  s.cluster.commitAll();
+  await using ctx =
+    await Context.open({ ...s.effects(), catalogue: { limits: { inodes: 20, textBytes: 4000 } } });
+  const first = await s.clock.until(ctx.catalogue.write());
+  t.ok(first.lines < 70 && first.more, `the first part has ${first.lines} lines`);
+  await s.clock.until(ctx.catalogue.write({ drain: true }));
+  t.equal((await cataloguedPaths(s)).length, 12 * 10, 'each directory and its nine files');
 });

@@ -68,11 +68,16 @@ interface Directory {
 interface Listing {
   inos: InoSet;
   end: Tail;
-  /** At least the last `SUCCESSORS_MAX` entries that are regular files. */
+  /** At least the last `SUCCESSORS_MAX` entries for which `mayBeSuccessor` holds. */
   newest: DirEntry[];
 }
 
 const nameKey = (ino: number | bigint, name: Buffer): string => `${ino}/${name.toString('latin1')}`;
+
+/** Only a regular file is asked whether it has changed. Others count if they are new. */
+function mayBeSuccessor(entry: DirEntry, known: Known): boolean {
+  return entry.isFile || !known.inos.has(Number(entry.ino));
+}
 
 export class Collector {
   readonly part = new PartBuilder();
@@ -213,14 +218,23 @@ export class Collector {
   private async compare(dir: number): Promise<void> {
     const known = await this.o.children.load(dir);
     const listing = await this.withDirectory(dir, async (open) =>
-      (known.tail === null ? null : await this.list(open, known)) ?? await this.list(open, null));
+      (known.tail && await this.list(open, known, known.tail)) ?? await this.list(open, known));
     if (listing === null) return;
     const { inos, end } = listing;
     const directory = this.directory(dir);
     directory.listing = { inos, tail: end.size > this.o.limits.smallDirectoryBytes ? end : null };
-    await this.resolveAll(dir, known.inos.minus(inos));
+    const leavers = known.inos.minus(inos);
+    if (!leavers.isEmpty && this.hasFilledText(this.removalsFromBytes)) {
+      this.isUnfinished = true;
+      return;
+    }
+    await this.resolveAll(dir, leavers);
     if (directory.removed.length === 0) return;
-    await this.withDirectory(dir, (open) => this.addSuccessors(open, listing));
+    await this.withDirectory(dir, (open) => this.addSuccessors(open, known, listing));
+  }
+
+  private hasFilledText(fromBytes: number): boolean {
+    return this.part.textBytes - fromBytes >= this.o.limits.textBytes;
   }
 
   /** @returns null if it is unreadable, or deleted, which a later part finds in its parent */
@@ -242,20 +256,24 @@ export class Collector {
    * A rename moves a name to the end of its directory. So the search goes backwards, up to a file
    * that an earlier part has as it is now; that part has also listed the directory.
    */
-  private async addSuccessors(dir: OpenInode, { newest, end }: Listing): Promise<void> {
+  private async addSuccessors(dir: OpenInode, known: Known, { newest, end }: Listing):
+  Promise<void> {
     const { names } = this.directory(Number(dir.ino));
+    const fromBytes = this.part.textBytes;
     let [entries, next] = [newest, end.next];
     // A listing ends where the directory ended at its start.
     for (let round = 0; round < RELISTINGS_MAX; round++) {
       for await (const entry of dir.entries(next)) {
         next = entry.next;
-        if (entry.isFile && entries.push(entry) >= 2 * SUCCESSORS_MAX) break;
+        if (mayBeSuccessor(entry, known) && entries.push(entry) >= 2 * SUCCESSORS_MAX) break;
       }
+      const visited = new Set(this.o.ignored);
       let isReplacedAgain = false;
-      for (const { ino, name } of entries.slice(-SUCCESSORS_MAX).reverse()) {
-        if (names.has(nameKey(ino, name)) || this.o.ignored.has(Number(ino))) continue;
-        if (await this.isUnchanged(ino)) break;
-        this.seen.add(Number(ino));
+      for (const { ino, name, isFile } of entries.slice(-SUCCESSORS_MAX).reverse()) {
+        if (this.hasFilledText(fromBytes)) return;
+        if (names.has(nameKey(ino, name)) || visited.has(Number(ino))) continue;
+        if (isFile && await this.isUnchanged(ino)) break;
+        for (const set of [visited, this.seen]) set.add(Number(ino));
         await this.visit(Number(ino));
         isReplacedAgain ||= !names.has(nameKey(ino, name));
       }
@@ -275,26 +293,26 @@ export class Collector {
   }
 
   /**
-   * Lists a whole directory, or only the names after those that are `known`. The size of a
+   * Lists a whole directory, or only the names after the known ones, `from`. The size of a
    * directory is the sum of its name lengths, so it shows whether a known name was removed.
    * @returns null if the whole directory must be listed
    */
-  private async list(dir: OpenInode, known: Known | null): Promise<Listing | null> {
-    const tail = { ...known?.tail ?? { size: 0, next: 0n } };
+  private async list(dir: OpenInode, known: Known, from?: Tail): Promise<Listing | null> {
+    const tail = { ...from ?? { size: 0, next: 0n } };
     const [inos, newest]: [number[], DirEntry[]] = [[], []];
     // A name that is added after the stat fails the comparison, or hides a removal until the next.
     for (let attempts = 3; attempts > 0; attempts--) {
-      const size = known === null ? null : (await dir.stat()).size;
+      const size = from === undefined ? null : (await dir.stat()).size;
       for await (const entry of dir.entries(tail.next)) {
         inos.push(Number(entry.ino));
         tail.size += entry.name.length;
         tail.next = entry.next;
-        if (entry.isFile && newest.push(entry) === 2 * SUCCESSORS_MAX) {
+        if (mayBeSuccessor(entry, known) && newest.push(entry) === 2 * SUCCESSORS_MAX) {
           newest.splice(0, SUCCESSORS_MAX);
         }
       }
       if (size === null || size === tail.size) {
-        return { inos: InoSet.of(inos).union(known?.inos ?? InoSet.EMPTY), end: tail, newest };
+        return { inos: InoSet.of(inos).union(from ? known.inos : InoSet.EMPTY), end: tail, newest };
       }
     }
     return null;
@@ -305,8 +323,8 @@ export class Collector {
     const { limits } = this.o;
     for (const ino of leavers) {
       if (!this.seen.has(ino) || this.vanished.has(ino)) {
-        const mustWait = mayWait && (this.removals >= limits.removals ||
-          this.part.textBytes - this.removalsFromBytes >= limits.textBytes);
+        const mustWait = mayWait &&
+          (this.removals >= limits.removals || this.hasFilledText(this.removalsFromBytes));
         this.isUnfinished ||= mustWait;
         if (mustWait || !await this.resolve(ino, mayWait)) return false;
       }

@@ -26,15 +26,13 @@ export class KnownLines {
     return this.lines.has(ino);
   }
 
-  /** Call it before staging, which moves the file in the index. */
-  async noteStage(file: Inode): Promise<void> {
-    await this.seqOf(file);
-    this.stagedMs.delete(file.ino);
-    if (this.has(file.ino)) this.stagedMs.set(file.ino, this.ctx.clock.monotonicMs());
+  noteStaged(ino: bigint): void {
+    this.stagedMs.delete(ino);
+    if (this.has(ino)) this.stagedMs.set(ino, this.ctx.clock.monotonicMs());
   }
 
   /**
-   * Remembers the file's line if the catalogue has it.
+   * Remembers the file's line if the catalogue has it, so call it before staging too.
    * @returns the sequence number that a target's catalogue must cover to describe the file
    */
   async seqOf(file: Inode): Promise<bigint> {

@@ -133,7 +133,11 @@ export class QuotaPass {
     const timeout = new Stop(ctx.clock);
     try {
       if (visiting.has(ino)) throw errnoError('EBUSY', 'it is locked');
-      if (this.isWaitedFor(ino)) throw errnoError('EBUSY', 'its writer is waiting for space');
+      if (this.isWaitedFor(ino)) {
+        // However long that takes, it is no failure.
+        deferred.delete(ino);
+        throw errnoError('EBUSY', 'its writer is waiting for space');
+      }
       visiting.add(ino);
       const changed = await Promise.race([
         chargeInode(ctx.volume, ino).finally(() => visiting.delete(ino)),

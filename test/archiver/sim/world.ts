@@ -336,7 +336,9 @@ class World {
       for (const { check, text } of problems) site.violate(check, text);
       const hasAll = history.files.every((entry) => history.placement(entry).copies.includes(name));
       // A crash during an overwrite leaves a conflict, which an agent can find at any time.
-      if (!hasAll || result?.status === 0 || (await commands.conflicts()).length > 0) continue;
+      if (!hasAll || result?.status === 0) continue;
+      const conflicts = (await commands.conflicts()).flatMap((ino) => site.cluster.pathsOf(ino));
+      if (result?.named[0] !== undefined && result.named.every((p) => conflicts.includes(p))) continue;
       site.violate('report', `rebuild from ${name} fails`);
     }
   }
