@@ -109,6 +109,7 @@ export class Faults {
     const node = site.cluster.nodes.get(ino);
     if (copies === undefined || node === undefined || dataOf(entry) !== data) return;
     for (const target of copies) data.archivedOn.add(target);
+    if (copies.length > 0) data.isUnrecorded = false;
     const [nr, block] = site.pick([...node.blocks]) as [number, { bytes: Buffer; state: string }];
     if (block.state !== 'online' || isOpenInAgent(site.cluster, node.ino)) return;
     site.trace(`fault: rot in block ${nr} of ${nameOf(entry)}, copies on [${copies.join()}]`);
@@ -135,6 +136,9 @@ export class Faults {
     // Limit 1.
     for (const name of hasBase ? [] : site.targets.keys()) {
       site.stored.noteFault(name, blocksOf(file.node), 'missing');
+    }
+    if (countBlocks(file.node, 'offline') === 0 && pattern.test('hide.arc.1')) {
+      site.history.noteLostRecord(file.node);
     }
     dropXattrs(file.node, pattern);
   }

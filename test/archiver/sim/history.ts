@@ -34,6 +34,8 @@ export interface Data {
   mtimeNs: bigint;
   /** The targets on which a command has shown a copy. */
   archivedOn: Set<string>;
+  /** Limit 5: the online file has lost its record, and `ls` has shown no copy since. */
+  isUnrecorded?: boolean;
 }
 
 export interface Version extends Span {
@@ -206,8 +208,14 @@ export class History {
     const data = dataOf(entry);
     const blocks = blocksOf(node);
     if (includes([...data.good, ...data.rotten], blocks)) return;
-    (data.archivedOn.size > 0 ? data.rotten : data.good).push(blocks);
+    (data.archivedOn.size > 0 && data.isUnrecorded !== true ? data.rotten : data.good).push(blocks);
     this.own(entry, blocks);
+  }
+
+  noteLostRecord(node: SimNode): void {
+    const data = dataOf(this.of(node));
+    data.good.push(...data.rotten.splice(0));
+    data.isUnrecorded = true;
   }
 
   /** The administrator has declared the file's present bytes to be right. */

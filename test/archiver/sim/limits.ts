@@ -12,8 +12,8 @@
  *   4  Release and deletion rely on what they saw moments before, and a policy change or a rename
  *      does not stop a batch that has begun.
  *   5  Online data is not checked on reads. Corruption goes unnoticed in a file that has no copy
- *      yet or needs none, if the file is modified before it is verified, or between the checksum
- *      of a release and the release itself.
+ *      yet or needs none, if the file is modified before it is verified, between the checksum
+ *      of a release and the release itself, or if the file has lost its record and is copied again.
  *   6  A target holds a file only while the file's rule names it. An earlier version is not kept
  *      for a file that was empty meanwhile, that was deleted and created again, or that was both
  *      renamed and saved by rename before the catalogue had its new name. A file without an
