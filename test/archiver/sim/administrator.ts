@@ -225,7 +225,10 @@ export class Administrator {
 
   private setPolicy(layout: Layout, refused?: (e: unknown) => Promise<never>): void {
     this.pending.push(async () => {
+      const isRemoval = layout.targets.length < this.site.history.layout.targets.length;
       await this.commands.policy(layout).catch(refused);
+      // Limit 3: the target that has left may have been the only one to accept some parts.
+      for (const name of isRemoval ? layout.targets : []) this.site.stored.soleWriters.add(name);
       this.site.trace(`admin: policy ${JSON.stringify(layout)}`);
       this.site.count('policy changes');
     });

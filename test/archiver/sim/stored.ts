@@ -61,7 +61,7 @@ export class StoredData {
   readonly faultyCatalogues = new Set<string>();
   /** Catalogue parts that a target has stored with a flipped bit. */
   miswritten: { target: MemoryTarget; key: string; by: Process }[] = [];
-  /** Targets that were sent a catalogue part while another one failed. */
+  /** Targets that were sent a catalogue part while another one failed or had left the policy. */
   readonly soleWriters = new Set<string>();
   /** Targets that have delivered wrong bytes for intact objects. */
   readonly returnsWrongBytes = new Set<string>();
