@@ -1,7 +1,7 @@
 /** Combinations of faults in which the simulation (`sim/`) has found a loss of data. */
 import t from 'tap';
 import { findEarlier } from '../../host/archiver/catalogue/earlier.js';
-import { Context, DAY_MS } from '../../host/archiver/context.js';
+import { Context, DAY_MS, MINUTE_MS } from '../../host/archiver/context.js';
 import { verifyOnline } from '../../host/archiver/conflict.js';
 import { catalogueNeeds } from '../../host/archiver/keeper/witness.js';
 import { Stager } from '../../host/archiver/stage.js';
@@ -259,4 +259,19 @@ void t.test('the successors in many directories are spread over several parts', 
   t.ok(first.lines < 70 && first.more, `the first part has ${first.lines} lines`);
   await s.clock.until(ctx.catalogue.write({ drain: true }));
   t.equal((await cataloguedPaths(s)).length, 12 * 10, 'each directory and its nine files');
+});
+
+void t.test('an agent survives a policy change during its start', async (t) => {
+  const s = await Scene.start(ONE);
+  await s.write('a');
+  const volume = s.agent();
+  volume.onStep = (op) => {
+    if (!op.startsWith('setxattr scoutfs.hide.arc.agent.')) return undefined;
+    volume.onStep = null;
+    return s.clock.sleep(1000);
+  };
+  await s.clock.advance(0);
+  await s.setPolicy(ONE + AT_ONCE);
+  await s.clock.advance(MINUTE_MS);
+  t.strictSame(s.offline('a'), ['a']);
 });

@@ -186,7 +186,9 @@ class Agent {
       await this.moves.start();
     } catch (e) {
       const { errno, message } = asScoutfsError(e);
-      if (isFatal(e)) throw e;
+      if (isMountGone(e)) throw e;
+      // The policy has changed again, so the loops end at once.
+      if (isFatal(e)) return false;
       if (errno === 'EROFS' && this.options.noStage === true) return true;
       if (errno === 'EROFS') {
         throw errnoError(errno, 'a read-only mount cannot stage: mount it read-write, or use '
