@@ -1,10 +1,12 @@
 /** Combinations of faults in which the simulation (`sim/`) has found a loss of data. */
 import t from 'tap';
+import { runAgent } from '../../host/archiver/agent/agent.js';
 import { findEarlier } from '../../host/archiver/catalogue/earlier.js';
 import { Context, DAY_MS, MINUTE_MS } from '../../host/archiver/context.js';
 import { verifyOnline } from '../../host/archiver/conflict.js';
 import { catalogueNeeds } from '../../host/archiver/keeper/witness.js';
 import { Stager } from '../../host/archiver/stage.js';
+import { Stop } from '../../host/archiver/tasks.js';
 import { namespaceOf, snapshotOf } from './catalogue/oracle.js';
 import type { MemoryTarget } from './memory_target.js';
 import { flipped } from './memory_target.js';
@@ -274,4 +276,21 @@ void t.test('an agent survives a policy change during its start', async (t) => {
   await s.setPolicy(ONE + AT_ONCE);
   await s.clock.advance(MINUTE_MS);
   t.strictSame(s.offline('a'), ['a']);
+});
+
+void t.test('every agent releases after the clock is set back', async (t) => {
+  const s = await Scene.start(`${ONE}after: 0s\nrelease: {idle: 1m}\n`);
+  let aheadSec = 365 * 86_400;
+  const { clock } = s;
+  const wrong = { monotonicMs: () => clock.monotonicMs(), after: clock.after.bind(clock),
+    sleep: clock.sleep.bind(clock), now: () => ({ sec: clock.now().sec + aheadSec, nsec: 0 }) };
+  for (const mount of [s.mount, s.cluster.mount()]) {
+    void runAgent({ ...s.effects(mount.volume()), clock: wrong }, new Stop(clock));
+  }
+  await clock.advance(MINUTE_MS);
+  aheadSec = 0;
+  const names = ['a', 'b', 'c', 'd', 'e', 'f'];
+  await s.write(...names);
+  await clock.advance(5 * MINUTE_MS);
+  t.strictSame(s.offline(...names), names);
 });

@@ -35,9 +35,14 @@ export class Timeline {
   /** Reads the committed sequence number. */
   async tick(): Promise<void> {
     const { committedSeq } = await this.ctx.volume.stat();
+    const now = this.ctx.now();
+    // After the clock was set back, no change would grow older until it had caught up.
+    if ((this.pairs.at(-1)?.[0] ?? 0) > now) {
+      this.pairs = this.pairs.map(([timeMs, seq]) => [Math.min(now, timeMs), seq]);
+    }
     if (committedSeq <= this.committedSeq) return;
     this.committedSeq = committedSeq;
-    if (this.add([this.ctx.now(), committedSeq])) this.isDirty = true;
+    if (this.add([now, committedSeq])) this.isDirty = true;
     this.thin();
   }
 

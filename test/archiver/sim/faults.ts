@@ -2,13 +2,16 @@
  * The faults that destroy something: on targets, on the data device, in the manager's state and in
  * the clocks. Each tells the history or the stored data what it has hit, and nothing else.
  */
+import { basename } from 'node:path';
 import type { MemoryTarget } from '../memory_target.js';
 import { flipped } from '../memory_target.js';
 import type { SimCluster, SimMount, SimNode } from '../sim_cluster.js';
 import { countBlocks } from '../sim_cluster.js';
 import type { Commands } from './commands.js';
+import type { Blocks } from './history.js';
 import { BLOCK, blocksOf, dataOf, nameOf, userFiles } from './history.js';
 import type { Site } from './site.js';
+import { containerOf } from './stored.js';
 import type { Workload } from './workload.js';
 
 /** A run has kills, stalls, outages and corruption on one target, and a random subset of these. */
@@ -122,8 +125,7 @@ export class Faults {
   /** As `repair` does after the loss of a metadata leaf. The inode does not move in the index. */
   async loseXattrs(): Promise<void> {
     const { site } = this;
-    const hasBase = !site.isRecovered ||
-      await this.commands.catalogue().then(({ baseMs }) => baseMs !== null, () => false);
+    const hasBase = await this.hasBase();
     site.cluster.commitAll();
     const files = userFiles(site.cluster);
     const released = files.filter(({ node }) => countBlocks(node, 'offline') > 0);
@@ -133,22 +135,26 @@ export class Faults {
     site.trace(`fault: ${nameOf(site.history.of(file.node))} loses ${pattern.source}`);
     site.count('lost xattrs');
     site.hasLostLocations = true;
-    // Limit 1.
-    for (const name of hasBase ? [] : site.targets.keys()) {
-      site.stored.noteFault(name, blocksOf(file.node), 'missing');
-    }
+    if (!hasBase) this.noteUnlocated(blocksOf(file.node));
     if (countBlocks(file.node, 'offline') === 0 && pattern.test('hide.arc.1')) {
       site.history.noteLostRecord(file.node);
     }
     dropXattrs(file.node, pattern);
   }
 
-  loseLedgers(): void {
+  async loseLedgers(): Promise<void> {
     const { site } = this;
+    const hasBase = await this.hasBase();
     const paths = [...site.cluster.nodes.keys()].map((ino) => site.cluster.pathsOf(ino)[0] ?? '')
       .filter((path) => /containers\/..\//.test(path));
     const isAll = site.below(4) === 0;
-    for (const path of paths.filter(() => isAll || site.below(5) === 0)) this.loseFile(path);
+    for (const path of paths.filter(() => isAll || site.below(5) === 0)) {
+      this.loseFile(path);
+      for (const { key, members } of hasBase ? [] : site.stored.objects.values()) {
+        if (containerOf(key) !== `c/${basename(path)}`) continue;
+        this.noteUnlocated(members.flatMap(({ blocks }) => blocks));
+      }
+    }
     site.count('lost ledgers');
     site.hasLostLocations = true;
   }
@@ -167,6 +173,16 @@ export class Faults {
     for (const clock of clocks) clock.offsetSec = offsetSec;
     site.trace(`fault: clock offsets ${hostClocks.map((clock) => clock.offsetSec).join()}`);
     site.count('clock jumps');
+  }
+
+  private async hasBase(): Promise<boolean> {
+    return !this.site.isRecovered ||
+      await this.commands.catalogue().then(({ baseMs }) => baseMs !== null, () => false);
+  }
+
+  /** Limit 1: a recovered volume has lost the location of data before its first base. */
+  private noteUnlocated(blocks: Blocks): void {
+    for (const name of this.site.targets.keys()) this.site.stored.noteFault(name, blocks, 'missing');
   }
 
   /** Removes a file of the manager, or only its xattrs. */

@@ -173,7 +173,7 @@ class World {
       },
       rot: () => (site.below(5) > 0 ? faults.rot() : admin.resolveConflicts(1)),
       xattrs: () => faults.loseXattrs(),
-      ledgers: () => { faults.loseLedgers(); },
+      ledgers: () => faults.loseLedgers(),
       state: () => { faults.loseStateFile(); },
       clock: () => { faults.jumpClock(); },
       policy: () => { admin.changePolicy(); },
