@@ -181,7 +181,9 @@ export class Administrator {
     const rank = ({ path }: { path: string }): number => Number(older.includes(path));
     for (const { node } of userNodes(cluster).sort((a, b) => rank(a) - rank(b))) {
       // lost+found is new, and an earlier version can come back beside its renamed inode.
+      const isRequested = this.workload.requested.has(node.uid);
       if (uids.has(node.uid)) node.uid = history.newUid();
+      if (isRequested) this.workload.requested.add(node.uid);
       uids.add(node.uid);
       const read = staged.nodes.get(node.ino);
       if (read === undefined || countBlocks(read, 'offline') > 0) {
