@@ -41,6 +41,13 @@ export class ClientLock {
   readonly waiting: [number, number, number, number] = [0, 0, 0, 0];
   readonly reductions: Invalidation[] = [];
   working = false;
+  /** a writer has asked for the lock during its last downgrade */
+  isInterrupted = false;
+  /** until when a downgrade may wait for that writer, and whether one is waiting */
+  holdUntilMs: number | null = null;
+  isHolding = false;
+  /** since the grant, or since the last step of the hold */
+  hasWritten = false;
   /** waiters that were woken and have not tried again */
   retries = 0;
   /** item reads in progress, and the waiters for their completion */

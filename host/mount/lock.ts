@@ -17,6 +17,8 @@
  *   - at most one request per lock is in flight
  *   - downgrades of one lock run one at a time in arrival order, always get a response, and never
  *     wait for our own requests, nor for waiters beyond the tick in which a grant woke them
+ *   - a writer that a downgrade has interrupted keeps its next grant while it writes, for at most
+ *     `HOLD_MAX_MS`. Otherwise a reader on another mount would cost it a commit per write.
  *   - `mode` never allows more than the server has granted and not revoked
  *   - changes made under a lock are committed before its items are dropped, whatever old mode the
  *     server claims; a grant that was not requested, or that cannot follow the held mode, is
@@ -43,6 +45,9 @@ import type { LockMode } from './op.js';
 
 /** Number of recently revoked locks that are remembered. */
 const TAKEN_MAX = 4096;
+/** About the time of a handover. The hold ends after a step without a write. */
+const HOLD_MAX_MS = 30;
+const HOLD_STEP_MS = 5;
 
 /** The core's lock records. Keys are 32 stored bytes. */
 export interface CoreLocks {
@@ -168,6 +173,7 @@ export class LockClient {
     const lock = this.find(kind, arg) ?? this.create(kind, groupOf(kind, arg));
     if (modeServes(lock.mode, mode)) return Promise.resolve();
     this.count.inc(C.lock_wait);
+    lock.isInterrupted ||= lock.working && mode === LOCK_WRITE && kind === LockKind.inode;
     if (!lock.requestPending) {
       try {
         this.deps.send({ key: lock.range.start, writeSeq: 0, oldMode: lock.mode, newMode: mode });
@@ -199,7 +205,10 @@ export class LockClient {
   unlock(lock: ClientLock, mode: LockMode): void {
     assert(lock.users[mode] > 0, 'a lock is unlocked as often as it was locked');
     this.count.inc(C.lock_unlock);
-    if (canWrite(mode)) lock.dirtiedSeq = this.deps.transSeq();
+    if (canWrite(mode)) {
+      lock.dirtiedSeq = this.deps.transSeq();
+      lock.hasWritten = true;
+    }
     lock.users[mode] -= 1;
     if (lock.reductions.length > 0) this.work(lock);
     else if (!lock.hasUsers) this.settle(lock);
@@ -271,6 +280,8 @@ export class LockClient {
     lock.writeSeq = granted.writeSeq;
     lock.requestPending = false;
     lock.grantNr = ++this.grants;
+    lock.holdUntilMs = lock.isInterrupted ? this.deps.clock.monotonicMs() + HOLD_MAX_MS : null;
+    lock.isInterrupted = lock.hasWritten = false;
     if (!canRead(granted.oldMode) && canRead(granted.newMode)) {
       lock.refreshGen = this.nextRefreshGen++;
     }
@@ -449,13 +460,29 @@ export class LockClient {
     // A grant and the next downgrade often arrive in one segment. The woken waiters run first;
     // otherwise two mounts could pass a lock back and forth indefinitely without using it.
     if (lock.working || next === undefined || lock.retries > 0) return;
-    if (!usersFit(lock, next.lock.newMode)) return;
+    if (!usersFit(lock, next.lock.newMode) || this.isHeld(lock)) return;
     assert(lock.invalidatingMode === null, 'a lock has one downgrade in progress');
     this.count.inc(C.lock_invalidate_work);
     lock.working = true;
     lock.invalidatingMode = lock.mode;
     lock.mode = next.lock.newMode as LockMode;
     void this.reduce(lock, next);
+  }
+
+  /** Whether the downgrade waits for further writes. */
+  private isHeld(lock: ClientLock): boolean {
+    const { clock } = this.deps;
+    if (lock.isHolding) return true;
+    if (lock.holdUntilMs === null || !lock.hasWritten || clock.monotonicMs() >= lock.holdUntilMs) {
+      lock.holdUntilMs = null;
+      return false;
+    }
+    [lock.isHolding, lock.hasWritten] = [true, false];
+    clock.after(HOLD_STEP_MS, () => {
+      lock.isHolding = false;
+      if (this.locks.get(lock.id) === lock) this.work(lock);
+    });
+    return true;
   }
 
   private async reduce(lock: ClientLock, r: Invalidation): Promise<void> {
