@@ -382,3 +382,35 @@ t.test('unmounting', async (t) => {
   m.locks.destroy();
   t.equal(m.records.size, 0);
 });
+
+t.test('a writer that a downgrade has interrupted keeps its next grant briefly', async (t) => {
+  const name = 'ino_group 5';
+  /** Writes once per millisecond. @returns when the downgrade after the second grant ends */
+  async function handoverMs(isInterrupted: boolean, writes: number): Promise<number> {
+    const m = new Mount();
+    const write = (): void => {
+      const lock = m.locks.tryLock(LockKind.inode, 5 * 1024, 2);
+      if (lock !== null) m.locks.unlock(lock, 2);
+    };
+    const request = (): void => { void m.locks.request(LockKind.inode, 5 * 1024, 2).then(write); };
+    request();
+    m.grant(name, 0, 2, 7);
+    await settle();
+    m.invalidate(1, name, 2, 0);
+    if (!isInterrupted) await settle();
+    request();
+    await settle();
+    m.grant(name, 0, 2, 8);
+    m.invalidate(2, name, 2, 0);
+    await settle();
+    while (!m.effects.some((effect) => effect.id === 2)) {
+      await m.clock.advance(1);
+      if (m.clock.monotonicMs() < writes) write();
+      await settle();
+    }
+    return m.clock.monotonicMs();
+  }
+  t.equal(await handoverMs(false, 1000), 0, 'mounts that take turns do not wait');
+  t.equal(await handoverMs(true, 1000), 30, 'a writer that continues');
+  t.equal(await handoverMs(true, 1), 5, 'a writer that has finished');
+});
