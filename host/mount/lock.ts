@@ -17,7 +17,7 @@
  *   - at most one request per lock is in flight
  *   - downgrades of one lock run one at a time in arrival order, always get a response, and never
  *     wait for our own requests, nor for waiters beyond the tick in which a grant woke them
- *   - a writer that a downgrade has interrupted keeps its next grant while it writes, for at most
+ *   - a writer that a downgrade has interrupted keeps its next grant while it writes, for about
  *     `HOLD_MAX_MS`. Otherwise a reader on another mount would cost it a commit per write.
  *   - `mode` never allows more than the server has granted and not revoked
  *   - changes made under a lock are committed before its items are dropped, whatever old mode the

@@ -243,7 +243,7 @@ void t.test('a command starts although the state file is lost at any step of tha
   t.ok(steps > 10);
 });
 
-void t.test('the successors in many directories are spread over several parts', async (t) => {
+void t.test('successors neither make a part too large nor hold the cursor', async (t) => {
   const s = await Scene.start(`${ONE}after: 1d\n`);
   const dirs = Array.from({ length: 12 }, (_, nr) => `d${nr}`);
   for (const dir of dirs) {
@@ -259,6 +259,8 @@ void t.test('the successors in many directories are spread over several parts', 
     await Context.open({ ...s.effects(), catalogue: { limits: { inodes: 20, textBytes: 4000 } } });
   const first = await s.clock.until(ctx.catalogue.write());
   t.ok(first.lines < 70 && first.more, `the first part has ${first.lines} lines`);
+  const { seq } = await ctx.catalogue.coverage();
+  t.ok(seq >= s.mount.find('d0').metaSeq, 'it covers all removals');
   await s.clock.until(ctx.catalogue.write({ drain: true }));
   t.equal((await cataloguedPaths(s)).length, 12 * 10, 'each directory and its nine files');
 });

@@ -100,6 +100,7 @@ export class Collector {
   private readonly toList: number[] = [];
   private removals = 0;
   private removalsFromBytes = 0;
+  private successorBytes = 0;
 
   constructor(private readonly o: CollectorOptions) {}
 
@@ -223,14 +224,13 @@ export class Collector {
     const { inos, end } = listing;
     const directory = this.directory(dir);
     directory.listing = { inos, tail: end.size > this.o.limits.smallDirectoryBytes ? end : null };
-    const leavers = known.inos.minus(inos);
-    if (!leavers.isEmpty && this.hasFilledText(this.removalsFromBytes)) {
-      this.isUnfinished = true;
-      return;
-    }
-    await this.resolveAll(dir, leavers);
+    await this.resolveAll(dir, known.inos.minus(inos));
     if (directory.removed.length === 0) return;
+    const fromBytes = this.part.textBytes;
     await this.withDirectory(dir, (open) => this.addSuccessors(open, known, listing));
+    // Successors have their own budget: removals that wait for a later part hold the cursor.
+    this.successorBytes += this.part.textBytes - fromBytes;
+    this.removalsFromBytes += this.part.textBytes - fromBytes;
   }
 
   private hasFilledText(fromBytes: number): boolean {
@@ -259,7 +259,7 @@ export class Collector {
   private async addSuccessors(dir: OpenInode, known: Known, { newest, end }: Listing):
   Promise<void> {
     const { names } = this.directory(Number(dir.ino));
-    const fromBytes = this.part.textBytes;
+    const fromBytes = this.part.textBytes - this.successorBytes;
     let [entries, next] = [newest, end.next];
     // A listing ends where the directory ended at its start.
     for (let round = 0; round < RELISTINGS_MAX; round++) {
