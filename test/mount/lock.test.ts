@@ -403,7 +403,7 @@ t.test('a writer that a downgrade has interrupted keeps its next grant briefly',
     m.grant(name, 0, 2, 8);
     m.invalidate(2, name, 2, 0);
     await settle();
-    while (!m.effects.some((effect) => effect.id === 2)) {
+    while (!m.effects.some((effect) => effect['id'] === 2)) {
       await m.clock.advance(1);
       if (m.clock.monotonicMs() < writes) write();
       await settle();
