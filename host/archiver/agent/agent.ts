@@ -2,7 +2,7 @@
  * The agent: one process beside each mount, made of independent loops.
  *
  *   every agent   waiters, heartbeat, reads, state, clock, space, survey, staged
- *   per share     copy, moves, rescan, retry, busy, flags, requests, release, online
+ *   per share     copy, moves, rescan, retry, busy, flags, requests, release, relief, online
  *   keeper        catalogue, heal, sweep
  *   with quotas   quota per share, limits on the keeper
  *
@@ -116,6 +116,7 @@ class Agent {
   private readonly moves: MovesPass;
   private readonly online: OnlinePass;
   private readonly release: ReleasePass;
+  private readonly relief: ReleasePass;
   private readonly healer: Healer;
   private readonly keeper: Keeper;
 
@@ -132,6 +133,7 @@ class Agent {
     this.moves = new MovesPass(ctx);
     this.online = new OnlinePass(ctx, this.stager);
     this.release = new ReleasePass(ctx, this.timeline, this.stager, roster, this.pressure);
+    this.relief = new ReleasePass(ctx, this.timeline, this.stager, roster, this.pressure);
     this.healer = new Healer(ctx, this.stager);
     this.keeper = new Keeper(ctx);
   }
@@ -259,8 +261,8 @@ class Agent {
   }
 
   private shareSteps(): Record<string, () => Promise<number>> {
-    const { ctx, roster, timeline, copy, requests, release, keeper, pressure } = this;
-    const { pollMs, retryMs, catalogueMs } = ctx.tuning;
+    const { ctx, roster, timeline, copy, requests, release, pressure } = this;
+    const { pollMs, retryMs } = ctx.tuning;
     // Waiting a fraction of `after` collects files into larger containers.
     const copyMs = Math.max(pollMs, Math.min(MINUTE_MS, ctx.policy.afterMs / 5));
     const onlineMs = Math.max(KEEPER_POLLS * pollMs,
@@ -293,22 +295,36 @@ class Agent {
         await requests.serve(roster.shares);
         return pollMs;
       },
-      release: async () => {
-        if (await release.run()) return 0;
-        if (release.lagging.size > 0) await this.catchUpCatalogue();
-        if (release.needsCatalogue === null) return pressure.pause(pollMs);
-        const idleMs = release.needsCatalogue === 'idle' ? ctx.policy.release.idleMs ?? 0 : 0;
-        await keeper.writeCatalogue(pressure.restMs(
-          Math.max(CATALOGUE_POLLS_MIN * pollMs, Math.min(catalogueMs, idleMs / 4))));
-        return pressure.pause(pollMs);
-      },
+      release: () => this.releaseStep(release),
+      relief: async () => (this.isReleaseBlocked ? await this.releaseStep(this.relief) : pollMs),
     };
   }
 
+  private async releaseStep(release: ReleasePass): Promise<number> {
+    const { ctx, keeper, pressure, ctx: { tuning: { pollMs, catalogueMs } } } = this;
+    if (await release.run()) return 0;
+    if (release.lagging.size > 0) await this.catchUpCatalogue(release);
+    if (release.needsCatalogue === null) return pressure.pause(pollMs);
+    const idleMs = release.needsCatalogue === 'idle' ? ctx.policy.release.idleMs ?? 0 : 0;
+    await keeper.writeCatalogue(pressure.restMs(
+      Math.max(CATALOGUE_POLLS_MIN * pollMs, Math.min(catalogueMs, idleMs / 4))));
+    return pressure.pause(pollMs);
+  }
+
+  /**
+   * A release reads its file, which another agent can release meanwhile. The read then waits for a
+   * stage, and that for space, which a second pass has to free.
+   */
+  private get isReleaseBlocked(): boolean {
+    const { ctx, stager, waiters } = this;
+    return stager.wantedBytes > 0 && [...stager.releases.keys()].some((ino) =>
+      ctx.reading.has(ino) && waiters.waitMsOf(ino) >= KEEPER_POLLS * ctx.tuning.pollMs);
+  }
+
   /** A ledger has changed since the last part, or a target has missed parts. */
-  private async catchUpCatalogue(): Promise<void> {
-    const names = [...this.release.lagging];
-    this.release.lagging.clear();
+  private async catchUpCatalogue(release = this.release): Promise<void> {
+    const names = [...release.lagging];
+    release.lagging.clear();
     if ((await this.ctx.targets.writable(names)).length === 0) return;
     await this.keeper.writeCatalogue(0);
     await this.keeper.fillCatalogue();

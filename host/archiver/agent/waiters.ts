@@ -91,6 +91,13 @@ export class WaiterService {
     return this.waits.size;
   }
 
+  /** How long a process has been blocked on a file; 0 if none is. */
+  waitMsOf(ino: bigint): number {
+    const nowMs = this.ctx.clock.monotonicMs();
+    return [...this.waits.values()].filter(({ waiter }) => waiter.ino === ino)
+      .reduce((longest, { sinceMs }) => Math.max(longest, nowMs - sinceMs), 0);
+  }
+
   get longestWaitMs(): number {
     const nowMs = this.ctx.clock.monotonicMs();
     let longest = 0;
