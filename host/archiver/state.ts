@@ -26,7 +26,7 @@ export const STATE_FILE = `${STATE_DIR}/state`;
 export { AGENTS_FILE };
 export const PLACES_FILE = `${STATE_DIR}/places`;
 export const SPARE_DIR = `${STATE_DIR}/spare`;
-/** Keeps the spare directory from being empty. */
+/** Keeps the spare directory from being empty. Commits are requested by fsync(2) of this file. */
 export const ANCHOR_FILE = `${SPARE_DIR}/anchor`;
 /** `state` is last: the others exist once it does. */
 const FILES = ['catalogue', 'children', 'parts', 'places', 'spare/anchor', 'agents', 'state']
