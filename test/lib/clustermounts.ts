@@ -356,8 +356,14 @@ export class ClusterMounts {
   async merge(dir = '.'): Promise<void> {
     const leader = await this.newLeader();
     const merges = leader.counter('log_merge_complete');
-    fs.writeFileSync(leader.control('debug', 'trigger', 'log_merge_force_finalize_ours'), '1');
+    let armedAtTimeouts = -1;
     await until(async () => {
+      // The trigger is spent if a slow mount does not commit within `log_merge_wait_timeout_ms`.
+      const timeouts = leader.counter('log_merge_wait_timeout');
+      if (timeouts !== armedAtTimeouts) {
+        fs.writeFileSync(leader.control('debug', 'trigger', 'log_merge_force_finalize_ours'), '1');
+        armedAtTimeouts = timeouts;
+      }
       // a mount that begins a transaction comes by
       this.touchAll(dir);
       await sleep(MERGE_TOUCH_MS);
