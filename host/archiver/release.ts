@@ -27,6 +27,8 @@ import { BLOCK_BYTES, roundUpToBlock } from './volume.js';
 
 export type ReleaseResult = { outcome: 'released'; bytes: number } | Objection;
 
+const BEING_STAGED: Objection = { outcome: 'unreachable', reason: 'it is waiting to be staged' };
+
 /** Why a file must stay online; null if only hash and targets remain to be checked. */
 export async function whyNotReleasable(ctx: Context, view: FileView, ledgers: LedgerCache):
 Promise<string | null> {
@@ -136,26 +138,22 @@ async function releaseOrMark(ctx: Context, stager: Stager, ino: bigint, evidence
   }
 }
 
-/** Two releases of one file would stage again what the other has just released, to hash it. */
-function inTurn(stager: Stager, ino: bigint, release: () => Promise<ReleaseResult>):
-Promise<ReleaseResult> {
-  const { releases } = stager;
-  const turn = (releases.get(ino) ?? Promise.resolve()).then(release, release).finally(() => {
-    if (releases.get(ino) === turn) releases.delete(ino);
-  });
-  releases.set(ino, turn);
-  return turn;
-}
-
 /** A file that fails is marked. */
 export function releaseFile(ctx: Context, stager: Stager, ino: bigint, evidence: Evidence):
 Promise<ReleaseResult> {
-  return inTurn(stager, ino, () => releaseOrMark(ctx, stager, ino, evidence, null));
+  return stager.releases.run(ino, () => releaseOrMark(ctx, stager, ino, evidence, null));
+}
+
+/** For a caller that has other files to release: it does not wait for a stage of this one. */
+export async function releaseUnlessBlocked(ctx: Context, stager: Stager, ino: bigint,
+  evidence: Evidence): Promise<ReleaseResult> {
+  return await stager.releases.unlessBlocked(ino,
+    () => releaseOrMark(ctx, stager, ino, evidence, null)) ?? BEING_STAGED;
 }
 
 /** Releases part of a file. @throws NOT_OWNER */
 export function releaseSegments(ctx: Context, stager: Stager, ino: bigint, filter: SegmentFilter):
 Promise<ReleaseResult> {
-  return inTurn(stager, ino, async () =>
+  return stager.releases.run(ino, async () =>
     releaseOrMark(ctx, stager, ino, await Evidence.gather(ctx), filter));
 }

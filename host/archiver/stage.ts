@@ -17,12 +17,13 @@ import { Fetcher, isReadError } from './fetch.js';
 import { CATALOGUE_UNREACHABLE, UNREACHABLE_TEXT } from './mender.js';
 import { markBad } from './objects.js';
 import { Pieces } from './pieces.js';
+import { ReleaseTurns } from './release_turns.js';
 import type { Need } from './stage_plan.js';
 import {
   offlineBytesOf, planStage, stageFromMemory, stageFromStream, stageZeros,
 } from './stage_plan.js';
 import { forEachLimit, isFatal } from './tasks.js';
-import type { Inode, Space } from './volume.js';
+import type { Space } from './volume.js';
 import { BLOCK_BYTES } from './volume.js';
 
 const SPACE_WANTED_MS = 30_000;
@@ -54,8 +55,7 @@ export class Stager {
   readonly fetcher: Fetcher;
   readonly pieces: Pieces;
   readonly lines: KnownLines;
-  /** The last release of each file that this process is releasing; see `release.ts`. */
-  readonly releases = new Map<bigint, Promise<unknown>>();
+  readonly releases = new ReleaseTurns();
   /** Large segments in transfer, so that a waiter and a batch do not both fetch one. */
   private readonly inFlight = new Map<string, Promise<unknown>>();
   private reservedBytes = 0;
@@ -63,7 +63,9 @@ export class Stager {
   private fill: { atMs: number; stagedBytes: number; space: Promise<Space> } | null = null;
   private wanted = { bytes: 0, untilMs: 0 };
 
-  constructor(private readonly ctx: Context) {
+  /** @param options `remembersLines`: the process releases files again that it has staged */
+  constructor(private readonly ctx: Context,
+    private readonly options: { remembersLines?: boolean } = {}) {
     this.fetcher = new Fetcher(ctx, (id) => ctx.mender.ledgerOf(id));
     this.pieces = new Pieces(ctx, this.fetcher);
     this.lines = new KnownLines(ctx);
@@ -153,7 +155,7 @@ export class Stager {
         isUnknown = record === 'unknown';
         return typeof record === 'string' ? null : record;
       });
-      if (plan.needs !== null && plan.needs.length > 0) await this.rememberLine(file);
+      if (plan.zeros.length > 0) await this.rememberLines(plan.needs?.slice(0, 1) ?? []);
       await stageZeros(file, plan);
       if (plan.needs !== null) return plan.needs;
       if ((await file.stat()).dataVersion !== plan.version) return await this.planOne(ino);
@@ -164,11 +166,21 @@ export class Stager {
     }
   }
 
-  /** Lets a file be released again without a new catalogue part (`agent/staged_pass.ts`). */
-  private async rememberLine(file: Inode): Promise<void> {
+  /** Lets files be released again without a new catalogue part (`agent/staged_pass.ts`). */
+  private async rememberLines(needs: readonly Need[]): Promise<void> {
+    const { tuning, volume } = this.ctx;
+    if (this.options.remembersLines !== true) return;
     // For a small file this costs more than its data, and such files fill a device slowly.
-    if (file.posix.size <= this.ctx.tuning.smallBytes && !await this.isReleaseLate()) return;
-    await this.lines.seqOf(file).catch((e: unknown) => { if (isFatal(e)) throw e; });
+    const large = needs.filter((need) => need.fileSize > tuning.smallBytes);
+    const chosen = large.length === needs.length || await this.isReleaseLate() ? needs : large;
+    await forEachLimit(chosen, tuning.fileParallel, async ({ ino }) => {
+      try {
+        await using file = await volume.open(ino);
+        if (file !== null) await this.lines.seqOf(file);
+      } catch (e) {
+        if (isFatal(e)) throw e;
+      }
+    });
   }
 
   private async isReleaseLate(): Promise<boolean> {
@@ -258,7 +270,7 @@ export class Stager {
         return;
       }
       this.reservedBytes += bytes;
-      await transfer().finally(() => { this.reservedBytes -= bytes; });
+      await this.rememberLines(run).then(transfer).finally(() => { this.reservedBytes -= bytes; });
     })();
     if (first.segment.length > this.ctx.tuning.smallBytes) {
       this.inFlight.set(flight, work.catch(() => undefined)

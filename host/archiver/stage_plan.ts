@@ -22,6 +22,7 @@ export interface Need {
   ino: bigint;
   /** The uid of the file. */
   owner: number;
+  fileSize: number;
   version: bigint;
   record: RecordId;
   /** The record comes from the catalogue, because the file has lost it. */
@@ -89,7 +90,7 @@ Promise<Plan> {
   if (record === null) return { version, needs: null, zeros: [] };
   const needs = record.segments.map((segment) => ({
     ino: file.ino, version, record: { version: record.version, generation: record.generation },
-    owner: file.posix.uid, isRecovered: own === null, segment,
+    owner: file.posix.uid, fileSize: stat.size, isRecovered: own === null, segment,
     offlineBytes: offlineIn(extents, segment, stat.size).reduce((sum, r) => sum + r.length, 0),
   }));
   return {

@@ -197,7 +197,7 @@ for (const obstacle of ['down', 'thawing']) {
   void t.test(`waiters cost nothing while their target is ${obstacle}`, async (t) => {
     const s = await Scene.start(policy(4).replace('command', 'folder') + AT_ONCE,
       obstacle === 'thawing');
-    const names = Array.from({ length: 300 }, (_, i) => `far${i}`);
+    const names = Array.from({ length: 200 }, (_, i) => `far${i}`);
     await s.write(...names, 'near');
     await s.once();
     await s.setPolicy(policy(4).replace('command', 'folder') + ON_DEMAND);

@@ -11,7 +11,7 @@ import { Stop } from '../../host/archiver/tasks.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';
 import { nightly } from '../lib/mounted.js';
-import { ONE, Scene, bytesOf } from './scene.js';
+import { AT_ONCE, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 import type { SimMount } from './sim_cluster.js';
 import type { SimVolume } from './sim_volume.js';
 
@@ -188,6 +188,27 @@ void t.test('the promise of an agent that is gone expires', async (tt) => {
     const { result, lastMs } = await fill(s, 'f', 20);
     tt.strictSame([result, lastMs < limitMs], ['ENOSPC', true], `${how}: ${lastMs} ms`);
   }
+});
+
+void t.test('a release that waits for a stage of its file does not hold up the others', async (tt) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  await s.setPolicy(ONE + AT_ONCE);
+  const volume = s.agent();
+  volume.onStep = async (op) => {
+    if (op !== 'read') return;
+    volume.onStep = null;
+    // Another agent releases the file, and a writer takes its space.
+    const { blocks } = s.mount.dirty(s.mount.find('a').ino);
+    for (const [nr, { bytes }] of blocks) blocks.set(nr, { bytes, state: 'offline' });
+    await s.write('b');
+    s.mount.commit();
+    s.cluster.capacityBytes = s.cluster.usedBytes();
+  };
+  await s.clock.advance(5 * MINUTE_MS);
+  tt.equal(volume.onStep, null, 'the release has read the file');
+  tt.strictSame([s.offline('b'), s.mount.waiters.size], [['b'], 0]);
 });
 
 void t.test("an agent that is blocked by a writer's inode lock lets it pass", async (tt) => {

@@ -2,7 +2,7 @@
  * The agent: one process beside each mount, made of independent loops.
  *
  *   every agent   waiters, heartbeat, reads, state, clock, space, survey, staged
- *   per share     copy, moves, rescan, retry, busy, flags, requests, release, relief, online
+ *   per share     copy, moves, rescan, retry, busy, flags, requests, release, online
  *   keeper        catalogue, heal, sweep
  *   with quotas   quota per share, limits on the keeper
  *
@@ -93,7 +93,8 @@ export async function whileServing<T>(ctx: Context, waiters: WaiterService,
   work: () => Promise<T>): Promise<T> {
   let isWorking = true as boolean;
   const serving = (async () => {
-    while (isWorking) {
+    // A blocked release can outlast its caller (`release_turns.ts`).
+    while (isWorking || (ctx.reading.size > 0 && !ctx.stop.stopped)) {
       await ctx.clock.sleep(await waiters.poll().catch(() => ctx.tuning.waiterIdlePollMs));
     }
   })();
@@ -116,13 +117,12 @@ class Agent {
   private readonly moves: MovesPass;
   private readonly online: OnlinePass;
   private readonly release: ReleasePass;
-  private readonly relief: ReleasePass;
   private readonly healer: Healer;
   private readonly keeper: Keeper;
 
   constructor(private readonly ctx: Context, private readonly roster: Roster,
     private readonly options: AgentOptions) {
-    this.stager = new Stager(ctx);
+    this.stager = new Stager(ctx, { remembersLines: true });
     this.waiters = new WaiterService(ctx, this.stager,
       options.noStage === true ? 'refuse' : 'serve',
       () => this.keeper.writeCatalogue(CATALOGUE_POLLS_MIN * ctx.tuning.pollMs));
@@ -133,7 +133,6 @@ class Agent {
     this.moves = new MovesPass(ctx);
     this.online = new OnlinePass(ctx, this.stager);
     this.release = new ReleasePass(ctx, this.timeline, this.stager, roster, this.pressure);
-    this.relief = new ReleasePass(ctx, this.timeline, this.stager, roster, this.pressure);
     this.healer = new Healer(ctx, this.stager);
     this.keeper = new Keeper(ctx);
   }
@@ -261,8 +260,8 @@ class Agent {
   }
 
   private shareSteps(): Record<string, () => Promise<number>> {
-    const { ctx, roster, timeline, copy, requests, release, pressure } = this;
-    const { pollMs, retryMs } = ctx.tuning;
+    const { ctx, roster, timeline, copy, requests, release, keeper, pressure } = this;
+    const { pollMs, retryMs, catalogueMs } = ctx.tuning;
     // Waiting a fraction of `after` collects files into larger containers.
     const copyMs = Math.max(pollMs, Math.min(MINUTE_MS, ctx.policy.afterMs / 5));
     const onlineMs = Math.max(KEEPER_POLLS * pollMs,
@@ -295,36 +294,22 @@ class Agent {
         await requests.serve(roster.shares);
         return pollMs;
       },
-      release: () => this.releaseStep(release),
-      relief: async () => (this.isReleaseBlocked ? await this.releaseStep(this.relief) : pollMs),
+      release: async () => {
+        if (await release.run()) return 0;
+        if (release.lagging.size > 0) await this.catchUpCatalogue();
+        if (release.needsCatalogue === null) return pressure.pause(pollMs);
+        const idleMs = release.needsCatalogue === 'idle' ? ctx.policy.release.idleMs ?? 0 : 0;
+        await keeper.writeCatalogue(pressure.restMs(
+          Math.max(CATALOGUE_POLLS_MIN * pollMs, Math.min(catalogueMs, idleMs / 4))));
+        return pressure.pause(pollMs);
+      },
     };
   }
 
-  private async releaseStep(release: ReleasePass): Promise<number> {
-    const { ctx, keeper, pressure, ctx: { tuning: { pollMs, catalogueMs } } } = this;
-    if (await release.run()) return 0;
-    if (release.lagging.size > 0) await this.catchUpCatalogue(release);
-    if (release.needsCatalogue === null) return pressure.pause(pollMs);
-    const idleMs = release.needsCatalogue === 'idle' ? ctx.policy.release.idleMs ?? 0 : 0;
-    await keeper.writeCatalogue(pressure.restMs(
-      Math.max(CATALOGUE_POLLS_MIN * pollMs, Math.min(catalogueMs, idleMs / 4))));
-    return pressure.pause(pollMs);
-  }
-
-  /**
-   * A release reads its file, which another agent can release meanwhile. The read then waits for a
-   * stage, and that for space, which a second pass has to free.
-   */
-  private get isReleaseBlocked(): boolean {
-    const { ctx, stager, waiters } = this;
-    return stager.wantedBytes > 0 && [...stager.releases.keys()].some((ino) =>
-      ctx.reading.has(ino) && waiters.waitMsOf(ino) >= KEEPER_POLLS * ctx.tuning.pollMs);
-  }
-
   /** A ledger has changed since the last part, or a target has missed parts. */
-  private async catchUpCatalogue(release = this.release): Promise<void> {
-    const names = [...release.lagging];
-    release.lagging.clear();
+  private async catchUpCatalogue(): Promise<void> {
+    const names = [...this.release.lagging];
+    this.release.lagging.clear();
     if ((await this.ctx.targets.writable(names)).length === 0) return;
     await this.keeper.writeCatalogue(0);
     await this.keeper.fillCatalogue();

@@ -12,7 +12,7 @@ import { hex16 } from '../../observe/log.js';
 import { isBusy, markBusy } from '../busy.js';
 import type { Context } from '../context.js';
 import { recordIds } from '../record.js';
-import { releaseFile } from '../release.js';
+import { releaseUnlessBlocked } from '../release.js';
 import type { Objection } from '../release_evidence.js';
 import { Evidence } from '../release_evidence.js';
 import type { Stager } from '../stage.js';
@@ -106,7 +106,7 @@ export class ReleasePass {
       const evidence = await Evidence.gather(ctx);
       await forEachLimit(chosen, ctx.tuning.fileParallel, async (ino) => {
         const result = this.pressure.waitedFor.has(ino) ? BEING_WRITTEN
-          : await releaseFile(ctx, this.stager, ino, evidence);
+          : await releaseUnlessBlocked(ctx, this.stager, ino, evidence);
         if (result.outcome !== 'uncatalogued' && result.outcome !== 'unreachable') return;
         cursor.hold();
         this.postponed.add(result.reason);

@@ -91,13 +91,6 @@ export class WaiterService {
     return this.waits.size;
   }
 
-  /** How long a process has been blocked on a file; 0 if none is. */
-  waitMsOf(ino: bigint): number {
-    const nowMs = this.ctx.clock.monotonicMs();
-    return [...this.waits.values()].filter(({ waiter }) => waiter.ino === ino)
-      .reduce((longest, { sinceMs }) => Math.max(longest, nowMs - sinceMs), 0);
-  }
-
   get longestWaitMs(): number {
     const nowMs = this.ctx.clock.monotonicMs();
     let longest = 0;
@@ -281,6 +274,7 @@ export class WaiterService {
         this.prefetch(need, step?.ahead ?? needs, isNew);
       }
     }
+    if (result?.outcome === 'retry' && ctx.reading.has(ino)) stager.releases.noteBlocked(ino);
     if (result?.outcome === 'retry' && result.reason === BEING_EXECUTED) await this.unblock(ino);
     if (result?.outcome === 'error' && ++wait.errors < ERRORS_MAX) return;
     if (result?.outcome === 'lost' || result?.outcome === 'error') {
