@@ -227,10 +227,15 @@ export class Administrator {
 
   private setPolicy(layout: Layout, refused?: (e: unknown) => Promise<never>): void {
     this.pending.push(async () => {
-      const isRemoval = layout.targets.length < this.site.history.layout.targets.length;
+      const { history, stored } = this.site;
+      const leaving = history.layout.targets.filter((name) => !layout.targets.includes(name));
       await this.commands.policy(layout).catch(refused);
-      // Limit 3: the target that has left may have been the only one to accept some parts.
-      for (const name of isRemoval ? layout.targets : []) this.site.stored.soleWriters.add(name);
+      // Limit 3: a target that has left may have been the only one to accept some parts.
+      for (const name of layout.targets) {
+        if (leaving.some((other) => stored.hasMissedPartOf(name, other))) {
+          stored.soleWriters.add(name);
+        }
+      }
       this.site.trace(`admin: policy ${JSON.stringify(layout)}`);
       this.site.count('policy changes');
     });

@@ -134,10 +134,10 @@ export class Faults {
     const pattern = site.pick([/\.arc\./, /\.arc\./, /hide\.arc\./, /\.totl\./]);
     site.trace(`fault: ${nameOf(site.history.of(file.node))} loses ${pattern.source}`);
     site.count('lost xattrs');
-    site.hasLostLocations = true;
-    if (!hasBase) this.noteUnlocated(blocksOf(file.node));
-    if (countBlocks(file.node, 'offline') === 0 && pattern.test('hide.arc.1')) {
-      site.history.noteLostRecord(file.node);
+    if (pattern.test('scoutfs.hide.arc.1')) {
+      const { good, rotten } = dataOf(site.history.of(file.node));
+      this.noteLostLocation([...good, ...rotten].flat(), hasBase);
+      if (countBlocks(file.node, 'offline') === 0) site.history.noteLostRecord(file.node);
     }
     dropXattrs(file.node, pattern);
   }
@@ -150,13 +150,12 @@ export class Faults {
     const isAll = site.below(4) === 0;
     for (const path of paths.filter(() => isAll || site.below(5) === 0)) {
       this.loseFile(path);
-      for (const { key, members } of hasBase ? [] : site.stored.objects.values()) {
+      for (const { key, members } of site.stored.objects.values()) {
         if (containerOf(key) !== `c/${basename(path)}`) continue;
-        this.noteUnlocated(members.flatMap(({ blocks }) => blocks));
+        this.noteLostLocation(members.flatMap(({ blocks }) => blocks), hasBase);
       }
     }
     site.count('lost ledgers');
-    site.hasLostLocations = true;
   }
 
   loseStateFile(): void {
@@ -180,9 +179,13 @@ export class Faults {
       await this.commands.catalogue().then(({ baseMs }) => baseMs !== null, () => false);
   }
 
-  /** Limit 1: a recovered volume has lost the location of data before its first base. */
-  private noteUnlocated(blocks: Blocks): void {
-    for (const name of this.site.targets.keys()) this.site.stored.noteFault(name, blocks, 'missing');
+  /** Limit 1: only the catalogue has it now, and a recovered volume has none before its base. */
+  private noteLostLocation(blocks: Blocks, hasBase: boolean): void {
+    const { site } = this;
+    for (const id of blocks) site.lostLocations.add(id);
+    for (const name of hasBase ? [] : site.targets.keys()) {
+      site.stored.noteFault(name, blocks, 'missing');
+    }
   }
 
   /** Removes a file of the manager, or only its xattrs. */

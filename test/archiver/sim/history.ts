@@ -208,14 +208,19 @@ export class History {
     const data = dataOf(entry);
     const blocks = blocksOf(node);
     if (includes([...data.good, ...data.rotten], blocks)) return;
-    (data.archivedOn.size > 0 && data.isUnrecorded !== true ? data.rotten : data.good).push(blocks);
+    (data.archivedOn.size > 0 ? data.rotten : data.good).push(blocks);
     this.own(entry, blocks);
   }
 
   noteLostRecord(node: SimNode): void {
-    const data = dataOf(this.of(node));
-    data.good.push(...data.rotten.splice(0));
-    data.isUnrecorded = true;
+    dataOf(this.of(node)).isUnrecorded = true;
+  }
+
+  /** Limit 5: a file without a record is copied as it is, with its corruption. */
+  noteCopied(blocks: Blocks): void {
+    for (const data of [...this.owners.get(blocks[0] ?? '') ?? []].map(dataOf)) {
+      if (data.isUnrecorded === true) data.good.push(...data.rotten.splice(0));
+    }
   }
 
   /** The administrator has declared the file's present bytes to be right. */

@@ -51,8 +51,9 @@ export function mayHaveGap(site: Site, name: string): boolean {
 /** Limit 1: whether faults have hit a file on every target that has it. */
 export function mayBeUnreadable(site: Site, data: Data): boolean {
   const { stored } = site;
-  if (site.hasLostLocations && stored.faultyCatalogues.size > 0) return true;
+  const hasNoCatalogue = site.survivors.every((name) => stored.faultyCatalogues.has(name));
   return [...data.good, ...data.rotten].some((blocks) => {
+    if (hasNoCatalogue && blocks.some((id) => site.lostLocations.has(id))) return true;
     const isFaulty = (name: string): boolean =>
       stored.hasFault([name], blocks) || stored.returnsWrongBytes.has(name);
     return [...site.targets.keys()].some(isFaulty) &&

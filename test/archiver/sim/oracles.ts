@@ -17,7 +17,7 @@ import type { Recovery } from './recovery.js';
 import type { Process, Site } from './site.js';
 import { TUNING } from './site.js';
 import type { SentObject } from './stored.js';
-import { containerOf } from './stored.js';
+import { containerOf, partOf } from './stored.js';
 
 const RECORD = /^scoutfs\.hide\.arc\.(\d+)(?:\.(\d+))?$/;
 const REFERENCE = /^scoutfs\.hide\.srch\.totl\.arc\.6386275\.(\d+)\.0$/;
@@ -109,6 +109,7 @@ export class Oracles implements Observer {
   putDone(target: MemoryTarget, key: string, bytes: Buffer, by: Process): void {
     const { site, site: { history, stored } } = this;
     if (key.startsWith('n/')) {
+      stored.addPart(target.name, key);
       if (target.corruptPuts) stored.miswritten.push({ target, key, by });
       const isAlone = history.layout.targets.some((name) => name !== target.name &&
         (site.outages.get(name)?.untilMs ?? -Infinity) > site.recently(by, JUST_NOW_MS));
@@ -118,7 +119,9 @@ export class Oracles implements Observer {
     const object = stored.add(target, key, bytes);
     const fromMs = site.recently(by, POLICY_LAG_MS);
     const writtenMs = this.writtenMs.get(containerOf(key)) ?? fromMs;
-    for (const { blocks: [id] } of object.members) {
+    for (const { blocks } of object.members) {
+      const [id] = blocks;
+      history.noteCopied(blocks);
       // Repacking sends bytes to a target that has them already.
       if (id === undefined || stored.wasSent(target.name, [id], (o) => o !== object)) continue;
       const owners = [...history.owners.get(id) ?? []];
@@ -165,6 +168,7 @@ export class Oracles implements Observer {
     if (/^n\/[^.]+\.[^.]+\.gz$/.test(key) && ageMs < site.keepMs && !isCorrupt) {
       site.violate('retention', `deleted ${name} after ${ageMs} ms`);
     }
+    if (key.startsWith('n/') && !isCorrupt) site.stored.expiredParts.add(partOf(key));
     const object = site.stored.objects.get(name);
     if (object === undefined) return;
     const owners = object.members.flatMap(({ blocks }) =>

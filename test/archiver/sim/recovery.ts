@@ -220,7 +220,9 @@ export class Recovery {
     }
     const comparison = new Comparison(site, targets, result, command);
     comparison.checkContents();
-    for (const claim of result.hasGaps && targets.some((t) => mayHaveGap(site, t)) ? [] : claims) {
+    const isExcused = result.hasGaps && targets.every((name) =>
+      mayHaveGap(site, name) || site.stored.faultyCatalogues.has(name));
+    for (const claim of isExcused ? [] : claims) {
       const entry = claim.lineage[0] as Entry;
       if (entry.versions.length === 0) comparison.checkDirectory(entry, claim.fromMs);
       else comparison.checkClaim(claim);

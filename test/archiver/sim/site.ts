@@ -109,8 +109,8 @@ export class Site {
   readonly counts: Record<string, number> = {};
   readonly below: (n: number) => number;
   settings!: Settings;
-  /** A fault has removed records or ledgers. */
-  hasLostLocations = false;
+  /** The blocks whose record or ledger a fault has removed. */
+  readonly lostLocations = new Set<string>();
   /** The volume comes from `rebuild` or `adopt`. */
   isRecovered = false;
 

@@ -33,6 +33,11 @@ export function containerOf(key: string): string {
   return key.split('.')[0] as string;
 }
 
+/** Likewise for the copies of a catalogue part. */
+export function partOf(key: string): string {
+  return key.split('.').slice(0, 2).join('.');
+}
+
 function tarMembers(bytes: Buffer): Member[] {
   const members: Member[] = [];
   let offset: number | null = null;
@@ -67,6 +72,10 @@ export class StoredData {
   readonly returnsWrongBytes = new Set<string>();
   /** `TARGET BLOCK-ID` of the blocks that a fault has hit, and how. */
   private readonly faults = new Map<string, Set<'missing' | 'corrupt'>>();
+  /** Catalogue parts that an agent has deleted although they were intact. */
+  readonly expiredParts = new Set<string>();
+  /** The catalogue parts that each target was sent. */
+  private readonly parts = new Map<string, Set<string>>();
   /** By block id. */
   private readonly places = new Map<string, { object: SentObject; member: Member }[]>();
 
@@ -87,6 +96,16 @@ export class StoredData {
     accept: (object: SentObject, member: Member) => boolean = () => true): boolean {
     return blocks.every((id) => this.places.get(id)?.some(({ object, member }) =>
       object.target.name === target && accept(object, member)));
+  }
+
+  addPart(target: string, key: string): void {
+    this.parts.set(target, (this.parts.get(target) ?? new Set<string>()).add(partOf(key)));
+  }
+
+  /** Whether `other` was sent a part that `target` was not, and that has not expired. */
+  hasMissedPartOf(target: string, other: string): boolean {
+    return [...this.parts.get(other) ?? []]
+      .some((part) => this.parts.get(target)?.has(part) !== true && !this.expiredParts.has(part));
   }
 
   containersWith(id: string): number {
