@@ -264,7 +264,9 @@ export class StatusReader {
       // Copies that were requested count for their target instead.
       const isRequested = lacking.every(({ ledger, targets }) =>
         targets.every((name) => lackingTargets(ctx.policy, ledger).includes(name)));
-      if (unusable === null ? isRequested : view.failure === null) return null;
+      // Offline data without a good copy counts as lost instead.
+      const isLost = view.failure === null && view.stat.offlineBlocks > 0;
+      if (unusable === null ? isRequested : isLost) return null;
     }
     const { mtimeNs, ctimeNs } = view.posix;
     // A failure mark moves ctime, but mtime can be much older than the file's arrival.

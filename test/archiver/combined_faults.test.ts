@@ -5,6 +5,7 @@ import { findEarlier } from '../../host/archiver/catalogue/earlier.js';
 import { Context, DAY_MS, MINUTE_MS } from '../../host/archiver/context.js';
 import { verifyOnline } from '../../host/archiver/conflict.js';
 import { catalogueNeeds } from '../../host/archiver/keeper/witness.js';
+import { forgetTarget } from '../../host/archiver/setup.js';
 import { Stager } from '../../host/archiver/stage.js';
 import { Stop } from '../../host/archiver/tasks.js';
 import { namespaceOf, snapshotOf } from './catalogue/oracle.js';
@@ -295,4 +296,23 @@ void t.test('every agent releases after the clock is set back', async (t) => {
   await s.write(...names);
   await clock.advance(5 * MINUTE_MS);
   t.strictSame(s.offline(...names), names);
+});
+
+void t.test('status counts a moved file whose only copy was on a forgotten target', async (t) => {
+  const policy = (targets: string, copies: string): string => `targets: {${targets}}\n`
+    + `rules: [{match: "tmp*", copies: []}, {copies: [${copies}]}]\n${ON_DEMAND}`;
+  const both = 'near: {folder: /n}, far: {folder: /f}';
+  const s = await Scene.start(policy(both, 'near'));
+  await s.write('a');
+  await s.once();
+  s.mount.rename('a', 'tmp');
+  await s.setPolicy(policy(both, 'far'));
+  await s.with((ctx) => forgetTarget(ctx, 'near'));
+  await s.setPolicy(policy('far: {folder: /f}', 'far'));
+  await s.once();
+  s.mount.rename('tmp', 'a');
+  t.match(await s.status(), { uncopied: { files: 1 } });
+  await s.once();
+  t.ok(has(s, s.far, 'a'));
+  t.match(await s.status(), { uncopied: { files: 0 } });
 });
