@@ -39,6 +39,8 @@ export const DEFAULT_TUNING = {
   smallBytes: 1 << 20,
   /** File operations in flight per step. */
   fileParallel: 8,
+  /** Inodes in one batch call. */
+  callInodes: 128,
   /** Descriptors that one batch may keep open. */
   openFiles: 200,
   waiterBusyPollMs: 5,

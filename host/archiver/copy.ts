@@ -21,6 +21,7 @@ import type { Member, Placed } from './container.js';
 import { ContainerWriter, segmentPath } from './container.js';
 import type { StoredCopy } from './container_repack.js';
 import type { Context } from './context.js';
+import { InodeBatch } from './inode_batch.js';
 import type { FileView, LedgerCache } from './inspect.js';
 import { markFailed, protectionOf, readRange } from './inspect.js';
 import {
@@ -31,7 +32,7 @@ import type { OpenFiles } from './open_files.js';
 import type { FileRecord, RecordId, Segment } from './record.js';
 import {
   FAILED, createRecord, readRecords, recordName, removeRecordsBefore, removeReferences,
-  setReferences,
+  setReferences, xattrsOfRecord,
 } from './record.js';
 import { encodeNote, findResumed, resumeName } from './resume.js';
 import { segmentRanges, totalLength } from './segments.js';
@@ -49,6 +50,8 @@ import { BLOCK_BYTES } from './volume.js';
 export const CONTAINERS_PARALLEL = 2;
 /** Approximate size of a member's headers. */
 const HEADER_BYTES = 2048;
+/** The most data of small files that is read ahead of a container's stream. */
+const AHEAD_BYTES = 16 << 20;
 
 /** A file that was fully online at `version` and needs a copy. */
 export interface Candidate extends RecordId {
@@ -172,8 +175,9 @@ export class Copier {
   async copyPacked(files: readonly Queued[]): Promise<boolean> {
     const parts = files.map((file): Part => ({ file, offset: 0, length: file.size }));
     const { id, isBlocked } = await this.writeContainer(parts);
-    await forEachLimit(parts, this.ctx.tuning.fileParallel, async (part) => {
-      if (part.segment !== undefined) await this.record(part.file, [part]);
+    const batch = new InodeBatch(this.ctx);
+    await forEachLimit(parts, batch.parallel, async (part) => {
+      if (part.segment !== undefined) await this.record(batch, part.file, [part]);
       await part.file.open.close([part.file.ino]);
     });
     await this.markDone(id);
@@ -200,7 +204,7 @@ export class Copier {
     });
     // After an outage the next attempt continues with these segments.
     if (!isAccepted) return false;
-    if (isWhole) await this.record(c, parts);
+    if (isWhole) await this.record(new InodeBatch(ctx), c, parts);
     for (const { segment } of parts) await this.markDone(segment?.container ?? null, note);
     return true;
   }
@@ -272,8 +276,13 @@ export class Copier {
   AsyncGenerator<Uint8Array, StoredCopy> {
     const { ctx } = this;
     const writer = new ContainerWriter(String(container), ctx.clock.now());
-    const ahead = mapAhead(parts, ctx.tuning.fileParallel, async (part) =>
-      ({ part, small: part.length > ctx.tuning.smallBytes ? undefined : await this.load(part) }));
+    const { smallBytes, fileParallel } = ctx.tuning;
+    const batch = new InodeBatch(ctx);
+    const largest = parts.reduce((max, { length }) =>
+      (length > smallBytes ? max : Math.max(max, length)), 1);
+    const parallel = Math.max(fileParallel, Math.min(batch.parallel, AHEAD_BYTES / largest));
+    const ahead = mapAhead(parts, parallel, async (part) =>
+      ({ part, small: part.length > smallBytes ? undefined : await this.load(batch, part) }));
     for await (const { part, small } of ahead) {
       ctx.stop.check();
       if (small === null) continue;
@@ -296,14 +305,15 @@ export class Copier {
   }
 
   /** Reads a small part into memory. @returns null when the file changed or failed */
-  private async load(part: Part): Promise<{ member: Member; data: Uint8Array[] } | null> {
+  private async load(batch: InodeBatch, part: Part):
+  Promise<{ member: Member; data: Uint8Array[] } | null> {
     try {
-      return await part.file.open.use(part.file.ino, async (file) => {
+      return await batch.use(part.file.ino, async (file) => {
         const member = await memberOf(file, part);
         const data: Uint8Array[] = [];
         for await (const chunk of this.read(file, part)) data.push(chunk);
         return await isUnchanged(file, part.file) ? { member, data } : null;
-      });
+      }, { readsData: true, opener: part.file.open });
     } catch (e) {
       await markFailed(this.ctx, part.file.ino, 'copy', e);
       return null;
@@ -326,12 +336,22 @@ export class Copier {
     }
   }
 
-  private async record(c: Queued, parts: readonly Part[]): Promise<void> {
+  private async record(batch: InodeBatch, c: Queued, parts: readonly Part[]): Promise<void> {
     const { version, generation, size, dataSeq, mtimeNs, earlier } = c;
     const segments = parts.flatMap((part) => part.segment ?? []);
     const record: FileRecord = { version, generation, size, dataSeq, mtimeNs, segments };
+    const count = (): void => {
+      this.ctx.stats.counters.copiedFiles++;
+      this.ctx.stats.counters.copiedBytes += segments.reduce((sum, s) => sum + s.length, 0);
+    };
     try {
-      await c.open.use(c.ino, async (file) => {
+      const isFirst = earlier === null && !c.hasLeftovers;
+      const change = { ino: c.ino, dataVersion: version, set: xattrsOfRecord(record) };
+      if (isFirst && await batch.record(change)) {
+        count();
+        return;
+      }
+      await batch.use(c.ino, async (file) => {
         if (earlier !== null && await this.disagrees(file, record, earlier)) {
           await markConflict(this.ctx, file, earlier);
         }
@@ -340,12 +360,11 @@ export class Copier {
           await removeReferences(file, record, await readRecords(file));
           return;
         }
-        this.ctx.stats.counters.copiedFiles++;
-        this.ctx.stats.counters.copiedBytes += segments.reduce((sum, s) => sum + s.length, 0);
+        count();
         if (!c.hasLeftovers) return;
         await removeRecordsBefore(file, record, parts.every((part) => part.isComplete));
         await file.removeXattr(FAILED);
-      });
+      }, { opener: c.open });
     } catch (e) {
       await markFailed(this.ctx, c.ino, 'copy', e);
     }

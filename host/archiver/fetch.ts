@@ -57,6 +57,8 @@ export interface Wanted {
  * the target, so they must not use a target themselves.
  */
 export interface Sink<W extends Wanted> {
+  /** The calls of `write` that may run at once; by default `tuning.fileParallel`. */
+  parallel?: number;
   /** A small segment. */
   write(item: W, data: Uint8Array): Promise<void>;
   /**
@@ -423,7 +425,7 @@ export class Fetcher {
     }
     const data = await collect(read());
     const corrupt: Segment[] = [];
-    await forEachLimit(run, tuning.fileParallel, async (item) => {
+    await forEachLimit(run, sink.parallel ?? tuning.fileParallel, async (item) => {
       const { segment } = item;
       const at = rangeOf(item).offset - offset;
       const bytes = data.subarray(at, at + segment.length);

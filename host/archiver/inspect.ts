@@ -10,6 +10,7 @@ import { isBusy, markBusy } from './busy.js';
 import { storedRange } from './container_repack.js';
 import type { Context } from './context.js';
 import { NO_ARCHIVE, SAM_FLAGS, isGatewayScratch, readFlags } from './gateway.js';
+import { pathsOf } from './inode_snapshot.js';
 import type { Copy, Ledger } from './ledger.js';
 import { isGood, readLedger } from './ledger.js';
 import type { Placement } from './policy.js';
@@ -71,7 +72,7 @@ export async function inspect(ctx: Pick<Context, 'volume' | 'place'>, file: Inod
   const stat = known ?? await file.stat();
   // A link that is made after the open moves the inode in the index, so it is seen later.
   const [names, paths] =
-    await Promise.all([file.hiddenXattrNames(), ctx.volume.paths(ino, posix.nlink)]);
+    await Promise.all([file.hiddenXattrNames(), pathsOf(ctx.volume, file, posix.nlink)]);
   if (paths.length === 0 || paths.some(isStatePath)) return null;
   const flags = names.includes(SAM_FLAGS) ? await readFlags(file) : 0n;
   const records = await readRecords(file, names);

@@ -24,11 +24,12 @@ import { watchWaiterSignal } from '../env/os/waiter_signal.js';
 import { ScoutfsError, asScoutfsError, assert, errnoError } from '../observe/errors.js';
 import { mountIdent } from '../observe/log.js';
 import { LockWaits } from './lock_waits.js';
+import { MountedBatch } from './mounted_batch.js';
 import { ANCHOR_FILE, STATE_DIR, isStatePath } from './state.js';
 import { Semaphore } from './tasks.js';
 import type {
-  DirEntry, Extent, Inode, InodeStat, Link, Position, PosixStat, Space, TempFile, Volume,
-  VolumeStat, Waiter, WaiterErrno,
+  BatchCalls, DirEntry, Extent, Inode, InodeStat, Link, Position, PosixStat, Space, TempFile,
+  Volume, VolumeStat, Waiter, WaiterErrno,
 } from './volume.js';
 import { BLOCK_BYTES, INO_MAX, MOUNT_GONE, ROOT_INO } from './volume.js';
 
@@ -282,12 +283,18 @@ class MountedTempFile implements TempFile {
 
 export class MountedVolume implements Volume, AsyncDisposable {
   private readonly blocking: BlockingCalls;
+  private readonly batchCalls: MountedBatch;
   private anchor: Promise<Inode | null> | null = null;
   private leaseWaits = { leftMs: 0, untilMs: 0 };
 
   constructor(readonly root: MountRoot, readonly fs: Filesystem, private readonly dir: ArchiveFile,
     private readonly ident: string) {
     this.blocking = new BlockingCalls(Math.max(1, root.threads - THREADS_RESERVED));
+    this.batchCalls = new MountedBatch(fs, rethrow);
+  }
+
+  get batch(): BatchCalls | null {
+    return this.batchCalls.isSupported ? this.batchCalls : null;
   }
 
   async stat(): Promise<VolumeStat> {

@@ -30,15 +30,16 @@ export class OpenFiles implements AsyncDisposable {
     }
   }
 
-  /** Call it within `use`. */
+  /** Does nothing unless `use` has opened the file and is still running. */
   keep(file: Inode): void {
     const { smallBytes, openFiles } = this.ctx.tuning;
     if (file.posix.size > smallBytes || this.kept.size >= openFiles) return;
-    if (!this.kept.has(file.ino)) this.kept.set(file.ino, file);
+    if (this.users.has(file) && !this.kept.has(file.ino)) this.kept.set(file.ino, file);
   }
 
   async close(inos: readonly bigint[]): Promise<void> {
-    await forEachLimit(inos, this.ctx.tuning.fileParallel, async (ino) => {
+    const kept = inos.filter((ino) => this.kept.has(ino));
+    await forEachLimit(kept, this.ctx.tuning.fileParallel, async (ino) => {
       const file = this.kept.get(ino);
       this.kept.delete(ino);
       if (file !== undefined && !this.users.has(file)) await file[Symbol.asyncDispose]();

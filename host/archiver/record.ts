@@ -18,7 +18,7 @@ import { isQuotaXattr } from './quota/accounts.js';
 import {
   ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, listOf, malformed, sha256Of, textOf, u64Of,
 } from './stored.js';
-import type { Inode, InodeStat } from './volume.js';
+import type { Inode, InodeStat, XattrChange } from './volume.js';
 
 /** First number of the totals that references add up to: "arc" in ASCII. */
 export const TOTALS_ID = 6386275n;
@@ -167,15 +167,26 @@ export async function readConflict(file: Inode): Promise<Conflict | null> {
   return value && decodeConflict(value);
 }
 
+function referenceOf({ container, length }: Segment):
+{ name: string; value: Buffer; create: boolean } {
+  return { name: referenceName(container), value: Buffer.from(String(length)), create: true };
+}
+
 /** Sets the references of records, except those in `names`. @returns whether it has set any */
 export async function setReferences(file: Inode, records: readonly FileRecord[],
   names: readonly string[] = []): Promise<boolean> {
   const lacking = records.flatMap((record) => record.segments)
     .filter((s) => !names.includes(referenceName(s.container)));
-  for (const s of lacking) {
-    await file.setXattr(referenceName(s.container), Buffer.from(String(s.length)), 'create');
+  for (const { name, value } of lacking.map(referenceOf)) {
+    await file.setXattr(name, value, 'create');
   }
   return lacking.length > 0;
+}
+
+/** What `createRecord` sets in a file without these references, in its order. */
+export function xattrsOfRecord(record: FileRecord): NonNullable<XattrChange['set']> {
+  return [...record.segments.map(referenceOf),
+    { name: recordName(record), value: encodeRecord(record), create: true }];
 }
 
 /** Sets the references, then the record. @returns false when that record exists already */

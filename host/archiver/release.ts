@@ -100,7 +100,7 @@ async function releaseOpen(ctx: Context, stager: Stager, file: Inode, evidence: 
   const record = view.record as FileRecord;
   // Staging moves a file in the index, and so does a release behind a streaming reader.
   const seq = view.stat.offlineBlocks > 0 || stager.lines.has(file.ino)
-    ? await stager.lines.seqOf(file) : view.stat.metaSeq;
+    ? await stager.lines.seqOf(file.ino) : view.stat.metaSeq;
   // Asking for every segment at each step behind a reader would take quadratic time.
   const early = await evidence.check(view, filter === null ? record.segments : [], seq);
   if (early !== null) return early;
@@ -126,9 +126,9 @@ async function releaseOpen(ctx: Context, stager: Stager, file: Inode, evidence: 
 async function releaseOrMark(ctx: Context, stager: Stager, ino: bigint, evidence: Evidence,
   filter: SegmentFilter | null): Promise<ReleaseResult> {
   try {
-    await using file = await ctx.volume.open(ino);
-    if (file === null) return { outcome: 'refused', reason: 'it was deleted' };
-    return await releaseOpen(ctx, stager, file, evidence, filter);
+    return await evidence.inodes.use(ino,
+      (file) => releaseOpen(ctx, stager, file, evidence, filter), { readsData: true }) ??
+      { outcome: 'refused', reason: 'it was deleted' };
   } catch (e) {
     const { errno, message } = asScoutfsError(e);
     if (errno === 'ESTALE') return { outcome: 'refused', reason: 'it was changed meanwhile' };
@@ -147,8 +147,10 @@ Promise<ReleaseResult> {
 /** For a caller that has other files to release: it does not wait for a stage of this one. */
 export async function releaseUnlessBlocked(ctx: Context, stager: Stager, ino: bigint,
   evidence: Evidence): Promise<ReleaseResult> {
-  return await stager.releases.unlessBlocked(ino,
-    () => releaseOrMark(ctx, stager, ino, evidence, null)) ?? BEING_STAGED;
+  const result = await stager.releases.unlessBlocked(ino,
+    () => releaseOrMark(ctx, stager, ino, evidence, null));
+  if (result === null) evidence.inodes.addSlot();
+  return result ?? BEING_STAGED;
 }
 
 /** Releases part of a file. @throws NOT_OWNER */

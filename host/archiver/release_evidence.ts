@@ -10,6 +10,7 @@
 import type { Survey } from './catalogue/catalogue.js';
 import type { Context } from './context.js';
 import { MINUTE_MS } from './context.js';
+import { InodeBatch } from './inode_batch.js';
 import type { FileView } from './inspect.js';
 import { LedgerCache, holds } from './inspect.js';
 import type { Copy } from './ledger.js';
@@ -40,10 +41,12 @@ interface Container {
 
 export class Evidence {
   readonly ledgers: LedgerCache;
+  readonly inodes: InodeBatch;
   private readonly containers = new Map<bigint, { atMs: number; seen: Promise<Container> }>();
 
   private constructor(private readonly ctx: Context, private readonly survey: Survey) {
     this.ledgers = new LedgerCache(ctx);
+    this.inodes = new InodeBatch(ctx);
   }
 
   /** Checks policy and ownership, and lists the catalogue. @throws NOT_OWNER */

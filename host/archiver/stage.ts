@@ -14,6 +14,7 @@ import type { Context } from './context.js';
 import { isAiling } from './context.js';
 import type { FetchOptions, Sink } from './fetch.js';
 import { Fetcher, isReadError } from './fetch.js';
+import { InodeBatch } from './inode_batch.js';
 import { CATALOGUE_UNREACHABLE, UNREACHABLE_TEXT } from './mender.js';
 import { markBad } from './objects.js';
 import { Pieces } from './pieces.js';
@@ -23,7 +24,7 @@ import {
   offlineBytesOf, planStage, stageFromMemory, stageFromStream, stageZeros,
 } from './stage_plan.js';
 import { forEachLimit, isFatal } from './tasks.js';
-import type { Space } from './volume.js';
+import type { Inode, Space } from './volume.js';
 import { BLOCK_BYTES } from './volume.js';
 
 const SPACE_WANTED_MS = 30_000;
@@ -134,9 +135,11 @@ export class Stager {
 
   private async planAll(inos: readonly bigint[]): Promise<Map<bigint, Planned>> {
     const plans = new Map<bigint, Planned>();
+    const batch = new InodeBatch(this.ctx);
     const planEach = (some: readonly bigint[]): Promise<void> =>
-      forEachLimit(some, this.ctx.tuning.fileParallel, async (ino) => {
-        plans.set(ino, await this.planOne(ino));
+      forEachLimit(some, batch.parallel, async (ino) => {
+        plans.set(ino, await batch.use(ino, (file) => this.planOne(file))
+          .catch((e: unknown) => this.volumeFailure(e, this.ctx.tuning.smallBytes)) ?? []);
       });
     await planEach(inos);
     const unrecorded = inos.filter((ino) => plans.get(ino) === CATALOGUE_UNREAD);
@@ -145,42 +148,33 @@ export class Stager {
     return plans;
   }
 
-  private async planOne(ino: bigint): Promise<Planned> {
-    try {
-      await using file = await this.ctx.volume.open(ino);
-      if (file?.posix.type !== 'file') return [];
-      let isUnknown = false as boolean;
-      const plan = await planStage(file, (stat) => {
-        const record = this.ctx.mender.recordOf(file, stat);
-        isUnknown = record === 'unknown';
-        return typeof record === 'string' ? null : record;
-      });
-      if (plan.zeros.length > 0) await this.rememberLines(plan.needs?.slice(0, 1) ?? []);
-      await stageZeros(file, plan);
-      if (plan.needs !== null) return plan.needs;
-      if ((await file.stat()).dataVersion !== plan.version) return await this.planOne(ino);
-      return isUnknown ? CATALOGUE_UNREAD
-        : { outcome: 'lost', reason: `the archive has no copy of version ${plan.version}` };
-    } catch (e) {
-      return this.volumeFailure(e, this.ctx.tuning.smallBytes);
+  private async planOne(file: Inode): Promise<Planned> {
+    if (file.posix.type !== 'file') return [];
+    let isUnknown = false as boolean;
+    const plan = await planStage(file, (stat) => {
+      const record = this.ctx.mender.recordOf(file, stat);
+      isUnknown = record === 'unknown';
+      return typeof record === 'string' ? null : record;
+    });
+    if (plan.zeros.length > 0) await this.rememberLines(plan.needs?.slice(0, 1) ?? []);
+    await stageZeros(file, plan);
+    if (plan.needs !== null) return plan.needs;
+    if ((await file.stat()).dataVersion !== plan.version) {
+      await using again = await this.ctx.volume.open(file.ino);
+      return again === null ? [] : await this.planOne(again);
     }
+    return isUnknown ? CATALOGUE_UNREAD
+      : { outcome: 'lost', reason: `the archive has no copy of version ${plan.version}` };
   }
 
   /** Lets files be released again without a new catalogue part (`agent/staged_pass.ts`). */
   private async rememberLines(needs: readonly Need[]): Promise<void> {
-    const { tuning, volume } = this.ctx;
+    const { tuning } = this.ctx;
     if (this.options.remembersLines !== true) return;
     // For a small file this costs more than its data, and such files fill a device slowly.
     const large = needs.filter((need) => need.fileSize > tuning.smallBytes);
     const chosen = large.length === needs.length || await this.isReleaseLate() ? needs : large;
-    await forEachLimit(chosen, tuning.fileParallel, async ({ ino }) => {
-      try {
-        await using file = await volume.open(ino);
-        if (file !== null) await this.lines.seqOf(file);
-      } catch (e) {
-        if (isFatal(e)) throw e;
-      }
-    });
+    await this.lines.remember(chosen.map((need) => need.ino));
   }
 
   private async isReleaseLate(): Promise<boolean> {
@@ -230,6 +224,7 @@ export class Stager {
   /** Writes checked segments into their files, and sets their results. */
   private sink(options: StageOptions, results: Map<Need, StageResult>): Sink<Need> {
     const { ctx } = this;
+    const batch = new InodeBatch(ctx);
     const settle = async (need: Need, staging: Promise<number>): Promise<void> => {
       try {
         const staged = await staging;
@@ -243,7 +238,8 @@ export class Stager {
       }
     };
     return {
-      write: (need, data) => settle(need, stageFromMemory(ctx.volume, need, data)),
+      parallel: batch.parallel,
+      write: (need, data) => settle(need, stageFromMemory(batch, need, data)),
       stream: (need, read) => settle(need, stageFromStream(ctx.volume, need, read)),
       admit: (run, transfer) => this.admit(run, transfer, options, results),
       // A copy that is blocked on this file holds a slot, which may be the only one.

@@ -9,6 +9,7 @@
  *     the file itself
  */
 import { asScoutfsError, errnoError } from '../observe/errors.js';
+import type { InodeBatch } from './inode_batch.js';
 import type { FileRecord, RecordId, Segment } from './record.js';
 import { readRecords, recordFor, recordIds } from './record.js';
 import type { Range } from './targets/target.js';
@@ -23,6 +24,9 @@ export interface Need {
   /** The uid of the file. */
   owner: number;
   fileSize: number;
+  /** While the file has these, its records are those that the plan has read. */
+  metaSeq: bigint;
+  ctimeNs: bigint;
   version: bigint;
   record: RecordId;
   /** The record comes from the catalogue, because the file has lost it. */
@@ -91,6 +95,7 @@ Promise<Plan> {
   const needs = record.segments.map((segment) => ({
     ino: file.ino, version, record: { version: record.version, generation: record.generation },
     owner: file.posix.uid, fileSize: stat.size, isRecovered: own === null, segment,
+    metaSeq: stat.metaSeq, ctimeNs: file.posix.ctimeNs,
     offlineBytes: offlineIn(extents, segment, stat.size).reduce((sum, r) => sum + r.length, 0),
   }));
   return {
@@ -120,8 +125,16 @@ async function stillOffline(file: Inode, need: Need): Promise<Range[]> {
 }
 
 /** Stages a checked segment that is in memory. @returns the bytes staged */
-export async function stageFromMemory(volume: Volume, need: Need, data: Uint8Array):
+export async function stageFromMemory(batch: InodeBatch, need: Need, data: Uint8Array):
 Promise<number> {
+  const { ino, version: dataVersion, metaSeq, ctimeNs } = need;
+  const isDone = data.length === need.fileSize &&
+    await batch.stage({ ino, dataVersion, metaSeq, ctimeNs }, data);
+  if (isDone) return need.offlineBytes;
+  return await batch.single(() => stageRanges(batch.volume, need, data));
+}
+
+async function stageRanges(volume: Volume, need: Need, data: Uint8Array): Promise<number> {
   const { segment } = need;
   await using file = await volume.open(need.ino);
   if (file === null) return 0;

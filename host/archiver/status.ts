@@ -19,6 +19,7 @@ import type { CatalogueStatus } from './catalogue/catalogue.js';
 import type { Context } from './context.js';
 import type { ClockJump } from './elapsed.js';
 import { readElapsed } from './elapsed.js';
+import { InodeBatch } from './inode_batch.js';
 import { LedgerCache, inspect, protectionOf, readFailure } from './inspect.js';
 import { liveTotals, markedContainers, membersOf } from './keeper/members.js';
 import { isGood, lackingTargets, readLedger } from './ledger.js';
@@ -236,12 +237,14 @@ export class StatusReader {
   }
 
   /** @returns null unless the inode is a file that needs a copy */
-  private async pendingAt(at: Position, ledgers: LedgerCache): Promise<Pending | null> {
+  private async pendingAt(at: Position, ledgers: LedgerCache, batch = new InodeBatch(this.ctx)):
+  Promise<Pending | null> {
     let posix: PosixStat | undefined;
     try {
-      await using file = await this.ctx.volume.open(at.ino);
-      posix = file?.posix;
-      return file && await this.pendingOf(file, at, ledgers);
+      return await batch.use(at.ino, (file) => {
+        ({ posix } = file);
+        return this.pendingOf(file, at, ledgers);
+      });
     } catch (e) {
       if (isFatal(e)) throw e;
       // Nothing shows that a leased file has a copy.
@@ -315,8 +318,9 @@ export class StatusReader {
     for (const [ino, { at }] of pending) if (!isAhead(at)) pending.delete(ino);
     const ledgers = new LedgerCache(ctx);
     const positions = ctx.volume.inodes(later(this.walked, earliest(cursor)), committedSeq);
-    const visits = mapAhead(positions, ctx.tuning.fileParallel, async (at) =>
-      ({ at, found: isAhead(at) ? await this.pendingAt(at, ledgers) : null }));
+    const batch = new InodeBatch(ctx);
+    const visits = mapAhead(positions, batch.parallel, async (at) =>
+      ({ at, found: isAhead(at) ? await this.pendingAt(at, ledgers, batch) : null }));
     let inodes = 0;
     for await (const { at, found } of visits) {
       if (++inodes > (options.inodesMax ?? Infinity) || pending.size >= PENDING_MAX) return false;

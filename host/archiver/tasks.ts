@@ -8,6 +8,7 @@ import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { isMountGone } from './volume.js';
 
 const STOPPED = 'ARCHIVE_STOPPED';
+const AHEAD_FIRST = 8;
 
 /** Whether an error ends all work, rather than the work on one file or container. */
 export function isFatal(e: unknown): boolean {
@@ -163,17 +164,23 @@ export class Semaphore {
   }
 }
 
-/** Applies `fn` to up to `limit` items at a time and yields the results in order. */
+/**
+ * Applies `fn` to up to `limit` items at a time and yields the results in order. It runs further
+ * ahead the more results were taken, so a caller that stops early wastes little.
+ */
 export async function* mapAhead<T, R>(items: AsyncIterable<T> | Iterable<T>, limit: number,
   fn: (item: T) => Promise<R>): AsyncGenerator<R, void, undefined> {
   const running: Promise<R>[] = [];
+  let ahead = Math.min(limit, AHEAD_FIRST);
   try {
     for await (const item of items) {
       const result = fn(item);
       // The error is thrown when the result's turn comes.
       result.catch(() => undefined);
       running.push(result);
-      if (running.length >= limit) yield await (running.shift() as Promise<R>);
+      if (running.length < ahead) continue;
+      yield await (running.shift() as Promise<R>);
+      ahead = Math.min(limit, ahead + 1);
     }
     while (running.length > 0) yield await (running.shift() as Promise<R>);
   } finally {

@@ -17,6 +17,8 @@ import { asScoutfsError } from '../observe/errors.js';
 export const ROOT_INO = 1n;
 export const INO_MAX = (1n << 64n) - 1n;
 export const BLOCK_BYTES = 4096;
+/** The largest file whose data a batch call carries. */
+export const BATCH_DATA_BYTES_MAX = 64 << 10;
 
 /** A position in the meta index, which orders inodes by `seq` and then by `ino`. */
 export interface Position {
@@ -128,6 +130,45 @@ export interface Inode extends AsyncDisposable {
   entries(from?: bigint): AsyncIterable<DirEntry>;
 }
 
+/** Everything about an inode at one instant. */
+export interface InodeState {
+  posix: PosixStat;
+  stat: InodeStat;
+  xattrs: Map<string, { value: Buffer; hidden: boolean }>;
+  links: Link[];
+  /** Of a symlink. */
+  target: Buffer | null;
+  /** Of a wholly online file, if it was asked for. It does not come from the page cache. */
+  data: Buffer | null;
+}
+
+/** A batch call changes an inode only if these values are still its own. */
+export interface Expected {
+  ino: bigint;
+  dataVersion: bigint;
+  metaSeq?: bigint;
+  ctimeNs?: bigint;
+}
+
+/** Hidden xattrs only. `set` is applied first, in its order. */
+export interface XattrChange extends Expected {
+  set?: readonly { name: string; value: Uint8Array; create: boolean }[];
+  remove?: readonly string[];
+}
+
+/**
+ * Calls for many inodes, which open none and never wait for a user. They can refuse any inode, with
+ * null or false; the single calls then do the work or show the cause (`inode_batch.ts`).
+ */
+export interface BatchCalls {
+  describe(inos: readonly bigint[], dataBytesMax: number): Promise<(InodeState | null)[]>;
+  record(changes: readonly XattrChange[]): Promise<boolean[]>;
+  /** Whole files. */
+  release(files: readonly Expected[]): Promise<boolean[]>;
+  /** Fills the offline blocks of whole files. */
+  stage(files: readonly (Expected & { data: Uint8Array })[]): Promise<boolean[]>;
+}
+
 /** A process of this mount that is blocked on offline data. */
 export interface Waiter {
   ino: bigint;
@@ -155,6 +196,8 @@ export interface Space {
 }
 
 export interface Volume {
+  /** null once the mount is known to have none */
+  readonly batch: BatchCalls | null;
   stat(): Promise<VolumeStat>;
   space(): Promise<Space>;
   /** Commits the changes of this mount. */

@@ -10,6 +10,7 @@ import type {
 } from '../../host/archiver/volume.js';
 import { BLOCK_BYTES, MOUNT_GONE } from '../../host/archiver/volume.js';
 import { ScoutfsError, errnoError } from '../../host/observe/errors.js';
+import { SimBatch } from './sim_batch.js';
 import type { SimMount, SimNode } from './sim_cluster.js';
 import {
   S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, contentsOf, countBlocks, isFile,
@@ -23,8 +24,26 @@ function latin1(path: string | Buffer): string {
   return Buffer.from(path).toString('latin1');
 }
 
-function isHidden(name: string): boolean {
+export function isHidden(name: string): boolean {
   return /^scoutfs\.((srch|totl|indx)\.)*hide\./.test(name);
+}
+
+export function posixOf(node: SimNode): PosixStat {
+  const { mode, uid, gid, size, mtimeNs, ctimeNs } = node;
+  const type = ({ [S_IFREG]: 'file', [S_IFDIR]: 'directory', [S_IFLNK]: 'symlink' } as
+    Record<number, PosixStat['type']>)[mode & S_IFMT] ?? 'other';
+  return {
+    type, mode, uid, gid, size, mtimeNs, ctimeNs, atimeNs: node.crtimeNs, rdev: 0n,
+    nlink: type === 'directory' ? 2 : node.links.length,
+  };
+}
+
+export function statOf(node: SimNode): InodeStat {
+  return {
+    metaSeq: node.metaSeq, dataSeq: node.dataSeq, dataVersion: node.dataVersion, size: node.size,
+    onlineBlocks: countBlocks(node, 'online'), offlineBlocks: countBlocks(node, 'offline'),
+    crtimeNs: node.crtimeNs, retention: node.retention, projectId: 0n,
+  };
 }
 
 class SimInode implements Inode {
@@ -34,15 +53,9 @@ class SimInode implements Inode {
   private isClosed = false;
 
   constructor(private readonly volume: SimVolume, node: SimNode) {
-    const { mode, uid, gid, size, mtimeNs, ctimeNs } = node;
-    const type = ({ [S_IFREG]: 'file', [S_IFDIR]: 'directory', [S_IFLNK]: 'symlink' } as
-      Record<number, PosixStat['type']>)[mode & S_IFMT] ?? 'other';
     this.ino = node.ino;
     this.openedMs = volume.mount.cluster.clock.monotonicMs();
-    this.posix = {
-      type, mode, uid, gid, size, mtimeNs, ctimeNs, atimeNs: node.crtimeNs, rdev: 0n,
-      nlink: type === 'directory' ? 2 : node.links.length,
-    };
+    this.posix = posixOf(node);
     volume.openInodes.add(this);
   }
 
@@ -74,11 +87,7 @@ class SimInode implements Inode {
   }
 
   stat(): Promise<InodeStat> {
-    return this.call('stat', (node) => ({
-      metaSeq: node.metaSeq, dataSeq: node.dataSeq, dataVersion: node.dataVersion, size: node.size,
-      onlineBlocks: countBlocks(node, 'online'), offlineBlocks: countBlocks(node, 'offline'),
-      crtimeNs: node.crtimeNs, retention: node.retention, projectId: 0n,
-    }));
+    return this.call('stat', statOf);
   }
 
   xattrNames(): Promise<string[]> {
@@ -101,7 +110,7 @@ class SimInode implements Inode {
     return this.callLocked(`setxattr ${name}`, (node) => {
       if (value.length > XATTR_VALUE_MAX) throw errnoError('E2BIG');
       if (only !== undefined && node.xattrs.has(name) === (only === 'create')) return false;
-      this.changeXattr(node, name, Buffer.from(value));
+      this.volume.changeXattr(node, name, Buffer.from(value));
       return true;
     });
   }
@@ -109,7 +118,7 @@ class SimInode implements Inode {
   removeXattr(name: string): Promise<boolean> {
     return this.callLocked(`removexattr ${name}`, (node) => {
       if (!node.xattrs.has(name)) return false;
-      this.changeXattr(node, name, null);
+      this.volume.changeXattr(node, name, null);
       return true;
     });
   }
@@ -154,14 +163,7 @@ class SimInode implements Inode {
     if (offset % BLOCK_BYTES !== 0 || length % BLOCK_BYTES !== 0) throw errnoError('EINVAL');
     await this.call('release', (node) => {
       if (node.dataVersion !== version) throw errnoError('ESTALE');
-      const { mount } = this.volume;
-      const nrs = [...node.blocks].filter(([nr, { state }]) => state !== 'offline' &&
-        nr * BLOCK_BYTES >= offset && nr * BLOCK_BYTES < offset + length).map(([nr]) => nr);
-      mount.cluster.observer.release?.(node, nrs, this.volume);
-      mount.dirty(this.ino);
-      for (const [nr, { bytes }] of node.blocks) {
-        if (nrs.includes(nr)) node.blocks.set(nr, { bytes, state: 'offline' });
-      }
+      this.volume.releaseRange(node, offset, length);
     });
   }
 
@@ -173,17 +175,10 @@ class SimInode implements Inode {
         (end % BLOCK_BYTES !== 0 && end !== node.size)) throw errnoError('EINVAL');
       this.volume.mount.cluster.reserve(Math.ceil(bytes.length / BLOCK_BYTES));
       for (let at = 0; at < bytes.length; at += BLOCK_BYTES) {
-        this.stageBlock(node, (offset + at) / BLOCK_BYTES,
+        this.volume.stageBlock(node, (offset + at) / BLOCK_BYTES,
           Buffer.concat([bytes.subarray(at, at + BLOCK_BYTES)], BLOCK_BYTES));
       }
     });
-  }
-
-  stageBlock(node: SimNode, nr: number, bytes: Buffer): void {
-    const { mount } = this.volume;
-    mount.cluster.observer.stage?.(node, nr, bytes, this.volume);
-    mount.dirty(this.ino).blocks.set(nr, { bytes, state: 'online' });
-    mount.cluster.wakeWaiters();
   }
 
   readlink(): Promise<Buffer> {
@@ -208,14 +203,6 @@ class SimInode implements Inode {
     this.isClosed = true;
     this.volume.openInodes.delete(this);
     return Promise.resolve();
-  }
-
-  private changeXattr(node: SimNode, name: string, value: Buffer | null): void {
-    const { mount } = this.volume;
-    mount.cluster.observer.xattr?.(node, name, value, this.volume);
-    mount.dirty(this.ino).ctimeNs = mount.cluster.nowNs();
-    if (value === null) node.xattrs.delete(name);
-    else node.xattrs.set(name, value);
   }
 }
 
@@ -261,7 +248,7 @@ class SimTempFile implements TempFile {
           const bytes = this.blocks.get(fromNr);
           if (bytes === undefined) continue;
           if (node.blocks.get(nr)?.state !== 'offline') throw errnoError('EINVAL');
-          to.stageBlock(node, nr, bytes);
+          this.volume.stageBlock(node, nr, bytes);
           node.size = Math.max(node.size,
             nr * BLOCK_BYTES + Math.min(BLOCK_BYTES, this.size - fromNr * BLOCK_BYTES));
           this.blocks.delete(fromNr);
@@ -281,6 +268,7 @@ class SimTempFile implements TempFile {
 export class SimVolume implements Volume {
   onStep: ((op: string) => void | Promise<void>) | null = null;
   isKilled = false;
+  batch: SimBatch | null = new SimBatch(this);
   tempBlocks = 0;
   readonly openInodes = new Set<{ ino: bigint; openedMs: number }>();
   readonly locking = new Set<{ ino: bigint }>();
@@ -393,10 +381,40 @@ export class SimVolume implements Volume {
 
   async links(ino: bigint): Promise<Link[]> {
     await this.step('links');
+    return this.linksOf(this.mount.get(ino));
+  }
+
+  linksOf(node: SimNode | undefined): Link[] {
     const { nodes } = this.mount.cluster;
-    return (this.mount.get(ino)?.links ?? []).map(({ dirIno, name }) => ({ dirIno,
+    return (node?.links ?? []).map(({ dirIno, name }) => ({ dirIno,
       position: nodes.get(dirIno)?.entries.get(name)?.position ?? 0n,
       name: Buffer.from(name, 'latin1') }));
+  }
+
+  changeXattr(node: SimNode, name: string, value: Buffer | null): void {
+    const { mount } = this;
+    mount.cluster.observer.xattr?.(node, name, value, this);
+    mount.dirty(node.ino).ctimeNs = mount.cluster.nowNs();
+    if (value === null) node.xattrs.delete(name);
+    else node.xattrs.set(name, value);
+  }
+
+  releaseRange(node: SimNode, offset: number, length: number): void {
+    const { mount } = this;
+    const nrs = [...node.blocks].filter(([nr, { state }]) => state !== 'offline' &&
+      nr * BLOCK_BYTES >= offset && nr * BLOCK_BYTES < offset + length).map(([nr]) => nr);
+    mount.cluster.observer.release?.(node, nrs, this);
+    mount.dirty(node.ino);
+    for (const [nr, { bytes }] of node.blocks) {
+      if (nrs.includes(nr)) node.blocks.set(nr, { bytes, state: 'offline' });
+    }
+  }
+
+  stageBlock(node: SimNode, nr: number, bytes: Buffer): void {
+    const { mount } = this;
+    mount.cluster.observer.stage?.(node, nr, bytes, this);
+    mount.dirty(node.ino).blocks.set(nr, { bytes, state: 'online' });
+    mount.cluster.wakeWaiters();
   }
 
   async allocatedInos(start: bigint): Promise<bigint[]> {

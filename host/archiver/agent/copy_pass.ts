@@ -12,6 +12,8 @@ import type { Context } from '../context.js';
 import type { Candidate, Plan } from '../copy.js';
 import { planCopy, removeObsolete } from '../copy.js';
 import { CopyQueue } from '../copy_queue.js';
+import { InodeBatch } from '../inode_batch.js';
+import { linksOf } from '../inode_snapshot.js';
 import type { FileView } from '../inspect.js';
 import { LedgerCache, inspect, markFailed, readFailure } from '../inspect.js';
 import { OpenFiles } from '../open_files.js';
@@ -49,8 +51,9 @@ export async function copyNow(ctx: Context, inos: readonly bigint[]): Promise<Se
   const ledgers = new LedgerCache(ctx);
   const [candidates, unrecorded]: [Candidate[], bigint[]] = [[], []];
   await using open = new OpenFiles(ctx);
-  await forEachLimit(inos, ctx.tuning.fileParallel, async (ino) => {
-    await open.use(ino, async (file) => {
+  const batch = new InodeBatch(ctx);
+  await forEachLimit(inos, batch.parallel, async (ino) => {
+    await batch.use(ino, async (file) => {
       const view = await inspect(ctx, file);
       if (view === null) return;
       const plan = await planCopy(ctx, file, view, ledgers);
@@ -59,7 +62,7 @@ export async function copyNow(ctx: Context, inos: readonly bigint[]): Promise<Se
       if (plan === null || typeof plan === 'string') return;
       candidates.push(plan);
       open.keep(file);
-    }).catch((e: unknown) => markFailed(ctx, ino, 'copy', e));
+    }, { opener: open }).catch((e: unknown) => markFailed(ctx, ino, 'copy', e));
   });
   await recoverRecords(ctx, unrecorded);
   return (await new CopyQueue(ctx).copy(candidates, committedSeq, open)).blockedOn;
@@ -196,19 +199,21 @@ export class CopyPass {
     let [visited, isEarly] = [0, false];
     await using open = new OpenFiles(ctx);
     await using places = cursor.hasReached(lastSeq) ? null : await Places.open(ctx);
-    const visits = mapAhead(cursor.ahead(lastSeq), ctx.tuning.fileParallel, async (at) => ({
-      at, found: await open.use(at.ino, async (file) => {
+    const batch = new InodeBatch(ctx);
+    const visits = mapAhead(cursor.ahead(lastSeq), batch.parallel, async (at) => ({
+      at, found: await batch.use(at.ino, async (file) => {
         if (file.posix.type !== 'file') return null;
         // Setting the record would wait for the writer's inode lock, and the writer for us.
         if (this.pressure.waitedFor.has(at.ino)) {
           progress.skipped.add(at.ino);
           return null;
         }
-        await places?.enterAncestors(at.ino);
+        await places?.enterAncestors(await linksOf(ctx.volume, file));
         const found = await visit(at, file);
         if (found !== null) open.keep(file);
         return found;
-      }).catch((e: unknown) => markFailed(ctx, at.ino, 'copy', e, { once: true }).then(() => null)),
+      }, { opener: open }).catch((e: unknown) =>
+        markFailed(ctx, at.ino, 'copy', e, { once: true }).then(() => null)),
     }));
     for await (const { at, found } of visits) {
       ctx.stop.check();

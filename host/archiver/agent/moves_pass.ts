@@ -56,7 +56,7 @@ export class MovesPass {
     for await (const { ino, link } of links) {
       ctx.stop.check();
       if (link === null) continue;
-      await places.enterAncestors(ino);
+      await places.enterAncestors(await ctx.volume.links(ino));
       await this.judgeFiles(ino);
       await places.settle(ino, link);
       found++;

@@ -38,10 +38,10 @@ export class Places implements AsyncDisposable {
     return file && new Places(volume, file);
   }
 
-  /** Gives the ancestors of an inode a place, unless they have one. */
-  async enterAncestors(ino: bigint): Promise<void> {
+  /** Gives the ancestors of the inode with these links a place, unless they have one. */
+  async enterAncestors(links: readonly Link[]): Promise<void> {
     // A set visits the members that are added during the loop.
-    const dirs = new Set((await this.volume.links(ino)).map((link) => link.dirIno));
+    const dirs = new Set(links.map((link) => link.dirIno));
     for (const dir of dirs) {
       if (dir === ROOT_INO) continue;
       const parents = this.entered.get(dir) ?? this.enter(dir);

@@ -11,6 +11,7 @@
 import { hex16 } from '../../observe/log.js';
 import { isBusy, markBusy } from '../busy.js';
 import type { Context } from '../context.js';
+import { InodeBatch } from '../inode_batch.js';
 import { recordIds } from '../record.js';
 import { releaseUnlessBlocked } from '../release.js';
 import type { Objection } from '../release_evidence.js';
@@ -88,8 +89,9 @@ export class ReleasePass {
     let goalBytes = excessBytes / this.roster.liveAgents;
     let passed: Position | null = null;
     let [visited, isAtEnd] = [0, true];
-    const visits = mapAhead(cursor.ahead(lastSeq), ctx.tuning.fileParallel, async (at) =>
-      ({ at, bytes: await this.onlineBytes(at) }));
+    const inodes = new InodeBatch(ctx);
+    const visits = mapAhead(cursor.ahead(lastSeq), inodes.parallel, async (at) =>
+      ({ at, bytes: await this.onlineBytes(inodes, at) }));
     for await (const { at, bytes } of visits) {
       ctx.stop.check();
       if (bytes > 0 && at.seq > coverage.seq) {
@@ -104,7 +106,7 @@ export class ReleasePass {
     }
     if (chosen.length > 0) {
       const evidence = await Evidence.gather(ctx);
-      await forEachLimit(chosen, ctx.tuning.fileParallel, async (ino) => {
+      await forEachLimit(chosen, evidence.inodes.parallel, async (ino) => {
         const result = this.pressure.waitedFor.has(ino) ? BEING_WRITTEN
           : await releaseUnlessBlocked(ctx, this.stager, ino, evidence);
         if (result.outcome !== 'uncatalogued' && result.outcome !== 'unreachable') return;
@@ -140,14 +142,15 @@ export class ReleasePass {
   }
 
   /** 0 for anything that has no record, or has been used since. */
-  private async onlineBytes(at: Position): Promise<number> {
+  private async onlineBytes(inodes: InodeBatch, at: Position): Promise<number> {
     try {
-      await using file = await this.ctx.volume.open(at.ino);
-      if (file?.posix.type !== 'file' || file.posix.size === 0) return 0;
-      const { metaSeq, onlineBlocks, dataVersion } = await file.stat();
-      if (metaSeq > at.seq || onlineBlocks === 0) return 0;
-      const ids = recordIds(await file.hiddenXattrNames());
-      return ids.some((id) => id.version === dataVersion) ? onlineBlocks * BLOCK_BYTES : 0;
+      return await inodes.use(at.ino, async (file) => {
+        if (file.posix.type !== 'file' || file.posix.size === 0) return 0;
+        const { metaSeq, onlineBlocks, dataVersion } = await file.stat();
+        if (metaSeq > at.seq || onlineBlocks === 0) return 0;
+        const ids = recordIds(await file.hiddenXattrNames());
+        return ids.some((id) => id.version === dataVersion) ? onlineBlocks * BLOCK_BYTES : 0;
+      }) ?? 0;
     } catch (e) {
       // The copy cursor reports such a file.
       if (isFatal(e)) throw e;

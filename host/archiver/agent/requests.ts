@@ -10,6 +10,7 @@ import { errnoError } from '../../observe/errors.js';
 import type { Context } from '../context.js';
 import { MINUTE_MS } from '../context.js';
 import { STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags } from '../gateway.js';
+import { InodeBatch } from '../inode_batch.js';
 import { markFailed } from '../inspect.js';
 import { QUEUED } from '../record.js';
 import type { StageResult, Stager } from '../stage.js';
@@ -58,7 +59,8 @@ export class Requests {
     if (await cursor.assign(shares)) cursor.follow(await readCursor(ctx.state, 'copy'));
     cursor.follow(copyCursor.positions);
     for await (const batch of inBatches(cursor.ahead(committedSeq), ctx.tuning.batchFiles)) {
-      await forEachLimit(batch, ctx.tuning.fileParallel, (at) => this.visit(at));
+      const inodes = new InodeBatch(ctx);
+      await forEachLimit(batch, inodes.parallel, (at) => this.visit(inodes, at));
       await cursor.advance(batch.at(-1) as Position, true);
     }
     await cursor.advance(endOf(committedSeq), false);
@@ -100,11 +102,12 @@ export class Requests {
     if (!this.queue.has(ino)) this.queue.set(ino, { attempts: 0, errors: 0, dueMs: 0 });
   }
 
-  private async visit({ ino }: Position): Promise<void> {
+  private async visit(inodes: InodeBatch, { ino }: Position): Promise<void> {
     this.ctx.stop.check();
     try {
-      await using file = await this.ctx.volume.open(ino);
-      if (file?.posix.type === 'file') await this.note(file, await readFlags(file));
+      await inodes.use(ino, async (file) => {
+        if (file.posix.type === 'file') await this.note(file, await readFlags(file));
+      });
     } catch (e) {
       // The copy cursor comes to the same file later and reports it.
       if (isFatal(e)) throw e;

@@ -15,7 +15,9 @@
  */
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { isBusy } from '../busy.js';
+import type { InodeBatch } from '../inode_batch.js';
 import { ledgerPath } from '../ledger.js';
+import { forEachLimit } from '../tasks.js';
 import type { DirEntry, Inode as OpenInode, Position, Volume } from '../volume.js';
 import { isBefore, isMountGone } from '../volume.js';
 import type { Children, Known, Tail } from './children.js';
@@ -27,7 +29,6 @@ import { LINE_BYTES_MAX, encodeLine, typeOf } from './line.js';
 import { PartBuilder } from './part.js';
 import { containersOf } from './records.js';
 
-const PARALLEL = 4;
 const RELISTINGS_MAX = 3;
 /** The newest names of a directory that are searched for successors. */
 const SUCCESSORS_MAX = 50_000;
@@ -47,6 +48,7 @@ export const PART_LIMITS: PartLimits =
 
 export interface CollectorOptions {
   volume: Volume;
+  batch: InodeBatch;
   children: Children;
   limits: PartLimits;
   /** Earlier parts have described the inodes up to here, and listed those that are directories. */
@@ -92,11 +94,11 @@ export class Collector {
   /** The groups of the inodes that got a line. */
   readonly groups = new Set<number>();
   private readonly seen = new Set<number>();
-  private readonly containers = new Set<bigint>();
+  private readonly ledgers = new Map<bigint, Promise<void>>();
   private readonly directories = new Map<number, Directory>();
   /** Seen, found deleted, and not yet recorded. */
   private readonly vanished = new Set<number>();
-  private queue: number[] = [];
+  private readonly queue: number[] = [];
   private readonly toList: number[] = [];
   private removals = 0;
   private removalsFromBytes = 0;
@@ -159,12 +161,7 @@ export class Collector {
 
   private async drain(): Promise<void> {
     while (this.queue.length > 0) {
-      const inos = this.queue.values();
-      this.queue = [];
-      const outcomes = await Promise.allSettled(Array.from({ length: PARALLEL }, async () => {
-        for (const ino of inos) await this.visit(ino);
-      }));
-      for (const outcome of outcomes) if (outcome.status === 'rejected') throw outcome.reason;
+      await forEachLimit(this.queue.splice(0), this.o.batch.parallel, (ino) => this.visit(ino));
     }
   }
 
@@ -176,7 +173,7 @@ export class Collector {
 
   private async visit(ino: number): Promise<void> {
     try {
-      const found = await describe(this.o.volume, ino);
+      const found = await describe(this.o.batch, ino);
       if (found === null) {
         this.vanished.add(ino);
         return;
@@ -193,10 +190,12 @@ export class Collector {
 
   private async enqueueLedgers(inode: Inode): Promise<void> {
     for (const container of containersOf(inode)) {
-      if (this.containers.has(container)) continue;
-      await using ledger = await this.o.volume.openPath(ledgerPath(container));
-      if (ledger !== null) this.enqueue(Number(ledger.ino));
-      this.containers.add(container);
+      const lookup = this.ledgers.get(container) ?? this.o.batch.single(async () => {
+        await using ledger = await this.o.volume.openPath(ledgerPath(container));
+        if (ledger !== null) this.enqueue(Number(ledger.ino));
+      });
+      this.ledgers.set(container, lookup);
+      await lookup;
     }
   }
 

@@ -1,7 +1,7 @@
 /**
  * Reads everything that the catalogue stores about one inode.
  *
- * The calls are not atomic. A change between them moves the inode in the meta index, so a later
+ * The single calls are not atomic. A change between them moves the inode in the meta index, so a later
  * part describes it again. Two things must hold even until then:
  *   - the holes belong to the data version of the line, or a rebuilt file would read as zeros
  *   - the record of a file is not lost when a later generation replaces it during the listing
@@ -10,6 +10,8 @@
  * line, with its ACLs and records, because the paths of other files can depend on it.
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import type { InodeBatch } from '../inode_batch.js';
+import { linksOf } from '../inode_snapshot.js';
 import { isQuotaXattr } from '../quota/accounts.js';
 import { isManagerXattr, parseRecordName } from '../record.js';
 import type { Inode as OpenInode, InodeStat, Volume } from '../volume.js';
@@ -76,21 +78,19 @@ export interface Description {
 }
 
 /** @returns null if the inode does not exist or has no name */
-export async function describe(volume: Volume, ino: number): Promise<Description | null> {
+export async function describe(batch: InodeBatch, ino: number): Promise<Description | null> {
   try {
-    return await read(volume, ino);
+    return await batch.use(BigInt(ino), (file) => describeOpen(batch.volume, file));
   } catch (e) {
     // It may have been deleted while it was open.
-    await using file = await volume.open(BigInt(ino));
-    if (file === null) return null;
+    if (await batch.use(BigInt(ino), () => Promise.resolve(true)) === null) return null;
     throw e;
   }
 }
 
-async function read(volume: Volume, ino: number): Promise<Description | null> {
-  await using file = await volume.open(BigInt(ino));
-  if (file === null) return null;
-  const { posix } = file;
+/** @returns null if the inode has no name */
+export async function describeOpen(volume: Volume, file: OpenInode): Promise<Description | null> {
+  const [ino, { posix }] = [Number(file.ino), file];
   const stat = posix.type === 'file' || posix.type === 'directory' ? await file.stat() : null;
   const data = posix.type === 'file' ? stat : null;
   const inode: Inode = {
@@ -101,7 +101,7 @@ async function read(volume: Volume, ino: number): Promise<Description | null> {
     holes: data === null ? [] : await holesOf(file, data),
     ...await xattrsOf(file, stat !== null),
     target: posix.type === 'symlink' ? await file.readlink() : Buffer.alloc(0),
-    links: (await volume.links(BigInt(ino))).map((l) => ({ dir: Number(l.dirIno), name: l.name })),
+    links: (await linksOf(volume, file)).map((l) => ({ dir: Number(l.dirIno), name: l.name })),
   };
   if (inode.links.length === 0 && ino !== ROOT_INO) return null;
   return { ...fitted(inode), metaSeq: stat?.metaSeq ?? 0n };

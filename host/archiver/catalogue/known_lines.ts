@@ -7,9 +7,12 @@
  * change can lead back to it.
  */
 import { createHash } from 'node:crypto';
+import { errnoError } from '../../observe/errors.js';
 import type { Context } from '../context.js';
+import { InodeBatch } from '../inode_batch.js';
+import { forEachLimit, isFatal } from '../tasks.js';
 import type { Inode } from '../volume.js';
-import { describe } from './describe.js';
+import { describeOpen } from './describe.js';
 import { encodeLine } from './line.js';
 
 const FILES_MAX = 50_000;
@@ -20,7 +23,7 @@ export class KnownLines {
   /** When the files that are still to be released again were last staged, oldest first. */
   readonly stagedMs = new Map<bigint, number>();
 
-  constructor(private readonly ctx: Pick<Context, 'volume' | 'catalogue' | 'clock'>) {}
+  constructor(private readonly ctx: Pick<Context, 'volume' | 'catalogue' | 'clock' | 'tuning'>) {}
 
   has(ino: bigint): boolean {
     return this.lines.has(ino);
@@ -31,15 +34,32 @@ export class KnownLines {
     if (this.has(ino)) this.stagedMs.set(ino, this.ctx.clock.monotonicMs());
   }
 
-  /**
-   * Remembers the file's line if the catalogue has it, so call it before staging too.
-   * @returns the sequence number that a target's catalogue must cover to describe the file
-   */
-  async seqOf(file: Inode): Promise<bigint> {
+  /** Remembers the lines that the catalogue has. Call it before staging; it ignores failures. */
+  async remember(inos: readonly bigint[]): Promise<void> {
+    if (inos.length === 0) return;
+    const ignore = (e: unknown): null => {
+      if (isFatal(e)) throw e;
+      return null;
+    };
+    const coverage = await this.ctx.catalogue.coverage().catch(ignore);
+    const batch = new InodeBatch(this.ctx);
+    await forEachLimit(coverage === null ? [] : inos, batch.parallel, async (ino) => {
+      await batch.use(ino, (file) => this.lookUp(file, coverage?.seq ?? 0n)).catch(ignore);
+    });
+  }
+
+  /** @returns the sequence number that a target's catalogue must cover to describe the file */
+  async seqOf(ino: bigint): Promise<bigint> {
+    const coverage = await this.ctx.catalogue.coverage();
+    const seq = await new InodeBatch(this.ctx).use(ino, (file) => this.lookUp(file, coverage.seq));
+    if (seq === null) throw errnoError('ESTALE', `inode ${ino} was deleted`);
+    return seq;
+  }
+
+  /** @param coveredSeq read first: an inode that moves before a part reaches it is not in it */
+  private async lookUp(file: Inode, coveredSeq: bigint): Promise<bigint> {
     const { ctx, lines } = this;
-    // In this order: an inode that moves before a part reaches it is missing from that part.
-    const coverage = await ctx.catalogue.coverage();
-    const found = await describe(ctx.volume, Number(file.ino));
+    const found = await describeOpen(ctx.volume, file);
     const { metaSeq } = await file.stat();
     if (found === null || found.inode.incomplete === true) return metaSeq;
     const digest = createHash('sha256').update(encodeLine({ ...found.inode, atime: 0n }))
@@ -47,7 +67,7 @@ export class KnownLines {
     const known = lines.get(file.ino);
     const seq = known?.digest === digest && known.seq < metaSeq ? known.seq : metaSeq;
     lines.delete(file.ino);
-    if (seq > coverage.seq) return seq;
+    if (seq > coveredSeq) return seq;
     const [oldest = 0n] = lines.keys();
     if (lines.size >= FILES_MAX) for (const map of [lines, this.stagedMs]) map.delete(oldest);
     lines.set(file.ino, { digest, seq });

@@ -25,6 +25,7 @@ import type { Log } from '../../observe/log.js';
 import { markBusy } from '../busy.js';
 import type { Elapsed, Uptime } from '../elapsed.js';
 import { recordElapsed } from '../elapsed.js';
+import { InodeBatch } from '../inode_batch.js';
 import { BUSY } from '../record.js';
 import { SPARE_DIR, STATE_DIR } from '../state.js';
 import { isOlder, nowMs } from '../stored.js';
@@ -43,7 +44,7 @@ import type { CatalogueState, StateFiles } from './state.js';
 import { openStateFile } from './state.js';
 
 const BASE_INTERVAL_MS = 7 * 24 * 3600_000;
-const BATCH_INODES = 64;
+const BATCH_INODES = 256;
 /** The inode number of a scan that has passed all inodes. */
 const SCANNED = Number.MAX_SAFE_INTEGER;
 /** Bounds the time that one part spends on a range of unused inode numbers. */
@@ -51,6 +52,7 @@ const GROUPS_PER_PART = 20_000;
 /** More would not fit into the state's xattr. */
 const FAILED_MAX = 1000;
 const GROUP_RUNS_MAX = 1000;
+const BATCH_TUNING = { fileParallel: 4, callInodes: BATCH_INODES / 4, smallBytes: 0 };
 
 export interface CatalogueDeps {
   volume: Volume;
@@ -216,7 +218,8 @@ Promise<PartOutcome> {
   await confirmHead(d, files, state);
   await using childrenFile = await openStateFile(d.volume, 'children');
   const collector = new Collector({
-    volume: d.volume, children: new Children(childrenFile, d.random),
+    volume: d.volume, batch: new InodeBatch({ volume: d.volume, tuning: BATCH_TUNING }),
+    children: new Children(childrenFile, d.random),
     limits: { ...PART_LIMITS, ...d.limits }, cursor: state.cursor,
     ignored: await managerFiles(d.volume),
   });

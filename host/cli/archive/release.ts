@@ -29,7 +29,7 @@ async function releaseBatch(ctx: Context, stager: Stager, batch: readonly NamedF
     }
     const evidence = await Evidence.gather(ctx);
     const [left, leased]: [NamedFile[], bigint[]] = [[], []];
-    await forEachLimit(open, ctx.tuning.fileParallel, async (file) => {
+    await forEachLimit(open, evidence.inodes.parallel, async (file) => {
       const result = await releaseFile(ctx, stager, file.ino, evidence);
       const isLeased = attempt === 0 && 'reason' in result && result.reason === BUSY_TEXT;
       if (isLeased) leased.push(file.ino);

@@ -96,7 +96,10 @@ export class Hosts {
 
   private spawn(host: number): Process {
     const process = { host, volume: (this.site.mounts[host] as SimMount).volume(), stalls: [] };
-    process.volume.onStep = (op) => this.step(process, op);
+    const { volume } = process;
+    volume.onStep = (op) => this.step(process, op);
+    if (this.site.singleCallHosts.includes(host)) volume.batch = null;
+    if (volume.batch !== null) volume.batch.refuses = () => this.site.below(10) === 0;
     this.oracles.processes.set(process.volume, process);
     return process;
   }

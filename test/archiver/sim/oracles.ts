@@ -60,8 +60,8 @@ export class Oracles implements Observer {
     const [entry, process] = [history.of(node), this.processes.get(by) as Process];
     const blocks = nrs.flatMap((nr) => blockId(nr, node.blocks.get(nr)?.bytes as Buffer));
     // A rename can race with a release. Any names since the agent opened the file will do.
-    const openedMs = Math.min(...[...by.openInodes].filter(({ ino }) => ino === node.ino)
-      .map((open) => open.openedMs)) - 1;
+    const openedMs = Math.min(by.batch?.describedMs.get(node.ino) ?? Infinity,
+      ...[...by.openInodes].filter(({ ino }) => ino === node.ino).map((o) => o.openedMs)) - 1;
     const holders = [...site.targets.keys()].filter((name) =>
       stored.wasSent(name, blocks, (o) => o.isConfirmed && !o.isDeleted));
     const rules = history.placements(entry, openedMs, site.recently(process, POLICY_LAG_MS))

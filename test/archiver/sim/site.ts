@@ -20,6 +20,7 @@ import { StoredData } from './stored.js';
 
 export const TUNING = {
   containerBytes: 40_000, segmentBytes: 16_384, smallBytes: 6000, batchFiles: 6, fileParallel: 3,
+  callInodes: 2,
   waiterBusyPollMs: 250, waiterIdlePollMs: 1000, pollMs: 1000, heartbeatMs: 4000,
   catalogueMs: 20_000, retryMs: 40_000, rescanMs: 100_000, abandonMs: 60_000, thawPollMs: 4000,
   coldKeepMs: 30_000,
@@ -111,12 +112,15 @@ export class Site {
   settings!: Settings;
   /** The blocks whose record or ledger a fault has removed. */
   readonly lostLocations = new Set<string>();
+  /** The hosts whose mounts have no batch calls, like upstream's module. */
+  readonly singleCallHosts: number[];
   /** The volume comes from `rebuild` or `adopt`. */
   isRecovered = false;
 
   constructor(readonly manager: Manager, seed: number,
     private readonly print?: (line: string) => void, private readonly ignored?: RegExp) {
     this.below = seeded(Math.imul(seed + 1, 0x9e3779b1));
+    this.singleCallHosts = seed % 5 === 0 ? [seed % 2] : [];
   }
 
   get nowMs(): number {

@@ -1,0 +1,118 @@
+/**
+ * Works on many inodes at once: with the mount's batch calls where it accepts them, and with the
+ * single calls for the other inodes and on mounts without batch calls.
+ *
+ * Callers run the code for one file in up to `parallel` tasks. A batch serves one step, because
+ * tasks that wait for each other must not share its slots.
+ *
+ * Invariant: at most `tuning.fileParallel` tasks use single calls at a time, besides blocked ones.
+ */
+import { Coalescer } from './coalescer.js';
+import type { Tuning } from './context.js';
+import type { Described, SnapshotSource } from './inode_snapshot.js';
+import { InodeSnapshot } from './inode_snapshot.js';
+import { Semaphore } from './tasks.js';
+import type { Expected, Inode, Volume, XattrChange } from './volume.js';
+import { BATCH_DATA_BYTES_MAX } from './volume.js';
+
+/** So many calls' worth of tasks keep both this process and the daemon busy. */
+const CALLS_AHEAD = 4;
+
+export interface BatchDeps {
+  volume: Volume;
+  tuning: Pick<Tuning, 'fileParallel' | 'callInodes' | 'smallBytes'>;
+}
+
+export interface UseOptions {
+  /** The task reads the file's online data. */
+  readsData?: boolean;
+  /** Runs the task with single calls, in place of a new open. */
+  opener?: { use<T>(ino: bigint, task: (file: Inode) => Promise<T>): Promise<T | null> };
+}
+
+export class InodeBatch implements SnapshotSource {
+  readonly volume: Volume;
+  private readonly slots: Semaphore;
+  private readonly dataBytesMax: number;
+  private readonly descriptions: Coalescer<bigint, Described | null>;
+  private readonly contents: Coalescer<bigint, Described | null>;
+  private readonly changes: Coalescer<XattrChange, boolean>;
+  private readonly releases: Coalescer<Expected, boolean>;
+  private readonly stages: Coalescer<Expected & { data: Uint8Array }, boolean>;
+
+  constructor(private readonly d: BatchDeps) {
+    const { volume, tuning: { callInodes, fileParallel, smallBytes } } = d;
+    this.volume = volume;
+    this.slots = new Semaphore(fileParallel);
+    this.dataBytesMax = Math.min(BATCH_DATA_BYTES_MAX, smallBytes);
+    this.descriptions = new Coalescer(callInodes, (inos) => this.describeAll(inos, 0));
+    this.contents = new Coalescer(callInodes, (inos) => this.describeAll(inos, this.dataBytesMax));
+    this.changes = new Coalescer(callInodes, async (all) => await volume.batch?.record(all) ?? []);
+    this.releases =
+      new Coalescer(callInodes, async (all) => await volume.batch?.release(all) ?? []);
+    this.stages = new Coalescer(callInodes, async (all) => await volume.batch?.stage(all) ?? []);
+  }
+
+  /** How many tasks the caller should run. */
+  get parallel(): number {
+    const { callInodes, fileParallel } = this.d.tuning;
+    return this.volume.batch === null ? fileParallel : CALLS_AHEAD * callInodes;
+  }
+
+  /** Whether batch calls can carry the data of a file of this size. */
+  carries(size: number): boolean {
+    return this.volume.batch !== null && size <= this.dataBytesMax;
+  }
+
+  /** Runs a task on an inode. @returns null when the inode does not exist */
+  async use<T>(ino: bigint, task: (file: Inode) => Promise<T>,
+    { readsData = false, opener }: UseOptions = {}): Promise<T | null> {
+    const found = await this.describe(ino, readsData);
+    const lacksData = readsData && found?.state.data === null && found.state.stat.onlineBlocks > 0;
+    if (found !== null && !lacksData) {
+      await using file = new InodeSnapshot(this, ino, found, readsData);
+      return await task(file);
+    }
+    return await this.single(async () => {
+      if (opener !== undefined) return opener.use(ino, task);
+      await using file = await this.volume.open(ino);
+      return file === null ? null : await task(file);
+    });
+  }
+
+  /** Runs a task that makes single calls, and does not use this batch. */
+  single<T>(task: () => Promise<T>): Promise<T> {
+    return this.slots.run(task);
+  }
+
+  /** Makes up for a task that is blocked in a single call. */
+  addSlot(): void {
+    this.slots.release();
+  }
+
+  describe(ino: bigint, withData: boolean): Promise<Described | null> {
+    if (this.volume.batch === null) return Promise.resolve(null);
+    return (withData ? this.contents : this.descriptions).request(ino);
+  }
+
+  /** These three return false if the caller has to use single calls. */
+  record(change: XattrChange): Promise<boolean> {
+    return this.volume.batch === null ? Promise.resolve(false) : this.changes.request(change);
+  }
+
+  release(expected: Expected): Promise<boolean> {
+    return this.volume.batch === null ? Promise.resolve(false) : this.releases.request(expected);
+  }
+
+  stage(expected: Expected, data: Uint8Array): Promise<boolean> {
+    return this.carries(data.length) ? this.stages.request({ ...expected, data })
+      : Promise.resolve(false);
+  }
+
+  private async describeAll(inos: bigint[], dataBytesMax: number): Promise<(Described | null)[]> {
+    const states = await this.volume.batch?.describe(inos, dataBytesMax) ?? inos.map(() => null);
+    // Shared only by the inodes of one call, so that no path is older than a file's own state.
+    const directories = new Map<bigint, Promise<Buffer[]>>();
+    return states.map((state) => state && { state, directories });
+  }
+}

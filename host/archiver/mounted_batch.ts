@@ -1,0 +1,71 @@
+/**
+ * The manager's `BatchCalls` on a real mount, through the library.
+ *
+ * Invariant: after a mount has refused a call as a whole, `isSupported` is false and every inode
+ * counts as refused. That is upstream's module, an earlier release, or a caller other than root.
+ */
+import { constants } from 'node:fs';
+import type { BatchStatus, InodeDescription } from '../archive/batch.js';
+import type { Filesystem } from '../archive/filesystem.js';
+import { asScoutfsError } from '../observe/errors.js';
+import type { BatchCalls, Expected, InodeState, InodeType, XattrChange } from './volume.js';
+
+const UNSUPPORTED = ['ENOTTY', 'ENOSYS', 'EINVAL', 'EOPNOTSUPP', 'EPERM'];
+const TYPES = new Map<number, InodeType>([[constants.S_IFREG, 'file'],
+  [constants.S_IFDIR, 'directory'], [constants.S_IFLNK, 'symlink']]);
+
+const bytesOf = (name: string): Buffer => Buffer.from(name, 'latin1');
+const isDone = ({ errno }: BatchStatus): boolean => errno === null;
+
+function stateOf(d: InodeDescription): InodeState {
+  const { mode, uid, gid, nlink, rdev, atimeNs, mtimeNs, ctimeNs } = d;
+  const { metaSeq, dataSeq, dataVersion, crtimeNs, retention, projectId } = d;
+  const size = Number(d.size);
+  const xattrs: InodeState['xattrs'] = new Map();
+  for (const xattr of d.xattrs) xattrs.set(xattr.name.toString('latin1'), xattr);
+  return {
+    posix: { type: TYPES.get(mode & constants.S_IFMT) ?? 'other', mode, uid, gid, nlink, rdev, size,
+      atimeNs, mtimeNs, ctimeNs },
+    stat: { metaSeq, dataSeq, dataVersion, size, onlineBlocks: Number(d.onlineBlocks),
+      offlineBlocks: Number(d.offlineBlocks), crtimeNs, retention, projectId },
+    xattrs, target: d.target, data: d.data,
+    links: d.links.map(({ dirIno, dirPos, name }) => ({ dirIno, position: dirPos, name })),
+  };
+}
+
+export class MountedBatch implements BatchCalls {
+  isSupported = true;
+
+  constructor(private readonly fs: Filesystem, private readonly rethrow: (e: unknown) => never) {}
+
+  describe(inos: readonly bigint[], dataBytesMax: number): Promise<(InodeState | null)[]> {
+    return this.fs.describeInodes(inos, { dataBytesMax }).then(
+      (results) => results.map(({ inode }) => inode && stateOf(inode)),
+      (e: unknown) => this.refused(e, inos, null));
+  }
+
+  record(changes: readonly XattrChange[]): Promise<boolean[]> {
+    return this.applied(changes, this.fs.recordInodes(changes.map((change) => ({
+      ...change, remove: change.remove?.map(bytesOf) ?? [],
+      set: change.set?.map((xattr) => ({ ...xattr, name: bytesOf(xattr.name) })) ?? [],
+    }))));
+  }
+
+  release(files: readonly Expected[]): Promise<boolean[]> {
+    return this.applied(files, this.fs.releaseInodes(files));
+  }
+
+  stage(files: readonly (Expected & { data: Uint8Array })[]): Promise<boolean[]> {
+    return this.applied(files, this.fs.stageInodes(files));
+  }
+
+  private applied(requests: readonly unknown[], call: Promise<BatchStatus[]>): Promise<boolean[]> {
+    return call.then((all) => all.map(isDone), (e: unknown) => this.refused(e, requests, false));
+  }
+
+  private refused<T>(e: unknown, requests: readonly unknown[], result: T): T[] {
+    if (!UNSUPPORTED.includes(asScoutfsError(e).errno)) this.rethrow(e);
+    this.isSupported = false;
+    return requests.map(() => result);
+  }
+}

@@ -1,0 +1,88 @@
+/**
+ * The batch calls of a simulated mount (`sim_volume.ts`). Each inode is a step of its own, so a
+ * kill can end a call in the middle, and takes no kernel inode lock.
+ */
+import type {
+  BatchCalls, Expected, InodeState, XattrChange,
+} from '../../host/archiver/volume.js';
+import { BLOCK_BYTES, ROOT_INO, roundUpToBlock } from '../../host/archiver/volume.js';
+import type { SimNode } from './sim_cluster.js';
+import { contentsOf, countBlocks, isFile } from './sim_cluster.js';
+import type { SimVolume } from './sim_volume.js';
+import { isHidden, posixOf, statOf } from './sim_volume.js';
+
+export class SimBatch implements BatchCalls {
+  /** Refuses inodes as a daemon may, for example because they are open. */
+  refuses: () => boolean = () => false;
+  /** When each inode was last described with its data. */
+  readonly describedMs = new Map<bigint, number>();
+
+  constructor(private readonly volume: SimVolume) {}
+
+  describe(inos: readonly bigint[], dataBytesMax: number): Promise<(InodeState | null)[]> {
+    const { volume } = this;
+    return this.each(inos.map((ino) => ({ ino })), () => (dataBytesMax > 0 ? 'read' : 'describe'),
+      null, (node) => {
+        if (dataBytesMax > 0) this.describedMs.set(node.ino, volume.mount.cluster.clock.monotonicMs());
+        const hasData = dataBytesMax > 0 && isFile(node) && node.size <= dataBytesMax &&
+          countBlocks(node, 'offline') === 0;
+        const posix = posixOf(node);
+        return {
+          posix, stat: statOf(node), links: volume.linksOf(node),
+          xattrs: new Map([...node.xattrs].map(([name, value]) =>
+            [name, { value, hidden: isHidden(name) }])),
+          target: posix.type === 'symlink' ? node.target : null,
+          data: hasData ? contentsOf(node) : null,
+        };
+      });
+  }
+
+  record(changes: readonly XattrChange[]): Promise<boolean[]> {
+    const stepOf = ({ set, remove }: XattrChange): string =>
+      (set === undefined ? `removexattr ${remove?.[0]}` : `setxattr ${set.at(-1)?.name}`);
+    return this.each(changes, stepOf, false, (node, { set = [], remove = [] }) => {
+      if (set.some(({ name, create }) => !isHidden(name) || (create && node.xattrs.has(name)))) {
+        return false;
+      }
+      for (const { name, value } of set) this.volume.changeXattr(node, name, Buffer.from(value));
+      for (const name of remove) if (node.xattrs.has(name)) this.volume.changeXattr(node, name, null);
+      return true;
+    });
+  }
+
+  release(files: readonly Expected[]): Promise<boolean[]> {
+    return this.each(files, () => 'release', false, (node) => {
+      this.volume.releaseRange(node, 0, roundUpToBlock(node.size));
+      return true;
+    });
+  }
+
+  stage(files: readonly (Expected & { data: Uint8Array })[]): Promise<boolean[]> {
+    return this.each(files, () => 'stage', false, (node, { data }) => {
+      const { cluster } = this.volume.mount;
+      const nrs = [...node.blocks].flatMap(([nr, { state }]) => (state === 'offline' ? nr : []));
+      const hasRoom = cluster.usedBytes() + nrs.length * BLOCK_BYTES <= cluster.capacityBytes;
+      if (data.length !== node.size || !hasRoom) return false;
+      for (const nr of nrs) {
+        this.volume.stageBlock(node, nr,
+          Buffer.concat([data.subarray(nr * BLOCK_BYTES, (nr + 1) * BLOCK_BYTES)], BLOCK_BYTES));
+      }
+      return true;
+    });
+  }
+
+  private async each<R extends Partial<Expected> & { ino: bigint }, T>(requests: readonly R[],
+    stepOf: (request: R) => string, refusal: T, apply: (node: SimNode, request: R) => T):
+  Promise<T[]> {
+    const results: T[] = [];
+    for (const request of requests) {
+      await this.volume.step(stepOf(request));
+      const node = this.volume.mount.get(request.ino);
+      const isAccepted = node !== undefined && (node.links.length > 0 || node.ino === ROOT_INO) &&
+        (['dataVersion', 'metaSeq', 'ctimeNs'] as const).every((key) =>
+          (request[key] ?? node[key]) === node[key]) && !this.refuses();
+      results.push(isAccepted ? apply(node, request) : refusal);
+    }
+    return results;
+  }
+}
