@@ -7,6 +7,9 @@ export type {
   FailWaiters, FilesystemStat, FreePool, LinkPath, ReferringEntry, Total, TotalName, Waiter,
   WaitingFor, XattrIndexPosition,
 } from './archive/filesystem.js';
+export type {
+  BatchStatus, DescribeOptions, Described, Expected, InodeDescription, RecordRequest, StageRequest,
+} from './archive/batch.js';
 export type { SeqIndex, SeqPosition } from './archive/seq_index.js';
 export type { Change, ChangesOptions, InodeType, LastChange } from './archive/changes.js';
 export { ArchiveFile, timestampOf } from './archive/file.js';

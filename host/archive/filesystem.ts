@@ -18,6 +18,10 @@ import {
 } from '../fs/ioctl/table.js';
 import { ERRNO, asScoutfsError, errnoError } from '../observe/errors.js';
 import type { ErrnoName } from '../observe/errors.js';
+import { Batches } from './batch.js';
+import type {
+  BatchStatus, DescribeOptions, Described, Expected, RecordRequest, StageRequest,
+} from './batch.js';
 import { changes } from './changes.js';
 import type { Change, ChangesOptions } from './changes.js';
 import { Descriptor, FIRST_BUFFER_BYTES, grown, openPath } from './descriptor.js';
@@ -164,6 +168,12 @@ function parseEntries(bytes: Uint8Array, nr: number): { entries: ReferringEntry[
 }
 
 export class Filesystem extends Descriptor {
+  private readonly batches = new Batches(async (name, requests, results, dataBytesMax) =>
+    (await this.call(name, {
+      requestsPtr: this.addressOf(requests), requestsBytes: requests.length,
+      resultsPtr: this.addressOf(results), resultsBytes: results.length, dataBytesMax,
+    }, [requests, results])).result);
+
   private constructor(sys: Syscalls, fd: number, readonly path: string) {
     super(sys, fd);
   }
@@ -450,6 +460,30 @@ export class Filesystem extends Descriptor {
   /** The changes since a cursor: see `changes.ts`. */
   changes(o: ChangesOptions = {}): AsyncGenerator<Change, void, undefined> {
     return changes(this, o);
+  }
+
+  /**
+   * Attributes, xattrs, links and optionally the contents of inodes, each as one consistent view.
+   * It changes nothing. `batch.ts` has the rules of the four batch calls.
+   * @throws ENOTTY on a mount without batch calls, EPERM
+   */
+  describeInodes(inos: readonly bigint[], options: DescribeOptions = {}): Promise<Described[]> {
+    return this.batches.describe(inos, options);
+  }
+
+  /** Sets and removes hidden xattrs, all or none per inode. @throws ENOTTY, EPERM, EROFS */
+  recordInodes(requests: readonly RecordRequest[]): Promise<BatchStatus[]> {
+    return this.batches.record(requests);
+  }
+
+  /** Releases whole files that are not open on this mount. @throws ENOTTY, EPERM, EROFS */
+  releaseInodes(requests: readonly Expected[]): Promise<BatchStatus[]> {
+    return this.batches.release(requests);
+  }
+
+  /** Fills the offline blocks of files of up to 64 KiB. @throws ENOTTY, EPERM, EROFS */
+  stageInodes(requests: readonly StageRequest[]): Promise<BatchStatus[]> {
+    return this.batches.stage(requests);
   }
 
   /** stat(2) by inode number. It does not open a device or follow a symlink. */

@@ -26,6 +26,8 @@ export interface Clock {
   after(delayMs: number, fn: () => void): TimerHandle;
   /** Resolves after `delayMs`. */
   sleep(delayMs: number): Promise<void>;
+  /** Resolves once pending I/O events have been served; `sleep(0)` without its millisecond. */
+  nextTurn?(): Promise<void>;
 }
 
 /** `2026-01-31 23:59:59` UTC, for human-readable output. */
@@ -66,5 +68,8 @@ export const realClock: Clock = {
   },
   sleep(delayMs) {
     return new Promise((resolve) => { setTimeout(resolve, delayMs); });
+  },
+  nextTurn() {
+    return new Promise((resolve) => { setImmediate(resolve); });
   },
 };

@@ -44,7 +44,7 @@ export const SEEK_DATA = 3;
 export const SEEK_HOLE = 4;
 
 /** A contiguous run of `lenBlocks` device blocks within a read or write. */
-interface Piece {
+export interface Piece {
   block: number;
   lenBlocks: number;
   blkno: number;
@@ -109,8 +109,7 @@ export class Data {
   }
 
   /** Returns the runs to read from the device and zeroes the rest of `image`. @throws Wait, EIO */
-  private mapRead(lock: LockPtr, ino: number, first: number, last: number, image: Uint8Array):
-  Piece[] {
+  mapRead(lock: LockPtr, ino: number, first: number, last: number, image: Uint8Array): Piece[] {
     const { e } = this;
     const pieces: Piece[] = [];
     let b = first;
@@ -456,7 +455,7 @@ function mayWaitForSpace(op: Op, inode: InodeRec, w: WriteIn): boolean {
 }
 
 /** The part of `image`, which starts at block `first`, that holds a piece. */
-function placeIn(image: Uint8Array, first: number, p: Piece): Uint8Array {
+export function placeIn(image: Uint8Array, first: number, p: Piece): Uint8Array {
   const at = (p.block - first) * BLOCK_BYTES;
   return image.subarray(at, at + p.lenBlocks * BLOCK_BYTES);
 }

@@ -21,6 +21,8 @@ import type { LockMode } from '../mount/op.js';
 import type { AtimeOptions } from './access_times.js';
 import { AccessTimes } from './access_times.js';
 import { Acls, aclName } from './acl_xattr.js';
+import type { Handles } from './batch/changes.js';
+import { BatchChanges } from './batch/changes.js';
 import { BlockCache, Buffers } from './block_cache.js';
 import type { DataAlloc, PreallocOptions, SpaceGate } from './block_map.js';
 import { BlockMap } from './block_map.js';
@@ -99,6 +101,8 @@ export interface FsDeps {
   callers: Callers;
   /** Access to the kernel's cache of files. By default nothing is cached. */
   kernel?: KernelCache;
+  /** The kernel's handles of a file. By default there are none. */
+  handles?: Handles;
   /** Additional dependencies of the ioctls. */
   ioctl: Pick<IoctlDeps, 'memory' | 'committed' | 'stableSeq' | 'statfsMore' | 'allocDetail'
     | 'resizeDevices' | 'readOnly' | 'fileOf' | 'checkWritableMount' | 'checkBindMounts'>;
@@ -165,20 +169,30 @@ export class FileSystem implements VfsOps {
     this.offlineWatch = new OfflineWatch({ ...d, ops: deps.ops, clock });
     this.space = new Space(d, this.acls);
     this.data = new Data(d, this.space);
-    const exclusive = new Exclusive(extents, guard, deps.kernel ?? NO_CACHE);
-    this.exclusive = exclusive;
-    this.ioctls = makeIoctls({
+    this.exclusive = new Exclusive(extents, guard, deps.kernel ?? NO_CACHE);
+    this.ioctls = this.makeIoctls(d);
+    this.deletes = new Deletes(d, this.xattrs, deps.ops);
+    this.removals = new Removals(this.deletes, openMap, clock, deps.failed.bind(deps));
+    deps.dataAlloc.expect?.(this.removals);
+  }
+
+  private makeIoctls(d: DataContext): IoctlFrame {
+    const { deps, exclusive, space, cx: { items, formatVersion, openMap, clock } } = this;
+    const { kernel = NO_CACHE, handles = () => 'none' } = deps;
+    return makeIoctls({
       ...deps.ioctl, items, formatVersion, inodes: this.inodes, xattrs: this.xattrs,
       quotas: this.quotas, permissions: new Permissions(this.inodes, this.acls, deps.callers),
       capable: (caller, capability) => deps.callers.capable(caller, capability),
       groups: (caller) => deps.callers.groups(caller),
       data: d, exclusive, openMap, waiters: this.waiters,
-      releases: new Releases(d, this.space, exclusive),
-      stages: new Stages(d, this.space, exclusive), moves: new Moves(d, this.space, exclusive),
+      releases: new Releases(d, space, exclusive), stages: new Stages(d, space, exclusive),
+      moves: new Moves(d, space, exclusive),
+      batch: {
+        clock, kernel, failed: deps.failed.bind(deps),
+        changes: new BatchChanges(d, space, kernel, handles),
+        describe: { data: d, files: this.data, dirs: this.dirs, atimes: this.atimes, handles },
+      },
     });
-    this.deletes = new Deletes(d, this.xattrs, deps.ops);
-    this.removals = new Removals(this.deletes, openMap, clock, deps.failed.bind(deps));
-    deps.dataAlloc.expect?.(this.removals);
   }
 
   lookup(op: Op, _call: Call, dir: number, name: Name, out: EntryOut): void {

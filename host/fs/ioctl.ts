@@ -6,6 +6,8 @@
  */
 import type { AttrXDeps } from './ioctl/attrx.js';
 import { attrXIoctls } from './ioctl/attrx.js';
+import type { BatchDeps } from './ioctl/batch.js';
+import { batchIoctls } from './ioctl/batch.js';
 import type { DataDeps } from './ioctl/data.js';
 import { dataIoctls } from './ioctl/data.js';
 import type { ExtentDeps } from './ioctl/extents.js';
@@ -28,7 +30,7 @@ import type { XattrDeps } from './ioctl/xattrs.js';
 import { xattrIoctls } from './ioctl/xattrs.js';
 
 export interface IoctlDeps extends FrameDeps, StatDeps, InodesDeps, PathDeps, XattrDeps, TotalsDeps,
-  QuotaDeps, DataDeps, WaitingDeps, AttrXDeps, ExtentDeps {
+  QuotaDeps, DataDeps, WaitingDeps, AttrXDeps, ExtentDeps, BatchDeps {
   data: AttrXDeps['data'];
   committed: InodesDeps['committed'] & XattrDeps['committed'];
 }
@@ -45,5 +47,6 @@ export function makeIoctls(d: IoctlDeps): IoctlFrame {
     waiting: waitingIoctls(d),
     attrx: attrXIoctls(d),
     extents: extentIoctls(d),
+    batch: batchIoctls(d),
   });
 }

@@ -350,6 +350,12 @@ export interface KernelCaching {
   mayCache(ino: number): boolean;
 }
 
+/**
+ * The handles of a file on this mount. A mapping, a lease and a running program each keep one open.
+ * Pages can be dirty only while one of them is O_RDWR.
+ */
+export type OpenHandles = 'none' | 'rdwr' | 'other';
+
 /** Lock modes, with the values of MODE_* in `host/mount/op.ts`. */
 export type DrainMode = 0 | 1 | 2 | 3;
 

@@ -36,6 +36,8 @@ const U64_MASK = (1n << 64n) - 1n;
 const PREFIXES = ['user.', 'trusted.', 'security.', 'scoutfs.'].map((p) => Buffer.from(p));
 const USER = Buffer.from('user.');
 const FILE_CAPS = Buffer.from('security.capability');
+/** Items that `setMany` may change: with side items, fewer than a transaction hold reserves. */
+const PARTS_MAX = 96;
 const EMPTY = new Uint8Array(0);
 
 /** Side effects of an xattr change: planned in the read phase, applied in the write phase. */
@@ -55,6 +57,18 @@ export interface PartsChange {
   /** null removes the xattr. */
   value: Uint8Array | null;
   oldParts: number;
+}
+
+/** One change of `setMany`; a null value removes the xattr. */
+export interface XattrChange {
+  name: Uint8Array;
+  value: Uint8Array | null;
+  flags: number;
+}
+
+interface Planned {
+  parts: PartsChange;
+  side: SideChange;
 }
 
 /** An xattr that exists. */
@@ -129,27 +143,62 @@ export class Xattrs {
     const tags = this.checkNew(bytes, value, flags, admin);
     const lock = op.lockInode(ino, MODE_WRITE);
     const inode = this.inodes.read(lock, ino);
+    const planned = this.plan(op, lock, inode, tags, { name: bytes, value, flags });
+    if (planned !== null) this.apply(op, lock, inode, [planned]);
+  }
+
+  /**
+   * Makes all changes or none, for a caller with CAP_SYS_ADMIN. The names must differ.
+   * @throws as `set`; E2BIG if the changes are too large for one tick
+   */
+  setMany(op: Op, lock: LockPtr, inode: InodeRec, changes: readonly XattrChange[]): void {
+    const all: Planned[] = [];
+    let partsNr = 0;
+    for (const change of changes) {
+      const { name, value, flags } = change;
+      checkPrefix(name);
+      const tags = this.checkNew(name, value, flags, () => true);
+      const planned = this.plan(op, lock, inode, tags, change);
+      if (planned === null) continue;
+      partsNr += Math.max(planned.parts.oldParts, xattrParts(name.length, value?.length ?? 0).nr);
+      if (partsNr > PARTS_MAX) throw errnoError('E2BIG');
+      all.push(planned);
+    }
+    if (all.length > 0) this.apply(op, lock, inode, all);
+  }
+
+  /** The read phase of one change. @returns null if it changes nothing */
+  private plan(op: Op, lock: LockPtr, inode: InodeRec, tags: XattrTags,
+    { name, value, flags }: XattrChange): Planned | null {
     // The kernel checks this too, but against a file type that may be stale.
-    if (startsWith(bytes, USER) && (inode.retained || !(inode.isReg || inode.isDir))) {
+    if (startsWith(name, USER) && (inode.retained || !(inode.isReg || inode.isDir))) {
       throw errnoError('EPERM');
     }
-    const old = this.find(lock, ino, bytes);
+    const old = this.find(lock, inode.ino, name);
     if (old === null && (flags & XATTR_REPLACE) !== 0) throw errnoError('ENODATA');
     if (old !== null && (flags & XATTR_CREATE) !== 0) throw errnoError('EEXIST');
     if (tags.indx && value !== null && value.length > 0) throw errnoError('EINVAL');
-    if (tags.indx && value !== null && old !== null) return;
-    const change = this.planParts(lock, inode, bytes, old, value);
-    if (change === null) return;
-    const side = this.sideOf(op, tags, bytes, ino, change.id, old?.value ?? null, value);
+    if (tags.indx && value !== null && old !== null) return null;
+    const parts = this.planParts(lock, inode, name, old, value);
+    if (parts === null) return null;
+    const side = this.sideOf(op, tags, name, inode.ino, parts.id, old?.value ?? null, value);
+    return { parts, side };
+  }
+
+  /** Enters the transaction and makes the changes. @throws Wait, ENOSPC before any change */
+  private apply(op: Op, lock: LockPtr, inode: InodeRec, all: readonly Planned[]): void {
     const { hold } = this.cx;
     hold.begin(op);
     hold.declareUpdate(inode, false);
     hold.hold(op, true);
-    if (side.srch !== null) op.prepareSrch();
+    if (all.some(({ side }) => side.srch !== null)) op.prepareSrch();
 
-    this.applySide(op, lock, side);
-    this.applyParts(lock, change);
-    inode.touch(this.cx.clock.now(), false);
+    const now = this.cx.clock.now();
+    for (const { parts, side } of all) {
+      this.applySide(op, lock, side);
+      this.applyParts(lock, parts);
+      inode.touch(now, false);
+    }
     hold.update(lock, inode);
   }
 
@@ -217,8 +266,26 @@ export class Xattrs {
     items.nameBytes.set(bytes);
     const n = items.lookupXattr(lock, ino, bytes.length);
     if (n === ABSENT) return null;
-    const { second: hash, third: id } = items.found;
     this.nameInWindow(ino, n);
+    return this.foundInWindow(lock, ino, n);
+  }
+
+  /** Calls `visit` for every xattr, in the order of `names`. @throws Wait, EIO */
+  forEach(lock: LockPtr, ino: number, visit: (name: Uint8Array, value: Uint8Array) => void): void {
+    const { found } = this.cx.items;
+    for (let n = this.next(lock, ino, 0, 0, 0); n !== ABSENT;) {
+      if (found.fourth !== 0) throw corrupt(ino, found.second);
+      const name = this.nameInWindow(ino, n);
+      const { hash, id, value } = this.foundInWindow(lock, ino, n);
+      visit(name, value);
+      n = this.next(lock, ino, hash, id + 1, 0);
+    }
+  }
+
+  /** Reads the xattr whose part 0, of `n` bytes, is in the window. @throws Wait, EIO */
+  private foundInWindow(lock: LockPtr, ino: number, n: number): Found {
+    const { items } = this.cx;
+    const { second: hash, third: id } = items.found;
     const { valLen, nameLen } = Xattr.read(items.val, 0);
     const { totalBytes, nr } = xattrParts(nameLen, valLen);
     const value = valLen === 0 ? EMPTY : new Uint8Array(valLen);

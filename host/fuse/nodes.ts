@@ -14,6 +14,7 @@
  * children, mmapped files) become the youngest, so the next batch has different nodes.
  */
 import { LOCK_INODE_GROUP_NR, ROOT_INO } from '../core/constants.js';
+import type { OpenHandles } from '../fs/vfs.js';
 import { CachedFile } from './cached_file.js';
 
 export class Node {
@@ -85,6 +86,12 @@ export class NodeTable {
 
   get(ino: number): Node | undefined {
     return this.nodes.get(ino);
+  }
+
+  handlesOf(ino: number): OpenHandles {
+    const node = this.nodes.get(ino);
+    if (node === undefined || node.handles === 0) return 'none';
+    return node.file.rdwrHandles > 0 ? 'rdwr' : 'other';
   }
 
   /** Returns the node of an inode, creating it if necessary. */

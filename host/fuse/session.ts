@@ -12,7 +12,7 @@ import type { Clock } from '../env/clock.js';
 import type { FuseDevice, FuseEnd } from '../env/fuse/connection.js';
 import { linuxRelease } from '../env/fuse/device.js';
 import type { KernelSizes } from '../env/fuse/kernel_size.js';
-import type { KernelCaching, OpSource, VfsOps } from '../fs/vfs.js';
+import type { KernelCaching, OpSource, VfsOps, OpenHandles } from '../fs/vfs.js';
 import type { FileLockClient } from '../mount/file_locks.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import type { OpTimes } from '../observe/op_times.js';
@@ -199,6 +199,10 @@ export class FuseSession {
   /** Numbers of all inodes the kernel references, for the open map and at unmount. */
   inos(): IterableIterator<number> {
     return this.nodes.inos();
+  }
+
+  handlesOf(ino: number): OpenHandles {
+    return this.nodes.handlesOf(ino);
   }
 
   /** Whether the kernel refers to an inode or has a handle on it. */

@@ -31,7 +31,7 @@ import { FileSystem } from '../fs/fs.js';
 import { callerDescriptors } from '../fs/ioctl/descriptors.js';
 import type { StatfsNumbers } from '../fs/ioctl/stat.js';
 import { OrphanScan } from '../fs/orphan_scan.js';
-import type { Call, KernelCaching, KernelDrain } from '../fs/vfs.js';
+import type { Call, KernelCaching, KernelDrain, OpenHandles } from '../fs/vfs.js';
 import { newAttr } from '../fuse/protocol.js';
 import type { ServerRequests } from '../mount/client.js';
 import type { ClientDeps } from '../mount/client.js';
@@ -105,6 +105,8 @@ export interface KernelSide {
   readonly parkedCount?: number;
   /** The inodes that the kernel refers to. */
   inos(): Iterable<number>;
+  /** The handles that are open on an inode. */
+  handlesOf(ino: number): OpenHandles;
 }
 
 export class MountClient {
@@ -570,6 +572,7 @@ export class MountClient {
         dropPages: async (ino, at, lenBytes) => this.session?.drain.dropPages(ino, at, lenBytes),
         dropAttributes: async (ino) => this.session?.drain.dropAttributes(ino),
       },
+      handles: (ino) => this.session?.handlesOf(ino) ?? 'none',
       ioctl: {
         readOnly: vol.options.readOnly,
         ...callerDescriptors(env, () => this.fsNumber),

@@ -15,7 +15,7 @@ import { ROOT_INO } from '../../host/core/constants.js';
 import { FIRST_POS } from '../../host/fuse/readdir.js';
 import { NodeTable } from '../../host/fuse/nodes.js';
 import { newAttr, newSetAttr } from '../../host/fuse/protocol.js';
-import type { Attr, Call, EntryOut, IoctlOut, Name, SetAttr, StatfsOut, VfsOps } from
+import type { Attr, Call, EntryOut, IoctlOut, Name, OpenHandles, SetAttr, StatfsOut, VfsOps } from
   '../../host/fs/vfs.js';
 import type { Op } from '../../host/mount/op.js';
 import { Wait } from '../../host/mount/op.js';
@@ -83,6 +83,10 @@ export class SimKernel implements KernelSide {
 
   inos(): Iterable<number> {
     return this.nodes.inos();
+  }
+
+  handlesOf(ino: number): OpenHandles {
+    return this.nodes.handlesOf(ino);
   }
 
   /** Runs an operation as the channel would. @throws its error */

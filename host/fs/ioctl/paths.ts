@@ -68,7 +68,7 @@ export function pathIoctls(d: PathDeps): Handlers {
 }
 
 /** Links of an inode from a position on; none for invalid inode numbers. @throws Wait */
-function refsOf(items: Items, op: Op, ino: bigint, dirIno: bigint, dirPos: bigint,
+export function refsOf(items: Items, op: Op, ino: bigint, dirIno: bigint, dirPos: bigint,
   roomBytes: number): Refs | null {
   const number = Number(ino);
   if (!Number.isSafeInteger(number)) return { nr: 0, bytes: new Uint8Array(0), next: null };

@@ -1,5 +1,5 @@
 /**
- * The 25 ioctls of the archive interface, one row each, and FS_IOC_FIEMAP.
+ * The 25 ioctls of the archive interface, one row each, FS_IOC_FIEMAP and our extensions.
  *
  * The direction bits of several command numbers are wrong, so this table records what each ioctl
  * really reads and writes. The frame (`frame.ts`) dispatches by it, the library encodes with it,
@@ -138,6 +138,12 @@ const InjectTotlDelta = new Struct(40, {
   name: [0, 'u64', 3], total: [24, 's64'], count: [32, 's64'],
 });
 
+/** The four batch calls. `batch_format.ts` has the records in the two buffers. */
+const Batch = new Struct(32, {
+  requestsPtr: [0, 'u64'], resultsPtr: [8, 'u64'], requestsBytes: [16, 'u32'],
+  resultsBytes: [20, 'u32'], dataBytesMax: [24, 'u32'], flags: [28, 'u32'],
+});
+
 /** `struct fiemap` of the kernel; its extents follow it. */
 export const Fiemap = new Struct(32, {
   start: [0, 'u64'], length: [8, 'u64'], flags: [16, 'u32'], mappedExtents: [20, 'u32'],
@@ -153,7 +159,7 @@ export const FIEMAP_UNWRITTEN = 0x800;
 
 export type Group =
   | 'stat' | 'inodes' | 'paths' | 'xattrs' | 'totals' | 'quota' | 'data' | 'waiting' | 'attrx'
-  | 'extents';
+  | 'extents' | 'batch';
 
 /** Requirements for the caller and the volume. */
 interface Needs {
@@ -234,6 +240,11 @@ export const IOCTLS = {
   FIEMAP: row(11, WR, Fiemap, 'extents', 'request', 'reply', BUFFERS, {}, MAGIC_GENERIC),
   // Ours (ioctl.md 7.3).
   GET_OWN_QUOTA: row(4, WR, GetOwnQuota, 'quota', 'request', 'reply', false, V2, MAGIC_EXTENSION),
+  // Ours (ioctl.md 7.4).
+  DESCRIBE_INODES: row(5, W, Batch, 'batch', 'request', 'none', BUFFERS, ADMIN, MAGIC_EXTENSION),
+  RECORD_INODES: row(6, W, Batch, 'batch', 'request', 'none', BUFFERS, ADMIN, MAGIC_EXTENSION),
+  RELEASE_INODES: row(7, W, Batch, 'batch', 'request', 'none', BUFFERS, ADMIN, MAGIC_EXTENSION),
+  STAGE_INODES: row(8, W, Batch, 'batch', 'request', 'none', BUFFERS, ADMIN, MAGIC_EXTENSION),
 } as const;
 
 export type IoctlName = keyof typeof IOCTLS;

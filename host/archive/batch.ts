@@ -1,0 +1,304 @@
+/**
+ * The client side of the batch ioctls: describe, record, release and stage by inode number.
+ *
+ * A list of any length is split into bounded ioctls, which run one after another. Results are in
+ * the order of the requests. A failure of one inode is its status, and the single calls may still
+ * succeed for it: a batch call refuses what is large (E2BIG) or in use (EBUSY) instead of waiting.
+ * Only a failure of a whole ioctl rejects, and earlier inodes may have been changed by then.
+ * Upstream's module and releases without these calls fail with ENOTTY, before any change.
+ *
+ * The buffers of a description are parts of one buffer per ioctl, of up to 1 MiB, which each of
+ * them keeps alive. Spec: ioctl.md 7.4.
+ */
+import { XATTR_MAX_NAME_LEN } from '../core/format.js';
+import type { XattrRecord } from '../fs/batch/format.js';
+import {
+  BATCH_BUFFER_BYTES_MAX, BATCH_CHANGES_MAX, BATCH_DATA_BYTES_MAX, BATCH_INODES_MAX,
+  BATCH_LINKS_BYTES_MAX, BATCH_XATTRS_BYTES_MAX, DESCRIBED_DATA, DESCRIBED_RETENTION,
+  DESCRIBED_TARGET, DESCRIPTION as D, EXPECT_CTIME, EXPECT_DATA_SEQ, EXPECT_META_SEQ, REQUEST,
+  RESULT, XATTR_CREATES, XATTR_IS_HIDDEN, XATTR_REMOVES, getTimeNs, getXattrs, padded, putXattr,
+  viewOf, xattrBytes,
+} from '../fs/batch/format.js';
+import { CARRY_ARG, CARRY_BYTES } from '../fs/ioctl/carried.js';
+import { Dirent, IOCTLS } from '../fs/ioctl/table.js';
+import type { ErrnoName } from '../observe/errors.js';
+import { asScoutfsError, errnoError, errnoName } from '../observe/errors.js';
+import { timestampOf } from './file.js';
+
+/** The outcome for one inode. */
+export interface BatchStatus {
+  ino: bigint;
+  /** null on success */
+  errno: string | null;
+}
+
+/** One consistent view of an inode. Blocks are 4 KiB. */
+export interface InodeDescription {
+  ino: bigint;
+  mode: number;
+  uid: number;
+  gid: number;
+  nlink: number;
+  rdev: bigint;
+  /** as stat(2) reports it */
+  size: bigint;
+  atimeNs: bigint;
+  mtimeNs: bigint;
+  ctimeNs: bigint;
+  crtimeNs: bigint;
+  metaSeq: bigint;
+  dataSeq: bigint;
+  dataVersion: bigint;
+  onlineBlocks: bigint;
+  offlineBlocks: bigint;
+  /** false on format version 1 */
+  retention: boolean;
+  /** 0 on format version 1 */
+  projectId: bigint;
+  /** All xattrs, ACLs included. The visible and the hidden ones are each in their listing order. */
+  xattrs: { name: Buffer; value: Buffer; hidden: boolean }[];
+  /** as `referringEntries` */
+  links: { dirIno: bigint; dirPos: bigint; name: Buffer }[];
+  /** of a symlink */
+  target: Buffer | null;
+  /** The contents of a regular file of at most `dataBytesMax` that has no offline blocks. */
+  data: Buffer | null;
+}
+
+export interface DescribeOptions {
+  /** Up to 65536. The default, 0, returns no data, not even for empty files. */
+  dataBytesMax?: number;
+}
+
+export interface Described extends BatchStatus {
+  /** null unless `errno` is null */
+  inode: InodeDescription | null;
+}
+
+/** Every field that is given must match, under the inode's lock; else the status is ESTALE. */
+export interface Expected {
+  ino: bigint;
+  dataVersion: bigint;
+  dataSeq?: bigint;
+  /** It does not change again within one transaction; `ctimeNs` does. */
+  metaSeq?: bigint;
+  ctimeNs?: bigint;
+}
+
+/** At most 16 changes of hidden xattrs: `set` in order, then `remove`. */
+export interface RecordRequest extends Expected {
+  /** `create`: the status is EEXIST if the xattr exists. */
+  set?: readonly { name: Buffer; value: Uint8Array; create?: boolean }[];
+  /** A name that does not exist is ignored. */
+  remove?: readonly Buffer[];
+}
+
+export interface StageRequest extends Expected {
+  /** The whole file. Only its offline blocks are filled, so holes stay holes. */
+  data: Uint8Array;
+}
+
+type BatchName = 'DESCRIBE_INODES' | 'RECORD_INODES' | 'RELEASE_INODES' | 'STAGE_INODES';
+
+/** Calls one ioctl. @returns the number of results */
+export type BatchCall = (name: BatchName, requests: Uint8Array, results: Uint8Array,
+  dataBytesMax: number) => Promise<number>;
+
+/** A request before it is encoded. */
+interface Entry {
+  expected: Expected;
+  body: Uint8Array | XattrRecord[];
+  bodyBytes: number;
+  /** The status of a request that cannot be encoded, and is not sent. */
+  refusal: ErrnoName | null;
+}
+
+/** Receives a result, which starts at `at`. */
+type Receive = (entry: Entry, errno: string | null, bytes: Buffer, at: number) => void;
+
+const NOTHING = Buffer.alloc(0);
+/** Both buffers together, where they have to travel inside CARRY. */
+const CARRIED_BYTES = CARRY_BYTES - CARRY_ARG - IOCTLS.DESCRIBE_INODES.arg.size;
+/** So that most of CARRY is left for descriptions. */
+const CARRIED_INODES_MAX = 32;
+/** The estimated size of a description without data, and the largest. */
+const DESCRIPTION_BYTES = 1024;
+const DESCRIPTION_BYTES_MAX = D.END + BATCH_LINKS_BYTES_MAX + BATCH_XATTRS_BYTES_MAX;
+const LINK = Dirent.fields;
+
+export class Batches {
+  /** The daemon cannot access this process's memory. */
+  private isCarried = false;
+
+  constructor(private readonly call: BatchCall) {}
+
+  async describe(inos: readonly bigint[], { dataBytesMax = 0 }: DescribeOptions):
+  Promise<Described[]> {
+    const isValid = Number.isInteger(dataBytesMax) && dataBytesMax >= 0;
+    if (!isValid || dataBytesMax > BATCH_DATA_BYTES_MAX) {
+      throw errnoError('EINVAL', `dataBytesMax must be from 0 to ${BATCH_DATA_BYTES_MAX}`);
+    }
+    const found: Described[] = [];
+    const entries = inos.map((ino) => entryOf({ ino, dataVersion: 0n }));
+    let [seen, view] = [NOTHING as Buffer, viewOf(NOTHING)];
+    await this.run('DESCRIBE_INODES', entries, dataBytesMax, ({ expected }, errno, bytes, at) => {
+      if (bytes !== seen) [seen, view] = [bytes, viewOf(bytes)];
+      const { ino } = expected;
+      found.push({ ino, errno, inode: errno === null ? decode(ino, bytes, view, at) : null });
+    });
+    return found;
+  }
+
+  record(requests: readonly RecordRequest[]): Promise<BatchStatus[]> {
+    return this.change('RECORD_INODES', requests.map(recordEntry));
+  }
+
+  release(requests: readonly Expected[]): Promise<BatchStatus[]> {
+    return this.change('RELEASE_INODES', requests.map((r) => entryOf(r)));
+  }
+
+  stage(requests: readonly StageRequest[]): Promise<BatchStatus[]> {
+    return this.change('STAGE_INODES', requests.map((r) =>
+      entryOf(r, r.data, r.data.length, r.data.length > BATCH_DATA_BYTES_MAX ? 'E2BIG' : null)));
+  }
+
+  private async change(name: BatchName, entries: readonly Entry[]): Promise<BatchStatus[]> {
+    const found: BatchStatus[] = [];
+    await this.run(name, entries, 0, ({ expected: { ino } }, errno) => {
+      found.push({ ino, errno });
+    });
+    return found;
+  }
+
+  private async run(name: BatchName, entries: readonly Entry[], dataBytesMax: number,
+    receive: Receive): Promise<void> {
+    for (let done = 0; done < entries.length;) {
+      const { isCarried } = this;
+      const next = entries.slice(done, done + (isCarried ? CARRIED_INODES_MAX : BATCH_INODES_MAX));
+      try {
+        done += await this.send(name, next, dataBytesMax, receive);
+      } catch (e) {
+        // After EPERM the transport retries through CARRY, where larger buffers give EFAULT.
+        if (isCarried || asScoutfsError(e).errno !== 'EFAULT') throw e;
+        this.isCarried = true;
+      }
+    }
+  }
+
+  /** Calls one ioctl for a prefix of `entries`. @returns how many are done, at least one */
+  private async send(name: BatchName, entries: readonly Entry[], dataBytesMax: number,
+    receive: Receive): Promise<number> {
+    const roomBytes = this.isCarried
+      ? CARRIED_BYTES - entries.length * RESULT.END : BATCH_BUFFER_BYTES_MAX;
+    let [nr, requestsBytes] = [0, 0];
+    for (const entry of entries) {
+      const lenBytes = REQUEST.END + padded(entry.bodyBytes);
+      if (entry.refusal === null && requestsBytes + lenBytes <= roomBytes) {
+        nr += 1;
+        requestsBytes += lenBytes;
+      } else if (nr > 0) {
+        break;
+      } else {
+        receive(entry, entry.refusal ?? 'E2BIG', NOTHING, 0);
+        return 1;
+      }
+    }
+    const wantedBytes = name !== 'DESCRIBE_INODES' ? nr * RESULT.END
+      : DESCRIPTION_BYTES_MAX + nr * (DESCRIPTION_BYTES + padded(dataBytesMax));
+    const results = Buffer.alloc(Math.min(wantedBytes,
+      this.isCarried ? CARRIED_BYTES - requestsBytes : BATCH_BUFFER_BYTES_MAX));
+    const sent = entries.slice(0, nr);
+    const done = await this.call(name, encode(sent, requestsBytes), results, dataBytesMax);
+    if (done < 1 || done > nr) throw errnoError('EIO', `${name}: ${done} results for ${nr} inodes`);
+    let at = 0;
+    for (const entry of sent.slice(0, done)) {
+      const errno = results.readUInt32LE(at + RESULT.ERRNO);
+      receive(entry, errno === 0 ? null : errnoName(errno), results, at);
+      at += results.readUInt32LE(at + RESULT.BYTES);
+    }
+    return done;
+  }
+}
+
+const isU64 = (n = 0n): boolean => BigInt.asUintN(64, n) === n;
+
+function entryOf(expected: Expected, body: Entry['body'] = NOTHING, bodyBytes = 0,
+  refusal: ErrnoName | null = null): Entry {
+  const { ino, dataVersion, dataSeq, metaSeq } = expected;
+  // A number that wraps could name another inode.
+  const fits = isU64(ino) && isU64(dataVersion) && isU64(dataSeq) && isU64(metaSeq);
+  return { expected, body, bodyBytes, refusal: fits ? refusal : 'EINVAL' };
+}
+
+function recordEntry(request: RecordRequest): Entry {
+  const { set = [], remove = [] } = request;
+  const xattrs: XattrRecord[] = [
+    ...set.map(({ name, value, create }) =>
+      ({ name, value, flags: create === true ? XATTR_CREATES : 0 })),
+    ...remove.map((name) => ({ name, value: NOTHING, flags: XATTR_REMOVES })),
+  ];
+  const bodyBytes = xattrs.reduce((sum, { name, value }) => sum + xattrBytes(name, value), 0);
+  const tooMany = xattrs.length > BATCH_CHANGES_MAX ? 'E2BIG' : null;
+  return entryOf(request, xattrs, bodyBytes,
+    xattrs.some(({ name }) => name.length > XATTR_MAX_NAME_LEN) ? 'ERANGE' : tooMany);
+}
+
+function encode(entries: readonly Entry[], lenBytes: number): Buffer {
+  const out = Buffer.alloc(lenBytes);
+  const v = viewOf(out);
+  let at = 0;
+  for (const { expected, body, bodyBytes } of entries) {
+    const { ino, dataVersion, dataSeq, metaSeq, ctimeNs } = expected;
+    const requestBytes = REQUEST.END + padded(bodyBytes);
+    v.setUint32(at + REQUEST.BYTES, requestBytes, true);
+    v.setUint32(at + REQUEST.MASK, (dataSeq === undefined ? 0 : EXPECT_DATA_SEQ)
+      | (metaSeq === undefined ? 0 : EXPECT_META_SEQ)
+      | (ctimeNs === undefined ? 0 : EXPECT_CTIME), true);
+    v.setBigUint64(at + REQUEST.INO, ino, true);
+    v.setBigUint64(at + REQUEST.DATA_VERSION, dataVersion, true);
+    v.setBigUint64(at + REQUEST.DATA_SEQ, dataSeq ?? 0n, true);
+    v.setBigUint64(at + REQUEST.META_SEQ, metaSeq ?? 0n, true);
+    if (ctimeNs !== undefined) {
+      const { sec, nsec } = timestampOf(ctimeNs);
+      v.setBigInt64(at + REQUEST.CTIME_SEC, sec, true);
+      v.setUint32(at + REQUEST.CTIME_NSEC, nsec, true);
+    }
+    v.setUint32(at + REQUEST.BODY_BYTES, bodyBytes, true);
+    if (body instanceof Uint8Array) out.set(body, at + REQUEST.END);
+    else body.reduce((xattrAt, xattr) => putXattr(out, xattrAt, xattr), at + REQUEST.END);
+    at += requestBytes;
+  }
+  return out;
+}
+
+/** Decodes the result at `at`. `v` is a view of `bytes`. */
+function decode(ino: bigint, bytes: Buffer, v: DataView, at: number): InodeDescription {
+  const u32 = (field: number): number => v.getUint32(at + field, true);
+  const u64 = (field: number): bigint => v.getBigUint64(at + field, true);
+  const flags = u32(D.FLAGS);
+  const xattrsAt = at + D.END + u32(D.LINKS_BYTES);
+  const contentsAt = xattrsAt + u32(D.XATTRS_BYTES);
+  const contentsIf = (flag: number): Buffer | null =>
+    ((flags & flag) === 0 ? null : bytes.subarray(contentsAt, contentsAt + u32(D.CONTENTS_BYTES)));
+  const links: InodeDescription['links'] = [];
+  for (let o = at + D.END; o < xattrsAt; o += v.getUint16(o + LINK.entryBytes[0], true)) {
+    const nameAt = o + LINK.name[0];
+    links.push({
+      dirIno: v.getBigUint64(o + LINK.dirIno[0], true),
+      dirPos: v.getBigUint64(o + LINK.dirPos[0], true),
+      name: bytes.subarray(nameAt, nameAt + v.getUint8(o + LINK.nameLen[0])),
+    });
+  }
+  return {
+    ino, mode: u32(D.MODE), uid: u32(D.UID), gid: u32(D.GID), nlink: u32(D.NLINK),
+    rdev: BigInt(u32(D.RDEV)), size: u64(D.SIZE),
+    atimeNs: getTimeNs(v, at + D.ATIME), mtimeNs: getTimeNs(v, at + D.MTIME),
+    ctimeNs: getTimeNs(v, at + D.CTIME), crtimeNs: getTimeNs(v, at + D.CRTIME),
+    metaSeq: u64(D.META_SEQ), dataSeq: u64(D.DATA_SEQ), dataVersion: u64(D.DATA_VERSION),
+    onlineBlocks: u64(D.ONLINE_BLOCKS), offlineBlocks: u64(D.OFFLINE_BLOCKS),
+    retention: (flags & DESCRIBED_RETENTION) !== 0, projectId: u64(D.PROJECT_ID),
+    xattrs: getXattrs(bytes, xattrsAt, contentsAt).map(({ name, value, flags: bits }) =>
+      ({ name, value, hidden: (bits & XATTR_IS_HIDDEN) !== 0 })),
+    links, target: contentsIf(DESCRIBED_TARGET), data: contentsIf(DESCRIBED_DATA),
+  };
+}

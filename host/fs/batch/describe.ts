@@ -1,0 +1,219 @@
+/**
+ * DESCRIBE_INODES: everything that an archive agent reads about an inode, as one result record.
+ *
+ * The record is built in one tick under I(ino). File data is read at the end of the slice, still
+ * under that lock, so that adjacent blocks of different files take one device read. The data comes
+ * from the device or its write buffer, never from a cache of contents. A file that this mount
+ * changes while its read is in flight gets EBUSY. Spec: ioctl.md 7.4.
+ */
+import { blocksRoundUp, setPos } from '../../core/bytepos.js';
+import type { LockPtr } from '../../core/items.js';
+import { setSeconds } from '../../core/seconds.js';
+import { setAnyU64, setU64 } from '../../core/u64.js';
+import type { Op } from '../../mount/op.js';
+import { MODE_READ } from '../../mount/op.js';
+import { errnoError } from '../../observe/errors.js';
+import type { AccessTimes } from '../access_times.js';
+import { repeat } from '../context.js';
+import type { Data, Piece } from '../data.js';
+import { placeIn } from '../data.js';
+import type { DataContext } from '../data_context.js';
+import type { Dirs } from '../dir.js';
+import { BLOCK_BYTES, BLOCK_MAX } from '../ext.js';
+import { fillAttr } from '../inode.js';
+import type { InodeRec } from '../inode_item.js';
+import { refsOf } from '../ioctl/paths.js';
+import type { Attr } from '../vfs.js';
+import { parseTags } from '../xattr_tags.js';
+import type { Handles } from './changes.js';
+import { readLinked } from './changes.js';
+import type { XattrRecord } from './format.js';
+import {
+  BATCH_LINKS_BYTES_MAX, BATCH_XATTRS_BYTES_MAX, BATCH_XATTRS_MAX, DESCRIBED_DATA,
+  DESCRIBED_RETENTION, DESCRIBED_TARGET, DESCRIPTION as D, XATTR_IS_HIDDEN, putXattr, xattrBytes,
+} from './format.js';
+import type { Results } from './results.js';
+
+const READ_BLOCKS_MAX = 64;
+
+export interface DescribeDeps {
+  data: DataContext;
+  files: Pick<Data, 'mapRead'>;
+  dirs: Pick<Dirs, 'readlink'>;
+  atimes: Pick<AccessTimes, 'overlay'> | null;
+  handles: Handles;
+}
+
+/** A described file whose data is not read yet. */
+interface Unread {
+  inode: InodeRec;
+  /** The offset of its result. */
+  at: number;
+  /** Where its data belongs in the results. */
+  image: Uint8Array;
+  pieces: Piece[];
+  error: Error | null;
+}
+
+interface FilePiece {
+  file: Unread;
+  piece: Piece;
+}
+
+/** The state of one call. */
+export class Describer {
+  private unread: Unread[] = [];
+  private readonly attr = {} as Attr;
+
+  constructor(private readonly d: DescribeDeps, private readonly results: Results,
+    private readonly dataBytesMax: number) {}
+
+  /**
+   * Adds the inode's result, except for data on the device.
+   * @returns false if there is no room for it @throws Wait, ENOENT, E2BIG, EBUSY, EIO
+   */
+  add(op: Op, ino: number): boolean {
+    const { results, d: { data: { inodes, guard, cx }, files, dirs, handles } } = this;
+    const lock = op.lockInode(ino, MODE_READ);
+    const inode = readLinked(inodes, lock, ino);
+    const refs = refsOf(cx.items, op, BigInt(ino), 0n, 0n, BATCH_LINKS_BYTES_MAX);
+    if (refs?.next !== null) throw errnoError('E2BIG');
+    const { xattrs, xattrsBytes } = this.xattrsOf(lock, ino);
+    const target = inode.isLnk ? dirs.readlink(op, ino) : null;
+    const hasData = this.dataBytesMax > 0 && inode.isReg && inode.size <= this.dataBytesMax
+      && inode.offlineBlocks === 0;
+    if (hasData && (handles(ino) === 'rdwr' || guard.conflict(ino, 0, BLOCK_MAX) !== null)) {
+      throw errnoError('EBUSY');
+    }
+    const contentsBytes = hasData ? Number(inode.size) : target?.length ?? 0;
+    const lenBytes = D.END + refs.bytes.length + xattrsBytes + contentsBytes;
+    if (!results.fits(lenBytes)) return false;
+
+    const { bytes, view, end: at } = results;
+    const image = bytes.subarray(at + lenBytes - contentsBytes, at + lenBytes);
+    const pieces = hasData ? files.mapRead(lock, ino, 0, blocksRoundUp(inode.size) - 1, image) : [];
+    if (target !== null) image.set(target);
+    this.putAttributes(at, inode);
+    view.setUint32(at + D.FLAGS, (inode.retained ? DESCRIBED_RETENTION : 0)
+      | (hasData ? DESCRIBED_DATA : 0) | (target === null ? 0 : DESCRIBED_TARGET), true);
+    view.setUint32(at + D.LINKS_BYTES, refs.bytes.length, true);
+    view.setUint32(at + D.XATTRS_BYTES, xattrsBytes, true);
+    view.setUint32(at + D.CONTENTS_BYTES, contentsBytes, true);
+    view.setUint32(at + D.RESERVED, 0, true);
+    bytes.set(refs.bytes, at + D.END);
+    let xattrAt = at + D.END + refs.bytes.length;
+    for (const xattr of xattrs) xattrAt = putXattr(bytes, xattrAt, xattr);
+    results.add(lenBytes);
+    if (pieces.length > 0) this.unread.push({ inode, at, image, pieces, error: null });
+    return true;
+  }
+
+  /** Reads the data of the files added since the last call. `op` must still hold their lock. */
+  async readData(op: Op): Promise<void> {
+    const { unread } = this;
+    if (unread.length === 0) return;
+    this.unread = [];
+    await Promise.all(adjacentRuns(unread).map((run) => this.readRun(run)));
+    await repeat(() => {
+      for (const file of unread) {
+        if (this.hasChanged(op, file.inode)) file.error = errnoError('EBUSY');
+      }
+    }).catch((e: unknown) => {
+      for (const file of unread) file.error = e as Error;
+    });
+    for (const { at, inode, error } of unread) {
+      if (error !== null) this.results.fail(at, inode.ino, error);
+    }
+  }
+
+  /** Whether the blocks that were read may have been written or freed meanwhile. @throws Wait */
+  private hasChanged(op: Op, before: InodeRec): boolean {
+    const { inodes } = this.d.data;
+    const lock = op.lockInode(before.ino, MODE_READ);
+    if (!inodes.exists(lock, before.ino)) return true;
+    const now = inodes.read(lock, before.ino);
+    return now.version !== before.version || now.dataVersion !== before.dataVersion
+      || now.offlineBlocks > 0 || now.onlineBlocks !== before.onlineBlocks || now.nlink === 0;
+  }
+
+  /** Never rejects. After an error it reads each piece alone, to find the affected files. */
+  private async readRun(run: readonly FilePiece[]): Promise<void> {
+    const { buffers, device } = this.d.data;
+    const [first] = run;
+    if (first === undefined) return;
+    const { blkno } = first.piece;
+    const read = buffers.acquire(run.reduce((n, p) => n + p.piece.lenBlocks, 0) * BLOCK_BYTES);
+    try {
+      if (!device.readHeld(blkno * BLOCK_BYTES, read)) await device.read(blkno * BLOCK_BYTES, read);
+      for (const { file, piece } of run) {
+        const place = placeIn(file.image, 0, piece);
+        const from = (piece.blkno - blkno) * BLOCK_BYTES;
+        place.set(read.subarray(from, from + place.length));
+      }
+    } catch (e) {
+      if (run.length === 1) first.file.error = e as Error;
+      else await Promise.all(run.map((one) => this.readRun([one])));
+    } finally {
+      buffers.release(read);
+    }
+  }
+
+  /** @throws Wait, E2BIG, EIO */
+  private xattrsOf(lock: LockPtr, ino: number): { xattrs: XattrRecord[]; xattrsBytes: number } {
+    const xattrs: XattrRecord[] = [];
+    let xattrsBytes = 0;
+    this.d.data.xattrs.forEach(lock, ino, (name, value) => {
+      xattrsBytes += xattrBytes(name, value);
+      if (xattrsBytes > BATCH_XATTRS_BYTES_MAX || xattrs.length === BATCH_XATTRS_MAX) {
+        throw errnoError('E2BIG');
+      }
+      xattrs.push({ name, value, flags: parseTags(name)?.hide === true ? XATTR_IS_HIDDEN : 0 });
+    });
+    return { xattrs, xattrsBytes };
+  }
+
+  private putAttributes(at: number, inode: InodeRec): void {
+    const { attr, results: { view: v } } = this;
+    fillAttr(inode, attr);
+    this.d.atimes?.overlay(attr);
+    const putTime = (field: number, sec: Attr['atimeSec'], nsec: number): void => {
+      setSeconds(v, at + field, sec);
+      v.setUint32(at + field + 8, nsec, true);
+    };
+    setPos(v, at + D.SIZE, attr.size);
+    setU64(v, at + D.META_SEQ, inode.metaSeq);
+    setU64(v, at + D.DATA_SEQ, inode.dataSeq);
+    setAnyU64(v, at + D.DATA_VERSION, inode.dataVersion);
+    v.setBigInt64(at + D.ONLINE_BLOCKS, BigInt(inode.onlineBlocks), true);
+    v.setBigInt64(at + D.OFFLINE_BLOCKS, BigInt(inode.offlineBlocks), true);
+    v.setUint32(at + D.PROJECT_ID, inode.projLo, true);
+    v.setUint32(at + D.PROJECT_ID + 4, inode.projHi, true);
+    putTime(D.ATIME, attr.atimeSec, attr.atimeNsec);
+    putTime(D.MTIME, attr.mtimeSec, attr.mtimeNsec);
+    putTime(D.CTIME, attr.ctimeSec, attr.ctimeNsec);
+    putTime(D.CRTIME, attr.crtimeSec, attr.crtimeNsec);
+    v.setUint32(at + D.MODE, attr.mode, true);
+    v.setUint32(at + D.UID, attr.uid, true);
+    v.setUint32(at + D.GID, attr.gid, true);
+    v.setUint32(at + D.NLINK, attr.nlink, true);
+    v.setUint32(at + D.RDEV, attr.rdev, true);
+  }
+}
+
+/** Groups the pieces of all files into runs that are contiguous on the device. */
+function adjacentRuns(files: readonly Unread[]): FilePiece[][] {
+  const all = files.flatMap((file) => file.pieces.map((piece) => ({ file, piece })))
+    .sort((a, b) => a.piece.blkno - b.piece.blkno);
+  const runs: FilePiece[][] = [];
+  let [start, end] = [0, -1];
+  for (const one of all) {
+    const { blkno, lenBlocks } = one.piece;
+    if (blkno !== end || end + lenBlocks - start > READ_BLOCKS_MAX) {
+      runs.push([]);
+      start = blkno;
+    }
+    runs.at(-1)?.push(one);
+    end = blkno + lenBlocks;
+  }
+  return runs;
+}

@@ -1,0 +1,153 @@
+/**
+ * The records of the batch ioctls, shared by the daemon and the library.
+ *
+ * A call has a buffer of requests and a buffer of results, one record per inode in the same order.
+ * Every record is little endian, starts with its length, and is padded to a multiple of 8 bytes.
+ *
+ *   request  ╒═════════╤════════╤═══════╤═════════════════╤══════════════╤══════╕
+ *            │ bytes 4 │ mask 4 │ ino 8 │ expectations 36 │ body_bytes 4 │ body │
+ *            ╘═════════╧════════╧═══════╧═════════════════╧══════════════╧══════╛
+ *            The body of RECORD is a list of xattrs, that of STAGE the file's contents.
+ *
+ *   result   ╒═════════╤═════════╕  a successful  ╒════════════════╤═══════╤════════╤══════════╕
+ *            │ bytes 4 │ errno 4 │  DESCRIBE adds │ attributes 144 │ links │ xattrs │ contents │
+ *            ╘═════════╧═════════╛                ╘════════════════╧═══════╧════════╧══════════╛
+ *
+ *   xattr    ╒═══════════════╤══════════════╤═════════╤══════╤═══════╕
+ *            │ value_bytes 4 │ name_bytes 1 │ flags 1 │ name │ value │  not padded
+ *            ╘═══════════════╧══════════════╧═════════╧══════╧═══════╛
+ *
+ * Links are the records of GET_REFERRING_ENTRIES. Offsets are constants instead of a `Struct`,
+ * because its generic codec would cost more than the operations. Spec: ioctl.md 7.4.
+ */
+import { errnoError } from '../../observe/errors.js';
+
+/** Limits of one call. */
+export const BATCH_INODES_MAX = 256;
+export const BATCH_BUFFER_BYTES_MAX = 1 << 20;
+/** Limits per inode. */
+export const BATCH_DATA_BYTES_MAX = 64 << 10;
+export const BATCH_LINKS_BYTES_MAX = 16 << 10;
+export const BATCH_XATTRS_BYTES_MAX = 80 << 10;
+export const BATCH_XATTRS_MAX = 256;
+export const BATCH_CHANGES_MAX = 16;
+
+export const REQUEST = {
+  BYTES: 0, MASK: 4, INO: 8, DATA_VERSION: 16, DATA_SEQ: 24, META_SEQ: 32, CTIME_SEC: 40,
+  CTIME_NSEC: 48, BODY_BYTES: 52, END: 56,
+} as const;
+/** Bits of MASK: the optional expectations. The data version is always compared. */
+export const EXPECT_DATA_SEQ = 1;
+export const EXPECT_META_SEQ = 2;
+export const EXPECT_CTIME = 4;
+const EXPECT_ALL = EXPECT_DATA_SEQ | EXPECT_META_SEQ | EXPECT_CTIME;
+
+export const RESULT = { BYTES: 0, ERRNO: 4, END: 8 } as const;
+
+/** Offsets in a result. A time is an s64 of seconds and a u32 of nanoseconds. */
+export const DESCRIPTION = {
+  SIZE: 8, META_SEQ: 16, DATA_SEQ: 24, DATA_VERSION: 32, ONLINE_BLOCKS: 40, OFFLINE_BLOCKS: 48,
+  PROJECT_ID: 56, ATIME: 64, MTIME: 76, CTIME: 88, CRTIME: 100, MODE: 112, UID: 116, GID: 120,
+  NLINK: 124, RDEV: 128, FLAGS: 132, LINKS_BYTES: 136, XATTRS_BYTES: 140, CONTENTS_BYTES: 144,
+  RESERVED: 148, END: 152,
+} as const;
+/** Bits of FLAGS. The contents are a file's data or a symlink's target. */
+export const DESCRIBED_RETENTION = 1;
+export const DESCRIBED_DATA = 2;
+export const DESCRIBED_TARGET = 4;
+
+const XATTR = { VALUE_BYTES: 0, NAME_BYTES: 4, FLAGS: 5, END: 6 } as const;
+/** An xattr's flags: HIDDEN in results, the others in requests. */
+export const XATTR_IS_HIDDEN = 1;
+export const XATTR_CREATES = 2;
+export const XATTR_REMOVES = 4;
+
+export const NS_PER_SEC = 1_000_000_000n;
+const ALIGN_BYTES = 8;
+
+export interface XattrRecord<Bytes extends Uint8Array = Uint8Array> {
+  name: Bytes;
+  value: Bytes;
+  flags: number;
+}
+
+/** A decoded request. An expectation is null if it is not given. */
+export interface BatchRequest {
+  /** Inexact above 2^53, where no inode exists. */
+  ino: number;
+  dataVersion: bigint;
+  dataSeq: number | null;
+  metaSeq: number | null;
+  ctimeNs: bigint | null;
+  body: Buffer;
+}
+
+export function padded(lenBytes: number): number {
+  return Math.ceil(lenBytes / ALIGN_BYTES) * ALIGN_BYTES;
+}
+
+export function viewOf(bytes: Uint8Array): DataView {
+  return new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+}
+
+export function getTimeNs(v: DataView, at: number): bigint {
+  return v.getBigInt64(at, true) * NS_PER_SEC + BigInt(v.getUint32(at + 8, true));
+}
+
+export function xattrBytes(name: Uint8Array, value: Uint8Array): number {
+  return XATTR.END + name.length + value.length;
+}
+
+/** @returns the offset after the xattr */
+export function putXattr(out: Buffer, at: number, { name, value, flags }: XattrRecord): number {
+  out.writeUInt32LE(value.length, at + XATTR.VALUE_BYTES);
+  out[at + XATTR.NAME_BYTES] = name.length;
+  out[at + XATTR.FLAGS] = flags;
+  out.set(name, at + XATTR.END);
+  out.set(value, at + XATTR.END + name.length);
+  return at + xattrBytes(name, value);
+}
+
+/** The xattrs in [from, to), as parts of `bytes`. @throws EINVAL */
+export function getXattrs(bytes: Buffer, from: number, to: number): XattrRecord<Buffer>[] {
+  const found: XattrRecord<Buffer>[] = [];
+  for (let at = from; at < to;) {
+    if (at + XATTR.END > to || found.length === BATCH_XATTRS_MAX) throw errnoError('EINVAL');
+    const valueAt = at + XATTR.END + bytes.readUInt8(at + XATTR.NAME_BYTES);
+    const end = valueAt + bytes.readUInt32LE(at + XATTR.VALUE_BYTES);
+    if (end > to) throw errnoError('EINVAL');
+    found.push({
+      name: bytes.subarray(at + XATTR.END, valueAt), value: bytes.subarray(valueAt, end),
+      flags: bytes.readUInt8(at + XATTR.FLAGS),
+    });
+    at = end;
+  }
+  return found;
+}
+
+/** Decodes a buffer of requests. @throws EINVAL if any is malformed, or for too many */
+export function getRequests(loaded: Uint8Array): BatchRequest[] {
+  const bytes = Buffer.from(loaded.buffer, loaded.byteOffset, loaded.length);
+  const v = viewOf(bytes);
+  const requests: BatchRequest[] = [];
+  const number = (at: number): number => Number(v.getBigUint64(at, true));
+  for (let at = 0; at < bytes.length;) {
+    const bodyAt = at + REQUEST.END;
+    if (bodyAt > bytes.length || requests.length === BATCH_INODES_MAX) throw errnoError('EINVAL');
+    const mask = v.getUint32(at + REQUEST.MASK, true);
+    const bodyBytes = v.getUint32(at + REQUEST.BODY_BYTES, true);
+    const end = at + v.getUint32(at + REQUEST.BYTES, true);
+    if (end !== bodyAt + padded(bodyBytes) || end > bytes.length || (mask & ~EXPECT_ALL) !== 0) {
+      throw errnoError('EINVAL');
+    }
+    requests.push({
+      ino: number(at + REQUEST.INO), dataVersion: v.getBigUint64(at + REQUEST.DATA_VERSION, true),
+      dataSeq: (mask & EXPECT_DATA_SEQ) === 0 ? null : number(at + REQUEST.DATA_SEQ),
+      metaSeq: (mask & EXPECT_META_SEQ) === 0 ? null : number(at + REQUEST.META_SEQ),
+      ctimeNs: (mask & EXPECT_CTIME) === 0 ? null : getTimeNs(v, at + REQUEST.CTIME_SEC),
+      body: bytes.subarray(bodyAt, bodyAt + bodyBytes),
+    });
+    at = end;
+  }
+  return requests;
+}

@@ -1,0 +1,166 @@
+/**
+ * Our batch ioctls: many inodes per call, named by number, with a status for each.
+ *
+ *   5 DESCRIBE_INODES  attributes, links, xattrs and small contents (`batch/describe.ts`)
+ *   6 RECORD_INODES    sets and removes hidden xattrs                (`batch/changes.ts`)
+ *   7 RELEASE_INODES   releases whole files
+ *   8 STAGE_INODES     stages whole small files
+ *
+ * A call runs in slices. A slice has one inode lock and ends after `SLICE_MS`, or at an inode of
+ * another lock. The lock is then released and the event loop serves other requests. A caller can be
+ * killed while it waits for the lock of a slice.
+ *
+ * Invariants
+ *   - the kernel's attributes of changed inodes are invalidated before the call returns
+ *   - the inodes enter neither the node table nor the open map
+ *   - a call with any request has at least one result; it ends early when the results are full
+ *
+ * Spec: ioctl.md 7.4.
+ */
+import { LOCK_INODE_GROUP_NR } from '../../core/constants.js';
+import type { Clock } from '../../env/clock.js';
+import type { LockMode, Op } from '../../mount/op.js';
+import { MODE_READ, MODE_WRITE, Wait } from '../../mount/op.js';
+import { errnoError } from '../../observe/errors.js';
+import type { BatchChanges } from '../batch/changes.js';
+import type { DescribeDeps } from '../batch/describe.js';
+import { Describer } from '../batch/describe.js';
+import type { BatchRequest } from '../batch/format.js';
+import {
+  BATCH_BUFFER_BYTES_MAX, BATCH_DATA_BYTES_MAX, RESULT, getRequests,
+} from '../batch/format.js';
+import { Results } from '../batch/results.js';
+import { repeat } from '../context.js';
+import type { KernelCache } from '../exclusive.js';
+import type { CallerDescriptors } from './descriptors.js';
+import type { Handlers, Invocation, Step, StepResult } from './frame.js';
+import type { ArgOf } from './table.js';
+
+/** A path lookup takes one request per component, and each may have to wait for a slice. */
+const SLICE_MS = 1;
+
+export interface BatchDeps extends Pick<CallerDescriptors, 'checkBindMounts'> {
+  /** The mount is read-only. */
+  readOnly: boolean;
+  batch: {
+    clock: Clock;
+    kernel: KernelCache;
+    changes: BatchChanges;
+    describe: DescribeDeps;
+    failed: (what: string, error: unknown) => void;
+  };
+}
+
+type BatchInvocation = Invocation<ArgOf<'DESCRIBE_INODES'>>;
+
+/** What a call does with its inodes. */
+interface Work {
+  mode: LockMode;
+  /** Adds the result of a request. @returns false if it does not fit @throws the inode's status */
+  run(op: Op, request: BatchRequest): Promise<boolean>;
+  /** Runs at the end of a slice, under its lock. */
+  endSlice?(op: Op): Promise<void>;
+  /** Runs at the end of the call, without locks. */
+  end?(): Promise<unknown>;
+}
+
+export function batchIoctls(d: BatchDeps): Handlers {
+  const change = (inv: BatchInvocation, name: 'record' | 'release' | 'stage'): Step => {
+    const { changes, kernel } = d.batch;
+    if (d.readOnly) throw errnoError('EROFS');
+    const { requests, results } = load(d, inv, 0, name !== 'release');
+    d.checkBindMounts?.(inv.call, inv.ino);
+    const notifications: Promise<void>[] = [];
+    return batchStep(d.batch.clock, inv, requests, results, {
+      mode: MODE_WRITE,
+      run: async (op, request) => {
+        try {
+          await changes[name](op, request);
+        } finally {
+          // A release or stage that fails may have completed a transaction.
+          notifications.push(kernel.dropAttributes(request.ino));
+        }
+        results.add();
+        return true;
+      },
+      end: () => Promise.all(notifications),
+    });
+  };
+
+  return {
+    DESCRIBE_INODES: (inv) => {
+      const { requests, results } = load(d, inv, BATCH_DATA_BYTES_MAX, false);
+      const describer = new Describer(d.batch.describe, results, inv.arg.dataBytesMax);
+      return batchStep(d.batch.clock, inv, requests, results, {
+        mode: MODE_READ,
+        run: (op, { ino }) => repeat(() => describer.add(op, ino)),
+        endSlice: (op) => describer.readData(op),
+      });
+    },
+    RECORD_INODES: (inv) => change(inv, 'record'),
+    RELEASE_INODES: (inv) => change(inv, 'release'),
+    STAGE_INODES: (inv) => change(inv, 'stage'),
+  };
+}
+
+/** Validates the struct and reads the requests. @throws Wait, EINVAL, EFAULT */
+function load(d: BatchDeps, inv: BatchInvocation, dataBytesLimit: number, hasBodies: boolean):
+{ requests: BatchRequest[]; results: Results } {
+  const { requestsPtr, requestsBytes, resultsBytes, dataBytesMax, flags } = inv.arg;
+  if (flags !== 0 || dataBytesMax > dataBytesLimit || requestsBytes > BATCH_BUFFER_BYTES_MAX
+    || resultsBytes < RESULT.END) throw errnoError('EINVAL');
+  const requests = getRequests(inv.load(requestsPtr, requestsBytes));
+  if (!hasBodies && requests.some(({ body }) => body.length > 0)) throw errnoError('EINVAL');
+  const memory = inv.call.lend().subarray(0, Math.min(resultsBytes, BATCH_BUFFER_BYTES_MAX));
+  return { requests, results: new Results(memory, d.batch.failed) };
+}
+
+const isIno = (ino: number): boolean => ino > 0 && Number.isSafeInteger(ino);
+const groupOf = (ino: number): number => Math.floor(ino / LOCK_INODE_GROUP_NR);
+
+/** A step that runs one slice each time. */
+function batchStep(clock: Clock, inv: BatchInvocation, requests: readonly BatchRequest[],
+  results: Results, work: Work): Step {
+  let isFull = false;
+  const next = (): BatchRequest | undefined =>
+    (isFull || !results.fits(RESULT.END) ? undefined : requests[results.nr]);
+
+  const runOne = async (op: Op, request: BatchRequest): Promise<void> => {
+    try {
+      if (!isIno(request.ino)) throw errnoError('ENOENT');
+      if (await work.run(op, request)) return;
+      if (results.nr === 0) throw errnoError('E2BIG');
+      isFull = true;
+    } catch (e) {
+      // Only a wait for offline data or for space gets here.
+      if (e instanceof Wait) e.abandon?.();
+      results.fail(results.add(), request.ino, e instanceof Wait ? errnoError('EBUSY') : e);
+    }
+  };
+
+  const runSlice = async (op: Op, first: BatchRequest): Promise<StepResult> => {
+    const endMs = clock.monotonicMs() + SLICE_MS;
+    let request: BatchRequest | undefined = first;
+    do {
+      await runOne(op, request);
+      request = next();
+    } while (request !== undefined && groupOf(request.ino) === groupOf(first.ino)
+      && clock.monotonicMs() < endMs);
+    await work.endSlice?.(op);
+    op.unlockAll();
+    if (request !== undefined) {
+      await (clock.nextTurn?.() ?? clock.sleep(0));
+      return { result: results.nr, more: true };
+    }
+    await work.end?.();
+    const bytes = results.bytes.subarray(0, results.end);
+    return { result: results.nr, stores: [{ addr: inv.arg.resultsPtr, bytes }] };
+  };
+
+  return (op) => {
+    const first = next();
+    if (first === undefined) return { result: 0 };
+    if (isIno(first.ino)) op.lockInode(first.ino, work.mode);
+    return runSlice(op, first);
+  };
+}
