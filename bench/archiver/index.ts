@@ -1,6 +1,11 @@
 /**
- * Measures `scoutfs archive`: copy and stage against rclone, stage latency, scaling and idle cost.
+ * Measures `scoutfs archive`: copy and stage against restic and rclone, latencies, scaling and
+ * idle cost.
  *
+ *   restic   copies, releases and stages 4 KiB files with a folder target, against `restic backup`
+ *            and `restic restore`
+ *   huge     the same for one file
+ *   stall    the latency of stat(2) on the mount while `run --once` copies 4 KiB files
  *   small    copies 4 KiB files to Garage: `run --once` (with read-back and catalogue) against
  *            `rclone copy` with its defaults
  *   large    copies one file, reads it back and fetches it: `run --once` and `stage` against
@@ -12,7 +17,7 @@
  * Both tools read from the same scoutfs mount, with cold caches, and write to the same Garage.
  * Their order alternates between rounds, and figures are medians. `small` and `large` start no
  * further round that would end after `--seconds`; the time of `pass` grows with `--files`. Needs
- * root, `garage` and `rclone` on PATH, and five times `--mib` of space in TMPDIR.
+ * root, `restic`, `garage` and `rclone` on PATH, and five times `--mib` of space in TMPDIR.
  */
 import { spawnSync } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
@@ -26,19 +31,22 @@ import { columns } from '../archive/volume.js';
 import { optionsOf, refuse } from '../options.js';
 import { allThreadsNs } from '../run_time.js';
 import { median } from '../values.js';
+import type { Round } from './restic.js';
+import { resticRound } from './restic.js';
 import type { Cost } from './tools.js';
 import { MIB, SMALL_BYTES, Site, failOnSignal, rclone } from './tools.js';
 
-const USAGE = `node dist/bench/archiver/index.js [--only small,large,latency,pass] [--rounds 3]
-  [--seconds 100] [--small 20000] [--mib 2048] [--reads 60] [--files 10000,100000]
+const USAGE = `node dist/bench/archiver/index.js [--rounds 3]
+  [--only restic,huge,stall,small,large,latency,pass]
+  [--seconds 100] [--small 10000] [--mib 1024] [--reads 60] [--files 10000,100000]
   [--changes 1000] [--idle 15] [--profile DIR]`;
 
 const opts = optionsOf(USAGE, {
-  only: { type: 'string', default: 'small,large,latency,pass' },
+  only: { type: 'string', default: 'restic,huge,stall,small,large,latency,pass' },
   rounds: { type: 'string', default: '3' },
   seconds: { type: 'string', default: '100' },
-  small: { type: 'string', default: '20000' },
-  mib: { type: 'string', default: '2048' },
+  small: { type: 'string', default: '10000' },
+  mib: { type: 'string', default: '1024' },
   reads: { type: 'string', default: '60' },
   files: { type: 'string', default: '10000,100000' },
   changes: { type: 'string', default: '1000' },
@@ -49,6 +57,10 @@ const ROUNDS = Number(opts.rounds);
 const MEMORY_MIB_MAX = 300;
 /** Long enough for the agent to start, or to fall back to its idle polling interval. */
 const SETTLE_MS = 3000;
+const STAT_P99_MS_MAX = 10;
+const STAT_PAUSE_MS = 2;
+/** A prime. */
+const STAT_STRIDE = 7919;
 
 /** The first pass copies every file; the second visits each again, because it got a record. */
 const FIRST_PASSES = 2;
@@ -119,6 +131,76 @@ Promise<{ ours: number; theirs: number; memory: number; rounds: number }> {
   const seconds = (steps: number[]): number => steps.reduce((a, b) => a + b) / 1000;
   return { ours: median(ours.map((steps) => seconds(steps.map(({ ms }) => ms)))),
     theirs: median(theirs.map(seconds)), memory: peakMib(ours.flat()), rounds: ours.length };
+}
+
+/** @param prepare writes the directory `files`, and returns one file of it */
+async function againstRestic(what: string, dataBytes: number, prepare: (site: Site) => string,
+  hasGoals: boolean): Promise<void> {
+  const rounds: Round[] = [];
+  for (let nr = 0; nr < ROUNDS; nr++) {
+    const site = new Site();
+    try {
+      const sample = prepare(await site.create(dataBytes));
+      const round = await resticRound(site, 'files', sample, nr % 2 === 0);
+      rounds.push(round);
+      for (const [step, cost] of Object.entries(round.ours)) log(`${step}: ${costText(cost)}`);
+      for (const [step, ms] of Object.entries(round.resticMs)) log(`restic ${step}: ${count(ms)} ms`);
+    } finally {
+      await site.end();
+    }
+  }
+  const ours = (step: keyof Round['ours']): number => median(rounds.map((r) => r.ours[step].ms));
+  const theirs = (step: keyof Round['resticMs']): number =>
+    median(rounds.map((r) => r.resticMs[step]));
+  const goal = hasGoals ? ['<=', 1] as ['<=', number] : undefined;
+  compare(`copy ${what} (restic backup)`, 'ms', ours('copy'), theirs('backup'), goal);
+  compare('  stage (restic restore)', 'ms', ours('stage'), theirs('restore'), goal);
+  compare('  release (our copy)', 'ms', ours('release'), ours('copy'), goal);
+  limit('  peak memory', 'MiB', peakMib(rounds.flatMap((r) => Object.values(r.ours))),
+    MEMORY_MIB_MAX);
+}
+
+function restic(): Promise<void> {
+  const files = Number(opts.small);
+  return againstRestic(`${count(files)} files of 4 KiB`, files * SMALL_BYTES, (site) => {
+    site.writeSmallFiles(files);
+    return site.smallFile(files - 1);
+  }, true);
+}
+
+function huge(): Promise<void> {
+  const mib = Number(opts.mib);
+  return againstRestic(`one file of ${count(mib)} MiB`, mib * MIB, (site) => {
+    fs.mkdirSync(site.path('files'));
+    site.writeLargeFile(site.path('files', 'large'), mib);
+    return site.path('files', 'large');
+  }, false);
+}
+
+/** Each stat(2) is of another name, so that the kernel has to ask the daemon. */
+async function stall(): Promise<void> {
+  const files = Number(opts.small);
+  const site = new Site();
+  try {
+    (await site.create(files * SMALL_BYTES)).writeSmallFiles(files);
+    site.remount();
+    let isCopying = true as boolean;
+    const copy = site.archive('run', '--once').finally(() => { isCopying = false; });
+    copy.catch(() => undefined);
+    const samplesMs: number[] = [];
+    for (let nr = 0; isCopying; nr++) {
+      await sleep(STAT_PAUSE_MS);
+      const startMs = performance.now();
+      fs.statSync(site.smallFile(nr * STAT_STRIDE % files));
+      samplesMs.push(performance.now() - startMs);
+    }
+    await copy;
+    samplesMs.sort((a, b) => a - b);
+    limit(`p99 of stat(2) during the copy (n=${samplesMs.length})`, 'ms',
+      samplesMs[Math.floor(0.99 * samplesMs.length)] ?? NaN, STAT_P99_MS_MAX);
+  } finally {
+    await site.end();
+  }
 }
 
 async function small(): Promise<void> {
@@ -279,11 +361,14 @@ async function pass(): Promise<void> {
   }
 }
 
-const PARTS = new Map([small, large, latency, pass].map((part) => [part.name, part]));
+const PARTS = new Map([restic, huge, stall, small, large, latency, pass]
+  .map((part) => [part.name, part]));
 const parts = opts.only.split(',').map((name) => PARTS.get(name) ?? refuse(`no part '${name}'`));
 const usesGarage = parts.includes(small) || parts.includes(large);
+const usesRestic = parts.includes(restic) || parts.includes(huge);
 const missing = [skipWithoutFuse(), usesGarage && skipWithoutGarage(),
-  usesGarage && spawnSync('rclone', ['version']).status !== 0 && 'rclone is not on PATH']
+  usesGarage && spawnSync('rclone', ['version']).status !== 0 && 'rclone is not on PATH',
+  usesRestic && spawnSync('restic', ['version']).status !== 0 && 'restic is not on PATH']
   .find((reason) => reason !== false);
 if (missing !== undefined) refuse(missing);
 if (opts.profile !== undefined) Site.profileDir = resolve(opts.profile);

@@ -38,7 +38,7 @@ export function failOnSignal(): void {
   for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => { isInterrupted = true; });
 }
 
-async function finished(child: ChildProcess, what: string): Promise<void> {
+export async function finished(child: ChildProcess, what: string): Promise<void> {
   let stderr = '';
   child.stderr?.on('data', (bytes: Buffer) => { stderr = (stderr + String(bytes)).slice(-2000); });
   const [status] = await once(child, 'close') as [number | null];

@@ -98,7 +98,8 @@ void t.test('one unreadable file does not stop the others, and is retried', asyn
   const volume = s.mount.volume();
   let reads = 0;
   volume.onStep = (op) => {
-    if (op === 'read' && ++reads === 2) throw errnoError('EIO', 'bad sector');
+    // The second read of the batch call, and the single call that follows it.
+    if (op === 'read' && [2, 4].includes(++reads)) throw errnoError('EIO', 'bad sector');
   };
   t.strictSame(await s.once(volume), ['1 files failed']);
   t.strictSame(s.offline('a', 'b', 'c'), ['a', 'c']);
@@ -256,6 +257,8 @@ void t.test("a copy that blocks on a released file is served despite 'parallel: 
   const s = await Scene.start(ONE.replace('/n', '/n, parallel: 1') + ON_DEMAND);
   await s.write('a');
   const volume = s.agent();
+  // A batch call never blocks on offline data.
+  volume.batch = null;
   let isUploading = false;
   const resume = new Promise<() => void>((found) => {
     volume.onStep = (op) => {

@@ -5,7 +5,7 @@
 import type {
   BatchCalls, Expected, InodeState, XattrChange,
 } from '../../host/archiver/volume.js';
-import { BLOCK_BYTES, ROOT_INO, roundUpToBlock } from '../../host/archiver/volume.js';
+import { BLOCK_BYTES, ROOT_INO, isMountGone, roundUpToBlock } from '../../host/archiver/volume.js';
 import type { SimNode } from './sim_cluster.js';
 import { contentsOf, countBlocks, isFile } from './sim_cluster.js';
 import type { SimVolume } from './sim_volume.js';
@@ -76,9 +76,13 @@ export class SimBatch implements BatchCalls {
   Promise<T[]> {
     const results: T[] = [];
     for (const request of requests) {
-      await this.volume.step(stepOf(request));
+      const isReadable = await this.volume.step(stepOf(request)).then(() => true, (e: unknown) => {
+        if (isMountGone(e)) throw e;
+        return false;
+      });
       const node = this.volume.mount.get(request.ino);
-      const isAccepted = node !== undefined && (node.links.length > 0 || node.ino === ROOT_INO) &&
+      const isAccepted = isReadable && node !== undefined &&
+        (node.links.length > 0 || node.ino === ROOT_INO) &&
         (['dataVersion', 'metaSeq', 'ctimeNs'] as const).every((key) =>
           (request[key] ?? node[key]) === node[key]) && !this.refuses();
       results.push(isAccepted ? apply(node, request) : refusal);

@@ -130,9 +130,8 @@ void t.test('only a line that the catalogue has spares a part', async (t) => {
       const { ino } = s.mount.find('large');
       const result = await s.with(async (ctx) => {
         const stager = new Stager(ctx);
-        await using file = await ctx.volume.open(ino);
         if (when === 'before') change(s);
-        if (file !== null) await stager.lines.seqOf(file);
+        await stager.lines.remember([ino]);
         const needs = await stager.plan(ino);
         if (Array.isArray(needs)) await stager.stage(needs.slice(0, 1), {});
         if (when === 'after') change(s);

@@ -8,6 +8,7 @@ import { copyNow } from '../../archiver/agent/copy_pass.js';
 import { WaiterService } from '../../archiver/agent/waiters.js';
 import { BUSY_TEXT, isBusy } from '../../archiver/busy.js';
 import type { Context } from '../../archiver/context.js';
+import { InodeBatch } from '../../archiver/inode_batch.js';
 import { LedgerCache, inspect, protectionOf } from '../../archiver/inspect.js';
 import { Healer } from '../../archiver/keeper/heal.js';
 import { Stager } from '../../archiver/stage.js';
@@ -21,10 +22,10 @@ import {
 /** `lacking`: containers that need healing. */
 type Check = 'copied' | 'exempt' | { reason: string; lacking: bigint[] };
 
-async function check(ctx: Context, ino: bigint, ledgers: LedgerCache): Promise<Check> {
+async function check(ctx: Context, inodes: InodeBatch, ino: bigint, ledgers: LedgerCache):
+Promise<Check> {
   try {
-    await using file = await ctx.volume.open(ino);
-    const view = file === null ? null : await inspect(ctx, file);
+    const view = await inodes.use(ino, (file) => inspect(ctx, file));
     if (view === null || view.placement.copies.length === 0) return 'exempt';
     if (view.stat.size === 0) return 'copied';
     const { unusable, lacking } = await protectionOf(ctx, view, ledgers);
@@ -51,8 +52,9 @@ async function copyBatch(ctx: Context, healer: Healer, batch: readonly NamedFile
   for (const isLast of [false, true]) {
     const [ledgers, lacking, left] = [new LedgerCache(ctx), new Set<bigint>(), [] as NamedFile[]];
     const leased: bigint[] = [];
-    await forEachLimit(open, ctx.tuning.fileParallel, async (file) => {
-      const result = await check(ctx, file.ino, ledgers);
+    const inodes = new InodeBatch(ctx);
+    await forEachLimit(open, inodes.parallel, async (file) => {
+      const result = await check(ctx, inodes, file.ino, ledgers);
       if (result === 'exempt') exempt++;
       if (typeof result === 'string') return;
       if (isLast) named.fail(file.path, result.reason);

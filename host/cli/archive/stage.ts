@@ -9,10 +9,15 @@ import { openFile } from '../../archive/open.js';
 import { isBusy } from '../../archiver/busy.js';
 import type { Context } from '../../archiver/context.js';
 import { STAGE_FAILED, STAGE_REQUESTED, changeFlags } from '../../archiver/gateway.js';
+import { InodeBatch } from '../../archiver/inode_batch.js';
+import type { FileView } from '../../archiver/inspect.js';
 import { openMountedVolume } from '../../archiver/mounted_volume.js';
+import { readRecords, recordFor } from '../../archiver/record.js';
 import { Stager } from '../../archiver/stage.js';
 import { forEachLimit, inBatches, isFatal } from '../../archiver/tasks.js';
 import { BLOCK_BYTES } from '../../archiver/volume.js';
+import { errnoError } from '../../observe/errors.js';
+import { strerrorNr } from '../../observe/strerror.js';
 import type { Args, CommandIo } from '../command.js';
 import type { NamedFile } from './files.js';
 import { FileArguments } from './files.js';
@@ -34,11 +39,32 @@ interface Offline extends NamedFile {
   place: string;
 }
 
-async function offlineFiles(batch: readonly NamedFile[], named: FileArguments): Promise<Offline[]> {
+type View = Pick<FileView, 'stat' | 'record'>;
+
+/** How the command works with the rights of its user. */
+interface Method {
+  parallel: number;
+  view(file: NamedFile): Promise<View>;
+  stage(files: readonly Offline[]): Promise<Offline[]>;
+  /** How far `stage` has come within its batch, if it knows. */
+  fetchedBytes(): number;
+}
+
+async function viewAsRoot(inodes: InodeBatch, { ino }: NamedFile): Promise<View> {
+  const view = await inodes.use(ino, async (file) => {
+    const stat = await file.stat();
+    return { stat, record: recordFor(await readRecords(file), stat) };
+  });
+  if (view === null) throw errnoError('ENOENT', strerrorNr('ENOENT'));
+  return view;
+}
+
+async function offlineFiles(batch: readonly NamedFile[], named: FileArguments, method: Method):
+Promise<Offline[]> {
   const found: Offline[] = [];
-  await forEachLimit(batch, FILES_PARALLEL, async (file) => {
+  await forEachLimit(batch, method.parallel, async (file) => {
     try {
-      const { stat, record } = await readAsUser(file.path);
+      const { stat, record } = await method.view(file);
       const { container = 0n, at = 0 } = record?.segments[0] ?? {};
       if (stat.offlineBlocks === 0) return;
       found.push({
@@ -112,19 +138,17 @@ Promise<Offline[]> {
   return requested;
 }
 
-/** @param fetchedBytes how far `stage` has come within its batch, if it knows */
 async function stageAll(args: Args, io: CommandIo, named: FileArguments, dev: bigint,
-  stage: (files: readonly Offline[]) => Promise<Offline[]>, fetchedBytes: () => number):
-Promise<number> {
+  method: Method): Promise<number> {
   const total = { files: 0, bytes: 0 };
   let plannedBytes = 0;
   await withProgress(io, (progress) => {
-    showBytes(progress, 'staging', fetchedBytes(), plannedBytes);
+    showBytes(progress, 'staging', method.fetchedBytes(), plannedBytes);
   }, async () => {
     for await (const batch of inBatches(named.files(dev), BATCH_FILES)) {
-      const files = await offlineFiles(batch, named);
+      const files = await offlineFiles(batch, named, method);
       plannedBytes += files.reduce((sum, file) => sum + file.offlineBytes, 0);
-      for (const { offlineBytes } of await stage(files)) {
+      for (const { offlineBytes } of await method.stage(files)) {
         total.files++;
         total.bytes += offlineBytes;
       }
@@ -138,7 +162,7 @@ Promise<number> {
 async function stageAsUser(args: Args, io: CommandIo, named: FileArguments): Promise<number> {
   await using volume = await openMountedVolume(named.volumePath);
   let doneBytes = 0;
-  return await stageAll(args, io, named, volume.root.dev, async (files) => {
+  const stage = async (files: readonly Offline[]): Promise<Offline[]> => {
     const staged: Offline[] = [];
     const hint = io.env.clock.after(HINT_MS, () => {
       if (doneBytes > 0) return;
@@ -151,7 +175,9 @@ async function stageAsUser(args: Args, io: CommandIo, named: FileArguments): Pro
     });
     hint.cancel();
     return staged;
-  }, () => doneBytes);
+  };
+  return await stageAll(args, io, named, volume.root.dev, { parallel: FILES_PARALLEL, stage,
+    view: ({ path }) => readAsUser(path), fetchedBytes: () => doneBytes });
 }
 
 export const stageCommand = archiveCommand({
@@ -163,10 +189,13 @@ export const stageCommand = archiveCommand({
     const named = new FileArguments(args, io, 'stage');
     if (!isRoot() && !args.flag('no-wait')) return stageAsUser(args, io, named);
     return withArchive(args, io, (ctx, volume) => {
-      const stager = new Stager(ctx);
-      return stageAll(args, io, named, volume.root.dev, (files) => (args.flag('no-wait')
-        ? request(ctx, files, named) : stageDirectly(ctx, stager, files, named)),
-      () => ctx.stats.fetchedBytes);
+      const [stager, inodes] = [new Stager(ctx), new InodeBatch(ctx)];
+      return stageAll(args, io, named, volume.root.dev, {
+        parallel: inodes.parallel, view: (file) => viewAsRoot(inodes, file),
+        stage: (files) => (args.flag('no-wait')
+          ? request(ctx, files, named) : stageDirectly(ctx, stager, files, named)),
+        fetchedBytes: () => ctx.stats.fetchedBytes,
+      });
     }, { path: named.volumePath });
   },
 });

@@ -1,0 +1,53 @@
+/**
+ * One round of scoutfs against restic: both copy a directory from the same mount to a folder beside
+ * the volume's images, and bring it back into the mount. Each step starts after a remount, and ends
+ * with its data committed.
+ */
+import { spawn, spawnSync } from 'node:child_process';
+import { join } from 'node:path';
+import type { Cost, Site } from './tools.js';
+import { finished } from './tools.js';
+
+export interface Round {
+  ours: Record<'copy' | 'release' | 'stage', Cost>;
+  resticMs: Record<'backup' | 'restore', number>;
+}
+
+async function restic(site: Site, ...args: string[]): Promise<number> {
+  const env = { PATH: process.env['PATH'], RESTIC_PASSWORD: 'benchmark',
+    RESTIC_REPOSITORY: join(site.rig.dir, 'restic'), RESTIC_CACHE_DIR: join(site.rig.dir, 'cache') };
+  const startMs = performance.now();
+  await finished(spawn('restic', ['--quiet', ...args],
+    { env, cwd: site.rig.mnt, stdio: ['ignore', 'ignore', 'pipe'] }), `restic ${args[0]}`);
+  site.sync();
+  return performance.now() - startMs;
+}
+
+/**
+ * @param sample a file below `dir`, which shows that no step has skipped its work
+ * @param isOursFirst alternates between rounds
+ */
+export async function resticRound(site: Site, dir: string, sample: string, isOursFirst: boolean):
+Promise<Round> {
+  const cold = <T>(step: () => Promise<T>): Promise<T> => {
+    site.remount();
+    return step();
+  };
+  const both = async (ours: () => Promise<Cost>, theirs: () => Promise<number>):
+  Promise<[Cost, number]> => {
+    if (isOursFirst) return [await cold(ours), await cold(theirs)];
+    const theirMs = await cold(theirs);
+    return [await cold(ours), theirMs];
+  };
+  await restic(site, 'init');
+  const [copy, backup] =
+    await both(() => site.archive('run', '--once'), () => restic(site, 'backup', dir));
+  const release = await cold(() => site.archive('release', site.path(dir)));
+  site.expectOffline(sample, true);
+  const [stage, restore] = await both(() => site.archive('stage', site.path(dir)),
+    () => restic(site, 'restore', 'latest', '--target', 'restored'));
+  site.expectOffline(sample, false);
+  const diff = spawnSync('diff', ['-rq', site.path(dir), site.path('restored', dir)]);
+  if (diff.status !== 0) throw new Error(`the staged files differ: ${String(diff.stdout)}`);
+  return { ours: { copy, release, stage }, resticMs: { backup, restore } };
+}
