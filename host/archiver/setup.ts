@@ -11,7 +11,7 @@ import { decodeSavedText } from '../env/os/saved_text.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import type { Context, Effects } from './context.js';
 import { describeFile, holds } from './inspect.js';
-import { membersOf } from './keeper/members.js';
+import { liveTotals, membersOf } from './keeper/members.js';
 import type { Copy } from './ledger.js';
 import {
   isGood, ledgerIds, ledgerPath, moreName, objectName, readLedger, readLedgerOf, wantName,
@@ -113,7 +113,12 @@ export async function initArchive(effects: Effects, { policy, text }: PolicyFile
 async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
   remaining: readonly string[]): Promise<void> {
   await ctx.state.settle(ctx.clock);
-  await ctx.mender.restoreLedgers(await ctx.mender.missingLedgers());
+  const outcomes = await ctx.mender.restoreLedgers((await liveTotals(ctx.volume)).keys());
+  const [unknown] = [...outcomes].find(([, outcome]) => outcome === 'unknown') ?? [];
+  if (unknown !== undefined) {
+    throw errnoError('EAGAIN', `container ${unknown} has lost its ledger, so target ${
+      leaving.join(', ')} may have its last copy; try again when the catalogue is reachable`);
+  }
   const files = new Set<bigint>();
   let hasKept = false;
   for await (const id of ledgerIds(ctx.volume)) {
