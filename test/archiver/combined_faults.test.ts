@@ -316,3 +316,35 @@ void t.test('status counts a moved file whose only copy was on a forgotten targe
   t.ok(has(s, s.far, 'a'));
   t.match(await s.status(), { uncopied: { files: 0 } });
 });
+
+void t.test('a target with a last copy cannot leave while that ledger is empty', async (t) => {
+  const policy = (copies: string): string => 'targets: {near: {folder: /n}, far: {folder: /f}}\n'
+    + `rules: [{match: "tmp*", copies: []}, {copies: [${copies}]}]\n`;
+  const s = await Scene.start(policy('far') + AT_ONCE);
+  await s.write('a');
+  await s.once();
+  s.mount.rename('a', 'tmp');
+  await s.setPolicy(policy('near') + ON_DEMAND);
+  s.cluster.commitAll();
+  for (const node of s.cluster.nodes.values()) {
+    if (node.xattrs.has('scoutfs.hide.arc.done')) node.xattrs.clear();
+  }
+  const forget = (): Promise<number> => s.with((ctx) => forgetTarget(ctx, 'far'));
+  [s.near.failing, s.far.failing] = ['down', 'down'];
+  await t.rejects(forget(), /has lost its ledger/);
+  [s.near.failing, s.far.failing] = [null, null];
+  await t.rejects(forget(), /far has the last copy of 1 released files/);
+});
+
+void t.test('a deletion is catalogued although the known children were lost', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a', 'b');
+  await s.once();
+  s.mount.unlink('a');
+  s.cluster.commitAll();
+  s.mount.find('.scoutfs-archive/children').xattrs.clear();
+  await s.once();
+  const namespace = await namespaceOf(await snapshotOf([s.near], (await s.status()).id));
+  const names = [...namespace.values()].flatMap((found) => found.paths);
+  t.strictSame(['a', 'b'].filter((name) => names.includes(name)), ['b']);
+});

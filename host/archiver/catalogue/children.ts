@@ -7,19 +7,22 @@
  *
  *   arc.dir.INO            {"inos":TEXT,"more":[GENERATION,PAGES],"size":N,"next":"N"}
  *   arc.dir.INO.GEN.PAGE   the continuation of TEXT
+ *   arc.since              {"part":N}: the sets cover the lines of the parts from this one on
  *
  * Invariants
  *   - a child is added before the part with its line is written, and removed only after the part
  *     with its deletion or its new name is confirmed
  *   - `tail` is present only if the set equals the directory's entries up to that position
- *   - losing a set can make a deleted file reappear until the next base; it never loses a file
+ *   - losing a set can make a deleted file reappear until the next base; it never loses a file.
+ *     Losing the whole file starts a base.
  */
 import type { Random } from '../../env/random.js';
-import { ARC, encodeJson } from '../stored.js';
+import { ARC, countOf, encodeJson, getJson } from '../stored.js';
 import type { Inode } from '../volume.js';
 import { InoSet } from './ino_set.js';
 
 const PAGE_CHARS = 60_000;
+const SINCE = `${ARC}since`;
 
 /** Where a listing ended, and the sum of the lengths of its names. */
 export interface Tail {
@@ -47,6 +50,13 @@ const pageNames = (dir: number, [generation, pages]: [number, number]): string[]
 
 export class Children {
   constructor(private readonly file: Inode, private readonly random: Random) {}
+
+  /** The first part whose lines the sets cover. @param next the number of the next part */
+  async firstPart(next: number): Promise<number> {
+    const stored = await getJson(this.file, SINCE);
+    if (stored === null) await this.file.setXattr(SINCE, encodeJson({ part: next }), 'create');
+    return Math.min(next, countOf(stored?.['part'] ?? next, SINCE));
+  }
 
   async load(dir: number): Promise<Known> {
     const head = await this.file.getXattr(headName(dir));

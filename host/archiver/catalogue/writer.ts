@@ -145,12 +145,16 @@ async function hasBusyFiles(volume: Volume): Promise<boolean> {
   return done !== true;
 }
 
-/** Step 1. @returns the state after the part */
+/**
+ * Step 1.
+ * @param firstKnown a deletion goes unnoticed if only parts before this one have the inode
+ * @returns the state after the part
+ */
 async function collect(d: CatalogueDeps, state: CatalogueState, collector: Collector,
-  lastSeq: bigint): Promise<CatalogueState> {
+  lastSeq: bigint, firstKnown: number): Promise<CatalogueState> {
   const batch = Math.min(BATCH_INODES, d.limits?.inodes ?? BATCH_INODES);
   const timeMs = nowMs(d.clock);
-  const isBaseDue = state.base === null ||
+  const isBaseDue = state.base === null || state.base < firstKnown ||
     isOlder(state.baseMs, timeMs, d.baseIntervalMs ?? BASE_INTERVAL_MS);
   const scan = state.scan ?? (isBaseDue ? { from: state.next, ino: 1 } : null);
   const cursor = await collectChanges(d.volume, collector, state.cursor, lastSeq, batch);
@@ -215,12 +219,13 @@ Promise<PartOutcome> {
   const state = await files.read();
   await confirmHead(d, files, state);
   await using childrenFile = await openStateFile(d.volume, 'children');
+  const children = new Children(childrenFile, d.random);
+  const firstKnown = await children.firstPart(state.next);
   const collector = new Collector({
-    volume: d.volume, children: new Children(childrenFile, d.random),
-    limits: { ...PART_LIMITS, ...d.limits }, cursor: state.cursor,
+    volume: d.volume, children, limits: { ...PART_LIMITS, ...d.limits }, cursor: state.cursor,
     ignored: await managerFiles(d.volume),
   });
-  const after = await collect(d, state, collector, lastSeq);
+  const after = await collect(d, state, collector, lastSeq, firstKnown);
   const { lines } = collector.part;
   const changesNothing = after.base === state.base && after.scan?.ino === state.scan?.ino &&
     after.failed.join() === state.failed.join();
