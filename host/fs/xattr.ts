@@ -29,7 +29,7 @@ import type { InodeRec } from './inode_item.js';
 import type { Name } from './vfs.js';
 import { XATTR_CREATE, XATTR_REPLACE } from './vfs.js';
 import type { XattrTags } from './xattr_tags.js';
-import { indxKey, isTagged, parseNumber, parseTags, totlKey } from './xattr_tags.js';
+import { indxKey, isTagged, parseNumber, parseTags, startsWith, totlKey } from './xattr_tags.js';
 
 const HASH_MAX = 0xffffffff;
 const U64_MASK = (1n << 64n) - 1n;
@@ -171,7 +171,7 @@ export class Xattrs {
   private plan(op: Op, lock: LockPtr, inode: InodeRec, tags: XattrTags,
     { name, value, flags }: XattrChange): Planned | null {
     // The kernel checks this too, but against a file type that may be stale.
-    if (startsWith(name, USER) && (inode.retained || !(inode.isReg || inode.isDir))) {
+    if (startsWith(name, 0, USER) && (inode.retained || !(inode.isReg || inode.isDir))) {
       throw errnoError('EPERM');
     }
     const old = this.find(lock, inode.ino, name);
@@ -288,7 +288,8 @@ export class Xattrs {
     const { second: hash, third: id } = items.found;
     const { valLen, nameLen } = Xattr.read(items.val, 0);
     const { totalBytes, nr } = xattrParts(nameLen, valLen);
-    const value = valLen === 0 ? EMPTY : new Uint8Array(valLen);
+    // From Node's pool, because a small ArrayBuffer costs more than the lookup. All of it is set.
+    const value = valLen === 0 ? EMPTY : plainView(Buffer.allocUnsafe(valLen));
     const head = Xattr.size + nameLen;
     for (let part = 0, at = 0; part < nr; part++, at += XATTR_MAX_PART_SIZE) {
       const want = Math.min(totalBytes - at, XATTR_MAX_PART_SIZE);
@@ -387,17 +388,17 @@ export function tagsOf(name: Uint8Array): XattrTags {
   return parseTags(name) ?? { hide: false, indx: false, srch: false, totl: false };
 }
 
+function plainView({ buffer, byteOffset, length }: Buffer): Uint8Array {
+  return new Uint8Array(buffer, byteOffset, length);
+}
+
 function nameOf(name: Name): Uint8Array {
   return name.bytes.subarray(name.off, name.off + name.len);
 }
 
-function startsWith(bytes: Uint8Array, prefix: Uint8Array): boolean {
-  return bytes.length >= prefix.length && prefix.every((b, i) => bytes[i] === b);
-}
-
 /** @throws EOPNOTSUPP; EINVAL for a bare prefix, as on other Linux file systems */
 function checkPrefix(bytes: Uint8Array): void {
-  const prefix = PREFIXES.find((p) => startsWith(bytes, p));
+  const prefix = PREFIXES.find((p) => startsWith(bytes, 0, p));
   if (prefix === undefined) throw errnoError('EOPNOTSUPP');
   if (bytes.length === prefix.length) throw errnoError('EINVAL');
 }

@@ -32,9 +32,10 @@ type Tag = keyof XattrTags;
 const WORDS: readonly (readonly [Tag, Buffer])[] =
   (['hide', 'indx', 'srch', 'totl'] as const).map((tag) => [tag, Buffer.from(`${tag}.`)]);
 
-function startsWith(name: Uint8Array, at: number, word: Uint8Array): boolean {
+export function startsWith(name: Uint8Array, at: number, word: Uint8Array): boolean {
   if (at + word.length > name.length) return false;
-  return word.every((b, i) => name[at + i] === b);
+  for (let i = 0; i < word.length; i++) if (name[at + i] !== word[i]) return false;
+  return true;
 }
 
 /** @returns the name's tags, or null if the name is malformed (EINVAL) */
