@@ -151,6 +151,23 @@ async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
     + ctx.targets.problems().map((problem) => `; ${problem.message}`).join(''));
 }
 
+/**
+ * A leaving target that is down does not count: a new base needs it out of the policy.
+ * @throws EBUSY if a leaving target has a newer catalogue than all that stay and have copies
+ */
+async function checkNoLastCatalogue(ctx: Context, leaving: readonly string[],
+  remaining: readonly string[]): Promise<void> {
+  if (!(await ctx.catalogue.ownership()).owned) return;
+  const { targets } = await ctx.catalogue.survey();
+  const seqOf = (name: string): bigint => targets.get(name)?.seq ?? 0n;
+  const ahead = leaving.filter((name) => targets.get(name)?.base !== 0 &&
+    remaining.every((other) => seqOf(other) < seqOf(name)));
+  const used = ahead.length === 0 ? [] : [...await targetsWithCopies(ctx, remaining)];
+  if (used.length === 0) return;
+  throw errnoError('EBUSY', `target ${ahead.join(', ')} has catalogue parts that ${used.join(', ')} `
+    + "lacks: let the agent copy them, or run 'scoutfs archive run --once'");
+}
+
 /** The names among `names` that some ledger has a copy on. */
 async function targetsWithCopies(ctx: Context, names: readonly string[]): Promise<Set<string>> {
   const found = new Set<string>();
@@ -191,7 +208,10 @@ Promise<string[]> {
   }
   const remaining = next.targets.map((spec) => spec.name);
   const leaving = ctx.policy.targets.map((spec) => spec.name).filter((n) => !remaining.includes(n));
-  if (leaving.length > 0) await checkNoLastCopy(ctx, leaving, remaining);
+  if (leaving.length > 0) {
+    await checkNoLastCopy(ctx, leaving, remaining);
+    await checkNoLastCatalogue(ctx, leaving, remaining);
+  }
   return warnings;
 }
 

@@ -348,3 +348,15 @@ void t.test('a deletion is catalogued although the known children were lost', as
   const names = [...namespace.values()].flatMap((found) => found.paths);
   t.strictSame(['a', 'b'].filter((name) => names.includes(name)), ['b']);
 });
+
+void t.test('a target cannot leave while the others lack its catalogue', async (t) => {
+  const s = await Scene.start(TWO + AT_ONCE);
+  await s.write('a');
+  await s.once();
+  for (const key of [...s.near.objects.keys()]) if (key.startsWith('n/')) s.near.objects.delete(key);
+  await t.rejects(s.setPolicy(ONE), /target far has catalogue parts that near lacks/);
+  await s.once();
+  await s.setPolicy(ONE);
+  const namespace = await namespaceOf(await snapshotOf([s.near], (await s.status()).id));
+  t.ok([...namespace.values()].some(({ paths }) => paths.includes('a')));
+});

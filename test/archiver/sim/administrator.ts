@@ -78,7 +78,7 @@ export class Administrator {
     let refusals = 0;
     const refused = async (e: unknown): Promise<never> => {
       // As the message advises.
-      const isBusy = asScoutfsError(e).errno === 'EBUSY';
+      const isBusy = asScoutfsError(e).message.includes('has the last copy');
       if (isBusy && ++refusals % 3 === 0) await this.stageOrDelete(old);
       throw e;
     };
