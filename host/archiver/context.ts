@@ -28,6 +28,8 @@ export const SECOND_MS = 1000;
 export const MINUTE_MS = 60 * SECOND_MS;
 export const HOUR_MS = 60 * MINUTE_MS;
 export const DAY_MS = 24 * HOUR_MS;
+/** An ownership check is valid for this multiple of its duration. */
+const OWNER_CHECK_FACTOR = 20;
 
 /** Sizes and intervals that are not part of the policy. Simulations scale them down. */
 export const DEFAULT_TUNING = {
@@ -95,6 +97,7 @@ export class Context implements AsyncDisposable {
   readonly stop: Stop;
   /** How often this process is reading each inode; see `readRange`. */
   readonly reading = new Map<bigint, number>();
+  private ownedUntilMs = -Infinity;
 
   private constructor(readonly effects: Effects, readonly state: State,
     readonly archive: ArchiveId, readonly policyText: string, readonly stats: Stats) {
@@ -143,9 +146,17 @@ export class Context implements AsyncDisposable {
     return nowMs(this.clock);
   }
 
-  /** Call it before every write, delete and release. @throws NOT_OWNER */
-  checkOwner(): Promise<void> {
-    return this.catalogue.checkOwner();
+  /**
+   * Call it before every write. Some targets can only list all parts, so a slow check stays valid
+   * for a while. Release and deletion check for themselves (`Catalogue.survey`).
+   * @throws NOT_OWNER
+   */
+  async checkOwner(): Promise<void> {
+    const startMs = this.clock.monotonicMs();
+    if (startMs < this.ownedUntilMs) return;
+    await this.catalogue.checkOwner();
+    const tookMs = this.clock.monotonicMs() - startMs;
+    this.ownedUntilMs = startMs + Math.min(MINUTE_MS, OWNER_CHECK_FACTOR * tookMs);
   }
 
   /** Stops the context if the volume has another policy by now. @throws the stop error */

@@ -86,6 +86,8 @@ async function listings(t: Test, target: Target): Promise<void> {
   t.strictSame(await listed(target, 'n/'), ['n/10.a 6', 'n/11.b 6', 'n/2.c 5']);
   t.strictSame(await listed(target, 'n/1'), ['n/10.a 6', 'n/11.b 6']);
   t.strictSame(await listed(target, 'n'), ['n/10.a 6', 'n/11.b 6', 'n/2.c 5', 'nn/1 4']);
+  const later = (await toArray(target.list('n/', 'n/11'))).map(({ key }) => key);
+  t.strictSame(later.filter((key) => key > 'n/11').sort(), ['n/11.b', 'n/2.c']);
   await target.thaw('top');
   await target.delete('n/11.b');
   await target.delete('n/11.b');

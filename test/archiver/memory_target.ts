@@ -121,11 +121,11 @@ export class MemoryTarget implements Target {
   }
 
   /** In descending order, so that a caller that relies on sorted listings fails. */
-  async *list(prefix: string): AsyncGenerator<ObjectEntry> {
+  async *list(prefix: string, after = ''): AsyncGenerator<ObjectEntry> {
     checkPrefix(this.name, prefix);
     await this.step('list', prefix, 'begin');
     if (this.unmounted) return;
-    yield* [...this.objects].filter(([key]) => key.startsWith(prefix))
+    yield* [...this.objects].filter(([key]) => key.startsWith(prefix) && key > after)
       .map(([key, { bytes }]) => ({ key, size: bytes.length }))
       .sort((a, b) => a.key < b.key ? 1 : -1);
   }

@@ -216,6 +216,7 @@ export class MockS3 {
       : [...this.uploads].map(([id, { key }]) => ({ key, id, size: 0 })))
       .map((entry) => ({ ...entry, order: `${entry.key}\0${entry.id}` }))
       .filter(({ key, order }) => key.startsWith(query.get('prefix') ?? '') &&
+        key > (query.get('start-after') ?? '') &&
         order > (isObjects ? Buffer.from(after, 'base64').toString() : after))
       .sort((a, b) => a.order < b.order ? -1 : 1);
     const page = all.slice(0, this.pageSize);

@@ -75,6 +75,14 @@ export interface CatalogueStatus {
   rebuilding: boolean;
 }
 
+/** Every part that `state` names as confirmed was written before `store` was listed. */
+interface Listing {
+  state: CatalogueState;
+  store: PartStore;
+  /** False if older parts were left out. */
+  isWhole: boolean;
+}
+
 export class Catalogue {
   private readonly entries = new PartEntries();
   private readonly pinned = new Set<number>();
@@ -107,10 +115,12 @@ export class Catalogue {
     return { seq: coveredSeq(await files.read()) };
   }
 
-  /** What each target has. Lists each target once. @throws NOT_OWNER */
+  /** What each target has. Lists older parts only if a target lags. @throws NOT_OWNER */
   async survey(): Promise<Survey> {
     await using files = await StateFiles.open(this.d.volume);
-    const { state, store } = await this.listAsOwner(files);
+    const recent = await this.listAsOwner(files, ({ base }) => base ?? 0);
+    const { state, store } = recent.isWhole || await this.hasChainEverywhere(files, recent) ? recent
+      : await this.listAsOwner(files);
     const failed = new Set(state.failed);
     return {
       targets: await this.coverageIn(files, state, store),
@@ -179,10 +189,10 @@ export class Catalogue {
     return { owned, reason };
   }
 
-  /** Call it before every write, delete and release. @throws NOT_OWNER */
+  /** @throws NOT_OWNER */
   async checkOwner(): Promise<void> {
     await using files = await StateFiles.open(this.d.volume);
-    await this.listAsOwner(files);
+    await this.listAsOwner(files, ({ next }) => next);
   }
 
   /** Fills lagging targets, repairs corrupt parts and deletes expired ones. @throws NOT_OWNER */
@@ -221,7 +231,7 @@ export class Catalogue {
   /** The targets that list every confirmed part from a number on. @throws NOT_OWNER */
   private async upToDate(files: StateFiles, from: number):
   Promise<{ targets: Target[]; errors: string[] }> {
-    const { state, store } = await this.listAsOwner(files);
+    const { state, store } = await this.listAsOwner(files, () => from);
     let targets = store.reachable;
     for (let number = from; number < state.next; number++) {
       const entry = await this.entries.get(files, state, number);
@@ -238,20 +248,33 @@ export class Catalogue {
       (number) => this.entries.get(files, state, number), state, store);
   }
 
-  /** Every part that `state` names as confirmed was written before `store` was listed. */
-  private async listAsOwner(files: StateFiles):
-  Promise<{ state: CatalogueState; store: PartStore }> {
+  private async hasChainEverywhere(files: StateFiles, { state, store }: Listing): Promise<boolean> {
+    const entryOf = (n: number): Promise<PartEntry | null> => this.entries.get(files, state, n);
+    const chain = { ...state, floor: state.base ?? state.floor };
+    for (const { name } of store.reachable) {
+      if (await newestComplete(entryOf, chain, store, name) === 0) return false;
+    }
+    return true;
+  }
+
+  /** @param firstOf the first part that the caller needs; the cost does not depend on older ones */
+  private async listAsOwner(files: StateFiles, firstOf?: (state: CatalogueState) => number):
+  Promise<Listing> {
     const state = await files.read();
-    const store = await this.list();
+    const first = Math.min(firstOf?.(state) ?? 0, numberOfId(state.head ?? '0') - OWNERSHIP_PARTS);
+    const isWhole = first <= state.floor;
+    const store = await PartStore.list(this.d.targets, this.d.archiveId, isWhole ? 0 : first);
+    if (!isWhole && store.parts.length < OWNERSHIP_PARTS) return this.listAsOwner(files);
     const { owned, reason, hasLostState } = await judge(files, store);
     if (!owned) throw new ScoutfsError(NOT_OWNER, 'EPERM', { message: reason });
     if (!hasLostState) {
       await confirmHead(this.d, files, state);
-      return { state, store };
+      return { state, store, isWhole };
     }
+    if (!isWhole) return this.listAsOwner(files);
     this.d.log.warn('catalogue: its state in the volume was lost; starting a new base');
     await takeOver(this.d, store);
-    return { state: await files.read(), store };
+    return { state: await files.read(), store, isWhole };
   }
 }
 

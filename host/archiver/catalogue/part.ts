@@ -59,6 +59,11 @@ export function partKey(id: string, replica?: Uint8Array): string {
   return `${PART_PREFIX}${id}${suffix}.gz`;
 }
 
+/** Sorts between the keys of the parts before a number and those of the others. */
+export function keysFrom(number: number): string {
+  return PART_PREFIX + String(number).padStart(12, '0');
+}
+
 /** Null if the key is not that of a part. */
 export function parsePartKey(key: string): PartName | null {
   const [, id, number, timeMs] = KEY.exec(key) ?? [];

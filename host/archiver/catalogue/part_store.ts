@@ -9,7 +9,7 @@ import { asScoutfsError } from '../../observe/errors.js';
 import type { ObjectEntry, Target } from '../targets/target.js';
 import { collect, failureOf } from '../targets/target.js';
 import type { PartName } from './part.js';
-import { PART_BYTES_MAX, PART_PREFIX, Part, parsePartKey } from './part.js';
+import { PART_BYTES_MAX, PART_PREFIX, Part, keysFrom, parsePartKey } from './part.js';
 
 export interface Replica {
   target: Target;
@@ -37,12 +37,18 @@ export class PartStore {
 
   private constructor(readonly archive: string) {}
 
-  /** @param targets with their marker check (`withMarker`) */
-  static async list(targets: readonly Target[], archive: string): Promise<PartStore> {
+  /**
+   * @param targets with their marker check (`withMarker`)
+   * @param from leaves out the parts before this number
+   */
+  static async list(targets: readonly Target[], archive: string, from = 0): Promise<PartStore> {
     const store = new PartStore(archive);
+    const after = from > 0 ? keysFrom(from) : undefined;
     const listings = await Promise.allSettled(targets.map(async (target) => {
       const entries: ObjectEntry[] = [];
-      for await (const entry of target.list(PART_PREFIX)) entries.push(entry);
+      for await (const entry of target.list(PART_PREFIX, after)) {
+        if (entry.key > (after ?? '')) entries.push(entry);
+      }
       return { target, entries: entries.sort((a, b) => (a.key < b.key ? -1 : 1)) };
     }));
     for (const listing of listings) {

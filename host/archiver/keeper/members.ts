@@ -5,15 +5,16 @@
  * A search sees committed changes only. Before acting on an empty result, the caller reads the
  * ledger and then calls `State.settle`.
  */
+import { InodeBatch } from '../inode_batch.js';
 import { REPAIR, containerOfInode } from '../ledger.js';
 import type { Segment } from '../record.js';
 import {
   TOTALS_ID, readConflict, readRecords, recordFor, recordName, referenceName,
 } from '../record.js';
 import { mapAhead } from '../tasks.js';
-import type { Volume } from '../volume.js';
+import type { Inode, Volume } from '../volume.js';
 
-const PARALLEL = 8;
+const BATCH_TUNING = { fileParallel: 8, callInodes: 128, smallBytes: 0 };
 
 export interface Member {
   ino: bigint;
@@ -33,9 +34,9 @@ export interface Members {
 /** @throws when a record cannot be read: the container may then still be needed */
 export async function membersOf(volume: Volume, id: bigint): Promise<Members> {
   const members: Members = { files: [], isUncertain: false };
-  const found = mapAhead(volume.search(referenceName(id)), PARALLEL, async (ino) => {
-    await using file = await volume.open(ino);
-    if (file === null) return null;
+  const batch = new InodeBatch({ volume, tuning: BATCH_TUNING });
+  const membersIn = async (file: Inode): Promise<Member[]> => {
+    const { ino } = file;
     if (file.posix.type !== 'file') return [];
     const [stat, records] = [await file.stat(), await readRecords(file)];
     const current = recordFor(records, stat);
@@ -45,7 +46,9 @@ export async function membersOf(volume: Volume, id: bigint): Promise<Members> {
       .map((segment): Member => ({ ino, segment, isCurrent: record === current,
         isOnlyArchived: record === current ? stat.offlineBlocks > 0
           : kept.includes(recordName(record)) })));
-  });
+  };
+  const found = mapAhead(volume.search(referenceName(id)), batch.parallel, (ino) =>
+    batch.use(ino, membersIn));
   for await (const files of found) {
     if (files === null) members.isUncertain = true;
     else members.files.push(...files);

@@ -342,7 +342,7 @@ class Sweep {
       }
       // The deletion of the last file may be uncommitted, and a crash would bring the file back.
       await ctx.volume.sync();
-      await deleteObject(target, o.key);
+      await deleteObject(target, o.key, copy !== undefined);
       ctx.stats.counters.deletedObjects++;
     }
     for (const fact of ['copy', 'bad', 'old'] as const) await file.removeXattr(objectName(fact, o));

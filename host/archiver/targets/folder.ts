@@ -8,6 +8,7 @@
  *   - a call can hang (a dead NFS server), so a target takes at most half of Node's thread pool,
  *     and starts no new operation after a timeout
  */
+import type { Dir, Dirent } from 'node:fs';
 import type { FileHandle } from 'node:fs/promises';
 import { posix } from 'node:path';
 import type { TargetIo } from '../../env/archive_io.js';
@@ -20,6 +21,7 @@ import { TargetError, checkKey, checkPrefix, checkRange, isKey, unlessMissing } 
 import { Watchdog } from './watchdog.js';
 
 const READ_BYTES = 1 << 20;
+const DIR_ENTRIES = 1024;
 const SYNC_BYTES = 64 << 20;
 /** For one system call; the longest is an fsync of SYNC_BYTES. */
 const TIMEOUT_MS = 300_000;
@@ -36,6 +38,15 @@ function codeOf(e: unknown): string {
 /** Resolves also if the call fails with one of `codes`. */
 function ignoring(call: Promise<unknown>, ...codes: string[]): Promise<unknown> {
   return call.catch((e: unknown) => { if (!codes.includes(codeOf(e))) throw e; });
+}
+
+/** @returns fewer than `DIR_ENTRIES` only at the end */
+async function readEntries(dir: Dir): Promise<Dirent[]> {
+  const entries: Dirent[] = [];
+  for (let entry; entries.length < DIR_ENTRIES && (entry = await dir.read()) !== null;) {
+    entries.push(entry);
+  }
+  return entries;
 }
 
 export class FolderTarget implements Target {
@@ -112,8 +123,8 @@ export class FolderTarget implements Target {
     return { size: stats.size, state: 'warm' };
   }
 
-  async *list(prefix: string): AsyncGenerator<ObjectEntry> {
-    for await (const key of this.walk(prefix)) {
+  async *list(prefix: string, after = ''): AsyncGenerator<ObjectEntry> {
+    for await (const key of this.walk(prefix, after)) {
       if (!isKey(key) || !key.startsWith(prefix)) continue;
       const stat = await this.stat(key).catch(unlessMissing);
       if (stat !== null) yield { key, size: stat.size };
@@ -239,18 +250,24 @@ export class FolderTarget implements Target {
   }
 
   /** The relative paths of all files in the directories that can hold keys with `prefix`. */
-  private async *walk(prefix: string, below = ''): AsyncGenerator<string> {
+  private async *walk(prefix: string, after = '', below = ''): AsyncGenerator<string> {
     checkPrefix(this.name, prefix);
     this.checkResponsive();
     const path = posix.join(this.root, below);
-    const dir = await this.call(path, () => this.files.opendir(path)).catch(unlessMissing);
+    const dir = await this.call(path, () => this.files.opendir(path, { bufferSize: DIR_ENTRIES }))
+      .catch(unlessMissing);
     if (dir === null) return;
     try {
-      for (let entry; (entry = await this.call(path, () => dir.read(), 'down')) !== null;) {
-        const name = below + entry.name;
-        if (!entry.isDirectory()) yield name;
-        else if (isKey(name) && (name.startsWith(prefix) || prefix.startsWith(`${name}/`))) {
-          yield* this.walk(prefix, `${name}/`);
+      for (let isAtEnd = false; !isAtEnd;) {
+        const entries = await this.call(path, () => readEntries(dir), 'down');
+        isAtEnd = entries.length < DIR_ENTRIES;
+        for (const entry of entries) {
+          const name = below + entry.name;
+          if (!entry.isDirectory()) {
+            if (name > after) yield name;
+          } else if (isKey(name) && (name.startsWith(prefix) || prefix.startsWith(`${name}/`))) {
+            yield* this.walk(prefix, after, `${name}/`);
+          }
         }
       }
     } finally {

@@ -104,7 +104,7 @@ export function withMarker(target: Target, archiveId: string): Target {
       }
     },
     stat: (key) => target.stat(key).catch(rethrow),
-    list: (prefix) => listing(() => target.list(prefix)),
+    list: (prefix, after) => listing(() => target.list(prefix, after)),
     delete: (key) => write(() => target.delete(key)),
     thaw: (key) => target.thaw(key).catch(rethrow),
     unfinished: (prefix) => listing(() => target.unfinished(prefix)),

@@ -80,11 +80,11 @@ export function withRetries(target: Target, clock: Clock, budget: RetryBudget): 
     name: target.name,
     cold: target.cold,
     get,
-    list(prefix) {
-      if (budget.probeMs === 0) return target.list(prefix);
+    list(prefix, after) {
+      if (budget.probeMs === 0) return target.list(prefix, after);
       const seen = new Set<string>();
       return repeat(budget.probeMs, async function* () {
-        for await (const entry of target.list(prefix)) {
+        for await (const entry of target.list(prefix, after)) {
           if (seen.size < seen.add(entry.key).size) yield entry;
         }
       });

@@ -112,8 +112,9 @@ export class S3Target implements Target {
     return { size: Number(head.header('content-length')), state: this.stateOf(key, head) };
   }
 
-  async *list(prefix: string): AsyncGenerator<ObjectEntry> {
-    const pages = this.pages(prefix, { 'list-type': '2' }, 'ListBucketResult',
+  async *list(prefix: string, after?: string): AsyncGenerator<ObjectEntry> {
+    const start = after === undefined ? {} : { 'start-after': this.client.prefix + after };
+    const pages = this.pages(prefix, { 'list-type': '2', ...start }, 'ListBucketResult',
       (page) => ({ 'continuation-token': field(page, 'NextContinuationToken') }));
     for await (const page of pages) {
       for (const entry of children(page, 'Contents')) {

@@ -178,8 +178,8 @@ export class StallGuard {
       get: (key, range) =>
         this.stream(key === MARKER_KEY ? 'marker' : 'get', () => target.get(key, range)),
       stat: (key) => call('stat', () => target.stat(key)),
-      list: (prefix) => (prefix.startsWith('n/') ? this.stream('list', () => target.list(prefix))
-        : target.list(prefix)),
+      list: (prefix, after) => (prefix.startsWith('n/')
+        ? this.stream('list', () => target.list(prefix, after)) : target.list(prefix, after)),
       delete: (key) => call('other', () => target.delete(key)),
       thaw: (key) => call('other', () => target.thaw(key)),
       unfinished: (prefix) => target.unfinished(prefix),

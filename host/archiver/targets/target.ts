@@ -100,8 +100,11 @@ export interface Target {
   /** The whole object, or a range of it. Errors are thrown by the iteration. */
   get(key: string, range?: Range): AsyncIterable<Uint8Array>;
   stat(key: string): Promise<ObjectStat>;
-  /** The objects whose keys begin with `prefix`, in no particular order. */
-  list(prefix: string): AsyncIterable<ObjectEntry>;
+  /**
+   * The objects whose keys begin with `prefix`, in no particular order.
+   * @param after keys up to this one may be left out
+   */
+  list(prefix: string, after?: string): AsyncIterable<ObjectEntry>;
   /** Succeeds if the object does not exist. */
   delete(key: string): Promise<void>;
   /** Requests a readable copy of a cold object; may be repeated. Poll `stat` for the result. */

@@ -46,9 +46,9 @@ export class ProcessTarget implements Target {
     return stat;
   }
 
-  async *list(prefix: string): AsyncGenerator<ObjectEntry> {
+  async *list(prefix: string, after?: string): AsyncGenerator<ObjectEntry> {
     await this.step('list', prefix);
-    yield* this.target.list(prefix);
+    yield* this.target.list(prefix, after);
   }
 
   async delete(key: string): Promise<void> {

@@ -1,0 +1,91 @@
+/** What the agent asks of targets and volume does not grow with the archive's age or size. */
+import t from 'tap';
+import { DAY_MS } from '../../host/archiver/context.js';
+import { Stager } from '../../host/archiver/stage.js';
+import { AT_ONCE, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
+import { contentsOf } from './sim_cluster.js';
+
+/** An archive with so many parts before its current base. */
+async function aged(parts: number, policy: string): Promise<Scene> {
+  const s = await Scene.start(policy);
+  for (let nr = 0; nr <= parts; nr++) {
+    await s.write(`old${nr % 3}`);
+    s.cluster.commitAll();
+    if (nr === parts) await s.clock.advance(8 * DAY_MS);
+    await s.with((ctx) => ctx.catalogue.write({ drain: true }));
+  }
+  return s;
+}
+
+/** Counts the entries that listings of the catalogue return from now on. */
+function countListed(s: Scene): { entries: number } {
+  const count = { entries: 0 };
+  const list = s.near.list.bind(s.near);
+  s.near.list = async function* (prefix, after) {
+    for await (const entry of list(prefix, after)) {
+      count.entries++;
+      yield entry;
+    }
+  };
+  return count;
+}
+
+void t.test('ownership checks, surveys and new parts list no old parts', async (t) => {
+  const listed: number[] = [];
+  for (const parts of [15, 45]) {
+    const s = await aged(parts, `${ONE}${ON_DEMAND}keep: forever\n`);
+    const count = countListed(s);
+    await s.write('new');
+    s.cluster.commitAll();
+    await s.with(async (ctx) => {
+      await ctx.checkOwner();
+      await ctx.catalogue.write();
+      t.ok((await ctx.catalogue.survey()).targets.get('near')?.seq);
+    });
+    listed.push(count.entries);
+  }
+  t.equal(listed[1], listed[0]);
+});
+
+void t.test('a foreign part is noticed in an old archive', async (t) => {
+  const s = await aged(15, `${ONE}${ON_DEMAND}keep: forever\n`);
+  const [key = '', object] = [...s.near.objects].filter(([each]) => each.startsWith('n/')).at(-1) ?? [];
+  if (object !== undefined) s.near.objects.set(key.replace(/\d{12}/, '000000005000'), object);
+  await t.rejects(s.with((ctx) => ctx.checkOwner()), /another volume wrote catalogue part 5000/);
+});
+
+void t.test('deleting a container does not search the target for uploads', async (t) => {
+  const s = await Scene.start(`${ONE}${ON_DEMAND}keep: 0s\n`);
+  await s.write('a');
+  await s.once();
+  s.mount.unlink('a');
+  const searches: string[] = [];
+  const unfinished = s.near.unfinished.bind(s.near);
+  s.near.unfinished = (prefix) => {
+    searches.push(prefix);
+    return unfinished(prefix);
+  };
+  for (let day = 0; day < 4; day++) {
+    await s.clock.advance(DAY_MS);
+    await s.once();
+  }
+  t.strictSame([s.containers(), searches.filter((prefix) => prefix.startsWith('c/'))], [[], []]);
+});
+
+void t.test('small files are copied, released and staged without being opened', async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  const names = Array.from({ length: 300 }, (_, nr) => `f${nr}`);
+  await s.write(...names);
+  const inos = new Set(names.map((name) => s.mount.find(name).ino));
+  const volume = s.mount.volume();
+  const opened: bigint[] = [];
+  const open = volume.open.bind(volume);
+  volume.open = (ino) => {
+    if (inos.has(ino)) opened.push(ino);
+    return open(ino);
+  };
+  t.strictSame([await s.once(volume), s.offline(...names)], [[], names]);
+  await s.with((ctx) => new Stager(ctx).stageFiles([...inos]), volume);
+  t.strictSame([s.offline(...names), opened], [[], []]);
+  t.strictSame(names.map((name) => contentsOf(s.mount.find(name))), names.map((n) => bytesOf(n)));
+});
