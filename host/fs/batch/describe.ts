@@ -90,7 +90,9 @@ export class Describer {
     if (!results.fits(lenBytes)) return false;
 
     const { bytes, view, end: at } = results;
-    const image = bytes.subarray(at + lenBytes - contentsBytes, at + lenBytes);
+    // Not a Buffer, whose `fill` would reject the end of a partial last block.
+    const image =
+      new Uint8Array(bytes.buffer, bytes.byteOffset + at + lenBytes - contentsBytes, contentsBytes);
     const pieces = hasData ? files.mapRead(lock, ino, 0, blocksRoundUp(inode.size) - 1, image) : [];
     if (target !== null) image.set(target);
     this.putAttributes(at, inode);

@@ -1,0 +1,262 @@
+/**
+ * The batch ioctls on a fake mount, through the library's codec: waits at every point, changes
+ * during those waits, a full or failing device, corruption, limits and malformed buffers.
+ * `test/mounted/batch.test.ts` compares them with the single calls.
+ */
+import koffi from 'koffi';
+import t from 'tap';
+import { Batches } from '../../../host/archive/batch.js';
+import type { Expected, InodeDescription } from '../../../host/archive/batch.js';
+import { FS_ZONE, INODE_TYPE } from '../../../host/core/format.js';
+import { REQUEST } from '../../../host/fs/batch/format.js';
+import type { IoctlName } from '../../../host/fs/ioctl/table.js';
+import { SET_MODE } from '../../../host/fs/vfs.js';
+import type { ErrnoName } from '../../../host/observe/errors.js';
+import { errnoError } from '../../../host/observe/errors.js';
+import { Archive, BLOCK, ioctl } from '../../lib/archive.js';
+import { File } from '../../lib/fakefile.js';
+import { keyString } from '../../lib/fakeitems.js';
+import type { FakeOptions } from '../../lib/fakemount.js';
+import { FakeMount, nameOf, newEntry } from '../../lib/fakemount.js';
+
+const NAMES = ['DESCRIBE_INODES', 'RECORD_INODES', 'RELEASE_INODES', 'STAGE_INODES'] as const;
+const DATA = { dataBytesMax: 65536 };
+const hidden = (name: string): Buffer => Buffer.from(`scoutfs.hide.${name}`);
+const value = Buffer.from('1');
+const errnos = (results: { errno: string | null }[]): unknown[] => results.map((r) => r.errno);
+
+class Site {
+  readonly m: FakeMount;
+  readonly batches: Batches;
+  /** How often a call has yielded to the event loop. */
+  turns = 0;
+  /** The requests of the last call. */
+  sent: Uint8Array = new Uint8Array(0);
+
+  constructor(o: FakeOptions = {}) {
+    this.m = new FakeMount(o);
+    Object.assign(this.m.clock, { nextTurn: () => Promise.resolve(this.turns += 1) });
+    this.batches = new Batches(async (name, requests, results, dataBytesMax) => {
+      this.sent = requests;
+      const result = await this.raw(name, requests, results, { dataBytesMax });
+      if (typeof result === 'string') throw errnoError(result as ErrnoName);
+      return result;
+    });
+  }
+
+  async raw(name: IoctlName, requests: Uint8Array, results: Uint8Array,
+    more: Record<string, number | bigint> = {}): Promise<number | string> {
+    const { result } = await ioctl(this.m, 1, name, {
+      requestsPtr: koffi.address(requests), requestsBytes: requests.length,
+      resultsPtr: koffi.address(results), resultsBytes: results.length, ...more,
+    });
+    // The buffers must stay alive until here.
+    return requests.length + results.length >= 0 ? result : -1;
+  }
+
+  async file(name: string, data: Uint8Array): Promise<File> {
+    const file = await File.make({}, this.m, name);
+    await file.write(0, data);
+    return file;
+  }
+
+  async describe({ ino }: File): Promise<InodeDescription> {
+    const [{ inode = null, errno = null } = {}] = await this.batches.describe([BigInt(ino)], DATA);
+    if (inode === null) throw errnoError(errno as ErrnoName);
+    return inode;
+  }
+
+  /** All expectations, as they are now. */
+  async expected(file: File): Promise<Required<Expected>> {
+    const { ino, dataVersion, dataSeq, metaSeq, ctimeNs } = await this.describe(file);
+    return { ino, dataVersion, dataSeq, metaSeq, ctimeNs };
+  }
+}
+
+t.test('a cycle with waits, commits and short allocations, on both formats', async (t) => {
+  for (let seed = 1; seed <= 10; seed++) {
+    const s = new Site({ seed, waitChance: 0.1, dryChance: 0.2, shortChance: 0.5,
+      formatVersion: 1 + seed % 2 });
+    const data = Buffer.alloc(14 * BLOCK + seed, `${seed}.`).fill(0, BLOCK, 3 * BLOCK);
+    const file = await s.file('f', data.subarray(0, BLOCK));
+    await file.write(3 * BLOCK, data.subarray(3 * BLOCK));
+    // Blocks past EOF make the release take a second transaction.
+    await file.fallocate(1, 20 * BLOCK, BLOCK);
+    const set = ['a', 'srch.b', 'totl.1.2.3'].map((name) => ({ name: hidden(name), value }));
+    const statuses = [
+      ...await s.batches.record([{ ...await s.expected(file), set }]),
+      ...await s.batches.release([await s.expected(file)]),
+    ];
+    t.has(await s.describe(file), { data: null, onlineBlocks: 0n, offlineBlocks: 13n });
+    statuses.push(...await s.batches.stage([{ ...await s.expected(file), data }]));
+    t.strictSame(errnos(statuses), [null, null, null]);
+    const d = await s.describe(file);
+    t.has({ ...d, xattrsNr: d.xattrs.length, isEqual: d.data?.equals(data) }, {
+      onlineBlocks: 13n, offlineBlocks: 0n, retention: false, projectId: 0n, xattrsNr: 3,
+      isEqual: true,
+    });
+    t.strictSame([...file.bad(), ...s.m.failures, s.m.srchLog.length], [1]);
+  }
+});
+
+t.test('each expectation is compared', async (t) => {
+  const s = new Site();
+  const now = { ...await s.expected(await s.file('f', value)), data: value };
+  const stale = (['dataVersion', 'dataSeq', 'metaSeq', 'ctimeNs'] as const)
+    .map((field) => ({ ...now, [field]: now[field] + 1n }));
+  for (const op of ['record', 'release', 'stage'] as const) {
+    t.strictSame(errnos(await s.batches[op](stale)), Array(4).fill('ESTALE'), op);
+  }
+});
+
+t.test('expectations are compared again after a wait', async (t) => {
+  const s = new Site();
+  const file = await s.file('f', value);
+  await new Archive(file).release(0, 1);
+  const request = { ...await s.expected(file), data: value };
+  s.m.buffer.room = () => {
+    s.m.buffer.room = () => null;
+    s.m.newSeq();
+    return Promise.resolve().then(async () => { await file.setattr({ valid: SET_MODE }); });
+  };
+  t.strictSame(errnos(await s.batches.stage([request])), ['ESTALE']);
+  t.equal((await s.describe(file)).offlineBlocks, 1n);
+});
+
+t.test('record makes all changes or none', async (t) => {
+  const s = new Site({ formatVersion: 1 });
+  const file = await s.file('f', value);
+  const [a, b] = [{ name: hidden('a'), value }, { name: hidden('b'), value }];
+  await s.batches.record([{ ...await s.expected(file), set: [a] }]);
+  const [before, expected] = [await s.describe(file), await s.expected(file)];
+  const large = Buffer.alloc(60_000);
+  const cases = [
+    ['EEXIST', { ...a, create: true }], ['EEXIST', { ...b, create: true }],
+    ['EINVAL', { name: Buffer.from('user.visible.name'), value }],
+    ['EINVAL', { name: Buffer.from('scoutfs.srch.visible'), value }],
+    ['EINVAL', { name: hidden('a\0b'), value }],
+    ['EINVAL', { name: hidden('totl.1.2.3'), value: Buffer.from('text') }],
+    ['EOPNOTSUPP', { name: hidden('indx.1.2'), value: Buffer.alloc(0) }],
+    ['ERANGE', { name: hidden('n'.repeat(255)), value }],
+    ['E2BIG', { ...a, value: Buffer.alloc(65_536) }],
+    ['E2BIG', { ...a, value: large }, { ...b, value: large }],
+  ] as const;
+  t.strictSame(errnos(await s.batches.record(cases.map(([, ...set]) =>
+    ({ ...expected, set: [b, ...set] })))), cases.map(([errno]) => errno));
+  t.strictSame(errnos(await s.batches.record([{ ...expected, remove: [b.name] }])), [null]);
+  t.strictSame(await s.describe(file), before);
+  await s.batches.record([{ ...expected, set: [a, b, { ...b, value: large }], remove: [a.name] }]);
+  t.strictSame((await s.describe(file)).xattrs.map((x) => [x.name, x.value.length]),
+    [[b.name, large.length]], 'in order');
+});
+
+t.test('stage refuses other sizes, and does not wait for space', async (t) => {
+  const s = new Site({ dataBlocks: 1003 });
+  const data = Buffer.alloc(2 * BLOCK, 1);
+  const file = await s.file('f', data);
+  await new Archive(file).release(0, 2);
+  const { ino, dataVersion } = await s.expected(file);
+  t.strictSame(errnos(await s.batches.stage([value, Buffer.alloc(65_537), data, data]
+    .map((bytes) => ({ ino, dataVersion, data: bytes })))),
+  ['EINVAL', 'E2BIG', 'ENOSPC', 'ENOSPC']);
+  t.strictSame(file.bad(), []);
+});
+
+t.test('limits per inode', async (t) => {
+  const s = new Site();
+  const { m } = s;
+  const files = [await s.file('x', value), await s.file('l', value), await s.file('e', value)];
+  const [xattrs, links, extents] = files as [File, File, File];
+  for (let i = 1; i <= 130; i++) {
+    await m.run((op) => {
+      m.fs.setxattr(op, m.caller, xattrs.ino, nameOf(`user.${i}`), new Uint8Array(700), 0);
+    });
+    await m.run((op) => {
+      m.fs.link(op, m.caller, links.ino, 1, nameOf(`${i}`.padEnd(200, 'n')), newEntry());
+    });
+    await extents.write(2 * i * BLOCK, value);
+  }
+  t.strictSame(errnos(await s.batches.describe(files.map((f) => BigInt(f.ino)), DATA)),
+    ['E2BIG', 'E2BIG', null]);
+  t.strictSame(errnos(await s.batches.release([await s.expected(extents)])), ['E2BIG']);
+});
+
+t.test('describe merges device reads, and an error affects one inode', async (t) => {
+  const s = new Site();
+  const { device } = s.m;
+  const files: File[] = [];
+  for (let i = 0; i < 5; i++) files.push(await s.file(`f${i}`, Buffer.alloc(100, i)));
+  await s.m.commit();
+  const describe = async (): Promise<unknown[]> =>
+    (await s.batches.describe(files.map((f) => BigInt(f.ino)), DATA))
+      .map(({ errno, inode }) => errno ?? inode?.data?.[99]);
+  const read = device.read.bind(device);
+  let reads = 0;
+  let before = (_blkno: number, _nr: number): Promise<unknown> => Promise.resolve(reads += 1);
+  device.read = async (offset, buf) => {
+    await before(offset / BLOCK, buf.length / BLOCK);
+    await read(offset, buf);
+  };
+  t.strictSame([await describe(), reads], [[0, 1, 2, 3, 4], 1]);
+
+  before = async () => files[3]?.write(0, Buffer.alloc(100, 9));
+  t.strictSame(await describe(), [0, 1, 2, 'EBUSY', 4], 'a write during the read');
+
+  before = (blkno, nr) => (blkno <= 1001 && 1001 < blkno + nr
+    ? Promise.reject(errnoError('EIO')) : Promise.resolve());
+  s.m.plant(keyString(FS_ZONE, files[4]?.ino ?? 0, INODE_TYPE, 0, 0, 0), new Uint8Array(7));
+  t.strictSame(await describe(), [0, 'EIO', 2, 9, 'EIO'], 'a bad sector and a corrupt inode');
+  t.equal(s.m.failures.length, 2, 'both are logged');
+});
+
+t.test('a call yields after a millisecond, and between locks', async (t) => {
+  const s = new Site();
+  await s.batches.describe([1n, 1n, 2048n, 2049n, 1n], {});
+  t.equal(s.turns, 2);
+  let nowMs = 0;
+  Object.assign(s.m.clock, { monotonicMs: () => nowMs += 0.25 });
+  await s.batches.describe(Array<bigint>(40).fill(1n), {});
+  t.equal(s.turns, 2 + 9);
+  t.equal(s.m.openMap.open.size, 0, 'no inode counts as open');
+});
+
+t.test('malformed buffers', async (t) => {
+  const s = new Site();
+  const file = await s.file('f', Buffer.alloc(5000, 1));
+  const { ino, dataVersion } = await s.expected(file);
+  await s.batches.describe([ino], {});
+  const good = Buffer.from(s.sent);
+  const results = Buffer.alloc(4096);
+  const changed = (at: number, n: number): Buffer => {
+    const bytes = Buffer.from(good);
+    bytes.writeUInt32LE(n, at);
+    return bytes;
+  };
+  for (const name of NAMES) {
+    const got = [];
+    for (const requests of [good.subarray(0, 48), Buffer.concat([good, value]),
+      changed(REQUEST.BYTES, 0), changed(REQUEST.BYTES, 64), changed(REQUEST.MASK, 8),
+      changed(REQUEST.BODY_BYTES, 2 ** 32 - 1), Buffer.concat(Array<Buffer>(257).fill(good))]) {
+      got.push(await s.raw(name, requests, results));
+    }
+    for (const more of [{ flags: 1 }, { dataBytesMax: 65_537 }, { resultsBytes: 7 },
+      { requestsBytes: 2 ** 32 - 1 }]) got.push(await s.raw(name, good, results, more));
+    t.strictSame(got, Array(11).fill('EINVAL'), name);
+    t.equal(await s.raw(name, good, results, { requestsPtr: 8n }), 'EFAULT');
+    t.equal(await s.raw(name, good, results, { requestsBytes: 0 }), 0);
+    t.equal(await s.raw(name, Buffer.concat([good, good]), results, { resultsBytes: 15 }), 1);
+  }
+
+  await s.batches.record([{ ino, dataVersion, set: [{ name: hidden('totl.1.2.3'), value }],
+    remove: [hidden('srch.a')] }]);
+  const valid = Buffer.concat([s.sent, good]);
+  const outcomes = new Set<unknown>();
+  for (let i = 0; i < 300; i++) {
+    const bytes = Buffer.from(valid);
+    const below = (n: number): number => Math.floor(s.m.random() * n);
+    bytes[below(bytes.length)] = below(256);
+    outcomes.add(await s.raw(NAMES[i % 2 === 0 ? 1 : 3], bytes, results));
+  }
+  t.strictSame([...outcomes].sort(), [2, 'EINVAL']);
+  t.strictSame([...s.m.failures, ...file.bad()], []);
+});
