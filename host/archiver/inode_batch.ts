@@ -2,10 +2,14 @@
  * Works on many inodes at once: with the mount's batch calls where it accepts them, and with the
  * single calls for the other inodes and on mounts without batch calls.
  *
- * Callers run the code for one file in up to `parallel` tasks. A batch serves one step, because
- * tasks that wait for each other must not share its slots.
+ * Callers run the code for one file in up to `parallel` tasks. A task first gets a snapshot
+ * (`inode_snapshot.ts`). If that cannot do all that it asks, it runs again on an open inode, so it
+ * must be safe to repeat, as every step that a kill can interrupt is. A batch serves one step,
+ * because tasks that wait for each other must not share its slots.
  *
- * Invariant: at most `tuning.fileParallel` tasks use single calls at a time, besides blocked ones.
+ * Invariants
+ *   - at most `tuning.fileParallel` tasks have their inode open
+ *   - a task with a snapshot never waits for one of those, which can take hours
  */
 import { Coalescer } from './coalescer.js';
 import type { Tuning } from './context.js';
@@ -23,16 +27,25 @@ export interface BatchDeps {
   tuning: Pick<Tuning, 'fileParallel' | 'callInodes' | 'smallBytes'>;
 }
 
-export interface UseOptions {
+export type Task<T> = (file: Inode) => Promise<T>;
+
+export interface UseOptions<T> {
   /** The task reads the file's online data. */
   readsData?: boolean;
-  /** Runs the task with single calls, in place of a new open. */
-  opener?: { use<T>(ino: bigint, task: (file: Inode) => Promise<T>): Promise<T | null> };
+  /** Runs the task on an open inode, in place of `withOpen`. */
+  opener?: { use(ino: bigint, task: Task<T>): Promise<T | null> };
+}
+
+/** @returns null when the inode does not exist */
+export async function withOpen<T>(volume: Volume, ino: bigint, task: Task<T>): Promise<T | null> {
+  await using file = await volume.open(ino);
+  return file === null ? null : await task(file);
 }
 
 export class InodeBatch implements SnapshotSource {
   readonly volume: Volume;
   private readonly slots: Semaphore;
+  private readonly lookups: Semaphore;
   private readonly dataBytesMax: number;
   private readonly descriptions: Coalescer<bigint, Described | null>;
   private readonly contents: Coalescer<bigint, Described | null>;
@@ -44,6 +57,7 @@ export class InodeBatch implements SnapshotSource {
     const { volume, tuning: { callInodes, fileParallel, smallBytes } } = d;
     this.volume = volume;
     this.slots = new Semaphore(fileParallel);
+    this.lookups = new Semaphore(fileParallel);
     this.dataBytesMax = Math.min(BATCH_DATA_BYTES_MAX, smallBytes);
     this.descriptions = new Coalescer(callInodes, (inos) => this.describeAll(inos, 0));
     this.contents = new Coalescer(callInodes, (inos) => this.describeAll(inos, this.dataBytesMax));
@@ -59,35 +73,26 @@ export class InodeBatch implements SnapshotSource {
     return this.volume.batch === null ? fileParallel : CALLS_AHEAD * callInodes;
   }
 
-  /** Whether batch calls can carry the data of a file of this size. */
-  carries(size: number): boolean {
-    return this.volume.batch !== null && size <= this.dataBytesMax;
-  }
-
   /** Runs a task on an inode. @returns null when the inode does not exist */
-  async use<T>(ino: bigint, task: (file: Inode) => Promise<T>,
-    { readsData = false, opener }: UseOptions = {}): Promise<T | null> {
+  async use<T>(ino: bigint, task: Task<T>, { readsData = false, opener }: UseOptions<T> = {}):
+  Promise<T | null> {
     const found = await this.describe(ino, readsData);
     const lacksData = readsData && found?.state.data === null && found.state.stat.onlineBlocks > 0;
     if (found !== null && !lacksData) {
-      await using file = new InodeSnapshot(this, ino, found, readsData);
-      return await task(file);
+      const file = new InodeSnapshot(this, ino, found, readsData);
+      try {
+        const result = await task(file);
+        if (!file.needsOpen) return result;
+      } catch (e) {
+        if (!file.needsOpen) throw e;
+      }
     }
-    return await this.single(async () => {
-      if (opener !== undefined) return opener.use(ino, task);
-      await using file = await this.volume.open(ino);
-      return file === null ? null : await task(file);
-    });
+    return await this.single(() => opener?.use(ino, task) ?? withOpen(this.volume, ino, task));
   }
 
-  /** Runs a task that makes single calls, and does not use this batch. */
-  single<T>(task: () => Promise<T>): Promise<T> {
-    return this.slots.run(task);
-  }
-
-  /** Makes up for a task that is blocked in a single call. */
-  addSlot(): void {
-    this.slots.release();
+  /** Runs work that opens an inode, and does not use this batch. */
+  single<T>(work: () => Promise<T>): Promise<T> {
+    return this.slots.run(work);
   }
 
   describe(ino: bigint, withData: boolean): Promise<Described | null> {
@@ -105,14 +110,20 @@ export class InodeBatch implements SnapshotSource {
   }
 
   stage(expected: Expected, data: Uint8Array): Promise<boolean> {
-    return this.carries(data.length) ? this.stages.request({ ...expected, data })
-      : Promise.resolve(false);
+    return this.volume.batch === null || data.length > this.dataBytesMax ? Promise.resolve(false)
+      : this.stages.request({ ...expected, data });
   }
 
   private async describeAll(inos: bigint[], dataBytesMax: number): Promise<(Described | null)[]> {
     const states = await this.volume.batch?.describe(inos, dataBytesMax) ?? inos.map(() => null);
     // Shared only by the inodes of one call, so that no path is older than a file's own state.
-    const directories = new Map<bigint, Promise<Buffer[]>>();
-    return states.map((state) => state && { state, directories });
+    const paths = new Map<bigint, Promise<Buffer | undefined>>();
+    const directoryPath = (ino: bigint): Promise<Buffer | undefined> => {
+      const path = paths.get(ino) ??
+        this.lookups.run(async () => (await this.volume.paths(ino, 1))[0]);
+      paths.set(ino, path);
+      return path;
+    };
+    return states.map((state) => state && { state, directoryPath });
   }
 }

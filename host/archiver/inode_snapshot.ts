@@ -1,13 +1,11 @@
 /**
- * An `Inode` that answers from one description by a batch call (`inode_batch.ts`). To its user it
- * is an open inode whose reads all happened at one instant, followed by a pause.
+ * An `Inode` that works with batch calls only (`inode_batch.ts`). Its reads answer from one
+ * description, as if they had all happened at that instant.
  *
  * Invariants
- *   - after a change or a single call, the next read describes the inode again, so no answer is
- *     older than an earlier one
- *   - what a batch call refuses is done with the single call
- *
- * `removeXattr` returns whether the last description had the xattr, so it cannot decide a race.
+ *   - a change succeeds only if the inode is still as described; the next read describes it again
+ *   - whatever batch calls cannot do or refuse sets `needsOpen` and throws, and so does every later
+ *     change. The task is then repeated from its start, so no decision outlives a wait for a slot.
  */
 import { errnoError } from '../observe/errors.js';
 import type {
@@ -19,16 +17,14 @@ const SLASH = Buffer.from('/');
 
 export interface Described {
   state: InodeState;
-  /** The paths of directories, which are read after `state`. */
-  directories: Map<bigint, Promise<Buffer[]>>;
+  /** The path of a directory, read after `state`; undefined if it was deleted. */
+  directoryPath: (ino: bigint) => Promise<Buffer | undefined>;
 }
 
 export interface SnapshotSource {
-  readonly volume: Volume;
   describe(ino: bigint, withData: boolean): Promise<Described | null>;
   record(change: XattrChange): Promise<boolean>;
   release(expected: Expected): Promise<boolean>;
-  single<T>(task: () => Promise<T>): Promise<T>;
 }
 
 function namesOf({ xattrs }: InodeState, hidden: boolean): string[] {
@@ -39,26 +35,26 @@ function namesOf({ xattrs }: InodeState, hidden: boolean): string[] {
 
 export class InodeSnapshot implements Inode {
   readonly posix: PosixStat;
+  needsOpen = false;
+  private described: Promise<Described>;
   private isOutdated = false;
-  private opened: Promise<Inode | null> | null = null;
 
-  constructor(private readonly source: SnapshotSource, readonly ino: bigint,
-    private last: Described, private readonly withData: boolean) {
-    this.posix = last.state.posix;
+  constructor(private readonly source: SnapshotSource, readonly ino: bigint, first: Described,
+    private readonly withData: boolean) {
+    this.posix = first.state.posix;
+    this.described = Promise.resolve(first);
   }
 
   async stat(): Promise<InodeStat> {
-    return (await this.current())?.stat ?? await this.call((file) => file.stat());
+    return (await this.current()).state.stat;
   }
 
   async xattrNames(): Promise<string[]> {
-    const state = await this.current();
-    return state === null ? await this.call((file) => file.xattrNames()) : namesOf(state, false);
+    return namesOf((await this.current()).state, false);
   }
 
   async hiddenXattrNames(): Promise<string[]> {
-    const state = await this.current();
-    return state === null ? await this.call((f) => f.hiddenXattrNames()) : namesOf(state, true);
+    return namesOf((await this.current()).state, true);
   }
 
   async *eachHiddenXattrName(): AsyncGenerator<string> {
@@ -66,107 +62,84 @@ export class InodeSnapshot implements Inode {
   }
 
   async getXattr(name: string): Promise<Buffer | null> {
-    const state = await this.current();
-    return state === null ? await this.call((file) => file.getXattr(name))
-      : state.xattrs.get(name)?.value ?? null;
+    return (await this.current()).state.xattrs.get(name)?.value ?? null;
   }
 
   async setXattr(name: string, value: Uint8Array, only?: 'create' | 'replace'): Promise<boolean> {
+    const { state } = await this.current();
+    if (only !== undefined && state.xattrs.has(name) === (only === 'create')) return false;
     const set = [{ name, value, create: only === 'create' }];
-    return (only !== 'replace' && await this.change({ set })) ||
-      await this.call((file) => file.setXattr(name, value, only));
+    await this.change(state, (expected) => this.source.record({ ...expected, set }));
+    return true;
   }
 
   async removeXattr(name: string): Promise<boolean> {
-    return await this.change({ remove: [name] }) ? this.last.state.xattrs.has(name)
-      : await this.call((file) => file.removeXattr(name));
+    const { state } = await this.current();
+    if (!state.xattrs.has(name)) return false;
+    await this.change(state, (expected) => this.source.record({ ...expected, remove: [name] }));
+    return true;
   }
 
   async read(offset: number, length: number): Promise<Uint8Array> {
-    return (await this.current())?.data?.subarray(offset, offset + length) ??
-      await this.call((file) => file.read(offset, length));
+    return (await this.current()).state.data?.subarray(offset, offset + length) ?? this.refuse();
   }
 
-  async release(offset: number, length: number, dataVersion: bigint): Promise<void> {
-    const { size, metaSeq } = this.last.state.stat;
-    const isDone = offset === 0 && length >= size &&
-      await this.source.release({ ino: this.ino, dataVersion, metaSeq });
-    this.isOutdated = true;
-    if (!isDone) await this.call((file) => file.release(offset, length, dataVersion));
+  async release(offset: number, length: number, version: bigint): Promise<void> {
+    const { state } = await this.current();
+    if (offset > 0 || length < state.stat.size || version !== state.stat.dataVersion) this.refuse();
+    await this.change(state, (expected) => this.source.release(expected));
   }
 
   async readlink(): Promise<Buffer> {
-    return this.last.state.target ?? await this.call((file) => file.readlink());
+    return (await this.current()).state.target ?? this.refuse();
   }
 
   async links(): Promise<Link[]> {
-    const { source } = this;
-    return (await this.current())?.links ??
-      await source.single(() => source.volume.links(this.ino));
+    return (await this.current()).state.links;
   }
 
-  async paths(max?: number): Promise<Buffer[]> {
-    const { source, source: { volume } } = this;
-    const state = await this.current();
-    if (state === null) return await source.single(() => volume.paths(this.ino, max));
-    const { directories } = this.last;
+  async paths(max: number): Promise<Buffer[]> {
+    const { state, directoryPath } = await this.current();
     const paths: Buffer[] = [];
     for (const { dirIno, name } of state.links.slice(0, max)) {
-      if (dirIno === ROOT_INO) {
-        paths.push(Buffer.from(name));
-        continue;
-      }
-      const reading = directories.get(dirIno) ?? source.single(() => volume.paths(dirIno, 1));
-      directories.set(dirIno, reading);
-      const [directory] = await reading;
-      // The file has left a directory that was deleted since.
-      if (directory === undefined) return await source.single(() => volume.paths(this.ino, max));
-      paths.push(Buffer.concat([directory, SLASH, name]));
+      paths.push(Buffer.concat(dirIno === ROOT_INO ? [name]
+        : [await directoryPath(dirIno) ?? this.refuse(), SLASH, name]));
     }
     return paths;
   }
 
-  touch(): Promise<void> { return this.call((file) => file.touch()); }
-  sync(): Promise<void> { return this.call((file) => file.sync()); }
-  dropCache(): Promise<void> { return this.call((file) => file.dropCache()); }
-  extents(): Promise<Extent[]> { return this.call((file) => file.extents()); }
+  touch(): Promise<void> { return this.refused(); }
+  sync(): Promise<void> { return this.refused(); }
+  dropCache(): Promise<void> { return this.refused(); }
+  extents(): Promise<Extent[]> { return this.refused(); }
+  stage(): Promise<void> { return this.refused(); }
+  entries(): AsyncIterable<DirEntry> { return this.refuse(); }
+  [Symbol.asyncDispose](): Promise<void> { return Promise.resolve(); }
 
-  stage(bytes: Uint8Array, offset: number, version: bigint): Promise<void> {
-    return this.call((file) => file.stage(bytes, offset, version));
-  }
-
-  async *entries(from?: bigint): AsyncGenerator<DirEntry> {
-    yield* await this.call((dir) => Promise.resolve(dir.entries(from)));
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    if (this.opened !== null) await (await this.opened.catch(() => null))?.[Symbol.asyncDispose]();
-  }
-
-  /** @returns null if the batch call refuses the inode by now */
-  private current(): InodeState | Promise<InodeState | null> {
-    if (!this.isOutdated) return this.last.state;
-    return this.source.describe(this.ino, this.withData).then((found) => {
-      if (found !== null) [this.last, this.isOutdated] = [found, false];
-      return found?.state ?? null;
-    });
-  }
-
-  private async change(change: Pick<XattrChange, 'set' | 'remove'>): Promise<boolean> {
-    const { dataVersion } = this.last.state.stat;
-    try {
-      return await this.source.record({ ino: this.ino, dataVersion, ...change });
-    } finally {
-      this.isOutdated = true;
+  private current(): Promise<Described> {
+    if (this.isOutdated) {
+      this.isOutdated = false;
+      this.described = this.source.describe(this.ino, this.withData)
+        .then((found) => found ?? this.refuse());
     }
+    return this.described;
   }
 
-  private call<T>(use: (file: Inode) => Promise<T>): Promise<T> {
-    return this.source.single(async () => {
-      const file = await (this.opened ??= this.source.volume.open(this.ino));
-      if (file === null) throw errnoError('ESTALE', `inode ${this.ino} was deleted`);
-      return await use(file);
-    }).finally(() => { this.isOutdated = true; });
+  private async change({ stat: { dataVersion, metaSeq }, posix: { ctimeNs } }: InodeState,
+    call: (expected: Expected) => Promise<boolean>): Promise<void> {
+    if (this.needsOpen || !await call({ ino: this.ino, dataVersion, metaSeq, ctimeNs })) {
+      this.refuse();
+    }
+    this.isOutdated = true;
+  }
+
+  private refuse(): never {
+    this.needsOpen = true;
+    throw errnoError('ESTALE', `inode ${this.ino} has to be opened`);
+  }
+
+  private refused(): Promise<never> {
+    return Promise.resolve().then(() => this.refuse());
   }
 }
 

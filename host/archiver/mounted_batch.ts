@@ -1,8 +1,9 @@
 /**
  * The manager's `BatchCalls` on a real mount, through the library.
  *
- * Invariant: after a mount has refused a call as a whole, `isSupported` is false and every inode
- * counts as refused. That is upstream's module, an earlier release, or a caller other than root.
+ * A call that fails as a whole counts as a refusal of each inode, so the single calls show what is
+ * wrong. Files that are open on this mount are refused too: only an open breaks a lease, which
+ * makes its holder write back.
  */
 import { constants } from 'node:fs';
 import type { BatchStatus, InodeDescription } from '../archive/batch.js';
@@ -10,7 +11,8 @@ import type { Filesystem } from '../archive/filesystem.js';
 import { asScoutfsError } from '../observe/errors.js';
 import type { BatchCalls, Expected, InodeState, InodeType, XattrChange } from './volume.js';
 
-const UNSUPPORTED = ['ENOTTY', 'ENOSYS', 'EINVAL', 'EOPNOTSUPP', 'EPERM'];
+/** Upstream's module, an earlier release, or a caller other than root. */
+const UNSUPPORTED = ['ENOTTY', 'EPERM'];
 const TYPES = new Map<number, InodeType>([[constants.S_IFREG, 'file'],
   [constants.S_IFDIR, 'directory'], [constants.S_IFLNK, 'symlink']]);
 
@@ -36,11 +38,11 @@ function stateOf(d: InodeDescription): InodeState {
 export class MountedBatch implements BatchCalls {
   isSupported = true;
 
-  constructor(private readonly fs: Filesystem, private readonly rethrow: (e: unknown) => never) {}
+  constructor(private readonly fs: Filesystem) {}
 
   describe(inos: readonly bigint[], dataBytesMax: number): Promise<(InodeState | null)[]> {
     return this.fs.describeInodes(inos, { dataBytesMax }).then(
-      (results) => results.map(({ inode }) => inode && stateOf(inode)),
+      (results) => results.map(({ inode }) => (inode?.isOpen === false ? stateOf(inode) : null)),
       (e: unknown) => this.refused(e, inos, null));
   }
 
@@ -64,8 +66,7 @@ export class MountedBatch implements BatchCalls {
   }
 
   private refused<T>(e: unknown, requests: readonly unknown[], result: T): T[] {
-    if (!UNSUPPORTED.includes(asScoutfsError(e).errno)) this.rethrow(e);
-    this.isSupported = false;
+    if (UNSUPPORTED.includes(asScoutfsError(e).errno)) this.isSupported = false;
     return requests.map(() => result);
   }
 }

@@ -290,7 +290,7 @@ export class MountedVolume implements Volume, AsyncDisposable {
   constructor(readonly root: MountRoot, readonly fs: Filesystem, private readonly dir: ArchiveFile,
     private readonly ident: string) {
     this.blocking = new BlockingCalls(Math.max(1, root.threads - THREADS_RESERVED));
-    this.batchCalls = new MountedBatch(fs, rethrow);
+    this.batchCalls = new MountedBatch(fs);
   }
 
   get batch(): BatchCalls | null {

@@ -13,6 +13,7 @@ import { BUSY_TEXT, isBusy } from './busy.js';
 import { DIFFERS, hasDataOutside, matches, reportConflict } from './conflict.js';
 import type { Context } from './context.js';
 import { STAGE_REQUESTED } from './gateway.js';
+import { withOpen } from './inode_batch.js';
 import type { FileView, LedgerCache } from './inspect.js';
 import { inspect, markFailed, protectionOf } from './inspect.js';
 import type { FileRecord, Segment } from './record.js';
@@ -27,6 +28,8 @@ import { BLOCK_BYTES, roundUpToBlock } from './volume.js';
 
 export type ReleaseResult = { outcome: 'released'; bytes: number } | Objection;
 
+const DELETED: Objection = { outcome: 'refused', reason: 'it was deleted' };
+const BEING_WRITTEN: Objection = { outcome: 'unreachable', reason: 'it is being written' };
 const BEING_STAGED: Objection = { outcome: 'unreachable', reason: 'it is waiting to be staged' };
 
 /** Why a file must stay online; null if only hash and targets remain to be checked. */
@@ -123,12 +126,11 @@ async function releaseOpen(ctx: Context, stager: Stager, file: Inode, evidence: 
   return { outcome: 'released', bytes };
 }
 
-async function releaseOrMark(ctx: Context, stager: Stager, ino: bigint, evidence: Evidence,
-  filter: SegmentFilter | null): Promise<ReleaseResult> {
+/** Marks a file that fails. @param release returns null if the file does not exist */
+async function orMark(ctx: Context, ino: bigint, release: Promise<ReleaseResult | null>):
+Promise<ReleaseResult> {
   try {
-    return await evidence.inodes.use(ino,
-      (file) => releaseOpen(ctx, stager, file, evidence, filter), { readsData: true }) ??
-      { outcome: 'refused', reason: 'it was deleted' };
+    return await release ?? DELETED;
   } catch (e) {
     const { errno, message } = asScoutfsError(e);
     if (errno === 'ESTALE') return { outcome: 'refused', reason: 'it was changed meanwhile' };
@@ -138,24 +140,31 @@ async function releaseOrMark(ctx: Context, stager: Stager, ino: bigint, evidence
   }
 }
 
-/** A file that fails is marked. */
-export function releaseFile(ctx: Context, stager: Stager, ino: bigint, evidence: Evidence):
-Promise<ReleaseResult> {
-  return stager.releases.run(ino, () => releaseOrMark(ctx, stager, ino, evidence, null));
+/** For a caller that has other files to release. */
+export interface Impatient {
+  /** The files whose writers wait for space. */
+  readonly waitedFor: { has(ino: bigint): boolean };
 }
 
-/** For a caller that has other files to release: it does not wait for a stage of this one. */
-export async function releaseUnlessBlocked(ctx: Context, stager: Stager, ino: bigint,
-  evidence: Evidence): Promise<ReleaseResult> {
-  const result = await stager.releases.unlessBlocked(ino,
-    () => releaseOrMark(ctx, stager, ino, evidence, null));
-  if (result === null) evidence.inodes.addSlot();
-  return result ?? BEING_STAGED;
+/** A file that fails is marked. @param impatient does not wait for a stage of the file */
+export function releaseFile(ctx: Context, stager: Stager, ino: bigint, evidence: Evidence,
+  impatient?: Impatient): Promise<ReleaseResult> {
+  const { releases } = stager;
+  const task = (file: Inode): Promise<ReleaseResult> => (impatient?.waitedFor.has(ino) === true
+    ? Promise.resolve(BEING_WRITTEN) : releaseOpen(ctx, stager, file, evidence, null));
+  const open = async (): Promise<ReleaseResult> => await withOpen(ctx.volume, ino, task) ?? DELETED;
+  // A snapshot neither stages nor blocks, so it needs no turn.
+  const use = async (): Promise<ReleaseResult> => (impatient === undefined
+    ? await releases.run(ino, open) : await releases.unlessBlocked(ino, open) ?? BEING_STAGED);
+  return orMark(ctx, ino, evidence.inodes.use(ino, task, { readsData: true, opener: { use } }));
 }
 
 /** Releases part of a file. @throws NOT_OWNER */
 export function releaseSegments(ctx: Context, stager: Stager, ino: bigint, filter: SegmentFilter):
 Promise<ReleaseResult> {
-  return stager.releases.run(ino, async () =>
-    releaseOrMark(ctx, stager, ino, await Evidence.gather(ctx), filter));
+  return stager.releases.run(ino, async () => {
+    const evidence = await Evidence.gather(ctx);
+    return orMark(ctx, ino,
+      withOpen(ctx.volume, ino, (file) => releaseOpen(ctx, stager, file, evidence, filter)));
+  });
 }

@@ -114,10 +114,13 @@ async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
   remaining: readonly string[]): Promise<void> {
   await ctx.state.settle(ctx.clock);
   const outcomes = await ctx.mender.restoreLedgers((await liveTotals(ctx.volume)).keys());
-  const [unknown] = [...outcomes].find(([, outcome]) => outcome === 'unknown') ?? [];
-  if (unknown !== undefined) {
-    throw errnoError('EAGAIN', `container ${unknown} has lost its ledger, so target ${
-      leaving.join(', ')} may have its last copy; try again when the catalogue is reachable`);
+  for (const [id, outcome] of outcomes) {
+    const { files } = outcome === 'unknown' ? await membersOf(ctx.volume, id) : { files: [] };
+    const member = files.find((each) => each.isOnlyArchived);
+    if (member === undefined) continue;
+    throw errnoError('EBUSY', `container ${id} has lost its ledger, so target ${leaving.join(', ')} `
+      + `may have the last copy of ${await describeFile(ctx.volume, member.ino)}: try again when `
+      + 'all targets are reachable, or delete that file');
   }
   const files = new Set<bigint>();
   let hasKept = false;
@@ -152,20 +155,22 @@ async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
 }
 
 /**
- * A leaving target that is down does not count: a new base needs it out of the policy.
- * @throws EBUSY if a leaving target has a newer catalogue than all that stay and have copies
+ * Without copies on the remaining targets no file is released, so nothing depends on the catalogue.
+ * @throws EBUSY if a working target leaves with a newer catalogue than all that stay with copies
  */
 async function checkNoLastCatalogue(ctx: Context, leaving: readonly string[],
   remaining: readonly string[]): Promise<void> {
-  if (!(await ctx.catalogue.ownership()).owned) return;
+  const used = [...await targetsWithCopies(ctx, remaining)];
+  if (used.length === 0 || !(await ctx.catalogue.ownership()).owned) return;
   const { targets } = await ctx.catalogue.survey();
   const seqOf = (name: string): bigint => targets.get(name)?.seq ?? 0n;
-  const ahead = leaving.filter((name) => targets.get(name)?.base !== 0 &&
-    remaining.every((other) => seqOf(other) < seqOf(name)));
-  const used = ahead.length === 0 ? [] : [...await targetsWithCopies(ctx, remaining)];
-  if (used.length === 0) return;
-  throw errnoError('EBUSY', `target ${ahead.join(', ')} has catalogue parts that ${used.join(', ')} `
-    + "lacks: let the agent copy them, or run 'scoutfs archive run --once'");
+  // The parts of a target that is down cannot be copied. A new base starts once it has left.
+  const isListed = (name: string): boolean => targets.get(name)?.base !== 0;
+  const ahead = leaving.filter((name) =>
+    isListed(name) && used.every((other) => seqOf(other) < seqOf(name)));
+  if (ahead.length === 0) return;
+  throw errnoError('EBUSY', `target ${ahead.join(', ')} has catalogue parts that `
+    + `${used.join(', ')} lacks: let the agent copy them, or run 'scoutfs archive run --once'`);
 }
 
 /** The names among `names` that some ledger has a copy on. */

@@ -10,10 +10,10 @@ import { errnoError } from '../../host/observe/errors.js';
 import { ONE, ON_DEMAND, Scene } from './scene.js';
 import type { SimVolume } from './sim_volume.js';
 
-/** The view of a process that has no batch calls, and cannot open one file. */
+/** The view of a process that cannot open one file. */
 function withLease(s: Scene, leased: bigint): SimVolume {
   const volume = s.mount.volume();
-  volume.batch = null;
+  if (volume.batch !== null) volume.batch.refuses = (ino) => ino === leased;
   const open = volume.open.bind(volume);
   volume.open = async (ino) => {
     const file = await open(ino);

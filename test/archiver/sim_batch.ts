@@ -13,9 +13,9 @@ import { isHidden, posixOf, statOf } from './sim_volume.js';
 
 export class SimBatch implements BatchCalls {
   /** Refuses inodes as a daemon may, for example because they are open. */
-  refuses: () => boolean = () => false;
+  refuses: (ino: bigint) => boolean = () => false;
   /** When each inode was last described with its data. */
-  readonly describedMs = new Map<bigint, number>();
+  private readonly describedMs = new Map<bigint, number>();
 
   constructor(private readonly volume: SimVolume) {}
 
@@ -52,7 +52,7 @@ export class SimBatch implements BatchCalls {
 
   release(files: readonly Expected[]): Promise<boolean[]> {
     return this.each(files, () => 'release', false, (node) => {
-      this.volume.releaseRange(node, 0, roundUpToBlock(node.size));
+      this.volume.releaseRange(node, 0, roundUpToBlock(node.size), this.describedMs.get(node.ino));
       return true;
     });
   }
@@ -84,7 +84,7 @@ export class SimBatch implements BatchCalls {
       const isAccepted = isReadable && node !== undefined &&
         (node.links.length > 0 || node.ino === ROOT_INO) &&
         (['dataVersion', 'metaSeq', 'ctimeNs'] as const).every((key) =>
-          (request[key] ?? node[key]) === node[key]) && !this.refuses();
+          (request[key] ?? node[key]) === node[key]) && !this.refuses(request.ino);
       results.push(isAccepted ? apply(node, request) : refusal);
     }
     return results;

@@ -59,7 +59,8 @@ export interface SimWaiter {
 
 /** What agents do, reported before it takes effect. */
 export interface Observer {
-  release?(node: SimNode, blocks: readonly number[], by: SimVolume): void;
+  /** @param describedMs for a batch call: when the agent has read the file */
+  release?(node: SimNode, blocks: readonly number[], by: SimVolume, describedMs?: number): void;
   stage?(node: SimNode, block: number, bytes: Buffer, by: SimVolume): void;
   xattr?(node: SimNode, name: string, value: Buffer | null, by: SimVolume): void;
   failWaiter?(node: SimNode, block: number, errno: ErrnoName, by: SimVolume): void;

@@ -399,11 +399,11 @@ export class SimVolume implements Volume {
     else node.xattrs.set(name, value);
   }
 
-  releaseRange(node: SimNode, offset: number, length: number): void {
+  releaseRange(node: SimNode, offset: number, length: number, describedMs?: number): void {
     const { mount } = this;
     const nrs = [...node.blocks].filter(([nr, { state }]) => state !== 'offline' &&
       nr * BLOCK_BYTES >= offset && nr * BLOCK_BYTES < offset + length).map(([nr]) => nr);
-    mount.cluster.observer.release?.(node, nrs, this);
+    mount.cluster.observer.release?.(node, nrs, this, describedMs);
     mount.dirty(node.ino);
     for (const [nr, { bytes }] of node.blocks) {
       if (nrs.includes(nr)) node.blocks.set(nr, { bytes, state: 'offline' });

@@ -13,8 +13,7 @@ import { isBusy, markBusy } from '../busy.js';
 import type { Context } from '../context.js';
 import { InodeBatch } from '../inode_batch.js';
 import { recordIds } from '../record.js';
-import { releaseUnlessBlocked } from '../release.js';
-import type { Objection } from '../release_evidence.js';
+import { releaseFile } from '../release.js';
 import { Evidence } from '../release_evidence.js';
 import type { Stager } from '../stage.js';
 import { countOf } from '../stored.js';
@@ -31,8 +30,6 @@ const BATCH_FILES = 1000;
 const MOUNTS_MAX = 256;
 /** The pause before postponed files are tried again doubles up to this many `tuning.pollMs`. */
 const RETRY_POLLS_MAX = 60;
-
-const BEING_WRITTEN: Objection = { outcome: 'unreachable', reason: 'it is being written' };
 
 export class ReleasePass {
   /** Files are due but not in the catalogue yet: for lack of space, or because they are idle. */
@@ -107,8 +104,7 @@ export class ReleasePass {
     if (chosen.length > 0) {
       const evidence = await Evidence.gather(ctx);
       await forEachLimit(chosen, evidence.inodes.parallel, async (ino) => {
-        const result = this.pressure.waitedFor.has(ino) ? BEING_WRITTEN
-          : await releaseUnlessBlocked(ctx, this.stager, ino, evidence);
+        const result = await releaseFile(ctx, this.stager, ino, evidence, this.pressure);
         if (result.outcome !== 'uncatalogued' && result.outcome !== 'unreachable') return;
         cursor.hold();
         this.postponed.add(result.reason);

@@ -7,7 +7,7 @@
  */
 import type { Context } from '../context.js';
 import { isAiling } from '../context.js';
-import { releaseUnlessBlocked } from '../release.js';
+import { releaseFile } from '../release.js';
 import { Evidence } from '../release_evidence.js';
 import type { Stager } from '../stage.js';
 import type { Pressure } from './pressure.js';
@@ -28,7 +28,7 @@ Promise<boolean> {
     if (freedBytes >= excessBytes || atMs > restedMs) break;
     if (pressure.waitedFor.has(ino) || stagedMs.get(ino) !== atMs) continue;
     evidence ??= await Evidence.gather(ctx);
-    const result = await releaseUnlessBlocked(ctx, stager, ino, evidence);
+    const result = await releaseFile(ctx, stager, ino, evidence, pressure);
     if (result.outcome === 'released') freedBytes += result.bytes;
     if (result.outcome !== 'unreachable' && stagedMs.get(ino) === atMs) stagedMs.delete(ino);
   }

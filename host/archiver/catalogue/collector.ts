@@ -193,6 +193,9 @@ export class Collector {
       const lookup = this.ledgers.get(container) ?? this.o.batch.single(async () => {
         await using ledger = await this.o.volume.openPath(ledgerPath(container));
         if (ledger !== null) this.enqueue(Number(ledger.ino));
+      }).catch((e: unknown) => {
+        this.ledgers.delete(container);
+        throw e;
       });
       this.ledgers.set(container, lookup);
       await lookup;

@@ -10,18 +10,20 @@ import { createHash } from 'node:crypto';
 import { errnoError } from '../../observe/errors.js';
 import type { Context } from '../context.js';
 import { InodeBatch } from '../inode_batch.js';
-import { forEachLimit, isFatal } from '../tasks.js';
+import { Semaphore, forEachLimit, isFatal } from '../tasks.js';
 import type { Inode } from '../volume.js';
 import { describeOpen } from './describe.js';
 import { encodeLine } from './line.js';
 
 const FILES_MAX = 50_000;
+const LOOKUPS_PARALLEL = 8;
 
 export class KnownLines {
   /** In the order of their last use. */
   private readonly lines = new Map<bigint, { digest: string; seq: bigint }>();
   /** When the files that are still to be released again were last staged, oldest first. */
   readonly stagedMs = new Map<bigint, number>();
+  private readonly lookups = new Semaphore(LOOKUPS_PARALLEL);
 
   constructor(private readonly ctx: Pick<Context, 'volume' | 'catalogue' | 'clock' | 'tuning'>) {}
 
@@ -50,8 +52,10 @@ export class KnownLines {
 
   /** @returns the sequence number that a target's catalogue must cover to describe the file */
   async seqOf(ino: bigint): Promise<bigint> {
-    const coverage = await this.ctx.catalogue.coverage();
-    const seq = await new InodeBatch(this.ctx).use(ino, (file) => this.lookUp(file, coverage.seq));
+    const seq = await this.lookups.run(async () => {
+      const coverage = await this.ctx.catalogue.coverage();
+      return new InodeBatch(this.ctx).use(ino, (file) => this.lookUp(file, coverage.seq));
+    });
     if (seq === null) throw errnoError('ESTALE', `inode ${ino} was deleted`);
     return seq;
   }

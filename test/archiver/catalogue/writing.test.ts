@@ -315,6 +315,7 @@ t.test('an inode that cannot be read is not covered and does not stop the others
   const [bad, good] = [w.mount.create('bad'), w.mount.create('good')];
   const volume = w.mount.volume();
   const links = volume.links.bind(volume);
+  if (volume.batch !== null) volume.batch.refuses = (ino) => ino === bad.ino;
   volume.links = (ino) => ino === bad.ino ? Promise.reject(errnoError('EIO')) : links(ino);
   await w.write({ volume });
   t.strictSame([bad, good].map(await coveredBy(w.catalogue())), [false, true]);

@@ -78,7 +78,7 @@ export class Administrator {
     let refusals = 0;
     const refused = async (e: unknown): Promise<never> => {
       // As the message advises.
-      const isBusy = asScoutfsError(e).message.includes('has the last copy');
+      const isBusy = asScoutfsError(e).message.includes('the last copy');
       if (isBusy && ++refusals % 3 === 0) await this.stageOrDelete(old);
       throw e;
     };
@@ -230,9 +230,11 @@ export class Administrator {
       const { history, stored } = this.site;
       const leaving = history.layout.targets.filter((name) => !layout.targets.includes(name));
       await this.commands.policy(layout).catch(refused);
-      // Limit 3: a target that has left may have been the only one to accept some parts.
+      const failed = leaving.filter((name) => stored.faultyCatalogues.has(name) ||
+        (this.site.outages.get(name)?.untilMs ?? -1) >= this.site.nowMs);
+      // Limit 3: a failed target that has left may have been the only one to accept some parts.
       for (const name of layout.targets) {
-        if (leaving.some((other) => stored.hasMissedPartOf(name, other))) {
+        if (failed.some((other) => stored.hasMissedPartOf(name, other))) {
           stored.soleWriters.add(name);
         }
       }

@@ -136,7 +136,7 @@ export class Faults {
     site.count('lost xattrs');
     if (pattern.test('scoutfs.hide.arc.1')) {
       const { good, rotten } = dataOf(site.history.of(file.node));
-      this.noteLostLocation([...good, ...rotten].flat(), hasBase);
+      this.noteLostLocation(`uid ${file.node.uid}`, [...good, ...rotten].flat(), hasBase);
       if (countBlocks(file.node, 'offline') === 0) site.history.noteLostRecord(file.node);
     }
     dropXattrs(file.node, pattern);
@@ -152,7 +152,7 @@ export class Faults {
       this.loseFile(path);
       for (const { key, members } of site.stored.objects.values()) {
         if (containerOf(key) !== `c/${basename(path)}`) continue;
-        this.noteLostLocation(members.flatMap(({ blocks }) => blocks), hasBase);
+        this.noteLostLocation(containerOf(key), members.flatMap(({ blocks }) => blocks), hasBase);
       }
     }
     site.count('lost ledgers');
@@ -180,9 +180,9 @@ export class Faults {
   }
 
   /** Limit 1: only the catalogue has it now, and a recovered volume has none before its base. */
-  private noteLostLocation(blocks: Blocks, hasBase: boolean): void {
+  private noteLostLocation(what: string, blocks: Blocks, hasBase: boolean): void {
     const { site } = this;
-    for (const id of blocks) site.lostLocations.add(id);
+    site.lostLocations.set(what, [...site.lostLocations.get(what) ?? [], ...blocks]);
     for (const name of hasBase ? [] : site.targets.keys()) {
       site.stored.noteFault(name, blocks, 'missing');
     }

@@ -219,7 +219,10 @@ export class History {
   /** Limit 5: a file without a record is copied as it is, with its corruption. */
   noteCopied(blocks: Blocks): void {
     for (const data of [...this.owners.get(blocks[0] ?? '') ?? []].map(dataOf)) {
-      if (data.isUnrecorded === true) data.good.push(...data.rotten.splice(0));
+      const has = (contents: Blocks): boolean => blocks.every((id) => contents.includes(id));
+      if (data.isUnrecorded !== true || data.good.some(has)) continue;
+      data.good.push(...data.rotten.filter(has));
+      data.rotten = data.rotten.filter((contents) => !has(contents));
     }
   }
 

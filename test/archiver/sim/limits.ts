@@ -52,8 +52,9 @@ export function mayHaveGap(site: Site, name: string): boolean {
 export function mayBeUnreadable(site: Site, data: Data): boolean {
   const { stored } = site;
   const hasNoCatalogue = site.survivors.every((name) => stored.faultyCatalogues.has(name));
+  const unlocated = hasNoCatalogue ? [...site.lostLocations.values()].flat() : [];
   return [...data.good, ...data.rotten].some((blocks) => {
-    if (hasNoCatalogue && blocks.some((id) => site.lostLocations.has(id))) return true;
+    if (blocks.some((id) => unlocated.includes(id))) return true;
     const isFaulty = (name: string): boolean =>
       stored.hasFault([name], blocks) || stored.returnsWrongBytes.has(name);
     return [...site.targets.keys()].some(isFaulty) &&

@@ -22,6 +22,7 @@ import { containerOf, partOf } from './stored.js';
 const RECORD = /^scoutfs\.hide\.arc\.(\d+)(?:\.(\d+))?$/;
 const REFERENCE = /^scoutfs\.hide\.srch\.totl\.arc\.6386275\.(\d+)\.0$/;
 const UPLOAD = 'scoutfs.hide.arc.put.';
+const COPY = 'scoutfs.hide.arc.copy.';
 const GATEWAY = ['scoutfs.hide.sam_flags', 'scoutfs.hide.srch.arc.queued'];
 const MARKS = ['scoutfs.hide.srch.arc.failed', 'scoutfs.hide.srch.arc.conflict'];
 /** An agent does not try a target again at once after an outage. */
@@ -52,7 +53,7 @@ export class Oracles implements Observer {
     this.site.cluster.onCommit = () => { this.noteCommit(); };
   }
 
-  release(node: SimNode, nrs: readonly number[], by: SimVolume): void {
+  release(node: SimNode, nrs: readonly number[], by: SimVolume, describedMs?: number): void {
     const { site, site: { history, stored } } = this;
     // `resolve --keep copy` gives up the bytes on disk, as the administrator has asked.
     if (by.onStep === null) return;
@@ -60,8 +61,9 @@ export class Oracles implements Observer {
     const [entry, process] = [history.of(node), this.processes.get(by) as Process];
     const blocks = nrs.flatMap((nr) => blockId(nr, node.blocks.get(nr)?.bytes as Buffer));
     // A rename can race with a release. Any names since the agent opened the file will do.
-    const openedMs = Math.min(by.batch?.describedMs.get(node.ino) ?? Infinity,
-      ...[...by.openInodes].filter(({ ino }) => ino === node.ino).map((o) => o.openedMs)) - 1;
+    const openedMs = describedMs !== undefined ? describedMs - 1
+      : Math.min(...[...by.openInodes].filter(({ ino }) => ino === node.ino)
+        .map((open) => open.openedMs)) - 1;
     const holders = [...site.targets.keys()].filter((name) =>
       stored.wasSent(name, blocks, (o) => o.isConfirmed && !o.isDeleted));
     const rules = history.placements(entry, openedMs, site.recently(process, POLICY_LAG_MS))
@@ -190,6 +192,7 @@ export class Oracles implements Observer {
     if (site.cluster.pathsOf(node.ino)[0]?.startsWith('.scoutfs-archive') === true) {
       const ledger = node.links[0]?.name ?? '';
       if (/\.arc\.(dead|bad\.)/.test(name)) this.troubled.add(ledger);
+      if (name.startsWith(COPY) && value !== null) this.noteLocated(`c/${ledger}`);
       if (name.startsWith(UPLOAD) && value !== null) this.pendingUploads.set(name, node.ino);
       return;
     }
@@ -209,11 +212,18 @@ export class Oracles implements Observer {
       if (ageMs >= TUNING.abandonMs) this.troubled.add(container);
     }
     if (value === null || record === null) return;
+    this.noteLocated(`uid ${node.uid}`);
     if (node.xattrs.has(name)) site.violate('progress', `replaced ${name} of ${file}`);
     if (record[2] === undefined) return;
     site.count('recopies');
     if (!this.isExcused(node)) site.violate('ctime', `copied ${file} again for no reason`);
     this.recopied.add(node.uid);
+  }
+
+  /** Limit 1 ends for a record or ledger that comes back from intact catalogues. */
+  private noteLocated(what: string): void {
+    const { site } = this;
+    if (site.stored.faultyCatalogues.size === 0) site.lostLocations.delete(what);
   }
 
   /** A release must have seen one copy, and must have noticed each that is missing. */

@@ -13,7 +13,7 @@ import { MemoryTarget } from '../memory_target.js';
 import type { SimMount } from '../sim_cluster.js';
 import { SimCluster } from '../sim_cluster.js';
 import type { SimVolume } from '../sim_volume.js';
-import type { Layout } from './history.js';
+import type { Blocks, Layout } from './history.js';
 import { History } from './history.js';
 import type { Manager } from './manager.js';
 import { StoredData } from './stored.js';
@@ -110,8 +110,8 @@ export class Site {
   readonly counts: Record<string, number> = {};
   readonly below: (n: number) => number;
   settings!: Settings;
-  /** The blocks whose record or ledger a fault has removed. */
-  readonly lostLocations = new Set<string>();
+  /** The blocks whose record or ledger is lost, by `uid N` of the file or by `c/ID`. */
+  readonly lostLocations = new Map<string, Blocks>();
   /** The hosts whose mounts have no batch calls, like upstream's module. */
   readonly singleCallHosts: number[];
   /** The volume comes from `rebuild` or `adopt`. */

@@ -1,0 +1,63 @@
+/** The agent's use of batch calls: what they refuse is done with the same care by single calls. */
+import t from 'tap';
+import type { Filesystem } from '../../host/archive/filesystem.js';
+import { MINUTE_MS } from '../../host/archiver/context.js';
+import { InodeBatch } from '../../host/archiver/inode_batch.js';
+import { MountedBatch } from '../../host/archiver/mounted_batch.js';
+import { releaseFile } from '../../host/archiver/release.js';
+import { Evidence } from '../../host/archiver/release_evidence.js';
+import { Stager } from '../../host/archiver/stage.js';
+import { forEachLimit } from '../../host/archiver/tasks.js';
+import { errnoError } from '../../host/observe/errors.js';
+import { FLAGS, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
+import type { SimBatch } from './sim_batch.js';
+
+void t.test('a refused release looks at the target again after waiting for a slot', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('small');
+  await s.once();
+  const [object = ''] = s.containers();
+  const large = Array.from({ length: 20 }, (_, nr) => `large${nr}`);
+  for (const name of large) await s.mount.write(name, bytesOf(name, 20_000));
+  await s.once();
+  const volume = s.mount.volume();
+  const batch = volume.batch as SimBatch;
+  batch.release = (files) => Promise.resolve(files.map(() => false));
+  const open = volume.open.bind(volume);
+  const slow = new Set(large.map((name) => s.mount.find(name).ino));
+  volume.open = async (ino) => {
+    if (slow.has(ino)) await s.clock.sleep(10 * MINUTE_MS);
+    return open(ino);
+  };
+  s.clock.after(5 * MINUTE_MS, () => s.near.objects.delete(object));
+  await s.with(async (ctx) => {
+    const [stager, evidence] = [new Stager(ctx), await Evidence.gather(ctx)];
+    await forEachLimit([...large, 'small'], evidence.inodes.parallel, async (name) => {
+      await releaseFile(ctx, stager, s.mount.find(name).ino, evidence);
+    });
+  }, volume);
+  t.strictSame(s.offline(...large, 'small'), large);
+});
+
+void t.test('a change is not based on an outdated snapshot', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a');
+  s.mount.setXattr('a', FLAGS, Buffer.from('x'));
+  s.cluster.commitAll();
+  let runs = 0;
+  await s.with((ctx) => new InodeBatch(ctx).use(s.mount.find('a').ino, async (file) => {
+    const value = await file.getXattr(FLAGS);
+    if (runs++ === 0) s.mount.setXattr('a', FLAGS, Buffer.from('xy'));
+    await file.setXattr(FLAGS, Buffer.from(`${String(value)}z`));
+  }));
+  t.equal(s.flags('a'), 'xyz');
+});
+
+void t.test('a call that fails as a whole refuses its inodes', async (t) => {
+  for (const [errno, isSupported] of [['ENOMEM', true], ['ENOTTY', false], ['EPERM', false]] as const) {
+    const fail = (): Promise<never> => Promise.reject(errnoError(errno));
+    const batch = new MountedBatch({ describeInodes: fail, releaseInodes: fail } as unknown as Filesystem);
+    t.strictSame([await batch.describe([2n], 0), await batch.release([{ ino: 2n, dataVersion: 1n }]),
+      batch.isSupported], [[null], [false], isSupported], errno);
+  }
+});
