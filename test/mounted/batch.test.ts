@@ -52,9 +52,9 @@ const errnos = (results: { errno: string | null }[]): unknown[] => results.map((
 const fsync = promisify(fs.fsync);
 
 async function describe(mount: Filesystem, ino: bigint): Promise<InodeDescription> {
-  const [{ inode = null, errno = null } = {}] = await mount.describeInodes([ino], DATA);
-  if (inode === null) throw new Error(`inode ${ino}: ${errno}`);
-  return inode;
+  const [found] = await mount.describeInodes([ino], DATA);
+  if (!found?.inode) throw new Error(`inode ${ino}: ${found?.errno}`);
+  return found.inode;
 }
 
 /** `strictSame`, which is slow for large buffers even if they are equal. */
@@ -324,12 +324,12 @@ async function refusals(st: Test, { a, b }: World): Promise<void> {
     }`], { cwd: a.mnt, env: { ...process.env, NODE_OPTIONS: '' } });
   st.equal(stdout, 'EPERM\n'.repeat(4), 'an ordinary user');
 
+  const requests = [{ ino: 1n, dataVersion: 0n, data: NOTE.value }];
   const readOnly = async (how: string): Promise<void> => {
     await using mount = await openFilesystem(b.mnt);
     st.strictSame(errnos(await mount.describeInodes([1n])), [null], how);
     for (const op of ['record', 'release', 'stage'] as const) {
-      await st.rejects(mount[`${op}Inodes`]([{ ino: 1n, dataVersion: 0n, data: NOTE.value }]),
-        { code: 'EROFS' });
+      await st.rejects(mount[`${op}Inodes`](requests), { code: 'EROFS' });
     }
   };
   sh(`mount -i -o remount,bind,ro ${b.mnt}`);

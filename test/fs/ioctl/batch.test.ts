@@ -61,9 +61,9 @@ class Site {
   }
 
   async describe({ ino }: File): Promise<InodeDescription> {
-    const [{ inode = null, errno = null } = {}] = await this.batches.describe([BigInt(ino)], DATA);
-    if (inode === null) throw errnoError(errno as ErrnoName);
-    return inode;
+    const [found] = await this.batches.describe([BigInt(ino)], DATA);
+    if (!found?.inode) throw new Error(`inode ${ino}: ${found?.errno}`);
+    return found.inode;
   }
 
   /** All expectations, as they are now. */
