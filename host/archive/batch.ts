@@ -15,9 +15,9 @@ import type { XattrRecord } from '../fs/batch/format.js';
 import {
   BATCH_BUFFER_BYTES_MAX, BATCH_CHANGES_MAX, BATCH_DATA_BYTES_MAX, BATCH_INODES_MAX,
   BATCH_LINKS_BYTES_MAX, BATCH_XATTRS_BYTES_MAX, DESCRIBED_DATA, DESCRIBED_RETENTION,
-  DESCRIBED_TARGET, DESCRIPTION as D, EXPECT_CTIME, EXPECT_DATA_SEQ, EXPECT_META_SEQ, REQUEST,
-  RESULT, XATTR_CREATES, XATTR_IS_HIDDEN, XATTR_REMOVES, getTimeNs, getXattrs, padded, putXattr,
-  viewOf, xattrBytes,
+  DESCRIBED_TARGET, DESCRIBE_REFUSE_OPEN, DESCRIPTION as D, EXPECT_CTIME, EXPECT_DATA_SEQ,
+  EXPECT_META_SEQ, REQUEST, RESULT, XATTR_CREATES, XATTR_IS_HIDDEN, XATTR_REMOVES, getTimeNs,
+  getXattrs, padded, putXattr, viewOf, xattrBytes,
 } from '../fs/batch/format.js';
 import { CARRY_ARG, CARRY_BYTES } from '../fs/ioctl/carried.js';
 import { Dirent, IOCTLS } from '../fs/ioctl/table.js';
@@ -68,6 +68,8 @@ export interface InodeDescription {
 export interface DescribeOptions {
   /** Up to 65536. The default, 0, returns no data, not even for empty files. */
   dataBytesMax?: number;
+  /** EBUSY for a regular file that is open on this mount, and so may have a lease. */
+  refuseOpen?: boolean;
 }
 
 export interface Described extends BatchStatus {
@@ -100,9 +102,15 @@ export interface StageRequest extends Expected {
 
 type BatchName = 'DESCRIBE_INODES' | 'RECORD_INODES' | 'RELEASE_INODES' | 'STAGE_INODES';
 
+/** The members of the struct other than the buffers. */
+interface Fields {
+  dataBytesMax: number;
+  flags: number;
+}
+
 /** Calls one ioctl. @returns the number of results */
 export type BatchCall = (name: BatchName, requests: Uint8Array, results: Uint8Array,
-  dataBytesMax: number) => Promise<number>;
+  fields: Fields) => Promise<number>;
 
 /** A request before it is encoded. */
 interface Entry {
@@ -132,7 +140,7 @@ export class Batches {
 
   constructor(private readonly call: BatchCall) {}
 
-  async describe(inos: readonly bigint[], { dataBytesMax = 0 }: DescribeOptions):
+  async describe(inos: readonly bigint[], { dataBytesMax = 0, refuseOpen }: DescribeOptions):
   Promise<Described[]> {
     const isValid = Number.isInteger(dataBytesMax) && dataBytesMax >= 0;
     if (!isValid || dataBytesMax > BATCH_DATA_BYTES_MAX) {
@@ -141,7 +149,8 @@ export class Batches {
     const found: Described[] = [];
     const entries = inos.map((ino) => entryOf({ ino, dataVersion: 0n }));
     let [seen, view] = [NOTHING as Buffer, viewOf(NOTHING)];
-    await this.run('DESCRIBE_INODES', entries, dataBytesMax, ({ expected }, errno, bytes, at) => {
+    const fields = { dataBytesMax, flags: refuseOpen === true ? DESCRIBE_REFUSE_OPEN : 0 };
+    await this.run('DESCRIBE_INODES', entries, fields, ({ expected }, errno, bytes, at) => {
       if (bytes !== seen) [seen, view] = [bytes, viewOf(bytes)];
       const { ino } = expected;
       found.push({ ino, errno, inode: errno === null ? decode(ino, bytes, view, at) : null });
@@ -164,19 +173,19 @@ export class Batches {
 
   private async change(name: BatchName, entries: readonly Entry[]): Promise<BatchStatus[]> {
     const found: BatchStatus[] = [];
-    await this.run(name, entries, 0, ({ expected: { ino } }, errno) => {
+    await this.run(name, entries, { dataBytesMax: 0, flags: 0 }, ({ expected: { ino } }, errno) => {
       found.push({ ino, errno });
     });
     return found;
   }
 
-  private async run(name: BatchName, entries: readonly Entry[], dataBytesMax: number,
+  private async run(name: BatchName, entries: readonly Entry[], fields: Fields,
     receive: Receive): Promise<void> {
     for (let done = 0; done < entries.length;) {
       const { isCarried } = this;
       const next = entries.slice(done, done + (isCarried ? CARRIED_INODES_MAX : BATCH_INODES_MAX));
       try {
-        done += await this.send(name, next, dataBytesMax, receive);
+        done += await this.send(name, next, fields, receive);
       } catch (e) {
         // After EPERM the transport retries through CARRY, where larger buffers give EFAULT.
         if (isCarried || asScoutfsError(e).errno !== 'EFAULT') throw e;
@@ -186,7 +195,7 @@ export class Batches {
   }
 
   /** Calls one ioctl for a prefix of `entries`. @returns how many are done, at least one */
-  private async send(name: BatchName, entries: readonly Entry[], dataBytesMax: number,
+  private async send(name: BatchName, entries: readonly Entry[], fields: Fields,
     receive: Receive): Promise<number> {
     const roomBytes = this.isCarried
       ? CARRIED_BYTES - entries.length * RESULT.END : BATCH_BUFFER_BYTES_MAX;
@@ -204,11 +213,11 @@ export class Batches {
       }
     }
     const wantedBytes = name !== 'DESCRIBE_INODES' ? nr * RESULT.END
-      : DESCRIPTION_BYTES_MAX + nr * (DESCRIPTION_BYTES + padded(dataBytesMax));
+      : DESCRIPTION_BYTES_MAX + nr * (DESCRIPTION_BYTES + padded(fields.dataBytesMax));
     const results = Buffer.alloc(Math.min(wantedBytes,
       this.isCarried ? CARRIED_BYTES - requestsBytes : BATCH_BUFFER_BYTES_MAX));
     const sent = entries.slice(0, nr);
-    const done = await this.call(name, encode(sent, requestsBytes), results, dataBytesMax);
+    const done = await this.call(name, encode(sent, requestsBytes), results, fields);
     if (done < 1 || done > nr) throw errnoError('EIO', `${name}: ${done} results for ${nr} inodes`);
     let at = 0;
     for (const entry of sent.slice(0, done)) {

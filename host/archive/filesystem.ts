@@ -168,10 +168,10 @@ function parseEntries(bytes: Uint8Array, nr: number): { entries: ReferringEntry[
 }
 
 export class Filesystem extends Descriptor {
-  private readonly batches = new Batches(async (name, requests, results, dataBytesMax) =>
+  private readonly batches = new Batches(async (name, requests, results, fields) =>
     (await this.call(name, {
       requestsPtr: this.addressOf(requests), requestsBytes: requests.length,
-      resultsPtr: this.addressOf(results), resultsBytes: results.length, dataBytesMax,
+      resultsPtr: this.addressOf(results), resultsBytes: results.length, ...fields,
     }, [requests, results])).result);
 
   private constructor(sys: Syscalls, fd: number, readonly path: string) {

@@ -41,8 +41,8 @@ export class MountedBatch implements BatchCalls {
   constructor(private readonly fs: Filesystem) {}
 
   describe(inos: readonly bigint[], dataBytesMax: number): Promise<(InodeState | null)[]> {
-    return this.fs.describeInodes(inos, { dataBytesMax }).then(
-      (results) => results.map(({ inode }) => (inode?.isOpen === false ? stateOf(inode) : null)),
+    return this.fs.describeInodes(inos, { dataBytesMax, refuseOpen: true }).then(
+      (results) => results.map(({ inode }) => inode && stateOf(inode)),
       (e: unknown) => this.refused(e, inos, null));
   }
 

@@ -262,6 +262,7 @@ async function localUsers(st: Test, w: World): Promise<void> {
   const fd = fs.openSync(path, 'r');
   st.ok(fs.readFileSync(fd).equals(bytes));
   st.ok((await describe(mount, ino)).data?.equals(bytes), 'a reader does not prevent describe');
+  st.strictSame(errnos(await mount.describeInodes([ino], { refuseOpen: true })), ['EBUSY']);
   st.equal(await release(), 'EBUSY', 'an open file');
   fs.closeSync(fd);
 

@@ -66,7 +66,7 @@ export class Describer {
   private readonly attr = {} as Attr;
 
   constructor(private readonly d: DescribeDeps, private readonly results: Results,
-    private readonly dataBytesMax: number) {}
+    private readonly dataBytesMax: number, private readonly refusesOpen: boolean) {}
 
   /**
    * Adds the inode's result, except for data on the device.
@@ -76,6 +76,7 @@ export class Describer {
     const { results, d: { data: { inodes, guard, cx }, files, dirs, handles } } = this;
     const lock = op.lockInode(ino, MODE_READ);
     const inode = readLinked(inodes, lock, ino);
+    if (this.refusesOpen && inode.isReg && handles(ino) !== 'none') throw errnoError('EBUSY');
     const refs = refsOf(cx.items, op, BigInt(ino), 0n, 0n, BATCH_LINKS_BYTES_MAX);
     if (refs?.next !== null) throw errnoError('E2BIG');
     const { xattrs, xattrsBytes } = this.xattrsOf(lock, ino);

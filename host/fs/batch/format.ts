@@ -55,6 +55,8 @@ export const DESCRIPTION = {
 export const DESCRIBED_RETENTION = 1;
 export const DESCRIBED_DATA = 2;
 export const DESCRIBED_TARGET = 4;
+/** A bit of the `flags` of DESCRIBE_INODES: EBUSY for a regular file that is open on this mount. */
+export const DESCRIBE_REFUSE_OPEN = 1;
 
 const XATTR = { VALUE_BYTES: 0, NAME_BYTES: 4, FLAGS: 5, END: 6 } as const;
 /** An xattr's flags: HIDDEN in results, the others in requests. */

@@ -27,7 +27,7 @@ import type { DescribeDeps } from '../batch/describe.js';
 import { Describer } from '../batch/describe.js';
 import type { BatchRequest } from '../batch/format.js';
 import {
-  BATCH_BUFFER_BYTES_MAX, BATCH_DATA_BYTES_MAX, RESULT, getRequests,
+  BATCH_BUFFER_BYTES_MAX, BATCH_DATA_BYTES_MAX, DESCRIBE_REFUSE_OPEN, RESULT, getRequests,
 } from '../batch/format.js';
 import { Results } from '../batch/results.js';
 import { repeat } from '../context.js';
@@ -68,7 +68,7 @@ export function batchIoctls(d: BatchDeps): Handlers {
   const change = (inv: BatchInvocation, name: 'record' | 'release' | 'stage'): Step => {
     const { changes, kernel } = d.batch;
     if (d.readOnly) throw errnoError('EROFS');
-    const { requests, results } = load(d, inv, 0, name !== 'release');
+    const { requests, results } = load(d, inv, name);
     d.checkBindMounts?.(inv.call, inv.ino);
     const notifications: Promise<void>[] = [];
     return batchStep(d.batch.clock, inv, requests, results, {
@@ -89,8 +89,9 @@ export function batchIoctls(d: BatchDeps): Handlers {
 
   return {
     DESCRIBE_INODES: (inv) => {
-      const { requests, results } = load(d, inv, BATCH_DATA_BYTES_MAX, false);
-      const describer = new Describer(d.batch.describe, results, inv.arg.dataBytesMax);
+      const { requests, results } = load(d, inv, 'describe');
+      const describer = new Describer(d.batch.describe, results, inv.arg.dataBytesMax,
+        inv.arg.flags === DESCRIBE_REFUSE_OPEN);
       return batchStep(d.batch.clock, inv, requests, results, {
         mode: MODE_READ,
         run: (op, { ino }) => repeat(() => describer.add(op, ino)),
@@ -104,10 +105,13 @@ export function batchIoctls(d: BatchDeps): Handlers {
 }
 
 /** Validates the struct and reads the requests. @throws Wait, EINVAL, EFAULT */
-function load(d: BatchDeps, inv: BatchInvocation, dataBytesLimit: number, hasBodies: boolean):
+function load(d: BatchDeps, inv: BatchInvocation, name: 'describe' | 'record' | 'release' | 'stage'):
 { requests: BatchRequest[]; results: Results } {
   const { requestsPtr, requestsBytes, resultsBytes, dataBytesMax, flags } = inv.arg;
-  if (flags !== 0 || dataBytesMax > dataBytesLimit || requestsBytes > BATCH_BUFFER_BYTES_MAX
+  const [flagsMax, dataBytesLimit] =
+    name === 'describe' ? [DESCRIBE_REFUSE_OPEN, BATCH_DATA_BYTES_MAX] : [0, 0];
+  const hasBodies = name === 'record' || name === 'stage';
+  if (flags > flagsMax || dataBytesMax > dataBytesLimit || requestsBytes > BATCH_BUFFER_BYTES_MAX
     || resultsBytes < RESULT.END) throw errnoError('EINVAL');
   const requests = getRequests(inv.load(requestsPtr, requestsBytes));
   if (!hasBodies && requests.some(({ body }) => body.length > 0)) throw errnoError('EINVAL');

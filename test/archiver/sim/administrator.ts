@@ -110,9 +110,11 @@ export class Administrator {
   async dumpOrAdopt(): Promise<void> {
     const { site, site: { history, stored }, dump } = this;
     if (this.isBusy) return;
+    // The copy of a corrupt file has the bytes that were written.
     const blocksOfFile = (uid: number): readonly string[] =>
-      userFiles(dump?.cluster ?? site.cluster).flatMap(({ node }) =>
-        (node.uid === uid ? blocksOf(node) : []));
+      userFiles(dump?.cluster ?? site.cluster).filter(({ node }) => node.uid === uid)
+        .flatMap(({ node }) => [blocksOf(node), ...history.of(node).versions.flatMap(({ data }) =>
+          (includes(data.rotten, blocksOf(node)) ? data.good : []))].flat());
     if (dump?.layout !== history.layout) {
       site.cluster.commitAll();
       site.trace('admin: dumps the metadata');

@@ -36,9 +36,9 @@ class Site {
   constructor(o: FakeOptions = {}) {
     this.m = new FakeMount(o);
     Object.assign(this.m.clock, { nextTurn: () => Promise.resolve(this.turns += 1) });
-    this.batches = new Batches(async (name, requests, results, dataBytesMax) => {
+    this.batches = new Batches(async (name, requests, results, fields) => {
       this.sent = requests;
-      const result = await this.raw(name, requests, results, { dataBytesMax });
+      const result = await this.raw(name, requests, results, { ...fields });
       if (typeof result === 'string') throw errnoError(result as ErrnoName);
       return result;
     });
@@ -239,7 +239,7 @@ t.test('malformed buffers', async (t) => {
       changed(REQUEST.BODY_BYTES, 2 ** 32 - 1), Buffer.concat(Array<Buffer>(257).fill(good))]) {
       got.push(await s.raw(name, requests, results));
     }
-    for (const more of [{ flags: 1 }, { dataBytesMax: 65_537 }, { resultsBytes: 7 },
+    for (const more of [{ flags: 2 }, { dataBytesMax: 65_537 }, { resultsBytes: 7 },
       { requestsBytes: 2 ** 32 - 1 }]) got.push(await s.raw(name, good, results, more));
     t.strictSame(got, Array(11).fill('EINVAL'), name);
     t.equal(await s.raw(name, good, results, { requestsPtr: 8n }), 'EFAULT');
