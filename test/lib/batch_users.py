@@ -36,7 +36,7 @@ def churn(directory, seed):
         with open(name, 'rb') as f:
             contents[name] = f.read()
     changes = 0
-    while not select.select([0], [], [], 0.002)[0]:
+    while not select.select([0], [], [], 0.002)[0] or changes < 50:
         changes += 1
         name = rng.choice(sorted(contents))
         old = contents[name]
