@@ -351,16 +351,18 @@ export class Copier {
         count();
         return;
       }
+      let isCreated = false;
       await batch.use(c.ino, async (file) => {
-        if (earlier !== null && await this.disagrees(file, record, earlier)) {
+        if (!isCreated && earlier !== null && await this.disagrees(file, record, earlier)) {
           await markConflict(this.ctx, file, earlier);
         }
-        if (!await createRecord(file, record)) {
+        if (!isCreated && !await createRecord(file, record)) {
           // Another agent was faster. Its record can name the segments that both have resumed.
           await removeReferences(file, record, await readRecords(file));
           return;
         }
-        count();
+        if (!isCreated) count();
+        isCreated = true;
         if (!c.hasLeftovers) return;
         await removeRecordsBefore(file, record, parts.every((part) => part.isComplete));
         await file.removeXattr(FAILED);

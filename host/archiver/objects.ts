@@ -77,10 +77,10 @@ export async function checkObject(target: HeldTarget, key: string, expected: Sto
   return false;
 }
 
-/** @param isConfirmed its one upload has ended, so the target need not be searched for that */
+/** @param hasNoUpload saves the search for unfinished uploads */
 export async function deleteObject(target: Pick<PooledTarget, 'io'>, key: string,
-  isConfirmed = false): Promise<void> {
-  for await (const upload of isConfirmed ? [] : target.io.unfinished(key)) {
+  hasNoUpload = false): Promise<void> {
+  for await (const upload of hasNoUpload ? [] : target.io.unfinished(key)) {
     if (upload.key === key) await target.io.abort(upload);
   }
   await target.io.delete(key);

@@ -313,17 +313,22 @@ async function longLists(st: Test, { a, mount }: World): Promise<void> {
 
 async function refusals(st: Test, { a, b }: World): Promise<void> {
   const library = new URL('../../host/index.js', import.meta.url).href;
-  const { stdout } = await run(process.execPath, ['--input-type=module', '-e', `
+  const script = (uid: number): string[] => [process.execPath, '--input-type=module', '-e', `
     import { openFilesystem } from '${library}';
     const mount = await openFilesystem('.');
     await mount.stat(); // loads the native module as root
-    process.setuid(1001);
+    process.setuid(${uid});
     const request = { ino: 1n, dataVersion: 0n, data: Buffer.alloc(0) };
     for (const op of ['describe', 'record', 'release', 'stage']) {
       console.log(await mount[op + 'Inodes']([op === 'describe' ? 1n : request])
         .catch((e) => e.code));
-    }`], { cwd: a.mnt, env: { ...process.env, NODE_OPTIONS: '' } });
-  st.equal(stdout, 'EPERM\n'.repeat(4), 'an ordinary user');
+    }`];
+  for (const [who, args] of [['an ordinary user', script(1001)],
+    ['root without CAP_DAC_OVERRIDE', ['--bounding-set=-dac_override', ...script(0)]]] as const) {
+    const { stdout } =
+      await run('setpriv', args, { cwd: a.mnt, env: { ...process.env, NODE_OPTIONS: '' } });
+    st.equal(stdout, 'EPERM\n'.repeat(4), who);
+  }
 
   const requests = [{ ino: 1n, dataVersion: 0n, data: NOTE.value }];
   const readOnly = async (how: string): Promise<void> => {

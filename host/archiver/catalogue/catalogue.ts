@@ -9,7 +9,7 @@
  * Invariants
  *   - if a survey's `seq` for a target has reached a file that has not failed, that target has the
  *     file's current state, a path to it and the ledgers of its containers
- *   - nothing is written or deleted while the newest parts on a target are not this volume's
+ *   - nothing is deleted, and no part written, while the newest parts are not this volume's
  *   - all state is in the volume, so any number of agents may call any method at any time
  */
 import { ScoutfsError, errnoError } from '../../observe/errors.js';

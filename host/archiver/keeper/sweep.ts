@@ -342,7 +342,8 @@ class Sweep {
       }
       // The deletion of the last file may be uncommitted, and a crash would bring the file back.
       await ctx.volume.sync();
-      await deleteObject(target, o.key, copy !== undefined);
+      // A directory would be listed whole, and has renamed the partial file of a confirmed copy.
+      await deleteObject(target, o.key, copy !== undefined && target.spec.kind === 'folder');
       ctx.stats.counters.deletedObjects++;
     }
     for (const fact of ['copy', 'bad', 'old'] as const) await file.removeXattr(objectName(fact, o));

@@ -11,6 +11,7 @@
  * killed while it waits for the lock of a slice.
  *
  * Invariants
+ *   - the calls bypass file permissions, so they need CAP_DAC_OVERRIDE besides CAP_SYS_ADMIN
  *   - the kernel's attributes of changed inodes are invalidated before the call returns
  *   - the inodes enter neither the node table nor the open map
  *   - a call with any request has at least one result; it ends early when the results are full
@@ -19,6 +20,7 @@
  */
 import { LOCK_INODE_GROUP_NR } from '../../core/constants.js';
 import type { Clock } from '../../env/clock.js';
+import { CAP_DAC_OVERRIDE } from '../../env/os/caps.js';
 import type { LockMode, Op } from '../../mount/op.js';
 import { MODE_READ, MODE_WRITE, Wait } from '../../mount/op.js';
 import { errnoError } from '../../observe/errors.js';
@@ -67,6 +69,7 @@ interface Work {
 export function batchIoctls(d: BatchDeps): Handlers {
   const change = (inv: BatchInvocation, name: 'record' | 'release' | 'stage'): Step => {
     const { changes, kernel } = d.batch;
+    if (!inv.capable(CAP_DAC_OVERRIDE)) throw errnoError('EPERM');
     if (d.readOnly) throw errnoError('EROFS');
     const { requests, results } = load(d, inv, name);
     d.checkBindMounts?.(inv.call, inv.ino);
@@ -79,6 +82,9 @@ export function batchIoctls(d: BatchDeps): Handlers {
         } finally {
           // A release or stage that fails may have completed a transaction.
           notifications.push(kernel.dropAttributes(request.ino));
+          // The next inode may need an index lock that sorts before those of this one. Waiting for
+          // it would drop I(ino) in the middle of a release or stage.
+          op.unlockAll();
         }
         results.add();
         return true;
@@ -89,6 +95,7 @@ export function batchIoctls(d: BatchDeps): Handlers {
 
   return {
     DESCRIBE_INODES: (inv) => {
+      if (!inv.capable(CAP_DAC_OVERRIDE)) throw errnoError('EPERM');
       const { requests, results } = load(d, inv, 'describe');
       const describer = new Describer(d.batch.describe, results, inv.arg.dataBytesMax,
         inv.arg.flags === DESCRIBE_REFUSE_OPEN);

@@ -8,7 +8,7 @@
  *      it. A corrupt copy is found by `verify`, or when the file is read; a cold one only then.
  *   3  A target that has lost catalogue parts promises nothing by itself until it is filled again.
  *      A rebuild from it alone cannot notice that the newest parts are missing. One that has
- *      missed parts can have a gap while it is filled, or if no other target has accepted a part.
+ *      missed parts can have a gap while it is filled, or while the others fail or lack parts.
  *   4  Release and deletion rely on what they saw moments before, and a policy change or a rename
  *      does not stop a batch that has begun.
  *   5  Online data is not checked on reads. Corruption goes unnoticed in a file that has no copy

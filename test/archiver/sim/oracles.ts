@@ -114,7 +114,8 @@ export class Oracles implements Observer {
       stored.addPart(target.name, key);
       if (target.corruptPuts) stored.miswritten.push({ target, key, by });
       const isAlone = history.layout.targets.some((name) => name !== target.name &&
-        (site.outages.get(name)?.untilMs ?? -Infinity) > site.recently(by, JUST_NOW_MS));
+        (stored.faultyCatalogues.has(name) ||
+          (site.outages.get(name)?.untilMs ?? -Infinity) > site.recently(by, JUST_NOW_MS)));
       if (isAlone && site.outages.has(target.name)) stored.soleWriters.add(target.name);
     }
     if (!key.startsWith('c/')) return;
