@@ -114,9 +114,27 @@ async function removeLoser(ctx: Context, file: Inode): Promise<void> {
   }
 }
 
-/** The caller serves this process's waiters. @throws with the cause and the way out */
+/**
+ * Removes the mark, except for kept copies of versions before the one that has won: the winner can
+ * have the corruption of an earlier conflict.
+ * @returns whether the mark is gone
+ */
+async function unmark(file: Inode, winner: FileRecord | null): Promise<boolean> {
+  const conflict = await readConflict(file);
+  const kept = (await readRecords(file)).filter(({ version }) => version < (winner?.version ?? 0n))
+    .map(recordName).filter((name) => conflict?.kept.includes(name)).reverse();
+  if (kept.length === 0) await file.removeXattr(CONFLICT);
+  else await file.setXattr(CONFLICT, encodeJson({ ...conflict, kept }));
+  return kept.length === 0;
+}
+
+/**
+ * The caller serves this process's waiters.
+ * @returns false if an earlier conflict of the file remains
+ * @throws with the cause and the way out
+ */
 export async function resolveConflict(ctx: Context, stager: Stager, ino: bigint, side: Side):
-Promise<void> {
+Promise<boolean> {
   await using file = await ctx.volume.open(ino);
   if (file === null || await readConflict(file) === null) {
     throw errnoError('ENOENT', 'it has no conflict');
@@ -131,7 +149,8 @@ Promise<void> {
   const view = await archiveDisk(ctx, stager, file);
   await checkUnwritten();
   if (kept !== null) await replaceWithKept(ctx, stager, file, view, kept);
-  await file.removeXattr(CONFLICT);
+  const isEnded = await unmark(file, kept);
   await removeLoser(ctx, file);
   await ctx.volume.sync();
+  return isEnded;
 }

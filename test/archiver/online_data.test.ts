@@ -3,9 +3,11 @@ import t from 'tap';
 import { adoptArchive } from '../../host/archiver/adopt.js';
 import { verifyOnline } from '../../host/archiver/conflict.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/context.js';
-import { resolveConflict } from '../../host/archiver/resolve.js';
+import type { Side } from '../../host/archiver/resolve.js';
+import { keptRecord, readArchived, resolveConflict } from '../../host/archiver/resolve.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { Stager } from '../../host/archiver/stage.js';
+import type { Inode } from '../../host/archiver/volume.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 
@@ -95,4 +97,30 @@ await t.test('adopt restores the checksums of an online file that lost its recor
   await s.once();
   const { ino } = s.mount.find('a');
   t.match(await s.with((ctx) => verifyOnline(ctx, new Stager(ctx), ino)), { outcome: 'conflict' });
+});
+
+await t.test('--keep copy leaves the copy from an earlier conflict', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  const { ino } = s.mount.find('a');
+  for (const fill of ['x', 'y']) {
+    s.mount.find('a').blocks.set(0, { bytes: Buffer.alloc(4096, fill), state: 'online' });
+    await s.with((ctx) => verifyOnline(ctx, new Stager(ctx), ino));
+    if (fill === 'x') s.mount.growByFallocate('a', 9000);
+    await s.once();
+  }
+  const resolve = (side: Side): Promise<boolean> =>
+    s.with((ctx) => resolveConflict(ctx, new Stager(ctx), ino, side));
+  t.strictSame([await resolve('copy'), (await s.status()).conflicts.files], [false, 1]);
+  const saved: Uint8Array[] = [];
+  await s.with(async (ctx) => {
+    await using file = await ctx.volume.open(ino);
+    await readArchived(ctx, new Stager(ctx), await keptRecord(file as Inode), (bytes) => {
+      saved.push(bytes);
+      return undefined;
+    });
+  });
+  t.strictSame(Buffer.concat(saved), bytesOf('a'));
+  t.strictSame([await resolve('disk'), (await s.status()).conflicts.files], [true, 0]);
 });

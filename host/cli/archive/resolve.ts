@@ -47,6 +47,9 @@ Promise<void> {
   }
 }
 
+const EARLIER_TEXT =
+  "; an earlier conflict remains: save that copy with '--to FILE', then use '--keep disk'";
+
 function sideOf(args: Args): Side | null {
   const [keep, to] = [args.value('keep'), args.value('to')];
   if (to !== undefined && keep === undefined && args.rest().length === 1) return null;
@@ -71,10 +74,11 @@ function run(args: Args, io: CommandIo): Promise<number> {
           if (!await hasConflict(ctx, file.ino)) continue;
           found++;
           if (side === null) await saveKept(ctx, stager, file, to);
-          else await resolveConflict(ctx, stager, file.ino, side);
+          const isEnded = side === null || await resolveConflict(ctx, stager, file.ino, side);
           files++;
           io.out(`${pathText(file.path)}: ${side === null ? `saved its copy as ${printable(to)}`
-            : side === 'disk' ? 'kept the contents on disk' : 'has the contents of its copy'}`);
+            : side === 'disk' ? 'kept the contents on disk' : 'has the contents of its copy'}${
+            isEnded ? '' : EARLIER_TEXT}`);
         } catch (e) {
           if (isFatal(e)) throw e;
           named.fail(file.path, messageOf(e));
