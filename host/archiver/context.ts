@@ -5,12 +5,14 @@
 import { createHash } from 'node:crypto';
 import type { Clock } from '../env/clock.js';
 import type { Random } from '../env/random.js';
+import type { Scratch } from '../env/scratch.js';
 import { asScoutfsError } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
 import type { CatalogueDeps } from './catalogue/catalogue.js';
 import { Catalogue } from './catalogue/catalogue.js';
 import { CONTAINER_BYTES_MAX, SEGMENT_BYTES } from './container.js';
 import type { Uptime } from './elapsed.js';
+import type { IndexLimits } from './keeper/indexer.js';
 import { Mender } from './mender.js';
 import type { FileFacts, Placement, Policy, TargetSpec } from './policy.js';
 import { compileRules } from './policy.js';
@@ -69,6 +71,8 @@ export interface Effects {
   uptime?: () => Uptime;
   tuning?: Partial<Tuning>;
   catalogue?: Pick<CatalogueDeps, 'limits' | 'baseIntervalMs'>;
+  /** Without it, the keeper writes no index of the catalogue. */
+  index?: { scratch: Scratch; limits?: Partial<IndexLimits> };
 }
 
 /** Whether a target, or an agent's loop that frees space, is failing. */

@@ -3,7 +3,7 @@
  *
  *   every agent   waiters, heartbeat, reads, state, clock, space, survey, staged
  *   per share     copy, moves, rescan, retry, busy, flags, requests, release, relief, online
- *   keeper        catalogue, heal, sweep
+ *   keeper        catalogue, index, heal, sweep
  *   with quotas   quota per share, limits on the keeper
  *
  * With a policy that has no target, only heartbeat and quota loops run. Offline files then belong
@@ -344,6 +344,7 @@ class Agent {
         // Removal waits for a part, so a short `keep` needs parts more often.
         return Math.max(keeperMs, Math.min(catalogueMs, (ctx.policy.keepMs ?? Infinity) / 4));
       }),
+      index: asKeeper(() => keeper.updateIndex()),
       heal: asKeeper(async () => {
         await healer.run();
         return keeperMs;
@@ -455,6 +456,7 @@ class Agent {
     await attempt('online', async () => {
       while (isVerifying) isVerifying = await this.online.run(shares);
     });
+    await keeper.updateIndex();
     const blocked = copy.blockedTargets;
     if (blocked.length > 0) undone.add(`files are waiting for a copy on ${blocked.join(', ')}`);
     if (requests.pending > 0) undone.add(`${requests.pending} stage requests are pending`);

@@ -5,6 +5,7 @@
  *   writing   writer.ts, collector.ts, describe.ts, children.ts, state.ts, maintain.ts, coverage.ts
  *   format    part.ts, line.ts
  *   reading   part_store.ts, chain.ts, snapshot.ts, sorter.ts, earlier.ts, needs.ts, adopt.ts
+ *   index     index/, written by `keeper/indexer.ts`
  *
  * Invariants
  *   - if a survey's `seq` for a target has reached a file that has not failed, that target has the

@@ -12,7 +12,7 @@
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { PartLines } from './earlier.js';
 import { ROOT_INO } from './line.js';
-import type { Part } from './part.js';
+import type { PartContents } from './part.js';
 import { numberOfId, parsePartKey, partKey } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import { partsUpTo } from './part_times.js';
@@ -46,7 +46,7 @@ function noCatalogue(message: string): ScoutfsError {
   return new ScoutfsError('NO_CATALOGUE', 'ENOENT', { message });
 }
 
-type Read = (listed: ListedPart) => Promise<Part | null>;
+type Read = (listed: ListedPart) => Promise<PartContents | null>;
 
 /** A time before which no part was written; 0 if unknown. A reset clock is far earlier. */
 async function createdMs(store: PartStore, read: Read): Promise<number> {
@@ -96,8 +96,8 @@ async function checkSuccessor(store: PartStore, last: ListedPart, atMs: number, 
 }
 
 async function findHead(store: PartStore, o: ChainOptions, candidates: readonly ListedPart[],
-  read: Read, gaps: string[]): Promise<[ListedPart, Part]> {
-  let incomplete: [ListedPart, Part] | undefined;
+  read: Read, gaps: string[]): Promise<[ListedPart, PartContents]> {
+  let incomplete: [ListedPart, PartContents] | undefined;
   for (const listed of candidates.toReversed()) {
     const part = await read(listed);
     if (part === null) gaps.push(listed.id);
@@ -114,26 +114,36 @@ async function findHead(store: PartStore, o: ChainOptions, candidates: readonly 
     : `the catalogue has no part that old${unreachable}`);
 }
 
+const readerOf = (store: PartStore, o: ChainOptions): Read => (listed) =>
+  store.read(listed, ({ message }) => { o.warn(message); });
+
 /**
- * Calls `use` for each part of the chain, newest first.
- * @throws NO_CATALOGUE if there is no part to start from, CATALOGUE_FORMAT
+ * The part that a chain starts from, and the gaps after it.
+ * @throws NO_CATALOGUE if there is no such part, CATALOGUE_FORMAT
  */
-export async function readChain(store: PartStore, o: ChainOptions,
-  use: (part: Part, done: number, total: number) => Promise<void>): Promise<Chain> {
-  const read = (listed: ListedPart): Promise<Part | null> =>
-    store.read(listed, ({ message }) => { o.warn(message); });
+export async function selectHead(store: PartStore, o: ChainOptions):
+Promise<Pick<Chain, 'head' | 'gaps' | 'isFinal'> & { first: PartContents }> {
+  const read = readerOf(store, o);
   const gaps: string[] = [];
   const candidates = await candidatesOf(store, o, read);
   const last = candidates.at(-1);
   const isFinal = last !== undefined && o.headId === undefined && o.atMs !== undefined &&
     await checkSuccessor(store, last, o.atMs, read, gaps, o.warn);
   const [head, first] = await findHead(store, o, candidates, read, gaps);
+  return { head, first, gaps, isFinal };
+}
+
+/** Calls `use` for each part of the chain, newest first. @throws as `selectHead` does */
+export async function readChain(store: PartStore, o: ChainOptions,
+  use: (part: PartContents, done: number, total: number) => Promise<void>): Promise<Chain> {
+  const read = readerOf(store, o);
+  const { head, first, gaps, isFinal } = await selectHead(store, o);
   const base = first.header.base ?? 0;
   const needed = store.parts.filter(({ number }) => number >= base && number <= head.number);
   let parts = 0;
   for (let id: string | null = head.id; id !== null && numberOfId(id) >= base;) {
     const listed = store.find(id);
-    const part: Part | null = listed === head ? first
+    const part: PartContents | null = listed === head ? first
       : listed === undefined ? null : await read(listed);
     if (part === null) {
       if (!gaps.includes(id)) gaps.push(id);

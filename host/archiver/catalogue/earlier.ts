@@ -18,7 +18,7 @@ import { decodeLedger, ledgerPath } from '../ledger.js';
 import { ARC } from '../stored.js';
 import type { Inode, Link } from './line.js';
 import { ROOT_INO, decodeLine, typeOf } from './line.js';
-import type { Part } from './part.js';
+import type { PartContents } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import { recordsOf, xattrMap } from './records.js';
 
@@ -63,7 +63,7 @@ export class PartLines {
   private readonly directories = new Map<number, string | Inode | null>();
 
   /** @throws BAD_CATALOGUE */
-  constructor(part: Part) {
+  constructor(part: PartContents) {
     for (const lines of part.batches()) {
       for (const text of lines) {
         const [, ino, mode, name = null] = HEAD.exec(text) ?? [];

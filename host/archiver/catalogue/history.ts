@@ -13,7 +13,7 @@ import type { SearchOptions } from './earlier.js';
 import { decoded } from './earlier.js';
 import type { Inode } from './line.js';
 import { ROOT_INO, inoOfLine, typeOf } from './line.js';
-import type { Part } from './part.js';
+import type { PartContents } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import type { Entry } from './snapshot.js';
 
@@ -54,7 +54,7 @@ class Tracker {
   }
 
   /** @throws BAD_CATALOGUE */
-  apply(part: Part, number: number): void {
+  apply(part: PartContents, number: number): void {
     if (part.header.previous === null) {
       this.byPlace.clear();
       this.byIno.clear();

@@ -16,7 +16,7 @@ import { PartLines, decoded, findEarlier } from './earlier.js';
 import { InoBitmap } from './ino_set.js';
 import type { Inode, Link } from './line.js';
 import { inoOfLine } from './line.js';
-import type { Part } from './part.js';
+import type { PartContents } from './part.js';
 import type { PartStore } from './part_store.js';
 import { hasData, recordsOf } from './records.js';
 
@@ -68,7 +68,7 @@ class Witness {
     await this.searchHistory();
   }
 
-  private async readPart(part: Part): Promise<void> {
+  private async readPart(part: PartContents): Promise<void> {
     const lines = new PartLines(part);
     const newest = new Set<string>();
     for (const text of [...part.batches()].flat().reverse()) {

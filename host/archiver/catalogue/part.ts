@@ -152,8 +152,17 @@ function parseHeader(text: string, archive: string, id: string): PartHeader {
   return { archive, id, previous, base };
 }
 
+/** What readers use of a part. */
+export interface PartContents {
+  readonly header: PartHeader;
+  /** Of its object. */
+  readonly size: number;
+  /** The inode lines, in batches. @throws BAD_CATALOGUE */
+  batches(): Iterable<string[]>;
+}
+
 /** A verified part. */
-export class Part {
+export class Part implements PartContents {
   readonly header: PartHeader;
   private readonly body: Buffer;
 
@@ -170,7 +179,10 @@ export class Part {
     this.body = bytes.subarray(first.length, -last.length);
   }
 
-  /** The inode lines, a block at a time. @throws BAD_CATALOGUE */
+  get size(): number {
+    return this.bytes.length;
+  }
+
   *batches(): Generator<string[]> {
     for (const each of blocksOf(this.body)) {
       yield inflate(each).split('\n').filter((line) => line !== '');

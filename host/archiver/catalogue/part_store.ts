@@ -8,7 +8,7 @@
 import { asScoutfsError } from '../../observe/errors.js';
 import type { ObjectEntry, Target } from '../targets/target.js';
 import { collect, failureOf } from '../targets/target.js';
-import type { PartName } from './part.js';
+import type { PartContents, PartName } from './part.js';
 import { PART_BYTES_MAX, PART_PREFIX, Part, parsePartKey } from './part.js';
 
 export interface Replica {
@@ -16,9 +16,13 @@ export interface Replica {
   key: string;
 }
 
+export interface ListedObject extends Replica {
+  size: number;
+}
+
 export interface ListedPart extends PartName {
   /** In the order of the targets. */
-  replicas: (Replica & { size: number })[];
+  replicas: ListedObject[];
 }
 
 /** Why a replica could not be read. `corrupt` includes an object that has disappeared. */
@@ -33,6 +37,8 @@ export class PartStore {
   readonly reachable: Target[] = [];
   /** The error message for each target that could not be listed. */
   readonly unreachable: string[] = [];
+  /** The objects that are not parts, such as the index. */
+  readonly others: ListedObject[] = [];
   private readonly byId = new Map<string, ListedPart>();
 
   private constructor(readonly archive: string) {}
@@ -58,8 +64,14 @@ export class PartStore {
     return this.byId.get(id);
   }
 
+  /** The same listing, with the contents of the parts from elsewhere. */
+  withReader(read: PartStore['read']): PartStore {
+    return Object.assign(new PartStore(this.archive), this, { read });
+  }
+
   /** Null if no replica verifies. @throws CATALOGUE_FORMAT */
-  async read(part: ListedPart, onFailure: (failure: ReadFailure) => void): Promise<Part | null> {
+  async read(part: ListedPart, onFailure: (failure: ReadFailure) => void):
+  Promise<PartContents | null> {
     for (const replica of part.replicas) {
       const result = await readReplica(replica, this.archive, part.id);
       if (result instanceof Part) return result;
@@ -72,7 +84,10 @@ export class PartStore {
     this.reachable.push(target);
     for (const { key, size } of entries) {
       const name = parsePartKey(key);
-      if (name === null) continue;
+      if (name === null) {
+        this.others.push({ target, key, size });
+        continue;
+      }
       let part = this.byId.get(name.id);
       if (part === undefined) {
         part = { ...name, replicas: [] };

@@ -19,10 +19,9 @@ import { InoBitmap } from './ino_set.js';
 import type { Inode } from './line.js';
 import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName, typeOf } from './line.js';
 import type { PartStore } from './part_store.js';
-import { LineFile, Sorter } from './sorter.js';
+import { LineFile, SORTABLE_DIGITS as HEX_DIGITS, Sorter, sortable as hex } from './sorter.js';
 
 const INDEX_STEP_BYTES = 16 << 10;
-const HEX_DIGITS = 14;
 const STRAY_NAME_BYTES = 200;
 
 /** One name of an inode. `inode.links` is empty. */
@@ -37,8 +36,6 @@ export interface SnapshotOptions extends ChainOptions {
   scratch: Scratch;
   progress?: (what: string, done: number, total: number, unit: string) => void;
 }
-
-const hex = (n: number): string => n.toString(16).padStart(HEX_DIGITS, '0');
 
 /** An entry line is `DIR NAME AGE NLINK JSON`; the first three are hexadecimal. */
 function parseEntry(line: string): Entry {

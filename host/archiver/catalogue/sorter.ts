@@ -11,6 +11,10 @@ const RUN_CHARS = 16 << 20;
 const WRITE_CHARS = 256 << 10;
 const READ_BYTES = 32 << 10;
 const BATCH_LINES = 256;
+export const SORTABLE_DIGITS = 14;
+
+/** A safe integer as hexadecimal text that sorts like the number. */
+export const sortable = (n: number): string => n.toString(16).padStart(SORTABLE_DIGITS, '0');
 
 /** An append-only file of lines. */
 export class LineFile {
@@ -80,6 +84,39 @@ function siftDown(heap: Run[]): void {
   heap[at] = moved;
 }
 
+/** Merges ascending sequences of lines. No batch is empty, in the sources or in the result. */
+export async function* merged(sources: readonly AsyncIterator<string[], void>[]):
+AsyncGenerator<string[], void, undefined> {
+  const heap: Run[] = [];
+  for (const batches of sources) {
+    const { value: batch } = await batches.next();
+    if (batch !== undefined) heap.push({ line: batch[0] ?? '', batch, index: 0, batches });
+  }
+  heap.sort((a, b) => a.line < b.line ? -1 : 1);
+  let out: string[] = [];
+  for (let run = heap[0]; run !== undefined; run = heap[0]) {
+    out.push(run.line);
+    const isDrained = ++run.index === run.batch.length;
+    // Yielding before each read keeps a batch small when its lines are long.
+    if (isDrained || out.length === BATCH_LINES) {
+      yield out;
+      out = [];
+    }
+    if (isDrained) {
+      run.batch = (await run.batches.next()).value ?? [];
+      run.index = 0;
+    }
+    const line = run.batch[run.index];
+    if (line !== undefined) {
+      run.line = line;
+    } else {
+      const last = heap.pop();
+      if (last !== undefined && last !== run) heap[0] = last;
+    }
+    siftDown(heap);
+  }
+}
+
 export class Sorter {
   count = 0;
   private lines: string[] = [];
@@ -110,35 +147,7 @@ export class Sorter {
   /** All lines in ascending order, in batches. */
   async *sorted(): AsyncGenerator<string[], void, undefined> {
     await this.spill();
-    const heap: Run[] = [];
-    for (const [i, end] of this.runEnds.entries()) {
-      const batches = this.file.read(this.runEnds[i - 1] ?? 0, end);
-      const { value: batch } = await batches.next();
-      if (batch !== undefined) heap.push({ line: batch[0] ?? '', batch, index: 0, batches });
-    }
-    heap.sort((a, b) => a.line < b.line ? -1 : 1);
-    let out: string[] = [];
-    for (let run = heap[0]; run !== undefined; run = heap[0]) {
-      out.push(run.line);
-      const isDrained = ++run.index === run.batch.length;
-      // Yielding before each read keeps a batch small when its lines are long.
-      if (isDrained || out.length === BATCH_LINES) {
-        yield out;
-        out = [];
-      }
-      if (isDrained) {
-        run.batch = (await run.batches.next()).value ?? [];
-        run.index = 0;
-      }
-      const line = run.batch[run.index];
-      if (line !== undefined) {
-        run.line = line;
-      } else {
-        const last = heap.pop();
-        if (last !== undefined && last !== run) heap[0] = last;
-      }
-      siftDown(heap);
-    }
+    yield* merged(this.runEnds.map((end, i) => this.file.read(this.runEnds[i - 1] ?? 0, end)));
   }
 
   async close(): Promise<void> {

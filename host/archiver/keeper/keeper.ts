@@ -9,7 +9,8 @@ import type { Context } from '../context.js';
 import { DAY_MS } from '../context.js';
 import { countOf, isOlder } from '../stored.js';
 import { failureOf } from '../targets/target.js';
-import { Semaphore } from '../tasks.js';
+import { Semaphore, isFatal } from '../tasks.js';
+import { updateIndex } from './indexer.js';
 import { sweep } from './sweep.js';
 import { unknownObjects } from './verify.js';
 import { catalogueNeeds } from './witness.js';
@@ -85,6 +86,29 @@ export class Keeper {
   /** Only fills lagging targets. */
   async fillCatalogue(): Promise<void> {
     await this.maintain({ keepMs: null });
+  }
+
+  /**
+   * Updates the catalogue's index, and verifies it weekly. A failure only makes `restore` slower,
+   * so it is logged and not thrown.
+   * @returns the delay before the next update
+   */
+  async updateIndex(): Promise<number> {
+    const { ctx, ctx: { effects: { index }, tuning } } = this;
+    if (index === undefined) return tuning.retryMs;
+    try {
+      const verify = await this.isDue('index', tuning.rescanMs);
+      const outcome = await updateIndex(ctx, index.scratch, verify, index.limits);
+      if (outcome !== 'small' && verify) {
+        await ctx.state.set('index', { at: ctx.now(), policy: ctx.policyId });
+      }
+      if (outcome !== 'failed') return tuning.catalogueMs;
+    } catch (e) {
+      if (isFatal(e)) throw e;
+      ctx.stop.check();
+      ctx.log.warn(`catalogue index: ${asScoutfsError(e).message}`);
+    }
+    return tuning.retryMs;
   }
 
   /** Restores lost ledgers, at most once per `tuning.retryMs`. @returns how many are still lost */

@@ -17,6 +17,7 @@ import { firstCompleteAfter } from '../catalogue/chain.js';
 import type { SearchOptions } from '../catalogue/earlier.js';
 import { numberOfId } from '../catalogue/part.js';
 import { PartStore } from '../catalogue/part_store.js';
+import type { SnapshotOptions } from '../catalogue/snapshot.js';
 import { Snapshot } from '../catalogue/snapshot.js';
 import { DEFAULT_TUNING } from '../context.js';
 import type { FetchDeps } from '../fetch.js';
@@ -85,6 +86,7 @@ async function archiveOf(targets: readonly Target[]): Promise<string> {
 
 export class Recovery implements AsyncDisposable {
   pool!: TargetPool;
+  /** A command that needs only some paths replaces it with an excerpt. */
   store!: PartStore;
   /** Whether a snapshot that was used lacks anything. */
   hasGaps = false;
@@ -139,6 +141,12 @@ export class Recovery implements AsyncDisposable {
       progress: (done, total) => { this.progress.update('searching', done, total, 'parts'); } };
   }
 
+  /** For snapshots and excerpts. */
+  get reading(): Required<Pick<SnapshotOptions, 'scratch' | 'progress'>> {
+    return { scratch: this.effects.scratch,
+      progress: (what, done, total, unit) => { this.progress.update(what, done, total, unit); } };
+  }
+
   deps(volume: Volume): AdoptDeps {
     const { clock, random } = this.effects;
     return { volume, clock, random, targets: this.pool.all.map((target) => target.io),
@@ -157,11 +165,9 @@ export class Recovery implements AsyncDisposable {
 
   /** The snapshot at `atMs`, or of the part `headId`. */
   async load(headId?: string): Promise<Snapshot> {
-    const { clock, scratch } = this.effects;
     const atMs = headId === undefined ? this.atMs : undefined;
     const snapshot = await Snapshot.load(this.store, {
-      atMs, nowMs: nowMs(clock), headId, scratch, warn: this.warn,
-      progress: (what, done, total, unit) => { this.progress.update(what, done, total, unit); },
+      ...this.reading, atMs, nowMs: nowMs(this.effects.clock), headId, warn: this.warn,
     }).catch(async (e: unknown) => {
       const isTooEarly = atMs !== undefined && asScoutfsError(e).code === 'NO_CATALOGUE';
       const beginning = isTooEarly ? await this.beginningAfter(0, atMs) : null;
@@ -180,7 +186,8 @@ export class Recovery implements AsyncDisposable {
    * Notes whether parts that are newer than a chain may exist out of reach.
    * @param written the number of the volume's newest part before the listing, if there is a volume
    */
-  checkCurrent({ head, isFinal }: Chain, written: number | null = null): void {
+  checkCurrent({ head, isFinal }: Pick<Chain, 'head' | 'isFinal'>, written: number | null = null):
+  void {
     if (isFinal) return;
     const newest = this.store.parts.at(-1)?.number ?? head.number;
     if (written !== null && written > newest) {

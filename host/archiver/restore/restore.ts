@@ -15,12 +15,14 @@ import { lstat, mkdir, pathOfFd, syncFilesystem } from '../../env/os/tree_calls.
 import { errnoError } from '../../observe/errors.js';
 import { ledgerIn } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
+import { Excerpt } from '../catalogue/index/excerpt.js';
 import { isSafeName } from '../catalogue/line.js';
 import { readLedger } from '../ledger.js';
 import type { Segment } from '../record.js';
 import { STATE_DIR } from '../state.js';
 import type { Volume } from '../volume.js';
 import { Directory, isDirectory, unless } from './directory.js';
+import type { LedgerSource } from './holdings.js';
 import { Holdings } from './holdings.js';
 import { Reader } from './reader.js';
 import type { Recovery } from './recovery.js';
@@ -72,6 +74,15 @@ interface Destination {
 
 const isRestorable = ({ names }: Source): boolean =>
   names[0]?.toString() !== STATE_DIR && names.every(isSafeName);
+
+export function checkRestorable(source: Source): void {
+  if (isRestorable(source)) return;
+  throw errnoError('EINVAL', `${escapePath(source.shown)}: not a path that can be restored`);
+}
+
+/** The volume also knows the copies that were made after a snapshot. */
+export const volumeLedgers = (mount: RestoreOptions['mount']): LedgerSource[] =>
+  mount === null ? [] : [(id) => readLedger(mount.volume, id)];
 
 /** The deepest directory that exists and is above all sources. */
 function commonAncestor(sources: readonly Source[]): Path {
@@ -181,22 +192,22 @@ function withoutFailures(o: RestoreOptions, selection: Selection, report: Report
 /** @throws if the catalogue is not usable, or a single path is not in it */
 export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Restored> {
   const only = o.isList ? undefined : o.sources[0];
-  if (only !== undefined && !isRestorable(only)) {
-    throw errnoError('EINVAL', `${escapePath(only.shown)}: not a path that can be restored`);
-  }
+  if (only !== undefined) checkRestorable(only);
+  const paths = o.sources.filter(isRestorable).map(({ names }) => names);
+  await using excerpt =
+    await Excerpt.ifFaster(recovery.store, { ...recovery.reading, paths, withTrees: true });
+  recovery.store = excerpt?.store ?? recovery.store;
   await using snapshot = await recovery.load();
   recovery.checkCurrent(snapshot.chain, o.mount?.written);
   await using selection = new Selection(recovery, snapshot);
-  await selection.select(o.sources.filter(isRestorable).map(({ names }) => names));
+  await selection.select(paths);
   const report = new Report(recovery.err);
   const sources = withoutFailures(o, selection, report);
   const { directory, top: above, rename } = await destinationOf({ ...o, sources });
   await using top = await Directory.open(encodePath(directory)).catch(cannot('open', directory));
 
-  // The volume also knows the copies that were made after the snapshot.
-  const { mount } = o;
-  const holdings = new Holdings(recovery, [(id) => ledgerIn(snapshot, id),
-    ...mount === null ? [] : [(id: bigint) => readLedger(mount.volume, id)]]);
+  const holdings =
+    new Holdings(recovery, [(id) => ledgerIn(snapshot, id), ...volumeLedgers(o.mount)]);
   await using versions = new Versions(recovery, holdings, 'restore');
   await versions.plan(selection.steps(above, rename));
   const isScoutfs = await top.file.stat().then(() => true, () => false);

@@ -11,6 +11,7 @@ import { openTarget } from '../../archiver/targets/open.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { descriptorLimit } from '../../env/os/mount_root.js';
 import { hostUptime } from '../../env/os/uptime.js';
+import { realScratch } from '../../env/scratch.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import { makeLog } from '../../observe/log.js';
@@ -58,6 +59,7 @@ export function effectsOf(volume: MountedVolume, io: CommandIo, log = warningLog
   return {
     volume, clock, random, log, process: { host: hostname(), pid: process.pid }, uptime: hostUptime,
     tuning: { openFiles: Math.floor(descriptorLimit() / DESCRIPTOR_SHARE) },
+    index: { scratch: realScratch },
     openTarget: (spec) => openTarget(spec, { clock, random, io: realTargetIo }),
   };
 }

@@ -17,6 +17,7 @@ import { runCommand } from '../archive/run.js';
 import { stageCommand } from '../archive/stage.js';
 import { statusCommand } from '../archive/status.js';
 import { verifyCommand } from '../archive/verify.js';
+import { versionsCommand } from '../archive/versions.js';
 import type { CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { PATH_OPTION } from '../mounted.js';
@@ -32,7 +33,7 @@ export const archiveCommand: CommandSpec = {
   subcommands: [
     initCommand, policyCommand, runCommand, statusCommand, lsCommand, duCommand, copyCommand,
     releaseCommand, stageCommand, verifyCommand, resolveCommand, forgetCommand, restoreCommand,
-    rebuildCommand, adoptCommand,
+    versionsCommand, rebuildCommand, adoptCommand,
   ],
   run: (args) => Promise.reject(new UsageError(`unrecognized command '${args.positional(0)}'`)),
 };

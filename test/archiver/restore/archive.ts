@@ -5,32 +5,42 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { Test } from 'tap';
+import { TABLE_PREFIX } from '../../../host/archiver/catalogue/index/table.js';
 import type { Inode, Xattr } from '../../../host/archiver/catalogue/line.js';
 import { encodeLine } from '../../../host/archiver/catalogue/line.js';
+import { parsePartKey } from '../../../host/archiver/catalogue/part.js';
+import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
 import { ContainerWriter } from '../../../host/archiver/container.js';
 import type { StoredCopy } from '../../../host/archiver/container_repack.js';
 import { repack } from '../../../host/archiver/container_repack.js';
+import type { IndexLimits, IndexerDeps } from '../../../host/archiver/keeper/indexer.js';
+import { updateIndex } from '../../../host/archiver/keeper/indexer.js';
 import { encodeCopy, ledgerDir, objectName } from '../../../host/archiver/ledger.js';
 import { parsePolicy } from '../../../host/archiver/policy_parser.js';
 import type { FileRecord, Segment } from '../../../host/archiver/record.js';
 import { encodeRecord, recordName } from '../../../host/archiver/record.js';
+import { listVersions } from '../../../host/archiver/restore/path_versions.js';
 import type { Rebuilt } from '../../../host/archiver/restore/rebuild.js';
 import { rebuild } from '../../../host/archiver/restore/rebuild.js';
 import type { RecoveryOptions } from '../../../host/archiver/restore/recovery.js';
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
 import type { Report } from '../../../host/archiver/restore/report.js';
-import type { Restored } from '../../../host/archiver/restore/restore.js';
+import type { Restored, Source } from '../../../host/archiver/restore/restore.js';
 import { restore } from '../../../host/archiver/restore/restore.js';
 import type { Leaf } from '../../../host/archiver/restore/versions.js';
 import { MARKER_KEY } from '../../../host/archiver/targets/marker.js';
 import type { Target } from '../../../host/archiver/targets/target.js';
 import { collect } from '../../../host/archiver/targets/target.js';
+import { Stop } from '../../../host/archiver/tasks.js';
 import type { Volume } from '../../../host/archiver/volume.js';
+import { encodePath } from '../../../host/env/os/path_bytes.js';
 import { realRandom } from '../../../host/env/random.js';
+import { silentLog } from '../../../host/observe/log.js';
 import { tempDir } from '../../lib/shared.js';
 import { SimClock } from '../../lib/simclock.js';
 import { ARCHIVE, DIR, FILE, ROOT, inode, keyOf, line, part } from '../catalogue/crafted.js';
 import { memoryScratch } from '../catalogue/oracle.js';
+import type { StoredObject } from '../memory_target.js';
 import { MemoryTarget } from '../memory_target.js';
 import { SimCluster } from '../sim_cluster.js';
 import { CountingTarget } from './counting_target.js';
@@ -64,6 +74,13 @@ export function findings({ report }: { report: Report }): string[] {
   return [...report.problems.map(({ path, kind }) => `${path} ${kind}`),
     ...report.older.map(({ path, newer }) => `${path} older ${newer}`)].sort();
 }
+
+const sourceOf = (shown: string): Source =>
+  ({ shown, existing: 0, names: shown.split('/').filter(Boolean).map(encodePath) });
+
+/** Every part is indexed at once, in trees of several levels. */
+export const EAGER_INDEX = { catalogueBytes: 0, pendingParts: 1, ageMs: 0, mergeTables: 3,
+  blockChars: 600 };
 
 class InstantClock extends SimClock {
   override sleep(delayMs: number): Promise<void> {
@@ -138,7 +155,8 @@ export class Archive {
   }
 
   /** Writes the next part, with the root and the changed ledgers. */
-  part(lines: string[], o: { base?: number; targets?: MemoryTarget[] } = {}): void {
+  part(lines: string[],
+    o: { base?: number | null; previous?: number; targets?: MemoryTarget[] } = {}): void {
     const ledgers = [...this.unwritten].flatMap((id) => {
       const dir = STATE_INO + 2 + Number(id & 0xffn);
       return [line(dir, DIR, [[STATE_INO + 1, ledgerDir(id).slice(-2)]]),
@@ -148,7 +166,7 @@ export class Archive {
     this.unwritten.clear();
     const bytes = part(++this.parts, [ROOT, line(STATE_INO, DIR, [[1, '.scoutfs-archive']]),
       line(STATE_INO + 1, DIR, [[STATE_INO, 'containers']]), ...ledgers, ...lines],
-    { base: o.base ?? 1 });
+    o);
     this.putWarm(keyOf(this.parts), bytes, o.targets);
   }
 
@@ -162,10 +180,44 @@ export class Archive {
     if (o.keep !== true) fs.rmSync(to, { recursive: true, force: true });
     fs.mkdirSync(to, { recursive: true });
     await using recovery = await this.open(o);
-    const sources = [paths].flat().map((shown) => ({ shown, existing: 0,
-      names: shown.split('/').filter(Boolean).map((name) => Buffer.from(name)) }));
+    const sources = [paths].flat().map(sourceOf);
     return await restore(recovery,
       { sources, isList: Array.isArray(paths), to, overwrite: o.overwrite ?? false, mount: null });
+  }
+
+  async versions(path: string, o: Options = {}): ReturnType<typeof listVersions> {
+    await using recovery = await this.open(o);
+    return await listVersions(recovery, sourceOf(path), null);
+  }
+
+  /** Runs the keeper's update of the index. */
+  index(limits: Partial<IndexLimits> = {}, more: Partial<IndexerDeps> = {}, verify = false):
+  ReturnType<typeof updateIndex> {
+    return updateIndex({
+      random: realRandom, log: silentLog, stop: new Stop(this.clock), now: () => 0,
+      checkOwner: async () => undefined,
+      catalogue: { list: () => PartStore.list([this.near, this.far], ARCHIVE),
+        fullTargets: async () => [] }, ...more,
+    }, memoryScratch, verify, { ...EAGER_INDEX, ...limits });
+  }
+
+  tables(target = this.near): string[] {
+    return [...target.objects.keys()].filter((key) => key.startsWith(TABLE_PREFIX));
+  }
+
+  async withoutIndex<T>(work: () => Promise<T>): Promise<T> {
+    const hidden = [this.near, this.far].flatMap((target) =>
+      this.tables(target).map((key) => ({ target, key, object: target.objects.get(key) })));
+    for (const { target, key } of hidden) target.objects.delete(key);
+    return work().finally(() => {
+      for (const { target, key, object } of hidden) target.objects.set(key, object as StoredObject);
+    });
+  }
+
+  /** The keys of the parts that the last command has read. */
+  get partsRead(): string[] {
+    return Object.values(this.counted).flatMap(({ gets }) => gets)
+      .filter((key) => parsePartKey(key) !== null);
   }
 
   /** The files that `restore` has written. */

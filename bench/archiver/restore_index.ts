@@ -1,0 +1,219 @@
+/**
+ * Restores one deleted file from synthetic catalogues of several sizes, with and without the index.
+ *
+ *   node dist/bench/archiver/restore_index.js [INODES...]        default: 100000 1000000
+ *
+ * The target is a directory in $TMPDIR with a warm page cache. Each measurement is a new process,
+ * and its time includes the start of Node. Three recent parts are not in the index.
+ */
+import { execFileSync } from 'node:child_process';
+import { createHash } from 'node:crypto';
+import * as fs from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import type { Inode } from '../../host/archiver/catalogue/line.js';
+import { encodeLine } from '../../host/archiver/catalogue/line.js';
+import { PartBuilder, partId, partKey } from '../../host/archiver/catalogue/part.js';
+import { ContainerWriter } from '../../host/archiver/container.js';
+import { updateIndex } from '../../host/archiver/keeper/indexer.js';
+import { encodeCopy, ledgerDir, objectName } from '../../host/archiver/ledger.js';
+import { parsePolicy } from '../../host/archiver/policy_parser.js';
+import type { Segment } from '../../host/archiver/record.js';
+import { encodeRecord, recordName } from '../../host/archiver/record.js';
+import { listVersions } from '../../host/archiver/restore/path_versions.js';
+import { Recovery } from '../../host/archiver/restore/recovery.js';
+import { restore } from '../../host/archiver/restore/restore.js';
+import { MARKER_KEY } from '../../host/archiver/targets/marker.js';
+import { openTarget } from '../../host/archiver/targets/open.js';
+import { collect } from '../../host/archiver/targets/target.js';
+import { Stop } from '../../host/archiver/tasks.js';
+import { realTargetIo } from '../../host/env/archive_io.js';
+import { realClock } from '../../host/env/clock.js';
+import { realRandom } from '../../host/env/random.js';
+import type { Scratch } from '../../host/env/scratch.js';
+import { realScratch } from '../../host/env/scratch.js';
+import { silentLog } from '../../host/observe/log.js';
+
+const ARCHIVE = 'bench';
+const PART_INODES = 50_000;
+const DIRECTORY_FILES = 1000;
+const RECENT_PARTS = 3;
+const RECENT_FILES = 1000;
+const ROUNDS = 5;
+const [FILE, DIR] = [0o100644, 0o40755];
+const [DATA_INO, FIRST_INO, CONTAINER] = [2, 1000, 1n];
+const DATA = Buffer.alloc(4096, 'data');
+/** File 42,042, which is in directory 42. */
+const [DELETED, DELETED_PATH] = [42_042, 'data/dir42/file42042'];
+const MIB = 1 << 20;
+
+interface Cost {
+  ms: number;
+  scratchBytes: number;
+  rssBytes: number;
+}
+
+function lineOf(ino: number, mode: number, dir: number, name: string, more: Partial<Inode> = {}):
+string {
+  const time = 1_700_000_000_000_000_000n + BigInt(ino) * 1_234_567n;
+  return encodeLine({
+    ino, mode, uid: process.getuid?.() ?? 0, gid: process.getgid?.() ?? 0, size: 0n, rdev: 0n,
+    atime: time, mtime: time, ctime: time, crtime: time, version: 0n, dataSeq: 0n, project: 0n,
+    retention: false, xattrs: [], target: Buffer.alloc(0), holes: [],
+    links: dir === 0 ? [] : [{ dir, name: Buffer.from(name) }], ...more,
+  });
+}
+
+const dirIno = (n: number): number =>
+  FIRST_INO + Math.floor(n / DIRECTORY_FILES) * (DIRECTORY_FILES + 1);
+const fileIno = (n: number): number => dirIno(n) + 1 + n % DIRECTORY_FILES;
+
+/** Only the deleted file has its data on the target. */
+function* fileLines(from: number, to: number, stored: Segment): Generator<string> {
+  for (let n = from; n < to; n++) {
+    if (n % DIRECTORY_FILES === 0) yield lineOf(dirIno(n), DIR, DATA_INO, `dir${n / DIRECTORY_FILES}`);
+    const segment = n === DELETED ? stored : { ...stored, at: n % 10_000 * 5632,
+      container: BigInt(2 + Math.floor(n / 10_000)),
+      sha256: createHash('sha256').update(String(n)).digest('hex') };
+    const record =
+      { version: 1n, generation: 0, size: DATA.length, dataSeq: 1n, segments: [segment] };
+    yield lineOf(fileIno(n), FILE, dirIno(n), `file${n}`, { size: BigInt(DATA.length), version: 1n,
+      dataSeq: 1n, xattrs: [{ name: Buffer.from(recordName(record)), value: encodeRecord(record) }] });
+  }
+}
+
+/** @returns where the data is, and the lines of the ledger and its ancestors */
+async function writeContainer(target: string): Promise<{ segment: Segment; lines: string[] }> {
+  const mtime = { sec: 0, nsec: 0 };
+  const writer = new ContainerWriter(String(CONTAINER), mtime);
+  let segment!: Segment;
+  const bytes = await collect((async function* () {
+    const placed = yield* writer.add(
+      { path: Buffer.from(DELETED_PATH), size: DATA.length, mode: 0, uid: 0, gid: 0, mtime }, [DATA]);
+    writer.confirm(placed);
+    segment = { ...placed, offset: 0, container: CONTAINER, at: placed.offset };
+    yield* writer.finish();
+  })());
+  const key = `c/${CONTAINER}.00.tar`;
+  fs.writeFileSync(join(target, key), bytes);
+  const value = encodeCopy({ size: bytes.length, sha256: writer.sha256, gaps: [], cold: false,
+    written: 0, verified: 0 });
+  const xattrs = [{ name: Buffer.from(objectName('copy', { target: 'near', key })), value }];
+  return { segment, lines: [
+    ...ledgerDir(CONTAINER).split('/').map((name, i) => lineOf(3 + i, DIR, i === 0 ? 1 : 2 + i, name)),
+    lineOf(6, FILE, 5, String(CONTAINER), { xattrs })] };
+}
+
+/** Writes the catalogue, has it indexed, and adds the recent parts. */
+async function writeArchive(target: string, inodes: number): Promise<Cost> {
+  for (const dir of ['c', 'n']) fs.mkdirSync(join(target, dir), { recursive: true });
+  fs.writeFileSync(join(target, MARKER_KEY), JSON.stringify({ format: 1, archive: ARCHIVE }));
+  const { segment, lines: ledger } = await writeContainer(target);
+  let [number, previous] = [0, null as string | null];
+  const writePart = (lines: Iterable<string>): void => {
+    const builder = new PartBuilder();
+    const ancestors = [lineOf(1, DIR, 0, ''), lineOf(DATA_INO, DIR, 1, 'data'), ...ledger];
+    for (const line of [...ancestors, ...lines]) builder.add(line);
+    const id = partId(++number, number * 1000, realRandom.bytes(8));
+    fs.writeFileSync(join(target, partKey(id)),
+      builder.finish({ archive: ARCHIVE, id, previous, base: 1 }));
+    previous = id;
+  };
+  for (let n = 0; n < inodes; n += PART_INODES) {
+    writePart(fileLines(n, Math.min(inodes, n + PART_INODES), segment));
+  }
+  writePart([encodeLine({ ino: fileIno(DELETED), deleted: true })]);
+  const cost = measure('index', target);
+  for (let i = 0; i < RECENT_PARTS; i++) {
+    writePart(fileLines(i * RECENT_FILES, (i + 1) * RECENT_FILES, segment));
+  }
+  return cost;
+}
+
+/** The child process. It prints its cost. */
+async function perform(what: string, target: string): Promise<void> {
+  let [bytes, scratchBytes] = [0, 0];
+  const scratch: Scratch = {
+    async create() {
+      const file = await realScratch.create();
+      let size = 0;
+      return { ...file,
+        append(more) {
+          size += more.length;
+          scratchBytes = Math.max(scratchBytes, bytes += more.length);
+          return file.append(more);
+        },
+        close() {
+          bytes -= size;
+          return file.close();
+        } };
+    },
+  };
+  const [clock, random] = [realClock, realRandom];
+  const policy = `targets: {near: {folder: ${JSON.stringify(target)}}}\nrules: [{copies: [near]}]`;
+  await using recovery = await Recovery.open({ clock, random, scratch, err: console.error,
+    openTarget: (spec) => openTarget(spec, { clock, random, io: realTargetIo }),
+  }, parsePolicy(Buffer.from(policy), 'policy'), null);
+  const source = { shown: DELETED_PATH, existing: 0,
+    names: DELETED_PATH.split('/').map((name) => Buffer.from(name)) };
+  if (what === 'index') {
+    await updateIndex({ random, log: silentLog, stop: new Stop(clock), now: () => Date.now(),
+      checkOwner: () => Promise.resolve(), catalogue: {
+        list: () => Promise.resolve(recovery.store), fullTargets: () => Promise.resolve([]) },
+    }, scratch, false);
+  } else if (what === 'versions') {
+    await listVersions(recovery, source, null);
+  } else {
+    const to = `${target}.restored`;
+    const { status } =
+      await restore(recovery, { sources: [source], isList: false, to, overwrite: false, mount: null });
+    if (status !== 0 || !fs.readFileSync(to).equals(DATA)) throw new Error('the restore has failed');
+    fs.rmSync(to);
+  }
+  const [, peakKib] = /VmHWM:\s*(\d+)/.exec(fs.readFileSync('/proc/self/status', 'utf8')) ?? [];
+  console.log(JSON.stringify({ scratchBytes, rssBytes: Number(peakKib) * 1024 }));
+}
+
+function measure(what: string, target: string): Cost {
+  // `restore` ends with syncfs(2), which must not pay for the setup.
+  execFileSync('sync', ['--file-system', target]);
+  const startMs = performance.now();
+  const out = execFileSync(process.execPath, [fileURLToPath(import.meta.url), what, target]);
+  return { ...JSON.parse(out.toString()) as Cost, ms: performance.now() - startMs };
+}
+
+function print(inodes: number, what: string, costs: Cost[]): void {
+  const { ms, scratchBytes, rssBytes } =
+    costs.sort((a, b) => a.ms - b.ms)[costs.length >> 1] as Cost;
+  console.log(`| ${inodes} | ${what} | ${(ms / 1000).toFixed(2)} | ${
+    (scratchBytes / MIB).toFixed(1)} | ${Math.round(rssBytes / MIB)} |`);
+}
+
+async function compare(sizes: readonly number[], dir: string): Promise<void> {
+  console.log('| inodes | step | s | temporary MiB | peak RSS MiB |\n|---|---|---|---|---|');
+  const targetOf = (inodes: number): string => join(dir, String(inodes));
+  for (const n of sizes) print(n, 'write the index', [await writeArchive(targetOf(n), n)]);
+  for (const what of ['restore', 'versions']) {
+    const rounds = Array.from({ length: ROUNDS }, () => sizes.map((n) => measure(what, targetOf(n))));
+    for (const [i, n] of sizes.entries()) print(n, what, rounds.map((round) => round[i] as Cost));
+  }
+  for (const n of sizes) {
+    const paths = fs.readdirSync(join(targetOf(n), 'n')).map((name) => join(targetOf(n), 'n', name));
+    const tables = paths.filter((path) => !path.endsWith('.gz'));
+    const [all = 0, index = 0] = [paths, tables].map((list) =>
+      Math.round(list.reduce((sum, path) => sum + fs.statSync(path).size, 0) / MIB));
+    for (const path of tables) fs.rmSync(path);
+    print(n, `restore without the index (parts ${all - index} MiB, index ${index} MiB)`,
+      [measure('restore', targetOf(n))]);
+  }
+}
+
+const args = process.argv.slice(2);
+if (/^[a-z]/.test(args[0] ?? '')) {
+  await perform(args[0] ?? '', args[1] ?? '');
+} else {
+  const dir = fs.mkdtempSync(join(tmpdir(), 'scoutfs-bench-'));
+  await compare(args.length === 0 ? [100_000, 1_000_000] : args.map(Number), dir)
+    .finally(() => { fs.rmSync(dir, { recursive: true }); });
+}

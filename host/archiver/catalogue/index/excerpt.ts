@@ -1,0 +1,288 @@
+/**
+ * An excerpt of the catalogue: the same parts, with only the lines that can matter to some paths.
+ * Snapshots and history searches run on it unchanged, so the index has no rules of its own about
+ * chains, times, gaps or versions.
+ *
+ * It has the root, every inode that ever had a name of a path in a directory of the excerpt, on
+ * request everything that was ever below such a path, and the ledgers of all those files. The lines
+ * come from the index. Parts that no table has are read and sorted into a temporary one.
+ *
+ * Invariants
+ *   - an inode has all its lines in the excerpt, in their order, or none
+ *   - a part that is not listed is absent. One that is listed with another size than the index
+ *     knows is read, and a part that could not be read fails in the same way in the excerpt.
+ */
+import type { Scratch } from '../../../env/scratch.js';
+import { ledgerPath } from '../../ledger.js';
+import { forEachLimit } from '../../tasks.js';
+import { componentsOf } from '../adopt.js';
+import { decoded } from '../earlier.js';
+import { InoBitmap } from '../ino_set.js';
+import { ROOT_INO } from '../line.js';
+import type { PartContents } from '../part.js';
+import type { ListedPart, ReadFailure } from '../part_store.js';
+import { PartStore } from '../part_store.js';
+import { containersOf } from '../records.js';
+import { LineFile, Sorter } from '../sorter.js';
+import { bytesOf, isUnreadable, listedTables, openTable, sharesOf } from './listing.js';
+import type { Share } from './records.js';
+import {
+  TableBuilder, linesPrefix, namesPrefix, parseLineRecord, parseNameRecord, scanShare,
+} from './records.js';
+import type { IndexedPart, Table } from './table.js';
+import { TableWriter } from './table.js';
+
+const PARALLEL_TABLES = 8;
+const SORT_CHARS = 16 << 20;
+/** With more of the catalogue outside the index, or in the excerpt, a snapshot is cheaper. */
+const FRACTION_MAX = 1 / 4;
+const INODES_ALWAYS = 10_000;
+/** Bounds memory. */
+const INODES_MAX = 2_000_000;
+
+type Path = readonly Buffer[];
+
+export interface ExcerptOptions {
+  scratch: Scratch;
+  paths: readonly Path[];
+  /** Include everything below the paths. */
+  withTrees: boolean;
+  progress?: (what: string, done: number, total: number, unit: string) => void;
+}
+
+/** The paths as a tree. Names have one character per byte. */
+interface Node {
+  children: Map<string, Node>;
+  hasTree: boolean;
+}
+
+const newNode = (): Node => ({ children: new Map(), hasTree: false });
+const TREE: Node = { children: new Map(), hasTree: true };
+
+function treeOf(paths: readonly Path[], withTrees: boolean): Node {
+  const root = newNode();
+  for (const path of paths) {
+    let node = root;
+    for (const name of path.map((each) => each.toString('latin1'))) {
+      const child = node.children.get(name) ?? newNode();
+      node.children.set(name, child);
+      node = child;
+    }
+    node.hasTree = withTrees;
+  }
+  return root;
+}
+
+class TooLarge extends Error {}
+
+/** Finds the inodes of an excerpt, and sorts their lines by part. */
+class Search {
+  readonly containers = new Set<bigint>();
+  private readonly selected = new InoBitmap();
+  private readonly expanded = new InoBitmap();
+  /** Selected, but their lines are not yet read. */
+  private pending: number[] = [];
+
+  constructor(private readonly shares: readonly Share[], private readonly inodesMax: number) {
+    this.select(ROOT_INO);
+  }
+
+  /** One level of directories at a time, so that each needs one pass through each table. */
+  async follow(root: Node): Promise<void> {
+    for (let level = new Map([[ROOT_INO, new Set([root])]]); level.size > 0;) {
+      const [current, next] = [level, new Map<number, Set<Node>>()];
+      const prefixes = [...current].flatMap(([dir, nodes]) => this.prefixesOf(dir, [...nodes]));
+      await forEachLimit(this.shares, PARALLEL_TABLES, async (share) => {
+        for await (const records of scanShare(share, prefixes.sort())) {
+          for (const { dir, name, ino, isDirectory } of records.map(parseNameRecord)) {
+            this.select(ino);
+            for (const node of isDirectory ? current.get(dir) ?? [] : []) {
+              const nodes = next.get(ino) ?? new Set();
+              const child = node.children.get(name.toString('latin1'));
+              if (child !== undefined) nodes.add(child);
+              if (node.hasTree && !this.expanded.has(ino)) nodes.add(TREE);
+              if (nodes.size > 0) next.set(ino, nodes);
+            }
+          }
+        }
+      });
+      level = next;
+    }
+  }
+
+  async readLines(byPart: Sorter): Promise<void> {
+    const prefixes = this.pending.map(linesPrefix).sort();
+    this.pending = [];
+    for (const share of prefixes.length === 0 ? [] : this.shares) {
+      for await (const records of scanShare(share, prefixes)) {
+        for (const { part, position, line } of records.map(parseLineRecord)) {
+          const inode = line.includes('"xattrs"') ? decoded(line) : null;
+          for (const id of inode === null ? [] : containersOf(inode)) this.containers.add(id);
+          if (byPart.add(`${part} ${position}\t${line}`)) await byPart.spill();
+        }
+      }
+    }
+  }
+
+  private prefixesOf(dir: number, nodes: readonly Node[]): string[] {
+    if (nodes.some((node) => node.hasTree)) {
+      this.expanded.add(dir);
+      return [namesPrefix(dir)];
+    }
+    return [...new Set(nodes.flatMap((node) => [...node.children.keys()]))]
+      .map((name) => namesPrefix(dir, Buffer.from(name, 'latin1')));
+  }
+
+  private select(ino: number): void {
+    if (this.selected.has(ino)) return;
+    this.selected.add(ino);
+    this.pending.push(ino);
+    if (this.selected.size > this.inodesMax) throw new TooLarge();
+  }
+}
+
+/** The readable tables of a listing, for the parts of `store`. */
+async function sharesIn(listing: PartStore, store: PartStore): Promise<Share[]> {
+  const tables: Table[] = [];
+  await forEachLimit(listedTables(listing), PARALLEL_TABLES, async (listed) => {
+    await openTable(store.archive, listed).then((table) => tables.push(table), (e: unknown) => {
+      if (!isUnreadable(e)) throw e;
+    });
+  });
+  return sharesOf(tables, ({ id, size }) => store.find(id)?.replicas[0]?.size === size);
+}
+
+export class Excerpt implements AsyncDisposable {
+  readonly store: PartStore;
+  /** Those that the files of the excerpt have records in. */
+  containers: ReadonlySet<bigint> = new Set();
+  private readonly indexed = new Map<string, IndexedPart>();
+  private readonly failures = new Map<string, ReadFailure[]>();
+  private readonly ranges = new Map<string, [start: number, end: number]>();
+  private readonly lines: LineFile;
+
+  private constructor(private readonly whole: PartStore, private readonly o: ExcerptOptions) {
+    this.lines = new LineFile(o.scratch);
+    this.store = whole.withReader((part, onFailure) => this.read(part, onFailure));
+  }
+
+  /** Null if the index is unusable, or saves no time. The result then has no flawed parts. */
+  static async ifFaster(store: PartStore, o: ExcerptOptions): Promise<Excerpt | null> {
+    if (o.withTrees && o.paths.some((path) => path.length === 0)) return null;
+    const totalBytes = bytesOf(store.parts.flatMap(({ replicas }) => replicas.slice(0, 1)));
+    try {
+      const excerpt = await Excerpt.fromIndex(store, o, (parts) => {
+        if (parts.length === 0 || bytesOf(parts) < totalBytes * (1 - FRACTION_MAX)) return null;
+        const lines = parts.reduce((sum, part) => sum + part.lines, 0);
+        return Math.min(INODES_MAX, Math.max(INODES_ALWAYS, lines * FRACTION_MAX));
+      });
+      if (excerpt === null || ![...excerpt.indexed.values()].some((p) => p.flawed)) return excerpt;
+      await excerpt[Symbol.asyncDispose]();
+    } catch {
+      // Whatever is also wrong without the index is reported by the code that reads the parts.
+    }
+    return null;
+  }
+
+  /** Without a usable index, it sorts the whole catalogue. @throws CATALOGUE_FORMAT */
+  static async load(store: PartStore, o: ExcerptOptions): Promise<Excerpt> {
+    return await Excerpt.fromIndex(store, o, () => Infinity) ??
+      await Excerpt.from(store, o, [], Infinity);
+  }
+
+  /** Whether a part has invalid lines, which the excerpt lacks. */
+  isFlawed({ id }: ListedPart): boolean {
+    return this.indexed.get(id)?.flawed === true;
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.lines.close();
+  }
+
+  /** @param limitOf the most inodes to select, given the indexed parts; null to give up */
+  private static async fromIndex(store: PartStore, o: ExcerptOptions,
+    limitOf: (parts: IndexedPart[]) => number | null): Promise<Excerpt | null> {
+    if (listedTables(store).length === 0) return null;
+    // The keeper may replace a table at any time, so a failure is worth a second listing.
+    for (const isLast of [false, true]) {
+      const listing = isLast ? await PartStore.list(store.reachable, store.archive) : store;
+      const shares = await sharesIn(listing, store);
+      const inodesMax = limitOf(shares.flatMap(({ parts }) => [...parts.values()]));
+      try {
+        if (inodesMax !== null) return await Excerpt.from(store, o, shares, inodesMax);
+      } catch (e) {
+        if (!isUnreadable(e)) throw e;
+      }
+    }
+    return null;
+  }
+
+  private static async from(store: PartStore, o: ExcerptOptions, shares: readonly Share[],
+    inodesMax: number): Promise<Excerpt> {
+    const excerpt = new Excerpt(store, o);
+    const byPart = new Sorter(o.scratch);
+    try {
+      for (const { parts } of shares) for (const [id, part] of parts) excerpt.indexed.set(id, part);
+      await using writer = new TableWriter(o.scratch);
+      const search = new Search([...shares, await excerpt.indexOthers(writer)], inodesMax);
+      await search.follow(treeOf(o.paths, o.withTrees));
+      await search.readLines(byPart);
+      excerpt.containers = search.containers;
+      await search.follow(
+        treeOf([...search.containers].map((id) => componentsOf(ledgerPath(id))), false));
+      await search.readLines(byPart);
+      await excerpt.keep(byPart);
+      return excerpt;
+    } catch (e) {
+      await excerpt[Symbol.asyncDispose]();
+      throw e;
+    } finally {
+      await byPart.close();
+    }
+  }
+
+  /** Makes a table of the parts that the index lacks. */
+  private async indexOthers(writer: TableWriter): Promise<Share> {
+    const { whole, o } = this;
+    await using builder = new TableBuilder(o.scratch, SORT_CHARS);
+    const others = whole.parts.filter(({ id }) => !this.indexed.has(id));
+    for (const [i, listed] of others.entries()) {
+      const failures: ReadFailure[] = [];
+      this.failures.set(listed.id, failures);
+      const part = await whole.read(listed, (failure) => failures.push(failure));
+      if (part !== null) await builder.add(part);
+      o.progress?.('reading the catalogue', i + 1, others.length, 'parts');
+    }
+    const table = await builder.finish(whole.archive, writer);
+    for (const part of table.parts) this.indexed.set(part.id, part);
+    return { table, parts: new Map(table.parts.map((part) => [part.id, part])) };
+  }
+
+  private async keep(byPart: Sorter): Promise<void> {
+    const { lines, ranges } = this;
+    for await (const records of byPart.sorted()) {
+      for (const record of records) {
+        // The id of the listing, because a slice would keep the whole batch in memory.
+        const id = this.whole.find(record.slice(0, record.indexOf(' ')))?.id ?? '';
+        const start = ranges.get(id)?.[0] ?? lines.size;
+        if (lines.add(record.slice(record.indexOf('\t') + 1))) await lines.flush();
+        ranges.set(id, [start, lines.size]);
+      }
+    }
+    await lines.flush();
+  }
+
+  private async read({ id }: ListedPart, onFailure: (failure: ReadFailure) => void):
+  Promise<PartContents | null> {
+    for (const failure of this.failures.get(id) ?? []) onFailure(failure);
+    const indexed = this.indexed.get(id);
+    if (indexed === undefined) return null;
+    const batches: string[][] = [];
+    for await (const lines of this.lines.read(...this.ranges.get(id) ?? [0, 0])) {
+      batches.push(lines);
+    }
+    const { previous, base, size } = indexed;
+    return { header: { archive: this.whole.archive, id, previous, base }, size,
+      batches: () => batches };
+  }
+}

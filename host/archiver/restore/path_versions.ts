@@ -1,0 +1,199 @@
+/**
+ * Lists the versions of a path that `restore --at` can return.
+ *
+ * One pass over an excerpt of the catalogue resolves the path as of every part. Wherever the result
+ * may have changed, the code of `restore` selects the part for that time and chooses the record.
+ * Two results are the same version if they agree in type, contents, mtime, mode and owner.
+ *
+ * Invariants
+ *   - `restore --at` with a version's time returns that version, and needs no `--allow-gaps`
+ *   - the list counts as complete only if every target and every listed part was readable
+ */
+import { createHash } from 'node:crypto';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { selectHead } from '../catalogue/chain.js';
+import { decoded, findLedgers } from '../catalogue/earlier.js';
+import { Excerpt } from '../catalogue/index/excerpt.js';
+import type { Inode } from '../catalogue/line.js';
+import { ROOT_INO, inoOfLine, typeOf } from '../catalogue/line.js';
+import type { PartContents } from '../catalogue/part.js';
+import { numberOfId } from '../catalogue/part.js';
+import type { ListedPart } from '../catalogue/part_store.js';
+import { nowMs } from '../stored.js';
+import { Holdings } from './holdings.js';
+import type { Recovery } from './recovery.js';
+import { escapePath } from './report.js';
+import type { RestoreOptions, Source } from './restore.js';
+import { checkRestorable, volumeLedgers } from './restore.js';
+import type { Path } from './selection.js';
+import type { Item, Steps } from './steps.js';
+import { childItem } from './steps.js';
+import type { Leaf } from './versions.js';
+import { Versions } from './versions.js';
+
+export interface PathVersion {
+  /** The earliest time for which `restore --at` returns it. */
+  atMs: number;
+  part: number;
+  /** As it is created. */
+  inode: Inode;
+}
+
+interface Line {
+  inode: Inode;
+  text: string;
+  /** Of its part. */
+  number: number;
+}
+
+/** The namespace as of one part. */
+interface State {
+  /** The latest lines that have a name of the path, by inode number; the latest of them last. */
+  lines: ReadonlyMap<number, Line>;
+  /** The number of the newest part on the chain that is missing or flawed; -1 if there is none. */
+  lost: number;
+}
+
+/** What `restore` finds if it selects a part. */
+interface Found {
+  item: Item;
+  /** Equal for consecutive parts between which no line of a file has changed. */
+  epoch: number;
+}
+
+function stateAfter(before: State, part: PartContents, path: Path): State {
+  const number = numberOfId(part.header.id);
+  const lines = new Map([...before.lines]
+    .filter(([, line]) => line.number >= (part.header.base ?? 0)));
+  for (const text of [...part.batches()].flat()) {
+    lines.delete(inoOfLine(text) ?? 0);
+    const inode = decoded(text);
+    if (inode?.links.some(({ name }) => path.some((each) => each.equals(name))) === true) {
+      lines.set(inode.ino, { inode, text, number });
+    }
+  }
+  return { lines, lost: before.lost };
+}
+
+/** As in a snapshot, the latest line gets a name, and a directory has only its first. */
+function resolve({ lines }: State, path: Path, lastNumber: number):
+{ item: Item; text: string } | null {
+  let found: { item: Item; text: string } | null = null;
+  for (const name of path) {
+    const parent: Item | null = found?.item ?? null;
+    if (parent !== null && typeOf(parent.inode) !== 'directory') return null;
+    const line = [...lines.values()].findLast(({ inode }) => inode.links
+      .slice(0, typeOf(inode) === 'directory' ? 1 : undefined)
+      .some((link) => link.dir === (parent?.inode.ino ?? ROOT_INO) && link.name.equals(name)));
+    if (line === undefined) return null;
+    const entry = { name, nlink: line.inode.links.length, inode: { ...line.inode, links: [] } };
+    found = { item: { ...childItem(parent, entry, lastNumber), role: 'named' }, text: line.text };
+  }
+  return found;
+}
+
+function identityOf({ inode, contents }: Pick<Leaf, 'inode' | 'contents'>): string {
+  const { mode, uid, gid, size, mtime, rdev, target } = inode;
+  const data = contents?.record.segments.map(({ offset, sha256 }) => `${offset}:${sha256}`) ?? [];
+  return createHash('sha256').update([mode, uid, gid, size, mtime, rdev, target.toString('hex'),
+    ...data].join(' ')).digest('hex');
+}
+
+class Lister {
+  isComplete = true;
+  readonly versions = new Map<string, PathVersion>();
+  private readonly found = new Map<ListedPart, Found>();
+
+  constructor(private readonly recovery: Recovery, private readonly excerpt: Excerpt,
+    private readonly holdings: Holdings) {}
+
+  async resolveAll(path: Path): Promise<void> {
+    const { recovery: { store, warn }, excerpt } = this;
+    const states = new Map<string, State>();
+    let [epoch, lastText] = [0, ''];
+    for (const listed of store.parts) {
+      const part = await store.read(listed, ({ message }) => { warn(message); });
+      if (excerpt.isFlawed(listed)) warn(`catalogue part ${listed.number} has invalid lines`);
+      if (part === null || excerpt.isFlawed(listed)) {
+        this.isComplete = false;
+        continue;
+      }
+      const { previous, base } = part.header;
+      const state = stateAfter(states.get(previous ?? '') ??
+        { lines: new Map(), lost: previous === null ? -1 : numberOfId(previous) }, part, path);
+      states.set(listed.id, state);
+      const found = base === null || state.lost >= base ? null
+        : resolve(state, path, listed.number);
+      // A file without a copy gets the data of another line.
+      const hasFiles = [...part.batches()].flat()
+        .some((text) => typeOf(decoded(text) ?? { mode: 0 }) === 'file');
+      if (hasFiles || found?.text !== lastText) epoch++;
+      lastText = found?.text ?? '';
+      if (found !== null) this.found.set(listed, { item: found.item, epoch });
+    }
+  }
+
+  async tryAll(): Promise<void> {
+    const { recovery, recovery: { store: { parts } } } = this;
+    const tried = new Set<number>();
+    for (const [i, listed] of parts.entries()) {
+      const epoch = this.found.get(listed)?.epoch;
+      if (epoch === undefined || tried.has(epoch)) continue;
+      const head = await this.headAt(listed.timeMs);
+      const found = head && this.found.get(head);
+      if (head === undefined || found === undefined || tried.has(found.epoch)) continue;
+      tried.add(found.epoch);
+      const leaf = await this.leafOf(found.item);
+      if (leaf !== null && !this.versions.has(identityOf(leaf))) {
+        this.versions.set(identityOf(leaf),
+          { atMs: listed.timeMs, part: head.number, inode: leaf.inode });
+      }
+      recovery.progress.update('checking versions', i + 1, parts.length, 'parts');
+    }
+  }
+
+  private async headAt(atMs: number): Promise<ListedPart | undefined> {
+    const { store, warn, effects: { clock } } = this.recovery;
+    try {
+      const { head, gaps } = await selectHead(store, { atMs, nowMs: nowMs(clock), warn });
+      return gaps.length === 0 ? head : undefined;
+    } catch (e) {
+      if (asScoutfsError(e).code !== 'NO_CATALOGUE') throw e;
+      return undefined;
+    }
+  }
+
+  /** Null if `restore` would refuse it. */
+  private async leafOf(item: Item): Promise<Leaf | null> {
+    await using versions = new Versions(this.recovery, this.holdings, 'restore');
+    await versions.plan((async function* (): Steps { yield { kind: 'leaf', item }; })());
+    const leaf = await versions.leafOf(item);
+    return leaf.refusal === null ? leaf : null;
+  }
+}
+
+/** Oldest first. @throws ENOENT if there is none */
+export async function listVersions(recovery: Recovery, source: Source,
+  mount: RestoreOptions['mount']): Promise<{ versions: PathVersion[]; isComplete: boolean }> {
+  checkRestorable(source);
+  const shown = escapePath(source.shown);
+  if (source.names.length === 0) {
+    throw errnoError('EINVAL', `${shown} is the root of the volume; give a path below it`);
+  }
+  await using excerpt = await Excerpt.load(recovery.store,
+    { ...recovery.reading, paths: [source.names], withTrees: false });
+  recovery.store = excerpt.store;
+  const { found } = await findLedgers(excerpt.store, excerpt.containers, recovery.search);
+  const lister = new Lister(recovery, excerpt, new Holdings(recovery,
+    [(id) => Promise.resolve(found.get(id)?.ledger ?? null), ...volumeLedgers(mount)]));
+  await lister.resolveAll(source.names);
+  await lister.tryAll();
+  const head = recovery.store.parts.at(-1);
+  if (head !== undefined) recovery.checkCurrent({ head, isFinal: false }, mount?.written);
+  const isComplete =
+    lister.isComplete && !recovery.mayBeStale && recovery.store.unreachable.length === 0;
+  const versions = [...lister.versions.values()].sort((a, b) => a.atMs - b.atMs);
+  if (versions.length > 0) return { versions, isComplete };
+  throw errnoError('ENOENT', `${shown}: no version can be restored; ${isComplete
+    ? 'check the path, and that the file was copied' : 'make all targets available'}`);
+}

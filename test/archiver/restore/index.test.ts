@@ -1,0 +1,201 @@
+/**
+ * The life of the catalogue's index: what the keeper writes and deletes, and `restore` with tables
+ * that are corrupt, stale or foreign.
+ */
+import t from 'tap';
+import type { Test } from 'tap';
+import { TABLE_PREFIX } from '../../../host/archiver/catalogue/index/table.js';
+import { PartBuilder, partId, partKey } from '../../../host/archiver/catalogue/part.js';
+import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
+import { HOUR_MS } from '../../../host/archiver/context.js';
+import { INDEX_LIMITS } from '../../../host/archiver/keeper/indexer.js';
+import { ARCHIVE, ROOT, deleted, idOf, keyOf } from '../catalogue/crafted.js';
+import { memoryScratch } from '../catalogue/oracle.js';
+import type { StoredObject } from '../memory_target.js';
+import { ON_DEMAND, Scene, TWO } from '../scene.js';
+import { Archive, EAGER_INDEX, archived } from './archive.js';
+
+/** Part N has the file `fN`; `f1` is deleted in the last one. */
+async function archiveOf(t: Test, parts = 8, isFarCold = false): Promise<Archive> {
+  const a = new Archive(t, isFarCold);
+  for (let n = 1; n <= parts; n++) {
+    const [segment] = await a.pack([a.near], `data ${n}`);
+    a.part([archived(10 + n, [[1, `f${n}`]], segment), ...n === parts ? [deleted(11)] : []]);
+  }
+  return a;
+}
+
+async function restoresF1(t: Test, a: Archive, why: string): Promise<void> {
+  const { status } = await a.restore('f1');
+  t.strictSame([status, a.files(), a.err], [0, { f1: 'data 1' }, ''], why);
+}
+
+const objectOf = (a: Archive, key = ''): StoredObject => a.near.objects.get(key) as StoredObject;
+
+t.test('restore reads the index and the recent parts', async (t) => {
+  const a = await archiveOf(t, 8, true);
+  await a.index();
+  a.part([]);
+  await restoresF1(t, a, 'a deleted file');
+  t.strictSame(a.partsRead, [keyOf(9)]);
+  t.strictSame(a.tables(a.far).map((key) => a.far.objects.get(key)?.state), ['warm']);
+  await a.restore('/');
+  t.equal(a.partsRead.length, 9, 'the root is read from the catalogue itself');
+});
+
+t.test('a small or new catalogue gets no index', async (t) => {
+  const a = await archiveOf(t);
+  t.equal(await a.index(INDEX_LIMITS, { now: () => HOUR_MS }), 'small');
+  await a.index({ ageMs: INDEX_LIMITS.ageMs }, { now: () => 9000 });
+  t.strictSame(a.tables(), []);
+});
+
+t.test('a corrupt table changes no result, and the keeper replaces it', async (t) => {
+  const a = await archiveOf(t);
+  a.far.failing = 'down';
+  await a.index();
+  a.far.failing = null;
+  const [key = ''] = a.tables();
+  const { bytes } = objectOf(a, key);
+  let fallbacks = 0;
+  for (let at = 0; at < bytes.length; at += 311) {
+    a.near.corrupt(key, at);
+    await restoresF1(t, a, `a flipped bit at ${at}`);
+    fallbacks += Number(a.partsRead.length > 0);
+    objectOf(a, key).bytes = bytes;
+  }
+  t.ok(fallbacks > 0);
+  objectOf(a, key).bytes = bytes.subarray(0, -1);
+  await restoresF1(t, a, 'truncated');
+  await a.index();
+  t.match([a.tables().length, a.tables(a.far).length, a.near.objects.has(key)], [1, 1, false]);
+
+  const [second = ''] = a.tables();
+  a.near.corrupt(second, 20);
+  await restoresF1(t, a, 'the other target has it intact');
+  t.strictSame(a.partsRead, []);
+  await a.index({}, {}, true);
+  t.strictSame(a.tables().map((each) => objectOf(a, each).bytes.equals(bytes)), [true]);
+  t.strictSame(a.near.overwritten, []);
+});
+
+t.test('a merge that meets a corrupt table indexes its parts again', async (t) => {
+  const a = await archiveOf(t);
+  await a.index({ sortChars: 1, mergeTables: 100 });
+  t.equal(a.tables().length, 8);
+  for (const target of [a.near, a.far]) target.corrupt(a.tables(target)[0] ?? '', 20);
+  await a.index();
+  await restoresF1(t, a, 'restored');
+  t.strictSame([a.partsRead, a.tables().length < 5], [[], true]);
+});
+
+t.test('a table of a fork serves only the common parts', async (t) => {
+  const a = await archiveOf(t);
+  const [theirs, ours] = await a.pack([a.near], 'theirs', 'ours');
+  a.part([]);
+  a.part([archived(50, [[1, 'new']], theirs)]);
+  await a.index();
+  const builder = new PartBuilder();
+  for (const each of [ROOT, archived(50, [[1, 'new']], ours)]) builder.add(each);
+  const id = partId(10, 10_000, Buffer.alloc(8, 1));
+  for (const { objects } of [a.near, a.far]) {
+    objects.delete(keyOf(10));
+    objects.set(partKey(id), { state: 'warm',
+      bytes: builder.finish({ archive: ARCHIVE, id, previous: idOf(9), base: 1 }) });
+  }
+  await a.restore('new');
+  t.strictSame([a.files(), a.partsRead], [{ new: 'ours' }, [partKey(id)]]);
+});
+
+t.test('the index hides neither a lost or truncated part nor an invalid line', async (t) => {
+  const a = await archiveOf(t);
+  await a.index();
+  a.far.objects.delete(keyOf(3));
+  objectOf(a, keyOf(3)).bytes = objectOf(a, keyOf(3)).bytes.subarray(1);
+  await t.rejects(a.restore('f1'), /part 3 is missing or corrupt/);
+  t.match(await a.versions('f1'), { isComplete: false, versions: [{ atMs: 1000 }] });
+  a.near.objects.delete(keyOf(3));
+  await t.rejects(a.restore('f1'), /part 3 is missing or corrupt/);
+
+  const b = await archiveOf(t);
+  b.part(['{"ino":99,"mode":"x"}']);
+  await b.index();
+  await t.rejects(b.restore('f1'), /1 catalogue lines are invalid/);
+});
+
+t.test('an unreachable target has the same effect with the index', async (t) => {
+  const a = await archiveOf(t);
+  await a.index();
+  a.far.failing = 'down';
+  t.match([await a.restore('f1'), a.partsRead.length], [{ status: 1 }, 0]);
+  t.match(a.err, /an unreachable target may have newer catalogue parts/);
+  t.match(await a.versions('f1'), { isComplete: false });
+});
+
+t.test('restore survives a merge that deletes its tables', async (t) => {
+  const a = await archiveOf(t);
+  await a.index({ sortChars: 1, mergeTables: 100 });
+  let gets = 0;
+  a.near.onStep = async ({ op, key, phase }) => {
+    if (op === 'get' && phase === 'begin' && key.startsWith(TABLE_PREFIX) && ++gets === 12) {
+      await a.index();
+    }
+  };
+  await restoresF1(t, a, 'restored');
+  t.strictSame(a.partsRead, []);
+});
+
+t.test('tables are merged, written a few times, and expire with their parts', async (t) => {
+  const a = new Archive(t);
+  let [puts, most] = [0, 0];
+  a.near.onStep = ({ op, phase }) => { puts += Number(op === 'put' && phase === 'done'); };
+  for (let n = 1; n <= 54; n++) {
+    a.part([], { base: n });
+    await a.index();
+    most = Math.max(most, a.tables().length);
+  }
+  t.ok(most <= 8 && puts <= 1.5 * 54, `${most} tables at most, ${puts} written`);
+  const bytes = (): number => a.tables().reduce((n, key) => n + objectOf(a, key).bytes.length, 0);
+  const before = bytes();
+  for (let n = 2; n < 54; n++) for (const { objects } of [a.near, a.far]) objects.delete(keyOf(n));
+  a.near.uploads.set('killed', { key: `${TABLE_PREFIX}1`, id: 'killed' });
+  await a.index();
+  t.ok(bytes() < before / 8, `${bytes()} of ${before} bytes are left`);
+  t.strictSame([a.tables(a.far).length, a.near.uploads.size], [a.tables().length, 0]);
+});
+
+t.test('only the owner writes and deletes, and a full target has no index', async (t) => {
+  const a = await archiveOf(t);
+  let isChecked = false;
+  a.near.onStep = a.far.onStep = ({ op, phase }) => {
+    if (phase !== 'begin' || (op !== 'put' && op !== 'delete')) return;
+    if (!isChecked) t.fail(`${op} without a check`);
+    isChecked = false;
+  };
+  const checkOwner = async (): Promise<void> => { isChecked = true; };
+  await a.index({ sortChars: 1 }, { checkOwner });
+  await a.index({}, { checkOwner, catalogue: { fullTargets: async () => ['far'],
+    list: () => PartStore.list([a.near, a.far], ARCHIVE) } });
+  t.strictSame([a.tables().length > 0, a.tables(a.far)], [true, []]);
+  a.far.corruptPuts = true;
+  t.equal(await a.index({}, { checkOwner }), 'failed');
+  t.strictSame(a.tables(a.far), [], 'a table that does not read back is deleted');
+});
+
+t.test('the agent and run --once keep the index', async (t) => {
+  const s = await Scene.start(TWO + ON_DEMAND);
+  const effects = s.effects.bind(s);
+  s.effects = (volume) =>
+    ({ ...effects(volume), index: { scratch: memoryScratch, limits: EAGER_INDEX } });
+  const tables = (): string[] =>
+    [...s.far.objects.keys()].filter((key) => key.startsWith(TABLE_PREFIX));
+  await s.write('a');
+  t.strictSame(await s.once(), []);
+  const first = tables();
+  t.equal(first.length, 1);
+  await s.write('b');
+  s.agent();
+  await s.clock.advance(HOUR_MS / 2);
+  t.notSame(tables(), first);
+  t.strictSame(s.far.overwritten, []);
+});

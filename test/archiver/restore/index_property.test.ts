@@ -1,0 +1,109 @@
+/**
+ * For random histories: `restore` gives the same result with and without the index, and `versions`
+ * lists exactly what `restore --at` returns. SEEDS=N runs more of them.
+ */
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import t from 'tap';
+import type { Test } from 'tap';
+import { typeOf } from '../../../host/archiver/catalogue/line.js';
+import { asScoutfsError } from '../../../host/observe/errors.js';
+import { seeded } from '../../lib/core.js';
+import type { Options } from './archive.js';
+import { Archive } from './archive.js';
+import { History } from './history.js';
+
+const SEEDS = Number(process.env['SEEDS'] ?? 6);
+const PARTS = 20;
+
+/** One line for each name below a directory. Hard links name their first path. */
+function treeOf(dir: Buffer, firstPaths = new Map<number, string>()): string[] {
+  return fs.readdirSync(dir, 'buffer').sort((a, b) => a.compare(b)).flatMap((name) => {
+    const path = Buffer.concat([dir, Buffer.from('/'), name]);
+    const stat = fs.lstatSync(path);
+    if (!firstPaths.has(stat.ino)) firstPaths.set(stat.ino, path.toString('latin1'));
+    const data = stat.isFile() ? fs.readFileSync(path, 'utf8') : '';
+    return [[path.toString('latin1'), firstPaths.get(stat.ino), stat.mode, stat.mtimeMs, data]
+      .join(' '), ...stat.isDirectory() ? treeOf(path, firstPaths) : []];
+  });
+}
+
+/** Everything that a user can see of a restore. */
+async function outcomeOf(a: Archive, paths: string | string[], o: Options): Promise<object> {
+  const result = await a.restore(paths, o).then(({ status, report, chain }) =>
+    ({ status, report: report.toJson(), chain: { ...chain, head: chain.head.id } }),
+  (e: unknown) => asScoutfsError(e).message);
+  return { result, err: a.err.split('\n').sort(), tree: treeOf(Buffer.from(join(a.dir, 'to'))) };
+}
+
+/** The last parts are not in the index, and some that are have expired or are lost. */
+async function archiveOf(t: Test, seed: number):
+Promise<{ a: Archive; history: History; below: (n: number) => number }> {
+  const [a, below] = [new Archive(t), seeded(seed)];
+  const history = new History(a, below);
+  while (history.parts < PARTS) {
+    await history.step();
+    if (below(3) === 0) await a.index();
+    if (seed % 2 === 0 && below(12) === 0) history.expire();
+  }
+  await a.index();
+  for (let n = below(3); n > 0; n--) await history.step();
+  if (seed % 3 === 0) history.lose(1 + below(PARTS));
+  return { a, history, below };
+}
+
+t.test('restore gives the same result with and without the index', async (t) => {
+  let [runs, indexed] = [0, 0];
+  for (let seed = 1; seed <= SEEDS; seed++) {
+    const { a, history, below } = await archiveOf(t, seed);
+    const anyPath = (): string => history.pick([...history.paths, 'never']);
+    for (let i = 0; i < 25; i++, runs++) {
+      const paths = below(4) === 0 ? [anyPath(), anyPath(), anyPath()] : anyPath();
+      const o = { allowGaps: below(2) === 0,
+        atMs: below(2) === 0 ? undefined : 500 * below(2 * history.parts + 4) };
+      const found = await outcomeOf(a, paths, o);
+      if (a.partsRead.length <= history.parts - PARTS && a.counted['near']?.gets
+        .some((key) => a.tables().includes(key)) === true) indexed++;
+      const wanted = await a.withoutIndex(() => outcomeOf(a, paths, o));
+      if (JSON.stringify(found) === JSON.stringify(wanted)) continue;
+      t.strictSame(found, wanted, `seed ${seed}: ${JSON.stringify([paths, o])}`);
+      return;
+    }
+  }
+  t.ok(indexed > runs / 2, `${indexed} of ${runs} restores have read only the recent parts`);
+});
+
+/** Type, mtime and size of what `restore --at` returns; null if it returns nothing. */
+async function restoredAt(a: Archive, path: string, atMs: number): Promise<string | null> {
+  await a.restore(path, { atMs }).catch(() => null);
+  const to = Buffer.from(join(a.dir, 'to/'));
+  const [name] = fs.readdirSync(to, 'buffer');
+  if (name === undefined) return null;
+  const stat = fs.lstatSync(Buffer.concat([to, name]));
+  const type = stat.isFile() ? 'file' : stat.isDirectory() ? 'directory' : 'symlink';
+  // In these histories, the mtime identifies the contents.
+  return `${type} ${stat.mtimeMs} ${stat.isFile() ? stat.size : 0}`;
+}
+
+t.test('versions lists what restore --at returns, and nothing else', async (t) => {
+  let count = 0;
+  for (let seed = 1; seed <= SEEDS; seed++) {
+    const { a, history } = await archiveOf(t, 100 + seed);
+    for (const path of ['a', history.pick([...history.paths]), history.pick([...history.paths])]) {
+      const firstTimes = new Map<string | null, number>();
+      for (let atMs = 1000; atMs <= 1000 * (history.parts + 1); atMs += 1000) {
+        const version = await a.withoutIndex(() => restoredAt(a, path, atMs));
+        if (!firstTimes.has(version)) firstTimes.set(version, atMs);
+      }
+      firstTimes.delete(null);
+      const listed = (): Promise<unknown> => a.versions(path).then(({ versions }) =>
+        versions.map(({ atMs, inode }) =>
+          [`${typeOf(inode) ?? ''} ${inode.mtime / 1_000_000n} ${inode.size}`, atMs]),
+      (e: unknown) => asScoutfsError(e).message.includes('no version') ? [] : e);
+      t.strictSame([await listed(), await a.withoutIndex(listed)],
+        [[...firstTimes], [...firstTimes]], `seed ${seed}: ${JSON.stringify(path)}`);
+      count += firstTimes.size;
+    }
+  }
+  t.ok(count > 3 * SEEDS, `${count} versions`);
+});
