@@ -50,6 +50,7 @@ const MIB = 1 << 20;
 
 interface Cost {
   ms: number;
+  cpuMs: number;
   scratchBytes: number;
   rssBytes: number;
 }
@@ -72,14 +73,16 @@ const fileIno = (n: number): number => dirIno(n) + 1 + n % DIRECTORY_FILES;
 /** Only the deleted file has its data on the target. */
 function* fileLines(from: number, to: number, stored: Segment): Generator<string> {
   for (let n = from; n < to; n++) {
-    if (n % DIRECTORY_FILES === 0) yield lineOf(dirIno(n), DIR, DATA_INO, `dir${n / DIRECTORY_FILES}`);
+    const dir = n / DIRECTORY_FILES;
+    if (Number.isInteger(dir)) yield lineOf(dirIno(n), DIR, DATA_INO, `dir${dir}`);
     const segment = n === DELETED ? stored : { ...stored, at: n % 10_000 * 5632,
       container: BigInt(2 + Math.floor(n / 10_000)),
       sha256: createHash('sha256').update(String(n)).digest('hex') };
     const record =
       { version: 1n, generation: 0, size: DATA.length, dataSeq: 1n, segments: [segment] };
-    yield lineOf(fileIno(n), FILE, dirIno(n), `file${n}`, { size: BigInt(DATA.length), version: 1n,
-      dataSeq: 1n, xattrs: [{ name: Buffer.from(recordName(record)), value: encodeRecord(record) }] });
+    const xattrs = [{ name: Buffer.from(recordName(record)), value: encodeRecord(record) }];
+    yield lineOf(fileIno(n), FILE, dirIno(n), `file${n}`,
+      { size: BigInt(DATA.length), version: 1n, dataSeq: 1n, xattrs });
   }
 }
 
@@ -89,8 +92,8 @@ async function writeContainer(target: string): Promise<{ segment: Segment; lines
   const writer = new ContainerWriter(String(CONTAINER), mtime);
   let segment!: Segment;
   const bytes = await collect((async function* () {
-    const placed = yield* writer.add(
-      { path: Buffer.from(DELETED_PATH), size: DATA.length, mode: 0, uid: 0, gid: 0, mtime }, [DATA]);
+    const placed = yield* writer.add({ path: Buffer.from(DELETED_PATH), size: DATA.length,
+      mode: 0, uid: 0, gid: 0, mtime }, [DATA]);
     writer.confirm(placed);
     segment = { ...placed, offset: 0, container: CONTAINER, at: placed.offset };
     yield* writer.finish();
@@ -100,9 +103,9 @@ async function writeContainer(target: string): Promise<{ segment: Segment; lines
   const value = encodeCopy({ size: bytes.length, sha256: writer.sha256, gaps: [], cold: false,
     written: 0, verified: 0 });
   const xattrs = [{ name: Buffer.from(objectName('copy', { target: 'near', key })), value }];
-  return { segment, lines: [
-    ...ledgerDir(CONTAINER).split('/').map((name, i) => lineOf(3 + i, DIR, i === 0 ? 1 : 2 + i, name)),
-    lineOf(6, FILE, 5, String(CONTAINER), { xattrs })] };
+  const dirs = ledgerDir(CONTAINER).split('/')
+    .map((name, i) => lineOf(3 + i, DIR, i === 0 ? 1 : 2 + i, name));
+  return { segment, lines: [...dirs, lineOf(6, FILE, 5, String(CONTAINER), { xattrs })] };
 }
 
 /** Writes the catalogue, has it indexed, and adds the recent parts. */
@@ -166,13 +169,15 @@ async function perform(what: string, target: string): Promise<void> {
     await listVersions(recovery, source, null);
   } else {
     const to = `${target}.restored`;
-    const { status } =
-      await restore(recovery, { sources: [source], isList: false, to, overwrite: false, mount: null });
-    if (status !== 0 || !fs.readFileSync(to).equals(DATA)) throw new Error('the restore has failed');
+    const { status } = await restore(recovery,
+      { sources: [source], isList: false, to, overwrite: false, mount: null });
+    if (status !== 0 || !fs.readFileSync(to).equals(DATA)) throw new Error('restore failed');
     fs.rmSync(to);
   }
   const [, peakKib] = /VmHWM:\s*(\d+)/.exec(fs.readFileSync('/proc/self/status', 'utf8')) ?? [];
-  console.log(JSON.stringify({ scratchBytes, rssBytes: Number(peakKib) * 1024 }));
+  const { user, system } = process.cpuUsage();
+  const cpuMs = (user + system) / 1000;
+  console.log(JSON.stringify({ cpuMs, scratchBytes, rssBytes: Number(peakKib) * 1024 }));
 }
 
 function measure(what: string, target: string): Cost {
@@ -184,22 +189,24 @@ function measure(what: string, target: string): Cost {
 }
 
 function print(inodes: number, what: string, costs: Cost[]): void {
-  const { ms, scratchBytes, rssBytes } =
+  const { ms, cpuMs, scratchBytes, rssBytes } =
     costs.sort((a, b) => a.ms - b.ms)[costs.length >> 1] as Cost;
-  console.log(`| ${inodes} | ${what} | ${(ms / 1000).toFixed(2)} | ${
+  console.log(`| ${inodes} | ${what} | ${(ms / 1000).toFixed(2)} | ${(cpuMs / 1000).toFixed(2)} | ${
     (scratchBytes / MIB).toFixed(1)} | ${Math.round(rssBytes / MIB)} |`);
 }
 
 async function compare(sizes: readonly number[], dir: string): Promise<void> {
-  console.log('| inodes | step | s | temporary MiB | peak RSS MiB |\n|---|---|---|---|---|');
+  console.log(`| inodes | step | s | CPU s | temporary MiB | peak RSS MiB |\n${'|---'.repeat(6)}|`);
   const targetOf = (inodes: number): string => join(dir, String(inodes));
   for (const n of sizes) print(n, 'write the index', [await writeArchive(targetOf(n), n)]);
   for (const what of ['restore', 'versions']) {
-    const rounds = Array.from({ length: ROUNDS }, () => sizes.map((n) => measure(what, targetOf(n))));
+    const rounds =
+      Array.from({ length: ROUNDS }, () => sizes.map((n) => measure(what, targetOf(n))));
     for (const [i, n] of sizes.entries()) print(n, what, rounds.map((round) => round[i] as Cost));
   }
   for (const n of sizes) {
-    const paths = fs.readdirSync(join(targetOf(n), 'n')).map((name) => join(targetOf(n), 'n', name));
+    const parts = join(targetOf(n), 'n');
+    const paths = fs.readdirSync(parts).map((name) => join(parts, name));
     const tables = paths.filter((path) => !path.endsWith('.gz'));
     const [all = 0, index = 0] = [paths, tables].map((list) =>
       Math.round(list.reduce((sum, path) => sum + fs.statSync(path).size, 0) / MIB));

@@ -19,3 +19,6 @@ export function parseDate(text: string): { ms: number; hasFraction: boolean } | 
   const ms = Date.parse(`${day}T${minute}${second}.${millis}${offset}`);
   return Number.isNaN(ms) ? null : { ms, hasFraction: fraction !== undefined };
 }
+
+/** In UTC with milliseconds, so that `parseDate` returns exactly this time. */
+export const isoText = (ms: number): string => new Date(ms).toISOString();

@@ -4,7 +4,8 @@
  *
  *   writing   writer.ts, collector.ts, describe.ts, children.ts, state.ts, maintain.ts, coverage.ts
  *   format    part.ts, line.ts
- *   reading   part_store.ts, chain.ts, snapshot.ts, sorter.ts, earlier.ts, needs.ts, adopt.ts
+ *   reading   part_store.ts, chain.ts, snapshot.ts, sorter.ts, sparse_index.ts, earlier.ts,
+ *             needs.ts, adopt.ts
  *   index     index/, written by `keeper/indexer.ts`
  *
  * Invariants

@@ -3,7 +3,7 @@
  *
  *   parts --sort by inode, keep the latest line--> inodes --sort by directory and name--> entries
  *
- * Memory holds two bits per directory and one index entry per 16 KiB of entries.
+ * Memory holds two bits per directory and the top level of `sparse_index.ts`.
  *
  * Parts are not atomic snapshots and may be corrupt, so links need not form a tree. Invariants:
  *   - every name that is returned is one safe path component and is unique in its directory
@@ -20,8 +20,8 @@ import type { Inode } from './line.js';
 import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName, typeOf } from './line.js';
 import type { PartStore } from './part_store.js';
 import { LineFile, SORTABLE_DIGITS as HEX_DIGITS, Sorter, sortable as hex } from './sorter.js';
+import { SparseIndex } from './sparse_index.js';
 
-const INDEX_STEP_BYTES = 16 << 10;
 const STRAY_NAME_BYTES = 200;
 
 /** One name of an inode. `inode.links` is empty. */
@@ -61,12 +61,13 @@ export class Snapshot {
   invalidLines = 0;
   private readonly entries: LineFile;
   private readonly unplaced: LineFile;
-  private readonly index: { place: string; offset: number }[] = [];
+  private readonly index: SparseIndex;
   private readonly directories = new InoBitmap();
 
   private constructor(private readonly o: SnapshotOptions) {
     this.entries = new LineFile(o.scratch);
     this.unplaced = new LineFile(o.scratch);
+    this.index = new SparseIndex(o.scratch);
   }
 
   /** The caller must check `chain.gaps` and `invalidLines`. @throws as `readChain` does */
@@ -138,6 +139,7 @@ export class Snapshot {
   async close(): Promise<void> {
     await this.entries.close();
     await this.unplaced.close();
+    await this.index.close();
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -153,14 +155,7 @@ export class Snapshot {
   }
 
   private async *linesOf(prefix: string): AsyncGenerator<string, void, undefined> {
-    // The last index entry that sorts before the prefix.
-    let [low, high] = [0, this.index.length];
-    while (high - low > 1) {
-      const middle = (low + high) >>> 1;
-      if ((this.index[middle]?.place ?? '') < prefix) low = middle;
-      else high = middle;
-    }
-    for await (const lines of this.entries.read(this.index[low]?.offset)) {
+    for await (const lines of this.entries.read(await this.index.offsetBefore(prefix))) {
       for (const line of lines) {
         if (line.startsWith(prefix)) yield line;
         else if (line > prefix) return;
@@ -246,11 +241,7 @@ export class Snapshot {
         const place = line.slice(0, line.indexOf(' ', HEX_DIGITS + 1));
         const isPlaced = place !== previous && this.directories.has(parseInt(dir, 16));
         previous = place;
-        const offset = this.entries.size;
-        if (isPlaced && offset >= (this.index.at(-1)?.offset ?? -Infinity) + INDEX_STEP_BYTES) {
-          // A slice of the line would keep its whole batch in memory.
-          this.index.push({ place: Buffer.from(`${place} `).toString(), offset });
-        }
+        if (isPlaced && this.index.add(`${place} `, this.entries.size)) await this.index.flush();
         const file = isPlaced ? this.entries : this.unplaced;
         if (file.add(line)) await file.flush();
       }
@@ -258,5 +249,6 @@ export class Snapshot {
     }
     await this.entries.flush();
     await this.unplaced.flush();
+    await this.index.flush();
   }
 }

@@ -2,12 +2,13 @@
  * Files of text lines in scratch space, and an external merge sort over them.
  *
  * Memory is bounded by one run while lines are added, and by one small buffer per run while they
- * are merged. Lines contain no newline.
+ * are merged, for at most 1,024 runs at a time. Lines contain no newline.
  */
 import type { Scratch, ScratchFile } from '../../env/scratch.js';
 import { assert } from '../../observe/errors.js';
 
 const RUN_CHARS = 16 << 20;
+const RUNS_MAX = 1024;
 const WRITE_CHARS = 256 << 10;
 const READ_BYTES = 32 << 10;
 const BATCH_LINES = 256;
@@ -121,10 +122,11 @@ export class Sorter {
   count = 0;
   private lines: string[] = [];
   private chars = 0;
-  private readonly file: LineFile;
-  private readonly runEnds: number[] = [];
+  private file: LineFile;
+  private runEnds: number[] = [];
 
-  constructor(scratch: Scratch, private readonly runChars = RUN_CHARS) {
+  constructor(private readonly scratch: Scratch, private readonly runChars = RUN_CHARS,
+    private readonly runsMax = RUNS_MAX) {
     this.file = new LineFile(scratch);
   }
 
@@ -147,10 +149,32 @@ export class Sorter {
   /** All lines in ascending order, in batches. */
   async *sorted(): AsyncGenerator<string[], void, undefined> {
     await this.spill();
-    yield* merged(this.runEnds.map((end, i) => this.file.read(this.runEnds[i - 1] ?? 0, end)));
+    while (this.runEnds.length > this.runsMax) await this.mergeRuns();
+    yield* merged(this.runs());
   }
 
   async close(): Promise<void> {
     await this.file.close();
+  }
+
+  private runs(): AsyncIterator<string[], void>[] {
+    return this.runEnds.map((end, i) => this.file.read(this.runEnds[i - 1] ?? 0, end));
+  }
+
+  /** Replaces each `runsMax` runs with one, in a new file. */
+  private async mergeRuns(): Promise<void> {
+    const [runs, old] = [this.runs(), this.file];
+    [this.file, this.runEnds] = [new LineFile(this.scratch), []];
+    try {
+      while (runs.length > 0) {
+        for await (const lines of merged(runs.splice(0, this.runsMax))) {
+          for (const line of lines) if (this.file.add(line)) await this.file.flush();
+        }
+        this.runEnds.push(this.file.size);
+      }
+      await this.file.flush();
+    } finally {
+      await old.close();
+    }
   }
 }

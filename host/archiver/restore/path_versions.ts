@@ -26,7 +26,7 @@ import { escapePath } from './report.js';
 import type { RestoreOptions, Source } from './restore.js';
 import { checkRestorable, volumeLedgers } from './restore.js';
 import type { Path } from './selection.js';
-import type { Item, Steps } from './steps.js';
+import type { Item } from './steps.js';
 import { childItem } from './steps.js';
 import type { Leaf } from './versions.js';
 import { Versions } from './versions.js';
@@ -78,7 +78,7 @@ function stateAfter(before: State, part: PartContents, path: Path): State {
 /** As in a snapshot, the latest line gets a name, and a directory has only its first. */
 function resolve({ lines }: State, path: Path, lastNumber: number):
 { item: Item; text: string } | null {
-  let found: { item: Item; text: string } | null = null;
+  let found = null as { item: Item; text: string } | null;
   for (const name of path) {
     const parent: Item | null = found?.item ?? null;
     if (parent !== null && typeOf(parent.inode) !== 'directory') return null;
@@ -166,7 +166,7 @@ class Lister {
   /** Null if `restore` would refuse it. */
   private async leafOf(item: Item): Promise<Leaf | null> {
     await using versions = new Versions(this.recovery, this.holdings, 'restore');
-    await versions.plan((async function* (): Steps { yield { kind: 'leaf', item }; })());
+    await versions.plan([{ kind: 'leaf', item }]);
     const leaf = await versions.leafOf(item);
     return leaf.refusal === null ? leaf : null;
   }

@@ -28,7 +28,7 @@ import type { Availability, Holdings, Reach } from './holdings.js';
 import type { Recovery } from './recovery.js';
 import type { Place, Report } from './report.js';
 import { Problem } from './report.js';
-import type { Item, Steps } from './steps.js';
+import type { Item, Step, Steps } from './steps.js';
 
 /** Each batch reads the catalogue's history once. */
 const BATCH_FILES = 50_000;
@@ -153,7 +153,7 @@ export class Versions implements AsyncDisposable {
     this.accepted = ['reachable', 'suspect', ...mode === 'rebuild' ? ['down' as const] : []];
   }
 
-  async plan(steps: Steps): Promise<void> {
+  async plan(steps: Steps | Iterable<Step>): Promise<void> {
     let [batch, done]: [Item[], number] = [[], 0];
     for await (const { kind, item } of steps) {
       if (kind !== 'leaf' || typeOf(item.inode) !== 'file' || !hasData(item.inode)) continue;

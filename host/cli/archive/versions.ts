@@ -5,6 +5,7 @@
 import { typeOf } from '../../archiver/catalogue/line.js';
 import type { PathVersion } from '../../archiver/restore/path_versions.js';
 import { listVersions } from '../../archiver/restore/path_versions.js';
+import { isoText } from '../../env/calendar.js';
 import { decodePath } from '../../env/os/path_bytes.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
@@ -19,7 +20,7 @@ type Row = Record<'at' | 'type', string> &
 
 function jsonOf({ atMs, part, inode }: PathVersion): Row {
   const { size, mtime, mode, uid, gid } = inode;
-  return { at: new Date(atMs).toISOString(), time_ms: atMs, part, type: typeOf(inode) ?? 'special',
+  return { at: isoText(atMs), time_ms: atMs, part, type: typeOf(inode) ?? 'special',
     size: Number(size), mtime_ms: Number(mtime / 1_000_000n), mode: mode & PERMISSION_BITS, uid,
     gid };
 }

@@ -11,6 +11,7 @@ import type { PartHeader } from '../../../host/archiver/catalogue/part.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
 import { Snapshot } from '../../../host/archiver/catalogue/snapshot.js';
 import { Sorter } from '../../../host/archiver/catalogue/sorter.js';
+import { SparseIndex } from '../../../host/archiver/catalogue/sparse_index.js';
 import { realScratch } from '../../../host/env/scratch.js';
 import { MemoryTarget } from '../memory_target.js';
 import { ARCHIVE, DIR, FILE, ROOT, deleted, idOf, inode, keyOf, line, part } from './crafted.js';
@@ -78,13 +79,24 @@ t.test('the external sort equals the sort in memory', async (t) => {
   for (const runChars of [200, 50_000, Infinity]) {
     const lines = Array.from({ length: 3000 }, (_, i) =>
       `${below(500)}é${'x'.repeat(i % 700 === 0 ? 100_000 : below(30))}`);
-    const sorter = new Sorter(realScratch, runChars);
+    const sorter = new Sorter(realScratch, runChars, 8);
     for (const each of lines) if (sorter.add(each)) await sorter.spill();
     const sorted: string[] = [];
     for await (const batch of sorter.sorted()) sorted.push(...batch);
     await sorter.close();
     t.ok(sorted.join('\n') === lines.sort().join('\n'), `runs of ${runChars} characters`);
   }
+});
+
+t.test('a sparse index leads to less than a step before each key', async (t) => {
+  const index = new SparseIndex(memoryScratch, 100);
+  t.equal(await new SparseIndex(memoryScratch).offsetBefore('any'), 0);
+  const keyOfLine = (n: number): string => `key ${String(n).padStart(5, '0')} `;
+  for (let n = 0; n < 5000; n++) if (index.add(keyOfLine(n), 10 * n)) await index.flush();
+  await index.flush();
+  const distances = new Set<number>();
+  for (let n = 1; n < 5000; n++) distances.add(10 * n - await index.offsetBefore(keyOfLine(n)));
+  t.strictSame([Math.min(...distances), Math.max(...distances)], [10, 100]);
 });
 
 t.test('sets of inode numbers behave like sets', async (t) => {

@@ -79,6 +79,25 @@ t.test('a gap stops it unless it is accepted, and then it still fails', async (t
   t.strictSame(a.list('to'), ['to/a', 'to/b']);
 });
 
+t.test('versions prints times that restore takes', async (t) => {
+  const a = archiveWith(t, () => ({ 1: part(1, [ROOT, line(2, FILE, [[1, 'a']])]),
+    2: part(2, [ROOT]), 3: part(3, [line(2, FILE | 0o111, [[1, 'a']])]) }));
+  const versions = (...args: string[]): Promise<Ran> =>
+    scoutfs(a.dir, 'archive', 'versions', '--policy', 'policy', ...args);
+  const { status, stdout } = await versions('a');
+  const rows = stdout.trimEnd().split('\n').map((row) => row.split(/ +/).slice(0, 3));
+  t.strictSame([status, rows], [0, [['AT', 'TYPE', 'MODE'],
+    ['1970-01-01T00:00:01.000Z', 'file', '0644'], ['1970-01-01T00:00:03.000Z', 'file', '0755']]]);
+  await a.restore('a', '--at', rows[1]?.[0] ?? '');
+  t.equal(fs.statSync(join(a.dir, 'to/a')).mode, FILE);
+  t.match(JSON.parse((await versions('/a', '--json')).stdout),
+    { path: 'a', complete: true, versions: [{ part: 1, time_ms: 1000 }, { mode: 0o755 }] });
+  t.match(await versions('\x1b[2J'), { status: 1, stderr: /\\x1b\[2J: no version .* check the/ });
+  t.match(await versions('/'), { status: 1, stderr: /give a path below it/ });
+  t.match(await versions('../a'), { status: 1, stderr: /not a path that can be restored/ });
+  t.match([await versions(), await versions('a', 'b')], [{ status: 2 }, { status: 2 }]);
+});
+
 t.test('times', async (t) => {
   const noon = Date.UTC(2026, 0, 31, 12);
   t.strictSame(['2026-01-31T12:00:00Z', '2026-01-31 12:00:00 UTC', '2026-01-31T13:30+01:30',

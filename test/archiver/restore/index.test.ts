@@ -196,6 +196,6 @@ t.test('the agent and run --once keep the index', async (t) => {
   await s.write('b');
   s.agent();
   await s.clock.advance(HOUR_MS / 2);
-  t.notSame(tables(), first);
+  t.strictNotSame(tables(), first);
   t.strictSame(s.far.overwritten, []);
 });

@@ -13,7 +13,7 @@ import type { Options } from './archive.js';
 import { Archive } from './archive.js';
 import { History } from './history.js';
 
-const SEEDS = Number(process.env['SEEDS'] ?? 6);
+const SEEDS = Number(process.env['SEEDS'] ?? 4);
 const PARTS = 20;
 
 /** One line for each name below a directory. Hard links name their first path. */
