@@ -1,5 +1,5 @@
 /**
- * Parses dates, which depends on the host's time zone.
+ * Parses and prints dates. Parsing depends on the host's time zone.
  */
 
 const DATE =

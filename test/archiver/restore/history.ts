@@ -98,6 +98,10 @@ export class History {
     const link = { dir, name: this.pick(NAMES) };
     const other = all.length === 0 ? undefined : this.pick(all);
     const kind = this.below(12);
+    const isOfDirectory = all.some(({ mode, links: [first] }) =>
+      mode === DIR && first?.dir === dir && first.name.equals(link.name));
+    // Replacing directories as often as files would keep the tree flat.
+    if (isOfDirectory && this.below(5) > 0) return this.change();
     if (kind < 5 || other === undefined) {
       // Over an existing file, this is a save by rename.
       const mode = this.pick([DIR, DIR, FILE, FILE, FILE, SYMLINK]);

@@ -56,7 +56,8 @@ t.test('restore gives the same result with and without the index', async (t) => 
   let [runs, indexed] = [0, 0];
   for (let seed = 1; seed <= SEEDS; seed++) {
     const { a, history, below } = await archiveOf(t, seed);
-    const anyPath = (): string => history.pick([...history.paths, 'never']);
+    const anyPath = (): string => history.pick([...history.paths, 'never'])
+      .split('/').slice(0, history.pick([1, 2, Infinity])).join('/');
     for (let i = 0; i < 25; i++, runs++) {
       const paths = below(4) === 0 ? [anyPath(), anyPath(), anyPath()] : anyPath();
       const o = { allowGaps: below(2) === 0,
