@@ -2,15 +2,20 @@
  * Files of text lines in scratch space, and an external merge sort over them.
  *
  * Memory is bounded by one run while lines are added, and by one small buffer per run while they
- * are merged. Lines contain no newline.
+ * are merged, for at most 1,024 runs at a time. Lines contain no newline.
  */
 import type { Scratch, ScratchFile } from '../../env/scratch.js';
 import { assert } from '../../observe/errors.js';
 
 const RUN_CHARS = 16 << 20;
+const RUNS_MAX = 1024;
 const WRITE_CHARS = 256 << 10;
 const READ_BYTES = 32 << 10;
 const BATCH_LINES = 256;
+export const SORTABLE_DIGITS = 14;
+
+/** A safe integer as hexadecimal text that sorts like the number. */
+export const sortable = (n: number): string => n.toString(16).padStart(SORTABLE_DIGITS, '0');
 
 /** An append-only file of lines. */
 export class LineFile {
@@ -80,14 +85,48 @@ function siftDown(heap: Run[]): void {
   heap[at] = moved;
 }
 
+/** Merges ascending sequences of lines. No batch is empty, in the sources or in the result. */
+export async function* merged(sources: readonly AsyncIterator<string[], void>[]):
+AsyncGenerator<string[], void, undefined> {
+  const heap: Run[] = [];
+  for (const batches of sources) {
+    const { value: batch } = await batches.next();
+    if (batch !== undefined) heap.push({ line: batch[0] ?? '', batch, index: 0, batches });
+  }
+  heap.sort((a, b) => a.line < b.line ? -1 : 1);
+  let out: string[] = [];
+  for (let run = heap[0]; run !== undefined; run = heap[0]) {
+    out.push(run.line);
+    const isDrained = ++run.index === run.batch.length;
+    // Yielding before each read keeps a batch small when its lines are long.
+    if (isDrained || out.length === BATCH_LINES) {
+      yield out;
+      out = [];
+    }
+    if (isDrained) {
+      run.batch = (await run.batches.next()).value ?? [];
+      run.index = 0;
+    }
+    const line = run.batch[run.index];
+    if (line !== undefined) {
+      run.line = line;
+    } else {
+      const last = heap.pop();
+      if (last !== undefined && last !== run) heap[0] = last;
+    }
+    siftDown(heap);
+  }
+}
+
 export class Sorter {
   count = 0;
   private lines: string[] = [];
   private chars = 0;
-  private readonly file: LineFile;
-  private readonly runEnds: number[] = [];
+  private file: LineFile;
+  private runEnds: number[] = [];
 
-  constructor(scratch: Scratch, private readonly runChars = RUN_CHARS) {
+  constructor(private readonly scratch: Scratch, private readonly runChars = RUN_CHARS,
+    private readonly runsMax = RUNS_MAX) {
     this.file = new LineFile(scratch);
   }
 
@@ -110,38 +149,32 @@ export class Sorter {
   /** All lines in ascending order, in batches. */
   async *sorted(): AsyncGenerator<string[], void, undefined> {
     await this.spill();
-    const heap: Run[] = [];
-    for (const [i, end] of this.runEnds.entries()) {
-      const batches = this.file.read(this.runEnds[i - 1] ?? 0, end);
-      const { value: batch } = await batches.next();
-      if (batch !== undefined) heap.push({ line: batch[0] ?? '', batch, index: 0, batches });
-    }
-    heap.sort((a, b) => a.line < b.line ? -1 : 1);
-    let out: string[] = [];
-    for (let run = heap[0]; run !== undefined; run = heap[0]) {
-      out.push(run.line);
-      const isDrained = ++run.index === run.batch.length;
-      // Yielding before each read keeps a batch small when its lines are long.
-      if (isDrained || out.length === BATCH_LINES) {
-        yield out;
-        out = [];
-      }
-      if (isDrained) {
-        run.batch = (await run.batches.next()).value ?? [];
-        run.index = 0;
-      }
-      const line = run.batch[run.index];
-      if (line !== undefined) {
-        run.line = line;
-      } else {
-        const last = heap.pop();
-        if (last !== undefined && last !== run) heap[0] = last;
-      }
-      siftDown(heap);
-    }
+    while (this.runEnds.length > this.runsMax) await this.mergeRuns();
+    yield* merged(this.runs());
   }
 
   async close(): Promise<void> {
     await this.file.close();
+  }
+
+  private runs(): AsyncIterator<string[], void>[] {
+    return this.runEnds.map((end, i) => this.file.read(this.runEnds[i - 1] ?? 0, end));
+  }
+
+  /** Replaces each `runsMax` runs with one, in a new file. */
+  private async mergeRuns(): Promise<void> {
+    const [runs, old] = [this.runs(), this.file];
+    [this.file, this.runEnds] = [new LineFile(this.scratch), []];
+    try {
+      while (runs.length > 0) {
+        for await (const lines of merged(runs.splice(0, this.runsMax))) {
+          for (const line of lines) if (this.file.add(line)) await this.file.flush();
+        }
+        this.runEnds.push(this.file.size);
+      }
+      await this.file.flush();
+    } finally {
+      await old.close();
+    }
   }
 }
