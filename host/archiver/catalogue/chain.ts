@@ -15,7 +15,7 @@ import { ROOT_INO } from './line.js';
 import type { PartContents } from './part.js';
 import { numberOfId, parsePartKey, partKey } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
-import { partsUpTo } from './part_times.js';
+import { hasOrderedTimes, partsUpTo } from './part_times.js';
 
 const CLOCK_SKEW_MS = 600_000;
 
@@ -65,8 +65,7 @@ async function candidatesOf(store: PartStore, o: ChainOptions, read: Read): Prom
   const { headId, atMs, nowMs = Infinity } = o;
   if (headId !== undefined) return store.parts.filter(({ id }) => id === headId);
   if (atMs === undefined) return store.parts;
-  const isOrdered = store.parts.every(({ timeMs }, i, all) => timeMs >= (all[i - 1]?.timeMs ?? 0));
-  const created = isOrdered ? 0 : await createdMs(store, read);
+  const created = hasOrderedTimes(store.parts) ? 0 : await createdMs(store, read);
   // The clock of mkfs can be the wrong one, too.
   const isPlausible = store.parts.some(({ timeMs }) => timeMs >= created && timeMs <= nowMs);
   const { parts, warning } = partsUpTo(store.parts, atMs, nowMs, isPlausible ? created : 0);

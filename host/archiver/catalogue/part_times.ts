@@ -17,6 +17,9 @@ export interface PartsUpTo<P> {
   warning: string | null;
 }
 
+export const hasOrderedTimes = (parts: readonly PartName[]): boolean =>
+  parts.every(({ timeMs }, i) => timeMs >= (parts[i - 1]?.timeMs ?? 0));
+
 /** @param parts ascending by number */
 export function partsUpTo<P extends PartName>(parts: readonly P[], atMs: number, nowMs: number,
   createdMs = 0): PartsUpTo<P> {

@@ -19,6 +19,7 @@ import { ROOT_INO, inoOfLine, typeOf } from '../catalogue/line.js';
 import type { PartContents } from '../catalogue/part.js';
 import { numberOfId } from '../catalogue/part.js';
 import type { ListedPart } from '../catalogue/part_store.js';
+import { hasOrderedTimes } from '../catalogue/part_times.js';
 import { nowMs } from '../stored.js';
 import { Holdings } from './holdings.js';
 import type { Recovery } from './recovery.js';
@@ -136,10 +137,15 @@ class Lister {
   async tryAll(): Promise<void> {
     const { recovery, recovery: { store: { parts } } } = this;
     const tried = new Set<number>();
+    const isOrdered = hasOrderedTimes(parts);
     for (const [i, listed] of parts.entries()) {
       const epoch = this.found.get(listed)?.epoch;
       if (epoch === undefined || tried.has(epoch)) continue;
-      const head = await this.headAt(listed.timeMs);
+      const next = parts[i + 1];
+      // The usual case, which saves a pass over all parts for each version.
+      const isSelected =
+        isOrdered && next?.number === listed.number + 1 && next.timeMs > listed.timeMs;
+      const head = isSelected ? listed : await this.headAt(listed.timeMs);
       const found = head && this.found.get(head);
       if (head === undefined || found === undefined || tried.has(found.epoch)) continue;
       tried.add(found.epoch);

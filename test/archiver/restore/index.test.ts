@@ -9,7 +9,7 @@ import { PartBuilder, partId, partKey } from '../../../host/archiver/catalogue/p
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
 import { HOUR_MS } from '../../../host/archiver/context.js';
 import { INDEX_LIMITS } from '../../../host/archiver/keeper/indexer.js';
-import { ARCHIVE, ROOT, deleted, idOf, keyOf } from '../catalogue/crafted.js';
+import { ARCHIVE, FILE, ROOT, deleted, idOf, keyOf, line } from '../catalogue/crafted.js';
 import { memoryScratch } from '../catalogue/oracle.js';
 import type { StoredObject } from '../memory_target.js';
 import { ON_DEMAND, Scene, TWO } from '../scene.js';
@@ -130,6 +130,25 @@ t.test('an unreachable target has the same effect with the index', async (t) => 
   t.match([await a.restore('f1'), a.partsRead.length], [{ status: 1 }, 0]);
   t.match(a.err, /an unreachable target may have newer catalogue parts/);
   t.match(await a.versions('f1'), { isComplete: false });
+});
+
+t.test('versions leaves out the parts that no time selects', async (t) => {
+  const a = new Archive(t);
+  let previous: string | null = null;
+  // The clock of part 2 is wrong, and parts 4 and 5 have the same time.
+  for (const [i, timeMs] of [1000, 9000, 3000, 4000, 4000].entries()) {
+    const builder = new PartBuilder();
+    for (const each of [ROOT, line(2, FILE, [[1, 'f']], { mtime: BigInt(i) })]) builder.add(each);
+    const id = partId(i + 1, timeMs, Buffer.alloc(8));
+    await a.near.put(partKey(id), [builder.finish({ archive: ARCHIVE, id, previous, base: 1 })]);
+    previous = id;
+  }
+  await a.clock.advance(10_000);
+  const { versions } = await a.versions('f');
+  t.strictSame(versions.map(({ part }) => part), [1, 3, 5]);
+  for (const { atMs, part } of versions) {
+    t.equal((await a.restore('f', { atMs })).chain.head.number, part);
+  }
 });
 
 t.test('restore survives a merge that deletes its tables', async (t) => {
