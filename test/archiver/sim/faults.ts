@@ -139,6 +139,9 @@ export class Faults {
       this.noteLostLocation(`uid ${file.node.uid}`, [...good, ...rotten].flat(), hasBase);
       if (countBlocks(file.node, 'offline') === 0) site.history.noteLostRecord(file.node);
     }
+    if (pattern.test('scoutfs.hide.srch.totl.arc.1')) {
+      dataOf(site.history.of(file.node)).unreferencedMs ??= site.nowMs;
+    }
     dropXattrs(file.node, pattern);
   }
 

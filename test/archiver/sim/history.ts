@@ -36,6 +36,8 @@ export interface Data {
   archivedOn: Set<string>;
   /** Limit 5: the online file has lost its record, and `ls` has shown no copy since. */
   isUnrecorded?: boolean;
+  /** Limit 6: since when the file has been without the references to its containers. */
+  unreferencedMs?: number | undefined;
 }
 
 export interface Version extends Span {

@@ -18,6 +18,7 @@
  *      for a file that was empty meanwhile, that was deleted and created again, or that was both
  *      renamed and saved by rename before the catalogue had its new name. A file without an
  *      archived version comes back, listed as older, as the file that last had its path.
+ *      If a file changes while it is without its references, `keep` counts from their loss.
  *   7  A part is not an atomic snapshot: a file that was renamed or deleted just before the loss
  *      can come back under an earlier name or in lost+found.
  *   8  A metadata dump knows nothing of later changes, and one that is older than `keep` can refer

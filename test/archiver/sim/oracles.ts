@@ -207,6 +207,9 @@ export class Oracles implements Observer {
       return;
     }
     if (container !== undefined) {
+      const { versions } = site.history.of(node);
+      const data = value === null ? undefined : versions.at(-1)?.data;
+      if (data !== undefined) data.unreferencedMs = undefined;
       if (node.xattrs.has(`scoutfs.hide.arc.${node.dataVersion}`)) this.copiedTwice.add(node.uid);
       // Its writer was so slow that the keeper may take the container for abandoned.
       const ageMs = (site.clock.now().sec + 1) * 1000 - Number(BigInt(container) >> 20n);
@@ -261,6 +264,7 @@ export class Oracles implements Observer {
       const blocks = writtenBlocks(data);
       if (!data.archivedOn.has(name) || data.good.length > 1 || !isLastOn(blocks)) continue;
       const isRuled = history.placements(entry, fromMs).every((r) => r.copies.includes(name));
+      const keptFromMs = untilMs === Infinity ? untilMs : data.unreferencedMs ?? untilMs;
       const isElsewhere =
         site.survivors.some((other) => other !== name && stored.has(other, blocks));
       if (stored.hasFault([name], blocks)) {
@@ -276,7 +280,7 @@ export class Oracles implements Observer {
       } else if (untilMs === Infinity && !isElsewhere &&
         countBlocks(entry.node as SimNode, 'offline') > 0) {
         site.violate('retention', `${what} the only copy of the released file ${nameOf(entry)}`);
-      } else if (isRuled && untilMs > site.nowMs - site.keepMs) {
+      } else if (isRuled && keptFromMs > site.nowMs - site.keepMs) {
         site.violate('retention', `${what} ${nameOf(entry)} as it was ${
           Math.max(0, site.nowMs - untilMs)} ms ago`);
       } else if (version === archived && !since(entry.versions, untilMs).some((later) =>
