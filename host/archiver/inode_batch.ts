@@ -74,8 +74,8 @@ export class InodeBatch implements SnapshotSource {
   }
 
   /** Runs a task on an inode. @returns null when the inode does not exist */
-  async use<T>(ino: bigint, task: Task<T>, { readsData = false, opener }: UseOptions<T> = {}):
-  Promise<T | null> {
+  async use<T>(ino: bigint, task: Task<T>,
+    { readsData = false, opener }: UseOptions<NoInfer<T>> = {}): Promise<T | null> {
     const found = await this.describe(ino, readsData);
     const lacksData = readsData && found?.state.data === null && found.state.stat.onlineBlocks > 0;
     if (found !== null && !lacksData) {

@@ -105,7 +105,7 @@ async function corrupted(policy: string) {
       await s.once();
     }
   };
-  const resolve = (side: Side): Promise<void> =>
+  const resolve = (side: Side): Promise<boolean> =>
     s.with((ctx) => resolveConflict(ctx, new Stager(ctx), s.mount.find('a').ino, side));
   const conflicts = async (): Promise<number> => (await s.status()).conflicts.files;
   return { s, good, bad, holds, runDaily, resolve, conflicts };

@@ -101,7 +101,7 @@ export class Commands {
     return (await this.status()).conflicts.examples.map(({ ino }) => ino);
   }
 
-  resolve(ino: bigint, side: Side): Promise<void> {
+  resolve(ino: bigint, side: Side): Promise<boolean> {
     return this.serving((ctx, stager) => this.site.manager.resolveConflict(ctx, stager, ino, side));
   }
 
