@@ -5,16 +5,14 @@
  * wrong. Files that are open on this mount are refused too: only an open breaks a lease, which
  * makes its holder write back.
  */
-import { constants } from 'node:fs';
 import type { BatchStatus, InodeDescription } from '../archive/batch.js';
 import type { Filesystem } from '../archive/filesystem.js';
 import { asScoutfsError } from '../observe/errors.js';
-import type { BatchCalls, Expected, InodeState, InodeType, XattrChange } from './volume.js';
+import { typeOf } from './catalogue/line.js';
+import type { BatchCalls, Expected, InodeState, XattrChange } from './volume.js';
 
 /** Upstream's module, an earlier release, or a caller other than root. */
 const UNSUPPORTED = ['ENOTTY', 'EPERM'];
-const TYPES = new Map<number, InodeType>([[constants.S_IFREG, 'file'],
-  [constants.S_IFDIR, 'directory'], [constants.S_IFLNK, 'symlink']]);
 
 const bytesOf = (name: string): Buffer => Buffer.from(name, 'latin1');
 const isDone = ({ errno }: BatchStatus): boolean => errno === null;
@@ -22,12 +20,12 @@ const isDone = ({ errno }: BatchStatus): boolean => errno === null;
 function stateOf(d: InodeDescription): InodeState {
   const { mode, uid, gid, nlink, rdev, atimeNs, mtimeNs, ctimeNs } = d;
   const { metaSeq, dataSeq, dataVersion, crtimeNs, retention, projectId } = d;
-  const size = Number(d.size);
+  const [type, size] = [typeOf(d), Number(d.size)];
   const xattrs: InodeState['xattrs'] = new Map();
   for (const xattr of d.xattrs) xattrs.set(xattr.name.toString('latin1'), xattr);
   return {
-    posix: { type: TYPES.get(mode & constants.S_IFMT) ?? 'other', mode, uid, gid, nlink, rdev, size,
-      atimeNs, mtimeNs, ctimeNs },
+    posix: { type: type === 'file' || type === 'directory' || type === 'symlink' ? type : 'other',
+      mode, uid, gid, nlink, rdev, size, atimeNs, mtimeNs, ctimeNs },
     stat: { metaSeq, dataSeq, dataVersion, size, onlineBlocks: Number(d.onlineBlocks),
       offlineBlocks: Number(d.offlineBlocks), crtimeNs, retention, projectId },
     xattrs, target: d.target, data: d.data,

@@ -155,14 +155,17 @@ export class Administrator {
       site.trace(`admin: resolves ${nameOf(entry)}, keeping the ${side}`);
       if (side === 'copy') this.reverted.add(data);
       else if (!includes(data.good, blocksOf(node))) history.noteResolved(node);
-      await this.commands.resolve(ino, side).then(() => { site.count(`kept ${side}`); },
-        (e: unknown) => {
-          this.lastError = `${nameOf(entry)}: ${asScoutfsError(e).message}`;
-          site.trace(`admin: ${this.lastError}`);
-          // fallocate counts as a write, after which the kept copy can only be saved elsewhere.
-          const isGrown = asScoutfsError(e).errno === 'EINVAL' && data.dataVersions.size > 1;
-          if (isGrown || mayBeUnreadable(site, data)) this.lostCopies.add(data);
-        });
+      await this.commands.resolve(ino, side).then((isEnded) => {
+        site.count(`kept ${side}`);
+        // The copy of an earlier conflict can only be saved elsewhere.
+        if (!isEnded) this.lostCopies.add(data);
+      }, (e: unknown) => {
+        this.lastError = `${nameOf(entry)}: ${asScoutfsError(e).message}`;
+        site.trace(`admin: ${this.lastError}`);
+        // Likewise after fallocate, which counts as a write.
+        const isGrown = asScoutfsError(e).errno === 'EINVAL' && data.dataVersions.size > 1;
+        if (isGrown || mayBeUnreadable(site, data)) this.lostCopies.add(data);
+      });
     }
     return inos?.length === 0;
   }
@@ -202,7 +205,7 @@ export class Administrator {
     for (const [name, object] of site.stored.objects) {
       object.isConfirmed &&= facts.has(`scoutfs.hide.arc.copy.${name}`);
     }
-    site.isRecovered = true;
+    site.recoveredSeq = cluster.committedSeq;
     history.observe(cluster, true);
     this.recovery.noteNewVolume(cluster, isRebuilt);
     this.workload.makeDirectories();

@@ -155,7 +155,10 @@ export class Faults {
       this.loseFile(path);
       for (const { key, members } of site.stored.objects.values()) {
         if (containerOf(key) !== `c/${basename(path)}`) continue;
-        this.noteLostLocation(containerOf(key), members.flatMap(({ blocks }) => blocks), hasBase);
+        const blocks = members.flatMap((member) => member.blocks);
+        this.noteLostLocation(containerOf(key), blocks, hasBase);
+        if (site.stored.cataloguedContainers.has(containerOf(key))) continue;
+        for (const id of blocks) site.uncatalogued.add(id);
       }
     }
     site.count('lost ledgers');
@@ -178,8 +181,9 @@ export class Faults {
   }
 
   private async hasBase(): Promise<boolean> {
-    return !this.site.isRecovered ||
-      await this.commands.catalogue().then(({ baseMs }) => baseMs !== null, () => false);
+    const { recoveredSeq } = this.site;
+    return recoveredSeq === null ||
+      await this.commands.catalogue().then((c) => c.coveredSeq >= recoveredSeq, () => false);
   }
 
   /** Limit 1: only the catalogue has it now, and a recovered volume has none before its base. */

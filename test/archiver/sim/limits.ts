@@ -4,6 +4,7 @@
  *   1  A fault that hits every copy of a file loses it, and so do the loss of its record or
  *      ledger together with the catalogue parts that have them, or before the first catalogue base
  *      of a recovered volume. The file must be reported. Objects that no part knows do not count.
+ *      The kept copy of a conflict is lost with a ledger that no part has yet.
  *   2  `rebuild`, `adopt` and release check that an object exists with its size, and do not read
  *      it. A corrupt copy is found by `verify`, or when the file is read; a cold one only then.
  *   3  A target that has lost catalogue parts promises nothing by itself until it is filled again.
@@ -18,6 +19,7 @@
  *      for a file that was empty meanwhile, that was deleted and created again, or that was both
  *      renamed and saved by rename before the catalogue had its new name. A file without an
  *      archived version comes back, listed as older, as the file that last had its path.
+ *      After a rebuild, the rename of a directory above a saved file counts as its rename.
  *      If a file changes while it is without its references, `keep` counts from their loss.
  *   7  A part is not an atomic snapshot: a file that was renamed or deleted just before the loss
  *      can come back under an earlier name or in lost+found.
@@ -52,6 +54,9 @@ export function mayHaveGap(site: Site, name: string): boolean {
 /** Limit 1: whether faults have hit a file on every target that has it. */
 export function mayBeUnreadable(site: Site, data: Data): boolean {
   const { stored } = site;
+  const isKeptCopyLost = data.rotten.length > 0 &&
+    data.good.some((blocks) => blocks.some((id) => site.uncatalogued.has(id)));
+  if (isKeptCopyLost) return true;
   const hasNoCatalogue = site.survivors.every((name) => stored.faultyCatalogues.has(name));
   const unlocated = hasNoCatalogue ? [...site.lostLocations.values()].flat() : [];
   return [...data.good, ...data.rotten].some((blocks) => {

@@ -111,7 +111,7 @@ export class Oracles implements Observer {
   putDone(target: MemoryTarget, key: string, bytes: Buffer, by: Process): void {
     const { site, site: { history, stored } } = this;
     if (key.startsWith('n/')) {
-      stored.addPart(target.name, key);
+      stored.addPart(target.name, key, bytes);
       if (target.corruptPuts) stored.miswritten.push({ target, key, by });
       const isAlone = history.layout.targets.some((name) => name !== target.name &&
         (stored.faultyCatalogues.has(name) ||

@@ -167,6 +167,7 @@ export class Recovery {
   readonly untested = new Set<string>();
   /** By target. */
   private readonly promises = new Map<string, Map<Entry, number>>();
+  private rebuiltMs = -1;
 
   constructor(private readonly site: Site, private readonly commands: Commands) {}
 
@@ -248,6 +249,7 @@ export class Recovery {
 
   /** The site continues on a recovered volume. */
   noteNewVolume(cluster: SimCluster, isRebuilt: boolean): void {
+    if (isRebuilt) this.rebuiltMs = this.site.nowMs;
     if (isRebuilt) this.promises.delete(ALL);
     else this.promises.clear();
     for (const { node } of isRebuilt ? userFiles(cluster) : []) {
@@ -286,8 +288,13 @@ export class Recovery {
       .flatMap(({ data }) => [...data.good, ...data.rotten]);
     const isRuled = source === ALL || entry.versions.length === 0 || lineage.every((each) =>
       history.placements(each, fromMs).every(({ copies }) => copies.includes(source)));
+    const paths = lineage.flatMap((each, i) =>
+      since(each.attributes, lineage[i - 1]?.savedAs?.atMs ?? fromMs).map((state) => state.paths));
+    // Limit 6: directories have new inode numbers, so only the path connects the two files.
+    const isDisconnected = lineage.length > 1 && this.rebuiltMs > fromMs &&
+      !paths[0]?.some((path) => paths.every((later) => later.includes(path)));
     // A corrupt copy of a newer version, on any target, can hide an intact older one.
-    const isFirm = isRuled && contents.every((blocks) => blocks.length > 0 &&
+    const isFirm = isRuled && !isDisconnected && contents.every((blocks) => blocks.length > 0 &&
       !stored.hasFault(from, blocks) && !stored.hasFault(targets, blocks, 'corrupt'));
     return { lineage, fromMs, isFirm };
   }

@@ -112,10 +112,12 @@ export class Site {
   settings!: Settings;
   /** The blocks whose record or ledger is lost, by `uid N` of the file or by `c/ID`. */
   readonly lostLocations = new Map<string, Blocks>();
+  /** The blocks whose ledger was lost before any catalogue part had it. */
+  readonly uncatalogued = new Set<string>();
   /** The hosts whose mounts have no batch calls, like upstream's module. */
   readonly singleCallHosts: number[];
-  /** The volume comes from `rebuild` or `adopt`. */
-  isRecovered = false;
+  /** The last change of `rebuild` or `adopt`, if the volume comes from one. */
+  recoveredSeq: bigint | null = null;
 
   constructor(readonly manager: Manager, seed: number,
     private readonly print?: (line: string) => void, private readonly ignored?: RegExp) {

@@ -2,6 +2,7 @@
  * The file data on the simulated targets, as `tar` shows it, and the faults that were injected into
  * it. Data is identified by its bytes, so neither records nor ledgers are needed.
  */
+import { gunzipSync } from 'node:zlib';
 import type { MemoryTarget } from '../memory_target.js';
 import type { Blocks } from './history.js';
 import { BLOCK, blockId } from './history.js';
@@ -72,6 +73,8 @@ export class StoredData {
   readonly returnsWrongBytes = new Set<string>();
   /** `TARGET BLOCK-ID` of the blocks that a fault has hit, and how. */
   private readonly faults = new Map<string, Set<'missing' | 'corrupt'>>();
+  /** As `zgrep` finds them in the parts. */
+  readonly cataloguedContainers = new Set<string>();
   /** Catalogue parts that an agent has deleted although they were intact. */
   readonly expiredParts = new Set<string>();
   /** The catalogue parts that each target was sent. */
@@ -98,7 +101,11 @@ export class StoredData {
       object.target.name === target && accept(object, member)));
   }
 
-  addPart(target: string, key: string): void {
+  addPart(target: string, key: string, bytes: Buffer): void {
+    const text = this.parts.get(target)?.has(partOf(key)) === true ? '' : String(gunzipSync(bytes));
+    for (const [, id = ''] of text.matchAll(/arc\.copy\.\w+:(c\/\d+)/g)) {
+      this.cataloguedContainers.add(id);
+    }
     this.parts.set(target, (this.parts.get(target) ?? new Set<string>()).add(partOf(key)));
   }
 
