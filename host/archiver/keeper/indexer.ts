@@ -1,33 +1,32 @@
 /**
- * Keeps the index of the catalogue (`catalogue/index/`) on every target.
+ * Decides which tables the index of the catalogue (`catalogue/index/`) has, and writes them.
+ * `index_replicas.ts` keeps them on the targets.
  *
- * New parts become a small table. Eight tables of a size class are merged into one, until they have
- * 256 MiB, so a line is rewritten a bounded number of times. A table is rewritten when half of it
- * has expired, and deleted when other tables have all its parts.
+ * New parts become a small table. Up to eight tables of a size class are merged into one, until it
+ * covers 64 MiB of parts, so a line is rewritten a bounded number of times. A table is rewritten
+ * when half of it has expired, and deleted when other tables have all its parts.
  *
  * Invariants
- *   - it has no state but the listing, so any number of keepers may run or be killed at any time
- *   - a table is stored under a new key, warm, and read back before it replaces another
- *   - every write and delete follows a check of the ownership
- *   - it takes no lock that the catalogue's writer needs, and a full target has no index
+ *   - the listing alone decides what to do, so any number of keepers may run or be killed
+ *   - a table replaces another only after this pass has read it whole from a target
+ *   - lines of expired parts are never copied, and a verifying pass leaves none
+ *   - a table that cannot be made does not stop the work on the others
+ *   - it takes no lock that the catalogue's writer needs
  */
 import type { Scratch } from '../../env/scratch.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import type { ListedTable } from '../catalogue/index/listing.js';
-import {
-  bytesOf, isUnreadable, listedTables, openTable, sharesOf,
-} from '../catalogue/index/listing.js';
+import { bytesOf, listedTables, sharesOf } from '../catalogue/index/listing.js';
 import type { Share } from '../catalogue/index/records.js';
 import { TableBuilder, mergeShares } from '../catalogue/index/records.js';
 import type { Table } from '../catalogue/index/table.js';
-import { TABLE_PREFIX, TableWriter, tableKey } from '../catalogue/index/table.js';
+import { TableWriter } from '../catalogue/index/table.js';
 import { numberOfId } from '../catalogue/part.js';
-import type { ListedObject, ListedPart, PartStore } from '../catalogue/part_store.js';
+import type { ListedPart, PartStore } from '../catalogue/part_store.js';
 import type { Context } from '../context.js';
 import { isOlder } from '../stored.js';
-import type { Target } from '../targets/target.js';
-import { failureOf } from '../targets/target.js';
-import { groupBy } from '../tasks.js';
+import { groupBy, isFatal } from '../tasks.js';
+import type { ReplicaDeps } from './index_replicas.js';
+import { IndexReplicas, isCorrupt } from './index_replicas.js';
 
 /** Bytes are those of the parts' objects. */
 export const INDEX_LIMITS = {
@@ -42,223 +41,178 @@ export const INDEX_LIMITS = {
   /** Records that are sorted into one table; bounds temporary space. */
   sortChars: 256 << 20,
   mergeTables: 8,
-  /** A table of this size is not merged with others. */
-  finalBytes: 256 << 20,
+  /**
+   * A merge takes no further table once it has this size, and such a table is not merged again.
+   * One put holds a transfer slot for a whole table, while a reader sends requests to every table.
+   */
+  finalBytes: 64 << 20,
   blockChars: 32 << 10,
 };
 export type IndexLimits = typeof INDEX_LIMITS;
 
-export type IndexerDeps = Pick<Context, 'random' | 'log' | 'stop' | 'now' | 'checkOwner'> &
-  { catalogue: Pick<Context['catalogue'], 'list' | 'fullTargets'> };
+export interface IndexerDeps extends ReplicaDeps, Pick<Context, 'now'> {
+  catalogue: Pick<Context['catalogue'], 'list' | 'fullTargets'>;
+  /** Whether the volume wrote or adopted a part. Without it, all parts are indexed. */
+  knows?: (part: ListedPart) => Promise<boolean>;
+  /** Called once a verifying pass has read all tables, before it writes any. */
+  onVerified?: () => Promise<unknown>;
+}
 
-const isCorrupt = (e: unknown): boolean =>
-  isUnreadable(e) && (failureOf(e) ?? 'missing') === 'missing';
 const sizeOf = ({ replicas }: ListedPart): { size: number } => replicas[0] ?? { size: 0 };
 
 class Pass {
+  /** Whether a table could not be made. */
   hasFailed = false;
-  /** The tables, with the replicas that seem intact. */
-  private readonly tables = new Map<string, ListedTable & { table: Table }>();
-  private readonly unreadable = new Set<string>();
-  /** Targets that get no further request in this pass. */
-  private readonly failing = new Set<Target>();
-  private full: readonly string[] = [];
+  /** The ids of parts that are unreadable or unknown. */
+  private readonly skipped = new Set<string>();
+  /** The hashes of the inputs of failed merges. */
+  private readonly unmergeable = new Set<string>();
 
   constructor(private readonly d: IndexerDeps, private readonly scratch: Scratch,
-    private readonly limits: IndexLimits, private readonly store: PartStore) {}
+    private readonly limits: IndexLimits, private readonly store: PartStore,
+    private readonly replicas: IndexReplicas) {}
 
   async run(verify: boolean): Promise<void> {
-    this.full = await this.d.catalogue.fullTargets();
-    for (const listed of listedTables(this.store)) await this.check(listed, verify);
-    await this.abortUploads();
+    const { replicas } = this;
+    await replicas.load(verify);
+    if (verify) await this.d.onVerified?.();
+    await replicas.abortUploads();
     do await this.deleteUnused();
-    while (this.writable.length > 0 && (await this.merge() || await this.build()));
-    for (const { table } of this.shares()) await this.fill(table);
+    while (replicas.writable.length > 0 && (await this.merge(verify) || await this.build()));
+    for (const { table } of this.shares()) {
+      if (!this.hasExpired(table)) await this.fill(table);
+      // The rewrite has failed. A later pass indexes the remaining parts again.
+      else if (verify) await replicas.delete(table);
+    }
   }
 
-  private get writable(): Target[] {
-    return this.store.reachable
-      .filter((target) => !this.failing.has(target) && !this.full.includes(target.name));
-  }
+  private readonly checkStop = (): void => { this.d.stop.check(); };
 
   private shares(): Share[] {
-    return sharesOf([...this.tables.values()].map(({ table }) => table),
-      ({ id }) => this.store.find(id) !== undefined);
+    return sharesOf(this.replicas.tables, ({ id }) => this.store.find(id) !== undefined);
   }
 
-  /** Enters a table with one good replica per target, and deletes the others. */
-  private async check({ pointer, replicas }: ListedTable, verify: boolean): Promise<void> {
-    const good: ListedObject[] = [];
-    for (const replica of replicas) {
-      const { target, key } = replica;
-      await this.attempt(target, async () => {
-        try {
-          if (!this.full.includes(target.name) && !good.some((each) => each.target === target)) {
-            const table = await openTable(this.store.archive, { pointer, replicas: [replica] });
-            if (verify) await table.verify();
-            good.push(replica);
-            return;
-          }
-        } catch (e) {
-          if (!isCorrupt(e)) throw e;
-          this.d.log.warn(`target ${target.name}: deleting the corrupt index table ${key}: ${
-            asScoutfsError(e).message}`);
-        }
-        await this.d.checkOwner();
-        await target.delete(key);
-      });
-    }
-    this.tables.delete(pointer.hash);
-    if (good.length === 0) return;
-    const listed = { pointer, replicas: good };
-    const table = await openTable(this.store.archive, listed);
-    this.tables.set(pointer.hash, { ...listed, table });
-  }
-
-  /** If another keeper is still writing one, it only loses that work. */
-  private async abortUploads(): Promise<void> {
-    for (const target of this.store.reachable) {
-      await this.attempt(target, async () => {
-        for await (const upload of target.unfinished(TABLE_PREFIX)) {
-          await this.d.checkOwner();
-          await target.abort(upload);
-        }
-      });
-    }
+  private hasExpired({ parts }: Table): boolean {
+    return parts.some(({ id }) => this.store.find(id) === undefined);
   }
 
   private async deleteUnused(): Promise<void> {
-    const used = new Set(this.shares().map(({ table }) => table));
-    for (const { table } of this.tables.values()) if (!used.has(table)) await this.delete(table);
-  }
-
-  private async delete({ pointer: { hash } }: Table): Promise<void> {
-    for (const { target, key } of this.tables.get(hash)?.replicas ?? []) {
-      await this.attempt(target, async () => {
-        await this.d.checkOwner();
-        await target.delete(key);
-      });
+    const shares = this.shares();
+    const used = new Set(shares.map(({ table }) => table));
+    const unused = this.replicas.tables.filter((table) => !used.has(table));
+    const ids = new Set(unused.flatMap(({ parts }) => parts.map(({ id }) => id)));
+    // The pass that stored a replacement may have ended before it had read it back.
+    for (const { table, parts } of shares) {
+      if (![...parts.keys()].some((id) => ids.has(id))) continue;
+      if (await this.replicas.verified(table) === null) return this.deleteUnused();
     }
-    this.tables.delete(hash);
+    for (const table of unused) await this.replicas.delete(table);
   }
 
   /** Indexes the oldest parts that no table has. @returns whether it has stored a table */
   private async build(): Promise<boolean> {
     const { d, store, limits } = this;
-    const shares = this.shares();
-    const indexed = new Set(shares.flatMap(({ parts }) => [...parts.keys()]));
+    const indexed = new Set(this.shares().flatMap(({ parts }) => [...parts.keys()]));
     const isEnough = (parts: { size: number }[]): boolean =>
       parts.length >= limits.pendingParts || bytesOf(parts) >= limits.pendingBytes;
     const pending = store.parts.filter(({ id, timeMs }) =>
-      !indexed.has(id) && !this.unreadable.has(id) && isOlder(timeMs, d.now(), limits.ageMs));
+      !indexed.has(id) && !this.skipped.has(id) && isOlder(timeMs, d.now(), limits.ageMs));
     if (!isEnough(pending.map(sizeOf))) return false;
-    await using builder = new TableBuilder(this.scratch);
-    for (const listed of pending) {
-      if (builder.chars >= limits.sortChars && isEnough(builder.parts)) break;
-      d.stop.check();
-      // The maintenance of the catalogue reports and repairs its parts.
-      const part = await store.read(listed, () => undefined);
-      if (part === null) this.unreadable.add(listed.id);
-      else await builder.add(part);
-    }
-    if (!isEnough(builder.parts)) return false;
-    await using writer = new TableWriter(this.scratch, limits.blockChars);
-    return await this.put(await builder.finish(store.archive, writer, () => { d.stop.check(); }));
+    return this.write('index new parts', async (writer) => {
+      await using builder = new TableBuilder(this.scratch);
+      for (const listed of pending) {
+        if (builder.chars >= limits.sortChars && isEnough(builder.parts)) break;
+        d.stop.check();
+        // The maintenance of the catalogue reports unknown parts, and repairs corrupt ones.
+        const part = await d.knows?.(listed) === false ? null
+          : await store.read(listed, () => undefined);
+        if (part === null) this.skipped.add(listed.id);
+        else await builder.add(part);
+      }
+      return isEnough(builder.parts)
+        ? await builder.finish(store.archive, writer, this.checkStop) : null;
+    });
   }
 
-  private mergeable(): Share[] {
+  private mergeable(verify: boolean): Share[] {
     const { mergeTables, finalBytes } = this.limits;
     // Neighbours expire together.
     const firstOf = ({ table }: Share): number => numberOfId(table.parts[0]?.id ?? '0');
-    const shares = this.shares().sort((a, b) => firstOf(a) - firstOf(b));
-    const sparse = shares.find(({ table, parts }) =>
-      2 * bytesOf(parts.values()) < bytesOf(table.parts));
-    if (sparse !== undefined) return [sparse];
+    const shares = this.shares().filter(({ table }) => !this.unmergeable.has(table.pointer.hash))
+      .sort((a, b) => firstOf(a) - firstOf(b));
+    const outdated = shares.find(({ table, parts }) =>
+      2 * bytesOf(parts.values()) < bytesOf(table.parts) ||
+      (this.hasExpired(table) && (verify || this.replicas.lacking(table).length > 0)));
+    if (outdated !== undefined) return [outdated];
     const classes = groupBy(shares, ({ parts }) =>
       Math.floor(Math.log(bytesOf(parts.values()) / finalBytes) / Math.log(mergeTables)));
     const [, due = []] = [...classes].find(([n, all]) => n < 0 && all.length >= mergeTables) ?? [];
-    return due.slice(0, mergeTables);
+    const inputs: Share[] = [];
+    let bytes = 0;
+    for (const share of due.slice(0, mergeTables)) {
+      if (bytes >= finalBytes) break;
+      inputs.push(share);
+      bytes += bytesOf(share.parts.values());
+    }
+    return inputs;
   }
 
-  /** @returns whether the tables have changed */
-  private async merge(): Promise<boolean> {
-    const inputs = this.mergeable();
+  /** @returns whether a merge was due, even if it has failed */
+  private async merge(verify: boolean): Promise<boolean> {
+    const inputs = this.mergeable(verify);
     if (inputs.length === 0) return false;
-    await using writer = new TableWriter(this.scratch, this.limits.blockChars);
-    let table: Table;
-    try {
-      table = await mergeShares(this.store.archive, inputs, writer, () => { this.d.stop.check(); });
-    } catch (e) {
-      if (!isCorrupt(e)) throw e;
-      const before = this.tables.size;
-      for (const input of inputs) await this.verify(input.table);
-      if (this.tables.size === before) throw e;
+    let corruption = null as Error | null;
+    const isStored = await this.write('merge tables', (writer) =>
+      mergeShares(this.store.archive, inputs, writer, this.checkStop).catch((e: unknown) => {
+        if (!isCorrupt(e)) throw e;
+        corruption = asScoutfsError(e);
+        return null;
+      }));
+    if (isStored) {
+      for (const { table } of inputs) await this.replicas.delete(table);
       return true;
     }
-    if (!await this.put(table)) return false;
-    for (const input of inputs) await this.delete(input.table);
+    if (corruption !== null) {
+      const before = this.replicas.tables.length;
+      for (const { table } of inputs) await this.replicas.verified(table);
+      if (this.replicas.tables.length < before) return true;
+      this.fail('merge tables', corruption);
+    }
+    for (const { table } of inputs) this.unmergeable.add(table.pointer.hash);
     return true;
   }
 
-  private async verify({ pointer }: Table): Promise<void> {
-    await this.check({ pointer, replicas: this.tables.get(pointer.hash)?.replicas ?? [] }, true);
-  }
-
-  private lacking({ pointer }: Table): Target[] {
-    const replicas = this.tables.get(pointer.hash)?.replicas ?? [];
-    return this.writable.filter((target) => !replicas.some((each) => each.target === target));
-  }
-
   private async fill(table: Table): Promise<void> {
-    if (this.lacking(table).length === 0) return;
-    await this.verify(table);
-    const verified = this.tables.get(table.pointer.hash);
-    if (verified !== undefined) await this.put(verified.table);
+    if (this.replicas.lacking(table).length === 0) return;
+    const source = await this.replicas.verified(table);
+    if (source === null) return;
+    await this.write('copy a table', (writer) => writer.copy(source, this.checkStop));
   }
 
-  /** Stores a table on the targets that lack it. @returns whether any has accepted it */
-  private async put(source: Table): Promise<boolean> {
-    const { pointer, size } = source;
-    let isStored = false as boolean;
-    for (const target of this.lacking(source)) {
-      await this.attempt(target, async () => {
-        const replica = { target, key: tableKey(pointer, this.d.random.bytes(4)), size };
-        await this.d.checkOwner();
-        await target.put(replica.key, source.bytes(), { warm: true, sizeHint: size });
-        try {
-          await (await openTable(this.store.archive, { pointer, replicas: [replica] })).verify();
-        } catch (e) {
-          if (isCorrupt(e)) await this.d.checkOwner().then(() => target.delete(replica.key));
-          throw e;
-        }
-        await this.check({ pointer,
-          replicas: [...this.tables.get(pointer.hash)?.replicas ?? [], replica] }, false);
-        isStored = true;
-      });
-    }
-    return isStored && this.tables.has(pointer.hash);
+  /** Makes a table in scratch space and stores it. @returns whether any target has accepted it */
+  private async write(what: string, make: (writer: TableWriter) => Promise<Table | null>):
+  Promise<boolean> {
+    await using writer = new TableWriter(this.scratch, this.limits.blockChars);
+    const table = await make(writer).catch((e: unknown) => {
+      this.fail(what, e);
+      return null;
+    });
+    return table !== null && await this.replicas.put(table);
   }
 
-  private async attempt(target: Target, action: () => Promise<void>): Promise<void> {
+  private fail(what: string, e: unknown): void {
+    if (isFatal(e)) throw e;
     this.d.stop.check();
-    try {
-      if (!this.failing.has(target)) await action();
-    } catch (e) {
-      this.d.stop.check();
-      if (!isUnreadable(e)) throw e;
-      this.failing.add(target);
-      this.hasFailed = true;
-      this.d.log.warn(`catalogue index: ${failureOf(e) === null ? `target ${target.name}: ` : ''}${
-        asScoutfsError(e).message}`);
-    }
+    this.hasFailed = true;
+    this.d.log.warn(`catalogue index: cannot ${what}: ${asScoutfsError(e).message}`);
   }
 }
 
 /**
  * Brings the index up to date on all reachable targets.
- * @param verify read every table whole, instead of only its footer
- * @returns `small` if the catalogue needs no index; `failed` if a target has failed
- * @throws NOT_OWNER, and errors of the scratch space
+ * @param verify read every table whole, instead of only its footer, and remove expired lines
+ * @returns `small` if the catalogue needs no index; `failed` if a target or a table has failed
+ * @throws NOT_OWNER
  */
 export async function updateIndex(d: IndexerDeps, scratch: Scratch, verify: boolean,
   changed: Partial<IndexLimits> = {}): Promise<'done' | 'small' | 'failed'> {
@@ -267,7 +221,8 @@ export async function updateIndex(d: IndexerDeps, scratch: Scratch, verify: bool
   if (listedTables(store).length === 0 && store.parts.length < limits.catalogueParts &&
     bytesOf(store.parts.map(sizeOf)) < limits.catalogueBytes) return 'small';
   await d.checkOwner();
-  const pass = new Pass(d, scratch, limits, store);
+  const replicas = new IndexReplicas(d, store, await d.catalogue.fullTargets());
+  const pass = new Pass(d, scratch, limits, store, replicas);
   await pass.run(verify);
-  return pass.hasFailed ? 'failed' : 'done';
+  return pass.hasFailed || replicas.hasFailed ? 'failed' : 'done';
 }

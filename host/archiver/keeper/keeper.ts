@@ -5,9 +5,10 @@
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { Places } from '../agent/places.js';
 import type { MaintainOptions } from '../catalogue/catalogue.js';
+import { StateFiles } from '../catalogue/state.js';
 import type { Context } from '../context.js';
 import { DAY_MS } from '../context.js';
-import { countOf, isOlder } from '../stored.js';
+import { countOf, fieldsOf, isOlder } from '../stored.js';
 import { failureOf } from '../targets/target.js';
 import { Semaphore, isFatal } from '../tasks.js';
 import { updateIndex } from './indexer.js';
@@ -98,10 +99,24 @@ export class Keeper {
     if (index === undefined) return tuning.retryMs;
     try {
       const verify = await this.isDue('index', tuning.rescanMs);
-      const outcome = await updateIndex(ctx, index.scratch, verify, index.limits);
-      if (outcome !== 'small' && verify) {
-        await ctx.state.set('index', { at: ctx.now(), policy: ctx.policyId });
-      }
+      // In the volume, so that `run --once` backs off too. A new policy ends the pause.
+      const last = await ctx.state.get('index.paused');
+      const paused = new Map(Object.entries(
+        last?.['policy'] === ctx.policyId ? fieldsOf(last['since'], 'arc.index.paused') : {})
+        .filter(([, at]) => !isOlder(countOf(at, 'arc.index.paused'), ctx.now(), DAY_MS)));
+      await using files = await StateFiles.open(ctx.volume);
+      const outcome = await updateIndex({
+        random: ctx.random, log: ctx.log, stop: ctx.stop, catalogue: ctx.catalogue,
+        now: () => ctx.now(), checkOwner: () => ctx.checkOwner(),
+        knows: (part) => files.knows(part),
+        onVerified: () => ctx.state.set('index', { at: ctx.now(), policy: ctx.policyId }),
+        isPaused: (name) => paused.has(name) || ctx.targets.get(name).problem('write') !== null,
+        async pause(name) {
+          paused.set(name, ctx.now());
+          await ctx.state.set('index.paused',
+            { since: Object.fromEntries(paused), policy: ctx.policyId });
+        },
+      }, index.scratch, verify, index.limits);
       if (outcome !== 'failed') return tuning.catalogueMs;
     } catch (e) {
       if (isFatal(e)) throw e;

@@ -5,14 +5,15 @@
  *   - a table counts only for listed parts. Their ids are random, so a table of another volume or
  *     of a fork serves only the parts that both have.
  *   - each part is served by at most one table
- *   - readers and keepers that see the same listing choose the same tables
+ *   - `sharesOf` does not depend on the order of the tables, so keepers that can read the same
+ *     tables and parts agree on which tables are redundant
  */
 import { asScoutfsError } from '../../../observe/errors.js';
 import { collect, failureOf } from '../../targets/target.js';
 import { groupBy } from '../../tasks.js';
 import type { ListedObject, PartStore } from '../part_store.js';
 import type { Share } from './records.js';
-import type { IndexedPart, Pointer } from './table.js';
+import type { IndexedPart, Pointer, Source } from './table.js';
 import { Table, parseTableKey } from './table.js';
 
 export interface ListedTable {
@@ -31,11 +32,15 @@ export function listedTables(store: PartStore): ListedTable[] {
   }));
 }
 
+/** Leaves out the replicas that have the wrong size. */
+export function sourcesOf({ pointer, replicas }: ListedTable): Source[] {
+  return replicas.filter(({ size }) => size === pointer.offset + pointer.length)
+    .map(({ target, key }) => (range) => collect(target.get(key, range)));
+}
+
 /** @throws BAD_INDEX, TargetError */
-export function openTable(archive: string, { pointer, replicas }: ListedTable): Promise<Table> {
-  return Table.open(archive, pointer, replicas
-    .filter(({ size }) => size === pointer.offset + pointer.length)
-    .map(({ target, key }) => (range) => collect(target.get(key, range))));
+export function openTable(archive: string, listed: ListedTable): Promise<Table> {
+  return Table.open(archive, listed.pointer, sourcesOf(listed));
 }
 
 /** Whether an error comes from a corrupt table or from its target. */

@@ -131,6 +131,11 @@ export class Table {
     return new Table(pointer, footer, sources);
   }
 
+  /** The same table, read from other copies. */
+  withSources(sources: readonly Source[]): Table {
+    return new Table(this.pointer, this.footer, sources);
+  }
+
   get parts(): readonly IndexedPart[] {
     return this.footer.parts;
   }
@@ -213,6 +218,18 @@ export class TableWriter implements AsyncDisposable {
     await this.flush();
     const file = this.file as ScratchFile;
     return Table.open(archive, pointer, [({ offset, length }) => file.read(offset, length)]);
+  }
+
+  /** Instead of `add` and `finish`: downloads a table. @throws BAD_INDEX, TargetError */
+  async copy(table: Table, check: () => void): Promise<Table> {
+    const file = this.file ??= await this.scratch.create();
+    for await (const chunk of table.bytes()) {
+      check();
+      await file.append(chunk);
+    }
+    const copy = table.withSources([({ offset, length }) => file.read(offset, length)]);
+    await copy.verify();
+    return copy;
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
