@@ -7,11 +7,12 @@
  *
  * Invariants
  *   - `restore --at` with a version's time returns that version, and needs no `--allow-gaps`
- *   - the list counts as complete only if every target and every listed part was readable
+ *   - the list counts as complete only if every target and every listed part was readable, and
+ *     the newest chain has no gap. A gap in an older chain is indistinguishable from expiry.
  */
 import { createHash } from 'node:crypto';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { selectHead } from '../catalogue/chain.js';
+import { readChain, selectHead } from '../catalogue/chain.js';
 import { decoded, findLedgers } from '../catalogue/earlier.js';
 import { Excerpt } from '../catalogue/index/excerpt.js';
 import type { Inode } from '../catalogue/line.js';
@@ -178,6 +179,18 @@ class Lister {
   }
 }
 
+/** Warns of the gaps in the newest chain, whose parts never expire. @returns whether it has any */
+async function checkNewestChain({ store, warn }: Recovery): Promise<boolean> {
+  const { gaps } = await readChain(store, { warn }, () => Promise.resolve()).catch((e: unknown) => {
+    if (asScoutfsError(e).code !== 'NO_CATALOGUE') throw e;
+    return { gaps: [] };
+  });
+  if (gaps.length === 0) return false;
+  warn(`catalogue part ${gaps.map(numberOfId).reverse().join(', ')} is missing or corrupt on all `
+    + "reachable targets; later versions are not listed, and need 'restore --allow-gaps'");
+  return true;
+}
+
 /** Oldest first. @throws ENOENT if there is none */
 export async function listVersions(recovery: Recovery, source: Source,
   mount: RestoreOptions['mount']): Promise<{ versions: PathVersion[]; isComplete: boolean }> {
@@ -196,10 +209,12 @@ export async function listVersions(recovery: Recovery, source: Source,
   await lister.tryAll();
   const head = recovery.store.parts.at(-1);
   if (head !== undefined) recovery.checkCurrent({ head, isFinal: false }, mount?.written);
-  const isComplete =
-    lister.isComplete && !recovery.mayBeStale && recovery.store.unreachable.length === 0;
+  const hasGap = await checkNewestChain(recovery);
+  const isComplete = lister.isComplete && !hasGap && !recovery.mayBeStale &&
+    recovery.store.unreachable.length === 0;
   const versions = [...lister.versions.values()].sort((a, b) => a.atMs - b.atMs);
   if (versions.length > 0) return { versions, isComplete };
-  throw errnoError('ENOENT', `${shown}: no version can be restored; ${isComplete
-    ? 'check the path, and that the file was copied' : 'make all targets available'}`);
+  const advice = isComplete ? 'check the path, and that the file was copied'
+    : `make all targets available${hasGap ? ", or try 'restore --allow-gaps'" : ''}`;
+  throw errnoError('ENOENT', `${shown}: no version can be restored; ${advice}`);
 }

@@ -43,7 +43,9 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     recovery.progress.stop();
     const versions = list.versions.map(jsonOf);
     for (const line of tableOf(versions)) io.out(line);
-    if (!list.isComplete) io.out('Possibly incomplete: a target or catalogue part is unreadable.');
+    if (!list.isComplete) {
+      io.out('Possibly incomplete: a target or catalogue part is missing or unreadable.');
+    }
     io.result({ path: source.names.map(decodePath).join('/'), versions, complete: list.isComplete,
       unreachable: recovery.store.unreachable });
     return list.isComplete ? 0 : 1;

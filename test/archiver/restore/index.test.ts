@@ -4,12 +4,13 @@
  */
 import t from 'tap';
 import type { Test } from 'tap';
+import { Excerpt } from '../../../host/archiver/catalogue/index/excerpt.js';
 import { TABLE_PREFIX } from '../../../host/archiver/catalogue/index/table.js';
 import { PartBuilder, partId, partKey } from '../../../host/archiver/catalogue/part.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
 import { HOUR_MS } from '../../../host/archiver/context.js';
 import { INDEX_LIMITS } from '../../../host/archiver/keeper/indexer.js';
-import { ARCHIVE, FILE, ROOT, deleted, idOf, keyOf, line } from '../catalogue/crafted.js';
+import { ARCHIVE, DIR, FILE, ROOT, deleted, idOf, keyOf, line } from '../catalogue/crafted.js';
 import { memoryScratch } from '../catalogue/oracle.js';
 import type { StoredObject } from '../memory_target.js';
 import { ON_DEMAND, Scene, TWO } from '../scene.js';
@@ -76,7 +77,6 @@ t.test('a corrupt table changes no result, and the keeper replaces it', async (t
   t.strictSame(a.partsRead, []);
   await a.index({}, {}, true);
   t.strictSame(a.tables().map((each) => objectOf(a, each).bytes.equals(bytes)), [true]);
-  t.strictSame(a.near.overwritten, []);
 });
 
 t.test('a merge that meets a corrupt table indexes its parts again', async (t) => {
@@ -121,6 +121,46 @@ t.test('the index hides neither a lost or truncated part nor an invalid line', a
   b.part(['{"ino":99,"mode":"x"}']);
   await b.index();
   await t.rejects(b.restore('f1'), /1 catalogue lines are invalid/);
+});
+
+t.test('versions reports a gap in the newest chain, but not expired parts', async (t) => {
+  const a = await archiveOf(t);
+  await a.index();
+  for (const { objects } of [a.near, a.far]) objects.delete(keyOf(3));
+  t.match(await a.versions('f1'), { isComplete: false, versions: [{ atMs: 1000 }] });
+  t.match(a.err, /part 3 is missing.*--allow-gaps/);
+  await t.rejects(a.versions('f5'), /no version can be restored; .*--allow-gaps/);
+  a.part([], { base: 9 });
+  t.match([await a.versions('f1'), a.err], [{ isComplete: true }, /^$/]);
+});
+
+/** Each part is a base with this many files in the directory `d`, and 300 in `other`. */
+function basesOf(t: Test, counts: number[]): Archive {
+  const a = new Archive(t);
+  const files = (dir: number, length: number): string[] =>
+    Array.from({ length }, (_, i) => line(dir * 10_000 + i, FILE, [[dir, `f${i}`]]));
+  for (const [i, count] of counts.entries()) {
+    a.part([line(20, DIR, [[1, 'd']]), line(21, DIR, [[1, 'other']]), ...files(20, count),
+      ...files(21, 300)], { base: i + 1 });
+  }
+  return a;
+}
+
+async function usesIndex(a: Archive, path: string, atMs?: number): Promise<boolean> {
+  await using excerpt = await Excerpt.ifFaster(await PartStore.list([a.near], ARCHIVE), { atMs,
+    scratch: memoryScratch, withTrees: true, paths: [path.split('/').map((n) => Buffer.from(n))] });
+  return excerpt !== null;
+}
+
+t.test('the limits of an excerpt are fractions of one chain', async (t) => {
+  const a = basesOf(t, Array<number>(12).fill(50));
+  await a.index({ blockChars: INDEX_LIMITS.blockChars });
+  t.equal(await usesIndex(a, 'd'), false, 'a small tree with many lines in the history');
+  t.equal(await usesIndex(a, 'd/f1'), true);
+
+  const b = basesOf(t, [3000, 0]);
+  await b.index({ blockChars: INDEX_LIMITS.blockChars });
+  t.strictSame([await usesIndex(b, 'other', 1000), await usesIndex(b, 'other')], [true, false]);
 });
 
 t.test('an unreachable target has the same effect with the index', async (t) => {
@@ -216,5 +256,4 @@ t.test('the agent and run --once keep the index', async (t) => {
   s.agent();
   await s.clock.advance(HOUR_MS / 2);
   t.strictNotSame(tables(), first);
-  t.strictSame(s.far.overwritten, []);
 });

@@ -14,7 +14,7 @@
  */
 import type { Scratch } from '../../../env/scratch.js';
 import { ledgerPath } from '../../ledger.js';
-import { forEachLimit } from '../../tasks.js';
+import { Semaphore, forEachLimit } from '../../tasks.js';
 import { componentsOf } from '../adopt.js';
 import { decoded } from '../earlier.js';
 import { InoBitmap } from '../ino_set.js';
@@ -34,9 +34,15 @@ import { TableWriter } from './table.js';
 
 const PARALLEL_TABLES = 8;
 const SORT_CHARS = 16 << 20;
-/** With more of the catalogue outside the index, or in the excerpt, a snapshot is cheaper. */
+/**
+ * A snapshot reads one chain, and an excerpt reads from all retained parts. A snapshot is cheaper
+ * if the lines of the excerpt, or the parts outside the index, exceed this fraction of the chain.
+ */
 const FRACTION_MAX = 1 / 4;
-const INODES_ALWAYS = 10_000;
+/** In addition: the directories above a file and its ledger have a line in almost every part. */
+const LINES_PER_PART = 16;
+/** The keeper leaves about this much outside the index, however short the chain is. */
+const UNINDEXED_BYTES = 2 << 20;
 /** Bounds memory. */
 const INODES_MAX = 2_000_000;
 
@@ -47,6 +53,8 @@ export interface ExcerptOptions {
   paths: readonly Path[];
   /** Include everything below the paths. */
   withTrees: boolean;
+  /** Selects the chain that `ifFaster` compares with; by default the newest. */
+  atMs?: number | undefined;
   progress?: (what: string, done: number, total: number, unit: string) => void;
 }
 
@@ -75,6 +83,25 @@ function treeOf(paths: readonly Path[], withTrees: boolean): Node {
 
 class TooLarge extends Error {}
 
+/** The most lines for which an excerpt is cheaper than a snapshot; null if it never is. */
+function linesMaxOf(store: PartStore, indexed: readonly IndexedPart[], atMs = Infinity):
+number | null {
+  if (indexed.length === 0) return null;
+  const byId = new Map(indexed.map((part) => [part.id, part]));
+  const bytesIn = (parts: readonly ListedPart[]): number =>
+    bytesOf(parts.flatMap(({ replicas }) => replicas.slice(0, 1)));
+  // An estimate that reads no part: the last indexed base up to that time.
+  const earlier = store.parts.filter(({ timeMs }) => timeMs <= atMs);
+  const base = earlier.flatMap(({ id }) => byId.get(id)?.base ?? []).at(-1) ?? 0;
+  const chain = earlier.filter(({ number }) => number >= base);
+  const totalBytes = bytesIn(store.parts);
+  const unindexedMax = Math.max(bytesIn(chain) * FRACTION_MAX,
+    Math.min(UNINDEXED_BYTES, totalBytes * FRACTION_MAX));
+  if (totalBytes - bytesOf(indexed) > unindexedMax) return null;
+  const lines = chain.reduce((sum, { id }) => sum + (byId.get(id)?.lines ?? 0), 0);
+  return lines * FRACTION_MAX + store.parts.length * LINES_PER_PART;
+}
+
 /** Finds the inodes of an excerpt, and sorts their lines by part. */
 class Search {
   readonly containers = new Set<bigint>();
@@ -82,8 +109,10 @@ class Search {
   private readonly expanded = new InoBitmap();
   /** Selected, but their lines are not yet read. */
   private pending: number[] = [];
+  private lines = 0;
 
-  constructor(private readonly shares: readonly Share[], private readonly inodesMax: number) {
+  /** @param linesMax with more lines, the methods throw TooLarge; Infinity disables all limits */
+  constructor(private readonly shares: readonly Share[], private readonly linesMax: number) {
     this.select(ROOT_INO);
   }
 
@@ -113,14 +142,22 @@ class Search {
   async readLines(byPart: Sorter): Promise<void> {
     const prefixes = this.pending.map(linesPrefix).sort();
     this.pending = [];
-    for (const share of prefixes.length === 0 ? [] : this.shares) {
+    // A sorter takes no line while it spills.
+    const sorting = new Semaphore(1);
+    await forEachLimit(prefixes.length === 0 ? [] : this.shares, PARALLEL_TABLES, async (share) => {
       for await (const records of scanShare(share, prefixes)) {
-        for (const { part, position, line } of records.map(parseLineRecord)) {
-          const inode = line.includes('"xattrs"') ? decoded(line) : null;
-          for (const id of inode === null ? [] : containersOf(inode)) this.containers.add(id);
-          if (byPart.add(`${part} ${position}\t${line}`)) await byPart.spill();
-        }
+        this.lines += records.length;
+        if (this.lines > this.linesMax) throw new TooLarge();
+        await sorting.run(() => this.addLines(records, byPart));
       }
+    });
+  }
+
+  private async addLines(records: readonly string[], byPart: Sorter): Promise<void> {
+    for (const { part, position, line } of records.map(parseLineRecord)) {
+      const inode = line.includes('"xattrs"') ? decoded(line) : null;
+      for (const id of inode === null ? [] : containersOf(inode)) this.containers.add(id);
+      if (byPart.add(`${part} ${position}\t${line}`)) await byPart.spill();
     }
   }
 
@@ -137,7 +174,9 @@ class Search {
     if (this.selected.has(ino)) return;
     this.selected.add(ino);
     this.pending.push(ino);
-    if (this.selected.size > this.inodesMax) throw new TooLarge();
+    if (this.linesMax === Infinity) return;
+    // Each inode has at least one line.
+    if (this.selected.size > Math.min(this.linesMax, INODES_MAX)) throw new TooLarge();
   }
 }
 
@@ -166,16 +205,12 @@ export class Excerpt implements AsyncDisposable {
     this.store = whole.withReader((part, onFailure) => this.read(part, onFailure));
   }
 
-  /** Null if the index is unusable, or saves no time. The result then has no flawed parts. */
+  /** Null if the index is unusable or saves no time, or if any part has invalid lines. */
   static async ifFaster(store: PartStore, o: ExcerptOptions): Promise<Excerpt | null> {
     if (o.withTrees && o.paths.some((path) => path.length === 0)) return null;
-    const totalBytes = bytesOf(store.parts.flatMap(({ replicas }) => replicas.slice(0, 1)));
     try {
-      const excerpt = await Excerpt.fromIndex(store, o, (parts) => {
-        if (parts.length === 0 || bytesOf(parts) < totalBytes * (1 - FRACTION_MAX)) return null;
-        const lines = parts.reduce((sum, part) => sum + part.lines, 0);
-        return Math.min(INODES_MAX, Math.max(INODES_ALWAYS, lines * FRACTION_MAX));
-      });
+      const excerpt =
+        await Excerpt.fromIndex(store, o, (parts) => linesMaxOf(store, parts, o.atMs));
       if (excerpt === null || ![...excerpt.indexed.values()].some((p) => p.flawed)) return excerpt;
       await excerpt[Symbol.asyncDispose]();
     } catch {
@@ -199,7 +234,7 @@ export class Excerpt implements AsyncDisposable {
     return this.lines.close();
   }
 
-  /** @param limitOf the most inodes to select, given the indexed parts; null to give up */
+  /** @param limitOf the most lines to read, given the indexed parts; null to give up */
   private static async fromIndex(store: PartStore, o: ExcerptOptions,
     limitOf: (parts: IndexedPart[]) => number | null): Promise<Excerpt | null> {
     if (listedTables(store).length === 0) return null;
@@ -207,9 +242,9 @@ export class Excerpt implements AsyncDisposable {
     for (const isLast of [false, true]) {
       const listing = isLast ? await PartStore.list(store.reachable, store.archive) : store;
       const shares = await sharesIn(listing, store);
-      const inodesMax = limitOf(shares.flatMap(({ parts }) => [...parts.values()]));
+      const linesMax = limitOf(shares.flatMap(({ parts }) => [...parts.values()]));
       try {
-        if (inodesMax !== null) return await Excerpt.from(store, o, shares, inodesMax);
+        if (linesMax !== null) return await Excerpt.from(store, o, shares, linesMax);
       } catch (e) {
         if (!isUnreadable(e)) throw e;
       }
@@ -218,13 +253,13 @@ export class Excerpt implements AsyncDisposable {
   }
 
   private static async from(store: PartStore, o: ExcerptOptions, shares: readonly Share[],
-    inodesMax: number): Promise<Excerpt> {
+    linesMax: number): Promise<Excerpt> {
     const excerpt = new Excerpt(store, o);
     const byPart = new Sorter(o.scratch);
     try {
       for (const { parts } of shares) for (const [id, part] of parts) excerpt.indexed.set(id, part);
       await using writer = new TableWriter(o.scratch);
-      const search = new Search([...shares, await excerpt.indexOthers(writer)], inodesMax);
+      const search = new Search([...shares, await excerpt.indexOthers(writer)], linesMax);
       await search.follow(treeOf(o.paths, o.withTrees));
       await search.readLines(byPart);
       excerpt.containers = search.containers;
