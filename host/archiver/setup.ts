@@ -118,9 +118,9 @@ async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
     const { files } = outcome === 'unknown' ? await membersOf(ctx.volume, id) : { files: [] };
     const member = files.find((each) => each.isOnlyArchived);
     if (member === undefined) continue;
-    throw errnoError('EBUSY', `container ${id} has lost its ledger, so target ${leaving.join(', ')} `
-      + `may have the last copy of ${await describeFile(ctx.volume, member.ino)}: try again when `
-      + 'all targets are reachable, or delete that file');
+    throw errnoError('EBUSY', `container ${id} has lost its ledger, so target `
+      + `${leaving.join(', ')} may have the last copy of ${await describeFile(ctx.volume,
+        member.ino)}: try again when all targets are reachable, or delete that file`);
   }
   const files = new Set<bigint>();
   let hasKept = false;

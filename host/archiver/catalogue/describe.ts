@@ -1,7 +1,7 @@
 /**
  * Reads everything that the catalogue stores about one inode.
  *
- * The single calls are not atomic. A change between them moves the inode in the meta index, so a later
+ * Single calls are not atomic. A change between them moves the inode in the meta index, so a later
  * part describes it again. Two things must hold even until then:
  *   - the holes belong to the data version of the line, or a rebuilt file would read as zeros
  *   - the record of a file is not lost when a later generation replaces it during the listing

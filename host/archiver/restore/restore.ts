@@ -194,8 +194,8 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   const only = o.isList ? undefined : o.sources[0];
   if (only !== undefined) checkRestorable(only);
   const paths = o.sources.filter(isRestorable).map(({ names }) => names);
-  await using excerpt =
-    await Excerpt.ifFaster(recovery.store, { ...recovery.reading, paths, withTrees: true });
+  await using excerpt = await Excerpt.ifFaster(recovery.store,
+    { ...recovery.reading, paths, withTrees: true, atMs: recovery.atMs });
   recovery.store = excerpt?.store ?? recovery.store;
   await using snapshot = await recovery.load();
   recovery.checkCurrent(snapshot.chain, o.mount?.written);

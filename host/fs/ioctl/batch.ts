@@ -55,6 +55,8 @@ export interface BatchDeps extends Pick<CallerDescriptors, 'checkBindMounts'> {
 
 type BatchInvocation = Invocation<ArgOf<'DESCRIBE_INODES'>>;
 
+type Change = 'record' | 'release' | 'stage';
+
 /** What a call does with its inodes. */
 interface Work {
   mode: LockMode;
@@ -67,7 +69,7 @@ interface Work {
 }
 
 export function batchIoctls(d: BatchDeps): Handlers {
-  const change = (inv: BatchInvocation, name: 'record' | 'release' | 'stage'): Step => {
+  const change = (inv: BatchInvocation, name: Change): Step => {
     const { changes, kernel } = d.batch;
     if (!inv.capable(CAP_DAC_OVERRIDE)) throw errnoError('EPERM');
     if (d.readOnly) throw errnoError('EROFS');
@@ -112,7 +114,7 @@ export function batchIoctls(d: BatchDeps): Handlers {
 }
 
 /** Validates the struct and reads the requests. @throws Wait, EINVAL, EFAULT */
-function load(d: BatchDeps, inv: BatchInvocation, name: 'describe' | 'record' | 'release' | 'stage'):
+function load(d: BatchDeps, inv: BatchInvocation, name: 'describe' | Change):
 { requests: BatchRequest[]; results: Results } {
   const { requestsPtr, requestsBytes, resultsBytes, dataBytesMax, flags } = inv.arg;
   const [flagsMax, dataBytesLimit] =
