@@ -99,9 +99,9 @@ export class Data {
     if (pieces.every((p) => d.device.readHeld(p.blkno * BLOCK_BYTES, placeIn(image, first, p)))) {
       return out;
     }
-    // Direct reads bypass the small-file cache, because they must reflect the device.
+    // Direct reads must reflect the device, and so must those of an agent, which checks its data.
     const [piece] = pieces;
-    if (!r.direct && piece !== undefined && pieces.length === 1 &&
+    if (!r.direct && (r.fh & O_NOATIME) === 0 && piece !== undefined && pieces.length === 1 &&
         d.blocks.small.read(ino, inode.dataVersion, piece.blkno, placeIn(image, first, piece))) {
       return out;
     }

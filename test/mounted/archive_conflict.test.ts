@@ -41,3 +41,12 @@ END`);
   t.strictSame([rig.problems(), rig.archive('verify', '--online').status], [[], 0]);
   t.ok(rig.read('corrupt') !== original, 'the bytes on disk stay');
 });
+
+t.test("a small file is compared with the device, not the daemon's cache", OPTIONS, async (t) => {
+  const rig = await SafetyRig.start(t, ['near']);
+  fs.writeFileSync(rig.file('small'), `start-of-the-file\n${numbers(1000)}`);
+  rig.mustArchive('run', '--once');
+  flipBit(rig.data, 'start-of-the-file');
+  t.equal(rig.archive('verify', '--online', rig.file('small')).status, 1);
+  t.match(JSON.parse(rig.archive('status', '--json').out), { conflicts: { files: 1 } });
+});

@@ -20,13 +20,14 @@ import {
 } from './session.js';
 
 /** `lacking`: containers that need healing. */
-type Check = 'copied' | 'exempt' | { reason: string; lacking: bigint[] };
+type Check = 'copied' | 'exempt' | 'deleted' | { reason: string; lacking: bigint[] };
 
 async function check(ctx: Context, inodes: InodeBatch, ino: bigint, ledgers: LedgerCache):
 Promise<Check> {
   try {
     const view = await inodes.use(ino, (file) => inspect(ctx, file));
-    if (view === null || view.placement.copies.length === 0) return 'exempt';
+    if (view === null) return 'deleted';
+    if (view.placement.copies.length === 0) return 'exempt';
     if (view.stat.size === 0) return 'copied';
     const { unusable, lacking } = await protectionOf(ctx, view, ledgers);
     if (unusable === null && lacking.length === 0) return 'copied';

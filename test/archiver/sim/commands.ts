@@ -193,7 +193,7 @@ export class Commands {
   }
 
   /** Runs a command that reads files, which an agent can release meanwhile. */
-  private serving(command: (ctx: Context, stager: Stager) => Promise<void>): Promise<void> {
+  private serving<T>(command: (ctx: Context, stager: Stager) => Promise<T>): Promise<T> {
     const { manager } = this.site;
     return this.run((ctx) => {
       const stager = new manager.Stager(ctx);

@@ -32,6 +32,8 @@ export interface Data {
   sizes: Set<number>;
   dataVersions: Set<bigint>;
   mtimeNs: bigint;
+  /** 0 for contents that `resolve`, a crash or a recovery has brought. */
+  writtenMs: number;
   /** The targets on which a command has shown a copy. */
   archivedOn: Set<string>;
   /** Limit 5: the online file has lost its record, and `ls` has shown no copy since. */
@@ -254,7 +256,7 @@ export class History {
       data.sizes.add(node.size);
       data.dataVersions.add(node.dataVersion);
     } else {
-      this.addData(entry, node);
+      this.addData(entry, node, this.nowMs());
     }
   }
 
@@ -283,11 +285,11 @@ export class History {
     data.archivedOn.clear();
   }
 
-  private addData(entry: Entry, node: SimNode): void {
+  private addData(entry: Entry, node: SimNode, writtenMs = 0): void {
     const blocks = blocksOf(node);
     const data: Data = {
       good: [blocks], rotten: [], sizes: new Set([node.size]), mtimeNs: node.mtimeNs,
-      dataVersions: new Set([node.dataVersion]), archivedOn: new Set(),
+      dataVersions: new Set([node.dataVersion]), archivedOn: new Set(), writtenMs,
     };
     this.append(entry.versions, { data });
     this.own(entry, blocks);

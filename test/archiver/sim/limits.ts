@@ -25,8 +25,9 @@
  *      can come back under an earlier name or in lost+found.
  *   8  A metadata dump knows nothing of later changes, and one that is older than `keep` can refer
  *      to deleted containers. After `adopt`, recovery needs the first new catalogue base.
- *   9  Deleted files, earlier versions and superseded copies in a container follow the rule under
- *      which it was written: they go with it to a target of that rule, or to its replacement.
+ *   9  Deleted files, earlier versions, and superseded or unfinished copies in a container follow
+ *      the rule under which it was written: they go with it to a target of that rule, or to its
+ *      replacement.
  */
 import type { Data } from './history.js';
 import type { Site } from './site.js';
@@ -65,6 +66,8 @@ export function mayBeUnreadable(site: Site, data: Data): boolean {
       stored.hasFault([name], blocks) || stored.returnsWrongBytes.has(name);
     return [...site.targets.keys()].some(isFaulty) &&
       site.survivors.every((name) =>
-        isFaulty(name) || site.forgotten.has(name) || !stored.has(name, blocks));
+        isFaulty(name) || site.forgotten.has(name) ||
+        // An earlier version can have the same blocks, as before a truncate.
+        !stored.has(name, blocks, (object) => object.createdMs >= data.writtenMs));
   });
 }

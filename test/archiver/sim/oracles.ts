@@ -42,6 +42,8 @@ export class Oracles implements Observer {
   private readonly durableUploads = new Set<string>();
   /** Containers that were given up or had a bad copy, so that their files may be copied again. */
   private readonly troubled = new Set<string>();
+  /** The containers whose copy was finished for some file. */
+  private readonly referenced = new Set<string>();
   private readonly recopied = new Set<number>();
 
   constructor(private readonly site: Site, private readonly recovery: Recovery,
@@ -111,15 +113,15 @@ export class Oracles implements Observer {
   putDone(target: MemoryTarget, key: string, bytes: Buffer, by: Process): void {
     const { site, site: { history, stored } } = this;
     if (key.startsWith('n/')) {
-      stored.addPart(target.name, key, bytes);
       if (target.corruptPuts) stored.miswritten.push({ target, key, by });
       const isAlone = history.layout.targets.some((name) => name !== target.name &&
-        (stored.faultyCatalogues.has(name) ||
+        (stored.faultyCatalogues.has(name) || stored.hasMissedPartOf(name, target.name) ||
           (site.outages.get(name)?.untilMs ?? -Infinity) > site.recently(by, JUST_NOW_MS)));
       if (isAlone && site.outages.has(target.name)) stored.soleWriters.add(target.name);
+      stored.addPart(target.name, key, bytes);
     }
     if (!key.startsWith('c/')) return;
-    const object = stored.add(target, key, bytes);
+    const object = stored.add(target, key, bytes, site.nowMs);
     const fromMs = site.recently(by, POLICY_LAG_MS);
     const writtenMs = this.writtenMs.get(containerOf(key)) ?? fromMs;
     for (const { blocks } of object.members) {
@@ -133,6 +135,7 @@ export class Oracles implements Observer {
         const earlier = entry.versions.find(({ data, untilMs }) => untilMs !== Infinity &&
           [...data.good, ...data.rotten].some((blocks) => blocks.includes(id)));
         const isSuperseded = stored.containersWith(id) > 1 ||
+          !this.referenced.has(containerOf(key)) ||
           history.placements(entry, writtenMs).some((rule) => rule.copies.length === 0);
         const sinceMs = Math.min(fromMs, earlier?.fromMs ?? Infinity,
           isSuperseded ? writtenMs : Infinity);
@@ -207,6 +210,7 @@ export class Oracles implements Observer {
       return;
     }
     if (container !== undefined) {
+      this.referenced.add(`c/${container}`);
       const { versions } = site.history.of(node);
       const data = value === null ? undefined : versions.at(-1)?.data;
       if (data !== undefined) data.unreferencedMs = undefined;
@@ -257,7 +261,7 @@ export class Oracles implements Observer {
     const { name } = object.target;
     const what = `deleted ${name}:${object.key}, which has`;
     const isLastOn = (blocks: Blocks): boolean =>
-      blocks.length > 0 && stored.has(name, blocks) && !stored.has(name, blocks, object);
+      blocks.length > 0 && stored.has(name, blocks) && !stored.has(name, blocks, (o) => o !== object);
     const archived = this.recovery.lastArchived(entry, name);
     for (const version of entry.versions) {
       const { data, fromMs, untilMs } = version;

@@ -25,6 +25,8 @@ export interface SentObject {
   isConfirmed: boolean;
   /** An agent has deleted it. */
   isDeleted: boolean;
+  /** When the first object of its container was sent. */
+  createdMs: number;
   /** When a fault removed it. */
   lostMs: number;
 }
@@ -79,12 +81,15 @@ export class StoredData {
   readonly expiredParts = new Set<string>();
   /** The catalogue parts that each target was sent. */
   private readonly parts = new Map<string, Set<string>>();
+  private readonly createdMs = new Map<string, number>();
   /** By block id. */
   private readonly places = new Map<string, { object: SentObject; member: Member }[]>();
 
-  add(target: MemoryTarget, key: string, bytes: Buffer): SentObject {
+  add(target: MemoryTarget, key: string, bytes: Buffer, nowMs: number): SentObject {
+    const createdMs = this.createdMs.get(containerOf(key)) ?? nowMs;
+    this.createdMs.set(containerOf(key), createdMs);
     const object = { target, key, bytes, members: tarMembers(bytes), isConfirmed: false,
-      isDeleted: false, lostMs: Infinity };
+      isDeleted: false, lostMs: Infinity, createdMs };
     this.objects.set(`${target.name}:${key}`, object);
     for (const member of object.members) {
       for (const id of member.blocks) {
@@ -120,9 +125,10 @@ export class StoredData {
   }
 
   /** Whether a target has these blocks now, in confirmed and intact members. */
-  has(target: string, blocks: Blocks, except?: SentObject): boolean {
+  has(target: string, blocks: Blocks, accept: (object: SentObject) => boolean = () => true):
+  boolean {
     return this.wasSent(target, blocks, (object, { at, length }) =>
-      object !== except && object.isConfirmed &&
+      accept(object) && object.isConfirmed &&
       object.target.objects.get(object.key)?.bytes.subarray(at, at + length)
         .equals(object.bytes.subarray(at, at + length)) === true);
   }
