@@ -25,10 +25,16 @@ import { roundUpToBlock } from './volume.js';
 export type Side = 'disk' | 'copy';
 
 /** The archived bytes from before the latest conflict. @throws ENOENT if there is no conflict */
-export async function keptRecord(file: Inode): Promise<FileRecord> {
+export async function keptRecord(ctx: Context, file: Inode): Promise<FileRecord> {
   const conflict = await readConflict(file);
   if (conflict === null) throw errnoError('ENOENT', 'it has no conflict');
-  const kept = (await readRecords(file)).filter((r) => conflict.kept.includes(recordName(r)));
+  const readKept = async (): Promise<FileRecord[]> =>
+    (await readRecords(file)).filter((r) => conflict.kept.includes(recordName(r)));
+  let kept = await readKept();
+  if (kept.length === 0) {
+    await ctx.mender.restoreRecords([file.ino]);
+    kept = await readKept();
+  }
   const record = kept.findLast(({ version }) => version === kept[0]?.version);
   if (record !== undefined) return record;
   throw errnoError('ENODATA', "the record of its kept copy is lost; use '--keep disk'");
@@ -139,7 +145,7 @@ Promise<boolean> {
   if (file === null || await readConflict(file) === null) {
     throw errnoError('ENOENT', 'it has no conflict');
   }
-  const kept = side === 'copy' ? await keptRecord(file) : null;
+  const kept = side === 'copy' ? await keptRecord(ctx, file) : null;
   const checkUnwritten = async (): Promise<void> => {
     if (kept === null || kept.version === (await file.stat()).dataVersion) return;
     throw errnoError('EINVAL', 'it was written after the conflict: save the kept copy with '

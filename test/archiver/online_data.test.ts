@@ -116,11 +116,24 @@ await t.test('--keep copy leaves the copy from an earlier conflict', async (t) =
   const saved: Uint8Array[] = [];
   await s.with(async (ctx) => {
     await using file = await ctx.volume.open(ino);
-    await readArchived(ctx, new Stager(ctx), await keptRecord(file as Inode), (bytes) => {
+    await readArchived(ctx, new Stager(ctx), await keptRecord(ctx, file as Inode), (bytes) => {
       saved.push(bytes);
       return undefined;
     });
   });
   t.strictSame(Buffer.concat(saved), bytesOf('a'));
   t.strictSame([await resolve('disk'), (await s.status()).conflicts.files], [true, 0]);
+});
+
+await t.test('--keep copy finds the lost record of the kept copy in the catalogue', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  corruptOnDisk(s, 'a');
+  const { ino, xattrs } = s.mount.find('a');
+  await s.with((ctx) => verifyOnline(ctx, new Stager(ctx), ino));
+  await s.once();
+  for (const name of [...xattrs.keys()]) if (/hide\.arc\.\d/.test(name)) xattrs.delete(name);
+  await s.with((ctx) => resolveConflict(ctx, new Stager(ctx), ino, 'copy'));
+  t.strictSame(await s.read('a'), bytesOf('a'));
 });

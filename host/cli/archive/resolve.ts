@@ -26,7 +26,7 @@ async function saveKept(ctx: Context, stager: Stager, { ino }: NamedFile, to: st
 Promise<void> {
   await using file = await ctx.volume.open(ino);
   if (file === null) throw errnoError('ENOENT', 'it was deleted');
-  const record = await keptRecord(file);
+  const record = await keptRecord(ctx, file);
   const out = await fs.open(encodePath(to), 'wx', 0o600).catch((e: unknown) => {
     const { errno } = asScoutfsError(e);
     throw errnoError(errno, `cannot create '${printable(to)}': ${strerrorNr(errno)}`);
