@@ -91,13 +91,14 @@ async function writeContainer(target: string): Promise<{ segment: Segment; lines
   const mtime = { sec: 0, nsec: 0 };
   const writer = new ContainerWriter(String(CONTAINER), mtime);
   let segment!: Segment;
-  const bytes = await collect((async function* () {
+  async function* chunks(): AsyncGenerator<Uint8Array> {
     const placed = yield* writer.add({ path: Buffer.from(DELETED_PATH), size: DATA.length,
       mode: 0, uid: 0, gid: 0, mtime }, [DATA]);
     writer.confirm(placed);
     segment = { ...placed, offset: 0, container: CONTAINER, at: placed.offset };
     yield* writer.finish();
-  })());
+  }
+  const bytes = await collect(chunks());
   const key = `c/${CONTAINER}.00.tar`;
   fs.writeFileSync(join(target, key), bytes);
   const value = encodeCopy({ size: bytes.length, sha256: writer.sha256, gaps: [], cold: false,
