@@ -16,8 +16,8 @@ import {
   BATCH_BUFFER_BYTES_MAX, BATCH_CHANGES_MAX, BATCH_DATA_BYTES_MAX, BATCH_INODES_MAX,
   BATCH_LINKS_BYTES_MAX, BATCH_XATTRS_BYTES_MAX, DESCRIBED_DATA, DESCRIBED_RETENTION,
   DESCRIBED_TARGET, DESCRIBE_REFUSE_OPEN, DESCRIPTION as D, EXPECT_CTIME, EXPECT_DATA_SEQ,
-  EXPECT_META_SEQ, REQUEST, RESULT, XATTR_CREATES, XATTR_IS_HIDDEN, XATTR_REMOVES, getTimeNs,
-  getXattrs, padded, putXattr, viewOf, xattrBytes,
+  EXPECT_META_SEQ, KEEP_CTIME, REQUEST, RESULT, XATTR_CREATES, XATTR_IS_HIDDEN, XATTR_REMOVES,
+  getTimeNs, getXattrs, padded, putXattr, viewOf, xattrBytes,
 } from '../fs/batch/format.js';
 import { CARRY_ARG, CARRY_BYTES } from '../fs/ioctl/carried.js';
 import { Dirent, IOCTLS } from '../fs/ioctl/table.js';
@@ -93,6 +93,8 @@ export interface RecordRequest extends Expected {
   set?: readonly { name: Buffer; value: Uint8Array; create?: boolean }[];
   /** A name that does not exist is ignored. */
   remove?: readonly Buffer[];
+  /** Backup programs then see no change. `metaSeq` still moves. */
+  keepCtime?: boolean;
 }
 
 export interface StageRequest extends Expected {
@@ -119,6 +121,7 @@ interface Entry {
   bodyBytes: number;
   /** The status of a request that cannot be encoded, and is not sent. */
   refusal: ErrnoName | null;
+  keepsCtime?: boolean;
 }
 
 /** Receives a result, which starts at `at`. */
@@ -248,21 +251,23 @@ function recordEntry(request: RecordRequest): Entry {
   ];
   const bodyBytes = xattrs.reduce((sum, { name, value }) => sum + xattrBytes(name, value), 0);
   const tooMany = xattrs.length > BATCH_CHANGES_MAX ? 'E2BIG' : null;
-  return entryOf(request, xattrs, bodyBytes,
+  const entry = entryOf(request, xattrs, bodyBytes,
     xattrs.some(({ name }) => name.length > XATTR_MAX_NAME_LEN) ? 'ERANGE' : tooMany);
+  entry.keepsCtime = request.keepCtime === true;
+  return entry;
 }
 
 function encode(entries: readonly Entry[], lenBytes: number): Buffer {
   const out = Buffer.alloc(lenBytes);
   const v = viewOf(out);
   let at = 0;
-  for (const { expected, body, bodyBytes } of entries) {
+  for (const { expected, body, bodyBytes, keepsCtime } of entries) {
     const { ino, dataVersion, dataSeq, metaSeq, ctimeNs } = expected;
     const requestBytes = REQUEST.END + padded(bodyBytes);
     v.setUint32(at + REQUEST.BYTES, requestBytes, true);
     v.setUint32(at + REQUEST.MASK, (dataSeq === undefined ? 0 : EXPECT_DATA_SEQ)
       | (metaSeq === undefined ? 0 : EXPECT_META_SEQ)
-      | (ctimeNs === undefined ? 0 : EXPECT_CTIME), true);
+      | (ctimeNs === undefined ? 0 : EXPECT_CTIME) | (keepsCtime === true ? KEEP_CTIME : 0), true);
     v.setBigUint64(at + REQUEST.INO, ino, true);
     v.setBigUint64(at + REQUEST.DATA_VERSION, dataVersion, true);
     v.setBigUint64(at + REQUEST.DATA_SEQ, dataSeq ?? 0n, true);

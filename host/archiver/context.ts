@@ -37,6 +37,9 @@ const OWNER_CHECK_FACTOR = 20;
 export const DEFAULT_TUNING = {
   containerBytes: CONTAINER_BYTES_MAX,
   segmentBytes: SEGMENT_BYTES,
+  /** Containers up to this size are merged, at least `mergeCount` at a time. */
+  mergeBytes: 2 << 20,
+  mergeCount: 16,
   /** Files that are sorted and packed together; bounds memory. */
   batchFiles: 10_000,
   /** Up to this size data is read ahead for copying, and checked in memory for staging. */

@@ -24,10 +24,8 @@ import type { Context } from './context.js';
 import { InodeBatch } from './inode_batch.js';
 import type { FileView, LedgerCache } from './inspect.js';
 import { markFailed, protectionOf, readRange } from './inspect.js';
-import {
-  DONE, REPAIR, createLedgerFile, lackingTargets, ledgerPath, newContainerId, wantName,
-} from './ledger.js';
-import { requestRepair, setFact, upload } from './objects.js';
+import { DONE, REPAIR, lackingTargets, ledgerPath, wantName } from './ledger.js';
+import { newLedger, requestRepair, setFact, upload } from './objects.js';
 import type { OpenFiles } from './open_files.js';
 import type { FileRecord, RecordId, Segment } from './record.js';
 import {
@@ -141,8 +139,11 @@ async function isUnchanged(file: Inode, c: Candidate): Promise<boolean> {
   return dataVersion === c.version && dataSeq === c.dataSeq;
 }
 
-async function memberOf(file: Inode, part: Part): Promise<Member> {
-  const { file: c, offset, length, stored } = part;
+/** The tar member of a range of a file. */
+export async function memberOf(file: Inode, { file: c, offset, length, stored }: Range & {
+  file: Pick<Candidate, 'ino' | 'path' | 'size' | 'version' | 'generation' | 'dataSeq'>;
+  stored?: number;
+}): Promise<Member> {
   const xattrs: { name: Buffer; value: Buffer }[] = [];
   for (const name of await file.xattrNames()) {
     const value = await file.getXattr(name);
@@ -237,9 +238,7 @@ export class Copier {
       const targets = await ctx.targets.writable(copies);
       if (targets.length === 0) return { id: null, isBlocked: true };
       await ctx.checkOwner();
-      let id: bigint;
-      do id = newContainerId(ctx.now(), ctx.random);
-      while (!await createLedgerFile(ctx.volume, id));
+      const id = await newLedger(ctx);
       await using ledger = await ctx.volume.openPath(ledgerPath(id));
       if (ledger === null) return { id: null, isBlocked: true };
       for (const name of copies) await ledger.setXattr(wantName(name), encodeJson({}));

@@ -11,6 +11,7 @@
  *   arc.old.TARGET:KEY    {since,seq?}        the object was replaced or abandoned
  *   arc.done              {since}             the writer has set all references
  *   arc.dead              {since,seq?,needed?}   no file refers to the container
+ *   arc.into.ID           {since}             members were merged into that container
  *   srch.arc.resume.HASH                      a segment of an unfinished copy (`resume.ts`)
  *   srch.arc.repair       {since}             a wanted copy may be missing or bad
  *
@@ -40,6 +41,7 @@ const ID_RANDOM_BITS = 20n;
 const OBJECT_XATTR = /^scoutfs\.hide\.arc\.(put|copy|bad|old)\.(.+):([^:]+)$/s;
 const WANT = `${ARC}want.`;
 const MORE = `${ARC}more.`;
+const INTO = /^scoutfs\.hide\.arc\.into\.(\d{1,20})$/;
 
 export interface ObjectId {
   target: string;
@@ -84,6 +86,8 @@ export interface Ledger {
   uploads: (ObjectId & { since: number })[];
   /** includes abandoned uploads, which have no copy */
   old: (ObjectId & Retired)[];
+  /** The containers that members were merged into. */
+  into: bigint[];
   done: boolean;
   dead: Retired | null;
   repair: boolean;
@@ -131,6 +135,10 @@ export function moreName(target: string): string {
   return MORE + target;
 }
 
+export function intoName(id: bigint): string {
+  return `${ARC}into.${id}`;
+}
+
 export function objectName(fact: 'put' | 'copy' | 'bad' | 'old', o: ObjectId): string {
   return `${ARC}${fact}.${o.target}:${o.key}`;
 }
@@ -168,8 +176,9 @@ export function decodeLedger(id: bigint, xattrs: ReadonlyMap<string, Uint8Array>
     return value === undefined ? null : decode(decodeJson(value, what), what);
   };
   const ledger: Ledger = {
-    id, wants: [], added: [], more: [], copies: [], uploads: [], old: [], done: xattrs.has(DONE),
-    dead: get(DEAD, retiredOf), repair: xattrs.has(REPAIR),
+    id, wants: [], added: [], more: [], copies: [], uploads: [], old: [],
+    into: [...xattrs.keys()].flatMap((name) => INTO.exec(name)?.[1] ?? []).map(BigInt),
+    done: xattrs.has(DONE), dead: get(DEAD, retiredOf), repair: xattrs.has(REPAIR),
   };
   for (const [name, value] of xattrs) {
     if (name.startsWith(MORE)) ledger.more.push(name.slice(MORE.length));
@@ -224,16 +233,26 @@ export async function createLedgerFile(volume: Volume, id: bigint): Promise<bool
   return true;
 }
 
-/** The IDs of all containers. */
-export async function* ledgerIds(volume: Volume): AsyncGenerator<bigint, void, undefined> {
+/** The containers with their ledgers' inodes. @param isWanted selects directories by number */
+export async function* ledgerEntries(volume: Volume, isWanted?: (dirNr: number) => boolean):
+AsyncGenerator<{ id: bigint; ino: bigint }, void, undefined> {
   await using top = await volume.openPath(CONTAINERS_DIR);
-  for await (const { ino } of top?.entries() ?? []) {
+  for await (const { ino, name } of top?.entries() ?? []) {
+    if (isWanted?.(parseInt(name.toString(), 16) || 0) === false) continue;
     await using dir = await volume.open(ino);
     if (dir?.posix.type !== 'directory') continue;
-    const names: string[] = [];
-    for await (const { name } of dir.entries()) names.push(name.toString());
-    yield* names.filter((name) => /^\d{1,20}$/.test(name)).map(BigInt);
+    const found: { id: bigint; ino: bigint }[] = [];
+    for await (const entry of dir.entries()) {
+      const id = entry.name.toString();
+      if (/^\d{1,20}$/.test(id)) found.push({ id: BigInt(id), ino: entry.ino });
+    }
+    yield* found;
   }
+}
+
+/** The IDs of all containers. */
+export async function* ledgerIds(volume: Volume): AsyncGenerator<bigint, void, undefined> {
+  for await (const { id } of ledgerEntries(volume)) yield id;
 }
 
 /** Whether a copy counts towards the policy. */

@@ -13,7 +13,8 @@ import type { StoredCopy } from './container_repack.js';
 import type { Context } from './context.js';
 import type { Copy, CopyInfo, ObjectId } from './ledger.js';
 import {
-  REPAIR, encodeCopy, ledgerPath, moreName, newContainerKey, objectName, wantName,
+  REPAIR, createLedgerFile, encodeCopy, ledgerPath, moreName, newContainerId, newContainerKey,
+  objectName, wantName,
 } from './ledger.js';
 import { encodeJson } from './stored.js';
 import type { HeldTarget, PooledTarget } from './target_pool.js';
@@ -40,6 +41,14 @@ export function isBadObject(e: unknown): boolean {
 export function setFact(ctx: Context, ledger: Inode, name: string, more: object = {}):
 Promise<boolean> {
   return ledger.setXattr(name, encodeJson({ since: ctx.now(), ...more }), 'create');
+}
+
+/** Creates the ledger of a new container. @returns its ID */
+export async function newLedger(ctx: Context): Promise<bigint> {
+  for (;;) {
+    const id = newContainerId(ctx.now(), ctx.random);
+    if (await createLedgerFile(ctx.volume, id)) return id;
+  }
 }
 
 /** A whole object. The stream throws at its end if size or SHA-256 are wrong. */

@@ -21,9 +21,10 @@ import type { ClockJump } from './elapsed.js';
 import { readElapsed } from './elapsed.js';
 import { InodeBatch } from './inode_batch.js';
 import { LedgerCache, inspect, protectionOf, readFailure } from './inspect.js';
-import { liveTotals, markedContainers, membersOf } from './keeper/members.js';
+import { markedContainers, membersOf } from './keeper/members.js';
 import { isGood, lackingTargets, readLedger } from './ledger.js';
 import { BUSY, CONFLICT, FAILED, QUEUED, readConflict } from './record.js';
+import { TotalsReader } from './status_totals.js';
 import type { TargetProblem } from './target_pool.js';
 import { inBatches, isFatal, mapAhead } from './tasks.js';
 import type { Inode, Position, PosixStat, Space } from './volume.js';
@@ -104,10 +105,13 @@ interface Pending {
 
 export class StatusReader {
   private readonly pending = new Map<bigint, Pending>();
+  private readonly totals: TotalsReader;
   private walked = START;
 
   /** Make a new reader with a new context when `ctx.policyText` is no longer the stored one. */
-  constructor(private readonly ctx: Context) {}
+  constructor(private readonly ctx: Context) {
+    this.totals = new TotalsReader(ctx);
+  }
 
   async read(options: StatusOptions = {}): Promise<ArchiveStatus> {
     const { ctx } = this;
@@ -120,9 +124,11 @@ export class StatusReader {
     const lastOnce = await ctx.state.get('once') as Heartbeat | null;
     const alive = agents.filter((agent) => agent.alive);
     const reporters = alive.length > 0 || lastOnce === null ? alive : [lastOnce];
-    const totals = await liveTotals(ctx.volume);
     const targets = await this.targets(reporters.flatMap((r) => r.problems), options);
-    const lost = await this.countCorrupt(targets, totals);
+    const marked: bigint[] = [];
+    for await (const id of markedContainers(ctx.volume)) marked.push(id);
+    const { archived, totals } = await this.totals.read(marked);
+    const lost = await this.countCorrupt(targets, marked, totals);
     const { examplesMax = EXAMPLES_DEFAULT } = options;
     const isWalked = await this.walkPending(committedSeq, options);
     const moved = await this.movedFiles(committedSeq, options.inodesMax ?? Infinity);
@@ -137,15 +143,11 @@ export class StatusReader {
       queued += inos.length;
     }
     const { high, low } = ctx.policy.release;
-    const live = [...totals.values()];
     return {
       id: ctx.archive.id, at: now,
       owner: options.probe === true ? await ctx.catalogue.ownership() : null,
       space: { ...await ctx.volume.space(), high, low },
-      archived: {
-        containers: totals.size, segments: live.reduce((sum, t) => sum + t.files, 0),
-        bytes: live.reduce((sum, t) => sum + t.bytes, 0),
-      },
+      archived,
       uncopied: {
         files: pending.length, bytes: pending.reduce((sum, p) => sum + p.bytes, 0), complete,
         oldestAgeMs: pending.reduce((oldest, p) => Math.max(oldest, now - p.sinceMs), 0),
@@ -180,13 +182,13 @@ export class StatusReader {
     }));
   }
 
-  private async countCorrupt(targets: readonly TargetStatus[],
-    totals: ReadonlyMap<bigint, { bytes: number }>): Promise<ArchiveStatus['lost']> {
+  private async countCorrupt(targets: readonly TargetStatus[], marked: readonly bigint[],
+    totals: ReadonlyMap<bigint, number | null>): Promise<ArchiveStatus['lost']> {
     const lost = { containers: 0, bytes: 0 };
-    for await (const id of markedContainers(this.ctx.volume)) {
+    for (const id of marked) {
       const ledger = await readLedger(this.ctx.volume, id);
       if (ledger === null) continue;
-      const bytes = totals.get(id)?.bytes ?? 0;
+      const bytes = totals.get(id) ?? 0;
       const lacking = lackingTargets(this.ctx.policy, ledger);
       for (const target of targets.filter(({ name }) => lacking.includes(name))) {
         target.missingCopies++;
@@ -195,7 +197,7 @@ export class StatusReader {
           target.badCopies++;
         }
       }
-      if (totals.has(id) &&
+      if (totals.get(id) !== null &&
         !ledger.copies.some((c) => isGood(c) && this.ctx.targets.find(c.target) !== undefined)) {
         lost.containers++;
         lost.bytes += bytes;

@@ -154,6 +154,7 @@ export interface Expected {
 export interface XattrChange extends Expected {
   set?: readonly { name: string; value: Uint8Array; create: boolean }[];
   remove?: readonly string[];
+  keepCtime?: boolean;
 }
 
 /**

@@ -151,7 +151,8 @@ export class Xattrs {
    * Makes all changes or none, for a caller with CAP_SYS_ADMIN. The names must differ.
    * @throws as `set`; E2BIG if the changes are too large for one tick
    */
-  setMany(op: Op, lock: LockPtr, inode: InodeRec, changes: readonly XattrChange[]): void {
+  setMany(op: Op, lock: LockPtr, inode: InodeRec, changes: readonly XattrChange[],
+    keepsCtime: boolean): void {
     const all: Planned[] = [];
     let partsNr = 0;
     for (const change of changes) {
@@ -164,7 +165,7 @@ export class Xattrs {
       if (partsNr > PARTS_MAX) throw errnoError('E2BIG');
       all.push(planned);
     }
-    if (all.length > 0) this.apply(op, lock, inode, all);
+    if (all.length > 0) this.apply(op, lock, inode, all, keepsCtime);
   }
 
   /** The read phase of one change. @returns null if it changes nothing */
@@ -186,7 +187,8 @@ export class Xattrs {
   }
 
   /** Enters the transaction and makes the changes. @throws Wait, ENOSPC before any change */
-  private apply(op: Op, lock: LockPtr, inode: InodeRec, all: readonly Planned[]): void {
+  private apply(op: Op, lock: LockPtr, inode: InodeRec, all: readonly Planned[],
+    keepsCtime = false): void {
     const { hold } = this.cx;
     hold.begin(op);
     hold.declareUpdate(inode, false);
@@ -197,7 +199,8 @@ export class Xattrs {
     for (const { parts, side } of all) {
       this.applySide(op, lock, side);
       this.applyParts(lock, parts);
-      inode.touch(now, false);
+      if (keepsCtime) inode.version += 1;
+      else inode.touch(now, false);
     }
     hold.update(lock, inode);
   }

@@ -40,12 +40,14 @@ export class SimBatch implements BatchCalls {
   record(changes: readonly XattrChange[]): Promise<boolean[]> {
     const stepOf = ({ set, remove }: XattrChange): string =>
       (set === undefined ? `removexattr ${remove?.[0]}` : `setxattr ${set.at(-1)?.name}`);
-    return this.each(changes, stepOf, false, (node, { set = [], remove = [] }) => {
+    return this.each(changes, stepOf, false, (node, { set = [], remove = [], keepCtime }) => {
       if (set.some(({ name, create }) => !isHidden(name) || (create && node.xattrs.has(name)))) {
         return false;
       }
-      for (const { name, value } of set) this.volume.changeXattr(node, name, Buffer.from(value));
-      for (const name of remove) if (node.xattrs.has(name)) this.volume.changeXattr(node, name, null);
+      for (const { name, value } of set) this.volume.changeXattr(node, name, Buffer.from(value), keepCtime);
+      for (const name of remove.filter((each) => node.xattrs.has(each))) {
+        this.volume.changeXattr(node, name, null, keepCtime);
+      }
       return true;
     });
   }

@@ -62,7 +62,7 @@ export interface Observer {
   /** @param describedMs for a batch call: when the agent has read the file */
   release?(node: SimNode, blocks: readonly number[], by: SimVolume, describedMs?: number): void;
   stage?(node: SimNode, block: number, bytes: Buffer, by: SimVolume): void;
-  xattr?(node: SimNode, name: string, value: Buffer | null, by: SimVolume): void;
+  xattr?(node: SimNode, name: string, value: Buffer | null, by: SimVolume, keepsCtime: boolean): void;
   failWaiter?(node: SimNode, block: number, errno: ErrnoName, by: SimVolume): void;
 }
 

@@ -391,10 +391,11 @@ export class SimVolume implements Volume {
       name: Buffer.from(name, 'latin1') }));
   }
 
-  changeXattr(node: SimNode, name: string, value: Buffer | null): void {
+  changeXattr(node: SimNode, name: string, value: Buffer | null, keepsCtime = false): void {
     const { mount } = this;
-    mount.cluster.observer.xattr?.(node, name, value, this);
-    mount.dirty(node.ino).ctimeNs = mount.cluster.nowNs();
+    mount.cluster.observer.xattr?.(node, name, value, this, keepsCtime);
+    const dirty = mount.dirty(node.ino);
+    if (!keepsCtime) dirty.ctimeNs = mount.cluster.nowNs();
     if (value === null) node.xattrs.delete(name);
     else node.xattrs.set(name, value);
   }

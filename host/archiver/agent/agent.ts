@@ -2,7 +2,7 @@
  * The agent: one process beside each mount, made of independent loops.
  *
  *   every agent   waiters, heartbeat, reads, state, clock, space, survey, staged
- *   per share     copy, moves, rescan, retry, busy, flags, requests, release, online
+ *   per share     copy, moves, rescan, retry, busy, flags, requests, release, online, verify
  *   keeper        catalogue, index, heal, sweep
  *   with quotas   quota per share, limits on the keeper
  *
@@ -38,6 +38,7 @@ import type { Activity, Heartbeat } from './roster.js';
 import { Roster } from './roster.js';
 import { releaseStaged } from './staged_pass.js';
 import { Timeline } from './timeline.js';
+import { verifyDueCopies } from './verify_pass.js';
 import { WaiterService } from './waiters.js';
 
 /** Intervals in units of `tuning.pollMs`. */
@@ -277,6 +278,10 @@ class Agent {
         return pollMs;
       },
       online: async () => (await this.online.run(roster.shares) ? 0 : onlineMs),
+      verify: async () => {
+        await verifyDueCopies(ctx, roster.verifyShares);
+        return KEEPER_POLLS * pollMs;
+      },
       rescan: async () => (await copy.rescan(roster.shares) ? pollMs : KEEPER_POLLS * pollMs),
       retry: async () => {
         await copy.retryFailed(roster.shares, retryMs / 2);
@@ -413,7 +418,7 @@ class Agent {
       await requests.serve(shares);
     });
     await attempt('sweep', async () => {
-      const failures = await keeper.sweepIfDue();
+      const failures = await verifyDueCopies(ctx, shares) + await keeper.sweepIfDue();
       if (failures > 0) undone.add(`${failures} containers could not be verified or removed`);
     });
     await attempt('heal', async () => {

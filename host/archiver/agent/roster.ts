@@ -4,7 +4,7 @@
  * Each agent rewrites its heartbeat, `arc.agent.ID` on the file `agents`, every 10 s. An agent
  * whose heartbeat has not changed for six intervals, by the observer's own clock, is dead. The
  * live agents, sorted by ID, take the shares in turn, and the first is the keeper, which writes
- * the catalogue and verifies, heals and removes containers.
+ * the catalogue and heals, merges and removes containers.
  *
  * Agents can disagree for a while. That only repeats or delays work: no invariant rests on it.
  */
@@ -34,6 +34,8 @@ export interface Heartbeat {
   stages: boolean;
   keeper: boolean;
   shares: number;
+  /** Absent in agents that leave the verification of copies to the keeper. */
+  verifies?: true;
   /** Blocks that processes on the agent's mount are waiting for, and the longest wait. */
   waiters: number;
   waitMs: number;
@@ -66,6 +68,7 @@ export async function readHeartbeats(state: State): Promise<Heartbeat[]> {
 /** Outlives the contexts of an agent, so that a policy change moves no share. */
 export class Roster {
   shares: readonly number[] = ALL_SHARES;
+  verifyShares: readonly number[] = ALL_SHARES;
   isKeeper = true;
   liveAgents = 1;
   /** the most that any agent's staging is waiting for */
@@ -85,7 +88,8 @@ export class Roster {
     const { counters, stageLatency, errors } = ctx.stats;
     return {
       id: this.id, ...ctx.effects.process, started: this.started, at: ctx.now(), beat: ++this.beats,
-      keeper: this.isKeeper, shares: this.shares.length, ...activity, counters, stageLatency,
+      keeper: this.isKeeper, shares: this.shares.length, verifies: true, ...activity, counters,
+      stageLatency,
       targetErrors: Object.fromEntries(ctx.targets.all.map((t) => [t.name, t.errors])),
       problems: ctx.targets.problems(), errors: Object.fromEntries(errors),
     };
@@ -113,11 +117,11 @@ export class Roster {
       await ctx.state.agentsFile.removeXattr(AGENT + other.id);
     }
     for (const id of this.seen.keys()) if (!others.some((o) => o.id === id)) this.seen.delete(id);
-    const rank = live.filter((other) => other.id < this.id).length;
     if (live.length + 1 !== this.liveAgents) ctx.log.info(`${live.length + 1} agents are running`);
     this.liveAgents = live.length + 1;
-    this.shares = ALL_SHARES.filter((share) => share % this.liveAgents === rank);
-    this.isKeeper = rank === 0;
+    this.shares = this.sharesAmong(live);
+    this.verifyShares = this.sharesAmong(live.filter((other) => other.verifies));
+    this.isKeeper = live.every((other) => other.id > this.id);
     this.wantedBytes = Math.max(0, ...live.map((other) => other.wantedBytes));
     await ctx.state.agentsFile.setXattr(AGENT + this.id, encodeJson(this.describe(ctx, activity)));
   }
@@ -125,6 +129,11 @@ export class Roster {
   /** Hands the shares over at once. */
   async leave(state: State): Promise<void> {
     await state.agentsFile.removeXattr(AGENT + this.id);
+  }
+
+  private sharesAmong(others: readonly Heartbeat[]): number[] {
+    const rank = others.filter((other) => other.id < this.id).length;
+    return ALL_SHARES.filter((share) => share % (others.length + 1) === rank);
   }
 
   /** How long a heartbeat has been unchanged. */

@@ -12,6 +12,7 @@ import { countOf, fieldsOf, isOlder } from '../stored.js';
 import { failureOf } from '../targets/target.js';
 import { Semaphore, isFatal } from '../tasks.js';
 import { updateIndex } from './indexer.js';
+import { Merger } from './merge.js';
 import { sweep } from './sweep.js';
 import { unknownObjects } from './verify.js';
 import { catalogueNeeds } from './witness.js';
@@ -38,11 +39,9 @@ export class Keeper {
     });
   }
 
-  /** Often enough that removal and verification are at most a quarter late. */
-  get sweepIntervalMs(): number {
-    const { keepMs, targets } = this.ctx.policy;
-    const periods = [keepMs, ...targets.map((target) => target.verifyMs)];
-    return Math.min(DAY_MS, ...periods.map((ms) => (ms ?? Infinity) / 4));
+  /** Often enough that removal is at most a quarter late. */
+  private get sweepIntervalMs(): number {
+    return Math.min(DAY_MS, (this.ctx.policy.keepMs ?? Infinity) / 4);
   }
 
   /** @returns the number of containers with work that could not be done */
@@ -51,11 +50,13 @@ export class Keeper {
     if (!await this.isDue('swept', this.sweepIntervalMs)) return 0;
     const at = ctx.now();
     const { deletedObjects } = ctx.stats.counters;
-    const failures = await sweep(ctx);
+    const merger = new Merger(ctx, () => this.writeCatalogue(0));
+    const failures = await sweep(ctx, merger);
     if (ctx.stats.counters.deletedObjects > deletedObjects) await this.catchUpFullTargets();
     // After a failure, the next sweep comes as early as the retry of a file.
     const earlyMs = failures > 0 ? Math.max(0, this.sweepIntervalMs - ctx.tuning.retryMs) : 0;
     await ctx.state.set('swept', { at: at - earlyMs, policy: ctx.policyId });
+    await merger.run();
     return failures;
   }
 

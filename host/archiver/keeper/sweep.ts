@@ -1,5 +1,6 @@
 /**
- * The keeper's periodic pass over all ledgers: verification, repacking and removal.
+ * The keeper's periodic pass over all ledgers: repacking and removal. It also finds the
+ * containers to merge (`merge.ts`).
  *
  * Removal has three stages
  *   1. a container that no file refers to is marked `dead`; a replaced object is marked `old`
@@ -16,7 +17,7 @@
  *   - the marks are final, and release checks them after a file has its references. A search that
  *     starts after the mark was read and all mounts have committed therefore finds every released
  *     file that depends on the object.
- *   - a replaced object is deleted only after its target has just shown the replacement
+ *   - a replaced or merged object is deleted only after its target has just shown the replacement
  *   - an object is deleted before its ledger entry, so a kill leaves no unknown object
  */
 import { asScoutfsError } from '../../observe/errors.js';
@@ -26,8 +27,7 @@ import type { Context } from '../context.js';
 import { holds } from '../inspect.js';
 import type { Copy, Ledger, ObjectId, Retired } from '../ledger.js';
 import {
-  DEAD, DONE, REPAIR, containerTimeMs, isGood, lackingTargets, ledgerIds, ledgerPath, objectName,
-  readLedgerOf,
+  DEAD, DONE, REPAIR, containerTimeMs, isGood, lackingTargets, ledgerPath, objectName, readLedgerOf,
 } from '../ledger.js';
 import type { Written } from '../objects.js';
 import {
@@ -42,8 +42,11 @@ import { inBatches, isFatal } from '../tasks.js';
 import type { Inode } from '../volume.js';
 import { distinct } from './allotment.js';
 import { FullTargets } from './full_target.js';
+import { walkLedgers } from './ledger_walk.js';
 import type { Members } from './members.js';
 import { isNeeded, liveTotals, membersOf } from './members.js';
+import type { Merger } from './merge.js';
+import { hasSuccessors } from './merge.js';
 import { verifyCopy } from './verify.js';
 import { catalogueNeeds } from './witness.js';
 
@@ -102,6 +105,21 @@ class Sweep {
       await this.full.readCatalogues(ids).catch((e: unknown) => { this.noteFailure(e, 'sweep'); });
       for await (const batch of inBatches(ids, BATCH_LEDGERS)) await this.run(batch);
     }
+  }
+
+  /** The containers that may need a visit. Those that need none are offered to `merger`. */
+  async *unsettled(merger: Merger): AsyncGenerator<bigint, void, undefined> {
+    for await (const { id, ledger, isPadded } of walkLedgers(this.ctx)) {
+      if (ledger !== null && isPadded && this.isSettled(ledger)) merger.offer(ledger);
+      else yield id;
+    }
+  }
+
+  private isSettled(ledger: Ledger): boolean {
+    return ledger.done && ledger.dead === null && this.totals.has(ledger.id) &&
+      ledger.uploads.length + ledger.old.length === 0 && ledger.copies.length > 0 &&
+      lackingTargets(this.ctx.policy, ledger).length === 0 &&
+      !ledger.copies.some((copy) => this.isRepackDue(ledger, copy));
   }
 
   async run(ids: readonly bigint[]): Promise<void> {
@@ -201,14 +219,7 @@ class Sweep {
     }
     for (const old of ledger.old) await this.visitOld(file, entry, old);
     for (const copy of ledger.copies.filter(isGood)) {
-      const spec = ctx.targets.find(copy.target)?.spec;
-      if (spec === undefined) continue;
-      if (spec.repack && await this.repackIfSparse(file, ledger, copy)) continue;
-      if (spec.verifyMs === null || !isOlder(copy.verified, ctx.now(), spec.verifyMs)) continue;
-      if (this.needs !== null) continue;
-      const verdict =
-        await ctx.targets.unlessStalled(ledger.id, () => verifyCopy(ctx, ledger.id, copy));
-      if (verdict === null || verdict === 'unreachable') this.failures++;
+      if (this.isRepackDue(ledger, copy)) await this.repack(file, ledger, copy);
     }
   }
 
@@ -251,6 +262,7 @@ class Sweep {
       await file.setXattr(DEAD, encodeJson({ since: ctx.now(), ...needed ? { needed } : {} }));
     }
     if (needed || seq === null) return needed;
+    if (!await this.isMergeIntact(ledger)) return false;
     const objects = new Map([...ledger.copies, ...ledger.old]
       .map((o) => [objectName('old', o), o]));
     let isEmpty = ledger.uploads.length === 0;
@@ -259,6 +271,12 @@ class Sweep {
     }
     if (isEmpty) await ctx.volume.unlink(ledgerPath(ledger.id));
     return false;
+  }
+
+  private async isMergeIntact(ledger: Ledger): Promise<boolean> {
+    const verdict = await hasSuccessors(this.ctx, ledger);
+    if (verdict === 'unreachable') this.failures++;
+    return verdict === 'good';
   }
 
   private isOnFullTarget({ copies }: Ledger): boolean {
@@ -275,9 +293,8 @@ class Sweep {
     if (age === 'unknown' && metaSeq <= this.seqs.covered) return false;
     if (age === 'young' || isNeeded(await this.members(ledger.id))) return false;
     if (!this.hasAnswer(ledger.id)) return false;
-    if (!await full.judge(file, ledger.id, dead, this.needs as Needs) || age !== 'expired') {
-      return false;
-    }
+    if (!await full.judge(file, ledger.id, dead, this.needs as Needs) || age !== 'expired' ||
+      !await this.isMergeIntact(ledger)) return false;
     let isEmpty = ledger.uploads.length === 0 && ledger.old.length === 0;
     for (const copy of ledger.copies) {
       const isRemoved =
@@ -350,25 +367,27 @@ class Sweep {
     return true;
   }
 
-  /**
-   * Writes a copy again without its dead members, if they are more than half of it.
-   * @returns whether the copy's entry has changed
-   */
-  private async repackIfSparse(file: Inode, ledger: Ledger, copy: Copy): Promise<boolean> {
-    const { ctx } = this;
-    const { keepMs } = ctx.policy;
+  private isRepackDue(ledger: Ledger, copy: Copy): boolean {
+    const { ctx, ctx: { policy: { keepMs } } } = this;
     const live = this.totals.get(ledger.id);
     // Before `done`, files can still get references.
-    if (live === undefined || !ledger.done || copy.cold || keepMs === null || this.isClockSuspect ||
-      !isOlder(copy.written, ctx.now(), keepMs) || copy.packedFiles === live.files ||
-      !isSparse(copy, live) || !this.hasAnswer(ledger.id)) return false;
+    return ctx.targets.find(copy.target)?.spec.repack === true && live !== undefined &&
+      ledger.done && !copy.cold && keepMs !== null && !this.isClockSuspect &&
+      isOlder(copy.written, ctx.now(), keepMs) && copy.packedFiles !== live.files &&
+      isSparse(copy, live);
+  }
+
+  /** Writes a copy again without its dead members, if they are more than half of it. */
+  private async repack(file: Inode, ledger: Ledger, copy: Copy): Promise<void> {
+    const { ctx } = this;
+    if (!this.hasAnswer(ledger.id)) return;
     const members = await this.members(ledger.id);
     const ranges = (await this.neededSegments(ledger.id, members)).filter((s) => holds(copy, s))
       .map(({ at, length }) => ({ offset: at, length }));
     const bytes = ranges.reduce((sum, range) => sum + range.length, 0);
     const [target] = await ctx.targets.writable([copy.target]);
     if (members.isUncertain || ranges.length === 0 || target === undefined || target.isJammed ||
-      !isSparse(copy, { bytes, files: ranges.length })) return false;
+      !isSparse(copy, { bytes, files: ranges.length })) return;
     await ctx.checkOwner();
     const packedFiles = new Set(members.files.map((member) => member.ino)).size;
     async function* source(held: HeldTarget): AsyncGenerator<Uint8Array, Written> {
@@ -378,11 +397,11 @@ class Sweep {
     try {
       const confirmed = await target.withSlot((held) =>
         upload(ctx, file, ledger.id, [held], source(held), copy.size));
-      if (confirmed.length === 0) return false;
+      if (confirmed.length === 0) return;
     } catch (e) {
       if (failureOf(e) === 'cold') {
         await updateCopy(ctx, ledger.id, copy, { cold: true });
-        return true;
+        return;
       }
       if (isBadObject(e)) await markBad(ctx, ledger.id, copy, e);
       else if (failureOf(e) === null) await verifyCopy(ctx, ledger.id, copy);
@@ -390,12 +409,11 @@ class Sweep {
     }
     await retire(ctx, file, [copy]);
     ctx.stats.counters.repackedCopies++;
-    return true;
   }
 }
 
 /** @returns the number of containers with work that could not be done */
-export async function sweep(ctx: Context): Promise<number> {
+export async function sweep(ctx: Context, merger: Merger): Promise<number> {
   const { keepMs } = ctx.policy;
   await ctx.checkOwner();
   const { jump, ms } = await ctx.catalogue.tick();
@@ -404,7 +422,7 @@ export async function sweep(ctx: Context): Promise<number> {
     expired: keepMs === null ? 0n : await ctx.catalogue.coveredFor(keepMs),
   }, jump !== null && jump.ageMs < Math.min(ctx.tuning.retryMs, keepMs ?? Infinity),
   await FullTargets.find(ctx, ms));
-  for await (const ids of inBatches(ledgerIds(ctx.volume), BATCH_LEDGERS)) await pass.run(ids);
+  for await (const ids of inBatches(pass.unsettled(merger), BATCH_LEDGERS)) await pass.run(ids);
   await pass.secondRound();
   return pass.failures;
 }

@@ -5,8 +5,9 @@
 import type { Needs } from '../catalogue/needs.js';
 import type { Context } from '../context.js';
 import { inspect } from '../inspect.js';
-import { lackingTargets, ledgerIds, readLedger } from '../ledger.js';
+import { lackingTargets } from '../ledger.js';
 import { isFatal } from '../tasks.js';
+import { walkLedgers } from './ledger_walk.js';
 
 async function isExempt(ctx: Context, ino: bigint): Promise<boolean> {
   ctx.stop.check();
@@ -26,12 +27,7 @@ export async function catalogueNeeds(ctx: Context, containers: ReadonlySet<bigin
   const incomplete = new Set<bigint>();
   // A dead container needs no repair and has no mark, but it can have the version that a file has
   // replaced. Unless that one reached all its targets, the version before it is still needed.
-  for await (const id of ledgerIds(ctx.volume)) {
-    ctx.stop.check();
-    const ledger = await readLedger(ctx.volume, id).catch((e: unknown) => {
-      if (isFatal(e)) throw e;
-      return null;
-    });
+  for await (const { id, ledger } of walkLedgers(ctx)) {
     const lacking = ledger && lackingTargets(ctx.policy, { ...ledger, dead: null });
     if (lacking?.length !== 0) incomplete.add(id);
   }

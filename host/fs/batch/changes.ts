@@ -66,7 +66,7 @@ export class BatchChanges {
       const lock = op.lockInode(request.ino, MODE_WRITE);
       const inode = this.d.inodes.read(lock, request.ino);
       checkExpected(inode, request, request.metaSeq);
-      this.d.xattrs.setMany(op, lock, inode, netChanges(request.body));
+      this.d.xattrs.setMany(op, lock, inode, netChanges(request.body), request.keepsCtime);
     });
   }
 

@@ -40,7 +40,9 @@ export const REQUEST = {
 export const EXPECT_DATA_SEQ = 1;
 export const EXPECT_META_SEQ = 2;
 export const EXPECT_CTIME = 4;
-const EXPECT_ALL = EXPECT_DATA_SEQ | EXPECT_META_SEQ | EXPECT_CTIME;
+/** A bit of MASK for RECORD only: the change leaves the ctime as it is. */
+export const KEEP_CTIME = 8;
+const MASK_ALL = EXPECT_DATA_SEQ | EXPECT_META_SEQ | EXPECT_CTIME | KEEP_CTIME;
 
 export const RESULT = { BYTES: 0, ERRNO: 4, END: 8 } as const;
 
@@ -81,6 +83,7 @@ export interface BatchRequest {
   dataSeq: number | null;
   metaSeq: number | null;
   ctimeNs: bigint | null;
+  keepsCtime: boolean;
   body: Buffer;
 }
 
@@ -139,7 +142,7 @@ export function getRequests(loaded: Uint8Array): BatchRequest[] {
     const mask = v.getUint32(at + REQUEST.MASK, true);
     const bodyBytes = v.getUint32(at + REQUEST.BODY_BYTES, true);
     const end = at + v.getUint32(at + REQUEST.BYTES, true);
-    if (end !== bodyAt + padded(bodyBytes) || end > bytes.length || (mask & ~EXPECT_ALL) !== 0) {
+    if (end !== bodyAt + padded(bodyBytes) || end > bytes.length || (mask & ~MASK_ALL) !== 0) {
       throw errnoError('EINVAL');
     }
     requests.push({
@@ -147,7 +150,7 @@ export function getRequests(loaded: Uint8Array): BatchRequest[] {
       dataSeq: (mask & EXPECT_DATA_SEQ) === 0 ? null : number(at + REQUEST.DATA_SEQ),
       metaSeq: (mask & EXPECT_META_SEQ) === 0 ? null : number(at + REQUEST.META_SEQ),
       ctimeNs: (mask & EXPECT_CTIME) === 0 ? null : getTimeNs(v, at + REQUEST.CTIME_SEC),
-      body: bytes.subarray(bodyAt, bodyAt + bodyBytes),
+      keepsCtime: (mask & KEEP_CTIME) !== 0, body: bytes.subarray(bodyAt, bodyAt + bodyBytes),
     });
     at = end;
   }

@@ -191,7 +191,7 @@ export class Oracles implements Observer {
       [...node.xattrs.keys()].some((name) => this.troubled.has(REFERENCE.exec(name)?.[1] ?? '-'));
   }
 
-  xattr(node: SimNode, name: string, value: Buffer | null): void {
+  xattr(node: SimNode, name: string, value: Buffer | null, _: SimVolume, keepsCtime: boolean): void {
     const { site } = this;
     if (site.cluster.pathsOf(node.ino)[0]?.startsWith('.scoutfs-archive') === true) {
       const ledger = node.links[0]?.name ?? '';
@@ -223,7 +223,8 @@ export class Oracles implements Observer {
     this.noteLocated(`uid ${node.uid}`);
     if (node.xattrs.has(name)) site.violate('progress', `replaced ${name} of ${file}`);
     if (record[2] === undefined) return;
-    site.count('recopies');
+    site.count(keepsCtime ? 'merged files' : 'recopies');
+    if (keepsCtime) return;
     if (!this.isExcused(node)) site.violate('ctime', `copied ${file} again for no reason`);
     this.recopied.add(node.uid);
   }

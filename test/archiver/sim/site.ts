@@ -23,7 +23,7 @@ export const TUNING = {
   callInodes: 2,
   waiterBusyPollMs: 250, waiterIdlePollMs: 1000, pollMs: 1000, heartbeatMs: 4000,
   catalogueMs: 20_000, retryMs: 40_000, rescanMs: 100_000, abandonMs: 60_000, thawPollMs: 4000,
-  coldKeepMs: 30_000,
+  coldKeepMs: 30_000, mergeBytes: 20_000,
 };
 
 /** What the oracles check. */
@@ -119,7 +119,7 @@ export class Site {
   /** The last change of `rebuild` or `adopt`, if the volume comes from one. */
   recoveredSeq: bigint | null = null;
 
-  constructor(readonly manager: Manager, seed: number,
+  constructor(readonly manager: Manager, private readonly seed: number,
     private readonly print?: (line: string) => void, private readonly ignored?: RegExp) {
     this.below = seeded(Math.imul(seed + 1, 0x9e3779b1));
     this.singleCallHosts = seed % 5 === 0 ? [seed % 2] : [];
@@ -191,8 +191,10 @@ verify_online: ${verifyOnline}
   /** The effects of a process that no oracle watches and no fault hits. */
   effects(volume: SimVolume, clock: Clock, targets = this.targets): Effects {
     return {
-      volume, clock, log: silentLog, tuning: TUNING, process: { host: 'sim', pid: 1 },
+      volume, clock, log: silentLog, process: { host: 'sim', pid: 1 },
       random: randomFrom((length) => Uint8Array.from({ length }, () => this.below(256))),
+      // Merging in all seeds would leave few containers to repack.
+      tuning: { ...TUNING, mergeCount: this.seed % 3 === 0 ? 2 : Infinity },
       catalogue: { limits: { inodes: 12, removals: 5, smallDirectoryBytes: 4 },
         baseIntervalMs: 70_000 },
       openTarget: ({ name }) => targets.get(name) as MemoryTarget,

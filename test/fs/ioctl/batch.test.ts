@@ -235,7 +235,7 @@ t.test('malformed buffers', async (t) => {
   for (const name of NAMES) {
     const got = [];
     for (const requests of [good.subarray(0, 48), Buffer.concat([good, value]),
-      changed(REQUEST.BYTES, 0), changed(REQUEST.BYTES, 64), changed(REQUEST.MASK, 8),
+      changed(REQUEST.BYTES, 0), changed(REQUEST.BYTES, 64), changed(REQUEST.MASK, 16),
       changed(REQUEST.BODY_BYTES, 2 ** 32 - 1), Buffer.concat(Array<Buffer>(257).fill(good))]) {
       got.push(await s.raw(name, requests, results));
     }

@@ -1,0 +1,73 @@
+/**
+ * Reads each copy once per `verify` interval of its target. The agents divide the ledgers by their
+ * directory. Each copy has the time of its last verification, so a restart repeats no reading.
+ *
+ *   state: arc.verified   {policy,at:[MS,...]}   when the last complete pass over each share began
+ *
+ * Invariant: two agents that save at the same time can move each other's times back, which only
+ * repeats a walk over ledgers.
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import type { Context } from '../context.js';
+import { DAY_MS } from '../context.js';
+import { walkLedgers } from '../keeper/ledger_walk.js';
+import { verifyCopy } from '../keeper/verify.js';
+import type { Copy, Ledger } from '../ledger.js';
+import { isGood, isUnused, readLedger } from '../ledger.js';
+import { countOf, isOlder, listOf } from '../stored.js';
+import { isFatal } from '../tasks.js';
+import { ALL_SHARES, SHARES } from './cursor.js';
+
+async function readTimes(ctx: Context): Promise<number[]> {
+  const stored = await ctx.state.get('verified');
+  const times = stored?.['policy'] === ctx.policyId ? listOf(stored['at'], 'arc.verified') : [];
+  return ALL_SHARES.map((share) => countOf(times[share] ?? 0, 'arc.verified'));
+}
+
+function dueCopies(ctx: Context, ledger: Ledger | null): Copy[] {
+  return ledger === null || isUnused(ledger) ? [] : ledger.copies.filter((copy) => {
+    const verifyMs = ctx.targets.find(copy.target)?.spec.verifyMs ?? null;
+    return isGood(copy) && verifyMs !== null && isOlder(copy.verified, ctx.now(), verifyMs);
+  });
+}
+
+/** @returns whether each due copy has a verdict */
+async function verifyContainer(ctx: Context, id: bigint): Promise<boolean> {
+  try {
+    let isDone = true;
+    for (const copy of dueCopies(ctx, await readLedger(ctx.volume, id))) {
+      const verdict = await ctx.targets.unlessStalled(id, () => verifyCopy(ctx, id, copy));
+      isDone &&= verdict !== null && verdict !== 'unreachable';
+    }
+    return isDone;
+  } catch (e) {
+    if (isFatal(e)) throw e;
+    ctx.stop.check();
+    ctx.log.warn(`container ${id}: ${asScoutfsError(e).message}`);
+    return false;
+  }
+}
+
+/** @returns the number of containers that could not be verified */
+export async function verifyDueCopies(ctx: Context, shares: readonly number[]): Promise<number> {
+  const periodMs = Math.min(...ctx.policy.targets.map((target) => target.verifyMs ?? Infinity));
+  if (periodMs === Infinity) return 0;
+  // A verification is at most a quarter late.
+  const intervalMs = Math.min(DAY_MS, periodMs / 4);
+  const [startMs, before] = [ctx.now(), await readTimes(ctx)];
+  const due = shares.filter((share) => isOlder(before[share] ?? 0, startMs, intervalMs));
+  if (due.length === 0) return 0;
+  // After `adopt` on another volume, objects are deleted without these ledgers knowing.
+  await ctx.checkOwner();
+  let failures = 0;
+  for await (const { id, ledger } of walkLedgers(ctx, (dirNr) => due.includes(dirNr % SHARES))) {
+    if (ledger !== null && dueCopies(ctx, ledger).length === 0) continue;
+    await ctx.checkPolicy();
+    if (!await verifyContainer(ctx, id)) failures++;
+  }
+  // After a failure, the next pass comes as early as the retry of a file.
+  const at = startMs - (failures > 0 ? Math.max(0, intervalMs - ctx.tuning.retryMs) : 0);
+  await ctx.state.set('verified', { policy: ctx.policyId,
+    at: (await readTimes(ctx)).map((saved, share) => (due.includes(share) ? at : saved)) });
+  return failures;
+}

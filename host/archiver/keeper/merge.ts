@@ -1,0 +1,293 @@
+/**
+ * Merges small containers. A trickle of files makes one per minute, and each costs a ledger, an
+ * object on every target and a request per verification.
+ *
+ *   1. read the small containers from a target; write their live members to a new container
+ *   2. bring its ledger into the catalogue on all its targets
+ *   3. name it in the old ledgers (`into`)
+ *   4. replace the record of each file by its next generation, in one batch call
+ *
+ * The old containers then have no references, and the sweep removes them after `keep`. User files
+ * are not opened or staged and keep their ctime, so a mount without batch calls merges nothing.
+ *
+ * Invariants
+ *   - a new record has the SHA-256 of the one that it replaces, and the member was checked with it
+ *   - a record is replaced only if the new container has a copy on each target of the file's rule,
+ *     and the inode has not changed since that was compared
+ *   - an old container stays until the targets have just shown its successors (`hasSuccessors`)
+ */
+import { createHash } from 'node:crypto';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { ContainerWriter } from '../container.js';
+import type { Context } from '../context.js';
+import { DAY_MS } from '../context.js';
+import { memberOf } from '../copy.js';
+import { rangeIn } from '../fetch.js';
+import { InodeBatch } from '../inode_batch.js';
+import { InodeSnapshot } from '../inode_snapshot.js';
+import type { FileView } from '../inspect.js';
+import { inspect } from '../inspect.js';
+import type { Copy, Ledger } from '../ledger.js';
+import {
+  DONE, intoName, isGood, isUnused, lackingTargets, ledgerPath, readLedger, readLedgerOf, wantName,
+} from '../ledger.js';
+import type { Verdict, Written } from '../objects.js';
+import {
+  isBadObject, markBad, newLedger, probeCopy, readChecked, setFact, updateCopy, upload,
+} from '../objects.js';
+import type { FileRecord, Segment } from '../record.js';
+import { CONFLICT, recordName, referenceName, xattrsOfRecord } from '../record.js';
+import { encodeJson, isOlder } from '../stored.js';
+import type { PooledTarget } from '../target_pool.js';
+import { withSlots } from '../target_pool.js';
+import { collect, failureOf } from '../targets/target.js';
+import { forEachLimit, isFatal, mapAhead } from '../tasks.js';
+import type { Inode } from '../volume.js';
+
+/** Containers per sweep; bounds memory. */
+const OFFERED_MAX = 100_000;
+
+/** The targets of a container, sorted and joined. */
+type Place = string;
+
+/** A file whose only record is one whole member of a small container. */
+interface Mover {
+  ino: bigint;
+  segment: Segment;
+}
+
+interface Source {
+  id: bigint;
+  movers: Mover[];
+}
+
+const placeOf = (targets: readonly string[]): Place => JSON.stringify(targets.toSorted());
+
+/** Whether each target that has a merged container still has those that took its members. */
+export async function hasSuccessors(ctx: Context, old: Ledger): Promise<Verdict> {
+  const names = new Set(old.copies.map((copy) => copy.target));
+  const ids = new Set(old.into);
+  for (const id of ids) {
+    const ledger = await readLedger(ctx.volume, id);
+    if (ledger === null) continue;
+    for (const next of ledger.into) ids.add(next);
+    if (isUnused(ledger)) continue;
+    if (ledger.copies.length === 0 || lackingTargets(ctx.policy, ledger).length > 0) return 'bad';
+    for (const copy of ledger.copies.filter(isGood)) {
+      if (!names.has(copy.target) || ctx.targets.find(copy.target) === undefined) continue;
+      const verdict = await probeCopy(ctx, id, copy);
+      if (verdict !== 'good') return verdict;
+    }
+  }
+  return 'good';
+}
+
+export class Merger {
+  private readonly offered = new Map<Place, { id: bigint; size: number }[]>();
+  private offeredNr = 0;
+  private readonly batch: InodeBatch;
+
+  constructor(private readonly ctx: Context, private readonly writeCatalogue: () => Promise<void>) {
+    this.batch = new InodeBatch(ctx);
+  }
+
+  /** Notes a container that files refer to, if it is small and may be written again. */
+  offer(ledger: Ledger): void {
+    if (this.offeredNr >= OFFERED_MAX || !this.isMergeable(ledger)) return;
+    const place = placeOf(ledger.wants);
+    const list = this.offered.get(place) ?? [];
+    this.offered.set(place, list);
+    list.push({ id: ledger.id, size: Math.max(...ledger.copies.map((copy) => copy.size)) });
+    this.offeredNr++;
+  }
+
+  /** A failure leaves everything as it was, so it is logged and not thrown. */
+  async run(): Promise<void> {
+    const { ctx, ctx: { tuning: { mergeBytes, mergeCount } } } = this;
+    for (const [place, all] of this.offered) {
+      if (all.length < mergeCount) continue;
+      let [sources, bytes]: [Source[], number] = [[], 0];
+      try {
+        for (const { id, size } of all.sort((a, b) => (a.id < b.id ? -1 : 1))) {
+          ctx.stop.check();
+          const movers = await this.moversOf(id, place);
+          if (movers.length === 0) continue;
+          if (bytes + size > mergeCount * mergeBytes) {
+            await this.merge(sources, place);
+            [sources, bytes] = [[], 0];
+          }
+          sources.push({ id, movers });
+          bytes += size;
+        }
+        if (sources.length >= mergeCount) await this.merge(sources, place);
+      } catch (e) {
+        if (isFatal(e) || asScoutfsError(e).errno === 'EPERM') throw e;
+        ctx.stop.check();
+        ctx.log.warn(`cannot merge small containers: ${asScoutfsError(e).message}`);
+      }
+    }
+  }
+
+  /** With `keep: forever` the old objects would stay, so a merge would only add to them. */
+  private isMergeable({ wants, copies, done, dead, repair }: Ledger): boolean {
+    const { ctx, ctx: { policy: { keepMs } } } = this;
+    return keepMs !== null && done && dead === null && !repair &&
+      placeOf(wants) === placeOf(copies.map((copy) => copy.target)) && copies.every((copy) =>
+      isGood(copy) && !copy.cold && copy.size <= ctx.tuning.mergeBytes &&
+      ctx.targets.find(copy.target)?.spec.repack === true &&
+      !ctx.targets.get(copy.target).io.cold &&
+      isOlder(copy.written, ctx.now(), Math.min(DAY_MS, keepMs)));
+  }
+
+  /** @returns all files of a container, or none if one of them has to stay */
+  private async moversOf(id: bigint, place: Place): Promise<Mover[]> {
+    const { ctx, batch } = this;
+    if (ctx.volume.batch === null) return [];
+    const movers: Mover[] = [];
+    const found = mapAhead(ctx.volume.search(referenceName(id)), batch.parallel, (ino) =>
+      this.describe(ino, id, place));
+    for await (const now of found) {
+      if (now === null) return [];
+      movers.push({ ino: now.file.ino, segment: now.segment });
+    }
+    return movers;
+  }
+
+  /** @returns null unless the file is a `Mover` of this container now */
+  private async describe(ino: bigint, id: bigint, place: Place):
+  Promise<{ file: Inode; view: FileView; record: FileRecord; segment: Segment } | null> {
+    const described = await this.batch.describe(ino, false);
+    if (described === null) return null;
+    const file = new InodeSnapshot(this.batch, ino, described, false);
+    const view = await inspect(this.ctx, file).catch((e: unknown) => {
+      if (isFatal(e)) throw e;
+      return null;
+    });
+    const [record, segment] = [view?.record, view?.record?.segments[0]];
+    if (!view || !record || segment?.container !== id || segment.length !== view.stat.size ||
+      view.records.length > 1 || record.version !== view.stat.dataVersion ||
+      record.dataSeq !== view.stat.dataSeq || view.failure !== null ||
+      view.names.includes(CONFLICT) || placeOf(view.placement.copies) !== place) return null;
+    return { file, view, record, segment };
+  }
+
+  private async merge(sources: readonly Source[], place: Place): Promise<void> {
+    const { ctx } = this;
+    const names = JSON.parse(place) as string[];
+    await ctx.checkPolicy();
+    const targets = (await ctx.targets.writable(names)).filter((target) => !target.isJammed);
+    const full = await ctx.catalogue.fullTargets();
+    if (targets.length < names.length || names.some((name) => full.includes(name))) {
+      throw errnoError('EAGAIN', `not all of ${names.join(', ')} accept objects`);
+    }
+    const data = new Map<Mover, Uint8Array>();
+    await forEachLimit(sources, ctx.tuning.fileParallel, (source) => this.read(source, data));
+    if (data.size === 0) return;
+    await ctx.checkOwner();
+    const id = await newLedger(ctx);
+    await using ledger = await ctx.volume.openPath(ledgerPath(id));
+    if (ledger === null) return;
+    for (const name of names) await ledger.setXattr(wantName(name), encodeJson({}));
+    try {
+      const segments = await this.write(ledger, id, targets, data, place);
+      await this.catalogue(ledger, id, names);
+      let files = 0;
+      for (const source of sources) files += await this.move(source, id, segments, place);
+      ctx.log.info(`container ${id}: merged ${files} files of ${sources.length} small containers`);
+    } finally {
+      await setFact(ctx, ledger, DONE);
+    }
+  }
+
+  /** Adds the checked bytes of a container's files to `data`, unless it has changed or is bad. */
+  private async read({ id, movers }: Source, data: Map<Mover, Uint8Array>): Promise<void> {
+    const { ctx } = this;
+    const ledger = await readLedger(ctx.volume, id);
+    if (ledger === null || !this.isMergeable(ledger)) return;
+    const copy = ctx.targets.all.flatMap(({ name }) =>
+      ledger.copies.filter((each) => each.target === name))[0] as Copy;
+    const bytes = await ctx.targets.get(copy.target)
+      .withSlot((held) => collect(readChecked(held, copy.key, copy))).catch(async (e: unknown) => {
+        ctx.stop.check();
+        if (isBadObject(e)) await markBad(ctx, id, copy, e);
+        else if (failureOf(e) === 'cold') await updateCopy(ctx, id, copy, { cold: true });
+        else throw e;
+        return null;
+      });
+    for (const mover of movers) {
+      const range = rangeIn(copy, mover.segment);
+      const own = range && bytes?.subarray(range.offset, range.offset + range.length);
+      if (own && createHash('sha256').update(own).digest('hex') === mover.segment.sha256) {
+        data.set(mover, own);
+      }
+    }
+  }
+
+  private async write(ledger: Inode, id: bigint, targets: readonly PooledTarget[],
+    data: ReadonlyMap<Mover, Uint8Array>, place: Place): Promise<Map<Mover, Segment>> {
+    const { ctx } = this;
+    const segments = new Map<Mover, Segment>();
+    // Described after the ID was chosen, so that a later version is in a later container.
+    const files = mapAhead(data, this.batch.parallel, async ([mover, bytes]) =>
+      ({ mover, bytes, now: await this.describe(mover.ino, mover.segment.container, place) }));
+    async function* stream(): AsyncGenerator<Uint8Array, Written> {
+      const writer = new ContainerWriter(String(id), ctx.clock.now());
+      for await (const { mover, bytes, now } of files) {
+        if (now?.segment.at !== mover.segment.at) continue;
+        const member = await memberOf(now.file, { offset: 0, length: bytes.length,
+          file: { ...now.record, ino: mover.ino, path: now.view.paths[0] as Buffer } });
+        const placed = yield* writer.add(member, [bytes]);
+        writer.confirm(placed);
+        segments.set(mover, { ...mover.segment, container: id, at: placed.offset });
+      }
+      yield* writer.finish();
+      return { size: writer.size, sha256: writer.sha256, gaps: [] };
+    }
+    const { mergeBytes, mergeCount } = ctx.tuning;
+    const confirmed = await withSlots(targets, (held) =>
+      upload(ctx, ledger, id, held, stream(), mergeCount * mergeBytes));
+    if (confirmed.length < targets.length) {
+      throw errnoError('EAGAIN', `container ${id} has not reached all its targets`);
+    }
+    return segments;
+  }
+
+  /** A released file must not depend on a ledger that only the volume has. */
+  private async catalogue(ledger: Inode, id: bigint, names: readonly string[]): Promise<void> {
+    const { ctx } = this;
+    const { metaSeq } = await ledger.stat();
+    await ctx.state.settle(ctx.clock);
+    await this.writeCatalogue();
+    const survey = await ctx.catalogue.survey();
+    const { copies, dead } = await readLedgerOf(ledger, id);
+    const isThere = (name: string): boolean => (survey.targets.get(name)?.seq ?? 0n) >= metaSeq &&
+      copies.some((copy) => copy.target === name && isGood(copy));
+    if (dead !== null || survey.isFlawed(ledger.ino) || !names.every(isThere)) {
+      throw errnoError('EAGAIN', `container ${id} is not in the catalogue of all its targets`);
+    }
+  }
+
+  /** Steps 3 and 4. @returns the number of files with a new record */
+  private async move({ id, movers }: Source, into: bigint, segments: ReadonlyMap<Mover, Segment>,
+    place: Place): Promise<number> {
+    const { ctx, batch } = this;
+    ctx.stop.check();
+    await using old = await ctx.volume.openPath(ledgerPath(id));
+    if (old === null || !movers.some((mover) => segments.has(mover))) return 0;
+    await setFact(ctx, old, intoName(into));
+    let files = 0;
+    await forEachLimit(movers, batch.parallel, async (mover) => {
+      const [segment, { ino }] = [segments.get(mover), mover];
+      const now = segment === undefined ? null : await this.describe(ino, id, place);
+      if (segment === undefined || now?.segment.at !== mover.segment.at) return;
+      const { record, view: { stat: { dataVersion, metaSeq }, posix: { ctimeNs } } } = now;
+      const isMoved = await batch.record({
+        ino, dataVersion, metaSeq, ctimeNs, keepCtime: true,
+        set: xattrsOfRecord({ ...record, generation: record.generation + 1, segments: [segment] }),
+        remove: [referenceName(id), recordName(record)],
+      });
+      if (isMoved) files++;
+    });
+    return files;
+  }
+}
