@@ -150,6 +150,20 @@ t.test('record makes all changes or none', async (t) => {
     [[b.name, large.length]], 'in order');
 });
 
+t.test('record can keep the ctime', async (t) => {
+  const s = new Site();
+  const file = await s.file('f', value);
+  const ctimes = [(await s.describe(file)).ctimeNs];
+  Object.assign(s.m.clock, { now: () => ({ sec: 1_800_000_000, nsec: 0 }) });
+  for (const [name, keepCtime] of [['a', true], ['b', false]] as const) {
+    await s.batches.record([{ ...await s.expected(file), set: [{ name: hidden(name), value }], keepCtime }]);
+    ctimes.push((await s.describe(file)).ctimeNs);
+  }
+  t.equal((await s.describe(file)).xattrs.length, 2);
+  t.equal(ctimes[1], ctimes[0]);
+  t.not(ctimes[2], ctimes[0]);
+});
+
 t.test('stage refuses other sizes, and does not wait for space', async (t) => {
   const s = new Site({ dataBlocks: 1003 });
   const data = Buffer.alloc(2 * BLOCK, 1);
