@@ -20,6 +20,7 @@ import { LedgerCache, holds, inspect, markFailed } from './inspect.js';
 import { liveTotals } from './keeper/members.js';
 import { containerOfKey } from './ledger.js';
 import { readRecords, recordFor, setReferences } from './record.js';
+import { RELOCATE_FILES_MAX, relocate } from './relocate.js';
 import type { Recovery } from './restore/recovery.js';
 import { State } from './state.js';
 import { failureOf } from './targets/target.js';
@@ -27,8 +28,6 @@ import { inBatches, mapAhead } from './tasks.js';
 import type { Volume } from './volume.js';
 import { ROOT_INO } from './volume.js';
 
-/** Files whose records are searched in one pass over the catalogue. */
-const SEARCH_FILES = 100_000;
 const EXAMPLE_CONTAINERS = 100;
 
 export interface Adopted {
@@ -129,21 +128,22 @@ async function checkFiles(ctx: Context, recovery: Recovery, targets: ReadonlySet
     await markFailed(ctx, ino, 'stage', errnoError('ENODATA', reason), { isLogged: true });
   };
   const positions = ctx.volume.inodes(START, await ctx.state.settle(ctx.clock));
-  async function* unrecorded(): AsyncGenerator<bigint> {
+  async function* doubtful(): AsyncGenerator<{ ino: bigint; isUnrecorded: boolean }> {
     let done = 0;
     const checks = mapAhead(positions, ctx.tuning.fileParallel, async ({ ino }) => ({ ino,
       why: await lacksRecord(ctx, ino) ? UNRECORDED : await whyNoData(ctx, ino, targets, ledgers),
     }));
     for await (const { ino, why } of checks) {
       recovery.progress.count('inodes', ++done);
-      if (why === UNRECORDED) yield ino;
-      else if (why !== null) await lose(ino, why);
+      if (why !== null) yield { ino, isUnrecorded: why === UNRECORDED };
     }
   }
-  for await (const inos of inBatches(unrecorded(), SEARCH_FILES)) {
-    await ctx.mender.restoreRecords(inos);
-    for (const ino of inos) {
-      if (!await lacksRecord(ctx, ino)) counts.records++;
+  for await (const files of inBatches(doubtful(), RELOCATE_FILES_MAX)) {
+    await ctx.mender.restoreRecords(files.flatMap((f) => (f.isUnrecorded ? f.ino : [])));
+    // A merge since the dump has moved the data of files that never changed.
+    const moved = await relocate(ctx, files.map(({ ino }) => ino));
+    for (const { ino, isUnrecorded } of files) {
+      if (moved.has(ino) || (isUnrecorded && !await lacksRecord(ctx, ino))) counts.records++;
       const why = await whyNoData(ctx, ino, targets, ledgers);
       if (why !== null) await lose(ino, why);
     }

@@ -3,7 +3,8 @@
  * description, as if they had all happened at that instant.
  *
  * Invariants
- *   - a change succeeds only if the inode is still as described; the next read describes it again
+ *   - a change succeeds only if the inode is still as described; the next read describes it again.
+ *     A merge (`keeper/merge.ts`) can go unnoticed; it leaves a record of the same bytes.
  *   - whatever batch calls cannot do or refuse sets `needsOpen` and throws, and so does every later
  *     change. The task is then repeated from its start, so no decision outlives a wait for a slot.
  */

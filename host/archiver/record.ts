@@ -129,6 +129,11 @@ export function compareRecordIds(a: RecordId, b: RecordId): number {
   return a.version === b.version ? a.generation - b.generation : a.version < b.version ? -1 : 1;
 }
 
+export function hasSameBytes(a: FileRecord, b: FileRecord): boolean {
+  return a.size === b.size && a.segments.length === b.segments.length && a.segments.every((s, i) =>
+    s.sha256 === b.segments[i]?.sha256 && s.offset === b.segments[i].offset);
+}
+
 /** The records among a file's hidden xattrs, latest first. */
 export function recordIds(names: readonly string[]): RecordId[] {
   return names.flatMap((name) => parseRecordName(name) ?? [])

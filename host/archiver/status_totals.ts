@@ -2,10 +2,11 @@
  * The sums of all references, for `status`. Reading them is linear in the containers, and every
  * agent polls them, so this keeps no entry per container and reads again only after a long pause.
  *
- * Invariant: a container that was not asked for in the last reading causes a new one, so the loss
+ * Invariant: a container in which the last reading has seen no file causes a new one, so the loss
  * of its copies is reported at once.
  */
 import type { Context } from './context.js';
+import { HOUR_MS } from './context.js';
 import { TOTALS_ID } from './record.js';
 
 /** A reading is valid for this multiple of its duration. */
@@ -27,9 +28,8 @@ export class TotalsReader {
   async read(ids: readonly bigint[]): Promise<Totals> {
     const { last, ctx: { volume, clock } } = this;
     const startMs = clock.monotonicMs();
-    if (last !== null && startMs < last.untilMs && ids.every((id) => last.totals.has(id))) {
-      return last;
-    }
+    if (last !== null && startMs < last.untilMs &&
+      ids.every((id) => typeof last.totals.get(id) === 'number')) return last;
     const archived = { containers: 0, segments: 0, bytes: 0 };
     const totals = new Map<bigint, number | null>(ids.map((id) => [id, null]));
     for await (const { id, total, count } of volume.totals(TOTALS_ID)) {
@@ -41,7 +41,7 @@ export class TotalsReader {
     }
     const tookMs = clock.monotonicMs() - startMs;
     this.last = tookMs < CHEAP_MS ? null
-      : { archived, totals, untilMs: startMs + VALID_FACTOR * tookMs };
+      : { archived, totals, untilMs: startMs + Math.min(HOUR_MS, VALID_FACTOR * tookMs) };
     return { archived, totals };
   }
 }

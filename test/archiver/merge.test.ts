@@ -1,8 +1,13 @@
 /** Small containers are merged, and the agents divide and resume the verification of copies. */
 import t from 'tap';
+import { adoptArchive } from '../../host/archiver/adopt.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/context.js';
 import { verifyDueCopies } from '../../host/archiver/agent/verify_pass.js';
 import { ALL_SHARES } from '../../host/archiver/agent/cursor.js';
+import { Recovery } from '../../host/archiver/restore/recovery.js';
+import { TotalsReader } from '../../host/archiver/status_totals.js';
+import { TargetError } from '../../host/archiver/targets/target.js';
+import { memoryScratch } from './catalogue/oracle.js';
 import { AT_ONCE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 
 const NAMES = Array.from({ length: 20 }, (_, nr) => `f${nr}`);
@@ -45,22 +50,56 @@ void t.test('released files move to one container, and stay released with their 
   for (const name of NAMES) t.strictSame(await s.read(name), bytesOf(name));
 });
 
-void t.test('old containers stay while their successor is missing', async (t) => {
+void t.test('files return to their old containers when the merged one is lost', async (t) => {
   const s = await trickle(`${TWO}${AT_ONCE}keep: 2d\n`);
   const old = s.containers();
   await runDays(s, 2);
   const [merged = ''] = s.containers().filter((key) => !old.includes(key));
   for (const target of [s.near, s.far]) t.ok(target.objects.delete(merged));
   await runDays(s, 8);
-  t.strictSame([s.containers(), s.containers(s.far)], [old, old]);
-  t.equal((await s.status()).lost.containers, 1);
+  s.agent();
+  for (const name of NAMES) t.strictSame(await s.read(name), bytesOf(name));
 });
 
-void t.test('a corrupt small container is not merged from its bad copy', async (t) => {
+void t.test('adopt of a dump from before a merge finds the files', async (t) => {
+  const s = await trickle(`${TWO}${AT_ONCE}keep: 2d\n`);
+  s.cluster.commitAll();
+  const dump = s.cluster.clone(s.clock).mount();
+  await runDays(s, 8);
+  t.equal(s.containers().length, 1);
+  const adopted = await s.with(async (ctx) => {
+    await using recovery = await Recovery.open(
+      { ...ctx.effects, scratch: memoryScratch, err: () => undefined }, ctx.policy, ctx.archive.id, {});
+    return await adoptArchive(ctx, recovery, { onLoss: () => undefined });
+  }, dump.volume());
+  t.match(adopted, { status: 0, records: 20, withoutData: 0 });
+  s.agent(dump);
+  t.strictSame(await s.clock.until(dump.read('f7')), bytesOf('f7'));
+});
+
+void t.test('an unreadable object does not stop a merge', async (t) => {
+  const s = await trickle(`${TWO}${AT_ONCE}keep: 2d\n`);
+  const [broken] = s.containers();
+  const get = s.near.get.bind(s.near);
+  s.near.get = (key, range) => {
+    if (key === broken) throw new TargetError('down', 'near', 'bad sector');
+    return get(key, range);
+  };
+  await runDays(s, 7);
+  t.equal(s.containers(s.far).length, 1);
+});
+
+void t.test('a merge does not postpone the release of idle files', async (t) => {
+  const s = await trickle(`${TWO}after: 0s\nrelease: {idle: 5d}\nkeep: 2d\n`);
+  await runDays(s, 5);
+  t.strictSame(s.offline(...NAMES), NAMES);
+});
+
+void t.test('a corrupt small container is merged from its good copy', async (t) => {
   const s = await trickle(`${TWO}${AT_ONCE}keep: 2d\n`);
   s.corrupt(s.near, 'f3');
   await runDays(s, 9);
-  t.equal(s.containers().length, 2);
+  t.equal(s.containers().length, 1);
   for (const key of s.containers(s.far)) s.far.objects.delete(key);
   s.agent();
   for (const name of NAMES) t.strictSame(await s.read(name), bytesOf(name));
@@ -128,4 +167,22 @@ void t.test('two agents both verify, and read each copy once', async (t) => {
   await s.clock.advance(5.2 * HOUR_MS);
   t.strictSame(read.sort(), s.containers().sort());
   t.strictSame((await s.status()).agents.map((a) => a.counters.verifiedBytes > 0), [true, true]);
+});
+
+void t.test('slow totals are read again only after a pause, or for a new container', async (t) => {
+  const s = await Scene.start(TWO);
+  const volume = s.mount.volume();
+  let readings = 0;
+  volume.totals = async function* () {
+    await s.clock.sleep(1000);
+    yield { id: BigInt(++readings), total: 7, count: 2 };
+  };
+  const reader = new TotalsReader({ volume, clock: s.clock });
+  const read = (...ids: bigint[]) => s.clock.until(reader.read(ids));
+  await read(1n, 2n);
+  t.strictSame([(await read(1n)).archived, readings], [{ containers: 1, segments: 2, bytes: 7 }, 1]);
+  t.equal((await read(2n)).totals.get(2n), 7);
+  await s.clock.advance(4 * MINUTE_MS);
+  await read();
+  t.equal(readings, 3);
 });

@@ -104,5 +104,9 @@ export async function describeOpen(volume: Volume, file: OpenInode): Promise<Des
     links: (await linksOf(volume, file)).map((l) => ({ dir: Number(l.dirIno), name: l.name })),
   };
   if (inode.links.length === 0 && ino !== ROOT_INO) return null;
+  if (data !== null && data.offlineBlocks > 0 &&
+    !inode.xattrs.some(({ name }) => parseRecordName(name.toString('latin1')) !== null)) {
+    inode.unrecorded = true;
+  }
   return { ...fitted(inode), metaSeq: stat?.metaSeq ?? 0n };
 }

@@ -66,6 +66,8 @@ export interface Inode {
   holes: Hole[];
   /** Some xattrs or names were left out, because they do not fit into a line. */
   incomplete?: true;
+  /** It has offline data and no record of that, which an earlier line may have. */
+  unrecorded?: true;
 }
 
 export interface Tombstone {
@@ -99,7 +101,7 @@ export function encodeLine(line: Inode | Tombstone): string {
     crtime: unlessZero(line.crtime), version: unlessZero(line.version),
     data_seq: unlessZero(line.dataSeq), project: unlessZero(line.project),
     retention: line.retention ? true : undefined,
-    incomplete: line.incomplete,
+    incomplete: line.incomplete, unrecorded: line.unrecorded,
     target: line.target.length === 0 ? undefined : encodeBytes(line.target),
     holes: unlessEmpty(line.holes.map((hole) => hole.map(String))),
     xattrs: unlessEmpty(line.xattrs.map((x) => [encodeBytes(x.name), encodeBytes(x.value)])),
@@ -169,6 +171,7 @@ export function decodeLine(text: string): Inode | Tombstone {
     crtime: time('crtime'), version: u64('version'), dataSeq: u64('data_seq'),
     project: u64('project'), retention: json['retention'] === true,
     ...json['incomplete'] === true ? { incomplete: true } : {},
+    ...json['unrecorded'] === true ? { unrecorded: true } : {},
     links: pairs(json['links'], 'links', (dir, name) => ({
       dir: integer(dir, 'links', 1, Number.MAX_SAFE_INTEGER), name: bytes(name, 'links'),
     })),

@@ -24,6 +24,7 @@ import {
   isBadObject, markBad, readChecked, requestRepair, retire, setFact, updateCopy, upload,
 } from '../objects.js';
 import type { Segment } from '../record.js';
+import { RELOCATE_FILES_MAX, relocate } from '../relocate.js';
 import type { Stager } from '../stage.js';
 import { encodeJson } from '../stored.js';
 import type { HeldTarget, PooledTarget } from '../target_pool.js';
@@ -51,6 +52,8 @@ function sourcesOf(ctx: Context, ledger: Ledger): Copy[] {
 export class Healer {
   /** When each container without a good copy was last rescued. */
   private readonly rescuedMs = new Map<bigint, number>();
+  /** Files that could not be staged. They share one search of the catalogue. */
+  private readonly lost: bigint[] = [];
 
   constructor(private readonly ctx: Context, private readonly stager: Stager) {}
 
@@ -67,6 +70,7 @@ export class Healer {
         left++;
       }
     }
+    await relocate(this.ctx, this.lost.splice(0));
     return left;
   }
 
@@ -216,6 +220,7 @@ export class Healer {
       for (const [ino, result] of await this.stager.stageFiles(inos)) {
         if (result.outcome !== 'lost') continue;
         await markFailed(ctx, ino, 'stage', new Error(result.reason));
+        if (this.lost.length < RELOCATE_FILES_MAX) this.lost.push(ino);
       }
       await copyNow(ctx, inos);
     }

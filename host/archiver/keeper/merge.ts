@@ -43,9 +43,12 @@ import { withSlots } from '../target_pool.js';
 import { collect, failureOf } from '../targets/target.js';
 import { forEachLimit, isFatal, mapAhead } from '../tasks.js';
 import type { Inode } from '../volume.js';
+import { isNeeded, membersOf } from './members.js';
 
 /** Containers per sweep; bounds memory. */
 const OFFERED_MAX = 100_000;
+/** Failed reads per sweep. More than a few objects are unreadable only in an outage. */
+const READ_ERRORS_MAX = 16;
 
 /** The targets of a container, sorted and joined. */
 type Place = string;
@@ -65,26 +68,30 @@ const placeOf = (targets: readonly string[]): Place => JSON.stringify(targets.to
 
 /** Whether each target that has a merged container still has those that took its members. */
 export async function hasSuccessors(ctx: Context, old: Ledger): Promise<Verdict> {
-  const names = new Set(old.copies.map((copy) => copy.target));
+  const names = old.copies.map((copy) => copy.target).filter((name) => ctx.targets.find(name));
   const ids = new Set(old.into);
   for (const id of ids) {
     const ledger = await readLedger(ctx.volume, id);
-    if (ledger === null) continue;
-    for (const next of ledger.into) ids.add(next);
-    if (isUnused(ledger)) continue;
-    if (ledger.copies.length === 0 || lackingTargets(ctx.policy, ledger).length > 0) return 'bad';
-    for (const copy of ledger.copies.filter(isGood)) {
-      if (!names.has(copy.target) || ctx.targets.find(copy.target) === undefined) continue;
-      const verdict = await probeCopy(ctx, id, copy);
-      if (verdict !== 'good') return verdict;
+    for (const next of ledger?.into ?? []) ids.add(next);
+    if (ledger === null || ledger.copies.length === 0) {
+      if (isNeeded(await membersOf(ctx.volume, id))) return 'bad';
+    } else if (!isUnused(ledger)) {
+      const good = ledger.copies.filter((copy) => isGood(copy) && ctx.targets.find(copy.target));
+      const lacking = lackingTargets(ctx.policy, ledger);
+      if (good.length === 0 || lacking.some((name) => names.includes(name))) return 'bad';
+      for (const copy of good.filter(({ target }) => names.includes(target))) {
+        const verdict = await probeCopy(ctx, id, copy);
+        if (verdict !== 'good') return verdict;
+      }
     }
   }
   return 'good';
 }
 
 export class Merger {
-  private readonly offered = new Map<Place, { id: bigint; size: number }[]>();
+  private readonly offered = new Map<string, { id: bigint; size: number; place: Place }[]>();
   private offeredNr = 0;
+  private readErrors = 0;
   private readonly batch: InodeBatch;
 
   constructor(private readonly ctx: Context, private readonly writeCatalogue: () => Promise<void>) {
@@ -95,17 +102,21 @@ export class Merger {
   offer(ledger: Ledger): void {
     if (this.offeredNr >= OFFERED_MAX || !this.isMergeable(ledger)) return;
     const place = placeOf(ledger.wants);
-    const list = this.offered.get(place) ?? [];
-    this.offered.set(place, list);
-    list.push({ id: ledger.id, size: Math.max(...ledger.copies.map((copy) => copy.size)) });
+    const size = Math.max(...ledger.copies.map((copy) => copy.size));
+    // Two classes of size, so that the result of a merge is not written again with every later one.
+    const key = `${place} ${size * this.ctx.tuning.mergeCount <= this.ctx.tuning.mergeBytes}`;
+    const list = this.offered.get(key) ?? [];
+    this.offered.set(key, list);
+    list.push({ id: ledger.id, size, place });
     this.offeredNr++;
   }
 
   /** A failure leaves everything as it was, so it is logged and not thrown. */
   async run(): Promise<void> {
     const { ctx, ctx: { tuning: { mergeBytes, mergeCount } } } = this;
-    for (const [place, all] of this.offered) {
-      if (all.length < mergeCount) continue;
+    for (const all of this.offered.values()) {
+      const place = all[0]?.place;
+      if (place === undefined || all.length < mergeCount) continue;
       let [sources, bytes]: [Source[], number] = [[], 0];
       try {
         for (const { id, size } of all.sort((a, b) => (a.id < b.id ? -1 : 1))) {
@@ -168,7 +179,10 @@ export class Merger {
       view.records.length > 1 || record.version !== view.stat.dataVersion ||
       record.dataSeq !== view.stat.dataSeq || view.failure !== null ||
       view.names.includes(CONFLICT) || placeOf(view.placement.copies) !== place) return null;
-    return { file, view, record, segment };
+    // The change would move it in the meta index, and `idle` would start again.
+    const awaitsRelease = view.stat.onlineBlocks > 0 && view.placement.release &&
+      this.ctx.policy.release.idleMs !== null;
+    return awaitsRelease ? null : { file, view, record, segment };
   }
 
   private async merge(sources: readonly Source[], place: Place): Promise<void> {
@@ -182,7 +196,7 @@ export class Merger {
     }
     const data = new Map<Mover, Uint8Array>();
     await forEachLimit(sources, ctx.tuning.fileParallel, (source) => this.read(source, data));
-    if (data.size === 0) return;
+    if (new Set([...data.keys()].map(({ segment }) => segment.container)).size < 2) return;
     await ctx.checkOwner();
     const id = await newLedger(ctx);
     await using ledger = await ctx.volume.openPath(ledgerPath(id));
@@ -193,33 +207,44 @@ export class Merger {
       await this.catalogue(ledger, id, names);
       let files = 0;
       for (const source of sources) files += await this.move(source, id, segments, place);
+      if (files === 0) throw errnoError('EAGAIN', 'the mount has accepted no new record');
       ctx.log.info(`container ${id}: merged ${files} files of ${sources.length} small containers`);
     } finally {
       await setFact(ctx, ledger, DONE);
     }
   }
 
-  /** Adds the checked bytes of a container's files to `data`, unless it has changed or is bad. */
+  /** Adds the checked bytes of a container's files to `data`, unless it has changed. */
   private async read({ id, movers }: Source, data: Map<Mover, Uint8Array>): Promise<void> {
     const { ctx } = this;
     const ledger = await readLedger(ctx.volume, id);
     if (ledger === null || !this.isMergeable(ledger)) return;
-    const copy = ctx.targets.all.flatMap(({ name }) =>
-      ledger.copies.filter((each) => each.target === name))[0] as Copy;
-    const bytes = await ctx.targets.get(copy.target)
-      .withSlot((held) => collect(readChecked(held, copy.key, copy))).catch(async (e: unknown) => {
-        ctx.stop.check();
-        if (isBadObject(e)) await markBad(ctx, id, copy, e);
-        else if (failureOf(e) === 'cold') await updateCopy(ctx, id, copy, { cold: true });
-        else throw e;
-        return null;
-      });
-    for (const mover of movers) {
-      const range = rangeIn(copy, mover.segment);
-      const own = range && bytes?.subarray(range.offset, range.offset + range.length);
-      if (own && createHash('sha256').update(own).digest('hex') === mover.segment.sha256) {
-        data.set(mover, own);
+    for (const copy of ctx.targets.all.flatMap(({ name }) =>
+      ledger.copies.filter((each) => each.target === name))) {
+      const bytes = await this.readCopy(id, copy);
+      for (const mover of movers) {
+        const range = rangeIn(copy, mover.segment);
+        const own = range && bytes?.subarray(range.offset, range.offset + range.length);
+        if (own && createHash('sha256').update(own).digest('hex') === mover.segment.sha256) {
+          data.set(mover, own);
+        }
       }
+      if (bytes !== null) return;
+    }
+  }
+
+  private async readCopy(id: bigint, copy: Copy): Promise<Buffer | null> {
+    const { ctx } = this;
+    try {
+      return await ctx.targets.get(copy.target)
+        .withSlot((held) => collect(readChecked(held, copy.key, copy)));
+    } catch (e) {
+      ctx.stop.check();
+      if (isBadObject(e)) await markBad(ctx, id, copy, e);
+      else if (failureOf(e) === 'cold') await updateCopy(ctx, id, copy, { cold: true });
+      else if (failureOf(e) === null || ++this.readErrors > READ_ERRORS_MAX) throw e;
+      else ctx.log.warn(`container ${id}: ${asScoutfsError(e).message}`);
+      return null;
     }
   }
 

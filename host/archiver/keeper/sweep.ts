@@ -275,8 +275,10 @@ class Sweep {
 
   private async isMergeIntact(ledger: Ledger): Promise<boolean> {
     const verdict = await hasSuccessors(this.ctx, ledger);
-    if (verdict === 'unreachable') this.failures++;
-    return verdict === 'good';
+    if (verdict === 'good') return true;
+    this.ctx.log.warn(`container ${ledger.id} is kept: its merged successor is ${verdict}`);
+    this.failures++;
+    return false;
   }
 
   private isOnFullTarget({ copies }: Ledger): boolean {

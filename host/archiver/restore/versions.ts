@@ -21,7 +21,9 @@ import type { Entry } from '../catalogue/snapshot.js';
 import { LineFile } from '../catalogue/sorter.js';
 import { compileRules } from '../policy.js';
 import type { FileRecord } from '../record.js';
-import { CONFLICT, compareRecordIds, decodeConflict, recordFor, recordName } from '../record.js';
+import {
+  CONFLICT, compareRecordIds, decodeConflict, hasSameBytes, recordFor, recordName,
+} from '../record.js';
 import { encodeJson } from '../stored.js';
 import type { Contents } from './contents.js';
 import type { Availability, Holdings, Reach } from './holdings.js';
@@ -74,10 +76,6 @@ interface Doubt {
 }
 
 const idOf = ({ ino, crtime, version }: Inode): string => `${ino} ${crtime} ${version}`;
-
-const hasSameBytes = (a: FileRecord, b: FileRecord): boolean => a.size === b.size &&
-  a.segments.length === b.segments.length && a.segments.every((s, i) =>
-    s.sha256 === b.segments[i]?.sha256 && s.offset === b.segments[i].offset);
 
 function usableRecord(line: Inode): FileRecord | null {
   const record = currentRecord(line);
@@ -223,7 +221,8 @@ export class Versions implements AsyncDisposable {
 
   /** Scratch files can be millions, and a search for them would read the history in vain. */
   private isNeverCopied({ inode, path, role, nlink }: Item): boolean {
-    if (path === null || role === 'named' || nlink > 1 || recordsOf(inode).length > 0) return false;
+    if (path === null || role === 'named' || nlink > 1 || inode.unrecorded === true ||
+      recordsOf(inode).length > 0) return false;
     return this.place({ ...inode, paths: [Buffer.from(path, 'latin1')] }).copies.length === 0;
   }
 
@@ -231,7 +230,7 @@ export class Versions implements AsyncDisposable {
     const doubts = new Map<string, Doubt>();
     const wanted: (Wanted & { doubt: Doubt; lastNumber: number })[] = [];
     await this.holdings.examine(items.flatMap(({ inode }) => usableRecord(inode) ?? []));
-    for (const { inode, dir, path, lastNumber } of items) {
+    for (const { inode, dir, name, path, lastNumber } of items) {
       if (this.index.has(idOf(inode))) continue;
       let doubt = doubts.get(idOf(inode));
       if (doubt === undefined) {
@@ -241,8 +240,8 @@ export class Versions implements AsyncDisposable {
       }
       if (doubt.choice !== null) continue;
       const bytes = path === null ? null : Buffer.from(path, 'latin1');
-      const name = bytes?.subarray(bytes.lastIndexOf('/') + 1);
-      const links = name === undefined ? [] : [{ dir, name }];
+      // A file in a stray directory has no path, but still has its entry there.
+      const links = [{ dir, name: bytes?.subarray(bytes.lastIndexOf('/') + 1) ?? name }];
       wanted.push({ doubt, lastNumber, path: bytes, inode: { ...inode, links } });
     }
     const { store, search } = this.recovery;

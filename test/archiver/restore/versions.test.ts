@@ -43,6 +43,24 @@ t.test('a file whose last change has no copy comes back older', async (t) => {
     .filter((name) => name.startsWith('user.')), ['user.old']);
 });
 
+t.test('a released file without its record comes back under a rule without copies', async (t) => {
+  const a = new Archive(t);
+  const [data] = await a.pack([a.near, a.far], 'data');
+  a.part([archived(2, [[1, 'x']], data)]);
+  a.part([file(2, [[1, 'x.tmp']], 1, 4, [], { unrecorded: true })]);
+  t.strictSame([(await a.restore('/')).status, a.files()], [0, { 'x.tmp': 'data' }]);
+});
+
+t.test('a file that was saved by rename comes back older in a stray directory', async (t) => {
+  const a = new Archive(t);
+  const [data] = await a.pack([a.near, a.far], 'data');
+  const dir = line(2, DIR, [[1, 'd']]);
+  a.part([dir, archived(3, [[2, 'f']], data)]);
+  a.part([dir, deleted(3), file(4, [[2, 'f']], 1, 9)]);
+  a.part([line(5, DIR, [[1, 'd']])]);
+  t.strictSame(findings(await a.rebuild()), ['lost+found/2-d/f older not_copied']);
+});
+
 t.test('a file that never had a copy is named and not created', async (t) => {
   const a = new Archive(t);
   a.part([file(2, [[1, 'x.tmp']], 1, 5)]);

@@ -221,8 +221,9 @@ export class Recovery {
     }
     const comparison = new Comparison(site, targets, result, command);
     comparison.checkContents();
-    const isExcused = result.hasGaps && targets.every((name) =>
-      mayHaveGap(site, name) || site.stored.faultyCatalogues.has(name));
+    // Limit 3: the others have missed the part that a fault has hit. Their own drills judge them.
+    const isExcused = result.hasGaps && (targets.every((name) => mayHaveGap(site, name)) ||
+      targets.some((name) => site.stored.faultyCatalogues.has(name)));
     for (const claim of isExcused ? [] : claims) {
       const entry = claim.lineage[0] as Entry;
       if (entry.versions.length === 0) comparison.checkDirectory(entry, claim.fromMs);
