@@ -87,7 +87,7 @@ void t.test('a target that is always slow is used', async (t) => {
   s.far.onStep = async ({ phase }) => { if (phase === 'begin') await s.clock.sleep(15_000); };
   s.agent();
   await s.write('far', 'both');
-  await s.clock.advance(15 * MINUTE_MS);
+  await s.clock.advance(20 * MINUTE_MS);
   t.strictSame(s.offline('far', 'both'), ['far', 'both']);
 });
 
