@@ -20,7 +20,7 @@ import { ledgerPath } from '../ledger.js';
 import { forEachLimit } from '../tasks.js';
 import type { DirEntry, Inode as OpenInode, Position, Volume } from '../volume.js';
 import { isBefore, isMountGone } from '../volume.js';
-import type { Children, Known, Tail } from './children.js';
+import type { Children, Known, Listed, Tail } from './children.js';
 import type { Description } from './describe.js';
 import { describe } from './describe.js';
 import { InoSet, groupOf } from './ino_set.js';
@@ -64,11 +64,10 @@ interface Directory {
   names: Set<string>;
   /** Known children that have left, and got a line. */
   removed: number[];
-  listing: { inos: InoSet; tail: Tail | null } | null;
+  listing: Listed | null;
 }
 
-interface Listing {
-  inos: InoSet;
+interface Listing extends Omit<Listed, 'tail'> {
   end: Tail;
   /** At least the last `SUCCESSORS_MAX` entries for which `mayBeSuccessor` holds. */
   newest: DirEntry[];
@@ -133,7 +132,7 @@ export class Collector {
   async storeAdditions(): Promise<void> {
     for (const [dir, { added, listing }] of this.directories) {
       const more = InoSet.of(added).union(listing?.inos ?? InoSet.EMPTY);
-      if (!more.isEmpty) await this.o.children.update(dir, (inos) => inos.union(more), listing);
+      if (!more.isEmpty) await this.o.children.add(dir, more, listing);
     }
   }
 
@@ -219,13 +218,21 @@ export class Collector {
 
   /** Lists a directory, and gives a line to the known children that it no longer has. */
   private async compare(dir: number): Promise<void> {
-    const known = await this.o.children.load(dir);
-    const listing = await this.withDirectory(dir, async (open) =>
-      (known.tail && await this.list(open, known, known.tail)) ?? await this.list(open, known));
+    const { children, limits } = this.o;
+    // The search for successors needs the whole set.
+    const hasRemovals = this.directories.get(dir)?.removed[0] !== undefined;
+    let known = await (hasRemovals ? children.load(dir) : children.peek(dir));
+    const listing = await this.withDirectory(dir, async (open) => {
+      const rest = known.tail && await this.list(open, known, known.tail);
+      if (rest !== null) return rest;
+      // Load before listing: a child that another agent adds later would seem to have left.
+      if (known.isPartial) known = await children.load(dir);
+      return this.list(open, known);
+    });
     if (listing === null) return;
-    const { inos, end } = listing;
+    const { inos, after, end } = listing;
     const directory = this.directory(dir);
-    directory.listing = { inos, tail: end.size > this.o.limits.smallDirectoryBytes ? end : null };
+    directory.listing = { inos, after, tail: end.size > limits.smallDirectoryBytes ? end : null };
     await this.resolveAll(dir, known.inos.minus(inos));
     if (directory.removed.length === 0) return;
     const fromBytes = this.part.textBytes;
@@ -314,7 +321,8 @@ export class Collector {
         }
       }
       if (size === null || size === tail.size) {
-        return { inos: InoSet.of(inos).union(from ? known.inos : InoSet.EMPTY), end: tail, newest };
+        return { inos: InoSet.of(inos).union(from ? known.inos : InoSet.EMPTY),
+          after: known.isPartial ? from : undefined, end: tail, newest };
       }
     }
     return null;

@@ -20,17 +20,22 @@ export class InoSet {
     return new InoSet(edges);
   }
 
-  /** The inverse of `toString`; null for any other text. */
-  static parse(text: string): InoSet | null {
+  /** The inverse of `toString`; null for any other text. @param base the edge before it */
+  static parse(text: string, base = 0): InoSet | null {
     if (text === '') return InoSet.EMPTY;
     const steps = text.split(',').map((step) => parseInt(step, 36));
     if (steps.length % 2 !== 0 || !steps.every((step) => step > 0)) return null;
-    let at = 0;
+    let at = base;
     return new InoSet(steps.map((step) => at += step));
   }
 
   get isEmpty(): boolean {
     return this.edges.length === 0;
+  }
+
+  /** The number after the last member; 0 for the empty set. */
+  get end(): number {
+    return this.edges.at(-1) ?? 0;
   }
 
   has(ino: number): boolean {
@@ -68,6 +73,13 @@ export class InoSet {
   /** The members from `first` on. */
   from(first: number): InoSet {
     return this.combine(new InoSet([first, Infinity]), (a, b) => a && b);
+  }
+
+  /** Each run's first number and the one after its last. */
+  *runs(): Generator<[start: number, end: number]> {
+    for (let i = 0; i < this.edges.length; i += 2) {
+      yield [this.edges[i] ?? 0, this.edges[i + 1] ?? 0];
+    }
   }
 
   *[Symbol.iterator](): Generator<number> {

@@ -216,6 +216,73 @@ t.test('the cost of a change does not depend on the size of its directory', asyn
   t.match(costs[0], { added: 4, removed: 5 }, 'the changed inodes and their ancestors');
 });
 
+/** Makes `volume` count the bytes that are read from and written to the sets of children. */
+function countChildrenBytes(volume: SimVolume): { read: number; written: number } {
+  const bytes = { read: 0, written: 0 };
+  const openPath = volume.openPath.bind(volume);
+  volume.openPath = async (path) => {
+    const file = await openPath(path);
+    if (file === null || path !== `${STATE_DIR}/children`) return file;
+    const [get, set] = [file.getXattr.bind(file), file.setXattr.bind(file)];
+    file.getXattr = async (name) => {
+      const value = await get(name);
+      bytes.read += value?.length ?? 0;
+      return value;
+    };
+    file.setXattr = (name, value, only) => {
+      bytes.written += value.length;
+      return set(name, value, only);
+    };
+    return file;
+  };
+  return bytes;
+}
+
+const WITH_TAILS = { smallDirectoryBytes: 0 };
+
+/** The directory `big` has the file `first`, and `count` more known children. */
+async function withKnownChildren(count: number):
+Promise<{ w: World; children: Children; dir: number }> {
+  const w = await World.create(1);
+  w.mount.mkdir('big');
+  w.mount.create('big/first');
+  await w.write({ limits: WITH_TAILS });
+  // The names before the stored tail are not read, so they need not exist.
+  const dir = Number(w.mount.find('big').ino);
+  const file = await w.deps().volume.openPath(`${STATE_DIR}/children`);
+  if (file === null) throw errnoError('ENOENT');
+  const children = new Children(file, w.deps().random);
+  const known = await children.load(dir);
+  const inos = known.inos.union(InoSet.of(Array.from({ length: count }, (_, i) => 1e6 + 2 * i)));
+  await children.update(dir, () => inos, { inos, tail: known.tail });
+  return { w, children, dir };
+}
+
+t.test('a new name reads and writes at most one page of known children', async (t) => {
+  for (const count of [1000, 200_000]) {
+    const { w, children, dir } = await withKnownChildren(count);
+    for (const name of ['second', 'third']) {
+      const { ino } = w.mount.create(`big/${name}`);
+      const volume = w.mount.volume();
+      const bytes = countChildrenBytes(volume);
+      await w.write({ volume, limits: WITH_TAILS });
+      t.ok(bytes.read < 32_000 && bytes.written < 32_000 && bytes.written > 0,
+        `${count} children: ${JSON.stringify(bytes)}`);
+      t.ok((await children.load(dir)).inos.has(Number(ino)));
+    }
+  }
+});
+
+t.test('a deletion is found in a directory whose children are in pages', async (t) => {
+  const { w, children, dir } = await withKnownChildren(16_000);
+  t.ok((await children.peek(dir)).isPartial);
+  w.mount.create('big/second');
+  await w.write({ limits: WITH_TAILS });
+  w.mount.unlink('big/second');
+  await w.write({ limits: WITH_TAILS });
+  t.strictSame(await w.catalogued(), w.names());
+});
+
 t.test('a directory with scattered inode numbers spans several xattrs', async (t) => {
   const w = await World.create(1);
   const file = await w.deps().volume.openPath(`${STATE_DIR}/children`);
@@ -224,7 +291,7 @@ t.test('a directory with scattered inode numbers spans several xattrs', async (t
   const set = InoSet.of(Array.from({ length: 50_000 }, (_, i) => 1 + 3 * i));
   await children.update(7, () => set, null);
   t.equal(String((await children.load(7)).inos), String(set));
-  t.equal((await file.hiddenXattrNames()).length, 4);
+  t.equal((await file.hiddenXattrNames()).length, 11, 'head, index, 7 pages and 2 empty ones');
   await children.update(7, () => InoSet.EMPTY, null);
   t.strictSame(await file.hiddenXattrNames(), []);
 });
