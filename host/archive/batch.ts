@@ -14,10 +14,10 @@ import { XATTR_MAX_NAME_LEN } from '../core/format.js';
 import type { XattrRecord } from '../fs/batch/format.js';
 import {
   BATCH_BUFFER_BYTES_MAX, BATCH_CHANGES_MAX, BATCH_DATA_BYTES_MAX, BATCH_INODES_MAX,
-  BATCH_LINKS_BYTES_MAX, BATCH_XATTRS_BYTES_MAX, DESCRIBED_DATA, DESCRIBED_RETENTION,
-  DESCRIBED_TARGET, DESCRIBE_REFUSE_OPEN, DESCRIPTION as D, EXPECT_CTIME, EXPECT_DATA_SEQ,
-  EXPECT_META_SEQ, REQUEST, RESULT, XATTR_CREATES, XATTR_IS_HIDDEN, XATTR_REMOVES, getTimeNs,
-  getXattrs, padded, putXattr, viewOf, xattrBytes,
+  BATCH_LINKS_BYTES_MAX, BATCH_XATTRS_BYTES_MAX, DESCRIBED_DATA, DESCRIBED_PREALLOC,
+  DESCRIBED_RETENTION, DESCRIBED_TARGET, DESCRIBE_REFUSE_OPEN, DESCRIPTION as D, EXPECT_CTIME,
+  EXPECT_DATA_SEQ, EXPECT_META_SEQ, REQUEST, RESULT, XATTR_CREATES, XATTR_IS_HIDDEN, XATTR_REMOVES,
+  getTimeNs, getXattrs, padded, putXattr, viewOf, xattrBytes,
 } from '../fs/batch/format.js';
 import { CARRY_ARG, CARRY_BYTES } from '../fs/ioctl/carried.js';
 import { Dirent, IOCTLS } from '../fs/ioctl/table.js';
@@ -51,6 +51,8 @@ export interface InodeDescription {
   dataVersion: bigint;
   onlineBlocks: bigint;
   offlineBlocks: bigint;
+  /** Unwritten blocks past EOF. null if there are any before EOF, or more than 16 extents. */
+  preallocBlocks: bigint | null;
   /** false on format version 1 */
   retention: boolean;
   /** 0 on format version 1 */
@@ -305,6 +307,7 @@ function decode(ino: bigint, bytes: Buffer, v: DataView, at: number): InodeDescr
     ctimeNs: getTimeNs(v, at + D.CTIME), crtimeNs: getTimeNs(v, at + D.CRTIME),
     metaSeq: u64(D.META_SEQ), dataSeq: u64(D.DATA_SEQ), dataVersion: u64(D.DATA_VERSION),
     onlineBlocks: u64(D.ONLINE_BLOCKS), offlineBlocks: u64(D.OFFLINE_BLOCKS),
+    preallocBlocks: (flags & DESCRIBED_PREALLOC) === 0 ? null : BigInt(u32(D.PREALLOC_BLOCKS)),
     retention: (flags & DESCRIBED_RETENTION) !== 0, projectId: u64(D.PROJECT_ID),
     xattrs: getXattrs(bytes, xattrsAt, contentsAt).map(({ name, value, flags: bits }) =>
       ({ name, value, hidden: (bits & XATTR_IS_HIDDEN) !== 0 })),

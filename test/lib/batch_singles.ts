@@ -37,6 +37,13 @@ Promise<Described> {
   }
 }
 
+async function preallocBlocks(file: ArchiveFile, size: bigint): Promise<bigint | null> {
+  const extents = await all(file.extents());
+  const unwritten = extents.filter((e) => e.unwritten && !e.unknown);
+  return extents.length > 16 || unwritten.some((e) => e.offset < size) ? null
+    : unwritten.reduce((sum, e) => sum + e.length / 4096n, 0n);
+}
+
 async function description(mount: Filesystem, file: ArchiveFile, dataBytesMax: number):
 Promise<InodeDescription> {
   const [st, a] = [await file.inode(), await file.attributes()];
@@ -54,6 +61,7 @@ Promise<InodeDescription> {
     ctimeNs: st.ctimeNs, crtimeNs: a.crtime.sec * NS_PER_SEC + BigInt(a.crtime.nsec),
     metaSeq: a.metaSeq, dataSeq: a.dataSeq, dataVersion: a.dataVersion,
     onlineBlocks: a.onlineBlocks, offlineBlocks: a.offlineBlocks,
+    preallocBlocks: st.isFile() ? await preallocBlocks(file, st.size) : 0n,
     retention: a.retention ?? false, projectId: a.projectId ?? 0n, xattrs,
     links: (await all(mount.referringEntries(st.ino)))
       .map(({ dirIno, dirPos, name }) => ({ dirIno, dirPos, name })),

@@ -7,6 +7,7 @@
  * changes while its read is in flight gets EBUSY. Spec: ioctl.md 7.4.
  */
 import { blocksRoundUp, setPos } from '../../core/bytepos.js';
+import { SEF_OFFLINE, SEF_UNWRITTEN } from '../../core/constants.js';
 import type { LockPtr } from '../../core/items.js';
 import { setSeconds } from '../../core/seconds.js';
 import { setAnyU64, setU64 } from '../../core/u64.js';
@@ -19,7 +20,7 @@ import type { Data, Piece } from '../data.js';
 import { placeIn } from '../data.js';
 import type { DataContext } from '../data_context.js';
 import type { Dirs } from '../dir.js';
-import { BLOCK_BYTES, BLOCK_MAX } from '../ext.js';
+import { BLOCK_BYTES, BLOCK_MAX, newExt } from '../ext.js';
 import { fillAttr } from '../inode.js';
 import type { InodeRec } from '../inode_item.js';
 import { refsOf } from '../ioctl/paths.js';
@@ -29,12 +30,14 @@ import type { Handles } from './changes.js';
 import { readLinked } from './changes.js';
 import type { XattrRecord } from './format.js';
 import {
-  BATCH_LINKS_BYTES_MAX, BATCH_XATTRS_BYTES_MAX, BATCH_XATTRS_MAX, DESCRIBED_DATA,
-  DESCRIBED_RETENTION, DESCRIBED_TARGET, DESCRIPTION as D, XATTR_IS_HIDDEN, putXattr, xattrBytes,
+  BATCH_LINKS_BYTES_MAX, BATCH_PREALLOC_EXTENTS_MAX, BATCH_XATTRS_BYTES_MAX, BATCH_XATTRS_MAX,
+  DESCRIBED_DATA, DESCRIBED_PREALLOC, DESCRIBED_RETENTION, DESCRIBED_TARGET, DESCRIPTION as D,
+  XATTR_IS_HIDDEN, putXattr, xattrBytes,
 } from './format.js';
 import type { Results } from './results.js';
 
 const READ_BLOCKS_MAX = 64;
+const U32_MAX = 2 ** 32 - 1;
 
 export interface DescribeDeps {
   data: DataContext;
@@ -64,6 +67,7 @@ interface FilePiece {
 export class Describer {
   private unread: Unread[] = [];
   private readonly attr = {} as Attr;
+  private readonly e = newExt();
 
   constructor(private readonly d: DescribeDeps, private readonly results: Results,
     private readonly dataBytesMax: number, private readonly refusesOpen: boolean) {}
@@ -81,6 +85,7 @@ export class Describer {
     if (refs?.next !== null) throw errnoError('E2BIG');
     const { xattrs, xattrsBytes } = this.xattrsOf(lock, ino);
     const target = inode.isLnk ? dirs.readlink(op, ino) : null;
+    const prealloc = inode.isReg ? this.preallocBlocks(lock, inode) : 0;
     const hasData = this.dataBytesMax > 0 && inode.isReg && inode.size <= this.dataBytesMax
       && inode.offlineBlocks === 0;
     if (hasData && (handles(ino) === 'rdwr' || guard.conflict(ino, 0, BLOCK_MAX) !== null)) {
@@ -98,11 +103,12 @@ export class Describer {
     if (target !== null) image.set(target);
     this.putAttributes(at, inode);
     view.setUint32(at + D.FLAGS, (inode.retained ? DESCRIBED_RETENTION : 0)
-      | (hasData ? DESCRIBED_DATA : 0) | (target === null ? 0 : DESCRIBED_TARGET), true);
+      | (hasData ? DESCRIBED_DATA : 0) | (target === null ? 0 : DESCRIBED_TARGET)
+      | (prealloc === null ? 0 : DESCRIBED_PREALLOC), true);
     view.setUint32(at + D.LINKS_BYTES, refs.bytes.length, true);
     view.setUint32(at + D.XATTRS_BYTES, xattrsBytes, true);
     view.setUint32(at + D.CONTENTS_BYTES, contentsBytes, true);
-    view.setUint32(at + D.RESERVED, 0, true);
+    view.setUint32(at + D.PREALLOC_BLOCKS, prealloc ?? 0, true);
     bytes.set(refs.bytes, at + D.END);
     let xattrAt = at + D.END + refs.bytes.length;
     for (const xattr of xattrs) xattrAt = putXattr(bytes, xattrAt, xattr);
@@ -159,6 +165,21 @@ export class Describer {
     } finally {
       buffers.release(read);
     }
+  }
+
+  /** @returns null unless DESCRIBED_PREALLOC applies @throws Wait, EIO */
+  private preallocBlocks(lock: LockPtr, { ino, size }: InodeRec): number | null {
+    const { e, d: { data: { extents } } } = this;
+    let blocks = 0;
+    let more = extents.find(lock, ino, 0, e);
+    for (let n = 0; more; more = extents.after(lock, ino, e, e)) {
+      if (++n > BATCH_PREALLOC_EXTENTS_MAX) return null;
+      // An offline extent is counted in the inode, also when blocks are reserved for it.
+      if ((e.flags & (SEF_UNWRITTEN | SEF_OFFLINE)) !== SEF_UNWRITTEN) continue;
+      if (e.start < blocksRoundUp(size)) return null;
+      blocks += e.len;
+    }
+    return blocks > U32_MAX ? null : blocks;
   }
 
   /** @throws Wait, E2BIG, EIO */

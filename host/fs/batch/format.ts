@@ -31,6 +31,8 @@ export const BATCH_LINKS_BYTES_MAX = 16 << 10;
 export const BATCH_XATTRS_BYTES_MAX = 80 << 10;
 export const BATCH_XATTRS_MAX = 256;
 export const BATCH_CHANGES_MAX = 16;
+/** A file with more extents is described without DESCRIBED_PREALLOC. */
+export const BATCH_PREALLOC_EXTENTS_MAX = 16;
 
 export const REQUEST = {
   BYTES: 0, MASK: 4, INO: 8, DATA_VERSION: 16, DATA_SEQ: 24, META_SEQ: 32, CTIME_SEC: 40,
@@ -49,12 +51,14 @@ export const DESCRIPTION = {
   SIZE: 8, META_SEQ: 16, DATA_SEQ: 24, DATA_VERSION: 32, ONLINE_BLOCKS: 40, OFFLINE_BLOCKS: 48,
   PROJECT_ID: 56, ATIME: 64, MTIME: 76, CTIME: 88, CRTIME: 100, MODE: 112, UID: 116, GID: 120,
   NLINK: 124, RDEV: 128, FLAGS: 132, LINKS_BYTES: 136, XATTRS_BYTES: 140, CONTENTS_BYTES: 144,
-  RESERVED: 148, END: 152,
+  PREALLOC_BLOCKS: 148, END: 152,
 } as const;
 /** Bits of FLAGS. The contents are a file's data or a symlink's target. */
 export const DESCRIBED_RETENTION = 1;
 export const DESCRIBED_DATA = 2;
 export const DESCRIBED_TARGET = 4;
+/** PREALLOC_BLOCKS, a u32, counts all unwritten blocks, and all of them lie past EOF. */
+export const DESCRIBED_PREALLOC = 8;
 /** A bit of the `flags` of DESCRIBE_INODES: EBUSY for a regular file that is open on this mount. */
 export const DESCRIBE_REFUSE_OPEN = 1;
 

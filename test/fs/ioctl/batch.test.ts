@@ -99,6 +99,23 @@ t.test('a cycle with waits, commits and short allocations, on both formats', asy
   }
 });
 
+t.test('describe counts unwritten blocks only if all of them lie past EOF', async (t) => {
+  const s = new Site();
+  const prealloc = async (file: File): Promise<unknown> => (await s.describe(file)).preallocBlocks;
+  const file = await s.file('f', value);
+  t.equal(await prealloc(file), 0n);
+  await file.fallocate(1, BLOCK, 2 * BLOCK);
+  await file.fallocate(1, 20 * BLOCK, 3 * BLOCK);
+  t.equal(await prealloc(file), 5n);
+  await file.write(2 * BLOCK, value);
+  t.equal(await prealloc(file), null, 'an unwritten block before EOF');
+  const sparse = await s.file('sparse', value);
+  for (let nr = 1; nr < 16; nr++) await sparse.write(2 * nr * BLOCK, value);
+  t.equal(await prealloc(sparse), 0n, '16 extents');
+  await sparse.write(40 * BLOCK, value);
+  t.equal(await prealloc(sparse), null, '17 extents');
+});
+
 t.test('each expectation is compared', async (t) => {
   const s = new Site();
   const now = { ...await s.expected(await s.file('f', value)), data: value };
