@@ -76,18 +76,25 @@ export class InodeBatch implements SnapshotSource {
   /** Runs a task on an inode. @returns null when the inode does not exist */
   async use<T>(ino: bigint, task: Task<T>,
     { readsData = false, opener }: UseOptions<NoInfer<T>> = {}): Promise<T | null> {
+    const done = await this.tryUse(ino, task, readsData);
+    return done !== null ? done.result
+      : await this.single(() => opener?.use(ino, task) ?? withOpen(this.volume, ino, task));
+  }
+
+  /** Runs a task on a snapshot only. @returns null if the inode has to be opened */
+  async tryUse<T>(ino: bigint, task: (file: InodeSnapshot) => Promise<T>, readsData = false):
+  Promise<{ result: T } | null> {
     const found = await this.describe(ino, readsData);
     const lacksData = readsData && found?.state.data === null && found.state.stat.onlineBlocks > 0;
-    if (found !== null && !lacksData) {
-      const file = new InodeSnapshot(this, ino, found, readsData);
-      try {
-        const result = await task(file);
-        if (!file.needsOpen) return result;
-      } catch (e) {
-        if (!file.needsOpen) throw e;
-      }
+    if (found === null || lacksData) return null;
+    const file = new InodeSnapshot(this, ino, found, readsData);
+    try {
+      const result = await task(file);
+      if (!file.needsOpen) return { result };
+    } catch (e) {
+      if (!file.needsOpen) throw e;
     }
-    return await this.single(() => opener?.use(ino, task) ?? withOpen(this.volume, ino, task));
+    return null;
   }
 
   /** Runs work that opens an inode, and does not use this batch. */

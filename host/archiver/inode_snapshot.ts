@@ -80,6 +80,22 @@ export class InodeSnapshot implements Inode {
     return true;
   }
 
+  /** Sets and removes xattrs in one transaction. @returns false if there was nothing to do */
+  async changeXattrs(values: ReadonlyMap<string, Uint8Array>, unwanted: readonly string[]):
+  Promise<boolean> {
+    const { state } = await this.current();
+    const set = [...values].map(([name, value]) => ({ name, value, create: false }));
+    const remove = unwanted.filter((name) => state.xattrs.has(name));
+    if (set.length + remove.length === 0) return false;
+    await this.change(state, (expected) => this.source.record({ ...expected, set, remove }));
+    return true;
+  }
+
+  /** See `InodeState.preallocBlocks`. */
+  async preallocBlocks(): Promise<number> {
+    return (await this.current()).state.preallocBlocks ?? this.refuse();
+  }
+
   async read(offset: number, length: number): Promise<Uint8Array> {
     return (await this.current()).state.data?.subarray(offset, offset + length) ?? this.refuse();
   }

@@ -29,6 +29,7 @@ function stateOf(d: InodeDescription): InodeState {
     stat: { metaSeq, dataSeq, dataVersion, size, onlineBlocks: Number(d.onlineBlocks),
       offlineBlocks: Number(d.offlineBlocks), crtimeNs, retention, projectId },
     xattrs, target: d.target, data: d.data,
+    preallocBlocks: d.preallocBlocks === null ? null : Number(d.preallocBlocks),
     links: d.links.map(({ dirIno, dirPos, name }) => ({ dirIno, position: dirPos, name })),
   };
 }

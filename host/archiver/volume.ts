@@ -136,6 +136,8 @@ export interface InodeState {
   stat: InodeStat;
   xattrs: Map<string, { value: Buffer; hidden: boolean }>;
   links: Link[];
+  /** Unwritten blocks, all of them past EOF; null if only the extents can show where they are. */
+  preallocBlocks: number | null;
   /** Of a symlink. */
   target: Buffer | null;
   /** Of a wholly online file, if it was asked for. It does not come from the page cache. */

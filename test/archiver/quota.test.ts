@@ -26,6 +26,8 @@ import { repoDir } from '../lib/shared.js';
 import { SimClock } from '../lib/simclock.js';
 import { SimMount as RealMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
+import { countCalls } from './call_counts.js';
+import type { SimBatch } from './sim_batch.js';
 import type { SimMount, SimNode } from './sim_cluster.js';
 import { SimCluster, isFile } from './sim_cluster.js';
 import type { SimVolume } from './sim_volume.js';
@@ -98,8 +100,12 @@ t.test('two agents, with kills, crashes, errors and races at any step', async (t
     let isCalm = false;
     const start = (mount: SimMount): void => {
       const volume = s.agent(mount);
+      if (s.below(4) === 0) volume.batch = null;
+      else (volume.batch as SimBatch).refuses = () => s.below(10) === 0;
       volume.onStep = async (op) => {
-        if (isCalm || !op.endsWith('xattr') || volume.openInodes.size <= 2) return;
+        const isCharging = op === 'describe' || op.includes('hide.totl.quota') ||
+          (op.includes('xattr') && volume.openInodes.size > 2);
+        if (isCalm || !isCharging) return;
         const fault = s.below(40);
         if (fault < 8) await userStep(s, users);
         else if (fault === 8) await s.clock.sleep(s.below(20_000));
@@ -145,6 +151,7 @@ t.test('an unlinked file is charged by the agent of the mount that holds it open
   const holders = new Map<bigint, SimMount>();
   for (const mount of mounts) {
     const volume = s.agent(mount);
+    (volume.batch as SimBatch).refuses = (ino) => holders.has(ino);
     const open = volume.open.bind(volume);
     volume.open = (ino) =>
       (holders.get(ino) ?? mount) === mount ? open(ino) : Promise.resolve(null);
@@ -172,6 +179,7 @@ t.test('an inode that fails is retried, also by the next agent', async (t) => {
     await mount.write('file', Buffer.alloc(5000));
     const { ino } = Object.assign(mount.dirty(mount.find('file').ino), { uid: 5 });
     const volume = s.agent(mount);
+    (volume.batch as SimBatch).refuses = (refused) => refused === ino;
     volume.onStep = (op) => {
       if (op === 'list hidden' && [...volume.openInodes].some((open) => open.ino === ino)) {
         throw errnoError('EIO');
@@ -187,6 +195,77 @@ t.test('an inode that fails is retried, also by the next agent', async (t) => {
     await s.pass(10_000);
     t.strictSame(s.wrong(), [], isKilled ? 'the saved cursor has not passed it' : 'same agent');
   }
+});
+
+/** Creates files of user 5 and group 6. */
+async function createFiles(mount: SimMount, count: number): Promise<SimNode[]> {
+  const nodes: SimNode[] = [];
+  for (let nr = 0; nr < count; nr++) {
+    await mount.write(`f${nr}`, Buffer.alloc(5000, 1));
+    nodes.push(Object.assign(mount.dirty(mount.find(`f${nr}`).ino), { uid: 5, gid: 6 }));
+  }
+  return nodes;
+}
+
+t.test('batch calls charge an inode with one change, and open none', async (t) => {
+  const s = await Scene.start(1);
+  const mount = s.cluster.mount();
+  const files = await createFiles(mount, 300);
+  mount.symlink('target', 'link');
+  const link = Object.assign(mount.dirty(mount.find('link').ino), { uid: 5, gid: 6 });
+  const volume = s.agent(mount);
+  const calls = countCalls(volume, [...files, link]);
+  await s.pass(MINUTE_MS);
+  t.strictSame(s.wrong(), []);
+  t.has(calls, { opens: 0, recorded: 302 }, 'the symlink also gets its log');
+  t.ok(calls.described <= 2 * 302 && calls.batches <= 20, JSON.stringify(calls));
+  for (const { ino } of [...files, link]) mount.dirty(ino).uid = 7;
+  await s.pass(MINUTE_MS);
+  t.strictSame(s.wrong(), []);
+  t.has(calls, { opens: 0, recorded: 604 }, 'a chown adds and removes in one change');
+  for (const { ino } of [...files, link]) mount.dirty(ino);
+  await s.pass(MINUTE_MS);
+  t.has(calls, { opens: 0, recorded: 604 }, 'a correct charge is not written again');
+});
+
+t.test('space from fallocate is charged alike with and without batch calls', async (t) => {
+  for (const hasBatch of [true, false]) {
+    const s = await Scene.start(1);
+    const mount = s.cluster.mount();
+    const files = await createFiles(mount, 3);
+    mount.growByFallocate('f0', 4 * 4096);
+    mount.growByFallocate('f1', 4 * 4096);
+    mount.growByFallocate('f2', 5 * 4096);
+    // As with FALLOC_FL_KEEP_SIZE.
+    for (const node of files.slice(1)) node.size = 5000;
+    const volume = s.agent(mount);
+    if (!hasBatch) volume.batch = null;
+    await s.pass(20_000);
+    t.strictSame(files.map((node) => chargesOf(node)[0]?.split('=')[1]),
+      ['16384', '8192', '20480']);
+  }
+});
+
+t.test('a blocked batch call delays no charge, and cannot store an outdated one', async (t) => {
+  const s = await Scene.start(1);
+  const mount = s.cluster.mount();
+  const files = await createFiles(mount, 3);
+  const batch = s.agent(mount).batch as SimBatch;
+  const record = batch.record.bind(batch);
+  const results: boolean[] = [];
+  batch.record = async (changes) => {
+    await s.clock.sleep(MINUTE_MS);
+    const done = await record(changes);
+    results.push(...done);
+    return done;
+  };
+  await s.pass(20_000);
+  t.strictSame(s.wrong(), []);
+  for (const { ino } of files) mount.dirty(ino).uid = 7;
+  await s.pass(20_000);
+  t.strictSame(s.wrong(), []);
+  await s.pass(5 * MINUTE_MS);
+  t.strictSame([s.wrong(), results], [[], [false, false, false]]);
 });
 
 /** Simulated time until `holds`. */

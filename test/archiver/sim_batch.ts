@@ -27,7 +27,10 @@ export class SimBatch implements BatchCalls {
         const hasData = dataBytesMax > 0 && isFile(node) && node.size <= dataBytesMax &&
           countBlocks(node, 'offline') === 0;
         const posix = posixOf(node);
+        const unwritten = [...node.blocks].filter(([, { state }]) => state === 'unwritten');
         return {
+          preallocBlocks:
+            unwritten.some(([nr]) => nr * BLOCK_BYTES < node.size) ? null : unwritten.length,
           posix, stat: statOf(node), links: volume.linksOf(node),
           xattrs: new Map([...node.xattrs].map(([name, value]) =>
             [name, { value, hidden: isHidden(name) }])),

@@ -6,12 +6,16 @@
  * inode in the meta index, so the inode is checked again. Deleting an inode removes its xattrs, and
  * so its charges.
  *
+ * With batch calls all charges change in one transaction, and only if the inode is as described.
+ *
  * The hidden xattrs of an inode that cannot be opened, such as a symlink, cannot be listed. Such an
  * inode has an append-only log of the names that may exist: `scoutfs.hide.quota.0`, `.1`, ...
  *
  * Invariant: there, a name is in the log before it is set.
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import type { InodeBatch } from '../inode_batch.js';
+import { InodeSnapshot } from '../inode_snapshot.js';
 import type { Inode, InodeStat, Volume } from '../volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume.js';
 import { ACCOUNT_KINDS, CHARGE_LOG_PREFIX, CHARGE_PREFIX, chargeName } from './accounts.js';
@@ -19,13 +23,12 @@ import { ACCOUNT_KINDS, CHARGE_LOG_PREFIX, CHARGE_PREFIX, chargeName } from './a
 /** The default of data_prealloc_blocks. */
 const PREALLOC_BYTES = 8 << 20;
 
-/**
- * Online and offline data count alike, so that release and staging change no xattr. Space from
- * fallocate counts too, but not the little that the file system preallocates past EOF by itself.
- */
-async function bytesOf(file: Inode, stat: InodeStat): Promise<number> {
-  const dataBytes = (stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES;
-  const end = roundUpToBlock(stat.size);
+async function unwrittenBytes(file: Inode, size: number):
+Promise<{ inside: number; pastEof: number }> {
+  if (file instanceof InodeSnapshot) {
+    return { inside: 0, pastEof: await file.preallocBlocks() * BLOCK_BYTES };
+  }
+  const end = roundUpToBlock(size);
   let [inside, pastEof] = [0, 0];
   for (const { offset, length, state } of await file.extents()) {
     if (state !== 'unwritten') continue;
@@ -33,6 +36,16 @@ async function bytesOf(file: Inode, stat: InodeStat): Promise<number> {
     inside += insideBytes;
     pastEof += length - insideBytes;
   }
+  return { inside, pastEof };
+}
+
+/**
+ * Online and offline data count alike, so that release and staging change no xattr. Space from
+ * fallocate counts too, but not the little that the file system preallocates past EOF by itself.
+ */
+async function bytesOf(file: Inode, stat: InodeStat): Promise<number> {
+  const dataBytes = (stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES;
+  const { inside, pastEof } = await unwrittenBytes(file, stat.size);
   return dataBytes + inside + (pastEof > Math.min(dataBytes, PREALLOC_BYTES) ? pastEof : 0);
 }
 
@@ -42,19 +55,25 @@ function namesOf({ posix }: Inode, project: bigint): string[] {
     (ids[kind] === 0n ? [] : [chargeName({ kind, id: ids[kind] })]));
 }
 
-/** @param known the charges that the inode may have @returns whether anything changed */
+/**
+ * @param known the charges that the inode may have
+ * @param beforeLock runs before the first call that takes the kernel's inode lock
+ * @returns whether anything changed
+ */
 async function apply(file: Inode, wanted: readonly string[], bytes: number,
-  known: readonly string[], beforeChange?: () => Promise<void>): Promise<boolean> {
+  known: readonly string[], beforeLock?: () => Promise<void>): Promise<boolean> {
   const value = Buffer.from(String(bytes));
-  const changes: (() => Promise<boolean>)[] = [];
+  const values = new Map<string, Buffer>();
   for (const name of wanted) {
     if (known.includes(name) && (await file.getXattr(name))?.equals(value) === true) continue;
-    changes.push(() => file.setXattr(name, value));
+    values.set(name, value);
   }
-  for (const name of known) if (!wanted.includes(name)) changes.push(() => file.removeXattr(name));
-  if (changes.length > 0) await beforeChange?.();
+  const unwanted = known.filter((name) => !wanted.includes(name));
+  if (file instanceof InodeSnapshot) return await file.changeXattrs(values, unwanted);
+  if (values.size + unwanted.length > 0) await beforeLock?.();
   let changed = false;
-  for (const change of changes) changed = await change() || changed;
+  for (const name of values.keys()) changed = await file.setXattr(name, value) || changed;
+  for (const name of unwanted) changed = await file.removeXattr(name) || changed;
   return changed;
 }
 
@@ -77,23 +96,21 @@ async function logNames(file: Inode, wanted: readonly string[]): Promise<string[
   }
 }
 
-/** The project id cannot be read either. An inode inherits it from its directory. */
-async function chargeUnopened(volume: Volume, file: Inode, bytes: number): Promise<boolean> {
-  const [link] = await volume.links(file.ino);
-  await using dir = link === undefined ? null : await volume.open(link.dirIno);
-  const wanted = namesOf(file, (await dir?.stat())?.projectId ?? 0n);
+/** @returns the project that an inode inherits from its directory */
+type Inherited = () => Promise<bigint>;
+
+/** The project id cannot be read either. A snapshot has it, but all agents must charge alike. */
+async function chargeUnopened(file: Inode, bytes: number, inherited: Inherited): Promise<boolean> {
+  const wanted = namesOf(file, await inherited());
   return await apply(file, wanted, bytes, await logNames(file, wanted));
 }
 
-/** @returns whether an xattr changed @throws EAGAIN when the inode has to be tried again later */
-export async function chargeInode(volume: Volume, ino: bigint): Promise<boolean> {
-  await using file = await volume.open(ino);
-  if (file === null) return false;
-  const { type, size } = file.posix;
-  if (type !== 'file' && type !== 'directory') return await chargeUnopened(volume, file, 0);
+async function charge(volume: Volume, file: Inode, inherited: Inherited): Promise<boolean> {
+  const { ino, posix: { type, size } } = file;
+  if (type !== 'file' && type !== 'directory') return await chargeUnopened(file, 0, inherited);
   const stat = await file.stat().catch(async (e: unknown) => {
     // A lease makes open(2) fail, and its holder can renew it. An estimate counts meanwhile.
-    if (asScoutfsError(e).errno === 'EAGAIN') await chargeUnopened(volume, file, size);
+    if (asScoutfsError(e).errno === 'EAGAIN') await chargeUnopened(file, size, inherited);
     throw e;
   });
   const known = (await file.hiddenXattrNames()).filter((name) => name.startsWith(CHARGE_PREFIX));
@@ -105,4 +122,30 @@ export async function chargeInode(volume: Volume, ino: bigint): Promise<boolean>
       throw errnoError('EAGAIN', 'a process is waiting for its offline data');
     }
   });
+}
+
+/** @returns whether an xattr changed @throws EAGAIN when the inode has to be tried again later */
+export async function chargeInode(volume: Volume, ino: bigint): Promise<boolean> {
+  await using file = await volume.open(ino);
+  return file !== null && await charge(volume, file, async () => {
+    const [link] = await volume.links(ino);
+    await using dir = link === undefined ? null : await volume.open(link.dirIno);
+    return (await dir?.stat())?.projectId ?? 0n;
+  });
+}
+
+/** Uses batch calls only. @returns whether an xattr changed; null if `chargeInode` is needed */
+export async function chargeInBatch(batch: InodeBatch, ino: bigint): Promise<boolean | null> {
+  try {
+    const done = await batch.tryUse(ino, (file) => charge(batch.volume, file, async () => {
+      const [link] = await file.links();
+      const dir = link === undefined ? null : await batch.describe(link.dirIno, false);
+      if (dir === null) throw errnoError('ESTALE');
+      return dir.state.stat.projectId;
+    }));
+    return done?.result ?? null;
+  } catch {
+    // The single calls report an error that persists.
+    return null;
+  }
 }

@@ -6,6 +6,8 @@
  * visits the entries beyond it, without saving a position. An unlinked file can be opened only on
  * the mount that holds it open, so that mount's agent charges it, whatever its share.
  *
+ * Batch calls charge most inodes. Those that they refuse are opened, a few at a time.
+ *
  * Invariants
  *   - the saved cursor never passes an inode that is not charged, so a crash only repeats work
  *   - no single inode, whether it fails or blocks, delays the others for more than a few seconds
@@ -14,9 +16,10 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { Cursor, endOf, shareOf } from '../agent/cursor.js';
 import type { Context } from '../context.js';
 import { MINUTE_MS, SECOND_MS } from '../context.js';
+import { InodeBatch } from '../inode_batch.js';
 import { Stop, forEachLimit, isFatal } from '../tasks.js';
 import type { Position } from '../volume.js';
-import { chargeInode } from './charge.js';
+import { chargeInBatch, chargeInode } from './charge.js';
 
 export const QUOTA_CURSOR = 'quota';
 /** Small, because the totals change only with the commit after a batch. */
@@ -40,6 +43,8 @@ export class QuotaPass {
   private readonly deferred = new Map<bigint, { sinceMs: number; dueMs: number; why: string }>();
   /** Inodes whose visit is running, or has exceeded its time limit. */
   private readonly visiting = new Set<bigint>();
+  /** Batch calls are running, or have exceeded their time limit. */
+  private isBatching = false;
   private hasChanges = false;
 
   /** @param isWaitedFor whether a file's writer waits for space, which holds its inode lock */
@@ -122,8 +127,31 @@ export class QuotaPass {
     }
   }
 
-  private visitAll(inodes: readonly { ino: bigint }[]): Promise<void> {
-    return forEachLimit(inodes, this.ctx.tuning.fileParallel, ({ ino }) => this.visit(ino));
+  private async visitAll(inodes: readonly { ino: bigint }[]): Promise<void> {
+    const left = await this.visitInBatch(inodes.map(({ ino }) => ino));
+    await forEachLimit(left, this.ctx.tuning.fileParallel, (ino) => this.visit(ino));
+  }
+
+  /** @returns the inodes that are not charged yet */
+  private async visitInBatch(inos: readonly bigint[]): Promise<readonly bigint[]> {
+    const { ctx } = this;
+    if (inos.length === 0 || ctx.volume.batch === null || this.isBatching) return inos;
+    const batch = new InodeBatch(ctx);
+    const left = new Set(inos);
+    let isLate = false;
+    this.isBatching = true;
+    const work = forEachLimit(inos, batch.parallel, async (ino) => {
+      ctx.stop.check();
+      if (isLate || this.visiting.has(ino) || this.isWaitedFor(ino)) return;
+      const changed = await chargeInBatch(batch, ino);
+      this.hasChanges ||= changed === true;
+      if (changed !== null) left.delete(ino);
+    }).finally(() => { this.isBatching = false; });
+    // One inode's cluster lock can block a whole call. A late change is safe: it is conditional.
+    await ctx.stop.waitFor(work, VISIT_LIMIT_MS);
+    isLate = true;
+    for (const ino of inos) if (!left.has(ino)) this.deferred.delete(ino);
+    return [...left];
   }
 
   private async visit(ino: bigint): Promise<void> {
