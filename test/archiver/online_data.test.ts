@@ -1,6 +1,8 @@
 /** When online data is compared with its checksums, and conflicts of files that get no copy. */
 import t from 'tap';
 import { adoptArchive } from '../../host/archiver/adopt.js';
+import { ALL_SHARES } from '../../host/archiver/agent/cursor.js';
+import { OnlinePass } from '../../host/archiver/agent/online_pass.js';
 import { verifyOnline } from '../../host/archiver/conflict.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/context.js';
 import type { Side } from '../../host/archiver/resolve.js';
@@ -8,6 +10,7 @@ import { keptRecord, readArchived, resolveConflict } from '../../host/archiver/r
 import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { Stager } from '../../host/archiver/stage.js';
 import type { Inode } from '../../host/archiver/volume.js';
+import { countCalls } from './call_counts.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 
@@ -79,6 +82,27 @@ await t.test('a long periodic pass does not delay the copies of a single run', a
   await s.once();
   t.ok(copiedMs < 15 * MINUTE_MS, `copied after ${copiedMs} ms`);
   t.strictSame((await s.status()).conflicts.files, 1, 'the pass is completed');
+});
+
+await t.test('the periodic pass opens only large files and those that differ', async (t) => {
+  for (const hasBatch of [true, false]) {
+    const s = await Scene.start(`${ONE}${ON_DEMAND}verify_online: {every: 1d, rate: 1M}\n`);
+    const names = Array.from({ length: 100 }, (_, i) => `f${i}`);
+    await s.write(...names);
+    await s.mount.write('large', bytesOf('large', 20_000));
+    await s.once();
+    await s.clock.advance(2 * DAY_MS);
+    for (const name of ['f0', 'large']) corruptOnDisk(s, name);
+    const volume = s.mount.volume();
+    const calls = countCalls(volume, names.slice(1).map((name) => s.mount.find(name)));
+    if (!hasBatch) volume.batch = null;
+    const startMs = s.clock.monotonicMs();
+    await s.with((ctx) => new OnlinePass(ctx, new Stager(ctx)).run(ALL_SHARES), volume);
+    t.ok(s.clock.monotonicMs() - startMs >= 1000 * 100 * (32_768 + 5000) / 2 ** 20, 'the rate');
+    t.has(calls, hasBatch ? { opens: 0, described: 99 } : { opens: 99 });
+    t.ok(calls.batches <= 12, `${calls.batches} calls`);
+    t.equal((await s.status()).conflicts.files, 2);
+  }
 });
 
 await t.test('adopt restores the checksums of an online file that lost its record', async (t) => {

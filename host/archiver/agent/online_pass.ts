@@ -5,17 +5,26 @@
  *
  *   state: arc.online.SHARE   {started, ino}: the next inode of a pass, or null after its end
  *
- * Invariant: on average the pass reads no faster than the policy's rate.
+ * Batch calls read small files from the data device, never from a cache of contents.
+ *
+ * Invariants
+ *   - on average the pass reads no faster than the policy's rate
+ *   - a snapshot can only show that a file is good; any other file is opened and read again
  */
 import { firstOfGroup, groupOf } from '../catalogue/ino_set.js';
-import { verifyOnline } from '../conflict.js';
+import { matches, verifyOnline } from '../conflict.js';
 import type { Context } from '../context.js';
+import { InodeBatch } from '../inode_batch.js';
+import type { InodeSnapshot } from '../inode_snapshot.js';
+import { inspect } from '../inspect.js';
 import { verifyOnlineOf } from '../policy.js';
 import type { Stager } from '../stage.js';
 import { countOf, isOlder } from '../stored.js';
+import { inBatches } from '../tasks.js';
+import { BATCH_DATA_BYTES_MAX } from '../volume.js';
 import { shareOf } from './cursor.js';
 
-/** Opening an inode counts as reading this much, which limits the pass over small files. */
+/** Each inode counts as reading this much, which limits the pass over small files. */
 const INODE_BYTES = 32 << 10;
 const SLEEP_MIN_MS = 100;
 
@@ -48,17 +57,40 @@ export class OnlinePass {
   /** @returns the inode to continue with; null at the end */
   private async walk(share: number, from: number, untilMs: number): Promise<number | null> {
     const { ctx } = this;
+    const batch = new InodeBatch(ctx);
+    // One call reads at most what the rate allows in a second.
+    const inodesMax = Math.min(ctx.tuning.callInodes,
+      Math.ceil(verifyOnlineOf(ctx.policy).bytesPerSec / BATCH_DATA_BYTES_MAX));
     for (const group of (await ctx.catalogue.groups()).from(groupOf(from))) {
       const first = BigInt(Math.max(from, firstOfGroup(group)));
       if (shareOf(first) !== share) continue;
-      for (const ino of await ctx.volume.allocatedInos(first)) {
-        ctx.stop.check();
-        await verifyOnline(ctx, this.stager, ino, (bytes) => this.pace(bytes));
-        await this.pace(INODE_BYTES);
-        if (ctx.clock.monotonicMs() >= untilMs) return Number(ino) + 1;
+      for await (const inos of inBatches(await ctx.volume.allocatedInos(first), inodesMax)) {
+        const checks = await Promise.all(inos.map((ino) =>
+          batch.tryUse(ino, (file) => this.check(file), true).catch(() => null)));
+        await this.pace(checks.reduce((sum, check) => sum + (check?.result.readBytes ?? 0), 0));
+        for (const [i, ino] of inos.entries()) {
+          ctx.stop.check();
+          if (checks[i]?.result.isDone !== true) {
+            await verifyOnline(ctx, this.stager, ino, (bytes) => this.pace(bytes));
+          }
+          await this.pace(INODE_BYTES);
+          if (ctx.clock.monotonicMs() >= untilMs) return Number(ino) + 1;
+        }
       }
     }
     return null;
+  }
+
+  /** `isDone`: the file equals its record, or there is nothing to compare. */
+  private async check(file: InodeSnapshot): Promise<{ isDone: boolean; readBytes: number }> {
+    const view = await inspect(this.ctx, file);
+    if (view === null || view.stat.onlineBlocks === 0) return { isDone: true, readBytes: 0 };
+    const { record, stat: { size } } = view;
+    const segment = record?.segments[0];
+    // Only the extents show where a file has data outside its segments.
+    const isDone = record === null ||
+      (segment?.offset === 0 && segment.length === size && await matches(this.ctx, file, segment));
+    return { isDone, readBytes: size };
   }
 
   private async pace(bytes: number): Promise<void> {
