@@ -287,17 +287,18 @@ export class StatusReader {
     if (places === null) return found;
     const { positions } = await movesCursor(ctx);
     const ledgers = new LedgerCache(ctx);
+    const batch = new InodeBatch(ctx);
+    const isAhead = (at: Position): boolean => isBefore(positions[shareOf(at.ino)] ?? START, at);
     let inodes = 0;
     const isOver = (): boolean => ++inodes > inodesMax || found.files.size >= PENDING_MAX;
     for (const index of [volume.inodes(earliest(positions), committedSeq),
       volume.recentInodes(committedSeq)]) {
-      for await (const at of index) {
-        if (!isBefore(positions[shareOf(at.ino)] ?? START, at)) continue;
+      for await (const { at, link } of places.moves(batch, index, isAhead)) {
         if (isOver()) return { ...found, complete: false };
-        await using dir = await places.movedTo(at.ino) && await volume.open(at.ino);
+        await using dir = link && await volume.open(at.ino);
         if (dir === null) continue;
         const sinceMs = Number(dir.posix.ctimeNs / 1_000_000n);
-        const files = filesBelow(volume, at.ino,
+        const files = filesBelow(batch, at.ino,
           (file) => this.pendingOf(file, { ...at, ino: file.ino }, ledgers),
           (_, e) => { if (isFatal(e)) throw e; });
         for await (const file of files) {

@@ -1,14 +1,18 @@
 /** The agent's use of batch calls: what they refuse is done with the same care by single calls. */
 import t from 'tap';
 import type { Filesystem } from '../../host/archive/filesystem.js';
+import { ALL_SHARES } from '../../host/archiver/agent/cursor.js';
+import { MovesPass } from '../../host/archiver/agent/moves_pass.js';
 import { MINUTE_MS } from '../../host/archiver/context.js';
 import { InodeBatch } from '../../host/archiver/inode_batch.js';
 import { MountedBatch } from '../../host/archiver/mounted_batch.js';
 import { releaseFile } from '../../host/archiver/release.js';
 import { Evidence } from '../../host/archiver/release_evidence.js';
 import { Stager } from '../../host/archiver/stage.js';
+import { StatusReader } from '../../host/archiver/status.js';
 import { forEachLimit } from '../../host/archiver/tasks.js';
 import { errnoError } from '../../host/observe/errors.js';
+import { countCalls } from './call_counts.js';
 import { FLAGS, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 import type { SimBatch } from './sim_batch.js';
 
@@ -51,6 +55,28 @@ void t.test('a change is not based on an outdated snapshot', async (t) => {
     await file.setXattr(FLAGS, Buffer.from(`${String(value)}z`));
   }));
   t.equal(s.flags('a'), 'xyz');
+});
+
+void t.test('after a directory rename, only files that need a copy are opened', async (t) => {
+  const s = await Scene.start('targets: {near: {folder: /n}}\n'
+    + `rules: [{match: "tmp/*.log", copies: []}, {copies: [near]}]\n${ON_DEMAND}`);
+  const names = Array.from({ length: 200 }, (_, nr) => `tmp/f${nr}`);
+  s.mount.mkdir('tmp');
+  await s.write(...names, 'tmp/a.log');
+  await s.once();
+  const volume = s.mount.volume();
+  const calls = countCalls(volume, names.map((name) => s.mount.find(name)));
+  let getxattrs = 0;
+  volume.onStep = (op) => { if (op.startsWith('getxattr')) getxattrs++; };
+  s.mount.rename('tmp', 'kept');
+  s.cluster.commitAll();
+  const status = await s.with((ctx) => new StatusReader(ctx).read(), volume);
+  t.equal(status.uncopied.files, 1);
+  t.ok(await s.with((ctx) => new MovesPass(ctx).run(ALL_SHARES, s.cluster.committedSeq), volume));
+  t.equal(calls.opens, 0);
+  t.ok(getxattrs > 0 && getxattrs < names.length, `${getxattrs} getxattr calls`);
+  await s.once();
+  t.strictSame(s.copied('kept/a.log'), ['kept/a.log']);
 });
 
 void t.test('a call that fails as a whole refuses its inodes', async (t) => {

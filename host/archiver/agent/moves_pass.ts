@@ -6,8 +6,9 @@
  */
 import type { Context } from '../context.js';
 import { planCopy } from '../copy.js';
+import { InodeBatch } from '../inode_batch.js';
 import { LedgerCache, inspect, markFailed } from '../inspect.js';
-import { inBatches, mapAhead } from '../tasks.js';
+import { inBatches } from '../tasks.js';
 import type { Position } from '../volume.js';
 import { copyNow } from './copy_pass.js';
 import { Cursor, endOf, shareOf } from './cursor.js';
@@ -51,9 +52,7 @@ export class MovesPass {
   private async visit(places: Places, batch: readonly Position[]): Promise<number> {
     const { ctx } = this;
     let found = 0;
-    const links = mapAhead(batch, ctx.tuning.fileParallel, async ({ ino }) =>
-      ({ ino, link: await places.movedTo(ino) }));
-    for await (const { ino, link } of links) {
+    for await (const { at: { ino }, link } of places.moves(new InodeBatch(ctx), batch)) {
       ctx.stop.check();
       if (link === null) continue;
       await places.enterAncestors(await ctx.volume.links(ino));
@@ -67,7 +66,7 @@ export class MovesPass {
   private async judgeFiles(dir: bigint): Promise<void> {
     const { ctx } = this;
     const ledgers = new LedgerCache(ctx);
-    const untouchable = filesBelow(ctx.volume, dir, async (file) => {
+    const untouchable = filesBelow(new InodeBatch(ctx), dir, async (file) => {
       ctx.stop.check();
       const view = await inspect(ctx, file);
       const plan = view && await planCopy(ctx, file, view, ledgers);

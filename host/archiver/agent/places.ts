@@ -12,6 +12,7 @@
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Context } from '../context.js';
+import type { InodeBatch } from '../inode_batch.js';
 import { PLACES_FILE } from '../state.js';
 import { ARC } from '../stored.js';
 import { mapAhead } from '../tasks.js';
@@ -20,7 +21,6 @@ import { ROOT_INO } from '../volume.js';
 import { readCursor } from './cursor.js';
 
 const PREFIX = `${ARC}at.`;
-const PARALLEL = 8;
 
 const placeOf = ({ dirIno, position }: Link): Buffer => Buffer.from(`${dirIno} ${position}`);
 
@@ -50,11 +50,18 @@ export class Places implements AsyncDisposable {
     }
   }
 
-  /** @returns the new entry of a directory that has moved; null for any other inode */
-  async movedTo(ino: bigint): Promise<Link | null> {
-    const place = await this.file.getXattr(`${PREFIX}${ino}`);
-    const [link] = place === null ? [] : await this.volume.links(ino);
-    return link === undefined || place?.equals(placeOf(link)) === true ? null : link;
+  /** Yields each wanted position, with the new entry if it is a directory that has moved. */
+  async *moves(batch: InodeBatch, positions: AsyncIterable<Position> | Iterable<Position>,
+    isWanted: (at: Position) => boolean = () => true):
+  AsyncGenerator<{ at: Position; link: Link | null }, void, undefined> {
+    const checks = mapAhead(positions, batch.parallel, async (at) => {
+      if (!isWanted(at)) return null;
+      // An inode never changes its type, so this cannot be stale.
+      const type = (await batch.describe(at.ino, false))?.state.posix.type ?? 'directory';
+      const link = type === 'directory' ? await batch.single(() => this.movedTo(at.ino)) : null;
+      return { at, link };
+    });
+    for await (const check of checks) if (check !== null) yield check;
   }
 
   /** Call it once the files below the directory were judged under this entry. */
@@ -73,6 +80,13 @@ export class Places implements AsyncDisposable {
 
   [Symbol.asyncDispose](): PromiseLike<void> {
     return this.file[Symbol.asyncDispose]();
+  }
+
+  /** @returns the new entry of a directory that has moved; null for any other inode */
+  private async movedTo(ino: bigint): Promise<Link | null> {
+    const place = await this.file.getXattr(`${PREFIX}${ino}`);
+    const [link] = place === null ? [] : await this.volume.links(ino);
+    return link === undefined || place?.equals(placeOf(link)) === true ? null : link;
   }
 
   /** @returns the directory's parent; two of them if it moves meanwhile */
@@ -107,20 +121,21 @@ async function* entriesOf(dir: Inode | null): AsyncGenerator<DirEntry> {
   }
 }
 
-/** Calls `visit` for every regular file below a directory, and yields the results. */
-export async function* filesBelow<T>(volume: Volume, top: bigint,
+/** Yields the result of `visit`, which can be repeated, for each regular file below `top`. */
+export async function* filesBelow<T>(batch: InodeBatch, top: bigint,
   visit: (file: Inode) => Promise<T>, onError: (ino: bigint, e: unknown) => Promise<void> | void):
 AsyncGenerator<T | null, void, undefined> {
   const dirs = [top];
   for (let ino = dirs.pop(); ino !== undefined; ino = dirs.pop()) {
-    await using dir = await volume.open(ino);
-    yield* mapAhead(entriesOf(dir), PARALLEL, async (entry) => {
+    await using dir = await batch.volume.open(ino);
+    yield* mapAhead(entriesOf(dir), batch.parallel, async (entry) => {
       try {
-        await using file = await volume.open(entry.ino);
-        if (file?.posix.type === 'directory') dirs.push(entry.ino);
-        return file?.posix.type === 'file' ? await visit(file) : null;
+        return await batch.use(entry.ino, async (file) => {
+          if (file.posix.type === 'directory') dirs.push(entry.ino);
+          return file.posix.type === 'file' ? await visit(file) : null;
+        });
       } catch (e) {
-        await onError(entry.ino, e);
+        await batch.single(async () => { await onError(entry.ino, e); });
         return null;
       }
     });

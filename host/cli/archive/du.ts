@@ -6,6 +6,8 @@
  * line counts a file with several names once, and so does the total.
  */
 import { realpathSync } from 'node:fs';
+import { DEFAULT_TUNING } from '../../archiver/context.js';
+import { InodeBatch } from '../../archiver/inode_batch.js';
 import { openMountedVolume } from '../../archiver/mounted_volume.js';
 import { isFatal, mapAhead } from '../../archiver/tasks.js';
 import { BLOCK_BYTES } from '../../archiver/volume.js';
@@ -15,10 +17,8 @@ import { bytesJson } from '../mounted.js';
 import { tableLines } from '../table.js';
 import type { NamedFile } from './files.js';
 import { FileArguments, pathText } from './files.js';
-import { readAsUser } from './ls.js';
-import { archiveCommand, bytesText, messageOf } from './session.js';
-
-const FILES_PARALLEL = 8;
+import { readAsUser, userView } from './ls.js';
+import { archiveCommand, bytesText, isRoot, messageOf } from './session.js';
 
 interface Usage {
   onlineBytes: number;
@@ -55,8 +55,10 @@ class Sum {
   }
 }
 
-async function usageOf(file: NamedFile): Promise<Usage> {
-  const { stat, record } = await readAsUser(file.path);
+async function usageOf(batch: InodeBatch, file: NamedFile): Promise<Usage> {
+  // Batch calls need root. Other users open the path, which checks their permissions.
+  const described = isRoot() ? await batch.tryUse(file.ino, userView) : null;
+  const { stat, record } = described?.result ?? await batch.single(() => readAsUser(file.path));
   const onlineBytes = stat.onlineBlocks * BLOCK_BYTES;
   return { onlineBytes, offlineBytes: stat.offlineBlocks * BLOCK_BYTES,
     uncopiedBytes: record === null ? onlineBytes : 0 };
@@ -86,8 +88,9 @@ export const duCommand = archiveCommand({
     const rows = named.paths.map((path) => ({ path: encodePath(path), sum: new Sum() }));
     const overlaps = overlapping(rows.map(({ path }) => path));
     const total = new Sum();
-    const found = mapAhead(named.files(volume.root.dev), FILES_PARALLEL, async (file) => ({
-      file, usage: await usageOf(file).catch((e: unknown) => {
+    const batch = new InodeBatch({ volume, tuning: DEFAULT_TUNING });
+    const found = mapAhead(named.files(volume.root.dev), batch.parallel, async (file) => ({
+      file, usage: await usageOf(batch, file).catch((e: unknown) => {
         if (isFatal(e)) throw e;
         if (asScoutfsError(e).errno !== 'ENOENT') named.fail(file.path, messageOf(e));
         return null;

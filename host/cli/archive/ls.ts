@@ -8,11 +8,13 @@
 import { openFile } from '../../archive/open.js';
 import type { Context } from '../../archiver/context.js';
 import { SAM_FLAGS, STAGE_REQUESTED, readFlags } from '../../archiver/gateway.js';
+import { InodeBatch } from '../../archiver/inode_batch.js';
 import type { FileView } from '../../archiver/inspect.js';
 import { LedgerCache, inspect, protectionOf, readFailure } from '../../archiver/inspect.js';
 import { MountedInode, openMountedVolume } from '../../archiver/mounted_volume.js';
 import { CONFLICT, FAILED, readRecords, recordFor } from '../../archiver/record.js';
 import { isFatal, mapAhead } from '../../archiver/tasks.js';
+import type { Inode } from '../../archiver/volume.js';
 import { BLOCK_BYTES } from '../../archiver/volume.js';
 import type { CommandIo } from '../command.js';
 import { bytesJson, printAll } from '../mounted.js';
@@ -38,6 +40,10 @@ interface Row extends UserView {
 export async function readAsUser(path: Buffer): Promise<UserView> {
   const opened = await openFile(path, 'scan');
   await using file = await MountedInode.of(opened, () => Promise.resolve(opened), null);
+  return await userView(file);
+}
+
+export async function userView(file: Inode): Promise<UserView> {
   const [stat, names] = await Promise.all([file.stat(), file.hiddenXattrNames()]);
   return {
     stat, names, record: recordFor(await readRecords(file, names), stat),
@@ -53,10 +59,10 @@ async function userRow(file: NamedFile): Promise<Row> {
   return { ...view, file, archive, copies: null, missing: null };
 }
 
-async function rootRow(ctx: Context, ledgers: LedgerCache, file: NamedFile): Promise<Row> {
-  await using inode = await ctx.volume.open(file.ino);
-  const view = inode === null ? null : await inspect(ctx, inode);
-  if (view === null) return await userRow(file);
+async function rootRow(ctx: Context, batch: InodeBatch, ledgers: LedgerCache, file: NamedFile):
+Promise<Row> {
+  const view = await batch.use(file.ino, (inode) => inspect(ctx, inode));
+  if (view === null) return await batch.single(() => userRow(file));
   const { unusable, present } = await protectionOf(ctx, view, ledgers);
   const wanted = view.stat.size === 0 ? [] : view.placement.copies;
   const copies = view.record?.segments.length === 0 ? wanted : present;
@@ -95,10 +101,10 @@ function json(row: Row): object {
   };
 }
 
-async function list(io: CommandIo, named: FileArguments, dev: bigint,
+async function list(io: CommandIo, named: FileArguments, dev: bigint, parallel: number,
   rowOf: (file: NamedFile) => Promise<Row>): Promise<number> {
   async function* rows(): AsyncGenerator<Row> {
-    const found = mapAhead(named.files(dev), FILES_PARALLEL, (file) =>
+    const found = mapAhead(named.files(dev), parallel, (file) =>
       rowOf(file).catch((e: unknown) => {
         if (isFatal(e)) throw e;
         named.fail(file.path, messageOf(e));
@@ -119,11 +125,12 @@ export const lsCommand = archiveCommand({
     const named = new FileArguments(args, io, 'ls');
     if (!isRoot()) {
       await using volume = await openMountedVolume(named.volumePath);
-      return await list(io, named, volume.root.dev, userRow);
+      return await list(io, named, volume.root.dev, FILES_PARALLEL, userRow);
     }
     return withArchive(args, io, (ctx, volume) => {
-      const ledgers = new LedgerCache(ctx);
-      return list(io, named, volume.root.dev, (file) => rootRow(ctx, ledgers, file));
+      const [batch, ledgers] = [new InodeBatch(ctx), new LedgerCache(ctx)];
+      return list(io, named, volume.root.dev, batch.parallel,
+        (file) => rootRow(ctx, batch, ledgers, file));
     }, { path: named.volumePath });
   },
 });
