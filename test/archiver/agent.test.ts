@@ -394,3 +394,9 @@ void t.test('a dry run counts a new file while another mount has an open transac
   const { policy } = readPolicy(Buffer.from(ONE), 'policy');
   t.match(await s.clock.until(dryRun(s.effects(), policy, () => undefined)), { copy: { files: 1 } });
 });
+
+void t.test('one run charges a new file and copies it', async (t) => {
+  const s = await Scene.start(`${ONE}${ON_DEMAND}quotas: on\n`);
+  await s.write('a');
+  t.strictSame([await s.once(), s.copied('a')], [[], ['a']]);
+});
