@@ -352,6 +352,8 @@ class Agent {
     const quota = new QuotaPass(ctx);
     while (await quota.run(roster.shares, timeline.committedSeq));
     await updateExceededRules(ctx.volume);
+    // Charging has moved the inodes beyond what the other steps would walk.
+    if (ctx.policy.targets.length > 0) await this.settle();
     if (quota.pending > 0) throw errnoError('EAGAIN', `${quota.pending} inodes are not charged`);
   }
 
