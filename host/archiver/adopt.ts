@@ -20,7 +20,7 @@ import { LedgerCache, holds, inspect, markFailed } from './inspect.js';
 import { liveTotals } from './keeper/members.js';
 import { containerOfKey } from './ledger.js';
 import { readRecords, recordFor, setReferences } from './record.js';
-import { RELOCATE_FILES_MAX, relocate } from './relocate.js';
+import { relocate } from './relocate.js';
 import type { Recovery } from './restore/recovery.js';
 import { State } from './state.js';
 import { failureOf } from './targets/target.js';
@@ -28,6 +28,8 @@ import { inBatches, mapAhead } from './tasks.js';
 import type { Volume } from './volume.js';
 import { ROOT_INO } from './volume.js';
 
+/** Files whose records are searched in one pass over the catalogue. */
+const SEARCH_FILES = 100_000;
 const EXAMPLE_CONTAINERS = 100;
 
 export interface Adopted {
@@ -138,10 +140,10 @@ async function checkFiles(ctx: Context, recovery: Recovery, targets: ReadonlySet
       if (why !== null) yield { ino, isUnrecorded: why === UNRECORDED };
     }
   }
-  for await (const files of inBatches(doubtful(), RELOCATE_FILES_MAX)) {
+  for await (const files of inBatches(doubtful(), SEARCH_FILES)) {
     await ctx.mender.restoreRecords(files.flatMap((f) => (f.isUnrecorded ? f.ino : [])));
     // A merge since the dump has moved the data of files that never changed.
-    const moved = await relocate(ctx, files.map(({ ino }) => ino));
+    const moved = await relocate(ctx, files.map(({ ino }) => ino), true);
     for (const { ino, isUnrecorded } of files) {
       if (moved.has(ino) || (isUnrecorded && !await lacksRecord(ctx, ino))) counts.records++;
       const why = await whyNoData(ctx, ino, targets, ledgers);

@@ -3,7 +3,8 @@
  * containers alive.
  *
  *   scoutfs.hide.arc.VERSION[.GENERATION]
- *       {"size":N,"dataSeq":"N","mtime":"NS","segments":[[offset,length,"CONTAINER",at,"SHA"],...]}
+ *       {"size":N,"dataSeq":"N","mtime":"NS","segments":[[offset,length,"CONTAINER",at,"SHA"],...],
+ *        "was":["CONTAINER",at]}
  *   scoutfs.hide.srch.totl.arc.6386275.CONTAINER.0       bytes of this file in that container
  *
  * Invariants
@@ -61,6 +62,8 @@ export interface FileRecord extends RecordId {
   /** The file's mtime when it was copied, for recovering this version after a later change. */
   mtimeNs?: bigint;
   segments: Segment[];
+  /** Where its one segment was before a merge. That container stays for `keep`. */
+  was?: Pick<Segment, 'container' | 'at'> | undefined;
 }
 
 /** The value of the xattr `CONFLICT`. */
@@ -101,6 +104,7 @@ export function encodeRecord(r: FileRecord): Buffer {
   return encodeJson({
     size: r.size, dataSeq: r.dataSeq, mtime: r.mtimeNs,
     segments: r.segments.map((s) => [s.offset, s.length, s.container, s.at, s.sha256]),
+    was: r.was && [r.was.container, r.was.at],
   });
 }
 
@@ -120,8 +124,9 @@ export function decodeRecord(id: RecordId, value: Uint8Array): FileRecord {
     end = s.offset + s.length;
     return s;
   });
-  const { mtime } = fields;
+  const { mtime, was } = fields;
   return { ...id, size, dataSeq: u64Of(fields['dataSeq'], what), segments,
+    ...Array.isArray(was) && { was: { container: u64Of(was[0], what), at: countOf(was[1], what) } },
     ...typeof mtime === 'string' && /^-?\d{1,28}$/.test(mtime) ? { mtimeNs: BigInt(mtime) } : {} };
 }
 

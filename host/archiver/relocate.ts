@@ -5,6 +5,7 @@
  * Invariant: a file gets a new record only with the SHA-256 of its present one, and after a target
  * has just shown each container of it.
  */
+import { asScoutfsError } from '../observe/errors.js';
 import { findEarlier } from './catalogue/earlier.js';
 import { recordsOf } from './catalogue/records.js';
 import type { Context } from './context.js';
@@ -12,17 +13,15 @@ import { describeFile, holds } from './inspect.js';
 import { readLedger } from './ledger.js';
 import type { Copy } from './ledger.js';
 import { probeCopy } from './objects.js';
-import type { FileRecord } from './record.js';
+import type { FileRecord, Segment } from './record.js';
 import { createRecord, hasSameBytes, readRecords, recordFor, recordName } from './record.js';
-import { forEachLimit } from './tasks.js';
-
-/** Files that share one search of the catalogue; bounds memory. */
-export const RELOCATE_FILES_MAX = 100_000;
+import { forEachLimit, isFatal } from './tasks.js';
 
 interface Stranded {
   inode: { ino: number; crtime: bigint; links: [] };
   path: Buffer | null;
   record: FileRecord;
+  found?: Segment[];
 }
 
 /** Asks the targets once per container. */
@@ -31,7 +30,7 @@ class Shown {
 
   constructor(private readonly ctx: Context) {}
 
-  async hasAll({ segments }: FileRecord): Promise<boolean> {
+  async hasAll(segments: readonly Segment[]): Promise<boolean> {
     for (const segment of segments) {
       const copies = this.copies.get(segment.container) ?? this.probe(segment.container);
       this.copies.set(segment.container, copies);
@@ -49,33 +48,58 @@ class Shown {
   }
 }
 
-/** @returns the files that got a new record */
-export async function relocate(ctx: Context, inos: readonly bigint[]): Promise<Set<bigint>> {
-  const { volume, tuning } = ctx;
+/** An error concerns only its file, which stays as it is. */
+function forEachFile<T>(ctx: Context, items: readonly T[], work: (item: T) => Promise<void>):
+Promise<void> {
+  return forEachLimit(items, ctx.tuning.fileParallel, (item) => work(item).catch((e: unknown) => {
+    if (isFatal(e)) throw e;
+    ctx.stop.check();
+    ctx.log.warn(`cannot look for another copy of a file: ${asScoutfsError(e).message}`);
+  }));
+}
+
+async function searchCatalogue(ctx: Context, shown: Shown, files: readonly Stranded[]):
+Promise<void> {
+  const warn = (message: string): void => { ctx.stop.check(); ctx.log.warn(message); };
+  await findEarlier(await ctx.catalogue.list(), files, { warn }, async (each, { inode }) => {
+    for (const other of each.found === undefined ? recordsOf(inode) : []) {
+      if (hasSameBytes(other, each.record) && await shown.hasAll(other.segments)) {
+        each.found = other.segments;
+      }
+    }
+    return each.found !== undefined;
+  });
+}
+
+/**
+ * Tries the place before a merge, which the record names.
+ * @param readsCatalogue also tries every record in the catalogue, which can read all its parts
+ * @returns the files that got a new record
+ */
+export async function relocate(ctx: Context, inos: readonly bigint[], readsCatalogue = false):
+Promise<Set<bigint>> {
+  const { volume } = ctx;
   const [shown, moved, stranded] = [new Shown(ctx), new Set<bigint>(), [] as Stranded[]];
-  await forEachLimit([...new Set(inos)], tuning.fileParallel, async (ino) => {
+  await forEachFile(ctx, [...new Set(inos)], async (ino) => {
     await using file = await volume.open(ino);
     if (file?.posix.type !== 'file') return;
     const stat = await file.stat();
     const record = recordFor(await readRecords(file), stat);
-    if (stat.offlineBlocks === 0 || record === null || await shown.hasAll(record)) return;
+    if (stat.offlineBlocks === 0 || record === null || await shown.hasAll(record.segments)) return;
+    const before = record.was && record.segments.map((each) => ({ ...each, ...record.was }));
     const [path = null] = await volume.paths(ino, 1);
-    stranded.push({ inode: { ino: Number(ino), crtime: stat.crtimeNs, links: [] }, path, record });
+    stranded.push({ inode: { ino: Number(ino), crtime: stat.crtimeNs, links: [] }, path, record,
+      ...before && await shown.hasAll(before) && { found: before } });
   });
-  if (stranded.length === 0) return moved;
-  const found = new Map<Stranded, FileRecord>();
-  const warn = (message: string): void => { ctx.stop.check(); ctx.log.warn(message); };
-  await findEarlier(await ctx.catalogue.list(), stranded, { warn }, async (each, { inode }) => {
-    for (const other of found.has(each) ? [] : recordsOf(inode)) {
-      if (hasSameBytes(other, each.record) && await shown.hasAll(other)) found.set(each, other);
-    }
-    return found.has(each);
-  });
-  await forEachLimit([...found], tuning.fileParallel, async ([{ inode, record }, { segments }]) => {
+  const open = stranded.filter(({ found }) => found === undefined);
+  if (readsCatalogue && open.length > 0) await searchCatalogue(ctx, shown, open);
+  await forEachFile(ctx, stranded, async ({ inode, record, found: segments }) => {
+    if (segments === undefined) return;
     await using file = await volume.open(BigInt(inode.ino));
     const now = file && recordFor(await readRecords(file), await file.stat());
     if (file === null || now === null || recordName(now) !== recordName(record)) return;
-    if (!await createRecord(file, { ...now, generation: now.generation + 1, segments })) return;
+    const next = { ...now, generation: now.generation + 1, segments, was: undefined };
+    if (!await createRecord(file, next)) return;
     moved.add(file.ino);
     ctx.log.warn(`${await describeFile(volume, file.ino)} had no good copy; found its data in `
       + `container ${segments[0]?.container}`);

@@ -56,6 +56,10 @@ void t.test('files return to their old containers when the merged one is lost', 
   await runDays(s, 2);
   const [merged = ''] = s.containers().filter((key) => !old.includes(key));
   for (const target of [s.near, s.far]) t.ok(target.objects.delete(merged));
+  for (const target of [s.near, s.far]) {
+    // They need no line from before the merge, which can expire first.
+    for (const key of [...target.objects.keys()].filter((each) => each.startsWith('n/'))) target.objects.delete(key);
+  }
   await runDays(s, 8);
   s.agent();
   for (const name of NAMES) t.strictSame(await s.read(name), bytesOf(name));

@@ -38,6 +38,7 @@ import { InoSet } from './ino_set.js';
 const PAGE_CHARS = 60_000;
 /** The ends of so many pages fit into one xattr. A larger set has no index. */
 const INDEXED_PAGES_MAX = 3500;
+const READ_ATTEMPTS = 3;
 const SINCE = `${ARC}since`;
 
 /** Where a listing ended, and the sum of the lengths of its names. */
@@ -155,7 +156,7 @@ export class Children {
     return index?.generation === head.more?.[0] ? index : null;
   }
 
-  private async read(dir: number, head: Head): Promise<Loaded> {
+  private async read(dir: number, head: Head, attempts = READ_ATTEMPTS): Promise<Loaded> {
     const before = await this.index(dir, head);
     let text = head.inos ?? '';
     for (const name of pageNames(dir, head)) {
@@ -169,6 +170,10 @@ export class Children {
       text += page;
     }
     const isStable = before !== null && before.revision === (await this.index(dir, head))?.revision;
+    // Pages from before and after an addition can decode to numbers that were never added.
+    if (before !== null && !isStable && attempts > 1) {
+      return this.read(dir, await this.head(dir), attempts - 1);
+    }
     const inos = InoSet.parse(text);
     return { inos: inos ?? InoSet.EMPTY, tail: inos && tailOf(isStable ? before : head),
       isPartial: false, head };

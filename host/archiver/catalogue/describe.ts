@@ -18,6 +18,7 @@ import type { Inode as OpenInode, InodeStat, Volume } from '../volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume.js';
 import type { Hole, Inode, Xattr } from './line.js';
 import { LINE_BYTES_MAX, ROOT_INO, encodeLine } from './line.js';
+import { recordsOf } from './records.js';
 
 /** Further holes come back as zeros. */
 const HOLES_MAX = 100_000;
@@ -104,8 +105,7 @@ export async function describeOpen(volume: Volume, file: OpenInode): Promise<Des
     links: (await linksOf(volume, file)).map((l) => ({ dir: Number(l.dirIno), name: l.name })),
   };
   if (inode.links.length === 0 && ino !== ROOT_INO) return null;
-  if (data !== null && data.offlineBlocks > 0 &&
-    !inode.xattrs.some(({ name }) => parseRecordName(name.toString('latin1')) !== null)) {
+  if (data !== null && data.offlineBlocks > 0 && recordsOf(inode).length === 0) {
     inode.unrecorded = true;
   }
   return { ...fitted(inode), metaSeq: stat?.metaSeq ?? 0n };

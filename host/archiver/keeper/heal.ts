@@ -24,7 +24,7 @@ import {
   isBadObject, markBad, readChecked, requestRepair, retire, setFact, updateCopy, upload,
 } from '../objects.js';
 import type { Segment } from '../record.js';
-import { RELOCATE_FILES_MAX, relocate } from '../relocate.js';
+import { relocate } from '../relocate.js';
 import type { Stager } from '../stage.js';
 import { encodeJson } from '../stored.js';
 import type { HeldTarget, PooledTarget } from '../target_pool.js';
@@ -52,8 +52,6 @@ function sourcesOf(ctx: Context, ledger: Ledger): Copy[] {
 export class Healer {
   /** When each container without a good copy was last rescued. */
   private readonly rescuedMs = new Map<bigint, number>();
-  /** Files that could not be staged. They share one search of the catalogue. */
-  private readonly lost: bigint[] = [];
 
   constructor(private readonly ctx: Context, private readonly stager: Stager) {}
 
@@ -70,7 +68,6 @@ export class Healer {
         left++;
       }
     }
-    await relocate(this.ctx, this.lost.splice(0));
     return left;
   }
 
@@ -217,10 +214,11 @@ export class Healer {
     this.rescuedMs.set(id, nowMs);
     if (inos.length > 0) {
       ctx.log.error(`container ${id} has no good copy; rescuing its ${inos.length} files`);
-      for (const [ino, result] of await this.stager.stageFiles(inos)) {
-        if (result.outcome !== 'lost') continue;
-        await markFailed(ctx, ino, 'stage', new Error(result.reason));
-        if (this.lost.length < RELOCATE_FILES_MAX) this.lost.push(ino);
+      const lost = [...await this.stager.stageFiles(inos)]
+        .flatMap(([ino, result]) => (result.outcome === 'lost' ? { ino, ...result } : []));
+      const moved = await relocate(ctx, lost.map(({ ino }) => ino));
+      for (const { ino, reason } of lost.filter((each) => !moved.has(each.ino))) {
+        await markFailed(ctx, ino, 'stage', new Error(reason));
       }
       await copyNow(ctx, inos);
     }

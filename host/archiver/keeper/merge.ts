@@ -85,7 +85,8 @@ export async function hasSuccessors(ctx: Context, old: Ledger): Promise<Verdict>
       }
     }
   }
-  return 'good';
+  // A successor is also unused once its files have returned here (`relocate.ts`).
+  return ids.size > 0 && isNeeded(await membersOf(ctx.volume, old.id)) ? 'bad' : 'good';
 }
 
 export class Merger {
@@ -308,7 +309,8 @@ export class Merger {
       const { record, view: { stat: { dataVersion, metaSeq }, posix: { ctimeNs } } } = now;
       const isMoved = await batch.record({
         ino, dataVersion, metaSeq, ctimeNs, keepCtime: true,
-        set: xattrsOfRecord({ ...record, generation: record.generation + 1, segments: [segment] }),
+        set: xattrsOfRecord({ ...record, generation: record.generation + 1, segments: [segment],
+          was: mover.segment }),
         remove: [referenceName(id), recordName(record)],
       });
       if (isMoved) files++;
