@@ -10,6 +10,8 @@ import { createRequire } from 'node:module';
 import { lazyBindings } from './ffi.js';
 import type { HttpClient } from './http_client.js';
 import { httpClient } from './http_client.js';
+import type { DirectoryWatch } from './os/directory_watch.js';
+import { watchDirectory } from './os/directory_watch.js';
 import { sendSignal } from './os/signal.js';
 
 export interface Child {
@@ -29,6 +31,8 @@ export interface TargetIo {
   threads?: number;
   /** Evicts the clean pages of a file, so that the next read comes from the medium. */
   dropCache(fd: number): void;
+  /** @returns null if the directory can change without a notification */
+  watchDirectory(path: string): Promise<DirectoryWatch | null>;
   /** Runs a program without a shell, in a process group of its own. */
   spawn(program: string, args: readonly string[], env: Record<string, string>): Child;
   httpClient(): HttpClient;
@@ -111,6 +115,7 @@ export const realTargetIo: TargetIo = {
   files: fs.promises,
   threads: Number(process.env['UV_THREADPOOL_SIZE']) || 4,
   dropCache: (fd) => { libc()?.fadvise(fd, 0, 0, POSIX_FADV_DONTNEED); },
+  watchDirectory,
   spawn,
   httpClient,
   uid: () => process.geteuid?.() ?? 0,

@@ -7,11 +7,15 @@
  *   - objects hold every user's data, so only their owner can read them
  *   - a call can hang (a dead NFS server), so a target takes at most half of Node's thread pool,
  *     and starts no new operation after a timeout
+ *   - a listing has every object that was complete when it started, and sizes from stat(2). A
+ *     directory can only be read whole, so a listing with a start key reuses the names of an
+ *     earlier one if the kernel reports all additions (`Tail`).
  */
 import type { Dir, Dirent } from 'node:fs';
 import type { FileHandle } from 'node:fs/promises';
 import { posix } from 'node:path';
 import type { TargetIo } from '../../env/archive_io.js';
+import type { DirectoryWatch } from '../../env/os/directory_watch.js';
 import type { FolderSpec } from '../policy.js';
 import { Semaphore } from '../tasks.js';
 import type {
@@ -25,11 +29,23 @@ const DIR_ENTRIES = 1024;
 const SYNC_BYTES = 64 << 20;
 /** For one system call; the longest is an fsync of SYNC_BYTES. */
 const TIMEOUT_MS = 300_000;
+/** Bounds the deleted and outdated names that a `Tail` accumulates. */
+const TAIL_AGE_MS_MAX = 600_000;
 const PARTIAL = /^\.(.+)\.([0-9a-f]{16})\.partial$/;
 const FAILURES: Readonly<Record<string, TargetFailure>> = {
   ENOENT: 'missing', ENOTDIR: 'missing', EISDIR: 'missing', ENOSPC: 'full', EDQUOT: 'full',
   EACCES: 'refused', EPERM: 'refused', EROFS: 'refused', EFBIG: 'refused',
 };
+
+/** Includes the paths above `after` of all files in a directory that has no subdirectories. */
+interface Tail {
+  prefix: string;
+  after: string;
+  paths: Set<string>;
+  /** Started before the directory was read. */
+  watch: DirectoryWatch;
+  readAtMs: number;
+}
 
 function codeOf(e: unknown): string {
   return (e as NodeJS.ErrnoException).code ?? '';
@@ -56,6 +72,7 @@ export class FolderTarget implements Target {
   private readonly files: TargetIo['files'];
   private readonly watchdog: Watchdog;
   private readonly threads: Semaphore;
+  private tail: Tail | null = null;
 
   constructor(spec: FolderSpec, private readonly env: TargetEnv) {
     this.name = spec.name;
@@ -124,7 +141,9 @@ export class FolderTarget implements Target {
   }
 
   async *list(prefix: string, after = ''): AsyncGenerator<ObjectEntry> {
-    for await (const key of this.walk(prefix, after)) {
+    const hasStartKey = prefix.endsWith('/') && after.startsWith(prefix);
+    const paths = hasStartKey ? await this.knownPaths(prefix, after) : null;
+    for await (const key of paths ?? this.walk(prefix, after)) {
       if (!isKey(key) || !key.startsWith(prefix)) continue;
       const stat = await this.stat(key).catch(unlessMissing);
       if (stat !== null) yield { key, size: stat.size };
@@ -161,6 +180,7 @@ export class FolderTarget implements Target {
 
   close(): void {
     this.watchdog.close();
+    this.tail?.watch.close();
   }
 
   private checkResponsive(): void {
@@ -249,9 +269,71 @@ export class FolderTarget implements Target {
     await ignoring(dir.sync(), 'EINVAL', 'ENOTSUP').finally(() => dir.close());
   }
 
+  /** What `walk` would return, and possibly deleted files. @returns null without a watch */
+  private async knownPaths(prefix: string, after: string): Promise<string[] | null> {
+    checkPrefix(this.name, prefix);
+    this.checkResponsive();
+    const { tail } = this;
+    const isUsable = tail?.prefix === prefix && tail.after <= after &&
+      this.env.clock.monotonicMs() - tail.readAtMs < TAIL_AGE_MS_MAX;
+    const paths = isUsable ? await this.pathsOf(tail, after) : null;
+    if (paths !== null) return paths;
+    const fresh = await this.readTail(prefix, after);
+    this.tail?.watch.close();
+    this.tail = fresh;
+    return fresh && await this.pathsOf(fresh, after);
+  }
+
+  /** Adds the new files to a tail. @returns null if it may be incomplete */
+  private async pathsOf(tail: Tail, after: string): Promise<string[] | null> {
+    const { prefix, paths, watch } = tail;
+    const isAtPath = await this.call(posix.join(this.root, prefix), () => watch.isAtPath());
+    const added = isAtPath ? watch.added() : null;
+    if (added === null) return null;
+    for (const name of added) if (prefix + name > tail.after) paths.add(prefix + name);
+    return [...paths].filter((path) => path > after);
+  }
+
+  private async readTail(prefix: string, after: string): Promise<Tail | null> {
+    const path = posix.join(this.root, prefix);
+    const readAtMs = this.env.clock.monotonicMs();
+    const starting = this.threads.run(() => this.env.io.watchDirectory(path));
+    let tail: Tail | null = null;
+    try {
+      const watch = await this.watchdog.wait(path, starting);
+      if (watch === null) return null;
+      const paths = new Set<string>();
+      for await (const entries of this.entriesOf(prefix)) {
+        for (const entry of entries) {
+          if (entry.isDirectory()) return null;
+          if (prefix + entry.name > after) paths.add(prefix + entry.name);
+        }
+      }
+      this.watchdog.checkOpen();
+      tail = { prefix, after, paths, watch, readAtMs };
+      return tail;
+    } finally {
+      if (tail === null) starting.then((watch) => watch?.close(), () => undefined);
+    }
+  }
+
   /** The relative paths of all files in the directories that can hold keys with `prefix`. */
   private async *walk(prefix: string, after = '', below = ''): AsyncGenerator<string> {
     checkPrefix(this.name, prefix);
+    for await (const entries of this.entriesOf(below)) {
+      for (const entry of entries) {
+        const name = below + entry.name;
+        if (!entry.isDirectory()) {
+          if (name > after) yield name;
+        } else if (isKey(name) && (name.startsWith(prefix) || prefix.startsWith(`${name}/`))) {
+          yield* this.walk(prefix, after, `${name}/`);
+        }
+      }
+    }
+  }
+
+  /** The entries of a directory, in batches; none if it does not exist. */
+  private async *entriesOf(below: string): AsyncGenerator<Dirent[]> {
     this.checkResponsive();
     const path = posix.join(this.root, below);
     const dir = await this.call(path, () => this.files.opendir(path, { bufferSize: DIR_ENTRIES }))
@@ -261,14 +343,7 @@ export class FolderTarget implements Target {
       for (let isAtEnd = false; !isAtEnd;) {
         const entries = await this.call(path, () => readEntries(dir), 'down');
         isAtEnd = entries.length < DIR_ENTRIES;
-        for (const entry of entries) {
-          const name = below + entry.name;
-          if (!entry.isDirectory()) {
-            if (name > after) yield name;
-          } else if (isKey(name) && (name.startsWith(prefix) || prefix.startsWith(`${name}/`))) {
-            yield* this.walk(prefix, after, `${name}/`);
-          }
-        }
+        yield entries;
       }
     } finally {
       this.threads.run(() => dir.close()).catch(() => undefined);
