@@ -1,8 +1,11 @@
 /** What the agent asks of targets and volume does not grow with the archive's age or size. */
 import t from 'tap';
-import { DAY_MS } from '../../host/archiver/context.js';
+import type { Maintained, MaintainOptions } from '../../host/archiver/catalogue/catalogue.js';
+import { Context, DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/context.js';
+import { Keeper } from '../../host/archiver/keeper/keeper.js';
 import { Stager } from '../../host/archiver/stage.js';
-import { AT_ONCE, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
+import type { MemoryTarget } from './memory_target.js';
+import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { contentsOf } from './sim_cluster.js';
 
 /** An archive with so many parts before its current base. */
@@ -45,6 +48,64 @@ void t.test('ownership checks, surveys and new parts list no old parts', async (
     listed.push(count.entries);
   }
   t.equal(listed[1], listed[0]);
+});
+
+void t.test('maintenance with nothing to do lists no old parts', async (t) => {
+  const listed: number[][] = [];
+  for (const parts of [15, 45]) {
+    const s = await aged(parts, `${ONE}${ON_DEMAND}keep: 365d\n`);
+    const count = countListed(s);
+    await s.with((ctx) => ctx.catalogue.maintain({ keepMs: null, isForRelease: true }));
+    const forRelease = count.entries;
+    await s.with(async (ctx) => {
+      const keeper = new Keeper(ctx);
+      await keeper.maintainCatalogue(false);
+      count.entries = 0;
+      await keeper.maintainCatalogue(false);
+    });
+    listed.push([forRelease, count.entries]);
+  }
+  t.strictSame(listed, [[9, 9], [9, 9]]);
+});
+
+void t.test('maintenance still fills and deletes old parts', async (t) => {
+  const s = await aged(15, `${TWO}${ON_DEMAND}keep: forever\n`);
+  const partsOf = ({ objects }: MemoryTarget): string[] =>
+    [...objects.keys()].filter((key) => key.startsWith('n/')).sort();
+  const lose = (...indexes: number[]): void => {
+    const keys = partsOf(s.far);
+    for (const i of indexes) s.far.objects.delete(keys.at(i) ?? '');
+  };
+  await using ctx = await s.clock.until(Context.open(s.effects()));
+  const maintain = (o: Partial<MaintainOptions> = {}): Promise<Maintained> =>
+    s.clock.until(ctx.catalogue.maintain({ keepMs: null, ...o }));
+  lose(0);
+  s.far.failing = 'down';
+  await maintain();
+  s.far.failing = null;
+  await s.clock.advance(HOUR_MS);
+  t.equal((await maintain()).filled, 1, 'on a target that the last pass could not list');
+  lose(0, -1);
+  t.equal((await maintain()).filled, 2, 'at once if the current chain has a gap too');
+  lose(0);
+  t.equal((await maintain({ verify: true })).filled, 1, 'in an audit');
+  lose(0);
+  await s.clock.advance(DAY_MS);
+  t.equal((await maintain()).filled, 1, 'otherwise after a day');
+
+  s.far.failing = 'down';
+  for (let nr = 0; nr < 12; nr++) {
+    if (nr === 2) s.far.failing = null;
+    await s.write('new');
+    s.cluster.commitAll();
+    await s.clock.advance(nr === 2 ? HOUR_MS : MINUTE_MS);
+    await using other = await s.clock.until(
+      Context.open({ ...s.effects(), catalogue: { baseIntervalMs: nr === 2 ? 1 : 7 * DAY_MS } }));
+    await s.clock.until(other.catalogue.write({ drain: true }));
+  }
+  t.equal((await maintain()).filled, 2, 'those that a target missed just before a new base');
+  await maintain({ keepMs: 0, neededParts: () => Promise.resolve(new Set()) });
+  t.equal(partsOf(s.near).length, 10, 'expired parts are deleted at once');
 });
 
 void t.test('a foreign part is noticed in an old archive', async (t) => {

@@ -16,7 +16,7 @@
  */
 import { ScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Elapsed } from '../elapsed.js';
-import { nowMs } from '../stored.js';
+import { isOlder, nowMs } from '../stored.js';
 import type { Target } from '../targets/target.js';
 import { takeOver } from './adopt.js';
 import type { TargetCoverage } from './coverage.js';
@@ -42,6 +42,8 @@ export const NOT_OWNER = 'ARCHIVE_NOT_OWNER';
 /** How many of the newest parts the ownership check examines. */
 const OWNERSHIP_PARTS = 8;
 const INCOMPLETE_SHOWN_MAX = 1000;
+/** How long the loss of a part before the current base can go unnoticed. */
+const WHOLE_PASS_MS = 24 * 3600_000;
 
 export interface Coverage {
   /** Changes up to this sequence number are in the catalogue; 0 until the first base is done. */
@@ -88,6 +90,8 @@ interface Listing {
 export class Catalogue {
   private readonly entries = new PartEntries();
   private readonly pinned = new Set<number>();
+  /** The last pass of `maintain` over all parts that has left them on every target. */
+  private wholePass: { base: number; timeMs: number } | null = null;
 
   constructor(private readonly d: CatalogueDeps) {}
 
@@ -197,16 +201,26 @@ export class Catalogue {
     await this.listAsOwner(files, ({ next }) => next);
   }
 
-  /** Fills lagging targets, repairs corrupt parts and deletes expired ones. @throws NOT_OWNER */
+  /**
+   * Fills lagging targets, repairs corrupt parts and deletes expired ones. Lists the parts before
+   * the current base once a day, and whenever there is such work.
+   * @throws NOT_OWNER
+   */
   async maintain(o: MaintainOptions): Promise<Maintained> {
     await using files = await StateFiles.open(this.d.volume);
-    const { state, store } = await this.listAsOwner(files);
-    const expired = o.keepMs === null ? undefined : await this.coversAt(files, state, o.keepMs);
-    return await maintain(this.d, files, state, store, {
-      floor: Math.max(state.floor, expired?.base ?? 0), pinned: this.pinned,
+    const timeMs = nowMs(this.d.clock);
+    const { state, store, isWhole } = await this.listForMaintenance(files, o);
+    if (isWhole) this.wholePass = null;
+    const floor = isWhole ? await this.floorOf(files, state, o) : state.floor;
+    const result = await maintain(this.d, files, state, store, {
+      floor, pinned: this.pinned,
       entryOf: (number) => this.entries.get(files, state, number),
       coverage: () => this.coverageIn(files, state, store),
     }, o);
+    if (isWhole && state.base !== null && result.errors.length + result.lost.length === 0) {
+      this.wholePass = { base: state.base, timeMs };
+    }
+    return result;
   }
 
   async status(): Promise<CatalogueStatus> {
@@ -224,6 +238,30 @@ export class Catalogue {
     };
   }
 
+  /** The lowest part number that `keep` protects. */
+  private async floorOf(files: StateFiles, state: CatalogueState, { keepMs }: MaintainOptions):
+  Promise<number> {
+    const expired = keepMs === null ? undefined : await this.coversAt(files, state, keepMs);
+    return Math.max(state.floor, expired?.base ?? 0);
+  }
+
+  private async listForMaintenance(files: StateFiles, o: MaintainOptions): Promise<Listing> {
+    const { wholePass: last } = this;
+    const isRecent = last !== null && !isOlder(last.timeMs, nowMs(this.d.clock), WHOLE_PASS_MS);
+    // A target that was down when the current base began can lack the parts just before it.
+    const checkedBelow = o.isForRelease === true ? Infinity : isRecent ? last.base : 0;
+    const firstOf = ({ base }: CatalogueState): number =>
+      (o.verify === true ? 0 : Math.min(base ?? 0, checkedBelow));
+    const listing = await this.listAsOwner(files, firstOf);
+    if (listing.isWhole) return listing;
+    const { state, store } = listing;
+    const complete = await this.targetsWithParts(files, listing, firstOf(state));
+    const isIdle = complete.length === store.reachable.length &&
+      await this.hasChainEverywhere(files, listing) &&
+      await this.floorOf(files, state, o) === state.floor;
+    return isIdle ? listing : this.listAsOwner(files);
+  }
+
   private async coversAt(files: StateFiles, state: CatalogueState, ageMs: number):
   Promise<PartEntry['covers']> {
     const { ms } = await tick(this.d, state);
@@ -233,7 +271,13 @@ export class Catalogue {
   /** The targets that list every confirmed part from a number on. @throws NOT_OWNER */
   private async upToDate(files: StateFiles, from: number):
   Promise<{ targets: Target[]; errors: string[] }> {
-    const { state, store } = await this.listAsOwner(files, () => from);
+    const listing = await this.listAsOwner(files, () => from);
+    const targets = await this.targetsWithParts(files, listing, from);
+    return { targets, errors: [...listing.store.unreachable] };
+  }
+
+  private async targetsWithParts(files: StateFiles, { state, store }: Listing, from: number):
+  Promise<Target[]> {
     let targets = store.reachable;
     for (let number = from; number < state.next; number++) {
       const entry = await this.entries.get(files, state, number);
@@ -241,7 +285,7 @@ export class Catalogue {
       const part = store.find(entry.ids[0] ?? '');
       targets = targets.filter(({ name }) => isOnTarget(part, entry, name));
     }
-    return { targets, errors: [...store.unreachable] };
+    return targets;
   }
 
   private coverageIn(files: StateFiles, state: CatalogueState, store: PartStore):

@@ -27,6 +27,8 @@ export interface MaintainOptions {
   keepMs: number | null;
   /** Read every part on every target, instead of trusting the listings. */
   verify?: boolean;
+  /** Leaves the parts before the current base alone, unless a target lacks a later one. */
+  isForRelease?: boolean;
   /** Finds the parts that live files still need. Without it, none are deleted. */
   neededParts?: () => Promise<ReadonlySet<number>>;
 }

@@ -25,7 +25,7 @@ async function releaseBatch(ctx: Context, stager: Stager, batch: readonly NamedF
     if (attempt > 0) {
       await ctx.state.settle(ctx.clock);
       await ctx.catalogue.write({ drain: true });
-      await ctx.catalogue.maintain({ keepMs: null });
+      await ctx.catalogue.maintain({ keepMs: null, isForRelease: true });
     }
     const evidence = await Evidence.gather(ctx);
     const [left, leased]: [NamedFile[], bigint[]] = [[], []];
