@@ -29,6 +29,7 @@ import { NO_CHAIN, StateFiles, openStateFile } from '../../host/archiver/catalog
 import { ContainerWriter } from '../../host/archiver/container.js';
 import { Context, MINUTE_MS } from '../../host/archiver/context.js';
 import { Keeper } from '../../host/archiver/keeper/keeper.js';
+import { Merger } from '../../host/archiver/keeper/merge.js';
 import { sweep } from '../../host/archiver/keeper/sweep.js';
 import {
   DEAD, DONE, createLedgerFile, encodeCopy, ledgerPath, newContainerId, newContainerKey, objectName,
@@ -248,7 +249,7 @@ class Archive {
 
   async sweep(): Promise<void> {
     await this.measure('sweep', async () => {
-      if (await sweep(this.ctx) > 0) throw new Error('the sweep has failed');
+      if (await sweep(this.ctx, new Merger(this.ctx, () => Promise.resolve())) > 0) throw new Error('the sweep has failed');
     });
   }
 
