@@ -249,7 +249,8 @@ class Archive {
 
   async sweep(): Promise<void> {
     await this.measure('sweep', async () => {
-      if (await sweep(this.ctx, new Merger(this.ctx, () => Promise.resolve())) > 0) throw new Error('the sweep has failed');
+      const merger = new Merger(this.ctx, () => Promise.resolve());
+      if (await sweep(this.ctx, merger) > 0) throw new Error('the sweep has failed');
     });
   }
 

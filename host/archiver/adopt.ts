@@ -143,7 +143,7 @@ async function checkFiles(ctx: Context, recovery: Recovery, targets: ReadonlySet
   for await (const files of inBatches(doubtful(), SEARCH_FILES)) {
     await ctx.mender.restoreRecords(files.flatMap((f) => (f.isUnrecorded ? f.ino : [])));
     // A merge since the dump has moved the data of files that never changed.
-    const moved = await relocate(ctx, files.map(({ ino }) => ino), true);
+    const moved = await relocate(ctx, files.map(({ ino }) => ino));
     for (const { ino, isUnrecorded } of files) {
       if (moved.has(ino) || (isUnrecorded && !await lacksRecord(ctx, ino))) counts.records++;
       const why = await whyNoData(ctx, ino, targets, ledgers);

@@ -1,6 +1,6 @@
 /**
- * Finds the bytes of a released file in another container, when its own has no good copy. A merge
- * leaves them in two places for a while, and an older dump knows only the place that was deleted.
+ * Finds the bytes of a released file in another container, when its own has no good copy. A dump
+ * from before a merge knows only the container that was deleted since.
  *
  * Invariant: a file gets a new record only with the SHA-256 of its present one, and after a target
  * has just shown each container of it.
@@ -14,7 +14,7 @@ import { readLedger } from './ledger.js';
 import type { Copy } from './ledger.js';
 import { probeCopy } from './objects.js';
 import type { FileRecord, Segment } from './record.js';
-import { createRecord, hasSameBytes, readRecords, recordFor, recordName } from './record.js';
+import { FAILED, createRecord, hasSameBytes, readRecords, recordFor, recordName } from './record.js';
 import { forEachLimit, isFatal } from './tasks.js';
 
 interface Stranded {
@@ -71,13 +71,8 @@ Promise<void> {
   });
 }
 
-/**
- * Tries the place before a merge, which the record names.
- * @param readsCatalogue also tries every record in the catalogue, which can read all its parts
- * @returns the files that got a new record
- */
-export async function relocate(ctx: Context, inos: readonly bigint[], readsCatalogue = false):
-Promise<Set<bigint>> {
+/** Can read the whole catalogue. @returns the files that got a new record */
+export async function relocate(ctx: Context, inos: readonly bigint[]): Promise<Set<bigint>> {
   const { volume } = ctx;
   const [shown, moved, stranded] = [new Shown(ctx), new Set<bigint>(), [] as Stranded[]];
   await forEachFile(ctx, [...new Set(inos)], async (ino) => {
@@ -86,13 +81,10 @@ Promise<Set<bigint>> {
     const stat = await file.stat();
     const record = recordFor(await readRecords(file), stat);
     if (stat.offlineBlocks === 0 || record === null || await shown.hasAll(record.segments)) return;
-    const before = record.was && record.segments.map((each) => ({ ...each, ...record.was }));
     const [path = null] = await volume.paths(ino, 1);
-    stranded.push({ inode: { ino: Number(ino), crtime: stat.crtimeNs, links: [] }, path, record,
-      ...before && await shown.hasAll(before) && { found: before } });
+    stranded.push({ inode: { ino: Number(ino), crtime: stat.crtimeNs, links: [] }, path, record });
   });
-  const open = stranded.filter(({ found }) => found === undefined);
-  if (readsCatalogue && open.length > 0) await searchCatalogue(ctx, shown, open);
+  if (stranded.length > 0) await searchCatalogue(ctx, shown, stranded);
   await forEachFile(ctx, stranded, async ({ inode, record, found: segments }) => {
     if (segments === undefined) return;
     await using file = await volume.open(BigInt(inode.ino));
@@ -101,6 +93,7 @@ Promise<Set<bigint>> {
     const next = { ...now, generation: now.generation + 1, segments, was: undefined };
     if (!await createRecord(file, next)) return;
     moved.add(file.ino);
+    await file.removeXattr(FAILED);
     ctx.log.warn(`${await describeFile(volume, file.ino)} had no good copy; found its data in `
       + `container ${segments[0]?.container}`);
   });

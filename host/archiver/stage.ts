@@ -12,10 +12,11 @@ import { BUSY_TEXT, isBusy } from './busy.js';
 import { KnownLines } from './catalogue/known_lines.js';
 import type { Context } from './context.js';
 import { isAiling } from './context.js';
-import type { FetchOptions, Sink } from './fetch.js';
+import type { FetchOptions, Sink, Unfetched } from './fetch.js';
 import { Fetcher, isReadError } from './fetch.js';
 import { InodeBatch } from './inode_batch.js';
 import { CATALOGUE_UNREACHABLE, UNREACHABLE_TEXT } from './mender.js';
+import { LedgerCache } from './inspect.js';
 import { markBad } from './objects.js';
 import { Pieces } from './pieces.js';
 import { ReleaseTurns } from './release_turns.js';
@@ -112,6 +113,7 @@ export class Stager {
   async stage(needs: readonly Need[], options: StageOptions): Promise<Map<Need, StageResult>> {
     const results = new Map<Need, StageResult>();
     const unfetched = await this.fetcher.fetch(needs, this.sink(options, results), options);
+    await this.stageFromBeforeMerge(unfetched, results, options);
     // Another agent may have made the only copy on a target that a newer policy has added.
     if ([...unfetched.values()].some(({ outcome }) => outcome === 'lost')) {
       await this.ctx.checkPolicy();
@@ -120,6 +122,28 @@ export class Stager {
       results.set(need, { outcome, reason, ...waitsFor && { waitsFor } });
     }
     return results;
+  }
+
+  /** Tries the earlier container of lost segments, and moves those with another outcome. */
+  private async stageFromBeforeMerge(unfetched: Map<Need, Unfetched>,
+    results: Map<Need, StageResult>, options: StageOptions): Promise<void> {
+    const [originals, ledgers] = [new Map<Need, Need>(), new LedgerCache(this.ctx)];
+    for (const [need, { outcome }] of unfetched) {
+      // The fetcher would take a removed ledger for a lost one, and search the catalogue.
+      const ledger = outcome === 'lost' && need.was && await ledgers.get(need.was.container);
+      if (!ledger || ledger.copies.length === 0) continue;
+      originals.set({ ...need, segment: { ...need.segment, ...need.was } }, need);
+    }
+    if (originals.size === 0) return;
+    const staged = new Map<Need, StageResult>();
+    const sink = this.sink(options, staged);
+    const left = await this.fetcher.fetch([...originals.keys()], sink, options);
+    for (const [earlier, need] of originals) {
+      const result = left.get(earlier) ?? staged.get(earlier);
+      if (result === undefined || result.outcome === 'lost') continue;
+      unfetched.delete(need);
+      results.set(need, result);
+    }
   }
 
   /** Whether a file can never be wholly online. */

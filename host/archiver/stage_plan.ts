@@ -32,6 +32,7 @@ export interface Need {
   /** The record comes from the catalogue, because the file has lost it. */
   isRecovered: boolean;
   segment: Segment;
+  was?: FileRecord['was'];
   offlineBytes: number;
 }
 
@@ -95,7 +96,7 @@ Promise<Plan> {
   const needs = record.segments.map((segment) => ({
     ino: file.ino, version, record: { version: record.version, generation: record.generation },
     owner: file.posix.uid, fileSize: stat.size, isRecovered: own === null, segment,
-    metaSeq: stat.metaSeq, ctimeNs: file.posix.ctimeNs,
+    metaSeq: stat.metaSeq, ctimeNs: file.posix.ctimeNs, was: record.was,
     offlineBytes: offlineIn(extents, segment, stat.size).reduce((sum, r) => sum + r.length, 0),
   }));
   return {

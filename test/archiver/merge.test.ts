@@ -50,7 +50,7 @@ void t.test('released files move to one container, and stay released with their 
   for (const name of NAMES) t.strictSame(await s.read(name), bytesOf(name));
 });
 
-void t.test('files return to their old containers when the merged one is lost', async (t) => {
+void t.test('the old containers serve the files when the merged one is lost', async (t) => {
   const s = await trickle(`${TWO}${AT_ONCE}keep: 2d\n`);
   const old = s.containers();
   await runDays(s, 2);
@@ -64,6 +64,21 @@ void t.test('files return to their old containers when the merged one is lost', 
   s.agent();
   for (const name of NAMES) t.strictSame(await s.read(name), bytesOf(name));
 });
+
+for (const days of [0, 8]) {
+  void t.test(`a corrupt merged container loses nothing after ${days} days`, async (t) => {
+    const s = await trickle(`${TWO}${AT_ONCE}keep: 2d\n`);
+    const old = s.containers();
+    await runDays(s, 2);
+    const [merged = ''] = s.containers().filter((key) => !old.includes(key));
+    for (const target of [s.near, s.far]) {
+      target.corrupt(merged, target.objects.get(merged)?.bytes.indexOf(bytesOf('f3')) ?? -1);
+    }
+    await runDays(s, days);
+    s.agent();
+    t.strictSame(await s.read('f3'), bytesOf('f3'));
+  });
+}
 
 void t.test('adopt of a dump from before a merge finds the files', async (t) => {
   const s = await trickle(`${TWO}${AT_ONCE}keep: 2d\n`);

@@ -24,7 +24,6 @@ import {
   isBadObject, markBad, readChecked, requestRepair, retire, setFact, updateCopy, upload,
 } from '../objects.js';
 import type { Segment } from '../record.js';
-import { relocate } from '../relocate.js';
 import type { Stager } from '../stage.js';
 import { encodeJson } from '../stored.js';
 import type { HeldTarget, PooledTarget } from '../target_pool.js';
@@ -214,11 +213,9 @@ export class Healer {
     this.rescuedMs.set(id, nowMs);
     if (inos.length > 0) {
       ctx.log.error(`container ${id} has no good copy; rescuing its ${inos.length} files`);
-      const lost = [...await this.stager.stageFiles(inos)]
-        .flatMap(([ino, result]) => (result.outcome === 'lost' ? { ino, ...result } : []));
-      const moved = await relocate(ctx, lost.map(({ ino }) => ino));
-      for (const { ino, reason } of lost.filter((each) => !moved.has(each.ino))) {
-        await markFailed(ctx, ino, 'stage', new Error(reason));
+      for (const [ino, result] of await this.stager.stageFiles(inos)) {
+        if (result.outcome !== 'lost') continue;
+        await markFailed(ctx, ino, 'stage', new Error(result.reason));
       }
       await copyNow(ctx, inos);
     }

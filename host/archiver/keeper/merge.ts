@@ -14,7 +14,7 @@
  *   - a new record has the SHA-256 of the one that it replaces, and the member was checked with it
  *   - a record is replaced only if the new container has a copy on each target of the file's rule,
  *     and the inode has not changed since that was compared
- *   - an old container stays until the targets have just shown its successors (`hasSuccessors`)
+ *   - an old container stays until the targets have just returned its successors (`hasSuccessors`)
  */
 import { createHash } from 'node:crypto';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -29,7 +29,8 @@ import type { FileView } from '../inspect.js';
 import { inspect } from '../inspect.js';
 import type { Copy, Ledger } from '../ledger.js';
 import {
-  DONE, intoName, isGood, isUnused, lackingTargets, ledgerPath, readLedger, readLedgerOf, wantName,
+  DONE, intoName, isGood, isUnused, lackingTargets, ledgerPath, objectName, readLedger,
+  readLedgerOf, wantName,
 } from '../ledger.js';
 import type { Verdict, Written } from '../objects.js';
 import {
@@ -44,6 +45,7 @@ import { collect, failureOf } from '../targets/target.js';
 import { forEachLimit, isFatal, mapAhead } from '../tasks.js';
 import type { Inode } from '../volume.js';
 import { isNeeded, membersOf } from './members.js';
+import { verifyCopy } from './verify.js';
 
 /** Containers per sweep; bounds memory. */
 const OFFERED_MAX = 100_000;
@@ -66,8 +68,12 @@ interface Source {
 
 const placeOf = (targets: readonly string[]): Place => JSON.stringify(targets.toSorted());
 
-/** Whether each target that has a merged container still has those that took its members. */
-export async function hasSuccessors(ctx: Context, old: Ledger): Promise<Verdict> {
+/**
+ * Whether each target that has a merged container still has those that took its members, intact.
+ * @param read the objects that this sweep has verified; it asks only for their size again
+ */
+export async function hasSuccessors(ctx: Context, old: Ledger, read: Set<string>):
+Promise<Verdict> {
   const names = old.copies.map((copy) => copy.target).filter((name) => ctx.targets.find(name));
   const ids = new Set(old.into);
   for (const id of ids) {
@@ -80,8 +86,10 @@ export async function hasSuccessors(ctx: Context, old: Ledger): Promise<Verdict>
       const lacking = lackingTargets(ctx.policy, ledger);
       if (good.length === 0 || lacking.some((name) => names.includes(name))) return 'bad';
       for (const copy of good.filter(({ target }) => names.includes(target))) {
-        const verdict = await probeCopy(ctx, id, copy);
+        const name = objectName('copy', copy);
+        const verdict = await (read.has(name) ? probeCopy : verifyCopy)(ctx, id, copy);
         if (verdict !== 'good') return verdict;
+        read.add(name);
       }
     }
   }
@@ -208,7 +216,7 @@ export class Merger {
       await this.catalogue(ledger, id, names);
       let files = 0;
       for (const source of sources) files += await this.move(source, id, segments, place);
-      if (files === 0) throw errnoError('EAGAIN', 'the mount has accepted no new record');
+      if (files === 0) throw errnoError('EAGAIN', 'their files have changed meanwhile');
       ctx.log.info(`container ${id}: merged ${files} files of ${sources.length} small containers`);
     } finally {
       await setFact(ctx, ledger, DONE);

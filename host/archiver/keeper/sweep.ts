@@ -77,6 +77,8 @@ class Sweep {
   private readonly questions = new Set<bigint>();
   /** That answer, in the second round. */
   private needs: Needs | null = null;
+  /** See `hasSuccessors`. */
+  private readonly verified = new Set<string>();
 
   constructor(private readonly ctx: Context,
     private readonly totals: ReadonlyMap<bigint, { bytes: number; files: number }>,
@@ -274,7 +276,7 @@ class Sweep {
   }
 
   private async isMergeIntact(ledger: Ledger): Promise<boolean> {
-    const verdict = await hasSuccessors(this.ctx, ledger);
+    const verdict = await hasSuccessors(this.ctx, ledger, this.verified);
     if (verdict === 'good') return true;
     this.ctx.log.warn(`container ${ledger.id} is kept: its merged successor is ${verdict}`);
     this.failures++;
