@@ -164,7 +164,9 @@ export class Administrator {
         site.trace(`admin: ${this.lastError}`);
         // Likewise after fallocate, which counts as a write.
         const isGrown = asScoutfsError(e).errno === 'EINVAL' && data.dataVersions.size > 1;
-        if (isGrown || mayBeUnreadable(site, data)) this.lostCopies.add(data);
+        if (isGrown || mayBeUnreadable(site, data) || site.corruptedWithoutCopy.has(data)) {
+          this.lostCopies.add(data);
+        }
       });
     }
     return inos?.length === 0;

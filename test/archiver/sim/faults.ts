@@ -117,6 +117,9 @@ export class Faults {
     if (block.state !== 'online' || isOpenInAgent(site.cluster, node.ino)) return;
     site.trace(`fault: rot in block ${nr} of ${nameOf(entry)}, copies on [${copies.join()}]`);
     site.count('rot');
+    if (copies.length === 0 && site.forgotten.size > 0 && data.rotten.length === 0) {
+      site.corruptedWithoutCopy.add(data);
+    }
     const at = site.below(Math.min(BLOCK, node.size - nr * BLOCK));
     node.blocks.set(nr, { bytes: flipped(block.bytes, at), state: 'online' });
     history.noteRot(node);

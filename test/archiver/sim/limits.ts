@@ -3,10 +3,12 @@
  *
  *   1  A fault that hits every copy of a file loses it, and so do the loss of its record or
  *      ledger together with the catalogue parts that have them, or before the first catalogue base
- *      of a recovered volume. The file must be reported. Objects that no part knows do not count.
+ *      of a recovered volume. The file must be reported. Objects that no part knows do not count,
+ *      nor do those that its record does not name.
  *      The kept copy of a conflict is lost with a ledger that no part has yet.
  *   2  `rebuild`, `adopt` and release check that an object exists with its size, and do not read
  *      it. A corrupt copy is found by `verify`, or when the file is read; a cold one only then.
+ *      A part that is being copied to a target counts for a moment before it has been read back.
  *   3  A target that has lost catalogue parts promises nothing by itself until it is filled again.
  *      A rebuild from it alone cannot notice that the newest parts are missing. One that has
  *      missed parts can have a gap while it is filled, or while the others fail or lack parts.

@@ -28,6 +28,13 @@ const MARKS = ['scoutfs.hide.srch.arc.failed', 'scoutfs.hide.srch.arc.conflict']
 /** An agent does not try a target again at once after an outage. */
 const BACKOFF_MS = 12_000;
 
+/** Limit 1: the file has a record, which does not lead to this object. */
+function isSuperseded({ key }: SentObject, { node }: Entry): boolean {
+  const records = [...node?.xattrs ?? []].filter(([name]) => RECORD.test(name));
+  const id = /^c\/(\d+)/.exec(key)?.[1] ?? '';
+  return records.length > 0 && !records.some(([, value]) => value.includes(`"${id}"`));
+}
+
 export class Oracles implements Observer {
   readonly processes = new WeakMap<SimVolume, Process>();
   /** The uids of the files on which a second, late copy has set or removed its reference. */
@@ -113,7 +120,7 @@ export class Oracles implements Observer {
   putDone(target: MemoryTarget, key: string, bytes: Buffer, by: Process): void {
     const { site, site: { history, stored } } = this;
     if (key.startsWith('n/')) {
-      if (target.corruptPuts) stored.miswritten.push({ target, key, by });
+      if (target.corruptPuts) stored.miswritten.push({ target, key, by, atMs: this.site.nowMs });
       const isAlone = history.layout.targets.some((name) => name !== target.name &&
         (stored.faultyCatalogues.has(name) || stored.hasMissedPartOf(name, target.name) ||
           (site.outages.get(name)?.untilMs ?? -Infinity) > site.recently(by, JUST_NOW_MS)));
@@ -276,7 +283,7 @@ export class Oracles implements Observer {
         // The object may be one that was replaced, and the fault may have hit its replacement.
         const isRecent = stored.wasSent(name, blocks.slice(0, 1), (o) =>
           o.lostMs !== Infinity && o.lostMs >= site.recently(by, JUST_NOW_MS));
-        if (untilMs !== Infinity || isElsewhere || isRecent ||
+        if (untilMs !== Infinity || isElsewhere || isRecent || isSuperseded(object, entry) ||
           stored.hasFault([name], blocks, 'corrupt') ||
           countBlocks(entry.node as SimNode, 'offline') === 0) continue;
         site.violate('retention', `${what} the last intact copy of ${nameOf(entry)}`);

@@ -17,7 +17,7 @@ import type { Entry, Version } from './history.js';
 import {
   NOTE, blocksOf, dataOf, includes, linksOf, nameOf, since, userFiles, userNodes, writtenBlocks,
 } from './history.js';
-import { mayHaveGap, noteUncheckedParts } from './limits.js';
+import { JUST_NOW_MS, mayHaveGap, noteUncheckedParts } from './limits.js';
 import type { Site, Violation } from './site.js';
 import { restricted } from './site.js';
 
@@ -173,7 +173,11 @@ export class Recovery {
 
   noteRelease(entry: Entry, copies: readonly string[], openedMs: number): void {
     const version = entry.versions.at(-1) as Version;
-    for (const target of [...copies, ALL]) {
+    // Limit 2: a release can list a corrupt part before its writer has read it back.
+    const isUnchecked = (name: string): boolean => this.site.stored.miswritten.some((part) =>
+      part.target.name === name && part.key.split('.').length === 4 &&
+      part.atMs > this.site.nowMs - JUST_NOW_MS);
+    for (const target of [...copies.filter((name) => !isUnchecked(name)), ALL]) {
       this.promise(target, entry, Math.max(version.fromMs, openedMs));
       this.untested.add(target);
     }

@@ -105,6 +105,8 @@ export class Site {
   readonly outages = new Map<string, { fromMs: number; untilMs: number }>();
   /** The targets whose copies `forget` has dropped. They can still be in the policy. */
   readonly forgotten = new Set<string>();
+  /** Contents that were corrupted when `forget` had left them without a copy (limit 5). */
+  readonly corruptedWithoutCopy = new WeakSet<object>();
   readonly violations: Violation[] = [];
   /** How often things happened. */
   readonly counts: Record<string, number> = {};

@@ -68,7 +68,7 @@ export class StoredData {
   /** Targets on which a fault has removed or corrupted a catalogue part. */
   readonly faultyCatalogues = new Set<string>();
   /** Catalogue parts that a target has stored with a flipped bit. */
-  miswritten: { target: MemoryTarget; key: string; by: Process }[] = [];
+  miswritten: { target: MemoryTarget; key: string; by: Process; atMs: number }[] = [];
   /** Targets that were sent a catalogue part while another one failed or had left the policy. */
   readonly soleWriters = new Set<string>();
   /** Targets that have delivered wrong bytes for intact objects. */
