@@ -39,7 +39,7 @@ import type { Handlers, Invocation, Step, StepResult } from './frame.js';
 import type { ArgOf } from './table.js';
 
 /** A path lookup takes one request per component, and each may have to wait for a slice. */
-const SLICE_MS = 1;
+const SLICE_MS = 0.25;
 
 export interface BatchDeps extends Pick<CallerDescriptors, 'checkBindMounts'> {
   /** The mount is read-only. */

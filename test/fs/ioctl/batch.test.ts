@@ -245,7 +245,7 @@ t.test('a call yields after a millisecond, and between locks', async (t) => {
   await s.batches.describe([1n, 1n, 2048n, 2049n, 1n], {});
   t.equal(s.turns, 2);
   let nowMs = 0;
-  Object.assign(s.m.clock, { monotonicMs: () => nowMs += 0.25 });
+  Object.assign(s.m.clock, { monotonicMs: () => nowMs += 0.0625 });
   await s.batches.describe(Array<bigint>(40).fill(1n), {});
   t.equal(s.turns, 2 + 9);
   t.equal(s.m.openMap.open.size, 0, 'no inode counts as open');
