@@ -1,7 +1,7 @@
 /** Small containers are merged, and the agents divide and resume the verification of copies. */
 import t from 'tap';
 import { adoptArchive } from '../../host/archiver/adopt.js';
-import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/context.js';
+import { DAY_MS, MINUTE_MS } from '../../host/archiver/context.js';
 import { verifyDueCopies } from '../../host/archiver/agent/verify_pass.js';
 import { ALL_SHARES } from '../../host/archiver/agent/cursor.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
@@ -155,7 +155,7 @@ void t.test('nothing is merged where that costs more or changes a ctime', async 
   }
 });
 
-const VERIFIED = `${TWO.replace('/n}', '/n, verify: 4h}')}${ON_DEMAND}keep: forever\n`;
+const VERIFIED = `${TWO.replace('/n}', '/n, verify: 8m}')}${ON_DEMAND}keep: forever\n`;
 
 function countReads(s: Scene): string[] {
   const keys: string[] = [];
@@ -169,7 +169,7 @@ function countReads(s: Scene): string[] {
 
 void t.test('each share verifies its own copies, and a later pass only the rest', async (t) => {
   const s = await trickle(VERIFIED);
-  await s.clock.advance(5 * HOUR_MS);
+  await s.clock.advance(10 * MINUTE_MS);
   const read = countReads(s);
   await s.with((ctx) => verifyDueCopies(ctx, ALL_SHARES.filter((share) => share % 2 === 0)));
   t.ok(read.length > 0 && read.length < 20, `${read.length} of 20`);
@@ -183,7 +183,7 @@ void t.test('two agents both verify, and read each copy once', async (t) => {
   s.agent(s.cluster.mount());
   await s.clock.advance(2 * MINUTE_MS);
   const read = countReads(s);
-  await s.clock.advance(5.2 * HOUR_MS);
+  await s.clock.advance(9 * MINUTE_MS);
   t.strictSame(read.sort(), s.containers().sort());
   t.strictSame((await s.status()).agents.map((a) => a.counters.verifiedBytes > 0), [true, true]);
 });
