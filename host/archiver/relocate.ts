@@ -14,7 +14,9 @@ import { readLedger } from './ledger.js';
 import type { Copy } from './ledger.js';
 import { probeCopy } from './objects.js';
 import type { FileRecord, Segment } from './record.js';
-import { FAILED, createRecord, hasSameBytes, readRecords, recordFor, recordName } from './record.js';
+import {
+  FAILED, createRecord, hasSameBytes, readRecords, recordFor, recordName,
+} from './record.js';
 import { forEachLimit, isFatal } from './tasks.js';
 
 interface Stranded {
