@@ -1,8 +1,8 @@
 /**
  * Reads many ledgers with batch calls.
  *
- * Invariant: the walk reads ahead, so its results can be arbitrarily old. Whoever changes a ledger
- * or an object because of one reads the ledger again first.
+ * Invariant: the walk reads ahead, so its results can be arbitrarily old. A caller reads a ledger
+ * again before it changes the ledger or an object.
  */
 import type { Context } from '../context.js';
 import { InodeBatch } from '../inode_batch.js';
