@@ -85,7 +85,9 @@ Promise<Verdict> {
       const good = ledger.copies.filter((copy) => isGood(copy) && ctx.targets.find(copy.target));
       const lacking = lackingTargets(ctx.policy, ledger);
       if (good.length === 0 || lacking.some((name) => names.includes(name))) return 'bad';
-      for (const copy of good.filter(({ target }) => names.includes(target))) {
+      const shared = good.filter(({ target }) => names.includes(target));
+      // After a change of the rule, the successor can be on other targets only.
+      for (const copy of shared.length > 0 ? shared : good) {
         const name = objectName('copy', copy);
         const verdict = await (read.has(name) ? probeCopy : verifyCopy)(ctx, id, copy);
         if (verdict !== 'good') return verdict;
@@ -120,7 +122,7 @@ export class Merger {
     this.offeredNr++;
   }
 
-  /** A failure leaves everything as it was, so it is logged and not thrown. */
+  /** After a failure each file still has its copies, so it is logged and not thrown. */
   async run(): Promise<void> {
     const { ctx, ctx: { tuning: { mergeBytes, mergeCount } } } = this;
     for (const all of this.offered.values()) {
