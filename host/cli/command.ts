@@ -75,7 +75,7 @@ export interface CommandSpec {
   subcommands?: readonly CommandSpec[];
   /** Exit status for wrong arguments: upstream's commands 64, ours 2. */
   usageStatus?: number;
-  /** Exit status when `run` throws; default 1. */
+  /** Exit status when `run` throws; default 1. If set, also for uncaught errors (crash.ts). */
   failureStatus?: number;
   /** The same, depending on the errno. */
   failureStatusOf?(errno: ErrnoName): number;

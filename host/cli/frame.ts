@@ -27,6 +27,7 @@ import { asScoutfsError } from '../observe/errors.js';
 import { strerrorNr } from '../observe/strerror.js';
 import type { Args, CommandIo, CommandSpec, Group, OptionSpec } from './command.js';
 import { UsageError, lastWord } from './command.js';
+import { setCrashExit } from './crash.js';
 import { toJson } from './json.js';
 import { helpText, packageVersion, shortUsage, usageText } from './help.js';
 
@@ -283,6 +284,8 @@ export async function main(argv: readonly string[], commands: readonly CommandSp
     [spec, words] = chooseSubcommand(spec, words);
     const args = parse(spec, words);
     io = makeIo(env, streams, args.flag('json'));
+    const { failureStatus: status } = spec;
+    if (status !== undefined) setCrashExit({ name: spec.name, status });
     return await spec.run(args, io);
   } catch (e) {
     if (e instanceof Shown) {

@@ -5,6 +5,7 @@
 import { realEnv } from '../env/env.js';
 import { programArguments } from '../env/os/path_bytes.js';
 import type { CommandSpec } from './command.js';
+import { handleCrashes, starting } from './crash.js';
 import { main } from './frame.js';
 
 /** Scripts and units run these commands often, so they do not load the others. */
@@ -13,15 +14,12 @@ const ALONE: ReadonlyMap<string, () => Promise<CommandSpec>> = new Map([
   ['umount', async () => (await import('./commands/umount.js')).umountCommand],
 ]);
 
-// A closed pipe (`scoutfs print | head`) is not a failure.
-process.stdout.on('error', (e: NodeJS.ErrnoException) => {
-  if (e.code === 'EPIPE') process.exit(0);
-  throw e;
-});
+handleCrashes();
 
 const words = programArguments();
 const alone = ALONE.get(words[0] ?? '');
-const commands = alone === undefined ? (await import('./commands.js')).COMMANDS : [await alone()];
+const commands = alone !== undefined ? [await alone()]
+  : (await starting(() => import('./commands.js'))).COMMANDS;
 process.exitCode = await main(words, commands, realEnv, {
   out: (text) => { process.stdout.write(text); },
   err: (text) => { process.stderr.write(text); },

@@ -15,6 +15,8 @@ import {
 } from './session.js';
 import { runVerifyOnline } from './verify_online.js';
 
+/** 1 means that a copy or a file is bad. */
+const CANNOT_RUN_STATUS = 2;
 const COPIES_PARALLEL = 4;
 
 interface Report {
@@ -94,5 +96,6 @@ export const verifyCommand = archiveCommand({
   description: 'Read all copies, or those of one target, and mark bad ones for repair',
   options: [{ long: 'online',
     description: 'Compare the online data of the volume, or of each PATH, with its SHA-256' }],
+  failureStatus: CANNOT_RUN_STATUS,
   run: (args, io) => (args.flag('online') ? runVerifyOnline : runVerifyCopies)(args, io),
 });

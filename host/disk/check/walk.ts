@@ -27,6 +27,8 @@ import { checkSrch } from './srch.js';
 
 /** Ledger ids of the super block's allocators; those of log trees follow. */
 const FIRST_LOG_ALLOC_ID = 4;
+/** V8's messages for a failed allocation and for a full Map or Set. */
+const OUT_OF_MEMORY = /allocation failed|could not allocate|maximum size exceeded/;
 
 export interface WalkOptions {
   /** Without one, nothing is reported, and blocks are only checked as far as reading them needs. */
@@ -72,7 +74,13 @@ export function part<T>(ctx: Context, name: string, fn: () => T): T | null {
     return fn();
   } catch (e) {
     const err = asScoutfsError(e);
-    if (err instanceof ScoutfsError && err.code === 'CHECK_MEMORY') throw err;
+    if (err.code === 'CHECK_MEMORY') throw err;
+    // The host's limits say nothing about the volume.
+    if (err.errno === 'ENOMEM' || (e instanceof RangeError && OUT_OF_MEMORY.test(e.message))) {
+      throw new ScoutfsError('CHECK_MEMORY', 'ENOMEM', {
+        message: `out of memory while checking ${name} (${err.message}); use a larger host`,
+      });
+    }
     ctx.unreadBlocks++;
     ctx.report.finding('CHK_INTERNAL', `${name} could not be checked: ${err.message}`);
     return null;
