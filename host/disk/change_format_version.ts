@@ -3,6 +3,7 @@
  *
  * Both super blocks carry the version. They are written one after the other; if the second write
  * fails they differ, the volume cannot be mounted, and repeating the command finishes the work.
+ * The volume is locked meanwhile, so that no mount's commit is overwritten (exclusion.ts).
  *
  * Spec: mkfs.md 8.2.
  */
@@ -11,6 +12,7 @@ import type { SuperBlock } from '../core/format.js';
 import type { Device } from '../env/device.js';
 import { ScoutfsError } from '../observe/errors.js';
 import { viewOf } from './block.js';
+import { Exclusion, REAL_ENV, breakStaleLock } from './exclusion.js';
 import { checkNotInUse } from './in_use.js';
 import { checkRoles, readOfflineSuper, rewriteSuper } from './super.js';
 import type { RawSuper } from './super.js';
@@ -50,8 +52,10 @@ async function setVersion(dev: Device, { block, sb }: RawSuper, fmtVers: number)
  *   volume, BAD_SUPER (EINVAL) for swapped devices, BAD_VERSION (EINVAL), IN_USE
  *   (EBUSY), VERSION_DOWNGRADE (EPERM)
  */
-export async function changeFormatVersion(meta: Device, data: Device, fmtVers: number):
-Promise<VersionChange> {
+export async function changeFormatVersion(meta: Device, data: Device, fmtVers: number,
+  env = REAL_ENV): Promise<VersionChange> {
+  await breakStaleLock(data, env);
+  const exclusion = new Exclusion(meta, data, env);
   const metaSuper = await readOfflineSuper(meta);
   const dataSuper = await readOfflineSuper(data, metaSuper.sb.hdr.fsid);
   const sb = { ...metaSuper.sb, fmtVers };
@@ -64,7 +68,9 @@ Promise<VersionChange> {
   await checkNotInUse(meta, metaSuper.sb);
   checkNoDowngrade(meta, metaSuper.sb, fmtVers);
   checkNoDowngrade(data, dataSuper.sb, fmtVers);
-  await setVersion(meta, metaSuper, fmtVers);
-  await setVersion(data, dataSuper, fmtVers);
+  await exclusion.locked(data, async () => {
+    await setVersion(exclusion.guard(meta), metaSuper, fmtVers);
+    await setVersion(exclusion.guard(data), dataSuper, fmtVers);
+  });
   return { sb, changed: true };
 }

@@ -20,6 +20,7 @@ import type { SuperBlock } from '../core/format.js';
 import type { Device } from '../env/device.js';
 import { ScoutfsError } from '../observe/errors.js';
 import { viewOf } from './block.js';
+import { Exclusion, REAL_ENV, breakStaleLock } from './exclusion.js';
 import { checkUnmounted } from './in_use.js';
 import { addrText, checkSlots, configuredSlots, slotArray } from './quorum_slots.js';
 import type { SlotConfig } from './quorum_slots.js';
@@ -44,14 +45,18 @@ export function checkAllNew(path: string, sb: SuperBlock, slots: readonly SlotCo
  * @throws BAD_SLOTS (EINVAL), BAD_SUPER (EIO, EINVAL for a data device), IN_USE (EBUSY)
  */
 export async function changeQuorumConfig(meta: Device, slots: readonly SlotConfig[],
-  isCopy = false, isCrashed = false): Promise<SuperBlock> {
+  isCopy = false, isCrashed = false, env = REAL_ENV): Promise<SuperBlock> {
   checkSlots(slots);
+  await breakStaleLock(meta, env);
+  const exclusion = new Exclusion(meta, null, env);
   const { block, sb } = await readOfflineSuper(meta);
   checkIsMeta(meta, sb);
   if (isCopy) checkAllNew(meta.path, sb, slots);
   else if (!isCrashed) await checkUnmounted(meta, sb);
   const qconf = { version: sb.qconf.version + 1, slots: slotArray(slots) };
   QuorumConfig.write(viewOf(block), QCONF_OFFSET, qconf);
-  await rewriteSuper(meta, block);
+  await rewriteSuper(exclusion.guard(meta), block);
+  // Without the data device there is no lock, and a member that has just started has the old slots.
+  exclusion.verify();
   return { ...sb, qconf };
 }

@@ -22,7 +22,7 @@ import {
   DATA_DEV_START_BLKNO, FLAG_IS_META_BDEV, FORMAT_VERSION_MAX, FORMAT_VERSION_MIN, FS_ZONE,
   INODE_FMT_V1_BYTES, INODE_FMT_V2_BYTES, INODE_INDEX_META_SEQ_TYPE, INODE_INDEX_ZONE, INODE_TYPE,
   Inode, LOCK_INODE_GROUP_NR, META_DEV_START_BLKNO, QUORUM_BLKNO, QUORUM_BLOCKS, ROOT_INO,
-  UUID_BYTES, VOLOPT_DATA_ALLOC_ZONE_BLOCKS_BIT,
+  SUPER_BLKNO, UUID_BYTES, VOLOPT_DATA_ALLOC_ZONE_BLOCKS_BIT,
 } from '../core/format.js';
 import type { AllocRoot, BtreeRoot, SuperBlock } from '../core/format.js';
 import { freeExtentBlknoKey, freeExtentOrderKey, makeKey } from '../core/keys.js';
@@ -31,6 +31,7 @@ import type { Device } from '../env/device.js';
 import type { Random } from '../env/random.js';
 import { ScoutfsError } from '../observe/errors.js';
 import { UNITS, newBlock, sealBlock, viewOf, writeBlock } from './block.js';
+import { REAL_ENV, breakStaleLock, hasStaleLock } from './exclusion.js';
 import { buildLeaf } from './mkfs_leaf.js';
 import type { LeafItem } from './mkfs_leaf.js';
 import { probeDevice } from './probe.js';
@@ -56,7 +57,7 @@ const MIN_DATA_BLOCKS = DATA_DEV_START_BLKNO + 1;
 const MKFS_SEQ = 1;
 const MIN_ZONE_BLOCKS = 1048576;
 const ROOT_MODE = 0o040755;
-const FIRST_INO = LOCK_INODE_GROUP_NR;
+export const FIRST_INO = LOCK_INODE_GROUP_NR;
 
 export interface MkfsOptions {
   slots: readonly SlotConfig[];
@@ -296,6 +297,18 @@ function makePlan(meta: Device, data: Device, opts: MkfsOptions, env: MkfsEnv): 
 }
 
 /**
+ * Prepares devices for a new volume. No host can mount the old one from here on, while its blocks
+ * are being overwritten. @throws IN_USE (EBUSY) if a command on another host has locked it
+ */
+export async function retireVolume(meta: Device, data: Device): Promise<void> {
+  await hasStaleLock(meta, REAL_ENV);
+  await breakStaleLock(data, REAL_ENV);
+  if (!await hasSuperMagic(meta).catch(() => false)) return;
+  await writeBlock(meta, 'small', SUPER_BLKNO, newBlock('small'));
+  await meta.flush();
+}
+
+/**
  * Makes a volume. The devices are open for writing; they are left open.
  *
  * @returns the super block of the metadata device
@@ -315,6 +328,7 @@ Promise<SuperBlock> {
     await checkEmpty(data);
   }
   const plan = makePlan(meta, data, opts, env);
+  await retireVolume(meta, data);
   await writeMetaBlocks(meta, plan);
   const sb = planSuper(plan);
   await writeSuper(data, newBlock('small'), sb);

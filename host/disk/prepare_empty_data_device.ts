@@ -13,6 +13,7 @@ import {
 import type { Device } from '../env/device.js';
 import { ScoutfsError } from '../observe/errors.js';
 import { deviceBlocks, newBlock, sealBlock, viewOf, writeBlock } from './block.js';
+import { Exclusion, REAL_ENV, hasStaleLock } from './exclusion.js';
 import { checkNotInUse } from './in_use.js';
 import { countText } from './sizes.js';
 import { OFFLINE_SEQ, checkIsMeta, readOfflineSuper } from './super.js';
@@ -67,9 +68,14 @@ export function dataSuperBlock(sb: SuperBlock): Uint8Array {
 }
 
 /** Checks, then writes the super block of the new data device. @throws as the check */
-export async function prepareEmptyDataDevice(meta: Device, data: Device): Promise<SuperBlock> {
+export async function prepareEmptyDataDevice(meta: Device, data: Device, env = REAL_ENV):
+Promise<SuperBlock> {
+  await hasStaleLock(data, env);
+  const exclusion = new Exclusion(meta, data, env);
   const sb = await checkEmptyDataDevice(meta, data);
-  await writeBlock(data, 'small', SUPER_BLKNO, dataSuperBlock(sb));
+  await writeBlock(exclusion.guard(data), 'small', SUPER_BLKNO, dataSuperBlock(sb));
   await data.flush();
+  // A mount with the old data device may be writing files there.
+  exclusion.verify();
   return sb;
 }

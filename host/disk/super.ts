@@ -20,11 +20,14 @@ import type { Device } from '../env/device.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { blockCrc, checkBlock, deviceBlocks, readBlock, sealBlock, viewOf, writeBlock } from
   './block.js';
+import { LOCKED_TEXT, removeLock } from './lock_mark.js';
 
 /** A super block together with the bytes it was read from. */
 export interface RawSuper {
   block: Uint8Array;
   sb: SuperBlock;
+  /** An offline command has locked the volume. `block` and `sb` are without its mark. */
+  isLocked: boolean;
 }
 
 /** `hdr.seq` of every super block that an offline tool writes. */
@@ -61,7 +64,8 @@ async function readRawSuper(dev: Device, errno: 'EINVAL' | 'EIO'): Promise<RawSu
   const problem = checkBlock(block, { blkno: SUPER_BLKNO });
   if (problem !== null) throw bad(dev, `super block: ${problem}`, errno);
   try {
-    return { block, sb: SuperBlock.read(viewOf(block), 0) };
+    const isLocked = removeLock(block);
+    return { block, sb: SuperBlock.read(viewOf(block), 0), isLocked };
   } catch (e) {
     throw bad(dev, `super block: ${asScoutfsError(e).message}`, errno);
   }
@@ -142,13 +146,14 @@ Promise<SuperBlock> {
 /**
  * Reads both super blocks and verifies that they belong to the same supported volume.
  *
- * @throws BAD_SUPER (EINVAL) naming the device and the cause, DEVICE_IO (EIO)
+ * @param isReadOnly the caller writes nothing, so the volume may be locked
+ * @throws BAD_SUPER (EINVAL) naming the device and the cause, IN_USE (EBUSY), DEVICE_IO (EIO)
  */
-export async function readSupers(meta: Device, data: Device):
+export async function readSupers(meta: Device, data: Device, isReadOnly = false):
 Promise<{ meta: SuperBlock; data: SuperBlock }> {
-  const { sb: metaSuper } = await readRawSuper(meta, 'EINVAL');
+  const { sb: metaSuper, isLocked: isMetaLocked } = await readRawSuper(meta, 'EINVAL');
   checkVersion(meta, metaSuper);
-  const { sb: dataSuper } = await readRawSuper(data, 'EINVAL');
+  const { sb: dataSuper, isLocked } = await readRawSuper(data, 'EINVAL');
   checkVersion(data, dataSuper);
   // Check roles before sizes: swapped devices rarely fit, and a size error would be misleading.
   checkRoles(meta, metaSuper, data, dataSuper);
@@ -157,6 +162,9 @@ Promise<{ meta: SuperBlock; data: SuperBlock }> {
   if (Buffer.compare(metaSuper.uuid, dataSuper.uuid) !== 0) {
     throw bad(data, `uuid ${uuidText(dataSuper.uuid)} does not match ${meta.path} ` +
       `(${uuidText(metaSuper.uuid)})`);
+  }
+  if ((isLocked || isMetaLocked) && !isReadOnly) {
+    throw new ScoutfsError('IN_USE', 'EBUSY', { message: `${data.path}: ${LOCKED_TEXT}` });
   }
   if (metaSuper.fmtVers !== dataSuper.fmtVers) {
     throw bad(data, `format version ${dataSuper.fmtVers} does not match ${meta.path} ` +

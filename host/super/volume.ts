@@ -78,11 +78,11 @@ Promise<OpenVolume> {
       throw errnoError('EINVAL', `${dataPath}: metadata and data device are the same`);
     }
     const data = dataDevice;
-    const found = await readSupers(metaDevice, data)
+    const found = await readSupers(metaDevice, data, options.noRecovery)
       .catch((e: unknown) => explainBadSuper(e, metaDevice, data));
     await claimDevices(env, metaDevice, dataDevice, found.meta);
     // A command may have changed the volume before it was claimed.
-    const { meta } = await readSupers(metaDevice, dataDevice);
+    const { meta } = await readSupers(metaDevice, dataDevice, options.noRecovery);
     if (meta.hdr.fsid !== found.meta.hdr.fsid || meta.qconf.version !== found.meta.qconf.version) {
       throw errnoError('EBUSY', `${metaDevice.path}: was changed while it was being mounted`);
     }

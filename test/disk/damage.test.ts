@@ -13,7 +13,9 @@ import { skipWithoutZstd } from '../lib/shared.js';
 import { victims } from '../lib/victims.js';
 
 /** Kinds that need conditions a case cannot make from a volume alone. */
-const NOT_FROM_DAMAGE: FindingId[] = ['CHK_INTERNAL', 'CHK_BLOCK_READ'];
+const NOT_FROM_DAMAGE: FindingId[] = ['CHK_INTERNAL', 'CHK_BLOCK_READ',
+  // test/repair/devices.test.ts has these.
+  'CHK_SUPER_LOCKED', 'CHK_SUPER_OUTDATED', 'CHK_DATA_MISSING'];
 
 t.test('damage', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
   const check = (v: Victim): Promise<CheckReport> => checkVolume(v.meta, v.data);

@@ -83,7 +83,7 @@ function targetsOf(words: readonly string[], isQuick: boolean): Target[] {
 
 /** The volume on two devices, even if one of them has lost its super block. @throws BAD_SUPER */
 function fsidOf(meta: Device, data: Device): Promise<bigint> {
-  return readSupers(meta, data).then((supers) => supers.meta.hdr.fsid, async (e: unknown) => {
+  return readSupers(meta, data, true).then((both) => both.meta.hdr.fsid, async (e: unknown) => {
     const sole = await readSoleSuper(meta, data);
     if (sole === null) throw e;
     return sole.hdr.fsid;

@@ -21,6 +21,8 @@ export const KINDS = {
   CHK_SUPER_PAD: 'bytes after the super block structure are not zero',
   CHK_SUPER_SEQ: 'the saved seq counter is lower than a seq that is in use',
   CHK_SUPER_VOLOPT: 'volume options are unknown or out of range',
+  CHK_SUPER_LOCKED: 'an offline command is writing the volume, or was interrupted',
+  CHK_SUPER_OUTDATED: 'the device has commits that are newer than the super block',
   CHK_QUORUM_CONFIG: 'the quorum configuration is invalid',
   CHK_QUORUM_BLOCK: 'a quorum block fails its checksum or header',
   CHK_QUORUM_EVENT: 'the events of a quorum block contradict each other',
@@ -68,6 +70,7 @@ export const KINDS = {
   CHK_META_LOST: 'a metadata block is neither free nor in use',
   CHK_DATA_TWICE: 'a data block is mapped or free more than once',
   CHK_DATA_LOST: 'a data block is neither mapped nor free',
+  CHK_DATA_MISSING: 'the data device lacks blocks of a file (only from repair)',
   CHK_LOST_MERGE: 'note: blocks that upstream does not free after merging logs',
   CHK_LOST_SRCH: 'note: blocks of an abandoned compaction of search files',
   // Log trees, merges, clients

@@ -17,6 +17,7 @@ import type { QuorumBlockEvent } from '../../core/format.js';
 import { alignedMemory } from '../../env/device.js';
 import type { Device } from '../../env/device.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { LOCKED_TEXT, removeLock } from '../lock_mark.js';
 import { crcOk } from './blocks.js';
 import { decode, isExact } from './decode.js';
 import type { Reporter } from './report.js';
@@ -60,6 +61,7 @@ export function readSuper(dev: Device, isMeta: boolean, report: Reporter): Super
     report.finding('CHK_SUPER_CRC', `${what} fails its checksum`);
     return null;
   }
+  if (removeLock(bytes)) report.finding('CHK_SUPER_LOCKED', `${dev.path}: ${LOCKED_TEXT}`);
   const sb = decode(report, 'CHK_SUPER_FIELD', what, () => SuperBlock.read(view, 0));
   if (sb === null) return null;
   if (sb.hdr.blkno !== SUPER_BLKNO) {

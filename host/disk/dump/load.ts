@@ -23,11 +23,11 @@ import type { Clock } from '../../env/clock.js';
 import type { Device } from '../../env/device.js';
 import { ScoutfsError } from '../../observe/errors.js';
 import type { Random } from '../../env/random.js';
-import { blockCrc, checkBlock, deviceBlocks, newBlock, viewOf, writeBlock } from
-  '../block.js';
+import { blockCrc, checkBlock, deviceBlocks, viewOf, writeBlock } from '../block.js';
 import { checkVolume } from '../check.js';
 import { checkAllNew, QCONF_OFFSET } from '../change_quorum_config.js';
-import { randomFsid, randomUuid } from '../mkfs.js';
+import { Exclusion, REAL_ENV } from '../exclusion.js';
+import { randomFsid, randomUuid, retireVolume } from '../mkfs.js';
 import { dataSuperBlock } from '../prepare_empty_data_device.js';
 import { checkSlots, slotArray } from '../quorum_slots.js';
 import type { SlotConfig } from '../quorum_slots.js';
@@ -35,7 +35,7 @@ import { offlineStage } from '../rebuild/offline.js';
 import { quorumBlocks, rebuild, superBlockOf } from '../rebuild/rebuild.js';
 import type { RebuildOptions } from '../rebuild/rebuild.js';
 import { sizeText } from '../sizes.js';
-import { hasSuperMagic, readOfflineSuper } from '../super.js';
+import { readOfflineSuper } from '../super.js';
 import type { Dump } from './reader.js';
 import { dataStandIn } from './save.js';
 import { checkContents, checkSize, needsRebuild } from './target.js';
@@ -203,17 +203,19 @@ Promise<LoadBlocks> {
 export async function loadDump(dump: Dump, meta: Device, data: Device, opts: LoadOptions):
 Promise<LoadedVolume> {
   checkCopy(opts);
+  const beforeLoad = new Exclusion(meta, data, REAL_ENV);
   const planned = await newSuper(dump, opts);
   const isAnew = needsRebuild(meta, data, dump.head, opts);
   const isItsData = await checkContents(meta, data, dump.head, opts);
   const loadBlocks = isAnew
     ? await rebuilt(dump, meta, data, SuperBlock.read(viewOf(planned), 0), opts)
     : exact(dump, meta, planned, opts);
-  if (await hasSuperMagic(meta)) {
-    await writeBlock(meta, 'small', SUPER_BLKNO, newBlock('small'));
-    await meta.flush();
-  }
+  beforeLoad.verify();
+  await retireVolume(meta, data);
+  const exclusion = new Exclusion(meta, data, REAL_ENV);
   const { superBlock, quorum } = await loadBlocks();
+  // A host that still has the old volume mounted writes its super block again.
+  exclusion.verify();
   advanceCounters(superBlock, opts.clock);
   for (const [blkno, block] of quorum) await writeBlock(meta, 'small', blkno, block);
   await meta.flush();
