@@ -66,12 +66,20 @@ report errors in one line that starts with
 .RB \\(lq scoutfs:
 .IR command :\\(rq.
 .PP
-.B check
+.BR check ,
+.B scrub
 and
 .B dump\\-metadata
 exit with 1 if the volume is corrupt, and with 2 if they could not run.
+.B archive verify
+exits with 1 if a copy or a file is bad, and with 2 if it could not run.
+.B repair
+exits with 0 if the volume is consistent, 1 if it was repaired without loss, 2 if the repair
+could not run, 3 if it was repaired with losses, and 4 if it was not repaired.
 .B doctor
 exits with 1 for warnings, 2 for errors, and 3 if it could not run.
+For these commands, output that cannot be written and an internal error count as a failure to
+run; after the first write of a repair, they give 4.
 `;
 
 const SIGNALS: readonly Entry[] = [

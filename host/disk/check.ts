@@ -30,6 +30,7 @@ import { Reporter } from './check/report.js';
 import { checkQuorumBlocks, checkSupers } from './check/super.js';
 import { checkAccounting, part, walkContext, walkVolume } from './check/walk.js';
 import type { WalkOptions } from './check/walk.js';
+import { probeOutdated } from './repair/newer.js';
 
 export type { CheckReport, CheckSummary } from './check/context.js';
 export { pathsBehind } from './check/paths.js';
@@ -38,6 +39,7 @@ export { KINDS } from './check/report.js';
 export type { Finding, FindingId } from './check/report.js';
 
 const FINDINGS_MAX = 1000;
+const PROBED_BLOCKS = 256;
 
 export interface CheckOptions {
   /** Called with the number of metadata blocks read and the estimated total. */
@@ -46,21 +48,24 @@ export interface CheckOptions {
   memoryLimitBytes?: number;
   /** How many findings and how many notes are kept; counts stay complete. Default 1000. */
   maxFindings?: number;
+  /** Also reads some free blocks, to notice an outdated super block. */
+  readsFreeBlocks?: boolean;
 }
 
 /**
  * Checks the volume on two devices without writing to them.
  * @throws CHECK_MEMORY (ENOMEM) when the memory limit does not suffice
  */
-export function checkVolume(meta: Device, data: Device, opts: CheckOptions = {}):
+export async function checkVolume(meta: Device, data: Device, opts: CheckOptions = {}):
 Promise<CheckReport> {
-  return new Promise((resolve) => {
-    const report = new Reporter(opts.maxFindings ?? FINDINGS_MAX);
-    const sb = checkSupers(meta, data, report);
-    const summary = sb === null ? emptySummary() : checkTrees(meta, sb, report, opts);
-    for (const [id, n] of report.counts) summary.counts[id] = n;
-    resolve({ findings: report.findings, notes: report.notes, summary });
-  });
+  const report = new Reporter(opts.maxFindings ?? FINDINGS_MAX);
+  const sb = checkSupers(meta, data, report);
+  const outdated = sb !== null && opts.readsFreeBlocks === true
+    ? await probeOutdated(meta, sb, PROBED_BLOCKS) : null;
+  if (outdated !== null) report.finding(outdated.id, outdated.message, outdated);
+  const summary = sb === null ? emptySummary() : checkTrees(meta, sb, report, opts);
+  for (const [id, n] of report.counts) summary.counts[id] = n;
+  return { findings: report.findings, notes: report.notes, summary };
 }
 
 function checkTrees(dev: Device, sb: SuperBlock, report: Reporter, opts: CheckOptions):

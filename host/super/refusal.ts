@@ -5,6 +5,7 @@
  * a volume without a server that happens before the mount writes anything, which would overwrite
  * older copies and mark the volume as in use.
  */
+import { probeOutdated } from '../disk/repair/newer.js';
 import { badBlockText, scrubVolume } from '../disk/scrub.js';
 import { readSoleSuper } from '../disk/super.js';
 import type { Device } from '../env/device.js';
@@ -18,8 +19,11 @@ export const VOLUME_CORRUPT = 'VOLUME_CORRUPT';
 /** Blocks of each structure that are verified before every first mount, and after a failure. */
 const BEFORE_BLOCKS = 4;
 const AFTER_BLOCKS = 4096;
+/** Free blocks of each server list that are searched for later commits. */
+const PROBED_BLOCKS = 32;
 
-function refusal(vol: OpenVolume, reason: string, { id, blkno }: Corruption): ScoutfsError {
+function refusal(vol: OpenVolume, reason: string, { id, blkno }: Pick<Corruption, 'id' | 'blkno'>):
+ScoutfsError {
   const { metaDevice, dataDevice, options } = vol;
   return new ScoutfsError(VOLUME_CORRUPT, 'EIO', {
     message: `${reason}; unmount it on all hosts and run scoutfs repair ${metaDevice.path} ${
@@ -44,7 +48,10 @@ export async function refuseIfCorrupt(vol: OpenVolume): Promise<void> {
   const { metaDevice, metaSuper: sb, options } = vol;
   const others = presentSlots(sb.qconf).filter((s) => s.nr !== options.quorumSlotNr);
   const server = await findServer(metaDevice, others, sb.hdr.fsid).catch(() => null);
-  const error = server === null ? await vitalRefusal(vol, BEFORE_BLOCKS) : null;
+  if (server !== null) return;
+  const outdated = await probeOutdated(metaDevice, sb, PROBED_BLOCKS).catch(() => null);
+  const error = outdated === null ? await vitalRefusal(vol, BEFORE_BLOCKS)
+    : refusal(vol, `${metaDevice.path}: ${outdated.message}`, { blkno: 0, ...outdated });
   if (error !== null) throw error;
 }
 

@@ -99,7 +99,10 @@ export class Pair {
     const blocks = [...this.meta.written].sort((a, b) => a - b);
     return repairVolume(this.meta, this.data, {
       isCrashed: true, random: seededRandom(blocks.length),
-      clock: { now: () => ({ sec: 1_800_000_000, nsec: 0 }) },
+      clock: {
+        now: () => ({ sec: 1_800_000_000, nsec: 0 }), monotonicMs: () => 0,
+        sleep: () => Promise.resolve(),
+      },
       nextData: (offset) => {
         const blkno = blocks.find((b) => b * BLOCK_LG_SIZE >= offset);
         return blkno === undefined ? null : [blkno * BLOCK_LG_SIZE, (blkno + 1) * BLOCK_LG_SIZE];

@@ -66,7 +66,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   try {
     const report = await withPair(io.env, forReading(args.positional(0)),
       forReading(args.positional(1)), (meta, data) => checkVolume(meta, data, {
-        maxFindings, onProgress: (done, total) => { progress.update('checking', done, total); },
+        maxFindings, readsFreeBlocks: true,
+        onProgress: (done, total) => { progress.update('checking', done, total); },
       }));
     progress.stop();
     if (!args.flag('quiet')) show(report, args, io);

@@ -13,6 +13,7 @@ import { nextData } from '../../env/device/holes.js';
 import { deviceId } from '../../env/device/writers.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
+import { flushOutput, setCrashExit } from '../crash.js';
 import { withNewImages } from '../dump_file.js';
 import { printable, startProgress } from '../progress.js';
 import { parseSize, parseSlots } from '../values.js';
@@ -22,6 +23,8 @@ import { findingLine } from './check.js';
 const CANNOT_RUN_STATUS = 2;
 const STATUS: Record<RepairReport['status'], number> =
   { 'consistent': 0, 'repaired': 1, 'repaired-with-loss': 3, 'not-repaired': 4 };
+const AFTER_FIRST_WRITE =
+  { name: 'repair', status: STATUS['not-repaired'], advice: 'run the repair again' };
 
 function inodeText({ ino, paths }: NamedInode): string {
   return `inode ${ino} ${paths.map((p) => `'${printable(p)}'`).join(' ') || '(name unknown)'}`;
@@ -49,7 +52,7 @@ function planLines({ damage, losses, recovered, notes }: RepairReport): string[]
     ...recovered.length === 0 ? [] : [`${recovered.length} inodes are recovered from older copies `
       + 'or from the intact sectors of bad blocks.'],
     ...counts.length === 0 ? [] : ['Losses:', ...counts],
-    ...notes,
+    ...notes.map(printable),
   ];
 }
 
@@ -81,7 +84,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   const [metaPath, dataPath] = [args.positional(0), args.positional(1)];
   const output = args.value('output');
   const [dryRun, slots] = [args.flag('dry-run'), args.values('quorum-slot')];
-  const overwritten = args.value('data-overwritten');
+  const [dataOverwrittenBytes, dataTruncatedBytes] = ['data-overwritten', 'data-truncated']
+    .map((long) => args.values(long).map(parseSize).at(-1));
   if (output !== undefined && [metaPath, dataPath].map(deviceId).includes(deviceId(output) ?? '')) {
     throw new UsageError('--output must be a third device; omit it to repair in place');
   }
@@ -90,7 +94,9 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   const opts: RepairOptions = {
     dryRun, force: args.flag('force'), isCrashed: args.flag('crashed'),
     isAllArchived: args.flag('assume-archived'), keepsUnverified: args.flag('keep-unverified'),
-    dataOverwrittenBytes: overwritten === undefined ? undefined : parseSize(overwritten),
+    dataOverwrittenBytes, dataTruncatedBytes, keepsSuper: args.flag('keep-super'),
+    nextFileData: (offset) => nextData(dataPath, offset),
+    onWrite: () => { setCrashExit(AFTER_FIRST_WRITE); },
     slots: slots.length > 0 ? parseSlots(slots) : undefined,
     nextData: (offset) => nextData(metaPath, offset), random: io.env.random, clock: io.env.clock,
     onProgress: (step, done, total) => { progress.update(step, done, total); },
@@ -99,10 +105,10 @@ async function run(args: Args, io: CommandIo): Promise<number> {
       shown.plan = true;
       for (const line of planLines(report)) io.out(line);
       if (io.json && !dryRun) for (const loss of report.losses) io.err(lossLine(loss));
-      // Output to a pipe may still be buffered.
-      for (const stream of [process.stdout, process.stderr]) {
-        await new Promise((resolve) => stream.write('', resolve));
-      }
+      // A refusal follows, and its JSON object has only the message.
+      const isRefused = io.json && report.status === 'not-repaired';
+      if (isRefused) for (const f of report.damage) io.err(findingLine(f));
+      await flushOutput();
       progress = await startProgress(process.stderr.isTTY);
     },
   };
@@ -141,6 +147,10 @@ export const repairCommand: CommandSpec = {
       'been reallocated, although they may show another file\'s data' },
     { long: 'data-overwritten', value: 'SIZE',
       description: 'DATA-DEVICE is the right device, and its first SIZE bytes were overwritten' },
+    { long: 'data-truncated', value: 'SIZE',
+      description: 'DATA-DEVICE is the right device, and its data after SIZE bytes is lost' },
+    { long: 'keep-super', description: 'Keep the state that the super block describes, although ' +
+      'the device has a newer or a former one' },
     { short: 'Q', long: 'quorum-slot', value: 'NR,ADDR,PORT',
       description: 'Configure a quorum slot; replaces all slots, if they are lost or outdated' },
   ],

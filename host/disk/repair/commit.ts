@@ -1,7 +1,7 @@
 /**
  * Writes the repaired volume: all items in one new fs tree, with new search files and free space.
  *
- *   large blocks  ->  flush  ->  check  ->  quorum blocks  ->  super block  ->  data super block
+ *   lock  ->  large blocks  ->  check  ->  quorum blocks  ->  super block  ->  data super block
  *
  * Invariants
  *   - in place, only blocks that neither the damaged volume nor the plan reads are written
@@ -10,15 +10,17 @@
  *   - the data super block comes last: while it is missing, an attempt still looks for overwritten
  *     file data
  */
-import { BLOCK_LG_SIZE, FS_ZONE, INODE_TYPE, META_DEV_START_BLKNO, SUPER_BLKNO } from
+import { BLOCK_LG_SIZE, DATA_EXTENT_TYPE, DataExtentVal, FS_ZONE, INODE_TYPE, META_DEV_START_BLKNO,
+  QUORUM_BLKNO, QUORUM_BLOCKS, SEF_OFFLINE, SEF_UNWRITTEN, SUPER_BLKNO } from
   '../../core/format.js';
 import type { SuperBlock } from '../../core/format.js';
 import type { Device } from '../../env/device.js';
 import { writeParts } from '../../env/device.js';
-import { ScoutfsError } from '../../observe/errors.js';
-import { writeBlock } from '../block.js';
+import { ScoutfsError, assert } from '../../observe/errors.js';
+import { checkBlock, viewOf, writeBlock } from '../block.js';
 import { checkVolume } from '../check.js';
-import { KEY_TYPE, KEY_ZONE } from '../check/keys.js';
+import { refAt } from '../check/blocks.js';
+import { KEY_TYPE, KEY_ZONE, num } from '../check/keys.js';
 import { dataStandIn } from '../dump/save.js';
 import { withReadahead } from '../read_only.js';
 import type { BlockSink } from '../rebuild/out.js';
@@ -27,6 +29,7 @@ import type { MakeStage, RebuildOptions, Rebuilt } from '../rebuild/rebuild.js';
 import { sizeText } from '../sizes.js';
 import { OFFLINE_SEQ } from '../super.js';
 import type { Edits } from './edits.js';
+import { tagOf } from './scan.js';
 import { withSmallBlocks, withoutTrees } from './supers.js';
 
 /** Maximum concurrent writes. */
@@ -47,6 +50,22 @@ export interface Build {
   options: RebuildOptions;
 }
 
+/** Drops preallocated extents that reach past the end of a volume that has shrunk. */
+const withinDevice = (totalBlocks: number): MakeStage => (next) => ({
+  put: (item) => {
+    const isExtent = item.key[KEY_ZONE] === FS_ZONE && item.key[KEY_TYPE] === DATA_EXTENT_TYPE;
+    const { blkno = 0, flags = 0 } = isExtent ? DataExtentVal.read(viewOf(item.value), 0) : {};
+    if ((flags & SEF_UNWRITTEN) === 0 || blkno + num(viewOf(item.key), 16) <= totalBlocks) {
+      next(item);
+    } else if ((flags & SEF_OFFLINE) !== 0) {
+      const value = new Uint8Array(DataExtentVal.size);
+      DataExtentVal.write(viewOf(value), 0, { blkno: 0, flags: SEF_OFFLINE });
+      next({ ...item, value });
+    }
+  },
+  end: () => undefined,
+});
+
 function build({ edits, sb, options }: Build, sink: BlockSink, onProgress: Progress):
     Promise<Rebuilt> {
   const source = { items: edits.all(onProgress), inodeCount: 0, maxSeq: sb.seq };
@@ -57,7 +76,9 @@ function build({ edits, sb, options }: Build, sink: BlockSink, onProgress: Progr
     },
     end: () => undefined,
   });
-  return writeVolume(source, sb, sink, { ...options, stages: [countInodes] });
+  const shrink = options.totalDataBlocks < sb.totalDataBlocks
+    ? [withinDevice(options.totalDataBlocks)] : [];
+  return writeVolume(source, sb, sink, { ...options, stages: [...shrink, countInodes] });
 }
 
 /**
@@ -82,6 +103,17 @@ export async function checkSpace(b: Build, itemBytes: number, onProgress: Progre
   });
 }
 
+function assertWritable({ options, sb }: Build, blkno: number, block: Uint8Array): void {
+  const { placement, totalMetaBlocks } = options;
+  const v = viewOf(block);
+  assert(blkno >= META_DEV_START_BLKNO && blkno < totalMetaBlocks, 'a new block is on the device');
+  assert(num(v, 24) === blkno && v.getBigUint64(8, true) === sb.hdr.fsid,
+    'a new block goes where its header says');
+  if (placement === undefined) return;
+  assert(placement.isUsable(blkno), 'neither the damaged volume nor the plan reads a new block');
+  assert(tagOf(refAt(v, 8)) !== null, 'the next attempt can recognise a new block');
+}
+
 /** Writes the large blocks and makes them durable. @returns the super block that they need */
 export async function writeTrees(b: Build, onProgress: Progress): Promise<SuperBlock> {
   const underWay: Promise<void>[] = [];
@@ -95,6 +127,7 @@ export async function writeTrees(b: Build, onProgress: Progress): Promise<SuperB
   try {
     const { sb } = await build(b, {
       write: async (blkno, block) => {
+        assertWritable(b, blkno, block);
         if (blkno !== start + run.length || run.length === RUN_BLOCKS_MAX) await writeRun();
         if (run.push(block) === 1) start = blkno;
       },
@@ -122,7 +155,13 @@ export async function verify(target: Device, sb: SuperBlock, onProgress: Progres
 
 export async function writeSmall(dev: Device, blocks: Iterable<readonly [number, Uint8Array]>):
     Promise<void> {
-  for (const [blkno, block] of blocks) await writeBlock(dev, 'small', blkno, block);
+  for (const [blkno, block] of blocks) {
+    assert(blkno >= SUPER_BLKNO && blkno < QUORUM_BLKNO + QUORUM_BLOCKS,
+      'a small block is a super block or a quorum block');
+    assert(checkBlock(block, { blkno }) === null || block.every((byte) => byte === 0),
+      'a small block is valid or blank');
+    await writeBlock(dev, 'small', blkno, block);
+  }
   await dev.flush();
 }
 

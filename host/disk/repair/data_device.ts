@@ -1,105 +1,227 @@
 /**
- * Judges a data device that has lost its super block: is it this volume's, and how much of its
- * start was overwritten along with the super block?
+ * Judges the data device: is it this volume's, and does it still have the files' data?
  *
- * Data has no checksums, so the evidence is indirect. The last block of a file has data up to the
- * file's size and zeros after it, which a blank or foreign device does not imitate. Zeros from the
- * super block onward count as overwritten, up to the first block that is not zero.
+ * The evidence is indirect (data_samples.ts), and a file may really consist of zeros. So samples
+ * only stop a repair; the administrator then states what is lost.
+ *
+ * Invariants
+ *   - a device without the volume's super block is accepted only if the ends of files match it, or
+ *     on the administrator's word
+ *   - blocks count as lost only on that word, or if they continue the zeros that have replaced the
+ *     super block
  */
-import { BLOCK_SM_SIZE, DATA_DEV_START_BLKNO, DATA_EXTENT_TYPE, FS_ZONE, INODE_TYPE, SUPER_BLKNO }
-  from '../../core/format.js';
+import { BLOCK_SM_SIZE, DATA_DEV_START_BLKNO, DATA_EXTENT_TYPE, FS_ZONE, SEF_UNWRITTEN,
+  SUPER_BLKNO } from '../../core/format.js';
 import type { Device } from '../../env/device.js';
-import { newBlock } from '../block.js';
+import { deviceBlocks, newBlock } from '../block.js';
 import type { DataMap } from '../check/accounting.js';
 import { Forest } from '../check/forest.js';
 import { num, typeOf, zoneOf } from '../check/keys.js';
-import { refusal } from './supers.js';
+import type { Finding } from '../check/report.js';
+import { sizeText } from '../sizes.js';
+import { Samples, runsOf } from './data_samples.js';
+import type { Tail, TailVerdict } from './data_samples.js';
+import { Edits } from './edits.js';
+import { rangesOf } from './gaps.js';
+import { pathsOf } from './names.js';
+import { Plan } from './plan.js';
+import type { NextData } from './scan.js';
+import type { BlockRange } from './survey.js';
 import type { Trees } from './trees.js';
 
-const SAMPLES_MAX = 256;
-/** Up to this block, data in free blocks also ends the overwritten range. */
-const FREE_READ_MAX = 16384;
-const WAY_OUT = 'if it is the right device, say how much of its start was overwritten, for example '
-  + '--data-overwritten 1M (0 for only the super block)';
+/** A crash or a write through mmap can leave bytes past EOF, and some files are zeros. */
+const ODD_SHARE_MAX = 0.1;
+/** Fewer odd files do not stop the repair of a device that has its super block. */
+const ODD_FILES_LEAST = 3;
+const HOLE_SAMPLES = 256;
+const STATE_START = 'if it is the right device, state how much of its start was overwritten, for '
+  + 'example --data-overwritten 1M (0 if no file data was)';
 
-/** The last block of a file and how many of its bytes are inside the file. */
-type Tail = readonly [blkno: number, bytes: number];
+export interface DataOptions {
+  /** The data device is this volume's, and so many bytes at its start were overwritten. */
+  dataOverwrittenBytes?: number | undefined;
+  /** The data device is this volume's, and everything after so many bytes is lost. */
+  dataTruncatedBytes?: number | undefined;
+  /** Finds the holes of the data device, if it is an image file. */
+  nextFileData?: NextData | undefined;
+}
 
-class Reader {
-  private readonly block = newBlock('small');
+export interface DataVerdict {
+  /** Written blocks whose data is gone. */
+  lost: BlockRange[];
+  /** Blocks that may not hold their data. */
+  doubtful: BlockRange[];
+  /** What is wrong with a file that has one of them. */
+  doubt: string;
+  /** Why the repair must not continue, and the way out. */
+  refusal?: string;
+  notes: string[];
+}
 
-  constructor(private readonly dev: Device) {}
+const NO_DOUBT: DataVerdict =
+  { lost: [], doubtful: [], doubt: 'has zeros or unexpected data on the data device', notes: [] };
 
-  /** The bytes of a block up to the last one that is not zero; -1 if it is unreadable. */
-  usedBytes(blkno: number): number {
-    try {
-      this.dev.readSync(blkno * BLOCK_SM_SIZE, this.block);
-    } catch {
-      return -1;
+/** What is known about the device. */
+export interface DataDevice {
+  dev: Device;
+  /** It has the volume's super block, or recognisable remains of it. */
+  isIdentified: boolean;
+  /** The blocks that hold file data. */
+  written: DataMap;
+  tails: readonly Tail[];
+}
+
+/** Whether a corrupt super block still has the volume's uuid. */
+export function hasUuid(dev: Device, uuid: Uint8Array): boolean {
+  const block = newBlock('small');
+  try {
+    dev.readSync(SUPER_BLKNO * BLOCK_SM_SIZE, block);
+  } catch {
+    return false;
+  }
+  return Buffer.from(block.buffer, block.byteOffset, block.length).includes(Buffer.from(uuid));
+}
+
+export function judgeDataDevice(d: DataDevice, opts: DataOptions): DataVerdict {
+  const { dev, written } = d;
+  const { dataOverwrittenBytes: overwritten, dataTruncatedBytes: truncated } = opts;
+  const [has, total] = [deviceBlocks(dev, 'small'), written.totalBlocks];
+  if (has < total && truncated === undefined) {
+    const doubtful = runsOf(written, [has, total]);
+    const wayOut = doubtful.length > 0 ? 'copy it again; to give up the files past its end, use'
+      : 'enlarge the device; no file has data past its end, so the volume can also shrink, with';
+    return {
+      ...NO_DOUBT, doubtful, doubt: 'has data past the end of the data device',
+      refusal: `has ${has} blocks, but the volume has ${total}; check the device name, or ${wayOut
+      } --data-truncated ${has * BLOCK_SM_SIZE}`,
+    };
+  }
+  const first = Math.ceil((overwritten ?? 0) / BLOCK_SM_SIZE);
+  const end = Math.max(first, Math.min(has, Math.floor((truncated ?? Infinity) / BLOCK_SM_SIZE)));
+  const verdict = new Examination(d, [first, end - 1], opts.nextFileData).run();
+  if (overwritten === undefined && truncated === undefined) return verdict;
+  const stated = [...runsOf(written, [0, first - 1]), ...runsOf(written, [end, total])];
+  // Stating the end says nothing about a start that has lost its super block.
+  if (overwritten === undefined && !d.isIdentified) {
+    return { ...verdict, lost: [...verdict.lost, ...stated] };
+  }
+  return { ...NO_DOUBT, lost: stated, doubtful: [...verdict.lost, ...verdict.doubtful] };
+}
+
+class Examination {
+  private readonly samples: Samples;
+  private readonly verdicts: readonly (Tail & { verdict: TailVerdict })[];
+
+  constructor(private readonly d: DataDevice, range: BlockRange, nextData: NextData | undefined) {
+    const samples = new Samples(d.dev, runsOf(d.written, range), nextData);
+    this.samples = samples;
+    this.verdicts = d.tails.filter(({ blkno }) => blkno >= range[0] && blkno <= range[1])
+      .sort((a, b) => a.blkno - b.blkno).map((t) => ({ ...t, verdict: samples.judge(t) }));
+  }
+
+  run(): DataVerdict {
+    return this.d.isIdentified ? this.contents(0) : this.withoutSuper();
+  }
+
+  private tails(from: number, ...verdicts: TailVerdict[]): Tail[] {
+    return this.verdicts.filter((t) => t.blkno >= from
+      && (verdicts.length === 0 || verdicts.includes(t.verdict)));
+  }
+
+  private withoutSuper(): DataVerdict {
+    const { samples, d: { written } } = this;
+    const refuse = (problem: string): DataVerdict => ({
+      ...NO_DOUBT,
+      refusal: `has no super block of this volume and ${problem}; check the device name; `
+        + STATE_START,
+    });
+    const zeros = samples.zerosAt('start');
+    if (samples.blocks === 0 || zeros?.[1] === samples.blockAt(samples.blocks - 1)) {
+      return refuse('appears to be blank');
     }
-    return this.block.findLastIndex((b) => b !== 0) + 1;
+    const from = (zeros?.[1] ?? 0) + 1;
+    const count = (...verdicts: TailVerdict[]): number => this.tails(from, ...verdicts).length;
+    if (count('foreign') > count() * ODD_SHARE_MAX || count('match') < count() / 4) {
+      return refuse('does not hold the data of this volume\'s files');
+    }
+    const start = Array.from({ length: DATA_DEV_START_BLKNO - SUPER_BLKNO }, (_, i) =>
+      samples.usedBytes(SUPER_BLKNO + i));
+    // Zeros after other data may be a file's own, and more of that data may follow.
+    if (start.at(-1) !== 0 || (zeros !== null && start.some((bytes) => bytes !== 0))) {
+      return refuse('its start was overwritten with other data');
+    }
+    if (count('match') === 0) return refuse('no file shows whose data it holds');
+    if (zeros === null) return this.contents(from);
+    const notes = [`The first ${sizeText(from * BLOCK_SM_SIZE)} of the data device are zeros and `
+      + 'count as overwritten. Use --data-overwritten to state another size.'];
+    return { ...this.contents(from), lost: runsOf(written, zeros), notes };
+  }
+
+  /** Looks for missing data from a block on, on a device that is the volume's. */
+  private contents(from: number): DataVerdict {
+    const { samples, d: { isIdentified } } = this;
+    const zeros = samples.zerosAt('end');
+    // Files that write zeros allocate their own blocks in an image; erasing it allocates more.
+    const isSparse = samples.isSparse && (zeros === null || samples.isHole(zeros[1] + 1));
+    const blank = this.tails(from, 'blank').filter((t) => !isSparse || samples.isHole(t.blkno));
+    const foreign = this.tails(from, 'foreign');
+    const sampled = this.tails(from).length;
+    const isMany = (some: readonly Tail[], share: number): boolean =>
+      some.length > sampled * share && (some.length >= ODD_FILES_LEAST || !isIdentified);
+    const isHole = zeros?.some((blkno) => samples.isHole(blkno)) === true;
+    const verdict: DataVerdict = {
+      ...NO_DOUBT, doubtful: [
+        ...zeros === null ? [] : [zeros], ...this.spans(from, 'blank'), ...this.holes(from),
+        ...foreign.length > sampled * ODD_SHARE_MAX ? this.spans(from, 'foreign') : [],
+      ],
+    };
+    if (zeros !== null && (isHole || blank.some((t) => t.blkno >= zeros[0]))) {
+      const offset = zeros[0] * BLOCK_SM_SIZE;
+      verdict.refusal = `has only zeros where files have data from byte ${offset} on, so it was `
+        + 'erased or copied in part; check the device name, or copy it again; to give up those '
+        + `files, use --data-truncated ${offset}; if they do contain zeros, --data-overwritten 0`;
+    } else if (isMany(blank, ODD_SHARE_MAX) || isMany(foreign, 1 / 2)) {
+      const last = Math.max(...[...blank, ...foreign].map((t) => t.blkno));
+      verdict.refusal = `has zeros or other data in ${blank.length + foreign.length} of ${sampled} `
+        + `sampled files, up to byte ${(last + 1) * BLOCK_SM_SIZE}; check the device name, or copy `
+        + `it again; ${STATE_START}`;
+    }
+    return verdict;
+  }
+
+  /** The tails with a verdict, and the blocks between neighbouring ones. */
+  private spans(from: number, verdict: TailVerdict): BlockRange[] {
+    return this.verdicts.flatMap((t, i, all): BlockRange[] => {
+      if (t.verdict !== verdict || t.blkno < from) return [];
+      const next = all[i + 1];
+      return [[t.blkno, next?.verdict === verdict ? next.blkno : t.blkno]];
+    });
+  }
+
+  /** Samples that were never written to an image file, or that a sparse copy has left out. */
+  private holes(from: number): BlockRange[] {
+    const { samples, samples: { blocks } } = this;
+    const n = Math.min(blocks, HOLE_SAMPLES);
+    return Array.from({ length: n }, (_, i) => samples.blockAt(Math.floor(i * blocks / n)))
+      .filter((blkno) => blkno >= from && samples.isHole(blkno)).map((blkno) => [blkno, blkno]);
   }
 }
 
-/** Evenly spaced last blocks of files. */
-function sampleTails(trees: Trees): Tail[] {
-  const forest = new Forest(trees.context(), trees.logs, Infinity);
-  let tails: Tail[] = [];
-  let [ino, size, seen, step] = [0, 0, 0, 1];
-  while (forest.next()) {
+/** One finding for each file that has written data in some blocks. */
+export function filesIn(trees: Trees, blocks: readonly BlockRange[], message: string,
+  parents: ReadonlyMap<number, number>): Finding[] {
+  if (blocks.length === 0) return [];
+  const ranges = rangesOf(blocks);
+  const inos = new Set<number>();
+  for (const forest = new Forest(trees.context(), trees.logs, Infinity); forest.next();) {
     const { view: v, keyOff: k, valOff: o } = forest.current;
-    if (zoneOf(v, k) !== FS_ZONE) continue;
-    if (typeOf(v, k) === INODE_TYPE) [ino, size] = [num(v, k), num(v, o)];
-    if (typeOf(v, k) !== DATA_EXTENT_TYPE || num(v, k) !== ino || size % BLOCK_SM_SIZE === 0
-        || v.getUint8(o + 8) !== 0) continue;
-    const back = num(v, k + 8) - Math.floor(size / BLOCK_SM_SIZE);
-    const len = num(v, k + 16);
-    if (back < 0 || back >= len || seen++ % step !== 0) continue;
-    if (tails.push([num(v, o) + len - 1 - back, size % BLOCK_SM_SIZE]) <= SAMPLES_MAX) continue;
-    tails = tails.filter((_, i) => i % 2 === 0);
-    step *= 2;
+    if (zoneOf(v, k) !== FS_ZONE || typeOf(v, k) !== DATA_EXTENT_TYPE
+        || (v.getUint8(o + 8) & SEF_UNWRITTEN) !== 0 || num(v, o) === 0) continue;
+    if (ranges.overlaps(num(v, o), num(v, o) + num(v, k + 16) - 1)) inos.add(num(v, k));
   }
-  return tails;
-}
-
-/** The first block after the super block that is not zero; null if no file has such a block. */
-function firstIntact(reader: Reader, written: DataMap): number | null {
-  let from = SUPER_BLKNO + 1;
-  for (; from < Math.min(FREE_READ_MAX, written.totalBlocks); from++) {
-    if (reader.usedBytes(from) > 0) return from;
-  }
-  let [end, reads] = [0, 0];
-  for (const [start, len] of [...written.unmarked(), [written.totalBlocks, 0] as const]) {
-    for (let blkno = Math.max(from, end); blkno < start; blkno++) {
-      if (reader.usedBytes(blkno) > 0) return blkno;
-      if (reads++ > FREE_READ_MAX) return null;
-    }
-    end = start + len;
-  }
-  return null;
-}
-
-/**
- * @param written the blocks that hold file data
- * @returns the first block that was not overwritten
- * @throws WRONG_DEVICE (EINVAL) if the device is blank or foreign, or the evidence is unclear
- */
-export function overwrittenBlocks(data: Device, trees: Trees, written: DataMap): number {
-  const reader = new Reader(data);
-  const refuse = (problem: string): never => {
-    throw refusal('WRONG_DEVICE', `${data.path}: has no valid super block and ${problem}; check `
-      + `the device name; ${WAY_OUT}`);
-  };
-  const end = firstIntact(reader, written) ?? refuse('appears to be blank');
-  const used = sampleTails(trees).map(([blkno, bytes]) => ({ bytes, has: reader.usedBytes(blkno) }))
-    .filter(({ has }) => has > 0);
-  // A crash or a write through mmap can leave bytes past EOF, so a few mismatches are normal.
-  if (used.filter(({ bytes, has }) => has > bytes).length > used.length / 10) {
-    refuse('does not hold the data of this volume\'s files');
-  }
-  if (end < DATA_DEV_START_BLKNO && reader.usedBytes(DATA_DEV_START_BLKNO - 1) > 0) {
-    refuse('its start was overwritten with other data');
-  }
-  // A super block that is only garbled or unreadable is not the start of a run of zeros.
-  return reader.usedBytes(SUPER_BLKNO) === 0 ? end : SUPER_BLKNO + 1;
+  const paths = pathsOf(new Plan(trees, new Edits(trees)), [...inos], parents);
+  return [...paths].map(([ino, [path]]) => ({
+    id: 'CHK_DATA_MISSING', message: `inode ${ino} ${message}`, ino,
+    ...path === undefined ? {} : { path },
+  }));
 }

@@ -7,6 +7,7 @@
  */
 import { DATA_EXTENT_TYPE, FS_ZONE, INODE_INDEX_ZONE, INODE_TYPE, LINK_BACKREF_TYPE, QUOTA_ZONE }
   from '../../core/format.js';
+import { assert } from '../../observe/errors.js';
 import { ITEM_KEY, ITEM_SEQ } from '../check/btree.js';
 import { itemTree, leafChains } from '../check/forest.js';
 import { num, typeOf, zoneOf } from '../check/keys.js';
@@ -126,6 +127,8 @@ function dropKnown(trees: Trees, late: Map<number, Newest>): Set<number> {
 export function reportLate(plan: Plan, evidence: Evidence, bounds: Bounds): Claim[] {
   const { trees } = plan;
   const { mergedSeq, committedSeq } = bounds;
+  assert(trees.scannedAtSeq !== null && mergedSeq <= committedSeq,
+    'late leaves follow roots that a scan has chosen');
   const late = lateInodes(plan, bounds);
   const existing = dropKnown(trees, late);
   for (const [ino, { seq, exists, isSkipped }] of late) {

@@ -30,8 +30,8 @@ export interface PlanOptions {
   isAllArchived: boolean;
   keepsUnverified: boolean;
   isSuperLost: boolean;
-  /** Data blocks that were overwritten. */
-  overwritten: BlockRange | null;
+  /** Data blocks that were overwritten or cut off. */
+  overwritten: readonly BlockRange[];
   /** The first inode number that was never handed out. */
   nextIno: number;
 }
@@ -79,9 +79,7 @@ export function makePlan(plan: Plan, survey: Survey, evidence: Evidence,
       trees.sb.fmtVers >= 2 && (log === null || evidence.mayHave(log, QUOTA_RULES[0]))));
   const taken: Claim[] = trees.scannedAtSeq === null ? []
     : reportLate(plan, evidence, { mergedSeq, committedSeq, isFsScanned: o.isSuperLost });
-  if (o.overwritten !== null) {
-    taken.push({ first: o.overwritten[0], last: o.overwritten[1], ino: NO_INODE });
-  }
+  for (const [first, last] of o.overwritten) taken.push({ first, last, ino: NO_INODE });
   const { parents } = survey.walk.fs;
   const { blindGaps } = suspicion;
   const settler = new Settler(plan, {

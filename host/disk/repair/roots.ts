@@ -10,6 +10,7 @@ import { CRC_INIT, crc32c } from '../../core/crc32c.js';
 import { FS_ZONE, INODE_INDEX_META_SEQ_TYPE, INODE_INDEX_ZONE, INODE_TYPE, LOG_TREES_ZONE,
   LogTrees } from '../../core/format.js';
 import type { BtreeRoot } from '../../core/format.js';
+import { assert } from '../../observe/errors.js';
 import { refAt, refOf } from '../check/blocks.js';
 import type { Ref } from '../check/blocks.js';
 import { ITEM_KEY, ITEM_SEQ, ITEM_VAL_LEN, ITEM_VAL_OFF } from '../check/btree.js';
@@ -180,6 +181,8 @@ export class RootFinder {
       if (level > 0 || content?.zone === LOG_TREES_ZONE
           || (content?.maxSeq ?? 0) >= fsContent.maxSeq) this.scanner.pinned.add(blkno);
     }
+    assert(logs === undefined || this.scanner.pinned.has(logs.node.ref.blkno),
+      'the next attempt finds the same tree of log trees');
     const committedSeq = Math.max(fsContent.maxSeq, ...logs?.c.logs.map((l) => l.maxItemSeq) ?? []);
     const late = roots.filter(({ c }) => c.logs.length === 0 && c.maxSeq > committedSeq);
     // The leaves of all but the newest may simply have been freed and used again.

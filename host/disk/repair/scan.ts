@@ -15,8 +15,9 @@ import { BLOCK_LG_SIZE, BLOCK_MAGIC_BTREE, BLOCK_SM_SIZE, BTREE_MAX_HEIGHT, FS_Z
   ITEM_FLAG_DELETION, META_DEV_START_BLKNO } from '../../core/format.js';
 import type { Device } from '../../env/device.js';
 import type { Random } from '../../env/random.js';
+import { assert } from '../../observe/errors.js';
 import { newBlock, viewOf } from '../block.js';
-import { crcOk, refAt } from '../check/blocks.js';
+import { crcOk, refAt, refOf } from '../check/blocks.js';
 import type { Ref } from '../check/blocks.js';
 import { BLOCK_ITEMS_MAX, BtreeBlockCheck, ITEM_FLAGS, ITEM_KEY, ITEM_SEQ } from
   '../check/btree.js';
@@ -34,7 +35,9 @@ export type NextData = (offset: number) => readonly [start: number, end: number]
 
 /** A header seq for a block that a repair writes. */
 export function taggedSeq(tag: number, random: Random): bigint {
-  return (BigInt(MARK) << 48n) | (BigInt(tag & TAG_MASK) << 24n) | (random.u64() >> 40n);
+  const seq = (BigInt(MARK) << 48n) | (BigInt(tag & TAG_MASK) << 24n) | (random.u64() >> 40n);
+  assert(isTagged(refOf({ blkno: 0, seq }), tag), 'the next attempt recognises the tag');
+  return seq;
 }
 
 /** The tag of a block that a repair wrote; null for other blocks. */
@@ -129,9 +132,13 @@ export class Scanner {
 
   /** Every btree block below `totalBlocks` that `wanted` accepts, in device order. */
   *blocks(totalBlocks: number, wanted: (blkno: number) => boolean): Generator<Found> {
+    yield* this.among(this.written(totalBlocks, wanted));
+  }
+
+  /** The btree blocks among some blocks. */
+  *among(blknos: Iterable<number>): Generator<Found> {
     let isLikely = true;
-    for (const blkno of this.written(totalBlocks)) {
-      if (!wanted(blkno)) continue;
+    for (const blkno of blknos) {
       // In space that the volume never used, reading the header is enough.
       isLikely ||= this.load(blkno, BLOCK_SM_SIZE);
       if (!isLikely) continue;
@@ -142,7 +149,7 @@ export class Scanner {
   }
 
   /** The blocks that are not in a hole of an image file. */
-  private *written(totalBlocks: number): Generator<number> {
+  private *written(totalBlocks: number, wanted: (blkno: number) => boolean): Generator<number> {
     for (let blkno = META_DEV_START_BLKNO; blkno < totalBlocks;) {
       const range = this.nextData(blkno * BLOCK_LG_SIZE);
       if (range === null) return;
@@ -150,7 +157,7 @@ export class Scanner {
       const end = Math.min(totalBlocks, Math.max(blkno + 1, Math.ceil(range[1] / BLOCK_LG_SIZE)));
       for (; blkno < end; blkno++) {
         if (blkno % PROGRESS_BLOCKS === 0) this.onProgress?.(blkno, totalBlocks);
-        yield blkno;
+        if (wanted(blkno)) yield blkno;
       }
     }
   }

@@ -3,8 +3,9 @@
  * repaired, and reconstructs a lost super block from the other one and a scan.
  */
 import { CRC_INIT, crc32c } from '../../core/crc32c.js';
-import { BLOCK_SM_SIZE, FLAG_IS_META_BDEV, FORMAT_VERSION_MAX, FORMAT_VERSION_MIN, QUORUM_BLKNO,
-  QUORUM_BLOCKS, SUPER_BLKNO, SuperBlock } from '../../core/format.js';
+import { BLOCK_SM_SIZE, DATA_DEV_START_BLKNO, FLAG_IS_META_BDEV, FORMAT_VERSION_MAX,
+  FORMAT_VERSION_MIN, QUORUM_BLKNO, QUORUM_BLOCKS, SUPER_BLKNO, SuperBlock } from
+  '../../core/format.js';
 import type { Device } from '../../env/device.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { blockCrc, deviceBlocks, newBlock, readBlock, viewOf } from '../block.js';
@@ -83,7 +84,8 @@ export function identify(meta: Device, metaSb: SuperBlock | undefined, data: Dev
   }
   if (dataSb !== undefined && Buffer.compare(sb.uuid, dataSb.uuid) !== 0) {
     throw refusal('WRONG_DEVICE', `${meta.path} (uuid ${uuidText(sb.uuid)}) and ${data.path} (uuid `
-      + `${uuidText(dataSb.uuid)}) belong to different volumes; check the device names`);
+      + `${uuidText(dataSb.uuid)}) belong to different volumes; check the device names, or if `
+      + 'the metadata device was formatted by mistake, use --output');
   }
   if (sb.fmtVers < FORMAT_VERSION_MIN || sb.fmtVers > FORMAT_VERSION_MAX) {
     throw refusal('BAD_SUPER', `format version ${sb.fmtVers} is unknown; use a later release`);
@@ -92,9 +94,10 @@ export function identify(meta: Device, metaSb: SuperBlock | undefined, data: Dev
     throw refusal('BAD_SUPER', `the devices have format versions ${sb.fmtVers} and `
       + `${dataSb.fmtVers}; repeat scoutfs change-format-version`);
   }
-  for (const [dev, unit, total] of
-    [[meta, 'large', sb.totalMetaBlocks], [data, 'small', sb.totalDataBlocks]] as const) {
-    if (deviceBlocks(dev, unit) >= total) continue;
+  // A short data device is judged once the files on it are known (data_device.ts).
+  for (const [dev, unit, total, least] of [[meta, 'large', sb.totalMetaBlocks, sb.totalMetaBlocks],
+    [data, 'small', sb.totalDataBlocks, DATA_DEV_START_BLKNO + 1]] as const) {
+    if (deviceBlocks(dev, unit) >= least) continue;
     throw refusal('WRONG_DEVICE', `${dev.path}: has ${deviceBlocks(dev, unit)} blocks, but the `
       + `volume has ${total}; check the device name, or enlarge the device`);
   }
@@ -137,7 +140,8 @@ export function scannedSuper(copy: SuperBlock, roots: Roots, meta: Device, data:
   return {
     ...withoutTrees(copy), ...fsRoot === null ? {} : { fsRoot }, logsRoot,
     flags: FLAG_IS_META_BDEV, seq: Number.MAX_SAFE_INTEGER, nextIno: Number.MAX_SAFE_INTEGER,
-    totalMetaBlocks: deviceBlocks(meta, 'large'), totalDataBlocks: deviceBlocks(data, 'small'),
+    totalMetaBlocks: deviceBlocks(meta, 'large'),
+    totalDataBlocks: Math.max(copy.totalDataBlocks, deviceBlocks(data, 'small')),
   };
 }
 

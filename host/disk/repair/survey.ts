@@ -73,7 +73,8 @@ export class Survey {
   private readonly ctx: Context;
 
   constructor(private readonly trees: Trees, private readonly edits: Edits,
-    private readonly onProgress?: (done: number, total: number) => void) {
+    private readonly onProgress?: (done: number, total: number) => void,
+    onItem?: (c: TreeCursor) => void) {
     const { sb, memory, owners } = trees;
     this.report = new InodeReporter(edits.dirty);
     this.mapped = new DataMap(sb.totalDataBlocks, memory);
@@ -83,7 +84,10 @@ export class Survey {
       Math.max(PARTITION_BITS[0], Math.ceil(Math.log2(1 + blocks * PARTITIONS_PER_BLOCK))));
     this.ctx = trees.context({
       onGap: (child, log) => { if (child.level === 0) this.badLeaves.push({ child, log }); },
-      onItem: (c) => { this.item(c); },
+      onItem: (c) => {
+        this.item(c);
+        onItem?.(c);
+      },
     }, {
       report: this.report, memory, onProgress, ledger: new Ledger(memory, bits, Infinity),
       data: new DataMap(sb.totalDataBlocks, memory),

@@ -6,10 +6,11 @@
  * nor referenced. They need not be assigned to a tree, because the greatest seq wins in any tree.
  * That conclusion holds only if all free space is known; otherwise old copies look the same.
  */
-import { BLOCK_MAGIC_ALLOC_LIST, FS_ZONE, LOG_TREES_FINALIZED, LogTrees } from
-  '../../core/format.js';
+import { BLOCK_MAGIC_ALLOC_LIST, FS_ZONE, LOG_TREES_FINALIZED, LogTrees, META_DEV_START_BLKNO }
+  from '../../core/format.js';
 import type { BtreeRoot, SuperBlock } from '../../core/format.js';
 import type { Device } from '../../env/device.js';
+import { assert } from '../../observe/errors.js';
 import { viewOf } from '../block.js';
 import { DataMap } from '../check/accounting.js';
 import type { MetaMap, Place } from '../check/accounting.js';
@@ -110,6 +111,17 @@ export class Trees {
   mayOverwrite(blkno: number): boolean {
     if (this.isUsed(blkno) || this.scanner.pinned.has(blkno)) return false;
     return this.owners.isFree(blkno) || !this.isFreeKnown || !this.isAdopting;
+  }
+
+  /** Verifies that a repair in place keeps the roots and the leaves without a parent. */
+  assertProtected(): void {
+    const { fsRoot, logsRoot } = this.sb;
+    const roots = [fsRoot, logsRoot, ...this.logs.map(({ lt }) => lt.itemRoot)].map((r) => r.ref);
+    for (const { blkno } of [...roots, ...this.leaves.flat()]) {
+      const isInRange = blkno >= META_DEV_START_BLKNO && blkno < this.sb.totalMetaBlocks;
+      assert(!isInRange || !this.mayOverwrite(blkno) || this.scanner.at(blkno)?.verify() !== true,
+        'the blocks of the damaged trees are not overwritten');
+    }
   }
 
   /** @returns the damage that hides log trees; null if all of them are known */
