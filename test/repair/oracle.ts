@@ -1,27 +1,38 @@
 /**
- * Compares a repaired volume with the undamaged one, item by item. The data device is not written,
- * so a file with the same size and extents has the same contents.
+ * Compares a repaired volume with a manifest of the undamaged one, by the rules of recovery.md:
+ *
+ *   - every difference in contents, attributes, xattrs or names is listed, with a kind that allows it
+ *   - nobody has more access than before, and no file has another file's blocks
+ *   - `removed` lists no file that a user had deleted
  */
-import { DATA_EXTENT_TYPE, FS_ZONE, INODE_TYPE, LINK_BACKREF_TYPE, QUOTA_ZONE, SEF_UNWRITTEN,
-  SYMLINK_TYPE, XATTR_TYPE } from '../../host/core/format.js';
+import { createHash } from 'node:crypto';
+import { BLOCK_SM_SIZE, DATA_EXTENT_TYPE, FS_ZONE, INODE_TYPE, LINK_BACKREF_TYPE, QUOTA_ZONE,
+  SEF_UNWRITTEN, SYMLINK_TYPE, XATTR_TYPE } from '../../host/core/format.js';
 import { num } from '../../host/disk/check/keys.js';
 import { openSource } from '../../host/disk/rebuild/source.js';
 import type { RepairReport } from '../../host/disk/repair.js';
 import { readOfflineSuper } from '../../host/disk/super.js';
 import type { Device } from '../../host/env/device.js';
 import { viewOf } from '../lib/damage.js';
+import { ACCESS_ACL, widerAccess } from './access.js';
 
-/** The parts of a file as text. */
+/** The parts of a file, most of them as text. */
 export class FileState {
+  uid = 0;
+  gid = 0;
+  mode = 0;
+  /** Times, flags, device number, project and data version. */
   attributes = '';
   size = 0;
   nlink = 0;
-  xattrs = '';
+  readonly xattrs = new Map<string, string>();
   names = '';
   /** The directory and the stored value of each link. */
   readonly links: { dir: number; value: Buffer }[] = [];
   /** Extents, or the target of a symlink. */
   data = '';
+  /** The SHA-256 of each extent's data. */
+  hashes = '';
   readonly blocks: [first: number, len: number][] = [];
 }
 
@@ -33,29 +44,48 @@ export interface Contents {
 const text = (bytes: Uint8Array, from = 0, to = bytes.length): string =>
   Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString('latin1', from, to);
 
-export async function contentsOf(meta: Device): Promise<Contents> {
+function hashOf(data: Device, blkno: number, len: number): string {
+  const [hash, block] = [createHash('sha256'), new Uint8Array(BLOCK_SM_SIZE)];
+  try {
+    for (let b = blkno; b < blkno + len; b++) {
+      data.readSync(b * BLOCK_SM_SIZE, block);
+      hash.update(block);
+    }
+  } catch {
+    return 'unreadable';
+  }
+  return hash.digest('hex');
+}
+
+/** @param data without it, the extents stand for the contents */
+export async function contentsOf(meta: Device, data?: Device): Promise<Contents> {
   const { sb } = await readOfflineSuper(meta);
   const contents: Contents = { files: new Map(), quota: '' };
-  let f = new FileState();
+  let [f, xattr] = [new FileState(), ''];
   for (const { key, value } of openSource(meta, sb).items) {
     if (key[25] === QUOTA_ZONE) contents.quota += text(key) + text(value);
     if (key[25] !== FS_ZONE) continue;
     const [k, v, type] = [viewOf(key), viewOf(value), key[26]];
     if (type === INODE_TYPE) {
       contents.files.set(num(k, 0), f = new FileState());
-      const isDir = v.getUint32(84, true) >>> 12 === 4;
-      // A directory's size, next position and link count follow from its entries.
-      f.attributes = isDir ? text(value, 76) : text(value, 0, 8) + text(value, 16);
+      [f.nlink, f.uid, f.gid] = [v.getUint32(72, true), v.getUint32(76, true), v.getUint32(80, true)];
+      f.mode = v.getUint32(84, true);
+      const isDir = f.mode >>> 12 === 4;
+      // A directory's size and link count follow from its entries.
+      f.attributes = text(value, 88) + (isDir ? '' : text(value, 24, 32));
       f.size = isDir ? 0 : num(v, 0);
-      f.nlink = v.getUint32(72, true);
     } else if (type === XATTR_TYPE) {
-      f.xattrs += text(key) + text(value);
+      const start = key[24] === 0 ? 8 + v.getUint8(2) : 0;
+      if (key[24] === 0) xattr = text(value, 8, start);
+      f.xattrs.set(xattr, (f.xattrs.get(xattr) ?? '') + text(value, start));
     } else if (type === LINK_BACKREF_TYPE) {
       f.names += text(key) + text(value);
       f.links.push({ dir: num(k, 8), value: Buffer.from(value) });
     } else if (type === SYMLINK_TYPE || (type === DATA_EXTENT_TYPE && value[8] !== SEF_UNWRITTEN)) {
       f.data += text(key) + text(value);
-      if (type === DATA_EXTENT_TYPE && num(v, 0) !== 0) f.blocks.push([num(v, 0), num(k, 16)]);
+      if (type !== DATA_EXTENT_TYPE || num(v, 0) === 0) continue;
+      f.blocks.push([num(v, 0), num(k, 16)]);
+      if (data !== undefined) f.hashes += hashOf(data, num(v, 0), num(k, 16));
     }
   }
   return contents;
@@ -97,12 +127,17 @@ function isCovered(before: Contents, after: Contents, report: RepairReport, ino:
 function unexplained(old: FileState, now: FileState, kinds: ReadonlySet<string>): string[] {
   const allows = (...some: string[]): boolean => ['outdated', ...some].some((k) => kinds.has(k));
   const isOffline = kinds.has('offline') && now.blocks.length === 0 && now.size === old.size;
+  const isRestricted = kinds.has('restricted');
+  // The mask of an ACL follows the mode.
+  const xattrs = (f: FileState): string =>
+    [...f.xattrs].filter(([name]) => !isRestricted || name !== ACCESS_ACL).sort().join();
   return [
-    old.attributes === now.attributes
-      || allows('attributes', 'offline', 'names', 'lost+found', 'unverified') ? [] : 'attributes',
-    (old.data === now.data && old.size === now.size) || isOffline || allows('unverified') ? []
-      : 'contents',
-    old.xattrs === now.xattrs || allows('xattrs', 'attributes') ? [] : 'xattrs',
+    old.attributes === now.attributes || allows('attributes') ? [] : 'attributes',
+    (old.uid === now.uid && old.gid === now.gid && old.mode === now.mode) || isRestricted
+      || allows('attributes') ? [] : 'permissions',
+    (old.data === now.data && old.hashes === now.hashes && old.size === now.size) || isOffline
+      || allows('unverified') ? [] : 'contents',
+    xattrs(old) === xattrs(now) || allows('xattrs', 'attributes') ? [] : 'xattrs',
     old.names === now.names || allows('names', 'lost+found', 'attributes', 'unverified') ? []
       : 'names',
   ].flat();
@@ -119,8 +154,9 @@ export function compare(before: Contents, after: Contents, report: RepairReport,
     Verdict {
   const kinds = new Map<number, Set<string>>();
   const of = (ino: number): Set<string> => kinds.get(ino) ?? new Set();
-  for (const { ino, kind } of report.losses) {
+  for (const { ino, kind, restricted } of report.losses) {
     if (kind !== 'unknown') kinds.set(ino, of(ino).add(kind));
+    if (restricted !== undefined) kinds.set(ino, of(ino).add('restricted'));
   }
   for (const { ino } of damage.hasHiddenFlip ? report.recovered : []) {
     kinds.set(ino, new Set(['outdated']));
@@ -131,6 +167,12 @@ export function compare(before: Contents, after: Contents, report: RepairReport,
   const bad = (ino: number, what: string): void => {
     verdict.violations.push(`inode ${ino} ${what}; reported: [${[...of(ino)].join(', ')}]`);
   };
+  const isGone = (ino: number): boolean =>
+    of(ino).has('removed') || of(ino).has('possibly-deleted');
+  for (const [ino, what] of damage.hasHiddenFlip ? [] : widerAccess(before, after)) bad(ino, what);
+  for (const [ino, listed] of kinds) {
+    if (listed.has('removed') && (before.files.get(ino)?.nlink ?? 0) === 0) bad(ino, 'was deleted');
+  }
   for (const [ino, old] of before.files) {
     const now = after.files.get(ino);
     if (old.nlink === 0 && (now?.nlink ?? 0) === 0) continue;
@@ -140,12 +182,12 @@ export function compare(before: Contents, after: Contents, report: RepairReport,
           && old.links.some((l) => damage.leaves.some((leaf) => leaf.includes(l.value)))) {
         bad(ino, 'is not named, although a damaged leaf has its name');
       }
-      if (of(ino).has('removed')) continue;
+      if (isGone(ino)) continue;
       if (isCovered(before, after, report, ino)) verdict.untraced++;
       else bad(ino, 'is gone');
       continue;
     }
-    if (of(ino).has('removed')) bad(ino, 'exists');
+    if (isGone(ino)) bad(ino, 'exists');
     if (unexplained(old, now, new Set()).length > 0) verdict.changed++;
     for (const part of unexplained(old, now, of(ino))) bad(ino, `has other ${part}`);
   }
