@@ -9,10 +9,10 @@
 import { CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH } from '../env/os/caps.js';
 import type { Op } from '../mount/op.js';
 import { MODE_READ } from '../mount/op.js';
-import type { Acl } from './acl.js';
+import type { Acl } from '../core/acl.js';
 import {
   ACL_GROUP, ACL_GROUP_OBJ, ACL_MASK, ACL_OTHER, ACL_USER, isEquivalent,
-} from './acl.js';
+} from '../core/acl.js';
 import type { Acls } from './acl_xattr.js';
 import type { Inodes } from './inode.js';
 import type { InodeRec } from './inode_item.js';

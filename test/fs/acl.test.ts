@@ -7,8 +7,8 @@ import fc from 'fast-check';
 import {
   ACL_GROUP, ACL_GROUP_OBJ, ACL_MASK, ACL_NO_ID, ACL_OTHER, ACL_USER, ACL_USER_OBJ, chmodAcl,
   decodeAcl, encodeAcl, inheritAcl, isEquivalent, modeOf,
-} from '../../host/fs/acl.js';
-import type { Acl } from '../../host/fs/acl.js';
+} from '../../host/core/acl.js';
+import type { Acl } from '../../host/core/acl.js';
 import { SET_MODE, SET_SIZE } from '../../host/fs/vfs.js';
 import type { Call, SetAttr } from '../../host/fs/vfs.js';
 import { newSetAttr } from '../../host/fuse/protocol.js';

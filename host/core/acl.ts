@@ -12,7 +12,7 @@
  * entries or a mask can be expressed by the nine mode bits and is called equivalent. If a file has
  * a mask, the group bits of its mode are that mask: changing one changes the other.
  *
- * Everything here is a pure function; `acl_xattr.ts` keeps ACLs in items.
+ * Everything here is a pure function; `fs/acl_xattr.ts` keeps ACLs in items.
  * Source: xattr.md 7.
  */
 
