@@ -75,6 +75,8 @@ export interface RepairOptions {
   isAllArchived?: boolean;
   /** Leave files with unproven extents in place and online. */
   keepsUnverified?: boolean;
+  /** Leave owners, modes and ACLs that may be outdated as they are. */
+  keepsPermissions?: boolean;
   /** The data device is this volume's, and so many bytes at its start were overwritten. */
   dataOverwrittenBytes?: number | undefined;
   /** Replaces the quorum's slots. */
@@ -254,10 +256,12 @@ class Repair {
     const outcome = makePlan(plan, survey, evidence, mismatches, {
       now: { sec: BigInt(now.sec), nsec: now.nsec }, isAllArchived: opts.isAllArchived === true,
       keepsUnverified: opts.keepsUnverified === true, overwritten,
+      keepsPermissions: opts.keepsPermissions === true, data: this.data,
       isSuperLost: this.metaSuper === null,
       nextIno: this.metaSuper === null ? counterAfterLoad(nextIno, now) : nextIno,
     });
     Object.assign(this.report, { losses: outcome.losses, recovered: outcome.recovered });
+    this.report.notes.push(...outcome.notes);
     if (outcome.losses.some((l) => l.kind === 'unverified' && l.newPath !== undefined)) {
       this.report.notes.push('Only root can read unverified files in lost+found. To leave them in '
         + 'place instead, repair with --keep-unverified.');

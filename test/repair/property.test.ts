@@ -19,7 +19,7 @@ void t.test('random damage', { skip: nightly() && skipWithoutZstd() }, async (t)
   const make = volumeMaker(dir);
   const statuses = new Set<string>();
   for (let seed = 1; seed <= SEEDS; seed++) {
-    const name = nightly() ? volumeOfSeed(seed) : 'aged-v1';
+    const name = nightly() ? volumeOfSeed(seed) : seed % 2 === 0 ? 'aged-v1' : 'shared-3';
     const r = await runSeed(await make(name), seed, nightly() && seed % 50 === 3);
     statuses.add(r.report.status);
     t.strictSame(r.violations, [], `seed ${seed} on ${name}: ${r.what}`);

@@ -8,6 +8,7 @@
  */
 import { FS_ZONE, XATTR_TOTL_ZONE, XattrTotlVal } from '../../core/format.js';
 import { compareKeyBytes } from '../../core/keys.js';
+import { assert } from '../../observe/errors.js';
 import { viewOf } from '../block.js';
 import { Forest } from '../check/forest.js';
 import { KEY_ZONE } from '../check/keys.js';
@@ -16,8 +17,8 @@ import type { Item } from '../rebuild/tree.js';
 import { rangeOfChild, rangesOf } from './gaps.js';
 import { derivedIds, isFirstPart, shareOf } from './inode.js';
 import type { Trees } from './trees.js';
-import { VERSION_BYTES, byId, firstOfId, idAt, keyOf, linkIds, linkValue, zoneOfId } from
-  './version.js';
+import { VERSION_BYTES, byId, firstOfId, idAt, keyOf, linkIds, linkIn, linkValue, zoneOfId }
+  from './version.js';
 import type { Id, IdRange, Link, Stored, Version } from './version.js';
 
 const NOTHING = new Uint8Array(0);
@@ -36,6 +37,7 @@ export class Edits {
 
   /** Stores an item, or with a null value removes it. */
   set(item: Version): void {
+    assert(zoneOfId(item.id) !== XATTR_TOTL_ZONE, 'totals are counted, not stored');
     if (!this.changes.has(item.id)) {
       this.trees.memory.charge(VERSION_BYTES + (item.value?.length ?? 0), 'the plan');
     }
@@ -60,6 +62,7 @@ export class Edits {
 
   link(link: Link, exists: boolean): void {
     const value = exists ? linkValue(link) : null;
+    assert(value === null || linkIn(link.dir, value) !== null, 'a stored link is valid');
     for (const id of linkIds(link)) {
       this.set({ id, seq: this.seq, value });
       this.dirty.add(firstOfId(id));
@@ -79,6 +82,7 @@ export class Edits {
 
   /** All items of the repaired volume in key order; each is valid until the next is taken. */
   all(onProgress?: (done: number, total: number) => void): Generator<Item> {
+    assert(this.dirty.size === 0, 'every changed inode is settled before the items are written');
     const totals = [...this.totals].filter(([, s]) => s.count !== 0n).map(([id, s]) => {
       const value = new Uint8Array(XattrTotlVal.size);
       viewOf(value).setBigUint64(0, BigInt.asUintN(64, s.total), true);

@@ -9,9 +9,11 @@
 import { BLOCK_SM_SIZE, DATA_DEV_START_BLKNO, DT_REG, SEF_OFFLINE, SEF_UNKNOWN, SEF_UNWRITTEN }
   from '../../core/format.js';
 import type { Inode } from '../../core/format.js';
+import { assert } from '../../observe/errors.js';
 import type { DataMap } from '../check/accounting.js';
 import { FILE_BLOCK_MAX } from '../check/inode.js';
 import { parseTags } from '../check/xattr.js';
+import { recordVersion } from './archived.js';
 import { RangeSet } from './gaps.js';
 import { extentOf, isFirstPart, xattrOf } from './inode.js';
 import type { Extent } from './inode.js';
@@ -19,8 +21,6 @@ import type { Claim } from './late.js';
 import type { Node } from './node.js';
 import type { Plan, Trust } from './plan.js';
 
-/** The record of the archive manager for one data version. Spec: archive-format.md. */
-const ARCHIVE_RECORD = /^scoutfs\.hide\.arc\.(\d+)(?:\.\d+)?$/;
 /** A claim to a block beats those of lower rank. Extents from readable leaves rank highest. */
 const RANKS: Record<Trust, number> = { verified: 2, sameData: 1, suspect: 1, unverified: 1 };
 const SOUND = 3;
@@ -52,7 +52,7 @@ export function countBlocks(extents: readonly Extent[]): { online: number; offli
 /** Whether an archive has the current contents. Only archived contents are ever released. */
 export function isArchived(node: Node, inode: Inode, facts: DataFacts): boolean {
   return facts.isAllArchived || inode.offlineBlocks > 0 || node.xattrs.some(({ id, value }) =>
-    isFirstPart(id) && ARCHIVE_RECORD.exec(xattrOf(value).name)?.[1] === `${inode.dataVersion}`);
+    isFirstPart(id) && recordVersion(xattrOf(value).name) === inode.dataVersion);
 }
 
 /** Whether some archive agent may have released the file. Agents keep records in hidden xattrs. */
@@ -120,6 +120,10 @@ export function judgeData(plan: Plan, nodes: readonly Node[], facts: DataFacts):
     const doubt = trust.get(ino);
     if (inode.onlineBlocks > 0 && hasRival && (doubt === 'suspect' || doubt === 'unverified'
         || (doubt === 'sameData' && mayBeManaged(node, inode, facts)))) plan.unproven.add(ino);
+  }
+  for (const c of claims) {
+    assert(withoutData.has(c.ino) || claimed.overlapping([c.first, c.last])
+      .every((o) => o === c || withoutData.has(o.ino)), 'no two files keep the same data block');
   }
   return null;
 }

@@ -22,6 +22,7 @@ import type { LogTree } from '../check/logs.js';
 import { RangeSet, inodesIn, rangeOfChild, rangesOf } from './gaps.js';
 import type { Gap } from './gaps.js';
 import { extentOf } from './inode.js';
+import { Lineage, blockName } from './lineage.js';
 import type { Found } from './scan.js';
 import type { BlockRange, Survey } from './survey.js';
 import { readTorn } from './torn.js';
@@ -39,6 +40,8 @@ export interface Live extends Version {
   /** Null for the fs tree. */
   log: LogTree | null;
   isTorn: boolean;
+  /** Its leaf has lost its parent, and may belong to a log tree although `log` is null. */
+  isAdopted?: boolean;
 }
 
 /** The items of one inode in one old leaf. */
@@ -46,6 +49,8 @@ export interface Copy {
   /** From the least to the greatest key of the whole leaf. */
   span: IdRange;
   items: Version[];
+  /** The leaf is proven to be from the fs tree, so it has the changes of all mounts. */
+  isMerged: boolean;
 }
 
 export class History {
@@ -173,7 +178,8 @@ export class Evidence {
       while (c.next()) {
         const ino = this.ownerAt(c.view, c.item);
         if (ino === -1) continue;
-        this.addLive({ ...versionAt(c.view, c.item), log, isTorn: false });
+        this.addLive({ ...versionAt(c.view, c.item), log, isTorn: false,
+          isAdopted: mayBe.length > 0 });
         for (const other of mayBe) this.histories.get(ino)?.changedBy.add(other);
       }
     }
@@ -208,19 +214,28 @@ export class Evidence {
     const live = new Set(trees.leaves.flat().map((ref) => ref.blkno));
     // A lost write leaves an older version in the place of the bad block itself.
     const isWanted = (b: number): boolean => !live.has(b) && (!trees.isUsed(b) || bad.has(b));
+    const lineage = new Lineage(trees, (range) => this.hasWanted(range));
+    const copies: [block: string, copy: Copy][] = [];
     for (const found of trees.scanner.blocks(trees.sb.totalMetaBlocks, isWanted)) {
+      if (found.level > 0 && found.zone <= FS_ZONE) lineage.addParent(found);
       if (!found.isItemLeaf || !this.hasWanted(found.span)) continue;
-      if (this.addCopy(found)) trees.scanner.pinned.add(found.ref.blkno);
+      const added = this.addCopy(found);
+      if (added === null) continue;
+      trees.scanner.pinned.add(found.ref.blkno);
+      const block = blockName(found);
+      for (const copy of added) copies.push([block, copy]);
     }
+    const fsBlocks = lineage.fsBlocks();
+    for (const [block, copy] of copies) copy.isMerged = fsBlocks.has(block);
   }
 
-  /** @returns whether the leaf has evidence */
-  private addCopy(found: Found): boolean {
+  /** @returns the copies, by inode; null if the leaf has no evidence */
+  private addCopy(found: Found): Copy[] | null {
     const { view: v, span } = found;
     const offsets = found.order.filter((o) => this.ownerAt(v, o) !== -1
       && (zoneOf(v, o + ITEM_KEY) !== INODE_INDEX_ZONE || (v.getUint8(o + ITEM_FLAGS) !== 0
         && typeOf(v, o + ITEM_KEY) === INODE_INDEX_META_SEQ_TYPE)));
-    if (offsets.length === 0 || !found.verify()) return false;
+    if (offsets.length === 0 || !found.verify()) return null;
     const copies = new Map<History, Copy>();
     for (const o of offsets) {
       const item = versionAt(v, o);
@@ -233,10 +248,10 @@ export class Evidence {
       // Of the same version, prefer the one that has a checksum.
       const live = h.live.get(item.id);
       if (live?.isTorn === true && live.seq === item.seq) live.value = item.value;
-      const copy = copies.get(h) ?? { span, items: [] };
+      const copy = copies.get(h) ?? { span, items: [], isMerged: false };
       if (copy.items.push(item) === 1) h.copies.push(copy);
       copies.set(h, copy);
     }
-    return true;
+    return [...copies.values()];
   }
 }

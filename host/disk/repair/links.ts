@@ -49,6 +49,7 @@ function applyDeletions(h: History, suspicion: Suspicion): void {
 export class Links {
   /** The links that stay, by inode. Complete for the inodes in the gaps. */
   readonly kept = new Map<number, Link[]>();
+  private readonly certain = new Set<Link>();
 
   constructor(plan: Plan, private readonly evidence: Evidence,
     private readonly suspicion: Suspicion, mismatches: Mismatch[]) {
@@ -77,12 +78,18 @@ export class Links {
       }
       taken.add(ids[1]);
       // A lost deletion and a lost entry can cancel out in the size of the directory.
-      if (!states.includes('certain')) plan.uncounted.add(link.dir);
+      if (states.includes('certain')) this.certain.add(link);
+      else plan.uncounted.add(link.dir);
       if (shown.includes(false)) restored.push(link);
       const kept = this.kept.get(link.ino) ?? [];
       if (kept.push(link) === 1) this.kept.set(link.ino, kept);
     }
     for (const link of restored) plan.edits.link(link, true);
+  }
+
+  /** Whether a kept link has an item that no lost change can have deleted. */
+  isCertain(link: Link): boolean {
+    return this.certain.has(link);
   }
 
   /** Whether all three items of a link are in gaps, so that nothing live contradicts it. */

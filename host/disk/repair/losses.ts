@@ -6,6 +6,7 @@ import { ScoutfsError } from '../../observe/errors.js';
 /** Every kind of loss, with what it means. */
 export const LOSSES = {
   'removed': 'the file is gone',
+  'possibly-deleted': 'the file is gone, but a user may have deleted it before the damage',
   'offline': 'the data is gone from the volume; the archive has it and stages it on the next read',
   'outdated': 'the latest changes may be missing; verify the contents and attributes',
   'unverified': 'the data blocks may have been reallocated to another file; verify the contents',
@@ -22,7 +23,19 @@ export interface NamedInode {
   ino: number;
   /** Every known path before the repair. `?INO` or `?` stands for an unknown directory. */
   paths: string[];
+  /** The bytes of all `paths`, if one of them is not valid UTF-8. */
+  paths_base64?: string[];
 }
+
+export interface Permissions {
+  uid: number;
+  gid: number;
+  /** Without the file type. */
+  mode: number;
+}
+
+/** A part of the archive manager's state: a file's record, a container's ledger, or another. */
+export type ArchivePart = 'record' | 'ledger' | 'state';
 
 /** `ino` is 0 for a loss that concerns the whole volume. */
 export interface Loss extends NamedInode {
@@ -31,6 +44,10 @@ export interface Loss extends NamedInode {
   newPath?: string;
   /** For `unknown`: inclusive ranges that contain the inode numbers of the vanished files. */
   inodeRanges?: [first: number, last: number][];
+  /** The last known owner and mode, if the repair has restricted access (access.ts). */
+  restricted?: Permissions;
+  /** What the archive manager has lost. */
+  archive?: ArchivePart;
 }
 
 export class Losses {
@@ -38,6 +55,8 @@ export class Losses {
   /** Inodes with items from an older copy or from the intact sectors of a bad block. */
   readonly recovered = new Set<number>();
   readonly newPaths = new Map<number, string>();
+  readonly restricted = new Map<number, Permissions>();
+  readonly archiveParts = new Map<number, ArchivePart>();
 
   has(ino: number, ...some: LossKind[]): boolean {
     return some.some((kind) => this.kinds.get(ino)?.has(kind) === true);

@@ -12,11 +12,11 @@ import type { Link } from './version.js';
 export const UNKNOWN_DIR = 0;
 
 const named = (link: Link | undefined): NamedLink | undefined =>
-  link && { dir: link.dir, name: link.name.toString() };
+  link && { dir: link.dir, name: link.name.toString('latin1') };
 
 /** @param parents the parent of each directory, as far as known; it only saves walks */
 export function pathsOf(plan: Plan, inos: readonly number[], parents: ReadonlyMap<number, number>):
-    Map<number, string[]> {
+    Map<number, Buffer[]> {
   const { names, edits } = plan;
   const visited = new Set([UNKNOWN_DIR, ROOT_INO]);
   for (let next = inos; next.length > 0;) {
@@ -34,7 +34,8 @@ export function pathsOf(plan: Plan, inos: readonly number[], parents: ReadonlyMa
     }
     next = batch.flatMap((ino) => names.get(ino) ?? []).map((link) => link.dir);
   }
-  return new Map(inos.map((ino) => [ino, ino === ROOT_INO ? ['/']
+  return new Map(inos.map((ino) => [ino, (ino === ROOT_INO ? ['/']
     : (names.get(ino) ?? []).flatMap((link) =>
-      pathOf(ino, (at) => named(at === ino ? link : names.get(at)?.[0])) ?? [])]));
+      pathOf(ino, (at) => named(at === ino ? link : names.get(at)?.[0])) ?? []))
+    .map((path) => Buffer.from(path, 'latin1'))]));
 }

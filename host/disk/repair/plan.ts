@@ -2,6 +2,7 @@
  * What the steps of a repair share: the edits, the losses, and what each step has concluded about
  * single inodes for the later ones.
  */
+import { CRC_INIT, crc32c } from '../../core/crc32c.js';
 import type { Edits } from './edits.js';
 import { Losses } from './losses.js';
 import type { Trees } from './trees.js';
@@ -32,14 +33,30 @@ export class Plan {
   readonly uncounted = new Set<number>();
   /** Inodes that the user is known to have deleted. */
   readonly deleted = new Set<number>();
+  /** Inodes that a lost change may have deleted. */
+  readonly mayBeDeleted = new Set<number>();
+  /** Inodes with a link that a lost change may have moved to another directory. */
+  readonly misplaced = new Set<number>();
   /** Files whose inode describes older contents, so that not even the archive may supply them. */
   readonly obsolete = new Set<number>();
   /** Inodes without links or index items: left over from failed creates, and no user's files. */
   readonly leaked = new Set<number>();
   /** The links of inodes before the repair, for the report. */
   readonly names = new Map<number, Link[]>();
+  private readonly xattrDoubts = new Map<number, ((nameHash: number) => boolean)[]>();
 
   constructor(readonly trees: Trees, readonly edits: Edits) {}
+
+  /** Reports that the xattrs whose name hashes `mayBeLost` accepts may be missing or outdated. */
+  doubtXattrs(ino: number, mayBeLost: (nameHash: number) => boolean): void {
+    this.xattrDoubts.set(ino, [...this.xattrDoubts.get(ino) ?? [], mayBeLost]);
+    this.losses.add(ino, 'xattrs');
+  }
+
+  doubtsXattr(ino: number, name: string): boolean {
+    return this.xattrDoubts.get(ino)?.some((mayBeLost) =>
+      mayBeLost(crc32c(CRC_INIT, Buffer.from(name)))) === true;
+  }
 
   noteName(link: Link): void {
     const known = this.names.get(link.ino) ?? [];

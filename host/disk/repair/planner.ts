@@ -6,6 +6,7 @@
  */
 import { INODE_INDEX_ZONE, LOCK_INODE_GROUP_NR, ROOT_INO } from '../../core/format.js';
 import type { Timespec } from '../../core/format.js';
+import type { Device } from '../../env/device.js';
 import { viewOf } from '../block.js';
 import type { Mismatch } from '../check/ledger.js';
 import { RangeSet } from './gaps.js';
@@ -15,20 +16,22 @@ import { reportLate } from './late.js';
 import type { Claim } from './late.js';
 import { Links } from './links.js';
 import type { Loss, NamedInode } from './losses.js';
-import { pathsOf } from './names.js';
 import type { Plan } from './plan.js';
 import { dropBadRules, recoverQuota } from './quota.js';
 import { InodeRecovery } from './recover.js';
+import { listLosses, separateDeleted } from './report.js';
 import { Settler } from './settle.js';
 import type { BlockRange, Survey } from './survey.js';
 import { Suspicion } from './suspect.js';
 import { nameTraces, vanishedRanges } from './traces.js';
-import { idAt, thirdOfId, zoneOfId } from './version.js';
+import { idAt, secondOfId, thirdOfId, zoneOfId } from './version.js';
 
 export interface PlanOptions {
   now: Timespec;
   isAllArchived: boolean;
   keepsUnverified: boolean;
+  keepsPermissions: boolean;
+  data: Device;
   isSuperLost: boolean;
   /** Data blocks that were overwritten. */
   overwritten: BlockRange | null;
@@ -40,6 +43,7 @@ export interface Outcome {
   losses: Loss[];
   /** Files without a loss that have items from older copies or from a bad block. */
   recovered: NamedInode[];
+  notes: string[];
   nextIno: number;
 }
 
@@ -49,6 +53,7 @@ function fixIndexes(plan: Plan, mismatches: readonly Mismatch[]): void {
     if (match !== 'index/inode' && match !== 'orphan/inode' && match !== 'indx/xattr') continue;
     const id = idAt(viewOf(bytes), 0);
     plan.edits.mark(id, sign < 0);
+    if (sign > 0 && match === 'orphan/inode') plan.mayBeDeleted.add(secondOfId(id));
     if (sign > 0 && zoneOfId(id) === INODE_INDEX_ZONE) plan.leaked.delete(thirdOfId(id));
   }
 }
@@ -68,7 +73,7 @@ export function makePlan(plan: Plan, survey: Survey, evidence: Evidence,
   if (suspicion.lackIndex.size === 0) for (const ino of survey.walk.fs.leaked) plan.leaked.add(ino);
   fixIndexes(plan, mismatches);
   dropBadRules(plan, survey);
-  for (const ino of survey.report.lostXattrs) losses.add(ino, 'xattrs');
+  for (const ino of survey.report.lostXattrs) plan.doubtXattrs(ino, () => true);
   const links = new Links(plan, evidence, suspicion, mismatches);
   for (const h of evidence.histories.values()) {
     if (h.ino === NO_INODE) continue;
@@ -88,16 +93,19 @@ export function makePlan(plan: Plan, survey: Survey, evidence: Evidence,
     parents, now: o.now, lostFoundIno: o.nextIno, accounted: survey.accounted,
     taken: new RangeSet<number, Claim>(taken), isAllArchived: o.isAllArchived,
     keepsUnverified: o.keepsUnverified, mayHideFiles: blindGaps.length > 0,
+    keepsPermissions: o.keepsPermissions, data: o.data,
   });
   settler.run();
   // A vanished file had an entry in a directory that still exists, or an ancestor of it had.
-  const lacking = [...settler.dirs].filter((dir) => blindGaps.length > 0
-    && (plan.uncounted.has(dir) || losses.has(dir, 'names', 'outdated', 'attributes')));
+  const incomplete = [...settler.dirs].filter((dir) =>
+    plan.uncounted.has(dir) || losses.has(dir, 'names', 'outdated', 'attributes'));
+  const lacking = blindGaps.length > 0 ? incomplete : [];
   // Lost files show that a tree without any known root was not the empty one of mkfs.
   if (trees.sb.fsRoot.height === 0 && lacking.length > 0 && trees.sb.fmtVers >= 2) {
     losses.add(NO_INODE, 'quota');
   }
   nameTraces(plan, survey, evidence, links, lacking);
+  separateDeleted(plan, links, incomplete.length > 0);
   for (const dir of lacking) {
     losses.add(dir, 'unknown');
     losses.recovered.delete(dir);
@@ -105,17 +113,8 @@ export function makePlan(plan: Plan, survey: Survey, evidence: Evidence,
   // Without the super block, a root with gaps may not be the right one.
   const inodeRanges: [number, number][] = o.isSuperLost ? [[ROOT_INO + 1, o.nextIno - 1]]
     : vanishedRanges(blindGaps, evidence, o.nextIno);
-  const paths = pathsOf(plan, [...losses.kinds.keys(), ...losses.recovered], parents);
-  const named = (ino: number): NamedInode => ({ ino, paths: paths.get(ino) ?? [] });
   return {
-    losses: [...losses.kinds].sort(([a], [b]) => a - b).flatMap(([ino, kinds]) =>
-      [...kinds].map((kind) => {
-        if (kind === 'unknown') return { kind, ...named(ino), inodeRanges };
-        const isMove = kind === 'lost+found' || kind === 'unverified';
-        const newPath = isMove ? losses.newPaths.get(ino) : undefined;
-        return { kind, ...named(ino), ...newPath === undefined ? {} : { newPath } };
-      })),
-    recovered: [...losses.recovered].sort((a, b) => a - b).map(named),
+    ...listLosses(plan, parents, inodeRanges),
     nextIno: o.nextIno + (losses.newPaths.size > 0 ? LOCK_INODE_GROUP_NR : 0),
   };
 }

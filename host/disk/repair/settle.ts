@@ -8,9 +8,13 @@ import { DATA_EXTENT_TYPE, DIRENT_FIRST_POS, DIRENT_TYPE, DT_DIR, DT_LNK, DT_REG
   FS_ZONE, INO_FLAG_RETENTION, INO_FLAG_TRUNCATE, ROOT_INO, SEF_OFFLINE, SYMLINK_MAX_SIZE }
   from '../../core/format.js';
 import type { Inode, Timespec } from '../../core/format.js';
+import type { Device } from '../../env/device.js';
+import { assert } from '../../observe/errors.js';
 import { viewOf } from '../block.js';
 import { CHUNK_BYTES } from '../check/inode.js';
 import { num } from '../check/keys.js';
+import { OTHERS, restrictAccess } from './access.js';
+import { STATE_DIR, currentRecords, hasArchivedBytes, isLedger } from './archived.js';
 import { blocksOfSize, countBlocks, isArchived, judgeData } from './file_data.js';
 import type { DataFacts } from './file_data.js';
 import { extentOf, inodeId, inodeValue } from './inode.js';
@@ -21,11 +25,10 @@ import type { Node } from './node.js';
 import type { Plan } from './plan.js';
 import { dirOfId, linkIn, linkOf, makeId, secondOfId, typeRange } from './version.js';
 import type { Link, Stored } from './version.js';
-import { settleXattrs } from './xattrs.js';
+import { groupXattrs, settleXattrs } from './xattrs.js';
+import type { Xattrs } from './xattrs.js';
 
 const NEW_DIR_MODE = 0o040700;
-/** The permissions of the group and of others. */
-const OTHERS = 0o077;
 const LOST_FOUND = 'lost+found';
 /** A round settles one more level of missing directories, so this is beyond any real depth. */
 const ROUNDS_MAX = 4096;
@@ -41,6 +44,10 @@ export interface SettleOptions extends DataFacts {
   lostFoundIno: number;
   /** Files with unproven extents keep their names. */
   keepsUnverified: boolean;
+  /** Inodes keep owners, modes and ACLs that may be outdated. */
+  keepsPermissions: boolean;
+  /** Read only to verify files against their archive records. */
+  data: Device;
 }
 
 export class Settler {
@@ -52,6 +59,7 @@ export class Settler {
   /** Inodes that lose all names: directories that close a loop, and unverified files. */
   private readonly evicted = new Set<number>();
   private readonly seen = new Set<number>();
+  private hasArchive: boolean | undefined;
 
   constructor(private readonly plan: Plan, private readonly o: SettleOptions) {
     this.parents = new Map(o.parents);
@@ -61,7 +69,9 @@ export class Settler {
   run(): void {
     const { plan, plan: { edits } } = this;
     edits.dirty.add(ROOT_INO);
-    for (const [ino, kinds] of plan.losses.kinds) if (kinds.has('xattrs')) edits.dirty.add(ino);
+    for (const ino of plan.losses.kinds.keys()) {
+      if (plan.losses.has(ino, 'xattrs', 'outdated')) edits.dirty.add(ino);
+    }
     for (let round = 0; edits.dirty.size > 0; round++) {
       if (round === ROUNDS_MAX) throw ambiguous('the directory entries contradict each other');
       const nodes = loadNodes(edits, [...edits.dirty]);
@@ -72,6 +82,7 @@ export class Settler {
       if (edits.dirty.size === 0 && this.homeless.size > 0) this.adoptHomeless();
     }
     for (const ino of plan.losses.kinds.keys()) plan.losses.recovered.delete(ino);
+    assert(this.homeless.size === 0, 'every inode that stays has a name');
   }
 
   /** Finds the losses that only the state before any correction shows. */
@@ -80,7 +91,8 @@ export class Settler {
     const rivals = judgeData(plan, nodes, this.o);
     if (rivals !== null) {
       const paths = pathsOf(plan, rivals, this.o.parents);
-      const [a, b] = rivals.map((ino) => `'${paths.get(ino)?.[0] ?? ''}' (inode ${ino})`);
+      const [a, b] = rivals.map((ino) => `'${paths.get(ino)?.[0]?.toString() ?? ''}' `
+        + `(inode ${ino})`);
       throw ambiguous(`${a} and ${b} map the same data block, and nothing shows whose data it has; `
         + 'mount the volume, delete the file with the wrong contents, and repair again');
     }
@@ -123,10 +135,24 @@ export class Settler {
     if (isUnlinked) this.homeless.set(ino, dt);
     if (dt === DT_DIR) this.dirs.add(ino);
     this.relink(node, dt);
+    const { xattrs, nextXattrId } = settleXattrs(plan, node, inode.nextXattrId);
+    if (dt === DT_REG) this.noteArchivePart(ino, inode, xattrs);
     this.update(node, {
-      ...inode, ...fields, nextXattrId: settleXattrs(plan, node, inode.nextXattrId),
+      ...inode, ...fields, nextXattrId,
+      ...this.o.keepsPermissions ? {} : restrictAccess(plan, ino, inode, dt, xattrs),
       nlink: dt === DT_DIR ? 2 + node.entries.subdirs : Math.max(1, node.links.length),
     });
+  }
+
+  /** Recognizes a ledger without its path, and a file that may have lost its archive record. */
+  private noteArchivePart(ino: number, inode: Inode, xattrs: Xattrs): void {
+    const { losses } = this.plan;
+    if (isLedger(xattrs)) losses.archiveParts.set(ino, 'ledger');
+    else if (losses.has(ino, 'xattrs') && inode.onlineBlocks + inode.offlineBlocks > 0
+        && currentRecords(xattrs, inode).length === 0
+        && (this.hasArchive ??= this.entriesOf(ROOT_INO).has(STATE_DIR))) {
+      losses.archiveParts.set(ino, 'record');
+    }
   }
 
   /** Removes entry items that contradict their keys, and restores the links that are valid. */
@@ -211,7 +237,9 @@ export class Settler {
 
   /** Keeps users from reading blocks that may be another file's, without destroying any data. */
   private isolate(node: Node, inode: Inode): void {
-    const { keepsUnverified } = this.o;
+    const { keepsUnverified, data } = this.o;
+    const { valid } = groupXattrs(node.xattrs, this.plan.trees.sb.fmtVers);
+    if (hasArchivedBytes(data, inode, valid, node.extents.map(extentOf))) return;
     if (!keepsUnverified && isArchived(node, inode, this.o)) {
       this.plan.withoutData.add(node.ino);
       return;

@@ -57,7 +57,11 @@ export class Suspicion {
   }
 
   isSuspect(h: History, item: Live): boolean {
-    return this.gapsAt(h, item.id).some((g) => mayReplace(g, item));
+    // No item of an inode is newer than its inode item in the same log tree.
+    const isOlder = ({ log }: Gap): boolean =>
+      h.inodes.some((i) => i.log === log && i.seq <= item.seq && i !== item);
+    return this.gapsAt(h, item.id).some((g) => mayReplace(g, item)
+      && (g.seq !== undefined || !isOlder(g)));
   }
 
   /** The live index item of a type. */

@@ -9,12 +9,13 @@
  *
  * Files without any trace are bounded by the ranges of inode numbers that the gaps cover.
  */
-import { BTREE_VALUE_ALIGN, BtreeBlock, DT_DIR, Dirent, FS_ZONE, INODE_TYPE, LOCK_INODE_GROUP_NR,
-  NAME_LEN, ROOT_INO } from '../../core/format.js';
+import { BLOCK_MAGIC_BTREE, BTREE_VALUE_ALIGN, BtreeBlock, DT_DIR, Dirent, FS_ZONE, INODE_TYPE,
+  LOCK_INODE_GROUP_NR, NAME_LEN, ROOT_INO } from '../../core/format.js';
 import { fnv1a32 } from '../../core/hash.js';
 import { viewOf } from '../block.js';
 import { BLOCK_ITEMS_MAX, ITEM_BYTES, ITEM_FLAGS, ITEM_KEY, ITEM_SEQ, ITEM_VAL_LEN, ITEM_VAL_OFF }
   from '../check/btree.js';
+import type { Child } from '../check/cursor.js';
 import { itemProblem } from '../check/items.js';
 import { num, zoneOf } from '../check/keys.js';
 import { inodesIn } from './gaps.js';
@@ -43,6 +44,12 @@ function linkAt(bytes: Uint8Array, o: number, dir: number): Link | null {
     return link && { ...link, dir };
   }
   return null;
+}
+
+/** Whether a lost write has left the header of an older block. */
+function isOtherBlock(v: DataView, { ref }: Child): boolean {
+  if (v.getUint32(4, true) !== BLOCK_MAGIC_BTREE) return false;
+  return v.getUint32(16, true) !== ref.seqLo || v.getUint32(20, true) !== ref.seqHi;
 }
 
 /** The keys in the fs zone that look valid, by the offset of their value. */
@@ -75,10 +82,14 @@ export function nameTraces(plan: Plan, survey: Survey, evidence: Evidence, links
       && evidence.gapsAt(inodeId(ino)).length > 0));
   const inos = new Set<number>();
   const found: Link[] = [];
-  for (const { child: { ref } } of survey.badLeaves) {
-    const { bytes } = readPieces(trees.meta, ref.blkno);
+  /** Inodes with a trace in a leaf that no lost change can have replaced. */
+  const recent = new Set<number>();
+  for (const { child, log } of survey.badLeaves) {
+    const { bytes } = readPieces(trees.meta, child.ref.blkno);
     const v = viewOf(bytes);
     const keys = keysIn(v, plan);
+    const isRecent = (ino: number): boolean => !isOtherBlock(v, child)
+      && evidence.gapsAt(inodeId(ino)).every((g) => g.log === log || g.log === null);
     for (const id of keys.values()) {
       if (typeOfId(id) === INODE_TYPE && isWanted(firstOfId(id))) inos.add(firstOfId(id));
     }
@@ -88,6 +99,7 @@ export function nameTraces(plan: Plan, survey: Survey, evidence: Evidence, links
       const link = linkAt(bytes, o,
         id !== undefined && isEntryType(typeOfId(id)) ? dirOfId(id) : UNKNOWN_DIR);
       if (link !== null) found.push(link);
+      if (link !== null && isRecent(link.ino)) recent.add(link.ino);
     }
   }
   const copied = [...evidence.histories.values()].flatMap((h) => h.copies.flatMap((c) => c.items))
@@ -100,6 +112,7 @@ export function nameTraces(plan: Plan, survey: Survey, evidence: Evidence, links
     ({ id }) => firstOfId(id)));
   const note = (ino: number, link?: Link): void => {
     if (restored.has(ino) && !isLoss(ino)) return;
+    if (!isLoss(ino) && !recent.has(ino)) plan.mayBeDeleted.add(ino);
     if (!isLoss(ino)) losses.add(ino, 'removed');
     if (link !== undefined) plan.noteName(link);
   };

@@ -5,9 +5,10 @@
 import { CRC_INIT, crc32c } from '../../core/crc32c.js';
 import { FS_ZONE, XATTR_MAX_PART_SIZE, XATTR_TYPE, Xattr } from '../../core/format.js';
 import { xattrParts } from '../../core/xattr_parts.js';
+import { assert } from '../../observe/errors.js';
 import { viewOf } from '../block.js';
 import { hasValidNamespace, tagProblem } from '../check/xattr.js';
-import { xattrOf } from './inode.js';
+import { isFirstPart, xattrOf } from './inode.js';
 import type { Node } from './node.js';
 import type { Plan } from './plan.js';
 import { fourthOfId, makeId, secondOfId, thirdOfId } from './version.js';
@@ -15,6 +16,8 @@ import type { Stored } from './version.js';
 
 /** Offset of the padding in the header. */
 const PADDING = 3;
+
+const hashOf = (name: string): number => crc32c(CRC_INIT, Buffer.from(name, 'latin1'));
 
 /** The name of an xattr; null if it is invalid, or its parts contradict its header or key. */
 function validName(parts: readonly Stored[], fmtVers: number): string | null {
@@ -24,43 +27,62 @@ function validName(parts: readonly Stored[], fmtVers: number): string | null {
   const valLen = viewOf(first.value).getUint16(0, true);
   const { nr, lastBytes } = xattrParts(name.length, valLen);
   const isValid = name.length === first.value[2] && parts.length === nr
-    && crc32c(CRC_INIT, Buffer.from(name, 'latin1')) === secondOfId(first.id)
+    && hashOf(name) === secondOfId(first.id)
     && parts.every(({ id, value }, i) => fourthOfId(id) === i
       && value.length === (i === nr - 1 ? lastBytes : XATTR_MAX_PART_SIZE))
     && hasValidNamespace(name) && tagProblem(name, value, valLen, fmtVers) === null;
   return isValid ? name : null;
 }
 
-/** @returns the next free xattr id */
-export function settleXattrs({ edits, losses, trees }: Plan, { ino, xattrs }: Node,
-  nextXattrId: number): number {
+/** The parts of each valid xattr of an inode, by name. */
+export type Xattrs = ReadonlyMap<string, readonly Stored[]>;
+
+export function valueOfParts(parts: readonly Stored[]): Buffer {
+  return Buffer.concat(parts.map(({ value }, i) => (i === 0 ? xattrOf(value).value : value)));
+}
+
+export function groupXattrs(items: readonly Stored[], fmtVers: number):
+    { valid: Xattrs; invalid: Stored[] } {
   const groups = new Map<string, Stored[]>();
-  let nextId = nextXattrId;
-  for (const part of xattrs) {
+  for (const part of items) {
     const key = part.id.slice(0, -1);
     groups.set(key, [...groups.get(key) ?? [], part]);
-    nextId = Math.max(nextId, thirdOfId(part.id) + 1);
   }
-  const [names, ids] = [new Set<string>(), new Set<number>()];
+  const [valid, invalid] = [new Map<string, Stored[]>(), [] as Stored[]];
   for (const parts of [...groups.values()].reverse()) {
-    const name = validName(parts, trees.sb.fmtVers);
-    if (name === null || names.has(name)) {
-      for (const part of parts) edits.replace(part, undefined);
-      losses.add(ino, 'xattrs');
-      continue;
-    }
+    const name = validName(parts, fmtVers);
+    if (name === null || valid.has(name)) invalid.push(...parts);
+    else valid.set(name, parts);
+  }
+  return { valid, invalid };
+}
+
+/** @returns the xattrs as they are stored now, and the next free id */
+export function settleXattrs(plan: Plan, { ino, xattrs: items }: Node, nextXattrId: number):
+    { xattrs: Xattrs; nextXattrId: number } {
+  const { edits, trees } = plan;
+  const { valid, invalid } = groupXattrs(items, trees.sb.fmtVers);
+  for (const part of invalid) {
+    edits.replace(part, undefined);
+    // If the key contradicts the name, either may be the right one.
+    const name = isFirstPart(part.id) ? xattrOf(part.value).name : '';
+    plan.doubtXattrs(ino, (hash) => hash === secondOfId(part.id) || hash === hashOf(name));
+  }
+  let nextId = items.reduce((next, { id }) => Math.max(next, thirdOfId(id) + 1), nextXattrId);
+  const [xattrs, ids] = [new Map<string, Stored[]>(), new Set<number>()];
+  for (const [name, parts] of valid) {
     const oldId = thirdOfId(parts[0]?.id ?? '');
     const xattrId = ids.has(oldId) ? nextId++ : oldId;
-    names.add(name);
     ids.add(xattrId);
-    for (const [i, part] of parts.entries()) {
+    xattrs.set(name, parts.map((part, i) => {
       const id = makeId(FS_ZONE, ino, XATTR_TYPE, secondOfId(part.id), xattrId).slice(0, -1)
         + part.id.slice(-1);
       const value = i === 0 ? part.value.slice().fill(0, PADDING, Xattr.size) : part.value;
-      if (id !== part.id || Buffer.compare(value, part.value) !== 0) {
-        edits.replace(part, { id, seq: edits.seq, value });
-      }
-    }
+      if (id === part.id && Buffer.compare(value, part.value) === 0) return part;
+      edits.replace(part, { id, seq: edits.seq, value });
+      return { id, seq: edits.seq, value };
+    }));
   }
-  return nextId;
+  assert(ids.size === xattrs.size, 'each xattr of an inode has its own id');
+  return { xattrs, nextXattrId: nextId };
 }
