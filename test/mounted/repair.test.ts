@@ -57,7 +57,7 @@ void t.test('repair and mount', { skip: skipWithoutFuse() }, async (t) => {
   overwrite(output, await lastLeaf(output) * BLOCK_LG_SIZE, BLOCK_LG_SIZE);
   t.match(rig.scoutfs('check', output, rig.data).out, /affects '\/dir\/file\?3\d\d'/);
   t.match(rig.scoutfs('repair', '-n', output, rig.data),
-    { status: 3, out: /removed: inode \d+ '\/dir\/file\?399'/ });
+    { status: 3, out: /removed: inode \d+ '\/dir\/file\\x1b399'/ });
   const ran = rig.scoutfs('repair', '--json', output, rig.data);
   t.equal(ran.status, 3);
   const { losses } = JSON.parse(ran.out) as RepairReport;

@@ -101,6 +101,15 @@ export class Snapshot {
     }
   }
 
+  /** Every name that is in a known directory, with the inode number of that directory. */
+  async *placed(): AsyncGenerator<Entry & { dir: number }, void, undefined> {
+    for await (const lines of this.entries.read()) {
+      for (const line of lines) {
+        yield { ...parseEntry(line), dir: parseInt(line.slice(0, HEX_DIGITS), 16) };
+      }
+    }
+  }
+
   /** The entry at a path below a directory; null if there is none. Symlinks are not followed. */
   async lookup(path: readonly Buffer[], dir = ROOT_INO): Promise<Entry | null> {
     const [name, ...rest] = path;

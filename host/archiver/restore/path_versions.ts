@@ -11,6 +11,7 @@
  *     the newest chain has no gap. A gap in an older chain is indistinguishable from expiry.
  */
 import { createHash } from 'node:crypto';
+import { escapePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { readChain, selectHead } from '../catalogue/chain.js';
 import { decoded, findLedgers } from '../catalogue/earlier.js';
@@ -24,7 +25,6 @@ import { hasOrderedTimes } from '../catalogue/part_times.js';
 import { nowMs } from '../stored.js';
 import { Holdings } from './holdings.js';
 import type { Recovery } from './recovery.js';
-import { escapePath } from './report.js';
 import type { RestoreOptions, Source } from './restore.js';
 import { checkRestorable, volumeLedgers } from './restore.js';
 import type { Path } from './selection.js';

@@ -5,7 +5,7 @@
  * control a terminal or forge a line.
  */
 import { timeText } from '../../env/clock.js';
-import { decodePath } from '../../env/os/path_bytes.js';
+import { decodePath, escapePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import type { Inode } from '../catalogue/line.js';
@@ -56,14 +56,6 @@ export function namesOf(place: Place | null): Buffer[] {
 
 export function pathOf(place: Place | null): string {
   return namesOf(place).map(decodePath).join('/') || '.';
-}
-
-/** Backslashes, control characters and bytes that are not UTF-8 become `\xNN`. */
-export function escapePath(path: string): string {
-  return path.replace(/[\\\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/gu, (c) => {
-    const bytes = /\p{Cs}/u.test(c) ? [c.charCodeAt(0) & 0xff] : [...Buffer.from(c)];
-    return bytes.map((byte) => `\\x${byte.toString(16).padStart(2, '0')}`).join('');
-  });
 }
 
 /** The text of an error. A system call's own message names an unhelpful path in /proc. */

@@ -10,7 +10,7 @@
  *   - memory for file data is bounded by one batch
  */
 import { basename, dirname, join } from 'node:path';
-import { decodePath, encodePath } from '../../env/os/path_bytes.js';
+import { decodePath, encodePath, escapePath } from '../../env/os/path_bytes.js';
 import { lstat, mkdir, pathOfFd, syncFilesystem } from '../../env/os/tree_calls.js';
 import { errnoError } from '../../observe/errors.js';
 import { ledgerIn } from '../catalogue/adopt.js';
@@ -24,10 +24,13 @@ import type { Volume } from '../volume.js';
 import { Directory, isDirectory, unless } from './directory.js';
 import type { LedgerSource } from './holdings.js';
 import { Holdings } from './holdings.js';
+import { restoreInPlace } from './in_place.js';
+import type { Listed, ListedLoss } from './listed.js';
+import { joinPath, selectListed } from './listed.js';
 import { Reader } from './reader.js';
 import type { Recovery } from './recovery.js';
 import type { Place } from './report.js';
-import { Problem, Report, cannot, escapePath, pathOf } from './report.js';
+import { Problem, Report, cannot, pathOf } from './report.js';
 import type { Path } from './selection.js';
 import { Selection } from './selection.js';
 import type { Step, Steps } from './steps.js';
@@ -51,6 +54,8 @@ export interface RestoreOptions {
   sources: readonly Source[];
   /** The sources are a list: below `to` they keep their paths, and each can fail by itself. */
   isList: boolean;
+  /** The report of a repair, instead of sources. It needs the mount, and no `to`. */
+  losses?: readonly ListedLoss[] | undefined;
   /** Required without a volume. */
   to: string | undefined;
   overwrite: boolean;
@@ -63,6 +68,8 @@ export interface Restored {
   report: Report;
   chain: Chain;
   destination: string;
+  /** With `losses`: how many inodes were updated in place, and those that are left as they are. */
+  listed?: { updated: number; left: number[] };
 }
 
 /** The directory `directory` takes the place of the archived directory `top`. */
@@ -189,20 +196,41 @@ function withoutFailures(o: RestoreOptions, selection: Selection, report: Report
   });
 }
 
+/** Runs after the files are restored, because a new entry changes the times of its directory. */
+async function finishListed(top: Directory, { existing, nameless, left }: Listed, report: Report):
+Promise<NonNullable<Restored['listed']>> {
+  for (const ino of nameless) {
+    report.problem({ parent: null, name: `inode ${ino}` }, 'not_found',
+      'neither the report nor the catalogue has its name; choose an earlier time with --at');
+  }
+  const result = { updated: 0, left: [...left] };
+  for (const entry of existing) {
+    if (await restoreInPlace(top, entry, report)) result.updated++;
+    else result.left.push(entry.inode.ino);
+  }
+  return result;
+}
+
 /** @throws if the catalogue is not usable, or a single path is not in it */
 export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Restored> {
   const only = o.isList ? undefined : o.sources[0];
   if (only !== undefined) checkRestorable(only);
-  const paths = o.sources.filter(isRestorable).map(({ names }) => names);
-  await using excerpt = await Excerpt.ifFaster(recovery.store,
-    { ...recovery.reading, paths, withTrees: true, atMs: recovery.atMs });
+  const pathsIn = (some: readonly Source[]): Path[] =>
+    some.filter(isRestorable).map(({ names }) => names);
+  // An excerpt has only some paths, and losses are looked up by inode number.
+  await using excerpt = o.losses !== undefined ? null : await Excerpt.ifFaster(recovery.store,
+    { ...recovery.reading, paths: pathsIn(o.sources), withTrees: true, atMs: recovery.atMs });
   recovery.store = excerpt?.store ?? recovery.store;
   await using snapshot = await recovery.load();
   recovery.checkCurrent(snapshot.chain, o.mount?.written);
   await using selection = new Selection(recovery, snapshot);
-  await selection.select(paths);
+  const listed = o.losses
+    && await selectListed(snapshot, o.losses, o.mount?.path ?? '.', o.overwrite);
+  const wanted = listed?.paths.map((names) =>
+    ({ shown: decodePath(joinPath(names)), names, existing: 0 })) ?? o.sources;
+  await selection.select(pathsIn(wanted));
   const report = new Report(recovery.err);
-  const sources = withoutFailures(o, selection, report);
+  const sources = withoutFailures({ ...o, sources: wanted }, selection, report);
   const { directory, top: above, rename } = await destinationOf({ ...o, sources });
   await using top = await Directory.open(encodePath(directory)).catch(cannot('open', directory));
 
@@ -213,10 +241,11 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   const isScoutfs = await top.file.stat().then(() => true, () => false);
   await new Restorer(recovery, holdings, versions, top, isScoutfs, o.overwrite, report)
     .run(selection.steps(above, rename));
+  const finished = listed && { listed: await finishListed(top, listed, report) };
   await syncFilesystem(top.file.fd);
   await top.file.sync();
 
   const names = rename === undefined ? only?.names.slice(above.length) ?? [] : [rename];
   return { status: recovery.status(report.problemCount), report, chain: selection.chain,
-    destination: join(directory, ...names.map(decodePath)) };
+    destination: join(directory, ...names.map(decodePath)), ...finished };
 }

@@ -4,18 +4,24 @@
  */
 import * as fs from 'node:fs/promises';
 import { buffer } from 'node:stream/consumers';
+import type { ListedLoss } from '../../archiver/restore/listed.js';
 import type { Recovery } from '../../archiver/restore/recovery.js';
-import { cannot, escapePath } from '../../archiver/restore/report.js';
+import { cannot } from '../../archiver/restore/report.js';
 import type { RestoreOptions, Source } from '../../archiver/restore/restore.js';
 import { restore } from '../../archiver/restore/restore.js';
-import { decodePath, encodePath } from '../../env/os/path_bytes.js';
+import { decodePath, encodePath, escapePath } from '../../env/os/path_bytes.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
+import { parseLosses } from '../loss_lines.js';
 import {
   AT_OPTION, GAPS_OPTION, catalogueJson, catalogueText, countsText, printFindings,
 } from './recovery.js';
 import { archiveCommand, counted } from './session.js';
 import { POLICY_OPTION, withSources } from './sources.js';
+
+const readInput = (path: string): Promise<Buffer> =>
+  (path === '-' ? buffer(process.stdin) : fs.readFile(encodePath(path)))
+    .catch(cannot('read', path));
 
 /** The arguments, and then the NUL-separated paths of `--files-from`. */
 async function pathsOf(args: Args): Promise<string[]> {
@@ -30,8 +36,7 @@ async function pathsOf(args: Args): Promise<string[]> {
   if (list === '-' && args.value('policy') === '-') {
     throw new UsageError('--files-from and --policy cannot both read standard input');
   }
-  const bytes = await (list === '-' ? buffer(process.stdin) : fs.readFile(encodePath(list)))
-    .catch(cannot('read', list));
+  const bytes = await readInput(list);
   if (!bytes.includes(0) && bytes.at(-1) === 0x0a) {
     throw new UsageError('--files-from needs paths that end with NUL, as from find -print0; '
       + "convert lines with tr '\\n' '\\0'");
@@ -53,7 +58,43 @@ async function restoreAndPrint(args: Args, io: CommandIo, recovery: Recovery,
   return result.status;
 }
 
+async function lossesOf(args: Args, path: string): Promise<ListedLoss[]> {
+  if (args.rest().length > 0
+    || ['files-from', 'to', 'policy'].some((option) => args.value(option) !== undefined)) {
+    throw new UsageError('--from-report restores in place; omit PATH, --files-from, --to and '
+      + '--policy');
+  }
+  const losses = parseLosses(await readInput(path));
+  if (losses !== null) return losses;
+  throw new UsageError(`${escapePath(path)} is not a report; give the output of scoutfs repair`);
+}
+
+async function restoreLosses(args: Args, io: CommandIo, recovery: Recovery,
+  losses: readonly ListedLoss[], mount: RestoreOptions['mount']): Promise<number> {
+  const result = await restore(recovery,
+    { sources: [], losses, isList: true, mount, to: undefined, overwrite: args.flag('overwrite') });
+  recovery.progress.stop();
+  const { destination, report, listed: { updated, left } = { updated: 0, left: [] } } = result;
+  io.out(`Restored from ${catalogueText(result)}: ${countsText(report)}${
+    updated === 0 ? '' : `, attributes or names of ${counted(updated, 'inode')}`}.`);
+  if (left.length > 0) {
+    io.out(`Left as they are: ${counted(left.length, 'listed inode')}; --json has their numbers.${
+      args.flag('overwrite') ? '' : ' --overwrite replaces the outdated and unverified ones.'}`);
+  }
+  printFindings(io, recovery, report);
+  io.result({
+    destination, catalogue: catalogueJson(recovery, result), ...report.toJson(), updated, left,
+  });
+  return result.status;
+}
+
 async function run(args: Args, io: CommandIo): Promise<number> {
+  const reportPath = args.value('from-report');
+  if (reportPath !== undefined) {
+    const losses = await lossesOf(args, reportPath);
+    return withSources(args, io, [],
+      (recovery, _, mount) => restoreLosses(args, io, recovery, losses, mount));
+  }
   if (args.value('policy') !== undefined && args.value('to') === undefined) {
     throw new UsageError('--policy needs --to DESTINATION');
   }
@@ -69,6 +110,8 @@ export const restoreCommand = archiveCommand({
     AT_OPTION,
     { long: 'files-from', value: 'FILE',
       description: 'Also restore the NUL-separated paths in FILE; - is standard input' },
+    { long: 'from-report', value: 'FILE',
+      description: 'Restore what the output of scoutfs repair in FILE lists; - is standard input' },
     { long: 'to', value: 'DESTINATION',
       description: 'Write into this directory, or under this new name, on any file system; '
         + 'a list of paths keeps its directories from the root of the volume' },

@@ -7,13 +7,14 @@
 import { existsSync, rmSync } from 'node:fs';
 import { readOnlyDevice } from '../../disk/read_only.js';
 import { LOSSES, repairVolume } from '../../disk/repair.js';
-import type { Loss, NamedInode, RepairOptions, RepairReport } from '../../disk/repair.js';
+import type { RepairOptions, RepairReport } from '../../disk/repair.js';
 import type { Device } from '../../env/device.js';
 import { nextData } from '../../env/device/holes.js';
 import { deviceId } from '../../env/device/writers.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { withNewImages } from '../dump_file.js';
+import { inodeText, lossLine } from '../loss_lines.js';
 import { printable, startProgress } from '../progress.js';
 import { parseSize, parseSlots } from '../values.js';
 import { forChange, forReadingAlone, withDevice, withPair } from '../with_devices.js';
@@ -22,20 +23,6 @@ import { findingLine } from './check.js';
 const CANNOT_RUN_STATUS = 2;
 const STATUS: Record<RepairReport['status'], number> =
   { 'consistent': 0, 'repaired': 1, 'repaired-with-loss': 3, 'not-repaired': 4 };
-
-function inodeText({ ino, paths }: NamedInode): string {
-  return `inode ${ino} ${paths.map((p) => `'${printable(p)}'`).join(' ') || '(name unknown)'}`;
-}
-
-function lossLine(loss: Loss): string {
-  if (loss.ino === 0) return `${loss.kind}: ${LOSSES[loss.kind]}`;
-  const ranges = loss.inodeRanges?.map((range) => range.join('-')).join(', ');
-  if (ranges !== undefined) {
-    return `${loss.kind}: ${inodeText(loss)} may have lost entries for inodes ${ranges}`;
-  }
-  const moved = loss.newPath === undefined ? '' : ` is now '${printable(loss.newPath)}'`;
-  return `${loss.kind}: ${inodeText(loss)}${moved}`;
-}
 
 function planLines({ damage, losses, recovered, notes }: RepairReport): string[] {
   const counts = Object.entries(LOSSES).flatMap(([kind, meaning]) => {
@@ -90,6 +77,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   const opts: RepairOptions = {
     dryRun, force: args.flag('force'), isCrashed: args.flag('crashed'),
     isAllArchived: args.flag('assume-archived'), keepsUnverified: args.flag('keep-unverified'),
+    keepsPermissions: args.flag('keep-permissions'),
     dataOverwrittenBytes: overwritten === undefined ? undefined : parseSize(overwritten),
     slots: slots.length > 0 ? parseSlots(slots) : undefined,
     nextData: (offset) => nextData(metaPath, offset), random: io.env.random, clock: io.env.clock,
@@ -139,6 +127,8 @@ export const repairCommand: CommandSpec = {
       'make files with lost data offline instead of removing them' },
     { long: 'keep-unverified', description: 'Leave files in place whose data blocks may have ' +
       'been reallocated, although they may show another file\'s data' },
+    { long: 'keep-permissions', description: 'Leave owners, modes and ACLs that may be outdated, ' +
+      'although they may grant more access than before' },
     { long: 'data-overwritten', value: 'SIZE',
       description: 'DATA-DEVICE is the right device, and its first SIZE bytes were overwritten' },
     { short: 'Q', long: 'quorum-slot', value: 'NR,ADDR,PORT',

@@ -1,0 +1,180 @@
+/**
+ * Selects what the archive can supply for the losses in the report of a repair.
+ *
+ *   removed, unverified (moved)      the file, under all its names
+ *   possibly-deleted                 the same, if the newest catalogue still has the file
+ *   unknown                          the catalogue's entries that the directory lacks
+ *   outdated, unverified (in place)  with `overwrite`: the file, or a directory's attributes
+ *   attributes, xattrs, names,       attributes and names for the existing inode (in_place.ts)
+ *   lost+found
+ *
+ * A repair keeps inode numbers, so the catalogue also has the names that a report lacks.
+ *
+ * Invariant: only a path that the report lists as outdated or unverified can be overwritten.
+ */
+import { encodePath } from '../../env/os/path_bytes.js';
+import { lstat } from '../../env/os/tree_calls.js';
+import type { Inode, Link } from '../catalogue/line.js';
+import { ROOT_INO, typeOf } from '../catalogue/line.js';
+import type { Snapshot } from '../catalogue/snapshot.js';
+import { STATE_DIR } from '../state.js';
+import { unless } from './directory.js';
+import type { Path } from './selection.js';
+
+const SLASH = Buffer.from('/');
+
+export interface ListedLoss {
+  kind: string;
+  ino: number;
+  /** One that does not start with a slash is below an unknown directory. */
+  paths: Buffer[];
+  newPath: Buffer | null;
+  inodeRanges: [first: number, last: number][];
+}
+
+/** An inode that exists, with its state and its paths in the catalogue. */
+export interface Existing {
+  at: Path;
+  kinds: ReadonlySet<string>;
+  inode: Inode;
+  paths: Path[];
+}
+
+export interface Listed {
+  paths: Path[];
+  existing: Existing[];
+  /** Files that are gone, and that neither the report nor the catalogue can name. */
+  nameless: number[];
+  /** Inodes that stay as the repair has left them. */
+  left: number[];
+}
+
+export const joinPath = (path: Path): Buffer =>
+  (path.length === 0 ? SLASH : Buffer.concat(path.flatMap((name) => [SLASH, name])));
+
+const split = (path: Buffer): Path => path.toString('latin1').split('/')
+  .filter((name) => name !== '').map((name) => Buffer.from(name, 'latin1'));
+const isState = (path: Path): boolean => path[0]?.toString() === STATE_DIR;
+
+/** The listed inodes and all directories of a snapshot. */
+class Inodes {
+  readonly listed = new Map<number, Inode>();
+  private readonly directories = new Map<number, Link>();
+
+  async read(snapshot: Snapshot, inos: ReadonlyMap<number, unknown>): Promise<void> {
+    if (snapshot.root !== null) this.listed.set(ROOT_INO, snapshot.root);
+    for await (const { inode, dir, name } of snapshot.placed()) {
+      if (typeOf(inode) === 'directory') this.directories.set(inode.ino, { dir, name });
+      if (!inos.has(inode.ino)) continue;
+      const known = this.listed.get(inode.ino) ?? { ...inode, links: [] };
+      known.links.push({ dir, name });
+      this.listed.set(inode.ino, known);
+    }
+  }
+
+  pathsOf(ino: number): Path[] {
+    if (ino === ROOT_INO) return [[]];
+    return (this.listed.get(ino)?.links ?? []).flatMap((first) => {
+      const names: Buffer[] = [];
+      // A snapshot is not atomic, so its directories can form a loop.
+      for (let link: Link | undefined = first;
+        link !== undefined && names.length <= this.directories.size;
+        link = this.directories.get(link.dir)) {
+        names.push(link.name);
+        if (link.dir === ROOT_INO) return [names.reverse()];
+      }
+      return [];
+    });
+  }
+}
+
+class Selector {
+  readonly result: Listed = { paths: [], existing: [], nameless: [], left: [] };
+  readonly inodes = new Inodes();
+
+  constructor(private readonly snapshot: Snapshot, private readonly root: Buffer,
+    private readonly overwrite: boolean) {}
+
+  /** @param losses all of one inode */
+  async add(ino: number, losses: readonly ListedLoss[]): Promise<void> {
+    const { result, inodes } = this;
+    const kinds = new Set(losses.map((loss) => loss.kind));
+    const reported = (losses[0]?.paths ?? []).filter((path) => path[0] === SLASH[0]).map(split);
+    const [inode, archived] = [inodes.listed.get(ino), inodes.pathsOf(ino)];
+    const newPath = losses.find((loss) => loss.newPath !== null)?.newPath ?? null;
+    if ([...reported, ...archived].some(isState)) return;
+    if (kinds.has('possibly-deleted') && archived.length === 0) {
+      result.left.push(ino);
+    } else if (kinds.has('removed') || kinds.has('possibly-deleted')
+      || (kinds.has('unverified') && newPath !== null)) {
+      await this.addGone(ino, reported, archived);
+    } else {
+      const ranges = losses.flatMap((loss) => loss.inodeRanges);
+      const at = newPath === null ? reported[0] : split(newPath);
+      if (ranges.length > 0 && archived[0] !== undefined) {
+        await this.addEntries(ino, archived[0], at ?? archived[0], ranges);
+      }
+      for (const settled of ['unknown', 'offline']) kinds.delete(settled);
+      if (kinds.size > 0) await this.addExisting(ino, kinds, at, reported, inode);
+    }
+  }
+
+  private async inoAt(path: Path): Promise<number | null> {
+    const stat = await unless(lstat(Buffer.concat([this.root, joinPath(path)])), 'ENOENT',
+      'ENOTDIR');
+    return stat === null ? null : stat.ino;
+  }
+
+  /** A file that was renamed after the last catalogue part comes back under its earlier name. */
+  private async addGone(ino: number, reported: Path[], archived: Path[]): Promise<void> {
+    const paths = [...archived];
+    for (const path of reported) {
+      const isKnown = archived.some((other) => joinPath(other).equals(joinPath(path)));
+      if (archived.length === 0 || (!isKnown && await this.snapshot.lookup(path) !== null)) {
+        paths.push(path);
+      }
+    }
+    if (paths.length === 0) this.result.nameless.push(ino);
+    for (const path of paths) {
+      if (!this.overwrite || await this.inoAt(path) === null) this.result.paths.push(path);
+      else if (this.result.left.at(-1) !== ino) this.result.left.push(ino);
+    }
+  }
+
+  private async addEntries(dir: number, archived: Path, at: Path,
+    ranges: readonly [number, number][]): Promise<void> {
+    for await (const { name, inode: { ino } } of this.snapshot.children(dir)) {
+      const path = [...archived, name];
+      if (!this.inodes.listed.has(ino) && !isState(path)
+        && ranges.some(([first, last]) => first <= ino && ino <= last)
+        && await this.inoAt([...at, name]) === null && await this.inoAt(path) === null) {
+        this.result.paths.push(path);
+      }
+    }
+  }
+
+  private async addExisting(ino: number, kinds: ReadonlySet<string>, at: Path | undefined,
+    reported: Path[], inode: Inode | undefined): Promise<void> {
+    const { result } = this;
+    const isDoubtful = kinds.has('outdated') || kinds.has('unverified');
+    if (inode === undefined || at === undefined || (isDoubtful && !this.overwrite)
+      || await this.inoAt(at) !== ino) {
+      result.left.push(ino);
+    } else if (isDoubtful && typeOf(inode) !== 'directory') {
+      for (const path of reported) if (await this.inoAt(path) === ino) result.paths.push(path);
+    } else {
+      result.existing.push({ at, kinds, inode, paths: this.inodes.pathsOf(ino) });
+    }
+  }
+}
+
+/** @param root the mount point of the repaired volume */
+export async function selectListed(snapshot: Snapshot, losses: readonly ListedLoss[], root: string,
+  overwrite: boolean): Promise<Listed> {
+  const byInode = new Map<number, ListedLoss[]>();
+  for (const loss of losses) byInode.set(loss.ino, [...byInode.get(loss.ino) ?? [], loss]);
+  const selector = new Selector(snapshot, encodePath(root), overwrite);
+  await selector.inodes.read(snapshot, byInode);
+  for (const [ino, some] of byInode) await selector.add(ino, some);
+  return selector.result;
+}

@@ -1,0 +1,97 @@
+/**
+ * The report of a repair, as text and as JSON, is all that `archive restore` needs.
+ */
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import t from 'tap';
+import type { RepairReport } from '../../host/disk/repair.js';
+import { ArchiveRig } from '../archiver/catalogue/rig.js';
+import { META_BLOCK_BYTES, SECTOR_BYTES, zeroMetadata } from '../lib/image_faults.js';
+import { sh, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
+
+const skip = skipWithoutFuse() || skipWithout('setfacl') || skipWithout('setfattr');
+const LATIN_1 = `"$(printf 'caf\\351')"`;
+const ODD = `"$(printf "it's\\n\\\\\\\\x41")"`;
+const LISTING = `find . -path ./.scoutfs-archive -prune -o -type f -printf '%p %n %U %m %s\\n' |
+  sort | od -c; getfacl -n shared; cat first ${LATIN_1} ${ODD} shared`;
+
+void t.test('restore from a report', { skip }, async (t) => {
+  const rig = new ArchiveRig('repair-restore');
+  t.teardown(() => { rig.end(); });
+  await rig.wipe();
+  rig.writePolicy({ near: rig.folder('near') });
+  rig.mustArchive('init', rig.policy);
+  // The padding keeps other inodes out of the damaged leaves.
+  sh(`pad() { for i in 1 2 3; do touch $1$i; setfattr -n user.pad -v $(printf 'p%.0s' $(seq 30000)) $1$i; done; }
+    pad a
+    for name in ${LATIN_1} ${ODD} first; do echo data >"$name"; setfattr -n user.m -v LEAF "$name"; done
+    ln first second; pad m
+    echo private >shared; chmod 600 shared
+    setfacl -m "$(seq -s, -f 'u:%.0f:rw' 1263681669 1263682069)" shared; pad z`, rig.mnt);
+  rig.mustArchive('run', '--once');
+  const before = sh(LISTING, rig.mnt);
+  rig.umount();
+  zeroMetadata(rig.meta, 'LEAF', META_BLOCK_BYTES);
+  zeroMetadata(rig.meta, 'MARK', SECTOR_BYTES);
+
+  const [text, json] = [join(rig.dir, 'repair.txt'), join(rig.dir, 'repair.json')];
+  const planned = rig.scoutfs('repair', '-n', rig.meta, rig.data).out;
+  t.match(planned, /^removed: inode \d+ '\/caf\\xe9'$/m);
+  t.match(planned, /^xattrs: inode \d+ '\/shared'.* \(restricted; was 0:0 0660\)$/m);
+  const { out } = rig.scoutfs('repair', '--json', rig.meta, rig.data);
+  t.ok((JSON.parse(out) as RepairReport).losses
+    .some((l) => l.paths_base64?.[0] === Buffer.from('/caf\xe9', 'latin1').toString('base64')));
+  fs.writeFileSync(text, planned);
+  fs.writeFileSync(json, out);
+
+  rig.mount();
+  t.equal(fs.statSync(join(rig.mnt, 'shared')).mode & 0o777, 0o600, 'the mask is no group right');
+  t.match(rig.mustArchive('restore', '--from-report', json), { hard_links: 1, left: { length: 0 } });
+  t.equal(sh(LISTING, rig.mnt), before, 'files, hard links and the ACL are back');
+  sh(`rm first second ${LATIN_1} ${ODD}`, rig.mnt);
+  t.match(rig.mustArchive('restore', '--from-report', text), { files: 3, hard_links: 1 });
+  t.equal(sh(LISTING, rig.mnt), before, 'also from the text');
+
+  fs.writeFileSync(text, planned.replace(/^(removed: inode \d+) .*$/gm, '$1 (name unknown)'));
+  sh('rm first second', rig.mnt);
+  t.match(rig.mustArchive('restore', '--from-report', text), { files: 1, hard_links: 1 },
+    'the catalogue has the names that the report lacks');
+
+  const ino = (name: string): number => fs.statSync(join(rig.mnt, name)).ino;
+  const restore = (lines: string[], ...options: string[]): Record<string, unknown> => {
+    fs.writeFileSync(text, lines.join('\n'));
+    return rig.mustArchive('restore', '--from-report', text, ...options);
+  };
+  sh('mkdir -m 750 d; chown 7 d; for f in lost kept old deleted; do echo $f >d/$f; done', rig.mnt);
+  const [lost, old, deleted] = ['lost', 'old', 'deleted'].map((name) => ino(`d/${name}`));
+  rig.mustArchive('run', '--once');
+  sh('rm d/deleted', rig.mnt);
+  rig.mustArchive('run', '--once');
+  sh('rm d/lost; echo newer >d/kept; echo other >d/old; chown 0 d; chmod 700 d', rig.mnt);
+  const lines = [`attributes: inode ${ino('d')} '/d'`, `outdated: inode ${old} '/d/old'`,
+    `unknown: inode ${ino('d')} '/d' may have lost entries for inodes ${lost}-${deleted}`,
+    `possibly-deleted: inode ${deleted} '/d/deleted'`];
+  t.match(restore(lines), { files: 1, updated: 1, left: [old, deleted] });
+  t.equal(sh('stat -c %u:%a d; cat d/*', rig.mnt).trim(), '7:750\nnewer\nlost\nother');
+  restore(lines, '--overwrite');
+  t.equal(sh('cat d/*', rig.mnt).trim(), 'newer\nlost\nold', 'only the outdated file is replaced');
+  t.match(rig.archive('restore', '--from-report', rig.policy), { status: 2 }, 'not a report');
+});
+
+void t.test('losses of the archive manager are named', { skip }, async (t) => {
+  const rig = new ArchiveRig('repair-ledger');
+  t.teardown(() => { rig.end(); });
+  await rig.wipe();
+  rig.writePolicy({ near: rig.folder('near') });
+  rig.mustArchive('init', rig.policy);
+  sh('echo data >file', rig.mnt);
+  rig.mustArchive('run', '--once');
+  rig.umount();
+  for (const text of ['scoutfs.hide.arc.copy.', '"segments"']) {
+    zeroMetadata(rig.meta, text, SECTOR_BYTES);
+  }
+  const { out } = rig.scoutfs('repair', '-n', rig.meta, rig.data);
+  t.match(out, /^\S+: inode \d+ '\/\.scoutfs-archive\/containers\/.*\(archive ledger\)/m);
+  t.match(out, /^xattrs: inode \d+ '\/file' \(its archive record may be lost\)/m);
+  t.match(out, /Run scoutfs archive adopt/);
+});
