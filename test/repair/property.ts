@@ -13,7 +13,7 @@
  */
 import { isDeepStrictEqual, parseArgs } from 'node:util';
 import { checkVolume } from '../../host/disk/check.js';
-import type { RepairReport } from '../../host/disk/repair.js';
+import type { RepairOptions, RepairReport } from '../../host/disk/repair.js';
 import { pick } from '../fuzz/values.js';
 import type { Below } from '../fuzz/values.js';
 import { seeded } from '../lib/core.js';
@@ -51,16 +51,18 @@ export interface SeedResult {
   interruptions: number;
 }
 
-async function afterInterruption(damaged: Pair, at: number,
+async function afterInterruption(damaged: Pair, at: number, options: Partial<RepairOptions>,
   want: { report: RepairReport; contents: Contents }, below: Below): Promise<string[]> {
   const v = damaged.fork();
   Object.assign(v.power, { failsAt: at, survives: () => below(2) === 0 });
   const printed: RepairReport[] = [];
-  await v.repair({ onPlan: (report) => { printed.push({ ...report }); } });
+  await v.repair({ ...options, onPlan: (report) => { printed.push({ ...report }); } });
   v.power.failsAt = Infinity;
-  const second = await v.repair();
+  const second = await v.repair(options);
   // If the super block had been written, the first attempt has printed the report.
-  const report = (second.status === 'consistent' ? printed[0] : second) ?? second;
+  const isSwitched = second.status === 'consistent'
+    || (options.dataOverwrittenBytes !== undefined && second.losses.length === 0);
+  const report = (isSwitched ? printed[0] : second) ?? second;
   return [
     ...isDeepStrictEqual(report.losses, want.report.losses) ? [] : ['another report'],
     ...(await checkVolume(v.meta, v.data)).findings.map((f) => f.message),
@@ -78,7 +80,8 @@ export async function runSeed(base: Pair, seed: number, isEveryWrite: boolean):
   const damages = Array.from({ length: pick(below, [1, 1, 1, 2, 2, 3]) }, () =>
     damage(damaged, k, below));
   const v = damaged.fork();
-  const report = await v.repair();
+  const options = damages.reduce<Partial<RepairOptions>>((all, d) => ({ ...all, ...d.options }), {});
+  const report = await v.repair(options);
   const { operations } = v.power;
   const what = damages.map((d) => d.what).join('; ');
   const result = { what, report, untraced: 0, changed: 0, interruptions: 0 };
@@ -97,7 +100,7 @@ export async function runSeed(base: Pair, seed: number, isEveryWrite: boolean):
   const chosen = isEveryWrite || operations === 0 ? cuts
     : [pick(below, [...cuts, ...cuts.slice(-3), ...cuts.slice(-3)])];
   for (const at of chosen) {
-    violations.push(...await afterInterruption(damaged, at, { report, contents }, below));
+    violations.push(...await afterInterruption(damaged, at, options, { report, contents }, below));
   }
   return { ...result, ...verdict, interruptions: chosen.length };
 }

@@ -5,6 +5,7 @@ import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, BlockHeader, QUORUM_BLKNO, QUORUM_BLOCKS,
   from '../../host/core/format.js';
 import { sealBlock, viewOf } from '../../host/disk/block.js';
 import { walkContext, walkVolume } from '../../host/disk/check/walk.js';
+import type { RepairOptions } from '../../host/disk/repair.js';
 import { readOfflineSuper } from '../../host/disk/super.js';
 import { pick } from '../fuzz/values.js';
 import type { Below } from '../fuzz/values.js';
@@ -12,8 +13,10 @@ import { seededRandom } from '../lib/treespace.js';
 import type { Disk, Pair } from './disk.js';
 import { contentsOf } from './oracle.js';
 import type { Contents, Damage } from './oracle.js';
+import { olderSupers } from './volumes.js';
 
 const SECTORS = BLOCK_LG_SIZE / BLOCK_SM_SIZE;
+const DATA_OVERWRITTEN_BYTES = 1 << 19;
 
 /** What is computed once for a volume. */
 export interface Known {
@@ -21,14 +24,17 @@ export interface Known {
   /** The blocks in use, by their kind. */
   places: Map<string, number[]>;
   free: number[];
+  olderSupers: Uint8Array[];
 }
 
 export async function knownOf(base: Pair): Promise<Known> {
   const { sb } = await readOfflineSuper(base.meta);
   const ctx = walkContext(base.meta, sb, { items: { wanted: ({ level }) => level > 0 } });
   walkVolume(ctx);
-  const k: Known =
-    { contents: await contentsOf(base.meta, base.data), places: new Map(), free: [] };
+  const k: Known = {
+    contents: await contentsOf(base.meta, base.data), places: new Map(), free: [],
+    olderSupers: olderSupers.get(base) ?? [],
+  };
   for (const blkno of base.meta.written) {
     if (ctx.meta.isFree(blkno)) k.free.push(blkno);
     if (ctx.meta.isFree(blkno) || ctx.meta.isNowhere(blkno)) continue;
@@ -59,6 +65,8 @@ function damageSector(disk: Disk, offset: number, below: Below): string {
 interface Hit {
   what: string;
   leaves: number[];
+  /** What the manual tells the user to add. */
+  options?: Partial<RepairOptions>;
 }
 
 /** Two thirds of the damage hits leaves with items. */
@@ -111,10 +119,29 @@ const blockAndCopies: Inflict = ({ meta }, k, below) => {
   return { leaves: [], what: `${place} ${blkno} and ${lost.length} free blocks: zeros` };
 };
 
+const dataDeviceStart: Inflict = ({ data }, _, below) => {
+  const dataOverwrittenBytes = DATA_OVERWRITTEN_BYTES;
+  const isZeros = below(2) === 0;
+  data.poke(0, new Uint8Array(dataOverwrittenBytes).fill(isZeros ? 0 : 0xee));
+  return {
+    what: `data device start: ${isZeros ? 'zeros' : 'garbage'}`, leaves: [],
+    options: { dataOverwrittenBytes },
+  };
+};
+
+/** The super block is valid, but from before a later mount. */
+export const olderSuperBlock: Inflict = (pair, k, below) => {
+  if (k.olderSupers.length === 0) return superBlock(pair, k, below);
+  const nr = below(k.olderSupers.length);
+  pair.meta.poke(SUPER_BLKNO * BLOCK_SM_SIZE, k.olderSupers[nr] ?? new Uint8Array(0));
+  return { what: `super: as before mount ${nr + 2}`, leaves: [] };
+};
+
 /** The kinds of damage, and how often each is chosen. */
 const KINDS: [weight: number, inflict: Inflict][] = [
   [2, superBlock],
   [1, quorumBlock],
+  [2, dataDeviceStart],
   [16, badSector],
   [8, lostWrite],
   [8, blockAndCopies],

@@ -9,7 +9,7 @@
 import { createHash } from 'node:crypto';
 import { mkdirSync, mkdtempSync } from 'node:fs';
 import { join } from 'node:path';
-import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, ROOT_INO } from '../../host/core/format.js';
+import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, ROOT_INO, SUPER_BLKNO } from '../../host/core/format.js';
 import { openDevice } from '../../host/env/device.js';
 import { nextData } from '../../host/env/device/holes.js';
 import { FS_CASES } from '../disk/damage-fs.js';
@@ -172,12 +172,17 @@ export interface AgeOptions {
   fmtVers?: number;
 }
 
+/** The super blocks that an aged volume had between its mounts. */
+export const olderSupers = new WeakMap<Pair, Uint8Array[]>();
+
 export async function agedVolume(o: AgeOptions): Promise<Pair> {
   const w = new SimWorld(o.seed);
   const v = await simVolume(w, { dataBytes: 2 ** 30, fmtVers: o.fmtVers ?? 2 });
   const below = seeded(o.seed);
   const ageing = new Ageing(below, o.fmtVers !== 1);
+  const supers: Uint8Array[] = [];
   for (let n = 0; n < o.mounts; n++) {
+    if (n > 0) supers.push(pairOf(v).meta.peek(SUPER_BLKNO * BLOCK_SM_SIZE, BLOCK_SM_SIZE));
     const m = await w.run(SimMount.start(w.host(1), v));
     const other = o.isShared === true
       ? await w.run(SimMount.start(w.host(2), v, { slotNr: null })) : m;
@@ -196,7 +201,9 @@ export async function agedVolume(o: AgeOptions): Promise<Pair> {
   }
   v.meta.flushSync();
   v.data.flushSync();
-  return pairOf(v);
+  const pair = pairOf(v);
+  olderSupers.set(pair, supers);
+  return pair;
 }
 
 /** Referenced until exit, because Node warns when it collects an open file. */

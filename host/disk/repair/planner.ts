@@ -96,6 +96,11 @@ export function makePlan(plan: Plan, survey: Survey, evidence: Evidence,
     keepsPermissions: o.keepsPermissions, data: o.data,
   });
   settler.run();
+  // Roots from a scan may lack the leaf with the deletion of any inode, not only one in a gap.
+  const isScanned = trees.scannedAtSeq !== null;
+  for (const ino of isScanned && blindGaps.length > 0 ? losses.kinds.keys() : []) {
+    if (losses.has(ino, 'removed') && !evidence.histories.has(ino)) plan.mayBeDeleted.add(ino);
+  }
   // A vanished file had an entry in a directory that still exists, or an ancestor of it had.
   const incomplete = [...settler.dirs].filter((dir) =>
     plan.uncounted.has(dir) || losses.has(dir, 'names', 'outdated', 'attributes'));
@@ -105,7 +110,7 @@ export function makePlan(plan: Plan, survey: Survey, evidence: Evidence,
     losses.add(NO_INODE, 'quota');
   }
   nameTraces(plan, survey, evidence, links, lacking);
-  separateDeleted(plan, links, incomplete.length > 0);
+  separateDeleted(plan, links, isScanned || incomplete.length > 0);
   for (const dir of lacking) {
     losses.add(dir, 'unknown');
     losses.recovered.delete(dir);
