@@ -82,6 +82,8 @@ export interface RepairOptions extends DataOptions {
   keepsUnverified?: boolean;
   /** Keep the super block's state, although the device has a newer one or a former volume. */
   keepsSuper?: boolean;
+  /** Leave owners, modes and ACLs that may be outdated as they are. */
+  keepsPermissions?: boolean;
   /** Replaces the quorum's slots. */
   slots?: readonly SlotConfig[] | undefined;
   /** Lets scans skip the holes of an image file. */
@@ -342,10 +344,12 @@ class Repair {
     const outcome = makePlan(plan, survey, evidence, mismatches, {
       now: { sec: BigInt(now.sec), nsec: now.nsec }, isAllArchived: opts.isAllArchived === true,
       keepsUnverified: opts.keepsUnverified === true, overwritten,
+      keepsPermissions: opts.keepsPermissions === true, data: this.data,
       isSuperLost: this.metaSuper === null,
       nextIno: this.metaSuper === null ? counterAfterLoad(nextIno, now) : nextIno,
     });
     Object.assign(this.report, { losses: outcome.losses, recovered: outcome.recovered });
+    this.report.notes.push(...outcome.notes);
     if (outcome.losses.some((l) => l.kind === 'unverified' && l.newPath !== undefined)) {
       this.report.notes.push('Only root can read unverified files in lost+found. To leave them in '
         + 'place instead, repair with --keep-unverified.');
