@@ -22,12 +22,12 @@ const AFTER_BLOCKS = 4096;
 /** Free blocks of each server list that are searched for later commits. */
 const PROBED_BLOCKS = 32;
 
-function refusal(vol: OpenVolume, reason: string, { id, blkno }: Pick<Corruption, 'id' | 'blkno'>):
-ScoutfsError {
-  const { metaDevice, dataDevice, options } = vol;
+function refusal(vol: OpenVolume, reason: string, { id, blkno }: Pick<Corruption, 'id' | 'blkno'>,
+  alternative = vol.options.readOnly ? '' : ', or try -o ro to copy files first'): ScoutfsError {
+  const { metaDevice, dataDevice } = vol;
   return new ScoutfsError(VOLUME_CORRUPT, 'EIO', {
     message: `${reason}; unmount it on all hosts and run scoutfs repair ${metaDevice.path} ${
-      dataDevice.path}${options.readOnly ? '' : ', or try -o ro to copy files first'}`,
+      dataDevice.path}${alternative}`,
     data: { corruption: id, blkno },
   });
 }
@@ -51,7 +51,8 @@ export async function refuseIfCorrupt(vol: OpenVolume): Promise<void> {
   if (server !== null) return;
   const outdated = await probeOutdated(metaDevice, sb, PROBED_BLOCKS).catch(() => null);
   const error = outdated === null ? await vitalRefusal(vol, BEFORE_BLOCKS)
-    : refusal(vol, `${metaDevice.path}: ${outdated.message}`, { blkno: 0, ...outdated });
+    : refusal(vol, `${metaDevice.path}: ${outdated.message}`, { blkno: 0, ...outdated },
+      '; add --keep-super if the older state was restored on purpose');
   if (error !== null) throw error;
 }
 

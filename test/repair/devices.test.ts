@@ -333,7 +333,7 @@ await t.test('other offline commands stop when a member starts', async (t) => {
       await read(offset, buf);
       if (offset !== SUPER_OFFSET) pair.meta.poke(offset, member.meta.peek(offset, buf.length));
     };
-    await t.rejects(command(pair), { errno: 'EBUSY' });
+    t.match(await command(pair).catch((e: unknown) => e), { errno: 'EBUSY' });
     t.equal(pair.power.operations, 0, 'nothing was written');
   }
 });

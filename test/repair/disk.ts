@@ -30,8 +30,8 @@ export class Disk extends OverlayDevice {
   }
 
   /** A copy on top of this disk, which must not change any more. */
-  above(power: Power): Disk {
-    const below = new OverlayDevice(this);
+  above(power: Power, sizeBytes = this.sizeBytes): Disk {
+    const below = new OverlayDevice(this, sizeBytes);
     below.readSync = (offset, buf) => { super.readSync(offset, buf); };
     const disk = new Disk(below, new Set(this.written), power);
     for (const sector of this.unreadable) disk.unreadable.add(sector);
@@ -84,7 +84,7 @@ export class Disk extends OverlayDevice {
 }
 
 export class Pair {
-  constructor(readonly meta: Disk, readonly data: Disk) {}
+  constructor(readonly meta: Disk, public data: Disk) {}
 
   get power(): Power {
     return this.meta.power;

@@ -4,6 +4,7 @@
  *   - the repaired volume is consistent, and every file is identical or named in the report; if
  *     its name is in no damaged leaf either, its directory and a range of inode numbers will do
  *   - nobody has more access than before (oracle.ts has all rules)
+ *   - a short or erased data device is refused until an option gives up its files
  *   - a second repair finds nothing and writes nothing
  *   - after a power failure at any write, the next repair gives the same report and files
  *   - a repair may stop only if several blocks are damaged, and has then written nothing
@@ -14,6 +15,7 @@
 import { isDeepStrictEqual, parseArgs } from 'node:util';
 import { checkVolume } from '../../host/disk/check.js';
 import type { RepairOptions, RepairReport } from '../../host/disk/repair.js';
+import { asScoutfsError } from '../../host/observe/errors.js';
 import { pick } from '../fuzz/values.js';
 import type { Below } from '../fuzz/values.js';
 import { seeded } from '../lib/core.js';
@@ -22,7 +24,7 @@ import { tempDir } from '../lib/shared.js';
 import type { Pair } from './disk.js';
 import { compare, contentsOf } from './oracle.js';
 import type { Contents } from './oracle.js';
-import { damage, damageOf, knownOf } from './property_damage.js';
+import { damage, damageOf, knownOf, optionsFor } from './property_damage.js';
 import type { Known } from './property_damage.js';
 import { imageVolume, volumeMaker } from './volumes.js';
 
@@ -61,13 +63,22 @@ async function afterInterruption(damaged: Pair, at: number, options: Partial<Rep
   const second = await v.repair(options);
   // If the super block had been written, the first attempt has printed the report.
   const isSwitched = second.status === 'consistent'
-    || (options.dataOverwrittenBytes !== undefined && second.losses.length === 0);
+    || ((options.dataOverwrittenBytes ?? options.dataTruncatedBytes) !== undefined
+      && second.losses.length === 0);
   const report = (isSwitched ? printed[0] : second) ?? second;
   return [
     ...isDeepStrictEqual(report.losses, want.report.losses) ? [] : ['another report'],
     ...(await checkVolume(v.meta, v.data)).findings.map((f) => f.message),
     ...isDeepStrictEqual(await contentsOf(v.meta, v.data), want.contents) ? [] : ['other files'],
   ].map((what) => `after a power failure at operation ${at}: ${what}`);
+}
+
+/** Without the administrator's word, a repair neither accepts missing data nor writes. */
+async function unrefused(damaged: Pair): Promise<string[]> {
+  const v = damaged.fork();
+  const status = await v.repair().then((r) => r.status, (e: unknown) => asScoutfsError(e).code);
+  return ['WRONG_DEVICE', 'not-repaired'].includes(status) && v.power.operations === 0 ? []
+    : [`without an option: ${status}, after ${v.power.operations} writes`];
 }
 
 /** @param isEveryWrite interrupts the repair at each write and flush, not only at a random one */
@@ -80,7 +91,7 @@ export async function runSeed(base: Pair, seed: number, isEveryWrite: boolean):
   const damages = Array.from({ length: pick(below, [1, 1, 1, 2, 2, 3]) }, () =>
     damage(damaged, k, below));
   const v = damaged.fork();
-  const options = damages.reduce<Partial<RepairOptions>>((all, d) => ({ ...all, ...d.options }), {});
+  const options = optionsFor(damages);
   const report = await v.repair(options);
   const { operations } = v.power;
   const what = damages.map((d) => d.what).join('; ');
@@ -92,6 +103,7 @@ export async function runSeed(base: Pair, seed: number, isEveryWrite: boolean):
   const contents = await contentsOf(v.meta, v.data);
   const verdict = compare(k.contents, contents, report, damageOf(damaged, damages));
   const { violations } = verdict;
+  if (damages.some((d) => d.isRefused === true)) violations.push(...await unrefused(damaged));
   violations.push(...(await checkVolume(v.meta, v.data)).findings.map((f) => f.message));
   if ((await v.repair()).status !== 'consistent' || v.power.operations !== operations) {
     violations.push('the second repair found or wrote something');

@@ -5,18 +5,22 @@ import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, BlockHeader, QUORUM_BLKNO, QUORUM_BLOCKS,
   from '../../host/core/format.js';
 import { sealBlock, viewOf } from '../../host/disk/block.js';
 import { walkContext, walkVolume } from '../../host/disk/check/walk.js';
+import { readOnlyDevice } from '../../host/disk/read_only.js';
 import type { RepairOptions } from '../../host/disk/repair.js';
 import { readOfflineSuper } from '../../host/disk/super.js';
 import { pick } from '../fuzz/values.js';
 import type { Below } from '../fuzz/values.js';
 import { seededRandom } from '../lib/treespace.js';
-import type { Disk, Pair } from './disk.js';
+import { Disk } from './disk.js';
+import type { Pair } from './disk.js';
 import { contentsOf } from './oracle.js';
 import type { Contents, Damage } from './oracle.js';
 import { olderSupers } from './volumes.js';
 
 const SECTORS = BLOCK_LG_SIZE / BLOCK_SM_SIZE;
 const DATA_OVERWRITTEN_BYTES = 1 << 19;
+/** The manual promises a refusal only from three affected files on. */
+const ERASED_EXTENTS_LEAST = 20;
 
 /** What is computed once for a volume. */
 export interface Known {
@@ -67,6 +71,8 @@ interface Hit {
   leaves: number[];
   /** What the manual tells the user to add. */
   options?: Partial<RepairOptions>;
+  /** Without those options, the repair must refuse. */
+  isRefused?: boolean;
 }
 
 /** Two thirds of the damage hits leaves with items. */
@@ -130,18 +136,57 @@ const dataDeviceStart: Inflict = ({ data }, _, below) => {
 };
 
 /** The super block is valid, but from before a later mount. */
-export const olderSuperBlock: Inflict = (pair, k, below) => {
+const olderSuperBlock: Inflict = (pair, k, below) => {
   if (k.olderSupers.length === 0) return superBlock(pair, k, below);
   const nr = below(k.olderSupers.length);
   pair.meta.poke(SUPER_BLKNO * BLOCK_SM_SIZE, k.olderSupers[nr] ?? new Uint8Array(0));
   return { what: `super: as before mount ${nr + 2}`, leaves: [] };
 };
 
+/** An offset within the file data, or null if the volume has none. */
+function withinData(k: Known, below: Below): number | null {
+  const extents = [...k.contents.files.values()].flatMap((f) => (f.nlink > 0 ? f.blocks : []));
+  if (extents.length === 0) return null;
+  const [first, len] = pick(below, extents);
+  return (first + below(len)) * BLOCK_SM_SIZE;
+}
+
+/** A copy of the data device stopped early. */
+const shortDataDevice: Inflict = (pair, k, below) => {
+  const endBytes = withinData(k, below);
+  if (endBytes === null) return quorumBlock(pair, k, below);
+  const dataTruncatedBytes = Math.min(endBytes, pair.data.sizeBytes);
+  pair.data = pair.data.above(pair.power, dataTruncatedBytes);
+  return {
+    what: `data device: ends at ${dataTruncatedBytes}`, leaves: [], options: { dataTruncatedBytes },
+    isRefused: true,
+  };
+};
+
+/** All file data is erased or replaced, with or without the device's super block. */
+const erasedDataDevice: Inflict = (pair, k, below) => {
+  const blocks = [...k.contents.files.values()].flatMap((f) => f.blocks);
+  if (blocks.length < ERASED_EXTENTS_LEAST) return quorumBlock(pair, k, below);
+  const [fill, hasSuper] = [pick(below, [0, 0, 0xee]), below(2) === 0];
+  const { data: old } = pair;
+  const blank = readOnlyDevice(old.path, old.sizeBytes, (_, buf) => { buf.fill(fill); });
+  pair.data = new Disk(blank, new Set(), pair.power);
+  const superOffset = SUPER_BLKNO * BLOCK_SM_SIZE;
+  if (hasSuper) pair.data.poke(superOffset, old.peek(superOffset, BLOCK_SM_SIZE));
+  return {
+    what: `data device: all ${fill === 0 ? 'zeros' : 'garbage'}${hasSuper ? ' but the super' : ''}`,
+    leaves: [], options: { dataOverwrittenBytes: old.sizeBytes }, isRefused: true,
+  };
+};
+
 /** The kinds of damage, and how often each is chosen. */
 const KINDS: [weight: number, inflict: Inflict][] = [
   [2, superBlock],
   [1, quorumBlock],
+  [4, olderSuperBlock],
   [2, dataDeviceStart],
+  [2, shortDataDevice],
+  [2, erasedDataDevice],
   [16, badSector],
   [8, lostWrite],
   [8, blockAndCopies],
@@ -150,6 +195,17 @@ const KINDS: [weight: number, inflict: Inflict][] = [
 export const damage: Inflict = (pair, k, below) =>
   pick(below, KINDS.flatMap(([weight, inflict]) => Array<Inflict>(weight).fill(inflict)))(
     pair, k, below);
+
+/** The options for all of the damage. */
+export function optionsFor(hits: readonly Hit[]): Partial<RepairOptions> {
+  const stated = (key: 'dataOverwrittenBytes' | 'dataTruncatedBytes'): number[] =>
+    hits.flatMap(({ options }) => options?.[key] ?? []);
+  const [starts, ends] = [stated('dataOverwrittenBytes'), stated('dataTruncatedBytes')];
+  return {
+    dataOverwrittenBytes: starts.length === 0 ? undefined : Math.max(...starts),
+    dataTruncatedBytes: ends.length === 0 ? undefined : Math.min(...ends),
+  };
+}
 
 export function damageOf({ meta }: Pair, hits: readonly Hit[]): Damage {
   // Without the super block and `logs_root`, a bad block cannot be recognised as a leaf.

@@ -13,6 +13,7 @@
 import { BLOCK_SM_SIZE, DATA_DEV_START_BLKNO, DATA_EXTENT_TYPE, FS_ZONE, SEF_UNWRITTEN,
   SUPER_BLKNO } from '../../core/format.js';
 import type { Device } from '../../env/device.js';
+import { decodePath, escapePath } from '../../env/os/path_bytes.js';
 import { deviceBlocks, newBlock } from '../block.js';
 import type { DataMap } from '../check/accounting.js';
 import { Forest } from '../check/forest.js';
@@ -207,7 +208,7 @@ class Examination {
   }
 }
 
-/** One finding for each file that has written data in some blocks. */
+/** One finding for each file that has written data in some blocks. Paths are escaped. */
 export function filesIn(trees: Trees, blocks: readonly BlockRange[], message: string,
   parents: ReadonlyMap<number, number>): Finding[] {
   if (blocks.length === 0) return [];
@@ -222,6 +223,6 @@ export function filesIn(trees: Trees, blocks: readonly BlockRange[], message: st
   const paths = pathsOf(new Plan(trees, new Edits(trees)), [...inos], parents);
   return [...paths].map(([ino, [path]]) => ({
     id: 'CHK_DATA_MISSING', message: `inode ${ino} ${message}`, ino,
-    ...path === undefined ? {} : { path },
+    ...path === undefined ? {} : { path: escapePath(decodePath(path)) },
   }));
 }
