@@ -44,7 +44,7 @@ import { Edits } from './repair/edits.js';
 import { Evidence } from './repair/history.js';
 import { ambiguous } from './repair/losses.js';
 import type { Loss, NamedInode } from './repair/losses.js';
-import { searchOutdated } from './repair/newer.js';
+import { blocksOf, countersOn, searchOutdated } from './repair/newer.js';
 import { Plan } from './repair/plan.js';
 import { makePlan } from './repair/planner.js';
 import { formerVolume } from './repair/reformatted.js';
@@ -118,6 +118,8 @@ export interface RepairReport {
  */
 export async function repairVolume(meta: Device, data: Device, opts: RepairOptions):
     Promise<RepairReport> {
+  // A mistyped device keeps the lock of its own volume.
+  await readSupers(meta, data, opts);
   const notes = await clearLocks(meta, data, opts);
   const exclusion = new Exclusion(meta, data, opts);
   const repair = new Repair(meta, data, await readSupers(meta, data, opts), exclusion, opts);
@@ -179,6 +181,8 @@ class Repair {
   private readonly memory: MemoryBudget;
   private readonly scanner: Scanner;
   private lastBlkno = 0;
+  /** The blocks of an outdated super block's trees, which --keep-super may still need. */
+  private isOutdatedBlock: (blkno: number) => boolean = () => false;
 
   constructor(private readonly meta: Device, private readonly data: Device,
     private readonly supers: Supers, private readonly exclusion: Exclusion,
@@ -205,9 +209,10 @@ class Repair {
     const edits = new Edits(trees);
     const tails = new Tails();
     const survey = new Survey(trees, edits, this.progress('checking'), tails.add);
-    const lost = await this.lostData(trees, survey, tails);
     const evidence = new Evidence(trees, survey);
-    const mismatches = survey.identify([...evidence.claimedBlocks(), ...lost]);
+    const claimed = evidence.claimedBlocks();
+    const lost = await this.lostData(trees, survey, tails, claimed);
+    const mismatches = survey.identify([...claimed, ...lost]);
     report.damage.push(...survey.damage);
     const isMetaValid = await readSuperOrNull(meta) !== null;
     // A bad quorum block or data super block alone needs no new trees.
@@ -255,7 +260,10 @@ class Repair {
     const outdated = this.metaSuper === null ? null : searchOutdated(meta, known, this.scanner);
     if (outdated === null || opts.keepsSuper === true) await refuse(known);
     if (outdated === null) return [];
-    if (opts.keepsSuper !== true) this.metaSuper = null;
+    if (opts.keepsSuper !== true) {
+      this.metaSuper = null;
+      this.isOutdatedBlock = blocksOf(withReadahead(meta), known, this.memory);
+    }
     report.notes.push(opts.keepsSuper === true
       ? 'The newer commits are dropped. Files that they changed may have other files\' data.'
       : 'The volume continues from the newest commit on the device.');
@@ -310,11 +318,12 @@ class Repair {
    * The blocks of file data that the data device has lost.
    * @throws WRONG_DEVICE (EINVAL) after reporting the files that may be affected
    */
-  private async lostData(trees: Trees, survey: Survey, tails: Tails): Promise<BlockRange[]> {
+  private async lostData(trees: Trees, survey: Survey, tails: Tails, claimed: BlockRange[]):
+      Promise<BlockRange[]> {
     const { data: dev, opts, report } = this;
     const isIdentified = this.supers.data !== undefined || hasUuid(dev, this.known.uuid);
-    const verdict =
-      judgeDataDevice({ dev, isIdentified, written: survey.written, tails: tails.all }, opts);
+    const verdict = judgeDataDevice(
+      { dev, isIdentified, written: survey.written, claimed, tails: tails.all }, opts);
     const files = filesIn(trees, verdict.doubtful, verdict.doubt, survey.walk.fs.parents);
     if (verdict.refusal === undefined) {
       report.notes = [...report.notes, ...verdict.notes,
@@ -336,8 +345,9 @@ class Repair {
     const qconf = quorumFor(known, opts.slots);
     const now = opts.clock.now();
     // Lost commits may have used further seqs, data versions and inode numbers (load_gap.ts).
+    const former = output && await countersOn(output, known.hdr.fsid);
     const lastSeq = trees.logs.reduce((most, { lt }) => Math.max(most, lt.getTransSeq),
-      Math.max(known.seq, survey.most.seq));
+      Math.max(known.seq, survey.most.seq, former?.seq ?? 0));
     edits.seq = counterAfterLoad(lastSeq, now);
     const aboveAll = Math.ceil((survey.most.ino + 1) / LOCK_INODE_GROUP_NR) * LOCK_INODE_GROUP_NR;
     const nextIno = Math.max(known.nextIno, aboveAll);
@@ -372,7 +382,8 @@ class Repair {
         totalDataBlocks: Math.min(deviceBlocks(this.data, 'small'),
           total(known.totalDataBlocks, survey.most.dataBlkno, trees.sb.totalDataBlocks)),
         ...output !== undefined ? {} : { placement: {
-          isUsable: (blkno) => blkno >= totalMetaBlocks || trees.mayOverwrite(blkno),
+          isUsable: (blkno) => blkno >= totalMetaBlocks
+            || (trees.mayOverwrite(blkno) && !this.isOutdatedBlock(blkno)),
           headerSeq: () => taggedSeq(scanner.tag ?? 0, random),
         } },
       },

@@ -4,7 +4,9 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
+import { ArchiveFile, timestampOf } from '../../host/archive/file.js';
 import type { RepairReport } from '../../host/disk/repair.js';
+import { realSyscalls } from '../../host/env/os/syscalls.js';
 import { ArchiveRig } from '../archiver/catalogue/rig.js';
 import { META_BLOCK_BYTES, SECTOR_BYTES, zeroMetadata } from '../lib/image_faults.js';
 import { sh, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
@@ -76,6 +78,30 @@ void t.test('restore from a report', { skip }, async (t) => {
   restore(lines, '--overwrite');
   t.equal(sh('cat d/*', rig.mnt).trim(), 'newer\nlost\nold', 'only the outdated file is replaced');
   t.match(rig.archive('restore', '--from-report', rig.policy), { status: 2 }, 'not a report');
+
+  const deep = `deep/${`${'x'.repeat(250)}/`.repeat(18)}f`;
+  sh(`mkdir acl pub from; mkdir -m 700 priv; setfacl -m u:7:rwx acl; echo gone >acl/gone
+    echo secret >priv/f; echo old >cfg; echo new >cfg.new; echo moved >from/a`, rig.mnt);
+  rig.mustArchive('run', '--once');
+  const [gone, acl] = [ino('acl/gone'), sh('getfacl -n acl', rig.mnt)];
+  /** As a repair, which keeps the ctime. */
+  const change = async (before: string, script: string, after = before): Promise<void> => {
+    const { ctimeNs } = fs.statSync(join(rig.mnt, before), { bigint: true });
+    sh(script, rig.mnt);
+    await using file = new ArchiveFile(realSyscalls, fs.openSync(join(rig.mnt, after), 'r'), '');
+    await file.setAttributes({ ctime: timestampOf(ctimeNs) });
+  };
+  await change('acl', 'rm acl/gone; setfacl -b acl; chmod 700 acl');
+  await change('priv/f', 'mv priv/f pub; chmod 600 pub/f', 'pub/f');
+  sh('mv cfg.new cfg; mv from/a priv/a', rig.mnt);
+  t.match(restore([`xattrs: inode ${ino('acl')} '/acl'`, `removed: inode ${gone} '/acl/gone'`,
+    `names: inode ${ino('pub/f')} '/pub/f'`, `outdated: inode ${ino('cfg')} '/cfg'`,
+    `unknown: inode ${ino('from')} '/from' may have lost entries for inodes 2-999999999999999999`,
+    `xattrs: inode 999 '/${deep}'`], '--overwrite'), { files: 1, left: { length: 3 } });
+  t.equal(sh('getfacl -n acl', rig.mnt), acl, 'a restored entry does not outdate its directory');
+  t.equal(sh('stat -c %a pub/f', rig.mnt).trim(), '600', 'a misplaced file stays restricted');
+  t.equal(sh('cat cfg', rig.mnt).trim(), 'new', 'the archived file of that name is another one');
+  t.strictSame(fs.readdirSync(join(rig.mnt, 'from')), [], 'a renamed file is not duplicated');
 });
 
 void t.test('losses of the archive manager are named', { skip }, async (t) => {

@@ -2,6 +2,7 @@
  * Repair and its devices: a data device that has lost data, an outdated super block, a mistaken
  * mkfs, and other hosts that use the volume meanwhile. The oracle is docs/recovery.md.
  */
+import { join } from 'node:path';
 import t from 'tap';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, DATA_DEV_START_BLKNO, QUORUM_BLKNO, QUORUM_EVENT_BEGIN,
   ROOT_INO, SUPER_BLKNO, SuperBlock } from '../../host/core/format.js';
@@ -17,13 +18,16 @@ import { probeOutdated } from '../../host/disk/repair/newer.js';
 import { readOfflineSuper, readSupers } from '../../host/disk/super.js';
 import type { Device } from '../../host/env/device.js';
 import { OwnQuorumBlock } from '../../host/server/quorum/own_block.js';
+import { dumpTo, loadFrom } from '../lib/dumps.js';
 import { MemDevice } from '../lib/memdevice.js';
 import { OverlayDevice } from '../lib/overlay.js';
+import { tempDir } from '../lib/shared.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
 import { seededRandom } from '../lib/treespace.js';
 import { Disk, Pair } from './disk.js';
 import { contentsOf } from './oracle.js';
+import { knownOf } from './property_damage.js';
 import { MERGE_WAIT_MS, pairOf } from './volumes.js';
 
 const SUPER_OFFSET = SUPER_BLKNO * BLOCK_SM_SIZE;
@@ -114,6 +118,7 @@ await t.test('a data device without the volume\'s data is refused', async (t) =>
   }), /overwritten with other data/);
   const blocks = (await volume(aligned)).pair;
   await refused(changed(blocks, garble), /no file shows whose data/);
+  await refused(changed(blocks, erase(SUPER_OFFSET + BLOCK_SM_SIZE)), /only zeros/);
   const flipped = changed(blocks, ({ data }) => {
     data.poke(SUPER_OFFSET, data.peek(SUPER_OFFSET, BLOCK_SM_SIZE).fill(1, 2000, 2001));
   });
@@ -163,6 +168,8 @@ await t.test('preallocated blocks past the end are no loss', async (t) => {
 await t.test('files of zeros are kept', async (t) => {
   const { pair } = await volume((i) => (i < FILES - 1 ? text(i) : aligned(i).fill(0)));
   t.match(await pair.fork().repair(), { status: 'consistent', notes: [/f11/] });
+  const last = await volume((i) => text(i).fill(i < FILES - 1 ? 65 : 0));
+  t.match(await last.pair.repair(), { status: 'consistent', notes: [/f11/] });
   const odd = (await volume((i) => text(i).fill(0))).pair;
   await refused(odd.fork(), /if they do contain zeros, --data-overwritten 0/);
   t.match(await odd.fork().repair({ dataOverwrittenBytes: 0 }), { status: 'consistent' });
@@ -181,7 +188,11 @@ await t.test('an outdated super block', async (t) => {
     t.match(await pair.repair({ isCrashed: false }), { status: 'repaired' });
     t.strictSame([(await contentsOf(pair.meta)).files, await idsOf(pair)], [files, []]);
   }
-  const old = rolledBack(supers[7] ?? new Uint8Array(0));
+  const oldSuper = supers[7] ?? new Uint8Array(0);
+  const old = rolledBack(oldSuper);
+  const oldBlocks = [...(await knownOf(old)).places.values()].flat();
+  const large = ({ meta }: Pair, blkno: number): Uint8Array =>
+    meta.peek(blkno * BLOCK_LG_SIZE, BLOCK_LG_SIZE);
   const whole = old.fork();
   await whole.repair();
   for (let failsAt = 0; failsAt < whole.power.operations; failsAt += 3) {
@@ -189,6 +200,10 @@ await t.test('an outdated super block', async (t) => {
     Object.assign(pair.power, { failsAt, survives: () => failsAt % 2 === 0 });
     await pair.repair();
     pair.power.failsAt = Infinity;
+    if (Buffer.compare(pair.meta.peek(SUPER_OFFSET, BLOCK_SM_SIZE), oldSuper) === 0) {
+      t.ok(oldBlocks.every((b) => Buffer.compare(large(pair, b), large(old, b)) === 0),
+        'what --keep-super would keep is unchanged');
+    }
     await pair.repair();
     t.strictSame([(await contentsOf(pair.meta)).files, await idsOf(pair)], [files, []],
       `after a power failure at operation ${failsAt}`);
@@ -201,6 +216,24 @@ await t.test('an outdated super block', async (t) => {
   const kept = old.fork();
   await kept.repair({ keepsSuper: true });
   t.strictSame([await contentsOf(kept.meta), await idsOf(kept)], [await contentsOf(old.meta), []]);
+});
+
+await t.test('a loaded dump is newer than the state that it replaces', async (t) => {
+  const { dir, remove } = tempDir('scoutfs-repair');
+  t.teardown(remove);
+  const [path, now] = [join(dir, 'dump'), () => NOW];
+  await dumpTo(path, base.pair.meta);
+  const seqOf = async ({ meta }: Pair): Promise<number> => (await readOfflineSuper(meta)).sb.seq;
+  const used = base.pair.fork();
+  await loadFrom(path, used.meta, used.data, { force: true, clock: { now } });
+  // So soon after a load, a repair moves the seq ahead of the clock.
+  await used.repair({ slots: configuredSlots((await readOfflineSuper(used.meta)).sb.qconf.slots) });
+  for (const hasSuper of [true, false]) {
+    const pair = used.fork();
+    if (!hasSuper) pair.meta.poke(SUPER_OFFSET, new Uint8Array(BLOCK_SM_SIZE));
+    await loadFrom(path, pair.meta, pair.data, { force: true, clock: { now } });
+    t.ok(await seqOf(pair) > await seqOf(used));
+  }
 });
 
 await t.test('a crash before any super block write leaves none outdated', async (t) => {

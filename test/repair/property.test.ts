@@ -12,14 +12,17 @@ import { runSeed, volumeOfSeed } from './property.js';
 import { agedVolume, volumeMaker } from './volumes.js';
 
 const SEEDS = nightly() ? 500 : 8;
+/** Files from bad leaves on a damaged data device; a leaf without its header and hash table. */
+const RARE_SEEDS = nightly() ? [] : [47, 107, 171];
 
 void t.test('random damage', { skip: nightly() && skipWithoutZstd() }, async (t) => {
   const { dir, remove } = tempDir('scoutfs-repair');
   t.teardown(remove);
   const make = volumeMaker(dir);
   const statuses = new Set<string>();
-  for (let seed = 1; seed <= SEEDS; seed++) {
-    const name = nightly() ? volumeOfSeed(seed) : seed % 2 === 0 ? 'aged-v1' : 'shared-3';
+  for (const seed of [...Array.from({ length: SEEDS }, (_, i) => i + 1), ...RARE_SEEDS]) {
+    const name = nightly() || seed > SEEDS ? volumeOfSeed(seed)
+      : seed % 2 === 0 ? 'aged-v1' : 'shared-3';
     const r = await runSeed(await make(name), seed, nightly() && seed % 50 === 3);
     statuses.add(r.report.status);
     t.strictSame(r.violations, [], `seed ${seed} on ${name}: ${r.what}`);

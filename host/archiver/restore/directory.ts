@@ -129,3 +129,11 @@ export class Directory implements AsyncDisposable {
 export async function reopen(file: ArchiveFile): Promise<ArchiveFile> {
   return new ArchiveFile(realSyscalls, await open(pathOfFd(file.fd), O_RDONLY | O_NONBLOCK), '');
 }
+
+/** Calls `use` with the directory and the last name of a path. It follows no symlink. */
+export async function inParent<T>(directory: Directory, [name, ...rest]: readonly Buffer[],
+  use: (parent: Directory, name: Buffer) => Promise<T>): Promise<T> {
+  if (rest.length === 0) return use(directory, name as Buffer);
+  await using next = await directory.openDirectory(name as Buffer);
+  return await inParent(next, rest, use);
+}

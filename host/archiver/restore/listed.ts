@@ -10,18 +10,28 @@
  *
  * A repair keeps inode numbers, so the catalogue also has the names that a report lacks.
  *
- * Invariant: only a path that the report lists as outdated or unverified can be overwritten.
+ * Invariants
+ *   - only a path that the report lists as outdated or unverified can be overwritten, and only
+ *     with the archived state of the same inode
+ *   - the catalogue may be older than an inode, and so grant more access. Its attributes are used
+ *     only if its ctime is the current one, if the inode has none of its own, or with `overwrite`.
+ *     That is decided here, because restoring an entry changes the ctime of its directory
  */
+import type { ArchiveFile } from '../../archive/file.js';
 import { encodePath } from '../../env/os/path_bytes.js';
-import { lstat } from '../../env/os/tree_calls.js';
 import type { Inode, Link } from '../catalogue/line.js';
-import { ROOT_INO, typeOf } from '../catalogue/line.js';
+import { ROOT_INO, isSafeName, typeOf } from '../catalogue/line.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
 import { STATE_DIR } from '../state.js';
-import { unless } from './directory.js';
+import type { Volume } from '../volume.js';
+import { Directory, inParent, unless } from './directory.js';
 import type { Path } from './selection.js';
 
 const SLASH = Buffer.from('/');
+/** The mode that a repair gives a directory whose inode is lost. */
+const INVENTED_MODE = 0o040700;
+
+type Stat = Awaited<ReturnType<ArchiveFile['inode']>>;
 
 export interface ListedLoss {
   kind: string;
@@ -38,6 +48,8 @@ export interface Existing {
   kinds: ReadonlySet<string>;
   inode: Inode;
   paths: Path[];
+  /** It has a name that the catalogue lacks, which a private directory may have replaced. */
+  isMisplaced: boolean;
 }
 
 export interface Listed {
@@ -54,6 +66,8 @@ export const joinPath = (path: Path): Buffer =>
 
 const split = (path: Buffer): Path => path.toString('latin1').split('/')
   .filter((name) => name !== '').map((name) => Buffer.from(name, 'latin1'));
+const includes = (paths: readonly Path[], path: Path): boolean =>
+  paths.some((other) => joinPath(other).equals(joinPath(path)));
 const isState = (path: Path): boolean => path[0]?.toString() === STATE_DIR;
 
 /** The listed inodes and all directories of a snapshot. */
@@ -92,8 +106,8 @@ class Selector {
   readonly result: Listed = { paths: [], existing: [], nameless: [], left: [] };
   readonly inodes = new Inodes();
 
-  constructor(private readonly snapshot: Snapshot, private readonly root: Buffer,
-    private readonly overwrite: boolean) {}
+  constructor(private readonly snapshot: Snapshot, private readonly volume: Volume,
+    private readonly root: Directory, private readonly overwrite: boolean) {}
 
   /** @param losses all of one inode */
   async add(ino: number, losses: readonly ListedLoss[]): Promise<void> {
@@ -119,17 +133,30 @@ class Selector {
     }
   }
 
+  private async statAt(path: Path): Promise<Stat | null> {
+    if (path.length === 0) return this.root.file.inode();
+    if (!path.every(isSafeName)) return null;
+    await using file = await unless(inParent(this.root, path, (dir, name) => dir.openEntry(name)),
+      'ENOENT', 'ENOTDIR', 'ELOOP');
+    return await file?.inode() ?? null;
+  }
+
   private async inoAt(path: Path): Promise<number | null> {
-    const stat = await unless(lstat(Buffer.concat([this.root, joinPath(path)])), 'ENOENT',
-      'ENOTDIR');
-    return stat === null ? null : stat.ino;
+    const stat = await this.statAt(path);
+    return stat === null ? null : Number(stat.ino);
+  }
+
+  /** Under any name. */
+  private async exists(ino: number): Promise<boolean> {
+    await using inode = await this.volume.open(BigInt(ino));
+    return inode !== null;
   }
 
   /** A file that was renamed after the last catalogue part comes back under its earlier name. */
   private async addGone(ino: number, reported: Path[], archived: Path[]): Promise<void> {
     const paths = [...archived];
     for (const path of reported) {
-      const isKnown = archived.some((other) => joinPath(other).equals(joinPath(path)));
+      const isKnown = includes(archived, path);
       if (archived.length === 0 || (!isKnown && await this.snapshot.lookup(path) !== null)) {
         paths.push(path);
       }
@@ -147,7 +174,8 @@ class Selector {
       const path = [...archived, name];
       if (!this.inodes.listed.has(ino) && !isState(path)
         && ranges.some(([first, last]) => first <= ino && ino <= last)
-        && await this.inoAt([...at, name]) === null && await this.inoAt(path) === null) {
+        && await this.inoAt([...at, name]) === null && await this.inoAt(path) === null
+        && !await this.exists(ino)) {
         this.result.paths.push(path);
       }
     }
@@ -157,23 +185,36 @@ class Selector {
     reported: Path[], inode: Inode | undefined): Promise<void> {
     const { result } = this;
     const isDoubtful = kinds.has('outdated') || kinds.has('unverified');
-    if (inode === undefined || at === undefined || (isDoubtful && !this.overwrite)
-      || await this.inoAt(at) !== ino) {
+    const stat = at === undefined ? null : await this.statAt(at);
+    if (inode === undefined || at === undefined || stat === null || Number(stat.ino) !== ino
+      || (isDoubtful && !this.overwrite)) {
       result.left.push(ino);
-    } else if (isDoubtful && typeOf(inode) !== 'directory') {
-      for (const path of reported) if (await this.inoAt(path) === ino) result.paths.push(path);
+      return;
+    }
+    const paths = this.inodes.pathsOf(ino);
+    const current: Path[] = [];
+    for (const path of reported) if (await this.inoAt(path) === ino) current.push(path);
+    const known = current.filter((path) => includes(paths, path));
+    if (isDoubtful && typeOf(inode) !== 'directory') {
+      result.paths.push(...known);
+      if (known.length === 0 || known.length < current.length) result.left.push(ino);
+    } else if (kinds.has('attributes') ? Number(stat.mode) === INVENTED_MODE && stat.uid === 0n
+      : kinds.has('outdated') || stat.ctimeNs === inode.ctime) {
+      const isMisplaced = kinds.has('names') && known.length < current.length;
+      result.existing.push({ at, kinds, inode, paths, isMisplaced });
     } else {
-      result.existing.push({ at, kinds, inode, paths: this.inodes.pathsOf(ino) });
+      result.left.push(ino);
     }
   }
 }
 
-/** @param root the mount point of the repaired volume */
-export async function selectListed(snapshot: Snapshot, losses: readonly ListedLoss[], root: string,
-  overwrite: boolean): Promise<Listed> {
+/** @param mount the repaired volume */
+export async function selectListed(snapshot: Snapshot, losses: readonly ListedLoss[],
+  mount: { volume: Volume; path: string }, overwrite: boolean): Promise<Listed> {
   const byInode = new Map<number, ListedLoss[]>();
   for (const loss of losses) byInode.set(loss.ino, [...byInode.get(loss.ino) ?? [], loss]);
-  const selector = new Selector(snapshot, encodePath(root), overwrite);
+  await using root = await Directory.open(encodePath(mount.path));
+  const selector = new Selector(snapshot, mount.volume, root, overwrite);
   await selector.inodes.read(snapshot, byInode);
   for (const [ino, some] of byInode) await selector.add(ino, some);
   return selector.result;

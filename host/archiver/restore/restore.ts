@@ -224,8 +224,8 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   await using snapshot = await recovery.load();
   recovery.checkCurrent(snapshot.chain, o.mount?.written);
   await using selection = new Selection(recovery, snapshot);
-  const listed = o.losses
-    && await selectListed(snapshot, o.losses, o.mount?.path ?? '.', o.overwrite);
+  const listed = o.losses === undefined || o.mount === null ? undefined
+    : await selectListed(snapshot, o.losses, o.mount, o.overwrite);
   const wanted = listed?.paths.map((names) =>
     ({ shown: decodePath(joinPath(names)), names, existing: 0 })) ?? o.sources;
   await selection.select(pathsIn(wanted));

@@ -11,6 +11,7 @@ import type { RepairOptions, RepairReport } from '../../disk/repair.js';
 import type { Device } from '../../env/device.js';
 import { nextData } from '../../env/device/holes.js';
 import { deviceId } from '../../env/device/writers.js';
+import { asScoutfsError } from '../../observe/errors.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { flushOutput, setCrashExit } from '../crash.js';
@@ -77,20 +78,23 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     throw new UsageError('--output must be a third device; omit it to repair in place');
   }
   let progress = await startProgress(process.stderr.isTTY);
-  const shown = { plan: false };
+  const state = { isShown: false, isWriting: false };
   const opts: RepairOptions = {
     dryRun, force: args.flag('force'), isCrashed: args.flag('crashed'),
     isAllArchived: args.flag('assume-archived'), keepsUnverified: args.flag('keep-unverified'),
     dataOverwrittenBytes, dataTruncatedBytes, keepsSuper: args.flag('keep-super'),
     nextFileData: (offset) => nextData(dataPath, offset),
-    onWrite: () => { setCrashExit(AFTER_FIRST_WRITE); },
+    onWrite: () => {
+      state.isWriting = true;
+      setCrashExit(AFTER_FIRST_WRITE);
+    },
     keepsPermissions: args.flag('keep-permissions'),
     slots: slots.length > 0 ? parseSlots(slots) : undefined,
     nextData: (offset) => nextData(metaPath, offset), random: io.env.random, clock: io.env.clock,
     onProgress: (step, done, total) => { progress.update(step, done, total); },
     onPlan: async (report) => {
       progress.stop();
-      shown.plan = true;
+      state.isShown = true;
       for (const line of planLines(report)) io.out(line);
       if (io.json && !dryRun) for (const loss of report.losses) io.err(lossLine(loss));
       // A refusal follows, and its JSON object has only the message.
@@ -108,10 +112,15 @@ async function run(args: Args, io: CommandIo): Promise<number> {
           : withOutput(io, output, meta.sizeBytes, dryRun,
             (dev) => repairVolume(meta, data, { ...opts, output: dev }))));
     progress.stop();
-    if (!shown.plan) for (const f of report.damage) io.out(findingLine(f));
+    if (!state.isShown) for (const f of report.damage) io.out(findingLine(f));
     io.out(verdict(report, dryRun, output));
     io.result({ ...report, dryRun });
     return STATUS[report.status];
+  } catch (e) {
+    if (!state.isWriting) throw e;
+    io.err(`scoutfs: repair: ${asScoutfsError(e).message}; ${AFTER_FIRST_WRITE.advice}`);
+    io.result({ status: 'not-repaired', reason: asScoutfsError(e).message, dryRun });
+    return AFTER_FIRST_WRITE.status;
   } finally {
     progress.stop();
   }

@@ -34,6 +34,7 @@ import type { SlotConfig } from '../quorum_slots.js';
 import { offlineStage } from '../rebuild/offline.js';
 import { quorumBlocks, rebuild, superBlockOf } from '../rebuild/rebuild.js';
 import type { RebuildOptions } from '../rebuild/rebuild.js';
+import { countersOn } from '../repair/newer.js';
 import { sizeText } from '../sizes.js';
 import { readOfflineSuper } from '../super.js';
 import type { Dump } from './reader.js';
@@ -89,13 +90,14 @@ async function newSuper(dump: Dump, opts: LoadOptions): Promise<Uint8Array> {
   return block;
 }
 
-/** Moves seq and next_ino of a super block ahead, in place. */
-function advanceCounters(block: Uint8Array, clock: LoadOptions['clock']): void {
+/** Moves seq and next_ino of a super block ahead, also of the state that it replaces. */
+function advanceCounters(block: Uint8Array, replaced: Pick<SuperBlock, 'seq' | 'nextIno'>,
+  clock: LoadOptions['clock']): void {
   const v = viewOf(block);
   const { seq, nextIno } = SuperBlock.read(v, 0);
   const now = clock.now();
-  setU64(v, SEQ_OFFSET, counterAfterLoad(seq, now));
-  setU64(v, NEXT_INO_OFFSET, counterAfterLoad(nextIno, now));
+  setU64(v, SEQ_OFFSET, counterAfterLoad(Math.max(seq, replaced.seq), now));
+  setU64(v, NEXT_INO_OFFSET, counterAfterLoad(Math.max(nextIno, replaced.nextIno), now));
   v.setUint32(0, blockCrc(block), true);
 }
 
@@ -210,13 +212,14 @@ Promise<LoadedVolume> {
   const loadBlocks = isAnew
     ? await rebuilt(dump, meta, data, SuperBlock.read(viewOf(planned), 0), opts)
     : exact(dump, meta, planned, opts);
+  const replaced = await countersOn(meta, SuperBlock.read(viewOf(planned), 0).hdr.fsid);
   beforeLoad.verify();
   await retireVolume(meta, data);
   const exclusion = new Exclusion(meta, data, REAL_ENV);
   const { superBlock, quorum } = await loadBlocks();
   // A host that still has the old volume mounted writes its super block again.
   exclusion.verify();
-  advanceCounters(superBlock, opts.clock);
+  advanceCounters(superBlock, replaced, opts.clock);
   for (const [blkno, block] of quorum) await writeBlock(meta, 'small', blkno, block);
   await meta.flush();
   const sb = SuperBlock.read(viewOf(superBlock), 0);

@@ -69,6 +69,8 @@ export interface DataDevice {
   isIdentified: boolean;
   /** The blocks that hold file data. */
   written: DataMap;
+  /** Blocks that files from bad leaves and older copies may have. They are not sampled. */
+  claimed: readonly BlockRange[];
   tails: readonly Tail[];
 }
 
@@ -82,6 +84,10 @@ export function hasUuid(dev: Device, uuid: Uint8Array): boolean {
   }
   return Buffer.from(block.buffer, block.byteOffset, block.length).includes(Buffer.from(uuid));
 }
+
+const clipped = (ranges: readonly BlockRange[], [from, to]: BlockRange): BlockRange[] => ranges
+  .map(([first, last]): BlockRange => [Math.max(first, from), Math.min(last, to)])
+  .filter(([first, last]) => first <= last);
 
 export function judgeDataDevice(d: DataDevice, opts: DataOptions): DataVerdict {
   const { dev, written } = d;
@@ -101,7 +107,8 @@ export function judgeDataDevice(d: DataDevice, opts: DataOptions): DataVerdict {
   const end = Math.max(first, Math.min(has, Math.floor((truncated ?? Infinity) / BLOCK_SM_SIZE)));
   const verdict = new Examination(d, [first, end - 1], opts.nextFileData).run();
   if (overwritten === undefined && truncated === undefined) return verdict;
-  const stated = [...runsOf(written, [0, first - 1]), ...runsOf(written, [end, total])];
+  const stated = [[0, first - 1] as const, [end, total] as const].flatMap((range) =>
+    [...runsOf(written, range), ...clipped(d.claimed, range)]);
   // Stating the end says nothing about a start that has lost its super block.
   if (overwritten === undefined && !d.isIdentified) {
     return { ...verdict, lost: [...verdict.lost, ...stated] };
@@ -130,7 +137,7 @@ class Examination {
   }
 
   private withoutSuper(): DataVerdict {
-    const { samples, d: { written } } = this;
+    const { samples, d: { written, claimed } } = this;
     const refuse = (problem: string): DataVerdict => ({
       ...NO_DOUBT,
       refusal: `has no super block of this volume and ${problem}; check the device name; `
@@ -152,10 +159,13 @@ class Examination {
       return refuse('its start was overwritten with other data');
     }
     if (count('match') === 0) return refuse('no file shows whose data it holds');
-    if (zeros === null) return this.contents(from);
+    const firstData = runsOf(written, [from, Infinity])[0]?.[0] ?? Infinity;
+    const erased = claimed.filter(([blkno]) => blkno < firstData && samples.usedBytes(blkno) === 0)
+      .map(([blkno]): BlockRange => [blkno, blkno]);
+    if (zeros === null) return { ...this.contents(from), lost: erased };
     const notes = [`The first ${sizeText(from * BLOCK_SM_SIZE)} of the data device are zeros and `
       + 'count as overwritten. Use --data-overwritten to state another size.'];
-    return { ...this.contents(from), lost: runsOf(written, zeros), notes };
+    return { ...this.contents(from), lost: [...runsOf(written, zeros), ...erased], notes };
   }
 
   /** Looks for missing data from a block on, on a device that is the volume's. */
@@ -169,14 +179,13 @@ class Examination {
     const sampled = this.tails(from).length;
     const isMany = (some: readonly Tail[], share: number): boolean =>
       some.length > sampled * share && (some.length >= ODD_FILES_LEAST || !isIdentified);
-    const isHole = zeros?.some((blkno) => samples.isHole(blkno)) === true;
     const verdict: DataVerdict = {
       ...NO_DOUBT, doubtful: [
         ...zeros === null ? [] : [zeros], ...this.spans(from, 'blank'), ...this.holes(from),
         ...foreign.length > sampled * ODD_SHARE_MAX ? this.spans(from, 'foreign') : [],
       ],
     };
-    if (zeros !== null && (isHole || blank.some((t) => t.blkno >= zeros[0]))) {
+    if (zeros !== null && this.isErased(zeros, blank, isSparse)) {
       const offset = zeros[0] * BLOCK_SM_SIZE;
       verdict.refusal = `has only zeros where files have data from byte ${offset} on, so it was `
         + 'erased or copied in part; check the device name, or copy it again; to give up those '
@@ -188,6 +197,16 @@ class Examination {
         + `it again; ${STATE_START}`;
     }
     return verdict;
+  }
+
+  /** Whether files of zeros are an unlikely cause of the zeros at the end of the file data. */
+  private isErased(zeros: BlockRange, blank: readonly Tail[], isSparse: boolean): boolean {
+    const { samples, d: { isIdentified } } = this;
+    const ends = blank.filter((t) => t.blkno >= zeros[0]);
+    return zeros.some((blkno) => samples.isHole(blkno))
+      || (!isSparse && zeros[0] === samples.blockAt(0))
+      || ends.length >= (isIdentified ? ODD_FILES_LEAST : 1)
+      || ends.some((t) => samples.usedBytes(t.headBlkno) > 0);
   }
 
   /** The tails with a verdict, and the blocks between neighbouring ones. */

@@ -31,6 +31,8 @@ const STRIDE_GROWTH = 1.02;
 export interface Tail {
   blkno: number;
   sizeBytes: number;
+  /** The first written block of the file. */
+  headBlkno: number;
 }
 
 /**
@@ -46,6 +48,7 @@ export class Tails {
   private highFrom = 0;
   private ino = 0;
   private sizeBytes = 0;
+  private headBlkno = 0;
   private seen = 0;
   private step = 1;
 
@@ -56,14 +59,17 @@ export class Tails {
   readonly add = ({ view: v, keyOff: k, valOff: o }: TreeCursor): void => {
     if (zoneOf(v, k) !== FS_ZONE) return;
     const type = typeOf(v, k);
-    if (type === INODE_TYPE) [this.ino, this.sizeBytes] = [num(v, k), num(v, o)];
+    if (type === INODE_TYPE) {
+      [this.ino, this.sizeBytes, this.headBlkno] = [num(v, k), num(v, o), 0];
+    }
     const { sizeBytes } = this;
     if (type !== DATA_EXTENT_TYPE || num(v, k) !== this.ino || sizeBytes % BLOCK_SM_SIZE === 0
         || v.getUint8(o + 8) !== 0) return;
+    this.headBlkno ||= num(v, o);
     const back = num(v, k + 8) - Math.floor(sizeBytes / BLOCK_SM_SIZE);
     const len = num(v, k + 16);
     if (back < 0 || back >= len) return;
-    const tail = { blkno: num(v, o) + len - 1 - back, sizeBytes };
+    const tail = { blkno: num(v, o) + len - 1 - back, sizeBytes, headBlkno: this.headBlkno };
     if (tail.blkno > this.highFrom && this.high.push(tail) > 2 * HIGH_TAILS_MAX) {
       this.high = this.high.sort((a, b) => b.blkno - a.blkno).slice(0, HIGH_TAILS_MAX);
       this.highFrom = this.high.at(-1)?.blkno ?? 0;

@@ -28,8 +28,10 @@ const SOUND = 3;
 export interface DataFacts {
   /** Data blocks that readable leaves map or list as free. */
   accounted: DataMap;
-  /** Blocks that were overwritten, or given to a file by changes that are lost. */
+  /** Blocks that changes which are lost have given to a file. */
   taken: RangeSet<number, Claim>;
+  /** Blocks whose data was overwritten or cut off. */
+  overwritten: RangeSet<number>;
   /** The user says that another archive agent has a copy of every file. */
   isAllArchived: boolean;
   /** Files may have vanished together with their index items. */
@@ -83,8 +85,9 @@ export function judgeData(plan: Plan, nodes: readonly Node[], facts: DataFacts):
   for (const { ino, inode, extents } of files) {
     const doubt = trust.get(ino);
     const mapped = extents.filter((e) => e.blkno !== 0);
-    if (!areValid(extents, trees.sb.totalDataBlocks) || mapped.some(({ blkno, len }) =>
+    if (!areValid(extents, trees.sb.totalDataBlocks) || mapped.some(({ blkno, len, flags }) =>
       (doubt !== undefined && trees.freeData.hasAny(blkno, len))
+      || ((flags & SEF_UNWRITTEN) === 0 && facts.overwritten.overlaps(blkno, blkno + len - 1))
       || facts.taken.overlapping([blkno, blkno + len - 1]).some((c) => c.ino !== ino))) {
       withoutData.add(ino);
       continue;

@@ -21,6 +21,8 @@ import { checkBlock, deviceBlocks, newBlock, viewOf } from '../block.js';
 import { ITEM_KEY, ITEM_VAL_LEN, ITEM_VAL_OFF } from '../check/btree.js';
 import { num, typeOf, zoneOf } from '../check/keys.js';
 import type { Finding } from '../check/report.js';
+import type { MemoryBudget } from '../check/memory.js';
+import { walkContext, walkVolume } from '../check/walk.js';
 import { readOfflineSuper } from '../super.js';
 import { Scanner, tagOf } from './scan.js';
 import type { Found } from './scan.js';
@@ -148,4 +150,35 @@ export function searchOutdated(meta: Device, sb: SuperBlock, scanner: Scanner): 
   // After an interruption, the next attempt must come to the same conclusion.
   scanner.pinned.add(sign.blkno);
   return findingOf(sign, sb);
+}
+
+/** Whether a block belongs to the trees or lists of a super block, as far as they can be read. */
+export function blocksOf(meta: Device, sb: SuperBlock, memory: MemoryBudget):
+    (blkno: number) => boolean {
+  const ctx = walkContext(meta, sb,
+    { memory, items: { wanted: ({ level }) => level > 0, onGap: () => undefined } });
+  walkVolume(ctx);
+  const { meta: owners } = ctx;
+  return (blkno) => blkno < sb.totalMetaBlocks && !owners.isFree(blkno) && !owners.isNowhere(blkno);
+}
+
+/**
+ * How far a volume has counted on a device. A state that is written over it must count on from
+ * there, or the remaining blocks would look like its later commits.
+ */
+export async function countersOn(meta: Device, fsid: bigint):
+    Promise<Pick<SuperBlock, 'seq' | 'nextIno'>> {
+  const raw = await readOfflineSuper(meta).catch(() => null);
+  if (raw?.sb.hdr.fsid === fsid) return raw.sb;
+  const [scanner, totalBlocks] = [new Scanner(meta, fsid), deviceBlocks(meta, 'large')];
+  const seqBelow = (endBlkno: number): number | null => {
+    let most: number | null = null;
+    for (const found of scanner.blocks(endBlkno, () => true)) {
+      if (found.maxSeq > (most ?? -1) && found.verify()) most = found.maxSeq;
+    }
+    return most;
+  };
+  // Every volume has low blocks, so a device that never held this one is not read in full.
+  const isUsed = seqBelow(Math.min(LOW_BLOCKS, totalBlocks)) !== null;
+  return { seq: isUsed ? seqBelow(totalBlocks) ?? 0 : 0, nextIno: 0 };
 }

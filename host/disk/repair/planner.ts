@@ -9,7 +9,7 @@ import type { Timespec } from '../../core/format.js';
 import type { Device } from '../../env/device.js';
 import { viewOf } from '../block.js';
 import type { Mismatch } from '../check/ledger.js';
-import { RangeSet } from './gaps.js';
+import { RangeSet, rangesOf } from './gaps.js';
 import { History, NO_INODE, QUOTA_RULES } from './history.js';
 import type { Evidence } from './history.js';
 import { reportLate } from './late.js';
@@ -84,20 +84,19 @@ export function makePlan(plan: Plan, survey: Survey, evidence: Evidence,
       trees.sb.fmtVers >= 2 && (log === null || evidence.mayHave(log, QUOTA_RULES[0]))));
   const taken: Claim[] = trees.scannedAtSeq === null ? []
     : reportLate(plan, evidence, { mergedSeq, committedSeq, isFsScanned: o.isSuperLost });
-  for (const [first, last] of o.overwritten) taken.push({ first, last, ino: NO_INODE });
   const { parents } = survey.walk.fs;
   const { blindGaps } = suspicion;
   const settler = new Settler(plan, {
     parents, now: o.now, lostFoundIno: o.nextIno, accounted: survey.accounted,
     taken: new RangeSet<number, Claim>(taken), isAllArchived: o.isAllArchived,
     keepsUnverified: o.keepsUnverified, mayHideFiles: blindGaps.length > 0,
-    keepsPermissions: o.keepsPermissions, data: o.data,
+    keepsPermissions: o.keepsPermissions, data: o.data, overwritten: rangesOf(o.overwritten),
   });
   settler.run();
   // Roots from a scan may lack the leaf with the deletion of any inode, not only one in a gap.
   const isScanned = trees.scannedAtSeq !== null;
   for (const ino of isScanned && blindGaps.length > 0 ? losses.kinds.keys() : []) {
-    if (losses.has(ino, 'removed') && !evidence.histories.has(ino)) plan.mayBeDeleted.add(ino);
+    if (losses.has(ino, 'removed') && !plan.damaged.has(ino)) plan.mayBeDeleted.add(ino);
   }
   // A vanished file had an entry in a directory that still exists, or an ancestor of it had.
   const incomplete = [...settler.dirs].filter((dir) =>
