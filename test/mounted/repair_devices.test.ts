@@ -79,7 +79,7 @@ void t.test('repair and its devices', { skip: skipWithoutFuse(), jobs: 1 }, asyn
     writeFileSync(other, '');
     truncateSync(other, 1024 * MIB);
     rig.must('mkfs', '-A', '-f', '-Q', '0,127.0.0.1,1', meta, other);
-    t.match(rig.scoutfs('repair', meta, rig.data), { status: 2, err: /by mistake, use --output/ });
+    t.match(rig.scoutfs('repair', meta, rig.data), { status: 2, err: /mistaken mkfs, use --output/ });
     const output = join(rig.dir, 'new.img');
     t.match(rig.scoutfs('repair', '--output', output, meta, rig.data).out, /was repaired/);
     t.match(rig.scoutfs('check', output, rig.data), { status: 0, out: /inodes: +3,/ });

@@ -81,9 +81,9 @@ void t.test('restore from a report', { skip }, async (t) => {
 
   const deep = `deep/${`${'x'.repeat(250)}/`.repeat(18)}f`;
   sh(`mkdir acl pub from; mkdir -m 700 priv; setfacl -m u:7:rwx acl; echo gone >acl/gone
-    echo secret >priv/f; echo old >cfg; echo new >cfg.new; echo moved >from/a`, rig.mnt);
+    echo secret >priv/f; echo old >cfg; echo new >cfg.new; echo moved >from/a; echo b >pub/b`, rig.mnt);
   rig.mustArchive('run', '--once');
-  const [gone, acl] = [ino('acl/gone'), sh('getfacl -n acl', rig.mnt)];
+  const [gone, b, acl] = [ino('acl/gone'), ino('pub/b'), sh('getfacl -n acl', rig.mnt)];
   /** As a repair, which keeps the ctime. */
   const change = async (before: string, script: string, after = before): Promise<void> => {
     const { ctimeNs } = fs.statSync(join(rig.mnt, before), { bigint: true });
@@ -93,13 +93,15 @@ void t.test('restore from a report', { skip }, async (t) => {
   };
   await change('acl', 'rm acl/gone; setfacl -b acl; chmod 700 acl');
   await change('priv/f', 'mv priv/f pub; chmod 600 pub/f', 'pub/f');
-  sh('mv cfg.new cfg; mv from/a priv/a', rig.mnt);
+  sh('mv cfg.new cfg; mv from/a priv/a; rm pub/b', rig.mnt);
   t.match(restore([`xattrs: inode ${ino('acl')} '/acl'`, `removed: inode ${gone} '/acl/gone'`,
     `names: inode ${ino('pub/f')} '/pub/f'`, `outdated: inode ${ino('cfg')} '/cfg'`,
     `unknown: inode ${ino('from')} '/from' may have lost entries for inodes 2-999999999999999999`,
-    `xattrs: inode 999 '/${deep}'`], '--overwrite'), { files: 1, left: { length: 3 } });
+    `xattrs: inode 999 '/${deep}'`, `removed: inode ${b} '/priv/b'`], '--overwrite'),
+  { files: 2, left: { length: 3 } });
   t.equal(sh('getfacl -n acl', rig.mnt), acl, 'a restored entry does not outdate its directory');
   t.equal(sh('stat -c %a pub/f', rig.mnt).trim(), '600', 'a misplaced file stays restricted');
+  t.equal(sh('ls pub; cat priv/b', rig.mnt).trim(), 'f\nb', 'a moved file is in its last place');
   t.equal(sh('cat cfg', rig.mnt).trim(), 'new', 'the archived file of that name is another one');
   t.strictSame(fs.readdirSync(join(rig.mnt, 'from')), [], 'a renamed file is not duplicated');
 });

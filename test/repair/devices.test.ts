@@ -127,7 +127,10 @@ await t.test('a data device without the volume\'s data is refused', async (t) =>
   const afterSuper = SUPER_OFFSET + BLOCK_SM_SIZE;
   const all = cutFiles(base.pair, afterSuper);
   t.strictSame(await refused(changed(base.pair, erase(afterSuper)), /only zeros/), all);
-  t.strictSame(await refused(changed(base.pair, erase(afterSuper, 7)), /other data/), all);
+  t.strictSame(await refused(changed(base.pair, erase(afterSuper, 7)),
+    new RegExp(`other data.*--data-overwritten ${base.dataEnd}\\b`)), all);
+  t.strictSame(await refused(changed(base.pair, erase(0)), /only zeros/, { dataOverwrittenBytes: 0 }),
+    all, 'a size that is too small does not excuse the rest');
 });
 
 await t.test('files past the end of a short device are named, and can be given up', async (t) => {
@@ -171,8 +174,8 @@ await t.test('files of zeros are kept', async (t) => {
   const last = await volume((i) => text(i).fill(i < FILES - 1 ? 65 : 0));
   t.match(await last.pair.repair(), { status: 'consistent', notes: [/f11/] });
   const odd = (await volume((i) => text(i).fill(0))).pair;
-  await refused(odd.fork(), /if they do contain zeros, --data-overwritten 0/);
-  t.match(await odd.fork().repair({ dataOverwrittenBytes: 0 }), { status: 'consistent' });
+  await refused(odd.fork(), /if they do contain zeros, --accept-data/);
+  t.match(await odd.fork().repair({ acceptsData: true }), { status: 'consistent' });
 });
 
 await t.test('an outdated super block', async (t) => {

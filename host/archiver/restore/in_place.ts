@@ -54,3 +54,16 @@ Promise<boolean> {
     return false;
   }
 }
+
+/** Gives a restored file its later name. It replaces nothing. */
+export async function moveRestored(top: Directory, from: Path, to: Path, report: Report):
+Promise<void> {
+  await inParent(top, from, async (parent, name) => {
+    await using file = await unless(parent.openEntry(name), 'ENOENT');
+    if (file === null) return;
+    await inParent(top, to, (target, newName) => target.link(file, newName));
+    await parent.unlink(name);
+  }).catch((e: unknown) => {
+    report.problem(placeOf(from), 'attribute', `cannot set its later name: ${reasonOf(e)}`);
+  });
+}

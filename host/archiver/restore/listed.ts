@@ -55,6 +55,8 @@ export interface Existing {
 export interface Listed {
   paths: Path[];
   existing: Existing[];
+  /** Restored files that have had a new name since the catalogue was written. */
+  moves: { from: Path; to: Path }[];
   /** Files that are gone, and that neither the report nor the catalogue can name. */
   nameless: number[];
   /** Inodes that stay as the repair has left them. */
@@ -103,7 +105,7 @@ class Inodes {
 }
 
 class Selector {
-  readonly result: Listed = { paths: [], existing: [], nameless: [], left: [] };
+  readonly result: Listed = { paths: [], existing: [], moves: [], nameless: [], left: [] };
   readonly inodes = new Inodes();
 
   constructor(private readonly snapshot: Snapshot, private readonly volume: Volume,
@@ -152,16 +154,21 @@ class Selector {
     return inode !== null;
   }
 
-  /** A file that was renamed after the last catalogue part comes back under its earlier name. */
+  /** A file that was renamed since the last catalogue part may now be in a private directory. */
   private async addGone(ino: number, reported: Path[], archived: Path[]): Promise<void> {
-    const paths = [...archived];
-    for (const path of reported) {
-      const isKnown = includes(archived, path);
-      if (archived.length === 0 || (!isKnown && await this.snapshot.lookup(path) !== null)) {
-        paths.push(path);
-      }
+    const paths = [...archived.length === 0 ? reported : archived];
+    const inode = this.inodes.listed.get(ino);
+    const renamed = inode === undefined || typeOf(inode) === 'directory' ? []
+      : reported.filter((path) => !includes(paths, path));
+    const former = archived.filter((path) => !includes(reported, path));
+    for (const [i, to] of renamed.entries()) {
+      const from = former[i];
+      if (from === undefined || await this.inoAt(from) !== null) continue;
+      // An earlier run has restored and moved it.
+      if (await this.inoAt(to) !== null) paths.splice(paths.indexOf(from), 1);
+      else this.result.moves.push({ from, to });
     }
-    if (paths.length === 0) this.result.nameless.push(ino);
+    if (reported.length + archived.length === 0) this.result.nameless.push(ino);
     for (const path of paths) {
       if (!this.overwrite || await this.inoAt(path) === null) this.result.paths.push(path);
       else if (this.result.left.at(-1) !== ino) this.result.left.push(ino);

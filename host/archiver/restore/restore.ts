@@ -24,7 +24,7 @@ import type { Volume } from '../volume.js';
 import { Directory, isDirectory, unless } from './directory.js';
 import type { LedgerSource } from './holdings.js';
 import { Holdings } from './holdings.js';
-import { restoreInPlace } from './in_place.js';
+import { moveRestored, restoreInPlace } from './in_place.js';
 import type { Listed, ListedLoss } from './listed.js';
 import { joinPath, selectListed } from './listed.js';
 import { Reader } from './reader.js';
@@ -197,8 +197,9 @@ function withoutFailures(o: RestoreOptions, selection: Selection, report: Report
 }
 
 /** Runs after the files are restored, because a new entry changes the times of its directory. */
-async function finishListed(top: Directory, { existing, nameless, left }: Listed, report: Report):
-Promise<NonNullable<Restored['listed']>> {
+async function finishListed(top: Directory, { existing, moves, nameless, left }: Listed,
+  report: Report): Promise<NonNullable<Restored['listed']>> {
+  for (const { from, to } of moves) await moveRestored(top, from, to, report);
   for (const ino of nameless) {
     report.problem({ parent: null, name: `inode ${ino}` }, 'not_found',
       'neither the report nor the catalogue has its name; choose an earlier time with --at');

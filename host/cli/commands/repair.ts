@@ -83,6 +83,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     dryRun, force: args.flag('force'), isCrashed: args.flag('crashed'),
     isAllArchived: args.flag('assume-archived'), keepsUnverified: args.flag('keep-unverified'),
     dataOverwrittenBytes, dataTruncatedBytes, keepsSuper: args.flag('keep-super'),
+    acceptsData: args.flag('accept-data'),
     nextFileData: (offset) => nextData(dataPath, offset),
     onWrite: () => {
       state.isWriting = true;
@@ -148,6 +149,8 @@ export const repairCommand: CommandSpec = {
       description: 'DATA-DEVICE is the right device, and its first SIZE bytes were overwritten' },
     { long: 'data-truncated', value: 'SIZE',
       description: 'DATA-DEVICE is the right device, and its data after SIZE bytes is lost' },
+    { long: 'accept-data', description: 'Continue although samples of file data look erased or ' +
+      'foreign' },
     { long: 'keep-super', description: 'Keep the state that the super block describes, although ' +
       'the device has a newer or a former one' },
     { short: 'Q', long: 'quorum-slot', value: 'NR,ADDR,PORT',

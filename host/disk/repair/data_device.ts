@@ -9,6 +9,7 @@
  *     on the administrator's word
  *   - blocks count as lost only on that word, or if they continue the zeros that have replaced the
  *     super block
+ *   - stating one loss does not excuse the evidence of another
  */
 import { BLOCK_SM_SIZE, DATA_DEV_START_BLKNO, DATA_EXTENT_TYPE, FS_ZONE, SEF_UNWRITTEN,
   SUPER_BLKNO } from '../../core/format.js';
@@ -43,6 +44,8 @@ export interface DataOptions {
   dataOverwrittenBytes?: number | undefined;
   /** The data device is this volume's, and everything after so many bytes is lost. */
   dataTruncatedBytes?: number | undefined;
+  /** Samples that look erased or foreign are what the files contain. */
+  acceptsData?: boolean;
   /** Finds the holes of the data device, if it is an image file. */
   nextFileData?: NextData | undefined;
 }
@@ -105,23 +108,21 @@ export function judgeDataDevice(d: DataDevice, opts: DataOptions): DataVerdict {
   }
   const first = Math.ceil((overwritten ?? 0) / BLOCK_SM_SIZE);
   const end = Math.max(first, Math.min(has, Math.floor((truncated ?? Infinity) / BLOCK_SM_SIZE)));
-  const verdict = new Examination(d, [first, end - 1], opts.nextFileData).run();
-  if (overwritten === undefined && truncated === undefined) return verdict;
+  // Stating the end says nothing about a start that has lost its super block.
+  const isIdentified = d.isIdentified || overwritten !== undefined;
+  const verdict = new Examination({ ...d, isIdentified }, [first, end - 1], opts).run();
   const stated = [[0, first - 1] as const, [end, total] as const].flatMap((range) =>
     [...runsOf(written, range), ...clipped(d.claimed, range)]);
-  // Stating the end says nothing about a start that has lost its super block.
-  if (overwritten === undefined && !d.isIdentified) {
-    return { ...verdict, lost: [...verdict.lost, ...stated] };
-  }
-  return { ...NO_DOUBT, lost: stated, doubtful: [...verdict.lost, ...verdict.doubtful] };
+  return { ...verdict, lost: [...verdict.lost, ...stated] };
 }
 
 class Examination {
   private readonly samples: Samples;
   private readonly verdicts: readonly (Tail & { verdict: TailVerdict })[];
 
-  constructor(private readonly d: DataDevice, range: BlockRange, nextData: NextData | undefined) {
-    const samples = new Samples(d.dev, runsOf(d.written, range), nextData);
+  constructor(private readonly d: DataDevice, range: BlockRange,
+    private readonly opts: DataOptions) {
+    const samples = new Samples(d.dev, runsOf(d.written, range), opts.nextFileData);
     this.samples = samples;
     this.verdicts = d.tails.filter(({ blkno }) => blkno >= range[0] && blkno <= range[1])
       .sort((a, b) => a.blkno - b.blkno).map((t) => ({ ...t, verdict: samples.judge(t) }));
@@ -185,16 +186,17 @@ class Examination {
         ...foreign.length > sampled * ODD_SHARE_MAX ? this.spans(from, 'foreign') : [],
       ],
     };
+    if (this.opts.acceptsData === true) return verdict;
     if (zeros !== null && this.isErased(zeros, blank, isSparse)) {
       const offset = zeros[0] * BLOCK_SM_SIZE;
       verdict.refusal = `has only zeros where files have data from byte ${offset} on, so it was `
         + 'erased or copied in part; check the device name, or copy it again; to give up those '
-        + `files, use --data-truncated ${offset}; if they do contain zeros, --data-overwritten 0`;
+        + `files, use --data-truncated ${offset}; if they do contain zeros, --accept-data`;
     } else if (isMany(blank, ODD_SHARE_MAX) || isMany(foreign, 1 / 2)) {
-      const last = Math.max(...[...blank, ...foreign].map((t) => t.blkno));
+      const end = (Math.max(...[...blank, ...foreign].map((t) => t.blkno)) + 1) * BLOCK_SM_SIZE;
       verdict.refusal = `has zeros or other data in ${blank.length + foreign.length} of ${sampled} `
-        + `sampled files, up to byte ${(last + 1) * BLOCK_SM_SIZE}; check the device name, or copy `
-        + `it again; ${STATE_START}`;
+        + `sampled files, up to byte ${end}; check the device name, or copy it again; to give up `
+        + `all files before it, use --data-overwritten ${end}; if they are intact, --accept-data`;
     }
     return verdict;
   }
