@@ -91,7 +91,7 @@ export async function runSeed(base: Pair, seed: number, isEveryWrite: boolean):
   const damages = Array.from({ length: pick(below, [1, 1, 1, 2, 2, 3]) }, () =>
     damage(damaged, k, below));
   const v = damaged.fork();
-  const options = optionsFor(damages);
+  const options = optionsFor(k, damages);
   const report = await v.repair(options);
   const { operations } = v.power;
   const what = damages.map((d) => d.what).join('; ');
@@ -105,7 +105,8 @@ export async function runSeed(base: Pair, seed: number, isEveryWrite: boolean):
   const { violations } = verdict;
   if (damages.some((d) => d.isRefused === true)) violations.push(...await unrefused(damaged));
   violations.push(...(await checkVolume(v.meta, v.data)).findings.map((f) => f.message));
-  if ((await v.repair()).status !== 'consistent' || v.power.operations !== operations) {
+  const second = await v.repair({ acceptsData: k.hasOnlyZeros });
+  if (second.status !== 'consistent' || v.power.operations !== operations) {
     violations.push('the second repair found or wrote something');
   }
   const cuts = Array.from({ length: operations }, (_, at) => at);

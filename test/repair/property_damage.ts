@@ -29,15 +29,19 @@ export interface Known {
   places: Map<string, number[]>;
   free: number[];
   olderSupers: Uint8Array[];
+  /** The fuzzer's files have extents, but only zeros in them. */
+  hasOnlyZeros: boolean;
 }
 
 export async function knownOf(base: Pair): Promise<Known> {
   const { sb } = await readOfflineSuper(base.meta);
   const ctx = walkContext(base.meta, sb, { items: { wanted: ({ level }) => level > 0 } });
   walkVolume(ctx);
+  const contents = await contentsOf(base.meta, base.data);
   const k: Known = {
-    contents: await contentsOf(base.meta, base.data), places: new Map(), free: [],
-    olderSupers: olderSupers.get(base) ?? [],
+    contents, places: new Map(), free: [], olderSupers: olderSupers.get(base) ?? [],
+    hasOnlyZeros: [...contents.files.values()].flatMap((f) => f.blocks).every(([blkno]) =>
+      base.data.peek(blkno * BLOCK_SM_SIZE, BLOCK_SM_SIZE).every((byte) => byte === 0)),
   };
   for (const blkno of base.meta.written) {
     if (ctx.meta.isFree(blkno)) k.free.push(blkno);
@@ -166,7 +170,7 @@ const shortDataDevice: Inflict = (pair, k, below) => {
 /** All file data is erased or replaced, with or without the device's super block. */
 const erasedDataDevice: Inflict = (pair, k, below) => {
   const blocks = [...k.contents.files.values()].flatMap((f) => f.blocks);
-  if (blocks.length < ERASED_EXTENTS_LEAST) return quorumBlock(pair, k, below);
+  if (blocks.length < ERASED_EXTENTS_LEAST || k.hasOnlyZeros) return quorumBlock(pair, k, below);
   const [fill, hasSuper] = [pick(below, [0, 0, 0xee]), below(2) === 0];
   const { data: old } = pair;
   const blank = readOnlyDevice(old.path, old.sizeBytes, (_, buf) => { buf.fill(fill); });
@@ -197,11 +201,12 @@ export const damage: Inflict = (pair, k, below) =>
     pair, k, below);
 
 /** The options for all of the damage. */
-export function optionsFor(hits: readonly Hit[]): Partial<RepairOptions> {
+export function optionsFor(k: Known, hits: readonly Hit[]): Partial<RepairOptions> {
   const stated = (key: 'dataOverwrittenBytes' | 'dataTruncatedBytes'): number[] =>
     hits.flatMap(({ options }) => options?.[key] ?? []);
   const [starts, ends] = [stated('dataOverwrittenBytes'), stated('dataTruncatedBytes')];
   return {
+    acceptsData: k.hasOnlyZeros,
     dataOverwrittenBytes: starts.length === 0 ? undefined : Math.max(...starts),
     dataTruncatedBytes: ends.length === 0 ? undefined : Math.min(...ends),
   };

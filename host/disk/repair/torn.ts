@@ -94,12 +94,11 @@ function isPlausible(item: Stored): boolean {
   return crc32c(CRC_INIT, name) === secondOfId(id);
 }
 
-/** Whether a lookup of a key in the hash table would pass a lost slot or bucket. */
-function probeReaches(v: DataView, id: Id, slots: ReadonlySet<number>,
-  isLost: (bucket: number) => boolean): boolean {
+/** Whether a lookup of a key in the hash table would pass one of these item offsets. */
+function probeReaches(v: DataView, id: Id, slots: ReadonlySet<number>): boolean {
   for (let b = leafHashBucket(keyOf(id)); ; b = (b + 1) % BTREE_LEAF_ITEM_HASH_NR) {
     const slot = v.getUint16(HASH_START + 2 * b, true);
-    if (slot === 0 || slots.has(slot)) return slot !== 0 || isLost(b);
+    if (slot === 0 || slots.has(slot)) return slot !== 0;
   }
 }
 
@@ -159,6 +158,7 @@ function parse(bytes: Uint8Array, bad: boolean[], sb: SuperBlock, child: Child):
       || v.getUint32(16, true) !== ref.seqLo || v.getUint32(20, true) !== ref.seqHi)) return null;
   const slots = hashBuckets(v).map(([, o]) => Math.floor((o - BtreeBlock.size) / ITEM_BYTES));
   const hashed = slots.length;
+  // Items have consecutive slots, so one that the table lacks shows that the table is damaged.
   const nr = hasHeader ? v.getUint16(34, true) : Math.max(-1, ...slots) + 1;
   if (nr <= 0 || nr > BLOCK_ITEMS_MAX) return null;
   const itemsEnd = BtreeBlock.size + nr * ITEM_BYTES;
@@ -200,9 +200,7 @@ function parse(bytes: Uint8Array, bad: boolean[], sb: SuperBlock, child: Child):
   const hasValues = start >= itemsEnd && !sectors(start, HASH_START - start).includes(true);
   return {
     items, withoutValue, isLocated, hasAllKeys: hasHeader && lostSlots.size === 0,
-    // Without the header's count, an empty sector of the table may have had the last items.
-    mayLack: (id) => hashed !== nr || probeReaches(v, id, lostSlots,
-      (bucket) => !hasHeader && sectors(HASH_START + 2 * bucket, 2).includes(true)),
+    mayLack: (id) => hashed !== nr || probeReaches(v, id, lostSlots),
     loose: hasValues ? loose.subarray(start - start % BTREE_VALUE_ALIGN) : undefined,
   };
 }
