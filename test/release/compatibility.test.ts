@@ -14,8 +14,11 @@ import { readSnapshots } from './snapshots.js';
 import { commandBreaks, describeCommands, describeRelease, releaseBreaks } from './surface.js';
 import { describeTypes, typeBreaks } from './types.js';
 
-/** The second release corrected these: values above 2^53 were rounded, and are now bigint. */
+/** Wrong results that a later release corrected. */
 const SUPERSEDED: Partial<Record<string, string[]>> = {
+  // 1 also means that a copy is bad.
+  '348689a.json': ['command archive verify: failure status 1: no longer holds'],
+  // Values above 2^53 were rounded.
   '4731f81.json': ['format.Inode.read().dataVersion: was number, is now bigint',
     'format.Inode.read().proj: was number, is now bigint'],
 };

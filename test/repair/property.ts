@@ -105,7 +105,7 @@ export async function runSeed(base: Pair, seed: number, isEveryWrite: boolean):
   const { violations } = verdict;
   if (damages.some((d) => d.isRefused === true)) violations.push(...await unrefused(damaged));
   violations.push(...(await checkVolume(v.meta, v.data)).findings.map((f) => f.message));
-  const second = await v.repair({ acceptsData: k.hasOnlyZeros });
+  const second = await v.repair({ acceptsData: k.hasZeroFiles });
   if (second.status !== 'consistent' || v.power.operations !== operations) {
     violations.push('the second repair found or wrote something');
   }

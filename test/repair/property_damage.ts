@@ -29,8 +29,8 @@ export interface Known {
   places: Map<string, number[]>;
   free: number[];
   olderSupers: Uint8Array[];
-  /** The fuzzer's files have extents, but only zeros in them. */
-  hasOnlyZeros: boolean;
+  /** Some files, above all the fuzzer's, contain zeros; their owner adds --accept-data. */
+  hasZeroFiles: boolean;
 }
 
 export async function knownOf(base: Pair): Promise<Known> {
@@ -40,7 +40,7 @@ export async function knownOf(base: Pair): Promise<Known> {
   const contents = await contentsOf(base.meta, base.data);
   const k: Known = {
     contents, places: new Map(), free: [], olderSupers: olderSupers.get(base) ?? [],
-    hasOnlyZeros: [...contents.files.values()].flatMap((f) => f.blocks).every(([blkno]) =>
+    hasZeroFiles: [...contents.files.values()].flatMap((f) => f.blocks).some(([blkno]) =>
       base.data.peek(blkno * BLOCK_SM_SIZE, BLOCK_SM_SIZE).every((byte) => byte === 0)),
   };
   for (const blkno of base.meta.written) {
@@ -170,7 +170,7 @@ const shortDataDevice: Inflict = (pair, k, below) => {
 /** All file data is erased or replaced, with or without the device's super block. */
 const erasedDataDevice: Inflict = (pair, k, below) => {
   const blocks = [...k.contents.files.values()].flatMap((f) => f.blocks);
-  if (blocks.length < ERASED_EXTENTS_LEAST || k.hasOnlyZeros) return quorumBlock(pair, k, below);
+  if (blocks.length < ERASED_EXTENTS_LEAST || k.hasZeroFiles) return quorumBlock(pair, k, below);
   const [fill, hasSuper] = [pick(below, [0, 0, 0xee]), below(2) === 0];
   const { data: old } = pair;
   const blank = readOnlyDevice(old.path, old.sizeBytes, (_, buf) => { buf.fill(fill); });
@@ -206,7 +206,7 @@ export function optionsFor(k: Known, hits: readonly Hit[]): Partial<RepairOption
     hits.flatMap(({ options }) => options?.[key] ?? []);
   const [starts, ends] = [stated('dataOverwrittenBytes'), stated('dataTruncatedBytes')];
   return {
-    acceptsData: k.hasOnlyZeros,
+    acceptsData: k.hasZeroFiles,
     dataOverwrittenBytes: starts.length === 0 ? undefined : Math.max(...starts),
     dataTruncatedBytes: ends.length === 0 ? undefined : Math.min(...ends),
   };
