@@ -55,9 +55,11 @@ export async function remount(clock: Clock, source: string, path: string, option
     if (users.length === 0) throw e;
     throw errnoError('EBUSY', `${path} is open for writing: ${listed(users)}`);
   }
-  if (wanted.readOnly) await commitAll(dir, null, clock);
-  if (wanted.clusterKeyPath === null) return [];
+  const warnings = !wanted.readOnly || await commitAll(dir, null, clock) ? []
+    : [`${path} is read-only, but not everything could be committed: see the daemon's log`];
+  if (wanted.clusterKeyPath === null) return warnings;
   const files = await readControl(controlDirOf(m.ident), ['cluster_key']);
-  return files === null || files.get('cluster_key')?.startsWith('key ') === true ? []
-    : [`${path} still has no cluster key: unmount on all hosts, then mount with cluster_key`];
+  return files === null || files.get('cluster_key')?.startsWith('key ') === true ? warnings
+    : [...warnings,
+      `${path} still has no cluster key: unmount on all hosts, then mount with cluster_key`];
 }

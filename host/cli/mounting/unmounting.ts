@@ -13,7 +13,7 @@ import type { Clock } from '../../env/clock.js';
 import { unmountFuse } from '../../env/fuse/mount.js';
 import { isAgent, stopAgents } from '../../env/os/archive_agents.js';
 import { listed, otherMounts, usersOf } from '../../env/os/mount_users.js';
-import { isHeld } from '../../env/os/mount_table.js';
+import { isHeld, mountOn, mountTable } from '../../env/os/mount_table.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import { daemonRuns } from '../../env/os/rundir.js';
@@ -41,14 +41,33 @@ export interface Unmounting {
 }
 
 /**
+ * Syncs through the first directory among its arguments, or else through the first argument. A
+ * bind-mounted socket, FIFO or device cannot be fsynced, and the fsync of a file would consume a
+ * write error that its application has to see. The slash keeps a path's trailing newlines.
+ */
+const COMMIT_SCRIPT = `for p in "$@" "$1"; do d=$(printf "$p/"); [ -d "$d" ] && break; done
+[ -d "$d" ] || d=\${d%/}
+sync -f "$d"; status=$?; sync "$d" && exit $status`;
+
+/** The mount point, and the others of its file system that are not covered by another mount. */
+function pathsTo(dir: string): string[] {
+  const table = mountTable();
+  const minor = mountOn(dir, table)?.minor;
+  return [dir, ...table.filter((e) => e.minor === minor && mountOn(e.dir, table) === e)
+    .map((e) => e.dir)];
+}
+
+/**
  * Writes back the kernel's dirty pages and commits: sync(1) -f, then fsync.
- * @returns whether it finished in time
+ * @param dir a mount point, which may be a file
+ * @returns whether both succeeded in time
  */
 export function commitAll(dir: string, limitMs: number | null, clock: Clock): Promise<boolean> {
   // Node passes only UTF-8 as arguments, so printf restores the path from octal escapes.
-  const escaped = [...encodePath(`${dir}/`)].map((byte) => `\\${byte.toString(8)}`).join('');
+  const escaped = pathsTo(dir)
+    .map((path) => [...encodePath(path)].map((byte) => `\\${byte.toString(8)}`).join(''));
   // Runs in its own process group, which is abandoned if the mount does not respond.
-  const child = spawn('sh', ['-c', 'd=$(printf "$1"); sync -f "$d"; sync "$d"', 'sh', escaped],
+  const child = spawn('sh', ['-c', COMMIT_SCRIPT, 'sh', ...escaped],
     { stdio: 'ignore', detached: true });
   return new Promise((resolve) => {
     const timer = limitMs === null ? null : clock.after(limitMs, () => {
