@@ -90,6 +90,8 @@ export class Core {
   private broken: ScoutfsError | null = null;
   /** The corruption that caused the last EIO or ESTALE result. Id 0: no block was corrupt. */
   private corruption = { id: 0, blkno: 0 };
+  /** The writer set whose commit has no known result yet. */
+  private inDoubt: { wset: Ptr; resolved: Promise<void> } | null = null;
   /** JS/WASM boundary crossings through `run`, and how often it had to wait for reads. */
   readonly stats = { calls: 0, waits: 0, blocksRead: 0, blocksWritten: 0, crossings: 0 };
 
@@ -183,13 +185,42 @@ export class Core {
     return r === NEED_BLOCK ? this.retryAfterReads(fn, progress) : this.saveCorruption(r);
   }
 
+  /**
+   * Call while the result of a writer set's commit is unknown. If the commit has succeeded, other
+   * mounts may have reused some of the blocks, and the dirty copies hide the new contents. A call
+   * that fails with ESTALE on such a block therefore returns only after the returned function is
+   * called, when its caller's retry can succeed. Decision 37.
+   */
+  deferStaleReads(wset: Ptr): () => void {
+    assert(this.inDoubt === null, 'one commit at a time');
+    let resolve = (): void => undefined;
+    this.inDoubt = { wset, resolved: new Promise((go) => { resolve = go; }) };
+    return () => {
+      this.inDoubt = null;
+      resolve();
+    };
+  }
+
   /** Saves the core's corruption details, which the next core call by any caller clears. */
-  private saveCorruption(r: number): number {
-    if (r === -ERRNO.EIO || r === -ERRNO.ESTALE) {
-      const { corruptId, corruptBlkno } = this.x;
-      this.corruption = { id: corruptId.value, blkno: Number(corruptBlkno.value) };
+  private saveCorruption(r: number): number | Promise<number> {
+    if (r !== -ERRNO.EIO && r !== -ERRNO.ESTALE) return r;
+    const { inDoubt, x: { corruptId, corruptBlkno } } = this;
+    const corruption = { id: corruptId.value, blkno: Number(corruptBlkno.value) };
+    this.corruption = corruption;
+    if (r === -ERRNO.EIO || inDoubt === null || !this.isInSet(inDoubt.wset, corruption.blkno)) {
+      return r;
     }
-    return r;
+    return inDoubt.resolved.then(() => {
+      this.corruption = corruption;
+      return r;
+    });
+  }
+
+  private isInSet(wset: Ptr, blkno: number): boolean {
+    for (let from = 0; from < this.x.wsetCount(wset); from += WRITE_CHUNK_BLOCKS) {
+      if (this.listSet(wset, from, false).some((b) => b.blkno === blkno)) return true;
+    }
+    return false;
   }
 
   /** As run, but negative results are thrown. `what` names the work in errors. */
@@ -238,7 +269,7 @@ export class Core {
         await this.readNeeded(pinned);
         this.stats.calls += 1;
         const r = fn();
-        if (r !== NEED_BLOCK) return this.saveCorruption(r);
+        if (r !== NEED_BLOCK) return await this.saveCorruption(r);
         const now = progress?.();
         if (now !== last) {
           for (const e of pinned.splice(0)) this.x.blockUnpin(e);
