@@ -318,7 +318,8 @@ export class Mount {
     const hostSync = new HostSync({
       clock: this.env.clock, log: this.log, open: openSyncConnection,
       writeBack: () => this.writeBack(),
-      commit: () => {
+      commit: async () => {
+        await client.fs.syncDeletions.beforeSyncfs();
         if (client.trans.isDirty) client.counters.inc(C.trans_commit_sync_fs);
         return client.trans.sync();
       },

@@ -34,6 +34,7 @@ import { WAIT_READ, WAIT_WRITE } from './data_waiters.js';
 import type { DeviceWrite } from './data_writer.js';
 import { BLOCK_BYTES, extEnd, newExt } from './ext.js';
 import type { Ext } from './ext.js';
+import type { InGroup } from './inode_item.js';
 import { InodeRec } from './inode_item.js';
 import { SMALL_FILE_BYTES } from './small_files.js';
 import type { Space } from './space.js';
@@ -62,6 +63,8 @@ interface Progress {
   /** What to wait for before the next transaction. */
   ready: Promise<unknown> | null;
   full: boolean;
+  /** Null if the caller may keep the set-id bits. */
+  inGroup: InGroup | null;
 }
 
 export class Data {
@@ -147,9 +150,10 @@ export class Data {
   }
 
   /** @throws Wait, EISDIR, EINVAL, EFBIG, EPERM, EDQUOT, ENOSPC, EIO */
-  write(op: Op, ino: number, w: WriteIn): number | Promise<number> {
+  write(op: Op, ino: number, w: WriteIn, inGroup: InGroup | null): number | Promise<number> {
     const p: Progress = {
       start: null, doneBytes: 0, endBytes: w.data.length, io: null, ready: null, full: false,
+      inGroup,
     };
     if (w.data.length === 0) return 0;
     if (w.cached) return this.finishWrite(op, ino, w, p);
@@ -252,7 +256,7 @@ export class Data {
     inode.size = maxPos(inode.size, addPos(posOfBlock(first), to));
     inode.newDataVersion(hold.transSeq);
     inode.dataSeq = hold.transSeq;
-    if (w.killSuidgid && inode.killSuidgid()) w.modeChanged = true;
+    if (p.inGroup !== null && inode.killSuidgid(p.inGroup)) w.modeChanged = true;
     if (caps !== null) d.xattrs.applyParts(lock, caps);
     inode.touch(d.cx.clock.now(), true);
     hold.update(lock, inode);

@@ -11,7 +11,7 @@ import type { BytePos } from '../core/bytepos.js';
 import type { NetStatfs } from '../core/format.js';
 import type { Items } from '../core/items.js';
 import { O_NOATIME } from '../env/arch.js';
-import { CAP_SYS_ADMIN } from '../env/os/caps.js';
+import { CAP_FSETID, CAP_SYS_ADMIN } from '../env/os/caps.js';
 import type { Clock } from '../env/clock.js';
 import type { DataBuffer } from '../disk/data_buffer.js';
 import type { Op } from '../mount/op.js';
@@ -43,7 +43,8 @@ import type { IoctlFrame } from './ioctl/frame.js';
 import type { IoctlDeps } from './ioctl.js';
 import { makeIoctls } from './ioctl.js';
 import { Inodes, fillAttr, rdevFromUser } from './inode.js';
-import { InodeRec, S_IFDIR, S_IFMT, S_IFREG } from './inode_item.js';
+import type { InGroup } from './inode_item.js';
+import { InodeRec, S_IFDIR, S_IFMT, S_IFREG, keptBits } from './inode_item.js';
 import { Permissions } from './permission.js';
 import type { Callers } from './permission.js';
 import { OfflineWatch } from './offline_watch.js';
@@ -57,11 +58,12 @@ import { Releases } from './release.js';
 import { Space } from './space.js';
 import { Stages } from './stage.js';
 import { fillStatfs } from './statfs.js';
+import { SyncDeletions } from './sync_deletions.js';
 import type {
   AttrOut, Call, Caller, DirSink, EntryOut, IoctlIn, IoctlOut, Name, OpSource, OpenOut, ReadIn,
   SetAttr, StatfsOut, VfsOps, WriteIn,
 } from './vfs.js';
-import { SET_ATIME, SET_ATIME_NOW, XATTR_REPLACE } from './vfs.js';
+import { SET_ATIME, SET_ATIME_NOW, SET_GID, SET_UID, XATTR_REPLACE } from './vfs.js';
 import { Xattrs } from './xattr.js';
 
 const O_ACCMODE = 3;
@@ -96,6 +98,8 @@ export interface FsDeps {
   statfsSum?: boolean;
   /** Commits and waits. */
   sync(): Promise<void>;
+  /** See `KernelDrain.evictUnused`. By default nothing is cached. */
+  evictUnused?(inos: readonly number[]): Promise<void>;
   /** Commits because space ran out in the open transaction. */
   requestCommit(): Promise<void>;
   callers: Callers;
@@ -116,6 +120,7 @@ export class FileSystem implements VfsOps {
   readonly atimes: AccessTimes | null;
   readonly deletes: Deletes;
   readonly removals: Removals;
+  readonly syncDeletions: SyncDeletions;
   readonly quotas: Quotas;
   readonly hiddenXattrs: HiddenXattrs;
   private readonly cx: FsContext;
@@ -173,6 +178,10 @@ export class FileSystem implements VfsOps {
     this.ioctls = this.makeIoctls(d);
     this.deletes = new Deletes(d, this.xattrs, deps.ops);
     this.removals = new Removals(this.deletes, openMap, clock, deps.failed.bind(deps));
+    this.syncDeletions = new SyncDeletions(this.removals, {
+      clock, isOpen: (ino) => (deps.handles?.(ino) ?? 'none') !== 'none',
+      evictUnused: (inos) => deps.evictUnused?.(inos), sync: () => deps.sync(),
+    });
     deps.dataAlloc.expect?.(this.removals);
   }
 
@@ -228,9 +237,13 @@ export class FileSystem implements VfsOps {
     this.fillAttr(inode, out);
   }
 
-  setattr(op: Op, _call: Call, ino: number, set: SetAttr, out: AttrOut):
+  setattr(op: Op, call: Call, ino: number, set: SetAttr, out: AttrOut):
   Promise<void> | undefined {
-    const inode = this.space.setattr(op, ino, set);
+    // The kernel requests SET_KILL_SUIDGID for every chown, also for a privileged one.
+    const isChown = (set.valid & (SET_UID | SET_GID)) !== 0;
+    const inGroup: InGroup = (gid) => this.isInGroup(call, gid) ||
+      (isChown && this.deps.callers.capable(call, CAP_FSETID));
+    const inode = this.space.setattr(op, ino, { ...set, inGroup });
     if ((set.valid & (SET_ATIME | SET_ATIME_NOW)) !== 0) this.atimes?.discard(ino);
     if (inode instanceof Promise) return inode.then((r) => { this.fillAttr(r, out); });
     this.fillAttr(inode, out);
@@ -342,16 +355,23 @@ export class FileSystem implements VfsOps {
     return this.data.read(op, call, ino, read);
   }
 
-  write(op: Op, _call: Call, ino: number, write: WriteIn): number | Promise<number> {
-    return this.data.write(op, ino, write);
+  write(op: Op, call: Call, ino: number, write: WriteIn): number | Promise<number> {
+    return this.data.write(op, ino, write,
+      write.killSuidgid ? (gid) => this.isInGroup(call, gid) : null);
   }
 
   fsync(_op: Op, _call: Call, ino: number): Promise<void> {
-    return this.writer.synced(ino, () => this.deps.sync());
+    return this.writer.synced(ino, () => this.syncDeletions.fsync());
   }
 
   flush(ino: number): void {
     this.writer.throwDeferredError(ino);
+  }
+
+  losesSetId(op: Op, call: Call, ino: number): boolean {
+    const inode = this.inodes.read(op.lockInode(ino, MODE_WRITE), ino, this.scratch);
+    return keptBits(inode, (gid) => this.isInGroup(call, gid)) !== inode.mode &&
+      !this.deps.callers.capable(call, CAP_FSETID);
   }
 
   fallocate(op: Op, _call: Call, ino: number, _fh: number, mode: number, offset: BytePos,
@@ -426,6 +446,10 @@ export class FileSystem implements VfsOps {
 
   private isAdmin(caller: Caller): boolean {
     return this.deps.callers.capable(caller, CAP_SYS_ADMIN);
+  }
+
+  private isInGroup(caller: Caller, gid: number): boolean {
+    return caller.gid === gid || this.deps.callers.groups(caller).includes(gid);
   }
 
   private fillAttr(inode: InodeRec, out: AttrOut): void {

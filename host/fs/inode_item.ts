@@ -140,22 +140,27 @@ export class InodeRec {
     this.version += 1;
   }
 
-  /**
-   * Clears set-uid, and set-gid if the file is group-executable. Directories keep both.
-   * @returns whether the mode changed
-   */
-  killSuidgid(): boolean {
-    const kept = keptBits(this.mode);
+  /** Applies `keptBits`. @returns whether the mode changed */
+  killSuidgid(inGroup: InGroup): boolean {
+    const kept = keptBits(this, inGroup);
     if (kept === this.mode) return false;
     this.mode = kept;
     return true;
   }
 }
 
-/** The mode after an unprivileged caller has modified the file. */
-export function keptBits(mode: number): number {
+/** Whether the caller is a member of a group. It may read procfs: call it only if needed. */
+export type InGroup = (gid: number) => boolean;
+
+/**
+ * The mode after an unprivileged caller has modified the file, as from Linux 6.2. Set-uid is
+ * cleared. Set-gid stays only if the file is not group-executable and the caller is in its group.
+ * Directories keep both.
+ */
+export function keptBits({ mode, gid }: InodeRec, inGroup: InGroup): number {
   if ((mode & S_IFMT) === S_IFDIR) return mode;
-  return mode & ~S_ISUID & ((mode & S_IXGRP) !== 0 ? ~S_ISGID : ~0);
+  const keepsSgid = (mode & (S_ISGID | S_IXGRP)) === S_ISGID && inGroup(gid);
+  return mode & ~S_ISUID & (keepsSgid ? ~0 : ~S_ISGID);
 }
 
 /** Size of inode items that this volume's format writes, in bytes. */

@@ -39,7 +39,12 @@ export class Removals implements SpaceComing {
   private readonly evictable = new Map<number, number>();
   /** Inodes to delete before the end of this tick's microtasks. */
   private readonly due: number[] = [];
-  private readonly attempts = new Set<Promise<void>>();
+  /** The deletions in progress. They never reject. */
+  readonly attempts = new Set<Promise<void>>();
+  /** Syncs that have stopped waiting for deletions. */
+  syncs = 0;
+  /** Called when a deletion has finished that one of those syncs did not cover. */
+  onLate: () => void = () => undefined;
   /** Deletions that wait for other mounts to close the inode. */
   private readonly retries = new Map<number, { timer: TimerHandle; nr: number }>();
   private ending = false;
@@ -49,6 +54,22 @@ export class Removals implements SpaceComing {
 
   get steps(): number {
     return this.deletes.steps;
+  }
+
+  /** The inodes without links that the kernel uses. */
+  get unlinked(): ReadonlySet<number> {
+    return this.used;
+  }
+
+  /** @returns a test for whether the deletions that now await their first retry still do */
+  watchFirstRetries(): () => boolean {
+    const inos = [...this.retries].filter(([, { nr }]) => nr === 0).map(([ino]) => ino);
+    return () => inos.some((ino) => this.retries.get(ino)?.nr === 0);
+  }
+
+  /** Whether a deletion may be due, in progress, or waiting for a FORGET. */
+  get isBusy(): boolean {
+    return this.used.size + this.due.length + this.attempts.size > 0;
   }
 
   /** Called after a link was removed. */
@@ -95,7 +116,7 @@ export class Removals implements SpaceComing {
   deleteNext(): boolean {
     const ino = this.due.pop();
     if (ino === undefined) return false;
-    this.delete(ino, 0);
+    this.delete(ino, 0, this.syncs);
     return true;
   }
 
@@ -123,10 +144,14 @@ export class Removals implements SpaceComing {
     this.evictable.set(ino, 0);
   }
 
-  /** @param retry how many attempts have found the inode in use elsewhere */
-  private delete(ino: number, retry: number): void {
+  /**
+   * @param retry how many attempts have found the inode in use elsewhere
+   * @param syncs `this.syncs` at the first attempt
+   */
+  private delete(ino: number, retry: number, syncs: number): void {
     const ended = (result: DeleteResult): void => {
-      if (result === 'busy') this.retry(ino, retry);
+      if (result === 'busy') this.retry(ino, retry, syncs);
+      else if (result === 'deleted' && this.syncs > syncs) this.onLate();
     };
     const failed = (e: unknown): void => { this.failed(`deleting inode ${ino}`, e); };
     try {
@@ -148,14 +173,14 @@ export class Removals implements SpaceComing {
    * can take long. So poll the open map with exponential backoff, without taking the lock away from
    * the inode's users.
    */
-  private retry(ino: number, nr: number): void {
+  private retry(ino: number, nr: number, syncs: number): void {
     if (nr === RETRIES_MAX || this.ending || this.retries.size >= RETRYING_MAX) return;
     const again = (): void => {
       this.openMap.requestGroup(Math.floor(ino / LOCK_INODE_GROUP_NR)).then((remote) => {
         this.retries.delete(ino);
         if (this.openMap.isOpen(ino)) return;
-        if (remote.has(ino)) this.retry(ino, nr + 1);
-        else if (!this.ending) this.delete(ino, nr + 1);
+        if (remote.has(ino)) this.retry(ino, nr + 1, syncs);
+        else if (!this.ending) this.delete(ino, nr + 1, syncs);
       }, () => { this.retries.delete(ino); });
     };
     this.retries.get(ino)?.timer.cancel();

@@ -25,7 +25,7 @@ import { repeat } from './context.js';
 import type { DataContext } from './data_context.js';
 import { WAIT_CHANGE_SIZE } from './data_waiters.js';
 import { BLOCK_BYTES, BLOCK_MAX, extEnd, newExt } from './ext.js';
-import type { InodeRec } from './inode_item.js';
+import type { InGroup, InodeRec } from './inode_item.js';
 import { S_IFMT } from './inode_item.js';
 import type { PartsChange } from './xattr.js';
 import type { SetAttr } from './vfs.js';
@@ -44,6 +44,9 @@ const FALLOC_KEEP_SIZE = 1;
 const PERM_BITS = 0o7777;
 const ATTRS = SET_MODE | SET_UID | SET_GID | SET_ATIME | SET_MTIME | SET_ATIME_NOW |
   SET_MTIME_NOW | SET_KILL_SUIDGID;
+
+/** A SETATTR, with its caller's group membership for SET_KILL_SUIDGID. */
+type Change = SetAttr & { inGroup: InGroup };
 
 /** A block that contains the current or future EOF. */
 export interface Tail {
@@ -75,7 +78,7 @@ export class Space {
    * @returns the inode as changed, or a promise of it when more transactions are needed
    * @throws Wait, EPERM, EFBIG
    */
-  setattr(op: Op, ino: number, set: SetAttr): InodeRec | Promise<InodeRec> {
+  setattr(op: Op, ino: number, set: Change): InodeRec | Promise<InodeRec> {
     const lock = op.lockInode(ino, MODE_WRITE);
     const before = this.d.inodes.read(lock, ino);
     if (before.retained) throw errnoError('EPERM');
@@ -87,7 +90,7 @@ export class Space {
     return inode.truncating ? this.finishSetattr(op, ino) : inode;
   }
 
-  private async resumeSetattr(op: Op, ino: number, set: SetAttr): Promise<InodeRec> {
+  private async resumeSetattr(op: Op, ino: number, set: Change): Promise<InodeRec> {
     await this.finishTruncate(op, ino);
     await repeat(() => {
       const lock = op.lockInode(ino, MODE_WRITE);
@@ -101,7 +104,7 @@ export class Space {
     return repeat(() => this.d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
   }
 
-  private setAttrs(op: Op, lock: LockPtr, inode: InodeRec, set: SetAttr): InodeRec {
+  private setAttrs(op: Op, lock: LockPtr, inode: InodeRec, set: Change): InodeRec {
     const acl = this.planChmod(lock, inode, set);
     const { hold, clock } = this.d.cx;
     hold.begin(op);
@@ -114,14 +117,14 @@ export class Space {
   }
 
   /** Plans the access ACL update for a new mode. @throws Wait, EIO; EOPNOTSUPP for symlinks */
-  private planChmod(lock: LockPtr, inode: InodeRec, set: SetAttr): PartsChange[] {
+  private planChmod(lock: LockPtr, inode: InodeRec, set: Change): PartsChange[] {
     if ((set.valid & SET_MODE) === 0) return [];
     if (inode.isLnk) throw errnoError('EOPNOTSUPP');
     return this.acls.planChmod(lock, inode, set.mode);
   }
 
   /** Applies the size and all other attributes of `set` in one transaction. */
-  private setSize(op: Op, lock: LockPtr, inode: InodeRec, set: SetAttr): InodeRec {
+  private setSize(op: Op, lock: LockPtr, inode: InodeRec, set: Change): InodeRec {
     const { map, guard, cx } = this.d;
     const { ino } = inode;
     const { size } = set;
@@ -358,9 +361,9 @@ export class Space {
 }
 
 /** Applies the mode, owner and times that `set` specifies. Always updates ctime. */
-function applyAttrs(inode: InodeRec, set: SetAttr, now: WallTime): void {
+function applyAttrs(inode: InodeRec, set: Change, now: WallTime): void {
   const { valid } = set;
-  if ((valid & SET_KILL_SUIDGID) !== 0) inode.killSuidgid();
+  if ((valid & SET_KILL_SUIDGID) !== 0) inode.killSuidgid(set.inGroup);
   if ((valid & SET_MODE) !== 0) inode.mode = (inode.mode & S_IFMT) | (set.mode & PERM_BITS);
   if ((valid & SET_UID) !== 0) inode.uid = set.uid;
   if ((valid & SET_GID) !== 0) inode.gid = set.gid;

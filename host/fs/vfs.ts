@@ -123,7 +123,7 @@ export const SET_MTIME = 32;
 export const SET_FH = 64;
 export const SET_ATIME_NOW = 128;
 export const SET_MTIME_NOW = 256;
-/** Clear set-uid, and set-gid if group-executable, along with the change. */
+/** Clear the set-id bits along with the change; see `keptBits`. */
 export const SET_KILL_SUIDGID = 2048;
 
 export interface SetAttr {
@@ -174,7 +174,7 @@ export interface WriteIn {
   readonly buffered?: boolean;
   /** O_DIRECT: the write completes when the device has the data. */
   readonly direct?: boolean;
-  /** Clear set-uid, and set-gid if group-executable, in the same transaction. */
+  /** The caller lacks CAP_FSETID: clear the set-id bits in the same transaction (`keptBits`). */
   readonly killSuidgid: boolean;
   /** Preset to `offset`. The offset at which the data was actually written. */
   writtenAt: BytePos;
@@ -299,6 +299,8 @@ export interface VfsOps {
    * @throws a write error of the file that has not been reported yet
    */
   flush?(ino: number): void;
+  /** Whether the file has set-id bits that a modification by this caller must clear. */
+  losesSetId?(op: Op, call: Call, ino: number): boolean;
   /** `mode` is fallocate's. */
   fallocate(op: Op, call: Call, ino: number, fh: number, mode: number, offset: BytePos,
     lenBytes: BytePos): Promise<void> | undefined;
@@ -364,7 +366,7 @@ export type DrainMode = 0 | 1 | 2 | 3;
  *
  * The lock client calls `drain` when no operation holds I(group) any more and before it commits,
  * drops items and replies to the server. While it runs, `OpSource.begin(true)` operations still use
- * the old grant. Never rejects.
+ * the old grant. If it rejects, the lock must not be released.
  */
 export interface KernelDrain {
   /** Inodes `firstIno .. firstIno + 1023`. `toMode` is MODE_NULL or MODE_READ. */
@@ -376,6 +378,8 @@ export interface KernelDrain {
   prune(firstIno: number): void;
   /** Like `prune`, for one inode that may now be unused. */
   pruneIdle(ino: number): void;
+  /** Resolves when `evict` has run for those of the inodes that no process uses. */
+  evictUnused(inos: readonly number[]): Promise<void>;
   /**
    * Invalidates the kernel's attributes and ACLs after a change that it cannot infer from the
    * request and its reply. Call before the reply, so that the caller sees the change on return.

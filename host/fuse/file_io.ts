@@ -11,8 +11,6 @@
  * Spec: fuse.md 4.3, 4.5 and 5.2.
  */
 import { addPos } from '../core/bytepos.js';
-import { hasCapability } from '../env/os/caps.js';
-import { keptBits } from '../fs/inode_item.js';
 import type { VfsOps, WriteIn } from '../fs/vfs.js';
 import { SET_KILL_SUIDGID } from '../fs/vfs.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
@@ -31,9 +29,6 @@ import { NONE, bytesOf, pagesOf, wholePagesOf } from './ranges.js';
 import type { Request } from './request.js';
 import type { SizeGrowth } from './size_growth.js';
 import { requireNoStore } from './size_growth.js';
-
-/** The capability to keep set-id bits; see capabilities(7). */
-const CAP_FSETID = 4;
 
 export class FileIo {
   constructor(
@@ -204,9 +199,7 @@ export class FileIo {
    * @throws Wait until the kernel's attributes are invalidated; the request then runs again
    */
   private dropPrivileges(r: Request): void {
-    this.vfs.getattr(op(r), r, r.nodeid, r.entry);
-    const { mode } = r.entry.attr;
-    if (keptBits(mode) === mode || hasCapability(r.pid, CAP_FSETID)) return;
+    if (this.vfs.losesSetId?.(op(r), r, r.nodeid) !== true) return;
     r.set.valid = SET_KILL_SUIDGID;
     void this.vfs.setattr(op(r), r, r.nodeid, r.set, r.entry);
     throw new Wait(this.drain.dropAttributes(r.nodeid));

@@ -25,7 +25,7 @@ import { poolThreads } from '../env/fuse/device.js';
 import { Gate } from '../env/gate.js';
 import type { DrainMode, KernelDrain } from '../fs/vfs.js';
 import { MODE_NULL, MODE_WRITE } from '../mount/op.js';
-import { ERRNO, assert } from '../observe/errors.js';
+import { ERRNO, assert, errnoError } from '../observe/errors.js';
 import { KernelFeatures } from './kernel_features.js';
 import type { Node, NodeTable } from './nodes.js';
 import { groupOf } from './nodes.js';
@@ -74,6 +74,8 @@ export class Invalidator implements KernelDrain {
   /** Requests that run under a grant being revoked. `waiters` wake when one finishes. */
   private readonly admitted = new Set<Request>();
   private waiters: (() => void)[] = [];
+  /** Notifications that have failed. */
+  private failures = 0;
   private readonly gate = new Gate(
     Math.max(1, Math.min(NOTIFY_CONCURRENT_MAX, Math.floor(poolThreads() / 2))));
 
@@ -154,6 +156,7 @@ export class Invalidator implements KernelDrain {
     const nr = groupOf(firstIno);
     assert(!this.draining.has(nr), 'one drain per lock at a time');
     this.draining.set(nr, fromMode);
+    const { failures } = this;
     try {
       // The caller is the last request to release the lock. That request must be parked or done
       // before parked requests are inspected or rerun.
@@ -172,6 +175,7 @@ export class Invalidator implements KernelDrain {
         if (left.length === 0) break;
       }
       if (toMode === MODE_NULL) for (const node of nodes) node.file.mayHaveGrown = true;
+      if (this.failures > failures) throw errnoError('EIO', "cannot drain the kernel's caches");
     } finally {
       this.draining.delete(nr);
     }
@@ -183,6 +187,15 @@ export class Invalidator implements KernelDrain {
 
   pruneIdle(ino: number): void {
     this.pruner.later(ino);
+  }
+
+  async evictUnused(inos: readonly number[]): Promise<void> {
+    // A handler may be the caller, and must not serve other requests.
+    await Promise.resolve();
+    // The kernel delivers requests ahead of the FORGETs that it has queued before them.
+    this.device.catchUp?.();
+    // A stale dentry of a name that another mount has removed keeps an inode cached.
+    if (await this.pruner.now(inos)) this.device.catchUp?.();
   }
 
   async dropAttributes(ino: number): Promise<void> {
@@ -254,6 +267,7 @@ export class Invalidator implements KernelDrain {
     // The connection has ended, and the kernel's caches with it.
     if (rc === -ERRNO.ENODEV || rc === -ERRNO.ENOTCONN || rc === -ERRNO.ECONNABORTED
       || rc === -ERRNO.EPERM) return;
+    this.failures++;
     this.host.fatal(`${what} failed with errno ${-rc}: cannot keep the kernel's caches coherent`);
   }
 }

@@ -69,6 +69,15 @@ export class Pruner {
     });
   }
 
+  /** Prunes inodes at once. @returns whether the kernel may have queued FORGETs for them */
+  async now(inos: readonly number[]): Promise<boolean> {
+    const cached = inos.filter((ino) => this.nodes.get(ino)?.handles === 0);
+    if (cached.length === 0 || !this.kernel.prunes) return false;
+    this.counters.pruned += cached.length;
+    await this.host.notify(pruneMessage(cached));
+    return true;
+  }
+
   /** Prunes the oldest inodes when the table is full. */
   oldest(): void {
     // Two batches, because the kernel must forget the children before their directory.

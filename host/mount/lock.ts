@@ -15,8 +15,10 @@
  *
  * Invariants
  *   - at most one request per lock is in flight
- *   - downgrades of one lock run one at a time in arrival order, always get a response, and never
- *     wait for our own requests, nor for waiters beyond the tick in which a grant woke them
+ *   - downgrades of one lock run one at a time in arrival order, and never wait for our own
+ *     requests, nor for waiters beyond the tick in which a grant woke them
+ *   - a downgrade gets a response only if all its steps have succeeded. Otherwise the mount is
+ *     aborted, and the server reclaims the lock after fencing it.
  *   - a writer that a downgrade has interrupted keeps its next grant while it writes, for about
  *     `HOLD_MAX_MS`. Otherwise a reader on another mount would cost it a commit per write.
  *   - `mode` never allows more than the server has granted and not revoked
@@ -77,7 +79,7 @@ export interface LockDeps {
   dropQuotaRules(): void;
   /** the option `lock_idle_count` */
   idleCount(): number;
-  /** Draining or committing failed; the lock is released anyway. */
+  /** A downgrade has failed and gets no response. The mount must be aborted. */
   failed(error: ScoutfsError): void;
 }
 
@@ -466,7 +468,9 @@ export class LockClient {
     lock.working = true;
     lock.invalidatingMode = lock.mode;
     lock.mode = next.lock.newMode as LockMode;
-    void this.reduce(lock, next);
+    this.reduce(lock, next).catch((e: unknown) => {
+      if (this.ending !== 'forced') this.deps.failed(asScoutfsError(e));
+    });
   }
 
   /** Whether the downgrade waits for further writes. */
@@ -513,14 +517,12 @@ export class LockClient {
     try {
       lock.isDraining = lock.kind === LockKind.inode;
       if (lock.isDraining) await this.deps.drain(lock, from, to);
+    } finally {
       lock.isDraining = false;
-      if (lock.dirtiedSeq !== 0 && lock.dirtiedSeq === this.deps.transSeq()) {
-        this.count.inc(C.lock_invalidate_sync);
-        await this.deps.commit();
-      }
-    } catch (e) {
-      // After a forced unmount nothing can be saved; the response must still be sent.
-      this.deps.failed(asScoutfsError(e));
+    }
+    if (lock.dirtiedSeq !== 0 && lock.dirtiedSeq === this.deps.transSeq()) {
+      this.count.inc(C.lock_invalidate_sync);
+      await this.deps.commit();
     }
   }
 

@@ -16,6 +16,7 @@
  *
  * Each group is repeated on its own every 2 seconds until it succeeds, because a
  * commit may follow a get only once; only a forced shutdown ends the repetition.
+ * An error outside those groups aborts the mount, because no transaction is open then.
  * Items already applied to the log tree are not applied again by a repetition.
  * Unlike upstream both devices are flushed before the commit is sent, except that a server in this
  * process flushes the metadata device for us (commit_request.ts).
@@ -34,7 +35,7 @@ import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { C, Counters } from '../observe/counters.js';
 import type { Log } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
-import type { TransClient } from './commit_request.js';
+import type { TransClient, Written } from './commit_request.js';
 import { requestCommit } from './commit_request.js';
 import { CommitStages } from './commit_stages.js';
 import { Wait } from './op.js';
@@ -69,6 +70,8 @@ export interface TransDeps {
   counters?: Counters;
   /** A step of a commit has failed, and will be retried. */
   failed?(error: ScoutfsError): void;
+  /** A commit has failed in a step that cannot be retried. The mount must be aborted. */
+  broken(error: ScoutfsError): void;
 }
 
 type CommitReason =
@@ -193,7 +196,10 @@ export class Trans {
    * is open. @throws ENOLINK when forced down
    */
   commit(): Promise<void> {
-    this.running ??= this.runCommit().finally(() => {
+    this.running ??= this.runCommit().catch((e: unknown) => {
+      if (!this.forced) this.deps.broken(asScoutfsError(e));
+      throw e;
+    }).finally(() => {
       this.running = null;
       this.armDeadline();
     });
@@ -282,7 +288,7 @@ export class Trans {
     // A volume that is low on space may have regained some, which only a new transaction shows.
     if (this.dirty || this.tree.metaLow || !this.isQuiet) {
       this.counters.inc(C.trans_commit_timer);
-      // It fails only on a forced shutdown, which needs no report.
+      // It fails only if the mount has been aborted.
       void this.commit().catch(() => undefined);
     } else {
       this.isOverdue = true;
@@ -342,15 +348,31 @@ export class Trans {
     stages.ended('blocks');
     const next = await this.handOver(lt, dataFlushed);
     stages.ended('server');
-    tree.space.forget(true);
     this.deps.core.x.itemWriteDone();
     return next;
   }
 
-  private handOver(lt: LogTrees, dataFlushed: Promise<void>): Promise<LogTrees | null> {
+  /** Sends the commit, and marks its blocks clean as soon as it is known to have succeeded. */
+  private async handOver(lt: LogTrees, dataFlushed: Promise<void>): Promise<LogTrees | null> {
+    const { tree: { space }, deps: { core, client } } = this;
+    const resumeReads = core.deferStaleReads(space.ws);
+    const committed = (): void => {
+      space.forget(true);
+      resumeReads();
+    };
+    try {
+      const next = await requestCommit(client, this.written(lt, dataFlushed, committed));
+      committed();
+      return next;
+    } finally {
+      resumeReads();
+    }
+  }
+
+  private written(lt: LogTrees, dataFlushed: Promise<void>, committed: () => void): Written {
     const { tree, deps: { client, metaDevice } } = this;
-    return requestCommit(client, {
-      lt, metaDevice,
+    return {
+      lt, metaDevice, committed,
       // While metadata is low, the server can report its free space only after it has committed.
       mayPipeline: !tree.metaLow,
       isRetry: this.failing !== null,
@@ -361,8 +383,7 @@ export class Trans {
         if (this.forced) throw errnoError('ENOLINK');
       },
       writeAgain: () => this.forced ? Promise.reject(errnoError('ENOLINK')) : tree.space.write(),
-      committed: () => { tree.space.forget(true); },
       getUntilDone: () => this.untilDone('open transaction', () => client.getLogTrees()),
-    });
+    };
   }
 }

@@ -91,8 +91,8 @@ export class HostSync {
     this.openedMs = deps.clock.monotonicMs();
     try {
       const connection = await deps.open(UNRESPONSIVE_SEC, {
-        sync: () => this.limited(() => deps.writeBack().then(() => deps.commit()))
-          .catch(() => undefined),
+        // It fails at the time limit or on an aborted mount, and both are in the log.
+        sync: () => this.limited(() => this.sync()).catch(() => undefined),
         ended: () => { this.connection = this.reopen(this.connection); },
       });
       this.via = connection.via;
@@ -102,6 +102,15 @@ export class HostSync {
       this.noSync = asScoutfsError(e).message;
       return null;
     }
+  }
+
+  private async sync(): Promise<void> {
+    const { deps } = this;
+    await deps.writeBack().catch((e: unknown) => {
+      deps.log.error('sync(2) does not commit the pages that mmap has dirtied: ' +
+        asScoutfsError(e).message);
+    });
+    await deps.commit();
   }
 
   private async reopen(old: Promise<SyncConnection | null>): Promise<SyncConnection | null> {

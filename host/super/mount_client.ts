@@ -146,7 +146,7 @@ export class MountClient {
   private unmounting = false;
   private forced = false;
 
-  /** `broken` is called when the mount's core detects a violated invariant. */
+  /** `broken` must abort the mount: an invariant is violated, or a commit cannot be completed. */
   constructor(private readonly env: Env, private readonly log: Log, readonly vol: Volume,
     private readonly control: ControlTree, broken: (error: ScoutfsError) => void,
     private readonly keys: KeyRing | null = null) {
@@ -185,7 +185,7 @@ export class MountClient {
     this.dataDevice = this.dataBuffer();
     this.trans = new Trans({
       core: this.core, client: this.client, metaDevice, dataDevice: this.dataDevice,
-      clock: env.clock, log, counters: this.counters,
+      clock: env.clock, log, counters: this.counters, broken,
       // No other mount frees the blocks of our transaction, so a stale one is corrupt.
       failed: (e) => { this.corruption.note(corruptionOf(e)); },
     });
@@ -198,7 +198,7 @@ export class MountClient {
       drain: ({ firstIno }, from, to) => this.drain(firstIno, from, to),
       dropQuotaRules: () => { this.fs.quotas.drop(); },
       idleCount: () => options.lockIdleCount,
-      failed: (e) => { log.warn(`releasing a lock: ${e.message}`); },
+      failed: broken,
     });
     this.forest = new Forest({
       core: this.core, getRoots: () => this.client.getRoots(),
@@ -562,6 +562,7 @@ export class MountClient {
         this.counters.inc(C.trans_commit_fsync);
         return this.trans.sync();
       },
+      evictUnused: async (inos) => this.session?.drain.evictUnused(inos),
       totals: new Totals(this.weak),
       requestCommit: () => space.run(),
       callers: {
@@ -648,6 +649,6 @@ export class MountClient {
   /** The server requests a commit; it does not wait for it. */
   private syncLogTrees(): void {
     if (this.unmounting || this.forced) return;
-    void this.trans.commit().catch(() => { /* retried inside; only a forced unmount gets here */ });
+    void this.trans.commit().catch(() => { /* the mount has been aborted */ });
   }
 }

@@ -480,7 +480,7 @@ t.test('draining', async (t) => {
 
   device.request(OP.GETATTR, 20, 1, body(0, 0, 0n));
   device.onNotify = () => -12;
-  await session.drain.drain(0, MODE.write, MODE.null);
+  await t.rejects(session.drain.drain(0, MODE.write, MODE.null), 'the lock is not released');
   t.match(fatal[0], /INVAL_INODE failed with errno 12/, 'caches that stay are the end');
 });
 

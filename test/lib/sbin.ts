@@ -81,11 +81,11 @@ export class PrivateHost {
 }
 
 /** A new volume and a private host, both removed when the test ends. */
-export async function volumeOnHost(tt: Test, name: string):
+export async function volumeOnHost(tt: Test, name: string, metaBytes?: number):
 Promise<{ rig: Rig; host: PrivateHost }> {
   const rig = new Rig(name);
   tt.teardown(() => { rig.end(); });
-  await rig.mkfs();
+  await rig.mkfs(metaBytes);
   const host = new PrivateHost(rig);
   tt.teardown(() => { host.end(); });
   return { rig, host };

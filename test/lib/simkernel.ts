@@ -73,6 +73,7 @@ export class SimKernel implements KernelSide {
   readonly nodes: NodeTable;
   readonly drain: KernelSide['drain'] = {
     drain: () => Promise.resolve(), prune: () => undefined, pruneIdle: () => undefined,
+    evictUnused: () => Promise.resolve(),
     dropPages: () => Promise.resolve(), dropAttributes: () => Promise.resolve(),
   };
   private readonly spare: Uint8Array[] = [];

@@ -17,6 +17,7 @@ class Rig {
   readonly commits: (() => void)[] = [];
   closed = 0;
   hasLoop = true;
+  writeBack = (): Promise<void> => Promise.resolve();
   readonly hostSync = new HostSync({
     clock: this.clock, log: makeLog('info', (level, text) => this.logged.push(`${level} ${text}`)),
     open: (_timeoutSec, handlers) => {
@@ -26,7 +27,7 @@ class Rig {
         close: () => Promise.resolve().then(() => { this.closed++; }),
       });
     },
-    writeBack: () => Promise.resolve(),
+    writeBack: () => this.writeBack(),
     commit: () => new Promise((done) => { this.commits.push(done); }),
   });
 
@@ -43,6 +44,14 @@ class Rig {
     return this.clock.monotonicMs() - startMs;
   }
 }
+
+t.test('sync(2) commits although the writeback has failed', async (tt) => {
+  const rig = await new Rig().start();
+  rig.writeBack = () => Promise.reject(errnoError('ENOENT', 'cannot run sync'));
+  await rig.syncMs();
+  tt.equal(rig.commits.length, 1);
+  tt.match(rig.logged[0], /^error .*mmap.*cannot run sync/);
+});
 
 t.test('a mount without a server delays only the first caller', async (tt) => {
   const rig = await new Rig().start();

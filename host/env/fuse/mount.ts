@@ -279,12 +279,12 @@ export async function setReadAhead(fuse: FuseMount): Promise<void> {
 
 /**
  * Makes the kernel send a connection's dirty pages, by syncfs(2) in a child process. Does nothing
- * if no path leads to the mount.
+ * if no path leads to the mount. @throws ENOENT if sync(1) cannot be started
  */
 export async function writeBackPages(connection: number): Promise<void> {
   const table = mountTable();
   const at = table.find((e) => e.minor === connection && mountOn(e.dir, table) === e);
-  if (at !== undefined) await runCommand(['sync', '-f', at.dir]).catch(() => undefined);
+  if (at !== undefined) await runCommand(['sync', '-f', at.dir]);
 }
 
 /**

@@ -16,6 +16,7 @@ const SIGKILL_BIT = 8n;
 /** Numbers of capabilities, as in capabilities(7). */
 export const CAP_DAC_OVERRIDE = 1;
 export const CAP_DAC_READ_SEARCH = 2;
+export const CAP_FSETID = 4;
 export const CAP_SYS_ADMIN = 21;
 
 /** A process with threads cannot change its user namespace. */

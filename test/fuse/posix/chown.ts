@@ -88,5 +88,8 @@ export function chown(x: Area): void {
     c.ok(c.chmod(`${d}/f`, 0o2744));
     t.equal(c.as(MEMBER, () => c.chown(`${d}/f`, -1, 65532)), 0);
     t.equal(c.lstat(`${d}/f`).perm, 0o2744, 'stays for a member of the group');
+    c.ok(c.lchown(`${d}/f`, 65534, 65530));
+    t.equal(c.as(MEMBER, () => c.chown(`${d}/f`, -1, 65532)), 0);
+    t.equal(c.lstat(`${d}/f`).perm, 0o744, 'is cleared for an owner outside the old group');
   });
 }

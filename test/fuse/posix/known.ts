@@ -70,6 +70,28 @@ export function known(x: Area): void {
     }
   });
 
+  x.root('set-gid without group execution stays only for members of the group', (t, d) => {
+    put(`${d}/b`, 'contents of another file', 0o666);
+    const callers: [string, c.User, number][] = [
+      ['a non-member', USER, 0o666],
+      ['the owner, a non-member', { ...USER, uid: OTHER.uid }, 0o666],
+      ['a member', { ...USER, gid: OTHER.gid, groups: [] }, 0o2666],
+      ['a supplementary member', { ...USER, groups: [1, OTHER.gid] }, 0o2666],
+      ['root', c.ROOT, 0o2666],
+    ];
+    for (const [what, change] of Object.entries(CHANGES)) {
+      for (const [name, who, perm] of callers) {
+        const p = `${d}/f`;
+        put(p, 'p'.repeat(10_000));
+        c.ok(c.chown(p, OTHER.uid, OTHER.gid));
+        c.ok(c.chmod(p, 0o2666));
+        c.as(who, () => { c.ok(change(p, `${d}/b`), what); });
+        t.strictSame([c.lstat(p).perm, c.lstatFresh(p).perm], [perm, perm], `${what} by ${name}`);
+        c.ok(c.unlink(p));
+      }
+    }
+  });
+
   x.root('what a stranger wrote runs as the stranger', (t, d) => {
     const program = readFileSync('/usr/bin/id');
     const run = (): string => spawnSync(`${d}/id`, ['-u'],
