@@ -75,3 +75,21 @@ t.test('unmounting a bind-mounted file commits', { skip }, async (tt) => {
   }
   host.must('umount -i -l "$1.2"; umount "$2"', bound, rig.mnt);
 });
+
+t.test('umount fails if it cannot commit', { skip }, async (tt) => {
+  const { rig, host } = await volumeOnHost(tt, 'uncommitted');
+  host.mount();
+  const bound = (name: string): string => join(rig.dir, name);
+  host.must(`set -e; cd "$1"; touch file; mkfifo a b c
+    for f in file a b c; do touch "$2/$f"; mount --bind $f "$2/$f"; done
+    cd /; umount "$1"`, rig.mnt, rig.dir);
+  const first = host.sh('umount "$1"', bound('a'));
+  tt.equal(first.status, 0, 'a FIFO is committed through a bind-mounted file');
+  tt.notMatch(first.err, /could be committed/);
+  // Only FIFOs remain, and those cannot be fsynced.
+  host.must('umount "$1"', bound('file'));
+  tt.match(host.sh('umount "$1"', bound('b')),
+    { status: 32, err: /unmounted, but not everything could be committed/ });
+  tt.not(host.sh('findmnt "$1"', bound('b')).status, 0, 'it is unmounted');
+  host.must('umount "$1"', bound('c'));
+});

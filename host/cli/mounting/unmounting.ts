@@ -41,13 +41,14 @@ export interface Unmounting {
 }
 
 /**
- * Syncs through the first directory among its arguments, or else through the first argument. A
+ * Syncs through the first directory among its arguments, or else the first regular file. A
  * bind-mounted socket, FIFO or device cannot be fsynced, and the fsync of a file would consume a
  * write error that its application has to see. The slash keeps a path's trailing newlines.
  */
-const COMMIT_SCRIPT = `for p in "$@" "$1"; do d=$(printf "$p/"); [ -d "$d" ] && break; done
-[ -d "$d" ] || d=\${d%/}
-sync -f "$d"; status=$?; sync "$d" && exit $status`;
+const COMMIT_SCRIPT = `for type in -d -f; do for p; do
+  d=$(printf "$p/"); d=\${d%/}; [ $type "$d" ] || continue
+  sync -f "$d"; status=$?; sync "$d" && exit $status; exit 1
+done; done; exit 1`;
 
 /** The mount point, and the others of its file system that are not covered by another mount. */
 function pathsTo(dir: string): string[] {
@@ -101,7 +102,7 @@ async function detach(m: MountInfo, u: Unmounting, wait: UnmountWait): Promise<v
  * Unmounts `m` from one directory.
  * @returns whether the daemon has exited; if not, everything is committed and the mount is still in
  *   use elsewhere
- * @throws EBUSY naming the users; ETIMEDOUT
+ * @throws EBUSY naming the users; ETIMEDOUT; EIO after unmounting if the commit has failed
  */
 export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): Promise<boolean> {
   const { connection } = m;
@@ -109,11 +110,11 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
   const others = connection === null ? [] : otherMounts(connection.minor, u.dir);
   // Users of the mount can be identified only before a lazy unmount.
   const users = connection === null || !u.lazy ? [] : usersOf(connection.minor);
-  if (!(u.abort ?? false) && (others.length > 0 || users.length > 0)) {
-    const done = await wait.during(
-      commitAll(u.dir, u.lazy ? HURRIED_COMMIT_MS : u.timeoutMs, clock), COMMITS, () => undefined);
-    if (!done) u.print(`${u.dir}: not everything could be committed before unmounting`);
-  }
+  const needsCommit = !(u.abort ?? false) && (others.length > 0 || users.length > 0);
+  const hasFailed = needsCommit && !await wait.during(
+    commitAll(u.dir, u.lazy ? HURRIED_COMMIT_MS : u.timeoutMs, clock), COMMITS, () => undefined);
+  // A lazy unmount is the way to detach an unresponsive mount, so it succeeds anyway.
+  if (hasFailed && u.lazy) u.print(`${u.dir}: not everything could be committed before unmounting`);
   await detach(m, u, wait).catch(async (e: unknown) => {
     const isBusy = asScoutfsError(e).errno === 'EBUSY' && connection !== null;
     const pids = isBusy ? usersOf(connection.minor).map((x) => x.pid) : [];
@@ -123,6 +124,10 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
     u.print(`${u.dir}: stopped the archive agent`);
     await detach(m, u, wait);
   });
+  if (hasFailed && !u.lazy) {
+    throw errnoError('EIO', `${u.dir}: unmounted, but not everything could be committed: see the ` +
+      `daemon's log, and unmount the rest; the volume is still ${listed(others)}`);
+  }
   if (others.length > 0) {
     u.print(`${u.dir}: unmounted here; the volume is still ${listed(others)}`);
     return false;
