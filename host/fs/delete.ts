@@ -51,8 +51,8 @@ interface Part {
 }
 
 export class Deletes {
-  /** Inodes that an attempt is working on. */
-  private readonly deleting = new Set<number>();
+  /** Inodes that an attempt is working on, with the steps that it has completed after a wait. */
+  private readonly deleting = new Map<number, number>();
   /** Total number of transactions used by deletions. */
   steps = 0;
 
@@ -63,6 +63,9 @@ export class Deletes {
 
   /** Number of deletions in progress. */
   get count(): number { return this.deleting.size; }
+
+  /** Changes whenever the deletion of this inode advances or ends. */
+  progressOf(ino: number): number { return this.deleting.get(ino) ?? -1; }
 
   /**
    * Deletes the inode if it has no links and no users.
@@ -80,7 +83,7 @@ export class Deletes {
    */
   begin(ino: number): DeleteResult | Promise<DeleteResult> {
     if (this.deleting.has(ino)) return 'busy';
-    this.deleting.add(ino);
+    this.deleting.set(ino, 0);
     const op = this.ops.begin(false);
     let wait: Promise<unknown> | null = null;
     try {
@@ -108,6 +111,7 @@ export class Deletes {
         const { result, stop } = await repeat(() => this.step(op, ino));
         this.steps += 1;
         if (result !== 'more') return result;
+        this.deleting.set(ino, this.progressOf(ino) + 1);
         if (stop instanceof Promise) await stop;
       }
     } finally {

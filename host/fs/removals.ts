@@ -39,8 +39,8 @@ export class Removals implements SpaceComing {
   private readonly evictable = new Map<number, number>();
   /** Inodes to delete before the end of this tick's microtasks. */
   private readonly due: number[] = [];
-  /** The deletions in progress. They never reject. */
-  readonly attempts = new Set<Promise<void>>();
+  /** The deletions in progress, with their inodes. They never reject. */
+  readonly attempts = new Map<Promise<void>, number>();
   /** Syncs that have stopped waiting for deletions. */
   syncs = 0;
   /** Called when a deletion has finished that one of those syncs did not cover. */
@@ -54,6 +54,11 @@ export class Removals implements SpaceComing {
 
   get steps(): number {
     return this.deletes.steps;
+  }
+
+  /** See `Deletes.progressOf`. */
+  progressOf(ino: number): number {
+    return this.deletes.progressOf(ino);
   }
 
   /** The inodes without links that the kernel uses. */
@@ -136,7 +141,7 @@ export class Removals implements SpaceComing {
     for (const { timer } of this.retries.values()) timer.cancel();
     this.retries.clear();
     while (this.deleteNext());
-    while (this.attempts.size > 0) await Promise.all(this.attempts);
+    while (this.attempts.size > 0) await Promise.all(this.attempts.keys());
   }
 
   private expectEviction(ino: number): void {
@@ -159,7 +164,7 @@ export class Removals implements SpaceComing {
       if (result instanceof Promise) {
         const attempt = result.then(ended, failed)
           .finally(() => { this.attempts.delete(attempt); });
-        this.attempts.add(attempt);
+        this.attempts.set(attempt, ino);
       } else {
         ended(result);
       }

@@ -28,6 +28,7 @@ export interface SyncDeletionsDeps {
 
 export class SyncDeletions {
   private readonly stalled = new WeakSet<Promise<void>>();
+  private stalledEvictions = 0;
   private isCommitDue = false;
 
   constructor(private readonly removals: Removals, private readonly d: SyncDeletionsDeps) {
@@ -60,31 +61,39 @@ export class SyncDeletions {
     const { removals, d } = this;
     const closed = [...removals.unlinked].filter((ino) => !d.isOpen(ino));
     // Always awaited: a deletion must not begin inside the caller's operation.
-    await (closed.length > 0 ? d.evictUnused(closed) : undefined);
+    await (closed.length > 0 && this.stalledEvictions === 0 ? this.evict(closed) : undefined);
     while (removals.deleteNext());
     await this.finishAttempts();
+  }
+
+  /** The notification can queue behind those of a lock drain, which wait for file I/O. */
+  private async evict(inos: readonly number[]): Promise<void> {
+    const evicted = Promise.resolve(this.d.evictUnused(inos));
+    if (await this.endsInTime(evicted)) return;
+    this.stalledEvictions += 1;
+    const ended = (): void => { this.stalledEvictions -= 1; };
+    evicted.then(ended, ended);
   }
 
   /** Waits for the deletions that are in progress now, but not for later ones. */
   private async finishAttempts(): Promise<void> {
     const { removals, stalled } = this;
-    const attempts = [...removals.attempts].filter((attempt) => !stalled.has(attempt));
+    const attempts = [...removals.attempts].filter(([attempt]) => !stalled.has(attempt));
     if (attempts.length === 0) return;
-    const finished = Promise.all(attempts);
-    for (let steps = -1; steps !== removals.steps;) {
-      ({ steps } = removals);
+    const finished = Promise.all(attempts.map(([attempt]) => attempt));
+    // Only their own progress counts: a busy mount always has other deletions that advance.
+    const progress = (): string => attempts.map(([, ino]) => removals.progressOf(ino)).join();
+    for (let before = ''; before !== progress();) {
+      before = progress();
       if (await this.endsInTime(finished)) return;
     }
-    for (const attempt of attempts) stalled.add(attempt);
+    for (const [attempt] of attempts) stalled.add(attempt);
   }
 
   private endsInTime(work: Promise<unknown>): Promise<boolean> {
-    return new Promise((resolve) => {
+    return new Promise((resolve, reject) => {
       const timer = this.d.clock.after(STALL_MS, () => { resolve(false); });
-      void work.then(() => {
-        timer.cancel();
-        resolve(true);
-      });
+      work.finally(() => { timer.cancel(); }).then(() => { resolve(true); }, reject);
     });
   }
 

@@ -5,6 +5,7 @@
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
 import { SET_SIZE } from '../../host/fs/vfs.js';
+import { omapGroup } from '../../host/mount/omap.js';
 import type { SimMountOptions, SimVolume } from '../lib/simmount.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
@@ -109,6 +110,12 @@ t.test('the deletion of a file that another mount uses follows the fsync', async
   t.ok(await isFree(), 'the deletion does not wait for the periodic commit');
 });
 
+async function fsyncSec({ world, follower: { kernel } }: Rig): Promise<number> {
+  const beganMs = world.clock.monotonicMs();
+  await world.run(kernel.fsync(ROOT_INO));
+  return Math.round((world.clock.monotonicMs() - beganMs) / 1000);
+}
+
 t.test('a stalled deletion delays one fsync, and blocks none', async (t) => {
   const rig = await start();
   const { world, follower: { kernel, client } } = rig;
@@ -116,14 +123,40 @@ t.test('a stalled deletion delays one fsync, and blocks none', async (t) => {
   const request = client.client.openInoMap.bind(client.client);
   client.client.openInoMap = (group) => world.clock.sleep(12_000).then(() => request(group));
   await world.run(kernel.unlink(ROOT_INO, 'big'));
-  const fsyncSec = async (): Promise<number> => {
-    const beganMs = world.clock.monotonicMs();
-    await world.run(kernel.fsync(ROOT_INO));
-    return Math.round((world.clock.monotonicMs() - beganMs) / 1000);
-  };
-  t.strictSame([await fsyncSec(), await fsyncSec()], [5, 0]);
+  t.strictSame([await fsyncSec(rig), await fsyncSec(rig)], [5, 0]);
   await world.clock.advance(8000);
   t.ok(await isFree(), 'it is committed when it has finished');
+});
+
+t.test('other deletions do not extend the wait for a stalled one', async (t) => {
+  const rig = await start();
+  const { world, follower: { kernel, client } } = rig;
+  const { ino } = await bigFile(rig);
+  const { ino: dir } = await world.run(kernel.mkdir(ROOT_INO, 'dir'));
+  const request = client.client.openInoMap.bind(client.client);
+  client.client.openInoMap = async (group) => {
+    if (group === omapGroup(ino)) await world.clock.sleep(60_000);
+    return request(group);
+  };
+  await world.run(kernel.unlink(ROOT_INO, 'big'));
+  let isSynced = false;
+  void kernel.fsync(ROOT_INO).then(() => { isSynced = true; });
+  for (let sec = 0; sec < 7; sec++) {
+    // The orphan scan's attempt on an inode of another group.
+    t.equal(await world.run(client.fs.deletes.attempt(dir)), 'busy');
+    await world.clock.advance(1000);
+  }
+  t.ok(isSynced);
+});
+
+t.test('a blocked kernel notification delays one fsync, and blocks none', async (t) => {
+  const rig = await start();
+  const { world, follower: { kernel } } = rig;
+  await bigFile(rig);
+  await world.run(kernel.lookup(ROOT_INO, 'big'));
+  await world.run(kernel.unlink(ROOT_INO, 'big'));
+  kernel.drain.evictUnused = () => world.clock.sleep(60_000);
+  t.strictSame([await fsyncSec(rig), await fsyncSec(rig)], [5, 0]);
 });
 
 t.test('reads wait for a commit whose response is lost', async (t) => {
