@@ -13,7 +13,7 @@ import type { Clock } from '../../env/clock.js';
 import { unmountFuse } from '../../env/fuse/mount.js';
 import { isAgent, stopAgents } from '../../env/os/archive_agents.js';
 import { listed, otherMounts, usersOf } from '../../env/os/mount_users.js';
-import { isHeld } from '../../env/os/mount_table.js';
+import { isHeld, mountOn, mountTable } from '../../env/os/mount_table.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import { daemonRuns } from '../../env/os/rundir.js';
@@ -41,14 +41,34 @@ export interface Unmounting {
 }
 
 /**
+ * Syncs through the first directory among its arguments, or else the first regular file. A
+ * bind-mounted socket, FIFO or device cannot be fsynced, and the fsync of a file would consume a
+ * write error that its application has to see. The slash keeps a path's trailing newlines.
+ */
+const COMMIT_SCRIPT = `for type in -d -f; do for p; do
+  d=$(printf "$p/"); d=\${d%/}; [ $type "$d" ] || continue
+  sync -f "$d"; status=$?; sync "$d" && exit $status; exit 1
+done; done; exit 1`;
+
+/** The mount point, and the others of its file system that are not covered by another mount. */
+function pathsTo(dir: string): string[] {
+  const table = mountTable();
+  const minor = mountOn(dir, table)?.minor;
+  return [dir, ...table.filter((e) => e.minor === minor && mountOn(e.dir, table) === e)
+    .map((e) => e.dir)];
+}
+
+/**
  * Writes back the kernel's dirty pages and commits: sync(1) -f, then fsync.
- * @returns whether it finished in time
+ * @param dir a mount point, which may be a file
+ * @returns whether both succeeded in time
  */
 export function commitAll(dir: string, limitMs: number | null, clock: Clock): Promise<boolean> {
   // Node passes only UTF-8 as arguments, so printf restores the path from octal escapes.
-  const escaped = [...encodePath(`${dir}/`)].map((byte) => `\\${byte.toString(8)}`).join('');
+  const escaped = pathsTo(dir)
+    .map((path) => [...encodePath(path)].map((byte) => `\\${byte.toString(8)}`).join(''));
   // Runs in its own process group, which is abandoned if the mount does not respond.
-  const child = spawn('sh', ['-c', 'd=$(printf "$1"); sync -f "$d"; sync "$d"', 'sh', escaped],
+  const child = spawn('sh', ['-c', COMMIT_SCRIPT, 'sh', ...escaped],
     { stdio: 'ignore', detached: true });
   return new Promise((resolve) => {
     const timer = limitMs === null ? null : clock.after(limitMs, () => {
@@ -82,7 +102,7 @@ async function detach(m: MountInfo, u: Unmounting, wait: UnmountWait): Promise<v
  * Unmounts `m` from one directory.
  * @returns whether the daemon has exited; if not, everything is committed and the mount is still in
  *   use elsewhere
- * @throws EBUSY naming the users; ETIMEDOUT
+ * @throws EBUSY naming the users; ETIMEDOUT; EIO after unmounting if the commit has failed
  */
 export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): Promise<boolean> {
   const { connection } = m;
@@ -90,11 +110,11 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
   const others = connection === null ? [] : otherMounts(connection.minor, u.dir);
   // Users of the mount can be identified only before a lazy unmount.
   const users = connection === null || !u.lazy ? [] : usersOf(connection.minor);
-  if (!(u.abort ?? false) && (others.length > 0 || users.length > 0)) {
-    const done = await wait.during(
-      commitAll(u.dir, u.lazy ? HURRIED_COMMIT_MS : u.timeoutMs, clock), COMMITS, () => undefined);
-    if (!done) u.print(`${u.dir}: not everything could be committed before unmounting`);
-  }
+  const needsCommit = !(u.abort ?? false) && (others.length > 0 || users.length > 0);
+  const hasFailed = needsCommit && !await wait.during(
+    commitAll(u.dir, u.lazy ? HURRIED_COMMIT_MS : u.timeoutMs, clock), COMMITS, () => undefined);
+  // A lazy unmount is the way to detach an unresponsive mount, so it succeeds anyway.
+  if (hasFailed && u.lazy) u.print(`${u.dir}: not everything could be committed before unmounting`);
   await detach(m, u, wait).catch(async (e: unknown) => {
     const isBusy = asScoutfsError(e).errno === 'EBUSY' && connection !== null;
     const pids = isBusy ? usersOf(connection.minor).map((x) => x.pid) : [];
@@ -104,6 +124,10 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
     u.print(`${u.dir}: stopped the archive agent`);
     await detach(m, u, wait);
   });
+  if (hasFailed && !u.lazy) {
+    throw errnoError('EIO', `${u.dir}: unmounted, but not everything could be committed: see the ` +
+      `daemon's log, and unmount the rest; the volume is still ${listed(others)}`);
+  }
   if (others.length > 0) {
     u.print(`${u.dir}: unmounted here; the volume is still ${listed(others)}`);
     return false;
