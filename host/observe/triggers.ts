@@ -15,7 +15,7 @@
  *   reclaim_skip_finalize          a dead mount's log tree is not finalized
  *   srch_compact_logs_pad_safe     the next sorted file is padded after its first entry, up to
  *                                  the last place in a leaf where an entry may start
- *   srch_force_log_rotate          the next commit rotates the mount's srch file
+ *   srch_force_log_rotate          the next commit that has a srch log file rotates it
  *   srch_merge_stop_safe           a merge of sorted files stops when an input is at that place
  *   statfs_lock_purge              the next statfs releases idle locks
  *

@@ -266,7 +266,8 @@ export class LogTreesService {
       await space.dirty(sup.logsRoot, key);
       const lt = new LogTreesRec(core, payload);
       try {
-        await rotateSrchLog(this.s, lt, this.s.triggers.fires('srch_force_log_rotate'));
+        const force = lt.srchFile.ref.blkno !== 0 && this.s.triggers.fires('srch_force_log_rotate');
+        await rotateSrchLog(this.s, lt, force);
         lt.commitTransSeq = received.getTransSeq;
         await space.update(sup.logsRoot, key, lt.get());
       } catch (e) {

@@ -331,7 +331,7 @@ export class ClusterMounts {
 
   /**
    * Makes the server take the srch log file of a mount, which must have entries. The trigger fires
-   * at the next commit of any mount, so it may have to be armed again.
+   * at the next commit of any mount with a log file, so it may have to be armed again.
    * @param path an existing file or directory on that mount; its times are changed
    */
   rotateSrchLog(path: string): void {

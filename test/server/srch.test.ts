@@ -9,6 +9,7 @@ import {
 import { keyBytes, keyOnes, makeKey } from '../../host/core/keys.js';
 import { newBlock, sealBlock, writeBlock } from '../../host/disk/block.js';
 import { decode, encode } from '../../host/net/messages.js';
+import { Triggers } from '../../host/observe/triggers.js';
 import { itemsBetween } from '../../host/server/log_trees_items.js';
 import { FakeClient, errnoOf, makeVolume, mount, partsOf, startServer } from '../lib/server.js';
 import type { TestServer, Volume } from '../lib/server.js';
@@ -69,6 +70,22 @@ t.test('a long log file is rotated once', async (t) => {
   await commitFile(ts, c, file(3000, 16));
   t.strictSame(await keys(ts), ['4.3000.0'], 'also when the commit comes twice');
   t.equal((await c.get(ts)).srchFile.ref.blkno, 0);
+  await ts.server.stop();
+});
+
+t.test('the rotation trigger stays armed until a commit has a log file', async (t) => {
+  const v = await makeVolume();
+  const triggers = new Triggers();
+  const ts = await startServer(v, { triggers });
+  await mount(ts, 5n);
+  const c = new FakeClient(v, 5n);
+  triggers.arm('srch_force_log_rotate', true);
+  await c.get(ts);
+  await c.commit(ts);
+  t.strictSame(triggers.list(), ['srch_force_log_rotate']);
+  await writeBlockOf(v, file(3000, 1));
+  await commitFile(ts, c, file(3000, 1));
+  t.strictSame([triggers.list(), await keys(ts)], [[], ['4.3000.0']]);
   await ts.server.stop();
 });
 
