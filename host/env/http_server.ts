@@ -3,12 +3,14 @@
  *
  * It serves GET and HEAD, and passes only the path and Host header to the handler. A request has no
  * body, at most 8 KiB of headers, and 5 s to arrive. A connection lasts at most 30 s, and there are
- * at most 16. The handler must bound its own cost.
+ * at most 16: a new one displaces another (crowding.ts), an idle one if possible. The handler
+ * must bound its own cost.
  */
 import * as http from 'node:http';
 import type { AddressInfo, Socket } from 'node:net';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import type { ScoutfsError } from '../observe/errors.js';
+import { firstOfBusiest } from './crowding.js';
 import type { HttpAddress } from './http_address.js';
 import { httpAddressText } from './http_address.js';
 
@@ -79,23 +81,44 @@ async function respond(req: http.IncomingMessage, res: http.ServerResponse, hand
   res.end(method === 'HEAD' ? undefined : body);
 }
 
+interface Connection {
+  beganMs: number;
+  /** Requests whose handler is running. */
+  active: number;
+}
+
+/** Closes one of `open`, which has the oldest first. */
+function makeRoom(open: Map<Socket, Connection>): void {
+  const idleFirst = [...open].sort(([, a], [, b]) => Math.sign(a.active) - Math.sign(b.active));
+  const victim = firstOfBusiest(idleFirst.map(([socket]) => socket), (s) => s.remoteAddress);
+  if (victim === undefined) return;
+  open.delete(victim);
+  victim.destroy();
+}
+
 /** Serves until `close`. @throws EADDRINUSE, EACCES, EADDRNOTAVAIL with the address */
 export function serveHttp(at: HttpAddress, handler: HttpHandler): Promise<HttpServer> {
-  const begun = new WeakMap<Socket, number>();
+  const open = new Map<Socket, Connection>();
   const server = http.createServer({
     maxHeaderSize: HEADERS_MAX_BYTES, headersTimeout: REQUEST_TIMEOUT_MS,
     requestTimeout: REQUEST_TIMEOUT_MS, connectionsCheckingInterval: CHECK_MS,
     keepAliveTimeout: REQUEST_TIMEOUT_MS,
   }, (req, res) => {
-    const beganMs = begun.get(req.socket) ?? 0;
-    void respond(req, res, handler, () => performance.now() - beganMs > CONNECTION_OLD_MS);
+    const c = open.get(req.socket);
+    if (c === undefined) return;
+    c.active++;
+    void respond(req, res, handler, () => performance.now() - c.beganMs > CONNECTION_OLD_MS)
+      .finally(() => { c.active--; });
   });
-  server.maxConnections = CONNECTIONS_MAX;
   server.on('connection', (socket: Socket) => {
-    begun.set(socket, performance.now());
+    if (open.size >= CONNECTIONS_MAX) makeRoom(open);
+    open.set(socket, { beganMs: performance.now(), active: 0 });
     const timer = setTimeout(() => { socket.destroy(); }, CONNECTION_MAX_MS);
     timer.unref();
-    socket.once('close', () => { clearTimeout(timer); });
+    socket.once('close', () => {
+      clearTimeout(timer);
+      open.delete(socket);
+    });
   });
   return new Promise((resolve, reject) => {
     server.once('error', (e) => { reject(listenError(e, at)); });

@@ -2,11 +2,13 @@
  * A mount's Prometheus metrics: names, buckets, the manual page, and the thread that serves them,
  * with a fake mount.
  */
+import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import * as http from 'node:http';
 import { connect, createServer } from 'node:net';
 import type { AddressInfo, Socket } from 'node:net';
 import { join } from 'node:path';
+import { text } from 'node:stream/consumers';
 import t from 'tap';
 import type { Test } from 'tap';
 import { realEnv } from '../../host/env/env.js';
@@ -188,6 +190,24 @@ t.test('connections that say nothing do not add up', async (t) => {
   });
   t.pass('all but 16 are closed at once');
   for (const s of sockets) s.destroy();
+});
+
+t.test('idle connections do not keep a scrape out', async (t) => {
+  const port = await freePort();
+  await started(t, `metrics=${port}`);
+  const open = async (localAddress: string): Promise<Socket> => {
+    const socket = connect({ port, host: '127.0.0.1', localAddress }).on('error', () => undefined);
+    t.teardown(() => { socket.destroy(); });
+    await once(socket, 'connect');
+    return socket;
+  };
+  const early = await open('127.0.0.2');
+  for (let i = 0; i < 100; i++) await open('127.0.0.1');
+  t.match(await ask(port, '/metrics'), { status: 200 }, 'from the same address');
+  early.write('GET /metrics HTTP/1.0\r\n\r\n');
+  t.match(await text(early), /^HTTP\/1.1 200/, 'an older connection of another address stays');
+  for (let i = 0; i < 40; i++) await open(`127.0.1.${i + 1}`);
+  t.match(await ask(port, '/metrics'), { status: 200 }, 'beside many addresses');
 });
 
 t.test('an address that cannot be had', async (t) => {

@@ -6,6 +6,7 @@
  * flooding host cannot lock the other hosts out. Decision 34.
  */
 import type { Clock } from '../../env/clock.js';
+import { firstOfBusiest } from '../../env/crowding.js';
 import type { Endpoint, Net, TcpListener, TcpSocket } from '../../env/net.js';
 import type { Random } from '../../env/random.js';
 import { errnoError } from '../../observe/errors.js';
@@ -60,12 +61,7 @@ class Handshakes {
   }
 
   private evict(): void {
-    const counts = new Map<number, number>();
-    for (const { remote } of this.pending) {
-      counts.set(remote.addr, (counts.get(remote.addr) ?? 0) + 1);
-    }
-    const most = Math.max(...counts.values());
-    const oldest = [...this.pending].find(({ remote }) => counts.get(remote.addr) === most);
+    const oldest = firstOfBusiest([...this.pending], ({ remote }) => remote.addr);
     if (oldest === undefined) return;
     this.pending.delete(oldest);
     oldest.abort(errnoError('EBUSY', 'too many unauthenticated connections'));
