@@ -5,7 +5,7 @@
  * Every block of the page runs, in order, on the hosts that its first line names. The test does
  * what the prose asks for (it waits, and switches a host on), and verifies the page's claims. All
  * traffic between the hosts is captured, and must contain no plaintext message. The nightly form
- * also cuts the power of all hosts.
+ * also cuts the power of all hosts, and replaces a host that has failed together with its BMC.
  */
 import { exec, execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
@@ -18,6 +18,7 @@ import type { Captured } from '../lib/capture.js';
 import { Capture, packetsIn } from '../lib/capture.js';
 import { until } from '../lib/clustermounts.js';
 import { parseExamples } from '../lib/doc_examples.js';
+import type { Bmc } from '../lib/ipmi.js';
 import { skipWithoutIpmi, startBmc } from '../lib/ipmi.js';
 import type { Machine } from '../lib/machines.js';
 import { endMachines, makeMachines } from '../lib/machines.js';
@@ -29,6 +30,8 @@ import { skipWithoutSystemd } from '../lib/systemd.js';
 
 const MEMBERS = 3;
 const DEVICE_BYTES = 64 * 1024 ** 3;
+/** Nightly only, because fencing a follower takes most of a minute. */
+const REPLACEMENT_BLOCKS = 3;
 const IPMI_PORT = 623;
 const FAILOVER_LIMIT_MS = 120_000;
 /** Each writer syncs this many more files before the drill continues. */
@@ -122,23 +125,54 @@ async function makeSite(t: Test) {
   machines = makeMachines(disks, devices, net);
   const addAddress = ([enter = '', ...words]: readonly string[], address: string, device: string) =>
     execFileSync(enter, [...words, 'ip', 'address', 'add', `${address}/24`, 'dev', device]);
-  const bmcs = await Promise.all(machines.map(async (m) => {
+  /** Boots a machine that has only the package file, with a BMC at this address. */
+  const deliver = async (m: Machine, address: string): Promise<Bmc> => {
     fs.mkdirSync(join(m.root, 'root', 'new'));
     for (const place of ['root', 'root/new']) {
       fs.symlinkSync(`/dev/mapper/${basename(deb)}`, join(m.root, place, basename(deb)));
     }
-    const address = `10.0.1.${m.nr + 1}`;
     addAddress(net.hubPrefix, address, 'br0');
-    addAddress(net.hosts[m.nr]?.prefix ?? [], `10.0.1.${m.nr + 101}`, 'eth');
     const bmc = await startBmc({ dir, address, port: IPMI_PORT, prefix: net.hubPrefix,
       onPowerOff: m.powerOffCommand });
     services.push(bmc);
     await m.boot();
     return bmc;
+  };
+  const bmcs = await Promise.all(machines.map((m) => {
+    addAddress(net.hosts[m.nr]?.prefix ?? [], `10.0.1.${m.nr + 101}`, 'eth');
+    return deliver(m, `10.0.1.${m.nr + 1}`);
   }));
   const capture = await Capture.start(join(dir, 'pcap'), net.hubPrefix, 'br0');
   services.push(capture);
-  return { machines, bmcs, capture };
+  return { machines, bmcs, capture, deliver };
+}
+
+type Site = Awaited<ReturnType<typeof makeSite>>;
+
+/** Starts with a stopped cluster, and ends with the members mounted. */
+async function changeAddress(t: Test, page: Page, members: readonly Machine[]): Promise<void> {
+  await members[2]?.run('ip address del 10.0.0.3/24 dev eth; ip address add 10.0.0.13/24 dev eth');
+  await page.run('node1', members.slice(0, 1));
+  for (const out of await page.run('node1, node2, node3', members)) {
+    t.match(out, '10.0.0.13: power is on', 'the new address can be fenced');
+  }
+}
+
+async function replaceHost(t: Test, page: Page, site: Site, install: string): Promise<void> {
+  const [node1, dead, node3] = site.machines;
+  if (node1 === undefined || dead === undefined || node3 === undefined) throw new Error('hosts');
+  await dead.run('echo before > /mnt/archive/replaced; sync /mnt/archive/replaced');
+  await site.bmcs[dead.nr]?.stop();
+  await promisify(exec)(dead.powerOffCommand);
+  await page.run('node1, node3', [node1, node3]); // confirm
+  await node3.run('echo between >> /mnt/archive/replaced');
+  dead.replaceDisk();
+  await site.deliver(dead, '10.0.1.12');
+  await page.run('node1, node3', [node1, node3]); // table
+  await dead.run(install);
+  t.match(await page.run('node2', [dead]), [/3 of 3 members are up/], 'the slot is in use again');
+  t.equal(await dead.run('cat /mnt/archive/replaced'), 'before\nbetween\n');
+  t.ok(site.machines.every((m) => m.isOn), 'no other host was fenced');
 }
 
 const skip = skipWithoutNetns() || skipWithoutSystemd() || skipWithoutIpmi() ||
@@ -154,7 +188,8 @@ t.test('plaintext is detected', async (t) => {
 t.test('deployment.md', { skip }, async (t) => {
   const page = new Page();
   t.strictSame(page.errors, [], 'follows the convention for examples');
-  const { machines, bmcs, capture } = await makeSite(t);
+  const site = await makeSite(t);
+  const { machines, bmcs, capture } = site;
   const [members, node1, node4] =
     [machines.slice(0, MEMBERS), machines.slice(0, 1), machines.slice(MEMBERS)];
   const powerOn = (hosts: readonly Machine[]): Promise<unknown> => Promise.all(hosts.map((m) => {
@@ -162,6 +197,8 @@ t.test('deployment.md', { skip }, async (t) => {
     return m.boot();
   }));
 
+  const [install = ''] = page.blocks;
+  t.equal(await members[0]?.run('echo $HOSTNAME'), 'node1.example.com\n');
   await page.run('every host', members); // package
   await page.run('node1', node1); // key
   await page.run('every host', members); // fencing
@@ -215,7 +252,6 @@ t.test('deployment.md', { skip }, async (t) => {
   }
   await page.run('node4', node4); // stop
   await page.run('node1, node2, node3', members);
-  t.strictSame(page.blocks, [], 'every block has run');
   t.ok(machines.every((m) => m.isOn), 'no other host was fenced');
   await t.resolves(leader.run('scoutfs check /dev/mapper/scoutfs-{meta,data}'), 'check');
 
@@ -225,4 +261,8 @@ t.test('deployment.md', { skip }, async (t) => {
     t.equal(new Set(sent.map((p) => p.from)).size, senders.length, `${sent.length} ${protocol}`);
   }
   t.strictSame(packets.filter(isPlaintext).slice(0, 1), [], 'no packet is plaintext');
+
+  await changeAddress(t, page, members);
+  if (nightly()) await replaceHost(t, page, site, install);
+  t.equal(page.blocks.length, nightly() ? 0 : REPLACEMENT_BLOCKS, 'every block has run');
 });

@@ -1,5 +1,5 @@
 /**
- * Hosts that boot, lose power and boot again: node1, node2 and so on.
+ * Hosts that boot, lose power and boot again: node1.example.com, node2.example.com and so on.
  *
  * Each runs systemd as process 1 in namespaces of its own, on the network of `NetHosts`. Its disk
  * is an overlay of this machine's root file system, without Node, and survives a power cut; /run,
@@ -28,7 +28,8 @@ mkdir -p /etc/systemd/system{/multi-user.target.wants,-generators} /.hosts /.old
 ln -s /lib/systemd/system/{remote-fs.target,systemd-journald.service} \
   /etc/systemd/system/multi-user.target.wants
 printf '[Journal]\nReadKMsg=no\nAudit=\n' >/etc/systemd/journald.conf
-echo "$1" >/etc/hostname; echo "$1" | md5sum | cut -c -32 >/etc/machine-id; : >/etc/fstab
+echo "$1.example.com" >/etc/hostname; echo "$1" | md5sum | cut -c -32 >/etc/machine-id
+: >/etc/fstab
 cd /etc/systemd/system-generators
 for g in /lib/systemd/system-generators/*; do ln -sf /dev/null "$(basename "$g")"; done
 rm systemd-fstab-generator
@@ -72,16 +73,12 @@ export class Machine {
    * @param dir a tmpfs that holds the disks of all hosts, and nothing else
    * @param devices the directory of the shared devices
    */
-  constructor(dir: string, private readonly devices: string, private readonly net: NetHosts,
-    readonly nr: number) {
+  constructor(private readonly dir: string, private readonly devices: string,
+    private readonly net: NetHosts, readonly nr: number) {
     this.name = `node${nr + 1}`;
-    const [root = '', upper = '', work = ''] =
-      ['root', 'upper', 'work'].map((name) => join(dir, this.name, name));
-    for (const path of [root, upper, work]) fs.mkdirSync(path, { recursive: true });
-    this.root = root;
-    execFileSync('mount',
-      ['-t', 'overlay', '-o', `lowerdir=/,upperdir=${upper},workdir=${work}`, 'none', root]);
-    execFileSync('chroot', [root, 'bash', '-c', PREPARE, 'bash', this.name]);
+    this.root = join(dir, this.name, 'root');
+    fs.mkdirSync(this.root, { recursive: true });
+    this.install();
     this.group = join(controlGroups() ?? '', `scoutfs-${process.pid}-${this.name}`);
     // The link goes down first: a host without power does not close its connections. The mount
     // namespace stays open until the daemons are gone, because a power cut unmounts nothing.
@@ -89,6 +86,21 @@ export class Machine {
       `exec 9</proc/$(cat ${this.group}/cgroup.procs ${this.group}/*/cgroup.procs | head -n 1)` +
       `/ns/mnt; echo 1 >${this.group}/cgroup.kill; ` +
       `while grep -q 'populated 1' ${this.group}/cgroup.events; do sleep 0.05; done`;
+  }
+
+  private install(): void {
+    const layers = fs.mkdtempSync(join(this.dir, this.name, 'layers'));
+    const [upper, work] = [join(layers, 'upper'), join(layers, 'work')];
+    for (const path of [upper, work]) fs.mkdirSync(path);
+    execFileSync('mount',
+      ['-t', 'overlay', '-o', `lowerdir=/,upperdir=${upper},workdir=${work}`, 'none', this.root]);
+    execFileSync('chroot', [this.root, 'bash', '-c', PREPARE, 'bash', this.name]);
+  }
+
+  /** Gives a host that is powered off a newly installed disk. */
+  replaceDisk(): void {
+    execFileSync('umount', ['-i', '-l', this.root]);
+    this.install();
   }
 
   get isOn(): boolean {
