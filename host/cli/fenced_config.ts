@@ -17,7 +17,7 @@
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { parseTimeMs } from '../core/duration.js';
-import { cleanFile, isSpoiledScript } from '../env/os/saved_text.js';
+import { decodeSavedText, isSpoiledScript } from '../env/os/saved_text.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { strerror } from '../observe/strerror.js';
 
@@ -35,11 +35,19 @@ export const FENCED_VARIABLES = [
     description: 'A fence program of your own. If the table is also set, the program runs first' },
   { name: `${PREFIX}RUN_ARGS`, example: '',
     description: 'Arguments for the fence program, separated by spaces' },
+  { name: `${PREFIX}TIMEOUT`, example: '60',
+    description: 'Time limit in seconds for the program and each agent, 1 to 3600; default 60' },
+  { name: `${PREFIX}PARALLEL`, example: '32',
+    description: 'Number of requests that are handled at the same time, 1 to 1024; default 32' },
 ] as const;
 
-const DELAY_DEFAULT_SEC = 2;
-const DELAY_MIN_SEC = 0.1;
-const DELAY_MAX_SEC = 3600;
+const DURATIONS = {
+  DELAY: { defaultSec: 2, minSec: 0.1, maxSec: 3600 },
+  TIMEOUT: { defaultSec: 60, minSec: 1, maxSec: 3600 },
+};
+const PARALLEL_DEFAULT = 32;
+const PARALLEL_MAX = 1024;
+const FILE_BYTES_MAX = 1024 * 1024;
 /** Default time limit and output limit for sourcing the file. */
 const SOURCE_TIMEOUT_MS = 10_000;
 const SOURCE_BYTES_MAX = 1024 * 1024;
@@ -47,6 +55,10 @@ const MESSAGE_CHARS_MAX = 300;
 
 export interface FencedConfig {
   delayMs: number;
+  /** Time limit of the program, and of each action of an agent. */
+  timeoutMs: number;
+  /** Requests that are handled at the same time. */
+  parallelMax: number;
   /** The table of fence devices; '' for none. */
   agentsPath: string;
   /** The fence program; '' for none. */
@@ -58,15 +70,28 @@ export interface FencedConfig {
   exported: Readonly<Record<string, string>>;
 }
 
-function delayOf(file: string, text: string | undefined): number {
-  if (text === undefined || text === '') return DELAY_DEFAULT_SEC * 1000;
+function durationMs(file: string, variables: ReadonlyMap<string, string>,
+  name: keyof typeof DURATIONS): number {
+  const { defaultSec, minSec, maxSec } = DURATIONS[name];
+  const text = variables.get(PREFIX + name) ?? '';
+  if (text === '') return defaultSec * 1000;
   const sec = /^\d{1,5}(\.\d{1,9})?$/.test(text) ? Number(text)
     : (parseTimeMs(text) ?? NaN) / 1000;
-  if (!(sec >= DELAY_MIN_SEC && sec <= DELAY_MAX_SEC)) {
-    throw errnoError('EINVAL', `${file}: ${PREFIX}DELAY '${text.slice(0, 60)}' must be a number ` +
-      `of seconds from ${DELAY_MIN_SEC} to ${DELAY_MAX_SEC}`);
+  if (!(sec >= minSec && sec <= maxSec)) {
+    throw errnoError('EINVAL', `${file}: ${PREFIX}${name} '${text.slice(0, 60)}' must be a ` +
+      `number of seconds from ${minSec} to ${maxSec}`);
   }
   return Math.round(sec * 1000);
+}
+
+function parallelOf(file: string, variables: ReadonlyMap<string, string>): number {
+  const text = variables.get(`${PREFIX}PARALLEL`) ?? '';
+  if (text === '') return PARALLEL_DEFAULT;
+  if (!/^[1-9]\d*$/.test(text) || Number(text) > PARALLEL_MAX) {
+    throw errnoError('EINVAL', `${file}: ${PREFIX}PARALLEL '${text.slice(0, 60)}' must be a ` +
+      `whole number from 1 to ${PARALLEL_MAX}`);
+  }
+  return Number(text);
 }
 
 /**
@@ -84,9 +109,34 @@ interface Sourced {
   exported: Record<string, string>;
 }
 
+/** Reads in a child with limits, because the path may name a device or a pipe that never ends. */
+function readBounded(path: string, limitMs: number): Buffer {
+  const head = spawnSync('bash', ['--noprofile', '--norc', '-c', 'exec head -c "$1" < "$2"', 'bash',
+    String(FILE_BYTES_MAX + 1), path],
+  { timeout: limitMs, killSignal: 'SIGKILL', maxBuffer: 2 * FILE_BYTES_MAX });
+  if (head.error !== undefined) throw notSourced(path, asScoutfsError(head.error).errno, limitMs);
+  if (head.status !== 0) {
+    throw errnoError('EIO', `${path}: cannot read the configuration: ${
+      head.stderr.toString().trim().split(': ').pop() ?? ''}`);
+  }
+  if (head.stdout.length > FILE_BYTES_MAX) {
+    throw errnoError('EFBIG', `${path}: larger than ${FILE_BYTES_MAX} bytes: name a ` +
+      `configuration file such as ${FENCED_CONFIG_DEFAULT}`);
+  }
+  return head.stdout;
+}
+
+/** What bash has to read instead of the file; null for a regular file that needs no change. */
+function cleanInput(path: string, limitMs: number): Buffer | null {
+  const bytes = readBounded(path, limitMs);
+  const text = decodeSavedText(bytes);
+  if (text !== bytes.toString()) return Buffer.from(text);
+  return fs.statSync(path).isFile() ? null : bytes;
+}
+
 /** @throws a one-line error if the file is unreadable or bash rejects it */
 function source(path: string, limitMs: number): Sourced {
-  const clean = cleanFile(path);
+  const clean = cleanInput(path, limitMs);
   const file = clean !== null ? '' : path.includes('/') ? path : `./${path}`;
   const bash = spawnSync('bash', ['--noprofile', '--norc', '-c', SOURCE_SCRIPT, 'bash', file], {
     ...(clean === null ? {} : { input: clean }),
@@ -170,7 +220,8 @@ export function loadFencedConfig(path: string, limitMs = SOURCE_TIMEOUT_MS): Fen
     throw errnoError('EINVAL', `${path}: ${PREFIX}AGENTS ${agentsPath}: not an absolute path`);
   }
   return {
-    agentsPath, run, delayMs: delayOf(path, variables.get(`${PREFIX}DELAY`)),
+    agentsPath, run, delayMs: durationMs(path, variables, 'DELAY'),
+    timeoutMs: durationMs(path, variables, 'TIMEOUT'), parallelMax: parallelOf(path, variables),
     runArgs: (variables.get(`${PREFIX}RUN_ARGS`) ?? '').split(/\s+/).filter((w) => w !== ''),
     variables, exported,
   };

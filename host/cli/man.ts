@@ -207,12 +207,15 @@ Before the leader releases the locks of a failed mount, it must be sure that the
 cannot write to the devices. It requests fencing by creating the directory
 .I fence/RID
 in its control tree. This daemon polls all quorum members on its host for such requests,
-and handles one at a time, with the standard fence agents or a fence program. On success
+and handles them concurrently, with the standard fence agents or a fence program. On success
 the daemon writes 1 to the request's
 .I fenced
 file, and otherwise to its
 .I error
-file. On an error the leader steps down, and the next leader repeats the request.
+file. Until then it keeps writing to the
+.I progress
+file, which makes the leader wait. On an error the leader steps down, and the next leader
+repeats the request.
 .PP
 Run this daemon on every host that has a quorum slot. Mounts on the leader's own host are
 fenced without it.
@@ -232,9 +235,9 @@ A host is fenced when, on each of its lines, the action off has succeeded and th
 then reports off. The host stays off. The daemon never powers off its own host.
 .SH FENCE PROGRAM
 A fence program of your own must exit with status 0 only when the mount can
-no longer write to either device. The leader waits 30 seconds for it, or 15 seconds when
-fencing a previous leader. Its environment has the variables that the configuration
-exports, and:
+no longer write to either device. Several instances may run at once. One that exceeds the
+time limit is killed with its process group, and has failed. Its environment has the variables
+that the configuration exports, and:
 .TP
 .B SCOUTFS_FENCED_REQ_RID
 The id of the mount to fence, as 16 hexadecimal digits.
@@ -243,7 +246,7 @@ The id of the mount to fence, as 16 hexadecimal digits.
 The IPv4 address of that mount's host.
 .SH SIGNALS
 SIGHUP reloads the configuration and the table. If either is invalid, the daemon reports that and
-keeps the old one. SIGTERM and SIGINT stop the daemon and a running agent or program.
+keeps the old one. SIGTERM and SIGINT stop the daemon and the running agents and programs.
 .SH ENVIRONMENT
 .TP
 .B SCOUTFS_FENCED_CONFIG_FILE

@@ -1,8 +1,12 @@
 /**
  * Fence requests: requests to stop a mount from accessing the devices.
  *
- *   created --agent succeeds--> fenced --reclaimed--> removed |--agent failed, or 30 s--> error
- *      (the server stops)
+ *   created --agent succeeds--> fenced --reclaimed--> removed
+ *      '--agent fails, or 30 s without progress--> error
+ *
+ * Progress is a report of the agent that it is working on the request, or the fencing of another
+ * mount, which is all that a serial agent shows. After an error the server stops, but only when the
+ * other requests are decided, so that their results are not lost. Decision 40.
  *
  * A rid has at most one request; a repeated request, for any reason, changes nothing. Neither flag
  * is ever cleared. Requests are not persistent: the next server creates them again from the state
@@ -20,11 +24,11 @@ import { ScoutfsError } from '../observe/errors.js';
 import { hex16 } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
 
-/** How long an agent may take for one request. */
+/** How long a request may be without progress. */
 export const FENCE_TIMEOUT_MS = 30_000;
 /** While waiting for requests, the `recheck` callback runs once per this many polls. */
 const RECHECK_POLLS = 10;
-/** How many times the local agent rechecks an unclear state; this lasts until the request fails. */
+/** How many times the local agent rechecks an unclear state; this lasts as long as that timeout. */
 const UNCLEAR_PAUSES = 120;
 const UNCLEAR = ': it may be served by a process that cannot be seen from here (another ' +
   'container?): stop that process, or write 1 to the request\'s fenced file once it is gone';
@@ -64,6 +68,8 @@ interface Request {
   ipv4Addr: number;
   reason: FenceReason;
   createdMs: number;
+  /** of its creation, or of the last progress */
+  progressMs: number;
   fenced: boolean;
   error: boolean;
   /** the local agent cannot determine the mount's state */
@@ -81,10 +87,10 @@ export class FenceRequests {
   /** Requests fencing of a mount; does nothing if a request exists. */
   create(rid: bigint, ipv4Addr: number, reason: FenceReason): void {
     if (this.requests.has(rid)) return;
-    const timer = this.clock.after(FENCE_TIMEOUT_MS, () => { this.setError(rid); });
+    const nowMs = this.clock.monotonicMs();
     const request: Request = {
-      rid, ipv4Addr, reason, createdMs: this.clock.monotonicMs(), fenced: false, error: false,
-      isUnclear: false, timer,
+      rid, ipv4Addr, reason, createdMs: nowMs, progressMs: nowMs, fenced: false, error: false,
+      isUnclear: false, timer: this.startTimer(rid),
     };
     this.requests.set(rid, request);
     this.changed(rid);
@@ -98,7 +104,21 @@ export class FenceRequests {
     if (r === undefined || r.fenced) return;
     r.fenced = true;
     r.timer.cancel();
+    for (const other of this.requests.keys()) this.noteProgress(other);
     this.changed(rid);
+  }
+
+  /** Restarts the time limit of an undecided request. */
+  noteProgress(rid: bigint): void {
+    const r = this.requests.get(rid);
+    if (r === undefined || r.fenced || r.error) return;
+    r.progressMs = this.clock.monotonicMs();
+    r.timer.cancel();
+    r.timer = this.startTimer(rid);
+  }
+
+  private startTimer(rid: bigint): TimerHandle {
+    return this.clock.after(FENCE_TIMEOUT_MS, () => { this.setError(rid); });
   }
 
   setError(rid: bigint): void {
@@ -142,9 +162,9 @@ export class FenceRequests {
     return null;
   }
 
-  /** Has any request failed? */
+  /** Whether requests have failed, and no other one is left to wait for or to reclaim. */
   get failed(): boolean {
-    return [...this.requests.values()].some((r) => r.error);
+    return this.requests.size > 0 && [...this.requests.values()].every((r) => r.error);
   }
 
   /** The requests that are not fenced yet. */
@@ -167,21 +187,20 @@ export class FenceRequests {
   /**
    * Waits until every request is fenced. `stopped` ends the wait early; `recheck` is called
    * periodically and may withdraw requests.
-   * @throws ETIMEDOUT after `timeoutMs`, EIO when one failed
+   * @throws ETIMEDOUT when one has made no progress for `timeoutMs`, EIO when one failed
    */
   async allFenced(timeoutMs: number, stopped: () => boolean,
     recheck?: () => Promise<void>): Promise<void> {
-    const endMs = this.clock.monotonicMs() + timeoutMs;
     const pollMs = 20;
     for (let n = 1; ; n++) {
       if (n % RECHECK_POLLS === 0) await recheck?.();
       const waiting = [...this.requests.values()].filter((r) => !r.fenced);
       const failed = [...this.requests.values()].find((r) => r.error);
       if (failed !== undefined) throw this.failure('EIO', failed, 'the fence agent failed for');
-      const [first] = waiting;
-      if (first === undefined || stopped()) return;
-      if (this.clock.monotonicMs() >= endMs) {
-        throw this.failure('ETIMEDOUT', first, `not fenced within ${timeoutMs / 1000} s:`);
+      if (waiting.length === 0 || stopped()) return;
+      const stalled = waiting.find((r) => this.clock.monotonicMs() - r.progressMs >= timeoutMs);
+      if (stalled !== undefined) {
+        throw this.failure('ETIMEDOUT', stalled, `not fenced within ${timeoutMs / 1000} s:`);
       }
       await this.clock.sleep(pollMs);
     }

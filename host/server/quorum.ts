@@ -26,13 +26,14 @@ import {
   QUORUM_EVENT_TERM, QUORUM_HB_IVAL_MS, QUORUM_MSG_HEARTBEAT,
   QUORUM_MSG_REQUEST_VOTE, QUORUM_MSG_RESIGNATION, QUORUM_MSG_VOTE,
 } from '../core/constants.js';
-import { PEER_HAS_KEY, isKeyed } from '../net/key/cluster_key.js';
+import { PEER_HAS_KEY, isKeyed, namesKeyMismatch } from '../net/key/cluster_key.js';
 import { C, Counters } from '../observe/counters.js';
 import type { Log } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
 import { Refusals } from '../observe/refusals.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { ElectionPace } from './quorum/election_timeout.js';
+import { KeyMismatches } from './quorum/key_mismatches.js';
 import { DEPOSE_PAUSE_MS, OBJECTION_MS, STEADY_MS, reach } from './quorum/leader_reachability.js';
 import { OwnQuorumBlock, VERIFY_MS } from './quorum/own_block.js';
 import { OtherMember } from './quorum/two_member.js';
@@ -96,6 +97,7 @@ export class Quorum {
   private readonly counters: Counters;
   private readonly refusals: Refusals;
   private readonly prevote: PreVote;
+  private readonly mismatches: KeyMismatches;
   private readonly pace: ElectionPace;
   /** The last term for which the other member's block was read after we wrote ours. */
   private otherReadTerm = -1;
@@ -130,6 +132,7 @@ export class Quorum {
     if (d.slots.length === 1 && !liveServer) this.agent.deadlineMs = d.clock.monotonicMs();
     this.prevote = new PreVote(votesNeeded(d.slots.length) - 1, d.slots.length === 1, term,
       liveServer, d.clock.monotonicMs());
+    this.mismatches = new KeyMismatches(d.slots);
     this.traffic = new QuorumTraffic(d.clock);
     this.counters = d.counters ?? new Counters();
     this.refusals = new Refusals(d.log, 'quorum', () => d.clock.monotonicMs());
@@ -198,7 +201,16 @@ export class Quorum {
   /** What prevents the member from standing for election, or from leading. */
   pending(): Pending[] {
     const other = this.agent.role === 'candidate' ? this.other?.pending() ?? [] : [];
-    return [...this.prevote.pending(this.isOnline()), ...other];
+    const nowMs = this.d.clock.monotonicMs();
+    // Beside a leader, a mismatch is the other member's problem.
+    const keys = this.isLeader || this.prevote.hasLeader(nowMs) ? []
+      : this.mismatches.pending(nowMs);
+    return [...keys, ...this.prevote.pending(this.isOnline()), ...other];
+  }
+
+  /** Traffic from `from` was refused, here or by the cluster key's socket. */
+  noteRefusal(from: Endpoint, why: string): void {
+    this.mismatches.refused(from, why, this.d.clock.monotonicMs());
   }
 
   /**
@@ -249,12 +261,15 @@ export class Quorum {
       : this.faultOf(msg, from);
     if (msg === null || fault !== null) {
       this.counters.inc(C.quorum_recv_invalid);
-      this.refusals.note(endpointString(from), isKeyed(bytes) ? PEER_HAS_KEY : fault ?? '');
+      const why = isKeyed(bytes) ? PEER_HAS_KEY : fault ?? '';
+      this.refusals.note(endpointString(from), why);
+      this.noteRefusal(from, why);
       return;
     }
     if (this.received.length >= RECEIVED_MAX) return;
     this.counters.inc(RECV_COUNTERS[msg.type] ?? C.quorum_recv_invalid);
     this.traffic.received(msg);
+    this.mismatches.accepted(msg.from);
     this.other?.noteMessage();
     if (msg.term === 0) {
       this.preVoted(msg);
@@ -345,7 +360,8 @@ export class Quorum {
   }
 
   private notePause(): void {
-    const text = this.pending().map((p) => p.text).join();
+    // Refusals have a rate-limited log of their own.
+    const text = this.pending().map((p) => p.text).filter((t) => !namesKeyMismatch(t)).join();
     if (text !== '' && text !== this.notedPause) this.d.log.warn(`quorum: ${text}`);
     this.notedPause = text;
   }
@@ -398,6 +414,7 @@ export class Quorum {
       counters.inc(C.quorum_candidate_server_stopping);
     }
     const actions = agent.step(d.clock.monotonicMs(), msg, server);
+    if (this.isLeader) this.prevote.elected();
     if (agent.term > term && agent.role === 'follower') counters.inc(C.quorum_term_follower);
     return actions;
   }

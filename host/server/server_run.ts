@@ -28,6 +28,8 @@ export interface ServerRun {
   /** The administrator's agent has fenced a mount, or failed to. */
   setFenced(rid: bigint): void;
   setFenceError(rid: bigint): void;
+  /** It is still working on the request. */
+  noteFenceProgress(rid: bigint): void;
   /** Mounts that are connected. */
   readonly clientCount: number;
   /** Brings the counters up to date with what its core has counted. */
@@ -96,6 +98,7 @@ export function makeServer(p: ServerParts, term: number, events: ServerEvents): 
     takeCounts: () => { core.addCounts(p.counters); },
     setFenced: (rid) => { fences.setFenced(rid); },
     setFenceError: (rid) => { fences.setError(rid); },
+    noteFenceProgress: (rid) => { fences.noteProgress(rid); },
     get clientCount() { return server.clientCount; },
     pending: () => server.pending(),
     view: (name) => server.view(name),

@@ -6,6 +6,7 @@
  * before the missing leader, and that before the lock that needs the leader.
  */
 import type { Clock } from '../env/clock.js';
+import { namesKeyMismatch } from '../net/key/cluster_key.js';
 import { parsePending } from '../observe/pending.js';
 import { votesNeeded } from '../server/quorum/quorum_agent.js';
 import { hasFailed, memberStates } from './member_states.js';
@@ -29,6 +30,11 @@ export function startWait(pendingText: string, membersText: string): string | nu
   const waits = parsePending(pendingText).filter((w) => w.kind !== 'device' || w.secs >= 1);
   const [wait] = Object.keys(REASONS).flatMap((kind) => waits.filter((w) => w.kind === kind));
   if (wait === undefined) return null;
+  const mismatches = waits.filter((w) => w.kind === 'member' && namesKeyMismatch(w.text));
+  if (wait.kind === 'member' && mismatches.length > 0) {
+    return `waiting for a quorum: ${mismatches.map((w) => w.text).join('; ')}; mount all members ` +
+      'with the same cluster_key';
+  }
   const members = memberStates(membersText);
   const missing = members.filter((m) => m.state === 'absent' || hasFailed(m));
   const [up, needed] = [members.length - missing.length, votesNeeded(members.length)];

@@ -15,7 +15,7 @@ import { isRunning } from '../lib/mounted.js';
 const HOST = parseIpv4('10.0.0.1');
 const dir = t.testdir();
 const path = join(dir, 'table');
-const context = { clock: realClock, env: { PATH: process.env['PATH'] ?? '' } };
+const context = { clock: realClock, timeoutMs: 60_000, env: { PATH: process.env['PATH'] ?? '' } };
 
 /** Records its arguments and input, echoes the input, and exits as its parameters say. */
 const agent = join(dir, 'fence_script');

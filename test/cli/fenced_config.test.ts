@@ -2,6 +2,7 @@
  * The fencing daemon's configuration: bash evaluates the file, and a bash error is reported in one
  * line.
  */
+import { execFileSync, spawn } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
@@ -95,6 +96,10 @@ t.test('refusals name the file, the line and the cause', async (t) => {
     ...['-1', '0', '0.05', '3601', '99999999', '2h', '1e2', '0x2', 'NaN', '.'].map((d) =>
       at(`${RUN}SCOUTFS_FENCED_DELAY=${d}`, `SCOUTFS_FENCED_DELAY '${d}' must be a number of ` +
         'seconds from 0.1 to 3600')),
+    at(`${RUN}SCOUTFS_FENCED_TIMEOUT=0`,
+      'SCOUTFS_FENCED_TIMEOUT \'0\' must be a number of seconds from 1 to 3600'),
+    ...['0', '1.5', '1025'].map((n) => at(`${RUN}SCOUTFS_FENCED_PARALLEL=${n}`,
+      `SCOUTFS_FENCED_PARALLEL '${n}' must be a whole number from 1 to 1024`)),
     at('SCOUTFS_FENCED_RUN=', 'SCOUTFS_FENCED_RUN is not set, nor is SCOUTFS_FENCED_AGENTS: ' +
       'name a fence program or a table of fence devices'),
     at('SCOUTFS_FENCED_RUN=true', 'SCOUTFS_FENCED_RUN true: not an absolute path'),
@@ -108,6 +113,19 @@ t.test('refusals name the file, the line and the cause', async (t) => {
   t.throws(() => loadFencedConfig(join(dir, 'none')), { errno: 'ENOENT',
     message: `${join(dir, 'none')}: cannot read the configuration: No such file or directory` });
   t.throws(() => loadFencedConfig(dir), { errno: 'EISDIR', message: /cannot read the config/ });
+});
+
+t.test('the size of the file is bounded, whatever its type', async (t) => {
+  t.equal(load(RUN.padEnd(1024 ** 2, '#')).run, '/bin/true', 'at the limit');
+  fs.truncateSync(file, 64 * 1024 ** 3);
+  for (const path of [file, '/dev/zero']) {
+    t.throws(() => loadFencedConfig(path), { errno: 'EFBIG', message: /larger than 1048576 bytes/ });
+  }
+  const fifo = join(dir, 'fifo');
+  execFileSync('mkfifo', [fifo]);
+  t.throws(() => loadFencedConfig(fifo, 200), { message: /did not finish/ }, 'no writer');
+  spawn('sh', ['-c', 'printf %s "$1" > "$0"', fifo, RUN]);
+  t.equal(loadFencedConfig(fifo).run, '/bin/true', 'a pipe is read once');
 });
 
 t.test('a file that does not end, and a host without bash', async (t) => {

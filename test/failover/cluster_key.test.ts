@@ -102,6 +102,20 @@ t.test('without a key: plaintext, and a node with a key cannot join', { skip }, 
     cluster.data, leader.mnt)).err.includes('still has no cluster key'), 'a remount warns');
 });
 
+t.test('members without a leader name a key mismatch', { skip }, async (t) => {
+  const { cluster, dir } = await setUp(t, 3);
+  const keys = [join(dir, 'key0'), join(dir, 'key1')] as const;
+  for (const key of keys) await cluster.must('keygen', key);
+  const mounts = [...keys.map((key) => `cluster_key=${key}`), ''].map((options, nr) =>
+    cluster.node(nr).start(cluster.node(nr).mountArgs(options)));
+  await until(() => mounts.every((m) => /slot \d .*: cluster key mismatch/.test(m.err)),
+    'every mount prints the mismatch');
+  t.notMatch(mounts.map((m) => m.err).join(''), /mount slot/, 'no running member is requested');
+  fs.copyFileSync(...keys);
+  t.strictSame(await Promise.all(mounts.map((m) => m.ended)), [0, 0, 1],
+    'the corrected key is used, and the mount without a key then fails');
+});
+
 t.test('with a key', { skip }, async (t) => {
   const { cluster, capture, dir } = await setUp(t, 3);
   const members = cluster.nodes.slice(0, 3);

@@ -48,6 +48,7 @@ lives() {
   [ "$3" != Z ] || [ "$(ls "/proc/$1/task" 2>/dev/null | wc -l)" -gt 1 ]
 }
 note begins "$*"
+sleep "$POWER_DELAY_SEC"
 run=$(sed -n "s|^$addr ||p" "$hosts")
 [ -n "$run" ] || exit 3
 did=gone
@@ -68,7 +69,7 @@ export class Fencing {
     private readonly daemons: readonly Background[]) {}
 
   /** Starts the daemon of every host. @param dir gets script, configurations and notes */
-  static async start(dir: string, hosts: readonly Host[]): Promise<Fencing> {
+  static async start(dir: string, hosts: readonly Host[], switchDelaySec = 0): Promise<Fencing> {
     fs.mkdirSync(dir, { recursive: true });
     const file = (name: string, text: string, mode = 0o644): string => {
       const path = join(dir, name);
@@ -80,7 +81,8 @@ export class Fencing {
     const table = file('hosts', hosts.map((h) => `${h.addr} ${h.runDir}\n`).join(''));
     const daemons = hosts.map((h, i) => startDaemon(h, file(`fenced${i}.conf`,
       `# Host ${i}\nSCOUTFS_FENCED_DELAY=${DELAY_SEC}\nSCOUTFS_FENCED_RUN=${script}\n`
-      + `SCOUTFS_FENCED_RUN_ARGS="${calls} ${table}"\nexport POWER_HOST=${i}\n`)));
+      + `SCOUTFS_FENCED_RUN_ARGS="${calls} ${table}"\nexport POWER_HOST=${i}\n`
+      + `export POWER_DELAY_SEC=${switchDelaySec}\n`)));
     const fencing = new Fencing(calls, daemons);
     await until(() => daemons.every((d) => d.out.includes('SCOUTFS_FENCED_RUN_ARGS')),
       'scoutfs fenced runs on every host');

@@ -47,6 +47,7 @@ void t.test('a stopped leader is cut off by the program', { skip }, async (tt) =
   // It fails once: the request is in error, the server gives up, and the next one asks again.
   const run = program(rig.dir, 'cut-off',
     `[ -e ${rig.dir}/once ] || { touch ${rig.dir}/once; exit 7; }
+until grep -qs 1 ${second.control}/fence/${rid}/progress; do sleep 0.05; done
 kill -9 ${pid}
 while ls /proc/${pid}/fd/* >/dev/null 2>&1; do sleep 0.05; done
 exit 0`);

@@ -90,6 +90,7 @@ class World {
       },
       stop: async () => undefined,
       setFenced: () => undefined, setFenceError: () => undefined, takeCounts: () => undefined,
+      noteFenceProgress: () => undefined,
       clientCount: 0, view: () => [], pending: () => [],
     };
   }

@@ -51,6 +51,28 @@ t.test('an agent that does not answer', async (t) => {
   await t.rejects(f.allFenced(15_000, () => false), { message: /agent failed/ });
 });
 
+t.test('the time limits restart on progress, and expire when it stops', async (t) => {
+  const clock = new SimClock();
+  const f = new FenceRequests(clock, null, () => undefined);
+  for (const rid of [1n, 2n, 3n, 4n]) f.create(rid, 1, 'quorum_block_leader');
+  let failure = '';
+  f.allFenced(15_000, () => false).catch((e: unknown) => { failure = (e as Error).message; });
+  for (const rid of [1n, 2n, 3n]) {
+    await clock.advance(14_000);
+    f.setFenced(rid);
+  }
+  t.strictSame([failure, f.list().some((r) => r.error)], ['', false], 'with a serial agent');
+  for (let i = 0; i < 5; i++) {
+    await clock.advance(14_000);
+    f.noteProgress(4n);
+  }
+  t.strictSame([failure, f.list().some((r) => r.error)], ['', false], 'with progress reports');
+  await clock.advance(16_000);
+  t.match(failure, /within 15 s: mount 0{15}4/);
+  await clock.advance(15_000);
+  t.match(f.list().at(-1), { error: true, fenced: false });
+});
+
 t.test('mounts of this host are fenced at once', async (t) => {
   const killed: bigint[] = [];
   const forgotten: bigint[] = [];

@@ -69,7 +69,7 @@ class World {
         if (this.stopMs > 0) await this.clock.sleep(this.stopMs);
       },
       setFenced: (rid) => { fake.fenced.push(rid); },
-      setFenceError: () => undefined,
+      setFenceError: () => undefined, noteFenceProgress: () => undefined,
       clientCount: 0,
       takeCounts: () => undefined,
       view: () => [], pending: () => [],

@@ -24,6 +24,7 @@ t.test('quorum and fence files', async (t) => {
     status: async () => 'quorum_slot_nr 0\nterm 1\n',
     setFenced: (rid: bigint) => { set.push(`fenced ${rid}`); },
     setFenceError: (rid: bigint) => { set.push(`error ${rid}`); },
+    noteFenceProgress: (rid: bigint) => { set.push(`progress ${rid}`); },
   };
   // Leaders are fenced before the member is shown.
   files.fences([request(7n)]);
@@ -35,22 +36,25 @@ t.test('quorum and fence files', async (t) => {
   t.equal(await tree.read('quorum/is_leader'), '1', 'as it is when it is read');
   const one = 'fence/0000000000000007';
   t.strictSame([...tree.find(one)?.children?.keys() ?? []].sort(),
-    ['elapsed_secs', 'error', 'fenced', 'ipv4_addr', 'reason', 'rid']);
+    ['elapsed_secs', 'error', 'fenced', 'ipv4_addr', 'progress', 'reason', 'rid']);
   t.equal(await tree.read(`${one}/rid`), '0000000000000007');
   t.equal(await tree.read(`${one}/ipv4_addr`), '192.168.77.10');
   t.equal(await tree.read(`${one}/reason`), 'client_reconnect');
   t.equal(await tree.read(`${one}/elapsed_secs`), '1');
   t.equal(await tree.read(`${one}/fenced`), '0');
   t.strictSame(set, []);
+  await tree.write(`${one}/progress`, '1');
   await tree.write(`${one}/fenced`, '1\n');
-  t.strictSame(set, ['fenced 7']);
+  files.fences([request(7n)]);
+  t.equal(await tree.read(`${one}/fenced`), '1', 'an older list does not reopen the request');
+  t.strictSame(set, ['progress 7', 'fenced 7']);
   t.equal(await tree.read(`${one}/fenced`), '1');
   await t.rejects(tree.write(`${one}/rid`, '1'), { code: 'EACCES' });
   files.fences([request(8n)]);
   t.equal(tree.find(one), null, 'gone with its request');
   const two = 'fence/0000000000000008';
   await tree.write(`${two}/error`, 'x');
-  t.strictSame(set, ['fenced 7', 'error 8'], 'whatever is written');
+  t.strictSame(set, ['progress 7', 'fenced 7', 'error 8'], 'whatever is written');
   t.equal(await tree.read(`${two}/error`), '1');
   files.close();
   files.fences([request(9n)]);

@@ -13,8 +13,9 @@ import type { ServerStatus } from '../../host/server/quorum/quorum_agent.js';
 import type { Slot } from '../../host/server/quorum/quorum_block.js';
 import { OwnQuorumBlock } from '../../host/server/quorum/own_block.js';
 import {
-  encodeQuorumBlock, findServer, readQuorumBlock,
+  encodeQuorumBlock, encodeQuorumMessage, findServer, readQuorumBlock,
 } from '../../host/server/quorum/quorum_block.js';
+import { PEER_HAS_KEY } from '../../host/net/key/cluster_key.js';
 import { viewOf } from '../../host/net/messages.js';
 import { MemDevice } from '../lib/memdevice.js';
 import { SimClock, settle } from '../lib/simclock.js';
@@ -191,6 +192,36 @@ t.test('who was cut off and returns does not depose a leader', async (t) => {
       t.strictSame(c.members[away]?.pending(), []);
     }
   }
+});
+
+t.test('a member that is elected without pre-votes stops reporting no leader', async (t) => {
+  const c = new Cluster(3);
+  const q = await c.join(0);
+  await c.clock.advance(5000);
+  t.match(q.pending(), [{ text: /^no leader/ }]);
+  const [own, voter] = c.slots;
+  if (own === undefined || voter === undefined) throw new Error('no slots');
+  const socket = await c.net.host(voter.at.addr).bindUdp(voter.at, () => undefined);
+  socket.send(encodeQuorumMessage(FSID, F.QUORUM_MSG_VOTE, q.agent.term, voter.nr), own.at);
+  await c.clock.advance(1000);
+  t.strictSame([q.isLeader, q.pending()], [true, []]);
+});
+
+t.test('a key mismatch is reported while it is current and there is no leader', async (t) => {
+  const c = new Cluster(3);
+  const q = await c.join(0);
+  const refuse = (port: number): void => { q.noteRefusal({ addr: 2, port }, PEER_HAS_KEY); };
+  const named = (): number => q.pending().filter((p) => p.text.includes('key mismatch')).length;
+  refuse(1);
+  t.equal(named(), 0, 'not from a slot');
+  refuse(19700);
+  t.equal(named(), 1);
+  await c.clock.advance(10_000);
+  t.equal(named(), 0, 'the other member has stopped');
+  await c.join(2);
+  await c.clock.advance(5000);
+  refuse(19700);
+  t.strictSame([c.leaders().length, named()], [1, 0], 'the others have elected a leader');
 });
 
 t.test('two followers, each cut off alone, return at once', async (t) => {

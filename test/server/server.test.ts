@@ -200,6 +200,23 @@ t.test('an earlier leader is fenced unless it stops in order', async (t) => {
   }
 });
 
+t.test('a failed fence does not discard the other requests', async (t) => {
+  const v = await makeVolume();
+  const ts = await startServer(v);
+  for (const rid of [7n, 8n, 9n]) {
+    await mount(ts, rid);
+    ts.fences.create(rid, 0, 'client_reconnect');
+  }
+  ts.fences.setError(7n);
+  ts.fences.setFenced(8n);
+  await until(() => !ts.fences.has(8n), 'reclaimed');
+  t.equal(ts.server.status, 'up', 'while a request is undecided');
+  ts.fences.setFenced(9n);
+  await until(() => ts.server.status === 'down', 'down');
+  t.strictSame([await isMounted(v, 7n), await isMounted(v, 8n), await isMounted(v, 9n)],
+    [true, false, false], 'only the fenced mounts were reclaimed');
+});
+
 t.test('a fence that fails stops the server', async (t) => {
   const v = await makeVolume();
   const ts = await startServer(v);

@@ -2,58 +2,35 @@
  * `scoutfs fenced`, also `scoutfs-fenced`: the daemon that handles fence requests by running the
  * administrator's fence program, or the standard fence agents (cli/fencing/).
  *
- *   scan <run directory>/<mount>/fence/<rid> of every mount of this host for each request that is
- *     neither fenced nor in error:
- *       run the program with SCOUTFS_FENCED_REQ_RID and _IP in its environment
- *       without a program, or if it fails: power the host off with the agents of the table
- *       success -> write 1 to `fenced`, else to `error`
- *   wait, and repeat
+ * It polls <run directory>/<mount>/fence/<rid> of every mount of this host, and starts a job
+ * (fencing/jobs.ts) for each request that is neither fenced nor in error. The poll never waits for
+ * a job.
  *
- * One program runs at a time. A failed request stops its server, and the next server repeats the
- * request. The same happens if this daemon is stopped while the program runs. A request may
- * disappear at any moment, especially one that the host handles itself because the mount was local.
- * An unresponsive mount is skipped: it has no working server that could request fencing.
- *
- * The agents never power off this host: the leader fences local mounts itself (server/fence.ts).
+ * A failed request stops its server, and the next server repeats the request. The same happens if
+ * this daemon is stopped during a job. A request may disappear at any moment, especially one that
+ * the host handles itself because the mount was local. An unresponsive mount is skipped: it has no
+ * working server that could request fencing.
  *
  * SIGHUP reloads the configuration; an invalid one is reported and the old one is kept. SIGTERM and
- * SIGINT stop the daemon and a running program. Spec: cli.md 4, recovery.md 3.2, 3.3.
+ * SIGINT stop the daemon and the running programs. Spec: cli.md 4, recovery.md 3.2, 3.3.
  */
-import { spawn } from 'node:child_process';
-import type { ChildProcess } from 'node:child_process';
 import { join } from 'node:path';
 import { timeText } from '../../env/clock.js';
-import { parseIpv4 } from '../../env/net.js';
-import { readControl, writeControl } from '../../env/os/control_access.js';
+import { readControl } from '../../env/os/control_access.js';
 import { controlDirOf, listMounts, runRoot } from '../../env/os/rundir.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
-import type { FencedConfig } from '../fenced_config.js';
 import { FENCED_CONFIG_DEFAULT, FENCED_CONFIG_VARIABLE, loadFencedConfig } from
   '../fenced_config.js';
-import { powerOff } from '../fencing/agent.js';
-import type { FenceDevice } from '../fencing/agent_table.js';
 import { readAgentTable } from '../fencing/agent_table.js';
 import { checkDevices } from '../fencing/check.js';
+import type { FenceRequest, FenceSetup } from '../fencing/jobs.js';
+import { FenceJobs, requestLine } from '../fencing/jobs.js';
 
 /** Maximum delay before a signal is noticed. */
 const PIECE_MS = 100;
 
-export interface FenceRequest {
-  /** the mount whose server made the request */
-  ident: string;
-  dir: string;
-  rid: string;
-  ipv4Addr: string;
-  reason: string;
-}
-
-interface Setup extends FencedConfig {
-  /** Empty without a table. */
-  devices: readonly FenceDevice[];
-}
-
-async function loadSetup(path: string): Promise<Setup> {
+async function loadSetup(path: string): Promise<FenceSetup> {
   const config = loadFencedConfig(path);
   const { agentsPath } = config;
   return { ...config, devices: agentsPath === '' ? [] : await readAgentTable(agentsPath) };
@@ -94,37 +71,36 @@ export async function findRequests(silent: (ident: string) => void): Promise<Fen
   return perMount.flat();
 }
 
-function line(r: FenceRequest): string {
-  return `server ${r.ident} fencing rid ${r.rid} at IP ${r.ipv4Addr} for ${r.reason}`;
-}
-
 class Fenced {
-  private readonly stopping = new AbortController();
+  private readonly jobs: FenceJobs;
   /** Scan again without waiting. */
   private hurry = false;
-  private child: ChildProcess | null = null;
   private readonly silent = new Set<string>();
-  /** Directories of the open requests for this host that are left to the leader. */
-  private leftToLeader = new Set<string>();
 
   constructor(private readonly io: CommandIo, private readonly path: string,
-    private config: Setup) {}
+    private config: FenceSetup) {
+    this.jobs = new FenceJobs({ clock: io.env.clock, net: io.env.net, setup: () => this.config,
+      out: (text) => { this.out(text); }, err: (text) => { this.err(text); } });
+  }
 
   async run(): Promise<void> {
-    const signals = { SIGTERM: () => { this.stop(); }, SIGINT: () => { this.stop(); },
+    const { jobs } = this;
+    const signals = { SIGTERM: () => { jobs.stop(); }, SIGINT: () => { jobs.stop(); },
       SIGHUP: () => { void this.reload(); } };
     for (const [name, fn] of Object.entries(signals)) process.on(name, fn);
     try {
       this.out(`started, ${this.path}, watching ${runRoot()}`);
       this.describe();
-      while (!this.isStopping()) {
-        await this.round();
+      while (!jobs.isStopping) {
+        await jobs.poll(() => this.scan());
         await this.pause(this.config.delayMs);
       }
-      this.out('stopped');
     } finally {
+      jobs.stop();
+      await jobs.ended();
       for (const [name, fn] of Object.entries(signals)) process.off(name, fn);
     }
+    this.out('stopped');
   }
 
   private out(text: string): void {
@@ -143,15 +119,6 @@ class Fenced {
     return this.hurry;
   }
 
-  private isStopping(): boolean {
-    return this.stopping.signal.aborted;
-  }
-
-  private stop(): void {
-    this.stopping.abort();
-    this.child?.kill('SIGTERM');
-  }
-
   private async reload(): Promise<void> {
     try {
       this.config = await loadSetup(this.path);
@@ -163,7 +130,7 @@ class Fenced {
     this.hurry = true;
   }
 
-  private async round(): Promise<void> {
+  private async scan(): Promise<FenceRequest[]> {
     const silent = new Set<string>();
     const requests = await findRequests((ident) => { silent.add(ident); });
     for (const ident of silent) {
@@ -171,81 +138,20 @@ class Fenced {
     }
     this.silent.clear();
     for (const ident of silent) this.silent.add(ident);
-    this.leftToLeader = new Set(requests.map((r) => r.dir).filter((d) => this.leftToLeader.has(d)));
-    for (const r of requests.filter(({ dir }) => !this.leftToLeader.has(dir))) {
-      if (this.isStopping()) return;
-      // Check again: fencing for earlier requests may have taken a long time.
-      if (await isOpen(r)) await this.fence(r);
-    }
-  }
-
-  private async fence(r: FenceRequest): Promise<void> {
-    this.out(line(r));
-    const { run, devices, exported } = this.config;
-    const { clock, net } = this.io.env;
-    let failure = run === '' ? 'no fence program' : await this.program(r);
-    if (failure !== null && devices.length > 0 && !this.isStopping()) {
-      if (run !== '') this.out(`rid ${r.rid}: ${failure}`);
-      const addr = parseIpv4(r.ipv4Addr);
-      if (net.isLocal?.(addr) === true) {
-        this.out(`rid ${r.rid}: ${r.ipv4Addr} is this host: the leader fences the mount itself`);
-        this.leftToLeader.add(r.dir);
-        return;
-      }
-      this.out(`rid ${r.rid}: powering off ${r.ipv4Addr}`);
-      failure = await powerOff(devices, addr,
-        { clock, env: exported, cancel: this.stopping.signal });
-    }
-    if (this.isStopping() && failure !== null) {
-      this.err(`error: rid ${r.rid}: stopped before ${run || 'the fence agent'} had finished`);
-      return;
-    }
-    if (failure !== null) this.err(`error: rid ${r.rid}: ${failure}`);
-    const flag = failure === null ? 'fenced' : 'error';
-    if (await writeControl(join(r.dir, flag), '1')) this.out(`rid ${r.rid}: ${flag}`);
-    else this.out(`rid ${r.rid}: ${flag}, but the request no longer exists`);
-  }
-
-  /** Runs the program for one request. @returns null for success, else the failure */
-  private program(r: FenceRequest): Promise<string | null> {
-    const { run, runArgs, exported } = this.config;
-    return new Promise((resolve) => {
-      const child = spawn(run, runArgs, {
-        stdio: ['ignore', 'inherit', 'inherit'],
-        env: {
-          ...exported,
-          SCOUTFS_FENCED_REQ_RID: r.rid, SCOUTFS_FENCED_REQ_IP: r.ipv4Addr,
-        },
-      });
-      this.child = child;
-      const end = (failure: string | null): void => {
-        this.child = null;
-        resolve(failure === null ? null : `${run} ${failure}`);
-      };
-      child.on('error', (e) => { end(`cannot be run: ${asScoutfsError(e).message}`); });
-      child.on('exit', (status, signal) => {
-        if (status === 0) end(null);
-        else end(signal === null ? `exited with status ${status}` : `was killed by ${signal}`);
-      });
-    });
+    return requests;
   }
 
   /** Sleeps in short steps, because a pending timer keeps the process alive. */
   private async pause(ms: number): Promise<void> {
     this.hurry = false;
-    for (let waitedMs = 0; waitedMs < ms && !this.isStopping() && !this.isHurried();
+    for (let waitedMs = 0; waitedMs < ms && !this.jobs.isStopping && !this.isHurried();
       waitedMs += PIECE_MS) {
       await this.io.env.clock.sleep(Math.min(PIECE_MS, ms - waitedMs));
     }
   }
 }
 
-async function isOpen(r: FenceRequest): Promise<boolean> {
-  const files = await readControl(r.dir, ['fenced', 'error']);
-  return files?.get('fenced') === '0' && files.get('error') === '0';
-}
-
-async function dryRun(io: CommandIo, path: string, config: Setup): Promise<void> {
+async function dryRun(io: CommandIo, path: string, config: FenceSetup): Promise<void> {
   io.out(`configuration ${path}`);
   for (const [name, value] of config.variables) io.out(`  ${name}=${value}`);
   const mounts = listMounts().filter((m) => m.alive);
@@ -258,7 +164,7 @@ async function dryRun(io: CommandIo, path: string, config: Setup): Promise<void>
     ...config.agentsPath === '' ? [] : [`the host's agents in ${config.agentsPath}`],
   ];
   io.out(`requests: ${requests.length}; would run for each: ${steps.join('; if that fails, ')}`);
-  for (const r of requests) io.out(`  ${line(r)}`);
+  for (const r of requests) io.out(`  ${requestLine(r)}`);
 }
 
 async function run(args: Args, io: CommandIo): Promise<number> {
@@ -269,8 +175,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
       throw errnoError('EINVAL', `${path}: SCOUTFS_FENCED_AGENTS is not set, so there is no ` +
         'fence device to check; --dry-run validates a fence program');
     }
-    const context = { clock: io.env.clock, env: config.exported };
-    return await checkDevices(io, config.devices, context) ? 0 : 1;
+    const context = { clock: io.env.clock, env: config.exported, timeoutMs: config.timeoutMs };
+    return await checkDevices(io, config.devices, context, config.parallelMax) ? 0 : 1;
   }
   if (args.flag('dry-run')) await dryRun(io, path, config);
   else await new Fenced(io, path, config).run();

@@ -8,27 +8,16 @@
  * separate `status` reported off. Neither suffices alone: some agents return from `off` without
  * waiting, and an interpreter that fails to start an agent also exits with 2.
  */
-import { spawn } from 'node:child_process';
 import { basename } from 'node:path';
-import type { Clock } from '../../env/clock.js';
 import { ipv4String } from '../../env/net.js';
-import { sendSignal } from '../../env/os/signal.js';
-import { asScoutfsError } from '../../observe/errors.js';
 import type { FenceDevice } from './agent_table.js';
+import type { ChildContext } from './child.js';
+import { runChild } from './child.js';
 
-/** Longer than a leader waits, so that the next leader's request finds a slow device off. */
-export const AGENT_TIMEOUT_MS = 60_000;
 const STATUS_OFF = 2;
 const OUTPUT_CHARS_MAX = 1024 * 1024;
 const MESSAGE_CHARS_MAX = 400;
 const SECRET_NAME = /pass|pwd|secret|token|key|community|kg$/i;
-
-export interface AgentContext {
-  clock: Clock;
-  env: Readonly<Record<string, string>>;
-  /** Kills running agents. */
-  cancel?: AbortSignal;
-}
 
 interface Ran {
   /** Null if it did not exit by itself. */
@@ -56,42 +45,18 @@ function inputLine([name, value]: readonly [string, string]): string {
   return /^".*"$|\s$/s.test(value) ? `${name}="${value}"\n` : `${name}=${value}\n`;
 }
 
-function runAgent(device: FenceDevice, action: 'off' | 'status', c: AgentContext): Promise<Ran> {
-  return new Promise((resolve) => {
-    // In its own process group, so that a timeout also ends the tools that it has started.
-    const child = spawn(device.agent, [], {
-      stdio: ['pipe', 'ignore', 'pipe'], detached: true,
-      // Most agents are Python programs, whose deprecation warnings would bury their messages.
-      env: { PYTHONWARNINGS: 'ignore', ...c.env },
-    });
-    let output = '';
-    const end = (status: number | null, how: string): void => {
-      timer.cancel();
-      c.cancel?.removeEventListener('abort', cancel);
-      child.stderr.destroy();
-      const messages = oneLine(device, output);
-      resolve({ status, messages, failure: `${basename(device.agent)} ${action} ${how}${
-        messages === '' ? '' : `: ${messages}`}` });
-    };
-    const kill = (why: string): void => {
-      if (child.pid !== undefined) sendSignal(-child.pid, 'SIGKILL');
-      end(null, why);
-    };
-    const cancel = (): void => { kill('was cancelled'); };
-    const timer = c.clock.after(AGENT_TIMEOUT_MS,
-      () => { kill(`did not finish within ${AGENT_TIMEOUT_MS / 1000} s`); });
-    c.cancel?.addEventListener('abort', cancel);
-    child.stderr.setEncoding('utf8').on('data', (text: string) => {
-      if (output.length < OUTPUT_CHARS_MAX) output += text;
-    });
-    child.on('error', (e) => { end(null, `cannot be run: ${asScoutfsError(e).message}`); });
-    child.on('close', (status, signal) => {
-      end(status, signal === null ? `exited with status ${status}` : `was killed by ${signal}`);
-    });
-    // An agent that exits without reading is reported by its status.
-    child.stdin.on('error', () => undefined)
-      .end([...device.parameters, ['action', action] as const].map(inputLine).join(''));
+async function runAgent(device: FenceDevice, action: 'off' | 'status', c: ChildContext):
+Promise<Ran> {
+  let output = '';
+  // Most agents are Python programs, whose deprecation warnings would bury their messages.
+  const env = { PYTHONWARNINGS: 'ignore', ...c.env };
+  const { status, how } = await runChild(device.agent, [], { ...c, env }, {
+    input: [...device.parameters, ['action', action] as const].map(inputLine).join(''),
+    stderr: (text) => { if (output.length < OUTPUT_CHARS_MAX) output += text; },
   });
+  const messages = oneLine(device, output);
+  return { status, messages,
+    failure: `${basename(device.agent)} ${action} ${how}${messages && `: ${messages}`}` };
 }
 
 export interface PowerStatus {
@@ -100,13 +65,13 @@ export interface PowerStatus {
   text: string;
 }
 
-export async function powerStatus(device: FenceDevice, c: AgentContext): Promise<PowerStatus> {
+export async function powerStatus(device: FenceDevice, c: ChildContext): Promise<PowerStatus> {
   const { status, failure, messages } = await runAgent(device, 'status', c);
   if (status !== 0 && status !== STATUS_OFF) return { power: 'unknown', text: failure };
   return { power: status === 0 ? 'on' : 'off', text: messages };
 }
 
-async function deviceOff(device: FenceDevice, c: AgentContext): Promise<string | null> {
+async function deviceOff(device: FenceDevice, c: ChildContext): Promise<string | null> {
   const off = await runAgent(device, 'off', c);
   if (off.status !== 0) return off.failure;
   const { power, text } = await powerStatus(device, c);
@@ -115,7 +80,7 @@ async function deviceOff(device: FenceDevice, c: AgentContext): Promise<string |
 }
 
 /** Powers a host off through all of its devices. @returns null once it is off, else the failure */
-export async function powerOff(table: readonly FenceDevice[], addr: number, c: AgentContext):
+export async function powerOff(table: readonly FenceDevice[], addr: number, c: ChildContext):
 Promise<string | null> {
   const devices = table.filter((device) => device.addrs.includes(addr));
   if (devices.length === 0) return `the table of fence devices has no line for ${ipv4String(addr)}`;

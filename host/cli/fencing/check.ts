@@ -7,11 +7,10 @@ import { ipv4String, parseIpv4 } from '../../env/net.js';
 import { readControl } from '../../env/os/control_access.js';
 import { controlDirOf, listMounts } from '../../env/os/rundir.js';
 import type { CommandIo } from '../command.js';
-import type { AgentContext } from './agent.js';
 import { powerStatus } from './agent.js';
 import type { FenceDevice } from './agent_table.js';
+import type { ChildContext } from './child.js';
 
-const AGENTS_AT_ONCE = 8;
 /** The list of members is read from the metadata device, which may be slow. */
 const MOUNT_TIMEOUT_MS = 20_000;
 
@@ -32,16 +31,16 @@ function deviceKey({ agent, parameters }: FenceDevice): string {
 }
 
 /** Prints a line for each device and each missing host. @returns whether nothing failed */
-export async function checkDevices(io: CommandIo, table: readonly FenceDevice[], c: AgentContext):
-Promise<boolean> {
+export async function checkDevices(io: CommandIo, table: readonly FenceDevice[], c: ChildContext,
+  parallelMax: number): Promise<boolean> {
   let isGood = true;
   const fail = (subject: string, why: string): void => {
     isGood = false;
     io.out(`${subject}: FAILED: ${why}`);
   };
   const isLocal = (addr: number): boolean => io.env.net.isLocal?.(addr) === true;
-  for (let at = 0; at < table.length; at += AGENTS_AT_ONCE) {
-    const results = await Promise.all(table.slice(at, at + AGENTS_AT_ONCE)
+  for (let at = 0; at < table.length; at += parallelMax) {
+    const results = await Promise.all(table.slice(at, at + parallelMax)
       .map(async (device) => ({ device, ...await powerStatus(device, c) })));
     for (const { device, power, text } of results) {
       const [host, agent] = [device.addrs.map(ipv4String).join(), basename(device.agent)];

@@ -21,14 +21,6 @@ export function decodeSavedText(bytes: Uint8Array): string {
     .replace(/\r\r?\n|\r/g, '\n');
 }
 
-/** The normalized file; null if it needs no change, or is not a regular file. */
-export function cleanFile(path: string): string | null {
-  if (!fs.statSync(path).isFile()) return null;
-  const bytes = fs.readFileSync(path);
-  const text = decodeSavedText(bytes);
-  return text === bytes.toString() ? null : text;
-}
-
 /** Whether a script cannot be run because of the way its first line was saved. */
 export function isSpoiledScript(path: string): boolean {
   const fd = fs.openSync(path, 'r');

@@ -89,12 +89,19 @@ export function isKeyed(bytes: Uint8Array): boolean {
   return KEYED_MAGIC.equals(bytes.subarray(0, KEYED_MAGIC.length));
 }
 
+const MISMATCH_TEXT = 'cluster key mismatch';
+
+/** Whether a refusal or a pending wait is about a key mismatch. */
+export function namesKeyMismatch(text: string): boolean {
+  return text.includes(MISMATCH_TEXT);
+}
+
 /** Why a node without a key refuses keyed traffic. */
 export const PEER_HAS_KEY =
-  'cluster key mismatch: the peer uses a cluster key, and this mount has no cluster_key option';
+  `${MISMATCH_TEXT}: the peer uses a cluster key, and this mount has no cluster_key option`;
 
 export function keyMismatch(why: string): ScoutfsError {
-  return new ScoutfsError(KEY_MISMATCH, 'EACCES', { message: `cluster key mismatch: ${why}` });
+  return new ScoutfsError(KEY_MISMATCH, 'EACCES', { message: `${MISMATCH_TEXT}: ${why}` });
 }
 
 export function noCommonKey(theirs: readonly string[], ours: readonly string[]): ScoutfsError {

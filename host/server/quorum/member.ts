@@ -243,6 +243,15 @@ export class Member {
     this.runner.current?.setFenceError(rid);
   }
 
+  noteFenceProgress(rid: bigint): void {
+    this.runner.current?.noteFenceProgress(rid);
+  }
+
+  /** Traffic from `from` was refused before it reached the agent. */
+  noteRefusal(from: Endpoint, why: string): void {
+    this.quorum.noteRefusal(from, why);
+  }
+
   /** Our mount cannot connect to the leader at `at`. */
   leaderUnreachable(at: Endpoint): void {
     void this.quorum.leaderUnreachable(at);

@@ -2,10 +2,11 @@
  * A quorum member's control files, including those that fence agents write.
  *
  *   quorum/is_leader, quorum/status
- *   fence/<rid of the victim>/   rid ipv4_addr reason elapsed_secs   fenced error
+ *   fence/<rid of the victim>/   rid ipv4_addr reason elapsed_secs   fenced error progress
  *
  * A fence directory exists as long as the request does. Writing anything to `fenced`
- * or `error` sets it. Source: quorum.md 8, recovery.md 3.2.
+ * or `error` sets it. `progress` is ours: a write restarts the request's time limit.
+ * Source: quorum.md 8, recovery.md 3.2.
  */
 import type { Clock } from '../../env/clock.js';
 import { ipv4String } from '../../env/net.js';
@@ -22,6 +23,7 @@ export interface ShownMember {
   status(): Promise<string>;
   setFenced(rid: bigint): void;
   setFenceError(rid: bigint): void;
+  noteFenceProgress(rid: bigint): void;
 }
 
 export class MemberFiles {
@@ -48,8 +50,13 @@ export class MemberFiles {
     }
     for (const view of requests) {
       const known = this.requests.get(view.rid);
-      if (known !== undefined) known.view = view;
-      else this.addRequest(view);
+      if (known === undefined) {
+        this.addRequest(view);
+        continue;
+      }
+      // The list may predate a write, and a request that reopened would be fenced twice.
+      const { fenced, error } = known.view;
+      known.view = { ...view, fenced: fenced || view.fenced, error: error || view.error };
     }
   }
 
@@ -81,6 +88,14 @@ export class MemberFiles {
     });
     flag('fenced', () => { this.member?.setFenced(view.rid); });
     flag('error', () => { this.member?.setFenceError(view.rid); });
+    let hasProgress = false;
+    this.tree.add(`${dir}/progress`, {
+      read: () => hasProgress ? '1' : '0',
+      write: () => {
+        hasProgress = true;
+        this.member?.noteFenceProgress(view.rid);
+      },
+    });
   }
 
   private removeRequest(rid: bigint): void {

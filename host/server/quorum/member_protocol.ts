@@ -4,7 +4,7 @@
  *   mount                                   thread
  *     | start data (MemberConfig) ------------> opens devices, binds, begins
  *     | <----------------- started | start-failed
- *     | option, keys, log-level, trigger, fenced, fence-error, unreachable, status, view --> ...
+ *     | option, keys, log-level, trigger, fenced, fence-*, unreachable, status, view --> ...
  *     | <-- log, role, server, fences, corrupt, failed, status, view
  *     | stop ---------------------------------> leaves cleanly
  *     | <------------------------------ stopped
@@ -77,6 +77,7 @@ export type ToMember =
   | { type: 'view'; id: number; name: MemberView }
   | { type: 'fenced'; rid: bigint }
   | { type: 'fence-error'; rid: bigint }
+  | { type: 'fence-progress'; rid: bigint }
   | { type: 'unreachable'; at: Endpoint };
 
 export type FromMember =

@@ -158,6 +158,10 @@ export class MemberHandle {
     this.post({ type: 'fence-error', rid });
   }
 
+  noteFenceProgress(rid: bigint): void {
+    this.post({ type: 'fence-progress', rid });
+  }
+
   /** The leader at `at` is unreachable. */
   leaderUnreachable(at: Endpoint): void {
     this.post({ type: 'unreachable', at });

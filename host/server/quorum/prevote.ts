@@ -86,6 +86,11 @@ export class PreVote {
     this.replies.clear();
   }
 
+  /** We lead. A vote may arrive after a pre-vote has failed, or from a member that ignores it. */
+  elected(): void {
+    this.refusedMs = null;
+  }
+
   /** The leader of our term or a later one has resigned, so there is no leader to depose. */
   leaderResigned(nowMs: number): void {
     this.ledTerm = -1;

@@ -123,6 +123,7 @@ class MemberThread {
     const refused = (from: Endpoint, why = 'outside of peer_networks'): void => {
       counters.inc(C.net_refused_peers);
       refusals.note(endpointString(from), why);
+      this.member?.noteRefusal(from, why);
     };
     const restricted = restrictToNetworks(net, peerNetworks, refused);
     if (clusterKeys === null) return restricted;
@@ -167,6 +168,9 @@ class MemberThread {
         break;
       case 'fence-error':
         member.setFenceError(m.rid);
+        break;
+      case 'fence-progress':
+        member.noteFenceProgress(m.rid);
         break;
       case 'unreachable':
         member.leaderUnreachable(m.at);

@@ -1,0 +1,91 @@
+/**
+ * Runs fence programs and fence agents within a time limit.
+ *
+ * Each child leads its own process group, so that a signal also reaches the tools it has started.
+ *
+ * Invariant: a child that timed out or was cancelled has no exit status, whatever it does
+ * afterwards. A script that traps the signal and exits with 0 therefore fences nothing.
+ */
+import { spawn } from 'node:child_process';
+import type { ChildProcess } from 'node:child_process';
+import type { Clock, TimerHandle } from '../../env/clock.js';
+import { sendSignal } from '../../env/os/signal.js';
+import { asScoutfsError } from '../../observe/errors.js';
+
+/** Time between SIGTERM and SIGKILL for a cancelled child. */
+const CANCEL_GRACE_MS = 2000;
+
+export interface ChildContext {
+  clock: Clock;
+  env: Readonly<Record<string, string>>;
+  /** Time limit of each child. */
+  timeoutMs: number;
+  /** Stops running children, and prevents new ones. */
+  cancel?: AbortSignal;
+}
+
+export interface ChildResult {
+  /** Null if it did not exit by itself. */
+  status: number | null;
+  /** How it ended, to follow its name in a message. */
+  how: string;
+}
+
+/** Without these, a child has no input and shares our output. */
+export interface ChildPipes {
+  input: string;
+  stderr(text: string): void;
+}
+
+function supervise(child: ChildProcess, c: ChildContext): Promise<ChildResult> {
+  return new Promise((resolve) => {
+    let grace: TimerHandle | null = null;
+    const end = (status: number | null, how: string): void => {
+      limit.cancel();
+      grace?.cancel();
+      c.cancel?.removeEventListener('abort', cancel);
+      child.removeAllListeners('close');
+      // A child in uninterruptible sleep must not keep this process alive.
+      child.stderr?.destroy();
+      child.unref();
+      resolve({ status, how });
+    };
+    const signalGroup = (signal: NodeJS.Signals): void => {
+      if (child.pid !== undefined) sendSignal(-child.pid, signal);
+    };
+    const kill = (why: string): void => {
+      signalGroup('SIGKILL');
+      end(null, why);
+    };
+    const cancel = (): void => {
+      signalGroup('SIGTERM');
+      grace = c.clock.after(CANCEL_GRACE_MS, () => { kill('was cancelled'); });
+    };
+    const limit = c.clock.after(c.timeoutMs,
+      () => { kill(`did not finish within ${c.timeoutMs / 1000} s and was killed`); });
+    c.cancel?.addEventListener('abort', cancel);
+    child.on('error', (e) => { end(null, `cannot be run: ${asScoutfsError(e).message}`); });
+    child.on('close', (status, signal) => {
+      if (grace !== null) kill('was cancelled');
+      else if (signal !== null) end(null, `was killed by ${signal}`);
+      else end(status, `exited with status ${status}`);
+    });
+  });
+}
+
+/** Runs a program until it exits, times out or is cancelled. Never rejects. */
+export async function runChild(path: string, args: readonly string[], c: ChildContext,
+  pipes?: ChildPipes): Promise<ChildResult> {
+  if (c.cancel?.aborted === true) return { status: null, how: 'was cancelled' };
+  let child: ChildProcess;
+  try {
+    child = spawn(path, args, { detached: true, env: c.env,
+      stdio: pipes === undefined ? ['ignore', 'inherit', 'inherit'] : ['pipe', 'ignore', 'pipe'] });
+  } catch (e) {
+    return { status: null, how: `cannot be run: ${asScoutfsError(e).message}` };
+  }
+  child.stderr?.setEncoding('utf8').on('data', (text: string) => { pipes?.stderr(text); });
+  // A child that exits without reading is reported by its status.
+  child.stdin?.on('error', () => undefined).end(pipes?.input);
+  return supervise(child, c);
+}

@@ -1,0 +1,187 @@
+/**
+ * Handles the fence requests of `scoutfs fenced` concurrently, one job for each.
+ *
+ *   wait for a free slot -> the fence program -> if it fails, the agents -> `fenced` or `error`
+ *
+ * While a job exists, it writes to its request's `progress` file, so that the leader keeps waiting.
+ * A job outlives its request: if the same server repeats the request, it gets that job's result.
+ *
+ * Invariants
+ *   - a request has at most one job, and every job ends, because each child has a time limit
+ *   - a host has one power-off at a time, and a request gets the result of one that began after it
+ *   - the agents never power off this host: the leader fences local mounts itself (server/fence.ts)
+ *
+ * Decision 40.
+ */
+import { setMaxListeners } from 'node:events';
+import { join } from 'node:path';
+import { Coalescer } from '../../archiver/coalescer.js';
+import type { Clock } from '../../env/clock.js';
+import { parseIpv4 } from '../../env/net.js';
+import type { Net } from '../../env/net.js';
+import { readControl, writeControl } from '../../env/os/control_access.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import type { FencedConfig } from '../fenced_config.js';
+import { powerOff } from './agent.js';
+import type { FenceDevice } from './agent_table.js';
+import type { ChildContext } from './child.js';
+import { runChild } from './child.js';
+
+/** Several of these fit into the leader's shortest wait, 15 s. */
+const PROGRESS_MS = 3000;
+
+export interface FenceRequest {
+  /** the mount whose server made the request */
+  ident: string;
+  dir: string;
+  rid: string;
+  ipv4Addr: string;
+  reason: string;
+}
+
+export interface FenceSetup extends FencedConfig {
+  /** Empty without a table. */
+  devices: readonly FenceDevice[];
+}
+
+export interface FenceJobDeps {
+  clock: Clock;
+  net: Pick<Net, 'isLocal'>;
+  /** The current configuration. */
+  setup(): FenceSetup;
+  out(text: string): void;
+  err(text: string): void;
+}
+
+export function requestLine(r: FenceRequest): string {
+  return `server ${r.ident} fencing rid ${r.rid} at IP ${r.ipv4Addr} for ${r.reason}`;
+}
+
+async function isOpen(r: FenceRequest): Promise<boolean> {
+  const files = await readControl(r.dir, ['fenced', 'error']);
+  return files?.get('fenced') === '0' && files.get('error') === '0';
+}
+
+export class FenceJobs {
+  private readonly stopping = new AbortController();
+  /** By the request's directory. */
+  private readonly jobs = new Map<string, Promise<void>>();
+  private running = 0;
+  private readonly queue: (() => void)[] = [];
+  /** By address. */
+  private readonly powerOffs = new Map<number, Coalescer<null, string | null>>();
+  /** Directories of the open requests for this host that are left to the leader. */
+  private readonly leftToLeader = new Set<string>();
+
+  constructor(private readonly d: FenceJobDeps) {
+    // Every running child listens.
+    setMaxListeners(0, this.stopping.signal);
+  }
+
+  get isStopping(): boolean {
+    return this.stopping.signal.aborted;
+  }
+
+  /** Starts a job for each new request among those that `scan` finds open. */
+  async poll(scan: () => Promise<FenceRequest[]>): Promise<void> {
+    // The scan may read a request just before its job closes it.
+    const busy = new Set(this.jobs.keys());
+    const requests = await scan();
+    for (const dir of this.leftToLeader) {
+      if (!requests.some((r) => r.dir === dir)) this.leftToLeader.delete(dir);
+    }
+    for (const r of requests) {
+      if (this.isStopping || busy.has(r.dir) || this.leftToLeader.has(r.dir)) continue;
+      this.jobs.set(r.dir, this.run(r).finally(() => { this.jobs.delete(r.dir); }));
+    }
+  }
+
+  /** Cancels all jobs. Their requests stay open. */
+  stop(): void {
+    this.stopping.abort();
+  }
+
+  /** Resolves when the current jobs have ended. */
+  async ended(): Promise<void> {
+    await Promise.all(this.jobs.values());
+  }
+
+  private async run(r: FenceRequest): Promise<void> {
+    const report = (): void => {
+      timer = this.d.clock.after(PROGRESS_MS, report);
+      // Mounts of earlier releases have no such file.
+      writeControl(join(r.dir, 'progress'), '1').catch(() => undefined);
+    };
+    let timer = this.d.clock.after(0, report);
+    const isQueued = this.running >= this.d.setup().parallelMax;
+    if (isQueued) await new Promise<void>((go) => { this.queue.push(go); });
+    else this.running++;
+    try {
+      if (!isQueued || (!this.isStopping && await isOpen(r))) await this.fence(r);
+    } catch (e) {
+      this.d.err(`error: rid ${r.rid}: ${asScoutfsError(e).message}`);
+    } finally {
+      timer.cancel();
+      this.running--;
+      while (this.queue.length > 0 && this.running < this.d.setup().parallelMax) {
+        this.running++;
+        this.queue.shift()?.();
+      }
+    }
+  }
+
+  private async fence(r: FenceRequest): Promise<void> {
+    const { d } = this;
+    const { run, devices } = d.setup();
+    d.out(requestLine(r));
+    let failure = run === '' ? 'no fence program' : await this.program(r);
+    if (failure !== null && devices.length > 0 && !this.isStopping) {
+      if (run !== '') d.out(`rid ${r.rid}: ${failure}`);
+      const addr = parseIpv4(r.ipv4Addr);
+      if (d.net.isLocal?.(addr) === true) {
+        d.out(`rid ${r.rid}: ${r.ipv4Addr} is this host: the leader fences the mount itself`);
+        this.leftToLeader.add(r.dir);
+        return;
+      }
+      // The mount may have stopped cleanly, or been fenced manually, while the program ran.
+      if (run !== '' && !await isOpen(r)) {
+        d.out(`rid ${r.rid}: the request is no longer open: not powering off ${r.ipv4Addr}`);
+        return;
+      }
+      d.out(`rid ${r.rid}: powering off ${r.ipv4Addr}`);
+      failure = await this.powerOff(addr);
+    }
+    if (this.isStopping && failure !== null) {
+      d.err(`error: rid ${r.rid}: stopped before ${run || 'the fence agent'} had finished`);
+      return;
+    }
+    if (failure !== null) d.err(`error: rid ${r.rid}: ${failure}`);
+    const flag = failure === null ? 'fenced' : 'error';
+    if (await writeControl(join(r.dir, flag), '1')) d.out(`rid ${r.rid}: ${flag}`);
+    else d.out(`rid ${r.rid}: ${flag}, but the request no longer exists`);
+  }
+
+  /** @returns null for success, else the failure */
+  private async program(r: FenceRequest): Promise<string | null> {
+    const { run, runArgs } = this.d.setup();
+    const { status, how } = await runChild(run, runArgs,
+      this.context({ SCOUTFS_FENCED_REQ_RID: r.rid, SCOUTFS_FENCED_REQ_IP: r.ipv4Addr }));
+    return status === 0 ? null : `${run} ${how}`;
+  }
+
+  /** The mounts of one host share a power-off, because a BMC accepts only a few sessions. */
+  private powerOff(addr: number): Promise<string | null> {
+    const host = this.powerOffs.get(addr) ?? new Coalescer(Infinity, async (waiting: null[]) => {
+      const failure = await powerOff(this.d.setup().devices, addr, this.context());
+      return waiting.map(() => failure);
+    });
+    this.powerOffs.set(addr, host);
+    return host.request(null);
+  }
+
+  private context(variables: Record<string, string> = {}): ChildContext {
+    const { exported, timeoutMs } = this.d.setup();
+    return { clock: this.d.clock, env: { ...exported, ...variables }, timeoutMs,
+      cancel: this.stopping.signal };
+  }
+}
