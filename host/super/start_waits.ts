@@ -52,6 +52,12 @@ export function startWait(pendingText: string, membersText: string): string | nu
   return `waiting for ${REASONS[wait.kind] ?? ''} (${wait.text})`;
 }
 
+/** Neither countdowns nor the key ids of unauthenticated datagrams make a new reason. */
+function reasonOf(line: string): string {
+  return namesKeyMismatch(line) ? 'key'
+    : line.replace(/\(.*\)$/, (details) => details.replace(/\d+/g, ''));
+}
+
 /** Runs `start`, and calls `report` with each new reason for which it waits. */
 export async function reportingWaits(clock: Clock, m: Pick<ShownMount, 'serverView' | 'members'>,
   report: (line: string) => void, start: () => Promise<void>): Promise<void> {
@@ -61,10 +67,8 @@ export async function reportingWaits(clock: Clock, m: Pick<ShownMount, 'serverVi
     const line = startWait(await m.serverView('pending'), await m.members().catch(() => ''));
     if (!isStarting) return;
     timer = clock.after(POLL_MS, () => { void poll(); });
-    // Countdowns and counters in the details do not make a new reason.
-    const key = line?.replace(/\(.*\)$/, (details) => details.replace(/\d+/g, '')) ?? '';
-    if (line === null || reported.has(key)) return;
-    reported.add(key);
+    if (line === null || reported.has(reasonOf(line))) return;
+    reported.add(reasonOf(line));
     report(line);
   };
   let timer = clock.after(QUIET_MS, () => { void poll(); });

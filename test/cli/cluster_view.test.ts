@@ -6,13 +6,15 @@ import t from 'tap';
 import * as F from '../../host/core/format.js';
 import type { MountReply } from '../../host/cli/cluster_view.js';
 import { clusterLines, clustersOf } from '../../host/cli/cluster_view.js';
+import { noCommonKey } from '../../host/net/key/cluster_key.js';
 import { viewOf } from '../../host/net/messages.js';
 import { hex16 } from '../../host/observe/log.js';
 import type { MountedClient } from '../../host/server/mounted_clients.js';
 import type { SlotFacts } from '../../host/super/members.js';
 import { memberLine } from '../../host/super/members.js';
 import { Membership } from '../../host/super/membership.js';
-import { startWait } from '../../host/super/start_waits.js';
+import { reportingWaits, startWait } from '../../host/super/start_waits.js';
+import { SimClock } from '../lib/simclock.js';
 
 function answer(rid: bigint, slot: number | null, files: Record<string, string> | null,
   over: Partial<MountReply['mount']> & { stopped?: boolean } = {}): MountReply {
@@ -176,6 +178,22 @@ t.test('a starting mount names the cause of its wait', async (t) => {
   t.equal(startWait(noServer, ''), 'waiting for a leader (no server: refused)');
   t.match(startWait(`${noServer}device secs_since 0.01 read\n`, MEMBERS), /2 of 4 .* needs 3; mount slot 2 \(.*\) or slot 4 /);
   t.match(startWait(`${noServer}fence secs_since 1.0 rid 5\n`, MEMBERS), /to be fenced.*\(rid 5\)/);
+});
+
+t.test('a key mismatch is printed once, whatever ids the datagrams carry', async (t) => {
+  const clock = new SimClock();
+  const lines: string[] = [];
+  let id = 0n;
+  const started = reportingWaits(clock, {
+    members: async () => MEMBERS,
+    serverView: async () => `member secs_since 6.0 slot 1 (10.0.0.2:1): ${
+      noCommonKey([hex16(++id)], [hex16(0n)]).message}\n`,
+  }, (line) => { lines.push(line); }, () => clock.sleep(20_000));
+  for (let sec = 0; sec <= 20; sec++) await clock.advance(1000);
+  await started;
+  t.ok(id > 1n, 'polled repeatedly');
+  t.equal(lines.length, 1);
+  t.match(lines[0], /slot 1 .*cluster key mismatch/);
 });
 
 t.test('trees that say nothing, or nonsense', async (t) => {

@@ -9,6 +9,7 @@ import type { FenceRequest, FenceSetup } from '../../host/cli/fencing/jobs.js';
 import { FenceJobs } from '../../host/cli/fencing/jobs.js';
 import { realClock } from '../../host/env/clock.js';
 import { parseIpv4 } from '../../host/env/net.js';
+import { errnoError } from '../../host/observe/errors.js';
 import { until } from '../lib/clustermounts.js';
 import { isRunning } from '../lib/mounted.js';
 
@@ -104,6 +105,38 @@ t.test('the mounts of one host share a power-off that began after their requests
   await s.jobs.ended();
   t.strictSame(['a', 'b', 'c'].map(s.result), ['fenced', 'fenced', 'fenced']);
   t.equal(s.read('calls'), 'off\noff');
+});
+
+t.test('nothing runs for a request that has closed since the scan', async (t) => {
+  for (const scripts of [{ program: 'echo $rid >> calls' }, { agent: AGENT }]) {
+    const s = setUp(t, scripts);
+    fs.mkdirSync(join(s.dir, 'withdrawn'));
+    await s.poll('withdrawn');
+    await s.jobs.ended();
+    t.strictSame([s.read('calls'), s.result('withdrawn')], ['', '']);
+  }
+});
+
+t.test('a request that closes while it waits for a power-off causes no other', async (t) => {
+  const s = setUp(t, { agent: `${AGENT}; until [ -e go ]; do sleep 0.02; done` });
+  await s.poll('a');
+  await until(() => s.read('calls') === 'off', 'the first power-off has begun');
+  await s.poll('a', 'b');
+  await until(() => s.read('b/progress') === '1', 'the second request waits');
+  fs.rmSync(join(s.dir, 'b', 'fenced'));
+  fs.writeFileSync(join(s.dir, 'go'), '');
+  await s.jobs.ended();
+  t.strictSame([s.result('a'), s.result('b'), s.read('calls')], ['fenced', '', 'off']);
+});
+
+t.test('a program that may not be signalled has failed at its time limit', async (t) => {
+  const s = setUp(t, { program: 'while grep -qs 0 a/error; do sleep 0.1; done' },
+    { timeoutMs: 100 });
+  t.capture(process, 'kill', () => { throw errnoError('EPERM'); });
+  await s.poll('a');
+  await s.jobs.ended();
+  t.equal(s.result('a'), 'error');
+  t.match(s.lines.join('\n'), /did not finish within 0.1 s and cannot be killed/);
 });
 
 t.test('requests beyond the limit wait, and report progress meanwhile', async (t) => {

@@ -37,6 +37,16 @@ export interface ChildPipes {
   stderr(text: string): void;
 }
 
+/** @returns false if that is not permitted, as for a child that runs through sudo */
+function signalGroup({ pid }: ChildProcess, signal: NodeJS.Signals): boolean {
+  try {
+    if (pid !== undefined) sendSignal(-pid, signal);
+    return true;
+  } catch {
+    return false;
+  }
+}
+
 function supervise(child: ChildProcess, c: ChildContext): Promise<ChildResult> {
   return new Promise((resolve) => {
     let grace: TimerHandle | null = null;
@@ -50,19 +60,15 @@ function supervise(child: ChildProcess, c: ChildContext): Promise<ChildResult> {
       child.unref();
       resolve({ status, how });
     };
-    const signalGroup = (signal: NodeJS.Signals): void => {
-      if (child.pid !== undefined) sendSignal(-child.pid, signal);
-    };
     const kill = (why: string): void => {
-      signalGroup('SIGKILL');
-      end(null, why);
+      end(null, `${why} and ${signalGroup(child, 'SIGKILL') ? 'was' : 'cannot be'} killed`);
     };
     const cancel = (): void => {
-      signalGroup('SIGTERM');
+      signalGroup(child, 'SIGTERM');
       grace = c.clock.after(CANCEL_GRACE_MS, () => { kill('was cancelled'); });
     };
     const limit = c.clock.after(c.timeoutMs,
-      () => { kill(`did not finish within ${c.timeoutMs / 1000} s and was killed`); });
+      () => { kill(`did not finish within ${c.timeoutMs / 1000} s`); });
     c.cancel?.addEventListener('abort', cancel);
     child.on('error', (e) => { end(null, `cannot be run: ${asScoutfsError(e).message}`); });
     child.on('close', (status, signal) => {

@@ -8,7 +8,8 @@
  *
  * Invariants
  *   - a request has at most one job, and every job ends, because each child has a time limit
- *   - a host has one power-off at a time, and a request gets the result of one that began after it
+ *   - an address has one power-off at a time, and a request's result is from one that began later
+ *   - a program or a power-off starts only for a request that has just been read as open
  *   - the agents never power off this host: the leader fences local mounts itself (server/fence.ts)
  *
  * Decision 40.
@@ -62,6 +63,11 @@ async function isOpen(r: FenceRequest): Promise<boolean> {
   return files?.get('fenced') === '0' && files.get('error') === '0';
 }
 
+/** The result of a step that did not run, because its request is no longer open. */
+const CLOSED = Symbol('closed');
+/** Null for success, else the failure. */
+type Outcome = string | null | typeof CLOSED;
+
 export class FenceJobs {
   private readonly stopping = new AbortController();
   /** By the request's directory. */
@@ -69,7 +75,7 @@ export class FenceJobs {
   private running = 0;
   private readonly queue: (() => void)[] = [];
   /** By address. */
-  private readonly powerOffs = new Map<number, Coalescer<null, string | null>>();
+  private readonly powerOffs = new Map<number, Coalescer<FenceRequest, Outcome>>();
   /** Directories of the open requests for this host that are left to the leader. */
   private readonly leftToLeader = new Set<string>();
 
@@ -113,11 +119,10 @@ export class FenceJobs {
       writeControl(join(r.dir, 'progress'), '1').catch(() => undefined);
     };
     let timer = this.d.clock.after(0, report);
-    const isQueued = this.running >= this.d.setup().parallelMax;
-    if (isQueued) await new Promise<void>((go) => { this.queue.push(go); });
-    else this.running++;
+    if (this.running < this.d.setup().parallelMax) this.running++;
+    else await new Promise<void>((go) => { this.queue.push(go); });
     try {
-      if (!isQueued || (!this.isStopping && await isOpen(r))) await this.fence(r);
+      if (!this.isStopping) await this.fence(r);
     } catch (e) {
       this.d.err(`error: rid ${r.rid}: ${asScoutfsError(e).message}`);
     } finally {
@@ -135,7 +140,7 @@ export class FenceJobs {
     const { run, devices } = d.setup();
     d.out(requestLine(r));
     let failure = run === '' ? 'no fence program' : await this.program(r);
-    if (failure !== null && devices.length > 0 && !this.isStopping) {
+    if (typeof failure === 'string' && devices.length > 0 && !this.isStopping) {
       if (run !== '') d.out(`rid ${r.rid}: ${failure}`);
       const addr = parseIpv4(r.ipv4Addr);
       if (d.net.isLocal?.(addr) === true) {
@@ -143,13 +148,11 @@ export class FenceJobs {
         this.leftToLeader.add(r.dir);
         return;
       }
-      // The mount may have stopped cleanly, or been fenced manually, while the program ran.
-      if (run !== '' && !await isOpen(r)) {
-        d.out(`rid ${r.rid}: the request is no longer open: not powering off ${r.ipv4Addr}`);
-        return;
-      }
-      d.out(`rid ${r.rid}: powering off ${r.ipv4Addr}`);
-      failure = await this.powerOff(addr);
+      failure = await this.powerOff(r, addr);
+    }
+    if (failure === CLOSED) {
+      d.out(`rid ${r.rid}: the request is no longer open: not fencing ${r.ipv4Addr}`);
+      return;
     }
     if (this.isStopping && failure !== null) {
       d.err(`error: rid ${r.rid}: stopped before ${run || 'the fence agent'} had finished`);
@@ -161,8 +164,8 @@ export class FenceJobs {
     else d.out(`rid ${r.rid}: ${flag}, but the request no longer exists`);
   }
 
-  /** @returns null for success, else the failure */
-  private async program(r: FenceRequest): Promise<string | null> {
+  private async program(r: FenceRequest): Promise<Outcome> {
+    if (!await isOpen(r)) return CLOSED;
     const { run, runArgs } = this.d.setup();
     const { status, how } = await runChild(run, runArgs,
       this.context({ SCOUTFS_FENCED_REQ_RID: r.rid, SCOUTFS_FENCED_REQ_IP: r.ipv4Addr }));
@@ -170,13 +173,21 @@ export class FenceJobs {
   }
 
   /** The mounts of one host share a power-off, because a BMC accepts only a few sessions. */
-  private powerOff(addr: number): Promise<string | null> {
-    const host = this.powerOffs.get(addr) ?? new Coalescer(Infinity, async (waiting: null[]) => {
-      const failure = await powerOff(this.d.setup().devices, addr, this.context());
-      return waiting.map(() => failure);
-    });
+  private powerOff(r: FenceRequest, addr: number): Promise<Outcome> {
+    const host = this.powerOffs.get(addr) ??
+      new Coalescer(Infinity, (waiting: FenceRequest[]) => this.powerOffFor(waiting, addr));
     this.powerOffs.set(addr, host);
-    return host.request(null);
+    return host.request(r);
+  }
+
+  private async powerOffFor(waiting: readonly FenceRequest[], addr: number): Promise<Outcome[]> {
+    // A mount may have stopped cleanly, or been fenced manually, while its request waited.
+    const areOpen = await Promise.all(waiting.map(isOpen));
+    const open = waiting.filter((_, i) => areOpen[i]);
+    for (const r of open) this.d.out(`rid ${r.rid}: powering off ${r.ipv4Addr}`);
+    const outcome = open.length === 0 ? CLOSED
+      : await powerOff(this.d.setup().devices, addr, this.context());
+    return waiting.map((r) => open.includes(r) ? outcome : CLOSED);
   }
 
   private context(variables: Record<string, string> = {}): ChildContext {
