@@ -6,6 +6,7 @@
  * before the missing leader, and that before the lock that needs the leader.
  */
 import type { Clock } from '../env/clock.js';
+import { namesKeyMismatch } from '../net/key/cluster_key.js';
 import { parsePending } from '../observe/pending.js';
 import { votesNeeded } from '../server/quorum/quorum_agent.js';
 import { hasFailed, memberStates } from './member_states.js';
@@ -29,6 +30,11 @@ export function startWait(pendingText: string, membersText: string): string | nu
   const waits = parsePending(pendingText).filter((w) => w.kind !== 'device' || w.secs >= 1);
   const [wait] = Object.keys(REASONS).flatMap((kind) => waits.filter((w) => w.kind === kind));
   if (wait === undefined) return null;
+  const mismatches = waits.filter((w) => w.kind === 'member' && namesKeyMismatch(w.text));
+  if (wait.kind === 'member' && mismatches.length > 0) {
+    return `waiting for a quorum: ${mismatches.map((w) => w.text).join('; ')}; mount all members ` +
+      'with the same cluster_key';
+  }
   const members = memberStates(membersText);
   const missing = members.filter((m) => m.state === 'absent' || hasFailed(m));
   const [up, needed] = [members.length - missing.length, votesNeeded(members.length)];
@@ -46,6 +52,12 @@ export function startWait(pendingText: string, membersText: string): string | nu
   return `waiting for ${REASONS[wait.kind] ?? ''} (${wait.text})`;
 }
 
+/** Neither countdowns nor the key ids of unauthenticated datagrams make a new reason. */
+function reasonOf(line: string): string {
+  return namesKeyMismatch(line) ? 'key'
+    : line.replace(/\(.*\)$/, (details) => details.replace(/\d+/g, ''));
+}
+
 /** Runs `start`, and calls `report` with each new reason for which it waits. */
 export async function reportingWaits(clock: Clock, m: Pick<ShownMount, 'serverView' | 'members'>,
   report: (line: string) => void, start: () => Promise<void>): Promise<void> {
@@ -55,10 +67,8 @@ export async function reportingWaits(clock: Clock, m: Pick<ShownMount, 'serverVi
     const line = startWait(await m.serverView('pending'), await m.members().catch(() => ''));
     if (!isStarting) return;
     timer = clock.after(POLL_MS, () => { void poll(); });
-    // Countdowns and counters in the details do not make a new reason.
-    const key = line?.replace(/\(.*\)$/, (details) => details.replace(/\d+/g, '')) ?? '';
-    if (line === null || reported.has(key)) return;
-    reported.add(key);
+    if (line === null || reported.has(reasonOf(line))) return;
+    reported.add(reasonOf(line));
     report(line);
   };
   let timer = clock.after(QUIET_MS, () => { void poll(); });
