@@ -99,6 +99,7 @@ function addClientFiles(tree: ControlTree, client: MountClient): void {
     read: () => `${client.fileLocks?.describe().join('\n') ?? 'scope local reason option'}\n`,
   });
   tree.add(CORRUPTION_FILE, client.corruption);
+  client.holdFiles.addTo(tree);
   tree.add('opened_inodes', { read: () => client.fs.openedInodes.text() });
   tree.add('waiting_users', { read: () => client.fs.waiters.usersText() });
   tree.add('unlinked_inodes', { read: () => client.fs.removals.unlinkedText() });

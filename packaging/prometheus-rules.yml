@@ -93,6 +93,14 @@ groups:
           summary: 'Volume {{ $labels.fsid }} was last scrubbed {{ $value | humanizeDuration }} ago'
           description: 'Check scoutfs-scrub.timer.'
 
+      - alert: ScoutfsDumpOverdue
+        # A mount forgets the time when it is unmounted, so earlier samples count too.
+        expr: time() - max by (fsid) (max_over_time(scoutfs_dump_time_seconds[14d])) > 26 * 3600
+        labels: { severity: warning }
+        annotations:
+          summary: 'The last good metadata dump of volume {{ $labels.fsid }} is {{ $value | humanizeDuration }} old'
+          description: 'Check the journal of scoutfs-dump@.service.'
+
       - alert: ScoutfsCommitsFail
         expr: increase(scoutfs_commit_retries_total[10m]) > 0
         labels: { severity: warning }

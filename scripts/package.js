@@ -47,6 +47,8 @@ fi`,
   beforeRemoval: `${REFUSE_IF_MOUNTED}
 if [ -d /run/systemd/system ]; then
   systemctl disable --now scoutfs-fenced.service scoutfs-scrub.timer || true
+  systemctl stop 'scoutfs-dump@*.timer' || true
+  systemctl disable scoutfs-dump@.timer || true
 fi`,
   afterRemoval: '[ ! -d /run/systemd/system ] || systemctl daemon-reload || true',
 };

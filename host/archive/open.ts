@@ -11,13 +11,12 @@ import type { Syscalls } from '../env/os/syscalls.js';
 import { realSyscalls } from '../env/os/syscalls.js';
 import { IOCTLS } from '../fs/ioctl/table.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
+import { O_TMPFILE } from '../env/os/tree_calls.js';
 import { manage, openPath } from './descriptor.js';
 import { ArchiveFile } from './file.js';
 import type { OpenMode } from './file.js';
 
 const { O_DIRECTORY, O_NOATIME, O_NOFOLLOW, O_NONBLOCK, O_RDONLY, O_RDWR } = fs.constants;
-/** Node has no name for it. It includes O_DIRECTORY, which depends on the architecture. */
-const O_TMPFILE = 0o20000000 | O_DIRECTORY;
 const TEMPORARY_FILE_MODE = 0o600;
 const ROOT_INO = 1n;
 /** The number that makes the file handle of the root if it is not nested (ioctl.md 8). */

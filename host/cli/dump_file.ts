@@ -8,13 +8,15 @@
  */
 import * as fs from 'node:fs';
 import { tmpdir } from 'node:os';
-import { dirname, join } from 'node:path';
+import { basename, dirname, join } from 'node:path';
 import { isDump } from '../disk/dump/reader.js';
 import type { DumpSink } from '../disk/dump/writer.js';
 import { sizeText } from '../disk/sizes.js';
 import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
+import { O_TMPFILE, linkOpenFile } from '../env/os/tree_calls.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
+import { hex16 } from '../observe/log.js';
 import { strerrorNr } from '../observe/strerror.js';
 import { UsageError } from './command.js';
 
@@ -96,20 +98,29 @@ function syncDirectory(path: string): void {
 }
 
 /**
- * A file that is written under a temporary name and renamed when complete.
+ * A file that gets its name when it is complete.
  *
- * It is created once as a test and removed, then created again on the first write. In between the
+ * Until then it has none (O_TMPFILE), so that not even SIGKILL leaves it behind. Where the file
+ * system lacks that, as NFS does, it has a temporary name from the first write on. Before that the
  * volume is checked, which blocks the signal handler that would remove the file.
  */
 class NewFile {
   private readonly partial: string;
   private fd = -1;
+  private readonly isUnnamed: boolean;
   private forget = (): void => undefined;
 
-  constructor(private readonly env: Env, private readonly path: string) {
-    this.partial = join(dirname(path), `.scoutfs-dump.${process.pid}.partial`);
-    fs.closeSync(this.make());
-    fs.rmSync(this.partial);
+  /** @param shown the name for messages */
+  constructor(private readonly env: Env, private readonly dir: string,
+    private readonly shown: string) {
+    this.partial = join(dir, `.scoutfs-dump.${hex16(env.random.u64())}.partial`);
+    try {
+      this.fd = fs.openSync(dir, O_TMPFILE | fs.constants.O_WRONLY, 0o600);
+    } catch {
+      fs.closeSync(this.make());
+      fs.rmSync(this.partial);
+    }
+    this.isUnnamed = this.fd !== -1;
   }
 
   async write(bytes: Uint8Array): Promise<void> {
@@ -117,17 +128,19 @@ class NewFile {
       this.fd = this.make();
       this.forget = removeOnSignal(this.partial);
     }
-    await writeAll(this.env, this.fd, this.path, bytes);
+    await writeAll(this.env, this.fd, this.shown, bytes);
   }
 
-  /** Syncs the file and renames it to its final name. */
-  finish(): void {
+  /** Syncs the file and gives it its final name. */
+  async finish(name: string): Promise<void> {
     try {
       fs.fsyncSync(this.fd);
-      fs.renameSync(this.partial, this.path);
-      syncDirectory(dirname(this.path));
+      // Only a rename replaces an older dump atomically.
+      if (this.isUnnamed) await linkOpenFile(this.fd, Buffer.from(this.partial));
+      fs.renameSync(this.partial, join(this.dir, name));
+      syncDirectory(this.dir);
     } catch (e) {
-      throw failed(this.path, 'writing', e);
+      throw failed(this.shown, 'writing', e);
     }
   }
 
@@ -142,21 +155,27 @@ class NewFile {
     try {
       return fs.openSync(this.partial, 'wx', 0o600);
     } catch (e) {
-      throw failed(this.path, 'creating it', e);
+      throw failed(this.shown, 'creating it', e);
     }
   }
 }
 
-async function writeFile<T>(env: Env, path: string, fn: (sink: DumpSink) => Promise<T>):
-Promise<T> {
-  const file = new NewFile(env, path);
+/** Runs `fn` with a new file in `dir`, whose name may depend on the result. */
+export async function withDumpIn<T>(env: Env, dir: string, fn: (sink: DumpSink) => Promise<T>,
+  nameOf: (result: T) => string, shown = dir): Promise<T> {
+  const file = new NewFile(env, dir, shown);
   try {
     const result = await fn(file);
-    file.finish();
+    await file.finish(nameOf(result));
     return result;
   } finally {
     file.close();
   }
+}
+
+function writeFile<T>(env: Env, path: string, fn: (sink: DumpSink) => Promise<T>): Promise<T> {
+  if (path.endsWith('/')) refuse(`${path}: no such directory; specify a file`);
+  return withDumpIn(env, dirname(path), fn, () => basename(path), path);
 }
 
 /**

@@ -35,6 +35,11 @@ export function timeText(t: WallTime): string {
   return new Date(t.sec * 1000).toISOString().slice(0, 19).replace('T', ' ');
 }
 
+/** Blocks the thread, for commands that cannot return to the event loop. */
+export function sleepSync(delayMs: number): void {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, delayMs);
+}
+
 const NS_PER_MS = 1_000_000;
 const startMs = Date.now();
 /** Offset from the high-resolution counter to wall time since `startMs`; tracks clock changes. */

@@ -14,7 +14,7 @@
 import type { BytePos } from '../core/bytepos.js';
 import type { Clock, WallTime } from '../env/clock.js';
 import type { Op } from '../mount/op.js';
-import type { ControlNode, ControlTree } from '../observe/control.js';
+import type { ControlFile, ControlNode, ControlTree, OpenControlFile } from '../observe/control.js';
 import { errnoError } from '../observe/errors.js';
 import { Outcomes } from './outcomes.js';
 import type {
@@ -41,6 +41,7 @@ const decoder = new TextDecoder();
 interface Handle {
   /** The text served to reads at nonzero offsets. */
   text: Uint8Array;
+  own: OpenControlFile | undefined;
 }
 
 export class ControlFs implements VfsOps {
@@ -99,19 +100,23 @@ export class ControlFs implements VfsOps {
   open(_op: Op, _call: Call, ino: number, flags: number, out: OpenOut): void {
     const { file } = this.node(ino);
     if (file === null) throw errnoError('EISDIR');
-    if ((flags & O_ACCMODE) !== 0 && file.write === undefined) throw errnoError('EACCES');
+    const writes = (flags & O_ACCMODE) !== 0;
+    if (writes && !isWritable(file)) throw errnoError('EACCES');
     out.fh = ++this.lastHandle;
     out.direct = true;
-    this.handles.set(out.fh, { text: new Uint8Array(0) });
+    this.handles.set(out.fh, {
+      text: new Uint8Array(0), own: writes ? file.openForWriting?.() : undefined,
+    });
   }
 
   release(_ino: number, fh: number): void {
+    this.handles.get(fh)?.own?.close();
     this.handles.delete(fh);
   }
 
   read(_op: Op, call: Call, ino: number, read: ReadIn): Uint8Array {
     const handle = this.handles.get(read.fh);
-    const { file } = this.node(ino);
+    const file = handle?.own ?? this.node(ino).file;
     if (handle === undefined || file === null) throw errnoError('EBADF');
     if (read.offset === 0) {
       handle.text = encoder.encode(this.outcomes.of(call, () => file.read?.() ?? ''));
@@ -122,7 +127,7 @@ export class ControlFs implements VfsOps {
   }
 
   write(_op: Op, call: Call, ino: number, write: WriteIn): number {
-    const { file } = this.node(ino);
+    const file = this.handles.get(write.fh)?.own ?? this.node(ino).file;
     if (file?.write === undefined) throw errnoError('EACCES');
     if (write.data.length > (file.bytesMax ?? WRITTEN_BYTES_MAX)) throw errnoError('EINVAL');
     this.outcomes.of(call, () => file.write?.(decoder.decode(write.data)));
@@ -191,9 +196,13 @@ export class ControlFs implements VfsOps {
   }
 }
 
+function isWritable(file: ControlFile | null): boolean {
+  return file?.write !== undefined || file?.openForWriting !== undefined;
+}
+
 function fileMode(node: ControlNode): number {
   const { file } = node;
-  return file?.write !== undefined || file?.looksWritable === true ? FILE_MODE : READ_ONLY_MODE;
+  return isWritable(file) || file?.looksWritable === true ? FILE_MODE : READ_ONLY_MODE;
 }
 
 function refuse(): never {

@@ -20,12 +20,14 @@ import type { SharedBlock, SharedBlocks } from '../core/shared_blocks.js';
 import * as F from '../core/format.js';
 import type { FileLockRequest, FileLockResponse } from '../net/file_lock_messages.js';
 import { FileLockRequestCodec, FileLockResponseCodec } from '../net/file_lock_messages.js';
+import type { HoldRequest, HoldResponse } from '../net/hold_messages.js';
+import { HoldRequestCodec, HoldResponseCodec } from '../net/hold_messages.js';
 import type { MemberConnection } from '../net/member_messages.js';
 import { MemberConnections } from '../net/member_messages.js';
 import type { Codec, Lock } from '../net/messages.js';
 import {
-  EMPTY, LockGrant, LockPlain, LockRecover, NET_CMD_FILE_LOCK, NET_CMD_GET_MEMBERS, U64,
-  commandName, decode, encode,
+  EMPTY, LockGrant, LockPlain, LockRecover, NET_CMD_FILE_LOCK, NET_CMD_GET_MEMBERS, NET_CMD_HOLD,
+  U64, commandName, decode, encode,
 } from '../net/messages.js';
 import { KEY_MISMATCH } from '../net/key/cluster_key.js';
 import type { ClientIdentity } from '../net/net_client.js';
@@ -286,6 +288,17 @@ export class Client {
   async members(): Promise<readonly MemberConnection[]> {
     if (!this.conn.serverHasMembers || this.conn.farewell) return [];
     return this.call(NET_CMD_GET_MEMBERS, EMPTY, null, MemberConnections, true);
+  }
+
+  /** Whether the last server that accepted us can hold commits, and we are not leaving. */
+  get serverHasHolds(): boolean {
+    return this.conn.serverHasHolds && !this.conn.farewell;
+  }
+
+  /** Sends a hold request to the current server only. Rejects with ECONNRESET if it is replaced. */
+  hold(request: HoldRequest): Promise<HoldResponse> {
+    assert(this.serverHasHolds, 'the server knows HOLD');
+    return this.call(NET_CMD_HOLD, HoldRequestCodec, request, HoldResponseCodec, true);
   }
 
   /** The last server, and for how long it has been lost; null while connected. */

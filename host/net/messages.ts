@@ -31,6 +31,9 @@ export const GREETING_FLAG_FILE_LOCKS = 1n << 32n;
 /** Our command for monitoring, and its greeting flag, which is negotiated likewise. */
 export const NET_CMD_GET_MEMBERS = 129;
 export const GREETING_FLAG_MEMBERS = 1n << 33n;
+/** Our command for online dumps and checks, and its greeting flag. */
+export const NET_CMD_HOLD = 130;
+export const GREETING_FLAG_HOLDS = 1n << 34n;
 const LOCK_MODE_LAST = F.LOCK_WRITE_ONLY;
 
 /** A codec for a payload. `sizeOf` is the exact encoded length of a value. */
@@ -171,6 +174,7 @@ export const COMMANDS: readonly Command[] = [
 const OURS: ReadonlyMap<number, Command> = new Map([
   [NET_CMD_FILE_LOCK, command('FILE_LOCK', 'client', -1, 64, 'shutdown')],
   [NET_CMD_GET_MEMBERS, command('GET_MEMBERS', 'client', 0, -1)],
+  [NET_CMD_HOLD, command('HOLD', 'client', 8, -1)],
 ]);
 
 /** One of upstream's commands or ours; undefined for an unknown number. */

@@ -17,8 +17,8 @@ import { ScoutfsError } from '../observe/errors.js';
 import { FramedSocket } from './frame.js';
 import type { Header } from './messages.js';
 import {
-  COMMANDS, GREETING_FLAG_FILE_LOCKS, GREETING_FLAG_MEMBERS, commandName, decode, encode,
-  encodeMessage,
+  COMMANDS, GREETING_FLAG_FILE_LOCKS, GREETING_FLAG_HOLDS, GREETING_FLAG_MEMBERS, commandName,
+  decode, encode, encodeMessage,
 } from './messages.js';
 import type { NetRequest, ResponseFn } from './peer.js';
 import { Peer } from './peer.js';
@@ -31,7 +31,7 @@ export interface ClientIdentity {
   quorum: boolean;
   /** wants cluster-wide file locks */
   fileLocks?: boolean;
-  /** wants GET_MEMBERS */
+  /** wants GET_MEMBERS and HOLD */
   members?: boolean;
 }
 
@@ -56,6 +56,8 @@ export class NetClient {
   serverHasFileLocks = false;
   /** That server accepts GET_MEMBERS requests. */
   serverHasMembers = false;
+  /** That server accepts HOLD requests. */
+  serverHasHolds = false;
   /** Our farewell request is outstanding: greetings carry the farewell flag. */
   farewell = false;
   private framed: FramedSocket | null = null;
@@ -116,7 +118,8 @@ export class NetClient {
       flags: (this.farewell ? BigInt(F.NET_GREETING_FLAG_FAREWELL) : 0n)
         | (this.me.quorum ? BigInt(F.NET_GREETING_FLAG_QUORUM) : 0n)
         | (this.me.fileLocks === true && !isForeign ? GREETING_FLAG_FILE_LOCKS : 0n)
-        | (this.me.members === true && !isForeign ? GREETING_FLAG_MEMBERS : 0n),
+        | (this.me.members === true && !isForeign ? GREETING_FLAG_MEMBERS | GREETING_FLAG_HOLDS
+          : 0n),
     });
     framed.write(encodeMessage({
       seq: this.peer.nextSeq++, recvSeq: this.peer.recvSeq, id, cmd: F.NET_CMD_GREETING,
@@ -137,6 +140,7 @@ export class NetClient {
     this.serverTerm = g.serverTerm;
     this.serverHasFileLocks = (g.flags & GREETING_FLAG_FILE_LOCKS) !== 0n;
     this.serverHasMembers = (g.flags & GREETING_FLAG_MEMBERS) !== 0n;
+    this.serverHasHolds = (g.flags & GREETING_FLAG_HOLDS) !== 0n;
     this.hooks.greeted(g.serverTerm, newServer);
     this.peer.attach(framed);
   }

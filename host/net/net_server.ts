@@ -38,8 +38,8 @@ import { FramedSocket } from './frame.js';
 import { KEY_MISMATCH } from './key/cluster_key.js';
 import type { Header } from './messages.js';
 import {
-  GREETING_FLAG_FILE_LOCKS, GREETING_FLAG_MEMBERS, commandName, commandOf, decode, encode,
-  encodeMessage,
+  GREETING_FLAG_FILE_LOCKS, GREETING_FLAG_HOLDS, GREETING_FLAG_MEMBERS, commandName, commandOf,
+  decode, encode, encodeMessage,
 } from './messages.js';
 import type { NetRequest, ResponseFn } from './peer.js';
 import { Peer } from './peer.js';
@@ -304,7 +304,8 @@ export class NetServer {
     incoming.client = client;
     incoming.timer.cancel();
     this.ungreeted.delete(incoming);
-    const flags = g.flags & (GREETING_FLAG_FILE_LOCKS | GREETING_FLAG_MEMBERS);
+    const flags = g.flags &
+      (GREETING_FLAG_FILE_LOCKS | GREETING_FLAG_MEMBERS | GREETING_FLAG_HOLDS);
     framed.write(encodeMessage({
       seq: 1, recvSeq: client.peer.recvSeq, id: header.id, cmd: F.NET_CMD_GREETING,
       response: true, error: 0,

@@ -26,6 +26,13 @@ export interface ControlFile {
   bytesMax?: number;
   /** Has write permission bits although it is read-only, like some of upstream's files. */
   looksWritable?: boolean;
+  /** For a file with state per writer: what serves one open file instead. */
+  openForWriting?(): OpenControlFile;
+}
+
+export interface OpenControlFile extends ControlFile {
+  /** The last descriptor was closed, or its process has died. */
+  close(): void;
 }
 
 /** A directory (`children`) or a file. */

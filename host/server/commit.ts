@@ -18,7 +18,8 @@
  *
  * So a block freed in a commit is allocated at the earliest after it is stable. That also holds
  * with `reusesFirst`, where lists are filled from both trees (decision 33): the freed tree receives
- * blocks only as the last change of a commit.
+ * blocks only as the last change of a commit. While a commit is held as a snapshot, the freed tree
+ * has its blocks, so the trees do not swap and only avail is allocated from (snapshot_holds.ts).
  *
  * Invariants
  *   - blocks are written and flushed before the super, the super is flushed before any response is
@@ -110,6 +111,15 @@ export class Hold {
   }
 }
 
+/** The holds on earlier commits, as far as allocation depends on them. */
+export interface Snapshots {
+  readonly isHolding: boolean;
+  /** The freed tree is being moved to the avail tree. */
+  readonly isSweeping: boolean;
+  /** Called after blocks were taken from a tree. It may end the holds. */
+  allocated(): void;
+}
+
 export interface CommitDeps {
   core: Core;
   device: Device;
@@ -127,6 +137,7 @@ export interface CommitDeps {
 export class Commits {
   readonly space: TreeSpace;
   readonly sup: SuperRec;
+  snapshots: Snapshots | null = null;
   private stableSuper: SuperBlock;
   private seqCounter: number;
   private active: number;
@@ -161,6 +172,9 @@ export class Commits {
   /** Core metadata that is allocated from. */
   get metaAvail(): Ptr { return this.sup.metaAlloc(this.availTree); }
   get metaFreed(): Ptr { return this.sup.metaAlloc(1 - this.availTree); }
+  get reusesFirst(): boolean { return this.deps.reusesFirst === true; }
+  /** Whether the freed tree may contain blocks of a held commit. */
+  private get keepsFreed(): boolean { return this.snapshots?.isHolding === true; }
 
   /** Whether the trees would swap after the next commit, given their current sizes. */
   private get willSwap(): boolean {
@@ -179,6 +193,8 @@ export class Commits {
     const reserved = this.deps.reservedBlocks();
     const avail = aRootTotal(core, this.metaAvail);
     const freed = aRootTotal(core, this.metaFreed) + listTotalNr(core, this.otherFreed);
+    // A hold has split the free space between the trees, which must not cost users any.
+    if (this.snapshots?.isSweeping === true) return avail + freed <= reserved;
     return (avail < 2 * reserved ? Math.max(avail, freed) : avail) <= reserved;
   }
 
@@ -375,7 +391,7 @@ export class Commits {
     this.space.forget(true);
     this.stableSuper = sb;
     this.active = 1 - this.active;
-    if (this.willSwap) this.availTree = 1 - this.availTree;
+    if (this.willSwap && !this.keepsFreed) this.availTree = 1 - this.availTree;
     this.begin();
   }
 
@@ -404,14 +420,16 @@ export class Commits {
   async fillList(head: Ptr, lo: number, target: number, mayEnd = false): Promise<void> {
     const { core, reusesFirst } = this.deps;
     const { al, ws } = this.space;
+    const second = this.keepsFreed ? this.metaAvail : this.metaFreed;
     let low = lo;
     const r = await core.run(() => {
       const from = low;
       low = target;
       return reusesFirst === true
-        ? core.x.list_fill_lowest(al, ws, head, this.metaAvail, this.metaFreed, from, target)
+        ? core.x.list_fill_lowest(al, ws, head, this.metaAvail, second, from, target)
         : core.x.list_fill(al, ws, head, this.metaAvail, from, target);
     });
+    this.snapshots?.allocated();
     if (r < 0 && !(mayEnd && r === -ERRNO.ENOSPC)) throw core.error('fill block list', r);
   }
 

@@ -35,6 +35,11 @@ export class KnownMounts {
     if (mount !== undefined) mount.seenMs = this.clock.monotonicMs();
   }
 
+  /** The mount's IPv4 address; 0 if it is unknown. */
+  addrOf(rid: bigint): number {
+    return this.mounts.get(rid)?.addr.addr ?? 0;
+  }
+
   /** The response to GET_MEMBERS. */
   members(states: Pick<MountStates, 'isConnected'>): MemberConnection[] {
     const nowMs = this.clock.monotonicMs();

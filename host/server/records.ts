@@ -26,6 +26,7 @@ const LIST_TOTAL_NR = 16;
 const LIST_FIRST_NR = 24;
 const LIST_FLAGS = 28;
 const AROOT_FLAGS = 8;
+const AROOT_TREE = 16;
 const ROOT_HEIGHT = 16;
 
 /** total_len of the alloc root at `p`. */
@@ -35,6 +36,11 @@ export function aRootTotal(core: Core, p: Ptr): number {
 
 export function setARootTotal(core: Core, p: Ptr, lenBlocks: number): void {
   setU64(core.view, p, lenBlocks);
+}
+
+/** The btree root inside the alloc root at `p`. */
+export function aRootTree(p: Ptr): Ptr {
+  return p + AROOT_TREE;
 }
 
 /** flags of the alloc root at `p`. */

@@ -7,10 +7,12 @@
  */
 import * as F from '../core/format.js';
 import { FileLockRequestCodec, FileLockResponseCodec } from '../net/file_lock_messages.js';
+import { HoldRequestCodec, HoldResponseCodec } from '../net/hold_messages.js';
 import type { MemberConnection } from '../net/member_messages.js';
 import { MemberConnections } from '../net/member_messages.js';
 import {
-  LockPlain, NET_CMD_FILE_LOCK, NET_CMD_GET_MEMBERS, U64, commandName, decode, encode, viewOf,
+  LockPlain, NET_CMD_FILE_LOCK, NET_CMD_GET_MEMBERS, NET_CMD_HOLD, U64, commandName, decode, encode,
+  viewOf,
 } from '../net/messages.js';
 import type { NetRequest } from '../net/peer.js';
 import { C } from '../observe/counters.js';
@@ -21,6 +23,7 @@ import type { LogMerges } from './log_merge.js';
 import type { LogTreesService } from './log_trees.js';
 import { resizeDevices } from './resize.js';
 import type { ClientServices } from './services.js';
+import type { SnapshotHolds } from './snapshot_holds.js';
 import type { SrchCompactions } from './srch.js';
 import { statfs } from './statfs.js';
 import { clearVolopt, getVolopt, setVolopt } from './volopt.js';
@@ -31,6 +34,7 @@ export interface RequestParts {
   merges: LogMerges;
   services: ClientServices;
   farewells: FarewellWorker;
+  holds: SnapshotHolds;
 }
 
 export interface RequestHooks {
@@ -75,6 +79,8 @@ export class Requests {
       [F.NET_CMD_RESIZE_DEVICES]: (_rid, p) => nothing(resizeDevices(s, p)),
       [F.NET_CMD_STATFS]: () => statfs(s),
       [NET_CMD_GET_MEMBERS]: () => Promise.resolve(encode(MemberConnections, hooks.members())),
+      [NET_CMD_HOLD]: async (rid, p) =>
+        encode(HoldResponseCodec, await parts.holds.request(rid, decode(HoldRequestCodec, p))),
     };
   }
 
@@ -95,6 +101,7 @@ export class Requests {
       case F.NET_CMD_FAREWELL:
         // A member may have to wait indefinitely, and has no open files any more.
         services.fileLocks.reclaim(rid);
+        this.parts.holds.release(rid);
         farewells.add(rid, request);
         return;
       default: this.begin(rid, request);

@@ -49,6 +49,7 @@ import { reclaimMount } from './reclaim.js';
 import { RECOV_GREETING, RECOV_LOCKS, Recovery } from './recov.js';
 import { Requests } from './requests.js';
 import { ClientServices } from './services.js';
+import { SnapshotHolds } from './snapshot_holds.js';
 import { SrchCompactions } from './srch.js';
 
 const SERVER_LISTS_BLOCKS = 2 * 8185;
@@ -108,6 +109,7 @@ interface Running {
   requests: Requests;
   farewells: FarewellWorker;
   known: KnownMounts;
+  holds: SnapshotHolds;
 }
 
 /** Blocks reserved for commits while `clients` are connected. */
@@ -338,7 +340,7 @@ export class Server {
       request: (rid, request) => { requests.handle(rid, request); },
       isMounted: (rid) => commits.inspect(() => mounted.has(rid)),
       lost: (rid, from) => { this.clientLost(rid, from.addr); },
-      disconnected: (rid) => { known.disconnected(rid); },
+      disconnected: (rid) => { known.disconnected(rid); holds.release(rid); },
       refused: (from, why) => { refusals.note(endpointString(from), why); },
       note: (message) => { log.info(`server: ${message}`); },
     }, counters);
@@ -376,14 +378,15 @@ export class Server {
       endTransaction: (rid) => trees.endLastTransaction(rid),
       failed: (e) => { this.fail('cannot process a farewell', e); },
     });
-    const requests = new Requests(context, { trees, srch, merges, services, farewells }, {
+    const holds = new SnapshotHolds(context, (rid) => known.addrOf(rid));
+    const requests = new Requests(context, { trees, srch, merges, services, farewells, holds }, {
       members: () => known.members(net),
       answering: () => this.state === 'up' && commits.failure === null,
       refused: (rid, why) => { refusals.note(net.nameOf(rid), why); },
     });
     return {
       context, net, services, trees, srch, merges, freeing, recovery, requests, farewells, known,
-      feed,
+      feed, holds,
     };
   }
 
@@ -481,6 +484,7 @@ export class Server {
       locks: services.locks, omap: services.omap, finalizer: trees.finalizer, srch, merges,
     }, rid);
     services.fileLocks.reclaim(rid);
+    running.holds.release(rid);
     running.known.delete(rid);
   }
 
@@ -520,6 +524,7 @@ export class Server {
       await this.fenceWork;
       await running.requests.stop();
       await running.freeing.stop();
+      await running.holds.stop();
       await committed;
     }
     this.deps.fences.removeAll();

@@ -40,6 +40,7 @@ import { Committed } from '../mount/committed.js';
 import { MountLocks } from '../mount/core_locks.js';
 import { FileLockClient } from '../mount/file_locks.js';
 import { Forest } from '../mount/forest.js';
+import { HoldClient } from '../mount/holds.js';
 import { InoPools } from '../mount/ino_pool.js';
 import { modeServes } from '../mount/client_lock.js';
 import { LockClient } from '../mount/lock.js';
@@ -69,6 +70,7 @@ import type { Volume } from './volume.js';
 import { BackgroundLoops } from './background.js';
 import { DataSpace, SpaceMaker } from './data_space.js';
 import { FeedPoll } from './feed_poll.js';
+import { HoldFiles } from './hold_files.js';
 import { MountedLookup, findServer } from './lookup.js';
 import { NoRecoveryClient } from './no_recovery.js';
 import { MountOpenMap } from './open_map.js';
@@ -120,6 +122,8 @@ export class MountClient {
   readonly core: Core;
   readonly forest: Forest;
   readonly client: Client;
+  readonly holds: HoldClient;
+  readonly holdFiles: HoldFiles;
   readonly counters = new Counters();
   readonly triggers = new Triggers();
   readonly corruption: CorruptionLog;
@@ -182,6 +186,8 @@ export class MountClient {
       newServer: (hasFileLocks) => { this.fileLocks?.newLeader(hasFileLocks); },
       handlers: this.serverRequests(),
     });
+    this.holds = new HoldClient(this.client, env.clock, sb);
+    this.holdFiles = new HoldFiles(env.clock, this.holds);
     this.dataDevice = this.dataBuffer();
     this.trans = new Trans({
       core: this.core, client: this.client, metaDevice, dataDevice: this.dataDevice,

@@ -8,6 +8,7 @@
  *   unlinked_inodes                                  ours: likewise, fs/removals.ts
  *   waiting_users                                    ours: likewise, fs/data_waiters.ts
  *   archive_agent                                    ours: agent reports, metrics/agent_file.ts
+ *   hold debug/holds                                 ours: for --online, observe/hold_lines.ts
  *   counters/<name>                                  upstream's 202
  *   mount_options/<name> volume_options/<name>       changeable while mounted
  *   srch/compact_delay_ms

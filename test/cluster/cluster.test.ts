@@ -18,7 +18,7 @@ const FAULT_KINDS = [
 /** Noticed in their first seeds, so that the short form stays short. */
 const SHORT_MUTATIONS: readonly string[] = [
   'sync-does-not-wait', 'locks-conflict', 'recovery-forgets', 'late-answers', 'commit-unflushed',
-  'index-items-stay', 'idle-never-commits', 'file-locks-during-recovery',
+  'index-items-stay', 'idle-never-commits', 'file-locks-during-recovery', 'hold-reuses-block',
 ];
 
 /** So rare that few seeds may do without. */

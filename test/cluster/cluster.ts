@@ -19,6 +19,7 @@ import { Absence } from './absence.js';
 import { Agents } from './agents.js';
 import { FeedCheck } from './feed.js';
 import { Lockers } from './file_locks.js';
+import { Holders } from './holds.js';
 import { Journal } from './journal.js';
 import { installMemoryPool, releaseMemories } from './memory.js';
 import { Model, ModelMount } from './model.js';
@@ -103,6 +104,7 @@ export class Cluster {
   private readonly looks = noLooks();
   private readonly agents: Agents;
   private readonly lockers: Lockers;
+  private readonly holders: Holders;
   private options = '';
 
   private constructor(world: ClusterWorld, readonly volume: SimVolume,
@@ -121,6 +123,12 @@ export class Cluster {
       violated: (what) => { this.model.violated(what); },
       leaves: (mount) => this.members.some((m) => m.mount === mount && m.leaving),
       use: (mount) => this.use(mount, 'file locks'),
+    });
+    this.holders = new Holders({
+      below: world.below, looks: this.looks, meta: volume.meta, mounts: () => this.living(),
+      note: (text) => { world.note(text); }, violated: (what) => { this.model.violated(what); },
+      leaves: (mount) => this.members.some((m) => m.mount === mount && m.leaving),
+      use: (mount) => this.use(mount, 'a hold'),
     });
     this.locks = new LockOracle(() => this.living(), this.model, this.looks);
     this.writers = new WriterOracle(world, this.model, this.journal, this.locks, this.looks);
@@ -266,6 +274,7 @@ export class Cluster {
     for (let i = 0; i < callers; i++) this.work(m, mount, m.life, i);
     void this.agents.run(mount);
     this.lockers.start(mount);
+    this.holders.start(mount);
   }
 
   /** Somebody beside its callers uses the mount; @returns what ends that. */
@@ -467,6 +476,8 @@ export class Cluster {
       const { mount } = m;
       if (mount !== null) await this.finish(this.walk(mount, m.nr === 1), `a look from ${m.name}`);
     }
+    const [first] = this.living();
+    if (first !== undefined) await this.finish(this.holders.verifyNoneLeft(first), 'the holds');
   }
 
   private async walk(mount: SimMount, withData: boolean): Promise<void> {

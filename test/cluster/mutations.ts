@@ -12,6 +12,7 @@ import { ARCHIVE_MUTATIONS } from './mutations_archive.js';
 import { CLIENT_MUTATIONS } from './mutations_client.js';
 import { FILE_LOCK_MUTATIONS } from './mutations_file_locks.js';
 import { FLUSH_MUTATIONS } from './mutations_flush.js';
+import { HOLD_MUTATIONS } from './mutations_holds.js';
 import { SERVER_MUTATIONS } from './mutations_server.js';
 
 /** Seeds within which each is noticed, unless it says otherwise. */
@@ -19,7 +20,7 @@ const MUTATION_SEEDS = 200;
 
 export const MUTATIONS: readonly (Mutation & { seeds: number })[] =
   [...CLIENT_MUTATIONS, ...ARCHIVE_MUTATIONS, ...SERVER_MUTATIONS, ...FLUSH_MUTATIONS,
-    ...FILE_LOCK_MUTATIONS]
+    ...FILE_LOCK_MUTATIONS, ...HOLD_MUTATIONS]
     .map((m) => ({ seeds: MUTATION_SEEDS, ...m }));
 
 /** @throws when there is no such mutation */

@@ -25,6 +25,7 @@ import type { SimProcess } from '../lib/simworld.js';
 import type { FeedLooks } from './feed.js';
 import type { FileLockLooks } from './file_locks.js';
 import { noFileLockLooks } from './file_locks.js';
+import type { HoldLooks } from './holds.js';
 import type { Journal } from './journal.js';
 import { SUPER_OFFSET } from './journal.js';
 import type { Model } from './model.js';
@@ -36,7 +37,7 @@ import { HostClock } from './world.js';
 const SMALL_BYTES = 4096;
 
 /** How often each rule was looked at: one that is never looked at cannot fail. */
-export interface Looks extends ArchiveLooks, FeedLooks, FileLockLooks {
+export interface Looks extends ArchiveLooks, FeedLooks, FileLockLooks, HoldLooks {
   /** locks of others after a grant */
   locks: number;
   writeSeqs: number;
@@ -51,6 +52,7 @@ export function noLooks(): Looks {
   return {
     locks: 0, writeSeqs: 0, servers: 0, serverWrites: 0, roots: 0, messages: 0,
     feedIdle: 0, feedDead: 0, feedReadOnly: 0, ...noArchiveLooks(), ...noFileLockLooks(),
+    holdsConfirmed: 0, holdsLost: 0,
   };
 }
 

@@ -46,6 +46,7 @@ const sample: Sample = {
     srchSorted: 2, srchCompacting: 3 },
   agent: sampleReport(),
   corruption: { blocks: [], total: 1, mergeStalledMs: null, scrubSec: 14 },
+  dumpSec: 15,
   process: { cpuSecs: 1.5, residentBytes: 12, startSec: 13 },
 };
 

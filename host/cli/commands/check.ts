@@ -1,13 +1,18 @@
 /**
- * `scoutfs check`: validates a whole unmounted volume against the on-disk format (fsck).
+ * `scoutfs check`: validates a whole volume against the on-disk format (fsck). With --online, that
+ * is one commit of a mounted volume.
  *
  * Exit status, as for grep(1): 0 consistent, 1 corrupt, 2 the check could not run. Nothing is
  * written. On a terminal, a progress bar goes to standard error.
  */
 import { KINDS, checkVolume } from '../../disk/check.js';
-import type { CheckReport, Finding, FindingId } from '../../disk/check.js';
+import type { CheckOptions, CheckReport, Finding, FindingId } from '../../disk/check.js';
+import { liveQuorumBlocks, snapshotDevice } from '../../disk/snapshot.js';
+import type { Device } from '../../env/device.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { withHold } from '../online.js';
 import { printable, startProgress } from '../progress.js';
+import { RATE_OPTION, rateLimited, rateOf } from '../rate_limit.js';
 import { parseInRange } from '../values.js';
 import { forReading, withPair } from '../with_devices.js';
 
@@ -59,16 +64,33 @@ function show(report: CheckReport, args: Args, io: CommandIo): void {
   io.out(report.findings.length === 0 ? 'The volume is consistent.' : 'The volume is corrupt.');
 }
 
+function checkOnline(io: CommandIo, shared: Device, data: Device, bytesPerSec: number,
+  opts: CheckOptions): Promise<CheckReport> {
+  const { clock } = io.env;
+  return withHold(io, shared, async (held) => {
+    data.refreshSize?.();
+    const meta = snapshotDevice(rateLimited(held.meta, clock, bytesPerSec), held.sb,
+      await liveQuorumBlocks(shared, clock));
+    const report = await checkVolume(meta, data, opts);
+    held.end();
+    return report;
+  });
+}
+
 async function run(args: Args, io: CommandIo): Promise<number> {
   const maxFindings = parseInRange(args.value('max-findings') ?? DEFAULT_MAX_FINDINGS,
     'max-findings', 1, MAX_FINDINGS_LIMIT);
+  const bytesPerSec = rateOf(args);
   const progress = await startProgress(process.stderr.isTTY && !args.flag('quiet'));
+  const opts: CheckOptions = {
+    maxFindings, onProgress: (done, total) => { progress.update('checking', done, total); },
+  };
   try {
     const report = await withPair(io.env, forReading(args.positional(0)),
-      forReading(args.positional(1)), (meta, data) => checkVolume(meta, data, {
-        maxFindings, readsFreeBlocks: true,
-        onProgress: (done, total) => { progress.update('checking', done, total); },
-      }));
+      forReading(args.positional(1)), (meta, data) => args.flag('online')
+        ? checkOnline(io, meta, data, bytesPerSec, opts)
+        : checkVolume(rateLimited(meta, io.env.clock, bytesPerSec), data,
+          { ...opts, readsFreeBlocks: true }));
     progress.stop();
     if (!args.flag('quiet')) show(report, args, io);
     io.result(report);
@@ -82,8 +104,10 @@ export const checkCommand: CommandSpec = {
   name: 'check',
   group: 'User space',
   args: ['META-DEVICE', 'DATA-DEVICE'],
-  description: 'Check the metadata of an unmounted filesystem (read-only fsck)',
+  description: 'Check the metadata of a filesystem (read-only fsck)',
   options: [
+    { long: 'online', description: 'Check a filesystem that is mounted on this host' },
+    RATE_OPTION,
     { short: 'v', long: 'verbose', description: 'Also show notes: unusual but valid states' },
     { short: 'q', long: 'quiet', description: 'Only set the exit status' },
     { long: 'max-findings', value: 'N',

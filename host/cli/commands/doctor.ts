@@ -19,11 +19,12 @@ import { LEVELS, worstOf } from '../doctor/finding.js';
 import { FILE_LOCK_CHECK } from '../doctor/file_lock_checks.js';
 import { HOST_CHECKS } from '../doctor/host_checks.js';
 import { VOLUME_CHECKS } from '../doctor/volume_checks.js';
+import { HOLD_CHECK } from '../hold_view.js';
 import { printable } from '../progress.js';
 
 const CHECKS = [
   ...HOST_CHECKS, ...DEVICE_CHECKS, ...CLUSTER_CHECKS, FILE_LOCK_CHECK, ...VOLUME_CHECKS,
-  ...ARCHIVE_CHECKS,
+  HOLD_CHECK, ...ARCHIVE_CHECKS,
 ];
 const STATUS: Readonly<Record<Level, number>> = { ok: 0, note: 0, warning: 1, trouble: 2 };
 const CANNOT_RUN_STATUS = 3;

@@ -1,22 +1,35 @@
 /**
- * `scoutfs dump-metadata`: saves all metadata of an unmounted volume to one file.
+ * `scoutfs dump-metadata`: saves all metadata of a volume to one file. With --online, that is one
+ * commit of a mounted volume.
  *
  * Exit status: 0 dumped, 1 dumped but the volume is corrupt, 2 no dump was written.
  */
+import { join } from 'node:path';
 import { BLOCK_LG_SIZE } from '../../core/format.js';
 import { WARNING } from '../../disk/advice.js';
-import type { Dumped } from '../../disk/dump/save.js';
+import type { DumpOptions, Dumped } from '../../disk/dump/save.js';
 import { dumpVolume } from '../../disk/dump/save.js';
+import type { DumpSink } from '../../disk/dump/writer.js';
 import { countText, sizeText } from '../../disk/sizes.js';
+import type { Device } from '../../env/device.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { withDumpOutput } from '../dump_file.js';
+import { withDumpIn, withDumpOutput } from '../dump_file.js';
+import { checkDumpDirectory, dumpName, removeOldDumps } from '../dump_rotation.js';
 import { packageVersion } from '../help.js';
+import { recordDump, unmountedSnapshot, withHold } from '../online.js';
 import { startProgress } from '../progress.js';
-import { forReadingAlone, withDevice } from '../with_devices.js';
+import { RATE_OPTION, rateLimited, rateOf } from '../rate_limit.js';
+import { parseInRange } from '../values.js';
+import { forReading, forReadingAlone, withDevice } from '../with_devices.js';
 
 const FAILED_STATUS = 2;
 const CORRUPT_STATUS = 1;
+const KEEP_MAX = 100_000;
+
+function isCorrupt({ head, unreadable }: Dumped): boolean {
+  return head.findingsNr > 0 || unreadable.length > 0;
+}
 
 /** A one-line warning about corruption in the volume, or null. */
 function corruptionText(path: string, { head, unreadable }: Dumped): string | null {
@@ -29,23 +42,68 @@ function corruptionText(path: string, { head, unreadable }: Dumped): string | nu
     : `${WARNING}${path}: the volume is corrupt and was dumped unchanged: ${parts.join('; ')}`;
 }
 
+function dumpOnline(io: CommandIo, shared: Device, sink: DumpSink, bytesPerSec: number,
+  opts: DumpOptions): Promise<Dumped> {
+  return withHold(io, shared, async (held) => {
+    const { device, error } = await unmountedSnapshot(io.env,
+      { sb: held.sb, meta: rateLimited(held.meta, io.env.clock, bytesPerSec) });
+    const dumped = await dumpVolume(device, sink,
+      { ...opts, isCrashed: true, confirm: () => { held.end(); } });
+    // A corrupt volume is dumped as it is; any other must not be restored with its mounts.
+    if (error !== null && !isCorrupt(dumped)) throw error;
+    return dumped;
+  });
+}
+
+/** The number of dumps to keep in the directory FILE; null for a single file. */
+function keepOf(args: Args): number | null {
+  const text = args.value('keep');
+  if (text === undefined) return null;
+  if (args.flag('anonymous')) throw new UsageError('--keep cannot be used with --anonymous');
+  const keep = parseInRange(text, 'keep', 1, KEEP_MAX);
+  checkDumpDirectory(args.positional(1));
+  return keep;
+}
+
+/** Writes the dump to its file. */
+async function save(args: Args, io: CommandIo, meta: Device, keep: number | null,
+  dump: (sink: DumpSink) => Promise<Dumped>): Promise<{ dumped: Dumped; path: string }> {
+  const target = args.positional(1);
+  if (keep === null) {
+    const dumped = await withDumpOutput(io.env, target, meta.path, args.flag('force'), dump);
+    return { dumped, path: target };
+  }
+  const began = io.env.clock.now();
+  const nameOf = (d: Dumped): string => dumpName(d.head.fsid, began, isCorrupt(d));
+  const dumped = await withDumpIn(io.env, target, dump, nameOf);
+  removeOldDumps(target, nameOf(dumped), keep);
+  return { dumped, path: join(target, nameOf(dumped)) };
+}
+
 async function run(args: Args, io: CommandIo): Promise<number> {
   const metaPath = args.positional(0);
-  const path = args.positional(1);
-  if (io.json && path === '-') throw new UsageError('--json cannot be used with FILE -');
-  const progress = await startProgress(process.stderr.isTTY && !args.flag('quiet'));
-  let dumped: Dumped;
-  try {
-    dumped = await withDevice(io.env, forReadingAlone(metaPath), (meta) =>
-      withDumpOutput(io.env, path, metaPath, args.flag('force'), (sink) => dumpVolume(meta, sink, {
-        program: `scoutfs ${packageVersion()}`, random: io.env.random,
-        isCrashed: args.flag('crashed'),
-        anonymous: args.flag('anonymous'),
-        onProgress: (step, done, total) => { progress.update(step, done, total); },
-      })));
-  } finally {
-    progress.stop();
+  const [isOnline, anonymous] = [args.flag('online'), args.flag('anonymous')];
+  if (io.json && args.positional(1) === '-') {
+    throw new UsageError('--json cannot be used with FILE -');
   }
+  if (isOnline && args.flag('crashed')) {
+    throw new UsageError('--online cannot be used with --crashed');
+  }
+  const [bytesPerSec, keep] = [rateOf(args), keepOf(args)];
+  const progress = await startProgress(process.stderr.isTTY && !args.flag('quiet'));
+  const opts: DumpOptions = {
+    program: `scoutfs ${packageVersion()}`, random: io.env.random, anonymous,
+    isCrashed: args.flag('crashed'),
+    onProgress: (step, done, total) => { progress.update(step, done, total); },
+  };
+  const wanted = isOnline ? forReading(metaPath) : forReadingAlone(metaPath);
+  const { dumped, path } = await withDevice(io.env, wanted, async (meta) => {
+    const saved = await save(args, io, meta, keep, (sink) => isOnline
+      ? dumpOnline(io, meta, sink, bytesPerSec, opts)
+      : dumpVolume(rateLimited(meta, io.env.clock, bytesPerSec), sink, opts));
+    if (isOnline && !anonymous && !isCorrupt(saved.dumped)) await recordDump(io, meta);
+    return saved;
+  }).finally(() => { progress.stop(); });
   const { head, bytes, unreadable } = dumped;
   if (path !== '-' && !args.flag('quiet')) {
     io.out(`Dumped ${countText(head.blocks, BLOCK_LG_SIZE)} metadata blocks of ${metaPath} to ` +
@@ -61,8 +119,12 @@ export const dumpMetadataCommand: CommandSpec = {
   name: 'dump-metadata',
   group: 'User space',
   args: ['META-DEVICE', 'FILE'],
-  description: 'Back up all metadata of an unmounted filesystem to a file',
+  description: 'Back up all metadata of a filesystem to a file',
   options: [
+    { long: 'online', description: 'Dump a filesystem that is mounted on this host' },
+    RATE_OPTION,
+    { long: 'keep', value: 'N', description: 'FILE is a directory: add a dump to it, and remove ' +
+      "all but the volume's latest N good dumps" },
     { long: 'anonymous', description: 'Anonymize file and xattr names, symlink targets, xattr ' +
       'values and host addresses' },
     { long: 'crashed', description: 'All hosts that had it mounted have since crashed or been ' +

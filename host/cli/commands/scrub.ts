@@ -26,16 +26,13 @@ import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { mountEntry } from '../doctor/facts.js';
 import { printable, startProgress } from '../progress.js';
+import { pacer } from '../rate_limit.js';
 import { parseCount, parseSize } from '../values.js';
 import { forReading, withDevices } from '../with_devices.js';
 
 const CANNOT_RUN_STATUS = 2;
 const DEFAULT_RATE = '16M';
 const QUICK_BLOCKS = 64;
-/** Shorter sleeps cost more than they smooth. */
-const SLEEP_LEAST_MS = 20;
-/** Time that a slow device has lost is not made up beyond this. */
-const BURST_MS = 1000;
 /** A scrub may have taken hours, so a busy mount gets time to accept the result. */
 const NOTIFY_TIMEOUT_MS = 30_000;
 
@@ -92,15 +89,12 @@ function fsidOf(meta: Device, data: Device): Promise<bigint> {
 
 /** @returns a function that sleeps until the blocks read so far are within the rate */
 export function rateLimit(clock: Clock, bytesPerSec: number): (blocks: number) => Promise<void> {
-  let dueMs = clock.monotonicMs();
+  const pace = pacer(clock, bytesPerSec);
   let counted = 0;
   return async (blocks) => {
-    if (bytesPerSec === 0) return;
-    const nowMs = clock.monotonicMs();
-    const costMs = (blocks - counted) * BLOCK_LG_SIZE / bytesPerSec * 1000;
-    dueMs = Math.max(dueMs, nowMs - BURST_MS) + costMs;
+    const delayMs = pace((blocks - counted) * BLOCK_LG_SIZE);
     counted = blocks;
-    if (dueMs - nowMs >= SLEEP_LEAST_MS) await clock.sleep(dueMs - nowMs);
+    if (delayMs > 0) await clock.sleep(delayMs);
   };
 }
 

@@ -53,7 +53,7 @@ const FATAL = 'FATAL ERROR';
 /** Files read from every control tree. */
 export const MOUNT_FILES = [
   ...CLUSTER_FILES, 'fence/*/*', 'debug/volume', 'debug/sync', 'log_level', 'cluster_key',
-  'mount_options/quorum_heartbeat_timeout_ms', 'debug/trigger/*',
+  'mount_options/quorum_heartbeat_timeout_ms', 'debug/trigger/*', 'debug/holds',
   'counters/net_recv_invalid_message', 'counters/quorum_recv_invalid', 'counters/corrupt_*',
   'counters/quorum_read_invalid_block', CORRUPTION_FILE,
   'counters/srch_compact_error', 'counters/quorum_fence_error', REPORT_FILE, ...FILE_LOCK_FILES,

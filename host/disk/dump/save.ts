@@ -1,5 +1,5 @@
 /**
- * Dumps the metadata of an unmounted volume: every reachable block, unchanged.
+ * Dumps the metadata of an unmounted volume or a snapshot: every reachable block, unchanged.
  *
  * `scoutfs check` reads exactly those blocks, including corrupt ones, so it runs first, on a device
  * wrapper that records the reads. That also yields the volume's state. The blocks are then read
@@ -57,6 +57,8 @@ export interface DumpOptions {
   random: Random;
   /** Replace names and values (rebuild/anonymous.ts). */
   anonymous?: boolean;
+  /** Called after the last read. If it throws, the dump gets no end record and cannot be loaded. */
+  confirm?: () => void;
   onProgress?: (step: DumpStep, done: number, total: number) => void;
 }
 
@@ -171,7 +173,6 @@ async function dumpAnonymous(meta: Device, { sb }: RawSuper, report: CheckReport
     await writer.add(RECORD.small, blkno, block);
   }
   await writer.add(RECORD.small, SUPER_BLKNO, superBlockOf(built));
-  await writer.end(written);
   return { ...head, blocks: written };
 }
 
@@ -188,7 +189,6 @@ async function dumpBlocks(meta: Device, isRead: Uint8Array, head: DumpHead, writ
     opts.onProgress?.('dumping', done, head.blocks);
   }
   await dump.small(SUPER_BLKNO);
-  await writer.end(head.blocks);
   return dump.unreadable;
 }
 
@@ -219,5 +219,7 @@ Promise<Dumped> {
       message: `${meta.path}: was written to while it was read; unmount it on all hosts`,
     });
   }
+  opts.confirm?.();
+  await writer.end(head.blocks);
   return { head, bytes: writer.writtenBytes, unreadable };
 }

@@ -14,6 +14,8 @@ export const { chmod, chown, lstat, mkdir, rename, stat, symlink, unlink } = fs.
 export const open = promisify(fs.open);
 export const ftruncate = promisify(fs.ftruncate);
 
+/** Node has no name for it. It includes O_DIRECTORY, which depends on the architecture. */
+export const O_TMPFILE = 0o20000000 | fs.constants.O_DIRECTORY;
 const AT_FDCWD = -100;
 const AT_SYMLINK_FOLLOW = 0x400;
 const NS_PER_SEC = 1_000_000_000n;

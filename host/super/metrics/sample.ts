@@ -67,6 +67,8 @@ export interface Sample {
   /** Null if no archive agent has run on this mount. */
   agent: AgentReport | null;
   corruption: Pick<CorruptionLog, 'blocks' | 'total' | 'mergeStalledMs' | 'scrubSec'>;
+  /** Unix time of the last good online dump. */
+  dumpSec: number | null;
   process: { cpuSecs: number; residentBytes: number; startSec: number };
 }
 
@@ -121,6 +123,7 @@ export class Sampler {
       members: this.membersText === '' ? null : countMembers(this.membersText),
       reservedBytes: reservedMetaBlocks(this.clients) * BLOCK_LG_SIZE,
       agent: this.s.agentFile.report, corruption: client.corruption,
+      dumpSec: client.holdFiles.dumpSec,
       process: { cpuSecs: (user + system) / 1e6, residentBytes: process.memoryUsage.rss(),
         startSec: this.startSec },
     };

@@ -265,6 +265,9 @@ const FAULTS: readonly Metric[] = [
   { name: 'scoutfs_scrub_time_seconds', group: 'Faults', type: 'gauge',
     help: 'Unix time at which the last scrub on this host completed; absent before the first',
     read: (s) => s.corruption.scrubSec },
+  { name: 'scoutfs_dump_time_seconds', group: 'Faults', type: 'gauge',
+    help: 'Unix time of the last good online metadata dump on this host; absent before the first',
+    read: (s) => s.dumpSec },
   counted('Faults', 'scoutfs_fence_errors_total', 'quorum_fence_error',
     'Fence requests that failed or timed out'),
   countedBy('Faults', 'scoutfs_refusals_total', 'what', {

@@ -1,0 +1,37 @@
+/**
+ * The leader's holds on commits, as `scoutfs cluster` and `scoutfs doctor` show them.
+ */
+import { BLOCK_LG_SIZE } from '../core/format.js';
+import { sizeText } from '../disk/sizes.js';
+import type { ShownHold } from '../observe/hold_lines.js';
+import { HOLDS_FILE, parseHolds } from '../observe/hold_lines.js';
+import { hex16 } from '../observe/log.js';
+import type { MountReply } from './cluster_view.js';
+import type { Check } from './doctor/finding.js';
+import { note, warning } from './doctor/finding.js';
+
+/** An older hold probably belongs to a command that is stopped, or blocked on its output. */
+const OLD_HOLD_SECS = 6 * 3600;
+
+/** Every mount lists the holds of the whole volume, unless it has no leader. */
+export function holdsOf(replies: readonly MountReply[], fsid: string): ShownHold[] {
+  return replies.filter((r) => hex16(r.mount.fsid) === fsid)
+    .map((r) => parseHolds(r.files?.get(HOLDS_FILE) ?? '')).find((all) => all.length > 0) ?? [];
+}
+
+function holdText({ rid, addr, seconds, roomBlocks }: ShownHold): string {
+  return `an online dump or check on ${addr} (mount ${rid}) has held a commit for ${seconds} s; ` +
+    `it fails if ${sizeText(roomBlocks * BLOCK_LG_SIZE)} more metadata space is used`;
+}
+
+export function holdSection(holds: readonly ShownHold[]): string[] {
+  return holds.length === 0 ? [] : ['', 'Holds:', ...holds.map((h) => `  ${holdText(h)}`)];
+}
+
+export const HOLD_CHECK: Check = {
+  name: 'holds',
+  okText: () => '',
+  find: (f) => f.clusters.flatMap((c) => holdsOf(f.mounts, c.fsid).map((h) =>
+    h.seconds < OLD_HOLD_SECS ? note(`volume ${c.fsid}`, holdText(h))
+      : warning(`volume ${c.fsid}`, holdText(h), 'if that command is stuck, kill it'))),
+};

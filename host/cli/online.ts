@@ -1,0 +1,149 @@
+/**
+ * Runs `check --online` and `dump-metadata --online` on a commit that the leader holds.
+ *
+ * The command asks a mount of this host for the hold (observe/hold_lines.ts), and reads the device
+ * itself. It may have read reused blocks unless the leader confirms the hold at the end, so no
+ * result is reported and no dump is completed before `end` has returned. Decision 39.
+ */
+import * as fs from 'node:fs';
+import { SuperBlock } from '../core/format.js';
+import { WARNING } from '../disk/advice.js';
+import { dataStandIn } from '../disk/dump/save.js';
+import { quorumBlocks } from '../disk/rebuild/rebuild.js';
+import { snapshotDevice } from '../disk/snapshot.js';
+import type { Device } from '../env/device.js';
+import { isSameDevice } from '../env/device/writers.js';
+import type { Env } from '../env/env.js';
+import { writeControl } from '../env/os/control_access.js';
+import type { MountInfo } from '../env/os/rundir.js';
+import { controlDirOf, listMounts } from '../env/os/rundir.js';
+import { decode } from '../net/messages.js';
+import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
+import { DUMPED, HOLDS_FILE, HOLD_FILE } from '../observe/hold_lines.js';
+import { strerrorNr } from '../observe/strerror.js';
+import { reclaimAll } from '../server/reclaim_all.js';
+import type { CommandIo } from './command.js';
+import { printable } from './progress.js';
+import { beforeReads } from './rate_limit.js';
+
+/** How often a command verifies its hold, so that it stops soon after losing it. */
+const CHECK_MS = 1000;
+const RESULT_BYTES_MAX = 4096;
+const NOTIFY_TIMEOUT_MS = 30_000;
+
+export interface Held {
+  /** The held commit. */
+  sb: SuperBlock;
+  /** The shared device. Its reads fail once the hold is known to be lost. */
+  meta: Device;
+  /** Ends the hold. @throws NO_HOLD unless the commit was intact until now */
+  end(): void;
+}
+
+function noHold(meta: Device, why: string): ScoutfsError {
+  return new ScoutfsError('NO_HOLD', 'ESTALE', { message: `${meta.path}: ${why}` });
+}
+
+function mountsOf(meta: Device): MountInfo[] {
+  return listMounts().filter((m) => m.alive && isSameDevice(m.metaDevice, meta.path));
+}
+
+/** The calls block, because the checker does not return to the event loop. */
+class HoldFile {
+  private failure: ScoutfsError | null = null;
+
+  constructor(private readonly meta: Device, private readonly fd: number) {}
+
+  /** @returns the words of the result @throws NO_HOLD, and the same error from then on */
+  request(word: 'begin' | 'check' | 'end'): string[] {
+    this.verify();
+    const buffer = Buffer.alloc(RESULT_BYTES_MAX);
+    let result: string;
+    try {
+      fs.writeSync(this.fd, `${word}\n`, 0);
+      result = buffer.toString('utf8', 0, fs.readSync(this.fd, buffer, 0, buffer.length, 0));
+    } catch {
+      result = 'error the mount that held the commit is gone; mount it and run the command again';
+    }
+    const [status, ...words] = result.trim().split(' ');
+    if (status !== 'ok') this.failure = noHold(this.meta, words.join(' '));
+    this.verify();
+    return words;
+  }
+
+  verify(): void {
+    if (this.failure !== null) throw this.failure;
+  }
+}
+
+/** Opens the file `hold` of a mount of this host. @throws NO_HOLD */
+function openHoldFile(meta: Device): number {
+  let why = 'the volume is not mounted on this host; mount it, or omit --online';
+  for (const { ident, mountPoint } of mountsOf(meta)) {
+    try {
+      return fs.openSync(`${controlDirOf(ident)}/${HOLD_FILE}`, 'r+');
+    } catch (e) {
+      const { errno } = asScoutfsError(e);
+      why = `the mount at ${printable(mountPoint)} cannot hold a commit: ${
+        errno === 'ENOENT' ? 'it runs an older release or has no control files; mount it again'
+          : `${strerrorNr(errno)}${errno === 'EACCES' ? '; run the command as root' : ''}`}`;
+    }
+  }
+  throw noHold(meta, why);
+}
+
+/** Has all mounts commit, and runs `fn` while the leader holds that commit. @throws NO_HOLD */
+export async function withHold<T>(io: CommandIo, meta: Device, fn: (held: Held) => Promise<T>):
+Promise<T> {
+  const { clock } = io.env;
+  const fd = openHoldFile(meta);
+  const file = new HoldFile(meta, fd);
+  try {
+    const [late = '0', hex = ''] = file.request('begin');
+    if (late !== '0') {
+      io.err(`${WARNING}${meta.path}: ${late} mounts did not commit in time; their changes ` +
+        'since their last commit or fsync are not included');
+    }
+    meta.refreshSize?.();
+    let checkedMs = clock.monotonicMs();
+    const watch = (): number => {
+      file.verify();
+      if (clock.monotonicMs() - checkedMs < CHECK_MS) return 0;
+      file.request('check');
+      checkedMs = clock.monotonicMs();
+      return 0;
+    };
+    return await fn({
+      sb: decode(SuperBlock, Buffer.from(hex, 'hex')), meta: beforeReads(meta, clock, watch),
+      end: () => { file.request('end'); },
+    });
+  } catch (e) {
+    // Any other error may only be a consequence.
+    file.verify();
+    throw e;
+  } finally {
+    fs.closeSync(fd);
+  }
+}
+
+/**
+ * The held commit as a volume that all hosts have unmounted.
+ * @returns it, and the error if a corrupt tree has kept some mounts from being removed
+ */
+export async function unmountedSnapshot(env: Pick<Env, 'clock' | 'random'>,
+  { meta, sb }: Pick<Held, 'meta' | 'sb'>, memoryBytes?: number):
+Promise<{ device: Device; error: ScoutfsError | null }> {
+  const device = snapshotDevice(meta, sb, quorumBlocks(sb.hdr.fsid));
+  const error = await reclaimAll(env, device, dataStandIn(meta, sb), sb, memoryBytes)
+    .then(() => null, asScoutfsError);
+  return { device, error };
+}
+
+/** Reports a good dump to the volume's mounts on this host, for their metrics. */
+export async function recordDump(io: CommandIo, meta: Device): Promise<void> {
+  for (const { ident, mountPoint } of mountsOf(meta)) {
+    const path = `${controlDirOf(ident)}/${HOLDS_FILE}`;
+    if (await writeControl(path, `${DUMPED}\n`, NOTIFY_TIMEOUT_MS)) continue;
+    io.err(`${printable(mountPoint)}: the mount did not record the dump; its metrics lack it`);
+  }
+}

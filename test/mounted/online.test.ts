@@ -1,0 +1,186 @@
+/**
+ * `dump-metadata --online` and `check --online` on three real mounts that keep writing.
+ */
+import { spawn } from 'node:child_process';
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import t from 'tap';
+import { scoutfs } from '../lib/cli.js';
+import type { ClusterNode } from '../lib/clustermounts.js';
+import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { flipBit } from '../lib/image_faults.js';
+import { Rig, freePort, nightly, skipWithoutFuse } from '../lib/mounted.js';
+import { Background } from '../lib/nodes.js';
+import { buildRelease, skipWithoutCommit } from '../release/build.js';
+
+const skip = skipWithoutFuse();
+/** For each value of meta_reuse. */
+const DUMPS = nightly() ? 10 : 2;
+const SLOW = '--rate=64K';
+const OLD_RELEASE = '348689a';
+/** Creates, renames and syncs files, and prints the name of each once it is durable. */
+const WRITER = `const fs = require('fs'), [dir, who] = process.argv.slice(1);
+  for (let i = 0; ; i++) {
+    const fd = fs.openSync(dir + '/tmp' + who, 'w');
+    fs.writeSync(fd, 'data');
+    fs.renameSync(dir + '/tmp' + who, dir + '/' + who + '-' + i);
+    fs.fsyncSync(fd);
+    fs.closeSync(fd);
+    fs.writeSync(1, who + '-' + i + '\\n');
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 20);
+  }`;
+
+function startWriter(n: ClusterNode): Background {
+  return new Background(spawn(process.execPath, ['-e', WRITER, n.mnt, String(n.nr)],
+    { env: { ...process.env, NODE_OPTIONS: '' } }));
+}
+
+async function holdsAt(n: ClusterNode): Promise<{ rid: string }[]> {
+  const { clusters } = JSON.parse(await n.must('cluster', '--json', n.mnt)) as
+    { clusters: { holds: { rid: string }[] }[] };
+  return clusters.flatMap((c) => c.holds);
+}
+
+const hasHold = (n: ClusterNode): boolean => n.show('debug', 'holds').includes('hold rid');
+
+/** Loads a dump into new images, checks and mounts them. @returns the names in the root */
+async function namesIn(dump: string, program?: string): Promise<Set<string>> {
+  const rig = new Rig('online');
+  try {
+    const load = ['load-metadata', '--create', '--copy', '-Q', `0,127.0.0.1,${await freePort()}`,
+      dump, rig.meta, rig.data];
+    if (program === undefined) rig.must(...load);
+    else {
+      const old = new Background(spawn(process.execPath, [program, ...load]));
+      if (await old.ended !== 0) throw new Error(old.err);
+    }
+    const checked = await scoutfs(rig.dir, 'check', rig.meta, rig.data);
+    if (checked.status !== 0 || !checked.stdout.includes(' 0 mounted clients')) {
+      throw new Error(checked.stdout + checked.stderr);
+    }
+    // The only member of the copy: it must not wait for the original's mounts.
+    rig.mount();
+    const names = new Set(fs.readdirSync(rig.mnt));
+    rig.umount();
+    return names;
+  } finally {
+    rig.end();
+  }
+}
+
+for (const reuse of [1, 0]) {
+  void t.test(`under writes and merges, meta_reuse=${reuse}`, { skip }, async (t) => {
+    const c = await ClusterMounts.start('online', { members: 3, options: `meta_reuse=${reuse}` });
+    const writers = c.nodes.map(startWriter);
+    const stopWriters = (): Promise<unknown> =>
+      Promise.all(writers.map((w) => { w.child.kill(); return w.ended; }));
+    t.teardown(async () => { await stopWriters(); await c.end(); });
+    await until(() => writers.every((w) => w.out !== ''), 'all mounts write');
+    for (let i = 0; i < DUMPS; i++) {
+      const [n, dump] = [c.node(i % 3), join(c.dir, 'dump')];
+      const synced = writers.flatMap((w) => w.out.split('\n').slice(0, -1));
+      const dumping = n.start(['dump-metadata', '--online', '--rate=4M', c.meta, dump]);
+      await until(() => c.nodes.map((o) => o.logText()).join().split('holding commit').length >
+        i + 1, 'the dump has its hold');
+      // Each merge frees the held trees and refills every list. The dump reads after that.
+      dumping.child.kill('SIGSTOP');
+      await c.merge();
+      await c.merge();
+      dumping.child.kill('SIGCONT');
+      t.strictSame([await dumping.ended, dumping.err], [0, '']);
+      const names = await namesIn(dump);
+      t.strictSame(synced.filter((name) => !names.has(name)), [], `${synced.length} synced files`);
+    }
+    t.match(await c.node(1).must('check', '--online', c.meta, c.data), /volume is consistent/);
+    t.strictSame(writers.map((w) => w.child.exitCode), [null, null, null], 'no write has failed');
+    await stopWriters();
+    await c.umountAll();
+    t.strictSame([...await c.check(), ...c.complaints()], []);
+  });
+}
+
+void t.test('the life of a hold', { skip }, async (t) => {
+  const c = await ClusterMounts.start('online', { members: 3 });
+  t.teardown(() => c.end());
+  const leader = await c.newLeader();
+  const [a, b] = c.nodes.filter((n) => n !== leader) as [ClusterNode, ClusterNode];
+  const dir = join(c.dir, 'dumps');
+  fs.mkdirSync(dir);
+  const dumpArgs = ['dump-metadata', '--online', '--keep=2', c.meta, dir];
+  const slowDump = async (): Promise<Background> => {
+    const dumping = a.start([...dumpArgs, SLOW]);
+    await until(() => hasHold(b), 'the dump has its hold');
+    return dumping;
+  };
+
+  await t.test('it shows on other mounts, and ends with its command', async (t) => {
+    const dumping = await slowDump();
+    t.strictSame((await holdsAt(b)).map((h) => c.nodes.some((n) => n.rid === h.rid)), [true]);
+    t.match(await b.must('cluster', b.mnt), /Holds:\n.*has held a commit/);
+    t.match((await b.scoutfs('doctor', b.mnt)).out, /has held a commit/);
+    dumping.child.kill('SIGKILL');
+    await until(() => !hasHold(b), 'the hold has ended');
+    t.strictSame(fs.readdirSync(dir), []);
+  });
+
+  await t.test('a failover fails the dump', async (t) => {
+    const dumping = await slowDump();
+    c.setHeartbeatTimeout(2000);
+    await leader.kill();
+    t.equal(await dumping.ended, 2);
+    t.match(dumping.err, /^scoutfs: dump-metadata: .*hold on the commit was lost[^\n]*\n$/);
+    await c.newLeader(leader);
+    c.setHeartbeatTimeout();
+    t.strictSame([await holdsAt(a), fs.readdirSync(dir)], [[], []]);
+    await leader.mount();
+  });
+
+  await t.test('a dump has unsynced changes, and the latest ones are kept', async (t) => {
+    const old = ['20200101T000000Z', '20210101T000000Z'];
+    const fsid = a.show('fsid').trim().replace(/^0+/, '');
+    const others = ['1-20200101T000000Z.dump', 'notes'];
+    for (const name of [...old.map((time) => `${fsid}-${time}.dump`), ...others]) {
+      fs.writeFileSync(join(dir, name), '');
+    }
+    t.notMatch(a.show('debug', 'metrics'), /scoutfs_dump_time_seconds":\s*\d/);
+    fs.writeFileSync(b.p('unsynced-marker'), '');
+    const { file } = JSON.parse(await a.must(...dumpArgs, '--json')) as { file: string };
+    t.strictSame(fs.readdirSync(dir).map((name) => join(dir, name)).sort(),
+      [file, ...[`${fsid}-${old[1]}.dump`, ...others].map((name) => join(dir, name))].sort());
+    t.match(a.show('debug', 'metrics'), /scoutfs_dump_time_seconds":\s*\d/);
+    t.ok((await namesIn(file)).has('unsynced-marker'));
+    await t.test(`${OLD_RELEASE} loads it`, { skip: skipWithoutCommit(OLD_RELEASE) }, async (t) => {
+      t.ok((await namesIn(file, await buildRelease(OLD_RELEASE))).has('unsynced-marker'));
+    });
+  });
+
+  await t.test('corruption is reported, and displaces no good dump', async (t) => {
+    await c.merge();
+    const [before, recorded] = [fs.readdirSync(dir), a.show('debug', 'holds')];
+    flipBit(c.meta, 'unsynced-marker');
+    const checked = await a.scoutfs('check', '--online', c.meta, c.data);
+    t.match(checked, { status: 1, out: /CHK_BLOCK_CRC/ });
+    t.equal((await a.scoutfs('dump-metadata', '--online', '--keep=1', c.meta, dir)).status, 1);
+    t.strictSame(fs.readdirSync(dir).filter((name) => !name.endsWith('.corrupt.dump')), before);
+    t.equal(a.show('debug', 'holds'), recorded, 'it does not count as a good dump');
+  });
+});
+
+void t.test('refusals', { skip: skip === false ? skipWithoutCommit(OLD_RELEASE) : skip },
+  async (t) => {
+    const c = await ClusterMounts.make('online', { members: 1, clients: 1 });
+    t.teardown(() => c.end());
+    const [old, ours] = [c.node(0), c.node(1)];
+    const refuses = async (why: RegExp): Promise<void> => {
+      t.match(await ours.scoutfs('check', '--online', c.meta, c.data), { status: 2, err: why });
+    };
+    await refuses(/not mounted on this host/);
+    old.host.program = await buildRelease(OLD_RELEASE);
+    await old.mount();
+    await refuses(/mount at .* runs an older release/);
+    await ours.mount();
+    await refuses(/the leader cannot hold a commit/);
+    fs.writeFileSync(ours.p('file'), 'the mount is unaffected');
+    await c.umountAll();
+    t.strictSame(c.complaints(), []);
+  });
