@@ -142,6 +142,8 @@ t.test('alerts fire', { skip }, async (t) => {
     test('VolumeUnmountable', true, { volume_unmountable: '1x30' }),
     test('MergeStalled', true, { log_merge_stalled: '0x10 1x20' }),
     test('ScrubOverdue', true, { scrub_time_seconds: '-1400000x30' }),
+    test('DumpOverdue', false, { dump_time_seconds: '-80000x30' }),
+    test('DumpOverdue', true, { dump_time_seconds: '-100000x10 stale' }),
     test('MemberDown', true, { 'quorum_members{state="down"}': '0x10 1x20' }),
     test('QuorumNoSpare', true, { quorum_spare_members: '1x10 0x20' }),
     test('SpaceLow', true,

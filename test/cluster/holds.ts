@@ -26,6 +26,8 @@ import type { SimMount } from '../lib/simmount.js';
 const HOLDS_PER_MOUNT = 2;
 const PAUSE_MAX_MS = 3000;
 const HOLD_MAX_MS = 8000;
+/** Making a dump of a held commit costs more than the other checks together. */
+const DUMP_ONE_IN = 3;
 const RECLAIM_MEMORY_BYTES = 12 * 2 ** 20;
 
 export interface HoldLooks {
@@ -91,14 +93,14 @@ export class Holders {
     const lastRead = d.meta.copy({});
     await holds.end(id);
     d.looks.holdsConfirmed += 1;
-    const faults = await faultsOf(mount, lastRead, held, openSeqs);
+    const faults = await faultsOf(mount, lastRead, held, openSeqs, d.below(DUMP_ONE_IN) === 0);
     for (const fault of faults) d.violated(`held commit ${held.sb.hdr.seq}: ${fault}`);
   }
 }
 
 /** What is wrong with a held commit. @param openSeqs the mounts' transactions before the hold */
 export async function faultsOf(mount: SimMount, meta: Device, { sb, lateMounts }: HeldCommit,
-  openSeqs: ReadonlyMap<bigint, number> = new Map()): Promise<string[]> {
+  openSeqs: ReadonlyMap<bigint, number> = new Map(), isDumped = true): Promise<string[]> {
   const data = dataStandIn(meta, sb);
   const held = await checkVolume(snapshotDevice(meta, sb, quorumBlocks(sb.hdr.fsid)), data);
   if (held.findings.length > 0) return held.findings.map((f) => `${f.id}: ${f.message}`);
@@ -107,6 +109,7 @@ export async function faultsOf(mount: SimMount, meta: Device, { sb, lateMounts }
   const open = readLogTrees(walkContext(meta, sb)).filter(({ lt }) =>
     lt.getTransSeq > lt.commitTransSeq && lt.getTransSeq <= (openSeqs.get(lt.rid) ?? 0));
   if (open.length > lateMounts) missing.push(`${open.length} mounts have not committed`);
+  if (!isDumped) return missing;
   const { device, error } =
     await unmountedSnapshot(mount.process.env, { meta, sb }, RECLAIM_MEMORY_BYTES);
   const { findings, summary } = await checkVolume(device, data);
