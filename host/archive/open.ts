@@ -16,7 +16,7 @@ import { manage, openPath } from './descriptor.js';
 import { ArchiveFile } from './file.js';
 import type { OpenMode } from './file.js';
 
-const { O_DIRECTORY, O_NOATIME, O_NOFOLLOW, O_NONBLOCK, O_RDONLY, O_RDWR } = fs.constants;
+const { O_NOATIME, O_NOFOLLOW, O_NONBLOCK, O_RDONLY, O_RDWR } = fs.constants;
 const TEMPORARY_FILE_MODE = 0o600;
 const ROOT_INO = 1n;
 /** The number that makes the file handle of the root if it is not nested (ioctl.md 8). */

@@ -15,6 +15,7 @@ import type { Device } from '../env/device.js';
 import { isSameDevice } from '../env/device/writers.js';
 import type { Env } from '../env/env.js';
 import { writeControl } from '../env/os/control_access.js';
+import { runInBackground } from '../env/os/priority.js';
 import type { MountInfo } from '../env/os/rundir.js';
 import { controlDirOf, listMounts } from '../env/os/rundir.js';
 import { decode } from '../net/messages.js';
@@ -104,6 +105,7 @@ Promise<T> {
       io.err(`${WARNING}${meta.path}: ${late} mounts did not commit in time; their changes ` +
         'since their last commit or fsync are not included');
     }
+    runInBackground();
     meta.refreshSize?.();
     let checkedMs = clock.monotonicMs();
     const watch = (): number => {

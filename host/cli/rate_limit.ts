@@ -13,13 +13,17 @@ const SLEEP_LEAST_MS = 20;
 /** Time that a slow device has lost is not made up beyond this. */
 const BURST_MS = 1000;
 
+/** The checker and the compression need about half a core for this. */
+const ONLINE_RATE = '32M';
+
 export const RATE_OPTION: OptionSpec = {
   short: 'r', long: 'rate', value: 'SIZE',
-  description: 'Read at most SIZE bytes of metadata per second (default 0: no limit)',
+  description: 'Read at most SIZE bytes of metadata per second; 0 for no limit (default 0, and ' +
+    `${ONLINE_RATE} with --online)`,
 };
 
 export function rateOf(args: Args): number {
-  return parseSize(args.value('rate') ?? '0');
+  return parseSize(args.value('rate') ?? (args.flag('online') ? ONLINE_RATE : '0'));
 }
 
 /** @returns a function that counts bytes read, and returns the milliseconds to sleep for them */

@@ -34,6 +34,8 @@ const COMMIT_WAIT_MS = 10_000;
 const COMMIT_POLL_MS = 50;
 /** Where old blocks should survive, nothing is swept while this many reserves are available. */
 const PLENTY_RESERVES = 4;
+/** At least this many sweeps begin while the remaining room is used up. */
+const SWEEPS_PER_ROOM = 4;
 const NOTHING = new Uint8Array(0);
 
 interface SnapshotHold {
@@ -200,33 +202,45 @@ export class SnapshotHolds implements Snapshots {
     const { s } = this;
     const hasPlenty = aRootTotal(s.core, s.commits.metaAvail) >
       PLENTY_RESERVES * s.reservedBlocks();
-    if (hasPlenty && !s.commits.reusesFirst) return Promise.resolve();
+    if (hasPlenty && !s.commits.reusesFirst) {
+      this.sweepAtBlocks = 0;
+      return Promise.resolve();
+    }
     this.sweepsAgain = true;
-    return this.sweeping ??= this.sweepAll().catch((e: unknown) => {
-      const { errno, message } = asScoutfsError(e);
-      if (errno !== 'ESHUTDOWN') s.log.warn(`server: returning freed blocks: ${message}`);
-    }).finally(() => { this.sweeping = null; });
+    return this.sweeping ??= this.sweepWhileWanted();
   }
 
-  private async sweepAll(): Promise<void> {
-    const { commits, clock, core } = this.s;
+  private async sweepWhileWanted(): Promise<void> {
+    const { commits, core, log } = this.s;
     while (this.sweepsAgain) {
       this.sweepsAgain = false;
-      let steps = 0;
-      for (let at: number | null = 0; at !== null; steps++) {
-        // This also leaves the handler that triggered the sweep, and lets heartbeats through.
-        await clock.sleep(0);
-        const from: number = at;
-        at = await commits.transact(async (tx) => {
-          const next = await this.sweeper.step(tx, this.held(), from);
-          if (tx.used === 0) tx.release();
-          return next;
-        });
-      }
+      const steps = await this.sweepOnce().catch((e: unknown) => {
+        const { errno, message } = asScoutfsError(e);
+        if (errno !== 'ESHUTDOWN') log.warn(`server: returning freed blocks: ${message}`);
+        return 0;
+      });
       // Waiting for as many blocks as extents were visited keeps the cost per block constant.
       const worthBlocks = Math.max(ALLOC_LIST_MAX_BLOCKS / 2, steps * STEP_EXTENTS);
       this.sweepAtBlocks = aRootTotal(core, commits.metaFreed) +
-        Math.max(STEP_EXTENTS, Math.min(worthBlocks, this.roomBlocks / PLENTY_RESERVES));
+        Math.max(STEP_EXTENTS, Math.min(worthBlocks, this.roomBlocks / SWEEPS_PER_ROOM));
     }
+    this.sweeping = null;
+  }
+
+  /** @returns the number of steps */
+  private async sweepOnce(): Promise<number> {
+    const { commits, clock } = this.s;
+    let steps = 0;
+    for (let at: number | null = 0; at !== null; steps++) {
+      // This leaves the handler that triggered the sweep, and lets heartbeats through.
+      await clock.sleep(0);
+      const from: number = at;
+      at = await commits.transact(async (tx) => {
+        const next = await this.sweeper.step(tx, this.held(), from);
+        if (tx.used === 0) tx.release();
+        return next;
+      });
+    }
+    return steps;
   }
 }

@@ -6,7 +6,7 @@ import { Commits } from '../../host/server/commit.js';
 import { HoldSweep } from '../../host/server/hold_sweep.js';
 import { SnapshotHolds } from '../../host/server/snapshot_holds.js';
 import type { Mutation, Open } from './mutation_kit.js';
-import { during, nothing, patch } from './mutation_kit.js';
+import { during, patch } from './mutation_kit.js';
 
 export const HOLD_MUTATIONS: readonly Mutation[] = [
   {
@@ -35,10 +35,5 @@ export const HOLD_MUTATIONS: readonly Mutation[] = [
         const response = await (real.call(this, rid, request) as Promise<HoldResponse>);
         return request.op === 'end' ? { ...response, status: 'ok' } : response;
       }),
-  },
-  {
-    name: 'hold-outlives-mount',
-    rule: 'a hold ends with its mount (decision 39)',
-    apply: () => patch(SnapshotHolds, 'release', () => nothing),
   },
 ];

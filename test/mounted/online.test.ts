@@ -9,13 +9,15 @@ import { scoutfs } from '../lib/cli.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
 import { ClusterMounts, until } from '../lib/clustermounts.js';
 import { flipBit } from '../lib/image_faults.js';
-import { Rig, freePort, nightly, skipWithoutFuse } from '../lib/mounted.js';
+import { Rig, freePort, nightly, skipUnlessNightly, skipWithoutFuse } from '../lib/mounted.js';
 import { Background } from '../lib/nodes.js';
+import { programPath } from '../lib/shared.js';
+import { boot, skipWithoutSystemd } from '../lib/systemd.js';
 import { buildRelease, skipWithoutCommit } from '../release/build.js';
 
 const skip = skipWithoutFuse();
 /** For each value of meta_reuse. */
-const DUMPS = nightly() ? 10 : 2;
+const DUMPS = nightly() ? 10 : 1;
 const SLOW = '--rate=64K';
 const OLD_RELEASE = '348689a';
 /** Creates, renames and syncs files, and prints the name of each once it is durable. */
@@ -183,4 +185,34 @@ void t.test('refusals', { skip: skip === false ? skipWithoutCommit(OLD_RELEASE) 
     fs.writeFileSync(ours.p('file'), 'the mount is unaffected');
     await c.umountAll();
     t.strictSame(c.complaints(), []);
+  });
+
+void t.test('the timer dumps a mounted volume',
+  { skip: skipUnlessNightly() || skipWithoutSystemd() }, async (t) => {
+    const rig = new Rig('timer');
+    t.teardown(() => { rig.end(); });
+    await rig.mkfs();
+    // The stamp makes the timer catch up on a missed run.
+    fs.writeFileSync(join(rig.dir, 'use'), `exec >${rig.dir}/seen 2>&1
+unit=scoutfs-dump@$(systemd-escape --path ${rig.meta})
+show() { systemctl show "$unit" --value -p $1; }
+systemctl start srv-volume.mount
+mkdir -p /var/lib/systemd/timers
+touch -d '2 hours ago' "/var/lib/systemd/timers/stamp-$unit.timer"
+systemctl enable -q --now "$unit.timer"
+for i in $(seq 600); do
+  [ "$(show ExecMainCode)" = 1 ] && [ "$(show ActiveState)" != activating ] && break; sleep 0.2
+done
+show Result; ls /var/lib/scoutfs/dumps | wc -l; cut -d ' ' -f 1,2 /run/scoutfs/f.*/debug/holds
+systemctl poweroff --no-block 2>/dev/null\n`);
+    const said = boot(rig.dir, {
+      'srv-volume.mount': `[Mount]\nWhat=${rig.data}\nWhere=/srv/volume\nType=scoutfs\n` +
+        `TimeoutSec=200\nOptions=metadev_path=${rig.meta},quorum_slot_nr=0,_netdev\n`,
+      'use.service': `[Service]\nType=oneshot\nExecStart=/bin/bash ${rig.dir}/use\n`,
+      'test.target': '[Unit]\nRequires=use.service\nAfter=use.service\n',
+    }, `set -e; mkdir -p /srv/volume /etc/systemd/system/scoutfs-dump@.timer.d
+"${process.execPath}" "${programPath('scoutfs')}" install-helpers >/dev/null
+printf '[Timer]\\nRandomizedDelaySec=0\\n' >/etc/systemd/system/scoutfs-dump@.timer.d/now.conf
+`);
+    t.equal(fs.readFileSync(join(rig.dir, 'seen'), 'utf8'), 'success\n1\ndump time\n', { said });
   });

@@ -67,3 +67,18 @@ void t.test('the number of holds is limited', async (t) => {
   await world.run(holds.end(1));
   await t.resolves(world.run(holds.begin(HOLDS_MAX + 2)));
 });
+
+void t.test('a hold ends with its mount, before that is fenced', async (t) => {
+  const world = new SimWorld(1);
+  const volume = await simVolume(world);
+  const leader = await world.run(SimMount.start(world.host(1), volume));
+  const owner = await world.run(SimMount.start(world.host(2), volume, { slotNr: null }));
+  const owners = async (): Promise<bigint[]> =>
+    (await world.run(leader.client.holds.list())).holds.map((h) => h.rid);
+  await world.run(owner.client.holds.begin(1));
+  await t.rejects(world.run(leader.client.holds.end(1)), /lost/, 'only its mount can end it');
+  t.strictSame(await owners(), [owner.rid]);
+  owner.crash();
+  await world.clock.advance(1000);
+  t.strictSame(await owners(), []);
+});

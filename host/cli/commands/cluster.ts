@@ -55,8 +55,8 @@ async function query(mount: MountInfo): Promise<MountReply> {
 
 async function run(args: Args, io: CommandIo): Promise<number> {
   const replies = await Promise.all(mountsToQuery(args.optional(0)).map(query));
-  const clusters = clustersOf(replies)
-    .map((c) => ({ ...c, fileLocks: fileLocksOf(replies, c.fsid), holds: holdsOf(replies, c.fsid) }));
+  const clusters = clustersOf(replies).map((c) =>
+    ({ ...c, fileLocks: fileLocksOf(replies, c.fsid), holds: holdsOf(replies, c.fsid) }));
   clusters.forEach((c, i) => {
     if (i > 0) io.out('');
     for (const line of [...clusterLines(c), ...fileLockSection(c.fileLocks)]) io.out(line);
