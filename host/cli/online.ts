@@ -25,7 +25,7 @@ import { strerrorNr } from '../observe/strerror.js';
 import { reclaimAll } from '../server/reclaim_all.js';
 import type { CommandIo } from './command.js';
 import { printable } from './progress.js';
-import { beforeReads } from './rate_limit.js';
+import { beforeReads, pacer } from './rate_limit.js';
 
 /** How often a command verifies its hold, so that it stops soon after losing it. */
 const CHECK_MS = 1000;
@@ -35,7 +35,7 @@ const NOTIFY_TIMEOUT_MS = 30_000;
 export interface Held {
   /** The held commit. */
   sb: SuperBlock;
-  /** The shared device. Its reads fail once the hold is known to be lost. */
+  /** The shared device. Its reads are rate-limited, and fail once the hold is known to be lost. */
   meta: Device;
   /** Ends the hold. @throws NO_HOLD unless the commit was intact until now */
   end(): void;
@@ -94,8 +94,8 @@ function openHoldFile(meta: Device): number {
 }
 
 /** Has all mounts commit, and runs `fn` while the leader holds that commit. @throws NO_HOLD */
-export async function withHold<T>(io: CommandIo, meta: Device, fn: (held: Held) => Promise<T>):
-Promise<T> {
+export async function withHold<T>(io: CommandIo, meta: Device, bytesPerSec: number,
+  fn: (held: Held) => Promise<T>): Promise<T> {
   const { clock } = io.env;
   const fd = openHoldFile(meta);
   const file = new HoldFile(meta, fd);
@@ -108,12 +108,14 @@ Promise<T> {
     runInBackground();
     meta.refreshSize?.();
     let checkedMs = clock.monotonicMs();
-    const watch = (): number => {
+    const pace = pacer(clock, bytesPerSec);
+    const watch = (lenBytes: number): number => {
       file.verify();
-      if (clock.monotonicMs() - checkedMs < CHECK_MS) return 0;
-      file.request('check');
-      checkedMs = clock.monotonicMs();
-      return 0;
+      if (clock.monotonicMs() - checkedMs >= CHECK_MS) {
+        file.request('check');
+        checkedMs = clock.monotonicMs();
+      }
+      return pace(lenBytes);
     };
     return await fn({
       sb: decode(SuperBlock, Buffer.from(hex, 'hex')), meta: beforeReads(meta, clock, watch),

@@ -66,11 +66,9 @@ function show(report: CheckReport, args: Args, io: CommandIo): void {
 
 function checkOnline(io: CommandIo, shared: Device, data: Device, bytesPerSec: number,
   opts: CheckOptions): Promise<CheckReport> {
-  const { clock } = io.env;
-  return withHold(io, shared, async (held) => {
+  return withHold(io, shared, bytesPerSec, async (held) => {
     data.refreshSize?.();
-    const meta = snapshotDevice(rateLimited(held.meta, clock, bytesPerSec), held.sb,
-      await liveQuorumBlocks(shared, clock));
+    const meta = snapshotDevice(held.meta, held.sb, await liveQuorumBlocks(shared, io.env.clock));
     const report = await checkVolume(meta, data, opts);
     held.end();
     return report;

@@ -44,9 +44,8 @@ function corruptionText(path: string, { head, unreadable }: Dumped): string | nu
 
 function dumpOnline(io: CommandIo, shared: Device, sink: DumpSink, bytesPerSec: number,
   opts: DumpOptions): Promise<Dumped> {
-  return withHold(io, shared, async (held) => {
-    const { device, error } = await unmountedSnapshot(io.env,
-      { sb: held.sb, meta: rateLimited(held.meta, io.env.clock, bytesPerSec) });
+  return withHold(io, shared, bytesPerSec, async (held) => {
+    const { device, error } = await unmountedSnapshot(io.env, held);
     const dumped = await dumpVolume(device, sink,
       { ...opts, isCrashed: true, confirm: () => { held.end(); } });
     // A corrupt volume is dumped as it is; any other must not be restored with its mounts.
