@@ -37,6 +37,19 @@ function startWriter(n: ClusterNode): Background {
     { env: { ...process.env, NODE_OPTIONS: '' } }));
 }
 
+/** Starts a command that finds only this mount, as it would if each node had its own host. */
+function startAt(n: ClusterNode, args: readonly string[]): Background {
+  const { ident, host, host: { runDir } } = n;
+  host.runDir = fs.mkdtempSync(join(n.cluster.dir, 'run'));
+  fs.mkdirSync(join(host.runDir, '.mounts'));
+  for (const name of [ident, `.mounts/${ident}`]) {
+    fs.symlinkSync(join(runDir, name), join(host.runDir, name));
+  }
+  const started = n.start(args);
+  host.runDir = runDir;
+  return started;
+}
+
 async function holdsAt(n: ClusterNode): Promise<{ rid: string }[]> {
   const { clusters } = JSON.parse(await n.must('cluster', '--json', n.mnt)) as
     { clusters: { holds: { rid: string }[] }[] };
@@ -81,7 +94,7 @@ for (const reuse of [1, 0]) {
     for (let i = 0; i < DUMPS; i++) {
       const [n, dump] = [c.node(i % 3), join(c.dir, 'dump')];
       const synced = writers.flatMap((w) => w.out.split('\n').slice(0, -1));
-      const dumping = n.start(['dump-metadata', '--online', '--rate=4M', c.meta, dump]);
+      const dumping = startAt(n, ['dump-metadata', '--online', '--rate=4M', c.meta, dump]);
       await until(() => c.nodes.map((o) => o.logText()).join().split('holding commit').length >
         i + 1, 'the dump has its hold');
       // Each merge frees the held trees and refills every list. The dump reads after that.
@@ -110,14 +123,14 @@ void t.test('the life of a hold', { skip }, async (t) => {
   fs.mkdirSync(dir);
   const dumpArgs = ['dump-metadata', '--online', '--keep=2', c.meta, dir];
   const slowDump = async (): Promise<Background> => {
-    const dumping = a.start([...dumpArgs, SLOW]);
+    const dumping = startAt(a, [...dumpArgs, SLOW]);
     await until(() => hasHold(b), 'the dump has its hold');
     return dumping;
   };
 
   await t.test('it shows on other mounts, and ends with its command', async (t) => {
     const dumping = await slowDump();
-    t.strictSame((await holdsAt(b)).map((h) => c.nodes.some((n) => n.rid === h.rid)), [true]);
+    t.strictSame((await holdsAt(b)).map((h) => h.rid), [a.rid]);
     t.match(await b.must('cluster', b.mnt), /Holds:\n.*has held a commit/);
     t.match((await b.scoutfs('doctor', b.mnt)).out, /has held a commit/);
     dumping.child.kill('SIGKILL');
