@@ -16,7 +16,7 @@
  * 7.
  */
 import { REPORT_FILE } from './archiver/agent_report.js';
-import { isDying } from './env/os/caps.js';
+import { isDying, isExiting } from './env/os/caps.js';
 import { endsDataWait } from './env/os/pending_signals.js';
 import { requireProcfs } from './env/os/proc.js';
 import { requireSupportedArch } from './env/arch.js';
@@ -344,7 +344,7 @@ export class Mount {
     const session = new FuseSession(
       { device: this.device, clock: this.env.clock, vfs: client.fs, ops: client.ops,
         caching: client.caching, sizes: kernelSizes(device), isDying, endsDataWait,
-        fileLocks: client.fileLocks, syncfs: () => hostSync.syncfs() },
+        fileLocks: client.fileLocks, isExiting, syncfs: () => hostSync.syncfs() },
       {
         end: (why) => { void this.end(why); },
         fatal: (message) => {

@@ -14,6 +14,7 @@
  * Each needed block is read once however many calls wait for it, and stays pinned
  * until the last of them has finished.
  */
+import type { TurnBudget } from '../env/turns.js';
 import { ERRNO, ScoutfsError, asScoutfsError, assert, errnoName } from '../observe/errors.js';
 import { instantiateCore } from '../env/core_module.js';
 import type { Device } from '../env/device.js';
@@ -84,6 +85,8 @@ export class Core {
   private readonly reported = new Float64Array(CORE_COUNTERS.length);
   /** Blocks that fit into the cache. */
   readonly slots: number;
+  /** Makes walks over cached btree items end their turn, as walks that read blocks do. */
+  lookupBudget: TurnBudget | null = null;
   private readonly staleNext: (() => boolean) | null;
   private readonly reads = new Map<Ptr, Promise<ScoutfsError | null>>();
   private device: Device | null = null;

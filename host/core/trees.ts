@@ -82,6 +82,8 @@ export class TreeReader {
   private async find(what: string, key: Uint8Array, fn: (key: Ptr, val: Ptr) => number):
   Promise<Found | null> {
     const core = this.core;
+    const refill = core.lookupBudget?.spend() ?? null;
+    if (refill !== null) await refill;
     const k = new Rec(core, KEY_BYTES);
     const v = core.alloc(VAL_MAX_BYTES);
     try {

@@ -16,7 +16,6 @@
 import { isPos, setPos } from '../core/bytepos.js';
 import type { KernelCaching, Name, VfsOps } from '../fs/vfs.js';
 import { SET_FH } from '../fs/vfs.js';
-import type { FileLockClient } from '../mount/file_locks.js';
 import { Wait } from '../mount/op.js';
 import { ERRNO, asScoutfsError, errnoError } from '../observe/errors.js';
 import type { Done } from './arguments.js';
@@ -24,6 +23,7 @@ import { checked, nameAt, op, takeNames } from './arguments.js';
 import type { Channel } from './channel.js';
 import type { EofReads } from './eof_reads.js';
 import { FileIo } from './file_io.js';
+import type { FileLockParts } from './file_locks.js';
 import { FileLockRequests, flushesReader, flushesWriter } from './file_locks.js';
 import type { Invalidator } from './invalidate.js';
 import type { Node, NodeTable } from './nodes.js';
@@ -46,7 +46,7 @@ export interface DispatchOptions {
   /** Give dentries long timeouts when their lock allows it. */
   nameCaching: boolean;
   /** Null if the kernel keeps the file locks. */
-  fileLocks: FileLockClient | null;
+  fileLocks: FileLockParts | null;
 }
 
 export class Dispatcher {

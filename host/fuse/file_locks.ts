@@ -13,7 +13,9 @@
  * taken. These requests need no cluster lock and no item. Spec: file-locks.md 5.
  */
 import { O_NOATIME } from '../env/arch.js';
+import type { Clock } from '../env/clock.js';
 import type { FileLockClient } from '../mount/file_locks.js';
+import { LEADER_WAIT_MS } from '../mount/file_locks.js';
 import type { FileLock } from '../net/file_lock_messages.js';
 import { FileLockMode } from '../net/file_lock_messages.js';
 import { errnoError } from '../observe/errors.js';
@@ -49,11 +51,23 @@ export function flushesWriter(r: Request): boolean {
   return (r.u32(FLUSH_IN.FH) & O_ACCMODE) !== O_RDONLY;
 }
 
+export interface FileLockParts {
+  locks: FileLockClient;
+  clock: Clock;
+  /** Whether the thread has begun to exit. */
+  isExiting: (pid: number) => boolean;
+}
+
 export class FileLockRequests {
+  private readonly locks: FileLockClient;
+  /** Closes that have returned without the leader's response, which is still missing. */
+  private overdue = 0;
   private lastHandle = 0;
   private readonly freeHandles: number[] = [];
 
-  constructor(private readonly channel: Channel, private readonly locks: FileLockClient) {}
+  constructor(private readonly channel: Channel, private readonly parts: FileLockParts) {
+    this.locks = parts.locks;
+  }
 
   /** @returns `fh` with the number of a new open file, which `released` must get back */
   opened(fh: number): number {
@@ -80,10 +94,32 @@ export class FileLockRequests {
       .then(() => { this.channel.reply(r, 0); });
   }
 
-  /** Drops the caller's POSIX locks. close(2) waits, so they are free everywhere on its return. */
+  /**
+   * Drops the caller's POSIX locks. close(2) waits for a leader that responds promptly, so that
+   * they are free everywhere on its return. It waits longer only for a commit, and not at exit,
+   * where no signal could end the wait.
+   */
   flush(r: Request): Done {
-    if (!this.locks.has(r.nodeid)) return undefined;
-    return this.locks.closed(r.nodeid, r.view.getBigUint64(r.off + FLUSH_IN.LOCK_OWNER, true));
+    const { locks, parts: { clock, isExiting } } = this;
+    const { nodeid: ino, pid } = r;
+    if (!locks.has(ino)) return undefined;
+    const process = r.view.getBigUint64(r.off + FLUSH_IN.LOCK_OWNER, true);
+    const handle = r.u32(FLUSH_IN.FH + 4);
+    const commits = locks.commitsAtClose(ino, process, handle);
+    return new Promise((resolve, reject) => {
+      let isOverdue = false;
+      // An exit closes its files one after the other, and waits once for all of them.
+      const timer = clock.after(this.overdue > 0 ? 0 : LEADER_WAIT_MS, () => {
+        if (commits && !isExiting(pid)) return;
+        isOverdue = true;
+        this.overdue++;
+        resolve();
+      });
+      locks.closed(ino, process, handle).finally(() => {
+        timer.cancel();
+        if (isOverdue) this.overdue--;
+      }).then(resolve, reject);
+    });
   }
 
   released(ino: number, fh: number): void {

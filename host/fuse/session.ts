@@ -58,6 +58,8 @@ export interface SessionParts {
   sizes?: KernelSizes;
   /** Whether a request's calling thread was killed. */
   isDying(pid: number): boolean;
+  /** Whether it has begun to exit. Default: it may have. */
+  isExiting?: (pid: number) => boolean;
   /** As in `env/os/pending_signals.ts`. Default: every signal ends a wait for offline data. */
   endsDataWait?(pid: number, fillsCache: boolean): boolean;
   /** Commits for syncfs(2). */
@@ -79,7 +81,8 @@ export class FuseSession {
   private readonly agreement = new Promise<ScoutfsError | null>((done) => { this.agree = done; });
 
   constructor(parts: SessionParts, hooks: SessionHooks, opts: SessionOptions = {}) {
-    const { device, vfs, fileLocks = null } = parts;
+    const { device, vfs, clock, fileLocks: locks = null, isExiting = () => true } = parts;
+    const fileLocks = locks === null ? null : { locks, clock, isExiting };
     this.nodes = new NodeTable((ino, isCached) => {
       try {
         vfs.evict(ino, isCached);

@@ -174,7 +174,8 @@ export class Client {
   describe(): { connection: string; messages: string[] } {
     const { peer, serverTerm } = this.conn;
     return {
-      connection: `server term ${serverTerm} ${peer.describe()}`, messages: peer.describeMessages(),
+      connection: `server term ${serverTerm} ${peer.describe()}`,
+      messages: [...peer.describeMessages()],
     };
   }
 

@@ -10,10 +10,15 @@
  *   raise   takes effect in the arbiter first, and here when its response arrives
  *   lower   takes effect here first, and in the arbiter when the request arrives
  *
- * Invariant: this table never has a lock that the arbiter does not have. The reports of different
- * mounts therefore cannot conflict, whichever messages a failover loses. Spec: file-locks.md.
+ * Invariants
+ *   - this table never has a lock that the arbiter does not have, so the reports of different
+ *     mounts cannot conflict, whichever messages a failover loses
+ *   - a raise returns within LEADER_WAIT_MS of a signal; if it is granted later, it is undone
+ *
+ * Spec: file-locks.md.
  */
-import { POS_MAX } from '../core/bytepos.js';
+import type { Clock } from '../env/clock.js';
+import { runSteps } from '../env/turns.js';
 import type {
   FileLock, FileLockRequest, FileLockResponse, LockRange,
 } from '../net/file_lock_messages.js';
@@ -22,24 +27,25 @@ import {
 } from '../net/file_lock_messages.js';
 import { assert, errnoError } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
-import type { Holder } from '../server/file_lock_lines.js';
 import { fileLockLines } from '../server/file_lock_lines.js';
 import { LockRanges } from '../server/file_lock_ranges.js';
-import type { Respond } from '../server/file_locks.js';
-import { FileLockServer } from '../server/file_locks.js';
+import type { Respond } from '../server/file_lock_table.js';
+import { FileLockServer, UNLOCK_ALL, ownerKey } from '../server/file_locks.js';
 
 /** Limit on the ranges that one user holds or waits for through one mount. */
 export const USER_LOCKS_MAX = 65_536;
 /** The same for all users together. Root is exempt, so that others cannot lock it out. */
 export const MOUNT_LOCKS_MAX = 4 * USER_LOCKS_MAX;
+/** How long an interrupted lock call, or a close(2), waits for the leader's response. */
+export const LEADER_WAIT_MS = 500;
 
-const UNLOCK_ALL: LockRange = { start: 0n, end: POS_MAX, mode: FileLockMode.none };
 const OK: FileLockResponse = { status: FileLockStatus.ok };
 const CANCELLED: FileLockResponse = { status: FileLockStatus.cancelled };
 
 export interface FileLockDeps {
   rid: bigint;
   log: Log;
+  clock: Clock;
   /** Sends a request to the current leader. No later leader receives it. */
   send(request: FileLockRequest, respond: Respond): void;
   /** Makes all earlier changes of this mount durable. */
@@ -53,14 +59,35 @@ export interface LockCaller {
   onSignal: (() => void) | null;
 }
 
+/** An inode in which a process holds or wants a lock. */
+interface File {
+  /** By `ownerKey`. */
+  readonly owners: Map<bigint, Owner>;
+  /** The inverse of `Owner.handles`. */
+  readonly ownersOfHandle: Map<number, Set<Owner>>;
+  /** Includes every owner that has an exclusive lock and is not `synced`. */
+  readonly unsynced: Set<Owner>;
+  /** Closes that wait for a commit before they drop locks. They never reject. */
+  readonly closing: Set<Promise<void>>;
+}
+
 /** A process or an open file, with its locks of one kind in one inode. */
-interface Owner extends Holder {
+interface Owner {
+  readonly rid: bigint;
+  readonly file: File;
+  /** The latest lock of this owner; its range and mode do not apply. */
+  lock: FileLock;
+  readonly ranges: LockRanges;
   /** The user that its locks are counted for. */
   readonly uid: number;
   /** The open files through which it has locked since its locks were last dropped. */
   readonly handles: Set<number>;
-  /** Its RAISE, WAIT and LOWER requests without a response. */
-  readonly calls: Set<Call>;
+  /** Its RAISE and WAIT requests without a response, and its LOWER requests. */
+  readonly raises: Set<Call>;
+  readonly lowers: Set<Call>;
+  /** How many of `lowers` undo a grant, and the raises to send again when none is left. */
+  undos: number;
+  readonly retries: Set<Call>;
   /** Its `set` calls in progress. */
   users: number;
   /** Incremented when its locks are dropped, after which its number may belong to another. */
@@ -76,21 +103,37 @@ interface Call {
   readonly lock: FileLock;
   readonly owner: Owner | null;
   cancelled: boolean;
+  /** Its system call has returned EINTR. */
+  abandoned: boolean;
   resolve(response: FileLockResponse): void;
   reject(error: Error): void;
-}
-
-function keyOf({ isFlock, owner }: Pick<FileLock, 'isFlock' | 'owner'>): bigint {
-  return isFlock ? -owner - 1n : owner;
 }
 
 function raises({ op }: Call): boolean {
   return op === FileLockOp.raise || op === FileLockOp.wait;
 }
 
+function hasExclusive({ ranges }: Owner, { start, end }: LockRange = UNLOCK_ALL): boolean {
+  return ranges.find(start, end, FileLockMode.exclusive) !== null;
+}
+
+/**
+ * A process that fsyncs under its lock expects the next holder to see everything that it did under
+ * the lock, even if this mount crashes. SQLite deletes its journal after its last fsync, and the
+ * next holder would roll the transaction back if the journal reappeared.
+ */
+function commitsBeforeUnlock(owner: Owner, range?: LockRange): boolean {
+  return owner.synced && hasExclusive(owner, range);
+}
+
+/** Calls `fn` when the caller gets a signal, or now if it has had one. */
+function whenSignalled(caller: LockCaller, fn: () => void): void {
+  if (caller.signalled) fn();
+  else caller.onSignal = fn;
+}
+
 export class FileLockClient {
-  /** By inode, then by `keyOf`. */
-  private readonly files = new Map<number, Map<bigint, Owner>>();
+  private readonly files = new Map<number, File>();
   /** In the order in which they were sent. */
   private readonly calls = new Set<Call>();
   private readonly countOf = new Map<number, number>();
@@ -118,21 +161,26 @@ export class FileLockClient {
    */
   async set(lock: FileLock, handle: number, waits: boolean, caller: LockCaller): Promise<void> {
     const owner = this.obtain(lock);
-    const { epoch } = owner;
     owner.users++;
     try {
+      // A close that has returned must not block this call, nor drop its lock later.
+      while (lock.mode !== FileLockMode.none && owner.file.closing.size > 0) {
+        await this.untilClosed(owner.file, caller);
+      }
+      const { epoch } = owner;
       if (lock.mode !== FileLockMode.none) {
-        owner.handles.add(handle);
+        this.addHandle(owner, handle);
         await (lock.isFlock ? this.raiseFlock(owner, lock, waits, caller)
           : this.raise(owner, lock, waits, caller));
         // Another thread may have closed a descriptor of the file meanwhile.
-        owner.handles.add(handle);
+        this.addHandle(owner, handle);
       }
       if (lock.mode === FileLockMode.exclusive || owner.epoch !== epoch) return;
       this.checkSplit(owner, lock);
-      await this.syncBeforeUnlock(owner, lock);
+      if (commitsBeforeUnlock(owner, lock)) await this.commit(owner);
       if (owner.epoch === epoch) await this.lower(owner, lock);
     } finally {
+      caller.onSignal = null;
       owner.users--;
       this.settle(owner);
     }
@@ -143,34 +191,49 @@ export class FileLockClient {
    * For the mode `none`, the owner's own lock in the range (F_OFD_GETLK with F_UNLCK).
    */
   async test(lock: FileLock): Promise<FileLock | null> {
+    const file = this.files.get(lock.ino);
+    if (file !== undefined && file.closing.size > 0) await Promise.all(file.closing);
     if (lock.mode === FileLockMode.none) {
-      const owner = this.files.get(lock.ino)?.get(keyOf(lock));
+      const owner = file?.owners.get(ownerKey(lock));
       const range = owner?.ranges.find(lock.start, lock.end, FileLockMode.shared) ?? null;
-      return owner === undefined || range === null ? null : { ...owner.lock, ...range };
+      return owner === undefined || range === null ? null
+        : { ...owner.lock, start: range.start, end: range.end, mode: range.mode };
     }
     const response = await this.call(FileLockOp.test, lock, null);
     if (response.status !== FileLockStatus.conflict) return null;
     return response.rid === this.d.rid ? response.holder : { ...response.holder, pid: 0 };
   }
 
-  /** A process has closed a descriptor of the inode, which drops its fcntl locks there. */
-  async closed(ino: number, process: bigint): Promise<void> {
-    const owner = this.files.get(ino)?.get(keyOf({ isFlock: false, owner: process }));
-    if (owner !== undefined) await this.drop(owner);
+  /** Whether `closed` would commit. */
+  commitsAtClose(ino: number, process: bigint, handle: number): boolean {
+    const file = this.files.get(ino);
+    return [file?.owners.get(process), ...file?.ownersOfHandle.get(handle) ?? []]
+      .some((owner) => owner !== undefined && commitsBeforeUnlock(owner));
+  }
+
+  /**
+   * A process has closed a descriptor of the open file `handle`, which drops its fcntl locks in the
+   * inode. It may be the last descriptor, and close(2) does not wait for `released`, so the commit
+   * for the open file's own locks is made here too.
+   */
+  async closed(ino: number, process: bigint, handle = 0): Promise<void> {
+    const owner = this.files.get(ino)?.owners.get(process);
+    await Promise.all([this.commitsAtClose(ino, process, handle) ? this.d.sync() : null,
+      owner === undefined ? null : this.drop(owner)]);
   }
 
   /** An open file is gone. Drops the locks of every owner that has locked only through it. */
   async released(ino: number, handle: number): Promise<void> {
-    const owners = [...this.files.get(ino)?.values() ?? []]
-      .filter(({ handles }) => handles.delete(handle) && handles.size === 0);
-    await Promise.all(owners.map((owner) => this.drop(owner)));
+    const owners = [...this.files.get(ino)?.ownersOfHandle.get(handle) ?? []];
+    for (const owner of owners) this.removeHandle(owner, handle);
+    await Promise.all(owners.filter((o) => o.handles.size === 0).map((o) => this.drop(o)));
   }
 
   /** The inode is being fsynced. */
   noteFsync(ino: number): void {
-    for (const owner of this.files.get(ino)?.values() ?? []) {
-      owner.synced ||= owner.ranges.find(0n, POS_MAX, FileLockMode.exclusive) !== null;
-    }
+    const unsynced = this.files.get(ino)?.unsynced;
+    for (const owner of unsynced ?? []) owner.synced ||= hasExclusive(owner);
+    unsynced?.clear();
   }
 
   /**
@@ -189,6 +252,7 @@ export class FileLockClient {
     this.leaderHadLocks = hasFileLocks;
     this.local = hasFileLocks ? null : this.privateArbiter();
     this.report();
+    for (const { owner } of this.calls) owner?.retries.clear();
     for (const call of [...this.calls]) {
       // The report already reflects every LOWER.
       if (call.op === FileLockOp.lower) this.finish(call, OK);
@@ -207,8 +271,9 @@ export class FileLockClient {
   /** The lines of `debug/file_locks`. */
   describe(): string[] {
     const waiters = [...this.calls].filter(raises).map(({ lock }) => ({ rid: this.d.rid, lock }));
+    const ownersOf = (ino: number): Iterable<Owner> => this.files.get(ino)?.owners.values() ?? [];
     return [`scope ${this.leaderHadLocks === false ? 'local reason leader' : 'cluster'}`,
-      ...fileLockLines(this.owners(), waiters)];
+      ...fileLockLines(this.files.keys(), ownersOf, waiters, this.total)];
   }
 
   // --- raising and lowering -----------------------------------------------------
@@ -217,64 +282,85 @@ export class FileLockClient {
   Promise<void> {
     if (owner.ranges.covers(lock)) return;
     this.checkRoom(owner.uid);
-    if (caller.signalled) throw errnoError('EINTR');
-    this.count(owner, 1);
-    try {
-      const op = waits ? FileLockOp.wait : FileLockOp.raise;
-      const { status } = await this.call(op, lock, owner, caller);
-      if (status === FileLockStatus.conflict) throw errnoError('EAGAIN');
-      if (status === FileLockStatus.deadlock) throw errnoError('EDEADLK');
-      if (status === FileLockStatus.cancelled) throw errnoError('EINTR');
-    } finally {
-      caller.onSignal = null;
-      this.count(owner, -1);
-    }
+    const op = waits ? FileLockOp.wait : FileLockOp.raise;
+    const { status } = await this.call(op, lock, owner, caller);
+    if (status === FileLockStatus.conflict) throw errnoError('EAGAIN');
+    if (status === FileLockStatus.deadlock) throw errnoError('EDEADLK');
+    if (status === FileLockStatus.cancelled) throw errnoError('EINTR');
   }
 
   /** As on Linux, a flock that cannot be upgraded at once is dropped, even with LOCK_NB. */
   private async raiseFlock(owner: Owner, lock: FileLock, waits: boolean, caller: LockCaller):
   Promise<void> {
     const { epoch } = owner;
-    if (owner.ranges.all.length > 0 && !owner.ranges.covers(lock)) {
+    if (owner.ranges.size > 0 && !owner.ranges.covers(lock)) {
       const { status } = await this.call(FileLockOp.raise, lock, owner, caller);
-      caller.onSignal = null;
       if (status === FileLockStatus.ok) return;
       if (status === FileLockStatus.cancelled || owner.epoch !== epoch) throw errnoError('EINTR');
-      await this.lower(owner, UNLOCK_ALL);
-      if (!waits) throw errnoError('EAGAIN');
+      const lowered = this.lower(owner, UNLOCK_ALL);
+      if (!waits) return lowered.then(() => { throw errnoError('EAGAIN'); });
+      // A signal ends only the wait that follows, which fails too if the LOWER does.
+      lowered.catch(() => undefined);
     }
     await this.raise(owner, lock, waits, caller);
   }
 
-  /**
-   * A process that fsyncs under its lock expects the next holder to see everything that it did
-   * under the lock, even if this mount crashes. SQLite deletes its journal after its last fsync,
-   * and the next holder would roll the transaction back if the journal reappeared.
-   */
-  private async syncBeforeUnlock(owner: Owner, { start, end }: LockRange): Promise<void> {
-    if (!owner.synced || owner.ranges.find(start, end, FileLockMode.exclusive) === null) return;
+  private async commit(owner: Owner): Promise<void> {
     await this.d.sync();
     owner.synced = false;
+    owner.file.unsynced.add(owner);
   }
 
   private async lower(owner: Owner, { start, end, mode }: LockRange): Promise<void> {
     const holds = owner.ranges.find(start, end, mode + 1) !== null;
     // The arbiter may already have granted a raise whose response has not arrived.
-    if (!holds && (mode !== FileLockMode.none || ![...owner.calls].some(raises))) return;
+    if (!holds && (mode !== FileLockMode.none || owner.raises.size === 0)) return;
     const lock = { ...owner.lock, start, end, mode };
-    this.count(owner, owner.ranges.lower(lock));
+    this.change(owner, 'lower', lock);
     await this.call(FileLockOp.lower, lock, owner);
   }
 
   private async drop(owner: Owner): Promise<void> {
     owner.epoch++;
-    owner.handles.clear();
-    owner.synced = false;
+    owner.users++;
+    for (const handle of owner.handles) this.removeHandle(owner, handle);
     try {
-      await this.lower(owner, UNLOCK_ALL);
+      await (commitsBeforeUnlock(owner) ? this.commitAndUnlock(owner) : this.unlock(owner));
     } finally {
+      owner.users--;
       this.settle(owner);
     }
+  }
+
+  private unlock(owner: Owner): Promise<void> {
+    owner.synced = false;
+    return this.lower(owner, UNLOCK_ALL);
+  }
+
+  /** If the commit fails, so does the mount. It keeps the locks until it is fenced. */
+  private async commitAndUnlock(owner: Owner): Promise<void> {
+    const { closing } = owner.file;
+    const committed = this.d.sync();
+    const unlocked = committed.then(() => this.unlock(owner));
+    const closed = committed.catch(() => undefined).then(() => { closing.delete(closed); });
+    closing.add(closed);
+    await unlocked;
+  }
+
+  /** @throws EINTR */
+  private untilClosed(file: File, caller: LockCaller): Promise<unknown> {
+    return new Promise((resolve, reject) => {
+      void Promise.all(file.closing).then(resolve);
+      whenSignalled(caller, () => {
+        this.d.clock.after(LEADER_WAIT_MS, () => { reject(errnoError('EINTR')); });
+      });
+    });
+  }
+
+  private change(owner: Owner, how: 'raise' | 'lower', to: LockRange): void {
+    const before = owner.ranges.size;
+    runSteps<unknown>(owner.ranges[how](to));
+    this.count(owner, owner.ranges.size - before);
   }
 
   // --- requests -----------------------------------------------------------------
@@ -283,20 +369,34 @@ export class FileLockClient {
   Promise<FileLockResponse> {
     if (this.stopped) throw errnoError('ENOLCK', 'the mount is going away');
     return new Promise((resolve, reject) => {
-      const ticket = ++this.lastTicket;
-      const call = { op, ticket, lock, owner, cancelled: false, resolve, reject };
-      this.calls.add(call);
-      owner?.calls.add(call);
-      if (caller !== undefined) caller.onSignal = () => { this.cancel(call); };
-      this.transmit(call);
+      const call = this.submit({ op, lock, owner, resolve, reject });
+      if (caller !== undefined) whenSignalled(caller, () => { this.cancel(call); });
     });
   }
 
-  /** The call then ends as cancelled, or with the response that was already on its way. */
+  private submit(request: Omit<Call, 'ticket' | 'cancelled' | 'abandoned'>): Call {
+    const call = { ...request, ticket: ++this.lastTicket, cancelled: false, abandoned: false };
+    const { owner } = call;
+    this.calls.add(call);
+    owner?.[raises(call) ? 'raises' : 'lowers'].add(call);
+    if (owner !== null && raises(call)) this.count(owner, 1);
+    this.transmit(call);
+    return call;
+  }
+
+  /** The call then ends as cancelled, or with a response that was already on its way. */
   private cancel(call: Call): void {
     if (call.cancelled || !this.calls.has(call)) return;
     call.cancelled = true;
+    if (call.owner?.retries.delete(call) === true) {
+      this.finish(call, CANCELLED);
+      return;
+    }
     this.send({ op: FileLockOp.cancel, ticket: call.ticket, locks: [call.lock] });
+    this.d.clock.after(LEADER_WAIT_MS, () => {
+      call.abandoned = true;
+      call.resolve(CANCELLED);
+    });
   }
 
   private transmit(call: Call): void {
@@ -310,18 +410,46 @@ export class FileLockClient {
   }
 
   private finish(call: Call, response: FileLockResponse): void {
-    if (!this.calls.delete(call)) return;
+    if (!this.calls.has(call)) return;
     const { owner, lock } = call;
-    owner?.calls.delete(call);
     if (owner !== null && raises(call) && response.status === FileLockStatus.ok) {
-      owner.lock = lock;
-      this.count(owner, owner.ranges.raise(lock));
       // The arbiter applies a LOWER that has no response yet after this grant.
-      for (const later of owner.calls) {
-        if (later.op === FileLockOp.lower) this.count(owner, owner.ranges.lower(later.lock));
+      if (call.abandoned || owner.undos > 0) {
+        this.undo(owner, call);
+        return;
       }
+      owner.lock = lock;
+      owner.file.unsynced.add(owner);
+      this.change(owner, 'raise', lock);
+      for (const later of owner.lowers) this.change(owner, 'lower', later.lock);
     }
+    this.calls.delete(call);
+    owner?.lowers.delete(call);
+    if (owner?.raises.delete(call) === true) this.count(owner, -1);
     call.resolve(response);
+    if (owner !== null) this.settle(owner);
+  }
+
+  /**
+   * Returns the range of a grant to the modes in this table, because its system call has ended, or
+   * because an earlier undo may take part of it away. In that case the request is sent again.
+   */
+  private undo(owner: Owner, call: Call): void {
+    const done = (): void => {
+      if (--owner.undos > 0) return;
+      const retries = [...owner.retries];
+      owner.retries.clear();
+      for (const retry of retries) this.transmit(retry);
+    };
+    owner.undos++;
+    for (const part of owner.ranges.weakerThan(call.lock)) {
+      owner.undos++;
+      const lock = { ...call.lock, ...part };
+      this.submit({ op: FileLockOp.lower, lock, owner, resolve: done, reject: () => undefined });
+    }
+    if (call.cancelled) this.finish(call, CANCELLED);
+    else owner.retries.add(call);
+    done();
   }
 
   private privateArbiter(): FileLockServer {
@@ -331,8 +459,8 @@ export class FileLockClient {
   }
 
   private report(): void {
-    const locks = this.owners().flatMap(({ lock, ranges }) =>
-      ranges.all.map((range) => ({ ...lock, ...range })));
+    const locks = [...this.files.values()].flatMap((file) => [...file.owners.values()])
+      .flatMap(({ lock, ranges }) => [...ranges].map((range) => ({ ...lock, ...range })));
     this.reporting = true;
     for (let i = 0; i < locks.length; i += REPORT_LOCKS_MAX) {
       this.send({ op: FileLockOp.report, ticket: 0, locks: locks.slice(i, i + REPORT_LOCKS_MAX) });
@@ -342,28 +470,41 @@ export class FileLockClient {
 
   // --- owners and limits --------------------------------------------------------
 
-  private owners(): Owner[] {
-    return [...this.files.values()].flatMap((owners) => [...owners.values()]);
-  }
-
   private obtain(lock: FileLock): Owner {
-    const owners = this.files.get(lock.ino) ?? new Map<bigint, Owner>();
-    this.files.set(lock.ino, owners);
-    const owner = owners.get(keyOf(lock)) ?? {
-      rid: this.d.rid, lock, ranges: new LockRanges(), uid: lock.uid, handles: new Set(),
-      calls: new Set(), users: 0, epoch: 0, synced: false,
+    const file: File = this.files.get(lock.ino)
+      ?? { owners: new Map(), ownersOfHandle: new Map(), unsynced: new Set(), closing: new Set() };
+    this.files.set(lock.ino, file);
+    const owner = file.owners.get(ownerKey(lock)) ?? {
+      rid: this.d.rid, file, lock, ranges: new LockRanges<object>(file), uid: lock.uid,
+      handles: new Set(), raises: new Set(), lowers: new Set(), undos: 0, retries: new Set(),
+      users: 0, epoch: 0, synced: false,
     };
-    owners.set(keyOf(lock), owner);
+    file.owners.set(ownerKey(lock), owner);
     return owner;
   }
 
   /** Forgets an owner that has no lock and nothing in progress. */
   private settle(owner: Owner): void {
-    if (owner.users > 0 || owner.calls.size > 0 || owner.ranges.all.length > 0) return;
-    const owners = this.files.get(owner.lock.ino);
-    if (owners?.get(keyOf(owner.lock)) !== owner) return;
-    owners.delete(keyOf(owner.lock));
-    if (owners.size === 0) this.files.delete(owner.lock.ino);
+    const { file, lock } = owner;
+    if (owner.users + owner.raises.size + owner.lowers.size + owner.ranges.size > 0) return;
+    if (file.owners.get(ownerKey(lock)) !== owner) return;
+    for (const handle of owner.handles) this.removeHandle(owner, handle);
+    file.unsynced.delete(owner);
+    file.owners.delete(ownerKey(lock));
+    if (file.owners.size === 0) this.files.delete(lock.ino);
+  }
+
+  private addHandle(owner: Owner, handle: number): void {
+    const { ownersOfHandle } = owner.file;
+    owner.handles.add(handle);
+    ownersOfHandle.set(handle, (ownersOfHandle.get(handle) ?? new Set<Owner>()).add(owner));
+  }
+
+  private removeHandle(owner: Owner, handle: number): void {
+    const { ownersOfHandle } = owner.file;
+    const owners = ownersOfHandle.get(handle);
+    owner.handles.delete(handle);
+    if (owners?.delete(owner) === true && owners.size === 0) ownersOfHandle.delete(handle);
   }
 
   private checkRoom(uid: number): void {

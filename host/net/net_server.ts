@@ -30,6 +30,7 @@
 import type { Clock, TimerHandle } from '../env/clock.js';
 import type { Endpoint, TcpSocket } from '../env/net.js';
 import { endpointString } from '../env/net.js';
+import { TurnBudget } from '../env/turns.js';
 import * as F from '../core/format.js';
 import { C, Counters } from '../observe/counters.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
@@ -52,6 +53,8 @@ const GREETING_WAIT_MS = 20_000;
 const UNGREETED_SOCKETS_MAX = 4096;
 /** Maximum clients. Further ones are refused. */
 const CLIENTS_MAX = 4096;
+/** Messages of one socket that are handled in one turn of the event loop. */
+const TURN_MESSAGES = 256;
 
 export interface ServerIdentity {
   fsid: bigint;
@@ -105,6 +108,7 @@ interface Incoming {
   framed: FramedSocket;
   client: Client | null;
   timer: TimerHandle;
+  budget: TurnBudget;
 }
 
 export class NetServer {
@@ -128,9 +132,10 @@ export class NetServer {
   }
 
   /** One line per message that a client may still need. */
-  describeMessages(): string[] {
-    return [...this.clients.values()].flatMap((c) =>
-      c.peer.describeMessages().map((l) => `rid ${hex16(c.rid)} ${l}`));
+  *describeMessages(): Generator<string, void> {
+    for (const c of this.clients.values()) {
+      for (const line of c.peer.describeMessages()) yield `rid ${hex16(c.rid)} ${line}`;
+    }
   }
 
   /** Takes over an accepted socket. */
@@ -149,7 +154,8 @@ export class NetServer {
       this.refusedGreeting(socket.remote, 'timed out waiting for a greeting');
       framed.destroy();
     });
-    const incoming: Incoming = { framed, client: null, timer };
+    const budget = new TurnBudget(this.clock, TURN_MESSAGES);
+    const incoming: Incoming = { framed, client: null, timer, budget };
     this.ungreeted.add(incoming);
     framed.start();
   }
@@ -202,6 +208,10 @@ export class NetServer {
     if (header.cmd !== F.NET_CMD_GREETING) {
       if (client === null) throw protocolError(`${commandName(header.cmd)} before greeting`);
       client.peer.receive(header, payload);
+      const refill = incoming.budget.spend();
+      if (refill === null) return;
+      framed.pause();
+      void refill.then(() => { framed.resume(); });
       return;
     }
     framed.greeted = true;

@@ -109,13 +109,12 @@ export class Peer {
   }
 
   /** One line per kept message, for the debug view: sent, but not yet completed or acknowledged. */
-  describeMessages(): string[] {
-    return [
-      ...[...this.requests].map(([id, r]) =>
-        `send seq ${this.seqOfRequest.get(id) ?? 0} id ${id} cmd ${r.cmd} request bytes ${
-          r.bytes.length}`),
-      ...[...this.responses].map(([seq, r]) => `send seq ${seq} response bytes ${r.bytes.length}`),
-    ];
+  *describeMessages(): Generator<string, void> {
+    for (const [id, r] of this.requests) {
+      yield `send seq ${this.seqOfRequest.get(id) ?? 0} id ${id} cmd ${r.cmd} request bytes ${
+        r.bytes.length}`;
+    }
+    for (const [seq, r] of this.responses) yield `send seq ${seq} response bytes ${r.bytes.length}`;
   }
 
   /** The greeted socket, if any. */

@@ -6,22 +6,21 @@
  *   omitted <nr>                                                          (if there are too many)
  */
 import { POS_MAX } from '../core/bytepos.js';
-import type { FileLock } from '../net/file_lock_messages.js';
+import type { FileLock, LockRange } from '../net/file_lock_messages.js';
 import { FileLockMode } from '../net/file_lock_messages.js';
 import { hex16 } from '../observe/log.js';
-import type { LockRanges } from './file_lock_ranges.js';
 
 /** Limit on the lines of waiters, and on those of holders. */
 const LINES_MAX = 1000;
 
-export interface Holder {
+interface Holder {
   readonly rid: bigint;
   /** The latest lock of this owner; its range and mode do not apply. */
-  lock: FileLock;
-  readonly ranges: LockRanges;
+  readonly lock: FileLock;
+  readonly ranges: Iterable<LockRange>;
 }
 
-export interface Waiter {
+interface Waiter {
   readonly rid: bigint;
   readonly lock: FileLock;
 }
@@ -32,19 +31,31 @@ function lockLine(state: string, rid: bigint, lock: FileLock): string {
     lock.end === POS_MAX ? 'eof' : lock.end} pid ${lock.pid} uid ${lock.uid}`;
 }
 
-/** Holders of files that have waiters come first, so that they are the last to be omitted. */
-export function fileLockLines(holders: readonly Holder[], waiters: readonly Waiter[]): string[] {
-  const wanted = new Set(waiters.map((w) => w.lock.ino));
-  const rank = (h: Holder): number => (wanted.has(h.lock.ino) ? 0 : 1);
-  const held: string[] = [];
-  let total = waiters.length;
-  for (const { rid, lock, ranges } of [...holders].sort((a, b) => rank(a) - rank(b))) {
-    total += ranges.all.length;
-    for (const range of ranges.all.slice(0, LINES_MAX - held.length)) {
-      held.push(lockLine('held', rid, { ...lock, ...range }));
-    }
+function* heldLines(holders: Iterable<Holder>): Generator<string, void> {
+  for (const { rid, lock, ranges } of holders) {
+    for (const range of ranges) yield lockLine('held', rid, { ...lock, ...range });
+  }
+}
+
+function firstOf<T>(all: Iterable<T>): T[] {
+  const first: T[] = [];
+  for (const one of all) if (first.push(one) === LINES_MAX) break;
+  return first;
+}
+
+/**
+ * Holders of files that have waiters come first, so that they are the last to be omitted. The work
+ * is bounded by the number of lines. `total` is the number of all ranges and waiters.
+ */
+export function fileLockLines(inos: Iterable<number>, holdersOf: (ino: number) => Iterable<Holder>,
+  waiters: Iterable<Waiter>, total: number): string[] {
+  const shown = firstOf(waiters);
+  const wanted = new Set(shown.map((w) => w.lock.ino));
+  function* holders(): Generator<Holder, void> {
+    for (const ino of wanted) yield* holdersOf(ino);
+    for (const ino of inos) if (!wanted.has(ino)) yield* holdersOf(ino);
   }
   const lines =
-    [...held, ...waiters.slice(0, LINES_MAX).map((w) => lockLine('waiting', w.rid, w.lock))];
+    [...firstOf(heldLines(holders())), ...shown.map((w) => lockLine('waiting', w.rid, w.lock))];
   return total > lines.length ? [...lines, `omitted ${total - lines.length}`] : lines;
 }

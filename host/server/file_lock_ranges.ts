@@ -1,26 +1,78 @@
 /**
  * The byte ranges that one owner has locked in one file.
  *
- * Invariants
- *   - ranges are sorted and disjoint, and none has the mode `none`
+ * A change takes one step for each range that it adds, removes or passes.
+ *
+ * Invariants, between changes
+ *   - ranges are disjoint, and none has the mode `none`
  *   - adjacent ranges have different modes, so F_GETLK reports the same ranges as Linux
  */
+import { POS_MAX } from '../core/bytepos.js';
+import type { Steps } from '../env/turns.js';
 import type { LockRange } from '../net/file_lock_messages.js';
 import { FileLockMode } from '../net/file_lock_messages.js';
+import type { Span, TreeItem } from './range_tree.js';
+import { RangeTree, max, min } from './range_tree.js';
 
-export class LockRanges {
-  private readonly ranges: LockRange[] = [];
+const { none, shared, exclusive } = FileLockMode;
 
-  get all(): readonly LockRange[] {
-    return this.ranges;
+export type ModeItem = TreeItem & LockRange;
+
+/** Shared and exclusive ranges, in a tree each. */
+export class ModeTrees<T extends ModeItem> {
+  readonly shared = new RangeTree<T>();
+  readonly exclusive = new RangeTree<T>();
+  size = 0;
+
+  of(mode: FileLockMode): RangeTree<T> {
+    return mode === exclusive ? this.exclusive : this.shared;
   }
 
-  /** The first range that overlaps `start` to `end` and has at least the mode `least`. */
-  find(start: bigint, end: bigint, least: number): LockRange | null {
-    for (let i = this.indexOf(start); ; i++) {
-      const range = this.ranges[i];
-      if (range === undefined || range.start > end) return null;
-      if (range.mode >= least) return range;
+  add(item: T): void {
+    this.of(item.mode).add(item);
+    this.size++;
+  }
+
+  delete(item: T): void {
+    this.of(item.mode).delete(item);
+    this.size--;
+  }
+
+  /** The lowest range that overlaps `start` to `end` and has at least the mode `least`. */
+  find(start: bigint, end: bigint, least: number, except: object | null = null): T | null {
+    const strong = least > exclusive ? null : this.exclusive.first(start, end, except);
+    const weak = least > shared ? null : this.shared.first(start, end, except);
+    return weak === null || (strong !== null && strong.start < weak.start) ? strong : weak;
+  }
+
+  /** The lowest range that conflicts with `wanted`. */
+  conflict({ start, end, mode }: LockRange, except: object | null = null): T | null {
+    return this.find(start, end, mode === exclusive ? shared : exclusive, except);
+  }
+
+  /** All ranges that conflict with `wanted`. */
+  *conflicts({ start, end, mode }: LockRange, except: object | null): Generator<T, void> {
+    yield* this.exclusive.overlapping(start, end, except);
+    if (mode === exclusive) yield* this.shared.overlapping(start, end, except);
+  }
+}
+
+export interface HeldRange<Holder extends object> extends ModeItem {
+  readonly holder: Holder;
+}
+
+export class LockRanges<Holder extends object = object> extends ModeTrees<HeldRange<Holder>> {
+  /** `index` gets every range too. `id` is unique among the holders in it. */
+  constructor(private readonly holder: Holder, private readonly id = 0,
+    private readonly index: ModeTrees<HeldRange<Holder>> | null = null) {
+    super();
+  }
+
+  /** In ascending order. */
+  *[Symbol.iterator](): Generator<LockRange, void> {
+    for (let r = this.find(0n, POS_MAX, shared); r !== null;
+      r = this.find(r.end + 1n, POS_MAX, shared)) {
+      yield { start: r.start, end: r.end, mode: r.mode };
     }
   }
 
@@ -30,66 +82,82 @@ export class LockRanges {
     return range !== null && range.end >= end;
   }
 
-  /** Gives every byte of the range at least its mode. @returns the change in the range count */
-  raise(to: LockRange): number {
-    return this.change(to, (mode) => (mode > to.mode ? mode : to.mode));
+  /** The parts of `wanted` that are held in a weaker mode or not at all, with that mode. */
+  *weakerThan({ start, end, mode }: LockRange): Generator<LockRange, void> {
+    for (let at = start; at <= end;) {
+      const next = this.find(at, end, shared);
+      const part = next !== null && next.start <= at
+        ? { start: at, end: min(next.end, end), mode: next.mode }
+        : { start: at, end: next === null ? end : next.start - 1n, mode: none };
+      if (part.mode < mode) yield part;
+      at = part.end + 1n;
+    }
   }
 
-  /** Gives every byte of the range at most its mode. @returns the change in the range count */
-  lower(to: LockRange): number {
-    return this.change(to, (mode) => (mode < to.mode ? mode : to.mode));
+  /** Gives every byte of the range at least its mode. */
+  *raise({ start, end, mode }: LockRange): Steps {
+    if (mode === exclusive) {
+      while (this.cut(shared, start, end) !== null) yield;
+      yield* this.merge(exclusive, start, end);
+      return;
+    }
+    for (let at = start; mode === shared && at <= end;) {
+      const next = this.exclusive.first(at, end);
+      const last = next === null ? end : next.start - 1n;
+      if (at <= last) yield* this.merge(shared, at, last);
+      if (next === null) return;
+      at = next.end + 1n;
+      yield;
+    }
   }
 
-  private change({ start, end }: LockRange, modeOf: (old: FileLockMode) => FileLockMode): number {
-    const before = this.ranges.length;
-    const rest = this.ranges.splice(this.indexOf(start));
-    // The first byte of the changed range that has not been appended yet.
-    let at = start;
-    for (const old of rest) {
-      if (old.start > end && at > end) {
-        this.append(old);
-        continue;
+  /** Gives every byte of the range at most its mode. @returns a span of all changes, or null */
+  *lower({ start, end, mode }: LockRange): Steps<Span | null> {
+    let changed: Span | null = null;
+    for (const from of [shared, exclusive]) {
+      while (from > mode) {
+        const part = this.cut(from, start, end);
+        if (part === null) break;
+        if (mode === shared) yield* this.merge(shared, part.start, part.end);
+        changed = changed === null ? part
+          : { start: min(changed.start, part.start), end: max(changed.end, part.end) };
+        yield;
       }
-      const { mode } = old;
-      const [from, to] = [max(old.start, start), min(old.end, end)];
-      this.append({ start: old.start, end: start - 1n, mode });
-      this.append({ start: at, end: min(from - 1n, end), mode: modeOf(FileLockMode.none) });
-      this.append({ start: from, end: to, mode: modeOf(mode) });
-      this.append({ start: max(old.start, end + 1n), end: old.end, mode });
-      at = to + 1n;
     }
-    this.append({ start: at, end, mode: modeOf(FileLockMode.none) });
-    return this.ranges.length - before;
+    return changed;
   }
 
-  /** Adds a range after all others, unless it is empty or unlocked. */
-  private append(range: LockRange): void {
-    if (range.start > range.end || range.mode === FileLockMode.none) return;
-    const { ranges } = this;
-    const last = ranges.at(-1);
-    if (last?.mode === range.mode && last.end + 1n === range.start) {
-      ranges[ranges.length - 1] = { start: last.start, end: range.end, mode: range.mode };
-    } else {
-      ranges.push(range);
-    }
+  /** Removes the bytes `start` to `end` from the first range of `mode` that has any of them. */
+  private cut(mode: FileLockMode, start: bigint, end: bigint): Span | null {
+    const old = this.of(mode).first(start, end);
+    if (old === null) return null;
+    this.take(old);
+    if (old.start < start) this.put(mode, old.start, start - 1n);
+    if (old.end > end) this.put(mode, end + 1n, old.end);
+    return { start: max(old.start, start), end: min(old.end, end) };
   }
 
-  /** The index of the first range that ends at or after `offset`. */
-  private indexOf(offset: bigint): number {
-    let [low, high] = [0, this.ranges.length];
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      if ((this.ranges[middle]?.end ?? offset) < offset) low = middle + 1;
-      else high = middle;
+  /** Adds a range, which absorbs those of its mode that it overlaps or touches. */
+  private *merge(mode: FileLockMode, start: bigint, end: bigint): Steps {
+    let [from, to] = [start, end];
+    for (;;) {
+      const old = this.of(mode).first(max(start - 1n, 0n), end + 1n);
+      if (old === null) break;
+      this.take(old);
+      [from, to] = [min(from, old.start), max(to, old.end)];
+      yield;
     }
-    return low;
+    this.put(mode, from, to);
   }
-}
 
-function min(a: bigint, b: bigint): bigint {
-  return a < b ? a : b;
-}
+  private put(mode: FileLockMode, start: bigint, end: bigint): void {
+    const range = { start, end, mode, id: this.id, holder: this.holder };
+    this.add(range);
+    this.index?.add(range);
+  }
 
-function max(a: bigint, b: bigint): bigint {
-  return a > b ? a : b;
+  private take(range: HeldRange<Holder>): void {
+    this.delete(range);
+    this.index?.delete(range);
+  }
 }

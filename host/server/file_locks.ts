@@ -6,47 +6,40 @@
  * Invariants
  *   - a lock is granted only if no other owner holds a conflicting one
  *   - nothing is granted or tested while a mount of the previous server has yet to report
- *   - LOWER gets its response at once, before any grant that it makes possible; the mount derives
- *     the order of its requests from the order of their responses
+ *   - requests take effect one at a time in the order of arrival, even if one takes many turns
+ *   - LOWER gets its response before any grant that it makes possible; the mount derives the order
+ *     of its requests from the order of their responses
  *   - a mount's locks are removed only by its own requests, or by `reclaim`
  *
  * Nothing is stored: after a failover mounts report what they hold. Spec: file-locks.md 3 and 4.
  */
-import type { FileLock, FileLockRequest, FileLockResponse } from '../net/file_lock_messages.js';
+import { POS_MAX } from '../core/bytepos.js';
+import type { Steps } from '../env/turns.js';
+import { StepQueue } from '../env/turns.js';
+import type {
+  FileLock, FileLockRequest, FileLockResponse, LockRange,
+} from '../net/file_lock_messages.js';
 import { FileLockMode, FileLockOp, FileLockStatus } from '../net/file_lock_messages.js';
 import { ScoutfsError, assert } from '../observe/errors.js';
 import { hex16 } from '../observe/log.js';
-import type { Holder, Waiter } from './file_lock_lines.js';
 import { fileLockLines } from './file_lock_lines.js';
-import { LockRanges } from './file_lock_ranges.js';
+import type { Mount, Query, Respond, Wait } from './file_lock_table.js';
+import { Holder, LockedFile, wouldDeadlock } from './file_lock_table.js';
+import type { Span } from './range_tree.js';
 
-/** Limit on one mount's ranges and waiters: over twice what its own limits allow. */
+/** Limit on one mount's ranges and open requests: over twice what its own limits allow. */
 const ENTRIES_MAX = 1 << 20;
 const OK: FileLockResponse = { status: FileLockStatus.ok };
-
-export type Respond = (response: FileLockResponse) => void;
-
-/** A TEST, RAISE or WAIT that has no response yet. */
-interface Query extends Waiter {
-  readonly op: FileLockOp;
-  readonly ticket: number;
-  readonly respond: Respond;
-}
-
-/** The flock locks, or the fcntl locks, of one inode. */
-interface LockedFile {
-  /** By `ownerKey`, in the order in which the owners first locked. */
-  readonly holders: Map<string, Holder>;
-  /** In the order of arrival. */
-  readonly waiters: Set<Query>;
-}
+const CANCELLED: FileLockResponse = { status: FileLockStatus.cancelled };
+export const UNLOCK_ALL: LockRange = { start: 0n, end: POS_MAX, mode: FileLockMode.none };
 
 function fileKey({ ino, isFlock }: FileLock): number {
   return isFlock ? -ino - 1 : ino;
 }
 
-function ownerKey({ rid, lock }: Waiter): string {
-  return `${rid}/${lock.owner}`;
+/** Identifies an owner within its mount. */
+export function ownerKey({ isFlock, owner }: Pick<FileLock, 'isFlock' | 'owner'>): bigint {
+  return isFlock ? -owner - 1n : owner;
 }
 
 function violation(message: string): ScoutfsError {
@@ -55,190 +48,234 @@ function violation(message: string): ScoutfsError {
 
 export class FileLockServer {
   private readonly files = new Map<number, LockedFile>();
-  /** The waiters for fcntl locks by `ownerKey`, for deadlock detection. */
-  private readonly waitsOf = new Map<string, Set<Query>>();
-  /** Requests that wait for the end of recovery. */
-  private readonly deferred = new Set<Query>();
-  /** The number of ranges and waiters of each mount that takes part. */
-  private readonly entries = new Map<bigint, number>();
+  private readonly mounts = new Map<bigint, Mount>();
   /** Mounts that do not take part. */
   private readonly outsiders = new Set<bigint>();
+  /** Requests that wait for the end of recovery, in the order of arrival. */
+  private readonly deferred = new Set<Query>();
+  private lastId = 0;
 
   /** `recovering`: whether this mount, or without an argument any mount, has yet to report. */
-  constructor(private readonly recovering: (rid?: bigint) => boolean) {}
+  constructor(private readonly recovering: (rid?: bigint) => boolean,
+    private readonly queue = new StepQueue()) {}
 
   /** A mount's first greeting. */
   greeted(rid: bigint, takesPart: boolean): void {
-    if (takesPart) this.entries.set(rid, this.entries.get(rid) ?? 0);
-    else this.outsiders.add(rid);
+    if (!takesPart) {
+      this.outsiders.add(rid);
+    } else if (!this.mounts.has(rid)) {
+      this.mounts.set(rid,
+        { rid, owners: new Map(), waits: new Map(), deferred: new Map(), ranges: 0, queued: 0 });
+    }
   }
 
   /** @throws EINVAL for a protocol violation, which changes nothing */
   request(rid: bigint, { op, ticket, locks }: FileLockRequest, respond: Respond): void {
-    const entries = this.entries.get(rid);
-    if (entries === undefined) throw violation('FILE_LOCK request without its greeting flag');
+    const mount = this.mounts.get(rid);
+    if (mount === undefined) throw violation('FILE_LOCK request without its greeting flag');
+    const entries = mount.ranges + mount.waits.size + mount.queued;
     if (entries > ENTRIES_MAX) throw violation('too many file locks');
+    if (op === FileLockOp.report && !this.recovering(rid)) {
+      throw violation('file lock report of a client not in recovery');
+    }
     const [lock] = locks;
     assert(lock !== undefined, 'a FILE_LOCK request has a lock');
-    if (op === FileLockOp.report) {
-      if (!this.recovering(rid)) throw violation('file lock report of a client not in recovery');
-      // Locks that were local under the previous leader may conflict. They cannot be revoked.
-      for (const held of locks) this.hold({ rid, lock: held });
-      respond(OK);
-    } else if (op === FileLockOp.lower) {
-      respond(OK);
-      this.lower({ rid, lock });
-    } else if (op === FileLockOp.cancel) {
-      this.cancel(rid, ticket, lock);
-      respond(OK);
-    } else if (this.recovering()) {
-      this.count(rid, 1);
-      this.deferred.add({ rid, lock, op, ticket, respond });
-    } else {
-      this.decide({ rid, lock, op, ticket, respond });
-    }
+    mount.queued++;
+    // Recovery may end while this request is queued, with reports behind it.
+    this.queue.add(this.process({ mount, lock, op, ticket, respond }, locks, this.recovering()));
   }
 
   /** All mounts have reported or were reclaimed. */
   recoveryFinished(): void {
-    for (const query of this.deferred) {
-      this.remove(query);
-      this.decide(query);
-    }
+    this.queue.add(this.decideDeferred());
   }
 
   /** Frees the locks of a mount that is leaving or was fenced; may be repeated. */
   reclaim(rid: bigint): void {
-    for (const query of this.deferred) if (query.rid === rid) this.remove(query);
-    for (const [key, file] of this.files) {
-      const before = file.holders.size;
-      for (const query of file.waiters) if (query.rid === rid) this.remove(query);
-      for (const [owner, h] of file.holders) if (h.rid === rid) file.holders.delete(owner);
-      if (file.holders.size < before) this.wake(key, file);
-    }
-    this.entries.delete(rid);
+    const mount = this.mounts.get(rid);
+    this.mounts.delete(rid);
     this.outsiders.delete(rid);
+    if (mount !== undefined) this.queue.add(this.free(mount));
   }
 
   /** The lines of `debug/server_file_locks`. */
   describe(): string[] {
-    const files = [...this.files.values()];
-    const deferred = [...this.deferred].filter((q) => q.op !== FileLockOp.test);
+    const { files } = this;
+    const mounts = [...this.mounts.values()];
+    function* inos(): Generator<number, void> {
+      for (const key of files.keys()) {
+        if (key >= 0) yield key;
+        else if (!files.has(-key - 1)) yield -key - 1;
+      }
+    }
+    function* holdersOf(ino: number): Generator<Holder, void> {
+      for (const key of [-ino - 1, ino]) yield* files.get(key)?.holders ?? [];
+    }
+    function* waiters(): Generator<{ rid: bigint; lock: FileLock }, void> {
+      for (const { rid, waits, deferred } of mounts) {
+        for (const { lock } of waits.values()) yield { rid, lock };
+        for (const { lock } of deferred.values()) yield { rid, lock };
+      }
+    }
+    const total = mounts.reduce((n, m) => n + m.ranges + m.waits.size + m.deferred.size, 0);
     return [
       ...[...this.outsiders].map((rid) => `local ${hex16(rid)}`),
-      ...fileLockLines(files.flatMap((f) => [...f.holders.values()]),
-        [...files.flatMap((f) => [...f.waiters]), ...deferred]),
+      ...fileLockLines(inos(), holdersOf, waiters(), total),
     ];
   }
 
-  private decide(query: Query): void {
-    const [conflict] = this.conflicts(query);
-    if (conflict === undefined) {
-      if (query.op !== FileLockOp.test) this.hold(query);
-      query.respond(OK);
-    } else if (query.op !== FileLockOp.wait) {
-      query.respond({ status: FileLockStatus.conflict, rid: conflict.rid, holder: conflict.lock });
-    } else if (!query.lock.isFlock && this.wouldDeadlock(query)) {
-      query.respond({ status: FileLockStatus.deadlock });
-    } else {
-      this.enqueue(query);
-    }
-  }
-
-  /** The first conflicting range of every other owner. */
-  private *conflicts(wanted: Waiter): Generator<Waiter> {
-    const { start, end, mode } = wanted.lock;
-    const least = mode === FileLockMode.exclusive ? FileLockMode.shared : FileLockMode.exclusive;
-    for (const { rid, lock, ranges } of this.files.get(fileKey(wanted.lock))?.holders.values()
-      ?? []) {
-      if (rid === wanted.rid && lock.owner === wanted.lock.owner) continue;
-      const range = ranges.find(start, end, least);
-      if (range !== null) yield { rid, lock: { ...lock, ...range } };
-    }
-  }
-
-  /** Whether a holder waits, directly or through others, for the owner of `query`. */
-  private wouldDeadlock(query: Query): boolean {
-    const self = ownerKey(query);
-    const seen = new Set<string>();
-    const waits = [query];
-    for (let next = waits.pop(); next !== undefined; next = waits.pop()) {
-      for (const holder of this.conflicts(next)) {
-        const key = ownerKey(holder);
-        if (key === self) return true;
-        if (seen.has(key)) continue;
-        seen.add(key);
-        for (const wait of this.waitsOf.get(key) ?? []) waits.push(wait);
+  private *process(query: Query, locks: readonly FileLock[], defers: boolean): Steps {
+    const { mount, op, respond } = query;
+    if (op === FileLockOp.report) {
+      // Locks that were local under the previous leader may conflict. They cannot be revoked.
+      for (const lock of locks) {
+        yield* this.hold(this.obtain(mount, lock), lock);
+        yield;
       }
+      respond(OK);
+    } else if (op === FileLockOp.lower) {
+      respond(OK);
+      yield* this.lower(query);
+    } else if (op === FileLockOp.cancel) {
+      this.cancel(query);
+      respond(OK);
+    } else if (defers) {
+      this.deferred.add(query);
+      if (op !== FileLockOp.test) mount.deferred.set(query.ticket, query);
+      // It stays counted as queued.
+      return;
+    } else {
+      yield* this.decide(query);
     }
-    return false;
+    mount.queued--;
   }
 
-  private hold(granted: Waiter): void {
-    const { rid, lock } = granted;
-    const { holders } = this.fileOf(lock);
-    const key = ownerKey(granted);
-    const holder = holders.get(key) ?? { rid, lock, ranges: new LockRanges() };
-    holders.set(key, holder);
+  private *decideDeferred(): Steps {
+    for (const query of this.deferred) {
+      const { mount } = query;
+      this.deferred.delete(query);
+      mount.deferred.delete(query.ticket);
+      mount.queued--;
+      if (this.mounts.get(mount.rid) === mount) yield* this.decide(query);
+      yield;
+    }
+  }
+
+  private *decide({ mount, lock, op, ticket, respond }: Query): Steps {
+    const self = this.obtain(mount, lock);
+    const [conflict] = self.file.conflicts(lock, self);
+    if (conflict === undefined) {
+      if (op !== FileLockOp.test) yield* this.hold(self, lock);
+      respond(OK);
+    } else if (op !== FileLockOp.wait) {
+      const { start, end, mode, holder } = conflict;
+      respond({
+        status: FileLockStatus.conflict, rid: holder.rid,
+        holder: { ...holder.lock, start, end, mode },
+      });
+    } else if (!lock.isFlock && (yield* wouldDeadlock(self, lock))) {
+      respond({ status: FileLockStatus.deadlock });
+    } else if (mount.waits.has(ticket)) {
+      // No mount reuses a ticket. A second wait with it could never be removed.
+      respond(CANCELLED);
+    } else {
+      const { start, end, mode } = lock;
+      const wait = { start, end, mode, id: ++this.lastId, holder: self, lock, ticket, respond };
+      mount.waits.set(ticket, wait);
+      for (const waits of [self.waits, self.file.waits, self.owner.waits]) waits.add(wait);
+    }
+    this.settle(self);
+  }
+
+  private *hold(holder: Holder, lock: FileLock): Steps {
+    const before = holder.ranges.size;
     holder.lock = lock;
-    this.count(rid, holder.ranges.raise(lock));
+    holder.file.holders.add(holder);
+    yield* holder.ranges.raise(lock);
+    holder.owner.mount.ranges += holder.ranges.size - before;
   }
 
-  private lower(to: Waiter): void {
-    const file = this.files.get(fileKey(to.lock));
-    const holder = file?.holders.get(ownerKey(to));
-    if (file === undefined || holder === undefined) return;
-    this.count(to.rid, holder.ranges.lower(to.lock));
-    if (holder.ranges.all.length === 0) file.holders.delete(ownerKey(to));
-    this.wake(fileKey(to.lock), file);
+  private *lower({ mount, lock }: Query): Steps {
+    const holder = this.obtain(mount, lock);
+    const before = holder.ranges.size;
+    const freed = yield* holder.ranges.lower(lock);
+    mount.ranges += holder.ranges.size - before;
+    this.settle(holder);
+    if (freed !== null) yield* this.wake(holder.file, freed);
   }
 
   /** Grants what can be granted now. A grant only adds conflicts, so one pass is enough. */
-  private wake(key: number, file: LockedFile): void {
-    for (const query of file.waiters) {
-      if (this.conflicts(query).next().done !== true) continue;
-      assert(!this.recovering(), 'no file lock is granted during recovery');
-      this.remove(query);
-      this.hold(query);
-      query.respond(OK);
+  private *wake(file: LockedFile, freed: Span): Steps {
+    if (file.waits.size === 0) return;
+    assert(!this.recovering(), 'no file lock is granted during recovery');
+    const granted: Wait[] = [];
+    yield* file.grantable(freed, (wait) => {
+      granted.push(wait);
+      return this.grant(wait);
+    });
+    for (const wait of granted) {
+      this.remove(wait);
+      yield;
     }
-    if (file.holders.size > 0) return;
-    assert(file.waiters.size === 0, 'a waiter has a holder to wait for');
-    this.files.delete(key);
+    assert(file.holders.size > 0, 'a waiter has a holder to wait for');
   }
 
-  private cancel(rid: bigint, ticket: number, lock: FileLock): void {
-    for (const query of [...this.deferred, ...this.files.get(fileKey(lock))?.waiters ?? []]) {
-      if (query.rid !== rid || query.ticket !== ticket) continue;
-      this.remove(query);
-      query.respond({ status: FileLockStatus.cancelled });
+  private *grant({ holder, lock, respond }: Wait): Steps {
+    yield* this.hold(holder, lock);
+    respond(OK);
+  }
+
+  private cancel({ mount, ticket }: Query): void {
+    const [query, wait] = [mount.deferred.get(ticket), mount.waits.get(ticket)];
+    mount.deferred.delete(ticket);
+    if (query !== undefined && this.deferred.delete(query)) mount.queued--;
+    if (wait !== undefined) this.remove(wait);
+    (query ?? wait)?.respond(CANCELLED);
+  }
+
+  private *free(mount: Mount): Steps {
+    for (const wait of mount.waits.values()) {
+      this.remove(wait);
+      yield;
     }
+    const files = new Set<LockedFile>();
+    for (const owner of mount.owners.values()) {
+      for (const holder of owner.holders.values()) {
+        yield* holder.ranges.lower(UNLOCK_ALL);
+        this.settle(holder);
+        if (holder.file.waits.size > 0) files.add(holder.file);
+      }
+    }
+    for (const file of files) yield* this.wake(file, UNLOCK_ALL);
   }
 
-  private enqueue(query: Query): void {
-    this.count(query.rid, 1);
-    this.fileOf(query.lock).waiters.add(query);
-    if (query.lock.isFlock) return;
-    const key = ownerKey(query);
-    this.waitsOf.set(key, (this.waitsOf.get(key) ?? new Set<Query>()).add(query));
+  private remove(wait: Wait): void {
+    const { holder, holder: { owner } } = wait;
+    owner.mount.waits.delete(wait.ticket);
+    for (const waits of [holder.waits, holder.file.waits, owner.waits]) waits.delete(wait);
+    this.settle(holder);
   }
 
-  private remove(query: Query): void {
-    this.count(query.rid, -1);
-    this.deferred.delete(query);
-    this.files.get(fileKey(query.lock))?.waiters.delete(query);
-    const waits = this.waitsOf.get(ownerKey(query));
-    if (waits?.delete(query) === true && waits.size === 0) this.waitsOf.delete(ownerKey(query));
+  /** The holder of the lock's owner in its file. `settle` must follow if it may stay empty. */
+  private obtain(mount: Mount, lock: FileLock): Holder {
+    const file = this.files.get(fileKey(lock)) ?? new LockedFile();
+    this.files.set(fileKey(lock), file);
+    const owner = mount.owners.get(ownerKey(lock))
+      ?? { mount, holders: new Map<LockedFile, Holder>(), waits: new Set<Wait>() };
+    mount.owners.set(ownerKey(lock), owner);
+    const holder = owner.holders.get(file) ?? new Holder(owner, file, lock, ++this.lastId);
+    owner.holders.set(file, holder);
+    return holder;
   }
 
-  private fileOf(lock: FileLock): LockedFile {
-    const key = fileKey(lock);
-    const file = this.files.get(key) ?? { holders: new Map(), waiters: new Set() };
-    this.files.set(key, file);
-    return file;
-  }
-
-  private count(rid: bigint, change: number): void {
-    this.entries.set(rid, (this.entries.get(rid) ?? 0) + change);
+  /** Forgets a holder, an owner and a file that have no range and no wait. */
+  private settle(holder: Holder): void {
+    const { owner, file, lock } = holder;
+    if (holder.ranges.size > 0) return;
+    file.holders.delete(holder);
+    if (holder.waits.size > 0) return;
+    owner.holders.delete(file);
+    if (owner.holders.size === 0) owner.mount.owners.delete(ownerKey(lock));
+    if (file.holders.size + file.waits.size === 0) this.files.delete(fileKey(lock));
   }
 }

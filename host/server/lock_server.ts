@@ -21,6 +21,8 @@
 import type { Key } from '../core/format.js';
 import { LOCK_NULL, LOCK_READ, LOCK_WRITE, LOCK_WRITE_ONLY } from '../core/constants.js';
 import { compareKeys, incKey, keyBytes, keyToString, keyZeros } from '../core/keys.js';
+import type { Steps } from '../env/turns.js';
+import { StepQueue, TURN_STEPS } from '../env/turns.js';
 import type { Lock } from '../net/messages.js';
 import { lockModesValid } from '../net/messages.js';
 import { ScoutfsError, assert } from '../observe/errors.js';
@@ -64,7 +66,9 @@ export interface LockServerDeps<Request> {
 }
 
 /** Limit on the locks that one client holds or requests: over twice the largest idle count. */
-const LOCKS_MAX = 262_144;
+export const LOCKS_MAX = 262_144;
+/** `pending` lists the requests of this many locks, those that have had requests longest. */
+const PENDING_LOCKS_MAX = 1000;
 
 interface Holder {
   rid: bigint;
@@ -100,12 +104,16 @@ function violation(message: string, errno: 'EINVAL' | 'EEXIST' = 'EINVAL'): Scou
 
 export class LockServer<Request> {
   private readonly locks = new Map<string, ServerLock<Request>>();
+  /** the locks that have requests */
+  private readonly wanted = new Set<ServerLock<Request>>();
   /** entries of each client in all lists */
   private readonly entries = new Map<bigint, number>();
   /** the key from which each client has to report its locks */
   private readonly reporting = new Map<bigint, Key>();
 
-  constructor(private readonly deps: LockServerDeps<Request>) {}
+  /** `queue` runs the passes over all locks. Requests and responses do not wait for those. */
+  constructor(private readonly deps: LockServerDeps<Request>,
+    private readonly queue = new StepQueue()) {}
 
   get lockCount(): number {
     return this.locks.size;
@@ -121,6 +129,7 @@ export class LockServer<Request> {
     l.stats.requests += 1;
     const sinceMs = this.deps.nowMs?.() ?? 0;
     l.requested.push({ rid, mode: lock.newMode, request, sinceMs });
+    this.wanted.add(l);
     this.process(l);
   }
 
@@ -202,18 +211,30 @@ export class LockServer<Request> {
     this.entries.set(rid, n);
   }
 
-  /** All clients have reported or were reclaimed: processes the waiting requests, in key order. */
+  /** All clients have reported or were reclaimed: processes the waiting requests. */
   recoveryFinished(): void {
-    const waiting = [...this.locks.values()].filter((l) => l.requested.length > 0)
-      .sort((a, b) => compareKeys(a.key, b.key));
-    for (const l of waiting) this.process(l);
+    this.queue.add(this.processWanted());
+  }
+
+  /** In key order within each batch, which keeps the sort short. */
+  private *processWanted(): Steps {
+    const waiting = [...this.wanted];
+    for (let i = 0; i < waiting.length; i += TURN_STEPS) {
+      for (const l of waiting.slice(i, i + TURN_STEPS).sort((a, b) => compareKeys(a.key, b.key))) {
+        if (this.wanted.has(l)) this.process(l);
+        yield;
+      }
+    }
   }
 
   /** Forgets a client that left or was fenced; may be repeated. */
   reclaim(rid: bigint): void {
-    this.entries.delete(rid);
     this.reporting.delete(rid);
-    for (const l of [...this.locks.values()]) {
+    this.queue.add(this.forget(rid));
+  }
+
+  private *forget(rid: bigint): Steps {
+    for (const l of this.current()) {
       const before = l.granted.length + l.requested.length + l.invalidated.length;
       l.granted = l.granted.filter((h) => h.rid !== rid);
       l.requested = l.requested.filter((h) => h.rid !== rid);
@@ -221,24 +242,30 @@ export class LockServer<Request> {
       if (l.granted.length + l.requested.length + l.invalidated.length !== before) {
         this.process(l);
       }
+      yield;
     }
+    this.entries.delete(rid);
   }
 
   /** One line per client of each lock, as upstream's `server_locks`. */
-  describe(netIdOf: (request: Request) => number): string[] {
+  *describe(netIdOf: (request: Request) => number): Generator<string, void> {
     const line = (l: ServerLock<Request>, state: string, h: Holder, netId: number): string =>
       `${keyToString(l.key)} ${MODE_NAMES[h.mode] ?? h.mode} ${state} rid ${hex16(h.rid)} net_id ${
         netId}`;
-    return [...this.locks.values()].flatMap((l) => [
-      ...l.granted.map((h) => line(l, 'granted', h, 0)),
-      ...l.requested.map((h) => line(l, 'requested', h, netIdOf(h.request))),
-      ...l.invalidated.map((h) => line(l, 'invalidated', h, 0)),
-    ]);
+    for (const l of this.current()) {
+      yield* [
+        ...l.granted.map((h) => line(l, 'granted', h, 0)),
+        ...l.requested.map((h) => line(l, 'requested', h, netIdOf(h.request))),
+        ...l.invalidated.map((h) => line(l, 'invalidated', h, 0)),
+      ];
+    }
   }
 
   /** The waiting requests, each with the holders that have to release the lock. */
   pending(): Pending[] {
-    return [...this.locks.values()].flatMap((l) => {
+    const oldest: ServerLock<Request>[] = [];
+    for (const l of this.wanted) if (oldest.push(l) === PENDING_LOCKS_MAX) break;
+    return oldest.flatMap((l) => {
       const holders = l.invalidated.map((h) => hex16(h.rid)).join(',');
       return l.requested.map((w) => ({
         kind: 'lock_request' as const, sinceMs: w.sinceMs,
@@ -249,9 +276,20 @@ export class LockServer<Request> {
   }
 
   /** Messages of each lock that exists now, as upstream's `server_lock_stats`. */
-  describeStats(): string[] {
-    return [...this.locks.values()].map(({ key, stats: s }) => `${keyToString(key)} req ${
-      s.requests} inv ${s.invalidations} rsp ${s.responses} gr ${s.grants}`);
+  *describeStats(): Generator<string, void> {
+    for (const { key, stats: s } of this.current()) {
+      yield `${keyToString(key)} req ${s.requests} inv ${s.invalidations} rsp ${s.responses} gr ${
+        s.grants}`;
+    }
+  }
+
+  /** The locks, for a pass over many turns, which must end however many are added meanwhile. */
+  private *current(): Generator<ServerLock<Request>, void> {
+    let left = this.locks.size;
+    for (const l of this.locks.values()) {
+      if (left-- === 0) return;
+      yield l;
+    }
   }
 
   private get(key: Key): ServerLock<Request> {
@@ -278,6 +316,7 @@ export class LockServer<Request> {
         this.grant(l, want);
       }
     }
+    if (l.requested.length === 0) this.wanted.delete(l);
     if (l.granted.length + l.requested.length + l.invalidated.length === 0) {
       this.locks.delete(l.name);
     }

@@ -14,6 +14,8 @@
  */
 import type { OpenInoMap, OpenInoMapArgs } from '../core/format.js';
 import { OPEN_INO_MAP_LE64S } from '../core/constants.js';
+import type { Steps } from '../env/turns.js';
+import { StepQueue } from '../env/turns.js';
 import { errnoError } from '../observe/errors.js';
 
 export interface OmapServerDeps<Request> {
@@ -44,7 +46,8 @@ export class OmapServer<Request> {
   private queued: Gathering<Request>[] = [];
   private nextReqId = 1;
 
-  constructor(private readonly deps: OmapServerDeps<Request>) {}
+  constructor(private readonly deps: OmapServerDeps<Request>,
+    private readonly queue = new StepQueue()) {}
 
   /** A client can have inodes in use from now on. */
   add(rid: bigint): void {
@@ -56,9 +59,14 @@ export class OmapServer<Request> {
     this.members.delete(rid);
     this.inFlight.delete(rid);
     this.queued = this.queued.filter((g) => g.rid !== rid);
-    for (const g of [...this.gatherings.values()]) {
+    this.queue.add(this.stopAwaiting(rid));
+  }
+
+  private *stopAwaiting(rid: bigint): Steps {
+    for (const g of this.gatherings.values()) {
       if (g.rid === rid) this.gatherings.delete(g.args.reqId);
       else if (g.awaited.delete(rid)) this.finishIfComplete(g);
+      yield;
     }
   }
 
@@ -91,7 +99,16 @@ export class OmapServer<Request> {
     if (this.deps.greetingsOutstanding()) return;
     const now = this.queued;
     this.queued = [];
-    for (const g of now.reverse()) this.gather(g);
+    this.queue.add(this.gatherAll(now.reverse()));
+  }
+
+  private *gatherAll(all: readonly Gathering<Request>[]): Steps {
+    for (const g of all) {
+      this.gather(g);
+      // One step for each message.
+      for (let sent = g.awaited.size; sent > 0; sent--) yield;
+      yield;
+    }
   }
 
   private gather(g: Gathering<Request>): void {

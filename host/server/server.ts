@@ -19,6 +19,7 @@ import { readMetaSuper } from '../disk/super.js';
 import type { Clock } from '../env/clock.js';
 import { endpointString } from '../env/net.js';
 import type { Net, TcpListener, TcpSocket } from '../env/net.js';
+import { TurnBudget } from '../env/turns.js';
 import { NetServer } from '../net/net_server.js';
 import { corruptionOf, type Corruption } from '../observe/corruption_log.js';
 import type { Counters } from '../observe/counters.js';
@@ -133,7 +134,7 @@ export class Server {
   /** Mounts that are connected, for the reserve that df shows. */
   get clientCount(): number { return this.running?.net.clientCount ?? 0; }
   /** The lines of a debug view; none while nothing is served. */
-  view(name: ServerView): string[] {
+  view(name: ServerView): Iterable<string> {
     const { running } = this;
     if (running === null) return [];
     switch (name) {
@@ -303,6 +304,7 @@ export class Server {
     this.checkNotStopped();
     if (sb.hdr.fsid !== fsid) throw errnoError('EINVAL', 'the device holds another volume');
     core.setVolume(metaDevice, fsid, sb.totalMetaBlocks);
+    core.lookupBudget = new TurnBudget(this.deps.env.clock);
     const running = this.assemble(sb);
     this.running = running;
     const { commits, mounted } = running.context;

@@ -35,7 +35,7 @@ export interface ServerRun {
   /** Pending waits for other mounts or for a fence agent. */
   pending(): Pending[];
   /** The lines of a debug view. */
-  view(name: ServerView): string[];
+  view(name: ServerView): Iterable<string>;
 }
 
 /** A server's event callbacks. */

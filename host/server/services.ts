@@ -12,6 +12,7 @@ import {
   OpenInoMapArgs,
 } from '../core/format.js';
 import { keyBytes } from '../core/keys.js';
+import { StepQueue, TurnBudget } from '../env/turns.js';
 import type { NetServer } from '../net/net_server.js';
 import { LockGrant, LockPlain, LockRecover, decode, encode } from '../net/messages.js';
 import type { NetRequest, ResponseFn } from '../net/peer.js';
@@ -32,6 +33,8 @@ export class ClientServices {
   readonly fileLocks: FileLockServer;
   readonly omap: OmapServer<NetRequest>;
   private readonly liveness: Liveness;
+  /** One for each service, so that long work of one does not delay the others. */
+  private readonly queues: StepQueue[] = [];
 
   /**
    * `patienceMs` is how long a client may take for a request that needs an immediate response;
@@ -39,6 +42,11 @@ export class ClientServices {
    */
   constructor(s: ServerContext, private readonly recovery: Recovery,
     private readonly net: NetServer, patienceMs: number, lockRecovered: () => void) {
+    const newQueue = (): StepQueue => {
+      const queue = new StepQueue(new TurnBudget(s.clock));
+      this.queues.push(queue);
+      return queue;
+    };
     this.liveness = new Liveness({
       clock: s.clock, patienceMs, isConnected: (rid) => net.isConnected(rid),
       probe: (rid) => { this.requestOpenMap(rid, PROBE_MAP); },
@@ -69,13 +77,13 @@ export class ClientServices {
         recovery.finish(rid, RECOV_LOCKS);
         lockRecovered();
       },
-    });
-    this.fileLocks = new FileLockServer((rid) => recovery.pending(RECOV_LOCKS, rid));
+    }, newQueue());
+    this.fileLocks = new FileLockServer((rid) => recovery.pending(RECOV_LOCKS, rid), newQueue());
     this.omap = new OmapServer<NetRequest>({
       respond: (_rid, request, map) => { request.respond(null, encode(OpenInoMap, map)); },
       request: (rid, args) => { this.requestOpenMap(rid, args); },
       greetingsOutstanding: () => recovery.pending(RECOV_GREETING),
-    });
+    }, newQueue());
   }
 
   /** A client's messages may flow. */
@@ -105,6 +113,7 @@ export class ClientServices {
   /** The server stops. */
   stop(): void {
     this.liveness.stop();
+    for (const queue of this.queues) queue.stop();
   }
 
   private requestOpenMap(rid: bigint, args: OpenInoMapArgs): void {

@@ -162,7 +162,7 @@ export class MountClient {
     assert(this.core.x.itemInit(memoryBytes * ITEM_SHARE) !== 0, 'memory for items');
     const lookup = new MountedLookup(env, vol);
     this.fileLocks = options.locks === 'local' || options.noRecovery ? null : new FileLockClient({
-      rid: vol.rid, log, sync: () => this.trans.sync(),
+      rid: vol.rid, log, clock: env.clock, sync: () => this.trans.sync(),
       send: (request, respond) => { this.client.fileLock(request, respond); },
     });
     this.client = this.makeClient({

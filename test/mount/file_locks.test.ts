@@ -6,8 +6,11 @@ import t from 'tap';
 import { FILE_LOCK_CHECK } from '../../host/cli/doctor/file_lock_checks.js';
 import type { Facts } from '../../host/cli/doctor/finding.js';
 import { POS_MAX } from '../../host/core/bytepos.js';
+import { runSteps } from '../../host/env/turns.js';
 import type { LockCaller } from '../../host/mount/file_locks.js';
-import { FileLockClient, MOUNT_LOCKS_MAX, USER_LOCKS_MAX } from '../../host/mount/file_locks.js';
+import {
+  FileLockClient, LEADER_WAIT_MS, MOUNT_LOCKS_MAX, USER_LOCKS_MAX,
+} from '../../host/mount/file_locks.js';
 import type { FileLock, LockRange } from '../../host/net/file_lock_messages.js';
 import {
   FileLockMode, FileLockOp, FileLockRequestCodec, FileLockResponseCodec,
@@ -21,6 +24,7 @@ import { FileLockServer } from '../../host/server/file_locks.js';
 import type { MountClient } from '../../host/super/mount_client.js';
 import type { Open } from '../cluster/mutation_kit.js';
 import { patch } from '../cluster/mutation_kit.js';
+import { SimClock } from '../lib/simclock.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
 
@@ -43,6 +47,7 @@ const tick = (): Promise<void> => new Promise((resolve) => { setImmediate(resolv
 
 /** Two mounts and a leader. Requests arrive at once; responses to `slow` are held back. */
 class Bench {
+  readonly clock = new SimClock();
   readonly a = this.mount(1n);
   readonly b = this.mount(2n);
   slow: bigint | null = null;
@@ -72,6 +77,30 @@ class Bench {
     this.held.shift()?.();
   }
 
+  /** Includes the responses to requests that the mount sends meanwhile. */
+  async deliverAll(): Promise<void> {
+    while (this.held.length > 0) {
+      this.deliverOne();
+      await tick();
+    }
+  }
+
+  /** Starts a wait of mount `a`, and signals it. @returns its result, or `blocked` */
+  async interrupted(l: FileLock): Promise<string> {
+    const caller: LockCaller = { signalled: false, onSignal: null };
+    const result = set(this.a, l, true, caller);
+    caller.onSignal?.();
+    await this.clock.advance(LEADER_WAIT_MS);
+    return Promise.race([result, Promise.resolve('blocked')]);
+  }
+
+  /** Commits do not finish until the returned function is called. */
+  delayCommits(): () => void {
+    let committed = (): void => undefined;
+    this.commit = new Promise((resolve) => { committed = resolve; });
+    return committed;
+  }
+
   /** The leader's locks, as `rid state mode start-end`. */
   shown(): string[] {
     return this.server.describe().map((line) => line.replace(
@@ -80,7 +109,7 @@ class Bench {
 
   private mount(rid: bigint): FileLockClient {
     return new FileLockClient({
-      rid, log: silentLog, sync: () => this.commit,
+      rid, log: silentLog, clock: this.clock, sync: () => this.commit,
       send: (request, respond) => {
         const sent = decode(FileLockRequestCodec, encode(FileLockRequestCodec, request));
         this.server.request(rid, sent, (response) => {
@@ -97,13 +126,12 @@ class Bench {
 
 t.test('ranges split and merge like modes of single bytes', async (t) => {
   const { below } = new SimWorld(1);
-  const ranges = new LockRanges();
+  const ranges = new LockRanges({});
   const bytes = new Array<FileLockMode>(24).fill(none);
   for (let step = 0; step < 3000; step++) {
     const [first, raises, mode] = [below(24), below(2) === 0, below(3) as FileLockMode];
     const last = first + below(Math.min(8, 24 - first));
-    const before = ranges.all.length;
-    const change = ranges[raises ? 'raise' : 'lower'](lock(mode, first, last));
+    runSteps<unknown>(ranges[raises ? 'raise' : 'lower'](lock(mode, first, last)));
     const want: LockRange[] = [];
     bytes.forEach((old, i) => {
       const now = i >= first && i <= last && raises === mode > old ? mode : old;
@@ -114,8 +142,8 @@ t.test('ranges split and merge like modes of single bytes', async (t) => {
     });
     const text = (all: readonly LockRange[]): string =>
       all.map((r) => `${r.start}-${r.end}:${r.mode}`).join();
-    if (text(ranges.all) !== text(want) || change !== want.length - before) {
-      t.fail(`step ${step}: ${text(ranges.all)} (${change}) instead of ${text(want)}`);
+    if (text([...ranges]) !== text(want) || ranges.size !== want.length) {
+      t.fail(`step ${step}: ${text([...ranges])} (${ranges.size}) instead of ${text(want)}`);
       return;
     }
   }
@@ -168,8 +196,7 @@ t.test('a signal and a grant cross, or a signal and a failover', async (t) => {
 
 t.test('an unlock waits for a commit only after an fsync under the lock', async (t) => {
   const x = new Bench();
-  let committed = (): void => undefined;
-  x.commit = new Promise((resolve) => { committed = resolve; });
+  const committed = x.delayCommits();
   await set(x.a, lock(shared));
   x.a.noteFsync(7);
   await set(x.a, lock(exclusive));
@@ -182,6 +209,83 @@ t.test('an unlock waits for a commit only after an fsync under the lock', async 
   committed();
   await unlocked;
   t.strictSame(x.shown(), ['1 held shared 0-0']);
+});
+
+t.test('a close commits like an unlock, and does not drop the next lock', async (t) => {
+  for (const isFlock of [false, true]) {
+    const x = new Bench();
+    const committed = x.delayCommits();
+    await set(x.a, lock(exclusive, 0, 0, { isFlock }));
+    t.notOk(x.a.commitsAtClose(7, 1n, 1));
+    x.a.noteFsync(7);
+    t.ok(x.a.commitsAtClose(7, 1n, 1));
+    const closed = isFlock ? x.a.released(7, 1) : x.a.closed(7, 1n, 1);
+    // The same number now stands for a new process or open file.
+    const again = set(x.a, lock(exclusive, 0, 0, { isFlock }));
+    t.equal(await x.interrupted(lock(shared, 0, 0, { isFlock, owner: 2n })), 'EINTR');
+    t.equal(await set(x.b, lock(shared, 0, 0, { isFlock })), 'EAGAIN', 'held until the commit');
+    committed();
+    await closed;
+    t.equal(await again, 'ok');
+    t.strictSame(x.shown(), ['1 held exclusive 0-0']);
+    t.notOk(x.a.commitsAtClose(7, 1n, 1));
+  }
+});
+
+t.test('a signal ends a wait without the leader, and a late grant is undone', async (t) => {
+  const x = new Bench();
+  await set(x.a, lock(shared, 2, 3));
+  await set(x.a, lock(exclusive, 5));
+  x.slow = 1n;
+  t.equal(await x.interrupted(lock(exclusive, 0, 9)), 'EINTR');
+  t.strictSame(x.shown(), ['1 held exclusive 0-9']);
+  // Two threads, whose grants the undo overtakes.
+  const others = [set(x.a, lock(exclusive, 0), true), set(x.a, lock(shared, 8, 12), true)];
+  await x.deliverAll();
+  t.strictSame(await Promise.all(others), ['ok', 'ok']);
+  const held =
+    ['1 held exclusive 0-0', '1 held exclusive 5-5', '1 held shared 2-3', '1 held shared 8-12'];
+  t.strictSame(x.shown(), held);
+  t.equal(await x.interrupted(lock(exclusive, 0, 9)), 'EINTR');
+  x.failover();
+  t.strictSame(x.shown(), held, 'nor is it reported');
+});
+
+t.test('the mount and the leader agree after any signals, delays and failovers', async (t) => {
+  for (let seed = 1; seed <= 200; seed++) {
+    const { below } = new SimWorld(seed);
+    const x = new Bench();
+    const callers: LockCaller[] = [];
+    let running = 0;
+    for (let step = 0; step < 40; step++) {
+      x.slow = 1n;
+      const start = below(6);
+      const l = lock(below(3) as FileLockMode, start, start + below(3));
+      const action = below(20);
+      if (action < 7) {
+        const caller: LockCaller = { signalled: false, onSignal: null };
+        callers.push(caller);
+        running++;
+        void set(x.a, l, below(2) === 0, caller).then(() => running--);
+      } else if (action < 9) await set(x.b, l);
+      else if (action < 12) callers.pop()?.onSignal?.();
+      else if (action < 14) await x.clock.advance(LEADER_WAIT_MS);
+      else if (action < 19) x.deliverOne();
+      else if (below(2) === 0) x.failover();
+      else void x.a.closed(7, 1n);
+      await tick();
+    }
+    x.slow = 1n;
+    await x.b.closed(7, 1n);
+    await x.deliverAll();
+    const atLeader = x.shown().join();
+    x.failover();
+    if (running > 0 || x.shown().join() !== atLeader) {
+      t.fail(`seed ${seed}: ${running} calls left; ${atLeader}, reported ${x.shown().join()}`);
+      return;
+    }
+  }
+  t.pass('200 seeds');
 });
 
 t.test('limits', async (t) => {
@@ -237,8 +341,10 @@ t.test('invalid requests change nothing', async (t) => {
 });
 
 t.test('locks are not called local before there is a leader', async (t) => {
-  const client = new FileLockClient(
-    { rid: 1n, log: silentLog, sync: () => Promise.resolve(), send: () => undefined });
+  const client = new FileLockClient({
+    rid: 1n, log: silentLog, clock: new SimClock(), sync: () => Promise.resolve(),
+    send: () => undefined,
+  });
   t.strictSame(client.describe(), ['scope cluster']);
 });
 

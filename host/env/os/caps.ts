@@ -68,3 +68,18 @@ export function isDying(pid: number): boolean {
     return false;
   }
 }
+
+const PF_EXITING = 4;
+/** The index of `flags` among the fields of /proc/PID/stat that follow the command name. */
+const STAT_FLAGS_FIELD = 6;
+
+/** Whether a thread has begun to exit. One that /proc does not show may have. */
+export function isExiting(pid: number): boolean {
+  try {
+    const stat = fs.readFileSync(pidPath(pid, 'stat'), 'utf8');
+    const flags = stat.slice(stat.lastIndexOf(')') + 2).split(' ')[STAT_FLAGS_FIELD];
+    return (Number(flags) & PF_EXITING) !== 0;
+  } catch {
+    return true;
+  }
+}

@@ -218,7 +218,7 @@ export class Member {
   }
 
   /** The lines of a debug view of our server. */
-  view(name: ServerView): string[] {
+  view(name: ServerView): Iterable<string> {
     return this.runner.current?.view(name) ?? [];
   }
 

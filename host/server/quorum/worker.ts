@@ -16,6 +16,8 @@ import { requireKey } from '../../net/key/keyed_net.js';
 import { restrictToNetworks } from '../../net/peer_networks.js';
 import type { ThreadSelf } from '../../env/thread.js';
 import { threadSelf } from '../../env/thread.js';
+import type { Steps } from '../../env/turns.js';
+import { StepQueue, TurnBudget } from '../../env/turns.js';
 import { readSupers } from '../../disk/super.js';
 import { C, Counters } from '../../observe/counters.js';
 import type { Log } from '../../observe/log.js';
@@ -45,12 +47,15 @@ class MemberThread {
   private readonly devices: Device[] = [];
   private readonly counters = new Counters();
   private readonly triggers = new Triggers();
+  /** A view can have a line for every lock of the cluster. */
+  private readonly views: StepQueue;
   private member: Member | null = null;
   private watch: WaitWatch | null = null;
   private keys: KeyRing | null = null;
 
   constructor(private readonly env: Env, private readonly self: Self) {
     this.log = postedLog(self);
+    this.views = new StepQueue(new TurnBudget(env.clock));
   }
 
   async run(): Promise<void> {
@@ -152,9 +157,7 @@ class MemberThread {
         this.keys?.replace(m.keys);
         break;
       case 'view':
-        this.self.post({
-          type: 'view', id: m.id, text: this.view(member, m.name).map((l) => `${l}\n`).join(''),
-        });
+        this.views.add(this.postView(member, m.id, m.name));
         break;
       case 'trigger':
         this.triggers.arm(m.name, m.on);
@@ -174,7 +177,16 @@ class MemberThread {
     }
   }
 
-  private view(member: Member, name: MemberView): string[] {
+  private *postView(member: Member, id: number, name: MemberView): Steps {
+    let text = '';
+    for (const line of this.view(member, name)) {
+      text += `${line}\n`;
+      yield;
+    }
+    this.self.post({ type: 'view', id, text });
+  }
+
+  private view(member: Member, name: MemberView): Iterable<string> {
     if (name !== 'pending') return member.view(name);
     const nowMs = this.env.clock.monotonicMs();
     return this.pending(member).map((p) => pendingLine(p, nowMs));

@@ -62,7 +62,7 @@ Promise<ServerState> {
     others.set('mounted', mounts.find((m) => m.startsWith(hex16(honest.rid))) ?? 'none');
     const connection = parts.net.isConnected(honest.rid) ? 'connected' : 'lost';
     others.set('connection', connection);
-    const locks = parts.services.locks.describe(() => 0);
+    const locks = [...parts.services.locks.describe(() => 0)];
     const whole = [hex(encode(SuperBlock, sb)), commits.seq, ...logs, ...mounts, ...locks,
       connection, parts.recovery.count].join('\n');
     return {
