@@ -6,7 +6,7 @@
  */
 import type { Clock } from './clock.js';
 
-/** Steps that one budget allows in a turn: a few milliseconds. */
+/** Steps that one budget allows in a turn: on the order of 10 ms. */
 export const TURN_STEPS = 1024;
 
 export class TurnBudget {

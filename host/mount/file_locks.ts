@@ -105,9 +105,11 @@ interface Call {
   cancelled: boolean;
   /** Its system call has returned EINTR. */
   abandoned: boolean;
-  resolve(response: FileLockResponse): void;
-  reject(error: Error): void;
+  readonly resolve: (response: FileLockResponse) => void;
+  readonly reject: (error: Error) => void;
 }
+
+type NewCall = Omit<Call, 'ticket' | 'cancelled' | 'abandoned'>;
 
 function raises({ op }: Call): boolean {
   return op === FileLockOp.raise || op === FileLockOp.wait;
@@ -374,9 +376,9 @@ export class FileLockClient {
     });
   }
 
-  private submit(request: Omit<Call, 'ticket' | 'cancelled' | 'abandoned'>): Call {
-    const call = { ...request, ticket: ++this.lastTicket, cancelled: false, abandoned: false };
-    const { owner } = call;
+  private submit({ op, lock, owner, resolve, reject }: NewCall): Call {
+    const ticket = ++this.lastTicket;
+    const call = { op, ticket, lock, owner, cancelled: false, abandoned: false, resolve, reject };
     this.calls.add(call);
     owner?.[raises(call) ? 'raises' : 'lowers'].add(call);
     if (owner !== null && raises(call)) this.count(owner, 1);

@@ -107,8 +107,8 @@ export class LockedFile {
    * Calls `grant` for each wait that has no conflict since `freed` was lowered, oldest first.
    * `grant` adds the range, but leaves the wait in the trees.
    *
-   * A subtree is skipped if the bytes that all its waits need are still locked. The waiters for one
-   * contended range therefore cost O(log n) together, however many they are.
+   * A subtree is skipped if one held range blocks all its waits. Waiters that stay blocked therefore
+   * cost O(log n) searches for each range that blocks them, however many they are.
    */
   *grantable(freed: Span, grant: (wait: Wait) => Steps): Steps {
     const queue = new RangeTree<Candidate>();
@@ -133,11 +133,12 @@ export class LockedFile {
         yield* grant(item);
         continue;
       }
+      // A range that reaches from `needed.end` to `needed.start` overlaps every wait that `freed`
+      // overlaps, whichever of the two bytes is lower.
       const needed = {
         start: min(node.maxStart, freed.end), end: max(node.minEnd, freed.start), mode: item.mode,
       };
-      const blocker = needed.start > needed.end ? undefined
-        : this.ranges.conflict(needed, only)?.holder;
+      const blocker = this.ranges.conflict(needed, only)?.holder;
       if (blocker === undefined) {
         push(node.left, true, only);
         if (item.start > freed.end) continue;

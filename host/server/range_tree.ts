@@ -80,7 +80,10 @@ export class RangeTree<T extends TreeItem> {
     this.root = remove(this.root, item);
   }
 
-  /** The first item that overlaps `start` to `end` and that `except` does not hold. O(log n) */
+  /**
+   * The first item that begins by `end`, lasts until `start` or longer, and is not held by `except`.
+   * It takes O(log n). If `start` is above `end`, that is an item that contains both.
+   */
   first(start: bigint, end: bigint, except: object | null = null): T | null {
     for (let node = this.root; node !== null;) {
       const { item, left } = node;

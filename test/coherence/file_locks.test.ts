@@ -219,6 +219,20 @@ async function localOption(tt: Test, cluster: ClusterMounts): Promise<void> {
 const skip = skipWithoutFuse() || skipWithout('python3');
 
 t.setTimeout(TIMEOUT_MS);
+void t.test('exits and closes', { skip, timeout: TIMEOUT_MS }, async (tt) => {
+  const cluster = await ClusterMounts.start('file-lock-exits', { members: 1, clients: 1 });
+  tt.teardown(() => cluster.end());
+  const [leader, client] = [cluster.node(0), cluster.node(1)];
+  tt.equal(await new Script('no_leader', leader.pid, client.mnt).result(), 'ok', 'no leader');
+  await client.umount();
+  for (const kind of ['flock', 'POSIX', 'OFD']) {
+    tt.equal(await new Script('close_commits', kind, leader.pid, leader.mnt).result(), 'ok');
+    await leader.kill();
+    await mountAgain(leader);
+    tt.strictSame(fs.readdirSync(leader.p(kind)), ['db'], `closing commits under ${kind}`);
+  }
+});
+
 void t.test('file locks on 3 mounts', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   const cluster = await ClusterMounts.start('file-locks', { members: 3 });
   tt.teardown(() => cluster.end());

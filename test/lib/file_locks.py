@@ -270,6 +270,80 @@ def handover(rounds, *mounts):
             expect(f.read(), struct.pack('q', total) + b'x' * total, f'{name}: the counter')
 
 
+def end(p, sig=None):
+    """Lets a process exit, or sends it a fatal signal. It must be gone within seconds."""
+    if sig is None:
+        p.start(os._exit, 0)
+    else:
+        os.kill(p.pid, sig)
+    expect(bool(select.select([os.pidfd_open(p.pid)], [], [], 10)[0]), True, f'ended by {sig}')
+
+
+def with_timeout(fn, *args):
+    signal.signal(signal.SIGALRM, lambda *_: None)
+    signal.setitimer(signal.ITIMER_REAL, 0.2)
+    return fn(*args)
+
+
+def lock_files(directory, count):
+    fds = [os.open(f'{directory}/many{i}', os.O_RDWR | os.O_CREAT) for i in range(count)]
+    return {lock(fd, F_SETLK, F_WRLCK) for fd in fds}
+
+
+def no_leader(daemon, mount):
+    """Holders and waiters end while the leader is stopped. They leave no lock behind."""
+    holders, waiters = [], []
+    for name, (fn, wait, _, _) in KINDS.items():
+        for sig in (None, signal.SIGTERM, signal.SIGKILL):
+            path = f'{mount}/{name}{sig}'
+            holder, waiter = Process(), Process()
+            fd = holder.open(path)
+            expect(holder(fn, fd, *wait), 'ok', name)
+            if sig == signal.SIGTERM:
+                holder(os.fsync, fd)
+            holders.append((holder, sig, fd))
+            waiters.append((waiter, sig, (fn, waiter.open(path), *wait)))
+    many = Process()
+    expect(many(lock_files, mount, 100), {'ok'}, 'many files')
+    for holder, _, fd in holders:
+        holder(os.write, fd, b'not committed')
+    for waiter, sig, call in waiters:
+        if sig is not None:
+            waiter.block(*call)
+    os.kill(int(daemon), signal.SIGSTOP)
+    try:
+        end(many, signal.SIGKILL)
+        for holder, sig, _ in holders:
+            end(holder, sig)
+        for waiter, sig, call in waiters:
+            if sig is None:
+                waiter.start(with_timeout, *call)
+                expect(waiter.result(10), 'EINTR', 'a wait with a timeout')
+            else:
+                end(waiter, sig)
+    finally:
+        os.kill(int(daemon), signal.SIGCONT)
+    # The waiters that timed out still have their files open, and the leader grants their requests.
+    heir = Process()
+    for name, (fn, wait, _, _) in KINDS.items():
+        for sig in (None, signal.SIGTERM, signal.SIGKILL):
+            heir.start(fn, heir.open(f'{mount}/{name}{sig}'), *wait)
+            expect(heir.result(10), 'ok', f'{name} is free afterwards')
+
+
+def close_commits(name, daemon, mount):
+    """Deletes a journal after the last fsync, closes the locked file and kills the daemon."""
+    fn, wait, _, _ = KINDS[name]
+    os.mkdir(f'{mount}/{name}')
+    fd = os.open(f'{mount}/{name}/db', os.O_RDWR | os.O_CREAT)
+    expect(fn(fd, *wait), 'ok', name)
+    os.mknod(f'{mount}/{name}/journal')
+    os.fsync(fd)
+    os.unlink(f'{mount}/{name}/journal')
+    os.close(fd)
+    os.kill(int(daemon), signal.SIGKILL)
+
+
 def serve(path):
     """Runs the lines of standard input, such as `flock wait`, and prints their results."""
     fd = os.open(path, os.O_RDWR | os.O_CREAT)

@@ -230,14 +230,17 @@ export interface TestMount {
 
 /** A client over the server's network. Invalidations are answered at once. */
 export function connect(net: SimNet, v: AnyVolume, rid: bigint,
-  o: { quorum?: boolean; clock?: Clock; at?: () => number } = {}): TestMount {
+  o: { quorum?: boolean; clock?: Clock; at?: () => number; reportFileLocks?: () => void } = {}):
+TestMount {
   const asked: string[] = [];
   const grants: Lock[] = [];
   const held: Lock[] = [];
   const openInos = Array.from({ length: 16 }, () => 0n);
   const client = new Client({
     clock: o.clock ?? clockThatKeeps, net, log: silentLog, silenceTimeoutMs: 24_000,
-    identity: { fsid: v.fsid, fmtVers: 2, rid, quorum: o.quorum ?? false },
+    identity: { fsid: v.fsid, fmtVers: 2, rid, quorum: o.quorum ?? false,
+      fileLocks: o.reportFileLocks !== undefined },
+    newServer: () => { o.reportFileLocks?.(); },
     findServer: () => Promise.resolve({ addr: ADDR, port: 4000 + (o.at?.() ?? 0) }),
     isMounted: () => isMounted(v, rid),
     handlers: {

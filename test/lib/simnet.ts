@@ -59,13 +59,15 @@ export class SimSocket implements TcpSocket {
 
   /** Hands over everything that has arrived; false when there was nothing. */
   deliver(): boolean {
-    let any = false;
-    while (this.events !== null && this.open && !this.paused && this.inbox.length > 0) {
-      const bytes = this.inbox.shift();
+    const { inbox } = this;
+    let taken = 0;
+    // A shift for each would take quadratic time in a long inbox.
+    while (this.events !== null && this.open && !this.paused && taken < inbox.length) {
+      const bytes = inbox[taken++];
       if (bytes !== undefined) this.events.data(bytes);
-      any = true;
     }
-    return any;
+    inbox.splice(0, taken);
+    return taken > 0;
   }
 
   /** This end is gone and learns nothing of it; the other end is told. */
