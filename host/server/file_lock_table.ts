@@ -1,7 +1,9 @@
 /**
  * The arbiter's table of held and wanted file locks, and the searches in it.
  *
- *   Mount ──< Owner ──< Holder >── LockedFile     a Holder is one owner's ranges and waits in one file
+ *   Mount ──< Owner ──< Holder >── LockedFile
+ *
+ * A Holder is one owner's ranges and waits in one file.
  *
  * Invariants, between requests
  *   - a file's trees have exactly the ranges and waits of its holders
@@ -107,7 +109,7 @@ export class LockedFile {
    * Calls `grant` for each wait that has no conflict since `freed` was lowered, oldest first.
    * `grant` adds the range, but leaves the wait in the trees.
    *
-   * A subtree is skipped if one held range blocks all its waits. Waiters that stay blocked therefore
+   * A subtree is skipped if one held range blocks all its waits. Waiters that stay blocked thus
    * cost O(log n) searches for each range that blocks them, however many they are.
    */
   *grantable(freed: Span, grant: (wait: Wait) => Steps): Steps {

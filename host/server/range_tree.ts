@@ -81,8 +81,8 @@ export class RangeTree<T extends TreeItem> {
   }
 
   /**
-   * The first item that begins by `end`, lasts until `start` or longer, and is not held by `except`.
-   * It takes O(log n). If `start` is above `end`, that is an item that contains both.
+   * The first item that begins by `end`, lasts until `start` or longer, and is not held by
+   * `except`, in O(log n). If `start` is above `end`, that is an item that contains both.
    */
   first(start: bigint, end: bigint, except: object | null = null): T | null {
     for (let node = this.root; node !== null;) {
