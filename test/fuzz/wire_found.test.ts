@@ -185,7 +185,7 @@ t.test('numbers that leave no room to count are refused', async (t) => {
 
 t.test('answers that nobody acknowledges are not kept without end', async (t) => {
   const told: string[] = [];
-  const { net } = netServer(new Set(), told);
+  const { net, clock } = netServer(new Set(), told);
   const s = await greet(net, NODE, 1);
   const batch = 1024;
   let seq = 2;
@@ -197,7 +197,7 @@ t.test('answers that nobody acknowledges are not kept without end', async (t) =>
       seq += 1;
     }
     s.write(Buffer.concat(all));
-    await settle();
+    await clock.advance(0);
   }
   t.ok(s.closed, `after ${seq} requests`);
   t.match(told.at(-1), /does not acknowledge/);
