@@ -60,8 +60,8 @@ export interface FileLockParts {
 
 export class FileLockRequests {
   private readonly locks: FileLockClient;
-  /** Closes that have returned without the leader's response, which is still missing. */
-  private overdue = 0;
+  /** Processes with a close that has returned and still lacks its response or commit. */
+  private readonly overdue = new Set<bigint>();
   private lastHandle = 0;
   private readonly freeHandles: number[] = [];
 
@@ -109,15 +109,15 @@ export class FileLockRequests {
     return new Promise((resolve, reject) => {
       let isOverdue = false;
       // An exit closes its files one after the other, and waits once for all of them.
-      const timer = clock.after(this.overdue > 0 ? 0 : LEADER_WAIT_MS, () => {
+      const timer = clock.after(this.overdue.has(process) ? 0 : LEADER_WAIT_MS, () => {
         if (commits && !isExiting(pid)) return;
         isOverdue = true;
-        this.overdue++;
+        this.overdue.add(process);
         resolve();
       });
       locks.closed(ino, process, handle).finally(() => {
         timer.cancel();
-        if (isOverdue) this.overdue--;
+        if (isOverdue) this.overdue.delete(process);
       }).then(resolve, reject);
     });
   }

@@ -14,6 +14,7 @@
  *   - this table never has a lock that the arbiter does not have, so the reports of different
  *     mounts cannot conflict, whichever messages a failover loses
  *   - a raise returns within LEADER_WAIT_MS of a signal; if it is granted later, it is undone
+ *   - a call whose process was killed starts no further step: its owner may have moved on
  *
  * Spec: file-locks.md.
  */
@@ -55,6 +56,8 @@ export interface FileLockDeps {
 /** The system call that wants a lock. */
 export interface LockCaller {
   readonly signalled: boolean;
+  /** Its process was killed, and the system call has ended without waiting for the result. */
+  readonly replied?: boolean;
   /** The caller's side calls this when a signal arrives. */
   onSignal: (() => void) | null;
 }
@@ -134,6 +137,11 @@ function whenSignalled(caller: LockCaller, fn: () => void): void {
   else caller.onSignal = fn;
 }
 
+/** @throws EINTR if the caller was killed */
+function checkAlive(caller: LockCaller): void {
+  if (caller.replied === true) throw errnoError('EINTR');
+}
+
 export class FileLockClient {
   private readonly files = new Map<number, File>();
   /** In the order in which they were sent. */
@@ -168,6 +176,7 @@ export class FileLockClient {
       // A close that has returned must not block this call, nor drop its lock later.
       while (lock.mode !== FileLockMode.none && owner.file.closing.size > 0) {
         await this.untilClosed(owner.file, caller);
+        checkAlive(caller);
       }
       const { epoch } = owner;
       if (lock.mode !== FileLockMode.none) {
@@ -180,6 +189,7 @@ export class FileLockClient {
       if (lock.mode === FileLockMode.exclusive || owner.epoch !== epoch) return;
       this.checkSplit(owner, lock);
       if (commitsBeforeUnlock(owner, lock)) await this.commit(owner);
+      checkAlive(caller);
       if (owner.epoch === epoch) await this.lower(owner, lock);
     } finally {
       caller.onSignal = null;
@@ -255,10 +265,11 @@ export class FileLockClient {
     this.local = hasFileLocks ? null : this.privateArbiter();
     this.report();
     for (const { owner } of this.calls) owner?.retries.clear();
+    // The report already reflects every LOWER. They end first, or they would cut the grants that
+    // the private arbiter makes at once.
+    for (const call of this.calls) if (call.op === FileLockOp.lower) this.finish(call, OK);
     for (const call of [...this.calls]) {
-      // The report already reflects every LOWER.
-      if (call.op === FileLockOp.lower) this.finish(call, OK);
-      else if (call.cancelled) this.finish(call, CANCELLED);
+      if (call.cancelled) this.finish(call, CANCELLED);
       else this.transmit(call);
     }
   }
@@ -299,6 +310,7 @@ export class FileLockClient {
       const { status } = await this.call(FileLockOp.raise, lock, owner, caller);
       if (status === FileLockStatus.ok) return;
       if (status === FileLockStatus.cancelled || owner.epoch !== epoch) throw errnoError('EINTR');
+      checkAlive(caller);
       const lowered = this.lower(owner, UNLOCK_ALL);
       if (!waits) return lowered.then(() => { throw errnoError('EAGAIN'); });
       // A signal ends only the wait that follows, which fails too if the LOWER does.

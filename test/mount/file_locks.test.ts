@@ -7,6 +7,9 @@ import { FILE_LOCK_CHECK } from '../../host/cli/doctor/file_lock_checks.js';
 import type { Facts } from '../../host/cli/doctor/finding.js';
 import { POS_MAX } from '../../host/core/bytepos.js';
 import { runSteps } from '../../host/env/turns.js';
+import type { Channel } from '../../host/fuse/channel.js';
+import { FileLockRequests } from '../../host/fuse/file_locks.js';
+import type { Request } from '../../host/fuse/request.js';
 import type { LockCaller } from '../../host/mount/file_locks.js';
 import {
   FileLockClient, LEADER_WAIT_MS, MOUNT_LOCKS_MAX, USER_LOCKS_MAX,
@@ -92,6 +95,15 @@ class Bench {
     caller.onSignal?.();
     await this.clock.advance(LEADER_WAIT_MS);
     return Promise.race([result, Promise.resolve('blocked')]);
+  }
+
+  /** Starts a call of mount `a`, and kills its process, which gets its reply at once. */
+  killed(l: FileLock): void {
+    const caller = { signalled: false, replied: false, onSignal: null as (() => void) | null };
+    void set(this.a, l, true, caller);
+    caller.signalled = true;
+    caller.onSignal?.();
+    caller.replied = true;
   }
 
   /** Commits do not finish until the returned function is called. */
@@ -249,6 +261,84 @@ t.test('a signal ends a wait without the leader, and a late grant is undone', as
   t.equal(await x.interrupted(lock(exclusive, 0, 9)), 'EINTR');
   x.failover();
   t.strictSame(x.shown(), held, 'nor is it reported');
+});
+
+t.test('a process that is killed while another one closes gets no lock', async (t) => {
+  const x = new Bench();
+  const committed = x.delayCommits();
+  await set(x.a, lock(exclusive));
+  x.a.noteFsync(7);
+  void x.a.closed(7, 1n);
+  x.killed(lock(exclusive, 0, 0, { owner: 2n }));
+  await x.a.closed(7, 2n);
+  committed();
+  await tick();
+  t.strictSame(x.shown(), []);
+  t.notOk(x.a.has(7));
+});
+
+t.test('the call of a killed process does not weaken a later lock of its open file', async (t) => {
+  const flock = (mode: FileLockMode): FileLock => lock(mode, 0, 0, { isFlock: true });
+  let x = new Bench();
+  const committed = x.delayCommits();
+  await set(x.a, flock(exclusive));
+  x.a.noteFsync(7);
+  x.killed(flock(none));
+  t.equal(await set(x.a, flock(exclusive)), 'ok');
+  committed();
+  await tick();
+  t.strictSame(x.shown(), ['1 held exclusive 0-0'], 'an unlock that waited for a commit');
+
+  for (const first of [shared, exclusive]) {
+    x = new Bench();
+    if (first === exclusive) for (const mount of [x.a, x.b]) await set(mount, flock(shared));
+    x.slow = 1n;
+    x.killed(flock(first));
+    await x.b.released(7, 1);
+    const again = set(x.a, flock(exclusive));
+    void set(x.b, flock(exclusive), true);
+    for (let i = 0; i < 3; i++) x.deliverOne();
+    await tick();
+    await x.deliverAll();
+    t.equal(await again, 'ok');
+    t.strictSame(x.shown(), ['1 held exclusive 0-0', '2 waiting exclusive 0-0'],
+      first === shared ? 'a shared lock' : 'a refused upgrade');
+  }
+});
+
+t.test('a close that overtakes a request leaves no lock under an older leader', async (t) => {
+  const x = new Bench();
+  x.slow = 1n;
+  const calls = [set(x.a, lock(exclusive)), x.a.closed(7, 1n)];
+  x.a.newLeader(false);
+  await Promise.all(calls);
+  await x.a.closed(7, 1n);
+  t.equal(await set(x.a, lock(exclusive, 0, 0, { owner: 2n })), 'ok');
+});
+
+t.test('an exit waits once, and other processes still wait for the leader', async (t) => {
+  const x = new Bench();
+  const requests =
+    new FileLockRequests({} as Channel, { locks: x.a, clock: x.clock, isExiting: () => true });
+  const returned: string[] = [];
+  const close = (ino: number, owner: bigint): void => {
+    const view = new DataView(new ArrayBuffer(24));
+    view.setBigUint64(16, owner, true);
+    void requests.flush({ nodeid: ino, view, off: 0, u32: () => 0 } as unknown as Request)
+      ?.then(() => returned.push(`${owner} closed ${ino}`));
+  };
+  for (const [ino, owner] of [[7, 1n], [8, 1n], [9, 2n]] as const) {
+    await set(x.a, lock(exclusive, 0, 0, { ino, owner }));
+  }
+  x.slow = 1n;
+  close(7, 1n);
+  await x.clock.advance(LEADER_WAIT_MS);
+  close(8, 1n);
+  close(9, 2n);
+  await x.clock.advance(LEADER_WAIT_MS / 2);
+  t.strictSame(returned, ['1 closed 7', '1 closed 8']);
+  await x.deliverAll();
+  t.equal(returned.at(-1), '2 closed 9');
 });
 
 t.test('the mount and the leader agree after any signals, delays and failovers', async (t) => {
