@@ -26,6 +26,13 @@ export class TurnBudget {
   }
 }
 
+/** The first `count` values, without producing the others. */
+export function firstOf<T>(all: Iterable<T>, count: number): T[] {
+  const first: T[] = [];
+  for (const one of all) if (first.push(one) === count) break;
+  return first;
+}
+
 /** Work that yields after each step. */
 export type Steps<Result = void> = Generator<void, Result, void>;
 

@@ -6,6 +6,7 @@
  *   omitted <nr>                                                          (if there are too many)
  */
 import { POS_MAX } from '../core/bytepos.js';
+import { firstOf } from '../env/turns.js';
 import type { FileLock, LockRange } from '../net/file_lock_messages.js';
 import { FileLockMode } from '../net/file_lock_messages.js';
 import { hex16 } from '../observe/log.js';
@@ -37,25 +38,19 @@ function* heldLines(holders: Iterable<Holder>): Generator<string, void> {
   }
 }
 
-function firstOf<T>(all: Iterable<T>): T[] {
-  const first: T[] = [];
-  for (const one of all) if (first.push(one) === LINES_MAX) break;
-  return first;
-}
-
 /**
  * Holders of files that have waiters come first, so that they are the last to be omitted. The work
  * is bounded by the number of lines. `total` is the number of all ranges and waiters.
  */
 export function fileLockLines(inos: Iterable<number>, holdersOf: (ino: number) => Iterable<Holder>,
   waiters: Iterable<Waiter>, total: number): string[] {
-  const shown = firstOf(waiters);
+  const shown = firstOf(waiters, LINES_MAX);
   const wanted = new Set(shown.map((w) => w.lock.ino));
   function* holders(): Generator<Holder, void> {
     for (const ino of wanted) yield* holdersOf(ino);
     for (const ino of inos) if (!wanted.has(ino)) yield* holdersOf(ino);
   }
-  const lines =
-    [...firstOf(heldLines(holders())), ...shown.map((w) => lockLine('waiting', w.rid, w.lock))];
+  const lines = [...firstOf(heldLines(holders()), LINES_MAX),
+    ...shown.map((w) => lockLine('waiting', w.rid, w.lock))];
   return total > lines.length ? [...lines, `omitted ${total - lines.length}`] : lines;
 }

@@ -67,8 +67,6 @@ export interface LockServerDeps<Request> {
 
 /** Limit on the locks that one client holds or requests: over twice the largest idle count. */
 export const LOCKS_MAX = 262_144;
-/** `pending` lists the requests of this many locks, those that have had requests longest. */
-const PENDING_LOCKS_MAX = 1000;
 
 interface Holder {
   rid: bigint;
@@ -262,17 +260,15 @@ export class LockServer<Request> {
   }
 
   /** The waiting requests, each with the holders that have to release the lock. */
-  pending(): Pending[] {
-    const oldest: ServerLock<Request>[] = [];
-    for (const l of this.wanted) if (oldest.push(l) === PENDING_LOCKS_MAX) break;
-    return oldest.flatMap((l) => {
+  *pending(): Generator<Pending, void> {
+    for (const l of this.current(this.wanted)) {
       const holders = l.invalidated.map((h) => hex16(h.rid)).join(',');
-      return l.requested.map((w) => ({
+      yield* l.requested.map((w) => ({
         kind: 'lock_request' as const, sinceMs: w.sinceMs,
         text: `${keyToString(l.key)} ${MODE_NAMES[w.mode] ?? w.mode} rid ${hex16(w.rid)} ` +
           `waits_for ${holders === '' ? 'recovery' : holders}`,
       }));
-    });
+    }
   }
 
   /** Messages of each lock that exists now, as upstream's `server_lock_stats`. */
@@ -284,9 +280,10 @@ export class LockServer<Request> {
   }
 
   /** The locks, for a pass over many turns, which must end however many are added meanwhile. */
-  private *current(): Generator<ServerLock<Request>, void> {
-    let left = this.locks.size;
-    for (const l of this.locks.values()) {
+  private *current(locks: typeof this.locks | typeof this.wanted = this.locks):
+  Generator<ServerLock<Request>, void> {
+    let left = locks.size;
+    for (const l of locks.values()) {
       if (left-- === 0) return;
       yield l;
     }

@@ -152,13 +152,12 @@ export class Server {
   }
 
   /** Pending waits for other mounts or for a fence agent. */
-  pending(): Pending[] {
+  *pending(): Generator<Pending, void> {
     const { running } = this;
-    const fences = this.deps.fences.pending();
-    return running === null ? fences : [
-      ...fences, ...running.recovery.pendingClients(), ...running.farewells.pending(),
-      ...running.services.locks.pending(),
-    ];
+    yield* this.deps.fences.pending();
+    if (running === null) return;
+    yield* [...running.recovery.pendingClients(), ...running.farewells.pending()];
+    yield* running.services.locks.pending();
   }
 
   /** The parts, for tests and debug views. */

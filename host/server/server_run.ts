@@ -33,7 +33,7 @@ export interface ServerRun {
   /** Brings the counters up to date with what its core has counted. */
   takeCounts(): void;
   /** Pending waits for other mounts or for a fence agent. */
-  pending(): Pending[];
+  pending(): Iterable<Pending>;
   /** The lines of a debug view. */
   view(name: ServerView): Iterable<string>;
 }

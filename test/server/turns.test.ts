@@ -138,10 +138,11 @@ t.test('deadlock detection finds long cycles, and gives up on longer ones', asyn
 
 /** The limits of one user, and in the nightly run those of a mount. */
 const FILE_LOCKS = nightly() ? MOUNT_LOCKS_MAX : USER_LOCKS_MAX;
-const CLUSTER_LOCKS = nightly() ? LOCKS_MAX : LOCKS_MAX / 8;
-const REQUESTS = 16_384;
-/** Below each of the three, so that a turn cannot handle all of any. */
-const TURN_CALLS_MAX = 12_000;
+const REQUESTS = nightly() ? 16_384 : 8192;
+const WAITERS = nightly() ? FILE_LOCKS / 2 : REQUESTS;
+const CLUSTER_LOCKS = nightly() ? LOCKS_MAX : REQUESTS;
+/** Below each of these, so that a turn cannot handle all of any. */
+const TURN_CALLS_MAX = nightly() ? 12_000 : 8000;
 
 t.test('no turn of the server is long, at the limits of a mount', async (t) => {
   const volume = await makeVolume();
@@ -170,10 +171,9 @@ t.test('no turn of the server is long, at the limits of a mount', async (t) => {
   let responses = 0;
   const count = (): void => { responses++; };
 
-  // Half of the file locks are ranges of one owner, and the others wait for them.
-  const half = FILE_LOCKS / 2;
+  // One owner has all ranges, and the others wait for them.
   const busy = connect(leader.net, volume, 2n, { reportFileLocks: () => {
-    const held = Array.from({ length: half }, (_, i) => lock(0, exclusive, 2 * i));
+    const held = Array.from({ length: FILE_LOCKS - WAITERS }, (_, i) => lock(0, exclusive, 2 * i));
     while (held.length > 0) {
       busy.client.fileLock({ op: report, ticket: 0, locks: held.splice(-REPORT_LOCKS_MAX) },
         () => undefined);
@@ -181,7 +181,7 @@ t.test('no turn of the server is long, at the limits of a mount', async (t) => {
   } });
   t.teardown(() => busy.client.force());
   await phase('a report', () => busy.asked.length > 0);
-  for (let i = 1; i <= half; i++) {
+  for (let i = 1; i <= WAITERS; i++) {
     busy.client.fileLock({ op: wait, ticket: i, locks: [lock(i, shared, 0, 2 * i)] }, count);
   }
   for (let i = 0; i < CLUSTER_LOCKS; i++) {
@@ -189,8 +189,9 @@ t.test('no turn of the server is long, at the limits of a mount', async (t) => {
   }
   for (let i = 0; i < REQUESTS; i++) void busy.client.openInoMap(i).then(count);
   await phase('requests during recovery', () => true);
-  t.ok(leader.server.pending().length < 2000, 'the list of waits is bounded');
-  t.ok([...leader.server.view('server_file_locks')].length < 2010, 'and that of file locks');
+  t.equal([...leader.server.pending()].filter((p) => p.kind === 'lock_request').length,
+    CLUSTER_LOCKS, 'the list of waits, which the metrics count, is complete');
+  t.ok([...leader.server.view('server_file_locks')].length < 2010, 'that of file locks is not');
 
   const late = connect(leader.net, volume, 3n);
   t.teardown(() => late.client.force());
@@ -199,7 +200,7 @@ t.test('no turn of the server is long, at the limits of a mount', async (t) => {
   responses = 0;
   busy.client.fileLock({ op: lower, ticket: 0, locks: [{ ...lock(0, none, 0), ...UNLOCK_ALL }] },
     () => undefined);
-  await phase('one unlock that wakes all', () => responses === half);
+  await phase('one unlock that wakes all', () => responses === WAITERS);
   responses = 0;
   for (let i = 0; i < REQUESTS; i++) void busy.client.statfs().then(count);
   await phase('statfs', () => responses === REQUESTS);

@@ -23,6 +23,7 @@ import type { Clock } from '../../env/clock.js';
 import type { Device } from '../../env/device.js';
 import type { Endpoint, Net } from '../../env/net.js';
 import type { Random } from '../../env/random.js';
+import { TURN_STEPS, firstOf } from '../../env/turns.js';
 import type { Counters } from '../../observe/counters.js';
 import { C } from '../../observe/counters.js';
 import type { Log } from '../../observe/log.js';
@@ -223,11 +224,20 @@ export class Member {
   }
 
   /** Our server's pending waits, and why the member is not taking part or not standing. */
-  pending(): Pending[] {
-    if (this.away !== null) return [this.away];
+  *allPending(): Generator<Pending, void> {
+    if (this.away !== null) {
+      yield this.away;
+      return;
+    }
     const { sinceMs, text } = this.runner.pause(this.d.clock.monotonicMs());
-    const own: Pending[] = text === '' ? [] : [{ kind: 'member', sinceMs, text }];
-    return own.concat(this.quorum.pending(), this.runner.current?.pending() ?? []);
+    if (text !== '') yield { kind: 'member', sinceMs, text };
+    yield* this.quorum.pending();
+    yield* this.runner.current?.pending() ?? [];
+  }
+
+  /** As many of those as one turn may handle. Lock requests come last, the oldest locks first. */
+  pending(): Pending[] {
+    return firstOf(this.allPending(), TURN_STEPS);
   }
 
   /** Brings the counters up to date. */

@@ -179,17 +179,17 @@ class MemberThread {
 
   private *postView(member: Member, id: number, name: MemberView): Steps {
     let text = '';
-    for (const line of this.view(member, name)) {
+    for (const line of name === 'pending' ? this.pendingLines(member) : member.view(name)) {
       text += `${line}\n`;
       yield;
     }
     this.self.post({ type: 'view', id, text });
   }
 
-  private view(member: Member, name: MemberView): Iterable<string> {
-    if (name !== 'pending') return member.view(name);
+  private *pendingLines(member: Member): Generator<string, void> {
     const nowMs = this.env.clock.monotonicMs();
-    return this.pending(member).map((p) => pendingLine(p, nowMs));
+    for (const p of member.allPending()) yield pendingLine(p, nowMs);
+    for (const p of devicePending(this.devices)) yield pendingLine(p, nowMs);
   }
 
   private pending(member: Member): Pending[] {
