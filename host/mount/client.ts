@@ -176,7 +176,8 @@ export class Client {
   describe(): { connection: string; messages: string[] } {
     const { peer, serverTerm } = this.conn;
     return {
-      connection: `server term ${serverTerm} ${peer.describe()}`, messages: peer.describeMessages(),
+      connection: `server term ${serverTerm} ${peer.describe()}`,
+      messages: [...peer.describeMessages()],
     };
   }
 

@@ -19,6 +19,7 @@ import { readMetaSuper } from '../disk/super.js';
 import type { Clock } from '../env/clock.js';
 import { endpointString } from '../env/net.js';
 import type { Net, TcpListener, TcpSocket } from '../env/net.js';
+import { TurnBudget } from '../env/turns.js';
 import { NetServer } from '../net/net_server.js';
 import { corruptionOf, type Corruption } from '../observe/corruption_log.js';
 import type { Counters } from '../observe/counters.js';
@@ -135,7 +136,7 @@ export class Server {
   /** Mounts that are connected, for the reserve that df shows. */
   get clientCount(): number { return this.running?.net.clientCount ?? 0; }
   /** The lines of a debug view; none while nothing is served. */
-  view(name: ServerView): string[] {
+  view(name: ServerView): Iterable<string> {
     const { running } = this;
     if (running === null) return [];
     switch (name) {
@@ -153,13 +154,12 @@ export class Server {
   }
 
   /** Pending waits for other mounts or for a fence agent. */
-  pending(): Pending[] {
+  *pending(): Generator<Pending, void> {
     const { running } = this;
-    const fences = this.deps.fences.pending();
-    return running === null ? fences : [
-      ...fences, ...running.recovery.pendingClients(), ...running.farewells.pending(),
-      ...running.services.locks.pending(),
-    ];
+    yield* this.deps.fences.pending();
+    if (running === null) return;
+    yield* [...running.recovery.pendingClients(), ...running.farewells.pending()];
+    yield* running.services.locks.pending();
   }
 
   /** The parts, for tests and debug views. */
@@ -305,6 +305,7 @@ export class Server {
     this.checkNotStopped();
     if (sb.hdr.fsid !== fsid) throw errnoError('EINVAL', 'the device holds another volume');
     core.setVolume(metaDevice, fsid, sb.totalMetaBlocks);
+    core.lookupBudget = new TurnBudget(this.deps.env.clock);
     const running = this.assemble(sb);
     this.running = running;
     const { commits, mounted } = running.context;

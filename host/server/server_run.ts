@@ -35,9 +35,9 @@ export interface ServerRun {
   /** Brings the counters up to date with what its core has counted. */
   takeCounts(): void;
   /** Pending waits for other mounts or for a fence agent. */
-  pending(): Pending[];
+  pending(): Iterable<Pending>;
   /** The lines of a debug view. */
-  view(name: ServerView): string[];
+  view(name: ServerView): Iterable<string>;
 }
 
 /** A server's event callbacks. */
