@@ -318,8 +318,8 @@ t.test('a close that overtakes a request leaves no lock under an older leader', 
 
 t.test('an exit waits once, and other processes still wait for the leader', async (t) => {
   const x = new Bench();
-  const requests =
-    new FileLockRequests({} as Channel, { locks: x.a, clock: x.clock, isExiting: () => true });
+  const requests = new FileLockRequests(null as unknown as Channel,
+    { locks: x.a, clock: x.clock, isExiting: () => true });
   const returned: string[] = [];
   const close = (ino: number, owner: bigint): void => {
     const view = new DataView(new ArrayBuffer(24));
