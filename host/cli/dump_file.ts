@@ -14,7 +14,7 @@ import type { DumpSink } from '../disk/dump/writer.js';
 import { sizeText } from '../disk/sizes.js';
 import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
-import { O_TMPFILE, linkOpenFile } from '../env/os/tree_calls.js';
+import { O_TMPFILE, canLinkOpenFiles, linkOpenFile } from '../env/os/tree_calls.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { hex16 } from '../observe/log.js';
 import { strerrorNr } from '../observe/strerror.js';
@@ -97,6 +97,15 @@ function syncDirectory(path: string): void {
   }
 }
 
+/** @returns a new file without a name, or -1 if it cannot be created or could not be linked */
+function openUnnamed(dir: string): number {
+  try {
+    return canLinkOpenFiles() ? fs.openSync(dir, O_TMPFILE | fs.constants.O_WRONLY, 0o600) : -1;
+  } catch {
+    return -1;
+  }
+}
+
 /**
  * A file that gets its name when it is complete.
  *
@@ -106,7 +115,7 @@ function syncDirectory(path: string): void {
  */
 class NewFile {
   private readonly partial: string;
-  private fd = -1;
+  private fd: number;
   private readonly isUnnamed: boolean;
   private forget = (): void => undefined;
 
@@ -114,13 +123,11 @@ class NewFile {
   constructor(private readonly env: Env, private readonly dir: string,
     private readonly shown: string) {
     this.partial = join(dir, `.scoutfs-dump.${hex16(env.random.u64())}.partial`);
-    try {
-      this.fd = fs.openSync(dir, O_TMPFILE | fs.constants.O_WRONLY, 0o600);
-    } catch {
-      fs.closeSync(this.make());
-      fs.rmSync(this.partial);
-    }
+    this.fd = openUnnamed(dir);
     this.isUnnamed = this.fd !== -1;
+    if (this.isUnnamed) return;
+    fs.closeSync(this.make());
+    fs.rmSync(this.partial);
   }
 
   async write(bytes: Uint8Array): Promise<void> {

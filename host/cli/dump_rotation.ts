@@ -24,11 +24,14 @@ export function dumpName(fsid: string, time: WallTime, isCorrupt: boolean): stri
   return `${fsid}-${stamp}Z${isCorrupt ? '.corrupt' : ''}.dump`;
 }
 
-/** Removes the oldest dumps of the kind of `latest`. That one stays even if the clock went back. */
+/**
+ * Removes the oldest dumps of the kind of `latest`. Dumps with a later time neither count nor are
+ * removed: concurrent commands would remove each other's, and a wrong clock would fill the quota.
+ */
 export function removeOldDumps(dir: string, latest: string, keep: number): void {
   const kindOf = (name: string): string => name.replace(/-\d{8}T\d{6}Z/, '/');
   const others = fs.readdirSync(dir)
-    .filter((name) => name !== latest && kindOf(name) === kindOf(latest)).sort().reverse();
+    .filter((name) => name < latest && kindOf(name) === kindOf(latest)).sort().reverse();
   for (const name of others.slice(latest.endsWith('.corrupt.dump') ? 0 : keep - 1)) {
     fs.rmSync(join(dir, name), { force: true });
   }

@@ -6,8 +6,9 @@
  * result is reported and no dump is completed before `end` has returned. Decision 39.
  */
 import * as fs from 'node:fs';
-import { SuperBlock } from '../core/format.js';
+import { BlockHeader, SUPER_BLKNO, SuperBlock } from '../core/format.js';
 import { WARNING } from '../disk/advice.js';
+import { readBlock, viewOf } from '../disk/block.js';
 import { dataStandIn } from '../disk/dump/save.js';
 import { quorumBlocks } from '../disk/rebuild/rebuild.js';
 import { snapshotDevice } from '../disk/snapshot.js';
@@ -31,6 +32,7 @@ import { beforeReads, pacer } from './rate_limit.js';
 const CHECK_MS = 1000;
 const RESULT_BYTES_MAX = 4096;
 const NOTIFY_TIMEOUT_MS = 30_000;
+const NOT_MOUNTED = 'the volume is not mounted on this host; mount it, or omit --online';
 
 export interface Held {
   /** The held commit. */
@@ -45,8 +47,16 @@ function noHold(meta: Device, why: string): ScoutfsError {
   return new ScoutfsError('NO_HOLD', 'ESTALE', { message: `${meta.path}: ${why}` });
 }
 
-function mountsOf(meta: Device): MountInfo[] {
-  return listMounts().filter((m) => m.alive && isSameDevice(m.metaDevice, meta.path));
+/** The header of the device's super block, unverified because the read can overlap a commit. */
+async function superHeader(meta: Device): Promise<BlockHeader> {
+  return BlockHeader.read(viewOf(await readBlock(meta, 'small', SUPER_BLKNO)), 0);
+}
+
+/** The path alone is not enough: one that no longer exists matches every device. */
+async function mountsOf(meta: Device): Promise<MountInfo[]> {
+  const { fsid } = await superHeader(meta);
+  return listMounts()
+    .filter((m) => m.alive && m.fsid === fsid && isSameDevice(m.metaDevice, meta.path));
 }
 
 /** The calls block, because the checker does not return to the event loop. */
@@ -78,9 +88,9 @@ class HoldFile {
 }
 
 /** Opens the file `hold` of a mount of this host. @throws NO_HOLD */
-function openHoldFile(meta: Device): number {
-  let why = 'the volume is not mounted on this host; mount it, or omit --online';
-  for (const { ident, mountPoint } of mountsOf(meta)) {
+async function openHoldFile(meta: Device): Promise<number> {
+  let why = NOT_MOUNTED;
+  for (const { ident, mountPoint } of await mountsOf(meta)) {
     try {
       return fs.openSync(`${controlDirOf(ident)}/${HOLD_FILE}`, 'r+');
     } catch (e) {
@@ -97,10 +107,13 @@ function openHoldFile(meta: Device): number {
 export async function withHold<T>(io: CommandIo, meta: Device, bytesPerSec: number,
   fn: (held: Held) => Promise<T>): Promise<T> {
   const { clock } = io.env;
-  const fd = openHoldFile(meta);
+  const fd = await openHoldFile(meta);
   const file = new HoldFile(meta, fd);
   try {
     const [late = '0', hex = ''] = file.request('begin');
+    const sb = decode(SuperBlock, Buffer.from(hex, 'hex'));
+    // A copy of the mounted device has its fsid, but not this commit.
+    if ((await superHeader(meta)).seq < sb.hdr.seq) throw noHold(meta, NOT_MOUNTED);
     if (late !== '0') {
       io.err(`${WARNING}${meta.path}: ${late} mounts did not commit in time; their changes ` +
         'since their last commit or fsync are not included');
@@ -118,8 +131,7 @@ export async function withHold<T>(io: CommandIo, meta: Device, bytesPerSec: numb
       return pace(lenBytes);
     };
     return await fn({
-      sb: decode(SuperBlock, Buffer.from(hex, 'hex')), meta: beforeReads(meta, clock, watch),
-      end: () => { file.request('end'); },
+      sb, meta: beforeReads(meta, clock, watch), end: () => { file.request('end'); },
     });
   } catch (e) {
     // Any other error may only be a consequence.
@@ -145,7 +157,7 @@ Promise<{ device: Device; error: ScoutfsError | null }> {
 
 /** Reports a good dump to the volume's mounts on this host, for their metrics. */
 export async function recordDump(io: CommandIo, meta: Device): Promise<void> {
-  for (const { ident, mountPoint } of mountsOf(meta)) {
+  for (const { ident, mountPoint } of await mountsOf(meta)) {
     const path = `${controlDirOf(ident)}/${HOLDS_FILE}`;
     if (await writeControl(path, `${DUMPED}\n`, NOTIFY_TIMEOUT_MS)) continue;
     io.err(`${printable(mountPoint)}: the mount did not record the dump; its metrics lack it`);

@@ -1,7 +1,7 @@
 /**
  * `dump-metadata --online` and `check --online` on three real mounts that keep writing.
  */
-import { spawn } from 'node:child_process';
+import { spawn, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
@@ -153,7 +153,8 @@ void t.test('the life of a hold', { skip }, async (t) => {
   await t.test('a dump has unsynced changes, and the latest ones are kept', async (t) => {
     const old = ['20200101T000000Z', '20210101T000000Z'];
     const fsid = a.show('fsid').trim().replace(/^0+/, '');
-    const others = ['1-20200101T000000Z.dump', 'notes'];
+    // A later dump comes from a concurrent command, or from a clock that was wrong.
+    const others = ['1-20200101T000000Z.dump', 'notes', `${fsid}-99990101T000000Z.dump`];
     for (const name of [...old.map((time) => `${fsid}-${time}.dump`), ...others]) {
       fs.writeFileSync(join(dir, name), '');
     }
@@ -199,6 +200,34 @@ void t.test('refusals', { skip: skip === false ? skipWithoutCommit(OLD_RELEASE) 
     await c.umountAll();
     t.strictSame(c.complaints(), []);
   });
+
+void t.test("a mount whose device was renamed holds no other device's commit", { skip },
+  async (t) => {
+    const [rig, other] = [new Rig('online'), new Rig('online')];
+    t.teardown(() => { rig.end(); other.end(); });
+    await Promise.all([rig.mkfs(), other.mkfs()]);
+    const [copy, renamed] = [join(rig.dir, 'copy'), join(rig.dir, 'renamed')];
+    spawnSync('cp', ['--sparse=always', rig.meta, copy]);
+    rig.mount();
+    fs.renameSync(rig.meta, renamed);
+    for (const [meta, data] of [[other.meta, other.data], [copy, rig.data]] as const) {
+      t.match(rig.scoutfs('check', '--online', meta, data),
+        { status: 2, err: /not mounted on this host/ });
+    }
+    t.match(rig.must('check', '--online', renamed, rig.data), /volume is consistent/);
+    rig.umount();
+  });
+
+void t.test('an offline dump needs no /proc', { skip }, async (t) => {
+  const rig = new Rig('online');
+  t.teardown(() => { rig.end(); });
+  await rig.mkfs();
+  const dump = join(rig.dir, 'dump');
+  const { status, stderr } = spawnSync('unshare', ['-m', 'sh', '-c',
+    'mount -t tmpfs none /proc && exec "$@"', 'sh', process.execPath, rig.program,
+    'dump-metadata', rig.meta, dump], { encoding: 'utf8', env: { ...rig.env, NODE_OPTIONS: '' } });
+  t.strictSame([status, stderr, fs.existsSync(dump)], [0, '', true]);
+});
 
 void t.test('the timer dumps a mounted volume',
   { skip: skipUnlessNightly() || skipWithoutSystemd() }, async (t) => {

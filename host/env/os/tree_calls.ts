@@ -7,6 +7,7 @@
  */
 import * as fs from 'node:fs';
 import { promisify } from 'node:util';
+import { loadFfi } from '../ffi.js';
 import { syscall } from './syscalls.js';
 
 export const { constants } = fs;
@@ -40,6 +41,11 @@ export async function setTimes(fd: number, atimeNs: bigint, mtimeNs: bigint): Pr
     return [(ns - nsec) / NS_PER_SEC, nsec];
   }));
   await utimensat([AT_FDCWD, pathOfFd(fd), Buffer.from(times.buffer), 0]);
+}
+
+/** A rescue system may lack /proc or the FFI module, which `linkOpenFile` needs. */
+export function canLinkOpenFiles(): boolean {
+  return loadFfi() !== null && fs.existsSync('/proc/self/fd');
 }
 
 /** @throws EEXIST; it never replaces a name */
