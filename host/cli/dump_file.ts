@@ -12,6 +12,7 @@ import { basename, dirname, join } from 'node:path';
 import { isDump } from '../disk/dump/reader.js';
 import type { DumpSink } from '../disk/dump/writer.js';
 import { sizeText } from '../disk/sizes.js';
+import { hasSuperMagic } from '../disk/super.js';
 import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
 import { O_TMPFILE, canLinkOpenFiles, linkOpenFile } from '../env/os/tree_calls.js';
@@ -63,18 +64,20 @@ async function writeAll(env: Env, fd: number, path: string, bytes: Uint8Array): 
   }
 }
 
-/** A new dump may replace only an empty file or an older dump, unless forced. */
+/** A new dump may replace only an empty file or an older dump, or if forced, any but an image. */
 async function checkReplaceable(env: Env, path: string, stat: fs.Stats, force: boolean):
 Promise<void> {
   if (stat.isDirectory()) refuse(`${path}: is a directory; specify a file in it`);
   if (stat.isBlockDevice()) refuse(`${path}: is a device; a dump must be written to a file`);
-  if (!stat.isFile() || stat.size === 0 || force) return;
+  if (!stat.isFile() || stat.size === 0) return;
   const file = await env.openDevice(path, { readOnly: true, direct: false });
   try {
     if (await isDump(file)) return;
+    if (await hasSuperMagic(file)) refuse(`${path}: is a device of a volume; specify another file`);
   } finally {
     await file.close();
   }
+  if (force) return;
   refuse(`${path}: exists and is not a dump; choose another name, or use -f to replace it`);
 }
 

@@ -15,7 +15,7 @@ import { snapshotDevice } from '../disk/snapshot.js';
 import type { Device } from '../env/device.js';
 import { isSameDevice } from '../env/device/writers.js';
 import type { Env } from '../env/env.js';
-import { writeControl } from '../env/os/control_access.js';
+import { readControl, writeControl } from '../env/os/control_access.js';
 import { runInBackground } from '../env/os/priority.js';
 import type { MountInfo } from '../env/os/rundir.js';
 import { controlDirOf, listMounts } from '../env/os/rundir.js';
@@ -31,6 +31,7 @@ import { beforeReads, pacer } from './rate_limit.js';
 /** How often a command verifies its hold, so that it stops soon after losing it. */
 const CHECK_MS = 1000;
 const RESULT_BYTES_MAX = 4096;
+const PROBE_TIMEOUT_MS = 5000;
 const NOTIFY_TIMEOUT_MS = 30_000;
 const NOT_MOUNTED = 'the volume is not mounted on this host; mount it, or omit --online';
 
@@ -52,11 +53,18 @@ async function superHeader(meta: Device): Promise<BlockHeader> {
   return BlockHeader.read(viewOf(await readBlock(meta, 'small', SUPER_BLKNO)), 0);
 }
 
-/** The path alone is not enough: one that no longer exists matches every device. */
-async function mountsOf(meta: Device): Promise<MountInfo[]> {
+/** The volume's mounts on this host. A call to one that does not respond would block for good. */
+async function mountsOf(meta: Device): Promise<{ responsive: MountInfo[]; silent: MountInfo[] }> {
   const { fsid } = await superHeader(meta);
-  return listMounts()
+  // The path alone is not enough: one that no longer exists matches every device.
+  const mounts = listMounts()
     .filter((m) => m.alive && m.fsid === fsid && isSameDevice(m.metaDevice, meta.path));
+  const replies = await Promise.all(mounts.map(({ ident }) =>
+    readControl(controlDirOf(ident), ['rid'], PROBE_TIMEOUT_MS)));
+  return {
+    responsive: mounts.filter((_, i) => replies[i] !== null),
+    silent: mounts.filter((_, i) => replies[i] === null),
+  };
 }
 
 /** The calls block, because the checker does not return to the event loop. */
@@ -89,8 +97,10 @@ class HoldFile {
 
 /** Opens the file `hold` of a mount of this host. @throws NO_HOLD */
 async function openHoldFile(meta: Device): Promise<number> {
-  let why = NOT_MOUNTED;
-  for (const { ident, mountPoint } of await mountsOf(meta)) {
+  const { responsive, silent: [silent] } = await mountsOf(meta);
+  let why = silent === undefined ? NOT_MOUNTED : `the control files of the mount at ${
+    printable(silent.mountPoint)} do not respond; see scoutfs doctor, or use another host`;
+  for (const { ident, mountPoint } of responsive) {
     try {
       return fs.openSync(`${controlDirOf(ident)}/${HOLD_FILE}`, 'r+');
     } catch (e) {
@@ -157,7 +167,7 @@ Promise<{ device: Device; error: ScoutfsError | null }> {
 
 /** Reports a good dump to the volume's mounts on this host, for their metrics. */
 export async function recordDump(io: CommandIo, meta: Device): Promise<void> {
-  for (const { ident, mountPoint } of await mountsOf(meta)) {
+  for (const { ident, mountPoint } of (await mountsOf(meta)).responsive) {
     const path = `${controlDirOf(ident)}/${HOLDS_FILE}`;
     if (await writeControl(path, `${DUMPED}\n`, NOTIFY_TIMEOUT_MS)) continue;
     io.err(`${printable(mountPoint)}: the mount did not record the dump; its metrics lack it`);

@@ -42,8 +42,8 @@ t.test('dumps and loads', async (t) => {
   mkdirSync(join(dir, 'folder'));
   writeFileSync(join(dir, 'text'), 'somebody\'s');
 
-  await refused(/ d: exists and is not a dump; .* or use -f/, 2, 'dump-metadata', 'm', 'd');
-  await refused(/ text: exists and is not a dump/, 2, 'dump-metadata', 'm', 'text');
+  await refused(/ d: is a device of a volume/, 2, 'dump-metadata', '-f', 'm', 'd');
+  await refused(/ text: exists and is not a dump; .* or use -f/, 2, 'dump-metadata', 'm', 'text');
   await refused(/ m: is the device being dumped/, 2, 'dump-metadata', 'm', 'm');
   await refused(/ folder: is a directory/, 2, 'dump-metadata', 'm', 'folder');
   await refused(/ d: is a data device/, 2, 'dump-metadata', 'd', 'out');

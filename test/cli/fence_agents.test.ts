@@ -24,6 +24,7 @@ input=$(cat)
 printf '%s\\n' "arguments $#" "$input" >> "$0.calls"
 echo "$input" >&2
 case "$input" in *hang=1*) sleep 600 & echo $! > "$0.pid"; wait ;; esac
+case "$input" in *helper=1*) sleep 600 & echo $! >> "$0.helpers" ;; esac
 exit "$(echo "$input" | sed -n "s/^$(echo "$input" | sed -n 's/^action=//p')_exit=//p")"
 `, { mode: 0o755 });
 
@@ -97,4 +98,12 @@ t.test('a hung agent is killed together with its children', async (t) => {
   timeouts[0]?.();
   t.match(await result, /off did not finish within 60 s/);
   await until(() => !isRunning(pid()), 'its child has exited');
+});
+
+t.test('an agent may leave a background process', async (t) => {
+  const devices = await table(`10.0.0.1 ${agent} helper=1 off_exit=0 status_exit=2`);
+  t.equal(await powerOff(devices, HOST, context), null);
+  for (const pid of fs.readFileSync(`${agent}.helpers`, 'utf8').trim().split('\n')) {
+    process.kill(Number(pid));
+  }
 });

@@ -138,6 +138,14 @@ void t.test('the life of a hold', { skip }, async (t) => {
     t.strictSame(fs.readdirSync(dir), []);
   });
 
+  await t.test('a stopped daemon does not hang the command', async (t) => {
+    process.kill(a.pid, 'SIGSTOP');
+    const dumping = startAt(a, dumpArgs);
+    const status = await dumping.ended.finally(() => { process.kill(a.pid, 'SIGCONT'); });
+    t.equal(status, 2);
+    t.match(dumping.err, /do not respond/);
+  });
+
   await t.test('a failover fails the dump', async (t) => {
     const dumping = await slowDump();
     c.setHeartbeatTimeout(2000);

@@ -14,6 +14,8 @@ import { asScoutfsError } from '../../observe/errors.js';
 
 /** Time between SIGTERM and SIGKILL for a cancelled child. */
 const CANCEL_GRACE_MS = 2000;
+/** A background process may keep standard error open after the child has exited. */
+const LAST_OUTPUT_MS = 200;
 
 export interface ChildContext {
   clock: Clock;
@@ -50,11 +52,13 @@ function signalGroup({ pid }: ChildProcess, signal: NodeJS.Signals): boolean {
 function supervise(child: ChildProcess, c: ChildContext): Promise<ChildResult> {
   return new Promise((resolve) => {
     let grace: TimerHandle | null = null;
+    let lastOutput: TimerHandle | null = null;
     const end = (status: number | null, how: string): void => {
       limit.cancel();
       grace?.cancel();
+      lastOutput?.cancel();
       c.cancel?.removeEventListener('abort', cancel);
-      child.removeAllListeners('close');
+      child.removeAllListeners('exit').removeAllListeners('close');
       // A child in uninterruptible sleep must not keep this process alive.
       child.stderr?.destroy();
       child.unref();
@@ -71,11 +75,13 @@ function supervise(child: ChildProcess, c: ChildContext): Promise<ChildResult> {
       () => { kill(`did not finish within ${c.timeoutMs / 1000} s`); });
     c.cancel?.addEventListener('abort', cancel);
     child.on('error', (e) => { end(null, `cannot be run: ${asScoutfsError(e).message}`); });
-    child.on('close', (status, signal) => {
+    const exited = (): void => {
       if (grace !== null) kill('was cancelled');
-      else if (signal !== null) end(null, `was killed by ${signal}`);
-      else end(status, `exited with status ${status}`);
-    });
+      else if (child.signalCode !== null) end(null, `was killed by ${child.signalCode}`);
+      else end(child.exitCode, `exited with status ${child.exitCode}`);
+    };
+    child.on('exit', () => { lastOutput = c.clock.after(LAST_OUTPUT_MS, exited); });
+    child.on('close', exited);
   });
 }
 
