@@ -3,7 +3,7 @@
  * the most connections, so that one host cannot lock the other hosts out.
  */
 
-/** The first of `connections` whose address has as many as any other. */
+/** The earliest of `connections` from the address that has the most connections. */
 export function firstOfBusiest<T>(connections: readonly T[], addressOf: (c: T) => unknown):
 T | undefined {
   const counts = new Map<unknown, number>();

@@ -1,7 +1,7 @@
 /**
  * The control files of online dumps and checks, as the daemon and the commands both know them.
  *
- * `hold` belongs to whoever opens it for writing, and closing it ends the hold. Each write is a
+ * A process opens `hold` for writing, and closing that file ends its hold. Each write is a
  * request, `begin`, `check` or `end`, and a read at offset 0 then returns its result:
  *
  *   ok [LATE-MOUNTS SUPER-BLOCK-IN-HEX]

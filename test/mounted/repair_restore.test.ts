@@ -102,6 +102,9 @@ void t.test('restore from a report', { skip }, async (t) => {
   t.equal(sh('getfacl -n acl', rig.mnt), acl, 'a restored entry does not outdate its directory');
   t.equal(sh('stat -c %a pub/f', rig.mnt).trim(), '600', 'a misplaced file stays restricted');
   t.equal(sh('ls pub; cat priv/b', rig.mnt).trim(), 'f\nb', 'a moved file is in its last place');
+  t.match(restore([`removed: inode ${b} '/priv/a'`]), { files: 0, left: [b] }, 'its name is taken');
+  restore([`possibly-deleted: inode ${b} '/from/b'`]);
+  t.equal(sh('cat pub/b', rig.mnt).trim(), 'b', 'an older name does not replace the archived one');
   t.equal(sh('cat cfg', rig.mnt).trim(), 'new', 'the archived file of that name is another one');
   t.strictSame(fs.readdirSync(join(rig.mnt, 'from')), [], 'a renamed file is not duplicated');
 });

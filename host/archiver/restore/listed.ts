@@ -123,7 +123,8 @@ class Selector {
       result.left.push(ino);
     } else if (kinds.has('removed') || kinds.has('possibly-deleted')
       || (kinds.has('unverified') && newPath !== null)) {
-      await this.addGone(ino, reported, archived);
+      // The names of a possibly deleted file come from older metadata.
+      await this.addGone(ino, kinds.has('possibly-deleted') ? [] : reported, archived);
     } else {
       const ranges = losses.flatMap((loss) => loss.inodeRanges);
       const at = newPath === null ? reported[0] : split(newPath);
@@ -164,9 +165,13 @@ class Selector {
     for (const [i, to] of renamed.entries()) {
       const from = former[i];
       if (from === undefined || await this.inoAt(from) !== null) continue;
-      // An earlier run has restored and moved it.
-      if (await this.inoAt(to) !== null) paths.splice(paths.indexOf(from), 1);
-      else this.result.moves.push({ from, to });
+      if (await this.inoAt(to) === null) {
+        this.result.moves.push({ from, to });
+        continue;
+      }
+      // The name may be from an earlier run, or belong to another file.
+      paths.splice(paths.indexOf(from), 1);
+      if (this.result.left.at(-1) !== ino) this.result.left.push(ino);
     }
     if (reported.length + archived.length === 0) this.result.nameless.push(ino);
     for (const path of paths) {

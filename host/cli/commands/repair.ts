@@ -78,7 +78,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     throw new UsageError('--output must be a third device; omit it to repair in place');
   }
   let progress = await startProgress(process.stderr.isTTY);
-  const state = { isShown: false, isWriting: false };
+  const state = { shown: null as RepairReport | null, isWriting: false };
   const opts: RepairOptions = {
     dryRun, force: args.flag('force'), isCrashed: args.flag('crashed'),
     isAllArchived: args.flag('assume-archived'), keepsUnverified: args.flag('keep-unverified'),
@@ -95,7 +95,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     onProgress: (step, done, total) => { progress.update(step, done, total); },
     onPlan: async (report) => {
       progress.stop();
-      state.isShown = true;
+      state.shown = report;
       for (const line of planLines(report)) io.out(line);
       if (io.json && !dryRun) for (const loss of report.losses) io.err(lossLine(loss));
       // A refusal follows, and its JSON object has only the message.
@@ -113,14 +113,15 @@ async function run(args: Args, io: CommandIo): Promise<number> {
           : withOutput(io, output, meta.sizeBytes, dryRun,
             (dev) => repairVolume(meta, data, { ...opts, output: dev }))));
     progress.stop();
-    if (!state.isShown) for (const f of report.damage) io.out(findingLine(f));
+    if (state.shown === null) for (const f of report.damage) io.out(findingLine(f));
     io.out(verdict(report, dryRun, output));
     io.result({ ...report, dryRun });
     return STATUS[report.status];
   } catch (e) {
     if (!state.isWriting) throw e;
-    io.err(`scoutfs: repair: ${asScoutfsError(e).message}; ${AFTER_FIRST_WRITE.advice}`);
-    io.result({ status: 'not-repaired', reason: asScoutfsError(e).message, dryRun });
+    const { message } = asScoutfsError(e);
+    io.err(`scoutfs: repair: ${message}; ${AFTER_FIRST_WRITE.advice}`);
+    io.result({ ...state.shown, status: 'not-repaired', reason: message, dryRun });
     return AFTER_FIRST_WRITE.status;
   } finally {
     progress.stop();
