@@ -93,9 +93,8 @@ async function stage(root, hasNode) {
   const modules = Object.entries(JSON.parse(fs.readFileSync('package-lock.json', 'utf8')).packages)
     .filter(([path, { dev, optional }]) => path !== '' && !dev && (!optional || fs.existsSync(path)))
     .map(([path]) => path);
-  // All of docs/, because the manual links to the decisions and the specification.
-  run('cp', ['-RL', '--parents', 'package.json', 'README.md', 'LICENSE', 'docs',
-    ...pkg.files.filter((path) => !path.startsWith('docs/')), ...modules, lib]);
+  run('cp', ['-RL', '--parents', 'package.json', 'README.md', 'LICENSE',
+    ...pkg.files, ...modules, lib]);
   if (hasNode) stageNode(root);
 
   const runtime = { node: hasNode ? NODE_PATH : '/usr/bin/node',

@@ -1,5 +1,5 @@
 /**
- * The plain-tar recipe of docs/archive-format.md, run as written on what the agent has stored.
+ * The plain-tar recipe of docs/reference/archive-format.md, run as written on real containers.
  * It must return one whole version of each file, and never a mixture of two.
  */
 import { spawnSync } from 'node:child_process';
@@ -13,7 +13,7 @@ import { repoDir, tempDir } from '../lib/shared.js';
 import { ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 
 const SEGMENT = 65_536;
-const PAGE = fs.readFileSync(join(repoDir, 'docs', 'archive-format.md'), 'utf8');
+const PAGE = fs.readFileSync(join(repoDir, 'docs', 'reference', 'archive-format.md'), 'utf8');
 const RECIPE = parseExamples(PAGE).steps.find((step) => step.shell.includes('tar --ext'))?.shell;
 
 class History {

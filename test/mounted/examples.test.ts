@@ -113,8 +113,9 @@ t.test('a failing example fails its page', { skip }, async (t) => {
   t.equal(runPage(`<!-- check: false && true -->\n${block('true')}`).status, 1, 'a check');
 });
 
-const pages = ['README.md', ...readdirSync(join(repoDir, 'docs'))
-  .filter((name) => name.endsWith('.md') && !NOT_HOW_TO.has(name)).map((name) => `docs/${name}`)];
+const pages = ['README.md', ...['docs', 'docs/reference'].flatMap((dir) =>
+  readdirSync(join(repoDir, dir)).filter((name) => name.endsWith('.md') && !NOT_HOW_TO.has(name))
+    .map((name) => `${dir}/${name}`))];
 
 for (const page of pages) {
   t.test(page, { skip }, async (t) => {

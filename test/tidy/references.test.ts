@@ -42,7 +42,8 @@ function placesOf(page: string): Set<string> {
 
 /** Where a page is that is named from `from`; null when nowhere. */
 function pagePath(name: string, from: string): string | null {
-  return [join(dirname(from), name), name, join('docs', 'spec', name), join('docs', name)]
+  return [join(dirname(from), name), name, join('docs', 'spec', name), join('docs', name),
+    join('docs', 'reference', name)]
     .find((p) => p.startsWith('docs') && existsSync(join(repoDir, p))) ?? null;
 }
 

@@ -9,7 +9,7 @@
  *   - `decodeLine` checks the type and range of every field; it does not judge names
  *   - unknown fields are ignored, so a later release may add optional ones
  *
- * Format: docs/archive-format.md.
+ * Format: docs/reference/archive-format.md.
  */
 import { isUtf8 } from 'node:buffer';
 import { ScoutfsError } from '../../observe/errors.js';

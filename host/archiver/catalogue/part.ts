@@ -12,7 +12,7 @@
  *   - the header names the archive and the part, so an object under the wrong key is rejected
  *   - a format that this release does not know is refused, never guessed at
  *
- * Format: docs/archive-format.md.
+ * Format: docs/reference/archive-format.md.
  */
 import { createHash } from 'node:crypto';
 import { gunzipSync, gzipSync } from 'node:zlib';

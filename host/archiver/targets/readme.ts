@@ -1,7 +1,7 @@
 /**
  * The text that `init` stores on every target, for a reader who has the objects but not scoutfs.
  *
- * The recipe is also in docs/archive-format.md; a test compares the two and runs it. It tells
+ * The recipe is also in reference/archive-format.md; a test compares the two and runs it. It tells
  * versions apart by the pax comment of a segment, which is the last record of the container's first
  * header. The comment without its offset is the same for all segments of one version.
  */

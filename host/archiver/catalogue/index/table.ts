@@ -11,7 +11,7 @@
  *   - no byte is used before its SHA-256 was compared with its pointer or with the key
  *   - memory is bounded by one block per level and one range request
  *
- * Format: docs/archive-format.md.
+ * Format: docs/reference/archive-format.md.
  */
 import { createHash } from 'node:crypto';
 import { gunzipSync, gzipSync } from 'node:zlib';
