@@ -10,12 +10,21 @@
 import type { Env } from '../env/env.js';
 import type { ErrnoName } from '../observe/errors.js';
 
-/** Titles of the usage text in their order; the first five are upstream's. */
-export const GROUPS = [
+/** The groups of upstream's commands, which keep upstream's titles and error format. */
+const UPSTREAM_GROUPS = [
   'Core admin', 'Additional Information', 'Search Acceleration', 'Archival Agent Support',
-  'Debugging commands', 'User space',
+  'Debugging commands',
+] as const;
+/** Titles of the usage text in their order. Our own commands are grouped by task. */
+export const GROUPS = [
+  ...UPSTREAM_GROUPS, 'Mounting', 'Backup and repair', 'Archive and quotas', 'Monitoring',
+  'Cluster key and fencing', 'Setup',
 ] as const;
 export type Group = (typeof GROUPS)[number];
+
+export function isOwnGroup(group: Group): boolean {
+  return !UPSTREAM_GROUPS.some((upstream) => upstream === group);
+}
 
 export interface OptionSpec {
   /** One letter without its dash. */

@@ -88,7 +88,7 @@ export const COMMANDS: readonly CommandSpec[] = [
   getFiemapCommand,
   getAllocatedInosCommand,
   printCommand,
-  // User space
+  // Our own commands
   checkCommand,
   scrubCommand,
   repairCommand,

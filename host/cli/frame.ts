@@ -25,8 +25,8 @@ import { Command, CommanderError, Option } from 'commander';
 import type { Env } from '../env/env.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { strerrorNr } from '../observe/strerror.js';
-import type { Args, CommandIo, CommandSpec, Group, OptionSpec } from './command.js';
-import { UsageError, lastWord } from './command.js';
+import type { Args, CommandIo, CommandSpec, OptionSpec } from './command.js';
+import { UsageError, isOwnGroup, lastWord } from './command.js';
 import { setCrashExit } from './crash.js';
 import { toJson } from './json.js';
 import { helpText, packageVersion, shortUsage, usageText } from './help.js';
@@ -42,8 +42,6 @@ export interface Streams {
 }
 
 const USAGE_STATUS = 64;
-/** The group of the commands that upstream does not have. */
-const OWN_GROUP: Group = 'User space';
 /** Text of hints is wrapped before this column, as argp does. */
 const WRAP_COLUMN = 79;
 
@@ -224,7 +222,7 @@ function ownLine(spec: CommandSpec, message: string): string {
 }
 
 function reportUsage(spec: CommandSpec, e: UsageError, streams: Streams): number {
-  if (spec.group === OWN_GROUP) {
+  if (isOwnGroup(spec.group)) {
     streams.err(`${ownLine(spec, e.message)} (try scoutfs ${spec.name} --help)\n`);
     return spec.usageStatus ?? USAGE_STATUS;
   }
@@ -236,7 +234,7 @@ function reportUsage(spec: CommandSpec, e: UsageError, streams: Streams): number
 function reportFailure(spec: CommandSpec, e: unknown, io: CommandIo): number {
   const err = asScoutfsError(e);
   const hasMessage = err.message !== err.code;
-  if (spec.group === OWN_GROUP) {
+  if (isOwnGroup(spec.group)) {
     io.err(ownLine(spec, hasMessage ? err.message : strerrorNr(err.errno)));
   } else {
     if (hasMessage) io.err(err.message);

@@ -61,7 +61,7 @@ prints the version.
 .BR failed: \\(rq.
 64 for invalid options or arguments.
 .PP
-The commands under \\(lqUser space\\(rq exit with 2 for invalid options or arguments, and
+The commands from MOUNTING to SETUP exit with 2 for invalid options or arguments, and
 report errors in one line that starts with
 .RB \\(lq scoutfs:
 .IR command :\\(rq.

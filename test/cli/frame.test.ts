@@ -128,9 +128,9 @@ t.test('failures', async (t) => {
     { status: 1, err: 'scoutfs: x failed: Operation not permitted (1)\n' }, 'no message');
   t.match(await run({ run: () => Promise.reject(new Error('bug')) }),
     { status: 1, err: 'bug\nscoutfs: x failed: Input/output error (5)\n' }, 'not one of ours');
-  t.strictSame(await run({ ...failing, group: 'User space' }),
+  t.strictSame(await run({ ...failing, group: 'Setup' }),
     { status: 1, out: '', err: 'scoutfs: x: meta: in use\n' }, 'one line for our own commands');
-  t.strictSame(await run({ group: 'User space', run: () => Promise.reject(new Error('a\n b')) }),
+  t.strictSame(await run({ group: 'Setup', run: () => Promise.reject(new Error('a\n b')) }),
     { status: 1, out: '', err: 'scoutfs: x: a; b\n' }, 'whatever the message is');
   t.match(await run({ run: async () => 7 }), { status: 7, err: '' });
 });

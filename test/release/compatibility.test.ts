@@ -92,7 +92,7 @@ t.test('declarations: additions pass, incompatible changes are reported', async 
 
 t.test('commands: additions pass, incompatible changes are reported', async (t) => {
   const size = { short: 's', long: 'size', value: 'N', description: '' };
-  const command: CommandSpec = { name: 'c', group: 'User space', args: ['A', '[B]'], json: true,
+  const command: CommandSpec = { name: 'c', group: 'Setup', args: ['A', '[B]'], json: true,
     description: '', options: [size], run: () => Promise.resolve(0) };
   const breaks = (change: Partial<CommandSpec>): number =>
     commandBreaks(describeCommands([command]), describeCommands([{ ...command, ...change }])).length;

@@ -34,7 +34,7 @@ type Subcommand = Omit<CommandSpec, 'group' | 'usageStatus' | 'options'> &
 /** Registers `scoutfs archive NAME`, with `-p PATH` and `--json`. */
 export function archiveCommand(spec: Subcommand): CommandSpec {
   return {
-    json: true, ...spec, name: `archive ${spec.name}`, group: 'User space', usageStatus: 2,
+    json: true, ...spec, name: `archive ${spec.name}`, group: 'Archive and quotas', usageStatus: 2,
     options: [PATH_OPTION, ...spec.options ?? []],
   };
 }

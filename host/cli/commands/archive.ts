@@ -24,7 +24,7 @@ import { PATH_OPTION } from '../mounted.js';
 
 export const archiveCommand: CommandSpec = {
   name: 'archive',
-  group: 'User space',
+  group: 'Archive and quotas',
   args: ['COMMAND'],
   description: 'Copy files to archive targets, release their blocks, and stage them on demand',
   options: [PATH_OPTION],

@@ -37,7 +37,7 @@ const ATTRS: readonly AttrRow[] = [
   { short: 'r', long: 'crtime', name: 'crtime', value: 'SECS.NSECS', what: 'creation time' },
   { short: 's', long: 'size', name: 'size', value: 'SIZE', what: 'size in bytes' },
   { short: 't', long: 'retention', name: 'retention', value: '0|1',
-    what: 'whether the file is protected from changes' },
+    what: 'retention flag, which protects from changes' },
   { short: 'p', long: 'project_id', name: 'projectId', value: 'PROJECT',
     what: 'project id for quotas' },
 ];

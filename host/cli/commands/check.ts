@@ -100,7 +100,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
 export const checkCommand: CommandSpec = {
   name: 'check',
-  group: 'User space',
+  group: 'Backup and repair',
   args: ['META-DEVICE', 'DATA-DEVICE'],
   description: 'Check the metadata of a filesystem (read-only fsck)',
   options: [

@@ -68,7 +68,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
 export const clusterCommand: CommandSpec = {
   name: 'cluster',
-  group: 'User space',
+  group: 'Monitoring',
   args: ['[DIR]'],
   description: 'Show members, leader, mounts and waits for the mount at DIR or all local mounts',
   options: [],

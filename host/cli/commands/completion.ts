@@ -267,7 +267,7 @@ export async function completionScript(shell: Shell): Promise<string> {
 
 export const completionCommand: CommandSpec = {
   name: 'completion',
-  group: 'User space',
+  group: 'Setup',
   args: [SHELLS.join('|')],
   description: 'Print a shell completion script, for example: source <(scoutfs completion bash); ' +
     'install-helpers installs it for all users',

@@ -111,7 +111,7 @@ From another host: run ssh -L ${server.port}:${LOOPBACK}:${server.port} this-hos
 
 export const dashboardCommand: CommandSpec = {
   name: 'dashboard',
-  group: 'User space',
+  group: 'Monitoring',
   args: ['[DIR]'],
   description: 'Serve a local web dashboard for the volume at DIR or all mounted volumes',
   options: [

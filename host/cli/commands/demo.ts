@@ -126,7 +126,7 @@ Check:  npx scoutfs check ${join(baseDir, 'meta.img')} ${join(baseDir, 'data.img
 
 export const demoCommand: CommandSpec = {
   name: 'demo',
-  group: 'User space',
+  group: 'Setup',
   args: ['[DIR]'],
   description: 'Create a volume on two image files in DIR (default ./demo) and mount it',
   options: [

@@ -116,7 +116,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
 export const doctorCommand: CommandSpec = {
   name: 'doctor',
-  group: 'User space',
+  group: 'Monitoring',
   args: ['[DIR|DEVICE...]'],
   description: 'Check this host, the mount at DIR, or a volume, and suggest fixes; exit status ' +
     '0 if healthy, 1 for warnings, 2 for problems (level trouble), 3 if the checks cannot run',

@@ -116,7 +116,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
 export const dumpMetadataCommand: CommandSpec = {
   name: 'dump-metadata',
-  group: 'User space',
+  group: 'Backup and repair',
   args: ['META-DEVICE', 'FILE'],
   description: 'Back up all metadata of a filesystem to a file',
   options: [

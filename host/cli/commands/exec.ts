@@ -24,7 +24,7 @@ function run(args: Args, io: CommandIo): Promise<number> {
 
 export const execCommand: CommandSpec = {
   name: 'exec',
-  group: 'User space',
+  group: 'Mounting',
   args: ['PROGRAM', '[ARGUMENT...]'],
   description: 'Run a program that needs /sys/fs/scoutfs; put -- before the program',
   options: [],

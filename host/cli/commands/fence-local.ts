@@ -49,7 +49,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
 export const fenceLocalCommand: CommandSpec = {
   name: 'fence-local',
-  group: 'User space',
+  group: 'Cluster key and fencing',
   args: ['META-DEVICE', 'RID'],
   description: 'Kill the daemon of a mount of this host, or confirm that it has none',
   options: [],

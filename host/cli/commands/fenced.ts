@@ -185,7 +185,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
 export const fencedCommand: CommandSpec = {
   name: 'fenced',
-  group: 'User space',
+  group: 'Cluster key and fencing',
   args: [],
   description: 'Run the fence agent for the mounts of this host',
   options: [

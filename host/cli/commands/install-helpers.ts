@@ -205,7 +205,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
 export const installHelpersCommand: CommandSpec = {
   name: 'install-helpers',
-  group: 'User space',
+  group: 'Setup',
   args: [],
   description: 'Install mount helpers, systemd units, log rotation, man pages and shell completion',
   options: [

@@ -72,7 +72,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
 export const keygenCommand: CommandSpec = {
   name: 'keygen',
-  group: 'User space',
+  group: 'Cluster key and fencing',
   args: ['FILE'],
   description: 'Create or rotate the key file of the mount option cluster_key',
   options: [

@@ -79,7 +79,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
 export const loadMetadataCommand: CommandSpec = {
   name: 'load-metadata',
-  group: 'User space',
+  group: 'Backup and repair',
   args: ['FILE', 'META-DEVICE', 'DATA-DEVICE'],
   description: 'Restore a filesystem from a file written by dump-metadata',
   options: [

@@ -194,7 +194,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
 export const mountCommand: CommandSpec = {
   name: 'mount',
-  group: 'User space',
+  group: 'Mounting',
   args: ['DATA-DEVICE', 'DIR'],
   description: 'Mount a volume',
   options: [

@@ -55,7 +55,8 @@ type Maxima = Record<Resource, bigint | null>;
 function quotaSubcommand(spec: Pick<CommandSpec, 'name' | 'description' | 'options' | 'run'>):
 CommandSpec {
   return {
-    ...spec, name: `quota ${spec.name}`, group: 'User space', args: [], json: true, usageStatus: 2,
+    ...spec, name: `quota ${spec.name}`, group: 'Archive and quotas', args: [], json: true,
+    usageStatus: 2,
     options: [PATH_OPTION, ...ACCOUNT_OPTIONS, ...spec.options],
   };
 }
@@ -295,7 +296,7 @@ const reportCommand = quotaSubcommand({
 
 export const quotaCommand: CommandSpec = {
   name: 'quota',
-  group: 'User space',
+  group: 'Archive and quotas',
   args: ['COMMAND'],
   description: 'Set and report limits on the files and bytes of users, groups and projects',
   options: [PATH_OPTION],

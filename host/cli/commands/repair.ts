@@ -130,7 +130,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
 export const repairCommand: CommandSpec = {
   name: 'repair',
-  group: 'User space',
+  group: 'Backup and repair',
   args: ['META-DEVICE', 'DATA-DEVICE'],
   description: 'Repair the metadata of an unmounted filesystem and report every loss',
   options: [

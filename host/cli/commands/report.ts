@@ -174,7 +174,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
 export const reportCommand: CommandSpec = {
   name: 'report',
-  group: 'User space',
+  group: 'Monitoring',
   args: ['FILE'],
   description: 'Create a .tar.gz support bundle with the state, logs and versions of this ' +
     'host\'s mounts; it contains no file data',

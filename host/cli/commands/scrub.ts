@@ -188,7 +188,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
 export const scrubCommand: CommandSpec = {
   name: 'scrub',
-  group: 'User space',
+  group: 'Backup and repair',
   args: ['[DIR|DEVICE...]'],
   description: 'Verify all metadata checksums of the volume at DIR or on a metadata device ' +
     '(default: all volumes mounted here); exit status 1 for bad blocks, 2 if it cannot run',

@@ -68,7 +68,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
 export const umountCommand: CommandSpec = {
   name: 'umount',
-  group: 'User space',
+  group: 'Mounting',
   args: ['DIR'],
   description: 'Unmount a volume and wait until everything is committed',
   options: [

@@ -29,7 +29,7 @@ function changeJson(c: Change): object {
 
 export const watchCommand: CommandSpec = {
   name: 'watch',
-  group: 'User space',
+  group: 'Archive and quotas',
   args: [],
   description: 'List changes since a cursor as JSON, each with the cursor for resuming',
   options: [
