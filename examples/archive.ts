@@ -7,7 +7,8 @@
  *
  * DIR holds a copy named INODE.VERSION of every archived version, a catalogue of paths and
  * attributes, and the change feed cursors. In a cluster, run one agent per mount with a shared DIR.
- * An error on one file is logged and never stops the agent. See docs/archive.md.
+ * An error on one file is logged and never stops the agent.
+ * See docs/reference/agent-api.md.
  */
 import { createReadStream, createWriteStream, existsSync, readFileSync } from 'node:fs';
 import { appendFile, link, mkdir, open, rename, rm, stat } from 'node:fs/promises';

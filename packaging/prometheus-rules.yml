@@ -1,4 +1,4 @@
-# Alerts for scoutfs mounts that serve metrics (mount option metrics=PORT, docs/metrics.md).
+# Alerts for scoutfs mounts that serve metrics (mount option metrics=PORT, docs/reference/metrics.md).
 #
 # prometheus.yml:
 #   rule_files: [ /etc/prometheus/scoutfs-rules.yml ]

@@ -1,5 +1,5 @@
 /**
- * Writes the pages of docs/man from the registered commands, docs/metrics.md from the registered
+ * Writes the pages of docs/man from the registered commands, docs/reference/metrics.md from the registered
  * metrics, and the example configuration of the fencing daemon. Run after a build.
  */
 import { mkdirSync, writeFileSync } from 'node:fs';
@@ -14,4 +14,4 @@ for (const [name, text] of Object.entries(manPages(COMMANDS))) {
 }
 writeFileSync(new URL('../packaging/scoutfs-fenced.conf.example', import.meta.url),
   fencedConfigExample());
-writeFileSync(new URL('../docs/metrics.md', import.meta.url), metricsPage());
+writeFileSync(new URL('../docs/reference/metrics.md', import.meta.url), metricsPage());

@@ -111,7 +111,8 @@ async function stage(root, hasNode) {
   fs.cpSync(join(root, 'usr/share/zsh/site-functions'),
     join(root, 'usr/share/zsh/vendor-completions'), { recursive: true });
 
-  for (const name of ['README.md', 'CHANGELOG.md', 'SECURITY.md', 'docs', 'examples', 'packaging']) {
+  for (const name of ['README.md', 'CHANGELOG.md', 'CONTRIBUTING.md', 'SECURITY.md', 'docs',
+    'examples', 'packaging']) {
     fs.symlinkSync(`../../../lib/scoutfs/${name}`, join(root, DOC_DIR, name));
   }
   write(join(root, DOC_DIR, 'copyright'), [

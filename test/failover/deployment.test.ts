@@ -51,10 +51,10 @@ function isPlaintext({ protocol, payload }: Captured): boolean {
   return !startsWith(KEYED_MAGIC) && !startsWith(TLS_HANDSHAKE) && payload.includes(ZERO_RUN);
 }
 
-/** The blocks of the page that have not run yet. */
+/** The blocks of the deployment guide and of host-failure.md that have not run yet. */
 class Page {
-  private readonly examples =
-    parseExamples(fs.readFileSync(join(repoDir, 'docs', 'deployment.md'), 'utf8'));
+  private readonly examples = parseExamples(['deployment.md', 'host-failure.md']
+    .map((name) => fs.readFileSync(join(repoDir, 'docs', name), 'utf8')).join('\n'));
 
   readonly blocks = this.examples.steps.map((step) => step.shell);
   readonly errors = this.examples.errors;

@@ -19,10 +19,10 @@ const PAGE_TIMEOUT_MS = 240_000;
 const OUTPUT_LINES = 25;
 /**
  * Developer pages, whose commands run tests and benchmarks, the generated metrics page, and
- * the page that needs several hosts (test/failover/deployment.test.ts).
+ * the pages that need several hosts (test/failover/deployment.test.ts).
  */
-const NOT_HOW_TO = new Set(['architecture.md', 'dependencies.md', 'deployment.md', 'metrics.md',
-  'performance.md', 'testing.md']);
+const NOT_HOW_TO = new Set(['architecture.md', 'dependencies.md', 'deployment.md',
+  'host-failure.md', 'metrics.md', 'performance.md', 'testing.md']);
 
 /** Arguments: scratch directory, node, the scoutfs program, directories to expose read-only. */
 const HOST = `set -e

@@ -91,7 +91,7 @@ void t.test('without the option', { skip }, async (tt) => {
 });
 
 void t.test('the examples name what there is', async (tt) => {
-  const page = fs.readFileSync(join(repoDir, 'docs', 'metrics.md'), 'utf8');
+  const page = fs.readFileSync(join(repoDir, 'docs/reference/metrics.md'), 'utf8');
   for (const name of ['prometheus-rules.yml', 'grafana-dashboard.json']) {
     const text = fs.readFileSync(join(repoDir, 'packaging', name), 'utf8');
     const names = new Set(text.match(/\bscoutfs_\w+/g)

@@ -1,5 +1,5 @@
 /**
- * The commands of archive agents on a real mount, as docs/archive.md shows them: data is released,
+ * The commands of archive agents on a real mount, as agent-api.md shows them: data is released,
  * waited for and staged; attributes and quota rules are set and shown.
  */
 import { spawnSync } from 'node:child_process';

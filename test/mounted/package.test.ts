@@ -55,7 +55,8 @@ t.test('a packed file', async (tt) => {
   const [packed] = JSON.parse(run(repoDir, 'npm', 'pack', '--json', '--ignore-scripts',
     '--pack-destination', dir)) as [{ filename: string; files: { path: string }[] }];
   const paths = packed.files.map((f) => f.path);
-  tt.ok(paths.length < FILES_MAX, `${paths.length} files`);
+  const { length } = paths.filter((p) => !p.startsWith('docs/'));
+  tt.ok(length < FILES_MAX, `${length} files besides the manual`);
   tt.strictSame(paths.filter((p) =>
     /\.map$|^(test|bench|assembly|host|dist\/(test|bench))\//.test(p)), []);
   installed(tt, 'packed', join(dir, packed.filename));

@@ -91,7 +91,7 @@ t.test('times fall into the bucket below whose bound they are', async (t) => {
 });
 
 t.test('the manual page says what is registered', async (t) => {
-  t.equal(readFileSync(join(repoDir, 'docs', 'metrics.md'), 'utf8'), metricsPage(),
+  t.equal(readFileSync(join(repoDir, 'docs/reference/metrics.md'), 'utf8'), metricsPage(),
     'run `npm run man` after changing a metric');
 });
 

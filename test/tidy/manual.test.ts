@@ -1,5 +1,5 @@
-/** The manual's reference tables cover every mount option and every corruption id. */
-import { readFileSync } from 'node:fs';
+/** The manual is short, and its reference covers every mount option and every corruption id. */
+import { readFileSync, readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { coreCorruption } from '../../host/core/corruption.js';
@@ -7,17 +7,29 @@ import { KINDS } from '../../host/disk/check/report.js';
 import { FLAG_OPTIONS, NUMBER_OPTIONS, TEXT_OPTIONS } from '../../host/mount/options.js';
 import { repoDir } from '../lib/shared.js';
 
+const WORDS_MAX = 24_000;
+const DEVELOPER_PAGES = ['architecture.md', 'dependencies.md', 'performance.md', 'testing.md'];
+
 /** The cells of a page's table rows, by each code span in the first cell, without `=VALUE`. */
 function rowsOf(page: string): Map<string, string[]> {
-  const rows = readFileSync(join(repoDir, 'docs', page), 'utf8').split('\n')
+  const rows = readFileSync(join(repoDir, 'docs', 'reference', page), 'utf8').split('\n')
     .filter((line) => line.startsWith('|'))
     .map((line) => line.split('|').slice(1, -1).map((cell) => cell.trim()));
   return new Map(rows.flatMap((cells) => [...(cells[0] ?? '').matchAll(/`([^`=]+)[^`]*`/g)]
     .map((m) => [m[1] ?? '', cells] as const)));
 }
 
+t.test('word limit', async (t) => {
+  const pages = ['README.md', ...readdirSync(join(repoDir, 'docs'))
+    .filter((f) => f.endsWith('.md') && !DEVELOPER_PAGES.includes(f)).map((f) => join('docs', f))];
+  // As wc(1) counts: examples, hidden test directives and table borders are included.
+  const words = pages.flatMap((page) =>
+    readFileSync(join(repoDir, page), 'utf8').match(/\S+/g) ?? []).length;
+  t.ok(words <= WORDS_MAX, `${words} words in ${pages.length} pages, at most ${WORDS_MAX}`);
+});
+
 t.test('mount options', async (t) => {
-  const rows = rowsOf('mounting.md');
+  const rows = rowsOf('mount-options.md');
   t.strictSame([...TEXT_OPTIONS, ...FLAG_OPTIONS].map((o) => o.name).filter((n) => !rows.has(n)),
     [], 'options that are missing');
   for (const o of NUMBER_OPTIONS) {
@@ -29,7 +41,7 @@ t.test('mount options', async (t) => {
 t.test('corruption ids', async (t) => {
   const ids: string[] = Object.keys(KINDS);
   for (let nr = 1; coreCorruption(nr).id !== 'CORE_UNKNOWN'; nr++) ids.push(coreCorruption(nr).id);
-  const listed = [...rowsOf('troubleshooting.md').keys()];
+  const listed = [...rowsOf('corruption-ids.md').keys()];
   const covers = (pattern: string, id: string): boolean =>
     pattern.endsWith('*') ? id.startsWith(pattern.slice(0, -1)) : id === pattern;
   t.strictSame(ids.filter((id) => !listed.some((p) => covers(p, id))), [], 'ids that are missing');

@@ -47,7 +47,7 @@ function pagePath(name: string, from: string): string | null {
     .find((p) => p.startsWith('docs') && existsSync(join(repoDir, p))) ?? null;
 }
 
-const decisions = readdirSync(join(repoDir, 'docs', 'decisions'));
+const decisions = readdirSync(join(repoDir, 'docs', 'decisions')).filter((f) => f !== 'README.md');
 
 /** Everything that `text`, one line of it, says of pages and that is not there. */
 function missingPlaces(text: string, from: string): string[] {
@@ -113,11 +113,24 @@ function anchorsOf(page: string): Set<string> {
   ]);
 }
 
+const PAGES = ['README.md', 'CHANGELOG.md', 'CONTRIBUTING.md', 'SECURITY.md',
+  ...filesBelow('docs', ['.md'])];
+
+/** The relative links of a page. */
+function linksOf(text: string): string[] {
+  return [...text.matchAll(/\]\(([^)\s]+)\)/g)].map((m) => m[1] ?? '')
+    .filter((link) => !/^[a-z]+:/.test(link));
+}
+
+function targetOf(link: string, from: string): string {
+  const [path = ''] = link.split('#');
+  return path === '' ? from : join(dirname(from), path);
+}
+
 function brokenLinks(text: string, from: string): string[] {
-  return [...text.matchAll(/\]\(([^)\s]+)\)/g)].map((m) => m[1] ?? '').filter((link) => {
-    if (/^[a-z]+:/.test(link)) return false;
-    const [path = '', anchor] = link.split('#');
-    const target = path === '' ? from : join(dirname(from), path);
+  return linksOf(text).filter((link) => {
+    const anchor = link.split('#')[1];
+    const target = targetOf(link, from);
     if (!existsSync(join(repoDir, target))) return true;
     return anchor !== undefined && !anchorsOf(target).has(anchor);
   });
@@ -131,17 +144,29 @@ t.test('decisions have numbers of their own', async (t) => {
   }
 });
 
-t.test('every page of the specification is in its table', async (t) => {
-  const table = textOf(join('docs', 'spec', 'README.md'));
-  t.strictSame(readdirSync(join(repoDir, 'docs', 'spec'))
-    .filter((f) => f !== 'README.md' && !table.includes(`](${f})`)), []);
+t.test('every page is in its index', async (t) => {
+  const unlisted = (dir: string, index: string, prefix = ''): string[] =>
+    readdirSync(join(repoDir, dir)).filter((f) =>
+      f.endsWith('.md') && f !== 'README.md' && !textOf(index).includes(`](${prefix}${f})`));
+  for (const dir of ['docs/spec', 'docs/reference', 'docs/decisions']) {
+    t.strictSame(unlisted(dir, join(dir, 'README.md')), [], dir);
+  }
+  t.strictSame(unlisted('docs', 'README.md', 'docs/'), [], 'docs');
+});
+
+t.test('the npm package has every file that its pages link to', async (t) => {
+  const { files } = JSON.parse(textOf('package.json')) as { files: string[] };
+  const isPacked = (path: string): boolean => ['README.md', 'LICENSE', ...files]
+    .some((entry) => path === entry || path.startsWith(`${entry}/`));
+  const dead = PAGES.filter(isPacked).flatMap((page) => linksOf(textOf(page))
+    .filter((link) => !isPacked(targetOf(link, page))).map((link) => `${page}: ${link}`));
+  t.strictSame(dead, []);
 });
 
 t.test('links, places and files that pages name', async (t) => {
-  const pages = ['README.md', 'SECURITY.md', ...filesBelow('docs', ['.md'])];
-  t.ok(pages.length > 30, `${pages.length} pages`);
+  t.ok(PAGES.length > 30, `${PAGES.length} pages`);
   const missing: string[] = [];
-  for (const page of pages) {
+  for (const page of PAGES) {
     const text = textOf(page);
     const files = [...text.matchAll(REPO_FILE)].map((m) => m[1] ?? '')
       .filter((f) => !/[*<{]/.test(f) && !existsSync(join(repoDir, f)));

@@ -1,7 +1,7 @@
 /**
  * Host checks: kernel, FUSE, mount helpers, /etc/fstab, fence agent, memory, clock.
  *
- * docs/install.md lists what each kernel version lacks. Vendors backport features, so a missing
+ * platform.md lists what each kernel version lacks. Vendors backport features, so a missing
  * feature is only a note, unless the version cannot mount at all.
  */
 import { isLocalAddr } from '../../env/host_addr.js';

@@ -1,5 +1,5 @@
 /**
- * Generates docs/metrics.md from the metrics table.
+ * Generates docs/reference/metrics.md from the metrics table.
  */
 import { TEXT_OPTIONS } from '../../mount/options.js';
 import { TIME_BOUNDS_SEC } from '../../observe/op_times.js';
@@ -43,7 +43,7 @@ function rowOf(m: Metric): string {
   return `| \`${m.name}\` | ${typeOf(m)} | ${m.help}${values} |`;
 }
 
-/** The text of docs/metrics.md. */
+/** The text of docs/reference/metrics.md. */
 export function metricsPage(): string {
   const options = TEXT_OPTIONS.filter(({ name }) => name.startsWith('metrics'))
     .map(({ name, value, help }) => `| \`${name}=${value.toUpperCase()}\` | ${help} |\n`);

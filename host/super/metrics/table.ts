@@ -1,6 +1,6 @@
 /**
  * Every metric of a mount: its name, description and source. The exporter, `debug/metrics`,
- * `scoutfs dashboard` and docs/metrics.md are all derived from this table.
+ * `scoutfs dashboard` and docs/reference/metrics.md are all derived from this table.
  *
  * Names and units follow Prometheus conventions: seconds, bytes, and `_total` for counters. A
  * metric has at most one label, whose values are listed here. Names of users, peers or files never
@@ -17,7 +17,7 @@ import { ARCHIVE } from './archive_table.js';
 import type { Sample } from './sample.js';
 import { MOUNT_STATES, QUORUM_ROLES } from './sample.js';
 
-/** In the order of docs/metrics.md. */
+/** In the order of docs/reference/metrics.md. */
 export const METRIC_GROUPS = [
   'Operations', 'Commits', 'Locks', 'Caches', 'Volume', 'Offline data', 'Archive manager',
   'Cluster', 'Faults', 'Process',
