@@ -1,0 +1,45 @@
+/**
+ * Runs in the guest of machine.sh: calls the real drive and changer, and prints one line for each
+ * argument with its result.
+ *
+ *   drive_steps.js load:1 open rewind write:1000 mark space:-1 read position close
+ */
+import { mtxChanger } from '../../../host/env/os/mtx_changer.js';
+import { openStDrive } from '../../../host/env/os/st_drive.js';
+import type { TapeDrive } from '../../../host/env/tape.js';
+import { TAPE_BLOCK_BYTES, TapeError } from '../../../host/env/tape.js';
+
+const changer = mtxChanger('/dev/changer', 0);
+let drive: TapeDrive;
+
+const STEPS: Record<string, (n: number) => Promise<unknown>> = {
+  load: (slot) => changer.load(slot),
+  unload: (slot) => changer.unload(slot),
+  loaded: async () => (await changer.inventory()).drive?.barcode ?? 'none',
+  open: async () => { drive = await openStDrive('/dev/nst0'); },
+  rewinding: () => openStDrive('/dev/st0'),
+  close: () => drive.close(),
+  eject: () => drive.eject(),
+  rewind: () => drive.rewind(),
+  space: (count) => drive.spaceFiles(count),
+  end: () => drive.seekEndOfData(),
+  mark: () => drive.writeFileMark(true),
+  quickmark: () => drive.writeFileMark(false),
+  read: (bytes) => drive.read(Buffer.alloc(bytes)),
+  write: (bytes) => drive.write(Buffer.alloc(bytes)),
+  fill: async (bytes) => { for (;;) await drive.write(Buffer.alloc(bytes)); },
+  medium: async () => (await drive.status()).hasMedium,
+  file: async () => (await drive.status()).file ?? 'unknown',
+};
+
+for (const step of process.argv.slice(2)) {
+  const [name = '', argument = TAPE_BLOCK_BYTES] = step.split(':');
+  const run = STEPS[name];
+  if (run === undefined) throw new Error(`unknown step ${step}`);
+  const result = await run(Number(argument)).catch((e: unknown) => {
+    if (!(e instanceof TapeError)) throw e;
+    process.stderr.write(`${step}: ${e.message}\n`);
+    return `!${e.kind}`;
+  }) as string | number | boolean | undefined;
+  process.stdout.write(result === undefined ? `${step}\n` : `${step}=${result}\n`);
+}
