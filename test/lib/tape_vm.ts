@@ -3,13 +3,13 @@
  *
  * The guest is emulated in software, so only what needs the drive runs there. It needs root, x86-64
  * and the Debian packages in PACKAGES. SCOUTFS_TEST_KERNEL names a linux-image package unpacked
- * with `dpkg-deb -x`; by default, `apt-get download` fetches the distribution's current one.
+ * with `dpkg-deb -x`; scripts/nightly downloads one, because tests have no network.
  */
 import { execFileSync, spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import * as fs from 'node:fs';
 import { tmpdir } from 'node:os';
-import { dirname, join } from 'node:path';
+import { dirname, join, resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Test } from 'tap';
 import type { Result } from './mounted.js';
@@ -18,6 +18,7 @@ import { repoDir } from './shared.js';
 
 const PACKAGES = { 'tgtd': 'tgt', 'qemu-system-x86_64': 'qemu-system-x86 and qemu-block-extra',
   'busybox': 'busybox-static', 'mt-st': 'mt-st', 'mtx': 'mtx', 'cpio': 'cpio', 'modinfo': 'kmod' };
+const KERNEL = process.env['SCOUTFS_TEST_KERNEL'] ?? '';
 const SCRIPTS = join(repoDir, 'test', 'lib', 'tape_vm');
 const BOOT_TIMEOUT_MS = 600_000;
 const COMMAND_TIMEOUT_MS = 900_000;
@@ -28,13 +29,8 @@ export function skipWithoutTapeVm(): false | string {
   const missing = Object.entries(PACKAGES).find(([program]) => skipWithout(program) !== false);
   return skipWithoutFuse() ||
     (process.arch !== 'x64' && 'the tape guest needs x86-64') ||
-    (missing !== undefined && `no ${missing[0]} (package ${missing[1]})`);
-}
-
-function downloadKernel(dir: string): string {
-  execFileSync('sh', ['-ec', `apt-get -qq download $(apt-cache depends linux-image-amd64 |
-    sed -n 's/.*Depends: //p'); dpkg-deb -x linux-image-*.deb kernel`], { cwd: dir, stdio: 'pipe' });
-  return join(dir, 'kernel');
+    (missing !== undefined && `no ${missing[0]} (package ${missing[1]})`) ||
+    (KERNEL === '' && 'no guest kernel (SCOUTFS_TEST_KERNEL)');
 }
 
 export class TapeVm {
@@ -61,8 +57,7 @@ export class TapeVm {
     const log = fs.openSync(join(dir, 'machine.log'), 'w');
     // The parent-death signal ends the machine even if this process is killed.
     const machine = spawn('setpriv', ['--pdeathsig', 'KILL', 'unshare', '--net', '--pid', '--fork',
-      '--kill-child', join(SCRIPTS, 'machine.sh'), dir,
-      process.env['SCOUTFS_TEST_KERNEL'] ?? downloadKernel(dir), String(cartridges),
+      '--kill-child', join(SCRIPTS, 'machine.sh'), dir, resolve(KERNEL), String(cartridges),
       String(cartridgeMiB), ...visible], { stdio: ['ignore', log, log] });
     fs.closeSync(log);
     const exited = once(machine, 'exit').then(() => { fs.rmSync(ready, { force: true }); });
