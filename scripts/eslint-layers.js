@@ -15,7 +15,7 @@ import { dirname, join, relative, resolve, sep } from 'node:path';
 
 /** Layers from the bottom up; a layer may import itself and those before it. */
 const LAYERS = ['core', 'disk', 'net', 'server', 'mount', 'fs', 'fuse', 'archive', 'archiver',
-  'super', 'cli'];
+  'tape', 'super', 'cli'];
 const SHARED = new Set(['env', 'observe']);
 
 /** Modules in host/ itself, above the layers they assemble. */
@@ -31,7 +31,8 @@ const EFFECT_MODULES = new Set([
   'node:timers/promises', 'node:perf_hooks',
 ]);
 const FILE_MODULES = new Set(['node:fs', 'node:fs/promises']);
-const MAY_USE_FILES = ['host/env/', 'host/archive/', 'host/cli/', 'host/observe/', 'host/super.ts'];
+const MAY_USE_FILES = ['host/env/', 'host/archive/', 'host/tape/',
+  'host/cli/', 'host/observe/', 'host/super.ts'];
 const RANDOM_NAMES = new Set(['randomBytes', 'randomUUID', 'randomInt', 'randomFillSync']);
 
 /** Path of a linted file relative to the repository, with forward slashes. */

@@ -1,0 +1,189 @@
+/**
+ * Appends objects to the cartridges.
+ *
+ * Invariants
+ *   - before a write, this process has read the last known label of the cartridge and everything
+ *     after it, up to the drive's own report of the end of data
+ *   - what lies before the end of data is never overwritten, not even an incomplete record
+ *   - an object enters the index only after its trailer has been flushed to the medium
+ */
+import { TapeError } from '../env/tape.js';
+import { Failure, WrongCartridge, isFailure, isTapeError } from './errors.js';
+import type { Contents, Journal } from './format.js';
+import { RECORD_FILES, encodeLabel, isCached, roleOf } from './format.js';
+import type { Library } from './library.js';
+import type { Cartridge, State } from './object_index.js';
+import { BEING_REMOVED, RUN_SCAN } from './object_index.js';
+import type { End } from './records.js';
+import { Walk } from './records.js';
+import { sha256Of } from './spool.js';
+
+const WRITE_ERRORS_MAX = 2;
+/** An object that overflows this many empty cartridges is not tried again. */
+const OVERFLOWS_MAX = 2;
+const JOURNAL_DELETIONS_MAX = 50_000;
+const REASONS_MAX = 3;
+
+export interface Source extends Contents {
+  blocks(): Iterable<Uint8Array>;
+  /** Called before the header and before the trailer. @throws to abandon the write */
+  confirm?(): void;
+}
+
+/** The cartridges that take writes: the most recently written first, then by name. */
+export function writable(state: State): Cartridge[] {
+  return state.cartridges.filter((c) => c.isScanned && !c.isFull && c.problem === null)
+    .sort((a, b) => b.sequence - a.sequence || (a.name < b.name ? -1 : 1));
+}
+
+/**
+ * Moves to the end of data of the loaded cartridge. Adopts a record whose writer was killed before
+ * it updated the index.
+ * @returns null if the end cannot be proved; the cartridge then takes no more writes
+ * @throws down if the cartridge shows that the index is stale
+ */
+export async function findEnd(library: Library, state: State, cartridge: Cartridge):
+Promise<End | null> {
+  const { index } = library.ctx;
+  const walk = new Walk(library, cartridge);
+  let end: End | null = null;
+  try {
+    const last = await library.seekLabel(cartridge, cartridge.lastLabel);
+    if (last === null) cartridge.problem = `has lost its label in file ${cartridge.lastLabel}`;
+    else end = await walk.after(last);
+  } catch (e) {
+    if (!isTapeError(e, 'medium')) throw e;
+    await library.verify(cartridge);
+    cartridge.problem = `is unreadable after file ${cartridge.lastLabel}`;
+  } finally {
+    walk.close();
+  }
+  if (walk.sequence > cartridge.sequence) {
+    state.invalid = `is older than cartridge ${cartridge.name}`;
+  }
+  index.save(state);
+  index.load();
+  return end;
+}
+
+/** Writes at the end of data of one cartridge. */
+class Appender {
+  constructor(private readonly library: Library, private readonly state: State,
+    private readonly cartridge: Cartridge, private end: End) {}
+
+  /** Records deletions and the list of cartridges, if either has changed. */
+  async journal(): Promise<void> {
+    const { index } = this.library.ctx;
+    const cartridges = this.state.cartridges.filter((c) => c.problem !== BEING_REMOVED)
+      .map(({ name, id, isFull }) => ({ name, id, isFull }));
+    const hash = sha256Of([JSON.stringify(cartridges)]);
+    const journal: Journal = { cartridges, deleted: index.pendingDeletions(JOURNAL_DELETIONS_MAX) };
+    if (journal.deleted.length === 0 && this.cartridge.journalled === hash) return;
+    const data = Buffer.from(`${JSON.stringify(journal)}\n`);
+    const step = this.library.buffer.length;
+    await this.record({ key: null, size: data.length, sha256: sha256Of([data]),
+      blocks: () => Array.from({ length: Math.ceil(data.length / step) },
+        (_, i) => data.subarray(i * step, (i + 1) * step)) });
+    this.cartridge.journalled = hash;
+    await index.clearPending(journal.deleted);
+  }
+
+  async record(source: Source): Promise<void> {
+    const { cartridge, state, library } = this;
+    const { index, clock } = library.ctx;
+    const { key, size, sha256 } = source;
+    const drive = await library.drive();
+    source.confirm?.();
+    // The clock keeps the order when the index has been rebuilt without its newest cartridge.
+    const sequence = state.cartridges.reduce((n, c) => Math.max(n, c.sequence + 1),
+      clock.now().sec * 1_000_000);
+    cartridge.sequence = sequence;
+    index.save(state);
+    let { file, isOpen } = this.end;
+    for (; isOpen || roleOf(file) !== 'header'; file++, isOpen = false) {
+      await drive.writeFileMark(false);
+    }
+    const label = { cartridge: cartridge.id ?? '', key, size, sha256, sequence };
+    await drive.write(encodeLabel({ type: 'header', file, ...label }));
+    await drive.writeFileMark(false);
+    for (const block of source.blocks()) await drive.write(block);
+    await drive.writeFileMark(false);
+    source.confirm?.();
+    await drive.write(encodeLabel({ type: 'trailer', file: file + 2, ...label }));
+    await drive.writeFileMark(true);
+    this.end = { file: file + RECORD_FILES, isOpen: false };
+    if (key !== null) {
+      await index.add({ ...label, key, file: file + 1 }, isCached(key) ? source.blocks() : null);
+    }
+    cartridge.lastLabel = file + 2;
+    cartridge.usedBytes += size;
+    cartridge.writeErrors = 0;
+    index.save(state);
+  }
+}
+
+/** @returns false if the cartridge takes no more writes */
+async function appendTo(library: Library, state: State, cartridge: Cartridge, source: Source):
+Promise<boolean> {
+  await library.load(cartridge.name);
+  const end = await findEnd(library, state, cartridge);
+  if (end === null) return false;
+  const wasEmpty = end.file === 1;
+  try {
+    if ((await (await library.drive()).status()).isWriteProtected) {
+      throw new TapeError('write-protected', cartridge.name);
+    }
+    const appender = new Appender(library, state, cartridge, end);
+    await appender.journal();
+    await appender.record(source);
+    return true;
+  } catch (e) {
+    if (isTapeError(e, 'write-protected')) {
+      throw new Failure('refused', `cartridge ${cartridge.name} is write-protected`);
+    }
+    if (isTapeError(e, 'end-of-medium')) {
+      cartridge.isFull = true;
+      if (wasEmpty) cartridge.overflowBytes = source.size;
+    } else if (!isTapeError(e, 'medium')) {
+      throw e;
+    } else if (++cartridge.writeErrors >= WRITE_ERRORS_MAX) {
+      cartridge.problem = 'had repeated write errors';
+    }
+    library.ctx.index.save(state);
+    // The driver writes a pending file mark now, where its failure does not matter.
+    await library.close().catch(() => undefined);
+    if (cartridge.isFull) return false;
+    // Going on would let a faulty drive spoil one cartridge after the other.
+    throw new Failure('down', `cannot write to cartridge ${cartridge.name}: ${e.message}; ` +
+      'clean the drive if this recurs');
+  }
+}
+
+/** Stores an object on the first cartridge that takes all of it. @throws full, refused, down */
+export async function append(library: Library, state: State, source: Source): Promise<void> {
+  const skipped: Failure[] = [];
+  for (const cartridge of writable(state)) {
+    const small = state.cartridges.filter((c) => (c.overflowBytes ?? Infinity) <= source.size);
+    if (small.length >= OVERFLOWS_MAX) {
+      throw new Failure('full', `an object of ${source.size} bytes does not fit on an empty ` +
+        `cartridge (${small.map((c) => c.name).join(', ')}); relabel those, and use larger ones`);
+    }
+    try {
+      if (await appendTo(library, state, cartridge, source)) return;
+    } catch (e) {
+      if (!(e instanceof WrongCartridge || isFailure(e, 'absent') || isFailure(e, 'refused'))) {
+        throw e;
+      }
+      skipped.push(e);
+    }
+  }
+  const refusals = skipped.filter((e) => e.kind === 'refused');
+  const reasons = [...refusals, ...skipped.filter((e) => e.kind !== 'refused')]
+    .slice(0, REASONS_MAX).map((e) => e.message);
+  if (reasons.length > 0) {
+    throw new Failure(refusals.length > 0 ? 'refused' : 'down',
+      `no writable cartridge: ${reasons.join('; ')}`);
+  }
+  const hint = state.cartridges.some((c) => !c.isScanned) ? `, or ${RUN_SCAN}` : '';
+  throw new Failure('full', `no cartridge has room; add one with scoutfs tape label${hint}`);
+}

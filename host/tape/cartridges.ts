@@ -1,0 +1,190 @@
+/**
+ * Adds cartridges to the pool, drops them from it, and reports on them.
+ *
+ * Invariants
+ *   - without `force`, a label goes only to the end of data of a cartridge that reads as blank
+ *   - labelling never turns a lost index into an empty one: it scans first
+ *   - cached objects, such as the marker and the catalogue, survive the cartridge that held them
+ */
+import * as fs from 'node:fs';
+import { asScoutfsError } from '../observe/errors.js';
+import { append } from './append.js';
+import { Failure } from './errors.js';
+import { encodeLabel } from './format.js';
+import type { Library, TapeContext } from './library.js';
+import { barcodesOf, changerOf, identityText, withLibrary } from './library.js';
+import type { Cartridge, Entry, State, Waiting } from './object_index.js';
+import { BEING_REMOVED, RUN_SCAN, newCartridge } from './object_index.js';
+import { mayLoad, scanInto, withAnyIndex } from './scan.js';
+import { blocksOf } from './spool.js';
+
+/** The agent repeats a read for as long as its reader waits. */
+const WAITING_SEC_MAX = 24 * 3600;
+
+function liveOn(ctx: TapeContext, cartridge: Cartridge): Entry[] {
+  return [...ctx.index.entries('')].filter((entry) => entry.cartridge === cartridge.id);
+}
+
+/**
+ * Drops a cartridge from the index. Its cached objects are written to another cartridge.
+ * @returns the number of objects that are lost
+ */
+async function drop(library: Library, state: State, cartridge: Cartridge): Promise<number> {
+  const { index } = library.ctx;
+  const cached: Entry[] = [];
+  const lost: Entry[] = [];
+  for (const entry of liveOn(library.ctx, cartridge)) {
+    const fd = index.openCached(entry);
+    (fd === null ? lost : cached).push(entry);
+    if (fd !== null) fs.closeSync(fd);
+  }
+  cartridge.problem = BEING_REMOVED;
+  index.save(state);
+  for (const entry of cached) {
+    const fd = index.openCached(entry);
+    if (fd === null) continue;
+    try {
+      await append(library, state, { ...entry, blocks: () => blocksOf(fd, 0, entry.size) });
+    } finally {
+      fs.closeSync(fd);
+    }
+  }
+  for (const { key, sequence } of lost) await index.applyDeletion({ key, sequence, isLost: true });
+  state.cartridges = state.cartridges.filter((c) => c !== cartridge);
+  index.save(state);
+  index.clearWaiting(cartridge.name);
+  return lost.length;
+}
+
+/** @returns the cartridge of the index that is about to be erased */
+async function checkLabelling(library: Library, state: State, name: string, force: boolean):
+Promise<Cartridge | undefined> {
+  await library.load(name);
+  const found = await library.identify();
+  const old = state.cartridges.find((c) => typeof found !== 'string' && c.id === found.cartridge);
+  if (found !== 'blank' && !force) {
+    const live = old === undefined ? '' : ` (live objects: ${liveOn(library.ctx, old).length})`;
+    throw new Failure('refused', `cartridge ${name} ${identityText(found)}${live}; --force ` +
+      'erases it');
+  }
+  if (state.cartridges.some((c) => c.name === name && c !== old)) {
+    throw new Failure('refused', `the index has another cartridge named ${name}; if that one is ` +
+      `lost, run scoutfs tape forget ${name} first`);
+  }
+  if ((await (await library.drive()).status()).isWriteProtected) {
+    throw new Failure('refused', `cartridge ${name} is write-protected; reset its switch`);
+  }
+  return old;
+}
+
+/** @returns the number of live objects that were erased */
+export function label(ctx: TapeContext, name: string, force: boolean): Promise<number> {
+  const { config, index, random } = ctx;
+  if (config.changer !== null && !mayLoad(config, name)) {
+    throw new Failure('refused', `${name} is a cleaning cartridge, or does not match barcodes in ` +
+      'the configuration');
+  }
+  return withAnyIndex(ctx, `label ${name}`, async (library, state) => {
+    if (state.invalid !== null && state.cartridges.length === 0) {
+      await library.load(name);
+      await scanInto(library, state, []);
+      if (state.cartridges.length > 0) {
+        throw new Failure('down', `the index in ${index.dir} is missing, but pool ${
+          config.pool} has cartridges; ${RUN_SCAN} first`);
+      }
+    } else {
+      index.load();
+    }
+    const old = await checkLabelling(library, state, name, force);
+    const drive = await library.drive();
+    const id = Buffer.from(random.bytes(16)).toString('hex');
+    await drive.rewind();
+    // If the drive was wrong about a blank cartridge, this preserves the data.
+    if (!force) await drive.seekEndOfData();
+    await drive.write(
+      encodeLabel({ type: 'volume', cartridge: id, file: 0, name, pool: config.pool }));
+    await drive.writeFileMark(true);
+    const cartridge = { ...newCartridge(name, id), isScanned: true };
+    await library.verify(cartridge);
+    // A name stays unique even if the rest fails.
+    if (old !== undefined) old.name = `erased-${old.id?.slice(0, 8) ?? ''}`;
+    state.cartridges.push(cartridge);
+    state.invalid = null;
+    index.save(state);
+    return old === undefined ? 0 : drop(library, state, old);
+  });
+}
+
+/** @returns the number of live objects that are lost */
+export function forget(ctx: TapeContext, name: string, force: boolean): Promise<number> {
+  ctx.index.load();
+  return withLibrary(ctx, `forget ${name}`, (library) => {
+    const state = ctx.index.load();
+    const cartridge = state.cartridges.find((c) => c.name === name);
+    if (cartridge === undefined) {
+      throw new Failure('refused', `the index has no cartridge ${name}; see scoutfs tape status`);
+    }
+    const live = liveOn(ctx, cartridge).length;
+    if (!force && (live > 0 || !cartridge.isScanned)) {
+      throw new Failure('refused', `cartridge ${name} ${live > 0 ? `has live objects (${live})`
+        : 'has not been scanned'}; --force gives up what is on it`);
+    }
+    return drop(library, state, cartridge);
+  });
+}
+
+export interface CartridgeStatus {
+  name: string;
+  state: 'empty' | 'writable' | 'full' | 'read-only' | 'unscanned';
+  problem: string | null;
+  /** Null without a changer, or if it does not respond. */
+  location: 'drive' | 'slot' | 'absent' | null;
+  usedBytes: number;
+  liveBytes: number;
+  liveObjects: number;
+}
+
+export interface TapeStatus {
+  pool: string;
+  cartridges: CartridgeStatus[];
+  waiting: Waiting[];
+  /** Deletions that are not on tape yet. */
+  pendingDeletions: number;
+  changerError: string | null;
+}
+
+function stateOf(c: Cartridge): CartridgeStatus['state'] {
+  if (!c.isScanned) return 'unscanned';
+  if (c.isFull) return 'full';
+  return c.problem !== null ? 'read-only' : c.sequence === 0 ? 'empty' : 'writable';
+}
+
+/** Does not use the drive. */
+export async function status(ctx: TapeContext): Promise<TapeStatus> {
+  const { cartridges } = ctx.index.load();
+  let changerError: string | null = null;
+  const inventory = await changerOf(ctx)?.inventory().catch((e: unknown) => {
+    changerError = asScoutfsError(e).message;
+  }) ?? null;
+  const present = new Set(inventory === null ? [] : barcodesOf(inventory));
+  const live = new Map(cartridges.map((c) => [c.id, { liveBytes: 0, liveObjects: 0 }]));
+  for (const entry of ctx.index.entries('')) {
+    const sum = live.get(entry.cartridge);
+    if (sum === undefined) continue;
+    sum.liveBytes += entry.size;
+    sum.liveObjects++;
+  }
+  return {
+    pool: ctx.config.pool,
+    cartridges: cartridges.toSorted((a, b) => a.name < b.name ? -1 : 1).map((c) => ({
+      name: c.name, state: stateOf(c), problem: c.problem,
+      location: inventory === null ? null : inventory.drive?.barcode === c.name ? 'drive'
+        : present.has(c.name) ? 'slot' : 'absent',
+      usedBytes: c.usedBytes, liveBytes: 0, liveObjects: 0, ...live.get(c.id),
+    })),
+    waiting: ctx.index.waiting().filter((w) => !present.has(w.cartridge) &&
+      ctx.clock.now().sec - w.lastRequestSec < WAITING_SEC_MAX),
+    pendingDeletions: ctx.index.pendingDeletions().length,
+    changerError,
+  };
+}

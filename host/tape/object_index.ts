@@ -1,0 +1,274 @@
+/**
+ * The index on disk: where each object is, and what is known about each cartridge.
+ *
+ *   state.json           the cartridges; changed under the drive lock
+ *   objects/BUCKET/KEY   the position of a live object   ┐
+ *   deleted/BUCKET/KEY   a tombstone                     │ changed under the index lock,
+ *   pending/KEY          a deletion not yet on tape      │ which is held only briefly
+ *   cache/BUCKET/KEY     the data of a cached object     ┘
+ *   waiting/NAME         the last read that failed because this cartridge was absent
+ *
+ * Invariants
+ *   - readers take no lock: every file is replaced atomically
+ *   - a lookup reads one file, and a listing only the buckets that can match its prefix
+ *   - the highest sequence number wins, so records can be applied repeatedly and in any order
+ *   - a missing or stale index is an error, never an empty one
+ */
+import * as fs from 'node:fs';
+import { dirname, join } from 'node:path';
+import type { Clock } from '../env/clock.js';
+import type { TapeConfig } from './config.js';
+import { Failure } from './errors.js';
+import { ifPresent, makeDirectory, saveFile, syncPath, withLock } from './files.js';
+import type { Journal } from './format.js';
+import { isName } from './format.js';
+import { blocksOf, openCopy, sha256Of } from './spool.js';
+
+const FORMAT = 1;
+const INDEX_WAIT_MS = 60_000;
+/** Container ids begin with their time: 6 digits are a few hours. */
+const CONTAINER_BUCKET_CHARS = 'c/'.length + 6;
+export const RUN_SCAN = 'run scoutfs tape scan';
+/** The problem of a cartridge while its cached objects move elsewhere. Journals omit it. */
+export const BEING_REMOVED = 'is being removed; finish with scoutfs tape forget';
+
+export interface Cartridge {
+  name: string;
+  /** Null if only a journal has named the cartridge. */
+  id: string | null;
+  /** Whether the index has all of its records. */
+  isScanned: boolean;
+  isFull: boolean;
+  /** Why it takes no more writes, other than being full. */
+  problem: string | null;
+  /** Consecutive medium errors while writing. */
+  writeErrors: number;
+  /** The file number of the last label that is known to be on it. */
+  lastLabel: number;
+  /** The highest sequence number on it; saved before the write, so a higher one is news. */
+  sequence: number;
+  usedBytes: number;
+  /** The size of an object that did not fit although the cartridge was empty. */
+  overflowBytes: number | null;
+  /** A hash of the cartridge list in its last journal. */
+  journalled: string | null;
+}
+
+export interface State {
+  format: number;
+  /** Why the index must not be used until a scan has finished. */
+  invalid: string | null;
+  cartridges: Cartridge[];
+}
+
+export interface Entry {
+  key: string;
+  size: number;
+  sha256: string;
+  sequence: number;
+  /** The id of the cartridge, and the file number of the data. */
+  cartridge: string;
+  file: number;
+}
+
+interface Tombstone {
+  key: string;
+  sequence: number;
+  /** Its cartridge was dropped from the index. A scan of that cartridge brings the object back. */
+  isLost?: boolean;
+}
+
+export interface Waiting {
+  cartridge: string;
+  key: string;
+  lastRequestSec: number;
+}
+
+export function newCartridge(name: string, id: string | null): Cartridge {
+  return { name, id, isScanned: false, isFull: false, problem: null, writeErrors: 0, lastLabel: 0,
+    sequence: 0, usedBytes: 0, overflowBytes: null, journalled: null };
+}
+
+const fileName = (key: string): string => key.replaceAll('/', '+');
+
+/** A prefix of the key that ends before its first dot. */
+function bucketOf(key: string): string {
+  const [stem = ''] = key.split('.');
+  return `@${fileName(stem.slice(0, key.startsWith('c/') ? CONTAINER_BUCKET_CHARS : -2))}`;
+}
+
+function namesIn(dir: string): string[] {
+  return (ifPresent(() => fs.readdirSync(dir)) ?? []).filter((name) => !name.startsWith('.'));
+}
+
+export class ObjectIndex {
+  readonly dir: string;
+
+  constructor(config: TapeConfig, private readonly clock: Clock) {
+    this.dir = config.index;
+  }
+
+  /** Null if there is no index. */
+  find(): State | null {
+    if (!fs.existsSync(join(this.dir, 'objects'))) return null;
+    const state = this.read<State>(join(this.dir, 'state.json'), 'cartridges');
+    if (state === null || state.format === FORMAT) return state;
+    throw new Failure('config', `the index in ${this.dir} has a later format; upgrade scoutfs`);
+  }
+
+  /** @throws down unless the index is usable */
+  load(): State {
+    const state = this.find();
+    if (state === null) {
+      throw new Failure('down', `no index in ${this.dir}; ${RUN_SCAN}, or scoutfs tape label ` +
+        'for a new library');
+    }
+    if (state.invalid === null) return state;
+    throw new Failure('down', `the index in ${this.dir} ${state.invalid}; ${RUN_SCAN}`);
+  }
+
+  /** An index that is invalid until the caller has filled it. */
+  create(): State {
+    const state = { format: FORMAT, invalid: 'is incomplete', cartridges: [] };
+    this.save(state);
+    for (const tree of ['objects', 'deleted', 'cache']) makeDirectory(join(this.dir, tree));
+    return state;
+  }
+
+  save(state: State): void {
+    saveFile(join(this.dir, 'state.json'), [`${JSON.stringify(state)}\n`]);
+  }
+
+  entry(key: string): Entry | null {
+    return this.read<Entry>(this.path('objects', key), 'sha256');
+  }
+
+  isDeleted(key: string): boolean {
+    return this.tombstone(key) !== null;
+  }
+
+  *entries(prefix: string): Generator<Entry> {
+    const [root, start] = [join(this.dir, 'objects'), fileName(prefix)];
+    const buckets = prefix.includes('.') ? [bucketOf(prefix)] : fs.readdirSync(root)
+      .filter((bucket) => bucket.startsWith(`@${start}`) || `@${start}`.startsWith(bucket));
+    for (const bucket of buckets) {
+      for (const name of namesIn(join(root, bucket)).filter((n) => n.startsWith(start))) {
+        const entry = this.read<Entry>(join(root, bucket, name), 'sha256');
+        if (entry !== null) yield entry;
+      }
+    }
+  }
+
+  /** Whether a record is neither deleted nor replaced. */
+  isLive({ key, sequence }: Entry): boolean {
+    const tombstone = this.tombstone(key);
+    return (this.entry(key)?.sequence ?? 0) <= sequence &&
+      (tombstone === null || tombstone.sequence < sequence + (tombstone.isLost === true ? 1 : 0));
+  }
+
+  /** @param data to be cached */
+  add(entry: Entry, data: Iterable<Uint8Array> | null): Promise<void> {
+    return this.locked(() => {
+      if (!this.isLive(entry)) return;
+      if (data !== null) this.write(this.path('cache', entry.key), data);
+      this.write(this.path('objects', entry.key), [`${JSON.stringify(entry)}\n`]);
+    });
+  }
+
+  /** Deletes an object now, and on tape with the next write. */
+  delete(key: string): Promise<void> {
+    return this.locked(() => {
+      const entry = this.entry(key);
+      if (entry === null) return;
+      const tombstone = { key, sequence: entry.sequence };
+      saveFile(join(this.dir, 'pending', fileName(key)), [JSON.stringify(tombstone)]);
+      this.bury(tombstone);
+    });
+  }
+
+  applyDeletion(tombstone: Tombstone): Promise<void> {
+    return this.locked(() => { this.bury(tombstone); });
+  }
+
+  pendingDeletions(countMax = Infinity): Journal['deleted'] {
+    const dir = join(this.dir, 'pending');
+    return namesIn(dir).slice(0, countMax)
+      .flatMap((name) => this.read<Tombstone>(join(dir, name), 'sequence') ?? []);
+  }
+
+  /** These deletions are on tape. */
+  clearPending(deletions: Journal['deleted']): Promise<void> {
+    return this.locked(() => {
+      for (const { key, sequence } of deletions) {
+        const path = join(this.dir, 'pending', fileName(key));
+        if (this.read<Tombstone>(path, 'sequence')?.sequence === sequence) fs.unlinkSync(path);
+      }
+    });
+  }
+
+  /** Opens the cached data of an object; null unless its checksum matches. */
+  openCached(entry: Entry): number | null {
+    const fd = openCopy(this.path('cache', entry.key), entry.size);
+    if (fd === null || sha256Of(blocksOf(fd, 0, entry.size)) === entry.sha256) return fd;
+    fs.closeSync(fd);
+    return null;
+  }
+
+  noteWaiting(cartridge: string, key: string): void {
+    makeDirectory(join(this.dir, 'waiting'));
+    fs.writeFileSync(join(this.dir, 'waiting', cartridge), key);
+  }
+
+  clearWaiting(cartridge: string): void {
+    fs.rmSync(join(this.dir, 'waiting', cartridge), { force: true });
+  }
+
+  waiting(): Waiting[] {
+    return namesIn(join(this.dir, 'waiting')).filter(isName).flatMap((cartridge) => {
+      const path = join(this.dir, 'waiting', cartridge);
+      return ifPresent(() => ({ cartridge, key: fs.readFileSync(path, 'utf8'),
+        lastRequestSec: Math.floor(fs.statSync(path).mtimeMs / 1000) })) ?? [];
+    });
+  }
+
+  private bury(tombstone: Tombstone): void {
+    const { key, sequence } = tombstone;
+    if ((this.tombstone(key)?.sequence ?? 0) <= sequence) {
+      this.write(this.path('deleted', key), [JSON.stringify(tombstone)]);
+    }
+    if ((this.entry(key)?.sequence ?? Infinity) > sequence) return;
+    fs.unlinkSync(this.path('objects', key));
+    syncPath(dirname(this.path('objects', key)));
+    fs.rmSync(this.path('cache', key), { force: true });
+  }
+
+  private tombstone(key: string): Tombstone | null {
+    return this.read<Tombstone>(this.path('deleted', key), 'sequence');
+  }
+
+  private path(tree: string, key: string): string {
+    return join(this.dir, tree, bucketOf(key), fileName(key));
+  }
+
+  private write(path: string, chunks: Iterable<Uint8Array | string>): void {
+    makeDirectory(dirname(dirname(path)));
+    saveFile(path, chunks);
+  }
+
+  private read<T extends object>(path: string, required: keyof T): T | null {
+    const text = ifPresent(() => fs.readFileSync(path, 'utf8'));
+    if (text === null) return null;
+    try {
+      const value = JSON.parse(text) as T;
+      if (required in value) return value;
+    } catch {
+      // Reported below.
+    }
+    throw new Failure('down', `${path} is corrupt; remove that file and ${RUN_SCAN}`);
+  }
+
+  private locked(action: () => void): Promise<void> {
+    return withLock({ path: join(this.dir, 'index.lock'), resource: `the index in ${this.dir}`,
+      purpose: 'update', clock: this.clock, waitMs: INDEX_WAIT_MS }, action);
+  }
+}

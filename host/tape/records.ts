@@ -1,0 +1,176 @@
+/**
+ * Reads records from the loaded cartridge: the data of one, or the labels of all after a position.
+ *
+ * Invariants
+ *   - a record reaches the index only with its trailer, or with data that matches its header
+ *   - a walk passes one file mark at a time, so it knows the file number at the end of data
+ */
+import { Failure, isFailure, isTapeError } from './errors.js';
+import type { Contents, Journal, Label, RecordLabel } from './format.js';
+import { decodeJournal, isCached, roleOf } from './format.js';
+import type { Library } from './library.js';
+import type { Cartridge } from './object_index.js';
+import { Spool } from './spool.js';
+
+const JOURNAL_BYTES_MAX = 64 * 1024 * 1024;
+
+/** The end of data. `isOpen`: its file has a block, but no file mark. */
+export interface End {
+  file: number;
+  isOpen: boolean;
+}
+
+/** @returns false at the end of data */
+async function passMark(library: Library): Promise<boolean> {
+  try {
+    await (await library.drive()).spaceFiles(1);
+    return true;
+  } catch (e) {
+    if (isTapeError(e, 'end-of-data')) return false;
+    throw e;
+  }
+}
+
+/** Reads a file and its mark. Stops at the end of data, and in a file that is too long. */
+async function readFile(library: Library, { size, sha256 }: Contents, spool: Spool):
+Promise<'intact' | 'corrupt' | 'too-long' | 'end-of-data'> {
+  const drive = await library.drive();
+  spool.clear();
+  for (;;) {
+    const result = await drive.read(library.buffer);
+    if (result === 'end-of-data') return result;
+    if (result === 'file-mark') {
+      return spool.size === size && spool.sha256() === sha256 ? 'intact' : 'corrupt';
+    }
+    if (spool.size + result > size) return 'too-long';
+    spool.append(library.buffer.subarray(0, result));
+  }
+}
+
+/** Reads the data in `file` and stops after its mark. @throws missing unless it is intact */
+export async function readData(library: Library, cartridge: Cartridge,
+  record: Contents & { file: number; sequence: number }, spool: Spool): Promise<void> {
+  const bad = (why: string): Failure => new Failure('missing',
+    `${record.key ?? 'the journal'} in file ${record.file} of cartridge ${cartridge.name} ${why}`);
+  for (let isRetry = false; ; isRetry = true) {
+    try {
+      const header = await library.seekLabel(cartridge, record.file - 1);
+      if (header?.type !== 'header' || header.sequence !== record.sequence) {
+        throw bad('has no matching label; the cartridge was overwritten');
+      }
+      if (await passMark(library) && await readFile(library, record, spool) === 'intact') return;
+      if (isRetry) throw bad('does not match its size and SHA-256');
+    } catch (e) {
+      if (!isTapeError(e, 'medium')) throw e;
+      if (isRetry) throw bad(`is unreadable: ${e.message}`);
+    }
+    // A copy is condemned only by a second failure, in a drive that can read the volume label.
+    await library.verify(cartridge);
+  }
+}
+
+/** Applies the records of a cartridge to the index. */
+export class Walk {
+  /** The file that the walk is in. */
+  file = 0;
+  /** The highest sequence number that the walk has seen. */
+  sequence = 0;
+  /** The journal with the highest sequence number. */
+  journal: { sequence: number; cartridges: Journal['cartridges'] } | null = null;
+  readonly corrupt: string[] = [];
+  /** The header of the current record, and whether the spool holds its data. */
+  header: RecordLabel | null = null;
+  private data: 'skipped' | 'intact' | 'corrupt' = 'skipped';
+  private readonly spool: Spool;
+
+  constructor(private readonly library: Library, private readonly cartridge: Cartridge) {
+    this.spool = Spool.anonymous(library.ctx.config.spool, library.ctx.random);
+  }
+
+  /** @param start the label that was just read @throws medium, with `file` set */
+  async after(start: Label): Promise<End> {
+    this.file = start.file;
+    await this.visit(start);
+    if (!await passMark(this.library)) return { file: this.file, isOpen: true };
+    return this.from(this.file + 1);
+  }
+
+  /** The tape is at the start of `file`. @throws medium, with `file` set */
+  async from(file: number): Promise<End> {
+    const drive = await this.library.drive();
+    for (this.file = file; ; this.file++) {
+      if (roleOf(this.file) === 'data') {
+        if (!await this.passData()) return { file: this.file, isOpen: true };
+        continue;
+      }
+      if (roleOf(this.file) === 'header') this.header = null;
+      const result = await drive.read(this.library.buffer);
+      if (result === 'end-of-data') return { file: this.file, isOpen: false };
+      if (result === 'file-mark') continue;
+      const label = this.library.labelIn(result, this.cartridge, this.file);
+      if (label !== null) await this.visit(label);
+      if (!await passMark(this.library)) return { file: this.file, isOpen: true };
+    }
+  }
+
+  /** Applies a record whose trailer is unreadable, if its data is intact. Moves the tape. */
+  async salvage(header: RecordLabel): Promise<void> {
+    try {
+      await readData(this.library, this.cartridge, { ...header, file: header.file + 1 },
+        this.spool);
+    } catch (e) {
+      if (isFailure(e, 'missing')) return;
+      throw e;
+    }
+    this.data = 'intact';
+    await this.apply(header, header.file + 1);
+  }
+
+  close(): void {
+    this.spool.close();
+  }
+
+  private async passData(): Promise<boolean> {
+    const { header } = this;
+    this.data = 'skipped';
+    if (header === null ||
+      !(header.key === null ? header.size <= JOURNAL_BYTES_MAX : isCached(header.key))) {
+      return passMark(this.library);
+    }
+    const result = await readFile(this.library, header, this.spool);
+    this.data = result === 'intact' ? result : 'corrupt';
+    return result === 'too-long' ? passMark(this.library) : result !== 'end-of-data';
+  }
+
+  private async visit(label: Label): Promise<void> {
+    if (label.type === 'volume') return;
+    const { cartridge } = this;
+    const isNew = label.file > cartridge.lastLabel;
+    this.sequence = Math.max(this.sequence, label.sequence);
+    if (label.type === 'header') {
+      this.header = label;
+      return;
+    }
+    const hasHeader = this.header?.sequence === label.sequence;
+    if (!hasHeader) this.data = 'skipped';
+    if (isNew || hasHeader) await this.apply(label, label.file - 1);
+    if (!isNew) return;
+    cartridge.lastLabel = label.file;
+    cartridge.usedBytes += label.size;
+  }
+
+  private async apply({ key, size, sha256, sequence, cartridge }: RecordLabel, file: number):
+  Promise<void> {
+    const { index } = this.library.ctx;
+    if (this.data === 'corrupt') this.corrupt.push(`${key ?? 'the journal'} in file ${file}`);
+    const data = this.data === 'intact' && (key === null || isCached(key))
+      ? this.spool.blocks() : null;
+    if (key !== null) {
+      await index.add({ key, size, sha256, sequence, cartridge, file }, data);
+    } else if (data !== null && size <= JOURNAL_BYTES_MAX) {
+      const { cartridges, deleted } = decodeJournal(Buffer.concat([...data]));
+      for (const deletion of deleted) await index.applyDeletion(deletion);
+      this.journal = { sequence, cartridges };
+    }
+  }
+}

@@ -1,0 +1,209 @@
+/**
+ * Rebuilds or updates the index from the cartridges.
+ *
+ * Invariants
+ *   - a scan only adds knowledge, so it can be repeated, or done one cartridge at a time
+ *   - a new index is unusable until its first scan has ended
+ *   - a cartridge that a journal names stays in the index as unscanned until it has been read
+ */
+import * as fs from 'node:fs';
+import { TapeError } from '../env/tape.js';
+import type { TapeConfig } from './config.js';
+import { Failure, isFailure, isTapeError } from './errors.js';
+import type { VolumeLabel } from './format.js';
+import { isName, roleOf } from './format.js';
+import type { Library, TapeContext } from './library.js';
+import { barcodesOf, identityText, withLibrary } from './library.js';
+import type { Cartridge, State } from './object_index.js';
+import { newCartridge } from './object_index.js';
+import { Walk } from './records.js';
+
+/** Consecutive unreadable files after which the rest of a cartridge is given up. */
+const BAD_FILES_MAX = 6;
+
+export interface ScanResult {
+  scanned: string[];
+  /** Blank and foreign cartridges. */
+  ignored: { cartridge: string; reason: string }[];
+  /** Cartridges of this pool, or possibly so, that were not read completely. */
+  problems: { cartridge: string; reason: string }[];
+}
+
+/** Cleaning cartridges begin with CLN. */
+export function mayLoad(config: TapeConfig, barcode: string): boolean {
+  return isName(barcode) && !barcode.startsWith('CLN') &&
+    config.barcodes.some((prefix) => barcode.startsWith(prefix));
+}
+
+class Scan {
+  readonly result: ScanResult = { scanned: [], ignored: [], problems: [] };
+  private journal: Walk['journal'] = null;
+
+  constructor(private readonly library: Library, private readonly state: State) {}
+
+  /** @param barcode null for the cartridge in a drive without a changer */
+  async cartridge(barcode: string | null): Promise<void> {
+    const { config } = this.library.ctx;
+    let name = barcode ?? config.drive;
+    try {
+      if (barcode !== null) await this.library.load(barcode);
+      const found = await this.library.identify();
+      if (typeof found !== 'string' && found.pool === config.pool &&
+        (barcode ?? found.name) === found.name) {
+        ({ name } = found);
+        await this.read(found);
+        return;
+      }
+      const isSuspect = found === 'unreadable' || this.known(name) !== undefined ||
+        (typeof found !== 'string' && found.pool === config.pool);
+      this.result[isSuspect ? 'problems' : 'ignored']
+        .push({ cartridge: name, reason: identityText(found) });
+    } catch (e) {
+      if (!isTapeError(e, 'medium') && !isFailure(e, 'absent') && !isFailure(e, 'refused')) throw e;
+      this.problem(name, `was not read: ${e.message}`);
+    }
+  }
+
+  /** Adds the cartridges that only the newest journal knows, and reports those not read. */
+  finish(expected: (cartridge: Cartridge) => boolean): void {
+    const { state, journal, result } = this;
+    // An older journal would bring back cartridges that have been forgotten since.
+    const isCurrent = !state.cartridges.some((c) => c.journalled !== null &&
+      c.sequence > (journal?.sequence ?? 0));
+    for (const { name, id, isFull } of journal?.cartridges ?? []) {
+      if (isCurrent && this.known(name) === undefined) {
+        state.cartridges.push(newCartridge(name, null));
+      }
+      const known = this.known(name);
+      if (known?.id === id && isFull) known.isFull = true;
+    }
+    const seen = new Set([...result.scanned, ...result.problems.map((p) => p.cartridge)]);
+    for (const { name } of state.cartridges.filter((c) => !c.isScanned || expected(c))) {
+      if (!seen.has(name)) {
+        this.problem(name, `was not read; insert it and scan again, or run scoutfs tape forget ${
+          name} if it is lost`);
+      }
+    }
+  }
+
+  private known(name: string): Cartridge | undefined {
+    return this.state.cartridges.find((c) => c.name === name);
+  }
+
+  private problem(cartridge: string, reason: string): void {
+    this.result.problems.push({ cartridge, reason });
+  }
+
+  private async read(volume: VolumeLabel): Promise<void> {
+    const { index } = this.library.ctx;
+    const cartridge = this.known(volume.name) ?? newCartridge(volume.name, null);
+    if (!this.state.cartridges.includes(cartridge)) this.state.cartridges.push(cartridge);
+    if ((cartridge.id ??= volume.cartridge) !== volume.cartridge) {
+      this.problem(volume.name, 'is not the cartridge that the index has under this name; to ' +
+        `replace that one, run scoutfs tape forget ${volume.name} and scan again`);
+      return;
+    }
+    index.save(this.state);
+    const walk = new Walk(this.library, cartridge);
+    try {
+      cartridge.problem = await this.walkAll(walk, cartridge, volume);
+    } finally {
+      walk.close();
+    }
+    cartridge.isScanned = true;
+    cartridge.writeErrors = 0;
+    cartridge.sequence = Math.max(cartridge.sequence, walk.sequence);
+    index.save(this.state);
+    index.clearWaiting(volume.name);
+    if ((walk.journal?.sequence ?? 0) > (this.journal?.sequence ?? 0)) this.journal = walk.journal;
+    this.result.scanned.push(volume.name);
+    if (cartridge.problem !== null) this.problem(volume.name, cartridge.problem);
+    for (const what of walk.corrupt) this.problem(volume.name, `has a corrupt object: ${what}`);
+  }
+
+  /** Continues after unreadable files. @returns what is wrong with the cartridge */
+  private async walkAll(walk: Walk, cartridge: Cartridge, volume: VolumeLabel):
+  Promise<string | null> {
+    const bad: number[] = [];
+    for (let run = 0; run < BAD_FILES_MAX;) {
+      const last = bad.at(-1);
+      try {
+        if (last !== undefined) await this.skipTo(cartridge, walk.file = last + 1);
+        const end = await (last === undefined ? walk.after(volume) : walk.from(last + 1));
+        if (end.file < cartridge.lastLabel) return `was overwritten, and ends in file ${end.file}`;
+        break;
+      } catch (e) {
+        if (isTapeError(e, 'end-of-data')) break;
+        if (!isTapeError(e, 'medium')) throw e;
+        run = walk.file === (last ?? NaN) + 1 ? run + 1 : 1;
+        bad.push(walk.file);
+        if (run === BAD_FILES_MAX) return `is unreadable from file ${walk.file - run + 1} on`;
+        const { header } = walk;
+        if (roleOf(walk.file) === 'trailer' && header !== null) await walk.salvage(header);
+        walk.header = null;
+      }
+    }
+    return bad.length === 0 ? null : `has unreadable files: ${bad.slice(0, 10).join(', ')}`;
+  }
+
+  private async skipTo(cartridge: Cartridge, file: number): Promise<void> {
+    await this.library.verify(cartridge);
+    await (await this.library.drive()).spaceFiles(file);
+  }
+}
+
+/** Scans the named cartridges, or all that are at hand. Does not save the final state. */
+export async function scanInto(library: Library, state: State, names: readonly string[]):
+Promise<ScanResult> {
+  const { config } = library.ctx;
+  const run = new Scan(library, state);
+  if (library.changer === null) {
+    if (!await library.hasMedium()) {
+      throw new TapeError('no-medium', `${config.drive} is empty; insert a cartridge`);
+    }
+    await run.cartridge(null);
+    run.finish((c) => names.includes(c.name));
+    return run.result;
+  }
+  const present = barcodesOf(await library.changer.inventory()).filter((barcode) =>
+    mayLoad(config, barcode) || state.cartridges.some((c) => c.name === barcode));
+  // Only a scan of everything can make an index valid.
+  const isPartial = names.length > 0 && state.invalid === null;
+  for (const barcode of new Set(isPartial ? names : [...present, ...names])) {
+    await run.cartridge(barcode);
+  }
+  run.finish(() => !isPartial);
+  return run.result;
+}
+
+/** Takes the drive, with the index directory created if necessary. */
+export function withAnyIndex<T>(ctx: TapeContext, purpose: string,
+  action: (library: Library, state: State) => Promise<T>): Promise<T> {
+  fs.mkdirSync(ctx.config.index, { recursive: true, mode: 0o700 });
+  return withLibrary(ctx, purpose,
+    (library) => action(library, ctx.index.find() ?? ctx.index.create()));
+}
+
+export function scan(ctx: TapeContext, names: readonly string[]): Promise<ScanResult> {
+  return withAnyIndex(ctx, 'scan', async (library, state) => {
+    const result = await scanInto(library, state, names);
+    if (state.cartridges.length === 0) {
+      const [first] = [...result.problems, ...result.ignored];
+      throw new Failure('down', `found no cartridge of pool ${ctx.config.pool}${first === undefined
+        ? '' : ` (${first.cartridge} ${first.reason})`}; insert one, or run scoutfs tape label`);
+    }
+    if (state.invalid !== null) {
+      // A stale index may also lack records on the cartridges that were not at hand.
+      for (const cartridge of state.cartridges) {
+        if (cartridge.isFull || result.scanned.includes(cartridge.name)) continue;
+        if (cartridge.isScanned && !result.problems.some((p) => p.cartridge === cartridge.name)) {
+          result.problems.push({ cartridge: cartridge.name, reason: 'was not read; scan it too' });
+        }
+        cartridge.isScanned = false;
+      }
+    }
+    state.invalid = null;
+    ctx.index.save(state);
+    return result;
+  });
+}
