@@ -31,7 +31,7 @@ const BACKGROUND = ['cli/daemon_main.js', 'server/quorum/worker.js', 'super/merg
 const LAZY = ['env/archive_libs.js'];
 /** Started for every mount, or repeatedly from scripts; see scripts/precompile.js. */
 const OFTEN = ['cli/scoutfs.js', 'cli/mount.scoutfs.js', 'cli/scoutfs-fenced.js',
-  'cli/daemon_main.js', 'server/quorum/worker.js'];
+  'cli/scoutfs-tape.js', 'cli/daemon_main.js', 'server/quorum/worker.js'];
 
 const root = resolve(import.meta.dirname, '..');
 process.chdir(root);

@@ -43,6 +43,7 @@ import { reportCommand } from './commands/report.js';
 import { resizeDevicesCommand } from './commands/resize-devices.js';
 import { scrubCommand } from './commands/scrub.js';
 import { statCommand, statfsCommand } from './commands/stat.js';
+import { tapeCommand } from './commands/tape.js';
 import { umountCommand } from './commands/umount.js';
 import { watchCommand } from './commands/watch.js';
 import {
@@ -97,6 +98,7 @@ export const COMMANDS: readonly CommandSpec[] = [
   mountCommand,
   umountCommand,
   archiveCommand,
+  tapeCommand,
   quotaCommand,
   watchCommand,
   clusterCommand,

@@ -94,6 +94,7 @@ const SIGNALS: readonly Entry[] = [
 const ENVIRONMENT: readonly Entry[] = [
   ['SCOUTFS_MOUNT_PATH', 'The default for --path'],
   ['SCOUTFS_RUN_DIR', 'The run directory; /run/scoutfs by default'],
+  ['SCOUTFS_TARGET, SCOUTFS_TAPE_CONFIG', 'The defaults for --target and --config of tape'],
 ];
 
 const FILES: readonly Entry[] = [
@@ -105,6 +106,8 @@ const FILES: readonly Entry[] = [
     'or read-only, or SCOUTFS_RUN_DIR is set, scoutfs.log is in the run directory'],
   ['/etc/scoutfs/scoutfs-fenced.conf', 'The configuration of scoutfs-fenced(8)'],
   ['/etc/scoutfs/fence-agents.conf', 'The usual place of its table of fence devices'],
+  ['/etc/scoutfs/tape/TARGET.yaml', 'The configuration of a tape target'],
+  ['/var/lib/scoutfs/tape/TARGET/', 'The default place of its index; tape scan rebuilds it'],
   ['/sbin/mount.scoutfs, /sbin/mount.fuse.scoutfs', 'Helpers for mount(8), from install-helpers'],
   ['/sbin/umount.fuse.scoutfs, /sbin/umount.fuse', 'Helpers for umount(8), from install-helpers. ' +
     'Without them umount(8) returns before the final commit'],

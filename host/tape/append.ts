@@ -7,7 +7,7 @@
  *   - what lies before the end of data is never overwritten, not even an incomplete record
  *   - an object enters the index only after its trailer has been flushed to the medium
  */
-import { TapeError } from '../env/tape.js';
+import { TAPE_BLOCK_BYTES, TapeError } from '../env/tape.js';
 import { Failure, WrongCartridge, isFailure, isTapeError } from './errors.js';
 import type { Contents, Journal } from './format.js';
 import { RECORD_FILES, encodeLabel, isCached, roleOf } from './format.js';
@@ -80,7 +80,7 @@ class Appender {
     const journal: Journal = { cartridges, deleted: index.pendingDeletions(JOURNAL_DELETIONS_MAX) };
     if (journal.deleted.length === 0 && this.cartridge.journalled === hash) return;
     const data = Buffer.from(`${JSON.stringify(journal)}\n`);
-    const step = this.library.buffer.length;
+    const step = TAPE_BLOCK_BYTES;
     await this.record({ key: null, size: data.length, sha256: sha256Of([data]),
       blocks: () => Array.from({ length: Math.ceil(data.length / step) },
         (_, i) => data.subarray(i * step, (i + 1) * step)) });

@@ -21,6 +21,10 @@ import { blocksOf } from './spool.js';
 /** The agent repeats a read for as long as its reader waits. */
 const WAITING_SEC_MAX = 24 * 3600;
 
+function isNew(state: State): boolean {
+  return state.invalid !== null && state.cartridges.length === 0;
+}
+
 function liveOn(ctx: TapeContext, cartridge: Cartridge): Entry[] {
   return [...ctx.index.entries('')].filter((entry) => entry.cartridge === cartridge.id);
 }
@@ -85,7 +89,7 @@ export function label(ctx: TapeContext, name: string, force: boolean): Promise<n
       'the configuration');
   }
   return withAnyIndex(ctx, `label ${name}`, async (library, state) => {
-    if (state.invalid !== null && state.cartridges.length === 0) {
+    if (isNew(state)) {
       await library.load(name);
       await scanInto(library, state, []);
       if (state.cartridges.length > 0) {

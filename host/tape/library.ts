@@ -47,7 +47,8 @@ export function changerOf({ config, devices }: TapeContext): TapeChanger | null 
 }
 
 export class Library {
-  readonly buffer = Buffer.allocUnsafe(TAPE_BLOCK_BYTES);
+  /** Larger than a block: a read that fills its buffer needs extra checks (st_drive.ts). */
+  readonly buffer = Buffer.allocUnsafe(TAPE_BLOCK_BYTES + 4096);
   readonly changer: TapeChanger | null;
   private opened: TapeDrive | null = null;
   /** The driver can keep the state of the previous cartridge until a rewind. */

@@ -8,6 +8,8 @@ import * as fs from 'node:fs';
 import { quote } from '../../archiver/policy_yaml.js';
 import { isKey } from '../../archiver/targets/target.js';
 import { timeText } from '../../env/clock.js';
+import { mtxChanger } from '../../env/os/mtx_changer.js';
+import { openStDrive } from '../../env/os/st_drive.js';
 import type { TapeDevices } from '../../env/tape.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { forget, label, status } from '../../tape/cartridges.js';
@@ -212,7 +214,7 @@ async function runVerb(verb: Verb, args: Args, io: CommandIo, host: TapeHost): P
 }
 
 export function tapeCommandOn(host: TapeHost): CommandSpec {
-  const common = { group: 'User space', usageStatus: STATUS.usage } as const;
+  const common = { group: 'Archive and quotas', usageStatus: STATUS.usage } as const;
   return {
     ...common,
     name: 'tape',
@@ -233,3 +235,6 @@ export function tapeCommandOn(host: TapeHost): CommandSpec {
     run: (args) => Promise.reject(new UsageError(`unrecognized command '${args.positional(0)}'`)),
   };
 }
+
+export const tapeCommand =
+  tapeCommandOn(processHost({ openDrive: openStDrive, changer: mtxChanger }));
