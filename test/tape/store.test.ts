@@ -280,6 +280,30 @@ t.test('corruption is reported, and a scan continues after it', async (t) => {
   fails(t, await rig.run(['get', 'c/4']), 66, /no matching label/);
 });
 
+t.test('repeated write errors close one cartridge', async (t) => {
+  const rig = await labelled({ cartridges: 2 });
+  const first = await put(rig, 'c/1');
+  rig.change((s) => s.badFiles.push('A00001:8', 'A00001:10', 'A00001:11'));
+  for (let i = 0; i < 2; i++) {
+    fails(t, await rig.run(['put', 'c/2'], first), 75, /cannot write to cartridge A00001/);
+  }
+  t.strictSame(await keys(rig), ['c/1']);
+  await put(rig, 'c/2');
+  t.strictSame((await statusOf(rig)).cartridges.map((c) => c.state), ['read-only', 'writable']);
+  await reads(t, rig, 'c/1', first);
+});
+
+t.test('a corrupt cache file is replaced from the tape', async (t) => {
+  const rig = await labelled({ cartridges: 1 });
+  const data = await put(rig, 'n/1', 100);
+  const cache = join(rig.indexDir, 'cache');
+  const [file = ''] = fs.readdirSync(cache, { recursive: true, encoding: 'utf8' })
+    .filter((path) => path.includes('/'));
+  fs.writeFileSync(join(cache, file), Buffer.alloc(100));
+  await reads(t, rig, 'n/1', data);
+  t.ok(fs.readFileSync(join(cache, file)).equals(data));
+});
+
 t.test('an object larger than a cartridge does not use up the library', async (t) => {
   const rig = await labelled({ cartridges: 4, capacityBytes: 100 * KIB });
   for (let i = 0; i < 2; i++) {
