@@ -1,13 +1,7 @@
 /**
  * Sizes, counts and ages as the archive commands and checks print them.
  */
-const UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB', 'EiB'];
-
-/** `512 B`, `1.5 GiB` */
-export function bytesText(bytes: number): string {
-  const power = Math.min(UNITS.length - 1, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
-  return `${(bytes / 1024 ** power).toFixed(power === 0 ? 0 : 1)} ${UNITS[power] ?? ''}`;
-}
+export { bytesText } from '../disk/sizes.js';
 
 /** `1 file`, `2 files` */
 export function counted(count: number, one: string, many = `${one}s`): string {

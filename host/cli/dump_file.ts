@@ -11,7 +11,7 @@ import { tmpdir } from 'node:os';
 import { basename, dirname, join } from 'node:path';
 import { isDump } from '../disk/dump/reader.js';
 import type { DumpSink } from '../disk/dump/writer.js';
-import { sizeText } from '../disk/sizes.js';
+import { bytesText } from '../disk/sizes.js';
 import { hasSuperMagic } from '../disk/super.js';
 import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
@@ -271,7 +271,7 @@ export async function withNewImages<T>(images: readonly (readonly [path: string,
         made.push(path);
         fs.truncateSync(path, bytes);
       } catch (e) {
-        throw failed(path, `creating a file of ${sizeText(bytes)}`, e);
+        throw failed(path, `creating a file of ${bytesText(bytes)}`, e);
       }
     }
     return await fn();

@@ -2,7 +2,7 @@
  * The leader's holds on commits, as `scoutfs cluster` and `scoutfs doctor` show them.
  */
 import { BLOCK_LG_SIZE } from '../core/format.js';
-import { sizeText } from '../disk/sizes.js';
+import { bytesText } from '../disk/sizes.js';
 import type { ShownHold } from '../observe/hold_lines.js';
 import { HOLDS_FILE, parseHolds } from '../observe/hold_lines.js';
 import { hex16 } from '../observe/log.js';
@@ -21,7 +21,7 @@ export function holdsOf(replies: readonly MountReply[], fsid: string): ShownHold
 
 function holdText({ rid, addr, seconds, roomBlocks }: ShownHold): string {
   return `an online dump or check on ${addr} (mount ${rid}) has held a commit for ${seconds} s; ` +
-    `it fails if ${sizeText(roomBlocks * BLOCK_LG_SIZE)} more metadata space is used`;
+    `it fails if ${bytesText(roomBlocks * BLOCK_LG_SIZE)} more metadata space is used`;
 }
 
 export function holdSection(holds: readonly ShownHold[]): string[] {

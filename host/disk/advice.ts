@@ -5,7 +5,7 @@
  * Spec: quorum.md 1 (two slots); alloc.md 8 (the reserve).
  */
 import { UNITS } from './block.js';
-import { sizeText } from './sizes.js';
+import { bytesText } from './sizes.js';
 
 /** Prefix of a warning line. Scripts that compare output can filter on it. */
 export const WARNING = 'scoutfs: warning: ';
@@ -24,6 +24,6 @@ export function slotAdvice(slots: number): string | null {
 export function metaSizeAdvice(totalMetaBlocks: number): string | null {
   const bytes = totalMetaBlocks * UNITS.large.bytes;
   return bytes >= META_ADVISED_BYTES ? null
-    : `metadata device of ${sizeText(bytes)}: with less than ${sizeText(META_ADVISED_BYTES)} ` +
+    : `metadata device of ${bytesText(bytes)}: with less than ${bytesText(META_ADVISED_BYTES)} ` +
       'the reserve for clients makes file creation fail with ENOSPC while most of it is free';
 }

@@ -1,11 +1,18 @@
 /**
- * Human-readable sizes: the value divided by 1024 until it is below 1024, with two decimals and a
- * unit.
+ * Human-readable sizes. Our own messages use `bytesText`. `sizeText` and `countText` are only for
+ * output in upstream's format, which writes GB for 2^30 bytes.
  *
  * Spec: cli.md 1.2.
  */
 
 const UNITS = ['B', 'KB', 'MB', 'GB', 'TB', 'PB', 'EB', 'ZB', 'YB'] as const;
+const IEC_UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB', 'EiB'];
+
+/** `512 B`, `1.5 GiB` */
+export function bytesText(bytes: number): string {
+  const power = Math.min(IEC_UNITS.length - 1, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
+  return `${(bytes / 1024 ** power).toFixed(power === 0 ? 0 : 1)} ${IEC_UNITS[power] ?? ''}`;
+}
 
 function scaled(bytes: number): [value: string, unit: string] {
   let n = bytes;
@@ -15,6 +22,11 @@ function scaled(bytes: number): [value: string, unit: string] {
     u++;
   }
   return [n.toFixed(2), UNITS[u] ?? ''];
+}
+
+/** `16 (1.0 MiB)` */
+export function blocksText(blocks: number, blockBytes: number): string {
+  return `${blocks} (${bytesText(blocks * blockBytes)})`;
 }
 
 /** `1.00GB` */

@@ -55,7 +55,7 @@ t.test('dumps and loads', async (t) => {
     'nothing is left over');
 
   t.match(await run('dump-metadata', 'm', 'out'),
-    { status: 0, stdout: /^Dumped 5 .* of m to out, .*KB\.\n$/, stderr: '' });
+    { status: 0, stdout: /^Dumped 5 .* of m to out, .* KiB\.\n$/, stderr: '' });
   const first = readFileSync(join(dir, 'out'));
   symlinkSync('out', join(dir, 'link'));
   t.match(await run('dump-metadata', '-q', 'm', 'link'), { status: 0, stdout: '', stderr: '' });

@@ -112,7 +112,7 @@ t.test('mkfs warns of what will surprise', async (t) => {
   t.strictSame(await warnings(1, 'm'), []);
   t.strictSame(await warnings(3, 'm'), []);
   t.match(await warnings(2, 'm'), [/two quorum slots: one vote wins/]);
-  t.match(await warnings(1, 'small'), [/metadata device of 8\.00GB: .*ENOSPC/]);
+  t.match(await warnings(1, 'small'), [/metadata device of 8\.0 GiB: .*ENOSPC/]);
   t.equal((await warnings(2, 'small')).length, 2);
 });
 

@@ -133,7 +133,7 @@ void t.test('a cluster of three', { skip, timeout: TIMEOUT_MS }, async (tt) => {
     ['nonsense from a peer', 'peers', 'warning', /rejected 1 invalid messages/],
     ['an error in a log', 'logs', 'warning', /commit failed/],
     ['damage in a log', 'logs', 'trouble', /BTREE_STRUCT/],
-    ['a log that nobody rotates', 'logs', 'warning', /has grown to 1\.00GB/],
+    ['a log that nobody rotates', 'logs', 'warning', /has grown to 1\.0 GiB/],
   ]);
   tt.notOk(many.bad.some((f) => f.text.includes('2020')), 'errors of long ago are none');
   const { bad: ofOne } = await doctor(cluster.run, leader.mnt);
@@ -289,7 +289,7 @@ void t.test('a small volume with two slots', { skip, timeout: TIMEOUT_MS }, asyn
   fs.writeFileSync(image, '');
   fs.truncateSync(image, 4 * GIB);
   names(tt, (await doctor(rig.run, rig.meta, image)).bad,
-    [['no room below an image', 'image files', 'warning', /has 64\.00MB left/]]);
+    [['no room below an image', 'image files', 'warning', /has 64\.0 MiB left/]]);
 });
 
 void t.test('a log in /dev/shm is a file like any other', { skip, timeout: TIMEOUT_MS }, async (tt) => {

@@ -10,7 +10,7 @@ import { WARNING } from '../../disk/advice.js';
 import type { DumpOptions, Dumped } from '../../disk/dump/save.js';
 import { dumpVolume } from '../../disk/dump/save.js';
 import type { DumpSink } from '../../disk/dump/writer.js';
-import { countText, sizeText } from '../../disk/sizes.js';
+import { blocksText, bytesText } from '../../disk/sizes.js';
 import type { Device } from '../../env/device.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
@@ -105,8 +105,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   }).finally(() => { progress.stop(); });
   const { head, bytes, unreadable } = dumped;
   if (path !== '-' && !args.flag('quiet')) {
-    io.out(`Dumped ${countText(head.blocks, BLOCK_LG_SIZE)} metadata blocks of ${metaPath} to ` +
-      `${path}, ${sizeText(bytes)}.`);
+    io.out(`Dumped ${blocksText(head.blocks, BLOCK_LG_SIZE)} metadata blocks of ${metaPath} to ` +
+      `${path}, ${bytesText(bytes)}.`);
   }
   const corruption = corruptionText(metaPath, dumped);
   if (corruption !== null) io.err(corruption);

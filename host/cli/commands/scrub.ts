@@ -12,7 +12,7 @@ import type { BlockPaths } from '../../disk/check.js';
 import { pathsBehind } from '../../disk/check.js';
 import type { BadBlock, ScrubOptions, ScrubReport } from '../../disk/scrub.js';
 import { badBlockText, scrubVolume } from '../../disk/scrub.js';
-import { sizeText } from '../../disk/sizes.js';
+import { bytesText } from '../../disk/sizes.js';
 import { readSoleSuper, readSupers } from '../../disk/super.js';
 import type { Clock } from '../../env/clock.js';
 import type { Device } from '../../env/device.js';
@@ -157,7 +157,7 @@ function show({ device, blocks, seconds, bad }: ScrubResult, io: CommandIo): voi
   }
   const verdict = bad.length === 0 ? 'no bad blocks'
     : `${bad.length} bad block${bad.length === 1 ? '' : 's'}; ${REPAIR_ADVICE}`;
-  io.out(`${printable(device)}: read ${blocks} blocks (${sizeText(blocks * BLOCK_LG_SIZE)}) in ${
+  io.out(`${printable(device)}: read ${blocks} blocks (${bytesText(blocks * BLOCK_LG_SIZE)}) in ${
     seconds.toFixed(1)} s: ${verdict}`);
 }
 

@@ -6,7 +6,7 @@
  */
 import { basename } from 'node:path';
 import { UNITS } from '../../disk/block.js';
-import { sizeText } from '../../disk/sizes.js';
+import { bytesText } from '../../disk/sizes.js';
 import type { DeviceProbe } from '../../env/device/probe.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
@@ -104,7 +104,7 @@ const sizes: Check = {
     const found: Finding[] = [];
     const mounts = mountsOf(f, v);
     const reserve = 2 * reservedMetaBlocks(mounts);
-    const sizeOfBlocks = (nr: number): string => sizeText(nr * UNITS.large.bytes);
+    const sizeOfBlocks = (nr: number): string => bytesText(nr * UNITS.large.bytes);
     if (sb.totalMetaBlocks < reserve * RESERVE_SHARE) {
       const finding = sb.totalMetaBlocks <= reserve ? problem : warning;
       found.push(finding(meta.path, `of ${sizeOfBlocks(sb.totalMetaBlocks)} of metadata ${
@@ -118,7 +118,7 @@ const sizes: Check = {
     for (const [probe, used, option] of unused) {
       const left = probe?.state === 'read' ? sizeOf(f.system, probe) - used : 0;
       if (probe !== null && left >= BACKING_FREE_MIN_BYTES) {
-        found.push(note(probe.path, `${sizeText(left)} past the end of the volume are unused`,
+        found.push(note(probe.path, `${bytesText(left)} past the end of the volume are unused`,
           `scoutfs resize-devices -${option} SIZE`));
       }
     }
@@ -132,8 +132,8 @@ const below: Check = {
     ? 'their backing file systems have free space' : '',
   find: (f) => everyDevice(f, (d) => d.unallocatedBytes <= d.belowFreeBytes ||
     d.belowFreeBytes >= BACKING_FREE_MIN_BYTES ? [] : [warning(d.path, `may still grow by ${
-      sizeText(d.unallocatedBytes)}, and its backing file system has ${
-      sizeText(d.belowFreeBytes)} left: writes block when that is full`, 'free space there')]),
+      bytesText(d.unallocatedBytes)}, and its backing file system has ${
+      bytesText(d.belowFreeBytes)} left: writes block when that is full`, 'free space there')]),
 };
 
 /** Whether any device is a block device rather than an image file. */

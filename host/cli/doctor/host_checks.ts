@@ -9,7 +9,7 @@ import { deviceOf, mountTable, unescapePath } from '../../env/os/mount_table.js'
 import type { SystemFiles } from '../../env/os/system_files.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
 import { splitOptions } from '../../mount/options.js';
-import { sizeText } from '../../disk/sizes.js';
+import { bytesText } from '../../disk/sizes.js';
 import { NOT_REQUESTED, STARTING } from '../../super/host_sync.js';
 import type { Check, Facts, Finding } from './finding.js';
 import { note, problem, warning } from './finding.js';
@@ -190,7 +190,7 @@ const memory: Check = {
       1024 * Number(new RegExp(`^${name}: +(\\d+) kB`, 'm').exec(info)?.[1] ?? NaN);
     const available = bytes('MemAvailable');
     return available >= LEAST_AVAILABLE_BYTES || Number.isNaN(available) ? [] : [warning('',
-      `only ${sizeText(available)} of ${sizeText(bytes('MemTotal'))} of memory is available: ` +
+      `only ${bytesText(available)} of ${bytesText(bytes('MemTotal'))} of memory is available: ` +
         'the OOM killer may kill a mount\'s daemon',
       'free memory, or mount with lower core_memory_mb and kernel_inodes_max')];
   },

@@ -4,7 +4,7 @@
  */
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../core/constants.js';
 import { badBlockText } from '../../disk/scrub.js';
-import { sizeText } from '../../disk/sizes.js';
+import { bytesText } from '../../disk/sizes.js';
 import type { Corruption } from '../../observe/corruption_log.js';
 import { CORRUPTION_FILE, REPAIR_ADVICE, blockName, isSmallBlock, parseCorruptions } from
   '../../observe/corruption_log.js';
@@ -85,7 +85,7 @@ function forecast(s: Space): number {
 }
 
 function shortage(subject: string, s: Space): Finding[] {
-  const text = `${sizeText(s.free * s.blockBytes)} of ${sizeText(s.total * s.blockBytes)} are ` +
+  const text = `${bytesText(s.free * s.blockBytes)} of ${bytesText(s.total * s.blockBytes)} are ` +
     `left for ${s.kind}`;
   if (s.free <= s.total * FULL_PART) return [problem(subject, text, ADVICE[s.kind])];
   const days = forecast(s);
@@ -100,7 +100,7 @@ function shortage(subject: string, s: Space): Finding[] {
 const space: Check = {
   name: 'space',
   okText: (f) => reporters(f).flatMap((m) => spacesOf(m).map((s) =>
-    `${sizeText(s.free * s.blockBytes)} left for ${s.kind}`)).join(', '),
+    `${bytesText(s.free * s.blockBytes)} left for ${s.kind}`)).join(', '),
   find: (f) => reporters(f).flatMap((m) => spacesOf(m).flatMap((s) =>
     shortage(m.mount.mountPoint, s))),
 };
@@ -270,7 +270,7 @@ const logs: Check = {
     const warnings = lines.filter((l) => l.level === 'warn').length;
     if (warnings > 0) found.push(note(path, `${warnings} warnings in the last 24 hours`));
     if (sizeBytes >= LOG_MAX_BYTES) {
-      found.push(warning(path, `has grown to ${sizeText(sizeBytes)}`, 'rotate it with logrotate'));
+      found.push(warning(path, `has grown to ${bytesText(sizeBytes)}`, 'rotate it with logrotate'));
     }
     return found;
   }),

@@ -12,7 +12,7 @@ import { readControl } from '../../env/os/control_access.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import { controlDirOf } from '../../env/os/rundir.js';
 import { realSystem } from '../../env/os/system_files.js';
-import { sizeText } from '../../disk/sizes.js';
+import { bytesText } from '../../disk/sizes.js';
 import { ScoutfsError } from '../../observe/errors.js';
 import type { PendingKind } from '../../observe/pending.js';
 import { parsePending } from '../../observe/pending.js';
@@ -60,7 +60,7 @@ function writtenBytes(pid: number): number {
 
 /** `, 83.00MB written, 12.00MB/s` */
 function writtenText(bytes: number, ms: number): string {
-  return bytes <= 0 ? '' : `, ${sizeText(bytes)} written, ${sizeText(bytes / ms * 1000)}/s`;
+  return bytes <= 0 ? '' : `, ${bytesText(bytes)} written, ${bytesText(bytes / ms * 1000)}/s`;
 }
 
 export interface WaitOptions {

@@ -35,7 +35,7 @@ import { offlineStage } from '../rebuild/offline.js';
 import { quorumBlocks, rebuild, superBlockOf } from '../rebuild/rebuild.js';
 import type { RebuildOptions } from '../rebuild/rebuild.js';
 import { countersOn } from '../repair/newer.js';
-import { sizeText } from '../sizes.js';
+import { bytesText } from '../sizes.js';
 import { readOfflineSuper } from '../super.js';
 import type { Dump } from './reader.js';
 import { dataStandIn } from './save.js';
@@ -170,8 +170,8 @@ Promise<LoadBlocks> {
     throw new ScoutfsError('DAMAGED_VOLUME', 'EUCLEAN', {
       message: `${dump.path}: the volume in it is corrupt (${findings.length} errors) and can ` +
         'only be loaded unchanged, into devices of at least ' +
-        `${sizeText(head.totalMetaBlocks * BLOCK_LG_SIZE)} and ` +
-        sizeText(head.totalDataBlocks * BLOCK_SM_SIZE),
+        `${bytesText(head.totalMetaBlocks * BLOCK_LG_SIZE)} and ` +
+        bytesText(head.totalDataBlocks * BLOCK_SM_SIZE),
     });
   }
   const rebuildOpts: RebuildOptions = {

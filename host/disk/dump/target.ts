@@ -13,7 +13,7 @@ import type { Device } from '../../env/device.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { deviceBlocks } from '../block.js';
 import { checkEmpty } from '../mkfs.js';
-import { countText } from '../sizes.js';
+import { blocksText } from '../sizes.js';
 import { hasSuperMagic, isMetaSuper, readOfflineSuper, uuidText } from '../super.js';
 import type { DumpHead } from './head.js';
 
@@ -35,7 +35,7 @@ export function checkSize(dev: Device, unit: 'large' | 'small', needed: number,
   if (has >= needed) return;
   const bytes = unit === 'large' ? BLOCK_LG_SIZE : BLOCK_SM_SIZE;
   throw new ScoutfsError('DEVICE_TOO_SMALL', 'ENOSPC', {
-    message: `${dev.path}: has ${countText(has, bytes)} blocks, ${countText(needed, bytes)} ` +
+    message: `${dev.path}: has ${blocksText(has, bytes)} blocks, ${blocksText(needed, bytes)} ` +
       `are needed; ${wayOut}`,
   });
 }
@@ -94,7 +94,7 @@ export async function checkContents(meta: Device, data: Device, head: DumpHead,
   if (opts.force !== true) await refuseContents(data);
   if (head.mappedDataBlocks > 0 && opts.withoutData !== true && opts.offline !== true) {
     refuse('NO_FILE_DATA', `${data.path}: lacks the data of the volume's files, ` +
-      `${countText(head.mappedDataBlocks, BLOCK_SM_SIZE)} blocks: copy the old data device to ` +
+      `${blocksText(head.mappedDataBlocks, BLOCK_SM_SIZE)} blocks: copy the old data device to ` +
       'it first, or use --offline if an archive has the data, or --without-data to copy it ' +
       'later or only to inspect the volume');
   }

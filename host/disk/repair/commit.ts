@@ -26,7 +26,7 @@ import { withReadahead } from '../read_only.js';
 import type { BlockSink } from '../rebuild/out.js';
 import { quorumBlocks, superBlockOf, writeVolume } from '../rebuild/rebuild.js';
 import type { MakeStage, RebuildOptions, Rebuilt } from '../rebuild/rebuild.js';
-import { sizeText } from '../sizes.js';
+import { bytesText } from '../sizes.js';
 import { OFFLINE_SEQ } from '../super.js';
 import type { Edits } from './edits.js';
 import { tagOf } from './scan.js';
@@ -95,10 +95,10 @@ export async function checkSpace(b: Build, itemBytes: number, onProgress: Progre
   if (usable > FIXED_BLOCKS + itemBytes / ITEM_BYTES_PER_BLOCK + totalMetaBlocks / 256) return;
   const { leastBlocks } = await build(b, { write: () => Promise.resolve() }, onProgress);
   if (leastBlocks <= totalMetaBlocks) return;
-  const needed = sizeText((usable + leastBlocks - totalMetaBlocks) * BLOCK_LG_SIZE);
+  const needed = bytesText((usable + leastBlocks - totalMetaBlocks) * BLOCK_LG_SIZE);
   throw new ScoutfsError('NO_SPACE', 'ENOSPC', {
     message: `${b.target.path}: the repaired metadata needs ${needed}, but only `
-      + `${sizeText(usable * BLOCK_LG_SIZE)} are free; write it to `
+      + `${bytesText(usable * BLOCK_LG_SIZE)} are free; write it to `
       + `${placement === undefined ? 'a larger' : 'another'} device with --output`,
   });
 }

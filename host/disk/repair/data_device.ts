@@ -20,7 +20,7 @@ import type { DataMap } from '../check/accounting.js';
 import { Forest } from '../check/forest.js';
 import { num, typeOf, zoneOf } from '../check/keys.js';
 import type { Finding } from '../check/report.js';
-import { sizeText } from '../sizes.js';
+import { bytesText } from '../sizes.js';
 import { Samples, runsOf } from './data_samples.js';
 import type { Tail, TailVerdict } from './data_samples.js';
 import { Edits } from './edits.js';
@@ -164,7 +164,7 @@ class Examination {
     const erased = claimed.filter(([blkno]) => blkno < firstData && samples.usedBytes(blkno) === 0)
       .map(([blkno]): BlockRange => [blkno, blkno]);
     if (zeros === null) return { ...this.contents(from), lost: erased };
-    const notes = [`The first ${sizeText(from * BLOCK_SM_SIZE)} of the data device are zeros and `
+    const notes = [`The first ${bytesText(from * BLOCK_SM_SIZE)} of the data device are zeros and `
       + 'count as overwritten. Use --data-overwritten to state another size.'];
     return { ...this.contents(from), lost: [...runsOf(written, zeros), ...erased], notes };
   }
