@@ -17,6 +17,7 @@ const BLOCK = Buffer.alloc(512);
 const ofKind = (kind: TapeFailure): { name: string; kind: string } => ({ name: 'TapeError', kind });
 const fails = (errno: ErrnoName) => (): Promise<never> => Promise.reject(errnoError(errno));
 const gives = <T>(value: T) => (): Promise<T> => Promise.resolve(value);
+const fills: StCalls['read'] = (buffer) => Promise.resolve(buffer.length);
 const status = (flags: number, file = 3, blockBytes = 0): StCalls['status'] =>
   gives({ flags: ONLINE | flags, blockBytes, file, block: 0 });
 
@@ -51,7 +52,7 @@ t.test('the end of data needs a BLANK CHECK from the drive', async (t) => {
     'EIO': { read: fails('EIO') },
     'the EOD flag': { status: status(EOD) },
     'the EOT flag': { status: status(EOT) },
-    'a full buffer with the EOT flag': { read: gives(BLOCK.length), status: status(EOT) },
+    'a full buffer with the EOT flag': { read: fills, status: status(EOT) },
   };
   for (const [name, calls] of Object.entries(suspects)) {
     const blank = await drive({ ...calls, probe: gives(BLANK_CHECK) });
@@ -82,7 +83,9 @@ t.test('errors are classified, and name the device', async (t) => {
       { kind, message: /^\/dev\/nst7: cannot write: .*$/ }, errno);
   }
   await t.rejects((await drive({ write: gives(100) })).write(BLOCK), ofKind('end-of-medium'));
-  await t.rejects((await drive({ read: fails('ENOMEM') })).read(BLOCK), ofKind('medium'));
+  for (const read of [fails('ENOMEM'), gives(BLOCK.length + 1), fills]) {
+    await t.rejects((await drive({ read })).read(BLOCK), { kind: 'medium', message: /too large/ });
+  }
   await t.rejects((await drive({ write: fails('EIO'), status: status(0, -1) })).write(BLOCK),
     ofKind('device'), 'a bus reset');
   const stuck = await drive({ operate: fails('EIO'), probe: gives(BLANK_CHECK) });

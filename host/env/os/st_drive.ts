@@ -16,10 +16,15 @@ import type { ErrnoName } from '../../observe/errors.js';
 import { asScoutfsError, errnoError, errnoName } from '../../observe/errors.js';
 import { lazyBindings } from '../ffi.js';
 import type { DriveStatus, TapeDrive, TapeFailure } from '../tape.js';
-import { TapeError } from '../tape.js';
+import { TAPE_BLOCK_BYTES, TapeError } from '../tape.js';
 
 const ST_MAJOR = 9n;
 const MINOR_NO_REWIND = 0x80n;
+/**
+ * The size of every read(2). None of our blocks fills it, so a full buffer is never data. It is
+ * twice a block because tgt 1.0.85 transfers at most (request - block) bytes of a shorter block.
+ */
+const READ_BYTES = 2 * TAPE_BLOCK_BYTES;
 
 /** From linux/mtio.h, for 64-bit little-endian hosts. */
 const MTIOCTOP = 0x40086d01;
@@ -85,6 +90,7 @@ class StDrive implements TapeDrive {
   private isPositionLost = false;
   /** The last operation has confirmed the end of data. */
   private isAtEnd = false;
+  private readonly input = Buffer.alloc(READ_BYTES);
 
   constructor(private readonly path: string, private readonly calls: StCalls) {}
 
@@ -128,14 +134,20 @@ class StDrive implements TapeDrive {
     const before = await this.status();
     let error: unknown = errnoError('EIO');
     try {
-      const length = await this.calls.read(buffer);
-      if (length > 0 && length < buffer.length) return length;
-      const { flags } = await this.calls.status();
-      if ((flags & (GMT.EOD | GMT.EOT)) === 0) return length === 0 ? 'file-mark' : length;
+      const length = await this.calls.read(this.input);
+      if (length > 0 && length < READ_BYTES) {
+        if (length > buffer.length) throw errnoError('ENOMEM');
+        buffer.set(this.input.subarray(0, length));
+        return length;
+      }
+      if (((await this.calls.status()).flags & (GMT.EOD | GMT.EOT)) === 0) {
+        if (length === 0) return 'file-mark';
+        throw errnoError('ENOMEM');
+      }
     } catch (e) {
       if (asScoutfsError(e).errno === 'ENOMEM') {
-        throw new TapeError('medium', `${this.path}: a block is larger than ${buffer.length} ` +
-          'bytes; another program has written this cartridge');
+        throw new TapeError('medium', `${this.path}: a block is too large; another program has ` +
+          'written this cartridge');
       }
       if (!isIoError(e)) throw this.failure('read', e);
       error = e;

@@ -12,6 +12,8 @@ import { TAPE_BLOCK_BYTES, TapeError } from '../../../host/env/tape.js';
 const changer = mtxChanger('/dev/changer', 0);
 let drive: TapeDrive;
 
+const block = (bytes: number): Buffer => Buffer.alloc(bytes, `block of ${bytes} bytes`);
+
 const STEPS: Record<string, (n: number) => Promise<unknown>> = {
   load: (slot) => changer.load(slot),
   unload: (slot) => changer.unload(slot),
@@ -25,9 +27,14 @@ const STEPS: Record<string, (n: number) => Promise<unknown>> = {
   end: () => drive.seekEndOfData(),
   mark: () => drive.writeFileMark(true),
   quickmark: () => drive.writeFileMark(false),
-  read: (bytes) => drive.read(Buffer.alloc(bytes)),
-  write: (bytes) => drive.write(Buffer.alloc(bytes)),
-  fill: async (bytes) => { for (;;) await drive.write(Buffer.alloc(bytes)); },
+  read: async (bytes) => {
+    const buffer = Buffer.alloc(bytes);
+    const result = await drive.read(buffer);
+    return typeof result !== 'number' || buffer.subarray(0, result).equals(block(result))
+      ? result : 'corrupt';
+  },
+  write: (bytes) => drive.write(block(bytes)),
+  fill: async (bytes) => { for (;;) await drive.write(block(bytes)); },
   medium: async () => (await drive.status()).hasMedium,
   file: async () => (await drive.status()).file ?? 'unknown',
 };
