@@ -17,7 +17,8 @@ import { skipWithout, skipWithoutFuse } from './mounted.js';
 import { repoDir } from './shared.js';
 
 const PACKAGES = { 'tgtd': 'tgt', 'qemu-system-x86_64': 'qemu-system-x86 and qemu-block-extra',
-  'busybox': 'busybox-static', 'mt-st': 'mt-st', 'mtx': 'mtx', 'cpio': 'cpio', 'modinfo': 'kmod' };
+  'busybox': 'busybox-static', 'mt-st': 'mt-st', 'mtx': 'mtx', 'cpio': 'cpio', 'modinfo': 'kmod',
+  'strace': 'strace' };
 const KERNEL = process.env['SCOUTFS_TEST_KERNEL'] ?? '';
 const SCRIPTS = join(repoDir, 'test', 'lib', 'tape_vm');
 const BOOT_TIMEOUT_MS = 600_000;
