@@ -9,7 +9,7 @@
  *   - the status is 0 only if every offline file has a good copy on a reachable target, and no
  *     unreachable target can have newer parts
  */
-import { errnoError } from '../observe/errors.js';
+import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { UNRECORDED } from './agent/copy_pass.js';
 import { START } from './agent/cursor.js';
 import { importLedgers, markMissingCopies, takeOver } from './catalogue/adopt.js';
@@ -19,6 +19,7 @@ import type { Context } from './context.js';
 import { LedgerCache, holds, inspect, markFailed } from './inspect.js';
 import { liveTotals } from './keeper/members.js';
 import { containerOfKey } from './ledger.js';
+import { checkKeyFor } from './objects.js';
 import { readRecords, recordFor, setReferences } from './record.js';
 import { relocate } from './relocate.js';
 import type { Recovery } from './restore/recovery.js';
@@ -102,9 +103,12 @@ async function whyNoData(ctx: Context, ino: bigint, targets: ReadonlySet<string>
   await setReferences(file, [record], names);
   for (const segment of record.segments) {
     const copies = (await ledgers.get(segment.container))?.copies ?? [];
-    if (!copies.some((c) => c.bad === null && targets.has(c.target) && holds(c, segment))) {
-      return `no reachable target has a good copy of container ${segment.container}`;
-    }
+    const whyLocked = await Promise.all(copies
+      .filter((c) => c.bad === null && targets.has(c.target) && holds(c, segment))
+      .map((c) => checkKeyFor(ctx.targets.get(c.target), c)
+        .then(() => null, (e: unknown) => asScoutfsError(e).message)));
+    if (whyLocked.includes(null)) continue;
+    return whyLocked[0] ?? `no reachable target has a good copy of container ${segment.container}`;
   }
   return null;
 }

@@ -4,6 +4,7 @@
  */
 import { createHash } from 'node:crypto';
 import type { Clock } from '../env/clock.js';
+import type { CodecIo } from '../env/codec_io.js';
 import type { Random } from '../env/random.js';
 import type { Scratch } from '../env/scratch.js';
 import { asScoutfsError } from '../observe/errors.js';
@@ -61,6 +62,8 @@ export const DEFAULT_TUNING = {
   /** An upload or container that is unfinished for this long is abandoned. */
   abandonMs: 7 * DAY_MS,
   thawPollMs: 5 * MINUTE_MS,
+  /** How long an agent lets files gather for a container on a sequential target. */
+  gatherMs: 10 * MINUTE_MS,
   /** Cold storage classes charge for at least this time. */
   coldKeepMs: 180 * DAY_MS,
 };
@@ -72,6 +75,8 @@ export interface Effects {
   random: Random;
   log: Log;
   openTarget(spec: TargetSpec): Target;
+  /** Required for compressed and encrypted targets. */
+  codec?: CodecIo;
   /** Identifies this process in `status`. */
   process: { host: string; pid: number };
   /** Counts towards `keep`. By default only the time within this process does. */
@@ -116,7 +121,7 @@ export class Context implements AsyncDisposable {
       .slice(0, 16);
     this.place = compileRules(this.policy);
     this.targets = new TargetPool(this.policy.targets, (spec) => effects.openTarget(spec),
-      archive.id, clock, log);
+      archive.id, clock, log, { ...effects.codec && { codec: { io: effects.codec, random } } });
     // With a single target, a command has nothing else to do than to wait for it.
     this.targets.skips.silent = this.policy.targets.length > 1;
     const { host, pid } = effects.process;

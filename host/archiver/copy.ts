@@ -25,8 +25,10 @@ import { InodeBatch } from './inode_batch.js';
 import type { FileView, LedgerCache } from './inspect.js';
 import { markFailed, protectionOf, readRange } from './inspect.js';
 import { DONE, REPAIR, lackingTargets, ledgerPath, wantName } from './ledger.js';
+import type { Uploaded } from './objects.js';
 import { newLedger, requestRepair, setFact, upload } from './objects.js';
 import type { OpenFiles } from './open_files.js';
+import { BATCH_CONTAINERS, announcing } from './read_backs.js';
 import type { FileRecord, RecordId, Segment } from './record.js';
 import {
   FAILED, createRecord, readRecords, recordName, removeRecordsBefore, removeReferences,
@@ -89,6 +91,15 @@ interface Part extends Range {
  * unrecorded   it has offline data and no record of that
  */
 export type Plan = Candidate | 'obsolete' | 'unrecorded' | null;
+
+export function isSequential(ctx: Context, targets: readonly string[]): boolean {
+  return targets.some((name) => ctx.targets.get(name).spec.sequential);
+}
+
+/** How many containers for these targets may be waiting for their upload or their read-back. */
+export function containersUnderWay(ctx: Context, targets: readonly string[]): number {
+  return isSequential(ctx, targets) ? BATCH_CONTAINERS : CONTAINERS_PARALLEL;
+}
 
 /** Removes the records of an `obsolete` file. */
 export function removeObsolete(file: Inode, { stat }: FileView): Promise<void> {
@@ -195,7 +206,7 @@ export class Copier {
     const parts = ranges.map((range): Part =>
       ({ ...range, file: c, stored, ...resumed?.get(range.offset) }));
     let [isWhole, isAccepted] = [true, true] as [boolean, boolean];
-    await forEachLimit(parts, CONTAINERS_PARALLEL, async (part) => {
+    await forEachLimit(parts, containersUnderWay(ctx, c.copies), async (part) => {
       if (!isWhole || part.segment?.length === part.length) return;
       const { id, isBlocked } = await this.writeContainer([part]);
       isWhole &&= part.segment !== undefined;
@@ -230,36 +241,47 @@ export class Copier {
   }
 
   /** Sets `segment` in the parts that are now safely stored. */
-  private writeContainer(parts: readonly Part[]): Promise<Container> {
+  private async writeContainer(parts: readonly Part[]): Promise<Container> {
     const { ctx } = this;
     const { copies } = (parts[0] as Part).file;
-    return this.containers.run(async () => {
-      ctx.stop.check();
-      const targets = await ctx.targets.writable(copies);
-      if (targets.length === 0) return { id: null, isBlocked: true };
-      await ctx.checkOwner();
-      const id = await newLedger(ctx);
+    const placed = new Map<Part, Segment>();
+    const { id, uploaded } = await announcing(copies.map((name) => ctx.targets.get(name)), () =>
+      this.containers.run(() => this.uploadContainer(parts, placed)));
+    const confirmed = await uploaded?.confirmed() ?? [];
+    if (id === null || confirmed.length === 0) return { id, isBlocked: true };
+    const isComplete = confirmed.length === copies.length;
+    if (!isComplete) {
       await using ledger = await ctx.volume.openPath(ledgerPath(id));
       if (ledger === null) return { id: null, isBlocked: true };
-      for (const name of copies) await ledger.setXattr(wantName(name), encodeJson({}));
-      const placed = new Map<Part, Segment>();
-      const sizeHint = parts.reduce((sum, part) => sum + HEADER_BYTES + part.length, 0);
-      const confirmed = await this.withResponsive(targets, (held) =>
-        upload(ctx, ledger, id, held, this.stream(id, parts, placed), sizeHint));
-      if (confirmed.length === 0) return { id, isBlocked: true };
-      if (confirmed.length < copies.length) await setFact(ctx, ledger, REPAIR);
-      const isComplete = confirmed.length === copies.length;
-      for (const [part, segment] of placed) Object.assign(part, { segment, isComplete });
-      return { id, isBlocked: false };
-    });
+      await setFact(ctx, ledger, REPAIR);
+    }
+    for (const [part, segment] of placed) Object.assign(part, { segment, isComplete });
+    return { id, isBlocked: false };
+  }
+
+  private async uploadContainer(parts: readonly Part[], placed: Map<Part, Segment>):
+  Promise<{ id: bigint | null; uploaded: Uploaded | null }> {
+    const { ctx } = this;
+    const { copies } = (parts[0] as Part).file;
+    ctx.stop.check();
+    const targets = await ctx.targets.writable(copies);
+    if (targets.length === 0) return { id: null, uploaded: null };
+    await ctx.checkOwner();
+    const id = await newLedger(ctx);
+    await using ledger = await ctx.volume.openPath(ledgerPath(id));
+    if (ledger === null) return { id: null, uploaded: null };
+    for (const name of copies) await ledger.setXattr(wantName(name), encodeJson({}));
+    const sizeHint = parts.reduce((sum, part) => sum + HEADER_BYTES + part.length, 0);
+    return { id, uploaded: await this.withResponsive(targets, (held) =>
+      upload(ctx, ledger, id, held, this.stream(id, parts, placed), sizeHint)) };
   }
 
   /** Holds a slot of each target. An agent leaves out jammed ones, if a warm one remains. */
   private async withResponsive(targets: readonly PooledTarget[],
-    write: (held: HeldTarget[]) => Promise<HeldTarget[]>): Promise<HeldTarget[]> {
+    write: (held: HeldTarget[]) => Promise<Uploaded>): Promise<Uploaded | null> {
     for (;;) {
       const usable = targets.filter((target) => target.isWorthTrying('write'));
-      if (usable.length === 0) return [];
+      if (usable.length === 0) return null;
       const free = usable.filter((target) => !target.isJammed);
       const isChoice = this.ctx.targets.skips.transfers && free.some((target) => !target.io.cold);
       try {

@@ -4,11 +4,14 @@
  * own lane. The lanes of large files take turns container by container, and leave a transfer slot
  * to small files.
  *
+ * For a sequential target, an agent lets the files of a lane gather until they fill a container,
+ * the oldest has waited for `tuning.gatherMs`, or space is short.
+ *
  * Invariant: a file is queued at most once, so no container gets it twice.
  */
 import type { Context } from './context.js';
 import type { Candidate, Queued } from './copy.js';
-import { CONTAINERS_PARALLEL, Copier } from './copy.js';
+import { CONTAINERS_PARALLEL, Copier, containersUnderWay, isSequential } from './copy.js';
 import type { OpenFiles } from './open_files.js';
 import { isDense } from './segments.js';
 import { Semaphore } from './tasks.js';
@@ -31,6 +34,7 @@ type Outcome = 'ended' | 'blocked' | { error: unknown };
 interface Entry {
   file: Queued;
   lane: Lane;
+  sinceMs: number;
   outcome: Promise<Outcome>;
   end: (outcome: Outcome) => void;
 }
@@ -58,8 +62,10 @@ export class CopyQueue {
   /** Waiting or being copied. */
   private readonly entries = new Map<bigint, Entry>();
   private readonly jobs = new Set<Promise<void>>();
+  private isDraining = false;
 
-  constructor(private readonly ctx: Context) {}
+  /** @param mayGather whether files may wait for others; its owner must call `start` regularly */
+  constructor(private readonly ctx: Context, private readonly mayGather = (): boolean => false) {}
 
   get isEmpty(): boolean {
     return this.entries.size === 0;
@@ -85,7 +91,7 @@ export class CopyQueue {
       else entries.push(this.enter({ ...c, open }, lane));
       stats.plannedBytes += this.costOf(c);
     }
-    for (const lane of this.lanes.values()) this.startJobs(lane);
+    this.start();
     const outcomes = await Promise.all(entries.map((entry) => entry.outcome));
     for (const [i, outcome] of outcomes.entries()) {
       if (typeof outcome === 'object') throw outcome.error;
@@ -93,6 +99,11 @@ export class CopyQueue {
       for (const name of entries[i]?.file.copies ?? []) result.blockedOn.add(name);
     }
     return result;
+  }
+
+  /** Starts the containers that are due. */
+  start(): void {
+    for (const lane of this.lanes.values()) this.startJobs(lane);
   }
 
   hasRoom(lane: Lane): boolean {
@@ -107,14 +118,17 @@ export class CopyQueue {
 
   /** Waits until nothing is queued. */
   async drain(): Promise<void> {
+    this.isDraining = true;
+    this.start();
     while (this.jobs.size > 0) await Promise.all(this.jobs);
+    this.isDraining = false;
   }
 
   private enter(file: Queued, lane: Lane): Entry {
     const before = this.entries.get(file.ino);
     let end: Entry['end'] = () => undefined;
     const outcome = new Promise<Outcome>((resolve) => { end = resolve; });
-    const entry = { file, lane, outcome, end };
+    const entry = { file, lane, outcome, end, sinceMs: this.ctx.clock.monotonicMs() };
     if (before?.lane.waiting.delete(before) === true) void outcome.then(before.end);
     this.entries.set(file.ino, entry);
     lane.waiting.add(entry);
@@ -156,8 +170,22 @@ export class CopyQueue {
     return copier;
   }
 
+  private isGathering({ copies, waiting }: Lane): boolean {
+    const { ctx, ctx: { clock, tuning } } = this;
+    if (!isSequential(ctx, copies) || this.isDraining || ctx.stop.stopped || !this.mayGather() ||
+      waiting.size >= tuning.batchFiles) return false;
+    let bytes = 0;
+    for (const { file, sinceMs } of waiting) {
+      bytes += file.size;
+      if (bytes >= tuning.containerBytes || !this.isPacked(file) ||
+        clock.monotonicMs() - sinceMs >= tuning.gatherMs) return false;
+    }
+    return true;
+  }
+
   private startJobs(lane: Lane): void {
-    while (lane.jobs < CONTAINERS_PARALLEL && lane.waiting.size > 0) {
+    const jobsMax = containersUnderWay(this.ctx, lane.copies);
+    while (lane.jobs < jobsMax && lane.waiting.size > 0 && !this.isGathering(lane)) {
       lane.jobs++;
       const job = this.run(lane, this.take(lane)).then(() => {
         this.jobs.delete(job);

@@ -6,6 +6,8 @@
  * the order of the policy), replaced ones, bad ones. A bad container usually still has intact
  * members, and every segment is checked anyway. A read that stalls fails over to another warm copy.
  *
+ * A sequential target gets the containers of a call one at a time, in the order of the medium.
+ *
  * Invariants
  *   - a sink gets a small segment only after its SHA-256 has matched, and the stream of a large one
  *     ends without an error only if it has matched
@@ -17,12 +19,12 @@ import { asScoutfsError } from '../observe/errors.js';
 import { storedRange } from './container_repack.js';
 import type { Context, Tuning } from './context.js';
 import type { Copy, Ledger } from './ledger.js';
-import { isBadObject, mismatch } from './objects.js';
+import { isBadObject, mismatch, readRange } from './objects.js';
 import type { Segment } from './record.js';
 import type { HeldTarget, PooledTarget } from './target_pool.js';
 import { StallError } from './targets/stall.js';
 import type { Range } from './targets/target.js';
-import { collect, failureOf } from './targets/target.js';
+import { UnavailableError, collect, failureOf } from './targets/target.js';
 import type { Turn } from './tasks.js';
 import { Semaphore, forEachLimit, groupBy } from './tasks.js';
 
@@ -93,7 +95,7 @@ export interface Unfetched {
   reason: string;
   /** A cold copy was requested. */
   isThawing?: true;
-  /** The targets that are down and the objects that are thawing. Absent for other reasons. */
+  /** The targets that are down and the objects that are thawing or unavailable, if any. */
   waitsFor?: string[];
 }
 
@@ -187,17 +189,26 @@ export class Fetcher {
       }
     };
     // Each target has its own queue, so that a slow one does not hold up the others.
-    const firstTargets = new Map<bigint, string>();
-    if (containers.length > CONTAINERS_PARALLEL && this.d.targets.all.length > 1) {
+    const firsts = new Map<bigint, { target: string; place: string | null }>();
+    const { all } = this.d.targets;
+    if (containers.length > (all.some(({ spec }) => spec.sequential) ? 1
+      : all.length > 1 ? CONTAINERS_PARALLEL : Infinity)) {
       await forEachLimit(containers, LOOKUPS_PARALLEL, async ([id]) => {
-        const ledger = await this.copiesOf(id).catch(() => null);
-        firstTargets.set(id, this.ordered(ledger, options.prefer)[0]?.target ?? '');
+        const [copy] = this.ordered(await this.copiesOf(id).catch(() => null), options.prefer);
+        if (copy === undefined) return;
+        const target = this.d.targets.get(copy.target);
+        firsts.set(id, { target: copy.target,
+          place: target.spec.sequential ? await this.placeOf(target, copy, 0, {}) : null });
       });
     }
-    const queues = [...groupBy(containers, ([id]) => firstTargets.get(id)).values()];
-    await forEachLimit(queues, queues.length, (queue) =>
-      forEachLimit(queue, CONTAINERS_PARALLEL, ([id, members]) =>
-        guarded(members, () => this.fetchContainer(id, members, job))));
+    const placeOf = ([id]: [bigint, W[]]): string => firsts.get(id)?.place ?? '';
+    const queues = [...groupBy(containers, ([id]) => firsts.get(id)?.target).values()];
+    await forEachLimit(queues, queues.length, (queue) => {
+      const isInOrder = queue.some((container) => placeOf(container) !== '');
+      if (isInOrder) queue.sort((a, b) => (placeOf(a) < placeOf(b) ? -1 : 1));
+      return forEachLimit(queue, isInOrder ? 1 : CONTAINERS_PARALLEL, ([id, members]) =>
+        guarded(members, () => this.fetchContainer(id, members, job)));
+    });
     return new Map([...job.results].filter((entry): entry is [W, Unfetched] => entry[1] !== null));
   }
 
@@ -247,9 +258,11 @@ export class Fetcher {
       tried.add(`${copy.target}:${copy.key}`);
       const target = d.targets.get(copy.target);
       const held = open.filter((item) => rangeIn(copy, item.segment) !== null);
-      await forEachLimit(joinNear(held, d.tuning.smallBytes), BATCH_FETCHES_MAX, async (run) => {
+      const parallel = target.spec.sequential ? 1 : BATCH_FETCHES_MAX;
+      let unavailable = null as string | null;
+      await forEachLimit(joinNear(held, d.tuning.smallBytes), parallel, async (run) => {
         d.stop.check();
-        let reason = await this.whyUnreadable(target, copy, mayThaw);
+        let reason = unavailable ?? await this.whyUnreadable(target, copy, mayThaw);
         const hasAlternative = d.targets.skips.silent &&
           others.some((other) => other.target !== copy.target && this.isAtHand(other, run));
         try {
@@ -267,24 +280,28 @@ export class Fetcher {
             tried.delete(`${copy.target}:${copy.key}`);
           } else {
             reason = await this.readFailure(target, copy, e);
+            if (e instanceof UnavailableError) unavailable = reason;
           }
         }
         if (reason === null) return;
-        const isThawing = this.thaws.has(`${copy.target}:${copy.key}`);
-        for (const item of run) {
-          const before = postponed.get(item);
-          const later: Unfetched =
-            { ...before, outcome: 'retry', reason, ...isThawing && { isThawing } };
-          if (isThawing || target.problem('read') !== null) {
-            const obstacle = isThawing ? `${copy.target}:${copy.key}` : copy.target;
-            later.waitsFor = [...before?.waitsFor ?? [], obstacle];
-          }
-          postponed.set(item, later);
-        }
+        this.postpone(postponed, run, copy, reason, unavailable !== null);
       });
       // Thawing is slow and costs money: a warm target gets some time to come back first.
       const since = target.problem('read')?.since;
       if (since !== undefined && d.now() - since < d.tuning.thawPollMs) mayThaw = false;
+    }
+  }
+
+  private postpone<W extends Wanted>(postponed: Map<W, Unfetched>, run: readonly W[], copy: Copy,
+    reason: string, isUnavailable: boolean): void {
+    const object = `${copy.target}:${copy.key}`;
+    const isThawing = this.thaws.has(object);
+    const obstacle = isThawing || isUnavailable ? object
+      : this.d.targets.get(copy.target).problem('read') === null ? null : copy.target;
+    for (const item of run) {
+      const before = postponed.get(item);
+      postponed.set(item, { ...before, outcome: 'retry', reason, ...isThawing && { isThawing },
+        ...obstacle !== null && { waitsFor: [...before?.waitsFor ?? [], obstacle] } });
     }
   }
 
@@ -391,18 +408,35 @@ export class Fetcher {
     if (run.some((item) => sink.blocksSlot?.(item))) return target.withBorrowedSlot(task);
     const place = await this.placeOf(target, copy, (run[0] as W).segment.at, { urgent, user });
     const inSlot = (): Promise<string | null> =>
-      target.withSlot(task, { urgent, place, user, hasAlternative });
+      target.withSlot(task, { urgent, place, hasAlternative,
+        // Turns between users would change cartridges for every file.
+        ...target.spec.sequential !== true && { user } });
     return urgent ? inSlot() : this.queuesOf(target).batches.run(inSlot, { place });
   }
 
-  /** A joined request fails as a whole on a truncated object, so this repeats it up to EOF. */
+  /**
+   * A joined request fails as a whole on a truncated object, and on a corrupt frame of an encoded
+   * one. This repeats it for the items before EOF, and around the frame.
+   */
   private async salvage<W extends Wanted>(target: HeldTarget, copy: Copy, run: readonly W[],
     job: Job<W>, error: unknown): Promise<never> {
-    if (failureOf(error) !== 'missing' || run.length === 1) throw error;
-    const { size } = await target.io.stat(copy.key);
-    const intact = run.filter(({ segment }) =>
-      (rangeIn(copy, segment) as Range).offset + segment.length <= size);
-    if (intact.length > 0) await this.transfer(target, copy, intact, job);
+    const { codec } = target;
+    const open = run.filter((item) => !job.results.has(item));
+    const isTruncated = failureOf(error) === 'missing';
+    if (open.length <= 1 || !(isTruncated || (codec !== null && isBadObject(error)))) throw error;
+    const size = isTruncated ? (await target.io.stat(copy.key)).size : Infinity;
+    const intact = open.filter(({ segment }) => {
+      const range = rangeIn(copy, segment) as Range;
+      const stored = (copy.encoding && codec?.storedRange(copy.encoding, range)) ?? range;
+      return stored.offset + stored.length <= size;
+    });
+    const half = isTruncated ? intact.length : Math.ceil(intact.length / 2);
+    for (const some of [intact.slice(0, half), intact.slice(half)].filter((s) => s.length > 0)) {
+      await this.transfer(target, copy, some, job).catch((e: unknown) => {
+        if (codec === null || failureOf(e) === 'missing') throw e;
+        return this.salvage(target, copy, some, job, e);
+      }).catch((e: unknown) => { if (!isBadObject(e)) throw e; });
+    }
     throw error;
   }
 
@@ -414,7 +448,7 @@ export class Fetcher {
     const { offset } = rangeOf(first);
     async function* read(): AsyncGenerator<Uint8Array> {
       const range = { offset, length: last.offset + last.length - offset };
-      for await (const chunk of target.io.get(copy.key, range)) {
+      for await (const chunk of readRange(target, copy, range)) {
         if (stats !== undefined) stats.fetchedBytes += chunk.length;
         yield chunk;
       }

@@ -6,7 +6,7 @@
  *                                             added later, for some of the members
  *   arc.more.TARGET       {since}             a member may be in none of the target's copies
  *   arc.put.TARGET:KEY    {since}             an upload was started
- *   arc.copy.TARGET:KEY   {size,sha256,gaps,cold,written,verified}    the upload was confirmed
+ *   arc.copy.TARGET:KEY   {size,sha256,gaps,cold,written,verified,encoding?}   a confirmed upload
  *   arc.bad.TARGET:KEY    {since,reason}      the object is missing or corrupt
  *   arc.old.TARGET:KEY    {since,seq?}        the object was replaced or abandoned
  *   arc.done              {since}             the writer has set all references
@@ -26,7 +26,7 @@ import { asScoutfsError } from '../observe/errors.js';
 import type { Gap } from './container_repack.js';
 import type { Policy } from './policy.js';
 import {
-  ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, listOf, sha256Of, textOf, u64Of,
+  ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, fieldsOf, listOf, sha256Of, textOf, u64Of,
 } from './stored.js';
 import type { Fields } from './stored.js';
 import { STATE_DIR } from './state.js';
@@ -57,9 +57,23 @@ export interface Retired {
   needed?: boolean;
 }
 
-export interface CopyInfo {
+/** The object of a compressed or encrypted copy (`codec/container_codec.ts`). */
+export interface Encoding {
+  /** Of the stored bytes. */
   size: number;
   sha256: string;
+  /** See `FrameTable`. */
+  stride: number;
+  frames: string;
+  /** `header` is in Base64. */
+  age?: { header: string; recipients: readonly string[] };
+}
+
+export interface CopyInfo {
+  /** Of the tar file. `storedOf` gives those of the object. */
+  size: number;
+  sha256: string;
+  encoding?: Encoding | undefined;
   /** ascending */
   gaps: readonly Gap[];
   /** The object must be thawed before it is read. */
@@ -108,7 +122,7 @@ export function newContainerKey(id: bigint, random: Random): string {
 
 /** @returns null for the key of anything but a container */
 export function containerOfKey(key: string): bigint | null {
-  const id = /^c\/(\d{1,20})\.[0-9a-f]+\.tar$/.exec(key)?.[1];
+  const id = /^c\/(\d{1,20})\.[0-9a-f]+\.tar(?:\.gz(?:\.age)?)?$/.exec(key)?.[1];
   return id === undefined ? null : BigInt(id);
 }
 
@@ -144,8 +158,24 @@ export function objectName(fact: 'put' | 'copy' | 'bad' | 'old', o: ObjectId): s
 }
 
 export function encodeCopy(copy: CopyInfo): Buffer {
-  const { size, sha256, gaps, cold, written, verified, packedFiles } = copy;
-  return encodeJson({ size, sha256, gaps, cold, written, verified, packedFiles });
+  const { size, sha256, gaps, cold, written, verified, packedFiles, encoding } = copy;
+  return encodeJson({ size, sha256, gaps, cold, written, verified, packedFiles, encoding });
+}
+
+/** The size and SHA-256 of a copy's object. */
+export function storedOf(copy: Pick<CopyInfo, 'size' | 'sha256' | 'encoding'>):
+{ size: number; sha256: string } {
+  return copy.encoding ?? copy;
+}
+
+function encodingOf(f: Fields, what: string): Encoding {
+  const age = f['age'] === undefined ? null : fieldsOf(f['age'], what);
+  return {
+    size: countOf(f['size'], what), sha256: sha256Of(f['sha256'], what),
+    stride: Math.max(1, countOf(f['stride'], what)), frames: textOf(f['frames'], what),
+    ...age && { age: { header: textOf(age['header'], what),
+      recipients: listOf(age['recipients'], what).map((each) => textOf(each, what)) } },
+  };
 }
 
 function copyInfoOf(f: Fields, what: string): CopyInfo {
@@ -157,6 +187,7 @@ function copyInfoOf(f: Fields, what: string): CopyInfo {
     }),
     written: countOf(f['written'], what), verified: countOf(f['verified'], what),
     ...f['packedFiles'] === undefined ? {} : { packedFiles: countOf(f['packedFiles'], what) },
+    ...f['encoding'] !== undefined && { encoding: encodingOf(fieldsOf(f['encoding'], what), what) },
   };
 }
 

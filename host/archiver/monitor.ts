@@ -84,10 +84,11 @@ export class Monitor {
   private targetReport(target: PooledTarget, { status }: Reading): TargetReport {
     const { name } = target;
     const own = status.agents.find((a) => a.here && a.alive && a.pid === this.effects.process.pid);
-    const problem = own?.problems.find((p) => p.target === name) ?? target.problem('read');
+    const [state = 'up'] = [...own?.problems ?? [], target.problem('read')]
+      .flatMap((p) => (p?.target === name && p.kind !== 'unavailable' ? p.kind : []));
     const { missingCopies = 0, badCopies = 0 } = status.targets.find((t) => t.name === name) ?? {};
     return {
-      name, kind: target.spec.kind, state: problem?.kind ?? 'up', missingCopies, badCopies,
+      name, kind: target.spec.kind, state, missingCopies, badCopies,
       errors: own?.targetErrors[name] ?? 0,
     };
   }

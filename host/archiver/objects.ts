@@ -6,19 +6,23 @@
  *   - an object is in its ledger, durably, before its upload starts
  *   - a copy is recorded only after it was read back with the right SHA-256; on a cold target,
  *     after its size was compared
+ *   - only `readChecked`, `readRange` and `readUnknown` return a container's bytes, and they
+ *     return those of the tar file on a target of any form
  */
 import { createHash } from 'node:crypto';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
+import { isUndecodable } from './codec/bytes.js';
 import type { StoredCopy } from './container_repack.js';
 import type { Context } from './context.js';
-import type { Copy, CopyInfo, ObjectId } from './ledger.js';
+import type { Copy, CopyInfo, Encoding, ObjectId } from './ledger.js';
 import {
   REPAIR, createLedgerFile, encodeCopy, ledgerPath, moreName, newContainerId, newContainerKey,
-  objectName, wantName,
+  objectName, storedOf, wantName,
 } from './ledger.js';
 import { encodeJson } from './stored.js';
 import type { HeldTarget, PooledTarget } from './target_pool.js';
 import { startPuts } from './targets/fan_out.js';
+import type { Range, Target } from './targets/target.js';
 import { failureOf } from './targets/target.js';
 import type { Inode } from './volume.js';
 
@@ -28,6 +32,14 @@ export type Verdict = 'good' | 'bad' | 'unreachable';
 
 /** What the source of an upload reports about its stream. */
 export type Written = StoredCopy & Pick<CopyInfo, 'packedFiles'>;
+
+type Expected = Pick<CopyInfo, 'size' | 'sha256' | 'encoding'>;
+
+/** Call `confirmed` after the slots are released: a sequential target needs one to read back. */
+export interface Uploaded {
+  /** The targets with a confirmed copy. In an agent, stalled ones may follow later. */
+  confirmed(): Promise<HeldTarget[]>;
+}
 
 export function mismatch(o: ObjectId, what: string): ScoutfsError {
   return new ScoutfsError(MISMATCH, 'EUCLEAN', { message: `target ${o.target}: ${o.key} ${what}` });
@@ -51,13 +63,11 @@ export async function newLedger(ctx: Context): Promise<bigint> {
   }
 }
 
-/** A whole object. The stream throws at its end if size or SHA-256 are wrong. */
-export async function* readChecked(target: HeldTarget, key: string, expected: StoredCopy):
-AsyncGenerator<Uint8Array, StoredCopy, undefined> {
-  const o = { target: target.name, key };
+async function* compared(o: ObjectId, chunks: AsyncIterable<Uint8Array>,
+  expected: { size: number; sha256: string }): AsyncGenerator<Uint8Array, void> {
   const hash = createHash('sha256');
   let size = 0;
-  for await (const chunk of target.io.get(key)) {
+  for await (const chunk of chunks) {
     size += chunk.length;
     if (size > expected.size) break;
     hash.update(chunk);
@@ -65,15 +75,52 @@ AsyncGenerator<Uint8Array, StoredCopy, undefined> {
   }
   if (size !== expected.size) throw mismatch(o, 'has the wrong size');
   if (hash.digest('hex') !== expected.sha256) throw mismatch(o, 'has the wrong SHA-256');
+}
+
+async function* decoding<T>(o: ObjectId, chunks: AsyncGenerator<Uint8Array, T>):
+AsyncGenerator<Uint8Array, T> {
+  try {
+    return yield* chunks;
+  } catch (e) {
+    throw isUndecodable(e) ? mismatch(o, `is corrupt: ${e.message}`) : e;
+  }
+}
+
+/** A whole tar file. The stream throws at its end if size or SHA-256 are wrong. */
+export async function* readChecked({ name, io, codec }: HeldTarget, key: string,
+  expected: StoredCopy & Expected): AsyncGenerator<Uint8Array, StoredCopy, undefined> {
+  const o = { target: name, key };
+  yield* compared(o,
+    codec === null ? io.get(key) : decoding(o, codec.decode(io.get(key), expected.encoding)),
+    expected);
   return expected;
 }
 
-/** Reads a warm object; compares only the size of a cold one. @returns whether it was read */
-export async function checkObject(target: HeldTarget, key: string, expected: StoredCopy,
+/** A range of a tar file, with one request. The caller checks the bytes. */
+export function readRange({ io, codec }: HeldTarget, copy: Copy, range: Range):
+AsyncIterable<Uint8Array> {
+  return codec === null ? io.get(copy.key, range)
+    : decoding(copy, codec.read(io, copy.key, copy.encoding, range));
+}
+
+/** The tar file of an object that no ledger describes. @returns how it is encoded */
+export async function* readUnknown({ name, io, codec }: HeldTarget, key: string):
+AsyncGenerator<Uint8Array, Encoding | undefined> {
+  if (codec !== null) return yield* decoding({ target: name, key }, codec.decode(io.get(key)));
+  yield* io.get(key);
+  return undefined;
+}
+
+/**
+ * Reads a warm object; compares only the size of a cold one. Needs no key.
+ * @returns whether it was read
+ */
+export async function checkObject(target: HeldTarget, key: string, expected: Expected,
   cold: boolean): Promise<boolean> {
+  const [o, stored] = [{ target: target.name, key }, storedOf(expected)];
   if (!cold) {
     try {
-      const chunks = readChecked(target, key, expected);
+      const chunks = compared(o, target.io.get(key), stored);
       while ((await chunks.next()).done !== true);
       return true;
     } catch (e) {
@@ -81,9 +128,14 @@ export async function checkObject(target: HeldTarget, key: string, expected: Sto
       if (failureOf(e) !== 'cold') throw e;
     }
   }
-  const { size } = await target.io.stat(key);
-  if (size !== expected.size) throw mismatch({ target: target.name, key }, 'has the wrong size');
+  if ((await target.io.stat(key)).size !== stored.size) throw mismatch(o, 'has the wrong size');
   return false;
+}
+
+/** @throws UnavailableError unless this node has a key for the copy */
+export async function checkKeyFor({ codec }: Pick<PooledTarget, 'codec'>, copy: Expected):
+Promise<void> {
+  await codec?.keys?.checkHasAny(copy.encoding?.age?.recipients ?? []);
 }
 
 /** @param hasNoUpload saves the search for unfinished uploads */
@@ -111,18 +163,40 @@ Promise<void> {
   else await abandon(ctx, ledger, o);
 }
 
+/** One target's side of an upload. */
+class Put {
+  readonly key: string;
+  encoding: Encoding | undefined;
+
+  constructor(readonly target: HeldTarget, plainKey: string) {
+    this.key = plainKey + (target.codec?.suffix ?? '');
+  }
+
+  /** Stores what it is given in the target's form, and under this side's key. */
+  get io(): Target {
+    const { io, codec } = this.target;
+    if (codec === null) return io;
+    return { ...io, put: (_, data, options) => io.put(this.key, this.noting(codec.encode(data)),
+      options) };
+  }
+
+  private async *noting(stored: AsyncGenerator<Uint8Array, Encoding>): AsyncGenerator<Uint8Array> {
+    this.encoding = yield* stored;
+  }
+}
+
 /**
  * Writes one stream to several targets under a new key, and records the confirmed copies.
  * @param source returns the size, SHA-256 and gaps of what it has yielded
- * @returns the targets with a confirmed copy. In an agent, stalled ones may follow later.
  * @throws what the source throws
  */
 export async function upload(ctx: Context, ledger: Inode, id: bigint,
   targets: readonly HeldTarget[], source: AsyncGenerator<Uint8Array, Written>,
-  sizeHint: number): Promise<HeldTarget[]> {
-  const key = newContainerKey(id, ctx.random);
-  for (const { name } of targets) {
-    await setFact(ctx, ledger, objectName('put', { target: name, key }));
+  sizeHint: number): Promise<Uploaded> {
+  const plainKey = newContainerKey(id, ctx.random);
+  const sides = targets.map((target) => new Put(target, plainKey));
+  for (const { target, key } of sides) {
+    await setFact(ctx, ledger, objectName('put', { target: target.name, key }));
   }
   await ctx.volume.sync();
   let stored = null as Written | null;
@@ -130,51 +204,61 @@ export async function upload(ctx: Context, ledger: Inode, id: bigint,
     stored = yield* source;
   }
   const watches = ctx.targets.skips.transfers ? targets.map((target) => target.watch) : [];
-  const puts = await startPuts(targets.map((t) => t.io), key, chunks(), { sizeHint }, watches)
+  const puts = await startPuts(sides.map((s) => s.io), plainKey, chunks(), { sizeHint }, watches)
     .catch(async (e: unknown) => {
-      for (const target of targets) await discard(ctx, ledger, target, key);
+      for (const { target, key } of sides) await discard(ctx, ledger, target, key);
       throw e;
     });
   const confirmed = new Set<HeldTarget>();
+  const outcomes = sides.map(async (side, i) => {
+    if (await confirm(ctx, id, side, puts[i] as Promise<void>, stored)) confirmed.add(side.target);
+  });
+  const ended = Promise.allSettled(outcomes);
   const running = new Set(targets);
   let check = (): void => undefined;
-  const ends = targets.map(async (target, i) => {
-    try {
-      if (await confirm(ctx, id, target, key, puts[i] as Promise<void>, stored)) {
-        confirmed.add(target);
-      }
-    } finally {
-      running.delete(target);
-      check();
-    }
+  const slotEnds = targets.map(async (target, i) => {
+    await (target.readBacks === null ? outcomes[i] : puts[i])?.catch(() => undefined);
+    running.delete(target);
+    check();
   });
-  const ended = Promise.allSettled(ends);
   const isRestStalled = new Promise<void>((resolve) => {
     check = () => {
       if (confirmed.size > 0 && [...running].every(({ watch }) => watch.isStalled)) resolve();
     };
     for (const watch of watches) watch.onChange(check);
   });
-  await (watches.length === 0 ? ended : Promise.race([ended, isRestStalled]));
+  await Promise.race([Promise.all(slotEnds), ...watches.length === 0 ? [] : [isRestStalled]]);
   for (const [i, target] of targets.entries()) {
-    if (running.has(target)) target.retain(ends[i] as Promise<void>);
+    if (running.has(target)) target.retain(slotEnds[i] as Promise<void>);
   }
-  if (running.size > 0) ctx.targets.leave(id, ended);
-  else await Promise.all(ends);
-  return targets.filter((target) => confirmed.has(target));
+  const isLeft = running.size > 0;
+  if (isLeft) ctx.targets.leave(id, ended);
+  return {
+    async confirmed() {
+      if (!isLeft) await ended.then(() => Promise.all(outcomes));
+      return targets.filter((target) => confirmed.has(target));
+    },
+  };
 }
 
 /** Waits for one target's upload, checks it and records the outcome. @returns whether it counts */
-async function confirm(ctx: Context, id: bigint, target: HeldTarget, key: string,
-  put: Promise<void>, stored: Written | null): Promise<boolean> {
+async function confirm(ctx: Context, id: bigint, side: Put, put: Promise<void>,
+  stored: Written | null): Promise<boolean> {
+  const { target, key } = side;
   const o = { target: target.name, key };
-  let copy: Written | null = null;
+  let copy: (Written & Expected) | null = null;
   try {
     await put;
-    if (stored === null) throw mismatch(o, 'is incomplete');
-    await checkObject(target, key, stored, target.io.cold);
+    if (stored === null || (target.codec !== null && side.encoding === undefined)) {
+      throw mismatch(o, 'is incomplete');
+    }
+    // A source that is itself a copy has the encoding of its own target.
+    const expected = { ...stored, encoding: side.encoding };
+    const readBack = (held: HeldTarget): Promise<boolean> =>
+      checkObject(held, key, expected, held.io.cold);
+    await (target.readBacks?.run(readBack) ?? readBack(target));
     target.succeeded('write');
-    copy = stored;
+    copy = expected;
   } catch (e) {
     if (!ctx.stop.stopped) target.failed('write', e);
   }
@@ -217,13 +301,17 @@ export async function markBad(ctx: Context, id: bigint, copy: Copy, why: unknown
   await setFact(ctx, ledger, REPAIR);
 }
 
-/** Asks a target whether it has a copy with its size, and marks the copy if it has not. */
+/**
+ * Asks a target whether it has a copy with its size, and marks the copy if it has not. A copy that
+ * this node cannot decrypt is unreachable.
+ */
 export async function probeCopy(ctx: Context, id: bigint, copy: Copy): Promise<Verdict> {
   const target = ctx.targets.find(copy.target);
   if (target?.isWorthTrying('read') !== true) return 'unreachable';
   try {
     const { size } = await target.io.stat(copy.key);
-    if (size !== copy.size) throw mismatch(copy, 'has the wrong size');
+    if (size !== storedOf(copy).size) throw mismatch(copy, 'has the wrong size');
+    await checkKeyFor(target, copy);
     return 'good';
   } catch (e) {
     ctx.stop.check();

@@ -12,6 +12,16 @@
 import { assert } from '../observe/errors.js';
 import { globMatcher } from './glob.js';
 
+export interface Encryption {
+  /** Public keys, `age1...`, for which new objects are encrypted. */
+  recipients: string[];
+  /** Former recipients, whose holders wrote parts of the catalogue. */
+  trusted: string[];
+  /** Absolute path of the file with this node's private keys. */
+  identity: string;
+}
+
+/** The optional fields are absent without their key, so that the policy's id is stable. */
 interface CommonSpec {
   /** Letters, digits, `_` and `-`, at most 32: safe in xattr names and metric labels. */
   name: string;
@@ -21,6 +31,10 @@ interface CommonSpec {
   repack: boolean;
   /** The interval in which every copy is verified once. */
   verifyMs: number | null;
+  compress?: 'gzip';
+  encrypt?: Encryption;
+  /** A medium that is slow to position, such as tape. Only for a command target. */
+  sequential?: true;
 }
 
 export interface FolderSpec extends CommonSpec {

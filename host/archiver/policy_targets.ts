@@ -3,19 +3,25 @@
  *
  * Invariants
  *   - no two targets share a location, which would count one copy twice
- *   - the values of `s3` and `keys` are never quoted in an error: they could hold misplaced keys
+ *   - the values of `s3`, `keys`, `encrypt`, `trust` and `identity` are never quoted in an error:
+ *     they could hold misplaced keys
  */
 import { posix } from 'node:path';
-import type { S3Spec, TargetSpec } from './policy.js';
+import { publicKeyOf } from './codec/age_keys.js';
+import type { Encryption, S3Spec, TargetSpec } from './policy.js';
 import { parseDuration } from './policy_values.js';
 import type { Value } from './policy_yaml.js';
 import { quote } from './policy_yaml.js';
 
 const KINDS = ['folder', 's3', 'command'] as const;
-const COMMON_KEYS = ['parallel', 'repack', 'verify'] as const;
+const KEY_KEYS = ['encrypt', 'identity', 'recipients', 'trust'] as const;
+const COMMON_KEYS = ['parallel', 'repack', 'verify', 'compress', ...KEY_KEYS] as const;
 const S3_KEYS = ['s3', 'region', 'keys', 'class', 'addressing', 'timeout'] as const;
 const TARGETS_MAX = 32;
 const PARALLEL_MAX = 64;
+/** More would not fit into the header of a catalogue object. */
+const RECIPIENTS_MAX = 16;
+const RECIPIENTS_MIN = 2;
 const DAY_MS = 86_400_000;
 const DEFAULTS = { verifyMs: 90 * DAY_MS, s3TimeoutMs: 60_000, commandTimeoutMs: 3_600_000 };
 const TIMEOUT_MS_MAX = 7 * DAY_MS;
@@ -99,28 +105,70 @@ Omit<S3Spec, 'name' | 'parallel' | 'repack' | 'verifyMs'> {
   };
 }
 
+function count(value: Value | undefined, max: number): number | undefined {
+  return value?.parse((text) => (/^\d+$/.test(text) && Number(text) >= 1 && Number(text) <= max
+    ? Number(text) : null), `a number from 1 to ${max}`);
+}
+
+function recipientsOf(list: Value | undefined): string[] {
+  return [...new Set(list?.items().map((value) => {
+    const recipient = value.text().toLowerCase();
+    if (publicKeyOf(recipient) !== null) return recipient;
+    throw value.error(`${value.key} must list public keys of the form age1..., as `
+      + "'age-keygen -y IDENTITY' prints them; this one is mistyped or of another type");
+  }))];
+}
+
+function encryptionOf(f: Partial<Record<(typeof KEY_KEYS)[number], Value>>): Encryption | null {
+  const stray = f.identity ?? f.recipients ?? f.trust;
+  if (f.encrypt === undefined) {
+    if (stray === undefined) return null;
+    throw stray.error(`${stray.key} needs encrypt: the list of public keys`);
+  }
+  const recipients = recipientsOf(f.encrypt);
+  if (recipients.length > RECIPIENTS_MAX) {
+    throw f.encrypt.error(`encrypt has more than ${RECIPIENTS_MAX} recipients`);
+  }
+  const least = count(f.recipients, RECIPIENTS_MAX) ?? RECIPIENTS_MIN;
+  if (recipients.length < least) {
+    throw f.encrypt.error(`encrypt needs ${least} different recipients, because a lost key loses `
+      + `all data; add one${recipients.length === 0 ? ''
+        : `, or accept that with 'recipients: ${recipients.length}'`}`);
+  }
+  if (f.identity === undefined) {
+    throw f.encrypt.error('encrypt needs identity: the path of a file with a private key');
+  }
+  return { recipients, trusted: recipientsOf(f.trust), identity:
+    absolutePath(f.identity, 'a file with mode 0600; the key does not go in the policy') };
+}
+
 function parseTarget(target: Value): TargetSpec {
-  const f = target.fields(['folder', 'command', ...S3_KEYS, ...COMMON_KEYS]);
+  const f = target.fields(['folder', 'command', 'sequential', ...S3_KEYS, ...COMMON_KEYS]);
   const [kind, second] = KINDS.filter((k) => f[k] !== undefined);
   const location = kind === undefined ? undefined : f[kind];
   if (location === undefined || second !== undefined) {
     throw target.error(`target ${target.key} needs exactly one of ${KINDS.join(', ')}`);
   }
+  const encrypt = encryptionOf(f);
+  const isCompressed = f.compress?.parse((text) => /^(?:none|never|no|false|off)$/i.test(text)
+    ? false : /^(?:gzip|yes|true|on)$/i.test(text) || null, 'gzip or none') ?? false;
+  const isSequential = f.sequential?.parse((text) => /^(?:no|false|off)$/i.test(text) ? false
+    : /^(?:yes|true|on)$/i.test(text) || null, 'true or false') ?? false;
   const common = {
     name: target.key,
-    parallel: f.parallel?.parse(
-      (text) => /^\d+$/.test(text) && Number(text) >= 1 && Number(text) <= PARALLEL_MAX
-        ? Number(text) : null, `a number from 1 to ${PARALLEL_MAX}`) ??
-      (kind === 'command' ? 1 : 4),
-    repack: isAllowed(f.repack),
+    parallel: count(f.parallel, PARALLEL_MAX) ?? (kind === 'command' ? 1 : 4),
+    // A tape is only appended to, so a repack would take space and free none.
+    repack: f.repack === undefined ? !isSequential : isAllowed(f.repack),
     verifyMs: durationOrNever(f.verify, DEFAULTS.verifyMs),
+    ...isCompressed && { compress: 'gzip' as const }, ...encrypt && { encrypt },
+    ...isSequential && { sequential: true as const },
   };
   if (kind === 's3') return { ...common, ...s3Settings(target, location) };
   if (kind === 'folder') {
     target.fields(['folder', ...COMMON_KEYS]);
     return { ...common, kind, folder: absolutePath(location, 'a directory') };
   }
-  target.fields(['command', 'timeout', ...COMMON_KEYS]);
+  target.fields(['command', 'timeout', 'sequential', ...COMMON_KEYS]);
   return { ...common, kind: 'command', command: absolutePath(location, 'a program'),
     timeoutMs: timeout(f.timeout, DEFAULTS.commandTimeoutMs) };
 }

@@ -107,7 +107,8 @@ export class Evidence {
       return { outcome: 'refused', reason: `its copy on ${missing.join(', ')} is missing` };
     }
     if (found.includes('good')) return null;
-    const why = targets.map((name) => this.ctx.targets.get(name).problem('read')?.message ?? name);
+    const why = targets.map((name) => this.ctx.targets.get(name)).map((target) =>
+      (target.problem('read') ?? target.notices().at(-1))?.message ?? target.name);
     return { outcome: 'unreachable', reason: `none of its copies is reachable: ${why.join('; ')}` };
   }
 

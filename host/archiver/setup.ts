@@ -5,13 +5,16 @@
  *   - only a target that is new to the archive gets a marker. A known one without its marker is
  *     unmounted or wiped, and a new marker would make its copies look lost.
  *   - all targets are checked before anything is written
+ *   - a policy is stored only if its identities decrypt new and stored objects
  *   - a target cannot leave the archive while it has the last copy of a released file
  */
 import { decodeSavedText } from '../env/os/saved_text.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
+import { hasIdentity } from './codec/age_keys.js';
 import type { Context, Effects } from './context.js';
 import { describeFile, holds } from './inspect.js';
 import { liveTotals, membersOf } from './keeper/members.js';
+import { keyNeeds, proveKeys } from './key_needs.js';
 import type { Copy } from './ledger.js';
 import {
   isGood, ledgerIds, ledgerPath, moreName, objectName, readLedger, readLedgerOf, wantName,
@@ -22,8 +25,9 @@ import { parsePolicy } from './policy_parser.js';
 import { referenceName } from './record.js';
 import { NOT_INITIALIZED, State } from './state.js';
 import { encodeJson, nowMs, textOf } from './stored.js';
-import { checkMarker, readMarker, writeMarker } from './targets/marker.js';
-import { TARGET_README } from './targets/readme.js';
+import { TargetPool } from './target_pool.js';
+import { checkMarker, formOf, readMarker, writeMarker } from './targets/marker.js';
+import { readmeOf } from './targets/readme.js';
 import type { Target } from './targets/target.js';
 import { failureOf } from './targets/target.js';
 
@@ -36,8 +40,14 @@ export interface PolicyFile {
 
 /** @throws with line and column */
 export function readPolicy(bytes: Buffer, fileName: string): PolicyFile {
-  const policy = parsePolicy(bytes, fileName);
   const text = decodeSavedText(bytes);
+  // Before the parser, which quotes what it refuses. Comments are stored in the volume too.
+  const line = text.split('\n').findIndex(hasIdentity) + 1;
+  if (line > 0) {
+    throw errnoError('EINVAL', `${fileName}:${line}: this is a private key, which must not be in `
+      + 'a policy: put it in the identity file, and its public key (age1...) in encrypt');
+  }
+  const policy = parsePolicy(bytes, fileName);
   if (encodeJson({ text }).length > STORED_TEXT_BYTES_MAX) {
     throw errnoError('E2BIG', `${fileName}: the policy is stored in an xattr and must be smaller `
       + 'than 60 KB: shorten its comments or merge rules');
@@ -70,7 +80,7 @@ Promise<void> {
 async function claim(effects: Effects, specs: readonly TargetSpec[], id: string): Promise<void> {
   for (const spec of specs) {
     await withTarget(effects, spec, async (target) => {
-      const warning = await writeMarker(target, id, TARGET_README);
+      const warning = await writeMarker(target, id, readmeOf(formOf(spec)), formOf(spec));
       if (warning !== null) effects.log.warn(warning);
       // The catalogue needs listings, which a bucket's policy may forbid.
       const listing = target.list('n/')[Symbol.asyncIterator]();
@@ -98,6 +108,7 @@ export async function checkUninitialized(effects: Effects): Promise<string | nul
 
 /** Can be run again after a failure. @returns the archive's id */
 export async function initArchive(effects: Effects, { policy, text }: PolicyFile): Promise<string> {
+  for (const spec of policy.targets) await proveKeys(effects, spec);
   await checkUnclaimed(effects, policy.targets, await checkUninitialized(effects));
   await using state = await State.create(effects.volume);
   await state.set('init', { id: Buffer.from(effects.random.bytes(16)).toString('hex') }, 'create');
@@ -151,7 +162,7 @@ async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
     + `released files, such as ${await describeFile(ctx.volume, first)}: add another target to `
     + 'their rule and let the agent copy them, or stage or delete them'
     + (hasKept ? "; for the kept copy of a conflict, run 'scoutfs archive resolve'" : '')
-    + ctx.targets.problems().map((problem) => `; ${problem.message}`).join(''));
+    + ctx.targets.reports().map((problem) => `; ${problem.message}`).join(''));
 }
 
 /**
@@ -192,6 +203,23 @@ export async function newTargets(ctx: Context, next: Policy): Promise<TargetSpec
   return added.filter((spec) => !former.has(spec.name));
 }
 
+/** @throws EINVAL if keys change so that this node cannot write, or cannot read stored objects */
+async function checkNewKeys(ctx: Context, next: Policy): Promise<void> {
+  const { effects, clock, log, random } = ctx;
+  const changed = next.targets.filter(({ name, encrypt }) => encrypt !== undefined &&
+    JSON.stringify(encrypt) !== JSON.stringify(ctx.targets.find(name)?.spec.encrypt));
+  for (const spec of changed) await proveKeys(effects, spec);
+  const pool = new TargetPool(changed, (spec) => effects.openTarget(spec), ctx.archive.id, clock,
+    log, { ...effects.codec && { codec: { io: effects.codec, random } } });
+  try {
+    const all = await keyNeeds(ctx, pool.all);
+    const [problem] = [...all.values()].flatMap((keys) => keys.problems);
+    if (problem !== undefined) throw errnoError('EINVAL', problem);
+  } finally {
+    pool.close();
+  }
+}
+
 /**
  * Checks a new policy against the archive and the targets, and writes nothing.
  * @returns warnings
@@ -200,7 +228,7 @@ export async function checkPolicyChange(ctx: Context, next: Policy, added: reado
 Promise<string[]> {
   const warnings: string[] = [];
   for (const spec of next.targets.filter((s) => !added.includes(s))) {
-    await withTarget(ctx.effects, spec, (target) => checkMarker(target, ctx.archive.id))
+    await withTarget(ctx.effects, spec, (t) => checkMarker(t, ctx.archive.id, formOf(spec)))
       .catch((e: unknown) => {
         const { message } = asScoutfsError(e);
         // An outage must not prevent the change of policy that works around it.
@@ -211,6 +239,7 @@ Promise<string[]> {
         warnings.push(message);
       });
   }
+  await checkNewKeys(ctx, next);
   const remaining = next.targets.map((spec) => spec.name);
   const leaving = ctx.policy.targets.map((spec) => spec.name).filter((n) => !remaining.includes(n));
   if (leaving.length > 0) {

@@ -4,7 +4,8 @@
  *
  * The cost is linear in what is wrong or pending, not in the size of the volume: files without a
  * copy lie ahead of the copy cursor or below a directory that has just moved, and failed files,
- * conflicts and corrupt containers are found by search.
+ * conflicts and corrupt containers are found by search. Only a probe of encrypted targets reads all
+ * ledgers, for their keys.
  * A `StatusReader` remembers the pending files, so polling reads only what has changed since.
  */
 import { asScoutfsError } from '../observe/errors.js';
@@ -21,6 +22,8 @@ import type { ClockJump } from './elapsed.js';
 import { readElapsed } from './elapsed.js';
 import { InodeBatch } from './inode_batch.js';
 import { LedgerCache, inspect, protectionOf, readFailure } from './inspect.js';
+import type { TargetKeys } from './key_needs.js';
+import { keyNeeds } from './key_needs.js';
 import { markedContainers, membersOf } from './keeper/members.js';
 import { isGood, lackingTargets, readLedger } from './ledger.js';
 import { BUSY, CONFLICT, FAILED, QUEUED, readConflict } from './record.js';
@@ -48,6 +51,8 @@ export interface TargetStatus {
   badCopies: number;
   /** found by the last weekly audit */
   unknownObjects: number;
+  /** Only for an encrypted target that was probed. */
+  keys?: TargetKeys;
 }
 
 export interface ArchiveStatus {
@@ -165,7 +170,9 @@ export class StatusReader {
     const unknown = (await this.ctx.state.get('audit'))?.['unknown'] as
       Record<string, number> | undefined;
     if (probe === true) this.ctx.targets.skips.silent = true;
+    const needs = await keyNeeds(this.ctx, probe === true ? this.ctx.targets.all : []);
     return Promise.all(this.ctx.targets.all.map(async (target) => {
+      const keys = needs.get(target.name);
       const reachable = probe === true ? await target.isReachable('read') : null;
       const problems = [
         ...reachable === false ? [target.problem('read') ?? []].flat() : [],
@@ -177,7 +184,7 @@ export class StatusReader {
         name: target.name, kind: target.spec.kind, reachable,
         problems: [...new Map(problems.map((p) => [p.message, p])).values()],
         missingCopies: 0, missingBytes: 0, badCopies: 0,
-        unknownObjects: unknown?.[target.name] ?? 0,
+        unknownObjects: unknown?.[target.name] ?? 0, ...keys && { keys },
       };
     }));
   }

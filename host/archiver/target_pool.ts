@@ -13,20 +13,25 @@
  * transfers hold all its slots; tasks that have an alternative then do not queue for one.
  *
  * Reads and writes are tracked separately, because a full or read-only target can still stage.
- * Tasks acquire several targets in order of name, so they cannot deadlock.
+ * Tasks acquire several targets in one order, so they cannot deadlock. Sequential targets come
+ * first, so that a task that queues for a tape drive holds no slot of a disk.
  */
 import type { Clock } from '../env/clock.js';
 import { asScoutfsError, assert } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
 import { PART_PREFIX } from './catalogue/part.js';
+import type { CodecEnv } from './codec/container_codec.js';
+import { ContainerCodec } from './codec/container_codec.js';
+import { SealedCatalogue } from './codec/sealed_catalogue.js';
 import type { TargetSpec } from './policy.js';
+import { ReadBacks } from './read_backs.js';
 import { nowMs } from './stored.js';
-import { checkMarker, withMarker } from './targets/marker.js';
+import { checkMarker, formOf, withMarker } from './targets/marker.js';
 import type { RetryBudget } from './targets/retry.js';
 import { withRetries } from './targets/retry.js';
-import { StallError, StallGuard, StallWatch, withWatch } from './targets/stall.js';
+import { STALL_MS, StallError, StallGuard, StallWatch, withWatch } from './targets/stall.js';
 import type { Target } from './targets/target.js';
-import { TargetError, failureOf } from './targets/target.js';
+import { TargetError, UnavailableError, failureOf } from './targets/target.js';
 import type { Turn } from './tasks.js';
 import { Semaphore } from './tasks.js';
 
@@ -37,6 +42,11 @@ const BACKOFF_WRITE_MAX_MS = 300_000;
 
 /** A transfer that fails after this long has run into a timeout. */
 const TIMED_OUT_MS = 10_000;
+/** Loading a cartridge and positioning it takes minutes. */
+const SEQUENTIAL_STALL_MS = 600_000;
+/** An unavailable object is reported until no reader has asked for it for this long. */
+const UNAVAILABLE_MS = 120_000;
+const UNAVAILABLE_MAX = 32;
 
 export interface Retries {
   /** For calls on `PooledTarget.io`. */
@@ -51,7 +61,8 @@ const AGENT_RETRIES: Retries = {
 };
 
 /** A target whose slot the caller holds. Its `io` does not wait for another one. */
-export interface HeldTarget extends Pick<PooledTarget, 'name' | 'io' | 'succeeded' | 'failed'> {
+export interface HeldTarget
+  extends Pick<PooledTarget, 'name' | 'io' | 'codec' | 'readBacks' | 'succeeded' | 'failed'> {
   /** Of the calls on this `io`. */
   readonly watch: StallWatch;
   /** Keeps the slot until `work` has ended, even if the task returns earlier. */
@@ -71,15 +82,24 @@ export type Access = 'read' | 'write';
 export interface TargetProblem {
   target: string;
   access: Access;
-  /** `corrupt`: an object that was just written did not read back correctly */
-  kind: 'down' | 'full' | 'refused' | 'corrupt';
+  /**
+   * `corrupt`: an object that was just written did not read back correctly.
+   * `unavailable`: the target works, but some objects need another key or cartridge.
+   */
+  kind: 'down' | 'full' | 'refused' | 'corrupt' | 'unavailable';
   message: string;
   since: number;
 }
 
 export class PooledTarget {
   readonly name: string;
+  /** It encrypts the catalogue. Containers pass unchanged: `objects.ts` applies `codec`. */
   readonly io: Target;
+  /** Null for a plain target. */
+  readonly codec: ContainerCodec | null = null;
+  readonly sealed: SealedCatalogue | null = null;
+  /** Null unless the target is sequential. */
+  readonly readBacks: ReadBacks<HeldTarget> | null;
   /** Failed operations since the start. */
   errors = 0;
   private readonly slots: Semaphore;
@@ -93,17 +113,27 @@ export class PooledTarget {
   private borrowers = 0;
   private readonly failing = new Map<Access,
     { problem: TargetProblem; backoffMs: number; retryAtMs: number; isStall: boolean }>();
+  private readonly unavailable = new Map<string, { problem: TargetProblem; untilMs: number }>();
 
   constructor(readonly spec: TargetSpec, raw: Target, private readonly archiveId: string,
     private readonly clock: Clock, private readonly log: Log, retries: Retries,
-    private readonly pool: Pick<TargetPool, 'skips' | 'noteStall'>) {
+    private readonly pool: Pick<TargetPool, 'skips' | 'noteStall'>, codecEnv?: CodecEnv) {
     this.name = spec.name;
     this.slots = new Semaphore(spec.parallel);
     this.guard = new StallGuard(spec.name, clock, () => pool.skips.silent, spec.kind !== 'folder');
     this.probeIo = this.guard.wrap(raw);
-    this.io = this.limited(
-      withMarker(this.guard.wrap(withRetries(raw, clock, retries.single)), archiveId));
-    this.heldIo = withMarker(withRetries(raw, clock, retries.held), archiveId);
+    const form = formOf(spec);
+    const limited = this.limited(
+      withMarker(this.guard.wrap(withRetries(raw, clock, retries.single)), archiveId, form));
+    this.heldIo = withMarker(withRetries(raw, clock, retries.held), archiveId, form);
+    if (form !== 'plain') {
+      assert(codecEnv !== undefined, 'a target of format 2 has the effects of its codec');
+      this.codec = new ContainerCodec(spec, codecEnv, clock);
+      const { keys } = this.codec;
+      this.sealed = keys && new SealedCatalogue(limited, keys, archiveId, codecEnv.random);
+    }
+    this.io = this.sealed?.io ?? limited;
+    this.readBacks = spec.sequential ? new ReadBacks(clock, (task) => this.withSlot(task)) : null;
   }
 
   get isJammed(): boolean {
@@ -142,9 +172,11 @@ export class PooledTarget {
   }
 
   private hold(retained: Promise<unknown>[]): HeldTarget {
-    const watch = new StallWatch(this.name, this.clock);
+    const watch = new StallWatch(this.name, this.clock,
+      this.spec.sequential ? SEQUENTIAL_STALL_MS : STALL_MS);
     return {
-      name: this.name, io: withWatch(this.heldIo, watch), watch,
+      name: this.name, io: withWatch(this.heldIo, watch), watch, codec: this.codec,
+      readBacks: this.readBacks,
       retain: (work) => { retained.push(work); },
       succeeded: (access) => { this.succeeded(access); },
       failed: (access, e) => { this.failed(access, e); },
@@ -204,6 +236,26 @@ export class PooledTarget {
     return this.failing.get(access)?.problem ?? null;
   }
 
+  /** Why objects were unavailable to recent readers. */
+  notices(): TargetProblem[] {
+    const atMs = this.clock.monotonicMs();
+    for (const [message, { untilMs }] of this.unavailable) {
+      if (untilMs < atMs) this.unavailable.delete(message);
+    }
+    return [...this.unavailable.values()].map(({ problem }) => problem);
+  }
+
+  private noteUnavailable({ message }: UnavailableError): void {
+    const notices = this.notices();
+    if (!this.unavailable.has(message) && notices.length === UNAVAILABLE_MAX) return;
+    if (!this.unavailable.has(message)) this.log.warn(message);
+    this.unavailable.set(message, {
+      problem: this.unavailable.get(message)?.problem ?? { target: this.name, access: 'read',
+        kind: 'unavailable', message, since: nowMs(this.clock) },
+      untilMs: this.clock.monotonicMs() + UNAVAILABLE_MS,
+    });
+  }
+
   /** False while silent, and while backing off after a failure. */
   isWorthTrying(access: Access): boolean {
     if (this.guard.isSilent && this.problem(access) === null) {
@@ -235,7 +287,7 @@ export class PooledTarget {
   }
 
   private async checkHealth(): Promise<void> {
-    await checkMarker(this.probeIo, this.archiveId);
+    await checkMarker(this.probeIo, this.archiveId, formOf(this.spec));
     if (!this.guard.isOpen('list')) return;
     const entries = this.probeIo.list(PART_PREFIX)[Symbol.asyncIterator]();
     await entries.next();
@@ -248,6 +300,10 @@ export class PooledTarget {
 
   /** Records an error. One that is not a TargetError means that a read-back differed. */
   failed(access: Access, e: unknown): void {
+    if (access === 'read' && e instanceof UnavailableError) {
+      this.noteUnavailable(e);
+      return;
+    }
     const failure = failureOf(e);
     const kind = failure === null || failure === 'missing' || failure === 'cold'
       ? 'corrupt' : failure;
@@ -267,6 +323,12 @@ export class PooledTarget {
   }
 }
 
+export interface PoolOptions {
+  retries?: Retries;
+  /** Required for compressed and encrypted targets. */
+  codec?: CodecEnv;
+}
+
 export class TargetPool {
   readonly all: readonly PooledTarget[];
   readonly skips: Skips = { silent: false, transfers: false };
@@ -275,9 +337,9 @@ export class TargetPool {
   private readonly stallListeners = new Set<() => void>();
 
   constructor(specs: readonly TargetSpec[], open: (spec: TargetSpec) => Target, archiveId: string,
-    clock: Clock, log: Log, retries = AGENT_RETRIES) {
+    clock: Clock, log: Log, { retries = AGENT_RETRIES, codec }: PoolOptions = {}) {
     this.all = specs.map((spec) =>
-      new PooledTarget(spec, open(spec), archiveId, clock, log, retries, this));
+      new PooledTarget(spec, open(spec), archiveId, clock, log, retries, this, codec));
   }
 
   noteStall(): void {
@@ -337,6 +399,11 @@ export class TargetPool {
     return this.all.flatMap((t) => [t.problem('read') ?? [], t.problem('write') ?? []].flat());
   }
 
+  /** The problems, and why single objects are unavailable. */
+  reports(): TargetProblem[] {
+    return [...this.problems(), ...this.all.flatMap((target) => target.notices())];
+  }
+
   close(): void {
     for (const target of this.all) target.io.close();
   }
@@ -355,5 +422,6 @@ export function withSlots<T>(targets: readonly PooledTarget[],
       views.set(first, held);
       return acquire(rest);
     }, turn);
-  return acquire([...new Set(targets)].sort((a, b) => (a.name < b.name ? -1 : 1)));
+  const rankOf = ({ spec }: PooledTarget): string => `${spec.sequential ? 0 : 1}${spec.name}`;
+  return acquire([...new Set(targets)].sort((a, b) => (rankOf(a) < rankOf(b) ? -1 : 1)));
 }

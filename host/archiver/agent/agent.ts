@@ -454,7 +454,7 @@ class Agent {
     if (requests.pending > 0) undone.add(`${requests.pending} stage requests are pending`);
     const { failedFiles } = ctx.stats.counters;
     if (failedFiles > 0) undone.add(`${failedFiles} files failed`);
-    return [...ctx.targets.problems().map((problem) => problem.message), ...undone];
+    return [...ctx.targets.reports().map((problem) => problem.message), ...undone];
   }
 }
 

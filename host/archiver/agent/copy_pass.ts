@@ -79,7 +79,9 @@ export class CopyPass {
     private readonly stager: Stager, private readonly requests: Requests,
     private readonly pressure: Pressure) {
     this.cursor = new Cursor(ctx.volume, ctx.state, 'copy');
-    this.queue = new CopyQueue(ctx);
+    // `run --once` waits for each batch, and has no later one.
+    this.queue = new CopyQueue(ctx, () => ctx.targets.skips.transfers &&
+      pressure.restMs(ctx.tuning.gatherMs) >= ctx.tuning.gatherMs);
     this.changes = new CopyProgress(ctx, this.queue, this.cursor);
     this.ledgers = new LedgerCache(ctx);
   }
@@ -193,6 +195,7 @@ export class CopyPass {
     await progress.save();
     if (!cursor.hasReached(lastSeq)) await this.pressure.readDemands();
     await progress.retry(this.pressure.waitedFor);
+    this.queue.start();
     while (this.queue.isBusy && !ctx.stop.stopped) await ctx.stop.sleep(ctx.tuning.pollMs / 10);
     const [candidates, unrecorded]: [Candidate[], bigint[]] = [[], []];
     let passed: Position | null = null;

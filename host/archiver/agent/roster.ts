@@ -91,7 +91,7 @@ export class Roster {
       keeper: this.isKeeper, shares: this.shares.length, verifies: true, ...activity, counters,
       stageLatency,
       targetErrors: Object.fromEntries(ctx.targets.all.map((t) => [t.name, t.errors])),
-      problems: ctx.targets.problems(), errors: Object.fromEntries(errors),
+      problems: ctx.targets.reports(), errors: Object.fromEntries(errors),
     };
   }
 

@@ -12,7 +12,7 @@ import { asScoutfsError } from '../../observe/errors.js';
 import type { Ledger } from '../ledger.js';
 import {
   CONTAINERS_DIR, DEAD, REPAIR, createLedgerFile, decodeLedger, ledgerIds, ledgerPath, objectName,
-  readLedgerOf,
+  readLedgerOf, storedOf,
 } from '../ledger.js';
 import { encodeJson, nowMs } from '../stored.js';
 import type { Target } from '../targets/target.js';
@@ -111,7 +111,7 @@ Promise<number> {
         // A running agent may have written the object since the listing.
         const size = sizes?.get(copy.key) ??
           (await target.stat(copy.key).catch(unlessMissing))?.size;
-        if (size === copy.size) continue;
+        if (size === storedOf(copy).size) continue;
         await file.setXattr(REPAIR, encodeJson({ since }));
         await file.setXattr(objectName('bad', copy), encodeJson({ since,
           reason: size === undefined ? 'not found on the target' : 'has the wrong size' }));

@@ -16,7 +16,7 @@ import type { TargetCoverage } from './coverage.js';
 import { isOnTarget } from './coverage.js';
 import { PART_PREFIX, Part, parsePartKey, partKey } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
-import { readReplica } from './part_store.js';
+import { checkWithoutKey, readReplica } from './part_store.js';
 import type { CatalogueState, PartEntry, StateFiles } from './state.js';
 import { NO_CHAIN } from './state.js';
 import type { CatalogueDeps } from './writer.js';
@@ -104,10 +104,12 @@ class Maintenance {
       const read: Awaited<ReturnType<typeof readReplica>> = good !== null && isTrusted ? good
         : await readReplica(replica, d.archiveId, part.id);
       if (read instanceof Part) good = read;
-      else if (read.corrupt) corrupt.push({ target: replica.target, message: read.message });
-      else result.errors.push(read.message);
-      if (read instanceof Part || !read.corrupt) have.add(replica.target);
-      isCertain &&= read instanceof Part || read.corrupt;
+      const failure = read instanceof Part ? null
+        : read.needsKey === true ? await checkWithoutKey(replica) : read;
+      if (failure?.corrupt === true) corrupt.push({ ...replica, message: failure.message });
+      else have.add(replica.target);
+      if (failure?.corrupt === false) result.errors.push(failure.message);
+      isCertain &&= read instanceof Part || failure?.corrupt === true;
     }
     // A corrupt object that was replaced stays until its part expires.
     for (const { message } of corrupt.filter(({ target }) => !have.has(target))) {

@@ -26,7 +26,7 @@ export const PART_BYTES_MAX = 128 << 20;
 const BLOCK_TEXT_BYTES = 1 << 20;
 const GZIP_HEADER_BYTES = 10;
 /** gzip magic, deflate, FEXTRA, no time, unknown OS; 8 bytes of extra data: "SC", length 4. */
-const BLOCK_HEADER = Buffer.from('1f8b08040000000000ff080053430400', 'hex');
+export const BLOCK_HEADER = Buffer.from('1f8b08040000000000ff080053430400', 'hex');
 const KEY = /^n\/((\d{12})\.(\d{1,16})-[0-9a-f]{16})(?:\.[0-9a-f]{8})?\.gz$/;
 
 /** The fields encoded in a part's key. Replicas that replace a corrupt object share its id. */

@@ -7,7 +7,7 @@
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import type { ObjectEntry, Target } from '../targets/target.js';
-import { collect, failureOf } from '../targets/target.js';
+import { UnavailableError, collect, failureOf } from '../targets/target.js';
 import type { PartContents, PartName } from './part.js';
 import { PART_BYTES_MAX, PART_PREFIX, Part, keysFrom, parsePartKey } from './part.js';
 
@@ -29,6 +29,8 @@ export interface ListedPart extends PartName {
 export interface ReadFailure {
   corrupt: boolean;
   message: string;
+  /** It is encrypted, and this node cannot decrypt it or does not trust its writer. */
+  needsKey?: true;
 }
 
 export class PartStore {
@@ -112,8 +114,22 @@ Promise<Part | ReadFailure> {
     return new Part(await collect(target.get(key), PART_BYTES_MAX), archive, id);
   } catch (e) {
     const { code, message } = asScoutfsError(e);
+    if (e instanceof UnavailableError && target.checkStored !== undefined) {
+      return { corrupt: false, message, needsKey: true };
+    }
     if (failureOf(e) !== null) return { corrupt: failureOf(e) === 'missing', message };
     if (code !== 'BAD_CATALOGUE' && code !== 'TOO_LARGE') throw e;
     return { corrupt: true, message: `target ${target.name}: ${key} is corrupt: ${message}` };
+  }
+}
+
+/** Compares an encrypted part with the hash in its header. @returns null if it is intact */
+export async function checkWithoutKey({ target, key }: Replica): Promise<ReadFailure | null> {
+  try {
+    await target.checkStored?.(key);
+    return null;
+  } catch (e) {
+    if (failureOf(e) === null) throw e;
+    return { corrupt: failureOf(e) === 'missing', message: asScoutfsError(e).message };
   }
 }

@@ -20,9 +20,11 @@ import type { Copy, Ledger } from '../ledger.js';
 import {
   DEAD, REPAIR, isGood, isUnused, lackingTargets, ledgerPath, moreName, readLedgerOf, wantName,
 } from '../ledger.js';
+import type { Uploaded } from '../objects.js';
 import {
   isBadObject, markBad, readChecked, requestRepair, retire, setFact, updateCopy, upload,
 } from '../objects.js';
+import { BATCH_CONTAINERS, announcing } from '../read_backs.js';
 import type { Segment } from '../record.js';
 import type { Stager } from '../stage.js';
 import { encodeJson } from '../stored.js';
@@ -30,7 +32,7 @@ import type { HeldTarget, PooledTarget } from '../target_pool.js';
 import { withSlots } from '../target_pool.js';
 import { StallError } from '../targets/stall.js';
 import { failureOf } from '../targets/target.js';
-import { forEachLimit, isFatal } from '../tasks.js';
+import { forEachLimit, inBatches, isFatal } from '../tasks.js';
 import type { Inode } from '../volume.js';
 import type { Placed } from './allotment.js';
 import { allotmentOf, placedMembers, withinGapLimit } from './allotment.js';
@@ -42,8 +44,9 @@ type Outcome = 'written' | 'bad' | 'unreadable';
 /** The copies on the policy's targets, the best source first. */
 function sourcesOf(ctx: Context, ledger: Ledger): Copy[] {
   const rank = (c: Copy): number =>
-    (c.old === null ? 0 : 8) + (c.cold ? 4 : 0) + Math.sign(c.gaps.length) +
-    (ctx.targets.get(c.target).hasStalledTransfer ? 2 : 0);
+    (c.old === null ? 0 : 16) + (c.cold ? 8 : 0) + Math.sign(c.gaps.length) +
+    (ctx.targets.get(c.target).hasStalledTransfer ? 4 : 0) +
+    (ctx.targets.get(c.target).spec.sequential ? 2 : 0);
   return ledger.copies.filter((c) => ctx.targets.find(c.target) !== undefined)
     .sort((a, b) => rank(a) - rank(b));
 }
@@ -56,16 +59,21 @@ export class Healer {
 
   /** @returns the number of containers that still lack a copy */
   async run(): Promise<number> {
+    const { ctx } = this;
     let left = 0;
-    for await (const id of markedContainers(this.ctx.volume)) {
-      this.ctx.stop.check();
-      try {
-        if (await this.ctx.targets.unlessStalled(id, () => this.heal(id)) !== true) left++;
-      } catch (e) {
-        if (isFatal(e) || asScoutfsError(e).errno === 'EPERM') throw e;
-        this.ctx.log.warn(`cannot repair container ${id}: ${asScoutfsError(e).message}`);
-        left++;
-      }
+    // Those that go to a sequential target together are read back together.
+    const size = ctx.policy.targets.some((target) => target.sequential) ? BATCH_CONTAINERS : 1;
+    for await (const ids of inBatches(markedContainers(ctx.volume), size)) {
+      await forEachLimit(ids, size, async (id) => {
+        ctx.stop.check();
+        try {
+          if (await ctx.targets.unlessStalled(id, () => this.heal(id)) !== true) left++;
+        } catch (e) {
+          if (isFatal(e) || asScoutfsError(e).errno === 'EPERM') throw e;
+          ctx.log.warn(`cannot repair container ${id}: ${asScoutfsError(e).message}`);
+          left++;
+        }
+      });
     }
     return left;
   }
@@ -174,12 +182,15 @@ export class Healer {
     const from = ctx.targets.get(source.target);
     if (await stager.fetcher.whyUnreadable(from, source, true) !== null) return 'unreadable';
     try {
-      const confirmed = await withSlots([from, ...targets], ([reader, ...writers]) => {
+      const write = ([reader, ...writers]: HeldTarget[]): Promise<Uploaded> => {
         const data = readChecked(reader as HeldTarget, source.key, source);
         const ranges = only?.map(({ at, length }) => ({ offset: at, length }));
         return upload(ctx, file, id, writers,
           ranges === undefined ? data : repack(data, source, ranges), source.size);
-      }, { hasAlternative: ctx.targets.skips.transfers });
+      };
+      const uploaded = await announcing(targets, () =>
+        withSlots([from, ...targets], write, { hasAlternative: ctx.targets.skips.transfers }));
+      const confirmed = await uploaded.confirmed();
       for (const { name } of confirmed) ctx.log.info(`container ${id}: new copy on ${name}`);
       ctx.stats.counters.healedCopies += confirmed.length;
       return 'written';

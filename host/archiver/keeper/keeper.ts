@@ -111,7 +111,9 @@ export class Keeper {
         now: () => ctx.now(), checkOwner: () => ctx.checkOwner(),
         knows: (part) => files.knows(part),
         onVerified: () => ctx.state.set('index', { at: ctx.now(), policy: ctx.policyId }),
-        isPaused: (name) => paused.has(name) || ctx.targets.get(name).problem('write') !== null,
+        // Tables are replaced often, and a tape never frees their space.
+        isPaused: (name) => paused.has(name) || ctx.targets.get(name).problem('write') !== null ||
+          ctx.targets.get(name).spec.sequential === true,
         async pause(name) {
           paused.set(name, ctx.now());
           await ctx.state.set('index.paused',

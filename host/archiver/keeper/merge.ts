@@ -280,9 +280,9 @@ export class Merger {
       return { size: writer.size, sha256: writer.sha256, gaps: [] };
     }
     const { mergeBytes, mergeCount } = ctx.tuning;
-    const confirmed = await withSlots(targets, (held) =>
+    const uploaded = await withSlots(targets, (held) =>
       upload(ctx, ledger, id, held, stream(), mergeCount * mergeBytes));
-    if (confirmed.length < targets.length) {
+    if ((await uploaded.confirmed()).length < targets.length) {
       throw errnoError('EAGAIN', `container ${id} has not reached all its targets`);
     }
     return segments;

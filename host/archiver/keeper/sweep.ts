@@ -399,9 +399,9 @@ class Sweep {
       return { ...yield* repack(data, copy, ranges), packedFiles };
     }
     try {
-      const confirmed = await target.withSlot((held) =>
+      const uploaded = await target.withSlot((held) =>
         upload(ctx, file, ledger.id, [held], source(held), copy.size));
-      if (confirmed.length === 0) return;
+      if ((await uploaded.confirmed()).length === 0) return;
     } catch (e) {
       if (failureOf(e) === 'cold') {
         await updateCopy(ctx, ledger.id, copy, { cold: true });

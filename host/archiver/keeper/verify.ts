@@ -9,7 +9,9 @@
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Context } from '../context.js';
 import type { Copy } from '../ledger.js';
-import { containerOfKey, ledgerIds, ledgerPath, objectName, readLedger } from '../ledger.js';
+import {
+  containerOfKey, ledgerIds, ledgerPath, objectName, readLedger, storedOf,
+} from '../ledger.js';
 import type { Verdict } from '../objects.js';
 import { checkObject, isBadObject, markBad, updateCopy } from '../objects.js';
 import type { PooledTarget } from '../target_pool.js';
@@ -57,7 +59,7 @@ export async function verifyCopy(ctx: Context, id: bigint, copy: Copy): Promise<
   target.succeeded('read');
   // The size of a cold object does not refute the wrong bytes that a reader has seen.
   if (!wasRead && copy.bad !== null) return 'bad';
-  if (wasRead) ctx.stats.counters.verifiedBytes += copy.size;
+  if (wasRead) ctx.stats.counters.verifiedBytes += storedOf(copy).size;
   // A lifecycle rule can move an object to a cold class, and back.
   await updateCopy(ctx, id, copy, { verified: ctx.now(), cold: !wasRead });
   if (copy.bad === null) return 'good';

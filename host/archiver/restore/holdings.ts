@@ -6,8 +6,8 @@
  * catalogue's history, and as the last resort reads the object and finds members by their SHA-256.
  *
  * Invariants
- *   - `reachable` needs an object that is listed now with its size, is not marked bad and holds
- *     the segment
+ *   - `reachable` needs an object that is listed now with its size, is not marked bad, holds
+ *     the segment and can be decrypted
  *   - a target that cannot be listed is down, never empty
  *   - nothing is written, and nothing is thawed
  */
@@ -17,8 +17,9 @@ import type { Scan } from '../container_repack.js';
 import { gapsOfScan, scanContainer } from '../container_repack.js';
 import type { Copies } from '../fetch.js';
 import { Fetcher, rangeIn } from '../fetch.js';
-import type { Copy, ObjectId } from '../ledger.js';
-import { containerOfKey, containerTimeMs } from '../ledger.js';
+import type { Copy, CopyInfo, ObjectId } from '../ledger.js';
+import { containerOfKey, containerTimeMs, storedOf } from '../ledger.js';
+import { checkKeyFor, isBadObject, readUnknown } from '../objects.js';
 import type { FileRecord, Segment } from '../record.js';
 import { failureOf } from '../targets/target.js';
 import { groupBy } from '../tasks.js';
@@ -31,7 +32,7 @@ const SINGLE_LISTINGS_MAX = 8;
 /**
  * From best to worst:
  * - `suspect`: listed, but marked bad or with another size; not known to be unreadable
- * - `down`: on a target of the policy that cannot be reached
+ * - `down`: on a target of the policy that cannot be reached, or encrypted for other keys
  * - `dropped`: on a target that is not in the policy
  * - `gone`: its copies are missing or corrupt
  * - `unknown`: no ledger names a copy with it
@@ -57,7 +58,9 @@ interface Container extends Copies {
   /** Those of `copies` that the ledger sources do not have. */
   learned: Copy[];
   /** The listed objects that no ledger names, once they were read; null if that failed. */
-  scans: Map<Listed, Scan | null>;
+  scans: Map<Listed, (Scan & Pick<CopyInfo, 'encoding'>) | null>;
+  /** Why this node cannot decrypt a copy. */
+  locked: Map<Copy, string>;
   /** While there are such objects: the segments that were asked for, by their position. */
   asked: Map<number, Segment>;
   /** What the scans show about `asked`; null when it must be computed again. */
@@ -192,7 +195,9 @@ export class Holdings {
     }
     const listed = c.listed.find((o) => isSame(o, copy));
     if (listed === undefined) return { reach: 'gone', reason: `${where} is missing` };
-    if (bad === null && listed.size === copy.size) return REACHABLE;
+    const locked = c.locked.get(copy);
+    if (locked !== undefined) return { reach: 'down', reason: locked };
+    if (bad === null && listed.size === storedOf(copy).size) return REACHABLE;
     if (c.tested.get(segment.at) === false) return { reach: 'gone', reason: `${where} is corrupt` };
     return { reach: 'suspect',
       reason: `${where} ${bad === null ? 'has the wrong size' : 'is marked bad'}` };
@@ -213,7 +218,7 @@ export class Holdings {
     const c: Container = {
       id, wants: [], copies: [], listed: listings.flatMap((listing) => listing.get(id) ?? []),
       learned: [], scans: new Map(), asked: new Map(), scanned: null, tested: new Map(),
-      isSearched: false,
+      locked: new Map(), isSearched: false,
     };
     for (const source of this.sources) {
       const ledger = await source(id).catch((e: unknown) => {
@@ -227,7 +232,15 @@ export class Holdings {
         ...ledger.copies];
     }
     this.learnTwins(c);
+    await this.checkKeys(c);
     return c;
+  }
+
+  private async checkKeys(c: Container): Promise<void> {
+    for (const copy of c.copies.filter(({ target }) => this.up.has(target))) {
+      await checkKeyFor(this.recovery.pool.get(copy.target), copy)
+        .catch((e: unknown) => c.locked.set(copy, asScoutfsError(e).message));
+    }
   }
 
   private listing(name: string, prefix: string): Promise<Map<bigint | null, Listed[]>> {
@@ -252,7 +265,8 @@ export class Holdings {
   /** A key is never used for other bytes, so this is a target that was renamed or mirrored. */
   private learnTwins(c: Container): void {
     for (const object of unnamedOf(c)) {
-      const twin = c.copies.find((copy) => copy.key === object.key && copy.size === object.size);
+      const twin = c.copies.find((copy) =>
+        copy.key === object.key && storedOf(copy).size === object.size);
       if (twin !== undefined) this.learn(c, twinOf(twin, object, this.isCold(object)));
     }
   }
@@ -267,8 +281,8 @@ export class Holdings {
     return this.recovery.pool.get(target).io.cold;
   }
 
-  private copyOf(c: Container, object: Listed, stored: Pick<Copy, 'size' | 'sha256' | 'gaps'>):
-  Copy {
+  private copyOf(c: Container, object: Listed,
+    stored: Pick<Copy, 'size' | 'sha256' | 'gaps' | 'encoding'>): Copy {
     return { ...object, ...stored, cold: this.isCold(object), written: containerTimeMs(c.id),
       verified: 0, bad: null, old: null };
   }
@@ -287,6 +301,7 @@ export class Holdings {
         if (!c.copies.some((known) => isSame(known, copy))) this.learn(c, copy);
       }
       this.learnTwins(c);
+      await this.checkKeys(c);
     }
   }
 
@@ -296,17 +311,23 @@ export class Holdings {
     if (target.io.cold) {
       // Healing copies an object unchanged, and the agent checks a cold one by its size, too.
       const twin = c.copies.find((copy) => copy.size === object.size);
-      if (twin !== undefined) this.learn(c, twinOf(twin, object, true));
+      if (twin !== undefined && target.codec === null) {
+        this.learn(c, twinOf({ ...twin, encoding: undefined }, object, true));
+      }
       return;
     }
     try {
-      c.scans.set(object, await target.withSlot(({ io }) => scanContainer(io.get(object.key))));
+      let encoding: CopyInfo['encoding'];
+      const scan = await target.withSlot((held) => scanContainer((async function* () {
+        encoding = yield* readUnknown(held, object.key);
+      })()));
+      c.scans.set(object, { ...scan, encoding });
       c.scanned = null;
     } catch (e) {
       const { code, message } = asScoutfsError(e);
-      if (failureOf(e) === null && code !== 'BAD_CONTAINER') throw e;
-      this.recovery.warn(failureOf(e) === null ? `target ${target.name}: ${object.key}: ${message}`
-        : message);
+      if (failureOf(e) === null && code !== 'BAD_CONTAINER' && !isBadObject(e)) throw e;
+      this.recovery.warn(
+        code === 'BAD_CONTAINER' ? `target ${target.name}: ${object.key}: ${message}` : message);
     }
   }
 
@@ -314,8 +335,8 @@ export class Holdings {
     c.scanned ??= [...c.scans].flatMap(([object, scan]) => {
       if (scan === null) return [];
       const { gaps, found } = gapsOfScan(scan, [...c.asked.values()]);
-      const { size, sha256 } = scan;
-      return { copy: this.copyOf(c, object, { size, sha256, gaps }), found };
+      const { size, sha256, encoding } = scan;
+      return { copy: this.copyOf(c, object, { size, sha256, gaps, encoding }), found };
     });
     return c.scanned;
   }

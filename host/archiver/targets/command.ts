@@ -19,7 +19,7 @@ import type {
   Chunks, ObjectEntry, ObjectStat, Range, Target, TargetEnv, TargetFailure, Upload,
 } from './target.js';
 import {
-  TargetError, checkKey, checkPrefix, checkRange, collect, isKey, unlessMissing,
+  TargetError, UnavailableError, checkKey, checkPrefix, checkRange, collect, isKey, unlessMissing,
 } from './target.js';
 import { Watchdog } from './watchdog.js';
 
@@ -27,12 +27,15 @@ import { Watchdog } from './watchdog.js';
 const FAILURES: Readonly<Record<number, TargetFailure>> = {
   64: 'refused', 66: 'missing', 73: 'full', 77: 'refused', 78: 'refused',
 };
+/** EX_UNAVAILABLE from a sequential target: the object's cartridge is not in the library. */
+const STATUS_UNAVAILABLE = 69;
 const LINE_BYTES_MAX = 4096;
 
 /** One run of the program. */
 class Run {
   constructor(private readonly target: string, private readonly what: string,
-    private readonly child: Child, private readonly watchdog: Watchdog) {}
+    private readonly child: Child, private readonly watchdog: Watchdog,
+    private readonly mayBeUnavailable: boolean) {}
 
   error(kind: TargetFailure, detail: string): TargetError {
     return new TargetError(kind, this.target, `${this.what}: ${detail}`);
@@ -76,6 +79,9 @@ class Run {
     const { status, signal, stderr } = await this.watchdog.wait(this.what,
       this.child.exit.catch((e: unknown) => { throw startError(this.target, this.what, e); }));
     if (status === 0) return;
+    if (status === STATUS_UNAVAILABLE && this.mayBeUnavailable) {
+      throw new UnavailableError(this.target, stderr || `${this.what}: its medium is unavailable`);
+    }
     const kind = FAILURES[status ?? -1] ?? 'down';
     throw this.error(kind === 'missing' ? absent : kind, `${signal === null
       ? `exit status ${status}` : `killed by ${signal}`}${stderr === '' ? '' : `: ${stderr}`}`);
@@ -199,7 +205,8 @@ export class CommandTarget implements Target {
     const what = [this.spec.command, ...args.slice(0, 2)].join(' ').trim();
     try {
       const child = this.env.io.spawn(this.spec.command, args, { SCOUTFS_TARGET: this.name });
-      const run = new Run(this.name, what, child, this.watchdog);
+      const run = new Run(this.name, what, child, this.watchdog,
+        this.spec.sequential === true && args[0] === 'get');
       this.runs.add(run);
       return run;
     } catch (e) {

@@ -4,21 +4,43 @@
  * Invariant: without its marker a target is down, never empty. An unmounted directory or a wrong
  * bucket must not look like lost data, and must not receive copies. `withMarker` therefore reads
  * the marker around every write and listing, and before it reports an object as missing.
+ *
+ * The marker also fixes the target's form. Encryption could not protect what a plain target already
+ * holds, and a policy that has lost its `encrypt` must not send plain data to an off-site bucket.
  */
+import type { TargetSpec } from '../policy.js';
 import type { Target } from './target.js';
 import { TargetError, collect, failureOf } from './target.js';
 
 export const MARKER_KEY = 'scoutfs-archive.json';
 export const README_KEY = 'README.txt';
 const MARKER_BYTES_MAX = 4096;
-const FORMAT = 1;
+
+/** A plain target has format 1, and the others format 2. */
+export type Form = 'plain' | 'compressed' | 'encrypted';
+
+const FORM_ADVICE: Readonly<Record<Form, string>> = {
+  plain: 'remove compress and encrypt, or use them on a new target with another name and location',
+  compressed: "give it 'compress: gzip' and no encrypt, or use a new target with another name",
+  encrypted: 'give it encrypt and identity in the policy',
+};
+
+export function formOf(spec: Pick<TargetSpec, 'compress' | 'encrypt'>): Form {
+  return spec.encrypt !== undefined ? 'encrypted'
+    : spec.compress !== undefined ? 'compressed' : 'plain';
+}
 
 /** The id of the archive that owns a target; null if it has no marker. @throws TargetError */
 export async function readMarker(target: Target): Promise<string | null> {
-  let marker: { format?: unknown; archive?: unknown } | null = null;
+  return (await readFields(target))?.archive ?? null;
+}
+
+async function readFields(target: Target): Promise<{ archive: string; form: Form } | null> {
+  type Fields = Partial<Record<'format' | 'archive' | 'encrypted', unknown>> | null;
+  let marker: Fields = null;
   try {
     marker = JSON.parse((await collect(target.get(MARKER_KEY), MARKER_BYTES_MAX)).toString()) as
-      { format?: unknown; archive?: unknown } | null;
+      Fields;
   } catch (e) {
     if (failureOf(e) === 'missing') return null;
     if (failureOf(e) !== null) throw e;
@@ -27,11 +49,12 @@ export async function readMarker(target: Target): Promise<string | null> {
     throw new TargetError('down', target.name,
       `${MARKER_KEY} is corrupt; copy it from another target of this archive`);
   }
-  if (marker.format !== FORMAT) {
+  if (marker.format !== 1 && marker.format !== 2) {
     throw new TargetError('refused', target.name,
       `archive format ${marker.format} is not supported; upgrade scoutfs`);
   }
-  return marker.archive;
+  return { archive: marker.archive,
+    form: marker.format === 1 ? 'plain' : marker.encrypted === true ? 'encrypted' : 'compressed' };
 }
 
 function foreign(target: Target, owner: string): TargetError {
@@ -43,12 +66,14 @@ function foreign(target: Target, owner: string): TargetError {
  * Claims a target for an archive. Does nothing if it has this archive's marker already.
  * @returns a warning about the target
  */
-export async function writeMarker(target: Target, archiveId: string, readme: string):
-Promise<string | null> {
-  const owner = await readMarker(target);
-  if (owner === archiveId) return null;
-  if (owner !== null) throw foreign(target, owner);
-  const marker = `${JSON.stringify({ format: FORMAT, archive: archiveId })}\n`;
+export async function writeMarker(target: Target, archiveId: string, readme: string,
+  form: Form = 'plain'): Promise<string | null> {
+  if (await readMarker(target) !== null) {
+    await checkMarker(target, archiveId, form);
+    return null;
+  }
+  const marker = `${JSON.stringify(form === 'plain' ? { format: 1, archive: archiveId }
+    : { format: 2, archive: archiveId, encrypted: form === 'encrypted' })}\n`;
   // A target that cannot take large objects is refused now, not at the first large file.
   const warning = await (target.putAsLarge?.(README_KEY, Buffer.from(readme)) ??
     target.put(README_KEY, [Buffer.from(readme)], { warm: true }).then(() => null));
@@ -61,23 +86,28 @@ Promise<string | null> {
       `${README_KEY} does not read back as it was written; check the server or program`);
   }
   await target.put(MARKER_KEY, [Buffer.from(marker)], { warm: true });
-  await checkMarker(target, archiveId);
+  await checkMarker(target, archiveId, form);
   return warning;
 }
 
 /** A health probe. @throws TargetError unless the target is reachable and is this archive's */
-export async function checkMarker(target: Target, archiveId: string): Promise<void> {
-  const owner = await readMarker(target);
-  if (owner === null) {
+export async function checkMarker(target: Target, archiveId: string, form: Form = 'plain'):
+Promise<void> {
+  const marker = await readFields(target);
+  if (marker === null) {
     throw new TargetError('down', target.name,
       `${MARKER_KEY} not found; check that the storage is mounted and the location is correct`);
   }
-  if (owner !== archiveId) throw foreign(target, owner);
+  if (marker.archive !== archiveId) throw foreign(target, marker.archive);
+  if (marker.form !== form) {
+    throw new TargetError('refused', target.name,
+      `it was created ${marker.form}, which cannot change; ${FORM_ADVICE[marker.form]}`);
+  }
 }
 
 /** The target as the agent must use it. Successful reads cost no extra request. */
-export function withMarker(target: Target, archiveId: string): Target {
-  const check = (): Promise<void> => checkMarker(target, archiveId);
+export function withMarker(target: Target, archiveId: string, form: Form = 'plain'): Target {
+  const check = (): Promise<void> => checkMarker(target, archiveId, form);
   const rethrow = async (e: unknown): Promise<never> => {
     if (failureOf(e) === 'missing') await check();
     throw e;

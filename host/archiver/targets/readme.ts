@@ -5,6 +5,7 @@
  * versions apart by the pax comment of a segment, which is the last record of the container's first
  * header. The comment without its offset is the same for all segments of one version.
  */
+import type { Form } from './marker.js';
 
 /** For bash. */
 export const TAR_RECIPE = `\
@@ -70,3 +71,20 @@ can belong to different versions. The script joins a version when it has all its
 It lists the others as "not joined"; PATH is then the newest complete version, if any.
 "join_version DIRECTORY" joins one of them anyway, with zeros for the missing segments.
 `;
+
+/** The text for a target of this form. */
+export function readmeOf(form: Form): string {
+  if (form === 'plain') return TARGET_README;
+  const [suffix, decrypt] = form === 'encrypted'
+    ? ['.gz.age', 'age --decrypt --identity KEY-FILE'] : ['.gz', 'cat'];
+  return `${TARGET_README}
+The containers on this target are ${form}${form === 'encrypted'
+  ? ', and so is the catalogue (age-encryption.org/v1)' : ''}.
+Before you run the script, decode them from this directory into /archive:
+
+  mkdir -p /archive/c
+  for object in c/*.tar${suffix}; do
+    ${decrypt} "$object" | gzip --decompress >"/archive/\${object%${suffix}}"
+  done
+`;
+}

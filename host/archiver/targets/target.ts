@@ -38,6 +38,13 @@ export class TargetError extends ScoutfsError {
   }
 }
 
+/** Some objects are out of reach for now, for lack of a key or a cartridge. The target works. */
+export class UnavailableError extends TargetError {
+  constructor(target: string, detail: string) {
+    super('refused', target, detail);
+  }
+}
+
 /** The class of a target's error; null for any other error. */
 export function failureOf(e: unknown): TargetFailure | null {
   return e instanceof TargetError ? e.kind : null;
@@ -99,6 +106,8 @@ export interface Target {
   putAsLarge?(key: string, bytes: Uint8Array): Promise<string | null>;
   /** The whole object, or a range of it. Errors are thrown by the iteration. */
   get(key: string, range?: Range): AsyncIterable<Uint8Array>;
+  /** Checks an encrypted catalogue part without a key. @throws missing if it is corrupt */
+  checkStored?(key: string): Promise<void>;
   stat(key: string): Promise<ObjectStat>;
   /**
    * The objects whose keys begin with `prefix`, in no particular order.

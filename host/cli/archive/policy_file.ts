@@ -30,10 +30,14 @@ export function readPolicyFile(path: string): PolicyFile {
   return readPolicy(bytes, printable(path));
 }
 
-/** @throws when a directory target is inside the volume, or two of them are the same directory */
+/** @throws when an identity or a directory target is inside the volume, or two are the same */
 async function checkFolders(policy: Policy, fsid: bigint): Promise<void> {
   const seen = new Map<string, string>();
   for (const spec of policy.targets) {
+    if (spec.encrypt !== undefined && await fsidAt(spec.encrypt.identity) === fsid) {
+      throw errnoError('EINVAL', `target ${spec.name}: the identity ${
+        printable(spec.encrypt.identity)} would be lost with the volume: move it to other storage`);
+    }
     if (spec.kind !== 'folder') continue;
     if (await fsidAt(spec.folder) === fsid) {
       throw errnoError('EINVAL', `target ${spec.name}: ${printable(spec.folder)} is inside the `

@@ -13,6 +13,7 @@ import type { State } from '../../archiver/state.js';
 import { nowMs } from '../../archiver/stored.js';
 import { openTarget } from '../../archiver/targets/open.js';
 import { realTargetIo } from '../../env/archive_io.js';
+import { realCodecIo } from '../../env/codec_io.js';
 import { parseDate } from '../../env/calendar.js';
 import { realScratch } from '../../env/scratch.js';
 import type { Args, CommandIo, OptionSpec } from '../command.js';
@@ -53,6 +54,7 @@ export async function openRecovery(args: Args, io: CommandIo, policy: Policy,
   return Recovery.open({
     clock, random, scratch: realScratch, progress: await startProgress(process.stderr.isTTY),
     openTarget: (spec) => openTarget(spec, { clock, random, io: realTargetIo }),
+    codec: realCodecIo,
     // The line replaces the progress bar.
     err: (line) => { io.err(`${process.stderr.isTTY ? '\r\x1b[K' : ''}${printable(line)}`); },
   }, policy, archiveId, { atMs, allowGaps: args.flag('allow-gaps') });

@@ -9,6 +9,7 @@ import type { MountedVolume } from '../../archiver/mounted_volume.js';
 import { openMountedVolume } from '../../archiver/mounted_volume.js';
 import { openTarget } from '../../archiver/targets/open.js';
 import { realTargetIo } from '../../env/archive_io.js';
+import { realCodecIo } from '../../env/codec_io.js';
 import { descriptorLimit } from '../../env/os/mount_root.js';
 import { hostUptime } from '../../env/os/uptime.js';
 import { realScratch } from '../../env/scratch.js';
@@ -61,6 +62,7 @@ export function effectsOf(volume: MountedVolume, io: CommandIo, log = warningLog
     tuning: { openFiles: Math.floor(descriptorLimit() / DESCRIPTOR_SHARE) },
     index: { scratch: realScratch },
     openTarget: (spec) => openTarget(spec, { clock, random, io: realTargetIo }),
+    codec: realCodecIo,
   };
 }
 

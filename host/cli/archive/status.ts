@@ -20,7 +20,7 @@ const percent = (fraction: number): string => `${Math.round(fraction * 100)}%`;
 
 function targetProblems(t: TargetStatus): string[] {
   return [
-    ...t.problems.map((problem) => problem.message),
+    ...t.problems.map((problem) => problem.message), ...t.keys?.problems ?? [],
     ...t.badCopies === 0 ? []
       : [`target ${t.name}: ${counted(t.badCopies, 'bad copy', 'bad copies')}`],
     ...t.missingCopies === 0 ? [] : [`target ${t.name} lacks a good copy of ${
@@ -66,6 +66,17 @@ export function problemsOf(s: ArchiveStatus): string[] {
   ])].map(printable);
 }
 
+function targetLines(t: TargetStatus): [label: string, text: string][] {
+  const failure = t.problems.find(({ kind }) => kind !== 'unavailable');
+  return [
+    ['target', `${t.name} (${t.kind}): ${
+      failure?.kind ?? (t.missingCopies > 0 ? 'up, incomplete' : 'up')}`],
+    ...(t.keys?.needs ?? []).map(({ containers, catalogue, recipients }): [string, string] =>
+      ['keys', printable(`${t.name}: ${recipients.join(' or ')} for ${
+        counted(containers, 'container')}${catalogue ? ' and catalogue parts' : ''}`)]),
+  ];
+}
+
 function lines(s: ArchiveStatus): [label: string, text: string][] {
   const { totalBytes, freeBytes, high, low } = s.space;
   const { archived, uncopied, catalogue } = s;
@@ -84,8 +95,7 @@ function lines(s: ArchiveStatus): [label: string, text: string][] {
     ['staging', `${counted(s.waiters, 'waiter')} on this mount, ${counted(s.queued, 'request')}`],
     ['catalogue', catalogue.partMs === null ? 'not written yet'
       : `part ${catalogue.part ?? 0}, written ${ageText(s.at - catalogue.partMs)} ago`],
-    ...s.targets.map((t): [string, string] => ['target', `${t.name} (${t.kind}): ${
-      t.problems[0]?.kind ?? (t.missingCopies > 0 ? 'up, incomplete' : 'up')}`]),
+    ...s.targets.flatMap(targetLines),
     ...(agents.length === 0 ? [idle] : agents).map((text): [string, string] => ['agent', text]),
   ];
 }
