@@ -12,6 +12,7 @@ import { randomFrom } from '../../host/env/random.js';
 import { silentLog } from '../../host/observe/log.js';
 import { seeded } from '../lib/core.js';
 import { SimClock } from '../lib/simclock.js';
+import { KEYS, syncCodec } from './codec_rig.js';
 import { MemoryTarget } from './memory_target.js';
 import { SimCluster, countBlocks } from './sim_cluster.js';
 import type { SimVolume } from './sim_volume.js';
@@ -32,6 +33,8 @@ export class Scene {
   readonly mount = this.cluster.mount();
   readonly near = new MemoryTarget('near');
   readonly far: MemoryTarget;
+  /** The identity files. */
+  readonly secrets = new Map<string, string>([['/id', KEYS[0].identity]]);
   private readonly below = seeded(7);
 
   constructor(isCold: boolean) {
@@ -49,6 +52,7 @@ export class Scene {
       volume, clock: this.clock, log: silentLog, process: { host: 'sim', pid: 1 },
       random: randomFrom((length) => Uint8Array.from({ length }, () => this.below(256))),
       openTarget: ({ name }) => (name === 'near' ? this.near : this.far),
+      codec: syncCodec(this.secrets),
       tuning: { segmentBytes: 65_536, smallBytes: 8192, waiterBusyPollMs: 100,
         waiterIdlePollMs: 500 },
     };
