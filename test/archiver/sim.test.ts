@@ -4,12 +4,14 @@
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';
+import { leakOf } from './sim/forms.js';
 import { loadManager } from './sim/manager.js';
 import { MUTATIONS } from './sim/mutations.js';
 import { Tally, detect, everyStep } from './sim/runs.js';
 import { simulate } from './sim/world.js';
 
-const SEEDS = nightly() ? 500 : 4;
+/** Seeds 2, 31 and 47 together have every kind of target. */
+const SEEDS = nightly() ? Array.from({ length: 500 }, (_, i) => i + 1) : [1, 2, 3, 4, 31, 47];
 const STRIDE = nightly() ? 1 : 600;
 const MUTATION_SEEDS_MAX = 100;
 
@@ -17,12 +19,14 @@ const manager = await loadManager();
 
 void t.test('random faults keep all invariants', async (t) => {
   const tally = new Tally();
-  for (let seed = 1; seed <= SEEDS; seed++) {
+  for (const seed of SEEDS) {
     tally.add(`seed ${seed}`, await simulate(manager, { seed }));
   }
   t.strictSame(tally.failures, []);
   for (const what of ['releases', 'stages', 'deletes', 'promises checked', 'new copy', 'stalls',
-    'killed agent', 'killed daemon', 'killed target', 'ctimes compared']) {
+    'killed agent', 'killed daemon', 'killed target', 'ctimes compared', 'plain containers',
+    'compressed containers', 'encrypted containers', 'compressed and encrypted containers',
+    'sequential containers']) {
     t.ok((tally.counts[what] ?? 0) > 0, `the runs had ${what}`);
   }
 });
@@ -32,6 +36,18 @@ void t.test('a kill at any step keeps all invariants', async (t) => {
   await everyStep(manager, 1, STRIDE, tally);
   t.strictSame(tally.failures, []);
   t.ok(tally.killedAt.size >= 3, 'agent, daemon and target were killed');
+});
+
+void t.test('the search of an encrypted target finds names and contents', async (t) => {
+  const [key, noise] = ['c/1.ab.tar.gz.age', Buffer.alloc(100, 0xa5)];
+  const tar = Buffer.alloc(1024);
+  tar.write('one/f');
+  tar.fill('17;', 512);
+  t.equal(leakOf(key, noise, tar), undefined);
+  t.match(leakOf(key, Buffer.concat([noise, tar.subarray(0, 100)]), tar), 'one/f');
+  t.match(leakOf(key, Buffer.concat([noise, tar.subarray(512)]), tar), '17;17;');
+  t.match(leakOf('c/1.one.tar.gz.age', noise, tar), 'one');
+  t.equal(leakOf('README.txt', Buffer.from('see pin/g'), null), 'pin/g');
 });
 
 for (const mutation of MUTATIONS.filter((m) => nightly() || m.isQuick === true)) {

@@ -15,6 +15,7 @@ import { memoryScratch } from '../catalogue/oracle.js';
 import type { SimMount } from '../sim_cluster.js';
 import { SimCluster, countBlocks } from '../sim_cluster.js';
 import { SimCreator } from './creator.js';
+import { RECOVERY_CODEC } from './forms.js';
 import type { Layout } from './history.js';
 import { userFiles } from './history.js';
 import type { Site } from './site.js';
@@ -175,7 +176,7 @@ export class Commands {
     const staged = makeVolume(clock);
     staged.capacityBytes = 2 ** 30;
     const mount = staged.mount();
-    const effects = site.effects(mount.volume(), clock, targets);
+    const effects = { ...site.effects(mount.volume(), clock, targets), codec: RECOVERY_CODEC };
     let outcome: Outcome;
     try {
       outcome = await clock.until(command(effects, mount));

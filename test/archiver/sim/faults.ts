@@ -85,7 +85,7 @@ export class Faults {
     site.count('spoiled parts');
     site.stored.faultyCatalogues.add(name);
     if (site.below(2) === 0) target.objects.delete(key);
-    else target.corrupt(key, 100);
+    else target.corrupt(key, site.formOf(name).encrypt ? this.anyOffset(target, key) : 100);
   }
 
   /** Removes all objects of a target. Without its marker it is down for good. */
@@ -181,6 +181,11 @@ export class Faults {
     for (const clock of clocks) clock.offsetSec = offsetSec;
     site.trace(`fault: clock offsets ${hostClocks.map((clock) => clock.offsetSec).join()}`);
     site.count('clock jumps');
+  }
+
+  /** In the stanzas of an age file, or anywhere. */
+  private anyOffset(target: MemoryTarget, key: string): number {
+    return this.site.below(this.site.pick([700, target.objects.get(key)?.bytes.length ?? 1]));
   }
 
   private async hasBase(): Promise<boolean> {

@@ -30,7 +30,9 @@
  *   9  Deleted files, earlier versions, and superseded or unfinished copies in a container follow
  *      the rule under which it was written: they go with it to a target of that rule, or to its
  *      replacement.
+ *  10  On a compressed or encrypted target, a corrupt byte makes its whole frame unreadable.
  */
+import { withoutAge } from './forms.js';
 import type { Data } from './history.js';
 import type { Site } from './site.js';
 
@@ -50,7 +52,7 @@ export function noteUncheckedParts({ stored }: Site): void {
 /** Limit 3: whether the catalogue of a target can have a gap without a fault on it. */
 export function mayHaveGap(site: Site, name: string): boolean {
   const newest = [...site.target(name).objects.keys()].filter((key) => key.startsWith('n/')).sort();
-  const isFilling = newest.at(-1)?.split('.').length === 4;
+  const isFilling = withoutAge(newest.at(-1) ?? '').split('.').length === 4;
   return isFilling || site.stored.soleWriters.has(name);
 }
 

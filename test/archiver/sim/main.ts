@@ -8,10 +8,12 @@
  *   node dist/test/archiver/sim/main.js --mutations [--seeds N] [--match TEXT]
  *
  * `--faults rot,clock` replaces the classes of faults that each seed chooses (see `faults.ts`).
+ * `--targets mixed` runs only the seeds whose targets have mixed settings, `plain` only the others.
  * `--ignore REGEXP` continues after the violations that match.
  */
 import { parseArgs } from 'node:util';
 import { FAULTS } from './faults.js';
+import { isMixed } from './forms.js';
 import { loadManager } from './manager.js';
 import { MUTATIONS } from './mutations.js';
 import { Tally, detect, everyStep } from './runs.js';
@@ -21,7 +23,7 @@ const { values } = parseArgs({ options: {
   seeds: { type: 'string' }, first: { type: 'string', default: '1' }, trace: { type: 'boolean' },
   'every-step': { type: 'boolean' }, stride: { type: 'string', default: '1' },
   mutations: { type: 'boolean' }, match: { type: 'string', default: '' },
-  faults: { type: 'string' }, ignore: { type: 'string' },
+  faults: { type: 'string' }, ignore: { type: 'string' }, targets: { type: 'string' },
 } });
 const first = Number(values.first);
 const faults = values.faults?.split(',').filter((name) => name !== '').map((name) => {
@@ -29,6 +31,9 @@ const faults = values.faults?.split(',').filter((name) => name !== '').map((name
   if (fault === undefined) throw new Error(`--faults: ${name} is not one of ${FAULTS.join()}`);
   return fault;
 });
+if (![undefined, 'mixed', 'plain'].includes(values.targets)) {
+  throw new Error(`--targets: ${values.targets} is not mixed or plain`);
+}
 const ignore = values.ignore === undefined ? undefined : new RegExp(values.ignore);
 const print = (line: string): void => { process.stdout.write(`${line}\n`); };
 
@@ -46,6 +51,7 @@ if (values.mutations === true) {
     await everyStep(manager, first, Number(values.stride), tally);
   } else {
     for (let seed = first; seed < first + Number(values.seeds ?? 1); seed++) {
+      if (values.targets === (isMixed(seed) ? 'plain' : 'mixed')) continue;
       const trace = values.trace === true ? print : undefined;
       tally.add(`seed ${seed}`, await simulate(manager, { seed, faults, trace, ignore }));
     }

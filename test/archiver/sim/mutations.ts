@@ -94,4 +94,10 @@ export const MUTATIONS: readonly Mutation[] = [
     edits: [['keeper/allotment.js', 'allowed.length === members.files.length', 'true']] },
   { name: 'renamed directories wait for the rescan', check: 'placement', faults: [],
     edits: [['agent/moves_pass.js', 'await this.judgeFiles(ino);', '']] },
+
+  { name: 'the catalogue is not encrypted', check: 'encoding', isQuick: true,
+    edits: [['codec/sealed_catalogue.js', 'key.startsWith(PART_PREFIX)', 'false']] },
+  { name: 'only the first recipient can decrypt containers', check: 'encoding',
+    edits: [['codec/container_codec.js', 'newFileKey(recipients,',
+      'newFileKey(recipients.slice(0, 1),']] },
 ];

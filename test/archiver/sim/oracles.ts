@@ -10,6 +10,7 @@ import type { MemoryTarget } from '../memory_target.js';
 import type { Observer, SimNode } from '../sim_cluster.js';
 import { countBlocks } from '../sim_cluster.js';
 import type { SimVolume } from '../sim_volume.js';
+import { decode, formName, leakOf, withoutAge } from './forms.js';
 import type { Blocks, Entry } from './history.js';
 import { blockId, dataOf, nameOf, since, writtenBlocks } from './history.js';
 import { JUST_NOW_MS, POLICY_LAG_MS, mayBeUnreadable } from './limits.js';
@@ -119,16 +120,18 @@ export class Oracles implements Observer {
 
   putDone(target: MemoryTarget, key: string, bytes: Buffer, by: Process): void {
     const { site, site: { history, stored } } = this;
+    const decoded = this.checkEncoding(target.name, key, bytes);
+    if (decoded === null) return;
     if (key.startsWith('n/')) {
       if (target.corruptPuts) stored.miswritten.push({ target, key, by, atMs: this.site.nowMs });
       const isAlone = history.layout.targets.some((name) => name !== target.name &&
         (stored.faultyCatalogues.has(name) || stored.hasMissedPartOf(name, target.name) ||
           (site.outages.get(name)?.untilMs ?? -Infinity) > site.recently(by, JUST_NOW_MS)));
       if (isAlone && site.outages.has(target.name)) stored.soleWriters.add(target.name);
-      stored.addPart(target.name, key, bytes);
+      stored.addPart(target.name, key, decoded);
     }
     if (!key.startsWith('c/')) return;
-    const object = stored.add(target, key, bytes, site.nowMs);
+    const object = stored.add(target, key, bytes, decoded, site.nowMs);
     const fromMs = site.recently(by, POLICY_LAG_MS);
     const writtenMs = this.writtenMs.get(containerOf(key)) ?? fromMs;
     for (const { blocks } of object.members) {
@@ -178,7 +181,7 @@ export class Oracles implements Observer {
     const isCorrupt = site.stored.returnsWrongBytes.has(target.name) ||
       site.stored.faultyCatalogues.has(target.name) ||
       site.stored.miswritten.some((part) => part.target === target && part.key === key);
-    if (/^n\/[^.]+\.[^.]+\.gz$/.test(key) && ageMs < site.keepMs && !isCorrupt) {
+    if (/^n\/[^.]+\.[^.]+\.gz$/.test(withoutAge(key)) && ageMs < site.keepMs && !isCorrupt) {
       site.violate('retention', `deleted ${name} after ${ageMs} ms`);
     }
     if (key.startsWith('n/') && !isCorrupt) site.stored.expiredParts.add(partOf(key));
@@ -234,6 +237,28 @@ export class Oracles implements Observer {
     if (keepsCtime) return;
     if (!this.isExcused(node)) site.violate('ctime', `copied ${file} again for no reason`);
     this.recopied.add(node.uid);
+  }
+
+  /** @returns a container or catalogue object as a plain target has it; null for anything else */
+  private checkEncoding(target: string, key: string, bytes: Buffer): Buffer | null {
+    const { site } = this;
+    const form = site.formOf(target);
+    let decoded = null;
+    try {
+      if (/^[cn]\//.test(key)) decoded = decode(form, key, bytes);
+    } catch (e) {
+      site.violate('encoding', `cannot decode ${target}:${key}: ${String(e)}`);
+      return null;
+    }
+    const leak = form.encrypt ? leakOf(key, bytes, decoded) : undefined;
+    if (leak !== undefined) {
+      site.violate('encoding', `${target}:${key} shows ${JSON.stringify(leak)}`);
+    }
+    if (key.startsWith('c/')) {
+      site.count(`${formName({ ...form, sequential: false })} containers`);
+      if (form.sequential) site.count('sequential containers');
+    }
+    return decoded;
   }
 
   /** Limit 1 ends for a record or ledger that comes back from intact catalogues. */

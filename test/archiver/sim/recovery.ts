@@ -13,6 +13,7 @@
 import type { SimCluster, SimNode } from '../sim_cluster.js';
 import { countBlocks, isFile } from '../sim_cluster.js';
 import type { Commands, Recovered } from './commands.js';
+import { withoutAge } from './forms.js';
 import type { Entry, Version } from './history.js';
 import {
   NOTE, blocksOf, dataOf, includes, linksOf, nameOf, since, userFiles, userNodes, writtenBlocks,
@@ -175,7 +176,7 @@ export class Recovery {
     const version = entry.versions.at(-1) as Version;
     // Limit 2: a release can list a corrupt part before its writer has read it back.
     const isUnchecked = (name: string): boolean => this.site.stored.miswritten.some((part) =>
-      part.target.name === name && part.key.split('.').length === 4 &&
+      part.target.name === name && withoutAge(part.key).split('.').length === 4 &&
       part.atMs > this.site.nowMs - JUST_NOW_MS);
     for (const target of [...copies.filter((name) => !isUnchecked(name)), ALL]) {
       this.promise(target, entry, Math.max(version.fromMs, openedMs));

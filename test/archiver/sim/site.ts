@@ -13,6 +13,8 @@ import { MemoryTarget } from '../memory_target.js';
 import type { SimMount } from '../sim_cluster.js';
 import { SimCluster } from '../sim_cluster.js';
 import type { SimVolume } from '../sim_volume.js';
+import type { Form } from './forms.js';
+import { NODE_CODEC, PLAIN, formName, isMixed, policyKeys } from './forms.js';
 import type { Blocks, Layout } from './history.js';
 import { History } from './history.js';
 import type { Manager } from './manager.js';
@@ -23,7 +25,7 @@ export const TUNING = {
   callInodes: 2,
   waiterBusyPollMs: 250, waiterIdlePollMs: 1000, pollMs: 1000, heartbeatMs: 4000,
   catalogueMs: 20_000, retryMs: 40_000, rescanMs: 100_000, abandonMs: 60_000, thawPollMs: 4000,
-  coldKeepMs: 30_000, mergeBytes: 20_000,
+  coldKeepMs: 30_000, mergeBytes: 20_000, gatherMs: 5000,
 };
 
 /** What the oracles check. */
@@ -42,6 +44,8 @@ export type Check =
   | 'rot'
   /** Bytes reach the targets of their rule in time, and no others. */
   | 'placement'
+  /** Standard tools decode every object, and an encrypted target shows no name or contents. */
+  | 'encoding'
   /** Kills and double work cost only time and space. */
   | 'progress'
   /** Release, staging, verification and repacking change no xattr of a user's file. */
@@ -120,10 +124,14 @@ export class Site {
   readonly singleCallHosts: number[];
   /** The last change of `rebuild` or `adopt`, if the volume comes from one. */
   recoveredSeq: bigint | null = null;
+  private readonly forms = new Map<string, Form>();
+  /** Separate from `below`, so that the choice of settings does not shift the other choices. */
+  private readonly formBelow: (n: number) => number;
 
   constructor(readonly manager: Manager, private readonly seed: number,
     private readonly print?: (line: string) => void, private readonly ignored?: RegExp) {
     this.below = seeded(Math.imul(seed + 1, 0x9e3779b1));
+    this.formBelow = seeded(Math.imul(seed + 1, 0x85ebca6b));
     this.singleCallHosts = seed % 5 === 0 ? [seed % 2] : [];
   }
 
@@ -157,7 +165,12 @@ export class Site {
     const target = new MemoryTarget(name, isCold);
     target.chunkBytes = 7000;
     this.targets.set(name, target);
+    if (isMixed(this.seed)) this.forms.set(name, this.chooseForm(name));
     return name;
+  }
+
+  formOf(name: string): Form {
+    return this.forms.get(name) ?? PLAIN;
   }
 
   target(name: string): MemoryTarget {
@@ -176,7 +189,8 @@ export class Site {
   policy({ targets, one, pin, rest }: Layout): PolicyFile {
     const { after, stay, idle, keep, parallel, verifyOnline } = this.settings;
     return this.manager.readPolicy(Buffer.from(`targets:
-${targets.map((name) => `  ${name}: {folder: /${name}, verify: 80s, parallel: ${parallel}}`)
+${targets.map((name) =>
+    `  ${name}: {${policyKeys(name, this.formOf(name))}, verify: 80s, parallel: ${parallel}}`)
     .join('\n')}
 rules:
   - {match: "tmp/**", copies: []}
@@ -193,7 +207,7 @@ verify_online: ${verifyOnline}
   /** The effects of a process that no oracle watches and no fault hits. */
   effects(volume: SimVolume, clock: Clock, targets = this.targets): Effects {
     return {
-      volume, clock, log: silentLog, process: { host: 'sim', pid: 1 },
+      volume, clock, log: silentLog, process: { host: 'sim', pid: 1 }, codec: NODE_CODEC,
       random: randomFrom((length) => Uint8Array.from({ length }, () => this.below(256))),
       // Merging in all seeds would leave few containers to repack.
       tuning: { ...TUNING, mergeCount: this.seed % 3 === 0 ? 2 : Infinity },
@@ -210,6 +224,15 @@ verify_online: ${verifyOnline}
       if (untilMs >= startMs) startMs = Math.min(startMs, fromMs - ms);
     }
     return startMs;
+  }
+
+  /** A site has at most one sequential target. */
+  private chooseForm(name: string): Form {
+    const { formBelow } = this;
+    const form = { compress: formBelow(2) === 0, encrypt: formBelow(2) === 0,
+      sequential: formBelow(4) === 0 && ![...this.forms.values()].some((f) => f.sequential) };
+    this.trace(`target ${name} is ${formName(form)}`);
+    return form;
   }
 }
 

@@ -2,14 +2,17 @@
  * The file data on the simulated targets, as `tar` shows it, and the faults that were injected into
  * it. Data is identified by its bytes, so neither records nor ledgers are needed.
  */
+import assert from 'node:assert';
 import { gunzipSync } from 'node:zlib';
 import type { MemoryTarget } from '../memory_target.js';
 import type { Blocks } from './history.js';
 import { BLOCK, blockId } from './history.js';
 import type { Process } from './site.js';
 
+const FRAME_BYTES = 256 << 10;
+
 export interface Member {
-  /** The position of its data in the object. */
+  /** The position of its data in the tar file. */
   at: number;
   length: number;
   blocks: Blocks;
@@ -19,7 +22,10 @@ export interface Member {
 export interface SentObject {
   target: MemoryTarget;
   key: string;
+  /** As stored. */
   bytes: Buffer;
+  /** The same buffer on a plain target. */
+  tar: Buffer;
   members: Member[];
   /** An agent has read it back correctly. */
   isConfirmed: boolean;
@@ -62,6 +68,13 @@ function tarMembers(bytes: Buffer): Member[] {
   return members;
 }
 
+/** Limit 10: all members of an encoded container share its only frame. */
+function isIntact({ target, key, bytes, tar }: SentObject, { at, length }: Member): boolean {
+  const [start, end] = tar === bytes ? [at, at + length] : [0, bytes.length];
+  return target.objects.get(key)?.bytes.subarray(start, end).equals(bytes.subarray(start, end))
+    === true;
+}
+
 export class StoredData {
   /** by `TARGET:KEY` */
   readonly objects = new Map<string, SentObject>();
@@ -85,10 +98,11 @@ export class StoredData {
   /** By block id. */
   private readonly places = new Map<string, { object: SentObject; member: Member }[]>();
 
-  add(target: MemoryTarget, key: string, bytes: Buffer, nowMs: number): SentObject {
+  add(target: MemoryTarget, key: string, bytes: Buffer, tar: Buffer, nowMs: number): SentObject {
+    assert(tar === bytes || tar.length <= FRAME_BYTES, 'an encoded container has one frame');
     const createdMs = this.createdMs.get(containerOf(key)) ?? nowMs;
     this.createdMs.set(containerOf(key), createdMs);
-    const object = { target, key, bytes, members: tarMembers(bytes), isConfirmed: false,
+    const object = { target, key, bytes, tar, members: tarMembers(tar), isConfirmed: false,
       isDeleted: false, lostMs: Infinity, createdMs };
     this.objects.set(`${target.name}:${key}`, object);
     for (const member of object.members) {
@@ -127,10 +141,8 @@ export class StoredData {
   /** Whether a target has these blocks now, in confirmed and intact members. */
   has(target: string, blocks: Blocks, accept: (object: SentObject) => boolean = () => true):
   boolean {
-    return this.wasSent(target, blocks, (object, { at, length }) =>
-      accept(object) && object.isConfirmed &&
-      object.target.objects.get(object.key)?.bytes.subarray(at, at + length)
-        .equals(object.bytes.subarray(at, at + length)) === true);
+    return this.wasSent(target, blocks, (object, member) =>
+      accept(object) && object.isConfirmed && isIntact(object, member));
   }
 
   noteFault(target: string, blocks: Blocks, kind: 'missing' | 'corrupt'): void {
@@ -172,7 +184,10 @@ export class StoredData {
   }
 
   corrupt(object: SentObject, member: Member): void {
-    object.target.corrupt(object.key, member.at);
-    this.noteFault(object.target.name, member.blocks, 'corrupt');
+    const { target, key, bytes, tar } = object;
+    target.corrupt(key, Math.floor(member.at * bytes.length / tar.length));
+    // Limit 10.
+    const hit = tar === bytes ? [member] : object.members;
+    this.noteFault(target.name, hit.flatMap(({ blocks }) => blocks), 'corrupt');
   }
 }

@@ -1,6 +1,6 @@
 /**
  * One seeded run of the archive manager: two hosts with an agent and users on each, and two or
- * three targets.
+ * three targets. In one of four seeds, each target has its own settings (`forms.ts`).
  *
  *   chaos    users and the administrator work, faults happen, and rebuilds are tried on the side
  *   calm     faults stop; every file must be readable or reported, get its copies, and be
