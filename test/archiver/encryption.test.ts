@@ -1,0 +1,173 @@
+/** The agent with encrypted, compressed and sequential targets, on a simulated cluster. */
+import { createHash } from 'node:crypto';
+import t from 'tap';
+import { MINUTE_MS } from '../../host/archiver/context.js';
+import { copiesOn, verifyCopy } from '../../host/archiver/keeper/verify.js';
+import { Stager } from '../../host/archiver/stage.js';
+import { UnavailableError } from '../../host/archiver/targets/target.js';
+import { problemsOf } from '../../host/cli/archive/status.js';
+import { KEYS } from './codec_rig.js';
+import { AT_ONCE, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
+
+const [A, B, C] = KEYS;
+const keysOf = (...keys: { recipient: string }[]): string =>
+  `encrypt: [${keys.map((key) => key.recipient).join(', ')}], identity: /id`;
+const only = (settings: string): string => `targets: {near: {folder: /n, ${settings}}}\n`;
+const SECRET = only(`compress: gzip, ${keysOf(A, B)}`);
+const TAPE = 'targets: {near: {command: /tape, sequential: true}}\n';
+
+const noise = (name: string, length: number): Buffer =>
+  createHash('shake256', { outputLength: length }).update(name).digest();
+
+const stage = (s: Scene, names: string[]) => s.with(async (ctx) => {
+  const results = await new Stager(ctx).stageFiles(names.map((name) => s.mount.find(name).ino));
+  return names.map((name) => results.get(s.mount.find(name).ino)?.outcome);
+});
+
+const verify = (s: Scene) => s.with(async (ctx) => {
+  const verdicts = [];
+  for await (const { id, copy } of copiesOn(ctx, ctx.targets.all, [])) {
+    verdicts.push(await verifyCopy(ctx, id, copy));
+  }
+  const { corrupt, errors } = await ctx.catalogue.maintain({ keepMs: null, verify: true });
+  return { verdicts, corrupt, errors: errors.length };
+});
+
+t.test('init refuses an identity that does not decrypt', async (t) => {
+  await t.rejects(Scene.start(only(keysOf(B, C))), /\/id is the identity of age1\w+, which is not/);
+  await t.rejects(Scene.start(SECRET.replace('/id', '/none')), /near: identity \/none: No such/);
+});
+
+t.test('a target keeps its form', async (t) => {
+  await t.rejects((await Scene.start(SECRET)).setPolicy(ONE), /was created encrypted/);
+  await t.rejects((await Scene.start(ONE)).setPolicy(SECRET), /was created plain/);
+});
+
+t.test('copies are healed between targets with different settings', async (t) => {
+  for (const [near, far] of [['', keysOf(A, B)], [keysOf(A, B), 'compress: gzip'],
+    ['compress: gzip', ''], [keysOf(A, C), `compress: gzip, ${keysOf(A, B)}`]]) {
+    const s = await Scene.start(`targets: {near: {folder: /n, ${near}}, far: {folder: /f, ${far}}}\n`
+      + `rules: [{copies: [near, far]}]\n${AT_ONCE}`);
+    await s.write('a', 'b');
+    await s.once();
+    s.far.corrupt(s.containers(s.far)[0] as string, 40);
+    t.same((await verify(s)).verdicts.sort(), ['bad', 'good']);
+    await s.once();
+    for (const key of s.containers(s.near)) s.near.objects.delete(key);
+    t.same(s.offline('a', 'b'), ['a', 'b']);
+    t.same(await stage(s, ['a', 'b']), ['done', 'done']);
+    t.same(await s.read('b'), bytesOf('b'));
+  }
+});
+
+t.test('without the identity', async (t) => {
+  const s = await Scene.start(SECRET + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  await s.setPolicy(SECRET + AT_ONCE);
+  for (const identity of [C.identity, '']) {
+    s.secrets.set('/id', identity);
+    t.match((await s.once()).join(), /\/id/, 'the run names the identity');
+    t.same(s.offline('a'), [], 'nothing is released');
+    t.match(problemsOf(await s.status()).join(), /\/id/, 'so does status');
+    t.same(await verify(s), { verdicts: ['good'], corrupt: 0, errors: 0 }, 'verify needs no key');
+  }
+  s.secrets.set('/id', B.identity);
+  await s.once();
+  t.same(s.offline('a'), ['a'], 'released with the second identity');
+  s.secrets.set('/id', C.identity);
+  t.same(await stage(s, ['a']), ['retry'], 'a reader waits');
+  t.equal((await s.status()).targets[0]?.badCopies, 0, 'no copy is marked bad');
+  s.near.corrupt([...s.near.objects.keys()].find((key) => key.startsWith('n/')) as string, 4200);
+  t.equal((await verify(s)).corrupt, 1, 'verify finds a corrupt part');
+  s.secrets.set('/id', A.identity);
+  t.same(await stage(s, ['a']), ['done']);
+});
+
+t.test('a key is replaced', async (t) => {
+  const s = await Scene.start(SECRET + AT_ONCE);
+  await s.write('old');
+  await s.once();
+  const next = only(`compress: gzip, ${keysOf(C, B)}`) + AT_ONCE;
+  s.secrets.set('/id', C.identity);
+  await t.rejects(s.setPolicy(next), /cannot decrypt some objects; add the identity of/);
+  s.secrets.set('/id', `${A.identity}\n${C.identity}`);
+  await s.setPolicy(next);
+  await s.write('new');
+  await s.once();
+  const { keys } = (await s.status()).targets[0] ?? {};
+  t.same(keys?.problems, []);
+  t.same(new Set(keys?.needs), new Set([[A, B], [C, B]].map((set) =>
+    ({ recipients: set.map((key) => key.recipient).sort(), containers: 1, catalogue: true }))));
+  s.secrets.set('/id', C.identity);
+  t.same(await stage(s, ['old', 'new']), ['retry', 'done'], 'only the old file waits');
+  s.secrets.set('/id', B.identity);
+  t.same(await stage(s, ['old']), ['done']);
+});
+
+t.test('a corrupt byte costs only the files near it', async (t) => {
+  const s = await Scene.start(SECRET + AT_ONCE);
+  const names = Array.from({ length: 150 }, (_, i) => `f${1000 + i}`);
+  for (const name of names) await s.mount.write(name, noise(name, 8000));
+  await s.once();
+  s.near.corrupt(s.containers()[0] as string, 610_000);
+  const outcomes = await stage(s, names);
+  const lost = outcomes.filter((outcome) => outcome === 'lost').length;
+  // A frame has 27 of these files, and a chunk of age can overlap two frames.
+  t.ok(lost > 0 && lost <= 56, `${lost} files are lost`);
+  for (const name of names.filter((_, i) => outcomes[i] !== 'lost')) {
+    if (!(await s.read(name)).equals(noise(name, 8000))) t.fail(name);
+  }
+});
+
+t.test('a sequential target reads a batch back after writing it', async (t) => {
+  const s = await Scene.start(TAPE + ON_DEMAND);
+  await s.mount.write('large', noise('large', 8 * 65_536));
+  const steps: string[][] = [];
+  s.near.onStep = async ({ op, key, phase }) => {
+    if (phase === 'begin' && key.startsWith('c/') && /put|get/.test(op)) steps.push([op, key]);
+    await s.clock.sleep(100);
+  };
+  await s.once();
+  const keys = steps.slice(0, 8).map(([, key]) => key);
+  t.same(steps, ['put', 'get'].flatMap((op) => keys.map((key) => [op, key])));
+  t.same(s.copied('large'), ['large']);
+
+  s.near.corruptPuts = true;
+  await s.write('small');
+  await s.once().catch(() => undefined);
+  t.same(s.copied('small'), [], 'a copy counts only after its read-back');
+});
+
+t.test('an agent gathers files for a sequential target', async (t) => {
+  const s = await Scene.start(TAPE + ON_DEMAND);
+  s.agent();
+  const names = ['a', 'b', 'c', 'd', 'e'];
+  for (const name of names) {
+    await s.write(name);
+    s.cluster.commitAll();
+    await s.clock.until(s.clock.sleep(MINUTE_MS));
+  }
+  await s.clock.until(s.clock.sleep(7 * MINUTE_MS));
+  t.same(s.copied(...names), names);
+  t.equal(s.containers().length, 1);
+});
+
+t.test('only the readers of an absent cartridge wait', async (t) => {
+  const s = await Scene.start(TAPE + AT_ONCE);
+  for (const name of ['a', 'b']) {
+    await s.write(name);
+    await s.once();
+  }
+  const [absent] = s.containers();
+  s.near.onStep = ({ op, key }) => {
+    if (op === 'get' && key === absent) throw new UnavailableError('near', 'insert A00001');
+  };
+  s.agent();
+  const waiting = s.mount.read('a');
+  await s.clock.until(s.clock.sleep(MINUTE_MS));
+  t.same(await s.read('b'), bytesOf('b'));
+  t.same(problemsOf(await s.status()), ['target near: insert A00001']);
+  s.near.onStep = null;
+  t.same(await s.clock.until(waiting, 10 * MINUTE_MS), bytesOf('a'));
+});
