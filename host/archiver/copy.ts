@@ -25,7 +25,6 @@ import { InodeBatch } from './inode_batch.js';
 import type { FileView, LedgerCache } from './inspect.js';
 import { markFailed, protectionOf, readRange } from './inspect.js';
 import { DONE, REPAIR, lackingTargets, ledgerPath, wantName } from './ledger.js';
-import type { Uploaded } from './objects.js';
 import { newLedger, requestRepair, setFact, upload } from './objects.js';
 import type { OpenFiles } from './open_files.js';
 import { BATCH_CONTAINERS, announcing } from './read_backs.js';
@@ -43,6 +42,7 @@ import { StallError } from './targets/stall.js';
 import type { Range } from './targets/target.js';
 import type { Semaphore } from './tasks.js';
 import { forEachLimit, mapAhead } from './tasks.js';
+import type { Uploaded } from './upload_waits.js';
 import type { Inode } from './volume.js';
 import { BLOCK_BYTES } from './volume.js';
 

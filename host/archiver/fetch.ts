@@ -19,7 +19,7 @@ import { asScoutfsError } from '../observe/errors.js';
 import { storedRange } from './container_repack.js';
 import type { Context, Tuning } from './context.js';
 import type { Copy, Ledger } from './ledger.js';
-import { isBadObject, mismatch, readRange } from './objects.js';
+import { checkKeyFor, isBadObject, mismatch, readRange } from './objects.js';
 import type { Segment } from './record.js';
 import type { HeldTarget, PooledTarget } from './target_pool.js';
 import { StallError } from './targets/stall.js';
@@ -334,6 +334,11 @@ export class Fetcher {
     if (!isUp) return target.problem('read')?.message ?? null;
     const isThawing = this.thaws.has(`${copy.target}:${copy.key}`);
     if (!copy.cold && !isThawing) return null;
+    const locked = await checkKeyFor(target, copy).then(() => null, (e: unknown) => e);
+    if (locked instanceof UnavailableError) {
+      target.failed('read', locked);
+      return locked.message;
+    }
     return mayThaw || isThawing ? this.thaw(target, copy) : `target ${copy.target} is cold`;
   }
 

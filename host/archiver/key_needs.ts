@@ -7,7 +7,6 @@
 import { asScoutfsError, assert, errnoError } from '../observe/errors.js';
 import { PartStore } from './catalogue/part_store.js';
 import { ContainerCodec } from './codec/container_codec.js';
-import type { Keyring } from './codec/keyring.js';
 import type { SealedCatalogue } from './codec/sealed_catalogue.js';
 import type { Context, Effects } from './context.js';
 import { walkLedgers } from './keeper/ledger_walk.js';
@@ -71,34 +70,34 @@ Promise<void> {
   if (end >= 0) await bisect(0, end, await read(0), await read(end));
 }
 
-async function addProblems(keys: TargetKeys, keyring: Keyring): Promise<void> {
-  const checks = [keyring.writer(),
-    ...keys.needs.map(({ recipients }) => keyring.checkHasAny(recipients))];
-  const failed = (await Promise.allSettled(checks)).filter((check) => check.status === 'rejected');
-  keys.problems =
-    [...new Set([...failed.map(({ reason }) => asScoutfsError(reason).message), ...keys.problems])];
-}
-
 /** Reads all ledgers. The catalogue of a target that is down is left out. */
 export async function keyNeeds(ctx: Context, targets: readonly PooledTarget[]):
 Promise<Map<string, TargetKeys>> {
   const all = new Map(targets.filter((target) => target.sealed !== null)
     .map(({ name }): [string, TargetKeys] => [name, { needs: [], problems: [] }]));
+  const checks: [TargetKeys, Promise<string | null>][] = [];
+  const check = (keys: TargetKeys, attempt: Promise<unknown> | undefined): void => {
+    checks.push([keys, Promise.resolve(attempt)
+      .then(() => null, (e: unknown) => asScoutfsError(e).message)]);
+  };
   for await (const { ledger } of all.size === 0 ? [] : walkLedgers(ctx)) {
     for (const { target, encoding, bad } of ledger?.copies ?? []) {
       const keys = all.get(target);
-      if (keys !== undefined && encoding?.age !== undefined && bad === null) {
-        needOf(keys, encoding.age.recipients).containers++;
-      }
+      if (keys === undefined || encoding?.age === undefined || bad !== null) continue;
+      if (needOf(keys, encoding.age.recipients).containers++ > 0) continue;
+      check(keys, targets.find(({ name }) => name === target)?.codec?.checkKeyFor(encoding));
     }
   }
   for (const { name, io, sealed, codec } of targets) {
     const keys = all.get(name);
-    if (keys === undefined || sealed === null || codec?.keys == null) continue;
+    if (keys === undefined || sealed === null) continue;
+    check(keys, codec?.keys?.writer());
     const { parts } = await PartStore.list([io], ctx.archive.id);
     await addCatalogue(keys, sealed, parts.flatMap((part) => part.replicas[0]?.key ?? []))
       .catch((e: unknown) => { if (failureOf(e) === null) throw e; });
-    await addProblems(keys, codec.keys);
+  }
+  for (const [keys, result] of checks) {
+    keys.problems = [...new Set([...keys.problems, await result ?? []].flat())];
   }
   return all;
 }

@@ -24,6 +24,8 @@ import type { HeldTarget, PooledTarget } from './target_pool.js';
 import { startPuts } from './targets/fan_out.js';
 import type { Range, Target } from './targets/target.js';
 import { failureOf } from './targets/target.js';
+import type { Uploaded } from './upload_waits.js';
+import { followUploads } from './upload_waits.js';
 import type { Inode } from './volume.js';
 
 const MISMATCH = 'ARCHIVE_MISMATCH';
@@ -34,12 +36,6 @@ export type Verdict = 'good' | 'bad' | 'unreachable';
 export type Written = StoredCopy & Pick<CopyInfo, 'packedFiles'>;
 
 type Expected = Pick<CopyInfo, 'size' | 'sha256' | 'encoding'>;
-
-/** Call `confirmed` after the slots are released: a sequential target needs one to read back. */
-export interface Uploaded {
-  /** The targets with a confirmed copy. In an agent, stalled ones may follow later. */
-  confirmed(): Promise<HeldTarget[]>;
-}
 
 export function mismatch(o: ObjectId, what: string): ScoutfsError {
   return new ScoutfsError(MISMATCH, 'EUCLEAN', { message: `target ${o.target}: ${o.key} ${what}` });
@@ -135,7 +131,7 @@ export async function checkObject(target: HeldTarget, key: string, expected: Exp
 /** @throws UnavailableError unless this node has a key for the copy */
 export async function checkKeyFor({ codec }: Pick<PooledTarget, 'codec'>, copy: Expected):
 Promise<void> {
-  await codec?.keys?.checkHasAny(copy.encoding?.age?.recipients ?? []);
+  await codec?.checkKeyFor(copy.encoding);
 }
 
 /** @param hasNoUpload saves the search for unfinished uploads */
@@ -209,36 +205,8 @@ export async function upload(ctx: Context, ledger: Inode, id: bigint,
       for (const { target, key } of sides) await discard(ctx, ledger, target, key);
       throw e;
     });
-  const confirmed = new Set<HeldTarget>();
-  const outcomes = sides.map(async (side, i) => {
-    if (await confirm(ctx, id, side, puts[i] as Promise<void>, stored)) confirmed.add(side.target);
-  });
-  const ended = Promise.allSettled(outcomes);
-  const running = new Set(targets);
-  let check = (): void => undefined;
-  const slotEnds = targets.map(async (target, i) => {
-    await (target.readBacks === null ? outcomes[i] : puts[i])?.catch(() => undefined);
-    running.delete(target);
-    check();
-  });
-  const isRestStalled = new Promise<void>((resolve) => {
-    check = () => {
-      if (confirmed.size > 0 && [...running].every(({ watch }) => watch.isStalled)) resolve();
-    };
-    for (const watch of watches) watch.onChange(check);
-  });
-  await Promise.race([Promise.all(slotEnds), ...watches.length === 0 ? [] : [isRestStalled]]);
-  for (const [i, target] of targets.entries()) {
-    if (running.has(target)) target.retain(slotEnds[i] as Promise<void>);
-  }
-  const isLeft = running.size > 0;
-  if (isLeft) ctx.targets.leave(id, ended);
-  return {
-    async confirmed() {
-      if (!isLeft) await ended.then(() => Promise.all(outcomes));
-      return targets.filter((target) => confirmed.has(target));
-    },
-  };
+  const outcomes = sides.map((side, i) => confirm(ctx, id, side, puts[i] as Promise<void>, stored));
+  return followUploads(ctx, id, targets, puts, outcomes);
 }
 
 /** Waits for one target's upload, checks it and records the outcome. @returns whether it counts */

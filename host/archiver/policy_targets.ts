@@ -196,6 +196,12 @@ export function parseTargets(section: Value): TargetSpec[] {
     }
     specs.push(spec);
   }
+  for (const { name, encrypt } of specs) {
+    const holder = specs.find((spec) =>
+      spec.kind === 'folder' && encrypt?.identity.startsWith(`${spec.folder}/`));
+    if (holder === undefined) continue;
+    throw section.error(`the identity of ${name} is inside target ${holder.name}; move it out`);
+  }
   if (specs.length === 0) throw section.error('targets must have at least one entry');
   return specs;
 }

@@ -228,6 +228,12 @@ export async function checkPolicyChange(ctx: Context, next: Policy, added: reado
 Promise<string[]> {
   const warnings: string[] = [];
   for (const spec of next.targets.filter((s) => !added.includes(s))) {
+    // The marker alone must not decide: a hostile bucket could ask for plain data.
+    const form = formOf(ctx.targets.find(spec.name)?.spec ?? spec);
+    if (form !== formOf(spec)) {
+      throw errnoError('EINVAL', `target ${spec.name} was created ${form}, which cannot change; `
+        + 'add a target with another name and location, and let the agent fill it');
+    }
     await withTarget(ctx.effects, spec, (t) => checkMarker(t, ctx.archive.id, formOf(spec)))
       .catch((e: unknown) => {
         const { message } = asScoutfsError(e);

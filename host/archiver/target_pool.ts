@@ -342,6 +342,12 @@ export class TargetPool {
       new PooledTarget(spec, open(spec), archiveId, clock, log, retries, this, codec));
   }
 
+  /** Calls `listener` when a transfer stalls. @returns a function that removes it */
+  onStall(listener: () => void): () => void {
+    this.stallListeners.add(listener);
+    return () => this.stallListeners.delete(listener);
+  }
+
   noteStall(): void {
     for (const listener of [...this.stallListeners]) listener();
   }

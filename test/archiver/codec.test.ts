@@ -107,10 +107,10 @@ t.test('a range costs one request for its own frames', async (t) => {
       wrong += Number(!bytes.equals(MIXED.subarray(offset, offset + 4096)));
       largest = Math.max(largest, codec.storedRange(encoding, range).length);
     }
-    t.same({ requests, wrong }, { requests: offsets.length, wrong: 0 }, settings);
+    t.strictSame({ requests, wrong }, { requests: offsets.length, wrong: 0 }, settings);
     t.ok(largest < 2 * FRAME_BYTES + 140_000, 'at most two frames');
     const unknown = codec.read(target, 'c/1', undefined, { offset: 1_000_000, length: 5 });
-    t.same(await collect(unknown), MIXED.subarray(1_000_000, 1_000_005), 'without a ledger');
+    t.strictSame(await collect(unknown), MIXED.subarray(1_000_000, 1_000_005), 'without a ledger');
   }
 });
 
@@ -124,7 +124,7 @@ t.test('the frame table of a huge object is small and exact', async (t) => {
   const sum = (from: number, to: number): number =>
     Array.from({ length: to - from }, (_, i) => lengthOf(from + i)).reduce((a, b) => a + b);
   const first = start / FRAME_BYTES;
-  t.same(stored, { offset: sum(0, first), length: sum(first, 1_000_001) });
+  t.strictSame(stored, { offset: sum(0, first), length: sum(first, 1_000_001) });
 });
 
 t.test('altered and truncated objects are refused', async (t) => {
@@ -171,7 +171,7 @@ t.test('catalogue objects are sealed', async (t) => {
   await writer.put(PART, [data]);
   await writer.put('n/index1.x', [data.subarray(0, 5), data.subarray(5)]);
   t.ok((await collect(reader.get(PART))).equals(data), 'the second identity reads it');
-  t.same(await collect(reader.get('n/index1.x', { offset: 199_000, length: 1000 })),
+  t.strictSame(await collect(reader.get('n/index1.x', { offset: 199_000, length: 1000 })),
     data.subarray(199_000));
   for await (const { size } of reader.list('n/')) t.equal(size, data.length, 'listed size');
   const stored = await collect(target.get(`${PART}.age`));
@@ -191,8 +191,8 @@ t.test('catalogue objects are sealed', async (t) => {
   await t.resolves(keyless.checkStored?.(PART) as Promise<void>, 'checked without a key');
   for (const at of [50, 300, 3000, 4090, 100_000]) {
     target.objects.set(`${PART}.age`, { bytes: flipped(stored, at), state: 'warm' });
-    await t.rejects(keyless.checkStored?.(PART) as Promise<void>, { kind: 'missing' }, `bit ${at}`);
-    await t.rejects(collect(reader.get(PART)), { kind: 'missing' }, 'corrupt, not another key');
+    await t.rejects(keyless.checkStored?.(PART) as Promise<void>, { code: 'TARGET_MISSING' }, `bit ${at}`);
+    await t.rejects(collect(reader.get(PART)), { code: 'TARGET_MISSING' }, 'corrupt, not another key');
   }
 });
 
@@ -202,7 +202,7 @@ t.test('identity files as editors save them', async (t) => {
   for (const bytes of [Buffer.from(saved), Buffer.from(crlf), Buffer.from(crlf, 'utf16le')]) {
     fs.writeFileSync(join(dir, 'saved'), bytes, { mode: 0o600 });
     const identities = parseIdentities(await realCodecIo.readSecret(join(dir, 'saved')), 'saved');
-    t.same(identities.map(({ recipient }) => recipient), [A.recipient, B.recipient]);
+    t.strictSame(identities.map(({ recipient }) => recipient), [A.recipient, B.recipient]);
   }
   t.throws(() => parseIdentities(`#\n${A.identity.slice(0, -1)}`, 'f'),
     { message: /^f:2: not a valid identity; expected the line AGE-SECRET-KEY-1\.\.\. as/ });
@@ -213,7 +213,7 @@ t.test('identity files as editors save them', async (t) => {
 t.test('policy keys', async (t) => {
   const one = `encrypt: [${A.recipient}, ${A.recipient}], identity: /id`;
   t.throws(() => specOf(one), /needs 2 different recipients.*'recipients: 1'/);
-  t.same(specOf(`${one}, recipients: 1`).encrypt?.recipients, [A.recipient]);
+  t.strictSame(specOf(`${one}, recipients: 1`).encrypt?.recipients, [A.recipient]);
   t.throws(() => specOf(ENCRYPT.replace(', identity: /id', '')), /encrypt needs identity/);
   t.throws(() => specOf('identity: /id'), /identity needs encrypt/);
   t.throws(() => specOf(ENCRYPT.replace('age1', 'age1q')), /mistyped/);

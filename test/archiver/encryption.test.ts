@@ -3,10 +3,16 @@ import { createHash } from 'node:crypto';
 import t from 'tap';
 import { MINUTE_MS } from '../../host/archiver/context.js';
 import { copiesOn, verifyCopy } from '../../host/archiver/keeper/verify.js';
+import { ContainerCodec } from '../../host/archiver/codec/container_codec.js';
+import type { Keyring } from '../../host/archiver/codec/keyring.js';
+import { SealedCatalogue } from '../../host/archiver/codec/sealed_catalogue.js';
+import type { TargetSpec } from '../../host/archiver/policy.js';
+import { readPolicy } from '../../host/archiver/setup.js';
 import { Stager } from '../../host/archiver/stage.js';
-import { UnavailableError } from '../../host/archiver/targets/target.js';
+import { UnavailableError, collect } from '../../host/archiver/targets/target.js';
 import { problemsOf } from '../../host/cli/archive/status.js';
-import { KEYS } from './codec_rig.js';
+import { KEYS, syncCodec } from './codec_rig.js';
+import type { StoredObject } from './memory_target.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 
 const [A, B, C] = KEYS;
@@ -41,6 +47,10 @@ t.test('init refuses an identity that does not decrypt', async (t) => {
 t.test('a target keeps its form', async (t) => {
   await t.rejects((await Scene.start(SECRET)).setPolicy(ONE), /was created encrypted/);
   await t.rejects((await Scene.start(ONE)).setPolicy(SECRET), /was created plain/);
+  const s = await Scene.start(SECRET);
+  const marker = s.near.objects.get('scoutfs-archive.json') as StoredObject;
+  marker.bytes = Buffer.from(marker.bytes.toString().replace('"format":2', '"format":1'));
+  await t.rejects(s.setPolicy(ONE), /was created encrypted/, 'also if the bucket claims otherwise');
 });
 
 t.test('copies are healed between targets with different settings', async (t) => {
@@ -51,12 +61,12 @@ t.test('copies are healed between targets with different settings', async (t) =>
     await s.write('a', 'b');
     await s.once();
     s.far.corrupt(s.containers(s.far)[0] as string, 40);
-    t.same((await verify(s)).verdicts.sort(), ['bad', 'good']);
+    t.strictSame((await verify(s)).verdicts.sort(), ['bad', 'good']);
     await s.once();
     for (const key of s.containers(s.near)) s.near.objects.delete(key);
-    t.same(s.offline('a', 'b'), ['a', 'b']);
-    t.same(await stage(s, ['a', 'b']), ['done', 'done']);
-    t.same(await s.read('b'), bytesOf('b'));
+    t.strictSame(s.offline('a', 'b'), ['a', 'b']);
+    t.strictSame(await stage(s, ['a', 'b']), ['done', 'done']);
+    t.strictSame(await s.read('b'), bytesOf('b'));
   }
 });
 
@@ -68,20 +78,20 @@ t.test('without the identity', async (t) => {
   for (const identity of [C.identity, '']) {
     s.secrets.set('/id', identity);
     t.match((await s.once()).join(), /\/id/, 'the run names the identity');
-    t.same(s.offline('a'), [], 'nothing is released');
+    t.strictSame(s.offline('a'), [], 'nothing is released');
     t.match(problemsOf(await s.status()).join(), /\/id/, 'so does status');
-    t.same(await verify(s), { verdicts: ['good'], corrupt: 0, errors: 0 }, 'verify needs no key');
+    t.strictSame(await verify(s), { verdicts: ['good'], corrupt: 0, errors: 0 }, 'verify needs no key');
   }
   s.secrets.set('/id', B.identity);
   await s.once();
-  t.same(s.offline('a'), ['a'], 'released with the second identity');
+  t.strictSame(s.offline('a'), ['a'], 'released with the second identity');
   s.secrets.set('/id', C.identity);
-  t.same(await stage(s, ['a']), ['retry'], 'a reader waits');
+  t.strictSame(await stage(s, ['a']), ['retry'], 'a reader waits');
   t.equal((await s.status()).targets[0]?.badCopies, 0, 'no copy is marked bad');
   s.near.corrupt([...s.near.objects.keys()].find((key) => key.startsWith('n/')) as string, 4200);
   t.equal((await verify(s)).corrupt, 1, 'verify finds a corrupt part');
   s.secrets.set('/id', A.identity);
-  t.same(await stage(s, ['a']), ['done']);
+  t.strictSame(await stage(s, ['a']), ['done']);
 });
 
 t.test('a key is replaced', async (t) => {
@@ -92,17 +102,18 @@ t.test('a key is replaced', async (t) => {
   s.secrets.set('/id', C.identity);
   await t.rejects(s.setPolicy(next), /cannot decrypt some objects; add the identity of/);
   s.secrets.set('/id', `${A.identity}\n${C.identity}`);
-  await s.setPolicy(next);
+  await t.rejects(s.setPolicy(next), /add it to trust/, 'a recovery would refuse the old parts');
+  await s.setPolicy(next.replace('identity:', `trust: ${A.recipient}, identity:`));
   await s.write('new');
   await s.once();
   const { keys } = (await s.status()).targets[0] ?? {};
-  t.same(keys?.problems, []);
-  t.same(new Set(keys?.needs), new Set([[A, B], [C, B]].map((set) =>
+  t.strictSame(keys?.problems, []);
+  t.strictSame(new Set(keys?.needs), new Set([[A, B], [C, B]].map((set) =>
     ({ recipients: set.map((key) => key.recipient).sort(), containers: 1, catalogue: true }))));
   s.secrets.set('/id', C.identity);
-  t.same(await stage(s, ['old', 'new']), ['retry', 'done'], 'only the old file waits');
+  t.strictSame(await stage(s, ['old', 'new']), ['retry', 'done'], 'only the old file waits');
   s.secrets.set('/id', B.identity);
-  t.same(await stage(s, ['old']), ['done']);
+  t.strictSame(await stage(s, ['old']), ['done']);
 });
 
 t.test('a corrupt byte costs only the files near it', async (t) => {
@@ -130,13 +141,13 @@ t.test('a sequential target reads a batch back after writing it', async (t) => {
   };
   await s.once();
   const keys = steps.slice(0, 8).map(([, key]) => key);
-  t.same(steps, ['put', 'get'].flatMap((op) => keys.map((key) => [op, key])));
-  t.same(s.copied('large'), ['large']);
+  t.strictSame(steps, ['put', 'get'].flatMap((op) => keys.map((key) => [op, key])));
+  t.strictSame(s.copied('large'), ['large']);
 
   s.near.corruptPuts = true;
   await s.write('small');
   await s.once().catch(() => undefined);
-  t.same(s.copied('small'), [], 'a copy counts only after its read-back');
+  t.strictSame(s.copied('small'), [], 'a copy counts only after its read-back');
 });
 
 t.test('an agent gathers files for a sequential target', async (t) => {
@@ -149,7 +160,7 @@ t.test('an agent gathers files for a sequential target', async (t) => {
     await s.clock.until(s.clock.sleep(MINUTE_MS));
   }
   await s.clock.until(s.clock.sleep(7 * MINUTE_MS));
-  t.same(s.copied(...names), names);
+  t.strictSame(s.copied(...names), names);
   t.equal(s.containers().length, 1);
 });
 
@@ -166,8 +177,37 @@ t.test('only the readers of an absent cartridge wait', async (t) => {
   s.agent();
   const waiting = s.mount.read('a');
   await s.clock.until(s.clock.sleep(MINUTE_MS));
-  t.same(await s.read('b'), bytesOf('b'));
-  t.same(problemsOf(await s.status()), ['target near: insert A00001']);
+  t.strictSame(await s.read('b'), bytesOf('b'));
+  t.strictSame(problemsOf(await s.status()), ['target near: insert A00001']);
   s.near.onStep = null;
-  t.same(await s.clock.until(waiting, 10 * MINUTE_MS), bytesOf('a'));
+  t.strictSame(await s.clock.until(waiting, 10 * MINUTE_MS), bytesOf('a'));
+});
+
+t.test('verify finds a part that a stranger has sealed', async (t) => {
+  const s = await Scene.start(SECRET + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  await s.with(async (ctx) => {
+    const [spec] = readPolicy(Buffer.from(only(keysOf(A, B, C))), 'p').policy.targets;
+    const { keys } = new ContainerCodec(spec as TargetSpec,
+      { io: syncCodec(new Map([['/id', C.identity]])), random: ctx.random }, ctx.clock);
+    const key = (await ctx.catalogue.list()).parts[0]?.replicas[0]?.key as string;
+    await new SealedCatalogue(s.near, keys as Keyring, ctx.archive.id, ctx.random).io
+      .put(key, [await collect(ctx.targets.get('near').io.get(key))]);
+  });
+  t.equal((await verify(s)).corrupt, 1);
+});
+
+t.test('a hung disk or tape does not hold up the other', async (t) => {
+  for (const [name, op] of [['near', 'put'], ['far', 'get']] as const) {
+    const s = await Scene.start('targets: {near: {folder: /n}, far: {command: /t, sequential: on}}\n'
+      + `rules: [{copies: [near, far]}]\n${ON_DEMAND}`);
+    s[name].onStep = (step) => (step.op === op && step.key.startsWith('c/')
+      && step.phase === (op === 'put' ? 'done' : 'begin') ? new Promise(() => undefined) : undefined);
+    s.agent();
+    await s.write('a');
+    s.cluster.commitAll();
+    await s.clock.until(s.clock.sleep(25 * MINUTE_MS), 30 * MINUTE_MS);
+    t.strictSame(s.copied('a'), ['a'], `${name} hangs in ${op}`);
+  }
 });

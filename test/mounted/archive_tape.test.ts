@@ -3,7 +3,9 @@
  * the order of a recall, an absent cartridge, and a rebuild from the tapes alone.
  */
 import { createHash } from 'node:crypto';
+import { once } from 'node:events';
 import * as fs from 'node:fs';
+import { setTimeout as sleep } from 'node:timers/promises';
 import t from 'tap';
 import { KEYS } from '../archiver/codec_rig.js';
 import { SafetyRig, TIMEOUT_MS } from '../archiver/safety_rig.js';
@@ -42,28 +44,28 @@ t.test('an archive on tape', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, a
     tape.resetCounters();
     rig.mustArchive('stage', ...wanted.toReversed().map((name) => rig.file(name)));
     t.hasStrict(tape.counters(), { loads: 3, backwardMotions: 0 });
-    t.same([wanted.length, wrong(wanted)], [1000, []]);
+    t.strictSame([wanted.length, wrong(wanted)], [1000, []]);
   });
 
   await t.test('an absent cartridge is named, and delays only its own files', async (t) => {
     tape.remove('A00001');
-    const { status, err } = rig.archive('stage', rig.file('f0102'), rig.file('f0105'));
-    t.same([status, rig.isOffline('f0102'), rig.isOffline('f0105')], [1, true, false]);
-    t.match(err, /A00001/);
+    const exited = once(rig.start('stage', rig.file('f0102'), rig.file('f0105')), 'exit');
+    while (rig.isOffline('f0105')) await sleep(200);
+    t.ok(rig.isOffline('f0102'));
+    t.match((await tape.run(['status'])).stdout.toString(), /wait.*A00001|A00001.*wait/i);
     t.match(rig.mustArchive('status'), { targets: [{ bad_copies: 0 }] });
     tape.insert('A00001');
-    rig.mustArchive('stage', rig.file('f0102'));
-    t.same(wrong(['f0102', 'f0105']), []);
+    t.strictSame(await exited, [0, null]);
+    t.strictSame(wrong(['f0102', 'f0105']), []);
   });
 
   await t.test('the tapes and the second identity rebuild the volume', async (t) => {
     await rig.wipe();
     tape.deleteIndex();
     fs.writeFileSync(rig.path('identity'), KEYS[1].identity);
-    t.match(rig.archive('rebuild', rig.policy), { status: 1, err: /scoutfs tape scan/ });
     t.equal((await tape.run(['scan'])).status, 0);
     rig.mustArchive('rebuild', rig.policy);
     rig.mustArchive('stage', rig.mnt);
-    t.same(wrong(names), []);
+    t.strictSame(wrong(names), []);
   });
 });

@@ -7,7 +7,7 @@
  *   - an encoded stream ends only after it was decoded again, with this node's identity, to the
  *     bytes of its source. Nothing else would show that a cold copy can be read.
  *   - whether an object is encrypted follows from the policy, never from the object
- *   - memory is bounded by a few frames
+ *   - memory is bounded by a few frames, and by the frames that fit into one encrypted chunk
  */
 import { createHash } from 'node:crypto';
 import type { Clock } from '../../env/clock.js';
@@ -190,6 +190,17 @@ export class ContainerCodec {
       await chunks.return(undefined);
     }
     return known ?? description.finish();
+  }
+
+  /** @throws UnavailableError unless this node can decrypt the object */
+  async checkKeyFor(encoding: Encoding | undefined): Promise<void> {
+    const { keys } = this;
+    const recipients = encoding?.age?.recipients ?? [];
+    // Of an object that was found without a ledger, only one recipient is known.
+    await keys?.checkHasAny(recipients).catch(async (e: unknown) => {
+      if (encoding?.age === undefined) throw e;
+      await this.open(headerOf(encoding.age), recipients);
+    });
   }
 
   /** The bytes of the object that `read` requests for a range of the tar file. */

@@ -41,10 +41,9 @@ export class Keyring {
       identities[0]?.recipient ?? ''}, which is not in encrypt; use the identity of a recipient`);
   }
 
-  /** Whether the holder of this key may write the catalogue. */
-  async trusts(recipient: string): Promise<boolean> {
-    return [...this.spec.recipients, ...this.spec.trusted].includes(recipient) ||
-      (await this.identities()).some((identity) => identity.recipient === recipient);
+  /** Whether the holder of this key may write the catalogue. It is the same on every node. */
+  trusts(recipient: string): boolean {
+    return this.spec.recipients.includes(recipient) || this.spec.trusted.includes(recipient);
   }
 
   /** @throws UnavailableError unless this node has the identity of one of the recipients */

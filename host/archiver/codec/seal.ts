@@ -6,8 +6,9 @@
  *   -> scoutfs-pad-...  makes all headers the same size, so that a listing gives the plain sizes
  *
  * As in NaCl's box, writer and recipient derive a key from their two static X25519 keys. The HMAC
- * covers the archive, the object's key and the file key, which in turn authenticates every chunk.
- * `age` ignores both stanzas.
+ * covers the archive, the object's key, the file key and the payload's SHA-256. The file key alone
+ * would not do, because former recipients know it. An index table is streamed and has no such hash,
+ * but its key has the root of a hash tree. `age` ignores both stanzas.
  *
  * Invariants
  *   - a file key is returned only with a valid HMAC from a trusted writer
@@ -48,11 +49,11 @@ export interface Seal {
 }
 
 function macOf(own: Identity, writer: Buffer, reader: Buffer, { archive, key }: Address,
-  fileKey: Buffer): Buffer {
+  fileKey: Buffer, payloadSha256: Buffer): Buffer {
   const shared = sharedSecret(own, own.publicKey.equals(writer) ? reader : writer);
   if (shared === null) throw undecodable('its seal has an invalid key');
   return createHmac('sha256', hkdf(shared, Buffer.concat([writer, reader]), 'scoutfs/seal/v1'))
-    .update(`${archive}\n${key}\n`).update(fileKey).digest();
+    .update(`${archive}\n${key}\n`).update(fileKey).update(payloadSha256).digest();
 }
 
 const checksumOf = (before: readonly Stanza[], body: Buffer, nonce: Buffer): Buffer =>
@@ -71,11 +72,12 @@ Promise<{ payloadKey: Buffer; header: (payloadSha256?: Buffer) => Buffer }> {
   const writer = await keys.writer();
   const { fileKey, stanzas } = newFileKey(keys.spec.recipients, random);
   const nonce = newNonce(random);
-  const macs = keys.spec.recipients.map((recipient) => publicKeyOf(recipient) as Buffer)
-    .flatMap((reader) => [reader, macOf(writer, writer.publicKey, reader, address, fileKey)]);
   return {
     payloadKey: payloadKeyOf(fileKey, nonce),
     header(payloadSha256 = Buffer.alloc(HASH_BYTES)) {
+      const macs = keys.spec.recipients.map((recipient) => publicKeyOf(recipient) as Buffer)
+        .flatMap((reader) =>
+          [reader, macOf(writer, writer.publicKey, reader, address, fileKey, payloadSha256)]);
       const body = Buffer.concat([writer.publicKey, ...macs, payloadSha256]);
       const sealed = [...stanzas,
         { args: [SEAL], body: Buffer.concat([body, checksumOf(stanzas, body, nonce)]) }];
@@ -108,15 +110,16 @@ export function sealOf({ stanzas, bytes }: Header): Seal {
 
 /** @returns the key of the payload @throws BAD_ENCODING, UnavailableError */
 export async function openSeal(keys: Keyring, address: Address, header: Header): Promise<Buffer> {
-  const { writer, macs } = sealOf(header);
+  const { writer, macs, payloadSha256 } = sealOf(header);
   await keys.checkHasAny([...macs.keys()]);
   const opened =
     unwrapFileKey(header, (await keys.identities()).filter(({ recipient }) => macs.has(recipient)));
   if (opened === null || !isSameMac(macs.get(opened.identity.recipient) as Buffer,
-    macOf(opened.identity, writer, opened.identity.publicKey, address, opened.fileKey))) {
+    macOf(opened.identity, writer, opened.identity.publicKey, address, opened.fileKey,
+      payloadSha256))) {
     throw undecodable('its seal is invalid, so it is forged or was renamed');
   }
-  if (!await keys.trusts(recipientOf(writer))) {
+  if (!keys.trusts(recipientOf(writer))) {
     throw new UnavailableError(address.target, 'the catalogue has objects that were written with '
       + `the key ${recipientOf(writer)}, which the policy does not name; they are forged unless `
       + 'that is a former key of yours: only then add it to trust');

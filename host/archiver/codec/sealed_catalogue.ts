@@ -36,6 +36,18 @@ function plainKey(key: string): string | null {
   return key.endsWith(SUFFIX) ? key.slice(0, -SUFFIX.length) : null;
 }
 
+/** The payload of a part. The stream throws at its end if the seal has another SHA-256. */
+async function* hashed(header: Header, payload: AsyncIterable<Uint8Array>):
+AsyncGenerator<Uint8Array> {
+  const { payloadSha256 } = sealOf(header);
+  const hash = createHash('sha256');
+  for await (const chunk of payload) {
+    hash.update(chunk);
+    yield chunk;
+  }
+  if (!hash.digest().equals(payloadSha256)) throw undecodable('SHA-256 mismatch');
+}
+
 export class SealedCatalogue {
   private readonly opened = new Map<string, { payloadKey: Buffer; payloadBytes: number }>();
 
@@ -140,7 +152,9 @@ export class SealedCatalogue {
     const chunks = this.target.get(storedKey(key))[Symbol.asyncIterator]();
     try {
       const { header, rest } = await readHeader(chunks);
-      yield* decrypted(rest, new Decryptor(await openSeal(this.keys, this.address(key), header)));
+      const payloadKey = await openSeal(this.keys, this.address(key), header);
+      yield* decrypted(parsePartKey(key) === null ? rest : hashed(header, rest),
+        new Decryptor(payloadKey));
     } finally {
       await chunks.return?.();
     }
@@ -168,10 +182,13 @@ export class SealedCatalogue {
     const chunks = this.target.get(storedKey(key))[Symbol.asyncIterator]();
     try {
       const { header, rest } = await readHeader(chunks);
-      const { payloadSha256 } = sealOf(header);
-      const hash = createHash('sha256');
-      for await (const chunk of rest) hash.update(chunk);
-      if (!hash.digest().equals(payloadSha256)) throw undecodable('SHA-256 mismatch');
+      // A node with its identity does not vouch for a part that it cannot open: it may be forged.
+      if (await this.keys.writer().then(() => true, () => false)) {
+        await openSeal(this.keys, this.address(key), header).catch((e: unknown) => {
+          throw e instanceof UnavailableError ? undecodable(e.message.replace(/^.*?: /, '')) : e;
+        });
+      }
+      for (const payload = hashed(header, rest); (await payload.next()).done !== true;);
     } finally {
       await chunks.return?.();
     }

@@ -20,7 +20,6 @@ import type { Copy, Ledger } from '../ledger.js';
 import {
   DEAD, REPAIR, isGood, isUnused, lackingTargets, ledgerPath, moreName, readLedgerOf, wantName,
 } from '../ledger.js';
-import type { Uploaded } from '../objects.js';
 import {
   isBadObject, markBad, readChecked, requestRepair, retire, setFact, updateCopy, upload,
 } from '../objects.js';
@@ -33,6 +32,7 @@ import { withSlots } from '../target_pool.js';
 import { StallError } from '../targets/stall.js';
 import { failureOf } from '../targets/target.js';
 import { forEachLimit, inBatches, isFatal } from '../tasks.js';
+import type { Uploaded } from '../upload_waits.js';
 import type { Inode } from '../volume.js';
 import type { Placed } from './allotment.js';
 import { allotmentOf, placedMembers, withinGapLimit } from './allotment.js';

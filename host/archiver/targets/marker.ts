@@ -20,8 +20,8 @@ const MARKER_BYTES_MAX = 4096;
 export type Form = 'plain' | 'compressed' | 'encrypted';
 
 const FORM_ADVICE: Readonly<Record<Form, string>> = {
-  plain: 'remove compress and encrypt, or use them on a new target with another name and location',
-  compressed: "give it 'compress: gzip' and no encrypt, or use a new target with another name",
+  plain: `use a new target with another name and location, unless ${MARKER_KEY} was altered`,
+  compressed: `it needs 'compress: gzip' and cannot be encrypted, unless ${MARKER_KEY} was altered`,
   encrypted: 'give it encrypt and identity in the policy',
 };
 
