@@ -5,6 +5,9 @@
  *   restic   copies, releases and stages 4 KiB files with a folder target, against `restic backup`
  *            and `restic restore`
  *   huge     the same for one file
+ *   encrypted  as `restic` and `huge` with an encrypted and compressed target: 4 KiB files of
+ *            text, one file of random bytes and one of text
+ *   encrypted-latency  first read of a released 4 KiB file on such a target, against a plain one
  *   stall    the latency of stat(2) on the mount while `run --once` copies 4 KiB files
  *   small    copies 4 KiB files to Garage: `run --once` (with read-back and catalogue) against
  *            `rclone copy` with its defaults
@@ -17,32 +20,34 @@
  * Both tools read from the same scoutfs mount, with cold caches, and write to the same Garage.
  * Their order alternates between rounds, and figures are medians. `small` and `large` start no
  * further round that would end after `--seconds`; the time of `pass` grows with `--files`. Needs
- * root, `restic`, `garage` and `rclone` on PATH, and five times `--mib` of space in TMPDIR.
+ * root, `restic`, `age-keygen`, `garage` and `rclone` on PATH, and five times `--mib` of space in
+ * TMPDIR.
  */
 import { spawnSync } from 'node:child_process';
-import { randomBytes } from 'node:crypto';
+import { randomBytes, randomFillSync } from 'node:crypto';
 import * as fs from 'node:fs';
 import { resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Garage } from '../../test/lib/garage.js';
 import { skipWithoutGarage, startGarage } from '../../test/lib/garage.js';
-import { skipWithoutFuse } from '../../test/lib/mounted.js';
+import { skipWithout, skipWithoutFuse } from '../../test/lib/mounted.js';
 import { columns } from '../archive/volume.js';
 import { optionsOf, refuse } from '../options.js';
 import { allThreadsNs } from '../run_time.js';
 import { median } from '../values.js';
 import type { Round } from './restic.js';
 import { resticRound } from './restic.js';
-import type { Cost } from './tools.js';
-import { MIB, SMALL_BYTES, Site, failOnSignal, rclone } from './tools.js';
+import type { Cost, Fill } from './tools.js';
+import { MIB, SMALL_BYTES, Site, failOnSignal, fillWithText, rclone } from './tools.js';
 
 const USAGE = `node dist/bench/archiver/index.js [--rounds 3]
-  [--only restic,huge,stall,small,large,latency,pass]
+  [--only restic,huge,encrypted,encrypted-latency,stall,small,large,latency,pass]
   [--seconds 100] [--small 10000] [--mib 1024] [--reads 60] [--files 10000,100000]
   [--changes 1000] [--idle 15] [--profile DIR]`;
 
 const opts = optionsOf(USAGE, {
-  only: { type: 'string', default: 'restic,huge,stall,small,large,latency,pass' },
+  only: { type: 'string',
+    default: 'restic,huge,encrypted,encrypted-latency,stall,small,large,latency,pass' },
   rounds: { type: 'string', default: '3' },
   seconds: { type: 'string', default: '100' },
   small: { type: 'string', default: '10000' },
@@ -57,6 +62,8 @@ const ROUNDS = Number(opts.rounds);
 const MEMORY_MIB_MAX = 300;
 /** Long enough for the agent to start, or to fall back to its idle polling interval. */
 const SETTLE_MS = 3000;
+/** One frame of a format 2 container. */
+const NEIGHBOUR_BYTES = 256 * 1024;
 const STAT_P99_MS_MAX = 10;
 const STAT_PAUSE_MS = 2;
 /** A prime. */
@@ -135,12 +142,12 @@ Promise<{ ours: number; theirs: number; memory: number; rounds: number }> {
 
 /** @param prepare writes the directory `files`, and returns one file of it */
 async function againstRestic(what: string, dataBytes: number, prepare: (site: Site) => string,
-  hasGoals: boolean): Promise<void> {
+  { hasGoals = true, isEncrypted = false } = {}): Promise<void> {
   const rounds: Round[] = [];
   for (let nr = 0; nr < ROUNDS; nr++) {
     const site = new Site();
     try {
-      const sample = prepare(await site.create(dataBytes));
+      const sample = prepare(await site[isEncrypted ? 'createEncrypted' : 'create'](dataBytes));
       const round = await resticRound(site, 'files', sample, nr % 2 === 0);
       rounds.push(round);
       for (const [step, cost] of Object.entries(round.ours)) log(`${step}: ${costText(cost)}`);
@@ -155,26 +162,50 @@ async function againstRestic(what: string, dataBytes: number, prepare: (site: Si
   const goal = hasGoals ? ['<=', 1] as ['<=', number] : undefined;
   compare(`copy ${what} (restic backup)`, 'ms', ours('copy'), theirs('backup'), goal);
   compare('  stage (restic restore)', 'ms', ours('stage'), theirs('restore'), goal);
-  compare('  release (our copy)', 'ms', ours('release'), ours('copy'), goal);
+  compare('  release (our copy)', 'ms', ours('release'), ours('copy'),
+    isEncrypted ? undefined : goal);
+  const storedMib = (by: keyof Round['storedBytes']): number =>
+    median(rounds.map((r) => r.storedBytes[by])) / MIB;
+  if (isEncrypted) compare('  stored (restic)', 'MiB', storedMib('ours'), storedMib('restic'));
   limit('  peak memory', 'MiB', peakMib(rounds.flatMap((r) => Object.values(r.ours))),
     MEMORY_MIB_MAX);
 }
 
+function smallFilesOf(fill: Fill): (site: Site) => string {
+  return (site) => {
+    site.writeSmallFiles(Number(opts.small), fill);
+    return site.smallFile(Number(opts.small) - 1);
+  };
+}
+
+function largeFileOf(fill: Fill): (site: Site) => string {
+  return (site) => {
+    fs.mkdirSync(site.path('files'));
+    site.writeLargeFile(site.path('files', 'large'), Number(opts.mib), fill);
+    return site.path('files', 'large');
+  };
+}
+
 function restic(): Promise<void> {
   const files = Number(opts.small);
-  return againstRestic(`${count(files)} files of 4 KiB`, files * SMALL_BYTES, (site) => {
-    site.writeSmallFiles(files);
-    return site.smallFile(files - 1);
-  }, true);
+  return againstRestic(`${count(files)} files of 4 KiB`, files * SMALL_BYTES,
+    smallFilesOf(randomFillSync));
 }
 
 function huge(): Promise<void> {
   const mib = Number(opts.mib);
-  return againstRestic(`one file of ${count(mib)} MiB`, mib * MIB, (site) => {
-    fs.mkdirSync(site.path('files'));
-    site.writeLargeFile(site.path('files', 'large'), mib);
-    return site.path('files', 'large');
-  }, false);
+  return againstRestic(`one file of ${count(mib)} MiB`, mib * MIB, largeFileOf(randomFillSync),
+    { hasGoals: false });
+}
+
+async function encrypted(): Promise<void> {
+  const [files, mib] = [Number(opts.small), Number(opts.mib)];
+  await againstRestic(`${count(files)} text files of 4 KiB, encrypted`, files * SMALL_BYTES,
+    smallFilesOf(fillWithText), { isEncrypted: true });
+  for (const [kind, fill] of [['random bytes', randomFillSync], ['text', fillWithText]] as const) {
+    await againstRestic(`${count(mib)} MiB of ${kind}, encrypted`, mib * MIB, largeFileOf(fill),
+      { isEncrypted: true });
+  }
 }
 
 /** Each stat(2) is of another name, so that the kernel has to ask the daemon. */
@@ -299,6 +330,48 @@ async function latency(): Promise<void> {
   }
 }
 
+/**
+ * Each file that is read has its own container, because the agent stages the rest of a container
+ * after three reads. Its neighbours fill the frames that must be decoded with it.
+ */
+async function encryptedLatency(): Promise<void> {
+  const reads = Number(opts.reads);
+  const [plain, encoded] = [new Site(), new Site()];
+  const sample = (site: Site, nr: number): string => site.path(`${nr}`, 'b-sample');
+  const all = Array.from({ length: reads }, (_, nr) => nr);
+  try {
+    await plain.create(reads * MIB);
+    await encoded.createEncrypted(reads * MIB);
+    for (const site of [plain, encoded]) {
+      for (const nr of all) {
+        fs.mkdirSync(site.path(`${nr}`));
+        for (const [name, bytes] of [['a', NEIGHBOUR_BYTES + nr * SMALL_BYTES],
+          ['b-sample', SMALL_BYTES], ['c', NEIGHBOUR_BYTES]] as const) {
+          fs.writeFileSync(site.path(`${nr}`, name), fillWithText(Buffer.alloc(bytes)));
+        }
+        await site.archive('copy', site.path(`${nr}`));
+      }
+      await site.archive('run', '--once');
+      await site.archive('release', ...all.map((nr) => sample(site, nr)));
+      for (const nr of all) site.expectOffline(sample(site, nr), true);
+      site.remount();
+    }
+    for (const site of [plain, encoded]) site.startAgent();
+    await sleep(SETTLE_MS);
+    const [plainMs, encodedMs]: [number[], number[]] = [[], []];
+    for (const nr of all.reverse()) {
+      for (const turn of [nr, nr + 1]) {
+        if (turn % 2 === 0) plainMs.push(firstByteMs(sample(plain, nr)));
+        else encodedMs.push(firstByteMs(sample(encoded, nr)));
+      }
+    }
+    compare('first byte of a released file, encrypted (plain)', 'ms', median(encodedMs),
+      median(plainMs), ['<=', 2]);
+  } finally {
+    for (const site of [plain, encoded]) await site.end();
+  }
+}
+
 interface Sized {
   files: number;
   site: Site;
@@ -361,12 +434,14 @@ async function pass(): Promise<void> {
   }
 }
 
-const PARTS = new Map([restic, huge, stall, small, large, latency, pass]
-  .map((part) => [part.name, part]));
+const PARTS = new Map([restic, huge, encrypted, stall, small, large, latency, pass]
+  .map((part) => [part.name, part])).set('encrypted-latency', encryptedLatency);
 const parts = opts.only.split(',').map((name) => PARTS.get(name) ?? refuse(`no part '${name}'`));
 const usesGarage = parts.includes(small) || parts.includes(large);
-const usesRestic = parts.includes(restic) || parts.includes(huge);
+const usesRestic = [restic, huge, encrypted].some((part) => parts.includes(part));
+const usesAge = parts.includes(encrypted) || parts.includes(encryptedLatency);
 const missing = [skipWithoutFuse(), usesGarage && skipWithoutGarage(),
+  usesAge && skipWithout('age-keygen'),
   usesGarage && spawnSync('rclone', ['version']).status !== 0 && 'rclone is not on PATH',
   usesRestic && spawnSync('restic', ['version']).status !== 0 && 'restic is not on PATH']
   .find((reason) => reason !== false);

@@ -3,7 +3,7 @@
  * the volume's images, and bring it back into the mount. Each step starts after a remount, and ends
  * with its data committed.
  */
-import { spawn, spawnSync } from 'node:child_process';
+import { execFileSync, spawn, spawnSync } from 'node:child_process';
 import { join } from 'node:path';
 import type { Cost, Site } from './tools.js';
 import { finished } from './tools.js';
@@ -11,6 +11,13 @@ import { finished } from './tools.js';
 export interface Round {
   ours: Record<'copy' | 'release' | 'stage', Cost>;
   resticMs: Record<'backup' | 'restore', number>;
+  /** The size of the target and of the repository after the copy. */
+  storedBytes: Record<'ours' | 'restic', number>;
+}
+
+function bytesBelow(dir: string): number {
+  return execFileSync('find', [dir, '-type', 'f', '-printf', '%s\n'], { encoding: 'utf8' })
+    .split('\n').reduce((sum, size) => sum + Number(size), 0);
 }
 
 async function restic(site: Site, ...args: string[]): Promise<number> {
@@ -42,6 +49,8 @@ Promise<Round> {
   await restic(site, 'init');
   const [copy, backup] =
     await both(() => site.archive('run', '--once'), () => restic(site, 'backup', dir));
+  const storedBytes = { ours: bytesBelow(join(site.rig.dir, 'target')),
+    restic: bytesBelow(join(site.rig.dir, 'restic')) };
   const release = await cold(() => site.archive('release', site.path(dir)));
   site.expectOffline(sample, true);
   const [stage, restore] = await both(() => site.archive('stage', site.path(dir)),
@@ -49,5 +58,5 @@ Promise<Round> {
   site.expectOffline(sample, false);
   const diff = spawnSync('diff', ['-rq', site.path(dir), site.path('restored', dir)]);
   if (diff.status !== 0) throw new Error(`the staged files differ: ${String(diff.stdout)}`);
-  return { ours: { copy, release, stage }, resticMs: { backup, restore } };
+  return { ours: { copy, release, stage }, resticMs: { backup, restore }, storedBytes };
 }

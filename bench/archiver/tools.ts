@@ -1,7 +1,7 @@
 /**
  * What the archive benchmark drives: a volume with an archive, its commands, and rclone.
  */
-import { spawn } from 'node:child_process';
+import { execFileSync, spawn } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';
 import { randomFillSync } from 'node:crypto';
 import { once } from 'node:events';
@@ -22,6 +22,20 @@ const USAGE_HOOK = `process.on('exit', () => {
   const usage = JSON.stringify(process.resourceUsage());
   require('node:fs').appendFileSync(__filename + '.out', usage + '\\n');
 });`;
+
+/** Overwrites a buffer with new contents. */
+export type Fill = (bytes: Buffer) => Buffer;
+
+const WORDS = Array.from({ length: 4096 }, (_, nr) =>
+  Buffer.from(`${(Math.imul(nr + 1, 2654435761) >>> nr % 20).toString(36)}${nr % 12 ? ' ' : '\n'}`));
+
+/** Random words with a skewed distribution: compressible, but without duplicate chunks. */
+export const fillWithText: Fill = (bytes) => {
+  for (let at = 0; at < bytes.length;) {
+    for (const byte of WORDS[Math.floor(Math.random() ** 4 * WORDS.length)] ?? []) bytes[at++] = byte;
+  }
+  return bytes;
+};
 
 export interface Cost {
   ms: number;
@@ -81,6 +95,17 @@ export class Site {
     return this;
   }
 
+  /** As `create`, with a folder target that is compressed and encrypted for two recipients. */
+  createEncrypted(dataBytes: number): Promise<this> {
+    const [folder, identity, recovery] = ['target', 'archive.age', 'recovery.age']
+      .map((name) => join(this.rig.dir, name)) as [string, string, string];
+    const encrypt = [identity, recovery].map((file) => {
+      execFileSync('age-keygen', ['-o', file], { stdio: 'ignore' });
+      return execFileSync('age-keygen', ['-y', file], { encoding: 'utf8' }).trim();
+    });
+    return this.create(dataBytes, JSON.stringify({ folder, compress: 'gzip', encrypt, identity }));
+  }
+
   path(...names: string[]): string {
     return join(this.rig.mnt, ...names);
   }
@@ -89,20 +114,20 @@ export class Site {
     return this.path('files', String(Math.floor(nr / PER_DIR)), String(nr));
   }
 
-  writeSmallFiles(count: number): void {
+  writeSmallFiles(count: number, fill: Fill = randomFillSync): void {
     const bytes = Buffer.alloc(SMALL_BYTES);
     for (let nr = 0; nr < count; nr++) {
       if (nr % PER_DIR === 0) fs.mkdirSync(join(this.smallFile(nr), '..'), { recursive: true });
-      fs.writeFileSync(this.smallFile(nr), randomFillSync(bytes));
+      fs.writeFileSync(this.smallFile(nr), fill(bytes));
     }
     this.sync();
   }
 
   /** No two chunks are equal, because Garage stores equal blocks once. */
-  writeLargeFile(path: string, mib: number): void {
+  writeLargeFile(path: string, mib: number, fill: Fill = randomFillSync): void {
     const bytes = Buffer.alloc(MIB);
     const fd = fs.openSync(path, 'w');
-    for (let i = 0; i < mib; i++) fs.writeFileSync(fd, randomFillSync(bytes));
+    for (let i = 0; i < mib; i++) fs.writeFileSync(fd, fill(bytes));
     fs.closeSync(fd);
     this.sync();
   }
