@@ -23,6 +23,8 @@ const WRITE_ERRORS_MAX = 2;
 const OVERFLOWS_MAX = 2;
 const JOURNAL_DELETIONS_MAX = 50_000;
 const REASONS_MAX = 3;
+/** Drives have a minimum block size of a few bytes. */
+const LAST_BLOCK_BYTES_MIN = 512;
 
 export interface Source extends Contents {
   blocks(): Iterable<Uint8Array>;
@@ -63,7 +65,21 @@ Promise<End | null> {
   }
   index.save(state);
   index.load();
-  return end;
+  return cartridge.problem === null ? end : null;
+}
+
+/** Moves bytes from the block before it into a last block that is too short. */
+function* withoutShortBlock(blocks: Iterable<Uint8Array>): Generator<Uint8Array> {
+  let held: Uint8Array | null = null;
+  for (let block of blocks) {
+    if (held !== null && block.length < LAST_BLOCK_BYTES_MIN) {
+      block = Buffer.concat([held.subarray(-LAST_BLOCK_BYTES_MIN), block]);
+      held = held.subarray(0, -LAST_BLOCK_BYTES_MIN);
+    }
+    if (held !== null && held.length > 0) yield held;
+    held = block;
+  }
+  if (held !== null) yield held;
 }
 
 /** Writes at the end of data of one cartridge. */
@@ -96,7 +112,7 @@ class Appender {
     source.confirm?.();
     // The clock keeps the order when the index has been rebuilt without its newest cartridge.
     const sequence = state.cartridges.reduce((n, c) => Math.max(n, c.sequence + 1),
-      clock.now().sec * 1_000_000);
+      Math.max(clock.now().sec * 1_000_000, key === null ? 0 : index.lastSequence(key) + 1));
     cartridge.sequence = sequence;
     index.save(state);
     let { file, isOpen } = this.end;
@@ -106,7 +122,7 @@ class Appender {
     const label = { cartridge: cartridge.id ?? '', key, size, sha256, sequence };
     await drive.write(encodeLabel({ type: 'header', file, ...label }));
     await drive.writeFileMark(false);
-    for (const block of source.blocks()) await drive.write(block);
+    for (const block of withoutShortBlock(source.blocks())) await drive.write(block);
     await drive.writeFileMark(false);
     source.confirm?.();
     await drive.write(encodeLabel({ type: 'trailer', file: file + 2, ...label }));

@@ -3,12 +3,13 @@
  *
  * Invariants
  *   - without `force`, a label goes only to the end of data of a cartridge that reads as blank
+ *   - `force` erases no cartridge of the index that holds the only data of a live object
  *   - labelling never turns a lost index into an empty one: it scans first
  *   - cached objects, such as the marker and the catalogue, survive the cartridge that held them
  */
 import * as fs from 'node:fs';
 import { asScoutfsError } from '../observe/errors.js';
-import { append } from './append.js';
+import { append, findEnd } from './append.js';
 import { Failure } from './errors.js';
 import { encodeLabel } from './format.js';
 import type { Library, TapeContext } from './library.js';
@@ -29,6 +30,12 @@ function liveOn(ctx: TapeContext, cartridge: Cartridge): Entry[] {
   return [...ctx.index.entries('')].filter((entry) => entry.cartridge === cartridge.id);
 }
 
+function hasCache(ctx: TapeContext, entry: Entry): boolean {
+  const fd = ctx.index.openCached(entry);
+  if (fd !== null) fs.closeSync(fd);
+  return fd !== null;
+}
+
 /**
  * Drops a cartridge from the index. Its cached objects are written to another cartridge.
  * @returns the number of objects that are lost
@@ -38,9 +45,7 @@ async function drop(library: Library, state: State, cartridge: Cartridge): Promi
   const cached: Entry[] = [];
   const lost: Entry[] = [];
   for (const entry of liveOn(library.ctx, cartridge)) {
-    const fd = index.openCached(entry);
-    (fd === null ? lost : cached).push(entry);
-    if (fd !== null) fs.closeSync(fd);
+    (hasCache(library.ctx, entry) ? cached : lost).push(entry);
   }
   cartridge.problem = BEING_REMOVED;
   index.save(state);
@@ -58,6 +63,18 @@ async function drop(library: Library, state: State, cartridge: Cartridge): Promi
   index.save(state);
   index.clearWaiting(cartridge.name);
   return lost.length;
+}
+
+/** @throws unless the loaded cartridge shows that erasing it loses nothing */
+async function checkErasing(library: Library, state: State, cartridge: Cartridge): Promise<void> {
+  // A stale index does not know the last records.
+  if (cartridge.isScanned) await findEnd(library, state, cartridge);
+  const lost = liveOn(library.ctx, cartridge).filter((entry) => !hasCache(library.ctx, entry));
+  if (lost.length === 0 && cartridge.isScanned) return;
+  const why = lost[0] === undefined ? 'has not been scanned'
+    : `holds ${lost.length} live object${lost.length === 1 ? '' : 's'}, such as ${lost[0].key}`;
+  throw new Failure('refused', `cartridge ${cartridge.name} ${why}; to give up its contents, run ` +
+    `scoutfs tape forget --force ${cartridge.name} first`);
 }
 
 /** @returns the cartridge of the index that is about to be erased */
@@ -78,6 +95,7 @@ Promise<Cartridge | undefined> {
   if ((await (await library.drive()).status()).isWriteProtected) {
     throw new Failure('refused', `cartridge ${name} is write-protected; reset its switch`);
   }
+  if (old !== undefined) await checkErasing(library, state, old);
   return old;
 }
 

@@ -26,6 +26,13 @@ export class WrongCartridge extends Failure {
   }
 }
 
+/** An object has unreadable blocks. The spool holds its first `headBytes`, then its last bytes. */
+export class BadBlocks extends Failure {
+  constructor(message: string, readonly headBytes: number) {
+    super('missing', message);
+  }
+}
+
 export function isTapeError(e: unknown, kind: TapeError['kind']): e is TapeError {
   return e instanceof TapeError && e.kind === kind;
 }

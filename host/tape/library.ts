@@ -47,8 +47,7 @@ export function changerOf({ config, devices }: TapeContext): TapeChanger | null 
 }
 
 export class Library {
-  /** Larger than a block: a read that fills its buffer needs extra checks (st_drive.ts). */
-  readonly buffer = Buffer.allocUnsafe(TAPE_BLOCK_BYTES + 4096);
+  readonly buffer = Buffer.allocUnsafe(TAPE_BLOCK_BYTES);
   readonly changer: TapeChanger | null;
   private opened: TapeDrive | null = null;
   /** The driver can keep the state of the previous cartridge until a rewind. */
@@ -86,6 +85,11 @@ export class Library {
     if (slot === undefined) {
       throw new Failure('absent', `cartridge ${name} is not in the library; insert it`);
     }
+    // The numbers of st devices can change at boot, and `label` would write to the other drive.
+    if (inventory.drive === null && await this.hasMedium()) {
+      throw new Failure('down', `${this.ctx.config.drive} has a cartridge, but the changer ` +
+        'reports an empty drive; check that drive and drive_index name the same drive');
+    }
     await this.close();
     await this.changer.load(slot);
     this.needsRewind = true;
@@ -116,6 +120,16 @@ export class Library {
   async verify(cartridge: Cartridge): Promise<VolumeLabel> {
     const found = await this.identify();
     if (typeof found !== 'string' && found.cartridge === cartridge.id) return found;
+    if (found === 'unreadable' && cartridge.id !== null && await this.hasFirstHeader(cartridge)) {
+      // A scan could not identify it, so it must not receive more.
+      cartridge.problem ??= identityText(found);
+      const { id, name } = cartridge;
+      return { type: 'volume', cartridge: id, file: 0, name, pool: this.ctx.config.pool };
+    }
+    if (found === 'unreadable' && this.changer !== null) {
+      throw new WrongCartridge(`cartridge ${cartridge.name} ${identityText(found)}; clean the ` +
+        'drive, and check that this is the right cartridge');
+    }
     const isRelabelled = typeof found !== 'string' && found.name === cartridge.name;
     const text = isRelabelled ? 'was labelled again' : identityText(found);
     if (this.changer === null) throw this.absent(cartridge.name, `has one that ${text}`);
@@ -151,6 +165,16 @@ export class Library {
   private async readLabel(cartridge: Cartridge, file: number): Promise<Label | null> {
     const result = await (await this.drive()).read(this.buffer);
     return typeof result === 'number' ? this.labelIn(result, cartridge, file) : null;
+  }
+
+  /** Identifies a cartridge whose volume label is unreadable, and rewinds. */
+  private async hasFirstHeader(cartridge: Cartridge): Promise<boolean> {
+    const drive = await this.drive();
+    await drive.rewind();
+    const label = await drive.spaceFiles(1).then(() => this.readLabel(cartridge, 1))
+      .catch((e: unknown) => { if (e instanceof TapeError) return null; throw e; });
+    await drive.rewind();
+    return label !== null;
   }
 
   private async tryHint(cartridge: Cartridge, file: number): Promise<Label | null> {

@@ -147,6 +147,11 @@ export class ObjectIndex {
     return this.tombstone(key) !== null;
   }
 
+  /** A new record of `key` counts only with a sequence number above this one. */
+  lastSequence(key: string): number {
+    return Math.max(this.entry(key)?.sequence ?? 0, this.tombstone(key)?.sequence ?? 0);
+  }
+
   *entries(prefix: string): Generator<Entry> {
     const [root, start] = [join(this.dir, 'objects'), fileName(prefix)];
     const buckets = prefix.includes('.') ? [bucketOf(prefix)] : fs.readdirSync(root)

@@ -5,7 +5,8 @@
  *   - a record reaches the index only with its trailer, or with data that matches its header
  *   - a walk passes one file mark at a time, so it knows the file number at the end of data
  */
-import { Failure, isFailure, isTapeError } from './errors.js';
+import { TapeError } from '../env/tape.js';
+import { BadBlocks, Failure, isFailure, isTapeError } from './errors.js';
 import type { Contents, Journal, Label, RecordLabel } from './format.js';
 import { decodeJournal, isCached, roleOf } from './format.js';
 import type { Library } from './library.js';
@@ -13,6 +14,10 @@ import type { Cartridge } from './object_index.js';
 import { Spool } from './spool.js';
 
 const JOURNAL_BYTES_MAX = 64 * 1024 * 1024;
+/** Each failed read can take minutes, and a drive may not get past the block. */
+const BAD_BLOCKS_MAX = 16;
+
+type Stored = Contents & { file: number; sequence: number };
 
 /** The end of data. `isOpen`: its file has a block, but no file mark. */
 export interface End {
@@ -21,9 +26,9 @@ export interface End {
 }
 
 /** @returns false at the end of data */
-async function passMark(library: Library): Promise<boolean> {
+async function passMark(library: Library, count = 1): Promise<boolean> {
   try {
-    await (await library.drive()).spaceFiles(1);
+    await (await library.drive()).spaceFiles(count);
     return true;
   } catch (e) {
     if (isTapeError(e, 'end-of-data')) return false;
@@ -47,26 +52,69 @@ Promise<'intact' | 'corrupt' | 'too-long' | 'end-of-data'> {
   }
 }
 
-/** Reads the data in `file` and stops after its mark. @throws missing unless it is intact */
-export async function readData(library: Library, cartridge: Cartridge,
-  record: Contents & { file: number; sequence: number }, spool: Spool): Promise<void> {
-  const bad = (why: string): Failure => new Failure('missing',
-    `${record.key ?? 'the journal'} in file ${record.file} of cartridge ${cartridge.name} ${why}`);
-  for (let isRetry = false; ; isRetry = true) {
+/**
+ * After a medium error in the data, appends what follows the last bad block to the spool. An error
+ * leaves the position unknown, so those blocks count only if the record's trailer follows them.
+ */
+async function readTail(library: Library, cartridge: Cartridge, record: Stored, spool: Spool):
+Promise<void> {
+  const drive = await library.drive();
+  const headBytes = spool.size;
+  for (let errors = 1; errors < BAD_BLOCKS_MAX; errors++) {
+    spool.truncate(headBytes);
     try {
-      const header = await library.seekLabel(cartridge, record.file - 1);
-      if (header?.type !== 'header' || header.sequence !== record.sequence) {
-        throw bad('has no matching label; the cartridge was overwritten');
+      let result = await drive.read(library.buffer);
+      while (typeof result === 'number' && spool.size + result <= record.size) {
+        spool.append(library.buffer.subarray(0, result));
+        result = await drive.read(library.buffer);
       }
-      if (await passMark(library) && await readFile(library, record, spool) === 'intact') return;
-      if (isRetry) throw bad('does not match its size and SHA-256');
+      if (result !== 'file-mark') break;
+      result = await drive.read(library.buffer);
+      if (typeof result === 'number' &&
+        library.labelIn(result, cartridge, record.file + 1) !== null) return;
+      break;
     } catch (e) {
-      if (!isTapeError(e, 'medium')) throw e;
-      if (isRetry) throw bad(`is unreadable: ${e.message}`);
+      if (!(e instanceof TapeError)) throw e;
     }
-    // A copy is condemned only by a second failure, in a drive that can read the volume label.
-    await library.verify(cartridge);
   }
+  spool.truncate(headBytes);
+}
+
+/**
+ * Reads the data in `file` and stops after its mark.
+ * @param salvage whether to read past bad blocks
+ * @throws missing unless it is intact; BadBlocks only with `salvage`
+ */
+export async function readData(library: Library, cartridge: Cartridge, record: Stored,
+  spool: Spool, salvage = false): Promise<void> {
+  const what =
+    `${record.key ?? 'the journal'} in file ${record.file} of cartridge ${cartridge.name}`;
+  const isIntact = async (marks: number): Promise<boolean> =>
+    await passMark(library, marks) && await readFile(library, record, spool) === 'intact';
+  let isOverwritten = false;
+  try {
+    const header = await library.seekLabel(cartridge, record.file - 1);
+    isOverwritten = header?.type !== 'header' || header.sequence !== record.sequence;
+    if (!isOverwritten && await isIntact(1)) return;
+  } catch (e) {
+    if (!isTapeError(e, 'medium')) throw e;
+  }
+  // A copy is bad only after a second failure, in a drive that can identify the cartridge. This
+  // attempt does without the header, because the hash identifies the data.
+  await library.verify(cartridge);
+  spool.clear();
+  try {
+    if (await isIntact(record.file)) return;
+  } catch (e) {
+    if (!isTapeError(e, 'medium')) throw e;
+    const [message, headBytes] = [`${what} is unreadable: ${e.message}`, spool.size];
+    if (!salvage || isOverwritten) throw new Failure('missing', message);
+    await readTail(library, cartridge, record, spool);
+    throw new BadBlocks(message, headBytes);
+  }
+  const why = isOverwritten ? 'has no matching label; the cartridge was overwritten'
+    : 'does not match its size and SHA-256';
+  throw new Failure('missing', `${what} ${why}`);
 }
 
 /** Applies the records of a cartridge to the index. */

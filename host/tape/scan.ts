@@ -18,8 +18,8 @@ import type { Cartridge, State } from './object_index.js';
 import { newCartridge } from './object_index.js';
 import { Walk } from './records.js';
 
-/** Consecutive unreadable files after which the rest of a cartridge is given up. */
-const BAD_FILES_MAX = 6;
+/** Failures to get past one place, after which the rest of a cartridge is given up. */
+const ATTEMPTS_MAX = 3;
 
 export interface ScanResult {
   scanned: string[];
@@ -38,8 +38,14 @@ export function mayLoad(config: TapeConfig, barcode: string): boolean {
 class Scan {
   readonly result: ScanResult = { scanned: [], ignored: [], problems: [] };
   private journal: Walk['journal'] = null;
+  /** An older journal would bring back cartridges that have been forgotten since. */
+  private readonly journalSequenceMin: number;
 
-  constructor(private readonly library: Library, private readonly state: State) {}
+  constructor(private readonly library: Library, private readonly state: State) {
+    const written = state.invalid !== null ? []
+      : state.cartridges.filter((c) => c.journalled !== null);
+    this.journalSequenceMin = Math.max(0, ...written.map((c) => c.sequence));
+  }
 
   /** @param barcode null for the cartridge in a drive without a changer */
   async cartridge(barcode: string | null): Promise<void> {
@@ -67,9 +73,7 @@ class Scan {
   /** Adds the cartridges that only the newest journal knows, and reports those not read. */
   finish(expected: (cartridge: Cartridge) => boolean): void {
     const { state, journal, result } = this;
-    // An older journal would bring back cartridges that have been forgotten since.
-    const isCurrent = !state.cartridges.some((c) => c.journalled !== null &&
-      c.sequence > (journal?.sequence ?? 0));
+    const isCurrent = (journal?.sequence ?? 0) >= this.journalSequenceMin;
     for (const { name, id, isFull } of journal?.cartridges ?? []) {
       if (isCurrent && this.known(name) === undefined) {
         state.cartridges.push(newCartridge(name, null));
@@ -125,30 +129,36 @@ class Scan {
   private async walkAll(walk: Walk, cartridge: Cartridge, volume: VolumeLabel):
   Promise<string | null> {
     const bad: number[] = [];
-    for (let run = 0; run < BAD_FILES_MAX;) {
-      const last = bad.at(-1);
+    let [attempts, stuckAt] = [0, 0];
+    for (let next = 0; ;) {
+      let isPositioned = false;
+      // Outside the `try`: a drive that fails here proves nothing about the cartridge.
+      if (next > 0) await this.library.verify(cartridge);
+      if (attempts === ATTEMPTS_MAX) return `is unreadable from file ${stuckAt} on`;
       try {
-        if (last !== undefined) await this.skipTo(cartridge, walk.file = last + 1);
-        const end = await (last === undefined ? walk.after(volume) : walk.from(last + 1));
+        walk.file = next;
+        if (next > 0) await (await this.library.drive()).spaceFiles(next);
+        isPositioned = true;
+        const end = await (next === 0 ? walk.after(volume) : walk.from(next));
         if (end.file < cartridge.lastLabel) return `was overwritten, and ends in file ${end.file}`;
         break;
       } catch (e) {
         if (isTapeError(e, 'end-of-data')) break;
-        if (!isTapeError(e, 'medium')) throw e;
-        run = walk.file === (last ?? NaN) + 1 ? run + 1 : 1;
+        if (!isTapeError(e, 'medium') && !isTapeError(e, 'device')) throw e;
+        // The driver reports a failure to space over a bad place as an error of the device.
+        if (!isPositioned || e.kind === 'device') {
+          next = Math.max(1, walk.file);
+          [attempts, stuckAt] = [next === stuckAt ? attempts + 1 : 1, next];
+          continue;
+        }
         bad.push(walk.file);
-        if (run === BAD_FILES_MAX) return `is unreadable from file ${walk.file - run + 1} on`;
+        next = walk.file + 1;
         const { header } = walk;
         if (roleOf(walk.file) === 'trailer' && header !== null) await walk.salvage(header);
         walk.header = null;
       }
     }
     return bad.length === 0 ? null : `has unreadable files: ${bad.slice(0, 10).join(', ')}`;
-  }
-
-  private async skipTo(cartridge: Cartridge, file: number): Promise<void> {
-    await this.library.verify(cartridge);
-    await (await this.library.drive()).spaceFiles(file);
   }
 }
 
@@ -193,6 +203,12 @@ export function scan(ctx: TapeContext, names: readonly string[]): Promise<ScanRe
         ? '' : ` (${first.cartridge} ${first.reason})`}; insert one, or run scoutfs tape label`);
     }
     if (state.invalid !== null) {
+      // No journal may name a cartridge that was not identified, yet it can hold any object.
+      for (const { cartridge: name } of result.problems) {
+        if (library.changer !== null && !state.cartridges.some((c) => c.name === name)) {
+          state.cartridges.push(newCartridge(name, null));
+        }
+      }
       // A stale index may also lack records on the cartridges that were not at hand.
       for (const cartridge of state.cartridges) {
         if (cartridge.isFull || result.scanned.includes(cartridge.name)) continue;

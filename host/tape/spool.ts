@@ -3,6 +3,7 @@
  *
  * All data passes through a spool. The drive is therefore never held while a pipe blocks, a write
  * can start again on the next cartridge, and no byte is output before its checksum has matched.
+ * The exception is a range of an object with bad blocks, which only the agent can check.
  */
 import { createHash } from 'node:crypto';
 import * as fs from 'node:fs';
@@ -66,6 +67,12 @@ export class Spool {
   clear(): void {
     this.size = 0;
     this.hash = createHash('sha256');
+  }
+
+  /** `sha256` is meaningless afterwards. */
+  truncate(size: number): void {
+    fs.ftruncateSync(this.fd, size);
+    this.size = size;
   }
 
   sha256(): string {

@@ -6,12 +6,13 @@
  *   - a container without a range is always read from the tape
  *   - a range is served from a spool of the whole object, which is kept for the next process, so
  *     ranges in any order within an object move the tape once
+ *   - a range fails with `missing` only after this process has failed to read it from the tape
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { Range } from '../archiver/targets/target.js';
 import { append, findEnd, writable } from './append.js';
-import { Failure, isFailure } from './errors.js';
+import { BadBlocks, Failure, isFailure } from './errors.js';
 import { ifPresent } from './files.js';
 import { isCached } from './format.js';
 import type { Library, TapeContext } from './library.js';
@@ -22,7 +23,8 @@ import { readData } from './records.js';
 import { Spool, blocksOf, openCopy } from './spool.js';
 
 const RECALLS_KEPT = 2;
-const RECALL_NAME = /^recall-[0-9a-f]{64}$/;
+/** With a number, the file holds that many bytes from the start of the object, then its end. */
+const RECALL_NAME = /^recall-([0-9a-f]{64})(?:-(\d+))?$/;
 const NAMES_MAX = 5;
 
 /** @throws unless every known cartridge has been scanned, since any key may be on the others */
@@ -107,6 +109,27 @@ function recallPath(ctx: TapeContext, entry: Entry): string {
   return join(ctx.config.spool, `recall-${entry.sha256}`);
 }
 
+/** An open file, and the offset of the requested bytes in it. */
+interface Source {
+  fd: number;
+  offset: number;
+}
+
+/** Finds a range in what was salvaged from an object with bad blocks. */
+function openSalvaged(dir: string, entry: Entry, { offset, length }: Range): Source | null {
+  for (const name of ifPresent(() => fs.readdirSync(dir)) ?? []) {
+    const [, sha256, head] = RECALL_NAME.exec(name) ?? [];
+    if (sha256 !== entry.sha256 || head === undefined) continue;
+    const fd = ifPresent(() => fs.openSync(join(dir, name), 'r'));
+    if (fd === null) continue;
+    const lostBytes = entry.size - fs.fstatSync(fd).size;
+    if (offset + length <= Number(head)) return { fd, offset };
+    if (offset >= Number(head) + lostBytes) return { fd, offset: offset - lostBytes };
+    fs.closeSync(fd);
+  }
+  return null;
+}
+
 /** Makes room for one more recalled object. */
 function evictRecalls(dir: string): void {
   const paths = (ifPresent(() => fs.readdirSync(dir)) ?? []).filter((n) => RECALL_NAME.test(n))
@@ -123,16 +146,20 @@ async function recall(library: Library, entry: Entry, keep: boolean): Promise<nu
   const cartridge = cartridgeOf(ctx.index.load(), entry);
   const partial = `partial-${ctx.config.pool}`;
   const spool = keep ? Spool.named(dir, partial) : Spool.anonymous(dir, ctx.random);
+  const keepAs = (suffix: string): void => {
+    fs.fsyncSync(spool.fd);
+    fs.renameSync(join(dir, partial), `${recallPath(ctx, entry)}${suffix}`);
+  };
   try {
     await onCartridge(library, cartridge, entry.key, () => {
       if (keep) evictRecalls(dir);
-      return readData(library, cartridge, entry, spool);
+      return readData(library, cartridge, entry, spool, keep).catch((e: unknown) => {
+        if (e instanceof BadBlocks) keepAs(`-${e.headBytes}`);
+        throw e;
+      });
     });
     if (isCached(entry.key)) await ctx.index.add(entry, spool.blocks());
-    if (keep) {
-      fs.fsyncSync(spool.fd);
-      fs.renameSync(join(dir, partial), recallPath(ctx, entry));
-    }
+    if (keep) keepAs('');
     return spool.fd;
   } catch (e) {
     spool.close();
@@ -145,14 +172,27 @@ export async function* get(ctx: TapeContext, key: string, range: Range | null):
 AsyncGenerator<Uint8Array> {
   const entry = await lookUp(ctx, key);
   const keep = range !== null && !isCached(key);
-  const onDisk = (): number | null => isCached(key) ? ctx.index.openCached(entry)
-    : keep ? openCopy(recallPath(ctx, entry), entry.size) : null;
-  const fd = onDisk() ?? await withLibrary(ctx, `get ${key}`,
-    async (library) => onDisk() ?? await recall(library, entry, keep));
+  const start = range?.offset ?? 0;
+  const onDisk = (): Source | null => {
+    const fd = isCached(key) ? ctx.index.openCached(entry)
+      : keep ? openCopy(recallPath(ctx, entry), entry.size) : null;
+    if (fd !== null) return { fd, offset: start };
+    return keep ? openSalvaged(ctx.config.spool, entry, range) : null;
+  };
+  const fromTape = async (library: Library): Promise<Source> => {
+    try {
+      return { fd: await recall(library, entry, keep), offset: start };
+    } catch (e) {
+      const salvaged = e instanceof BadBlocks ? onDisk() : null;
+      if (salvaged === null) throw e;
+      return salvaged;
+    }
+  };
+  const { fd, offset } = onDisk() ?? await withLibrary(ctx, `get ${key}`,
+    async (library) => onDisk() ?? await fromTape(library));
   try {
     // The agent recognises a range past the end by the short output.
-    const offset = range?.offset ?? 0;
-    yield* blocksOf(fd, offset, Math.min(range?.length ?? Infinity, entry.size - offset));
+    yield* blocksOf(fd, offset, Math.min(range?.length ?? Infinity, entry.size - start));
   } finally {
     fs.closeSync(fd);
   }

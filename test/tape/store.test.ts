@@ -6,60 +6,14 @@ import { randomBytes } from 'node:crypto';
 import { once } from 'node:events';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import type { Test } from 'tap';
 import t from 'tap';
 import { realClock } from '../../host/env/clock.js';
 import type { TapeStatus } from '../../host/tape/cartridges.js';
 import { withLock } from '../../host/tape/files.js';
-import { tempDir } from '../lib/shared.js';
-import type { Outcome, RigOptions } from './rig.js';
 import { TapeRig } from './rig.js';
-
-const KIB = 1024;
-const MARKER = 'scoutfs-archive.json';
-const root = tempDir('scoutfs-tape');
-t.teardown(root.remove);
-let rigs = 0;
-const newDir = (): string => join(root.dir, String(rigs++));
-const labelled = (options: RigOptions = {}): Promise<TapeRig> => TapeRig.labelled(newDir(), options);
-
-async function ok(rig: TapeRig, args: string[], input?: Buffer): Promise<Buffer> {
-  const { status, stdout, stderr } = await rig.run(args, input);
-  if (status !== 0) throw new Error(`${args.join(' ')}: status ${status}: ${stderr}`);
-  return stdout;
-}
-
-async function put(rig: TapeRig, key: string, size = 300 * KIB): Promise<Buffer> {
-  const data = randomBytes(size);
-  await ok(rig, ['put', key], data);
-  return data;
-}
-
-const keys = async (rig: TapeRig, prefix = ''): Promise<string[]> =>
-  (await ok(rig, ['list', prefix])).toString().split('\n').slice(0, -1)
-    .map((line) => line.split(' ')[0] ?? '').sort();
-const statusOf = async (rig: TapeRig): Promise<TapeStatus> =>
-  JSON.parse((await ok(rig, ['status', '--json'])).toString()) as TapeStatus;
-
-async function place(rig: TapeRig, key: string): Promise<[string, number]> {
-  const [name = '', file] = (await ok(rig, ['locate', key])).toString().split(' ');
-  return [name, Number(file)];
-}
-
-async function reads(t: Test, rig: TapeRig, key: string, data: Buffer): Promise<void> {
-  t.ok((await ok(rig, ['get', key])).equals(data), `${key} reads back`);
-}
-
-function fails(t: Test, outcome: Outcome, status: number, message: RegExp): void {
-  t.equal(outcome.status, status, `status ${status}: ${outcome.stderr.trim()}`);
-  t.match(outcome.stderr, message);
-  t.match(outcome.stderr, /^[^\n]+\n$/, 'one line');
-}
-
-async function rescan(rig: TapeRig): Promise<void> {
-  rig.deleteIndex();
-  await ok(rig, ['scan']);
-}
+import {
+  KIB, MARKER, fails, keys, labelled, newDir, ok, place, put, reads, rescan, root, statusOf,
+} from './store_steps.js';
 
 t.test('an object is one tape file, and the index can be rebuilt', async (t) => {
   const rig = await labelled({ capacityBytes: 1000 * KIB });
@@ -272,7 +226,7 @@ t.test('corruption is reported, and a scan continues after it', async (t) => {
   rig.deleteIndex();
   fails(t, await rig.run(['scan']), 1, /A00001 has unreadable files/);
   t.strictSame(await keys(rig), ['c/0', 'c/1', 'c/2', 'c/3']);
-  for (const i of [1, 3]) await reads(t, rig, `c/${i}`, objects[i] ?? Buffer.alloc(0));
+  for (const i of [1, 2, 3]) await reads(t, rig, `c/${i}`, objects[i] ?? Buffer.alloc(0));
   await put(rig, 'c/4');
   t.equal((await place(rig, 'c/4'))[0], 'A00002');
   rig.medium('A00002').write(2, Buffer.from('overwritten'));
