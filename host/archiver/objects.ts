@@ -161,12 +161,9 @@ Promise<void> {
 
 /** One target's side of an upload. */
 class Put {
-  readonly key: string;
   encoding: Encoding | undefined;
 
-  constructor(readonly target: HeldTarget, plainKey: string) {
-    this.key = plainKey + (target.codec?.suffix ?? '');
-  }
+  constructor(readonly target: HeldTarget, readonly key: string) {}
 
   /** Stores what it is given in the target's form, and under this side's key. */
   get io(): Target {
@@ -190,7 +187,9 @@ export async function upload(ctx: Context, ledger: Inode, id: bigint,
   targets: readonly HeldTarget[], source: AsyncGenerator<Uint8Array, Written>,
   sizeHint: number): Promise<Uploaded> {
   const plainKey = newContainerKey(id, ctx.random);
-  const sides = targets.map((target) => new Put(target, plainKey));
+  // Recovery takes objects with the same key for the same bytes, and encoded ones differ.
+  const sides = targets.map((target) => new Put(target, target.codec === null ? plainKey
+    : newContainerKey(id, ctx.random) + target.codec.suffix));
   for (const { target, key } of sides) {
     await setFact(ctx, ledger, objectName('put', { target: target.name, key }));
   }

@@ -211,3 +211,11 @@ t.test('a hung disk or tape does not hold up the other', async (t) => {
     t.strictSame(s.copied('a'), ['a'], `${name} hangs in ${op}`);
   }
 });
+
+t.test('objects with different bytes never share a key', async (t) => {
+  const s = await Scene.start(`targets: {near: {folder: /n, ${keysOf(A, B)}}, far: {folder: /f, ${
+    keysOf(A, B)}}}\nrules: [{copies: [near, far]}]\n${ON_DEMAND}`);
+  await s.write('a');
+  await s.once();
+  t.equal(new Set([...s.containers(s.near), ...s.containers(s.far)]).size, 2);
+});

@@ -95,17 +95,23 @@ async function checkSuccessor(store: PartStore, last: ListedPart, atMs: number, 
 }
 
 async function findHead(store: PartStore, o: ChainOptions, candidates: readonly ListedPart[],
-  read: Read, gaps: string[]): Promise<[ListedPart, PartContents]> {
+  gaps: string[]): Promise<[ListedPart, PartContents]> {
   let incomplete: [ListedPart, PartContents] | undefined;
+  let firstFailure = '';
   for (const listed of candidates.toReversed()) {
-    const part = await read(listed);
+    const part = await store.read(listed, ({ message }) => {
+      firstFailure ||= `: ${message}`;
+      o.warn(message);
+    });
     if (part === null) gaps.push(listed.id);
     else if (part.header.base !== null) return [listed, part];
     else incomplete ??= [listed, part];
   }
   if (incomplete !== undefined) return incomplete;
   const unreachable = store.unreachable.map((message) => `; ${message}`).join('');
-  if (gaps.length > 0) throw noCatalogue(`no catalogue part is readable${unreachable}`);
+  if (gaps.length > 0) {
+    throw noCatalogue(`no catalogue part is readable${firstFailure}${unreachable}`);
+  }
   if (o.headId !== undefined) {
     throw noCatalogue(`catalogue part ${o.headId} not found${unreachable}`);
   }
@@ -128,7 +134,7 @@ Promise<Pick<Chain, 'head' | 'gaps' | 'isFinal'> & { first: PartContents }> {
   const last = candidates.at(-1);
   const isFinal = last !== undefined && o.headId === undefined && o.atMs !== undefined &&
     await checkSuccessor(store, last, o.atMs, read, gaps, o.warn);
-  const [head, first] = await findHead(store, o, candidates, read, gaps);
+  const [head, first] = await findHead(store, o, candidates, gaps);
   return { head, first, gaps, isFinal };
 }
 
