@@ -74,7 +74,8 @@ function configure(vm: TapeVm, rig: SafetyRig): string {
     exec ${TAPE} "$@"`);
   const relay = [...vm.relay, 'sh', join(vm.shared, 'tape')].map((word) => `'${word}'`).join(' ');
   fs.writeFileSync(rig.path('tape'), `#!/bin/sh\nexec ${relay} "$@"\n`, { mode: 0o755 });
-  fs.writeFileSync(rig.policy, `targets: {tape: {command: ${rig.path('tape')}}}\nafter: 0s\n`);
+  fs.writeFileSync(rig.policy,
+    `targets: {tape: {command: ${rig.path('tape')}, sequential: true}}\nafter: 0s\n`);
   return rig.policy;
 }
 
