@@ -328,7 +328,11 @@ class World {
       ? 'status shows no new catalogue part' : undefined));
     if (this.hasFailed) return;
     // The keeper fills the targets that have missed a part within its next interval.
-    if (stored.hasFaults || site.outages.size > 0) await this.pass(TUNING.catalogueMs + 5000);
+    const isLagging = site.survivors
+      .some((name) => site.survivors.some((other) => stored.hasMissedPartOf(name, other)));
+    if (stored.hasFaults || site.outages.size > 0 || isLagging) {
+      await this.pass(TUNING.catalogueMs + 5000);
+    }
     stored.forgetFaults();
     this.recovery.noteSettled();
     for (const name of site.survivors) {
