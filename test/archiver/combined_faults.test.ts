@@ -360,3 +360,20 @@ void t.test('a target cannot leave while the others lack its catalogue', async (
   const namespace = await namespaceOf(await snapshotOf([s.near], (await s.status()).id));
   t.ok([...namespace.values()].some(({ paths }) => paths.includes('a')));
 });
+
+void t.test("rescans continue after another agent's save has moved the cursor back", async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  const effects = s.effects();
+  const tuning = { ...effects.tuning, rescanMs: 3 * MINUTE_MS };
+  void runAgent({ ...effects, tuning }, new Stop(s.clock));
+  const started = (): Promise<unknown> =>
+    s.with(async ({ state }) => (await state.get('rescan'))?.['started']);
+  await s.clock.advance(MINUTE_MS);
+  const first = await started();
+  await s.with(async ({ state }) =>
+    state.set('cursor.rescan', { ...await state.get('cursor.rescan'), shares: [] }));
+  await s.clock.advance(3 * MINUTE_MS);
+  t.not(await started(), first);
+});

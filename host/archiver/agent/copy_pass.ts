@@ -114,7 +114,15 @@ export class CopyPass {
     }
     const progress = this.rescanning;
     await progress.assign(shares);
-    if (progress.cursor.hasReached(endSeq) && progress.isSettled) return false;
+    if (progress.cursor.hasReached(endSeq) && progress.isSettled) {
+      // Another agent's save can undo the last one, and the next rescan waits for all shares.
+      const saved = await readCursor(ctx.state, 'rescan', epoch);
+      const end = endOf(endSeq);
+      if (shares.some((share) => isBefore(saved[share] ?? START, end))) {
+        await progress.cursor.save(end);
+      }
+      return false;
+    }
     const released = await readCursor(ctx.state, 'release');
     const more = await this.walk(progress, shares, endSeq, (at, file) =>
       this.visit(at, file, true, async (view) => {
