@@ -7,10 +7,12 @@ import { ContainerCodec } from '../../host/archiver/codec/container_codec.js';
 import type { Keyring } from '../../host/archiver/codec/keyring.js';
 import { SealedCatalogue } from '../../host/archiver/codec/sealed_catalogue.js';
 import type { TargetSpec } from '../../host/archiver/policy.js';
+import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { readPolicy } from '../../host/archiver/setup.js';
 import { Stager } from '../../host/archiver/stage.js';
 import { UnavailableError, collect } from '../../host/archiver/targets/target.js';
 import { problemsOf } from '../../host/cli/archive/status.js';
+import { memoryScratch } from './catalogue/oracle.js';
 import { KEYS, syncCodec } from './codec_rig.js';
 import type { StoredObject } from './memory_target.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
@@ -112,6 +114,11 @@ t.test('a key is replaced', async (t) => {
     ({ recipients: set.map((key) => key.recipient).sort(), containers: 1, catalogue: true }))));
   s.secrets.set('/id', C.identity);
   t.strictSame(await stage(s, ['old', 'new']), ['retry', 'done'], 'only the old file waits');
+  await t.rejects(s.with(async (ctx) => {
+    await using recovery = await Recovery.open(
+      { ...ctx.effects, scratch: memoryScratch, err: () => undefined }, ctx.policy, null);
+    await recovery.load();
+  }), /cannot read catalogue part 1: .*add the identity of/, 'a recovery names the key');
   s.secrets.set('/id', B.identity);
   t.strictSame(await stage(s, ['old']), ['done']);
 });

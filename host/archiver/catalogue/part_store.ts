@@ -41,6 +41,8 @@ export class PartStore {
   readonly unreachable: string[] = [];
   /** The objects that are not parts, such as the index. */
   readonly others: ListedObject[] = [];
+  /** Why a part that was read could not be decrypted or trusted. */
+  keyProblem: string | null = null;
   private readonly byId = new Map<string, ListedPart>();
 
   private constructor(readonly archive: string) {}
@@ -83,6 +85,7 @@ export class PartStore {
     for (const replica of part.replicas) {
       const result = await readReplica(replica, this.archive, part.id);
       if (result instanceof Part) return result;
+      if (result.needsKey === true) this.keyProblem ??= result.message;
       onFailure(result);
     }
     return null;

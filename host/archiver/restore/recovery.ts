@@ -231,6 +231,11 @@ export class Recovery implements AsyncDisposable {
       this.warn(flaws);
       return;
     }
+    if (gaps.length > 0 && this.store.keyProblem !== null) {
+      throw new ScoutfsError('CATALOGUE_GAP', 'EIO', { message: `cannot read catalogue part ${
+        gaps.map(numberOfId).reverse().join(', ')}: ${this.store.keyProblem}; or accept the loss `
+        + 'with --allow-gaps' });
+    }
     // Single parts outlive their chain if they have the last archived version of a file.
     const mayBeExpired = atMs !== undefined && this.store.unreachable.length === 0 &&
       gaps.every((id) => this.store.find(id) === undefined);
