@@ -9,8 +9,8 @@
 import * as fs from 'node:fs';
 import { tmpdir } from 'node:os';
 import { basename, dirname, join } from 'node:path';
-import { isDump } from '../disk/dump/reader.js';
-import type { DumpSink } from '../disk/dump/writer.js';
+import { isDump } from '../offline/dump/reader.js';
+import type { DumpSink } from '../offline/dump/writer.js';
 import { bytesText } from '../disk/sizes.js';
 import { hasSuperMagic } from '../disk/super.js';
 import type { Device } from '../env/device.js';

@@ -9,7 +9,7 @@
  * happened; `violations` is empty when the cluster was right.
  */
 import { ROOT_INO } from '../../host/core/constants.js';
-import { checkVolume } from '../../host/disk/check.js';
+import { checkVolume } from '../../host/offline/check.js';
 import type { Log } from '../../host/observe/log.js';
 import type { CutReport } from '../lib/sim_device.js';
 import { asScoutfsError } from '../../host/observe/errors.js';

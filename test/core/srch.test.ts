@@ -9,7 +9,7 @@ import type { SrchFile } from '../../host/core/format.js';
 import { SrchBlock } from '../../host/core/format.js';
 import { fnv1a64 } from '../../host/core/hash.js';
 import { ITEM_WINDOWS } from '../../host/core/item_exports.js';
-import { decodeSrchBlock } from '../../host/disk/srch_decode.js';
+import { decodeSrchBlock } from '../../host/offline/srch_decode.js';
 import { SrchLog } from '../../host/mount/srch.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';

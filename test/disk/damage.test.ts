@@ -6,8 +6,8 @@
  * test fails if no case produces some kind.
  */
 import t from 'tap';
-import { KINDS, checkVolume } from '../../host/disk/check.js';
-import type { CheckReport, FindingId } from '../../host/disk/check.js';
+import { KINDS, checkVolume } from '../../host/offline/check.js';
+import type { CheckReport, FindingId } from '../../host/offline/check.js';
 import type { Victim } from '../lib/damage.js';
 import { skipWithoutZstd } from '../lib/shared.js';
 import { victims } from '../lib/victims.js';

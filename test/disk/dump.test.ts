@@ -6,10 +6,11 @@ import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../host/core/format.js';
-import { checkVolume } from '../../host/disk/check.js';
-import { MAGIC_BYTES, RECORD, RECORD_BYTES, encodeRecord } from '../../host/disk/dump/records.js';
-import { mkfs } from '../../host/disk/mkfs.js';
-import { printVolume } from '../../host/disk/print.js';
+import { checkVolume } from '../../host/offline/check.js';
+import { MAGIC_BYTES, RECORD, RECORD_BYTES, encodeRecord }
+  from '../../host/offline/dump/records.js';
+import { mkfs } from '../../host/offline/mkfs.js';
+import { printVolume } from '../../host/offline/print.js';
 import { readOfflineSuper, readSupers } from '../../host/disk/super.js';
 import type { Device } from '../../host/env/device.js';
 import { openDevice } from '../../host/env/device.js';

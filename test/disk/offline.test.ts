@@ -5,12 +5,12 @@
 import { createHash } from 'node:crypto';
 import t from 'tap';
 import { readBlock, sealBlock, viewOf, writeBlock } from '../../host/disk/block.js';
-import { changeFormatVersion } from '../../host/disk/change_format_version.js';
-import { changeQuorumConfig } from '../../host/disk/change_quorum_config.js';
-import { checkNotInUse } from '../../host/disk/in_use.js';
-import { mkfs } from '../../host/disk/mkfs.js';
+import { changeFormatVersion } from '../../host/offline/change_format_version.js';
+import { changeQuorumConfig } from '../../host/offline/change_quorum_config.js';
+import { checkNotInUse } from '../../host/offline/in_use.js';
+import { mkfs } from '../../host/offline/mkfs.js';
 import { checkEmptyDataDevice, prepareEmptyDataDevice } from
-  '../../host/disk/prepare_empty_data_device.js';
+  '../../host/offline/prepare_empty_data_device.js';
 import { configuredSlots } from '../../host/disk/quorum_slots.js';
 import { readOfflineSuper, readSupers, rewriteSuper, writeSuper } from '../../host/disk/super.js';
 import {

@@ -5,7 +5,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { ArchiveFile, timestampOf } from '../../host/archive/file.js';
-import type { RepairReport } from '../../host/disk/repair.js';
+import type { RepairReport } from '../../host/offline/repair.js';
 import { realSyscalls } from '../../host/env/os/syscalls.js';
 import { ArchiveRig } from '../archiver/catalogue/rig.js';
 import { META_BLOCK_BYTES, SECTOR_BYTES, zeroMetadata } from '../lib/image_faults.js';

@@ -6,8 +6,8 @@ import { join } from 'node:path';
 import t from 'tap';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, DataExtentVal, SUPER_BLKNO } from
   '../../host/core/format.js';
-import { checkVolume } from '../../host/disk/check.js';
-import type { RepairOptions } from '../../host/disk/repair.js';
+import { checkVolume } from '../../host/offline/check.js';
+import type { RepairOptions } from '../../host/offline/repair.js';
 import { FS_CASES } from '../disk/damage-fs.js';
 import { BLOCK_CASES } from '../disk/damage-blocks.js';
 import { FREE_CASES } from '../disk/damage-server.js';

@@ -47,7 +47,7 @@ t.test('an import that climbs the rows fails the lint', async (t) => {
     ['host/index.ts', "import { x } from './cli/frame.js'; x();", true],
     ['host/env/a.ts', "import { x } from '../core/keys.js'; x();", true],
     ['host/observe/a.ts', "import { x } from '../disk/block.js'; x();", true],
-    ['host/disk/a.ts', "import { x } from '../../test/lib/shared.js'; x();", true],
+    ['host/disk/a.ts', "import { x } from '../lib/shared.js'; x();", true],
     ['host/strange/a.ts', "import { x } from '../core/keys.js'; x();", true],
     ['host/disk/a.ts', "import { x } from '../core/keys.js'; x();", false],
     ['host/fuse/a.ts', "import { x } from '../fs/inode.js'; x();", false],

@@ -4,7 +4,7 @@
  * Spec: cli.md 1.4, mkfs.md 8.2.
  */
 import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN } from '../../core/format.js';
-import { changeFormatVersion } from '../../disk/change_format_version.js';
+import { changeFormatVersion } from '../../offline/change_format_version.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { parseInRange } from '../values.js';

@@ -4,7 +4,7 @@
  * Spec: cli.md 1.4, mkfs.md 8.3.
  */
 import { WARNING, slotAdvice } from '../../disk/advice.js';
-import { changeQuorumConfig } from '../../disk/change_quorum_config.js';
+import { changeQuorumConfig } from '../../offline/change_quorum_config.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { parseSlots } from '../values.js';

@@ -5,9 +5,9 @@
  * Exit status, as for grep(1): 0 consistent, 1 corrupt, 2 the check could not run. Nothing is
  * written. On a terminal, a progress bar goes to standard error.
  */
-import { KINDS, checkVolume } from '../../disk/check.js';
-import type { CheckOptions, CheckReport, Finding, FindingId } from '../../disk/check.js';
-import { liveQuorumBlocks, snapshotDevice } from '../../disk/snapshot.js';
+import { KINDS, checkVolume } from '../../offline/check.js';
+import type { CheckOptions, CheckReport, Finding, FindingId } from '../../offline/check.js';
+import { liveQuorumBlocks, snapshotDevice } from '../../offline/snapshot.js';
 import type { Device } from '../../env/device.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { withHold } from '../online.js';

@@ -7,9 +7,9 @@
 import { join } from 'node:path';
 import { BLOCK_LG_SIZE } from '../../core/format.js';
 import { WARNING } from '../../disk/advice.js';
-import type { DumpOptions, Dumped } from '../../disk/dump/save.js';
-import { dumpVolume } from '../../disk/dump/save.js';
-import type { DumpSink } from '../../disk/dump/writer.js';
+import type { DumpOptions, Dumped } from '../../offline/dump/save.js';
+import { dumpVolume } from '../../offline/dump/save.js';
+import type { DumpSink } from '../../offline/dump/writer.js';
 import { blocksText, bytesText } from '../../disk/sizes.js';
 import type { Device } from '../../env/device.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';

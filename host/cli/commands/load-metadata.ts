@@ -3,10 +3,10 @@
  */
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../core/format.js';
 import { WARNING, metaSizeAdvice } from '../../disk/advice.js';
-import type { DumpHead } from '../../disk/dump/head.js';
-import { openDump } from '../../disk/dump/reader.js';
-import type { LoadOptions, LoadedVolume } from '../../disk/dump/load.js';
-import { loadDump } from '../../disk/dump/load.js';
+import type { DumpHead } from '../../offline/dump/head.js';
+import { openDump } from '../../offline/dump/reader.js';
+import type { LoadOptions, LoadedVolume } from '../../offline/dump/load.js';
+import { loadDump } from '../../offline/dump/load.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { openDumpInput, withNewImages } from '../dump_file.js';
 import { startProgress } from '../progress.js';

@@ -7,7 +7,7 @@ import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN } from '../../core/format.js';
 import { WARNING, metaSizeAdvice, slotAdvice } from '../../disk/advice.js';
 import { UNITS } from '../../disk/block.js';
 import type { BlockUnit } from '../../disk/block.js';
-import { mkfs } from '../../disk/mkfs.js';
+import { mkfs } from '../../offline/mkfs.js';
 import { sizeText } from '../../disk/sizes.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';

@@ -6,7 +6,7 @@
  */
 import type { SuperBlock } from '../../core/format.js';
 import { checkEmptyDataDevice, prepareEmptyDataDevice } from
-  '../../disk/prepare_empty_data_device.js';
+  '../../offline/prepare_empty_data_device.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { formatLines, identityLines, pathLines, sizeLines, volumeJson } from '../volume_lines.js';

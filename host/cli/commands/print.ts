@@ -9,9 +9,9 @@
 import { QUORUM_BLKNO, QUORUM_BLOCKS } from '../../core/format.js';
 import { readBlock, viewOf } from '../../disk/block.js';
 import type { Device } from '../../env/device.js';
-import { printVolume } from '../../disk/print.js';
-import type { PrintResult } from '../../disk/print.js';
-import { eventName, rawEvents } from '../../disk/print_super.js';
+import { printVolume } from '../../offline/print.js';
+import type { PrintResult } from '../../offline/print.js';
+import { eventName, rawEvents } from '../../offline/print_super.js';
 import { uuidText } from '../../disk/super.js';
 import { ScoutfsError } from '../../observe/errors.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';

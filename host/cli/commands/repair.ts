@@ -6,8 +6,8 @@
  */
 import { existsSync, rmSync } from 'node:fs';
 import { readOnlyDevice } from '../../disk/read_only.js';
-import { LOSSES, repairVolume } from '../../disk/repair.js';
-import type { RepairOptions, RepairReport } from '../../disk/repair.js';
+import { LOSSES, repairVolume } from '../../offline/repair.js';
+import type { RepairOptions, RepairReport } from '../../offline/repair.js';
 import type { Device } from '../../env/device.js';
 import { nextData } from '../../env/device/holes.js';
 import { deviceId } from '../../env/device/writers.js';

@@ -8,8 +8,8 @@
  */
 import { existsSync, statSync } from 'node:fs';
 import { BLOCK_LG_SIZE } from '../../core/constants.js';
-import type { BlockPaths } from '../../disk/check.js';
-import { pathsBehind } from '../../disk/check.js';
+import type { BlockPaths } from '../../offline/check.js';
+import { pathsBehind } from '../../offline/check.js';
 import type { BadBlock, ScrubOptions, ScrubReport } from '../../disk/scrub.js';
 import { badBlockText, scrubVolume } from '../../disk/scrub.js';
 import { bytesText } from '../../disk/sizes.js';

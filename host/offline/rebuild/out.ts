@@ -1,0 +1,71 @@
+/**
+ * The output blocks of a rebuild, numbered in the order in which they are finished.
+ *
+ * The tree builders are synchronous; finished blocks collect here until `drain` writes them. No
+ * block is referenced before it has its number, so a tree's root has the greatest one. Spec:
+ * dump.md 5.
+ */
+import { META_DEV_START_BLKNO } from '../../core/format.js';
+import type { BlockRef } from '../../core/format.js';
+import type { Random } from '../../env/random.js';
+import { sealBlock } from '../../disk/block.js';
+
+/** Takes finished large blocks in ascending order. */
+export interface BlockSink {
+  write(blkno: number, block: Uint8Array): Promise<void>;
+}
+
+/** Where and how a repair writes, on a device that still holds the old trees. */
+export interface Placement {
+  /** False for blocks that must stay as they are. They are free in the new volume. */
+  isUsable(blkno: number): boolean;
+  headerSeq(): bigint;
+}
+
+export class BlockOut {
+  /** Runs of blocks below `nextBlkno` that were not usable. */
+  readonly skipped: [start: number, len: number][] = [];
+  /** Numbers from `take` that the next blocks get, from the end. */
+  reserved: number[] = [];
+  private next = META_DEV_START_BLKNO;
+  private ready: { blkno: number; block: Uint8Array }[] = [];
+
+  constructor(readonly fsid: bigint, private readonly random: Random,
+    private readonly sink: BlockSink, private readonly placement?: Placement) {}
+
+  /** No block from this number on has been taken. */
+  get nextBlkno(): number {
+    return this.next;
+  }
+
+  get hasReady(): boolean {
+    return this.ready.length > 0;
+  }
+
+  /** Takes the lowest usable block number. */
+  take(): number {
+    const start = this.next;
+    while (this.placement?.isUsable(this.next) === false) this.next++;
+    if (this.next > start) this.skipped.push([start, this.next - start]);
+    return this.next++;
+  }
+
+  /** Adds a block that is complete except for its header. */
+  add(block: Uint8Array, magic: number): BlockRef {
+    const ref = {
+      blkno: this.reserved.pop() ?? this.take(),
+      seq: this.placement?.headerSeq() ?? this.random.u64(),
+    };
+    sealBlock(block, { magic, fsid: this.fsid, ...ref });
+    this.ready.push({ blkno: ref.blkno, block });
+    return ref;
+  }
+
+  /** Writes the finished blocks. */
+  async drain(): Promise<void> {
+    const { ready } = this;
+    if (ready.length === 0) return;
+    this.ready = [];
+    for (const { blkno, block } of ready) await this.sink.write(blkno, block);
+  }
+}

@@ -1,0 +1,128 @@
+/**
+ * The plan of a repair: changes to items, held in memory and laid over the damaged trees.
+ *
+ * Invariants
+ *   - index items, orphan items and totals follow every `replace` of the item they derive from
+ *   - the three items of a link are added and dropped together
+ *   - every inode whose items or links change is in `dirty` until it has been settled again
+ */
+import { FS_ZONE, XATTR_TOTL_ZONE, XattrTotlVal } from '../../core/format.js';
+import { compareKeyBytes } from '../../core/keys.js';
+import { assert } from '../../observe/errors.js';
+import { viewOf } from '../../disk/block.js';
+import { Forest } from '../check/forest.js';
+import { KEY_ZONE } from '../check/keys.js';
+import { itemOf } from '../rebuild/source.js';
+import type { Item } from '../rebuild/tree.js';
+import { rangeOfChild, rangesOf } from './gaps.js';
+import { derivedIds, isFirstPart, shareOf } from './inode.js';
+import type { Trees } from './trees.js';
+import { VERSION_BYTES, byId, firstOfId, idAt, keyOf, linkIds, linkIn, linkValue, zoneOfId }
+  from './version.js';
+import type { Id, IdRange, Link, Stored, Version } from './version.js';
+
+const NOTHING = new Uint8Array(0);
+
+export class Edits {
+  readonly dirty = new Set<number>();
+  private readonly changes = new Map<Id, Version>();
+  private readonly totals = new Map<Id, { total: bigint; count: bigint }>();
+
+  /** @param seq for new items; greater than every seq in the volume */
+  constructor(private readonly trees: Trees, public seq = 0) {}
+
+  get size(): number {
+    return this.changes.size + this.totals.size;
+  }
+
+  /** Stores an item, or with a null value removes it. */
+  set(item: Version): void {
+    assert(zoneOfId(item.id) !== XATTR_TOTL_ZONE, 'totals are counted, not stored');
+    if (!this.changes.has(item.id)) {
+      this.trees.memory.charge(VERSION_BYTES + (item.value?.length ?? 0), 'the plan');
+    }
+    this.changes.set(item.id, item);
+  }
+
+  /** Adds or removes an item without a value. */
+  mark(id: Id, exists: boolean): void {
+    this.set({ id, seq: this.seq, value: exists ? NOTHING : null });
+  }
+
+  /** Changes an item of an inode. `old` is what the volume with the edits so far has there. */
+  replace(old: Stored | undefined, item: Stored | undefined): void {
+    for (const [version, isNew] of [[old, false], [item, true]] as const) {
+      if (version === undefined) continue;
+      this.set(isNew ? version : { ...version, value: null });
+      if (zoneOfId(version.id) !== FS_ZONE) continue;
+      for (const id of derivedIds(version)) this.mark(id, isNew);
+      if (isFirstPart(version.id)) this.count(version.value, isNew ? 1n : -1n);
+    }
+  }
+
+  link(link: Link, exists: boolean): void {
+    const value = exists ? linkValue(link) : null;
+    assert(value === null || linkIn(link.dir, value) !== null, 'a stored link is valid');
+    for (const id of linkIds(link)) {
+      this.set({ id, seq: this.seq, value });
+      this.dirty.add(firstOfId(id));
+    }
+  }
+
+  /** Adds an xattr to its total, if it has one. Stored totals are not used. */
+  count(firstPart: Uint8Array, sign: bigint): void {
+    const share = shareOf(firstPart);
+    if (share === null) return;
+    const sums = this.totals.get(share.id);
+    if (sums === undefined) this.trees.memory.charge(VERSION_BYTES, 'the table of xattr totals');
+    this.totals.set(share.id, {
+      total: (sums?.total ?? 0n) + sign * share.amount, count: (sums?.count ?? 0n) + sign,
+    });
+  }
+
+  /** All items of the repaired volume in key order; each is valid until the next is taken. */
+  all(onProgress?: (done: number, total: number) => void): Generator<Item> {
+    assert(this.dirty.size === 0, 'every changed inode is settled before the items are written');
+    const totals = [...this.totals].filter(([, s]) => s.count !== 0n).map(([id, s]) => {
+      const value = new Uint8Array(XattrTotlVal.size);
+      viewOf(value).setBigUint64(0, BigInt.asUintN(64, s.total), true);
+      viewOf(value).setBigUint64(8, s.count, true);
+      return { id, seq: this.seq, value };
+    });
+    const forest = new Forest(this.trees.context({}, { onProgress }), this.trees.logs, Infinity);
+    return merged(forest, [...this.changes.values(), ...totals]);
+  }
+
+  /** The items of the repaired volume in some ranges. Reads only the leaves that have them. */
+  *within(wanted: Iterable<IdRange>): Generator<Stored> {
+    const ranges = rangesOf(wanted);
+    const ctx = this.trees.context({
+      wanted: (child) => ranges.overlaps(...rangeOfChild(child)),
+      leaves: this.trees.leaves.map((chain) =>
+        chain.filter(({ first, last }) => ranges.overlaps(first, last))),
+    });
+    const changes = [...this.changes.values()].filter(({ id }) => ranges.overlaps(id));
+    for (const { key, seq, value } of merged(new Forest(ctx, this.trees.logs, Infinity), changes)) {
+      const id = idAt(viewOf(key), 0);
+      if (ranges.overlaps(id)) yield { id, seq, value: value.slice() };
+    }
+  }
+}
+
+function* merged(forest: Forest, changes: Version[]): Generator<Item> {
+  // Descending, so that the next change is at the end.
+  const pending = changes.sort((a, b) => byId(b, a))
+    .map(({ id, seq, value }) => ({ key: keyOf(id), seq, value }));
+  let next = pending.pop();
+  while (forest.next()) {
+    const item = itemOf(forest);
+    let order = 1;
+    while (next !== undefined && (order = compareKeyBytes(next.key, 0, item.key, 0)) <= 0) {
+      if (next.value !== null) yield next as Item;
+      next = pending.pop();
+      if (order === 0) break;
+    }
+    if (order !== 0 && item.key[KEY_ZONE] !== XATTR_TOTL_ZONE) yield item;
+  }
+  for (; next !== undefined; next = pending.pop()) if (next.value !== null) yield next as Item;
+}

@@ -1,0 +1,88 @@
+/**
+ * Makes the xattrs of an inode valid. Padding and ids are corrected, because users see neither. An
+ * xattr that is incomplete, that no mount would accept, or that has a newer namesake is dropped.
+ */
+import { CRC_INIT, crc32c } from '../../core/crc32c.js';
+import { FS_ZONE, XATTR_MAX_PART_SIZE, XATTR_TYPE, Xattr } from '../../core/format.js';
+import { xattrParts } from '../../core/xattr_parts.js';
+import { assert } from '../../observe/errors.js';
+import { viewOf } from '../../disk/block.js';
+import { hasValidNamespace, tagProblem } from '../check/xattr.js';
+import { isFirstPart, xattrOf } from './inode.js';
+import type { Node } from './node.js';
+import type { Plan } from './plan.js';
+import { fourthOfId, makeId, secondOfId, thirdOfId } from './version.js';
+import type { Stored } from './version.js';
+
+/** Offset of the padding in the header. */
+const PADDING = 3;
+
+const hashOf = (name: string): number => crc32c(CRC_INIT, Buffer.from(name, 'latin1'));
+
+/** The name of an xattr; null if it is invalid, or its parts contradict its header or key. */
+function validName(parts: readonly Stored[], fmtVers: number): string | null {
+  const [first] = parts;
+  if (first === undefined || first.value.length < Xattr.size) return null;
+  const { name, value } = xattrOf(first.value);
+  const valLen = viewOf(first.value).getUint16(0, true);
+  const { nr, lastBytes } = xattrParts(name.length, valLen);
+  const isValid = name.length === first.value[2] && parts.length === nr
+    && hashOf(name) === secondOfId(first.id)
+    && parts.every(({ id, value }, i) => fourthOfId(id) === i
+      && value.length === (i === nr - 1 ? lastBytes : XATTR_MAX_PART_SIZE))
+    && hasValidNamespace(name) && tagProblem(name, value, valLen, fmtVers) === null;
+  return isValid ? name : null;
+}
+
+/** The parts of each valid xattr of an inode, by name. */
+export type Xattrs = ReadonlyMap<string, readonly Stored[]>;
+
+export function valueOfParts(parts: readonly Stored[]): Buffer {
+  return Buffer.concat(parts.map(({ value }, i) => (i === 0 ? xattrOf(value).value : value)));
+}
+
+export function groupXattrs(items: readonly Stored[], fmtVers: number):
+    { valid: Xattrs; invalid: Stored[] } {
+  const groups = new Map<string, Stored[]>();
+  for (const part of items) {
+    const key = part.id.slice(0, -1);
+    groups.set(key, [...groups.get(key) ?? [], part]);
+  }
+  const [valid, invalid] = [new Map<string, Stored[]>(), [] as Stored[]];
+  for (const parts of [...groups.values()].reverse()) {
+    const name = validName(parts, fmtVers);
+    if (name === null || valid.has(name)) invalid.push(...parts);
+    else valid.set(name, parts);
+  }
+  return { valid, invalid };
+}
+
+/** @returns the xattrs as they are stored now, and the next free id */
+export function settleXattrs(plan: Plan, { ino, xattrs: items }: Node, nextXattrId: number):
+    { xattrs: Xattrs; nextXattrId: number } {
+  const { edits, trees } = plan;
+  const { valid, invalid } = groupXattrs(items, trees.sb.fmtVers);
+  for (const part of invalid) {
+    edits.replace(part, undefined);
+    // If the key contradicts the name, either may be the right one.
+    const name = isFirstPart(part.id) ? xattrOf(part.value).name : '';
+    plan.doubtXattrs(ino, (hash) => hash === secondOfId(part.id) || hash === hashOf(name));
+  }
+  let nextId = items.reduce((next, { id }) => Math.max(next, thirdOfId(id) + 1), nextXattrId);
+  const [xattrs, ids] = [new Map<string, Stored[]>(), new Set<number>()];
+  for (const [name, parts] of valid) {
+    const oldId = thirdOfId(parts[0]?.id ?? '');
+    const xattrId = ids.has(oldId) ? nextId++ : oldId;
+    ids.add(xattrId);
+    xattrs.set(name, parts.map((part, i) => {
+      const id = makeId(FS_ZONE, ino, XATTR_TYPE, secondOfId(part.id), xattrId).slice(0, -1)
+        + part.id.slice(-1);
+      const value = i === 0 ? part.value.slice().fill(0, PADDING, Xattr.size) : part.value;
+      if (id === part.id && Buffer.compare(value, part.value) === 0) return part;
+      edits.replace(part, { id, seq: edits.seq, value });
+      return { id, seq: edits.seq, value };
+    }));
+  }
+  assert(ids.size === xattrs.size, 'each xattr of an inode has its own id');
+  return { xattrs, nextXattrId: nextId };
+}
