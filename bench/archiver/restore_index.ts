@@ -18,7 +18,7 @@ import { PartBuilder, partId, partKey } from '../../host/archiver/catalogue/part
 import { ContainerWriter } from '../../host/archiver/container.js';
 import { updateIndex } from '../../host/archiver/keeper/indexer.js';
 import { encodeCopy, ledgerDir, objectName } from '../../host/archiver/ledger.js';
-import { parsePolicy } from '../../host/archiver/policy_parser.js';
+import { parsePolicy } from '../../host/archiver/policy/parser.js';
 import type { Segment } from '../../host/archiver/record.js';
 import { encodeRecord, recordName } from '../../host/archiver/record.js';
 import { listVersions } from '../../host/archiver/restore/path_versions.js';

@@ -17,7 +17,7 @@ import type { IndexLimits } from './keeper/indexer.js';
 import { Mender } from './mender.js';
 import type { FileFacts, Placement, Policy, TargetSpec } from './policy.js';
 import { compileRules } from './policy.js';
-import { parsePolicy } from './policy_parser.js';
+import { parsePolicy } from './policy/parser.js';
 import type { ArchiveId } from './state.js';
 import { NOT_INITIALIZED, State } from './state.js';
 import { Stats } from './stats.js';

@@ -21,7 +21,7 @@ import {
 } from './ledger.js';
 import { probeCopy } from './objects.js';
 import type { Policy, TargetSpec } from './policy.js';
-import { parsePolicy } from './policy_parser.js';
+import { parsePolicy } from './policy/parser.js';
 import { referenceName } from './record.js';
 import { NOT_INITIALIZED, State } from './state.js';
 import { encodeJson, nowMs, textOf } from './stored.js';

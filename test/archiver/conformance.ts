@@ -3,7 +3,7 @@
  */
 import { createCipheriv } from 'node:crypto';
 import type { Test } from 'tap';
-import { parsePolicy } from '../../host/archiver/policy_parser.js';
+import { parsePolicy } from '../../host/archiver/policy/parser.js';
 import {
   MARKER_KEY, readMarker, withMarker, writeMarker,
 } from '../../host/archiver/targets/marker.js';

@@ -3,7 +3,7 @@
  */
 import t from 'tap';
 import { compileRules } from '../../host/archiver/policy.js';
-import { policyWarnings } from '../../host/archiver/policy_warnings.js';
+import { policyWarnings } from '../../host/archiver/policy/warnings.js';
 import type { PolicyFile } from '../../host/archiver/setup.js';
 import { readPolicy } from '../../host/archiver/setup.js';
 import { Scene } from './scene.js';

@@ -11,7 +11,7 @@ import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
 import { constants, gunzipSync } from 'node:zlib';
 import t from 'tap';
-import { parsePolicy } from '../../host/archiver/policy_parser.js';
+import { parsePolicy } from '../../host/archiver/policy/parser.js';
 import { openTarget } from '../../host/archiver/targets/open.js';
 import { collect } from '../../host/archiver/targets/target.js';
 import { realTargetIo } from '../../host/env/archive_io.js';

@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import t from 'tap';
 import type { Test } from 'tap';
-import { parsePolicy } from '../../host/archiver/policy_parser.js';
+import { parsePolicy } from '../../host/archiver/policy/parser.js';
 import { openTarget } from '../../host/archiver/targets/open.js';
 import { collect } from '../../host/archiver/targets/target.js';
 import { realTargetIo } from '../../host/env/archive_io.js';

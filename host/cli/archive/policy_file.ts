@@ -4,8 +4,8 @@
 import * as fs from 'node:fs';
 import type { MountedVolume } from '../../archiver/mounted_volume.js';
 import type { Policy, TargetSpec } from '../../archiver/policy.js';
-import { POLICY_BYTES_MAX } from '../../archiver/policy_parser.js';
-import { policyWarnings } from '../../archiver/policy_warnings.js';
+import { POLICY_BYTES_MAX } from '../../archiver/policy/parser.js';
+import { policyWarnings } from '../../archiver/policy/warnings.js';
 import { unmaintainedLimits } from '../../archiver/quota/status.js';
 import type { PolicyFile } from '../../archiver/setup.js';
 import { readPolicy } from '../../archiver/setup.js';

@@ -5,8 +5,8 @@
 import type { Chain } from '../../archiver/catalogue/chain.js';
 import { numberOfId } from '../../archiver/catalogue/part.js';
 import type { Policy } from '../../archiver/policy.js';
-import { parsePolicy } from '../../archiver/policy_parser.js';
-import { parseDuration } from '../../archiver/policy_values.js';
+import { parsePolicy } from '../../archiver/policy/parser.js';
+import { parseDuration } from '../../archiver/policy/values.js';
 import { Recovery } from '../../archiver/restore/recovery.js';
 import type { Report } from '../../archiver/restore/report.js';
 import type { State } from '../../archiver/state.js';

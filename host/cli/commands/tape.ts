@@ -5,7 +5,7 @@
  * "try later".
  */
 import * as fs from 'node:fs';
-import { quote } from '../../archiver/policy_yaml.js';
+import { quote } from '../../archiver/policy/yaml.js';
 import { isKey } from '../../archiver/targets/target.js';
 import { timeText } from '../../env/clock.js';
 import { mtxChanger } from '../../env/os/mtx_changer.js';

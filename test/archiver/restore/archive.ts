@@ -16,7 +16,7 @@ import { repack } from '../../../host/archiver/container_repack.js';
 import type { IndexLimits, IndexerDeps } from '../../../host/archiver/keeper/indexer.js';
 import { updateIndex } from '../../../host/archiver/keeper/indexer.js';
 import { encodeCopy, ledgerDir, objectName } from '../../../host/archiver/ledger.js';
-import { parsePolicy } from '../../../host/archiver/policy_parser.js';
+import { parsePolicy } from '../../../host/archiver/policy/parser.js';
 import type { FileRecord, Segment } from '../../../host/archiver/record.js';
 import { encodeRecord, recordName } from '../../../host/archiver/record.js';
 import { listVersions } from '../../../host/archiver/restore/path_versions.js';

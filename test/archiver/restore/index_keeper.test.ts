@@ -11,7 +11,7 @@ import { PartBuilder, partId, partKey } from '../../../host/archiver/catalogue/p
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
 import { HOUR_MS } from '../../../host/archiver/context.js';
 import { Keeper } from '../../../host/archiver/keeper/keeper.js';
-import { parsePolicy } from '../../../host/archiver/policy_parser.js';
+import { parsePolicy } from '../../../host/archiver/policy/parser.js';
 import { TargetPool, withSlots } from '../../../host/archiver/target_pool.js';
 import { TargetError } from '../../../host/archiver/targets/target.js';
 import { ScoutfsError, errnoError } from '../../../host/observe/errors.js';

@@ -6,13 +6,13 @@
  *     one xattr as JSON
  *   - any other input throws BAD_POLICY with one line that names the position and the cause
  */
-import { globMatcher } from './glob.js';
-import type { Policy, Rule, VerifyOnline } from './policy.js';
-import { verifyOnlineOf } from './policy.js';
-import { duration, durationOrNever, isAllowed, isNever, parseTargets } from './policy_targets.js';
-import { nearest, parseBytes, parseFraction, parseRate } from './policy_values.js';
-import type { Value } from './policy_yaml.js';
-import { policyError, quote, readYaml } from './policy_yaml.js';
+import { globMatcher } from '../glob.js';
+import type { Policy, Rule, VerifyOnline } from '../policy.js';
+import { verifyOnlineOf } from '../policy.js';
+import { duration, durationOrNever, isAllowed, isNever, parseTargets } from './targets.js';
+import { nearest, parseBytes, parseFraction, parseRate } from './values.js';
+import type { Value } from './yaml.js';
+import { policyError, quote, readYaml } from './yaml.js';
 
 /** The largest input. Callers need not read more than one byte beyond it. */
 export const POLICY_BYTES_MAX = 256 * 1024;

@@ -7,11 +7,11 @@
  *     they could hold misplaced keys
  */
 import { posix } from 'node:path';
-import { publicKeyOf } from './codec/age_keys.js';
-import type { Encryption, S3Spec, TargetSpec } from './policy.js';
-import { parseDuration } from './policy_values.js';
-import type { Value } from './policy_yaml.js';
-import { quote } from './policy_yaml.js';
+import { publicKeyOf } from '../codec/age_keys.js';
+import type { Encryption, S3Spec, TargetSpec } from '../policy.js';
+import { parseDuration } from './values.js';
+import type { Value } from './yaml.js';
+import { quote } from './yaml.js';
 
 const KINDS = ['folder', 's3', 'command'] as const;
 const KEY_KEYS = ['encrypt', 'identity', 'recipients', 'trust'] as const;

@@ -8,10 +8,10 @@
  *   - messages quote the input only with control characters escaped
  */
 import type * as Yaml from 'yaml';
-import { archiveLibs } from '../env/load_archive_libs.js';
-import { decodeSavedText } from '../env/os/saved_text.js';
-import { ScoutfsError } from '../observe/errors.js';
-import { nearest } from './policy_values.js';
+import { archiveLibs } from '../../env/load_archive_libs.js';
+import { decodeSavedText } from '../../env/os/saved_text.js';
+import { ScoutfsError } from '../../observe/errors.js';
+import { nearest } from './values.js';
 
 const VISITS_MAX = 20_000;
 /** A rule has about 25. Bounds the time for malformed input, where each token can be an error. */
