@@ -73,7 +73,7 @@ export default defineConfig([
   },
   {
     // This code runs in a browser, which has no `host/env`.
-    files: ['host/cli/dashboard/page/*.ts'],
+    files: ['host/admin/dashboard/page/*.ts'],
     rules: { 'scoutfs/effects': 'off' },
   },
   {

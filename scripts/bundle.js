@@ -6,7 +6,7 @@
  *                         library and their shared chunks. npm packages are bundled, except
  *                         package.json's `dependencies`; their licences are in LICENSES.txt
  *   dist/program/types/   the declarations of the library's API
- *   dist/program/page/    the web page of `scoutfs dashboard`, from host/cli/dashboard/page/
+ *   dist/program/page/    the web page of `scoutfs dashboard`, from host/admin/dashboard/page/
  *
  * All programs are in one directory, because a module looks for a thread's or daemon's program next
  * to itself. That directory is at the same depth as the source modules, because they locate the
@@ -21,7 +21,7 @@ import { licenceText } from './licences.js';
 import { precompile } from './precompile.js';
 
 const HOST = 'dist/host';
-const PAGE = 'host/cli/dashboard/page';
+const PAGE = 'host/admin/dashboard/page';
 const OUT = 'dist/program';
 /** Files that begin with these bytes are executables. */
 const [HASH, BANG] = Buffer.from('#!');

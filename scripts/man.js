@@ -4,7 +4,7 @@
  */
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { COMMANDS } from '../dist/host/cli/commands.js';
-import { fencedConfigExample } from '../dist/host/cli/fenced_config.js';
+import { fencedConfigExample } from '../dist/host/admin/fencing/config.js';
 import { manPages } from '../dist/host/cli/man.js';
 import { metricsPage } from '../dist/host/super/metrics/page.js';
 

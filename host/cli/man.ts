@@ -9,7 +9,7 @@ import { FLAG_OPTIONS, NUMBER_OPTIONS, TEXT_OPTIONS } from '../mount/options.js'
 import { GROUPS, withSubcommands } from './command.js';
 import type { CommandSpec, OptionSpec } from './command.js';
 import { fencedCommand } from './commands/fenced.js';
-import { FENCED_VARIABLES } from './fenced_config.js';
+import { FENCED_VARIABLES } from '../admin/fencing/config.js';
 import { ownOptions } from './frame.js';
 import { synopsis } from './help.js';
 

@@ -4,8 +4,8 @@
  */
 import t from 'tap';
 import * as F from '../../host/core/format.js';
-import type { MountReply } from '../../host/cli/cluster_view.js';
-import { clusterLines, clustersOf } from '../../host/cli/cluster_view.js';
+import type { MountReply } from '../../host/admin/cluster_view.js';
+import { clusterLines, clustersOf } from '../../host/admin/cluster_view.js';
 import { noCommonKey } from '../../host/net/key/cluster_key.js';
 import { viewOf } from '../../host/net/messages.js';
 import { hex16 } from '../../host/observe/log.js';

@@ -3,11 +3,11 @@
  * and peer names.
  */
 import t from 'tap';
-import { Feed } from '../../host/cli/dashboard/feed.js';
-import { Pages } from '../../host/cli/dashboard/pages.js';
+import { Feed } from '../../host/admin/dashboard/feed.js';
+import { Pages } from '../../host/admin/dashboard/pages.js';
 import { PAGE_DIR } from '../../host/cli/commands/dashboard.js';
-import { TrackLog, changeBetween, quantile, together } from '../../host/cli/dashboard/track.js';
-import type { Reading } from '../../host/cli/dashboard/track.js';
+import { TrackLog, changeBetween, quantile, together } from '../../host/admin/dashboard/track.js';
+import type { Reading } from '../../host/admin/dashboard/track.js';
 import { realClock } from '../../host/env/clock.js';
 import type { MountInfo } from '../../host/env/os/rundir.js';
 import { OP_KINDS, OpTimes } from '../../host/observe/op_times.js';

@@ -6,11 +6,11 @@
 import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
 import t from 'tap';
-import { clustersOf } from '../../host/cli/cluster_view.js';
+import { clustersOf } from '../../host/admin/cluster_view.js';
 import { examine, findingLines } from '../../host/cli/commands/doctor.js';
-import { problemLines } from '../../host/cli/doctor/facts.js';
-import type { Facts, Level, MountFacts, VolumeFacts } from '../../host/cli/doctor/finding.js';
-import { redactor } from '../../host/cli/doctor/redact.js';
+import { problemLines } from '../../host/admin/doctor/facts.js';
+import type { Facts, Level, MountFacts, VolumeFacts } from '../../host/admin/doctor/finding.js';
+import { redactor } from '../../host/admin/doctor/redact.js';
 import * as F from '../../host/core/format.js';
 import { slotArray } from '../../host/disk/quorum_slots.js';
 import { viewOf } from '../../host/disk/block.js';

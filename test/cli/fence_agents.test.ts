@@ -4,9 +4,9 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { powerOff } from '../../host/cli/fencing/agent.js';
-import type { FenceDevice } from '../../host/cli/fencing/agent_table.js';
-import { readAgentTable } from '../../host/cli/fencing/agent_table.js';
+import { powerOff } from '../../host/admin/fencing/agent.js';
+import type { FenceDevice } from '../../host/admin/fencing/agent_table.js';
+import { readAgentTable } from '../../host/admin/fencing/agent_table.js';
 import { realClock } from '../../host/env/clock.js';
 import { parseIpv4 } from '../../host/env/net.js';
 import { until } from '../lib/clustermounts.js';

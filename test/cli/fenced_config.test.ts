@@ -6,8 +6,8 @@ import { execFileSync, spawn } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { loadFencedConfig } from '../../host/cli/fenced_config.js';
-import type { FencedConfig } from '../../host/cli/fenced_config.js';
+import { loadFencedConfig } from '../../host/admin/fencing/config.js';
+import type { FencedConfig } from '../../host/admin/fencing/config.js';
 import { openRequests } from '../../host/cli/commands/fenced.js';
 
 const RUN = 'SCOUTFS_FENCED_RUN=/bin/true\n';

@@ -8,7 +8,7 @@ import t from 'tap';
 import { COMMANDS } from '../../host/cli/commands.js';
 import type { CommandSpec } from '../../host/cli/command.js';
 import { main } from '../../host/cli/frame.js';
-import { fencedConfigExample, loadFencedConfig } from '../../host/cli/fenced_config.js';
+import { fencedConfigExample, loadFencedConfig } from '../../host/admin/fencing/config.js';
 import { manPages } from '../../host/cli/man.js';
 import { realEnv } from '../../host/env/env.js';
 import { errnoError } from '../../host/observe/errors.js';

@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import type { Test } from 'tap';
 import t from 'tap';
 import type { CheckedFinding } from '../../host/cli/commands/doctor.js';
-import type { FileLocks } from '../../host/cli/file_lock_view.js';
+import type { FileLocks } from '../../host/admin/file_lock_view.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
 import { ClusterMounts, until } from '../lib/clustermounts.js';
 import { skipWithout, skipWithoutFuse } from '../lib/mounted.js';

@@ -16,7 +16,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
-import type { Cluster } from '../../host/cli/cluster_view.js';
+import type { Cluster } from '../../host/admin/cluster_view.js';
 import type { CheckReport } from '../../host/offline/check.js';
 import { sendSignal } from '../../host/env/os/signal.js';
 import type { Result } from './mounted.js';

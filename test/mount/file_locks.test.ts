@@ -3,8 +3,8 @@
  * the test delivers, limits, and invalid requests. Then a simulated cluster with an older leader.
  */
 import t from 'tap';
-import { FILE_LOCK_CHECK } from '../../host/cli/doctor/file_lock_checks.js';
-import type { Facts } from '../../host/cli/doctor/finding.js';
+import { FILE_LOCK_CHECK } from '../../host/admin/doctor/file_lock_checks.js';
+import type { Facts } from '../../host/admin/doctor/finding.js';
 import { POS_MAX } from '../../host/core/bytepos.js';
 import { runSteps } from '../../host/env/turns.js';
 import type { Channel } from '../../host/fuse/channel.js';

@@ -7,7 +7,7 @@ import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import type { Cluster, ClusterWait } from '../../host/cli/cluster_view.js';
+import type { Cluster, ClusterWait } from '../../host/admin/cluster_view.js';
 import { Rig, freePort, skipWithoutFuse } from '../lib/mounted.js';
 import { eventually, makeNodes } from '../lib/nodes.js';
 import type { Node } from '../lib/nodes.js';

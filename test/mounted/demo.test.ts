@@ -5,7 +5,7 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import type { Cluster } from '../../host/cli/cluster_view.js';
+import type { Cluster } from '../../host/admin/cluster_view.js';
 import { Rig, freePort, nightly, processesOf, skipWithoutFuse } from '../lib/mounted.js';
 import type { Result } from '../lib/mounted.js';
 import { Background, eventually } from '../lib/nodes.js';

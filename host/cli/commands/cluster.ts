@@ -12,11 +12,11 @@ import type { MountInfo } from '../../env/os/rundir.js';
 import { controlDirOf, listMounts, mountAt, runRoot } from '../../env/os/rundir.js';
 import { errnoError } from '../../observe/errors.js';
 import { HOLDS_FILE } from '../../observe/hold_lines.js';
-import type { MountReply } from '../cluster_view.js';
-import { CLUSTER_FILES, clusterLines, clustersOf } from '../cluster_view.js';
+import type { MountReply } from '../../admin/cluster_view.js';
+import { CLUSTER_FILES, clusterLines, clustersOf } from '../../admin/cluster_view.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
-import { FILE_LOCK_FILES, fileLockSection, fileLocksOf } from '../file_lock_view.js';
-import { holdSection, holdsOf } from '../hold_view.js';
+import { FILE_LOCK_FILES, fileLockSection, fileLocksOf } from '../../admin/file_lock_view.js';
+import { holdSection, holdsOf } from '../../admin/hold_view.js';
 import { pathOf } from './umount.js';
 import { pidPath } from '../../env/os/proc.js';
 

@@ -12,14 +12,14 @@ import type { MountInfo } from '../../env/os/rundir.js';
 import { controlDirOf, listMounts, mountAt } from '../../env/os/rundir.js';
 import { packageUrl } from '../../env/paths.js';
 import { errnoError } from '../../observe/errors.js';
-import type { MountReply } from '../cluster_view.js';
-import { CLUSTER_FILES } from '../cluster_view.js';
+import type { MountReply } from '../../admin/cluster_view.js';
+import { CLUSTER_FILES } from '../../admin/cluster_view.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { examine } from './doctor.js';
-import { gather } from '../doctor/facts.js';
-import type { Facts } from '../doctor/finding.js';
+import { gather } from '../../admin/doctor/facts.js';
+import type { Facts } from '../../admin/doctor/finding.js';
 import { isStopped } from './cluster.js';
-import { Feed } from '../dashboard/feed.js';
+import { Feed } from '../../admin/dashboard/feed.js';
 import { pathOf } from './umount.js';
 import { parseInRange } from '../values.js';
 
@@ -78,7 +78,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     host: LOOPBACK, port: port === undefined ? 0 : parseInRange(port, 'port', 1, PORT_MAX),
   };
   // Imported lazily, so that other commands do not load the web server.
-  const { Pages } = await import('../dashboard/pages.js');
+  const { Pages } = await import('../../admin/dashboard/pages.js');
   const dir = args.optional(0);
   const mounts = chosen(dir);
   const feed = new Feed({

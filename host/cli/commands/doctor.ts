@@ -9,17 +9,17 @@
  */
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { ARCHIVE_CHECKS } from '../doctor/archive_checks.js';
-import { CLUSTER_CHECKS } from '../doctor/cluster_checks.js';
-import { DEVICE_CHECKS } from '../doctor/device_checks.js';
-import type { Target } from '../doctor/facts.js';
-import { gather, isInMount } from '../doctor/facts.js';
-import type { Facts, Finding, Level } from '../doctor/finding.js';
-import { LEVELS, worstOf } from '../doctor/finding.js';
-import { FILE_LOCK_CHECK } from '../doctor/file_lock_checks.js';
-import { HOST_CHECKS } from '../doctor/host_checks.js';
-import { VOLUME_CHECKS } from '../doctor/volume_checks.js';
-import { HOLD_CHECK } from '../hold_view.js';
+import { ARCHIVE_CHECKS } from '../../admin/doctor/archive_checks.js';
+import { CLUSTER_CHECKS } from '../../admin/doctor/cluster_checks.js';
+import { DEVICE_CHECKS } from '../../admin/doctor/device_checks.js';
+import type { Target } from '../../admin/doctor/facts.js';
+import { gather, isInMount } from '../../admin/doctor/facts.js';
+import type { Facts, Finding, Level } from '../../admin/doctor/finding.js';
+import { LEVELS, worstOf } from '../../admin/doctor/finding.js';
+import { FILE_LOCK_CHECK } from '../../admin/doctor/file_lock_checks.js';
+import { HOST_CHECKS } from '../../admin/doctor/host_checks.js';
+import { VOLUME_CHECKS } from '../../admin/doctor/volume_checks.js';
+import { HOLD_CHECK } from '../../admin/hold_view.js';
 import { printable } from '../progress.js';
 
 const CHECKS = [

@@ -21,11 +21,11 @@ import { controlDirOf, listMounts, runRoot } from '../../env/os/rundir.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { FENCED_CONFIG_DEFAULT, FENCED_CONFIG_VARIABLE, loadFencedConfig } from
-  '../fenced_config.js';
-import { readAgentTable } from '../fencing/agent_table.js';
-import { checkDevices } from '../fencing/check.js';
-import type { FenceRequest, FenceSetup } from '../fencing/jobs.js';
-import { FenceJobs, requestLine } from '../fencing/jobs.js';
+  '../../admin/fencing/config.js';
+import { readAgentTable } from '../../admin/fencing/agent_table.js';
+import { checkDevices } from '../../admin/fencing/check.js';
+import type { FenceRequest, FenceSetup } from '../../admin/fencing/jobs.js';
+import { FenceJobs, requestLine } from '../../admin/fencing/jobs.js';
 
 /** Maximum delay before a signal is noticed. */
 const PIECE_MS = 100;

@@ -24,7 +24,7 @@ import { CORRUPTION_FILE, REPAIR_ADVICE, scrubResultText } from '../../observe/c
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { mountEntry } from '../doctor/facts.js';
+import { mountEntry } from '../../admin/doctor/facts.js';
 import { printable, startProgress } from '../progress.js';
 import { pacer } from '../rate_limit.js';
 import { parseCount, parseSize } from '../values.js';

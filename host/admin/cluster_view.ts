@@ -18,8 +18,8 @@ import { parsePending } from '../observe/pending.js';
 import { votesNeeded } from '../server/quorum/quorum_agent.js';
 import type { MemberState } from '../super/member_states.js';
 import { hasFailed, linesOf, memberStates } from '../super/member_states.js';
-import { printable } from './progress.js';
-import { tableLines } from './table.js';
+import { printable } from '../cli/progress.js';
+import { tableLines } from '../cli/table.js';
 
 export { fieldsOf } from '../super/member_states.js';
 

@@ -7,8 +7,8 @@
 import { hex16 } from '../observe/log.js';
 import { linesOf } from '../super/member_states.js';
 import type { MountReply } from './cluster_view.js';
-import { printable } from './progress.js';
-import { tableLines } from './table.js';
+import { printable } from '../cli/progress.js';
+import { tableLines } from '../cli/table.js';
 
 const OWN_FILE = 'debug/file_locks';
 const SERVER_FILE = 'debug/server_file_locks';

@@ -11,7 +11,7 @@ import type { Endpoint } from '../../env/net.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
 import type { Cluster, ClusterMember, ClusterWait } from '../cluster_view.js';
 import { isMissing, mayReconnect, quorumText } from '../cluster_view.js';
-import { openRequests } from '../commands/fenced.js';
+import { openRequests } from '../../cli/commands/fenced.js';
 import { controlDirOf } from '../../env/os/rundir.js';
 import type { Check, Finding, VolumeFacts } from './finding.js';
 import { note, problem, warning } from './finding.js';

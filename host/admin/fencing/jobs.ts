@@ -22,7 +22,7 @@ import { parseIpv4 } from '../../env/net.js';
 import type { Net } from '../../env/net.js';
 import { readControl, writeControl } from '../../env/os/control_access.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import type { FencedConfig } from '../fenced_config.js';
+import type { FencedConfig } from './config.js';
 import { powerOff } from './agent.js';
 import type { FenceDevice } from './agent_table.js';
 import type { ChildContext } from './child.js';

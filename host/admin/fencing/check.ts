@@ -6,7 +6,7 @@ import { basename } from 'node:path';
 import { ipv4String, parseIpv4 } from '../../env/net.js';
 import { readControl } from '../../env/os/control_access.js';
 import { controlDirOf, listMounts } from '../../env/os/rundir.js';
-import type { CommandIo } from '../command.js';
+import type { CommandIo } from '../../cli/command.js';
 import { powerStatus } from './agent.js';
 import type { FenceDevice } from './agent_table.js';
 import type { ChildContext } from './child.js';

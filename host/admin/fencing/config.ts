@@ -16,10 +16,10 @@
  */
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
-import { parseTimeMs } from '../core/duration.js';
-import { decodeSavedText, isSpoiledScript } from '../env/os/saved_text.js';
-import { asScoutfsError, errnoError } from '../observe/errors.js';
-import { strerror } from '../observe/strerror.js';
+import { parseTimeMs } from '../../core/duration.js';
+import { decodeSavedText, isSpoiledScript } from '../../env/os/saved_text.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { strerror } from '../../observe/strerror.js';
 
 export const FENCED_CONFIG_VARIABLE = 'SCOUTFS_FENCED_CONFIG_FILE';
 export const FENCED_CONFIG_DEFAULT = '/etc/scoutfs/scoutfs-fenced.conf';

@@ -32,7 +32,7 @@ import { presentSlots, readQuorumBlock } from '../../server/quorum/quorum_block.
 import { CORRUPTION_FILE, isSmallBlock, parseCorruptions } from '../../observe/corruption_log.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { parsePending } from '../../observe/pending.js';
-import { isStopped } from '../commands/cluster.js';
+import { isStopped } from '../../cli/commands/cluster.js';
 import { CLUSTER_FILES, clustersOf } from '../cluster_view.js';
 import { FILE_LOCK_FILES } from '../file_lock_view.js';
 import type { Facts, LogLine, LogFacts, MountFacts, VolumeFacts } from './finding.js';
