@@ -8,7 +8,7 @@ import { CRC_INIT, crc32c } from '../../host/core/crc32c.js';
 import { DATA_DEV_START_BLKNO, DATA_EXTENT_TYPE, DIRENT_FIRST_POS, DT_DIR, DT_REG, DataExtentVal,
   FS_ZONE, INODE_INDEX_DATA_SEQ_TYPE, INODE_INDEX_META_SEQ_TYPE, INODE_INDEX_ZONE, ROOT_INO,
   SUPER_BLKNO, XATTR_TYPE } from '../../host/core/format.js';
-import { viewOf, writeBlock } from '../../host/disk/block.js';
+import { writeBlock } from '../../host/disk/block.js';
 import { mkfs } from '../../host/offline/mkfs.js';
 import { superBlockOf, writeVolume } from '../../host/offline/rebuild/rebuild.js';
 import type { Item } from '../../host/offline/rebuild/tree.js';
@@ -18,6 +18,7 @@ import type { Id, Link } from '../../host/offline/repair/version.js';
 import { realClock } from '../../host/env/clock.js';
 import type { Device } from '../../host/env/device.js';
 import { realRandom } from '../../host/env/random.js';
+import { viewOf } from '../../host/util/bytes.js';
 
 export const FILES_PER_DIR = 1000;
 const FIRST_INO = 1024;

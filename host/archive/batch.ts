@@ -17,12 +17,13 @@ import {
   BATCH_LINKS_BYTES_MAX, BATCH_XATTRS_BYTES_MAX, DESCRIBED_DATA, DESCRIBED_PREALLOC,
   DESCRIBED_RETENTION, DESCRIBED_TARGET, DESCRIBE_REFUSE_OPEN, DESCRIPTION as D, EXPECT_CTIME,
   EXPECT_DATA_SEQ, EXPECT_META_SEQ, KEEP_CTIME, REQUEST, RESULT, XATTR_CREATES, XATTR_IS_HIDDEN,
-  XATTR_REMOVES, getTimeNs, getXattrs, padded, putXattr, viewOf, xattrBytes,
+  XATTR_REMOVES, getTimeNs, getXattrs, padded, putXattr, xattrBytes,
 } from '../fs/batch/format.js';
 import { CARRY_ARG, CARRY_BYTES } from '../fs/ioctl/carried.js';
 import { Dirent, IOCTLS } from '../fs/ioctl/table.js';
 import type { ErrnoName } from '../observe/errors.js';
 import { asScoutfsError, errnoError, errnoName } from '../observe/errors.js';
+import { viewOf } from '../util/bytes.js';
 import { timestampOf } from './file.js';
 
 /** The outcome for one inode. */

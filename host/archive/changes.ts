@@ -19,13 +19,13 @@ import type { Clock } from '../env/clock.js';
 import { realClock } from '../env/clock.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { hex16 } from '../observe/log.js';
+import { U64_MAX } from '../util/bytes.js';
 import type { ArchiveFile, FileStat } from './file.js';
 import { openFile } from './open.js';
 import { afterSeq } from './seq_index.js';
 import type { SeqIndex, SeqPosition } from './seq_index.js';
 
 const ROOT_INO = 1n;
-const U64_MAX = (1n << 64n) - 1n;
 const POLL_MS = 1000;
 /** Inodes examined concurrently. */
 const AHEAD = 16;

@@ -11,8 +11,8 @@ import {
   FIEMAP_LAST, FIEMAP_UNKNOWN, FIEMAP_UNWRITTEN, Fiemap, FiemapExtent, IOCTLS,
 } from '../fs/ioctl/table.js';
 import { asScoutfsError } from '../observe/errors.js';
+import { U64_MAX } from '../util/bytes.js';
 
-const U64_MAX = (1n << 64n) - 1n;
 const ROOM = Math.floor((CARRY_BYTES - CARRY_ARG - Fiemap.size) / FiemapExtent.size);
 
 /** A contiguous range of a file without holes. All numbers are bytes. */

@@ -18,6 +18,7 @@ import {
 } from '../fs/ioctl/table.js';
 import { ERRNO, asScoutfsError, errnoError } from '../observe/errors.js';
 import type { ErrnoName } from '../observe/errors.js';
+import { U64_MAX } from '../util/bytes.js';
 import { Batches } from './batch.js';
 import type {
   BatchStatus, DescribeOptions, Described, Expected, RecordRequest, StageRequest,
@@ -34,7 +35,6 @@ import type { QuotaRule } from './quota.js';
 import { afterSeq } from './seq_index.js';
 import type { SeqIndex, SeqPosition } from './seq_index.js';
 
-const U64_MAX = (1n << 64n) - 1n;
 const U32_MAX = 0xffffffff;
 const U8_MAX = 0xff;
 

@@ -1,7 +1,7 @@
 /**
  * Positions in the indexes that order inodes by the sequence number of their last change.
  */
-const U64_MAX = (1n << 64n) - 1n;
+import { U64_MAX } from '../util/bytes.js';
 const U32_MAX = 0xffffffff;
 
 /**

@@ -8,7 +8,7 @@
 import * as fs from 'node:fs';
 import { BlockHeader, SUPER_BLKNO, SuperBlock } from '../core/format.js';
 import { WARNING } from '../disk/advice.js';
-import { readBlock, viewOf } from '../disk/block.js';
+import { readBlock } from '../disk/block.js';
 import { dataStandIn } from '../offline/dump/save.js';
 import { quorumBlocks } from '../offline/rebuild/rebuild.js';
 import { snapshotDevice } from '../offline/snapshot.js';
@@ -24,6 +24,7 @@ import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { DUMPED, HOLDS_FILE, HOLD_FILE } from '../observe/hold_lines.js';
 import { strerrorNr } from '../observe/strerror.js';
 import { reclaimAll } from '../server/reclaim_all.js';
+import { viewOf } from '../util/bytes.js';
 import type { CommandIo } from './command.js';
 import { printable } from './progress.js';
 import { beforeReads, pacer } from './rate_limit.js';

@@ -11,6 +11,7 @@
  * BytePos values. Layout: le64, format.md 14.1.
  */
 import { ScoutfsError } from '../observe/errors.js';
+import { TWO32 } from '../util/bytes.js';
 import { BLOCK_SM_SIZE } from './constants.js';
 
 /** A number up to 2^53 - 1, a bigint beyond. */
@@ -18,8 +19,6 @@ export type BytePos = number | bigint;
 
 /** The maximum file size, which is one more than the maximum byte offset. */
 export const POS_MAX = 2n ** 63n - 1n;
-
-const TWO32 = 0x100000000;
 const BLOCK_MASK = BigInt(BLOCK_SM_SIZE - 1);
 const BLOCK_SHIFT = BigInt(Math.log2(BLOCK_SM_SIZE));
 

@@ -4,6 +4,7 @@
  *
  * Spec: format.md 3.1, 3.4.
  */
+import { TWO32 } from '../util/bytes.js';
 
 const FNV32_START = 0x811c9dc5;
 const FNV32_PRIME = 0x01000193;
@@ -11,7 +12,6 @@ const FNV64_START_HI = 0xcbf29ce4;
 const FNV64_START_LO = 0x84222325;
 /** The 64-bit prime is 2^40 plus this. */
 const FNV64_PRIME_LOW = 0x1b3;
-const TWO32 = 0x100000000;
 const FINGERPRINT_BITS = 32;
 
 /** `hash32`: an unsigned 32-bit number. */

@@ -8,6 +8,7 @@
  *
  * Source: item.md 3; host/core/items.ts documents each call.
  */
+import { TWO32 } from '../util/bytes.js';
 import { LIST_WINDOW } from './core.js';
 import type { FoundKey, Items, LockPtr, Refs, WideKey } from './items.js';
 import { ABSENT, VAL_MAX_BYTES } from './items.js';
@@ -15,7 +16,6 @@ import type { ItemExports } from './item_exports.js';
 import { ITEM_WINDOWS, NOT_COVERED } from './item_exports.js';
 import { ERRNO, ScoutfsError, errnoName } from '../observe/errors.js';
 
-const TWO32 = 0x100000000;
 const NAME_WINDOW_BYTES = 256;
 const RAW_ENOENT = -ERRNO.ENOENT;
 const RAW_ERANGE = -ERRNO.ERANGE;

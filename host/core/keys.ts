@@ -9,6 +9,7 @@
  *
  * Spec: format.md 7, 8.3, 9.3, 10.1, 11 (bloom).
  */
+import { U64_MAX } from '../util/bytes.js';
 import { fnv1a32, fnv1a64 } from './hash.js';
 import {
   BTREE_LEAF_ITEM_HASH_NR, FOREST_BLOOM_BITS, FOREST_BLOOM_FUNC_BITS, FOREST_BLOOM_NRS,
@@ -18,7 +19,6 @@ import {
 } from './format.js';
 import { ScoutfsError } from '../observe/errors.js';
 
-const U64_MAX = 0xffffffffffffffffn;
 const KEY_BITS = 216n;
 const KEY_NUMBER_MASK = (1n << KEY_BITS) - 1n;
 /** log2 of the factor between two orders of free extents. */

@@ -5,11 +5,10 @@
  * BytePos, a Seconds is a number where that is exact and a bigint beyond 2^53. Every time therefore
  * has one canonical form, and ordinary times never allocate. Layout: le64, signed.
  */
+import { TWO32 } from '../util/bytes.js';
 
 /** A number from -(2^53 - 1) to 2^53 - 1, a bigint beyond. */
 export type Seconds = number | bigint;
-
-const TWO32 = 0x100000000;
 
 export function getSeconds(v: DataView, o: number): Seconds {
   const n = v.getInt32(o + 4, true) * TWO32 + v.getUint32(o, true);

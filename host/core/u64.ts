@@ -8,8 +8,7 @@
  * a BytePos, a U64 is a number where that is exact and a bigint beyond.
  */
 import { ScoutfsError } from '../observe/errors.js';
-
-const TWO32 = 0x100000000;
+import { TWO32 } from '../util/bytes.js';
 
 /** Reads an le64 count. @throws ScoutfsError U64_RANGE (EIO) above 2^53 - 1 */
 export function u64(v: DataView, o: number): number {

@@ -16,6 +16,7 @@ import { BLOCK_LG_SHIFT, BLOCK_LG_SIZE, BLOCK_SM_SHIFT, BLOCK_SM_SIZE, BlockHead
 import type { Device } from '../env/device.js';
 import { alignedMemory } from '../env/device.js';
 import { ScoutfsError } from '../observe/errors.js';
+import { viewOf } from '../util/bytes.js';
 
 /** The two block sizes. */
 export type BlockUnit = 'small' | 'large';
@@ -41,10 +42,6 @@ export interface BlockExpect {
 /** A zeroed block whose memory suits direct I/O. */
 export function newBlock(unit: BlockUnit): Uint8Array {
   return alignedMemory(UNITS[unit].bytes);
-}
-
-export function viewOf(block: Uint8Array): DataView {
-  return new DataView(block.buffer, block.byteOffset, block.length);
 }
 
 /** Number of whole blocks on a device. */

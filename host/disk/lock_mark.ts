@@ -14,7 +14,8 @@
  * Spec: super.md 3.
  */
 import { assert } from '../observe/errors.js';
-import { blockCrc, viewOf } from './block.js';
+import { viewOf } from '../util/bytes.js';
+import { blockCrc } from './block.js';
 
 const ID_OFFSET = 32;
 const TOTAL_DATA_OFFSET = 104;

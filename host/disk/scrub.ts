@@ -15,7 +15,8 @@
 import * as F from '../core/format.js';
 import type { Device } from '../env/device.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
-import { checkBlock, deviceBlocks, newBlock, readBlock, viewOf } from './block.js';
+import { viewOf } from '../util/bytes.js';
+import { checkBlock, deviceBlocks, newBlock, readBlock } from './block.js';
 import type { Fault, Node } from './scrub/nodes.js';
 import { childrenOf, faultOf, rootOf } from './scrub/nodes.js';
 import type { Structure } from './scrub/structures.js';

@@ -18,8 +18,8 @@ import {
 } from '../core/format.js';
 import type { Device } from '../env/device.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
-import { blockCrc, checkBlock, deviceBlocks, readBlock, sealBlock, viewOf, writeBlock } from
-  './block.js';
+import { viewOf } from '../util/bytes.js';
+import { blockCrc, checkBlock, deviceBlocks, readBlock, sealBlock, writeBlock } from './block.js';
 import { LOCKED_TEXT, removeLock } from './lock_mark.js';
 
 /** A super block together with the bytes it was read from. */

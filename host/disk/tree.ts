@@ -12,7 +12,8 @@ import {
   BLOCK_LG_SIZE, BTREE_LEAF_ITEM_HASH_BYTES, BTREE_LEAF_ITEM_HASH_NR, BTREE_MAX_HEIGHT,
   BTREE_MAX_VAL_LEN, BlockRef, BtreeBlock, BtreeItem, Key,
 } from '../core/format.js';
-import { UNITS, deviceBlocks, viewOf } from './block.js';
+import { viewOf } from '../util/bytes.js';
+import { UNITS, deviceBlocks } from './block.js';
 import type { Device } from '../env/device.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 

@@ -23,6 +23,7 @@ import type { U64 } from '../core/u64.js';
 import { LOAD_GAP } from '../core/load_gap.js';
 import { anyU64, nextU64, setAnyU64, setU64, toU64, u64 } from '../core/u64.js';
 import { ScoutfsError } from '../observe/errors.js';
+import { TWO32 } from '../util/bytes.js';
 
 export const S_IFMT = 0o170000;
 export const S_IFDIR = 0o040000;
@@ -31,8 +32,6 @@ export const S_IFLNK = 0o120000;
 export const S_ISUID = 0o4000;
 export const S_ISGID = 0o2000;
 export const S_IXGRP = 0o010;
-
-const TWO32 = 0x100000000;
 
 /** Marks an index that has no item of this inode. */
 export const NO_SEQ = -1;

@@ -25,6 +25,7 @@ import type { Clock } from '../env/clock.js';
 import type { Op } from '../mount/op.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
 import { ScoutfsError, errnoError } from '../observe/errors.js';
+import { U64_MAX } from '../util/bytes.js';
 import type { InodeRec } from './inode_item.js';
 import {
   compareRules, isOver, ruleKey, ruleMatches, ruleState, totalName,
@@ -37,7 +38,6 @@ const RESULT_AGE_MAX_MS = 5000;
 const RESULTS_MAX = 10_000;
 /** Far above any real rule set. */
 export const RULES_MAX = 100_000;
-const U64_MAX = (1n << 64n) - 1n;
 const FIRST: WideKey = {
   zone: QUOTA_ZONE, first: 0n, type: QUOTA_RULE_TYPE, second: 0n, third: 0n, fourth: 0,
 };

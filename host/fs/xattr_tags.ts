@@ -11,6 +11,7 @@
  */
 import { XATTR_INDX_ZONE, XATTR_MAX_TOTL_U64, XATTR_TOTL_ZONE } from '../core/constants.js';
 import type { WideKey } from '../core/items.js';
+import { U64_MAX } from '../util/bytes.js';
 
 const PREFIX = Buffer.from('scoutfs.');
 const TAG_BYTES = 5;
@@ -18,7 +19,6 @@ const TAG_BYTES = 5;
 const TAGGED_MIN_BYTES = 14;
 const DOT = 0x2e;
 const ZERO = 0x30;
-const U64_MAX = (1n << 64n) - 1n;
 const INDX_MAJOR_MAX = 255n;
 
 export interface XattrTags {

@@ -19,6 +19,7 @@ import type { Seconds } from '../core/seconds.js';
 import { getSeconds, setSeconds } from '../core/seconds.js';
 import type { Attr, SetAttr, StatfsOut } from '../fs/vfs.js';
 import { SET_SIZE } from '../fs/vfs.js';
+import { TWO32 } from '../util/bytes.js';
 
 export const KERNEL_MAJOR = 7;
 export const KERNEL_MINOR = 45;
@@ -134,8 +135,6 @@ export const O_EXCL = 0o200;
 export { O_APPEND, O_DIRECT } from '../env/arch.js';
 
 export const NOTIFY = { INVAL_INODE: 2, STORE: 4, INC_EPOCH: 8, PRUNE: 9 } as const;
-
-const TWO32 = 0x100000000;
 /** Stands for inode 2^32 in node ids. */
 const DISPLACED = 2 ** 63;
 

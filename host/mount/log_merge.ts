@@ -23,10 +23,11 @@ import { incKey, keyBytes, makeKey } from '../core/keys.js';
 import { Rec, TreeReader, TreeSpace } from '../core/trees.js';
 import type { Device } from '../env/device.js';
 import type { Random } from '../env/random.js';
-import { decode, encode, viewOf } from '../net/messages.js';
+import { decode, encode } from '../net/messages.js';
 import type { Counters } from '../observe/counters.js';
 import { ERRNO, ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import type { TriggerName } from '../observe/triggers.js';
+import { viewOf } from '../util/bytes.js';
 
 /** Bytes merged at a time, if memory allows: the core needs five times as much. */
 const WINDOW_MAX_BYTES = 2 * 1024 * 1024;

@@ -12,9 +12,10 @@
 import type { Endpoint, TcpSocket } from '../env/net.js';
 import { C, type Counters } from '../observe/counters.js';
 import { ScoutfsError, asScoutfsError, assert } from '../observe/errors.js';
+import { viewOf } from '../util/bytes.js';
 import { KEY_MISMATCH, PEER_HAS_KEY, isKeyed } from './key/cluster_key.js';
 import type { Header, Side } from './messages.js';
-import { HEADER_BYTES, headerFault, readHeader, viewOf } from './messages.js';
+import { HEADER_BYTES, headerFault, readHeader } from './messages.js';
 
 export interface FrameEvents {
   /** A valid message; throwing closes the socket. The receiver owns `payload`. */

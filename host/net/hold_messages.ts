@@ -15,8 +15,9 @@
  */
 import { SuperBlock } from '../core/format.js';
 import { errnoError } from '../observe/errors.js';
+import { viewOf } from '../util/bytes.js';
 import type { Codec } from './messages.js';
-import { encode, viewOf } from './messages.js';
+import { encode } from './messages.js';
 
 const OPS = ['begin', 'check', 'end', 'list'] as const;
 const STATUSES = ['ok', 'unknown', 'noSpace', 'tooMany'] as const;

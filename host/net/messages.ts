@@ -19,6 +19,7 @@ import * as F from '../core/format.js';
 import { setU64, u64 } from '../core/u64.js';
 import type { ErrnoName } from '../observe/errors.js';
 import { ScoutfsError } from '../observe/errors.js';
+import { viewOf } from '../util/bytes.js';
 
 export const HEADER_BYTES = 32;
 export const PAYLOAD_BYTES_MAX = F.NET_MAX_DATA_LEN;
@@ -119,10 +120,6 @@ export function decode<T>(codec: Codec<T>, bytes: Uint8Array): T {
     });
   }
   return codec.read(viewOf(bytes), 0);
-}
-
-export function viewOf(bytes: Uint8Array): DataView {
-  return new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
 
 /** How the server handles a request with a wrong payload length. */

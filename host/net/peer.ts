@@ -26,9 +26,10 @@ import * as F from '../core/format.js';
 import { C, type Counters } from '../observe/counters.js';
 import type { ErrnoName } from '../observe/errors.js';
 import { ScoutfsError, assert } from '../observe/errors.js';
+import { viewOf } from '../util/bytes.js';
 import type { FramedSocket } from './frame.js';
 import type { Header } from './messages.js';
-import { encodeMessage, viewOf, wireErrno, wireError } from './messages.js';
+import { encodeMessage, wireErrno, wireError } from './messages.js';
 
 /** Maximum outstanding requests. Submitting more fails with ENOBUFS. */
 export const KEPT_MESSAGES_MAX = 1_000_000;

@@ -11,7 +11,7 @@ import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN } from '../core/format.js';
 import type { SuperBlock } from '../core/format.js';
 import type { Device } from '../env/device.js';
 import { ScoutfsError } from '../observe/errors.js';
-import { viewOf } from '../disk/block.js';
+import { viewOf } from '../util/bytes.js';
 import { Exclusion, REAL_ENV, breakStaleLock } from './exclusion.js';
 import { checkNotInUse } from './in_use.js';
 import { checkRoles, readOfflineSuper, rewriteSuper } from '../disk/super.js';

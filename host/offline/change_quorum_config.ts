@@ -19,7 +19,7 @@ import { QuorumConfig } from '../core/format.js';
 import type { SuperBlock } from '../core/format.js';
 import type { Device } from '../env/device.js';
 import { ScoutfsError } from '../observe/errors.js';
-import { viewOf } from '../disk/block.js';
+import { viewOf } from '../util/bytes.js';
 import { Exclusion, REAL_ENV, breakStaleLock } from './exclusion.js';
 import { checkUnmounted } from './in_use.js';
 import { addrText, checkSlots, configuredSlots, slotArray } from '../disk/quorum_slots.js';

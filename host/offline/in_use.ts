@@ -18,7 +18,8 @@ import type { SuperBlock } from '../core/format.js';
 import type { Device } from '../env/device.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { hex16 } from '../observe/log.js';
-import { readBlock, viewOf } from '../disk/block.js';
+import { readBlock } from '../disk/block.js';
+import { viewOf } from '../util/bytes.js';
 
 /** Offset of `events` in a quorum block. */
 const EVENTS_OFFSET = 40;

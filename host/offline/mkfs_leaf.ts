@@ -19,7 +19,8 @@ import {
 } from '../core/format.js';
 import type { Key } from '../core/format.js';
 import { keyBytes, leafHashBucket } from '../core/keys.js';
-import { newBlock, sealBlock, viewOf } from '../disk/block.js';
+import { newBlock, sealBlock } from '../disk/block.js';
+import { viewOf } from '../util/bytes.js';
 
 export interface LeafItem {
   key: Key;

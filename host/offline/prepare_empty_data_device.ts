@@ -12,7 +12,8 @@ import {
 } from '../core/format.js';
 import type { Device } from '../env/device.js';
 import { ScoutfsError } from '../observe/errors.js';
-import { deviceBlocks, newBlock, sealBlock, viewOf, writeBlock } from '../disk/block.js';
+import { deviceBlocks, newBlock, sealBlock, writeBlock } from '../disk/block.js';
+import { viewOf } from '../util/bytes.js';
 import { Exclusion, REAL_ENV, hasStaleLock } from './exclusion.js';
 import { checkNotInUse } from './in_use.js';
 import { countText } from '../disk/sizes.js';

@@ -20,7 +20,7 @@ import {
 import type { AllocListHead, AllocRoot, BtreeRoot } from '../core/format.js';
 import type { Device } from '../env/device.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
-import { viewOf } from '../disk/block.js';
+import { viewOf } from '../util/bytes.js';
 import {
   allocItem, clientItem, fsItem, logTreesItem, mergeItem, parentItem, safely, srchItem,
 } from './print_items.js';

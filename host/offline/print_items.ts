@@ -20,6 +20,7 @@ import {
 import type { BtreeRoot, Key } from '../core/format.js';
 import { keyToString } from '../core/keys.js';
 import { asScoutfsError } from '../observe/errors.js';
+import { U64_MAX } from '../util/bytes.js';
 import {
   allocRootText, hex16, hex8, listHeadText, printable, refText, srchFileText, word,
 } from './print_text.js';
@@ -28,8 +29,6 @@ import type { TreeItem } from '../disk/tree.js';
 
 /** Lines of a leaf item, each ending in a line feed. */
 export type ItemPrinter = (item: TreeItem) => string;
-
-const U64_MAX = 0xffffffffffffffffn;
 /** Upstream's dump truncates symlink targets to the length of a name. */
 const TARGET_SHOWN_BYTES = 255;
 

@@ -8,7 +8,7 @@ import {
   AF_IPV4, QUORUM_BLKNO, QUORUM_EVENT_NR, QuorumBlockEvent,
 } from '../core/format.js';
 import type { BtreeRoot, SuperBlock } from '../core/format.js';
-import { viewOf } from '../disk/block.js';
+import { viewOf } from '../util/bytes.js';
 import {
   allocRootText, headerText, hex16, listHeadText, rootText, word,
 } from './print_text.js';

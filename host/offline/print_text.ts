@@ -5,7 +5,8 @@
 import type {
   AllocListHead, AllocRoot, BlockRef, BtreeRoot, SrchEntry, SrchFile,
 } from '../core/format.js';
-import { blockCrc, viewOf } from '../disk/block.js';
+import { blockCrc } from '../disk/block.js';
+import { viewOf } from '../util/bytes.js';
 
 /** Lines of tokens are broken before this column. */
 const WRAP_COLUMN = 78;

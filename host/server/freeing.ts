@@ -11,9 +11,9 @@ import {
   LOG_MERGE_FREEING_ZONE, LogMergeFreeing, Key,
 } from '../core/format.js';
 import { keyBytes, keyOnes, makeKey } from '../core/keys.js';
-import { viewOf } from '../net/messages.js';
 import { Rec, type Found } from '../core/trees.js';
 import { asScoutfsError } from '../observe/errors.js';
+import { viewOf } from '../util/bytes.js';
 import { HOLD_BLOCKS, sized, type Hold } from './commit.js';
 import type { ServerContext } from './context.js';
 

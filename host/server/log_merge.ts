@@ -27,9 +27,10 @@ import {
 import type { LogTrees } from '../core/format.js';
 import { compareKeys, incKey, keyBytes, keyOnes, keyZeros, makeKey } from '../core/keys.js';
 import { Rec, parentOf } from '../core/trees.js';
-import { decode, encode, viewOf } from '../net/messages.js';
+import { decode, encode } from '../net/messages.js';
 import { C } from '../observe/counters.js';
 import { errnoError } from '../observe/errors.js';
+import { viewOf } from '../util/bytes.js';
 import { sized, withRec, type Commits, type Hold } from './commit.js';
 import type { ServerContext } from './context.js';
 import { MERGE_STATUS_KEY, rangeKey } from './finalize.js';

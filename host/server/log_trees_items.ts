@@ -10,11 +10,10 @@ import type { Ptr } from '../core/core.js';
 import { Key, LOG_TREES_FINALIZED, LOG_TREES_ZONE, LogTrees } from '../core/format.js';
 import { compareKeys, decKey, incKey, keyBytes, makeKey } from '../core/keys.js';
 import type { TreeReader } from '../core/trees.js';
-import { decode, viewOf } from '../net/messages.js';
+import { decode } from '../net/messages.js';
 import { ScoutfsError } from '../observe/errors.js';
+import { U64_MAX, viewOf } from '../util/bytes.js';
 import { sized } from './commit.js';
-
-const U64_MAX = 0xffffffffffffffffn;
 
 export interface LogTreesItem {
   bytes: Uint8Array;

@@ -11,11 +11,11 @@ import type { BtreeRoot } from '../core/format.js';
 import {
   AF_IPV4, MOUNTED_CLIENT_QUORUM, MOUNTED_CLIENT_ZONE, MountedClientBtreeVal,
 } from '../core/format.js';
-import { Key } from '../core/format.js';
 import { incKey, keyBytes, makeKey } from '../core/keys.js';
 import { TreeReader, withRoot } from '../core/trees.js';
-import { decode, encode, viewOf } from '../net/messages.js';
+import { decode, encode } from '../net/messages.js';
 import type { Endpoint } from '../env/net.js';
+import { viewOf } from '../util/bytes.js';
 import type { Commits, Hold } from './commit.js';
 import { sized } from './commit.js';
 

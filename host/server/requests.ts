@@ -12,11 +12,11 @@ import type { MemberConnection } from '../net/member_messages.js';
 import { MemberConnections } from '../net/member_messages.js';
 import {
   LockPlain, NET_CMD_FILE_LOCK, NET_CMD_GET_MEMBERS, NET_CMD_HOLD, U64, commandName, decode, encode,
-  viewOf,
 } from '../net/messages.js';
 import type { NetRequest } from '../net/peer.js';
 import { C } from '../observe/counters.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
+import { viewOf } from '../util/bytes.js';
 import type { ServerContext } from './context.js';
 import type { FarewellWorker } from './farewell_worker.js';
 import type { LogMerges } from './log_merge.js';

@@ -22,8 +22,9 @@ import type {
 } from '../core/format.js';
 import { compareKeys, keyBytes, keyZeros } from '../core/keys.js';
 import { References } from '../disk/references.js';
-import { encode, viewOf } from '../net/messages.js';
+import { encode } from '../net/messages.js';
 import { errnoError } from '../observe/errors.js';
+import { viewOf } from '../util/bytes.js';
 import type { Commits } from './commit.js';
 import { withRec } from './commit.js';
 import type { ServerContext } from './context.js';

@@ -13,9 +13,9 @@ import type { Facts, Level, MountFacts, VolumeFacts } from '../../host/admin/doc
 import { redactor } from '../../host/admin/doctor/redact.js';
 import * as F from '../../host/core/format.js';
 import { slotArray } from '../../host/disk/quorum_slots.js';
-import { viewOf } from '../../host/disk/block.js';
 import type { DeviceProbe } from '../../host/env/device/probe.js';
 import { systemWith } from '../../host/env/os/system_files.js';
+import { viewOf } from '../../host/util/bytes.js';
 import { tempDir } from '../lib/shared.js';
 
 const GIB = 1024 ** 3;

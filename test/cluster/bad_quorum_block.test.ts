@@ -4,10 +4,10 @@
 import t from 'tap';
 import * as F from '../../host/core/format.js';
 import { checkVolume } from '../../host/offline/check.js';
-import { viewOf } from '../../host/net/messages.js';
 import { accountsForAllTerms } from '../../host/server/quorum/old_leaders.js';
 import { VERIFY_MS } from '../../host/server/quorum/own_block.js';
 import type { SlotBlock } from '../../host/server/quorum/quorum_block.js';
+import { viewOf } from '../../host/util/bytes.js';
 import { nightly } from '../lib/mounted.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import type { SimVolume } from '../lib/simmount.js';

@@ -6,11 +6,10 @@
  * that survived a power cut, then determines what is durable. Source: server.md 4.3, forest.md 1.
  */
 import { SUPER_BLKNO, SuperBlock } from '../../host/core/format.js';
-import { LOG_TREES_FINALIZED, LOG_TREES_ZONE, LogTrees, NetRoots } from
-  '../../host/core/format.js';
 import { makeWalker } from '../../host/disk/tree.js';
+import { viewOf } from '../../host/util/bytes.js';
 import type { SimDevice } from '../lib/sim_device.js';
-import { encode, viewOf } from '../../host/net/messages.js';
+import { encode } from '../../host/net/messages.js';
 
 const SMALL_BYTES = 4096;
 export const SUPER_OFFSET = SUPER_BLKNO * SMALL_BYTES;

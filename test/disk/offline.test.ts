@@ -4,7 +4,7 @@
  */
 import { createHash } from 'node:crypto';
 import t from 'tap';
-import { readBlock, sealBlock, viewOf, writeBlock } from '../../host/disk/block.js';
+import { readBlock, sealBlock, writeBlock } from '../../host/disk/block.js';
 import { changeFormatVersion } from '../../host/offline/change_format_version.js';
 import { changeQuorumConfig } from '../../host/offline/change_quorum_config.js';
 import { checkNotInUse } from '../../host/offline/in_use.js';
@@ -20,6 +20,7 @@ import type { SuperBlock } from '../../host/core/format.js';
 import { realEnv } from '../../host/env/env.js';
 import type { Device } from '../../host/env/device.js';
 import { encodeQuorumBlock } from '../../host/server/quorum/quorum_block.js';
+import { viewOf } from '../../host/util/bytes.js';
 import { imageDevice, recorded } from '../lib/image.js';
 import { tempDir, vectors } from '../lib/shared.js';
 import { addrOf, optionsOf } from '../lib/volume_vectors.js';

@@ -3,7 +3,7 @@
  * survives corruption anywhere and reports its location.
  */
 import t from 'tap';
-import { readBlock, sealBlock, viewOf, writeBlock } from '../../host/disk/block.js';
+import { readBlock, sealBlock, writeBlock } from '../../host/disk/block.js';
 import { mkfs } from '../../host/offline/mkfs.js';
 import { printVolume } from '../../host/offline/print.js';
 import { tokenLines } from '../../host/offline/print_text.js';
@@ -12,6 +12,7 @@ import { readOfflineSuper, writeSuper } from '../../host/disk/super.js';
 import { openDevice } from '../../host/env/device.js';
 import type { Device } from '../../host/env/device.js';
 import { realEnv } from '../../host/env/env.js';
+import { viewOf } from '../../host/util/bytes.js';
 import { seeded } from '../lib/core.js';
 import { hexBytes } from '../lib/hex.js';
 import { imageDevice } from '../lib/image.js';

@@ -3,8 +3,9 @@
  * names the device and the cause. Also blocks that do not match their reference.
  */
 import t from 'tap';
-import { checkBlock, newBlock, readBlock, readChecked, sealBlock, viewOf, writeBlock } from
-  '../../host/disk/block.js';
+import {
+  checkBlock, newBlock, readBlock, readChecked, sealBlock, writeBlock,
+} from '../../host/disk/block.js';
 import { mkfs } from '../../host/offline/mkfs.js';
 import { hasSuperMagic, readMetaSuper, readOfflineSuper, readSupers, uuidText, writeSuper } from
   '../../host/disk/super.js';
@@ -12,6 +13,7 @@ import type { SuperBlock } from '../../host/core/format.js';
 import { openDevice } from '../../host/env/device.js';
 import type { Device } from '../../host/env/device.js';
 import { realEnv } from '../../host/env/env.js';
+import { viewOf } from '../../host/util/bytes.js';
 import { imageDevice } from '../lib/image.js';
 import { skipWithoutZstd, tempDir, unpackFixture } from '../lib/shared.js';
 

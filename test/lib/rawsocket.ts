@@ -2,9 +2,10 @@
  * One end of a simulated TCP connection that sends arbitrary bytes and collects the complete
  * messages it receives.
  */
-import { HEADER_BYTES, readHeader, viewOf } from '../../host/net/messages.js';
+import { HEADER_BYTES, readHeader } from '../../host/net/messages.js';
 import type { Header } from '../../host/net/messages.js';
 import type { TcpSocket } from '../../host/env/net.js';
+import { viewOf } from '../../host/util/bytes.js';
 
 export interface Received {
   header: Header;

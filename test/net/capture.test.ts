@@ -13,9 +13,11 @@ import t from 'tap';
 import * as F from '../../host/core/format.js';
 import { silentLog } from '../../host/observe/log.js';
 import { Client } from '../../host/mount/client.js';
-import { HEADER_BYTES, LockGrant, LockPlain, U64, commandName, decode, encode, encodeMessage,
-  readHeader, viewOf } from '../../host/net/messages.js';
+import {
+  HEADER_BYTES, LockGrant, LockPlain, U64, commandName, decode, encode, encodeMessage, readHeader,
+} from '../../host/net/messages.js';
 import type { Header, Lock } from '../../host/net/messages.js';
+import { viewOf } from '../../host/util/bytes.js';
 import { ADDR, connect, makeVolume, startServer, until } from '../lib/server.js';
 import { RawSocket } from '../lib/rawsocket.js';
 import type { Received } from '../lib/rawsocket.js';

@@ -9,9 +9,10 @@ import type { ErrnoName } from '../../host/observe/errors.js';
 import { ERRNO } from '../../host/observe/errors.js';
 import {
   COMMANDS, HEADER_BYTES, LockPlain, LockRecover, commandName, encode, encodeMessage, headerFault,
-  readHeader, viewOf, wireErrno, wireError,
+  readHeader, wireErrno, wireError,
 } from '../../host/net/messages.js';
 import { payloadCodec } from '../../host/net/payloads.js';
+import { viewOf } from '../../host/util/bytes.js';
 import { fixturesDir, vectors } from '../lib/shared.js';
 
 interface NetVectors {

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import t from 'tap';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, DATA_DEV_START_BLKNO, QUORUM_BLKNO, QUORUM_EVENT_BEGIN,
   ROOT_INO, SUPER_BLKNO, SuperBlock } from '../../host/core/format.js';
-import { checkBlock, viewOf } from '../../host/disk/block.js';
+import { checkBlock } from '../../host/disk/block.js';
 import { changeFormatVersion } from '../../host/offline/change_format_version.js';
 import { changeQuorumConfig } from '../../host/offline/change_quorum_config.js';
 import { checkVolume } from '../../host/offline/check.js';
@@ -18,6 +18,7 @@ import { probeOutdated } from '../../host/offline/repair/newer.js';
 import { readOfflineSuper, readSupers } from '../../host/disk/super.js';
 import type { Device } from '../../host/env/device.js';
 import { OwnQuorumBlock } from '../../host/server/quorum/own_block.js';
+import { viewOf } from '../../host/util/bytes.js';
 import { dumpTo, loadFrom } from '../lib/dumps.js';
 import { MemDevice } from '../lib/memdevice.js';
 import { OverlayDevice } from '../lib/overlay.js';

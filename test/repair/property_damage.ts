@@ -3,11 +3,12 @@
  */
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, BlockHeader, QUORUM_BLKNO, QUORUM_BLOCKS, SUPER_BLKNO }
   from '../../host/core/format.js';
-import { sealBlock, viewOf } from '../../host/disk/block.js';
+import { sealBlock } from '../../host/disk/block.js';
 import { walkContext, walkVolume } from '../../host/offline/check/walk.js';
 import { readOnlyDevice } from '../../host/disk/read_only.js';
 import type { RepairOptions } from '../../host/offline/repair.js';
 import { readOfflineSuper } from '../../host/disk/super.js';
+import { viewOf } from '../../host/util/bytes.js';
 import { pick } from '../fuzz/values.js';
 import type { Below } from '../fuzz/values.js';
 import { seededRandom } from '../lib/treespace.js';

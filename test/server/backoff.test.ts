@@ -5,7 +5,6 @@
 import t from 'tap';
 import * as F from '../../host/core/format.js';
 import { randomFrom } from '../../host/env/random.js';
-import { viewOf } from '../../host/net/messages.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { silentLog } from '../../host/observe/log.js';
 import {
@@ -14,6 +13,7 @@ import {
 import { Member } from '../../host/server/quorum/member.js';
 import { encodeQuorumBlock } from '../../host/server/quorum/quorum_block.js';
 import type { ServerEvents, ServerRun } from '../../host/server/server_run.js';
+import { viewOf } from '../../host/util/bytes.js';
 import { MemDevice } from '../lib/memdevice.js';
 import { SimClock } from '../lib/simclock.js';
 import { SimNet } from '../lib/simnet.js';

@@ -4,12 +4,12 @@
 import t from 'tap';
 import * as F from '../../host/core/format.js';
 import { randomFrom } from '../../host/env/random.js';
-import { viewOf } from '../../host/net/messages.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { silentLog } from '../../host/observe/log.js';
 import { Member } from '../../host/server/quorum/member.js';
 import { encodeQuorumBlock, readQuorumBlock } from '../../host/server/quorum/quorum_block.js';
 import type { ServerEvents } from '../../host/server/server_run.js';
+import { viewOf } from '../../host/util/bytes.js';
 import { MemDevice } from '../lib/memdevice.js';
 import { SimClock } from '../lib/simclock.js';
 import { SimNet } from '../lib/simnet.js';

@@ -16,7 +16,7 @@ import {
   encodeQuorumBlock, encodeQuorumMessage, findServer, readQuorumBlock,
 } from '../../host/server/quorum/quorum_block.js';
 import { PEER_HAS_KEY } from '../../host/net/key/cluster_key.js';
-import { viewOf } from '../../host/net/messages.js';
+import { viewOf } from '../../host/util/bytes.js';
 import { MemDevice } from '../lib/memdevice.js';
 import { SimClock, settle } from '../lib/simclock.js';
 import { SimNet } from '../lib/simnet.js';

@@ -4,7 +4,6 @@
  */
 import t from 'tap';
 import * as F from '../../host/core/format.js';
-import { viewOf } from '../../host/net/messages.js';
 import type { Action, QuorumMsg, ServerStatus } from '../../host/server/quorum/quorum_agent.js';
 import { QuorumAgent, votesNeeded } from '../../host/server/quorum/quorum_agent.js';
 import type { Slot } from '../../host/server/quorum/quorum_block.js';
@@ -12,6 +11,7 @@ import {
   checkQuorumConfig, decodeQuorumBlock, decodeQuorumMessage, encodeQuorumBlock,
   encodeQuorumMessage, leadersToFence, serverSlot,
 } from '../../host/server/quorum/quorum_block.js';
+import { viewOf } from '../../host/util/bytes.js';
 import { vectors } from '../lib/shared.js';
 
 interface Step {

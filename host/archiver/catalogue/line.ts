@@ -13,12 +13,12 @@
  */
 import { isUtf8 } from 'node:buffer';
 import { ScoutfsError } from '../../observe/errors.js';
+import { U64_MAX } from '../../util/bytes.js';
 
 export const ROOT_INO = 1;
 export const LINE_BYTES_MAX = 32 << 20;
 const NAME_BYTES_MAX = 255;
 const U32_MAX = 0xffffffff;
-const U64_MAX = (1n << 64n) - 1n;
 const SIZE_MAX = (1n << 63n) - 1n;
 const TIME_NS_MAX = SIZE_MAX * 1_000_000_000n;
 const S_IFMT = 0o170000;

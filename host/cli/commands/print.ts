@@ -7,13 +7,14 @@
  * Spec: cli.md 1.4.
  */
 import { QUORUM_BLKNO, QUORUM_BLOCKS } from '../../core/format.js';
-import { readBlock, viewOf } from '../../disk/block.js';
+import { readBlock } from '../../disk/block.js';
 import type { Device } from '../../env/device.js';
 import { printVolume } from '../../offline/print.js';
 import type { PrintResult } from '../../offline/print.js';
 import { eventName, rawEvents } from '../../offline/print_super.js';
 import { uuidText } from '../../disk/super.js';
 import { ScoutfsError } from '../../observe/errors.js';
+import { viewOf } from '../../util/bytes.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { startProgress } from '../progress.js';
 import { fsidText } from '../volume_lines.js';

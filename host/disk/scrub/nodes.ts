@@ -6,7 +6,8 @@
  * Spec: format.md 9, 10.2, 13.1.
  */
 import * as F from '../../core/format.js';
-import { checkBlock, viewOf } from '../block.js';
+import { viewOf } from '../../util/bytes.js';
+import { checkBlock } from '../block.js';
 import { itemsInOrder, rawRef } from '../tree.js';
 import type { Structure } from './structures.js';
 

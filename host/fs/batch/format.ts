@@ -21,6 +21,7 @@
  * because its generic codec would cost more than the operations. Spec: ioctl.md 7.4.
  */
 import { errnoError } from '../../observe/errors.js';
+import { viewOf } from '../../util/bytes.js';
 
 /** Limits of one call. */
 export const BATCH_INODES_MAX = 256;
@@ -93,10 +94,6 @@ export interface BatchRequest {
 
 export function padded(lenBytes: number): number {
   return Math.ceil(lenBytes / ALIGN_BYTES) * ALIGN_BYTES;
-}
-
-export function viewOf(bytes: Uint8Array): DataView {
-  return new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
 }
 
 export function getTimeNs(v: DataView, at: number): bigint {

@@ -4,7 +4,8 @@
  * Invariant: a record that is complete stays in place; only its errno may still change.
  */
 import { ERRNO, asScoutfsError } from '../../observe/errors.js';
-import { RESULT, padded, viewOf } from './format.js';
+import { viewOf } from '../../util/bytes.js';
+import { RESULT, padded } from './format.js';
 
 export class Results {
   readonly bytes: Buffer;

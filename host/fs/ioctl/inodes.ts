@@ -22,12 +22,12 @@ import { keyOnes, makeKey } from '../../core/keys.js';
 import type { Committed } from '../../mount/committed.js';
 import { MODE_READ } from '../../mount/op.js';
 import { errnoError } from '../../observe/errors.js';
+import { U64_MAX } from '../../util/bytes.js';
 import type { Handlers } from './frame.js';
 import { batches, once } from './once.js';
 import { WALK_DATA_SEQ, WALK_META_SEQ, WALK_META_UNSTABLE } from './table.js';
 import type { ArgOf } from './table.js';
 
-const U64_MAX = (1n << 64n) - 1n;
 const INO_BYTES = 8;
 /** No system call returns more. */
 const RESULT_MAX = 2 ** 31 - 1;

@@ -14,12 +14,12 @@ import type { Items, Refs, WideKey } from '../../core/items.js';
 import type { Op } from '../../mount/op.js';
 import { MODE_READ } from '../../mount/op.js';
 import { errnoError } from '../../observe/errors.js';
+import { U64_MAX } from '../../util/bytes.js';
 import type { Handlers, Step } from './frame.js';
 import type { Values } from './struct.js';
 import { Dirent, InoPathResult } from './table.js';
 import type { ArgOf } from './table.js';
 
-const U64_MAX = (1n << 64n) - 1n;
 /** The longest record of one link. */
 const REF_BYTES_MAX = 288;
 const REF_NAME = 29;

@@ -16,12 +16,12 @@ import type { Items } from '../../core/items.js';
 import { makeKey, xattrIndxLockRange, xattrTotlLockRange } from '../../core/keys.js';
 import type { Committed } from '../../mount/committed.js';
 import { errnoError } from '../../observe/errors.js';
+import { U64_MAX } from '../../util/bytes.js';
 import { positionKey } from '../xattr_tags.js';
 import type { Handlers } from './frame.js';
 import { batches } from './once.js';
 import { XattrTotal } from './table.js';
 
-const U64_MAX = (1n << 64n) - 1n;
 const ALIGN = 8n;
 /** The largest result of a system call. */
 const RESULT_MAX = BigInt(2 ** 31 - 1);

@@ -10,6 +10,7 @@ import { fnv1a64 } from '../../core/hash.js';
 import type { Committed, Found } from '../../mount/committed.js';
 import { MODE_READ, Wait } from '../../mount/op.js';
 import { errnoError } from '../../observe/errors.js';
+import { U64_MAX } from '../../util/bytes.js';
 import type { Permissions } from '../permission.js';
 import { MAY_READ } from '../permission.js';
 import type { Xattrs } from '../xattr.js';
@@ -18,7 +19,6 @@ import type { Invocation, Handlers, Step } from './frame.js';
 import { ListxattrHidden, SEARCH_END, SearchXattrs } from './table.js';
 import type { ArgOf } from './table.js';
 
-const U64_MAX = (1n << 64n) - 1n;
 const NAME_MAX_BYTES = 255;
 const INO_BYTES = 8;
 /** Bytes of names per call; the caller continues from the returned position. */

@@ -12,13 +12,13 @@
  * Spec: format.md 7 and 8.3.
  */
 import { FS_ZONE, INODE_INDEX_ZONE, ORPHAN_TYPE, ORPHAN_ZONE } from '../../core/format.js';
+import { TWO32 } from '../../util/bytes.js';
 
 export const KEY_BYTES = 32;
 /** Offsets of the one-byte fields. */
 export const KEY_FOURTH = 24;
 export const KEY_ZONE = 25;
 export const KEY_TYPE = 26;
-const TWO32 = 0x100000000;
 const GROUP_MASK = 1023;
 
 /** A key in its own buffer. */

@@ -11,6 +11,7 @@
  */
 import { BLOCK_LG_SIZE, SRCH_BLOCK_SAFE_BYTES } from '../../core/format.js';
 import type { SrchEntry } from '../../core/format.js';
+import { TWO32 } from '../../util/bytes.js';
 
 const ENTRIES_OFFSET = 112;
 const FIRST_OFFSET = 32;
@@ -18,7 +19,6 @@ const LAST_OFFSET = 56;
 const TAIL_OFFSET = 80;
 export const ENTRY_BYTES = 24;
 const FIELD_BYTES_MAX = 8;
-const TWO32 = 0x100000000;
 
 /** An entry as it is stored: hash, ino and id, little endian. */
 export type EntryView = DataView;

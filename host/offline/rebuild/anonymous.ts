@@ -18,6 +18,7 @@ import {
 } from '../../core/format.js';
 import { CRC_INIT, crc32c } from '../../core/crc32c.js';
 import { direntNameHash } from '../../core/hash.js';
+import { viewOf } from '../../util/bytes.js';
 import { KEY_BYTES, compareKeys, num, setNum, typeOf, zoneOf } from '../check/keys.js';
 import { parseTags } from '../check/xattr.js';
 import { Renamer } from './names.js';
@@ -34,10 +35,6 @@ const WELL_KNOWN = new Set(['security.capability', 'security.selinux', 'security
 const ACLS = new Set(['system.posix_acl_access', 'system.posix_acl_default']);
 /** Xattrs are searched by name across the volume, so they share one replacement scope. */
 const EVERYWHERE = 0;
-
-function viewOf(bytes: Uint8Array): DataView {
-  return new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
-}
 
 /** Collects items in any order and emits them in key order. */
 class Sorter {

@@ -8,6 +8,7 @@
 import {
   DATA_EXTENT_TYPE, DataExtentVal, FS_ZONE, INODE_TYPE, SEF_OFFLINE, SEF_UNWRITTEN,
 } from '../../core/format.js';
+import { viewOf } from '../../util/bytes.js';
 import { num, setNum, typeOf, zoneOf } from '../check/keys.js';
 import type { MakeStage } from './rebuild.js';
 import type { Item } from './tree.js';
@@ -15,10 +16,6 @@ import type { Item } from './tree.js';
 /** Offsets of the block counts in an inode. */
 const ONLINE_OFFSET = 32;
 const OFFLINE_OFFSET = 40;
-
-function viewOf(bytes: Uint8Array): DataView {
-  return new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
-}
 
 function released(inode: Item): Item {
   const value = inode.value.slice();

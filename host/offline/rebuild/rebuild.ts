@@ -23,6 +23,7 @@ import type { Device } from '../../env/device.js';
 import type { Random } from '../../env/random.js';
 import { ScoutfsError } from '../../observe/errors.js';
 import { newBlock, sealBlock } from '../../disk/block.js';
+import { viewOf } from '../../util/bytes.js';
 import { DataMap } from '../check/accounting.js';
 import { NO_ROOT } from '../check/cursor.js';
 import { KEY_FOURTH, KEY_TYPE, KEY_ZONE, num } from '../check/keys.js';
@@ -119,10 +120,6 @@ class Sinks {
       hash: fnv1a64(name), ino: key.getBigUint64(0, true), id: key.getBigUint64(16, true),
     });
   }
-}
-
-function viewOf(bytes: Uint8Array): DataView {
-  return new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
 }
 
 /** The zones of the data device, if they suit its size. */

@@ -9,7 +9,7 @@
 import { FS_ZONE, XATTR_TOTL_ZONE, XattrTotlVal } from '../../core/format.js';
 import { compareKeyBytes } from '../../core/keys.js';
 import { assert } from '../../observe/errors.js';
-import { viewOf } from '../../disk/block.js';
+import { viewOf } from '../../util/bytes.js';
 import { Forest } from '../check/forest.js';
 import { KEY_ZONE } from '../check/keys.js';
 import { itemOf } from '../rebuild/source.js';

@@ -5,7 +5,7 @@
  * deletions, which makes the visible versions in its range suspect.
  */
 import { decKeyBytes, incKeyBytes } from '../../core/keys.js';
-import { viewOf } from '../../disk/block.js';
+import { viewOf } from '../../util/bytes.js';
 import type { InodeGap } from '../check/context.js';
 import type { Child } from '../check/cursor.js';
 import { inodesOfRange } from '../check/forest.js';

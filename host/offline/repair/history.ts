@@ -11,7 +11,7 @@
 import { BLOCK_LG_SIZE, BLOCK_MAGIC_BLOOM, DATA_EXTENT_TYPE, DIRENT_TYPE, FS_ZONE,
   INODE_INDEX_META_SEQ_TYPE, INODE_INDEX_ZONE, INODE_TYPE, QUOTA_ZONE, READDIR_TYPE } from
   '../../core/format.js';
-import { viewOf } from '../../disk/block.js';
+import { viewOf } from '../../util/bytes.js';
 import { refOf } from '../check/blocks.js';
 import { ITEM_FLAGS, ITEM_KEY, ITEM_VAL_LEN } from '../check/btree.js';
 import { itemTree, leafChains } from '../check/forest.js';

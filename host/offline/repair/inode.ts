@@ -4,7 +4,7 @@
 import { DT_REG, FS_ZONE, INODE_FMT_V1_BYTES, INODE_INDEX_DATA_SEQ_TYPE,
   INODE_INDEX_META_SEQ_TYPE, INODE_INDEX_ZONE, INODE_TYPE, Inode, ORPHAN_TYPE, ORPHAN_ZONE,
   XATTR_TYPE, Xattr } from '../../core/format.js';
-import { viewOf } from '../../disk/block.js';
+import { viewOf } from '../../util/bytes.js';
 import { dtOfMode } from '../check/dir.js';
 import { num } from '../check/keys.js';
 import { indxKey, parseTags, totlShare } from '../check/xattr.js';

@@ -17,7 +17,8 @@ import { ALLOC_LIST_MAX_BLOCKS, AllocListBlock, BLOCK_MAGIC_ALLOC_LIST, FS_ZONE,
   INODE_TYPE, LOG_TREES_ZONE, LogTrees, META_DEV_START_BLKNO } from '../../core/format.js';
 import type { SuperBlock } from '../../core/format.js';
 import type { Device } from '../../env/device.js';
-import { checkBlock, deviceBlocks, newBlock, viewOf } from '../../disk/block.js';
+import { checkBlock, deviceBlocks, newBlock } from '../../disk/block.js';
+import { viewOf } from '../../util/bytes.js';
 import { ITEM_KEY, ITEM_VAL_LEN, ITEM_VAL_OFF } from '../check/btree.js';
 import { num, typeOf, zoneOf } from '../check/keys.js';
 import type { Finding } from '../check/report.js';

@@ -7,7 +7,7 @@
 import { INODE_INDEX_ZONE, LOCK_INODE_GROUP_NR, ROOT_INO } from '../../core/format.js';
 import type { Timespec } from '../../core/format.js';
 import type { Device } from '../../env/device.js';
-import { viewOf } from '../../disk/block.js';
+import { viewOf } from '../../util/bytes.js';
 import type { Mismatch } from '../check/ledger.js';
 import { RangeSet, rangesOf } from './gaps.js';
 import { History, NO_INODE, QUOTA_RULES } from './history.js';

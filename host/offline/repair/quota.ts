@@ -3,7 +3,7 @@
  */
 import { BTREE_VALUE_ALIGN, QUOTA_RULE_TYPE, QUOTA_ZONE, QuotaRuleVal } from '../../core/format.js';
 import { fnv1a64 } from '../../core/hash.js';
-import { viewOf } from '../../disk/block.js';
+import { viewOf } from '../../util/bytes.js';
 import { ruleProblem } from '../check/fs.js';
 import { keyText, makeKey, newKey } from '../check/keys.js';
 import type { Gap } from './gaps.js';

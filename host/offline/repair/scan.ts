@@ -16,7 +16,8 @@ import { BLOCK_LG_SIZE, BLOCK_MAGIC_BTREE, BLOCK_SM_SIZE, BTREE_MAX_HEIGHT, FS_Z
 import type { Device } from '../../env/device.js';
 import type { Random } from '../../env/random.js';
 import { assert } from '../../observe/errors.js';
-import { newBlock, viewOf } from '../../disk/block.js';
+import { newBlock } from '../../disk/block.js';
+import { viewOf } from '../../util/bytes.js';
 import { crcOk, refAt, refOf } from '../check/blocks.js';
 import type { Ref } from '../check/blocks.js';
 import { BLOCK_ITEMS_MAX, BtreeBlockCheck, ITEM_FLAGS, ITEM_KEY, ITEM_SEQ } from

@@ -10,7 +10,7 @@ import { DATA_EXTENT_TYPE, DIRENT_FIRST_POS, DIRENT_TYPE, DT_DIR, DT_LNK, DT_REG
 import type { Inode, Timespec } from '../../core/format.js';
 import type { Device } from '../../env/device.js';
 import { assert } from '../../observe/errors.js';
-import { viewOf } from '../../disk/block.js';
+import { viewOf } from '../../util/bytes.js';
 import { CHUNK_BYTES } from '../check/inode.js';
 import { num } from '../check/keys.js';
 import { OTHERS, restrictAccess } from './access.js';

@@ -8,7 +8,8 @@ import { BLOCK_SM_SIZE, DATA_DEV_START_BLKNO, FLAG_IS_META_BDEV, FORMAT_VERSION_
   '../../core/format.js';
 import type { Device } from '../../env/device.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
-import { blockCrc, deviceBlocks, newBlock, readBlock, viewOf } from '../../disk/block.js';
+import { blockCrc, deviceBlocks, newBlock, readBlock } from '../../disk/block.js';
+import { viewOf } from '../../util/bytes.js';
 import { Reporter } from '../check/report.js';
 import type { Finding } from '../check/report.js';
 import { checkQuorumBlock } from '../check/super.js';

@@ -19,7 +19,8 @@ import type { SuperBlock } from '../../core/format.js';
 import { fnv1a64 } from '../../core/hash.js';
 import { leafHashBucket } from '../../core/keys.js';
 import type { Device } from '../../env/device.js';
-import { blockCrc, newBlock, viewOf } from '../../disk/block.js';
+import { blockCrc, newBlock } from '../../disk/block.js';
+import { viewOf } from '../../util/bytes.js';
 import { popcount } from '../check/accounting.js';
 import { BLOCK_ITEMS_MAX, BtreeBlockCheck, ITEM_BYTES, ITEM_FLAGS, ITEM_KEY, ITEM_VAL_LEN,
   ITEM_VAL_OFF } from '../check/btree.js';

@@ -12,7 +12,7 @@
 import { BLOCK_MAGIC_BTREE, BTREE_VALUE_ALIGN, BtreeBlock, DT_DIR, Dirent, FS_ZONE, INODE_TYPE,
   LOCK_INODE_GROUP_NR, NAME_LEN, ROOT_INO } from '../../core/format.js';
 import { fnv1a32 } from '../../core/hash.js';
-import { viewOf } from '../../disk/block.js';
+import { viewOf } from '../../util/bytes.js';
 import { BLOCK_ITEMS_MAX, ITEM_BYTES, ITEM_FLAGS, ITEM_KEY, ITEM_SEQ, ITEM_VAL_LEN, ITEM_VAL_OFF }
   from '../check/btree.js';
 import type { Child } from '../check/cursor.js';

@@ -11,7 +11,7 @@ import { BLOCK_MAGIC_ALLOC_LIST, FS_ZONE, LOG_TREES_FINALIZED, LogTrees, META_DE
 import type { BtreeRoot, SuperBlock } from '../../core/format.js';
 import type { Device } from '../../env/device.js';
 import { assert } from '../../observe/errors.js';
-import { viewOf } from '../../disk/block.js';
+import { viewOf } from '../../util/bytes.js';
 import { DataMap } from '../check/accounting.js';
 import type { MetaMap, Place } from '../check/accounting.js';
 import { checkAllocRoot } from '../check/alloc.js';

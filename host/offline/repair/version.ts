@@ -8,7 +8,7 @@ import { DIRENT_TYPE, DT_SOCK, Dirent, FS_ZONE, ITEM_FLAG_DELETION, LINK_BACKREF
   READDIR_TYPE } from '../../core/format.js';
 import { direntNameHash } from '../../core/hash.js';
 import { SIGNIFICANCE } from '../../core/keys.js';
-import { viewOf } from '../../disk/block.js';
+import { viewOf } from '../../util/bytes.js';
 import { ITEM_FLAGS, ITEM_KEY, ITEM_SEQ, ITEM_VAL_LEN, ITEM_VAL_OFF } from '../check/btree.js';
 import { KEY_BYTES, bytesAt, makeKey, newKey, num, setNum } from '../check/keys.js';
 

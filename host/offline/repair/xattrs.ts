@@ -6,7 +6,7 @@ import { CRC_INIT, crc32c } from '../../core/crc32c.js';
 import { FS_ZONE, XATTR_MAX_PART_SIZE, XATTR_TYPE, Xattr } from '../../core/format.js';
 import { xattrParts } from '../../core/xattr_parts.js';
 import { assert } from '../../observe/errors.js';
-import { viewOf } from '../../disk/block.js';
+import { viewOf } from '../../util/bytes.js';
 import { hasValidNamespace, tagProblem } from '../check/xattr.js';
 import { isFirstPart, xattrOf } from './inode.js';
 import type { Node } from './node.js';

@@ -16,8 +16,8 @@ import * as F from '../../core/format.js';
 import { OFFLINE_SEQ, readOfflineSuper } from '../../disk/super.js';
 import type { WallTime } from '../../env/clock.js';
 import type { Device } from '../../env/device.js';
-import { viewOf } from '../../net/messages.js';
 import { ScoutfsError } from '../../observe/errors.js';
+import { viewOf } from '../../util/bytes.js';
 import { BAD_QUORUM_BLOCK, encodeQuorumBlock, quorumEvent, readQuorumBlockOrError } from
   './quorum_block.js';
 

@@ -20,8 +20,8 @@ import { isInside, networksString } from '../../net/peer_networks.js';
 import type { WallTime } from '../../env/clock.js';
 import { crc32c } from '../../core/crc32c.js';
 import * as F from '../../core/format.js';
-import { viewOf } from '../../net/messages.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
+import { viewOf } from '../../util/bytes.js';
 
 const CRC_INIT = 0xffffffff;
 const CRC_BYTES = 4;

@@ -6,8 +6,9 @@
  * updating its length, or replaces it. Values are boundary values and identifiers that exist in the
  * simulation: other nodes' rids, blocks, keys and seqs.
  */
-import { PAYLOAD_BYTES_MAX, HEADER_BYTES, commandName, viewOf } from '../../../host/net/messages.js';
+import { HEADER_BYTES, PAYLOAD_BYTES_MAX, commandName } from '../../../host/net/messages.js';
 import { payloadCodec } from '../../../host/net/payloads.js';
+import { viewOf } from '../../../host/util/bytes.js';
 import { fieldsOf, rawFields } from '../fields.js';
 import type { Field } from '../fields.js';
 import type { Below, Numbers } from '../values.js';

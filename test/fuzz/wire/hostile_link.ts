@@ -10,8 +10,9 @@
  */
 import * as F from '../../../host/core/format.js';
 import type { ConnectOptions, Endpoint, TcpEvents, TcpSocket } from '../../../host/env/net.js';
-import { HEADER_BYTES, readHeader, viewOf } from '../../../host/net/messages.js';
+import { HEADER_BYTES, readHeader } from '../../../host/net/messages.js';
 import type { Header } from '../../../host/net/messages.js';
+import { viewOf } from '../../../host/util/bytes.js';
 import type { ProcessNet } from '../../lib/simworld.js';
 import type { Below } from '../values.js';
 import { cut, encodeDraft } from './draft.js';

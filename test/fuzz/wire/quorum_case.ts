@@ -12,7 +12,6 @@
 import * as F from '../../../host/core/format.js';
 import { crc32c } from '../../../host/core/crc32c.js';
 import type { Endpoint } from '../../../host/env/net.js';
-import { viewOf } from '../../../host/net/messages.js';
 import { Counters } from '../../../host/observe/counters.js';
 import { makeLog } from '../../../host/observe/log.js';
 import { Quorum } from '../../../host/server/quorum.js';
@@ -21,6 +20,7 @@ import type { ServerStatus } from '../../../host/server/quorum/quorum_agent.js';
 import type { Slot } from '../../../host/server/quorum/quorum_block.js';
 import { encodeQuorumBlock, encodeQuorumMessage, readQuorumBlock } from
   '../../../host/server/quorum/quorum_block.js';
+import { viewOf } from '../../../host/util/bytes.js';
 import { seeded } from '../../lib/core.js';
 import { MemDevice } from '../../lib/memdevice.js';
 import { SimClock, settle } from '../../lib/simclock.js';
