@@ -13,13 +13,11 @@
  */
 import { timeText } from '../env/clock.js';
 import type { MountInfo } from '../env/os/rundir.js';
-import { hex16 } from '../observe/log.js';
 import { parsePending } from '../observe/pending.js';
 import { votesNeeded } from '../server/quorum/quorum_agent.js';
 import type { MemberState } from '../super/member_states.js';
 import { hasFailed, linesOf, memberStates } from '../super/member_states.js';
-import { printable } from '../cli/progress.js';
-import { tableLines } from '../cli/table.js';
+import { hex16, printable, tableLines } from '../util/text.js';
 
 export { fieldsOf } from '../super/member_states.js';
 

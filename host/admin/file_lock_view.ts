@@ -4,11 +4,9 @@
  * The leader knows the locks of all mounts that use cluster-wide locks. Any other mount knows only
  * its own. Format of the files: host/server/file_lock_lines.ts.
  */
-import { hex16 } from '../observe/log.js';
 import { linesOf } from '../super/member_states.js';
+import { hex16, printable, tableLines } from '../util/text.js';
 import type { MountReply } from './cluster_view.js';
-import { printable } from '../cli/progress.js';
-import { tableLines } from '../cli/table.js';
 
 const OWN_FILE = 'debug/file_locks';
 const SERVER_FILE = 'debug/server_file_locks';

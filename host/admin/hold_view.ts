@@ -2,10 +2,9 @@
  * The leader's holds on commits, as `scoutfs cluster` and `scoutfs doctor` show them.
  */
 import { BLOCK_LG_SIZE } from '../core/format.js';
-import { bytesText } from '../disk/sizes.js';
 import type { ShownHold } from '../observe/hold_lines.js';
 import { HOLDS_FILE, parseHolds } from '../observe/hold_lines.js';
-import { hex16 } from '../observe/log.js';
+import { bytesText, hex16 } from '../util/text.js';
 import type { MountReply } from './cluster_view.js';
 import type { Check } from './doctor/finding.js';
 import { note, warning } from './doctor/finding.js';

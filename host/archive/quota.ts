@@ -13,7 +13,7 @@
  *
  * Spec: quota.md 1 and 2; cli.md 1.4.
  */
-import { scaleSize } from '../core/size.js';
+import { scaleSize } from '../util/size.js';
 import type { QuotaRule as StoredRule } from '../fs/ioctl/table.js';
 import { compareRules, mayBeAdded } from '../fs/quota_rule.js';
 import { errnoError } from '../observe/errors.js';

@@ -9,7 +9,7 @@
  * A `StatusReader` remembers the pending files, so polling reads only what has changed since.
  */
 import { asScoutfsError } from '../observe/errors.js';
-import { hex16 } from '../observe/log.js';
+import { hex16 } from '../util/text.js';
 import { UNRECORDED } from './agent/copy_pass.js';
 import { START, earliest, endOf, later, readCursor, shareOf } from './agent/cursor.js';
 import { Places, filesBelow, movesCursor } from './agent/places.js';

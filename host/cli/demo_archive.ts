@@ -17,7 +17,7 @@ import { runCommand } from '../env/os/run_command.js';
 import type { MountInfo } from '../env/os/rundir.js';
 import { controlDirOf } from '../env/os/rundir.js';
 import { programUrl } from '../env/paths.js';
-import { hex16 } from '../observe/log.js';
+import { hex16 } from '../util/text.js';
 import type { CommandIo } from './command.js';
 
 const SCOUTFS = fileURLToPath(programUrl('cli/scoutfs.js'));

@@ -11,14 +11,13 @@ import { tmpdir } from 'node:os';
 import { basename, dirname, join } from 'node:path';
 import { isDump } from '../offline/dump/reader.js';
 import type { DumpSink } from '../offline/dump/writer.js';
-import { bytesText } from '../disk/sizes.js';
 import { hasSuperMagic } from '../disk/super.js';
 import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
 import { O_TMPFILE, canLinkOpenFiles, linkOpenFile } from '../env/os/tree_calls.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
-import { hex16 } from '../observe/log.js';
 import { strerrorNr } from '../observe/strerror.js';
+import { bytesText, hex16 } from '../util/text.js';
 import { UsageError } from './command.js';
 
 const STDIN = 0;

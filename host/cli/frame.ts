@@ -25,6 +25,7 @@ import { Command, CommanderError, Option } from 'commander';
 import type { Env } from '../env/env.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { strerrorNr } from '../observe/strerror.js';
+import { wrapped } from '../util/text.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from './command.js';
 import { UsageError, isOwnGroup, lastWord } from './command.js';
 import { setCrashExit } from './crash.js';
@@ -186,17 +187,7 @@ function chooseSubcommand(spec: CommandSpec, words: string[]): [CommandSpec, str
 }
 
 function wrap(text: string): string {
-  const lines: string[] = [];
-  let line = '';
-  for (const word of text.split(' ')) {
-    if (line !== '' && line.length + 1 + word.length >= WRAP_COLUMN) {
-      lines.push(line);
-      line = word;
-    } else {
-      line = line === '' ? word : `${line} ${word}`;
-    }
-  }
-  return [...lines, line].join('\n');
+  return wrapped(text, WRAP_COLUMN - 1).join('\n');
 }
 
 function makeIo(env: Env, streams: Streams, json: boolean): CommandIo {

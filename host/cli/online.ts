@@ -25,8 +25,8 @@ import { DUMPED, HOLDS_FILE, HOLD_FILE } from '../observe/hold_lines.js';
 import { strerrorNr } from '../observe/strerror.js';
 import { reclaimAll } from '../server/reclaim_all.js';
 import { viewOf } from '../util/bytes.js';
+import { printable } from '../util/text.js';
 import type { CommandIo } from './command.js';
-import { printable } from './progress.js';
 import { beforeReads, pacer } from './rate_limit.js';
 
 /** How often a command verifies its hold, so that it stops soon after losing it. */

@@ -7,6 +7,7 @@
  */
 import type { Clock } from '../env/clock.js';
 import { realClock } from '../env/clock.js';
+import { printable } from '../util/text.js';
 
 /** Maximum refresh rate. */
 const PROGRESS_PER_SECOND = 5;
@@ -22,11 +23,6 @@ export interface Progress {
   /** Progress when the total is unknown. */
   count(what: string, done: number): void;
   stop(): void;
-}
-
-/** Replaces control characters, so that untrusted names cannot manipulate a terminal. */
-export function printable(text: string): string {
-  return text.replace(/[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g, '?');
 }
 
 /** `5 s`, `2 min`, `3.5 h` */

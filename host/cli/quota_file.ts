@@ -10,7 +10,7 @@ import { isAcceptedRule, parseQuotaRule } from '../archive/quota.js';
 import { decodeSavedText } from '../env/os/saved_text.js';
 import { RULES_MAX } from '../fs/quota.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
-import { printable } from './progress.js';
+import { printable } from '../util/text.js';
 
 /** The longest rule has 106 characters. */
 const INPUT_BYTES_MAX = 32 << 20;

@@ -4,9 +4,9 @@
  * Spec: cli.md 1.2, mkfs.md 1.
  */
 import type { Timestamp } from '../archive/file.js';
-import { parseTimeMs } from '../core/duration.js';
+import { parseTimeMs } from '../util/duration.js';
 import { QUORUM_MAX_SLOTS } from '../core/format.js';
-import { scaleSize } from '../core/size.js';
+import { scaleSize } from '../util/size.js';
 import { checkSlots } from '../disk/quorum_slots.js';
 import type { SlotConfig } from '../disk/quorum_slots.js';
 import { leadingZeroFault } from '../env/net.js';

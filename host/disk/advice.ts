@@ -4,8 +4,8 @@
  *
  * Spec: quorum.md 1 (two slots); alloc.md 8 (the reserve).
  */
+import { bytesText } from '../util/text.js';
 import { UNITS } from './block.js';
-import { bytesText } from './sizes.js';
 
 /** Prefix of a warning line. Scripts that compare output can filter on it. */
 export const WARNING = 'scoutfs: warning: ';

@@ -4,15 +4,9 @@
  *
  * Spec: cli.md 1.2.
  */
+import { bytesText } from '../util/text.js';
 
 const UNITS = ['B', 'KB', 'MB', 'GB', 'TB', 'PB', 'EB', 'ZB', 'YB'] as const;
-const IEC_UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB', 'EiB'];
-
-/** `512 B`, `1.5 GiB` */
-export function bytesText(bytes: number): string {
-  const power = Math.min(IEC_UNITS.length - 1, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
-  return `${(bytes / 1024 ** power).toFixed(power === 0 ? 0 : 1)} ${IEC_UNITS[power] ?? ''}`;
-}
 
 function scaled(bytes: number): [value: string, unit: string] {
   let n = bytes;

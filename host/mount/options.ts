@@ -15,7 +15,7 @@ import {
 } from '../core/constants.js';
 import type { HttpAddress } from '../env/http_address.js';
 import { httpAddressText, parseHttpAddress } from '../env/http_address.js';
-import { parseTimeMs } from '../core/duration.js';
+import { parseTimeMs } from '../util/duration.js';
 import type { Network } from '../net/peer_networks.js';
 import { networksString, parseNetworks } from '../net/peer_networks.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';

@@ -34,7 +34,7 @@ import { TurnBudget } from '../env/turns.js';
 import * as F from '../core/format.js';
 import { C, Counters } from '../observe/counters.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
-import { hex16 } from '../observe/log.js';
+import { hex16 } from '../util/text.js';
 import { FramedSocket } from './frame.js';
 import { KEY_MISMATCH } from './key/cluster_key.js';
 import type { Header } from './messages.js';

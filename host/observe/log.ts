@@ -40,11 +40,6 @@ export function mountIdent(fsid: bigint, rid: bigint): string {
   return `f.${shortId(fsid)}.r.${shortId(rid)}`;
 }
 
-/** A rid or fsid as files and messages show it. */
-export function hex16(id: bigint): string {
-  return BigInt.asUintN(64, id).toString(16).padStart(16, '0');
-}
-
 /** Whether a text names a level. */
 export function isLogLevel(text: string): text is LogLevel {
   return (LOG_LEVELS as readonly string[]).includes(text);

@@ -17,9 +17,9 @@ import {
 import type { SuperBlock } from '../core/format.js';
 import type { Device } from '../env/device.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
-import { hex16 } from '../observe/log.js';
 import { readBlock } from '../disk/block.js';
 import { viewOf } from '../util/bytes.js';
+import { hex16 } from '../util/text.js';
 
 /** Offset of `events` in a quorum block. */
 const EVENTS_OFFSET = 40;

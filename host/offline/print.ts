@@ -21,12 +21,13 @@ import type { AllocListHead, AllocRoot, BtreeRoot } from '../core/format.js';
 import type { Device } from '../env/device.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { viewOf } from '../util/bytes.js';
+import { hex16 } from '../util/text.js';
 import {
   allocItem, clientItem, fsItem, logTreesItem, mergeItem, parentItem, safely, srchItem,
 } from './print_items.js';
 import type { ItemPrinter } from './print_items.js';
 import { quorumText, superText } from './print_super.js';
-import { crcText, entryText, headerText, hex16, tokenLines, word } from './print_text.js';
+import { crcText, entryText, headerText, tokenLines, word } from './print_text.js';
 import { decodeSrchBlock } from './srch_decode.js';
 import { isMetaSuper } from '../disk/super.js';
 import { hashBuckets, makeWalker, rawRef } from '../disk/tree.js';

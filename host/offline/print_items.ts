@@ -21,8 +21,9 @@ import type { BtreeRoot, Key } from '../core/format.js';
 import { keyToString } from '../core/keys.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { U64_MAX } from '../util/bytes.js';
+import { hex16 } from '../util/text.js';
 import {
-  allocRootText, hex16, hex8, listHeadText, printable, refText, srchFileText, word,
+  allocRootText, hex8, listHeadText, printable, refText, srchFileText, word,
 } from './print_text.js';
 import { addrText } from '../disk/quorum_slots.js';
 import type { TreeItem } from '../disk/tree.js';

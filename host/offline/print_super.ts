@@ -9,9 +9,8 @@ import {
 } from '../core/format.js';
 import type { BtreeRoot, SuperBlock } from '../core/format.js';
 import { viewOf } from '../util/bytes.js';
-import {
-  allocRootText, headerText, hex16, listHeadText, rootText, word,
-} from './print_text.js';
+import { hex16 } from '../util/text.js';
+import { allocRootText, headerText, listHeadText, rootText, word } from './print_text.js';
 import { addrText } from '../disk/quorum_slots.js';
 import { uuidText } from '../disk/super.js';
 

@@ -7,13 +7,10 @@ import type {
 } from '../core/format.js';
 import { blockCrc } from '../disk/block.js';
 import { viewOf } from '../util/bytes.js';
+import { hex16 } from '../util/text.js';
 
 /** Lines of tokens are broken before this column. */
 const WRAP_COLUMN = 78;
-
-export function hex16(n: bigint): string {
-  return n.toString(16).padStart(16, '0');
-}
 
 export function hex8(n: number): string {
   return n.toString(16).padStart(8, '0');

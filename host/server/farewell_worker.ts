@@ -8,8 +8,8 @@
  * requests to the next server. Source: server.md 8.1, 8.2.
  */
 import type { NetRequest } from '../net/peer.js';
-import { hex16 } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
+import { hex16 } from '../util/text.js';
 import { mayLeave } from './farewell.js';
 import type { MountedClients } from './mounted_clients.js';
 

@@ -21,8 +21,8 @@ import type { Clock, TimerHandle } from '../env/clock.js';
 import type { LocalMounts } from '../env/os/local_mounts.js';
 import { ipv4String } from '../env/net.js';
 import { ScoutfsError } from '../observe/errors.js';
-import { hex16 } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
+import { hex16 } from '../util/text.js';
 
 /** How long a request may be without progress. */
 export const FENCE_TIMEOUT_MS = 30_000;

@@ -9,7 +9,7 @@ import { POS_MAX } from '../core/bytepos.js';
 import { firstOf } from '../env/turns.js';
 import type { FileLock, LockRange } from '../net/file_lock_messages.js';
 import { FileLockMode } from '../net/file_lock_messages.js';
-import { hex16 } from '../observe/log.js';
+import { hex16 } from '../util/text.js';
 
 /** Limit on the lines of waiters, and on those of holders. */
 const LINES_MAX = 1000;

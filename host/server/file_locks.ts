@@ -21,7 +21,7 @@ import type {
 } from '../net/file_lock_messages.js';
 import { FileLockMode, FileLockOp, FileLockStatus } from '../net/file_lock_messages.js';
 import { ScoutfsError, assert } from '../observe/errors.js';
-import { hex16 } from '../observe/log.js';
+import { hex16 } from '../util/text.js';
 import { fileLockLines } from './file_lock_lines.js';
 import type { Mount, Query, Respond, Wait } from './file_lock_table.js';
 import { Holder, LockedFile, wouldDeadlock } from './file_lock_table.js';

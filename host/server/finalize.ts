@@ -29,7 +29,7 @@ import { keyBytes, keyOnes, keyZeros, makeKey } from '../core/keys.js';
 import { encode } from '../net/messages.js';
 import { C } from '../observe/counters.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
-import { hex16 } from '../observe/log.js';
+import { hex16 } from '../util/text.js';
 import type { Hold } from './commit.js';
 import type { ServerContext } from './context.js';
 import { isFinalized, lastLogTrees, lastLogTreesOfAll, logTreesKey } from './log_trees_items.js';

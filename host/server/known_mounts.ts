@@ -9,7 +9,7 @@ import type { Endpoint } from '../env/net.js';
 import { endpointString } from '../env/net.js';
 import type { MemberConnection } from '../net/member_messages.js';
 import { MEMBER_CONNECTIONS_MAX } from '../net/member_messages.js';
-import { hex16 } from '../observe/log.js';
+import { hex16 } from '../util/text.js';
 import type { MountedClient } from './mounted_clients.js';
 
 /** Mount state that other components track. */

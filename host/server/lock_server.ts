@@ -26,8 +26,8 @@ import { StepQueue, TURN_STEPS } from '../env/turns.js';
 import type { Lock } from '../net/messages.js';
 import { lockModesValid } from '../net/messages.js';
 import { ScoutfsError, assert } from '../observe/errors.js';
-import { hex16 } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
+import { hex16 } from '../util/text.js';
 
 /** May `requested` be granted while `granted` is held, by the same client or another? */
 export function compatible(granted: number, requested: number, sameClient: boolean): boolean {

@@ -19,7 +19,7 @@ import {
 import { Rec } from '../core/trees.js';
 import { decode, encode } from '../net/messages.js';
 import { asScoutfsError, errnoError, type ScoutfsError } from '../observe/errors.js';
-import { hex16 } from '../observe/log.js';
+import { hex16 } from '../util/text.js';
 import { sized, type Hold } from './commit.js';
 import type { ServerContext } from './context.js';
 import { DataShare } from './data_share.js';

@@ -8,8 +8,8 @@
  * 2.
  */
 import type { Clock, TimerHandle } from '../env/clock.js';
-import { hex16 } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
+import { hex16 } from '../util/text.js';
 
 export const RECOV_GREETING = 1;
 export const RECOV_LOCKS = 2;

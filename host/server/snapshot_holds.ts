@@ -21,7 +21,7 @@ import type { SuperBlock } from '../core/format.js';
 import type { HoldRequest, HoldResponse, HoldStatus } from '../net/hold_messages.js';
 import { packEntries, packSuper } from '../net/hold_messages.js';
 import { asScoutfsError } from '../observe/errors.js';
-import { hex16 } from '../observe/log.js';
+import { hex16 } from '../util/text.js';
 import type { Snapshots } from './commit.js';
 import type { ServerContext } from './context.js';
 import { HoldSweep, STEP_EXTENTS } from './hold_sweep.js';

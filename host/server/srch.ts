@@ -20,7 +20,7 @@ import { keyBytes, keyOnes, makeKey } from '../core/keys.js';
 import { Rec } from '../core/trees.js';
 import { decode, encode } from '../net/messages.js';
 import { errnoError } from '../observe/errors.js';
-import { hex16 } from '../observe/log.js';
+import { hex16 } from '../util/text.js';
 import { sized, type Commits, type Hold } from './commit.js';
 import type { ServerContext } from './context.js';
 import { itemsBetween } from './log_trees_items.js';

@@ -11,7 +11,7 @@ import { encode } from '../net/messages.js';
 import type { ControlTree, OpenControlFile } from '../observe/control.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { DUMPED, HOLDS_FILE, HOLD_FILE, holdLine } from '../observe/hold_lines.js';
-import { hex16 } from '../observe/log.js';
+import { hex16 } from '../util/text.js';
 
 /** How long a reader waits for the leader. Its last reply then stands. */
 const REPLY_LIMIT_MS = 400;

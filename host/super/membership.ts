@@ -14,9 +14,9 @@
  */
 import * as F from '../core/format.js';
 import { ipv4String } from '../env/net.js';
-import { hex16 } from '../observe/log.js';
 import type { MountedClient } from '../server/mounted_clients.js';
 import type { Slot } from '../server/quorum/quorum_block.js';
+import { hex16 } from '../util/text.js';
 
 const EVENTS_MAX = 50;
 /** A new mount greets a running leader well within this time. */

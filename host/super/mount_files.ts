@@ -32,11 +32,12 @@ import type { ControlTree } from '../observe/control.js';
 import { COUNTER_NAMES, OWN_START } from '../observe/counters.js';
 import { errnoError } from '../observe/errors.js';
 import type { Log, LogLevel } from '../observe/log.js';
-import { LOG_LEVELS, hex16, isLogLevel } from '../observe/log.js';
+import { LOG_LEVELS, isLogLevel } from '../observe/log.js';
 import type { TriggerName } from '../observe/triggers.js';
 import { TRIGGER_NAMES } from '../observe/triggers.js';
 import { MEMBER_VIEWS } from '../server/quorum/member_protocol.js';
 import type { MemberView } from '../server/quorum/member_protocol.js';
+import { hex16 } from '../util/text.js';
 
 /** Options that upstream does not show as files. */
 const NOT_SHOWN = new Set(['tcp_keepalive_timeout_ms']);

@@ -27,12 +27,12 @@ import { TreeReader, withRoot } from '../core/trees.js';
 import { ipv4String } from '../env/net.js';
 import { decode } from '../net/messages.js';
 import { asScoutfsError } from '../observe/errors.js';
-import { hex16 } from '../observe/log.js';
 import { secondsText } from '../observe/pending.js';
 import { countStable } from '../server/alloc_counts.js';
 import type { FreeCount } from '../server/alloc_counts.js';
 import type { FeedHolder } from '../server/feed_holders.js';
 import { allLogTrees, isFinalized, itemsBetween } from '../server/log_trees_items.js';
+import { hex16 } from '../util/text.js';
 import { readOrphans } from './open_map.js';
 
 const NOTE_MS = 600_000;

@@ -7,8 +7,8 @@ import { AGENTS_FILE, DEMAND, PROMISE } from '../../host/archiver/space_protocol
 import { BLOCK_BYTES } from '../../host/archiver/volume.js';
 import { Wait } from '../../host/mount/op.js';
 import { errnoError } from '../../host/observe/errors.js';
-import { hex16 } from '../../host/observe/log.js';
 import { SpaceWaits } from '../../host/super/space_waits.js';
+import { hex16 } from '../../host/util/text.js';
 import type { SimMount } from './sim_cluster.js';
 
 export class SimSpace {

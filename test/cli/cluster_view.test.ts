@@ -7,13 +7,13 @@ import * as F from '../../host/core/format.js';
 import type { MountReply } from '../../host/admin/cluster_view.js';
 import { clusterLines, clustersOf } from '../../host/admin/cluster_view.js';
 import { noCommonKey } from '../../host/net/key/cluster_key.js';
-import { hex16 } from '../../host/observe/log.js';
 import type { MountedClient } from '../../host/server/mounted_clients.js';
 import type { SlotFacts } from '../../host/super/members.js';
 import { memberLine } from '../../host/super/members.js';
 import { Membership } from '../../host/super/membership.js';
 import { reportingWaits, startWait } from '../../host/super/start_waits.js';
 import { viewOf } from '../../host/util/bytes.js';
+import { hex16 } from '../../host/util/text.js';
 import { SimClock } from '../lib/simclock.js';
 
 function answer(rid: bigint, slot: number | null, files: Record<string, string> | null,

@@ -21,10 +21,11 @@ import {
 import { NET_CMD_FILE_LOCK, decode, encode } from '../../host/net/messages.js';
 import { NetServer } from '../../host/net/net_server.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
-import { hex16, silentLog } from '../../host/observe/log.js';
+import { silentLog } from '../../host/observe/log.js';
 import { LockRanges } from '../../host/server/file_lock_ranges.js';
 import { FileLockServer } from '../../host/server/file_locks.js';
 import type { MountClient } from '../../host/super/mount_client.js';
+import { hex16 } from '../../host/util/text.js';
 import type { Open } from '../cluster/mutation_kit.js';
 import { patch } from '../cluster/mutation_kit.js';
 import { SimClock } from '../lib/simclock.js';

@@ -4,7 +4,7 @@
  */
 import type { AgentReport, TargetReport } from '../../archiver/agent_report.js';
 import { reportIn } from '../../archiver/agent_report.js';
-import { ageText, bytesText, counted } from '../../cli/amounts.js';
+import { ageText, bytesText, counted } from '../../util/text.js';
 import type { Check, Facts, Finding, MountFacts } from './finding.js';
 import { note, problem, warning } from './finding.js';
 

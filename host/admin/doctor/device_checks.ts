@@ -6,11 +6,11 @@
  */
 import { basename } from 'node:path';
 import { UNITS } from '../../disk/block.js';
-import { bytesText } from '../../disk/sizes.js';
 import type { DeviceProbe } from '../../env/device/probe.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
 import { reservedMetaBlocks } from '../../server/server.js';
+import { bytesText } from '../../util/text.js';
 import { sizeOf } from './facts.js';
 import type { Check, Facts, Finding, VolumeFacts } from './finding.js';
 import { note, problem, warning } from './finding.js';

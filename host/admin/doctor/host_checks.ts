@@ -9,8 +9,8 @@ import { deviceOf, mountTable, unescapePath } from '../../env/os/mount_table.js'
 import type { SystemFiles } from '../../env/os/system_files.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
 import { splitOptions } from '../../mount/options.js';
-import { bytesText } from '../../disk/sizes.js';
 import { NOT_REQUESTED, STARTING } from '../../super/host_sync.js';
+import { bytesText } from '../../util/text.js';
 import type { Check, Facts, Finding } from './finding.js';
 import { note, problem, warning } from './finding.js';
 import { pidPath, procRoot } from '../../env/os/proc.js';

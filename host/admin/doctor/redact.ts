@@ -8,7 +8,7 @@
  * other path outside the system directories is removed up to the point where it could end. Process
  * names are removed too. When in doubt, more is removed rather than less.
  */
-import { printable } from '../../cli/progress.js';
+import { printable } from '../../util/text.js';
 import { isDevicePath } from './facts.js';
 import type { Facts } from './finding.js';
 

@@ -4,12 +4,11 @@
  */
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../core/constants.js';
 import { badBlockText } from '../../disk/scrub.js';
-import { bytesText } from '../../disk/sizes.js';
 import type { Corruption } from '../../observe/corruption_log.js';
 import { CORRUPTION_FILE, REPAIR_ADVICE, blockName, isSmallBlock, parseCorruptions } from
   '../../observe/corruption_log.js';
-import { hex16 } from '../../observe/log.js';
 import { FEED_LATE_MS } from '../../server/feed_holders.js';
+import { bytesText, hex16 } from '../../util/text.js';
 import { fieldsOf } from '../cluster_view.js';
 import { clusterKey } from './key_check.js';
 import type { Check, Facts, Finding, LogLine, MountFacts, VolumeFacts } from './finding.js';

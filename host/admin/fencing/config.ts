@@ -16,7 +16,7 @@
  */
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
-import { parseTimeMs } from '../../core/duration.js';
+import { parseTimeMs } from '../../util/duration.js';
 import { decodeSavedText, isSpoiledScript } from '../../env/os/saved_text.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerror } from '../../observe/strerror.js';

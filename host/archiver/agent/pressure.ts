@@ -10,7 +10,7 @@
  *   - the agent gives up only if the files that could still be released are too few, or after
  *     `release.wait` without progress
  */
-import { hex16 } from '../../observe/log.js';
+import { hex16 } from '../../util/text.js';
 import type { Context } from '../context.js';
 import { HOUR_MS, MINUTE_MS, isAiling } from '../context.js';
 import { STAGE_REQUESTED } from '../gateway.js';

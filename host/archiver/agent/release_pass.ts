@@ -8,7 +8,7 @@
  * container is healed, or with the rescan. For one that only waits for a target, the cursor is
  * held: the walk continues for the others, and is repeated from the saved position after a pause.
  */
-import { hex16 } from '../../observe/log.js';
+import { hex16 } from '../../util/text.js';
 import { isBusy, markBusy } from '../busy.js';
 import type { Context } from '../context.js';
 import { InodeBatch } from '../inode_batch.js';

@@ -8,7 +8,7 @@
  *
  * Agents can disagree for a while. That only repeats or delays work: no invariant rests on it.
  */
-import { hex16 } from '../../observe/log.js';
+import { hex16 } from '../../util/text.js';
 import type { Context } from '../context.js';
 import type { State } from '../state.js';
 import type { Counters, Latency } from '../stats.js';

@@ -4,7 +4,7 @@
  * Each parser returns null for text that it does not understand. An ambiguous spelling is never
  * guessed: `keep: 6M` could be minutes or months, and `1,000` one or a thousand.
  */
-import { parseTimeMs } from '../../core/duration.js';
+import { parseTimeMs } from '../../util/duration.js';
 
 const NUMBER = String.raw`\d+(?:[., _']\d+)*|\.\d+`;
 

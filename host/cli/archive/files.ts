@@ -12,9 +12,9 @@ import { ROOT_INO } from '../../archiver/volume.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
+import { printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { bytesJson, pathOf } from '../mounted.js';
-import { printable } from '../progress.js';
 
 const STATS_PARALLEL = 8;
 const FAILURES_KEPT_MAX = 1000;

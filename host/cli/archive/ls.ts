@@ -16,9 +16,9 @@ import { CONFLICT, FAILED, readRecords, recordFor } from '../../archiver/record.
 import { isFatal, mapAhead } from '../../archiver/tasks.js';
 import type { Inode } from '../../archiver/volume.js';
 import { BLOCK_BYTES } from '../../archiver/volume.js';
+import { printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
 import { bytesJson, printAll } from '../mounted.js';
-import { printable } from '../progress.js';
 import type { NamedFile } from './files.js';
 import { FileArguments, pathText } from './files.js';
 import { archiveCommand, bytesText, isRoot, messageOf, withArchive } from './session.js';

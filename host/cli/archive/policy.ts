@@ -7,8 +7,8 @@ import type { MountedVolume } from '../../archiver/mounted_volume.js';
 import type { Rule } from '../../archiver/policy.js';
 import type { PolicyFile } from '../../archiver/setup.js';
 import { checkPolicyChange, newTargets, storePolicy } from '../../archiver/setup.js';
+import { printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
-import { printable } from '../progress.js';
 import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';
 import {
   amountText, archiveCommand, bytesText, effectsOf, openVolume, snakeCase, withArchive,

@@ -13,9 +13,8 @@ import { WARNING } from '../../disk/advice.js';
 import { readSmallFile } from '../../env/archive_io.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
-import { counted } from '../amounts.js';
+import { counted, printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
-import { printable } from '../progress.js';
 import { fsidAt, possibleMountsOf } from './volume_mounts.js';
 
 /** `-` is standard input. @throws with line and column */

@@ -11,8 +11,8 @@ import { Stats } from '../../archiver/stats.js';
 import { Stop } from '../../archiver/tasks.js';
 import { openLog } from '../../env/open_log.js';
 import { nameThisProcessAgent } from '../../env/os/archive_agents.js';
+import { printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
-import { printable } from '../progress.js';
 import {
   amountText, archiveCommand, bytesText, effectsOf, openVolume, showBytes, snakeCase, withArchive,
   withProgress,

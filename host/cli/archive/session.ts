@@ -16,11 +16,11 @@ import { realScratch } from '../../env/scratch.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import { makeLog } from '../../observe/log.js';
-import { bytesText, counted } from '../amounts.js';
+import { bytesText, counted, printable } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { PATH_OPTION, pathOf } from '../mounted.js';
 import type { Progress } from '../progress.js';
-import { printable, startProgress } from '../progress.js';
+import { startProgress } from '../progress.js';
 
 export { ageText, bytesText, counted } from '../amounts.js';
 

@@ -7,8 +7,8 @@ import { jumpText } from '../../archiver/elapsed.js';
 import type { ArchiveStatus, TargetStatus } from '../../archiver/status.js';
 import { StatusReader } from '../../archiver/status.js';
 import { silentLog } from '../../observe/log.js';
+import { printable } from '../../util/text.js';
 import { bytesJson } from '../mounted.js';
-import { printable } from '../progress.js';
 import { pathText } from './files.js';
 import {
   ageText, amountText, archiveCommand, bytesText, counted, snakeCase, withArchive, withProgress,

@@ -7,9 +7,9 @@ import { copiesOn, unknownObjects, verifyCopy } from '../../archiver/keeper/veri
 import type { PooledTarget } from '../../archiver/target_pool.js';
 import { isFatal, mapAhead } from '../../archiver/tasks.js';
 import { errnoError } from '../../observe/errors.js';
+import { printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
-import { printable } from '../progress.js';
 import {
   archiveCommand, bytesText, counted, messageOf, showBytes, withArchive, withProgress,
 } from './session.js';

@@ -7,6 +7,7 @@
  * run. --json prints { "worst", "findings": [{ "check", "level", "subject", "text", "advice" }] }.
  * Fields may be added, but not removed or changed.
  */
+import { printable, wrapped } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { ARCHIVE_CHECKS } from '../../admin/doctor/archive_checks.js';
@@ -20,7 +21,6 @@ import { FILE_LOCK_CHECK } from '../../admin/doctor/file_lock_checks.js';
 import { HOST_CHECKS } from '../../admin/doctor/host_checks.js';
 import { VOLUME_CHECKS } from '../../admin/doctor/volume_checks.js';
 import { HOLD_CHECK } from '../../admin/hold_view.js';
-import { printable } from '../progress.js';
 
 const CHECKS = [
   ...HOST_CHECKS, ...DEVICE_CHECKS, ...CLUSTER_CHECKS, FILE_LOCK_CHECK, ...VOLUME_CHECKS,
@@ -47,20 +47,6 @@ export function examine(f: Facts): CheckedFinding[] {
     return found.length > 0 ? found.map((one) => ({ check: name, ...one }))
       : text === '' ? [] : [{ check: name, level: 'ok' as const, subject: '', text, advice: '' }];
   });
-}
-
-/** Wraps text at word boundaries. A word longer than `width` gets its own line. */
-function wrapped(text: string, width: number): string[] {
-  const lines: string[] = [];
-  for (const word of text.split(' ')) {
-    const last = lines.at(-1);
-    if (last !== undefined && last.length + 1 + word.length <= width) {
-      lines[lines.length - 1] = `${last} ${word}`;
-    } else {
-      lines.push(word);
-    }
-  }
-  return lines;
 }
 
 /** @param columns terminal width */

@@ -20,13 +20,11 @@ import { groupBy } from '../../archiver/tasks.js';
 import { WARNING } from '../../disk/advice.js';
 import { lookUpIds } from '../../env/os/id_names.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { bytesText, counted } from '../amounts.js';
+import { bytesText, counted, printable, tableLines } from '../../util/text.js';
 import { effectsOf, isRoot } from '../archive/session.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { PATH_OPTION, pathOf } from '../mounted.js';
-import { printable } from '../progress.js';
-import { tableLines } from '../table.js';
 import { parseSize } from '../values.js';
 
 const NO_LIMIT = 'none';

@@ -8,8 +8,8 @@
 import type { FileStat } from '../../archive/file.js';
 import { timeText } from '../../archive/file.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { hex16 } from '../../observe/log.js';
 import { strerrorNr } from '../../observe/strerror.js';
+import { hex16 } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
 import { PATH_OPTION, withFile, withFilesystem } from '../mounted.js';
 

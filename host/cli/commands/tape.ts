@@ -19,10 +19,9 @@ import type { TapeContext } from '../../tape/library.js';
 import { ObjectIndex } from '../../tape/object_index.js';
 import { scan } from '../../tape/scan.js';
 import { get, list, locate, put, remove } from '../../tape/store.js';
-import { bytesText, counted } from '../amounts.js';
+import { bytesText, counted, tableLines } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { tableLines } from '../table.js';
 
 const LIST_CHARS_MAX = 64 * 1024;
 const OPTIONS: readonly OptionSpec[] = [

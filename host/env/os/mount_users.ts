@@ -6,6 +6,7 @@
  * may be unresponsive. Processes in PID namespaces that we cannot see are not found.
  */
 import { join } from 'node:path';
+import { printable } from '../../util/text.js';
 import type { MountEntry } from './mount_table.js';
 import { deviceOf, mountOf, mountTable } from './mount_table.js';
 import { linkSafe, namesSafe, pidPath, processes, readSafe } from './proc.js';
@@ -71,10 +72,6 @@ string | null {
   const device = ` ${deviceOf(minor).map((n) => n.toString(16).padStart(2, '0')).join(':')} `;
   const mapped = readSafe(join(dir, 'maps')).split('\n').find((l) => l.includes(device));
   return mapped === undefined ? null : 'has a file of it mapped';
-}
-
-function printable(text: string): string {
-  return text.replace(/[\x00-\x1f\x7f]/g, '?');
 }
 
 export interface MountUser {

@@ -23,8 +23,9 @@
  */
 import * as fs from 'node:fs';
 import { basename, dirname, join } from 'node:path';
-import { hex16, mountIdent } from '../../observe/log.js';
+import { mountIdent } from '../../observe/log.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { hex16 } from '../../util/text.js';
 import type { FuseMount } from '../fuse/mount.js';
 import { removeStaging, unmountFuse } from '../fuse/mount.js';
 import type { Connection, MountEntry } from './mount_table.js';

@@ -11,7 +11,7 @@
 import { hkdfSync } from 'node:crypto';
 import { readSecretFile } from '../../env/os/secret_file.js';
 import { ScoutfsError, errnoError } from '../../observe/errors.js';
-import { hex16 } from '../../observe/log.js';
+import { hex16 } from '../../util/text.js';
 
 export const KEY_BYTES = 32;
 export const KEY_ID_BYTES = 8;

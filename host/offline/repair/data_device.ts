@@ -16,11 +16,11 @@ import { BLOCK_SM_SIZE, DATA_DEV_START_BLKNO, DATA_EXTENT_TYPE, FS_ZONE, SEF_UNW
 import type { Device } from '../../env/device.js';
 import { decodePath, escapePath } from '../../env/os/path_bytes.js';
 import { deviceBlocks, newBlock } from '../../disk/block.js';
+import { bytesText } from '../../util/text.js';
 import type { DataMap } from '../check/accounting.js';
 import { Forest } from '../check/forest.js';
 import { num, typeOf, zoneOf } from '../check/keys.js';
 import type { Finding } from '../check/report.js';
-import { bytesText } from '../../disk/sizes.js';
 import { Samples, runsOf } from './data_samples.js';
 import type { Tail, TailVerdict } from './data_samples.js';
 import { Edits } from './edits.js';

@@ -11,7 +11,7 @@
 import type { Clock } from '../../env/clock.js';
 import { ipv4String } from '../../env/net.js';
 import type { ControlTree } from '../../observe/control.js';
-import { hex16 } from '../../observe/log.js';
+import { hex16 } from '../../util/text.js';
 import type { FenceView } from '../fence.js';
 
 /** Status of a member that has not started yet. */

@@ -14,9 +14,9 @@
 import { SuperBlock } from '../../../host/core/format.js';
 import type { SuperBlock as SuperValue } from '../../../host/core/format.js';
 import { encode } from '../../../host/net/messages.js';
-import { hex16 } from '../../../host/observe/log.js';
 import { allLogTrees, isFinalized } from '../../../host/server/log_trees_items.js';
 import { compatible } from '../../../host/server/lock_server.js';
+import { hex16 } from '../../../host/util/text.js';
 import { partsOf } from '../../lib/server.js';
 import type { TestServer, Volume } from '../../lib/server.js';
 import type { HonestMount } from './peers.js';
