@@ -4,7 +4,7 @@
 export { lockAlloc, lockFree, lockLastDirtySeq, lockMode, lockSetMode } from './lock';
 export {
   itemInit, itemSetTransSeq, itemReserve, itemLookup, itemTouch, itemNext, itemCreate, itemUpdate,
-  itemDelete, itemCreateForce, itemDeleteForce, itemLookupKey, itemTouchKey, itemNextKey,
+  itemDelete, itemCreateForce, itemDeleteForce, itemLookupKey, itemNextKey,
   itemCreateKey, itemUpdateKey, itemDirtyKey, itemDeleteKey, itemCreateForceKey,
   itemDeleteForceKey, itemDeltaKey,
 } from './item';

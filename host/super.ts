@@ -65,6 +65,7 @@ import type { Log } from './observe/log.js';
 import { mountIdent } from './observe/log.js';
 import { WaitWatch } from './observe/wait_watch.js';
 import { asScoutfsError } from './observe/errors.js';
+import { withTimeout } from './util/async.js';
 
 const MIB = 1024 * 1024;
 const WRITE_POLL_MS = 5;
@@ -294,8 +295,8 @@ export class Mount {
     const wasEnding = this.ending;
     this.ending = true;
     if (this.leaveMaxMs > 0) {
-      await Promise.race([wasEnding ? this.ended : this.client?.unmount().catch(() => undefined),
-        this.env.clock.sleep(this.leaveMaxMs)]);
+      const leaving = wasEnding ? this.ended : this.client?.unmount().catch(() => undefined);
+      await withTimeout(this.env.clock, this.leaveMaxMs, Promise.resolve(leaving));
     }
     this.forced = true;
     this.client?.force();

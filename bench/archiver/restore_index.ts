@@ -27,7 +27,7 @@ import { restore } from '../../host/archiver/restore/restore.js';
 import { MARKER_KEY } from '../../host/archiver/targets/marker.js';
 import { openTarget } from '../../host/archiver/targets/open.js';
 import { collect } from '../../host/archiver/targets/target.js';
-import { Stop } from '../../host/archiver/tasks.js';
+import { Stop } from '../../host/archiver/stop.js';
 import { realTargetIo } from '../../host/env/archive_io.js';
 import { realClock } from '../../host/env/clock.js';
 import { realRandom } from '../../host/env/random.js';

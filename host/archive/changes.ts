@@ -18,6 +18,7 @@ import { promisify } from 'node:util';
 import type { Clock } from '../env/clock.js';
 import { realClock } from '../env/clock.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
+import { mapAhead } from '../util/async.js';
 import { U64_MAX } from '../util/bytes.js';
 import { hex16 } from '../util/text.js';
 import type { ArchiveFile, FileStat } from './file.js';
@@ -129,20 +130,6 @@ async function start(mount: Walked, o: ChangesOptions): Promise<Cursor> {
   return cursor;
 }
 
-/** Applies `fn` to several items concurrently; yields the results in order. */
-async function* mapAhead<T, R>(items: AsyncIterable<T>, fn: (item: T) => Promise<R>):
-AsyncGenerator<R, void, undefined> {
-  const running: Promise<R>[] = [];
-  for await (const item of items) {
-    const result = fn(item);
-    // The error is thrown when this result is awaited, which may never happen.
-    result.catch(() => undefined);
-    running.push(result);
-    if (running.length >= AHEAD) yield await (running.shift() as Promise<R>);
-  }
-  for (const result of running) yield await result;
-}
-
 /** The root of the mount, which cannot be opened by number; null below a bind mount. */
 async function openRoot(mount: Walked): Promise<ArchiveFile | null> {
   const stat = promisify(fs.stat) as
@@ -244,7 +231,7 @@ AsyncGenerator<Change, void, undefined> {
   while (!ended()) {
     const first = afterSeq(passed);
     if (first === null) return;
-    const found = mapAhead(mount.inodes(index, first), async (place) =>
+    const found = mapAhead(mount.inodes(index, first), AHEAD, async (place) =>
       ({ place, change: await changeAt(mount, { index, fsid, at: place }) }));
     for await (const { place, change } of found) {
       passed = place;

@@ -10,6 +10,7 @@
  *     unreachable target can have newer parts
  */
 import { asScoutfsError, errnoError } from '../observe/errors.js';
+import { inBatches, mapAhead } from '../util/async.js';
 import { UNRECORDED } from './agent/copy_pass.js';
 import { START } from './agent/cursor.js';
 import { importLedgers, markMissingCopies, takeOver } from './catalogue/adopt.js';
@@ -25,7 +26,6 @@ import { relocate } from './relocate.js';
 import type { Recovery } from './restore/recovery.js';
 import { State } from './state.js';
 import { failureOf } from './targets/target.js';
-import { inBatches, mapAhead } from './tasks.js';
 import type { Volume } from './volume.js';
 import { ROOT_INO } from './volume.js';
 

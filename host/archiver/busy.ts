@@ -9,7 +9,7 @@
 import { asScoutfsError } from '../observe/errors.js';
 import { BUSY } from './record.js';
 import { failureOf } from './targets/target.js';
-import { isFatal } from './tasks.js';
+import { isFatal } from './stop.js';
 import type { Volume } from './volume.js';
 
 export const BUSY_TEXT = 'another process has a lease on it';

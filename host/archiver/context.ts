@@ -24,7 +24,7 @@ import { Stats } from './stats.js';
 import { nowMs } from './stored.js';
 import { TargetPool } from './target_pool.js';
 import type { Target } from './targets/target.js';
-import { Stop } from './tasks.js';
+import { Stop } from './stop.js';
 import type { Volume } from './volume.js';
 
 export const SECOND_MS = 1000;

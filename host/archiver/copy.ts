@@ -16,6 +16,8 @@
  */
 import { timestampOf } from '../archive/file.js';
 import { errnoError } from '../observe/errors.js';
+import { forEachLimit, mapAhead } from '../util/async.js';
+import type { Semaphore } from '../util/semaphore.js';
 import { differsFrom, markConflict } from './conflict.js';
 import type { Member, Placed } from './container.js';
 import { ContainerWriter, segmentPath } from './container.js';
@@ -40,8 +42,6 @@ import type { HeldTarget, PooledTarget } from './target_pool.js';
 import { withSlots } from './target_pool.js';
 import { StallError } from './targets/stall.js';
 import type { Range } from './targets/target.js';
-import type { Semaphore } from './tasks.js';
-import { forEachLimit, mapAhead } from './tasks.js';
 import type { Uploaded } from './upload_waits.js';
 import type { Inode } from './volume.js';
 import { BLOCK_BYTES } from './volume.js';

@@ -9,12 +9,12 @@
  *
  * Invariant: a file is queued at most once, so no container gets it twice.
  */
+import { Semaphore } from '../util/semaphore.js';
 import type { Context } from './context.js';
 import type { Candidate, Queued } from './copy.js';
 import { CONTAINERS_PARALLEL, Copier, containersUnderWay, isSequential } from './copy.js';
 import type { OpenFiles } from './open_files.js';
 import { isDense } from './segments.js';
-import { Semaphore } from './tasks.js';
 
 /** Each size class ends at this multiple of the previous one, the first of `tuning.smallBytes`. */
 const CLASS_FACTOR = 16;

@@ -1,6 +1,7 @@
 /**
  * What a policy would do with the files of a volume. Reads every inode once and changes nothing.
  */
+import { mapAhead } from '../util/async.js';
 import { START } from './agent/cursor.js';
 import type { Effects } from './context.js';
 import { DEFAULT_TUNING } from './context.js';
@@ -8,7 +9,7 @@ import { inspect } from './inspect.js';
 import type { Policy } from './policy.js';
 import { compileRules } from './policy.js';
 import { nowMs } from './stored.js';
-import { isFatal, mapAhead } from './tasks.js';
+import { isFatal } from './stop.js';
 import type { Position, Space, Volume } from './volume.js';
 import { BLOCK_BYTES } from './volume.js';
 

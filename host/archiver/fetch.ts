@@ -16,6 +16,9 @@
  */
 import { createHash } from 'node:crypto';
 import { asScoutfsError } from '../observe/errors.js';
+import { forEachLimit, groupBy } from '../util/async.js';
+import type { Turn } from '../util/semaphore.js';
+import { Semaphore } from '../util/semaphore.js';
 import { storedRange } from './container_repack.js';
 import type { Context, Tuning } from './context.js';
 import type { Copy, Ledger } from './ledger.js';
@@ -25,8 +28,6 @@ import type { HeldTarget, PooledTarget } from './target_pool.js';
 import { StallError } from './targets/stall.js';
 import type { Range } from './targets/target.js';
 import { UnavailableError, collect, failureOf } from './targets/target.js';
-import type { Turn } from './tasks.js';
-import { Semaphore, forEachLimit, groupBy } from './tasks.js';
 
 /** Small segments that are at most this far apart are fetched with one request. */
 const JOIN_GAP_BYTES = 256 << 10;

@@ -11,11 +11,11 @@
  *   - at most `tuning.fileParallel` tasks have their inode open
  *   - a task with a snapshot never waits for one of those, which can take hours
  */
-import { Coalescer } from './coalescer.js';
+import { Semaphore } from '../util/semaphore.js';
+import { Coalescer } from '../util/coalescer.js';
 import type { Tuning } from './context.js';
 import type { Described, SnapshotSource } from './inode_snapshot.js';
 import { InodeSnapshot } from './inode_snapshot.js';
-import { Semaphore } from './tasks.js';
 import type { Expected, Inode, Volume, XattrChange } from './volume.js';
 import { BATCH_DATA_BYTES_MAX } from './volume.js';
 

@@ -18,7 +18,7 @@ import type { FileRecord, Segment } from './record.js';
 import { FAILED, readRecords, recordFor, recordName, referenceName } from './record.js';
 import { isStatePath } from './state.js';
 import { countOf, encodeJson, getJson, textOf } from './stored.js';
-import { isFatal } from './tasks.js';
+import { isFatal } from './stop.js';
 import type { Inode, InodeStat, PosixStat, Volume } from './volume.js';
 
 const LEDGER_CACHE_MS = 1000;

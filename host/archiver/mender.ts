@@ -9,6 +9,8 @@
  *   - one search runs at a time and serves all callers that are waiting: it can read every part
  */
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
+import { forEachLimit } from '../util/async.js';
+import { Semaphore } from '../util/semaphore.js';
 import { findEarlier, findLedgers } from './catalogue/earlier.js';
 import type { SearchOptions, Wanted } from './catalogue/earlier.js';
 import { importLedger } from './catalogue/adopt.js';
@@ -24,7 +26,7 @@ import type { FileRecord } from './record.js';
 import {
   CONFLICT, createRecord, decodeConflict, readRecords, recordFor, recordName, setReferences,
 } from './record.js';
-import { Semaphore, forEachLimit, isFatal } from './tasks.js';
+import { isFatal } from './stop.js';
 import type { Inode, InodeStat } from './volume.js';
 
 /** The `code` of the error for a lost ledger that an unreachable part may have. */

@@ -17,7 +17,7 @@ import type { ArchiveStatus } from './status.js';
 import { StatusReader } from './status.js';
 import { nowMs } from './stored.js';
 import type { PooledTarget } from './target_pool.js';
-import { Stop } from './tasks.js';
+import { Stop } from './stop.js';
 
 /** Per status read. The walk is incremental and starts with the oldest change. */
 const INODES_MAX = 5000;

@@ -23,10 +23,10 @@ import { findMountRoot } from '../env/os/mount_root.js';
 import { watchWaiterSignal } from '../env/os/waiter_signal.js';
 import { ScoutfsError, asScoutfsError, assert, errnoError } from '../observe/errors.js';
 import { mountIdent } from '../observe/log.js';
+import { Semaphore } from '../util/semaphore.js';
 import { LockWaits } from './lock_waits.js';
 import { MountedBatch } from './mounted_batch.js';
 import { ANCHOR_FILE, STATE_DIR, isStatePath } from './state.js';
-import { Semaphore } from './tasks.js';
 import type {
   BatchCalls, DirEntry, Extent, Inode, InodeStat, Link, Position, PosixStat, Space, TempFile,
   Volume, VolumeStat, Waiter, WaiterErrno,

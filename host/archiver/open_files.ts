@@ -4,8 +4,8 @@
  *
  * Large files are not kept: an open descriptor keeps the blocks of a deleted file allocated.
  */
+import { forEachLimit } from '../util/async.js';
 import type { Context } from './context.js';
-import { forEachLimit } from './tasks.js';
 import type { Inode } from './volume.js';
 
 export class OpenFiles implements AsyncDisposable {

@@ -6,6 +6,7 @@
  * has just shown each container of it.
  */
 import { asScoutfsError } from '../observe/errors.js';
+import { forEachLimit } from '../util/async.js';
 import { findEarlier } from './catalogue/earlier.js';
 import { recordsOf } from './catalogue/records.js';
 import type { Context } from './context.js';
@@ -17,7 +18,7 @@ import type { FileRecord, Segment } from './record.js';
 import {
   FAILED, createRecord, hasSameBytes, readRecords, recordFor, recordName,
 } from './record.js';
-import { forEachLimit, isFatal } from './tasks.js';
+import { isFatal } from './stop.js';
 
 interface Stranded {
   inode: { ino: number; crtime: bigint; links: [] };

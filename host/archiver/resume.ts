@@ -20,7 +20,7 @@ import { probeCopy } from './objects.js';
 import type { Segment } from './record.js';
 import { ARC_SEARCHABLE, countOf, encodeJson, getJson, isOlder, sha256Of } from './stored.js';
 import type { Range } from './targets/target.js';
-import { isFatal } from './tasks.js';
+import { isFatal } from './stop.js';
 
 export interface Resumed {
   segment: Segment;

@@ -8,6 +8,7 @@
  * unreachable target, a cold object or a full disk mean "retry".
  */
 import { asScoutfsError } from '../observe/errors.js';
+import { forEachLimit } from '../util/async.js';
 import { BUSY_TEXT, isBusy } from './busy.js';
 import { KnownLines } from './catalogue/known_lines.js';
 import type { Context } from './context.js';
@@ -24,7 +25,7 @@ import type { Need } from './stage_plan.js';
 import {
   offlineBytesOf, planStage, stageFromMemory, stageFromStream, stageZeros,
 } from './stage_plan.js';
-import { forEachLimit, isFatal } from './tasks.js';
+import { isFatal } from './stop.js';
 import type { Inode, Space } from './volume.js';
 import { BLOCK_BYTES } from './volume.js';
 

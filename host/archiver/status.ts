@@ -9,6 +9,7 @@
  * A `StatusReader` remembers the pending files, so polling reads only what has changed since.
  */
 import { asScoutfsError } from '../observe/errors.js';
+import { inBatches, mapAhead } from '../util/async.js';
 import { hex16 } from '../util/text.js';
 import { UNRECORDED } from './agent/copy_pass.js';
 import { START, earliest, endOf, later, readCursor, shareOf } from './agent/cursor.js';
@@ -29,7 +30,7 @@ import { isGood, lackingTargets, readLedger } from './ledger.js';
 import { BUSY, CONFLICT, FAILED, QUEUED, readConflict } from './record.js';
 import { TotalsReader } from './status_totals.js';
 import type { TargetProblem } from './target_pool.js';
-import { inBatches, isFatal, mapAhead } from './tasks.js';
+import { isFatal } from './stop.js';
 import type { Inode, Position, PosixStat, Space } from './volume.js';
 import { ROOT_INO, isBefore } from './volume.js';
 

@@ -19,6 +19,8 @@
 import type { Clock } from '../env/clock.js';
 import { asScoutfsError, assert } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
+import type { Turn } from '../util/semaphore.js';
+import { Semaphore } from '../util/semaphore.js';
 import { PART_PREFIX } from './catalogue/part.js';
 import type { CodecEnv } from './codec/container_codec.js';
 import { ContainerCodec } from './codec/container_codec.js';
@@ -32,8 +34,6 @@ import { withRetries } from './targets/retry.js';
 import { STALL_MS, StallError, StallGuard, StallWatch, withWatch } from './targets/stall.js';
 import type { Target } from './targets/target.js';
 import { TargetError, UnavailableError, failureOf } from './targets/target.js';
-import type { Turn } from './tasks.js';
-import { Semaphore } from './tasks.js';
 
 const BACKOFF_FIRST_MS = 500;
 /** A probe detects cheaply that a target is up again; other write failures cost an upload. */

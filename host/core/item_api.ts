@@ -241,12 +241,6 @@ export class CoreItems implements Items {
     return this.readResult(lock, this.x.itemLookupKey(lock));
   }
 
-  /** `touch` for any key. */
-  touchWide(lock: LockPtr, key: WideKey): void {
-    this.keyA.set(key);
-    this.readResult(lock, this.x.itemTouchKey(lock));
-  }
-
   /** First item in [key, last], clamped to the lock's range. */
   nextWide(lock: LockPtr, key: WideKey, last: WideKey): number {
     this.keyA.set(key);

@@ -40,7 +40,6 @@ export interface ItemExports {
   itemDeleteForce(lock: Ptr, primary: Ptr, ...key: KeyArgs): number;
 
   itemLookupKey(lock: Ptr): number;
-  itemTouchKey(lock: Ptr): number;
   itemNextKey(lock: Ptr): number;
   itemCreateKey(lock: Ptr, valLen: number): number;
   itemUpdateKey(lock: Ptr, valLen: number): number;

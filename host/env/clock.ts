@@ -24,8 +24,8 @@ export interface Clock {
   monotonicMs(): number;
   /** Calls `fn` once after `delayMs`. A timer does not keep the process alive. */
   after(delayMs: number, fn: () => void): TimerHandle;
-  /** Resolves after `delayMs`. */
-  sleep(delayMs: number): Promise<void>;
+  /** Resolves after `delayMs`, or once `signal` is aborted. A custom clock may ignore `signal`. */
+  sleep(delayMs: number, signal?: AbortSignal): Promise<void>;
   /** Resolves once pending I/O events have been served; `sleep(0)` without its millisecond. */
   nextTurn?(): Promise<void>;
 }
@@ -38,6 +38,21 @@ export function timeText(t: WallTime): string {
 /** Blocks the thread, for commands that cannot return to the event loop. */
 export function sleepSync(delayMs: number): void {
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, delayMs);
+}
+
+/** `Clock.sleep` with a signal, for a timer that `start` sets. */
+export function abortableSleep(signal: AbortSignal, start: (wake: () => void) => TimerHandle):
+Promise<void> {
+  if (signal.aborted) return Promise.resolve();
+  return new Promise((resolve) => {
+    const wake = (): void => {
+      timer.cancel();
+      signal.removeEventListener('abort', wake);
+      resolve();
+    };
+    const timer = start(wake);
+    signal.addEventListener('abort', wake);
+  });
 }
 
 const NS_PER_MS = 1_000_000;
@@ -71,8 +86,12 @@ export const realClock: Clock = {
     t.unref();
     return { cancel: () => { clearTimeout(t); } };
   },
-  sleep(delayMs) {
-    return new Promise((resolve) => { setTimeout(resolve, delayMs); });
+  sleep(delayMs, signal) {
+    if (signal === undefined) return new Promise((resolve) => { setTimeout(resolve, delayMs); });
+    return abortableSleep(signal, (wake) => {
+      const t = setTimeout(wake, delayMs);
+      return { cancel: () => { clearTimeout(t); } };
+    });
   },
   nextTurn() {
     return new Promise((resolve) => { setImmediate(resolve); });

@@ -101,11 +101,6 @@ export class DataGuard {
   unmapped(ino: number): void {
     for (const token of this.reads.get(ino) ?? []) token.stale = true;
   }
-
-  /** Inodes with I/O in flight. */
-  get busyInodes(): number {
-    return this.excluded.size + this.reads.size;
-  }
 }
 
 /** Blocks access to a range. @returns a function that unblocks it */

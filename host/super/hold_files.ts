@@ -11,6 +11,7 @@ import { encode } from '../net/messages.js';
 import type { ControlTree, OpenControlFile } from '../observe/control.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { DUMPED, HOLDS_FILE, HOLD_FILE, holdLine } from '../observe/hold_lines.js';
+import { withTimeout } from '../util/async.js';
 import { hex16 } from '../util/text.js';
 
 /** How long a reader waits for the leader. Its last reply then stands. */
@@ -79,7 +80,7 @@ export class HoldFiles {
       this.lines = lines;
       this.asking = null;
     });
-    await Promise.race([this.asking, this.clock.sleep(REPLY_LIMIT_MS)]);
+    await withTimeout(this.clock, REPLY_LIMIT_MS, this.asking);
     return this.lines + (this.dumpSec === null ? '' : `dump time ${this.dumpSec}\n`);
   }
 }

@@ -10,6 +10,7 @@ import { CORRUPTION_ERRNOS, corruptionOf } from '../observe/corruption_log.js';
 import type { ErrnoName } from '../observe/errors.js';
 import { asScoutfsError } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
+import { backoffMs } from '../util/async.js';
 
 const STALLED_FAILURES = 3;
 const DELAY_FIRST_MS = 10_000;
@@ -44,7 +45,7 @@ export class JobBackoff {
   /** The delay before the next attempt, in addition to the usual one. */
   get delayMs(): number {
     return this.isStalled
-      ? Math.min(DELAY_MAX_MS, DELAY_FIRST_MS * 2 ** (this.most - STALLED_FAILURES)) : 0;
+      ? backoffMs(DELAY_FIRST_MS, this.most - STALLED_FAILURES, DELAY_MAX_MS) : 0;
   }
 
   failed({ errno, message, corruption }: JobFailure): void {

@@ -24,6 +24,7 @@ import type { MountedClient } from '../server/mounted_clients.js';
 import { readMountedClients } from '../server/mounted_clients.js';
 import { presentSlots, readQuorumBlock } from '../server/quorum/quorum_block.js';
 import type { Slot } from '../server/quorum/quorum_block.js';
+import { withTimeout } from '../util/async.js';
 import { hex16 } from '../util/text.js';
 import type { Link, LinkEvidence, SlotMount } from './member_links.js';
 import { MemberLinks } from './member_links.js';
@@ -95,8 +96,8 @@ export class MembersView {
     const { clock, links, membership } = this;
     const replies = Promise.all([this.askLeader(), this.askMember()]);
     const [slots] = await Promise.all([
-      Promise.race([this.refresh(), clock.sleep(READ_LIMIT_MS).then(() => null)]),
-      Promise.race([replies, clock.sleep(REPLY_LIMIT_MS)]),
+      withTimeout(clock, READ_LIMIT_MS, this.refresh()),
+      withTimeout(clock, REPLY_LIMIT_MS, replies),
     ]);
     if (slots === null) throw errnoError('ETIMEDOUT', `${this.device.path} is not responding`);
     const evidence = { lostLeader: this.source.lostLeader(), unansweredMs: this.unansweredMs };

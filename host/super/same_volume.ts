@@ -12,6 +12,7 @@
 import type { SuperBlock } from '../core/format.js';
 import type { Clock } from '../env/clock.js';
 import { ScoutfsError } from '../observe/errors.js';
+import { withTimeout } from '../util/async.js';
 
 const READS_MAX = 50;
 const BETWEEN_MS = 100;
@@ -55,7 +56,7 @@ async function isOurs(m: Joined): Promise<boolean> {
 }
 
 async function refuse(m: Joined): Promise<never> {
-  await Promise.race([m.farewell(), m.clock.sleep(FAREWELL_MAX_MS)]);
+  await withTimeout(m.clock, FAREWELL_MAX_MS, m.farewell());
   throw new ScoutfsError('COPY_MOUNTED', 'EBUSY', {
     message: `${m.metaPath}: is a copy (a snapshot?) of a volume that is in use at the same ` +
       'addresses. Mount the original, or give the copy its own addresses: ' +

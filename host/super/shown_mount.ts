@@ -12,6 +12,7 @@ import type { Pending } from '../observe/pending.js';
 import { pendingLine } from '../observe/pending.js';
 import type { TriggerName } from '../observe/triggers.js';
 import { isMountTrigger, isServerTrigger } from '../observe/triggers.js';
+import { withTimeout } from '../util/async.js';
 import type { Volume } from './volume.js';
 import { MembersView } from './members.js';
 import type { MountClient } from './mount_client.js';
@@ -44,10 +45,9 @@ async function pendingText(client: MountClient, clock: Clock): Promise<string> {
   const late: Pending = {
     kind: 'member', sinceMs: startMs, text: 'the quorum member thread is not responding',
   };
-  const theirs = client.member === null ? '' : await Promise.race([
-    client.member.view('pending'),
-    clock.sleep(THREAD_LIMIT_MS).then(() => `${pendingLine(late, clock.monotonicMs())}\n`),
-  ]);
+  const theirs = client.member === null ? ''
+    : await withTimeout(clock, THREAD_LIMIT_MS, client.member.view('pending')) ??
+      `${pendingLine(late, clock.monotonicMs())}\n`;
   const nowMs = clock.monotonicMs();
   const ours =
     [...client.pending(), ...offlineWaits(client.fs.waiters), ...client.spaceWaits.pending()];

@@ -7,7 +7,7 @@ import { verifyOnline } from '../../host/archiver/conflict.js';
 import { catalogueNeeds } from '../../host/archiver/keeper/witness.js';
 import { forgetTarget } from '../../host/archiver/setup.js';
 import { Stager } from '../../host/archiver/stage.js';
-import { Stop } from '../../host/archiver/tasks.js';
+import { Stop } from '../../host/archiver/stop.js';
 import { namespaceOf, snapshotOf } from './catalogue/oracle.js';
 import type { MemoryTarget } from './memory_target.js';
 import { flipped } from './memory_target.js';

@@ -8,7 +8,8 @@ import { HOUR_MS, MINUTE_MS } from '../../host/archiver/context.js';
 import { SEGMENTS_MAX } from '../../host/archiver/record.js';
 import { segmentRanges, totalLength } from '../../host/archiver/segments.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
-import { Semaphore, Stop } from '../../host/archiver/tasks.js';
+import { Stop } from '../../host/archiver/stop.js';
+import { Semaphore } from '../../host/util/semaphore.js';
 import type { MemoryTarget, Step } from './memory_target.js';
 import { AT_ONCE, FLAGS, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 

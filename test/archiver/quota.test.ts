@@ -12,7 +12,7 @@ import type { Effects } from '../../host/archiver/context.js';
 import { MINUTE_MS } from '../../host/archiver/context.js';
 import { CHARGE_PREFIX, chargeName, limitOf, ruleOf } from '../../host/archiver/quota/accounts.js';
 import { initArchive, readPolicy } from '../../host/archiver/setup.js';
-import { Stop } from '../../host/archiver/tasks.js';
+import { Stop } from '../../host/archiver/stop.js';
 import { ROOT_INO, SQ_OP_INODE } from '../../host/core/format.js';
 import { randomFrom } from '../../host/env/random.js';
 import { InodeRec } from '../../host/fs/inode_item.js';

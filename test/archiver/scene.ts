@@ -7,7 +7,7 @@ import {
 } from '../../host/archiver/setup.js';
 import type { ArchiveStatus } from '../../host/archiver/status.js';
 import { StatusReader } from '../../host/archiver/status.js';
-import { Stop } from '../../host/archiver/tasks.js';
+import { Stop } from '../../host/archiver/stop.js';
 import { randomFrom } from '../../host/env/random.js';
 import { silentLog } from '../../host/observe/log.js';
 import { seeded } from '../lib/core.js';

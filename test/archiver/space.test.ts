@@ -7,7 +7,7 @@ import t from 'tap';
 import { runAgent } from '../../host/archiver/agent/agent.js';
 import { MINUTE_MS, SECOND_MS } from '../../host/archiver/context.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
-import { Stop } from '../../host/archiver/tasks.js';
+import { Stop } from '../../host/archiver/stop.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';
 import { nightly } from '../lib/mounted.js';

@@ -7,6 +7,7 @@
  * runs of one seed have equal traces.
  */
 import type { Clock, TimerHandle } from '../../host/env/clock.js';
+import { abortableSleep } from '../../host/env/clock.js';
 import type { Device } from '../../host/env/device.js';
 import type { LocalMounts } from '../../host/env/os/local_mounts.js';
 import type { DeviceIo, Fate, SimDevice } from '../lib/sim_device.js';
@@ -274,7 +275,8 @@ export class HostClock implements Clock {
     };
   }
 
-  sleep(delayMs: number): Promise<void> {
+  sleep(delayMs: number, signal?: AbortSignal): Promise<void> {
+    if (signal !== undefined) return abortableSleep(signal, (wake) => this.after(delayMs, wake));
     return new Promise((resolve) => { this.after(delayMs, resolve); });
   }
 }

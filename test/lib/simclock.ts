@@ -3,6 +3,7 @@
  * settle between two timers, so that a simulated system runs as far as it can before time moves on.
  */
 import type { Clock, TimerHandle, WallTime } from '../../host/env/clock.js';
+import { abortableSleep } from '../../host/env/clock.js';
 
 interface Timer {
   atMs: number;
@@ -91,7 +92,8 @@ export class SimClock implements Clock {
     return { cancel: () => { timer.fn = null; } };
   }
 
-  sleep(delayMs: number): Promise<void> {
+  sleep(delayMs: number, signal?: AbortSignal): Promise<void> {
+    if (signal !== undefined) return abortableSleep(signal, (wake) => this.after(delayMs, wake));
     return new Promise((resolve) => { this.after(delayMs, resolve); });
   }
 

@@ -14,6 +14,7 @@
  */
 import { createHash } from 'node:crypto';
 import type { Clock, TimerHandle } from '../../host/env/clock.js';
+import { abortableSleep } from '../../host/env/clock.js';
 import type { Device } from '../../host/env/device.js';
 import type { Env } from '../../host/env/env.js';
 import type { LedgerPlace } from '../../host/env/device/flush_ledger.js';
@@ -265,7 +266,8 @@ class ProcessClock implements Clock {
     return this.clock.after(delayMs, () => { if (this.alive()) fn(); });
   }
 
-  sleep(delayMs: number): Promise<void> {
+  sleep(delayMs: number, signal?: AbortSignal): Promise<void> {
+    if (signal !== undefined) return abortableSleep(signal, (wake) => this.after(delayMs, wake));
     return new Promise((resolve) => { this.after(delayMs, resolve); });
   }
 }

@@ -16,7 +16,7 @@
  */
 import { setMaxListeners } from 'node:events';
 import { join } from 'node:path';
-import { Coalescer } from '../../archiver/coalescer.js';
+import { Coalescer } from '../../util/coalescer.js';
 import type { Clock } from '../../env/clock.js';
 import { parseIpv4 } from '../../env/net.js';
 import type { Net } from '../../env/net.js';

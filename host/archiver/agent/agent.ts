@@ -14,6 +14,7 @@
  * and starts them again with a new context.
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { backoffMs, inBatches, withTimeout } from '../../util/async.js';
 import type { Effects } from '../context.js';
 import { Context, MINUTE_MS } from '../context.js';
 import { Healer } from '../keeper/heal.js';
@@ -25,7 +26,7 @@ import { BUSY } from '../record.js';
 import { Stager } from '../stage.js';
 import { State } from '../state.js';
 import { Stats } from '../stats.js';
-import { Stop, inBatches, isFatal } from '../tasks.js';
+import { Stop, isFatal } from '../stop.js';
 import { isMountGone } from '../volume.js';
 import { awaitLeases, retryBusy } from './busy_pass.js';
 import { CopyPass } from './copy_pass.js';
@@ -72,18 +73,19 @@ async function loop(ctx: Context, name: string, step: () => Promise<number>): Pr
       const { message } = asScoutfsError(e);
       if (![...stats.errors.values()].includes(message)) ctx.log.error(`${name}: ${message}`);
       stats.errors.set(name, message);
-      delayMs = tuning.pollMs * Math.min(BACKOFF_POLLS_MAX, 2 ** failures++);
+      delayMs = backoffMs(tuning.pollMs, failures++, BACKOFF_POLLS_MAX * tuning.pollMs);
     }
     if (name === 'control') await keepAlive(stop, ctx, delayMs);
     else if (delayMs > 0) await stop.sleep(delayMs);
   }
 }
 
-/** Sleeps in short steps, which keep the process alive, until the time is up or `stop`. */
-async function keepAlive(stop: Stop, { clock, tuning }: Context, delayMs: number): Promise<void> {
-  for (let leftMs = delayMs; leftMs > 0 && !stop.stopped; leftMs -= tuning.waiterIdlePollMs) {
-    await clock.sleep(Math.min(leftMs, tuning.waiterIdlePollMs));
-  }
+/** Unlike `Stop.sleep`, this keeps the process alive. */
+async function keepAlive(stop: Stop, { clock }: Context, delayMs: number): Promise<void> {
+  const timer = new AbortController();
+  const remove = stop.onStop(() => { timer.abort(); });
+  await clock.sleep(delayMs, timer.signal);
+  remove();
 }
 
 /**
@@ -169,9 +171,7 @@ class Agent {
       .then(() => Promise.all([this.waiters.drain(), this.copy.queue.drain()]));
     await Promise.race(loops);
     // A call can be blocked on an offline file, until the next context or agent stages it.
-    const patience = new Stop(ctx.clock);
-    await Promise.race([ended, keepAlive(patience, ctx, STOP_POLLS * ctx.tuning.pollMs)]);
-    patience.stop();
+    await withTimeout(ctx.clock, STOP_POLLS * ctx.tuning.pollMs, ended);
     // It also reports a mount that is gone.
     await timeline.tick();
     if (!isReadOnly) await timeline.save().catch(() => undefined);

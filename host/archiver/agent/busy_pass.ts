@@ -1,10 +1,10 @@
 /**
  * Returns to the files that were leased when a cursor came to them (`busy.ts`).
  */
+import { forEachLimit, inBatches } from '../../util/async.js';
 import { LEASE_BREAK_MS, isLeased, unmarkBusy } from '../busy.js';
 import type { Context } from '../context.js';
 import { BUSY } from '../record.js';
-import { forEachLimit, inBatches } from '../tasks.js';
 import { shareOf } from './cursor.js';
 
 /** @returns how many files of these shares were unmarked, and how many are still leased */

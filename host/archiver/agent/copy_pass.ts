@@ -8,6 +8,7 @@
  * The files go to the `CopyQueue`. An agent walks on while they are copied (`copy_progress.ts`).
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { forEachLimit, inBatches, mapAhead } from '../../util/async.js';
 import type { Context } from '../context.js';
 import type { Candidate, Plan } from '../copy.js';
 import { planCopy, removeObsolete } from '../copy.js';
@@ -22,7 +23,6 @@ import { releaseFile, whyNotReleasable } from '../release.js';
 import { Evidence } from '../release_evidence.js';
 import type { Stager } from '../stage.js';
 import { countOf, isOlder, u64Of } from '../stored.js';
-import { forEachLimit, inBatches, mapAhead } from '../tasks.js';
 import type { Inode, Position } from '../volume.js';
 import { isBefore } from '../volume.js';
 import { CopyProgress } from './copy_progress.js';

@@ -4,11 +4,11 @@
  *
  * Invariant: a directory gets its new place only after all files below it were judged.
  */
+import { inBatches } from '../../util/async.js';
 import type { Context } from '../context.js';
 import { planCopy } from '../copy.js';
 import { InodeBatch } from '../inode_batch.js';
 import { LedgerCache, inspect, markFailed } from '../inspect.js';
-import { inBatches } from '../tasks.js';
 import type { Position } from '../volume.js';
 import { copyNow } from './copy_pass.js';
 import { Cursor, endOf, shareOf } from './cursor.js';

@@ -11,6 +11,7 @@
  *   - on average the pass reads no faster than the policy's rate
  *   - a snapshot can only show that a file is good; any other file is opened and read again
  */
+import { inBatches } from '../../util/async.js';
 import { firstOfGroup, groupOf } from '../catalogue/ino_set.js';
 import { matches, verifyOnline } from '../conflict.js';
 import type { Context } from '../context.js';
@@ -20,7 +21,6 @@ import { inspect } from '../inspect.js';
 import { verifyOnlineOf } from '../policy.js';
 import type { Stager } from '../stage.js';
 import { countOf, isOlder } from '../stored.js';
-import { inBatches } from '../tasks.js';
 import { BATCH_DATA_BYTES_MAX } from '../volume.js';
 import { shareOf } from './cursor.js';
 

@@ -11,11 +11,11 @@
  * directory without a place has no file that was judged.
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import { mapAhead } from '../../util/async.js';
 import type { Context } from '../context.js';
 import type { InodeBatch } from '../inode_batch.js';
 import { PLACES_FILE } from '../state.js';
 import { ARC } from '../stored.js';
-import { mapAhead } from '../tasks.js';
 import type { DirEntry, Inode, Link, Position, Volume } from '../volume.js';
 import { ROOT_INO } from '../volume.js';
 import { readCursor } from './cursor.js';

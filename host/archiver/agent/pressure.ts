@@ -21,7 +21,7 @@ import type { SpaceDemand, SpacePromise } from '../space_protocol.js';
 import { ALL_SEQS, DEMAND, Leases, PROMISE, demandOf } from '../space_protocol.js';
 import type { Stager } from '../stage.js';
 import { countOf, encodeJson, getJson, isOlder } from '../stored.js';
-import { Stop, isFatal } from '../tasks.js';
+import { Stop, isFatal } from '../stop.js';
 import type { Position, Space } from '../volume.js';
 import { BLOCK_BYTES, isBefore } from '../volume.js';
 import { START, earliest, readCursor, shareOf } from './cursor.js';

@@ -8,6 +8,7 @@
  * container is healed, or with the rescan. For one that only waits for a target, the cursor is
  * held: the walk continues for the others, and is repeated from the saved position after a pause.
  */
+import { forEachLimit, mapAhead } from '../../util/async.js';
 import { hex16 } from '../../util/text.js';
 import { isBusy, markBusy } from '../busy.js';
 import type { Context } from '../context.js';
@@ -17,7 +18,7 @@ import { releaseFile } from '../release.js';
 import { Evidence } from '../release_evidence.js';
 import type { Stager } from '../stage.js';
 import { countOf } from '../stored.js';
-import { forEachLimit, isFatal, mapAhead } from '../tasks.js';
+import { isFatal } from '../stop.js';
 import type { Position } from '../volume.js';
 import { BLOCK_BYTES } from '../volume.js';
 import { Cursor, endOf } from './cursor.js';

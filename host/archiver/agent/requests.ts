@@ -7,6 +7,7 @@
  *   - bit 1 is cleared only after the last block is staged, or together with setting bit 2
  */
 import { errnoError } from '../../observe/errors.js';
+import { backoffMs, forEachLimit, inBatches } from '../../util/async.js';
 import type { Context } from '../context.js';
 import { MINUTE_MS } from '../context.js';
 import { STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags } from '../gateway.js';
@@ -16,7 +17,7 @@ import { QUEUED } from '../record.js';
 import type { StageResult, Stager } from '../stage.js';
 import { encodeJson } from '../stored.js';
 import { STALL_MS } from '../targets/stall.js';
-import { forEachLimit, inBatches, isFatal } from '../tasks.js';
+import { isFatal } from '../stop.js';
 import type { Inode, Position } from '../volume.js';
 import { Cursor, endOf, readCursor, shareOf } from './cursor.js';
 
@@ -118,7 +119,7 @@ export class Requests {
     const { ctx } = this;
     const entry = this.queue.get(ino) ?? { attempts: 0, errors: 0, dueMs: 0 };
     entry.dueMs = ctx.clock.monotonicMs() +
-      Math.min(RETRY_MAX_MS, ctx.tuning.pollMs * 2 ** entry.attempts++);
+      backoffMs(ctx.tuning.pollMs, entry.attempts++, RETRY_MAX_MS);
     if (result.outcome === 'retry') return;
     if (result.outcome === 'error' && ++entry.errors < ERRORS_MAX) return;
     await using file = await ctx.volume.open(ino);

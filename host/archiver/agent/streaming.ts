@@ -20,7 +20,7 @@ import type { StageResult, Stager } from '../stage.js';
 import { TOO_LARGE } from '../stage.js';
 import type { Need } from '../stage_plan.js';
 import { clip, offlineBytesOf } from '../stage_plan.js';
-import { isFatal } from '../tasks.js';
+import { isFatal } from '../stop.js';
 import type { Space, Waiter } from '../volume.js';
 import { roundUpToBlock } from '../volume.js';
 

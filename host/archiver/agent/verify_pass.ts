@@ -15,7 +15,7 @@ import { verifyCopy } from '../keeper/verify.js';
 import type { Copy, Ledger } from '../ledger.js';
 import { isGood, isUnused, readLedger } from '../ledger.js';
 import { countOf, isOlder, listOf } from '../stored.js';
-import { isFatal } from '../tasks.js';
+import { isFatal } from '../stop.js';
 import { ALL_SHARES, SHARES } from './cursor.js';
 
 async function readTimes(ctx: Context): Promise<number[]> {

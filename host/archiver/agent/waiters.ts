@@ -12,6 +12,8 @@
  * holds the kernel's inode lock, so such a change would wait for that very waiter.
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { backoffMs, inBatches } from '../../util/async.js';
+import { Semaphore } from '../../util/semaphore.js';
 import type { Context } from '../context.js';
 import { MINUTE_MS } from '../context.js';
 import { markFailed } from '../inspect.js';
@@ -19,7 +21,7 @@ import { referenceName } from '../record.js';
 import type { StageResult, Stager } from '../stage.js';
 import { BEING_EXECUTED } from '../stage.js';
 import type { Need } from '../stage_plan.js';
-import { Semaphore, Stop, inBatches, isFatal } from '../tasks.js';
+import { Stop, isFatal } from '../stop.js';
 import type { Waiter } from '../volume.js';
 import { roundUpToBlock } from '../volume.js';
 import { Streaming } from './streaming.js';
@@ -235,7 +237,7 @@ export class WaiterService {
       wait.isServing = false;
       this.listing.isStale ||= wait.parked === null;
       wait.notBeforeMs = clock.monotonicMs() +
-        Math.min(RETRY_MAX_MS, tuning.waiterBusyPollMs * 2 ** wait.attempts++);
+        backoffMs(tuning.waiterBusyPollMs, wait.attempts++, RETRY_MAX_MS);
     }
   }
 

@@ -14,10 +14,10 @@
  *   - an inode that cannot be read goes to `failed` and does not stop the others
  */
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
+import { forEachLimit } from '../../util/async.js';
 import { isBusy } from '../busy.js';
 import type { InodeBatch } from '../inode_batch.js';
 import { ledgerPath } from '../ledger.js';
-import { forEachLimit } from '../tasks.js';
 import type { DirEntry, Inode as OpenInode, Position, Volume } from '../volume.js';
 import { isBefore, isMountGone } from '../volume.js';
 import type { Children, Known, Listed, Tail } from './children.js';

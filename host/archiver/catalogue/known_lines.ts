@@ -8,9 +8,11 @@
  */
 import { createHash } from 'node:crypto';
 import { errnoError } from '../../observe/errors.js';
+import { forEachLimit } from '../../util/async.js';
+import { Semaphore } from '../../util/semaphore.js';
 import type { Context } from '../context.js';
 import { InodeBatch } from '../inode_batch.js';
-import { Semaphore, forEachLimit, isFatal } from '../tasks.js';
+import { isFatal } from '../stop.js';
 import type { Inode } from '../volume.js';
 import { describeOpen } from './describe.js';
 import { encodeLine } from './line.js';

@@ -6,6 +6,7 @@
  * was sent that member before. The rule of a deleted member is unknown, so it goes to an added
  * target only if every rule with copies names that target.
  */
+import { mapAhead } from '../../util/async.js';
 import { GAPS_MAX } from '../container_repack.js';
 import type { Context } from '../context.js';
 import { holds, inspect } from '../inspect.js';
@@ -14,7 +15,6 @@ import { isGood } from '../ledger.js';
 import type { Policy } from '../policy.js';
 import type { Segment } from '../record.js';
 import { BLOCK, padded } from '../tar.js';
-import { mapAhead } from '../tasks.js';
 import type { Member, Members } from './members.js';
 import { membersOf } from './members.js';
 

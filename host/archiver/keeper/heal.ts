@@ -12,6 +12,7 @@
  * again, and is set again if the ledger or a member's rule has changed meanwhile.
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import { forEachLimit, inBatches } from '../../util/async.js';
 import { copyNow } from '../agent/copy_pass.js';
 import { repack } from '../container_repack.js';
 import type { Context } from '../context.js';
@@ -31,7 +32,7 @@ import type { HeldTarget, PooledTarget } from '../target_pool.js';
 import { withSlots } from '../target_pool.js';
 import { StallError } from '../targets/stall.js';
 import { failureOf } from '../targets/target.js';
-import { forEachLimit, inBatches, isFatal } from '../tasks.js';
+import { isFatal } from '../stop.js';
 import type { Uploaded } from '../upload_waits.js';
 import type { Inode } from '../volume.js';
 import type { Placed } from './allotment.js';

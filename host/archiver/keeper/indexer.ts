@@ -15,6 +15,7 @@
  */
 import type { Scratch } from '../../env/scratch.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { groupBy } from '../../util/async.js';
 import { bytesOf, listedTables, sharesOf } from '../catalogue/index/listing.js';
 import type { Share } from '../catalogue/index/records.js';
 import { TableBuilder, mergeShares } from '../catalogue/index/records.js';
@@ -24,7 +25,7 @@ import { numberOfId } from '../catalogue/part.js';
 import type { ListedPart, PartStore } from '../catalogue/part_store.js';
 import type { Context } from '../context.js';
 import { isOlder } from '../stored.js';
-import { groupBy, isFatal } from '../tasks.js';
+import { isFatal } from '../stop.js';
 import type { ReplicaDeps } from './index_replicas.js';
 import { IndexReplicas, isCorrupt } from './index_replicas.js';
 

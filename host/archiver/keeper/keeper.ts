@@ -3,6 +3,7 @@
  * are in the volume, so that restarts, takeovers and `run --once` keep to the schedule.
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { Semaphore } from '../../util/semaphore.js';
 import { Places } from '../agent/places.js';
 import type { MaintainOptions } from '../catalogue/catalogue.js';
 import { StateFiles } from '../catalogue/state.js';
@@ -10,7 +11,7 @@ import type { Context } from '../context.js';
 import { DAY_MS } from '../context.js';
 import { countOf, fieldsOf, isOlder } from '../stored.js';
 import { failureOf } from '../targets/target.js';
-import { Semaphore, isFatal } from '../tasks.js';
+import { isFatal } from '../stop.js';
 import { updateIndex } from './indexer.js';
 import { Merger } from './merge.js';
 import { sweep } from './sweep.js';

@@ -4,11 +4,12 @@
  * Invariant: the walk reads ahead, so its results can be arbitrarily old. A caller reads a ledger
  * again before it changes the ledger or an object.
  */
+import { mapAhead } from '../../util/async.js';
 import type { Context } from '../context.js';
 import { InodeBatch } from '../inode_batch.js';
 import type { Ledger } from '../ledger.js';
 import { ledgerEntries, readLedgerOf } from '../ledger.js';
-import { isFatal, mapAhead } from '../tasks.js';
+import { isFatal } from '../stop.js';
 
 export interface WalkedLedger {
   id: bigint;

@@ -5,13 +5,13 @@
  * A search sees committed changes only. Before acting on an empty result, the caller reads the
  * ledger and then calls `State.settle`.
  */
+import { mapAhead } from '../../util/async.js';
 import { InodeBatch } from '../inode_batch.js';
 import { REPAIR, containerOfInode } from '../ledger.js';
 import type { Segment } from '../record.js';
 import {
   TOTALS_ID, readConflict, readRecords, recordFor, recordName, referenceName,
 } from '../record.js';
-import { mapAhead } from '../tasks.js';
 import type { Inode, Volume } from '../volume.js';
 
 const BATCH_TUNING = { fileParallel: 8, callInodes: 128, smallBytes: 0 };

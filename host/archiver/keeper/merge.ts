@@ -18,6 +18,7 @@
  */
 import { createHash } from 'node:crypto';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { forEachLimit, mapAhead } from '../../util/async.js';
 import { ContainerWriter } from '../container.js';
 import type { Context } from '../context.js';
 import { DAY_MS } from '../context.js';
@@ -42,7 +43,7 @@ import { encodeJson, isOlder } from '../stored.js';
 import type { PooledTarget } from '../target_pool.js';
 import { withSlots } from '../target_pool.js';
 import { collect, failureOf } from '../targets/target.js';
-import { forEachLimit, isFatal, mapAhead } from '../tasks.js';
+import { isFatal } from '../stop.js';
 import type { Inode } from '../volume.js';
 import { isNeeded, membersOf } from './members.js';
 import { verifyCopy } from './verify.js';

@@ -21,6 +21,7 @@
  *   - an object is deleted before its ledger entry, so a kill leaves no unknown object
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import { inBatches } from '../../util/async.js';
 import type { Needs } from '../catalogue/needs.js';
 import { repack } from '../container_repack.js';
 import type { Context } from '../context.js';
@@ -38,7 +39,7 @@ import type { Segment } from '../record.js';
 import { encodeJson, isOlder } from '../stored.js';
 import type { HeldTarget } from '../target_pool.js';
 import { failureOf } from '../targets/target.js';
-import { inBatches, isFatal } from '../tasks.js';
+import { isFatal } from '../stop.js';
 import type { Inode } from '../volume.js';
 import { distinct } from './allotment.js';
 import { FullTargets } from './full_target.js';

@@ -18,7 +18,7 @@ import type { PooledTarget } from '../target_pool.js';
 import { StallError } from '../targets/stall.js';
 import type { ObjectEntry } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
-import { isFatal } from '../tasks.js';
+import { isFatal } from '../stop.js';
 
 /**
  * The copies on these targets. Retired objects are left out: they only wait for their deletion.

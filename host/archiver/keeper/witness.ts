@@ -6,7 +6,7 @@ import type { Needs } from '../catalogue/needs.js';
 import type { Context } from '../context.js';
 import { inspect } from '../inspect.js';
 import { lackingTargets } from '../ledger.js';
-import { isFatal } from '../tasks.js';
+import { isFatal } from '../stop.js';
 import { walkLedgers } from './ledger_walk.js';
 
 async function isExempt(ctx: Context, ino: bigint): Promise<boolean> {

@@ -13,11 +13,12 @@
  *   - no single inode, whether it fails or blocks, delays the others for more than a few seconds
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { forEachLimit } from '../../util/async.js';
 import { Cursor, endOf, shareOf } from '../agent/cursor.js';
 import type { Context } from '../context.js';
 import { MINUTE_MS, SECOND_MS } from '../context.js';
 import { InodeBatch } from '../inode_batch.js';
-import { Stop, forEachLimit, isFatal } from '../tasks.js';
+import { Stop, isFatal } from '../stop.js';
 import type { Position } from '../volume.js';
 import { chargeInBatch, chargeInode } from './charge.js';
 

@@ -12,6 +12,7 @@
  *   - nothing is written, and nothing is thawed
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import { groupBy } from '../../util/async.js';
 import { findLedgers } from '../catalogue/earlier.js';
 import type { Scan } from '../container_repack.js';
 import { gapsOfScan, scanContainer } from '../container_repack.js';
@@ -22,7 +23,6 @@ import { containerOfKey, containerTimeMs, storedOf } from '../ledger.js';
 import { checkKeyFor, isBadObject, readUnknown } from '../objects.js';
 import type { FileRecord, Segment } from '../record.js';
 import { failureOf } from '../targets/target.js';
-import { groupBy } from '../tasks.js';
 import type { Recovery } from './recovery.js';
 
 const CACHED_CONTAINERS = 10_000;

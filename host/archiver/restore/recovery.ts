@@ -30,7 +30,7 @@ import { readMarker } from '../targets/marker.js';
 import type { RetryBudget } from '../targets/retry.js';
 import { withRetries } from '../targets/retry.js';
 import type { Target } from '../targets/target.js';
-import { Stop } from '../tasks.js';
+import { Stop } from '../stop.js';
 import type { Volume } from '../volume.js';
 
 const BUDGET: RetryBudget = { transferMs: 30_000, probeMs: 1500 };

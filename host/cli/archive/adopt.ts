@@ -9,12 +9,13 @@ import { Context } from '../../archiver/context.js';
 import type { MountedVolume } from '../../archiver/mounted_volume.js';
 import { NOT_INITIALIZED } from '../../archiver/state.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { bytesJson } from '../mounted.js';
 import { pathText } from './files.js';
 import { checkPolicyFile, readPolicyFile } from './policy_file.js';
 import { GAPS_OPTION, catalogueJson, catalogueText, openRecovery } from './recovery.js';
-import { archiveCommand, counted, effectsOf, openVolume } from './session.js';
+import { archiveCommand, effectsOf, openVolume } from './session.js';
 
 /** The JSON result lists at most this many files. */
 const PROBLEMS_MAX = 10_000;

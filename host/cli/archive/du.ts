@@ -9,16 +9,17 @@ import { realpathSync } from 'node:fs';
 import { DEFAULT_TUNING } from '../../archiver/context.js';
 import { InodeBatch } from '../../archiver/inode_batch.js';
 import { openMountedVolume } from '../../archiver/mounted_volume.js';
-import { isFatal, mapAhead } from '../../archiver/tasks.js';
+import { isFatal } from '../../archiver/stop.js';
 import { BLOCK_BYTES } from '../../archiver/volume.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { tableLines } from '../../util/text.js';
+import { mapAhead } from '../../util/async.js';
+import { bytesText, tableLines } from '../../util/text.js';
 import { bytesJson } from '../mounted.js';
 import type { NamedFile } from './files.js';
 import { FileArguments, pathText } from './files.js';
 import { readAsUser, userView } from './ls.js';
-import { archiveCommand, bytesText, isRoot, messageOf } from './session.js';
+import { archiveCommand, isRoot, messageOf } from './session.js';
 
 interface Usage {
   onlineBytes: number;

@@ -7,11 +7,11 @@
 import * as fs from 'node:fs';
 import { isAbsolute } from 'node:path';
 import { STATE_DIR } from '../../archiver/state.js';
-import { mapAhead } from '../../archiver/tasks.js';
 import { ROOT_INO } from '../../archiver/volume.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
+import { mapAhead } from '../../util/async.js';
 import { printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { bytesJson, pathOf } from '../mounted.js';

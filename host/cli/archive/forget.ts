@@ -3,7 +3,8 @@
  * target that is lost or retired. It deletes nothing on the target.
  */
 import { forgetTarget } from '../../archiver/setup.js';
-import { archiveCommand, counted, withArchive } from './session.js';
+import { counted } from '../../util/text.js';
+import { archiveCommand, withArchive } from './session.js';
 
 export const forgetCommand = archiveCommand({
   name: 'forget',

@@ -7,12 +7,11 @@ import type { MountedVolume } from '../../archiver/mounted_volume.js';
 import type { Rule } from '../../archiver/policy.js';
 import type { PolicyFile } from '../../archiver/setup.js';
 import { checkPolicyChange, newTargets, storePolicy } from '../../archiver/setup.js';
-import { printable } from '../../util/text.js';
+import { bytesText, printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
 import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';
 import {
-  amountText, archiveCommand, bytesText, effectsOf, openVolume, snakeCase, withArchive,
-  withProgress,
+  amountText, archiveCommand, effectsOf, openVolume, snakeCase, withArchive, withProgress,
 } from './session.js';
 
 function ruleText({ copies, release, ...conditions }: Rule): string {

@@ -5,12 +5,13 @@
 import { Directory } from '../../archiver/restore/directory.js';
 import { mountedCreator } from '../../archiver/restore/mounted_creator.js';
 import { checkVolume, rebuild } from '../../archiver/restore/rebuild.js';
+import { counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { checkPolicyFile, readPolicyFile } from './policy_file.js';
 import {
   AT_OPTION, GAPS_OPTION, catalogueJson, catalogueText, countsText, openRecovery, printFindings,
 } from './recovery.js';
-import { archiveCommand, counted, openVolume } from './session.js';
+import { archiveCommand, openVolume } from './session.js';
 
 async function run(args: Args, io: CommandIo): Promise<number> {
   const file = readPolicyFile(args.positional(0));

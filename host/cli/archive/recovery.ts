@@ -16,11 +16,10 @@ import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
 import { parseDate } from '../../env/calendar.js';
 import { realScratch } from '../../env/scratch.js';
-import { printable } from '../../util/text.js';
+import { bytesText, counted, printable } from '../../util/text.js';
 import type { Args, CommandIo, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { startProgress } from '../progress.js';
-import { bytesText, counted } from './session.js';
 
 export { catalogueText, utcText } from '../../archiver/restore/recovery.js';
 

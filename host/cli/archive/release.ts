@@ -10,7 +10,7 @@ import type { Context } from '../../archiver/context.js';
 import { releaseFile } from '../../archiver/release.js';
 import { Evidence } from '../../archiver/release_evidence.js';
 import { Stager } from '../../archiver/stage.js';
-import { forEachLimit, inBatches } from '../../archiver/tasks.js';
+import { forEachLimit, inBatches } from '../../util/async.js';
 import type { NamedFile } from './files.js';
 import { FileArguments } from './files.js';
 import { amountText, archiveCommand, showBytes, withArchive, withProgress } from './session.js';

@@ -10,16 +10,16 @@ import { readConflict } from '../../archiver/record.js';
 import type { Side } from '../../archiver/resolve.js';
 import { keptRecord, readArchived, resolveConflict } from '../../archiver/resolve.js';
 import { Stager } from '../../archiver/stage.js';
-import { isFatal } from '../../archiver/tasks.js';
+import { isFatal } from '../../archiver/stop.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
-import { printable } from '../../util/text.js';
+import { counted, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import type { NamedFile } from './files.js';
 import { FileArguments, pathText } from './files.js';
-import { archiveCommand, counted, messageOf, withArchive } from './session.js';
+import { archiveCommand, messageOf, withArchive } from './session.js';
 
 /** The new file is private, and is removed unless all of it was checked. */
 async function saveKept(ctx: Context, stager: Stager, { ino }: NamedFile, to: string):

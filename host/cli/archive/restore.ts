@@ -10,13 +10,14 @@ import { cannot } from '../../archiver/restore/report.js';
 import type { RestoreOptions, Source } from '../../archiver/restore/restore.js';
 import { restore } from '../../archiver/restore/restore.js';
 import { decodePath, encodePath, escapePath } from '../../env/os/path_bytes.js';
+import { counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { parseLosses } from '../loss_lines.js';
 import {
   AT_OPTION, GAPS_OPTION, catalogueJson, catalogueText, countsText, printFindings,
 } from './recovery.js';
-import { archiveCommand, counted } from './session.js';
+import { archiveCommand } from './session.js';
 import { POLICY_OPTION, withSources } from './sources.js';
 
 const readInput = (path: string): Promise<Buffer> =>

@@ -8,13 +8,13 @@ import { REPORT_FILE } from '../../archiver/agent_report.js';
 import { Context } from '../../archiver/context.js';
 import { Monitor } from '../../archiver/monitor.js';
 import { Stats } from '../../archiver/stats.js';
-import { Stop } from '../../archiver/tasks.js';
+import { Stop } from '../../archiver/stop.js';
 import { openLog } from '../../env/open_log.js';
 import { nameThisProcessAgent } from '../../env/os/archive_agents.js';
-import { printable } from '../../util/text.js';
+import { bytesText, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import {
-  amountText, archiveCommand, bytesText, effectsOf, openVolume, showBytes, snakeCase, withArchive,
+  amountText, archiveCommand, effectsOf, openVolume, showBytes, snakeCase, withArchive,
   withProgress,
 } from './session.js';
 

@@ -22,8 +22,6 @@ import { PATH_OPTION, pathOf } from '../mounted.js';
 import type { Progress } from '../progress.js';
 import { startProgress } from '../progress.js';
 
-export { ageText, bytesText, counted } from '../amounts.js';
-
 /** Up to four batches are copied at a time, and transfers need descriptors too. */
 const DESCRIPTOR_SHARE = 5;
 const MIB = 1 << 20;

@@ -7,12 +7,10 @@ import { jumpText } from '../../archiver/elapsed.js';
 import type { ArchiveStatus, TargetStatus } from '../../archiver/status.js';
 import { StatusReader } from '../../archiver/status.js';
 import { silentLog } from '../../observe/log.js';
-import { printable } from '../../util/text.js';
+import { ageText, bytesText, counted, printable } from '../../util/text.js';
 import { bytesJson } from '../mounted.js';
 import { pathText } from './files.js';
-import {
-  ageText, amountText, archiveCommand, bytesText, counted, snakeCase, withArchive, withProgress,
-} from './session.js';
+import { amountText, archiveCommand, snakeCase, withArchive, withProgress } from './session.js';
 
 const EXAMPLES_MAX = 100;
 

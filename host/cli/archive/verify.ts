@@ -5,14 +5,13 @@
 import type { Context } from '../../archiver/context.js';
 import { copiesOn, unknownObjects, verifyCopy } from '../../archiver/keeper/verify.js';
 import type { PooledTarget } from '../../archiver/target_pool.js';
-import { isFatal, mapAhead } from '../../archiver/tasks.js';
+import { isFatal } from '../../archiver/stop.js';
 import { errnoError } from '../../observe/errors.js';
-import { printable } from '../../util/text.js';
+import { mapAhead } from '../../util/async.js';
+import { bytesText, counted, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
-import {
-  archiveCommand, bytesText, counted, messageOf, showBytes, withArchive, withProgress,
-} from './session.js';
+import { archiveCommand, messageOf, showBytes, withArchive, withProgress } from './session.js';
 import { runVerifyOnline } from './verify_online.js';
 
 /** 1 means that a copy or a file is bad. */

@@ -6,11 +6,12 @@ import { whileServing } from '../../archiver/agent/agent.js';
 import { WaiterService } from '../../archiver/agent/waiters.js';
 import { verifyOnline } from '../../archiver/conflict.js';
 import { Stager } from '../../archiver/stage.js';
-import { mapAhead } from '../../archiver/tasks.js';
 import { silentLog } from '../../observe/log.js';
+import { mapAhead } from '../../util/async.js';
+import { bytesText, counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { FileArguments } from './files.js';
-import { bytesText, counted, showBytes, withArchive, withProgress } from './session.js';
+import { showBytes, withArchive, withProgress } from './session.js';
 
 export function runVerifyOnline(args: Args, io: CommandIo): Promise<number> {
   const named = new FileArguments(args, io, 'verify');

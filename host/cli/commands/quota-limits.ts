@@ -16,10 +16,10 @@ import {
 } from '../../archiver/quota/accounts.js';
 import type { Accounting } from '../../archiver/quota/status.js';
 import { BACKLOG_INODES, accountingState } from '../../archiver/quota/status.js';
-import { groupBy } from '../../archiver/tasks.js';
 import { WARNING } from '../../disk/advice.js';
 import { lookUpIds } from '../../env/os/id_names.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { groupBy } from '../../util/async.js';
 import { bytesText, counted, printable, tableLines } from '../../util/text.js';
 import { effectsOf, isRoot } from '../archive/session.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';

@@ -19,6 +19,8 @@ import * as fs from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import type { ErrnoName } from '../../observe/errors.js';
+import { withTimeout } from '../../util/async.js';
+import { realClock } from '../clock.js';
 import { takeDescriptor } from '../os/descriptors.js';
 import type { Connection, MountEntry } from '../os/mount_table.js';
 import type { LoopDevice } from './loop_device.js';
@@ -92,16 +94,10 @@ export function realMountPoint(dir: string): string {
 
 /** Whether the mount on `dir` belongs to a daemon that is gone. */
 async function isStale(dir: string): Promise<boolean> {
-  let timer: NodeJS.Timeout | undefined;
-  const timeout = new Promise<boolean>((done) => {
-    timer = setTimeout(() => { done(false); }, PROBE_TIMEOUT_MS);
-  });
   const probe = fsp.statfs(encodePath(dir)).then(
     () => false,
     (e: unknown) => ['ENOTCONN', 'ECONNABORTED'].includes(asScoutfsError(e).errno));
-  const stale = await Promise.race([probe, timeout]);
-  clearTimeout(timer);
-  return stale;
+  return await withTimeout(realClock, PROBE_TIMEOUT_MS, probe) ?? false;
 }
 
 /** Checks the mount point and detaches any mount that a dead daemon left on it. */

@@ -72,10 +72,6 @@ export class SlotPool {
     }
   }
 
-  get freeCount(): number {
-    return this.free.length;
-  }
-
   /** A slot with one hold. */
   take(): Slot {
     const slot = this.free.pop() ?? new Slot(alignedMemory(SLOT_BYTES), null);

@@ -8,10 +8,10 @@
  */
 import { ScoutfsError, errnoError, errnoName } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
+import { Gate } from '../../util/async.js';
 import { O_CLOEXEC } from '../arch.js';
 import type { Ffi, ForeignFunction } from '../ffi.js';
 import { loadFfi } from '../ffi.js';
-import { Gate } from '../gate.js';
 
 /** koffi throws above 256 calls in flight; further calls queue here. */
 const IN_FLIGHT_MAX = 128;

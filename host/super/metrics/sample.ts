@@ -18,6 +18,7 @@ import type { OpTimes } from '../../observe/op_times.js';
 import type { PendingKind } from '../../observe/pending.js';
 import { PENDING_KINDS, parsePending } from '../../observe/pending.js';
 import { reservedMetaBlocks } from '../../server/server.js';
+import { withTimeout } from '../../util/async.js';
 import type { MemberCounts } from '../member_states.js';
 import { countMembers } from '../member_states.js';
 import type { MountClient } from '../mount_client.js';
@@ -104,8 +105,8 @@ export class Sampler {
     const { client, session, times, clock } = this.s;
     this.sampleSpace();
     this.sampleWork();
-    await Promise.race([Promise.all([this.sampleMember(), this.sampleSlots()]),
-      clock.sleep(THREAD_LIMIT_MS)]);
+    await withTimeout(clock, THREAD_LIMIT_MS,
+      Promise.all([this.sampleMember(), this.sampleSlots()]));
     const counters = new Counters();
     client.core.addCounts(client.counters);
     counters.addSnapshot(client.counters.snapshot());

@@ -15,6 +15,7 @@ import type { MountOptions } from '../../mount/options.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import { OpTimes } from '../../observe/op_times.js';
+import { withTimeout } from '../../util/async.js';
 import { hex16 } from '../../util/text.js';
 import type { MountClient } from '../mount_client.js';
 import type { ShownMount } from '../mount_files.js';
@@ -126,7 +127,7 @@ export class MetricsThread {
   /** An unmount does not wait for scrapes in progress. */
   async stop(): Promise<void> {
     this.thread.post({ type: 'stop' });
-    await Promise.race([this.ended, this.clock.sleep(STOP_LIMIT_MS)]);
+    await withTimeout(this.clock, STOP_LIMIT_MS, this.ended);
     await this.thread.terminate();
   }
 }

@@ -31,7 +31,7 @@ import type { Leaf } from '../../../host/archiver/restore/versions.js';
 import { MARKER_KEY } from '../../../host/archiver/targets/marker.js';
 import type { Target } from '../../../host/archiver/targets/target.js';
 import { collect } from '../../../host/archiver/targets/target.js';
-import { Stop } from '../../../host/archiver/tasks.js';
+import { Stop } from '../../../host/archiver/stop.js';
 import type { Volume } from '../../../host/archiver/volume.js';
 import { encodePath } from '../../../host/env/os/path_bytes.js';
 import { realRandom } from '../../../host/env/random.js';

@@ -19,7 +19,7 @@ import type * as Recovery from '../../../host/archiver/restore/recovery.js';
 import type * as Setup from '../../../host/archiver/setup.js';
 import type * as Stage from '../../../host/archiver/stage.js';
 import type * as Status from '../../../host/archiver/status.js';
-import type * as Tasks from '../../../host/archiver/tasks.js';
+import type * as Tasks from '../../../host/archiver/stop.js';
 import { tempDir } from '../../lib/shared.js';
 
 export type Manager = typeof Agent & typeof Contexts & typeof Setup & typeof Tasks & typeof Inspect

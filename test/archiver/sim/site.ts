@@ -91,8 +91,8 @@ class HostClock implements Clock {
     return this.clock.after(delayMs, fn);
   }
 
-  sleep(delayMs: number): Promise<void> {
-    return this.clock.sleep(delayMs);
+  sleep(delayMs: number, signal?: AbortSignal): Promise<void> {
+    return this.clock.sleep(delayMs, signal);
   }
 }
 

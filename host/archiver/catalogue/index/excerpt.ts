@@ -13,8 +13,9 @@
  *     knows is read, and a part that could not be read fails in the same way in the excerpt.
  */
 import type { Scratch } from '../../../env/scratch.js';
+import { forEachLimit } from '../../../util/async.js';
+import { Semaphore } from '../../../util/semaphore.js';
 import { ledgerPath } from '../../ledger.js';
-import { Semaphore, forEachLimit } from '../../tasks.js';
 import { componentsOf } from '../adopt.js';
 import { decoded } from '../earlier.js';
 import { InoBitmap } from '../ino_set.js';

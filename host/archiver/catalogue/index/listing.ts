@@ -9,8 +9,8 @@
  *     tables and parts agree on which tables are redundant
  */
 import { asScoutfsError } from '../../../observe/errors.js';
+import { groupBy } from '../../../util/async.js';
 import { collect, failureOf } from '../../targets/target.js';
-import { groupBy } from '../../tasks.js';
 import type { ListedObject, PartStore } from '../part_store.js';
 import type { Share } from './records.js';
 import type { IndexedPart, Pointer, Source } from './table.js';

@@ -1,0 +1,60 @@
+/**
+ * Cancellation of the archive manager's work.
+ */
+import type { Clock } from '../env/clock.js';
+import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
+import { isMountGone } from './volume.js';
+
+const STOPPED = 'ARCHIVE_STOPPED';
+
+/** Whether an error ends all work, rather than the work on one file or container. */
+export function isFatal(e: unknown): boolean {
+  return isMountGone(e) || asScoutfsError(e).code === STOPPED;
+}
+
+/** Cancels the loops of an agent. */
+export class Stop {
+  stopped = false;
+  private readonly listeners = new Set<() => void>();
+
+  constructor(private readonly clock: Clock) {}
+
+  stop(): void {
+    this.stopped = true;
+    for (const listener of [...this.listeners]) listener();
+  }
+
+  /** @returns a function that removes the listener */
+  onStop(listener: () => void): () => void {
+    if (this.stopped) listener();
+    else this.listeners.add(listener);
+    return () => this.listeners.delete(listener);
+  }
+
+  /** @throws a fatal error once stopped */
+  check(): void {
+    if (this.stopped) throw new ScoutfsError(STOPPED, 'EINTR', { message: 'interrupted' });
+  }
+
+  /** Waits for `work`, but at most for `limitMs`. @throws its error, if it fails by then */
+  waitFor(work: Promise<unknown>, limitMs: number): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const timer = this.clock.after(limitMs, resolve);
+      void work.then(() => { resolve(); }, reject).then(() => { timer.cancel(); });
+    });
+  }
+
+  /** Returns early when stopped. Does not keep the process alive. */
+  sleep(delayMs: number): Promise<void> {
+    if (this.stopped) return Promise.resolve();
+    return new Promise((resolve) => {
+      const wake = (): void => {
+        timer.cancel();
+        this.listeners.delete(wake);
+        resolve();
+      };
+      const timer = this.clock.after(delayMs, wake);
+      this.listeners.add(wake);
+    });
+  }
+}

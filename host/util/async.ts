@@ -1,0 +1,113 @@
+/**
+ * Helpers for asynchronous work: bounded parallelism, timeouts and backoff.
+ *
+ * Invariant: a helper that starts tasks does not return or throw while one of them is running.
+ */
+
+const AHEAD_FIRST = 8;
+
+/**
+ * Applies `fn` to up to `limit` items at a time and yields the results in order. It runs further
+ * ahead the more results were taken, so a caller that stops early wastes little.
+ */
+export async function* mapAhead<T, R>(items: AsyncIterable<T> | Iterable<T>, limit: number,
+  fn: (item: T) => Promise<R>): AsyncGenerator<R, void, undefined> {
+  const running: Promise<R>[] = [];
+  let ahead = Math.min(limit, AHEAD_FIRST);
+  try {
+    for await (const item of items) {
+      const result = fn(item);
+      // The error is thrown when the result's turn comes.
+      result.catch(() => undefined);
+      running.push(result);
+      if (running.length < ahead) continue;
+      yield await (running.shift() as Promise<R>);
+      ahead = Math.min(limit, ahead + 1);
+    }
+    while (running.length > 0) yield await (running.shift() as Promise<R>);
+  } finally {
+    await Promise.allSettled(running);
+  }
+}
+
+/** Runs `fn` for up to `limit` items at a time. Starts no further item after an error. */
+export async function forEachLimit<T>(items: readonly T[], limit: number,
+  fn: (item: T) => Promise<void>): Promise<void> {
+  let next = 0;
+  const errors: unknown[] = [];
+  const work = async (): Promise<void> => {
+    while (next < items.length && errors.length === 0) {
+      await fn(items[next++] as T).catch((e: unknown) => errors.push(e));
+    }
+  };
+  await Promise.all(Array.from({ length: Math.min(limit, items.length) }, work));
+  if (errors.length > 0) throw errors[0];
+}
+
+export async function* inBatches<T>(items: AsyncIterable<T> | Iterable<T>, size: number):
+AsyncGenerator<T[], void, undefined> {
+  let batch: T[] = [];
+  for await (const item of items) {
+    if (batch.push(item) < size) continue;
+    yield batch;
+    batch = [];
+  }
+  if (batch.length > 0) yield batch;
+}
+
+export function groupBy<T, K>(items: Iterable<T>, keyOf: (item: T) => K): Map<K, T[]> {
+  const groups = new Map<K, T[]>();
+  for (const item of items) {
+    const key = keyOf(item);
+    const group = groups.get(key);
+    if (group === undefined) groups.set(key, [item]);
+    else group.push(item);
+  }
+  return groups;
+}
+
+/** Runs at most `max` functions at once. Waiting ones start in FIFO order, at constant cost. */
+export class Gate {
+  private active = 0;
+  private readonly queue = new Set<() => void>();
+
+  constructor(private readonly max: number) {}
+
+  async run<T>(fn: () => Promise<T>): Promise<T> {
+    // A finishing task passes its slot to the first waiter, so `active` does not change.
+    if (this.active >= this.max) await new Promise<void>((go) => { this.queue.add(go); });
+    else this.active++;
+    try {
+      return await fn();
+    } finally {
+      const [next] = this.queue;
+      if (next === undefined) this.active--;
+      else if (this.queue.delete(next)) next();
+    }
+  }
+}
+
+/** The part of `Clock` that a timeout needs. */
+interface Sleeper {
+  sleep(delayMs: number, signal?: AbortSignal): Promise<void>;
+}
+
+/**
+ * Waits for `work`, which continues after a timeout. The timer ends with the wait.
+ * @returns its result, or null after `limitMs`
+ */
+export async function withTimeout<T>(clock: Sleeper, limitMs: number, work: Promise<T>):
+Promise<T | null> {
+  const timer = new AbortController();
+  try {
+    return await Promise.race([work, clock.sleep(limitMs, timer.signal).then(() => null)]);
+  } finally {
+    // Without a reason, abort() creates an exception.
+    timer.abort('done');
+  }
+}
+
+/** Exponential backoff: the delay after `failures` earlier failures. */
+export function backoffMs(firstMs: number, failures: number, maxMs: number): number {
+  return Math.min(maxMs, firstMs * 2 ** failures);
+}
