@@ -15,7 +15,7 @@
  * nothing more is written or sent, and the server fences us. Source: super.md 4, 7, 9; client.md 6,
  * 7.
  */
-import { REPORT_FILE } from './archiver/agent_report.js';
+import { REPORT_FILE } from './observe/archive/agent_report.js';
 import { isDying, isExiting } from './env/os/caps.js';
 import { endsDataWait } from './env/os/pending_signals.js';
 import { requireProcfs } from './env/os/proc.js';

@@ -41,7 +41,7 @@ import { readRecords } from '../../host/archiver/record.js';
 import { releaseFile } from '../../host/archiver/release.js';
 import { Evidence } from '../../host/archiver/release_evidence.js';
 import { Stager } from '../../host/archiver/stage.js';
-import { ARC, encodeJson } from '../../host/archiver/stored.js';
+import { ARC, encodeJson } from '../../host/observe/archive/stored.js';
 import { openTarget } from '../../host/archiver/targets/open.js';
 import type { ObjectEntry, Target } from '../../host/archiver/targets/target.js';
 import { collect } from '../../host/archiver/targets/target.js';

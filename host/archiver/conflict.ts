@@ -17,7 +17,7 @@ import type { FileRecord, Segment } from './record.js';
 import { CONFLICT, readConflict, readRecords, recordFor, recordName } from './record.js';
 import type { Stager } from './stage.js';
 import { clip, uncovered } from './stage_plan.js';
-import { encodeJson } from './stored.js';
+import { encodeJson } from '../observe/archive/stored.js';
 import type { Extent, Inode } from './volume.js';
 
 export const DIFFERS = 'its contents differ from its archived copy; both are kept until '

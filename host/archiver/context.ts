@@ -21,7 +21,7 @@ import { parsePolicy } from './policy/parser.js';
 import type { ArchiveId } from './state.js';
 import { NOT_INITIALIZED, State } from './state.js';
 import { Stats } from './stats.js';
-import { nowMs } from './stored.js';
+import { nowMs } from '../observe/archive/stored.js';
 import { TargetPool } from './target_pool.js';
 import type { Target } from './targets/target.js';
 import { Stop } from './stop.js';

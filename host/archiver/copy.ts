@@ -37,7 +37,7 @@ import {
 } from './record.js';
 import { encodeNote, findResumed, resumeName } from './resume.js';
 import { segmentRanges, totalLength } from './segments.js';
-import { encodeJson } from './stored.js';
+import { encodeJson } from '../observe/archive/stored.js';
 import type { HeldTarget, PooledTarget } from './target_pool.js';
 import { withSlots } from './target_pool.js';
 import { StallError } from './targets/stall.js';

@@ -8,7 +8,7 @@ import { DEFAULT_TUNING } from './context.js';
 import { inspect } from './inspect.js';
 import type { Policy } from './policy.js';
 import { compileRules } from './policy.js';
-import { nowMs } from './stored.js';
+import { nowMs } from '../observe/archive/stored.js';
 import { isFatal } from './stop.js';
 import type { Position, Space, Volume } from './volume.js';
 import { BLOCK_BYTES } from './volume.js';

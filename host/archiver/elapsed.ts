@@ -12,9 +12,11 @@
 import type { Clock } from '../env/clock.js';
 import type { Log } from '../observe/log.js';
 import { STATE_FILE } from './state.js';
-import { ARC, countOf, encodeJson, fieldsOf, getJson, listOf, nowMs, textOf } from './stored.js';
-import type { Fields } from './stored.js';
+import { ARC, countOf, encodeJson, fieldsOf, listOf, nowMs, textOf }
+  from '../observe/archive/stored.js';
+import type { Fields } from '../observe/archive/stored.js';
 import type { Inode, Volume } from './volume.js';
+import { getJson } from './volume.js';
 
 const NAME = `${ARC}elapsed`;
 const BOOTS_MAX = 64;

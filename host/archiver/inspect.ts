@@ -17,9 +17,10 @@ import type { Placement } from './policy.js';
 import type { FileRecord, Segment } from './record.js';
 import { FAILED, readRecords, recordFor, recordName, referenceName } from './record.js';
 import { isStatePath } from './state.js';
-import { countOf, encodeJson, getJson, textOf } from './stored.js';
+import { countOf, encodeJson, textOf } from '../observe/archive/stored.js';
 import { isFatal } from './stop.js';
 import type { Inode, InodeStat, PosixStat, Volume } from './volume.js';
+import { getJson } from './volume.js';
 
 const LEDGER_CACHE_MS = 1000;
 const LEDGER_CACHE_MAX = 1000;

@@ -27,8 +27,8 @@ import type { Gap } from './container_repack.js';
 import type { Policy } from './policy.js';
 import {
   ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, fieldsOf, listOf, sha256Of, textOf, u64Of,
-} from './stored.js';
-import type { Fields } from './stored.js';
+} from '../observe/archive/stored.js';
+import type { Fields } from '../observe/archive/stored.js';
 import { STATE_DIR } from './state.js';
 import type { Inode, Volume } from './volume.js';
 

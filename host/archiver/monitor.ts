@@ -7,15 +7,15 @@
  */
 import { asScoutfsError } from '../observe/errors.js';
 import { silentLog } from '../observe/log.js';
-import type { AgentReport, TargetReport, VolumeReport } from './agent_report.js';
-import { REPORT_EVERY_MS } from './agent_report.js';
+import type { AgentReport, TargetReport, VolumeReport } from '../observe/archive/agent_report.js';
+import { REPORT_EVERY_MS } from '../observe/archive/agent_report.js';
 import type { Effects } from './context.js';
 import { Context, MINUTE_MS, SECOND_MS } from './context.js';
 import { unmaintainedLimits } from './quota/status.js';
 import type { Stats } from './stats.js';
 import type { ArchiveStatus } from './status.js';
 import { StatusReader } from './status.js';
-import { nowMs } from './stored.js';
+import { nowMs } from '../observe/archive/stored.js';
 import type { PooledTarget } from './target_pool.js';
 import { Stop } from './stop.js';
 

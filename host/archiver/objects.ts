@@ -19,7 +19,7 @@ import {
   REPAIR, createLedgerFile, encodeCopy, ledgerPath, moreName, newContainerId, newContainerKey,
   objectName, storedOf, wantName,
 } from './ledger.js';
-import { encodeJson } from './stored.js';
+import { encodeJson } from '../observe/archive/stored.js';
 import type { HeldTarget, PooledTarget } from './target_pool.js';
 import { startPuts } from './targets/fan_out.js';
 import type { Range, Target } from './targets/target.js';

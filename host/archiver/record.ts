@@ -18,7 +18,7 @@
 import { isQuotaXattr } from './quota/accounts.js';
 import {
   ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, listOf, malformed, sha256Of, textOf, u64Of,
-} from './stored.js';
+} from '../observe/archive/stored.js';
 import type { Inode, InodeStat, XattrChange } from './volume.js';
 
 /** First number of the totals that references add up to: "arc" in ASCII. */

@@ -18,7 +18,7 @@ import {
   CONFLICT, FAILED, createRecord, readConflict, readRecords, recordName, removeRecordsBefore,
 } from './record.js';
 import type { Stager } from './stage.js';
-import { encodeJson } from './stored.js';
+import { encodeJson } from '../observe/archive/stored.js';
 import type { Inode } from './volume.js';
 import { roundUpToBlock } from './volume.js';
 

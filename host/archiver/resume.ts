@@ -18,9 +18,11 @@ import type { Candidate } from './copy.js';
 import { containerOfInode, containerTimeMs, isGood, readLedgerOf } from './ledger.js';
 import { probeCopy } from './objects.js';
 import type { Segment } from './record.js';
-import { ARC_SEARCHABLE, countOf, encodeJson, getJson, isOlder, sha256Of } from './stored.js';
+import { ARC_SEARCHABLE, countOf, encodeJson, isOlder, sha256Of }
+  from '../observe/archive/stored.js';
 import type { Range } from './targets/target.js';
 import { isFatal } from './stop.js';
+import { getJson } from './volume.js';
 
 export interface Resumed {
   segment: Segment;

@@ -24,7 +24,7 @@ import type { Policy, TargetSpec } from './policy.js';
 import { parsePolicy } from './policy/parser.js';
 import { referenceName } from './record.js';
 import { NOT_INITIALIZED, State } from './state.js';
-import { encodeJson, nowMs, textOf } from './stored.js';
+import { encodeJson, nowMs, textOf } from '../observe/archive/stored.js';
 import { TargetPool } from './target_pool.js';
 import { checkMarker, formOf, readMarker, writeMarker } from './targets/marker.js';
 import { readmeOf } from './targets/readme.js';

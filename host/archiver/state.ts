@@ -16,10 +16,11 @@
  */
 import type { Clock } from '../env/clock.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
-import { AGENTS_FILE } from './space_protocol.js';
-import { ARC, countOf, encodeJson, getJson, textOf } from './stored.js';
-import type { Fields } from './stored.js';
+import { AGENTS_FILE } from '../observe/archive/space_protocol.js';
+import { ARC, countOf, encodeJson, textOf } from '../observe/archive/stored.js';
+import type { Fields } from '../observe/archive/stored.js';
 import type { Inode, Volume } from './volume.js';
+import { getJson } from './volume.js';
 
 export const STATE_DIR = '.scoutfs-archive';
 export const STATE_FILE = `${STATE_DIR}/state`;

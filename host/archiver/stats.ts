@@ -1,21 +1,8 @@
 /**
  * What an agent has done since it started. Its heartbeat publishes these numbers.
  */
-export const COUNTERS = [
-  'copiedFiles', 'copiedBytes', 'releasedFiles', 'releasedBytes', 'stagedSegments', 'stagedBytes',
-  'verifiedBytes', 'badCopies', 'healedCopies', 'repackedCopies', 'deletedObjects', 'failedFiles',
-  'failedWaiters',
-] as const;
-export type Counters = Record<(typeof COUNTERS)[number], number>;
-
-/** Upper bounds of the buckets of `Latency.counts`; a last bucket counts the rest. */
-export const LATENCY_BOUNDS_MS = [10, 100, 1000, 10_000, 60_000, 600_000, 3_600_000, 43_200_000];
-
-/** The time from seeing a waiter to having staged its segment. Buckets are not cumulative. */
-export interface Latency {
-  counts: number[];
-  sumMs: number;
-}
+import { COUNTERS, LATENCY_BOUNDS_MS } from '../observe/archive/counters.js';
+import type { Counters, Latency } from '../observe/archive/counters.js';
 
 export class Stats {
   readonly counters = Object.fromEntries(COUNTERS.map((name) => [name, 0])) as Counters;

@@ -27,7 +27,7 @@ import { ContainerCodec } from './codec/container_codec.js';
 import { SealedCatalogue } from './codec/sealed_catalogue.js';
 import type { TargetSpec } from './policy.js';
 import { ReadBacks } from './read_backs.js';
-import { nowMs } from './stored.js';
+import { nowMs } from '../observe/archive/stored.js';
 import { checkMarker, formOf, withMarker } from './targets/marker.js';
 import type { RetryBudget } from './targets/retry.js';
 import { withRetries } from './targets/retry.js';

@@ -13,6 +13,8 @@
  */
 import type { QuotaRule } from '../archive/quota.js';
 import { asScoutfsError } from '../observe/errors.js';
+import type { Fields } from '../observe/archive/stored.js';
+import { decodeJson } from '../observe/archive/stored.js';
 
 export const ROOT_INO = 1n;
 export const INO_MAX = (1n << 64n) - 1n;
@@ -270,3 +272,9 @@ export function isMountGone(e: unknown): boolean {
 
 /** The `code` of the error that every call throws once the mount is gone. */
 export const MOUNT_GONE = 'ARCHIVE_MOUNT_GONE';
+
+/** @returns null when the xattr does not exist */
+export async function getJson(inode: Inode, name: string): Promise<Fields | null> {
+  const value = await inode.getXattr(name);
+  return value === null ? null : decodeJson(value, `${name} of inode ${inode.ino}`);
+}

@@ -7,7 +7,7 @@ import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { REPORT_FILE, reportIn } from '../archiver/agent_report.js';
+import { REPORT_FILE, reportIn } from '../observe/archive/agent_report.js';
 import { STATE_DIR } from '../archiver/state.js';
 import { WARNING } from '../disk/advice.js';
 import { isAgent } from '../env/os/archive_agents.js';

@@ -6,7 +6,7 @@
  * to the point where operations can run. `unmount` is the normal shutdown and needs the server.
  * `destroy` only releases resources. Source: client.md 6, 7; super.md 4, 7.
  */
-import { AGENTS_FILE, DEMAND, PROMISE } from '../archiver/space_protocol.js';
+import { AGENTS_FILE, DEMAND, PROMISE } from '../observe/archive/space_protocol.js';
 import { Core } from '../core/core.js';
 import { CoreItems } from '../core/item_api.js';
 import { ITEM_WINDOWS } from '../core/item_exports.js';

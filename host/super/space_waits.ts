@@ -18,9 +18,9 @@
  *   - the promises are never read on behalf of an operation that holds a lock
  *   - every wait ends: an agent gives up after a time without progress, and promises expire
  */
-import type { SpaceDemand, SpacePromise } from '../archiver/space_protocol.js';
-import { INOS_MAX, Leases, promiseOf } from '../archiver/space_protocol.js';
-import { encodeJson, nowMs } from '../archiver/stored.js';
+import type { SpaceDemand, SpacePromise } from '../observe/archive/space_protocol.js';
+import { INOS_MAX, Leases, promiseOf } from '../observe/archive/space_protocol.js';
+import { encodeJson, nowMs } from '../observe/archive/stored.js';
 import { BLOCK_SM_SIZE } from '../core/constants.js';
 import type { Clock } from '../env/clock.js';
 import type { SpaceGate } from '../fs/block_map.js';

@@ -3,8 +3,9 @@ import { spawnSync } from 'node:child_process';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import type { AgentReport, TargetReport } from '../../host/archiver/agent_report.js';
-import { REPORT_FILE, REPORT_VALID_MS, parseReport } from '../../host/archiver/agent_report.js';
+import type { AgentReport, TargetReport } from '../../host/observe/archive/agent_report.js';
+import { REPORT_FILE, REPORT_VALID_MS, parseReport }
+  from '../../host/observe/archive/agent_report.js';
 import { archiveOf } from '../../host/admin/dashboard/archive.js';
 import { ARCHIVE_CHECKS } from '../../host/admin/doctor/archive_checks.js';
 import type { Facts, MountFacts } from '../../host/admin/doctor/finding.js';

@@ -1,5 +1,5 @@
 /** The report of a healthy archive agent, for tests of what reads it. */
-import type { AgentReport, VolumeReport } from '../../host/archiver/agent_report.js';
+import type { AgentReport, VolumeReport } from '../../host/observe/archive/agent_report.js';
 import { Stats } from '../../host/archiver/stats.js';
 
 export function sampleReport(more: Partial<AgentReport> = {}, volume: Partial<VolumeReport> = {}):

@@ -3,7 +3,7 @@
  * file models what surrounds it: the free blocks, the xattrs, and the kernel's inode lock, which a
  * waiting writer holds.
  */
-import { AGENTS_FILE, DEMAND, PROMISE } from '../../host/archiver/space_protocol.js';
+import { AGENTS_FILE, DEMAND, PROMISE } from '../../host/observe/archive/space_protocol.js';
 import { BLOCK_BYTES } from '../../host/archiver/volume.js';
 import { Wait } from '../../host/mount/op.js';
 import { errnoError } from '../../host/observe/errors.js';

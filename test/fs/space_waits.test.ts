@@ -3,9 +3,9 @@
  * The test plays the agent: it publishes the promise, reads the demand and frees blocks.
  */
 import t from 'tap';
-import type { SpaceDemand } from '../../host/archiver/space_protocol.js';
-import { PROMISE, demandOf } from '../../host/archiver/space_protocol.js';
-import { decodeJson, encodeJson, nowMs } from '../../host/archiver/stored.js';
+import type { SpaceDemand } from '../../host/observe/archive/space_protocol.js';
+import { PROMISE, demandOf } from '../../host/observe/archive/space_protocol.js';
+import { decodeJson, encodeJson, nowMs } from '../../host/observe/archive/stored.js';
 import { SpaceWaits } from '../../host/super/space_waits.js';
 import { File, errno } from '../lib/fakefile.js';
 import { FakeMount } from '../lib/fakemount.js';

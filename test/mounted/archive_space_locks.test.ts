@@ -10,7 +10,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import t from 'tap';
 import { openMountedVolume } from '../../host/archiver/mounted_volume.js';
-import { AGENTS_FILE, PROMISE } from '../../host/archiver/space_protocol.js';
+import { AGENTS_FILE, PROMISE } from '../../host/observe/archive/space_protocol.js';
 import { skipWithoutFuse } from '../lib/mounted.js';
 import type { Node } from '../lib/nodes.js';
 import { eventually, makeNodes } from '../lib/nodes.js';

@@ -1,7 +1,7 @@
 /**
  * The data of the dashboard's archive panel, combined from the reports of a volume's local agents.
  */
-import { reportIn } from '../../archiver/agent_report.js';
+import { reportIn } from '../../observe/archive/agent_report.js';
 import { STAGE_BOUNDS_SEC } from '../../super/metrics/archive_table.js';
 import type { MountReply } from '../cluster_view.js';
 import type { PageArchive } from './state.js';

@@ -2,8 +2,8 @@
  * Checks of the archive manager. They use only the agents' reports in the control trees, so a hung
  * target cannot block them. A volume without an archive gets no finding.
  */
-import type { AgentReport, TargetReport } from '../../archiver/agent_report.js';
-import { reportIn } from '../../archiver/agent_report.js';
+import type { AgentReport, TargetReport } from '../../observe/archive/agent_report.js';
+import { reportIn } from '../../observe/archive/agent_report.js';
 import { ageText, bytesText, counted } from '../../util/text.js';
 import type { Check, Facts, Finding, MountFacts } from './finding.js';
 import { note, problem, warning } from './finding.js';

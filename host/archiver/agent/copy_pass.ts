@@ -22,7 +22,7 @@ import { FAILED } from '../record.js';
 import { releaseFile, whyNotReleasable } from '../release.js';
 import { Evidence } from '../release_evidence.js';
 import type { Stager } from '../stage.js';
-import { countOf, isOlder, u64Of } from '../stored.js';
+import { countOf, isOlder, u64Of } from '../../observe/archive/stored.js';
 import type { Inode, Position } from '../volume.js';
 import { isBefore } from '../volume.js';
 import { CopyProgress } from './copy_progress.js';

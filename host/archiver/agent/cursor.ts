@@ -8,7 +8,7 @@
  * become durable in order, so saving needs no commit.
  */
 import type { State } from '../state.js';
-import { listOf, u64Of } from '../stored.js';
+import { listOf, u64Of } from '../../observe/archive/stored.js';
 import type { Position, Volume } from '../volume.js';
 import { INO_MAX, isBefore } from '../volume.js';
 

@@ -20,7 +20,7 @@ import type { InodeSnapshot } from '../inode_snapshot.js';
 import { inspect } from '../inspect.js';
 import { verifyOnlineOf } from '../policy.js';
 import type { Stager } from '../stage.js';
-import { countOf, isOlder } from '../stored.js';
+import { countOf, isOlder } from '../../observe/archive/stored.js';
 import { BATCH_DATA_BYTES_MAX } from '../volume.js';
 import { shareOf } from './cursor.js';
 

@@ -15,7 +15,7 @@ import { mapAhead } from '../../util/async.js';
 import type { Context } from '../context.js';
 import type { InodeBatch } from '../inode_batch.js';
 import { PLACES_FILE } from '../state.js';
-import { ARC } from '../stored.js';
+import { ARC } from '../../observe/archive/stored.js';
 import type { DirEntry, Inode, Link, Position, Volume } from '../volume.js';
 import { ROOT_INO } from '../volume.js';
 import { readCursor } from './cursor.js';

@@ -1,5 +1,5 @@
 /**
- * The agent's side of waiting for space (`../space_protocol.ts`).
+ * The agent's side of waiting for space (`../../observe/archive/space_protocol.ts`).
  *
  * Pressure begins when a writer on any mount, or a stager, waits for space, and lasts until the
  * data device is down to the low watermark. Meanwhile copy and release ignore `after` and `stay`.
@@ -17,13 +17,14 @@ import { STAGE_REQUESTED } from '../gateway.js';
 import { inspect } from '../inspect.js';
 import { REPAIR } from '../ledger.js';
 import { spaceWaitMsOf } from '../policy.js';
-import type { SpaceDemand, SpacePromise } from '../space_protocol.js';
-import { ALL_SEQS, DEMAND, Leases, PROMISE, demandOf } from '../space_protocol.js';
+import type { SpaceDemand, SpacePromise } from '../../observe/archive/space_protocol.js';
+import { ALL_SEQS, DEMAND, Leases, PROMISE, demandOf }
+  from '../../observe/archive/space_protocol.js';
 import type { Stager } from '../stage.js';
-import { countOf, encodeJson, getJson, isOlder } from '../stored.js';
+import { countOf, encodeJson, isOlder } from '../../observe/archive/stored.js';
 import { Stop, isFatal } from '../stop.js';
 import type { Position, Space } from '../volume.js';
-import { BLOCK_BYTES, isBefore } from '../volume.js';
+import { BLOCK_BYTES, getJson, isBefore } from '../volume.js';
 import { START, earliest, readCursor, shareOf } from './cursor.js';
 import type { Timeline } from './timeline.js';
 

@@ -17,7 +17,7 @@ import { recordIds } from '../record.js';
 import { releaseFile } from '../release.js';
 import { Evidence } from '../release_evidence.js';
 import type { Stager } from '../stage.js';
-import { countOf } from '../stored.js';
+import { countOf } from '../../observe/archive/stored.js';
 import { isFatal } from '../stop.js';
 import type { Position } from '../volume.js';
 import { BLOCK_BYTES } from '../volume.js';

@@ -15,7 +15,7 @@ import { InodeBatch } from '../inode_batch.js';
 import { markFailed } from '../inspect.js';
 import { QUEUED } from '../record.js';
 import type { StageResult, Stager } from '../stage.js';
-import { encodeJson } from '../stored.js';
+import { encodeJson } from '../../observe/archive/stored.js';
 import { STALL_MS } from '../targets/stall.js';
 import { isFatal } from '../stop.js';
 import type { Inode, Position } from '../volume.js';

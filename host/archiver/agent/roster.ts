@@ -8,12 +8,13 @@
  *
  * Agents can disagree for a while. That only repeats or delays work: no invariant rests on it.
  */
+import type { Counters, Latency } from '../../observe/archive/counters.js';
 import { hex16 } from '../../util/text.js';
 import type { Context } from '../context.js';
 import type { State } from '../state.js';
-import type { Counters, Latency } from '../stats.js';
-import { ARC, encodeJson, getJson } from '../stored.js';
+import { ARC, encodeJson } from '../../observe/archive/stored.js';
 import type { TargetProblem } from '../target_pool.js';
+import { getJson } from '../volume.js';
 import { ALL_SHARES } from './cursor.js';
 
 const AGENT = `${ARC}agent.`;

@@ -5,7 +5,7 @@
  * in `arc.clock` and thinned with age; a missing pair only makes a file look younger than it is.
  */
 import type { Context } from '../context.js';
-import { countOf, listOf, u64Of } from '../stored.js';
+import { countOf, listOf, u64Of } from '../../observe/archive/stored.js';
 
 /** Neighbouring pairs are at most this fraction of their age apart, which leaves about 300. */
 const RESOLUTION = 1 / 8;

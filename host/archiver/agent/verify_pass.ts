@@ -14,7 +14,7 @@ import { walkLedgers } from '../keeper/ledger_walk.js';
 import { verifyCopy } from '../keeper/verify.js';
 import type { Copy, Ledger } from '../ledger.js';
 import { isGood, isUnused, readLedger } from '../ledger.js';
-import { countOf, isOlder, listOf } from '../stored.js';
+import { countOf, isOlder, listOf } from '../../observe/archive/stored.js';
 import { isFatal } from '../stop.js';
 import { ALL_SHARES, SHARES } from './cursor.js';
 

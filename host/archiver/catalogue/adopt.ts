@@ -14,7 +14,7 @@ import {
   CONTAINERS_DIR, DEAD, REPAIR, createLedgerFile, decodeLedger, ledgerIds, ledgerPath, objectName,
   readLedgerOf, storedOf,
 } from '../ledger.js';
-import { encodeJson, nowMs } from '../stored.js';
+import { encodeJson, nowMs } from '../../observe/archive/stored.js';
 import type { Target } from '../targets/target.js';
 import { failureOf, unlessMissing } from '../targets/target.js';
 import type { Inode } from './line.js';

@@ -16,7 +16,7 @@
  */
 import { ScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Elapsed } from '../elapsed.js';
-import { isOlder, nowMs } from '../stored.js';
+import { isOlder, nowMs } from '../../observe/archive/stored.js';
 import type { Target } from '../targets/target.js';
 import { takeOver } from './adopt.js';
 import type { TargetCoverage } from './coverage.js';

@@ -29,8 +29,9 @@
  *     Losing the whole file starts a base.
  */
 import type { Random } from '../../env/random.js';
-import { ARC, countOf, encodeJson, getJson } from '../stored.js';
+import { ARC, countOf, encodeJson } from '../../observe/archive/stored.js';
 import type { Inode } from '../volume.js';
+import { getJson } from '../volume.js';
 import type { Page } from './child_pages.js';
 import { cutPages, planAddition } from './child_pages.js';
 import { InoSet } from './ino_set.js';

@@ -15,7 +15,7 @@
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Ledger } from '../ledger.js';
 import { decodeLedger, ledgerPath } from '../ledger.js';
-import { ARC } from '../stored.js';
+import { ARC } from '../../observe/archive/stored.js';
 import type { Inode, Link } from './line.js';
 import { ROOT_INO, decodeLine, typeOf } from './line.js';
 import type { PartContents } from './part.js';

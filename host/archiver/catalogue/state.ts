@@ -12,11 +12,12 @@
  */
 import { errnoError } from '../../observe/errors.js';
 import { SPARE_DIR, STATE_DIR } from '../state.js';
-import type { Fields } from '../stored.js';
+import type { Fields } from '../../observe/archive/stored.js';
 import {
-  ARC, countOf, encodeJson, fieldsOf, getJson, isOlder, listOf, malformed, textOf, u64Of,
-} from '../stored.js';
+  ARC, countOf, encodeJson, fieldsOf, isOlder, listOf, malformed, textOf, u64Of,
+} from '../../observe/archive/stored.js';
 import type { Inode, Position, Volume } from '../volume.js';
+import { getJson } from '../volume.js';
 import { InoSet } from './ino_set.js';
 
 const STATE_FORMAT = 1;

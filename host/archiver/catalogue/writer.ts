@@ -28,7 +28,7 @@ import { recordElapsed } from '../elapsed.js';
 import { InodeBatch } from '../inode_batch.js';
 import { BUSY } from '../record.js';
 import { SPARE_DIR, STATE_DIR } from '../state.js';
-import { isOlder, nowMs } from '../stored.js';
+import { isOlder, nowMs } from '../../observe/archive/stored.js';
 import type { Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import type { Position, Volume } from '../volume.js';

@@ -17,9 +17,9 @@ import { asScoutfsError } from '../../observe/errors.js';
 import type { Need, Needs } from '../catalogue/needs.js';
 import type { Context } from '../context.js';
 import type { Retired } from '../ledger.js';
-import { ARC, countOf, encodeJson, getJson, isOlder } from '../stored.js';
+import { ARC, countOf, encodeJson, isOlder } from '../../observe/archive/stored.js';
 import type { Inode, Volume } from '../volume.js';
-import { ROOT_INO } from '../volume.js';
+import { ROOT_INO, getJson } from '../volume.js';
 import { catalogueNeeds } from './witness.js';
 
 const UNNEEDED = `${ARC}unneeded`;

@@ -27,7 +27,7 @@ import {
 import { BATCH_CONTAINERS, announcing } from '../read_backs.js';
 import type { Segment } from '../record.js';
 import type { Stager } from '../stage.js';
-import { encodeJson } from '../stored.js';
+import { encodeJson } from '../../observe/archive/stored.js';
 import type { HeldTarget, PooledTarget } from '../target_pool.js';
 import { withSlots } from '../target_pool.js';
 import { StallError } from '../targets/stall.js';

@@ -24,7 +24,7 @@ import { TableWriter } from '../catalogue/index/table.js';
 import { numberOfId } from '../catalogue/part.js';
 import type { ListedPart, PartStore } from '../catalogue/part_store.js';
 import type { Context } from '../context.js';
-import { isOlder } from '../stored.js';
+import { isOlder } from '../../observe/archive/stored.js';
 import { isFatal } from '../stop.js';
 import type { ReplicaDeps } from './index_replicas.js';
 import { IndexReplicas, isCorrupt } from './index_replicas.js';

@@ -9,7 +9,7 @@ import type { MaintainOptions } from '../catalogue/catalogue.js';
 import { StateFiles } from '../catalogue/state.js';
 import type { Context } from '../context.js';
 import { DAY_MS } from '../context.js';
-import { countOf, fieldsOf, isOlder } from '../stored.js';
+import { countOf, fieldsOf, isOlder } from '../../observe/archive/stored.js';
 import { failureOf } from '../targets/target.js';
 import { isFatal } from '../stop.js';
 import { updateIndex } from './indexer.js';

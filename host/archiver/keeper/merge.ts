@@ -39,7 +39,7 @@ import {
 } from '../objects.js';
 import type { FileRecord, Segment } from '../record.js';
 import { CONFLICT, recordName, referenceName, xattrsOfRecord } from '../record.js';
-import { encodeJson, isOlder } from '../stored.js';
+import { encodeJson, isOlder } from '../../observe/archive/stored.js';
 import type { PooledTarget } from '../target_pool.js';
 import { withSlots } from '../target_pool.js';
 import { collect, failureOf } from '../targets/target.js';

@@ -36,7 +36,7 @@ import {
   upload,
 } from '../objects.js';
 import type { Segment } from '../record.js';
-import { encodeJson, isOlder } from '../stored.js';
+import { encodeJson, isOlder } from '../../observe/archive/stored.js';
 import type { HeldTarget } from '../target_pool.js';
 import { failureOf } from '../targets/target.js';
 import { isFatal } from '../stop.js';

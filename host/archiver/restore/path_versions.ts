@@ -22,7 +22,7 @@ import type { PartContents } from '../catalogue/part.js';
 import { numberOfId } from '../catalogue/part.js';
 import type { ListedPart } from '../catalogue/part_store.js';
 import { hasOrderedTimes } from '../catalogue/part_times.js';
-import { nowMs } from '../stored.js';
+import { nowMs } from '../../observe/archive/stored.js';
 import { Holdings } from './holdings.js';
 import type { Recovery } from './recovery.js';
 import type { RestoreOptions, Source } from './restore.js';

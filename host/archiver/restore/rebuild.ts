@@ -24,7 +24,7 @@ import {
   DONE, REPAIR, createLedgerFile, encodeCopy, ledgerPath, objectName, readLedger, wantName,
 } from '../ledger.js';
 import { STATE_DIR, State } from '../state.js';
-import { encodeJson, nowMs } from '../stored.js';
+import { encodeJson, nowMs } from '../../observe/archive/stored.js';
 import type { Volume } from '../volume.js';
 import { unless } from './directory.js';
 import { Holdings } from './holdings.js';

@@ -23,7 +23,7 @@ import { Snapshot } from '../catalogue/snapshot.js';
 import { DEFAULT_TUNING } from '../context.js';
 import type { FetchDeps } from '../fetch.js';
 import type { Policy, TargetSpec } from '../policy.js';
-import { nowMs } from '../stored.js';
+import { nowMs } from '../../observe/archive/stored.js';
 import type { PooledTarget } from '../target_pool.js';
 import { TargetPool } from '../target_pool.js';
 import { readMarker } from '../targets/marker.js';

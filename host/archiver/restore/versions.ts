@@ -24,7 +24,7 @@ import type { FileRecord } from '../record.js';
 import {
   CONFLICT, compareRecordIds, decodeConflict, hasSameBytes, recordFor, recordName,
 } from '../record.js';
-import { encodeJson } from '../stored.js';
+import { encodeJson } from '../../observe/archive/stored.js';
 import type { Contents } from './contents.js';
 import type { Availability, Holdings, Reach } from './holdings.js';
 import type { Recovery } from './recovery.js';

@@ -10,7 +10,7 @@ import { parseDuration } from '../../archiver/policy/values.js';
 import { Recovery } from '../../archiver/restore/recovery.js';
 import type { Report } from '../../archiver/restore/report.js';
 import type { State } from '../../archiver/state.js';
-import { nowMs } from '../../archiver/stored.js';
+import { nowMs } from '../../observe/archive/stored.js';
 import { openTarget } from '../../archiver/targets/open.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';

@@ -4,7 +4,7 @@
  * which is safe at any step.
  */
 import { runAgent, runOnce } from '../../archiver/agent/agent.js';
-import { REPORT_FILE } from '../../archiver/agent_report.js';
+import { REPORT_FILE } from '../../observe/archive/agent_report.js';
 import { Context } from '../../archiver/context.js';
 import { Monitor } from '../../archiver/monitor.js';
 import { Stats } from '../../archiver/stats.js';

@@ -3,8 +3,8 @@
  *
  * Invariant: the figures of an agent that has stopped reporting are never shown as current.
  */
-import type { AgentReport } from '../../archiver/agent_report.js';
-import { REPORT_VALID_MS, parseReport } from '../../archiver/agent_report.js';
+import type { AgentReport } from '../../observe/archive/agent_report.js';
+import { REPORT_VALID_MS, parseReport } from '../../observe/archive/agent_report.js';
 import type { Clock } from '../../env/clock.js';
 import type { ControlFile } from '../../observe/control.js';
 

@@ -2,10 +2,11 @@
  * The metrics of the archive manager, taken from the report of this mount's agent. A mount on which
  * no agent has run has none of them. While the agent is down, only `agent_up` remains.
  */
-import type { AgentReport, TargetReport, VolumeReport } from '../../archiver/agent_report.js';
-import { TARGET_STATES } from '../../archiver/agent_report.js';
-import type { Counters } from '../../archiver/stats.js';
-import { LATENCY_BOUNDS_MS } from '../../archiver/stats.js';
+import type { AgentReport, TargetReport, VolumeReport }
+  from '../../observe/archive/agent_report.js';
+import { TARGET_STATES } from '../../observe/archive/agent_report.js';
+import type { Counters } from '../../observe/archive/counters.js';
+import { LATENCY_BOUNDS_MS } from '../../observe/archive/counters.js';
 import type { Sample } from './sample.js';
 import type { Metric } from './table.js';
 

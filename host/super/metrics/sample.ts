@@ -5,7 +5,7 @@
  * the server does not respond in time, the previous value is used. Free space is requested at most
  * every ten seconds, because the server has to read blocks for it.
  */
-import type { AgentReport } from '../../archiver/agent_report.js';
+import type { AgentReport } from '../../observe/archive/agent_report.js';
 import type { Clock } from '../../env/clock.js';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../core/constants.js';
 import type { NetStatfs } from '../../core/format.js';

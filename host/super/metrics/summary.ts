@@ -4,7 +4,7 @@
  * Reading a control file needs a child process (env/control_access.ts), so a client that polls
  * every second reads this file instead of eight. Files that the mount lacks are omitted.
  */
-import { REPORT_FILE } from '../../archiver/agent_report.js';
+import { REPORT_FILE } from '../../observe/archive/agent_report.js';
 import type { ControlTree } from '../../observe/control.js';
 
 const FILES = [

@@ -6,9 +6,9 @@
  * read control files, and `scoutfs report` collects them, so error messages, file names and target
  * locations stay out. `parseReport` drops everything else.
  */
-import { errnoError } from '../observe/errors.js';
-import type { Counters, Latency } from './stats.js';
-import { COUNTERS, LATENCY_BOUNDS_MS } from './stats.js';
+import type { Counters, Latency } from './counters.js';
+import { COUNTERS, LATENCY_BOUNDS_MS } from './counters.js';
+import { errnoError } from '../errors.js';
 
 export const REPORT_FILE = 'archive_agent';
 export const REPORT_EVERY_MS = 5000;

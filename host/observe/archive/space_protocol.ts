@@ -8,7 +8,7 @@
  * Both are leases: an entry that its owner does not renew expires. Both are advisory, so a
  * malformed entry is skipped, and no guarantee about data rests on them.
  */
-import type { Clock } from '../env/clock.js';
+import type { Clock } from '../../env/clock.js';
 import type { Fields } from './stored.js';
 import { ARC, countOf, decodeJson, listOf, nowMs, u64Of } from './stored.js';
 

@@ -5,9 +5,8 @@
  * fields, so that later releases can add some. A malformed value is an error (EUCLEAN) and is
  * never treated as absent: absence can make the manager delete an object.
  */
-import type { Clock } from '../env/clock.js';
-import { ScoutfsError } from '../observe/errors.js';
-import type { Inode } from './volume.js';
+import type { Clock } from '../../env/clock.js';
+import { ScoutfsError } from '../errors.js';
 
 /** Prefix of all xattrs of the manager that have no further tag. */
 export const ARC = 'scoutfs.hide.arc.';
@@ -74,10 +73,4 @@ export function textOf(value: unknown, what: string): string {
 export function sha256Of(value: unknown, what: string): string {
   if (typeof value === 'string' && /^[0-9a-f]{64}$/.test(value)) return value;
   throw malformed(`${what} is not a SHA-256`);
-}
-
-/** @returns null when the xattr does not exist */
-export async function getJson(inode: Inode, name: string): Promise<Fields | null> {
-  const value = await inode.getXattr(name);
-  return value === null ? null : decodeJson(value, `${name} of inode ${inode.ino}`);
 }
