@@ -377,9 +377,6 @@ function keyA(
 export function itemLookupKey(lock: usize): i32 {
   return itemLookupAt(lock, KEY_A);
 }
-export function itemTouchKey(lock: usize): i32 {
-  return itemTouchAt(lock, KEY_A);
-}
 
 /** First item in [register A, register B]: its key in KEY_FOUND, its value in the window. */
 export function itemNextKey(lock: usize): i32 {

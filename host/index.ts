@@ -11,13 +11,13 @@ export type {
   BatchStatus, DescribeOptions, Described, Expected, InodeDescription, RecordRequest, StageRequest,
 } from './archive/batch.js';
 export type { SeqIndex, SeqPosition } from './archive/seq_index.js';
-export type { Change, ChangesOptions, InodeType, LastChange } from './archive/changes.js';
+export type { Change, ChangesOptions, LastChange } from './archive/changes.js';
 export { ArchiveFile, timestampOf } from './archive/file.js';
 export { openFile } from './archive/open.js';
 export type { Contents } from './archive/staging.js';
 export type {
-  AttributeName, Attributes, DataRange, DirectoryEntry, FileStat, MoveBlocks, NewAttributes,
-  OpenMode, Timestamp, XattrFlags,
+  AttributeName, Attributes, DataRange, DirectoryEntry, FileStat, InodeType, MoveBlocks,
+  NewAttributes, OpenMode, Timestamp, XattrFlags,
 } from './archive/file.js';
 export type { FileExtent } from './archive/extents.js';
 export { parseQuotaRule, quotaRuleText } from './archive/quota.js';

@@ -16,6 +16,7 @@ import * as fs from 'node:fs';
 import { tmpdir } from 'node:os';
 import { basename, dirname, join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
+import { COMMANDS } from '../dist/host/cli/commands.js';
 import { PACKAGED_ROOT, helperFiles, starter } from '../dist/host/cli/commands/install-helpers.js';
 import { LOG_DIR } from '../dist/host/env/os/log_dir.js';
 
@@ -99,8 +100,8 @@ async function stage(root, hasNode) {
 
   const runtime = { node: hasNode ? NODE_PATH : '/usr/bin/node',
     programDir: join(PACKAGED_ROOT, dirname(pkg.bin.scoutfs)), mark: 'Part of the scoutfs package' };
-  const helpers = await helperFiles({ sbin: '/usr/sbin', units: '/usr/lib/systemd/system',
-    share: '/usr/share', etc: '/etc' }, runtime);
+  const helpers = helperFiles({ sbin: '/usr/sbin', units: '/usr/lib/systemd/system',
+    share: '/usr/share', etc: '/etc' }, runtime, COMMANDS);
   const commands = Object.entries(pkg.bin)
     .filter(([name]) => !helpers.some(({ path }) => path === `/usr/sbin/${name}`))
     .map(([name, path]) =>

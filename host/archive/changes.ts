@@ -21,7 +21,8 @@ import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { mapAhead } from '../util/async.js';
 import { U64_MAX } from '../util/bytes.js';
 import { hex16 } from '../util/text.js';
-import type { ArchiveFile, FileStat } from './file.js';
+import type { ArchiveFile, FileStat, InodeType } from './file.js';
+import { TYPES } from './file.js';
 import { openFile } from './open.js';
 import { afterSeq } from './seq_index.js';
 import type { SeqIndex, SeqPosition } from './seq_index.js';
@@ -32,14 +33,6 @@ const POLL_MS = 1000;
 const AHEAD = 16;
 /** Bounds the memory for the paths of one inode: any user can make very many long ones. */
 export const PATHS_BYTES_MAX = 16 * 1024 * 1024;
-
-const TYPES = {
-  [fs.constants.S_IFREG]: 'file', [fs.constants.S_IFDIR]: 'directory',
-  [fs.constants.S_IFLNK]: 'symlink', [fs.constants.S_IFIFO]: 'fifo',
-  [fs.constants.S_IFSOCK]: 'socket', [fs.constants.S_IFCHR]: 'character_device',
-  [fs.constants.S_IFBLK]: 'block_device',
-} as const;
-export type InodeType = (typeof TYPES)[number] | 'unknown';
 
 /**
  * The kind of the last change. `created`: unchanged since creation. `data`: contents or size.

@@ -14,7 +14,6 @@ import * as calls from '../env/os/file_calls.js';
 import type { Syscalls } from '../env/os/syscalls.js';
 import type { ArgOf } from '../fs/ioctl/table.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
-import type { InodeType } from './changes.js';
 import { Descriptor, FIRST_BUFFER_BYTES, failure, grown } from './descriptor.js';
 import type { FileExtent } from './extents.js';
 import { extentsOf } from './extents.js';
@@ -46,6 +45,14 @@ const fsync = promisify(fs.fsync);
  *   `inode`, `readLink`, `entries` and the four xattr calls.
  */
 export type OpenMode = 'r' | 'scan' | 'r+' | 'manage' | 'path';
+
+export const TYPES = {
+  [fs.constants.S_IFREG]: 'file', [fs.constants.S_IFDIR]: 'directory',
+  [fs.constants.S_IFLNK]: 'symlink', [fs.constants.S_IFIFO]: 'fifo',
+  [fs.constants.S_IFSOCK]: 'socket', [fs.constants.S_IFCHR]: 'character_device',
+  [fs.constants.S_IFBLK]: 'block_device',
+} as const;
+export type InodeType = (typeof TYPES)[number] | 'unknown';
 
 export interface Timestamp {
   sec: bigint;

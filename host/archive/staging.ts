@@ -9,7 +9,6 @@
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { failure } from './descriptor.js';
 import type { FileExtent } from './extents.js';
-import type { ArchiveFile } from './file.js';
 
 export const PIECE_BYTES = 1 << 20;
 const BLOCK_BYTES = 4096;
@@ -42,6 +41,14 @@ function isZero(piece: Uint8Array, at: number): boolean {
   return piece[at] === 0 && ZEROS.compare(piece, at, end, 0, end - at) === 0;
 }
 
+/** The calls of `ArchiveFile` that staging uses. */
+interface StagedFile {
+  stagePiece(piece: Uint8Array, r: { dataVersion: bigint; offset: bigint }): Promise<number>;
+  stat(): Promise<{ dataVersion: bigint }>;
+  inode(): Promise<{ size: bigint }>;
+  extents(from: bigint): AsyncIterator<FileExtent, void>;
+}
+
 /** Stages consecutive pieces of one file. */
 export class Stager {
   /** Read at the first block of zeros, so data without one costs no extra call. */
@@ -50,7 +57,7 @@ export class Stager {
   private extent: Pick<FileExtent, 'offset' | 'length'> | null = { offset: 0n, length: 0n };
 
   /** @param offset where the next piece goes */
-  constructor(private readonly file: ArchiveFile, private readonly dataVersion: bigint,
+  constructor(private readonly file: StagedFile, private readonly dataVersion: bigint,
     public offset: bigint) {}
 
   /** Stages the next piece. @throws what STAGE fails with */

@@ -2,7 +2,7 @@
  * The archive policy: targets, the rules that assign files to them, and timing.
  *
  * A Policy is plain JSON, so that it can be stored in the volume. `null` stands for "never".
- * It names the files that hold keys, never the keys. policy_parser.ts makes one from YAML.
+ * It names the files that hold keys, never the keys. policy/parser.ts makes one from YAML.
  *
  * Invariants
  *   - the last rule has no condition, so every file has a rule

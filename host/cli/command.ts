@@ -7,7 +7,7 @@
  *     name: 'mkfs', group: 'Core admin', ... , run: async (args, io) => { ...; return 0; },
  *   };
  */
-import type { Env } from '../env/env.js';
+import type { ToolIo } from '../admin/io.js';
 import type { ErrnoName } from '../observe/errors.js';
 
 /** The groups of upstream's commands, which keep upstream's titles and error format. */
@@ -50,20 +50,13 @@ export interface Args {
 }
 
 /** A command's output functions and effects. */
-export interface CommandIo {
-  env: Env;
+export interface CommandIo extends ToolIo {
   /** `--json` was given: standard output is one JSON object, or one on each line. */
   json: boolean;
   /** Width of the terminal; 0 when standard output is not a terminal. */
   columns: number;
-  /** Colours the text if standard output supports colour and the user has not disabled it. */
-  style(color: 'red' | 'yellow' | 'green' | 'blue', text: string): string;
-  /** A line on standard output; dropped with `--json`. */
-  out(line: string): void;
   /** Text on standard output without a newline added; dropped with `--json`. */
   write(text: string | Uint8Array): void;
-  /** A line on standard error. */
-  err(line: string): void;
   /** The result as an object: printed with `--json`, else dropped. */
   result(value: object): void;
   /** Several results, one per line. */

@@ -110,6 +110,6 @@ export const COMMANDS: readonly CommandSpec[] = [
   fenceLocalCommand,
   execCommand,
   demoCommand,
-  installHelpersCommand,
-  completionCommand,
+  installHelpersCommand(() => COMMANDS),
+  completionCommand(() => COMMANDS),
 ];

@@ -21,7 +21,7 @@ import { errnoError } from '../observe/errors.js';
 import type { CommandIo } from './command.js';
 import { agentsOf, startDemoArchive } from './demo_archive.js';
 import { waitForExit } from './mounting/daemon.js';
-import { mountVolume } from './commands/mount.js';
+import { mountVolume } from './mounting/mount_volume.js';
 
 export const NODES_MAX = 15;
 const LOCALHOST = 0x7f000001;

@@ -23,14 +23,14 @@
 import { styleText } from 'node:util';
 import { Command, CommanderError, Option } from 'commander';
 import type { Env } from '../env/env.js';
+import { packageVersion } from '../env/paths.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { strerrorNr } from '../observe/strerror.js';
-import { wrapped } from '../util/text.js';
+import { toJson, wrapped } from '../util/text.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from './command.js';
 import { UsageError, isOwnGroup, lastWord } from './command.js';
 import { setCrashExit } from './crash.js';
-import { toJson } from './json.js';
-import { helpText, packageVersion, shortUsage, usageText } from './help.js';
+import { helpText, shortUsage, usageText } from './help.js';
 
 /** Where output goes. */
 export interface Streams {

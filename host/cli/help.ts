@@ -4,18 +4,11 @@
  *
  * Spec: cli.md 1.1.
  */
-import { readFileSync } from 'node:fs';
-import { packageUrl } from '../env/paths.js';
 import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN } from '../core/format.js';
 import { GROUPS, lastWord } from './command.js';
 import type { CommandSpec, OptionSpec } from './command.js';
 
 const OPTION_COLUMN = 32;
-
-export function packageVersion(): string {
-  const file = packageUrl('package.json');
-  return (JSON.parse(readFileSync(file, 'utf8')) as { version: string }).version;
-}
 
 /** `META-DEVICE [DATA-DEVICE]` */
 export function synopsis(spec: CommandSpec): string {

@@ -17,7 +17,6 @@ import {
   LOCK_INODE_GROUP_MASK, LOCK_SEQ_GROUP_MASK, LOCK_ZONE, ORPHAN_TYPE, ORPHAN_ZONE, QUOTA_ZONE,
   RENAME_TYPE, XATTR_INDX_ZONE, XATTR_TOTL_ZONE,
 } from './format.js';
-import { ScoutfsError } from '../observe/errors.js';
 
 const KEY_BITS = 216n;
 const KEY_NUMBER_MASK = (1n << KEY_BITS) - 1n;
@@ -78,20 +77,6 @@ export function decKey(k: Key): Key {
 /** `zone.first.type.second.third.fourth` in decimal. */
 export function keyToString(k: Key): string {
   return `${k.zone}.${k.first}.${k.type}.${k.second}.${k.third}.${k.fourth}`;
-}
-
-/** Inverse of keyToString. @throws EINVAL for anything else */
-export function keyFromString(s: string): Key {
-  const m = /^(\d{1,3})\.(\d{1,20})\.(\d{1,3})\.(\d{1,20})\.(\d{1,20})\.(\d{1,3})$/.exec(s);
-  const parts = m === null ? [] : m.slice(1).map((p) => BigInt(p));
-  const [zone, first, type, second, third, fourth] = parts;
-  if (zone === undefined || first === undefined || type === undefined || second === undefined ||
-      third === undefined || fourth === undefined ||
-      zone > 255n || type > 255n || fourth > 255n ||
-      first > U64_MAX || second > U64_MAX || third > U64_MAX) {
-    throw new ScoutfsError('BAD_KEY', 'EINVAL', { message: `not a key: '${s}'` });
-  }
-  return { zone: Number(zone), first, type: Number(type), second, third, fourth: Number(fourth) };
 }
 
 /** The stored form, 32 fresh bytes. */

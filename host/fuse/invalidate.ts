@@ -26,6 +26,8 @@ import type { DrainMode, KernelDrain } from '../fs/vfs.js';
 import { MODE_NULL, MODE_WRITE } from '../mount/op.js';
 import { ERRNO, assert, errnoError } from '../observe/errors.js';
 import { Gate } from '../util/async.js';
+import { DrainCounters } from './drain.js';
+import type { DrainHost } from './drain.js';
 import { KernelFeatures } from './kernel_features.js';
 import type { Node, NodeTable } from './nodes.js';
 import { groupOf } from './nodes.js';
@@ -40,28 +42,6 @@ import type { Request } from './request.js';
 const REPEAT_DELAY_MS = 1;
 /** Limit on concurrent notifications, which also use at most half of the thread pool. */
 const NOTIFY_CONCURRENT_MAX = 16;
-
-/** The parts of the channel that a drain uses. */
-export interface DrainHost {
-  parked(): Iterable<Request>;
-  rerun(r: Request): void;
-  log(message: string): void;
-  fatal(message: string): void;
-}
-
-export class DrainCounters {
-  drains = 0;
-  epochs = 0;
-  attrs = 0;
-  pages = 0;
-  repeats = 0;
-  readsDuringDrain = 0;
-  stores = 0;
-  /** WRITEs that had pages dropped first. */
-  cleans = 0;
-  /** Inodes proposed for pruning or, on kernels without PRUNE, presumed unused. */
-  pruned = 0;
-}
 
 export class Invalidator implements KernelDrain {
   readonly counters = new DrainCounters();

@@ -22,7 +22,7 @@ import { SET_SIZE } from '../fs/vfs.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
 import { op } from './arguments.js';
 import type { Hold, InFlight } from './cached_file.js';
-import type { DrainHost, Invalidator } from './invalidate.js';
+import type { Drain, DrainHost } from './drain.js';
 import type { Node } from './nodes.js';
 import * as P from './protocol.js';
 import type { Range } from './ranges.js';
@@ -46,7 +46,7 @@ export class PageCache {
   private settling: Node | null = null;
 
   /** @param enabled false: all handles bypass the cache, and only mappings use it */
-  constructor(private readonly drain: Invalidator, private readonly device: FuseDevice,
+  constructor(private readonly drain: Drain, private readonly device: FuseDevice,
     private readonly clock: Clock, private readonly host: DrainHost, readonly enabled: boolean) {}
 
   /** Whether O_RDWR handles are buffered, which MAP_SHARED needs on this kernel. */

@@ -8,7 +8,7 @@ import * as F from '../core/format.js';
 import type { Codec } from './messages.js';
 import { EMPTY, LockGrant, LockPlain, LockRecover, U64 } from './messages.js';
 
-type AnyCodec = Codec<unknown> & { sizeOf?(value: unknown): number };
+export type AnyCodec = Codec<unknown> & { sizeOf?(value: unknown): number };
 
 interface Payloads {
   clientRequest?: AnyCodec;
@@ -17,7 +17,7 @@ interface Payloads {
   clientResponse?: AnyCodec;
 }
 
-const PAYLOADS: Readonly<Record<number, Payloads>> = {
+export const PAYLOADS: Readonly<Record<number, Payloads>> = {
   [F.NET_CMD_GREETING]: { clientRequest: F.NetGreeting, serverResponse: F.NetGreeting },
   [F.NET_CMD_ALLOC_INODES]: { clientRequest: U64, serverResponse: F.NetInodeAlloc },
   [F.NET_CMD_GET_LOG_TREES]: { clientRequest: EMPTY, serverResponse: F.LogTrees },
@@ -45,17 +45,3 @@ const PAYLOADS: Readonly<Record<number, Payloads>> = {
   [F.NET_CMD_STATFS]: { clientRequest: EMPTY, serverResponse: F.NetStatfs },
   [F.NET_CMD_FAREWELL]: { clientRequest: EMPTY, serverResponse: EMPTY },
 };
-
-/**
- * Codec of a message's payload, or null when such a message does not exist. A message
- * with an error has no payload.
- */
-export function payloadCodec(cmd: number, fromClient: boolean, response: boolean, error: number):
-AnyCodec | null {
-  const row = PAYLOADS[cmd];
-  if (error !== 0) return response && row !== undefined ? EMPTY : null;
-  const codec = response
-    ? (fromClient ? row?.clientResponse : row?.serverResponse)
-    : (fromClient ? row?.clientRequest : row?.serverRequest);
-  return codec ?? null;
-}

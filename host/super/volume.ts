@@ -16,7 +16,7 @@ import { readSupers } from '../disk/super.js';
 import type { Env } from '../env/env.js';
 import type { Device } from '../env/device.js';
 import { DeviceClaim, findTwin } from '../env/device/claim.js';
-import { isSameDevice } from '../env/device/writers.js';
+import { mayBeSameDevice } from '../env/device/writers.js';
 import { networkNamespace } from '../env/host_addr.js';
 import { listMounts } from '../env/os/rundir.js';
 import { WatchedDevice } from '../env/device/watched_device.js';
@@ -74,7 +74,7 @@ Promise<OpenVolume> {
   let dataDevice: WatchedDevice | null = null;
   try {
     dataDevice = new WatchedDevice(await openData(env, dataPath, options), env.clock);
-    if (isSameDevice(metaDevice.path, dataDevice.path)) {
+    if (mayBeSameDevice(metaDevice.path, dataDevice.path)) {
       throw errnoError('EINVAL', `${dataPath}: metadata and data device are the same`);
     }
     const data = dataDevice;
@@ -159,7 +159,7 @@ function checkSlot(options: MountOptions, sb: SuperBlock, metaPath: string): voi
     });
   }
   const other = listMounts().find((m) => m.alive && m.fsid === sb.hdr.fsid &&
-    m.quorumSlotNr === slotNr && isSameDevice(m.metaDevice, metaPath));
+    m.quorumSlotNr === slotNr && mayBeSameDevice(m.metaDevice, metaPath));
   if (other !== undefined) {
     throw new ScoutfsError('SLOT_IN_USE', 'EBUSY', {
       message: `${metaPath}: quorum slot ${slotNr} is in use by the mount at ${

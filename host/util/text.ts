@@ -53,3 +53,8 @@ export function wrapped(text: string, width: number): string[] {
   }
   return lines;
 }
+
+/** 64-bit numbers become decimal strings, because most JSON parsers lose precision above 2^53. */
+export function toJson(value: object): string {
+  return JSON.stringify(value, (_, x: unknown) => typeof x === 'bigint' ? x.toString() : x);
+}

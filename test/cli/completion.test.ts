@@ -6,7 +6,7 @@ import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { COMMANDS } from '../../host/cli/commands.js';
-import { completionScripts } from '../../host/cli/commands/completion.js';
+import { completionScripts } from '../../host/cli/completion.js';
 import { skipWithout } from '../lib/mounted.js';
 import { tempDir } from '../lib/shared.js';
 

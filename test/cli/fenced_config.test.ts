@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import t from 'tap';
 import { loadFencedConfig } from '../../host/admin/fencing/config.js';
 import type { FencedConfig } from '../../host/admin/fencing/config.js';
-import { openRequests } from '../../host/cli/commands/fenced.js';
+import { openRequests } from '../../host/admin/fencing/requests.js';
 
 const RUN = 'SCOUTFS_FENCED_RUN=/bin/true\n';
 

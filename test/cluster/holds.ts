@@ -10,7 +10,7 @@
  *
  * No hold is left when all owners have ended or died. Decision 39.
  */
-import { unmountedSnapshot } from '../../host/cli/online.js';
+import { unmountedSnapshot } from '../../host/admin/online.js';
 import { checkVolume } from '../../host/offline/check.js';
 import { readLogTrees } from '../../host/offline/check/logs.js';
 import { walkContext } from '../../host/offline/check/walk.js';

@@ -8,7 +8,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { Test } from 'tap';
 import t from 'tap';
-import type { CheckedFinding } from '../../host/cli/commands/doctor.js';
+import type { CheckedFinding } from '../../host/admin/doctor/examine.js';
 import type { FileLocks } from '../../host/admin/file_lock_view.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
 import { ClusterMounts, until } from '../lib/clustermounts.js';

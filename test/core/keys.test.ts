@@ -7,12 +7,13 @@ import fc from 'fast-check';
 import { fnv1a32, fnv1a64 } from '../../host/core/hash.js';
 import { Key } from '../../host/core/format.js';
 import {
-  bloomBits, compareKeyBytes, compareKeys, decKey, decKeyBytes, freeExtentBlknoKey,
-  freeExtentOrder, freeExtentOrderKey, incKey, incKeyBytes, indexLockRange, inodeLockRange,
-  keyBytes, keyFromString, keyOnes, keyToString, keyZeros, leafHashBucket, makeKey,
-  orphanLockRange, quotaLockRange, renameLockRange, xattrIndxLockRange, xattrTotlLockRange,
+  bloomBits, compareKeyBytes, compareKeys, decKey, decKeyBytes, freeExtentBlknoKey, freeExtentOrder,
+  freeExtentOrderKey, incKey, incKeyBytes, indexLockRange, inodeLockRange, keyBytes, keyOnes,
+  keyToString, keyZeros, leafHashBucket, makeKey, orphanLockRange, quotaLockRange, renameLockRange,
+  xattrIndxLockRange, xattrTotlLockRange,
 } from '../../host/core/keys.js';
 import { hexBytes, bytesHex } from '../lib/hex.js';
+import { keyFromString } from '../lib/key_text.js';
 import { vectors } from '../lib/shared.js';
 
 interface KeyVector {

@@ -3,7 +3,7 @@
  * the volume changes and reuses its blocks.
  */
 import t from 'tap';
-import { rateLimit } from '../../host/cli/commands/scrub.js';
+import { rateLimit } from '../../host/admin/pacing.js';
 import * as F from '../../host/core/format.js';
 import { checkVolume } from '../../host/offline/check.js';
 import { readOnlyDevice } from '../../host/disk/read_only.js';

@@ -6,7 +6,7 @@ import { execFileSync, spawn, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import type { CheckedFinding } from '../../host/cli/commands/doctor.js';
+import type { CheckedFinding } from '../../host/admin/doctor/examine.js';
 import { Browser, skipWithoutBrowser } from '../lib/browser.js';
 import { Rig, freePort, nightly, skipWithoutFuse } from '../lib/mounted.js';
 import { Background, eventually } from '../lib/nodes.js';

@@ -5,7 +5,7 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import type { ScrubResult } from '../../host/cli/commands/scrub.js';
+import type { ScrubResult } from '../../host/admin/scrub.js';
 import * as F from '../../host/core/format.js';
 import { openDevice } from '../../host/env/device.js';
 import { readQuorumBlock } from '../../host/server/quorum/quorum_block.js';

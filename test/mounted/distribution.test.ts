@@ -7,7 +7,7 @@ import { execFileSync, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { basename, join } from 'node:path';
 import t from 'tap';
-import { packageVersion } from '../../host/cli/help.js';
+import { packageVersion } from '../../host/env/paths.js';
 import { skipUnlessNightly, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
 import { buildPackage } from '../lib/packages.js';
 import { repoDir, tempDir } from '../lib/shared.js';

@@ -6,7 +6,7 @@ import { isDeepStrictEqual } from 'node:util';
 import t from 'tap';
 import type { Test } from 'tap';
 import type { Cluster } from '../../host/admin/cluster_view.js';
-import type { CheckedFinding } from '../../host/cli/commands/doctor.js';
+import type { CheckedFinding } from '../../host/admin/doctor/examine.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
 import { ClusterMounts, until } from '../lib/clustermounts.js';
 import { skipWithoutFuse } from '../lib/mounted.js';

@@ -9,10 +9,10 @@ import { FramedSocket } from '../../host/net/frame.js';
 import type { Header } from '../../host/net/messages.js';
 import { COMMANDS, HEADER_BYTES, encodeMessage } from '../../host/net/messages.js';
 import { NetServer } from '../../host/net/net_server.js';
-import { payloadCodec } from '../../host/net/payloads.js';
 import { Counters } from '../../host/observe/counters.js';
 import { ScoutfsError } from '../../host/observe/errors.js';
 import { viewOf } from '../../host/util/bytes.js';
+import { payloadCodec } from '../lib/payload_codec.js';
 import { SimClock, settle } from '../lib/simclock.js';
 import { SimNet } from '../lib/simnet.js';
 

@@ -11,8 +11,8 @@ import {
   COMMANDS, HEADER_BYTES, LockPlain, LockRecover, commandName, encode, encodeMessage, headerFault,
   readHeader, wireErrno, wireError,
 } from '../../host/net/messages.js';
-import { payloadCodec } from '../../host/net/payloads.js';
 import { viewOf } from '../../host/util/bytes.js';
+import { payloadCodec } from '../lib/payload_codec.js';
 import { fixturesDir, vectors } from '../lib/shared.js';
 
 interface NetVectors {

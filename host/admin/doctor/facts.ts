@@ -17,27 +17,24 @@ import { CONTROL_TIMEOUT_MS, readControl } from '../../env/os/control_access.js'
 import { processText } from '../../env/device/users.js';
 import { deviceId, deviceWriters } from '../../env/device/writers.js';
 import type { Env } from '../../env/env.js';
-import { realMountPoint } from '../../env/fuse/mount.js';
+import { mountEntry } from '../../env/fuse/mount.js';
 import { defaultLogPaths } from '../../env/os/log_dir.js';
-import type { MountEntry } from '../../env/os/mount_table.js';
-import { isVolume, mountOf, mountTable } from '../../env/os/mount_table.js';
+import { isVolume, mountTable } from '../../env/os/mount_table.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import { controlDirOf, listMounts } from '../../env/os/rundir.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import { realSystem } from '../../env/os/system_files.js';
-import { resolve } from 'node:path';
 import type { SuperBlock } from '../../core/format.js';
 import { checkIsMeta, readOfflineSuper, readSupers } from '../../disk/super.js';
 import { presentSlots, readQuorumBlock } from '../../server/quorum/quorum_block.js';
 import { CORRUPTION_FILE, isSmallBlock, parseCorruptions } from '../../observe/corruption_log.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { parsePending } from '../../observe/pending.js';
-import { isStopped } from '../../cli/commands/cluster.js';
 import { CLUSTER_FILES, clustersOf } from '../cluster_view.js';
 import { FILE_LOCK_FILES } from '../file_lock_view.js';
 import type { Facts, LogLine, LogFacts, MountFacts, VolumeFacts } from './finding.js';
 import { probeBlocks } from './scrub_probe.js';
-import { pidPath } from '../../env/os/proc.js';
+import { isStopped, pidPath } from '../../env/os/proc.js';
 
 const DEVICE_TIMEOUT_MS = 5000;
 /** For reading many control files; generous, so that a busy host is not reported as dead. */
@@ -185,29 +182,6 @@ async function probeVolume(system: SystemFiles, pair: readonly string[],
     probe.fault = asScoutfsError(e).message;
   }
   return probe;
-}
-
-/**
- * The scoutfs mount that contains a path. Uses the mount table first, because accessing a path in a
- * hung mount can block indefinitely.
- */
-export function mountEntry(path: string): MountEntry | null {
-  const table = mountTable();
-  const leads = (to: string): MountEntry | null => {
-    const at = mountOf(to, table);
-    return isVolume(at) ? at : null;
-  };
-  const direct = leads(resolve(path));
-  if (direct !== null) return direct;
-  try {
-    return leads(realMountPoint(path));
-  } catch {
-    return null;
-  }
-}
-
-export function isInMount(path: string): boolean {
-  return mountEntry(path) !== null;
 }
 
 /** The mounts of this host; empty if this user may not list them. */

@@ -8,7 +8,7 @@ import type { DeviceProbe } from '../../env/device/probe.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import type { SuperBlock } from '../../core/format.js';
 import type { MountReply, Cluster } from '../cluster_view.js';
-import type { ScrubResult } from '../../cli/commands/scrub.js';
+import type { ScrubResult } from '../scrub.js';
 
 /**
  * In increasing severity. A note is informational. A warning means that a failure is likely later.

@@ -6,7 +6,7 @@
 import { fileURLToPath } from 'node:url';
 import { runBounded } from '../../env/os/run_with_timeout.js';
 import { programUrl } from '../../env/paths.js';
-import type { ScrubResult } from '../../cli/commands/scrub.js';
+import type { ScrubResult } from '../scrub.js';
 
 /** The device has just answered a probe, so this is reached only if it is very slow. */
 const TIMEOUT_MS = 30_000;

@@ -6,7 +6,7 @@ import { basename } from 'node:path';
 import { ipv4String, parseIpv4 } from '../../env/net.js';
 import { readControl } from '../../env/os/control_access.js';
 import { controlDirOf, listMounts } from '../../env/os/rundir.js';
-import type { CommandIo } from '../../cli/command.js';
+import type { ToolIo } from '../io.js';
 import { powerStatus } from './agent.js';
 import type { FenceDevice } from './agent_table.js';
 import type { ChildContext } from './child.js';
@@ -31,7 +31,7 @@ function deviceKey({ agent, parameters }: FenceDevice): string {
 }
 
 /** Prints a line for each device and each missing host. @returns whether nothing failed */
-export async function checkDevices(io: CommandIo, table: readonly FenceDevice[], c: ChildContext,
+export async function checkDevices(io: ToolIo, table: readonly FenceDevice[], c: ChildContext,
   parallelMax: number): Promise<boolean> {
   let isGood = true;
   const fail = (subject: string, why: string): void => {

@@ -12,10 +12,10 @@ import { InodeBatch } from '../../archiver/inode_batch.js';
 import { LedgerCache, inspect, protectionOf } from '../../archiver/inspect.js';
 import { Healer } from '../../archiver/keeper/heal.js';
 import { Stager } from '../../archiver/stage.js';
+import type { NamedFile } from '../../archiver/stage_named.js';
 import { isFatal } from '../../archiver/stop.js';
 import { forEachLimit, inBatches } from '../../util/async.js';
 import { counted } from '../../util/text.js';
-import type { NamedFile } from './files.js';
 import { FileArguments } from './files.js';
 import {
   amountText, archiveCommand, messageOf, showBytes, withArchive, withProgress,

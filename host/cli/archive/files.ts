@@ -6,6 +6,7 @@
  */
 import * as fs from 'node:fs';
 import { isAbsolute } from 'node:path';
+import type { NamedFile } from '../../archiver/stage_named.js';
 import { STATE_DIR } from '../../archiver/state.js';
 import { ROOT_INO } from '../../archiver/volume.js';
 import { encodePath } from '../../env/os/path_bytes.js';
@@ -18,16 +19,6 @@ import { bytesJson, pathOf } from '../mounted.js';
 
 const STATS_PARALLEL = 8;
 const FAILURES_KEPT_MAX = 1000;
-
-export interface NamedFile {
-  /** as given, or below what was given */
-  path: Buffer;
-  ino: bigint;
-  size: number;
-  nlink: number;
-  /** the position of the argument that it was found under */
-  argument: number;
-}
 
 export function pathText(path: Buffer): string {
   return printable(path.toString());

@@ -13,6 +13,7 @@ import type { FileView } from '../../archiver/inspect.js';
 import { LedgerCache, inspect, protectionOf, readFailure } from '../../archiver/inspect.js';
 import { MountedInode, openMountedVolume } from '../../archiver/mounted_volume.js';
 import { CONFLICT, FAILED, readRecords, recordFor } from '../../archiver/record.js';
+import type { NamedFile } from '../../archiver/stage_named.js';
 import { isFatal } from '../../archiver/stop.js';
 import type { Inode } from '../../archiver/volume.js';
 import { BLOCK_BYTES } from '../../archiver/volume.js';
@@ -20,7 +21,6 @@ import { mapAhead } from '../../util/async.js';
 import { bytesText, printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
 import { bytesJson, printAll } from '../mounted.js';
-import type { NamedFile } from './files.js';
 import { FileArguments, pathText } from './files.js';
 import { archiveCommand, isRoot, messageOf, withArchive } from './session.js';
 

@@ -10,8 +10,8 @@ import type { Context } from '../../archiver/context.js';
 import { releaseFile } from '../../archiver/release.js';
 import { Evidence } from '../../archiver/release_evidence.js';
 import { Stager } from '../../archiver/stage.js';
+import type { NamedFile } from '../../archiver/stage_named.js';
 import { forEachLimit, inBatches } from '../../util/async.js';
-import type { NamedFile } from './files.js';
 import { FileArguments } from './files.js';
 import { amountText, archiveCommand, showBytes, withArchive, withProgress } from './session.js';
 

@@ -10,6 +10,7 @@ import { readConflict } from '../../archiver/record.js';
 import type { Side } from '../../archiver/resolve.js';
 import { keptRecord, readArchived, resolveConflict } from '../../archiver/resolve.js';
 import { Stager } from '../../archiver/stage.js';
+import type { NamedFile } from '../../archiver/stage_named.js';
 import { isFatal } from '../../archiver/stop.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -17,7 +18,6 @@ import { strerrorNr } from '../../observe/strerror.js';
 import { counted, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
-import type { NamedFile } from './files.js';
 import { FileArguments, pathText } from './files.js';
 import { archiveCommand, messageOf, withArchive } from './session.js';
 

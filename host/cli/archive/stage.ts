@@ -5,22 +5,15 @@
  * offline extent, and the agent of this mount stages it. `--no-wait` leaves a request for the
  * agents, as the S3 gateway does.
  */
-import { openFile } from '../../archive/open.js';
-import { isBusy } from '../../archiver/busy.js';
-import type { Context } from '../../archiver/context.js';
-import { STAGE_FAILED, STAGE_REQUESTED, changeFlags } from '../../archiver/gateway.js';
 import { InodeBatch } from '../../archiver/inode_batch.js';
-import type { FileView } from '../../archiver/inspect.js';
 import { openMountedVolume } from '../../archiver/mounted_volume.js';
-import { readRecords, recordFor } from '../../archiver/record.js';
 import { Stager } from '../../archiver/stage.js';
-import { isFatal } from '../../archiver/stop.js';
-import { BLOCK_BYTES } from '../../archiver/volume.js';
-import { errnoError } from '../../observe/errors.js';
-import { strerrorNr } from '../../observe/strerror.js';
+import type { OfflineFile, StageMethod } from '../../archiver/stage_named.js';
+import {
+  STAGE_FILES_PARALLEL, offlineFiles, requestStage, stageByReading, stageDirectly, viewAsRoot,
+} from '../../archiver/stage_named.js';
 import { forEachLimit, inBatches } from '../../util/async.js';
 import type { Args, CommandIo } from '../command.js';
-import type { NamedFile } from './files.js';
 import { FileArguments } from './files.js';
 import { readAsUser } from './ls.js';
 import {
@@ -28,119 +21,12 @@ import {
 } from './session.js';
 
 const BATCH_FILES = 10_000;
-const FILES_PARALLEL = 8;
 /** Blocked reads occupy the thread pool. */
 const READS_PARALLEL = 3;
-const RETRY_MS = 1000;
 const HINT_MS = 30_000;
 
-interface Offline extends NamedFile {
-  offlineBytes: number;
-  /** sorts by container and offset */
-  place: string;
-}
-
-type View = Pick<FileView, 'stat' | 'record'>;
-
-/** How the command works with the rights of its user. */
-interface Method {
-  parallel: number;
-  view(file: NamedFile): Promise<View>;
-  stage(files: readonly Offline[]): Promise<Offline[]>;
-  /** How far `stage` has come within its batch, if it knows. */
-  fetchedBytes(): number;
-}
-
-async function viewAsRoot(inodes: InodeBatch, { ino }: NamedFile): Promise<View> {
-  const view = await inodes.use(ino, async (file) => {
-    const stat = await file.stat();
-    return { stat, record: recordFor(await readRecords(file), stat) };
-  });
-  if (view === null) throw errnoError('ENOENT', strerrorNr('ENOENT'));
-  return view;
-}
-
-async function offlineFiles(batch: readonly NamedFile[], named: FileArguments, method: Method):
-Promise<Offline[]> {
-  const found: Offline[] = [];
-  await forEachLimit(batch, method.parallel, async (file) => {
-    try {
-      const { stat, record } = await method.view(file);
-      const { container = 0n, at = 0 } = record?.segments[0] ?? {};
-      if (stat.offlineBlocks === 0) return;
-      found.push({
-        ...file, offlineBytes: Math.min(stat.size, stat.offlineBlocks * BLOCK_BYTES),
-        place: [container, at].map((n) => String(n).padStart(20, '0')).join(),
-      });
-    } catch (e) {
-      // Staging waits for the lease to end, and does nothing if the file is online.
-      if (isBusy(e)) found.push({ ...file, offlineBytes: 0, place: '' });
-      else named.fail(file.path, messageOf(e));
-    }
-  });
-  return [...new Map(found.map((file) => [file.ino, file])).values()]
-    .sort((a, b) => (a.place < b.place ? -1 : 1));
-}
-
-async function stageByReading({ path }: NamedFile): Promise<void> {
-  await using file = await openFile(path);
-  const { size } = await file.inode();
-  for (let from = 0n, isDone = false; !isDone;) {
-    isDone = true;
-    for await (const extent of file.extents(from)) {
-      if (!extent.unknown || extent.offset >= size) continue;
-      from = extent.offset > from ? extent.offset : from;
-      await file.read(from, 1).next();
-      from += BigInt(BLOCK_BYTES);
-      isDone = false;
-      break;
-    }
-  }
-}
-
-/** Retries while a target is down, an object is thawing or the disk is full. */
-async function stageDirectly(ctx: Context, stager: Stager, files: readonly Offline[],
-  named: FileArguments): Promise<Offline[]> {
-  const staged: Offline[] = [];
-  const reported = new Set<string>();
-  for (let open = files; open.length > 0;) {
-    const results = await stager.stageFiles(open.map((file) => file.ino));
-    open = open.filter((file) => {
-      const result = results.get(file.ino) ?? { outcome: 'done' };
-      if (result.outcome === 'done') staged.push(file);
-      else if (result.outcome !== 'retry') named.fail(file.path, result.reason);
-      else if (!reported.has(result.reason)) {
-        reported.add(result.reason);
-        ctx.log.warn(`waiting (Ctrl-C is safe): ${result.reason}`);
-      }
-      return result.outcome === 'retry';
-    });
-    // Blocks that were freed become usable with a commit.
-    await ctx.volume.sync();
-    if (open.length > 0) await ctx.clock.sleep(RETRY_MS);
-  }
-  return staged;
-}
-
-async function request(ctx: Context, files: readonly Offline[], named: FileArguments):
-Promise<Offline[]> {
-  const requested: Offline[] = [];
-  await forEachLimit(files, FILES_PARALLEL, async (offline) => {
-    try {
-      await using file = await ctx.volume.open(offline.ino);
-      if (file !== null) await changeFlags(file, STAGE_REQUESTED, STAGE_FAILED);
-      requested.push(offline);
-    } catch (e) {
-      if (isFatal(e)) throw e;
-      named.fail(offline.path, messageOf(e));
-    }
-  });
-  await ctx.volume.sync();
-  return requested;
-}
-
 async function stageAll(args: Args, io: CommandIo, named: FileArguments, dev: bigint,
-  method: Method): Promise<number> {
+  method: StageMethod): Promise<number> {
   const total = { files: 0, bytes: 0 };
   let plannedBytes = 0;
   await withProgress(io, (progress) => {
@@ -163,8 +49,8 @@ async function stageAll(args: Args, io: CommandIo, named: FileArguments, dev: bi
 async function stageAsUser(args: Args, io: CommandIo, named: FileArguments): Promise<number> {
   await using volume = await openMountedVolume(named.volumePath);
   let doneBytes = 0;
-  const stage = async (files: readonly Offline[]): Promise<Offline[]> => {
-    const staged: Offline[] = [];
+  const stage = async (files: readonly OfflineFile[]): Promise<OfflineFile[]> => {
+    const staged: OfflineFile[] = [];
     const hint = io.env.clock.after(HINT_MS, () => {
       if (doneBytes > 0) return;
       warningLog(io).warn("still waiting; 'scoutfs archive run' must be running on this host");
@@ -177,7 +63,7 @@ async function stageAsUser(args: Args, io: CommandIo, named: FileArguments): Pro
     hint.cancel();
     return staged;
   };
-  return await stageAll(args, io, named, volume.root.dev, { parallel: FILES_PARALLEL, stage,
+  return await stageAll(args, io, named, volume.root.dev, { parallel: STAGE_FILES_PARALLEL, stage,
     view: ({ path }) => readAsUser(path), fetchedBytes: () => doneBytes });
 }
 
@@ -194,7 +80,7 @@ export const stageCommand = archiveCommand({
       return stageAll(args, io, named, volume.root.dev, {
         parallel: inodes.parallel, view: (file) => viewAsRoot(inodes, file),
         stage: (files) => (args.flag('no-wait')
-          ? request(ctx, files, named) : stageDirectly(ctx, stager, files, named)),
+          ? requestStage(ctx, files, named) : stageDirectly(ctx, stager, files, named)),
         fetchedBytes: () => ctx.stats.fetchedBytes,
       });
     }, { path: named.volumePath });

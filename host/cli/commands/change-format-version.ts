@@ -8,8 +8,8 @@ import { changeFormatVersion } from '../../offline/change_format_version.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { parseInRange } from '../values.js';
-import { formatLines, identityLines, pathLines, volumeJson } from '../volume_lines.js';
-import { forChange, withPair } from '../with_devices.js';
+import { formatLines, identityLines, pathLines, volumeJson } from '../../offline/volume_lines.js';
+import { forChange, withPair } from '../../offline/with_devices.js';
 
 const VALUE_COLUMN = 24;
 

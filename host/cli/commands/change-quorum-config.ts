@@ -8,8 +8,9 @@ import { changeQuorumConfig } from '../../offline/change_quorum_config.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { parseSlots } from '../values.js';
-import { formatLines, identityLines, pathLines, quorumLines, volumeJson } from '../volume_lines.js';
-import { forChange, withDevice } from '../with_devices.js';
+import { formatLines, identityLines, pathLines, quorumLines, volumeJson }
+  from '../../offline/volume_lines.js';
+import { forChange, withDevice } from '../../offline/with_devices.js';
 
 const VALUE_COLUMN = 26;
 

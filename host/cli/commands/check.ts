@@ -5,17 +5,18 @@
  * Exit status, as for grep(1): 0 consistent, 1 corrupt, 2 the check could not run. Nothing is
  * written. On a terminal, a progress bar goes to standard error.
  */
+import { rateLimited } from '../../admin/pacing.js';
 import { KINDS, checkVolume } from '../../offline/check.js';
 import type { CheckOptions, CheckReport, Finding, FindingId } from '../../offline/check.js';
 import { liveQuorumBlocks, snapshotDevice } from '../../offline/snapshot.js';
 import type { Device } from '../../env/device.js';
 import { printable } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
-import { withHold } from '../online.js';
+import { withHold } from '../../admin/online.js';
 import { startProgress } from '../progress.js';
-import { RATE_OPTION, rateLimited, rateOf } from '../rate_limit.js';
+import { RATE_OPTION, rateOf } from '../rate_limit.js';
 import { parseInRange } from '../values.js';
-import { forReading, withPair } from '../with_devices.js';
+import { forReading, withPair } from '../../offline/with_devices.js';
 
 const USAGE_STATUS = 2;
 const MAX_FINDINGS_LIMIT = 1_000_000;

@@ -6,7 +6,6 @@
  * --json prints `{ "clusters": [Cluster, ...] }` (see cluster_view.ts), each with `fileLocks`
  * (file_lock_view.ts) and `holds` (hold_view.ts). Fields may be added, but not removed or changed.
  */
-import * as fs from 'node:fs';
 import { CONTROL_TIMEOUT_MS, readControl } from '../../env/os/control_access.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import { controlDirOf, listMounts, mountAt, runRoot } from '../../env/os/rundir.js';
@@ -17,18 +16,8 @@ import { CLUSTER_FILES, clusterLines, clustersOf } from '../../admin/cluster_vie
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { FILE_LOCK_FILES, fileLockSection, fileLocksOf } from '../../admin/file_lock_view.js';
 import { holdSection, holdsOf } from '../../admin/hold_view.js';
-import { pathOf } from './umount.js';
-import { pidPath } from '../../env/os/proc.js';
-
-/** Whether a process is stopped by a signal or a tracer. */
-export function isStopped(pid: number): boolean {
-  try {
-    const stat = fs.readFileSync(pidPath(pid, 'stat'), 'utf8');
-    return 'Tt'.includes(stat.charAt(stat.lastIndexOf(')') + 2));
-  } catch {
-    return false;
-  }
-}
+import { pathOf } from '../mounting/unmounting.js';
+import { isStopped } from '../../env/os/proc.js';
 
 /** The live mounts to query. @throws ENOENT, EINVAL when there are none */
 function mountsToQuery(dir: string | undefined): MountInfo[] {

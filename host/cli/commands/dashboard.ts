@@ -5,6 +5,8 @@
  * page and its assets come from the package (dashboard/page/, built by scripts/bundle.js), so it
  * works without network access.
  */
+import { examine } from '../../admin/doctor/examine.js';
+import { isStopped } from '../../env/os/proc.js';
 import { runBounded } from '../../env/os/run_with_timeout.js';
 import { readControl } from '../../env/os/control_access.js';
 import type { Random } from '../../env/random.js';
@@ -15,12 +17,10 @@ import { errnoError } from '../../observe/errors.js';
 import type { MountReply } from '../../admin/cluster_view.js';
 import { CLUSTER_FILES } from '../../admin/cluster_view.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
-import { examine } from './doctor.js';
 import { gather } from '../../admin/doctor/facts.js';
 import type { Facts } from '../../admin/doctor/finding.js';
-import { isStopped } from './cluster.js';
 import { Feed } from '../../admin/dashboard/feed.js';
-import { pathOf } from './umount.js';
+import { pathOf } from '../mounting/unmounting.js';
 import { parseInRange } from '../values.js';
 
 const LOOPBACK = '127.0.0.1';

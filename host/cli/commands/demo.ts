@@ -18,7 +18,7 @@ import { errnoError } from '../../observe/errors.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { startDemoArchive } from '../demo_archive.js';
 import { NODES_MAX, demoSlots, runDemoCluster } from '../demo_cluster.js';
-import { checkHost, mountVolume } from './mount.js';
+import { checkHost, mountVolume } from '../mounting/mount_volume.js';
 import { parseInRange } from '../values.js';
 
 const GIB = 1024 ** 3;

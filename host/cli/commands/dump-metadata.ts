@@ -5,8 +5,10 @@
  * Exit status: 0 dumped, 1 dumped but the volume is corrupt, 2 no dump was written.
  */
 import { join } from 'node:path';
+import { rateLimited } from '../../admin/pacing.js';
 import { BLOCK_LG_SIZE } from '../../core/format.js';
 import { WARNING } from '../../disk/advice.js';
+import { packageVersion } from '../../env/paths.js';
 import type { DumpOptions, Dumped } from '../../offline/dump/save.js';
 import { dumpVolume } from '../../offline/dump/save.js';
 import type { DumpSink } from '../../offline/dump/writer.js';
@@ -16,13 +18,12 @@ import { bytesText } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { withDumpIn, withDumpOutput } from '../dump_file.js';
-import { checkDumpDirectory, dumpName, removeOldDumps } from '../dump_rotation.js';
-import { packageVersion } from '../help.js';
-import { recordDump, unmountedSnapshot, withHold } from '../online.js';
+import { checkDumpDirectory, dumpName, removeOldDumps } from '../../offline/dump/rotation.js';
+import { recordDump, unmountedSnapshot, withHold } from '../../admin/online.js';
 import { startProgress } from '../progress.js';
-import { RATE_OPTION, rateLimited, rateOf } from '../rate_limit.js';
+import { RATE_OPTION, rateOf } from '../rate_limit.js';
 import { parseInRange } from '../values.js';
-import { forReading, forReadingAlone, withDevice } from '../with_devices.js';
+import { forReading, forReadingAlone, withDevice } from '../../offline/with_devices.js';
 
 const FAILED_STATUS = 2;
 const CORRUPT_STATUS = 1;

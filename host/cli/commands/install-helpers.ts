@@ -22,8 +22,8 @@ import { packageUrl, programUrl } from '../../env/paths.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerror } from '../../observe/strerror.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
-import type { Shell } from './completion.js';
-import { COMPLETION_MARK, SHELLS, completionScript } from './completion.js';
+import type { Shell } from '../completion.js';
+import { COMPLETION_MARK, SHELLS, completionScripts } from '../completion.js';
 
 const MARK = 'Made by `scoutfs install-helpers\'';
 /** The first line of our manual pages. */
@@ -91,7 +91,8 @@ interface Made {
 }
 
 /** The files to install; scripts/package.js puts the same ones into the .deb and the .rpm. */
-export async function helperFiles(p: Places, r: Runtime): Promise<Made[]> {
+export function helperFiles(p: Places, r: Runtime, commands: readonly CommandSpec[]): Made[] {
+  const scripts = completionScripts(commands);
   const names = (dir: string): string[] => fs.readdirSync(packageUrl(dir));
   const read = (path: string): string => fs.readFileSync(packageUrl(path), 'utf8');
   const helper = (name: string, text: string): Made =>
@@ -114,8 +115,8 @@ export async function helperFiles(p: Places, r: Runtime): Promise<Made[]> {
       text: `# ${r.mark}\n${read('packaging/scoutfs.logrotate')}` },
     ...names('docs/man').filter((name) => name.endsWith('.8')).map((name) =>
       ({ path: join(p.share, 'man/man8', name), mode: 0o644, text: read(`docs/man/${name}`) })),
-    ...await Promise.all(SHELLS.map(async (shell) => ({ path: join(p.share, COMPLETIONS[shell]),
-      mode: 0o644, text: await completionScript(shell) }))),
+    ...SHELLS.map((shell) =>
+      ({ path: join(p.share, COMPLETIONS[shell]), mode: 0o644, text: scripts[shell] })),
   ];
 }
 
@@ -172,7 +173,7 @@ function remove(files: readonly Made[]): string[] {
   return ours;
 }
 
-async function run(args: Args, io: CommandIo): Promise<number> {
+function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]): number {
   const prefix = args.value('prefix');
   if (prefix === undefined && fileURLToPath(packageUrl('')) === `${PACKAGED_ROOT}/`) {
     io.out('nothing to do: the helpers are part of the installed scoutfs package');
@@ -180,8 +181,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     return 0;
   }
   const programDir = dirname(fileURLToPath(programUrl('cli/scoutfs.js')));
-  const all = await helperFiles(placesOf(prefix),
-    { node: process.execPath, programDir, mark: `${MARK}; remove it with --remove.` });
+  const all = helperFiles(placesOf(prefix),
+    { node: process.execPath, programDir, mark: `${MARK}; remove it with --remove.` }, commands);
   if (args.flag('remove')) {
     const removed = remove(all);
     for (const path of removed) io.out(`removed ${path}`);
@@ -203,18 +204,22 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   return 0;
 }
 
-export const installHelpersCommand: CommandSpec = {
-  name: 'install-helpers',
-  group: 'Setup',
-  args: [],
-  description: 'Install mount helpers, systemd units, log rotation, man pages and shell completion',
-  options: [
-    { long: 'prefix', value: 'DIR',
-      description: 'Install into sbin, lib/systemd/system, share and etc under DIR; mount(8) ' +
-        'searches only /sbin (the default)' },
-    { long: 'remove', description: 'Remove the installed files' },
-  ],
-  json: true,
-  usageStatus: 2,
-  run,
-};
+/** @param commands returns all commands, including this one */
+export function installHelpersCommand(commands: () => readonly CommandSpec[]): CommandSpec {
+  return {
+    name: 'install-helpers',
+    group: 'Setup',
+    args: [],
+    description: 'Install mount helpers, systemd units, log rotation, man pages and ' +
+      'shell completion',
+    options: [
+      { long: 'prefix', value: 'DIR',
+        description: 'Install into sbin, lib/systemd/system, share and etc under DIR; mount(8) ' +
+          'searches only /sbin (the default)' },
+      { long: 'remove', description: 'Remove the installed files' },
+    ],
+    json: true,
+    usageStatus: 2,
+    run: (args, io) => Promise.resolve(run(args, io, commands())),
+  };
+}

@@ -12,8 +12,8 @@ import { openDumpInput, withNewImages } from '../dump_file.js';
 import { startProgress } from '../progress.js';
 import { parseSlots } from '../values.js';
 import { formatLines, identityLines, pathLines, quorumLines, sizeLines, volumeJson } from
-  '../volume_lines.js';
-import { forChange, withPair } from '../with_devices.js';
+  '../../offline/volume_lines.js';
+import { forChange, withPair } from '../../offline/with_devices.js';
 
 const VALUE_COLUMN = 26;
 const USAGE_STATUS = 2;

@@ -13,8 +13,8 @@ import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { parseCount, parseInRange, parseSize, parseSlots } from '../values.js';
 import { formatLines, identityLines, pathLines, quorumLines, sizeLines, volumeJson } from
-  '../volume_lines.js';
-import { forChange, withPair } from '../with_devices.js';
+  '../../offline/volume_lines.js';
+import { forChange, withPair } from '../../offline/with_devices.js';
 
 const VALUE_COLUMN = 26;
 

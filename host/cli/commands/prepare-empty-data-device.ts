@@ -9,9 +9,10 @@ import { checkEmptyDataDevice, prepareEmptyDataDevice } from
   '../../offline/prepare_empty_data_device.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { formatLines, identityLines, pathLines, sizeLines, volumeJson } from '../volume_lines.js';
+import { formatLines, identityLines, pathLines, sizeLines, volumeJson }
+  from '../../offline/volume_lines.js';
 import { forChange, forReading, forReadingAlone, withDevices, withPair } from
-  '../with_devices.js';
+  '../../offline/with_devices.js';
 
 const VALUE_COLUMN = 26;
 

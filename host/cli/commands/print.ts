@@ -17,8 +17,8 @@ import { ScoutfsError } from '../../observe/errors.js';
 import { viewOf } from '../../util/bytes.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { startProgress } from '../progress.js';
-import { fsidText } from '../volume_lines.js';
-import { forReading, withDevice } from '../with_devices.js';
+import { fsidText } from '../../offline/volume_lines.js';
+import { forReading, withDevice } from '../../offline/with_devices.js';
 
 /** Text is written in chunks of about this many characters. */
 const PIECE_CHARS = 1 << 20;

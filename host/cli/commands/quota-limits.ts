@@ -8,18 +8,17 @@
 import { openFilesystem } from '../../archive/filesystem.js';
 import type { MountedVolume } from '../../archiver/mounted_volume.js';
 import { openMountedVolume } from '../../archiver/mounted_volume.js';
-import type {
-  Account, AccountKind, Limit, Resource, Usage,
-} from '../../archiver/quota/accounts.js';
+import type { Account, AccountKind, Resource } from '../../archiver/quota/accounts.js';
 import {
-  ACCOUNT_KINDS, RESOURCES, accountKey, limitOf, readUsage, ruleOf,
+  ACCOUNT_KINDS, RESOURCES, accountKey, limitOf, readUsage,
 } from '../../archiver/quota/accounts.js';
+import { SORT_KEYS, changeLimits, readLimits, rowsOf } from '../../archiver/quota/limits.js';
+import type { QuotaFigures, Maxima, SortKey } from '../../archiver/quota/limits.js';
 import type { Accounting } from '../../archiver/quota/status.js';
 import { BACKLOG_INODES, accountingState } from '../../archiver/quota/status.js';
 import { WARNING } from '../../disk/advice.js';
 import { lookUpIds } from '../../env/os/id_names.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { groupBy } from '../../util/async.js';
 import { bytesText, counted, printable, tableLines } from '../../util/text.js';
 import { effectsOf, isRoot } from '../archive/session.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
@@ -44,11 +43,6 @@ const ACCOUNT_OPTIONS: readonly OptionSpec[] = [
   { short: 'g', long: 'group', value: 'NAME', description: 'A group name or gid' },
   { long: 'project', value: 'NAME', description: 'A project id, or a name from /etc/projid' },
 ];
-
-const SORT_KEYS = [...RESOURCES, 'id'] as const;
-type SortKey = (typeof SORT_KEYS)[number];
-
-type Maxima = Record<Resource, bigint | null>;
 
 function quotaSubcommand(spec: Pick<CommandSpec, 'name' | 'description' | 'options' | 'run'>):
 CommandSpec {
@@ -106,25 +100,6 @@ function openVolume(args: Args): Promise<MountedVolume> {
   return openMountedVolume(pathOf(args));
 }
 
-async function readLimits(volume: MountedVolume): Promise<{ limits: Limit[]; otherRules: number }> {
-  const rules = await volume.quotaRules().catch((e: unknown) => {
-    if (asScoutfsError(e).errno !== 'EOPNOTSUPP') throw e;
-    throw errnoError('EOPNOTSUPP', 'quotas need format version 2: unmount the volume everywhere '
-      + "and run 'scoutfs change-format-version'");
-  });
-  const limits = rules.flatMap((rule) => limitOf(rule) ?? []);
-  return { limits, otherRules: rules.length - limits.length };
-}
-
-/** Of several rules for one resource the largest applies. */
-function maximaOf(limits: readonly Limit[]): Maxima {
-  const maxima: Maxima = { files: null, bytes: null };
-  for (const { resource, max, isExceeded } of limits) {
-    if (!isExceeded && max > (maxima[resource] ?? -1n)) maxima[resource] = max;
-  }
-  return maxima;
-}
-
 async function warnOfAccounting(volume: MountedVolume, io: CommandIo): Promise<Accounting> {
   const state = await accountingState(effectsOf(volume, io));
   if (state !== 'current') io.err(WARNING + WARNINGS[state]);
@@ -135,21 +110,7 @@ async function change(args: Args, io: CommandIo, changes: Partial<Maxima>): Prom
   const account = accountIn(args);
   if (account === null) throw new UsageError('give --user, --group or --project');
   await using volume = await openVolume(args);
-  const own = (await readLimits(volume)).limits
-    .filter((l) => accountKey(l) === accountKey(account));
-  for (const resource of RESOURCES) {
-    const max = changes[resource];
-    if (max === undefined) continue;
-    // Adding comes first, so that there is a limit at every moment.
-    if (max !== null) {
-      await volume.addQuotaRule(ruleOf({ ...account, resource, max, isExceeded: false }));
-    }
-    for (const old of own.filter((l) => l.resource === resource && l.max !== max)) {
-      await volume.deleteQuotaRule(ruleOf(old));
-    }
-  }
-  await volume.sync();
-  const { files, bytes } = { ...maximaOf(own), ...changes };
+  const { files, bytes } = await changeLimits(volume, account, changes);
   io.out(`${accountKey(account)}: ${
     files === null ? 'no limit on files' : counted(Number(files), 'file')}, ${
     bytes === null ? 'no limit on bytes' : bytesText(Number(bytes))}`);
@@ -185,32 +146,15 @@ const removeCommand = quotaSubcommand({
   run: (args, io) => change(args, io, { files: null, bytes: null }),
 });
 
-interface Row extends Account {
-  name: string | null;
-  used: Record<Resource, bigint>;
-  max: Maxima;
-  /** the resources whose limit is reached */
-  exceeded: Resource[];
-}
-
-/** What a report shows. */
-interface Figures {
-  limits: Limit[];
-  otherRules: number;
-  usage: Map<string, Usage>;
-  /** null for a user, who cannot read the agents' state */
-  accounting: Accounting | null;
-}
-
-async function readAll(args: Args, io: CommandIo): Promise<Figures> {
+async function readAll(args: Args, io: CommandIo): Promise<QuotaFigures> {
   await using volume = await openVolume(args);
   return { ...await readLimits(volume), usage: await readUsage(volume),
     accounting: await warnOfAccounting(volume, io) };
 }
 
 /** The accounts of the caller that have a limit. */
-async function readOwn(args: Args, only: Account | null): Promise<Figures> {
-  const own: Figures = { limits: [], otherRules: 0, usage: new Map(), accounting: null };
+async function readOwn(args: Args, only: Account | null): Promise<QuotaFigures> {
+  const own: QuotaFigures = { limits: [], otherRules: 0, usage: new Map(), accounting: null };
   await using fs = await openFilesystem(pathOf(args));
   try {
     for await (const { rule, total, count } of fs.ownQuota()) {
@@ -238,25 +182,6 @@ function sortKeyIn(args: Args): SortKey {
   const key = SORT_KEYS.find((k) => k === given);
   if (key !== undefined) return key;
   throw new UsageError(`--sort '${printable(given)}' must be one of ${SORT_KEYS.join(', ')}`);
-}
-
-/** Users, groups and projects; within each kind the largest usage first, or the lowest id. */
-function rowsOf({ limits, usage }: Figures, only: Account | null, sort: SortKey): Row[] {
-  const byAccount = groupBy(limits, accountKey);
-  const accounts = only !== null ? [only]
-    : [...new Map([...usage.values(), ...limits].map((a) => [accountKey(a), a])).values()];
-  return ACCOUNT_KINDS.flatMap((kind) => {
-    const ids = accounts.filter((a) => a.kind === kind).map((a) => a.id)
-      .sort((a, b) => (a < b ? -1 : 1));
-    const names = new Map(lookUpIds(kind, ids.map(String)).map(({ id, name }) => [id, name]));
-    const rows = ids.map((id) => {
-      const used = usage.get(accountKey({ kind, id })) ?? { files: 0n, bytes: 0n };
-      const max = maximaOf(byAccount.get(accountKey({ kind, id })) ?? []);
-      return { kind, id, name: names.get(id) ?? null, used, max,
-        exceeded: RESOURCES.filter((r) => max[r] !== null && used[r] >= max[r]) };
-    });
-    return sort === 'id' ? rows : rows.sort((a, b) => Number(b.used[sort] - a.used[sort]));
-  });
 }
 
 const reportCommand = quotaSubcommand({

@@ -20,7 +20,7 @@ import { withNewImages } from '../dump_file.js';
 import { inodeText, lossLine } from '../loss_lines.js';
 import { startProgress } from '../progress.js';
 import { parseSize, parseSlots } from '../values.js';
-import { forChange, forReadingAlone, withDevice, withPair } from '../with_devices.js';
+import { forChange, forReadingAlone, withDevice, withPair } from '../../offline/with_devices.js';
 import { findingLine } from './check.js';
 
 const CANNOT_RUN_STATUS = 2;

@@ -3,41 +3,18 @@
  * exited. umount(8) does the same if our helpers are installed. With --force nothing is committed,
  * and the server fences the mount.
  */
-import { realMountPoint, unmountFuse } from '../../env/fuse/mount.js';
-import { mountOn } from '../../env/os/mount_table.js';
-import { controlDirOf, detachControl, listMounts, mountAt } from '../../env/os/rundir.js';
+import { unmountFuse } from '../../env/fuse/mount.js';
+import { mountAt } from '../../env/os/rundir.js';
 import { sendSignal } from '../../env/os/signal.js';
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { strerror } from '../../observe/strerror.js';
+import { errnoError } from '../../observe/errors.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { waitForExit } from '../mounting/daemon.js';
-import { unmountVolume } from '../mounting/unmounting.js';
+import { pathOf, unmountDead, unmountVolume } from '../mounting/unmounting.js';
 import { parseDurationMs } from '../values.js';
 
 const DEFAULT_TIMEOUT_SEC = 120;
 const TIMEOUT_MAX_SEC = 1_000_000;
-
-/** The directory's canonical path, even if its mount is hung or dead. @throws ENOENT */
-export function pathOf(dir: string): string {
-  try {
-    return realMountPoint(dir);
-  } catch (e) {
-    const { errno } = asScoutfsError(e);
-    throw errnoError(errno, `${dir}: ${strerror(errno)}`);
-  }
-}
-
-/** Detaches the mount of a daemon that died. @returns whether there was one */
-export async function unmountDead(dir: string): Promise<boolean> {
-  const there = mountOn(dir);
-  const dead = listMounts().find((m) => !m.alive && m.mountPoint === dir &&
-    (m.connection === null || m.connection.minor === there?.minor));
-  if (dead === undefined) return false;
-  await unmountFuse(dir, true);
-  await detachControl(controlDirOf(dead.ident));
-  return true;
-}
 
 async function run(args: Args, io: CommandIo): Promise<number> {
   const timeout = args.value('timeout') ?? String(DEFAULT_TIMEOUT_SEC);

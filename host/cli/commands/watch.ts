@@ -9,9 +9,9 @@
 import { parseCursor } from '../../archive/changes.js';
 import type { Change, ChangesOptions } from '../../archive/changes.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { toJson } from '../../util/text.js';
 import type { CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { toJson } from '../json.js';
 import { PATH_OPTION, withFilesystem } from '../mounted.js';
 
 /** Paths are bytes. If one is not valid UTF-8, all are also given in base64. */

@@ -18,8 +18,7 @@ import { runCommand } from '../../env/os/run_command.js';
 import { mountAt } from '../../env/os/rundir.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { EXIT_FAILURE, EXIT_USAGE } from './mount_helper.js';
-import { unmountDead } from '../commands/umount.js';
-import { unmountVolume } from './unmounting.js';
+import { unmountDead, unmountVolume } from './unmounting.js';
 
 /** `umount -f` is used on hung mounts, so its wait is limited. */
 const FORCED_WAIT_MS = 30_000;

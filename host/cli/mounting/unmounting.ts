@@ -10,15 +10,16 @@
  */
 import { spawn } from 'node:child_process';
 import type { Clock } from '../../env/clock.js';
-import { unmountFuse } from '../../env/fuse/mount.js';
+import { realMountPoint, unmountFuse } from '../../env/fuse/mount.js';
 import { isAgent, stopAgents } from '../../env/os/archive_agents.js';
 import { listed, otherMounts, usersOf } from '../../env/os/mount_users.js';
 import { isHeld, mountOn, mountTable } from '../../env/os/mount_table.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import type { MountInfo } from '../../env/os/rundir.js';
-import { daemonRuns } from '../../env/os/rundir.js';
+import { controlDirOf, daemonRuns, detachControl, listMounts } from '../../env/os/rundir.js';
 import { sendSignal } from '../../env/os/signal.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { strerror } from '../../observe/strerror.js';
 import { UnmountWait } from './unmount_wait.js';
 
 /** A lazy or forced unmount is typically used on a mount that may be unresponsive. */
@@ -147,4 +148,25 @@ function isRunning(pid: number): boolean {
   } catch {
     return false;
   }
+}
+
+/** The directory's canonical path, even if its mount is hung or dead. @throws ENOENT */
+export function pathOf(dir: string): string {
+  try {
+    return realMountPoint(dir);
+  } catch (e) {
+    const { errno } = asScoutfsError(e);
+    throw errnoError(errno, `${dir}: ${strerror(errno)}`);
+  }
+}
+
+/** Detaches the mount of a daemon that died. @returns whether there was one */
+export async function unmountDead(dir: string): Promise<boolean> {
+  const there = mountOn(dir);
+  const dead = listMounts().find((m) => !m.alive && m.mountPoint === dir &&
+    (m.connection === null || m.connection.minor === there?.minor));
+  if (dead === undefined) return false;
+  await unmountFuse(dir, true);
+  await detachControl(controlDirOf(dead.ident));
+  return true;
 }

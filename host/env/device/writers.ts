@@ -46,8 +46,14 @@ export function deviceId(path: string): string | null {
   return identity(path)?.id ?? null;
 }
 
-/** Whether two paths refer to the same device or image file; true if that cannot be determined. */
+/** Whether two paths are equal, or refer to the same existing device or image file. */
 export function isSameDevice(a: string, b: string): boolean {
+  const id = deviceId(a);
+  return a === b || (id !== null && id === deviceId(b));
+}
+
+/** For guards: also true if a path does not exist here, as that of a mount in a container. */
+export function mayBeSameDevice(a: string, b: string): boolean {
   const [ia, ib] = [deviceId(a), deviceId(b)];
   return a === b || ia === null || ib === null || ia === ib;
 }

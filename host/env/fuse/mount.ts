@@ -16,7 +16,7 @@
  */
 import { promises as fsp } from 'node:fs';
 import * as fs from 'node:fs';
-import { basename, dirname, join } from 'node:path';
+import { basename, dirname, join, resolve } from 'node:path';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import type { ErrnoName } from '../../observe/errors.js';
 import { withTimeout } from '../../util/async.js';
@@ -29,7 +29,7 @@ import type { NotedMount } from './mount_notes.js';
 import { isNoteDue } from './mount_notes.js';
 import { NESTED_ROOT } from './nested_root.js';
 import {
-  bdiDirOf, connectionOf, deviceOf, isHeld, mountOn, mountTable,
+  bdiDirOf, connectionOf, deviceOf, isHeld, isVolume, mountOf, mountOn, mountTable,
 } from '../os/mount_table.js';
 import { encodePath, realPath } from '../os/path_bytes.js';
 import { linkSafe } from '../os/proc.js';
@@ -350,4 +350,27 @@ export async function forcedRequestTimeoutSec(): Promise<number> {
   } catch {
     return 0;
   }
+}
+
+/**
+ * The scoutfs mount that contains a path. Uses the mount table first, because accessing a path in a
+ * hung mount can block indefinitely.
+ */
+export function mountEntry(path: string): MountEntry | null {
+  const table = mountTable();
+  const leads = (to: string): MountEntry | null => {
+    const at = mountOf(to, table);
+    return isVolume(at) ? at : null;
+  };
+  const direct = leads(resolve(path));
+  if (direct !== null) return direct;
+  try {
+    return leads(realMountPoint(path));
+  } catch {
+    return null;
+  }
+}
+
+export function isInMount(path: string): boolean {
+  return mountEntry(path) !== null;
 }

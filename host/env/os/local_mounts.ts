@@ -5,7 +5,7 @@
  * for writing, so it needs no cooperation from processes that may be dead. Source: recovery.md 3.
  */
 import type { Clock } from '../clock.js';
-import { deviceWriters, isSameDevice } from '../device/writers.js';
+import { deviceWriters, mayBeSameDevice } from '../device/writers.js';
 import { isLocalAddr } from '../host_addr.js';
 import type { MountInfo } from './rundir.js';
 import { hiddenMounts, innermostPid } from './pid_view.js';
@@ -43,7 +43,7 @@ export interface LocalMounts {
 /** The mounts of this host, from the run directory and from the device's writers. */
 export function hostMounts(clock: Clock, metaPath: string): LocalMounts {
   // A copy of a volume still lists the original's mounts; ignore mounts of other devices.
-  const list = (): MountInfo[] => listMounts().filter((m) => isSameDevice(m.metaDevice, metaPath));
+  const list = (): MountInfo[] => listMounts().filter((m) => mayBeSameDevice(m.metaDevice, metaPath));
   const find = (rid: bigint): MountInfo | undefined => list().find((m) => m.rid === rid);
   return {
     isLocal: isLocalAddr,

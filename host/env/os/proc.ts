@@ -95,3 +95,13 @@ export function statFields(pid: number): string[] {
   const stat = readSafe(pidPath(pid, 'stat'));
   return stat === '' ? [] : stat.slice(stat.lastIndexOf(')') + 2).split(' ');
 }
+
+/** Whether a process is stopped by a signal or a tracer. */
+export function isStopped(pid: number): boolean {
+  try {
+    const stat = fs.readFileSync(pidPath(pid, 'stat'), 'utf8');
+    return 'Tt'.includes(stat.charAt(stat.lastIndexOf(')') + 2));
+  } catch {
+    return false;
+  }
+}

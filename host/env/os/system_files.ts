@@ -6,7 +6,6 @@
  * disk or a full socket table.
  */
 import { existsSync } from 'node:fs';
-import { join } from 'node:path';
 import { linkSafe, namesSafe, readSafe } from './proc.js';
 
 /** Paths are absolute. A missing or unreadable file is empty. */
@@ -22,19 +21,3 @@ export interface SystemFiles {
 export const realSystem: SystemFiles = {
   read: readSafe, names: namesSafe, link: linkSafe, exists: existsSync,
 };
-
-/**
- * This system, overlaid with the files under `root`. A directory there contains only what was
- * prepared; an empty file counts as missing.
- */
-export function systemWith(root: string): SystemFiles {
-  const at = (path: string): string => existsSync(join(root, path)) ? join(root, path) : path;
-  const isHidden = (path: string): boolean =>
-    at(path) !== path && readSafe(at(path)) === '' && namesSafe(at(path)).length === 0;
-  return {
-    read: (path) => readSafe(at(path)),
-    names: (path) => namesSafe(at(path)),
-    link: (path) => linkSafe(at(path)),
-    exists: (path) => existsSync(at(path)) && !isHidden(path),
-  };
-}

@@ -10,12 +10,13 @@
  */
 import * as F from '../../../host/core/format.js';
 import { ROOT_INO } from '../../../host/core/constants.js';
-import { inodeLockRange, keyFromString, keyZeros, keyBytes } from '../../../host/core/keys.js';
+import { inodeLockRange, keyBytes, keyZeros } from '../../../host/core/keys.js';
 import type { Key } from '../../../host/core/format.js';
 import { LockPlain, encode } from '../../../host/net/messages.js';
 import type { Log } from '../../../host/observe/log.js';
 import { makeLog } from '../../../host/observe/log.js';
 import { ScoutfsError } from '../../../host/observe/errors.js';
+import { keyFromString } from '../../lib/key_text.js';
 import { SimMount, simVolume } from '../../lib/simmount.js';
 import { SimWorld } from '../../lib/simworld.js';
 import type { ProcessNet, SimProcess } from '../../lib/simworld.js';

@@ -7,8 +7,8 @@
  * simulation: other nodes' rids, blocks, keys and seqs.
  */
 import { HEADER_BYTES, PAYLOAD_BYTES_MAX, commandName } from '../../../host/net/messages.js';
-import { payloadCodec } from '../../../host/net/payloads.js';
 import { viewOf } from '../../../host/util/bytes.js';
+import { payloadCodec } from '../../lib/payload_codec.js';
 import { fieldsOf, rawFields } from '../fields.js';
 import type { Field } from '../fields.js';
 import type { Below, Numbers } from '../values.js';

@@ -9,9 +9,9 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import type { WallTime } from '../env/clock.js';
-import { timeText } from '../env/clock.js';
-import { errnoError } from '../observe/errors.js';
+import type { WallTime } from '../../env/clock.js';
+import { timeText } from '../../env/clock.js';
+import { errnoError } from '../../observe/errors.js';
 
 /** @throws ENOTDIR */
 export function checkDumpDirectory(dir: string): void {

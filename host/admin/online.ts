@@ -6,6 +6,8 @@
  * result is reported and no dump is completed before `end` has returned. Decision 39.
  */
 import * as fs from 'node:fs';
+import type { ToolIo } from './io.js';
+import { beforeReads, pacer } from './pacing.js';
 import { BlockHeader, SUPER_BLKNO, SuperBlock } from '../core/format.js';
 import { WARNING } from '../disk/advice.js';
 import { readBlock } from '../disk/block.js';
@@ -13,7 +15,7 @@ import { dataStandIn } from '../offline/dump/save.js';
 import { quorumBlocks } from '../offline/rebuild/rebuild.js';
 import { snapshotDevice } from '../offline/snapshot.js';
 import type { Device } from '../env/device.js';
-import { isSameDevice } from '../env/device/writers.js';
+import { mayBeSameDevice } from '../env/device/writers.js';
 import type { Env } from '../env/env.js';
 import { readControl, writeControl } from '../env/os/control_access.js';
 import { runInBackground } from '../env/os/priority.js';
@@ -26,8 +28,6 @@ import { strerrorNr } from '../observe/strerror.js';
 import { reclaimAll } from '../server/reclaim_all.js';
 import { viewOf } from '../util/bytes.js';
 import { printable } from '../util/text.js';
-import type { CommandIo } from './command.js';
-import { beforeReads, pacer } from './rate_limit.js';
 
 /** How often a command verifies its hold, so that it stops soon after losing it. */
 const CHECK_MS = 1000;
@@ -59,7 +59,7 @@ async function mountsOf(meta: Device): Promise<{ responsive: MountInfo[]; silent
   const { fsid } = await superHeader(meta);
   // The path alone is not enough: one that no longer exists matches every device.
   const mounts = listMounts()
-    .filter((m) => m.alive && m.fsid === fsid && isSameDevice(m.metaDevice, meta.path));
+    .filter((m) => m.alive && m.fsid === fsid && mayBeSameDevice(m.metaDevice, meta.path));
   const replies = await Promise.all(mounts.map(({ ident }) =>
     readControl(controlDirOf(ident), ['rid'], PROBE_TIMEOUT_MS)));
   return {
@@ -115,7 +115,7 @@ async function openHoldFile(meta: Device): Promise<number> {
 }
 
 /** Has all mounts commit, and runs `fn` while the leader holds that commit. @throws NO_HOLD */
-export async function withHold<T>(io: CommandIo, meta: Device, bytesPerSec: number,
+export async function withHold<T>(io: ToolIo, meta: Device, bytesPerSec: number,
   fn: (held: Held) => Promise<T>): Promise<T> {
   const { clock } = io.env;
   const fd = await openHoldFile(meta);
@@ -167,7 +167,7 @@ Promise<{ device: Device; error: ScoutfsError | null }> {
 }
 
 /** Reports a good dump to the volume's mounts on this host, for their metrics. */
-export async function recordDump(io: CommandIo, meta: Device): Promise<void> {
+export async function recordDump(io: ToolIo, meta: Device): Promise<void> {
   for (const { ident, mountPoint } of (await mountsOf(meta)).responsive) {
     const path = `${controlDirOf(ident)}/${HOLDS_FILE}`;
     if (await writeControl(path, `${DUMPED}\n`, NOTIFY_TIMEOUT_MS)) continue;

@@ -1,0 +1,30 @@
+/**
+ * The list of all checks, in the order of the report.
+ */
+import { HOLD_CHECK } from '../hold_view.js';
+import { ARCHIVE_CHECKS } from './archive_checks.js';
+import { CLUSTER_CHECKS } from './cluster_checks.js';
+import { DEVICE_CHECKS } from './device_checks.js';
+import { FILE_LOCK_CHECK } from './file_lock_checks.js';
+import type { Facts, Finding } from './finding.js';
+import { HOST_CHECKS } from './host_checks.js';
+import { VOLUME_CHECKS } from './volume_checks.js';
+
+const CHECKS = [
+  ...HOST_CHECKS, ...DEVICE_CHECKS, ...CLUSTER_CHECKS, FILE_LOCK_CHECK, ...VOLUME_CHECKS,
+  HOLD_CHECK, ...ARCHIVE_CHECKS,
+];
+
+export interface CheckedFinding extends Finding {
+  check: string;
+}
+
+/** Runs all checks in order. A check without findings reports its `ok` text. */
+export function examine(f: Facts): CheckedFinding[] {
+  return CHECKS.flatMap(({ name, okText, find }) => {
+    const found = find(f);
+    const text = found.length === 0 ? okText(f) : '';
+    return found.length > 0 ? found.map((one) => ({ check: name, ...one }))
+      : text === '' ? [] : [{ check: name, level: 'ok' as const, subject: '', text, advice: '' }];
+  });
+}

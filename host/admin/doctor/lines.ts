@@ -1,0 +1,28 @@
+/**
+ * Findings as text, for the terminal and the support bundle.
+ */
+import { printable, wrapped } from '../../util/text.js';
+import type { ToolIo } from '../io.js';
+import type { CheckedFinding } from './examine.js';
+
+const COLORS = { ok: 'green', note: 'blue', warning: 'yellow', trouble: 'red' } as const;
+const LEVEL_WIDTH = 9;
+const NAME_WIDTH = 18;
+const ARROW = '-> ';
+/** Minimum text width. On narrower terminals the terminal wraps the lines. */
+const TEXT_WIDTH_MIN = 40;
+
+/** @param columns terminal width */
+export function findingLines(f: CheckedFinding, io: Pick<ToolIo, 'style'>, columns = Infinity):
+string[] {
+  const level = io.style(COLORS[f.level], f.level) + ' '.repeat(LEVEL_WIDTH - f.level.length);
+  const subject = f.subject === '' ? '' : `${f.subject}: `;
+  const margin = ' '.repeat(LEVEL_WIDTH + NAME_WIDTH);
+  const width = Math.max(TEXT_WIDTH_MIN, columns - margin.length);
+  const [first = '', ...more] = wrapped(printable(subject + f.text), width);
+  const advice = f.advice === '' ? [] : wrapped(printable(f.advice), width - ARROW.length);
+  return [
+    `${level}${f.check.padEnd(NAME_WIDTH)}${first}`, ...more.map((line) => margin + line),
+    ...advice.map((line, i) => margin + (i === 0 ? ARROW : ' '.repeat(ARROW.length)) + line),
+  ];
+}

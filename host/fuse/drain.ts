@@ -1,0 +1,36 @@
+/**
+ * What the invalidation of a lock's inodes (invalidate.ts) shares with the page cache.
+ */
+import type { KernelFeatures } from './kernel_features.js';
+import type { Request } from './request.js';
+
+/** The parts of the channel that a drain uses. */
+export interface DrainHost {
+  parked(): Iterable<Request>;
+  rerun(r: Request): void;
+  log(message: string): void;
+  fatal(message: string): void;
+}
+
+export class DrainCounters {
+  drains = 0;
+  epochs = 0;
+  attrs = 0;
+  pages = 0;
+  repeats = 0;
+  readsDuringDrain = 0;
+  stores = 0;
+  /** WRITEs that had pages dropped first. */
+  cleans = 0;
+  /** Inodes proposed for pruning or, on kernels without PRUNE, presumed unused. */
+  pruned = 0;
+}
+
+/** The parts of the `Invalidator` that the page cache uses. */
+export interface Drain {
+  readonly counters: DrainCounters;
+  readonly kernel: KernelFeatures;
+  isDraining(ino: number): boolean;
+  finishAdmitted(matches: (r: Request) => boolean): Promise<boolean>;
+  notifyInode(what: string, message: Uint8Array): Promise<number>;
+}
