@@ -1,25 +1,25 @@
 /**
  * Two lint rules of our own.
  *
- * `layers`: the program is a stack of layers, and imports may only go downward (architecture 1).
- * host/env and host/observe are outside the stack: every layer may import them, and they import no
- * layer. Tests and benchmarks may import anything, and nothing in host/ may import a test or a
- * benchmark.
+ * `layers`: the program is a stack of layers, and imports may only go downward
+ * (docs/architecture.md). host/util, host/env and host/observe are outside the stack: every layer
+ * may import them, and they import no layer. The archive manager has one entry module, and only
+ * commands and entry points import commands. Tests and benchmarks may import anything, and nothing
+ * in host/ may import a test or a benchmark.
  *
- * `effects`: clocks, timers, randomness, sockets, threads and files belong to host/env. Everything
- * else gets them passed in, so that a whole cluster can run under a simulated clock. The few
- * modules that have to open ordinary files (the command line, the client library, log files, the
- * assembly of a mount) may use node:fs.
+ * `effects`: clocks, timers, randomness, sockets, threads, child processes and files belong to
+ * host/env. Everything else gets them passed in, so that a whole cluster can run under a simulated
+ * clock. The exceptions for files and child processes are listed below.
  */
 import { dirname, join, relative, resolve, sep } from 'node:path';
 
 /** Layers from the bottom up; a layer may import itself and those before it. */
-const LAYERS = ['core', 'disk', 'net', 'server', 'mount', 'fs', 'fuse', 'archive', 'archiver',
-  'tape', 'super', 'cli'];
-const SHARED = new Set(['env', 'observe']);
+const DAEMON = ['core', 'disk', 'net', 'server', 'mount', 'fs', 'fuse', 'super'];
+const LAYERS = [...DAEMON, 'offline', 'archive', 'archiver', 'tape', 'admin', 'index', 'cli'];
+const SHARED = new Set(['util', 'env', 'observe']);
 
-/** Modules in host/ itself, above the layers they assemble. */
-const TOP_FILES = new Set(['super', 'index']);
+/** A mount refuses an outdated super block on the same evidence as `check` and `repair`. */
+const UPWARD_EXCEPTIONS = new Map([['host/super/refusal.ts', 'host/offline/repair/newer.js']]);
 
 const TIMERS = new Set([
   'Date', 'setTimeout', 'setInterval', 'setImmediate', 'clearTimeout', 'clearInterval',
@@ -31,8 +31,13 @@ const EFFECT_MODULES = new Set([
   'node:timers/promises', 'node:perf_hooks',
 ]);
 const FILE_MODULES = new Set(['node:fs', 'node:fs/promises']);
-const MAY_USE_FILES = ['host/env/', 'host/archive/', 'host/tape/',
-  'host/cli/', 'host/observe/', 'host/super.ts'];
+/** Tools that work on ordinary files, log files, and the assembly of a mount. */
+const MAY_USE_FILES = ['host/archive/', 'host/tape/', 'host/admin/', 'host/cli/',
+  'host/offline/dump/rotation.ts', 'host/observe/', 'host/super.ts'];
+/** Fence programs and their bash configuration, tar, the daemon, umount and the demo's agents. */
+const MAY_SPAWN = ['host/admin/fencing/child.ts', 'host/admin/fencing/config.ts',
+  'host/admin/report.ts', 'host/cli/mounting/daemon.ts', 'host/cli/mounting/unmounting.ts',
+  'host/cli/demo_archive.ts'];
 const RANDOM_NAMES = new Set(['randomBytes', 'randomUUID', 'randomInt', 'randomFillSync']);
 
 /** Path of a linted file relative to the repository, with forward slashes. */
@@ -42,11 +47,8 @@ function repoPath(context) {
 
 /** The layer that a repository path belongs to; null for paths outside host/. */
 function layerOf(path) {
-  const m = /^host\/([^/]+)(\/|$)/.exec(path);
-  if (m === null) return null;
-  if (m[2] === '/') return m[1];
-  const base = m[1].replace(/\.[jt]s$/, '');
-  return TOP_FILES.has(base) ? 'super' : base;
+  const m = /^host\/([^/]+)/.exec(path);
+  return m === null ? null : m[1].replace(/\.[jt]s$/, '');
 }
 
 /** Why `from` may not import `to` (repository paths), or null if it may. */
@@ -57,13 +59,20 @@ function violation(from, to) {
   if (toLayer === null) {
     return /^(test|bench|dist)\//.test(to) ? `${from} imports ${to}, which is not product code` : null;
   }
-  if (SHARED.has(toLayer)) return null;
+  if (fromLayer === 'util' && toLayer !== 'util') return `host/util must import only itself: ${to}`;
+  if (SHARED.has(toLayer) || UPWARD_EXCEPTIONS.get(from) === to) return null;
   if (SHARED.has(fromLayer)) return `host/${fromLayer} must not import a layer: ${to}`;
   const fromRank = LAYERS.indexOf(fromLayer);
   const toRank = LAYERS.indexOf(toLayer);
   if (fromRank < 0) return `${from} is in no layer (${LAYERS.join(' < ')})`;
   if (toRank < 0) return `${to} is in no layer (${LAYERS.join(' < ')})`;
-  return toRank > fromRank ? `upward import from '${fromLayer}' to '${toLayer}': ${to}` : null;
+  if (toRank > fromRank) return `upward import from '${fromLayer}' to '${toLayer}': ${to}`;
+  if (to.startsWith('host/archiver/') && fromLayer !== 'archiver') {
+    return `import host/archiver.ts instead of ${to}`;
+  }
+  const isCommandOrEntry = /^host\/cli\/(commands(\/|\.ts)|man\.ts|[^/]*scoutfs[^/]*$)/.test(from);
+  return to.startsWith('host/cli/commands/') && !isCommandOrEntry
+    ? `only commands and entry points may import a command: ${to}` : null;
 }
 
 /** Calls `visit(node, specifier)` for everything that imports a module by a constant name. */
@@ -131,6 +140,7 @@ const effects = {
         if (FILE_MODULES.has(name) && node.importKind !== 'type' && !mayUseFiles) {
           report(node, specifier);
         }
+        if (name === 'node:child_process' && !MAY_SPAWN.includes(from)) report(node, specifier);
         if (name === 'node:crypto') reportRandomImports(context, node);
       }),
       'Program:exit'(program) {

@@ -80,6 +80,15 @@ function compile(source, filename) {
   return script.createCachedData();
 }
 
+/** A program gets only those modules behind host/archiver.ts that it uses. */
+const leanArchiver = {
+  name: 'lean-archiver',
+  setup(builder) {
+    builder.onResolve({ filter: /^\.\/archiver\// }, ({ path, resolveDir }) =>
+      ({ path: join(resolveDir, path), sideEffects: false }));
+  },
+};
+
 /**
  * @param entries files that the compiler wrote
  * @param external packages that are not put into the programs
@@ -92,7 +101,7 @@ export async function precompile(entries, outdir, external) {
     metafile: true, write: false,
     define: { 'import.meta.url': 'moduleUrl' },
     banner: { js: 'const moduleUrl = require("node:url").pathToFileURL(__filename).href;' },
-    plugins: [{ name: 'top-level await', setup: ({ onLoad }) => {
+    plugins: [leanArchiver, { name: 'top-level await', setup: ({ onLoad }) => {
       onLoad({ filter: /\.js$/ }, ({ path }) => entries.some((entry) => path.endsWith(`/${entry}`))
         ? { contents: withoutTopLevelAwait(path) } : undefined);
     } }],

@@ -16,11 +16,12 @@ import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
+import { fileURLToPath } from 'node:url';
 import { gzipSync } from 'node:zlib';
 import { volumeJson } from '../offline/volume_lines.js';
 import { readControl } from '../env/os/control_access.js';
 import { controlDirOf } from '../env/os/rundir.js';
-import { packageVersion } from '../env/paths.js';
+import { packageVersion, programUrl } from '../env/paths.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { strerror } from '../observe/strerror.js';
 import { toJson } from '../util/text.js';
@@ -29,6 +30,7 @@ import { examine } from './doctor/examine.js';
 import { sizeOf } from './doctor/facts.js';
 import type { Facts } from './doctor/finding.js';
 import { findingLines } from './doctor/lines.js';
+import { redactor } from './doctor/redact.js';
 
 const CONTROL_FILES = ['*', '*/*', '*/*/*'];
 const CONTROL_TIMEOUT_MS = 30_000;
@@ -37,16 +39,16 @@ const SYSTEM_FILES = ['meminfo', 'loadavg', 'uptime', 'net/tcp', 'net/snmp', 'pr
   'pressure/memory'];
 const QUEUE_FILES = ['rotational', 'scheduler', 'write_cache', 'logical_block_size', 'nr_requests'];
 
-export const README = `This bundle has the state, logs and versions of one host's scoutfs mounts. It
+const README = `This bundle has the state, logs and versions of one host's scoutfs mounts. It
 contains no user files. It was created by \`scoutfs report\`.
 
 `;
-export const WITHOUT_NAMES = `Paths and process names are redacted: <mount point 1> means the same in all
-files. Host addresses, device names under /dev and inode numbers are unchanged.
+const WITHOUT_NAMES = `Paths and process names are redacted: <mount point 1> means the same
+in all files. Host addresses, device names under /dev and inode numbers are unchanged.
 `;
 
 /** The bundle's files. Everything added is redacted. */
-export class Files {
+class Files {
   readonly texts = new Map<string, string>();
 
   constructor(readonly shown: (text: string) => string) {}
@@ -89,7 +91,7 @@ async function addMounts(facts: Facts, files: Files): Promise<void> {
   }
 }
 
-export async function addAll(facts: Facts, files: Files): Promise<void> {
+async function addAll(facts: Facts, files: Files): Promise<void> {
   const findings = examine(facts);
   const plain = { style: (_: string, text: string): string => text };
   // Redacts first, because formatting replaces the control characters of a name.
@@ -110,8 +112,17 @@ export async function addAll(facts: Facts, files: Files): Promise<void> {
   addSystem(facts, files);
 }
 
+/** The bundle's files by path. @param isOpen nothing is redacted */
+export async function bundleTexts(facts: Facts, isOpen: boolean): Promise<Map<string, string>> {
+  const files = new Files(isOpen ? (text) => text
+    : redactor(facts, dirname(fileURLToPath(programUrl('cli/scoutfs.js')))));
+  await addAll(facts, files);
+  files.texts.set('README', README + (isOpen ? '' : WITHOUT_NAMES));
+  return files.texts;
+}
+
 /** Packs the files into directory `name` of a .tar.gz. @throws ENOENT without tar */
-export function archive(name: string, files: ReadonlyMap<string, string>): Buffer {
+export function packBundle(name: string, files: ReadonlyMap<string, string>): Buffer {
   const dir = fs.mkdtempSync(join(tmpdir(), 'scoutfs-report-'));
   try {
     for (const [path, text] of files) {

@@ -59,8 +59,8 @@ export async function viewAsRoot(inodes: InodeBatch, { ino }: NamedFile): Promis
   return view;
 }
 
-export async function offlineFiles(batch: readonly NamedFile[], named: Failures, method: StageMethod):
-Promise<OfflineFile[]> {
+export async function offlineFiles(batch: readonly NamedFile[], named: Failures,
+  method: StageMethod): Promise<OfflineFile[]> {
   const found: OfflineFile[] = [];
   await forEachLimit(batch, method.parallel, async (file) => {
     try {

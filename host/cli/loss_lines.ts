@@ -4,7 +4,7 @@
  * Invariant: a path survives both directions byte for byte. Quotes, backslashes, control characters
  * and bytes that are not UTF-8 are written as `\xNN`, so that a name cannot forge a line or a path.
  */
-import type { ListedLoss } from '../archiver/restore/listed.js';
+import type { ListedLoss } from '../archiver.js';
 import { LOSSES } from '../offline/repair/losses.js';
 import type { ArchivePart, Loss, NamedInode } from '../offline/repair/losses.js';
 import { decodePath, encodePath, escapePath } from '../env/os/path_bytes.js';

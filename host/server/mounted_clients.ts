@@ -9,7 +9,7 @@
 import type { Core, Ptr } from '../core/core.js';
 import type { BtreeRoot } from '../core/format.js';
 import {
-  AF_IPV4, MOUNTED_CLIENT_QUORUM, MOUNTED_CLIENT_ZONE, MountedClientBtreeVal,
+  AF_IPV4, Key, MOUNTED_CLIENT_QUORUM, MOUNTED_CLIENT_ZONE, MountedClientBtreeVal,
 } from '../core/format.js';
 import { incKey, keyBytes, makeKey } from '../core/keys.js';
 import { TreeReader, withRoot } from '../core/trees.js';

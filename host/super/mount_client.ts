@@ -33,7 +33,7 @@ import type { StatfsNumbers } from '../fs/ioctl/stat.js';
 import { OrphanScan } from '../fs/orphan_scan.js';
 import type { Call, KernelCaching, KernelDrain, OpenHandles } from '../fs/vfs.js';
 import { newAttr } from '../fuse/protocol.js';
-import type { ServerRequests } from '../mount/client.js';
+import type { ClientDeps, ServerRequests } from '../mount/client.js';
 import { Client } from '../mount/client.js';
 import { Committed } from '../mount/committed.js';
 import { MountLocks } from '../mount/core_locks.js';

@@ -3,9 +3,8 @@
  */
 import * as fs from 'node:fs';
 import { basename, isAbsolute, join } from 'node:path';
-import { parseDuration } from '../archiver/policy/values.js';
-import type { Value } from '../archiver/policy/yaml.js';
-import { quote, readYaml } from '../archiver/policy/yaml.js';
+import { parseDuration, quote, readYaml } from '../archiver.js';
+import type { Value } from '../archiver.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { strerror } from '../observe/strerror.js';
 import { Failure } from './errors.js';

@@ -9,7 +9,7 @@
  *   - every label names its cartridge and its own file number, so one label proves a position
  *   - a record counts only with its trailer
  */
-import { isKey } from '../archiver/targets/target.js';
+import { isKey } from '../archiver.js';
 import { Failure } from './errors.js';
 
 export const RECORD_FILES = 3;

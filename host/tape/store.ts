@@ -10,7 +10,7 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import type { Range } from '../archiver/targets/target.js';
+import type { Range } from '../archiver.js';
 import { append, findEnd, writable } from './append.js';
 import { BadBlocks, Failure, isFailure } from './errors.js';
 import { ifPresent } from './files.js';

@@ -5,7 +5,9 @@
  * identify each mount's last committed transaction. The super block that is now on the device, or
  * that survived a power cut, then determines what is durable. Source: server.md 4.3, forest.md 1.
  */
-import { SUPER_BLKNO, SuperBlock } from '../../host/core/format.js';
+import {
+  LOG_TREES_FINALIZED, LOG_TREES_ZONE, LogTrees, NetRoots, SUPER_BLKNO, SuperBlock,
+} from '../../host/core/format.js';
 import { makeWalker } from '../../host/disk/tree.js';
 import { viewOf } from '../../host/util/bytes.js';
 import type { SimDevice } from '../lib/sim_device.js';

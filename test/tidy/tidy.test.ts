@@ -34,8 +34,8 @@ async function rulesHit(path: string, code: string): Promise<string[]> {
   });
 }
 
-t.test('an import that climbs the rows fails the lint', async (t) => {
-  const cases: [path: string, code: string, climbs: boolean][] = [
+t.test('an import from a higher layer fails the lint', async (t) => {
+  const cases: [path: string, code: string, isUpward: boolean][] = [
     ['host/core/a.ts', "import { x } from '../disk/block.js'; x();", true],
     ['host/core/a.ts', "import type { X } from '../mount/op.js'; export type Y = X;", true],
     ['host/disk/a.ts', "export * from '../net/net.js';", true],
@@ -49,6 +49,19 @@ t.test('an import that climbs the rows fails the lint', async (t) => {
     ['host/observe/a.ts', "import { x } from '../disk/block.js'; x();", true],
     ['host/disk/a.ts', "import { x } from '../lib/shared.js'; x();", true],
     ['host/strange/a.ts', "import { x } from '../core/keys.js'; x();", true],
+    ['host/util/a.ts', "import { x } from '../env/clock.js'; x();", true],
+    ['host/super.ts', "import { x } from './offline/check.js'; x();", true],
+    ['host/super/a.ts', "import { x } from '../offline/repair/newer.js'; x();", true],
+    ['host/super/a.ts', "import { x } from '../archive/file.js'; x();", true],
+    ['host/super/a.ts', "import { x } from '../archiver.js'; x();", true],
+    ['host/fuse/a.ts', "import { x } from '../admin/io.js'; x();", true],
+    ['host/admin/a.ts', "import { x } from '../cli/command.js'; x();", true],
+    ['host/cli/a.ts', "import { x } from '../archiver/stage.js'; x();", true],
+    ['host/cli/mounting/a.ts', "import { x } from '../commands/mount.js'; x();", true],
+    ['host/cli/a.ts', "import { x } from './commands/mount.js'; x();", true],
+    ['host/cli/commands.ts', "import { x } from './commands/mount.js'; x();", false],
+    ['host/cli/a.ts', "import { x } from '../archiver.js'; x();", false],
+    ['host/env/a.ts', "import { x } from '../util/text.js'; x();", false],
     ['host/disk/a.ts', "import { x } from '../core/keys.js'; x();", false],
     ['host/fuse/a.ts', "import { x } from '../fs/inode.js'; x();", false],
     ['host/core/a.ts', "import { x } from '../env/env.js'; x();", false],
@@ -56,8 +69,8 @@ t.test('an import that climbs the rows fails the lint', async (t) => {
     ['host/cli/a.ts', "import { x } from '../super.js'; x();", false],
     ['test/disk/a.ts', "import { x } from '../../host/cli/frame.js'; x();", false],
   ];
-  for (const [path, code, climbs] of cases) {
-    t.equal((await rulesHit(path, code)).includes('scoutfs/layers'), climbs, `${path}: ${code}`);
+  for (const [path, code, isUpward] of cases) {
+    t.equal((await rulesHit(path, code)).includes('scoutfs/layers'), isUpward, `${path}: ${code}`);
   }
 });
 
@@ -77,6 +90,8 @@ t.test('an effect outside host/env fails the lint', async (t) => {
     ['host/server/a.ts', "import { Worker } from 'node:worker_threads'; new Worker('');", true],
     ['host/disk/a.ts', "import { readSync } from 'node:fs'; readSync(1);", true],
     ['host/disk/a.ts', "import { randomBytes } from 'node:crypto'; randomBytes(1);", true],
+    ['host/cli/a.ts', "import { spawn } from 'node:child_process'; spawn('');", true],
+    ['host/util/a.ts', 'setTimeout(() => {}, 1);', true],
     ['host/env/a.ts', 'export const x = Date.now();', false],
     ['host/env/a.ts', "import net from 'node:net'; net.connect(1);", false],
     ['host/cli/a.ts', "import { readFileSync } from 'node:fs'; readFileSync('');", false],
@@ -88,7 +103,7 @@ t.test('an effect outside host/env fails the lint', async (t) => {
   }
 });
 
-t.test('every source file opens with an essay', async (t) => {
+t.test('every source file starts with a header comment', async (t) => {
   const files = sourceFiles(['host', 'assembly'], '.ts');
   t.ok(files.length > 0, 'there are source files');
   const bare = files.filter((f) =>

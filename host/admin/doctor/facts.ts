@@ -7,8 +7,8 @@
  *
  * A timeout is recorded as a fact. Data that this user may not read stays empty.
  */
+import { STATE_DIR } from '../../archiver.js';
 import { REPORT_FILE } from '../../observe/archive/agent_report.js';
-import { STATE_DIR } from '../../archiver/state.js';
 import { probeDevice, ProbedDevice } from '../../env/device/probe.js';
 import type { DeviceProbe } from '../../env/device/probe.js';
 import { runBounded } from '../../env/os/run_with_timeout.js';

@@ -14,7 +14,8 @@ export type SortKey = (typeof SORT_KEYS)[number];
 
 export type Maxima = Record<Resource, bigint | null>;
 
-export async function readLimits(volume: MountedVolume): Promise<{ limits: Limit[]; otherRules: number }> {
+export async function readLimits(volume: MountedVolume):
+Promise<{ limits: Limit[]; otherRules: number }> {
   const rules = await volume.quotaRules().catch((e: unknown) => {
     if (asScoutfsError(e).errno !== 'EOPNOTSUPP') throw e;
     throw errnoError('EOPNOTSUPP', 'quotas need format version 2: unmount the volume everywhere '
@@ -51,7 +52,8 @@ export interface QuotaFigures {
 }
 
 /** Users, groups and projects; within each kind the largest usage first, or the lowest id. */
-export function rowsOf({ limits, usage }: QuotaFigures, only: Account | null, sort: SortKey): QuotaRow[] {
+export function rowsOf({ limits, usage }: QuotaFigures, only: Account | null, sort: SortKey):
+QuotaRow[] {
   const byAccount = groupBy(limits, accountKey);
   const accounts = only !== null ? [only]
     : [...new Map([...usage.values(), ...limits].map((a) => [accountKey(a), a])).values()];

@@ -2,19 +2,17 @@
  * `scoutfs archive adopt [POLICY]`: restores the manager's state from the targets, after an older
  * dump was loaded or the state was lost. The steps and their invariants are in `archiver/adopt.ts`.
  */
-import type { Adopted } from '../../archiver/adopt.js';
-import { adoptArchive, restoreIdentity } from '../../archiver/adopt.js';
-import type { Effects } from '../../archiver/context.js';
-import { Context } from '../../archiver/context.js';
-import type { MountedVolume } from '../../archiver/mounted_volume.js';
-import { NOT_INITIALIZED } from '../../archiver/state.js';
+import type { Adopted, Effects, MountedVolume } from '../../archiver.js';
+import {
+  Context, NOT_INITIALIZED, adoptArchive, catalogueText, restoreIdentity,
+} from '../../archiver.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { bytesJson } from '../mounted.js';
 import { pathText } from './files.js';
 import { checkPolicyFile, readPolicyFile } from './policy_file.js';
-import { GAPS_OPTION, catalogueJson, catalogueText, openRecovery } from './recovery.js';
+import { GAPS_OPTION, catalogueJson, openRecovery } from './recovery.js';
 import { archiveCommand, effectsOf, openVolume } from './session.js';
 
 /** The JSON result lists at most this many files. */

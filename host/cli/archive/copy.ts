@@ -2,18 +2,11 @@
  * `scoutfs archive copy PATH...`: gives files all the copies of their rule now, without waiting
  * for `after`. The steps and checks are the agent's.
  */
-import { whileServing } from '../../archiver/agent/agent.js';
-import { awaitLeases } from '../../archiver/agent/busy_pass.js';
-import { copyNow } from '../../archiver/agent/copy_pass.js';
-import { WaiterService } from '../../archiver/agent/waiters.js';
-import { BUSY_TEXT, isBusy } from '../../archiver/busy.js';
-import type { Context } from '../../archiver/context.js';
-import { InodeBatch } from '../../archiver/inode_batch.js';
-import { LedgerCache, inspect, protectionOf } from '../../archiver/inspect.js';
-import { Healer } from '../../archiver/keeper/heal.js';
-import { Stager } from '../../archiver/stage.js';
-import type { NamedFile } from '../../archiver/stage_named.js';
-import { isFatal } from '../../archiver/stop.js';
+import {
+  BUSY_TEXT, Healer, InodeBatch, LedgerCache, Stager, WaiterService, awaitLeases, copyNow, inspect,
+  isBusy, isFatal, protectionOf, whileServing,
+} from '../../archiver.js';
+import type { Context, NamedFile } from '../../archiver.js';
 import { forEachLimit, inBatches } from '../../util/async.js';
 import { counted } from '../../util/text.js';
 import { FileArguments } from './files.js';

@@ -6,12 +6,10 @@
  * line counts a file with several names once, and so does the total.
  */
 import { realpathSync } from 'node:fs';
-import { DEFAULT_TUNING } from '../../archiver/context.js';
-import { InodeBatch } from '../../archiver/inode_batch.js';
-import { openMountedVolume } from '../../archiver/mounted_volume.js';
-import type { NamedFile } from '../../archiver/stage_named.js';
-import { isFatal } from '../../archiver/stop.js';
-import { BLOCK_BYTES } from '../../archiver/volume.js';
+import {
+  BLOCK_BYTES, DEFAULT_TUNING, InodeBatch, isFatal, openMountedVolume,
+} from '../../archiver.js';
+import type { NamedFile } from '../../archiver.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';

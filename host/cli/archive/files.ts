@@ -6,9 +6,8 @@
  */
 import * as fs from 'node:fs';
 import { isAbsolute } from 'node:path';
-import type { NamedFile } from '../../archiver/stage_named.js';
-import { STATE_DIR } from '../../archiver/state.js';
-import { ROOT_INO } from '../../archiver/volume.js';
+import type { NamedFile } from '../../archiver.js';
+import { ROOT_INO, STATE_DIR } from '../../archiver.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';

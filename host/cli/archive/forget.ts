@@ -2,7 +2,7 @@
  * `scoutfs archive forget TARGET`: removes the copies of a target from the volume's records, for a
  * target that is lost or retired. It deletes nothing on the target.
  */
-import { forgetTarget } from '../../archiver/setup.js';
+import { forgetTarget } from '../../archiver.js';
 import { counted } from '../../util/text.js';
 import { archiveCommand, withArchive } from './session.js';
 

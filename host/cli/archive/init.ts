@@ -2,7 +2,7 @@
  * `scoutfs archive init POLICY`: tests the targets, marks them as this archive's, and stores the
  * policy in the volume.
  */
-import { checkUninitialized, initArchive } from '../../archiver/setup.js';
+import { checkUninitialized, initArchive } from '../../archiver.js';
 import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';
 import { archiveCommand, effectsOf, openVolume } from './session.js';
 

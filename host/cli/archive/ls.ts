@@ -6,17 +6,11 @@
  * Only root can read the ledgers and the policy, so other users do not see the targets.
  */
 import { openFile } from '../../archive/open.js';
-import type { Context } from '../../archiver/context.js';
-import { SAM_FLAGS, STAGE_REQUESTED, readFlags } from '../../archiver/gateway.js';
-import { InodeBatch } from '../../archiver/inode_batch.js';
-import type { FileView } from '../../archiver/inspect.js';
-import { LedgerCache, inspect, protectionOf, readFailure } from '../../archiver/inspect.js';
-import { MountedInode, openMountedVolume } from '../../archiver/mounted_volume.js';
-import { CONFLICT, FAILED, readRecords, recordFor } from '../../archiver/record.js';
-import type { NamedFile } from '../../archiver/stage_named.js';
-import { isFatal } from '../../archiver/stop.js';
-import type { Inode } from '../../archiver/volume.js';
-import { BLOCK_BYTES } from '../../archiver/volume.js';
+import type { Context, FileView, Inode, NamedFile } from '../../archiver.js';
+import {
+  BLOCK_BYTES, CONFLICT, FAILED, InodeBatch, LedgerCache, MountedInode, SAM_FLAGS, STAGE_REQUESTED,
+  inspect, isFatal, openMountedVolume, protectionOf, readFailure, readFlags, readRecords, recordFor,
+} from '../../archiver.js';
 import { mapAhead } from '../../util/async.js';
 import { bytesText, printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';

@@ -2,11 +2,8 @@
  * `scoutfs archive policy [FILE] [--dry-run]`: shows, changes or tries out the policy. A dry run
  * of a file needs no archive, so a policy can be tried before `init`.
  */
-import { dryRun } from '../../archiver/dry_run.js';
-import type { MountedVolume } from '../../archiver/mounted_volume.js';
-import type { Rule } from '../../archiver/policy.js';
-import type { PolicyFile } from '../../archiver/setup.js';
-import { checkPolicyChange, newTargets, storePolicy } from '../../archiver/setup.js';
+import { checkPolicyChange, dryRun, newTargets, storePolicy } from '../../archiver.js';
+import type { MountedVolume, PolicyFile, Rule } from '../../archiver.js';
 import { bytesText, printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
 import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';

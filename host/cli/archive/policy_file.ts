@@ -2,13 +2,10 @@
  * Reads a policy file, checks it against the volume, and prepares its directory targets.
  */
 import * as fs from 'node:fs';
-import type { MountedVolume } from '../../archiver/mounted_volume.js';
-import type { Policy, TargetSpec } from '../../archiver/policy.js';
-import { POLICY_BYTES_MAX } from '../../archiver/policy/parser.js';
-import { policyWarnings } from '../../archiver/policy/warnings.js';
-import { unmaintainedLimits } from '../../archiver/quota/status.js';
-import type { PolicyFile } from '../../archiver/setup.js';
-import { readPolicy } from '../../archiver/setup.js';
+import type { MountedVolume, Policy, PolicyFile, TargetSpec } from '../../archiver.js';
+import {
+  POLICY_BYTES_MAX, policyWarnings, readPolicy, unmaintainedLimits,
+} from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
 import { readSmallFile } from '../../env/archive_io.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';

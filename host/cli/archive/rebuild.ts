@@ -2,14 +2,12 @@
  * `scoutfs archive rebuild`: fills an empty volume from the targets alone. The steps and their
  * invariants are in `archiver/restore/rebuild.ts`.
  */
-import { Directory } from '../../archiver/restore/directory.js';
-import { mountedCreator } from '../../archiver/restore/mounted_creator.js';
-import { checkVolume, rebuild } from '../../archiver/restore/rebuild.js';
+import { Directory, catalogueText, checkVolume, mountedCreator, rebuild } from '../../archiver.js';
 import { counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { checkPolicyFile, readPolicyFile } from './policy_file.js';
 import {
-  AT_OPTION, GAPS_OPTION, catalogueJson, catalogueText, countsText, openRecovery, printFindings,
+  AT_OPTION, GAPS_OPTION, catalogueJson, countsText, openRecovery, printFindings,
 } from './recovery.js';
 import { archiveCommand, openVolume } from './session.js';
 

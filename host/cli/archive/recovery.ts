@@ -2,16 +2,9 @@
  * What the commands `restore`, `rebuild` and `adopt` share: their options, the real effects of a
  * `Recovery`, and the parts of their output.
  */
-import type { Chain } from '../../archiver/catalogue/chain.js';
-import { numberOfId } from '../../archiver/catalogue/part.js';
-import type { Policy } from '../../archiver/policy.js';
-import { parsePolicy } from '../../archiver/policy/parser.js';
-import { parseDuration } from '../../archiver/policy/values.js';
-import { Recovery } from '../../archiver/restore/recovery.js';
-import type { Report } from '../../archiver/restore/report.js';
-import type { State } from '../../archiver/state.js';
+import type { Chain, Policy, Report, State } from '../../archiver.js';
+import { Recovery, numberOfId, openTarget, parseDuration, parsePolicy } from '../../archiver.js';
 import { nowMs } from '../../observe/archive/stored.js';
-import { openTarget } from '../../archiver/targets/open.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
 import { parseDate } from '../../env/calendar.js';
@@ -20,8 +13,6 @@ import { bytesText, counted, printable } from '../../util/text.js';
 import type { Args, CommandIo, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { startProgress } from '../progress.js';
-
-export { catalogueText, utcText } from '../../archiver/restore/recovery.js';
 
 export const AT_OPTION: OptionSpec = { long: 'at', value: 'TIME',
   description: 'Use the catalogue as of this time: 2026-01-31T12:00, @SECONDS, or an age like 2h' };

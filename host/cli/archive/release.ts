@@ -2,15 +2,10 @@
  * `scoutfs archive release PATH...`: frees the blocks of files now, whatever their last use. The
  * checks are the agent's; a catalogue part is written first if the files need one.
  */
-import { whileServing } from '../../archiver/agent/agent.js';
-import { awaitLeases } from '../../archiver/agent/busy_pass.js';
-import { WaiterService } from '../../archiver/agent/waiters.js';
-import { BUSY_TEXT, unmarkBusy } from '../../archiver/busy.js';
-import type { Context } from '../../archiver/context.js';
-import { releaseFile } from '../../archiver/release.js';
-import { Evidence } from '../../archiver/release_evidence.js';
-import { Stager } from '../../archiver/stage.js';
-import type { NamedFile } from '../../archiver/stage_named.js';
+import {
+  BUSY_TEXT, Evidence, Stager, WaiterService, awaitLeases, releaseFile, unmarkBusy, whileServing,
+} from '../../archiver.js';
+import type { Context, NamedFile } from '../../archiver.js';
 import { forEachLimit, inBatches } from '../../util/async.js';
 import { FileArguments } from './files.js';
 import { amountText, archiveCommand, showBytes, withArchive, withProgress } from './session.js';

@@ -3,15 +3,11 @@
  * an archived copy of the same version. `--to FILE` saves the kept copy for a comparison instead.
  */
 import * as fs from 'node:fs/promises';
-import { whileServing } from '../../archiver/agent/agent.js';
-import { WaiterService } from '../../archiver/agent/waiters.js';
-import type { Context } from '../../archiver/context.js';
-import { readConflict } from '../../archiver/record.js';
-import type { Side } from '../../archiver/resolve.js';
-import { keptRecord, readArchived, resolveConflict } from '../../archiver/resolve.js';
-import { Stager } from '../../archiver/stage.js';
-import type { NamedFile } from '../../archiver/stage_named.js';
-import { isFatal } from '../../archiver/stop.js';
+import {
+  Stager, WaiterService, isFatal, keptRecord, readArchived, readConflict, resolveConflict,
+  whileServing,
+} from '../../archiver.js';
+import type { Context, NamedFile, Side } from '../../archiver.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';

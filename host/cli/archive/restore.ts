@@ -4,19 +4,14 @@
  */
 import * as fs from 'node:fs/promises';
 import { buffer } from 'node:stream/consumers';
-import type { ListedLoss } from '../../archiver/restore/listed.js';
-import type { Recovery } from '../../archiver/restore/recovery.js';
-import { cannot } from '../../archiver/restore/report.js';
-import type { RestoreOptions, Source } from '../../archiver/restore/restore.js';
-import { restore } from '../../archiver/restore/restore.js';
+import type { ListedLoss, Recovery, RestoreOptions, Source } from '../../archiver.js';
+import { cannot, catalogueText, restore } from '../../archiver.js';
 import { decodePath, encodePath, escapePath } from '../../env/os/path_bytes.js';
 import { counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { parseLosses } from '../loss_lines.js';
-import {
-  AT_OPTION, GAPS_OPTION, catalogueJson, catalogueText, countsText, printFindings,
-} from './recovery.js';
+import { AT_OPTION, GAPS_OPTION, catalogueJson, countsText, printFindings } from './recovery.js';
 import { archiveCommand } from './session.js';
 import { POLICY_OPTION, withSources } from './sources.js';
 

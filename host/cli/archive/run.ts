@@ -3,12 +3,8 @@
  * SIGTERM or SIGHUP, and with status 1 when its mount is gone. A second signal ends it at once,
  * which is safe at any step.
  */
-import { runAgent, runOnce } from '../../archiver/agent/agent.js';
+import { Context, Monitor, Stats, Stop, runAgent, runOnce } from '../../archiver.js';
 import { REPORT_FILE } from '../../observe/archive/agent_report.js';
-import { Context } from '../../archiver/context.js';
-import { Monitor } from '../../archiver/monitor.js';
-import { Stats } from '../../archiver/stats.js';
-import { Stop } from '../../archiver/stop.js';
 import { openLog } from '../../env/open_log.js';
 import { nameThisProcessAgent } from '../../env/os/archive_agents.js';
 import { bytesText, printable } from '../../util/text.js';

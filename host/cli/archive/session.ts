@@ -3,11 +3,8 @@
  * and the formatting of amounts.
  */
 import { hostname } from 'node:os';
-import type { Effects } from '../../archiver/context.js';
-import { Context } from '../../archiver/context.js';
-import type { MountedVolume } from '../../archiver/mounted_volume.js';
-import { openMountedVolume } from '../../archiver/mounted_volume.js';
-import { openTarget } from '../../archiver/targets/open.js';
+import type { Effects, MountedVolume } from '../../archiver.js';
+import { Context, openMountedVolume, openTarget } from '../../archiver.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
 import { descriptorLimit } from '../../env/os/mount_root.js';

@@ -4,13 +4,8 @@
  */
 import * as fs from 'node:fs/promises';
 import { basename, dirname, isAbsolute, relative } from 'node:path';
-import { numberOfId } from '../../archiver/catalogue/part.js';
-import { StateFiles } from '../../archiver/catalogue/state.js';
-import type { MountedVolume } from '../../archiver/mounted_volume.js';
-import { isDirectory, unless } from '../../archiver/restore/directory.js';
-import type { Recovery } from '../../archiver/restore/recovery.js';
-import type { RestoreOptions, Source } from '../../archiver/restore/restore.js';
-import { State } from '../../archiver/state.js';
+import { State, StateFiles, isDirectory, numberOfId, unless } from '../../archiver.js';
+import type { MountedVolume, Recovery, RestoreOptions, Source } from '../../archiver.js';
 import { encodePath, escapePath, realPath } from '../../env/os/path_bytes.js';
 import { errnoError } from '../../observe/errors.js';
 import type { Args, CommandIo, OptionSpec } from '../command.js';

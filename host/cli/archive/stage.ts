@@ -5,13 +5,11 @@
  * offline extent, and the agent of this mount stages it. `--no-wait` leaves a request for the
  * agents, as the S3 gateway does.
  */
-import { InodeBatch } from '../../archiver/inode_batch.js';
-import { openMountedVolume } from '../../archiver/mounted_volume.js';
-import { Stager } from '../../archiver/stage.js';
-import type { OfflineFile, StageMethod } from '../../archiver/stage_named.js';
 import {
-  STAGE_FILES_PARALLEL, offlineFiles, requestStage, stageByReading, stageDirectly, viewAsRoot,
-} from '../../archiver/stage_named.js';
+  InodeBatch, STAGE_FILES_PARALLEL, Stager, offlineFiles, openMountedVolume, requestStage,
+  stageByReading, stageDirectly, viewAsRoot,
+} from '../../archiver.js';
+import type { OfflineFile, StageMethod } from '../../archiver.js';
 import { forEachLimit, inBatches } from '../../util/async.js';
 import type { Args, CommandIo } from '../command.js';
 import { FileArguments } from './files.js';

@@ -2,10 +2,8 @@
  * `scoutfs archive status`: what has no copy, what is corrupt, and the state of targets and
  * agents. The exit status is 0 whenever the status could be read; `problems` lists what is wrong.
  */
-import { DIFFERS } from '../../archiver/conflict.js';
-import { jumpText } from '../../archiver/elapsed.js';
-import type { ArchiveStatus, TargetStatus } from '../../archiver/status.js';
-import { StatusReader } from '../../archiver/status.js';
+import { DIFFERS, StatusReader, jumpText } from '../../archiver.js';
+import type { ArchiveStatus, TargetStatus } from '../../archiver.js';
 import { silentLog } from '../../observe/log.js';
 import { ageText, bytesText, counted, printable } from '../../util/text.js';
 import { bytesJson } from '../mounted.js';

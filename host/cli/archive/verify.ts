@@ -2,10 +2,8 @@
  * `scoutfs archive verify [TARGET]`: reads every copy and catalogue part now, and lists objects
  * that the volume does not know. A bad copy is marked, and the agent replaces it.
  */
-import type { Context } from '../../archiver/context.js';
-import { copiesOn, unknownObjects, verifyCopy } from '../../archiver/keeper/verify.js';
-import type { PooledTarget } from '../../archiver/target_pool.js';
-import { isFatal } from '../../archiver/stop.js';
+import type { Context, PooledTarget } from '../../archiver.js';
+import { copiesOn, isFatal, unknownObjects, verifyCopy } from '../../archiver.js';
 import { errnoError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
 import { bytesText, counted, printable } from '../../util/text.js';

@@ -2,10 +2,7 @@
  * `scoutfs archive verify --online [PATH...]`: reads online data from the data device and compares
  * it with the SHA-256 of its copy. A file that differs is marked as a conflict.
  */
-import { whileServing } from '../../archiver/agent/agent.js';
-import { WaiterService } from '../../archiver/agent/waiters.js';
-import { verifyOnline } from '../../archiver/conflict.js';
-import { Stager } from '../../archiver/stage.js';
+import { Stager, WaiterService, verifyOnline, whileServing } from '../../archiver.js';
 import { silentLog } from '../../observe/log.js';
 import { mapAhead } from '../../util/async.js';
 import { bytesText, counted } from '../../util/text.js';

@@ -2,14 +2,12 @@
  * `scoutfs archive versions`: lists the versions of a path, each with the time that makes
  * `restore --at` return it. The list comes from `archiver/restore/path_versions.ts`.
  */
-import { typeOf } from '../../archiver/catalogue/line.js';
-import type { PathVersion } from '../../archiver/restore/path_versions.js';
-import { listVersions } from '../../archiver/restore/path_versions.js';
+import { listVersions, typeOf, utcText } from '../../archiver.js';
+import type { PathVersion } from '../../archiver.js';
 import { isoText } from '../../env/calendar.js';
 import { decodePath } from '../../env/os/path_bytes.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
-import { utcText } from './recovery.js';
 import { archiveCommand } from './session.js';
 import { POLICY_OPTION, withSources } from './sources.js';
 

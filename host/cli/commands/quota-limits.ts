@@ -6,16 +6,13 @@
  * maintains the totals, because a limit then has no effect.
  */
 import { openFilesystem } from '../../archive/filesystem.js';
-import type { MountedVolume } from '../../archiver/mounted_volume.js';
-import { openMountedVolume } from '../../archiver/mounted_volume.js';
-import type { Account, AccountKind, Resource } from '../../archiver/quota/accounts.js';
+import type {
+  Account, AccountKind, Accounting, Maxima, MountedVolume, QuotaFigures, Resource, SortKey,
+} from '../../archiver.js';
 import {
-  ACCOUNT_KINDS, RESOURCES, accountKey, limitOf, readUsage,
-} from '../../archiver/quota/accounts.js';
-import { SORT_KEYS, changeLimits, readLimits, rowsOf } from '../../archiver/quota/limits.js';
-import type { QuotaFigures, Maxima, SortKey } from '../../archiver/quota/limits.js';
-import type { Accounting } from '../../archiver/quota/status.js';
-import { BACKLOG_INODES, accountingState } from '../../archiver/quota/status.js';
+  ACCOUNT_KINDS, BACKLOG_INODES, RESOURCES, SORT_KEYS, accountKey, accountingState, changeLimits,
+  limitOf, openMountedVolume, readLimits, readUsage, rowsOf,
+} from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
 import { lookUpIds } from '../../env/os/id_names.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';

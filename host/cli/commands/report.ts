@@ -2,17 +2,13 @@
  * `scoutfs report`: writes a support bundle (admin/report.ts) that only its owner can read.
  */
 import * as fs from 'node:fs';
-import { dirname } from 'node:path';
-import { fileURLToPath } from 'node:url';
-import { Files, README, WITHOUT_NAMES, addAll, archive } from '../../admin/report.js';
+import { bundleTexts, packBundle } from '../../admin/report.js';
 import { WARNING } from '../../disk/advice.js';
 import { timeText } from '../../env/clock.js';
-import { programUrl } from '../../env/paths.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerror } from '../../observe/strerror.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { gather } from '../../admin/doctor/facts.js';
-import { redactor } from '../../admin/doctor/redact.js';
 
 /** Called first, so that a permission error is reported before the slow part. */
 function create(path: string): number {
@@ -30,14 +26,11 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   try {
     const facts = await gather(io.env, {});
     const isOpen = args.flag('names');
-    const files = new Files(isOpen ? (text) => text
-      : redactor(facts, dirname(fileURLToPath(programUrl('cli/scoutfs.js')))));
-    await addAll(facts, files);
-    files.texts.set('README', README + (isOpen ? '' : WITHOUT_NAMES));
+    const texts = await bundleTexts(facts, isOpen);
     const time = timeText(io.env.clock.now()).replace(/[-:]/g, '').replace(' ', '-');
-    fs.writeFileSync(fd, archive(`scoutfs-report-${time}`, files.texts));
+    fs.writeFileSync(fd, packBundle(`scoutfs-report-${time}`, texts));
     if (!facts.isRoot) io.err(`${WARNING}not root: some devices, logs and mounts are omitted`);
-    const nr = files.texts.size;
+    const nr = texts.size;
     io.out(`created ${path}: ${nr} files${isOpen ? '' : '; paths and process names are redacted'}`);
     io.result({ path, files: nr });
     return 0;

@@ -5,8 +5,7 @@
  * "try later".
  */
 import * as fs from 'node:fs';
-import { quote } from '../../archiver/policy/yaml.js';
-import { isKey } from '../../archiver/targets/target.js';
+import { isKey, quote } from '../../archiver.js';
 import { timeText } from '../../env/clock.js';
 import { mtxChanger } from '../../env/os/mtx_changer.js';
 import { openStDrive } from '../../env/os/st_drive.js';

@@ -43,7 +43,8 @@ export interface LocalMounts {
 /** The mounts of this host, from the run directory and from the device's writers. */
 export function hostMounts(clock: Clock, metaPath: string): LocalMounts {
   // A copy of a volume still lists the original's mounts; ignore mounts of other devices.
-  const list = (): MountInfo[] => listMounts().filter((m) => mayBeSameDevice(m.metaDevice, metaPath));
+  const list = (): MountInfo[] =>
+    listMounts().filter((m) => mayBeSameDevice(m.metaDevice, metaPath));
   const find = (rid: bigint): MountInfo | undefined => list().find((m) => m.rid === rid);
   return {
     isLocal: isLocalAddr,

@@ -1,0 +1,78 @@
+/**
+ * The archive manager's interface. The command line, the administrator's tools and the tape program
+ * import only this module. It is not part of the package's public API.
+ */
+export { adoptArchive, restoreIdentity } from './archiver/adopt.js';
+export type { Adopted } from './archiver/adopt.js';
+export { runAgent, runOnce, whileServing } from './archiver/agent/agent.js';
+export { awaitLeases } from './archiver/agent/busy_pass.js';
+export { copyNow } from './archiver/agent/copy_pass.js';
+export { WaiterService } from './archiver/agent/waiters.js';
+export { BUSY_TEXT, isBusy, unmarkBusy } from './archiver/busy.js';
+export type { Chain } from './archiver/catalogue/chain.js';
+export { typeOf } from './archiver/catalogue/line.js';
+export { numberOfId } from './archiver/catalogue/part.js';
+export { StateFiles } from './archiver/catalogue/state.js';
+export { DIFFERS, verifyOnline } from './archiver/conflict.js';
+export { Context, DEFAULT_TUNING } from './archiver/context.js';
+export type { Effects } from './archiver/context.js';
+export { dryRun } from './archiver/dry_run.js';
+export { jumpText } from './archiver/elapsed.js';
+export { SAM_FLAGS, STAGE_REQUESTED, readFlags } from './archiver/gateway.js';
+export { InodeBatch } from './archiver/inode_batch.js';
+export { LedgerCache, inspect, protectionOf, readFailure } from './archiver/inspect.js';
+export type { FileView } from './archiver/inspect.js';
+export { Healer } from './archiver/keeper/heal.js';
+export { copiesOn, unknownObjects, verifyCopy } from './archiver/keeper/verify.js';
+export { Monitor } from './archiver/monitor.js';
+export { MountedInode, MountedVolume, openMountedVolume } from './archiver/mounted_volume.js';
+export type { Policy, Rule, TargetSpec } from './archiver/policy.js';
+export { POLICY_BYTES_MAX, parsePolicy } from './archiver/policy/parser.js';
+export { parseDuration } from './archiver/policy/values.js';
+export { policyWarnings } from './archiver/policy/warnings.js';
+export type { MountPoint } from './archiver/policy/warnings.js';
+export { Value, quote, readYaml } from './archiver/policy/yaml.js';
+export {
+  ACCOUNT_KINDS, RESOURCES, accountKey, limitOf, readUsage,
+} from './archiver/quota/accounts.js';
+export type { Account, AccountKind, Resource } from './archiver/quota/accounts.js';
+export { SORT_KEYS, changeLimits, readLimits, rowsOf } from './archiver/quota/limits.js';
+export type { Maxima, QuotaFigures, SortKey } from './archiver/quota/limits.js';
+export { BACKLOG_INODES, accountingState, unmaintainedLimits } from './archiver/quota/status.js';
+export type { Accounting } from './archiver/quota/status.js';
+export { CONFLICT, FAILED, readConflict, readRecords, recordFor } from './archiver/record.js';
+export { releaseFile } from './archiver/release.js';
+export { Evidence } from './archiver/release_evidence.js';
+export { keptRecord, readArchived, resolveConflict } from './archiver/resolve.js';
+export type { Side } from './archiver/resolve.js';
+export { Directory, isDirectory, unless } from './archiver/restore/directory.js';
+export type { ListedLoss } from './archiver/restore/listed.js';
+export { mountedCreator } from './archiver/restore/mounted_creator.js';
+export { listVersions } from './archiver/restore/path_versions.js';
+export type { PathVersion } from './archiver/restore/path_versions.js';
+export { checkVolume, rebuild } from './archiver/restore/rebuild.js';
+export { Recovery, catalogueText, utcText } from './archiver/restore/recovery.js';
+export { Report, cannot } from './archiver/restore/report.js';
+export { restore } from './archiver/restore/restore.js';
+export type { RestoreOptions, Source } from './archiver/restore/restore.js';
+export {
+  checkPolicyChange, checkUninitialized, forgetTarget, initArchive, newTargets, readPolicy,
+  storePolicy,
+} from './archiver/setup.js';
+export type { PolicyFile } from './archiver/setup.js';
+export { Stager } from './archiver/stage.js';
+export {
+  STAGE_FILES_PARALLEL, offlineFiles, requestStage, stageByReading, stageDirectly, viewAsRoot,
+} from './archiver/stage_named.js';
+export type { NamedFile, OfflineFile, StageMethod } from './archiver/stage_named.js';
+export { NOT_INITIALIZED, STATE_DIR, State } from './archiver/state.js';
+export { Stats } from './archiver/stats.js';
+export { StatusReader } from './archiver/status.js';
+export type { ArchiveStatus, TargetStatus } from './archiver/status.js';
+export { Stop, isFatal } from './archiver/stop.js';
+export { PooledTarget } from './archiver/target_pool.js';
+export { openTarget } from './archiver/targets/open.js';
+export { isKey } from './archiver/targets/target.js';
+export type { Range } from './archiver/targets/target.js';
+export { BLOCK_BYTES, ROOT_INO } from './archiver/volume.js';
+export type { Inode } from './archiver/volume.js';
