@@ -38,7 +38,7 @@ const NODE_OPTIONS = ['--single-threaded-gc', '--import', join(ROOT, 'lib', 'no_
  */
 const ISOLATE = ['unshare', '--mount', '--net', 'sh', '-c', 'ip link set lo up && exec "$@"', 'sh'];
 /** Directories whose tests use real mounts. */
-const MOUNTED = /^(mounted|coherence|failover|exercise|fuse\/posix)\//;
+const MOUNTED = /^(mounted|coherence|failover|exercise|fuse\/posix|archiver\/mounted)\//;
 /** The one mounted test in the quick suite: an end-to-end test. It needs the npm registry. */
 const END_TO_END = 'mounted/package.test.js';
 /** These mount nothing, but would take `npm test` beyond five minutes. */
@@ -64,7 +64,7 @@ const GROUPS = {
     has: isQuick,
     jobs: 3,
     longest: ['cluster/cluster', 'fuzz/volumes', 'power/power', 'cli/offline',
-      'core/merge', 'core/btree', 'disk/damage', 'disk/dump_damage', 'disk/rebuild',
+      'core/merge', 'core/btree', 'offline/damage', 'offline/dump_damage', 'offline/rebuild',
       'core/hostile_blocks', 'server/merge', 'cluster/feed',
       'release/compatibility', 'fuse/waiting', 'mounted/package'],
   },
@@ -75,14 +75,14 @@ const GROUPS = {
     isolated: true,
     longest: ['failover/namespaces', 'failover/reclaim', 'failover/deployment',
       'mounted/older_kernel', 'coherence/srch',
-      'mounted/archive_never_full', 'mounted/archive_space',
-      'mounted/archive_operation', 'mounted/archive_overflow', 'mounted/archiver',
+      'archiver/mounted/never_full', 'archiver/mounted/space',
+      'archiver/mounted/operation', 'archiver/mounted/overflow', 'archiver/mounted/commands',
       'archiver/sim', 'failover/failover', 'mounted/offline_waits',
-      'mounted/archive_safety_copies', 'mounted/archive_disaster', 'mounted/archive_safety_policy',
-      'mounted/json_keys', 'mounted/archive_rebuild', 'mounted/enospc', 'coherence/file_locks',
+      'archiver/mounted/safety_copies', 'archiver/mounted/disaster', 'archiver/mounted/safety_policy',
+      'mounted/json_keys', 'archiver/mounted/rebuild', 'mounted/enospc', 'coherence/file_locks',
       'coherence/data', 'mounted/mount8', 'failover/storage', 'mounted/examples',
-      'mounted/agent_cluster', 'mounted/agent', 'failover/no_carrier', 'coherence/locks',
-      'mounted/archive', 'mounted/archive_restore', 'mounted/bad_input', 'mounted/demo',
+      'archiver/mounted/example_agent_cluster', 'archiver/mounted/example_agent', 'failover/no_carrier', 'coherence/locks',
+      'archiver/mounted/release_stage', 'archiver/mounted/restore', 'mounted/bad_input', 'mounted/demo',
       'mounted/cluster', 'mounted/doctor', 'mounted/dashboard', 'failover/members',
       'coherence/names', 'failover/orphans', 'mounted/fixtures'],
   },

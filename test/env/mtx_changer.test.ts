@@ -1,5 +1,5 @@
 /**
- * The changer without a device: a script stands in for mtx. mounted/tape_tgt.test.ts runs the real
+ * The changer without a device: a script stands in for mtx. archiver/mounted/tape_tgt.test.ts runs the real
  * program.
  */
 import { chmodSync, readFileSync } from 'node:fs';

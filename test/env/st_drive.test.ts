@@ -1,6 +1,6 @@
 /**
  * The st drive without a device: which paths it refuses, and how it interprets the driver's
- * results. mounted/tape_tgt.test.ts runs it against the real driver.
+ * results. archiver/mounted/tape_tgt.test.ts runs it against the real driver.
  */
 import t from 'tap';
 import type { StCalls } from '../../host/env/os/st_drive.js';

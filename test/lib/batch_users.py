@@ -1,4 +1,4 @@
-"""Processes that use files beside the batch calls (test/mounted/batch.test.ts).
+"""Processes that use files beside the batch calls (test/archiver/mounted/batch.test.ts).
 
   batch_users.py map             reads `PATH OFFSET BYTE` lines. Writes each byte through a shared
                                  mapping that stays dirty; an empty line unmaps all. Replies `ok`.

@@ -8,9 +8,9 @@ import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, DataExtentVal, SUPER_BLKNO } from
   '../../host/core/format.js';
 import { checkVolume } from '../../host/offline/check.js';
 import type { RepairOptions } from '../../host/offline/repair.js';
-import { FS_CASES } from '../disk/damage-fs.js';
-import { BLOCK_CASES } from '../disk/damage-blocks.js';
-import { FREE_CASES } from '../disk/damage-server.js';
+import { FS_CASES } from '../offline/damage_fs.js';
+import { BLOCK_CASES } from '../offline/damage_blocks.js';
+import { FREE_CASES } from '../offline/damage_server.js';
 import { Victim, viewOf } from '../lib/damage.js';
 import { MemDevice } from '../lib/memdevice.js';
 import { skipUnlessNightly } from '../lib/mounted.js';

@@ -1,7 +1,7 @@
 /**
  * The batch ioctls on a fake mount, through the library's codec: waits at every point, changes
  * during those waits, a full or failing device, corruption, limits and malformed buffers.
- * `test/mounted/batch.test.ts` compares them with the single calls.
+ * `test/archiver/mounted/batch.test.ts` compares them with the single calls.
  */
 import koffi from 'koffi';
 import t from 'tap';

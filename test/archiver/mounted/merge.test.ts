@@ -1,0 +1,33 @@
+/** A trickle of released files ends in one container, which serves readers and a rebuild. */
+import t from 'tap';
+import { SHORT_KEEP, SafetyRig, TIMEOUT_MS } from '../safety_rig.js';
+import { skipWithoutFuse } from '../../lib/mounted.js';
+
+const NAMES = Array.from({ length: 16 }, (_, nr) => `f${nr}`);
+
+t.setTimeout(TIMEOUT_MS);
+void t.test('merging', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t) => {
+  const rig = await SafetyRig.start(t, ['near'], SHORT_KEEP);
+  for (const name of NAMES) {
+    rig.sh(`echo member ${name} > ${name}`);
+    rig.mustArchive('copy', name);
+  }
+  rig.mustArchive('release', ...NAMES);
+  const ctimes = rig.sh('stat -c %z f*');
+  t.equal(rig.containersWith('near', 'member').length, NAMES.length);
+  await rig.passKeep();
+  t.equal(rig.containersWith('near', 'member').length, 1);
+  t.strictSame(NAMES.filter((name) => rig.isOffline(name)), NAMES);
+  rig.umount();
+  rig.mount();
+  t.equal(rig.sh('stat -c %z f*'), ctimes);
+
+  rig.umount();
+  await rig.mkfs();
+  rig.mount();
+  rig.mustArchive('rebuild', rig.policy);
+  await rig.withAgent(() => {
+    t.strictSame(NAMES.map((name) => rig.read(name).trim()), NAMES.map((name) => `member ${name}`));
+    return Promise.resolve();
+  });
+});

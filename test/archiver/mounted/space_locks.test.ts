@@ -1,0 +1,77 @@
+/**
+ * A writer that waits for space holds the kernel's lock of its file, and a process that removes
+ * or renames that file then holds the lock of the directory. Neither may stop the agent.
+ */
+import { execFile } from 'node:child_process';
+import { randomBytes } from 'node:crypto';
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { promisify } from 'node:util';
+import t from 'tap';
+import { openMountedVolume } from '../../../host/archiver/mounted_volume.js';
+import { AGENTS_FILE, PROMISE } from '../../../host/observe/archive/space_protocol.js';
+import { skipWithoutFuse } from '../../lib/mounted.js';
+import type { Node } from '../../lib/nodes.js';
+import { eventually, makeNodes } from '../../lib/nodes.js';
+
+const MIB = 1 << 20;
+const TIMEOUT_MS = 600_000;
+t.setTimeout(TIMEOUT_MS);
+const run = promisify(execFile);
+
+/** Until the mount has read the promise of an agent, writers also use the reserve. */
+async function promised(node: Node): Promise<void> {
+  await using volume = await openMountedVolume(node.mnt);
+  await using file = await volume.openPath(AGENTS_FILE);
+  while ((await file?.hiddenXattrNames())?.some((name) => name.startsWith(PROMISE)) !== true) {
+    await sleep(100);
+  }
+  // The mount reads promises during writes, at most once per second.
+  await sleep(1100);
+  await fs.promises.writeFile(join(node.mnt, 'first'), 'x');
+}
+
+void t.test('rm of a file whose writer waits does not fail the other writers',
+  { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (tt) => {
+    const { rig, nodes, end } = await makeNodes('space-rm', 1, { slots: 1, dataBytes: 64 * MIB });
+    const [node] = nodes as [Node];
+    node.mount();
+    const [policy, source] = [join(rig.dir, 'policy'), join(rig.dir, 'source')];
+    fs.writeFileSync(policy, `targets: {near: {folder: ${join(rig.dir, 'near')}}}\n`);
+    rig.must('archive', 'init', '-p', node.mnt, policy);
+    const agent = node.start('scoutfs', ['archive', 'run', '-p', node.mnt]);
+    tt.teardown(() => {
+      agent.child.kill('SIGKILL');
+      end();
+    });
+    const data = randomBytes(12 * MIB);
+    fs.writeFileSync(source, data);
+    const write = (name: string): Promise<unknown> =>
+      run('dd', [`if=${source}`, `of=${join(node.mnt, name)}`, 'bs=64K']);
+    const areWaiting = (writers: number): boolean => new RegExp(`^space .*requests ${writers}`, 'm')
+      .test(fs.readFileSync(join(node.control, 'debug/pending'), 'utf8'));
+    await promised(node);
+    fs.mkdirSync(join(node.mnt, 'd'));
+    for (const name of ['d/a', 'd/b', 'd/c', 'd/e']) await write(name);
+
+    // The promise of a paused agent stays valid for 20 s at least.
+    agent.child.kill('SIGSTOP');
+    let [nr, junk] = [0, Promise.resolve<unknown>(null)];
+    while (!areWaiting(1)) {
+      let isWritten = false;
+      junk = write(`junk${++nr}`).finally(() => { isWritten = true; });
+      await eventually('a write or a wait', () => isWritten || areWaiting(1));
+    }
+    const wanted = write('d/wanted');
+    await eventually('the second wait', () => areWaiting(2));
+    const removed = run('rm', [join(node.mnt, `junk${nr}`)]);
+    await eventually('rm to block', () =>
+      / D /.test(fs.readFileSync(`/proc/${removed.child.pid}/stat`, 'utf8')));
+    agent.child.kill('SIGCONT');
+    const outcomes = await Promise.allSettled([junk, wanted, removed]);
+    tt.strictSame(outcomes.filter(({ status }) => status === 'rejected'), []);
+    tt.ok((await fs.promises.readFile(join(node.mnt, 'd/wanted'))).equals(data));
+    agent.child.kill('SIGTERM');
+    tt.equal(await agent.ended, 0, agent.err);
+  });

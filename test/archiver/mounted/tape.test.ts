@@ -1,0 +1,71 @@
+/**
+ * The archive manager with `scoutfs tape` on a fake library: encrypted copies on three cartridges,
+ * the order of a recall, an absent cartridge, and a rebuild from the tapes alone.
+ */
+import { createHash } from 'node:crypto';
+import { once } from 'node:events';
+import * as fs from 'node:fs';
+import { setTimeout as sleep } from 'node:timers/promises';
+import t from 'tap';
+import { KEYS } from '../codec_rig.js';
+import { SafetyRig, TIMEOUT_MS } from '../safety_rig.js';
+import { skipWithoutFuse } from '../../lib/mounted.js';
+import { TapeRig } from '../tape/rig.js';
+
+const CONTAINERS = 6;
+const FILES = 2000;
+t.setTimeout(TIMEOUT_MS);
+
+const contentsOf = (name: string): Buffer =>
+  createHash('shake256', { outputLength: 3000 }).update(name).digest();
+
+t.test('an archive on tape', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t) => {
+  const rig = await SafetyRig.mounted(t);
+  const tape = await TapeRig.labelled(rig.path('tape'), { capacityBytes: 3_000_000 });
+  fs.writeFileSync(rig.path('identity'), KEYS[0].identity, { mode: 0o600 });
+  rig.writePolicy({ tape: `{command: ${tape.program}, sequential: true, compress: gzip, identity: ${
+    rig.path('identity')}, encrypt: [${KEYS[0].recipient}, ${KEYS[1].recipient}]}` });
+  rig.mustArchive('init', rig.policy);
+  // Neighbours by name are in different containers.
+  const names = Array.from({ length: FILES }, (_, i) => `f${String(i).padStart(4, '0')}`);
+  for (let round = 0; round < CONTAINERS; round++) {
+    for (const name of names.filter((_, i) => i % CONTAINERS === round)) {
+      fs.writeFileSync(rig.file(name), contentsOf(name));
+    }
+    rig.mustArchive('copy', rig.mnt);
+  }
+  rig.mustArchive('release', rig.mnt);
+  const wrong = (some: string[]): string[] =>
+    some.filter((name) => !fs.readFileSync(rig.file(name)).equals(contentsOf(name)));
+  const wanted = names.filter((_, i) => Math.floor(i / 100) % 2 === 0);
+
+  await t.test('1,000 scattered files are recalled in the order of the tapes', async (t) => {
+    tape.unload();
+    tape.resetCounters();
+    rig.mustArchive('stage', ...wanted.toReversed().map((name) => rig.file(name)));
+    t.hasStrict(tape.counters(), { loads: 3, backwardMotions: 0 });
+    t.strictSame([wanted.length, wrong(wanted)], [1000, []]);
+  });
+
+  await t.test('an absent cartridge is named, and delays only its own files', async (t) => {
+    tape.remove('A00001');
+    const exited = once(rig.start('stage', rig.file('f0102'), rig.file('f0105')), 'exit');
+    while (rig.isOffline('f0105')) await sleep(200);
+    t.ok(rig.isOffline('f0102'));
+    t.match((await tape.run(['status'])).stdout.toString(), /wait.*A00001|A00001.*wait/i);
+    t.match(rig.mustArchive('status'), { targets: [{ bad_copies: 0 }] });
+    tape.insert('A00001');
+    t.strictSame(await exited, [0, null]);
+    t.strictSame(wrong(['f0102', 'f0105']), []);
+  });
+
+  await t.test('the tapes and the second identity rebuild the volume', async (t) => {
+    await rig.wipe();
+    tape.deleteIndex();
+    fs.writeFileSync(rig.path('identity'), KEYS[1].identity);
+    t.equal((await tape.run(['scan'])).status, 0);
+    rig.mustArchive('rebuild', rig.policy);
+    rig.mustArchive('stage', rig.mnt);
+    t.strictSame(wrong(names), []);
+  });
+});
