@@ -5,7 +5,7 @@
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';
 import { leakOf } from './sim/forms.js';
-import { loadManager } from './sim/manager.js';
+import { loadManager, mutatedFiles } from './sim/manager.js';
 import { MUTATIONS } from './sim/mutations.js';
 import { Tally, detect, everyStep } from './sim/runs.js';
 import { simulate } from './sim/world.js';
@@ -48,6 +48,10 @@ void t.test('the search of an encrypted target finds names and contents', async 
   t.match(leakOf(key, Buffer.concat([noise, tar.subarray(512)]), tar), '17;17;');
   t.match(leakOf('c/1.one.tar.gz.age', noise, tar), 'one');
   t.equal(leakOf('README.txt', Buffer.from('see pin/g'), null), 'pin/g');
+});
+
+void t.test('every mutation still applies to the code', async (t) => {
+  for (const { name, edits } of MUTATIONS) t.doesNotThrow(() => mutatedFiles(edits), name);
 });
 
 for (const mutation of MUTATIONS.filter((m) => nightly() || m.isQuick === true)) {

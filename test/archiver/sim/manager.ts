@@ -19,16 +19,16 @@ import type * as Recovery from '../../../host/archiver/restore/recovery.js';
 import type * as Setup from '../../../host/archiver/setup.js';
 import type * as Stage from '../../../host/archiver/stage.js';
 import type * as Status from '../../../host/archiver/status.js';
-import type * as Tasks from '../../../host/archiver/stop.js';
+import type * as Stop from '../../../host/archiver/stop.js';
 import { tempDir } from '../../lib/shared.js';
 
-export type Manager = typeof Agent & typeof Contexts & typeof Setup & typeof Tasks & typeof Inspect
+export type Manager = typeof Agent & typeof Contexts & typeof Setup & typeof Stop & typeof Inspect
   & typeof Stage & typeof Status & typeof Verify & typeof Contents & typeof Rebuild
   & typeof Recovery & typeof Adopt & typeof Conflict & typeof Resolve & typeof Waiters;
 
 export type Edit = readonly [file: string, from: string, to: string];
 
-const ENTRY_POINTS = ['agent/agent.js', 'context.js', 'setup.js', 'tasks.js', 'inspect.js',
+const ENTRY_POINTS = ['agent/agent.js', 'context.js', 'setup.js', 'stop.js', 'inspect.js',
   'stage.js', 'status.js', 'keeper/verify.js', 'restore/rebuild.js', 'restore/recovery.js',
   'restore/contents.js', 'adopt.js', 'conflict.js', 'resolve.js', 'agent/waiters.js'];
 const ORIGINAL = fileURLToPath(new URL('../../../host/archiver', import.meta.url));
@@ -44,23 +44,31 @@ function isCopied(path: string): boolean {
   return !/^(\.\.|targets)\//.test(relative(ORIGINAL, path));
 }
 
+/** The new text of each edited file. */
+export function mutatedFiles(edits: readonly Edit[]): Map<string, string> {
+  const texts = new Map<string, string>();
+  for (const [file, from, to] of edits) {
+    const parts = (texts.get(file) ?? fs.readFileSync(join(ORIGINAL, file), 'utf8')).split(from);
+    if (parts.length !== 2) throw new Error(`${file} has ${parts.length - 1} times: ${from}`);
+    texts.set(file, parts.join(to));
+  }
+  return texts;
+}
+
 export async function loadManager(edits: readonly Edit[] = []): Promise<Manager> {
   if (edits.length === 0) return importFrom(ORIGINAL);
+  const mutated = mutatedFiles(edits);
   const { dir, remove } = tempDir('archiver-mutation');
   try {
     fs.writeFileSync(join(dir, 'package.json'), '{"type":"module"}');
     for (const file of fs.readdirSync(ORIGINAL, { recursive: true, encoding: 'utf8' })) {
       const source = join(ORIGINAL, file);
       if (!file.endsWith('.js') || !isCopied(source)) continue;
-      let text = fs.readFileSync(source, 'utf8').replace(/from '(\.[^']+)'/g, (all, to: string) => {
+      const code = mutated.get(file) ?? fs.readFileSync(source, 'utf8');
+      const text = code.replace(/from '(\.[^']+)'/g, (all, to: string) => {
         const path = resolve(dirname(source), to);
         return isCopied(path) ? all : `from '${pathToFileURL(path).href}'`;
       });
-      for (const [, from, to] of edits.filter(([edited]) => edited === file)) {
-        const parts = text.split(from);
-        if (parts.length !== 2) throw new Error(`${file} has ${parts.length - 1} times: ${from}`);
-        text = parts.join(to);
-      }
       fs.mkdirSync(dirname(join(dir, file)), { recursive: true });
       fs.writeFileSync(join(dir, file), text.replace(/^\/\/# sourceMappingURL.*/m, ''));
     }
