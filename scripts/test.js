@@ -5,6 +5,7 @@
  *                                          installs, mounts and checks the package
  *   node scripts/test.js mounted           the others: real mounts, alone and in clusters
  *   node scripts/test.js long              scripts/nightly: all tests that have a nightly variant
+ *   node scripts/test.js coverage          scripts/coverage.js: `quick` and the slow simulations
  *   node scripts/test.js quick disk fs/    only the files whose path contains one of the words
  *   node scripts/test.js quick --strict-skips
  *                                          as in CI: a skip that test/expected-skips.txt does not
@@ -58,7 +59,7 @@ const DETAIL_LINES = 30;
 const SKIP_FILES_MAX = 5;
 const TOTALS = /^# \{ total: \d+(?:, pass: (\d+))?(?:, fail: (\d+))?.*\}$/gm;
 
-/** `longest` are the files that take longest, the longest first; `env` is given to all. */
+/** `longest` are the slowest files, the slowest first. All get `env`, and Node's `options`. */
 const GROUPS = {
   quick: {
     has: isQuick,
@@ -85,6 +86,13 @@ const GROUPS = {
       'archiver/mounted/release_stage', 'archiver/mounted/restore', 'mounted/bad_input', 'mounted/demo',
       'mounted/cluster', 'mounted/doctor', 'mounted/dashboard', 'failover/members',
       'coherence/names', 'failover/orphans', 'mounted/fixtures'],
+  },
+  coverage: {
+    has: (path) => !MOUNTED.test(path),
+    jobs: 2,
+    longest: ['archiver/sim', 'cluster/cluster'],
+    // The programs that a test starts would each write coverage data that cannot be used.
+    options: ['--import', 'data:text/javascript,delete process.env.NODE_V8_COVERAGE'],
   },
   long: {
     // The tests in coherence/ call nightly() through their kit.
@@ -177,9 +185,10 @@ function resultOf(name, tap, exit, expected) {
 }
 
 /** Runs a file. @returns its TAP, and how it exited */
-function run(name, env, prefix) {
+function run(name, { env, options = [] }, prefix) {
   const file = `${name}.test.js`;
-  const [program, ...args] = [...prefix, process.execPath, ...NODE_OPTIONS, join(ROOT, file)];
+  const [program, ...args] =
+    [...prefix, process.execPath, ...NODE_OPTIONS, ...options, join(ROOT, file)];
   const child = spawn(program, args, {
     stdio: ['ignore', 'pipe', 'inherit'],
     env: { ...environment, TAP_TIMEOUT: `${TIMEOUT_S}`, ...env,
@@ -195,7 +204,8 @@ function run(name, env, prefix) {
 }
 
 /** Runs files, `jobs` at a time. @returns `resultOf` each */
-async function runAll(names, { jobs, env, isolated }, expected) {
+async function runAll(names, group, expected) {
+  const { jobs, isolated } = group;
   const canIsolate = () => spawnSync(ISOLATE[0], [...ISOLATE.slice(1), 'true']).status === 0;
   const prefix = isolated && canIsolate() ? ISOLATE : [];
   const left = [...names];
@@ -203,7 +213,7 @@ async function runAll(names, { jobs, env, isolated }, expected) {
   const job = async () => {
     for (let name = left.shift(); name !== undefined; name = left.shift()) {
       const startMs = performance.now();
-      const { tap, exit } = await run(name, env, prefix);
+      const { tap, exit } = await run(name, group, prefix);
       const result = resultOf(name, tap, exit, expected);
       results.push(result);
       const seconds = Math.round((performance.now() - startMs) / 1000);
