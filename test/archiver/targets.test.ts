@@ -34,7 +34,7 @@ function script(t: Test, body: string, options = ''): Target {
 }
 
 /** Real files, except that one method of every open file is replaced. */
-function withFileMethod(method: 'write' | 'read' | 'sync', replacement: () => Promise<never>):
+function withFileMethod(method: 'write' | 'read' | 'sync', replacement: () => Promise<unknown>):
 TargetIo {
   const open: TargetIo['files']['open'] = async (...args) =>
     Object.assign(await fs.promises.open(...args), { [method]: replacement });
@@ -79,6 +79,21 @@ t.test('folder: write errors are classified and leave nothing behind', async (t)
     const target = targetOf(`{folder: ${root}}`, { io: withFileMethod(method, failWith(code)) });
     t.equal(await outcome(target.put('x', [noise(10)])), `${kind}: target t: ${root}/x: injected`);
     t.strictSame(fs.readdirSync(root), []);
+  }
+});
+
+t.test('folder: one failed write or fsync fails the upload, wherever it is', async (t) => {
+  const root = directory(t);
+  const chunks = Array<Buffer>(3).fill(Buffer.alloc(32 << 20));
+  for (const [method, count] of [['write', 3], ['sync', 4]] as const) {
+    for (let failing = 0; failing < count; failing++) {
+      let calls = 0;
+      const io = withFileMethod(method, async () =>
+        (calls++ === failing ? failWith('EIO')() : { bytesWritten: 32 << 20 }));
+      t.match(await outcome(targetOf(`{folder: ${root}}`, { io }).put('x', chunks)),
+        /^down: .*injected/, `${method} ${failing}`);
+      t.strictSame(fs.readdirSync(root), []);
+    }
   }
 });
 

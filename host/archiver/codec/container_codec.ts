@@ -116,6 +116,7 @@ export class ContainerCodec {
     this.keys = spec.encrypt === undefined ? null
       : new Keyring(spec.name, spec.encrypt, env.io, clock);
     this.suffix = this.keys === null ? '.gz' : '.gz.age';
+    env.io.tuneHeap?.();
   }
 
   async *encode(data: Chunks): AsyncGenerator<Uint8Array, Encoding> {

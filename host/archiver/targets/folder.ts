@@ -26,7 +26,8 @@ import { Watchdog } from './watchdog.js';
 
 const READ_BYTES = 1 << 20;
 const DIR_ENTRIES = 1024;
-const SYNC_BYTES = 64 << 20;
+/** An upload has at most twice this much unsynced data. */
+const SYNC_BYTES = 32 << 20;
 /** For one system call; the longest is an fsync of SYNC_BYTES. */
 const TIMEOUT_MS = 300_000;
 /** Bounds the deleted and outdated names that a `Tail` accumulates. */
@@ -224,7 +225,10 @@ export class FolderTarget implements Target {
     }
   }
 
-  /** Syncs as it goes, so that neither dirty pages nor the time of one fsync grow with the size. */
+  /**
+   * Syncs as it goes, so that neither dirty pages nor the time of one fsync grow with the size. One
+   * write and one fsync run while the source encodes the next chunk.
+   */
   private async write(path: string, file: FileHandle, data: Chunks): Promise<void> {
     const call = <T>(start: () => Promise<T>): Promise<T> => this.call(path, start, 'down');
     const sync = async (): Promise<void> => {
@@ -232,17 +236,29 @@ export class FolderTarget implements Target {
       // The read-back that confirms a copy must come from the medium, not from the page cache.
       this.env.io.dropCache(file.fd);
     };
-    let unsynced = 0;
-    for await (const chunk of data) {
+    let [writing, syncing, unsynced] = [Promise.resolve(), Promise.resolve(), 0];
+    const append = async (chunk: Uint8Array): Promise<void> => {
       for (let at = 0; at < chunk.length;) {
         at += (await call(() => file.write(chunk, at))).bytesWritten;
       }
       unsynced += chunk.length;
-      if (unsynced >= SYNC_BYTES) {
-        await sync();
-        unsynced = 0;
+      if (unsynced < SYNC_BYTES) return;
+      await syncing;
+      [syncing, unsynced] = [sync(), 0];
+      syncing.catch(() => undefined);
+    };
+    try {
+      for await (const chunk of data) {
+        await writing;
+        writing = append(chunk);
+        writing.catch(() => undefined);
       }
+    } finally {
+      await writing.catch(() => undefined);
+      await syncing.catch(() => undefined);
     }
+    // Linux reports a writeback error to one fsync only, so the last one does not cover the others.
+    await Promise.all([writing, syncing]);
     await sync();
   }
 
