@@ -10,6 +10,7 @@
  *   node scripts/test.js quick --strict-skips
  *                                          as in CI: a skip that test/expected-skips.txt does not
  *                                          list is a failure
+ *   node scripts/test.js long --shard=2/8  every eighth file, starting with the second
  *
  * Each finished file prints a line with its number, its duration, and `failed` if it failed.
  * Skips, by reason, and failures are listed at the end, because often only the tail of a long log
@@ -31,6 +32,7 @@ import { Parser } from 'tap-parser';
 const ROOT = resolve(import.meta.dirname, '..', 'dist', 'test');
 const EXPECTED_SKIPS = 'test/expected-skips.txt';
 const STRICT_SKIPS = '--strict-skips';
+const SHARD = /^--shard=(\d+)\/(\d+)$/;
 /** Parallel garbage collection costs more than it saves while all cores are busy. */
 const NODE_OPTIONS = ['--single-threaded-gc', '--import', join(ROOT, 'lib', 'no_async_hooks.js')];
 /**
@@ -75,16 +77,16 @@ const GROUPS = {
     jobs: 4,
     isolated: true,
     longest: ['failover/namespaces', 'failover/reclaim', 'failover/deployment',
-      'mounted/older_kernel', 'coherence/srch',
-      'archiver/mounted/never_full', 'archiver/mounted/space',
-      'archiver/mounted/operation', 'archiver/mounted/overflow', 'archiver/mounted/commands',
-      'archiver/sim', 'failover/failover', 'mounted/offline_waits',
-      'archiver/mounted/safety_copies', 'archiver/mounted/disaster', 'archiver/mounted/safety_policy',
-      'mounted/json_keys', 'archiver/mounted/rebuild', 'mounted/enospc', 'coherence/file_locks',
-      'coherence/data', 'mounted/mount8', 'failover/storage', 'mounted/examples',
-      'archiver/mounted/example_agent_cluster', 'archiver/mounted/example_agent', 'failover/no_carrier', 'coherence/locks',
-      'archiver/mounted/release_stage', 'archiver/mounted/restore', 'mounted/bad_input', 'mounted/demo',
-      'mounted/cluster', 'mounted/doctor', 'mounted/dashboard', 'failover/members',
+      'mounted/older_kernel', 'coherence/srch', 'archiver/mounted/never_full',
+      'archiver/mounted/space', 'archiver/mounted/operation', 'archiver/mounted/overflow',
+      'archiver/mounted/commands', 'archiver/sim', 'failover/failover', 'mounted/offline_waits',
+      'archiver/mounted/safety_copies', 'archiver/mounted/disaster',
+      'archiver/mounted/safety_policy', 'mounted/json_keys', 'archiver/mounted/rebuild',
+      'mounted/enospc', 'coherence/file_locks', 'coherence/data', 'mounted/mount8',
+      'failover/storage', 'mounted/examples', 'archiver/mounted/example_agent_cluster',
+      'archiver/mounted/example_agent', 'failover/no_carrier', 'coherence/locks',
+      'archiver/mounted/release_stage', 'archiver/mounted/restore', 'mounted/bad_input',
+      'mounted/demo', 'mounted/cluster', 'mounted/doctor', 'mounted/dashboard', 'failover/members',
       'coherence/names', 'failover/orphans', 'mounted/fixtures'],
   },
   coverage: {
@@ -255,11 +257,13 @@ function skipLines(skips) {
 }
 
 const args = process.argv.slice(2);
-const [group, ...words] = args.filter((arg) => arg !== STRICT_SKIPS);
-const names = group in GROUPS ? filesOf(GROUPS[group], words) : [];
+const [group, ...words] = args.filter((arg) => arg !== STRICT_SKIPS && !SHARD.test(arg));
+const [, shard = 1, shards = 1] = SHARD.exec(args.find((arg) => SHARD.test(arg)) ?? '') ?? [];
+const names = (group in GROUPS ? filesOf(GROUPS[group], words) : [])
+  .filter((_, i) => i % shards === shard - 1);
 if (names.length === 0) {
   console.error(`usage: node scripts/test.js ${Object.keys(GROUPS).join('|')} [${
-    STRICT_SKIPS}] [WORD...]: no such test`);
+    STRICT_SKIPS}] [--shard=I/N] [WORD...]: no such test`);
   process.exit(2);
 }
 const expected = args.includes(STRICT_SKIPS) ? readExpectedSkips() : null;

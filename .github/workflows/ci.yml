@@ -4,12 +4,17 @@ on:
   push:
     branches: [main]
   pull_request:
+  # These two run the nightly suites.
+  schedule:
+    - cron: '17 1 * * *'
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 jobs:
   ci:
+    if: github.event_name == 'push' || github.event_name == 'pull_request'
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     # .ci/run expects Debian and root. The tests mount file systems and create namespaces.
@@ -29,3 +34,32 @@ jobs:
           install -d -m 1777 "$TMPDIR"
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
+
+  nightly:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    # The most that a hosted runner allows, which is why the suites are divided.
+    timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [1, 2, 3, 4, 5, 6, 7, 8]
+    container:
+      image: node:20-bookworm
+      options: --privileged --init --volume /dev:/dev --volume /mnt:/scratch
+    env:
+      TMPDIR: /scratch/tmp
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      # The S3 servers come from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - name: Prepare the container
+        run: |
+          install -d -m 1777 "$TMPDIR"
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run nightly --shard=${{ matrix.shard }}/${{ strategy.job-total }}

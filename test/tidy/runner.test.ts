@@ -50,6 +50,12 @@ t.test('skips are counted and explained', async (t) => {
   ] });
 });
 
+t.test('shards divide the files among them', async (t) => {
+  t.strictSame(['1/2', '2/2'].map((shard) => run('good/', `--shard=${shard}`).lines.at(-1)),
+    ['2 passed, 0 failed, 1 skipped', '0 passed, 0 failed, 2 skipped']);
+  t.equal(run('good/', '--shard=3/2').status, 2);
+});
+
 t.test('a run in which nothing passes fails', async (t) => {
   t.strictSame(run('skips_too'), { status: 1, lines: [
     'skipped: needs root: 1 in good/skips_too',
