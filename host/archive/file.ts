@@ -84,7 +84,7 @@ export interface Attributes extends FileStat {
 export type AttributeName = keyof Attributes;
 
 /** In the order of their bits in the mask. */
-export const ATTRIBUTES: readonly AttributeName[] = [
+const ATTRIBUTES: readonly AttributeName[] = [
   'metaSeq', 'dataSeq', 'dataVersion', 'onlineBlocks', 'offlineBlocks', 'ctime', 'crtime', 'size',
   'retention', 'projectId',
 ];

@@ -145,7 +145,7 @@ export function recordIds(names: readonly string[]): RecordId[] {
     .sort((a, b) => compareRecordIds(b, a));
 }
 
-export async function readRecord(file: Inode, id: RecordId): Promise<FileRecord | null> {
+async function readRecord(file: Inode, id: RecordId): Promise<FileRecord | null> {
   const value = await file.getXattr(recordName(id));
   return value === null ? null : decodeRecord(id, value);
 }

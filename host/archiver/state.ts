@@ -24,7 +24,6 @@ import { getJson } from './volume.js';
 
 export const STATE_DIR = '.scoutfs-archive';
 export const STATE_FILE = `${STATE_DIR}/state`;
-export { AGENTS_FILE };
 export const PLACES_FILE = `${STATE_DIR}/places`;
 export const SPARE_DIR = `${STATE_DIR}/spare`;
 /** Keeps the spare directory from being empty. Commits are requested by fsync(2) of this file. */

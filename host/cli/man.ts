@@ -272,7 +272,7 @@ function fencedPage(): string {
 }
 
 /** scoutfs(8) in roff. */
-export function manPage(commands: readonly CommandSpec[]): string {
+function manPage(commands: readonly CommandSpec[]): string {
   const groups = GROUPS.map((group) => {
     const members = commands.filter((c) => c.group === group);
     if (members.length === 0) return '';

@@ -17,7 +17,7 @@ export function coreModuleBytes(): Uint8Array {
 let compiled: WebAssembly.Module | null = null;
 
 /** core.wasm compiled once per thread: instances share its code. @throws ENOENT, as above */
-export function coreModule(): WebAssembly.Module {
+function coreModule(): WebAssembly.Module {
   compiled ??= new WebAssembly.Module(coreModuleBytes());
   return compiled;
 }

@@ -79,7 +79,7 @@ export interface PreallocOptions {
 export type MappedRun = (block: number, lenBlocks: number, blkno: number, isNew: boolean) => void;
 
 /** Largest single allocation of fallocate, in blocks. */
-export const FALLOCATE_ALLOC_MAX_BLOCKS = 32768;
+const FALLOCATE_ALLOC_MAX_BLOCKS = 32768;
 
 export class BlockMap {
   private readonly e = newExt();

@@ -41,8 +41,8 @@ import type { Space } from './space.js';
 import type { Call, ReadIn, WriteIn } from './vfs.js';
 
 const EMPTY = new Uint8Array(0);
-export const SEEK_DATA = 3;
-export const SEEK_HOLE = 4;
+const SEEK_DATA = 3;
+const SEEK_HOLE = 4;
 
 /** A contiguous run of `lenBlocks` device blocks within a read or write. */
 export interface Piece {
@@ -465,7 +465,7 @@ export function placeIn(image: Uint8Array, first: number, p: Piece): Uint8Array 
 }
 
 /** @throws EISDIR, EINVAL */
-export function requireFile(inode: InodeRec): void {
+function requireFile(inode: InodeRec): void {
   if (inode.isDir) throw errnoError('EISDIR');
   if (!inode.isReg) throw errnoError('EINVAL');
 }

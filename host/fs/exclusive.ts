@@ -49,7 +49,7 @@ export interface Claim extends BlockRange {
 }
 
 /** The parts of `range` that are not offline; only these can have pages. @throws Wait, EIO */
-export function onlineRanges(extents: Extents, lock: LockPtr, ino: number, range: BlockRange):
+function onlineRanges(extents: Extents, lock: LockPtr, ino: number, range: BlockRange):
 BlockRange[] {
   const e = newExt();
   const found: BlockRange[] = [];

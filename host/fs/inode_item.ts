@@ -29,9 +29,9 @@ export const S_IFMT = 0o170000;
 export const S_IFDIR = 0o040000;
 export const S_IFREG = 0o100000;
 export const S_IFLNK = 0o120000;
-export const S_ISUID = 0o4000;
+const S_ISUID = 0o4000;
 export const S_ISGID = 0o2000;
-export const S_IXGRP = 0o010;
+const S_IXGRP = 0o010;
 
 /** Marks an index that has no item of this inode. */
 export const NO_SEQ = -1;
@@ -163,7 +163,7 @@ export function keptBits({ mode, gid }: InodeRec, inGroup: InGroup): number {
 }
 
 /** Size of inode items that this volume's format writes, in bytes. */
-export function inodeItemBytes(formatVersion: number): number {
+function inodeItemBytes(formatVersion: number): number {
   return formatVersion >= 2 ? INODE_FMT_V2_BYTES : INODE_FMT_V1_BYTES;
 }
 

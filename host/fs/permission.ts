@@ -32,7 +32,7 @@ const USER_SHIFT = 6;
 const GROUP_SHIFT = 3;
 
 /** Whether mode bits and access ACL (null: none) allow it. */
-export function permits(inode: InodeRec, acl: Acl | null, creds: Credentials, want: number):
+function permits(inode: InodeRec, acl: Acl | null, creds: Credentials, want: number):
 boolean {
   const { mode } = inode;
   if (creds.uid === inode.uid) return ((mode >> USER_SHIFT) & want) === want;

@@ -188,7 +188,7 @@ export function newSetAttr(): SetAttr {
 }
 
 /** The 88 byte attribute structure. */
-export function putAttr(v: DataView, o: number, a: Attr): void {
+function putAttr(v: DataView, o: number, a: Attr): void {
   putU64(v, o, a.ino);
   setPos(v, o + 8, a.size);
   putU64(v, o + 16, a.blocks);

@@ -40,15 +40,15 @@ import type { ErrnoName } from '../observe/errors.js';
 import { ScoutfsError, asScoutfsError, assert, errnoError } from '../observe/errors.js';
 import { LogBudget } from '../observe/refusals.js';
 
-export const RECONNECT_DELAY_MS = 100;
+const RECONNECT_DELAY_MS = 100;
 /** A member that becomes leader starts serving almost at once, so the first polls are faster. */
 const FAST_POLLS = 10;
 const FAST_POLL_MS = 10;
-export const CONNECT_TIMEOUT_MS = 1000;
+const CONNECT_TIMEOUT_MS = 1000;
 /** A server is unreachable when all connection attempts have timed out for this long. */
 const UNREACHABLE_MS = 5000;
 /** Inode numbers requested at a time. */
-export const ALLOC_INODES_NR = 10_240;
+const ALLOC_INODES_NR = 10_240;
 /** While a farewell has no response: interval for checking whether it was processed. */
 const FAREWELL_POLL_MS = 1000;
 

@@ -25,7 +25,7 @@ import type { Rec, TreeSpace } from '../core/trees.js';
 import { ERRNO, assert, errnoError } from '../observe/errors.js';
 
 /** Requests of this many blocks (8 MiB) bypass the cached extent, which is at most as long. */
-export const LARGE_ALLOC_BLOCKS = 2048;
+const LARGE_ALLOC_BLOCKS = 2048;
 /** First block of the data device that files may use. */
 const DATA_START_BLKNO = 64;
 /** Freed extents collected before they are put into the tree. */

@@ -43,7 +43,7 @@ import { OpenLogTree } from './open_log_tree.js';
 import { SyncGroup } from './sync_group.js';
 
 /** A commit follows the previous one after this time, unless the volume is quiet. */
-export const SYNC_DEADLINE_MS = 10_000;
+const SYNC_DEADLINE_MS = 10_000;
 /** After this time without activity on the volume, empty transactions are not committed. */
 export const QUIET_AFTER_MS = 300_000;
 const RETRY_MS = 2000;

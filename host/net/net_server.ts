@@ -46,7 +46,7 @@ import type { NetRequest, ResponseFn } from './peer.js';
 import { Peer } from './peer.js';
 
 /** How long a client may be without a socket before it is fenced. */
-export const RECONNECT_WAIT_MS = 20_000;
+const RECONNECT_WAIT_MS = 20_000;
 /** How long a socket may take to greet. */
 const GREETING_WAIT_MS = 20_000;
 /** Maximum sockets that have not greeted. Further ones are closed on accept. */

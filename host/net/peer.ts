@@ -32,9 +32,9 @@ import type { Header } from './messages.js';
 import { encodeMessage, wireErrno, wireError } from './messages.js';
 
 /** Maximum outstanding requests. Submitting more fails with ENOBUFS. */
-export const KEPT_MESSAGES_MAX = 1_000_000;
+const KEPT_MESSAGES_MAX = 1_000_000;
 /** Maximum bytes of unacknowledged responses. Above it, a new request closes the socket. */
-export const KEPT_RESPONSE_BYTES_MAX = 64 * 1024 * 1024;
+const KEPT_RESPONSE_BYTES_MAX = 64 * 1024 * 1024;
 /** Memory overhead of a kept message. */
 const KEPT_OVERHEAD_BYTES = 128;
 const RECV_SEQ_OFFSET = 8;

@@ -15,7 +15,7 @@
 import { errnoError } from './errors.js';
 
 /** Inode number of the root, as FUSE defines it. */
-export const CONTROL_ROOT_INO = 1;
+const CONTROL_ROOT_INO = 1;
 
 export interface ControlFile {
   /** The contents, with a newline only where upstream has one. If absent, the file is empty. */

@@ -18,7 +18,7 @@ export const LONG_WAIT_MS = 10_000;
 const NAMED_MAX = 4;
 
 /** `server for 12 s (no server: ...); request for 11 s (COMMIT_LOG_TREES); 3 more` */
-export function waitsText(waits: readonly Pending[], nowMs: number): string {
+function waitsText(waits: readonly Pending[], nowMs: number): string {
   const oldestFirst = [...waits].sort((a, b) => a.sinceMs - b.sinceMs);
   const named = oldestFirst.slice(0, NAMED_MAX).map((p) =>
     `${p.kind} for ${Math.floor((nowMs - p.sinceMs) / 1000)} s (${p.text})`);

@@ -32,7 +32,7 @@ import { checkAccounting, part, walkContext, walkVolume } from './check/walk.js'
 import type { WalkOptions } from './check/walk.js';
 import { probeOutdated } from './repair/newer.js';
 
-export type { CheckReport, CheckSummary } from './check/context.js';
+export type { CheckReport } from './check/context.js';
 export { pathsBehind } from './check/paths.js';
 export type { BlockPaths } from './check/paths.js';
 export { KINDS } from './check/report.js';

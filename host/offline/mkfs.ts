@@ -42,7 +42,7 @@ import { sizeText } from '../disk/sizes.js';
 import { hasSuperMagic, writeSuper } from '../disk/super.js';
 
 /** Devices smaller than this are refused unless allowed. */
-export const MIN_DEVICE_BYTES = 64 * 2 ** 30;
+const MIN_DEVICE_BYTES = 64 * 2 ** 30;
 /** Blocks in the list that feeds the server's first commits. */
 const FIRST_LIST_BLOCKS = 1024;
 const FS_BLKNO = META_DEV_START_BLKNO;

@@ -290,7 +290,7 @@ function collectLog({ val }: TreeItem, logs: LogTrees[]): void {
 }
 
 /** The super block as it is, without any check of it. @throws U64_RANGE, DEVICE_IO (EIO) */
-export function readSuperUnchecked(dev: Device): { block: Uint8Array; sb: SuperBlock } {
+function readSuperUnchecked(dev: Device): { block: Uint8Array; sb: SuperBlock } {
   const block = new Uint8Array(BLOCK_SM_SIZE);
   dev.readSync(SUPER_BLKNO * BLOCK_SM_SIZE, block);
   return { block, sb: SuperBlock.read(viewOf(block), 0) };

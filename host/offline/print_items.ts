@@ -34,7 +34,7 @@ export type ItemPrinter = (item: TreeItem) => string;
 const TARGET_SHOWN_BYTES = 255;
 
 /** Key, item seq and deletion mark: how file system trees and all parents begin. */
-export function keyLine(item: TreeItem): string {
+function keyLine(item: TreeItem): string {
   const mark = (item.flags & ITEM_FLAG_DELETION) === 0 ? '-' : 'd';
   return `    ${keyToString(item.key)} ${item.seq} ${mark}\n`;
 }

@@ -59,7 +59,6 @@ import { Trees } from './repair/trees.js';
 import type { RawSuper } from '../disk/super.js';
 
 export { LOSSES } from './repair/losses.js';
-export type { Loss, NamedInode } from './repair/losses.js';
 
 /** Space that one edit may take in a leaf. */
 const EDIT_BYTES_MAX = 1024;

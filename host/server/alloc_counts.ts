@@ -59,7 +59,7 @@ export async function countStable(core: Core, what: string,
 }
 
 /** @throws ESTALE when the roots are no longer those of the last commit */
-export async function countFree(core: Core, sb: SuperBlock): Promise<VolumeCounts> {
+async function countFree(core: Core, sb: SuperBlock): Promise<VolumeCounts> {
   const free: FreeCount[] = [];
   const add = (owner: number, id: bigint, meta: boolean, avail: boolean, blocks: number): void => {
     free.push({ owner, id, meta, avail, blocks });

@@ -25,7 +25,7 @@ import type { Pending } from '../observe/pending.js';
 import { hex16 } from '../util/text.js';
 
 /** How long a request may be without progress. */
-export const FENCE_TIMEOUT_MS = 30_000;
+const FENCE_TIMEOUT_MS = 30_000;
 /** While waiting for requests, the `recheck` callback runs once per this many polls. */
 const RECHECK_POLLS = 10;
 /** How many times the local agent rechecks an unclear state; this lasts as long as that timeout. */

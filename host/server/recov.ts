@@ -14,7 +14,7 @@ import { hex16 } from '../util/text.js';
 export const RECOV_GREETING = 1;
 export const RECOV_LOCKS = 2;
 /** How long clients may take to recover with a new server. */
-export const RECOVERY_TIMEOUT_MS = 30_000;
+const RECOVERY_TIMEOUT_MS = 30_000;
 
 export class Recovery {
   private readonly outstanding = new Map<bigint, number>();

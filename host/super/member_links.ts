@@ -14,7 +14,7 @@ import type { MemberConnection } from '../net/member_messages.js';
 import { isMarkedRid } from '../net/rid_mark.js';
 
 /** A live mount reconnects, and a live member replies, well within this time. */
-export const DOWN_MS = 5000;
+const DOWN_MS = 5000;
 
 export type Link = 'up' | 'down';
 

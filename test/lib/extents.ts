@@ -8,8 +8,8 @@ import { ERRNO } from '../../host/observe/errors.js';
 import { BLOCK_BYTES, keyBytes } from './treespace.js';
 import type { Space } from './treespace.js';
 
-export const FREE_BLKNO_ZONE = 36;
-export const FREE_ORDER_ZONE = 40;
+const FREE_BLKNO_ZONE = 36;
+const FREE_ORDER_ZONE = 40;
 const ZONE_BITMAP_BYTES = 128;
 
 export type Run = [start: number, len: number];
@@ -45,7 +45,7 @@ export function btreeOf(s: Space, root: Rec): Rec {
 }
 
 /** Runs a call that returns 0 or a negative errno, waiting for blocks. */
-export async function call(s: Space, fn: () => number): Promise<number> {
+async function call(s: Space, fn: () => number): Promise<number> {
   return s.core.run(fn);
 }
 

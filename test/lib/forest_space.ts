@@ -13,7 +13,7 @@ import { NotCached } from './item_cache.js';
 import { commitSpace, keyBytes, makeSpace } from './treespace.js';
 import type { Space } from './treespace.js';
 
-export const LT_BYTES = 472;
+const LT_BYTES = 472;
 export const LT_ITEM_ROOT = 64;
 const LT_BLOOM_REF = 88;
 const LT_FINALIZE_SEQ = 440;

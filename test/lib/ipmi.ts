@@ -12,7 +12,7 @@ import { until } from './clustermounts.js';
 import { skipWithout } from './mounted.js';
 import { Background } from './nodes.js';
 
-export const BMC_USER = 'admin';
+const BMC_USER = 'admin';
 export const BMC_PASSWORD = 'secret';
 
 export interface BmcOptions {

@@ -7,7 +7,7 @@ import type { Space } from './treespace.js';
 
 const ROOT_BYTES = 24;
 /** Upstream's arguments: btree.md 7. */
-export const MERGE_DEFAULTS = {
+const MERGE_DEFAULTS = {
   subtree: false, dirtyMaxBlocks: 1024, allocLowNr: 10, windowBytes: 2 << 20,
 };
 

@@ -19,7 +19,7 @@ export interface RawEntry {
 }
 
 /** A reference as it stands in a parent item or a root. */
-export function refBytes(blkno: number, seq = 1n): Uint8Array {
+function refBytes(blkno: number, seq = 1n): Uint8Array {
   const b = new Uint8Array(16);
   const v = new DataView(b.buffer);
   v.setBigUint64(0, BigInt(blkno), true);

@@ -123,7 +123,7 @@ export function freeItems(start: number, len: number): Item[] {
 }
 
 /** Takes blocks off the front of the first extent of `data_alloc`. */
-export function allocData(v: Victim, n: number): number {
+function allocData(v: Victim, n: number): number {
   const leaf = v.sb().dataAlloc.root.ref.blkno;
   let start = 0;
   v.editNode(leaf, (items) => {
@@ -304,7 +304,7 @@ export function writeEntry(v: DataView, o: number, e: SrchEntry): void {
 }
 
 /** A sorted leaf. */
-export function srchLeaf(v: Victim, entries: SrchEntry[]): BlockRef {
+function srchLeaf(v: Victim, entries: SrchEntry[]): BlockRef {
   return v.newBlock(BLOCK_MAGIC_SRCH_BLOCK, (b) => {
     const bytes = encodeEntries(entries);
     const first = entries[0] ?? ZERO_ENTRY;
@@ -317,7 +317,7 @@ export function srchLeaf(v: Victim, entries: SrchEntry[]): BlockRef {
 }
 
 /** A sorted file of two leaves below a parent. */
-export function srchFile(v: Victim, blocks: [SrchEntry[], SrchEntry[]]): SrchFile {
+function srchFile(v: Victim, blocks: [SrchEntry[], SrchEntry[]]): SrchFile {
   const refs = blocks.map((b) => srchLeaf(v, b));
   const ref = v.newBlock(BLOCK_MAGIC_SRCH_PARENT, (b) => {
     refs.forEach((r, i) => { BlockRef.write(b, 32 + i * 16, r); });
@@ -327,11 +327,11 @@ export function srchFile(v: Victim, blocks: [SrchEntry[], SrchEntry[]]): SrchFil
     entries: all.length, height: 2 };
 }
 
-export const sortedItem = (f: SrchFile): Item =>
+const sortedItem = (f: SrchFile): Item =>
   item(key(32, 0, 8, f.blocks, f.ref.blkno), encode(SrchFile, f), 0n);
-export const pendingItem = (c: SrchCompact): Item =>
+const pendingItem = (c: SrchCompact): Item =>
   item(key(32, 0, 12, c.id), encode(SrchCompact, c), 0n);
-export const busyItem = (rid: bigint, c: SrchCompact): Item =>
+const busyItem = (rid: bigint, c: SrchCompact): Item =>
   item(key(32, 0, 16, rid, c.id), encode(SrchCompact, c), 0n);
 
 const ENTRIES: [SrchEntry[], SrchEntry[]] = [

@@ -208,7 +208,7 @@ export class SimNet implements Net {
 }
 
 /** One process's sockets, which end with it. */
-export class HostNet implements Net {
+class HostNet implements Net {
   private readonly sockets = new Set<SimSocket>();
   private readonly bound = new Set<{ close(): Promise<void> }>();
   private killed = false;

@@ -38,8 +38,8 @@ export const S = {
   IFREG: 0o100000, IFLNK: 0o120000, IFSOCK: 0o140000,
 } as const;
 export const SEEK = { SET: 0, CUR: 1, END: 2, DATA: 3, HOLE: 4 } as const;
-export const UTIME_NOW = 0x3fffffff;
-export const UTIME_OMIT = 0x3ffffffe;
+const UTIME_NOW = 0x3fffffff;
+const UTIME_OMIT = 0x3ffffffe;
 export const PROT = { READ: 1, WRITE: 2 } as const;
 export const MAP = { SHARED: 1, PRIVATE: 2 } as const;
 export const MS = { ASYNC: 1, SYNC: 4 } as const;

@@ -46,7 +46,7 @@ export function levelVec(b: RawBlock): LevelVec {
   };
 }
 
-export function itemsCrc(leaves: RawBlock[]): string {
+function itemsCrc(leaves: RawBlock[]): string {
   let crc = 0xffffffff;
   for (const leaf of leaves) {
     for (const it of leaf.items) {

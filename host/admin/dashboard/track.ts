@@ -11,7 +11,7 @@ import type { SeriesName, Track } from './state.js';
 import { SERIES } from './state.js';
 
 /** Ten minutes. */
-export const POINTS_MAX = 600;
+const POINTS_MAX = 600;
 const TYPICAL = 0.5;
 const SLOW = 0.99;
 

@@ -135,7 +135,7 @@ interface Connection {
 }
 
 /** Rows of /proc/net/tcp; addresses are in host byte order. */
-export function parseConnections(text: string): Connection[] {
+function parseConnections(text: string): Connection[] {
   const place = (hex = ''): string => {
     const [addr = '', port = ''] = hex.split(':');
     const bytes = addr.match(/../g) ?? [];

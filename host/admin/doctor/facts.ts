@@ -48,7 +48,7 @@ const STDERR = 2;
 const FATAL = 'FATAL ERROR';
 
 /** Files read from every control tree. */
-export const MOUNT_FILES = [
+const MOUNT_FILES = [
   ...CLUSTER_FILES, 'fence/*/*', 'debug/volume', 'debug/sync', 'log_level', 'cluster_key',
   'mount_options/quorum_heartbeat_timeout_ms', 'debug/trigger/*', 'debug/holds',
   'counters/net_recv_invalid_message', 'counters/quorum_recv_invalid', 'counters/corrupt_*',

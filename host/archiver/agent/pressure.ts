@@ -41,7 +41,7 @@ const HEALTHY_STALL_MS = 10 * MINUTE_MS;
 const FAILURES_MAX = 3;
 
 /** The space that writers leave for staging. It stays above the high watermark. */
-export function reserveBytesOf(totalBytes: number, high: number): number {
+function reserveBytesOf(totalBytes: number, high: number): number {
   return Math.floor(Math.min(RESERVE_BYTES_MAX,
     totalBytes * Math.min(RESERVE_SHARE, Math.max(RESERVE_SHARE / 4, (1 - high) / 2))));
 }

@@ -38,7 +38,7 @@ import { confirmHead, coveredSeq, tick, writePart } from './writer.js';
 export type { CatalogueDeps, Maintained, MaintainOptions };
 
 /** The `code` of the error for a volume that must not write to its targets. */
-export const NOT_OWNER = 'ARCHIVE_NOT_OWNER';
+const NOT_OWNER = 'ARCHIVE_NOT_OWNER';
 /** How many of the newest parts the ownership check examines. */
 const OWNERSHIP_PARTS = 8;
 const INCOMPLETE_SHOWN_MAX = 1000;

@@ -20,7 +20,7 @@ import { ScoutfsError } from '../../observe/errors.js';
 import { LINE_BYTES_MAX } from './line.js';
 
 export const PART_PREFIX = 'n/';
-export const PART_FORMAT = 1;
+const PART_FORMAT = 1;
 /** The writer closes a part near 32 MiB of text, so real parts are far smaller. */
 export const PART_BYTES_MAX = 128 << 20;
 const BLOCK_TEXT_BYTES = 1 << 20;

@@ -45,7 +45,7 @@ export interface Header {
   bytes: Buffer;
 }
 
-export const base64 = (bytes: Buffer): string => bytes.toString('base64').replace(/=+$/, '');
+const base64 = (bytes: Buffer): string => bytes.toString('base64').replace(/=+$/, '');
 
 function fromBase64(text: string): Buffer {
   const bytes = Buffer.from(text, 'base64');

@@ -16,8 +16,8 @@ import type { ErrnoName } from '../../observe/errors.js';
 
 /** Exit statuses of mount(8) and umount(8). */
 export const EXIT_USAGE = 1;
-export const EXIT_SYSTEM = 2;
-export const EXIT_INTERRUPTED = 8;
+const EXIT_SYSTEM = 2;
+const EXIT_INTERRUPTED = 8;
 export const EXIT_FAILURE = 32;
 
 /** Options with an argument. */

@@ -32,7 +32,7 @@ interface UmountWords {
 }
 
 /** Parses the helper's arguments; null for invalid usage. */
-export function umountWords(argv: readonly string[]): UmountWords | null {
+function umountWords(argv: readonly string[]): UmountWords | null {
   const dirs: string[] = [];
   const flags = new Set<string>();
   const passed: string[] = [];

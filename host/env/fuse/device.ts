@@ -39,7 +39,7 @@ export const DRAIN_REQUESTS_MAX = 8;
 /** Time after which a wake-up starts no further request. */
 const DRAIN_TIME_MAX_MS = 1;
 /** Room for the largest copied reply: a directory listing or xattr of 1 MiB and its header. */
-export const REPLY_BYTES = (1 << 20) + 4096;
+const REPLY_BYTES = (1 << 20) + 4096;
 /** More than the kernel can queue at once; guards against callers that never stop. */
 const CATCH_UP_REQUESTS_MAX = 4096;
 const REQUEST_BYTES_MAX = SLOT_BYTES - REQUEST_OFF;

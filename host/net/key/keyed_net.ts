@@ -14,7 +14,7 @@ import { KeyedDatagrams } from './keyed_datagrams.js';
 import { KeyedSocket } from './keyed_socket.js';
 import type { KeyRing } from './key_ring.js';
 
-export const HANDSHAKE_TIMEOUT_MS = 10_000;
+const HANDSHAKE_TIMEOUT_MS = 10_000;
 export const HANDSHAKES_MAX = 256;
 
 export interface KeyedNetDeps {

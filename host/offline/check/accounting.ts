@@ -16,7 +16,7 @@ import type { MemoryBudget } from './memory.js';
 import type { Reporter, Where } from './report.js';
 
 /** Kinds of places; those from `freeFirst` on mean that the block is free. */
-export const PLACES = ['nowhere', 'the fs tree', 'the tree of log trees', 'the log merge tree',
+const PLACES = ['nowhere', 'the fs tree', 'the tree of log trees', 'the log merge tree',
   'the tree of mounted clients', 'the srch tree', 'a free extent tree', 'a block list',
   'a log tree', 'a bloom filter', 'a srch file', 'a merged subtree', 'a log tree being freed',
   'a srch compaction',

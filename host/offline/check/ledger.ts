@@ -18,7 +18,7 @@ import { keyText } from './keys.js';
 import type { MemoryBudget } from './memory.js';
 
 /** The pairs that are matched. The first of each pair is the plus side. */
-export const MATCHES = ['index/inode', 'orphan/inode', 'dirent/readdir', 'readdir/backref',
+const MATCHES = ['index/inode', 'orphan/inode', 'dirent/readdir', 'readdir/backref',
   'indx/xattr', 'srch/xattr', 'blkno/order'] as const;
 export type Match = (typeof MATCHES)[number];
 

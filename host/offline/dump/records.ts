@@ -26,7 +26,7 @@ export const MAGIC_BYTES = MAGIC.length;
 export const DUMP_VERSION = 1;
 export const RECORD_BYTES = 32;
 /** The head lists the volume's check findings, which are truncated to fit. */
-export const PAYLOAD_MAX_BYTES = 1 << 20;
+const PAYLOAD_MAX_BYTES = 1 << 20;
 /** This level achieves most of the compression of the higher ones in a third of the time. */
 const LEVEL = 3;
 

@@ -18,7 +18,7 @@ import type { Id } from './version.js';
 const INODE_CRTIME = [144, 156] as const;
 
 /** Whether a gap may hold a newer version of an item. */
-export function mayReplace(gap: Gap, item: Live): boolean {
+function mayReplace(gap: Gap, item: Live): boolean {
   return gap.log !== null && gap.log !== item.log
     && (gap.seq ?? gap.log.lt.maxItemSeq) > item.seq;
 }

@@ -30,7 +30,7 @@ export interface MemberOptions {
 }
 
 /** Debug views of the server, by the names of upstream's files; the last two are ours. */
-export const SERVER_VIEWS = [
+const SERVER_VIEWS = [
   'server_locks', 'server_lock_stats', 'connections', 'messages', 'mounts', 'server_file_locks',
 ] as const;
 export type ServerView = (typeof SERVER_VIEWS)[number];

@@ -2,6 +2,7 @@
 import type { Inode } from '../../../host/archiver/catalogue/line.js';
 import type { Entry } from '../../../host/archiver/catalogue/snapshot.js';
 import { isManagerXattr } from '../../../host/archiver/record.js';
+import { holesOf } from '../../../host/archiver/restore/contents.js';
 import type { InodeCreator } from '../../../host/archiver/restore/rebuild.js';
 import type { Leaf } from '../../../host/archiver/restore/versions.js';
 import type { SimMount, SimNode } from '../sim_cluster.js';
@@ -50,7 +51,7 @@ export class SimCreator implements InodeCreator<string> {
     node.size = Number(inode.size);
     if (contents === null) return;
     node.dataVersion = inode.version;
-    const holes = [...this.manager.holesOf(inode, contents.record)];
+    const holes = [...holesOf(inode, contents.record)];
     for (let at = 0; at < node.size; at += BLOCK) {
       if (holes.some(([offset, length]) => at >= offset && at < offset + length)) continue;
       node.blocks.set(at / BLOCK, OFFLINE);

@@ -66,7 +66,7 @@ export function nodesOf(v: PageVolume): ClusterNode[] {
 }
 
 /** Lock waiters and holders, by rid. */
-export function lockWaits(v: PageVolume): { waiter: string; holder: string; secs: number }[] {
+function lockWaits(v: PageVolume): { waiter: string; holder: string; secs: number }[] {
   return v.waiting.flatMap(({ kind, text, secs }) => {
     const [, waiter = '', holders = ''] = / rid (\w+) waits_for ([\w,]+)$/.exec(text) ?? [];
     return kind !== 'lock_request' ? []

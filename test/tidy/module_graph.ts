@@ -1,0 +1,119 @@
+/**
+ * The imports and exports of a set of modules. They are read from the syntax alone, which takes a
+ * fraction of the time of a type check.
+ */
+import { dirname, join } from 'node:path';
+import ts from 'typescript';
+
+interface Module {
+  /** Exported names, and whether each is a type that the module itself refers to. */
+  exports: Map<string, boolean>;
+  /** The modules of its `export *`. */
+  stars: string[];
+  /** The names that it takes from other modules. */
+  uses: [path: string, name: string][];
+  /** The modules that are loaded before it. */
+  loads: string[];
+}
+
+export type Graph = Map<string, Module>;
+
+function descendants(node: ts.Node, all: ts.Node[] = []): ts.Node[] {
+  all.push(node);
+  ts.forEachChild(node, (child) => { descendants(child, all); });
+  return all;
+}
+
+function boundNames(name: ts.BindingName): string[] {
+  return ts.isIdentifier(name) ? [name.text]
+    : name.elements.flatMap((e) => (ts.isBindingElement(e) ? boundNames(e.name) : []));
+}
+
+function exportedNames(node: ts.Statement): string[] {
+  if (ts.isExportDeclaration(node) && node.exportClause !== undefined) {
+    const clause = node.exportClause;
+    return (ts.isNamedExports(clause) ? clause.elements : [clause]).map((e) => e.name.text);
+  }
+  const modifiers = ts.canHaveModifiers(node) ? ts.getModifiers(node) ?? [] : [];
+  if (!modifiers.some((m) => m.kind === ts.SyntaxKind.ExportKeyword)) return [];
+  if (modifiers.some((m) => m.kind === ts.SyntaxKind.DefaultKeyword)) return [];
+  return ts.isVariableStatement(node)
+    ? node.declarationList.declarations.flatMap((d) => boundNames(d.name))
+    : [(node as ts.DeclarationStatement).name?.text ?? ''];
+}
+
+function parse(path: string, text: string): Module {
+  const file = ts.createSourceFile(path, text,
+    { languageVersion: ts.ScriptTarget.Latest, jsDocParsingMode: ts.JSDocParsingMode.ParseNone });
+  const nodes = descendants(file);
+  const words = nodes.filter(ts.isIdentifier).map((node) => node.text);
+  const module: Module = { exports: new Map(), stars: [], uses: [], loads: [] };
+  // Scripts import the compiled modules.
+  const resolve = (specifier: ts.Expression): string =>
+    join(dirname(path), (specifier as ts.StringLiteral).text).replace(/^dist\//, '')
+      .replace(/\.js$/, '.ts');
+  /** Of a module that is imported whole, every name that occurs in this file counts as used. */
+  const useWhole = (from: string): void => {
+    for (const word of new Set(words)) module.uses.push([from, word]);
+  };
+
+  for (const node of file.statements) {
+    const isType = ts.isInterfaceDeclaration(node) || ts.isTypeAliasDeclaration(node);
+    for (const name of exportedNames(node)) {
+      module.exports.set(name, isType && words.indexOf(name) !== words.lastIndexOf(name));
+    }
+    const isImport = ts.isImportDeclaration(node);
+    if (!(isImport || ts.isExportDeclaration(node)) || node.moduleSpecifier === undefined) continue;
+    const from = resolve(node.moduleSpecifier);
+    const isTypeOnly = isImport
+      ? node.importClause?.phaseModifier === ts.SyntaxKind.TypeKeyword : node.isTypeOnly;
+    if (!isTypeOnly) module.loads.push(from);
+    const names = isImport ? node.importClause?.namedBindings : node.exportClause;
+    if (names === undefined) {
+      if (!isImport) module.stars.push(from);
+    } else if (ts.isNamespaceImport(names)) useWhole(from);
+    else if (ts.isNamespaceExport(names)) module.uses.push([from, '*']);
+    else for (const e of names.elements) module.uses.push([from, (e.propertyName ?? e.name).text]);
+  }
+  for (const { expression, arguments: [specifier] } of nodes.filter(ts.isCallExpression)) {
+    if (expression.kind !== ts.SyntaxKind.ImportKeyword || specifier === undefined) continue;
+    if (ts.isStringLiteral(specifier)) useWhole(resolve(specifier));
+  }
+  return module;
+}
+
+export function graphOf(sources: Record<string, string>): Graph {
+  return new Map(Object.entries(sources).map(([path, text]) => [path, parse(path, text)]));
+}
+
+/**
+ * The exports that no module imports, as `PATH: NAME`. A type that its own module refers to is not
+ * listed, because callers use it without naming it.
+ * @param entries modules whose exports all count as used
+ */
+export function unusedExports(graph: Graph, entries: readonly string[]): string[] {
+  const used = new Set<string>();
+  const use = (path: string, name: string): void => {
+    used.add(`${path}: ${name}`);
+    for (const star of graph.get(path)?.stars ?? []) use(star, name);
+  };
+  for (const path of entries) use(path, '*');
+  for (const { uses } of graph.values()) for (const [path, name] of uses) use(path, name);
+  return [...graph].filter(([path]) => !used.has(`${path}: *`)).flatMap(([path, { exports }]) =>
+    [...exports].filter(([, isOwnType]) => !isOwnType).map(([name]) => `${path}: ${name}`))
+    .filter((each) => !used.has(each));
+}
+
+/** At least one cycle of each group of modules that load each other, as `A -> B -> A`. */
+export function importCycles(graph: Graph): string[] {
+  const cycles: string[] = [];
+  const visited = new Set<string>();
+  const visit = (path: string, above: string[]): void => {
+    if (above.includes(path)) cycles.push([...above.slice(above.indexOf(path)), path].join(' -> '));
+    if (visited.has(path)) return;
+    visited.add(path);
+    for (const next of graph.get(path)?.loads ?? []) visit(next, [...above, path]);
+  };
+  for (const path of graph.keys()) visit(path, []);
+  return cycles;
+}

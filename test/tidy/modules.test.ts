@@ -1,0 +1,47 @@
+/** The program has no unused exports and no import cycles. */
+import { readFileSync, readdirSync } from 'node:fs';
+import { join } from 'node:path';
+import t from 'tap';
+import { repoDir } from '../lib/shared.js';
+import { graphOf, importCycles, unusedExports } from './module_graph.js';
+
+/** The public library, and the modules that are loaded by a computed path. */
+const ENTRIES = ['host/index.ts', 'host/env/archive_libs.ts'];
+
+const paths = ['host', 'test', 'bench', 'scripts'].flatMap((dir) =>
+  readdirSync(join(repoDir, dir), { recursive: true, encoding: 'utf8' })
+    .filter((f) => /(?<!\.d)\.[jt]s$/.test(f)).map((f) => join(dir, f)));
+const graph = graphOf(Object.fromEntries(
+  paths.map((path) => [path, readFileSync(join(repoDir, path), 'utf8')])));
+
+t.test('every export of the program and of test/lib is imported', async (t) => {
+  t.strictSame(unusedExports(graph, ENTRIES).filter((e) => /^(host|test\/lib)\//.test(e)), [],
+    'delete these, or remove their `export`');
+});
+
+t.test('the program has no import cycles', async (t) => {
+  t.strictSame(importCycles(graph).filter((cycle) => cycle.startsWith('host/')), []);
+});
+
+t.test('unused exports are detected', async (t) => {
+  t.strictSame(unusedExports(graphOf({
+    'index.ts': `export { named as renamed } from './all.js'; export * as open from './open.js';
+      import * as B from './b.js'; B.member(); (await import('./c.js')).lazy();`,
+    'all.ts': "export * from './a.js'; export { passedOn } from './b.js';",
+    'a.ts': `export interface Options {} export type Dead = 1; export const [local, dead] = [1, 2];
+      export function named(o: Options) { return local; }`,
+    'b.ts': 'export function member() {} export class Other {} export const passedOn = 1;',
+    'c.ts': 'export function lazy() {} export function named2() {}',
+    'open.ts': 'export const anything = 1;',
+  }), ['index.ts']),
+  ['all.ts: passedOn', 'a.ts: Dead', 'a.ts: local', 'a.ts: dead', 'b.ts: Other', 'c.ts: named2']);
+});
+
+t.test('import cycles are detected, except through types', async (t) => {
+  t.strictSame(importCycles(graphOf({
+    'a.ts': "import './b.js'; import './d.js';",
+    'b.ts': "export * from './c.js';",
+    'c.ts': "import { a } from './a.js';",
+    'd.ts': "import type { A } from './a.js';",
+  })), ['a.ts -> b.ts -> c.ts -> a.ts']);
+});
