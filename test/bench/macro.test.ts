@@ -18,7 +18,7 @@ const run = (own: number[], base = [1000]) => runOf(1, own.length, new Map([
 const saved = (runs: Saved['runs'], command = 'npm run bench:macro'): Saved =>
   ({ format: 1, at: '2026-01-01T00:00:00.000Z', machine: 'm', command, runs });
 
-t.test('medians, and ratios to what ran in the same rounds', (t) => {
+t.test('medians, and ratios between subjects of the same round', (t) => {
   const now = run([100, 900, 500]);
   t.equal(medians(now, 'scoutfs', 'create')?.opsPerSec, 500, 'one slow round does not count');
   t.equal(ratio(now, 'scoutfs', 'create', 'memfs'), 0.5);
@@ -30,7 +30,7 @@ t.test('medians, and ratios to what ran in the same rounds', (t) => {
   t.end();
 });
 
-t.test('without memfs the first subject is the base', (t) => {
+t.test('without memfs the first subject is the baseline', (t) => {
   const builds = (opsPerSec: number) => runOf(1, 1, new Map([
     ['scoutfs', new Map([['create', [phase(1000)]]])],
     ['old', new Map([['create', [phase(opsPerSec)]]])],
@@ -41,7 +41,7 @@ t.test('without memfs the first subject is the base', (t) => {
   t.end();
 });
 
-t.test('wrong options are refused in one line', (t) => {
+t.test('invalid options get a one-line error', (t) => {
   const program = fileURLToPath(new URL('../../bench/macro/index.js', import.meta.url));
   for (const [args, why] of Object.entries({
     '--rounds five': '--rounds takes a whole number like 3, not "five"',
@@ -60,12 +60,12 @@ t.test('wrong options are refused in one line', (t) => {
   t.end();
 });
 
-t.test('a page of it', (t) => {
+t.test('the HTML report', (t) => {
   const html = page(saved([run([500])], 'x --build <b>="&"'), saved([run([250])]));
   t.match(html, '<code>x --build &lt;b&gt;=&quot;&amp;&quot;</code>');
   t.match(html, /scoutfs<\/dt><dd>500\/s .*<\/dd><dd class="bar" style="width:50.0%/);
   t.match(html, '2.00 × before');
-  t.notMatch(html, /<script|<link|src=/, 'it needs nothing else');
+  t.notMatch(html, /<script|<link|src=/, 'self-contained');
   t.end();
 });
 

@@ -48,7 +48,7 @@ const SLOT = { nr: 3, at: { addr: 0x0a000001, port: 7000 } };
 const { QUORUM_EVENT_BEGIN: BEGIN, QUORUM_EVENT_ELECT: ELECT, QUORUM_EVENT_STOP: STOP,
   QUORUM_EVENT_END: END } = F;
 
-t.test('the line of a slot', async (t) => {
+t.test('the status line of a slot', async (t) => {
   const zeros = hex16(0n);
   const head = 'slot 3 addr 10.0.0.1:7000 state';
   t.equal(memberLine(SLOT, null), `${head} unreadable rid ${zeros} term 0`);
@@ -78,7 +78,7 @@ const MEMBERS = [
   `slot 2 addr 10.0.0.3:7000 state leader rid ${hex16(3n)} term 4`,
   `slot 4 addr 10.0.0.5:7000 state absent rid ${hex16(0n)} term 2`, ''].join('\n');
 
-t.test('seen from the leader', async (t) => {
+t.test('cluster status on the leader', async (t) => {
   const [c] = clustersOf([answer(1n, 0, {
     'quorum/status': 'quorum_slot_nr 0\nterm 9\nrole 2 (leader)\n' +
       'last_recv from 1 term 9 type 1 secs_since 5.250000000\n',
@@ -104,10 +104,10 @@ t.test('seen from the leader', async (t) => {
   t.match(text, /^volume 000000000000000a: led by slot 0 at 10\.0\.0\.1:7000 in term 9\n/);
   t.match(text, /\n {2}2 +10\.0\.0\.3:7000 +stale_leader +no +- +0+3 +-\n/);
   t.match(text, /\n {2}11\.0s +lock +\/mnt\/1 +start 1 end 2\n/);
-  t.notMatch(text, /STATFS/, 'what has just begun is no wait');
+  t.notMatch(text, /STATFS/, 'recent operations are not listed');
 });
 
-t.test('seen from followers and plain clients', async (t) => {
+t.test('cluster status on followers and non-quorum clients', async (t) => {
   const follower = answer(2n, 1, {
     'quorum/status': 'term 9\nrole 0 (follower)\nlast_recv from 0 term 9 type 2 secs_since 0.050000000\n',
     'quorum/is_leader': '0', 'debug/members': MEMBERS, 'debug/mounts': '', 'debug/pending': '',
@@ -123,7 +123,7 @@ t.test('seen from followers and plain clients', async (t) => {
   t.match(text, /No pending waits\.$/);
 });
 
-t.test('events and standings follow the device', async (t) => {
+t.test('events and member states follow the on-disk state', async (t) => {
   const membership = new Membership();
   const item = (rid: bigint, quorum: boolean): MountedClient => ({ rid, quorum, addr: SLOT.at });
   const read = (nowSec: number, events: Parameters<typeof block>[0], mounted: MountedClient[],
@@ -196,7 +196,7 @@ t.test('a key mismatch is printed once, whatever ids the datagrams carry', async
   t.match(lines[0], /slot 1 .*cluster key mismatch/);
 });
 
-t.test('trees that say nothing, or nonsense', async (t) => {
+t.test('empty or malformed control trees', async (t) => {
   const [c, other, ...more] = clustersOf([
     answer(1n, 0, null, { stopped: true }), answer(2n, 1, null),
     answer(3n, null, { 'debug/members': 'x\n\n', 'debug/pending': '\u0000\nlock' }, { fsid: 11n })]);

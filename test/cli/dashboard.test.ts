@@ -36,8 +36,8 @@ t.test('counters become rates', async (t) => {
   const change = changeBetween(at(10, 100), at(12, 300));
   t.match(change?.point, { reads: 100, writes: 0, names: 0, readBytes: 409_600, offlineWaiters: 2 });
   t.ok((change?.point.slowSecs ?? 0) > 500e-6 && (change?.point.slowSecs ?? 1) <= 1e-3);
-  t.equal(changeBetween(undefined, at(10, 100)), null, 'the first reading says nothing');
-  t.equal(changeBetween(at(10, 100), at(12, 5)), null, 'a mount that began anew');
+  t.equal(changeBetween(undefined, at(10, 100)), null, 'the first sample gives no rate');
+  t.equal(changeBetween(at(10, 100), at(12, 5)), null, 'a restarted mount');
   t.equal(changeBetween(at(10, 1), at(10, 1)), null);
   const idle = changeBetween(at(10, 5), at(11, 5));
   t.match(idle?.point, { reads: 0, slowSecs: null }, 'no operation took any time');
@@ -52,7 +52,7 @@ t.test('quantiles', async (t) => {
   t.equal(quantile(longest, 0.99), 60, 'more than the last bound is not known');
 });
 
-t.test('only what is new is sent', async (t) => {
+t.test('only changes are sent', async (t) => {
   const log = new TrackLog();
   for (let seq = 1; seq <= 700; seq++) log.add(seq, seq, null);
   t.equal(log.since(0).at.length, 600);
@@ -87,7 +87,7 @@ function fakeFeed(): Feed {
   });
 }
 
-t.test('who gets the page', async (t) => {
+t.test('access control', async (t) => {
   const pages = new Pages(PAGE_DIR, 'secret', fakeFeed());
   t.match(await pages.reply('/secret/', '127.0.0.1:80'), { status: 200, type: /^text\/html/ });
   t.match(await pages.reply('/secret/', 'localhost:8000'), { status: 200 }, 'through a tunnel');
@@ -100,7 +100,7 @@ t.test('who gets the page', async (t) => {
   }
 });
 
-t.test('names stay text', { skip: skipWithoutBrowser() }, async (t) => {
+t.test('names are not interpreted as HTML', { skip: skipWithoutBrowser() }, async (t) => {
   const feed = fakeFeed();
   await feed.start();
   const pages = new Pages(PAGE_DIR, 'secret', feed);
@@ -111,7 +111,7 @@ t.test('names stay text', { skip: skipWithoutBrowser() }, async (t) => {
     feed.stop();
     await server.close();
   });
-  await page.look({ width: 400 });
+  await page.setViewport({ width: 400 });
   await page.open(`http://127.0.0.1:${server.port}/secret/`);
   await page.until('document.querySelector("#findings li.trouble")');
   await page.until('document.querySelectorAll("#charts canvas").length === 6');
@@ -123,12 +123,12 @@ t.test('names stay text', { skip: skipWithoutBrowser() }, async (t) => {
   t.strictSame(await page.value('["className", "textContent"].map((p) => ' +
     'document.querySelector("#status")[p])'), ['ill', `${EVIL}: ${EVIL}`], "doctor's worst finding");
   t.equal(await page.value('window.evil'), undefined);
-  t.ok(await page.value('document.documentElement.scrollWidth <= 400'), 'a phone shows its width');
+  t.ok(await page.value('document.documentElement.scrollWidth <= 400'), 'fits a phone screen');
   t.strictSame(await page.value(`[...document.querySelectorAll(
     'button, select, summary, [role=img], [role=region], table')].filter((e) =>
     (e.getAttribute('aria-label') ?? e.textContent ?? '') === '').length`), 0, 'all have names');
   await page.until(
     '/reads [1-9]/.test(document.querySelector(".plot").getAttribute("aria-label"))');
-  t.pass('a chart says its numbers');
-  t.strictSame(page.complaints, []);
+  t.pass('a chart exposes its values');
+  t.strictSame(page.errors, []);
 });

@@ -106,13 +106,14 @@ const led = (state: string): Record<string, string> => ({
 const connection = (resent: string): string => 'head\n' +
   `   0: 0100090A:9C40 0200090A:1388 01 00000800:00000000 01:00000014 ${resent} 0 0 1\n`;
 
-const TROUBLES: readonly [what: string, check: string, Level, RegExp, Prepared][] = [
+const PROBLEMS: readonly [what: string, check: string, Level, RegExp, Prepared][] = [
   ['an old kernel', 'kernel', 'note', /Linux 6\.12.* dentries are not cached/,
     { host: { '/proc/sys/kernel/osrelease': '6.12.3\n' } }],
   ['no FUSE', 'fuse', 'trouble', /dev\/fuse: is missing/, { host: { '/dev/fuse': '' } }],
-  ['a time limit for requests', 'fuse', 'warning', /default_request_timeout is 60 s/,
+  ['a FUSE request timeout', 'fuse', 'warning', /default_request_timeout is 60 s/,
     { host: { '/proc/sys/fs/fuse/default_request_timeout': '60\n' } }],
-  ['helpers of a Node that is gone', 'helpers', 'trouble', /mount\.scoutfs: runs \/no\/node,/,
+  ['mount helpers that point to a removed Node', 'helpers', 'trouble',
+    /mount\.scoutfs: runs \/no\/node,/,
     { host: { '/sbin/mount.scoutfs': '#!/bin/sh\nnode=\'/no/node\' program=\'/bin/sh\'\n' } }],
   ['fstab without helpers', 'helpers', 'trouble', /not installed/,
     { host: { '/sbin/mount.scoutfs': '', '/etc/fstab': '/dev/d /x scoutfs _netdev 0 0\n' } }],
@@ -120,16 +121,17 @@ const TROUBLES: readonly [what: string, check: string, Level, RegExp, Prepared][
     { host: { '/etc/fstab': '/dev/d /x\\040y scoutfs noauto,metadev_path=/dev/m 0 0\n' } }],
   ['in fstab and not mounted', 'fstab', 'warning', /not mounted/,
     { host: { '/etc/fstab': '/dev/d /not/there scoutfs _netdev 0 0\n' } }],
-  ['nobody who fences', 'fence agent', 'warning', /scoutfs-fenced is not running/,
+  ['no fence daemon', 'fence agent', 'warning', /scoutfs-fenced is not running/,
     { host: { '/proc/8/cmdline': 'bash\0' } }],
-  ['a request to fence', 'fencing', 'trouble', /mount 0{15}9 at 10\.9\.0\.3 .* pending for 12 s/,
+  ['a pending fence request', 'fencing', 'trouble',
+    /mount 0{15}9 at 10\.9\.0\.3 .* pending for 12 s/,
     { host: { '/proc/8/cmdline': 'bash\0' }, control: Object.fromEntries(Object.entries({
       rid: '0000000000000009', ipv4_addr: '10.9.0.3', reason: 'client_reconnect',
       elapsed_secs: '12', fenced: '0', error: '0',
     }).map(([name, text]) => [`fence/0000000000000009/${name}`, text])) }],
   ['no memory', 'memory', 'warning', /of memory is available/,
     { host: { '/proc/meminfo': 'MemTotal: 8000000 kB\nMemAvailable: 100000 kB\n' } }],
-  ['a disk that the kernel gave up', 'devices', 'trouble', /reports it as offline/,
+  ['an offline disk', 'devices', 'trouble', /reports it as offline/,
     { host: { [`${DISK}/device/state`]: 'offline\n' } }],
   ['one of several paths is broken', 'devices', 'warning', /the path sdzz to it is transport-offline/,
     { host: { [`${DISK}/slaves/sdzz`]: 'x', '/sys/block/sdzz/device/state': 'transport-offline\n' } }],
@@ -137,19 +139,19 @@ const TROUBLES: readonly [what: string, check: string, Level, RegExp, Prepared][
     { host: { [`${DISK}/ro`]: '1\n' } }],
   ['a cache that is not flushed', 'write caches', 'trouble', /is set not to flush/,
     { host: { [`${DISK}/queue/write_cache`]: 'write through\n' } }],
-  ['a cache that only one host has', 'write caches', 'trouble', /other hosts read stale blocks/,
+  ['a host-local cache', 'write caches', 'trouble', /other hosts read stale blocks/,
     { host: { [`${DISK}/bcache/state`]: 'clean\n' } }],
   ['a slow scheduler', 'schedulers', 'warning', /bfq/,
     { host: { [`${DISK}/queue/scheduler`]: 'none [bfq]\n' } }],
-  ['one path of several', 'other users', 'warning', /is a component of dm-3/,
+  ['a single path of a multipath device', 'other users', 'warning', /is a component of dm-3/,
     { host: { [`${DISK}/holders/dm-3`]: 'x' } }],
-  ['a port that anybody may get', 'quorum', 'note', /10\.9\.0\.1:5000.*ephemeral range/,
+  ['a port in the ephemeral range', 'quorum', 'note', /10\.9\.0\.1:5000.*ephemeral range/,
     { host: { '/proc/sys/net/ipv4/ip_local_port_range': '1024 60999\n' } }],
   ['packets that are too large', 'packets', 'warning', /2048 bytes are unacknowledged after 7 /,
     { host: { '/proc/7/net/tcp': connection('00000007') } }],
-  ['a leader that is not heard', 'members', 'trouble', /no heartbeat from the leader for 9 s/,
+  ['no heartbeats from the leader', 'members', 'trouble', /no heartbeat from the leader for 9 s/,
     { control: { 'quorum/status': 'last_recv from 2 term 4 type 1 secs_since 9.5\n' } }],
-  ['one member less', 'members', 'warning', /2 of 3 members are up/,
+  ['a missing member', 'members', 'warning', /2 of 3 members are up/,
     { control: { 'debug/members': members('begun', 'leader', 'absent') } }],
   ['a fenced member', 'members', 'warning', /slot 3 .* is down: it was fenced/,
     { control: { 'debug/members': `${members('begun', 'leader', 'begun').trim()} standing gone` } }],
@@ -161,22 +163,22 @@ const TROUBLES: readonly [what: string, check: string, Level, RegExp, Prepared][
     { control: { 'debug/members': '' } }],
   ['a replaced leader', 'members', 'trouble', /slot 3 .* is unreachable/,
     { control: { 'debug/members': members('begun', 'leader', 'leader').replace(/4\n$/, '3') } }],
-  ['no leader in reach', 'members', 'trouble', /no connection to a leader for 6 s/,
+  ['no reachable leader', 'members', 'trouble', /no connection to a leader for 6 s/,
     { control: { 'debug/pending': 'server secs_since 6.5 no server: refused\n' } }],
-  ['a member that comes back', 'members', 'note', /slot 2 .* waiting for this member to reconnect/,
+  ['a reconnecting member', 'members', 'note', /slot 2 .* waiting for this member to reconnect/,
     { control: led('recovering') }],
-  ['a member that does not', 'members', 'trouble', /slot 2 .* is unreachable/,
+  ['a member that is down', 'members', 'trouble', /slot 2 .* is unreachable/,
     { control: led('fencing') }],
-  ['a damaged quorum block', 'members', 'trouble', /slot 3 .*corrupt/,
+  ['a corrupt quorum block', 'members', 'trouble', /slot 3 .*corrupt/,
     { control: { 'debug/members': members('begun', 'leader', 'unreadable') } }],
   ['a program that was removed', 'daemons', 'warning', /its program \/no\/daemon\.js no longer exists/,
     { host: { '/proc/7/cmdline': 'node\0/no/daemon.js\0{}\0' } }],
-  ['a device that waits', 'waits', 'trouble', /has waited for device for 31 s: write/,
+  ['stalled device I/O', 'waits', 'trouble', /has waited for device for 31 s: write/,
     { control: { 'debug/pending': 'device secs_since 31.5 write /dev/m offset 0\n' } }],
-  ['space that ends soon', 'space', 'warning', /for 10 days at the rate of the last 24 hours/,
+  ['space that runs out soon', 'space', 'warning', /for 10 days at the rate of the last 24 hours/,
     { control: { 'debug/volume': `${VOLUME}before secs_since ${24 * HOUR_SEC}.0 meta 1400000 ` +
       'data 22000000\n' } }],
-  ['a merge that does not end', 'work left over', 'trouble', /merge has been running for 700 s/,
+  ['a stalled merge', 'work left over', 'trouble', /merge has been running for 700 s/,
     { control: { 'debug/volume': `${VOLUME}log_merge seq 5 secs_since 700.1\n` } }],
   ['a mount that holds back the feed', 'change feed', 'trouble',
     /mount 00000000000000ab at 10.0.0.2 has held back the change feed for 40 s/,
@@ -190,23 +192,24 @@ const TROUBLES: readonly [what: string, check: string, Level, RegExp, Prepared][
     { control: { 'debug/corruption': 'block 77 id BLOCK_CHECKSUM vital 1 secs_since 3.0\n' } }],
   ['merges that keep failing', 'stalled merges', 'trouble', /kept failing for 60 s/,
     { control: { 'debug/corruption': 'merge_stalled secs_since 60.000000000\n' } }],
-  ['damage that was met', 'damage', 'trouble', /corrupt_dirent_name_len/,
+  ['detected corruption', 'damage', 'trouble', /corrupt_dirent_name_len/,
     { control: { 'counters/corrupt_dirent_name_len': '2\n' } }],
 ];
 
-t.test('troubles of other machines', async (t) => {
-  for (const [what, check, level, says, prepared] of [['', '', 'ok', /./, {}] as const, ...TROUBLES]) {
+t.test('findings for simulated host and cluster problems', async (t) => {
+  for (const [what, check, level, pattern, prepared] of
+    [['', '', 'ok', /./, {}] as const, ...PROBLEMS]) {
     const { dir, remove } = tempDir('doctor');
     const bad = examine(factsOf(dir, prepared)).filter((f) => f.level !== 'ok');
     remove();
     if (what === '') t.strictSame(bad, [], 'a healthy machine');
     else if (bad.length === 1) t.match(bad, [{ check, level, text: /./ }], what);
-    const found = bad.find((f) => f.check === check && says.test(`${f.subject}: ${f.text}`));
+    const found = bad.find((f) => f.check === check && pattern.test(`${f.subject}: ${f.text}`));
     t.equal(found?.level, what === '' ? undefined : level, `${what}: ${JSON.stringify(bad)}`);
   }
 });
 
-t.test('lines for people', async (t) => {
+t.test('human-readable output', async (t) => {
   const style = (color: string, text: string): string => `<${color}>${text}`;
   const f = { check: 'x', level: 'trouble' as const, subject: '/mnt/\u001b[2J\n\u202eb', text: 'hurts',
     advice: 'do' };
@@ -223,7 +226,7 @@ t.test('lines for people', async (t) => {
   [['error', 'FATAL ERROR: heap out of memory'], ['warn', 'a']]);
 });
 
-t.test('a report keeps the paths of the system, and none that only look like them', (t) => {
+t.test('a report keeps system paths, and redacts lookalikes', (t) => {
   const facts = { mounts: [], dead: ['/dev/shm/mnt'], volumes: [], logs: [],
     system: { read: () => '' } } as unknown as Facts;
   const shown = redactor(facts, '/opt/scoutfs');

@@ -70,7 +70,7 @@ t.test('dumps and loads', async (t) => {
 
   await refused(/ text: creating a file of .* File exists/, 1, 'load-metadata', '--create', 'out',
     'new', 'text');
-  t.notOk(readdirSync(dir).includes('new'), 'what was made is gone');
+  t.notOk(readdirSync(dir).includes('new'), 'created files are removed');
   t.equal((await run('load-metadata', '--create', 'out', 'new', 'new2')).status, 0);
   t.equal(withoutCounters((await run('print', 'new')).stdout),
     withoutCounters((await run('print', 'm')).stdout));

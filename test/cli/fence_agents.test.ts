@@ -33,7 +33,7 @@ function table(bytes: string | Buffer): Promise<FenceDevice[]> {
   return readAgentTable(path);
 }
 
-t.test('a table means the same however an editor saved it', async (t) => {
+t.test('a table parses the same in any encoding and line ending', async (t) => {
   const text = `# it's é\n\n 10.0.0.1,10.0.9.1\t${agent} a=1 b='x "y" #' c=$d#\\ e=  # it's\n`;
   const windows = text.replaceAll('\n', '\r\n');
   for (const [what, bytes] of Object.entries({

@@ -63,7 +63,7 @@ t.test('requests run concurrently, each of them once', async (t) => {
   t.strictSame(s.read('calls').split('\n').sort(), ['a', 'b', 'c']);
 });
 
-t.test('a hung program blocks no other request, and a stop is no success', async (t) => {
+t.test('a hung program blocks no other request, and a stopped one has not succeeded', async (t) => {
   const s = setUp(t, { program: `[ $rid = b ] || { ${HANG}; }` });
   await s.poll('a');
   await until(() => s.read('pid.a') !== '' && s.read('a/progress') === '1', 'progress');

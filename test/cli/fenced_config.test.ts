@@ -20,7 +20,7 @@ function load(text: string, limitMs?: number): FencedConfig {
   return loadFencedConfig(file, limitMs);
 }
 
-t.test('a file is what bash makes of it', async (t) => {
+t.test('the config file is evaluated by bash', async (t) => {
   process.env['FENCED_TEST_OUTER'] = 'outer';
   t.teardown(() => { delete process.env['FENCED_TEST_OUTER']; });
   const cases: [text: string, args: string[]][] = [
@@ -44,14 +44,15 @@ t.test('a file is what bash makes of it', async (t) => {
     JSON.stringify(text));
 });
 
-t.test('a file means the same however an editor saved it', async (t) => {
+t.test('a file parses the same in any encoding and line ending', async (t) => {
   const text = `# comment é\nif true; then\n${RUN}fi\nSCOUTFS_FENCED_RUN_ARGS="one two"\n`;
   const windows = text.replaceAll('\n', '\r\n');
   for (const [what, bytes] of Object.entries({
-    mark: `\ufeff${text}`, windows, both: `\ufeff${windows}`, 'no last line end': windows.slice(0, -1),
+    mark: `\ufeff${text}`, windows, both: `\ufeff${windows}`,
+    'no final newline': windows.slice(0, -1),
     'CR alone': text.replaceAll('\n', '\r'),
     'UTF-16': Buffer.from(`\ufeff${windows}`, 'utf16le'),
-    'UTF-16 of the other order': Buffer.from(`\ufeff${windows}`, 'utf16le').swap16(),
+    'big-endian UTF-16': Buffer.from(`\ufeff${windows}`, 'utf16le').swap16(),
   })) {
     fs.writeFileSync(file, bytes);
     const { run, runArgs } = loadFencedConfig(file);
@@ -64,7 +65,7 @@ t.test('a file means the same however an editor saved it', async (t) => {
   t.throws(() => load(`SCOUTFS_FENCED_RUN=${program}`), { message: /CRLF line endings/ });
 });
 
-t.test('what is logged, what is passed on', async (t) => {
+t.test('which settings are logged and which are passed on', async (t) => {
   const c = load(`${RUN}export PASS='s e' LINES2='a\nb'\nMINE=2\nHIDDEN=3\nexport MINE GONE\n` +
     'SCOUTFS_FENCED_DELAY=0.5\nSCOUTFS_FENCED_X=y\nunset HOME');
   const { PASS, LINES2, MINE, PATH } = c.exported;
@@ -81,7 +82,7 @@ t.test('what is logged, what is passed on', async (t) => {
   t.equal(load(`${RUN}SCOUTFS_FENCED_DELAY=1.5min`).delayMs, 90_000, 'with a unit');
 });
 
-t.test('refusals name the file, the line and the cause', async (t) => {
+t.test('errors name the file, the line and the cause', async (t) => {
   const at = (text: string, message: string): [string, string] => [text, `${file}: ${message}`];
   const cases: [text: string, message: string][] = [
     at(`${RUN}\n\nno-such-command -rf /`, 'line 4: no-such-command: command not found'),
@@ -128,7 +129,7 @@ t.test('the size of the file is bounded, whatever its type', async (t) => {
   t.equal(loadFencedConfig(fifo).run, '/bin/true', 'a pipe is read once');
 });
 
-t.test('a file that does not end, and a host without bash', async (t) => {
+t.test('a config script that hangs, and a host without bash', async (t) => {
   t.throws(() => load(`${RUN}sleep 600`, 1000), { errno: 'ETIMEDOUT',
     message: `${file}: bash did not finish reading it within 1 s` });
   const path = process.env['PATH'];

@@ -15,7 +15,7 @@ import { errnoError } from '../../host/observe/errors.js';
 import { scoutfs } from '../lib/cli.js';
 import { repoDir, tempDir } from '../lib/shared.js';
 
-t.test('the program', async (t) => {
+t.test('top-level usage', async (t) => {
   const { dir, remove } = tempDir('scoutfs-cli');
   t.teardown(remove);
   const none = await scoutfs(dir);
@@ -96,7 +96,7 @@ t.test('argument errors', async (t) => {
   const ours = await scoutfs(dir, 'check', 'a');
   t.match(ours, { status: 2, stderr: /^scoutfs: check: must provide .*\n$/ },
     'commands of our own');
-  t.equal(ours.stderr.split('\n').length, 2, 'say it in one line');
+  t.equal(ours.stderr.split('\n').length, 2, 'a one-line error');
 });
 
 /** Runs commands inside this process. */
@@ -165,7 +165,7 @@ t.test('arguments', async (t) => {
   t.match(await parsed('a', '--opt=x=y', '--fl'), { all: ['x=y'], f: true }, 'prefixes');
 });
 
-t.test('the manual pages say what is registered', async (t) => {
+t.test('the man pages match the registered commands', async (t) => {
   for (const [name, text] of Object.entries(manPages(COMMANDS))) {
     const page = readFileSync(join(repoDir, 'docs', 'man', name), 'utf8');
     t.equal(page, text, `${name}: run \`npm run man\` after changing a command`);

@@ -53,5 +53,5 @@ t.test('installing, using, removing', async (t) => {
     stderr: `scoutfs: install-helpers: ${theirs}: exists and is not ours; ` +
       'nothing was changed\n' });
   await scoutfs(dir, ...args, '--remove');
-  t.strictSame(filesIn(prefix), [theirs], 'a file of others stays');
+  t.strictSame(filesIn(prefix), [theirs], 'an unrelated file is kept');
 });

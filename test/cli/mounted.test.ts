@@ -26,7 +26,7 @@ function statfs(metaBlocks: bigint, dataBlocks: bigint): FilesystemStat {
 
 const pool = (meta: boolean, blocks: bigint): FreePool => ({ id: 0n, blocks, meta, avail: true });
 
-t.test('df prints what upstream does', { skip: skipWithoutZstd() }, async (t) => {
+t.test('df output matches upstream', { skip: skipWithoutZstd() }, async (t) => {
   for (const name of ['small-tree', 'two-mounts']) {
     const file = join(fixturesDir, name, 'queries.json');
     const { queries } = JSON.parse(readFileSync(file, 'utf8')) as Queries;
@@ -44,7 +44,7 @@ t.test('df prints what upstream does', { skip: skipWithoutZstd() }, async (t) =>
   }
 });
 
-t.test('df at the edges', async (t) => {
+t.test('df edge cases', async (t) => {
   const [meta, data] = usages(statfs(100_000n, 0n), [pool(true, RESERVED - 1n)]);
   t.equal(meta?.free, 0n, 'less than the reserve is nothing');
   t.equal(meta?.percent, 100n);
@@ -77,7 +77,7 @@ t.test('counters', async (t) => {
   t.equal(counterLines(counters, 33).length, 3, 'and never more');
   t.strictSame(counterLines([], 80), []);
   put('d', 'many\n');
-  t.throws(() => readCounters(dir), { code: 'EINVAL' }, 'what is no number');
+  t.throws(() => readCounters(dir), { code: 'EINVAL' }, 'non-numeric values');
   t.throws(() => readCounters(join(dir, 'none')),
     { code: 'ENOENT', message: /failed to open '.*none\/counters': No such file/ });
 });

@@ -58,7 +58,7 @@ t.test('output of mkfs', async (t) => {
   t.equal(r.stderr.replace(/^scoutfs: warning: .*\n/gm, ''), v?.stderr);
 });
 
-t.test('mkfs refuses', async (t) => {
+t.test('mkfs errors', async (t) => {
   const dir = await volume(t);
   const slot = ['-Q', '0,127.0.0.1,5000'];
   failed(t, await scoutfs(dir, 'mkfs', ...slot, '-A', 'm', 'd'),
@@ -79,7 +79,7 @@ t.test('mkfs refuses', async (t) => {
   t.equal((await scoutfs(dir, 'mkfs', ...slot, '-fA', 'x', 'd')).status, 0, 'unless forced');
 });
 
-t.test('mkfs rounds limits and says so; --json', async (t) => {
+t.test('mkfs rounds limits and reports it; --json', async (t) => {
   const { dir, remove } = tempDir('scoutfs-cli');
   t.teardown(remove);
   imageFile(dir, 'm', 128 * MIB);
@@ -94,7 +94,7 @@ t.test('mkfs rounds limits and says so; --json', async (t) => {
   });
 });
 
-t.test('mkfs warns of what will surprise', async (t) => {
+t.test('mkfs warns about surprising settings', async (t) => {
   const { dir, remove } = tempDir('scoutfs-cli');
   t.teardown(remove);
   const GIB = 1024 * MIB;
@@ -173,7 +173,7 @@ t.test('prepare-empty-data-device', async (t) => {
   t.match(await scoutfs(dir, 'check', 'm', 'n'), { status: 0, stdout: /The volume is consistent\.\n$/ });
 });
 
-t.test('busy', async (t) => {
+t.test('busy devices', async (t) => {
   const dir = await volume(t, '-V1');
   poke(join(dir, 'm'), 69632 + 40, Uint8Array.of(5));
   failed(t, await scoutfs(dir, 'change-format-version', '-F', 'm', 'd'),

@@ -25,7 +25,7 @@ t.test('the compiled code of this build is accepted', async (tt) => {
   tt.equal(execFileSync(process.execPath, ['-e', script], { encoding: 'utf8' }), 'true false\n');
 });
 
-t.test('without it the source is compiled', async (tt) => {
+t.test('without the code cache the source is compiled', async (tt) => {
   const { dir, remove } = tempDir('scoutfs-precompiled');
   tt.teardown(remove);
   const copy = join(dir, 'dist', 'program', 'lib');

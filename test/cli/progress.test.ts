@@ -5,7 +5,7 @@ import t from 'tap';
 import { paceText } from '../../host/cli/progress.js';
 import { causeOf } from '../../host/cli/mounting/unmount_wait.js';
 
-t.test('pace and time left', async (t) => {
+t.test('rate and remaining time', async (t) => {
   const cases: [done: number, total: number, elapsedMs: number, text: string][] = [
     [0, 100, 5000, ''], [50, 100, 900, ''], [50, 100, 1000, ', 50/s, 1 s left'],
     [100, 100, 2000, ', 50/s'], [3, 1000, 2000, ', 1.5/s, 11 min left'],

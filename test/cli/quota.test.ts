@@ -16,7 +16,7 @@ async function read(input: string | Buffer): Promise<string[]> {
 
 const RULE = '7 1,L,- 2,U,S 3,L,- D';
 
-t.test('a file as editors save it', async (t) => {
+t.test('encodings and line endings of a rule file', async (t) => {
   const text = `# limits\n\n${RULE} 100Gi - # Ann\n\t${RULE}\u00a01.5 KiB -\n${RULE} 010 C`;
   const wanted = [`  ${RULE} 107374182400 -`, `  ${RULE} 1536 -`, `  ${RULE} 8 C`];
   for (const ending of ['\n', '\r\n', '\r']) {
@@ -50,7 +50,7 @@ t.test('endless input is refused', async (t) => {
     { message: /^the input is larger than 32 MiB/ });
 });
 
-t.test('wrong arguments are refused before the volume is opened', async (t) => {
+t.test('invalid arguments are rejected before the volume is opened', async (t) => {
   for (const [words, status, message] of [
     ['--files 5', 2, /give --user, --group or --project/], ['-u 5', 2, /give --files, --bytes/],
     ['-u 5 -g 5 --files 1', 2, /only one/], ['-u root --files 1', 2, /user 0 is root/],

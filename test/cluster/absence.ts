@@ -21,9 +21,9 @@ import type { Cluster, Member } from './cluster.js';
 import type { Open } from './mutation_kit.js';
 import type { ClusterWorld } from './world.js';
 
-/** Detection, election, fencing, the recovery of clients and the fencing of those who are away. */
+/** Detection, election, fencing, client recovery, and the fencing of absent mounts. */
 const SERVICE_LIMIT_MS = 100_000;
-/** How soon everybody hears everybody again. */
+/** Time until all members reach each other again. */
 const RETURN_MS = 8000;
 
 type Way = 'both ways' | 'nothing in' | 'nothing out' | 'from the leader';
@@ -46,18 +46,18 @@ export class Absence {
     this.way = ways[below(ways.length)] ?? 'both ways';
   }
 
-  /** Cuts them off, lets them return, and looks at what came of it. */
+  /** Partitions the mounts, heals the partition, and checks the result. */
   async run(): Promise<void> {
     const { world, cluster, away, way } = this;
     const { below } = world;
     const { leader, term } = cluster;
     const leads = leader !== null && !away.includes(leader);
     if (way === 'from the leader' && !leads) return;
-    // Upstream's would fence the leader that it does not hear.
+    // An upstream member would fence an unreachable leader.
     const ofUpstream = way !== 'from the leader' && below(4) === 0;
     const ms = 1000 + below(below(2) === 0 ? 15_000 : 60_000);
     world.note(`absence: ${away.map((m) => m.name).join(' ')}${
-      ofUpstream ? ' of upstream' : ''} cut off, ${way}, for ${ms} ms`);
+      ofUpstream ? ' of upstream' : ''} partitioned, ${way}, for ${ms} ms`);
     asUpstream = new Set(ofUpstream ? away.map((m) => m.slotNr ?? -1) : []);
     world.onFence = (host): void => {
       if (!away.some((m) => m.nr === host)) cluster.violated(`a healthy host was fenced: m${host}`);
@@ -67,7 +67,7 @@ export class Absence {
     await world.clock.advance(ms);
     world.wire.heal();
     world.note('absence ends');
-    await cluster.until(() => served.done, 'service for those who are well', SERVICE_LIMIT_MS);
+    await cluster.until(() => served.done, 'service for healthy mounts', SERVICE_LIMIT_MS);
     await world.clock.advance(RETURN_MS);
     if (leads && !ofUpstream && cluster.term !== term) {
       cluster.violated(`term ${cluster.term} followed term ${term}, whose leader was well`);
@@ -88,14 +88,14 @@ export class Absence {
     }
   }
 
-  /** Somebody who is well works. */
+  /** A healthy mount can still work. */
   private serve(): { done: boolean } {
     const { cluster, away, world } = this;
     const state = { done: false };
     const well = cluster.members.filter((m) => !away.includes(m) && m.mount !== null);
     const m = well[world.below(well.length)];
     const kernel = m?.mount?.kernel;
-    if (m === undefined || kernel === undefined) throw new Error('nobody is well');
+    if (m === undefined || kernel === undefined) throw new Error('no mount is healthy');
     const name = `absence-${m.nr}`;
     const work = async (): Promise<void> => {
       await world.clock.sleep(world.below(20_000));
@@ -105,7 +105,7 @@ export class Absence {
       kernel.forget(ino);
     };
     work().catch((e: unknown) => {
-      cluster.violated(`${m.name}, who is well, cannot work: ${asScoutfsError(e).message}`);
+      cluster.violated(`${m.name} is healthy but cannot work: ${asScoutfsError(e).message}`);
     }).finally(() => { state.done = true; });
     return state;
   }

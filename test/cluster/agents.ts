@@ -13,7 +13,7 @@ import type { SimProcess } from '../lib/simworld.js';
 import { BLOCK_BYTES } from './model.js';
 
 /** Between two looks of an agent. */
-const LOOK_MS = 400;
+const POLL_MS = 400;
 
 export interface AgentDeps {
   below: (n: number) => number;
@@ -35,13 +35,13 @@ export class Agents {
   async run(m: SimMount): Promise<void> {
     const archive = new SimArchive(m);
     for (;;) {
-      await m.process.env.clock.sleep(this.d.below(LOOK_MS));
+      await m.process.env.clock.sleep(this.d.below(POLL_MS));
       if (m.client.fs.waiters.inodes().length === 0) continue;
       const done = this.d.use(m);
       try {
         for (const w of await archive.waiting(ROOT_INO)) this.serve(m, w.ino, w.block);
       } catch (e) {
-        this.d.note(`${m.process.name}: nobody knows who waits: ${asScoutfsError(e).message}`);
+        this.d.note(`${m.process.name}: cannot list waiters: ${asScoutfsError(e).message}`);
       }
       done();
     }
@@ -60,7 +60,7 @@ export class Agents {
       const done = d.use(by);
       serving.set(ino, by.process);
       try {
-        note(await this.bringBack(by, ino, block));
+        note(await this.recall(by, ino, block));
       } catch (e) {
         note(asScoutfsError(e).errno);
         // A file without a name can be opened where it is in use, and nowhere else.
@@ -75,13 +75,13 @@ export class Agents {
     void attempt(m);
   }
 
-  private async bringBack(m: SimMount, ino: number, block: number): Promise<string> {
+  private async recall(m: SimMount, ino: number, block: number): Promise<string> {
     const { below } = this.d;
     const archive = new SimArchive(m);
     await m.kernel.openByHandle(ino);
     try {
       const { dataVersion, offlineBlocks } = await archive.stat(ino);
-      // Whoever waits has to hear of that from others.
+      // Waiters must be woken by the change from another mount.
       if (offlineBlocks === 0n) return 'all is there';
       const size = Number((await m.kernel.getattr(ino)).size);
       if (block * BLOCK_BYTES >= size) {

@@ -12,7 +12,8 @@ const LIMIT_MS = LONG ? 3_600_000 * 6 : 600_000;
 const SEEDS = LONG ? 2000 : 12;
 /** Faults that so many seeds always have. */
 const FAULT_KINDS = [
-  'udp cut off', 'udp dropped', 'udp doubled', 'udp late', 'tcp split', 'tcp late', 'tcp timeout',
+  'udp partitioned', 'udp dropped', 'udp doubled', 'udp late',
+  'tcp split', 'tcp late', 'tcp timeout',
   'partition', 'reset', 'slow io', 'io error', 'pause', 'kill', 'power off', 'power cut', 'clock',
 ];
 /** Noticed in their first seeds, so that the short form stays short. */
@@ -33,7 +34,7 @@ function firstRun(seed: number): ReturnType<typeof Cluster.run> {
   return run;
 }
 
-t.test('a run is its seed', { timeout: LIMIT_MS }, async (t) => {
+t.test('a run is determined by its seed', { timeout: LIMIT_MS }, async (t) => {
   const first = await firstRun(2);
   const again = await Cluster.run(2);
   t.strictSame(again.trace, first.trace, 'the same seed, the same events at the same times');
@@ -41,25 +42,25 @@ t.test('a run is its seed', { timeout: LIMIT_MS }, async (t) => {
   t.ok(first.faults > 0 && first.operations > 0, 'something happened');
 });
 
-t.test('no fault breaks a promise', { timeout: LIMIT_MS }, async (t) => {
-  const looks = new Map<string, number>();
+t.test('no fault violates an invariant', { timeout: LIMIT_MS }, async (t) => {
+  const checks = new Map<string, number>();
   const kinds = new Set<string>();
   for (let seed = 1; seed <= SEEDS; seed++) {
     const r = await firstRun(seed);
     runs.delete(seed);
     t.strictSame(r.violations, [], `npm run sim -- --seed ${seed} --trace`);
-    for (const [rule, n] of Object.entries(r.looks) as [string, number][]) {
-      looks.set(rule, (looks.get(rule) ?? 0) + n);
+    for (const [rule, n] of Object.entries(r.checks) as [string, number][]) {
+      checks.set(rule, (checks.get(rule) ?? 0) + n);
     }
     for (const kind of r.faultKinds.keys()) kinds.add(kind);
   }
   for (const kind of FAULT_KINDS) t.ok(kinds.has(kind), `${kind} has happened`);
-  for (const [rule, n] of looks) {
-    t.ok(n > 0 || (!LONG && RARE.includes(rule)), `${rule}: looked at ${n} times`);
+  for (const [rule, n] of checks) {
+    t.ok(n > 0 || (!LONG && RARE.includes(rule)), `${rule}: checked ${n} times`);
   }
 });
 
-t.test('broken rules are noticed', { timeout: LIMIT_MS }, async (t) => {
+t.test('mutations are detected', { timeout: LIMIT_MS }, async (t) => {
   const names = LONG ? MUTATIONS.map((m) => m.name) : SHORT_MUTATIONS;
   for (const m of MUTATIONS.filter((x) => names.includes(x.name))) {
     const found = await caughtIn(m, 1, m.seeds);

@@ -5,8 +5,8 @@
  *   --> some are away for a while (absence.ts) --> every mount sees what the model says
  *   --> changes are listed in time (feed.ts) --> unmount --> check
  *
- * A run is its seed: the same seed does the same, event for event. `trace` tells what
- * happened; `violations` is empty when the cluster was right.
+ * The seed determines a run, event for event. `trace` records the events; `violations` is empty
+ * when the cluster behaved correctly.
  */
 import { ROOT_INO } from '../../host/core/constants.js';
 import { checkVolume } from '../../host/offline/check.js';
@@ -25,14 +25,14 @@ import { installMemoryPool, releaseMemories } from './memory.js';
 import { Model, ModelMount } from './model.js';
 import { Nemesis } from './nemesis.js';
 import { Observer } from './observe.js';
-import type { Looks } from './oracles.js';
-import { LockOracle, WriterOracle, locksOf, noLooks } from './oracles.js';
+import type { Checks } from './oracles.js';
+import { LockOracle, WriterOracle, locksOf, noChecks } from './oracles.js';
 import { Worker } from './work.js';
 import { ClusterWorld, NO_FAULTS } from './world.js';
 
 /** Simulated time in which everything must be well again after the last fault. */
 const SETTLE_LIMIT_MS = 200_000;
-/** No run that is sound sends more. */
+/** Upper bound for a correct run. */
 const SENT_MAX = 60_000;
 /** Mounts of a cluster, one is drawn. */
 const SIZES = [3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 6, 7] as const;
@@ -68,8 +68,8 @@ export interface RunResult {
   operations: number;
   simulatedMs: number;
   messages: number;
-  /** how often the oracles looked */
-  looks: Looks;
+  /** how often each oracle ran */
+  checks: Checks;
   trace: string[];
 }
 
@@ -101,7 +101,7 @@ export class Cluster {
   private readonly writers: WriterOracle;
   private readonly locks: LockOracle;
   private readonly observers: Observer[] = [];
-  private readonly looks = noLooks();
+  private readonly checks = noChecks();
   private readonly agents: Agents;
   private readonly lockers: Lockers;
   private readonly holders: Holders;
@@ -119,19 +119,19 @@ export class Cluster {
       use: (mount) => this.use(mount),
     });
     this.lockers = Lockers.begin({
-      below: world.below, looks: this.looks, note: (text) => { world.note(text); },
+      below: world.below, checks: this.checks, note: (text) => { world.note(text); },
       violated: (what) => { this.model.violated(what); },
       leaves: (mount) => this.members.some((m) => m.mount === mount && m.leaving),
       use: (mount) => this.use(mount, 'file locks'),
     });
     this.holders = new Holders({
-      below: world.below, looks: this.looks, meta: volume.meta, mounts: () => this.living(),
+      below: world.below, checks: this.checks, meta: volume.meta, mounts: () => this.liveMounts(),
       note: (text) => { world.note(text); }, violated: (what) => { this.model.violated(what); },
       leaves: (mount) => this.members.some((m) => m.mount === mount && m.leaving),
       use: (mount) => this.use(mount, 'a hold'),
     });
-    this.locks = new LockOracle(() => this.living(), this.model, this.looks);
-    this.writers = new WriterOracle(world, this.model, this.journal, this.locks, this.looks);
+    this.locks = new LockOracle(() => this.liveMounts(), this.model, this.checks);
+    this.writers = new WriterOracle(world, this.model, this.journal, this.locks, this.checks);
   }
 
   /** Runs one seed from its beginning to its end. */
@@ -163,7 +163,7 @@ export class Cluster {
     process.on('unhandledRejection', escaped);
     process.on('uncaughtException', escaped);
     try {
-      await cluster.story();
+      await cluster.scenario();
     } catch (e) {
       const { message } = asScoutfsError(e);
       cluster.model.violated(`the run broke off: ${message}${
@@ -182,7 +182,7 @@ export class Cluster {
       seed, mounts: this.members.length, faults, faultKinds: world.wire.faults,
       violations: model.violations,
       operations: this.observers.reduce((n, o) => n + o.operations, 0),
-      simulatedMs: world.nowMs, messages: world.wire.sent, looks: this.looks,
+      simulatedMs: world.nowMs, messages: world.wire.sent, checks: this.checks,
       trace: world.notes,
     };
   }
@@ -201,12 +201,12 @@ export class Cluster {
     this.model.violated(what);
   }
 
-  living(): SimMount[] {
+  liveMounts(): SimMount[] {
     return this.members.map((m) => m.mount).filter((m) => m?.process.alive() === true)
       .filter((m): m is SimMount => m !== null);
   }
 
-  private async story(): Promise<void> {
+  private async scenario(): Promise<void> {
     const { world, members, opts } = this;
     const operations = opts.operations ?? 12;
     for (const m of members) {
@@ -223,7 +223,7 @@ export class Cluster {
     if (this.model.violations.length === 0) await this.stay();
     if (this.model.violations.length === 0) await this.absence();
     if (this.model.violations.length === 0) await this.compare();
-    if (this.model.violations.length === 0) await new FeedCheck(world, this, this.looks).run();
+    if (this.model.violations.length === 0) await new FeedCheck(world, this, this.checks).run();
     if (this.model.violations.length === 0) await this.unmountAll();
   }
 
@@ -267,7 +267,7 @@ export class Cluster {
     world.note(`${m.life.name} is mounted`);
     mount.client.loops.compactDelayMs = 500 + world.below(COMPACT_DELAY_MAX_MS);
     this.observers.push(new Observer(model, mount, m.life, () => world.failing,
-      this.looks));
+      this.checks));
     this.locks.watch(mount);
     const callers = 1 + world.below(2);
     m.doing.clear();
@@ -277,7 +277,7 @@ export class Cluster {
     this.holders.start(mount);
   }
 
-  /** Somebody beside its callers uses the mount; @returns what ends that. */
+  /** Registers a user of the mount other than its workers. @returns the release function */
   private use(mount: SimMount, what = 'the archive agent'): () => void {
     const m = this.members.find((x) => x.mount === mount);
     const user = {};
@@ -312,7 +312,7 @@ export class Cluster {
     });
   }
 
-  /** A mount's callers end, and it is unmounted, while the others go on. */
+  /** Stops a mount's workers and unmounts it, while the other mounts continue. */
   leave(m: Member): void {
     const { mount, life } = m;
     if (mount === null || life === null || m.leaving) return;
@@ -408,13 +408,13 @@ export class Cluster {
     const { world, members } = this;
     world.note('faults end');
     world.rates = NO_FAULTS;
-    world.ambush = null;
+    world.ioTrigger = null;
     world.wire.heal();
     for (const m of members) {
       world.wire.hostUp(world.host(m.nr).addr);
       for (const p of world.host(m.nr).processes) world.gateOf(p).open();
     }
-    // Whoever was cut off or stopped finds out what it has missed.
+    // Partitioned or paused mounts catch up.
     await world.clock.advance(STEADY_MS);
     await this.until(() => {
       for (const m of members) if (m.mount === null) this.start(m);
@@ -429,8 +429,8 @@ export class Cluster {
   /** Without faults nothing changes: the server stays, and so do the mounts. */
   private async stay(): Promise<void> {
     const { world, members, writers } = this;
-    // A member that was just mounted may have stood in later terms while nobody heard it: it
-    // hears no leader of an earlier one, and stands again.
+    // A newly mounted member may have reached a later term while it was unreachable. It then
+    // ignores leaders of earlier terms, and starts another election.
     await world.clock.advance(STEADY_MS);
     const mounts = members.map((m) => m.mount);
     const { term } = writers;
@@ -444,7 +444,7 @@ export class Cluster {
     }
   }
 
-  /** Some are cut off and return; who was fenced meanwhile is mounted again. */
+  /** Partitions some mounts for a while, and remounts those that were fenced. */
   private async absence(): Promise<void> {
     const { world, members } = this;
     await new Absence(world, this).run();
@@ -455,7 +455,7 @@ export class Cluster {
     this.model.decideAll();
   }
 
-  /** What is waited for. Deletions go on after the work. */
+  /** Pending work. Deletions continue after the workload. */
   private busy(): string[] {
     const found: string[] = [];
     for (const { mount, name } of this.members) {
@@ -474,9 +474,11 @@ export class Cluster {
   private async compare(): Promise<void> {
     for (const m of this.members) {
       const { mount } = m;
-      if (mount !== null) await this.finish(this.walk(mount, m.nr === 1), `a look from ${m.name}`);
+      if (mount !== null) {
+        await this.finish(this.walk(mount, m.nr === 1), `a tree walk on ${m.name}`);
+      }
     }
-    const [first] = this.living();
+    const [first] = this.liveMounts();
     if (first !== undefined) await this.finish(this.holders.verifyNoneLeft(first), 'the holds');
   }
 

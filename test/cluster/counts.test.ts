@@ -169,7 +169,7 @@ function handedOver(times: number, forced: [number, number], locksEach = 1): Cos
   };
 }
 
-t.test('A creates, B looks', async (t) => {
+t.test('A creates, B looks up', async (t) => {
   // Two locks each way: the directory's and the new inode's. Only A has anything to commit.
   t.strictSame(await turns(aDir, async (a, b, dir, nr) => {
     const ino = await create(a, dir, `f${nr}`);
@@ -218,7 +218,7 @@ t.test('A and B create in one directory', async (t) => {
   }), handedOver(2 * ROUNDS, [ROUNDS, ROUNDS]));
 });
 
-t.test('A and B create in directories of their own', async (t) => {
+t.test('A and B create in separate directories', async (t) => {
   t.strictSame(await turns(aDir, async (a, b, dir, nr) => {
     const other = nr === 0 ? (await b.kernel.mkdir(ROOT_INO, 'e')).ino
       : (await b.kernel.lookup(ROOT_INO, 'e'))?.ino ?? 0;

@@ -10,7 +10,7 @@ import { readOfflineSuper } from '../../host/disk/super.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
 
-t.test('the slot of a leader that died can go', async (t) => {
+t.test('the slot of a dead leader can be removed', async (t) => {
   const w = new SimWorld(1, { latencyMaxMs: 1 });
   const v = await simVolume(w, { slots: 3 });
   const mount = (nr: number): Promise<SimMount> => SimMount.start(w.host(nr), v);

@@ -42,7 +42,7 @@ async function start(slots = 1, dataBytes = 16 * GIB): Promise<Rig> {
   return { world, volume, mounts, listedAfter };
 }
 
-void t.test('a quiet volume is not written to, and wakes up for a change', async (t) => {
+void t.test('an idle volume gets no writes, and resumes commits after a change', async (t) => {
   const { world, volume, mounts, listedAfter } = await start();
   t.ok(await listedAfter(FEED_BOUND_MS), 'listed beside idle mounts');
   const commits = (): number[] => mounts.map((m) => m.client.trans.stats.commits);

@@ -16,7 +16,7 @@ export const FEED_BOUND_MS = 11_000;
 /** The longest keepalive timeout of a run, the 20 s for reconnecting, and fencing. */
 const FENCED_MS = 11_001 + 20_000 + 3000;
 
-export interface FeedLooks {
+export interface FeedChecks {
   /** changes that had to be listed beside idle, dead and read-only mounts */
   feedIdle: number;
   feedDead: number;
@@ -43,24 +43,24 @@ export async function isListed(mount: SimMount, ino: number): Promise<boolean> {
 
 export class FeedCheck {
   constructor(private readonly world: ClusterWorld, private readonly cluster: Cluster,
-    private readonly looks: FeedLooks) {}
+    private readonly checks: FeedChecks) {}
 
   async run(): Promise<void> {
     const { world, cluster } = this;
     await this.check('feedIdle', FEED_BOUND_MS);
     if (world.below(3) !== 0 || cluster.model.violations.length > 0) return;
-    const victim = this.pick(cluster.members.filter((m) => m !== cluster.leader));
-    world.note(`feed: ${victim.name} dies`);
-    cluster.kill(victim, world.below(2) === 0);
+    const target = this.pick(cluster.members.filter((m) => m !== cluster.leader));
+    world.note(`feed: ${target.name} dies`);
+    cluster.kill(target, world.below(2) === 0);
     await this.check('feedDead', FENCED_MS + FEED_BOUND_MS);
-    victim.left = 0;
-    victim.isReadOnly = true;
-    cluster.start(victim);
-    await cluster.until(() => victim.mount !== null, 'the read-only mount');
+    target.left = 0;
+    target.isReadOnly = true;
+    cluster.start(target);
+    await cluster.until(() => target.mount !== null, 'the read-only mount');
     await this.check('feedReadOnly', FEED_BOUND_MS);
   }
 
-  private async check(kind: keyof FeedLooks, boundMs: number): Promise<void> {
+  private async check(kind: keyof FeedChecks, boundMs: number): Promise<void> {
     const { world, cluster } = this;
     const mounts = cluster.members.flatMap(({ mount }) => mount ?? []);
     const writer = this.pick(mounts.filter((m) => !m.client.vol.options.readOnly));
@@ -68,7 +68,7 @@ export class FeedCheck {
     const startMs = world.nowMs;
     const ino = await cluster.finish(commitChange(writer, kind), `a change for ${kind}`) ?? 0;
     await world.clock.advance(kind === 'feedDead' ? startMs + boundMs - world.nowMs : boundMs);
-    this.looks[kind] += 1;
+    this.checks[kind] += 1;
     if (await cluster.finish(isListed(this.pick(mounts), ino), `a walk for ${kind}`) === false) {
       cluster.violated(`${kind}: inode ${ino} is committed but not listed after ${boundMs} ms`);
     }

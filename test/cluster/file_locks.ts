@@ -28,20 +28,20 @@ const FILES = 3;
 const FLOCK_FILE = 2;
 const CALLS = 20;
 
-export interface FileLockLooks {
+export interface FileLockChecks {
   fileLockGrants: number;
   fileLockRefusals: number;
   /** Locks that a mount held when it died. */
   fileLocksFenced: number;
 }
 
-export function noFileLockLooks(): FileLockLooks {
+export function noFileLockChecks(): FileLockChecks {
   return { fileLockGrants: 0, fileLockRefusals: 0, fileLocksFenced: 0 };
 }
 
 export interface LockerDeps {
   below: (n: number) => number;
-  looks: FileLockLooks;
+  checks: FileLockChecks;
   note(text: string): void;
   violated(what: string): void;
   leaves(m: SimMount): boolean;
@@ -126,7 +126,7 @@ export class Lockers {
   fenced(rid: bigint): void {
     for (const p of this.processes) {
       if (p.mount.rid !== rid || p.mount.process.alive()) continue;
-      if (p.certain.some((mode) => mode !== none)) this.d.looks.fileLocksFenced += 1;
+      if (p.certain.some((mode) => mode !== none)) this.d.checks.fileLocksFenced += 1;
       p.certain.fill(none);
     }
   }
@@ -206,7 +206,7 @@ export class Lockers {
   }
 
   private granted(p: Process, wanted: Wanted): void {
-    this.d.looks.fileLockGrants += 1;
+    this.d.checks.fileLockGrants += 1;
     change(p.certain, wanted, Math.max);
     for (const other of this.processes) {
       if (other === p || !conflicts(other.certain, wanted)) continue;
@@ -216,7 +216,7 @@ export class Lockers {
   }
 
   private refused(p: Process, how: string): void {
-    this.d.looks.fileLockRefusals += 1;
+    this.d.checks.fileLockRefusals += 1;
     if (!p.mayBeRefused) this.d.violated(`${p.name}: ${how}, but no file lock conflicts`);
   }
 }

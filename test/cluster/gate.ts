@@ -31,7 +31,7 @@ export class Gate {
   }
 
   /** Hands over something that came from outside, or keeps it. */
-  came(fn: Event): void {
+  receive(fn: Event): void {
     // What came earlier is handed over first.
     if (this.isClosed || this.input.length > 0) this.input.push(fn);
     else fn();

@@ -30,14 +30,14 @@ const HOLD_MAX_MS = 8000;
 const DUMP_ONE_IN = 3;
 const RECLAIM_MEMORY_BYTES = 12 * 2 ** 20;
 
-export interface HoldLooks {
+export interface HoldChecks {
   holdsConfirmed: number;
   holdsLost: number;
 }
 
 export interface HolderDeps {
   below: (n: number) => number;
-  looks: HoldLooks;
+  checks: HoldChecks;
   meta: SimDevice;
   mounts(): SimMount[];
   note(text: string): void;
@@ -73,7 +73,7 @@ export class Holders {
       } catch (e) {
         const { code, message } = asScoutfsError(e);
         if (code !== 'NO_HOLD') throw e;
-        d.looks.holdsLost += 1;
+        d.checks.holdsLost += 1;
         d.note(`${mount.process.name} hold: ${message}`);
       }
     }
@@ -92,7 +92,7 @@ export class Holders {
     await mount.process.env.clock.sleep(d.below(HOLD_MAX_MS));
     const lastRead = d.meta.copy({});
     await holds.end(id);
-    d.looks.holdsConfirmed += 1;
+    d.checks.holdsConfirmed += 1;
     const faults = await faultsOf(mount, lastRead, held, openSeqs, d.below(DUMP_ONE_IN) === 0);
     for (const fault of faults) d.violated(`held commit ${held.sb.hdr.seq}: ${fault}`);
   }

@@ -76,10 +76,10 @@ export class Journal {
     this.stableRoots.add(hex(encode(NetRoots, { fsRoot, logsRoot, srchRoot })));
   }
 
-  /** @throws when the device holds a super block that nobody has written */
+  /** @throws when the device holds a super block that no server wrote */
   private known(): Known {
     const found = this.supers.get(nameOf(this.current()));
-    if (found === undefined) throw new Error('a super block that nobody has written');
+    if (found === undefined) throw new Error('a super block that no server wrote');
     return found;
   }
 

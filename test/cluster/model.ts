@@ -39,7 +39,7 @@ export class ModelInode {
   version: U64 = 0;
   /** when the archive says that it was created */
   crtimeSec: U64 | null = null;
-  /** who changed it last */
+  /** the last mount that changed it */
   writer: ModelMount | null = null;
   /** contents since the oldest read at work began */
   readers = 0;
@@ -97,7 +97,7 @@ export class Model {
     this.note(`VIOLATION ${text}`);
   }
 
-  /** The inode as everybody must see it now. */
+  /** The inode as every mount must see it now. */
   get(ino: number): ModelInode | undefined {
     const inode = this.inodes.get(ino);
     const { writer } = inode ?? { writer: null };
@@ -207,7 +207,7 @@ export class Model {
   /** New contents of a file; @returns the undo. */
   setData(inode: ModelInode, data: Buffer, at: number, to: number): () => void {
     const old = inode.data;
-    // What was behind the end becomes zeros when the end moves.
+    // Bytes past EOF become zeros when the size changes.
     const from = Math.min(at, old.length);
     const before = new Map(inode.maybe);
     this.contents(inode, data);

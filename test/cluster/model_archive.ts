@@ -90,7 +90,7 @@ function move(model: Model, from: ModelInode, to: ModelInode, blocks: readonly n
     const place = next.subarray((b + shift) * BLOCK_BYTES, (b + shift + 1) * BLOCK_BYTES);
     place.fill(0);
     place.set(part.subarray(0, place.length));
-    // What lies behind the end of the source is made zero first.
+    // Bytes past EOF of the source are zeroed first.
     restore(to.maybe, b + shift, from.maybe.get(b)?.map((alt) => cut(alt, part.length)));
     restore(to.doubt, b + shift, from.doubt.get(b)?.map((alt) => cut(alt, part.length)));
   }

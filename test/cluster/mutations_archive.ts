@@ -49,14 +49,14 @@ export const ARCHIVE_MUTATIONS: readonly Mutation[] = [
   },
   {
     name: 'offline-written',
-    rule: 'whoever changes the data version waits for the whole file (data.md 3)',
+    rule: 'a change of the data version waits for the whole file (data.md 3)',
     apply: () => patch(Space, 'requireOnline', (real) => function f(this: Open, ...args: unknown[]) {
       if (args[4] === WAIT_READ) real.apply(this, args);
     }),
   },
   {
     name: 'stage-elsewhere',
-    rule: 'who waits for a block hears of it when another mount stages it (data.md 4)',
+    rule: 'a waiter wakes when another mount stages its block (data.md 4)',
     apply: () => patch(OfflineWatch, 'lockLost', () => nothing),
   },
   {
@@ -74,7 +74,7 @@ export const ARCHIVE_MUTATIONS: readonly Mutation[] = [
 ];
 
 /** Shows when the last transactions are lost: power cuts have many of those. */
-export const USED_AGAIN: Mutation = {
+export const EARLY_REUSE: Mutation = {
   name: 'released-used-again',
   rule: 'what is freed keeps its contents until the commit (data.md 2)',
   apply: () => patch(DataExtents, 'free', () => function f(this: Open, start, len) {

@@ -26,14 +26,14 @@ export const CLIENT_MUTATIONS: readonly Mutation[] = [
   },
   {
     name: 'net-no-resend',
-    rule: 'what is kept goes out again on a new socket (net.md 5)',
+    rule: 'unacknowledged messages are resent on a new socket (net.md 5)',
     apply: () => patch(Peer, 'attach', () => function f(this: Open, socket) {
       this['socket'] = socket;
     }),
   },
   {
     name: 'net-old-incarnation',
-    rule: 'a new server is met with fresh counters (net.md 7.2)',
+    rule: 'counters restart with a new server (net.md 7.2)',
     apply: () => patch(Peer, 'newIncarnation', () => nothing),
   },
   {
@@ -46,7 +46,7 @@ export const CLIENT_MUTATIONS: readonly Mutation[] = [
   },
   {
     name: 'lock-report-lowered',
-    rule: 'recovery reports the mode that is being given up (lock.md trap 3)',
+    rule: 'recovery reports the mode that is being released (lock.md trap 3)',
     apply: () => patch(LockClient, 'recover', (real) => function f(this: Open, key) {
       const locks = [...(this['locks'] as Map<number, Open>).values()];
       const kept = locks.map((l) => l['invalidatingMode'] as unknown);
@@ -65,7 +65,7 @@ export const CLIENT_MUTATIONS: readonly Mutation[] = [
   },
   {
     name: 'lock-no-commit',
-    rule: 'a lock that dirtied the transaction is given up after a commit (lock.md 5)',
+    rule: 'a lock that dirtied the transaction is released after a commit (lock.md 5)',
     apply: () => patch(LockClient, 'writeBack', (real) => function f(this: Open, ...args: never[]) {
       this['deps'] = { ...this['deps'] as Open, commit: done };
       return real.call(this, ...args);
@@ -136,16 +136,16 @@ export const CLIENT_MUTATIONS: readonly Mutation[] = [
   },
   {
     name: 'buffer-unread',
-    rule: 'reads see what waits for the device (data.md 4)',
+    rule: 'reads see buffered writes (data.md 4)',
     apply: () => patch(DataBuffer, 'newest', () => () => null),
   },
   {
     name: 'open-map-unset',
-    rule: 'a mount says which inodes it has in use (recovery.md 5)',
+    rule: 'a mount reports which inodes it has in use (recovery.md 5)',
     apply: () => patch(MountOpenMap, 'set', () => nothing),
   },
   {
-    name: 'delete-unasked',
+    name: 'delete-without-omap',
     rule: 'an inode is deleted only after the other mounts were asked (recovery.md 6)',
     apply: () => patch(MountOpenMap, 'fetchGroup', () => () => ({ has: () => false })),
   },
@@ -166,7 +166,7 @@ export const CLIENT_MUTATIONS: readonly Mutation[] = [
   },
   {
     name: 'late-answers',
-    rule: 'answers to an earlier server are dropped (net.md trap 17)',
+    rule: 'responses to an earlier server are dropped (net.md trap 17)',
     apply: () => patch(Peer, 'submitResponse', (real) =>
       function f(this: Open, _epoch, ...rest: never[]) {
         real.call(this, this['epoch'], ...rest);

@@ -26,7 +26,7 @@ function withOutages(kind: Pick<Outage, 'device' | 'ofServer'>, apply: () => () 
   };
 }
 
-const FLAKY = { lastsMs: 4000, alsoWrites: false, flaky: true } as const;
+const FLAKY = { durationMs: 4000, alsoWrites: false, flaky: true } as const;
 const DATA = { device: 'data', ofServer: false } as const;
 const ITEMS = { device: 'meta', ofServer: false } as const;
 const SERVER = { device: 'meta', ofServer: true } as const;
@@ -47,7 +47,7 @@ export const FLUSH_MUTATIONS: readonly Mutation[] = [
       })),
   },
   {
-    name: 'flush-server-goes-on',
+    name: 'flush-server-continues',
     rule: 'a server stops when a flush fails (decision 17)',
     apply: withOutages(SERVER, () => patch(Commits, 'write', (real) => function f(this: Open) {
       return asksAgain((this['deps'] as { device: Open }).device, () => real.call(this));

@@ -37,9 +37,9 @@ export const SERVER_MUTATIONS: readonly Mutation[] = [
     }),
   },
   {
-    name: 'quorum-deaf',
-    rule: 'a heartbeat puts the election off (quorum.md 3)',
-    // Others that hear the leader would not let it stand.
+    name: 'quorum-ignores-heartbeats',
+    rule: 'a heartbeat postpones the election (quorum.md 3)',
+    // Members that receive the leader's heartbeats would deny the pre-vote.
     apply: () => together(patch(PreVote, 'standAtMs', () => () => 0), patch(QuorumAgent, 'step',
       (real) => function f(this: Open, now, msg: Open | null, server) {
         const deadlineMs = this['deadlineMs'] as number;
@@ -86,12 +86,12 @@ export const SERVER_MUTATIONS: readonly Mutation[] = [
   },
   {
     name: 'locks-conflict',
-    rule: 'conflicting locks are taken back before a grant (lock.md 6)',
+    rule: 'conflicting locks are revoked before a grant (lock.md 6)',
     apply: () => patch(LockServer, 'invalidateConflicts', () => nothing),
   },
   {
     name: 'locks-early',
-    rule: 'nothing is granted before the answers have come (lock.md 6)',
+    rule: 'nothing is granted before the invalidations complete (lock.md 6)',
     apply: () => patch(LockServer, 'invalidateConflicts', (real) => function f(this: Open, l: Open,
       want) {
       real.call(this, l, want);
@@ -100,7 +100,7 @@ export const SERVER_MUTATIONS: readonly Mutation[] = [
   },
   {
     name: 'locks-not-reclaimed',
-    rule: 'the locks of a mount that is gone are given back (recovery.md 4)',
+    rule: 'the locks of a dead mount are released (recovery.md 4)',
     apply: () => patch(LockServer, 'reclaim', () => nothing),
   },
   {
@@ -109,7 +109,7 @@ export const SERVER_MUTATIONS: readonly Mutation[] = [
     apply: () => patch(Commits, 'raiseSeq', () => nothing),
   },
   {
-    name: 'omap-nobody-asked',
+    name: 'omap-no-requests',
     rule: 'every mount is asked which inodes it has in use (recovery.md 5)',
     apply: () => patch(OmapServer, 'gather', (real) => function f(this: Open, g) {
       within(this, 'members', new Set(), () => real.call(this, g));
@@ -117,7 +117,7 @@ export const SERVER_MUTATIONS: readonly Mutation[] = [
   },
   {
     name: 'inodes-twice',
-    rule: 'inode numbers are given out once (server.md 4.1)',
+    rule: 'inode numbers are allocated once (server.md 4.1)',
     apply: () => {
       const kept = Object.getOwnPropertyDescriptor(SuperRec.prototype, 'nextIno');
       if (kept === undefined) throw new Error('no nextIno to break');
@@ -152,19 +152,19 @@ export const SERVER_MUTATIONS: readonly Mutation[] = [
   },
   {
     name: 'farewell-keeps',
-    rule: 'a mount that was let go is gone from the volume (server.md 8)',
+    rule: 'a farewell removes the mount from the volume (server.md 8)',
     apply: () => patch(FarewellWorker, 'work', (real) => function f(this: Open) {
       return during(this['deps'] as Open, 'reclaim', done, () => real.call(this));
     }),
   },
   {
-    name: 'stands-unasked',
-    rule: 'a member stands when enough others would vote for it (quorum.md 5.2)',
+    name: 'no-prevote',
+    rule: 'a member starts an election only after a successful pre-vote (quorum.md 5.2)',
     apply: () => patch(PreVote, 'standAtMs', () => () => 0),
   },
   {
-    name: 'leader-for-ever',
-    rule: 'a leader that is silent is none, and others get our vote (quorum.md 5.2)',
+    name: 'leader-never-expires',
+    rule: 'a silent leader expires, and other candidates get the vote (quorum.md 5.2)',
     apply: () => patch(PreVote, 'hasLeader', () => function f(this: Open) {
       return Number(this['lastHeartbeatMs']) > 0;
     }),
@@ -176,9 +176,9 @@ export const SERVER_MUTATIONS: readonly Mutation[] = [
       patch(PreVote, 'steadyForMs', () => () => Infinity)),
   },
   {
-    name: 'fences-who-stops',
-    rule: 'an earlier leader that stops in order is not fenced (quorum.md 6)',
-    // Whoever has recorded its stop while the request waits would be spared all the same.
+    name: 'fences-stopped-leader',
+    rule: 'an earlier leader that stops cleanly is not fenced (quorum.md 6)',
+    // A leader that records its stop while the request waits would still be spared.
     apply: () => together(
       patch(Server, 'leadersThatStay', () => function f(this: Open) {
         return readOldLeaders(this['deps'] as NewLeader);

@@ -4,7 +4,7 @@
  * Packets are constantly lost, duplicated and delayed. Occasionally connections are reset, hosts
  * are partitioned from some or all others in one or both directions, processes are stopped or
  * killed, hosts are powered off, and clocks are stepped. Device operations are slow or fail. A
- * third of the faults hit the server's host, some of them during a commit (`ambush`). Partitions
+ * third of the faults hit the server's host, some of them during a commit (`ioTrigger`). Partitions
  * and stops end after a while, and dead mounts are mounted again. Search files are rotated early,
  * so that there are some to compact.
  */
@@ -29,9 +29,9 @@ const FAULTS: readonly Fault[] = [
   (n) => { n.clock(); },
   (n) => { n.powerCut(); },
   (n) => { n.leave(); },
-  (n) => { n.ambush(); },
-  (n) => { n.ambush(); },
-  (n) => { n.ambush(); },
+  (n) => { n.ioTrigger(); },
+  (n) => { n.ioTrigger(); },
+  (n) => { n.ioTrigger(); },
 ];
 
 export class Nemesis {
@@ -62,7 +62,7 @@ export class Nemesis {
     }
   }
 
-  /** Somebody; the one with the server more often than others. */
+  /** A random member, biased towards the leader. */
   private member(): Member {
     const { members, leader } = this.cluster;
     if (leader !== null && this.world.below(3) === 0) return leader;
@@ -82,13 +82,13 @@ export class Nemesis {
   }
 
   /** Something happens to a server or mount while it works on its devices. */
-  ambush(): void {
+  ioTrigger(): void {
     const { world, cluster } = this;
     const kind = world.below(5);
-    world.ambush = {
+    world.ioTrigger = {
       ofServers: world.below(3) !== 0,
       left: 1 + world.below(30),
-      strike: (p) => {
+      fire: (p) => {
         const m = cluster.members.find((x) => x.nr === p.host.nr);
         if (m === undefined || !p.alive()) return;
         if (kind <= 1) this.pause(m, 1000 + world.below(10_000));

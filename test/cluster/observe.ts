@@ -16,7 +16,7 @@ import { asScoutfsError } from '../../host/observe/errors.js';
 import type { SimMount } from '../lib/simmount.js';
 import type { Model, ModelMount } from './model.js';
 import { BLOCK_BYTES, ModelInode } from './model.js';
-import type { ArchiveLooks } from './observe_archive.js';
+import type { ArchiveChecks } from './observe_archive.js';
 import { ArchiveObserver } from './observe_archive.js';
 
 const S_IFMT = 0o170000;
@@ -41,9 +41,9 @@ export class Observer {
 
   /** `mayFail`: whether devices fail just now, so that EIO is an answer. */
   constructor(private readonly model: Model, private readonly m: SimMount,
-    readonly life: ModelMount, private readonly mayFail: () => boolean, looks: ArchiveLooks) {
+    readonly life: ModelMount, private readonly mayFail: () => boolean, checks: ArchiveChecks) {
     this.fs = m.client.fs;
-    this.archive = new ArchiveObserver(model, m, life, looks, (errno) => this.outside(errno));
+    this.archive = new ArchiveObserver(model, m, life, checks, (errno) => this.outside(errno));
     this.watchNames();
     this.watchFiles();
     this.watchXattrs();
@@ -80,7 +80,7 @@ export class Observer {
   }
 
   /** Replaces one method by one that asks the model too. */
-  private watch<R>(name: string, judge: (...args: never[]) => Verdict<R>): void {
+  private watch<R>(name: string, verdictOf: (...args: never[]) => Verdict<R>): void {
     const methods = this.fs as unknown as Record<string, (...args: unknown[]) => R>;
     const real = methods[name]?.bind(this.fs);
     if (real === undefined) throw new Error(`no method ${name}`);
@@ -89,10 +89,10 @@ export class Observer {
       try {
         result = real(op, call, ...args);
       } catch (e) {
-        if (!(e instanceof Wait)) this.failed(name, args, e, judge(...args as never[]));
+        if (!(e instanceof Wait)) this.failed(name, args, e, verdictOf(...args as never[]));
         throw e;
       }
-      if (this.m.process.alive()) this.succeeded(name, args, result, judge(...args as never[]));
+      if (this.m.process.alive()) this.succeeded(name, args, result, verdictOf(...args as never[]));
       return result;
     };
   }
@@ -162,7 +162,7 @@ export class Observer {
     return { touched: [dir, inode], apply: () => this.made(dir, name, out, inode) };
   }
 
-  private makingNameless(out: EntryOut): Verdict<void> {
+  private makingTmpfile(out: EntryOut): Verdict<void> {
     const inode = new ModelInode(out.ino, 'file');
     inode.nlink = 0;
     return {
@@ -196,7 +196,7 @@ export class Observer {
     this.watch('create', (ino: number, n: Name, _mode: number, _umask: number, _flags: number,
       out: EntryOut) => this.making(ino, text(n), out, () => new ModelInode(out.ino, 'file')));
     this.watch('tmpfile', (_dir: number, _mode: number, _umask: number, _flags: number,
-      out: EntryOut) => this.makingNameless(out));
+      out: EntryOut) => this.makingTmpfile(out));
     this.watch('mkdir', (ino: number, n: Name, _mode: number, _umask: number, out: EntryOut) =>
       this.making(ino, text(n), out, () => new ModelInode(out.ino, 'dir')));
     this.watch('symlink', (ino: number, n: Name, target: Name, out: EntryOut) =>

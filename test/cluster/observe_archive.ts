@@ -19,7 +19,7 @@ import { BLOCK_BYTES } from './model.js';
 import { applyStep } from './model_archive.js';
 
 /** How often what was seen. */
-export interface ArchiveLooks {
+export interface ArchiveChecks {
   released: number;
   staged: number;
   moved: number;
@@ -30,7 +30,7 @@ export interface ArchiveLooks {
   waited: number;
 }
 
-export function noArchiveLooks(): ArchiveLooks {
+export function noArchiveChecks(): ArchiveChecks {
   return { released: 0, staged: 0, moved: 0, punched: 0, restored: 0, refused: 0, waited: 0 };
 }
 
@@ -45,13 +45,13 @@ export class ArchiveObserver implements ArchiveWatcher {
 
   /** `outside`: whether an error comes from devices or the cluster and not from the call. */
   constructor(private readonly model: Model, private readonly m: SimMount,
-    private readonly life: ModelMount, private readonly looks: ArchiveLooks,
+    private readonly life: ModelMount, private readonly checks: ArchiveChecks,
     private readonly outside: (errno: ErrnoName) => boolean) {
     watchArchive(m, this);
     const { waiters } = m.client.fs;
     const wait = waiters.wait.bind(waiters);
     waiters.wait = (...args) => {
-      looks.waited += 1;
+      checks.waited += 1;
       return wait(...args);
     };
   }
@@ -72,7 +72,7 @@ export class ArchiveObserver implements ArchiveWatcher {
     return () => { inode.version = version; };
   }
 
-  /** An operation goes on that needs these bytes to be here. */
+  /** An operation proceeds that needs these bytes online. */
   mustBeOnline(what: string, inode: ModelInode, from: number, to: number): void {
     if (to <= from) return;
     for (const b of inode.offline) {
@@ -96,7 +96,7 @@ export class ArchiveObserver implements ArchiveWatcher {
     if (source !== null && from !== null) this.compare(call, from, source.before);
     const wrong = wrongIn(s);
     if (wrong !== null) this.wrong(`${text(call)}: ${wrong}`);
-    this.looks[KINDS[call.name]] += 1;
+    this.checks[KINDS[call.name]] += 1;
     const undo = applyStep(model, s, inode, from);
     const touched = from === null ? [inode] : [inode, from];
     model.changed(life, this.m.client.trans.seq, text(call), touched, undo);
@@ -110,7 +110,7 @@ export class ArchiveObserver implements ArchiveWatcher {
   failed(call: ArchiveCall, e: unknown): void {
     const { errno, message } = asScoutfsError(e);
     if (this.outside(errno)) return;
-    this.looks.refused += 1;
+    this.checks.refused += 1;
     const allowed = this.refusals(call);
     if (!allowed.includes(errno)) {
       this.wrong(`${text(call)} failed with ${errno} (${message}), which may be ${

@@ -1,7 +1,7 @@
 /**
  * What must hold in a cluster at every moment, whatever fails.
  *
- *   - two mounts never hold conflicting locks (looked at after every grant), and whoever
+ *   - two mounts never hold conflicting locks (checked after every grant), and a mount that
  *     gets one for writing gets a greater write seq than all that living mounts have
  *   - a term has one leader, and only one server writes: after a write of a server none of
  *     an earlier term may begin
@@ -23,22 +23,22 @@ import { Server } from '../../host/server/server.js';
 import { viewOf } from '../../host/util/bytes.js';
 import type { SimMount } from '../lib/simmount.js';
 import type { SimProcess } from '../lib/simworld.js';
-import type { FeedLooks } from './feed.js';
-import type { FileLockLooks } from './file_locks.js';
-import { noFileLockLooks } from './file_locks.js';
-import type { HoldLooks } from './holds.js';
+import type { FeedChecks } from './feed.js';
+import type { FileLockChecks } from './file_locks.js';
+import { noFileLockChecks } from './file_locks.js';
+import type { HoldChecks } from './holds.js';
 import type { Journal } from './journal.js';
 import { SUPER_OFFSET } from './journal.js';
 import type { Model } from './model.js';
-import type { ArchiveLooks } from './observe_archive.js';
-import { noArchiveLooks } from './observe_archive.js';
+import type { ArchiveChecks } from './observe_archive.js';
+import { noArchiveChecks } from './observe_archive.js';
 import type { ClusterWorld } from './world.js';
 import { HostClock } from './world.js';
 
 const SMALL_BYTES = 4096;
 
-/** How often each rule was looked at: one that is never looked at cannot fail. */
-export interface Looks extends ArchiveLooks, FeedLooks, FileLockLooks, HoldLooks {
+/** How often each rule was checked: a rule that is never checked cannot fail. */
+export interface Checks extends ArchiveChecks, FeedChecks, FileLockChecks, HoldChecks {
   /** locks of others after a grant */
   locks: number;
   writeSeqs: number;
@@ -49,15 +49,15 @@ export interface Looks extends ArchiveLooks, FeedLooks, FileLockLooks, HoldLooks
   messages: number;
 }
 
-export function noLooks(): Looks {
+export function noChecks(): Checks {
   return {
     locks: 0, writeSeqs: 0, servers: 0, serverWrites: 0, roots: 0, messages: 0,
-    feedIdle: 0, feedDead: 0, feedReadOnly: 0, ...noArchiveLooks(), ...noFileLockLooks(),
+    feedIdle: 0, feedDead: 0, feedReadOnly: 0, ...noArchiveChecks(), ...noFileLockChecks(),
     holdsConfirmed: 0, holdsLost: 0,
   };
 }
 
-/** What the oracles look at inside of a mount's lock client. */
+/** The internals of a mount's lock client that the oracles inspect. */
 interface LockTable {
   locks: Map<number, ClientLock>;
   /** not null on its way out: everything is committed, nothing uses a lock any more */
@@ -75,8 +75,8 @@ export function locksOf(m: SimMount): Map<number, ClientLock> {
 
 /** Watches the locks of all mounts. */
 export class LockOracle {
-  constructor(private readonly living: () => Iterable<SimMount>, private readonly model: Model,
-    private readonly looks: Looks) {}
+  constructor(private readonly liveMounts: () => Iterable<SimMount>, private readonly model: Model,
+    private readonly checks: Checks) {}
 
   watch(m: SimMount): void {
     const locks: LockClient = m.client.locks;
@@ -88,9 +88,9 @@ export class LockOracle {
         if (lock.range.start.zone !== granted.key.zone || lock.range.start.type !== granted.key.type
           || lock.range.start.first !== granted.key.first
           || lock.range.start.second !== granted.key.second) continue;
-        for (const other of this.living()) {
+        for (const other of this.liveMounts()) {
           if (other !== m) compare(m, lock, other, this.model);
-          this.looks.locks += 1;
+          this.checks.locks += 1;
         }
       }
     };
@@ -101,8 +101,8 @@ export class LockOracle {
    * have to be greater, of whichever server they are.
    */
   given(rid: bigint, seq: number): void {
-    this.looks.writeSeqs += 1;
-    for (const m of this.living()) {
+    this.checks.writeSeqs += 1;
+    for (const m of this.liveMounts()) {
       if (tableOf(m).ending !== null || !m.process.alive()) continue;
       for (const lock of locksOf(m).values()) {
         if (lock.mode === LOCK_NULL || lock.writeSeq < seq) continue;
@@ -124,16 +124,16 @@ function compare(m: SimMount, lock: ClientLock, other: SimMount, model: Model): 
   }
 }
 
-/** Watches who serves, who writes the metadata device, and messages. */
+/** Monitors servers, writes to the metadata device, and messages. */
 export class WriterOracle {
   /** Terms of the servers that were started, by the name of their thread. */
   private readonly terms = new Map<string, number>();
   private leaders = new Map<number, SimProcess>();
   private readonly fenced = new Set<bigint>();
-  private last: { term: number; name: string; host: number } = NOBODY;
+  private last: { term: number; name: string; host: number } = NO_WRITER;
 
   constructor(private readonly world: ClusterWorld, private readonly model: Model,
-    private readonly journal: Journal, locks: LockOracle, private readonly looks: Looks) {
+    private readonly journal: Journal, locks: LockOracle, private readonly checks: Checks) {
     world.onWrite = (p, device, io, done): void => { this.wrote(p, device, io, done); };
     world.onFenced = (rid): void => { this.fenced.add(rid); };
     watched = {
@@ -142,11 +142,11 @@ export class WriterOracle {
         if (seq !== 0 && term === Math.max(...this.leaders.keys())) locks.given(rid, seq);
       },
       roots: (roots) => {
-        this.looks.roots += 1;
+        this.checks.roots += 1;
         if (!journal.wereStable(roots)) model.violated('readers get roots that are not stable');
       },
       message: (wrong) => {
-        this.looks.messages += 1;
+        this.checks.messages += 1;
         if (wrong !== null) this.model.violated(wrong);
       },
     };
@@ -162,14 +162,14 @@ export class WriterOracle {
     return this.last.term;
   }
 
-  /** What nobody has flushed may be forgotten, terms too. */
+  /** Unflushed writes may be lost, including terms. */
   powerLost(): void {
     this.leaders = new Map();
-    this.last = NOBODY;
+    this.last = NO_WRITER;
   }
 
   private started(term: number, p: SimProcess): void {
-    this.looks.servers += 1;
+    this.checks.servers += 1;
     const other = this.leaders.get(term);
     if (other !== undefined && other !== p) {
       this.model.violated(`${p.name} leads term ${term}, and so does ${other.name}`);
@@ -190,7 +190,7 @@ export class WriterOracle {
     if (!p.name.endsWith('server') || ofQuorum || done) return;
     const term = this.terms.get(p.name);
     if (term === undefined) throw new Error(`${p.name} writes and has not started`);
-    this.looks.serverWrites += 1;
+    this.checks.serverWrites += 1;
     if (term < this.last.term && p.name !== this.last.name) {
       this.model.violated(`the server of term ${term} (${p.name}) writes at ${io.offset
       } after that of term ${this.last.term} (${this.last.name})`);
@@ -203,9 +203,9 @@ export class WriterOracle {
   }
 }
 
-const NOBODY = { term: 0, name: '', host: 0 };
+const NO_WRITER = { term: 0, name: '', host: 0 };
 
-/** What the world that is simulated now hears of. */
+/** Receives the events of the current simulation. */
 let watched: {
   serverStarted: (term: number, p: SimProcess) => void;
   granted: (term: number, rid: bigint, writeSeq: number) => void;

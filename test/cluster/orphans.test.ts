@@ -63,7 +63,7 @@ async function orphanBesideWork() {
   const orphan = await w.run(worker.kernel.create(ROOT_INO, 'orphan'));
   await w.run(remover.kernel.unlink(ROOT_INO, 'orphan'));
   await w.run(leave(remover));
-  // log trees are merged when all who have one go on committing
+  // log trees are merged only while all their mounts keep committing
   for (let i = 0; i < 30; i++) {
     await w.run(Promise.all([synced(worker, kept.ino), synced(scanner, own.ino)]));
     await w.clock.advance(1000);
@@ -77,7 +77,7 @@ async function synced({ kernel }: SimMount, ino: number): Promise<void> {
 }
 
 for (const loss of ['meta hangs', 'meta refuses writes', 'data refuses writes']) {
-  t.test(`a scan keeps nobody waiting for a mount whose ${loss}`, async (t) => {
+  t.test(`an orphan scan does not block others on a mount whose ${loss}`, async (t) => {
     const { w, v, worker, scanner, own, kept, orphan } = await orphanBesideWork();
     const { counters } = scanner.client;
     t.ok(counters.get('orphan_scan_omap_set') > 0, 'it has seen the orphan in use');
@@ -106,7 +106,7 @@ for (const loss of ['meta hangs', 'meta refuses writes', 'data refuses writes'])
   });
 }
 
-t.test('an unmount that meets a scan does not wait for the time of the next one', async (t) => {
+t.test('an unmount during a scan does not wait for the next scan interval', async (t) => {
   const w = new SimWorld(1, { latencyMaxMs: 1 });
   const v = await simVolume(w);
   const m = await w.run(SimMount.start(w.host(1), v, { options: 'orphan_scan_delay_ms=3000' }));
@@ -119,7 +119,7 @@ t.test('an unmount that meets a scan does not wait for the time of the next one'
     };
   }));
   t.strictSame([counters.get('orphan_scan'), counters.get('orphan_scan_empty')], [1, 0],
-    'under way');
+    'in progress');
   const first = await w.run(Promise.race([
     m.unmount().then(() => 'unmount'), w.clock.sleep(2000).then(() => 'delay')]));
   t.equal(first, 'unmount');

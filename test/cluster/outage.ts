@@ -27,7 +27,7 @@ export interface Outage {
   /** of a server's thread, or of a mount's */
   ofServer: boolean;
   /** 0: one flush */
-  lastsMs: number;
+  durationMs: number;
   alsoWrites: boolean;
   /** Every other flush succeeds, without what was lost; readers see that until the power fails. */
   flaky: boolean;
@@ -62,15 +62,15 @@ export class Outages {
     const device = below(3) === 0 ? 'data' : 'meta';
     return {
       device, ofServer: device === 'meta' && below(2) === 0,
-      lastsMs: below(2) === 0 ? 0 : 5 + below(LASTS_MAX_MS), alsoWrites: below(2) === 0,
+      durationMs: below(2) === 0 ? 0 : 5 + below(LASTS_MAX_MS), alsoWrites: below(2) === 0,
       flaky: below(2) === 0,
     };
   }
 
-  /** Waits for the first flush of somebody's server, or of somebody else. */
+  /** Waits for the first flush by a server, or by a client. */
   private begin(endMs: number): void {
     const { world } = this;
-    const { device, ofServer, lastsMs, alsoWrites, flaky } = this.draw();
+    const { device, ofServer, durationMs, alsoWrites, flaky } = this.draw();
     let host = '';
     let flushes = 0;
     world.outage = (path, io): Fate => {
@@ -78,9 +78,9 @@ export class Outages {
       if (host === '') {
         if (io.kind !== 'flush' || io.user.endsWith(SERVER) !== ofServer) return 'do';
         host = hostOf(io.user);
-        world.note(`outage: ${device} of ${io.user} for ${lastsMs} ms`);
-        world.clock.after(lastsMs, () => { this.end(endMs); });
-        if (lastsMs === 0) world.outage = null;
+        world.note(`outage: ${device} of ${io.user} for ${durationMs} ms`);
+        world.clock.after(durationMs, () => { this.end(endMs); });
+        if (durationMs === 0) world.outage = null;
       }
       if (hostOf(io.user) !== host || io.kind === 'read') return 'do';
       if (io.kind === 'flush' && flaky) return flushes++ % 2 === 0 ? 'hide' : 'do';

@@ -41,7 +41,7 @@ export async function work(job: Job): Promise<Outcome> {
   return { what: 'seeds', runs };
 }
 
-/** Does the jobs, `processes` at a time; `done` hears of each as it ends. */
+/** Runs the jobs, `processes` at a time, and calls `done` after each. */
 export async function runJobs(jobs: readonly Job[], processes: number,
   done: (o: Outcome) => void): Promise<void> {
   if (processes <= 1) {

@@ -115,7 +115,7 @@ class Starts {
   }
 }
 
-t.test('no member that starts is fenced', { timeout: 3_600_000 }, async (t) => {
+t.test('a starting member is never fenced', { timeout: 3_600_000 }, async (t) => {
   installMemoryPool();
   for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
     const starts = new Starts(seed);

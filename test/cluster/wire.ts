@@ -32,7 +32,7 @@ export interface WireFaults {
   lateMs: number;
 }
 
-export const CALM: WireFaults = {
+export const NO_WIRE_FAULTS: WireFaults = {
   udpDrop: 0, udpDouble: 0, udpLate: 0, tcpSplit: 0, tcpLate: 0, lateMs: 0,
 };
 
@@ -48,7 +48,7 @@ interface Bound {
 }
 
 export class Wire {
-  now: WireFaults = CALM;
+  now: WireFaults = NO_WIRE_FAULTS;
   /** Packets and pieces of connections so far. */
   sent = 0;
   /** Faults done, by kind. */
@@ -135,11 +135,11 @@ export class WireSocket implements TcpSocket {
   peer: WireSocket | null = null;
   private events: TcpEvents | null = null;
   private inbox: Uint8Array[] = [];
-  private underWay: Piece[] = [];
+  private inFlight: Piece[] = [];
   private lastAtMs = 0;
   private isOpen = true;
   private paused = false;
-  private told = false;
+  private closeEmitted = false;
   private watching = false;
 
   constructor(private readonly wire: Wire, private readonly gate: Gate,
@@ -149,13 +149,13 @@ export class WireSocket implements TcpSocket {
   }
 
   get queuedBytes(): number {
-    return this.underWay.reduce((n, p) => n + (p.bytes?.length ?? 0), 0);
+    return this.inFlight.reduce((n, p) => n + (p.bytes?.length ?? 0), 0);
   }
 
   start(events: TcpEvents): void {
     this.events = events;
     this.handOver();
-    if (!this.isOpen) this.tellClosed();
+    if (!this.isOpen) this.emitClosed();
   }
 
   write(bytes: Uint8Array): void {
@@ -188,14 +188,14 @@ export class WireSocket implements TcpSocket {
 
   destroy(): void {
     if (!this.isOpen) return;
-    this.underWay = [];
+    this.inFlight = [];
     this.send(null);
     this.close();
   }
 
   /** The connection is lost at this end. */
   lose(): void {
-    this.underWay = [];
+    this.inFlight = [];
     this.inbox = [];
     this.close();
   }
@@ -210,13 +210,13 @@ export class WireSocket implements TcpSocket {
   /** Moves what may pass now. */
   pump(): void {
     const now = this.wire.clock.monotonicMs();
-    while (this.underWay.length > 0 && this.wire.passes(this.local.addr, this.remote.addr)) {
-      const [first] = this.underWay;
+    while (this.inFlight.length > 0 && this.wire.passes(this.local.addr, this.remote.addr)) {
+      const [first] = this.inFlight;
       if (first === undefined || first.atMs > now) break;
-      this.underWay.shift();
+      this.inFlight.shift();
       this.peer?.arrived(first.bytes, this);
     }
-    if (!this.isOpen && this.underWay.length === 0) this.wire.sockets.delete(this);
+    if (!this.isOpen && this.inFlight.length === 0) this.wire.sockets.delete(this);
   }
 
   /** Ends this end when the other one stays out of reach. */
@@ -228,7 +228,7 @@ export class WireSocket implements TcpSocket {
       this.watching = false;
       if (this.isOpen && !this.reachable()) {
         this.wire.count('tcp timeout');
-        this.underWay = [];
+        this.inFlight = [];
         this.send(null);
         this.close();
       }
@@ -250,21 +250,21 @@ export class WireSocket implements TcpSocket {
     }
     const atMs = Math.max(this.lastAtMs, wire.clock.monotonicMs() + ms);
     this.lastAtMs = atMs;
-    this.underWay.push({ bytes, atMs });
+    this.inFlight.push({ bytes, atMs });
     wire.clock.after(atMs - wire.clock.monotonicMs(), () => { this.pump(); });
     this.watchSilence();
   }
 
   private arrived(bytes: Uint8Array | null, from: WireSocket): void {
     if (!this.isOpen) {
-      // Nobody is here any more: the sender is told.
+      // This end is closed: notify the sender.
       if (bytes !== null && this.alive()) return;
       if (bytes !== null) from.lose();
       return;
     }
     if (bytes === null) {
       this.handOver();
-      this.underWay = [];
+      this.inFlight = [];
       this.close();
       return;
     }
@@ -277,7 +277,7 @@ export class WireSocket implements TcpSocket {
       const bytes = this.inbox.shift();
       const { events } = this;
       if (bytes !== undefined) {
-        this.gate.came(() => { if (this.alive()) events.data(bytes); });
+        this.gate.receive(() => { if (this.alive()) events.data(bytes); });
       }
     }
   }
@@ -285,16 +285,16 @@ export class WireSocket implements TcpSocket {
   private close(): void {
     if (!this.isOpen) return;
     this.isOpen = false;
-    if (this.underWay.length === 0) this.wire.sockets.delete(this);
-    this.tellClosed();
+    if (this.inFlight.length === 0) this.wire.sockets.delete(this);
+    this.emitClosed();
   }
 
-  private tellClosed(): void {
-    if (this.told || this.events === null) return;
-    this.told = true;
+  private emitClosed(): void {
+    if (this.closeEmitted || this.events === null) return;
+    this.closeEmitted = true;
     const { events } = this;
     void Promise.resolve().then(() => {
-      this.gate.came(() => { if (this.alive()) events.closed(null); });
+      this.gate.receive(() => { if (this.alive()) events.closed(null); });
     });
   }
 }
@@ -310,7 +310,7 @@ export class WireNet implements ProcessNet {
   async connect(to: Endpoint, opts: ConnectOptions): Promise<TcpSocket> {
     const { wire, addr } = this;
     await wire.clock.sleep(wire.latencyMs(addr, to.addr));
-    this.mustLive();
+    this.assertAlive();
     const there = wire.passes(addr, to.addr) ? wire.listeners.get(endpointString(to)) : undefined;
     const back = wire.passes(to.addr, addr);
     if (there === undefined && (back && wire.passes(addr, to.addr))) {
@@ -323,7 +323,7 @@ export class WireNet implements ProcessNet {
       const other = there.net.socket(to, from, there.silenceTimeoutMs);
       socket.peer = other;
       other.peer = socket;
-      there.net.gate.came(() => { there.accept(other); });
+      there.net.gate.receive(() => { there.accept(other); });
       other.watchSilence();
     }
     if (back && socket !== null) {
@@ -340,7 +340,7 @@ export class WireNet implements ProcessNet {
   Promise<TcpListener> {
     const { listeners } = this.wire;
     const name = endpointString(at);
-    this.mustLive();
+    this.assertAlive();
     if (listeners.has(name)) throw errnoError('EADDRINUSE', `${name} is in use`);
     const listener: Listener = { net: this, silenceTimeoutMs, accept };
     listeners.set(name, listener);
@@ -358,7 +358,7 @@ export class WireNet implements ProcessNet {
   Promise<UdpSocket> {
     const { udp } = this.wire;
     const name = endpointString(at);
-    this.mustLive();
+    this.assertAlive();
     if (udp.has(name)) throw errnoError('EADDRINUSE', `${name} is in use`);
     const bound: Bound = { net: this, received };
     udp.set(name, bound);
@@ -368,8 +368,8 @@ export class WireNet implements ProcessNet {
     };
   }
 
-  /** The dead open nothing: what they opened would never be closed, or told its end. */
-  private mustLive(): void {
+  /** A dead process must not open sockets: they would never be closed. */
+  private assertAlive(): void {
     if (this.killed) throw errnoError('ECONNABORTED', 'the process is dead');
   }
 
@@ -405,7 +405,7 @@ export class WireNet implements ProcessNet {
     const { wire } = this;
     wire.sent += 1;
     if (this.killed || !wire.passes(from.addr, to.addr)) {
-      wire.count('udp cut off');
+      wire.count('udp partitioned');
       return;
     }
     if (wire.chance(wire.now.udpDrop)) {
@@ -423,7 +423,7 @@ export class WireNet implements ProcessNet {
       wire.clock.after(ms, () => {
         const bound = wire.udp.get(endpointString(to));
         if (bound === undefined || !wire.passes(from.addr, to.addr)) return;
-        bound.net.gate.came(() => {
+        bound.net.gate.receive(() => {
           if (!bound.net.killed) bound.received(bytes.slice(), from);
         });
       });

@@ -30,7 +30,7 @@ export interface WorkerDeps {
   /** a name for the mount's own directory, and for the trace */
   name: string;
   below: (n: number) => number;
-  /** told before an operation and after it */
+  /** called before and after an operation */
   began(what: string): void;
   ended(outcome: string): void;
   /** what the caller has done before is on the devices now */
@@ -39,7 +39,7 @@ export interface WorkerDeps {
   lastSeq(): number;
   /** whether the mount is to be unmounted: nothing new is begun */
   leaves(): boolean;
-  /** resolves when the process may go on */
+  /** resolves when the process may continue */
   pass(): Promise<void>;
   sleep(ms: number): Promise<void>;
 }
@@ -206,7 +206,7 @@ export class Worker {
     const { k, d } = this;
     const a = new SimArchive(d.mount);
     const { dataVersion, offlineBlocks } = await a.stat(ino);
-    // Now and then the contents have changed since the archive looked.
+    // Now and then the contents have changed since the archiver read them.
     const version = d.below(8) === 0 ? dataVersion + 1n : dataVersion;
     const size = Number((await k.getattr(ino)).size);
     const blocks = Math.ceil(size / BLOCK);
@@ -245,7 +245,7 @@ export class Worker {
     }
   }
 
-  /** From a temporary file: behind the end, or into the place of what is offline. */
+  /** Moves blocks from a temporary file to past EOF, or over offline blocks. */
   private async move(a: SimArchive, staging: boolean, ino: number, size: number, version: bigint):
   Promise<string> {
     const { k, d } = this;
@@ -294,7 +294,7 @@ export class Worker {
     this.d.synced(seq);
   }
 
-  /** Some bytes that tell who wrote them. */
+  /** Some bytes that identify their writer. */
   private bytes(lenBytes?: number): Uint8Array {
     const { d } = this;
     this.fill = (this.fill + 1) % 26;

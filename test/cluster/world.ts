@@ -15,7 +15,7 @@ import { ITSELF } from '../lib/sim_device.js';
 import type { SimProcess } from '../lib/simworld.js';
 import { SimWorld } from '../lib/simworld.js';
 import { Gate } from './gate.js';
-import { CALM, Wire, WireNet } from './wire.js';
+import { NO_WIRE_FAULTS, Wire, WireNet } from './wire.js';
 import type { WireFaults } from './wire.js';
 
 /** What may happen now, in percent. */
@@ -35,16 +35,16 @@ const DATA_LATE_MS = 1000;
 const TIMER_LEAST_MS = 0.001;
 
 export const NO_FAULTS: FaultRates = {
-  ...CALM, slowIo: 0, slowData: 0, failIo: 0, fenceSlow: 0, fenceFail: 0,
+  ...NO_WIRE_FAULTS, slowIo: 0, slowData: 0, failIo: 0, fenceSlow: 0, fenceFail: 0,
 };
 
-/** What happens to a process in the middle of its work. */
-export interface Ambush {
+/** A fault that hits a process after a number of device operations. */
+export interface IoTrigger {
   /** of servers, or of mounts */
   ofServers: boolean;
   /** begins and ends of their device operations until then */
   left: number;
-  strike(p: SimProcess): void;
+  fire(p: SimProcess): void;
 }
 
 /** How wrong a host's clock is. */
@@ -59,14 +59,14 @@ interface Drift {
 export class ClusterWorld extends SimWorld {
   readonly wire: Wire;
   readonly notes: string[] = [];
-  /** Told of every write as it begins and as it ends. */
+  /** Called at the start and the end of every write. */
   onWrite: ((p: SimProcess, device: string, io: { offset: number; bytes: Uint8Array },
     done: boolean) => void) | null = null;
   onFenced: ((rid: bigint) => void) | null = null;
-  /** Told of each host that is about to be powered off. */
+  /** Called before a host is powered off. */
   onFence: ((hostNr: number) => void) | null = null;
-  ambush: Ambush | null = null;
-  /** Devices that fail for somebody (outage.ts). */
+  ioTrigger: IoTrigger | null = null;
+  /** Devices that fail for some of their users (outage.ts). */
   outage: ((path: string, io: DeviceIo) => Fate) | null = null;
   /** Calls of the fence agent that are at work. */
   fencing = 0;
@@ -208,11 +208,11 @@ export class ClusterWorld extends SimWorld {
 
   /** A process begins or ends a device operation. */
   passed(p: SimProcess): void {
-    const { ambush } = this;
-    if (ambush === null || ambush.ofServers !== (p.parent !== null) || !p.alive()) return;
-    if (--ambush.left > 0) return;
-    this.ambush = null;
-    this.clock.after(0, () => { ambush.strike(p); });
+    const { ioTrigger } = this;
+    if (ioTrigger === null || ioTrigger.ofServers !== (p.parent !== null) || !p.alive()) return;
+    if (--ioTrigger.left > 0) return;
+    this.ioTrigger = null;
+    this.clock.after(0, () => { ioTrigger.fire(p); });
   }
 
   stillWriting(rid: bigint): boolean {
@@ -230,11 +230,12 @@ export class ClusterWorld extends SimWorld {
       this.fault('fence slow', rid.toString(16));
       await clock.sleep(this.below(20_000));
     }
-    const victim = this.processOf(rid);
-    this.note(`fence ${rid.toString(16)} by ${by.name}: ${victim === undefined ? 'gone' : 'killed'}`);
-    if (victim !== undefined) {
-      this.onFence?.(victim.host.nr);
-      victim.kill();
+    const target = this.processOf(rid);
+    this.note(`fence ${rid.toString(16)} by ${by.name}: ${
+      target === undefined ? 'gone' : 'killed'}`);
+    if (target !== undefined) {
+      this.onFence?.(target.host.nr);
+      target.kill();
       this.died(rid);
     }
     while (this.stillWriting(rid)) await clock.sleep(1);

@@ -113,7 +113,7 @@ void t.test('zoned_move: exclusive zones, then vacant ones, then any', async (tt
   tt.strictSame(await extents(s, dst), v.dst_after);
 });
 
-void t.test('fill_list: fill, fill until dry, empty', async (tt) => {
+void t.test('fill_list: fill, fill until exhausted, empty', async (tt) => {
   const v = core.alloc.fill_list;
   const s = makeSpace();
   s.core.setVolume(s.dev, FSID, 100000);
@@ -385,12 +385,12 @@ function sparseTree(s: Space, leaves: number[][], parents: 1 | 2): Rec {
 void t.test('sparse foreign trees lose nothing when they are changed', async (tt) => {
   const small = Array.from({ length: 60 }, (_, i) => [i * 10 + 1, i * 10 + 2]);
   const shapes: [string, number[][], 1 | 2][] = [
-    ['two leaves a parent', [[1, 2], [11, 12], [21, 22], [31, 32]], 2],
-    ['one leaf a parent', [[1, 2, 3], [21, 22]], 2],
+    ['two leaves per parent', [[1, 2], [11, 12], [21, 22], [31, 32]], 2],
+    ['one leaf per parent', [[1, 2, 3], [21, 22]], 2],
     ['many small leaves', small, 2],
-    ['an only parent', [[1, 2, 3], [21, 22]], 1],
-    ['an only parent with an empty leaf', [[1, 2, 3], []], 1],
-    ['an only parent of many', small, 1],
+    ['a single parent', [[1, 2, 3], [21, 22]], 1],
+    ['a single parent with an empty leaf', [[1, 2, 3], []], 1],
+    ['a single parent of many leaves', small, 1],
   ];
   for (const [name, leaves, parents] of shapes) {
     for (const order of ['up', 'down'] as const) {
@@ -429,7 +429,7 @@ void t.test('sparse foreign trees lose nothing when they are changed', async (tt
   }
 });
 
-void t.test('empty leaves: read over, joined away, the right edge keeps its bound', async (tt) => {
+void t.test('empty leaves are skipped and joined; the right edge keeps its bound', async (tt) => {
   const empties: [string, number[][]][] = [
     ['first', [[], [11, 12]]], ['last', [[1, 2], []]], ['both', [[], []]],
     ['in between', [[1], [], [], [31]]], ['three', [[], [], []]],
@@ -480,7 +480,7 @@ void t.test('an extent with one of its two items is refused, not half changed', 
   tt.equal(await remove(s, root, 110, 5), -5, 'total_len smaller than its extents');
 });
 
-void t.test('lists as others may write them: several blocks, windows anywhere, unsorted',
+void t.test('foreign lists: several blocks, any window position, unsorted',
   async (tt) => {
     const s = makeSpace();
     s.core.setVolume(s.dev, FSID, 100_000);

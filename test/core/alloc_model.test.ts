@@ -35,7 +35,7 @@ function stress(nr = 7999): Space<GateDevice> {
 const UNIVERSE = 4000;
 const FIRST = 64;
 
-/** Who owns which block: 0 nobody, 1 and 2 the trees. */
+/** The owner of each block: 0 for none, 1 and 2 for the trees. */
 class Owners {
   readonly of = new Uint8Array(UNIVERSE);
 
@@ -296,7 +296,7 @@ async function serverStep(m: MiniServer, o: ServerOp): Promise<void> {
     case 'get': await tolerant(m.clientGet(o.lazy)); break;
     case 'clientCommit': await m.clientCommit(); break;
     case 'crash': m.clientCrash(); break;
-    case 'giveBack': await tolerant(m.clientGiveBack()); break;
+    case 'giveBack': await tolerant(m.reclaimClient()); break;
     case 'drop': m.dropClientTree(); break;
     case 'free': await tolerant(m.freeSome(o.budget)); break;
   }
@@ -440,7 +440,7 @@ void t.test('file data: each block is free, freed or held', async () => {
     }), { numRuns: 60 });
 });
 
-void t.test('file data: what is refused', async (tt) => {
+void t.test('file data: invalid requests', async (tt) => {
   const w = new DataWorld(stress());
   await w.start();
   tt.throws(() => { w.data.free(63, 1); }, { message: /not on the device/ });

@@ -40,7 +40,7 @@ function withSeq(s: Space, root: Rec, seq: bigint): Rec {
   return new Rec(s.core, 24, b);
 }
 
-/** Rewrites a block on the device as somebody else's new version, with a right checksum. */
+/** Rewrites a block on the device as another mount's new version, with a valid checksum. */
 function rewrite(s: Space, blkno: number, seq: bigint, change?: (v: DataView) => void): void {
   const b = new Uint8Array(BLOCK_BYTES);
   s.dev.readSync(blkno * BLOCK_BYTES, b);
@@ -64,7 +64,7 @@ void t.test('calls that need the same block share one read', async (tt) => {
   tt.equal(s.core.x.blockNrFree(), free - 1, 'one copy of the number');
 });
 
-void t.test('a read error is EIO for all who wait, and is not remembered', async (tt) => {
+void t.test('a read error is EIO for all waiters, and is not cached', async (tt) => {
   const s = gated();
   const root = await leafTree(s);
   const free = s.core.x.blockNrFree();
@@ -80,7 +80,7 @@ void t.test('a read error is EIO for all who wait, and is not remembered', async
   tt.equal(s.dev.readBlknos.length, 2);
 });
 
-void t.test('a device that is being forced down answers ENOLINK to everybody', async (tt) => {
+void t.test('a forced shutdown of the device fails all callers with ENOLINK', async (tt) => {
   const s = gated();
   const root = await leafTree(s);
   s.dev.onRead = () => { throw errnoError('ENOLINK'); };
@@ -128,7 +128,7 @@ void t.test('an old cached copy is dropped and read again once', async (tt) => {
   tt.ok(await s.space.lookup(withSeq(s, root, 77n).ptr, key(1)));
 });
 
-void t.test('a block nobody used is old for those who come later', async (tt) => {
+void t.test('a block that was read but not used counts as old for later callers', async (tt) => {
   const s = gated();
   const root = await leafTree(s);
   const other = new Rec(s.core, 24);
@@ -146,7 +146,7 @@ void t.test('a block nobody used is old for those who come later', async (tt) =>
   tt.ok(await s.space.lookup(withSeq(s, root, 91n).ptr, key(1)), 'it was read again');
 });
 
-void t.test('the checksum belongs to one copy', async (tt) => {
+void t.test('checksum verification applies to one cached copy', async (tt) => {
   const s = gated();
   const root = await leafTree(s);
   tt.ok(await s.space.lookup(root.ptr, key(1)));
@@ -194,7 +194,7 @@ void t.test('a stale reader never evicts a dirty block', async (tt) => {
   tt.equal(bytesHex(await s.space.lookup(root.ptr, key(1)) ?? val(0, 0)), bytesHex(val(99, 30)));
 });
 
-void t.test('reusing a number replaces the cached copy, under a reader too', async (tt) => {
+void t.test('reusing a block number replaces the cached copy, even during a read', async (tt) => {
   for (const when of ['cached', 'reading'] as const) {
     const s = gated(100);
     const old = await leafTree(s);
@@ -222,7 +222,7 @@ void t.test('reusing a number replaces the cached copy, under a reader too', asy
   }
 });
 
-void t.test('dirtying copies: what was read before keeps its bytes', async (tt) => {
+void t.test('dirtying is copy-on-write: earlier readers keep their bytes', async (tt) => {
   const s = makeSpace();
   const root = await leafTree(s);
   tt.ok(await s.space.lookup(root.ptr, key(1)));
@@ -233,7 +233,7 @@ void t.test('dirtying copies: what was read before keeps its bytes', async (tt) 
   tt.equal(bytesHex(await s.space.lookup(root.ptr, key(1)) ?? none), bytesHex(val(50, 20)));
 });
 
-void t.test('every version of a block has a seq of its own', async (tt) => {
+void t.test('every version of a block has a distinct seq', async (tt) => {
   const seqs = new Set<bigint>();
   let versions = 0;
   for (const seed of [1, 2]) {
@@ -324,7 +324,7 @@ void t.test('a failed commit can be repeated: dirty list blocks are taken as the
     tt.equal(bytesHex(await s.space.lookup(root.ptr, key(2)) ?? none), bytesHex(val(71, 7)));
   });
 
-void t.test('a cache without room refuses, and goes on when there is room', async (tt) => {
+void t.test('a full cache rejects requests, and recovers when space is freed', async (tt) => {
   const s = makeSpace(7999, { memoryBytes: 8 << 20, slotShare: 0.25 });
   const root = new Rec(s.core, 24);
   let n = 0;
@@ -355,7 +355,7 @@ void t.test('many readers with few slots all get their blocks', async (tt) => {
   tt.equal(s.core.x.blockEvictAll() >= 0 && s.core.x.blockNrFree(), 32, 'no pin is left');
 });
 
-void t.test('the trigger for stale blocks makes one be read again', async (tt) => {
+void t.test('the stale block trigger forces a reread', async (tt) => {
   let armed = false;
   const fires = (): boolean => {
     const was = armed;
@@ -403,16 +403,16 @@ function editHead(head: Uint8Array, change: (h: AllocListHead) => void): Uint8Ar
   return out;
 }
 
-void t.test('damaged allocators are refused before anything is dirty', async (tt) => {
+void t.test('corrupt allocators are refused before anything is dirty', async (tt) => {
   const none32 = new Uint8Array(32);
   const cases: [string, RegExp, (s: Space) => [Uint8Array, Uint8Array]][] = [
-    ['a number twice', /ALLOC_BLKNO_IN_USE/,
+    ['a duplicate block', /ALLOC_BLKNO_IN_USE/,
       (s) => [writeList(s.dev, 900, [2001, 2001, 2002]), none32]],
     ['the list block itself', /ALLOC_BLKNO_IN_USE/,
       (s) => [writeList(s.dev, 900, [2001, 900, 2002]), none32]],
     ['the freed list block', /ALLOC_BLKNO_IN_USE/,
       (s) => [writeList(s.dev, 900, [901, 2001, 2002]), writeList(s.dev, 901, [3000])]],
-    ['a number off the device', /ALLOC_BLKNO_IN_USE/,
+    ['a block outside the device', /ALLOC_BLKNO_IN_USE/,
       (s) => [writeList(s.dev, 900, [40000, 2001]), none32]],
     ['first_nr of avail', /ALLOC_LIST_HEAD/,
       (s) => [editHead(writeList(s.dev, 900, [2001, 2002]), (h) => { h.firstNr = 100; }), none32]],
@@ -435,7 +435,7 @@ void t.test('damaged allocators are refused before anything is dirty', async (tt
   }
 });
 
-void t.test('a number that is already dirty ends the change, not the core', async (tt) => {
+void t.test('allocating an already dirty block fails the change without a trap', async (tt) => {
   const s = makeSpace();
   // 2003 is offered twice: as the root leaf, then as its left half
   s.space.begin(writeList(s.dev, 900, [2001, 2002, 2003, 2003, 2004, 2005, 2006, 2007, 2008, 2009,
@@ -446,7 +446,7 @@ void t.test('a number that is already dirty ends the change, not the core', asyn
   tt.equal(s.core.x.checkId(), 0);
 });
 
-void t.test('a rotated freed list keeps what it had', async (tt) => {
+void t.test('a rotated freed list keeps its entries', async (tt) => {
   const s = makeSpace();
   const old = [...range(10000, 10000 + 6499)];
   s.space.begin(writeListBlock(s.dev, 900, 2001, 50), writeList(s.dev, 901, old));

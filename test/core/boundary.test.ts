@@ -37,7 +37,7 @@ t.test('every declared call is exported', (t) => {
   t.end();
 });
 
-t.test('both sides mean the same places and numbers', (t) => {
+t.test('JS and WASM agree on offsets and constants', (t) => {
   const at = (name: string): number => constant('assembly/window.ts', name);
   t.strictSame(ITEM_WINDOWS, {
     keyA: at('KEY_A'), keyB: at('KEY_B'), found: at('KEY_FOUND'), missing: at('KEY_MISSING'),
@@ -48,7 +48,7 @@ t.test('both sides mean the same places and numbers', (t) => {
   t.end();
 });
 
-t.test('an operation of the face crosses the border once', (t) => {
+t.test('an API operation crosses the JS/WASM boundary once', (t) => {
   const cache = new TestCache(1 << 20);
   const calls = new Map<string, number>();
   const items = new CoreItems({ x: counted(cache.core.x, calls), bytes: cache.core.bytes,

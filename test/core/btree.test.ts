@@ -185,7 +185,7 @@ void t.test('a value longer than 896 bytes is refused', async (tt) => {
   tt.equal(root.get()[16], 0);
 });
 
-void t.test('an allocator that runs dry fails before anything changes', async (tt) => {
+void t.test('an exhausted allocator fails before anything changes', async (tt) => {
   const s = makeSpace(40);
   const root = new Rec(s.core, 24);
   let n = 0;
@@ -263,7 +263,7 @@ void t.test('random operations against a model, blocks evicted at any allowed mo
   }), { numRuns: 150 });
 });
 
-void t.test('damaged blocks are refused, not followed', async (tt) => {
+void t.test('corrupt blocks are refused, not followed', async (tt) => {
   const s = makeSpace();
   const root = new Rec(s.core, 24);
   await insertAll(s, root, range(1, 500), 16);

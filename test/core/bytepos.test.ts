@@ -10,7 +10,7 @@ const EDGES = [0n, 1n, 4095n, 4096n, 2n ** 32n, 2n ** 53n - 1n, 2n ** 53n, 2n **
 const anyPos = fc.oneof(fc.constantFrom(...EDGES), fc.bigInt(0n, 2n ** 63n - 1n),
   fc.bigInt(2n ** 53n - 9000n, 2n ** 53n + 9000n));
 
-t.test('one form for each value', (t) => {
+t.test('each value has one representation', (t) => {
   t.equal(typeof P.toPos(2n ** 53n - 1n), 'number');
   t.equal(typeof P.toPos(2n ** 53n), 'bigint');
   t.equal(P.addPos(2 ** 53 - 1, 1), 2n ** 53n);
@@ -19,7 +19,7 @@ t.test('one form for each value', (t) => {
   t.end();
 });
 
-t.test('as bigints compute it', (t) => {
+t.test('arithmetic matches bigint', (t) => {
   const v = new DataView(new ArrayBuffer(8));
   fc.assert(fc.property(anyPos, anyPos, (a, b) => {
     const [p, q] = [P.toPos(a), P.toPos(b)];

@@ -22,7 +22,7 @@ t.test('an empty block without its first four bytes', async (t) => {
   t.equal(crc32c(INIT, new Uint8Array(65536).subarray(4)), 0xe8a56956);
 });
 
-t.test('alignment and cuts do not matter', async (t) => {
+t.test('the result is independent of alignment and chunking', async (t) => {
   const bytes = Uint8Array.from({ length: 1000 }, (_, i) => (i * 131 + (i >> 3)) & 0xff);
   const want = crc32c(INIT, bytes);
   for (let shift = 0; shift < 9; shift++) {

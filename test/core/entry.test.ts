@@ -77,7 +77,7 @@ t.test('an entry is three items with one value', (t) => {
   t.end();
 });
 
-t.test('all three or none', (t) => {
+t.test('all three items change, or none', (t) => {
   const { c, lock } = fresh();
   c.items.create(lock, FS, 1030, BACKREF, DIR, 7, 0, 0);
   const create = (): void => {
@@ -97,7 +97,7 @@ t.test('all three or none', (t) => {
   t.end();
 });
 
-t.test('equal hashes are told apart by comparing names', (t) => {
+t.test('hash collisions are resolved by comparing names', (t) => {
   const { c, lock } = fresh();
   const hash = 0x6466774629c146cdn;
   const names = ['other.one', 'shorter', 'hello.txt', 'hello.tx2'];
@@ -123,7 +123,7 @@ t.test('equal hashes are told apart by comparing names', (t) => {
   t.end();
 });
 
-t.test('touching a name looks at its dirent key', (t) => {
+t.test('touching a name needs its dirent key in the cache', (t) => {
   const { c, lock } = fresh();
   c.items.touchName(lock, DIR, setName(c, 'x'), 3);
   c.invalidate({ zone: FS, first: BigInt(DIR), type: DIRENT, second: 0n, third: 0n, fourth: 0 },

@@ -118,7 +118,7 @@ t.test('sizes of the records that the host provides', (t) => {
   t.end();
 });
 
-t.test('corruptions have an id on both sides', (t) => {
+t.test('corruption ids exist in both JS and WASM', (t) => {
   const core = [...source('assembly/block.ts').matchAll(/export const CORRUPT_\w+: i32 = (\d+);/g)]
     .map((m) => Number(m[1]));
   const host = [...source('host/core/corruption.ts').matchAll(/^ {2}\{ id: '(\w+)'/gm)]

@@ -68,7 +68,7 @@ t.test('a new tree with the nr of an earlier one has its own bits', async (t) =>
   const lock = f.lock(denseKey(0), denseEnd(99), READ, 0);
   const other = f.lock(denseKey(100), denseEnd(199), READ, 0);
   await f.makeLog({ rid: 1n, nr: 1, blooms: [lock, other], items: [item(1, 2, 8)] });
-  // The first one was merged away, as when its mount was long not heard of.
+  // The first one was merged away, as after a long absence of its mount.
   await f.addLog({ rid: 1n, nr: 1, blooms: [other, lock], items: [item(1, 9, 8)] });
   await f.commit();
   f.core.x.blockEvictAll();
@@ -131,7 +131,7 @@ t.test('a read that began before a commit installs nothing', async (t) => {
   t.equal(await f.read(lock, denseKey(1)), 0);
 });
 
-t.test('replaced and damaged blocks', async (t) => {
+t.test('replaced and corrupt blocks', async (t) => {
   const f = new ForestSpace();
   const lock = f.lock(denseKey(0), denseEnd(99), READ, 0);
   await f.fsItems([item(1, 1, 8)]);
@@ -280,7 +280,7 @@ async function weakTotals(f: ForestSpace, mergeSeq: number, outBytes: number): P
   throw new Error('the range never ends');
 }
 
-t.test('totals are resolved by source, in pieces of any size', async (t) => {
+t.test('totals are resolved by source, in batches of any size', async (t) => {
   const f = new ForestSpace();
   const lock = f.lock(TOTL_START, TOTL_END, WRITE_ONLY, 1);
   await f.fsItems([total(1, 10, 100, 1), total(2, 20, 150, 2), total(3, 10, 5, 1),
@@ -405,7 +405,7 @@ function treeItems(f: ForestSpace, lt: Rec): Map<string, string> {
   ]));
 }
 
-t.test('dirty items reach the log tree once, whatever is repeated', async (t) => {
+t.test('dirty items reach the log tree once, despite retries', async (t) => {
   await fc.assert(fc.asyncProperty(fc.integer({ min: 1, max: 1 << 30 }), async (seed) => {
     const rnd = seeded(seed);
     const f = new ForestSpace(8 << 20, seed);

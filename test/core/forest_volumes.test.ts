@@ -83,7 +83,7 @@ class Volume {
   }
 
   /** Runs a looking call, reading what it misses. */
-  async look(fn: () => number): Promise<number> {
+  async retrying(fn: () => number): Promise<number> {
     for (;;) {
       try {
         return fn();
@@ -135,7 +135,7 @@ async function resolve(v: Volume, path: Buffer, known: Map<string, number>): Pro
   const name = path.subarray(cut + 1);
   const parent = cut <= 0 ? 1 : known.get(path.subarray(0, cut).toString('latin1')) ?? ABSENT;
   if (name.length === 0) return 1;
-  const len = await v.look(() => {
+  const len = await v.retrying(() => {
     v.items.nameBytes.set(name);
     return v.items.lookupName(v.lock(parent), parent, name.length);
   });
@@ -157,7 +157,7 @@ async function allInodes(v: Volume): Promise<Set<number>> {
     if (at === null || at.zone !== FS) return inos;
     const ino = Number(at.first);
     const lock = v.lock(ino);
-    const len = await v.look(() => v.items.lookup(lock, FS, ino, INODE, 0, 0, 0));
+    const len = await v.retrying(() => v.items.lookup(lock, FS, ino, INODE, 0, 0, 0));
     if (len !== ABSENT) inos.add(ino);
     from = { zone: FS, first: at.first + 1n, type: 0, second: 0n, third: 0n, fourth: 0 };
   }

@@ -71,7 +71,7 @@ t.test('alignment and limits', (t) => {
   t.end();
 });
 
-t.test('wrong frees trap', (t) => {
+t.test('invalid frees trap', (t) => {
   const twice = fresh(1 << 20);
   const p = twice.x.heapAlloc(100);
   twice.x.heapFree(p, 100);

@@ -49,7 +49,7 @@ function corrupt(s: Space, blkno: number, edit: (v: DataView) => void): void {
   s.dev.writeSync(blkno * BLOCK_BYTES, b);
 }
 
-/** Puts a sound reference where it does not belong: loops, shared children, wrong levels. */
+/** Misplaces a valid reference: loops, shared children, wrong levels. */
 function graft(s: Space, blocks: number[], c: Change): void {
   const other = new Uint8Array(BLOCK_BYTES);
   const from = blocks[c.field % blocks.length] ?? 0;
@@ -91,7 +91,7 @@ async function survive(s: Space, what: string, p: () => Promise<unknown>): Promi
   if (s.core.x.checkId() !== 0) throw new Error(`${what}: invariant ${s.core.x.checkId()}`);
 }
 
-/** The core still works with blocks that nobody touched. */
+/** The core still works with intact blocks. */
 async function stillWorks(s: Space): Promise<void> {
   s.space.begin(writeListBlock(s.dev, 9000, 9001, 200), new Uint8Array(32));
   const root = new Rec(s.core, 24);
@@ -103,7 +103,7 @@ async function stillWorks(s: Space): Promise<void> {
   s.space.forget(false);
 }
 
-void t.test('hostile trees', async () => {
+void t.test('malformed trees', async () => {
   await fc.assert(fc.asyncProperty(fc.array(change, { minLength: 1, maxLength: 6 }),
     fc.array(fc.nat({ max: 120 }), { minLength: 5, maxLength: 30 }), async (changes, ns) => {
       const s = makeSpace(2000, { memoryBytes: 32 << 20, mergeWindowBytes: 65536 });
@@ -144,7 +144,7 @@ void t.test('hostile trees', async () => {
     }), { numRuns: 150 });
 });
 
-void t.test('hostile free extents', async () => {
+void t.test('malformed free extents', async () => {
   await fc.assert(fc.asyncProperty(fc.array(change, { minLength: 1, maxLength: 6 }),
     fc.array(fc.integer({ min: 60, max: 2500 }), { minLength: 5, maxLength: 30 }),
     async (changes, ns) => {
@@ -174,7 +174,7 @@ void t.test('hostile free extents', async () => {
     }), { numRuns: 150 });
 });
 
-void t.test('hostile lists', async () => {
+void t.test('malformed lists', async () => {
   const edit = fc.record({ block: fc.nat(), field: fc.nat(), value: interesting,
     head: fc.boolean() });
   await fc.assert(fc.asyncProperty(fc.array(edit, { minLength: 1, maxLength: 4 }), fc.boolean(),

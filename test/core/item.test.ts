@@ -37,7 +37,7 @@ function fresh(mode = WRITE, cacheBytes = 1 << 20): { c: TestCache; lock: number
   return { c, lock };
 }
 
-t.test('what each operation answers', (t) => {
+t.test('the result of each operation', (t) => {
   const { c, lock } = fresh();
   const { items } = c;
   const val = Uint8Array.of(1, 2, 3);
@@ -130,7 +130,7 @@ t.test('a tombstone is kept exactly when an older version may be stored', (t) =>
   t.end();
 });
 
-t.test('write-only ranges know nothing and take everything', (t) => {
+t.test('write-only ranges accept forced changes without reading', (t) => {
   const c = new TestCache(1 << 20);
   const lock = c.lock(denseKey(0), denseEnd(99), WRITE_ONLY, 5);
   const primary = c.lock(denseKey(1000), denseEnd(1000), WRITE, 50);
@@ -206,7 +206,7 @@ t.test('invalidation trims, drops and bisects; a dirty item in the range traps',
   t.end();
 });
 
-t.test('a page with one item and one with greatest items split without inverted ranges', (t) => {
+t.test('pages with one item or maximum-size items split without inverted ranges', (t) => {
   const { c, lock } = fresh();
   c.fill(lock, denseKey(0), denseEnd(KEYS - 1), []);
   for (let n = KEYS - 1; n >= 0; n--) {
@@ -221,7 +221,7 @@ t.test('a page with one item and one with greatest items split without inverted 
   t.end();
 });
 
-t.test('without memory a change is refused whole, and reserving says so before', (t) => {
+t.test('out of memory, a change fails atomically, and reserving fails first', (t) => {
   const { c, lock } = fresh(WRITE, 16 * 16_384);
   c.fill(lock, denseKey(0), denseEnd(KEYS - 1), []);
   let n = 0;
@@ -251,7 +251,7 @@ t.test('without memory a change is refused whole, and reserving says so before',
   t.end();
 });
 
-t.test('a heap without room refuses like a full cache', (t) => {
+t.test('a full heap fails like a full cache', (t) => {
   const { c, lock } = fresh(WRITE, 8 << 20);
   const { x } = c.core;
   c.fill(lock, denseKey(0), denseEnd(99), []);
@@ -283,7 +283,7 @@ t.test('a heap without room refuses like a full cache', (t) => {
   t.end();
 });
 
-t.test('shrinking takes the oldest and spares what was looked at lately', (t) => {
+t.test('shrinking evicts the least recently used pages', (t) => {
   const { c, lock } = fresh(WRITE, 4 << 20);
   const { x } = c.core;
   const known = (n: number): boolean =>

@@ -126,7 +126,7 @@ t.test('stored keys compare as key objects do', async (t) => {
   t.pass();
 });
 
-t.test('stored keys step as key objects do, and back again', async (t) => {
+t.test('stored keys increment and decrement as key objects do', async (t) => {
   fc.assert(fc.property(anyKey, (k) => {
     const b = keyBytes(k);
     incKeyBytes(b, 0);
@@ -139,7 +139,7 @@ t.test('stored keys step as key objects do, and back again', async (t) => {
   t.strictSame(incKey(keyOnes()), keyZeros(), 'the last key wraps');
 });
 
-t.test('text that is no key is refused', async (t) => {
+t.test('invalid key text is rejected', async (t) => {
   for (const s of ['', '1.2.3', '256.0.0.0.0.0', '1.18446744073709551616.0.0.0.0', '1.2.3.4.5.6.7',
     '-1.0.0.0.0.0', '1.0x2.0.0.0.0', ' 1.2.3.4.5.6']) {
     t.throws(() => keyFromString(s), { code: 'BAD_KEY' }, `'${s}'`);

@@ -136,7 +136,7 @@ t.test('errno values are those of the host', (t) => {
   t.end();
 });
 
-t.test('windows lie apart and below static data', (t) => {
+t.test('memory windows are disjoint and below static data', (t) => {
   const layout = constantsOf('layout.ts');
   const regions = [
     { at: layout.get('NEED_WINDOW') ?? 0, len: (layout.get('NEED_MAX') ?? 0) * 16 },
@@ -154,7 +154,7 @@ t.test('windows lie apart and below static data', (t) => {
   t.end();
 });
 
-t.test('ids of broken invariants are used once', (t) => {
+t.test('assertion ids are unique', (t) => {
   const seen = new Map<string, string>();
   for (const file of readdirSync(join(repoDir, 'assembly')).filter((f) => f.endsWith('.ts'))) {
     for (const m of text(file).matchAll(/\bcheck\([^;]*?, (\d+)\);|\bC_\w+: i32 = (\d+);/g)) {

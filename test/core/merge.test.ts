@@ -297,7 +297,7 @@ void t.test('a delta of the wrong length is EIO and the next job is not disturbe
   compare(s, dst, good, 'after the second job');
 });
 
-void t.test('an allocator that is too short from the start stops at the first key', async (tt) => {
+void t.test('an allocator that is low from the start stops at the first key', async (tt) => {
   const s = stress();
   const input = await build(s, logTree([{ kind: 'set', n: 5, count: 9, stride: 1, len: 10, seq: 1,
     total: 0 }], 0, 1));
@@ -331,7 +331,7 @@ async function bigTree(): Promise<{ dev: GateDevice; root: Uint8Array; model: Tr
   return { dev: s.dev, root: root.get(), model };
 }
 
-/** As server and clients share it: borrow, merge, put back, rebalance, go on. */
+/** The cycle of server and clients: borrow, merge, splice, rebalance, repeat. */
 async function mergeBySubtrees(s: Space, root: Rec, roots: Rec[], opts: MergeOptions):
 Promise<{ rounds: number; eranges: number }> {
   let at = KEY_ZEROS;
@@ -354,14 +354,14 @@ Promise<{ rounds: number; eranges: number }> {
   }
 }
 
-void t.test('borrowed subtrees: stops with ERANGE, is rebalanced, and ends right', async (tt) => {
+void t.test('a subtree merge stops with ERANGE, and completes after rebalancing', async (tt) => {
   const big = await bigTree();
   const cases: [string, Burst[][]][] = [
     ['a few changes', [[{ kind: 'set', n: 100, count: 50, stride: 90, len: 896, seq: 3, total: 0 }],
       [{ kind: 'delta', n: 1, count: 20, stride: 5, len: 0, seq: 4, total: 1 }]]],
-    ['most of the first subtree goes', [
+    ['most of the first subtree is deleted', [
       [{ kind: 'delete', n: 1, count: 14000, stride: 1, len: 0, seq: 3, total: 0 }]]],
-    ['most of everything goes', [
+    ['most items are deleted', [
       [{ kind: 'delete', n: 1, count: 15200, stride: 2, len: 0, seq: 3, total: 0 }],
       [{ kind: 'delete', n: 2, count: 15200, stride: 2, len: 0, seq: 4, total: 0 }]]],
     ['the second subtree fills up', [
@@ -427,7 +427,7 @@ void t.test('freeing a tree: every block once, whatever the budgets', async () =
   }), { numRuns: 60, endOnFailure: true });
 });
 
-void t.test('freeing with a freed list that fills up: stops before a step, goes on later',
+void t.test('freeing pauses when the freed list is full, and resumes later',
   async (tt) => {
     const s = stress();
     const root = await build(s, fsTree([{ kind: 'set', n: 0, count: 300, stride: 1, len: 896,

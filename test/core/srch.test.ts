@@ -105,7 +105,7 @@ void t.test('appending over blocks, commits and a cold cache', async (t) => {
   t.equal(s.space.dirtyBlocks, 2 + 2);
 });
 
-void t.test('an entry may start at SAFE, not behind it', async (t) => {
+void t.test('an entry may start at SAFE, not past it', async (t) => {
   const s = makeSpace();
   const log = new Log(s);
   // The first entry is coded against zeros.
@@ -146,7 +146,7 @@ function fullParent(s: Space, entryBytes: number, entryNr = 1): SrchFile {
   };
 }
 
-void t.test('a full parent gets a parent', async (t) => {
+void t.test('a full parent block adds a tree level', async (t) => {
   const s = makeSpace();
   const log = new Log(s, fullParent(s, SAFE + 1));
   await log.add({ hash: 7n, ino: 8n, id: 9n });
@@ -160,7 +160,7 @@ void t.test('a full parent gets a parent', async (t) => {
     ref: { blkno: Number(root.getBigUint64(32, true)), seq: 0n } }).length, 1, 'the old root');
 });
 
-void t.test('damage and lack of space change nothing', async (t) => {
+void t.test('corruption and lack of space change nothing', async (t) => {
   const s = makeSpace();
   const errno = async (log: Log): Promise<string> => {
     const r = await log.prepare();
@@ -213,11 +213,11 @@ void t.test('the log of a transaction', async (t) => {
   writeBlock(s.dev, log.file.ref.blkno, LEAF_MAGIC, () => { /* another seq */ });
   srch.begin(log.rec.ptr);
   const e = await srch.prepare()?.catch((e: unknown) => asScoutfsError(e));
-  t.strictSame([e?.errno, e?.code], ['EIO', 'BLOCK_HEADER'], 'a replaced block is damage');
+  t.strictSame([e?.errno, e?.code], ['EIO', 'BLOCK_HEADER'], 'a replaced block is corruption');
   t.strictSame(Buffer.from(s.core.at(ITEM_WINDOWS.name, name.length)), name);
 });
 
-void t.test('files that upstream wrote come out the same', { skip: skipWithoutZstd() },
+void t.test('files that upstream wrote are reproduced exactly', { skip: skipWithoutZstd() },
   async (t) => {
     let blocks = 0;
     for (const name of ['small-tree', 'two-mounts', 'dirty-crash']) {

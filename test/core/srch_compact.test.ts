@@ -140,7 +140,7 @@ void t.test('log files become one sorted file', async (t) => {
   }
 });
 
-void t.test('what cancels completely leaves no file', async (t) => {
+void t.test('no file remains when all entries cancel', async (t) => {
   const { srch } = vectors('core-vectors.json') as {
     srch: { all_cancel: { out: { first: [string, string, string] } } } };
   const [hash, ino, id] = srch.all_cancel.out.first;
@@ -154,7 +154,7 @@ void t.test('what cancels completely leaves no file', async (t) => {
   }
 });
 
-void t.test('sorted files merge in pieces of any size', async (t) => {
+void t.test('sorted files merge in steps of any size', async (t) => {
   const s = newSpace();
   const files: SrchFile[] = [];
   const entries = randomFiles(7, 16_000).map((f) => f.sort(compareEntries));
@@ -193,7 +193,7 @@ async function fullToSafe(s: Space): Promise<{ file: SrchFile; entries: SrchEntr
   return { file: await logFile(s, entries), entries };
 }
 
-void t.test('a piece resumes at SAFE', async (t) => {
+void t.test('a step resumes at SAFE', async (t) => {
   const s = newSpace();
   const { file, entries } = await fullToSafe(s);
   t.equal(file.blocks, 1);
@@ -205,7 +205,7 @@ void t.test('a piece resumes at SAFE', async (t) => {
   t.strictSame(sortedEntries(s.dev, p.sc.out), entries.slice(-1));
   t.equal((await piece(s, at(SAFE - 1))).error?.code, 'SRCH_BLOCK', 'not the start of an entry');
   const end = await piece(s, at(SAFE + 10_000));
-  t.strictSame([end.sc.flags, end.sc.out.blocks], [SORTED | DONE, 0], 'behind the last entry');
+  t.strictSame([end.sc.flags, end.sc.out.blocks], [SORTED | DONE, 0], 'past the last entry');
 });
 
 /** Where the entries of the first leaf end. */
@@ -271,7 +271,7 @@ function leafOf(...encoded: number[][]): (v: DataView) => void {
   };
 }
 
-void t.test('empty blocks of upstream are read, damage is refused', async (t) => {
+void t.test('empty blocks of upstream are read, corruption is refused', async (t) => {
   const s = newSpace();
   const one = [0x00, 0x01, 2]; // id + 1
   for (const phase of [LOG, SORTED]) {
@@ -295,14 +295,14 @@ void t.test('empty blocks of upstream are read, damage is refused', async (t) =>
   };
   for (const phase of [LOG, SORTED]) {
     t.equal(await fails(phase, fileOf(s, [leafOf([0x88, 0x08])], 1)), 'SRCH_BLOCK',
-      'an entry behind the end of the block');
+      'an entry past the end of the block');
     const file = fileOf(s, [leafOf(one)], 1);
     t.equal(await fails(phase, { ...file, height: 2 }), 'SRCH_FILE');
     t.equal(await fails(phase, { ...file, ref: { blkno: 5, seq: 1n } }), 'BLOCK_HEADER');
   }
-  t.equal(await fails(LOG, fileOf(s, [behindSafe], 2)), 'SRCH_BLOCK', 'an entry behind SAFE');
+  t.equal(await fails(LOG, fileOf(s, [behindSafe], 2)), 'SRCH_BLOCK', 'an entry past SAFE');
   t.equal(await fails(SORTED, fileOf(s, [leafOf(one, [0x00, 0x01, 1])], 2)), 'SRCH_FILE',
-    'a sorted file that is not');
+    'an unsorted file');
   t.equal(await fails(8, fileOf(s, [leafOf(one)], 1)), 'EINVAL', 'a phase that does not exist');
   const f = fileOf(s, [leafOf(one)], 1);
   t.equal((await piece(s, { ...compaction(s, LOG, [f]), nr: 5 })).error?.code, 'EINVAL');
@@ -310,7 +310,7 @@ void t.test('empty blocks of upstream are read, damage is refused', async (t) =>
     'a LOG phase that does not fit');
 });
 
-void t.test('a failed write is an error of the work', async (t) => {
+void t.test('a failed write fails the compaction', async (t) => {
   const s = newSpace();
   const file = await logFile(s, [{ hash: 1n, ino: 2n, id: 3n }]);
   const device = Object.create(s.dev) as Device;
@@ -332,7 +332,7 @@ function numbers(dev: Device, h: AllocListHead): number[] {
     (_, i) => Number(v.getBigUint64(56 + (start + i) * 8, true)));
 }
 
-void t.test('deletion frees every block once, in any number of pieces', async (t) => {
+void t.test('deletion frees every block once, in any number of steps', async (t) => {
   const s = newSpace();
   const small = await logFile(s, [{ hash: 1n, ino: 1n, id: 1n }]);
   const big = fileOf(s, Array.from({ length: 40 }, () => empty), 0);

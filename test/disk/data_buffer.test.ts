@@ -42,7 +42,7 @@ function held(device: SimDevice, clock: SimClock, lines: string[] = [],
   });
 }
 
-t.test('what a failed flush loses is written again, in its newest version', async (t) => {
+t.test('data lost by a failed flush is rewritten in its newest version', async (t) => {
   for (let seed = 1; seed <= 20; seed++) {
     const { clock, device } = world(seed);
     const lines: string[] = [];
@@ -70,18 +70,18 @@ t.test('what a failed flush loses is written again, in its newest version', asyn
   }
 });
 
-t.test('it knows what the device does not have yet', async (t) => {
+t.test('the buffer tracks writes that have not reached the device', async (t) => {
   const { clock, device } = world(1);
   const d = held(device, clock);
   for (let nr = 0; nr < 3000; nr++) void d.put(2 * nr * UNIT, unit(1));
-  t.equal(d.unwrittenBytes, 3000 * UNIT, 'that waits, or is on its way');
+  t.equal(d.unwrittenBytes, 3000 * UNIT, 'queued or in flight');
   const flushed = d.flush();
   t.equal(d.unwrittenBytes, 3000 * UNIT);
   await clock.until(flushed, 60_000);
   t.equal(d.unwrittenBytes, 0);
 });
 
-t.test('a device that goes on failing is waited for, and named', async (t) => {
+t.test('a device that keeps failing is retried and reported', async (t) => {
   const { clock, device } = world(1);
   let over = false;
   const d = held(device, clock, [], () => over);
@@ -98,7 +98,7 @@ t.test('a device that goes on failing is waited for, and named', async (t) => {
   await t.rejects(clock.until(written, 10_000), { code: 'ENOLINK' });
 });
 
-t.test('not more is held than planned: flushes begin by themselves', async (t) => {
+t.test('automatic flushes bound the buffered data', async (t) => {
   const { clock, device } = world(1);
   const d = held(device, clock);
   const bytes = new Uint8Array(MIB);
@@ -106,7 +106,7 @@ t.test('not more is held than planned: flushes begin by themselves', async (t) =
   t.ok(device.stats.flushes >= 2 && device.stats.flushes <= 4, `${device.stats.flushes} flushes`);
 });
 
-t.test('a failed flush is heard of by others who have written', async (t) => {
+t.test('a failed flush is reported to other writers', async (t) => {
   const { clock, device } = world(1);
   const ledger = new FlushLedger();
   const place = ledger.join();
@@ -116,8 +116,8 @@ t.test('a failed flush is heard of by others who have written', async (t) => {
 
   await run(b.write(0, unit(1)));
   loseNext(device, 1);
-  await t.rejects(run(a.flush()), { code: 'EIO' }, 'the one who asked');
-  await t.rejects(run(b.flush()), { code: 'EIO' }, 'the one who had written');
+  await t.rejects(run(a.flush()), { code: 'EIO' }, 'the flusher');
+  await t.rejects(run(b.flush()), { code: 'EIO' }, 'the writer');
   await run(b.write(0, unit(1)));
   await run(b.flush());
   await run(a.flush());
@@ -131,36 +131,36 @@ t.test('a failed flush is heard of by others who have written', async (t) => {
   await run(a.write(0, unit(3)));
   void b.flush();
   ledger.left(place);
-  await t.rejects(run(a.flush()), { code: 'EIO' }, 'a thread ended with a flush at work');
+  await t.rejects(run(a.flush()), { code: 'EIO' }, 'a thread exited during a flush');
 });
 
-t.test('each owner hears of an outage once', async (t) => {
+t.test('an outage is reported once to each owner', async (t) => {
   const { clock, device } = world(1);
   const d = held(device, clock);
-  const told: number[] = [];
-  d.late = (owner): void => { told.push(owner); };
+  const reported: number[] = [];
+  d.late = (owner): void => { reported.push(owner); };
   device.faults = (io): Fate => io.kind === 'write' ? 'fail' : 'do';
   for (let i = 0; i < 4; i++) void d.put(i * MIB, unit(1, MIB / UNIT), 5 + i % 2);
   const flushed = d.flush();
   await clock.advance(5000);
-  t.strictSame(told.sort(), [5, 6]);
+  t.strictSame(reported.sort(), [5, 6]);
   device.faults = null;
   await clock.until(flushed, 10_000);
 });
 
-t.test('neighbours go to the device together', async (t) => {
+t.test('adjacent writes are coalesced', async (t) => {
   const { clock, device } = world(1);
   const d = held(device, clock);
   for (const nr of [7, 3, 4, 5, 6, 20, 3]) void d.put(nr * UNIT, unit(nr), nr);
   t.equal(device.stats.writes, 0, 'later');
   const buf = unit(0);
-  t.ok(d.readHeld(20 * UNIT, buf) && buf[0] === 20, 'what is here needs no device');
+  t.ok(d.readHeld(20 * UNIT, buf) && buf[0] === 20, 'buffered data needs no read');
   t.notOk(d.readHeld(2 * UNIT, unit(0, 2)));
   await clock.until(d.flush(), 1000);
   t.equal(device.stats.writes, 2, 'blocks 3 to 7, and 20');
   device.peek(3 * UNIT, buf);
   t.equal(buf[0], 3);
-  t.notOk(d.readHeld(20 * UNIT, buf), 'let go when it is durable');
+  t.notOk(d.readHeld(20 * UNIT, buf), 'freed once durable');
 });
 
 /** A number of writes at random, each block with the version that it was given. */
@@ -212,7 +212,7 @@ async function randomly(t: Test, seed: number): Promise<number> {
   return durable.filter((v) => v > 0).length;
 }
 
-t.test('nothing older than what was made durable comes back', { timeout: 900_000 }, async (t) => {
+t.test('durable data never reverts to an older version', { timeout: 900_000 }, async (t) => {
   let blocks = 0;
   for (let seed = 1; seed <= (nightly() ? 3000 : 60); seed++) blocks += await randomly(t, seed);
   t.ok(blocks > 500, `${blocks} blocks were made durable`);

@@ -2,7 +2,7 @@
 import t from 'tap';
 import { CHUNK_BYTES, HeldBlocks } from '../../host/disk/held_blocks.js';
 
-t.test('many chunks lie in few memories, and none of them in another', (t) => {
+t.test('many chunks share a few buffers without overlapping', (t) => {
   const CHUNKS = 130;
   const held = new HeldBlocks([], 0);
   const places = Array.from({ length: CHUNKS },
@@ -11,6 +11,6 @@ t.test('many chunks lie in few memories, and none of them in another', (t) => {
   t.ok(chunks.every((c, i) => c.length === CHUNK_BYTES && c[0] === i && c.at(-1) === i));
   t.ok(chunks.every((c) => c.byteOffset % 4096 === 0), 'ready for direct I/O');
   const memories = new Set(chunks.map((c) => c.buffer)).size;
-  t.ok(memories < 12, `${memories} memories, each with 8 GiB of addresses`);
+  t.ok(memories < 12, `${memories} buffers, each with 8 GiB of address space`);
   t.end();
 });

@@ -1,6 +1,6 @@
 /**
- * The scrub finds damage in every block that `check` reads, and reports nothing else, also while
- * the volume changes and reuses its blocks.
+ * The scrub finds corruption in every block that `check` reads, and reports nothing else, also
+ * while the volume changes and reuses its blocks.
  */
 import t from 'tap';
 import { rateLimit } from '../../host/admin/pacing.js';
@@ -10,13 +10,13 @@ import { readOnlyDevice } from '../../host/disk/read_only.js';
 import { scrubVolume } from '../../host/disk/scrub.js';
 import type { Device } from '../../host/env/device.js';
 import { errnoError } from '../../host/observe/errors.js';
-import { Victim } from '../lib/damage.js';
+import { VolumeEditor } from '../lib/damage.js';
 import { nightly } from '../lib/mounted.js';
 import { OverlayDevice } from '../lib/overlay.js';
 import { SimClock } from '../lib/simclock.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
-import { victims } from '../lib/victims.js';
+import { corruptionGroups } from '../lib/corruption_groups.js';
 
 const SECTOR_BYTES = 4096;
 
@@ -28,12 +28,13 @@ function through(meta: Device, seen: (blkno: number, bytes: Uint8Array) => void)
   });
 }
 
-const groups = await victims(t);
-const victimOf = (name: string): Victim => groups.find(([n]) => n === name)?.[1] as Victim;
+const groups = await corruptionGroups(t);
+const editorOf = (name: string): VolumeEditor =>
+  groups.find(([n]) => n === name)?.[1] as VolumeEditor;
 
 void t.test('reads the blocks that check reads', async (t) => {
   for (const name of ['log trees of a crashed mount', 'merges', 'freeing', 'srch files']) {
-    const { meta, data } = victimOf(name);
+    const { meta, data } = editorOf(name);
     const [checked, scrubbed] = [new Set<number>(), new Set<number>()];
     const { notes } = await checkVolume(through(meta, (b) => checked.add(b)), data);
     const { bad } = await scrubVolume(through(meta, (b) => scrubbed.add(b)), { data });
@@ -41,8 +42,8 @@ void t.test('reads the blocks that check reads', async (t) => {
     t.strictSame([...scrubbed].filter((b) => !checked.has(b)), [], 'no free block');
     const lost = notes.map((n) => n.blkno);
     const missed = [...checked].filter((b) => !scrubbed.has(b) && !lost.includes(b));
-    const victim = victimOf(name);
-    const magicOf = (b: number): number => Buffer.from(victim.readBlock(b)).readUInt32LE(4);
+    const editor = editorOf(name);
+    const magicOf = (b: number): number => Buffer.from(editor.readBlock(b)).readUInt32LE(4);
     // One of the compactions is deleting its inputs.
     const isDeleted = (b: number): boolean => name === 'srch files' &&
       (magicOf(b) === F.BLOCK_MAGIC_SRCH_BLOCK || magicOf(b) === F.BLOCK_MAGIC_SRCH_PARENT);
@@ -51,8 +52,8 @@ void t.test('reads the blocks that check reads', async (t) => {
   }
 });
 
-void t.test('names exactly the damaged block', async (t) => {
-  const { meta } = victimOf('srch files');
+void t.test('names exactly the corrupt block', async (t) => {
+  const { meta } = editorOf('srch files');
   const all = new Set<number>();
   await scrubVolume(through(meta, (b) => all.add(b)));
   const damages: [id: string, damage: (bytes: Uint8Array) => void][] = [
@@ -76,22 +77,22 @@ void t.test('names exactly the damaged block', async (t) => {
 });
 
 void t.test('small blocks', async (t) => {
-  const victim = victimOf('blocks').fork();
-  const { fsid } = victim.sb().hdr;
+  const editor = editorOf('blocks').fork();
+  const { fsid } = editor.sb().hdr;
   const zero = (dev: 'meta' | 'data', blkno: number): void => {
-    victim.editSmall(dev, blkno, (_, bytes) => bytes.fill(0), false);
+    editor.editSmall(dev, blkno, (_, bytes) => bytes.fill(0), false);
   };
   zero('meta', F.QUORUM_BLKNO + 13);
   zero('data', F.SUPER_BLKNO);
-  const { bad } = await scrubVolume(victim.meta, { data: victim.data });
+  const { bad } = await scrubVolume(editor.meta, { data: editor.data });
   t.strictSame(bad.map((b) => [b.id, b.blkno, b.isVital]),
     [['DATA_SUPER_BLOCK', 16, true], ['QUORUM_BLOCK', 30, false]]);
   zero('meta', F.SUPER_BLKNO);
-  await t.rejects(scrubVolume(victim.meta), { code: 'BAD_SUPER' }, 'maybe not a volume');
-  t.match((await scrubVolume(victim.meta, { fsid })).bad, [{ id: 'SUPER_BLOCK', isVital: true }]);
+  await t.rejects(scrubVolume(editor.meta), { code: 'BAD_SUPER' }, 'maybe not a volume');
+  t.match((await scrubVolume(editor.meta, { fsid })).bad, [{ id: 'SUPER_BLOCK', isVital: true }]);
 });
 
-void t.test('a volume that changes', async (t) => {
+void t.test('a volume that changes during the scrub', async (t) => {
   const w = new SimWorld(1);
   const v = await simVolume(w);
   const m = await w.run(SimMount.start(w.host(1), v));
@@ -103,8 +104,8 @@ void t.test('a volume that changes', async (t) => {
     inos.push(ino);
   }
   await w.run(m.client.trans.sync());
-  const victim = new Victim(new OverlayDevice(v.meta), new OverlayDevice(v.data));
-  const leaves = (): number[] => victim.logs().flatMap((lt) => victim.blocks(lt.itemRoot, 0));
+  const editor = new VolumeEditor(new OverlayDevice(v.meta), new OverlayDevice(v.data));
+  const leaves = (): number[] => editor.logs().flatMap((lt) => editor.blocks(lt.itemRoot, 0));
   const inUse = async (): Promise<Set<number>> => {
     const blknos = new Set<number>();
     await checkVolume(through(v.meta, (b) => blknos.add(b)), v.data);

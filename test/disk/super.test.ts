@@ -34,7 +34,7 @@ async function edit(dev: Device, change: Partial<SuperBlock>): Promise<void> {
   await writeSuper(dev, block, { ...sb, ...change });
 }
 
-t.test('pairs that are no volume', async (t) => {
+t.test('device pairs that do not form a volume', async (t) => {
   const { dir, remove } = tempDir('scoutfs-super');
   t.teardown(remove);
   const [meta, data] = await volume(dir, 'a');
@@ -82,7 +82,7 @@ t.test('a volume whose devices have grown is fine', async (t) => {
   await data.close();
 });
 
-t.test('every damaged byte of a super block is noticed', async (t) => {
+t.test('every corrupt byte of a super block is detected', async (t) => {
   const { dir, remove } = tempDir('scoutfs-super');
   t.teardown(remove);
   const [meta, data] = await volume(dir, 'a');

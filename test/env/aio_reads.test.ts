@@ -47,7 +47,7 @@ async function openLoop(tt: Test, path: string): Promise<Device> {
 
 const skip = skipWithoutFuse();
 
-void t.test('reads give what is there', { skip }, async (tt) => {
+void t.test('reads return the device contents', { skip }, async (tt) => {
   const { dir, remove } = tempDir('loopreads');
   tt.teardown(remove);
   image(join(dir, 'image'));
@@ -66,7 +66,7 @@ void t.test('reads give what is there', { skip }, async (tt) => {
   tt.strictSame(wrong, []);
   const buf = alignedMemory(2 * UNIT);
   await tt.rejects(device.read((UNITS - 1) * UNIT, buf), { code: 'DEVICE_SHORT_IO' }, 'across the end');
-  await tt.rejects(device.read(UNITS * UNIT, buf), { code: 'DEVICE_SHORT_IO' }, 'behind the end');
+  await tt.rejects(device.read(UNITS * UNIT, buf), { code: 'DEVICE_SHORT_IO' }, 'past EOF');
 });
 
 void t.test('a device that fails, and one that hangs', { skip }, async (tt) => {
@@ -90,7 +90,7 @@ void t.test('a device that fails, and one that hangs', { skip }, async (tt) => {
     await device.read(i * UNIT, b);
     ended += 1;
   });
-  // the event loop goes on: were it blocked, nobody could end the hang
+  // the event loop keeps running: if it were blocked, nothing could end the hang
   for (let i = 0; i < 50; i++) await new Promise((done) => { setTimeout(done, 1); });
   tt.equal(ended, 0, 'no read ends while the device hangs');
   await faulty.set('a', 'well');

@@ -4,47 +4,47 @@
 import t from 'tap';
 import { POLL_MAX_MS, BusyPoll, SKIP_MAX } from '../../host/env/fuse/busy_poll.js';
 
-/** A clock that moves by a fifth of the longest look each time it is read. */
-function world(): { lookout: BusyPoll; looks: () => number; comesAt: (look: number) => void } {
+/** A clock that moves by a fifth of the longest poll each time it is read. */
+function world(): { poller: BusyPoll; polls: () => number; comesAt: (poll: number) => void } {
   let nowMs = 0;
-  let looks = 0;
+  let polls = 0;
   let at = Infinity;
-  const lookout = new BusyPoll(() => ++looks >= at, () => (nowMs += POLL_MAX_MS / 5));
-  return { lookout, looks: () => looks, comesAt: (look) => { at = looks + look; } };
+  const poller = new BusyPoll(() => ++polls >= at, () => (nowMs += POLL_MAX_MS / 5));
+  return { poller, polls: () => polls, comesAt: (poll) => { at = polls + poll; } };
 }
 
-t.test('sees what comes soon', (t) => {
-  const { lookout, looks, comesAt } = world();
+t.test('polling detects a request that arrives soon', (t) => {
+  const { poller, polls, comesAt } = world();
   for (let i = 0; i < 10; i++) {
     comesAt(3);
-    t.equal(lookout.poll(), true);
+    t.equal(poller.poll(), true);
   }
-  t.equal(looks(), 30, 'and no longer than until it has come');
+  t.equal(polls(), 30, 'and stops when it arrives');
   t.end();
 });
 
-t.test('rests more and more often while nothing comes, and less when something has', (t) => {
-  const { lookout, looks, comesAt } = world();
+t.test('polling backs off while idle, and resumes after a hit', (t) => {
+  const { poller, polls, comesAt } = world();
   const rests: number[] = [];
   while (rests.length < 12) {
     let rest = -1;
-    const before = looks();
+    const before = polls();
     do {
-      t.equal(lookout.poll(), false);
+      t.equal(poller.poll(), false);
       rest += 1;
-    } while (looks() === before);
+    } while (polls() === before);
     rests.push(rest);
-    t.ok(looks() - before <= 6, 'a look has an end');
+    t.ok(polls() - before <= 6, 'a poll is bounded');
   }
   t.strictSame(rests, [0, 0, 1, 3, 7, 15, 31, 63, 127, SKIP_MAX, SKIP_MAX, SKIP_MAX]);
   comesAt(1);
   let occasions = 1;
-  while (!lookout.poll()) occasions += 1;
+  while (!poller.poll()) occasions += 1;
   t.equal(occasions, SKIP_MAX + 1);
   comesAt(Infinity);
-  const before = looks();
-  t.equal(lookout.poll(), false);
-  t.equal(lookout.poll(), false);
-  t.ok(looks() - before > 6, 'looks at once, and again after one failure');
+  const before = polls();
+  t.equal(poller.poll(), false);
+  t.equal(poller.poll(), false);
+  t.ok(polls() - before > 6, 'polls at once, and again after one failure');
   t.end();
 });

@@ -7,7 +7,7 @@ import t from 'tap';
 import { CAP_SYS_ADMIN, groupsOf, hasCapability } from '../../host/env/os/caps.js';
 import { tempDir } from '../lib/shared.js';
 
-t.test('which processes count', (t) => {
+t.test('which processes have the capability', (t) => {
   const { dir, remove } = tempDir('scoutfs-caps');
   t.teardown(remove);
   const make = (pid: string, caps: string | null, ns: string | null): void => {

@@ -20,11 +20,11 @@ function image(name: string): string {
   return path;
 }
 
-/** Random, because everybody on this machine sees it. */
+/** Random, because all processes on this machine see it. */
 const VOLUME = BigInt(Math.floor(Math.random() * 2 ** 40));
 const use = { volume: (77n << 40n) + VOLUME, addresses: 0xfff12345, data: false };
 
-t.test('mounts share an image, commands have it alone', async (t) => {
+t.test('mounts share an image, and commands claim it exclusively', async (t) => {
   const path = image('shared');
   const a = await DeviceClaim.make(realClock, path, use);
   const b = await DeviceClaim.make(realClock, path, use);
@@ -47,11 +47,11 @@ t.test('mounts share an image, commands have it alone', async (t) => {
   (await DeviceClaim.make(realClock, path, use)).release();
 });
 
-t.test('the same volume on another image is a twin', async (t) => {
+t.test('a copy of the volume on another image is detected', async (t) => {
   const [original, copy] = [image('original'), image('copy')];
   const a = await DeviceClaim.make(realClock, original, use);
   const data = await DeviceClaim.make(realClock, image('data'), { ...use, data: true });
-  t.equal(findTwin(a), null, 'its own data device is none');
+  t.equal(findTwin(a), null, 'its own data device is no copy');
   const b = await DeviceClaim.make(realClock, copy, use);
   t.match(findTwin(b), /process \d+/);
   b.release();
@@ -62,7 +62,7 @@ t.test('the same volume on another image is a twin', async (t) => {
   for (const claim of [a, data, apart, again]) claim.release();
 });
 
-t.test('locks of others are not ours', (t) => {
+t.test('file locks of other applications are not claims', (t) => {
   const text = [
     '1: POSIX  ADVISORY  READ 12 fe:00:7 4611686018427387904 4611686018427387904',
     '2: OFDLCK ADVISORY  READ -1 fe:00:7 100 103',

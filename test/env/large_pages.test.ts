@@ -15,7 +15,7 @@ function marked(): number {
     .filter((line) => line.startsWith('VmFlags:') && line.split(' ').includes('hg')).length;
 }
 
-t.test('large pages are asked for', { skip }, (t) => {
+t.test('huge pages are requested', { skip }, (t) => {
   const before = marked();
   const memory = alignedMemory(SIZE_BYTES);
   t.equal(marked(), before);

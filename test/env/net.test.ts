@@ -18,7 +18,7 @@ t.test('addresses as text', async (t) => {
   }
 });
 
-t.test('bytes both ways, then the end', async (t) => {
+t.test('data in both directions, then close', async (t) => {
   const accepted: TcpSocket[] = [];
   const listener = await realNet.listen({ addr: LOCAL, port: 0 }, SILENCE_MS, (s) => {
     accepted.push(s);
@@ -48,7 +48,7 @@ t.test('bytes both ways, then the end', async (t) => {
   await listener.close();
 });
 
-t.test('an address in use and a refused connection say so', async (t) => {
+t.test('an address in use and a refused connection are reported', async (t) => {
   const listener = await realNet.listen({ addr: LOCAL, port: 0 }, SILENCE_MS, () => undefined);
   await t.rejects(realNet.listen(listener.local, SILENCE_MS, () => undefined),
     { code: 'EADDRINUSE', message: /in use/ });

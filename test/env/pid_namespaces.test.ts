@@ -68,10 +68,10 @@ t.test('containers that share the run directory', { skip }, async (t) => {
   const outer = await Daemon.start(dir, 'run', 1, false);
   const inner = await Daemon.start(dir, 'run', 2, true);
   const other = await Daemon.start(dir, 'run', 3, true);
-  t.equal(await inner.ask('state', 1), 'unclear', 'it lives, and cannot be seen');
+  t.equal(await inner.ask('state', 1), 'unclear', 'alive, but not visible');
   t.equal(await inner.ask('state', 3), 'unclear', 'though it has the very same pid');
   t.equal(await inner.ask('state', 2), 'foreign', 'itself');
-  t.equal(await inner.ask('state', 9), 'gone', 'everybody is accounted for');
+  t.equal(await inner.ask('state', 9), 'gone', 'all users are accounted for');
   t.equal(await outer.ask('state', 2), 'running', 'containers are seen from the host');
   t.equal(await outer.ask('kill', 3), 'true');
   t.equal(await outer.ask('state', 3), 'gone');
@@ -86,8 +86,8 @@ t.test('containers with run directories of their own', { skip }, async (t) => {
   const outer = await Daemon.start(dir, 'run1', 1, false);
   const inner = await Daemon.start(dir, 'run2', 2, true);
   t.equal(await inner.ask('state', 1), 'unclear');
-  t.equal(await outer.ask('state', 2), 'unclear', 'somebody unknown has the device open');
+  t.equal(await outer.ask('state', 2), 'unclear', 'an unknown process has the device open');
   await outer.end();
-  t.equal(await inner.ask('state', 1), 'gone', 'nobody is left who could write');
+  t.equal(await inner.ask('state', 1), 'gone', 'no writer is left');
   await inner.end();
 });

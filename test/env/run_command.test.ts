@@ -9,27 +9,27 @@ import t from 'tap';
 import { runCommand } from '../../host/env/os/run_command.js';
 import { tempDir } from '../lib/shared.js';
 
-t.test('status and standard error come back', async (tt) => {
+t.test('exit status and stderr are returned', async (tt) => {
   tt.strictSame(await runCommand(['true']), { status: 0, stderr: '' });
   tt.strictSame(await runCommand(['sh', '-c', 'echo "$0 $1" >&2; exit 32', 'a  b', '']),
     { status: 32, stderr: 'a  b' });
   tt.strictSame(await runCommand(['sh', '-c', 'kill -9 $$']), { status: -1, stderr: '' });
 });
 
-t.test('a command that is given up is killed, and not waited for', async (tt) => {
+t.test('an aborted command is killed, and not waited for', async (tt) => {
   const hurry = new AbortController();
   const ended = runCommand(['sh', '-c', 'echo $$ >&2; exec sleep 600'], undefined, hurry.signal);
   setTimeout(() => { hurry.abort(); }, 200);
   tt.strictSame(await ended, { status: -1, stderr: '' });
 });
 
-t.test('more than a pipe holds is read while it runs', async (tt) => {
+t.test('output larger than the pipe buffer is read while the command runs', async (tt) => {
   const script = 'head -c 300000 /dev/zero | tr "\\0" x >&2';
   const { status, stderr } = await runCommand(['sh', '-c', script]);
   tt.strictSame([status, stderr.length], [0, 300_000]);
 });
 
-t.test('it has the environment, the given descriptor, and no other', async (tt) => {
+t.test('a command inherits the environment and only the given descriptor', async (tt) => {
   const { dir, remove } = tempDir('scoutfs-command');
   tt.teardown(remove);
   const other = fs.openSync('/dev/zero', 'r');
@@ -43,12 +43,12 @@ t.test('it has the environment, the given descriptor, and no other', async (tt) 
   tt.equal(stderr, '0');
 });
 
-t.test('a command that is not there', async (tt) => {
+t.test('a missing command', async (tt) => {
   await tt.rejects(runCommand(['scoutfs-no-such-command']),
     { errno: 'ENOENT', message: 'cannot run scoutfs-no-such-command' });
 });
 
-t.test('many at once', async (tt) => {
+t.test('concurrent commands', async (tt) => {
   const numbers = Array.from({ length: 40 }, (_, nr) => nr);
   const ended = await Promise.all(numbers.map((nr) => runCommand(['sh', '-c', `exit ${nr}`])));
   tt.strictSame(ended.map((e) => e.status), numbers);

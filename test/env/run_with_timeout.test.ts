@@ -11,7 +11,7 @@ import { tempDir } from '../lib/shared.js';
 
 const SILENCE_MS = 2000;
 
-t.test('silence counts, not the whole time', async (t) => {
+t.test('the timeout applies to inactivity, not to the total time', async (t) => {
   const slow = 'for i in 1 2 3 4 5 6; do echo $i; sleep 0.5; done';
   t.equal((await runBounded(slow, [], SILENCE_MS))?.toString(), '1\n2\n3\n4\n5\n6\n',
     'three seconds with something every half second');
@@ -19,7 +19,7 @@ t.test('silence counts, not the whole time', async (t) => {
   t.equal(await runBounded('echo no; exit 1', [], SILENCE_MS), null);
 });
 
-t.test('control files come back as they are', async (t) => {
+t.test('control files are returned unchanged', async (t) => {
   const { dir, remove } = tempDir('bounded');
   t.teardown(remove);
   const texts = { 'a': 'one\n\n', 'b': '', 'c': 'no line break', 'd/e': ' two\nlines' };

@@ -22,28 +22,28 @@ writeFileSync(module, `
   self.close();
 `);
 
-interface Said {
+interface Reply {
   threadId: number;
   data: unknown;
 }
 
-function said(data: unknown): Promise<Said> {
+function replyTo(data: unknown): Promise<Reply> {
   return new Promise((resolve, reject) => {
-    const thread = startThread<never, Said>(module, data);
+    const thread = startThread<never, Reply>(module, data);
     thread.onMessage(resolve);
     thread.onEnd((e) => { reject(e ?? new Error('ended')); });
   });
 }
 
-t.test('the next start takes the prepared thread, and its own data', async (tt) => {
+t.test('the next start uses the prestarted thread, with its own data', async (tt) => {
   prepareThread(module);
   const memory = new Int32Array(new SharedArrayBuffer(4));
-  const [first, second] = await Promise.all([said({ memory }), said('second')]);
+  const [first, second] = await Promise.all([replyTo({ memory }), replyTo('second')]);
   tt.strictSame([first.data, second.data], [{ memory }, 'second']);
   tt.ok(first.threadId < second.threadId, 'the thread that was there before');
 });
 
-t.test('a prepared thread that nobody wants ends with the process', (tt) => {
+t.test('an unused prestarted thread exits with the process', (tt) => {
   const program = join(dir, 'program.mjs');
   writeFileSync(program, `
     import { prepareThread } from ${JSON.stringify(THREADS)};

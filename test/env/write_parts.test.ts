@@ -16,7 +16,7 @@ function units(...fills: number[]): Uint8Array {
   return bytes;
 }
 
-t.test('parts lie behind each other on the device', async (t) => {
+t.test('the parts of a vectored write are contiguous on the device', async (t) => {
   const { dir, remove } = tempDir('parts');
   const path = join(dir, 'image');
   fs.writeFileSync(path, new Uint8Array(UNITS * UNIT));

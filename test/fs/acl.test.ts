@@ -43,7 +43,7 @@ const text = (a: Acl): string => a.map((e) => {
 
 const bytes = (s: string): Uint8Array => encodeAcl(acl(s));
 
-void t.test('the stored form', (t) => {
+void t.test('the on-disk encoding', (t) => {
   t.equal(Buffer.from(bytes('u6 U1000:4 g4 m4 o0')).toString('hex'), '02000000' +
     '01000600ffffffff' + '02000400e8030000' + '04000400ffffffff' + '10000400ffffffff' +
     '20000000ffffffff');
@@ -76,7 +76,7 @@ void t.test('modes', (t) => {
   t.equal(modeOf(acl('u6 g4 o1'), 0o102777), 0o102641);
   t.equal(modeOf(acl('u6 U3:7 g4 m5 o1'), 0o40000), 0o40651, 'the mask is the group bits');
   t.ok(isEquivalent(acl('u6 g4 o1')));
-  t.notOk(isEquivalent(acl('u6 g4 m4 o1')), 'a mask is more than a mode can say');
+  t.notOk(isEquivalent(acl('u6 g4 m4 o1')), 'a mode cannot express a mask');
   t.equal(text(chmodAcl(acl('u6 U3:7 g4 m5 o1'), 0o712)), 'u7 U3:7 g4 m1 o2');
   t.equal(text(chmodAcl(acl('u6 g4 o1'), 0o712)), 'u7 g1 o2', 'without a mask the group itself');
   const inherited = (def: string, mode: number): string => {
@@ -197,7 +197,7 @@ class Tree {
     return Number(new DataView(val.buffer, val.byteOffset).getBigUint64(64, true));
   }
 
-  /** Goes on with another mount's items. */
+  /** Continues with another mount's items. */
   takeOver(from: Tree): void {
     const { m } = this;
     m.items.store.clear();
@@ -235,7 +235,7 @@ void t.test('the access ACL and the mode', async (t) => {
   await f.m.clock.advance(5000);
   const before = (await f.stat(ino)).ctimeSec;
   t.equal(await f.set(ino, ACCESS, 'u6 g4 o0'), 'ok');
-  t.equal(await f.get(ino, ACCESS), 'ENODATA', 'what a mode can say is not stored');
+  t.equal(await f.get(ino, ACCESS), 'ENODATA', 'an ACL equal to a mode is not stored');
   t.equal(await f.mode(ino), '2640');
   t.equal(f.version(ino), version + 1);
   await f.m.clock.advance(5000);
@@ -281,7 +281,7 @@ void t.test('default ACLs are for directories', async (t) => {
   t.equal(await f.remove(file, DEFAULT), 'ok');
   t.equal(await f.set(file, DEFAULT, Uint8Array.of(2, 0, 0, 0)), 'ok');
   t.equal(await f.set(dir, DEFAULT, 'u7 g0 o0'), 'ok');
-  t.equal(await f.get(dir, DEFAULT), 'u7 g0 o0', 'stored also when a mode could say it');
+  t.equal(await f.get(dir, DEFAULT), 'u7 g0 o0', 'stored even if equal to a mode');
   t.equal(await f.mode(dir), '755', 'the mode has nothing to do with it');
   t.equal(await f.set(dir, ACCESS, 'u7 U5:6 g4 m6 o1'), 'ok');
   t.equal(await f.chmod(dir, 0o700), 'ok');
@@ -327,7 +327,7 @@ void t.test('inheritance', async (t) => {
   const plain = await f.make('dir', 1, 'plain', 0o755);
   await f.set(plain, DEFAULT, 'u7 g7 o0');
   const equal = await f.make('file', plain, 'f', 0o666, 0o777);
-  t.equal(await f.get(equal, ACCESS), 'ENODATA', 'what the mode says is not stored');
+  t.equal(await f.get(equal, ACCESS), 'ENODATA', 'an ACL equal to a mode is not stored');
   t.equal(await f.mode(equal), '660');
   const none = await f.make('file', 1, 'n', 0o666, 0o027);
   t.equal(await f.mode(none), '640', 'without a default ACL the umask counts');
@@ -344,7 +344,7 @@ void t.test('inheritance', async (t) => {
   t.strictSame(await f.bad(), [], 'ACLs go with their inode');
 });
 
-void t.test('random changes keep ACL and mode together', async (t) => {
+void t.test('random changes keep ACL and mode consistent', async (t) => {
   const f = new Tree({ seed: 5 });
   const rnd = seeded(77);
   const pick = <T>(a: readonly T[]): T => a[Math.floor(rnd() * a.length)] as T;
@@ -387,7 +387,7 @@ void t.test('a creation that fails leaves no ACL', async (t) => {
   t.strictSame(await f.bad(), []);
 });
 
-void t.test('a damaged ACL names itself', async (t) => {
+void t.test('a corrupt ACL is reported', async (t) => {
   const f = new Tree();
   const dir = await f.make('dir', 1, 'd', 0o755);
   await f.set(dir, DEFAULT, 'u7 U5:7 g5 m7 o5');
@@ -411,7 +411,7 @@ void t.test('noacl', async (t) => {
   for (const name of [ACCESS, DEFAULT]) {
     t.equal(await off.get(dir, name), 'EOPNOTSUPP');
     t.equal(await off.set(dir, name, 'u7 g5 o0'), 'EOPNOTSUPP');
-    t.equal(await off.set(dir, name, Buffer.from('x')), 'EOPNOTSUPP', 'before it is looked at');
+    t.equal(await off.set(dir, name, Buffer.from('x')), 'EOPNOTSUPP', 'before validation');
     t.equal(await off.remove(dir, name), 'EOPNOTSUPP');
   }
   t.strictSame(await off.list(dir), [ACCESS, DEFAULT], 'still listed');

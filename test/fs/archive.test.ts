@@ -45,7 +45,7 @@ function must(got: number | string, want: number | string, what: string): void {
 }
 
 /** Stages what is offline of blocks `first .. last`, in pieces. */
-async function bringBack(m: Model, first: number, last: number, rnd: () => number): Promise<void> {
+async function recall(m: Model, first: number, last: number, rnd: () => number): Promise<void> {
   for (let b = first; b <= last;) {
     const len = 1 + Math.floor(rnd() * 9);
     const piece = m.data.subarray(b * BLOCK, Math.min(last + 1, b + len) * BLOCK);
@@ -55,7 +55,7 @@ async function bringBack(m: Model, first: number, last: number, rnd: () => numbe
   }
 }
 
-/** An operation that waits exactly when one of the blocks is offline, and goes on when none is. */
+/** An operation that waits if and only if one of the blocks is offline. */
 async function waiting<T>(m: Model, first: number, last: number, rnd: () => number,
   run: () => Promise<T>): Promise<T> {
   const away = [...m.offline].filter((b) => b >= first && b <= last);
@@ -70,7 +70,7 @@ async function waiting<T>(m: Model, first: number, last: number, rnd: () => numb
   if (ended.yet || waiter?.block !== Math.min(...away)) {
     throw new Error(`waits for ${waiter?.block}, offline is ${away.join(' ')}`);
   }
-  await bringBack(m, Math.min(...away), Math.max(...away), rnd);
+  await recall(m, Math.min(...away), Math.max(...away), rnd);
   return result;
 }
 
@@ -104,7 +104,7 @@ async function step(m: Model, other: Model, rnd: () => number): Promise<string> 
     return `release ${at} ${len}`;
   }
   if (what < 0.7) {
-    await bringBack(m, at, Math.min(end, at + len) - 1, rnd);
+    await recall(m, at, Math.min(end, at + len) - 1, rnd);
     return `stage ${at} ${len}`;
   }
   if (what < 0.78) return punch(m, at, len);
@@ -207,7 +207,7 @@ t.test('random operations against a model', async (t) => {
       if (size !== m.data.length) throw new Error(`${done.at(-1)}: size ${size}, ${m.data.length}`);
     }
     for (const m of models) {
-      await bringBack(m, 0, Math.ceil(m.data.length / BLOCK) - 1, rnd);
+      await recall(m, 0, Math.ceil(m.data.length / BLOCK) - 1, rnd);
       t.ok((await whole(m)).equals(m.data), `seed ${o.seed}: contents`);
       t.equal((await m.a.blocks())[1], [...offlineBlocks(m)].length);
     }
@@ -215,7 +215,7 @@ t.test('random operations against a model', async (t) => {
   }
 });
 
-t.test('files that change while a move waits for them are looked at again', async (t) => {
+t.test('files that change while a move waits are checked again', async (t) => {
   const f = await File.make({ seed: 5 });
   const g = await another(f, 'g');
   const [a, source] = [new Archive(f), Buffer.alloc(3 * BLOCK, 5)];
@@ -229,7 +229,7 @@ t.test('files that change while a move waits for them are looked at again', asyn
   t.equal(await a.stage(0, Buffer.alloc(2 * BLOCK, 1), { dataVersion }), 2 * BLOCK);
 });
 
-t.test('a write whose file is released half way is a short one', async (t) => {
+t.test('a release during a write causes a short write', async (t) => {
   const f = await File.make({ seed: 1, dryChance: 0.5, shortChance: 0.8, preallocBlocks: 1 });
   const a = new Archive(f);
   await f.write(0, Buffer.alloc(4 * BLOCK, 1));
@@ -239,7 +239,7 @@ t.test('a write whose file is released half way is a short one', async (t) => {
   t.strictSame((await a.blocks())[1], 1);
 });
 
-t.test('a write over offline blocks behind the end wakes who waits for them', async (t) => {
+t.test('a write over offline blocks past EOF wakes their waiters', async (t) => {
   const f = await File.make({ seed: 1 });
   const waited = (): number[] => f.m.fs.waiters.of(f.ino).map((w) => w.block);
   await f.write(0, Buffer.alloc(BLOCK, 1));

@@ -97,7 +97,7 @@ t.test('the last byte', async (t) => {
   t.equal(await errno(f.write(END, Buffer.from('x'))), 'EFBIG');
   t.equal(await errno(f.write(0, Buffer.from('x'), { append: true })), 'EFBIG');
   await f.write(2n ** 63n - 4096n, Buffer.alloc(BLOCK, 7), { cached: true });
-  t.equal((await f.attr()).size, POS_MAX, 'write-back is clipped');
+  t.equal((await f.attr()).size, POS_MAX, 'writeback is clipped');
   t.equal((await f.read(END - 1n, 100))[0], 7);
   t.strictSame(f.bad(), []);
 });
@@ -136,7 +136,7 @@ t.test('holes and data', async (t) => {
   t.equal(await errno(f.seek(END, HOLE)), 'ENXIO');
 });
 
-t.test('a stored size that no file can have', async (t) => {
+t.test('an invalid on-disk file size', async (t) => {
   const f = await File.make({ seed: 24 });
   const key = keyString(FS_ZONE, f.ino, 4, 0, 0, 0);
   const val = f.m.items.store.get(key)?.slice() ?? new Uint8Array(0);

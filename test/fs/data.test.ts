@@ -117,7 +117,7 @@ t.test('concurrent operations on one file', async (t) => {
   for (const [i, w] of at.entries()) {
     const start = Number(w.writtenAt);
     const b = got.subarray(start, start + 100);
-    if (!b.equals(parts[i] ?? Buffer.alloc(0))) t.fail(`append ${i} is damaged`);
+    if (!b.equals(parts[i] ?? Buffer.alloc(0))) t.fail(`append ${i} is corrupt`);
   }
   const mixed = await Promise.all([
     f.write(0, Buffer.alloc(BLOCK, 1)), f.read(0, BLOCK), f.setattr({ valid: SET_SIZE, size: 10 }),
@@ -136,7 +136,7 @@ t.test('a byte that is stored in the page cache counts as a cached page', async 
   }
 });
 
-t.test('a large truncation is finished by whoever comes next', async (t) => {
+t.test('the next writer finishes an incomplete large truncation', async (t) => {
   const f = await File.make({ seed: 6 });
   for (let b = 0; b < 100; b++) await f.write(b * 2 * BLOCK, Buffer.alloc(BLOCK, 9));
   const before = f.inodeField(24);
@@ -152,7 +152,7 @@ t.test('a large truncation is finished by whoever comes next', async (t) => {
   v.setBigUint64(0, 3n, true);
   v.setUint32(92, 1, true);
   f.m.plant(inode, val);
-  t.equal((await f.read(0, 100)).length, 3, 'reads do not look behind the size');
+  t.equal((await f.read(0, 100)).length, 3, 'reads stop at EOF');
   await f.write(0, Buffer.from('x'));
   t.strictSame(f.bad(), []);
   t.equal((await f.attr()).blocks, 8, 'the writer finished the truncation');
@@ -168,7 +168,7 @@ t.test('holes and data', async (t) => {
   t.equal(await f.seek(0, 4), 0);
   t.equal(await f.seek(2 * BLOCK + 7, 3), 2 * BLOCK + 7);
   t.equal(await f.seek(2 * BLOCK + 7, 4), 3 * BLOCK);
-  t.equal(await f.seek(3 * BLOCK, 3), 9 * BLOCK, 'reserved blocks are holes');
+  t.equal(await f.seek(3 * BLOCK, 3), 9 * BLOCK, 'preallocated blocks are holes');
   t.equal(await f.seek(9 * BLOCK, 4), 9 * BLOCK + 15, 'the end is a hole');
   t.equal(await errno(f.seek(9 * BLOCK + 15, 3)), 'ENXIO');
   t.equal(await errno(f.seek(0, 2)), 'EINVAL');
@@ -178,7 +178,7 @@ t.test('attributes', async (t) => {
   const f = await File.make({ seed: 8 });
   t.equal((await f.setattr({ valid: SET_MODE, mode: 0o106755 })).mode, 0o106755);
   await f.write(0, Buffer.from('a'), { killSuidgid: true });
-  t.equal((await f.attr()).mode, 0o100755, 'a write takes the set-id bits away');
+  t.equal((await f.attr()).mode, 0o100755, 'a write clears the set-id bits');
   await f.setattr({ valid: SET_MODE, mode: 0o106755 });
   const version = f.inodeField(64);
   const a = await f.setattr({ valid: SET_SIZE | SET_KILL_SUIDGID | SET_MTIME_NOW, size: 0 });
@@ -190,7 +190,7 @@ t.test('attributes', async (t) => {
   t.equal(await errno(f.fallocate(2, 0, 10)), 'EOPNOTSUPP');
 });
 
-t.test('the device runs full', async (t) => {
+t.test('the device fills up', async (t) => {
   const f = await File.make({ seed: 9, dataBlocks: 1010 });
   const w = await errno(f.write(0, Buffer.alloc(20 * BLOCK, 1)));
   t.equal(w, 'EIO', 'the helper reports the short write');
@@ -200,14 +200,14 @@ t.test('the device runs full', async (t) => {
   t.strictSame(f.bad(), []);
 });
 
-t.test('page write-back is clipped and never waits', async (t) => {
+t.test('page writeback is clipped and never waits', async (t) => {
   const f = await File.make({ seed: 10, waitChance: 0.3 });
   await f.write(0, Buffer.alloc(5000, 1));
   await f.write(4096, Buffer.alloc(BLOCK, 2), { cached: true });
   t.equal((await f.attr()).size, 5000);
   t.equal((await f.read(4096, 10_000)).length, 904);
   await f.write(8192, Buffer.alloc(BLOCK, 3), { cached: true });
-  t.equal((await f.attr()).size, 5000, 'a page behind the end is dropped');
+  t.equal((await f.attr()).size, 5000, 'a page past EOF is dropped');
   await f.setattr({ valid: SET_SIZE, size: 8192 });
   t.ok((await f.read(5000, 3192)).every((b) => b === 0), 'the tail is zeros');
 });
@@ -236,7 +236,7 @@ t.test('offline data', async (t) => {
   t.strictSame(f.m.fs.waiters.of(f.ino).map((w) => [w.block, w.op]), [[2, 1], [2, 2], [2, 4]]);
   f.m.fs.lockLost(f.ino - f.ino % 1024, 1024, MODE_NULL);
   await f.m.clock.advance(0);
-  t.equal(done, 0, 'and looks again when the lock was away');
+  t.equal(done, 0, 'and rechecks after losing the lock');
   t.equal(f.m.fs.waiters.of(f.ino).length, 3);
   await f.setattr({ valid: SET_SIZE, size: 0 });
   t.strictSame(await Promise.all(waiting), ['ok', 'ok', 'ok'], 'size 0 never waits, and wakes');
@@ -244,7 +244,7 @@ t.test('offline data', async (t) => {
   t.strictSame(f.bad(), []);
 });
 
-t.test('a device that fails for a while', async (t) => {
+t.test('a temporary device failure', async (t) => {
   const f = await File.make({ seed: 12 });
   await f.write(0, Buffer.alloc(3 * BLOCK, 1));
   f.m.device.failWrites = true;
@@ -255,8 +255,8 @@ t.test('a device that fails for a while', async (t) => {
   await f.m.clock.advance(10_000);
   t.equal(committed, false, 'items that point at unwritten blocks are not committed');
   t.match(f.m.buffer.pending(), [{ kind: 'device', text: /; retrying .* every 2 s/ }],
-    'and it says why');
-  t.equal((await f.read(0, 5 * BLOCK)).length, 3 * BLOCK + 10, 'reads go on');
+    'the cause is reported');
+  t.equal((await f.read(0, 5 * BLOCK)).length, 3 * BLOCK + 10, 'reads continue');
   f.m.device.failWrites = false;
   await f.m.clock.advance(2000);
   await commit;
@@ -265,7 +265,7 @@ t.test('a device that fails for a while', async (t) => {
   t.strictSame(f.m.buffer.pending(), []);
 });
 
-t.test('a read that loses its blocks is done again', async (t) => {
+t.test('a read is retried if its blocks are freed meanwhile', async (t) => {
   const f = await File.make({ seed: 13 });
   await f.write(0, Buffer.alloc(2 * BLOCK, 1));
   const reading = f.read(0, 2 * BLOCK);
@@ -275,7 +275,7 @@ t.test('a read that loses its blocks is done again', async (t) => {
   t.strictSame(f.bad(), []);
 });
 
-t.test('what the device refuses late is told once', async (t) => {
+t.test('a delayed write error is reported once', async (t) => {
   const f = await File.make({ seed: 14 });
   const fsync = (): Promise<string> => errno(f.m.run((op) => f.m.fs.fsync(op, f.m.caller, f.ino)));
   const close = (): Promise<string> => errno(f.m.run(() => { f.m.fs.flush(f.ino); }));
@@ -304,7 +304,7 @@ t.test('what the device refuses late is told once', async (t) => {
   t.equal((await f.read(4 * BLOCK, BLOCK))[0], 4);
 });
 
-t.test('a full store below the device is waited for', async (t) => {
+t.test('writes wait while the backing store of the device is full', async (t) => {
   const f = await File.make({ seed: 15 });
   await f.write(0, Buffer.alloc(5 * BLOCK, 4));
   f.m.device.full = true;

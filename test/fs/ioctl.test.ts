@@ -83,7 +83,7 @@ t.test('elements of arrays, and flags', async (t) => {
   t.equal(BigInt(table.DIRENT_LAST), constant('IOCTL_DIRENT_FLAG_LAST'));
 });
 
-t.test('values survive their stored form', async (t) => {
+t.test('values survive encoding and decoding', async (t) => {
   const all = { ino: 2n ** 64n - 1n, iblock: 2n ** 53n + 1n, op: 255 };
   const bytes = table.DataWaitingEntry.encodeAll([{}, all]);
   t.strictSame(table.DataWaitingEntry.decodeAll(bytes, 2), [{ ino: 0n, iblock: 0n, op: 0 }, all]);

@@ -106,7 +106,7 @@ t.test('many names, listed and removed by tools', { skip: missing ?? false }, as
   t.strictSame(await m.check(), []);
 });
 
-t.test('random data against a copy', { skip: missing ?? false }, async (t) => {
+t.test('random data against a reference copy', { skip: missing ?? false }, async (t) => {
   const m = await mount(3);
   t.teardown(() => m.stop());
   const rnd = seeded(33);

@@ -227,7 +227,7 @@ t.test('random operations keep every invariant', async (t) => {
   }
 });
 
-t.test('an unlinked inode stays while it is open and goes when it is forgotten', async (t) => {
+t.test('an unlinked inode persists while open, and is deleted on FORGET', async (t) => {
   const m = new FakeMount({ seed: 9, waitChance: 0.2 });
   for (const kind of ['file', 'dir', 'link'] as const) {
     const ino = await make(m, 1, kind, kind);
@@ -251,7 +251,7 @@ t.test('an unlinked inode stays while it is open and goes when it is forgotten',
   t.equal(await m.fs.deletes.attempt(linked), 'linked', 'linked inodes are not deleted');
 });
 
-t.test('an inode that others use is deleted soon after they let go', async (t) => {
+t.test('an inode in use on other mounts is deleted soon after they drop it', async (t) => {
   const m = new FakeMount({ seed: 11, waitChance: 0.2 });
   const ino = await make(m, 1, 'f', 'file');
   await m.run((op) => { m.fs.unlink(op, m.caller, 1, nameOf('f')); });
@@ -269,7 +269,7 @@ t.test('an inode that another mount removed is deleted by its last user', async 
   const m = new FakeMount({ seed: 12 });
   const ino = await make(m, 1, 'f', 'file');
   const here = m.openMap.open;
-  // as if by another mount: this one does not hear of it
+  // as if by another mount: this one is not notified
   m.openMap.clear(ino);
   m.openMap.remote.add(ino);
   await m.run((op) => { m.fs.unlink(op, m.caller, 1, nameOf('f')); });
@@ -284,7 +284,7 @@ t.test('an inode that another mount removed is deleted by its last user', async 
   t.equal(m.inodeCount, 1);
 });
 
-t.test('tmpfile, and giving it a name', async (t) => {
+t.test('creating and linking a tmpfile', async (t) => {
   const m = new FakeMount();
   const out = newEntry();
   await m.run((op) => { m.fs.tmpfile(op, m.caller, 1, 0o600, 0, 0, out, newOpen()); });
@@ -328,7 +328,7 @@ t.test('errors', async (t) => {
     'removing works without space');
 });
 
-t.test('positions, listing in pieces, and inheritance', async (t) => {
+t.test('positions, partial listings, and inheritance', async (t) => {
   const m = new FakeMount();
   for (const n of ['one', 'two', 'three']) await make(m, 1, n, 'file');
   await m.run((op) => { m.fs.unlink(op, m.caller, 1, nameOf('two')); });

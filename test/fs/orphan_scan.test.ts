@@ -38,7 +38,7 @@ class Scanned {
   }
 }
 
-t.test('a pass', async (t) => {
+t.test('one scan pass', async (t) => {
   const s = new Scanned();
   const inos = [await s.orphan(), await s.orphan(), await s.orphan(), await s.orphan()];
   const [open, away] = inos;

@@ -82,7 +82,7 @@ void t.test('validity, order, matching', (t) => {
   t.end();
 });
 
-/** A mount with rules. Damaged ones come as bytes. */
+/** A mount with rules. Corrupt ones come as bytes. */
 function mountWith(rules: (string | Uint8Array)[], o: FakeOptions = {}): FakeMount {
   const m = new FakeMount(o);
   for (const r of rules) {
@@ -102,7 +102,7 @@ async function makeErrno(m: FakeMount, name: string, dir = 1): Promise<string> {
   }).then(() => 'ok', (e: unknown) => asScoutfsError(e).errno);
 }
 
-void t.test('every kind of creation is checked and leaves nothing', async (t) => {
+void t.test('every kind of create is checked, and a rejected one leaves nothing', async (t) => {
   for (const seed of [1, 2, 3]) {
     const m = mountWith([`1 ${UID},U,S 7,L,- 8,L,- I 10 -`], { seed, waitChance: 0.1 });
     const e = newEntry();
@@ -161,7 +161,7 @@ void t.test('the group of a set-gid directory, the project of the directory', as
   t.equal(await makeErrno(m, 'mine2'), 'ok');
 });
 
-void t.test('writing and reserving', async (t) => {
+void t.test('write and fallocate', async (t) => {
   const m = mountWith([`1 ${UID},U,S ${GID},G,S 3,L,- D 4 C`]);
   const f = await File.make({}, m);
   await f.write(0, Buffer.alloc(5000, 1));
@@ -185,20 +185,20 @@ void t.test('writing and reserving', async (t) => {
   t.equal(await makeErrno(m, 'new'), 'ok', 'creation has rules of its own');
 });
 
-void t.test('what is remembered, and for how long', async (t) => {
+void t.test('caching and expiry of quota checks', async (t) => {
   const m = mountWith([`1 ${UID},U,S 7,L,- 8,L,- I 10 -`, '2 99,U,S 7,L,- 8,L,- I 0 -']);
   total(m, `${UID}.7.8`, 3);
   for (let i = 0; i < 10; i++) await makeErrno(m, `a${i}`);
   t.equal(m.totalReads, 1);
   total(m, `${UID}.7.8`, 30);
-  t.equal(await makeErrno(m, 'b'), 'ok', 'an answer is a few seconds old at most');
+  t.equal(await makeErrno(m, 'b'), 'ok', 'a result is a few seconds old at most');
   await m.clock.advance(4999);
   t.equal(await makeErrno(m, 'c'), 'ok');
   await m.clock.advance(1);
   t.equal(await makeErrno(m, 'd'), 'EDQUOT');
   t.equal(m.totalReads, 2);
   total(m, `${UID}.7.8`, 3);
-  t.equal(await makeErrno(m, 'e'), 'EDQUOT', 'refusals are remembered, too');
+  t.equal(await makeErrno(m, 'e'), 'EDQUOT', 'denials are cached too');
   m.fs.quotas.dropResults();
   t.equal(await makeErrno(m, 'e'), 'ok', 'unless they are dropped');
   t.equal(m.quotaLocks, 1);
@@ -213,10 +213,10 @@ void t.test('what is remembered, and for how long', async (t) => {
   const making = makeErrno(m, 'g');
   for (const k of [...m.items.store.keys()]) if (k.startsWith('0a')) m.unplant(k);
   m.fs.quotas.drop();
-  t.equal(await making, 'ok', 'an answer of rules that are gone is not used');
+  t.equal(await making, 'ok', 'a result of deleted rules is not used');
 });
 
-void t.test('an empty set costs nothing', async (t) => {
+void t.test('an empty rule set costs nothing', async (t) => {
   const m = mountWith([]);
   for (let i = 0; i < 5; i++) t.equal(await makeErrno(m, `f${i}`), 'ok');
   t.strictSame([m.quotaLocks, m.totalReads, m.fs.quotas.stats.ruleReads], [1, 0, 1]);
@@ -228,7 +228,7 @@ void t.test('an empty set costs nothing', async (t) => {
   t.equal(old.quotaLocks, 0);
 });
 
-void t.test('collisions and damage', async (t) => {
+void t.test('collisions and corruption', async (t) => {
   const m = mountWith([]);
   const plant = (collision: bigint, text: string): void => {
     m.plant(wideString({ ...ruleKey(new Uint8Array(48)), third: collision }),
@@ -244,8 +244,8 @@ void t.test('collisions and damage', async (t) => {
   over[33] = 2;
   const ignored = mountWith([over]);
   total(ignored, '0.0.0', 1);
-  t.equal(await makeErrno(ignored, 'f'), 'ok', 'operation 2 says nothing');
+  t.equal(await makeErrno(ignored, 'f'), 'ok', 'operation 2 is ignored');
   over[33] = 3;
-  t.equal(await makeErrno(mountWith([over]), 'f'), 'EIO', 'operation 3 is damage');
+  t.equal(await makeErrno(mountWith([over]), 'f'), 'EIO', 'operation 3 is corruption');
   t.equal(await makeErrno(mountWith([over.subarray(0, 40)]), 'f'), 'EIO', 'a wrong length');
 });

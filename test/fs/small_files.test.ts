@@ -18,7 +18,7 @@ const SIZE = 2 * UNIT + 100;
 
 const of = (byte: number, lenBytes = SIZE): Buffer => Buffer.alloc(lenBytes, byte);
 
-void t.test('what was written is read from memory, until others may have changed it', async (t) => {
+void t.test('written data stays cached until another mount may have changed it', async (t) => {
   const w = new SimWorld(3);
   const v = await simVolume(w);
   const m = await w.run(SimMount.start(w.host(1), v));
@@ -35,13 +35,13 @@ void t.test('what was written is read from memory, until others may have changed
     t.strictSame(Buffer.from(bytes).equals(Buffer.from(expected)), true, what);
     return v.data.stats.reads - before;
   };
-  t.equal(await read(of(1), 'after an fsync'), 0, 'the device is not asked');
+  t.equal(await read(of(1), 'after an fsync'), 0, 'no device read');
   t.strictSame(Buffer.from(await w.run(k.read(ino, UNIT, 10))), of(1, 10), 'a part');
   await w.run(k.setattr(ino, { valid: SET_MODE, mode: 0o600 }));
   t.equal(await read(of(1), 'with another mode'), 0, 'other attributes change nothing');
   const before = v.data.stats.reads;
   await w.run(k.readBy(ino, 0, SIZE, true));
-  t.ok(v.data.stats.reads > before, 'a direct read asks the device');
+  t.ok(v.data.stats.reads > before, 'a direct read uses the device');
 
   await w.run(k.setattr(ino, { valid: SET_SIZE, size: 50 }));
   await w.run(k.setattr(ino, { valid: SET_SIZE, size: 2 * UNIT }));
@@ -94,11 +94,11 @@ void t.test('what was written is read from memory, until others may have changed
   dying.crash();
   const there = await w.run(k.readBy(late, 0, SIZE, true));
   t.equal(there[0], 11, 'a mount wrote in place before it died');
-  t.strictSame(await w.run(k.read(late, 0, SIZE)), there, 'and its bytes are what everybody reads');
+  t.strictSame(await w.run(k.read(late, 0, SIZE)), there, 'and all readers see its bytes');
   await w.run(m.unmount());
 });
 
-void t.test('the oldest files make room', (t) => {
+void t.test('the oldest files are evicted', (t) => {
   const files = new SmallFiles();
   const into = new Uint8Array(4 * UNIT);
   // sizes that do not fill the ring evenly
@@ -123,7 +123,7 @@ void t.test('the oldest files make room', (t) => {
   t.ok(read(1, 100 * last, blocks));
   t.notOk(read(2, 100 * last, blocks), 'another version');
   t.notOk(read(1, 100 * last - 1, 1), 'a block before it');
-  t.notOk(read(1, 100 * last + blocks, 1), 'a block behind it');
+  t.notOk(read(1, 100 * last + blocks, 1), 'a block after it');
   t.notOk(read(1, 100 * last, blocks + 1), 'more than there is');
   files.drop(last, 1);
   t.notOk(read(1, 100 * last, blocks), 'its lock went away');

@@ -111,7 +111,7 @@ void t.test("another mount's agent is never blocked by this mount's inode lock",
   tt.equal(await after(), 'ok');
 });
 
-void t.test('an fallocate that blocks the local agent ends', async (tt) => {
+void t.test('an fallocate that blocks the local agent does not hang', async (tt) => {
   for (const [lenBytes, expected] of [[7.5 * MIB, 'ok'], [16 * MIB, 'ENOSPC']] as const) {
     const r = new Rig(8 * MIB, 'local');
     const f = await r.file();
@@ -191,7 +191,7 @@ void t.test('an overwrite needs no space', async (tt) => {
   }
 });
 
-void t.test('clock skew does not expire a promise, and silence does', async (tt) => {
+void t.test('the promise of space expires when the agent dies, not on clock skew', async (tt) => {
   for (const skewMs of [-120_000, -30_000, 120_000]) {
     const r = new Rig(MIB, 'remote');
     r.skewMs = skewMs;

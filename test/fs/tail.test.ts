@@ -20,13 +20,13 @@ const JUNK = 0xee;
 /** Ways of growing, and what they leave behind the old end. */
 const GROW: readonly (readonly [string, (k: SimKernel, ino: number) => Promise<unknown>])[] = [
   ['a larger size', (k, ino) => k.setattr(ino, { valid: SET_SIZE, size: 3 * UNIT })],
-  ['a write some blocks behind', (k, ino) => k.write(ino, 4 * UNIT + 10, Buffer.alloc(9, 1))],
+  ['a write some blocks past EOF', (k, ino) => k.write(ino, 4 * UNIT + 10, Buffer.alloc(9, 1))],
   ['a write later in the block', (k, ino) => k.write(ino, SIZE + 100, Buffer.alloc(9, 1))],
   ['an append across blocks', (k, ino) => k.write(ino, SIZE + 5, Buffer.alloc(2 * UNIT, 1))],
   ['fallocate', (k, ino) => k.fallocate(ino, 0, SIZE + 7, 2 * UNIT)],
 ];
 
-/** Fills what lies behind the end of the file's last block. */
+/** Fills the file's last block past EOF. */
 function leaveJunk(v: SimVolume, written: number): void {
   const unit = new Uint8Array(UNIT);
   for (let nr = 64; nr < 4096; nr++) {
@@ -73,7 +73,7 @@ t.test('a mount that had the lock meanwhile wrote in place and died', async (t) 
   t.equal(Number((await w.run(m.kernel.getattr(ino))).size), SIZE, 'its append was not committed');
   await w.run(m.kernel.setattr(ino, { valid: SET_SIZE, size: 3 * UNIT }));
   const bytes = await w.run(m.kernel.read(ino, 0, 3 * UNIT));
-  t.notOk(bytes.includes(JUNK), 'and never comes to light');
+  t.notOk(bytes.includes(JUNK), 'and is never exposed');
   await w.run(m.unmount());
   t.strictSame((await checkVolume(v.meta, v.data)).findings, []);
 });

@@ -130,7 +130,7 @@ void t.test('parts have the sizes of the vectors', async (t) => {
   }
 });
 
-void t.test('random changes keep parts, totals and indexes right', async (t) => {
+void t.test('random changes keep parts, totals and indexes consistent', async (t) => {
   for (const seed of [1, 2]) {
     const f = await File.make({ seed, waitChance: 0.1 });
     const rnd = seeded(seed * 7);
@@ -192,7 +192,7 @@ void t.test('limits and the order of errors', async (t) => {
   t.equal(await f.set('scoutfs.totl.indx.1.2.3', '1'), 'EINVAL');
   f.m.admin = false;
   t.equal(await f.set('scoutfs.hide.x', 'x'), 'EPERM');
-  t.equal(await f.set('scoutfs.totl.a.1.2', '1'), 'EPERM', 'before the name is looked at');
+  t.equal(await f.set('scoutfs.totl.a.1.2', '1'), 'EPERM', 'before the name is checked');
   t.equal(await f.set('scoutfs.plain', 'x'), 'ok', 'short names have no tags');
   t.equal(await f.get('scoutfs.plain'), 'x');
   t.strictSame(f.bad(), []);
@@ -226,7 +226,7 @@ function itemOf(f: File, zone: string, type: string): [key: string, val: Uint8Ar
   return found;
 }
 
-void t.test('flags are about the whole xattr', async (t) => {
+void t.test('flags apply to the whole xattr', async (t) => {
   const f = await File.make({ waitChance: 0.2 });
   const parts = (): number => [...f.m.items.store.keys()].filter(
     (k) => k.startsWith('10') && k.slice(18, 20) === '08').length;
@@ -243,7 +243,7 @@ void t.test('flags are about the whole xattr', async (t) => {
   t.strictSame(f.bad(), []);
 });
 
-void t.test('a write takes file capabilities away', async (t) => {
+void t.test('a write clears file capabilities', async (t) => {
   const f = await File.make({ waitChance: 0.2 });
   const write = async (cached: boolean): Promise<void> => {
     await f.m.run((op) => f.m.fs.write(op, f.m.caller, f.ino, {
@@ -255,7 +255,7 @@ void t.test('a write takes file capabilities away', async (t) => {
   t.equal(await f.set('security.capability', 'caps'), 'ok');
   t.equal(await f.set('user.other', 'x'), 'ok');
   await write(true);
-  t.equal(await f.get('security.capability'), 'caps', 'write-back of a mapping does not');
+  t.equal(await f.get('security.capability'), 'caps', 'writeback of a mapping does not');
   await write(false);
   t.equal(await f.get('security.capability'), 'ENODATA');
   t.equal(await f.get('user.other'), 'x');
@@ -273,7 +273,7 @@ void t.test('retention', async (t) => {
   f.m.plant(key, retained);
   t.equal(await f.set('user.a', 'y'), 'EPERM');
   t.equal(await f.set('user.b', 'y'), 'EPERM');
-  t.equal(await f.set('user.b', 'y', 2), 'EPERM', 'before it is looked for');
+  t.equal(await f.set('user.b', 'y', 2), 'EPERM', 'before the lookup');
   t.equal(await f.remove('user.a'), 'EPERM');
   t.equal(await f.get('user.a'), 'x');
   for (const name of ['trusted.a', 'security.a', 'scoutfs.a']) {
@@ -303,7 +303,7 @@ void t.test('totals that do not change get no delta', async (t) => {
   t.equal(new DataView(total.buffer, total.byteOffset).getBigUint64(0, true), 7n, '8 + 2^64 - 1');
 });
 
-void t.test('a total that is no number stops deletion', async (t) => {
+void t.test('a non-numeric total stops deletion', async (t) => {
   const f = await File.make();
   await f.set('scoutfs.totl.t.1.2.3', '7');
   const [key, val] = itemOf(f, '10', '08');
@@ -325,7 +325,7 @@ void t.test('tags end where the name ends', async (t) => {
     { hide: true, indx: false, srch: false, totl: false },
     'the second one is not whole');
   t.strictSame(parseTags(name.subarray(0, 13))?.hide, false, 'shorter than 14 bytes');
-  // the value goes on where the name stops
+  // the value directly follows the name
   const f = await File.make();
   t.equal(await f.set('scoutfs.hide.srch', '.x'), 'ok');
   await f.m.run((op) => { f.m.fs.unlink(op, f.m.caller, 1, nameOf('f')); });

@@ -13,9 +13,9 @@ import { BLOCK_SM_SIZE } from '../../host/core/format.js';
 import type { SimDevice } from '../lib/sim_device.js';
 import { openDevice } from '../../host/env/device.js';
 import { checkVolume } from '../../host/offline/check.js';
-import { Victim } from '../lib/damage.js';
+import { VolumeEditor } from '../lib/damage.js';
 import { OverlayDevice } from '../lib/overlay.js';
-import { addCompactions, addFreeing, addMerge, enrich } from '../lib/rich.js';
+import { addCompactions, addFreeing, addMerge, addSamples } from '../lib/samples.js';
 import { skipWithoutZstd, tempDir, unpackFixture } from '../lib/shared.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import type { SimKernel } from '../lib/simkernel.js';
@@ -84,7 +84,7 @@ export async function makeBases(): Promise<Base[]> {
 }
 
 /** An empty leaf for srch files. */
-function addSrchRoot(v: Victim): void {
+function addSrchRoot(v: VolumeEditor): void {
   const ref = v.newNode(0, []);
   v.editSuper((sb) => { sb.srchRoot = { ref, height: 1 }; });
 }
@@ -92,7 +92,7 @@ function addSrchRoot(v: Victim): void {
 interface Devices { meta: SimDevice; data: SimDevice }
 
 function base(name: string, d: Devices): Base {
-  return { name, ...d, map: mapVolume(new Victim(new OverlayDevice(d.meta),
+  return { name, ...d, map: mapVolume(new VolumeEditor(new OverlayDevice(d.meta),
     new OverlayDevice(d.data))) };
 }
 
@@ -100,7 +100,7 @@ function base(name: string, d: Devices): Base {
 async function world(fn: (w: SimWorld, v: Devices) => Promise<void>): Promise<Devices> {
   const w = new SimWorld(1);
   const v = await simVolume(w, { metaBytes: META_BYTES, dataBytes: DATA_BYTES });
-  edited(w, v, (victim) => { enrich(victim); }, v);
+  edited(w, v, (target) => { addSamples(target); }, v);
   await fn(w, v);
   v.meta.flushSync();
   v.data.flushSync();
@@ -108,12 +108,13 @@ async function world(fn: (w: SimWorld, v: Devices) => Promise<void>): Promise<De
 }
 
 /** A copy of a volume, or the volume itself, after a change below the file system. */
-function edited(w: SimWorld, from: Devices, fn: (v: Victim) => void, into?: Devices): Devices {
+function edited(w: SimWorld, from: Devices, fn: (v: VolumeEditor) => void,
+  into?: Devices): Devices {
   const to = into ?? {
     meta: w.addDevice('meta', from.meta.sizeBytes, from.meta),
     data: w.addDevice('data', from.data.sizeBytes, from.data),
   };
-  const v = new Victim(new OverlayDevice(to.meta), new OverlayDevice(to.data));
+  const v = new VolumeEditor(new OverlayDevice(to.meta), new OverlayDevice(to.data));
   fn(v);
   v.meta.writeTo(to.meta);
   v.data.writeTo(to.data);

@@ -12,7 +12,7 @@ import type { DeviceIo, Fate, SimDevice } from '../lib/sim_device.js';
 import { errnoError } from '../../host/observe/errors.js';
 import type { Log } from '../../host/observe/log.js';
 import { seeded } from '../lib/core.js';
-import { Victim } from '../lib/damage.js';
+import { VolumeEditor } from '../lib/damage.js';
 import { OverlayDevice } from '../lib/overlay.js';
 import { SimMount } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
@@ -21,7 +21,7 @@ import { damageVolume } from './mutate.js';
 import { WriteOracle } from './oracle.js';
 import type { Below } from './values.js';
 import { pick } from './values.js';
-import { Walk, isAnswer } from './walk.js';
+import { Walk, isExpectedError } from './walk.js';
 
 /** No mount may take longer in simulated time: it waits for votes, and for fencing. */
 const MOUNT_LIMIT_MS = 100_000;
@@ -34,7 +34,7 @@ const SLICE_MS = 2000;
 const FOR_GOOD = 1e9;
 /** What the log says while a mount waits for a volume or device that does not recover. */
 const WAITS = /could not start|stopping it|no longer takes part in elections|retrying in/;
-/** So many such lines, and more than a slice of time: it may take for ever. */
+/** After this many such lines and more than a time slice, a wait counts as indefinite. */
 const WAIT_LINES = 3;
 /** Said once, however long it lasts: a reason to wait only where the device never recovers. */
 const DATA_FAILS = /data device I\/O error/;
@@ -43,8 +43,8 @@ const DEFECT = new RegExp('assertion failed|internal error|TypeError|RangeError|
   'unreachable|of undefined|of null|not a function|call stack|Invalid');
 const CHECK_MEMORY_BYTES = 64 << 20;
 const PRINT_CHARS_MAX = 64 << 20;
-/** Every so many cases nothing is damaged: then nothing may fail. */
-const SOUND_EVERY = 100;
+/** Every so many cases nothing is corrupt: then nothing may fail. */
+const INTACT_EVERY = 100;
 const ARCHIVE_MS = 100;
 const MAIN_CORE_MB = 24;
 const SERVER_CORE_MB = 12;
@@ -65,8 +65,8 @@ export interface CaseResult {
 }
 
 export interface CaseOptions {
-  /** Told what happens. */
-  say?: (line: string) => void;
+  /** Receives progress lines. */
+  trace?: (line: string) => void;
   /** Real milliseconds, for the time each step took. */
   nowMs: () => number;
 }
@@ -100,10 +100,10 @@ class Case {
   private readonly world: SimWorld;
   private readonly meta: SimDevice;
   private readonly data: SimDevice;
-  private readonly sound: boolean;
+  private readonly isIntact: boolean;
   /** How often the log has said that something does not recover. */
   private waitLines = 0;
-  private failsForGood = false;
+  private failsPermanently = false;
 
   constructor(bases: readonly Base[], seed: number, private readonly o: CaseOptions) {
     const below = seeded(Math.imul(seed + 1, 0x9e3779b1));
@@ -113,17 +113,17 @@ class Case {
     this.world = new SimWorld(seed);
     this.meta = this.world.addDevice('meta', base.meta.sizeBytes, base.meta);
     this.data = this.world.addDevice('data', base.data.sizeBytes, base.data);
-    this.sound = seed % SOUND_EVERY === 0;
+    this.isIntact = seed % INTACT_EVERY === 0;
     this.result = {
-      seed, base: base.name, damage: this.sound ? [] : this.damage(base), failure: null,
+      seed, base: base.name, damage: this.isIntact ? [] : this.damage(base), failure: null,
       outcome: { findings: 0, mounted: false, forced: false, ops: 0, errors: new Map() }, log: [], tookMs: 0,
     };
-    o.say?.(`seed ${seed}: volume ${base.name}`);
-    for (const d of this.result.damage) o.say?.(`  damage: ${d}`);
+    o.trace?.(`seed ${seed}: volume ${base.name}`);
+    for (const d of this.result.damage) o.trace?.(`  damage: ${d}`);
   }
 
   async run(): Promise<void> {
-    if (!this.sound && this.below(4) === 0) this.failDevices();
+    if (!this.isIntact && this.below(4) === 0) this.failDevices();
     const oracle = new WriteOracle(this.meta, this.data);
     await this.timed('check', () => this.check());
     await this.timed('print', () => { this.print(); return Promise.resolve(); });
@@ -132,11 +132,11 @@ class Case {
     this.step = 'writes';
     const wrong = [...oracle.violations, ...this.meta.violations, ...this.data.violations];
     if (wrong.length > 0) throw new Error(wrong.join('\n'));
-    if (this.sound) await this.stillSound();
+    if (this.isIntact) await this.checkStillConsistent();
   }
 
   private damage(base: Base): string[] {
-    const v = new Victim(new OverlayDevice(this.meta), new OverlayDevice(this.data));
+    const v = new VolumeEditor(new OverlayDevice(this.meta), new OverlayDevice(this.data));
     const lines = damageVolume(v, base.map, this.below);
     v.meta.writeTo(this.meta);
     v.data.writeTo(this.data);
@@ -153,11 +153,11 @@ class Case {
     const first = { read: reads, write: writes, flush: flushes }[kind] + 1 +
       this.below(pick(this.below, [20, 200]));
     const len = pick(this.below, [1, 1, 3, FOR_GOOD]);
-    this.failsForGood = len === FOR_GOOD;
+    this.failsPermanently = len === FOR_GOOD;
     device.faults = (io: DeviceIo): Fate =>
       io.kind === kind && io.nr >= first && io.nr < first + len ? 'fail' : 'do';
     this.result.damage.push(`${device.path}: ${kind} ${first} and ${len - 1} more fail`);
-    this.o.say?.(`  ${this.result.damage.at(-1) ?? ''}`);
+    this.o.trace?.(`  ${this.result.damage.at(-1) ?? ''}`);
   }
 
   private async check(): Promise<void> {
@@ -165,10 +165,12 @@ class Case {
       { memoryLimitBytes: CHECK_MEMORY_BYTES }));
     if (r === null) return;
     this.result.outcome.findings = r.findings.length;
-    for (const f of r.findings.slice(0, 10)) this.o.say?.(`  finding: ${f.id} ${f.message}`);
+    for (const f of r.findings.slice(0, 10)) this.o.trace?.(`  finding: ${f.id} ${f.message}`);
     const internal = r.findings.find((f) => f.id === 'CHK_INTERNAL');
     if (internal !== undefined) throw new Error(`check: ${internal.message}`);
-    if (this.sound && r.findings.length > 0) throw new Error(`unsound: ${r.findings[0]?.message}`);
+    if (this.isIntact && r.findings.length > 0) {
+      throw new Error(`inconsistent: ${r.findings[0]?.message}`);
+    }
   }
 
   private print(): void {
@@ -179,8 +181,8 @@ class Case {
         if (chars > PRINT_CHARS_MAX) throw new Error('print writes without end');
       } });
     } catch (e) {
-      if (!isAnswer(e)) throw e;
-      this.o.say?.(`  print: ${e.message}`);
+      if (!isExpectedError(e)) throw e;
+      this.o.trace?.(`  print: ${e.message}`);
     }
   }
 
@@ -192,7 +194,7 @@ class Case {
         log: this.log(),
       }), MOUNT_LIMIT_MS)));
     if (m === null) {
-      if (this.sound) throw new Error('a sound volume was not mounted');
+      if (this.isIntact) throw new Error('a consistent volume was not mounted');
     } else {
       this.result.outcome.mounted = true;
       this.archiveAgent(m);
@@ -203,7 +205,7 @@ class Case {
     this.world.host(1).killAll();
   }
 
-  /** Walks, changes, and leaves; ends the mount by force when it waits for good. */
+  /** Walks, modifies and unmounts; forces the unmount if the mount waits indefinitely. */
   private async use(m: SimMount): Promise<void> {
     const { outcome } = this.result;
     const walk = new Walk(m, this.below, (what, p) => {
@@ -220,7 +222,7 @@ class Case {
     } catch (e) {
       if (!(e instanceof Waits)) throw e;
       outcome.forced = true;
-      this.o.say?.(`  ${e.message}; ending the mount by force`);
+      this.o.trace?.(`  ${e.message}; ending the mount by force`);
       m.client.force();
       await this.timed('force', () => this.answered(this.wait('force', e.step, FORCE_LIMIT_MS)));
     }
@@ -230,7 +232,7 @@ class Case {
     }
   }
 
-  /** Whoever waits for offline data is told that there is none. */
+  /** Fails all waits for offline data. */
   private archiveAgent(m: SimMount): void {
     const { waiters } = m.client.fs;
     for (const w of waiters.inodes().flatMap((ino) => waiters.of(ino))) {
@@ -239,10 +241,10 @@ class Case {
     this.world.clock.after(ARCHIVE_MS, () => { if (m.process.alive()) this.archiveAgent(m); });
   }
 
-  /** After a sound volume: no answer of a defect, and a check finds nothing. */
-  private async stillSound(): Promise<void> {
+  /** For an uncorrupted volume: no error indicates a bug, and check finds nothing. */
+  private async checkStillConsistent(): Promise<void> {
     const { errors } = this.result.outcome;
-    if (errors.has('EIO')) throw new Error('EIO from a sound volume');
+    if (errors.has('EIO')) throw new Error('EIO from a consistent volume');
     this.meta.flushSync();
     const r = await checkVolume(this.meta, this.data);
     if (r.findings.length > 0) throw new Error(`unsound now: ${r.findings[0]?.message}`);
@@ -254,7 +256,7 @@ class Case {
     try {
       return await fn();
     } finally {
-      this.o.say?.(`  ${step}: ${Math.round(this.o.nowMs() - began)} ms`);
+      this.o.trace?.(`  ${step}: ${Math.round(this.o.nowMs() - began)} ms`);
     }
   }
 
@@ -263,13 +265,13 @@ class Case {
     try {
       return await p;
     } catch (e) {
-      if (!isAnswer(e)) throw e;
-      this.o.say?.(`  ${this.step}: ${e.code}: ${e.message}`);
+      if (!isExpectedError(e)) throw e;
+      this.o.trace?.(`  ${this.step}: ${e.code}: ${e.message}`);
       return null;
     }
   }
 
-  /** Lets time pass until the promise has settled. @throws Waits when that may take for ever */
+  /** Advances time until the promise settles. @throws Waits if the wait may be indefinite */
   private async wait<T>(what: string, p: Promise<T>, limitMs = STEP_LIMIT_MS): Promise<T> {
     for (let ms = 0; ; ms += SLICE_MS) {
       try {
@@ -286,10 +288,10 @@ class Case {
   private log(): Log {
     const add = (level: string) => (text: string): void => {
       if (this.result.log.length < 200) this.result.log.push(text);
-      this.o.say?.(`  ${level}: ${text}`);
+      this.o.trace?.(`  ${level}: ${text}`);
       if (DEFECT.test(text)) this.result.failure ??= `${this.step}: ${text}`;
       if (WAITS.test(text)) this.waitLines += text.includes('no longer') ? WAIT_LINES : 1;
-      if (this.failsForGood && DATA_FAILS.test(text)) this.waitLines += WAIT_LINES;
+      if (this.failsPermanently && DATA_FAILS.test(text)) this.waitLines += WAIT_LINES;
     };
     const log: Log = {
       error: add('error'), warn: add('warn'), info: add('info'), debug: () => undefined,

@@ -10,9 +10,9 @@ import type { DeviceIo, Fate } from '../lib/sim_device.js';
 import type { ScoutfsError } from '../../host/observe/errors.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { makeLog } from '../../host/observe/log.js';
-import { Victim } from '../lib/damage.js';
+import { VolumeEditor } from '../lib/damage.js';
 import { OverlayDevice } from '../lib/overlay.js';
-import { direntValue } from '../lib/rich.js';
+import { direntValue } from '../lib/samples.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import type { SimVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
@@ -27,10 +27,10 @@ function failure(w: SimWorld, p: Promise<unknown>): Promise<ScoutfsError> {
   return w.clock.until(p.then(() => { throw new Error('succeeded'); }, asScoutfsError), LIMIT_MS);
 }
 
-function edit(v: SimVolume, fn: (victim: Victim) => void): void {
-  const victim = new Victim(new OverlayDevice(v.meta), new OverlayDevice(v.data));
-  fn(victim);
-  victim.meta.writeTo(v.meta);
+function edit(v: SimVolume, fn: (target: VolumeEditor) => void): void {
+  const target = new VolumeEditor(new OverlayDevice(v.meta), new OverlayDevice(v.data));
+  fn(target);
+  target.meta.writeTo(v.meta);
   v.meta.flushSync();
 }
 
@@ -44,20 +44,20 @@ async function used(): Promise<{ w: SimWorld; v: SimVolume }> {
   return { w, v };
 }
 
-t.test('a mount whose server cannot run fails, and says why', async (t) => {
+t.test('a mount whose server cannot run fails, and reports the cause', async (t) => {
   const { w, v } = await used();
-  edit(v, (victim) => {
-    victim.editBlock(victim.sb().logsRoot.ref.blkno, (b) => { b.setUint16(34, 999, true); });
+  edit(v, (target) => {
+    target.editBlock(target.sb().logsRoot.ref.blkno, (b) => { b.setUint16(34, 999, true); });
   });
   const e = await failure(w, SimMount.start(w.host(1), v));
   t.equal(e.code, 'NO_SERVER');
   t.match(e.message, /BTREE_STRUCT.*metadata block \d+/);
 });
 
-t.test('a mount that the server cannot take in fails, and names the block', async (t) => {
+t.test('a mount that the server cannot register fails, and names the block', async (t) => {
   const { w, v } = await used();
-  edit(v, (victim) => {
-    victim.editSuper((sb) => { sb.mountedClients = { ref: { blkno: 9, seq: 77n }, height: 1 }; });
+  edit(v, (target) => {
+    target.editSuper((sb) => { sb.mountedClients = { ref: { blkno: 9, seq: 77n }, height: 1 }; });
   });
   const e = await failure(w, SimMount.start(w.host(1), v));
   t.match(e.message, /metadata block 9/);
@@ -81,7 +81,7 @@ t.test('a mount whose quorum block cannot be read or written fails', async (t) =
   }
 });
 
-t.test('a client that cannot read where the server is fails, and waits once it was up', async (t) => {
+t.test('unreadable quorum blocks fail a new client, and block a running one', async (t) => {
   const { w, v } = await used();
   const server = await w.run(SimMount.start(w.host(1), v, { slotNr: 0 }));
   const dead = (io: DeviceIo): Fate => (io.kind === 'read' ? 'fail' : 'do');
@@ -102,7 +102,7 @@ t.test('a client that cannot read where the server is fails, and waits once it w
   t.ok(v.meta.stats.reads > opened, 'it has tried to find the server');
 });
 
-t.test('a mount whose metadata device takes no writes any more fails', async (t) => {
+t.test('a mount fails when its metadata device rejects writes', async (t) => {
   for (const allowed of [2, 5, 9]) {
     const { w, v } = await used();
     const from = v.meta.stats.writes;
@@ -112,11 +112,11 @@ t.test('a mount whose metadata device takes no writes any more fails', async (t)
   }
 });
 
-t.test('names that no caller could use are not listed', async (t) => {
+t.test('invalid file names are not listed', async (t) => {
   for (const name of ['a/b', 'a\0b', '/']) {
     const { w, v } = await used();
-    edit(v, (victim) => {
-      victim.editItem({ zone: 16, first: BigInt(ROOT_INO), type: 16 }, (i) =>
+    edit(v, (target) => {
+      target.editItem({ zone: 16, first: BigInt(ROOT_INO), type: 16 }, (i) =>
         ({ ...i, value: direntValue(1024, name, Number(i.key.second), 4) }));
     });
     const m = await w.run(SimMount.start(w.host(1), v));
@@ -126,13 +126,13 @@ t.test('names that no caller could use are not listed', async (t) => {
   }
 });
 
-t.test('extents outside of the data area are damage to whoever meets them', async (t) => {
+t.test('extents outside the data area are reported as corruption', async (t) => {
   for (const blkno of [16, 63, 2 ** 40]) {
     const { w, v } = await used();
     let ino = 0;
-    edit(v, (victim) => {
-      victim.editValue({ zone: 16, type: 28 }, (b) => { b.setBigUint64(0, BigInt(blkno), true); });
-      ino = Number(victim.find({ zone: 16, type: 28 }).item.key.first);
+    edit(v, (target) => {
+      target.editValue({ zone: 16, type: 28 }, (b) => { b.setBigUint64(0, BigInt(blkno), true); });
+      ino = Number(target.find({ zone: 16, type: 28 }).item.key.first);
     });
     const m = await w.run(SimMount.start(w.host(1), v));
     const k = m.kernel;
@@ -141,15 +141,15 @@ t.test('extents outside of the data area are damage to whoever meets them', asyn
       t.equal((await failure(w, op())).code, 'EXTENT_ITEM', `${blkno}`);
     }
     await w.run(m.unmount());
-    t.strictSame(v.data.violations, [], 'the device is not asked');
+    t.strictSame(v.data.violations, [], 'no device I/O');
   }
 });
 
-t.test('an extent whose key has a fourth part is damage, not the same one for ever', async (t) => {
+t.test('an extent key with a fourth field is corruption, not an infinite loop', async (t) => {
   const { w, v } = await used();
   let ino = 0;
-  edit(v, (victim) => {
-    victim.editItem({ zone: 16, type: 28 }, (i) => {
+  edit(v, (target) => {
+    target.editItem({ zone: 16, type: 28 }, (i) => {
       ino = Number(i.key.first);
       return { ...i, key: { ...i.key, fourth: 255 } };
     });
@@ -160,15 +160,15 @@ t.test('an extent whose key has a fourth part is damage, not the same one for ev
   await w.run(m.unmount());
 });
 
-t.test('an xattr with an id that no number holds is damage, not a list without end', async (t) => {
+t.test('an xattr id out of range is corruption, not an endless listing', async (t) => {
   const { w, v } = await used();
   let ino = 0;
   const first = await w.run(SimMount.start(w.host(1), v));
   const { ino: two } = await w.run(first.kernel.create(ROOT_INO, 'two'));
   await w.run(first.kernel.setxattr(two, 'user.a', new Uint8Array(3)));
   await w.run(first.unmount());
-  edit(v, (victim) => {
-    victim.editItem({ zone: 16, type: 8 }, (i) => {
+  edit(v, (target) => {
+    target.editItem({ zone: 16, type: 8 }, (i) => {
       ino = Number(i.key.first);
       return { ...i, key: { ...i.key, third: 2n ** 63n } };
     });
@@ -178,26 +178,26 @@ t.test('an xattr with an id that no number holds is damage, not a list without e
   await w.run(m.unmount());
 });
 
-t.test('a log tree under the key of another is damage, not one to retire for ever', async (t) => {
+t.test('a log tree under the wrong key is corruption, not an infinite loop', async (t) => {
   const w = new SimWorld(1);
   const v = await simVolume(w);
   const dead = await w.run(SimMount.start(w.host(1), v));
   await w.run(dead.kernel.writeFile(ROOT_INO, 'one', new Uint8Array(5000)));
   await w.run(dead.kernel.fsync(ROOT_INO));
   dead.crash();
-  edit(v, (victim) => {
-    victim.editNode(victim.sb().logsRoot.ref.blkno, (items) => items.map((i) =>
+  edit(v, (target) => {
+    target.editNode(target.sb().logsRoot.ref.blkno, (items) => items.map((i) =>
       (i.key.first === dead.rid ? { ...i, key: { ...i.key, second: 255n } } : i)));
   });
   const e = await failure(w, SimMount.start(w.host(1), v));
   t.match(e.message, /log tree [0-9a-f]+\.1 is stored under the wrong key/);
 });
 
-t.test('a damaged orphan item does not keep the scan for ever', async (t) => {
+t.test('a corrupt orphan item does not hang the scan', async (t) => {
   for (const key of [{ first: 1n }, { second: 2n ** 63n }, { third: 1n }, { fourth: 7 }]) {
     const { w, v } = await used();
-    edit(v, (victim) => {
-      victim.addItems({
+    edit(v, (target) => {
+      target.addItems({
         key: { zone: 8, first: 0n, type: 4, second: 1030n, third: 0n, fourth: 0, ...key },
         seq: 1n, flags: 0, value: new Uint8Array(0),
       });
@@ -209,7 +209,7 @@ t.test('a damaged orphan item does not keep the scan for ever', async (t) => {
   }
 });
 
-t.test('data that was never written is not read once the mount is given up', async (t) => {
+t.test('data that was never written is not read after the mount is aborted', async (t) => {
   const { w, v } = await used();
   const m = await w.run(SimMount.start(w.host(1), v));
   const { ino } = await w.run(m.kernel.create(ROOT_INO, 'two'));
@@ -227,7 +227,7 @@ t.test('data that was never written is not read once the mount is given up', asy
   t.equal(v.data.stats.writes, writes, 'nothing is written any more');
 });
 
-t.test('pieces of aligned memory do not overlap and are aligned', (t) => {
+t.test('aligned allocations are aligned and do not overlap', (t) => {
   const pieces = [4096, 4096, 8192, 100, 4096, 32768, 32768, BLOCK_LG_SIZE, 4096]
     .map((n) => alignedMemory(n));
   pieces.forEach((p, i) => p.fill(i + 1));
@@ -242,9 +242,9 @@ t.test('pieces of aligned memory do not overlap and are aligned', (t) => {
 t.test('block 0 is never taken from a list of free blocks', async (t) => {
   for (const at of [0, 1]) {
     const { w, v } = await used();
-    edit(v, (victim) => {
-      for (const { ref } of victim.sb().serverMetaAvail) {
-        victim.editBlock(ref.blkno, (b) => {
+    edit(v, (target) => {
+      for (const { ref } of target.sb().serverMetaAvail) {
+        target.editBlock(ref.blkno, (b) => {
           const start = b.getUint32(LIST_START_OFF, true);
           b.setBigUint64(LIST_NUMBERS_OFF + (start + at) * 8, 0n, true);
         });
@@ -258,7 +258,7 @@ t.test('block 0 is never taken from a list of free blocks', async (t) => {
   }
 });
 
-t.test('who waits for a lock fails once the mount is given up', async (t) => {
+t.test('lock waiters fail when the mount is aborted', async (t) => {
   const { w, v } = await used();
   const m = await w.run(SimMount.start(w.host(1), v, { slotNr: 0 }));
   const other = await w.run(SimMount.start(w.host(2), v, { slotNr: null }));
@@ -271,9 +271,9 @@ t.test('who waits for a lock fails once the mount is given up', async (t) => {
   t.match([(await create).errno, (await lookup).errno], ['ENOLINK', 'ENOLINK']);
 });
 
-t.test('more free data blocks than the volume has are not given out', async (t) => {
+t.test('a free data block count above the total disables allocation', async (t) => {
   const { w, v } = await used();
-  edit(v, (victim) => { victim.editSuper((sb) => { sb.totalDataBlocks = 70; }); });
+  edit(v, (target) => { target.editSuper((sb) => { sb.totalDataBlocks = 70; }); });
   const { writes } = v.data.stats;
   const errors: string[] = [];
   const log = makeLog('error', (_level, text) => { errors.push(text); });
@@ -284,18 +284,18 @@ t.test('more free data blocks than the volume has are not given out', async (t) 
   t.equal((await w.run(m.kernel.read(ino, 0, 8192))).length, 5000, 'files can still be read');
   await w.run(m.unmount());
   t.equal(v.data.stats.writes, writes);
-  const told = errors.filter((text) => /exceeds the total 70;.*run scoutfs check/.test(text));
-  t.equal(told.length, 1, 'the log says why, once');
+  const reported = errors.filter((text) => /exceeds the total 70;.*run scoutfs check/.test(text));
+  t.equal(reported.length, 1, 'the log says why, once');
 });
 
-t.test('a lost mount that is recorded under a second key keeps no unmount waiting', async (t) => {
+t.test('a duplicate record of a dead mount does not block an unmount', async (t) => {
   const { w, v } = await used();
   const server = await w.run(SimMount.start(w.host(1), v, { slotNr: 0 }));
   const other = await w.run(SimMount.start(w.host(2), v, { slotNr: null }));
   other.crash();
   server.crash();
-  edit(v, (victim) => {
-    victim.editNode(victim.sb().mountedClients.ref.blkno, (items) =>
+  edit(v, (target) => {
+    target.editNode(target.sb().mountedClients.ref.blkno, (items) =>
       items.flatMap((i) => [i, { ...i, key: { ...i.key, third: 1n } }]));
   });
   const m = await w.run(SimMount.start(w.host(1), v, { slotNr: 0 }));

@@ -10,11 +10,11 @@
 import { BlockRef } from '../../host/core/format.js';
 import type { Key } from '../../host/core/format.js';
 import { viewOf } from '../lib/damage.js';
-import type { Item, Victim } from '../lib/damage.js';
-import { nameHash } from '../lib/rich.js';
+import type { Item, VolumeEditor } from '../lib/damage.js';
+import { nameHash } from '../lib/samples.js';
 import { sameKey } from './places.js';
 import type { LiveItem, Place, VolumeMap } from './places.js';
-import { nasty, pick, random, readNumber, writeNumber } from './values.js';
+import { edgeValue, pick, random, readNumber, writeNumber } from './values.js';
 import type { Below } from './values.js';
 
 const SMALL_BYTES = 4096;
@@ -26,7 +26,7 @@ const KEY_BYTES = 32;
 
 type Damage = (m: Mutator) => string;
 
-/** How likely each kind of damage is. */
+/** How likely each kind of corruption is. */
 const DAMAGES: readonly [weight: number, Damage][] = [
   [24, (m) => m.field()], [6, (m) => m.counter()], [4, (m) => m.swapStructures()],
   [6, (m) => m.graft()], [2, (m) => m.swapRefs()],
@@ -35,11 +35,11 @@ const DAMAGES: readonly [weight: number, Damage][] = [
   [3, (m) => m.header()], [3, (m) => m.wholeBlock()], [2, (m) => m.unsealed()],
 ];
 const TOTAL_WEIGHT = DAMAGES.reduce((n, [w]) => n + w, 0);
-/** How many places are damaged in one volume. */
+/** How many places are corrupt in one volume. */
 const COUNTS = [1, 1, 1, 1, 1, 1, 2, 2, 3, 8] as const;
 
-/** Damages the volume. @returns what was done, a line for each place */
-export function damageVolume(v: Victim, map: VolumeMap, below: Below): string[] {
+/** Corrupts the volume. @returns what was done, a line for each place */
+export function damageVolume(v: VolumeEditor, map: VolumeMap, below: Below): string[] {
   const m = new Mutator(v, map, below);
   const lines: string[] = [];
   for (let n = pick(below, COUNTS); n > 0; n--) {
@@ -48,7 +48,7 @@ export function damageVolume(v: Victim, map: VolumeMap, below: Below): string[] 
     try {
       if (found !== undefined) lines.push(found[1](m));
     } catch (e) {
-      // An earlier damage may have made the block unreadable for the editor.
+      // An earlier corruption may have made the block unreadable for the editor.
       if (!(e instanceof Error)) throw e;
       lines.push(`(not possible: ${e.message})`);
     }
@@ -57,7 +57,7 @@ export function damageVolume(v: Victim, map: VolumeMap, below: Below): string[] 
 }
 
 class Mutator {
-  constructor(private readonly v: Victim, private readonly map: VolumeMap,
+  constructor(private readonly v: VolumeEditor, private readonly map: VolumeMap,
     private readonly below: Below) {}
 
   private placeOf(kind: string): Place {
@@ -80,7 +80,7 @@ class Mutator {
   }
 
   private num(bits: number, old: bigint): bigint {
-    return nasty(this.below, bits, old, this.map);
+    return edgeValue(this.below, bits, old, this.map);
   }
 
   /** One field of one structure. */
@@ -119,7 +119,7 @@ class Mutator {
     return `${a.kind}: ${a.blkno}+${a.off} and ${b.blkno}+${b.off} swapped`;
   }
 
-  /** A reference to a sound block that does not belong there. */
+  /** A reference to a valid block that does not belong there. */
   graft(): string {
     const at = pick(this.below, this.map.refs);
     const to = pick(this.below, this.map.blocks);
@@ -153,7 +153,7 @@ class Mutator {
     return `${a.kind} ${a.blkno}+${a.off} has the key of +${b.off}`;
   }
 
-  /** An item changed, gone, or there twice, in a block that is sound. */
+  /** A changed, missing or duplicate item in a well-formed block. */
   item(): string {
     const live = this.item1();
     const ways = ['gone', 'key', 'copy', 'length', 'flags', 'seq', 'value', 'value', 'value'];
@@ -337,7 +337,7 @@ class Mutator {
     return `${b.kind} ${b.blkno}: ${way} (${other.kind} ${other.blkno})`;
   }
 
-  /** Damage that the checksum tells. */
+  /** Corruption that the checksum detects. */
   unsealed(): string {
     const b = pick(this.below, this.map.blocks);
     const at = this.below(LARGE_BYTES);

@@ -66,7 +66,7 @@ export class WriteOracle {
   private readonly mapped = new Blocks();
   /** Blocks that were read, until they are written. */
   private readonly cache = new Map<bigint, DataView>();
-  /** A damaged tree may lead to a block while it is written: what was read then is not kept. */
+  /** A corrupt tree may lead to a block while it is written: what was read then is not kept. */
   private readonly written: bigint[] = [];
   private readonly totals: { meta: bigint; data: bigint };
   /** The checksum of the super block in force. */
@@ -217,8 +217,8 @@ export class WriteOracle {
       if (b === null) return;
       const start = b.getUint32(48, true);
       const nr = b.getUint32(52, true);
-      const sound = start + nr <= ALLOC_LIST_MAX_BLOCKS;
-      const [from, len] = sound ? [start, nr] : [0, ALLOC_LIST_MAX_BLOCKS];
+      const isValid = start + nr <= ALLOC_LIST_MAX_BLOCKS;
+      const [from, len] = isValid ? [start, nr] : [0, ALLOC_LIST_MAX_BLOCKS];
       this.meta.addArray(b, LIST_NUMBERS + from * 8, len);
       blkno = b.getBigUint64(32, true);
     }

@@ -15,7 +15,7 @@ import {
 } from '../../host/core/format.js';
 import type { AllocListHead, BtreeRoot, Key } from '../../host/core/format.js';
 import { viewOf } from '../lib/damage.js';
-import type { Item, Victim } from '../lib/damage.js';
+import type { Item, VolumeEditor } from '../lib/damage.js';
 import { fieldsOf, rawFields } from './fields.js';
 import type { Field, ReadCodec } from './fields.js';
 
@@ -66,8 +66,8 @@ export interface VolumeMap {
   readonly inos: readonly bigint[];
 }
 
-/** Maps a sound volume. */
-export function mapVolume(v: Victim): VolumeMap {
+/** Maps a consistent volume. */
+export function mapVolume(v: VolumeEditor): VolumeMap {
   const m = new Mapper(v);
   m.volume();
   const itemKinds = new Map<string, LiveItem[]>();
@@ -95,7 +95,7 @@ class Mapper {
   readonly inos = new Set<bigint>();
   private readonly seen = new Set<number>();
 
-  constructor(private readonly v: Victim) {}
+  constructor(private readonly v: VolumeEditor) {}
 
   volume(): void {
     const sb = this.v.sb();

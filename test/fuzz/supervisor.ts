@@ -13,12 +13,13 @@ const CASE_LIMIT_MS = 120_000;
 /** What comes before the first. */
 const BEGIN_LIMIT_MS = 300_000;
 const RSS_MAX_BYTES = 1 << 30;
-const LOOK_MS = 500;
+const POLL_MS = 500;
 const PAGE_BYTES = 4096;
 const HEAP_MAX_MB = 400;
 
-/** What the process tells: cases begin and end in turn. */
-export type Told<R> = { type: 'begin'; seed: number } | { type: 'end'; seed: number; result: R };
+/** A message from the child process: the start and the end of each case. */
+export type CaseEvent<R> =
+  { type: 'begin'; seed: number } | { type: 'end'; seed: number; result: R };
 
 export interface Supervised<R> {
   /** module that is run with `args`, `--worker --from N --count M` */
@@ -55,22 +56,22 @@ function runProcess<R>(s: Supervised<R>, from: number, endMs: number,
     why ??= reason;
     worker.kill('SIGKILL');
   };
-  const look = setInterval(() => {
+  const watchdog = setInterval(() => {
     const now = performance.now();
     const rss = rssBytes(worker);
     state.maxRssBytes = Math.max(state.maxRssBytes, rss);
     if (rss > RSS_MAX_BYTES) kill(`uses ${rss} bytes of memory`);
     else if (now > deadlineMs) kill('does not end');
     else if (now > endMs) kill('');
-  }, LOOK_MS);
-  worker.on('message', (m: Told<R>) => {
+  }, POLL_MS);
+  worker.on('message', (m: CaseEvent<R>) => {
     deadlineMs = performance.now() + CASE_LIMIT_MS;
     current = m.seed;
     if (m.type === 'end') s.ended(m.seed, m.result);
   });
   return new Promise((resolve) => {
     worker.on('exit', (code, signal) => {
-      clearInterval(look);
+      clearInterval(watchdog);
       if (why !== '' && (code !== 0 || signal !== null)) {
         s.failed(current, why ?? `the process died (${signal ?? code})`);
       }
@@ -88,14 +89,14 @@ function rssBytes(p: ChildProcess): number {
   }
 }
 
-/** In the process: tells the supervisor. */
-export function tellSupervisor<R>(m: Told<R>): Promise<void> {
+/** In the child process: sends a message to the supervisor. */
+export function notifySupervisor<R>(m: CaseEvent<R>): Promise<void> {
   return new Promise((resolve, reject) => {
     process.send?.(m, undefined, {}, (e) => { if (e === null) resolve(); else reject(e); });
   });
 }
 
-/** Rejections and exceptions that nobody handles, from now on. */
+/** Collects unhandled rejections and exceptions from now on. */
 export function collectUnhandled(): string[] {
   const unhandled: string[] = [];
   const caught = (e: unknown): void => {

@@ -22,7 +22,7 @@ const LIMITS = [0, 1, 2, 3, 4, 7, 8, 15, 16, 17, 20, 21, 48, 56, 63, 64, 65, 104
   65487, 65488, 65528, 65535, 65536] as const;
 
 /** A value for a field of `bits` that holds `old` now. */
-export function nasty(below: Below, bits: number, old: bigint, map: Numbers): bigint {
+export function edgeValue(below: Below, bits: number, old: bigint, map: Numbers): bigint {
   const max = (1n << BigInt(bits)) - 1n;
   const sign = 1n << BigInt(bits - 1);
   const choices: (() => bigint)[] = [

@@ -7,7 +7,7 @@ import { CRC_INIT, crc32c } from '../../host/core/crc32c.js';
 import { BtreeItem, Inode, LogTrees, SuperBlock } from '../../host/core/format.js';
 import { checkVolume } from '../../host/offline/check.js';
 import { seeded } from '../lib/core.js';
-import { Victim } from '../lib/damage.js';
+import { VolumeEditor } from '../lib/damage.js';
 import { nightly } from '../lib/mounted.js';
 import { OverlayDevice } from '../lib/overlay.js';
 import { makeBases } from './bases.js';
@@ -32,24 +32,24 @@ const made = makeBases();
 
 t.setTimeout(nightly() ? 8 * 3600 * 1000 : 300_000);
 
-t.test('volumes survive damage', async (t) => {
+t.test('corrupt volumes cause no crash or hang', async (t) => {
   const count = nightly() ? LONG_CASES : SHORT_CASES;
   const totals = await fuzzVolumes(1, count, (line) => { t.comment(line); });
   t.strictSame(totals.failures, []);
   t.comment(totalsText(totals));
   t.equal(totals.cases, count, 'all of them');
-  t.ok(totals.withFindings > totals.cases / 2, 'most of the damage is seen by check');
+  t.ok(totals.withFindings > totals.cases / 2, 'most of the corruption is seen by check');
   t.ok(totals.mounted > totals.cases / 4, 'many are mounted all the same');
 });
 
-t.test('volumes that once hung a mount or led it astray', async (t) => {
+t.test('regressions: volumes that made a mount hang or misbehave', async (t) => {
   for (const seed of ONCE_FAILED) {
     t.strictSame((await fuzzVolumes(seed, 1, (line) => { t.comment(line); })).failures, [],
       `${seed}`);
   }
 });
 
-t.test('an fsync that waits for a data device that never recovers is ended by force', async (t) => {
+t.test('a forced unmount ends an fsync that waits for a dead data device', async (t) => {
   for (const seed of DATA_REFUSED) {
     const { failures, forced } = await fuzzVolumes(seed, 1, (line) => { t.comment(line); });
     t.strictSame({ failures, forced }, { failures: [], forced: 1 }, `${seed}`);
@@ -69,10 +69,10 @@ t.test('the fields of a structure', (t) => {
   t.end();
 });
 
-t.test('bases and damage', async (t) => {
+t.test('base volumes and corruption', async (t) => {
   const bases = await made;
   for (const b of bases) {
-    t.strictSame((await checkVolume(b.meta, b.data)).findings, [], `${b.name} is sound`);
+    t.strictSame((await checkVolume(b.meta, b.data)).findings, [], `${b.name} is consistent`);
   }
   const kinds = new Set(bases.flatMap((b) => b.map.kinds));
   for (const kind of ['super', 'quorum', 'log parent', 'fs leaf item', 'log inode', 'fs symlink',
@@ -84,8 +84,8 @@ t.test('bases and damage', async (t) => {
   for (let seed = 1; seed <= 40; seed++) {
     const base = bases[seed % bases.length];
     if (base === undefined) continue;
-    const run = (): { v: Victim; lines: string[] } => {
-      const v = new Victim(new OverlayDevice(base.meta), new OverlayDevice(base.data));
+    const run = (): { v: VolumeEditor; lines: string[] } => {
+      const v = new VolumeEditor(new OverlayDevice(base.meta), new OverlayDevice(base.data));
       return { v, lines: damageVolume(v, base.map, seeded(seed)) };
     };
     const { v, lines } = run();
@@ -94,17 +94,17 @@ t.test('bases and damage', async (t) => {
     const sealed = new Uint8Array(4096);
     v.meta.readSync(BLOCK, sealed);
     t.equal(new DataView(sealed.buffer).getUint32(0, true), crc32c(CRC_INIT, sealed.subarray(4)),
-      'the super block is sealed');
+      'the super block checksum is valid');
   }
   t.ok(changed > 20, `check finds ${changed} of 40`);
 });
 
-t.test('the oracle sees writes outside of the rules', async (t) => {
+t.test('the oracle detects forbidden writes', async (t) => {
   const base = (await made)[0];
   if (base === undefined) throw new Error('no base');
   const meta = base.meta.copy();
   const data = base.data.copy();
-  const v = new Victim(new OverlayDevice(meta), new OverlayDevice(data));
+  const v = new VolumeEditor(new OverlayDevice(meta), new OverlayDevice(data));
   const inUse = v.sb().fsRoot.ref.blkno;
   const free = v.allocMeta();
   const oracle = new WriteOracle(meta, data);

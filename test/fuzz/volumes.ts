@@ -12,12 +12,12 @@ import { parseArgs } from 'node:util';
 import { makeBases } from './bases.js';
 import { runCase } from './case.js';
 import type { CaseResult } from './case.js';
-import { collectUnhandled, supervise, tellSupervisor } from './supervisor.js';
-import type { Told } from './supervisor.js';
+import { collectUnhandled, supervise, notifySupervisor } from './supervisor.js';
+import type { CaseEvent } from './supervisor.js';
 
 const PROGRESS_CASES = 100;
 
-/** What came of a case, as the process of the cases tells it. */
+/** The result of a case, as the child process reports it. */
 interface Outcome {
   result: Omit<CaseResult, 'outcome' | 'log'>;
   findings: number;
@@ -40,8 +40,8 @@ export interface Totals {
   failures: { seed: number; what: string }[];
 }
 
-/** Runs cases in a process of their own. `say` gets a line for each failure and for progress. */
-export async function fuzzVolumes(from: number, count: number, say: (line: string) => void,
+/** Runs cases in a process of their own. `trace` gets a line for each failure and for progress. */
+export async function fuzzVolumes(from: number, count: number, trace: (line: string) => void,
   seconds = Infinity): Promise<Totals> {
   const t: Totals = {
     cases: 0, mounted: 0, forced: 0, withFindings: 0, ops: 0, maxMs: 0, maxRssBytes: 0, errors: new Map(),
@@ -49,14 +49,14 @@ export async function fuzzVolumes(from: number, count: number, say: (line: strin
   };
   const failed = (seed: number, what: string): void => {
     t.failures.push({ seed, what });
-    say(`FAIL seed ${seed}: ${what}\n  node dist/test/fuzz/volumes.js --seed ${seed} --verbose`);
+    trace(`FAIL seed ${seed}: ${what}\n  node dist/test/fuzz/volumes.js --seed ${seed} --verbose`);
   };
   t.maxRssBytes = await supervise<Outcome>({
     script: fileURLToPath(import.meta.url), from, count, seconds, failed,
     ended: (seed, o) => {
       add(t, o);
       if (o.result.failure !== null) failed(seed, describe(o.result));
-      if (t.cases % PROGRESS_CASES === 0) say(totalsText(t));
+      if (t.cases % PROGRESS_CASES === 0) trace(totalsText(t));
     },
   });
   return t;
@@ -83,21 +83,21 @@ export function totalsText(t: Totals): string {
     Math.round(t.maxMs)} ms, most memory ${Math.round(t.maxRssBytes / 1048576)} MiB`;
 }
 
-/** The cases of one process, told to whoever started it. */
-async function work(from: number, count: number, tell: (m: Told<Outcome>) => Promise<void>,
-  say?: (line: string) => void): Promise<void> {
+/** Runs the cases of one process and reports each. */
+async function work(from: number, count: number, notify: (m: CaseEvent<Outcome>) => Promise<void>,
+  trace?: (line: string) => void): Promise<void> {
   const bases = await makeBases();
   const unhandled = collectUnhandled();
   for (let seed = from; seed < from + count; seed++) {
-    await tell({ type: 'begin', seed });
+    await notify({ type: 'begin', seed });
     unhandled.length = 0;
     const r = await runCase(bases, seed, {
-      nowMs: () => performance.now(), ...(say === undefined ? {} : { say }),
+      nowMs: () => performance.now(), ...(trace === undefined ? {} : { trace }),
     });
     await new Promise((resolve) => { setImmediate(resolve); });
     const { outcome, ...result } = r;
-    if (unhandled[0] !== undefined) result.failure ??= `nobody handles: ${unhandled[0]}`;
-    await tell({ type: 'end', seed, result: {
+    if (unhandled[0] !== undefined) result.failure ??= `unhandled error: ${unhandled[0]}`;
+    await notify({ type: 'end', seed, result: {
       result, findings: outcome.findings, mounted: outcome.mounted, forced: outcome.forced,
       ops: outcome.ops, errors: [...outcome.errors],
     } });
@@ -110,10 +110,10 @@ async function main(): Promise<void> {
     from: { type: 'string', default: '1' }, count: { type: 'string', default: '1000' },
     seconds: { type: 'string' },
   } });
-  const say = (line: string): void => { process.stdout.write(`${line}\n`); };
+  const trace = (line: string): void => { process.stdout.write(`${line}\n`); };
   if (v.worker === true) {
     process.on('disconnect', () => { process.exit(1); });
-    await work(Number(v.from), Number(v.count), tellSupervisor);
+    await work(Number(v.from), Number(v.count), notifySupervisor);
     process.exit(0);
   }
   if (v.seed !== undefined) {
@@ -122,15 +122,15 @@ async function main(): Promise<void> {
       if (m.type === 'end') {
         const { result } = m.result;
         if (result.failure !== null) failed.push(m.seed);
-        say(result.failure === null ? 'ok' : `FAIL ${describe(result)}`);
+        trace(result.failure === null ? 'ok' : `FAIL ${describe(result)}`);
       }
       return Promise.resolve();
-    }, v.verbose === true ? say : undefined);
+    }, v.verbose === true ? trace : undefined);
     process.exit(failed.length);
   }
-  const t = await fuzzVolumes(Number(v.from), Number(v.count), say,
+  const t = await fuzzVolumes(Number(v.from), Number(v.count), trace,
     v.seconds === undefined ? Infinity : Number(v.seconds));
-  say(totalsText(t));
+  trace(totalsText(t));
   process.exit(t.failures.length === 0 ? 0 : 1);
 }
 

@@ -47,7 +47,7 @@ export interface WalkResult {
 }
 
 /** Whether an error is one that a caller may see, and not a defect of the program. */
-export function isAnswer(e: unknown): e is ScoutfsError {
+export function isExpectedError(e: unknown): e is ScoutfsError {
   return e instanceof ScoutfsError && e.code !== 'ASSERT' && e.code !== 'CORE_INVARIANT' &&
     !isDefect(e.cause);
 }
@@ -62,7 +62,7 @@ function checkName({ name, ino }: Entry): void {
 
 function isDefect(cause: unknown): boolean {
   if (cause === undefined) return false;
-  return cause instanceof ScoutfsError ? !isAnswer(cause) : cause instanceof TypeError ||
+  return cause instanceof ScoutfsError ? !isExpectedError(cause) : cause instanceof TypeError ||
     cause instanceof RangeError || cause instanceof ReferenceError ||
     cause instanceof SyntaxError || (cause as Error).name === 'RuntimeError';
 }
@@ -145,7 +145,7 @@ export class Walk {
     try {
       return await this.run(what, p);
     } catch (e) {
-      if (!isAnswer(e)) throw e;
+      if (!isExpectedError(e)) throw e;
       const { errors } = this.result;
       errors.set(e.errno, (errors.get(e.errno) ?? 0) + 1);
       return null;

@@ -12,7 +12,7 @@ const LONG: Readonly<Record<string, number>> = { server: 800, client: 700, quoru
 t.setTimeout(nightly() ? 8 * 3600 * 1000 : 300_000);
 
 for (const side of SIDE_NAMES) {
-  t.test(`hostile to: ${side}`, async (t) => {
+  t.test(`malformed messages to: ${side}`, async (t) => {
     const count = (nightly() ? LONG : SHORT)[side] ?? 0;
     const totals = await fuzzWire(side, 1, count, (line) => { t.comment(line); });
     t.strictSame(totals.failures, []);

@@ -10,14 +10,14 @@
  */
 import { fileURLToPath } from 'node:url';
 import { parseArgs } from 'node:util';
-import { collectUnhandled, supervise, tellSupervisor } from './supervisor.js';
-import type { Told } from './supervisor.js';
+import { collectUnhandled, supervise, notifySupervisor } from './supervisor.js';
+import type { CaseEvent } from './supervisor.js';
 import type { WireResult } from './wire/result.js';
 import { fuzzClient } from './wire/client_case.js';
 import { fuzzQuorum } from './wire/quorum_case.js';
 import { fuzzServer } from './wire/server_case.js';
 
-type Run = (seed: number, say: (line: string) => void) => Promise<WireResult>;
+type Run = (seed: number, print: (line: string) => void) => Promise<WireResult>;
 
 const SIDES: Readonly<Record<string, Run>> = {
   server: fuzzServer, client: fuzzClient, quorum: fuzzQuorum,
@@ -35,17 +35,17 @@ export interface WireTotals {
   failures: { seed: number; what: string }[];
 }
 
-/** Runs cases of one side in a process of their own. `say` gets failures and progress. */
+/** Runs cases of one side in a process of their own. `print` gets failures and progress. */
 export async function fuzzWire(side: string, from: number, count: number,
-  say: (line: string) => void, seconds = Infinity): Promise<WireTotals> {
+  print: (line: string) => void, seconds = Infinity): Promise<WireTotals> {
   const t: WireTotals = {
     cases: 0, messages: 0, refused: 0, closed: 0, tookMs: 0, maxRssBytes: 0, failures: [],
   };
   const began = performance.now();
   const failed = (seed: number, what: string): void => {
     t.failures.push({ seed, what });
-    say(`FAIL ${side} seed ${seed}: ${what}\n  node dist/test/fuzz/wire.js --side ${side} --seed ${
-      seed} --verbose`);
+    print(`FAIL ${side} seed ${seed}: ${what}\n` +
+      `  node dist/test/fuzz/wire.js --side ${side} --seed ${seed} --verbose`);
   };
   t.maxRssBytes = await supervise<WireResult>({
     script: fileURLToPath(import.meta.url), args: ['--side', side], from, count, seconds, failed,
@@ -56,7 +56,7 @@ export async function fuzzWire(side: string, from: number, count: number,
       t.closed += r.closed;
       t.tookMs = performance.now() - began;
       if (r.failure !== null) failed(seed, r.failure);
-      if (t.cases % PROGRESS_CASES === 0) say(totalsText(side, t));
+      if (t.cases % PROGRESS_CASES === 0) print(totalsText(side, t));
     },
   });
   return t;
@@ -69,19 +69,20 @@ export function totalsText(side: string, t: WireTotals): string {
     Math.round(t.maxRssBytes / 1048576)} MiB`;
 }
 
-/** The cases of one process, told to whoever started it. */
+/** Runs the cases of one process and reports each. */
 async function work(side: string, from: number, count: number,
-  tell: (m: Told<WireResult>) => Promise<void>, say: (line: string) => void): Promise<void> {
+  notify: (m: CaseEvent<WireResult>) => Promise<void>,
+  print: (line: string) => void): Promise<void> {
   const run = SIDES[side];
   if (run === undefined) throw new Error(`no side ${side} (${SIDE_NAMES.join(', ')})`);
   const unhandled = collectUnhandled();
   for (let seed = from; seed < from + count; seed++) {
-    await tell({ type: 'begin', seed });
+    await notify({ type: 'begin', seed });
     unhandled.length = 0;
-    const result = await run(seed, say);
+    const result = await run(seed, print);
     await new Promise((resolve) => { setImmediate(resolve); });
-    if (unhandled[0] !== undefined) result.failure ??= `nobody handles: ${unhandled[0]}`;
-    await tell({ type: 'end', seed, result });
+    if (unhandled[0] !== undefined) result.failure ??= `unhandled error: ${unhandled[0]}`;
+    await notify({ type: 'end', seed, result });
   }
 }
 
@@ -91,12 +92,12 @@ async function main(): Promise<void> {
     from: { type: 'string', default: '1' }, count: { type: 'string', default: '100' },
     seconds: { type: 'string' }, side: { type: 'string' },
   } });
-  const say = (line: string): void => { process.stdout.write(`${line}\n`); };
+  const print = (line: string): void => { process.stdout.write(`${line}\n`); };
   const silent = (): void => undefined;
   const sides = v.side === undefined ? SIDE_NAMES : [v.side];
   if (v.worker === true) {
     process.on('disconnect', () => { process.exit(1); });
-    await work(sides[0] ?? '', Number(v.from), Number(v.count), tellSupervisor, silent);
+    await work(sides[0] ?? '', Number(v.from), Number(v.count), notifySupervisor, silent);
     process.exit(0);
   }
   let failures = 0;
@@ -105,15 +106,15 @@ async function main(): Promise<void> {
       await work(side, Number(v.seed), 1, (m) => {
         if (m.type === 'end') {
           failures += m.result.failure === null ? 0 : 1;
-          say(`${side} ${JSON.stringify({ ...m.result, failure: undefined })} ${
+          print(`${side} ${JSON.stringify({ ...m.result, failure: undefined })} ${
             m.result.failure === null ? 'ok' : `FAIL ${m.result.failure}`}`);
         }
         return Promise.resolve();
-      }, v.verbose === true ? say : silent);
+      }, v.verbose === true ? print : silent);
     } else {
-      const t = await fuzzWire(side, Number(v.from), Number(v.count), say,
+      const t = await fuzzWire(side, Number(v.from), Number(v.count), print,
         v.seconds === undefined ? Infinity : Number(v.seconds));
-      say(totalsText(side, t));
+      print(totalsText(side, t));
       failures += t.failures.length;
     }
   }

@@ -24,11 +24,11 @@ t.setTimeout(120_000);
 const RID = 0x77n;
 const AT = { addr: 1, port: 4000 };
 const NODE = { addr: 2, port: 5000 };
-const STRANGER = { addr: 3, port: 5000 };
+const OTHER_NODE = { addr: 3, port: 5000 };
 const TERM = 7;
 const NONE = new Uint8Array(0);
 
-t.test('a mount cannot use up inode numbers', async (t) => {
+t.test('a mount cannot exhaust the inode numbers', async (t) => {
   const ts = await startServer(await makeVolume());
   const { trees } = partsOf(ts);
   const first = decode(F.NetInodeAlloc, await trees.allocInodes(2n ** 64n - 1n));
@@ -49,7 +49,7 @@ t.test('a committed log tree is checked', async (t) => {
   const { trees } = partsOf(ts);
   const bad: [string, (lt: F.LogTrees) => void, string][] = [
     ['finalize_seq', (lt) => { lt.finalizeSeq = 2 ** 50; }, 'EINVAL'],
-    ['a seq of the far future', (lt) => { lt.maxItemSeq = 2 ** 52; }, 'EINVAL'],
+    ['a seq far in the future', (lt) => { lt.maxItemSeq = 2 ** 52; }, 'EINVAL'],
     ['an impossible inode count', (lt) => { lt.inodeCountDelta = 2n ** 62n; }, 'EINVAL'],
     ['two lists in one block', (lt) => { lt.metaFreed = lt.metaAvail; }, 'EINVAL'],
     ['free data without a tree', (lt) => {
@@ -60,8 +60,8 @@ t.test('a committed log tree is checked', async (t) => {
     ['a list with more numbers than its blocks', (lt) => { lt.metaFreed.totalNr += 1; }, 'EIO'],
     ['items where free extents belong', (lt) => { lt.dataFreed.root = c.got?.itemRoot.height === 0
       ? { ...partsOf(ts).context.commits.stable.fsRoot } : lt.itemRoot; }, 'EINVAL'],
-    ['a root that is not there', (lt) => { lt.itemRoot.ref.seq += 1n; }, 'ESTALE'],
-    ['a bloom block that is none', (lt) => { lt.bloomRef.seq += 1n; }, 'ESTALE'],
+    ['a missing root', (lt) => { lt.itemRoot.ref.seq += 1n; }, 'ESTALE'],
+    ['an invalid bloom block', (lt) => { lt.bloomRef.seq += 1n; }, 'ESTALE'],
   ];
   for (const [name, edit, errno] of bad) {
     const lt = decode(F.LogTrees, encode(F.LogTrees, good));
@@ -72,7 +72,7 @@ t.test('a committed log tree is checked', async (t) => {
   await ts.server.stop();
 });
 
-t.test('a mount that says it has more free data than it has is reclaimed', async (t) => {
+t.test('a mount that overstates its free data is reclaimed', async (t) => {
   const v = await makeVolume();
   const ts = await startServer(v);
   await mount(ts, RID);
@@ -82,7 +82,7 @@ t.test('a mount that says it has more free data than it has is reclaimed', async
   const { trees, context, services, srch, merges } = partsOf(ts);
   const lt = decode(F.LogTrees, await c.prepare());
   lt.dataFreed.totalLen += 5;
-  t.equal(await errnoOf(trees.commit(RID, encode(F.LogTrees, lt))), null, 'nobody can see it');
+  t.equal(await errnoOf(trees.commit(RID, encode(F.LogTrees, lt))), null, 'not detectable');
   await reclaimMount(context, {
     locks: services.locks, omap: services.omap, finalizer: trees.finalizer, srch, merges,
   }, RID);
@@ -92,7 +92,7 @@ t.test('a mount that says it has more free data than it has is reclaimed', async
 });
 
 /** A server with one volume, whose mounts are those in `mounted`. */
-function netServer(mounted: Set<bigint>, told: string[]): { net: SimNet; server: NetServer;
+function netServer(mounted: Set<bigint>, events: string[]): { net: SimNet; server: NetServer;
   counters: Counters; clock: SimClock } {
   const net = new SimNet();
   const clock = new SimClock();
@@ -100,13 +100,13 @@ function netServer(mounted: Set<bigint>, told: string[]): { net: SimNet; server:
   const server = new NetServer(clock, { fsid: 1n, fmtVers: 2, term: TERM }, {
     record: async (rid) => { mounted.add(rid); },
     isMounted: async (rid) => mounted.has(rid),
-    greeted: () => { told.push('greeted'); },
+    greeted: () => { events.push('greeted'); },
     request: (_, r) => {
-      told.push(`request ${r.cmd}`);
+      events.push(`request ${r.cmd}`);
       r.respond(null, new Uint8Array(F.NET_MAX_DATA_LEN - 100));
     },
-    lost: (rid) => { told.push(`lost ${rid}`); },
-    refused: (_, why) => { told.push(`refused: ${why}`); },
+    lost: (rid) => { events.push(`lost ${rid}`); },
+    refused: (_, why) => { events.push(`refused: ${why}`); },
   }, counters);
   void net.listen(AT, 0, (s) => { server.accept(s); });
   return { net, server, counters, clock };
@@ -129,41 +129,41 @@ function send(socket: RawSocket, d: Draft, seq: number): Promise<void> {
   return settle();
 }
 
-t.test('nobody takes the place of a mount that is connected', async (t) => {
-  const told: string[] = [];
-  const { net, counters } = netServer(new Set(), told);
+t.test('no other peer can take over the rid of a connected mount', async (t) => {
+  const events: string[] = [];
+  const { net, counters } = netServer(new Set(), events);
   const node = await greet(net, NODE, 1);
-  const stranger = await greet(net, STRANGER, 9, { serverTerm: TERM });
-  t.ok(stranger.closed);
+  const impostor = await greet(net, OTHER_NODE, 9, { serverTerm: TERM });
+  t.ok(impostor.closed);
   t.notOk(node.closed);
   t.equal(counters.get('net_refused_greetings'), 1);
   const again = await greet(net, { ...NODE, port: 5001 }, 2, { serverTerm: TERM });
   t.notOk(again.closed, 'its own next socket does');
 });
 
-t.test('a mount that no device knows is not taken in', async (t) => {
-  const told: string[] = [];
-  const { net } = netServer(new Set(), told);
+t.test('a reconnect from a mount without an on-disk record is rejected', async (t) => {
+  const events: string[] = [];
+  const { net } = netServer(new Set(), events);
   t.ok((await greet(net, NODE, 1, { serverTerm: TERM - 1 })).closed);
   const leaving = await greet(net, NODE, 2, { serverTerm: TERM - 1, flags: 1n });
-  t.notOk(leaving.closed, 'but to say farewell');
+  t.notOk(leaving.closed, 'except for a farewell');
   await send(leaving, request(F.NET_CMD_GET_ROOTS, NONE, true), 3);
   t.ok(leaving.closed, 'and nothing else');
 });
 
-t.test('nothing is asked for after the farewell', async (t) => {
-  const told: string[] = [];
-  const { net } = netServer(new Set(), told);
+t.test('no request is accepted after the farewell', async (t) => {
+  const events: string[] = [];
+  const { net } = netServer(new Set(), events);
   const s = await greet(net, NODE, 1);
   await send(s, request(F.NET_CMD_FAREWELL, NONE, true), 2);
   await send(s, request(F.NET_CMD_GET_LOG_MERGE, NONE, true), 3);
-  t.strictSame(told, ['greeted', `request ${F.NET_CMD_FAREWELL}`,
+  t.strictSame(events, ['greeted', `request ${F.NET_CMD_FAREWELL}`,
     'refused: GET_LOG_MERGE request after the farewell']);
 });
 
-t.test('a mount that is recorded and gone is waited for and given up', async (t) => {
-  const told: string[] = [];
-  const { net, clock } = netServer(new Set(), told);
+t.test('a recorded mount that does not reconnect times out', async (t) => {
+  const events: string[] = [];
+  const { net, clock } = netServer(new Set(), events);
   const socket = new RawSocket(await net.connectFrom(NODE, AT));
   socket.write(encodeDraft({
     ...request(F.NET_CMD_GREETING, encode(F.NetGreeting, {
@@ -173,19 +173,19 @@ t.test('a mount that is recorded and gone is waited for and given up', async (t)
   await Promise.resolve();
   socket.socket.destroy();
   await clock.advance(30_000);
-  t.equal(told.at(-1), `lost ${RID}`);
+  t.equal(events.at(-1), `lost ${RID}`);
 });
 
-t.test('numbers that leave no room to count are refused', async (t) => {
-  const told: string[] = [];
-  const { net } = netServer(new Set(), told);
+t.test('numbers that are about to overflow are rejected', async (t) => {
+  const events: string[] = [];
+  const { net } = netServer(new Set(), events);
   t.ok((await greet(net, NODE, 1, { serverTerm: TERM, flags: 1n }, 2n ** 53n - 1n)).closed);
-  t.match(told, [/number too large/]);
+  t.match(events, [/number too large/]);
 });
 
-t.test('answers that nobody acknowledges are not kept without end', async (t) => {
-  const told: string[] = [];
-  const { net, clock } = netServer(new Set(), told);
+t.test('unacknowledged responses are bounded', async (t) => {
+  const events: string[] = [];
+  const { net, clock } = netServer(new Set(), events);
   const s = await greet(net, NODE, 1);
   const batch = 1024;
   let seq = 2;
@@ -200,10 +200,10 @@ t.test('answers that nobody acknowledges are not kept without end', async (t) =>
     await clock.advance(0);
   }
   t.ok(s.closed, `after ${seq} requests`);
-  t.match(told.at(-1), /does not acknowledge/);
+  t.match(events.at(-1), /does not acknowledge/);
 });
 
-t.test('lock requests and reports that no client sends', async (t) => {
+t.test('invalid lock requests and recovery reports', async (t) => {
   const recovering = new Set([RID]);
   let seq = 5;
   const locks = new LockServer<number>({
@@ -230,7 +230,7 @@ t.test('lock requests and reports that no client sends', async (t) => {
     { message: /duplicate request/ });
 });
 
-t.test('a request whose answer is refused stays outstanding', async (t) => {
+t.test('a request whose response is rejected stays outstanding', async (t) => {
   const clock = new SimClock();
   const net = new SimNet();
   const sockets: RawSocket[] = [];
@@ -267,7 +267,7 @@ t.test('a request whose answer is refused stays outstanding', async (t) => {
   await clock.until(client.force());
 });
 
-t.test('a flood of refusals is a few lines', async (t) => {
+t.test('logging of rejected messages is rate-limited', async (t) => {
   let nowMs = 0;
   const lines: string[] = [];
   const r = new Refusals(makeLog('warn', (_, text) => { lines.push(text); }), 'server', () => nowMs);
@@ -278,5 +278,5 @@ t.test('a flood of refusals is a few lines', async (t) => {
   t.equal(lines.at(-1), 'server: refused from 10.0.0.9:1: nonsense (9980 more were not logged)');
   nowMs = 10_000_000;
   for (let i = 0; i < 100; i++) r.note('10.0.0.9:1', 'nonsense');
-  t.equal(lines.length, 41, 'a long silence earns no more than the beginning');
+  t.equal(lines.length, 41, 'idle time does not raise the burst limit');
 });

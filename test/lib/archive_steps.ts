@@ -142,7 +142,7 @@ interface Inside {
   ioctl: FileSystem['ioctl'];
 }
 
-/** Tells `w` of all archive operations of a mount. */
+/** Reports all archive operations of a mount to `w`. */
 export function watchArchive(m: SimMount, w: ArchiveWatcher): void {
   new Watch(m, w).install();
 }
@@ -187,7 +187,7 @@ class Watch {
     if (after === undefined) return;
     const bytes = Buffer.concat(writes.map((w) => w.bytes));
     const first = [...after.blocks].find(([, p]) => p.blkno === blkno)?.[0] ?? -1;
-    this.told({ range: { first, last: first + bytes.length / BLOCK - 1 }, bytes });
+    this.reportStep({ range: { first, last: first + bytes.length / BLOCK - 1 }, bytes });
   }
 
   private watchCalls(): void {
@@ -237,10 +237,12 @@ class Watch {
     const { open } = this;
     if (open?.before.has(inode.ino) !== true) return;
     open.after.set(inode.ino, this.layout(lock, inode));
-    if (open.running.call.name !== 'STAGE' && open.after.size === open.before.size) this.told(null);
+    if (open.running.call.name !== 'STAGE' && open.after.size === open.before.size) {
+      this.reportStep(null);
+    }
   }
 
-  private told(staged: ArchiveStep['staged']): void {
+  private reportStep(staged: ArchiveStep['staged']): void {
     const { open } = this;
     this.open = null;
     if (open === null || !this.m.process.alive()) return;
@@ -404,7 +406,7 @@ export function undone(call: ArchiveCall, result: number, last: ArchiveStep | nu
   }
   if (last === null || call.name === 'SETATTR_MORE') return null;
   const { blocks, size } = (last.source ?? last.file).after;
-  // Behind the end there is nothing to move.
+  // There is nothing to move past EOF.
   const end = call.name === 'MOVE_BLOCKS' ? Math.ceil(size / BLOCK) : Infinity;
   const left = [...blocks].filter(([b, p]) => within(b, call.range) && b < end
     && (call.name === 'PUNCH_OFFLINE' ? (p.flags & SEF_OFFLINE) !== 0 : p.blkno !== 0));

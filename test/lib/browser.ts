@@ -37,17 +37,17 @@ interface Evaluated {
   exceptionDetails?: { text: string; exception?: { description?: string } };
 }
 
-export interface Look {
+export interface Viewport {
   width: number;
   height?: number;
   dark?: boolean;
 }
 
 export class Browser {
-  /** What the page has complained of: errors, and what its policy forbade. */
-  readonly complaints: string[] = [];
+  /** Page errors and content security policy violations. */
+  readonly errors: string[] = [];
   private readonly child: ChildProcess;
-  private readonly folder = tempDir('scoutfs-browser');
+  private readonly profileDir = tempDir('scoutfs-browser');
   private readonly waiting = new Map<number, (m: Message) => void>();
   private nextId = 1;
   private session = '';
@@ -56,7 +56,7 @@ export class Browser {
     this.child = spawn(program() ?? '', [
       '--headless', '--no-sandbox', '--remote-debugging-pipe', '--disable-gpu', '--no-first-run',
       '--disable-background-networking', '--disable-component-update', '--disable-sync',
-      '--disable-extensions', '--hide-scrollbars', `--user-data-dir=${this.folder.dir}`,
+      '--disable-extensions', '--hide-scrollbars', `--user-data-dir=${this.profileDir.dir}`,
       'about:blank',
     ], { stdio: ['ignore', 'ignore', 'ignore', 'pipe', 'pipe'] });
     let text = '';
@@ -80,7 +80,7 @@ export class Browser {
     return b;
   }
 
-  async look({ width, height = 900, dark = false }: Look): Promise<void> {
+  async setViewport({ width, height = 900, dark = false }: Viewport): Promise<void> {
     await this.send('Emulation.setDeviceMetricsOverride',
       { width, height, deviceScaleFactor: 1, mobile: false });
     await this.send('Emulation.setEmulatedMedia', {
@@ -137,7 +137,7 @@ export class Browser {
   }
 
   /** The whole page as a PNG. */
-  async photograph(path: string): Promise<void> {
+  async screenshot(path: string): Promise<void> {
     const { data } = await this.send('Page.captureScreenshot',
       { format: 'png', captureBeyondViewport: true }) as { data: string };
     writeFileSync(path, Buffer.from(data, 'base64'));
@@ -145,11 +145,11 @@ export class Browser {
 
   async end(): Promise<void> {
     const ended = new Promise((resolve) => { this.child.once('exit', resolve); });
-    // Killed, it would leave processes that still write to the folder.
+    // Killed, it would leave processes that still write to the directory.
     this.session = '';
     await this.send('Browser.close');
     await ended;
-    this.folder.remove();
+    this.profileDir.remove();
   }
 
   private send(method: string, params: object = {}): Promise<Record<string, unknown>> {
@@ -170,7 +170,7 @@ export class Browser {
       this.waiting.get(m.id)?.(m);
       this.waiting.delete(m.id);
     } else if (m.method === 'Runtime.exceptionThrown' || m.method === 'Log.entryAdded') {
-      this.complaints.push(JSON.stringify(m.params));
+      this.errors.push(JSON.stringify(m.params));
     }
   }
 }

@@ -1,7 +1,7 @@
 /**
  * Editing volumes below the file system, to corrupt them or to build rare states.
  *
- * A Victim is a volume under overlays. The checksum of every edited block is recomputed, so that a
+ * A VolumeEditor writes to overlays. The checksum of every edited block is recomputed, so that a
  * case breaks exactly the one rule it is about. Btree blocks are rewritten whole from a list of
  * items: sorted array, balanced links, hash table.
  */
@@ -13,7 +13,7 @@ import { BLOCK_LG_SIZE, BLOCK_MAGIC_BTREE, BTREE_LEAF_ITEM_HASH_BYTES,
 import type { AllocListHead, BtreeRoot } from '../../host/core/format.js';
 import type { FindingId } from '../../host/offline/check.js';
 import type { OverlayDevice } from './overlay.js';
-import type { Rich } from './rich.js';
+import type { Samples } from './samples.js';
 
 const SUPER_OFFSET = 65536;
 const SMALL_BYTES = 4096;
@@ -60,11 +60,11 @@ export function compareKey(a: Key, b: Key): number {
 
 export const ONES_KEY: Key = key(255, 2n ** 64n - 1n, 255, 2n ** 64n - 1n, 2n ** 64n - 1n, 255);
 
-export class Victim {
+export class VolumeEditor {
   constructor(readonly meta: OverlayDevice, readonly data: OverlayDevice) {}
 
-  fork(): Victim {
-    return new Victim(this.meta.fork(), this.data.fork());
+  fork(): VolumeEditor {
+    return new VolumeEditor(this.meta.fork(), this.data.fork());
   }
 
   // Small blocks
@@ -335,13 +335,13 @@ function link(v: DataView, from: number, to: number, parent: number): number {
   return node;
 }
 
-/** A way to damage a volume. */
+/** A way to corrupt a volume. */
 export interface Case {
-  /** The finding that names the damage. */
+  /** The finding that names the corruption. */
   id: FindingId;
   what: string;
-  hurt: (v: Victim, r: Rich) => void;
-  /** Further findings that follow from the damage. */
+  corrupt: (v: VolumeEditor, r: Samples) => void;
+  /** Further findings that follow from the corruption. */
   also?: FindingId[];
   /** Expected as notes instead. */
   note?: boolean;

@@ -75,7 +75,7 @@ export interface MoveOptions {
   budget?: number;
 }
 
-/** Moves up to `total` blocks; tells how many and with which result. */
+/** Moves up to `total` blocks; returns the count and the result. */
 export async function move(s: Space, dst: Rec, src: Rec, total: number, o: MoveOptions = {}):
 Promise<{ ret: number; moved: number }> {
   const { x } = s.core;

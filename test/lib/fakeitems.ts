@@ -118,7 +118,7 @@ export class FakeItems implements Items {
     if (!modes.includes(l.mode)) throw new Error(`lock ${l.name} has mode ${l.mode} for ${key}`);
   }
 
-  private look(lock: LockPtr, from: string, to: string): void {
+  private readRange(lock: LockPtr, from: string, to: string): void {
     this.check(lock, from, [MODE_READ, MODE_WRITE]);
     if (this.changing) {
       if (!this.isKnown(from, to)) throw new Error(`unknown in the change part: ${from} .. ${to}`);
@@ -156,7 +156,7 @@ export class FakeItems implements Items {
   lookup(lock: LockPtr, zone: number, first: number, type: number, second: number, third: number,
     fourth: number): number {
     const k = keyString(zone, first, type, second, third, fourth);
-    this.look(lock, k, k);
+    this.readRange(lock, k, k);
     const v = this.store.get(k);
     return v === undefined ? ABSENT : this.leave(v);
   }
@@ -164,7 +164,7 @@ export class FakeItems implements Items {
   touch(lock: LockPtr, zone: number, first: number, type: number, second: number, third: number,
     fourth: number): void {
     const k = keyString(zone, first, type, second, third, fourth);
-    this.look(lock, k, k);
+    this.readRange(lock, k, k);
   }
 
   private index(k: string): number {
@@ -186,7 +186,7 @@ export class FakeItems implements Items {
     if (last > end) last = end;
     const k = this.keys[this.index(from)];
     const hit = k !== undefined && k <= last;
-    this.look(lock, from, hit ? k : last);
+    this.readRange(lock, from, hit ? k : last);
     if (!hit) return ABSENT;
     this.setFound(k);
     return this.leave(this.store.get(k) ?? new Uint8Array(0));
@@ -197,21 +197,21 @@ export class FakeItems implements Items {
     const to = wideString(last);
     const k = this.keys[this.index(from)];
     const hit = k !== undefined && k <= to;
-    this.look(lock, from, hit ? k : to);
+    this.readRange(lock, from, hit ? k : to);
     if (!hit) return ABSENT;
     this.setFound(k);
     return this.leave(this.store.get(k) ?? new Uint8Array(0));
   }
 
   inos(lock: LockPtr, key: WideKey, last: WideKey): Uint8Array {
-    this.look(lock, wideString(key), wideString(last));
+    this.readRange(lock, wideString(key), wideString(last));
     const inRange = this.keys.filter((k) => k >= wideString(key) && k <= wideString(last));
     const inos = new Set(inRange.map((k) => parseKey(k).first));
     return new Uint8Array(BigUint64Array.from(inos).buffer);
   }
 
   refs(lock: LockPtr, key: WideKey, last: WideKey, roomBytes: number): Refs | null {
-    this.look(lock, wideString(key), wideString(last));
+    this.readRange(lock, wideString(key), wideString(last));
     const found = this.keys.filter((k) => k >= wideString(key) && k <= wideString(last));
     const records: Uint8Array[] = [];
     let used = 0;
@@ -250,17 +250,17 @@ export class FakeItems implements Items {
       const k = this.keys[i] ?? '';
       const v = this.store.get(k) ?? new Uint8Array(0);
       if (Buffer.from(v.subarray(Dirent.size)).equals(name)) {
-        this.look(lock, from, k);
+        this.readRange(lock, from, k);
         return this.leave(v);
       }
     }
-    this.look(lock, from, last);
+    this.readRange(lock, from, last);
     return ABSENT;
   }
 
   touchName(lock: LockPtr, dirIno: number, nameLen: number, pos: number): void {
     const k = keyString(FS_ZONE, dirIno, DIRENT_TYPE, direntNameHash(this.name(nameLen)), pos, 0);
-    this.look(lock, k, k);
+    this.readRange(lock, k, k);
   }
 
   private entryKeys(dirIno: number, ino: number, hash: bigint, pos: number):
@@ -303,12 +303,12 @@ export class FakeItems implements Items {
       const v = this.store.get(k) ?? new Uint8Array(0);
       if (k.endsWith('00') && v[2] === nameLen &&
           Buffer.from(v.subarray(8, 8 + nameLen)).equals(name)) {
-        this.look(lock, from, k);
+        this.readRange(lock, from, k);
         this.setFound(k);
         return this.leave(v);
       }
     }
-    this.look(lock, from, last);
+    this.readRange(lock, from, last);
     return ABSENT;
   }
 

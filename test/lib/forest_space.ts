@@ -50,7 +50,7 @@ export class ForestSpace {
   readonly fsRoot: Rec;
   readonly logsRoot: Rec;
   readonly keyRec: Rec;
-  /** evicts every block that nobody pins before each repetition of a call */
+  /** evicts every unpinned block before each retry of a call */
   coldBlocks = false;
   private readonly regA: KeyWindow;
   private readonly regB: KeyWindow;
@@ -148,7 +148,7 @@ export class ForestSpace {
       this.fsRoot.ptr, this.logsRoot.ptr, lock, this.keyRec.ptr, barrier));
   }
 
-  /** Some of them while the transaction goes on. */
+  /** Writes some of them while the transaction is still open. */
   writeEarly(lt: Rec, maxItems: number): Promise<number> {
     const { al, ws } = this.s.space;
     return this.run(() => this.core.x.forestWriteEarly(lt.ptr, al, ws, maxItems));

@@ -104,78 +104,82 @@ function sort(s: Seen, item: Item): void {
 function checkInode(ino: bigint, s: Seen, all: Map<bigint, Seen>, index: Set<string>,
   orphans: Set<bigint>, bad: string[]): void {
   const { inode } = s;
-  const say = (what: string): void => { bad.push(`inode ${ino}: ${what}`); };
+  const report = (what: string): void => { bad.push(`inode ${ino}: ${what}`); };
   const isDir = (inode.mode & 0o170000) === 0o40000;
   const isReg = (inode.mode & 0o170000) === 0o100000;
-  if (!index.delete(`4 ${inode.metaSeq} ${ino}`)) say(`no META_SEQ item at ${inode.metaSeq}`);
+  if (!index.delete(`4 ${inode.metaSeq} ${ino}`)) report(`no META_SEQ item at ${inode.metaSeq}`);
   if (isReg && !index.delete(`8 ${inode.dataSeq} ${ino}`)) {
-    say(`no DATA_SEQ item at ${inode.dataSeq}`);
+    report(`no DATA_SEQ item at ${inode.dataSeq}`);
   }
-  if (orphans.delete(ino) !== (inode.nlink === 0)) say(`nlink ${inode.nlink} and orphan disagree`);
-  if (isDir) checkDir(ino, s, all, say);
-  else if (inode.nlink !== s.links.length) say(`nlink ${inode.nlink}, ${s.links.length} links`);
+  if (orphans.delete(ino) !== (inode.nlink === 0)) {
+    report(`nlink ${inode.nlink} and orphan disagree`);
+  }
+  if (isDir) checkDir(ino, s, all, report);
+  else if (inode.nlink !== s.links.length) report(`nlink ${inode.nlink}, ${s.links.length} links`);
   if (isDir && ino !== 1n && s.links.length !== (inode.nlink === 0 ? 0 : 1)) {
-    say(`a directory with ${s.links.length} links`);
+    report(`a directory with ${s.links.length} links`);
   }
-  checkExtents(s, say);
+  checkExtents(s, report);
   if ((inode.mode & 0o170000) === 0o120000) {
     const bytes = s.chunks.reduce((n, c) => n + c.val.length, 0);
-    if (bytes !== inode.size || s.chunks.at(-1)?.val.at(-1) !== 0) say('damaged target');
+    if (bytes !== inode.size || s.chunks.at(-1)?.val.at(-1) !== 0) report('damaged target');
   }
   for (const [id, parts] of s.xattrs) {
     const head = parts[0]?.val ?? new Uint8Array(8);
     const total = 8 + (head[2] ?? 0) + view(head).getUint16(0, true);
     if (parts.some((p, i) => p.key.fourth !== i || p.val.length !==
         Math.min(896, total - i * 896)) || parts.length !== Math.ceil(total / 896)) {
-      say(`xattr ${id} has wrong parts`);
+      report(`xattr ${id} has wrong parts`);
     }
-    if (Number(id.split(' ')[1]) >= inode.nextXattrId) say(`xattr id ${id} not yet given out`);
+    if (Number(id.split(' ')[1]) >= inode.nextXattrId) report(`xattr id ${id} not yet given out`);
   }
 }
 
-function checkDir(ino: bigint, s: Seen, all: Map<bigint, Seen>, say: (what: string) => void):
+function checkDir(ino: bigint, s: Seen, all: Map<bigint, Seen>, report: (what: string) => void):
 void {
   let size = 0;
   let subdirs = 0;
-  if (s.names.length !== s.listed.length) say(`${s.names.length} names, ${s.listed.length} listed`);
+  if (s.names.length !== s.listed.length) {
+    report(`${s.names.length} names, ${s.listed.length} listed`);
+  }
   for (const n of s.names) {
     const d = Dirent.read(view(n.val), 0);
     const name = n.val.subarray(32);
     size += name.length;
-    if (d.hash !== direntNameHash(name) || d.hash !== n.key.second) say('wrong name hash');
-    if (BigInt(d.pos) !== n.key.third || d.pos >= s.inode.nextReaddirPos) say(`pos ${d.pos}`);
+    if (d.hash !== direntNameHash(name) || d.hash !== n.key.second) report('wrong name hash');
+    if (BigInt(d.pos) !== n.key.third || d.pos >= s.inode.nextReaddirPos) report(`pos ${d.pos}`);
     const target = all.get(BigInt(d.ino));
     if (target === undefined) {
-      say(`entry of missing inode ${d.ino}`);
+      report(`entry of missing inode ${d.ino}`);
       continue;
     }
     if ((target.inode.mode & 0o170000) === 0o40000) subdirs += 1;
     const same = (i: Item): boolean => Buffer.from(i.val).equals(n.val);
-    if (!s.listed.some((l) => l.key.second === BigInt(d.pos) && same(l))) say('not listed');
+    if (!s.listed.some((l) => l.key.second === BigInt(d.pos) && same(l))) report('not listed');
     if (!target.links.some((l) => l.key.second === ino && l.key.third === BigInt(d.pos) &&
         same(l))) {
-      say(`entry of ${d.ino} without back reference`);
+      report(`entry of ${d.ino} without back reference`);
     }
   }
-  if (size !== s.inode.size) say(`size ${s.inode.size}, names ${size}`);
+  if (size !== s.inode.size) report(`size ${s.inode.size}, names ${size}`);
   const want = s.inode.nlink === 0 ? 0 : 2 + subdirs;
-  if (s.inode.nlink !== want) say(`nlink ${s.inode.nlink}, expected ${want}`);
+  if (s.inode.nlink !== want) report(`nlink ${s.inode.nlink}, expected ${want}`);
 }
 
-function checkExtents(s: Seen, say: (what: string) => void): void {
+function checkExtents(s: Seen, report: (what: string) => void): void {
   let online = 0;
   let offline = 0;
   let before: Ext | null = null;
   for (const e of s.extents) {
-    if (before !== null && extEnd(before) > e.start) say(`extents overlap at ${e.start}`);
-    if (before !== null && canMerge(before, e)) say(`extents not merged at ${e.start}`);
-    if (e.blkno === 0 && e.flags === 0) say(`a stored hole at ${e.start}`);
+    if (before !== null && extEnd(before) > e.start) report(`extents overlap at ${e.start}`);
+    if (before !== null && canMerge(before, e)) report(`extents not merged at ${e.start}`);
+    if (e.blkno === 0 && e.flags === 0) report(`a stored hole at ${e.start}`);
     if (e.blkno !== 0 && (e.flags & 2) === 0) online += e.len;
     else if ((e.flags & 1) !== 0) offline += e.len;
     before = e;
   }
   if (online !== s.inode.onlineBlocks || offline !== s.inode.offlineBlocks) {
-    say(`counters ${s.inode.onlineBlocks}, ${s.inode.offlineBlocks}: ${online}, ${offline}`);
+    report(`counters ${s.inode.onlineBlocks}, ${s.inode.offlineBlocks}: ${online}, ${offline}`);
   }
 }
 

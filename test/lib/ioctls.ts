@@ -9,13 +9,13 @@ import type { Call, IoctlIn, IoctlOut } from '../../host/fs/vfs.js';
 import type { Op } from '../../host/mount/op.js';
 import { Wait } from '../../host/mount/op.js';
 
-/** An operation that holds nothing; counts how often it was told to let go. */
+/** An operation that holds no locks; counts its unlock calls. */
 export class NoLocks {
   unlocked = 0;
   unlockAll(): void { this.unlocked += 1; }
 }
 
-/** The ioctls over what is given; all else is missing. Everybody may do everything. */
+/** The ioctls with only the given dependencies. Every caller is privileged. */
 export function ioctlsOf(d: Partial<IoctlDeps>): IoctlFrame {
   return makeIoctls({
     memory: new CallerMemory(() => undefined), capable: () => true, ...d,

@@ -15,7 +15,7 @@ export const WRITE_ONLY = 3;
 const ONES64 = 0xffffffffffffffffn;
 const LIST_BYTES = 1 << 20;
 
-/** Thrown by the face for what is not cached. */
+/** Thrown by the item API on a cache miss. */
 export class NotCached extends Error {
   constructor(readonly lock: number, readonly key: WideKey) {
     super('not cached');
@@ -76,7 +76,7 @@ export class TestCache {
     return this.core.x.testFill(lock, this.list, items.length);
   }
 
-  /** The heap was laid out anew: nothing allocated before counts. */
+  /** The heap was reinitialised: earlier allocations are invalid. */
   forgetHeap(): void {
     this.list = 0;
   }
@@ -107,7 +107,7 @@ export function denseEnd(n: number): WideKey {
   return { zone: 16, first: 1n, type: 12, second: BigInt(n), third: ONES64, fourth: 255 };
 }
 
-/** A value that tells its key and version apart. */
+/** A value that identifies its key and version. */
 export function valueOf(n: number, version: number, len: number): Uint8Array {
   return Uint8Array.from({ length: len }, (_, i) => (n * 31 + version * 7 + i) & 255);
 }

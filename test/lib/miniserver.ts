@@ -139,7 +139,7 @@ export class MiniServer {
   }
 
   /** Reclaim: both lists go back. */
-  async clientGiveBack(): Promise<void> {
+  async reclaimClient(): Promise<void> {
     const { client, s } = this;
     if (client.open) return;
     this.orFail(await splice(s, this.freed[this.other], client.freed));

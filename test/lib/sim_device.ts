@@ -14,8 +14,8 @@
  * A flush can fail in two ways: nothing has happened, and what was written is as much at risk
  * as before (`fail`); or the caches below are taken for clean and any part of what was written
  * is gone (`lose`). Readers may still see the lost part until the power fails, or see what was
- * there before. Only the one who asked for the flush is told, but everybody who has the same
- * cache below him loses.
+ * there before. Only the caller of the flush gets the error, but all users of the same cache
+ * lose data.
  *
  * A user that has died gets no answers any more and begins nothing; what it had in flight
  * may or may not still happen. `Faults` decide the fate of single operations. Whatever is
@@ -52,7 +52,7 @@ export interface SimDeviceOptions {
   latencyMs?: () => number;
 }
 
-/** Who uses the device: a process, a thread. */
+/** A user of the device: a process or a thread. */
 export interface DeviceUser {
   readonly name: string;
   /** Users with the same one lose together; without one, they are alone. */
@@ -79,7 +79,7 @@ interface Pending {
 /** Chances in percent that a cut keeps a unit; one is drawn for each cut. */
 const KEEP_PERCENT = [0, 10, 50, 90, 100] as const;
 
-/** Who reads and writes a device that nobody has opened. */
+/** The user for I/O on a device that was not opened. */
 export const ITSELF: DeviceUser = { name: 'itself', alive: () => true };
 
 export class SimDevice implements Device {
@@ -98,7 +98,7 @@ export class SimDevice implements Device {
   /** What readers see where it is not the durable contents. */
   private readonly recent = new Map<number, Uint8Array>();
   /** What readers see although it is lost. */
-  private readonly ghosts = new Map<number, Uint8Array>();
+  private readonly lostButVisible = new Map<number, Uint8Array>();
   private pending: Pending[] = [];
   private readonly below: (n: number) => number;
 
@@ -122,7 +122,7 @@ export class SimDevice implements Device {
   /** Takes over the contents that readers of another device see, as durable. */
   load(from: SimDevice): void {
     for (const [nr, unit] of from.durable) this.durable.set(nr, unit);
-    for (const [nr, unit] of from.ghosts) this.durable.set(nr, unit);
+    for (const [nr, unit] of from.lostButVisible) this.durable.set(nr, unit);
     for (const [nr, unit] of from.recent) this.durable.set(nr, unit);
   }
 
@@ -172,7 +172,7 @@ export class SimDevice implements Device {
     });
     this.pending = [];
     this.recent.clear();
-    this.ghosts.clear();
+    this.lostButVisible.clear();
     return report;
   }
 
@@ -266,7 +266,7 @@ export class SimDevice implements Device {
     return kind === 'write' ? ++stats.writes : ++stats.flushes;
   }
 
-  /** Takes as long as the device does; for ever when the user has died meanwhile. */
+  /** Waits for the device latency; never resolves if the user has died meanwhile. */
   private async delay(user: DeviceUser, w?: Pending): Promise<void> {
     const { clock, latencyMs } = this.opts;
     const ms = latencyMs?.() ?? 0;
@@ -291,7 +291,7 @@ export class SimDevice implements Device {
     if (cached) this.pending.push(w);
     const units = cached ? this.recent : this.durable;
     for (let o = 0; o < w.bytes.length; o += DEVICE_UNIT_BYTES) {
-      this.ghosts.delete(unitNr(w.offset + o));
+      this.lostButVisible.delete(unitNr(w.offset + o));
       units.set(unitNr(w.offset + o), unitOf(w.bytes, o));
     }
   }
@@ -336,8 +336,8 @@ export class SimDevice implements Device {
       const nr = unitNr(w.offset + o);
       const fate = hide ? 1 : this.below(3);
       if (fate === 0) this.durable.set(nr, unitOf(w.bytes, o));
-      if (fate === 1) this.ghosts.set(nr, unitOf(w.bytes, o));
-      else this.ghosts.delete(nr);
+      if (fate === 1) this.lostButVisible.set(nr, unitOf(w.bytes, o));
+      else this.lostButVisible.delete(nr);
     }
   }
 
@@ -356,7 +356,7 @@ export class SimDevice implements Device {
   private fill(offset: number, buf: Uint8Array): void {
     for (let o = 0; o < buf.length; o += DEVICE_UNIT_BYTES) {
       const nr = unitNr(offset + o);
-      const unit = this.recent.get(nr) ?? this.ghosts.get(nr) ?? this.durable.get(nr);
+      const unit = this.recent.get(nr) ?? this.lostButVisible.get(nr) ?? this.durable.get(nr);
       if (unit === undefined) buf.fill(0, o, o + DEVICE_UNIT_BYTES);
       else buf.set(unit, o);
     }

@@ -11,7 +11,7 @@ import type { SimMount } from './simmount.js';
 
 const O_RDWR = 2;
 const BLOCK = 4096;
-/** Waiters that one call tells of. */
+/** Waiters that one call returns. */
 const WAITERS_MAX = 16;
 const WALK_ENTRIES_MAX = 1024;
 

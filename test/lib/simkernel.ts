@@ -399,7 +399,7 @@ export class SimKernel implements KernelSide {
     return this.entry(out);
   }
 
-  /** The kernel has been told of the inode. */
+  /** Records that the kernel has received the inode. */
   private entry(out: EntryOut): Attr {
     this.nodes.obtain(out.ino).lookups += 1;
     return out.attr;

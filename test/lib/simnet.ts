@@ -16,13 +16,13 @@ export class SimSocket implements TcpSocket {
   open = true;
   private events: TcpEvents | null = null;
   private paused = false;
-  private told = false;
+  private closeEmitted = false;
 
   constructor(private readonly net: SimNet, readonly local: Endpoint, readonly remote: Endpoint) {}
 
   start(events: TcpEvents): void {
     this.events = events;
-    if (!this.open) this.tellClosed();
+    if (!this.open) this.emitClosed();
     else this.net.kick(this);
   }
 
@@ -45,7 +45,7 @@ export class SimSocket implements TcpSocket {
   end(): void {
     const peer = this.peer;
     this.open = false;
-    this.tellClosed();
+    this.emitClosed();
     // What was written still arrives, then the end.
     if (peer !== null) void Promise.resolve().then(() => { peer.deliver(); peer.cut(); });
   }
@@ -70,7 +70,7 @@ export class SimSocket implements TcpSocket {
     return taken > 0;
   }
 
-  /** This end is gone and learns nothing of it; the other end is told. */
+  /** Closes this end without an event, and notifies the peer. */
   abandon(): void {
     this.events = null;
     this.destroy();
@@ -81,12 +81,12 @@ export class SimSocket implements TcpSocket {
     if (!this.open) return;
     this.open = false;
     this.inbox = [];
-    this.tellClosed();
+    this.emitClosed();
   }
 
-  private tellClosed(): void {
-    if (this.told || this.events === null) return;
-    this.told = true;
+  private emitClosed(): void {
+    if (this.closeEmitted || this.events === null) return;
+    this.closeEmitted = true;
     const events = this.events;
     void Promise.resolve().then(() => { events.closed(null); });
   }
@@ -150,7 +150,7 @@ export class SimNet implements Net {
     return new HostNet(this, addr);
   }
 
-  /** A local port that nobody uses yet. */
+  /** An unused local port. */
   freePort(): number {
     return this.nextPort++;
   }

@@ -36,7 +36,7 @@ import { seededRandom } from './treespace.js';
 /** The caller with this process id has CAP_SYS_ADMIN; all others have not. */
 export const ADMIN_PID = 1;
 const NETWORK = 0x0a000000;
-/** Nothing waits longer than this in a simulation that is sound. */
+/** Nothing waits longer than this in a correct simulation. */
 const RUN_LIMIT_MS = 3_600_000;
 
 /** One process's sockets, which end with it. */
@@ -190,7 +190,7 @@ type Writable<T> = { -readonly [K in keyof T]: T[K] };
 /** A process, or one of its threads. */
 export class SimProcess implements DeviceUser {
   readonly env: Env;
-  /** Memory and descriptors of those who make system calls. */
+  /** Memory and descriptors of the processes that make system calls. */
   readonly callers = new SimCallers();
   /** The mount that the process serves, for the host's fence agent. */
   rid = 0n;
@@ -229,7 +229,7 @@ export class SimProcess implements DeviceUser {
     for (const t of this.threads) t.kill();
     if (this.place !== undefined) {
       this.parent?.flushes.left(this.place);
-      // What a dead thread still calls here, where a real one calls nothing, concerns nobody.
+      // Ignore calls from a dead thread: a real one would make none.
       this.place.memory = new Int32Array(this.place.memory.length);
     }
     this.host.processes.delete(this);

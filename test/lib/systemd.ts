@@ -13,7 +13,7 @@ import { skipWithoutFuse } from './mounted.js';
 export const SYSTEMD = '/lib/systemd/systemd';
 const TIMEOUT_MS = 600_000;
 
-/** Inside of the new namespaces: $1 is the folder that both sides see. */
+/** Runs in the new namespaces: $1 is the directory that both sides see. */
 const BOOT = `set -e; W=$1; O=$W/overlay; R=$O/root; mkdir "$O"
 mount -t tmpfs none "$O"; mkdir "$O"/{up,work,root}
 mount -t overlay -o "lowerdir=/,upperdir=$O/up,workdir=$O/work" none "$R"

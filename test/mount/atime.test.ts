@@ -1,4 +1,4 @@
-/** Access times on simulated mounts: when they change, who sees them, and what they cost. */
+/** Access times on simulated mounts: when they change, their visibility, and their cost. */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
 import { ATIME_BATCH_MS } from '../../host/fs/access_times.js';

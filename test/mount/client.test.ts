@@ -27,7 +27,7 @@ class World {
   onRequest: (r: NetRequest) => void = () => undefined;
   attempts = 0;
   readonly counters = new Counters();
-  /** Told when the server's host did not answer. */
+  /** Called when the server's host did not respond. */
   readonly unreachable: number[] = [];
   readonly client = new Client({
     clock: this.clock, net: this.net.host(2), log: silentLog, counters: this.counters, silenceTimeoutMs: 24_000,
@@ -73,11 +73,11 @@ class World {
   }
 }
 
-t.test('a host that answers nothing for five seconds is told of', async (t) => {
+t.test('a host that does not respond for five seconds is reported', async (t) => {
   const w = new World();
   w.client.start();
   await w.clock.advance(20_000);
-  t.strictSame(w.unreachable, [], 'one that refuses is there');
+  t.strictSame(w.unreachable, [], 'a host that refuses is reachable');
   w.net.passes = () => false;
   await w.clock.advance(4900);
   w.net.passes = () => true;
@@ -92,7 +92,7 @@ t.test('a host that answers nothing for five seconds is told of', async (t) => {
   await w.client.force();
 });
 
-t.test('requests wait for a server and survive it', async (t) => {
+t.test('requests wait for a server and survive a failover', async (t) => {
   const w = new World();
   w.client.start();
   const seq = w.client.getLastSeq();
@@ -109,7 +109,7 @@ t.test('requests wait for a server and survive it', async (t) => {
   t.strictSame(w.log, ['record', 'greeted true', 'greeted true'], 'recorded once');
 });
 
-t.test('a socket that was of use is replaced at once', async (t) => {
+t.test('the client reconnects at once after losing a working connection', async (t) => {
   const w = new World();
   w.onRequest = (r) => { r.respond(null, encode(U64, 1)); };
   await w.serve(7);
@@ -125,7 +125,7 @@ t.test('a socket that was of use is replaced at once', async (t) => {
   t.equal(w.client.isConnected, true);
 });
 
-t.test('answers to the server', async (t) => {
+t.test('responses to the server', async (t) => {
   const w = new World();
   w.onRequest = (r) => { r.respond(null, encode(LockGrant, {
     key: keyZeros(), writeSeq: 9, oldMode: 0, newMode: 2 })); };
@@ -148,11 +148,11 @@ t.test('answers to the server', async (t) => {
   const { attempts } = w;
   ask(F.NET_CMD_STATFS, new Uint8Array(0));
   await w.clock.advance(2000);
-  t.equal(w.attempts, attempts + 1, 'a request no client answers ends the socket, once');
+  t.equal(w.attempts, attempts + 1, 'an unsupported request closes the socket, once');
   t.equal(got.length, 4);
 });
 
-t.test('what the server says is checked', async (t) => {
+t.test('messages from the server are validated', async (t) => {
   const w = new World();
   await w.serve(7);
   w.client.start();
@@ -190,10 +190,10 @@ t.test('farewell', async (t) => {
   t.equal(left, true);
   await w.client.stop();
   await w.clock.advance(30_000);
-  t.notOk(w.log.includes('lost'), 'nobody is fenced');
+  t.notOk(w.log.includes('lost'), 'no mount is fenced');
 });
 
-t.test('a farewell whose answer is lost is noticed by the missing item', async (t) => {
+t.test('the missing item confirms a farewell whose response is lost', async (t) => {
   const w = new World();
   await w.serve(7);
   w.client.start();
@@ -209,7 +209,7 @@ t.test('a farewell whose answer is lost is noticed by the missing item', async (
   t.equal(w.counters.get('client_farewell_error'), 0, 'that is no failure');
 });
 
-t.test('a forced end', async (t) => {
+t.test('a forced shutdown', async (t) => {
   const w = new World();
   await w.serve(7);
   w.client.start();

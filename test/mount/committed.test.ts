@@ -219,7 +219,7 @@ t.test('searching srch files', async (t) => {
   t.ok(many.passes > 5, `${many.passes} passes`);
   t.strictSame((await search(7n, 1000, 1010)).inos, expected(7n, 1000, 1010));
   t.strictSame((await search(5n, 3000, 3000, 10)).inos, expected(5n, 3000, 3000));
-  t.strictSame((await search(8n, 0, 1e6)).inos, [], 'a name that nobody has');
+  t.strictSame((await search(8n, 0, 1e6)).inos, [], 'an unused name');
   const one = new Committed(x.weak, 500);
   const both = await Promise.all([search(5n, 0, 1e6, 0, one), search(6n, 0, 1e6, 0, one)]);
   t.strictSame(both.map((b) => b.inos), [expected(5n, 0, 1e6), expected(6n, 0, 1e6)],

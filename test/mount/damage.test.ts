@@ -7,7 +7,7 @@ import * as F from '../../host/core/format.js';
 import { checkVolume } from '../../host/offline/check.js';
 import { CorruptionLog, scrubResultText } from '../../host/observe/corruption_log.js';
 import { makeLog, silentLog } from '../../host/observe/log.js';
-import { Victim } from '../lib/damage.js';
+import { VolumeEditor } from '../lib/damage.js';
 import { OverlayDevice } from '../lib/overlay.js';
 import { SimClock } from '../lib/simclock.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
@@ -18,14 +18,15 @@ const TEXT = Buffer.from('precious');
 const HOUR_MS = 3_600_000;
 
 /** An unmounted volume with one file, in an unmerged log tree. */
-async function used(): Promise<{ w: SimWorld; v: SimVolume; ino: number; victim: Victim }> {
+async function used(): Promise<{ w: SimWorld; v: SimVolume; ino: number; editor: VolumeEditor }> {
   const w = new SimWorld(1);
   const v = await simVolume(w);
   const m = await w.run(SimMount.start(w.host(1), v));
   const ino = await w.run(m.kernel.writeFile(F.ROOT_INO, 'file', TEXT));
   m.kernel.forgetAll();
   await w.run(m.unmount());
-  return { w, v, ino, victim: new Victim(new OverlayDevice(v.meta), new OverlayDevice(v.data)) };
+  return { w, v, ino,
+    editor: new VolumeEditor(new OverlayDevice(v.meta), new OverlayDevice(v.data)) };
 }
 
 function zero(v: SimVolume, blkno: number): void {
@@ -40,8 +41,8 @@ async function contents(w: SimWorld, m: SimMount): Promise<string> {
 
 for (const how of ['corrupt', 'unreadable']) {
   void t.test(`a bloom block that is ${how}`, async (t) => {
-    const { w, v, victim } = await used();
-    const blkno = victim.logs()[0]?.bloomRef.blkno ?? 0;
+    const { w, v, editor } = await used();
+    const blkno = editor.logs()[0]?.bloomRef.blkno ?? 0;
     if (how === 'corrupt') zero(v, blkno);
     else v.meta.faults = (io) => io.kind === 'read' && io.offset === blkno * 65536 ? 'fail' : 'do';
     const m = await w.run(SimMount.start(w.host(1), v));
@@ -54,14 +55,14 @@ for (const how of ['corrupt', 'unreadable']) {
   });
 }
 
-void t.test('a merge that meets a bad block backs off and reports it once', async (t) => {
-  const { w, v, victim } = await used();
-  const blkno = victim.logs()[0]?.itemRoot.ref.blkno ?? 0;
+void t.test('a merge that reads a bad block backs off and reports it once', async (t) => {
+  const { w, v, editor } = await used();
+  const blkno = editor.logs()[0]?.itemRoot.ref.blkno ?? 0;
   const lines: string[] = [];
   const log = makeLog('warn', (_, text) => lines.push(text));
   // The mount's first transaction starts the merge; its server has then cached the block.
   const m = await w.run(SimMount.start(w.host(1), v, { log }));
-  const good = victim.readBlock(blkno);
+  const good = editor.readBlock(blkno);
   const { loops, corruption } = m.client;
   await w.run(m.client.client.getLogMerge().then((r) => m.client.client.commitLogMerge(
     { ...r, remain: r.end, flags: F.LOG_MERGE_COMP_ERROR })));
@@ -78,11 +79,11 @@ void t.test('a merge that meets a bad block backs off and reports it once', asyn
   t.equal(corruption.mergeStalledMs, null, 'it continues once the block is readable');
 });
 
-void t.test('a starting mount fails with its first server that meets a bad block', async (t) => {
+void t.test('a starting mount fails when its first server reads a bad block', async (t) => {
   const { w, v } = await used();
   (await w.run(SimMount.start(w.host(1), v))).crash();
-  const victim = new Victim(new OverlayDevice(v.meta), new OverlayDevice(v.data));
-  zero(v, victim.sb().dataAlloc.root.ref.blkno);
+  const editor = new VolumeEditor(new OverlayDevice(v.meta), new OverlayDevice(v.data));
+  zero(v, editor.sb().dataAlloc.root.ref.blkno);
   const lines: string[] = [];
   const log = makeLog('error', (_, text) => lines.push(text));
   await t.rejects(w.run(SimMount.start(w.host(1), v, { log })), { code: 'NO_SERVER' });
@@ -90,10 +91,10 @@ void t.test('a starting mount fails with its first server that meets a bad block
 });
 
 void t.test('norecovery reads only items, and writes nothing', async (t) => {
-  const { w, v, ino, victim } = await used();
-  const sb = victim.sb();
+  const { w, v, ino, editor } = await used();
+  const sb = editor.sb();
   for (const { ref } of [...sb.serverMetaAvail, ...sb.serverMetaFreed, sb.dataAlloc.root,
-    ...sb.metaAlloc.map((a) => a.root), ...victim.logs().map((lt) => ({ ref: lt.bloomRef }))]) {
+    ...sb.metaAlloc.map((a) => a.root), ...editor.logs().map((lt) => ({ ref: lt.bloomRef }))]) {
     if (ref.blkno !== 0) zero(v, ref.blkno);
   }
   const writes = (): number => v.meta.stats.writes + v.data.stats.writes;
@@ -119,7 +120,7 @@ void t.test('norecovery returns no data once another mount has changed the volum
   await t.rejects(w.run(m.kernel.read(ino, 0, 100)), { message: /has changed/ });
 });
 
-void t.test('a scrub replaces what it could have found again', async (t) => {
+void t.test('a scrub result replaces the earlier reports that it covers', async (t) => {
   const clock = new SimClock();
   const log = new CorruptionLog(clock, silentLog);
   const bad = (id: string, blkno: number): { id: string; blkno: number; isVital: boolean } =>

@@ -137,7 +137,7 @@ class Bench {
   }
 }
 
-t.test('ranges split and merge like modes of single bytes', async (t) => {
+t.test('ranges split and merge as in a per-byte model', async (t) => {
   const { below } = new SimWorld(1);
   const ranges = new LockRanges({});
   const bytes = new Array<FileLockMode>(24).fill(none);
@@ -190,7 +190,7 @@ t.test('a close that overtakes a grant', async (t) => {
   t.notOk(x.a.has(7));
 });
 
-t.test('a signal and a grant cross, or a signal and a failover', async (t) => {
+t.test('a signal races with a grant or with a failover', async (t) => {
   const x = new Bench();
   for (const outcome of ['ok', 'EINTR']) {
     await set(x.b, lock(exclusive));
@@ -431,7 +431,7 @@ t.test('invalid requests change nothing', async (t) => {
   t.strictSame(server.describe(), [`local ${hex16(2n)}`]);
 });
 
-t.test('locks are not called local before there is a leader', async (t) => {
+t.test('locks are not reported as local before there is a leader', async (t) => {
   const client = new FileLockClient({
     rid: 1n, log: silentLog, clock: new SimClock(), sync: () => Promise.resolve(),
     send: () => undefined,

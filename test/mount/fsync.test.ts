@@ -30,7 +30,7 @@ async function file({ kernel }: SimMount, name: string): Promise<void> {
   await kernel.fsync(ino);
 }
 
-/** Accesses of a volume by who asks for them, the device, and what they are. */
+/** I/O counts of a volume by issuer, device and kind. */
 function counted(volume: SimVolume): Record<string, number> {
   const counts: Record<string, number> = {};
   for (const device of [volume.meta, volume.data]) {
@@ -43,7 +43,7 @@ function counted(volume: SimVolume): Record<string, number> {
   return counts;
 }
 
-t.test('accesses of the devices for one fsync', async (t) => {
+t.test('device I/O for one fsync', async (t) => {
   const world = new SimWorld(SEED);
   const volume = await simVolume(world);
   const mount = await world.run(SimMount.start(world.host(1), volume, { background: false }));
@@ -57,7 +57,7 @@ t.test('accesses of the devices for one fsync', async (t) => {
   });
 });
 
-t.test("accesses for one fsync on another mount than the leader's", async (t) => {
+t.test('device I/O for one fsync on a follower', async (t) => {
   const world = new SimWorld(SEED);
   const volume = await simVolume(world);
   await world.run(SimMount.start(world.host(1), volume, { background: false }));
@@ -73,13 +73,13 @@ t.test("accesses for one fsync on another mount than the leader's", async (t) =>
   }, 'one commit of the server ends the transaction and opens the next');
 });
 
-t.test('programs that sync side by side share commits', async (t) => {
+t.test('concurrent fsync calls share commits', async (t) => {
   const world = new SimWorld(SEED, { latencyMaxMs: 2 });
   const volume = await simVolume(world);
   const mount = await world.run(SimMount.start(world.host(1), volume, { background: false }));
   const program = async (nr: number): Promise<void> => {
     for (let i = 0; i < ROUNDS; i++) {
-      // they have their turns on the processor one after the other
+      // they are scheduled one after the other
       await world.clock.sleep(nr / PROGRAMS);
       await file(mount, `${nr}-${i}`);
     }

@@ -39,7 +39,7 @@ void t.test('directories use the groups of a range in turn, and all numbers', (t
   t.end();
 });
 
-void t.test('directories keep out of groups that others want, while they can', (t) => {
+void t.test('directories avoid contended lock groups while they can', (t) => {
   const pool = new SpreadInoPool((ino) => ino < 2048);
   pool.fill({ first: 1024, nr: 1026 });
   const got: number[] = [];
@@ -49,7 +49,7 @@ void t.test('directories keep out of groups that others want, while they can', (
   t.end();
 });
 
-void t.test('more numbers than were asked for', async (t) => {
+void t.test('more inode numbers than requested', async (t) => {
   const pools = new InoPools(() => Promise.resolve({ first: 1024, nr: 2 ** 50 }), () => 1024);
   const got = new Set<number>();
   for (let i = 0; i < INO_REQUEST_NR; i++) got.add(await take(pools, true));
@@ -67,7 +67,7 @@ async function take(pools: InoPools, isDir: boolean): Promise<number> {
   }
 }
 
-void t.test('directories have their own numbers, unless fewer share a lock', async (t) => {
+void t.test('directories have a separate pool, unless fewer inodes share a lock', async (t) => {
   let next = 1024;
   let requests = 0;
   let perLock = 1024;
@@ -84,7 +84,7 @@ void t.test('directories have their own numbers, unless fewer share a lock', asy
   t.equal(await take(pools, false), 2048);
 });
 
-void t.test('a volume without numbers, and a server that answers nonsense', async (t) => {
+void t.test('exhausted inode numbers, and an invalid server response', async (t) => {
   const none = new InoPools(() => Promise.resolve({ first: 0, nr: 0 }), () => 1024);
   t.equal(await take(none, false).catch((e: unknown) => asScoutfsError(e).errno), 'ENOSPC');
   const wraps = new InoPools(

@@ -200,7 +200,7 @@ async function act(m: Mount, trace: string, s: Step): Promise<void> {
   } else throw new Error(`unknown step ${JSON.stringify(s)}`);
 }
 
-t.test('locks as upstream', async (t) => {
+t.test('locks behave as in upstream', async (t) => {
   t.ok(v.lock_client_traces.length >= 18);
   for (const trace of v.lock_client_traces) {
     const m = new Mount();
@@ -216,7 +216,7 @@ t.test('locks as upstream', async (t) => {
   }
 });
 
-t.test('the open map as upstream', async (t) => {
+t.test('the open map behaves as in upstream', async (t) => {
   for (const trace of v.omap_client_traces) {
     const omap = new OmapClient(() => Promise.reject(new Error('not asked')));
     for (const s of trace.steps) {
@@ -233,7 +233,7 @@ t.test('the open map as upstream', async (t) => {
   }
 });
 
-t.test('an open map answer lasts as long as the hold of the lock', async (t) => {
+t.test('an open map response is valid while the lock is held', async (t) => {
   let asked = 0;
   const omap = new OmapClient(async (groupNr) => {
     asked++;
@@ -300,7 +300,7 @@ t.test('while a lock is drained it still works under its old mode', async (t) =>
   t.equal(m.locks.takenLately(LockKind.inode, 5 * 1024, 200), false);
 });
 
-t.test('a lock is kept while its items are read, whoever asked for them', async (t) => {
+t.test('a lock is kept while any read of its items is in progress', async (t) => {
   const m = new Mount();
   m.acquire(1, 'ino_group 3', 1);
   m.grant('ino_group 3', 0, 1, 0);
@@ -312,7 +312,7 @@ t.test('a lock is kept while its items are read, whoever asked for them', async 
   m.effects = [];
   m.invalidate(7, 'ino_group 3', 1, 0);
   await settle();
-  t.strictSame(m.effects, [], 'not given up yet');
+  t.strictSame(m.effects, [], 'not released yet');
   t.equal(m.records.get(ptr)?.mode, 1, 'and still readable for the core');
   end();
   await settle();
@@ -323,7 +323,7 @@ t.test('a lock is kept while its items are read, whoever asked for them', async 
   t.notOk(m.locks.isLive(ptr));
 });
 
-t.test('a failed send leaves things as they were', async (t) => {
+t.test('a failed send changes no state', async (t) => {
   const m = new Mount();
   m.failSend = true;
   await t.rejects(m.locks.lock(LockKind.orphan, 0, 3), { code: 'ENOLINK' });
@@ -351,7 +351,7 @@ t.test('protocol violations and double unlocks are errors', async (t) => {
   t.throws(() => { m.locks.unlock(lock, 1); }, { code: 'ASSERT' });
 });
 
-t.test('a waiter that gives up does not keep the lock for ever', async (t) => {
+t.test('a cancelled waiter does not pin the lock', async (t) => {
   const m = new Mount();
   void m.locks.request(LockKind.inode, 5 * 1024, 1);
   m.grant('ino_group 5', 0, 1, 0);
@@ -360,7 +360,7 @@ t.test('a waiter that gives up does not keep the lock for ever', async (t) => {
   t.equal(m.locks.lockCount, 0);
 });
 
-t.test('a server that grants what cannot be, or raises what it should reduce', async (t) => {
+t.test('an invalid grant, and an invalidation that raises the mode', async (t) => {
   const m = new Mount();
   void m.locks.request(LockKind.inode, 5 * 1024, 1);
   const unexpected = { code: 'LOCK_PROTOCOL', message: 'unexpected lock grant' };

@@ -9,7 +9,7 @@ import { seededRandom } from '../lib/treespace.js';
 
 const MIB = 1024 * 1024;
 
-t.test('a merge window that does not fit its core is refused in words', async (t) => {
+t.test('a merge window too large for its core gets a clear error', async (t) => {
   for (const memoryMb of [6, 12, 16]) {
     t.throws(() => new Core(seededRandom(1), {
       memoryBytes: memoryMb * MIB, mergeWindowBytes: 2 * MIB,
@@ -17,7 +17,7 @@ t.test('a merge window that does not fit its core is refused in words', async (t
   }
 });
 
-t.test('the window follows the memory', async (t) => {
+t.test('the merge window scales with memory', async (t) => {
   const device = new SimDevice('meta', 64 * MIB);
   for (const memoryMb of [8, 12, 16, 64, 192]) {
     const worker = new LogMergeWorker(device, 1n, seededRandom(1), memoryMb * MIB);

@@ -88,7 +88,7 @@ t.test('a dead leader stays down although no successor can start', async (t) => 
   t.equal(await survivor.view(), expected([leader, follower], '?'), 'pre-votes get no reply');
 });
 
-t.test('upstream and older releases are not asked', async (t) => {
+t.test('upstream and older releases are not queried', async (t) => {
   const { leader, followers, client } = await startCluster({ isOld: true });
   for (const n of [leader, ...followers, client]) t.equal(await n.view(), '? ? ?');
 });

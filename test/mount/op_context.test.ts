@@ -68,7 +68,7 @@ function setup(): { table: Table; op: MountOp; run: (fn: () => void) => boolean 
   return { table, op, run };
 }
 
-t.test('what comes too early is taken in order the next time', async (t) => {
+t.test('locks requested out of order are taken in order on the retry', async (t) => {
   const { table, op, run } = setup();
   const rename = (): void => {
     op.lockInode(5 * GROUP, MODE_WRITE);
@@ -77,7 +77,7 @@ t.test('what comes too early is taken in order the next time', async (t) => {
   };
   table.free.add('w5').add('w9');
   t.notOk(run(rename));
-  t.strictSame(table.held, [], 'a lock out of order lets go of the others');
+  t.strictSame(table.held, [], 'a lock out of order releases the others');
   t.notOk(run(rename));
   t.strictSame(table.asked, ['r2 with nothing'], 'the first of them is waited for alone');
   table.free.add('r2').delete('w5');
@@ -93,7 +93,7 @@ t.test('what comes too early is taken in order the next time', async (t) => {
   t.strictSame(table.asked.at(-1), 'w7 with nothing', 'another operation has no plan');
 });
 
-t.test('a lock wanted in a higher mode is asked for before the later ones', async (t) => {
+t.test('a lock upgrade is requested before later locks', async (t) => {
   const { table, op, run } = setup();
   const upgrade = (): void => {
     op.lockInode(3 * GROUP, MODE_READ);
@@ -108,7 +108,7 @@ t.test('a lock wanted in a higher mode is asked for before the later ones', asyn
   t.strictSame(table.held, ['w3', 'r4'], 'read is served by write');
 });
 
-t.test('write-back that has let go asks for no lock whose drain waits for it', async (t) => {
+t.test('retried writeback requests no lock whose drain waits for it', async (t) => {
   const { table, op, run } = setup();
   const writeBack = (): void => {
     op.lockInode(GROUP, MODE_WRITE);

@@ -21,7 +21,7 @@ interface Granted {
   ptr: number;
 }
 
-/** Grants what is asked for, and takes back everything that nobody uses just then. */
+/** Grants every request, and revokes every lock that is not in use. */
 class Greedy {
   readonly granted = new Map<string, Granted>();
   /** Locks waited for while these were in use. */
@@ -83,10 +83,10 @@ t.test('locks in order are kept while later ones are waited for', async (t) => {
   }), 4);
   t.strictSame(table.waits.map((w) => w.held.length), [0, 1, 2]);
   op.reset();
-  t.ok([...table.granted.values()].every((l) => l.users === 0), 'all are let go');
+  t.ok([...table.granted.values()].every((l) => l.users === 0), 'all are released');
 });
 
-t.test('a lock found under a later one ends, although others take it each time', async (t) => {
+t.test('out-of-order locking makes progress under constant contention', async (t) => {
   const table = new Greedy();
   const op = opOf(table);
   const [dir, child] = [7 * GROUP, 3 * GROUP];
@@ -104,7 +104,7 @@ t.test('a lock found under a later one ends, although others take it each time',
   t.ok([...table.granted.values()].every((l) => l.users === 0));
 });
 
-t.test('names that move while the locks are waited for', async (t) => {
+t.test('entries that are renamed during a lock wait', async (t) => {
   const table = new Greedy();
   const op = opOf(table);
   const children = [6, 4, 2, 1, 1, 1].map((g) => g * GROUP);

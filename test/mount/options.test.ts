@@ -17,7 +17,7 @@ void t.test('defaults are upstream\'s', (tt) => {
   tt.end();
 });
 
-void t.test('every numeric option takes its bounds and refuses what is beyond', (tt) => {
+void t.test('every numeric option accepts its bounds and rejects values beyond', (tt) => {
   for (const s of NUMBER_OPTIONS) {
     tt.equal(checkOption(s.name, String(s.min)).value, s.min);
     tt.equal(checkOption(s.name, String(s.max)).value, s.max);
@@ -27,7 +27,7 @@ void t.test('every numeric option takes its bounds and refuses what is beyond', 
   tt.end();
 });
 
-void t.test('lists', (tt) => {
+void t.test('option lists', (tt) => {
   const o = parseOptions('rw,,metadev_path=/dev/a,quorum_slot_nr=0x2,noacl,ino_alloc_per_lock=010');
   tt.match(o, { metadevPath: '/dev/a', quorumSlotNr: 2, acl: false, inoAllocPerLock: 8 });
   tt.equal(parseOptions('noacl,acl').acl, true, 'the last one wins');

@@ -139,7 +139,7 @@ void t.test('replaced blocks', async (t) => {
 
   x.sb = old;
   await x.clock.advance(5000);
-  t.equal(await x.total(), 'EIO', 'roots that stay stale are damage');
+  t.equal(await x.total(), 'EIO', 'roots that stay stale are corruption');
   t.equal(await x.total(), 'EIO');
 
   const io = new ScoutfsError('DEVICE_IO', 'EIO');

@@ -10,7 +10,7 @@ import * as F from '../../host/core/format.js';
 import { openDevice } from '../../host/env/device.js';
 import { readQuorumBlock } from '../../host/server/quorum/quorum_block.js';
 import { ClusterMounts, until } from '../lib/clustermounts.js';
-import { Victim } from '../lib/damage.js';
+import { VolumeEditor } from '../lib/damage.js';
 import { Rig, skipUnlessNightly, skipWithoutFuse } from '../lib/mounted.js';
 import { OverlayDevice } from '../lib/overlay.js';
 import { programPath } from '../lib/shared.js';
@@ -32,10 +32,10 @@ function modifiedNs(rig: Rig): bigint {
   return fs.statSync(rig.meta, { bigint: true }).mtimeNs;
 }
 
-async function inspect<T>(path: string, fn: (victim: Victim) => T | Promise<T>): Promise<T> {
+async function inspect<T>(path: string, fn: (editor: VolumeEditor) => T | Promise<T>): Promise<T> {
   const meta = await openDevice(path, { readOnly: true });
   try {
-    return await fn(new Victim(new OverlayDevice(meta), new OverlayDevice(meta)));
+    return await fn(new VolumeEditor(new OverlayDevice(meta), new OverlayDevice(meta)));
   } finally {
     await meta.close();
   }
@@ -47,9 +47,9 @@ void t.test('a bad quorum block stops no member', { skip }, async (t) => {
   const leader = await cluster.newLeader();
   const [hit, healthy] = [cluster.node((leader.nr + 1) % 3), cluster.node((leader.nr + 2) % 3)];
   // A write that is still in flight would replace the damage before anything has noticed it.
-  await inspect(cluster.meta, async (victim) => {
+  await inspect(cluster.meta, async (editor) => {
     const termOf = async (slot: number): Promise<number> => {
-      const { events } = await readQuorumBlock(victim.meta, slot, victim.sb().hdr.fsid);
+      const { events } = await readQuorumBlock(editor.meta, slot, editor.sb().hdr.fsid);
       return Math.max(...events.map((e) => e.term));
     };
     await until(() => Promise.all([termOf(hit.nr), termOf(leader.nr)])
@@ -76,8 +76,8 @@ void t.test('doctor, scrub and the metrics report a bad leaf', { skip }, async (
   const { ino } = fs.lstatSync(join(rig.mnt, 'd', '120'));
   t.match(rig.must('scrub'), /meta\.img: read \d+ blocks .* no bad blocks\n$/, 'all mounts');
   rig.umount();
-  const { blkno } = await inspect(rig.meta, (victim) =>
-    victim.find({ zone: F.FS_ZONE, first: BigInt(ino), type: F.INODE_TYPE }));
+  const { blkno } = await inspect(rig.meta, (editor) =>
+    editor.find({ zone: F.FS_ZONE, first: BigInt(ino), type: F.INODE_TYPE }));
   zeroSector(rig.meta, blkno * F.BLOCK_LG_SIZE + 15 * F.BLOCK_SM_SIZE);
 
   rig.mount();
@@ -104,7 +104,7 @@ void t.test('files outlive the record of free space', { skip }, async (t) => {
   rig.mount();
   fs.writeFileSync(join(rig.mnt, 'file'), 'precious');
   rig.umount();
-  const blkno = await inspect(rig.meta, (victim) => victim.sb().dataAlloc.root.ref.blkno);
+  const blkno = await inspect(rig.meta, (editor) => editor.sb().dataAlloc.root.ref.blkno);
   zeroSector(rig.meta, blkno * F.BLOCK_LG_SIZE);
   zeroSector(rig.meta, F.QUORUM_BLKNO * F.BLOCK_SM_SIZE);
   const before = modifiedNs(rig);
@@ -140,7 +140,7 @@ void t.test('after a crash too, a corrupt volume is refused before any write', {
     rig.mount();
     fs.writeFileSync(join(rig.mnt, 'file'), 'precious', { flush: true });
     rig.kill();
-    const blkno = await inspect(rig.meta, (victim) => victim.sb().dataAlloc.root.ref.blkno);
+    const blkno = await inspect(rig.meta, (editor) => editor.sb().dataAlloc.root.ref.blkno);
     zeroSector(rig.meta, blkno * F.BLOCK_LG_SIZE);
     const before = modifiedNs(rig);
     t.match(rig.scoutfs(...rig.mountArgs('ro')), { status: 0, err: /mounted with norecovery: / });

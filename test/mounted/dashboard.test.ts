@@ -26,7 +26,7 @@ void t.test('the page shows a failover', {
 
   const page = await Browser.start();
   tt.teardown(() => page.end());
-  await page.look({ width: 1400 });
+  await page.setViewport({ width: 1400 });
   await page.open(url);
   await page.until(`${STATUS} === "All 3 mounts are healthy."`);
   const leader = await cluster.newLeader();
@@ -59,7 +59,7 @@ void t.test('the page shows a failover', {
   await page.until('/was fenced/.test(document.querySelector(".events").textContent)');
   await page.until(`${STATUS}.includes("members are up") || ${STATUS}.includes("member is down")`);
   tt.pass('the fence is listed, and the badge stays on');
-  tt.strictSame(page.complaints, [], 'no error, and nothing that the policy forbids');
+  tt.strictSame(page.errors, [], 'no error, and nothing that the policy forbids');
 
   command.child.kill('SIGINT');
   tt.equal(await command.ended, 0, 'Ctrl-C ends it');

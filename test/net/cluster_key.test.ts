@@ -139,7 +139,7 @@ t.test('any common key connects, and retiring a key closes its connections', asy
   t.strictSame(server.refusals, []);
 });
 
-t.test('a mismatch is named on both sides, and nothing is accepted', async (t) => {
+t.test('a key mismatch is reported on both sides, and nothing is accepted', async (t) => {
   const server = await listen(t, ring(OLD));
   const refusedAs = async (keys: KeyRing): Promise<(string | null | undefined)[]> => {
     const client = await connect(server.at, keys);

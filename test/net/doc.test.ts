@@ -27,7 +27,7 @@ t.test('the table of commands', async (t) => {
     ({ nr, name, fromClient, fromServer, requestBytes, responseBytes })));
 });
 
-t.test('the files it names', async (t) => {
+t.test('the files that the document names exist', async (t) => {
   const names = [...page.matchAll(/`([a-z_]+\/[^`]+\.ts)`/g)].map((m) => m[1] ?? '')
     .map((name) => /^(host|test)\//.test(name) ? name : join('host', name));
   t.ok(names.length > 20, `${names.length} names`);

@@ -39,7 +39,7 @@ const message = fc.record({
   response: fc.boolean(), error: fc.constant(0), payload: fc.uint8Array({ maxLength: 1100 }),
 });
 
-t.test('messages arrive as they were sent, however the stream is cut', async (t) => {
+t.test('messages arrive intact, however the stream is split', async (t) => {
   await fc.assert(fc.asyncProperty(fc.array(message, { minLength: 1, maxLength: 8 }),
     fc.array(fc.integer({ min: 1, max: 700 }), { minLength: 1, maxLength: 30 }),
     async (messages, cuts) => {
@@ -61,7 +61,7 @@ t.test('messages arrive as they were sent, however the stream is cut', async (t)
     }), { numRuns: 60, seed: SEED });
 });
 
-t.test('a pause holds everything back in order', async (t) => {
+t.test('a pause defers all messages and keeps their order', async (t) => {
   const { near, far } = await socketPair();
   const got: number[] = [];
   const framed: FramedSocket = new FramedSocket(far, 'server', new Counters(), {
@@ -83,16 +83,16 @@ t.test('a pause holds everything back in order', async (t) => {
   t.strictSame(got, [1, 2, 3, 4]);
 });
 
-t.test('nothing a stranger sends harms the server', async (t) => {
+t.test('arbitrary input from an unknown peer does not break the server', async (t) => {
   const clock = new SimClock();
   const net = new SimNet();
-  const told: string[] = [];
+  const events: string[] = [];
   const server = new NetServer(clock, { fsid: 1n, fmtVers: 2, term: 7 }, {
     isMounted: () => Promise.resolve(false),
-    record: async () => { told.push('record'); },
-    greeted: () => { told.push('greeted'); },
-    request: () => { told.push('request'); },
-    lost: () => { told.push('lost'); },
+    record: async () => { events.push('record'); },
+    greeted: () => { events.push('greeted'); },
+    request: () => { events.push('request'); },
+    lost: () => { events.push('lost'); },
   });
   await net.listen({ addr: 1, port: 1 }, 0, (s) => { server.accept(s); });
   const junk = fc.oneof(fc.uint8Array({ maxLength: 200 }),
@@ -117,11 +117,11 @@ t.test('nothing a stranger sends harms the server', async (t) => {
       await settle();
     }), { numRuns: 300, seed: SEED });
   await clock.advance(60_000);
-  t.strictSame(told, []);
+  t.strictSame(events, []);
   t.equal(server.clientCount, 0);
 });
 
-t.test('payloads of the right length decode or are refused with an error of ours', async (t) => {
+t.test('payloads of the right length decode or fail with a scoutfs error', async (t) => {
   fc.assert(fc.property(fc.integer({ min: 0, max: 19 }), fc.boolean(), fc.boolean(),
     fc.uint8Array({ minLength: 1100, maxLength: 1100 }), (cmd, fromClient, response, bytes) => {
       const codec = payloadCodec(cmd, fromClient, response, 0);

@@ -42,7 +42,7 @@ function again(bytes: Uint8Array, fromClient: boolean): Uint8Array {
   return encodeMessage(h, encode(codec, value));
 }
 
-/** A LOCK or map request flows both ways; the vector's name says who sends it. */
+/** A LOCK or map request flows both ways; the vector's name gives the sender. */
 function sentByClient(name: string, h: { cmd: number; response: boolean }): boolean {
   if (name.includes('invalidate')) return h.response;
   if (name === 'open_ino_map_request_server') return false;
@@ -79,7 +79,7 @@ t.test('every message of two upstream nodes survives decoding', async (t) => {
   t.equal(differing, 0);
 });
 
-t.test('headers are judged as upstream judges them', async (t) => {
+t.test('header validation matches upstream', async (t) => {
   t.ok(v.header_validation.length > 0);
   for (const c of v.header_validation) {
     const view = viewOf(bytesOf(c.hex));
@@ -124,7 +124,7 @@ t.test('payload sizes are those of the layouts', async (t) => {
   }
 });
 
-t.test('garbage where upstream does not initialise is not looked at', async (t) => {
+t.test('bytes that upstream leaves uninitialised are ignored', async (t) => {
   const bytes = new Uint8Array(48).fill(0xff);
   bytes[40] = 0;
   bytes[41] = 1;

@@ -54,7 +54,7 @@ t.test('the mount option', async (t) => {
     { message: /malformed option, "peer_networks=10\.0\.0\.1\/8": network .* host bits set/ });
 });
 
-t.test('sockets and datagrams of others are dropped', async (t) => {
+t.test('connections and datagrams from other networks are dropped', async (t) => {
   const net = new SimNet();
   const refused: number[] = [];
   const guarded = restrictToNetworks(net, parseNetworks('10.0.0.0/8'), (from) => {
@@ -79,7 +79,7 @@ t.test('sockets and datagrams of others are dropped', async (t) => {
     { timeoutMs: 1, silenceTimeoutMs: 1 }).catch((e: unknown) => e)).errno, 'EACCES');
 });
 
-t.test('a mount refuses slots outside, and keeps other nodes out', async (t) => {
+t.test('a mount rejects slots and peers outside the allowed networks', async (t) => {
   const world = new SimWorld(1);
   const volume = await simVolume(world);
   const outside = await world.run(SimMount.start(world.host(1), volume,

@@ -39,7 +39,7 @@ class Pair {
   effects: Effect[] = [];
   client: NetClient;
   server: NetServer;
-  /** requests the client got and answers only when told */
+  /** requests that the client has received and responds to only on demand */
   held: NetRequest[] = [];
   holdAnswers = false;
   /** what making a new mount durable waits for */
@@ -239,7 +239,7 @@ replay('farewell', [
   async (p) => { await p.breakSocket(); await p.clock.advance(30_000); },
 ]);
 
-t.test('a greeting answered in vain by a new server', async (t) => {
+t.test('the greeting response of a new server is lost', async (t) => {
   const p = new Pair();
   await p.greeted();
   await p.breakSocket();
@@ -255,13 +255,13 @@ t.test('a greeting answered in vain by a new server', async (t) => {
   t.strictSame(part(p.effects, (e) => 'server' in e || 'client' in e), [
     JSON.stringify({ client: 'handles', cmd: 'SYNC_LOG_TREES', id: 1 }),
     JSON.stringify({ server: 'response', cmd: 'SYNC_LOG_TREES' }),
-  ], 'first contact is not told twice, and nothing queued was lost');
+  ], 'first contact is reported once, and nothing queued was lost');
   p.effects = [];
   await p.clock.advance(30_000);
-  t.strictSame(p.effects, [], 'nobody is fenced');
+  t.strictSame(p.effects, [], 'no mount is fenced');
 });
 
-t.test('a client that comes back too late is refused before it is answered', async (t) => {
+t.test('a client that reconnects too late is rejected without a response', async (t) => {
   const p = new Pair();
   await p.greeted();
   await p.breakSocket();
@@ -275,7 +275,7 @@ t.test('a client that comes back too late is refused before it is answered', asy
   t.strictSame(part(p.effects, (e) => 'server' in e), [], 'and not fenced a second time');
 });
 
-t.test('a mount whose socket ends while it is recorded', async (t) => {
+t.test('a mount disconnects while the server records it', async (t) => {
   for (const returns of [false, true]) {
     const p = new Pair();
     let record = (): void => undefined;
@@ -289,16 +289,16 @@ t.test('a mount whose socket ends while it is recorded', async (t) => {
     if (returns) {
       await p.connect();
       await p.deliver();
-      t.ok(p.effects.some((e) => e['server'] === 'first contact'), 'it is met when it returns');
+      t.ok(p.effects.some((e) => e['server'] === 'first contact'), 'first contact on reconnect');
     }
     p.effects = [];
     await p.clock.advance(30_000);
     t.strictSame(p.effects, returns ? [] : [{ server: 'fence request', rid: Number(RID) }],
-      returns ? 'it is not fenced' : 'nobody else would ever ask for it: it is fenced');
+      returns ? 'it is not fenced' : 'it is fenced, since nothing else would reclaim it');
   }
 });
 
-t.test('a socket that never greets is forgotten quietly', async (t) => {
+t.test('a connection without a greeting is dropped silently', async (t) => {
   const p = new Pair();
   const server = p.server;
   const listener = await p.net.listen({ addr: 1, port: 1 }, 0, (s) => { server.accept(s); });
@@ -323,7 +323,7 @@ t.test('a client of another volume is refused and not fenced', async (t) => {
   t.equal(p.client.peer.hasSocket, false);
 });
 
-t.test('a late answer to an earlier server is dropped', async (t) => {
+t.test('a late response to an earlier server is dropped', async (t) => {
   const p = new Pair();
   await p.greeted();
   p.holdAnswers = true;
@@ -340,14 +340,14 @@ t.test('a late answer to an earlier server is dropped', async (t) => {
   t.equal(p.held.length, 2);
   p.held[0]?.respond(null);
   await p.deliver();
-  t.strictSame(p.effects, [], 'the answer to the request of term 7 goes nowhere');
+  t.strictSame(p.effects, [], 'the response to the request of term 7 is dropped');
   p.held[1]?.respond(null);
   await p.deliver();
   t.strictSame(part(p.effects, (e) => 'server' in e), [
     JSON.stringify({ server: 'response', cmd: 'SYNC_LOG_TREES' })]);
 });
 
-t.test('a first greeting answered in vain does not get the mount fenced', async (t) => {
+t.test('a lost response to the first greeting does not get the mount fenced', async (t) => {
   const p = new Pair();
   await p.connect();
   await p.deliverToServer();
@@ -364,7 +364,7 @@ t.test('a first greeting answered in vain does not get the mount fenced', async 
   t.strictSame(p.effects, []);
 });
 
-t.test('a farewell answered in vain is answered again above what the client has seen', async (t) => {
+t.test('a lost farewell response is resent with a seq that the client accepts', async (t) => {
   const p = new Pair();
   await p.greeted();
   for (let i = 0; i < 3; i++) {
@@ -383,7 +383,7 @@ t.test('a farewell answered in vain is answered again above what the client has 
     JSON.stringify({ client: 'response', cmd: 'FAREWELL', error: 0 })]);
 });
 
-t.test('an invalid message ends the socket and nothing else', async (t) => {
+t.test('an invalid message closes only its connection', async (t) => {
   const p = new Pair();
   await p.greeted();
   const socket = p.net.sockets.find((s) => s.local.addr === 2 && s.open);
@@ -398,7 +398,7 @@ t.test('an invalid message ends the socket and nothing else', async (t) => {
     JSON.stringify({ client: 'response', cmd: 'GET_LOG_TREES', error: 0 })]);
 });
 
-t.test('a server asks its clients only what clients answer', async (t) => {
+t.test('a server sends only requests that clients handle', async (t) => {
   const p = new Pair();
   await p.greeted();
   // Requests for which the other end has no handler end the socket, unanswered.
@@ -409,7 +409,7 @@ t.test('a server asks its clients only what clients answer', async (t) => {
   t.equal(p.client.peer.hasSocket, false);
 });
 
-t.test('closing completes what is outstanding', async (t) => {
+t.test('closing completes outstanding requests', async (t) => {
   const p = new Pair();
   await p.greeted();
   p.ask(GET);
@@ -418,7 +418,7 @@ t.test('closing completes what is outstanding', async (t) => {
   t.throws(() => { p.ask(GET); }, { code: 'NET_CLOSED' });
 });
 
-t.test('what the client counts', async (t) => {
+t.test('client counters', async (t) => {
   const p = new Pair();
   await p.greeted();
   p.ask(GET);

@@ -39,7 +39,7 @@ t.test('the core keeps its counters in the order in which the host reads them', 
   t.match(text, `memory.data(${CORE_COUNTERS.length * 8}, 8)`, 'room for all');
 });
 
-t.test('what the core counts is added once', async (t) => {
+t.test('core counters are added once', async (t) => {
   const core = new Core(realRandom, { memoryBytes: 64 << 20 });
   t.not(core.x.itemInit(8 << 20), 0);
   const counters = new Counters();

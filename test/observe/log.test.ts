@@ -16,7 +16,7 @@ t.test('identity of a mount', async (t) => {
   t.equal(mountIdent(1n, 0x0000010000000000n), 'f.000000.r.000001', 'leading zeros stay');
 });
 
-t.test('lines', async (t) => {
+t.test('log line format', async (t) => {
   const lines: string[] = [];
   const log = openLog({ level: 'info', prefix: 'f.112233.r.abcdef', write: (l) => lines.push(l) });
   log.info('mounted');

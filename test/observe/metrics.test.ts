@@ -66,7 +66,7 @@ t.test('names follow the conventions, and series are few', async (t) => {
   t.ok(series <= SERIES_MAX, `${series} series`);
 });
 
-t.test('every value is there, and goes when nobody knows it', async (t) => {
+t.test('every metric has a value, and unknown values are omitted', async (t) => {
   const values = valuesOf(sample);
   t.strictSame(Object.keys(values).sort(), METRICS.map((m) => m.name).sort());
   t.strictSame(values['scoutfs_quorum_role'], { none: 0, follower: 0, candidate: 0, leader: 1 });
@@ -77,7 +77,7 @@ t.test('every value is there, and goes when nobody knows it', async (t) => {
   t.notOk('scoutfs_orphans' in without);
 });
 
-t.test('times fall into the bucket below whose bound they are', async (t) => {
+t.test('durations are counted in the correct histogram bucket', async (t) => {
   const own = new OpTimes();
   for (const ms of [0.001, 0.01, 0.0101, 60_000, 60_001]) own.add(0, ms);
   own.add(-1, 5);
@@ -87,10 +87,10 @@ t.test('times fall into the bucket below whose bound they are', async (t) => {
   t.strictSame(own.histogram(1).buckets.filter((n) => n > 0), [], 'other kinds have nothing');
   t.equal(OP_KINDS[KIND_OF_OP[OP.MKDIR] ?? -1], 'create');
   t.equal(OP_KINDS[KIND_OF_OP[OP.STATFS] ?? -1], 'other');
-  t.equal(KIND_OF_OP[OP.BATCH_FORGET], -1, 'nobody waits for it');
+  t.equal(KIND_OF_OP[OP.BATCH_FORGET], -1, 'no caller waits for it');
 });
 
-t.test('the manual page says what is registered', async (t) => {
+t.test('the manual page matches the registered metrics', async (t) => {
   t.equal(readFileSync(join(repoDir, 'docs/reference/metrics.md'), 'utf8'), metricsPage(),
     'run `npm run man` after changing a metric');
 });
@@ -154,7 +154,7 @@ Promise<{
     stop: () => metrics.thread.stop() };
 }
 
-t.test('Prometheus gets what it asks for, and nobody gets more', async (t) => {
+t.test('the endpoint serves Prometheus scrapes and nothing else', async (t) => {
   const port = await freePort();
   const { asked, warning } = await started(t, `metrics=${port}`, '/mnt/"a"\n\\');
   t.equal(warning, null);
@@ -178,7 +178,7 @@ t.test('Prometheus gets what it asks for, and nobody gets more', async (t) => {
   t.match(await ask(port, '/metrics', 'GET', { 'X-Long': 'x'.repeat(10_000) }), { status: 431 });
 });
 
-t.test('connections that say nothing do not add up', async (t) => {
+t.test('idle connections are limited', async (t) => {
   const port = await freePort();
   await started(t, `metrics=${port}`);
   const sockets = Array.from({ length: 40 }, () => connect(port, '127.0.0.1'));
@@ -193,7 +193,7 @@ t.test('connections that say nothing do not add up', async (t) => {
   for (const s of sockets) s.destroy();
 });
 
-t.test('idle connections do not keep a scrape out', async (t) => {
+t.test('idle connections do not block a scrape', async (t) => {
   const port = await freePort();
   await started(t, `metrics=${port}`);
   const open = async (localAddress: string): Promise<Socket> => {
@@ -211,7 +211,7 @@ t.test('idle connections do not keep a scrape out', async (t) => {
   t.match(await ask(port, '/metrics'), { status: 200 }, 'beside many addresses');
 });
 
-t.test('an address that cannot be had', async (t) => {
+t.test('an address that cannot be bound', async (t) => {
   const other = createServer();
   await new Promise<void>((resolve) => { other.listen(0, '127.0.0.1', resolve); });
   t.teardown(() => { other.close(); });

@@ -10,7 +10,7 @@ import { LONG_WAIT_MS, WaitWatch } from '../../host/observe/wait_watch.js';
 import { MemDevice } from '../lib/memdevice.js';
 import { SimClock } from '../lib/simclock.js';
 
-t.test('lines', async (t) => {
+t.test('the line format of pending operations', async (t) => {
   const line = pendingLine({ kind: 'fence', sinceMs: 500, text: 'rid 1 addr 10.0.0.1' }, 2000.25);
   t.equal(line, 'fence secs_since 1.500250000 rid 1 addr 10.0.0.1');
   t.strictSame(parsePending(`${line}\nnonsense\nlock secs_since x y\n`),
@@ -18,7 +18,7 @@ t.test('lines', async (t) => {
   t.match(pendingLine({ kind: 'lock', sinceMs: 10, text: '' }, 0), /^lock secs_since 0\.000000000 $/);
 });
 
-t.test('a device that does not answer', async (t) => {
+t.test('an unresponsive device', async (t) => {
   const clock = new SimClock();
   const slow = new MemDevice('meta', 1 << 20);
   const device = new WatchedDevice(slow, clock);
@@ -31,7 +31,7 @@ t.test('a device that does not answer', async (t) => {
     ['device secs_since 3.000000000 write meta offset 8192']);
   release();
   await written;
-  t.strictSame(devicePending([device, slow]), [], 'done; and nobody watches the other');
+  t.strictSame(devicePending([device, slow]), [], 'done; the other is not watched');
   const buf = new Uint8Array(4096);
   await device.read(8192, buf);
   t.equal(buf[0], 7, 'it is the same device');
@@ -40,7 +40,7 @@ t.test('a device that does not answer', async (t) => {
   t.strictSame(device.accesses(), [], 'failures end as well');
 });
 
-t.test('the log tells of long waits', async (t) => {
+t.test('long waits are logged', async (t) => {
   const clock = new SimClock();
   const lines: string[] = [];
   let pending: Pending[] = [];
@@ -66,7 +66,7 @@ t.test('the log tells of long waits', async (t) => {
   t.match(lines.at(-1), /^info no longer waiting, after 2\d\d s$/);
   pending = [{ kind: 'commit', sinceMs: clock.monotonicMs(), text: 'fails' }];
   await clock.advance(LONG_WAIT_MS + 2000);
-  t.match(lines.at(-1), /^warn waiting: commit for 1\d s/, 'a new wait begins anew');
+  t.match(lines.at(-1), /^warn waiting: commit for 1\d s/, 'a new wait resets the interval');
   watch.stop();
   const before = lines.length;
   await clock.advance(500_000);

@@ -163,7 +163,7 @@ t.test('prepare-empty-data-device', async (t) => {
   await t.rejects(prepareEmptyDataDevice(meta, data), { code: 'DATA_IN_USE', errno: 'EINVAL' });
 });
 
-t.test('a member that others have dealt with is no sign of use', async (t) => {
+t.test('a fenced member does not mark the volume as in use', async (t) => {
   const { meta } = await volume(t, 2);
   const { sb } = await readOfflineSuper(meta);
   const two = { ...sb, qconf: { ...sb.qconf, slots: sb.qconf.slots.map((_, nr) =>
@@ -180,21 +180,21 @@ t.test('a member that others have dealt with is no sign of use', async (t) => {
   const cases: [what: string, dead: number[], left: number[], used: boolean][] = [
     ['a leader that the next one has fenced', [1, 2, 2, 2, 0, 0], [1, 3, 3, 3, 3, 3], false],
     ['a follower that the leader has fenced', [3, 0, 0, 0, 0, 0], [1, 3, 3, 3, 3, 3], false],
-    ['a leader after which nobody led', [1, 4, 4, 4, 0, 0], [1, 3, 3, 3, 3, 4], true],
-    ['one that nobody could fence', [1, 2, 2, 2, 0, 0], [1, 3, 3, 0, 3, 3], true],
-    ['one that waits for others', [3, 4, 0, 0, 0, 0], [1, 3, 3, 3, 3, 3], true],
-    ['one whose successor has not stopped', [1, 2, 2, 2, 0, 0], [1, 3, 3, 3, 0, 3], true],
+    ['a leader without a successor', [1, 4, 4, 4, 0, 0], [1, 3, 3, 3, 3, 4], true],
+    ['a leader that could not be fenced', [1, 2, 2, 2, 0, 0], [1, 3, 3, 0, 3, 3], true],
+    ['a member that waits for others', [3, 4, 0, 0, 0, 0], [1, 3, 3, 3, 3, 3], true],
+    ['a leader whose successor has not stopped', [1, 2, 2, 2, 0, 0], [1, 3, 3, 3, 0, 3], true],
   ];
   for (const [what, dead, left, used] of cases) {
     await write(0, 7n, dead);
     await write(1, 8n, left);
-    const looked = checkNotInUse(meta, two);
-    await (used ? t.rejects(looked, { code: 'IN_USE', message: /slot 0 is in use/ }, what)
-      : t.resolves(looked, what));
+    const checked = checkNotInUse(meta, two);
+    await (used ? t.rejects(checked, { code: 'IN_USE', message: /slot 0 is in use/ }, what)
+      : t.resolves(checked, what));
   }
 });
 
-t.test('signs of use', async (t) => {
+t.test('detecting that a volume is in use', async (t) => {
   const { meta, data } = await volume(t, 1);
   const { sb } = await readOfflineSuper(meta);
   await edit(meta, { mountedClients: { ref: { blkno: 1031, seq: 5n }, height: 1 } });

@@ -15,9 +15,9 @@ import { decodeLeaf } from '../../host/offline/check/srchblock.js';
 import { parseNumber, parseTags } from '../../host/offline/check/xattr.js';
 import { XattrTotlVal } from '../../host/core/format.js';
 import { openDevice } from '../../host/env/device.js';
-import { Victim, encode, item, key, viewOf } from '../lib/damage.js';
+import { VolumeEditor, encode, item, key, viewOf } from '../lib/damage.js';
 import { OverlayDevice } from '../lib/overlay.js';
-import { encodeEntries, mergeItem, setLogMerge } from '../lib/rich.js';
+import { encodeEntries, mergeItem, setLogMerge } from '../lib/samples.js';
 import { skipWithoutZstd, tempDir, unpackFixture, vectors } from '../lib/shared.js';
 
 const MEMORY_BYTES = 64 << 20;
@@ -65,7 +65,7 @@ t.test('srch entries', async (t) => {
   }
 });
 
-t.test('any entries come back', async (t) => {
+t.test('arbitrary entries survive encoding and decoding', async (t) => {
   const u64 = fc.bigInt({ min: 0n, max: 2n ** 64n - 1n });
   const entry = fc.record({ hash: u64, ino: u64, id: u64 });
   fc.assert(fc.property(fc.array(entry, { maxLength: 50 }), (entries) => {
@@ -107,7 +107,7 @@ t.test('the map of data blocks is a set', async (t) => {
   t.pass('clashes and gaps as in the model');
 });
 
-t.test('the ledger names what has no partner', async (t) => {
+t.test('the ledger reports unmatched entries', async (t) => {
   const side = fc.uniqueArray(fc.integer({ min: 0, max: 60 }), { maxLength: 60 });
   fc.assert(fc.property(side, side, (plus, minus) => {
     const ledger = new Ledger(memory());
@@ -166,7 +166,7 @@ t.test('totals resolve as readers resolve them', { skip: skipWithoutZstd() }, as
     contribute: { seq: number; total: number; count: number; src: string }[];
     total: number; count: number; }[]; };
   for (const c of cases) {
-    const v = new Victim(new OverlayDevice(meta), new OverlayDevice(data));
+    const v = new VolumeEditor(new OverlayDevice(meta), new OverlayDevice(data));
     const [input, later] = v.logs();
     if (input === undefined || later === undefined) throw new Error('two log trees expected');
     setLogMerge(v, [mergeItem.status({ nextRangeKey: key(0, 0, 0), nrRequests: 0, nrComplete: 0,

@@ -8,26 +8,26 @@
 import t from 'tap';
 import { KINDS, checkVolume } from '../../host/offline/check.js';
 import type { CheckReport, FindingId } from '../../host/offline/check.js';
-import type { Victim } from '../lib/damage.js';
+import type { VolumeEditor } from '../lib/damage.js';
 import { skipWithoutZstd } from '../lib/shared.js';
-import { victims } from '../lib/victims.js';
+import { corruptionGroups } from '../lib/corruption_groups.js';
 
 /** Kinds that need conditions a case cannot make from a volume alone. */
 const NOT_FROM_DAMAGE: FindingId[] = ['CHK_INTERNAL', 'CHK_BLOCK_READ',
   // test/repair/devices.test.ts has these.
   'CHK_SUPER_LOCKED', 'CHK_SUPER_OUTDATED', 'CHK_DATA_MISSING'];
 
-t.test('damage', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
-  const check = (v: Victim): Promise<CheckReport> => checkVolume(v.meta, v.data);
+t.test('corruption', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
+  const check = (v: VolumeEditor): Promise<CheckReport> => checkVolume(v.meta, v.data);
   const seen = new Set<FindingId>();
 
-  for (const [name, base, r, cases] of await victims(t)) {
+  for (const [name, base, r, cases] of await corruptionGroups(t)) {
     await t.test(name, async (t) => {
       const clean = await check(base);
-      t.strictSame(clean.findings, [], 'sound before');
+      t.strictSame(clean.findings, [], 'consistent before');
       for (const c of cases) {
         const v = base.fork();
-        c.hurt(v, r);
+        c.corrupt(v, r);
         const report = await check(v);
         const list = c.note === true ? report.notes : report.findings;
         const ids = [...new Set(list.map((f) => f.id))].sort();

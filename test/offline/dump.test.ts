@@ -44,13 +44,13 @@ t.test('volumes written by upstream', { skip: skipWithoutZstd() }, async (t) => 
     const data = await openDevice(paths.data, { readOnly: true });
     const dumpPath = join(sub, 'dump');
     const { head, unreadable } = await dumpTo(dumpPath, meta);
-    t.strictSame([head.findingsNr, unreadable], [0, []], `${name}: is sound`);
+    t.strictSame([head.findingsNr, unreadable], [0, []], `${name}: is consistent`);
     const newMeta = new MemDevice('new-meta', meta.sizeBytes + BLOCK_LG_SIZE);
     const newData = new MemDevice('new-data', data.sizeBytes);
     await loadFrom(dumpPath, newMeta, newData);
     t.equal(printed(newMeta), printed(meta), `${name}: prints the same`);
     t.strictSame(await checkVolume(newMeta, newData), await checkVolume(meta, data),
-      `${name}: check says the same`);
+      `${name}: same check result`);
     await readSupers(newMeta, newData);
     await meta.close();
     await data.close();
@@ -73,7 +73,7 @@ async function small(t: { teardown(fn: () => unknown): void }): Promise<{
   return { path, meta, data, from, fromData };
 }
 
-t.test('a damaged dump is refused at its fault, and nothing is written', async (t) => {
+t.test('a corrupt dump is rejected at the bad record, and nothing is written', async (t) => {
   const { path, meta, data } = await small(t);
   const good = readFileSync(path);
   const target = recorded(meta);
@@ -111,7 +111,7 @@ t.test('a damaged dump is refused at its fault, and nothing is written', async (
   t.strictSame(target.log, [], 'nothing was written');
 });
 
-t.test('records with good checksums that belong elsewhere', async (t) => {
+t.test('misplaced records with valid checksums', async (t) => {
   const { path, meta, data } = await small(t);
   const good = readFileSync(path);
   const records: Buffer[] = [];
@@ -127,10 +127,10 @@ t.test('records with good checksums that belong elsewhere', async (t) => {
     ['a short block', 16, RECORD.block, 2, block.subarray(0, 100)],
     ['a block outside of the device', 20, RECORD.block, 5000, block],
     ['a block twice', 17, RECORD.block, 2, block],
-    ['a second head', 16, RECORD.head, 0, Buffer.from('{}')],
-    ['a small block of no kind', 1, RECORD.small, 40, block.subarray(0, BLOCK_SM_SIZE)],
-    ['a super block that is none', superNr, RECORD.small, 16, block.subarray(0, BLOCK_SM_SIZE)],
-    ['another number of blocks', superNr + 1, RECORD.end, 6, block.subarray(0, 0)],
+    ['a second header', 16, RECORD.head, 0, Buffer.from('{}')],
+    ['an unknown small block', 1, RECORD.small, 40, block.subarray(0, BLOCK_SM_SIZE)],
+    ['an invalid super block', superNr, RECORD.small, 16, block.subarray(0, BLOCK_SM_SIZE)],
+    ['a wrong block count', superNr + 1, RECORD.end, 6, block.subarray(0, 0)],
   ] as const) {
     const other = await encodeRecord(type, nr, place, payload);
     writeFileSync(path, Buffer.concat([good.subarray(0, MAGIC_BYTES),
@@ -140,7 +140,7 @@ t.test('records with good checksums that belong elsewhere', async (t) => {
   t.strictSame(target.log, [], 'nothing was written');
 });
 
-t.test('heads that cannot be used', async (t) => {
+t.test('invalid dump headers', async (t) => {
   const { path, meta, data } = await small(t);
   const file = readFileSync(path);
   const rest = file.subarray(MAGIC_BYTES + RECORD_BYTES + file.readUInt32LE(MAGIC_BYTES + 24));
@@ -157,7 +157,7 @@ t.test('heads that cannot be used', async (t) => {
   }
 });
 
-t.test('devices that a dump is not loaded into', async (t) => {
+t.test('unsuitable target devices are rejected', async (t) => {
   const { path, meta, data, from, fromData } = await small(t);
   const refused = { code: 'DEVICE_TOO_SMALL', message: /^tiny: has .* are needed; use a larger/ };
   const tinyMeta = new MemDevice('tiny', 1032 * BLOCK_LG_SIZE);
@@ -183,7 +183,7 @@ t.test('a copy has an identity and addresses of its own', async (t) => {
   t.strictSame((await checkVolume(meta, data)).findings, [], 'every block has the new fsid');
 });
 
-t.test('a damaged volume is dumped and loaded as it is', async (t) => {
+t.test('a corrupt volume is dumped and loaded as it is', async (t) => {
   const { path, meta, data, from } = await small(t);
   const block = new Uint8Array(BLOCK_LG_SIZE);
   from.readSync(FS_ROOT_BLKNO * BLOCK_LG_SIZE, block);

@@ -11,27 +11,27 @@ import { dumpTo, loadFrom } from '../lib/dumps.js';
 import { MemDevice } from '../lib/memdevice.js';
 import { nightly } from '../lib/mounted.js';
 import { skipWithoutZstd, tempDir } from '../lib/shared.js';
-import { victims } from '../lib/victims.js';
+import { corruptionGroups } from '../lib/corruption_groups.js';
 
 /** One of so many cases. */
 const EVERY = nightly() ? 1 : 9;
 
-function said({ findings, notes }: CheckReport): string[] {
+function findingsOf({ findings, notes }: CheckReport): string[] {
   return [...findings, ...notes].map((f) => `${f.id} ${f.message} ${f.path ?? ''}`);
 }
 
-t.test('damaged volumes', { skip: skipWithoutZstd() }, async (t) => {
+t.test('corrupt volumes', { skip: skipWithoutZstd() }, async (t) => {
   const { dir, remove } = tempDir('scoutfs-dump');
   t.teardown(remove);
   const path = join(dir, 'dump');
   let nr = 0;
-  for (const [group, base, rich, cases] of await victims(t)) {
-    // Damage of a super block has no volume behind it, or is in that of the data device.
+  for (const [group, base, samples, cases] of await corruptionGroups(t)) {
+    // A corrupt super block leaves no volume to dump, or is on the data device.
     if (group === 'super blocks') continue;
     for (const c of cases) {
       if (nr++ % EVERY !== 0) continue;
       const v = base.fork();
-      c.hurt(v, rich);
+      c.corrupt(v, samples);
       const before = await checkVolume(v.meta, v.data);
       const what = `${c.id}: ${c.what}`;
       await dumpTo(path, v.meta);
@@ -41,7 +41,7 @@ t.test('damaged volumes', { skip: skipWithoutZstd() }, async (t) => {
       const { block, sb } = await readOfflineSuper(meta);
       const { seq, nextIno } = v.sb();
       await writeSuper(meta, block, { ...sb, seq, nextIno });
-      t.strictSame(said(await checkVolume(meta, data)), said(before), what);
+      t.strictSame(findingsOf(await checkVolume(meta, data)), findingsOf(before), what);
       await dumpTo(path, v.meta, { anonymous: true });
       await loadFrom(path, meta, data, { force: true });
       t.ok((await checkVolume(meta, data)).summary.items > 0, `${what}, anonymous`);

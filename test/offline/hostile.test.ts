@@ -12,9 +12,9 @@ import { checkVolume } from '../../host/offline/check.js';
 import type { Device } from '../../host/env/device.js';
 import { openDevice } from '../../host/env/device.js';
 import { ScoutfsError } from '../../host/observe/errors.js';
-import { Victim } from '../lib/damage.js';
+import { VolumeEditor } from '../lib/damage.js';
 import { OverlayDevice } from '../lib/overlay.js';
-import { addCompactions, addFreeing, addMerge, enrich } from '../lib/rich.js';
+import { addCompactions, addFreeing, addMerge, addSamples } from '../lib/samples.js';
 import { skipWithoutZstd, tempDir, unpackFixture } from '../lib/shared.js';
 
 const ROUNDS = 25;
@@ -54,7 +54,7 @@ class WatchedDevice extends OverlayDevice {
   }
 }
 
-t.test('hostile', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
+t.test('malformed volumes', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
   const { dir, remove } = tempDir('scoutfs-hostile');
   mkdirSync(join(dir, 'v'));
   const paths = unpackFixture('wire-two-nodes', join(dir, 'v'));
@@ -65,10 +65,10 @@ t.test('hostile', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
     await data.close();
     remove();
   });
-  const rich = new Victim(new OverlayDevice(meta), new OverlayDevice(data));
-  enrich(rich);
+  const samples = new VolumeEditor(new OverlayDevice(meta), new OverlayDevice(data));
+  addSamples(samples);
   const states = [addMerge, addFreeing, addCompactions].map((build) => {
-    const v = rich.fork();
+    const v = samples.fork();
     build(v);
     return v;
   });
@@ -96,14 +96,14 @@ t.test('hostile', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
         if (r.findings.length > 0) found++;
       }
     }
-    t.ok(found > ROUNDS * states.length / 2, `damage was found in ${found} volumes`);
+    t.ok(found > ROUNDS * states.length / 2, `corruption was found in ${found} volumes`);
   });
 
   await t.test('random words in the super block', async (t) => {
     const random = randomFrom(SEED + 1);
     let found = 0;
     for (let round = 0; round < ROUNDS; round++) {
-      const v = rich.fork();
+      const v = samples.fork();
       v.editSmall('meta', 16, (b) => {
         b.setUint32(40 + random(1440), random(2 ** (1 + random(31))), true);
       });
@@ -111,36 +111,36 @@ t.test('hostile', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
       t.notOk(r.findings.some((f) => f.id === 'CHK_INTERNAL'), `round ${round}`);
       if (r.findings.length > 0) found++;
     }
-    t.ok(found > ROUNDS / 3, `damage was found in ${found} volumes`);
+    t.ok(found > ROUNDS / 3, `corruption was found in ${found} volumes`);
   });
 
   await t.test('a block that cannot be read', async (t) => {
-    const blkno = rich.sb().fsRoot.ref.blkno;
-    const r = await checkVolume(new FailingDevice(rich.meta, blkno * 65536), rich.data);
+    const blkno = samples.sb().fsRoot.ref.blkno;
+    const r = await checkVolume(new FailingDevice(samples.meta, blkno * 65536), samples.data);
     t.strictSame(r.findings.map((f) => f.id), ['CHK_BLOCK_READ']);
-    t.ok(r.notes.some((n) => n.id === 'CHK_SKIPPED'), 'says what was left out');
-    const s = await checkVolume(new FailingDevice(rich.meta, 65536), rich.data);
+    t.ok(r.notes.some((n) => n.id === 'CHK_SKIPPED'), 'reports what was skipped');
+    const s = await checkVolume(new FailingDevice(samples.meta, 65536), samples.data);
     t.strictSame(s.findings.map((f) => f.id), ['CHK_BLOCK_READ'], 'the super block');
   });
 
   await t.test('devices that are too small', async (t) => {
-    const tiny = new OverlayDevice(rich.meta, 4096);
-    const r = await checkVolume(tiny, rich.data);
+    const tiny = new OverlayDevice(samples.meta, 4096);
+    const r = await checkVolume(tiny, samples.data);
     t.strictSame(r.findings.map((f) => f.id), ['CHK_SUPER_SIZE']);
-    const short = new OverlayDevice(rich.data, 1 << 20);
-    const s = await checkVolume(rich.meta, short);
+    const short = new OverlayDevice(samples.data, 1 << 20);
+    const s = await checkVolume(samples.meta, short);
     t.strictSame([...new Set(s.findings.map((f) => f.id))], ['CHK_SUPER_SIZE']);
   });
 
   await t.test('the memory limit', async (t) => {
-    await t.rejects(checkVolume(rich.meta, rich.data, { memoryLimitBytes: 300000 }),
+    await t.rejects(checkVolume(samples.meta, samples.data, { memoryLimitBytes: 300000 }),
       { code: 'CHECK_MEMORY', errno: 'ENOMEM' });
-    const r = await checkVolume(rich.meta, rich.data, { memoryLimitBytes: 8 << 20 });
+    const r = await checkVolume(samples.meta, samples.data, { memoryLimitBytes: 8 << 20 });
     t.strictSame(r.findings, [], 'a small volume needs little');
   });
 
-  await t.test('findings say where', async (t) => {
-    const v = rich.fork();
+  await t.test('findings include their location', async (t) => {
+    const v = samples.fork();
     const ino = v.sb().nextIno - 1024 + 5;
     v.editValue({ zone: 16, first: BigInt(ino), type: 4 }, (b) => { b.setUint8(0, 77); });
     v.editValue({ zone: 16, first: 1n, type: 4 }, (b) => { b.setUint8(0, 77); });
@@ -150,7 +150,7 @@ t.test('hostile', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
   });
 
   await t.test('more findings than are kept', async (t) => {
-    const v = rich.fork();
+    const v = samples.fork();
     v.editBlock(v.sb().fsRoot.ref.blkno, (b) => {
       for (let i = 0; i < b.getUint16(34, true); i++) b.setUint8(48 + i * 56 + 52, 1);
     });

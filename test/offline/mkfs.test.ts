@@ -157,7 +157,7 @@ const REFUSALS: Refusal[] = [
   { what: 'small devices without -A', opts: { allowSmallSize: false }, code: 'DEVICE_TOO_SMALL' },
   { what: 'metadata of 1032 blocks', meta: 1032 * 65536, code: 'DEVICE_TOO_SMALL' },
   { what: 'metadata of 64 MiB', meta: 64 * MIB, code: 'DEVICE_TOO_SMALL' },
-  { what: 'metadata without a byte', meta: 0, code: 'DEVICE_TOO_SMALL' },
+  { what: 'empty metadata device', meta: 0, code: 'DEVICE_TOO_SMALL' },
   { what: 'data of 64 blocks', data: 64 * 4096, code: 'DEVICE_TOO_SMALL' },
   { what: 'a limit that leaves too little', opts: { maxMetaBytes: MIB }, code: 'DEVICE_TOO_SMALL' },
   { what: 'zones of less than 4 GiB', data: 16 * GIB, opts: { zoneBlocks: 1048575 },
@@ -176,7 +176,7 @@ const REFUSALS: Refusal[] = [
   { what: 'version 3', opts: { fmtVers: 3 }, code: 'BAD_VERSION' },
 ];
 
-t.test('refusals, with nothing written', async (t) => {
+t.test('invalid parameters are rejected, and nothing is written', async (t) => {
   const { dir, remove } = tempDir('scoutfs-mkfs');
   t.teardown(remove);
   for (const r of REFUSALS) {
@@ -191,7 +191,7 @@ t.test('refusals, with nothing written', async (t) => {
   }
 });
 
-t.test('the least sizes that hold a volume', async (t) => {
+t.test('minimum device sizes', async (t) => {
   const { dir, remove } = tempDir('scoutfs-mkfs');
   t.teardown(remove);
   const meta = await imageDevice(dir, 'meta.img', 1033 * 65536);

@@ -58,7 +58,7 @@ async function volume(dir: string): Promise<{ meta: Device; data: Device }> {
   return { meta, data };
 }
 
-t.test('a data device has no more than its super block', async (t) => {
+t.test('a data device prints only its super block', async (t) => {
   const { dir, remove } = tempDir('scoutfs-print');
   t.teardown(remove);
   const { meta, data } = await volume(dir);
@@ -79,7 +79,7 @@ t.test('checksums are shown, not enforced', async (t) => {
   await data.close();
 });
 
-t.test('references that lead nowhere, in circles, or to the wrong level', async (t) => {
+t.test('dangling, cyclic and wrong-level references', async (t) => {
   const { dir, remove } = tempDir('scoutfs-print');
   t.teardown(remove);
   const { meta, data } = await volume(dir);
@@ -105,7 +105,7 @@ t.test('references that lead nowhere, in circles, or to the wrong level', async 
   await data.close();
 });
 
-t.test('random damage ends in text, not in a crash', { skip: skipWithoutZstd() }, async (t) => {
+t.test('random corruption does not crash print', { skip: skipWithoutZstd() }, async (t) => {
   const { dir, remove } = tempDir('scoutfs-print');
   t.teardown(remove);
   const { meta } = unpackFixture('empty-mounted', dir);
@@ -125,7 +125,7 @@ t.test('random damage ends in text, not in a crash', { skip: skipWithoutZstd() }
     if (!text.includes('quorum blkno 31')) t.fail(`round ${round}`);
     await writeBlock(dev, 'large', blkno, good);
   }
-  t.equal(dump(dev).problems, 0, 'and all is well again');
+  t.equal(dump(dev).problems, 0, 'and prints cleanly again');
   await dev.close();
 });
 
@@ -143,7 +143,7 @@ t.test('vectors: srch_entries', async (t) => {
   }
 });
 
-t.test('lines of tokens', async (t) => {
+t.test('wrapping tokens into lines', async (t) => {
   t.strictSame(tokenLines('  x: ', [], 3), { text: '  x: ', counted: true });
   const tokens = Array.from({ length: 30 }, (_, i) => `${1000 + i},${i}`);
   const { text } = tokenLines('  x: ', tokens, 3);

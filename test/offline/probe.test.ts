@@ -48,7 +48,7 @@ t.test('signatures', async (t) => {
   }
 });
 
-t.test('nothing', async (t) => {
+t.test('no signature', async (t) => {
   const { dir, remove } = tempDir('scoutfs-probe');
   t.teardown(remove);
   for (const size of [0, 100, 4096, 65536, 135 * 1024, 200001, SIZE]) {
@@ -58,7 +58,7 @@ t.test('nothing', async (t) => {
   }
 });
 
-t.test('mkfs refuses what the probe finds, unless forced', async (t) => {
+t.test('mkfs refuses a device with a signature, unless forced', async (t) => {
   const { dir, remove } = tempDir('scoutfs-probe');
   t.teardown(remove);
   const opts = { slots: [{ nr: 0, addr: 0x7f000001, port: 5000 }], allowSmallSize: true };
@@ -77,7 +77,7 @@ t.test('mkfs refuses what the probe finds, unless forced', async (t) => {
   await data.close();
 });
 
-t.test('the real tools', async (t) => {
+t.test('signatures written by the real tools', async (t) => {
   const { dir, remove } = tempDir('scoutfs-probe');
   t.teardown(remove);
   const tools: [what: RegExp, cmd: string, args: string[]][] = [

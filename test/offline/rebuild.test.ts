@@ -30,7 +30,7 @@ function itemsOf(meta: Device, sb: SuperBlock): string {
   return hash.digest('hex');
 }
 
-t.test('trees written anew for smaller devices', { skip: skipWithoutZstd() }, async (t) => {
+t.test('trees are rebuilt for smaller devices', { skip: skipWithoutZstd() }, async (t) => {
   const { dir, remove } = tempDir('scoutfs-dump');
   t.teardown(remove);
   // Two mounts, one crashed, and everything there is.

@@ -33,7 +33,7 @@ export class Archive implements ArchiveWatcher {
     const wait = waiters.wait.bind(waiters);
     waiters.wait = (ino, block, op) => {
       if (!this.serving.has(ino)) {
-        this.serving.set(ino, this.bringBack(ino));
+        this.serving.set(ino, this.recall(ino));
       }
       return wait(ino, block, op);
     };
@@ -46,7 +46,7 @@ export class Archive implements ArchiveWatcher {
     return archive;
   }
 
-  /** Resolves when nobody waits any more. */
+  /** Resolves when no waiter is left. */
   async idle(): Promise<void> {
     while (this.serving.size > 0) await Promise.all(this.serving.values());
   }
@@ -81,17 +81,17 @@ export class Archive implements ArchiveWatcher {
   }
 
   /**
-   * All that is waited for in a file, in pieces. Ends in the tick in which it finds that nobody
-   * waits: whoever comes after that is served anew.
+   * Recalls all awaited blocks of a file, in pieces. Returns in the tick in which it finds no
+   * waiter: a later waiter starts a new recall.
    */
-  private async bringBack(ino: number): Promise<void> {
+  private async recall(ino: number): Promise<void> {
     const { m, m: { client: { fs: { waiters } } } } = this;
-    // Whoever waits is registered in this tick.
+    // Waiters are registered in this tick.
     await Promise.resolve();
     try {
       for (let [w] = waiters.of(ino); w !== undefined; [w] = waiters.of(ino)) {
         try {
-          await this.bringBackAt(ino, w.block);
+          await this.recallAt(ino, w.block);
         } catch (e) {
           if (asScoutfsError(e).errno === 'ENOENT') return;
           await m.process.env.clock.sleep(AGAIN_MS);
@@ -102,14 +102,14 @@ export class Archive implements ArchiveWatcher {
     }
   }
 
-  private async bringBackAt(ino: number, block: number): Promise<void> {
+  private async recallAt(ino: number, block: number): Promise<void> {
     const { m, calls } = this;
     const { dataVersion } = await calls.stat(ino);
     const size = Number((await m.kernel.getattr(ino)).size);
     this.fill = this.fill % 250 + 1;
     const bytes = new Uint8Array(Math.max(0, size - block * BLOCK)).fill(this.fill);
     if (bytes.length === 0) {
-      // What lies behind the end may have been given space, which a punch refuses.
+      // Blocks past EOF may have been allocated, which a punch rejects.
       await calls.release(ino, block, 1, dataVersion);
       await calls.punch(ino, block, 1, dataVersion);
     } else await calls.stage(ino, block, bytes, dataVersion);
@@ -123,7 +123,7 @@ function changeOf({ call, file, source, staged }: ArchiveStep): Change {
   switch (call.name) {
     case 'RELEASE': {
       const lost = [...was].filter((b) => !is.has(b));
-      // Behind the end of a file that is offline as a whole nothing stays.
+      // A fully offline file keeps nothing past EOF.
       return lost.length > 0 ? { what: 'punch', ino, blocks: lost }
         : { what: 'release', ino, blocks: [...is].filter((b) => !was.has(b)) };
     }

@@ -60,7 +60,7 @@ async function readInode(m: SimMount, ino: number, mode: number, found: Found,
   }
 }
 
-/** What is offline is not read: nobody would bring it back. */
+/** Offline data is not read: no agent would stage it. */
 async function readFile(m: SimMount, n: FoundInode): Promise<void> {
   const { version, ...layout } = await layoutOf(m, n.ino);
   n.version = version;
@@ -163,8 +163,8 @@ function show(b: Uint8Array): string {
 }
 
 /**
- * What was found, as a state that later changes start from. Which blocks exist tells the
- * model's state that it equals, or that they hold something.
+ * The recovered files, as the base state for later changes. A block exists if the matching model
+ * state has it, or if it holds data.
  */
 export function adopt(found: Found, state: State): State {
   const start: State = new Map();

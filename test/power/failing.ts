@@ -30,25 +30,26 @@ export interface FailFigures {
 }
 
 /** Which operations fail, and how many in a hundred of them. */
-interface Trouble {
+interface Fault {
   readonly kinds: ReadonlySet<DeviceIo['kind']>;
   readonly devices: ReadonlySet<string>;
   readonly percent: number;
-  readonly lastsMs: number;
+  readonly durationMs: number;
   /** At most so many. */
   readonly most: number;
   /** What was written before a failed flush is gone; else the device keeps trying. */
   readonly loses: boolean;
 }
 
-function drawTrouble(below: (n: number) => number): Trouble {
+function drawFault(below: (n: number) => number): Fault {
   const kinds = [['read'], ['write'], ['flush'], ['write', 'flush'], ['read', 'write', 'flush']] as
     const;
   const devices = [['meta'], ['data'], ['meta', 'data']] as const;
   const once = below(2) === 0;
   return {
     kinds: new Set(kinds[below(kinds.length)]), devices: new Set(devices[below(devices.length)]),
-    percent: once ? 5 : [30, 100][below(2)] ?? 100, lastsMs: [5, 500, 5000, 20_000][below(4)] ?? 5,
+    percent: once ? 5 : [30, 100][below(2)] ?? 100,
+    durationMs: [5, 500, 5000, 20_000][below(4)] ?? 5,
     most: once ? 1 : Infinity, loses: below(2) === 0,
   };
 }
@@ -65,13 +66,13 @@ export async function failingRun(seed: number, figures: FailFigures): Promise<vo
   figures.seeds += 1;
   try {
     for (let round = 0; round < 3; round++) {
-      const trouble = drawTrouble(below);
-      startTrouble(v, trouble, below, figures);
+      const fault = drawFault(below);
+      startFault(v, fault, below, figures);
       const work = new Work(m, model, {
         below, ops: 10 + below(40), workers: 1 + below(5), failing: true,
       });
       const done = work.run();
-      await w.clock.advance(trouble.lastsMs);
+      await w.clock.advance(fault.durationMs);
       v.meta.faults = null;
       v.data.faults = null;
       await w.run(done);
@@ -100,7 +101,7 @@ export async function failingRun(seed: number, figures: FailFigures): Promise<vo
   if (wrong.length > 0) throw new Violation([`${at}: check`, ...wrong].join('\n    '));
 }
 
-function startTrouble(v: SimVolume, t: Trouble, below: (n: number) => number,
+function startFault(v: SimVolume, t: Fault, below: (n: number) => number,
   figures: FailFigures): void {
   let left = t.most;
   for (const d of [v.meta, v.data]) {

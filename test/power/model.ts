@@ -287,7 +287,7 @@ export interface Moment {
 }
 
 export class Model {
-  /** All changes made: what a mount that goes on must show. */
+  /** The state after all changes, which a running mount must show. */
   readonly now: State;
   private readonly base: State;
   private readonly noted: Noted[] = [];

@@ -9,7 +9,7 @@ import t from 'tap';
 import { DataBuffer } from '../../host/disk/data_buffer.js';
 import type { Mutation as Rule } from '../cluster/mutation_kit.js';
 import { patch } from '../cluster/mutation_kit.js';
-import { ARCHIVE_MUTATIONS, USED_AGAIN } from '../cluster/mutations_archive.js';
+import { ARCHIVE_MUTATIONS, EARLY_REUSE } from '../cluster/mutations_archive.js';
 import { nightly } from '../lib/mounted.js';
 import { failingRun } from './failing.js';
 import type { Figures } from './power.js';
@@ -31,7 +31,7 @@ const LOSING_SEED = 20;
  */
 const ARCHIVE_RULES: readonly (readonly [Rule, number])[] = [
   ...ARCHIVE_MUTATIONS.filter((m) => m.name === 'release-stays-online').map((m) => [m, 1] as const),
-  [USED_AGAIN, 20],
+  [EARLY_REUSE, 20],
 ];
 
 t.setTimeout(LONG ? 4 * 3600 * 1000 : 240_000);
@@ -46,7 +46,7 @@ async function violations(run: Promise<void>): Promise<string[]> {
   }
 }
 
-t.test('random cuts', async (t) => {
+t.test('random power failures', async (t) => {
   const figures = newFigures();
   for (let seed = 1; seed <= SEEDS; seed++) {
     t.strictSame(await violations(randomCuts({ seed, figures })), [], `seed ${seed}`);
@@ -57,7 +57,7 @@ t.test('random cuts', async (t) => {
   t.ok(figures.nested > 0 && figures.unitsLost > SEEDS);
 });
 
-t.test('a cut at every write and flush', async (t) => {
+t.test('a power failure at every write and flush', async (t) => {
   const figures = newFigures();
   for (let seed = 1; seed <= WORKLOADS; seed++) {
     t.strictSame(await violations(everyEvent({ seed, figures })), [], `workload ${seed}`);
@@ -66,7 +66,7 @@ t.test('a cut at every write and flush', async (t) => {
   t.notOk(harmlessTooOften(figures), 'cuts put something at risk');
 });
 
-t.test('the same seed is the same run', async (t) => {
+t.test('a run is determined by its seed', async (t) => {
   const runs: Figures[] = [];
   for (let i = 0; i < 2; i++) {
     const figures = newFigures();
@@ -87,7 +87,7 @@ t.test('each missing flush is detected', async (t) => {
   }
 });
 
-t.test('broken rules of the archive are seen', async (t) => {
+t.test('archive mutations are detected', async (t) => {
   for (const [m, first] of ARCHIVE_RULES) {
     const { name } = m;
     const undo = m.apply();
@@ -104,7 +104,7 @@ t.test('broken rules of the archive are seen', async (t) => {
   }
 });
 
-t.test('a failed flush that is taken for done is seen', async (t) => {
+t.test('an ignored flush error is detected', async (t) => {
   const undo = patch(DataBuffer, 'writeAgain', () => () => Promise.resolve());
   let seen = 0;
   try {

@@ -234,7 +234,7 @@ export class PowerRun {
     await this.cycle(w, v, { model, moment: i.moment }, i.at, i.depth);
   }
 
-  /** Holds what was found against the model's boundaries. @returns the state to go on with */
+  /** Compares the recovered state with the model's boundaries. @returns the new base state */
   private compare(found: Found, old: { model: Model; moment: Moment }, at: string): State {
     const { model, moment } = old;
     let least: string[] | null = null;

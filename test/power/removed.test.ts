@@ -38,7 +38,7 @@ interface Full {
   rest: number;
 }
 
-/** A volume without free data blocks, and a mount that has just been told so. */
+/** A volume without free data blocks, and a mount that has just got ENOSPC. */
 async function fullVolume(): Promise<Full> {
   const w = new SimWorld(SEED);
   const v = await simVolume(w, { dataBytes: 64 * MIB });
@@ -66,7 +66,7 @@ function write(f: Full, ino = f.rest): Promise<unknown> {
 }
 
 for (const lateMs of [0, 20, 200, 450]) {
-  t.test(`the kernel lets go ${lateMs} ms after the removal`, async (t) => {
+  t.test(`the kernel drops the inode ${lateMs} ms after the removal`, async (t) => {
     const f = await fullVolume();
     const { w, m, large } = f;
     m.kernel.release(large);
@@ -80,7 +80,7 @@ for (const lateMs of [0, 20, 200, 450]) {
   });
 }
 
-t.test('fallocate is the first that needs the space', async (t) => {
+t.test('fallocate is the first call that needs the space', async (t) => {
   const f = await fullVolume();
   const { w, m, large, rest } = f;
   m.kernel.release(large);
@@ -99,9 +99,9 @@ t.test('a removed file that is open keeps its space until it is closed', async (
     const startMs = w.clock.monotonicMs();
     t.equal(await errnoOf(w.run(write(f))), 'ENOSPC', `the ${which} write`);
     const tookMs = w.clock.monotonicMs() - startMs;
-    t.ok(tookMs < FULL_MAX_MS, `is told after ${tookMs} ms`);
+    t.ok(tookMs < FULL_MAX_MS, `fails after ${tookMs} ms`);
   }
-  // at once: before anybody looks again by himself
+  // at once: before the next periodic check
   m.client.fs.release(large, 0);
   m.kernel.release(large);
   w.clock.after(5, () => { m.kernel.forget(large); });
@@ -123,7 +123,7 @@ t.test('another mount has the removed file in its cache', async (t) => {
   await end(f);
 });
 
-t.test('files that come and go without data keep nobody waiting', async (t) => {
+t.test('creating and removing empty files does not prolong a wait for space', async (t) => {
   const f = await fullVolume();
   const { w, m } = f;
   let going = true;

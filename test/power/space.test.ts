@@ -32,7 +32,7 @@ Promise<{ mib: number; error: string }> {
   }
 }
 
-t.test('a file is written and removed again and again', async (t) => {
+t.test('a file is written and removed repeatedly', async (t) => {
   const w = new SimWorld(1);
   const v = await simVolume(w, { dataBytes: 64 * MIB });
   const m = await w.run(SimMount.start(w.host(1), v));
@@ -43,12 +43,12 @@ t.test('a file is written and removed again and again', async (t) => {
   t.equal((await write(w, m, 'all', 100)).error, 'ENOSPC');
   const startMs = w.clock.monotonicMs();
   t.equal((await write(w, m, 'more', 100)).error, 'ENOSPC');
-  t.ok(w.clock.monotonicMs() - startMs < FULL_MAX_MS, 'a full volume says so soon');
+  t.ok(w.clock.monotonicMs() - startMs < FULL_MAX_MS, 'a full volume fails promptly');
   await w.run(m.unmount());
   t.strictSame((await checkVolume(v.meta, v.data)).findings, []);
 });
 
-t.test('mounts share what there is', async (t) => {
+t.test('mounts share the free space', async (t) => {
   const w = new SimWorld(2);
   const v = await simVolume(w, { dataBytes: 128 * MIB });
   const a = await w.run(SimMount.start(w.host(1), v));

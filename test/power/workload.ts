@@ -281,7 +281,7 @@ export class Work {
     });
   }
 
-  /** Blocks of a temporary file go behind the end of a file, or to where it is offline. */
+  /** Moves blocks of a temporary file to past EOF of a file, or over its offline blocks. */
   async move(): Promise<void> {
     await this.onArchived('move', async ({ ino, version, size }) => {
       const { ino: from } = await this.k.tmpfile(ROOT_INO, 0o600, (a) => {

@@ -26,7 +26,7 @@ async function names(m: SimMount, world: SimWorld): Promise<string[]> {
 }
 
 /** Mounts, writes, cuts the power, recovers. @returns the trace */
-async function story(t: Test, seed: number): Promise<{ trace: string; names: string[] }> {
+async function scenario(t: Test, seed: number): Promise<{ trace: string; names: string[] }> {
   const w = new SimWorld(seed, { latencyMaxMs: 2 });
   const v = await simVolume(w);
   const trace = w.trace();
@@ -46,10 +46,10 @@ async function story(t: Test, seed: number): Promise<{ trace: string; names: str
   return { trace: trace(), names: found };
 }
 
-t.test('a run is its seed', async (t) => {
-  const first = await story(t, 1);
-  t.strictSame(await story(t, 1), first, 'the same seed, the same writes at the same times');
-  t.not((await story(t, 2)).trace, first.trace, 'another seed, another run');
+t.test('a run is determined by its seed', async (t) => {
+  const first = await scenario(t, 1);
+  t.strictSame(await scenario(t, 1), first, 'the same seed, the same writes at the same times');
+  t.not((await scenario(t, 2)).trace, first.trace, 'another seed, another run');
   t.strictSame(first.names, ['a', 'b', 'c'], 'what was synced is there, and no more');
 });
 
@@ -63,7 +63,7 @@ t.test('a killed mount is fenced by the next one on its host', async (t) => {
   dead.crash();
   const writes = v.meta.stats.writes;
   await w.clock.advance(60_000);
-  t.equal(v.meta.stats.writes, writes, 'the dead write nothing');
+  t.equal(v.meta.stats.writes, writes, 'dead mounts write nothing');
   const next = await w.run(SimMount.start(w.host(1), v));
   t.strictSame(await names(next, w), ['kept']);
   await w.run(next.unmount());
@@ -83,7 +83,7 @@ t.test('three mounts on two hosts', async (t) => {
   b.crash();
   await w.clock.advance(60_000);
   await w.run(c.kernel.unlink(ROOT_INO, 'x1'));
-  t.equal((await names(a, w)).length, 8, 'what the dead held was given back');
+  t.equal((await names(a, w)).length, 8, 'the dead mount was reclaimed');
   await w.run(c.unmount());
   await w.run(a.unmount());
   t.strictSame(await findings(v), []);

@@ -60,7 +60,7 @@ function rightsIn({ files }: Contents, user: User): (ino: number) => number {
   return rights;
 }
 
-/** The inodes that give somebody a right that they did not give before, with an example. */
+/** The inodes that grant a user a permission that they did not grant before, with an example. */
 export function widerAccess(before: Contents, after: Contents): Map<number, string> {
   const wider = new Map<number, string>();
   for (const user of USERS) {

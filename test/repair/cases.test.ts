@@ -1,5 +1,5 @@
 /**
- * Repair of particular damage, and its refusals, on a small volume written by upstream.
+ * Repair of particular corruption, and its refusals, on a small volume written by upstream.
  */
 import { mkdtempSync } from 'node:fs';
 import { join } from 'node:path';
@@ -11,10 +11,10 @@ import type { RepairOptions } from '../../host/offline/repair.js';
 import { FS_CASES } from '../offline/damage_fs.js';
 import { BLOCK_CASES } from '../offline/damage_blocks.js';
 import { FREE_CASES } from '../offline/damage_server.js';
-import { Victim, viewOf } from '../lib/damage.js';
+import { VolumeEditor, viewOf } from '../lib/damage.js';
 import { MemDevice } from '../lib/memdevice.js';
 import { skipUnlessNightly } from '../lib/mounted.js';
-import { enrich, xattrItems } from '../lib/rich.js';
+import { addSamples, xattrItems } from '../lib/samples.js';
 import { skipWithoutZstd, tempDir } from '../lib/shared.js';
 import { Disk, Pair } from './disk.js';
 import { contentsOf } from './oracle.js';
@@ -27,12 +27,12 @@ void t.test('repair', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
   const { dir, remove } = tempDir('scoutfs-repair');
   t.teardown(remove);
   const base = (await upstreamVolume('wire-two-nodes', dir)).fork();
-  const rich = enrich(new Victim(base.meta, base.data));
-  base.data.poke(rich.blkno * BLOCK_SM_SIZE, new Uint8Array(3 * BLOCK_SM_SIZE).fill(1));
+  const samples = addSamples(new VolumeEditor(base.meta, base.data));
+  base.data.poke(samples.blkno * BLOCK_SM_SIZE, new Uint8Array(3 * BLOCK_SM_SIZE).fill(1));
 
-  const damaged = (hurt: (v: Victim, pair: Pair) => void): Pair => {
+  const damaged = (corrupt: (v: VolumeEditor, pair: Pair) => void): Pair => {
     const pair = base.fork();
-    hurt(new Victim(pair.meta, pair.data), pair);
+    corrupt(new VolumeEditor(pair.meta, pair.data), pair);
     pair.power.operations = 0;
     return pair;
   };
@@ -49,33 +49,33 @@ void t.test('repair', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
     await t.rejects(pair.repair(opts), { code, message });
     t.equal(pair.power.operations, 0, 'nothing was written');
   };
-  const loseAllocator = (v: Victim, { meta }: Pair): void => {
+  const loseAllocator = (v: VolumeEditor, { meta }: Pair): void => {
     meta.poke(v.sb().dataAlloc.root.ref.blkno * BLOCK_LG_SIZE, ZEROS);
   };
-  const fileExtent = { zone: 16, first: BigInt(rich.file), type: 28, second: 2n };
+  const fileExtent = { zone: 16, first: BigInt(samples.file), type: 28, second: 2n };
   const blank = (like: Disk): Disk =>
     new Disk(new MemDevice('blank', like.sizeBytes), new Set(), like.power);
 
   await t.test('a directory loop goes to lost+found with its contents', async (t) => {
     const loop = FS_CASES.find((c) => c.what === 'a directory inside itself');
-    const pair = damaged((v) => loop?.hurt(v, rich));
+    const pair = damaged((v) => loop?.corrupt(v, samples));
     const [loss = '', ...others] = await repaired(pair);
     t.match(loss, /^lost\+found \S+ \/lost\+found\/#\d+$/);
     t.strictSame(others, []);
     const { files } = await contentsOf(pair.meta);
-    t.ok(files.has(rich.dir) && files.has(rich.subdir), 'both directories exist');
+    t.ok(files.has(samples.dir) && files.has(samples.subdir), 'both directories exist');
   });
 
   await t.test('a file that lacks an extent never gets a hole', async (t) => {
-    const online = (v: Victim): void => {
+    const online = (v: VolumeEditor): void => {
       v.removeItem(fileExtent);
       v.removeItem({ ...fileExtent, second: 13n });
       v.removeItem({ ...fileExtent, second: 14n });
       v.editValue({ ...fileExtent, type: 4, second: 0n }, (b) => { b.setBigUint64(40, 0n, true); });
     };
-    const record = (version: number) => (v: Victim): void => {
+    const record = (version: number) => (v: VolumeEditor): void => {
       online(v);
-      v.addItems(...xattrItems(rich.file, 9, `scoutfs.hide.arc.${version}`, Buffer.from('{}')));
+      v.addItems(...xattrItems(samples.file, 9, `scoutfs.hide.arc.${version}`, Buffer.from('{}')));
     };
     t.strictSame(await repaired(damaged(online)), ['removed /big file'], 'without a copy');
     t.strictSame(await repaired(damaged(record(0))), ['offline /big file'], 'archived');
@@ -84,20 +84,20 @@ void t.test('repair', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
   });
 
   await t.test('malformed items lose only what users could see of them', async (t) => {
-    const hurt = (...whats: string[]): Pair => damaged((v) => {
-      for (const what of whats) FS_CASES.find((c) => c.what === what)?.hurt(v, rich);
+    const corrupt = (...whats: string[]): Pair => damaged((v) => {
+      for (const what of whats) FS_CASES.find((c) => c.what === what)?.corrupt(v, samples);
     });
-    t.strictSame(await repaired(hurt('padding of an extent', 'padding', 'used twice')), []);
-    t.strictSame(await repaired(hurt('a total that is no number', 'an unknown name space')),
+    t.strictSame(await repaired(corrupt('padding of an extent', 'padding', 'used twice')), []);
+    t.strictSame(await repaired(corrupt('a non-numeric total', 'an unknown name space')),
       ['xattrs /big file']);
   });
 
   await t.test('two files with one block stop the repair', async (t) => {
     const pair = damaged((v) => {
-      v.editValue({ zone: 16, first: BigInt(rich.orphan), type: 28 }, (b) => {
-        DataExtentVal.write(b, 0, { blkno: rich.blkno, flags: 0 });
+      v.editValue({ zone: 16, first: BigInt(samples.orphan), type: 28 }, (b) => {
+        DataExtentVal.write(b, 0, { blkno: samples.blkno, flags: 0 });
       });
-      v.editValue({ zone: 16, first: BigInt(rich.orphan), type: 4 }, (b) => {
+      v.editValue({ zone: 16, first: BigInt(samples.orphan), type: 4 }, (b) => {
         b.setUint32(72, 1, true);
       });
     });
@@ -128,7 +128,8 @@ void t.test('repair', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
 
   await t.test('a bad root of a tree without files loses nothing', async (t) => {
     const pair = (await upstreamVolume('wire-two-nodes', mkdtempSync(join(dir, 'root')))).fork();
-    pair.meta.poke(new Victim(pair.meta, pair.data).sb().fsRoot.ref.blkno * BLOCK_LG_SIZE, ZEROS);
+    pair.meta.poke(new VolumeEditor(pair.meta, pair.data).sb().fsRoot.ref.blkno * BLOCK_LG_SIZE,
+      ZEROS);
     t.strictSame(await repaired(pair), []);
   });
 
@@ -142,10 +143,10 @@ void t.test('repair', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
     const { losses } = await loseRoot(BLOCK_LG_SIZE).repair();
     const [loss, ...others] = losses.filter((l) => l.kind === 'unknown');
     t.strictSame([loss?.paths, others], [['/'], []]);
-    t.ok(loss?.inodeRanges?.some(([first, last]) => first <= rich.file && rich.file <= last));
+    t.ok(loss?.inodeRanges?.some(([first, last]) => first <= samples.file && samples.file <= last));
   });
 
-  await t.test('a bad quorum block is all that is written', async (t) => {
+  await t.test('repairing a bad quorum block writes nothing else', async (t) => {
     const pair = damaged((_, { meta }) => {
       meta.poke(SUPER_OFFSET + BLOCK_SM_SIZE, new Uint8Array(BLOCK_SM_SIZE).fill(0xee));
     });
@@ -175,13 +176,13 @@ void t.test('repair', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
   await t.test('a data device that starts with other data', async (t) => {
     const pair = damaged((_, { data }) => { data.poke(0, new Uint8Array(1 << 18).fill(7)); });
     await refused(pair, 'WRONG_DEVICE', /--data-overwritten/);
-    const dataOverwrittenBytes = (rich.blkno + 1) * BLOCK_SM_SIZE;
+    const dataOverwrittenBytes = (samples.blkno + 1) * BLOCK_SM_SIZE;
     t.ok((await repaired(pair, { dataOverwrittenBytes })).includes('offline /big file'));
   });
 
-  await t.test('damage with valid checksums', { skip: skipUnlessNightly() }, async (t) => {
+  await t.test('corruption with valid checksums', { skip: skipUnlessNightly() }, async (t) => {
     for (const c of [...BLOCK_CASES, ...FS_CASES, ...FREE_CASES]) {
-      const pair = damaged((v) => { c.hurt(v, rich); });
+      const pair = damaged((v) => { c.corrupt(v, samples); });
       const { status, reason = '', losses } = await pair.repair();
       t.strictSame((await checkVolume(pair.meta, pair.data)).findings, [],
         `${c.id}, ${c.what}: ${status} ${reason}${losses.map((l) => l.kind).join()}`);

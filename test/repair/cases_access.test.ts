@@ -1,5 +1,5 @@
 /**
- * A repair gives nobody more access: ACLs that another mount wrote, and ACLs that are lost.
+ * A repair never widens access: ACLs that another mount wrote, and ACLs that are lost.
  */
 import t from 'tap';
 import { BLOCK_LG_SIZE, ROOT_INO } from '../../host/core/format.js';

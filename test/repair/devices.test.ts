@@ -134,7 +134,7 @@ await t.test('a data device without the volume\'s data is refused', async (t) =>
     all, 'a size that is too small does not excuse the rest');
 });
 
-await t.test('files past the end of a short device are named, and can be given up', async (t) => {
+await t.test('files past the end of a short device are listed, and can be discarded', async (t) => {
   const endBytes = base.dataEnd - 5 * BLOCK_SM_SIZE;
   const cut = cutFiles(base.pair, endBytes);
   t.ok(cut.length > 0 && cut.length < FILES);

@@ -2,7 +2,7 @@
  * Compares a repaired volume with a manifest of the undamaged one, by the rules of recovery.md:
  *
  *   - every difference in contents, attributes, xattrs or names is listed, with a kind that allows it
- *   - nobody has more access than before, and no file has another file's blocks
+ *   - no user has more access than before, and no file has another file's blocks
  *   - `removed` lists no file that a user had deleted
  */
 import { createHash } from 'node:crypto';
@@ -144,9 +144,9 @@ function unexplained(old: FileState, now: FileState, kinds: ReadonlySet<string>)
 }
 
 export interface Damage {
-  /** What is left of the damaged leaves. */
+  /** What is left of the corrupt leaves. */
   leaves: Buffer[];
-  /** A leaf has a flipped bit besides other damage, so `recovered` files may differ in that bit. */
+  /** A leaf has a flipped bit and other corruption, so `recovered` files may differ in that bit. */
   hasHiddenFlip: boolean;
 }
 

@@ -12,10 +12,10 @@ import { runSeed, volumeOfSeed } from './property.js';
 import { agedVolume, volumeMaker } from './volumes.js';
 
 const SEEDS = nightly() ? 500 : 8;
-/** Files from bad leaves on a damaged data device; a leaf without its header and hash table. */
+/** Files from bad leaves on a corrupt data device; a leaf without its header and hash table. */
 const RARE_SEEDS = nightly() ? [] : [47, 107, 171];
 
-void t.test('random damage', { skip: nightly() && skipWithoutZstd() }, async (t) => {
+void t.test('random corruption', { skip: nightly() && skipWithoutZstd() }, async (t) => {
   const { dir, remove } = tempDir('scoutfs-repair');
   t.teardown(remove);
   const make = volumeMaker(dir);

@@ -1,13 +1,13 @@
 /**
- * The property test of repair. A seed picks a volume, and one to three kinds of damage.
+ * The property test of repair. A seed picks a volume, and one to three kinds of corruption.
  *
  *   - the repaired volume is consistent, and every file is identical or named in the report; if
- *     its name is in no damaged leaf either, its directory and a range of inode numbers will do
- *   - nobody has more access than before (oracle.ts has all rules)
+ *     its name is in no corrupt leaf either, its directory and a range of inode numbers will do
+ *   - no user has more access than before (oracle.ts has all rules)
  *   - a short or erased data device is refused until an option gives up its files
  *   - a second repair finds nothing and writes nothing
  *   - after a power failure at any write, the next repair gives the same report and files
- *   - a repair may stop only if several blocks are damaged, and has then written nothing
+ *   - a repair may stop only if several blocks are corrupt, and has then written nothing
  *
  *   node dist/test/repair/property.js [--from 1] [--seeds 500] [--volume NAME] [--verbose]
  *       [--every-write] [--images META,DATA] [--only SEED,SEED...]

@@ -1,5 +1,5 @@
 /**
- * The damage that the property test of repair inflicts. A further kind is one entry in `KINDS`.
+ * The corruption that the property test of repair inflicts. Each kind is an entry in `KINDS`.
  */
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, BlockHeader, QUORUM_BLKNO, QUORUM_BLOCKS, SUPER_BLKNO }
   from '../../host/core/format.js';
@@ -55,7 +55,7 @@ export async function knownOf(base: Pair): Promise<Known> {
   return k;
 }
 
-/** Damages the 4 KiB at an offset. */
+/** Corrupts the 4 KiB at an offset. */
 function damageSector(disk: Disk, offset: number, below: Below): string {
   const bytes = disk.peek(offset, BLOCK_SM_SIZE);
   const how = pick(below,
@@ -70,7 +70,7 @@ function damageSector(disk: Disk, offset: number, below: Below): string {
   return how;
 }
 
-/** One damage. `leaves` are its blocks that hold items. */
+/** One corruption. `leaves` are its blocks that hold items. */
 interface Hit {
   what: string;
   leaves: number[];
@@ -80,7 +80,7 @@ interface Hit {
   isRefused?: boolean;
 }
 
-/** Two thirds of the damage hits leaves with items. */
+/** Two thirds of the corruption hits leaves with items. */
 function someBlock(k: Known, below: Below): { place: string; blkno: number; leaves: number[] } {
   const ofItems = ['the fs tree', 'a log tree'].filter((place) => k.places.has(place));
   const place = pick(below, below(3) > 0 ? ofItems : [...k.places.keys()]);
@@ -184,7 +184,7 @@ const erasedDataDevice: Inflict = (pair, k, below) => {
   };
 };
 
-/** The kinds of damage, and how often each is chosen. */
+/** The kinds of corruption, and how often each is chosen. */
 const KINDS: [weight: number, inflict: Inflict][] = [
   [2, superBlock],
   [1, quorumBlock],
@@ -201,7 +201,7 @@ export const damage: Inflict = (pair, k, below) =>
   pick(below, KINDS.flatMap(([weight, inflict]) => Array<Inflict>(weight).fill(inflict)))(
     pair, k, below);
 
-/** The options for all of the damage. */
+/** The options for all of the corruption. */
 export function optionsFor(k: Known, hits: readonly Hit[]): Partial<RepairOptions> {
   const stated = (key: 'dataOverwrittenBytes' | 'dataTruncatedBytes'): number[] =>
     hits.flatMap(({ options }) => options?.[key] ?? []);

@@ -5,7 +5,7 @@
 import t from 'tap';
 import { BLOCK_LG_SIZE, BLOCK_MAGIC_BTREE, BLOCK_SM_SIZE, INODE_INDEX_ZONE, ROOT_INO } from
   '../../host/core/format.js';
-import { Victim } from '../lib/damage.js';
+import { VolumeEditor } from '../lib/damage.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
 import { compare, contentsOf } from './oracle.js';
@@ -42,7 +42,7 @@ void t.test('reallocated data blocks', async (t) => {
   t.strictSame(before.files.get(secret)?.blocks, blocks, 'the new file has the old blocks');
 
   // Lose the log tree and all its older copies.
-  const { fsRoot } = new Victim(base.meta, base.data).sb();
+  const { fsRoot } = new VolumeEditor(base.meta, base.data).sb();
   for (const blkno of base.meta.written) {
     const block = Buffer.from(base.meta.peek(blkno * BLOCK_LG_SIZE, BLOCK_LG_SIZE));
     const isItemLeaf = block.readUInt32LE(4) === BLOCK_MAGIC_BTREE

@@ -17,8 +17,8 @@ import { makeBases } from '../fuzz/bases.js';
 import { pick } from '../fuzz/values.js';
 import type { Below } from '../fuzz/values.js';
 import { seeded } from '../lib/core.js';
-import { Victim } from '../lib/damage.js';
-import { enrich } from '../lib/rich.js';
+import { VolumeEditor } from '../lib/damage.js';
+import { addSamples } from '../lib/samples.js';
 import { unpackFixture } from '../lib/shared.js';
 import type { SimDevice } from '../lib/sim_device.js';
 import { SimArchive } from '../lib/simarchive.js';
@@ -233,8 +233,8 @@ export function upstreamVolume(name: string, dir: string): Promise<Pair> {
 /** One of upstream's with every kind of item added, and a directory loop. */
 async function loopedVolume(dir: string): Promise<Pair> {
   const pair = (await upstreamVolume('wire-two-nodes', mkdtempSync(join(dir, 'loop')))).fork();
-  const victim = new Victim(pair.meta, pair.data);
-  FS_CASES.find((c) => c.id === 'CHK_DIR_DETACHED')?.hurt(victim, enrich(victim));
+  const editor = new VolumeEditor(pair.meta, pair.data);
+  FS_CASES.find((c) => c.id === 'CHK_DIR_DETACHED')?.corrupt(editor, addSamples(editor));
   return pair;
 }
 

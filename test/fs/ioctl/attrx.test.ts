@@ -31,7 +31,7 @@ async function get(a: Archive, xMask: bigint, xFlags = 0n): Promise<AttrX | stri
   return typeof result === 'string' ? result : InodeAttrX.decode(memory);
 }
 
-t.test('set: checks', async (t) => {
+t.test('set: validation', async (t) => {
   const m = new FakeMount();
   const f = await file(m, 'f');
   const old = await file(m, 'old');
@@ -57,11 +57,11 @@ t.test('set: checks', async (t) => {
   t.strictSame(await get(f, ALL), before, 'nothing was applied');
   await f.f.fallocate(1, 0, BLOCK);
   t.equal(await f.setAttrX({ xMask: VERSION | SIZE, dataVersion: 3n, size: 1n, xFlags: 1n }),
-    'EINVAL', 'reserved blocks are extents too');
+    'EINVAL', 'preallocated blocks are extents too');
   t.strictSame(f.f.bad(), []);
 });
 
-t.test('what is set is what is read', async (t) => {
+t.test('get returns the values that were set', async (t) => {
   const m = new FakeMount({ waitChance: 0.2 });
   const f = await file(m, 'f');
   const { dataSeq } = await f.stat();
@@ -75,11 +75,11 @@ t.test('what is set is what is read', async (t) => {
   t.match(await get(f, ALL), { ...want, dataSeq, onlineBlocks: 0n, offlineBlocks: 6n, bits: 0n });
   t.equal(await f.stage(0, Buffer.alloc(5 * BLOCK + 1, 1)), 5 * BLOCK + 1);
   await f.f.write(0, Buffer.from('new'));
-  t.equal((await f.stat()).dataVersion, 1n, 'behind the last version comes the first');
+  t.equal((await f.stat()).dataVersion, 1n, 'the version wraps around');
   t.strictSame(f.f.bad(), []);
 });
 
-t.test('get: only what was asked for is written', async (t) => {
+t.test('get: only the requested fields are written', async (t) => {
   const m = new FakeMount();
   const f = await file(m, 'f');
   await f.f.write(0, Buffer.alloc(3 * BLOCK, 1));
@@ -122,7 +122,7 @@ t.test('volumes of format version 1', async (t) => {
   t.match(await get(f, 0xffn), { size: 0n });
 });
 
-t.test('the older form', async (t) => {
+t.test('the older ioctl, SETATTR_MORE', async (t) => {
   const m = new FakeMount();
   const f = await file(m, 'f');
   const more = async (fields: Record<string, bigint | number>, flags = O.O_RDWR):

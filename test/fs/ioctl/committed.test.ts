@@ -120,7 +120,7 @@ t.test('WALK_INODES', async (t) => {
   t.equal(x.reads, 0, 'nothing was read for these');
   x.caps = false;
   x.failing = 2;
-  t.strictSame(await walk({}), [100, 101, 102], 'what was stored before an error; for anybody');
+  t.strictSame(await walk({}), [100, 101, 102], 'partial results before an error; unprivileged');
   x.failing = x.reads + 1;
   t.strictSame(await walk({}), ['EIO']);
   t.strictSame(await walk({ entriesPtr: 8n }), ['EFAULT']);

@@ -35,7 +35,7 @@ async function directory(m: FakeMount): Promise<Archive> {
 const retained = (a: Archive, bits: bigint): Promise<number | string> =>
   a.setAttrX({ xMask: 1n << 8n, bits });
 
-t.test('release: checks', async (t) => {
+t.test('release: validation', async (t) => {
   const m = new FakeMount();
   const a = await archive(m, 'f', Buffer.alloc(4 * BLOCK, 1));
   const { dataVersion } = await a.stat();
@@ -44,7 +44,7 @@ t.test('release: checks', async (t) => {
   t.equal(await a.release(0, 1, { offset: 1n }, READER), 'EINVAL');
   t.equal(await a.release(0, 1, { length: 100n }), 'EINVAL');
   t.equal(await a.release(0, 2, { offset: END - B }), 'EINVAL', 'wraps');
-  t.equal(await a.release(0, 1, { offset: END - B }), 0, 'ends where everything ends');
+  t.equal(await a.release(0, 1, { offset: END - B }), 0, 'ends at the maximum offset');
   t.equal(await a.release(0, 1, stale, READER), 'EINVAL', 'mode before version');
   t.equal(await (await directory(m)).release(0, 1), 'EINVAL');
   t.equal(await a.release(0, 1, stale), 'ESTALE');
@@ -56,17 +56,17 @@ t.test('release: checks', async (t) => {
   t.strictSame(a.f.bad(), []);
 });
 
-t.test('release: what it leaves alone', async (t) => {
+t.test('release: what stays unchanged', async (t) => {
   const m = new FakeMount({ waitChance: 0.2 });
   const a = await archive(m, 'f', Buffer.alloc(2 * BLOCK + 100, 1));
   await a.f.fallocate(1, 0, 40 * BLOCK);
   const before = await a.stat();
   const attr = await a.f.attr();
   m.newSeq();
-  t.equal(await a.release(2, 3), 0, 'the last block, and reserved ones behind it');
+  t.equal(await a.release(2, 3), 0, 'the last block, and preallocated ones after it');
   t.strictSame(await a.blocks(), [2, 3]);
   t.equal(await a.release(0, 2), 0);
-  t.strictSame(await a.blocks(), [0, 3], 'with the last online block all behind the end goes');
+  t.strictSame(await a.blocks(), [0, 3], 'releasing the last online block frees all past EOF');
   t.equal(m.alloc.used.size, 0);
   const after = await a.stat();
   t.notOk(after.metaSeq === before.metaSeq, 'meta_seq changed');
@@ -88,7 +88,7 @@ t.test('release: many extents', async (t) => {
   t.strictSame(a.f.bad(), []);
 });
 
-t.test('a read on its way ends before its blocks are given away', async (t) => {
+t.test('an in-flight read completes before its blocks are released', async (t) => {
   const m = new FakeMount();
   const a = await archive(m, 'f', Buffer.alloc(8 * BLOCK, 5));
   const reading = a.f.read(0, 8 * BLOCK);
@@ -96,7 +96,7 @@ t.test('a read on its way ends before its blocks are given away', async (t) => {
   t.ok((await reading).equals(Buffer.alloc(8 * BLOCK, 5)));
 });
 
-t.test('stage: checks', async (t) => {
+t.test('stage: validation', async (t) => {
   const m = new FakeMount();
   const a = await offline(m, 'f', 4 * BLOCK + 100);
   const one = Buffer.alloc(BLOCK, 1);
@@ -121,7 +121,7 @@ t.test('stage: checks', async (t) => {
   t.strictSame(a.f.bad(), []);
 });
 
-t.test('stage: in many transactions, from memory that ends', async (t) => {
+t.test('stage: many transactions, and a source buffer that is too short', async (t) => {
   const m = new FakeMount({ seed: 5, waitChance: 0.1, shortChance: 0.3, dryChance: 0.2 });
   const size = 5 * 1024 * 1024 + 10;
   const a = await offline(m, 'f', size);
@@ -133,11 +133,11 @@ t.test('stage: in many transactions, from memory that ends', async (t) => {
   const after = await a.stat();
   t.strictSame([after.dataVersion, after.dataSeq], [RESTORED, before.dataSeq]);
   await a.f.setattr({ valid: SET_SIZE, size: size + 100 });
-  t.ok((await a.f.read(size, 100)).every((b) => b === 0), 'behind the staged end are zeros');
+  t.ok((await a.f.read(size, 100)).every((b) => b === 0), 'zeros follow the staged data');
   t.strictSame(a.f.bad(), []);
 });
 
-t.test('stage: a device that runs full', async (t) => {
+t.test('stage: the device fills up', async (t) => {
   const m = new FakeMount({ dataBlocks: 1010 });
   const a = await offline(m, 'f', 20 * BLOCK);
   t.equal(await a.stage(0, Buffer.alloc(20 * BLOCK, 1)), 10 * BLOCK, 'what fitted');
@@ -147,7 +147,7 @@ t.test('stage: a device that runs full', async (t) => {
   t.strictSame(a.f.bad(), []);
 });
 
-t.test('move_blocks: checks', async (t) => {
+t.test('move_blocks: validation', async (t) => {
   const m = new FakeMount();
   const from = await archive(m, 'src', Buffer.alloc(4 * BLOCK, 1));
   const part = await archive(m, 'part', Buffer.alloc(BLOCK + 100, 1));
@@ -181,7 +181,7 @@ t.test('move_blocks: checks', async (t) => {
   t.equal(await move({}, a, away), 'ENODATA');
   t.equal(await move({}, away), 'ENODATA');
   const { dataVersion } = await from.stat();
-  t.equal(await move({ flags: 1n, toOff: 4n * B }, away), 'ENOENT', 'behind the offline blocks');
+  t.equal(await move({ flags: 1n, toOff: 4n * B }, away), 'ENOENT', 'past the offline blocks');
   t.equal((await from.stat()).dataVersion, dataVersion + 1n, 'which has changed the source');
   t.equal(await move({ fromOff: B, len: 100n }, a, part), 0, 'a partial last block');
   t.equal((await a.f.attr()).size, 100);
@@ -190,7 +190,7 @@ t.test('move_blocks: checks', async (t) => {
   t.strictSame(a.f.bad(), []);
 });
 
-t.test('move_blocks: many extents, and the way back', async (t) => {
+t.test('move_blocks: many extents, in both directions', async (t) => {
   const m = new FakeMount({ seed: 2, waitChance: 0.1 });
   const from = await archive(m, 'src');
   for (let b = 0; b < 50; b++) await from.f.write(b * 2 * BLOCK, Buffer.alloc(BLOCK, b + 1));
@@ -214,20 +214,20 @@ t.test('move_blocks: many extents, and the way back', async (t) => {
   t.strictSame(a.f.bad(), []);
 });
 
-t.test('move_blocks: staging takes the place of reserved blocks', async (t) => {
+t.test('move_blocks: staging replaces preallocated blocks', async (t) => {
   const m = new FakeMount();
   const a = await offline(m, 'f', 8 * BLOCK);
   await a.f.fallocate(1, 2 * BLOCK, 3 * BLOCK);
   const part = await archive(m, 'part', Buffer.alloc(8 * BLOCK, 4));
   const waiting = a.f.read(6 * BLOCK, BLOCK);
   t.equal(await a.move(part.f, { len: 8n * B, flags: 1n }), 0);
-  t.ok((await waiting).equals(Buffer.alloc(BLOCK, 4)), 'who waited goes on');
+  t.ok((await waiting).equals(Buffer.alloc(BLOCK, 4)), 'the waiter continues');
   t.strictSame(await a.blocks(), [8, 0]);
   t.equal((await a.stat()).dataVersion, RESTORED);
   t.strictSame(a.f.bad(), [], 'no block of the device is lost');
 });
 
-t.test('move_blocks: bytes behind the end of the source stay there', async (t) => {
+t.test('move_blocks: bytes past EOF of the source are not moved', async (t) => {
   const m = new FakeMount();
   const from = await archive(m, 'src', Buffer.from('short'));
   const [blkno] = m.alloc.used;
@@ -241,7 +241,7 @@ t.test('move_blocks: bytes behind the end of the source stay there', async (t) =
   t.ok((await a.f.read(5, BLOCK)).every((b) => b === 0));
 });
 
-t.test('punch_offline: checks', async (t) => {
+t.test('punch_offline: validation', async (t) => {
   const m = new FakeMount();
   const a = await offline(m, 'f', 8 * BLOCK);
   const stale = { dataVersion: RESTORED + 1n };
@@ -267,11 +267,11 @@ t.test('punch_offline: checks', async (t) => {
   t.equal(await a.punch(2, 4), 'EINVAL', 'a block that has space');
   t.strictSame(await a.blocks(), [3, 2], 'what came before it is punched');
   t.equal(await a.punch(0, 2), 0);
-  t.ok((await waiting).every((b) => b === 0), 'who waited sees the hole');
+  t.ok((await waiting).every((b) => b === 0), 'the waiter sees the hole');
   t.strictSame(a.f.bad(), []);
 });
 
-t.test('everybody at once', async (t) => {
+t.test('concurrent operations', async (t) => {
   const m = new FakeMount({ seed: 6, waitChance: 0.2 });
   const a = await archive(m, 'a', Buffer.alloc(30 * BLOCK, 1));
   const b = await archive(m, 'b');
@@ -290,7 +290,7 @@ t.test('everybody at once', async (t) => {
     await new Promise((resolve) => { setImmediate(resolve); });
     await a.stage(0, all);
   }
-  t.equal(left, 0, 'when all is online everybody has ended');
+  t.equal(left, 0, 'all calls finish once the file is online');
   await Promise.all(ends);
   t.strictSame(a.f.bad(), []);
 });

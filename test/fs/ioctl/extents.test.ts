@@ -36,7 +36,7 @@ const texts = (found: readonly FileExtent[]): string[] => found.map((e) =>
   `${e.offset / 4096n}+${e.length / 4096n}${e.unknown ? ' offline' : ''}${
     e.unwritten ? ' unwritten' : ''}${e.last ? '!' : ''}`);
 
-/** FIEMAP with these fields. @returns how many it told, or the errno */
+/** FIEMAP with these fields. @returns the extent count, or the errno */
 async function fiemap(f: File, fields: Parameters<typeof Fiemap.encode>[0]):
 Promise<number | string> {
   const bytes = new Uint8Array(CARRY_BYTES);
@@ -68,7 +68,7 @@ t.test('extents of a file', async (t) => {
   t.equal(await fiemap(f, { length: 2n ** 63n, extentCount: 1000 }), 4, 'more room than it sent');
 });
 
-t.test('more extents than an exchange holds', async (t) => {
+t.test('more extents than fit in one reply', async (t) => {
   const f = await File.make({});
   for (let i = 0; i < 700; i++) await f.write(2 * i * BLOCK, Buffer.alloc(1, 1));
   const found = await extents(f);
@@ -77,7 +77,7 @@ t.test('more extents than an exchange holds', async (t) => {
   t.equal(await fiemap(f, { length: 2n ** 63n, extentCount: 1000 }), 'EFAULT', 'they do not fit');
 });
 
-t.test('what is carried is what it would be', async (t) => {
+t.test('a wrapped ioctl behaves like the direct one', async (t) => {
   const f = await File.make({});
   const ask = async (cmd: number, length = CARRY_BYTES): Promise<string> => {
     const bytes = new Uint8Array(length);
@@ -86,8 +86,8 @@ t.test('what is carried is what it would be', async (t) => {
   };
   t.equal(await ask(IOCTLS.STAT_MORE.cmd), '0');
   f.m.admin = false;
-  t.equal(await ask(IOCTLS.INO_PATH.cmd), 'EPERM', 'the caller needs the same rights');
+  t.equal(await ask(IOCTLS.INO_PATH.cmd), 'EPERM', 'needs the same privileges');
   t.equal(await ask(0x4048e81a), 'ENOTTY');
-  t.equal(await ask(CARRY), 'ENOTTY', 'not one inside of another');
+  t.equal(await ask(CARRY), 'ENOTTY', 'no nesting');
   t.equal(await ask(IOCTLS.STAT_MORE.cmd, 100), 'EINVAL', 'too short');
 });

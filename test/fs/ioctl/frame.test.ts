@@ -19,7 +19,7 @@ function frame(handlers: Handlers, memory = new CallerMemory(() => undefined),
     { inodes: handlers, quota: handlers, xattrs: handlers, stat: handlers });
 }
 
-t.test('commands that are not served', async (t) => {
+t.test('unsupported commands', async (t) => {
   const served = frame({ WALK_INODES: () => () => ({ result: 7 }) });
   const input = new Uint8Array(72);
   t.equal(await ask(served, 'WALK_INODES', { input }), 7);
@@ -68,10 +68,10 @@ t.test('memory of the caller', async (t) => {
   t.equal(await ask(served, 'GET_QUOTA_RULES', { arg: 8n }), 'EFAULT');
   t.equal(await ask(served, 'GET_QUOTA_RULES', { ...o, pid: 0 }), 'EPERM');
   t.equal(await ask(frame({ GET_QUOTA_RULES: () => () => ({ result: 0 }) }, undefined, false),
-    'GET_QUOTA_RULES', { arg: 8n }), 'EPERM', 'the capability is looked at before the struct');
+    'GET_QUOTA_RULES', { arg: 8n }), 'EPERM', 'the capability is checked before the struct');
 });
 
-t.test('answers in batches', async (t) => {
+t.test('results in batches', async (t) => {
   const buffer = new Uint8Array(32).fill(0xee);
   const at = koffi.address(buffer);
   /** Stores 1 to 4 a byte at a time, at what the struct says; fails after `failAt`. */
@@ -97,7 +97,7 @@ t.test('answers in batches', async (t) => {
   t.equal(await walk(9n, 8n), 'EFAULT');
 });
 
-t.test('who interrupts which wait', async (t) => {
+t.test('which waits are interruptible', async (t) => {
   const served = frame({
     STATFS_MORE: () => () => { throw new Wait(Promise.resolve()); },
     WALK_INODES: ({ arg }) => () => (
@@ -115,7 +115,7 @@ t.test('who interrupts which wait', async (t) => {
     throw new Error('did not wait');
   };
   const asking = waits('STATFS_MORE');
-  t.notOk(asking.uninterruptible, 'asking others ends with the caller');
+  t.notOk(asking.uninterruptible, 'a remote request is interruptible');
   asking.abandon?.();
   const storing = waits('WALK_INODES');
   t.ok(storing.uninterruptible, 'the request of the same object is a new one; storing does not end');

@@ -59,7 +59,7 @@ async function answer(...args: Parameters<typeof ask>): Promise<Got & { nr: numb
   return { ...got, nr: got.result };
 }
 
-/** Answers of a call that goes on behind its last record, `between` being done after each. */
+/** Results of a call that resumes after its last record; `between` runs after each. */
 async function all<R>(next: (last: R | null) => Promise<R[]>, between?: () => Promise<unknown>):
 Promise<R[]> {
   const found: R[] = [];
@@ -132,7 +132,7 @@ nodes('WALK_INODES', async (t, { a, b, commit }) => {
     || e.ino > (found[i - 1]?.ino ?? 0n)), 'in order');
   await commit();
   const data = await walk(T.WALK_DATA_SEQ);
-  t.equal(new Set(data.map((e) => e.ino)).size, data.length, 'at rest each is listed once');
+  t.equal(new Set(data.map((e) => e.ino)).size, data.length, 'when idle, each is listed once');
 });
 
 nodes('INO_PATH and GET_REFERRING_ENTRIES', async (t, { a, b }) => {
@@ -228,12 +228,12 @@ nodes('DATA_WAITING and DATA_WAIT_ERR', async (t, { a, b }) => {
     await a.process.env.clock.sleep(1);
   }
   t.strictSame([await here.waiting(ROOT_INO), await there.waiting(ROOT_INO)],
-    [[{ ino, block: 0 }], [{ ino, block: 1 }]], 'each tells of its own');
+    [[{ ino, block: 0 }], [{ ino, block: 1 }]], 'each mount lists its own waiters');
   const fail = { ino: BigInt(ino), count: BigInt(2 * BLOCK), op: 1n, err: -5n };
   t.equal((await ask(a, 'DATA_WAIT_ERR', fail)).result, 1, 'and fails its own');
   t.equal(await ofA, 'EIO');
   await here.stage(ino, 0, Buffer.alloc(2 * BLOCK, 7), dataVersion);
-  t.equal(await ofB, 'read 7', 'who waits elsewhere goes on when the data is there');
+  t.equal(await ofB, 'read 7', 'a waiter on another mount continues after staging');
 });
 
 nodes('SETATTR_MORE, SET_ATTR_X and GET_ATTR_X', async (t, { a, b }) => {

@@ -111,7 +111,7 @@ t.test('GET_REFERRING_ENTRIES', async (t) => {
   t.ok(x.refs(501).isLast && !x.refs(500).isLast, 'only the last is marked');
 
   t.equal(await refs({ entriesBytes: 31n }), 'EINVAL', 'not even one fits');
-  t.equal(await refs({ ino: 77n, entriesBytes: 0n }), 0, 'nobody: nothing has to fit');
+  t.equal(await refs({ ino: 77n, entriesBytes: 0n }), 0, 'no entries: nothing has to fit');
   t.equal(await refs({ ino: U64_MAX }), 0);
   t.equal(await refs({ entriesPtr: 8n }), 'EFAULT');
   x.caps = [CAP_SYS_ADMIN];
@@ -131,7 +131,7 @@ t.test('INO_PATH', async (t) => {
     if (r !== 0) return String(r);
     const { pathBytes } = InoPathResult.decode(x.buffer);
     t.ok(x.buffer.subarray(18, 24).every((b) => b === 0xee), 'the padding stays');
-    t.equal(x.buffer[24 + pathBytes], 0xee, 'nothing behind the NUL');
+    t.equal(x.buffer[24 + pathBytes], 0xee, 'nothing after the NUL');
     return Buffer.from(x.buffer.subarray(24, 24 + pathBytes)).toString();
   };
   const paths: string[] = [];
@@ -214,7 +214,7 @@ t.test('LISTXATTR_HIDDEN', async (t) => {
       '020000000100060000000000020000004d00000004000400ffffffff10000400ffffffff20000400ffffffff'
         .replace('0100060000000000', '01000600ffffffff'), 'hex'), 0, false);
   });
-  t.equal(await as(77), 'EACCES', 'an entry of his own decides');
+  t.equal(await as(77), 'EACCES', 'a named user entry decides');
   t.equal(await as(78), 0);
 });
 

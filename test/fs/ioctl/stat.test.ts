@@ -31,7 +31,7 @@ t.test('stat_more', async (t) => {
   t.match(await a.stat(), { dataVersion: 0n, onlineBlocks: 0n, offlineBlocks: 0n }, 'new');
   await f.write(0, Buffer.alloc(3 * BLOCK, 1));
   await f.fallocate(1, 4 * BLOCK, 2 * BLOCK);
-  t.strictSame(await a.blocks(), [3, 0], 'reserved blocks are not counted');
+  t.strictSame(await a.blocks(), [3, 0], 'preallocated blocks are not counted');
   t.equal(await a.release(1, 9), 0);
   t.strictSame(await a.blocks(), [1, 4], 'unless they were released');
   t.equal(await a.punch(1, 9), 0);
@@ -85,8 +85,8 @@ t.test('alloc_detail', async (t) => {
   t.equal(await pools(0n, 4n), 'EFAULT');
   t.equal(await pools(2n ** 64n - 24n, 4n), 'EFAULT');
   asked = 0;
-  t.equal(await pools(ptr, 4n, 0), 'EPERM', 'nobody we know');
-  t.equal(asked, 0, 'and for nobody nothing is asked');
+  t.equal(await pools(ptr, 4n, 0), 'EPERM', 'an unknown caller');
+  t.equal(asked, 0, 'which causes no request');
 });
 
 t.test('resize_devices', async (t) => {
@@ -103,12 +103,12 @@ t.test('resize_devices', async (t) => {
     ask(served, 'RESIZE_DEVICES', { openFlags, input: IOCTLS.RESIZE_DEVICES.arg.encode(
       { newTotalMetaBlocks: meta, newTotalDataBlocks: data }) });
   t.equal(await resize(5n, 7n), 0);
-  t.equal(await resize(4n, 0n), 'EINVAL', 'what the server says');
-  t.equal(await resize(2n ** 60n, 0n), 'EINVAL', 'more than anybody can count');
+  t.equal(await resize(4n, 0n), 'EINVAL', 'the server error');
+  t.equal(await resize(2n ** 60n, 0n), 'EINVAL', 'a size out of range');
   t.equal(await resize(5n, 7n, O.O_WRONLY | O.O_APPEND), 'EBADF', 'not opened for reading');
   t.equal(await resize(5n, 7n, O.O_WRONLY | O.O_RDWR), 'EBADF', 'opened for nothing but ioctls');
   admin = false;
   t.equal(await resize(5n, 7n, O.O_RDWR), 'EPERM', 'opened for reading, too');
-  t.equal(await resize(5n, 7n, O.O_WRONLY), 'EBADF', 'which is looked at first');
+  t.equal(await resize(5n, 7n, O.O_WRONLY), 'EBADF', 'which is checked first');
   t.strictSame(asked, [[5, 7], [4, 0]], 'each request is sent once');
 });

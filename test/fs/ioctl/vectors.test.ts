@@ -148,20 +148,20 @@ t.test('requests as a kernel sent them', async (t) => {
 });
 
 /** Calls that change something, and what they say before and behind "write access to the mount". */
-t.test('mounts that refuse changes', async (t) => {
+t.test('read-only mounts', async (t) => {
   const m = new FakeMount({ readOnly: true });
   const [a, b] = [await file(m, 'a'), await file(m, 'b')];
   const ask = async (name: IoctlName, fields: Record<string, bigint | number>, flags = 0):
   Promise<number | string> => (await ioctl(m, a, name, fields, { flags })).result;
   const fromFd = BigInt(b);
   t.equal(await ask('RELEASE', {}), 0);
-  t.equal(await ask('RELEASE', { length: 1n }), 'EINVAL', 'alignment is before');
-  t.equal(await ask('RELEASE', { length: 4096n }), 'EROFS', 'the descriptor behind');
+  t.equal(await ask('RELEASE', { length: 1n }), 'EINVAL', 'alignment is first');
+  t.equal(await ask('RELEASE', { length: 4096n }), 'EROFS', 'the descriptor is later');
   t.equal(await ask('STAGE', { offset: 1n }), 'EINVAL');
   t.equal(await ask('STAGE', {}), 0);
   t.equal(await ask('STAGE', { length: 1 }), 'EROFS');
   t.equal(await ask('MOVE_BLOCKS', { fromFd, len: 4096n, flags: 2n }), 'EINVAL');
-  t.equal(await ask('MOVE_BLOCKS', { fromFd, len: 1n }), 'EROFS', 'alignment is behind');
+  t.equal(await ask('MOVE_BLOCKS', { fromFd, len: 1n }), 'EROFS', 'alignment is later');
   t.equal(await ask('PUNCH_OFFLINE', { len: 4096n, flags: 1n }), 'EINVAL');
   t.equal(await ask('PUNCH_OFFLINE', { len: 4096n }), 'EROFS');
   m.admin = false;
@@ -171,5 +171,5 @@ t.test('mounts that refuse changes', async (t) => {
   t.equal(await ask('SETATTR_MORE', {}, 2), 'EROFS');
   m.admin = true;
   t.equal(await ask('DATA_WAIT_ERR', { ino: fromFd, count: 1n, op: 1n, err: -5n }), 0,
-    'who waits may be failed');
+    'waiters may be failed');
 });

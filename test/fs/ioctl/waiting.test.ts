@@ -38,7 +38,7 @@ Promise<string[] | string> {
     .map(({ ino, iblock, op }) => `${ino} ${iblock} ${op}`);
 }
 
-t.test('who waits', async (t) => {
+t.test('listing data waiters', async (t) => {
   const m = new FakeMount();
   const [a, b] = [await offline(m, 'a', 9), await offline(m, 'b', 9)];
   t.strictSame(await list(m, { flags: 1n }), 'EINVAL');
@@ -54,7 +54,7 @@ t.test('who waits', async (t) => {
   t.strictSame(await list(m, { entsNr: 2 }), all.slice(0, 2));
   t.strictSame(await list(m, { entsNr: 0 }), []);
   const ino = BigInt(a.f.ino);
-  t.strictSame(await list(m, { afterIno: ino, afterIblock: 2n }), all.slice(1), 'strictly behind');
+  t.strictSame(await list(m, { afterIno: ino, afterIblock: 2n }), all.slice(1), 'strictly after');
   t.strictSame(await list(m, { afterIno: ino, afterIblock: END - 1n }), all.slice(2));
   t.strictSame(await list(m, { afterIno: ino - 1n, afterIblock: END - 1n }), all);
   t.strictSame(await list(m, { afterIno: END - 1n }), []);
@@ -62,14 +62,14 @@ t.test('who waits', async (t) => {
 
   t.equal(await a.stage(7 * BLOCK, Buffer.alloc(BLOCK, 1)), BLOCK);
   await Promise.all(ends.slice(1, 3));
-  t.strictSame(await list(m, {}), [all[0], all[2]], 'those of a staged block go on, no others');
+  t.strictSame(await list(m, {}), [all[0], all[2]], 'only waiters of a staged block continue');
   t.equal(await a.stage(0, Buffer.alloc(9 * BLOCK, 1)), 9 * BLOCK);
   t.equal(await b.stage(0, Buffer.alloc(9 * BLOCK, 1)), 9 * BLOCK);
   await Promise.all(ends);
   t.strictSame(await list(m, {}), []);
 });
 
-t.test('errors for those who wait', async (t) => {
+t.test('failing data waiters with an error', async (t) => {
   const m = new FakeMount();
   const a = await offline(m, 'a', 6);
   const empty = await offline(m, 'empty', 0);
@@ -82,7 +82,7 @@ t.test('errors for those who wait', async (t) => {
   m.admin = true;
   t.equal(await fail({ count: 0n, op: 8n, err: 1n }), 0, 'count before the others');
   for (const op of [8n, 1n << 10n]) t.equal(await fail({ op }), 'EINVAL');
-  t.equal(await fail({ op: 1n << 11n }), 0, 'bits that nobody looks at');
+  t.equal(await fail({ op: 1n << 11n }), 0, 'ignored bits');
   for (const err of [0n, 5n, -4096n]) t.equal(await fail({ err }), 'EINVAL');
   t.equal(await fail({ err: -4095n }), 0);
   t.equal(await fail({ offset: END - 1n, count: 2n }), 'EINVAL');

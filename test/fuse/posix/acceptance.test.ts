@@ -58,7 +58,7 @@ async function start(): Promise<string> {
   return rig.mnt;
 }
 
-void t.test('rows of the catalogue', { skip, timeout: TIMEOUT_MS }, async (tt) => {
+void t.test('cases from the upstream test catalogue', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   tt.teardown(() => { rig.end(); });
   const mnt = await start();
 

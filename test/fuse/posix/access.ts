@@ -26,7 +26,7 @@ export function access(x: Area): void {
     }
     c.ok(c.chmod(`${d}/f`, 0));
     t.equal(c.access(`${d}/f`, ACCESS.R | ACCESS.W), 0, 'root');
-    t.equal(c.access(`${d}/f`, ACCESS.X), 'EACCES', 'nobody executes what has no x');
+    t.equal(c.access(`${d}/f`, ACCESS.X), 'EACCES', 'execution needs an x bit');
     c.ok(c.chmod(`${d}/f`, 1));
     t.equal(c.access(`${d}/f`, ACCESS.X), 0);
     t.equal(c.access(`${d}/f`, 8), 'EINVAL');
@@ -36,7 +36,7 @@ export function access(x: Area): void {
     tick();
     put(`${d}/f`, 'x'.repeat(5000));
     const s = c.lstat(`${d}/f`);
-    t.equal(s.mask & 0xfff, 0x7ff | BIRTH_TIME, 'everything is answered');
+    t.equal(s.mask & 0xfff, 0x7ff | BIRTH_TIME, 'all fields are returned');
     t.strictSame([s.size, s.blocks, s.blksize], [5000n, 16, 4096]);
     t.ok(s.ino > 1 && s.btime <= s.mtime && (BIRTH_TIME === 0 || s.btime > 0n));
     const { btime } = s;

@@ -38,7 +38,7 @@ export function chown(x: Area): void {
     c.close(fd);
   });
 
-  x.root('what owners may', (t, d) => {
+  x.root('changes that an owner may make', (t, d) => {
     for (const p of makeAll(d)) {
       c.ok(c.lchown(p, USER.uid, USER.gid));
       const is = (u: c.User, uid: number, gid: number, want: c.Res): void => {

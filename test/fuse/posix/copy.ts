@@ -20,7 +20,7 @@ export function copy(x: Area): void {
     t.equal(c.copyRange(a, 0, b, 0, 20_000), 20_000);
     t.equal(get(`${d}/b`), data);
     t.ok(c.fstat(b).mtime > was.mtime);
-    t.equal(c.copyRange(a, 5000, b, 30_001, 1234), 1234, 'unaligned, behind the end');
+    t.equal(c.copyRange(a, 5000, b, 30_001, 1234), 1234, 'unaligned, past EOF');
     t.equal(get(`${d}/b`), `${data}${'\0'.repeat(10_001)}${data.slice(5000, 6234)}`);
     t.equal(c.copyRange(a, 19_990, b, 0, 100), 10, 'short at the end of the source');
     t.equal(c.copyRange(a, 20_000, b, 0, 100), 0);

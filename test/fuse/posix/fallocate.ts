@@ -85,7 +85,7 @@ export function fallocate(x: Area): void {
     t.equal(c.lstat(`${d}/f`).size, 1n);
   });
 
-  x.both('far away', (t, d) => {
+  x.both('very large offsets', (t, d) => {
     const fd = fdOf(`${d}/f`, O.CREAT | O.RDWR);
     t.equal(c.fallocate(fd, 0, MAX - 8192n, 8192), 0);
     t.equal(c.fstat(fd).size, MAX);
@@ -124,7 +124,7 @@ export function fallocate(x: Area): void {
     t.equal(c.lseek(fd, -1, SEEK.DATA), 'ENXIO');
     t.equal(c.lseek(fd, -1, SEEK.HOLE), 'ENXIO');
     t.equal(c.fallocate(fd, 0, 0, 100_000), 0);
-    t.strictSame([data(0), hole(0)], [8192n, 0n], 'reserved blocks are holes');
+    t.strictSame([data(0), hole(0)], [8192n, 0n], 'preallocated blocks are holes');
     c.ok(c.ftruncate(fd, 10_000));
     t.strictSame([data(0), hole(8192)], [8192n, 10_000n], 'the end is a hole');
     c.ok(c.pwrite(fd, 'z', 2 ** 45));

@@ -49,7 +49,7 @@ function changes(a: Seen, b: Seen): string {
     (version === 0 ? '' : String(version));
 }
 
-/** Runs `what` in a transaction of its own and tells what it did to each of `paths`. */
+/** Runs `what` in a separate transaction and returns its effect on each of `paths`. */
 function effect(d: string, paths: string[], what: () => void): string[] {
   const dir = fdOf(d, O.RDONLY);
   c.ok(c.fsync(dir), 'fsync');

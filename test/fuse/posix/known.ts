@@ -49,7 +49,7 @@ function withFd(path: string, flags: number, run: (fd: number) => c.Res): c.Res 
 }
 
 export function known(x: Area): void {
-  x.root('set-id bits and capabilities go with a change by a stranger', (t, d) => {
+  x.root('a change by another user clears set-id bits and capabilities', (t, d) => {
     put(`${d}/b`, 'contents of another file', 0o666);
     for (const [what, change] of Object.entries(CHANGES)) {
       for (const who of [USER, c.ROOT]) {
@@ -92,7 +92,7 @@ export function known(x: Area): void {
     }
   });
 
-  x.root('what a stranger wrote runs as the stranger', (t, d) => {
+  x.root('a set-id file that another user wrote runs as that user', (t, d) => {
     const program = readFileSync('/usr/bin/id');
     const run = (): string => spawnSync(`${d}/id`, ['-u'],
       { uid: USER.uid, gid: USER.gid, encoding: 'utf8' }).stdout.trim();
@@ -109,7 +109,7 @@ export function known(x: Area): void {
     }
   });
 
-  x.root('every call leaves the kernel with what the volume has', (t, d) => {
+  x.root('cached attributes match the volume after every call', (t, d) => {
     for (const n of ['s', 's2']) c.ok(c.mkdir(`${d}/${n}`));
     const [f, g] = [`${d}/s/f`, `${d}/s2/g`];
     put(f, 'x');
@@ -130,7 +130,8 @@ export function known(x: Area): void {
       }],
       ['mkdir', () => c.mkdir(`${d}/s/dir`)],
       ['a directory moves', () => c.rename(`${d}/s/dir`, `${d}/s2/dir`)],
-      ['a directory for a file', () => c.rename(`${d}/s2/dir`, `${d}/s/third`, c.RENAME.EXCHANGE)],
+      ['exchange directory and file',
+        () => c.rename(`${d}/s2/dir`, `${d}/s/third`, c.RENAME.EXCHANGE)],
       ['rmdir', () => c.rmdir(`${d}/s/third`)],
       ['unlink', () => c.unlink(`${d}/s2/dir`)],
       ['read', () => (get(f) === 'x' ? 0 : 'EIO')],

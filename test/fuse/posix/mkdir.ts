@@ -62,7 +62,7 @@ export function mkdir(x: Area): void {
     t.equal(c.fstat(fd).nlink, 0);
     t.equal(c.openat(fd, 'new', c.O.CREAT | c.O.WRONLY), 'ENOENT');
     t.equal(c.linkat(-100, d, fd, 'x', 0), 'ENOENT');
-    t.strictSame(c.getdents(fd), 'ENOENT', 'Linux lists dead directories no more');
+    t.strictSame(c.getdents(fd), 'ENOENT', 'Linux does not list removed directories');
     t.equal(c.fchmod(fd, 0o700), 0);
     t.equal(c.fstat(fd).perm, 0o700);
     c.close(fd);

@@ -8,7 +8,7 @@ import type { Area } from './kit.js';
 const { S } = c;
 
 export function mknod(x: Area): void {
-  x.both('what everybody may make', (t, d, who) => {
+  x.both('types that need no privilege', (t, d, who) => {
     const types = { fifo: S.IFIFO, sock: S.IFSOCK, reg: S.IFREG, none: 0 };
     for (const [name, type] of Object.entries(types)) {
       const p = `${d}/${name}`;

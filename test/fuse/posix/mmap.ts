@@ -90,7 +90,7 @@ export function mmap(x: Area): void {
     c.close(fd);
   });
 
-  x.root('a page behind the end', (t, d) => {
+  x.root('a page past EOF', (t, d) => {
     const script = (what: string): string => `
       const c = await import(${JSON.stringify(join(repoDir, 'dist/test/lib/syscalls.js'))});
       const fd = c.open(${JSON.stringify(`${d}/f`)}, 2);
@@ -104,11 +104,11 @@ export function mmap(x: Area): void {
     };
     t.equal(run('c.peek(at + 5000n, 1);'), 'SIGBUS', 'read');
     t.equal(run('c.poke(at + 5000n, "x");'), 'SIGBUS', 'write');
-    t.equal(run('c.ftruncate(fd, 0); c.peek(at, 1);'), 'SIGBUS', 'cut off while mapped');
+    t.equal(run('c.ftruncate(fd, 0); c.peek(at, 1);'), 'SIGBUS', 'truncated while mapped');
     t.equal(run('c.ftruncate(fd, 8192); c.peek(at + 5000n, 1);'), null, 'grown while mapped');
   });
 
-  x.both('a map as the buffer of reads and writes', (t, d) => {
+  x.both('a mapping as the buffer of reads and writes', (t, d) => {
     // of the same file too: the call faults pages in that only its own mount can fill
     const p = `${d}/f`;
     put(p, Buffer.alloc(16 * PAGE, 'abcdefgh'));

@@ -79,7 +79,7 @@ function fill(d: string): void {
   c.close(tmp);
 }
 
-t.test('everything is there after a remount, and nothing may change read-only', { skip },
+t.test('everything survives a remount, and a read-only mount rejects changes', { skip },
   async (tt) => {
     const rig = new Rig('posix-mounts');
     tt.teardown(() => { rig.end(); });

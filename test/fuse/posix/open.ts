@@ -156,7 +156,7 @@ export function open(x: Area): void {
   x.root('special files', (t, d) => {
     c.ok(c.chmod(d, 0o777));
     c.ok(c.mknod(`${d}/fifo`, c.S.IFIFO | 0o666));
-    t.equal(c.touch(`${d}/fifo`, O.WRONLY | O.NONBLOCK), 'ENXIO', 'nobody reads');
+    t.equal(c.touch(`${d}/fifo`, O.WRONLY | O.NONBLOCK), 'ENXIO', 'no reader');
     t.equal(c.touch(`${d}/fifo`, O.RDONLY | O.NONBLOCK), 0);
     t.equal(c.touch(`${d}/fifo`, O.RDONLY | O.NONBLOCK | O.TRUNC), 0);
     const r = fdOf(`${d}/fifo`, O.RDONLY | O.NONBLOCK);

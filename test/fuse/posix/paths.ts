@@ -67,7 +67,7 @@ function longPath(dir: string, last: string, len: number): string {
 }
 
 export function paths(x: Area): void {
-  x.both('wrong paths', (t, d, who) => {
+  x.both('invalid paths', (t, d, who) => {
     put(`${d}/file`, 'x');
     put(`${d}/moved`, 'x');
     c.ok(c.symlink('loop2', `${d}/loop1`));

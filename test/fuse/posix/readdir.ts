@@ -76,7 +76,7 @@ export function readdir(x: Area): void {
     c.close(fd);
   });
 
-  x.both('entries that come and go', (t, d) => {
+  x.both('entries created and removed during a listing', (t, d) => {
     const want = Array.from({ length: 500 }, (_, i) => `f${String(i).padStart(4, '0')}`);
     for (const n of want) put(`${d}/${n}`);
     const fd = fdOf(d, c.O.RDONLY);

@@ -160,7 +160,7 @@ export function rename(x: Area): void {
     t.equal(c.lstat(d).nlink, 3);
   });
 
-  x.both('names that cannot be', (t, d) => {
+  x.both('invalid names', (t, d) => {
     c.ok(c.mkdir(`${d}/s`));
     c.ok(c.mkdir(`${d}/e`));
     put(`${d}/f`);

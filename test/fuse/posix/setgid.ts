@@ -60,7 +60,7 @@ export function setgid(x: Area): void {
     });
   });
 
-  x.root('set-gid in the asked mode', (t, d) => {
+  x.root('set-gid in the requested mode', (t, d) => {
     // A file that is set-gid for a group its maker is not in would be a hole.
     c.ok(c.mkdir(`${d}/s`));
     c.ok(c.chown(`${d}/s`, 0, OTHER.gid));
@@ -77,7 +77,7 @@ export function setgid(x: Area): void {
     t.strictSame(perms(c.ROOT, 0o2755), [0o2755, 0o2755, 0o2755]);
   });
 
-  x.root('set-id bits fall when a file changes', (t, d) => {
+  x.root('set-id bits are cleared when a file changes', (t, d) => {
     const p = `${d}/f`;
     const after = (who: c.User, mode: number, what: () => unknown): number => {
       c.unlink(p);
@@ -99,7 +99,7 @@ export function setgid(x: Area): void {
       t.equal(after(OTHER, 0o6777, change), 0o777, `${name} by another user`);
       t.equal(after(USER, 0o6777, change), 0o777, `${name} by the owner`);
       t.equal(after(USER, 0o2767, change), 0o2767, `${name}: set-gid without execution stays`);
-      t.equal(after(USER, 0o4666, change), 0o666, `${name}: set-uid always falls`);
+      t.equal(after(USER, 0o4666, change), 0o666, `${name}: set-uid is always cleared`);
       t.equal(after(c.ROOT, 0o6777, change), 0o6777, `${name} by root`);
       t.equal(after(USER, 0o1666, change), 0o1666, `${name}: the sticky bit stays`);
     }

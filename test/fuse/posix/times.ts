@@ -1,5 +1,5 @@
 /**
- * utimensat(2), futimens(3): given times, NOW, OMIT, and who may use which. Times are exact
+ * utimensat(2), futimens(3): given times, NOW, OMIT, and their permissions. Times are exact
  * to the nanosecond, from long before 1970 to long after 2038.
  */
 import * as c from '../../lib/syscalls.js';
@@ -80,10 +80,10 @@ export function times(x: Area): void {
     for (const [what, times, writer] of asks) {
       c.ok(c.chown(p, OTHER.uid, OTHER.gid));
       c.ok(c.chmod(p, 0o666));
-      t.equal(c.as(USER, () => c.utimens(p, times)), writer, `${what}: who may write`);
+      t.equal(c.as(USER, () => c.utimens(p, times)), writer, `${what}: with write access`);
       c.ok(c.chmod(p, 0o644));
       const none = what === 'omit both' ? 0 : writer === 0 ? 'EACCES' : 'EPERM';
-      t.equal(c.as(USER, () => c.utimens(p, times)), none, `${what}: who may not`);
+      t.equal(c.as(USER, () => c.utimens(p, times)), none, `${what}: without write access`);
       c.ok(c.chmod(p, 0));
       t.equal(c.as(OTHER, () => c.utimens(p, times)), 0, `${what}: the owner`);
       t.equal(c.utimens(p, times), 0, `${what}: root`);

@@ -47,7 +47,7 @@ export function tmpfile(x: Area): void {
     c.close(fd);
   });
 
-  x.both('O_EXCL forbids a name', (t, d) => {
+  x.both('O_EXCL forbids linking', (t, d) => {
     const fd = fdOf(d, O.TMPFILE | O.EXCL | O.RDWR);
     t.equal(c.linkat(CWD, `/proc/self/fd/${fd}`, CWD, `${d}/x`, c.AT_SYMLINK_FOLLOW), 'ENOENT');
     t.equal(c.write(fd, 'x'), 1);

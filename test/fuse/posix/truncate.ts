@@ -35,11 +35,11 @@ export function truncate(x: Area): void {
     c.ok(c.pwrite(fd, 'x', 9000));
     const got = Buffer.alloc(4096);
     t.equal(c.pread(fd, got, 4096, 5000), 4001);
-    t.ok(got.subarray(0, 4000).every((b) => b === 0), 'a write behind the end leaves zeros');
+    t.ok(got.subarray(0, 4000).every((b) => b === 0), 'a write past EOF leaves zeros');
     c.close(fd);
   });
 
-  x.root('through the page cache and maps', (t, d) => {
+  x.root('through the page cache and mmap', (t, d) => {
     const p = `${d}/f`;
     put(p, pattern(8192));
     const r = fdOf(p, c.O.RDONLY);

@@ -53,7 +53,7 @@ export function write(x: Area): void {
     t.equal(c.lseek(fd, 0, SEEK.CUR), 5n);
     t.equal(c.pwrite(fd, 'J', 0), 1);
     t.equal(c.lseek(fd, 0, SEEK.CUR), 5n, 'pwrite does not move');
-    t.equal(c.lseek(fd, 10, SEEK.END), 15n, 'behind the end');
+    t.equal(c.lseek(fd, 10, SEEK.END), 15n, 'past EOF');
     t.equal(c.fstat(fd).size, 5n);
     t.equal(c.read(fd, Buffer.alloc(1)), 0);
     t.equal(c.write(fd, '!'), 1);

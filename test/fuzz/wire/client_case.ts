@@ -34,11 +34,11 @@ const OPS_MAX = 8;
 const STEP_MS = 20;
 /** A mount ends by force within this, */
 const FORCE_LIMIT_MS = 10_000;
-/** and what is honest goes on within this: the other mount has to be fenced. */
+/** and the honest mount continues within this time, which includes fencing the other. */
 const HONEST_LIMIT_MS = 120_000;
 const HOSTILE_HOST = 2;
 const LOG_LINES_MAX = 600;
-/** Responses that lead a mount astray when they are untrue. */
+/** Responses that mislead a mount when they are false. */
 const LEADING = new Set([F.NET_CMD_GET_LOG_TREES, F.NET_CMD_GET_ROOTS, F.NET_CMD_ALLOC_INODES,
   F.NET_CMD_COMMIT_LOG_TREES, F.NET_CMD_GREETING]);
 
@@ -52,8 +52,8 @@ class RelayedWorld extends SimWorld {
 }
 
 /** Runs one seed. Never rejects. */
-export async function fuzzClient(seed: number, say: (line: string) => void): Promise<WireResult> {
-  const c = new ClientCase(seed, say);
+export async function fuzzClient(seed: number, print: (line: string) => void): Promise<WireResult> {
+  const c = new ClientCase(seed, print);
   const result = await resultOf(c);
   c.world.powerCut();
   return result;
@@ -70,14 +70,14 @@ class ClientCase {
   /** The mount took something untrue for true: others may be harmed, as by any such server. */
   private misled: boolean;
   private readonly numbers: Numbers;
-  private evil = false;
+  private tamper = false;
   /** Whether every message since the last close was as long as it said. */
   private framed = true;
-  private victim!: SimMount;
+  private target!: SimMount;
   private readonly files: number[] = [];
   private ops = 0;
 
-  constructor(seed: number, private readonly say: (line: string) => void) {
+  constructor(seed: number, private readonly print: (line: string) => void) {
     this.world = new RelayedWorld(seed);
     this.below = this.world.below;
     this.misleads = this.misled = this.below(4) === 0;
@@ -91,7 +91,7 @@ class ClientCase {
     };
     this.log = makeLog('info', (level, text) => {
       this.result.logLines += 1;
-      this.say(`  log: ${level} ${text}`);
+      this.print(`  log: ${level} ${text}`);
       if (DEFECT.test(text)) this.result.failure ??= `the log says: ${text}`;
     });
   }
@@ -101,26 +101,26 @@ class ClientCase {
     const volume = await simVolume(world);
     const honest = await world.run(SimMount.start(world.host(1), volume, { background: false }));
     world.relay = this.relay;
-    this.victim = await world.run(SimMount.start(world.host(HOSTILE_HOST), volume, {
+    this.target = await world.run(SimMount.start(world.host(HOSTILE_HOST), volume, {
       slotNr: null, background: false, log: this.log,
     }));
     this.watchWrites(volume.meta.sizeBytes);
     await this.makeFiles();
-    this.evil = true;
-    for (let i = 0; i < ROUNDS && this.victim.broken === null; i++) await this.round(honest);
-    this.evil = false;
-    if (this.victim.broken !== null) throw this.victim.broken;
+    this.tamper = true;
+    for (let i = 0; i < ROUNDS && this.target.broken === null; i++) await this.round(honest);
+    this.tamper = false;
+    if (this.target.broken !== null) throw this.target.broken;
     await this.ended(honest);
   }
 
   private async makeFiles(): Promise<void> {
-    const { kernel } = this.victim;
+    const { kernel } = this.target;
     for (let i = 0; i < FILES; i++) {
       this.files.push(await this.world.run(kernel.writeFile(ROOT_INO, `f${i}`, new Uint8Array(10))));
     }
   }
 
-  /** A mount writes neither the super block nor others' quorum blocks, whatever it is told. */
+  /** No message makes a mount write the super block or another member's quorum block. */
   private watchWrites(metaBytes: number): void {
     const meta = this.world.devices.get('meta');
     if (meta === undefined) return;
@@ -134,14 +134,14 @@ class ClientCase {
   }
 
   private async ended(honest: SimMount): Promise<void> {
-    const { world, victim } = this;
+    const { world, target } = this;
     this.last = 'the end by force';
-    victim.client.force();
-    await world.clock.until(victim.client.destroy(), FORCE_LIMIT_MS);
-    victim.crash();
+    target.client.force();
+    await world.clock.until(target.client.destroy(), FORCE_LIMIT_MS);
+    target.crash();
     if (this.result.logLines > LOG_LINES_MAX) throw new Error(`${this.result.logLines} log lines`);
     if (this.misled) return;
-    this.last = 'the other mount goes on';
+    this.last = 'the other mount continues';
     await world.clock.until((async () => {
       await honest.kernel.writeFile(ROOT_INO, 'after', new Uint8Array(100));
       await honest.client.trans.sync();
@@ -164,7 +164,7 @@ class ClientCase {
 
   /** Begins an operation; how it ends does not matter, if it ends. */
   private begin(): void {
-    const { below, victim: { kernel } } = this;
+    const { below, target: { kernel } } = this;
     const file = pick(below, this.files);
     const name = `n${below(20)}`;
     this.ops += 1;
@@ -191,7 +191,7 @@ class ClientCase {
 
   private change(d: Draft): Draft[] {
     const { below } = this;
-    if (!this.evil || d.cmd === F.NET_CMD_GREETING) return [d];
+    if (!this.tamper || d.cmd === F.NET_CMD_GREETING) return [d];
     const seq = d.seq;
     if (below(this.misleads ? 4 : 6) === 0 && (this.misleads || !LEADING.has(d.cmd))) {
       mutate(below, d, this.numbers);
@@ -204,7 +204,7 @@ class ClientCase {
   /** Delivers, and holds the client against what it was when it refused the message. */
   private delivered(d: Draft, deliver: () => void, isClosed: () => boolean): void {
     this.result.messages += 1;
-    if (!this.evil) {
+    if (!this.tamper) {
       deliver();
       return;
     }
@@ -213,11 +213,11 @@ class ClientCase {
     this.framed &&= d.dataLen === null || d.dataLen === d.payload.length;
     if (isClosed()) return;
     const before = this.state();
-    const { grantNr } = this.victim.client.locks;
+    const { grantNr } = this.target.client.locks;
     deliver();
     // a grant that the server did not give, or with another seq
-    this.misled ||= d.changed.length > 0 && this.victim.client.locks.grantNr !== grantNr;
-    this.say(`${this.last}${isClosed() ? ': closed' : ''}`);
+    this.misled ||= d.changed.length > 0 && this.target.client.locks.grantNr !== grantNr;
+    this.print(`${this.last}${isClosed() ? ': closed' : ''}`);
     if (!isClosed()) return;
     this.result.closed += 1;
     const { framed } = this;
@@ -228,7 +228,7 @@ class ClientCase {
   }
 
   private state(): string {
-    const { locks, trans, client } = this.victim.client;
+    const { locks, trans, client } = this.target.client;
     return [...locks.describe(), trans.seq, ...client.describe().messages
       .filter((l) => l.includes('request')).sort()].join('\n');
   }
@@ -280,7 +280,7 @@ class ClientCase {
 
   /** The key of a lock that the client has, or of another. */
   private lockKey(): Key {
-    const held = this.victim.client.locks.describe();
+    const held = this.target.client.locks.describe();
     if (held.length === 0 || this.below(4) === 0) {
       return inodeLockRange(this.below(30) * 1024).start;
     }

@@ -12,7 +12,7 @@ import { payloadCodec } from '../../lib/payload_codec.js';
 import { fieldsOf, rawFields } from '../fields.js';
 import type { Field } from '../fields.js';
 import type { Below, Numbers } from '../values.js';
-import { nasty, pick, readNumber, writeNumber } from '../values.js';
+import { edgeValue, pick, readNumber, writeNumber } from '../values.js';
 
 export interface Draft {
   seq: bigint;
@@ -69,7 +69,7 @@ const U16_MAX = 65535;
 
 function changeHeader(below: Below, d: Draft, numbers: Numbers): void {
   const wide = (old: bigint): bigint => pick(below, [
-    () => nasty(below, U64, old, numbers), () => nasty(below, U64, old, numbers),
+    () => edgeValue(below, U64, old, numbers), () => edgeValue(below, U64, old, numbers),
     () => 0n, () => old - 1n < 0n ? 0n : old - 1n, () => (1n << 53n) - 1n, () => 1n << 53n,
     () => 1n << 52n,
   ])();
@@ -107,7 +107,7 @@ function changePayload(below: Below, d: Draft, numbers: Numbers): void {
   }
   const f = pick(below, fields);
   const old = readNumber(d.payload, f.off, f.len);
-  const value = nasty(below, f.len * 8, old, numbers);
+  const value = edgeValue(below, f.len * 8, old, numbers);
   writeNumber(d.payload, f.off, f.len, value);
   d.changed.push(`${f.name} ${old} -> ${value}`);
 }

@@ -21,11 +21,11 @@ import type { Draft } from './draft.js';
 /** Ids of the relay's own requests, above those of any server. */
 const OWN_IDS = 2 ** 40;
 
-/** What the relay is told to do with messages. */
-export interface Evil {
+/** Hooks through which the relay alters messages. */
+export interface Tamper {
   /** A message of the server: what is delivered for it, most often itself. */
   change(d: Draft): Draft[];
-  /** Around each delivery: tells whether it ended the connection. */
+  /** Wraps each delivery, which returns whether it closed the connection. */
   delivered(d: Draft, deliver: () => void, isClosed: () => boolean): void;
 }
 
@@ -37,7 +37,7 @@ export class Relay {
   /** seqs of the server by those that stood for them, ascending */
   private readonly seqs: { ours: number; theirs: number }[] = [];
 
-  constructor(readonly below: Below, readonly evil: Evil) {}
+  constructor(readonly below: Below, readonly tamper: Tamper) {}
 
   /** The client's sockets, with the relay in between. */
   net(inner: ProcessNet): ProcessNet {
@@ -133,7 +133,7 @@ export class HostileLink implements TcpSocket {
     if (!this.isOpen) return;
     if (d.seq === 0n && !d.changed.includes('seq')) d.seq = BigInt(this.relay.seqFor(null));
     else this.relay.jumpTo(d.seq);
-    this.relay.evil.delivered(d, () => {
+    this.relay.tamper.delivered(d, () => {
       for (const piece of cut(this.relay.below, encodeDraft(d))) {
         if (this.isOpen) this.events?.data(piece);
       }
@@ -150,7 +150,7 @@ export class HostileLink implements TcpSocket {
       this.fromServer = this.fromServer.subarray(m.bytes.length);
       const d = draftOf(m);
       if (d.cmd !== F.NET_CMD_GREETING) d.seq = BigInt(this.relay.seqFor(m.header.seq));
-      for (const out of this.relay.evil.change(d)) this.deliver(out);
+      for (const out of this.relay.tamper.change(d)) this.deliver(out);
     }
   }
 }

@@ -64,7 +64,7 @@ export class HonestMount {
     await this.client.allocInodes(10);
     await this.lock(1 + this.nextIno % 5, 1 + this.nextIno % 2);
     const lt = await this.client.getLogTrees();
-    if (lt.rid !== this.rid) throw new Error('a transaction of somebody else');
+    if (lt.rid !== this.rid) throw new Error('a transaction of another mount');
     this.tree.open(encode(LogTrees, lt));
     for (let i = 0; i < ITEMS; i++) await this.tree.item(this.nextIno++, new Uint8Array(100));
     await this.client.commitLogTrees(decode(LogTrees, await this.tree.prepare()));

@@ -28,7 +28,7 @@ import { SimNet } from '../../lib/simnet.js';
 import { seededRandom } from '../../lib/treespace.js';
 import { fieldsOf } from '../fields.js';
 import type { Below, Numbers } from '../values.js';
-import { nasty, pick, readNumber, writeNumber } from '../values.js';
+import { edgeValue, pick, readNumber, writeNumber } from '../values.js';
 import { randomBytes } from './draft.js';
 import type { WireResult } from './result.js';
 import { DEFECT, emptyResult, resultOf } from './result.js';
@@ -71,8 +71,8 @@ interface Member {
 }
 
 /** Runs one seed. Never rejects. */
-export async function fuzzQuorum(seed: number, say: (line: string) => void): Promise<WireResult> {
-  const c = new QuorumCase(seed, say);
+export async function fuzzQuorum(seed: number, print: (line: string) => void): Promise<WireResult> {
+  const c = new QuorumCase(seed, print);
   return resultOf(c);
 }
 
@@ -88,7 +88,7 @@ class QuorumCase {
     ({ nr, at: { addr: nr + 1, port: PORT } }));
   private readonly numbers: Numbers = { blocks: [{ blkno: 1, seq: FSID }], inos: [FSID, 1n, 2n] };
 
-  constructor(private readonly seed: number, private readonly say: (line: string) => void) {
+  constructor(private readonly seed: number, private readonly print: (line: string) => void) {
     this.below = seeded(Math.imul(seed + 1, 0x9e3779b1));
     for (let i = 0; i < 8; i++) this.below(2);
   }
@@ -96,13 +96,13 @@ class QuorumCase {
   async run(): Promise<void> {
     for (const { nr } of this.slots) this.format(nr);
     for (const { nr } of this.slots) this.members.push(await this.join(nr));
-    await this.oneLeads();
+    await this.awaitLeader();
     for (let i = 0; i < DATAGRAMS; i++) {
       await this.one();
       if (this.below(40) === 0) await this.clock.advance(this.below(1500));
-      if (this.below(800) === 0) await this.oneLeads();
+      if (this.below(800) === 0) await this.awaitLeader();
     }
-    await this.oneLeads();
+    await this.awaitLeader();
     if (this.result.logLines > LOG_LINES_MAX) throw new Error(`${this.result.logLines} log lines`);
     for (const m of this.members) await this.clock.until(m.quorum.stop());
   }
@@ -133,7 +133,7 @@ class QuorumCase {
   }
 
   /** Left alone, the members elect one of them. */
-  private async oneLeads(): Promise<void> {
+  private async awaitLeader(): Promise<void> {
     await this.clock.advance(10 * HEARTBEAT_TIMEOUT_MS);
     const leaders = this.members.filter((m) => m.quorum.isLeader);
     const terms = new Set(leaders.map((m) => m.quorum.agent.term));
@@ -155,14 +155,14 @@ class QuorumCase {
     this.last = `${Buffer.from(bytes).toString('hex')} from ${from.addr}:${from.port} to slot ${to}`;
     const good = this.isGood(bytes, from, to);
     if (good && viewOf(bytes).getBigUint64(TERM_OFF, true) > agent.term + TERM_AHEAD_MAX) return;
-    this.say(`${this.last}: ${good ? 'a message' : 'to be refused'}`);
+    this.print(`${this.last}: ${good ? 'a message' : 'to be refused'}`);
     this.net.inject(from, { addr: to + 1, port: PORT }, bytes);
     await settle();
     this.result.messages += 1;
-    this.judge(before, await this.snapshot(member, to), good, member);
+    this.checkEffect(before, await this.snapshot(member, to), good, member);
   }
 
-  private judge(before: Snapshot, after: Snapshot, good: boolean, member: Member): void {
+  private checkEffect(before: Snapshot, after: Snapshot, good: boolean, member: Member): void {
     const refused = after.invalid - before.invalid;
     if (member.failed !== null) throw new Error(`the member gave up: ${member.failed}`);
     if (refused !== (good ? 0 : 1)) throw new Error(`counted ${refused} refused`);
@@ -201,7 +201,7 @@ class QuorumCase {
         for (let n = 1 + below(2); n > 0; n--) {
           const f = pick(below, fieldsOf(F.QuorumMessage));
           writeNumber(out, f.off, f.len,
-            nasty(below, f.len * 8, readNumber(out, f.off, f.len), this.numbers));
+            edgeValue(below, f.len * 8, readNumber(out, f.off, f.len), this.numbers));
         }
     }
     if (out.length >= F.QuorumMessage.size && below(8) !== 0) {

@@ -83,8 +83,8 @@ function newCore(seed: number): Core {
 }
 
 /** Runs one seed. Never rejects. */
-export async function fuzzServer(seed: number, say: (line: string) => void): Promise<WireResult> {
-  const c = new ServerCase(copyVolume(await (base ??= makeBase())), seed, say);
+export async function fuzzServer(seed: number, print: (line: string) => void): Promise<WireResult> {
+  const c = new ServerCase(copyVolume(await (base ??= makeBase())), seed, print);
   return resultOf(c);
 }
 
@@ -119,7 +119,7 @@ class ServerCase {
   private readonly sockets: RawSocket[] = [];
 
   constructor(private readonly v: Volume, private readonly seed: number,
-    private readonly say: (line: string) => void) {
+    private readonly print: (line: string) => void) {
     const below = seeded(Math.imul(seed + 1, 0x9e3779b1));
     for (let i = 0; i < 8; i++) below(2);
     this.below = below;
@@ -134,17 +134,17 @@ class ServerCase {
   async run(): Promise<void> {
     await this.start(FIRST_TERM);
     this.honest = new HonestMount(this.clock, this.net, this.v, HONEST_RID);
-    await this.honestly();
+    await this.checkHonestMount();
     const lt = await this.within(this.honest.openTransaction());
     this.numbers.blocks.push(lt.itemRoot.ref, lt.metaAvail.ref, lt.bloomRef, lt.dataAvail.root.ref);
     for (let i = 0; i < CONNECTIONS; i++) await this.connection();
-    await this.honestly();
+    await this.checkHonestMount();
     await this.within(this.ts.server.stop());
     await this.start(FIRST_TERM + 1);
     this.last = 'another server has started';
-    await this.honestly();
+    await this.checkHonestMount();
     await this.clock.advance(60_000);
-    await this.honestly();
+    await this.checkHonestMount();
     this.checkLog();
     await this.within(this.honest.client.force());
     await this.within(this.ts.server.stop());
@@ -160,7 +160,7 @@ class ServerCase {
 
   private logged(level: string, text: string): void {
     this.result.logLines += 1;
-    this.say(`  log: ${level} ${text}`);
+    this.print(`  log: ${level} ${text}`);
     if (DEFECT.test(text)) this.result.failure ??= `the log says: ${text}`;
   }
 
@@ -175,16 +175,16 @@ class ServerCase {
   }
 
   /**
-   * The honest mount works. Whoever holds a lock, is connected and never gives it up can keep
-   * everybody waiting, as upstream; so all others are disconnected: that must be enough.
+   * The honest mount works. As in upstream, a connected client that never releases a lock can
+   * block all others. Disconnecting the other clients must therefore be enough.
    */
-  private async honestly(): Promise<void> {
+  private async checkHonestMount(): Promise<void> {
     for (const s of this.sockets.splice(0)) s.socket.destroy();
-    this.say('the honest mount works');
+    this.print('the honest mount works');
     await this.within(this.honest.work());
   }
 
-  /** What the server has; time passes if somebody holds the commit and waits for it. */
+  /** The server's state; time advances if a request holds the commit and waits for it. */
   private state(): Promise<ServerState> {
     return this.within(serverState(this.ts, this.v, this.honest));
   }
@@ -216,7 +216,7 @@ class ServerCase {
     if (below(4) === 0) this.socket.write(randomBytes(below, below(60)));
     if (below(2) === 0) this.socket.socket.destroy();
     await this.clock.advance(pick(below, [0, 0, 0, 10, 500, 25_000]));
-    if (below(12) === 0) await this.honestly();
+    if (below(12) === 0) await this.checkHonestMount();
   }
 
   private async greet(): Promise<void> {
@@ -231,12 +231,12 @@ class ServerCase {
     d.seq = BigInt(id);
     d.recvSeq = BigInt(below(3));
     if (below(8) === 0) mutate(below, d, this.numbers);
-    await this.judged(d, d.changed.length === 0);
+    await this.sendAndCheck(d, d.changed.length === 0);
   }
 
   // ---- messages ----
 
-  /** Sends one message and looks at what became of it. */
+  /** Sends one message and checks the outcome. */
   private async one(hostile: boolean): Promise<void> {
     const d = this.draft();
     if (hostile) mutate(this.below, d, this.numbers);
@@ -244,20 +244,20 @@ class ServerCase {
       await this.replay();
       return;
     }
-    await this.judged(d, !hostile);
+    await this.sendAndCheck(d, !hostile);
   }
 
   private async replay(): Promise<void> {
     const before = await this.state();
     this.last = 'a message again';
-    this.say(`${this.rid.toString(16)}: ${this.last}`);
+    this.print(`${this.rid.toString(16)}: ${this.last}`);
     this.write(pick(this.below, this.sent));
     await settle();
     const after = await this.state();
     if (this.framed) this.expectNothing(changedByRefused(before, after));
   }
 
-  private async judged(d: Draft, valid: boolean): Promise<void> {
+  private async sendAndCheck(d: Draft, valid: boolean): Promise<void> {
     const before = await this.state();
     this.last = describeDraft(d);
     const bytes = encodeDraft(d);
@@ -266,7 +266,7 @@ class ServerCase {
     for (const piece of cut(this.below, bytes)) this.write(piece);
     await settle();
     const outcome = this.outcome(d);
-    this.say(`${this.rid.toString(16)}: ${this.last}: ${outcome}`);
+    this.print(`${this.rid.toString(16)}: ${this.last}: ${outcome}`);
     this.result.messages += 1;
     const after = await this.state();
     if (outcome === 'closed') this.result.closed += 1;
@@ -277,7 +277,7 @@ class ServerCase {
     }
     this.expectNothing(changedOfOthers(before, after, this.v, this.honest));
     if (this.ts.server.status !== 'up') throw new Error('the server has stopped');
-    if (valid && outcome === 'closed') this.say('  (a message as it should be)');
+    if (valid && outcome === 'closed') this.print('  (a message as it should be)');
     this.learn();
   }
 
@@ -290,7 +290,7 @@ class ServerCase {
       const d = this.draft();
       if (below(6) === 0) mutate(below, d, this.numbers);
       all.push(encodeDraft(d));
-      this.say(`${this.rid.toString(16)}: burst: ${describeDraft(d)}`);
+      this.print(`${this.rid.toString(16)}: burst: ${describeDraft(d)}`);
     }
     if (below(4) === 0) all.reverse();
     this.last = `a burst of ${n} messages`;

@@ -31,7 +31,7 @@ export interface ServerState {
   seq: number;
   /** all of it but the connections of others than `honest` */
   whole: string;
-  /** what nobody but its owner changes, by name */
+  /** state that only its owner changes, by name */
   others: Map<string, string>;
   locks: string[];
   writes: number;

@@ -2,9 +2,10 @@
  * A small volume with one of every structure, and the merge and compaction states that upstream's
  * recorded volumes lack.
  *
- * `enrich` adds inodes of every kind, extents, xattrs with all tags, a quota rule and an orphan to
- * a volume. The other functions build what exists only while a merge or compaction is in progress.
- * All of them leave a consistent volume, which the tests verify before they corrupt anything.
+ * `addSamples` adds inodes of every kind, extents, xattrs with all tags, a quota rule and an orphan
+ * to a volume. The other functions build what exists only while a merge or compaction is in
+ * progress. All of them leave a consistent volume, which the tests verify before they corrupt
+ * anything.
  */
 import { addPos } from '../../host/core/bytepos.js';
 import { crc32c } from '../../host/core/crc32c.js';
@@ -15,7 +16,7 @@ import { BLOCK_MAGIC_ALLOC_LIST, BLOCK_MAGIC_SRCH_BLOCK, BLOCK_MAGIC_SRCH_PARENT
   from '../../host/core/format.js';
 import type { BtreeRoot, Key, SrchEntry } from '../../host/core/format.js';
 import { ONES_KEY, encode, item, key, viewOf } from './damage.js';
-import type { Item, Victim } from './damage.js';
+import type { Item, VolumeEditor } from './damage.js';
 
 const S_IFREG = 0o100000;
 const S_IFDIR = 0o040000;
@@ -25,8 +26,8 @@ const PART_BYTES = 896;
 /** The ACL of mode 0644: version 2; owner, group, others. */
 const ACL = '0200000001000600ffffffff04000400ffffffff20000400ffffffff';
 
-/** Inode numbers of what `enrich` adds. */
-export interface Rich {
+/** Inode numbers of what `addSamples` adds. */
+export interface Samples {
   file: number;
   link: number;
   fifo: number;
@@ -123,7 +124,7 @@ export function freeItems(start: number, len: number): Item[] {
 }
 
 /** Takes blocks off the front of the first extent of `data_alloc`. */
-export function allocData(v: Victim, n: number): number {
+export function allocData(v: VolumeEditor, n: number): number {
   const leaf = v.sb().dataAlloc.root.ref.blkno;
   let start = 0;
   v.editNode(leaf, (items) => {
@@ -149,10 +150,10 @@ export function quotaItem(limit: bigint): Item {
 }
 
 /** Adds one of everything below the root directory. */
-export function enrich(v: Victim): Rich {
+export function addSamples(v: VolumeEditor): Samples {
   const sb = v.sb();
   const ino = (n: number): number => sb.nextIno + n;
-  const r: Rich = { file: ino(1), link: ino(2), fifo: ino(3), dir: ino(4), subdir: ino(5),
+  const r: Samples = { file: ino(1), link: ino(2), fifo: ino(3), dir: ino(4), subdir: ino(5),
     orphan: ino(6), blkno: allocData(v, 7) };
   const { seq } = sb;
   let pos = 0;
@@ -202,7 +203,7 @@ export function enrich(v: Victim): Rich {
 // Merges
 
 /** Replaces the log merge tree by one leaf. */
-export function setLogMerge(v: Victim, items: Item[]): void {
+export function setLogMerge(v: VolumeEditor, items: Item[]): void {
   const ref = v.newNode(0, items);
   v.editSuper((sb) => { sb.logMerge = { ref, height: 1 }; });
 }
@@ -222,7 +223,7 @@ export const mergeItem = {
  * A merge in the middle: a range to do, a request being worked on, a completion
  * not spliced that has rewritten the fs tree's only leaf, one that is spliced.
  */
-export function addMerge(v: Victim): void {
+export function addMerge(v: VolumeEditor): void {
   const sb = v.sb();
   const list = BLOCK_MAGIC_ALLOC_LIST;
   const leaf = sb.fsRoot.ref.blkno;
@@ -252,7 +253,7 @@ export function addMerge(v: Victim): void {
  * block is free, leaf 1 and everything behind it is not. Another one is done.
  * @returns its level-1 blocks and leaves in use
  */
-export function addFreeing(v: Victim): { parents: number[]; leaves: number[] } {
+export function addFreeing(v: VolumeEditor): { parents: number[]; leaves: number[] } {
   const k = (n: number): Key => key(16, n, 4);
   const leaf = (n: number): BlockRef => v.newNode(0, [item(k(n), new Uint8Array(168), 5n)]);
   const child = (bound: Key, ref: BlockRef): Item => item(bound, encode(BlockRef, ref), 0n);
@@ -270,7 +271,7 @@ export function addFreeing(v: Victim): { parents: number[]; leaves: number[] } {
 }
 
 /** Some block in a free extent. */
-export function firstFree(v: Victim): number {
+export function firstFree(v: VolumeEditor): number {
   const root = v.sb().metaAlloc[0];
   const extent = v.readNode(root?.root.ref.blkno ?? 0).items.find((i) => i.key.zone === 36);
   return Number(extent?.key.first ?? 0n);
@@ -304,7 +305,7 @@ export function writeEntry(v: DataView, o: number, e: SrchEntry): void {
 }
 
 /** A sorted leaf. */
-export function srchLeaf(v: Victim, entries: SrchEntry[]): BlockRef {
+export function srchLeaf(v: VolumeEditor, entries: SrchEntry[]): BlockRef {
   return v.newBlock(BLOCK_MAGIC_SRCH_BLOCK, (b) => {
     const bytes = encodeEntries(entries);
     const first = entries[0] ?? ZERO_ENTRY;
@@ -317,7 +318,7 @@ export function srchLeaf(v: Victim, entries: SrchEntry[]): BlockRef {
 }
 
 /** A sorted file of two leaves below a parent. */
-export function srchFile(v: Victim, blocks: [SrchEntry[], SrchEntry[]]): SrchFile {
+export function srchFile(v: VolumeEditor, blocks: [SrchEntry[], SrchEntry[]]): SrchFile {
   const refs = blocks.map((b) => srchLeaf(v, b));
   const ref = v.newBlock(BLOCK_MAGIC_SRCH_PARENT, (b) => {
     refs.forEach((r, i) => { BlockRef.write(b, 32 + i * 16, r); });
@@ -347,7 +348,7 @@ const input = (sfl: SrchFile, blk = 0, pos = 0): SrchCompact['inputs'][number] =
  * under way, and a deletion of a third file that has freed its first leaf.
  * @returns the files: two inputs, and the one being deleted
  */
-export function addCompactions(v: Victim): SrchFile[] {
+export function addCompactions(v: VolumeEditor): SrchFile[] {
   const files = [srchFile(v, ENTRIES), srchFile(v, ENTRIES)] as const;
   const dying = srchFile(v, ENTRIES);
   const list = BLOCK_MAGIC_ALLOC_LIST;
