@@ -31,12 +31,22 @@ function measure(args) {
   if (spawnSync(process.execPath, args, { stdio: 'inherit', env }).status !== 0) process.exitCode = 1;
 }
 
+/** A process that is killed while it exits leaves a truncated file. */
+function scriptsOf(path) {
+  try {
+    return JSON.parse(readFileSync(path, 'utf8')).result;
+  } catch (e) {
+    console.error(`coverage: ignoring ${path}: ${e.message}`);
+    return [];
+  }
+}
+
 /** Keeps only the data on host/. V8 records offsets, so data on a file that has changed is void. */
 function trimRawData() {
   for (const path of readdirSync(rawDir).map((name) => join(rawDir, name))) {
     const { mtimeMs } = statSync(path);
     const isCurrent = (file) => existsSync(file) && statSync(file).mtimeMs <= mtimeMs;
-    const result = JSON.parse(readFileSync(path, 'utf8')).result
+    const result = scriptsOf(path)
       .filter(({ url }) => url.startsWith(hostUrl) && isCurrent(fileURLToPath(url)));
     writeFileSync(path, JSON.stringify({ result }));
   }

@@ -33,7 +33,7 @@ const EFFECT_MODULES = new Set([
 const FILE_MODULES = new Set(['node:fs', 'node:fs/promises']);
 /** Tools that work on ordinary files, log files, and the assembly of a mount. */
 const MAY_USE_FILES = ['host/archive/', 'host/tape/', 'host/admin/', 'host/cli/',
-  'host/offline/dump/rotation.ts', 'host/observe/', 'host/super.ts'];
+  'host/offline/dump/file.ts', 'host/offline/dump/rotation.ts', 'host/observe/', 'host/super.ts'];
 /** Fence programs and their bash configuration, tar, the daemon, umount and the demo's agents. */
 const MAY_SPAWN = ['host/admin/fencing/child.ts', 'host/admin/fencing/config.ts',
   'host/admin/report.ts', 'host/cli/mounting/daemon.ts', 'host/cli/mounting/unmounting.ts',

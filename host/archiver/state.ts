@@ -19,6 +19,7 @@ import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
 import { AGENTS_FILE } from '../observe/archive/space_protocol.js';
 import { ARC, countOf, encodeJson, textOf } from '../observe/archive/stored.js';
 import type { Fields } from '../observe/archive/stored.js';
+import { backoffMs } from '../util/async.js';
 import type { Inode, Volume } from './volume.js';
 import { getJson } from './volume.js';
 
@@ -217,7 +218,7 @@ export class State implements AsyncDisposable {
     const { metaSeq } = await this.file.stat();
     await this.volume.sync();
     const deadlineMs = clock.monotonicMs() + SETTLE_TIMEOUT_MS;
-    for (let pollMs = SETTLE_POLL_MS; ; pollMs = Math.min(2 * pollMs, SETTLE_POLL_MAX_MS)) {
+    for (let pollMs = SETTLE_POLL_MS; ; pollMs = backoffMs(pollMs, 1, SETTLE_POLL_MAX_MS)) {
       const { committedSeq } = await this.volume.stat();
       if (committedSeq >= metaSeq) return committedSeq;
       if (clock.monotonicMs() > deadlineMs) {

@@ -15,9 +15,10 @@ import type { QuotaRule } from '../archive/quota.js';
 import { asScoutfsError } from '../observe/errors.js';
 import type { Fields } from '../observe/archive/stored.js';
 import { decodeJson } from '../observe/archive/stored.js';
+import { U64_MAX } from '../util/bytes.js';
 
 export const ROOT_INO = 1n;
-export const INO_MAX = (1n << 64n) - 1n;
+export const INO_MAX = U64_MAX;
 export const BLOCK_BYTES = 4096;
 /** The largest file whose data a batch call carries. */
 export const BATCH_DATA_BYTES_MAX = 64 << 10;

@@ -7,7 +7,7 @@
  */
 import type { Clock } from '../env/clock.js';
 import { realClock } from '../env/clock.js';
-import { printable } from '../util/text.js';
+import { ageText, printable } from '../util/text.js';
 
 /** Maximum refresh rate. */
 const PROGRESS_PER_SECOND = 5;
@@ -25,12 +25,8 @@ export interface Progress {
   stop(): void;
 }
 
-/** `5 s`, `2 min`, `3.5 h` */
-function timeLeft(ms: number): string {
-  const sec = Math.ceil(ms / 1000);
-  if (sec < 120) return `${sec} s`;
-  return sec < 7200 ? `${Math.round(sec / 60)} min` : `${(sec / 3600).toFixed(1)} h`;
-}
+/** Rounds up, so that unfinished work never has 0 s left. */
+const timeLeft = (ms: number): string => ageText(Math.ceil(ms / 1000) * 1000);
 
 /** `, 41000/s, 2 s left`; empty until the rate is known. `total` is 0 if unknown. */
 export function paceText(done: number, total: number, elapsedMs: number): string {

@@ -23,6 +23,7 @@ import { xattrParts } from '../core/xattr_parts.js';
 import type { Op } from '../mount/op.js';
 import { MODE_READ, MODE_WRITE } from '../mount/op.js';
 import { ScoutfsError, errnoError } from '../observe/errors.js';
+import { U64_MAX } from '../util/bytes.js';
 import type { FsContext } from './context.js';
 import type { Inodes } from './inode.js';
 import type { InodeRec } from './inode_item.js';
@@ -32,7 +33,6 @@ import type { XattrTags } from './xattr_tags.js';
 import { indxKey, isTagged, parseNumber, parseTags, startsWith, totlKey } from './xattr_tags.js';
 
 const HASH_MAX = 0xffffffff;
-const U64_MASK = (1n << 64n) - 1n;
 const PREFIXES = ['user.', 'trusted.', 'security.', 'scoutfs.'].map((p) => Buffer.from(p));
 const USER = Buffer.from('user.');
 const FILE_CAPS = Buffer.from('security.capability');
@@ -239,8 +239,8 @@ export class Xattrs {
       const count = BigInt(Number(value !== null) - Number(old !== null));
       if (after !== before || count !== 0n) {
         side.totl = {
-          lock: op.lockTotl(), key: total, total: (after - before) & U64_MASK,
-          count: count & U64_MASK,
+          lock: op.lockTotl(), key: total, total: (after - before) & U64_MAX,
+          count: count & U64_MAX,
         };
       }
     }

@@ -13,6 +13,7 @@ import { Wait } from '../mount/op.js';
 import type { Trans } from '../mount/trans.js';
 import type { Counters } from '../observe/counters.js';
 import { C } from '../observe/counters.js';
+import { backoffMs } from '../util/async.js';
 
 /** The longest wait for a mount that holds free blocks. A dead one is usually fenced by then. */
 const HELD_BLOCKS_MS = 60_000;
@@ -109,7 +110,7 @@ export class SpaceMaker {
       }
       if (asked === null || isAnswered) asked = { seq: trans.seq - 1, atMs: clock.monotonicMs() };
       await clock.sleep(pollMs);
-      pollMs = Math.min(2 * pollMs, SHARE_POLL_MAX_MS);
+      pollMs = backoffMs(pollMs, 1, SHARE_POLL_MAX_MS);
     }
     // Another commit may have brought blocks meanwhile.
     if (trans.tree.dataExtents.totalAvail > 0) return;

@@ -1,7 +1,7 @@
 /**
  * Makes writers wait for space on the data device while an archive agent can still free some.
  *
- * An agent on any mount promises that (`archiver/space_protocol.ts`), and names a reserve that is
+ * An agent on any mount promises that (`space_protocol.ts`), and names a reserve that is
  * left for staging. Writers stop at the reserve. Their mount publishes a demand and polls until
  * enough is free, or until all agents have given up or are gone.
  *

@@ -24,10 +24,10 @@ import type { MountOptions } from '../mount/options.js';
 import { markRid } from '../net/rid_mark.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
 import { presentSlots } from '../server/quorum/quorum_block.js';
+import { U64_MAX } from '../util/bytes.js';
 import { explainBadSuper } from './refusal.js';
 
 const RID_DRAWS_MAX = 99;
-const ONES = 0xffffffffffffffffn;
 /** Errors from opening a write-protected device for writing. */
 const PROTECTED: readonly string[] = ['EROFS', 'EACCES', 'EPERM'];
 
@@ -56,7 +56,7 @@ export interface Volume extends OpenVolume {
 function drawRid(env: Env): bigint {
   for (let i = 0; i < RID_DRAWS_MAX; i++) {
     const random = env.random.u64();
-    if (random !== 0n && random !== ONES) return markRid(random);
+    if (random !== 0n && random !== U64_MAX) return markRid(random);
   }
   throw new ScoutfsError('RID', 'EIO', { message: 'the random source gives no usable mount id' });
 }

@@ -1,5 +1,5 @@
 /**
- * The verbs of the command-target protocol (docs/archiver.md).
+ * The verbs of the command-target protocol (docs/reference/policy.md).
  *
  * Invariants
  *   - `list`, `locate`, `delete` and reads of cached objects never wait for the drive

@@ -2,8 +2,8 @@
  * Finds the codec of any message, for tests that decode or generate traffic.
  */
 import { EMPTY } from '../../host/net/messages.js';
-import type { AnyCodec } from '../../host/net/payloads.js';
-import { PAYLOADS } from '../../host/net/payloads.js';
+import type { AnyCodec } from './payloads.js';
+import { PAYLOADS } from './payloads.js';
 
 /**
  * Codec of a message's payload, or null when such a message does not exist. A message

@@ -47,7 +47,7 @@ t.test('an import from a higher layer fails the lint', async (t) => {
     ['host/index.ts', "import { x } from './cli/frame.js'; x();", true],
     ['host/env/a.ts', "import { x } from '../core/keys.js'; x();", true],
     ['host/observe/a.ts', "import { x } from '../disk/block.js'; x();", true],
-    ['host/disk/a.ts', "import { x } from '../lib/shared.js'; x();", true],
+    ['host/disk/a.ts', "import { x } from '../../test/lib/shared.js'; x();", true],
     ['host/strange/a.ts', "import { x } from '../core/keys.js'; x();", true],
     ['host/util/a.ts', "import { x } from '../env/clock.js'; x();", true],
     ['host/super.ts', "import { x } from './offline/check.js'; x();", true],

@@ -9,6 +9,7 @@
  *   - a repeated `get` or `list` delivers nothing twice
  */
 import type { Clock } from '../../env/clock.js';
+import { backoffMs } from '../../util/async.js';
 import { MARKER_KEY } from './marker.js';
 import type { Range, Target } from './target.js';
 import { failureOf } from './target.js';
@@ -35,7 +36,7 @@ export function withRetries(target: Target, clock: Clock, budget: RetryBudget): 
       return;
     }
     let [spentMs, delayMs] = [0, DELAY_FIRST_MS];
-    for (;; delayMs = Math.min(2 * delayMs, DELAY_MAX_MS)) {
+    for (;; delayMs = backoffMs(delayMs, 1, DELAY_MAX_MS)) {
       let progressMs = clock.monotonicMs();
       try {
         for await (const item of attempt()) {

@@ -17,7 +17,7 @@ import type { Device } from '../../env/device.js';
 import { bytesText } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { withDumpIn, withDumpOutput } from '../dump_file.js';
+import { withDumpIn, withDumpOutput } from '../../offline/dump/file.js';
 import { checkDumpDirectory, dumpName, removeOldDumps } from '../../offline/dump/rotation.js';
 import { recordDump, unmountedSnapshot, withHold } from '../../admin/online.js';
 import { startProgress } from '../progress.js';
@@ -71,6 +71,9 @@ async function save(args: Args, io: CommandIo, meta: Device, keep: number | null
   dump: (sink: DumpSink) => Promise<Dumped>): Promise<{ dumped: Dumped; path: string }> {
   const target = args.positional(1);
   if (keep === null) {
+    if (target === '-' && process.stdout.isTTY) {
+      throw new UsageError('refusing to write a dump to a terminal');
+    }
     const dumped = await withDumpOutput(io.env, target, meta.path, args.flag('force'), dump);
     return { dumped, path: target };
   }

@@ -8,7 +8,8 @@ import { openDump } from '../../offline/dump/reader.js';
 import type { LoadOptions, LoadedVolume } from '../../offline/dump/load.js';
 import { loadDump } from '../../offline/dump/load.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
-import { openDumpInput, withNewImages } from '../dump_file.js';
+import { UsageError } from '../command.js';
+import { openDumpInput, withNewImages } from '../../offline/dump/file.js';
 import { startProgress } from '../progress.js';
 import { parseSlots } from '../values.js';
 import { formatLines, identityLines, pathLines, quorumLines, sizeLines, volumeJson } from
@@ -48,6 +49,9 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     random: io.env.random,
     clock: io.env.clock,
   };
+  if (path === '-' && process.stdin.isTTY) {
+    throw new UsageError('refusing to read a dump from a terminal');
+  }
   const progress = await startProgress(process.stderr.isTTY);
   const file = await openDumpInput(io.env, path);
   try {

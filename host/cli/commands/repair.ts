@@ -16,7 +16,7 @@ import { printable } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { flushOutput, setCrashExit } from '../crash.js';
-import { withNewImages } from '../dump_file.js';
+import { withNewImages } from '../../offline/dump/file.js';
 import { inodeText, lossLine } from '../loss_lines.js';
 import { startProgress } from '../progress.js';
 import { parseSize, parseSlots } from '../values.js';

@@ -13,6 +13,7 @@ import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { PATH_OPTION, explain, withFilesystem } from '../mounted.js';
 import { parseSize } from '../values.js';
+import { bytesText } from '../../util/text.js';
 
 /** A size in whole blocks of its device. Prints a note if it is rounded down. */
 function blocks(args: Args, io: CommandIo, long: string, unit: BlockUnit): number {
@@ -38,7 +39,7 @@ async function whyRefused(fs: Filesystem, meta: bigint, data: bigint): Promise<s
     { name: 'data', from: totalDataBlocks, to: data, unit: UNITS.small },
   ].filter(({ from, to }) => to !== 0n && to !== from).map(({ name, from, to, unit }) =>
     ({ name, from: Number(from) * unit.bytes, to: Number(to) * unit.bytes }));
-  const size = (bytes: number): string => `${sizeText(bytes)} (${bytes} bytes)`;
+  const size = (bytes: number): string => `${bytesText(bytes)} (${bytes} bytes)`;
   const shrunk = devices.find(({ from, to }) => to < from);
   if (shrunk !== undefined) {
     return `a volume cannot shrink: it uses ${size(shrunk.from)} of the ${shrunk.name} device`;

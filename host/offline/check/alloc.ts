@@ -15,6 +15,7 @@ import { ALLOC_FLAG_LOW, ALLOC_LIST_MAX_BLOCKS, BLOCK_MAGIC_ALLOC_LIST, DATA_DEV
   from '../../core/format.js';
 import type { AllocListHead, AllocRoot } from '../../core/format.js';
 import { freeExtentOrder } from '../../core/keys.js';
+import { U64_MAX } from '../../util/bytes.js';
 import type { Place } from './accounting.js';
 import { refAt, refOf } from './blocks.js';
 import type { Ref } from './blocks.js';
@@ -24,7 +25,6 @@ import { isZero64, num, setNum, zoneOf } from './keys.js';
 
 const LIST_HEADER_BYTES = 56;
 const EXTENT_BYTES = 16;
-const MAX64 = 0xffffffffffffffffn;
 
 /** An allocator to walk. */
 export interface AllocSpec {
@@ -96,7 +96,7 @@ function checkExtent(ctx: Context, spec: AllocSpec, c: TreeCursor, end: number, 
       { blkno: c.blkno, key: c.key });
     return false;
   }
-  if (bySize && c.view.getBigUint64(c.keyOff, true) !== MAX64 - BigInt(freeExtentOrder(len))) {
+  if (bySize && c.view.getBigUint64(c.keyOff, true) !== U64_MAX - BigInt(freeExtentOrder(len))) {
     ctx.report.finding('CHK_ALLOC_PAIR',
       `${spec.name} has an extent of ${len} blocks under the wrong size order`,
       { blkno: c.blkno, key: c.key });

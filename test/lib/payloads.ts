@@ -1,12 +1,12 @@
 /**
  * The typed payload of every message, for code that handles messages without knowing their command
- * beforehand (tracing, tests, dumps of captured traffic).
+ * beforehand.
  *
  * Source: net.md 2.2 and 2.5.
  */
-import * as F from '../core/format.js';
-import type { Codec } from './messages.js';
-import { EMPTY, LockGrant, LockPlain, LockRecover, U64 } from './messages.js';
+import * as F from '../../host/core/format.js';
+import type { Codec } from '../../host/net/messages.js';
+import { EMPTY, LockGrant, LockPlain, LockRecover, U64 } from '../../host/net/messages.js';
 
 export type AnyCodec = Codec<unknown> & { sizeOf?(value: unknown): number };
 

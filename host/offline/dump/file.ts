@@ -9,16 +9,15 @@
 import * as fs from 'node:fs';
 import { tmpdir } from 'node:os';
 import { basename, dirname, join } from 'node:path';
-import { isDump } from '../offline/dump/reader.js';
-import type { DumpSink } from '../offline/dump/writer.js';
-import { hasSuperMagic } from '../disk/super.js';
-import type { Device } from '../env/device.js';
-import type { Env } from '../env/env.js';
-import { O_TMPFILE, canLinkOpenFiles, linkOpenFile } from '../env/os/tree_calls.js';
-import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
-import { strerrorNr } from '../observe/strerror.js';
-import { bytesText, hex16 } from '../util/text.js';
-import { UsageError } from './command.js';
+import { isDump } from './reader.js';
+import type { DumpSink } from './writer.js';
+import { hasSuperMagic } from '../../disk/super.js';
+import type { Device } from '../../env/device.js';
+import type { Env } from '../../env/env.js';
+import { O_TMPFILE, canLinkOpenFiles, linkOpenFile } from '../../env/os/tree_calls.js';
+import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
+import { strerrorNr } from '../../observe/strerror.js';
+import { bytesText, hex16 } from '../../util/text.js';
 
 const STDIN = 0;
 const STDOUT = 1;
@@ -190,12 +189,11 @@ function writeFile<T>(env: Env, path: string, fn: (sink: DumpSink) => Promise<T>
 /**
  * Runs `fn` with the destination of a dump.
  * @param source the device being dumped, which must not be the destination
- * @throws BAD_DUMP_FILE (EINVAL), DUMP_FILE_IO; UsageError for a terminal
+ * @throws BAD_DUMP_FILE (EINVAL), DUMP_FILE_IO
  */
 export async function withDumpOutput<T>(env: Env, path: string, source: string, force: boolean,
   fn: (sink: DumpSink) => Promise<T>): Promise<T> {
   if (path === PIPE) {
-    if (process.stdout.isTTY) throw new UsageError('refusing to write a dump to a terminal');
     return fn({ write: (bytes) => writeAll(env, STDOUT, 'standard output', bytes) });
   }
   const stat = fs.statSync(path, { throwIfNoEntry: false });
@@ -280,12 +278,9 @@ export async function withNewImages<T>(images: readonly (readonly [path: string,
   }
 }
 
-/** Opens a dump for reading. @throws open errors; UsageError for a terminal */
+/** Opens a dump for reading. @throws open errors */
 export async function openDumpInput(env: Env, path: string): Promise<Device> {
-  if (path === PIPE) {
-    if (process.stdin.isTTY) throw new UsageError('refusing to read a dump from a terminal');
-    return openPipe(env, STDIN, 'standard input');
-  }
+  if (path === PIPE) return openPipe(env, STDIN, 'standard input');
   const stat = fs.statSync(path, { throwIfNoEntry: false });
   if (stat?.isFIFO() !== true) return env.openDevice(path, { readOnly: true, direct: false });
   const fd = fs.openSync(path, 'r');
