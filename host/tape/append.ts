@@ -138,11 +138,28 @@ class Appender {
   }
 }
 
+/**
+ * Counts an error against a cartridge.
+ * @returns the failure of this put: going on would let a faulty drive close all cartridges at once
+ */
+function writeFailure(library: Library, state: State, cartridge: Cartridge, e: TapeError): Failure {
+  if (++cartridge.writeErrors >= WRITE_ERRORS_MAX) cartridge.problem = 'had repeated write errors';
+  library.ctx.index.save(state);
+  return new Failure('down', `cannot write to cartridge ${cartridge.name}: ${e.message}; ` +
+    'clean the drive if this recurs');
+}
+
 /** @returns false if the cartridge takes no more writes */
 async function appendTo(library: Library, state: State, cartridge: Cartridge, source: Source):
 Promise<boolean> {
   await library.load(cartridge.name);
-  const end = await findEnd(library, state, cartridge);
+  const end = await findEnd(library, state, cartridge).catch(async (e: unknown) => {
+    if (!isTapeError(e, 'device')) throw e;
+    // The driver reports a failure to space over a bad place as an error of the device. It is the
+    // cartridge's fault if the drive can still read the volume label.
+    await library.verify(cartridge);
+    throw writeFailure(library, state, cartridge, e);
+  });
   if (end === null) return false;
   const wasEmpty = end.file === 1;
   try {
@@ -157,21 +174,14 @@ Promise<boolean> {
     if (isTapeError(e, 'write-protected')) {
       throw new Failure('refused', `cartridge ${cartridge.name} is write-protected`);
     }
-    if (isTapeError(e, 'end-of-medium')) {
-      cartridge.isFull = true;
-      if (wasEmpty) cartridge.overflowBytes = source.size;
-    } else if (!isTapeError(e, 'medium')) {
-      throw e;
-    } else if (++cartridge.writeErrors >= WRITE_ERRORS_MAX) {
-      cartridge.problem = 'had repeated write errors';
-    }
+    if (isTapeError(e, 'medium')) throw writeFailure(library, state, cartridge, e);
+    if (!isTapeError(e, 'end-of-medium')) throw e;
+    cartridge.isFull = true;
+    if (wasEmpty) cartridge.overflowBytes = source.size;
     library.ctx.index.save(state);
     // The driver writes a pending file mark now, where its failure does not matter.
     await library.close().catch(() => undefined);
-    if (cartridge.isFull) return false;
-    // Going on would let a faulty drive spoil one cartridge after the other.
-    throw new Failure('down', `cannot write to cartridge ${cartridge.name}: ${e.message}; ` +
-      'clean the drive if this recurs');
+    return false;
   }
 }
 

@@ -41,7 +41,7 @@ export interface Cartridge {
   isFull: boolean;
   /** Why it takes no more writes, other than being full. */
   problem: string | null;
-  /** Consecutive medium errors while writing. */
+  /** Consecutive errors while writing, or while spacing to the end of data. */
   writeErrors: number;
   /** The file number of the last label that is known to be on it. */
   lastLabel: number;

@@ -244,3 +244,27 @@ t.test('put writes no block below the minimum of a drive, and ends with a flush'
     await reads(t, rig, `c/${size}`, data);
   }
 });
+
+t.test('writes continue elsewhere if the drive cannot pass an interrupted record', async (t) => {
+  const rig = await labelled({ cartridges: 2 });
+  const data = await put(rig, 'c/1');
+  const medium = rig.medium('A00001');
+  const end = medium.length;
+  medium.write(end, Buffer.from('cut off by a power loss'));
+  inject((drive) => ({ spaceFiles: async (count) => {
+    const { loaded, position } = readState(rig.libraryDir);
+    if (loaded?.name === 'A00001' && count > 0 && position > end) {
+      throw new TapeError('device', 'fake drive: cannot space: EIO');
+    }
+    await drive.spaceFiles(count);
+  } }));
+  for (let i = 0; i < 2; i++) fails(t, await rig.run(['put', 'c/2'], data), 75, /cannot space/);
+  await put(rig, 'c/2');
+  t.equal((await place(rig, 'c/2'))[0], 'A00002');
+  await reads(t, rig, 'c/1', data);
+
+  inject(() => ({ read: () => Promise.reject(new TapeError('device', 'fake drive: EIO')) }));
+  for (let i = 0; i < 3; i++) fails(t, await rig.run(['put', 'c/3'], data), 75, /EIO/);
+  Object.assign(fakeDevices, healthy);
+  t.equal((await rig.run(['put', 'c/3'], data)).status, 0, 'a broken drive closes no cartridge');
+});
