@@ -19,7 +19,7 @@ import { Walk } from './records.js';
 import { sha256Of } from './spool.js';
 
 const WRITE_ERRORS_MAX = 2;
-/** An object that overflows this many empty cartridges is not tried again. */
+/** An object is refused if this many empty cartridges have ended before its size. */
 const OVERFLOWS_MAX = 2;
 const JOURNAL_DELETIONS_MAX = 50_000;
 const REASONS_MAX = 3;
@@ -84,6 +84,9 @@ function* withoutShortBlock(blocks: Iterable<Uint8Array>): Generator<Uint8Array>
 
 /** Writes at the end of data of one cartridge. */
 class Appender {
+  /** The data of the last record that was sent to the drive, including a block that failed. */
+  sentBytes = 0;
+
   constructor(private readonly library: Library, private readonly state: State,
     private readonly cartridge: Cartridge, private end: End) {}
 
@@ -122,7 +125,11 @@ class Appender {
     const label = { cartridge: cartridge.id ?? '', key, size, sha256, sequence };
     await drive.write(encodeLabel({ type: 'header', file, ...label }));
     await drive.writeFileMark(false);
-    for (const block of withoutShortBlock(source.blocks())) await drive.write(block);
+    this.sentBytes = 0;
+    for (const block of withoutShortBlock(source.blocks())) {
+      this.sentBytes += block.length;
+      await drive.write(block);
+    }
     await drive.writeFileMark(false);
     source.confirm?.();
     await drive.write(encodeLabel({ type: 'trailer', file: file + 2, ...label }));
@@ -162,11 +169,11 @@ Promise<boolean> {
   });
   if (end === null) return false;
   const wasEmpty = end.file === 1;
+  const appender = new Appender(library, state, cartridge, end);
   try {
     if ((await (await library.drive()).status()).isWriteProtected) {
       throw new TapeError('write-protected', cartridge.name);
     }
-    const appender = new Appender(library, state, cartridge, end);
     await appender.journal();
     await appender.record(source);
     return true;
@@ -177,7 +184,7 @@ Promise<boolean> {
     if (isTapeError(e, 'medium')) throw writeFailure(library, state, cartridge, e);
     if (!isTapeError(e, 'end-of-medium')) throw e;
     cartridge.isFull = true;
-    if (wasEmpty) cartridge.overflowBytes = source.size;
+    if (wasEmpty) cartridge.overflowBytes = appender.sentBytes;
     library.ctx.index.save(state);
     // The driver writes a pending file mark now, where its failure does not matter.
     await library.close().catch(() => undefined);

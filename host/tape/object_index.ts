@@ -48,7 +48,7 @@ export interface Cartridge {
   /** The highest sequence number on it; saved before the write, so a higher one is news. */
   sequence: number;
   usedBytes: number;
-  /** The size of an object that did not fit although the cartridge was empty. */
+  /** The offset in an object at which the cartridge ended, although it was empty before. */
   overflowBytes: number | null;
   /** A hash of the cartridge list in its last journal. */
   journalled: string | null;

@@ -259,11 +259,12 @@ t.test('a corrupt cache file is replaced from the tape', async (t) => {
 });
 
 t.test('an object larger than a cartridge does not use up the library', async (t) => {
-  const rig = await labelled({ cartridges: 4, capacityBytes: 100 * KIB });
-  for (let i = 0; i < 2; i++) {
-    fails(t, await rig.run(['put', 'c/big'], randomBytes(200 * KIB)), 73, /does not fit/);
+  const rig = await labelled({ cartridges: 4, capacityBytes: 400 * KIB });
+  for (const size of [900 * KIB, 900 * KIB, 600 * KIB]) {
+    fails(t, await rig.run(['put', 'c/big'], randomBytes(size)), 73, /does not fit/);
   }
   t.strictSame((await statusOf(rig)).cartridges.map((c) => c.state), ['full', 'full', 'empty', 'empty']);
+  await put(rig, 'c/small', 390 * KIB);
 });
 
 t.test('a drive without a changer asks for cartridges by name', async (t) => {
