@@ -82,9 +82,11 @@ async function checkLabelling(library: Library, state: State, name: string, forc
 Promise<Cartridge | undefined> {
   await library.load(name);
   const found = await library.identify();
-  const old = state.cartridges.find((c) => typeof found !== 'string' && c.id === found.cartridge);
+  const old = typeof found === 'string' ? undefined : state.cartridges.find((c) => (c.id === null
+    ? c.name === found.name && found.pool === library.ctx.config.pool : c.id === found.cartridge));
   if (found !== 'blank' && !force) {
-    const live = old === undefined ? '' : ` (live objects: ${liveOn(library.ctx, old).length})`;
+    const live = old?.isScanned === true
+      ? ` (live objects: ${liveOn(library.ctx, old).length})` : '';
     throw new Failure('refused', `cartridge ${name} ${identityText(found)}${live}; --force ` +
       'erases it');
   }

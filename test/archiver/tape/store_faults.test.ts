@@ -268,3 +268,16 @@ t.test('writes continue elsewhere if the drive cannot pass an interrupted record
   Object.assign(fakeDevices, healthy);
   t.equal((await rig.run(['put', 'c/3'], data)).status, 0, 'a broken drive closes no cartridge');
 });
+
+t.test('label --force does not erase an unscanned cartridge under another name', async (t) => {
+  const rig = await labelled({ cartridges: 2, hasChanger: false });
+  const data = await put(rig, 'c/1');
+  rig.insertInDrive('A00001');
+  await put(rig, 'c/2');
+  rig.deleteIndex();
+  fails(t, await rig.run(['scan']), 1, /A00002 was not read/);
+  rig.insertInDrive('A00002');
+  fails(t, await rig.run(['label', '--force', 'NEW']), 77, /A00002 has not been scanned/);
+  await ok(rig, ['scan']);
+  await reads(t, rig, 'c/1', data);
+});
