@@ -74,9 +74,12 @@ class Scan {
   finish(expected: (cartridge: Cartridge) => boolean): void {
     const { state, journal, result } = this;
     const isCurrent = (journal?.sequence ?? 0) >= this.journalSequenceMin;
+    let usedIds: Set<string | null> | undefined;
     for (const { name, id, isFull } of journal?.cartridges ?? []) {
       if (isCurrent && this.known(name) === undefined) {
-        state.cartridges.push(newCartridge(name, null));
+        // It may have been labelled again since, unless the index still has objects on it.
+        usedIds ??= new Set(Array.from(this.library.ctx.index.entries(''), (e) => e.cartridge));
+        state.cartridges.push(newCartridge(name, usedIds.has(id) ? id : null));
       }
       const known = this.known(name);
       if (known?.id === id && isFull) known.isFull = true;

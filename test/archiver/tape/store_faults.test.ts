@@ -281,3 +281,14 @@ t.test('label --force does not erase an unscanned cartridge under another name',
   await ok(rig, ['scan']);
   await reads(t, rig, 'c/1', data);
 });
+
+t.test('forget drops the objects of a cartridge after state.json was rebuilt', async (t) => {
+  const rig = await labelled({ cartridges: 2, capacityBytes: 400 * KIB });
+  for (const key of ['c/1', 'c/2']) await put(rig, key);
+  rig.remove('A00001');
+  fs.rmSync(join(rig.indexDir, 'state.json'));
+  fails(t, await rig.run(['scan']), 1, /A00001 was not read/);
+  await ok(rig, ['forget', '--force', 'A00001']);
+  t.strictSame(await keys(rig), ['c/2']);
+  fails(t, await rig.run(['get', 'c/1']), 66, /not found/);
+});
