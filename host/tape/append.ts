@@ -7,16 +7,17 @@
  *   - what lies before the end of data is never overwritten, not even an incomplete record
  *   - an object enters the index only after its trailer has been flushed to the medium
  */
+import * as fs from 'node:fs';
 import { TAPE_BLOCK_BYTES, TapeError } from '../env/tape.js';
 import { Failure, WrongCartridge, isFailure, isTapeError } from './errors.js';
 import type { Contents, Journal } from './format.js';
 import { RECORD_FILES, encodeLabel, isCached, roleOf } from './format.js';
 import type { Library } from './library.js';
-import type { Cartridge, State } from './object_index.js';
+import type { Cartridge, Entry, State } from './object_index.js';
 import { BEING_REMOVED, RUN_SCAN } from './object_index.js';
 import type { End } from './records.js';
 import { Walk } from './records.js';
-import { sha256Of } from './spool.js';
+import { blocksOf, sha256Of } from './spool.js';
 
 const WRITE_ERRORS_MAX = 2;
 /** An object is refused if this many empty cartridges have ended before its size. */
@@ -219,4 +220,16 @@ export async function append(library: Library, state: State, source: Source): Pr
   }
   const hint = state.cartridges.some((c) => !c.isScanned) ? `, or ${RUN_SCAN}` : '';
   throw new Failure('full', `no cartridge has room; add one with scoutfs tape label${hint}`);
+}
+
+/** Stores an object again from the cache. @returns false if the cache does not have it intact */
+export async function appendCached(library: Library, state: State, entry: Entry): Promise<boolean> {
+  const fd = library.ctx.index.openCached(entry);
+  if (fd === null) return false;
+  try {
+    await append(library, state, { ...entry, blocks: () => blocksOf(fd, 0, entry.size) });
+    return true;
+  } finally {
+    fs.closeSync(fd);
+  }
 }

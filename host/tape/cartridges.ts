@@ -9,7 +9,7 @@
  */
 import * as fs from 'node:fs';
 import { asScoutfsError } from '../observe/errors.js';
-import { append, findEnd } from './append.js';
+import { appendCached, findEnd } from './append.js';
 import { Failure } from './errors.js';
 import { encodeLabel } from './format.js';
 import type { Library, TapeContext } from './library.js';
@@ -17,7 +17,6 @@ import { barcodesOf, changerOf, identityText, withLibrary } from './library.js';
 import type { Cartridge, Entry, State, Waiting } from './object_index.js';
 import { BEING_REMOVED, RUN_SCAN, newCartridge } from './object_index.js';
 import { mayLoad, scanInto, withAnyIndex } from './scan.js';
-import { blocksOf } from './spool.js';
 
 /** The agent repeats a read for as long as its reader waits. */
 const WAITING_SEC_MAX = 24 * 3600;
@@ -49,15 +48,7 @@ async function drop(library: Library, state: State, cartridge: Cartridge): Promi
   }
   cartridge.problem = BEING_REMOVED;
   index.save(state);
-  for (const entry of cached) {
-    const fd = index.openCached(entry);
-    if (fd === null) continue;
-    try {
-      await append(library, state, { ...entry, blocks: () => blocksOf(fd, 0, entry.size) });
-    } finally {
-      fs.closeSync(fd);
-    }
-  }
+  for (const entry of cached) await appendCached(library, state, entry);
   for (const { key, sequence } of lost) await index.applyDeletion({ key, sequence, isLost: true });
   state.cartridges = state.cartridges.filter((c) => c !== cartridge);
   index.save(state);

@@ -126,6 +126,8 @@ export class Walk {
   /** The journal with the highest sequence number. */
   journal: { sequence: number; cartridges: Journal['cartridges'] } | null = null;
   readonly corrupt: string[] = [];
+  /** The files of the cached objects that were read and are intact. */
+  readonly intact = new Set<number>();
   /** The header of the current record, and whether the spool holds its data. */
   header: RecordLabel | null = null;
   private data: 'skipped' | 'intact' | 'corrupt' = 'skipped';
@@ -214,6 +216,7 @@ export class Walk {
     const data = this.data === 'intact' && (key === null || isCached(key))
       ? this.spool.blocks() : null;
     if (key !== null) {
+      if (data !== null) this.intact.add(file);
       await index.add({ key, size, sha256, sequence, cartridge, file }, data);
     } else if (data !== null && size <= JOURNAL_BYTES_MAX) {
       const { cartridges, deleted } = decodeJournal(Buffer.concat([...data]));

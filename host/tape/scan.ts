@@ -2,19 +2,22 @@
  * Rebuilds or updates the index from the cartridges.
  *
  * Invariants
- *   - a scan only adds knowledge, so it can be repeated, or done one cartridge at a time
+ *   - a scan can be repeated, or done one cartridge at a time
+ *   - it drops only objects that lie beyond the end of data of their cartridge
+ *   - it writes only cached objects whose record is bad. No other read checks those records.
  *   - a new index is unusable until its first scan has ended
  *   - a cartridge that a journal names stays in the index as unscanned until it has been read
  */
 import * as fs from 'node:fs';
 import { TapeError } from '../env/tape.js';
+import { appendCached } from './append.js';
 import type { TapeConfig } from './config.js';
 import { Failure, isFailure, isTapeError } from './errors.js';
 import type { VolumeLabel } from './format.js';
-import { isName, roleOf } from './format.js';
+import { isCached, isName, roleOf } from './format.js';
 import type { Library, TapeContext } from './library.js';
 import { barcodesOf, identityText, withLibrary } from './library.js';
-import type { Cartridge, State } from './object_index.js';
+import type { Cartridge, Entry, State } from './object_index.js';
 import { newCartridge } from './object_index.js';
 import { Walk } from './records.js';
 
@@ -37,6 +40,9 @@ export function mayLoad(config: TapeConfig, barcode: string): boolean {
 
 class Scan {
   readonly result: ScanResult = { scanned: [], ignored: [], problems: [] };
+  /** By cartridge id: `Walk.intact`, and the last file if the cartridge was overwritten. */
+  private readonly intact = new Map<string, Set<number>>();
+  private readonly ends = new Map<string, number>();
   private journal: Walk['journal'] = null;
   /** An older journal would bring back cartridges that have been forgotten since. */
   private readonly journalSequenceMin: number;
@@ -93,6 +99,30 @@ class Scan {
     }
   }
 
+  /** Drops destroyed objects, and replaces bad records from the cache. Needs a valid index. */
+  async repair(): Promise<void> {
+    const { library, library: { ctx: { index } }, state } = this;
+    let mayWrite = true;
+    const bad: Entry[] = [];
+    const isDestroyed = (e: Entry): boolean => e.file >= (this.ends.get(e.cartridge) ?? Infinity);
+    for (const entry of index.entries('')) {
+      if (isCached(entry.key) ? this.intact.get(entry.cartridge)?.has(entry.file) === false
+        : isDestroyed(entry)) bad.push(entry);
+    }
+    for (const entry of bad) {
+      const { key, sequence } = entry;
+      try {
+        if (isCached(key) && (!mayWrite || await appendCached(library, state, entry))) continue;
+        if (isDestroyed(entry)) await index.applyDeletion({ key, sequence, isLost: true });
+      } catch (e) {
+        if (!(e instanceof Failure || e instanceof TapeError)) throw e;
+        mayWrite = false;
+        this.problem(state.cartridges.find((c) => c.id === entry.cartridge)?.name ?? '',
+          `has a bad record of ${key}, which was not replaced: ${e.message}`);
+      }
+    }
+  }
+
   private known(name: string): Cartridge | undefined {
     return this.state.cartridges.find((c) => c.name === name);
   }
@@ -117,6 +147,7 @@ class Scan {
     } finally {
       walk.close();
     }
+    this.intact.set(volume.cartridge, walk.intact);
     cartridge.isScanned = true;
     cartridge.writeErrors = 0;
     cartridge.sequence = Math.max(cartridge.sequence, walk.sequence);
@@ -143,8 +174,9 @@ class Scan {
         if (next > 0) await (await this.library.drive()).spaceFiles(next);
         isPositioned = true;
         const end = await (next === 0 ? walk.after(volume) : walk.from(next));
-        if (end.file < cartridge.lastLabel) return `was overwritten, and ends in file ${end.file}`;
-        break;
+        if (end.file >= cartridge.lastLabel) break;
+        this.ends.set(volume.cartridge, end.file);
+        return `was overwritten, and ends in file ${end.file}`;
       } catch (e) {
         if (isTapeError(e, 'end-of-data')) break;
         if (!isTapeError(e, 'medium') && !isTapeError(e, 'device')) throw e;
@@ -167,7 +199,7 @@ class Scan {
 
 /** Scans the named cartridges, or all that are at hand. Does not save the final state. */
 export async function scanInto(library: Library, state: State, names: readonly string[]):
-Promise<ScanResult> {
+Promise<Scan> {
   const { config } = library.ctx;
   const run = new Scan(library, state);
   if (library.changer === null) {
@@ -176,7 +208,7 @@ Promise<ScanResult> {
     }
     await run.cartridge(null);
     run.finish((c) => names.includes(c.name));
-    return run.result;
+    return run;
   }
   const present = barcodesOf(await library.changer.inventory()).filter((barcode) =>
     mayLoad(config, barcode) || state.cartridges.some((c) => c.name === barcode));
@@ -186,7 +218,7 @@ Promise<ScanResult> {
     await run.cartridge(barcode);
   }
   run.finish(() => !isPartial);
-  return run.result;
+  return run;
 }
 
 /** Takes the drive, with the index directory created if necessary. */
@@ -199,7 +231,8 @@ export function withAnyIndex<T>(ctx: TapeContext, purpose: string,
 
 export function scan(ctx: TapeContext, names: readonly string[]): Promise<ScanResult> {
   return withAnyIndex(ctx, 'scan', async (library, state) => {
-    const result = await scanInto(library, state, names);
+    const run = await scanInto(library, state, names);
+    const { result } = run;
     if (state.cartridges.length === 0) {
       const [first] = [...result.problems, ...result.ignored];
       throw new Failure('down', `found no cartridge of pool ${ctx.config.pool}${first === undefined
@@ -223,6 +256,7 @@ export function scan(ctx: TapeContext, names: readonly string[]): Promise<ScanRe
     }
     state.invalid = null;
     ctx.index.save(state);
+    await run.repair();
     return result;
   });
 }

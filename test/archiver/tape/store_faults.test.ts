@@ -292,3 +292,42 @@ t.test('forget drops the objects of a cartridge after state.json was rebuilt', a
   t.strictSame(await keys(rig), ['c/2']);
   fails(t, await rig.run(['get', 'c/1']), 66, /not found/);
 });
+
+t.test('a scan drops the objects that an overwrite has destroyed', async (t) => {
+  const rig = await labelled({ cartridges: 1 });
+  await put(rig, 'c/1');
+  const { length } = rig.medium('A00001');
+  await put(rig, 'c/2');
+  rig.unload();
+  rig.medium('A00001').write(length, Buffer.from('written with dd'));
+  fails(t, await rig.run(['scan']), 1, /A00001 was overwritten/);
+  t.strictSame(await keys(rig), ['c/1']);
+});
+
+t.test('a scan writes cached objects again whose record is bad', async (t) => {
+  for (const fault of ['unreadable', 'corrupt', 'overwritten']) {
+    const rig = await labelled({ cartridges: 2 });
+    await put(rig, MARKER, 10);
+    const { length } = rig.medium('A00001');
+    const data = await put(rig, 'n/1', 100);
+    const [marker, [, file]] = [await place(rig, MARKER), await place(rig, 'n/1')];
+    rig.unload();
+    if (fault === 'unreadable') {
+      rig.change((s) => s.badFiles.push(`A00001:${file}`));
+    } else if (fault === 'overwritten') {
+      rig.medium('A00001').write(length, Buffer.from('written with dd'));
+    } else {
+      const path = join(rig.libraryDir, 'A00001.data');
+      const recording = fs.readFileSync(path);
+      fs.writeFileSync(path, recording.fill(0, recording.indexOf(data), recording.indexOf(data) + 99));
+    }
+    rig.change((s) => { s.writeProtected = rig.names; });
+    t.match(await rig.run(['scan']), { status: 1, stderr: /n\/1.*write-protected/ }, fault);
+    rig.change((s) => { s.writeProtected = []; });
+    await rig.run(['scan']);
+    t.strictSame(await place(rig, MARKER), marker, 'an intact object is not written again');
+    rig.deleteIndex();
+    await rig.run(['scan']);
+    await reads(t, rig, 'n/1', data);
+  }
+});
