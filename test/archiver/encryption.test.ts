@@ -1,6 +1,7 @@
 /** The agent with encrypted, compressed and sequential targets, on a simulated cluster. */
 import { createHash } from 'node:crypto';
 import t from 'tap';
+import { parseTableKey } from '../../host/archiver/catalogue/index/table.js';
 import { MINUTE_MS } from '../../host/archiver/context.js';
 import { copiesOn, verifyCopy } from '../../host/archiver/keeper/verify.js';
 import { ContainerCodec } from '../../host/archiver/codec/container_codec.js';
@@ -12,9 +13,11 @@ import { readPolicy } from '../../host/archiver/setup.js';
 import { Stager } from '../../host/archiver/stage.js';
 import { UnavailableError, collect } from '../../host/archiver/targets/target.js';
 import { problemsOf } from '../../host/cli/archive/status.js';
+import { FILE, line } from './catalogue/crafted.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { KEYS, syncCodec } from './codec_rig.js';
 import type { StoredObject } from './memory_target.js';
+import { Archive } from './restore/archive.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 
 const [A, B, C] = KEYS;
@@ -225,4 +228,19 @@ t.test('objects with different bytes never share a key', async (t) => {
   await s.write('a');
   await s.once();
   t.equal(new Set([...s.containers(s.near), ...s.containers(s.far)]).size, 2);
+});
+
+t.test('the name of an index table does not follow from its contents', async (t) => {
+  const a = new Archive(t);
+  a.part([line(11, FILE, [[1, 'f']])], { base: 1 });
+  const hashes = new Set<string | undefined>();
+  for (let i = 0; i < 2; i++) {
+    await a.index();
+    hashes.add(parseTableKey(a.tables()[0] as string)?.hash);
+    for (const target of [a.near, a.far]) a.tables(target).forEach((key) => target.objects.delete(key));
+  }
+  t.equal(hashes.size, 2);
+  await Promise.all([a.index(), a.index()]);
+  await Promise.all([a.index(), a.index()]);
+  t.equal(a.tables().length, 1, 'concurrent keepers agree on one table');
 });

@@ -193,7 +193,7 @@ class Pass {
   /** Makes a table in scratch space and stores it. @returns whether any target has accepted it */
   private async write(what: string, make: (writer: TableWriter) => Promise<Table | null>):
   Promise<boolean> {
-    await using writer = new TableWriter(this.scratch, this.limits.blockChars);
+    await using writer = new TableWriter(this.scratch, this.limits.blockChars, this.d.random);
     const table = await make(writer).catch((e: unknown) => {
       this.fail(what, e);
       return null;

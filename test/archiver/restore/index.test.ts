@@ -72,11 +72,12 @@ t.test('a corrupt table changes no result, and the keeper replaces it', async (t
   t.match([a.tables().length, a.tables(a.far).length, a.near.objects.has(key)], [1, 1, false]);
 
   const [second = ''] = a.tables();
+  const intact = objectOf(a, second).bytes;
   a.near.corrupt(second, 20);
   await restoresF1(t, a, 'the other target has it intact');
   t.strictSame(a.partsRead, []);
   await a.index({}, {}, true);
-  t.strictSame(a.tables().map((each) => objectOf(a, each).bytes.equals(bytes)), [true]);
+  t.strictSame(a.tables().map((each) => objectOf(a, each).bytes.equals(intact)), [true]);
 });
 
 t.test('a merge that meets a corrupt table indexes its parts again', async (t) => {

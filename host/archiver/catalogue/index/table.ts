@@ -15,6 +15,7 @@
  */
 import { createHash } from 'node:crypto';
 import { gunzipSync, gzipSync } from 'node:zlib';
+import type { Random } from '../../../env/random.js';
 import type { Scratch, ScratchFile } from '../../../env/scratch.js';
 import { ScoutfsError } from '../../../observe/errors.js';
 import type { Range } from '../../targets/target.js';
@@ -27,6 +28,7 @@ const BLOCK_CHARS = 32 << 10;
 const BLOCK_TEXT_BYTES_MAX = 2 * LINE_BYTES_MAX;
 const TRANSFER_BYTES = 1 << 20;
 const HASH_DIGITS = 32;
+const SALT_BYTES = 16;
 const KEY_TAIL = /^(\d{1,15})\.(\d{1,9})\.([0-9a-f]{32})\.[0-9a-f]{8}$/;
 
 export interface Pointer extends Range {
@@ -51,6 +53,8 @@ interface Footer {
   /** The number of levels below `root`. */
   depth: number;
   root: string[];
+  /** Random, so that the hash in the key cannot confirm a guess of an encrypted table. */
+  salt?: string;
 }
 
 /** Reads from one copy of a table. */
@@ -202,7 +206,9 @@ export class TableWriter implements AsyncDisposable {
   private unwritten: Buffer[] = [];
   private size = 0;
 
-  constructor(private readonly scratch: Scratch, private readonly blockChars = BLOCK_CHARS) {}
+  /** @param random salts the table; required if it goes to a target */
+  constructor(private readonly scratch: Scratch, private readonly blockChars = BLOCK_CHARS,
+    private readonly random?: Random) {}
 
   /** @param records ascending, also across calls */
   async add(records: readonly string[]): Promise<void> {
@@ -213,7 +219,8 @@ export class TableWriter implements AsyncDisposable {
   async finish(archive: string, parts: IndexedPart[]): Promise<Table> {
     for (let level = 0; level < this.levels.length - 1; level++) this.closeBlock(level);
     const footer: Footer = { archive, parts, depth: Math.max(0, this.levels.length - 1),
-      root: this.levels.at(-1)?.records ?? [] };
+      root: this.levels.at(-1)?.records ?? [],
+      ...this.random && { salt: Buffer.from(this.random.bytes(SALT_BYTES)).toString('hex') } };
     const pointer = this.append(JSON.stringify(footer));
     await this.flush();
     const file = this.file as ScratchFile;
