@@ -27,6 +27,8 @@ export const GAPS_MAX = 2000;
 const DUPLICATES_MAX = 32;
 /** Far above any real pax header; bounds the memory that a corrupt size field can claim. */
 const HEADER_BYTES_MAX = 64 << 20;
+/** Far above any real container. A small compressed object can hold millions of members. */
+const MEMBERS_MAX = 100_000;
 
 /** Bytes of the original container that a copy lacks. */
 export type Gap = readonly [offset: number, length: number];
@@ -225,6 +227,7 @@ export async function scanContainer(data: AsyncIterable<Uint8Array>): Promise<Sc
         return { size, sha256: reader.hash.digest('hex'), members, end: start,
           hashes: new Set(members.map((member) => member.sha256)) };
       }
+      if (members.length === MEMBERS_MAX) throw corruptTar('too many members');
       const hash = createHash('sha256');
       for await (const piece of reader.take(length)) hash.update(piece);
       await collect(reader.take(padded(length) - length));

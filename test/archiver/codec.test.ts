@@ -12,9 +12,11 @@ import { ContainerCodec } from '../../host/archiver/codec/container_codec.js';
 import { FRAME_BYTES, TableBuilder, framesOf } from '../../host/archiver/codec/frames.js';
 import { SealedCatalogue } from '../../host/archiver/codec/sealed_catalogue.js';
 import type { Keyring } from '../../host/archiver/codec/keyring.js';
+import { scanContainer } from '../../host/archiver/container_repack.js';
 import type { Encoding } from '../../host/archiver/ledger.js';
 import type { TargetSpec } from '../../host/archiver/policy.js';
 import { readPolicy } from '../../host/archiver/setup.js';
+import { encodeHeaders } from '../../host/archiver/tar.js';
 import { collect } from '../../host/archiver/targets/target.js';
 import { realCodecIo } from '../../host/env/codec_io.js';
 import { realEnv } from '../../host/env/env.js';
@@ -151,6 +153,14 @@ t.test('a compression bomb is refused', async (t) => {
     frame.writeUInt32LE(claimed, frame.length - 4);
     await t.rejects(decode(codecOf('compress: gzip'), frame), /invalid or too large/);
   }
+});
+
+t.test('an object without a ledger cannot fill the memory with members', async (t) => {
+  const member = encodeHeaders({ path: Buffer.from('f'), size: 0, mode: 0o100600, uid: 0, gid: 0,
+    mtime: { sec: 0, nsec: 1 } });
+  await t.rejects(scanContainer((async function* () {
+    for (let i = 0; i < 110_000; i++) yield member;
+  })()), /too many members/);
 });
 
 t.test('an upload that does not decode again is not stored', async (t) => {
