@@ -94,6 +94,15 @@ t.test('stored sizes', async (t) => {
   t.notOk(a.bytes.includes(b.bytes.subarray(-100, -80)), 'each object has its own key');
 });
 
+t.test('incompressible data is not deflated', async (t) => {
+  let calls = 0;
+  const codec = new ContainerCodec(specOf('compress: gzip'), { random: realEnv.random,
+    io: { ...realCodecIo, deflateRaw: async (data) => { calls++; return deflateRawSync(data); } },
+  }, realEnv.clock);
+  await store(codec, Buffer.concat([noise(8 * FRAME_BYTES), text(FRAME_BYTES)]));
+  t.equal(calls, 1);
+});
+
 t.test('a range costs one request for its own frames', async (t) => {
   const below = seeded(1);
   for (const settings of ['compress: gzip', ENCRYPT, `compress: gzip, ${ENCRYPT}`]) {

@@ -174,6 +174,23 @@ t.test('an agent gathers files for a sequential target', async (t) => {
   t.equal(s.containers().length, 1);
 });
 
+t.test('recalls follow the position on tape, not the age of the containers', async (t) => {
+  const s = await Scene.start(TAPE + AT_ONCE);
+  const names = ['a', 'b', 'c', 'd', 'e', 'f'];
+  for (const name of names) {
+    await s.write(name);
+    await s.once();
+  }
+  const order = [5, 2, 4, 0, 3, 1].map((i) => s.containers().sort()[i]);
+  s.near.locate = async (key) => `A00001 ${order.indexOf(key)}`;
+  const reads: string[] = [];
+  s.near.onStep = ({ op, key, phase }) => {
+    if (op === 'get' && phase === 'begin' && key.startsWith('c/')) reads.push(key);
+  };
+  await stage(s, names);
+  t.strictSame(reads, order);
+});
+
 t.test('only the readers of an absent cartridge wait', async (t) => {
   const s = await Scene.start(TAPE + AT_ONCE);
   for (const name of ['a', 'b']) {
