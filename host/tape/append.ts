@@ -7,19 +7,20 @@
  *   - what lies before the end of data is never overwritten, not even an incomplete record
  *   - an object enters the index only after its trailer has been flushed to the medium
  */
+import * as fs from 'node:fs';
 import { TAPE_BLOCK_BYTES, TapeError } from '../env/tape.js';
 import { Failure, WrongCartridge, isFailure, isTapeError } from './errors.js';
 import type { Contents, Journal } from './format.js';
 import { RECORD_FILES, encodeLabel, isCached, roleOf } from './format.js';
 import type { Library } from './library.js';
-import type { Cartridge, State } from './object_index.js';
+import type { Cartridge, Entry, State } from './object_index.js';
 import { BEING_REMOVED, RUN_SCAN } from './object_index.js';
 import type { End } from './records.js';
 import { Walk } from './records.js';
-import { sha256Of } from './spool.js';
+import { blocksOf, sha256Of } from './spool.js';
 
 const WRITE_ERRORS_MAX = 2;
-/** An object that overflows this many empty cartridges is not tried again. */
+/** An object is refused if this many empty cartridges have ended before its size. */
 const OVERFLOWS_MAX = 2;
 const JOURNAL_DELETIONS_MAX = 50_000;
 const REASONS_MAX = 3;
@@ -84,6 +85,9 @@ function* withoutShortBlock(blocks: Iterable<Uint8Array>): Generator<Uint8Array>
 
 /** Writes at the end of data of one cartridge. */
 class Appender {
+  /** The data of the last record that was sent to the drive, including a block that failed. */
+  sentBytes = 0;
+
   constructor(private readonly library: Library, private readonly state: State,
     private readonly cartridge: Cartridge, private end: End) {}
 
@@ -122,7 +126,11 @@ class Appender {
     const label = { cartridge: cartridge.id ?? '', key, size, sha256, sequence };
     await drive.write(encodeLabel({ type: 'header', file, ...label }));
     await drive.writeFileMark(false);
-    for (const block of withoutShortBlock(source.blocks())) await drive.write(block);
+    this.sentBytes = 0;
+    for (const block of withoutShortBlock(source.blocks())) {
+      this.sentBytes += block.length;
+      await drive.write(block);
+    }
     await drive.writeFileMark(false);
     source.confirm?.();
     await drive.write(encodeLabel({ type: 'trailer', file: file + 2, ...label }));
@@ -138,18 +146,35 @@ class Appender {
   }
 }
 
+/**
+ * Counts an error against a cartridge.
+ * @returns the failure of this put: going on would let a faulty drive close all cartridges at once
+ */
+function writeFailure(library: Library, state: State, cartridge: Cartridge, e: TapeError): Failure {
+  if (++cartridge.writeErrors >= WRITE_ERRORS_MAX) cartridge.problem = 'had repeated write errors';
+  library.ctx.index.save(state);
+  return new Failure('down', `cannot write to cartridge ${cartridge.name}: ${e.message}; ` +
+    'clean the drive if this recurs');
+}
+
 /** @returns false if the cartridge takes no more writes */
 async function appendTo(library: Library, state: State, cartridge: Cartridge, source: Source):
 Promise<boolean> {
   await library.load(cartridge.name);
-  const end = await findEnd(library, state, cartridge);
+  const end = await findEnd(library, state, cartridge).catch(async (e: unknown) => {
+    if (!isTapeError(e, 'device')) throw e;
+    // The driver reports a failure to space over a bad place as an error of the device. It is the
+    // cartridge's fault if the drive can still read the volume label.
+    await library.verify(cartridge);
+    throw writeFailure(library, state, cartridge, e);
+  });
   if (end === null) return false;
   const wasEmpty = end.file === 1;
+  const appender = new Appender(library, state, cartridge, end);
   try {
     if ((await (await library.drive()).status()).isWriteProtected) {
       throw new TapeError('write-protected', cartridge.name);
     }
-    const appender = new Appender(library, state, cartridge, end);
     await appender.journal();
     await appender.record(source);
     return true;
@@ -157,21 +182,14 @@ Promise<boolean> {
     if (isTapeError(e, 'write-protected')) {
       throw new Failure('refused', `cartridge ${cartridge.name} is write-protected`);
     }
-    if (isTapeError(e, 'end-of-medium')) {
-      cartridge.isFull = true;
-      if (wasEmpty) cartridge.overflowBytes = source.size;
-    } else if (!isTapeError(e, 'medium')) {
-      throw e;
-    } else if (++cartridge.writeErrors >= WRITE_ERRORS_MAX) {
-      cartridge.problem = 'had repeated write errors';
-    }
+    if (isTapeError(e, 'medium')) throw writeFailure(library, state, cartridge, e);
+    if (!isTapeError(e, 'end-of-medium')) throw e;
+    cartridge.isFull = true;
+    if (wasEmpty) cartridge.overflowBytes = appender.sentBytes;
     library.ctx.index.save(state);
     // The driver writes a pending file mark now, where its failure does not matter.
     await library.close().catch(() => undefined);
-    if (cartridge.isFull) return false;
-    // Going on would let a faulty drive spoil one cartridge after the other.
-    throw new Failure('down', `cannot write to cartridge ${cartridge.name}: ${e.message}; ` +
-      'clean the drive if this recurs');
+    return false;
   }
 }
 
@@ -202,4 +220,16 @@ export async function append(library: Library, state: State, source: Source): Pr
   }
   const hint = state.cartridges.some((c) => !c.isScanned) ? `, or ${RUN_SCAN}` : '';
   throw new Failure('full', `no cartridge has room; add one with scoutfs tape label${hint}`);
+}
+
+/** Stores an object again from the cache. @returns false if the cache does not have it intact */
+export async function appendCached(library: Library, state: State, entry: Entry): Promise<boolean> {
+  const fd = library.ctx.index.openCached(entry);
+  if (fd === null) return false;
+  try {
+    await append(library, state, { ...entry, blocks: () => blocksOf(fd, 0, entry.size) });
+    return true;
+  } finally {
+    fs.closeSync(fd);
+  }
 }

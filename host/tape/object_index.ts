@@ -41,14 +41,14 @@ export interface Cartridge {
   isFull: boolean;
   /** Why it takes no more writes, other than being full. */
   problem: string | null;
-  /** Consecutive medium errors while writing. */
+  /** Consecutive errors while writing, or while spacing to the end of data. */
   writeErrors: number;
   /** The file number of the last label that is known to be on it. */
   lastLabel: number;
   /** The highest sequence number on it; saved before the write, so a higher one is news. */
   sequence: number;
   usedBytes: number;
-  /** The size of an object that did not fit although the cartridge was empty. */
+  /** The offset in an object at which the cartridge ended, although it was empty before. */
   overflowBytes: number | null;
   /** A hash of the cartridge list in its last journal. */
   journalled: string | null;

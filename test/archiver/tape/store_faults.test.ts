@@ -244,3 +244,90 @@ t.test('put writes no block below the minimum of a drive, and ends with a flush'
     await reads(t, rig, `c/${size}`, data);
   }
 });
+
+t.test('writes continue elsewhere if the drive cannot pass an interrupted record', async (t) => {
+  const rig = await labelled({ cartridges: 2 });
+  const data = await put(rig, 'c/1');
+  const medium = rig.medium('A00001');
+  const end = medium.length;
+  medium.write(end, Buffer.from('cut off by a power loss'));
+  inject((drive) => ({ spaceFiles: async (count) => {
+    const { loaded, position } = readState(rig.libraryDir);
+    if (loaded?.name === 'A00001' && count > 0 && position > end) {
+      throw new TapeError('device', 'fake drive: cannot space: EIO');
+    }
+    await drive.spaceFiles(count);
+  } }));
+  for (let i = 0; i < 2; i++) fails(t, await rig.run(['put', 'c/2'], data), 75, /cannot space/);
+  await put(rig, 'c/2');
+  t.equal((await place(rig, 'c/2'))[0], 'A00002');
+  await reads(t, rig, 'c/1', data);
+
+  inject(() => ({ read: () => Promise.reject(new TapeError('device', 'fake drive: EIO')) }));
+  for (let i = 0; i < 3; i++) fails(t, await rig.run(['put', 'c/3'], data), 75, /EIO/);
+  Object.assign(fakeDevices, healthy);
+  t.equal((await rig.run(['put', 'c/3'], data)).status, 0, 'a broken drive closes no cartridge');
+});
+
+t.test('label --force does not erase an unscanned cartridge under another name', async (t) => {
+  const rig = await labelled({ cartridges: 2, hasChanger: false });
+  const data = await put(rig, 'c/1');
+  rig.insertInDrive('A00001');
+  await put(rig, 'c/2');
+  rig.deleteIndex();
+  fails(t, await rig.run(['scan']), 1, /A00002 was not read/);
+  rig.insertInDrive('A00002');
+  fails(t, await rig.run(['label', '--force', 'NEW']), 77, /A00002 has not been scanned/);
+  await ok(rig, ['scan']);
+  await reads(t, rig, 'c/1', data);
+});
+
+t.test('forget drops the objects of a cartridge after state.json was rebuilt', async (t) => {
+  const rig = await labelled({ cartridges: 2, capacityBytes: 400 * KIB });
+  for (const key of ['c/1', 'c/2']) await put(rig, key);
+  rig.remove('A00001');
+  fs.rmSync(join(rig.indexDir, 'state.json'));
+  fails(t, await rig.run(['scan']), 1, /A00001 was not read/);
+  await ok(rig, ['forget', '--force', 'A00001']);
+  t.strictSame(await keys(rig), ['c/2']);
+  fails(t, await rig.run(['get', 'c/1']), 66, /not found/);
+});
+
+t.test('a scan drops the objects that an overwrite has destroyed', async (t) => {
+  const rig = await labelled({ cartridges: 1 });
+  await put(rig, 'c/1');
+  const { length } = rig.medium('A00001');
+  await put(rig, 'c/2');
+  rig.unload();
+  rig.medium('A00001').write(length, Buffer.from('written with dd'));
+  fails(t, await rig.run(['scan']), 1, /A00001 was overwritten/);
+  t.strictSame(await keys(rig), ['c/1']);
+});
+
+t.test('a scan writes cached objects again whose record is bad', async (t) => {
+  for (const fault of ['unreadable', 'corrupt', 'overwritten']) {
+    const rig = await labelled({ cartridges: 2 });
+    await put(rig, MARKER, 10);
+    const { length } = rig.medium('A00001');
+    const data = await put(rig, 'n/1', 100);
+    const [marker, [, file]] = [await place(rig, MARKER), await place(rig, 'n/1')];
+    rig.unload();
+    if (fault === 'unreadable') {
+      rig.change((s) => s.badFiles.push(`A00001:${file}`));
+    } else if (fault === 'overwritten') {
+      rig.medium('A00001').write(length, Buffer.from('written with dd'));
+    } else {
+      const path = join(rig.libraryDir, 'A00001.data');
+      const recording = fs.readFileSync(path);
+      fs.writeFileSync(path, recording.fill(0, recording.indexOf(data), recording.indexOf(data) + 99));
+    }
+    rig.change((s) => { s.writeProtected = rig.names; });
+    t.match(await rig.run(['scan']), { status: 1, stderr: /n\/1.*write-protected/ }, fault);
+    rig.change((s) => { s.writeProtected = []; });
+    await rig.run(['scan']);
+    t.strictSame(await place(rig, MARKER), marker, 'an intact object is not written again');
+    rig.deleteIndex();
+    await rig.run(['scan']);
+    await reads(t, rig, 'n/1', data);
+  }
+});
