@@ -65,7 +65,7 @@ export {
   STAGE_FILES_PARALLEL, offlineFiles, requestStage, stageByReading, stageDirectly, viewAsRoot,
 } from './archiver/stage_named.js';
 export type { NamedFile, OfflineFile, StageMethod } from './archiver/stage_named.js';
-export { NOT_INITIALIZED, STATE_DIR, State } from './archiver/state.js';
+export { NOT_INITIALIZED, STATE_DIR, STATE_FILE, State } from './archiver/state.js';
 export { Stats } from './archiver/stats.js';
 export { StatusReader } from './archiver/status.js';
 export type { ArchiveStatus, TargetStatus } from './archiver/status.js';

@@ -3,7 +3,8 @@
  *
  * Invariants
  *   - without `force`, a label goes only to the end of data of a cartridge that reads as blank
- *   - `force` erases no cartridge of the index that holds the only data of a live object
+ *   - `force` erases no cartridge of the index that may hold the only data of a live object
+ *   - a cartridge is marked as being removed before it is erased; the next write finishes that
  *   - labelling never turns a lost index into an empty one: it scans first
  *   - cached objects, such as the marker and the catalogue, survive the cartridge that held them
  */
@@ -56,14 +57,29 @@ async function drop(library: Library, state: State, cartridge: Cartridge): Promi
   return lost.length;
 }
 
+/** Completes an interrupted `label` or `forget`, whose cached objects may be on no cartridge. */
+export async function finishRemovals(library: Library, state: State): Promise<number> {
+  let lost = 0;
+  for (const cartridge of state.cartridges.filter((c) => c.problem === BEING_REMOVED)) {
+    lost += await drop(library, state, cartridge);
+  }
+  return lost;
+}
+
+/** Why a cartridge may hold objects that the index does not know, or null. */
+function doubtOf({ isScanned, problem }: Cartridge): string | null {
+  if (!isScanned) return 'has not been scanned';
+  return problem === BEING_REMOVED ? null : problem;
+}
+
 /** @throws unless the loaded cartridge shows that erasing it loses nothing */
 async function checkErasing(library: Library, state: State, cartridge: Cartridge): Promise<void> {
   // A stale index does not know the last records.
   if (cartridge.isScanned) await findEnd(library, state, cartridge);
   const lost = liveOn(library.ctx, cartridge).filter((entry) => !hasCache(library.ctx, entry));
-  if (lost.length === 0 && cartridge.isScanned) return;
-  const why = lost[0] === undefined ? 'has not been scanned'
+  const why = lost[0] === undefined ? doubtOf(cartridge)
     : `holds ${lost.length} live object${lost.length === 1 ? '' : 's'}, such as ${lost[0].key}`;
+  if (why === null) return;
   throw new Failure('refused', `cartridge ${cartridge.name} ${why}; to give up its contents, run ` +
     `scoutfs tape forget --force ${cartridge.name} first`);
 }
@@ -81,7 +97,7 @@ Promise<Cartridge | undefined> {
     throw new Failure('refused', `cartridge ${name} ${identityText(found)}${live}; --force ` +
       'erases it');
   }
-  if (state.cartridges.some((c) => c.name === name && c !== old)) {
+  if (state.cartridges.some((c) => c.name === name && c !== old && c.problem !== BEING_REMOVED)) {
     throw new Failure('refused', `the index has another cartridge named ${name}; if that one is ` +
       `lost, run scoutfs tape forget ${name} first`);
   }
@@ -90,6 +106,20 @@ Promise<Cartridge | undefined> {
   }
   if (old !== undefined) await checkErasing(library, state, old);
   return old;
+}
+
+/** Moves the cached objects off the loaded cartridge, if another one takes them. */
+async function evacuate(library: Library, state: State, cartridge: Cartridge, name: string):
+Promise<number> {
+  const lost = await drop(library, state, cartridge).catch((e: unknown) => {
+    if (!(e instanceof Failure)) throw e;
+    return 0;
+  });
+  // Another cartridge may have shown that the index is stale.
+  library.ctx.index.load();
+  await library.load(name);
+  await library.verify(cartridge);
+  return lost;
 }
 
 /** @returns the number of live objects that were erased */
@@ -111,6 +141,7 @@ export function label(ctx: TapeContext, name: string, force: boolean): Promise<n
       index.load();
     }
     const old = await checkLabelling(library, state, name, force);
+    const lost = old === undefined ? 0 : await evacuate(library, state, old, name);
     const drive = await library.drive();
     const id = Buffer.from(random.bytes(16)).toString('hex');
     await drive.rewind();
@@ -122,11 +153,13 @@ export function label(ctx: TapeContext, name: string, force: boolean): Promise<n
     const cartridge = { ...newCartridge(name, id), isScanned: true };
     await library.verify(cartridge);
     // A name stays unique even if the rest fails.
-    if (old !== undefined) old.name = `erased-${old.id?.slice(0, 8) ?? ''}`;
+    for (const c of state.cartridges.filter((each) => each === old || each.name === name)) {
+      c.name = `erased-${c.id?.slice(0, 8) ?? ''}`;
+    }
     state.cartridges.push(cartridge);
     state.invalid = null;
     index.save(state);
-    return old === undefined ? 0 : drop(library, state, old);
+    return lost + await finishRemovals(library, state);
   });
 }
 
@@ -140,9 +173,9 @@ export function forget(ctx: TapeContext, name: string, force: boolean): Promise<
       throw new Failure('refused', `the index has no cartridge ${name}; see scoutfs tape status`);
     }
     const live = liveOn(ctx, cartridge).length;
-    if (!force && (live > 0 || !cartridge.isScanned)) {
-      throw new Failure('refused', `cartridge ${name} ${live > 0 ? `has live objects (${live})`
-        : 'has not been scanned'}; --force gives up what is on it`);
+    const why = live > 0 ? `has live objects (${live})` : doubtOf(cartridge);
+    if (!force && why !== null) {
+      throw new Failure('refused', `cartridge ${name} ${why}; --force gives up what is on it`);
     }
     return drop(library, state, cartridge);
   });

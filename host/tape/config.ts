@@ -2,8 +2,8 @@
  * The configuration file of a tape target.
  */
 import * as fs from 'node:fs';
-import { basename, isAbsolute, join } from 'node:path';
-import { parseDuration, quote, readYaml } from '../archiver.js';
+import { basename, dirname, isAbsolute, join } from 'node:path';
+import { STATE_FILE, parseDuration, quote, readYaml } from '../archiver.js';
 import type { Value } from '../archiver.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { strerror } from '../observe/strerror.js';
@@ -46,6 +46,13 @@ function absolute(value: Value | undefined): string | undefined {
   throw value.error(`${value.key} must be an absolute path, not ${quote(value.text())}`);
 }
 
+/** The root of the volume with an archive manager that contains `path`, or null. */
+function archivedVolumeOf(path: string): string | null {
+  const real = fs.existsSync(path) ? fs.realpathSync(path) : path;
+  if (fs.existsSync(join(real, STATE_FILE))) return real;
+  return real === dirname(real) ? null : archivedVolumeOf(dirname(real));
+}
+
 function parse(bytes: Uint8Array, path: string): TapeConfig {
   const root = readYaml(bytes, path);
   const fields = root.fields(
@@ -57,12 +64,18 @@ function parse(bytes: Uint8Array, path: string): TapeConfig {
     : name(fields.pool);
   if (!isName(pool)) throw root.error('pool is required, because the file name is not a valid one');
   const index = absolute(fields.index) ?? join(INDEX_DIR, pool);
+  const spool = absolute(fields.spool) ?? join(index, 'spool');
+  for (const [key, dir] of Object.entries({ index, spool })) {
+    // Its files could be released, and staging them would need them.
+    const volume = archivedVolumeOf(dir);
+    if (volume === null) continue;
+    throw root.error(`${key} is inside the archived volume ${quote(volume)}; move it elsewhere`);
+  }
   return {
-    drive, pool, index,
+    drive, pool, index, spool,
     changer: absolute(fields.changer) ?? null,
     driveIndex: fields.drive_index?.parse((s) => /^\d{1,3}$/.test(s) ? Number(s) : null,
       'the number of a Data Transfer Element in mtx status') ?? 0,
-    spool: absolute(fields.spool) ?? join(index, 'spool'),
     barcodes: fields.barcodes?.items().map(name) ?? [''],
     waitMs: fields.wait?.parse(parseDuration, 'a duration such as 30m') ?? WAIT_MS,
   };

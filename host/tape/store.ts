@@ -12,6 +12,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { Range } from '../archiver.js';
 import { append, findEnd, writable } from './append.js';
+import { finishRemovals } from './cartridges.js';
 import { BadBlocks, Failure, isFailure } from './errors.js';
 import { ifPresent } from './files.js';
 import { isCached } from './format.js';
@@ -50,8 +51,12 @@ export async function put(ctx: TapeContext, key: string, input: AsyncIterable<Ui
   try {
     for await (const chunk of input) spool.append(chunk);
     confirm();
-    await withLibrary(ctx, `put ${key}`, (library) => append(library, ctx.index.load(),
-      { key, size: spool.size, sha256: spool.sha256(), blocks: () => spool.blocks(), confirm }));
+    await withLibrary(ctx, `put ${key}`, async (library) => {
+      const state = ctx.index.load();
+      await finishRemovals(library, state);
+      await append(library, state,
+        { key, size: spool.size, sha256: spool.sha256(), blocks: () => spool.blocks(), confirm });
+    });
   } finally {
     spool.close();
   }

@@ -117,6 +117,7 @@ t.test('a key is replaced', async (t) => {
     ({ recipients: set.map((key) => key.recipient).sort(), containers: 1, catalogue: true }))));
   s.secrets.set('/id', C.identity);
   t.strictSame(await stage(s, ['old', 'new']), ['retry', 'done'], 'only the old file waits');
+  t.match(await verify(s), { corrupt: 0, errors: 1 }, 'the old part is unverified, not corrupt');
   await t.rejects(s.with(async (ctx) => {
     await using recovery = await Recovery.open(
       { ...ctx.effects, scratch: memoryScratch, err: () => undefined }, ctx.policy, null);

@@ -185,7 +185,10 @@ export class SealedCatalogue {
       // A node with its identity does not vouch for a part that it cannot open: it may be forged.
       if (await this.keys.writer().then(() => true, () => false)) {
         await openSeal(this.keys, this.address(key), header).catch((e: unknown) => {
-          throw e instanceof UnavailableError ? undecodable(e.message.replace(/^.*?: /, '')) : e;
+          // A part that names a trusted writer may only need an earlier identity.
+          const isTrusted = this.keys.trusts(recipientOf(sealOf(header).writer));
+          if (isTrusted || !(e instanceof UnavailableError)) throw e;
+          throw undecodable(e.message.replace(/^.*?: /, ''));
         });
       }
       for (const payload = hashed(header, rest); (await payload.next()).done !== true;);

@@ -2,8 +2,9 @@
  * `scoutfs tape` on a faulty drive, with a stale index, and after mistakes of the operator: no live
  * object is erased, and status 66 needs evidence.
  */
+import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import type { Test } from 'tap';
 import t from 'tap';
 import type { TapeDrive } from '../../../host/env/tape.js';
@@ -330,4 +331,45 @@ t.test('a scan writes cached objects again whose record is bad', async (t) => {
     await rig.run(['scan']);
     await reads(t, rig, 'n/1', data);
   }
+});
+
+t.test('label --force does not erase records that a scan could not read', async (t) => {
+  const rig = await labelled();
+  const data = await put(rig, 'c/1');
+  const [name, file] = await place(rig, 'c/1');
+  rig.deleteIndex();
+  rig.change((s) => { s.badFiles = [`${name}:${file - 1}`, `${name}:${file + 1}`]; });
+  t.equal((await rig.run(['scan'])).status, 1);
+  fails(t, await rig.run(['label', '--force', name]), 77, /unreadable.*forget --force/);
+  fails(t, await rig.run(['forget', name]), 77, /unreadable.*--force/);
+  rig.change((s) => { s.badFiles = []; });
+  await ok(rig, ['scan']);
+  await reads(t, rig, 'c/1', data);
+});
+
+t.test('an interrupted label --force leaves the cached objects on tape', async (t) => {
+  const force = ['label', '--force', 'A00001'];
+  for (const cartridges of [2, 1]) {
+    for (let after = 0, isDone = false; !isDone; after += after === 0 ? 1 : 4) {
+      const rig = await labelled({ cartridges });
+      const marker = await put(rig, MARKER, KIB);
+      rig.change((s) => { s.crash = { after, how: 'kill' }; });
+      isDone = spawnSync(rig.program, force).signal === null;
+      rig.change((s) => { s.crash = null; });
+      // Without a second cartridge, the next successful write restores them.
+      if (cartridges === 1 && (await rig.run(['put', 'c/1'], marker)).status !== 0) {
+        await ok(rig, force);
+      }
+      rig.deleteIndex();
+      await rig.run(['scan']);
+      await reads(t, rig, MARKER, marker);
+    }
+  }
+});
+
+t.test('an index inside an archived volume is refused', async (t) => {
+  const rig = await labelled();
+  fs.mkdirSync(join(dirname(rig.indexDir), '.scoutfs-archive'));
+  fs.writeFileSync(join(dirname(rig.indexDir), '.scoutfs-archive', 'state'), '');
+  fails(t, await rig.run(['status']), 78, /index is inside the archived volume .*; move it/);
 });
