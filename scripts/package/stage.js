@@ -1,0 +1,75 @@
+/**
+ * Stages the files that both packages install. The current directory is the built checkout.
+ *
+ *   /usr/lib/scoutfs/        the npm package and its dependencies
+ *   /usr/libexec/scoutfs/    `node`
+ *   /usr/bin, /usr/sbin      scripts that start its programs
+ *   /usr/lib/systemd, /usr/share, /etc/logrotate.d      the files of `scoutfs install-helpers`
+ */
+import * as fs from 'node:fs';
+import { basename, dirname, join } from 'node:path';
+import { COMMANDS } from '../../dist/host/cli/commands.js';
+import { PACKAGED_ROOT, helperFiles, starter }
+  from '../../dist/host/cli/commands/install-helpers.js';
+import { LOG_DIR } from '../../dist/host/env/os/log_dir.js';
+import { run, write } from './files.js';
+import { DOC_DIR, NODE_PATH, pkg } from './metadata.js';
+
+/** What the binaries of nodejs.org need. A Node that needs more would not start on other hosts. */
+const BASE_LIBRARY = /^(ld-linux.*|lib(c|m|dl|rt|pthread|gcc_s|stdc\+\+))\.so/;
+
+/** Copies this process's Node and its licence. */
+function stageNode(root) {
+  const advice = 'build with a Node from nodejs.org or NodeSource, or pass --system-node';
+  const extra = [...run('ldd', [process.execPath]).matchAll(/(\S+) =>/g)]
+    .map(([, name]) => basename(name)).find((name) => !BASE_LIBRARY.test(name));
+  if (extra !== undefined) throw new Error(`${process.execPath} needs ${extra}: ${advice}`);
+  const licence = ['LICENSE', 'share/doc/nodejs/LICENSE', 'share/doc/node/LICENSE']
+    .map((path) => join(process.execPath, '../..', path)).find((path) => fs.existsSync(path));
+  if (licence === undefined) throw new Error(`${process.execPath} has no LICENSE file: ${advice}`);
+  fs.mkdirSync(join(root, dirname(NODE_PATH)), { recursive: true });
+  fs.copyFileSync(process.execPath, join(root, NODE_PATH));
+  fs.copyFileSync(licence, join(root, PACKAGED_ROOT, 'LICENSE.node'));
+}
+
+/** Creates the installed files under `root`. @returns the paths of the configuration files */
+export function stage(root, hasNode) {
+  const lib = join(root, PACKAGED_ROOT);
+  for (const dir of [PACKAGED_ROOT, DOC_DIR, LOG_DIR, '/etc/scoutfs']) {
+    fs.mkdirSync(join(root, dir), { recursive: true });
+  }
+  // The lock file also lists the native modules of other platforms, which npm does not install.
+  const modules = Object.entries(JSON.parse(fs.readFileSync('package-lock.json', 'utf8')).packages)
+    .filter(([path, { dev, optional }]) => path !== '' && !dev && (!optional || fs.existsSync(path)))
+    .map(([path]) => path);
+  run('cp', ['-RL', '--parents', 'package.json', 'README.md', 'LICENSE',
+    ...pkg.files, ...modules, lib]);
+  if (hasNode) stageNode(root);
+
+  const runtime = { node: hasNode ? NODE_PATH : '/usr/bin/node',
+    programDir: join(PACKAGED_ROOT, dirname(pkg.bin.scoutfs)), mark: 'Part of the scoutfs package' };
+  const helpers = helperFiles({ sbin: '/usr/sbin', units: '/usr/lib/systemd/system',
+    share: '/usr/share', etc: '/etc' }, runtime, COMMANDS);
+  const commands = Object.entries(pkg.bin)
+    .filter(([name]) => !helpers.some(({ path }) => path === `/usr/sbin/${name}`))
+    .map(([name, path]) =>
+      ({ path: `/usr/bin/${name}`, text: starter(runtime, basename(path, '.js')), mode: 0o755 }));
+  for (const { path, text, mode } of [...helpers, ...commands]) write(join(root, path), text, mode);
+  run('gzip', ['-9nr', join(root, 'usr/share/man')]);
+  // Debian's zsh does not search site-functions.
+  fs.cpSync(join(root, 'usr/share/zsh/site-functions'),
+    join(root, 'usr/share/zsh/vendor-completions'), { recursive: true });
+
+  for (const name of ['README.md', 'CHANGELOG.md', 'CONTRIBUTING.md', 'SECURITY.md', 'docs',
+    'examples', 'packaging']) {
+    fs.symlinkSync(`../../../lib/scoutfs/${name}`, join(root, DOC_DIR, name));
+  }
+  write(join(root, DOC_DIR, 'copyright'), [
+    `scoutfs is licensed under ${pkg.license}: ${PACKAGED_ROOT}/LICENSE`,
+    `Code bundled into its programs: ${runtime.programDir}/LICENSES.txt`,
+    `Its npm dependencies: the licence files under ${PACKAGED_ROOT}/node_modules`,
+    '@assemblyscript/loader has no such file; the licence and notice of assemblyscript apply',
+    ...hasNode ? [`Node.js ${process.version}: ${PACKAGED_ROOT}/LICENSE.node`] : [], ''].join('\n'));
+  run('chmod', ['-R', 'u=rwX,go=rX', root]);
+  return helpers.filter(({ isConfig }) => isConfig).map(({ path }) => path);
+}
