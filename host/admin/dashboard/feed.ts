@@ -14,6 +14,7 @@ import type { MetricValues } from '../../super/metrics/table.js';
 import type { MountReply, Cluster } from '../cluster_view.js';
 import { clustersOf } from '../cluster_view.js';
 import { archiveOf } from './archive.js';
+import { mergeFindings } from './findings.js';
 import type { PageFinding, PageState, PageVolume } from './state.js';
 import type { Change, Reading } from './track.js';
 import { TrackLog, changeBetween, together } from './track.js';
@@ -228,7 +229,7 @@ export class Feed {
     if (this.examining || nowMs - this.doctorAtMs < everyMs) return;
     [this.doctorAtMs, this.doctorKey, this.examining] = [nowMs, key, true];
     this.s.doctor().then((findings) => {
-      this.doctor = { atSec: clock.now().sec, findings };
+      this.doctor = { atSec: clock.now().sec, findings: mergeFindings(findings) };
     }, () => undefined).finally(() => { this.examining = false; });
   }
 }
