@@ -18,11 +18,16 @@ function isCompatible(licence) {
   return choice.split(' OR ').some((id) => COMPATIBLE.has(id));
 }
 
+/** The contents of the licence and notice files in a directory. */
+export function licenceFiles(dir) {
+  return readdirSync(dir).filter((file) => /^(licen[cs]e|copying|notice)/i.test(file))
+    .sort().map((file) => readFileSync(join(dir, file), 'utf8'));
+}
+
 /** A package's name, version and licence, and the text of its licence and notice files. */
 function describe(dir) {
   const { name, version, license } = JSON.parse(readFileSync(join(dir, 'package.json'), 'utf8'));
-  const texts = readdirSync(dir).filter((file) => /^(licen[cs]e|copying|notice)/i.test(file))
-    .sort().map((file) => readFileSync(join(dir, file), 'utf8'));
+  const texts = licenceFiles(dir);
   if (texts.length === 0) throw new Error(`${name} ${version} has no licence file to ship`);
   return { title: `${name} ${version} (${license})`, license, text: texts.join('\n') };
 }
@@ -46,4 +51,10 @@ export function licenceText(inputs, compiler) {
   const { title, text } = describe(compiler);
   return [...bundled, { title: `build/core.wasm is compiled with ${title}`, text }]
     .map((entry) => `${entry.title}\n\n${entry.text}`).join(SEPARATOR);
+}
+
+/** Parses LICENSES.txt. Its last entry, the compiler, is left out. */
+export function bundledPackages(licences) {
+  return licences.split(SEPARATOR).slice(0, -1).map((entry) =>
+    /^(?<name>\S+) \S+ \((?<license>[^\n]+)\)\n\n(?<text>.*)/s.exec(entry).groups);
 }

@@ -1,5 +1,6 @@
 /** What the .deb and the .rpm have in common: paths, description and maintainer scripts. */
 import { readFileSync } from 'node:fs';
+import { PACKAGED_ROOT } from '../../dist/host/cli/commands/install-helpers.js';
 
 export const pkg = JSON.parse(readFileSync(new URL('../../package.json', import.meta.url), 'utf8'));
 export const nodeMin = pkg.engines.node.replace('>=', '');
@@ -7,6 +8,7 @@ export const nodeMin = pkg.engines.node.replace('>=', '');
 export const DOC_DIR = '/usr/share/doc/scoutfs';
 /** SELinux labels files in /usr/lib as libraries, which systemd cannot run as a service. */
 export const NODE_PATH = '/usr/libexec/scoutfs/node';
+export const NODE_LICENCE = `${PACKAGED_ROOT}/LICENSE.node`;
 export const ARCHITECTURES = { x64: { deb: 'amd64', rpm: 'x86_64' },
   arm64: { deb: 'arm64', rpm: 'aarch64' } };
 export const SUMMARY = 'Clustered archival POSIX file system, served through FUSE';

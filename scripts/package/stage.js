@@ -12,11 +12,15 @@ import { COMMANDS } from '../../dist/host/cli/commands.js';
 import { PACKAGED_ROOT, helperFiles, starter }
   from '../../dist/host/cli/commands/install-helpers.js';
 import { LOG_DIR } from '../../dist/host/env/os/log_dir.js';
-import { run, write } from './files.js';
-import { DOC_DIR, NODE_PATH, pkg } from './metadata.js';
+import { copyrightText } from './copyright.js';
+import { pathsIn, run, write } from './files.js';
+import { DOC_DIR, NODE_LICENCE, NODE_PATH, pkg } from './metadata.js';
 
 /** What the binaries of nodejs.org need. A Node that needs more would not start on other hosts. */
 const BASE_LIBRARY = /^(ld-linux.*|lib(c|m|dl|rt|pthread|gcc_s|stdc\+\+))\.so/;
+/** Parts of npm packages that are never loaded: musl builds, build scripts, tests and manuals. */
+const UNUSED = [/\/@koromix\/.*\/musl_\w+$/, /\/koffi\/(doc|cnoke\.cjs|.*\/trampolines\.cjs)$/,
+  /\/bintrees\/test$/, /\/\.(npmignore|travis\.yml)$/];
 
 /** Copies this process's Node and its licence. */
 function stageNode(root) {
@@ -29,7 +33,27 @@ function stageNode(root) {
   if (licence === undefined) throw new Error(`${process.execPath} has no LICENSE file: ${advice}`);
   fs.mkdirSync(join(root, dirname(NODE_PATH)), { recursive: true });
   fs.copyFileSync(process.execPath, join(root, NODE_PATH));
-  fs.copyFileSync(licence, join(root, PACKAGED_ROOT, 'LICENSE.node'));
+  fs.copyFileSync(licence, join(root, NODE_LICENCE));
+}
+
+/** Removes what only an npm installation needs. */
+function prune(lib) {
+  for (const path of pathsIn(lib).filter((path) => UNUSED.some((unused) => unused.test(path)))) {
+    fs.rmSync(join(lib, path), { recursive: true, force: true });
+  }
+  // The start scripts and units name the package's Node. A shebang line would search PATH.
+  for (const path of Object.values(pkg.bin).map((program) => join(lib, program))) {
+    fs.writeFileSync(path, fs.readFileSync(path, 'utf8').replace(/^#!.*/, ''));
+    fs.chmodSync(path, 0o644);
+  }
+}
+
+/** scoutfs(8) documents the programs that have no manual page of their own. */
+function linkManPages(root) {
+  for (const name of ['usr/bin', 'usr/sbin'].flatMap((dir) => fs.readdirSync(join(root, dir)))) {
+    const page = join(root, 'usr/share/man/man8', `${name}.8.gz`);
+    if (!fs.existsSync(page)) fs.symlinkSync('scoutfs.8.gz', page);
+  }
 }
 
 /** Creates the installed files under `root`. @returns the paths of the configuration files */
@@ -44,6 +68,7 @@ export function stage(root, hasNode) {
     .map(([path]) => path);
   run('cp', ['-RL', '--parents', 'package.json', 'README.md', 'LICENSE',
     ...pkg.files, ...modules, lib]);
+  prune(lib);
   if (hasNode) stageNode(root);
 
   const runtime = { node: hasNode ? NODE_PATH : '/usr/bin/node',
@@ -56,6 +81,7 @@ export function stage(root, hasNode) {
       ({ path: `/usr/bin/${name}`, text: starter(runtime, basename(path, '.js')), mode: 0o755 }));
   for (const { path, text, mode } of [...helpers, ...commands]) write(join(root, path), text, mode);
   run('gzip', ['-9nr', join(root, 'usr/share/man')]);
+  linkManPages(root);
   // Debian's zsh does not search site-functions.
   fs.cpSync(join(root, 'usr/share/zsh/site-functions'),
     join(root, 'usr/share/zsh/vendor-completions'), { recursive: true });
@@ -64,12 +90,7 @@ export function stage(root, hasNode) {
     'examples', 'packaging']) {
     fs.symlinkSync(`../../../lib/scoutfs/${name}`, join(root, DOC_DIR, name));
   }
-  write(join(root, DOC_DIR, 'copyright'), [
-    `scoutfs is licensed under ${pkg.license}: ${PACKAGED_ROOT}/LICENSE`,
-    `Code bundled into its programs: ${runtime.programDir}/LICENSES.txt`,
-    `Its npm dependencies: the licence files under ${PACKAGED_ROOT}/node_modules`,
-    '@assemblyscript/loader has no such file; the licence and notice of assemblyscript apply',
-    ...hasNode ? [`Node.js ${process.version}: ${PACKAGED_ROOT}/LICENSE.node`] : [], ''].join('\n'));
+  write(join(root, DOC_DIR, 'copyright'), copyrightText(root, modules, hasNode));
   run('chmod', ['-R', 'u=rwX,go=rX', root]);
   return helpers.filter(({ isConfig }) => isConfig).map(({ path }) => path);
 }

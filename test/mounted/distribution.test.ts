@@ -2,10 +2,11 @@
  * The .deb and the .rpm are installed, used, upgraded and removed in a minimal Debian 12 tree that
  * has no Node. The tree comes from debootstrap, through the Debian mirror that apt is configured
  * with, so this test is nightly. Commands run in private mount, network and PID namespaces.
+ * lintian checks the .deb, with and without Node.
  */
 import { execFileSync, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
-import { basename, join } from 'node:path';
+import { basename, dirname, join } from 'node:path';
 import t from 'tap';
 import { packageVersion } from '../../host/env/paths.js';
 import { skipUnlessNightly, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
@@ -13,6 +14,9 @@ import { buildPackage } from '../lib/packages.js';
 import { repoDir, tempDir } from '../lib/shared.js';
 
 const SUITE = 'bookworm';
+const DEB_ONLY = ['/usr/share/doc/scoutfs/changelog.gz', '/usr/share/lintian/overrides/scoutfs'];
+/** lintian tags that only the tests' packages have, because buildPackage() skips compression. */
+const UNCOMPRESSED = 'uses-no-compression-for-control-tarball,uses-no-compression-for-data-tarball';
 /** $0 is the tree, $1 the script. */
 const ENTER = `set -e; mount --bind "$0" "$0"; cd "$0"; mkdir -p .old
 for d in dev run tmp; do mount -t tmpfs none $d; done
@@ -53,6 +57,29 @@ test -s /run/scoutfs/scoutfs.log
 scoutfs check meta data
 remove; rm meta data`;
 
+/** The targets of all relative links that are reachable from a Markdown page, and the page. */
+function linkedFrom(page: string): string[] {
+  const paths = new Set([page]);
+  for (const path of paths) {
+    if (!path.endsWith('.md') || !fs.existsSync(path)) continue;
+    for (const [, link = ''] of fs.readFileSync(path, 'utf8').matchAll(/\]\(([^)\s#]+)\S*?\)/g)) {
+      if (!/^[a-z]+:/.test(link)) paths.add(join(dirname(path), link));
+    }
+  }
+  return [...paths];
+}
+
+t.test('lintian', { skip: skipUnlessNightly() || skipWithout('lintian') }, async (t) => {
+  const { dir, remove } = tempDir('scoutfs-lintian');
+  t.teardown(remove);
+  for (const options of [[], ['--system-node']]) {
+    const r = spawnSync('lintian', ['--allow-root', '--no-cfg', '--fail-on', 'error,warning',
+      '--suppress-tags', UNCOMPRESSED, buildPackage(dir, 'deb', ...options)], { encoding: 'utf8' });
+    t.equal(r.status, 0, `no errors or warnings with ${options[0] ?? 'the bundled Node'}`,
+      { output: `${r.stdout}${r.stderr}`.split('\n') });
+  }
+});
+
 const skip = skipUnlessNightly() || skipWithoutFuse() || skipWithout('debootstrap') ||
   skipWithout('rpmbuild');
 
@@ -87,6 +114,12 @@ t.test('in a debootstrap tree', { skip }, async (t) => {
     const paths = (text.match(/^ExecStart=.*/gm) ?? []).flatMap((l) => l.match(/\/[^" ]+/g) ?? []);
     t.strictSame(paths.filter((path) => !installed.includes(path)), [], `${unit} is complete`);
   }
+  // A browser resolves links from the path that was opened, other viewers from the real path.
+  for (const manual of ['/usr/share/doc/scoutfs', '/usr/lib/scoutfs']) {
+    const linked = linkedFrom(join(tree, manual, 'README.md'));
+    t.ok(linked.length > 50, `the manual in ${manual} links to ${linked.length} files`);
+    t.strictSame(linked.filter((path) => !fs.existsSync(path)), [], 'and all are installed');
+  }
   run('is used, upgraded and purged',
     `upgrade() { dpkg -i ${deb}; }; remove() { dpkg --purge scoutfs; }; ${USE}`);
   t.strictSame(added(), [], 'and leaves no file');
@@ -95,7 +128,7 @@ t.test('in a debootstrap tree', { skip }, async (t) => {
   // Debian has no rpm database that could satisfy the dependencies.
   const rpm = basename(buildPackage(join(tree, 'root'), 'rpm'));
   run('the .rpm installs', `rpm -i --nodeps ${rpm}; rpm -V --nodeps scoutfs`);
-  t.strictSame(added(), installed, 'the same files');
+  t.strictSame(added(), installed.filter((path) => !DEB_ONLY.includes(path)), 'the same files');
   run('is used, upgraded and removed',
     `upgrade() { rpm --reinstall --nodeps ${rpm}; }; remove() { rpm -e scoutfs; }; ${USE}`);
   t.strictSame(added(), ['/etc/logrotate.d/scoutfs.rpmsave'], 'and leaves only the edited file');
