@@ -7,13 +7,13 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { Test } from 'tap';
+import { Background } from '../lib/background.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
 import { ClusterMounts, mountsBelow, until } from '../lib/clustermounts.js';
 import { BMC_PASSWORD, skipWithoutIpmi, startBmc } from '../lib/ipmi.js';
 import type { Result } from '../lib/mounted.js';
 import { freePort } from '../lib/mounted.js';
 import { NetHosts, skipWithoutNetns } from '../lib/netns.js';
-import { Background } from '../lib/nodes.js';
 import { programPath, tempDir } from '../lib/shared.js';
 
 const skip = skipWithoutNetns() || skipWithoutIpmi();

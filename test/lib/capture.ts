@@ -3,8 +3,8 @@
  */
 import { spawn } from 'node:child_process';
 import { readFileSync } from 'node:fs';
+import { Background } from './background.js';
 import { until } from './clustermounts.js';
-import { Background } from './nodes.js';
 
 const PCAP_HEADER_BYTES = 24;
 const RECORD_HEADER_BYTES = 16;

@@ -19,9 +19,9 @@ import { promisify } from 'node:util';
 import type { Cluster } from '../../host/admin/cluster_view.js';
 import type { CheckReport } from '../../host/offline/check.js';
 import { sendSignal } from '../../host/env/os/signal.js';
+import { Background } from './background.js';
 import type { Result } from './mounted.js';
 import { freePort, isRunning, umountArgs } from './mounted.js';
-import { Background } from './nodes.js';
 import { programPath, tempDir } from './shared.js';
 
 const GIB = 1024 ** 3;
@@ -62,6 +62,14 @@ export interface ClusterShape {
   hosts?: readonly Host[];
 }
 
+export interface CommandOptions {
+  /** Path of a program to run instead of `scoutfs`. */
+  program?: string;
+  /** Additional environment variables. */
+  env?: NodeJS.ProcessEnv;
+  timeoutMs?: number;
+}
+
 /** One mount of the cluster. */
 export class ClusterNode {
   readonly mnt: string;
@@ -70,6 +78,8 @@ export class ClusterNode {
   devices: { meta: string; data: string } | null = null;
   /** Mount commands that have not ended: a daemon of theirs may still come. */
   mounting = 0;
+  /** Port of its quorum slot; 0 for a plain client. */
+  port = 0;
 
   constructor(readonly cluster: ClusterMounts, readonly nr: number,
     /** Its quorum slot, null for a plain client. */
@@ -90,8 +100,8 @@ export class ClusterNode {
   }
 
   /** Starts the command on this node's host and leaves it to the caller. */
-  start(args: readonly string[]): Background {
-    return new Background(startCommand(this.host, args));
+  start(args: readonly string[], options: CommandOptions = {}): Background {
+    return new Background(startCommand(this.host, args, options));
   }
 
   async must(...args: string[]): Promise<string> {
@@ -201,12 +211,18 @@ export class ClusterNode {
 
   /** SIGSTOP: a host that hangs. */
   stop(): void {
-    process.kill(this.pid, 'SIGSTOP');
+    this.signal('SIGSTOP');
   }
 
   /** SIGCONT. */
   cont(): void {
-    process.kill(this.pid, 'SIGCONT');
+    this.signal('SIGCONT');
+  }
+
+  private signal(name: NodeJS.Signals): void {
+    const { pid } = this;
+    // To kill(2), pid 0 means the test's own process group.
+    if (pid !== 0) sendSignal(pid, name);
   }
 
   /** Resident memory in bytes. */
@@ -281,7 +297,9 @@ export class ClusterMounts {
     }
     const slots: string[] = [];
     for (const n of this.nodes) {
-      if (n.slot !== null) slots.push('-Q', `${n.slot},${n.host.addr},${await freePort()}`);
+      if (n.slot === null) continue;
+      n.port = await freePort();
+      slots.push('-Q', `${n.slot},${n.host.addr},${n.port}`);
     }
     await this.node(0).must('mkfs', '-A', '-f', ...slots, this.meta, this.data);
   }
@@ -450,16 +468,17 @@ export async function until(holds: () => boolean | Promise<boolean>, what: strin
 }
 
 /** Starts the compiled command. Without env, the test runner would load itself into it. */
-function startCommand(host: Host, args: readonly string[], timeoutMs?: number): ChildProcess {
+function startCommand(host: Host, args: readonly string[], options: CommandOptions): ChildProcess {
+  const { env, timeoutMs } = options;
   const [program = '', ...words] = [...host.prefix, 'env', 'NODE_OPTIONS=', process.execPath,
-    host.program ?? programPath('scoutfs'), ...args];
+    options.program ?? host.program ?? programPath('scoutfs'), ...args];
   return spawn(program, words, { stdio: ['ignore', 'pipe', 'pipe'],
     ...timeoutMs === undefined ? {} : { timeout: timeoutMs },
-    env: { ...process.env, SCOUTFS_RUN_DIR: host.runDir } });
+    env: { ...process.env, SCOUTFS_RUN_DIR: host.runDir, ...env } });
 }
 
 async function runCommand(host: Host, args: readonly string[]): Promise<Result> {
-  const child = startCommand(host, args, COMMAND_TIMEOUT_MS);
+  const child = startCommand(host, args, { timeoutMs: COMMAND_TIMEOUT_MS });
   const running = new Background(child);
   const failed = new Promise<never>((_, reject) => { child.on('error', reject); });
   const status = await Promise.race([running.ended, failed]);

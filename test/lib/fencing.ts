@@ -13,9 +13,9 @@
 import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
+import { Background } from './background.js';
 import type { Host } from './clustermounts.js';
 import { until } from './clustermounts.js';
-import { Background } from './nodes.js';
 import { programPath } from './shared.js';
 
 /** Upstream's default is 2 s. */

@@ -12,9 +12,9 @@
 import { execFileSync, spawn, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
+import { Background } from './background.js';
 import { mountsBelow, until } from './clustermounts.js';
 import type { NetHosts } from './netns.js';
-import { Background } from './nodes.js';
 import { SYSTEMD, controlGroups } from './systemd.js';
 
 const PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin';

@@ -8,9 +8,9 @@ import { mkdirSync, readFileSync, readlinkSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Test } from 'tap';
 import { pidPath, readSafe } from '../../host/env/os/proc.js';
+import { until } from './clustermounts.js';
 import type { Result } from './mounted.js';
 import { Rig, sleepMs } from './mounted.js';
-import { until } from './nodes.js';
 import { repoDir } from './shared.js';
 
 const TIMEOUT_MS = 240_000;
@@ -61,9 +61,9 @@ export class PrivateHost {
   }
 
   /** Runs `PREFIX sleep 900` in the background, and waits until it sleeps. @returns its pid */
-  sleeper(prefix: string, ...args: string[]): number {
+  async sleeper(prefix: string, ...args: string[]): Promise<number> {
     const pid = Number(this.must(`(${prefix} sleep 900) >/dev/null 2>&1 & echo $!`, ...args));
-    until('sleep(1)', () => readSafe(pidPath(pid, 'comm')) === 'sleep\n');
+    await until(() => readSafe(pidPath(pid, 'comm')) === 'sleep\n', 'sleep(1)');
     return pid;
   }
 

@@ -8,18 +8,20 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { Cluster, ClusterWait } from '../../host/admin/cluster_view.js';
+import { ClusterMounts, until } from '../lib/clustermounts.js';
+import type { ClusterNode } from '../lib/clustermounts.js';
 import { Rig, freePort, skipWithoutFuse } from '../lib/mounted.js';
-import { eventually, makeNodes } from '../lib/nodes.js';
-import type { Node } from '../lib/nodes.js';
 
 const skip = skipWithoutFuse();
 const TIMEOUT_MS = 240_000;
 const HEARTBEAT = 'quorum_heartbeat_timeout_ms=5000';
 const LINE = /^scoutfs: cluster: .+\n$/;
 
+const addressOf = (node: ClusterNode): string => `${node.host.addr}:${node.port}`;
+
 /** The only cluster that a host sees. */
-function clusterOf(node: Pick<Node, 'scoutfs'>, ...args: string[]): Cluster {
-  const r = node.scoutfs('cluster', '--json', ...args);
+async function clusterOf(node: ClusterNode | Rig, ...args: string[]): Promise<Cluster> {
+  const r = await node.scoutfs('cluster', '--json', ...args);
   if (r.status !== 0) throw new Error(r.err);
   const { clusters } = JSON.parse(r.out) as { clusters: Cluster[] };
   const [only] = clusters;
@@ -28,13 +30,12 @@ function clusterOf(node: Pick<Node, 'scoutfs'>, ...args: string[]): Cluster {
 }
 
 /** What waits, as soon as something of that kind does. */
-async function waitOf(node: Pick<Node, 'scoutfs'>, kind: string, text: RegExp):
-Promise<ClusterWait> {
+async function waitOf(node: ClusterNode | Rig, kind: string, text: RegExp): Promise<ClusterWait> {
   let found: ClusterWait | undefined;
-  await eventually(`a wait for ${kind}`, () => {
-    found = clusterOf(node).waiting.find((w) => w.kind === kind && text.test(w.text));
+  await until(async () => {
+    found = (await clusterOf(node)).waiting.find((w) => w.kind === kind && text.test(w.text));
     return found !== undefined;
-  });
+  }, `a wait for ${kind}`);
   if (found === undefined) throw new Error('unreachable');
   return found;
 }
@@ -60,28 +61,28 @@ void t.test('an unmount that cannot end', { skip, timeout: TIMEOUT_MS }, async (
   const late = rig.scoutfs('umount', '-t', '2', rig.mnt);
   process.kill(rig.daemonPid, 'SIGCONT');
   tt.match(late, { status: 1, err: /^scoutfs: umount: .*mnt: not finished after 2 s: .+\n$/ });
-  await eventually('nothing is left of it', () => {
+  await until(() => {
     if (rig.daemonPid !== 0) rig.scoutfs('umount', rig.mnt);
     return rig.daemonPid === 0;
-  });
+  }, 'nothing is left of it');
   tt.strictSame(rig.check(), [], 'the volume is sound');
 });
 
 void t.test('three members', { skip, timeout: TIMEOUT_MS }, async (tt) => {
-  const { rig, nodes, port, end } = await makeNodes('cluster', 3);
-  tt.teardown(end);
-  const [a, b, c] = nodes;
-  if (a === undefined || b === undefined || c === undefined) throw new Error('no nodes');
+  const cluster = await ClusterMounts.make('cluster', { members: 3 });
+  tt.teardown(() => cluster.end());
+  const { nodes } = cluster;
+  const [a, b, c] = [cluster.node(0), cluster.node(1), cluster.node(2)];
   // Two of three elect: the first mount waits for the second.
-  const first = a.start('scoutfs', a.mountArgs(HEARTBEAT));
-  await eventually('the record of the first', () => a.pid !== 0);
-  b.mount(HEARTBEAT);
+  const first = a.start(a.mountArgs(HEARTBEAT));
+  await until(() => a.pid !== 0, 'the record of the first');
+  await b.mount(HEARTBEAT);
   tt.equal(await first.ended, 0, first.err);
-  c.mount(HEARTBEAT);
+  await c.mount(HEARTBEAT);
 
-  const all = clusterOf(a);
+  const all = await clusterOf(a);
   tt.equal(all.members?.length, 3);
-  tt.strictSame(all.members?.map((m) => m.address), nodes.map((n) => `${n.addr}:${port}`));
+  tt.strictSame(all.members?.map((m) => m.address), nodes.map(addressOf));
   tt.strictSame(all.members?.map((m) => m.rid), nodes.map((n) => n.rid));
   tt.strictSame(all.members?.map((m) => m.mountPoint), nodes.map((n) => n.mnt));
   tt.ok(all.members?.every((m) => m.alive === true), 'all are alive');
@@ -90,70 +91,75 @@ void t.test('three members', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   tt.ok(all.mounts?.every((m) => m.state === 'connected' && m.member));
   const leader = nodes[all.leader?.slot ?? -1];
   if (leader === undefined) throw new Error('no leader');
-  tt.match(all.leader, { address: `${leader.addr}:${port}`, rid: leader.rid });
+  tt.match(all.leader, { address: addressOf(leader), rid: leader.rid });
   const [follower, other] = nodes.filter((n) => n !== leader);
   if (follower === undefined || other === undefined) throw new Error('no followers');
-  const one = clusterOf(a, follower.mnt);
+  const one = await clusterOf(a, follower.mnt);
   tt.equal(one.mounts, null, 'only the leader knows them');
   tt.equal(one.here.length, 1);
   tt.match(one.here[0], { rid: follower.rid, slot: follower.nr, answers: true, role: 'follower' });
   const heard = one.members?.[leader.nr];
   tt.ok(heard?.alive === true && (heard.heardSecs ?? 9) < 2, 'the leader\'s heartbeats');
-  const text = a.scoutfs('cluster').out;
+  const text = (await a.scoutfs('cluster')).out;
   tt.match(text, new RegExp(`^volume [0-9a-f]{16}: led by slot ${leader.nr} at .* in term \\d+\n`));
-  tt.match(text, new RegExp(`^  ${leader.nr} +${leader.addr}:${port} +leader +yes +`, 'm'));
+  tt.match(text, new RegExp(`^  ${leader.nr} +${addressOf(leader)} +leader +yes +`, 'm'));
   tt.match(text, new RegExp(`^  ${follower.rid}  127[.0-9]+:\\d+ +yes +connected +`, 'm'));
 
   await waitsForMount(tt, leader, follower, other);
   await waitsForServer(tt, leader, follower, other);
   // Neither of the last two of three may leave without the other.
-  const leaving = follower.start('scoutfs', ['umount', follower.mnt]);
+  const leaving = follower.start(['umount', follower.mnt]);
   await waitOf(follower, 'farewell', new RegExp(`rid ${follower.rid}`));
-  await eventually('it says what it waits for',
-    () => /waiting: the last quorum members/.test(leaving.err));
-  tt.equal(other.scoutfs('umount', other.mnt).status, 0, 'unmounted');
+  await until(() => /waiting: the last quorum members/.test(leaving.err),
+    'it says what it waits for');
+  tt.equal((await other.scoutfs('umount', other.mnt)).status, 0, 'unmounted');
   tt.equal(await leaving.ended, 0, leaving.err);
-  tt.strictSame(rig.check(), [], 'the volume is sound');
+  tt.strictSame(await cluster.check(), [], 'the volume is sound');
 });
 
 type Test = Pick<typeof t, 'equal' | 'match' | 'ok' | 'strictSame'>;
 
 /** A stopped mount holds a lock that another one wants. */
-async function waitsForMount(tt: Test, leader: Node, follower: Node, other: Node): Promise<void> {
+async function waitsForMount(tt: Test, leader: ClusterNode, follower: ClusterNode,
+  other: ClusterNode): Promise<void> {
   fs.mkdirSync(join(other.mnt, 'theirs'));
   const rid = other.rid;
-  other.signal('SIGSTOP');
+  other.stop();
   const work = fs.promises.mkdir(join(follower.mnt, 'theirs', 'ours'));
   const lock = await waitOf(leader, 'lock_request', /waits_for/);
   tt.match(lock.text, new RegExp(`rid ${follower.rid} waits_for .*${rid}`), 'who waits for whom');
   tt.equal(lock.mountPoint, leader.mnt, 'the server knows');
   tt.match(await waitOf(leader, 'lock', /waiters/), { mountPoint: follower.mnt }, 'and the mount');
-  const stopped = clusterOf(leader);
+  const stopped = await clusterOf(leader);
   tt.equal(stopped.members?.[other.nr]?.alive, false);
   tt.match(stopped.waiting.find((w) => w.kind === 'daemon'),
     { mountPoint: other.mnt, text: /process \d+ is stopped/ });
   tt.equal(stopped.here.find((h) => h.mountPoint === other.mnt)?.answers, false);
-  tt.match(leader.scoutfs('cluster', other.mnt).out, /leader unknown/, 'asked alone');
-  await eventually('a line in the log', () => / warn .* waiting: .*lock for \d+ s/.test(follower.logText()));
-  tt.match(leader.scoutfs('cluster').out, /^ {2}\d+\.\ds +lock_request +/m);
-  other.signal('SIGCONT');
+  tt.match((await leader.scoutfs('cluster', other.mnt)).out, /leader unknown/, 'asked alone');
+  await until(() => / warn .* waiting: .*lock for \d+ s/.test(follower.logText()),
+    'a line in the log');
+  tt.match((await leader.scoutfs('cluster')).out, /^ {2}\d+\.\ds +lock_request +/m);
+  other.cont();
   await work;
-  await eventually('the end in the log', () => follower.logText().includes('no longer waiting'));
-  tt.strictSame(clusterOf(leader).waiting.filter((w) => w.secs >= 1), [], 'nothing waits any more');
+  await until(() => follower.logText().includes('no longer waiting'), 'the end in the log');
+  tt.strictSame((await clusterOf(leader)).waiting.filter((w) => w.secs >= 1), [],
+    'nothing waits any more');
 }
 
 /** The leader dies: until another one serves, operations wait for a server. */
-async function waitsForServer(tt: Test, leader: Node, follower: Node, other: Node): Promise<void> {
-  leader.signal('SIGKILL');
+async function waitsForServer(tt: Test, leader: ClusterNode, follower: ClusterNode,
+  other: ClusterNode): Promise<void> {
+  await leader.kill();
   const work = fs.promises.statfs(follower.mnt);
   const server = await waitOf(follower, 'server', /no server/);
   tt.ok([follower.mnt, other.mnt].includes(server.mountPoint));
   tt.match(await waitOf(follower, 'request', /STATFS/), { mountPoint: follower.mnt });
   await work;
-  const after = clusterOf(follower);
+  const after = await clusterOf(follower);
   tt.ok([follower.nr, other.nr].includes(after.leader?.slot ?? -1), 'another one leads');
-  await eventually('the end of recovery', () => clusterOf(follower).waiting.length === 0);
-  tt.strictSame(clusterOf(follower).mounts?.map((m) => m.rid).sort(),
+  await until(async () => (await clusterOf(follower)).waiting.length === 0,
+    'the end of recovery');
+  tt.strictSame((await clusterOf(follower)).mounts?.map((m) => m.rid).sort(),
     [follower.rid, other.rid].sort(),
     'the dead one is gone');
 }
@@ -193,10 +199,10 @@ void t.test('a device that takes no writes', { skip, timeout: TIMEOUT_MS }, asyn
   });
   const wait = await waitOf(rig, 'commit', /is failing/);
   tt.match(wait.text, /^(commit|open transaction) is failing: .*(meta\.img|COMMIT_LOG_TREES)/);
-  await eventually('a line in the log', () => / warn .* waiting: .*commit/.test(rig.logText()));
+  await until(() => / warn .* waiting: .*commit/.test(rig.logText()), 'a line in the log');
   fs.rmSync(join(small, 'ballast'));
   await Promise.all([created, synced]);
   fs.closeSync(fd);
-  tt.strictSame(clusterOf(rig).waiting.filter((w) => w.secs >= 1), []);
+  tt.strictSame((await clusterOf(rig)).waiting.filter((w) => w.secs >= 1), []);
   rig.umount();
 });

@@ -6,9 +6,10 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { Cluster } from '../../host/admin/cluster_view.js';
+import { Background } from '../lib/background.js';
+import { until } from '../lib/clustermounts.js';
 import { Rig, freePort, nightly, processesOf, skipWithoutFuse } from '../lib/mounted.js';
 import type { Result } from '../lib/mounted.js';
-import { Background, eventually } from '../lib/nodes.js';
 import { programPath } from '../lib/shared.js';
 import { spawn } from 'node:child_process';
 
@@ -44,7 +45,7 @@ void t.test('three nodes', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   const port = String(await freePort());
   let demo = start(rig, '--nodes', '3', '-P', port, folder);
   tt.teardown(() => { demo.child.kill('SIGINT'); });
-  await eventually('the first demo', () => demo.out.includes('Ctrl-C unmounts'));
+  await until(() => demo.out.includes('Ctrl-C unmounts'), 'the first demo');
   tt.match(demo.out, new RegExp(`node2 +slot 2 at 127\\.0\\.0\\.3:${port}, process \\d+\n`));
   fs.writeFileSync(join(node(0), 'file'), 'hello\n');
   tt.equal(fs.readFileSync(join(node(2), 'file'), 'utf8'), 'hello\n', 'one volume');
@@ -55,10 +56,11 @@ void t.test('three nodes', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   tt.equal(fs.readFileSync(join(node(1), 'file'), 'utf8'), 'hello\n', 'it was left alone');
   // One node dies, another one is in use when it has to go.
   process.kill(pidOf(rig, node(2)), 'SIGKILL');
-  await eventually('its end', () => pidOf(rig, node(2)) === 0);
+  await until(() => pidOf(rig, node(2)) === 0, 'its end');
   // Its record goes when it is fenced; its mount stays.
-  await eventually('its fencing', () =>
-    fs.readdirSync(rig.run).filter((name) => name.startsWith('f.')).length === 2, LONG_MS);
+  await until(() =>
+    fs.readdirSync(rig.run).filter((name) => name.startsWith('f.')).length === 2, 'its fencing',
+    LONG_MS);
   const fd = fs.openSync(join(node(1), 'file'), 'r');
   demo.child.kill('SIGINT');
   demo.child.kill('SIGINT');
@@ -69,12 +71,12 @@ void t.test('three nodes', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   tt.strictSame(left(rig), [], 'nothing is left');
 
   demo = start(rig, '--nodes', '3', folder);
-  await eventually('the second demo', () => demo.out.includes('Ctrl-C unmounts'));
+  await until(() => demo.out.includes('Ctrl-C unmounts'), 'the second demo');
   tt.equal(fs.readFileSync(join(node(1), 'file'), 'utf8'), 'hello\n', 'the same volume again');
   process.kill(pidOf(rig, node(0)), 'SIGSTOP');
   demo.child.kill('SIGTERM');
   // What waits for the stopped one is forced when somebody insists.
-  await eventually('the unmounting', () => demo.out.includes('unmounting 3 nodes'));
+  await until(() => demo.out.includes('unmounting 3 nodes'), 'the unmounting');
   await new Promise((resolve) => { setTimeout(resolve, 1500); });
   demo.child.kill('SIGINT');
   tt.equal(await demo.ended, 0, demo.err);
@@ -82,7 +84,7 @@ void t.test('three nodes', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   tt.strictSame(left(rig), [], 'nothing is left');
 
   demo = start(rig, '--nodes', '3', folder);
-  await eventually('the start of a daemon', () => processesOf(folder).length > 0);
+  await until(() => processesOf(folder).length > 0, 'the start of a daemon');
   demo.child.kill('SIGINT');
   await demo.ended;
   tt.strictSame(left(rig), [], 'nothing is left of a start that was given up');
@@ -96,7 +98,7 @@ void t.test('every node has room', { skip, timeout: LONG_MS }, async (tt) => {
   const folder = join(rig.dir, 'demo');
   const demo = start(rig, '--nodes', String(MANY), '-P', String(await freePort()), folder);
   tt.teardown(() => { demo.child.kill('SIGINT'); });
-  await eventually('the demo', () => demo.out.includes('Ctrl-C unmounts'), LONG_MS);
+  await until(() => demo.out.includes('Ctrl-C unmounts'), 'the demo', LONG_MS);
   const dirs = Array.from({ length: MANY }, (_, nr) => join(folder, `node${nr}`));
   dirs.forEach((dir, nr) => { fs.writeFileSync(join(dir, `file${nr}`), `text ${nr}`); });
   for (const dir of dirs) {
@@ -117,7 +119,7 @@ void t.test('it ends when its only node is unmounted', { skip, timeout: TIMEOUT_
   const folder = join(rig.dir, 'demo');
   const demo = start(rig, '--json', '--nodes', '1', '-P', String(await freePort()), folder);
   tt.teardown(() => { demo.child.kill('SIGINT'); });
-  await eventually('the demo', () => demo.out.endsWith('}\n'));
+  await until(() => demo.out.endsWith('}\n'), 'the demo');
   const { nodes } = JSON.parse(demo.out) as { nodes: { dir: string; slot: number }[] };
   tt.match(nodes, [{ slot: 0, dir: join(folder, 'node0') }]);
   rig.must('umount', join(folder, 'node0'));

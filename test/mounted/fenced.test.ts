@@ -7,8 +7,8 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { spawnSync } from 'node:child_process';
 import t from 'tap';
-import { skipWithoutFuse } from '../lib/mounted.js';
-import { eventually, isRunning, makeNodes } from '../lib/nodes.js';
+import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { isRunning, skipWithoutFuse } from '../lib/mounted.js';
 import { programPath, tempDir } from '../lib/shared.js';
 
 const skip = skipWithoutFuse();
@@ -31,13 +31,17 @@ function calls(dir: string): string[] {
 }
 
 void t.test('a stopped leader is cut off by the program', { skip }, async (tt) => {
-  const { rig, nodes, end } = await makeNodes('fenced', 2, { separate: true });
-  tt.teardown(end);
-  const [first, second] = nodes;
-  if (first === undefined || second === undefined) throw new Error('no nodes');
-  tt.match(first.mount(HEARTBEAT), /^scoutfs: warning: two quorum slots: one vote wins.*\n$/);
+  const { dir, remove } = tempDir('scoutfs-fenced-hosts');
+  tt.teardown(remove);
+  const hosts = [1, 2].map((i) =>
+    ({ prefix: [], addr: `127.0.1.${i}`, runDir: join(dir, `run${i}`) }));
+  const cluster = await ClusterMounts.make('fenced', { members: 2, hosts });
+  tt.teardown(() => cluster.end());
+  const [first, second] = [cluster.node(0), cluster.node(1)];
+  tt.match(await first.scoutfs(...first.mountArgs(HEARTBEAT)),
+    { status: 0, err: /^scoutfs: warning: two quorum slots: one vote wins.*\n$/ });
   tt.match(first.logText(), /warn .*two quorum slots/, 'in the log as well');
-  second.mount(HEARTBEAT);
+  await second.mount(HEARTBEAT);
   fs.writeFileSync(join(first.mnt, 'file'), 'text');
   // Left open for writing: whoever looks for open devices must not look into that mount.
   const fd = fs.openSync(join(first.mnt, 'file'), 'r+');
@@ -45,41 +49,42 @@ void t.test('a stopped leader is cut off by the program', { skip }, async (tt) =
   const [pid, rid] = [first.pid, first.rid];
 
   // It fails once: the request is in error, the server gives up, and the next one asks again.
-  const run = program(rig.dir, 'cut-off',
-    `[ -e ${rig.dir}/once ] || { touch ${rig.dir}/once; exit 7; }
-until grep -qs 1 ${second.control}/fence/${rid}/progress; do sleep 0.05; done
+  const run = program(cluster.dir, 'cut-off',
+    `[ -e ${cluster.dir}/once ] || { touch ${cluster.dir}/once; exit 7; }
+until grep -qs 1 ${second.control('fence', rid, 'progress')}; do sleep 0.05; done
 kill -9 ${pid}
 while ls /proc/${pid}/fd/* >/dev/null 2>&1; do sleep 0.05; done
 exit 0`);
-  const config = join(rig.dir, 'fenced.conf');
+  const config = join(cluster.dir, 'fenced.conf');
   fs.writeFileSync(config, `SCOUTFS_FENCED_DELAY=0.2\nSCOUTFS_FENCED_RUN=${run}\n` +
     'SCOUTFS_FENCED_RUN_ARGS="-a \'b\' c"\nexport EXTRA="s p"\nHIDDEN=x\n');
-  const daemon = second.start('scoutfs-fenced', [], { SCOUTFS_FENCED_CONFIG_FILE: config });
+  const daemon = second.start([],
+    { program: programPath('scoutfs-fenced'), env: { SCOUTFS_FENCED_CONFIG_FILE: config } });
   tt.teardown(() => { daemon.child.kill('SIGKILL'); });
-  await eventually('the start of the daemon', () => daemon.out.includes('SCOUTFS_FENCED_RUN_ARGS'));
+  await until(() => daemon.out.includes('SCOUTFS_FENCED_RUN_ARGS'), 'the start of the daemon');
   tt.match(daemon.out, /^\[\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\] started, /);
   tt.match(daemon.out, /\] SCOUTFS_FENCED_DELAY=0\.2\n/);
 
-  first.signal('SIGSTOP');
+  first.stop();
   // Needs the server: it is answered when the stopped leader is gone.
   const work = fs.promises.mkdir(join(second.mnt, 'dir'));
   work.catch(() => undefined);
-  await eventually('the second call', () => calls(rig.dir).length >= 8);
+  await until(() => calls(cluster.dir).length >= 8, 'the second call');
   await work;
   // The local agent may see the death first: then the request is gone before the answer.
-  await eventually('the daemon to say so', () => daemon.out.includes(`rid ${rid}: fenced`));
-  const call = [`args -a 'b' c`, `rid ${rid}`, `ip ${first.addr}`, 'extra s p '];
-  tt.strictSame(calls(rig.dir).map((l) => l.trim()), [...call, ...call].map((l) => l.trim()),
+  await until(() => daemon.out.includes(`rid ${rid}: fenced`), 'the daemon to say so');
+  const call = [`args -a 'b' c`, `rid ${rid}`, `ip ${first.host.addr}`, 'extra s p '];
+  tt.strictSame(calls(cluster.dir).map((l) => l.trim()), [...call, ...call].map((l) => l.trim()),
     'arguments and environment, twice');
   tt.notOk(isRunning(pid), 'the program did its work');
   const ident = second.ident;
-  tt.match(daemon.out, new RegExp(`server ${ident} fencing rid ${rid} at IP ${first.addr} ` +
+  tt.match(daemon.out, new RegExp(`server ${ident} fencing rid ${rid} at IP ${first.host.addr} ` +
     'for quorum_block_leader\n'));
   tt.match(daemon.err, new RegExp(`error: rid ${rid}: .*cut-off exited with status 7\n`));
   tt.match(daemon.out, new RegExp(`rid ${rid}: error\n`), 'the failure was written');
   tt.match(second.logText(), /server: could not start: .*fence/, 'and stopped the server');
   tt.equal(fs.readFileSync(join(second.mnt, 'file'), 'utf8'), 'text');
-  tt.strictSame(fs.readdirSync(join(second.control, 'fence')), [], 'no request is left');
+  tt.strictSame(fs.readdirSync(second.control('fence')), [], 'no request is left');
 
   try {
     fs.closeSync(fd);
@@ -89,8 +94,8 @@ exit 0`);
   daemon.child.kill('SIGTERM');
   tt.equal(await daemon.ended, 0, 'SIGTERM ends it');
   tt.match(daemon.out, /\] stopped\n$/);
-  tt.equal(second.scoutfs('umount', second.mnt).status, 0);
-  tt.strictSame(rig.check(), [], 'the volume is sound');
+  tt.equal((await second.scoutfs('umount', second.mnt)).status, 0);
+  tt.strictSame(await cluster.check(), [], 'the volume is sound');
 });
 
 void t.test('signals, configurations that cannot be used, --dry-run', async (tt) => {
@@ -136,26 +141,25 @@ void t.test('signals, configurations that cannot be used, --dry-run', async (tt)
 });
 
 void t.test('SIGHUP reads the configuration again', { skip }, async (tt) => {
-  const { rig, nodes, end } = await makeNodes('fenced-hup', 1);
-  tt.teardown(end);
-  const [node] = nodes;
-  if (node === undefined) throw new Error('no node');
-  const run = program(rig.dir, 'ok', 'exit 0');
-  const config = join(rig.dir, 'conf');
+  const cluster = await ClusterMounts.make('fenced-hup', { members: 1 });
+  tt.teardown(() => cluster.end());
+  const node = cluster.node(0);
+  const run = program(cluster.dir, 'ok', 'exit 0');
+  const config = join(cluster.dir, 'conf');
   const write = (delay: string): void => {
     fs.writeFileSync(config, `SCOUTFS_FENCED_RUN=${run}\nSCOUTFS_FENCED_DELAY=${delay}\n`);
   };
   write('3600');
-  const daemon = node.start('scoutfs', ['fenced', '-c', config]);
+  const daemon = node.start(['fenced', '-c', config]);
   tt.teardown(() => { daemon.child.kill('SIGKILL'); });
-  await eventually('the start', () => daemon.out.includes('SCOUTFS_FENCED_DELAY=3600'));
+  await until(() => daemon.out.includes('SCOUTFS_FENCED_DELAY=3600'), 'the start');
   write('bad');
   daemon.child.kill('SIGHUP');
-  await eventually('the complaint', () => daemon.err.includes('keeping the old'));
+  await until(() => daemon.err.includes('keeping the old'), 'the complaint');
   tt.match(daemon.err, /SCOUTFS_FENCED_DELAY 'bad' must be/);
   write('1800');
   daemon.child.kill('SIGHUP');
-  await eventually('the new one', () => daemon.out.includes('SCOUTFS_FENCED_DELAY=1800'));
+  await until(() => daemon.out.includes('SCOUTFS_FENCED_DELAY=1800'), 'the new one');
   daemon.child.kill('SIGINT');
   tt.equal(await daemon.ended, 0, 'SIGINT ends it, long as its pause is');
 });

@@ -8,8 +8,8 @@ import { once } from 'node:events';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
+import { until } from '../lib/clustermounts.js';
 import { Rig, sh, skipWithoutFuse } from '../lib/mounted.js';
-import { eventually } from '../lib/nodes.js';
 
 const skip = skipWithoutFuse() || (spawnSync('strace', ['-V']).status !== 0 && 'no strace') ||
   (spawnSync('losetup', ['-f']).status !== 0 && 'no loop devices');
@@ -35,8 +35,8 @@ t.test('reads of a block device survive EINTR', { skip }, async (t) => {
     '-e', 'trace=io_getevents,io_submit', '-e', 'inject=io_getevents,io_submit:error=EINTR:when=1+3'],
   { stdio: 'ignore' });
   const exited = once(strace, 'exit');
-  await eventually('strace attaches',
-    () => /^TracerPid:\s*[1-9]/m.test(fs.readFileSync(`/proc/${rig.daemonPid}/status`, 'utf8')));
+  await until(() => /^TracerPid:\s*[1-9]/m.test(fs.readFileSync(`/proc/${rig.daemonPid}/status`, 'utf8')),
+    'strace attaches');
   const copy = sh('dd if=file bs=4k iflag=direct status=none | base64', rig.mnt);
   strace.kill();
   await exited;

@@ -9,8 +9,8 @@ import { join } from 'node:path';
 import t from 'tap';
 import { sendSignal } from '../../host/env/os/signal.js';
 import { IOCTLS } from '../../host/fs/ioctl/table.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { Rig, freePort, nightly, skipWithoutFuse, sleepMs } from '../lib/mounted.js';
-import { makeNodes } from '../lib/nodes.js';
 import { ioctl } from '../lib/posix.js';
 import { ruleBytes, ruleOf } from '../lib/quota_text.js';
 import { programPath, repoDir } from '../lib/shared.js';
@@ -140,12 +140,11 @@ void t.test('memory and death of callers', { skip, timeout: TIMEOUT_MS }, async 
 });
 
 void t.test('while another mount changes things', { skip, timeout: TIMEOUT_MS }, async (tt) => {
-  const { nodes, rig, end } = await makeNodes('ioctls', 2, { slots: 1 });
-  tt.teardown(end);
-  const [a, b] = nodes;
-  if (a === undefined || b === undefined) throw new Error('two nodes');
-  a.mount();
-  b.mount('', false);
+  const cluster = await ClusterMounts.make('ioctls', { members: 1, clients: 1 });
+  tt.teardown(() => cluster.end());
+  const [a, b] = [cluster.node(0), cluster.node(1)];
+  await a.mount();
+  await b.mount();
   const dir = join(b.mnt, 'd');
   fs.mkdirSync(dir);
   const ends = new Set<number | null>();
@@ -193,8 +192,8 @@ void t.test('while another mount changes things', { skip, timeout: TIMEOUT_MS },
   tt.equal(create(), 0);
   inject(-1n);
   fs.closeSync(fd);
-  b.scoutfs('umount', b.mnt);
-  a.scoutfs('umount', a.mnt);
-  tt.strictSame(rig.check(), []);
+  await b.scoutfs('umount', b.mnt);
+  await a.scoutfs('umount', a.mnt);
+  tt.strictSame(await cluster.check(), []);
   tt.end();
 });

@@ -4,8 +4,8 @@
  */
 import { readFileSync, readdirSync } from 'node:fs';
 import t from 'tap';
+import { until } from '../lib/clustermounts.js';
 import { Rig, isRunning, processesOf, skipWithoutFuse } from '../lib/mounted.js';
-import { until } from '../lib/nodes.js';
 import { PrivateHost } from '../lib/sbin.js';
 
 /** The processes with `text` in their command line: mount(8), its helper and the daemon. */
@@ -31,28 +31,28 @@ t.test('killing mount(8) cancels the mount', { skip: skipWithoutFuse() }, async 
   // Without a quorum slot it waits for a server.
   const args = [`metadev_path=${rig.meta}`, rig.data, rig.mnt];
   const MOUNT = 'mount -t scoutfs -o "$1" "$2" "$3" >/dev/null 2>&1 &';
-  const nothingIsLeft = (what: string): void => {
-    until(`${what}: all processes exit`, () => processesWith(rig.mnt).length === 0);
+  const nothingIsLeft = async (what: string): Promise<void> => {
+    await until(() => processesWith(rig.mnt).length === 0, `${what}: all processes exit`);
     t.strictSame(rig.idents, [], `${what}: no record is left`);
     t.equal(host.sh('mountpoint -q "$1"', rig.mnt).status, 32, 'nothing is mounted');
   };
 
   for (const signal of ['SIGTERM', 'SIGKILL', 'SIGHUP', 'SIGALRM'] as const) {
     const pid = Number(host.must(`${MOUNT} echo $!`, ...args));
-    until('the daemon waits', () => rig.daemonPid !== 0);
+    await until(() => rig.daemonPid !== 0, 'the daemon waits');
     process.kill(pid, signal);
-    nothingIsLeft(signal);
+    await nothingIsLeft(signal);
   }
 
   // The helper is stopped until mount(8) is gone, usually before Node has run any of our code.
   host.must(`${MOUNT} pid=$!
     until read -r helper </proc/$pid/task/$pid/children; [ -n "$helper" ]; do :; done
     kill -STOP $helper; kill -KILL $pid; wait $pid; kill -CONT $helper`, ...args);
-  nothingIsLeft('during the start of the helper');
+  await nothingIsLeft('during the start of the helper');
 
   const direct = Number(host.must(`/sbin/mount.scoutfs "$2" "$3" -o "$1,quorum_slot_nr=0" \
     >/dev/null 2>&1 & echo $!`, ...args));
-  until('the helper exits', () => !isRunning(direct));
+  await until(() => !isRunning(direct), 'the helper exits');
   t.equal(processesOf(rig.dir).length, 1, 'a helper that is run directly may outlive its parent');
   host.must('umount "$1"', rig.mnt);
 });

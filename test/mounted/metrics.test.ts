@@ -10,7 +10,7 @@ import { join } from 'node:path';
 import t from 'tap';
 import type { Histogram } from '../../host/observe/op_times.js';
 import type { MetricValues } from '../../host/super/metrics/table.js';
-import { eventually } from '../lib/nodes.js';
+import { until } from '../lib/clustermounts.js';
 import { Rig, freePort, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
 import { repoDir } from '../lib/shared.js';
 
@@ -53,7 +53,7 @@ void t.test('numbers follow what is done', { skip }, async (tt) => {
   tt.match(values(rig), { scoutfs_released_bytes_total: FILE_BYTES, scoutfs_offline_waiters: 0 });
   const reader = spawn('cat', [file], { stdio: 'ignore' });
   const read = new Promise((resolve) => { reader.on('exit', resolve); });
-  await eventually('a reader of offline data', () => values(rig)['scoutfs_offline_waiters'] === 1);
+  await until(() => values(rig)['scoutfs_offline_waiters'] === 1, 'a reader of offline data');
   const copy = join(rig.dir, 'copy');
   fs.writeFileSync(copy, Buffer.alloc(FILE_BYTES, 1));
   rig.must('stage', '-V', version, copy, file);

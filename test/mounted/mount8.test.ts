@@ -8,8 +8,8 @@ import { join } from 'node:path';
 import t from 'tap';
 import { isLinuxAtLeast } from '../../host/env/fuse/device.js';
 import { pidPath, readSafe } from '../../host/env/os/proc.js';
+import { until } from '../lib/clustermounts.js';
 import { nightly, skipWithoutFuse } from '../lib/mounted.js';
-import { until } from '../lib/nodes.js';
 import { volumeOnHost } from '../lib/sbin.js';
 
 const skip = skipWithoutFuse();
@@ -67,7 +67,7 @@ t.test('mounting again while another namespace keeps a copy', { skip }, async (t
   const { rig, host } = await volumeOnHost(tt, 'copy');
   host.mount();
   const pid = rig.daemonPid;
-  const held = host.sleeper('exec unshare -m --propagation private');
+  const held = await host.sleeper('exec unshare -m --propagation private');
   tt.teardown(() => { process.kill(held, 'SIGKILL'); });
   tt.match(host.sh('echo text >"$1/file"; umount "$1"', rig.mnt),
     { status: 0, err: /is still mounted in the mount namespace of sleep \(process \d+\)/ });
@@ -82,10 +82,10 @@ t.test('signals', { skip }, async (tt) => {
   for (const [nr, signal] of (['SIGTERM', 'SIGINT'] as const).entries()) {
     host.mount();
     host.must(`mkdir "$1/${nr}" && cd "$1/${nr}" && touch $(seq ${FILES})`, rig.mnt);
-    const user = host.sleeper('cd "$1"; exec', rig.mnt);
+    const user = await host.sleeper('cd "$1"; exec', rig.mnt);
     tt.teardown(() => { process.kill(user, 'SIGKILL'); });
     process.kill(rig.daemonPid, signal);
-    until(`the end by ${signal}`, () => rig.daemonPid === 0);
+    await until(() => rig.daemonPid === 0, `the end by ${signal}`);
     tt.equal(host.must('ls "$1"', rig.mnt), '', 'the mount point is free');
   }
   host.mount();
@@ -95,13 +95,13 @@ t.test('signals', { skip }, async (tt) => {
   tt.match(fs.readFileSync(log, 'utf8'), /in use: sleep \(process \d+\) has its working directory there/);
   fs.renameSync(log, `${log}.1`);
   process.kill(rig.daemonPid, 'SIGHUP');
-  until('a new log', () => fs.existsSync(log) && fs.statSync(log).size > 0);
+  await until(() => fs.existsSync(log) && fs.statSync(log).size > 0, 'a new log');
   tt.match(fs.readFileSync(log, 'utf8'), /SIGHUP: committing; the volume stays mounted/);
   // The commit runs in a child process, which keeps the mount busy. The signal handler has
   // started it when the daemon replies to the next signal.
   const children = pidPath(rig.daemonPid, `task/${rig.daemonPid}/children`);
   rig.counters();
-  until('the commit', () => readSafe(children) === '');
+  await until(() => readSafe(children) === '', 'the commit');
   fs.unlinkSync(log);
   host.must('umount "$1"', rig.mnt);
   tt.match(fs.readFileSync(log, 'utf8'), /the mount ended/, 'no signal is needed');

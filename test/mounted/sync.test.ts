@@ -13,9 +13,9 @@ import { abortMount } from '../../host/env/fuse/mount.js';
 import { hasFuseblkSyncfs } from '../../host/env/fuse/sync_connection.js';
 import { connectionOf, isHeld } from '../../host/env/os/mount_table.js';
 import { readSafe, statFields } from '../../host/env/os/proc.js';
+import { until } from '../lib/clustermounts.js';
 import type { Rig } from '../lib/mounted.js';
 import { nightly, skipUnlessNightly, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
-import { until } from '../lib/nodes.js';
 import type { PrivateHost } from '../lib/sbin.js';
 import { volumeOnHost } from '../lib/sbin.js';
 import { programPath } from '../lib/shared.js';
@@ -69,14 +69,14 @@ t.test('sync(2) commits', { skip }, async (tt) => {
   tt.notMatch(host.must('cat /proc/self/mountinfo'), /\.scoutfs-sync /, 'in no mount table');
   tt.match(host.sh(DOCTOR, rig.mnt).out, /sync\(2\) commits/);
   crashAfter(rig, host, nightly() ? 'sync' : `blockdev --flushbufs ${loop}`);
-  until('SIGKILL to free the loop device', () => attachment(loop) !== attached);
+  await until(() => attachment(loop) !== attached, 'SIGKILL to free the loop device');
 
   host.mount();
   checkSurvivors(tt, rig, host);
   const next = syncLoop(rig, host);
   const nextAttached = attachment(next);
   host.must('umount "$1"', rig.mnt);
-  until('umount to free the loop device', () => attachment(next) !== nextAttached);
+  await until(() => attachment(next) !== nextAttached, 'umount to free the loop device');
 });
 
 t.test('syncfs(2) commits with the option syncfs', { skip }, async (tt) => {
@@ -97,7 +97,7 @@ t.test('syncfs(2) commits with the option syncfs', { skip }, async (tt) => {
   tt.match(host.sh('mount -a -T "$1"', fstab), { status: 0, err: /^$/ }, 'already mounted');
   tt.match(host.sh(DOCTOR, rig.mnt).out, /sync\(2\) commits/);
   process.kill(rig.daemonPid, 'SIGSTOP');
-  until('the stop', () => statFields(rig.daemonPid)[0] === 'T');
+  await until(() => statFields(rig.daemonPid)[0] === 'T', 'the stop');
   const whileStopped = host.sh(DOCTOR, rig.mnt).out;
   process.kill(rig.daemonPid, 'SIGCONT');
   tt.match(whileStopped.replace(/\s+/g, ' '), /every sync\(2\) on this host blocks/);
@@ -105,15 +105,15 @@ t.test('syncfs(2) commits with the option syncfs', { skip }, async (tt) => {
     { status: 32, err: /open for writing: bash/ });
 
   const pid = rig.daemonPid;
-  const holder = host.sleeper('cd "$1"; exec', rig.mnt);
+  const holder = await host.sleeper('cd "$1"; exec', rig.mnt);
   host.must('umount -i -l "$1"', rig.mnt);
   const again = host.sh('mount -a -T "$1" && cat "$2/map"', fstab, rig.mnt);
   process.kill(holder, 'SIGKILL');
-  until('its exit', () => ['Z', undefined].includes(statFields(holder)[0]));
+  await until(() => ['Z', undefined].includes(statFields(holder)[0]), 'its exit');
   tt.strictSame([again.out, rig.daemonPid], ['new\n', pid], 'a detached mount is attached again');
   host.must('umount "$1"', rig.mnt);
   tt.equal(rig.daemonPid, 0, 'umount(8) waits for the daemon');
-  until('umount to free the loop device', () => attachment(source) !== attached);
+  await until(() => attachment(source) !== attached, 'umount to free the loop device');
 });
 
 t.test('a daemon killed as the last process of its namespace exits', { skip }, async (tt) => {
@@ -126,7 +126,7 @@ t.test('a daemon killed as the last process of its namespace exits', { skip }, a
   const pid = rig.daemonPid;
   tt.ok(isHeld(connection));
   process.kill(pid, 'SIGKILL');
-  until('its file system to go', () => !isHeld(connection));
+  await until(() => !isHeld(connection), 'its file system to go');
 });
 
 t.test('without loop devices', { skip }, async (tt) => {
@@ -150,8 +150,8 @@ t.test('a stopped daemon', { skip: skip || skipUnlessNightly() }, async (tt) => 
   const waited = host.sh('timeout -s KILL 120 blockdev --flushbufs "$1"', loop);
   process.kill(rig.daemonPid, 'SIGCONT');
   tt.not(waited.status, 137, 'the kernel ends the wait');
-  until('the log', () => /was aborted/.test(readSafe(join(rig.run, 'scoutfs.log'))));
-  until('a new connection', () => /^sync yes/.test(status(rig, host)));
+  await until(() => /was aborted/.test(readSafe(join(rig.run, 'scoutfs.log'))), 'the log');
+  await until(() => /^sync yes/.test(status(rig, host)), 'a new connection');
   crashAfter(rig, host, `blockdev --flushbufs ${syncLoop(rig, host)}`);
   host.mount();
   checkSurvivors(tt, rig, host);

@@ -10,9 +10,10 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import t from 'tap';
 import { openMountedVolume } from '../../../host/archiver/mounted_volume.js';
+import type { Background } from '../../lib/background.js';
+import type { ClusterNode } from '../../lib/clustermounts.js';
+import { ClusterMounts, until } from '../../lib/clustermounts.js';
 import { nightly, skipWithoutFuse } from '../../lib/mounted.js';
-import type { Background, Node } from '../../lib/nodes.js';
-import { eventually, makeNodes } from '../../lib/nodes.js';
 
 const MIB = 1 << 20;
 const DEVICE_BYTES = (nightly() ? 512 : 48) * MIB;
@@ -47,26 +48,26 @@ function makeTree(dir: string): string[] {
 
 void t.test(`3 x ${TREE_BYTES / MIB} MiB onto a device of ${DEVICE_BYTES / MIB} MiB`,
   { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (tt) => {
-    const { rig, nodes, end } =
-      await makeNodes('archive-never-full', 2, { slots: 1, dataBytes: DEVICE_BYTES });
-    const [a, b] = nodes as [Node, Node];
+    const cluster = await ClusterMounts.make('archive-never-full',
+      { members: 1, clients: 1, dataBytes: DEVICE_BYTES });
+    const [a, b] = [cluster.node(0), cluster.node(1)];
     const agents: Background[] = [];
-    tt.teardown(() => {
+    tt.teardown(async () => {
       for (const { child } of agents) child.kill('SIGKILL');
-      end();
+      await cluster.end();
     });
-    const [tree, policy] = [join(rig.dir, 'tree'), join(rig.dir, 'policy')];
+    const [tree, policy] = [join(cluster.dir, 'tree'), join(cluster.dir, 'policy')];
     const paths = makeTree(tree);
-    a.mount();
-    b.mount('', false);
-    fs.writeFileSync(policy, `targets:\n  near: {folder: ${join(rig.dir, 'near')}}\n`
+    await a.mount();
+    await b.mount();
+    fs.writeFileSync(policy, `targets:\n  near: {folder: ${join(cluster.dir, 'near')}}\n`
       + 'after: 5m\nrelease: {high: 85%, low: 75%}\n');
-    rig.must('archive', 'init', '-p', a.mnt, policy);
-    const startAgent = async (node: Node): Promise<void> => {
-      const agent = agents[node.nr] = node.start('scoutfs', ['archive', 'run', '-p', node.mnt]);
-      await eventually('an agent', () => agent.err.includes('targets near'));
+    await cluster.must('archive', 'init', '-p', a.mnt, policy);
+    const startAgent = async (node: ClusterNode): Promise<void> => {
+      const agent = agents[node.nr] = node.start(['archive', 'run', '-p', node.mnt]);
+      await until(() => agent.err.includes('targets near'), 'an agent');
     };
-    await Promise.all(nodes.map(startAgent));
+    await Promise.all(cluster.nodes.map(startAgent));
 
     const startMs = Date.now();
     const hasRsync = spawnSync('rsync', ['--version']).status === 0;
@@ -92,10 +93,10 @@ void t.test(`3 x ${TREE_BYTES / MIB} MiB onto a device of ${DEVICE_BYTES / MIB} 
     // Kills follow the progress, so that a loaded machine can finish.
     while (isWriting && kills < KILLS) {
       await sleep(500);
-      const du = spawnSync('du', ['-sb', join(rig.dir, 'near')], { encoding: 'utf8' });
+      const du = spawnSync('du', ['-sb', join(cluster.dir, 'near')], { encoding: 'utf8' });
       const archivedBytes = parseInt(du.stdout, 10);
       if (archivedBytes <= kills * 3 * TREE_BYTES / (KILLS + 1) + MIB) continue;
-      const node = nodes[kills++ % 2] as Node;
+      const node = cluster.node(kills++ % 2);
       agents[node.nr]?.child.kill('SIGKILL');
       await startAgent(node);
     }
@@ -109,6 +110,6 @@ void t.test(`3 x ${TREE_BYTES / MIB} MiB onto a device of ${DEVICE_BYTES / MIB} 
       run('diff -r "$1" "$2"', tree, join(node.mnt, name)))), ['ok', 'ok', 'ok'], 'diff -r');
     for (const { child } of agents) child.kill('SIGTERM');
     tt.strictSame(await Promise.all(agents.map(({ ended }) => ended)), [0, 0]);
-    for (const node of [b, a]) rig.must('umount', node.mnt);
-    tt.strictSame(rig.check(), []);
+    for (const node of [b, a]) await cluster.must('umount', node.mnt);
+    tt.strictSame(await cluster.check(), []);
   });

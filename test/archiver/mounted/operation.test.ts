@@ -7,9 +7,10 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { CheckedFinding } from '../../../host/admin/doctor/examine.js';
+import { Background } from '../../lib/background.js';
 import { Browser, skipWithoutBrowser } from '../../lib/browser.js';
+import { until } from '../../lib/clustermounts.js';
 import { Rig, freePort, nightly, skipWithoutFuse } from '../../lib/mounted.js';
-import { Background, eventually } from '../../lib/nodes.js';
 import { programPath } from '../../lib/shared.js';
 import { boot, skipWithoutSystemd } from '../../lib/systemd.js';
 
@@ -75,7 +76,7 @@ void t.test('the demo of three nodes', how, async (tt) => {
     await demo.ended;
     rig.end();
   });
-  await eventually('the demo', () => demo.out.includes('Ctrl-C unmounts'), WAIT_MS);
+  await until(() => demo.out.includes('Ctrl-C unmounts'), 'the demo', WAIT_MS);
   tt.equal(agentsOf(rig).length, 3);
   tt.match(tryDemo(rig, demo.out), ROUND_TRIP, 'released on one node, read on another');
   demo.child.kill('SIGINT');
@@ -131,9 +132,9 @@ esac\n`, { mode: 0o755 });
   const agent = start(rig, 'archive', 'run', '-p', rig.mnt);
   started.push(agent);
   tt.equal((await fs.promises.readFile(copied)).length, 5000);
-  await eventually('the figures', () => metric('uncopied_bytes') === 3000 &&
+  await until(() => metric('uncopied_bytes') === 3000 &&
     metric('archived_bytes') === 5000 && (metric('targets') as { up: number }).up === 1 &&
-    JSON.stringify(metric('stage_duration_seconds')).includes('1'), WAIT_MS);
+    JSON.stringify(metric('stage_duration_seconds')).includes('1'), 'the figures', WAIT_MS);
   const text = await (await fetch(`http://127.0.0.1:${port}/metrics`)).text();
   tt.match(text, /^scoutfs_archive_agent_up\{.*\} 1$/m);
   tt.match(text, /^scoutfs_archive_targets\{state="refused",.*\} 1$/m);
@@ -152,7 +153,7 @@ esac\n`, { mode: 0o755 });
   await tt.test('dashboard', { skip: skipWithoutBrowser() }, async (t3) => {
     const dashboard = start(rig, 'dashboard', rig.mnt);
     started.push(dashboard);
-    await eventually('the address', () => /http:\S+/.test(dashboard.out), WAIT_MS);
+    await until(() => /http:\S+/.test(dashboard.out), 'the address', WAIT_MS);
     const page = await Browser.start();
     t3.teardown(() => page.end());
     await page.look({ width: 390 });

@@ -12,9 +12,10 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import t from 'tap';
 import { openMountedVolume } from '../../../host/archiver/mounted_volume.js';
+import type { Background } from '../../lib/background.js';
+import type { ClusterNode } from '../../lib/clustermounts.js';
+import { ClusterMounts } from '../../lib/clustermounts.js';
 import { nightly, skipWithoutFuse } from '../../lib/mounted.js';
-import type { Background, Node } from '../../lib/nodes.js';
-import { makeNodes } from '../../lib/nodes.js';
 import { repoDir } from '../../lib/shared.js';
 
 const MIB = 1 << 20;
@@ -57,7 +58,7 @@ class Agents {
   private nextKillBytes = TOTAL_BYTES / KILLS_PER_PHASE / 2;
   private bytes = 0;
 
-  constructor(private readonly nodes: readonly Node[]) {
+  constructor(private readonly nodes: readonly ClusterNode[]) {
     this.running = nodes.map((node) => this.start(node));
   }
 
@@ -72,7 +73,7 @@ class Agents {
       this.running[nr]?.child.kill('SIGKILL');
       await this.running[nr]?.ended;
       this.kills++;
-      this.running[nr] = this.start(this.nodes[nr] as Node);
+      this.running[nr] = this.start(this.nodes[nr] as ClusterNode);
     });
   }
 
@@ -82,9 +83,9 @@ class Agents {
     await Promise.all(this.running.map(({ ended }) => ended));
   }
 
-  private start(node: Node): Background {
-    const agent = node.start('scoutfs', ['archive', 'run', '-p', node.mnt],
-      { UV_THREADPOOL_SIZE: '16' });
+  private start(node: ClusterNode): Background {
+    const agent = node.start(['archive', 'run', '-p', node.mnt],
+      { env: { UV_THREADPOOL_SIZE: '16' } });
     this.all.push(agent);
     return agent;
   }
@@ -115,7 +116,7 @@ interface Written {
   bytes: number;
 }
 
-async function writeAll(nodes: readonly Node[], agents: Agents, atHalf: () => void):
+async function writeAll(nodes: readonly ClusterNode[], agents: Agents, atHalf: () => void):
 Promise<Written[]> {
   await using first = await openMountedVolume(nodes[0]?.mnt ?? '');
   await using second = await openMountedVolume(nodes[1]?.mnt ?? '');
@@ -140,7 +141,7 @@ Promise<Written[]> {
 }
 
 /** Reads each file through the mount that did not write it. @returns those that differ */
-async function readAll(nodes: readonly Node[], agents: Agents, files: readonly Written[]):
+async function readAll(nodes: readonly ClusterNode[], agents: Agents, files: readonly Written[]):
 Promise<string[]> {
   const wrong: string[] = [];
   const queue = files.entries();
@@ -157,24 +158,25 @@ Promise<string[]> {
 
 void t.test(`${TOTAL_BYTES / MIB} MiB on a device of ${DEVICE_BYTES / MIB} MiB, seed ${SEED}`,
   { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (tt) => {
-    const { rig, nodes, end } =
-      await makeNodes('archive-overflow', 2, { slots: 1, dataBytes: DEVICE_BYTES });
+    const cluster = await ClusterMounts.make('archive-overflow',
+      { members: 1, clients: 1, dataBytes: DEVICE_BYTES });
+    const { nodes } = cluster;
     let agents: Agents | null = null;
-    tt.teardown(() => {
+    tt.teardown(async () => {
       for (const { child } of agents?.all ?? []) child.kill('SIGKILL');
-      end();
+      await cluster.end();
     });
     for (const node of nodes) {
-      node.mount('', node.nr === 0);
+      await node.mount();
       fs.mkdirSync(join(node.mnt, `dir${node.nr}`));
     }
-    const [policy, near] = [join(rig.dir, 'policy'), join(rig.dir, 'near')];
-    const mnt = nodes[0]?.mnt ?? '';
+    const [policy, near] = [join(cluster.dir, 'policy'), join(cluster.dir, 'near')];
+    const { mnt } = cluster.node(0);
     fs.writeFileSync(policy, JSON.stringify({
-      targets: { near: { folder: near }, far: { folder: join(rig.dir, 'far') } },
+      targets: { near: { folder: near }, far: { folder: join(cluster.dir, 'far') } },
       after: '0s', release: { high: '40%', low: '10%', stay: '0s' },
     }));
-    rig.must('archive', 'init', '-p', mnt, policy);
+    await cluster.must('archive', 'init', '-p', mnt, policy);
     agents = new Agents(nodes);
 
     let corrupted = 0;
@@ -188,10 +190,10 @@ void t.test(`${TOTAL_BYTES / MIB} MiB on a device of ${DEVICE_BYTES / MIB} MiB, 
     tt.match(agents.all.map(({ err }) => err).join(''), /bad copy: target near/, 'corruption was logged');
 
     // Corruption that no read has found is found by verification.
-    rig.scoutfs('archive', 'verify', '-p', mnt, 'near');
-    rig.must('archive', 'run', '--once', '-p', mnt);
-    const verified = rig.scoutfs('archive', 'verify', '-p', mnt, 'near');
+    await cluster.node(0).scoutfs('archive', 'verify', '-p', mnt, 'near');
+    await cluster.must('archive', 'run', '--once', '-p', mnt);
+    const verified = await cluster.node(0).scoutfs('archive', 'verify', '-p', mnt, 'near');
     tt.match(verified, { status: 0, out: / 0 bad, 0 unreachable/ }, verified.out.trim());
-    for (const node of [...nodes].reverse()) rig.must('umount', node.mnt);
-    tt.strictSame(rig.check(), []);
+    for (const node of [...nodes].reverse()) await cluster.must('umount', node.mnt);
+    tt.strictSame(await cluster.check(), []);
   });

@@ -11,9 +11,9 @@ import { promisify } from 'node:util';
 import t from 'tap';
 import { openMountedVolume } from '../../../host/archiver/mounted_volume.js';
 import { AGENTS_FILE, PROMISE } from '../../../host/observe/archive/space_protocol.js';
+import type { ClusterNode } from '../../lib/clustermounts.js';
+import { ClusterMounts, until } from '../../lib/clustermounts.js';
 import { skipWithoutFuse } from '../../lib/mounted.js';
-import type { Node } from '../../lib/nodes.js';
-import { eventually, makeNodes } from '../../lib/nodes.js';
 
 const MIB = 1 << 20;
 const TIMEOUT_MS = 600_000;
@@ -21,7 +21,7 @@ t.setTimeout(TIMEOUT_MS);
 const run = promisify(execFile);
 
 /** Until the mount has read the promise of an agent, writers also use the reserve. */
-async function promised(node: Node): Promise<void> {
+async function promised(node: ClusterNode): Promise<void> {
   await using volume = await openMountedVolume(node.mnt);
   await using file = await volume.openPath(AGENTS_FILE);
   while ((await file?.hiddenXattrNames())?.some((name) => name.startsWith(PROMISE)) !== true) {
@@ -34,23 +34,23 @@ async function promised(node: Node): Promise<void> {
 
 void t.test('rm of a file whose writer waits does not fail the other writers',
   { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (tt) => {
-    const { rig, nodes, end } = await makeNodes('space-rm', 1, { slots: 1, dataBytes: 64 * MIB });
-    const [node] = nodes as [Node];
-    node.mount();
-    const [policy, source] = [join(rig.dir, 'policy'), join(rig.dir, 'source')];
-    fs.writeFileSync(policy, `targets: {near: {folder: ${join(rig.dir, 'near')}}}\n`);
-    rig.must('archive', 'init', '-p', node.mnt, policy);
-    const agent = node.start('scoutfs', ['archive', 'run', '-p', node.mnt]);
-    tt.teardown(() => {
+    const cluster = await ClusterMounts.make('space-rm', { members: 1, dataBytes: 64 * MIB });
+    const node = cluster.node(0);
+    await node.mount();
+    const [policy, source] = [join(cluster.dir, 'policy'), join(cluster.dir, 'source')];
+    fs.writeFileSync(policy, `targets: {near: {folder: ${join(cluster.dir, 'near')}}}\n`);
+    await cluster.must('archive', 'init', '-p', node.mnt, policy);
+    const agent = node.start(['archive', 'run', '-p', node.mnt]);
+    tt.teardown(async () => {
       agent.child.kill('SIGKILL');
-      end();
+      await cluster.end();
     });
     const data = randomBytes(12 * MIB);
     fs.writeFileSync(source, data);
     const write = (name: string): Promise<unknown> =>
       run('dd', [`if=${source}`, `of=${join(node.mnt, name)}`, 'bs=64K']);
     const areWaiting = (writers: number): boolean => new RegExp(`^space .*requests ${writers}`, 'm')
-      .test(fs.readFileSync(join(node.control, 'debug/pending'), 'utf8'));
+      .test(fs.readFileSync(node.control('debug/pending'), 'utf8'));
     await promised(node);
     fs.mkdirSync(join(node.mnt, 'd'));
     for (const name of ['d/a', 'd/b', 'd/c', 'd/e']) await write(name);
@@ -61,13 +61,13 @@ void t.test('rm of a file whose writer waits does not fail the other writers',
     while (!areWaiting(1)) {
       let isWritten = false;
       junk = write(`junk${++nr}`).finally(() => { isWritten = true; });
-      await eventually('a write or a wait', () => isWritten || areWaiting(1));
+      await until(() => isWritten || areWaiting(1), 'a write or a wait');
     }
     const wanted = write('d/wanted');
-    await eventually('the second wait', () => areWaiting(2));
+    await until(() => areWaiting(2), 'the second wait');
     const removed = run('rm', [join(node.mnt, `junk${nr}`)]);
-    await eventually('rm to block', () =>
-      / D /.test(fs.readFileSync(`/proc/${removed.child.pid}/stat`, 'utf8')));
+    await until(() =>
+      / D /.test(fs.readFileSync(`/proc/${removed.child.pid}/stat`, 'utf8')), 'rm to block');
     agent.child.kill('SIGCONT');
     const outcomes = await Promise.allSettled([junk, wanted, removed]);
     tt.strictSame(outcomes.filter(({ status }) => status === 'rejected'), []);
