@@ -11,11 +11,11 @@ import { spawn } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
+import { until } from '../../test/lib/until.js';
 import { Unavailable, freePort, gone, quietly, sh } from './subjects.js';
 import type { Subject } from './subjects.js';
 
-const ATTEMPTS = 50;
-const ATTEMPT_MS = 200;
+const START_WAIT_MS = 10_000;
 /** The initial metadata file of an empty MooseFS. */
 const MOOSE_EMPTY = '/var/lib/mfs/metadata.mfs.empty';
 const MOOSE_ADDRESS = '10.255.0.1';
@@ -39,16 +39,17 @@ class Daemons {
 }
 
 /** Retries while the daemons start. @throws the last attempt's error (Unavailable) */
-async function eventually(fn: () => void): Promise<void> {
-  for (let i = 1; ; i++) {
+async function retryDuringStartup(fn: () => void): Promise<void> {
+  let lastError: unknown;
+  await until(() => {
     try {
       fn();
-      return;
+      return true;
     } catch (e) {
-      if (i === ATTEMPTS) throw e;
-      await new Promise((done) => { setTimeout(done, ATTEMPT_MS); });
+      lastError = e;
+      return false;
     }
-  }
+  }, 'the daemons have started', START_WAIT_MS).catch(() => { throw lastError; });
 }
 
 function lines(values: Record<string, string | number>, between: string): string {
@@ -85,9 +86,9 @@ export class MooseSubject implements Subject {
     const [enter = '', ...rest] = inside;
     this.daemons.start(enter, ...rest, 'mfsmaster', '-f', '-c', at('master.cfg'), 'start');
     this.daemons.start(enter, ...rest, 'mfschunkserver', '-f', '-c', at('chunks.cfg'), 'start');
-    await eventually(() => sh(enter, ...rest, 'mfsmount', '-H', MOOSE_ADDRESS, dir));
+    await retryDuringStartup(() => sh(enter, ...rest, 'mfsmount', '-H', MOOSE_ADDRESS, dir));
     // the chunk server may come later than the mount
-    await eventually(() => {
+    await retryDuringStartup(() => {
       if (fs.statfsSync(dir).blocks === 0) throw new Unavailable('the chunk server did not start');
     });
   }
@@ -127,7 +128,7 @@ export class GlusterSubject implements Subject {
     ]));
     this.daemons.start('glusterfsd', '-N', '-f', at('brick.vol'), '-l', at('brick.log'));
     this.daemons.start('glusterfs', '-N', '-f', at('mount.vol'), '-l', at('mount.log'), dir);
-    await eventually(() => {
+    await retryDuringStartup(() => {
       if (!fs.readFileSync('/proc/mounts', 'utf8').includes(` ${dir} `)) {
         throw new Unavailable('it did not mount');
       }

@@ -9,8 +9,8 @@ import type { FenceDevice } from '../../host/admin/fencing/agent_table.js';
 import { readAgentTable } from '../../host/admin/fencing/agent_table.js';
 import { realClock } from '../../host/env/clock.js';
 import { parseIpv4 } from '../../host/env/net.js';
-import { until } from '../lib/clustermounts.js';
 import { isRunning } from '../lib/mounted.js';
+import { until } from '../lib/until.js';
 
 const HOST = parseIpv4('10.0.0.1');
 const dir = t.testdir();

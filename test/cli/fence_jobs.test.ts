@@ -10,8 +10,8 @@ import { FenceJobs } from '../../host/admin/fencing/jobs.js';
 import { realClock } from '../../host/env/clock.js';
 import { parseIpv4 } from '../../host/env/net.js';
 import { errnoError } from '../../host/observe/errors.js';
-import { until } from '../lib/clustermounts.js';
 import { isRunning } from '../lib/mounted.js';
+import { until } from '../lib/until.js';
 
 /** Reports success when it is signalled, and leaves the pid of its child. */
 const HANG = 'trap "exit 0" TERM INT HUP; sleep 600 & echo $! > pid.$rid; wait';

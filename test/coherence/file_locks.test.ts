@@ -11,9 +11,10 @@ import t from 'tap';
 import type { CheckedFinding } from '../../host/admin/doctor/examine.js';
 import type { FileLocks } from '../../host/admin/file_lock_view.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { skipWithout, skipWithoutFuse } from '../lib/mounted.js';
 import { repoDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 import { TIMEOUT_MS, size } from './kit.js';
 
 const WAIT_MS = size(120_000, 1_800_000);

@@ -11,7 +11,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { handMade, openHandle } from '../lib/handles.js';
-import { until } from '../lib/clustermounts.js';
+import { until } from '../lib/until.js';
 import * as c from '../lib/syscalls.js';
 import type { Case, CaseFn } from './kit.js';
 import { forceMerge, getFile, putFile, runCases, size, syncAll } from './kit.js';

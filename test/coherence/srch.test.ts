@@ -10,8 +10,8 @@
  * name and an even number for all others.
  */
 import * as fs from 'node:fs';
-import { until } from '../lib/clustermounts.js';
 import * as c from '../lib/syscalls.js';
+import { until } from '../lib/until.js';
 import type { Case } from './kit.js';
 import { forceMerge, runCases, size, syncAll } from './kit.js';
 

@@ -11,10 +11,11 @@ import { isKeyed } from '../../host/net/key/cluster_key.js';
 import type { Captured } from '../lib/capture.js';
 import { Capture } from '../lib/capture.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { skipWithout } from '../lib/mounted.js';
 import { NetHosts, skipWithoutNetns } from '../lib/netns.js';
 import { tempDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 
 const skip = skipWithoutNetns() || skipWithout('tcpdump');
 

@@ -16,7 +16,6 @@ import t from 'tap';
 import { KEYED_MAGIC } from '../../host/net/key/cluster_key.js';
 import type { Captured } from '../lib/capture.js';
 import { Capture, packetsIn } from '../lib/capture.js';
-import { until } from '../lib/clustermounts.js';
 import { parseExamples } from '../lib/doc_examples.js';
 import type { Bmc } from '../lib/ipmi.js';
 import { skipWithoutIpmi, startBmc } from '../lib/ipmi.js';
@@ -27,6 +26,7 @@ import { NetHosts, havePacketFilter, skipWithoutNetns } from '../lib/netns.js';
 import { buildPackage } from '../lib/packages.js';
 import { fixturesDir, repoDir, tempDir } from '../lib/shared.js';
 import { skipWithoutSystemd } from '../lib/systemd.js';
+import { until } from '../lib/until.js';
 
 const MEMBERS = 3;
 const DEVICE_BYTES = 64 * 1024 ** 3;

@@ -9,8 +9,9 @@
 import * as fs from 'node:fs';
 import t from 'tap';
 import type { ClusterNode } from '../lib/clustermounts.js';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { nightly, skipWithoutFuse } from '../lib/mounted.js';
+import { until } from '../lib/until.js';
 import { remains } from './many.js';
 
 const OPTION = 'quorum_heartbeat_timeout_ms';

@@ -9,9 +9,10 @@ import * as fs from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import t from 'tap';
 import type { ClusterNode } from '../lib/clustermounts.js';
-import { ClusterMounts, mountsBelow, until } from '../lib/clustermounts.js';
+import { ClusterMounts, mountsBelow } from '../lib/clustermounts.js';
 import { seeded } from '../lib/core.js';
 import { nightly, skipWithoutFuse } from '../lib/mounted.js';
+import { until } from '../lib/until.js';
 import { remains } from './many.js';
 
 const MEMBERS = 3;

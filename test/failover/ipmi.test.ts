@@ -9,12 +9,13 @@ import t from 'tap';
 import type { Test } from 'tap';
 import { Background } from '../lib/background.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
-import { ClusterMounts, mountsBelow, until } from '../lib/clustermounts.js';
+import { ClusterMounts, mountsBelow } from '../lib/clustermounts.js';
 import { BMC_PASSWORD, skipWithoutIpmi, startBmc } from '../lib/ipmi.js';
 import type { Result } from '../lib/mounted.js';
 import { freePort } from '../lib/mounted.js';
 import { NetHosts, skipWithoutNetns } from '../lib/netns.js';
 import { programPath, tempDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 
 const skip = skipWithoutNetns() || skipWithoutIpmi();
 

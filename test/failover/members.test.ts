@@ -16,9 +16,10 @@ import t from 'tap';
 import type { Test } from 'tap';
 import { Actor } from '../coherence/actors.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { seeded } from '../lib/core.js';
 import { nightly, skipWithoutFuse } from '../lib/mounted.js';
+import { until } from '../lib/until.js';
 import { contentsOf } from './load.js';
 import { remains } from './many.js';
 

@@ -6,9 +6,10 @@ import { execFileSync, spawn, spawnSync } from 'node:child_process';
 import { readFileSync, readlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { skipWithoutFuse } from '../lib/mounted.js';
 import { tempDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 
 const BRIDGE = `ip link set lo up && ip link add br0 type bridge && ip link set br0 up &&
   ip link add port type veth peer name guest && ip link set port master br0 up &&

@@ -15,8 +15,9 @@ import t from 'tap';
 import type { Test } from 'tap';
 import { Actor } from '../coherence/actors.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { nightly, skipWithoutFuse } from '../lib/mounted.js';
+import { until } from '../lib/until.js';
 import * as c from '../lib/syscalls.js';
 import { contentsOf } from './load.js';
 

@@ -12,11 +12,12 @@ import { join } from 'node:path';
 import t from 'tap';
 import type { Test } from 'tap';
 import type { ClusterNode } from '../lib/clustermounts.js';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { Fencing } from '../lib/fencing.js';
 import { nightly } from '../lib/mounted.js';
 import { NetHosts, skipWithoutNetns } from '../lib/netns.js';
 import { tempDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 import { contentsOf } from './load.js';
 
 const [MEMBERS, CLIENTS] = [3, 2];

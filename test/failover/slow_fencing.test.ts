@@ -5,11 +5,12 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { Fencing } from '../lib/fencing.js';
 import { skipUnlessNightly } from '../lib/mounted.js';
 import { NetHosts, skipWithoutNetns } from '../lib/netns.js';
 import { tempDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 
 /** Longer than the 30 s that a leader waits without progress. */
 const SWITCH_DELAY_SEC = 35;

@@ -167,12 +167,3 @@ export async function ops(...args: string[]): Promise<string> {
 export function sleep(ms: number): Promise<void> {
   return new Promise((done) => { setTimeout(done, ms); });
 }
-
-/** Waits until `check` holds. */
-export async function until(check: () => boolean | Promise<boolean>, what: string): Promise<void> {
-  for (let i = 0; i < 500; i++) {
-    if (await check()) return;
-    await sleep(10);
-  }
-  throw new Error(`timed out: ${what}`);
-}

@@ -8,7 +8,8 @@ import { join } from 'node:path';
 import t from 'tap';
 import { unmountFuse } from '../../host/env/fuse/mount.js';
 import { repoDir } from '../lib/shared.js';
-import { Daemon, fuseMissing, mountMemfs, sleep, until } from './harness.js';
+import { SHORT_WAIT_MS, until } from '../lib/until.js';
+import { Daemon, fuseMissing, mountMemfs, sleep } from './harness.js';
 
 const { promises: fsp } = fs;
 const missing = fuseMissing();
@@ -39,7 +40,7 @@ t.test('a dead daemon\'s mount is cleared away', { skip: missing ?? false }, asy
   fs.writeFileSync(join(daemon.dir, 'f'), 'x');
   await daemon.call('hold', { op: 'mkdir' });
   const pending = fsp.mkdir(join(daemon.dir, 'd')).then(() => 'none', errnoOf);
-  await until(async () => (await daemon.state()).parked === 1, 'parked');
+  await until(async () => (await daemon.state()).parked === 1, 'parked', SHORT_WAIT_MS);
   daemon.child.kill('SIGKILL');
   t.ok(gone.includes(await pending), 'a waiting caller fails at once');
   const later = await fsp.readFile(join(daemon.dir, 'f')).then(() => 'none', errnoOf);
@@ -71,7 +72,7 @@ t.test('umount ends the daemon', { skip: missing ?? false }, async (t) => {
   t.teardown(() => daemon.stop());
   fs.writeFileSync(join(daemon.dir, 'f'), 'x');
   await unmountFuse(daemon.dir);
-  await until(() => daemon.ended !== null, 'the end');
+  await until(() => daemon.ended !== null, 'the end', SHORT_WAIT_MS);
   t.equal(daemon.ended, 'unmounted');
 });
 
@@ -89,7 +90,7 @@ t.test('umount -l serves open files on', { skip: missing ?? false }, async (t) =
     await sleep(20);
     t.equal(daemon.ended, null, 'still connected');
     fs.closeSync(fd);
-    await until(() => daemon.ended !== null, 'the end');
+    await until(() => daemon.ended !== null, 'the end', SHORT_WAIT_MS);
     t.equal(daemon.ended, 'unmounted');
   }
 });
@@ -99,10 +100,10 @@ t.test('abort fails everybody and ends the daemon', { skip: missing ?? false }, 
   t.teardown(() => daemon.stop());
   await daemon.call('hold', { op: 'mkdir' });
   const pending = fsp.mkdir(join(daemon.dir, 'd')).then(() => 'none', errnoOf);
-  await until(async () => (await daemon.state()).parked === 1, 'parked');
+  await until(async () => (await daemon.state()).parked === 1, 'parked', SHORT_WAIT_MS);
   await daemon.call('abort');
   t.ok(gone.includes(await pending));
-  await until(() => daemon.ended !== null, 'the end');
+  await until(() => daemon.ended !== null, 'the end', SHORT_WAIT_MS);
   t.equal(daemon.ended, 'aborted');
   execFileSync('umount', ['-i', daemon.dir]);
 });

@@ -8,7 +8,8 @@ import t from 'tap';
 import type { Test } from 'tap';
 import { FUSE_MINOR_VARIABLE } from '../../host/env/fuse/older_kernel.js';
 import * as c from '../lib/syscalls.js';
-import { fuseMissing, mountMemfs, until } from './harness.js';
+import { SHORT_WAIT_MS, until } from '../lib/until.js';
+import { fuseMissing, mountMemfs } from './harness.js';
 import type { Daemon } from './harness.js';
 
 const missing = fuseMissing();
@@ -42,7 +43,7 @@ class Mapped {
     await daemon.call('hold', { op: 'write' });
     const handle = await fs.promises.open(this.path, flags);
     const writing = handle.write(text, offset);
-    await until(async () => (await daemon.state()).heldBack > 0, 'the write');
+    await until(async () => (await daemon.state()).heldBack > 0, 'the write', SHORT_WAIT_MS);
     meanwhile();
     await daemon.call('release', { op: 'write' });
     await writing;

@@ -8,7 +8,8 @@ import { once } from 'node:events';
 import { join } from 'node:path';
 import t from 'tap';
 import { putNodeId } from '../../host/fuse/protocol.js';
-import { fuseMissing, mountMemfs, ops, opsHelper, sleep, until } from './harness.js';
+import { SHORT_WAIT_MS, until } from '../lib/until.js';
+import { fuseMissing, mountMemfs, ops, opsHelper, sleep } from './harness.js';
 import type { Daemon } from './harness.js';
 
 const { promises: fsp } = fs;
@@ -29,7 +30,8 @@ async function caused(daemon: Daemon, fn: () => unknown): Promise<string[]> {
 }
 
 async function parked(daemon: Daemon, count: number): Promise<void> {
-  await until(async () => (await daemon.state()).parked >= count, `${count} parked requests`);
+  await until(async () => (await daemon.state()).parked >= count, `${count} parked requests`,
+    SHORT_WAIT_MS);
 }
 
 t.test('a parked request stops nobody else', { skip: missing ?? false }, async (t) => {
@@ -209,7 +211,7 @@ async function dirtyMapping(path: string): Promise<() => Promise<string>> {
   let text = '';
   child.stdout.setEncoding('utf8');
   child.stdout.on('data', (s: string) => { text += s; });
-  await until(() => text.includes('ready'), 'the mapping');
+  await until(() => text.includes('ready'), 'the mapping', SHORT_WAIT_MS);
   return async () => {
     child.stdin.write('\n');
     await new Promise((done) => { child.once('close', done); });
@@ -305,7 +307,7 @@ t.test('prune makes the kernel forget', { skip: missing ?? false }, async (t) =>
   const { ino } = fs.fstatSync(fd);
   t.equal((await daemon.state()).nodes, 51);
   await daemon.call('prune', { ino: 0 });
-  await until(async () => (await daemon.state()).nodes === 2, 'forgets');
+  await until(async () => (await daemon.state()).nodes === 2, 'forgets', SHORT_WAIT_MS);
   t.strictSame((await daemon.state()).inos.sort(), [1, ino], 'the root and the open file stay');
   fs.closeSync(fd);
 });

@@ -10,10 +10,10 @@ import type { ChildProcess } from 'node:child_process';
 import { writeFileSync } from 'node:fs';
 import type { Readable, Writable } from 'node:stream';
 import { tempDir } from './shared.js';
+import { until } from './until.js';
 
 const PROGRAMS = ['chromium', 'chromium-browser', 'google-chrome'];
 const LIMIT_MS = 60_000;
-const POLL_MS = 20;
 
 function program(): string | null {
   return PROGRAMS.find((name) => spawnSync(name, ['--version']).status === 0) ?? null;
@@ -106,14 +106,13 @@ export class Browser {
   /** @returns after how many ms it was true */
   async until(expression: string, limitMs = LIMIT_MS): Promise<number> {
     const startMs = performance.now();
-    for (;;) {
-      if (await this.value<boolean>(`!!(${expression})`)) return performance.now() - startMs;
-      if (performance.now() - startMs > limitMs) {
-        throw new Error(`not true in time: ${expression}\n${
-          await this.value<string>('document.body.innerText')}`);
-      }
-      await new Promise((resolve) => { setTimeout(resolve, POLL_MS); });
+    try {
+      await until(() => this.value<boolean>(`!!(${expression})`), expression, limitMs);
+    } catch (cause) {
+      const text = await this.value<string>('document.body.innerText');
+      throw new Error(`${String(cause)}\n${text}`, { cause });
     }
+    return performance.now() - startMs;
   }
 
   /** As by a finger or a mouse, in the middle of an element. */

@@ -23,6 +23,7 @@ import { Background } from './background.js';
 import type { Result } from './mounted.js';
 import { freePort, isRunning, umountArgs } from './mounted.js';
 import { programPath, tempDir } from './shared.js';
+import { until } from './until.js';
 
 const GIB = 1024 ** 3;
 /** Twice the reserve of alloc.md 8 in either pool, and room for what tests do. */
@@ -32,8 +33,6 @@ const META_NODE_GIB = 5;
 const DATA_BASE_GIB = 8;
 const DATA_NODE_GIB = 4;
 const COMMAND_TIMEOUT_MS = 240_000;
-const WAIT_MS = 60_000;
-const POLL_MS = 20;
 const SIGNALS = ['SIGTERM', 'SIGINT', 'SIGHUP'] as const;
 const LOG_TAIL_LINES = 30;
 const ROTATE_TRIES = 100;
@@ -455,16 +454,6 @@ export class ClusterMounts {
 export function mountsBelow(dir: string): string[] {
   return textOf('/proc/mounts').split('\n').map((l) => l.split(' ')[1] ?? '')
     .filter((p) => p.startsWith(`${dir}/`)).reverse();
-}
-
-/** Waits until `holds`. @throws after `limitMs`, with what was waited for */
-export async function until(holds: () => boolean | Promise<boolean>, what: string,
-  limitMs = WAIT_MS): Promise<void> {
-  for (const startMs = performance.now(); performance.now() - startMs < limitMs;) {
-    if (await holds()) return;
-    await sleep(POLL_MS);
-  }
-  throw new Error(`after ${limitMs / 1000} s this did not hold: ${what}`);
 }
 
 /** Starts the compiled command. Without env, the test runner would load itself into it. */

@@ -15,8 +15,8 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { Background } from './background.js';
 import type { Host } from './clustermounts.js';
-import { until } from './clustermounts.js';
 import { programPath } from './shared.js';
+import { until } from './until.js';
 
 /** Upstream's default is 2 s. */
 const DELAY_SEC = 0.2;

@@ -9,8 +9,8 @@ import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { Background } from './background.js';
-import { until } from './clustermounts.js';
 import { skipWithout } from './mounted.js';
+import { until } from './until.js';
 
 export const BMC_USER = 'admin';
 export const BMC_PASSWORD = 'secret';

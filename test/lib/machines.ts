@@ -13,9 +13,10 @@ import { execFileSync, spawn, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { Background } from './background.js';
-import { mountsBelow, until } from './clustermounts.js';
+import { mountsBelow } from './clustermounts.js';
 import type { NetHosts } from './netns.js';
 import { SYSTEMD, controlGroups } from './systemd.js';
+import { until } from './until.js';
 
 const PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin';
 const COMMAND_TIMEOUT_MS = 240_000;

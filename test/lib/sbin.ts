@@ -8,10 +8,10 @@ import { mkdirSync, readFileSync, readlinkSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Test } from 'tap';
 import { pidPath, readSafe } from '../../host/env/os/proc.js';
-import { until } from './clustermounts.js';
 import type { Result } from './mounted.js';
 import { Rig, sleepMs } from './mounted.js';
 import { repoDir } from './shared.js';
+import { until } from './until.js';
 
 const TIMEOUT_MS = 240_000;
 /** The copies of other tests' mounts are detached, because they would keep those daemons alive. */

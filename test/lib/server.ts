@@ -271,15 +271,6 @@ export async function isMounted(v: AnyVolume, rid: bigint): Promise<boolean> {
   return await new TreeReader(core).lookup(root.ptr, key) !== null;
 }
 
-/** Waits until `fn` is true. */
-export async function until(fn: () => boolean | Promise<boolean>, what: string): Promise<void> {
-  for (let i = 0; i < 400; i++) {
-    if (await fn()) return;
-    await realClock.sleep(10);
-  }
-  throw new Error(`never happened: ${what}`);
-}
-
 /** The errno that a promise rejects with, null when it does not. */
 export async function errnoOf(p: Promise<unknown>): Promise<string | null> {
   try {

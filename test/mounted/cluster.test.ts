@@ -8,9 +8,10 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { Cluster, ClusterWait } from '../../host/admin/cluster_view.js';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
 import { Rig, freePort, skipWithoutFuse } from '../lib/mounted.js';
+import { until } from '../lib/until.js';
 
 const skip = skipWithoutFuse();
 const TIMEOUT_MS = 240_000;

@@ -7,8 +7,9 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { COUNTER_NAMES, OWN_START } from '../../host/observe/counters.js';
-import { Rig, skipWithoutFuse, sleepMs } from '../lib/mounted.js';
+import { Rig, skipWithoutFuse } from '../lib/mounted.js';
 import { ioctl } from '../lib/posix.js';
+import { until } from '../lib/until.js';
 
 const skip = skipWithoutFuse();
 const GROUP = 1024;
@@ -51,13 +52,9 @@ class Tree {
     }
   }
 
-  /** Whether a counter passes `than` soon. */
-  grows(name: string, than: number): boolean {
-    for (let waitedMs = 0; waitedMs < WAIT_MS; waitedMs += 50) {
-      if (this.number(`counters/${name}`) > than) return true;
-      sleepMs(50);
-    }
-    return false;
+  /** Resolves when a counter exceeds `than`. */
+  grows(name: string, than: number): Promise<void> {
+    return until(() => this.number(`counters/${name}`) > than, `${name} > ${than}`, WAIT_MS);
   }
 }
 
@@ -136,7 +133,7 @@ function refusals(tt: Test, tree: Tree): void {
   tt.equal(tree.read(zone), '');
 }
 
-function effects(tt: Test, tree: Tree, rig: Rig): void {
+async function effects(tt: Test, tree: Tree, rig: Rig): Promise<void> {
   const inoOf = (name: string): number => {
     fs.writeFileSync(join(rig.mnt, name), '');
     return fs.statSync(join(rig.mnt, name)).ino;
@@ -148,7 +145,7 @@ function effects(tt: Test, tree: Tree, rig: Rig): void {
   tree.write('mount_options/lock_idle_count', '32');
   const shrunk = tree.number('counters/lock_shrink_attempted');
   for (let i = 0; i < 48; i++) inoOf(`group-${i}`);
-  tt.ok(tree.grows('lock_shrink_attempted', shrunk), 'idle locks go');
+  await tt.resolves(tree.grows('lock_shrink_attempted', shrunk), 'idle locks go');
   const locks = (): number => tree.read('debug/client_locks').split('\n').length - 1;
   const few = locks();
   tt.ok(few > 4, `${few} locks`);
@@ -156,18 +153,18 @@ function effects(tt: Test, tree: Tree, rig: Rig): void {
   tt.equal(tree.read('debug/trigger/statfs_lock_purge'), '1\n', 'armed');
   fs.statfsSync(rig.mnt);
   tt.equal(tree.read('debug/trigger/statfs_lock_purge'), '0\n', 'fired');
-  for (let waitedMs = 0; waitedMs < WAIT_MS && locks() > few / 2; waitedMs += 50) sleepMs(50);
+  await until(() => locks() <= few / 2, 'fewer locks', WAIT_MS);
   tt.ok(locks() <= few / 2, 'statfs dropped all idle locks');
   // acceptance.md block-stale-reads
   const staleReads = tree.number('counters/block_cache_remove_stale');
   tree.write('debug/trigger/block_remove_stale', '1');
   rig.must('df', '-p', rig.mnt);
-  tt.ok(tree.grows('block_cache_remove_stale', staleReads), 'a block was dropped as stale');
+  await tt.resolves(tree.grows('block_cache_remove_stale', staleReads), 'a block was dropped as stale');
   tt.equal(tree.read('debug/trigger/block_remove_stale'), '0\n', 'once');
   // 60 s were set before: the pending scan would not come soon
   const scans = tree.number('counters/orphan_scan');
   tree.write('mount_options/orphan_scan_delay_ms', '100');
-  tt.ok(tree.grows('orphan_scan', scans + 2), 'scans come every 100 ms now');
+  await tt.resolves(tree.grows('orphan_scan', scans + 2), 'scans come every 100 ms now');
   tree.write('mount_options/orphan_scan_delay_ms', '60000');
   const fd = fs.openSync(join(rig.mnt, 'a'), 'w');
   const fsyncs = tree.number('counters/trans_commit_fsync');
@@ -180,7 +177,7 @@ function effects(tt: Test, tree: Tree, rig: Rig): void {
   // acceptance.md freed-list-wedge
   tree.write('debug/trigger/alloc_fill_freed_list', '1');
   for (let i = 0; i < 10; i++) fs.writeFileSync(join(rig.mnt, `fill-${i}`), 'x', { flush: true });
-  tt.ok(tree.grows('alloc_freed_fill', 1), 'both lists of freed blocks have been full');
+  await tt.resolves(tree.grows('alloc_freed_fill', 1), 'both lists of freed blocks have been full');
   const merges = tree.number('counters/log_merge_start');
   tree.write('debug/trigger/log_merge_force_finalize_ours', '1');
   fs.writeFileSync(join(rig.mnt, 'merge'), 'x');
@@ -244,7 +241,8 @@ function ioctls(tt: Test, rig: Rig): void {
   fs.closeSync(fd);
 }
 
-type Test = Pick<typeof t, 'equal' | 'match' | 'notMatch' | 'ok' | 'strictSame' | 'throws'>;
+type Test = Pick<typeof t,
+  'equal' | 'match' | 'notMatch' | 'ok' | 'resolves' | 'strictSame' | 'throws'>;
 
 void t.test('control tree and commands', { skip }, async (tt) => {
   const rig = new Rig('control');
@@ -254,7 +252,7 @@ void t.test('control tree and commands', { skip }, async (tt) => {
   const tree = new Tree(rig);
   shapes(tt, tree, rig);
   refusals(tt, tree);
-  effects(tt, tree, rig);
+  await effects(tt, tree, rig);
   commands(tt, tree, rig);
   ioctls(tt, rig);
 
@@ -265,7 +263,7 @@ void t.test('control tree and commands', { skip }, async (tt) => {
   tt.equal(rig.idents.length, 1, 'the record of the dead mount is kept');
   rig.mount();
   tt.notOk(fs.readFileSync('/proc/mounts', 'utf8').includes(dead), 'its tree is detached');
-  for (let waitedMs = 0; waitedMs < WAIT_MS && rig.idents.length > 1; waitedMs += 50) sleepMs(50);
+  await until(() => rig.idents.length <= 1, 'the stale record is removed', WAIT_MS);
   tt.notOk(fs.existsSync(dead), 'and gone when its rid was reclaimed');
   tt.match(tree.read('rid'), /^[0-9a-f]{16}\n$/, 'the new one shows its own');
   rig.umount();

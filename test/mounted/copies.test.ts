@@ -6,9 +6,10 @@ import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { NetHosts, skipWithoutNetns } from '../lib/netns.js';
 import { tempDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 
 function store(path: string, text: string): void {
   const fd = fs.openSync(path, 'w');

@@ -9,12 +9,13 @@ import type { ScrubResult } from '../../host/admin/scrub.js';
 import * as F from '../../host/core/format.js';
 import { openDevice } from '../../host/env/device.js';
 import { readQuorumBlock } from '../../host/server/quorum/quorum_block.js';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { Victim } from '../lib/damage.js';
 import { Rig, skipUnlessNightly, skipWithoutFuse } from '../lib/mounted.js';
 import { OverlayDevice } from '../lib/overlay.js';
 import { programPath } from '../lib/shared.js';
 import { boot, skipWithoutSystemd } from '../lib/systemd.js';
+import { until } from '../lib/until.js';
 
 const skip = skipWithoutFuse();
 const META_BYTES = 9 * 1024 ** 3;

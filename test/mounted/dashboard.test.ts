@@ -5,8 +5,9 @@
 import * as fs from 'node:fs';
 import t from 'tap';
 import { Browser, skipWithoutBrowser } from '../lib/browser.js';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { skipWithoutFuse } from '../lib/mounted.js';
+import { until } from '../lib/until.js';
 
 const TIMEOUT_MS = 240_000;
 const STATUS = 'document.querySelector("#status").textContent';

@@ -7,10 +7,10 @@ import { join } from 'node:path';
 import t from 'tap';
 import type { Cluster } from '../../host/admin/cluster_view.js';
 import { Background } from '../lib/background.js';
-import { until } from '../lib/clustermounts.js';
 import { Rig, freePort, nightly, processesOf, skipWithoutFuse } from '../lib/mounted.js';
 import type { Result } from '../lib/mounted.js';
 import { programPath } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 import { spawn } from 'node:child_process';
 
 const skip = skipWithoutFuse();

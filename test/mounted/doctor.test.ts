@@ -15,12 +15,13 @@ import { QUORUM_BLKNO } from '../../host/core/constants.js';
 import { BLOCK_SM_SIZE } from '../../host/core/format.js';
 import { realEnv } from '../../host/env/env.js';
 import { decodeQuorumBlock, encodeQuorumBlock } from '../../host/server/quorum/quorum_block.js';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
 import { Rig, freePort, sh, skipUnlessNightly, skipWithoutFuse } from '../lib/mounted.js';
 import { NetHosts, skipWithoutNetns } from '../lib/netns.js';
 import { setXattr } from '../lib/posix.js';
 import { tempDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 
 t.setTimeout(600_000);
 const skip = skipWithoutFuse();

@@ -15,6 +15,7 @@ import { getSystemErrorName } from 'node:util';
 import t from 'tap';
 import { Rig, nightly, sh, skipWithoutFuse, sleepMs } from '../lib/mounted.js';
 import { setXattr } from '../lib/posix.js';
+import { until } from '../lib/until.js';
 import { isFreeAgain, letMergesRun, used } from '../lib/usage.js';
 
 const skip = skipWithoutFuse();
@@ -104,12 +105,10 @@ function fillAndTry(dir: string, value: Buffer):
 }
 
 /** Waits until a file can be created. @returns how long that took */
-function waitForSpace(path: string): number {
+async function waitForSpace(path: string): Promise<number> {
   const startMs = performance.now();
-  while (code(() => { fs.writeFileSync(path, ''); }) !== 'ok') {
-    if (performance.now() - startMs > BACK_MAX_MS) throw new Error('space does not come back');
-    sleepMs(POLL_MS);
-  }
+  await until(() => code(() => { fs.writeFileSync(path, ''); }) === 'ok', 'free space',
+    BACK_MAX_MS);
   return performance.now() - startMs;
 }
 
@@ -139,7 +138,7 @@ void t.test('metadata', { skip, timeout: 3_000_000 }, async (tt) => {
     rig.mount('orphan_scan_delay_ms=500');
     fs.rmSync(p('full'), { recursive: true });
     fs.unlinkSync(p('data'));
-    const backMs = waitForSpace(p('again'));
+    const backMs = await waitForSpace(p('again'));
     fs.unlinkSync(p('again'));
     rig.umount();
     const left = letMergesRun(rig, empty);

@@ -4,8 +4,9 @@
  */
 import * as fs from 'node:fs';
 import t from 'tap';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { sh, skipWithoutFuse } from '../lib/mounted.js';
+import { until } from '../lib/until.js';
 
 interface Finding {
   check: string;

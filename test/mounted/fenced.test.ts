@@ -7,9 +7,10 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { spawnSync } from 'node:child_process';
 import t from 'tap';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { isRunning, skipWithoutFuse } from '../lib/mounted.js';
 import { programPath, tempDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 
 const skip = skipWithoutFuse();
 /** Least that may be given. */

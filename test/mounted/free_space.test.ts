@@ -8,9 +8,9 @@ import t from 'tap';
 import { chargeName } from '../../host/archiver/quota/accounts.js';
 import type { Account } from '../../host/archiver/quota/accounts.js';
 import { SafetyRig, TIMEOUT_MS } from '../archiver/safety_rig.js';
-import { until } from '../lib/clustermounts.js';
 import type { Result } from '../lib/mounted.js';
 import { skipWithoutFuse } from '../lib/mounted.js';
+import { until } from '../lib/until.js';
 import * as c from '../lib/syscalls.js';
 
 const MIB = 1 << 20;

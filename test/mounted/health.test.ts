@@ -8,8 +8,9 @@ import type { Test } from 'tap';
 import type { Cluster } from '../../host/admin/cluster_view.js';
 import type { CheckedFinding } from '../../host/admin/doctor/examine.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { skipWithoutFuse } from '../lib/mounted.js';
+import { until } from '../lib/until.js';
 
 const TIMEOUT_MS = 300_000;
 

@@ -8,8 +8,8 @@ import { once } from 'node:events';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { until } from '../lib/clustermounts.js';
 import { Rig, sh, skipWithoutFuse } from '../lib/mounted.js';
+import { until } from '../lib/until.js';
 
 const skip = skipWithoutFuse() || (spawnSync('strace', ['-V']).status !== 0 && 'no strace') ||
   (spawnSync('losetup', ['-f']).status !== 0 && 'no loop devices');

@@ -4,9 +4,9 @@
  */
 import { readFileSync, readdirSync } from 'node:fs';
 import t from 'tap';
-import { until } from '../lib/clustermounts.js';
 import { Rig, isRunning, processesOf, skipWithoutFuse } from '../lib/mounted.js';
 import { PrivateHost } from '../lib/sbin.js';
+import { until } from '../lib/until.js';
 
 /** The processes with `text` in their command line: mount(8), its helper and the daemon. */
 function processesWith(text: string): string[] {

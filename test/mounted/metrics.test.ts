@@ -10,9 +10,9 @@ import { join } from 'node:path';
 import t from 'tap';
 import type { Histogram } from '../../host/observe/op_times.js';
 import type { MetricValues } from '../../host/super/metrics/table.js';
-import { until } from '../lib/clustermounts.js';
 import { Rig, freePort, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
 import { repoDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 
 const skip = skipWithoutFuse();
 const WITH_PROMTOOL = { skip: skipWithout('promtool') };

@@ -8,9 +8,9 @@ import { join } from 'node:path';
 import t from 'tap';
 import { isLinuxAtLeast } from '../../host/env/fuse/device.js';
 import { pidPath, readSafe } from '../../host/env/os/proc.js';
-import { until } from '../lib/clustermounts.js';
 import { nightly, skipWithoutFuse } from '../lib/mounted.js';
 import { volumeOnHost } from '../lib/sbin.js';
+import { until } from '../lib/until.js';
 
 const skip = skipWithoutFuse();
 const FILES = nightly() ? 3000 : 200;

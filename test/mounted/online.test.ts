@@ -8,11 +8,12 @@ import t from 'tap';
 import { Background } from '../lib/background.js';
 import { scoutfs } from '../lib/cli.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { flipBit } from '../lib/image_faults.js';
 import { Rig, freePort, nightly, skipUnlessNightly, skipWithoutFuse } from '../lib/mounted.js';
 import { programPath } from '../lib/shared.js';
 import { boot, skipWithoutSystemd } from '../lib/systemd.js';
+import { until } from '../lib/until.js';
 import { buildRelease, skipWithoutCommit } from '../release/build.js';
 
 const skip = skipWithoutFuse();

@@ -8,10 +8,11 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import t from 'tap';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { skipUnlessNightly, skipWithout } from '../lib/mounted.js';
 import { NetHosts, skipWithoutNetns } from '../lib/netns.js';
 import { programPath, repoDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 
 const NFS_LIMIT_SECS = 1500;
 const PASSWORD = 'dummy';

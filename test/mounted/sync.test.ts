@@ -13,12 +13,12 @@ import { abortMount } from '../../host/env/fuse/mount.js';
 import { hasFuseblkSyncfs } from '../../host/env/fuse/sync_connection.js';
 import { connectionOf, isHeld } from '../../host/env/os/mount_table.js';
 import { readSafe, statFields } from '../../host/env/os/proc.js';
-import { until } from '../lib/clustermounts.js';
 import type { Rig } from '../lib/mounted.js';
 import { nightly, skipUnlessNightly, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
 import type { PrivateHost } from '../lib/sbin.js';
 import { volumeOnHost } from '../lib/sbin.js';
 import { programPath } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 
 const skip = skipWithoutFuse() || skipWithout('python3')
   || (!fs.existsSync('/dev/loop-control') && 'no loop devices')

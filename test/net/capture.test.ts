@@ -18,12 +18,13 @@ import {
 } from '../../host/net/messages.js';
 import type { Header, Lock } from '../../host/net/messages.js';
 import { viewOf } from '../../host/util/bytes.js';
-import { ADDR, connect, makeVolume, startServer, until } from '../lib/server.js';
+import { ADDR, connect, makeVolume, startServer } from '../lib/server.js';
 import { RawSocket } from '../lib/rawsocket.js';
 import type { Received } from '../lib/rawsocket.js';
 import { fixturesDir } from '../lib/shared.js';
 import { SimClock, settle } from '../lib/simclock.js';
 import { SimNet } from '../lib/simnet.js';
+import { SHORT_WAIT_MS, until } from '../lib/until.js';
 import type { TcpSocket } from '../../host/env/net.js';
 
 const GIB = 2 ** 30;
@@ -67,7 +68,7 @@ t.test('upstream\'s mount and our server', async (t) => {
   const v = await makeVolume({ slots: 3, metaBytes: 16 * GIB, dataBytes: 16 * GIB });
   const ts = await startServer(v, { term: 2 });
   const other = connect(ts.net, v, OTHER_RID, { quorum: true });
-  await until(() => other.client.isConnected, 'the other mount');
+  await until(() => other.client.isConnected, 'the other mount', SHORT_WAIT_MS);
   const mapAnswer = messages.find((m) => !m.fromClient && m.header.response &&
     m.header.cmd === F.NET_CMD_OPEN_INO_MAP);
   if (mapAnswer !== undefined) {
@@ -85,7 +86,7 @@ t.test('upstream\'s mount and our server', async (t) => {
       other.client.lock({ key, writeSeq: 0, oldMode: 0, newMode: conflicting(newMode) });
     }
     if (m.header.cmd === F.NET_CMD_FAREWELL) void other.client.farewell();
-    await until(() => socket.received.length > next || socket.closed, nameOf(m, nr));
+    await until(() => socket.received.length > next || socket.closed, nameOf(m, nr), SHORT_WAIT_MS);
     const a = socket.received[next++];
     if (a === undefined) throw new Error(`our server closed the connection before ${nameOf(m, nr)}`);
     return a;

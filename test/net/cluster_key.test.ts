@@ -18,7 +18,7 @@ import { KeyRing } from '../../host/net/key/key_ring.js';
 import { KeyedDatagrams } from '../../host/net/key/keyed_datagrams.js';
 import { HANDSHAKES_MAX, requireKey } from '../../host/net/key/keyed_net.js';
 import { scoutfs } from '../lib/cli.js';
-import { until } from '../lib/clustermounts.js';
+import { until } from '../lib/until.js';
 
 const FSID = 0x1234n;
 const LOOPBACK = 0x7f000001;

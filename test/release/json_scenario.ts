@@ -11,16 +11,15 @@ import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { Rig, freePort, sh } from '../lib/mounted.js';
 import { META_BLOCK_BYTES, zeroMetadata } from '../lib/image_faults.js';
+import { until } from '../lib/until.js';
 import type { JsonKeys } from './json_keys.js';
 import { addKeys } from './json_keys.js';
 
 type Output = Record<string, unknown>;
 
 const GIB = 1024 ** 3;
-const WAIT_MS = 60_000;
 /** The entry for the object that any command prints when it fails. */
 const FAILURE = '(failure)';
 
@@ -78,17 +77,10 @@ class Recorder extends Rig {
   }
 }
 
-async function until(what: string, isDone: () => boolean): Promise<void> {
-  for (const start = performance.now(); !isDone();) {
-    if (performance.now() - start > WAIT_MS) throw new Error(`timeout: ${what}`);
-    await sleep(100);
-  }
-}
-
 async function firstLine(child: ChildProcess): Promise<string> {
   let text = '';
   child.stdout?.on('data', (bytes: Buffer) => { text += bytes.toString(); });
-  await until(child.spawnargs.join(' '), () => text.includes('\n'));
+  await until(() => text.includes('\n'), child.spawnargs.join(' '));
   return text.slice(0, text.indexOf('\n'));
 }
 
@@ -133,7 +125,7 @@ async function fileCommands(r: Recorder): Promise<void> {
   r.json('punch-offline', '--offset', '0', '--length', '8192', '-V', '1', r.file('new'));
   r.json('release', '-V', version, file);
   r.start('cat', file);
-  await until('a waiter', () => r.json('data-waiting', '--inode', '0', '--block', '0').length > 0);
+  await until(() => r.json('data-waiting', '--inode', '0', '--block', '0').length > 0, 'a waiter');
   r.json('data-wait-err', '-I', ino, '-V', version, '-F', '0', '-C', '1M', '-O', 'read', '-E-5');
   await r.stopAll();
   r.json('stage', '-V', version, r.path('saved'), file);
@@ -203,7 +195,7 @@ async function archiveCommands(r: Recorder): Promise<void> {
   r.json('archive adopt');
   r.json('quota report');
   r.serve('archive', 'run');
-  await until('an agent', () => (r.json('archive status')[0]?.['agents'] as object[]).length > 0);
+  await until(() => (r.json('archive status')[0]?.['agents'] as object[]).length > 0, 'an agent');
   await r.stopAll();
   r.json('archive policy', writePolicy(r, 'near', 'far', 'third'));
   r.json('archive run', '--once');

@@ -206,8 +206,8 @@ function leader(w: World): Node | undefined {
   return w.nodes.find((n) => n.alive && n.member?.isLeader === true);
 }
 
-/** Lets time pass until `fn` holds. @returns the milliseconds that took */
-async function until(w: World, fn: () => boolean, maxMs: number): Promise<number> {
+/** Advances simulated time until `fn` returns true. @returns the elapsed milliseconds */
+async function advanceUntil(w: World, fn: () => boolean, maxMs: number): Promise<number> {
   for (let ms = 0; ms < maxMs; ms += 100) {
     if (fn()) return ms;
     await w.clock.advance(100);
@@ -219,7 +219,7 @@ async function leaveAll(w: World): Promise<void> {
   const leaving = Promise.all(w.nodes.filter((n) => n.alive).map((n) => n.leave()));
   let left = false;
   void leaving.then(() => { left = true; });
-  await until(w, () => left, 60_000);
+  await advanceUntil(w, () => left, 60_000);
   await leaving;
 }
 
@@ -228,18 +228,19 @@ t.test('the leader dies: the next one fences it and everybody goes on', async (t
   for (let i = 0; i < 3; i++) await Node.mount(w, i, i);
   const other = await Node.mount(w, 3, null);
   for (const n of w.nodes) void n.work();
-  await until(w, () => w.nodes.every((n) => n.commits > 2), 10_000);
+  await advanceUntil(w, () => w.nodes.every((n) => n.commits > 2), 10_000);
   const first = leader(w);
   if (first === undefined) throw new Error('no leader');
   let shared = false;
   void first.use(7, 2).then(() => { shared = true; });
-  await until(w, () => shared, 2000);
+  await advanceUntil(w, () => shared, 2000);
   await first.die();
   let got = false;
   void other.use(7, 2).then(() => { got = true; });
   const before = w.nodes.map((n) => n.commits);
-  await until(w, () => w.nodes.every((n) => !n.alive || n.commits > (before[n.nr] ?? 0) + 2), 40_000);
-  await until(w, () => got, 5000);
+  await advanceUntil(w,
+    () => w.nodes.every((n) => !n.alive || n.commits > (before[n.nr] ?? 0) + 2), 40_000);
+  await advanceUntil(w, () => got, 5000);
   t.strictSame(w.fenced, [first.rid], 'once, for whatever reasons');
   t.notOk(await isMounted(w.v, first.rid), 'and was reclaimed');
   await leaveAll(w);
@@ -250,12 +251,13 @@ t.test('the leader leaves: nobody is fenced and it takes about a second', async 
   const w = await makeWorld(3);
   for (let i = 0; i < 3; i++) await Node.mount(w, i, i);
   for (const n of w.nodes) void n.work();
-  await until(w, () => w.nodes.every((n) => n.commits > 1), 10_000);
+  await advanceUntil(w, () => w.nodes.every((n) => n.commits > 1), 10_000);
   const first = leader(w);
   if (first === undefined) throw new Error('no leader');
   const left = first.leave();
   const before = w.nodes.map((n) => n.commits);
-  await until(w, () => w.nodes.every((n) => !n.alive || n.commits > (before[n.nr] ?? 0) + 1), 6000);
+  await advanceUntil(w,
+    () => w.nodes.every((n) => !n.alive || n.commits > (before[n.nr] ?? 0) + 1), 6000);
   await left;
   t.strictSame(w.fenced, []);
   t.ok(leader(w) !== undefined && leader(w) !== first);
@@ -268,14 +270,14 @@ t.test('a plain client dies: its locks come back after the fence', async (t) => 
   const member = await Node.mount(w, 0, 0);
   const victim = await Node.mount(w, 1, null);
   for (const n of w.nodes) void n.work();
-  await until(w, () => w.nodes.every((n) => n.commits > 1), 10_000);
+  await advanceUntil(w, () => w.nodes.every((n) => n.commits > 1), 10_000);
   let shared = false;
   void victim.use(3, 2).then(() => { shared = true; });
-  await until(w, () => shared, 2000);
+  await advanceUntil(w, () => shared, 2000);
   await victim.die();
   let got = false;
   void member.use(3, 2).then(() => { got = true; });
-  const tookMs = await until(w, () => got, 30_000);
+  const tookMs = await advanceUntil(w, () => got, 30_000);
   t.ok(tookMs >= 19_000, `not before it had 20 s to come back (${tookMs} ms)`);
   t.strictSame(w.fenced, [victim.rid]);
   await leaveAll(w);
@@ -287,13 +289,13 @@ t.test('a short loss of the network costs nothing', async (t) => {
   await Node.mount(w, 0, 0);
   const far = await Node.mount(w, 1, null);
   for (const n of w.nodes) void n.work();
-  await until(w, () => w.nodes.every((n) => n.commits > 1), 10_000);
+  await advanceUntil(w, () => w.nodes.every((n) => n.commits > 1), 10_000);
   w.cut.add(far.addr);
   for (const s of w.net.sockets) if (s.local.addr === far.addr || s.remote.addr === far.addr) s.cut();
   await w.clock.advance(12_000);
   w.cut.clear();
   const { commits } = far;
-  await until(w, () => far.commits > commits + 2, 10_000);
+  await advanceUntil(w, () => far.commits > commits + 2, 10_000);
   t.strictSame(w.fenced, []);
   await leaveAll(w);
   t.strictSame(await damage(w.v), []);
@@ -303,16 +305,16 @@ t.test('everybody loses power: the first to come back cleans up', async (t) => {
   const w = await makeWorld(1);
   for (const [nr, slot] of [[0, 0], [1, null], [2, null]] as const) await Node.mount(w, nr, slot);
   for (const n of w.nodes) void n.work();
-  await until(w, () => w.nodes.every((n) => n.commits > 1), 10_000);
+  await advanceUntil(w, () => w.nodes.every((n) => n.commits > 1), 10_000);
   for (const n of w.nodes) await n.die();
   await w.clock.advance(1000);
   const back = await Node.mount(w, 10, 0);
   void back.work();
   let locked = false;
   void back.use(1, 2).then(() => { locked = true; });
-  await until(w, () => back.commits > 0, 5000);
+  await advanceUntil(w, () => back.commits > 0, 5000);
   t.notOk(locked, 'locks wait for the clients of before');
-  const tookMs = await until(w, () => locked, 40_000);
+  const tookMs = await advanceUntil(w, () => locked, 40_000);
   t.ok(tookMs > 20_000, `${tookMs} ms`);
   t.strictSame([...w.fenced].sort(), [0x100n, 0x101n, 0x102n]);
   for (const rid of [0x100n, 0x101n, 0x102n]) t.notOk(await isMounted(w.v, rid));
@@ -371,7 +373,7 @@ t.test('random deaths, departures, arrivals and losses of the network', async (t
     for (let i = 0; i < 3; i++) await Node.mount(w, i, i);
     await Node.mount(w, 3, null);
     for (const n of w.nodes) void n.work();
-    await until(w, () => w.nodes.every((n) => n.commits > 0), 20_000);
+    await advanceUntil(w, () => w.nodes.every((n) => n.commits > 0), 20_000);
     for (let i = 0; i < 25; i++) {
       await upset(w, roll, 4 + i);
       await w.clock.advance(roll(8000));
@@ -383,7 +385,7 @@ t.test('random deaths, departures, arrivals and losses of the network', async (t
       void node.work();
     }
     const before = new Map(w.nodes.map((n) => [n, n.commits]));
-    await until(w, () => w.nodes.every((n) => !n.alive || n.isLeaving
+    await advanceUntil(w, () => w.nodes.every((n) => !n.alive || n.isLeaving
       || n.commits > (before.get(n) ?? 0) + 1), 150_000);
     await leaveAll(w);
     t.strictSame(await damage(w.v), [], `seed ${seed}`);

@@ -8,8 +8,9 @@ import { errnoError } from '../../host/observe/errors.js';
 import { Triggers } from '../../host/observe/triggers.js';
 import { CrashDevice } from '../lib/crashdev.js';
 import { recorded } from '../lib/image.js';
-import { copyVolume, damage, errnoOf, isMounted, makeVolume, mount, partsOf, startServer, until }
+import { copyVolume, damage, errnoOf, isMounted, makeVolume, mount, partsOf, startServer }
   from '../lib/server.js';
+import { SHORT_WAIT_MS, until } from '../lib/until.js';
 
 const SUPER_WRITE = `${SUPER_BLKNO * 4096}+4096`;
 
@@ -75,7 +76,7 @@ t.test('a failed commit is an error for all and the end of the server', async (t
   power.writesLeft = 2;
   const failed = await Promise.all([1n, 2n].map((n) => errnoOf(trees.allocInodes(n))));
   t.strictSame(failed, ['EIO', 'EIO']);
-  await until(() => ts.server.status === 'down', 'down');
+  await until(() => ts.server.status === 'down', 'down', SHORT_WAIT_MS);
   t.ok(await errnoOf(trees.allocInodes(1n)));
   t.strictSame(await damage(v), []);
 });
@@ -89,7 +90,7 @@ t.test('a change that broke off is never written', async (t) => {
     await commits.atomic(() => Promise.reject(errnoError('EIO', 'half way')));
   }));
   t.strictSame(await Promise.all([recording, broken]), ['EIO', 'EIO']);
-  await until(() => ts.server.status === 'down', 'down');
+  await until(() => ts.server.status === 'down', 'down', SHORT_WAIT_MS);
   t.notOk(await isMounted(v, 7n), 'nor what shared its commit');
   t.strictSame(await damage(v), []);
 });

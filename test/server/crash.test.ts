@@ -11,9 +11,10 @@ import { MERGE_STATUS_KEY } from '../../host/server/finalize.js';
 import { CrashDevice } from '../lib/crashdev.js';
 import { seeded } from '../lib/core.js';
 import { FakeClient, copyVolume, damage, inodeKey, logTreesOf, makeVolume, mount, partsOf,
-  startServer, until } from '../lib/server.js';
+  startServer } from '../lib/server.js';
 import type { TestServer, Volume } from '../lib/server.js';
 import { seededRandom } from '../lib/treespace.js';
+import { SHORT_WAIT_MS, until } from '../lib/until.js';
 
 const RUNS = Number(process.env['SCOUTFS_CRASH_RUNS'] ?? 12);
 /** So small that metadata is always low: every get finalizes, so merges run all the time. */
@@ -100,7 +101,7 @@ class Run {
       await until(() => {
         if (this.ts.server.status !== 'up') throw new Error('the server died');
         return !this.ts.fences.has(rid);
-      }, 'reclaimed');
+      }, 'reclaimed', SHORT_WAIT_MS);
     });
   }
 

@@ -7,9 +7,9 @@ import { LogMergeStatus, type LogTrees } from '../../host/core/format.js';
 import { decode } from '../../host/net/messages.js';
 import { MERGE_STATUS_KEY } from '../../host/server/finalize.js';
 import { isFinalized } from '../../host/server/log_trees_items.js';
-import { FakeClient, connect, damage, errnoOf, logTreesOf, makeVolume, mount, partsOf, startServer,
-  until } from '../lib/server.js';
+import { FakeClient, connect, damage, errnoOf, logTreesOf, makeVolume, mount, partsOf, startServer } from '../lib/server.js';
 import type { TestServer, Volume } from '../lib/server.js';
+import { SHORT_WAIT_MS, until } from '../lib/until.js';
 
 /** Less than the reserve: metadata is always low and every get wants to finalize. */
 const LOW_META_BYTES = 34_500 * 65536;
@@ -38,7 +38,8 @@ t.test('no tree is handed out before all are finalized', async (t) => {
   await a.transaction(ts, 2048, 5);
   await b.get(ts);
   const getting = a.get(ts);
-  await until(async () => (await treesOf(ts, 5n)).some(isFinalized), "a's tree is finalized");
+  await until(async () => (await treesOf(ts, 5n)).some(isFinalized), "a's tree is finalized",
+    SHORT_WAIT_MS);
   t.equal((await treesOf(ts, 5n)).length, 1, 'and waits without a new one');
   t.equal(await mergeSeq(ts), null);
   await b.item(4096, new Uint8Array(5));
@@ -88,7 +89,7 @@ t.test('a mount without data blocks repeats its request for a commit', async (t)
   await until(async () => {
     await starved.transaction(ts, 2048, 1);
     return holder.asked.length >= 2;
-  }, 'a second request');
+  }, 'a second request', SHORT_WAIT_MS);
   t.strictSame(holder.asked.slice(0, 2), ['sync', 'sync']);
   await holder.client.stop();
   await ts.server.stop();
@@ -145,7 +146,8 @@ t.test('a mount reclaimed while its get waits is not given a tree', async (t) =>
   await a.transaction(ts, 2048, 5);
   await new FakeClient(v, 6n).get(ts);
   const getting = errnoOf(a.get(ts));
-  await until(async () => (await treesOf(ts, 5n)).some(isFinalized), "a's tree is finalized");
+  await until(async () => (await treesOf(ts, 5n)).some(isFinalized), "a's tree is finalized",
+    SHORT_WAIT_MS);
   ts.fences.create(5n, 0, 'client_reconnect');
   ts.fences.setFenced(5n);
   t.equal(await getting, 'ENOLINK');

@@ -13,10 +13,10 @@ import { inodeLockRange, keyToString } from '../../host/core/keys.js';
 import { FenceRequests } from '../../host/server/fence.js';
 import { OwnQuorumBlock } from '../../host/server/quorum/own_block.js';
 import { Server } from '../../host/server/server.js';
-import { connect, copyVolume, damage, errnoOf, isMounted, makeVolume, mount, partsOf, startServer,
-  until } from '../lib/server.js';
+import { connect, copyVolume, damage, errnoOf, isMounted, makeVolume, mount, partsOf, startServer } from '../lib/server.js';
 import { SimClock } from '../lib/simclock.js';
 import { seededRandom } from '../lib/treespace.js';
+import { SHORT_WAIT_MS, until } from '../lib/until.js';
 
 const LOCK = { key: inodeLockRange(1024).start, writeSeq: 0, oldMode: LOCK_NULL };
 
@@ -43,7 +43,7 @@ t.test('a mount greets, works and leaves', async (t) => {
   t.equal(await errnoOf(m.client.commitLogTrees({ ...lt, nr: 9 })), 'ENOENT');
   t.equal(await errnoOf(m.client.commitLogTrees({ ...lt, getTransSeq: 1 })), 'EIO');
   m.client.lock({ ...LOCK, newMode: LOCK_WRITE });
-  await until(() => m.grants.length === 1, 'grant');
+  await until(() => m.grants.length === 1, 'grant', SHORT_WAIT_MS);
   t.ok((m.grants[0]?.writeSeq ?? 0) > lt.getTransSeq, 'locks are newer than transactions before');
   const fs = await m.client.statfs();
   t.equal(fs.freeDataBlocks, fs.totalDataBlocks - 64);
@@ -63,9 +63,9 @@ t.test('two mounts share a lock', async (t) => {
   const b = connect(ts.net, v, 0x51n);
   await Promise.all([a.client.getRoots(), b.client.getRoots()]);
   a.client.lock({ ...LOCK, newMode: LOCK_WRITE });
-  await until(() => a.grants.length === 1, 'grant to a');
+  await until(() => a.grants.length === 1, 'grant to a', SHORT_WAIT_MS);
   b.client.lock({ ...LOCK, newMode: LOCK_READ });
-  await until(() => b.grants.length === 1, 'grant to b');
+  await until(() => b.grants.length === 1, 'grant to b', SHORT_WAIT_MS);
   t.strictSame(a.asked, [`invalidate ${LOCK_WRITE}->${LOCK_READ}`]);
   b.openInos[0] = 5n;
   const map = await a.client.openInoMap(1);
@@ -107,7 +107,7 @@ t.test('the next server hears of locks before it grants any', async (t) => {
   const m = connect(one.net, v, 0x50n, { quorum: true });
   const lt = await m.client.getLogTrees();
   m.client.lock({ ...LOCK, newMode: LOCK_WRITE });
-  await until(() => m.grants.length === 1, 'grant');
+  await until(() => m.grants.length === 1, 'grant', SHORT_WAIT_MS);
   const [grant] = m.grants;
   if (grant === undefined) throw new Error('no grant');
   m.held.push({ ...grant, oldMode: LOCK_WRITE, newMode: LOCK_WRITE });
@@ -115,11 +115,11 @@ t.test('the next server hears of locks before it grants any', async (t) => {
   const two = await startServer(v, { env: one.deps.env });
   const again = await m.client.getLogTrees();
   t.strictSame(again, lt, 'the transaction is still open');
-  await until(() => m.asked.includes('recover'), 'lock recovery');
+  await until(() => m.asked.includes('recover'), 'lock recovery', SHORT_WAIT_MS);
   t.notOk(partsOf(two).recovery.pending(3), 'recovered');
   const other = connect(one.net, v, 0x51n);
   other.client.lock({ ...LOCK, newMode: LOCK_WRITE });
-  await until(() => other.grants.length === 1, 'grant to the other');
+  await until(() => other.grants.length === 1, 'grant to the other', SHORT_WAIT_MS);
   t.ok((other.grants[0]?.writeSeq ?? 0) > grant.writeSeq, keyToString(grant.key));
   t.ok(m.asked.includes(`invalidate ${LOCK_WRITE}->${LOCK_NULL}`));
   await Promise.all([m.client.stop(), other.client.stop()]);
@@ -140,7 +140,7 @@ t.test('a mount that never comes back is fenced and reclaimed', async (t) => {
   t.ok(recovery.pending(3, 0x50n));
   two.fences.create(0x50n, 0, 'client_recovery');
   two.fences.setFenced(0x50n);
-  await until(() => !two.fences.has(0x50n), 'reclaimed');
+  await until(() => !two.fences.has(0x50n), 'reclaimed', SHORT_WAIT_MS);
   t.notOk(recovery.pending(3));
   t.notOk(await isMounted(crashed, 0x50n));
   await two.server.stop();
@@ -209,10 +209,10 @@ t.test('a failed fence does not discard the other requests', async (t) => {
   }
   ts.fences.setError(7n);
   ts.fences.setFenced(8n);
-  await until(() => !ts.fences.has(8n), 'reclaimed');
+  await until(() => !ts.fences.has(8n), 'reclaimed', SHORT_WAIT_MS);
   t.equal(ts.server.status, 'up', 'while a request is undecided');
   ts.fences.setFenced(9n);
-  await until(() => ts.server.status === 'down', 'down');
+  await until(() => ts.server.status === 'down', 'down', SHORT_WAIT_MS);
   t.strictSame([await isMounted(v, 7n), await isMounted(v, 8n), await isMounted(v, 9n)],
     [true, false, false], 'only the fenced mounts were reclaimed');
 });
@@ -222,7 +222,7 @@ t.test('a fence that fails stops the server', async (t) => {
   const ts = await startServer(v);
   ts.fences.create(9n, 0, 'client_reconnect');
   ts.fences.setError(9n);
-  await until(() => ts.server.status === 'down', 'down');
+  await until(() => ts.server.status === 'down', 'down', SHORT_WAIT_MS);
   t.strictSame(ts.fences.list(), [], 'requests go with the server');
   t.equal(ts.server.failure?.errno, 'EIO');
 });

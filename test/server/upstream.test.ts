@@ -13,10 +13,11 @@ import { decode } from '../../host/net/messages.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { RECOV_GREETING, RECOV_LOCKS } from '../../host/server/recov.js';
 import { statfs } from '../../host/server/statfs.js';
-import { FakeClient, logTreesOf, mount, partsOf, startServer, until } from '../lib/server.js';
+import { FakeClient, logTreesOf, mount, partsOf, startServer } from '../lib/server.js';
 import type { AnyVolume, TestServer } from '../lib/server.js';
 import { skipWithoutZstd, tempDir, unpackFixture } from '../lib/shared.js';
 import { seededRandom } from '../lib/treespace.js';
+import { SHORT_WAIT_MS, until } from '../lib/until.js';
 
 t.setTimeout(300_000);
 const RID = 0x7777n;
@@ -73,7 +74,7 @@ for (const name of ['small-tree', 'two-mounts', 'dirty-crash', 'wire-two-nodes',
       ts.fences.create(rid, 0, 'client_recovery');
     }
     await until(() => ts.fences.list().length === 0 &&
-      !partsOf(ts).recovery.pending(RECOV_GREETING | RECOV_LOCKS), 'fenced');
+      !partsOf(ts).recovery.pending(RECOV_GREETING | RECOV_LOCKS), 'fenced', SHORT_WAIT_MS);
     await mount(ts, RID);
     t.comment(`${await mergeAll(ts, v)} merge requests`);
     const after = await counts(ts);

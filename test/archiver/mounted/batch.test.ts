@@ -19,10 +19,11 @@ import {
   all, describeSingly, recordSingly, releaseSingly, stageSingly, visibleFirst,
 } from '../../lib/batch_singles.js';
 import type { ClusterNode } from '../../lib/clustermounts.js';
-import { ClusterMounts, until } from '../../lib/clustermounts.js';
+import { ClusterMounts } from '../../lib/clustermounts.js';
 import { seeded } from '../../lib/fakeitems.js';
 import { nightly, sh, skipWithoutFuse } from '../../lib/mounted.js';
 import { repoDir } from '../../lib/shared.js';
+import { until } from '../../lib/until.js';
 
 const run = promisify(execFile);
 const USERS = join(repoDir, 'test', 'lib', 'batch_users.py');

@@ -9,10 +9,10 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { openFile } from '../../../host/index.js';
-import { until } from '../../lib/clustermounts.js';
 import type { Result } from '../../lib/mounted.js';
 import { Rig, sh, skipWithoutFuse } from '../../lib/mounted.js';
 import { programPath } from '../../lib/shared.js';
+import { until } from '../../lib/until.js';
 
 const MIB = 1 << 20;
 const NOBODY = 65534;

@@ -11,11 +11,11 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import t from 'tap';
 import { openFile } from '../../../host/index.js';
-import { until } from '../../lib/clustermounts.js';
 import { seeded } from '../../lib/core.js';
 import { ExampleAgent, isReleased } from '../../lib/example_agent.js';
 import { Rig, nightly, sh, skipWithoutFuse } from '../../lib/mounted.js';
 import { repoDir } from '../../lib/shared.js';
+import { until } from '../../lib/until.js';
 
 const KILLS = nightly() ? 20 : 5;
 const FILES = 12;

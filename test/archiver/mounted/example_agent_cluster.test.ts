@@ -12,9 +12,10 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 import t from 'tap';
 import { openFile } from '../../../host/index.js';
-import { ClusterMounts, until } from '../../lib/clustermounts.js';
+import { ClusterMounts } from '../../lib/clustermounts.js';
 import { ExampleAgent, isReleased } from '../../lib/example_agent.js';
 import { nightly, sh, skipWithoutFuse } from '../../lib/mounted.js';
+import { until } from '../../lib/until.js';
 
 const SAMPLE_FILES = 60;
 const LIMIT_MS = nightly() ? 1_800_000 : 240_000;

@@ -15,8 +15,9 @@ import { MANAGE, MANAGE_CARRY } from '../../../host/fs/ioctl/managed.js';
 import { IOCTLS } from '../../../host/fs/ioctl/table.js';
 import { openFile, openFilesystem } from '../../../host/index.js';
 import { errnoError } from '../../../host/observe/errors.js';
-import { ClusterMounts, until } from '../../lib/clustermounts.js';
+import { ClusterMounts } from '../../lib/clustermounts.js';
 import { sh, skipWithoutFuse } from '../../lib/mounted.js';
+import { until } from '../../lib/until.js';
 
 const run = promisify(execFile);
 

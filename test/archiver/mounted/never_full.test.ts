@@ -12,8 +12,9 @@ import t from 'tap';
 import { openMountedVolume } from '../../../host/archiver/mounted_volume.js';
 import type { Background } from '../../lib/background.js';
 import type { ClusterNode } from '../../lib/clustermounts.js';
-import { ClusterMounts, until } from '../../lib/clustermounts.js';
+import { ClusterMounts } from '../../lib/clustermounts.js';
 import { nightly, skipWithoutFuse } from '../../lib/mounted.js';
+import { until } from '../../lib/until.js';
 
 const MIB = 1 << 20;
 const DEVICE_BYTES = (nightly() ? 512 : 48) * MIB;

@@ -9,10 +9,10 @@ import t from 'tap';
 import type { CheckedFinding } from '../../../host/admin/doctor/examine.js';
 import { Background } from '../../lib/background.js';
 import { Browser, skipWithoutBrowser } from '../../lib/browser.js';
-import { until } from '../../lib/clustermounts.js';
 import { Rig, freePort, nightly, skipWithoutFuse } from '../../lib/mounted.js';
 import { programPath } from '../../lib/shared.js';
 import { boot, skipWithoutSystemd } from '../../lib/systemd.js';
+import { until } from '../../lib/until.js';
 
 const how = { skip: skipWithoutFuse(), timeout: 600_000 };
 const WAIT_MS = 180_000;

@@ -9,9 +9,10 @@ import t from 'tap';
 import { chargeName, readUsage } from '../../../host/archiver/quota/accounts.js';
 import { openMountedVolume } from '../../../host/archiver/mounted_volume.js';
 import { openFile } from '../../../host/index.js';
-import { ClusterMounts, until } from '../../lib/clustermounts.js';
+import { ClusterMounts } from '../../lib/clustermounts.js';
 import { skipWithoutFuse } from '../../lib/mounted.js';
 import { programPath } from '../../lib/shared.js';
+import { until } from '../../lib/until.js';
 import * as c from '../../lib/syscalls.js';
 
 const TIMEOUT_MS = 600_000;

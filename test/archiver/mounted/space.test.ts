@@ -11,8 +11,9 @@ import { promisify } from 'node:util';
 import t from 'tap';
 import { Background } from '../../lib/background.js';
 import type { ClusterNode } from '../../lib/clustermounts.js';
-import { ClusterMounts, until } from '../../lib/clustermounts.js';
+import { ClusterMounts } from '../../lib/clustermounts.js';
 import { skipWithoutFuse } from '../../lib/mounted.js';
+import { until } from '../../lib/until.js';
 
 const MIB = 1 << 20;
 const TIMEOUT_MS = 600_000;

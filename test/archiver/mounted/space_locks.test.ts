@@ -12,8 +12,9 @@ import t from 'tap';
 import { openMountedVolume } from '../../../host/archiver/mounted_volume.js';
 import { AGENTS_FILE, PROMISE } from '../../../host/observe/archive/space_protocol.js';
 import type { ClusterNode } from '../../lib/clustermounts.js';
-import { ClusterMounts, until } from '../../lib/clustermounts.js';
+import { ClusterMounts } from '../../lib/clustermounts.js';
 import { skipWithoutFuse } from '../../lib/mounted.js';
+import { until } from '../../lib/until.js';
 
 const MIB = 1 << 20;
 const TIMEOUT_MS = 600_000;

@@ -7,8 +7,8 @@ import * as fs from 'node:fs';
 import { fileURLToPath } from 'node:url';
 import t from 'tap';
 import { SafetyRig, TIMEOUT_MS } from '../safety_rig.js';
-import { until } from '../../lib/clustermounts.js';
 import { skipWithoutFuse } from '../../lib/mounted.js';
+import { until } from '../../lib/until.js';
 
 const CLI = fileURLToPath(new URL('../upstream_cli.js', import.meta.url));
 const WAIT_MS = 120_000;

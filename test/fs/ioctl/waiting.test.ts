@@ -9,6 +9,7 @@ import { asScoutfsError } from '../../../host/observe/errors.js';
 import { Archive, BLOCK, ioctl } from '../../lib/archive.js';
 import { File } from '../../lib/fakefile.js';
 import { FakeMount, nameOf, newEntry, newOpen } from '../../lib/fakemount.js';
+import { SHORT_WAIT_MS, until } from '../../lib/until.js';
 
 const END = 2n ** 64n;
 
@@ -20,11 +21,6 @@ async function offline(m: FakeMount, name: string, lenBlocks: number): Promise<A
   const a = new Archive(new File(m, out.ino));
   if (lenBlocks > 0 && await a.restore(lenBlocks * BLOCK) !== 0) throw new Error('not restored');
   return a;
-}
-
-async function until(what: () => boolean): Promise<void> {
-  for (let i = 0; i < 1000 && !what(); i++) await new Promise((go) => { setImmediate(go); });
-  if (!what()) throw new Error('nothing came of it');
 }
 
 async function list(m: FakeMount, fields: Record<string, bigint | number>):
@@ -48,7 +44,8 @@ t.test('who waits', async (t) => {
     b.f.read(5 * BLOCK, 10), a.f.read(7 * BLOCK, 10), a.f.read(7 * BLOCK + 9, 10),
     a.f.write(0, Buffer.from('x')), a.f.setattr({ valid: SET_SIZE, size: 3 * BLOCK }),
   ];
-  await until(() => m.fs.waiters.of(a.f.ino).length === 4 && m.fs.waiters.of(b.f.ino).length === 1);
+  await until(() => m.fs.waiters.of(a.f.ino).length === 4 && m.fs.waiters.of(b.f.ino).length === 1,
+    'five waiters', SHORT_WAIT_MS);
   const all = [`${a.f.ino} 2 6`, `${a.f.ino} 7 1`, `${b.f.ino} 5 1`];
   t.strictSame(await list(m, {}), all, 'in order, once for each block, kinds together');
   t.strictSame(await list(m, { entsNr: 2 }), all.slice(0, 2));
@@ -96,7 +93,7 @@ t.test('errors for those who wait', async (t) => {
   const read = (block: number): Promise<number> => a.f.read(block * BLOCK, BLOCK)
     .then(() => 0, (e: unknown) => asScoutfsError(e).errnoNr);
   const ends = [0, 2, 4].map(read);
-  await until(() => m.fs.waiters.of(a.f.ino).length === 3);
+  await until(() => m.fs.waiters.of(a.f.ino).length === 3, 'three waiters', SHORT_WAIT_MS);
   t.equal(await fail({ op: 6n }), 0, 'other kinds');
   t.equal(await fail({ offset: BigInt(BLOCK), count: BigInt(BLOCK) }), 0, 'between them');
   t.equal(await fail({ offset: BigInt(2 * BLOCK + 1), count: 1n, err: -116n }), 1);
@@ -104,7 +101,7 @@ t.test('errors for those who wait', async (t) => {
   t.equal(await fail({ dataVersion: 99n, err: -2n }), 2, 'the version does not count');
   t.strictSame(await Promise.all([ends[0], ends[2]]), [2, 2]);
   const later = read(0);
-  await until(() => m.fs.waiters.of(a.f.ino).length === 1);
+  await until(() => m.fs.waiters.of(a.f.ino).length === 1, 'one waiter', SHORT_WAIT_MS);
   t.equal(await fail({ err: -600n }), 1);
   t.equal(await later, 5, 'what the kernel does not pass on is EIO');
 });
