@@ -134,7 +134,7 @@ const CASES: Record<string, CaseFn> = {
     }
   },
 
-  'ACLs decide everywhere'(x) {
+  'ACLs are enforced on all mounts'(x) {
     c.ok(c.mkdir(x.p(0, 'd'), 0o755));
     putFile(x.p(0, 'd', 'f'), 'x');
     const may = (n: number, flags: number): c.Res =>
@@ -161,20 +161,20 @@ const CASES: Record<string, CaseFn> = {
     }
   },
 
-  async 'xattrs set from everywhere'(x) {
+  async 'xattrs set from all mounts'(x) {
     const names = ['a', 'b', 'c', 'd'];
     for (const f of names) putFile(x.p(0, f), '');
     const actors = x.actorEach();
     const bad = await Promise.all(actors.map((a, n) =>
       a.run('setXattrs', names.map((f) => x.p(n, f)), `mount ${n}`, XATTR_ROUNDS)));
-    x.t.strictSame(bad.flat(), [], 'nobody fails');
+    x.t.strictSame(bad.flat(), [], 'no call fails');
     for (const f of names) {
       x.same((n) => c.getxattr(x.p(n, f), 'user.race'), 'one value');
       x.t.match(c.getxattr(x.p(0, f), 'user.race')[0], / [0-9]+$/);
     }
   },
 
-  'idle locks given back'(x) {
+  'idle locks released'(x) {
     putFile(x.p(0, 'f'), '');
     for (let i = 0; i < ROUNDS; i++) {
       const node = x.cluster.node(i % x.count);
@@ -187,7 +187,7 @@ const CASES: Record<string, CaseFn> = {
     }
   },
 
-  async 'the same after everybody mounted anew'(x) {
+  async 'unchanged after all nodes remount'(x) {
     fill(x);
     const paths = ['.', 'empty', 'small', 'cut', 'link', 'hard', 'dir', 'dir/moved', 'sparse'];
     const now = (): string[] => paths.map((p) => `${p} ${shown(x.p(0, p))}`);

@@ -4,11 +4,11 @@
  *
  * | row of the acceptance catalogue | case |
  * |---|---|
- * | basic-posix-consistency, contents | written here, read there |
- * | basic-truncate | cut and grown |
- * | mmap, writers and readers | mappings of several mounts |
- * | fallocate | reads and reservations |
- * | cross-mount-data-free | space freed elsewhere |
+ * | basic-posix-consistency, contents | writes are visible on other mounts |
+ * | basic-truncate | truncate down and up |
+ * | mmap, writers and readers | mmap on several mounts |
+ * | fallocate | reads racing with fallocate |
+ * | cross-mount-data-free | space freed by another mount is reused |
  */
 import { statSync } from 'node:fs';
 import * as c from '../lib/syscalls.js';
@@ -24,7 +24,7 @@ const PAGE = 4096;
 const BIG = 300_000;
 const FILE_BYTES = 4 * 2 ** 30;
 
-/** Contents that tell where and when they were written. */
+/** Contents that identify where and when they were written. */
 function pattern(len: number, seed: number): string {
   return Array.from({ length: Math.ceil(len / 16) }, (_, i) => `${seed}:${i}`.padEnd(16, '.'))
     .join('').slice(0, len);
@@ -37,7 +37,7 @@ function mapped(fd: number, prot: number): bigint {
 }
 
 const CASES: Record<string, CaseFn> = {
-  'written here, read there'(x) {
+  'writes are visible on other mounts'(x) {
     putFile(x.p(0, 'f'), '');
     const fds = x.nodes.map((_, n) => c.ok(c.open(x.p(n, 'f'), c.O.RDONLY)));
     const whole = (n: number): string => {
@@ -62,7 +62,7 @@ const CASES: Record<string, CaseFn> = {
     for (const fd of fds) c.close(fd);
   },
 
-  'cut and grown'(x) {
+  'truncate down and up'(x) {
     for (let i = 0; i < ROUNDS; i++) {
       putFile(x.p(i, 'f'), 'x'.repeat(3 * PAGE));
       x.all(3 * PAGE, (n) => getFile(x.p(n, 'f')).length, 'cached everywhere');
@@ -80,7 +80,7 @@ const CASES: Record<string, CaseFn> = {
     }
   },
 
-  'directly and through the cache'(x) {
+  'direct and buffered I/O'(x) {
     putFile(x.p(0, 'f'), '');
     for (let i = 0; i < ROUNDS; i++) {
       const want = pattern(4 * PAGE, i);
@@ -98,7 +98,7 @@ const CASES: Record<string, CaseFn> = {
     }
   },
 
-  'appended in turn'(x) {
+  'alternating appends'(x) {
     let want = '';
     const fds = x.nodes.map((_, n) => c.ok(c.open(x.p(n, 'log'),
       c.O.CREAT | c.O.WRONLY | c.O.APPEND)));
@@ -113,7 +113,7 @@ const CASES: Record<string, CaseFn> = {
     for (const fd of fds) c.close(fd);
   },
 
-  async 'appended at once'(x) {
+  async 'concurrent appends'(x) {
     const actors = x.actorEach();
     await Promise.all(actors.map((a, n) => a.run('append', x.p(n, 'log'), `m${n}`, APPENDS, 20)));
     const lines = getFile(x.p(0, 'log')).split('\n');
@@ -126,7 +126,7 @@ const CASES: Record<string, CaseFn> = {
     x.same((n) => getFile(x.p(n, 'log')), 'the same everywhere');
   },
 
-  async 'created at once, without O_EXCL'(x) {
+  async 'concurrent creates without O_EXCL'(x) {
     const actors = x.actorEach();
     for (let i = 0; i < 10; i++) {
       await Promise.all(actors.map((a, n) => a.run('append', x.p(n, `f${i}`), `m${n}`, 1, 1)));
@@ -135,7 +135,7 @@ const CASES: Record<string, CaseFn> = {
     }
   },
 
-  async 'written at once, in stripes'(x) {
+  async 'concurrent striped writes'(x) {
     putFile(x.p(0, 'f'), '');
     const count = size(40, 500);
     const actors = x.actorEach();
@@ -145,7 +145,7 @@ const CASES: Record<string, CaseFn> = {
     x.all(true, (n) => getFile(x.p(n, 'f')) === want, 'every block is its writer\'s');
   },
 
-  'mappings of several mounts'(x) {
+  'mmap on several mounts'(x) {
     putFile(x.p(0, 'f'), 'x'.repeat(2 * PAGE));
     const fds = x.nodes.map((_, n) => c.ok(c.open(x.p(n, 'f'), c.O.RDWR)));
     const maps = fds.map((fd) => mapped(fd, c.PROT.READ | c.PROT.WRITE));
@@ -182,7 +182,7 @@ const CASES: Record<string, CaseFn> = {
     x.t.strictSame(actors.map((_, n) => page.readUInt32LE(8 * n)), actors.map(() => STORES));
   },
 
-  async 'reads and reservations'(x) {
+  async 'reads racing with fallocate'(x) {
     putFile(x.p(0, 'f'), 'x'.repeat(10 * PAGE));
     const actors = [...x.actorEach(), ...x.actorEach()];
     const got = await Promise.all(actors.map((a, n) => n < x.count
@@ -190,7 +190,7 @@ const CASES: Record<string, CaseFn> = {
     x.t.ok(got.every((g) => typeof g === 'number' && g > 0), got.join(', '));
   },
 
-  'space freed elsewhere'(x) {
+  'space freed by another mount is reused'(x) {
     // twice what the data device has, always freed by another mount
     const deviceBytes = statSync(x.cluster.data).size;
     for (let i = 0; i * FILE_BYTES < 2 * deviceBytes; i++) {

@@ -40,7 +40,7 @@ function readBeside(writers: Writer[], pageCache: boolean): CaseFn {
     const foundMax = pageCache ? Math.ceil((truncates ?? 0) / KERNEL_RACE_TRUNCATES) : 0;
     for (const { reads, found } of readers) {
       x.t.ok(reads > 0 && found <= foundMax,
-        `zeros ${found} times in ${reads} reads beside ${writes.join(' and ')} writes`);
+        `zeros ${found} times in ${reads} reads during ${writes.join(' and ')} writes`);
     }
   };
 }
@@ -51,7 +51,7 @@ const RACES: Record<string, Writer[]> = {
   'rewritten on both': [rewriter(HERE), rewriter(THERE)],
   'appended to on both': [appender(HERE), appender(THERE)],
   'appended to on both, read-write': [appender(HERE, c.O.RDWR), appender(THERE, c.O.RDWR)],
-  'a log that another mount empties': [appender(HERE), rewriter(THERE, 50)],
+  'a log that another mount truncates': [appender(HERE), rewriter(THERE, 50)],
 };
 const races = (pageCache: boolean) => Object.fromEntries(
   Object.entries(RACES).map(([name, writers]) => [name, readBeside(writers, pageCache)]));
@@ -81,18 +81,18 @@ function changeAfterAppend(change: (fd: number) => c.Res, want = APPENDED): Case
   };
 }
 
-runShape('ends', { members: 1, clients: 1 }, {
-  'reserved after an append elsewhere': changeAfterAppend((fd) => c.fallocate(fd, 0, 0, 2 * PAGE)),
-  'reserved within that append': changeAfterAppend((fd) => c.fallocate(fd, 0, 0, 150)),
-  'grown after it': changeAfterAppend((fd) => c.ftruncate(fd, 2 * PAGE)),
-  'written behind it': changeAfterAppend((fd) => c.pwrite(fd, 'c', 2 * PAGE)),
-  'times set after it': changeAfterAppend((fd) => c.futimens(fd, [[1, 0], [1, 0]])),
-  'cut to the size before it': changeAfterAppend((fd) => {
+runShape('EOF', { members: 1, clients: 1 }, {
+  'fallocate after a remote append': changeAfterAppend((fd) => c.fallocate(fd, 0, 0, 2 * PAGE)),
+  'fallocate within a remote append': changeAfterAppend((fd) => c.fallocate(fd, 0, 0, 150)),
+  'truncate up after a remote append': changeAfterAppend((fd) => c.ftruncate(fd, 2 * PAGE)),
+  'write past EOF after a remote append': changeAfterAppend((fd) => c.pwrite(fd, 'c', 2 * PAGE)),
+  'futimens after a remote append': changeAfterAppend((fd) => c.futimens(fd, [[1, 0], [1, 0]])),
+  'truncate to the size before a remote append': changeAfterAppend((fd) => {
     c.ok(c.ftruncate(fd, OLD.length));
     return c.pwrite(fd, 'c', 2 * PAGE);
   }, '\0'.repeat(APPENDED.length)),
 
-  'followed through an old descriptor': (x) => {
+  'an open descriptor sees remote appends': (x) => {
     putFile(x.p(HERE, 'f'), OLD);
     const fd = c.ok(c.open(x.p(HERE, 'f'), c.O.RDONLY));
     const buf = Buffer.alloc(PAGE);
@@ -107,5 +107,5 @@ runShape('ends', { members: 1, clients: 1 }, {
   ...races(true),
 });
 
-runShape('ends without the page cache', { members: 1, clients: 1, options: 'page_cache=0' },
+runShape('EOF without the page cache', { members: 1, clients: 1, options: 'page_cache=0' },
   races(false));

@@ -220,7 +220,7 @@ async function localOption(tt: Test, cluster: ClusterMounts): Promise<void> {
 const skip = skipWithoutFuse() || skipWithout('python3');
 
 t.setTimeout(TIMEOUT_MS);
-void t.test('exits and closes', { skip, timeout: TIMEOUT_MS }, async (tt) => {
+void t.test('locks are released on exit and close', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   const cluster = await ClusterMounts.start('file-lock-exits', { members: 1, clients: 1 });
   tt.teardown(() => cluster.end());
   const [leader, client] = [cluster.node(0), cluster.node(1)];

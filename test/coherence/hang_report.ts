@@ -19,7 +19,7 @@ export interface AtWork {
   ops: number;
 }
 
-/** Two looks at everything, with the operations between them. */
+/** Two snapshots of the cluster's state, with the operations between them. */
 export async function hangReport(cluster: ClusterMounts, workers: () => AtWork[]):
 Promise<string[]> {
   const first = workers();
@@ -46,7 +46,7 @@ function stackOf(pid: number): string {
   }
 }
 
-/** Who waits for which lock, what the server knows of those, and all other waits. */
+/** Lock waiters, the server's state of those locks, and all other waits. */
 function locks(cluster: ClusterMounts): string[] {
   const wanted = new Set<string>();
   const here = cluster.nodes.flatMap((n) => {

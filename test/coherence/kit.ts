@@ -24,7 +24,7 @@ export const TIMEOUT_MS = NIGHTLY ? 20_000_000
 /** Two users without privileges and without common groups. */
 export const USER: c.User = { uid: 65534, gid: 65533, groups: [65533] };
 
-/** `small` in the common run, `big` in scripts/nightly. */
+/** `small` in the default test run, `big` in scripts/nightly. */
 export function size(small: number, big: number): number {
   return NIGHTLY ? big : small;
 }
@@ -130,6 +130,6 @@ export function runShape(name: string, shape: ClusterShape, cases: Record<string
     process.umask(umask);
     await cluster.umountAll();
     tt.strictSame(await cluster.check(), [], 'check is clean');
-    tt.strictSame(cluster.complaints(), [], 'the daemons logged no error');
+    tt.strictSame(cluster.loggedErrors(), [], 'the daemons logged no error');
   });
 }

@@ -4,8 +4,8 @@
  *
  * | row of the acceptance catalogue | case |
  * |---|---|
- * | createmany-parallel-mounts | creates in directories of their own |
- * | lock-refleak | no lock keeps users |
+ * | createmany-parallel-mounts | creates in separate directories |
+ * | lock-refleak | lock user counts do not leak |
  * | lock-shrink-read-race | idle locks released under readers |
  * | persistent-item-vers | times set after a remount |
  * | lock-ex-race-processes | in attributes.test.ts |
@@ -53,7 +53,7 @@ function reductions(x: Case): number {
 }
 
 const CASES: Record<string, CaseFn> = {
-  async 'creates in directories of their own'(x) {
+  async 'creates in separate directories'(x) {
     const actors = x.actorEach();
     for (const n of x.nodes.keys()) c.ok(c.mkdir(x.p(n, `d${n}`)));
     const alone = performance.now();
@@ -72,7 +72,7 @@ const CASES: Record<string, CaseFn> = {
     for (const n of x.nodes.keys()) c.ok(c.mkdir(x.p(0, `d${n}`)));
     const fill = (prefix: string): Promise<string[][]> => Promise.all(actors.map((a, n) =>
       a.run('createMany', x.p(n, `d${n}`), prefix, FILL)));
-    // whoever comes first takes the directories' locks from the mount that made them
+    // the first pass takes the directories' locks from the mount that made them
     x.t.strictSame((await fill('first')).flat(), []);
     const before = reductions(x);
     x.t.strictSame((await fill('next')).flat(), []);
@@ -111,7 +111,7 @@ const CASES: Record<string, CaseFn> = {
     }
   },
 
-  async 'no lock keeps users'(x) {
+  async 'lock user counts do not leak'(x) {
     for (let i = 0; i < REFLEAK_ROUNDS; i++) {
       for (const n of x.nodes.keys()) {
         const p = (...more: string[]): string => x.p(n, ...more);
@@ -135,7 +135,7 @@ const CASES: Record<string, CaseFn> = {
     }
   },
 
-  async 'idle locks given back under readers'(x) {
+  async 'idle locks released under readers'(x) {
     putFile(x.p(0, 'f'), 'x');
     const actors = [...x.actorEach(), ...x.actorEach()];
     let running = true;
@@ -175,7 +175,7 @@ for (const how of ['open', 'mkdir', 'link', 'rename']) {
       a.run('addUnderMutex', x.p(n), how, String(n), ADDS)));
     x.all(String(ADDS * x.count), (n) => getFile(x.p(n, 'sum')), 'no addition is lost');
     x.all(['sum'], (n) => names(x.p(n)), 'and every mutex was given back');
-    x.t.comment(`tries in vain: ${tries.join(', ')}`);
+    x.t.comment(`failed attempts: ${tries.join(', ')}`);
   };
 }
 

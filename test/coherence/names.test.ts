@@ -5,7 +5,7 @@
  * | row of the acceptance catalogue | case |
  * |---|---|
  * | mkdir-rename-rmdir | every combination of mounts |
- * | dirent-consistency | trees, and removal from everywhere |
+ * | dirent-consistency | directory trees, and concurrent removal |
  * | renameat2-noreplace | races for one name |
  * | basic-posix-consistency, names | the rest |
  * | lock-revoke-getcwd | a working directory survives |
@@ -37,7 +37,7 @@ function tree(path: string): string {
 }
 
 const NAMES: Record<string, CaseFn> = {
-  'names come and go'(x) {
+  'create and unlink'(x) {
     for (let i = 0; i < ROUNDS; i++) {
       x.all('ENOENT', (n) => c.statErr(x.p(n, 'f')), 'not there yet');
       c.ok(c.creat(x.p(i, 'f')), 'creat');
@@ -45,11 +45,11 @@ const NAMES: Record<string, CaseFn> = {
       x.t.equal(c.touch(x.p(i + 1, 'f'), c.O.CREAT | c.O.EXCL), 'EEXIST');
       x.all('. .. f', (n) => list(x.p(n)), 'listed');
       c.ok(c.unlink(x.p(i + 1, 'f')), 'unlink');
-      x.all('. ..', (n) => list(x.p(n)), 'listed no more');
+      x.all('. ..', (n) => list(x.p(n)), 'no longer listed');
     }
   },
 
-  'directories come and go'(x) {
+  'mkdir and rmdir'(x) {
     for (let i = 0; i < ROUNDS; i++) {
       c.ok(c.mkdir(x.p(i, 'd')), 'mkdir');
       x.all('. ..', (n) => list(x.p(n, 'd')), 'empty');
@@ -64,7 +64,7 @@ const NAMES: Record<string, CaseFn> = {
     }
   },
 
-  'a name is something else'(x) {
+  'a name is reused for another file type'(x) {
     for (let i = 0; i < ROUNDS; i++) {
       putFile(x.p(i, 'n'), 'file');
       x.all('file', (n) => getFile(x.p(n, 'n')), 'a file');
@@ -83,7 +83,7 @@ const NAMES: Record<string, CaseFn> = {
     }
   },
 
-  'two names change places'(x) {
+  'RENAME_EXCHANGE'(x) {
     c.ok(c.mkdir(x.p(0, 'a')));
     c.ok(c.mkdir(x.p(0, 'a', 'n')));
     putFile(x.p(0, 'f'), 'file');
@@ -139,7 +139,7 @@ const NAMES: Record<string, CaseFn> = {
     }
   },
 
-  'an open directory shows what happens'(x) {
+  'an open directory shows remote changes'(x) {
     for (let i = 0; i < ENTRIES; i++) c.ok(c.creat(x.p(i, `entry${i}`)), 'creat');
     const fds = x.nodes.map((_, n) => c.ok(c.open(x.p(n), c.O.RDONLY)));
     const at = (n: number): number => fds[n] ?? -1;
@@ -175,7 +175,7 @@ const NAMES: Record<string, CaseFn> = {
     x.all('. ..', (n) => list(x.p(n)), 'nothing is left');
   },
 
-  async 'trees, and removal from everywhere'(x) {
+  async 'directory trees, and concurrent removal'(x) {
     for (let i = 0; i < size(1, 20); i++) {
       for (let d = 0; d < 5; d++) {
         c.ok(c.mkdir(x.p(d + i, `d${d}`)));
@@ -207,7 +207,7 @@ const NAMES: Record<string, CaseFn> = {
     Promise<void> => {
       const got = await Promise.all(actors.map(call));
       x.t.equal(got.filter((r) => r === 0).length, 1, `one of ${got.join(' ')}`);
-      x.t.ok(got.every((r) => r === 0 || r === 'EEXIST'), 'the others are told');
+      x.t.ok(got.every((r) => r === 0 || r === 'EEXIST'), 'the others get an error');
       const nr = got.indexOf(0);
       won[nr] = (won[nr] ?? 0) + 1;
     };

@@ -4,9 +4,10 @@
  *
  * | row of the acceptance catalogue | case |
  * |---|---|
- * | inode-deletion | removed by one, open on others; open by several; a mount that leaves |
- * | o_tmpfile | files without a name |
- * | export-lookup-evict-race | handles and evictions |
+ * | inode-deletion | unlinked on one mount, open on another; open on several mounts |
+ * | inode-deletion, orphan scan | the unlinking node remounts |
+ * | o_tmpfile | O_TMPFILE |
+ * | export-lookup-evict-race | file handles racing with eviction |
  * | export-get-name-parent | handles after all nodes remount |
  */
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -37,7 +38,7 @@ function inodes(x: Case): number {
 }
 
 /**
- * Looks ever more rarely: before Linux 6.18 an inode that somebody has looked at counts as in use
+ * Polls with backoff: before Linux 6.18 an inode that was accessed counts as in use
  * for a second.
  */
 async function gone(x: Case, ino: number): Promise<void> {
@@ -64,7 +65,7 @@ async function holder(x: Case, nr: number, name: string): Promise<{
 }
 
 const CASES: Record<string, CaseFn> = {
-  async 'removed by one, open on another'(x) {
+  async 'unlinked on one mount, open on another'(x) {
     for (let i = 0; i < ROUNDS; i++) {
       putFile(x.p(i, 'f'), `text ${i}`);
       const { ino } = c.lstat(x.p(i, 'f'));
@@ -82,7 +83,7 @@ const CASES: Record<string, CaseFn> = {
     }
   },
 
-  async 'open by several'(x) {
+  async 'open on several mounts'(x) {
     for (let i = 0; i < ROUNDS; i++) {
       putFile(x.p(i, 'f'), `text ${i}`);
       const { ino } = c.lstat(x.p(i, 'f'));
@@ -115,7 +116,7 @@ const CASES: Record<string, CaseFn> = {
     }
   },
 
-  async 'files without a name'(x) {
+  async 'O_TMPFILE'(x) {
     for (let i = 0; i < ROUNDS; i++) {
       const fd = c.ok(c.open(x.p(i), c.O.TMPFILE | c.O.RDWR, 0o600), 'O_TMPFILE');
       c.ok(c.write(fd, 'made without a name'));
@@ -132,7 +133,7 @@ const CASES: Record<string, CaseFn> = {
     }
   },
 
-  async 'the count of inodes comes back'(x) {
+  async 'the inode count drops after deletion'(x) {
     syncAll(x);
     const before = inodes(x);
     const fds: number[] = [];
@@ -150,7 +151,7 @@ const CASES: Record<string, CaseFn> = {
     }, 'the count is what it was');
   },
 
-  async 'a mount that leaves'(x) {
+  async 'the unlinking node remounts'(x) {
     const last = x.count - 1;
     putFile(x.p(0, 'f'), 'kept');
     const { ino } = c.lstat(x.p(0, 'f'));
@@ -160,14 +161,14 @@ const CASES: Record<string, CaseFn> = {
     await x.cluster.node(last).remount();
     const buf = Buffer.alloc(10);
     x.t.equal(buf.toString('latin1', 0, c.ok(c.pread(fd, buf, 10, 0))), 'kept');
-    x.t.equal(byHandle(x, last, ino), ESTALE, 'what has no name cannot be opened anew');
+    x.t.equal(byHandle(x, last, ino), ESTALE, 'an unlinked file cannot be opened again');
     c.close(fd);
     // the one that removed it has forgotten it: a scan has to find it
     forceMerge(x);
     await gone(x, ino);
   },
 
-  async 'handles and evictions'(x) {
+  async 'file handles racing with eviction'(x) {
     putFile(x.p(0, 'f'), '');
     const { ino } = c.lstat(x.p(0, 'f'));
     for (const i of x.nodes.keys()) c.ok(c.mkdir(x.p(i, `d${i}`)));
@@ -181,7 +182,7 @@ const CASES: Record<string, CaseFn> = {
     x.t.strictSame(bad, [], 'every call succeeds');
   },
 
-  async 'handles after everybody mounted anew'(x) {
+  async 'handles after all nodes remount'(x) {
     c.ok(c.mkdir(x.p(0, 'a')));
     c.ok(c.mkdir(x.p(1, 'a', 'b')));
     const { ino } = c.lstat(x.p(0, 'a', 'b'));

@@ -156,7 +156,7 @@ export async function stress(args: StressArgs): Promise<StressResult> {
       await cluster.umountAll();
       problems.push(...await cluster.check());
     }
-    problems.push(...cluster.complaints());
+    problems.push(...cluster.loggedErrors());
     return { problems, ops, counts: s.counts, kills: s.kills, movements };
   } finally {
     await cluster.end();

@@ -94,7 +94,7 @@ export class StressTable {
     return (OBJECTS_MAX + nr) * WORDS + word;
   }
 
-  /** A worker says what it is about to do. */
+  /** Records the operation that a worker is about to start. */
   working(nr: number, kind: number, ops: number): void {
     Atomics.store(this.words, this.worker(nr, KIND), kind);
     Atomics.store(this.words, this.worker(nr, OPS), ops);

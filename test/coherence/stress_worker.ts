@@ -67,7 +67,7 @@ function placeOf(o: number): { name: string; place: number } {
 
 const text = (seq: number): string => String(seq).padStart(NUMBER_BYTES, '0');
 
-/** How a look ended: a number between the bounds, or what was wrong. */
+/** Checks that a value is within the bounds. Returns the mismatch, or null. */
 type Look = (lo: number, hi: () => number) => string | null;
 
 interface Kind {
@@ -157,8 +157,8 @@ class Worker {
   }
 
   /**
-   * While a process of a mount changes a size, Linux 7.3 takes none from us there and tells the one
-   * that it had, which another mount may have changed since.
+   * While a local process changes a size, Linux 7.3 ignores the size in our replies and returns
+   * its cached size, which another mount may have changed since.
    */
   private size(what: string, lo: number, got: bigint | string, hi: number): string | null {
     const bad = this.one(what, lo, hi, String(got), (s) => String(s % SIZE_ROUND * SIZE_STEP));
@@ -342,7 +342,7 @@ class Worker {
     change: (o, seq, unsure) => {
       const name = `append${o}`;
       if (unsure || seq % LOG_MAX_RECORDS === 0) {
-        // begins anew with what the file has to have now, never shorter than it was
+        // starts again with the contents that the file must have now, never shorter than it was
         const fd = c.ok(c.open(this.p(name), c.O.WRONLY));
         const records = Array.from({ length: seq % LOG_MAX_RECORDS }, () => record(0)).join('');
         if (records !== '') c.ok(c.pwrite(fd, records, 0));
@@ -428,7 +428,7 @@ class Worker {
         if (change) this.change(kind, o);
         else this.look(kind, o);
       } catch (e) {
-        this.tell(`${kind.name}${o}: ${e instanceof Error ? e.message : String(e)}`);
+        this.reportProblem(`${kind.name}${o}: ${e instanceof Error ? e.message : String(e)}`);
       }
       if (this.rnd(200) === 0) this.forgetSome();
     }
@@ -446,7 +446,7 @@ class Worker {
   private look(kind: Kind, o: number): void {
     const lo = this.table.done(o);
     const bad = kind.look(o)(lo, () => this.table.begun(o));
-    if (bad !== null) this.tell(bad);
+    if (bad !== null) this.reportProblem(bad);
     this.count(`${kind.name} seen`);
   }
 
@@ -454,7 +454,7 @@ class Worker {
     this.counts[what] = (this.counts[what] ?? 0) + 1;
   }
 
-  private tell(problem: string): void {
+  private reportProblem(problem: string): void {
     this.problems++;
     process.send?.({ problem: `mount ${this.order.mount}: ${problem}` });
   }
@@ -477,7 +477,7 @@ function areaDir(dir: string, area: number): string {
   return `${dir}/area${area}`;
 }
 
-/** Name of what a worker's `kind` word says. */
+/** The name of the operation in a worker's `kind` word. */
 export function describe(kind: number): string {
   if (kind < 0) return 'nothing';
   const names = ['data', 'replace', 'attr', 'size', 'name', 'move', 'link', 'append'];

@@ -47,7 +47,7 @@ function listOf(fd: number): c.Dirent[] {
   }
 }
 
-/** Whoever makes the name has the mutex. Names can be made in four ways. */
+/** The process that creates the name holds the mutex. There are four ways to create it. */
 const TAKE: Record<string, (path: string, own: string) => c.Res> = {
   open: (path) => c.touch(path, c.O.CREAT | c.O.EXCL | c.O.WRONLY),
   mkdir: (path) => c.mkdir(path),
@@ -113,7 +113,7 @@ export const TASKS = {
     return out;
   },
 
-  /** Appends `count` records "<who> <i>", the file opened anew for every `per` of them. */
+  /** Appends `count` records "<who> <i>", and reopens the file after every `per` of them. */
   append(path: string, who: string, count: number, per: number): void {
     let fd: c.Res = -1;
     for (let i = 0; i < count; i++) {
@@ -337,7 +337,7 @@ export const TASKS = {
     }
   },
 
-  /** Works in a directory. @returns what getcwd and /proc say */
+  /** Changes the working directory. */
   enter(dir: string): void {
     process.chdir(dir);
   },

@@ -250,7 +250,7 @@ export class DataExerciser implements Exerciser {
     this.note('copy', s, `${from}+${len} to ${to.path.slice(-2)} at ${at}`);
     const r = c.copyRange(this.fd(s, 'rw'), s.base + BigInt(from), this.fd(to, 'rw'),
       to.base + BigInt(at), len);
-    // It may stop short; what it says it copied it must have copied.
+    // A short copy is allowed, but the returned count must be accurate.
     const n = typeof r === 'number' ? r : -1;
     if (n < 1 || n > len) throw this.journal.differs(`copied ${r}, wanted ${len}`);
     s.bytes.copy(to.bytes, at, from, from + n);
@@ -273,7 +273,7 @@ export class DataExerciser implements Exerciser {
     this.fd(s, kind);
   }
 
-  /** Wherever the file says that a hole is there are zeros, and data ends before the end. */
+  /** Every reported hole contains zeros, and data does not extend past EOF. */
   private seek(s: Subject): void {
     const at = this.offset(s.size + 10);
     const from = s.base + BigInt(at);
@@ -285,7 +285,7 @@ export class DataExerciser implements Exerciser {
     const hole = c.lseek(fd, from, c.SEEK.HOLE);
     if (at >= s.size) {
       if (data !== 'ENXIO' || hole !== 'ENXIO') {
-        throw this.journal.differs(`seek behind the end: ${data}, ${hole}`);
+        throw this.journal.differs(`seek past EOF: ${data}, ${hole}`);
       }
       return;
     }

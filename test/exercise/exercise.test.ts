@@ -33,7 +33,7 @@ for (const kind of ['data', 'names', 'race'] as const) {
   });
 }
 
-void t.test('differences are noticed', { skip }, (tt) => {
+void t.test('the exercisers detect mismatches', { skip }, (tt) => {
   const { dir, remove } = tempDir('exercise');
   tt.teardown(remove);
   const data = new DataExerciser(dir, 1, [0n]);
@@ -54,7 +54,7 @@ void t.test('differences are noticed', { skip }, (tt) => {
   tt.throws(() => {
     for (let i = 0; i < 5000; i++) {
       names.step();
-      // what nobody told the model
+      // a file that is not in the model
       c.creat(`${top}/stranger`);
     }
   }, /size is|lists/);

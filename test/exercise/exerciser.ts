@@ -83,7 +83,7 @@ export class Journal {
   }
 }
 
-/** A choice by weights: the names as often as their numbers say. */
+/** A weighted random choice. */
 export class Weighted<T> {
   private readonly table: T[] = [];
 

@@ -57,7 +57,7 @@ export class RaceExerciser implements Exerciser {
   }
 
   resume(): void {
-    // nobody knows what there must be
+    // the expected result is unknown
   }
 
   private path(): string {
@@ -167,7 +167,7 @@ export class RaceExerciser implements Exerciser {
 
   private map(path: string): void {
     this.withFile('map', path, c.O.RDWR, (fd) => {
-      // Others truncate: only what nobody can cut off may be touched, a page of our own.
+      // Other processes truncate the shared files, so only a page of a private file is safe.
       const own = c.ok(c.open(this.top, c.O.TMPFILE | c.O.RDWR, 0o600), 'O_TMPFILE');
       c.ok(c.ftruncate(own, PAGE), 'ftruncate');
       const at = c.mmap(own, PAGE, c.PROT.READ | c.PROT.WRITE, c.MAP.SHARED);
@@ -192,7 +192,7 @@ export class RaceExerciser implements Exerciser {
   }
 }
 
-/** What does not agree in a tree that nobody changes: counts, sizes, names listed twice. */
+/** Inconsistencies in an idle tree: counts, sizes, names listed twice. */
 export function inconsistencies(top: string): string[] {
   const found: string[] = [];
   const links = new Map<number, { seen: number; nlink: number; path: string }>();

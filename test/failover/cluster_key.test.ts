@@ -103,7 +103,7 @@ t.test('without a key: plaintext, and a node with a key cannot join', { skip }, 
     cluster.data, leader.mnt)).err.includes('still has no cluster key'), 'a remount warns');
 });
 
-t.test('members without a leader name a key mismatch', { skip }, async (t) => {
+t.test('members without a leader report a key mismatch', { skip }, async (t) => {
   const { cluster, dir } = await setUp(t, 3);
   const keys = [join(dir, 'key0'), join(dir, 'key1')] as const;
   for (const key of keys) await cluster.must('keygen', key);
@@ -206,6 +206,6 @@ t.test('with a key', { skip }, async (t) => {
   t.ok(udp.length > 50 && packets.length - udp.length > 50, 'both protocols were captured');
   t.ok(udp.every((p) => isKeyed(p.payload)), 'every datagram is sealed');
   t.strictSame(ids.flatMap((id) => leaks(packets, id)), [], 'no fsid or rid is visible');
-  t.strictSame(cluster.complaints().filter((l) => !/mismatch|0644/.test(l)), []);
+  t.strictSame(cluster.loggedErrors().filter((l) => !/mismatch|0644/.test(l)), []);
   t.strictSame(await cluster.check(), []);
 });

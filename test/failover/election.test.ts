@@ -66,7 +66,7 @@ void t.test('the heartbeat timeout', { skip: skipWithoutFuse(), timeout: 900_000
     tt.strictSame(cluster.nodes.map((n) => n.show('mount_options', OPTION)),
       cluster.nodes.map(() => `${ms}`));
     const killMs = performance.now();
-    // by turns: a mount that is given up by force has to fall silent as well
+    // Alternate: a forcibly aborted mount must also stop its heartbeats.
     if (nr % 2 === 0) process.kill(leader.pid, 'SIGKILL');
     else await leader.must('umount', '-f', leader.mnt);
     await cluster.newLeader(leader);

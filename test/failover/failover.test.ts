@@ -14,7 +14,7 @@ const MOUNTS = nightly() ? 24 : 6;
 const CYCLES = nightly() ? 1000 : 4;
 const LONG_MS = 10_000_000;
 
-void t.test('leaders killed in a row', { skip, timeout: LONG_MS }, async (tt) => {
+void t.test('consecutive leader kills', { skip, timeout: LONG_MS }, async (tt) => {
   const r = await kills(KILLS, HEARTBEAT_MS);
   tt.strictSame(r.problems, [], 'no survivor noticed, synced files are intact, check is clean');
   tt.equal(r.firstMs.length, KILLS);
@@ -28,6 +28,6 @@ void t.test('many mounts', { skip, timeout: LONG_MS }, async (tt) => {
   tt.comment(`${MOUNTS} mounts, resident ${mib(Math.max(...r.rssBytes))} MiB at most`);
 });
 
-void t.test('mounting again and again', { skip, timeout: LONG_MS }, async (tt) => {
+void t.test('repeated mounts leak nothing', { skip, timeout: LONG_MS }, async (tt) => {
   tt.strictSame(await cycles(CYCLES), [], 'nothing is left and nothing grows');
 });

@@ -22,7 +22,7 @@ const LATE_ROUNDS = nightly() ? 30 : 0;
 const SPREAD_MS = 1500;
 const how = { skip: skipWithoutFuse(), timeout: 1_800_000 };
 
-/** Begins a mount that finds no server, and ends its command. @returns what was said */
+/** Starts a mount that finds no server, and sends a signal to its command. */
 async function isAborted(n: ClusterNode, signal: NodeJS.Signals, afterMs: number | null):
 Promise<{ status: number | null; err: string }> {
   const command = n.start(n.mountArgs());
@@ -35,7 +35,7 @@ Promise<{ status: number | null; err: string }> {
   return { status: await command.ended, err: command.err };
 }
 
-void t.test('mounts that wait for a server are given up', how, async (tt) => {
+void t.test('aborting a mount that waits for a server', how, async (tt) => {
   const cluster = await ClusterMounts.make('giveup', { members: MEMBERS, clients: 1 });
   tt.teardown(() => cluster.end());
   const [member, client] = [cluster.node(0), cluster.node(MEMBERS)];
@@ -65,12 +65,12 @@ void t.test('mounts that wait for a server are given up', how, async (tt) => {
     const { status } = await isAborted(client, 'SIGTERM', SPREAD_MS * i / LATE_ROUNDS);
     if (status === 1) late++;
     const there = client.pid !== 0;
-    tt.notOk(status === 1 && there, 'a daemon of a mount that was given up is gone');
+    tt.notOk(status === 1 && there, 'the daemon of an aborted mount has exited');
     tt.equal(mountsBelow(cluster.dir).includes(client.mnt), there, 'and so is its mount');
     if (there) tt.equal(fs.readdirSync(client.mnt).length, cluster.nodes.length, 'it was too late');
     else await client.mount();
   }
-  if (LATE_ROUNDS > 0) tt.ok(late > 0, `${late} were given up with a server`);
+  if (LATE_ROUNDS > 0) tt.ok(late > 0, `${late} were aborted with a server`);
   await cluster.umountAll();
   tt.strictSame(await cluster.check(), [], 'check is clean');
 });

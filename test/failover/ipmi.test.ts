@@ -97,7 +97,7 @@ t.test('a hung leader is powered off through IPMI', { skip }, async (t) => {
   t.equal(victim.pid, 0);
 });
 
-t.test('the own host is never powered off, even if the program fails', { skip }, async (t) => {
+t.test('the local host is never powered off, even if the program fails', { skip }, async (t) => {
   const { dir, remove } = tempDir('ipmi');
   // With separate run directories the leader cannot identify the daemon, so the request stays open.
   const hosts = [1, 2].map((i) =>

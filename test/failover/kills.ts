@@ -108,14 +108,14 @@ class Kills {
 
 /** So many kills in a row. */
 export async function kills(count: number, heartbeatMs: number,
-  told: (round: number, r: KillsResult) => void = () => undefined): Promise<KillsResult> {
+  report: (round: number, r: KillsResult) => void = () => undefined): Promise<KillsResult> {
   const cluster = await ClusterMounts.start('kills', { members: MEMBERS, clients: CLIENTS,
     options: `quorum_heartbeat_timeout_ms=${heartbeatMs}` });
   const run = new Kills(cluster);
   try {
     for (let i = 0; i < count; i++) {
       await run.round();
-      told(i, run.r);
+      report(i, run.r);
     }
     await run.finish();
     await cluster.umountAll();

@@ -18,8 +18,8 @@ const CONTENTS_MAX_BYTES = 20_000;
 const FILES_MAX = 40;
 const PAUSE_MS = 5;
 
-/** What a load process tells. Times are Date.now(). */
-interface Told {
+/** A report from a load process. Times are Date.now(). */
+interface LoadReport {
   synced?: string;
   removing?: string;
   beganMs?: number;
@@ -69,11 +69,11 @@ export class Load {
   constructor(readonly dir: string, private readonly promised: Promised) {
     this.child = fork(fileURLToPath(import.meta.url), [dir, this.own],
       { env: { ...process.env, NODE_OPTIONS: '' }, execArgv: [] });
-    this.child.on('message', (m: Told) => { this.told(m); });
+    this.child.on('message', (m: LoadReport) => { this.onReport(m); });
     this.ended = new Promise((resolve) => { this.child.once('exit', () => { resolve(); }); });
   }
 
-  private told(m: Told): void {
+  private onReport(m: LoadReport): void {
     if (m.error !== undefined) this.error = { code: m.code ?? '', message: m.error };
     if (m.removing !== undefined) this.promised.synced.delete(m.removing);
     if (m.synced === undefined) return;

@@ -17,7 +17,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { ClusterNode } from '../lib/clustermounts.js';
 import { ClusterMounts } from '../lib/clustermounts.js';
 import { Fencing } from '../lib/fencing.js';
-import type { Cut, NetHosts } from '../lib/netns.js';
+import type { Partition, NetHosts } from '../lib/netns.js';
 import { until } from '../lib/until.js';
 import { Load } from './load.js';
 import type { TrialResult } from './trial.js';
@@ -25,19 +25,19 @@ import { Trial, onHosts, trialProgram } from './trial.js';
 
 const HEARTBEAT_MS = 2000;
 const OPTIONS = `quorum_heartbeat_timeout_ms=${HEARTBEAT_MS},tcp_keepalive_timeout_ms=3001`;
-/** A host that hears nobody disturbs elections for a while before it is fenced. */
+/** A host that cannot receive disturbs elections for a while before it is fenced. */
 const FENCED_LIMIT_MS = 240_000;
-/** Much shorter than what makes a server give a client up. */
+/** Much shorter than the server's reconnect timeout. */
 const SHORT_MS = 4000;
-/** A leader is away for a moment only while nobody elects another one for so long. */
+/** Long enough that a short outage of the leader causes no election. */
 const PATIENT_HEARTBEAT_MS = 60_000;
-/** What a mount that was cut off may answer. */
+/** The errors that a fenced mount may return. */
 const GONE = ['ENOTCONN', 'ECONNABORTED', 'EIO', 'ENOLINK'];
 
 export const FAULTS = ['kill', 'stop', 'cable', 'both', 'in', 'out'] as const;
-export type Fault = 'kill' | 'stop' | Cut;
+export type Fault = 'kill' | 'stop' | Partition;
 
-/** Who is away, why, and whether only for a moment. */
+/** Which host fails, how, and whether only briefly. */
 export interface Loss {
   role: 'leader' | 'follower';
   fault: Fault;
@@ -50,8 +50,8 @@ class LostHosts extends Trial<Loss> {
   private followers = 0;
 
   constructor(cluster: ClusterMounts, private readonly net: NetHosts,
-    private readonly fencing: Fencing, told: (note: string) => void) {
-    super(cluster, told);
+    private readonly fencing: Fencing, report: (note: string) => void) {
+    super(cluster, report);
   }
 
   protected async run(l: Loss): Promise<void> {
@@ -87,10 +87,10 @@ class LostHosts extends Trial<Loss> {
     await sleep(HEARTBEAT_MS / 2);
   }
 
-  private strike(fault: Fault, n: ClusterNode): void {
+  private injectFault(fault: Fault, n: ClusterNode): void {
     if (fault === 'kill') process.kill(n.pid, 'SIGKILL');
     else if (fault === 'stop') n.stop();
-    else this.net.cut(n.nr, fault);
+    else this.net.partition(n.nr, fault);
   }
 
   /** Loses a host until the others have had it fenced, and mounts it again. */
@@ -99,7 +99,7 @@ class LostHosts extends Trial<Loss> {
     const sinceMs = Date.now();
     const passedMs = (): number => Date.now() - sinceMs;
     this.lost.add(rid);
-    this.strike(fault, n);
+    this.injectFault(fault, n);
     if (role === 'follower' && fault !== 'kill' && fault !== 'stop') await this.waits(n, what);
     await until(() => this.fencing.callsFor(rid).some((c) => c.done !== null),
       `${what}: it is fenced`, FENCED_LIMIT_MS);
@@ -110,7 +110,7 @@ class LostHosts extends Trial<Loss> {
     await this.load(n).ended;
     const code = this.load(n).error?.code ?? 'nothing';
     if (!GONE.includes(code)) this.problem(`${what}: the lost mount answers ${code}`);
-    this.net.join(n.nr);
+    this.net.reconnect(n.nr);
     const mountMs = Date.now();
     await n.mount();
     this.note(`${what}: fenced after ${fencedMs} ms, the others work after ${workMs} ms; back ` +
@@ -119,15 +119,15 @@ class LostHosts extends Trial<Loss> {
     await this.working();
   }
 
-  /** A program that needs the server waits, the wait is told of, and a signal ends it. */
+  /** A process that needs the server blocks, the wait is reported, and SIGKILL ends it. */
   private async waits(n: ClusterNode, what: string): Promise<void> {
     const child = spawn('mkdir', [n.p(`waits${this.notes.length}`)], { stdio: 'ignore' });
     const ended = new Promise<string>((resolve) => {
       child.once('close', (status, signal) => { resolve(signal ?? `status ${status}`); });
     });
     await until(async () => (await n.waits()).some((w) => w.startsWith('server no server: ')),
-      `${what}: scoutfs cluster says that it has no server`);
-    await until(() => / client: lost /.test(n.logText()), `${what}: the log says so too`);
+      `${what}: scoutfs cluster reports that it has no server`);
+    await until(() => / client: lost /.test(n.logText()), `${what}: the loss is logged`);
     child.kill('SIGKILL');
     const how = await ended;
     if (how !== 'SIGKILL') this.problem(`${what}: mkdir ended with ${how}`);
@@ -136,11 +136,11 @@ class LostHosts extends Trial<Loss> {
   private async interrupt({ role, fault }: Loss, n: ClusterNode, what: string): Promise<void> {
     if (role === 'leader') await this.setHeartbeatTimeout(PATIENT_HEARTBEAT_MS);
     const { leader } = this.cluster;
-    this.strike(fault, n);
+    this.injectFault(fault, n);
     await sleep(SHORT_MS);
     const backMs = Date.now();
-    if (fault === 'stop') n.cont();
-    else this.net.join(n.nr);
+    if (fault === 'stop') n.resume();
+    else this.net.reconnect(n.nr);
     await this.working();
     if (role === 'leader') await this.setHeartbeatTimeout(HEARTBEAT_MS);
     else if (this.cluster.leader !== leader) this.problem(`${what}: it has deposed the leader`);
@@ -149,9 +149,9 @@ class LostHosts extends Trial<Loss> {
 
   protected override async finish(): Promise<void> {
     await super.finish();
-    // Those of a host that is stopped do not.
-    const said = this.fencing.complaints.filter((l) => !l.includes('is not responding'));
-    for (const l of said) this.problem(`scoutfs fenced: ${l}`);
+    // A stopped mount is expected not to respond.
+    const errors = this.fencing.loggedErrors.filter((l) => !l.includes('is not responding'));
+    for (const l of errors) this.problem(`scoutfs fenced: ${l}`);
     const statuses = await this.fencing.stop();
     if (statuses.some((s) => s !== 0)) {
       this.problem(`scoutfs fenced ended with ${statuses.join(', ')}`);
@@ -159,16 +159,16 @@ class LostHosts extends Trial<Loss> {
   }
 }
 
-/** Loses hosts, one after the other. @param told hears of everything at once */
+/** Fails hosts, one after the other. @param report gets each note and problem at once */
 export async function loseHosts(losses: readonly Loss[],
-  told: (note: string) => void = () => undefined): Promise<TrialResult> {
+  report: (note: string) => void = () => undefined): Promise<TrialResult> {
   return onHosts(async ({ dir, net, atEnd }) => {
     const cluster = await ClusterMounts.start('lost-hosts',
       { members: net.hosts.length, options: OPTIONS, hosts: net.hosts });
     atEnd(() => cluster.end());
     const fencing = await Fencing.start(`${dir}/fencing`, net.hosts);
     atEnd(() => { fencing.end(); });
-    const hosts = new LostHosts(cluster, net, fencing, told);
+    const hosts = new LostHosts(cluster, net, fencing, report);
     atEnd(() => hosts.end());
     await hosts.runAll(losses);
     return hosts;

@@ -18,7 +18,7 @@ const AT_ONCE = 4;
 const MIB = 1024 ** 2;
 /** Cycles after which everything that grows to a size has that size. */
 const WARM_CYCLES = 3;
-/** Metadata blocks by which a volume may differ between two moments at rest. */
+/** Metadata blocks by which two checks of the unmounted volume may differ. */
 const BLOCKS_SLACK = 64;
 const TREE_BLOCKS = 4;
 
@@ -85,7 +85,7 @@ export async function manyMounts(count: number): Promise<ManyResult> {
       await Promise.all(cluster.nodes.slice(i, i + AT_ONCE).map((n) => n.umount()));
     }
     await cluster.umountAll();
-    r.problems.push(...remains(cluster), ...await cluster.check(), ...cluster.complaints());
+    r.problems.push(...remains(cluster), ...await cluster.check(), ...cluster.loggedErrors());
     return r;
   } finally {
     await cluster.end();
@@ -93,7 +93,7 @@ export async function manyMounts(count: number): Promise<ManyResult> {
 }
 
 /** Mounts and unmounts one volume so often. @returns what is left, or has grown */
-export async function cycles(count: number, told: (nr: number) => void = () => undefined):
+export async function cycles(count: number, report: (nr: number) => void = () => undefined):
 Promise<string[]> {
   const cluster = await ClusterMounts.make('cycles', { members: 1 });
   const problems: string[] = [];
@@ -113,7 +113,7 @@ Promise<string[]> {
       await n.umount();
       problems.push(...remains(cluster));
       if (i === WARM_CYCLES - 1) early = await used();
-      told(i);
+      report(i);
     }
     const late = await used();
     if (late.clients !== 0) problems.push(`${late.clients} mounted clients`);
@@ -123,7 +123,7 @@ Promise<string[]> {
       problems.push(`${early.trees} log trees and ${early.used} used blocks became ${
         late.trees} and ${late.used}`);
     }
-    problems.push(...cluster.complaints());
+    problems.push(...cluster.loggedErrors());
     return problems;
   } finally {
     await cluster.end();

@@ -37,16 +37,16 @@ const LOAD_FILES = 20;
 /** Files of the race that exist at a time, for each node. */
 const FILES_MAX = 20;
 
-/** Unmounts everybody and looks at what is left. */
+/** Unmounts all nodes and checks the volume. */
 async function finish(tt: Test, cluster: ClusterMounts): Promise<void> {
   await cluster.umountAll();
   tt.strictSame(remains(cluster), [], 'nothing is left on this machine');
   const { findings, summary } = await cluster.checkReport();
   tt.strictSame(findings, [], 'check is clean');
-  tt.equal(summary.mountedClients, 0, 'nobody is mounted as far as the volume knows');
-  tt.strictSame(cluster.complaints(), [], 'the daemons logged no error');
+  tt.equal(summary.mountedClients, 0, 'the volume records no mounted client');
+  tt.strictSame(cluster.loggedErrors(), [], 'the daemons logged no error');
   tt.strictSame(cluster.nodes.filter((n) => n.logText().includes('fencing')).map((n) => n.nr), [],
-    'nobody was fenced');
+    'no node was fenced');
 }
 
 /** What the files of the race have to be: names below the mount point. */
@@ -58,7 +58,7 @@ class Race {
     private readonly endMs: number) {}
 
   /**
-   * Works, leaves and comes back until the time is over; ends mounted, so that nobody waits for
+   * Works, unmounts and remounts until the deadline. Ends mounted, so that no node waits for
    * a quorum that does not come. In promises: a call may wait for what others are to start.
    */
   async churn(n: ClusterNode): Promise<void> {
@@ -100,7 +100,7 @@ class Race {
   }
 }
 
-void t.test('everybody mounts and unmounts at random, with dirty data', how(), async (tt) => {
+void t.test('all nodes mount and unmount at random, with dirty data', how(), async (tt) => {
   const cluster = await ClusterMounts.start('race', SPARE);
   tt.teardown(() => cluster.end());
   const first = cluster.node(0);
@@ -109,7 +109,7 @@ void t.test('everybody mounts and unmounts at random, with dirty data', how(), a
   const race = new Race(cluster, seeded(17), performance.now() + RACE_MS);
   await Promise.all(cluster.nodes.map((n) => race.churn(n)));
   tt.comment(`${race.visits} visits`);
-  tt.ok(race.visits >= cluster.nodes.length, 'everybody left at least once');
+  tt.ok(race.visits >= cluster.nodes.length, 'every node unmounted at least once');
   for (const n of cluster.nodes) tt.strictSame(race.broken(n), [], `node ${n.nr} sees what is left`);
   await finish(tt, cluster);
 });
@@ -149,7 +149,8 @@ void t.test('the leader leaves while clients leave', how(), async (tt) => {
     const rids = mounted.map((n) => n.rid);
     await until(() => rids.every((rid) => lockOwners(next).includes(rid)),
       'the new server knows the locks of all that are mounted');
-    tt.strictSame(lockOwners(next).filter((rid) => !rids.includes(rid)), [], 'and of nobody else');
+    tt.strictSame(lockOwners(next).filter((rid) => !rids.includes(rid)), [],
+      'and of no other mount');
     await cluster.mountAll();
     for (const n of cluster.nodes) {
       tt.strictSame(cluster.nodes.map((o) => fs.readFileSync(n.p(`d${o.nr}`, `f${round}`), 'utf8')),
@@ -159,7 +160,7 @@ void t.test('the leader leaves while clients leave', how(), async (tt) => {
   await finish(tt, cluster);
 });
 
-/** Touches files on one mount and looks at those of the other, in processes, until stopped. */
+/** Processes that touch files on one mount and stat those of the other, until stopped. */
 class TouchLoad {
   readonly slices: (number | string)[] = [];
   private stopping = false;
@@ -178,7 +179,7 @@ class TouchLoad {
   /** Waits until both have finished something that was begun later than now. */
   async goesOn(): Promise<void> {
     const enough = this.slices.length + 2 * this.actors.length;
-    await until(() => this.slices.length >= enough, `the load on ${this.dir} goes on`);
+    await until(() => this.slices.length >= enough, `the load on ${this.dir} continues`);
   }
 
   async stop(): Promise<void> {
@@ -192,7 +193,7 @@ class TouchLoad {
   }
 }
 
-void t.test('the leader leaves again and again under load', how(), async (tt) => {
+void t.test('the leader leaves repeatedly under load', how(), async (tt) => {
   const cluster = await ClusterMounts.start('recover', SPARE);
   tt.teardown(() => cluster.end());
   const clients = cluster.nodes.filter((n) => n.slot === null);

@@ -29,7 +29,7 @@ function longForm(): Loss[] {
 
 t.setTimeout(LIMIT_MS);
 const how = { skip: skipWithoutNetns(), timeout: LIMIT_MS };
-void t.test('three hosts lose one', how, async (tt) => {
+void t.test('one of three hosts fails', how, async (tt) => {
   const filters = havePacketFilter();
   if (!filters) {
     tt.pass('one-way partitions', { skip: skipWithout('nft') || 'no nftables in this kernel' });
@@ -39,6 +39,6 @@ void t.test('three hosts lose one', how, async (tt) => {
   const losses = (nightly() ? longForm() : shortForm())
     .map((l) => ({ ...l, fault: possible(l.fault) }));
   const r = await loseHosts(losses, (note) => { tt.comment(note); });
-  tt.strictSame(r.problems, [], 'nobody else was fenced, nothing failed, nothing synced is lost');
+  tt.strictSame(r.problems, [], 'no other host was fenced, nothing failed, nothing synced is lost');
   tt.ok(r.notes.length >= losses.length, 'all were lost');
 });

@@ -120,13 +120,13 @@ function setScans(n: ClusterNode, delayMs: number): void {
   fs.writeFileSync(n.control('mount_options', 'orphan_scan_delay_ms'), `${delayMs}`);
 }
 
-void t.test('inodes without names', how(), async (tt) => {
+void t.test('orphan inodes', how(), async (tt) => {
   const cluster = await ClusterMounts.start('orphans', { members: 1, clients: 1,
     options: 'orphan_scan_delay_ms=60000' });
   tt.teardown(() => cluster.end());
   const [leader, client] = [cluster.node(0), cluster.node(1)];
   await cluster.merge();
-  tt.equal(sum(cluster, 'orphan_scan'), 0, 'nobody has scanned yet');
+  tt.equal(sum(cluster, 'orphan_scan'), 0, 'no orphan scan has run yet');
   for (const n of cluster.nodes) setScans(n, SCAN_MS);
   for (let i = 0; i < LOSSES; i++) {
     if (i % 2 === 0) await lose(tt, cluster, leader, client);
@@ -185,7 +185,7 @@ async function leave(n: ClusterNode, leader: ClusterNode, how: 'unmount' | 'kill
     FENCE_LIMIT_MS);
 }
 
-void t.test('log trees without mounts', how(), async (tt) => {
+void t.test('orphan log trees', how(), async (tt) => {
   const cluster = await ClusterMounts.start('orphan-logs', { members: 1, clients: 1 });
   tt.teardown(() => cluster.end());
   const [leader, client] = [cluster.node(0), cluster.node(1)];
@@ -204,13 +204,13 @@ void t.test('log trees without mounts', how(), async (tt) => {
     tt.equal(fs.readFileSync(trigger(), 'utf8'), '0\n', `${way}: the trigger has fired`);
     tt.ok(intact(), 'the files can be read');
     // Any commit may repair it, an idle one too. The message shows that it had stayed open.
-    const said = `reclaiming orphan log trees for rid ${rid}`;
+    const logLine = `reclaiming orphan log trees for rid ${rid}`;
     await cluster.merge();
-    tt.equal(leader.logText().split(said).length, 2, 'the next merge says that it repairs it');
+    tt.equal(leader.logText().split(logLine).length, 2, 'the next merge logs the repair');
     tt.equal(leader.counter('reclaimed_open_logs'), reclaimed + 1, 'and does');
     tt.ok(intact(), 'nothing is lost');
   }
   await cluster.umountAll();
   tt.strictSame(await cluster.check(), [], 'check is clean');
-  tt.strictSame(cluster.complaints(), [], 'the daemons logged no error');
+  tt.strictSame(cluster.loggedErrors(), [], 'the daemons logged no error');
 });

@@ -22,7 +22,7 @@ import { contentsOf } from './load.js';
 
 const [MEMBERS, CLIENTS] = [3, 2];
 const OPTIONS = 'quorum_heartbeat_timeout_ms=2000';
-/** From the loss, or from the return when nobody was left, to the call of the program. */
+/** From the failure (or the remount, if all nodes failed) to the call of the fence program. */
 const FENCED_LIMIT_MS = 90_000;
 const ROUNDS = 2;
 
@@ -46,7 +46,7 @@ function termOf(n: ClusterNode): string {
 }
 
 class Hosts {
-  /** Files that somebody has synced. */
+  /** Files that have been synced. */
   private readonly synced: string[] = [];
   private readonly lost = new Set<string>();
 
@@ -92,22 +92,23 @@ class Hosts {
       if (way === 'kill') await node.kill();
       else await node.must('umount', '-f', node.mnt);
     }));
-    // Without members nobody can do anything before they return.
+    // Nothing can be fenced until the members are mounted again.
     if (group === 'everything') await this.cluster.mountAll();
     await until(() => !this.known().some((rid) => this.lost.has(rid)),
       `${what}: all are reclaimed`, FENCED_LIMIT_MS);
     const leader = await this.cluster.newLeader();
-    // Who still leads has waited for clients to reconnect; a new one waits for all to recover.
+    // A surviving leader waits for clients to reconnect; a new one waits for all to recover.
     const client = `${leader.rid} ${termOf(leader)}` === ledBefore ? 'client_reconnect'
       : 'client_(reconnect|recovery)';
     for (const { node, rid } of lost) {
-      this.asked(what, node, rid, node === leader, node === before ? 'quorum_block_leader' : client);
+      this.checkFenceCall(what, node, rid, node === leader,
+        node === before ? 'quorum_block_leader' : client);
     }
     this.t.comment(`${what}: reclaimed within ${Date.now() - sinceMs} ms`);
     await this.cluster.mountAll();
     this.work(what);
     this.t.strictSame(this.fencing.calls.filter((c) => !this.lost.has(c.rid)), [],
-      `${what}: nobody else was fenced`);
+      `${what}: no other mount was fenced`);
   }
 
   /** Mounts that the server knows; those that were lost as long as there is none. */
@@ -117,26 +118,26 @@ class Hosts {
   }
 
   /** The program was called with the address, for the reason, where the mount had a host. */
-  private asked(what: string, node: ClusterNode, rid: string, leads: boolean, reason: string):
-  void {
+  private checkFenceCall(what: string, node: ClusterNode, rid: string, leads: boolean,
+    reason: string): void {
     const { addr } = node.host;
     const calls = this.fencing.callsFor(rid);
     // a host answers for itself
     if (leads && calls.length === 0) return;
     this.t.ok(calls.some((c) => c.done !== null), `${what}: node ${node.nr} was fenced`);
     this.t.ok(calls.every((c) => c.addr === addr), `at ${addr}`);
-    const said = this.cluster.nodes.map((n) => this.fencing.said(n.nr)).join('');
-    this.t.match(said, new RegExp(`fencing rid ${rid} at IP ${addr} for ${reason}\n`), reason);
+    const output = this.cluster.nodes.map((n) => this.fencing.output(n.nr)).join('');
+    this.t.match(output, new RegExp(`fencing rid ${rid} at IP ${addr} for ${reason}\n`), reason);
   }
 
   async finish(): Promise<void> {
     await this.cluster.umountAll();
     this.t.strictSame(await this.cluster.check(), [], 'check is clean');
     // a mount that starts or ends may be silent for a moment
-    this.t.strictSame(this.fencing.complaints.filter((l) => !l.includes('is not responding')), [],
-      'scoutfs fenced had no trouble');
+    this.t.strictSame(this.fencing.loggedErrors.filter((l) => !l.includes('is not responding')), [],
+      'scoutfs fenced logged no error');
     const statuses = await this.fencing.stop();
-    this.t.strictSame(statuses, statuses.map(() => 0), 'and ends when it is told to');
+    this.t.strictSame(statuses, statuses.map(() => 0), 'and exits on SIGTERM');
   }
 }
 

@@ -44,5 +44,5 @@ t.test('the leader waits for slow fence programs', { skip }, async (t) => {
     }
     t.notMatch(n.logText(), /our server failed/, `node ${n.nr} has not stepped down`);
   }
-  t.strictSame([fencing.calls.length, fencing.complaints], [3, []]);
+  t.strictSame([fencing.calls.length, fencing.loggedErrors], [3, []]);
 });

@@ -31,6 +31,6 @@ const how = { skip: skipWithoutNetns(), timeout: LIMIT_MS };
 void t.test('a host loses its storage', how, async (tt) => {
   const losses = nightly() ? longForm() : shortForm();
   const r = await loseStorage(losses, (note) => { tt.comment(note); });
-  tt.strictSame(r.problems, [], 'nothing wrong was answered, the others went on');
+  tt.strictSame(r.problems, [], 'no call returned a wrong result, and the other hosts continued');
   tt.ok(r.notes.length >= losses.length, 'all were lost');
 });

@@ -32,7 +32,7 @@ const OPTIONS = 'quorum_heartbeat_timeout_ms=2000,tcp_keepalive_timeout_ms=10000
 const AWAY_MS = 5000;
 /** A scan for orphans needs less for one of them. */
 const SCAN_STEP_MS = 300;
-/** What programs on the host that is cut off may get, before and after it was fenced. */
+/** The errors allowed on the host that lost its storage, before and after it is fenced. */
 const ERRORS = ['EIO', 'ENOTCONN', 'ECONNABORTED', 'ENOLINK'];
 
 export interface Loss {
@@ -45,8 +45,8 @@ export interface Loss {
 
 class Storage extends Trial<Loss> {
   constructor(cluster: ClusterMounts, private readonly fencing: Fencing,
-    private readonly devices: readonly FaultyDevices[], told: (note: string) => void) {
-    super(cluster, told);
+    private readonly devices: readonly FaultyDevices[], report: (note: string) => void) {
+    super(cluster, report);
     for (const n of cluster.nodes) fs.mkdirSync(n.p(Caller.dirOf(n)));
   }
 
@@ -69,7 +69,7 @@ class Storage extends Trial<Loss> {
   }
 
   /**
-   * A scan for orphans that is under way holds locks of the others, who would rightly wait for
+   * A running orphan scan holds locks that the other mounts need, so they would wait for
    * them. The next one comes while the device is away.
    */
   private async betweenScans(n: ClusterNode): Promise<void> {
@@ -110,22 +110,22 @@ class Storage extends Trial<Loss> {
     if (!isLost && this.fencing.callsFor(rid).length > 0) this.problem(`${what}: it was fenced`);
   }
 
-  /** Synced files; of a device that hangs nobody gets back a lock that is read under. */
+  /** Synced files. A read from a hung device keeps its lock, which then cannot be revoked. */
   private readable(n: ClusterNode, mode: Mode): string[] {
     const { own } = this.load(n);
     return [...this.promised.synced].filter((f) => mode !== 'hang' || f.startsWith(`${own}/`));
   }
 
-  /** It says what it waits for. */
+  /** Checks that the node reports its wait. */
   private async seen(n: ClusterNode, what: string): Promise<void> {
     const logged = n.logText().length;
     await until(async () => (await n.waits()).some((w) => /device|commit|member|request/.test(w)),
-      `${what}: scoutfs cluster says that it waits`);
+      `${what}: scoutfs cluster reports the wait`);
     await until(() => / (warn|error) /.test(n.logText().slice(logged)),
-      `${what}: the log says that it waits`);
+      `${what}: the wait is logged`);
   }
 
-  /** Its load goes on, unless it was told EIO. */
+  /** The node's load continues, unless it got EIO. */
   private async revive(n: ClusterNode, what: string): Promise<void> {
     const sinceMs = Date.now();
     const load = this.load(n);
@@ -141,7 +141,7 @@ class Storage extends Trial<Loss> {
 
 interface Answered { file: string; fault: string }
 
-/** A program on the host that is cut off: reads what was synced, then changes something. */
+/** A process on the host without storage: reads synced files, then makes a change. */
 class Caller {
   private readonly child;
   private readonly faults: string[] = [];
@@ -170,19 +170,19 @@ class Caller {
   }
 }
 
-/** The program: tells of answers that are neither right nor an error that may be. */
+/** The body of that process: reports results that are neither correct nor an allowed error. */
 function callAll(mnt: string, own: string, files: readonly string[]): void {
-  const tell = (file: string, fault: string): void => {
+  const reportFault = (file: string, fault: string): void => {
     process.send?.({ file, fault } satisfies Answered);
   };
   const attempt = (file: string, call: () => string): void => {
     try {
       const fault = call();
-      if (fault !== '') tell(file, fault);
+      if (fault !== '') reportFault(file, fault);
     } catch (e) {
       const code = (e as NodeJS.ErrnoException).code ?? '';
       // its own node may have removed it meanwhile
-      if (!ERRORS.includes(code) && code !== 'ENOENT') tell(file, String(e));
+      if (!ERRORS.includes(code) && code !== 'ENOENT') reportFault(file, String(e));
     }
   };
   for (const f of files) {
@@ -194,9 +194,9 @@ function callAll(mnt: string, own: string, files: readonly string[]): void {
   });
 }
 
-/** Cuts hosts off from their storage, one after the other. @param told hears of everything */
+/** Fails the storage of one host after the other. @param report gets each note and problem */
 export async function loseStorage(losses: readonly Loss[],
-  told: (note: string) => void = () => undefined): Promise<TrialResult> {
+  report: (note: string) => void = () => undefined): Promise<TrialResult> {
   return onHosts(async ({ dir, net, atEnd }) => {
     const cluster = await ClusterMounts.make('storage',
       { members: net.hosts.length, options: OPTIONS, hosts: net.hosts });
@@ -215,7 +215,7 @@ export async function loseStorage(losses: readonly Loss[],
     await cluster.mountAll();
     const fencing = await Fencing.start(join(dir, 'fencing'), net.hosts);
     atEnd(() => { fencing.end(); });
-    const storage = new Storage(cluster, fencing, devices, told);
+    const storage = new Storage(cluster, fencing, devices, report);
     atEnd(() => storage.end());
     await storage.runAll(losses);
     return storage;

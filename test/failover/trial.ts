@@ -15,11 +15,11 @@ const HOSTS = 3;
 
 export interface TrialResult {
   problems: readonly string[];
-  /** What is worth being told: times. */
+  /** Measured times, for the test output. */
   notes: readonly string[];
 }
 
-/** `L` is what a loss is. */
+/** `L` describes one fault. */
 export abstract class Trial<L> implements TrialResult {
   readonly problems: string[] = [];
   readonly notes: string[] = [];
@@ -27,7 +27,7 @@ export abstract class Trial<L> implements TrialResult {
   protected readonly loads: Load[];
 
   constructor(protected readonly cluster: ClusterMounts,
-    private readonly told: (note: string) => void) {
+    private readonly report: (note: string) => void) {
     this.loads = cluster.nodes.map((n) => new Load(n.mnt, this.promised));
   }
 
@@ -45,7 +45,7 @@ export abstract class Trial<L> implements TrialResult {
     for (const f of await this.cluster.check()) this.problem(`check: ${f}`);
   }
 
-  /** Whatever has happened, nothing of it stays. */
+  /** Kills the workloads, for teardown. */
   async end(): Promise<void> {
     await Promise.all(this.loads.map((l) => l.kill()));
   }
@@ -61,12 +61,12 @@ export abstract class Trial<L> implements TrialResult {
 
   protected problem(text: string): void {
     this.problems.push(text);
-    this.told(text);
+    this.report(text);
   }
 
   protected note(text: string): void {
     this.notes.push(text);
-    this.told(text);
+    this.report(text);
   }
 
   protected load(n: ClusterNode): Load {
@@ -82,17 +82,17 @@ export abstract class Trial<L> implements TrialResult {
   }
 }
 
-/** What a trial is given to put its cluster together. */
-export interface Ground {
+/** The resources from which a trial builds its cluster. */
+export interface TrialHosts {
   readonly dir: string;
   /** Three hosts with networks of their own. */
   readonly net: NetHosts;
-  /** Takes something down at the end, last come first. */
+  /** Registers a teardown function. They run in reverse order. */
   readonly atEnd: (end: () => unknown) => void;
 }
 
 /** Runs one trial on hosts of its own. */
-export async function onHosts(run: (g: Ground) => Promise<TrialResult>): Promise<TrialResult> {
+export async function onHosts(run: (g: TrialHosts) => Promise<TrialResult>): Promise<TrialResult> {
   const { dir, remove } = tempDir('scoutfs-netns');
   const ends: (() => unknown)[] = [remove];
   try {
@@ -106,7 +106,7 @@ export async function onHosts(run: (g: Ground) => Promise<TrialResult>): Promise
 
 /** Runs the trial when its file is the program; each argument is a loss. */
 export function trialProgram<L>(url: string, lossOf: (word: string) => L,
-  lose: (losses: readonly L[], told: (note: string) => void) => Promise<TrialResult>): void {
+  lose: (losses: readonly L[], report: (note: string) => void) => Promise<TrialResult>): void {
   ifProgram(url, async () => {
     const r = await lose(process.argv.slice(2).map(lossOf), (note) => { console.log(note); });
     console.log(`${r.problems.length} problems`);

@@ -23,7 +23,7 @@ const MEMBERS = 3;
 
 const skip = skipWithoutFuse() || skipWithoutCommit(RELEASE);
 
-t.test(`from ${RELEASE}`, { skip }, async (t) => {
+t.test(`upgrade from ${RELEASE}`, { skip }, async (t) => {
   const program = await buildRelease(RELEASE);
   const { dir, remove } = tempDir('scoutfs-upgrade-run');
   const hosts = Array.from({ length: MEMBERS + 1 }, (_, nr): Host =>
@@ -81,7 +81,7 @@ t.test(`from ${RELEASE}`, { skip }, async (t) => {
   t.ok(promised.synced.size >= lines.length, `${promised.synced.size} synced files`);
   for (const n of nodes) t.strictSame(promised.broken(n.mnt), [], `node ${n.nr} reads them all`);
   await cluster.umountAll();
-  t.strictSame(cluster.complaints(), [], 'no errors in the logs');
+  t.strictSame(cluster.loggedErrors(), [], 'no errors in the logs');
   t.strictSame(nodes.flatMap((n) => n.logText().match(/^.*\bfenc.*$/gm) ?? []), [], 'no fencing');
   t.strictSame(await cluster.check(), [], 'the volume is consistent');
 });

@@ -33,7 +33,7 @@ t.test('read, write, seek', { skip: missing ?? false }, async (t) => {
   t.equal((await daemon.state()).unexpected, 0);
 });
 
-t.test('the end of all files', { skip: missing ?? false }, async (t) => {
+t.test('I/O at the maximum file size', { skip: missing ?? false }, async (t) => {
   const daemon = await mountMemfs();
   t.teardown(() => daemon.stop());
   const f = join(daemon.dir, 'f');
@@ -52,7 +52,7 @@ t.test('the end of all files', { skip: missing ?? false }, async (t) => {
   t.equal((await daemon.state()).unexpected, 0);
 });
 
-t.test('appending behind what the kernel knows', { skip: missing ?? false }, async (t) => {
+t.test('an append past the size cached in the kernel', { skip: missing ?? false }, async (t) => {
   const daemon = await mountMemfs();
   t.teardown(() => daemon.stop());
   const f = join(daemon.dir, 'f');
@@ -64,5 +64,5 @@ t.test('appending behind what the kernel knows', { skip: missing ?? false }, asy
   fs.closeSync(fd);
   t.equal(sizeOf(f), FAR + 13n);
   t.equal(await ops('pread', f, 'cached', String(FAR)), 'one.two.three');
-  t.ok(((await daemon.state()).drain['stores'] ?? 0) > 0, 'the kernel was told the size first');
+  t.ok(((await daemon.state()).drain['stores'] ?? 0) > 0, 'the size was sent to the kernel first');
 });

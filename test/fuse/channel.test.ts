@@ -134,10 +134,10 @@ t.test('INIT', async (t) => {
   t.strictSame(sim.session.fallBacks(), []);
 });
 
-t.test('kernels that cannot serve a mount are refused by name', async (t) => {
+t.test('unsupported kernels are rejected with the reason', async (t) => {
   const old = simulate();
   init(old.device, 30);
-  t.equal(old.device.answer().error, EOPNOTSUPP, 'nobody is left waiting');
+  t.equal(old.device.answer().error, EOPNOTSUPP, 'no request is left waiting');
   await t.rejects(old.session.agreed(), { code: 'KERNEL_REFUSED',
     message: /\(Linux .+\) cannot serve a mount: it supports FUSE 7\.30; scoutfs needs 7\.33/ });
 
@@ -187,7 +187,7 @@ t.test('a kernel of 2021: a short INIT, no INC_EPOCH, no PRUNE', async (t) => {
   t.equal(session.inodes, 1);
 });
 
-t.test('requests that do not add up', async (t) => {
+t.test('malformed requests', async (t) => {
   const { device, log, ops } = await started();
   const good = requestBytes(OP.GETATTR, 10, 1, body(0, 0, 0n));
   device.raw(good.slice(0, good.length - 1));
@@ -200,7 +200,7 @@ t.test('requests that do not add up', async (t) => {
   t.equal(device.answer().error, -22, 'a name without NUL');
   device.request(OP.WRITE, 16, 1,
     Buffer.concat([body(0n, 0n, 4096, 0, 0n, 0, 0), Buffer.alloc(9)]));
-  t.equal(device.answer().error, -22, 'a WRITE shorter than it says');
+  t.equal(device.answer().error, -22, 'a WRITE shorter than its size field');
   device.request(OP.MKDIR, 18, 1, body(0o755, 0, 'd'), body(24, 32, 1, 7));
   t.equal(device.answer().error, EIO, 'an extension longer than the request');
   device.request(OP.BATCH_FORGET, 20, 0, body(1000, 0, 5n, 1n));
@@ -215,7 +215,7 @@ t.test('requests that do not add up', async (t) => {
   t.equal(ops.open, 0, 'every operation ended');
 });
 
-t.test('who asks', async (t) => {
+t.test('the credentials of the caller reach the file system', async (t) => {
   const calls: { uid: number; gid: number; pid: number; suppGid: number }[] = [];
   class Spy extends MemFs {
     override mkdir(...args: Parameters<MemFs['mkdir']>): void {
@@ -232,7 +232,7 @@ t.test('who asks', async (t) => {
     { uid: 1000, gid: 100, pid: 4242, suppGid: 777 }]);
 });
 
-t.test('who is killed does not wait for a device', async (t) => {
+t.test('a killed caller does not wait for device I/O', async (t) => {
   let written = (): void => undefined;
   const slow = new MemFs();
   Object.assign(slow, { fsync: () => new Promise<void>((done) => { written = done; }) });
@@ -244,14 +244,15 @@ t.test('who is killed does not wait for a device', async (t) => {
   state.dying = true;
   await sleep(2 * POLL_MS);
   const { unique, error } = device.answer();
-  t.strictSame([unique, error, ops.open], [10, EINTR, 1], 'answered, while the work goes on');
+  t.strictSame([unique, error, ops.open], [10, EINTR, 1],
+    'the reply is sent while the work continues');
   written();
   await tick();
-  t.strictSame([device.replies, ops.open], [[], 0], 'nobody is told of its end');
+  t.strictSame([device.replies, ops.open], [[], 0], 'its completion sends no second reply');
   t.equal(session.counters.interrupted, 1);
 });
 
-t.test('waiting', async (t) => {
+t.test('parked requests and signals', async (t) => {
   let waits: { done: () => void; failed: (e: unknown) => void }[] = [];
   let ready = false;
   let abandoned = 0;
@@ -297,7 +298,8 @@ t.test('waiting', async (t) => {
   device.request(OP.LISTXATTR, 30, 1, body(0, 0));
   device.request(OP.INTERRUPT, 31, 0, body(30n));
   await sleep(POLL_MS);
-  t.strictSame(device.replies, [], 'a steady wait goes on although the caller is killed');
+  t.strictSame(device.replies, [],
+    'an uninterruptible wait continues although the caller is killed');
   await sleep(2 * POLL_MS);
   t.equal(device.answer().body.readUInt32LE(0), 3, 'to its end');
   state.dying = false;
@@ -343,7 +345,7 @@ t.test('waiting', async (t) => {
   t.strictSame(device.replies, []);
 });
 
-t.test('replies nobody takes', async (t) => {
+t.test('replies that the kernel rejects', async (t) => {
   const evicted: number[] = [];
   class Evict extends MemFs {
     override evict(ino: number): void {
@@ -409,7 +411,7 @@ t.test('node ids are swapped inode numbers', async (t) => {
   t.equal(nodeOf(device.answer().body, 0), ino);
 });
 
-t.test('references', async (t) => {
+t.test('node reference counts', async (t) => {
   const { device, session } = await started();
   mkdir(device, 10, 'd');
   const ino = nodeOf(device.answer().body, 0);
@@ -427,7 +429,7 @@ t.test('references', async (t) => {
   t.ok(session.isOpen(1), 'the root stays');
 });
 
-t.test('draining', async (t) => {
+t.test('a drain invalidates the kernel caches', async (t) => {
   const { device, session, fatal, ops } = await started();
   mkdir(device, 10, 'd');
   device.answer();
@@ -484,7 +486,7 @@ t.test('draining', async (t) => {
   t.match(fatal[0], /INVAL_INODE failed with errno 12/, 'caches that stay are the end');
 });
 
-t.test('packing a directory', (t) => {
+t.test('encoding directory entries', (t) => {
   const bytes = new Uint8Array(4096);
   const view = new DataView(bytes.buffer);
   const packer = new DirPacker(bytes, view);
@@ -512,7 +514,7 @@ t.test('packing a directory', (t) => {
   t.end();
 });
 
-t.test('ranges and numbers', (t) => {
+t.test('page ranges and large numbers', (t) => {
   t.strictSame(pagesOf(5000, 1), { start: 4096, end: 8192 });
   t.strictSame(pagesOf(0, 4096), { start: 0, end: 4096 });
   t.strictSame(pagesOf(2n ** 53n + 4097n, 1), { start: 2 ** 53 + 4096, end: 2 ** 53 + 8192 });
@@ -531,7 +533,7 @@ t.test('ranges and numbers', (t) => {
   t.end();
 });
 
-t.test('a drain that begins when a killed size change lets go does not run it again', async (t) => {
+t.test('a drain that starts when a killed truncate unlocks does not run it again', async (t) => {
   const { device, session, vfs, ops, state } = await started();
   let runs = 0;
   vfs.setattr = () => {

@@ -40,7 +40,7 @@ interface Request {
   done: () => void;
 }
 
-/** One lock: who holds it how, and who wants it. */
+/** One lock: its holders, their modes, and its waiters. */
 class Lock {
   readonly held: Held[] = [0, 1].map(() =>
     ({ mode: MODE_NULL, users: 0, draining: false, idle: null }));
@@ -127,7 +127,7 @@ class TestOp {
       return 0;
     }
     if (held.mode < mode || (held.draining && !this.holds.has(held))) {
-      // whatever the order is, nobody waits while holding
+      // in any lock order, no operation waits while it holds a lock
       this.letGo();
       throw new Wait(lock.request(this.node, mode));
     }

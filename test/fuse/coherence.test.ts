@@ -136,7 +136,7 @@ const LOOPS: Record<string, Loop> = {
 
 t.setTimeout(2 * LIMIT_MS);
 
-t.test('two mounts stay exact', { skip: missing ?? false, timeout: LIMIT_MS }, async (t) => {
+t.test('two mounts stay coherent', { skip: missing ?? false, timeout: LIMIT_MS }, async (t) => {
   const cluster = await startCluster();
   t.teardown(() => cluster.stop());
   const end = Date.now() + RUN_MS;
@@ -162,10 +162,10 @@ t.test('two mounts stay exact', { skip: missing ?? false, timeout: LIMIT_MS }, a
   t.ok(moved.every((m) => m > 20), `locks moved ${moved.join(' and ')} times`);
   t.ok(Object.values(rounds).every((n) => n >= ROUNDS_MIN), `rounds: ${JSON.stringify(rounds)}`);
   t.ok(report.drains.every((d) => (d['epochs'] ?? 0) > 0 && (d['attrs'] ?? 0) > 0
-    && (d['pages'] ?? 0) > 0), 'names, attributes and pages were taken back');
+    && (d['pages'] ?? 0) > 0), 'dentries, attributes and pages were invalidated');
 });
 
-t.test('stores to shared mappings are seen on the other mount',
+t.test('writes through mmap are visible on the other mount',
   { skip: missing ?? (opsHelper() === null ? 'no C compiler' : false) }, async (t) => {
     const cluster = await startCluster();
     t.teardown(() => cluster.stop());

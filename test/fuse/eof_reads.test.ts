@@ -21,7 +21,7 @@ async function served() {
   };
   const { device, vfs, ino, send, lastUnique, loseLock, appendDirectly } =
     await simSession({ probe: look });
-  /** @returns what tells the length of the answer so much later, its error, or that it waits */
+  /** @returns a function that advances time and gives the reply's length, its error or 'waits' */
   const ask = (opcode: number, ...parts: Parameters<typeof body>) => {
     const answer = send(TID, opcode, ino, ...parts);
     return async (afterMs = 0) => {
@@ -44,16 +44,16 @@ async function served() {
   };
 }
 
-t.test('the kernel is not looked at when its size is known', async (t) => {
+t.test('the size in the kernel is not probed when it is known', async (t) => {
   const f = await served();
   t.equal(await f.read()(), 100);
   f.cut(0n);
   await f.write(0n, 10)();
-  t.equal(await f.read()(), 10, 'a write says that the truncation before it is over');
+  t.equal(await f.read()(), 10, 'a write implies that the earlier truncate is complete');
   t.equal(f.kernel.looks, 0);
 });
 
-t.test('a READ waits until the kernel knows that the file was cut', async (t) => {
+t.test('a READ waits until the kernel has seen a truncate', async (t) => {
   const f = await served();
   f.cut(10n);
   const read = f.read();
@@ -67,7 +67,7 @@ t.test('a READ waits until the kernel knows that the file was cut', async (t) =>
   t.equal(f.kernel.looks, looks, 'what was seen is kept');
 });
 
-t.test('but not for ever', async (t) => {
+t.test('the wait of a READ for a truncate has a time limit', async (t) => {
   for (const [size, limitMs] of [[100n, 2100], [null, 1]] as const) {
     const f = await served();
     f.kernel.size = size;
@@ -76,7 +76,7 @@ t.test('but not for ever', async (t) => {
   }
 });
 
-t.test('a file that is cut while its device is read', async (t) => {
+t.test('a file is truncated during a device read', async (t) => {
   const f = await served();
   const now = f.vfs.read.bind(f.vfs);
   const later = (...args: Parameters<typeof now>) => Promise.resolve().then(() => now(...args));
@@ -88,7 +88,7 @@ t.test('a file that is cut while its device is read', async (t) => {
   t.equal(await read(100), 10);
 });
 
-t.test('an append that the kernel meant for behind the end will raise its size', async (t) => {
+t.test('a READ waits after an append that the kernel placed past EOF', async (t) => {
   const f = await served();
   f.write(500n, 10, O_APPEND);
   const read = f.read();
@@ -99,7 +99,7 @@ t.test('an append that the kernel meant for behind the end will raise its size',
   t.equal(await read(100), 110);
 });
 
-t.test('a padded page goes before the size grows over it', async (t) => {
+t.test('a zero-padded page is invalidated before the file grows over it', async (t) => {
   const f = await served();
   f.read();
   await f.write(50n, 10, O_APPEND)();

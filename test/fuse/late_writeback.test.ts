@@ -105,7 +105,7 @@ class OldKernel {
   }
 }
 
-t.test('no write is undone by a copy that comes late', async (t) => {
+t.test('late writeback never overwrites newer write(2) data', async (t) => {
   let late = 0;
   for (let seed = 1; seed <= SEEDS; seed++) {
     const below = seeded(seed);

@@ -34,7 +34,7 @@ t.test('mount points that cannot be used', { skip: missing ?? false }, async (t)
   await t.rejects(unmountFuse(other.dir), { code: 'UMOUNT_FAILED' });
 });
 
-t.test('a dead daemon\'s mount is cleared away', { skip: missing ?? false }, async (t) => {
+t.test('the stale mount of a dead daemon is removed', { skip: missing ?? false }, async (t) => {
   const daemon = await mountMemfs({ guarded: true });
   t.teardown(() => daemon.stop());
   fs.writeFileSync(join(daemon.dir, 'f'), 'x');
@@ -54,7 +54,7 @@ t.test('a dead daemon\'s mount is cleared away', { skip: missing ?? false }, asy
   t.equal(mounts.length, 1, 'not on top of the old one');
 });
 
-t.test('a connection that is gone is no failure to who ends it', { skip: missing ?? false },
+t.test('aborting a connection that is already gone succeeds', { skip: missing ?? false },
   (t) => {
     // In a mount namespace of its own: the kernel's control files are not mounted at first.
     const module = join(repoDir, 'dist', 'host', 'env', 'fuse', 'mount.js');
@@ -67,7 +67,7 @@ t.test('a connection that is gone is no failure to who ends it', { skip: missing
     t.end();
   });
 
-t.test('umount ends the daemon', { skip: missing ?? false }, async (t) => {
+t.test('umount stops the daemon', { skip: missing ?? false }, async (t) => {
   const daemon = await mountMemfs();
   t.teardown(() => daemon.stop());
   fs.writeFileSync(join(daemon.dir, 'f'), 'x');
@@ -76,7 +76,7 @@ t.test('umount ends the daemon', { skip: missing ?? false }, async (t) => {
   t.equal(daemon.ended, 'unmounted');
 });
 
-t.test('umount -l serves open files on', { skip: missing ?? false }, async (t) => {
+t.test('open files keep working after umount -l', { skip: missing ?? false }, async (t) => {
   for (const plain of [false, true]) {
     const daemon = await mountMemfs({ plain });
     t.teardown(() => daemon.stop());
@@ -95,7 +95,7 @@ t.test('umount -l serves open files on', { skip: missing ?? false }, async (t) =
   }
 });
 
-t.test('abort fails everybody and ends the daemon', { skip: missing ?? false }, async (t) => {
+t.test('abort fails all requests and stops the daemon', { skip: missing ?? false }, async (t) => {
   const daemon = await mountMemfs({ guarded: true });
   t.teardown(() => daemon.stop());
   await daemon.call('hold', { op: 'mkdir' });

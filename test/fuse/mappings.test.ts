@@ -87,7 +87,7 @@ function mapped(name: string, fn: (t: Test, m: Mapped) => Promise<void>): void {
   });
 }
 
-mapped('a page made dirty while a write is on its way', async (tt, m) => {
+mapped('a page is dirtied while a WRITE is in flight', async (tt, m) => {
   await m.during(fs.constants.O_WRONLY, 'WROTE', 100, () => { m.poke(200, 'mapped'); });
   tt.equal(m.seen(100, 5), 'WROTE', 'the mapping sees the write');
   tt.equal(m.stored(100, 5), 'WROTE', 'which was not lost');
@@ -95,7 +95,7 @@ mapped('a page made dirty while a write is on its way', async (tt, m) => {
   tt.ok(((await m.daemon.state()).drain['cleans'] ?? 0) > 0);
 });
 
-mapped('a page only read while a write is on its way, and made dirty later', async (tt, m) => {
+mapped('a page is read while a WRITE is in flight, and dirtied later', async (tt, m) => {
   await m.during(BUFFERED ? fs.constants.O_WRONLY : fs.constants.O_RDWR, 'WROTE', 3 * PAGE - 2, () => {
     tt.equal(m.seen(2 * PAGE, 1), 'a');
     tt.equal(m.seen(3 * PAGE, 1), 'a');
@@ -119,21 +119,21 @@ mapped('pages that were read before the file was open for writing', async (tt, m
   again.end();
 });
 
-mapped('an append beside a dirty last page', async (tt, m) => {
+mapped('an append while the last page is dirty', async (tt, m) => {
   await m.during(fs.constants.O_WRONLY | fs.constants.O_APPEND, 'END', null, () => {
     m.poke(LEN - 6, 'mapped');
   });
   tt.equal(m.stored(LEN - 6, 9), 'mappedEND');
 });
 
-mapped('pages here and there are as good as all of them', async (tt, m) => {
+mapped('a WRITE over scattered dirty pages', async (tt, m) => {
   await m.during(fs.constants.O_WRONLY, 'W'.repeat(LEN), 0, () => {
     for (let nr = 0; nr < PAGES; nr += 3) m.poke(nr * PAGE, 'x');
   });
   tt.equal(m.stored(0, LEN), 'W'.repeat(LEN), 'the write was later');
 });
 
-mapped('without a mapping nothing is asked of the kernel', async (tt, m) => {
+mapped('without mmap, no writeback is requested from the kernel', async (tt, m) => {
   m.end();
   const before = (await m.daemon.state()).drain['cleans'] ?? 0;
   const fd = c.ok(c.open(m.path, c.O.RDWR));

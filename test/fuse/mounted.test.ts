@@ -177,7 +177,7 @@ t.test('system calls that Node lacks', { skip: noCc ?? false }, async (t) => {
   t.equal(state.unexpected, 0);
 });
 
-t.test('offsets in a listing', { skip: noCc ?? false }, async (t) => {
+t.test('readdir offsets', { skip: noCc ?? false }, async (t) => {
   const daemon = await mountMemfs();
   t.teardown(() => daemon.stop());
   const dir = join(daemon.dir, 'd');

@@ -37,7 +37,7 @@ async function served() {
     dropped: () => device.notifications.splice(0).filter((n) => n.code === NOTIFY.INVAL_INODE)
       .map(({ message }) => [24, 32].map((at) => Number(message.readBigInt64LE(at))))
       .filter(([offset]) => offset !== -1),
-    /** Starts a drain. @returns a function that advances the clock and says whether it ended */
+    /** Starts a drain. @returns a function that advances the clock and returns whether it ended */
     drain: (...from: Parameters<typeof s.loseLock>) => {
       let ended = false;
       void s.loseLock(...from).then(() => { ended = true; });

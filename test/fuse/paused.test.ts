@@ -12,7 +12,7 @@ import { SimDevice } from './simdevice.js';
 
 const HOUR_MS = 3_600_000;
 
-t.test('a notification that is blocked for an hour ends nothing', async (t) => {
+t.test('a notification that blocks for an hour does not abort the mount', async (t) => {
   const clock = new SimClock();
   const device = new SimDevice();
   const nodes = new NodeTable(() => undefined);
@@ -30,7 +30,7 @@ t.test('a notification that is blocked for an hour ends nothing', async (t) => {
   await clock.advance(HOUR_MS);
   t.strictSame([drained, fatal], [false, []]);
   t.match(log, [/pages of inode 5 after 30 s/]);
-  t.equal(log.length, 1, 'said once');
+  t.equal(log.length, 1, 'logged once');
   back();
   await clock.until(draining, 1000);
   t.equal(drained, true);

@@ -87,7 +87,7 @@ t.test('requests per system call', { skip: missing ?? false }, async (t) => {
 
   fs.mkdirSync(p('m0'));
   await changes('mkdir', 'G, L, MKDIR', () => { fs.mkdirSync(p('m1')); });
-  await changes('unlink, name cached', 'F, G, UNLINK', () => { fs.unlinkSync(p('c1')); });
+  await changes('unlink, dentry cached', 'F, G, UNLINK', () => { fs.unlinkSync(p('c1')); });
   stat(daemon.dir)();
   await costs('rename to a new name', 'L, RENAME', () => { fs.renameSync(p('c2'), p('r2')); });
   await changes('link', 'G, L, LINK', () => { fs.linkSync(p('r2'), p('l2')); });

@@ -32,7 +32,7 @@ interface Command {
   bytes?: number[];
 }
 
-/** Two kinds of operation, to be told apart by the holds. */
+/** Two kinds of operation, which the holds distinguish. */
 const usualOp = Object.freeze({ kind: 'usual', lockInode: () => 0 }) as unknown as Op;
 const drainOp = Object.freeze({ kind: 'during drain', lockInode: () => 0 }) as unknown as Op;
 

@@ -104,7 +104,7 @@ t.test('replies, changes and O_RDWR opens wait for a STORE', async (t) => {
   }
 });
 
-t.test('READs, writeback and read-only opens do not', async (t) => {
+t.test('READs, writeback and read-only opens do not wait for a STORE', async (t) => {
   const f = await grown();
   await f.stat(B)();
   t.strictSame([await f.read(C)(), await f.write(0, 5n, 0, WRITE_CACHE)(), await f.open(C, 0)()],
@@ -229,7 +229,7 @@ t.test('no STORE is sent until a local truncate has returned', async (t) => {
   }
 });
 
-t.test('a truncate overtakes a STORE that may wait for it, whose page then goes', async (t) => {
+t.test('a truncate overtakes a STORE that may wait for it, whose page is dropped', async (t) => {
   const f = await grown();
   f.open(A, O_RDWR);
   const [stat, truncate] = [f.stat(B), f.truncate(C, 20n)];

@@ -34,7 +34,7 @@ async function parked(daemon: Daemon, count: number): Promise<void> {
     SHORT_WAIT_MS);
 }
 
-t.test('a parked request stops nobody else', { skip: missing ?? false }, async (t) => {
+t.test('a parked request does not block other requests', { skip: missing ?? false }, async (t) => {
   const daemon = await mountMemfs({ guarded: true });
   t.teardown(() => daemon.stop());
   const p = (name: string): string => join(daemon.dir, name);
@@ -67,7 +67,7 @@ t.test('a parked write keeps its data', { skip: missing ?? false }, async (t) =>
   for (const i of [0, 1, 2, 3]) t.ok(fs.readFileSync(p(`f${i}`), 'utf8') === data(i), `file ${i}`);
 });
 
-t.test('a signal does not end a wait, killing does', { skip: noCc ?? false }, async (t) => {
+t.test('only a fatal signal interrupts a wait', { skip: noCc ?? false }, async (t) => {
   const daemon = await mountMemfs({ guarded: true });
   t.teardown(() => daemon.stop());
   fs.mkdirSync(join(daemon.dir, 'other'));
@@ -76,20 +76,20 @@ t.test('a signal does not end a wait, killing does', { skip: noCc ?? false }, as
   // its alarm comes after 200 ms
   await sleep(500);
   t.equal((await daemon.state()).interrupted, 0);
-  // in another directory: the kernel lets nobody else into one that is being changed
+  // in another directory: the kernel locks a directory while it is being changed
   const killed = spawn('mkdir', [join(daemon.dir, 'other', 'e')]);
   await sleep(300);
   killed.kill('SIGTERM');
   const [, signal] = await once(killed, 'exit') as [number | null, string | null];
-  t.equal(signal, 'SIGTERM', 'who is killed goes at once');
+  t.equal(signal, 'SIGTERM', 'a killed caller exits at once');
   t.equal((await daemon.state()).interrupted, 1);
   await daemon.call('release', { op: 'mkdir' });
-  t.equal(await signalled, '', 'who was only signalled gets what was asked for');
+  t.equal(await signalled, '', 'a caller with a non-fatal signal gets its result');
   t.strictSame(fs.readdirSync(daemon.dir).sort(), ['d', 'other']);
   t.strictSame(fs.readdirSync(join(daemon.dir, 'other')), [], 'that of the killed did not run');
 });
 
-t.test('an exception is answered EIO and the mount stays', { skip: missing ?? false },
+t.test('an exception returns EIO, and the mount keeps working', { skip: missing ?? false },
   async (t) => {
     const daemon = await mountMemfs({ guarded: true });
     t.teardown(() => daemon.stop());
@@ -135,7 +135,7 @@ t.test('a notification blocked by a request in flight does not stop the daemon',
     t.equal(await notified, 0);
   });
 
-t.test('a drain takes back names and attributes', { skip: missing ?? false }, async (t) => {
+t.test('a drain invalidates dentries and attributes', { skip: missing ?? false }, async (t) => {
   const daemon = await mountMemfs();
   t.teardown(() => daemon.stop());
   const p = (name: string): string => join(daemon.dir, name);
@@ -163,7 +163,7 @@ t.test('a drain takes back names and attributes', { skip: missing ?? false }, as
   t.equal((await daemon.state()).drain['epochs'], 2, 'no epoch without a name given out');
 });
 
-t.test('a renamed name belongs to its new directory', { skip: missing ?? false }, async (t) => {
+t.test('a renamed dentry belongs to its new directory', { skip: missing ?? false }, async (t) => {
   const daemon = await mountMemfs();
   t.teardown(() => daemon.stop());
   const p = (name: string): string => join(daemon.dir, name);
@@ -284,7 +284,7 @@ t.test('a read inside a notification in flight runs at once', { skip: noCc ?? fa
     t.equal(await end(), 'dirty');
   });
 
-t.test('appends go to the true size and raise the kernel\'s', { skip: missing ?? false },
+t.test('appends go to the real EOF and update the size in the kernel', { skip: missing ?? false },
   async (t) => {
     const daemon = await mountMemfs();
     t.teardown(() => daemon.stop());
@@ -299,7 +299,7 @@ t.test('appends go to the true size and raise the kernel\'s', { skip: missing ??
     fs.closeSync(fd);
   });
 
-t.test('prune makes the kernel forget', { skip: missing ?? false }, async (t) => {
+t.test('prune evicts inodes from the kernel', { skip: missing ?? false }, async (t) => {
   const daemon = await mountMemfs();
   t.teardown(() => daemon.stop());
   for (let i = 0; i < 50; i++) fs.writeFileSync(join(daemon.dir, `f${i}`), '');
@@ -312,7 +312,7 @@ t.test('prune makes the kernel forget', { skip: missing ?? false }, async (t) =>
   fs.closeSync(fd);
 });
 
-t.test('no more inodes are kept than the limit', { skip: missing ?? false }, async (t) => {
+t.test('the number of cached inodes is limited', { skip: missing ?? false }, async (t) => {
   const limit = 1000;
   const daemon = await mountMemfs({ inodesMax: limit });
   t.teardown(() => daemon.stop());

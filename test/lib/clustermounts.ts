@@ -38,9 +38,9 @@ const LOG_TAIL_LINES = 30;
 const ROTATE_TRIES = 100;
 const MERGE_TOUCH_MS = 200;
 
-/** A machine of a node: where its commands run. */
+/** The host on which a node's commands run. */
 export interface Host {
-  /** Words before every command, `nsenter --net=...`; empty for this machine. */
+  /** Prefix of every command, such as `nsenter --net=...`; empty for this machine. */
   prefix: readonly string[];
   /** Address of its quorum slot. */
   addr: string;
@@ -73,9 +73,9 @@ export interface CommandOptions {
 export class ClusterNode {
   readonly mnt: string;
   readonly log: string;
-  /** How its host sees the devices, if not as the cluster's images. */
+  /** Device paths on its host, if they differ from the cluster's images. */
   devices: { meta: string; data: string } | null = null;
-  /** Mount commands that have not ended: a daemon of theirs may still come. */
+  /** Number of running mount commands, each of which may still start a daemon. */
   mounting = 0;
   /** Port of its quorum slot; 0 for a plain client. */
   port = 0;
@@ -93,16 +93,17 @@ export class ClusterNode {
     return join(this.mnt, ...names);
   }
 
-  /** Runs the command on this node's host. */
+  /** Runs `scoutfs` on this node's host. */
   async scoutfs(...args: string[]): Promise<Result> {
     return runCommand(this.host, args);
   }
 
-  /** Starts the command on this node's host and leaves it to the caller. */
+  /** Starts `scoutfs` in the background on this node's host. The caller must stop it. */
   start(args: readonly string[], options: CommandOptions = {}): Background {
     return new Background(startCommand(this.host, args, options));
   }
 
+  /** Like `scoutfs`, but throws if the command fails. @returns its output */
   async must(...args: string[]): Promise<string> {
     const r = await this.scoutfs(...args);
     if (r.status !== 0) {
@@ -112,7 +113,7 @@ export class ClusterNode {
     return r.out;
   }
 
-  /** Words of its mount command. */
+  /** Arguments of its mount command. */
   mountArgs(options = ''): string[] {
     const { options: common } = this.cluster;
     const { meta, data } = this.devices ?? this.cluster;
@@ -121,7 +122,7 @@ export class ClusterNode {
     return ['mount', '--log', this.log, '-o', all.join(','), data, this.mnt];
   }
 
-  /** Resolves when it serves. */
+  /** Resolves when the mount is usable. */
   async mount(options = ''): Promise<void> {
     this.mounting += 1;
     try {
@@ -131,12 +132,12 @@ export class ClusterNode {
     }
   }
 
-  /** Resolves when its daemon has said farewell and ended. */
+  /** Resolves when its daemon has left the cluster and exited. */
   async umount(): Promise<void> {
     const { pid } = this;
     await promisify(execFile)('bash', umountArgs(this.mnt));
-    // A test beside this one may have copied all mounts into a namespace of its own for a moment.
-    await until(() => !isRunning(pid), `node ${this.nr}: its daemon has ended`);
+    // A concurrent test may briefly hold a copy of the mount in its own mount namespace.
+    await until(() => !isRunning(pid), `node ${this.nr}: its daemon has exited`);
   }
 
   async remount(options = ''): Promise<void> {
@@ -144,7 +145,7 @@ export class ClusterNode {
     await this.mount(options);
   }
 
-  /** Records in the run directory of mounts at this mount point, and whether they live. */
+  /** The run directory's records for this mount point, including those of dead daemons. */
   private records(): { ident: string; pid: number; alive: boolean; rid: string }[] {
     const dir = join(this.host.runDir, '.mounts');
     return namesIn(dir).flatMap((ident) => {
@@ -156,7 +157,7 @@ export class ClusterNode {
     });
   }
 
-  /** The live daemon's process, 0 when there is none. */
+  /** The pid of the running daemon, 0 when there is none. */
   get pid(): number {
     return this.records().find((r) => r.alive)?.pid ?? 0;
   }
@@ -174,7 +175,7 @@ export class ClusterNode {
     return textOf(join(this.host.runDir, '.mounts', ident, 'rid')).trim();
   }
 
-  /** What `scoutfs cluster` on its host says that is waited for: kind and text. */
+  /** The waits that `scoutfs cluster` reports on its host, each as kind and text. */
   async waits(): Promise<string[]> {
     const { clusters } = JSON.parse(await this.must('cluster', '--json')) as
       { clusters: Cluster[] };
@@ -186,7 +187,7 @@ export class ClusterNode {
     return join(this.host.runDir, this.ident, ...names);
   }
 
-  /** Text of a file of its control tree, '' when it is not there (any more). */
+  /** Text of a file of its control tree, '' if it cannot be read. */
   show(...names: string[]): string {
     return textOf(this.control(...names));
   }
@@ -199,7 +200,7 @@ export class ClusterNode {
     return this.pid !== 0 && this.show('quorum', 'is_leader').trim() === '1';
   }
 
-  /** SIGKILL: a process that dies. Resolves when its threads are gone. */
+  /** Simulates a crash with SIGKILL. Resolves when all threads have exited. */
   async kill(): Promise<void> {
     const { pid } = this;
     if (pid === 0) return;
@@ -208,13 +209,13 @@ export class ClusterNode {
       .length === 0, `node ${this.nr} is gone`);
   }
 
-  /** SIGSTOP: a host that hangs. */
+  /** Simulates a hung host with SIGSTOP. */
   stop(): void {
     this.signal('SIGSTOP');
   }
 
-  /** SIGCONT. */
-  cont(): void {
+  /** Resumes a stopped daemon. */
+  resume(): void {
     this.signal('SIGCONT');
   }
 
@@ -274,7 +275,7 @@ export class ClusterMounts {
     return cluster;
   }
 
-  /** As make, and all nodes mounted. */
+  /** Like `make`, and mounts all nodes. */
   static async start(name: string, shape: ClusterShape): Promise<ClusterMounts> {
     const cluster = await ClusterMounts.make(name, shape);
     try {
@@ -310,19 +311,19 @@ export class ClusterMounts {
     return n;
   }
 
-  /** Runs the command on this machine. */
+  /** Runs `scoutfs` on this machine. @returns its output @throws if it fails */
   async must(...args: string[]): Promise<string> {
     const r = await runCommand({ prefix: [], addr: '', runDir: this.run }, args);
     if (r.status !== 0) throw new Error(`scoutfs ${args.join(' ')}: ${r.status}: ${r.err}${r.out}`);
     return r.out;
   }
 
-  /** Mounts all nodes at once: no member serves before most of them are there. */
+  /** Mounts all nodes concurrently: no mount completes without a quorum. */
   async mountAll(options = ''): Promise<void> {
     await Promise.all(this.nodes.filter((n) => n.pid === 0).map((n) => n.mount(options)));
   }
 
-  /** Unmounts all nodes at once: the last members go together only. */
+  /** Unmounts all nodes concurrently: the last members can only leave together. */
   async umountAll(): Promise<void> {
     await Promise.all(this.nodes.filter((n) => n.pid !== 0).map((n) => n.umount()));
   }
@@ -338,12 +339,12 @@ export class ClusterMounts {
     }
   }
 
-  /** The node that leads, once there is one that is not `but`. */
-  async newLeader(but: ClusterNode | null = null): Promise<ClusterNode> {
+  /** Waits for a leader other than `except`. */
+  async newLeader(except: ClusterNode | null = null): Promise<ClusterNode> {
     const found = (): ClusterNode | undefined =>
-      this.nodes.find((n) => n !== but && n.slot !== null && n.isLeader);
+      this.nodes.find((n) => n !== except && n.slot !== null && n.isLeader);
     await until(() => found() !== undefined, 'there is a leader');
-    return found() ?? this.newLeader(but);
+    return found() ?? this.newLeader(except);
   }
 
   /**
@@ -367,7 +368,7 @@ export class ClusterMounts {
   }
 
   /**
-   * Has all log trees merged, which otherwise waits until they are large. Resolves when that
+   * Forces a merge of all log trees, which otherwise waits until they are large. Resolves when that
    * is done; leaves a file of each mounted node in `dir`, which has to exist.
    */
   async merge(dir = '.'): Promise<void> {
@@ -381,7 +382,7 @@ export class ClusterMounts {
         fs.writeFileSync(leader.control('debug', 'trigger', 'log_merge_force_finalize_ours'), '1');
         armedAtTimeouts = timeouts;
       }
-      // a mount that begins a transaction comes by
+      // The server checks the trigger when a mount opens a transaction.
       this.touchAll(dir);
       await sleep(MERGE_TOUCH_MS);
       return leader.counter('log_merge_complete') > merges;
@@ -398,7 +399,7 @@ export class ClusterMounts {
     }
   }
 
-  /** The checker's findings, one line each; empty for a sound volume. */
+  /** The checker's findings, one line each; empty for a consistent volume. */
   async check(): Promise<string[]> {
     return (await this.checkReport()).findings.map((f) => `${f.id}: ${f.message}`);
   }
@@ -410,8 +411,8 @@ export class ClusterMounts {
     return JSON.parse(r.out) as CheckReport;
   }
 
-  /** Lines of the logs that a healthy cluster does not write. */
-  complaints(): string[] {
+  /** The error and fatal lines in the logs of all nodes. */
+  loggedErrors(): string[] {
     return this.nodes.flatMap((n) => n.logText().split('\n')
       .filter((l) => / (error|fatal) /.test(l)).map((l) => `node ${n.nr}: ${l}`));
   }
@@ -422,7 +423,7 @@ export class ClusterMounts {
       this.killAll();
       return this.nodes.every((n) => n.pid === 0 && n.mounting === 0);
     }, 'all daemons are gone').catch(() => undefined);
-    // What the last one mounted while it was being killed.
+    // A daemon may have mounted something while it was being killed.
     this.killAll();
     this.remove();
     for (const s of SIGNALS) process.off(s, this.onSignal);
@@ -435,13 +436,13 @@ export class ClusterMounts {
       sendSignal(pid, 'SIGKILL');
       sendSignal(pid, 'SIGCONT');
     }
-    // In the mount table, not below the mount: there may be nobody to answer.
+    // Use the mount table: access to a mount without a daemon could block.
     for (const dir of new Set([this.dir, ...this.nodes.map((n) => n.host.runDir)])) {
       for (const mnt of mountsBelow(dir)) spawnSync('umount', ['-i', '-l', mnt]);
     }
   }
 
-  /** A test that is ended from outside leaves no daemons behind. */
+  /** A test that is killed by a signal leaves no daemons behind. */
   private readonly onSignal = (signal: NodeJS.Signals): void => {
     this.killAll();
     this.remove();
@@ -490,7 +491,7 @@ function textOf(path: string): string {
   }
 }
 
-/** Of a running process, to tell it from a later one with its number. */
+/** The start time of a running process, which detects pid reuse. */
 function startTime(pid: number): string | null {
   const stat = textOf(`/proc/${pid}/stat`);
   const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');

@@ -27,20 +27,20 @@ import { ERRNO, asScoutfsError } from '../../host/observe/errors.js';
 
 export type Mode = 'well' | 'fail' | 'hang' | 'slow';
 
-/** What the process is told, and says. */
-interface Told { file: number; mode: Mode }
-interface Says { ready?: boolean; hit?: number }
+/** Messages to and from the server process. */
+interface ModeChange { file: number; mode: Mode }
+interface ServerEvent { ready?: boolean; hit?: number }
 
 /** The devices of one host. */
 export class FaultyDevices {
-  /** Requests that got EIO, or no answer. */
+  /** Requests that got EIO, or no reply. */
   hits = 0;
   private acknowledge: (() => void) | null = null;
 
   private constructor(private readonly dir: string, private readonly files: readonly string[],
     private readonly child: ChildProcess) {}
 
-  /** @param images by the names that they get in `dir`, a mount point that is made */
+  /** @param images image paths by their file name in `dir`, a mount point that is created */
   static async start(dir: string, images: Readonly<Record<string, string>>):
   Promise<FaultyDevices> {
     fs.mkdirSync(dir, { recursive: true });
@@ -48,13 +48,13 @@ export class FaultyDevices {
       { env: { ...process.env, NODE_OPTIONS: '' }, execArgv: [] });
     const devices = new FaultyDevices(dir, Object.keys(images), child);
     await new Promise<void>((resolve, reject) => {
-      child.on('message', (m: Says) => {
+      child.on('message', (m: ServerEvent) => {
         if (m.ready === true) resolve();
         devices.hits += m.hit ?? 0;
         if (m.hit === undefined) devices.acknowledge?.();
       });
       child.once('exit', (status) => {
-        reject(new Error(`faulty devices at ${dir} ended with ${status}`));
+        reject(new Error(`faulty devices at ${dir} exited with ${status}`));
       });
     });
     return devices;
@@ -64,14 +64,14 @@ export class FaultyDevices {
     return join(this.dir, name);
   }
 
-  /** Resolves when it is in effect. */
+  /** Resolves when the mode is in effect. */
   async set(name: string, mode: Mode): Promise<void> {
     const done = new Promise<void>((resolve) => { this.acknowledge = resolve; });
-    this.child.send({ file: this.files.indexOf(name), mode } satisfies Told);
+    this.child.send({ file: this.files.indexOf(name), mode } satisfies ModeChange);
     await done;
   }
 
-  /** Ends it; whoever still has the devices open gets errors. */
+  /** Stops the server. Processes that still have the devices open get errors. */
   async end(): Promise<void> {
     await unmountFuse(this.dir, true).catch(() => undefined);
     this.child.kill('SIGKILL');
@@ -98,7 +98,7 @@ class Server {
   private readonly modes: Mode[];
   private readonly fds: number[];
   private readonly held = new Map<number, Held>();
-  /** When the slow disk has done what it was given. */
+  /** When the slow disk will have completed its queued writes. */
   private freeMs = 0;
   private readonly pages = Buffer.alloc(MAX_IO_BYTES);
 
@@ -108,7 +108,7 @@ class Server {
     this.fds = paths.map((p) => fs.openSync(p, 'r+'));
   }
 
-  setMode({ file, mode }: Told): void {
+  setMode({ file, mode }: ModeChange): void {
     this.modes[file] = mode;
     if (mode === 'hang') return;
     const held = [...this.held.values()];
@@ -135,12 +135,12 @@ class Server {
       case OP.READ: case OP.WRITE: case OP.FSYNC:
         this.access(opcode, unique, node, slot, at);
         return;
-      case OP.FLUSH: case OP.RELEASE: this.answer(unique, 0, 0); return;
-      default: this.answer(unique, ERRNO.ENOSYS, 0);
+      case OP.FLUSH: case OP.RELEASE: this.reply(unique, 0, 0); return;
+      default: this.reply(unique, ERRNO.ENOSYS, 0);
     }
   }
 
-  /** Whoever is killed while its request hangs must be let go. */
+  /** Fails a hung request, so that its killed caller can exit. */
   private interrupt(unique: number): void {
     const held = this.held.get(unique);
     this.held.delete(unique);
@@ -154,7 +154,7 @@ class Server {
     const bytes = opcode === OP.WRITE
       ? Buffer.from(slot.bytes.subarray(at + 40, at + 40 + lenBytes)) : null;
     const serve = (): void => {
-      if (this.modes[file] === 'fail') this.answer(unique, ERRNO.EIO, 0);
+      if (this.modes[file] === 'fail') this.reply(unique, ERRNO.EIO, 0);
       else this.transfer(opcode, unique, this.fds[file] ?? -1, offset, lenBytes, bytes);
     };
     if (this.modes[file] === 'slow' && bytes !== null) {
@@ -162,13 +162,13 @@ class Server {
       setTimeout(serve, this.freeMs - Date.now());
       return;
     }
-    if (this.modes[file] !== 'well') process.send?.({ hit: 1 } satisfies Says);
+    if (this.modes[file] !== 'well') process.send?.({ hit: 1 } satisfies ServerEvent);
     if (this.modes[file] !== 'hang') {
       serve();
       return;
     }
     this.held.set(unique, { pid: view.getUint32(REQUEST_OFF + PID_AT, true), serve,
-      refuse: () => { this.answer(unique, ERRNO.EINTR, 0); } });
+      refuse: () => { this.reply(unique, ERRNO.EINTR, 0); } });
   }
 
   private transfer(opcode: number, unique: number, fd: number, offset: number, lenBytes: number,
@@ -176,18 +176,18 @@ class Server {
     try {
       if (opcode === OP.FSYNC) {
         fs.fdatasyncSync(fd);
-        this.answer(unique, 0, 0);
+        this.reply(unique, 0, 0);
       } else if (bytes !== null) {
         const view = this.body();
         view.setUint32(OUT_HEADER_BYTES, fs.writeSync(fd, bytes, 0, lenBytes, offset), true);
-        this.answer(unique, 0, 8);
+        this.reply(unique, 0, 8);
       } else {
         const n = fs.readSync(fd, this.pages, 0, lenBytes, offset);
         this.header(unique, 0, n);
         this.device.replyData(this.pages.subarray(0, n));
       }
     } catch (e) {
-      this.answer(unique, asScoutfsError(e).errnoNr, 0);
+      this.reply(unique, asScoutfsError(e).errnoNr, 0);
     }
   }
 
@@ -203,14 +203,14 @@ class Server {
     view.setUint32(o + 20, MAX_IO_BYTES, true);
     view.setUint32(o + 24, 1, true);
     view.setUint16(o + 28, MAX_IO_BYTES / 4096, true);
-    this.answer(unique, 0, INIT_OUT_BYTES);
+    this.reply(unique, 0, INIT_OUT_BYTES);
   }
 
   private lookup(unique: number, slot: Slot, at: number): void {
     const end = slot.bytes.indexOf(0, at);
     const file = this.names.indexOf(Buffer.from(slot.bytes.subarray(at, end)).toString());
     if (file < 0) {
-      this.answer(unique, ERRNO.ENOENT, 0);
+      this.reply(unique, ERRNO.ENOENT, 0);
       return;
     }
     const view = this.body();
@@ -218,14 +218,14 @@ class Server {
     putU64(view, OUT_HEADER_BYTES + 16, FOREVER_SEC);
     putU64(view, OUT_HEADER_BYTES + 24, FOREVER_SEC);
     this.putAttr(view, OUT_HEADER_BYTES + 40, FIRST_FILE + file);
-    this.answer(unique, 0, ENTRY_OUT_BYTES);
+    this.reply(unique, 0, ENTRY_OUT_BYTES);
   }
 
   private getattr(unique: number, node: number): void {
     const view = this.body();
     putU64(view, OUT_HEADER_BYTES, FOREVER_SEC);
     this.putAttr(view, OUT_HEADER_BYTES + 16, node);
-    this.answer(unique, 0, ATTR_OUT_BYTES);
+    this.reply(unique, 0, ATTR_OUT_BYTES);
   }
 
   private putAttr(view: DataView, o: number, node: number): void {
@@ -240,10 +240,10 @@ class Server {
   private open(unique: number): void {
     const view = this.body();
     view.setUint32(OUT_HEADER_BYTES + 8, FOPEN_DIRECT_IO, true);
-    this.answer(unique, 0, OPEN_OUT_BYTES);
+    this.reply(unique, 0, OPEN_OUT_BYTES);
   }
 
-  /** The reply's memory, zeroed as far as fixed structures go. */
+  /** The reply buffer, zeroed up to the size of the largest fixed structure. */
   private body(): DataView {
     this.device.replyBytes.fill(0, 0, OUT_HEADER_BYTES + ENTRY_OUT_BYTES);
     return this.device.replyView;
@@ -256,7 +256,7 @@ class Server {
     putU64(view, 8, unique);
   }
 
-  private answer(unique: number, errno: number, bodyBytes: number): void {
+  private reply(unique: number, errno: number, bodyBytes: number): void {
     this.header(unique, errno, bodyBytes);
     this.device.reply(OUT_HEADER_BYTES + bodyBytes);
   }
@@ -268,13 +268,13 @@ async function main(dir: string, images: Record<string, string>): Promise<void> 
   const server = new Server(device, Object.keys(images), Object.values(images));
   device.start({ request: (slot) => { server.request(slot); }, served: () => undefined,
     idle: () => false, doIdleWork: () => false, end: () => { process.exit(0); } });
-  process.on('message', (m: Told) => {
+  process.on('message', (m: ModeChange) => {
     server.setMode(m);
-    process.send?.({} satisfies Says);
+    process.send?.({} satisfies ServerEvent);
   });
-  // The test has ended without putting it away.
+  // The test has exited without calling `end`.
   process.on('disconnect', () => { void unmountFuse(dir, true).catch(() => undefined); });
-  process.send?.({ ready: true } satisfies Says);
+  process.send?.({ ready: true } satisfies ServerEvent);
 }
 
 if (process.argv[1] === fileURLToPath(import.meta.url) && process.send !== undefined) {

@@ -25,17 +25,17 @@ const DELAY_SEC = 0.2;
 export interface FenceCall {
   /** Number of the host whose `scoutfs fenced` made it. */
   by: number;
-  /** The words of the configuration. */
+  /** The arguments from the configuration. */
   args: readonly string[];
   rid: string;
   addr: string;
-  /** What it did; null while it is at work. */
+  /** The outcome; null while the call is running. */
   done: 'killed' | 'gone' | null;
 }
 
 /**
- * $1 is the file it writes to, $2 has a line `address run-directory` for each host. A process
- * is known by its number and start time; a zombie without other threads writes no more.
+ * $1 is the call log, $2 has a line `address run-directory` for each host. A process
+ * is identified by its pid and start time; a zombie without other threads cannot write.
  */
 const POWER_SWITCH = `#!/bin/sh
 calls=$1 hosts=$2
@@ -68,7 +68,7 @@ export class Fencing {
   private constructor(private readonly callsPath: string,
     private readonly daemons: readonly Background[]) {}
 
-  /** Starts the daemon of every host. @param dir gets script, configurations and notes */
+  /** Starts the daemon of every host. @param dir gets the script, configurations and call log */
   static async start(dir: string, hosts: readonly Host[], switchDelaySec = 0): Promise<Fencing> {
     fs.mkdirSync(dir, { recursive: true });
     const file = (name: string, text: string, mode = 0o644): string => {
@@ -110,30 +110,30 @@ export class Fencing {
     return this.calls.filter((c) => c.rid === rid);
   }
 
-  /** What the daemons have complained of. */
-  get complaints(): string[] {
+  /** The lines that the daemons wrote to standard error. */
+  get loggedErrors(): string[] {
     return this.daemons.flatMap((d) => d.err.split('\n').filter((l) => l !== ''));
   }
 
-  /** What the daemon of a host has said. */
-  said(host: number): string {
+  /** The standard output of a host's daemon. */
+  output(host: number): string {
     return this.daemons[host]?.out ?? '';
   }
 
-  /** Ends the daemons as an administrator does. @returns their exit statuses */
+  /** Stops the daemons with SIGTERM. @returns their exit statuses */
   async stop(): Promise<(number | null)[]> {
     for (const d of this.daemons) d.child.kill('SIGTERM');
     return Promise.all(this.daemons.map((d) => d.ended));
   }
 
-  /** At the end of a test, whatever has happened. */
+  /** Kills the daemons, for teardown. */
   end(): void {
     for (const d of this.daemons) d.child.kill('SIGKILL');
   }
 }
 
 function startDaemon(host: Host, config: string): Background {
-  // It ends with this process, however that ends.
+  // The daemon is killed when this process exits for any reason.
   const words = ['--pdeathsig', 'KILL', ...host.prefix, process.execPath,
     programPath('scoutfs-fenced'), '-c', config];
   return new Background(spawn('setpriv', words, { stdio: ['ignore', 'pipe', 'pipe'],

@@ -21,7 +21,7 @@ export interface BmcOptions {
   address?: string;
   /** UDP. */
   port: number;
-  /** Words before the command, to enter a network namespace. */
+  /** A command prefix, to enter a network namespace. */
   prefix?: readonly string[];
   /** A shell command that has finished before the controller reports that the power is off. */
   onPowerOff?: string;

@@ -115,8 +115,8 @@ export class Machine {
     fs.mkdirSync(this.group);
     const [enter = '', ...netns] = this.net.hosts[this.nr]?.prefix ?? [];
     execFileSync(enter, [...netns, 'nft', 'flush', 'ruleset']);
-    this.net.join(this.nr);
-    // It loses power when this process ends, however that happens.
+    this.net.reconnect(this.nr);
+    // It loses power when this process exits for any reason.
     const init = new Background(spawn('setpriv', ['--pdeathsig', 'KILL', 'sh', '-c',
       'echo $$ >"$0/cgroup.procs"; exec "$@"', this.group, enter, ...netns, 'unshare', '--pid',
       '--fork', '--kill-child', '--mount', '--cgroup', '--ipc', '--uts', '--propagation', 'private',
@@ -163,7 +163,7 @@ export function makeMachines(dir: string, devices: string, net: NetHosts): Machi
   fs.mkdirSync(dir);
   execFileSync('mount', ['-t', 'tmpfs', 'none', dir]);
   const machines = net.hosts.map((_, nr) => new Machine(dir, devices, net, nr));
-  // Before the handlers of `net`, which end this process.
+  // Before the handlers of `net`, which terminate this process.
   for (const event of ['SIGTERM', 'SIGINT', 'SIGHUP', 'exit']) {
     process.prependOnceListener(event as NodeJS.Signals, () => { endMachines(dir, machines); });
   }

@@ -27,7 +27,7 @@ export function skipWithoutFuse(): false | string {
   return existsSync('/dev/fuse') ? false : 'no /dev/fuse';
 }
 
-/** Whether this is scripts/nightly: tests run in their long form. */
+/** Whether this is scripts/nightly: tests run their longer variants. */
 export function nightly(): boolean {
   return process.env['SCOUTFS_NIGHTLY'] === '1';
 }
@@ -112,7 +112,7 @@ export class Rig {
     return { ...process.env, SCOUTFS_RUN_DIR: this.run };
   }
 
-  /** Runs the command. */
+  /** Runs `scoutfs`. */
   scoutfs(...args: string[]): Result {
     // Without env, the test runner would load itself into the command and its daemon.
     const words = ['NODE_OPTIONS=', process.execPath, this.program, ...args];
@@ -123,7 +123,7 @@ export class Rig {
     return { status: r.status ?? -1, out: r.stdout, err: r.stderr };
   }
 
-  /** As scoutfs, but a failure is an error with what it said. */
+  /** Like `scoutfs`, but throws if the command fails. @returns its output */
   must(...args: string[]): string {
     const r = this.scoutfs(...args);
     if (r.status !== 0) throw new Error(`scoutfs ${args.join(' ')}: ${r.status}: ${r.err}${r.out}`);
@@ -154,8 +154,8 @@ export class Rig {
   }
 
   /**
-   * Returns when the daemon has ended, though others may copy all mounts for a moment. By
-   * umount(8) alone, which costs less than our command; that has tests of its own.
+   * Returns when the daemon has exited, which a copy of the mount in another namespace can delay.
+   * Uses plain umount(8), which is faster than `scoutfs umount`; that has its own tests.
    */
   umount(): void {
     const pid = this.daemonPid;
@@ -165,7 +165,7 @@ export class Rig {
     }
   }
 
-  /** Where the daemons' records are. */
+  /** The directory of the daemons' records. */
   private get records(): string {
     return join(this.run, '.mounts');
   }
@@ -182,7 +182,7 @@ export class Rig {
     return join(this.run, ident);
   }
 
-  /** Process of the live daemon, 0 when there is none. */
+  /** The pid of the running daemon, 0 when there is none. */
   get daemonPid(): number {
     for (const ident of this.idents) {
       try {
@@ -190,25 +190,25 @@ export class Rig {
           readFileSync(join(this.records, ident, 'pid'), 'utf8').trim().split(' ');
         if (daemonRuns({ pid: Number(pid), startTime })) return Number(pid);
       } catch {
-        // the mount has gone meanwhile
+        // the record was removed concurrently
       }
     }
     return 0;
   }
 
-  /** What requests have cost so far (host/cli/daemon_main.ts, SIGUSR2). */
+  /** The daemon's debug counters (host/cli/daemon_main.ts, SIGUSR2). */
   counters(): DaemonCounters {
-    const before = this.dumped()?.nr ?? 0;
+    const before = this.readCounters()?.nr ?? 0;
     process.kill(this.daemonPid, 'SIGUSR2');
     for (let waitedMs = 0; waitedMs < COUNTERS_WAIT_MS; waitedMs += 2) {
-      const now = this.dumped();
+      const now = this.readCounters();
       if (now !== null && now.nr > before) return now;
       sleepMs(2);
     }
     throw new Error('the daemon wrote no counters');
   }
 
-  private dumped(): DaemonCounters | null {
+  private readCounters(): DaemonCounters | null {
     for (const ident of this.idents) {
       const file = join(this.records, ident, 'debug_counters');
       if (existsSync(file)) return JSON.parse(readFileSync(file, 'utf8')) as DaemonCounters;
@@ -227,12 +227,12 @@ export class Rig {
     }
   }
 
-  /** The checker's findings, one line each; empty for a sound volume. */
+  /** The checker's findings, one line each; empty for a consistent volume. */
   check(): string[] {
     return this.checkReport().findings.map((f) => `${f.id}: ${f.message}`);
   }
 
-  /** Everything the checker says. */
+  /** The checker's full report. */
   checkReport(): CheckReport {
     const r = this.scoutfs('check', '--json', this.meta, this.data);
     return JSON.parse(r.out) as CheckReport;
@@ -254,7 +254,7 @@ export class Rig {
   }
 }
 
-/** Whether a process has not ended; one that has, and is still listed, has no open files. */
+/** Whether a process exists and is not a zombie, which has no open files. */
 export function isRunning(pid: number): boolean {
   return readdirSafe(`/proc/${pid}/fd`).length > 0;
 }

@@ -6,11 +6,11 @@
  *   namespace h2 ── veth ──╯
  *
  * Only the network is separate. Commands enter only the network namespace, so files, devices,
- * processes and mounts are shared. `cut` takes a host's link down, or makes a packet filter drop
- * its incoming traffic, outgoing traffic or both; `join` undoes that. Unlike a link failure, the
- * filter makes sends fail with EPERM. Without `nft` (package nftables), only link failures are
- * available. Needs root, `ip` (package iproute2) and `nsenter` (util-linux); the skip reason says
- * why namespaces cannot be created.
+ * processes and mounts are shared. `partition` takes a host's link down, or makes a packet filter
+ * drop its incoming traffic, outgoing traffic or both; `reconnect` undoes that. Unlike a link
+ * failure, the filter makes sends fail with EPERM. Without `nft` (package nftables), only link
+ * failures are available. Needs root, `ip` (package iproute2) and `nsenter` (util-linux); the skip
+ * reason says why namespaces cannot be created.
  */
 import { spawnSync } from 'node:child_process';
 import { mkdirSync } from 'node:fs';
@@ -22,8 +22,8 @@ const SIGNALS = ['SIGTERM', 'SIGINT', 'SIGHUP'] as const;
 /** Name of the packet filter's table in a host's namespace. */
 const TABLE = 'partition';
 
-/** How a host is cut off: its cable is out, or its packet filter drops. */
-export type Cut = 'cable' | 'both' | 'in' | 'out';
+/** How a host is partitioned: its link is down (`cable`), or a filter drops its packets. */
+export type Partition = 'cable' | 'both' | 'in' | 'out';
 
 /** For tap's `skip`: false when hosts can be made here, else the reason. */
 export function skipWithoutNetns(): false | string {
@@ -45,8 +45,8 @@ function ip(...words: string[]): void {
   if (r.status !== 0) throw new Error(`ip ${words.join(' ')}: ${r.stderr.trim()}`);
 }
 
-/** What a packet filter has to drop, by the hook and the name of the interface's field. */
-const DROPS: Readonly<Record<Cut, readonly (readonly [string, string])[]>> = {
+/** The drop rules of each kind of partition: the nftables hook and its interface selector. */
+const DROPS: Readonly<Record<Partition, readonly (readonly [string, string])[]>> = {
   cable: [], in: [['input', 'iifname']], out: [['output', 'oifname']],
   both: [['input', 'iifname'], ['output', 'oifname']],
 };
@@ -66,7 +66,7 @@ export class NetHosts {
   private readonly hub = `sct${process.pid}-hub`;
   /** Runs a command in the namespace of the bridge, `br0`. */
   readonly hubPrefix = ['nsenter', `--net=/run/netns/${this.hub}`];
-  /** Hosts whose packet filter drops. */
+  /** Hosts that have drop rules. */
   private readonly filtered = new Set<number>();
 
   /** @param dir has a run directory for each host */
@@ -107,8 +107,8 @@ export class NetHosts {
     }
   }
 
-  /** Cuts the host off, until `join`. The loopback interface is left alone. */
-  cut(i: number, how: Cut = 'cable'): void {
+  /** Partitions the host until `reconnect`. The loopback interface is left alone. */
+  partition(i: number, how: Partition = 'cable'): void {
     if (how === 'cable') {
       ip('-n', this.hub, 'link', 'set', `port${i}`, 'down');
       return;
@@ -120,19 +120,19 @@ export class NetHosts {
     this.filtered.add(i);
   }
 
-  join(i: number): void {
+  reconnect(i: number): void {
     ip('-n', this.hub, 'link', 'set', `port${i}`, 'up');
     if (this.filtered.delete(i)) this.nft(i, `delete table inet ${TABLE}`);
   }
 
-  /** Commands for the packet filter of a host: all of them take effect, at once, or none. */
+  /** Applies nftables commands on a host atomically. */
   private nft(i: number, ...commands: string[]): void {
     const r = spawnSync('nsenter', [`--net=/run/netns/${this.name(i)}`, 'nft', '-f', '-'],
       { encoding: 'utf8', input: commands.join('\n') });
     if (r.status !== 0) throw new Error(`nft: ${r.stderr.trim()}`);
   }
 
-  /** A test that is ended from outside leaves no namespaces behind; whoever is last ends it. */
+  /** Removes the namespaces when the test gets a signal. The last handler raises it again. */
   private readonly onSignal = (signal: NodeJS.Signals): void => {
     this.end();
     if (process.listenerCount(signal) === 0) process.kill(process.pid, signal);

@@ -45,7 +45,7 @@ export class PrivateHost {
     if (r.status !== 0) throw new Error(`no private /sbin: ${r.err}`);
   }
 
-  /** Runs a script there. */
+  /** Runs a script in the namespace. */
   sh(script: string, ...args: string[]): Result {
     const r = spawnSync('nsenter', ['-t', String(this.holderPid), '-m', 'env', 'NODE_OPTIONS=',
       'bash', '-c', script, 'bash', ...args],
@@ -53,7 +53,7 @@ export class PrivateHost {
     return { status: r.status ?? -1, out: r.stdout, err: r.stderr };
   }
 
-  /** As `sh`, but a failure is an error with what it said. */
+  /** Like `sh`, but throws if the script fails. @returns its output */
   must(script: string, ...args: string[]): string {
     const r = this.sh(script, ...args);
     if (r.status !== 0) throw new Error(`${script}: ${r.status}: ${r.err}${r.out}`);

@@ -32,11 +32,11 @@ export const ADDR = 0x7f000001;
 const GIB = 2 ** 30;
 
 /**
- * The machine's clock, with timers that keep the process. A mount that is about to connect again
- * has nothing else here that would, as a daemon has its kernel: when others take the processor for
- * long enough, a test would end while it waits.
+ * The real clock, with timers that keep the event loop alive. In a daemon, the FUSE device does
+ * that. Here a client that waits to reconnect has only its timer, so on a loaded machine the
+ * test process could exit early.
  */
-const clockThatKeeps: Clock = {
+const keepAliveClock: Clock = {
   ...realClock,
   after(delayMs, fn) {
     const timer = setTimeout(fn, delayMs);
@@ -72,7 +72,7 @@ export async function makeVolume(o: VolumeOptions = {}): Promise<Volume> {
   return { meta, data, fsid: sb.hdr.fsid };
 }
 
-/** The volume as it is now; later writes to either do not show in the other. */
+/** An independent snapshot of the volume. */
 export function copyVolume(v: Volume): Volume {
   return { meta: v.meta.copy({}), data: v.data.copy({}), fsid: v.fsid };
 }
@@ -141,7 +141,7 @@ export class FakeClient {
     this.lt = new LogTreesRec(this.core);
   }
 
-  /** Takes a transaction from the server. */
+  /** Opens a transaction on the server. */
   async get(t: TestServer): Promise<LogTrees> {
     const bytes = await partsOf(t).trees.get(this.rid);
     this.open(bytes);
@@ -193,7 +193,7 @@ export class FakeClient {
     }
   }
 
-  /** Writes the transaction's blocks and assembles what the commit request carries. */
+  /** Writes the transaction's blocks and returns the payload of the commit request. */
   async prepare(): Promise<Uint8Array> {
     const heads = this.space.finish();
     await this.space.write();
@@ -220,45 +220,45 @@ export class FakeClient {
 
 export interface TestMount {
   client: Client;
-  /** what the server asked for, in order */
-  asked: string[];
+  /** requests from the server, in order */
+  requests: string[];
   grants: Lock[];
   /** locks held, as reported in recovery */
   held: Lock[];
   openInos: bigint[];
 }
 
-/** A client over the server's network. Invalidations are answered at once. */
+/** A client over the server's network. Invalidations get an immediate reply. */
 export function connect(net: SimNet, v: AnyVolume, rid: bigint,
   o: { quorum?: boolean; clock?: Clock; at?: () => number; reportFileLocks?: () => void } = {}):
 TestMount {
-  const asked: string[] = [];
+  const requests: string[] = [];
   const grants: Lock[] = [];
   const held: Lock[] = [];
   const openInos = Array.from({ length: 16 }, () => 0n);
   const client = new Client({
-    clock: o.clock ?? clockThatKeeps, net, log: silentLog, silenceTimeoutMs: 24_000,
+    clock: o.clock ?? keepAliveClock, net, log: silentLog, silenceTimeoutMs: 24_000,
     identity: { fsid: v.fsid, fmtVers: 2, rid, quorum: o.quorum ?? false,
       fileLocks: o.reportFileLocks !== undefined },
     newServer: () => { o.reportFileLocks?.(); },
     findServer: () => Promise.resolve({ addr: ADDR, port: 4000 + (o.at?.() ?? 0) }),
     isMounted: () => isMounted(v, rid),
     handlers: {
-      syncLogTrees: () => { asked.push('sync'); },
+      syncLogTrees: () => { requests.push('sync'); },
       invalidate: (lock, answer) => {
-        asked.push(`invalidate ${lock.oldMode}->${lock.newMode}`);
+        requests.push(`invalidate ${lock.oldMode}->${lock.newMode}`);
         answer(lock);
       },
       grant: (lock) => { grants.push(lock); },
       recoverLocks: (from) => {
-        asked.push('recover');
+        requests.push('recover');
         return held.filter((l) => compareKeys(l.key, from) >= 0);
       },
       openInoMap: (args) => ({ args, bits: openInos }),
     },
   });
   client.start();
-  return { client, asked, grants, held, openInos };
+  return { client, requests, grants, held, openInos };
 }
 
 /** Whether the volume has a mounted client item for `rid`. */
@@ -294,13 +294,13 @@ export async function logTreesOf(t: TestServer): Promise<LogTrees[]> {
   });
 }
 
-/** Findings that the made-up items of these tests cause by themselves. */
-const ABOUT_ITEMS =
+/** Findings that the synthetic items of these tests cause by themselves. */
+const SYNTHETIC_FINDINGS =
   /^(CHK_(ITEM|INODE|INDEX|ORPHAN|DIRENT|SRCH_|XATTR|DATA_LOST)|SC_DIRENT|SC_INODE)/;
 
-/** Damage of the volume, apart from what made-up items are: empty when all is well. */
+/** The checker's findings, except those of synthetic items; empty for a consistent volume. */
 export async function damage(v: AnyVolume): Promise<string[]> {
   const report = await checkVolume(v.meta, v.data);
-  return report.findings.filter((f) => !ABOUT_ITEMS.test(f.id satisfies FindingId))
+  return report.findings.filter((f) => !SYNTHETIC_FINDINGS.test(f.id satisfies FindingId))
     .map((f) => `${f.id} ${f.message}`);
 }

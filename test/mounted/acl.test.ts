@@ -52,7 +52,7 @@ function facl(path: string): string {
     .map((l) => l.replace(/\s+#effective/, ' #')).join(' ');
 }
 
-void t.test('what an ACL allows', { skip }, async (tt) => {
+void t.test('access checks', { skip }, async (tt) => {
   const rig = await mounted('acl-access');
   tt.teardown(() => { rig.end(); });
   const f = join(rig.mnt, 'f');
@@ -61,17 +61,17 @@ void t.test('what an ACL allows', { skip }, async (tt) => {
   const may = (what: string, uid: number, gids: number[] = []): boolean =>
     as(uid, gids, what) === '';
   const read = `cat ${f} >/dev/null`;
-  tt.notOk(may(read, 2001), 'nobody but root and its group');
+  tt.notOk(may(read, 2001), 'only root and its group');
   sh(`setfacl -m u:2001:r ${f}`);
   tt.ok(may(read, 2001), 'a named user');
-  tt.notOk(may(`echo x >>${f}`, 2001), 'who may not write');
+  tt.notOk(may(`echo x >>${f}`, 2001), 'that user may not write');
   tt.notOk(may(read, 2002), 'another user');
   sh(`setfacl -m g:3001:rw ${f}`);
   tt.ok(may(`${read} && echo x >>${f}`, 2002, [2002, 3001]), 'a supplementary named group');
   tt.ok(may(read, 2002, [3001]), 'a primary one');
   tt.notOk(may(read, 2002, [2002, 3002]), 'another group');
   sh(`setfacl -m u:2003:- ${f}; chmod o+r ${f}`);
-  tt.notOk(may(read, 2003), 'a named user without rights does not fall back on the others');
+  tt.notOk(may(read, 2003), 'a named user without permissions does not fall back to "other"');
   tt.ok(may(read, 2004), 'as the others have');
   sh(`chmod 600 ${f}`);
   tt.equal(facl(f), 'user::rw- user:2001:r-- #:--- user:2003:--- group::r-- #:--- '
@@ -92,7 +92,7 @@ void t.test('what an ACL allows', { skip }, async (tt) => {
   sh(`setfacl -m u:2001:x ${d}`);
   tt.ok(may(`cat ${d}/sub/f >/dev/null`, 2001), 'a directory may be passed');
   tt.notOk(may(`ls ${d}`, 2001), 'but not listed');
-  tt.notOk(may(`cat ${d}/sub/f >/dev/null`, 2002), 'and by nobody else');
+  tt.notOk(may(`cat ${d}/sub/f >/dev/null`, 2002), 'and by no other user');
   sh(`chmod 750 ${rig.mnt}; setfacl -m u:2001:x ${rig.mnt}`);
   const before = rig.counters();
   for (let i = 0; i < 20; i++) tt.ok(may(`test -e ${d}`, 2001), 'the root has an ACL too');
@@ -102,7 +102,7 @@ void t.test('what an ACL allows', { skip }, async (tt) => {
   tt.strictSame(rig.check(), [], 'check is clean');
 });
 
-void t.test('who may set what', { skip }, async (tt) => {
+void t.test('permission to set ACLs, setgid, and invalid ACLs', { skip }, async (tt) => {
   const rig = await mounted('acl-set');
   tt.teardown(() => { rig.end(); });
   const p = (name: string): string => join(rig.mnt, name);
@@ -228,7 +228,7 @@ function treeOf(dir: string): string {
     + 'xargs -0 getfacl -n -p', dir);
 }
 
-void t.test('as a local file system does it, before and after a remount',
+void t.test('results match a local file system, before and after a remount',
   { skip, timeout: 1_200_000 }, async (tt) => {
     const rig = await mounted('acl-same');
     const ref = join(rig.dir, 'ref');

@@ -63,7 +63,7 @@ Result {
     p.data ?? rig.data, p.dir ?? rig.mnt);
 }
 
-void t.test('devices', { skip }, async (tt) => {
+void t.test('invalid devices', { skip }, async (tt) => {
   const rig = await makeRig(tt, 'bad-devices');
   const other = await makeRig(tt, 'bad-other');
   const empty = join(rig.dir, 'empty.img');
@@ -108,7 +108,7 @@ void t.test('devices', { skip }, async (tt) => {
   tt.strictSame(traces(rig), [], 'nothing is left');
 });
 
-void t.test('options and words', { skip }, async (tt) => {
+void t.test('invalid options and arguments', { skip }, async (tt) => {
   const rig = await makeRig(tt, 'bad-options');
   const m = `metadev_path=${rig.meta}`;
   const cases: [options: string, why: RegExp][] = [
@@ -149,7 +149,7 @@ void t.test('options and words', { skip }, async (tt) => {
 /** An address that no host has: 192.0.2.0/24 is for documentation. */
 const FOREIGN = '192.0.2.77';
 
-void t.test('devices and addresses that do not go together', { skip }, async (tt) => {
+void t.test('mismatched devices and addresses', { skip }, async (tt) => {
   const rig = await makeRig(tt, 'bad-match');
   const port = await freePort();
   rig.must('mkfs', '-A', '-f', '-V', '1', '-Q', `0,${FOREIGN},${port}`, rig.meta, rig.data);
@@ -166,7 +166,7 @@ void t.test('devices and addresses that do not go together', { skip }, async (tt
   tt.strictSame(traces(rig), [], 'nothing is left');
 });
 
-void t.test('the mount point and the address', { skip }, async (tt) => {
+void t.test('an unusable mount point or address', { skip }, async (tt) => {
   const rig = await makeRig(tt, 'bad-place');
   refused(tt, 'missing', mount(rig, { dir: join(rig.dir, 'none') }), /none: No such file/);
   refused(tt, 'not a directory', mount(rig, { dir: rig.data }), /data\.img: not a directory/);
@@ -194,10 +194,10 @@ void t.test('the mount point and the address', { skip }, async (tt) => {
   sh('echo text > file && cat file', rig.mnt);
   rig.umount();
   tt.strictSame([...traces(rig), ...traces(other)], [], 'nothing is left');
-  tt.strictSame(rig.check(), [], 'the volume is sound');
+  tt.strictSame(rig.check(), [], 'the volume is consistent');
 });
 
-void t.test('the machine', { skip }, async (tt) => {
+void t.test('missing prerequisites on the host', { skip }, async (tt) => {
   const rig = await makeRig(tt, 'bad-machine');
   fs.chmodSync(rig.dir, 0o755);
   const words = [BIN('scoutfs'), ...rig.mountArgs()];
@@ -228,7 +228,7 @@ void t.test('the machine', { skip }, async (tt) => {
   tt.strictSame(traces(rig), [], 'nothing is left');
   rig.mount();
   rig.umount();
-  tt.strictSame(rig.check(), [], 'the volume can be mounted and is sound');
+  tt.strictSame(rig.check(), [], 'the volume can be mounted and is consistent');
 });
 
 void t.test('mount.scoutfs', { skip }, async (tt) => {
@@ -274,5 +274,5 @@ void t.test('mount.scoutfs', { skip }, async (tt) => {
     tt.pass('mount -t scoutfs', { skip: `a mount helper is installed at ${HELPER}` });
   }
   tt.strictSame(traces(rig), [], 'nothing is left');
-  tt.strictSame(rig.check(), [], 'the volume is sound');
+  tt.strictSame(rig.check(), [], 'the volume is consistent');
 });

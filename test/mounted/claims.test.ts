@@ -25,7 +25,7 @@ function loop(tt: Pick<typeof t, 'teardown' | 'pass'>, ...args: string[]): strin
   return dev;
 }
 
-/** What a tool that wants a device for itself is told. */
+/** The result of an exclusive open of a device. */
 function claim(path: string): string {
   try {
     fs.closeSync(fs.openSync(path, O_RDONLY | O_EXCL));
@@ -35,7 +35,7 @@ function claim(path: string): string {
   }
 }
 
-/** Counts how often anybody could have claimed a device, until it is stopped. */
+/** Counts how often another process could have claimed a device, until it is stopped. */
 function watch(paths: readonly string[]): () => Promise<string> {
   const child = spawn(process.execPath, ['-e', `
     const fs = require('fs');
@@ -70,7 +70,7 @@ function mountPlain(rig: Rig): void {
   rig.must('mount', '--log', rig.log, '-o', `metadev_path=${rig.meta}`, rig.data, rig.mnt);
 }
 
-void t.test('block devices', { skip }, async (tt) => {
+void t.test('mounted block devices are busy', { skip }, async (tt) => {
   const rig = new Rig('claims');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs();
@@ -97,7 +97,7 @@ void t.test('block devices', { skip }, async (tt) => {
     busy('data device', volume.mnt, 'prepare-empty-data-device', m, spare);
   }
 
-  // Whoever made the claim dies; the other has it without a moment in between.
+  // The daemon that made the claim dies; the other one keeps it without a gap.
   const stop = watch([meta, data]);
   mountPlain(second);
   volume.kill();
@@ -135,7 +135,7 @@ void t.test('copies and write-protected devices', { skip }, async (tt) => {
   tt.equal(sh('cat file; echo still > more; cat more', rig.mnt), 'of the original\nstill\n');
   copy.umount();
   rig.umount();
-  tt.strictSame([rig.check(), copy.check()], [[], []], 'both are sound');
+  tt.strictSame([rig.check(), copy.check()], [[], []], 'both are consistent');
 
   // A write-protected data device can be read; a metadata device has to be written.
   const data = loop(tt, '-r', rig.data);

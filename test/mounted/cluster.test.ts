@@ -41,7 +41,7 @@ async function waitOf(node: ClusterNode | Rig, kind: string, text: RegExp): Prom
   return found;
 }
 
-void t.test('nothing to show', { skip }, async (tt) => {
+void t.test('no mounted volume, and invalid arguments', { skip }, async (tt) => {
   const rig = new Rig('cluster-none');
   tt.teardown(() => { rig.end(); });
   const none = rig.scoutfs('cluster');
@@ -52,7 +52,7 @@ void t.test('nothing to show', { skip }, async (tt) => {
   tt.match(rig.scoutfs('cluster', 'a', 'b'), { status: 2, err: /too many arguments/ });
 });
 
-void t.test('an unmount that cannot end', { skip, timeout: TIMEOUT_MS }, async (tt) => {
+void t.test('an unmount that times out', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   const rig = new Rig('cluster-umount');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs();
@@ -66,7 +66,7 @@ void t.test('an unmount that cannot end', { skip, timeout: TIMEOUT_MS }, async (
     if (rig.daemonPid !== 0) rig.scoutfs('umount', rig.mnt);
     return rig.daemonPid === 0;
   }, 'nothing is left of it');
-  tt.strictSame(rig.check(), [], 'the volume is sound');
+  tt.strictSame(rig.check(), [], 'the volume is consistent');
 });
 
 void t.test('three members', { skip, timeout: TIMEOUT_MS }, async (tt) => {
@@ -112,10 +112,10 @@ void t.test('three members', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   const leaving = follower.start(['umount', follower.mnt]);
   await waitOf(follower, 'farewell', new RegExp(`rid ${follower.rid}`));
   await until(() => /waiting: the last quorum members/.test(leaving.err),
-    'it says what it waits for');
+    'umount reports its wait');
   tt.equal((await other.scoutfs('umount', other.mnt)).status, 0, 'unmounted');
   tt.equal(await leaving.ended, 0, leaving.err);
-  tt.strictSame(await cluster.check(), [], 'the volume is sound');
+  tt.strictSame(await cluster.check(), [], 'the volume is consistent');
 });
 
 type Test = Pick<typeof t, 'equal' | 'match' | 'ok' | 'strictSame'>;
@@ -128,7 +128,7 @@ async function waitsForMount(tt: Test, leader: ClusterNode, follower: ClusterNod
   other.stop();
   const work = fs.promises.mkdir(join(follower.mnt, 'theirs', 'ours'));
   const lock = await waitOf(leader, 'lock_request', /waits_for/);
-  tt.match(lock.text, new RegExp(`rid ${follower.rid} waits_for .*${rid}`), 'who waits for whom');
+  tt.match(lock.text, new RegExp(`rid ${follower.rid} waits_for .*${rid}`), 'waiter and holder');
   tt.equal(lock.mountPoint, leader.mnt, 'the server knows');
   tt.match(await waitOf(leader, 'lock', /waiters/), { mountPoint: follower.mnt }, 'and the mount');
   const stopped = await clusterOf(leader);
@@ -140,7 +140,7 @@ async function waitsForMount(tt: Test, leader: ClusterNode, follower: ClusterNod
   await until(() => / warn .* waiting: .*lock for \d+ s/.test(follower.logText()),
     'a line in the log');
   tt.match((await leader.scoutfs('cluster')).out, /^ {2}\d+\.\ds +lock_request +/m);
-  other.cont();
+  other.resume();
   await work;
   await until(() => follower.logText().includes('no longer waiting'), 'the end in the log');
   tt.strictSame((await clusterOf(leader)).waiting.filter((w) => w.secs >= 1), [],
@@ -165,7 +165,7 @@ async function waitsForServer(tt: Test, leader: ClusterNode, follower: ClusterNo
     'the dead one is gone');
 }
 
-void t.test('a device that takes no writes', { skip, timeout: TIMEOUT_MS }, async (tt) => {
+void t.test('a device that rejects writes', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   const rig = new Rig('cluster-device');
   tt.teardown(() => { rig.end(); });
   const small = join(rig.dir, 'small');

@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import t from 'tap';
 import { Rig, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
 
-t.test('umount is offered mounted volumes', { skip: skipWithoutFuse() }, async (t) => {
+t.test('umount completes mounted volumes', { skip: skipWithoutFuse() }, async (t) => {
   const rig = new Rig('completion it\'s');
   t.teardown(() => { rig.end(); });
   await rig.mkfs();

@@ -159,7 +159,8 @@ async function effects(tt: Test, tree: Tree, rig: Rig): Promise<void> {
   const staleReads = tree.number('counters/block_cache_remove_stale');
   tree.write('debug/trigger/block_remove_stale', '1');
   rig.must('df', '-p', rig.mnt);
-  await tt.resolves(tree.grows('block_cache_remove_stale', staleReads), 'a block was dropped as stale');
+  await tt.resolves(tree.grows('block_cache_remove_stale', staleReads),
+    'a block was dropped as stale');
   tt.equal(tree.read('debug/trigger/block_remove_stale'), '0\n', 'once');
   // 60 s were set before: the pending scan would not come soon
   const scans = tree.number('counters/orphan_scan');
@@ -259,7 +260,7 @@ void t.test('control tree and commands', { skip }, async (tt) => {
   const dead = rig.control;
   rig.kill();
   tt.throws(() => fs.readFileSync(join(dead, 'rid')), { code: /^(ENOTCONN|ECONNABORTED)$/ },
-    'nobody hangs');
+    'a read fails instead of hanging');
   tt.equal(rig.idents.length, 1, 'the record of the dead mount is kept');
   rig.mount();
   tt.notOk(fs.readFileSync('/proc/mounts', 'utf8').includes(dead), 'its tree is detached');
@@ -269,5 +270,5 @@ void t.test('control tree and commands', { skip }, async (tt) => {
   rig.umount();
   tt.strictSame(fs.readdirSync(rig.run).sort(), ['.mounts'], 'nothing is left');
   tt.strictSame(rig.idents, []);
-  tt.strictSame(rig.check(), [], 'the volume is sound');
+  tt.strictSame(rig.check(), [], 'the volume is consistent');
 });

@@ -45,7 +45,7 @@ void t.test('a copy on another host of the original\'s network', how, async (tt)
     tt.match(r.err, /^scoutfs: mount: .*\/meta: is a copy .* change-quorum-config .*\n$/);
     await until(() => known().join() === original.rid, 'the server has let the copy go');
   }
-  tt.notMatch(original.logText(), /fenc/, 'and nobody had to be fenced');
+  tt.notMatch(original.logText(), /fenc/, 'and no mount had to be fenced');
 
   other.devices = null;
   await other.mount();

@@ -56,14 +56,14 @@ function overwrite(path: string, at: number, bytes: Buffer): Buffer {
   return before;
 }
 
-void t.test('a damaged leaf', { skip }, async (tt) => {
+void t.test('a corrupt leaf block', { skip }, async (tt) => {
   const rig = new Rig('damaged');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs(META_BYTES);
   rig.mount();
   for (const d of DIRS) sh(`mkdir ${d}; cd ${d}; seq -f "%040.0f-${d}" ${PER_DIR} | xargs touch`, rig.mnt);
   rig.umount();
-  tt.strictSame(rig.check(), [], 'the volume is sound');
+  tt.strictSame(rig.check(), [], 'the volume is consistent');
   const { blkno, name } = leafOf(rig, 'b');
   const at = blkno * BLOCK_BYTES + BLOCK_BYTES / 2;
   const before = overwrite(rig.meta, at, Buffer.from('damaged!'));
@@ -84,7 +84,7 @@ void t.test('a damaged leaf', { skip }, async (tt) => {
   tt.equal(errnoOf(() => fs.statSync(p('b', name))), 'EIO', 'it still cannot');
   rig.umount();
   overwrite(rig.meta, at, before);
-  tt.strictSame(rig.check(), [], 'with the block mended nothing else is wrong');
+  tt.strictSame(rig.check(), [], 'with the block repaired, nothing else is wrong');
   rig.mount();
   tt.equal(fs.readdirSync(p('b')).length, PER_DIR, 'b is listed');
   fs.statSync(p('b', name));

@@ -15,7 +15,7 @@ import { getXattr, truncate } from '../lib/posix.js';
 
 const skip = skipWithoutFuse();
 process.env['SCOUTFS_COUNT'] = '1';
-/** Requests that nobody waits for arrive a little later. */
+/** Asynchronous requests arrive a little later. */
 const SETTLE_MS = 30;
 
 /** Linux 6 asks for a directory's attributes again when it changes it, 7.3 does not. */
@@ -83,7 +83,7 @@ void t.test('requests per system call', { skip }, async (tt) => {
   costs('open, read, close, first time', 'FLUSH, O, R, READ', read);
   costs('open, read, close, cached', 'FLUSH, O, R', read);
   create(p('c0'));
-  // FLUSH: a close tells what went wrong with data that was written late
+  // FLUSH: close(2) reports errors of delayed writes
   changes('create, close', 'C, FLUSH, G, L, R', () => { create(p('c1')); });
   changes('create, write, close', 'C, FLUSH, G, L, R, WRITE', () => { create(p('c2'), 'x'); });
   const fd = fs.openSync(p('c2'), 'r+');
@@ -93,7 +93,7 @@ void t.test('requests per system call', { skip }, async (tt) => {
   fs.closeSync(fd);
   fs.mkdirSync(p('m0'));
   changes('mkdir', 'G, L, MKDIR', () => { fs.mkdirSync(p('m1')); });
-  changes('unlink, name cached', 'F, G, UNLINK', () => { fs.unlinkSync(p('c1')); });
+  changes('unlink, dentry cached', 'F, G, UNLINK', () => { fs.unlinkSync(p('c1')); });
   stat(rig.mnt)();
   costs('rename to a new name', 'L, RENAME', () => { fs.renameSync(p('c2'), p('r2')); });
   changes('link', 'G, L, LINK', () => { fs.linkSync(p('r2'), p('l2')); });
@@ -104,7 +104,7 @@ void t.test('requests per system call', { skip }, async (tt) => {
   costs('truncate', 'GETXATTR, SETATTR', () => { truncate(p('r2'), 3); });
 
   fs.mkdirSync(p('dir'));
-  // G: the C library looks at what it has opened, and reading made its access time invalid
+  // G: the C library calls fstat after the open, and reading invalidated the atime
   for (let i = 0; i < 1000; i++) create(p('dir', `name-${i}`));
   fs.readdirSync(p('dir'));
   costs('ls of 1000', /^(G, )?OPENDIR, [2-4] READDIR, RELEASEDIR$/,
@@ -169,13 +169,13 @@ function measure(rig: Rig, fn: (i: number) => void): Cost {
 const LIMITS: Record<string, { crossings: number; promises: number }> = {
   'stat': { crossings: 4, promises: 0 },
   'lookup': { crossings: 5, promises: 0 },
-  'read at the end, fstat': { crossings: 2, promises: 0 },
+  'read at EOF, fstat': { crossings: 2, promises: 0 },
   'open, close': { crossings: 5, promises: 0 },
   'readdir of 101': { crossings: 107, promises: 0 },
   'getxattr': { crossings: 5, promises: 0 },
   'create': { crossings: 21, promises: 0 },
   'unlink of one of two names': { crossings: 20, promises: 0 },
-  // deleting the inode is work behind the request: it asks the server who has it open
+  // the inode is deleted after the reply: that asks the server which mounts have it open
   'unlink of the last name': { crossings: 36, promises: 3 },
 };
 
@@ -197,7 +197,7 @@ void t.test('cached operations wait for nothing', { skip }, async (tt) => {
   const operations: Record<string, (i: number) => void> = {
     'stat': () => { fs.statSync(path); },
     'lookup': (i) => { fs.statSync(p('d', `f${i % 100}`)); },
-    'read at the end, fstat': () => {
+    'read at EOF, fstat': () => {
       fs.readSync(handle, byte, 0, 1, 0);
       fs.fstatSync(handle);
     },

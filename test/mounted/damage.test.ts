@@ -47,7 +47,7 @@ void t.test('a bad quorum block stops no member', { skip }, async (t) => {
   t.teardown(() => cluster.end());
   const leader = await cluster.newLeader();
   const [hit, healthy] = [cluster.node((leader.nr + 1) % 3), cluster.node((leader.nr + 2) % 3)];
-  // A write that is still in flight would replace the damage before anything has noticed it.
+  // A write that is still in flight would overwrite the corruption before it is detected.
   await inspect(cluster.meta, async (victim) => {
     const termOf = async (slot: number): Promise<number> => {
       const { events } = await readQuorumBlock(victim.meta, slot, victim.sb().hdr.fsid);
@@ -98,7 +98,7 @@ void t.test('doctor, scrub and the metrics report a bad leaf', { skip }, async (
   rig.umount();
 });
 
-void t.test('files outlive the record of free space', { skip }, async (t) => {
+void t.test('files survive corruption of the free space tree', { skip }, async (t) => {
   const rig = new Rig('bad-allocator');
   t.teardown(() => { rig.end(); });
   await rig.mkfs(META_BYTES);
@@ -170,7 +170,7 @@ dd if=/dev/zero of=${rig.meta} bs=4096 seek=30 count=1 conv=notrunc,fsync status
 systemctl start scoutfs-scrub 2>/dev/null; echo "bad block: $(show Result) $(show ExecMainStatus)"
 cut -d ' ' -f 1,2 /run/scoutfs/f.*/debug/corruption
 systemctl poweroff --no-block 2>/dev/null\n`);
-    const said = boot(rig.dir, {
+    const output = boot(rig.dir, {
       'srv-volume.mount': `[Mount]\nWhat=${rig.data}\nWhere=/srv/volume\nType=scoutfs\n` +
         `TimeoutSec=200\nOptions=metadev_path=${rig.meta},quorum_slot_nr=0,_netdev\n`,
       'use.service': `[Service]\nType=oneshot\nExecStart=/bin/bash ${rig.dir}/use\n`,
@@ -183,5 +183,5 @@ printf '[Service]\\nEnvironment=SCOUTFS_SCRUB_OPTIONS=--rate=64M\\n' \\
   >scoutfs-scrub.service.d/rate.conf
 `);
     t.equal(fs.readFileSync(join(rig.dir, 'seen'), 'utf8'), ['unmounted: no', 'timer: success',
-      'scrub time', 'bad block: exit-code 1', 'block 30', 'scrub time', ''].join('\n'), { said });
+      'scrub time', 'bad block: exit-code 1', 'block 30', 'scrub time', ''].join('\n'), { output });
   });

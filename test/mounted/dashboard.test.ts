@@ -52,9 +52,9 @@ void t.test('the page shows a failover', {
   for (const n of followers) n.stop();
   await leader.kill();
   const ms = await page.until(`${STATUS}.includes("${leader.mnt}: the daemon is dead")`);
-  tt.comment(`the page says so after ${Math.round(ms)} ms`);
+  tt.comment(`the page shows it after ${Math.round(ms)} ms`);
   tt.match(await page.value(PICTURE), `slot ${leader.slot} – dead`);
-  for (const n of followers) n.cont();
+  for (const n of followers) n.resume();
   const next = await cluster.newLeader(leader);
   await page.until(`${PICTURE}.includes("leader, slot ${next.slot} ")`);
   await page.until('/was fenced/.test(document.querySelector(".events").textContent)');

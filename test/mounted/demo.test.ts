@@ -24,7 +24,7 @@ function start(rig: Rig, ...args: string[]): Background {
     { env: { ...rig.env, NODE_OPTIONS: '' }, stdio: ['ignore', 'pipe', 'pipe'] }));
 }
 
-/** Mounts and processes that a demo in this folder has left. */
+/** Mounts and processes that a demo in this directory has left. */
 function left(rig: Rig): string[] {
   const mounts = fs.readFileSync('/proc/mounts', 'utf8').split('\n')
     .filter((l) => l.includes(rig.dir));
@@ -75,7 +75,7 @@ void t.test('three nodes', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   tt.equal(fs.readFileSync(join(node(1), 'file'), 'utf8'), 'hello\n', 'the same volume again');
   process.kill(pidOf(rig, node(0)), 'SIGSTOP');
   demo.child.kill('SIGTERM');
-  // What waits for the stopped one is forced when somebody insists.
+  // A second signal forces the unmounts that wait for the stopped node.
   await until(() => demo.out.includes('unmounting 3 nodes'), 'the unmounting');
   await new Promise((resolve) => { setTimeout(resolve, 1500); });
   demo.child.kill('SIGINT');
@@ -87,12 +87,12 @@ void t.test('three nodes', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   await until(() => processesOf(folder).length > 0, 'the start of a daemon');
   demo.child.kill('SIGINT');
   await demo.ended;
-  tt.strictSame(left(rig), [], 'nothing is left of a start that was given up');
+  tt.strictSame(left(rig), [], 'an aborted start leaves nothing');
   const images = ['meta.img', 'data.img'].map((n) => join(folder, n));
-  tt.equal(rig.scoutfs('check', ...images).status, 0, 'the volume is sound');
+  tt.equal(rig.scoutfs('check', ...images).status, 0, 'the volume is consistent');
 });
 
-void t.test('every node has room', { skip, timeout: LONG_MS }, async (tt) => {
+void t.test('every node has space to write', { skip, timeout: LONG_MS }, async (tt) => {
   const rig = new Rig('demo-many');
   tt.teardown(() => { rig.end(); });
   const folder = join(rig.dir, 'demo');
@@ -110,10 +110,10 @@ void t.test('every node has room', { skip, timeout: LONG_MS }, async (tt) => {
   tt.notMatch(demo.out, /cannot unmount cleanly/, 'all leave by themselves');
   tt.strictSame(left(rig), [], 'nothing is left');
   const images = ['meta.img', 'data.img'].map((n) => join(folder, n));
-  tt.equal(rig.scoutfs('check', ...images).status, 0, 'the volume is sound');
+  tt.equal(rig.scoutfs('check', ...images).status, 0, 'the volume is consistent');
 });
 
-void t.test('it ends when its only node is unmounted', { skip, timeout: TIMEOUT_MS }, async (tt) => {
+void t.test('the demo exits with its only node', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   const rig = new Rig('demo-one');
   tt.teardown(() => { rig.end(); });
   const folder = join(rig.dir, 'demo');
@@ -127,7 +127,7 @@ void t.test('it ends when its only node is unmounted', { skip, timeout: TIMEOUT_
   tt.strictSame(left(rig), []);
 });
 
-void t.test('what cannot be', { skip }, async (tt) => {
+void t.test('invalid arguments are rejected', { skip }, async (tt) => {
   const rig = new Rig('demo-bad');
   tt.teardown(() => { rig.end(); });
   const folder = join(rig.dir, 'demo');

@@ -30,7 +30,7 @@ const GIB = 1024 ** 3;
 const SRCH_LOGS = 24;
 const ORPHANS = 256;
 
-/** What was done, and which check has to say what of it. */
+/** A fault, and the finding that doctor must report for it. */
 type Row = readonly [what: string, check: string, level: 'warning' | 'trouble', says: RegExp];
 
 interface Said {
@@ -103,8 +103,8 @@ void t.test('a cluster of three', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   tt.equal(used.status, 2);
   writer.kill('SIGKILL');
   await new Promise((resolve) => { writer.once('exit', resolve); });
-  const well = await doctor(cluster.run, leader.mnt);
-  tt.strictSame([well.status, well.bad], [0, []], 'a healthy mount: nothing to say');
+  const healthy = await doctor(cluster.run, leader.mnt);
+  tt.strictSame([healthy.status, healthy.bad], [0, []], 'a healthy mount has no findings');
   // Beside this test others may let daemons die.
   const { bad: ofHost } = await doctor(cluster.run);
   tt.strictSame(ofHost.filter((f) => !f.text.startsWith('its daemon has died')), [],
@@ -133,8 +133,8 @@ void t.test('a cluster of three', { skip, timeout: TIMEOUT_MS }, async (tt) => {
     ['different timeouts', 'timeouts', 'warning', /\(10000, 5000\)|\(5000, 10000\)/],
     ['nonsense from a peer', 'peers', 'warning', /rejected 1 invalid messages/],
     ['an error in a log', 'logs', 'warning', /commit failed/],
-    ['damage in a log', 'logs', 'trouble', /BTREE_STRUCT/],
-    ['a log that nobody rotates', 'logs', 'warning', /has grown to 1\.0 GiB/],
+    ['corruption in a log', 'logs', 'trouble', /BTREE_STRUCT/],
+    ['a log that is not rotated', 'logs', 'warning', /has grown to 1\.0 GiB/],
   ]);
   tt.notOk(many.bad.some((f) => f.text.includes('2020')), 'errors of long ago are none');
   const { bad: ofOne } = await doctor(cluster.run, leader.mnt);
@@ -185,12 +185,12 @@ function reports(tt: Pick<typeof t, 'match' | 'notMatch' | 'equal'>, rig: Rig): 
   tt.match(open, /in use: .*secret plan: a\.txt open/);
   tt.match(open, rig.meta);
   tt.notMatch(shown, /secret|scoutfs-doctor|data\.img/, 'names are taken out');
-  tt.match(shown, /mounted <data device \d+> at <mount point \d+>/, 'and can be told apart');
+  tt.match(shown, /mounted <data device \d+> at <mount point \d+>/, 'and can be distinguished');
   tt.match(rig.scoutfs('report', join(rig.dir, 'open.tar.gz')),
     { status: 1, err: /^scoutfs: report: .*open\.tar\.gz: File exists\n$/ });
 }
 
-/** Hosts with networks of their own, where nobody runs scoutfs-fenced. */
+/** Hosts in separate network namespaces, none of which runs scoutfs-fenced. */
 void t.test('three hosts', { skip: skipUnlessNightly() || skipWithoutNetns(),
   timeout: TIMEOUT_MS }, async (tt) => {
   const { dir, remove } = tempDir('doctor-hosts');
@@ -207,27 +207,28 @@ void t.test('three hosts', { skip: skipUnlessNightly() || skipWithoutNetns(),
   const leader = await cluster.newLeader();
   const [follower] = cluster.nodes.filter((n) => n !== leader);
   if (follower === undefined) throw new Error('no follower');
-  const well = await ask(follower);
-  names(tt, well, [['nobody who fences', 'fence agent', 'warning', /scoutfs-fenced is not running/]]);
-  tt.equal(well.length, 1, 'nothing else');
-  net.cut(follower.nr);
+  const healthy = await ask(follower);
+  names(tt, healthy,
+    [['no fencing daemon', 'fence agent', 'warning', /scoutfs-fenced is not running/]]);
+  tt.equal(healthy.length, 1, 'nothing else');
+  net.partition(follower.nr);
   await until(async () => (await ask(follower))
     .filter((f) => f.check === 'packets' || f.text.startsWith('no heartbeat')).length === 2,
   'packets get lost');
   names(tt, await ask(follower), [
-    ['a host is cut off', 'members', 'trouble', /no heartbeat from the leader for \d+ s/],
+    ['a host is partitioned', 'members', 'trouble', /no heartbeat from the leader for \d+ s/],
     ['its packets get lost', 'packets', 'warning', /unacknowledged after \d+ retransmissions/],
   ]);
-  net.join(follower.nr);
+  net.reconnect(follower.nr);
   await until(async () => (await ask(follower)).length === 1, 'the host is back');
   await leader.kill();
   const next = await cluster.newLeader(leader);
   await until(() => /^fence /m.test(next.show('debug', 'pending')), 'a fence request');
-  names(tt, await ask(next), [['a request waits for somebody who fences', 'fencing', 'trouble',
+  names(tt, await ask(next), [['a fence request waits for a fencing daemon', 'fencing', 'trouble',
     /fence mount \w+ at 10\.77\.0\.\d has been pending for \d+ s/]]);
 });
 
-/** Writes a time that lies ahead into the quorum block of a volume that nobody uses. */
+/** Writes a future time into a quorum block of an unmounted volume. */
 function letClockRunAhead(meta: string, slot: number): void {
   const fd = fs.openSync(meta, 'r+');
   const at = (QUORUM_BLKNO + slot) * BLOCK_SM_SIZE;

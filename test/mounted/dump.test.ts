@@ -39,7 +39,7 @@ async function reload(rig: Rig, offline: boolean): Promise<void> {
   await data.close();
 }
 
-void t.test('a volume of upstream with its old data device', { skip }, async (tt) => {
+void t.test('an upstream volume with its original data device', { skip }, async (tt) => {
   const rig = new Rig('dump');
   tt.teardown(() => { rig.end(); });
   unpackFixture('small-tree', rig.dir);

@@ -47,7 +47,7 @@ function code(fn: () => void): string {
   }
 }
 
-/** Merges of log trees go on giving blocks back: full is what stays so. @returns files */
+/** Fills the device until it stays full: log merges keep freeing blocks. @returns files */
 function fillMeta(dir: string, value: Buffer, first: number): number {
   let nr = fillOnce(dir, value, first);
   for (let looks = 0; looks < STEADY_LOOKS; looks++) {
@@ -112,7 +112,7 @@ async function waitForSpace(path: string): Promise<number> {
   return performance.now() - startMs;
 }
 
-void t.test('metadata', { skip, timeout: 3_000_000 }, async (tt) => {
+void t.test('a full metadata device', { skip, timeout: 3_000_000 }, async (tt) => {
   const rig = new Rig('enospc-meta');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs(META_BYTES, 2 * GIB);
@@ -133,7 +133,7 @@ void t.test('metadata', { skip, timeout: 3_000_000 }, async (tt) => {
     tt.equal(code(() => { fs.chmodSync(p('data'), 0o600); }), 'ok', 'chmod');
     tt.equal(code(() => { fs.unlinkSync(p('full', 'f0')); }), 'ok', 'unlink');
     rig.umount();
-    tt.strictSame(rig.check(), [], 'the full volume is sound');
+    tt.strictSame(rig.check(), [], 'the full volume is consistent');
 
     rig.mount('orphan_scan_delay_ms=500');
     fs.rmSync(p('full'), { recursive: true });
@@ -144,7 +144,7 @@ void t.test('metadata', { skip, timeout: 3_000_000 }, async (tt) => {
     const left = letMergesRun(rig, empty);
     tt.comment(`round ${round}: space was back after ${Math.round(backMs)} ms; used metadata ` +
       `blocks: new ${empty.meta}, emptied ${left.meta} with ${left.logTrees} log trees`);
-    tt.strictSame(rig.check(), [], 'the emptied volume is sound');
+    tt.strictSame(rig.check(), [], 'the emptied volume is consistent');
     tt.ok(isFreeAgain(empty, left), 'metadata blocks are free again');
     tt.strictSame([left.data, left.freeData, left.inodes],
       [empty.data, empty.freeData, empty.inodes], 'data blocks and inodes as in the beginning');
@@ -164,7 +164,7 @@ function fillFile(path: string, chunk: Buffer): { bytes: number; error: string }
   }
 }
 
-void t.test('data', { skip, timeout: 3_000_000 }, async (tt) => {
+void t.test('a full data device', { skip, timeout: 3_000_000 }, async (tt) => {
   const rig = new Rig('enospc-data');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs(6 * GIB, DATA_BYTES);
@@ -202,14 +202,14 @@ void t.test('data', { skip, timeout: 3_000_000 }, async (tt) => {
       fs.closeSync(over);
     }), 'ok', 'writing over written blocks needs no space');
     rig.umount();
-    tt.strictSame(rig.check(), [], 'the full volume is sound');
+    tt.strictSame(rig.check(), [], 'the full volume is consistent');
     const full = used(rig);
     tt.ok(full.freeData < empty.freeData / 10, `${full.freeData} data blocks were left`);
 
     rig.mount('orphan_scan_delay_ms=500');
     tt.equal(code(() => { fs.truncateSync(p('f0'), MIB); }), 'ok', 'truncate');
     for (const name of fs.readdirSync(rig.mnt)) fs.rmSync(p(name));
-    // without a pause: whoever needs space waits for what is being removed
+    // without a pause: an allocation waits for pending deletions
     for (let i = 0; i < 2; i++) {
       const again = fillFile(p('again'), chunk);
       tt.equal(again.error, 'ENOSPC', 'the freed space could be written again');
@@ -220,7 +220,7 @@ void t.test('data', { skip, timeout: 3_000_000 }, async (tt) => {
     tt.equal(fs.statSync(p('again')).size, DATA_BYTES / 2, 'or reserved');
     fs.unlinkSync(p('again'));
     rig.umount();
-    tt.strictSame(rig.check(), [], 'the emptied volume is sound');
+    tt.strictSame(rig.check(), [], 'the emptied volume is consistent');
     const left = used(rig);
     tt.strictSame([left.data, left.freeData, left.inodes],
       [empty.data, empty.freeData, empty.inodes], 'every data block is free again');

@@ -43,7 +43,7 @@ void t.test('the feed and its diagnostics', { skip: skipWithoutFuse() }, async (
   await until(async () => (await doctor('change feed')).some((f) => f.text.includes(standby.rid)),
     'doctor on a mount that is not the leader names the stopped mount');
   t.notOk(await isListed('later'), 'the feed is held back');
-  standby.cont();
+  standby.resume();
   await until(() => isListed('later'), 'the feed continues');
   await until(async () => (await doctor('change feed')).length === 0, 'doctor is satisfied');
 

@@ -16,7 +16,7 @@ const skip = skipWithoutFuse();
 /** Least that may be given. */
 const HEARTBEAT = 'quorum_heartbeat_timeout_ms=2000';
 
-/** A program that writes its arguments and environment to a file, and what it is told to do. */
+/** A fence program that logs its arguments and environment to a file, then runs `action`. */
 function program(dir: string, name: string, action: string): string {
   const path = join(dir, name);
   fs.writeFileSync(path, '#!/bin/sh\n' +
@@ -31,7 +31,7 @@ function calls(dir: string): string[] {
   return fs.existsSync(path) ? fs.readFileSync(path, 'utf8').trim().split('\n') : [];
 }
 
-void t.test('a stopped leader is cut off by the program', { skip }, async (tt) => {
+void t.test('the fence program fences a stopped leader', { skip }, async (tt) => {
   const { dir, remove } = tempDir('scoutfs-fenced-hosts');
   tt.teardown(remove);
   const hosts = [1, 2].map((i) =>
@@ -44,12 +44,12 @@ void t.test('a stopped leader is cut off by the program', { skip }, async (tt) =
   tt.match(first.logText(), /warn .*two quorum slots/, 'in the log as well');
   await second.mount(HEARTBEAT);
   fs.writeFileSync(join(first.mnt, 'file'), 'text');
-  // Left open for writing: whoever looks for open devices must not look into that mount.
+  // Left open for writing: the scan for open devices must not access the stopped mount.
   const fd = fs.openSync(join(first.mnt, 'file'), 'r+');
   fs.fsyncSync(fd);
   const [pid, rid] = [first.pid, first.rid];
 
-  // It fails once: the request is in error, the server gives up, and the next one asks again.
+  // It fails once: the request is in error, the server stops, and the next server retries.
   const run = program(cluster.dir, 'cut-off',
     `[ -e ${cluster.dir}/once ] || { touch ${cluster.dir}/once; exit 7; }
 until grep -qs 1 ${second.control('fence', rid, 'progress')}; do sleep 0.05; done
@@ -73,7 +73,7 @@ exit 0`);
   await until(() => calls(cluster.dir).length >= 8, 'the second call');
   await work;
   // The local agent may see the death first: then the request is gone before the answer.
-  await until(() => daemon.out.includes(`rid ${rid}: fenced`), 'the daemon to say so');
+  await until(() => daemon.out.includes(`rid ${rid}: fenced`), 'the daemon logs success');
   const call = [`args -a 'b' c`, `rid ${rid}`, `ip ${first.host.addr}`, 'extra s p '];
   tt.strictSame(calls(cluster.dir).map((l) => l.trim()), [...call, ...call].map((l) => l.trim()),
     'arguments and environment, twice');
@@ -96,10 +96,10 @@ exit 0`);
   tt.equal(await daemon.ended, 0, 'SIGTERM ends it');
   tt.match(daemon.out, /\] stopped\n$/);
   tt.equal((await second.scoutfs('umount', second.mnt)).status, 0);
-  tt.strictSame(await cluster.check(), [], 'the volume is sound');
+  tt.strictSame(await cluster.check(), [], 'the volume is consistent');
 });
 
-void t.test('signals, configurations that cannot be used, --dry-run', async (tt) => {
+void t.test('invalid configurations and --dry-run', async (tt) => {
   const { dir, remove } = tempDir('scoutfs-fenced');
   tt.teardown(remove);
   const env: NodeJS.ProcessEnv = {
@@ -141,7 +141,7 @@ void t.test('signals, configurations that cannot be used, --dry-run', async (tt)
     { encoding: 'utf8', env }), { status: 0 }, 'by its other name');
 });
 
-void t.test('SIGHUP reads the configuration again', { skip }, async (tt) => {
+void t.test('SIGHUP reloads the configuration', { skip }, async (tt) => {
   const cluster = await ClusterMounts.make('fenced-hup', { members: 1 });
   tt.teardown(() => cluster.end());
   const node = cluster.node(0);
@@ -156,7 +156,7 @@ void t.test('SIGHUP reads the configuration again', { skip }, async (tt) => {
   await until(() => daemon.out.includes('SCOUTFS_FENCED_DELAY=3600'), 'the start');
   write('bad');
   daemon.child.kill('SIGHUP');
-  await until(() => daemon.err.includes('keeping the old'), 'the complaint');
+  await until(() => daemon.err.includes('keeping the old'), 'the error message');
   tt.match(daemon.err, /SCOUTFS_FENCED_DELAY 'bad' must be/);
   write('1800');
   daemon.child.kill('SIGHUP');

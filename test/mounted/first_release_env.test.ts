@@ -12,7 +12,7 @@ import { firstReleaseEnv } from '../release/first_env.js';
 /** This process serves the mount, so it must not block on it. */
 const run = promisify(execFile);
 
-t.test('its isAdmin decides on tagged xattrs', { skip: skipWithoutFuse() }, async (t) => {
+t.test('isAdmin controls access to tagged xattrs', { skip: skipWithoutFuse() }, async (t) => {
   const rig = new Rig('first-env');
   await rig.mkfs();
   process.env['SCOUTFS_RUN_DIR'] = rig.run;

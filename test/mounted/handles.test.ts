@@ -21,7 +21,7 @@ const RETRIES = 3000;
 const O_PATH = 0o10000000;
 const O_DIRECTORY = 0o200000;
 
-/** Makes the kernel forget every name and inode that nobody uses. */
+/** Makes the kernel drop all unused dentries and inodes. */
 function dropCaches(): void {
   fs.writeFileSync('/proc/sys/vm/drop_caches', '2');
 }
@@ -43,7 +43,7 @@ function contentsBehind(mountFd: number, handle: Handle): string | number {
   return text;
 }
 
-/** What opening a handle gives to a process that has given up being root. */
+/** The result of opening a handle in a process that has dropped root privileges. */
 function openedUnprivileged(mnt: string, handle: Handle): number {
   const program = `
     import { openSync } from 'node:fs';
@@ -137,7 +137,7 @@ void t.test('the table of ioctl.md 8', { skip }, async (tt) => {
   tt.strictSame(rig.check(), [], 'check is clean');
 });
 
-void t.test('handles and names that change', { skip }, async (tt) => {
+void t.test('file handles after rename and unlink', { skip }, async (tt) => {
   const rig = new Rig('handle-names');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs();
@@ -175,7 +175,7 @@ void t.test('handles and names that change', { skip }, async (tt) => {
   tt.equal(openHandle(root, file), ESTALE, 'none is left: the inode is not opened again');
   tt.equal(openHandle(root, handMade(stat.ino, 8)), ESTALE);
 
-  // An open file keeps the handle usable in the kernel, which then asks nobody; the open map
+  // An open file keeps the handle usable in the kernel, which then sends no lookup; the open map
   // keeps the inode from being deleted meanwhile.
   fs.writeFileSync(p('kept'), 'still here');
   const kept = handleOf(p('kept'));

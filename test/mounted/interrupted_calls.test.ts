@@ -35,7 +35,8 @@ t.test('reads of a block device survive EINTR', { skip }, async (t) => {
     '-e', 'trace=io_getevents,io_submit', '-e', 'inject=io_getevents,io_submit:error=EINTR:when=1+3'],
   { stdio: 'ignore' });
   const exited = once(strace, 'exit');
-  await until(() => /^TracerPid:\s*[1-9]/m.test(fs.readFileSync(`/proc/${rig.daemonPid}/status`, 'utf8')),
+  await until(() =>
+    /^TracerPid:\s*[1-9]/m.test(fs.readFileSync(`/proc/${rig.daemonPid}/status`, 'utf8')),
     'strace attaches');
   const copy = sh('dd if=file bs=4k iflag=direct status=none | base64', rig.mnt);
   strace.kill();

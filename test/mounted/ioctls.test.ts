@@ -55,8 +55,9 @@ function sync(mnt: string): void {
 }
 
 for (const [what, options, isAsked] of [
-  ['as upstream answers', '', (name: string) => !ORDERED.includes(name)],
-  ['as upstream answers, directories in order', IN_ORDER, (name: string) => ORDERED.includes(name)],
+  ['results match upstream', '', (name: string) => !ORDERED.includes(name)],
+  ['results match upstream, directories in order', IN_ORDER,
+    (name: string) => ORDERED.includes(name)],
 ] as const) {
   void t.test(what, { skip, timeout: TIMEOUT_MS }, async (tt) => {
     const rig = new Rig('ioctls');
@@ -73,7 +74,7 @@ for (const [what, options, isAsked] of [
   });
 }
 
-void t.test('as upstream answers, format version 1', { skip, timeout: TIMEOUT_MS }, async (tt) => {
+void t.test('results match upstream, format 1', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   const rig = new Rig('ioctls1');
   tt.teardown(() => { rig.end(); });
   rig.makeImages();
@@ -88,7 +89,7 @@ void t.test('as upstream answers, format version 1', { skip, timeout: TIMEOUT_MS
 
 const NO_SETPRIV = spawnSync('setpriv', ['-V']).status === 0 ? false : 'no setpriv';
 
-void t.test('a daemon that may not reach its callers',
+void t.test('a daemon without access to caller memory',
   { skip: skip === false ? NO_SETPRIV : skip, timeout: TIMEOUT_MS }, async (tt) => {
     const rig = new Rig('confined');
     tt.teardown(() => { rig.end(); });
@@ -114,7 +115,7 @@ void t.test('a daemon that may not reach its callers',
     tt.strictSame(rig.check(), []);
   });
 
-void t.test('memory and death of callers', { skip, timeout: TIMEOUT_MS }, async (tt) => {
+void t.test('invalid buffers and killed callers', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   const rig = new Rig('callers');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs();
@@ -133,13 +134,14 @@ void t.test('memory and death of callers', { skip, timeout: TIMEOUT_MS }, async 
     for (const c of callers) sendSignal(c.pid ?? 0, 'SIGKILL');
     await Promise.all(gone);
   }
-  tt.ok(python(CALLERS, 'walk', rig.mnt, '0').out.split('\n').length > 300, 'goes on');
+  tt.ok(python(CALLERS, 'walk', rig.mnt, '0').out.split('\n').length > 300,
+    'the mount still works');
   rig.umount();
   tt.strictSame(rig.check(), []);
   tt.end();
 });
 
-void t.test('while another mount changes things', { skip, timeout: TIMEOUT_MS }, async (tt) => {
+void t.test('during changes on another mount', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   const cluster = await ClusterMounts.make('ioctls', { members: 1, clients: 1 });
   tt.teardown(() => cluster.end());
   const [a, b] = [cluster.node(0), cluster.node(1)];
@@ -167,7 +169,7 @@ void t.test('while another mount changes things', { skip, timeout: TIMEOUT_MS },
   tt.strictSame(made.filter((ino) => !now.has(ino)), [], 'every inode is found');
   tt.strictSame([...ends], [0], 'and no walk met an error meanwhile');
 
-  // a total of one, and a rule that allows no more: made on one mount, obeyed on the other
+  // a total of one, and a rule with that limit: added on one mount, enforced on the other
   const rule = ruleBytes(ruleOf('1 1,L,- 2,L,- 3,L,- I 1 C'));
   const total = IOCTLS.INJECT_TOTL_DELTA;
   const fd = fs.openSync(a.mnt, 'r');

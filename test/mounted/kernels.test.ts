@@ -27,7 +27,7 @@ function feign(tt: { teardown(fn: () => void): void }, minor: number): void {
   tt.teardown(() => { Reflect.deleteProperty(process.env, FUSE_MINOR_VARIABLE); });
 }
 
-t.test('a kernel that cannot serve is refused by the mount command', { skip }, async (tt) => {
+t.test('the mount command rejects an unsupported kernel', { skip }, async (tt) => {
   const rig = new Rig('kernel-old');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs();

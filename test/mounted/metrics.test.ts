@@ -28,7 +28,7 @@ function measured(v: MetricValues, kind: string): number {
   return all[kind]?.buckets.reduce((a, b) => a + b, 0) ?? 0;
 }
 
-void t.test('numbers follow what is done', { skip }, async (tt) => {
+void t.test('metrics reflect activity', { skip }, async (tt) => {
   const rig = new Rig('metrics');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs();
@@ -66,10 +66,11 @@ void t.test('numbers follow what is done', { skip }, async (tt) => {
   const promtool = spawnSync('promtool', ['check', 'metrics'], { input: text, encoding: 'utf8' });
   tt.match(promtool, { status: 0, stderr: '' }, 'promtool accepts the metrics', WITH_PROMTOOL);
   rig.umount();
-  await tt.rejects(fetch(`http://127.0.0.1:${port}/metrics`), 'nobody answers after the unmount');
+  await tt.rejects(fetch(`http://127.0.0.1:${port}/metrics`),
+    'the listener is closed after the unmount');
 });
 
-void t.test('without the option', { skip }, async (tt) => {
+void t.test('without a metrics listener', { skip }, async (tt) => {
   const rig = new Rig('metrics-off');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs();
@@ -85,12 +86,12 @@ void t.test('without the option', { skip }, async (tt) => {
   rig.umount();
   rig.mount();
   fs.writeFileSync(join(rig.mnt, 'file'), 'more');
-  tt.equal(measured(values(rig), 'write'), 0, 'times are not measured before somebody asks');
+  tt.equal(measured(values(rig), 'write'), 0, 'latencies are not measured before the first scrape');
   fs.writeFileSync(join(rig.mnt, 'file'), 'more');
   tt.ok(measured(values(rig), 'write') > 0);
 });
 
-void t.test('the examples name what there is', async (tt) => {
+void t.test('the example rules and dashboard use only documented metrics', async (tt) => {
   const page = fs.readFileSync(join(repoDir, 'docs/reference/metrics.md'), 'utf8');
   for (const name of ['prometheus-rules.yml', 'grafana-dashboard.json']) {
     const text = fs.readFileSync(join(repoDir, 'packaging', name), 'utf8');

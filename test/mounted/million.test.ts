@@ -24,9 +24,9 @@ const DIRS = nightly() ? 1000 : 30;
 const POLL_MS = 50;
 const POLLS_MAX = 40;
 const LOOKUPS = nightly() ? 50_000 : 2000;
-/** Inodes that the kernel may keep of us; in the long form the default. */
+/** Limit of inodes cached in the kernel; the nightly test uses the default. */
 const KERNEL_INODES_MAX = nightly() ? 250_000 : 1500;
-/** Unused inodes are taken back in batches, and never the children of one in use. */
+/** Unused inodes are evicted in batches, and never the children of one in use. */
 const KERNEL_INODES_SLACK = 1.2;
 const MOUNT_OPTIONS = `orphan_scan_delay_ms=500,kernel_inodes_max=${KERNEL_INODES_MAX}`;
 const META_BYTES = nightly() ? 32 * GIB : 6 * GIB;
@@ -37,7 +37,7 @@ const META_BYTES = nightly() ? 32 * GIB : 6 * GIB;
 const CORES_MAX_MIB = 256 + 192 + 192;
 const JAVASCRIPT_MAX_MIB = 384;
 
-/** Whether this kernel can be told to forget inodes: FUSE_NOTIFY_PRUNE came with 6.18. */
+/** Whether this kernel can evict inodes on request: FUSE_NOTIFY_PRUNE came with 6.18. */
 const [MAJOR = 0, MINOR = 0] = release().split('.').map(Number);
 const PRUNES = MAJOR > 6 || (MAJOR === 6 && MINOR >= 18);
 
@@ -137,7 +137,7 @@ for (const [name, dirs] of [['one directory', 1], [`${DIRS} directories`, DIRS]]
     step('listed');
     rig.umount();
     step('unmounted');
-    tt.strictSame(rig.check(), [], 'the full volume is sound');
+    tt.strictSame(rig.check(), [], 'the full volume is consistent');
     tt.equal(used(rig).inodes, empty.inodes + FILES + 1 + (dirs === 1 ? 0 : dirs), 'inodes');
     step('checked');
 
@@ -152,14 +152,14 @@ for (const [name, dirs] of [['one directory', 1], [`${DIRS} directories`, DIRS]]
     if (dirs > 1) for (const dir of at.dirs) fs.rmdirSync(dir);
     fs.rmdirSync(join(rig.mnt, 'files'));
     rig.umount();
-    tt.strictSame(rig.check(), [], 'the emptied volume is sound');
+    tt.strictSame(rig.check(), [], 'the emptied volume is consistent');
     // where merges need seconds only for this, enospc.test.ts has them
     const left = nightly() ? letMergesRun(rig, empty) : used(rig);
     step('merged');
     if (nightly()) {
       tt.ok(isFreeAgain(empty, left),
         `${left.meta} metadata blocks are in use, ${empty.meta} of a new volume`);
-      tt.strictSame(rig.check(), [], 'the merged volume is sound');
+      tt.strictSame(rig.check(), [], 'the merged volume is consistent');
     }
     tt.strictSame([left.data, left.freeData, left.inodes],
       [empty.data, empty.freeData, empty.inodes], 'data blocks and inodes as in the beginning');

@@ -15,7 +15,7 @@ import { until } from '../lib/until.js';
 const skip = skipWithoutFuse();
 const FILES = nightly() ? 3000 : 200;
 
-t.test('umount is a point of durability', { skip }, async (tt) => {
+t.test('umount commits all changes', { skip }, async (tt) => {
   const { rig, host } = await volumeOnHost(tt, 'umount');
   const forms: [what: string, script: string][] = [
     ['an absolute path', 'umount "$1"'],
@@ -38,7 +38,7 @@ t.test('umount is a point of durability', { skip }, async (tt) => {
   const counts = host.must('for d in "$1"/d*; do ls "$d" | wc -l; done', rig.mnt);
   tt.equal(counts, `${FILES}\n`.repeat(forms.length), 'all files are there');
   host.must('umount "$1"', rig.mnt);
-  tt.strictSame(rig.check(), [], 'the volume is sound');
+  tt.strictSame(rig.check(), [], 'the volume is consistent');
 });
 
 t.test('mounting again', { skip }, async (tt) => {
@@ -121,7 +121,7 @@ t.test('remounting', { skip }, async (tt) => {
   host.must('umount "$1"', rig.mnt);
 });
 
-t.test('access times', { skip }, async (tt) => {
+t.test('atime', { skip }, async (tt) => {
   const { rig, host } = await volumeOnHost(tt, 'atime');
   const names = 'cached dir empty file link unread';
   const changed = (): string => host.must(
@@ -144,7 +144,7 @@ t.test('access times', { skip }, async (tt) => {
   tt.strictSame(rig.check(), []);
 });
 
-t.test('places', { skip }, async (tt) => {
+t.test('stacked and multiple mount points', { skip }, async (tt) => {
   const { rig, host } = await volumeOnHost(tt, 'places');
   const [other, moved] = [join(rig.dir, 'other'), join(rig.dir, 'moved')];
   for (const dir of [other, moved]) fs.mkdirSync(dir);
@@ -165,7 +165,7 @@ t.test('places', { skip }, async (tt) => {
   tt.match(host.sh('umount.fuse.scoutfs; umount.fuse.scoutfs a b'), { status: 1, err: /usage/ });
 });
 
-t.test('mounts of others are left to umount(8)', { skip }, async (tt) => {
+t.test('other FUSE mounts are left to umount(8)', { skip }, async (tt) => {
   const { rig, host } = await volumeOnHost(tt, 'foreign');
   host.must('exec 3<>/dev/fuse; mount -i -t fuse -o ' +
     'fd=3,rootmode=40000,user_id=0,group_id=0,subtype=other src "$1"; exec 3>&-; umount "$1"',

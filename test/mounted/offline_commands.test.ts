@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import t from 'tap';
 import { Rig, skipWithoutFuse } from '../lib/mounted.js';
 
-void t.test('data leaves and comes back', { skip: skipWithoutFuse() }, async (tt) => {
+void t.test('the commands for archive agents', { skip: skipWithoutFuse() }, async (tt) => {
   const rig = new Rig('offline');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs();

@@ -1,7 +1,7 @@
 /**
  * A request that waits for offline data never holds anything that staging needs (fuse.md 5.8).
  *
- * Every kind of waiter meets every kind of stager on two real mounts, while other work goes on.
+ * Every kind of waiter meets every kind of stager on two real mounts, under other load.
  * The programs are in `test/lib/offline_waits.py`. Everything runs twice: with this kernel's
  * features, and with the fallbacks for Linux 6.1.
  */
@@ -66,7 +66,7 @@ for (const minor of [undefined, OLD_MINOR]) {
     for (const name of ['renamed', 'partly', 'unused', 'retained']) await run(name);
     await cluster.umountAll();
     t.strictSame(await cluster.check(), []);
-    t.strictSame(cluster.complaints(), []);
+    t.strictSame(cluster.loggedErrors(), []);
   });
 }
 

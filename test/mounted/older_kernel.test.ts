@@ -12,7 +12,7 @@ const LIMIT_SECS = 800;
 const MISSING = 77;
 
 /**
- * Each command is a Node that starts on a slow, single processor, so it may report its progress.
+ * Each command is a Node process that starts on one slow CPU, so it may report its progress.
  * The console also shows kernel messages. The results are therefore printed at the end, as a block.
  */
 const STORY = `set -e; s="node ${programPath('scoutfs')}"; mkdir /tmp/v /tmp/v/mnt; cd /tmp/v
@@ -40,10 +40,10 @@ t.test('a volume under Linux 6.1', { skip }, (tt) => {
   else {
     tt.equal(r.status, 0, r.stderr);
     // what a console shows
-    const said = r.stdout.replaceAll('\r', '');
-    tt.match(said, /^6\.1\.\d+$/m);
-    tt.match(said, /^text\nmore\ntext\nmore\nmnt: c d e mnt\/d: b$/m);
-    tt.match(said, /^first\nsecond\n0\nhelpers 0$/m, 'sync(2) commits, and its helper exits');
+    const output = r.stdout.replaceAll('\r', '');
+    tt.match(output, /^6\.1\.\d+$/m);
+    tt.match(output, /^text\nmore\ntext\nmore\nmnt: c d e mnt\/d: b$/m);
+    tt.match(output, /^first\nsecond\n0\nhelpers 0$/m, 'sync(2) commits, and its helper exits');
   }
   tt.end();
 });

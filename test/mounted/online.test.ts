@@ -111,11 +111,11 @@ for (const reuse of [1, 0]) {
     t.strictSame(writers.map((w) => w.child.exitCode), [null, null, null], 'no write has failed');
     await stopWriters();
     await c.umountAll();
-    t.strictSame([...await c.check(), ...c.complaints()], []);
+    t.strictSame([...await c.check(), ...c.loggedErrors()], []);
   });
 }
 
-void t.test('the life of a hold', { skip }, async (t) => {
+void t.test('the lifecycle of a hold', { skip }, async (t) => {
   const c = await ClusterMounts.start('online', { members: 3 });
   t.teardown(() => c.end());
   const leader = await c.newLeader();
@@ -129,7 +129,7 @@ void t.test('the life of a hold', { skip }, async (t) => {
     return dumping;
   };
 
-  await t.test('it shows on other mounts, and ends with its command', async (t) => {
+  await t.test('a hold is visible on other mounts, and ends with its command', async (t) => {
     const dumping = await slowDump();
     t.strictSame((await holdsAt(b)).map((h) => h.rid), [a.rid]);
     t.match(await b.must('cluster', b.mnt), /Holds:\n.*has held a commit/);
@@ -191,7 +191,7 @@ void t.test('the life of a hold', { skip }, async (t) => {
   });
 });
 
-void t.test('refusals', { skip: skip === false ? skipWithoutCommit(OLD_RELEASE) : skip },
+void t.test('rejected requests', { skip: skip === false ? skipWithoutCommit(OLD_RELEASE) : skip },
   async (t) => {
     const c = await ClusterMounts.make('online', { members: 1, clients: 1 });
     t.teardown(() => c.end());
@@ -207,7 +207,7 @@ void t.test('refusals', { skip: skip === false ? skipWithoutCommit(OLD_RELEASE) 
     await refuses(/the leader cannot hold a commit/);
     fs.writeFileSync(ours.p('file'), 'the mount is unaffected');
     await c.umountAll();
-    t.strictSame(c.complaints(), []);
+    t.strictSame(c.loggedErrors(), []);
   });
 
 void t.test("a mount whose device was renamed holds no other device's commit", { skip },
@@ -256,7 +256,7 @@ for i in $(seq 600); do
 done
 show Result; ls /var/lib/scoutfs/dumps | wc -l; cut -d ' ' -f 1,2 /run/scoutfs/f.*/debug/holds
 systemctl poweroff --no-block 2>/dev/null\n`);
-    const said = boot(rig.dir, {
+    const output = boot(rig.dir, {
       'srv-volume.mount': `[Mount]\nWhat=${rig.data}\nWhere=/srv/volume\nType=scoutfs\n` +
         `TimeoutSec=200\nOptions=metadev_path=${rig.meta},quorum_slot_nr=0,_netdev\n`,
       'use.service': `[Service]\nType=oneshot\nExecStart=/bin/bash ${rig.dir}/use\n`,
@@ -265,5 +265,5 @@ systemctl poweroff --no-block 2>/dev/null\n`);
 "${process.execPath}" "${programPath('scoutfs')}" install-helpers >/dev/null
 printf '[Timer]\\nRandomizedDelaySec=0\\n' >/etc/systemd/system/scoutfs-dump@.timer.d/now.conf
 `);
-    t.equal(fs.readFileSync(join(rig.dir, 'seen'), 'utf8'), 'success\n1\ndump time\n', { said });
+    t.equal(fs.readFileSync(join(rig.dir, 'seen'), 'utf8'), 'success\n1\ndump time\n', { output });
   });

@@ -51,7 +51,7 @@ function installed(tt: Test, name: string, source: string): void {
   tt.match(check, { status: 0, stdout: /The volume is consistent/ });
 }
 
-t.test('a packed file', async (tt) => {
+t.test('install from a tarball', async (tt) => {
   const [packed] = JSON.parse(run(repoDir, 'npm', 'pack', '--json', '--ignore-scripts',
     '--pack-destination', dir)) as [{ filename: string; files: { path: string }[] }];
   const paths = packed.files.map((f) => f.path);
@@ -62,7 +62,7 @@ t.test('a packed file', async (tt) => {
   installed(tt, 'packed', join(dir, packed.filename));
 });
 
-t.test('a git address', { skip: skipUnlessNightly() }, async (tt) => {
+t.test('install from a git URL', { skip: skipUnlessNightly() }, async (tt) => {
   run(dir, 'git', 'clone', '-q', repoDir, 'clone');
   installed(tt, 'git', `git+file://${join(dir, 'clone')}`);
 });

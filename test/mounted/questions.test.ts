@@ -8,7 +8,7 @@ import { Rig, freePort, skipWithoutFuse } from '../lib/mounted.js';
 import { fixturesDir, skipWithoutZstd, unpackFixture } from '../lib/shared.js';
 
 const skip = skipWithoutFuse() === false ? skipWithoutZstd() : skipWithoutFuse();
-/** They tell of the mount itself, or of space that mounting uses. */
+/** These describe the mount itself, or space that mounting uses. */
 const OF_THE_MOUNT = /^scoutfs (statfs|df)$/;
 
 interface Query {
@@ -18,7 +18,7 @@ interface Query {
 }
 
 for (const name of ['small-tree', 'two-mounts']) {
-  void t.test(`questions about ${name}`, { skip }, async (tt) => {
+  void t.test(`queries on ${name} match upstream`, { skip }, async (tt) => {
     const rig = new Rig('questions');
     tt.teardown(() => { rig.end(); });
     unpackFixture(name, rig.dir);

@@ -90,7 +90,7 @@ function readAll(mnt: string): number {
   return files;
 }
 
-void t.test(`${ROUNDS} deaths in a row`, { skip: skipWithoutFuse() }, async (tt) => {
+void t.test(`${ROUNDS} consecutive crashes`, { skip: skipWithoutFuse() }, async (tt) => {
   const rig = new Rig('recovery');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs(META_BYTES);
@@ -102,7 +102,7 @@ void t.test(`${ROUNDS} deaths in a row`, { skip: skipWithoutFuse() }, async (tt)
     tt.equal(await crash(rig, records, round), 0, `round ${round}: the writer lost its mount`);
     const promised = readRecords(records);
     atRisk += promised.atRisk.length;
-    tt.strictSame(rig.check(), [], `round ${round}: the dead volume is sound`);
+    tt.strictSame(rig.check(), [], `round ${round}: the crashed volume is consistent`);
     const startMs = performance.now();
     rig.mount();
     slowestMs = Math.max(slowestMs, performance.now() - startMs);
@@ -111,7 +111,7 @@ void t.test(`${ROUNDS} deaths in a row`, { skip: skipWithoutFuse() }, async (tt)
   }
   const files = readAll(rig.mnt);
   rig.umount();
-  tt.strictSame(rig.check(), [], 'after a normal end the volume is sound');
+  tt.strictSame(rig.check(), [], 'after a normal end the volume is consistent');
   const { synced, removed } = readRecords(records);
   tt.ok(slowestMs < RECOVERY_LIMIT_MS, `slowest mount ${Math.round(slowestMs)} ms`);
   tt.ok(atRisk > 0, 'something was at risk');

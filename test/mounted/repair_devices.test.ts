@@ -49,7 +49,7 @@ void t.test('repair and its devices', { skip: skipWithoutFuse(), jobs: 1 }, asyn
   writeFileSync(at('victim'), Buffer.alloc(4 * MIB, 'text'));
   rig.umount();
 
-  await t.test('a failure is not taken for a result', async (t) => {
+  await t.test('failures have their own exit status', async (t) => {
     writeBlock(rig.meta, QUORUM_BLKNO + 5, new Uint8Array(BLOCK_SM_SIZE));
     const devices = [rig.meta, rig.data];
     const oneLine = /^scoutfs: \w+: cannot write to standard output: [^\n]*\n$/;
@@ -100,7 +100,7 @@ void t.test('repair and its devices', { skip: skipWithoutFuse(), jobs: 1 }, asyn
     t.match(repair(), { status: 0, out: /removes that lock/ });
   });
 
-  await t.test('a copy of the data device that stopped early', async (t) => {
+  await t.test('a truncated copy of the data device', async (t) => {
     const { size } = statSync(rig.data);
     const end = 2 * MIB;
     truncateSync(rig.data, end);

@@ -23,7 +23,7 @@ void t.test('restore from a report', { skip }, async (t) => {
   await rig.wipe();
   rig.writePolicy({ near: rig.folder('near') });
   rig.mustArchive('init', rig.policy);
-  // The padding keeps other inodes out of the damaged leaves.
+  // The padding keeps other inodes out of the corrupt leaves.
   sh(`pad() { for i in 1 2 3; do touch $1$i; setfattr -n user.pad -v $(printf 'p%.0s' $(seq 30000)) $1$i; done; }
     pad a
     for name in ${LATIN_1} ${ODD} first; do echo data >"$name"; setfattr -n user.m -v LEAF "$name"; done
@@ -109,7 +109,7 @@ void t.test('restore from a report', { skip }, async (t) => {
   t.strictSame(fs.readdirSync(join(rig.mnt, 'from')), [], 'a renamed file is not duplicated');
 });
 
-void t.test('losses of the archive manager are named', { skip }, async (t) => {
+void t.test('lost state of the archive manager is reported', { skip }, async (t) => {
   const rig = new ArchiveRig('repair-ledger');
   t.teardown(() => { rig.end(); });
   await rig.wipe();

@@ -107,7 +107,7 @@ void t.test('thousands of changes, remounted', { skip }, async (tt) => {
   tt.equal(rig.checkReport().summary.srchEntries, c.entries, 'entries in the srch files');
   rig.mount();
   tt.strictSame(c.wrong(), []);
-  tt.strictSame(await c.notFound(), [], 'a search finds what a look at every file does');
+  tt.strictSame(await c.notFound(), [], 'a search matches a scan of all files');
   c.run(500);
   rig.umount();
   tt.strictSame(rig.check(), [], 'check is clean after a second mount');
@@ -125,7 +125,7 @@ void t.test('logs of killed mounts are compacted', { skip }, async (tt) => {
   tt.teardown(() => { rig.end(); });
   await rig.mkfs();
   rig.mount();
-  // a deletion goes on behind its unlink, so a kill may come first
+  // deletion continues after unlink returns, so a kill may come first
   const c = new Changes(rig.mnt, 9, false);
   for (let i = 0; i < LOGS_COMPACTED; i++) {
     c.run(200);

@@ -37,7 +37,7 @@ t.test('boot, write, power off', how, async (tt) => {
     'test.target': '[Unit]\nRequires=fill.service\nAfter=fill.service\n',
   };
   writeFileSync(join(rig.dir, 'cut'), `pgrep -fc daemon_main >${rig.dir}/left\n`);
-  const said = boot(rig.dir, units, `set -e; mkdir -p ${WHERE}
+  const output = boot(rig.dir, units, `set -e; mkdir -p ${WHERE}
 "${process.execPath}" "${programPath('scoutfs')}" install-helpers >/dev/null
 cat >${rig.dir}/fill <<'E'
 grep " ${WHERE} " /proc/self/mounts >${rig.dir}/shown
@@ -48,7 +48,7 @@ E
 `);
   const noted = (name: string): string => {
     const path = join(rig.dir, name);
-    return existsSync(path) ? readFileSync(path, 'utf8') : `no ${name}: ${said}`;
+    return existsSync(path) ? readFileSync(path, 'utf8') : `no ${name}: ${output}`;
   };
   tt.match(noted('shown'), / fuse\.scoutfs /);
   tt.match(noted('order'), /^Before=(?!.*\blocal-fs).*\bremote-fs\.target\b/, 'needs the network');
@@ -57,7 +57,7 @@ E
   const texts = Array.from({ length: FILES }, (_, i) =>
     readFileSync(join(rig.mnt, String(i + 1)), 'utf8'));
   tt.ok(texts.every((text, i) => text === `${i + 1}\n`), 'all files are there and whole');
-  tt.notMatch(rig.logText(), /fenc|recover/i, 'the mount had said farewell');
+  tt.notMatch(rig.logText(), /fenc|recover/i, 'the mount had left the cluster');
   rig.umount();
   tt.strictSame(rig.check(), []);
 });

@@ -3,7 +3,7 @@
  * remount, and fully freed when it is deleted.
  *
  * The tree is this project's own tools, about 2,000 entries; in scripts/nightly it is
- * /usr/share (or what SCOUTFS_TREE says).
+ * /usr/share (or $SCOUTFS_TREE).
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
@@ -47,7 +47,7 @@ function makeOddities(dir: string): void {
     mkdir wide; cd wide; seq 500 | xargs touch`);
 }
 
-void t.test('a tree comes, stays and goes', { skip, timeout: 3_000_000 }, async (tt) => {
+void t.test('copy a tree, remount, delete it', { skip, timeout: 3_000_000 }, async (tt) => {
   const rig = new Rig('tree');
   tt.teardown(() => { rig.end(); });
   const odd = tempDir('scoutfs-odd');
@@ -81,7 +81,7 @@ void t.test('a tree comes, stays and goes', { skip, timeout: 3_000_000 }, async 
   compare('copied');
   const before = snapshot(rig.mnt, { own: true });
   rig.umount();
-  tt.strictSame(rig.check(), [], 'the full volume is sound');
+  tt.strictSame(rig.check(), [], 'the full volume is consistent');
   const full = used(rig);
 
   rig.mount();
@@ -93,10 +93,10 @@ void t.test('a tree comes, stays and goes', { skip, timeout: 3_000_000 }, async 
   const deletedMs = performance.now() - deleteMs;
   tt.strictSame(fs.readdirSync(rig.mnt), [], 'everything is deleted');
   rig.umount();
-  tt.strictSame(rig.check(), [], 'the emptied volume is sound');
+  tt.strictSame(rig.check(), [], 'the emptied volume is consistent');
   const deleted = used(rig);
   const merged = letMergesRun(rig, empty);
-  tt.strictSame(rig.check(), [], 'the merged volume is sound');
+  tt.strictSame(rig.check(), [], 'the merged volume is consistent');
   tt.equal(merged.data, 0, 'no data block is mapped');
   tt.equal(merged.freeData, empty.freeData, 'every data block is free again');
   tt.equal(merged.inodes, empty.inodes, 'no inode is left');

@@ -15,7 +15,7 @@ const WRITTEN_MIB = 100;
 const skip = skipWithoutFuse() !== false ? skipWithoutFuse()
   : spawnSync('script', ['--version']).error === undefined ? false : 'no script(1)';
 
-t.test('how much is written, and the time left', { skip, timeout: 240_000 }, async (t) => {
+t.test('umount shows its progress and the time left', { skip, timeout: 240_000 }, async (t) => {
   const rig = new Rig('unmount');
   const { dir, remove } = tempDir('slow');
   const devices = join(dir, 'devices');

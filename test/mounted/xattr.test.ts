@@ -96,7 +96,7 @@ void t.test('sizes, flags and errors', { skip }, async (tt) => {
   tt.strictSame(rig.check(), [], 'check is clean');
 });
 
-void t.test('file capabilities go when contents change', { skip }, async (tt) => {
+void t.test('file capabilities are cleared when the data changes', { skip }, async (tt) => {
   const rig = new Rig('xattr-caps');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs();
@@ -139,7 +139,7 @@ function missingTool(): false | string {
   return missing === undefined ? false : `no ${missing} (packages attr and util-linux)`;
 }
 
-/** Runs a tool as somebody. @returns its output, or the errno text at the end of its error */
+/** Runs a tool as the given user. @returns its output, or the errno text of its error */
 function as(who: keyof typeof WHO, ...command: string[]): string {
   const [program = '', ...args] = [...WHO[who], ...command];
   const r = spawnSync(program, args, { encoding: 'utf8', cwd: '/' });
@@ -147,7 +147,7 @@ function as(who: keyof typeof WHO, ...command: string[]): string {
   return (/: ([^:]+)$/.exec(r.stderr.trim())?.[1] ?? r.stderr).trim();
 }
 
-void t.test('who may use which names', { skip: skip || missingTool() }, async (tt) => {
+void t.test('permissions of the xattr namespaces', { skip: skip || missingTool() }, async (tt) => {
   const rig = new Rig('xattr-who');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs();

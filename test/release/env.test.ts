@@ -16,7 +16,7 @@ t.test('realEnv.isAdmin', async (t) => {
   t.equal(realEnv.isAdmin(0), false, 'an unknown caller');
 });
 
-t.test('the replaced function decides', async (t) => {
+t.test('an overriding function decides on privileges', async (t) => {
   for (const answer of [true, false]) {
     const envs: Record<string, Env> = {
       'only the members of the first release': firstReleaseEnv(() => answer),

@@ -178,7 +178,7 @@ function primitiveOf(ref: Ref): string | null {
   return null;
 }
 
-/** Whether every value of `narrow` is one of `wide`, as far as names tell. */
+/** Whether every value of `narrow` is one of `wide`, judging by names. */
 function isWithin(narrow: Ref, wide: Ref): boolean {
   return wide === 'unknown' || wide === 'any' || wide === 'void' || wide === primitiveOf(narrow);
 }

@@ -21,7 +21,7 @@ import { SimNet } from '../lib/simnet.js';
 const FSID = 5n;
 const HEARTBEAT_TIMEOUT_MS = 10_000;
 
-t.test('pauses', async (t) => {
+t.test('backoff delays', async (t) => {
   const b = new StandBackoff();
   t.equal(b.standAtMs, 0, 'none before a failure');
   const pauses = Array.from({ length: 7 }, (_, i) => b.failed(100_000 * i));
@@ -40,7 +40,7 @@ t.test('pauses', async (t) => {
   t.equal(b.failed(6_000_002), 2 * STAND_PAUSE_MIN_MS, 'being deposed proves nothing');
 });
 
-/** Members whose servers fail to start, or come up, as `good` says. */
+/** Members whose servers start only if their slot is in `good`. */
 class World {
   readonly clock = new SimClock();
   readonly net = new SimNet();
@@ -83,9 +83,9 @@ class World {
       start: async () => {
         this.starts.push({ slot, atMs: this.clock.monotonicMs() });
         await this.clock.sleep(20);
-        if (!this.good.has(slot)) throw errnoError('EIO', 'damage');
+        if (!this.good.has(slot)) throw errnoError('EIO', 'corruption');
         if (this.failAfterUp.has(slot)) {
-          this.clock.after(10, () => { events.failed(errnoError('EIO', 'damage')); });
+          this.clock.after(10, () => { events.failed(errnoError('EIO', 'corruption')); });
         }
       },
       stop: async () => undefined,
@@ -101,7 +101,7 @@ class World {
   }
 }
 
-t.test('alone with damage', async (t) => {
+t.test('a single member whose server keeps failing backs off exponentially', async (t) => {
   for (const how of ['cannot start', 'fails when it is up'] as const) {
     const w = new World(1);
     if (how === 'fails when it is up') {
@@ -121,9 +121,9 @@ t.test('alone with damage', async (t) => {
   }
 });
 
-t.test('the others do not wait, and get the vote of the one that pauses', async (t) => {
+t.test('a member in backoff still votes, and does not delay the others', async (t) => {
   const w = new World(3);
-  // Two of three: nobody leads without the other's vote.
+  // Two of three: neither leads without the other's vote.
   const bad = await w.join(0);
   const good = await w.join(1);
   w.good.add(1);
@@ -143,7 +143,7 @@ t.test('the others do not wait, and get the vote of the one that pauses', async 
   await leaving;
 });
 
-t.test('a pause does not delay the answer to a candidate', async (t) => {
+t.test('backoff does not delay the reply to a candidate', async (t) => {
   const w = new World(3);
   const bad = await w.join(0);
   const alsoBad = await w.join(1);

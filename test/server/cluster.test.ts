@@ -31,7 +31,7 @@ interface World {
   clock: SimClock;
   net: SimNet;
   nodes: Node[];
-  /** addresses that reach nobody */
+  /** partitioned addresses */
   cut: Set<number>;
   fenced: bigint[];
 }
@@ -127,7 +127,7 @@ class Node {
     });
   }
 
-  /** The administrator's agent: cuts off who is dead, fails for who lives. */
+  /** The administrator's fence agent: succeeds for dead nodes, fails for live ones. */
   private fence(requests: readonly FenceView[]): void {
     for (const r of requests) {
       if (r.fenced || r.error || this.asked.has(r.rid)) continue;
@@ -139,7 +139,7 @@ class Node {
     }
   }
 
-  /** Opens and commits transactions, one a second, until told otherwise. */
+  /** Opens and commits one transaction per second, until stopped. */
   async work(): Promise<void> {
     this.working = true;
     try {
@@ -223,7 +223,7 @@ async function leaveAll(w: World): Promise<void> {
   await leaving;
 }
 
-t.test('the leader dies: the next one fences it and everybody goes on', async (t) => {
+t.test('the leader dies: its successor fences it, and all others continue', async (t) => {
   const w = await makeWorld(3);
   for (let i = 0; i < 3; i++) await Node.mount(w, i, i);
   const other = await Node.mount(w, 3, null);
@@ -247,7 +247,7 @@ t.test('the leader dies: the next one fences it and everybody goes on', async (t
   t.strictSame(await damage(w.v), []);
 });
 
-t.test('the leader leaves: nobody is fenced and it takes about a second', async (t) => {
+t.test('the leader leaves: failover takes about a second, without fencing', async (t) => {
   const w = await makeWorld(3);
   for (let i = 0; i < 3; i++) await Node.mount(w, i, i);
   for (const n of w.nodes) void n.work();
@@ -265,7 +265,7 @@ t.test('the leader leaves: nobody is fenced and it takes about a second', async 
   t.strictSame(await damage(w.v), []);
 });
 
-t.test('a plain client dies: its locks come back after the fence', async (t) => {
+t.test('a plain client dies: its locks are released after fencing', async (t) => {
   const w = await makeWorld(1);
   const member = await Node.mount(w, 0, 0);
   const victim = await Node.mount(w, 1, null);
@@ -284,7 +284,7 @@ t.test('a plain client dies: its locks come back after the fence', async (t) => 
   t.strictSame(await damage(w.v), []);
 });
 
-t.test('a short loss of the network costs nothing', async (t) => {
+t.test('a short network outage causes no fencing', async (t) => {
   const w = await makeWorld(1);
   await Node.mount(w, 0, 0);
   const far = await Node.mount(w, 1, null);
@@ -301,7 +301,7 @@ t.test('a short loss of the network costs nothing', async (t) => {
   t.strictSame(await damage(w.v), []);
 });
 
-t.test('everybody loses power: the first to come back cleans up', async (t) => {
+t.test('all nodes lose power: the first to return recovers the volume', async (t) => {
   const w = await makeWorld(1);
   for (const [nr, slot] of [[0, 0], [1, null], [2, null]] as const) await Node.mount(w, nr, slot);
   for (const n of w.nodes) void n.work();
@@ -366,7 +366,7 @@ async function upset(w: World, roll: (n: number) => number, next: number): Promi
   }
 }
 
-t.test('random deaths, departures, arrivals and losses of the network', async (t) => {
+t.test('random crashes, unmounts, mounts and network partitions', async (t) => {
   for (const seed of SEEDS) {
     const w = await makeWorld(3);
     const roll = dice(seed * 7919);
@@ -378,7 +378,7 @@ t.test('random deaths, departures, arrivals and losses of the network', async (t
       await upset(w, roll, 4 + i);
       await w.clock.advance(roll(8000));
     }
-    // Enough members for a majority, then everybody has to get work done again.
+    // Restore a majority; then every node must make progress again.
     for (const slot of [0, 1, 2]) {
       if (w.nodes.some((n) => n.alive && n.slotNr === slot)) continue;
       const node = await Node.mount(w, 100 + slot, slot);

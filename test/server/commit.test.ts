@@ -14,7 +14,7 @@ import { SHORT_WAIT_MS, until } from '../lib/until.js';
 
 const SUPER_WRITE = `${SUPER_BLKNO * 4096}+4096`;
 
-t.test('handlers that come together share a commit', async (t) => {
+t.test('concurrent handlers share a commit', async (t) => {
   const v = await makeVolume();
   const ts = await startServer(v);
   const { trees, context } = partsOf(ts);
@@ -27,7 +27,7 @@ t.test('handlers that come together share a commit', async (t) => {
   t.strictSame(await damage(v), []);
 });
 
-t.test('blocks are durable before the super block, and that before the answer', async (t) => {
+t.test('a commit flushes its blocks, then the super block, then replies', async (t) => {
   const v = await makeVolume();
   const { device, log } = recorded(v.meta);
   const ts = await startServer(v, { metaDevice: device });
@@ -42,7 +42,7 @@ t.test('blocks are durable before the super block, and that before the answer', 
   t.equal(log.length, at + 2, 'stopping writes nothing');
 });
 
-t.test('what is written is never what the stable super refers to', async (t) => {
+t.test('blocks that the stable super block references are never overwritten', async (t) => {
   const v = await makeVolume();
   const ts = await startServer(v);
   for (let rid = 1n; rid < 30n; rid++) {
@@ -68,7 +68,7 @@ t.test('a super block never refers to blocks whose flush has failed', async (t) 
   t.strictSame(await damage(v), []);
 });
 
-t.test('a failed commit is an error for all and the end of the server', async (t) => {
+t.test('a failed commit fails all its requests and stops the server', async (t) => {
   const v = await makeVolume();
   const power = new CrashDevice(v.meta, Infinity);
   const ts = await startServer(v, { metaDevice: power });
@@ -81,7 +81,7 @@ t.test('a failed commit is an error for all and the end of the server', async (t
   t.strictSame(await damage(v), []);
 });
 
-t.test('a change that broke off is never written', async (t) => {
+t.test('a partly applied change is never written', async (t) => {
   const v = await makeVolume();
   const ts = await startServer(v);
   const { commits, mounted } = partsOf(ts).context;
@@ -95,7 +95,7 @@ t.test('a change that broke off is never written', async (t) => {
   t.strictSame(await damage(v), []);
 });
 
-t.test('a greeting may be recorded again', async (t) => {
+t.test('recording a greeting is idempotent', async (t) => {
   const v = await makeVolume();
   const ts = await startServer(v);
   await mount(ts, 5n, true);
@@ -105,14 +105,14 @@ t.test('a greeting may be recorded again', async (t) => {
   await ts.server.stop();
 });
 
-t.test('a holder measures what it used, and room comes from commits', async (t) => {
+t.test('a holder tracks its allocations, and commits replenish the allocator', async (t) => {
   const v = await makeVolume();
   const ts = await startServer(v);
   const { commits } = partsOf(ts).context;
   const { core, space } = { core: partsOf(ts).context.core, space: commits.space };
   for (let i = 0; i < 30; i++) {
     const tx = await commits.hold();
-    t.ok(space.availNr >= 1000 && space.freedRemaining >= 1000, 'room for everybody');
+    t.ok(space.availNr >= 1000 && space.freedRemaining >= 1000, 'space for every holder');
     await commits.space.dirty(commits.sup.fsRoot, (await space.next(commits.sup.fsRoot,
       new Uint8Array(32)))?.key ?? new Uint8Array(32));
     t.ok(tx.used <= 10, `${tx.used} used`);
@@ -125,7 +125,7 @@ t.test('a holder measures what it used, and room comes from commits', async (t) 
 });
 
 // alloc.md 12, commit deadlock
-t.test('freed lists without room do not stop commits', async (t) => {
+t.test('full freed lists do not block commits', async (t) => {
   const v = await makeVolume();
   const triggers = new Triggers();
   const ts = await startServer(v, { triggers });

@@ -111,7 +111,7 @@ class Run {
       await commits.space.lookup(commits.sup.logMerge, MERGE_STATUS_KEY) !== null);
   }
 
-  /** Merges everything, so that the fs tree alone tells what the volume holds. */
+  /** Merges everything, so that the fs tree alone has all items of the volume. */
   async settle(rid: bigint): Promise<void> {
     await this.request(() => mount(this.ts, rid));
     const c = new FakeClient(this.v, rid);
@@ -180,6 +180,6 @@ t.test('power fails at any write of the server', async (t) => {
       t.fail(`write ${at}: ${asScoutfsError(e).stack ?? ''}`);
     }
     await run.ts.server.stop();
-    t.strictSame(await damage(run.v), [], `write ${at}: sound`);
+    t.strictSame(await damage(run.v), [], `write ${at}: consistent`);
   }
 });

@@ -14,7 +14,7 @@ import { FenceRequests, localFenceAgent } from '../../host/server/fence.js';
 import { RECOV_GREETING, RECOV_LOCKS, Recovery } from '../../host/server/recov.js';
 import { SimClock, settle } from '../lib/simclock.js';
 
-t.test('a request per mount, until it is reclaimed', async (t) => {
+t.test('each mount has one fence request until it is reclaimed', async (t) => {
   const clock = new SimClock();
   const changed: bigint[] = [];
   const f = new FenceRequests(clock, null, (rid) => { changed.push(rid); });
@@ -36,7 +36,7 @@ t.test('a request per mount, until it is reclaimed', async (t) => {
   t.strictSame(f.list(), [], 'a request that is gone stays gone');
 });
 
-t.test('an agent that does not answer', async (t) => {
+t.test('fencing times out if the agent does not respond', async (t) => {
   const clock = new SimClock();
   const f = new FenceRequests(clock, null, () => undefined);
   f.create(7n, 1, 'client_reconnect');
@@ -96,7 +96,8 @@ t.test('mounts of this host are fenced at once', async (t) => {
   t.strictSame(killed, [7n]);
   f.create(5n, 0x7f000001, 'client_recovery');
   await settle();
-  t.equal(f.list().find((r) => r.rid === 5n)?.fenced, false, 'who cannot be killed is not fenced');
+  t.equal(f.list().find((r) => r.rid === 5n)?.fenced, false,
+    'a daemon that cannot be killed is not fenced');
   f.remove(8n);
   f.removeAll();
   t.strictSame(forgotten, [8n], 'only what was reclaimed is forgotten');
@@ -116,13 +117,13 @@ t.test('recovery of clients', async (t) => {
   r.finish(1n, RECOV_LOCKS);
   await clock.advance(30_000);
   t.strictSame(expired, [[2n]]);
-  t.equal(done, 0, 'who is fenced is waited for');
+  t.equal(done, 0, 'recovery waits for a client that is being fenced');
   r.finish(2n, RECOV_GREETING | RECOV_LOCKS);
   r.finish(2n, RECOV_GREETING | RECOV_LOCKS);
   t.equal(done, 1);
   const nobody = new Recovery(clock, () => { done++; }, () => undefined);
   nobody.start();
-  t.equal(done, 2, 'nobody to wait for');
+  t.equal(done, 2, 'no client to wait for');
   const stopped = new Recovery(clock, () => { done++; }, (rids) => { expired.push(rids); });
   stopped.add(1n);
   stopped.start();
@@ -156,7 +157,7 @@ t.test('an unknown process that has the device open may be the mount', async (t)
   t.equal(host.stateOf(123n), 'gone', 'nothing is left that could write');
 });
 
-t.test('what stays unclear is left to others, what clears up is confirmed', async (t) => {
+t.test('the local agent confirms fencing only once the mount state is certain', async (t) => {
   let unclear = 3;
   const host: LocalMounts = {
     isLocal: () => true,

@@ -190,7 +190,7 @@ t.test('the arbiter responds like the model', async (t) => {
   t.ok(Math.min(...Object.values(seen)) > 100, JSON.stringify(seen));
 });
 
-t.test('a request is not decided before the reports that arrived behind it', async (t) => {
+t.test('a request is not decided before the reports that arrived after it', async (t) => {
   const clock = new SimClock();
   let recovering = true;
   const server = new FileLockServer(() => recovering, new StepQueue(new TurnBudget(clock, 1)));

@@ -7,7 +7,8 @@ import { LogMergeStatus, type LogTrees } from '../../host/core/format.js';
 import { decode } from '../../host/net/messages.js';
 import { MERGE_STATUS_KEY } from '../../host/server/finalize.js';
 import { isFinalized } from '../../host/server/log_trees_items.js';
-import { FakeClient, connect, damage, errnoOf, logTreesOf, makeVolume, mount, partsOf, startServer } from '../lib/server.js';
+import { FakeClient, connect, damage, errnoOf, logTreesOf, makeVolume, mount, partsOf, startServer }
+  from '../lib/server.js';
 import type { TestServer, Volume } from '../lib/server.js';
 import { SHORT_WAIT_MS, until } from '../lib/until.js';
 
@@ -56,7 +57,7 @@ t.test('no tree is handed out before all are finalized', async (t) => {
   t.strictSame(await damage(v), []);
 });
 
-t.test('a mount that does not commit delays the others only for a while', async (t) => {
+t.test('a mount that does not commit delays the others for a limited time', async (t) => {
   // Each mount gets data blocks, so that only finalizing requests commits.
   const v = await makeVolume({ metaBytes: LOW_META_BYTES });
   const ts = await startServer(v, { options: { logMergeWaitTimeoutMs: 150 } });
@@ -67,12 +68,13 @@ t.test('a mount that does not commit delays the others only for a while', async 
   await mount(ts, 5n);
   const a = new FakeClient(v, 5n);
   await a.transaction(ts, 2048, 5);
-  t.equal((await a.get(ts)).nr, 2, 'given up waiting');
+  t.equal((await a.get(ts)).nr, 2, 'the wait timed out');
   t.equal(await mergeSeq(ts), null);
-  t.strictSame([m.asked, other.asked], [['sync'], ['sync']], 'one request for one transaction');
+  t.strictSame([m.requests, other.requests], [['sync'], ['sync']],
+    'one request for one transaction');
   await a.commit(ts);
   await a.get(ts);
-  t.strictSame([m.asked, other.asked], [['sync'], ['sync']], 'no storm');
+  t.strictSame([m.requests, other.requests], [['sync'], ['sync']], 'no storm');
   await Promise.all([m.client.stop(), other.client.stop()]);
   await ts.server.stop();
   t.strictSame(await damage(v), []);
@@ -88,9 +90,9 @@ t.test('a mount without data blocks repeats its request for a commit', async (t)
   // The holder replies without a commit, as when the request has overtaken the reply to its get.
   await until(async () => {
     await starved.transaction(ts, 2048, 1);
-    return holder.asked.length >= 2;
+    return holder.requests.length >= 2;
   }, 'a second request', SHORT_WAIT_MS);
-  t.strictSame(holder.asked.slice(0, 2), ['sync', 'sync']);
+  t.strictSame(holder.requests.slice(0, 2), ['sync', 'sync']);
   await holder.client.stop();
   await ts.server.stop();
   t.strictSame(await damage(v), []);
@@ -156,7 +158,7 @@ t.test('a mount reclaimed while its get waits is not given a tree', async (t) =>
   t.strictSame(await damage(v), []);
 });
 
-t.test('two gets of one mount at a time are one transaction', async (t) => {
+t.test('two concurrent gets from one mount open one transaction', async (t) => {
   const v = await makeVolume();
   const ts = await startServer(v);
   await mount(ts, 5n);

@@ -68,7 +68,7 @@ void t.test('the number of holds is limited', async (t) => {
   await t.resolves(world.run(holds.begin(HOLDS_MAX + 2)));
 });
 
-void t.test('a hold ends with its mount, before that is fenced', async (t) => {
+void t.test('a hold ends with its mount, before the mount is fenced', async (t) => {
   const world = new SimWorld(1);
   const volume = await simVolume(world);
   const leader = await world.run(SimMount.start(world.host(1), volume));

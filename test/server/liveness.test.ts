@@ -11,7 +11,7 @@ const RID = 7n;
 
 class World {
   readonly clock = new SimClock();
-  readonly told: string[] = [];
+  readonly actions: string[] = [];
   readonly away = new Set<bigint>();
   /** Whether probes are answered. */
   alive = true;
@@ -19,12 +19,12 @@ class World {
     clock: this.clock, patienceMs: PATIENCE_MS,
     isConnected: (rid) => !this.away.has(rid),
     probe: (rid) => {
-      this.told.push(`probe ${rid}`);
+      this.actions.push(`probe ${rid}`);
       const q = this.liveness.sent(rid, true);
       if (this.alive) this.liveness.replied(q);
     },
     disconnect: (rid) => {
-      this.told.push(`give up ${rid}`);
+      this.actions.push(`give up ${rid}`);
       this.away.add(rid);
     },
   });
@@ -35,46 +35,46 @@ class World {
   }
 }
 
-t.test('an answer in time', async (t) => {
+t.test('a timely reply keeps the connection', async (t) => {
   const w = new World();
   const q = w.liveness.sent(RID, true);
   await w.clock.advance(PATIENCE_MS - 1);
   w.liveness.replied(q);
   await w.clock.advance(10 * PATIENCE_MS);
-  t.strictSame(w.told, []);
+  t.strictSame(w.actions, []);
 });
 
-t.test('no answer: the socket goes, and the next one gets as long', async (t) => {
+t.test('no reply: the socket is closed, and the next one gets the same timeout', async (t) => {
   const w = new World();
   w.liveness.sent(RID, true);
   w.liveness.replied(w.liveness.sent(8n, true));
   await w.clock.advance(PATIENCE_MS - 1);
-  t.strictSame(w.told, []);
+  t.strictSame(w.actions, []);
   await w.clock.advance(PATIENCE_MS / 4 + 1);
-  t.strictSame(w.told, [`give up ${RID}`]);
+  t.strictSame(w.actions, [`give up ${RID}`]);
   await w.clock.advance(5 * PATIENCE_MS);
-  t.strictSame(w.told, [`give up ${RID}`], 'without a socket there is nothing to close');
+  t.strictSame(w.actions, [`give up ${RID}`], 'without a socket there is nothing to close');
   w.back(RID);
   await w.clock.advance(PATIENCE_MS - 1);
-  t.strictSame(w.told.length, 1);
+  t.strictSame(w.actions.length, 1);
   await w.clock.advance(PATIENCE_MS / 4 + 1);
-  t.strictSame(w.told, [`give up ${RID}`, `give up ${RID}`]);
+  t.strictSame(w.actions, [`give up ${RID}`, `give up ${RID}`]);
 });
 
-t.test('what may take long is no reason, as long as something is answered', async (t) => {
+t.test('a slow request keeps the connection while probes get replies', async (t) => {
   const w = new World();
   const q: OpenRequest = w.liveness.sent(RID, false);
   await w.clock.advance(5 * PATIENCE_MS);
-  t.ok(w.told.length >= 10, 'it is asked again and again');
-  t.strictSame([...new Set(w.told)], [`probe ${RID}`]);
+  t.ok(w.actions.length >= 10, 'it is asked again and again');
+  t.strictSame([...new Set(w.actions)], [`probe ${RID}`]);
   w.alive = false;
-  w.told.length = 0;
+  w.actions.length = 0;
   await w.clock.advance(2 * PATIENCE_MS);
-  t.strictSame(w.told, [`probe ${RID}`, `give up ${RID}`], 'one open probe is enough');
+  t.strictSame(w.actions, [`probe ${RID}`, `give up ${RID}`], 'one open probe is enough');
   w.back(RID);
   w.liveness.replied(q);
   w.liveness.stop();
   w.liveness.sent(RID, true);
   await w.clock.advance(5 * PATIENCE_MS);
-  t.equal(w.told.length, 2, 'a server that has stopped asks nobody');
+  t.equal(w.actions.length, 2, 'a stopped server sends no probes');
 });

@@ -197,7 +197,7 @@ class Cluster {
   private checkWriteSeq(lock: Lock): void {
     if (lock.newMode < 2) return;
     const group = Number(lock.key.first / 1024n);
-    // Writers that exclude nobody can be granted in one order and write in another.
+    // Write-only locks are shared, so their writes need not follow the order of grants.
     const shared = lock.newMode === LOCK_WRITE_ONLY;
     if (lock.writeSeq <= ((shared ? this.exclusiveSeq : this.usedSeq).get(group) ?? 0)) {
       this.faults.push(`write seq ${lock.writeSeq} of group ${group} was used before`);
@@ -212,11 +212,11 @@ class Cluster {
     return message !== undefined;
   }
 
-  /** Everything moves until nothing does; whoever gets a lock lets it go. */
+  /** Delivers messages until none is left, and releases every granted lock. */
   async drain(): Promise<void> {
     for (let idle = 0, round = 0; idle < 3; round++) {
       if (round > ROUNDS_MAX) {
-        this.faults.push('messages go on for ever');
+        this.faults.push('the messages never stop');
         return;
       }
       let moved = this.held.length > 0;
@@ -256,11 +256,11 @@ async function run(steps: readonly Step[]): Promise<string[]> {
     await c.clock.advance(s.do === 'deliver' ? 1 : 0);
   }
   await c.drain();
-  if (c.waiting > 0) c.faults.push(`${c.waiting} wait for ever`);
+  if (c.waiting > 0) c.faults.push(`${c.waiting} wait indefinitely`);
   return c.faults;
 }
 
-t.test('nothing goes together that must not, and nobody waits for ever', async (t) => {
+t.test('no incompatible locks are held together, and no request starves', async (t) => {
   await fc.assert(fc.asyncProperty(fc.array(step, { minLength: 20, maxLength: 120 }),
     async (steps) => {
       const faults = await run(steps);
@@ -269,7 +269,7 @@ t.test('nothing goes together that must not, and nobody waits for ever', async (
   t.pass('no history breaks it');
 });
 
-t.test('a grant and the reduction behind it in one segment', async (t) => {
+t.test('a grant followed by its invalidation in one TCP segment', async (t) => {
   const c = new Cluster();
   void c.use(0, 0, 2);
   void c.use(1, 0, 2);
@@ -279,7 +279,7 @@ t.test('a grant and the reduction behind it in one segment', async (t) => {
   c.deliver(0, true);
   c.deliver(0, true);
   await settle();
-  t.equal(c.held.length, 1, 'who was granted the lock gets to use it');
+  t.equal(c.held.length, 1, 'the client uses the granted lock first');
   c.release(0);
   await c.drain();
   t.strictSame([c.waiting, c.faults], [0, []]);

@@ -48,7 +48,7 @@ interface NetVectors {
 
 const v = vectors('net-vectors.json') as NetVectors;
 
-t.test('which modes go together', async (t) => {
+t.test('lock mode compatibility', async (t) => {
   for (const c of v.lock_compat) {
     const granted = MODES.indexOf(c.granted);
     const requested = MODES.indexOf(c.requested);
@@ -69,7 +69,7 @@ function lockOf(nr: number, oldMode: string, newMode: string, writeSeq = 0): Loc
   };
 }
 
-/** The recovery traces say who greets; those with a mounted client item are asked. */
+/** The clients that must recover: those that greet in the trace and have a mounted client item. */
 function recoveringClients(steps: readonly Step[]): number[] {
   const out = new Set<number>();
   for (const s of steps) {
@@ -79,7 +79,7 @@ function recoveringClients(steps: readonly Step[]): number[] {
   return [...out];
 }
 
-t.test('the lock service', async (t) => {
+t.test('the lock service matches upstream traces', async (t) => {
   t.ok(v.lock_server_traces.length >= 16);
   for (const trace of v.lock_server_traces) {
     let sent: unknown[] = [];
@@ -170,7 +170,7 @@ function nrsOf(bits: readonly bigint[]): number[] {
   return out;
 }
 
-t.test('the open map service', async (t) => {
+t.test('the open map service matches upstream traces', async (t) => {
   t.ok(v.omap_server_traces.length >= 7);
   for (const trace of v.omap_server_traces) {
     let sent: unknown[] = [];
@@ -209,7 +209,7 @@ t.test('the open map service', async (t) => {
   }
 });
 
-t.test('whom the server lets go', async (t) => {
+t.test('farewell decisions match upstream', async (t) => {
   t.ok(v.farewell_decisions.length >= 11);
   for (const c of v.farewell_decisions) {
     let mounted = [
@@ -229,20 +229,20 @@ t.test('whom the server lets go', async (t) => {
   }
 });
 
-t.test('the last members go together or not yet', async (t) => {
+t.test('the last members leave together, and not during recovery', async (t) => {
   const mounted = [1n, 2n].map((rid) => ({ rid, quorum: true }));
   const go = (recovering: bigint[]): bigint[] =>
     mayLeave([1n, 2n], mounted, 2, (rid) => recovering.includes(rid), () => true);
-  t.strictSame(go([2n]), [], 'who still reports its locks would stay alone');
+  t.strictSame(go([2n]), [], 'a member in lock recovery would be left alone');
   t.strictSame(go([]), [1n, 2n]);
 });
 
-t.test('members that are not connected do not elect', async (t) => {
+t.test('disconnected members do not count toward the remaining quorum', async (t) => {
   const mounted = [1n, 2n, 3n, 4n].map((rid) => ({ rid, quorum: true }));
   const go = (requests: bigint[], dead: bigint[]): bigint[] =>
     mayLeave(requests, mounted, 2, () => false, (rid) => !dead.includes(rid));
   t.strictSame(go([1n, 2n, 3n], []), [1n, 2n]);
   t.strictSame(go([1n, 2n, 3n], [4n]), [1n], 'two living ones have to stay');
   t.strictSame(go([1n, 2n, 3n, 4n], []), [1n, 2n, 3n, 4n]);
-  t.strictSame(go([1n, 2n], [1n, 4n]), [1n], 'who is not there anyway may go');
+  t.strictSame(go([1n, 2n], [1n, 4n]), [1n], 'a disconnected member may leave');
 });

@@ -29,7 +29,7 @@ class World {
   readonly clock = new SimClock();
   readonly device = new MemDevice('meta', 1 << 20);
   readonly servers: Fake[] = [];
-  readonly told: string[] = [];
+  readonly actions: string[] = [];
   readonly errors: string[] = [];
   stopMs = 0;
 
@@ -47,10 +47,10 @@ class World {
       metaDevice: this.device, fsid: FSID, rid: 9n, slotNr: 0,
       slots: [{ nr: 0, at: { addr: 1, port: 1 } }], heartbeatTimeoutMs: () => 10_000,
       makeServer: (term, events) => this.makeServer(term, events),
-      roleChanged: (isLeader) => { this.told.push(isLeader ? 'leader' : 'follower'); },
-      serverChanged: (status) => { this.told.push(status); }, serverFailed: () => undefined,
-      fencesChanged: (requests) => { this.told.push(`fences ${requests.length}`); },
-      failed: () => { this.told.push('failed'); },
+      roleChanged: (isLeader) => { this.actions.push(isLeader ? 'leader' : 'follower'); },
+      serverChanged: (status) => { this.actions.push(status); }, serverFailed: () => undefined,
+      fencesChanged: (requests) => { this.actions.push(`fences ${requests.length}`); },
+      failed: () => { this.actions.push('failed'); },
     });
   }
 
@@ -77,11 +77,11 @@ class World {
   }
 }
 
-t.test('elected, up, left', async (t) => {
+t.test('a member is elected, starts its server and leaves', async (t) => {
   const w = new World();
   const m = await w.join();
   await w.clock.advance(300);
-  t.strictSame(w.told, ['leader', 'starting'], 'the role is known before a server starts');
+  t.strictSame(w.actions, ['leader', 'starting'], 'the role is known before a server starts');
   w.servers[0]?.up();
   await w.clock.advance(10);
   t.equal(m.serverStatus, 'up');
@@ -91,7 +91,7 @@ t.test('elected, up, left', async (t) => {
   const left = m.stop();
   await w.clock.advance(500);
   await left;
-  t.strictSame(w.told.slice(2), ['up', 'fences 0', 'stopping', 'fences 0', 'down', 'follower']);
+  t.strictSame(w.actions.slice(2), ['up', 'fences 0', 'stopping', 'fences 0', 'down', 'follower']);
 });
 
 t.test('a server that cannot start is tried again in a later term', async (t) => {
@@ -113,7 +113,7 @@ t.test('a server that cannot start is tried again in a later term', async (t) =>
   await m.force();
 });
 
-t.test('a server that breaks down is stopped once and replaced', async (t) => {
+t.test('a server that fails is stopped once and replaced', async (t) => {
   const w = new World();
   w.stopMs = 2000;
   const m = await w.join();
@@ -129,7 +129,7 @@ t.test('a server that breaks down is stopped once and replaced', async (t) => {
   t.equal(w.servers[0]?.stops, 1);
   t.strictSame(w.servers.map((s) => s.term), [1, 2]);
   w.servers[0]?.events.failed(errnoError('EIO'));
-  t.equal(m.serverStatus, 'starting', 'what an earlier one says means nothing');
+  t.equal(m.serverStatus, 'starting', 'events of an earlier server are ignored');
   await m.force();
 });
 
@@ -163,7 +163,7 @@ async function leaderWithoutDevice(): Promise<{ w: World; m: Member }> {
   return { w, m };
 }
 
-t.test('an agent whose device fails for a while begins again', async (t) => {
+t.test('an agent restarts after a transient device failure', async (t) => {
   const { w, m } = await leaderWithoutDevice();
   await w.clock.advance(5000);
   t.equal(m.serverStatus, 'down');
@@ -171,7 +171,7 @@ t.test('an agent whose device fails for a while begins again', async (t) => {
   w.device.failWrites = false;
   await w.clock.advance(3000);
   t.strictSame(w.servers.map((s) => s.term), [1, 2], 'a new server of a later term');
-  t.notOk(w.told.includes('failed'));
+  t.notOk(w.actions.includes('failed'));
   w.servers[1]?.up();
   await w.clock.advance(100);
   const left = m.stop();
@@ -188,7 +188,7 @@ t.test('an agent that fails does not take its slot back from another mount', asy
   if (begin !== undefined) begin.rid = 77n;
   w.device.writeSync(F.QUORUM_BLKNO * 4096, encodeQuorumBlock(block));
   await w.clock.advance(5000);
-  t.equal(w.told.at(-1), 'failed');
+  t.equal(w.actions.at(-1), 'failed');
   t.equal(w.servers.length, 1);
   t.equal((await readQuorumBlock(w.device, 0, FSID)).events[0]?.rid, 77n);
   await m.stop();

@@ -82,7 +82,7 @@ t.test('a grown tree is finalized, merged and freed', async (t) => {
   t.strictSame(await damage(v), []);
 });
 
-t.test('a merge that comes back with other counts of its blocks is refused', async (t) => {
+t.test('a merge result with wrong block counts is rejected', async (t) => {
   const v = await makeVolume();
   const ts = await startServer(v);
   await mount(ts, RID);
@@ -107,7 +107,7 @@ t.test('a merge that comes back with other counts of its blocks is refused', asy
   t.strictSame(await damage(v), []);
 });
 
-t.test('what came later wins, and a client that fails gives its range back', async (t) => {
+t.test('newer items win, and the range of a failed client is released', async (t) => {
   const v = await makeVolume();
   const ts = await startServer(v);
   await mount(ts, RID);
@@ -189,7 +189,7 @@ t.test('several mounts merge into a tall tree at the same time', async (t) => {
   t.strictSame(await damage(v), []);
 });
 
-t.test('splicing pauses for commits whenever it runs low', async (t) => {
+t.test('splicing pauses for a commit whenever it runs low on space', async (t) => {
   const v = await makeVolume({ metaBytes: 34_000 * 65536, dataBytes: 2 ** 32 });
   const ts = await startServer(v);
   await mount(ts, RID);
@@ -238,7 +238,7 @@ t.test('ranges are taken in the order of their full keys', async (t) => {
   await ts.server.stop();
 });
 
-t.test('the inode count takes in what all inputs add and remove', async (t) => {
+t.test('the inode count includes the deltas of all inputs', async (t) => {
   const v = await makeVolume({ metaBytes: 42_500 * 65536, dataBytes: 2 ** 33 });
   const ts = await startServer(v, { options: { logMergeWaitTimeoutMs: 60_000 } });
   const clients = [5n, 6n].map((rid) => new FakeClient(v, rid));

@@ -23,7 +23,7 @@ import { SimNet } from '../lib/simnet.js';
 
 const FSID = 0x1122334455667788n;
 
-/** A server that comes up and goes down as told. */
+/** A server that the test starts and stops. */
 class FakeServer implements ServerControl {
   now: ServerStatus = 'down';
   started: number[] = [];
@@ -145,7 +145,7 @@ t.test('three members: one leader, a new one when it dies, and when it leaves', 
   const forced = dead?.force();
   await c.clock.advance(9000);
   await forced;
-  t.strictSame(c.leaders().filter((i) => i !== first), [], 'nobody stands before the timeout');
+  t.strictSame(c.leaders().filter((i) => i !== first), [], 'no election before the timeout');
   await c.clock.advance(3000);
   const [second] = c.leaders().filter((i) => i !== first);
   t.ok(second !== undefined, 'another leads');
@@ -169,26 +169,27 @@ async function elected(nr = 3): Promise<{ c: Cluster; leader: number; others: nu
   return { c, leader, others: c.slots.map((s) => s.nr).filter((i) => i !== leader) };
 }
 
-/** Cuts members off from all others, in one direction or both; nobody by default. */
-function cut(c: Cluster, away: readonly number[], how: 'both' | 'in' | 'out' = 'both'): void {
+/** Partitions the members in `away` from all others, in one direction or both. */
+function partition(c: Cluster, away: readonly number[], how: 'both' | 'in' | 'out' = 'both'): void {
   const addrs = away.map((i) => c.slots[i]?.at.addr);
   c.net.passes = (from, to) => addrs.includes(from) === addrs.includes(to)
     || (how === 'in' && addrs.includes(from)) || (how === 'out' && addrs.includes(to));
 }
 
-t.test('who was cut off and returns does not depose a leader', async (t) => {
+t.test('a partitioned member that rejoins does not depose the leader', async (t) => {
   for (const how of ['both', 'in', 'out'] as const) {
     for (const awayMs of how === 'both' ? [15_000, 600_000] : [15_000]) {
       const { c, leader, others: [away = 0] } = await elected();
       const { term } = c.members[leader]?.agent ?? { term: 0 };
-      cut(c, [away], how);
+      partition(c, [away], how);
       await c.clock.advance(awayMs);
       t.match(c.members[away]?.pending(), how === 'out' ? []
         : [{ kind: 'member', text: /^no leader, and too few other members respond / }]);
-      cut(c, []);
+      partition(c, []);
       await c.clock.advance(20_000);
       t.strictSame(c.leaders(), [leader], `${how} for ${awayMs} ms`);
-      t.strictSame(c.members.map((m) => m.agent.term), Array(3).fill(term), 'nobody has stood');
+      t.strictSame(c.members.map((m) => m.agent.term), Array(3).fill(term),
+        'no member became a candidate');
       t.strictSame(c.members[away]?.pending(), []);
     }
   }
@@ -224,12 +225,12 @@ t.test('a key mismatch is reported while it is current and there is no leader', 
   t.strictSame([c.leaders().length, named()], [1, 0], 'the others have elected a leader');
 });
 
-t.test('two followers, each cut off alone, return at once', async (t) => {
+t.test('two separately partitioned followers rejoin at the same time', async (t) => {
   const { c, leader } = await elected();
   c.net.passes = (from, to) => from === to;
   await c.clock.advance(30_000);
-  t.strictSame(c.leaders(), [leader], 'nobody can do without it');
-  // They hear each other before they hear the leader.
+  t.strictSame(c.leaders(), [leader], 'no other leader can be elected');
+  // They reach each other before they reach the leader.
   const at = c.slots[leader]?.at.addr;
   c.net.passes = (from, to) => from === to || (from !== at && to !== at);
   await c.clock.advance(800);
@@ -239,23 +240,23 @@ t.test('two followers, each cut off alone, return at once', async (t) => {
   t.strictSame(c.servers[leader]?.started.length, 1);
 });
 
-t.test('two of five are cut off together', async (t) => {
+t.test('two of five members are partitioned together', async (t) => {
   for (const withLeader of [false, true]) {
     const { c, leader, others } = await elected(5);
     const away = withLeader ? [leader, others[0] ?? 0] : others.slice(0, 2);
-    cut(c, away);
+    partition(c, away);
     await c.clock.advance(15_000);
     const [now = -1] = c.leaders().filter((i) => !away.includes(i));
     t.equal(now === leader, !withLeader, 'most of them have a leader');
     const { term } = c.members[now]?.agent ?? { term: 0 };
-    cut(c, []);
+    partition(c, []);
     await c.clock.advance(20_000);
     t.strictSame(c.leaders(), [now], 'which leads on when the others are back');
     t.strictSame(c.members.map((m) => m.agent.term), Array(5).fill(term));
   }
 });
 
-t.test('a network that keeps a follower and the leader apart leaves it to lead', async (t) => {
+t.test('a partition between one follower and the leader causes no failover', async (t) => {
   const { c, leader, others: [away = 0] } = await elected();
   const pair = [c.slots[leader]?.at.addr, c.slots[away]?.at.addr];
   c.net.passes = (from, to) => from === to || !(pair.includes(from) && pair.includes(to));
@@ -266,35 +267,35 @@ t.test('a network that keeps a follower and the leader apart leaves it to lead',
   t.strictSame(c.leaders(), [leader]);
 });
 
-t.test('a leader dies while a member is away', async (t) => {
+t.test('the leader dies while a member is partitioned', async (t) => {
   const { c, leader, others: [away = 0, there = 0] } = await elected();
-  cut(c, [away]);
+  partition(c, [away]);
   await c.clock.advance(15_000);
   const dead = c.members[leader]?.force();
   await c.clock.advance(20_000);
   await dead;
   t.strictSame(c.leaders().filter((i) => i !== leader), [], 'one of three is no majority');
-  cut(c, []);
+  partition(c, []);
   await c.clock.advance(3000);
   const now = c.leaders().filter((i) => i !== leader);
   t.equal(now.length, 1, 'the two that are left have a leader at once');
   t.ok([away, there].includes(now[0] ?? -1));
 });
 
-t.test('with two slots, a member whose cable is out deposes nobody', async (t) => {
+t.test('with two slots, a member whose link is down does not depose the leader', async (t) => {
   const { c, leader, others: [away = 0] } = await elected(2);
   const addr = c.slots[away]?.at.addr ?? 0;
-  cut(c, [away]);
+  partition(c, [away]);
   c.net.unplugged.add(addr);
   await c.clock.advance(60_000);
   t.match(c.members[away]?.pending(), [{ text: /the network of its own address is down/ }]);
   c.net.unplugged.delete(addr);
   await c.clock.advance(500);
-  cut(c, []);
+  partition(c, []);
   await c.clock.advance(20_000);
   t.strictSame(c.leaders(), [leader]);
   // It cannot know better when the fault is elsewhere.
-  cut(c, [away]);
+  partition(c, [away]);
   await c.clock.advance(12_000);
   t.ok(c.members[away]?.isLeader);
 });
@@ -315,10 +316,10 @@ t.test('a minority on one host without a carrier deposes no leader', async (t) =
   const away = others.slice(0, 2);
   const terms = c.members.map((m) => m.agent.term);
   for (const i of away) c.net.unplugged.add(c.slots[i]?.at.addr ?? 0);
-  cut(c, away);
+  partition(c, away);
   await c.clock.advance(60_000);
   c.net.unplugged.clear();
-  cut(c, []);
+  partition(c, []);
   await c.clock.advance(20_000);
   t.strictSame(c.leaders(), [leader]);
   t.strictSame(c.members.map((m) => m.agent.term), terms);
@@ -336,8 +337,8 @@ t.test('with two slots on one host, failover needs no carrier', async (t) => {
   t.ok(c.members[survivor]?.isLeader);
 });
 
-t.test('two members that begin at once never lead both', async (t) => {
-  // Neither hears the other at first: its thread or its network stands still.
+t.test('two members that start at the same time never both lead', async (t) => {
+  // Neither receives from the other at first: its thread or its network is stalled.
   for (const deafMs of [0, 1000, 8000]) {
     for (const apartMs of [0, 50, 100, 300, 600]) {
       const c = new Cluster(2);
@@ -354,7 +355,7 @@ t.test('two members that begin at once never lead both', async (t) => {
   }
 });
 
-t.test('with two slots, a member that is not there holds up nobody for long', async (t) => {
+t.test('with two slots, an absent member delays the election only briefly', async (t) => {
   const c = new Cluster(2);
   const one = await c.join(0);
   await c.clock.advance(400);
@@ -380,7 +381,7 @@ t.test('with two slots, a member that is not there holds up nobody for long', as
   t.strictSame(c.members[1]?.pending(), []);
 });
 
-t.test('a dead leader is replaced as soon as its time is up', async (t) => {
+t.test('a dead leader is replaced as soon as the heartbeat timeout expires', async (t) => {
   for (const slots of [2, 3, 5]) {
     const { c, leader } = await elected(slots);
     const dead = c.members[leader]?.force();
@@ -394,7 +395,7 @@ t.test('a dead leader is replaced as soon as its time is up', async (t) => {
 });
 
 for (const role of ['follower', 'candidate'] as const) {
-  t.test(`a leader that hears nobody is deposed by a ${role}, if others cannot reach it either`,
+  t.test(`a ${role} deposes a leader that cannot receive, if others cannot reach it either`,
     (t) => deposing(t, role));
 }
 
@@ -405,7 +406,7 @@ async function deposing(t: Test, role: 'follower' | 'candidate'): Promise<void> 
     void c.members[i]?.leaderUnreachable(of);
     await c.clock.advance(1000);
   };
-  // Whoever begins while it leads knows its term from the quorum blocks.
+  // A member that starts later reads the leader's term from the quorum blocks.
   for (const i of [one, two]) {
     const gone = c.members[i]?.force();
     await c.clock.advance(100);
@@ -413,14 +414,14 @@ async function deposing(t: Test, role: 'follower' | 'candidate'): Promise<void> 
     await c.join(i);
     await c.clock.advance(1000);
   }
-  // Who lost the election stays a candidate of the leader's term.
+  // A member that lost the election stays a candidate in the leader's term.
   for (const i of [one, two]) if (c.members[i] !== undefined) c.members[i].agent.role = role;
   c.net.passes = (from, to) => to !== at.addr || from === to;
   await c.clock.advance(30_000);
   t.strictSame(c.leaders(), [leader], 'its heartbeats keep the others quiet');
   await lost(one, { addr: 99, port: 1 });
   await lost(one, c.slots[two]?.at);
-  t.strictSame(c.leaders(), [leader], 'only whom it hears is meant');
+  t.strictSame(c.leaders(), [leader], 'only a report about the current leader counts');
   await lost(one);
   t.strictSame(c.leaders(), [leader], 'the other one can work with it, as far as it knows');
   await lost(two);
@@ -431,7 +432,7 @@ async function deposing(t: Test, role: 'follower' | 'candidate'): Promise<void> 
   t.ok((elect ?? 0) > (c.members[leader]?.agent.term ?? 0));
 }
 
-t.test('who alone cannot reach the leader deposes nobody', async (t) => {
+t.test('a single member that cannot reach the leader does not depose it', async (t) => {
   const { c, leader, others: [one = 0, two = 0] } = await elected();
   const at = c.slots[leader]?.at ?? { addr: 0, port: 0 };
   const terms = (): number[] => c.members.map((m) => m.agent.term);
@@ -440,46 +441,46 @@ t.test('who alone cannot reach the leader deposes nobody', async (t) => {
     void c.members[i]?.leaderUnreachable(at);
     await c.clock.advance(1000);
   };
-  // Nobody hears it.
-  cut(c, [one], 'out');
+  // Its outgoing messages are lost.
+  partition(c, [one], 'out');
   await c.clock.advance(10_000);
   await lost(one);
   t.strictSame(terms(), before, 'it is its own network that does not work');
   // It was away, and its mount has not connected yet.
-  cut(c, [one]);
+  partition(c, [one]);
   await c.clock.advance(10_000);
-  cut(c, []);
+  partition(c, []);
   await c.clock.advance(1000);
   await lost(two);
   await lost(one);
-  t.strictSame(terms(), before, 'it has heard the leader for a second, not all the while');
+  t.strictSame(terms(), before, 'it has received heartbeats for only a second');
   // Only connections fail, and only its own.
   await c.clock.advance(10_000);
   for (let n = 0; n < 10; n++) await lost(one);
   t.strictSame(terms(), before, 'the others can work with it');
   await lost(two);
-  t.ok(Math.min(...terms()) > (before[0] ?? 0), 'nobody can');
+  t.ok(Math.min(...terms()) > (before[0] ?? 0), 'no member can');
   const later = terms();
   await lost(one);
   await lost(two);
   t.strictSame(terms(), later, 'the next one is another leader');
 });
 
-t.test('two of five that nobody hears depose nobody, though they reach each other', async (t) => {
+t.test('two of five that can send only to each other do not depose the leader', async (t) => {
   const { c, leader, others: [one = 0, two = 0] } = await elected(5);
   const at = c.slots[leader]?.at ?? { addr: 0, port: 0 };
-  cut(c, [one, two], 'out');
+  partition(c, [one, two], 'out');
   await c.clock.advance(10_000);
   for (let i = 0; i < 3; i++) {
     for (const nr of [one, two]) void c.members[nr]?.leaderUnreachable(at);
     await c.clock.advance(1500);
   }
-  cut(c, []);
+  partition(c, []);
   await c.clock.advance(3000);
   t.strictSame(c.leaders(), [leader]);
 });
 
-t.test('heartbeats go on while a block is being written', async (t) => {
+t.test('heartbeats continue while a block is being written', async (t) => {
   const c = new Cluster(3);
   await Promise.all([c.join(0), c.join(1), c.join(2)]);
   await c.clock.advance(3000);
@@ -503,7 +504,7 @@ t.test('heartbeats go on while a block is being written', async (t) => {
   t.equal(c.leaders().filter((i) => i !== leader).length, 1);
 });
 
-t.test('a server that does not start leaves the member in elections', async (t) => {
+t.test('a member whose server fails to start still takes part in elections', async (t) => {
   const c = new Cluster(1);
   await c.join(0);
   const server = c.servers[0];
@@ -525,7 +526,7 @@ t.test('two mounts in one slot', async (t) => {
   const server = c.servers[0];
   await t.rejects(c.join(0), { code: 'EADDRINUSE' });
   await c.clock.advance(500);
-  // On another host the address differs; the blocks tell.
+  // On another host the address differs; the quorum blocks reveal the conflict.
   await new OwnQuorumBlock(c.device, FSID, 999n, 0).record(F.QUORUM_EVENT_BEGIN, 1, c.clock.now());
   server?.become('down');
   await c.clock.advance(500);

@@ -76,7 +76,7 @@ function startOf(name: string): [term: number, live: boolean] {
   return name === 'start_with_live_server' ? [5, true] : [0, false];
 }
 
-t.test('elections go as upstream', async (t) => {
+t.test('elections match upstream traces', async (t) => {
   t.ok(v.election_traces.length >= 10);
   for (const trace of v.election_traces) {
     const [term, live] = startOf(trace.name);
@@ -116,7 +116,7 @@ t.test('no vote is given in the term the mount started in', async (t) => {
   t.strictSame(ask(6).flatMap(textOf), ['write TERM term 6', 'send VOTE term 6 to 1']);
 });
 
-t.test('a member that stood in a term gives no vote in it', async (t) => {
+t.test('a member that was a candidate in a term does not vote in it', async (t) => {
   const agent = new QuorumAgent({
     slot: 0, present: [0, 1, 2], heartbeatTimeoutMs: () => 10_000, electionTimeoutMs: () => 300,
   }, 5, false, 0);
@@ -132,7 +132,7 @@ t.test('a member that stood in a term gives no vote in it', async (t) => {
   t.strictSame(ask(7), ['write TERM term 7', 'send VOTE term 7 to 2']);
 });
 
-t.test('a late wake-up with heartbeats waiting does not stand', async (t) => {
+t.test('a late wake-up with queued heartbeats starts no election', async (t) => {
   const agent = new QuorumAgent({
     slot: 0, present: [0, 1, 2], heartbeatTimeoutMs: () => 10_000, electionTimeoutMs: () => 300,
   }, 5, true, 0);

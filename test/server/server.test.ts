@@ -13,14 +13,15 @@ import { inodeLockRange, keyToString } from '../../host/core/keys.js';
 import { FenceRequests } from '../../host/server/fence.js';
 import { OwnQuorumBlock } from '../../host/server/quorum/own_block.js';
 import { Server } from '../../host/server/server.js';
-import { connect, copyVolume, damage, errnoOf, isMounted, makeVolume, mount, partsOf, startServer } from '../lib/server.js';
+import { connect, copyVolume, damage, errnoOf, isMounted, makeVolume, mount, partsOf, startServer }
+  from '../lib/server.js';
 import { SimClock } from '../lib/simclock.js';
 import { seededRandom } from '../lib/treespace.js';
 import { SHORT_WAIT_MS, until } from '../lib/until.js';
 
 const LOCK = { key: inodeLockRange(1024).start, writeSeq: 0, oldMode: LOCK_NULL };
 
-t.test('a mount greets, works and leaves', async (t) => {
+t.test('a mount connects, sends requests and leaves', async (t) => {
   const v = await makeVolume();
   const ts = await startServer(v);
   const m = connect(ts.net, v, 0x50n, { quorum: true });
@@ -66,7 +67,7 @@ t.test('two mounts share a lock', async (t) => {
   await until(() => a.grants.length === 1, 'grant to a', SHORT_WAIT_MS);
   b.client.lock({ ...LOCK, newMode: LOCK_READ });
   await until(() => b.grants.length === 1, 'grant to b', SHORT_WAIT_MS);
-  t.strictSame(a.asked, [`invalidate ${LOCK_WRITE}->${LOCK_READ}`]);
+  t.strictSame(a.requests, [`invalidate ${LOCK_WRITE}->${LOCK_READ}`]);
   b.openInos[0] = 5n;
   const map = await a.client.openInoMap(1);
   t.equal(map.bits[0], 5n);
@@ -82,7 +83,7 @@ t.test('two mounts share a lock', async (t) => {
   t.strictSame(await damage(v), []);
 });
 
-t.test('a server that is stopped finishes letting the last members go', async (t) => {
+t.test('a stopping server completes the farewells of the last members', async (t) => {
   const v = await makeVolume();
   const ts = await startServer(v);
   const a = connect(ts.net, v, 0x50n, { quorum: true });
@@ -95,13 +96,13 @@ t.test('a server that is stopped finishes letting the last members go', async (t
   t.notOk(going, 'the first is let go');
   t.ok(await isMounted(v, 0x51n), 'and the other is not yet');
   await ts.server.stop();
-  t.notOk(await isMounted(v, 0x51n), 'the other would have waited for a leader for ever');
+  t.notOk(await isMounted(v, 0x51n), 'the other would have waited for a leader indefinitely');
   await left;
   await Promise.all([a.client.stop(), b.client.stop()]);
   t.strictSame(await damage(v), []);
 });
 
-t.test('the next server hears of locks before it grants any', async (t) => {
+t.test('a new server recovers locks before it grants any', async (t) => {
   const v = await makeVolume();
   const one = await startServer(v);
   const m = connect(one.net, v, 0x50n, { quorum: true });
@@ -115,19 +116,19 @@ t.test('the next server hears of locks before it grants any', async (t) => {
   const two = await startServer(v, { env: one.deps.env });
   const again = await m.client.getLogTrees();
   t.strictSame(again, lt, 'the transaction is still open');
-  await until(() => m.asked.includes('recover'), 'lock recovery', SHORT_WAIT_MS);
+  await until(() => m.requests.includes('recover'), 'lock recovery', SHORT_WAIT_MS);
   t.notOk(partsOf(two).recovery.pending(3), 'recovered');
   const other = connect(one.net, v, 0x51n);
   other.client.lock({ ...LOCK, newMode: LOCK_WRITE });
   await until(() => other.grants.length === 1, 'grant to the other', SHORT_WAIT_MS);
   t.ok((other.grants[0]?.writeSeq ?? 0) > grant.writeSeq, keyToString(grant.key));
-  t.ok(m.asked.includes(`invalidate ${LOCK_WRITE}->${LOCK_NULL}`));
+  t.ok(m.requests.includes(`invalidate ${LOCK_WRITE}->${LOCK_NULL}`));
   await Promise.all([m.client.stop(), other.client.stop()]);
   await two.server.stop();
   t.strictSame(await damage(v), []);
 });
 
-t.test('a mount that never comes back is fenced and reclaimed', async (t) => {
+t.test('a mount that never reconnects is fenced and reclaimed', async (t) => {
   const v = await makeVolume();
   const one = await startServer(v);
   const m = connect(one.net, v, 0x50n, { quorum: true });
@@ -147,7 +148,7 @@ t.test('a mount that never comes back is fenced and reclaimed', async (t) => {
   t.strictSame(await damage(crashed), []);
 });
 
-t.test('a server that was replaced without hearing of it fences nobody', async (t) => {
+t.test('a server that was replaced without noticing fences no mount', async (t) => {
   const v = await makeVolume({ slots: 2 });
   const one = await startServer(v);
   await mount(one, 0x50n);
@@ -169,7 +170,7 @@ t.test('a server that was replaced without hearing of it fences nobody', async (
   }
 });
 
-t.test('an earlier leader is fenced unless it stops in order', async (t) => {
+t.test('an earlier leader is fenced unless it stops cleanly', async (t) => {
   const v = await makeVolume({ slots: 2 });
   // What the earlier leader records, and when it has stopped; `asked`: to fence it.
   const cases = [

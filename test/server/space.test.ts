@@ -59,7 +59,7 @@ t.test('metadata is not low while one of the two trees has enough', async (t) =>
   t.strictSame(await damage(v), []);
 });
 
-t.test('mounts get data from zones of their own', async (t) => {
+t.test('each mount gets data blocks from its own zones', async (t) => {
   const v = await makeVolume({ zoneBlocks: 2 * MIB_BLOCKS });
   const ts = await startServer(v);
   await Promise.all([mount(ts, 5n), mount(ts, 6n)]);
@@ -78,7 +78,7 @@ t.test('mounts get data from zones of their own', async (t) => {
   t.strictSame(await damage(v), [], 'also the zones of the reclaimed one');
 });
 
-t.test('bits of another zone size stand for block ranges', async (t) => {
+t.test('zone bitmaps with another zone size are converted by block range', async (t) => {
   const item = (rid: bigint, zoneBlocks: number, bits: bigint): { lt: never } => ({
     lt: { rid, dataAllocZoneBlocks: zoneBlocks, dataAllocZones: [bits] } as never,
   });
@@ -119,7 +119,7 @@ t.test('devices only grow', async (t) => {
   t.strictSame(await damage(v), []);
 });
 
-t.test('inode numbers run out with success, and never repeat', async (t) => {
+t.test('inode numbers run out without an error, and never repeat', async (t) => {
   const v = await makeVolume();
   const ts = await startServer(v);
   const { trees } = partsOf(ts);
@@ -129,7 +129,7 @@ t.test('inode numbers run out with success, and never repeat', async (t) => {
   const two = await alloc(0n);
   t.strictSame([two.ino, two.nr], [one.ino + 10, 0]);
   const many = await alloc(2n ** 64n - 1n);
-  t.strictSame([many.ino, many.nr], [one.ino + 10, 2 ** 20], 'nobody gets all at once');
+  t.strictSame([many.ino, many.nr], [one.ino + 10, 2 ** 20], 'no request gets all numbers at once');
   await partsOf(ts).context.commits.transact(() => {
     partsOf(ts).context.commits.sup.nextIno = Number.MAX_SAFE_INTEGER - 5;
     return Promise.resolve();
@@ -139,14 +139,14 @@ t.test('inode numbers run out with success, and never repeat', async (t) => {
   await ts.server.stop();
 });
 
-t.test('the reserve is what df shows', (t) => {
+t.test('the size of the metadata reserve', (t) => {
   t.equal(reservedMetaBlocks(0), 34681);
   t.equal(reservedMetaBlocks(1), 34681);
   t.equal(reservedMetaBlocks(3), 16370 + 3 * 18311);
   t.end();
 });
 
-t.test('statfs runs beside commits', async (t) => {
+t.test('statfs runs concurrently with commits', async (t) => {
   const v = await makeVolume();
   const ts = await startServer(v);
   await mount(ts, 5n);

@@ -143,7 +143,7 @@ function refBytes(root: BtreeRoot): Uint8Array {
   return b;
 }
 
-t.test('what keeps a member from beginning is said in one line', async (t) => {
+t.test('a member that cannot start reports the cause in one line', async (t) => {
   const { dir, remove } = tempDir('scoutfs-member');
   t.teardown(remove);
   const v = await makeVolume(dir);
@@ -156,7 +156,7 @@ t.test('what keeps a member from beginning is said in one line', async (t) => {
   await Promise.all([v.meta.close(), v.data.close()]);
 });
 
-t.test('a forced end leaves the leader to be fenced', async (t) => {
+t.test('a forced stop leaves the leader to be fenced', async (t) => {
   const { dir, remove } = tempDir('scoutfs-member');
   t.teardown(remove);
   const v = await makeVolume(dir);

@@ -11,7 +11,7 @@ import { statfs } from '../../host/server/statfs.js';
 import { FakeClient, damage, errnoOf, logTreesOf, makeVolume, mount, partsOf, startServer } from
   '../lib/server.js';
 
-t.test('a volume that was only served is sound', async (t) => {
+t.test('a volume is consistent after a server run without transactions', async (t) => {
   const v = await makeVolume();
   const ts = await startServer(v);
   await mount(ts, 5n);
@@ -71,7 +71,7 @@ t.test('each new transaction that finds nothing to finalize is counted', async (
   await ts.server.stop();
 });
 
-t.test('gets and commits that come again change nothing', async (t) => {
+t.test('resent gets and commits are idempotent', async (t) => {
   const v = await makeVolume();
   const ts = await startServer(v);
   await mount(ts, 5n);
@@ -91,7 +91,7 @@ t.test('gets and commits that come again change nothing', async (t) => {
   t.strictSame(await damage(v), []);
 });
 
-t.test('a log tree has no nr that its mount has had', async (t) => {
+t.test('a mount never reuses a log tree nr', async (t) => {
   const v = await makeVolume();
   let ts = await startServer(v);
   await mount(ts, 5n);
@@ -141,7 +141,7 @@ t.test('a list that cannot be read fails its owner, not the server', async (t) =
   const good = decode(LogTrees, c.lt.get());
   t.equal(await errnoOf(partsOf(ts).trees.commit(5n, encode(LogTrees, {
     ...good, metaFreed: { ...good.metaFreed, ref: { ...good.metaFreed.ref, seq: 77n } },
-  }))), 'ESTALE', 'when it says where it is');
+  }))), 'ESTALE', 'a commit with a stale list reference');
   await partsOf(ts).trees.commit(5n, encode(LogTrees, good));
   partsOf(ts).context.core.x.blockEvictAll();
   await v.meta.write(good.metaFreed.ref.blkno * 65536, new Uint8Array(65536));

@@ -49,13 +49,13 @@ const times = (fn: (i: number) => void): void => { for (let i = 1; i <= N; i++) 
 
 /** Each has about N locks or waiters, and returns how many requests must be left waiting. */
 const PATTERNS: Record<string, (send: Send) => number> = {
-  'unlocks that wake nobody': (send) => {
+  'unlocks that wake no waiter': (send) => {
     times((i) => { send(raise, lock(i, exclusive, 2 * i)); });
     times((i) => { send(wait, lock(N + i, exclusive, 2 * N)); });
     times((i) => { if (i < N) send(lower, lock(i, none, 0, 4 * N)); });
     return N;
   },
-  'waiters for large ranges, while locks come and go': (send) => {
+  'waiters for large ranges, while locks are taken and released': (send) => {
     send(raise, lock(0, exclusive, N));
     times((i) => { send(wait, lock(i, i % 2 === 0 ? shared : exclusive, i % 97, 3 * N + i)); });
     times((i) => {
@@ -70,7 +70,7 @@ const PATTERNS: Record<string, (send: Send) => number> = {
     times((i) => { send(lower, lock(i, none, 0, 2 * N)); });
     return 0;
   },
-  'readers that leave before writers': (send) => {
+  'readers that unlock before writers': (send) => {
     times((i) => { send(raise, lock(i, shared, 0, N)); });
     times((i) => { send(wait, lock(N + i, exclusive, i)); });
     times((i) => { send(lower, lock(i, none, 0, N)); });
@@ -144,7 +144,7 @@ const CLUSTER_LOCKS = nightly() ? LOCKS_MAX : REQUESTS;
 /** Below each of these, so that a turn cannot handle all of any. */
 const TURN_CALLS_MAX = nightly() ? 12_000 : 8000;
 
-t.test('no turn of the server is long, at the limits of a mount', async (t) => {
+t.test('no event loop turn of the server is long, at the lock limits of a mount', async (t) => {
   const volume = await makeVolume();
   const first = await startServer(volume);
   for (const rid of [2n, 3n]) await mount(first, rid);
@@ -180,7 +180,7 @@ t.test('no turn of the server is long, at the limits of a mount', async (t) => {
     }
   } });
   t.teardown(() => busy.client.force());
-  await phase('a report', () => busy.asked.length > 0);
+  await phase('a report', () => busy.requests.length > 0);
   for (let i = 1; i <= WAITERS; i++) {
     busy.client.fileLock({ op: wait, ticket: i, locks: [lock(i, shared, 0, 2 * i)] }, count);
   }

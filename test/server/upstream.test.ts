@@ -21,7 +21,7 @@ import { SHORT_WAIT_MS, until } from '../lib/until.js';
 
 t.setTimeout(300_000);
 const RID = 0x7777n;
-/** Whoever wrote these volumes can no longer write. */
+/** The hosts that wrote these volumes can no longer write. */
 const DEAD = { fence: () => Promise.resolve('fenced' as const), reclaimed: () => undefined };
 
 async function openVolume(dir: string, name: string): Promise<AnyVolume> {
@@ -83,7 +83,7 @@ for (const name of ['small-tree', 'two-mounts', 'dirty-crash', 'wire-two-nodes',
     await partsOf(ts).freeing.stop();
     await ts.server.stop();
     const report = await checkVolume(v.meta, v.data);
-    t.strictSame(report.findings.map((f) => `${f.id} ${f.message}`), found, 'no new damage');
+    t.strictSame(report.findings.map((f) => `${f.id} ${f.message}`), found, 'no new corruption');
     t.strictSame(found, []);
     await Promise.all([v.meta.close(), v.data.close()]);
   });

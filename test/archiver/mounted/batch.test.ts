@@ -370,7 +370,7 @@ void t.test('batch calls', { skip: skipWithoutFuse() }, async (tt) => {
       .flatMap((op) => [null, 'ESTALE', 'ENOENT'].map((status) => `${op} ${status}`));
     st.strictSame([...wanted, 'record EEXIST'].filter((s) => !seen.has(s)), [], 'all cases occur');
   });
-  await tt.test('beside a process on another mount', (st) => raceWithUser(st, w));
+  await tt.test('racing with a process on another mount', (st) => raceWithUser(st, w));
   await tt.test('other inode types, and missing inodes', (st) => otherTypes(st, w));
   await tt.test('processes on the same mount', (st) => localUsers(st, w));
   await tt.test('long lists and tagged xattrs', (st) => longLists(st, w));
@@ -379,5 +379,5 @@ void t.test('batch calls', { skip: skipWithoutFuse() }, async (tt) => {
   await mount.close();
   await b.umount();
   await a.umount();
-  tt.strictSame([...await cluster.check(), ...cluster.complaints()], []);
+  tt.strictSame([...await cluster.check(), ...cluster.loggedErrors()], []);
 });

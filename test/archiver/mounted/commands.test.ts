@@ -118,7 +118,7 @@ void t.test('scoutfs archive', { skip: skipWithoutFuse() }, async (t) => {
     t.equal(fs.readFileSync(Buffer.concat([Buffer.from(`${out}/`), ODD_NAME]), 'utf8'), 'odd');
   });
 
-  await t.test('programs read released files, and their attributes stay', async (t) => {
+  await t.test('applications read released files, whose attributes do not change', async (t) => {
     const attributes = (): string => sh('stat -c "%n %s %b %y %z" large holes d/small', rig.mnt);
     const before = attributes();
     const released = archive('release', '.');
@@ -146,7 +146,7 @@ void t.test('scoutfs archive', { skip: skipWithoutFuse() }, async (t) => {
     t.equal(await stopAgent(agent), 0);
   });
 
-  await t.test('a corrupt or unmounted target costs no data', async (t) => {
+  await t.test('a corrupt or unmounted target causes no data loss', async (t) => {
     const large = contents.get('large') as Buffer;
     must('release', 'large');
     const object = containers(near).find((path) => fs.statSync(path).size > large.length &&
@@ -183,7 +183,7 @@ void t.test('scoutfs archive', { skip: skipWithoutFuse() }, async (t) => {
     t.ok(fs.readFileSync(p('d/small')).equals(changed));
   });
 
-  await t.test('--no-stage fails readers, and the agent ends with its mount', async (t) => {
+  await t.test('--no-stage fails readers, and the agent exits with its mount', async (t) => {
     must('release', 'large');
     rig.umount();
     rig.mount('ro');

@@ -65,7 +65,7 @@ Promise<void> {
   t.match(problems, /'rotten'/, 'status names the corrupt file');
 }
 
-t.test('every file survives, or is named', { skip, timeout: TIMEOUT_MS }, async (t) => {
+t.test('every file is intact or reported', { skip, timeout: TIMEOUT_MS }, async (t) => {
   const rig = await SafetyRig.start(t, ['near', 'far'], POLICY);
   const { manifest, reference } = await fill(rig);
 
@@ -88,7 +88,7 @@ t.test('every file survives, or is named', { skip, timeout: TIMEOUT_MS }, async 
   await rig.passKeep();
   t.strictSame(rig.containersWith('far', 'data that nothing needs\n'), [], 'keep has passed');
   const excused = listed('xattrs').map((path) => `.${path}`);
-  await t.test('the volume', (t) => compare(t, rig, manifest, excused));
+  await t.test('the repaired volume', (t) => compare(t, rig, manifest, excused));
 
   await rig.wipe();
   const { json } = rig.archive('rebuild', rig.policyOf(['far'], POLICY));

@@ -200,7 +200,7 @@ t.test('an encrypted and compressed bucket', { skip }, async (t) => {
 
   const keys = await download(rig, bucket);
   const containers = keys.filter((key) => key.startsWith('c/'));
-  await t.test('status names the keys, and verify needs none', async (t) => {
+  await t.test('status lists the keys, and verify needs none', async (t) => {
     t.match(rig.mustArchive('status'), { targets: [{ keys:
       { needs: [{ recipients, containers: containers.length, catalogue: true }] } }] });
     t.match(rig.must('archive', 'status', '-p', rig.mnt), `far: ${recipients.join(' or ')} for `);
@@ -223,7 +223,7 @@ t.test('an encrypted and compressed bucket', { skip }, async (t) => {
     t.ok(Buffer.concat(stored).length < 2 * MIB, 'the 3 MB of text and the holes are compressed');
   });
 
-  await t.test('the recipe of the manual', async (t) => {
+  await t.test('the recovery procedure in the manual', async (t) => {
     const page = fs.readFileSync(join(repoDir, 'docs', 'encryption.md'), 'utf8');
     const recipe = /^for object in [^`]*/m.exec(page)?.[0] ?? 'false';
     t.strictSame(runRecipe(recipe, site), { status: 0, out: '', err: '' });
@@ -236,7 +236,7 @@ t.test('an encrypted and compressed bucket', { skip }, async (t) => {
     t.equal(createHash('sha256').update(joined).digest('hex'), segmented[SEGMENTED.path]);
   });
 
-  await t.test("the recipe of the target's README.txt", async (t) => {
+  await t.test("the recovery procedure in the target's README.txt", async (t) => {
     const readme = fs.readFileSync(join(bucket, 'README.txt'), 'utf8');
     const block = (pattern: RegExp): string => (pattern.exec(readme)?.[0] ?? 'false')
       .replaceAll('/archive/', `${rig.dir}/decoded/`).replace('KEY-FILE', recovery.file);

@@ -65,7 +65,7 @@ void t.test('a real tree on three mounts', { skip: skipWithoutFuse() }, async (t
   const original = join(cluster.dir, 'original');
   const files = makeTree(original);
 
-  // The idle mount has changed something once, and nobody calls fsync for it.
+  // The idle mount has made one change, and no process calls fsync for it.
   fs.mkdirSync(idle.p('idle'));
   for (const agent of agents) agent.start();
   await shell(`cp -a ${original} tree`, first.mnt);
@@ -93,6 +93,6 @@ void t.test('a real tree on three mounts', { skip: skipWithoutFuse() }, async (t
   tt.strictSame(agents.map((agent) => [agent.isRunning, agent.errors]), [[true, ''], [true, '']]);
   await stopAgents();
   await cluster.umountAll();
-  tt.strictSame(cluster.complaints(), []);
+  tt.strictSame(cluster.loggedErrors(), []);
   tt.strictSame(await cluster.check(), [], 'check is clean');
 });

@@ -69,7 +69,7 @@ t.test('Garage', { skip: skipWithoutGarage() }, async (t) => {
       /^refused: .*NoSuchBucket/);
   });
 
-  await t.test('an outage is down, and the target recovers', async (t) => {
+  await t.test('the target is reported down during an outage, and recovers', async (t) => {
     await garage.kill();
     t.match(await outcome(target.stat('v/one')), /^down: .*ECONNREFUSED/);
     await garage.restart();

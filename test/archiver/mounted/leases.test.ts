@@ -39,7 +39,7 @@ async function lease(t: Test, how: 'deaf' | 'polite' | 'read', paths: string[]) 
   return { output: output.toString().trim(), end: () => (holder.kill('SIGKILL'), exited) };
 }
 
-t.test('leases', OPTIONS, async (t) => {
+t.test('write leases delay only their own files', OPTIONS, async (t) => {
   const rig = await SafetyRig.start(t, ['near']);
   fs.writeFileSync(rig.file('file'), numbers(1000));
   const polite = await lease(t, 'polite', [rig.file('file')]);

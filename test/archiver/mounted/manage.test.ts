@@ -38,7 +38,7 @@ def manage(fd, named=None, cmd=${IOCTLS.RELEASE.cmd}):
     call(fd, ${MANAGE}, struct.pack('<Ii104x', cmd, named or fd))
 `;
 
-void t.test('manage', { skip: skipWithoutFuse() }, async (tt) => {
+void t.test('the MANAGE ioctl', { skip: skipWithoutFuse() }, async (tt) => {
   const cluster = await ClusterMounts.start('manage', { members: 1, clients: 1 });
   tt.teardown(() => cluster.end());
   const [a, b] = [cluster.node(0), cluster.node(1)];
@@ -208,6 +208,6 @@ for source in *others, 999, read("/part"): move(source, "/whole")`, { setup }),
   });
 
   await cluster.umountAll();
-  tt.strictSame(cluster.complaints(), []);
+  tt.strictSame(cluster.loggedErrors(), []);
   tt.strictSame(await cluster.check(), [], 'check is clean');
 });

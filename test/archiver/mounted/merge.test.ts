@@ -6,7 +6,7 @@ import { skipWithoutFuse } from '../../lib/mounted.js';
 const NAMES = Array.from({ length: 16 }, (_, nr) => `f${nr}`);
 
 t.setTimeout(TIMEOUT_MS);
-void t.test('merging', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t) => {
+void t.test('container merging', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t) => {
   const rig = await SafetyRig.start(t, ['near'], SHORT_KEEP);
   for (const name of NAMES) {
     rig.sh(`echo member ${name} > ${name}`);

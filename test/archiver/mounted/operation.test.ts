@@ -148,7 +148,7 @@ esac\n`, { mode: 0o755 });
   rig.must('report', '--names', join(rig.dir, 'report.tgz'));
   const report = execFileSync('tar', ['-xzOf', join(rig.dir, 'report.tgz')], { encoding: 'utf8' });
   tt.match(report, '"name":"tape","kind":"command","state":"refused"');
-  tt.notOk(report.includes(SECRET), 'the report has nothing that a target said');
+  tt.notOk(report.includes(SECRET), 'the report contains no message from a target');
 
   await tt.test('dashboard', { skip: skipWithoutBrowser() }, async (t3) => {
     const dashboard = start(rig, 'dashboard', rig.mnt);
@@ -195,7 +195,7 @@ timeout 200 cat /srv/volume/file
 systemctl stop srv-volume.mount; echo "stop $?"
 systemctl show ${unit} -p ActiveState -p Result | sort
 systemctl poweroff --no-block 2>/dev/null\n`);
-    const said = boot(rig.dir, {
+    const output = boot(rig.dir, {
       'srv-volume.mount': `[Mount]\nWhat=${rig.data}\nWhere=/srv/volume\nType=scoutfs\n` +
         `TimeoutSec=200\nOptions=metadev_path=${rig.meta},quorum_slot_nr=0,_netdev\n`,
       'use.service': '[Unit]\nWants=srv-volume.mount\nAfter=srv-volume.mount\n' +
@@ -206,5 +206,5 @@ systemctl poweroff --no-block 2>/dev/null\n`);
 systemctl --root=/ enable ${unit}\n`);
     tt.equal(fs.readFileSync(join(rig.dir, 'seen'), 'utf8'),
       'staged\nstop 0\nActiveState=inactive\nResult=success\n',
-      'it starts and stops with its mount', { said });
+      'it starts and stops with its mount', { output });
   });

@@ -108,7 +108,7 @@ void t.test('quotas', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t
   await usageBecomes([`user 4001: 5 ${data + 16 * MIB}`, `group 5001: 5 ${data + 16 * MIB}`],
     'links count once; symlinks, FIFOs, unlinked files and fallocate count');
 
-  // The holder ignores the request to give up the lease.
+  // The holder ignores the request to release the lease.
   process.on('SIGIO', () => undefined);
   await until(() => c.fcntl(leased, c.F.SETLEASE, c.F.WRLCK) === 0, 'a lease');
   c.ok(c.write(leased, Buffer.alloc(8192)));

@@ -47,7 +47,7 @@ const WRITERS_WAIT = /^DIFF writers_wait: 22 of 26$/m;
 /** Ours waits at the step where upstream grows an offline file and changes its data version. */
 const FALLOCATE_WAITS = /^DIFF fallocate_offline: 7 of 22$/m;
 
-t.test('as upstream answers', { skip: skipWithoutFuse(), timeout: 2 * LIMIT_MS }, async (t) => {
+t.test('results match upstream', { skip: skipWithoutFuse(), timeout: 2 * LIMIT_MS }, async (t) => {
   const rig = new Rig('traces');
   t.teardown(() => { rig.end(); });
   await rig.mkfs();
@@ -75,7 +75,8 @@ t.test('one mount', { skip: skipWithoutFuse(), timeout: 5 * LIMIT_MS }, async (t
   t.equal(agent('parts', p('parts'), size(2048, 1 << 20), size(333, 32768)), '',
     'back in pieces, while it is read forward and backward, through old descriptors and mappings');
   t.equal(agent('race', p('race'), size(30, 1000)), '', 'released and staged at once');
-  t.equal(agent('killed', p('killed')), '', 'who is killed, or gets an error, waits no more');
+  t.equal(agent('killed', p('killed')), '',
+    'a reader that is killed or gets an error stops waiting');
   t.equal(agent('mapped_buffer', p('buffer')), '', 'staged from a mapping of the same mount');
   rig.umount();
   t.strictSame(rig.check(), []);

@@ -1,5 +1,5 @@
 /**
- * The archive never gives up the last good copy of a file: not by releasing it, not by replacing
+ * The archive never loses the last good copy of a file: not by releasing it, not by replacing
  * it with corrupt bytes, and not by deleting it after the volume has lost its record.
  */
 import * as fs from 'node:fs';
@@ -11,7 +11,7 @@ import { skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
 const OPTIONS = { skip: skipWithoutFuse() || skipWithout('setfattr'), timeout: TIMEOUT_MS };
 t.setTimeout(TIMEOUT_MS);
 
-t.test('release needs a copy that is there now', OPTIONS, async (t) => {
+t.test('release requires a copy that is currently available', OPTIONS, async (t) => {
   const rig = await SafetyRig.start(t, ['near']);
   rig.sh('seq 100000 >down');
   rig.mustArchive('run', '--once');
@@ -31,7 +31,7 @@ t.test('release needs a copy that is there now', OPTIONS, async (t) => {
   }
 });
 
-t.test('every target knows a released file', OPTIONS, async (t) => {
+t.test('release waits until every target lists the file', OPTIONS, async (t) => {
   const rig = await SafetyRig.start(t, ['near', 'far']);
   rig.sh('seq 1000 >older');
   rig.mustArchive('run', '--once');
@@ -45,7 +45,7 @@ t.test('every target knows a released file', OPTIONS, async (t) => {
   t.equal(fs.readFileSync(rig.path('drill', 'file'), 'utf8'), numbers(100_000));
 });
 
-t.test('a directory with too many xattrs does not cost its files their path', OPTIONS,
+t.test('files keep their path if their directory has too many xattrs', OPTIONS,
   async (t) => {
     const rig = await SafetyRig.start(t, ['near']);
     rig.sh(`mkdir shared; seq 1000 >shared/file

@@ -1,5 +1,5 @@
 /**
- * The policy means what it says: data reaches the targets of its rule and no others, and a policy
+ * The policy is enforced: data reaches the targets of its rule and no others, and a policy
  * that would not protect the volume is refused or causes a warning.
  */
 import * as fs from 'node:fs';
@@ -23,7 +23,7 @@ function withSecondMount(rig: Rig, host: Rig, work: (dir: string) => void): void
   }
 }
 
-t.test('files that move get the copies of their new rule, and only they', OPTIONS, async (t) => {
+t.test('only moved files get the copies of their new rule', OPTIONS, async (t) => {
   const rig = await SafetyRig.start(t, ['near', 'cloud'], `after: 0s\nrules:
     - {match: private/, copies: [near]}
     - {match: scratch/, copies: []}

@@ -1,6 +1,6 @@
 /**
- * `rebuild` and `restore` return the newest archived version of each file, or say what they could
- * not return, and they keep to the limits of a target.
+ * `rebuild` and `restore` return the newest archived version of each file, or report what they
+ * could not return, and they obey the limits of a target.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
@@ -34,7 +34,7 @@ t.test('rebuild returns the last copied version of an edited file', OPTIONS, asy
   t.ok(rig.read('saved-by-rename') === numbers(2000));
 });
 
-t.test('rebuild names the files that no target has data for', OPTIONS, async (t) => {
+t.test('rebuild reports the files that no target has data for', OPTIONS, async (t) => {
   const rig = await SafetyRig.start(t, ['near', 'far'],
     'rules: [{match: only-near, copies: [near]}, {copies: [near, far]}]\nafter: 0s');
   rig.sh('seq 1000 >only-near; seq 2000 >both');
@@ -72,7 +72,7 @@ t.test('restore --at after one run with a wrong clock',
     t.match(rig.problems().join('\n'), /clock/, 'status reports the jump');
   });
 
-t.test('restore keeps to parallel, and reads a container once', OPTIONS, async (t) => {
+t.test('restore obeys the parallel limit, and reads a container once', OPTIONS, async (t) => {
   const rig = await SafetyRig.mounted(t);
   const [tape, reads] = [rig.path('tape'), rig.path('reads')];
   fs.mkdirSync(rig.path('store', 'tape'), { recursive: true });

@@ -27,7 +27,7 @@ const MMAP_STORE = `import mmap, os, sys
 fd = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT); os.ftruncate(fd, 65536)
 m = mmap.mmap(fd, 65536); m[:] = b'm' * 65536; m.flush()`;
 
-void t.test('free blocks of other mounts are waited for', options, async (tt) => {
+void t.test('an allocation waits for free blocks that another mount holds', options, async (tt) => {
   const cluster = await ClusterMounts.make('space-share',
     { members: 1, clients: 1, dataBytes: 256 * MIB });
   tt.teardown(() => cluster.end());
@@ -41,7 +41,7 @@ void t.test('free blocks of other mounts are waited for', options, async (tt) =>
   await file.sync();
   b.stop();
   const allocated = run('fallocate', ['-l', '212M', `/proc/${process.pid}/fd/${file.fd}`]);
-  await Promise.race([allocated, sleep(2000)]).finally(() => { b.cont(); });
+  await Promise.race([allocated, sleep(2000)]).finally(() => { b.resume(); });
   await tt.resolves(allocated, 'nearly all that is free, while the other mount is paused');
   await file.close();
   await tt.rejects(run('fallocate', ['-l', '8M', join(b.mnt, 'more')]), /No space left/);

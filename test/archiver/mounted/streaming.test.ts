@@ -13,7 +13,7 @@ const DEVICE_MIB = nightly() ? 512 : 64;
 const FILES = 24;
 
 t.setTimeout(TIMEOUT_MS);
-void t.test('streaming', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t) => {
+void t.test('streaming reads', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t) => {
   const rig = new SafetyRig('streaming');
   t.teardown(() => { rig.end(); });
   await rig.mkfs(META_BYTES, 8 * DEVICE_MIB * MIB);

@@ -47,7 +47,7 @@ t.test('an archive on tape', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, a
     t.strictSame([wanted.length, wrong(wanted)], [1000, []]);
   });
 
-  await t.test('an absent cartridge is named, and delays only its own files', async (t) => {
+  await t.test('a missing cartridge is reported, and delays only its own files', async (t) => {
     tape.remove('A00001');
     const exited = once(rig.start('stage', rig.file('f0102'), rig.file('f0105')), 'exit');
     while (rig.isOffline('f0105')) await sleep(200);

@@ -135,7 +135,7 @@ t.test('a volume is rebuilt from the tapes alone', options, async (t) => {
   const places = LARGE_FILES.map((name) => locate(vm, rig, name));
   t.ok(new Set(places.map(({ barcode }) => barcode)).size >= 3, 'it spans three cartridges');
 
-  // This container follows the record that was cut off.
+  // This container follows the truncated record.
   const { barcode = '', file = 0 } = places[2] ?? {};
   loadByHand(vm, barcode);
   const labels = vm.must(`mkdir '${vm.shared}/recovered'; cd '${vm.shared}/recovered'
