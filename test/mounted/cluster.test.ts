@@ -150,7 +150,8 @@ async function waitsForMount(tt: Test, leader: ClusterNode, follower: ClusterNod
 /** The leader dies: until another one serves, operations wait for a server. */
 async function waitsForServer(tt: Test, leader: ClusterNode, follower: ClusterNode,
   other: ClusterNode): Promise<void> {
-  await leader.kill();
+  // Do not wait for its exit: the waits below last only until the heartbeat timeout.
+  process.kill(leader.pid, 'SIGKILL');
   const work = fs.promises.statfs(follower.mnt);
   const server = await waitOf(follower, 'server', /no server/);
   tt.ok([follower.mnt, other.mnt].includes(server.mountPoint));
