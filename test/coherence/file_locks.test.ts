@@ -11,9 +11,10 @@ import t from 'tap';
 import type { CheckedFinding } from '../../host/admin/doctor/examine.js';
 import type { FileLocks } from '../../host/admin/file_lock_view.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { skipWithout, skipWithoutFuse } from '../lib/mounted.js';
 import { repoDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 import { TIMEOUT_MS, size } from './kit.js';
 
 const WAIT_MS = size(120_000, 1_800_000);
@@ -219,7 +220,7 @@ async function localOption(tt: Test, cluster: ClusterMounts): Promise<void> {
 const skip = skipWithoutFuse() || skipWithout('python3');
 
 t.setTimeout(TIMEOUT_MS);
-void t.test('exits and closes', { skip, timeout: TIMEOUT_MS }, async (tt) => {
+void t.test('locks are released on exit and close', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   const cluster = await ClusterMounts.start('file-lock-exits', { members: 1, clients: 1 });
   tt.teardown(() => cluster.end());
   const [leader, client] = [cluster.node(0), cluster.node(1)];

@@ -9,8 +9,9 @@
 import * as fs from 'node:fs';
 import t from 'tap';
 import type { ClusterNode } from '../lib/clustermounts.js';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { nightly, skipWithoutFuse } from '../lib/mounted.js';
+import { until } from '../lib/until.js';
 import { remains } from './many.js';
 
 const OPTION = 'quorum_heartbeat_timeout_ms';
@@ -65,7 +66,7 @@ void t.test('the heartbeat timeout', { skip: skipWithoutFuse(), timeout: 900_000
     tt.strictSame(cluster.nodes.map((n) => n.show('mount_options', OPTION)),
       cluster.nodes.map(() => `${ms}`));
     const killMs = performance.now();
-    // by turns: a mount that is given up by force has to fall silent as well
+    // Alternate: a forcibly aborted mount must also stop its heartbeats.
     if (nr % 2 === 0) process.kill(leader.pid, 'SIGKILL');
     else await leader.must('umount', '-f', leader.mnt);
     await cluster.newLeader(leader);

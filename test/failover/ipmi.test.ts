@@ -7,14 +7,15 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { Test } from 'tap';
+import { Background } from '../lib/background.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
-import { ClusterMounts, mountsBelow, until } from '../lib/clustermounts.js';
+import { ClusterMounts, mountsBelow } from '../lib/clustermounts.js';
 import { BMC_PASSWORD, skipWithoutIpmi, startBmc } from '../lib/ipmi.js';
 import type { Result } from '../lib/mounted.js';
 import { freePort } from '../lib/mounted.js';
 import { NetHosts, skipWithoutNetns } from '../lib/netns.js';
-import { Background } from '../lib/nodes.js';
 import { programPath, tempDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 
 const skip = skipWithoutNetns() || skipWithoutIpmi();
 
@@ -96,7 +97,7 @@ t.test('a hung leader is powered off through IPMI', { skip }, async (t) => {
   t.equal(victim.pid, 0);
 });
 
-t.test('the own host is never powered off, even if the program fails', { skip }, async (t) => {
+t.test('the local host is never powered off, even if the program fails', { skip }, async (t) => {
   const { dir, remove } = tempDir('ipmi');
   // With separate run directories the leader cannot identify the daemon, so the request stays open.
   const hosts = [1, 2].map((i) =>

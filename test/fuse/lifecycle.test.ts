@@ -8,7 +8,8 @@ import { join } from 'node:path';
 import t from 'tap';
 import { unmountFuse } from '../../host/env/fuse/mount.js';
 import { repoDir } from '../lib/shared.js';
-import { Daemon, fuseMissing, mountMemfs, sleep, until } from './harness.js';
+import { SHORT_WAIT_MS, until } from '../lib/until.js';
+import { Daemon, fuseMissing, mountMemfs, sleep } from './harness.js';
 
 const { promises: fsp } = fs;
 const missing = fuseMissing();
@@ -33,13 +34,13 @@ t.test('mount points that cannot be used', { skip: missing ?? false }, async (t)
   await t.rejects(unmountFuse(other.dir), { code: 'UMOUNT_FAILED' });
 });
 
-t.test('a dead daemon\'s mount is cleared away', { skip: missing ?? false }, async (t) => {
+t.test('the stale mount of a dead daemon is removed', { skip: missing ?? false }, async (t) => {
   const daemon = await mountMemfs({ guarded: true });
   t.teardown(() => daemon.stop());
   fs.writeFileSync(join(daemon.dir, 'f'), 'x');
   await daemon.call('hold', { op: 'mkdir' });
   const pending = fsp.mkdir(join(daemon.dir, 'd')).then(() => 'none', errnoOf);
-  await until(async () => (await daemon.state()).parked === 1, 'parked');
+  await until(async () => (await daemon.state()).parked === 1, 'parked', SHORT_WAIT_MS);
   daemon.child.kill('SIGKILL');
   t.ok(gone.includes(await pending), 'a waiting caller fails at once');
   const later = await fsp.readFile(join(daemon.dir, 'f')).then(() => 'none', errnoOf);
@@ -53,7 +54,7 @@ t.test('a dead daemon\'s mount is cleared away', { skip: missing ?? false }, asy
   t.equal(mounts.length, 1, 'not on top of the old one');
 });
 
-t.test('a connection that is gone is no failure to who ends it', { skip: missing ?? false },
+t.test('aborting a connection that is already gone succeeds', { skip: missing ?? false },
   (t) => {
     // In a mount namespace of its own: the kernel's control files are not mounted at first.
     const module = join(repoDir, 'dist', 'host', 'env', 'fuse', 'mount.js');
@@ -66,16 +67,16 @@ t.test('a connection that is gone is no failure to who ends it', { skip: missing
     t.end();
   });
 
-t.test('umount ends the daemon', { skip: missing ?? false }, async (t) => {
+t.test('umount stops the daemon', { skip: missing ?? false }, async (t) => {
   const daemon = await mountMemfs();
   t.teardown(() => daemon.stop());
   fs.writeFileSync(join(daemon.dir, 'f'), 'x');
   await unmountFuse(daemon.dir);
-  await until(() => daemon.ended !== null, 'the end');
+  await until(() => daemon.ended !== null, 'the end', SHORT_WAIT_MS);
   t.equal(daemon.ended, 'unmounted');
 });
 
-t.test('umount -l serves open files on', { skip: missing ?? false }, async (t) => {
+t.test('open files keep working after umount -l', { skip: missing ?? false }, async (t) => {
   for (const plain of [false, true]) {
     const daemon = await mountMemfs({ plain });
     t.teardown(() => daemon.stop());
@@ -89,20 +90,20 @@ t.test('umount -l serves open files on', { skip: missing ?? false }, async (t) =
     await sleep(20);
     t.equal(daemon.ended, null, 'still connected');
     fs.closeSync(fd);
-    await until(() => daemon.ended !== null, 'the end');
+    await until(() => daemon.ended !== null, 'the end', SHORT_WAIT_MS);
     t.equal(daemon.ended, 'unmounted');
   }
 });
 
-t.test('abort fails everybody and ends the daemon', { skip: missing ?? false }, async (t) => {
+t.test('abort fails all requests and stops the daemon', { skip: missing ?? false }, async (t) => {
   const daemon = await mountMemfs({ guarded: true });
   t.teardown(() => daemon.stop());
   await daemon.call('hold', { op: 'mkdir' });
   const pending = fsp.mkdir(join(daemon.dir, 'd')).then(() => 'none', errnoOf);
-  await until(async () => (await daemon.state()).parked === 1, 'parked');
+  await until(async () => (await daemon.state()).parked === 1, 'parked', SHORT_WAIT_MS);
   await daemon.call('abort');
   t.ok(gone.includes(await pending));
-  await until(() => daemon.ended !== null, 'the end');
+  await until(() => daemon.ended !== null, 'the end', SHORT_WAIT_MS);
   t.equal(daemon.ended, 'aborted');
   execFileSync('umount', ['-i', daemon.dir]);
 });

@@ -8,9 +8,9 @@
 import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import { until } from './clustermounts.js';
+import { Background } from './background.js';
 import { skipWithout } from './mounted.js';
-import { Background } from './nodes.js';
+import { until } from './until.js';
 
 const BMC_USER = 'admin';
 export const BMC_PASSWORD = 'secret';
@@ -21,7 +21,7 @@ export interface BmcOptions {
   address?: string;
   /** UDP. */
   port: number;
-  /** Words before the command, to enter a network namespace. */
+  /** A command prefix, to enter a network namespace. */
   prefix?: readonly string[];
   /** A shell command that has finished before the controller reports that the power is off. */
   onPowerOff?: string;

@@ -10,8 +10,8 @@ import type { Test } from 'tap';
 import { pidPath, readSafe } from '../../host/env/os/proc.js';
 import type { Result } from './mounted.js';
 import { Rig, sleepMs } from './mounted.js';
-import { until } from './nodes.js';
 import { repoDir } from './shared.js';
+import { until } from './until.js';
 
 const TIMEOUT_MS = 240_000;
 /** The copies of other tests' mounts are detached, because they would keep those daemons alive. */
@@ -45,7 +45,7 @@ export class PrivateHost {
     if (r.status !== 0) throw new Error(`no private /sbin: ${r.err}`);
   }
 
-  /** Runs a script there. */
+  /** Runs a script in the namespace. */
   sh(script: string, ...args: string[]): Result {
     const r = spawnSync('nsenter', ['-t', String(this.holderPid), '-m', 'env', 'NODE_OPTIONS=',
       'bash', '-c', script, 'bash', ...args],
@@ -53,7 +53,7 @@ export class PrivateHost {
     return { status: r.status ?? -1, out: r.stdout, err: r.stderr };
   }
 
-  /** As `sh`, but a failure is an error with what it said. */
+  /** Like `sh`, but throws if the script fails. @returns its output */
   must(script: string, ...args: string[]): string {
     const r = this.sh(script, ...args);
     if (r.status !== 0) throw new Error(`${script}: ${r.status}: ${r.err}${r.out}`);
@@ -61,9 +61,9 @@ export class PrivateHost {
   }
 
   /** Runs `PREFIX sleep 900` in the background, and waits until it sleeps. @returns its pid */
-  sleeper(prefix: string, ...args: string[]): number {
+  async sleeper(prefix: string, ...args: string[]): Promise<number> {
     const pid = Number(this.must(`(${prefix} sleep 900) >/dev/null 2>&1 & echo $!`, ...args));
-    until('sleep(1)', () => readSafe(pidPath(pid, 'comm')) === 'sleep\n');
+    await until(() => readSafe(pidPath(pid, 'comm')) === 'sleep\n', 'sleep(1)');
     return pid;
   }
 

@@ -6,9 +6,10 @@ import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { NetHosts, skipWithoutNetns } from '../lib/netns.js';
 import { tempDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 
 function store(path: string, text: string): void {
   const fd = fs.openSync(path, 'w');
@@ -44,7 +45,7 @@ void t.test('a copy on another host of the original\'s network', how, async (tt)
     tt.match(r.err, /^scoutfs: mount: .*\/meta: is a copy .* change-quorum-config .*\n$/);
     await until(() => known().join() === original.rid, 'the server has let the copy go');
   }
-  tt.notMatch(original.logText(), /fenc/, 'and nobody had to be fenced');
+  tt.notMatch(original.logText(), /fenc/, 'and no mount had to be fenced');
 
   other.devices = null;
   await other.mount();

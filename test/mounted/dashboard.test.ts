@@ -5,8 +5,9 @@
 import * as fs from 'node:fs';
 import t from 'tap';
 import { Browser, skipWithoutBrowser } from '../lib/browser.js';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { skipWithoutFuse } from '../lib/mounted.js';
+import { until } from '../lib/until.js';
 
 const TIMEOUT_MS = 240_000;
 const STATUS = 'document.querySelector("#status").textContent';
@@ -51,9 +52,9 @@ void t.test('the page shows a failover', {
   for (const n of followers) n.stop();
   await leader.kill();
   const ms = await page.until(`${STATUS}.includes("${leader.mnt}: the daemon is dead")`);
-  tt.comment(`the page says so after ${Math.round(ms)} ms`);
+  tt.comment(`the page shows it after ${Math.round(ms)} ms`);
   tt.match(await page.value(PICTURE), `slot ${leader.slot} – dead`);
-  for (const n of followers) n.cont();
+  for (const n of followers) n.resume();
   const next = await cluster.newLeader(leader);
   await page.until(`${PICTURE}.includes("leader, slot ${next.slot} ")`);
   await page.until('/was fenced/.test(document.querySelector(".events").textContent)');

@@ -4,8 +4,9 @@
  */
 import * as fs from 'node:fs';
 import t from 'tap';
-import { ClusterMounts, until } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
 import { sh, skipWithoutFuse } from '../lib/mounted.js';
+import { until } from '../lib/until.js';
 
 interface Finding {
   check: string;
@@ -42,7 +43,7 @@ void t.test('the feed and its diagnostics', { skip: skipWithoutFuse() }, async (
   await until(async () => (await doctor('change feed')).some((f) => f.text.includes(standby.rid)),
     'doctor on a mount that is not the leader names the stopped mount');
   t.notOk(await isListed('later'), 'the feed is held back');
-  standby.cont();
+  standby.resume();
   await until(() => isListed('later'), 'the feed continues');
   await until(async () => (await doctor('change feed')).length === 0, 'doctor is satisfied');
 

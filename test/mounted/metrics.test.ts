@@ -10,9 +10,9 @@ import { join } from 'node:path';
 import t from 'tap';
 import type { Histogram } from '../../host/observe/op_times.js';
 import type { MetricValues } from '../../host/super/metrics/table.js';
-import { eventually } from '../lib/nodes.js';
 import { Rig, freePort, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
 import { repoDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
 
 const skip = skipWithoutFuse();
 const WITH_PROMTOOL = { skip: skipWithout('promtool') };
@@ -28,7 +28,7 @@ function measured(v: MetricValues, kind: string): number {
   return all[kind]?.buckets.reduce((a, b) => a + b, 0) ?? 0;
 }
 
-void t.test('numbers follow what is done', { skip }, async (tt) => {
+void t.test('metrics reflect activity', { skip }, async (tt) => {
   const rig = new Rig('metrics');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs();
@@ -53,7 +53,7 @@ void t.test('numbers follow what is done', { skip }, async (tt) => {
   tt.match(values(rig), { scoutfs_released_bytes_total: FILE_BYTES, scoutfs_offline_waiters: 0 });
   const reader = spawn('cat', [file], { stdio: 'ignore' });
   const read = new Promise((resolve) => { reader.on('exit', resolve); });
-  await eventually('a reader of offline data', () => values(rig)['scoutfs_offline_waiters'] === 1);
+  await until(() => values(rig)['scoutfs_offline_waiters'] === 1, 'a reader of offline data');
   const copy = join(rig.dir, 'copy');
   fs.writeFileSync(copy, Buffer.alloc(FILE_BYTES, 1));
   rig.must('stage', '-V', version, copy, file);
@@ -66,10 +66,11 @@ void t.test('numbers follow what is done', { skip }, async (tt) => {
   const promtool = spawnSync('promtool', ['check', 'metrics'], { input: text, encoding: 'utf8' });
   tt.match(promtool, { status: 0, stderr: '' }, 'promtool accepts the metrics', WITH_PROMTOOL);
   rig.umount();
-  await tt.rejects(fetch(`http://127.0.0.1:${port}/metrics`), 'nobody answers after the unmount');
+  await tt.rejects(fetch(`http://127.0.0.1:${port}/metrics`),
+    'the listener is closed after the unmount');
 });
 
-void t.test('without the option', { skip }, async (tt) => {
+void t.test('without a metrics listener', { skip }, async (tt) => {
   const rig = new Rig('metrics-off');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs();
@@ -85,12 +86,12 @@ void t.test('without the option', { skip }, async (tt) => {
   rig.umount();
   rig.mount();
   fs.writeFileSync(join(rig.mnt, 'file'), 'more');
-  tt.equal(measured(values(rig), 'write'), 0, 'times are not measured before somebody asks');
+  tt.equal(measured(values(rig), 'write'), 0, 'latencies are not measured before the first scrape');
   fs.writeFileSync(join(rig.mnt, 'file'), 'more');
   tt.ok(measured(values(rig), 'write') > 0);
 });
 
-void t.test('the examples name what there is', async (tt) => {
+void t.test('the example rules and dashboard use only documented metrics', async (tt) => {
   const page = fs.readFileSync(join(repoDir, 'docs/reference/metrics.md'), 'utf8');
   for (const name of ['prometheus-rules.yml', 'grafana-dashboard.json']) {
     const text = fs.readFileSync(join(repoDir, 'packaging', name), 'utf8');

@@ -9,13 +9,13 @@ import t from 'tap';
 import { isLinuxAtLeast } from '../../host/env/fuse/device.js';
 import { pidPath, readSafe } from '../../host/env/os/proc.js';
 import { nightly, skipWithoutFuse } from '../lib/mounted.js';
-import { until } from '../lib/nodes.js';
 import { volumeOnHost } from '../lib/sbin.js';
+import { until } from '../lib/until.js';
 
 const skip = skipWithoutFuse();
 const FILES = nightly() ? 3000 : 200;
 
-t.test('umount is a point of durability', { skip }, async (tt) => {
+t.test('umount commits all changes', { skip }, async (tt) => {
   const { rig, host } = await volumeOnHost(tt, 'umount');
   const forms: [what: string, script: string][] = [
     ['an absolute path', 'umount "$1"'],
@@ -38,7 +38,7 @@ t.test('umount is a point of durability', { skip }, async (tt) => {
   const counts = host.must('for d in "$1"/d*; do ls "$d" | wc -l; done', rig.mnt);
   tt.equal(counts, `${FILES}\n`.repeat(forms.length), 'all files are there');
   host.must('umount "$1"', rig.mnt);
-  tt.strictSame(rig.check(), [], 'the volume is sound');
+  tt.strictSame(rig.check(), [], 'the volume is consistent');
 });
 
 t.test('mounting again', { skip }, async (tt) => {
@@ -67,7 +67,7 @@ t.test('mounting again while another namespace keeps a copy', { skip }, async (t
   const { rig, host } = await volumeOnHost(tt, 'copy');
   host.mount();
   const pid = rig.daemonPid;
-  const held = host.sleeper('exec unshare -m --propagation private');
+  const held = await host.sleeper('exec unshare -m --propagation private');
   tt.teardown(() => { process.kill(held, 'SIGKILL'); });
   tt.match(host.sh('echo text >"$1/file"; umount "$1"', rig.mnt),
     { status: 0, err: /is still mounted in the mount namespace of sleep \(process \d+\)/ });
@@ -82,10 +82,10 @@ t.test('signals', { skip }, async (tt) => {
   for (const [nr, signal] of (['SIGTERM', 'SIGINT'] as const).entries()) {
     host.mount();
     host.must(`mkdir "$1/${nr}" && cd "$1/${nr}" && touch $(seq ${FILES})`, rig.mnt);
-    const user = host.sleeper('cd "$1"; exec', rig.mnt);
+    const user = await host.sleeper('cd "$1"; exec', rig.mnt);
     tt.teardown(() => { process.kill(user, 'SIGKILL'); });
     process.kill(rig.daemonPid, signal);
-    until(`the end by ${signal}`, () => rig.daemonPid === 0);
+    await until(() => rig.daemonPid === 0, `the end by ${signal}`);
     tt.equal(host.must('ls "$1"', rig.mnt), '', 'the mount point is free');
   }
   host.mount();
@@ -95,13 +95,13 @@ t.test('signals', { skip }, async (tt) => {
   tt.match(fs.readFileSync(log, 'utf8'), /in use: sleep \(process \d+\) has its working directory there/);
   fs.renameSync(log, `${log}.1`);
   process.kill(rig.daemonPid, 'SIGHUP');
-  until('a new log', () => fs.existsSync(log) && fs.statSync(log).size > 0);
+  await until(() => fs.existsSync(log) && fs.statSync(log).size > 0, 'a new log');
   tt.match(fs.readFileSync(log, 'utf8'), /SIGHUP: committing; the volume stays mounted/);
   // The commit runs in a child process, which keeps the mount busy. The signal handler has
   // started it when the daemon replies to the next signal.
   const children = pidPath(rig.daemonPid, `task/${rig.daemonPid}/children`);
   rig.counters();
-  until('the commit', () => readSafe(children) === '');
+  await until(() => readSafe(children) === '', 'the commit');
   fs.unlinkSync(log);
   host.must('umount "$1"', rig.mnt);
   tt.match(fs.readFileSync(log, 'utf8'), /the mount ended/, 'no signal is needed');
@@ -121,7 +121,7 @@ t.test('remounting', { skip }, async (tt) => {
   host.must('umount "$1"', rig.mnt);
 });
 
-t.test('access times', { skip }, async (tt) => {
+t.test('atime', { skip }, async (tt) => {
   const { rig, host } = await volumeOnHost(tt, 'atime');
   const names = 'cached dir empty file link unread';
   const changed = (): string => host.must(
@@ -144,7 +144,7 @@ t.test('access times', { skip }, async (tt) => {
   tt.strictSame(rig.check(), []);
 });
 
-t.test('places', { skip }, async (tt) => {
+t.test('stacked and multiple mount points', { skip }, async (tt) => {
   const { rig, host } = await volumeOnHost(tt, 'places');
   const [other, moved] = [join(rig.dir, 'other'), join(rig.dir, 'moved')];
   for (const dir of [other, moved]) fs.mkdirSync(dir);
@@ -165,7 +165,7 @@ t.test('places', { skip }, async (tt) => {
   tt.match(host.sh('umount.fuse.scoutfs; umount.fuse.scoutfs a b'), { status: 1, err: /usage/ });
 });
 
-t.test('mounts of others are left to umount(8)', { skip }, async (tt) => {
+t.test('other FUSE mounts are left to umount(8)', { skip }, async (tt) => {
   const { rig, host } = await volumeOnHost(tt, 'foreign');
   host.must('exec 3<>/dev/fuse; mount -i -t fuse -o ' +
     'fd=3,rootmode=40000,user_id=0,group_id=0,subtype=other src "$1"; exec 3>&-; umount "$1"',

@@ -13,14 +13,15 @@ import { decode } from '../../host/net/messages.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { RECOV_GREETING, RECOV_LOCKS } from '../../host/server/recov.js';
 import { statfs } from '../../host/server/statfs.js';
-import { FakeClient, logTreesOf, mount, partsOf, startServer, until } from '../lib/server.js';
+import { FakeClient, logTreesOf, mount, partsOf, startServer } from '../lib/server.js';
 import type { AnyVolume, TestServer } from '../lib/server.js';
 import { skipWithoutZstd, tempDir, unpackFixture } from '../lib/shared.js';
 import { seededRandom } from '../lib/treespace.js';
+import { SHORT_WAIT_MS, until } from '../lib/until.js';
 
 t.setTimeout(300_000);
 const RID = 0x7777n;
-/** Whoever wrote these volumes can no longer write. */
+/** The hosts that wrote these volumes can no longer write. */
 const DEAD = { fence: () => Promise.resolve('fenced' as const), reclaimed: () => undefined };
 
 async function openVolume(dir: string, name: string): Promise<AnyVolume> {
@@ -73,7 +74,7 @@ for (const name of ['small-tree', 'two-mounts', 'dirty-crash', 'wire-two-nodes',
       ts.fences.create(rid, 0, 'client_recovery');
     }
     await until(() => ts.fences.list().length === 0 &&
-      !partsOf(ts).recovery.pending(RECOV_GREETING | RECOV_LOCKS), 'fenced');
+      !partsOf(ts).recovery.pending(RECOV_GREETING | RECOV_LOCKS), 'fenced', SHORT_WAIT_MS);
     await mount(ts, RID);
     t.comment(`${await mergeAll(ts, v)} merge requests`);
     const after = await counts(ts);
@@ -82,7 +83,7 @@ for (const name of ['small-tree', 'two-mounts', 'dirty-crash', 'wire-two-nodes',
     await partsOf(ts).freeing.stop();
     await ts.server.stop();
     const report = await checkVolume(v.meta, v.data);
-    t.strictSame(report.findings.map((f) => `${f.id} ${f.message}`), found, 'no new damage');
+    t.strictSame(report.findings.map((f) => `${f.id} ${f.message}`), found, 'no new corruption');
     t.strictSame(found, []);
     await Promise.all([v.meta.close(), v.data.close()]);
   });

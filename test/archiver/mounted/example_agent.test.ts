@@ -11,11 +11,11 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import t from 'tap';
 import { openFile } from '../../../host/index.js';
-import { until } from '../../lib/clustermounts.js';
 import { seeded } from '../../lib/core.js';
 import { ExampleAgent, isReleased } from '../../lib/example_agent.js';
 import { Rig, nightly, sh, skipWithoutFuse } from '../../lib/mounted.js';
 import { repoDir } from '../../lib/shared.js';
+import { until } from '../../lib/until.js';
 
 const KILLS = nightly() ? 20 : 5;
 const FILES = 12;
@@ -23,7 +23,7 @@ const SIZE_MAX = 300_000;
 const LIFE_MS = 3000;
 const MIB = 1 << 20;
 
-void t.test('the example is well typed', (tt) => {
+void t.test('the example passes the type check', (tt) => {
   tt.equal(execFileSync(process.execPath, [join(repoDir, 'node_modules/typescript/bin/tsc'),
     '-p', join(repoDir, 'examples')], { encoding: 'utf8' }), '');
   tt.end();

@@ -12,9 +12,10 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 import t from 'tap';
 import { openFile } from '../../../host/index.js';
-import { ClusterMounts, until } from '../../lib/clustermounts.js';
+import { ClusterMounts } from '../../lib/clustermounts.js';
 import { ExampleAgent, isReleased } from '../../lib/example_agent.js';
 import { nightly, sh, skipWithoutFuse } from '../../lib/mounted.js';
+import { until } from '../../lib/until.js';
 
 const SAMPLE_FILES = 60;
 const LIMIT_MS = nightly() ? 1_800_000 : 240_000;
@@ -64,7 +65,7 @@ void t.test('a real tree on three mounts', { skip: skipWithoutFuse() }, async (t
   const original = join(cluster.dir, 'original');
   const files = makeTree(original);
 
-  // The idle mount has changed something once, and nobody calls fsync for it.
+  // The idle mount has made one change, and no process calls fsync for it.
   fs.mkdirSync(idle.p('idle'));
   for (const agent of agents) agent.start();
   await shell(`cp -a ${original} tree`, first.mnt);
@@ -92,6 +93,6 @@ void t.test('a real tree on three mounts', { skip: skipWithoutFuse() }, async (t
   tt.strictSame(agents.map((agent) => [agent.isRunning, agent.errors]), [[true, ''], [true, '']]);
   await stopAgents();
   await cluster.umountAll();
-  tt.strictSame(cluster.complaints(), []);
+  tt.strictSame(cluster.loggedErrors(), []);
   tt.strictSame(await cluster.check(), [], 'check is clean');
 });

@@ -15,8 +15,9 @@ import { MANAGE, MANAGE_CARRY } from '../../../host/fs/ioctl/managed.js';
 import { IOCTLS } from '../../../host/fs/ioctl/table.js';
 import { openFile, openFilesystem } from '../../../host/index.js';
 import { errnoError } from '../../../host/observe/errors.js';
-import { ClusterMounts, until } from '../../lib/clustermounts.js';
+import { ClusterMounts } from '../../lib/clustermounts.js';
 import { sh, skipWithoutFuse } from '../../lib/mounted.js';
+import { until } from '../../lib/until.js';
 
 const run = promisify(execFile);
 
@@ -37,7 +38,7 @@ def manage(fd, named=None, cmd=${IOCTLS.RELEASE.cmd}):
     call(fd, ${MANAGE}, struct.pack('<Ii104x', cmd, named or fd))
 `;
 
-void t.test('manage', { skip: skipWithoutFuse() }, async (tt) => {
+void t.test('the MANAGE ioctl', { skip: skipWithoutFuse() }, async (tt) => {
   const cluster = await ClusterMounts.start('manage', { members: 1, clients: 1 });
   tt.teardown(() => cluster.end());
   const [a, b] = [cluster.node(0), cluster.node(1)];
@@ -207,6 +208,6 @@ for source in *others, 999, read("/part"): move(source, "/whole")`, { setup }),
   });
 
   await cluster.umountAll();
-  tt.strictSame(cluster.complaints(), []);
+  tt.strictSame(cluster.loggedErrors(), []);
   tt.strictSame(await cluster.check(), [], 'check is clean');
 });

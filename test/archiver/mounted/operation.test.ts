@@ -7,11 +7,12 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { CheckedFinding } from '../../../host/admin/doctor/examine.js';
+import { Background } from '../../lib/background.js';
 import { Browser, skipWithoutBrowser } from '../../lib/browser.js';
 import { Rig, freePort, nightly, skipWithoutFuse } from '../../lib/mounted.js';
-import { Background, eventually } from '../../lib/nodes.js';
 import { programPath } from '../../lib/shared.js';
 import { boot, skipWithoutSystemd } from '../../lib/systemd.js';
+import { until } from '../../lib/until.js';
 
 const how = { skip: skipWithoutFuse(), timeout: 600_000 };
 const WAIT_MS = 180_000;
@@ -75,7 +76,7 @@ void t.test('the demo of three nodes', how, async (tt) => {
     await demo.ended;
     rig.end();
   });
-  await eventually('the demo', () => demo.out.includes('Ctrl-C unmounts'), WAIT_MS);
+  await until(() => demo.out.includes('Ctrl-C unmounts'), 'the demo', WAIT_MS);
   tt.equal(agentsOf(rig).length, 3);
   tt.match(tryDemo(rig, demo.out), ROUND_TRIP, 'released on one node, read on another');
   demo.child.kill('SIGINT');
@@ -131,9 +132,9 @@ esac\n`, { mode: 0o755 });
   const agent = start(rig, 'archive', 'run', '-p', rig.mnt);
   started.push(agent);
   tt.equal((await fs.promises.readFile(copied)).length, 5000);
-  await eventually('the figures', () => metric('uncopied_bytes') === 3000 &&
+  await until(() => metric('uncopied_bytes') === 3000 &&
     metric('archived_bytes') === 5000 && (metric('targets') as { up: number }).up === 1 &&
-    JSON.stringify(metric('stage_duration_seconds')).includes('1'), WAIT_MS);
+    JSON.stringify(metric('stage_duration_seconds')).includes('1'), 'the figures', WAIT_MS);
   const text = await (await fetch(`http://127.0.0.1:${port}/metrics`)).text();
   tt.match(text, /^scoutfs_archive_agent_up\{.*\} 1$/m);
   tt.match(text, /^scoutfs_archive_targets\{state="refused",.*\} 1$/m);
@@ -147,12 +148,12 @@ esac\n`, { mode: 0o755 });
   rig.must('report', '--names', join(rig.dir, 'report.tgz'));
   const report = execFileSync('tar', ['-xzOf', join(rig.dir, 'report.tgz')], { encoding: 'utf8' });
   tt.match(report, '"name":"tape","kind":"command","state":"refused"');
-  tt.notOk(report.includes(SECRET), 'the report has nothing that a target said');
+  tt.notOk(report.includes(SECRET), 'the report contains no message from a target');
 
   await tt.test('dashboard', { skip: skipWithoutBrowser() }, async (t3) => {
     const dashboard = start(rig, 'dashboard', rig.mnt);
     started.push(dashboard);
-    await eventually('the address', () => /http:\S+/.test(dashboard.out), WAIT_MS);
+    await until(() => /http:\S+/.test(dashboard.out), 'the address', WAIT_MS);
     const page = await Browser.start();
     t3.teardown(() => page.end());
     await page.setViewport({ width: 390 });
@@ -194,7 +195,7 @@ timeout 200 cat /srv/volume/file
 systemctl stop srv-volume.mount; echo "stop $?"
 systemctl show ${unit} -p ActiveState -p Result | sort
 systemctl poweroff --no-block 2>/dev/null\n`);
-    const said = boot(rig.dir, {
+    const output = boot(rig.dir, {
       'srv-volume.mount': `[Mount]\nWhat=${rig.data}\nWhere=/srv/volume\nType=scoutfs\n` +
         `TimeoutSec=200\nOptions=metadev_path=${rig.meta},quorum_slot_nr=0,_netdev\n`,
       'use.service': '[Unit]\nWants=srv-volume.mount\nAfter=srv-volume.mount\n' +
@@ -205,5 +206,5 @@ systemctl poweroff --no-block 2>/dev/null\n`);
 systemctl --root=/ enable ${unit}\n`);
     tt.equal(fs.readFileSync(join(rig.dir, 'seen'), 'utf8'),
       'staged\nstop 0\nActiveState=inactive\nResult=success\n',
-      'it starts and stops with its mount', { said });
+      'it starts and stops with its mount', { output });
   });

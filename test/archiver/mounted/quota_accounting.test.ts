@@ -9,9 +9,10 @@ import t from 'tap';
 import { chargeName, readUsage } from '../../../host/archiver/quota/accounts.js';
 import { openMountedVolume } from '../../../host/archiver/mounted_volume.js';
 import { openFile } from '../../../host/index.js';
-import { ClusterMounts, until } from '../../lib/clustermounts.js';
+import { ClusterMounts } from '../../lib/clustermounts.js';
 import { skipWithoutFuse } from '../../lib/mounted.js';
 import { programPath } from '../../lib/shared.js';
+import { until } from '../../lib/until.js';
 import * as c from '../../lib/syscalls.js';
 
 const TIMEOUT_MS = 600_000;
@@ -107,7 +108,7 @@ void t.test('quotas', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t
   await usageBecomes([`user 4001: 5 ${data + 16 * MIB}`, `group 5001: 5 ${data + 16 * MIB}`],
     'links count once; symlinks, FIFOs, unlinked files and fallocate count');
 
-  // The holder ignores the request to give up the lease.
+  // The holder ignores the request to release the lease.
   process.on('SIGIO', () => undefined);
   await until(() => c.fcntl(leased, c.F.SETLEASE, c.F.WRLCK) === 0, 'a lease');
   c.ok(c.write(leased, Buffer.alloc(8192)));
