@@ -211,9 +211,9 @@ t.test('findings for simulated host and cluster problems', async (t) => {
 
 t.test('human-readable output', async (t) => {
   const style = (color: string, text: string): string => `<${color}>${text}`;
-  const f = { check: 'x', level: 'trouble' as const, subject: '/mnt/\u001b[2J\n\u202eb', text: 'hurts',
+  const f = { check: 'x', level: 'trouble' as const, subject: '/mnt/\u001b[2J\n\u202eb', text: 'fails',
     advice: 'do' };
-  t.strictSame(findingLines(f, { style }), [`<red>trouble  x${' '.repeat(17)}/mnt/?[2J??b: hurts`,
+  t.strictSame(findingLines(f, { style }), [`<red>trouble  x${' '.repeat(17)}/mnt/?[2J??b: fails`,
     `${' '.repeat(27)}-> do`], 'names stay text');
   const long = { ...f, subject: '', text: 'many words '.repeat(6).trim(), advice: 'word '.repeat(9).trim() };
   t.strictSame(findingLines(long, { style: (_, text) => text }, 70).map((line) => line.slice(27)), [

@@ -93,7 +93,7 @@ void t.test('a device that fails, and one that hangs', { skip }, async (tt) => {
   // the event loop keeps running: if it were blocked, nothing could end the hang
   for (let i = 0; i < 50; i++) await new Promise((done) => { setTimeout(done, 1); });
   tt.equal(ended, 0, 'no read ends while the device hangs');
-  await faulty.set('a', 'well');
+  await faulty.set('a', 'healthy');
   await Promise.all(reads);
   tt.strictSame(bufs.map((b) => numberOf(b, 0)), Array.from({ length: MANY }, (_, i) => i),
     'all end with their bytes');

@@ -38,7 +38,7 @@ const ERRORS = ['EIO', 'ENOTCONN', 'ECONNABORTED', 'ENOLINK'];
 export interface Loss {
   role: 'leader' | 'follower';
   device: 'meta' | 'data';
-  mode: Exclude<Mode, 'well'>;
+  mode: Exclude<Mode, 'healthy'>;
   /** Its daemon is killed meanwhile. */
   kill?: boolean;
 }
@@ -61,7 +61,7 @@ class Storage extends Trial<Loss> {
       || (l.role === 'leader' && l.device === 'meta' && l.mode === 'fail');
     await this.betweenScans(n);
     await this.cutOff(l, n, what, isLost);
-    await this.set(n, l.device, 'well');
+    await this.set(n, l.device, 'healthy');
     if (isLost) await n.mount();
     await this.revive(n, what);
     await this.working();
@@ -202,7 +202,7 @@ export async function loseStorage(losses: readonly Loss[],
       { members: net.hosts.length, options: OPTIONS, hosts: net.hosts });
     const devices: FaultyDevices[] = [];
     atEnd(async () => {
-      for (const d of devices) for (const name of ['meta', 'data']) await d.set(name, 'well');
+      for (const d of devices) for (const name of ['meta', 'data']) await d.set(name, 'healthy');
       await cluster.end();
       for (const d of devices) await d.end();
     });

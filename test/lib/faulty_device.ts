@@ -25,7 +25,7 @@ import {
 } from '../../host/fuse/protocol.js';
 import { ERRNO, asScoutfsError } from '../../host/observe/errors.js';
 
-export type Mode = 'well' | 'fail' | 'hang' | 'slow';
+export type Mode = 'healthy' | 'fail' | 'hang' | 'slow';
 
 /** Messages to and from the server process. */
 interface ModeChange { file: number; mode: Mode }
@@ -104,7 +104,7 @@ class Server {
 
   constructor(private readonly device: FuseDevice, private readonly names: readonly string[],
     paths: readonly string[]) {
-    this.modes = names.map(() => 'well');
+    this.modes = names.map(() => 'healthy');
     this.fds = paths.map((p) => fs.openSync(p, 'r+'));
   }
 
@@ -162,7 +162,7 @@ class Server {
       setTimeout(serve, this.freeMs - Date.now());
       return;
     }
-    if (this.modes[file] !== 'well') process.send?.({ hit: 1 } satisfies ServerEvent);
+    if (this.modes[file] !== 'healthy') process.send?.({ hit: 1 } satisfies ServerEvent);
     if (this.modes[file] !== 'hang') {
       serve();
       return;

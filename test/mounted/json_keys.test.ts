@@ -18,4 +18,6 @@ t.test('no --json key of a release is removed or has another type',
     const snapshots = readSnapshots().filter(([, was]) => was.json !== undefined);
     t.ok(snapshots.length > 0, 'a snapshot has --json keys');
     for (const [name, was] of snapshots) t.strictSame(jsonBreaks(was.json ?? {}, now), [], name);
+    t.strictSame(Object.keys(now).filter((path) => /[A-Z][^.]*$/.test(path) &&
+      snapshots.every(([, was]) => was.json?.[path] === undefined)), [], 'new keys are snake_case');
   });

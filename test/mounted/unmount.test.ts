@@ -22,7 +22,7 @@ t.test('umount shows its progress and the time left', { skip, timeout: 240_000 }
   await rig.mkfs();
   const slow = await FaultyDevices.start(devices, { data: rig.data });
   t.teardown(async () => {
-    await slow.set('data', 'well');
+    await slow.set('data', 'healthy');
     rig.end();
     await slow.end();
     remove();

@@ -2,7 +2,7 @@
  * Runs every command that has `--json` on a real volume, and collects the keys that it prints.
  *
  * Invariants
- *   - any release can run it: it only runs the program and edits files
+ *   - it only runs the program and edits files. Tape needs the fake library of this checkout.
  *   - lists have entries and optional parts are present, where a user can cause that in a few
  *     steps. A step may be added but not removed, because the snapshots rely on its keys.
  */
@@ -11,8 +11,9 @@ import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
+import { TapeRig } from '../archiver/tape/rig.js';
 import { Rig, freePort, sh } from '../lib/mounted.js';
-import { META_BLOCK_BYTES, zeroMetadata } from '../lib/image_faults.js';
+import { META_BLOCK_BYTES, flipBit, zeroMetadata } from '../lib/image_faults.js';
 import { until } from '../lib/until.js';
 import type { JsonKeys } from './json_keys.js';
 import { addKeys } from './json_keys.js';
@@ -152,6 +153,8 @@ async function hostCommands(r: Recorder): Promise<void> {
   r.json('counters', r.control);
   r.json('doctor', r.mnt);
   r.json('scrub', r.mnt);
+  r.json('check', '--online', r.meta, r.data);
+  r.json('dump-metadata', '--online', r.meta, r.path('online-dump'));
   r.json('report', r.path('report.tar.gz'));
   r.record('dashboard', await firstLine(r.serve('dashboard', r.mnt, '--json')));
   await r.stopAll();
@@ -188,6 +191,8 @@ async function archiveCommands(r: Recorder): Promise<void> {
   r.json('archive copy', file, exempt, r.file('missing'));
   r.json('archive run', '--once');
   r.json('archive ls', r.mnt);
+  r.json('archive du', r.mnt);
+  r.json('archive versions', file);
   r.json('archive release', file, exempt);
   r.json('archive stage', file, r.file('missing'));
   r.json('archive stage', '--no-wait', file);
@@ -199,6 +204,31 @@ async function archiveCommands(r: Recorder): Promise<void> {
   await r.stopAll();
   r.json('archive policy', writePolicy(r, 'near', 'far', 'third'));
   r.json('archive run', '--once');
+}
+
+function conflictCommands(r: Recorder): void {
+  sh('echo in-conflict >conflict', r.mnt);
+  r.json('archive run', '--once');
+  flipBit(r.data, 'in-conflict');
+  r.json('archive verify', '--online');
+  r.json('archive status');
+  r.json('archive resolve', r.file('conflict'), '--keep', 'disk');
+  r.json('archive run', '--once');
+}
+
+/** With a blank cartridge, and an absent one that a reader needs. */
+async function tapeCommands(r: Recorder): Promise<void> {
+  const tape = new TapeRig(r.path('tape'));
+  const json = async (verb: string, ...args: string[]): Promise<void> => {
+    r.record(`tape ${verb}`, (await tape.run([verb, ...args, '--json'])).stdout.toString());
+  };
+  await json('label', 'A00001', 'A00002');
+  await tape.run(['put', 'c/1'], Buffer.from('data'));
+  tape.remove('A00001');
+  await tape.run(['get', 'c/1']);
+  await json('status');
+  await json('scan');
+  await json('forget', '--force', 'A00001');
 }
 
 /** A target that is down, and a released file whose copies are all corrupt. */
@@ -271,9 +301,11 @@ export async function recordJsonKeys(program: string): Promise<JsonKeys> {
     quotaCommands(r);
     await hostCommands(r);
     await archiveCommands(r);
+    conflictCommands(r);
     archiveFaults(r);
     await recoveryCommands(r);
     await repairCommands(r);
+    await tapeCommands(r);
     await demo(r);
     return r.keys;
   } finally {

@@ -6,9 +6,10 @@ import { checkPolicyChange, dryRun, newTargets, storePolicy } from '../../archiv
 import type { MountedVolume, PolicyFile, Rule } from '../../archiver.js';
 import { bytesText, printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
+import { snakeCase } from '../json_keys.js';
 import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';
 import {
-  amountText, archiveCommand, effectsOf, openVolume, snakeCase, withArchive, withProgress,
+  amountText, archiveCommand, effectsOf, openVolume, withArchive, withProgress,
 } from './session.js';
 
 function ruleText({ copies, release, ...conditions }: Rule): string {

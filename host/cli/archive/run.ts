@@ -9,8 +9,9 @@ import { openLog } from '../../env/open_log.js';
 import { nameThisProcessAgent } from '../../env/os/archive_agents.js';
 import { bytesText, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
+import { snakeCase } from '../json_keys.js';
 import {
-  amountText, archiveCommand, effectsOf, openVolume, showBytes, snakeCase, withArchive,
+  amountText, archiveCommand, effectsOf, openVolume, showBytes, withArchive,
   withProgress,
 } from './session.js';
 

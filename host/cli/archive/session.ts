@@ -96,16 +96,6 @@ export function amountText({ files, bytes }: { files: number; bytes: number }): 
   return `${counted(files, 'file')}, ${bytesText(bytes)}`;
 }
 
-/** The keys of `--json` are in snake case, as in the other commands. Names in `keep` are data. */
-export function snakeCase(value: unknown, keep: readonly string[] = []): unknown {
-  if (Array.isArray(value)) return value.map((item) => snakeCase(item, keep));
-  if (typeof value !== 'object' || value === null) return value;
-  return Object.fromEntries(Object.entries(value).map(([key, item]) => [
-    key.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`),
-    keep.includes(key) ? item : snakeCase(item, keep),
-  ]));
-}
-
 export function messageOf(e: unknown): string {
   return printable(asScoutfsError(e).message);
 }

@@ -7,8 +7,9 @@ import type { ArchiveStatus, TargetStatus } from '../../archiver.js';
 import { silentLog } from '../../observe/log.js';
 import { ageText, bytesText, counted, printable } from '../../util/text.js';
 import { bytesJson } from '../mounted.js';
+import { snakeCase } from '../json_keys.js';
 import { pathText } from './files.js';
-import { amountText, archiveCommand, snakeCase, withArchive, withProgress } from './session.js';
+import { amountText, archiveCommand, withArchive, withProgress } from './session.js';
 
 const EXAMPLES_MAX = 100;
 

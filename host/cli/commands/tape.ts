@@ -21,6 +21,7 @@ import { get, list, locate, put, remove } from '../../tape/store.js';
 import { bytesText, counted, tableLines } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
+import { snakeCase } from '../json_keys.js';
 
 const LIST_CHARS_MAX = 64 * 1024;
 const OPTIONS: readonly OptionSpec[] = [
@@ -123,7 +124,7 @@ async function runLabel({ ctx, args, io }: Call): Promise<void> {
   const labelled = [];
   for (const name of args.rest().map((n) => checkName('cartridge name', n))) {
     const lostObjects = await label(ctx, name, args.flag('force'));
-    labelled.push({ name, lostObjects });
+    labelled.push({ name, lost_objects: lostObjects });
     io.out(`labelled ${name} for pool ${ctx.config.pool}${
       lostObjects === 0 ? '' : `; erased ${counted(lostObjects, 'live object')}`}`);
   }
@@ -134,7 +135,7 @@ async function runForget({ ctx, args, io }: Call): Promise<void> {
   const name = checkName('cartridge name', args.positional(0));
   const lostObjects = await forget(ctx, name, args.flag('force'));
   io.out(`removed ${name} and ${counted(lostObjects, 'live object')} from the index`);
-  io.result({ name, lostObjects });
+  io.result({ name, lost_objects: lostObjects });
 }
 
 async function runScan({ ctx, args, io }: Call): Promise<number> {
@@ -162,7 +163,7 @@ async function runStatus({ ctx, io }: Call): Promise<void> {
     io.out(`The next write records ${counted(report.pendingDeletions, 'deletion')} on tape.`);
   }
   if (report.changerError !== null) io.out(`Changer error: ${report.changerError}`);
-  io.result(report);
+  io.result(snakeCase(report) as object);
 }
 
 const VERBS: readonly Verb[] = [

@@ -8,9 +8,9 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { realClock } from '../../../host/env/clock.js';
-import type { TapeStatus } from '../../../host/tape/cartridges.js';
 import { withLock } from '../../../host/tape/files.js';
 import { TapeRig } from './rig.js';
+import type { TapeStatus } from './store_steps.js';
 import {
   KIB, MARKER, fails, keys, labelled, newDir, ok, place, put, reads, rescan, root, statusOf,
 } from './store_steps.js';
@@ -23,7 +23,7 @@ t.test('an object is one tape file, and the index can be rebuilt', async (t) => 
     objects.set(key, await put(rig, key, size));
   }
   const before = await statusOf(rig);
-  t.strictSame(before.cartridges.map((c) => [c.state, c.liveBytes]),
+  t.strictSame(before.cartridges.map((c) => [c.state, c.live_bytes]),
     [['full', 512 * KIB], ['full', 700 * KIB + 99], ['writable', 600 * KIB + 50]]);
   fails(t, await rig.run(['put', 'c/4'], randomBytes(900 * KIB)), 73, /scoutfs tape label/);
   rig.deleteIndex();
@@ -38,7 +38,8 @@ t.test('an object is one tape file, and the index can be rebuilt', async (t) => 
   t.strictSame(await keys(rig), [...objects.keys()].sort());
   t.strictSame(await keys(rig, 'c/1.'), ['c/1.a.tar']);
   t.strictSame(await keys(rig, 'n/0'), ['n/0001.x.gz']);
-  const summary = (s: TapeStatus): unknown => s.cartridges.map((c) => [c.state, c.usedBytes, c.liveBytes]);
+  const summary = (s: TapeStatus): unknown =>
+    s.cartridges.map((c) => [c.state, c.used_bytes, c.live_bytes]);
   t.strictSame(summary(await statusOf(rig)), summary(before));
   rig.resetCounters();
   for (const key of [MARKER, 'n/0001.x.gz']) await ok(rig, ['get', key]);
@@ -203,7 +204,7 @@ t.test('deletions survive a scan, and an emptied cartridge can be reused', async
   await put(rig, 'n/1', 10);
   await rescan(rig);
   t.strictSame(await keys(rig), ['c/2', 'n/1', MARKER]);
-  t.hasStrict((await statusOf(rig)).cartridges[0], { liveBytes: 10 });
+  t.hasStrict((await statusOf(rig)).cartridges[0], { live_bytes: 10 });
   await ok(rig, ['label', '--force', 'A00001']);
   await rescan(rig);
   t.strictSame(await keys(rig), ['c/2', 'n/1', MARKER]);

@@ -5,10 +5,16 @@ import { randomBytes } from 'node:crypto';
 import { join } from 'node:path';
 import type { Test } from 'tap';
 import t from 'tap';
-import type { TapeStatus } from '../../../host/tape/cartridges.js';
 import { tempDir } from '../../lib/shared.js';
 import type { Outcome, RigOptions } from './rig.js';
 import { TapeRig } from './rig.js';
+
+/** Of `status --json`. */
+export interface TapeStatus {
+  cartridges: { name: string; state: string; problem: string | null; location: string | null;
+    used_bytes: number; live_bytes: number }[];
+  waiting: { cartridge: string }[];
+}
 
 export const KIB = 1024;
 export const MARKER = 'scoutfs-archive.json';
