@@ -94,13 +94,6 @@ export class Snapshot {
     for await (const line of this.linesOf(hex(dir))) yield parseEntry(line);
   }
 
-  /** Every name of every inode but the root, in no particular order. */
-  async *all(): AsyncGenerator<Entry, void, undefined> {
-    for (const file of [this.entries, this.unplaced]) {
-      for await (const lines of file.read()) yield* lines.map(parseEntry);
-    }
-  }
-
   /** Every name that is in a known directory, with the inode number of that directory. */
   async *placed(): AsyncGenerator<Entry & { dir: number }, void, undefined> {
     for await (const lines of this.entries.read()) {

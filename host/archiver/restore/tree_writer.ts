@@ -20,7 +20,7 @@ import {
   clearRetention, removeAcls, seal, setPosixAttributes, setProject,
 } from './attributes.js';
 import type { Directory } from './directory.js';
-import { UNFINISHED_MODE, reopen, temporaryName, unless } from './directory.js';
+import { UNFINISHED_MODE, inParent, reopen, temporaryName, unless } from './directory.js';
 import type { Place, Report } from './report.js';
 import { Problem, namesOf, reasonOf } from './report.js';
 import type { DirectoryCreator, Item } from './steps.js';
@@ -283,7 +283,8 @@ export class TreeWriter implements DirectoryCreator<Level> {
 
   private async link(directory: Directory, name: Buffer, inode: Inode, source: LinkSource):
   Promise<ArchiveFile> {
-    const file = await openBelow(this.top.directory, namesOf(source.place));
+    const file = await inParent(this.top.directory, namesOf(source.place),
+      (parent, first) => parent.openEntry(first));
     try {
       if ((await file.inode()).ino !== source.ino) {
         throw new Problem('failed', 'its first name was replaced by another process');
@@ -317,11 +318,4 @@ async function isSame(old: ArchiveFile, stat: BigIntStats, inode: Inode): Promis
   if (typeOf(inode) === 'special') return stat.rdev === inode.rdev;
   return stat.size === inode.size && stat.mtimeNs === inode.mtime &&
     Number(stat.uid) === inode.uid;
-}
-
-async function openBelow(directory: Directory, [name, ...rest]: Buffer[]): Promise<ArchiveFile> {
-  if (name === undefined) throw new Problem('failed', 'empty path');
-  if (rest.length === 0) return directory.openEntry(name);
-  await using next = await directory.openDirectory(name);
-  return await openBelow(next, rest);
 }
