@@ -7,7 +7,7 @@ import { crc32, deflateRawSync } from 'node:zlib';
 import t from 'tap';
 import { BLOCK_HEADER } from '../../host/archiver/catalogue/part.js';
 import { Decryptor, parseHeader, payloadKeyOf, unwrapFileKey } from '../../host/archiver/codec/age.js';
-import { parseIdentities } from '../../host/archiver/codec/age_keys.js';
+import { parseIdentities, recipientOf } from '../../host/archiver/codec/age_keys.js';
 import { ContainerCodec } from '../../host/archiver/codec/container_codec.js';
 import { FRAME_BYTES, TableBuilder, framesOf } from '../../host/archiver/codec/frames.js';
 import { SealedCatalogue } from '../../host/archiver/codec/sealed_catalogue.js';
@@ -241,4 +241,66 @@ t.test('policy keys', async (t) => {
   t.throws(() => readPolicy(Buffer.from(`targets: {a: {folder: /a}}\n# ${A.identity}`), 'p'),
     { message: /^p:2: this is a private key(?!.*AGE-SECRET)/ });
   t.notOk('compress' in specOf('compress: none'), 'a plain policy keeps its id');
+});
+
+t.test('unsafe and unsupported keys are refused', async (t) => {
+  const keys = (length: number): string => `identity: /id, encrypt: [${
+    Array.from({ length }, (_, i) => recipientOf(Buffer.alloc(32, i))).join(', ')}]`;
+  t.equal(specOf(keys(16)).encrypt?.recipients.length, 16);
+  t.throws(() => specOf(keys(17)), /more than 16/);
+  await t.rejects(store(codecOf(ENCRYPT.replace(B.recipient, recipientOf(Buffer.alloc(32)))),
+    text(1024)), /not a usable key/, 'a point of low order');
+  t.throws(() => specOf(ENCRYPT.replace('/id', '/f/id')), /inside target far/);
+  t.doesNotThrow(() => specOf(ENCRYPT.replace('/id', '/f.id')));
+  t.throws(() => parseIdentities('age-encryption.org/v1\n-> scrypt', 'f'), /passphrase/);
+});
+
+t.test('a corrupt age header is not mistaken for another key', async (t) => {
+  const codec = codecOf(ENCRYPT);
+  const stored = (await store(codec, text(1024))).bytes.toString('latin1');
+  for (const [from, to] of [['-> ', '=> '], [/X25519 .*/, '$& x'], [/X25519 ./, 'X25519 !'],
+    [/X25519 .*/, `X25519 ${'A'.repeat(43)}`], ['\n', `\n${'x'.repeat(1 << 20)}`]] as const) {
+    await t.rejects(decode(codec, Buffer.from(stored.replace(from, to), 'latin1')),
+      { code: 'BAD_ENCODING', message: /age header/ });
+  }
+});
+
+t.test('corrupt frames are refused without encryption', async (t) => {
+  const codec = codecOf('compress: gzip');
+  const { bytes } = await store(codec, noise(9000));
+  for (const bad of [bytes.subarray(0, -1), Buffer.concat([bytes, bytes]),
+    ...[0, 19, 21, 100].map((at) => flipped(bytes, at))]) {
+    await t.rejects(decode(codec, bad), { code: 'BAD_ENCODING' });
+  }
+});
+
+t.test('a range fails if the ledger does not fit the object', async (t) => {
+  const codec = codecOf(ENCRYPT);
+  const { target, encoding } = await store(codec, text(1024));
+  const read = (more: object, length = 1024): Promise<Buffer> =>
+    collect(codec.read(target, 'c/1', { ...encoding, ...more }, { offset: 0, length }));
+  t.strictSame([await read({}), await read({}, 0)], [text(1024), text(0)]);
+  await t.rejects(read({}, 1025), { code: 'BAD_ENCODING' });
+  for (const more of [{ frames: '' }, { size: encoding.size - 1 }, { age: undefined },
+    { age: { ...encoding.age, header: '' } }]) {
+    await t.rejects(read(more), { code: 'BAD_ENCODING' });
+  }
+});
+
+t.test('a sealed catalogue ignores plain objects and detects truncated ones', async (t) => {
+  const target = new MemoryTarget('far');
+  const sealed =
+    new SealedCatalogue(target, codecOf(ENCRYPT).keys as Keyring, 'one', realEnv.random);
+  await target.put(PART, [text(5000)]);
+  await sealed.io.put('n/table', [text(5000)]);
+  const keys = [];
+  for await (const { key } of sealed.io.list('n/')) keys.push(key);
+  t.strictSame(keys, ['n/table']);
+  await t.rejects(collect(sealed.io.get(PART)), { code: 'TARGET_MISSING' });
+  const stored = await collect(target.get('n/table.age'));
+  await target.put('n/table.age', [stored.subarray(0, -1)]);
+  await t.rejects(collect(sealed.io.get('n/table', { offset: 4999, length: 1 })),
+    { code: 'TARGET_MISSING' });
+  await target.put('n/renamed.age', [stored]);
+  await t.rejects(sealed.describe('n/renamed'), { code: 'TARGET_MISSING' });
 });

@@ -262,3 +262,27 @@ t.test('conditions and hard links', async (t) => {
   t.strictSame(place(file(['x', 'pin/x'])), { rules: [1, 4], copies: ['b', 'a'], release: false });
   t.strictSame(place(file([])), { rules: [], copies: [], release: false });
 });
+
+t.test('limits and switches', async (t) => {
+  const command = (more: string): string => `targets: {a: {command: /a, ${more}}}`;
+  const match = (text: string): string =>
+    `${TWO}rules: [{match: ${text}, copies: []}, {copies: a}]`;
+  const targets = (length: number): string =>
+    `targets: {${Array.from({ length }, (_, i) => `t${i}: {folder: /${i}}`).join(', ')}}`;
+  for (const [text, expected] of [
+    [targets(32), 'accepted'], [targets(33), 'more than 32'], [targets(0), 'at least one'],
+    ['targets: {a: {parallel: 1}}', 'exactly one of'], [command('parallel: 64'), 'accepted'],
+    [command('parallel: 65'), '1 to 64'], [command('parallel: 0'), '1 to 64'],
+    [command('timeout: 0s'), 'timeout must be'], [command('timeout: 1y'), 'timeout must be'],
+    [command('sequential: maybe'), 'true or false'], [command('repack: nevr'), 'never or auto'],
+    [`${TWO}after: never`, 'use copies: []'], [`${TWO}rules: []`, 'at least one'],
+    [`${TWO}rules: [{release: never}]`, 'needs copies'], [match('a/../b'), 'never match'],
+    [match('x'.repeat(2000)), "...' exceeds"], [match('x'.repeat(20_000)), 'is longer than'],
+  ] as const) t.match(refusal(text), expected);
+  t.strictSame(parse(`${command('sequential: false, repack: auto')}\nquotas: off`),
+    parse(command('')), 'the defaults can be written out');
+  t.strictSame(['forever', 'never'].map((wait) =>
+    parse(`${TWO}release: {wait: ${wait}}`).release.waitMs), [null, 0]);
+  t.has(parse('targets: {a: {s3: "https://b.s3.x.example/p", keys: /k, addressing: path}}')
+    .targets[0], { addressing: 'path' });
+});

@@ -2,13 +2,16 @@
  * The S3 target against a mock server: cold classes, faults, addressing, TLS and the keys file.
  */
 import { spawnSync } from 'node:child_process';
+import { once } from 'node:events';
 import * as fs from 'node:fs';
+import { createServer } from 'node:http';
+import type { AddressInfo } from 'node:net';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Test } from 'tap';
 import t from 'tap';
 import { writeMarker } from '../../host/archiver/targets/marker.js';
-import { parseKeys } from '../../host/archiver/targets/s3_keys.js';
+import { parseKeys, readKeys } from '../../host/archiver/targets/s3_keys.js';
 import { partBytesFor } from '../../host/archiver/targets/s3_upload.js';
 import type { Target, TargetEnv } from '../../host/archiver/targets/target.js';
 import { collect } from '../../host/archiver/targets/target.js';
@@ -314,4 +317,46 @@ t.test('a refused read requests a restore, whatever HEAD states', async (t) => {
     t.equal(s3.requests.filter(({ op }) => op === 'RestoreObject').length, 1);
     t.equal((await target.stat('c/a')).state, 'warm', 'the next read is tried');
   }
+});
+
+t.test('incomplete replies and permanent errors are not taken for success', async (t) => {
+  const { s3, target } = await setup(t, ', class: GLACIER');
+  const fail = (op: string, fault: Fault): void => {
+    s3.fault = (request, serve) => (request.op === op ? fault(request, serve) : serve());
+  };
+  await target.put('x', [SMALL]);
+  for (const [status, code, hint] of [[501, 'NotImplemented', /^refused/],
+    [307, 'TemporaryRedirect', /correct the URL/],
+    [403, 'RequestTimeTooSkewed', /clock/]] as const) {
+    fail('RestoreObject', () => errorReply(status, code));
+    t.match(await outcome(target.thaw('x')), hint);
+  }
+  fail('UploadPart', () => ({ status: 200 }));
+  t.match(await outcome(target.put('y', [LARGE])), /^down: .*no ETag/);
+  await target.abort({ key: 'x', id: '' });
+  t.notOk(s3.requests.some(({ query }) => query.get('uploadId') === ''), 'an empty upload id');
+  t.strictSame(await listed(target, ''), [`x ${SMALL.length}`]);
+});
+
+t.test('an object of unknown size is not reported as truncated', async (t) => {
+  const server = createServer((_, response) => response.end()).listen(0, '127.0.0.1');
+  t.teardown(() => server.close());
+  await once(server, 'listening');
+  const { port } = server.address() as AddressInfo;
+  const target = open(t, `{s3: "http://127.0.0.1:${port}/bucket", keys: ${KEYS}}`);
+  t.match(await outcome(target.stat('x')), /^down: .*Content-Length/);
+});
+
+t.test('a keys file of another user, or an empty or huge one, is refused', async (t) => {
+  const path = join(dir, 'other.keys');
+  fs.writeFileSync(path, KEYS_TEXT, { mode: 0o600 });
+  if (fs.statSync(path).uid === 0) fs.chownSync(path, 1234, 0);
+  const { uid } = fs.statSync(path);
+  const readAs = (user: number): Promise<string> =>
+    outcome(readKeys('t', path, { ...realTargetIo, uid: () => user }));
+  t.match([await readAs(uid), await readAs(uid + 1)], [/^ok$/, /^refused: .*owned by uid/]);
+  fs.truncateSync(path, MIB);
+  t.match(await readAs(uid), /^refused: .*too large/);
+  fs.truncateSync(path, 0);
+  t.match(await readAs(uid), /^refused: .*no access key/);
 });

@@ -7,9 +7,9 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Test } from 'tap';
 import t from 'tap';
 import { startPuts } from '../../host/archiver/targets/fan_out.js';
-import { withMarker, writeMarker } from '../../host/archiver/targets/marker.js';
+import { MARKER_KEY, withMarker, writeMarker } from '../../host/archiver/targets/marker.js';
 import type { Target } from '../../host/archiver/targets/target.js';
-import { collect } from '../../host/archiver/targets/target.js';
+import { UnavailableError, collect } from '../../host/archiver/targets/target.js';
 import type { TargetIo } from '../../host/env/archive_io.js';
 import { realTargetIo } from '../../host/env/archive_io.js';
 import { realClock } from '../../host/env/clock.js';
@@ -245,4 +245,40 @@ t.test('putAll: a failing source stores nothing', async (t) => {
   };
   t.equal(await outcome(putAll(targets, 'x', source())), 'null: source');
   t.strictSame(targets.map(({ objects }) => objects.size), [0, 0]);
+});
+
+t.test('marker: nothing is written to a target of another form or a later format', async (t) => {
+  const target = new MemoryTarget('t');
+  const put = (): Promise<string> => outcome(withMarker(target, 'id').put('c/x', []));
+  await writeMarker(target, 'id', '', 'encrypted');
+  t.match(await put(), /^refused: .*created encrypted/);
+  await target.put(MARKER_KEY, [Buffer.from('{"format":3,"archive":"id"}')]);
+  t.match(await put(), /^refused: .*format 3 .*upgrade/);
+  t.strictSame(await listed(target, 'c/'), []);
+});
+
+t.test('marker: a target that does not return what it has stored is not claimed', async (t) => {
+  for (const bytes of [Buffer.from('read m'), noise(MIB)]) {
+    const target = new MemoryTarget('t');
+    target.onStep = ({ key, phase }) => {
+      if (phase === 'done') target.objects.set(key, { bytes, state: 'warm' });
+    };
+    t.match(await outcome(writeMarker(target, 'id', 'read me')), /^refused: .*not read back/);
+    t.notOk(target.objects.has(MARKER_KEY));
+  }
+});
+
+t.test('command: status 69 means an absent cartridge only for a sequential get', async (t) => {
+  const [tape, disk] = [script(t, 'exit 69', ', sequential: true'), script(t, 'exit 69')];
+  const calls = [collect(tape.get('x')), tape.delete('x'), collect(disk.get('x'))];
+  t.strictSame(await Promise.all(calls.map((call) =>
+    call.catch((e: unknown) => e instanceof UnavailableError))), [true, false, false]);
+});
+
+t.test('folder: a directory is no object, and a file is no target', async (t) => {
+  const root = directory(t);
+  const target = targetOf(`{folder: ${root}}`);
+  await target.put('c/x', []);
+  t.match(await outcome(target.stat('c')), /^missing/);
+  t.match(await outcome(targetOf(`{folder: ${root}/c/x}`).stat('y')), /^down/);
 });

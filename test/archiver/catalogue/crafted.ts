@@ -1,9 +1,13 @@
 /**
  * Builds catalogue lines and parts by hand, including ones that no volume would produce.
  */
+import { createHash } from 'node:crypto';
+import { gzipSync } from 'node:zlib';
 import type { Inode } from '../../../host/archiver/catalogue/line.js';
 import { encodeLine } from '../../../host/archiver/catalogue/line.js';
-import { PartBuilder, partId, partKey } from '../../../host/archiver/catalogue/part.js';
+import {
+  BLOCK_HEADER, PartBuilder, partId, partKey,
+} from '../../../host/archiver/catalogue/part.js';
 
 export const ARCHIVE = 'crafted';
 export const [FILE, DIR, SYMLINK] = [0o100644, 0o40755, 0o120777];
@@ -33,4 +37,17 @@ export function part(number: number, lines: readonly string[],
   for (const each of lines) builder.add(each);
   return builder.finish(
     { archive: ARCHIVE, id: idOf(number), previous: previous === 0 ? null : idOf(previous), base });
+}
+
+function member(text: string): Buffer {
+  const bytes = Buffer.concat([BLOCK_HEADER, Buffer.alloc(4), gzipSync(text).subarray(10)]);
+  bytes.writeUInt32LE(bytes.length, BLOCK_HEADER.length);
+  return bytes;
+}
+
+/** A part with a valid SHA-256 and any header, whose lines cannot be inflated. */
+export function uninflatablePart(header: string): Buffer {
+  const body = Buffer.concat([member(`${header}\n`), member(ROOT).fill(0xff, 20)]);
+  const sha256 = createHash('sha256').update(body).digest('hex');
+  return Buffer.concat([body, member(`${JSON.stringify({ sha256 })}\n`)]);
 }

@@ -45,7 +45,9 @@ t.test('a line keeps every byte and the extremes of every number', async (t) => 
   });
   t.strictSame(decodeLine(encodeLine(original)), original);
   for (const bad of ['"mode":1', '"mode":33188,"uid":-1', '"mode":33188,"uid":0,"gid":0,"size":"x"',
-    '"mode":33188,"uid":0,"gid":0,"links":[7]', '"ino":3']) {
+    '"mode":33188,"uid":0,"gid":0,"links":[7]', '"ino":3', '"mode":',
+    ...['"size":"-1"', '"links":7', '"links":[[1,null]]']
+      .map((field) => `"mode":33188,"uid":0,"gid":0,${field}`)]) {
     t.throws(() => decodeLine(`{"ino":2,${bad}}`), { code: 'BAD_CATALOGUE' }, bad);
   }
 });

@@ -8,12 +8,14 @@ import {
 import type { CatalogueDeps } from '../../../host/archiver/catalogue/catalogue.js';
 import { Catalogue } from '../../../host/archiver/catalogue/catalogue.js';
 import { Children } from '../../../host/archiver/catalogue/children.js';
+import { describeOpen } from '../../../host/archiver/catalogue/describe.js';
 import { InoSet } from '../../../host/archiver/catalogue/ino_set.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
 import {
   DEAD, createLedgerFile, ledgerPath, objectName, readLedger,
 } from '../../../host/archiver/ledger.js';
 import { STATE_DIR, State } from '../../../host/archiver/state.js';
+import type { Inode } from '../../../host/archiver/volume.js';
 import type { Clock } from '../../../host/env/clock.js';
 import { randomFrom } from '../../../host/env/random.js';
 import { ScoutfsError, errnoError } from '../../../host/observe/errors.js';
@@ -437,4 +439,38 @@ t.test('adopting merges ledgers, restarts grace periods and finds deleted copies
     [null, [], [['c/first', { since: older.nowMs }, null], ['c/second', null, null]]]);
   t.strictSame([deleted?.repair, deleted?.copies[0]?.bad?.reason],
     [true, 'not found on the target']);
+});
+
+t.test('mass read errors fail the part, and the next part has every inode', async (t) => {
+  const w = await World.create(1);
+  for (let i = 0; i < 1100; i++) w.mount.create(`f${i}`);
+  const volume = w.mount.volume();
+  if (volume.batch !== null) volume.batch.refuses = () => true;
+  volume.links = () => Promise.reject(errnoError('EIO'));
+  await t.rejects(w.write({ volume }), { code: 'CATALOGUE_FAILED' });
+  t.equal((await w.catalogue().coverage()).seq, 0n);
+  await w.write();
+  t.equal((await w.catalogued()).join(), w.names().join());
+});
+
+t.test('a file that changes while it is described keeps its record, and no holes', async (t) => {
+  const w = await World.create(1);
+  const node = Object.assign(w.mount.create('f'), { size: 8192 });
+  w.mount.setXattr('f', 'scoutfs.hide.arc.1', '{}');
+  const volume = w.mount.volume();
+  await using file = await volume.open(node.ino) as Inode;
+  t.strictSame((await describeOpen(volume, file))?.inode.holes, [[0n, 8192n]]);
+  const getXattr = file.getXattr.bind(file);
+  file.getXattr = (name) => {
+    node.xattrs.clear();
+    node.xattrs.set('scoutfs.hide.arc.1.1', Buffer.from('{}'));
+    return getXattr(name);
+  };
+  file.extents = async () => {
+    node.dataVersion++;
+    return [];
+  };
+  const line = (await describeOpen(volume, file))?.inode;
+  t.strictSame([line?.holes, line?.xattrs.map(({ name }) => String(name))],
+    [[], ['scoutfs.hide.arc.1.1']]);
 });

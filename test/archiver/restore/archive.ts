@@ -25,7 +25,7 @@ import { rebuild } from '../../../host/archiver/restore/rebuild.js';
 import type { RecoveryOptions } from '../../../host/archiver/restore/recovery.js';
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
 import type { Report } from '../../../host/archiver/restore/report.js';
-import type { Restored, Source } from '../../../host/archiver/restore/restore.js';
+import type { RestoreOptions, Restored, Source } from '../../../host/archiver/restore/restore.js';
 import { restore } from '../../../host/archiver/restore/restore.js';
 import type { Leaf } from '../../../host/archiver/restore/versions.js';
 import { MARKER_KEY } from '../../../host/archiver/targets/marker.js';
@@ -92,6 +92,12 @@ export interface Options extends RecoveryOptions {
   /** Those in the policy. */
   targets?: string[];
   overwrite?: boolean;
+  /** Replaces arguments of `restore`. */
+  args?: Partial<RestoreOptions>;
+  /** The volume of `rebuild`; by default a new one. */
+  volume?: Volume;
+  /** Called for each path that `rebuild` creates, except directories. */
+  onLeaf?: () => void;
 }
 
 export class Archive {
@@ -181,8 +187,8 @@ export class Archive {
     fs.mkdirSync(to, { recursive: true });
     await using recovery = await this.open(o);
     const sources = [paths].flat().map(sourceOf);
-    return await restore(recovery,
-      { sources, isList: Array.isArray(paths), to, overwrite: o.overwrite ?? false, mount: null });
+    return await restore(recovery, { sources, isList: Array.isArray(paths), to,
+      overwrite: o.overwrite ?? false, mount: null, ...o.args });
   }
 
   async versions(path: string, o: Options = {}): ReturnType<typeof listVersions> {
@@ -234,13 +240,16 @@ export class Archive {
 
   /** Rebuilds a simulated volume. The leaves are only recorded. */
   async rebuild(o: Options = {}): Promise<Rebuilt & { leaves: Map<string, Leaf>; volume: Volume }> {
-    const volume = new SimCluster(this.clock).mount().volume();
+    const volume = o.volume ?? new SimCluster(this.clock).mount().volume();
     const leaves = new Map<string, Leaf>();
     await using recovery = await this.open(o);
     const result = await rebuild<string>(recovery, volume, Archive.policy(o), () => ({
       begin: async () => '',
       enter: async (parent, { name }) => `${parent}${name.toString()}/`,
-      leaf: async (parent, leaf) => { leaves.set(parent + leaf.name.toString(), leaf); },
+      leaf: async (parent, leaf) => {
+        o.onLeaf?.();
+        leaves.set(parent + leaf.name.toString(), leaf);
+      },
       leave: async () => undefined,
       drain: async () => undefined,
     }));
