@@ -117,6 +117,9 @@ export async function scrub({ devices, mounts }: Target, limits: ScrubOptions, b
       },
     });
     progress.stop();
+    for (const blkno of report.unreached) {
+      io.err(`${printable(meta.path)}: block ${blkno} was not verified: nothing refers to it`);
+    }
     const tookMs = clock.monotonicMs() - beganMs;
     if (limits.vitalBlocksMax === undefined) {
       await notify(mounts, scrubResultText(tookMs, report.bad), io);

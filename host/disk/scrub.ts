@@ -62,6 +62,8 @@ export interface ScrubReport {
   /** How often the scrub resumed in a newer commit. */
   restarts: number;
   bad: BadBlock[];
+  /** Those of `blknos` that no readable block refers to. */
+  unreached: number[];
 }
 
 export function badBlockText({ id, blkno, unit, structure, text }: BadBlock): string {
@@ -88,6 +90,7 @@ class Scrub {
   private readonly bad = new Map<string, BadBlock>();
   /** A block is decoded before the next one is read. */
   private readonly block = newBlock('large');
+  private readonly reached = new Set<number>();
   private totalBlocks = 0;
   private blocks = 0;
   private restarts = 0;
@@ -109,7 +112,8 @@ class Scrub {
       if (code !== 'BAD_SUPER' || this.opts.fsid === undefined) throw e;
       this.small('SUPER_BLOCK', F.SUPER_BLKNO, 'the super block', message, true);
     }
-    return { sb, blocks: this.blocks, restarts: this.restarts, bad: [...this.bad.values()] };
+    return { sb, blocks: this.blocks, restarts: this.restarts, bad: [...this.bad.values()],
+      unreached: [...this.opts.blknos ?? []].filter((blkno) => !this.reached.has(blkno)) };
   }
 
   private async readSuper(): Promise<void> {
@@ -196,6 +200,7 @@ class Scrub {
   }
 
   private async read(s: Structure, node: Node): Promise<Fault | null> {
+    if (this.opts.blknos?.has(node.ref.blkno) === true) this.reached.add(node.ref.blkno);
     const { meta, block, sb } = this;
     const { blkno } = node.ref;
     const end = Math.min(sb.totalMetaBlocks, deviceBlocks(meta, 'large'));

@@ -71,6 +71,8 @@ void t.test('names exactly the corrupt block', async (t) => {
       : { vitalBlocksMax: 1, blknos: new Set([blkno]) });
     t.strictSame(bad.map((b) => [b.id, b.blkno]), [[id, blkno]], bad[0]?.structure ?? '');
   }
+  const named = await scrubVolume(meta, { vitalBlocksMax: 1, blknos: new Set([...all, 2 ** 40]) });
+  t.strictSame(named.unreached, [2 ** 40], 'a block that is not in use is reported as unverified');
   let reads = 0;
   const flaky = through(meta, () => { if (++reads === 9) throw errnoError('EIO'); });
   t.match(await scrubVolume(flaky), { bad: { length: 0 }, restarts: 1 }, 'one failed read');
