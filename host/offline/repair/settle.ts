@@ -109,6 +109,8 @@ export class Settler {
     const { plan } = this;
     const { ino } = node;
     if (!this.seen.has(ino)) for (const link of node.links) plan.noteName(link);
+    // These are dropped below, perhaps before the inodes that they name are loaded.
+    for (const link of node.strays) plan.noteName(link);
     this.seen.add(ino);
     this.homeless.delete(ino);
     this.parents.delete(ino);
