@@ -74,7 +74,7 @@ export function currentRecords(xattrs: Xattrs, inode: Inode): FileRecord[] {
 
 /**
  * Passes the bytes of a range of a file to `use`: pieces of data, and the lengths of holes.
- * @returns false if a block cannot be read, or `use` has returned false
+ * @returns false if a block cannot be read, or `use` has rejected a piece of data
  */
 function readRange(data: Device, written: readonly Extent[], from: number, to: number,
   use: (piece: Uint8Array | number) => boolean): boolean {
@@ -84,7 +84,7 @@ function readRange(data: Device, written: readonly Extent[], from: number, to: n
     const first = Math.max(at, start * BLOCK_SM_SIZE);
     const end = Math.min(to, (start + len) * BLOCK_SM_SIZE);
     if (first >= end) continue;
-    if (!use(first - at)) return false;
+    use(first - at);
     for (at = first; at < end;) {
       const skip = at % BLOCK_SM_SIZE;
       const bytes = Math.min(end - at, buffer.length - skip);
@@ -98,7 +98,8 @@ function readRange(data: Device, written: readonly Extent[], from: number, to: n
       at += bytes;
     }
   }
-  return use(to - at);
+  use(to - at);
+  return true;
 }
 
 function sha256Of(data: Device, written: readonly Extent[], from: number, to: number):
