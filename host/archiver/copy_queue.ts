@@ -67,10 +67,6 @@ export class CopyQueue {
   /** @param mayGather whether files may wait for others; its owner must call `start` regularly */
   constructor(private readonly ctx: Context, private readonly mayGather = (): boolean => false) {}
 
-  get isEmpty(): boolean {
-    return this.entries.size === 0;
-  }
-
   /**
    * Copies files and commits their records. A file that fails is marked; one that changed is left
    * to the next walk.

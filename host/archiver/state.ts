@@ -158,12 +158,6 @@ export class State implements AsyncDisposable {
     return this.file.removeXattr(ARC + name);
   }
 
-  /** The names that begin with `prefix`, as `get` takes them. */
-  async names(prefix: string): Promise<string[]> {
-    return (await this.file.hiddenXattrNames()).filter((name) => name.startsWith(ARC + prefix))
-      .map((name) => name.slice(ARC.length));
-  }
-
   /** @throws NOT_INITIALIZED */
   async archiveId(): Promise<ArchiveId> {
     const f = await this.get('id');
