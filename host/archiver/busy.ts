@@ -2,6 +2,7 @@
  * Files that cannot be opened because another process has a write lease, as a file server has for
  * its clients. The failed open starts to break the lease, which the kernel ends within
  * lease-break-time (45 s). Such a file gets the mark `BUSY`, so that no cursor has to wait for it.
+ * So does a file under retention that has to move in the index (`agent/moves_pass.ts`).
  *
  * Invariant: setting and removing the mark both move the file in the meta index, so every cursor
  * that has passed it comes to it again.
@@ -18,6 +19,14 @@ export const LEASE_BREAK_MS = 50_000;
 
 export function isBusy(e: unknown): boolean {
   return asScoutfsError(e).errno === 'EAGAIN' && failureOf(e) === null;
+}
+
+/** Repeats an xattr call: after a refused open, an inode uses the calls that need no open file. */
+export function despiteLease<T>(call: () => Promise<T>): Promise<T> {
+  return call().catch((e: unknown) => {
+    if (!isBusy(e)) throw e;
+    return call();
+  });
 }
 
 export async function markBusy(volume: Volume, ino: bigint): Promise<void> {

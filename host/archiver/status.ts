@@ -16,7 +16,7 @@ import { START, earliest, endOf, later, readCursor, shareOf } from './agent/curs
 import { Places, filesBelow, movesCursor } from './agent/places.js';
 import type { Heartbeat } from './agent/roster.js';
 import { MISSED_BEATS_MAX, readHeartbeats } from './agent/roster.js';
-import { isBusy } from './busy.js';
+import { despiteLease, isBusy } from './busy.js';
 import type { CatalogueStatus } from './catalogue/catalogue.js';
 import type { Context } from './context.js';
 import type { ClockJump } from './elapsed.js';
@@ -239,7 +239,8 @@ export class StatusReader {
     for await (const ino of volume.search(CONFLICT)) {
       if (++conflicts.files > examplesMax) continue;
       await using file = await volume.open(ino);
-      const [conflict, [path]] = [file && await readConflict(file), await volume.paths(ino, 1)];
+      const conflict = file && await despiteLease(() => readConflict(file));
+      const [path] = await volume.paths(ino, 1);
       if (conflict === null || path === undefined) conflicts.files--;
       else conflicts.examples.push({ ino, path, since: conflict.since });
     }
@@ -358,7 +359,7 @@ export class StatusReader {
       if (found !== null) uncopied.set(ino, found);
       if (failed.examples.length === examplesMax) continue;
       await using file = await volume.open(ino);
-      const failure = file === null ? null : await readFailure(file)
+      const failure = file === null ? null : await despiteLease(() => readFailure(file))
         .catch((e: unknown) => ({ step: 'read', reason: asScoutfsError(e).message }));
       const [path] = await volume.paths(ino);
       if (failure === null || path === undefined) failed.files--;

@@ -9,6 +9,7 @@
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { forEachLimit, inBatches, mapAhead } from '../../util/async.js';
+import { verifyOnline } from '../conflict.js';
 import type { Context } from '../context.js';
 import type { Candidate, Plan } from '../copy.js';
 import { planCopy, removeObsolete } from '../copy.js';
@@ -137,15 +138,22 @@ export class CopyPass {
     const { ctx } = this;
     for await (const found of inBatches(ctx.volume.search(FAILED), ctx.tuning.batchFiles)) {
       const due = new Map<bigint, number | undefined>();
+      const unverified = new Set<bigint>();
       for (const ino of found.filter((i) => shares.includes(shareOf(i)))) {
         await using file = await ctx.volume.open(ino).catch(() => null);
-        const at = file === null ? Infinity : (await readFailure(file).catch(() => null))?.at;
-        if (at !== Infinity && isOlder(at ?? 0, ctx.now(), olderThanMs)) due.set(ino, at);
+        if (file === null) continue;
+        const failure = await readFailure(file).catch(() => null);
+        if (!isOlder(failure?.at ?? 0, ctx.now(), olderThanMs)) continue;
+        due.set(ino, failure?.at);
+        // A verification that has found a conflict is complete.
+        if (failure?.step !== 'verify' || failure.invalid !== undefined) continue;
+        if ((await verifyOnline(ctx, this.stager, ino)).outcome === 'failed') unverified.add(ino);
       }
       if (due.size === 0) continue;
       const staged = await this.stager.stageFiles([...due.keys()], { speculative: true });
       if ((await copyNow(ctx, [...due.keys()])).size > 0) continue;
       for (const [ino, at] of due) {
+        if (unverified.has(ino)) continue;
         if (staged.get(ino)?.outcome === 'done') await this.unmark(ino, at).catch(() => undefined);
       }
     }

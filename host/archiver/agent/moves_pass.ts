@@ -5,6 +5,7 @@
  * Invariant: a directory gets its new place only after all files below it were judged.
  */
 import { inBatches } from '../../util/async.js';
+import { markBusy } from '../busy.js';
 import type { Context } from '../context.js';
 import { planCopy } from '../copy.js';
 import { InodeBatch } from '../inode_batch.js';
@@ -77,7 +78,9 @@ export class MovesPass {
     }, (ino, e) => markFailed(ctx, ino, 'copy', e, { once: true }));
     for await (const batch of inBatches(untouchable, ctx.tuning.batchFiles)) {
       const inos = batch.filter((ino) => ino !== null);
-      if (inos.length > 0) await copyNow(ctx, inos);
+      if (inos.length === 0 || (await copyNow(ctx, inos)).size === 0) continue;
+      // A target is unavailable. The mark brings these files in front of the copy cursor.
+      for (const ino of inos) await markBusy(ctx.volume, ino);
     }
   }
 }

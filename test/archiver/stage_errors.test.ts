@@ -1,0 +1,183 @@
+/** Staging under races and errors: a reader gets the right bytes, waits, or gets an error. */
+import t from 'tap';
+import { whileServing } from '../../host/archiver/agent/agent.js';
+import { WaiterService } from '../../host/archiver/agent/waiters.js';
+import { Context, MINUTE_MS } from '../../host/archiver/context.js';
+import { releaseFile } from '../../host/archiver/release.js';
+import { Evidence } from '../../host/archiver/release_evidence.js';
+import { Stager } from '../../host/archiver/stage.js';
+import { errnoError } from '../../host/observe/errors.js';
+import { errnoOf } from '../lib/server.js';
+import { KEYS } from './codec_rig.js';
+import { AT_ONCE, FLAGS, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
+import {
+  archived, failing, firstLedger, patched, release, stage, startAgent,
+} from './scene_steps.js';
+import { countBlocks } from './sim_cluster.js';
+import type { SimVolume } from './sim_volume.js';
+
+const LARGE = 40_000;
+
+/** A process that runs `action` before its first call `op`. */
+function before(s: Scene, op: string, action: () => unknown): SimVolume {
+  const volume = s.mount.volume();
+  volume.onStep = async (each) => {
+    if (each !== op) return;
+    volume.onStep = null;
+    await action();
+  };
+  return volume;
+}
+
+void t.test('two processes stage the same segment', async (t) => {
+  const s = await archived(ONE + AT_ONCE, LARGE);
+  await using other = await Context.open(s.effects());
+  const volume = before(s, 'move', () => new Stager(other).stageFiles([s.mount.find('a').ino]));
+  t.equal(await stage(s, 'a', volume), 'done');
+  t.ok((await s.read('a')).equals(bytesOf('a', LARGE)));
+});
+
+void t.test('errors of the volume are not mistaken for success or for a bad copy', async (t) => {
+  const s = await archived(ONE + AT_ONCE, LARGE);
+  for (const [op, errno, outcome] of [['move', 'EINVAL', 'error'], ['move', 'EAGAIN', 'retry'],
+    ['write temp', 'EDQUOT', 'retry']] as const) {
+    t.equal(await stage(s, 'a', before(s, op, () => { throw errnoError(errno); })), outcome, errno);
+  }
+  t.equal(await stage(s, 'a', failing(s, firstLedger(s), 'getXattr', 'EIO')), 'error');
+  t.match((await s.status()).targets, [{ badCopies: 0 }]);
+});
+
+void t.test('a reader survives a transient write error, but not a permanent one', async (t) => {
+  for (const durationMs of [300, Infinity]) {
+    const s = await archived(ONE + AT_ONCE);
+    const endMs = s.clock.monotonicMs() + durationMs;
+    startAgent(s, failing(s, 'a', 'stage', 'EIO', () => s.clock.monotonicMs() < endMs));
+    if (durationMs === Infinity) t.equal(await errnoOf(s.read('a')), 'EIO');
+    else t.ok((await s.read('a')).equals(bytesOf('a')));
+  }
+});
+
+void t.test('a stage request that keeps failing ends with the failure flag', async (t) => {
+  const s = await archived(ONE + AT_ONCE);
+  s.mount.setXattr('a', FLAGS, '1');
+  startAgent(s, failing(s, 'a', 'stage', 'EIO'));
+  await s.clock.advance(MINUTE_MS);
+  t.equal(s.flags('a'), '2');
+  t.match(await s.status(), { queued: 0, failed: { files: 1 } });
+});
+
+void t.test('the first execve of a released program fails, and the agent stages it', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  await release(s, 'a');
+  startAgent(s, failing(s, 'a', 'stage', 'ETXTBSY', () => s.mount.waiters.size > 0));
+  t.equal(await errnoOf(s.read('a')), 'ETXTBSY');
+  await s.clock.advance(2000);
+  t.strictSame(s.offline('a'), []);
+});
+
+void t.test('offline blocks outside the segments are staged as zeros', async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  for (const offset of [0, 1 << 20]) await s.mount.write('a', bytesOf('a'), offset);
+  const expected = await s.read('a');
+  await s.once();
+  s.mount.find('a').blocks.set(100, { bytes: Buffer.alloc(4096, '!'), state: 'offline' });
+  t.equal(await stage(s, 'a'), 'done');
+  t.ok((await s.read('a')).equals(expected));
+});
+
+void t.test('a partly staged segment is released only once it can be compared', async (t) => {
+  const s = await archived(ONE + AT_ONCE, LARGE);
+  await s.once();
+  s.mount.find('a').blocks.set(0, { bytes: bytesOf('a', 4096), state: 'online' });
+  await release(s, 'a', before(s, 'move', () => { throw errnoError('EIO'); }));
+  t.equal(countBlocks(s.mount.find('a'), 'online'), 1);
+  await release(s, 'a');
+  t.equal(countBlocks(s.mount.find('a'), 'online'), 0);
+});
+
+void t.test('a file that is rewritten while its stage is planned is not lost', async (t) => {
+  const s = await archived(ONE + AT_ONCE);
+  const volume = before(s, 'list hidden', async () => {
+    await s.mount.truncate('a', 0);
+    s.mount.find('a').xattrs.clear();
+  });
+  await using ctx = await Context.open(s.effects(volume));
+  volume.batch = null;
+  t.strictSame(await new Stager(ctx).plan(s.mount.find('a').ino), []);
+});
+
+void t.test('a lost ledger means a wait while the catalogue is unreachable', async (t) => {
+  const s = await archived(ONE + AT_ONCE);
+  s.mount.unlink(firstLedger(s));
+  s.near.failing = 'down';
+  t.equal(await stage(s, 'a'), 'retry');
+  s.near.failing = null;
+  t.equal(await stage(s, 'a'), 'done');
+});
+
+void t.test('a record from the catalogue is not used for another version', async (t) => {
+  const s = await archived(ONE + AT_ONCE);
+  const node = s.mount.find('a');
+  node.xattrs.clear();
+  t.match(await s.with(async (ctx) => {
+    await ctx.mender.findRecords([node.ino]);
+    node.dataVersion++;
+    node.dataSeq++;
+    return await new Stager(ctx).plan(node.ino);
+  }), { outcome: 'lost' });
+  s.agent();
+  t.equal(await errnoOf(s.read('a')), 'EIO');
+});
+
+void t.test('a writer of a released file waits until other files have made room', async (t) => {
+  const s = await archived(ONE + ON_DEMAND, 300_000);
+  await release(s, 'a');
+  await s.mount.write('b', bytesOf('b', 300_000));
+  s.cluster.capacityBytes = 450_000;
+  s.agent();
+  await s.clock.until(s.mount.write('a', Buffer.from('x')), 10 * MINUTE_MS);
+  t.strictSame(s.offline('a', 'b'), ['b']);
+  t.ok((await s.read('a')).equals(bytesOf('a', 300_000).fill('x', 0, 1)));
+});
+
+void t.test('an agent stages although it cannot write its heartbeat', async (t) => {
+  const s = await archived(ONE + AT_ONCE);
+  const volume = s.mount.volume();
+  volume.onStep = (op) => { if (op.startsWith('setxattr')) throw errnoError('ENOSPC'); };
+  startAgent(s, volume);
+  t.ok((await s.read('a')).equals(bytesOf('a')));
+});
+
+void t.test('a release that blocks on a file does not delay the release pass', async (t) => {
+  const s = await archived(ONE + ON_DEMAND, LARGE);
+  const node = s.mount.find('a');
+  // Another agent releases the file just before this one reads it, and the target then fails.
+  const volume = patched(s, 'a', (file) => {
+    const read = file.read.bind(file);
+    file.read = (...range) => {
+      file.read = read;
+      volume.releaseRange(node, 0, Infinity);
+      s.near.failing = 'down';
+      return read(...range);
+    };
+  });
+  await using ctx = await Context.open(s.effects(volume));
+  const [stager, evidence] = [new Stager(ctx), await Evidence.gather(ctx)];
+  await s.clock.until(whileServing(ctx, new WaiterService(ctx, stager, 'own'), async () => {
+    for (let attempt = 0; attempt < 2; attempt++) {
+      t.match(await releaseFile(ctx, stager, node.ino, evidence, { waitedFor: new Set() }),
+        { outcome: 'unreachable' });
+    }
+    s.near.failing = null;
+  }), 5 * MINUTE_MS);
+});
+
+void t.test('a cold copy is not thawed without its key', async (t) => {
+  const s = await Scene.start(`targets: {far: {folder: /f, encrypt: [${KEYS[0].recipient}], `
+    + `recipients: 1, identity: /id}}\n${AT_ONCE}`, true);
+  await s.write('a');
+  await s.once();
+  s.secrets.set('/id', KEYS[1].identity);
+  t.equal(await stage(s, 'a'), 'retry');
+  t.strictSame(s.containers(s.far).map((key) => s.far.objects.get(key)?.state), ['cold']);
+});
