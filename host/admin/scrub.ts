@@ -118,7 +118,8 @@ export async function scrub({ devices, mounts }: Target, limits: ScrubOptions, b
     });
     progress.stop();
     for (const blkno of report.unreached) {
-      io.err(`${printable(meta.path)}: block ${blkno} was not verified: nothing refers to it`);
+      io.err(`${printable(meta.path)}: block ${blkno} was not verified: no readable block ` +
+        'refers to it');
     }
     const tookMs = clock.monotonicMs() - beganMs;
     if (limits.vitalBlocksMax === undefined) {

@@ -9,7 +9,7 @@
  */
 import * as fs from 'node:fs';
 import { TAPE_BLOCK_BYTES, TapeError } from '../env/tape.js';
-import { Failure, WrongCartridge, isFailure, isTapeError } from './errors.js';
+import { Failure, NoCartridge, WrongCartridge, isFailure, isTapeError } from './errors.js';
 import type { Contents, Journal } from './format.js';
 import { RECORD_FILES, encodeLabel, isCached, roleOf } from './format.js';
 import type { Library } from './library.js';
@@ -52,12 +52,12 @@ Promise<End | null> {
   let end: End | null = null;
   try {
     const last = await library.seekLabel(cartridge, cartridge.lastLabel);
-    if (last === null) cartridge.problem = `has lost its label in file ${cartridge.lastLabel}`;
+    if (last === null) cartridge.problem ??= `has lost its label in file ${cartridge.lastLabel}`;
     else end = await walk.after(last);
   } catch (e) {
     if (!isTapeError(e, 'medium')) throw e;
     await library.verify(cartridge);
-    cartridge.problem = `is unreadable after file ${cartridge.lastLabel}`;
+    cartridge.problem ??= `is unreadable after file ${cartridge.lastLabel}`;
   } finally {
     walk.close();
   }
@@ -215,11 +215,11 @@ export async function append(library: Library, state: State, source: Source): Pr
   const reasons = [...refusals, ...skipped.filter((e) => e.kind !== 'refused')]
     .slice(0, REASONS_MAX).map((e) => e.message);
   if (reasons.length > 0) {
-    throw new Failure(refusals.length > 0 ? 'refused' : 'down',
+    throw new NoCartridge(refusals.length > 0 ? 'refused' : 'down',
       `no writable cartridge: ${reasons.join('; ')}`);
   }
   const hint = state.cartridges.some((c) => !c.isScanned) ? `, or ${RUN_SCAN}` : '';
-  throw new Failure('full', `no cartridge has room; add one with scoutfs tape label${hint}`);
+  throw new NoCartridge('full', `no cartridge has room; add one with scoutfs tape label${hint}`);
 }
 
 /** Stores an object again from the cache. @returns false if the cache does not have it intact */

@@ -11,7 +11,7 @@
 import * as fs from 'node:fs';
 import { asScoutfsError } from '../observe/errors.js';
 import { appendCached, findEnd } from './append.js';
-import { Failure } from './errors.js';
+import { Failure, NoCartridge } from './errors.js';
 import { encodeLabel } from './format.js';
 import type { Library, TapeContext } from './library.js';
 import { barcodesOf, changerOf, identityText, withLibrary } from './library.js';
@@ -49,8 +49,8 @@ async function drop(library: Library, state: State, cartridge: Cartridge): Promi
   }
   cartridge.problem = BEING_REMOVED;
   index.save(state);
-  for (const entry of cached) await appendCached(library, state, entry);
   for (const { key, sequence } of lost) await index.applyDeletion({ key, sequence, isLost: true });
+  for (const entry of cached) await appendCached(library, state, entry);
   state.cartridges = state.cartridges.filter((c) => c !== cartridge);
   index.save(state);
   index.clearWaiting(cartridge.name);
@@ -68,8 +68,8 @@ export async function finishRemovals(library: Library, state: State): Promise<nu
 
 /** Why a cartridge may hold objects that the index does not know, or null. */
 function doubtOf({ isScanned, problem }: Cartridge): string | null {
-  if (!isScanned) return 'has not been scanned';
-  return problem === BEING_REMOVED ? null : problem;
+  if (problem === BEING_REMOVED) return null;
+  return isScanned ? problem : 'has not been scanned';
 }
 
 /** @throws unless the loaded cartridge shows that erasing it loses nothing */
@@ -112,11 +112,9 @@ Promise<Cartridge | undefined> {
 async function evacuate(library: Library, state: State, cartridge: Cartridge, name: string):
 Promise<number> {
   const lost = await drop(library, state, cartridge).catch((e: unknown) => {
-    if (!(e instanceof Failure)) throw e;
+    if (!(e instanceof NoCartridge)) throw e;
     return 0;
   });
-  // Another cartridge may have shown that the index is stale.
-  library.ctx.index.load();
   await library.load(name);
   await library.verify(cartridge);
   return lost;
@@ -177,7 +175,11 @@ export function forget(ctx: TapeContext, name: string, force: boolean): Promise<
     if (!force && why !== null) {
       throw new Failure('refused', `cartridge ${name} ${why}; --force gives up what is on it`);
     }
-    return drop(library, state, cartridge);
+    return drop(library, state, cartridge).catch((e: unknown) => {
+      if (!(e instanceof Failure)) throw e;
+      throw new Failure(e.kind, `gave up the containers on ${name}, but its cached objects are ` +
+        `not on another cartridge yet: ${e.message}`);
+    });
   });
 }
 

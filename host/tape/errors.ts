@@ -26,6 +26,9 @@ export class WrongCartridge extends Failure {
   }
 }
 
+/** No cartridge that takes writes is at hand. The drive and the index are in order. */
+export class NoCartridge extends Failure {}
+
 /** An object has unreadable blocks. The spool holds its first `headBytes`, then its last bytes. */
 export class BadBlocks extends Failure {
   constructor(message: string, readonly headBytes: number) {

@@ -212,7 +212,10 @@ export class Walk {
   private async apply({ key, size, sha256, sequence, cartridge }: RecordLabel, file: number):
   Promise<void> {
     const { index } = this.library.ctx;
-    if (this.data === 'corrupt') this.corrupt.push(`${key ?? 'the journal'} in file ${file}`);
+    if (this.data === 'corrupt' &&
+      (key === null || index.isLive({ key, size, sha256, sequence, cartridge, file }))) {
+      this.corrupt.push(`${key ?? 'the journal'} in file ${file}`);
+    }
     const data = this.data === 'intact' && (key === null || isCached(key))
       ? this.spool.blocks() : null;
     if (key !== null) {

@@ -226,6 +226,19 @@ t.test('verify finds a part that a stranger has sealed', async (t) => {
   t.equal((await verify(s)).corrupt, 1);
 });
 
+t.test('a part for other keys is replaced from another target', async (t) => {
+  const policy = (keys: string): string =>
+    `targets: {near: {folder: /n, ${keys}}, far: {folder: /f}}\n${ON_DEMAND}`;
+  const s = await Scene.start(policy(keysOf(A, B)));
+  await s.write('a');
+  await s.once();
+  s.secrets.set('/id', `${A.identity}\n${C.identity}`);
+  await s.setPolicy(policy(`${keysOf(C, B)}, trust: ${A.recipient}`));
+  s.secrets.set('/id', C.identity);
+  t.match(await verify(s), { corrupt: 0, errors: 1 });
+  t.match(await verify(s), { corrupt: 0, errors: 0 });
+});
+
 t.test('a hung disk or tape does not hold up the other', async (t) => {
   for (const [name, op] of [['near', 'put'], ['far', 'get']] as const) {
     const s = await Scene.start('targets: {near: {folder: /n}, far: {command: /t, sequential: on}}\n'

@@ -18,6 +18,9 @@ t.test('no --json key of a release is removed or has another type',
     const snapshots = readSnapshots().filter(([, was]) => was.json !== undefined);
     t.ok(snapshots.length > 0, 'a snapshot has --json keys');
     for (const [name, was] of snapshots) t.strictSame(jsonBreaks(was.json ?? {}, now), [], name);
-    t.strictSame(Object.keys(now).filter((path) => /[A-Z][^.]*$/.test(path) &&
-      snapshots.every(([, was]) => was.json?.[path] === undefined)), [], 'new keys are snake_case');
+    // By name, because some lists are filled only at times. Ids in capitals are data.
+    const namesOf = (keys = {}): string[] => Object.keys(keys).flatMap((path) => path.split(/\W/));
+    const released = new Set(snapshots.flatMap(([, was]) => namesOf(was.json)));
+    t.strictSame(namesOf(now).filter((name) => /[a-z][A-Z]/.test(name) && !released.has(name)), [],
+      'new keys are snake_case');
   });

@@ -16,7 +16,7 @@ const rows = [...page.matchAll(/^\| ([a-z0-9_-]+) \| .* \| (.*) \|$/gm)]
 
 t.equal(rows.length, ROWS, 'every script of the catalogue');
 for (const { name, ours } of rows) {
-  for (const [, file = '', cases = ''] of ours.matchAll(/`(test\/[^`]+)`((?:,? \*[^*]+\*)*)/g)) {
+  for (const [, file = '', cases = ''] of ours.matchAll(/`(test\/[^`]+)`([^`]*)/g)) {
     const path = join(repoDir, file);
     const text = existsSync(path) ? readFileSync(path, 'utf8') : null;
     t.not(text, null, `${name}: ${file}`);

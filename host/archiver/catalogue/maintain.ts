@@ -99,17 +99,25 @@ class Maintenance {
     let isCertain = this.store.unreachable.length === 0;
     const have = new Set<Target>();
     const corrupt: { target: Target; message: string }[] = [];
+    const unverified: typeof corrupt = [];
     for (const replica of part.replicas) {
       const isTrusted = !verify && replica.size === (entry?.size ?? replica.size);
       const read: Awaited<ReturnType<typeof readReplica>> = good !== null && isTrusted ? good
         : await readReplica(replica, d.archiveId, part.id);
       if (read instanceof Part) good = read;
+      const needsKey = !(read instanceof Part) && read.needsKey === true;
       const failure = read instanceof Part ? null
-        : read.needsKey === true ? await checkWithoutKey(replica) : read;
+        : needsKey ? await checkWithoutKey(replica) : read;
       if (failure?.corrupt === true) corrupt.push({ ...replica, message: failure.message });
+      else if (failure !== null && needsKey) unverified.push({ ...replica, ...failure });
       else have.add(replica.target);
-      if (failure?.corrupt === false) result.errors.push(failure.message);
+      if (failure?.corrupt === false && !needsKey) result.errors.push(failure.message);
       isCertain &&= read instanceof Part || failure?.corrupt === true;
+    }
+    // One for other keys may be intact or forged, so it is kept, and gets a readable one beside it.
+    for (const { target, message } of unverified.filter((each) => !have.has(each.target))) {
+      result.errors.push(message);
+      if (good === null) have.add(target);
     }
     // A corrupt object that was replaced stays until its part expires.
     for (const { message } of corrupt.filter(({ target }) => !have.has(target))) {

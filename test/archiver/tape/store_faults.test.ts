@@ -326,6 +326,7 @@ t.test('a scan writes cached objects again whose record is bad', async (t) => {
     t.match(await rig.run(['scan']), { status: 1, stderr: /n\/1.*write-protected/ }, fault);
     rig.change((s) => { s.writeProtected = []; });
     await rig.run(['scan']);
+    if (fault === 'corrupt') t.equal((await rig.run(['scan'])).status, 0, 'it is reported once');
     t.strictSame(await place(rig, MARKER), marker, 'an intact object is not written again');
     rig.deleteIndex();
     await rig.run(['scan']);
@@ -365,6 +366,28 @@ t.test('an interrupted label --force leaves the cached objects on tape', async (
       await reads(t, rig, MARKER, marker);
     }
   }
+});
+
+t.test('label --force does not erase after a write error on another cartridge', async (t) => {
+  const rig = await labelled({ cartridges: 2 });
+  const marker = await put(rig, MARKER, KIB);
+  rig.change((s) => { s.badFiles = ['A00002:2']; });
+  const recording = (): Buffer => fs.readFileSync(join(rig.libraryDir, 'A00001.data'));
+  const before = recording();
+  fails(t, await rig.run(['label', '--force', 'A00001']), 75, /cannot write to cartridge A00002/);
+  t.ok(recording().equals(before));
+  await reads(t, rig, MARKER, marker);
+});
+
+t.test('the only cartridge can be given up and labelled again', async (t) => {
+  const rig = await labelled({ cartridges: 1 });
+  await put(rig, MARKER, KIB);
+  await put(rig, 'c/1');
+  fails(t, await rig.run(['forget', '--force', 'A00001']), 73, /gave up the containers/);
+  await ok(rig, ['label', '--force', 'A00001']);
+  rig.deleteIndex();
+  await ok(rig, ['scan']);
+  t.strictSame(await keys(rig), [MARKER]);
 });
 
 t.test('an index inside an archived volume is refused', async (t) => {
