@@ -10,6 +10,7 @@ import type { MemoryTarget } from '../memory_target.js';
 import type { Observer, SimNode } from '../sim_cluster.js';
 import { countBlocks } from '../sim_cluster.js';
 import type { SimVolume } from '../sim_volume.js';
+import { STALL_MS } from '../../../host/archiver/targets/stall.js';
 import { decode, formName, leakOf, withoutAge } from './forms.js';
 import type { Blocks, Entry } from './history.js';
 import { blockId, dataOf, nameOf, since, writtenBlocks } from './history.js';
@@ -127,7 +128,12 @@ export class Oracles implements Observer {
       const isAlone = history.layout.targets.some((name) => name !== target.name &&
         (stored.faultyCatalogues.has(name) || stored.hasMissedPartOf(name, target.name) ||
           (site.outages.get(name)?.untilMs ?? -Infinity) > site.recently(by, JUST_NOW_MS)));
-      if (isAlone && site.outages.has(target.name)) stored.soleWriters.add(target.name);
+      // A stall delays calls but not timers, so the other targets seem to hang.
+      const seemsAlone = by.stalls.some(({ fromMs, untilMs }) =>
+        untilMs - fromMs >= STALL_MS && untilMs > site.nowMs - JUST_NOW_MS);
+      if ((isAlone || seemsAlone) && site.outages.has(target.name)) {
+        stored.soleWriters.add(target.name);
+      }
       stored.addPart(target.name, key, decoded);
     }
     if (!key.startsWith('c/')) return;

@@ -226,8 +226,11 @@ export class Recovery {
     }
     const comparison = new Comparison(site, targets, result, command);
     comparison.checkContents();
+    // A target that has just been added has no part, and so closes no gap.
+    const withParts = targets.filter((name) =>
+      [...site.target(name).objects.keys()].some((key) => key.startsWith('n/')));
     // Limit 3: the others have missed the part that a fault has hit. Their own drills judge them.
-    const isExcused = result.hasGaps && (targets.every((name) => mayHaveGap(site, name)) ||
+    const isExcused = result.hasGaps && (withParts.every((name) => mayHaveGap(site, name)) ||
       targets.some((name) => site.stored.faultyCatalogues.has(name)));
     for (const claim of isExcused ? [] : claims) {
       const entry = claim.lineage[0] as Entry;
