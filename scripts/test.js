@@ -1,9 +1,9 @@
 /**
  * Runs tests, shows progress, and lists the failures at the end.
  *
- *   node scripts/test.js quick             `npm test`: all tests that need no mount, plus one that
+ *   node scripts/test.js quick             `npm test`: fast tests that need no mount, and one that
  *                                          installs, mounts and checks the package
- *   node scripts/test.js mounted           the others: real mounts, alone and in clusters
+ *   node scripts/test.js mounted           the others: real mounts, and slow simulations
  *   node scripts/test.js long              scripts/nightly: all tests that have a nightly variant
  *   node scripts/test.js coverage          scripts/coverage.js: `quick` and the slow simulations
  *   node scripts/test.js quick disk fs/    only the files whose path contains one of the words
@@ -45,8 +45,13 @@ const MOUNTED = /^(mounted|coherence|failover|exercise|fuse\/posix|archiver\/mou
 /** The one mounted test in the quick suite: an end-to-end test. It needs the npm registry. */
 const END_TO_END = 'mounted/package.test.js';
 /** These mount nothing, but would take `npm test` beyond five minutes. */
-const SLOW = /^archiver\/(sim|catalogue\/writing)\.test/;
-const isQuick = (path) => path === END_TO_END || !(MOUNTED.test(path) || SLOW.test(path));
+const SLOW = ['cluster/', 'fuzz/', 'power/', 'repair/property.', 'repair/devices.', 'archiver/sim.',
+  'archiver/tape/', 'archiver/catalogue/writing.', 'archiver/streaming.', 'archiver/merge.',
+  'archiver/space.', 'archiver/tar_recipe.', 'archiver/combined_faults.', 'archiver/queues.',
+  'archiver/restore/index_property.', 'cli/offline.', 'cli/frame.', 'offline/rebuild.',
+  'offline/dump', 'core/hostile_blocks.', 'server/merge.', 'mount/file_locks.'];
+const isQuick = (path) => path === END_TO_END ||
+  !(MOUNTED.test(path) || SLOW.some((start) => path.startsWith(start)));
 /**
  * Only TLS clients need these certificates, but every Node process reads them at startup, which
  * doubles its startup time.
@@ -66,10 +71,8 @@ const GROUPS = {
   quick: {
     has: isQuick,
     jobs: 3,
-    longest: ['cluster/cluster', 'fuzz/volumes', 'power/power', 'cli/offline',
-      'core/merge', 'core/btree', 'offline/damage', 'offline/dump_damage', 'offline/rebuild',
-      'core/hostile_blocks', 'server/merge', 'cluster/feed',
-      'release/compatibility', 'fuse/waiting', 'mounted/package'],
+    longest: ['core/btree', 'mounted/package', 'archiver/agent', 'core/merge', 'offline/damage',
+      'release/compatibility', 'fuse/waiting'],
   },
   mounted: {
     has: (path) => !isQuick(path),
@@ -87,7 +90,8 @@ const GROUPS = {
       'archiver/mounted/example_agent', 'failover/no_carrier', 'coherence/locks',
       'archiver/mounted/release_stage', 'archiver/mounted/restore', 'mounted/bad_input',
       'mounted/demo', 'mounted/cluster', 'mounted/doctor', 'mounted/dashboard', 'failover/members',
-      'coherence/names', 'failover/orphans', 'mounted/fixtures'],
+      'coherence/names', 'failover/orphans', 'mounted/fixtures',
+      'cluster/cluster', 'fuzz/volumes', 'power/power', 'repair/property'],
   },
   coverage: {
     has: (path) => !MOUNTED.test(path),
