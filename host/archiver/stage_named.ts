@@ -9,10 +9,10 @@ import { forEachLimit } from '../util/async.js';
 import { isBusy } from './busy.js';
 import type { Context } from './context.js';
 import { STAGE_FAILED, STAGE_REQUESTED, changeFlags } from './gateway.js';
-import { InodeBatch } from './inode_batch.js';
+import type { InodeBatch } from './inode_batch.js';
 import type { FileView } from './inspect.js';
 import { readRecords, recordFor } from './record.js';
-import { Stager } from './stage.js';
+import type { Stager } from './stage.js';
 import { isFatal } from './stop.js';
 import { BLOCK_BYTES } from './volume.js';
 

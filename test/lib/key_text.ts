@@ -1,7 +1,7 @@
 /**
  * Parses keys as `keyToString` prints them.
  */
-import { Key } from '../../host/core/format.js';
+import type { Key } from '../../host/core/format.js';
 import { ScoutfsError } from '../../host/observe/errors.js';
 import { U64_MAX } from '../../host/util/bytes.js';
 
