@@ -66,8 +66,8 @@ t.test('a volume of upstream', { skip: skipWithoutZstd() }, async (t) => {
   const known = new Set(was.names.filter((name) => name.length > 3));
   t.strictSame(is.names.filter((name) => known.has(name)), [], 'no name is left');
   t.ok(is.targets.every((target) => /^[x/]*\0?$/.test(target)), 'no target is left');
-  // A short name can be replaced by another one that was there.
-  const own = was.xattrs.filter((name) => name.length > 'user.abc'.length &&
+  // A short name can be replaced by itself, or by another one that was there.
+  const own = was.xattrs.filter((name) => name.replace(/^\w+\./, '').length > 3 &&
     !/^(system\.posix_acl_|security\.(selinux|capability))/.test(name));
   t.strictSame(own.filter((name) => is.xattrs.includes(name)), [], 'no name of an xattr is left');
 });
