@@ -48,8 +48,11 @@ const END_TO_END = 'mounted/package.test.js';
 const SLOW = ['cluster/', 'fuzz/', 'power/', 'repair/property.', 'repair/devices.', 'archiver/sim.',
   'archiver/tape/', 'archiver/catalogue/writing.', 'archiver/streaming.', 'archiver/merge.',
   'archiver/space.', 'archiver/tar_recipe.', 'archiver/combined_faults.', 'archiver/queues.',
-  'archiver/restore/index_property.', 'cli/offline.', 'cli/frame.', 'offline/rebuild.',
-  'offline/dump', 'core/hostile_blocks.', 'server/merge.', 'mount/file_locks.'];
+  'cli/offline.', 'cli/frame.', 'offline/rebuild.',
+  'offline/dump', 'core/hostile_blocks.', 'server/merge.', 'mount/file_locks.', 'offline/damage.',
+  'offline/hostile.', 'offline/print.', 'server/upstream.', 'server/turns.', 'server/cluster.',
+  'archiver/full_target.', 'archiver/evidence.', 'archiver/catalogue/restore.', 'archiver/targets.',
+  'archiver/restore/index', 'repair/multiple_faults.', 'core/alloc_model.', 'core/merge.'];
 const isQuick = (path) => path === END_TO_END ||
   !(MOUNTED.test(path) || SLOW.some((start) => path.startsWith(start)));
 /**
@@ -71,7 +74,7 @@ const GROUPS = {
   quick: {
     has: isQuick,
     jobs: 3,
-    longest: ['core/btree', 'mounted/package', 'archiver/agent', 'core/merge', 'offline/damage',
+    longest: ['core/btree', 'mounted/package', 'archiver/agent',
       'release/compatibility', 'fuse/waiting'],
   },
   mounted: {
