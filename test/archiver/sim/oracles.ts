@@ -53,6 +53,8 @@ export class Oracles implements Observer {
   private readonly troubled = new Set<string>();
   /** The containers whose copy was finished for some file. */
   private readonly referenced = new Set<string>();
+  /** By uid: a container that the file refers to, although no record has followed yet. */
+  private readonly unrecorded = new Map<number, string>();
   private readonly recopied = new Set<number>();
 
   constructor(private readonly site: Site, private readonly recovery: Recovery,
@@ -152,6 +154,7 @@ export class Oracles implements Observer {
           [...data.good, ...data.rotten].some((blocks) => blocks.includes(id)));
         const isSuperseded = stored.containersWith(id) > 1 ||
           !this.referenced.has(containerOf(key)) ||
+          this.unrecorded.get(entry.uid) === containerOf(key) ||
           history.placements(entry, writtenMs).some((rule) => rule.copies.length === 0);
         const sinceMs = Math.min(fromMs, earlier?.fromMs ?? Infinity,
           isSuperseded ? writtenMs : Infinity);
@@ -225,12 +228,17 @@ export class Oracles implements Observer {
       if (!isAllowed) site.violate('ctime', `changed ${name} of ${file} to ${String(value)}`);
       return;
     }
+    const current = `scoutfs.hide.arc.${node.dataVersion}`;
+    if (name === current && value !== null) this.unrecorded.delete(node.uid);
     if (container !== undefined) {
       this.referenced.add(`c/${container}`);
+      if (value !== null && !node.xattrs.has(current)) {
+        this.unrecorded.set(node.uid, `c/${container}`);
+      }
       const { versions } = site.history.of(node);
       const data = value === null ? undefined : versions.at(-1)?.data;
       if (data !== undefined) data.unreferencedMs = undefined;
-      if (node.xattrs.has(`scoutfs.hide.arc.${node.dataVersion}`)) this.copiedTwice.add(node.uid);
+      if (node.xattrs.has(current)) this.copiedTwice.add(node.uid);
       // Its writer was so slow that the keeper may take the container for abandoned.
       const ageMs = (site.clock.now().sec + 1) * 1000 - Number(BigInt(container) >> 20n);
       if (ageMs >= TUNING.abandonMs) this.troubled.add(container);
