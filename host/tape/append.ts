@@ -215,7 +215,9 @@ export async function append(library: Library, state: State, source: Source): Pr
   const reasons = [...refusals, ...skipped.filter((e) => e.kind !== 'refused')]
     .slice(0, REASONS_MAX).map((e) => e.message);
   if (reasons.length > 0) {
-    throw new NoCartridge(refusals.length > 0 ? 'refused' : 'down',
+    // A label that is unreadable or unexpected can be the fault of the drive or of the index.
+    const Kind = skipped.some((e) => e instanceof WrongCartridge) ? Failure : NoCartridge;
+    throw new Kind(refusals.length > 0 ? 'refused' : 'down',
       `no writable cartridge: ${reasons.join('; ')}`);
   }
   const hint = state.cartridges.some((c) => !c.isScanned) ? `, or ${RUN_SCAN}` : '';

@@ -50,7 +50,11 @@ async function drop(library: Library, state: State, cartridge: Cartridge): Promi
   cartridge.problem = BEING_REMOVED;
   index.save(state);
   for (const { key, sequence } of lost) await index.applyDeletion({ key, sequence, isLost: true });
-  for (const entry of cached) await appendCached(library, state, entry);
+  for (const entry of cached) {
+    // A deletion does not wait for the drive, and removes the cached data too.
+    if (await appendCached(library, state, entry) || !index.isLive(entry)) continue;
+    throw new Failure('down', `the cache has lost ${entry.key}; ${RUN_SCAN}`);
+  }
   state.cartridges = state.cartridges.filter((c) => c !== cartridge);
   index.save(state);
   index.clearWaiting(cartridge.name);

@@ -10,6 +10,7 @@ import t from 'tap';
 import type { TapeDrive } from '../../../host/env/tape.js';
 import { TAPE_BLOCK_BYTES as BLOCK, TapeError } from '../../../host/env/tape.js';
 import type { State } from '../../../host/tape/object_index.js';
+import { ObjectIndex } from '../../../host/tape/object_index.js';
 import { readState } from './fake.js';
 import type { TapeRig } from './rig.js';
 import { fakeDevices } from './rig.js';
@@ -368,15 +369,40 @@ t.test('an interrupted label --force leaves the cached objects on tape', async (
   }
 });
 
+const recordingOf = (rig: TapeRig): Buffer => fs.readFileSync(join(rig.libraryDir, 'A00001.data'));
+
 t.test('label --force does not erase after a write error on another cartridge', async (t) => {
   const rig = await labelled({ cartridges: 2 });
   const marker = await put(rig, MARKER, KIB);
   rig.change((s) => { s.badFiles = ['A00002:2']; });
-  const recording = (): Buffer => fs.readFileSync(join(rig.libraryDir, 'A00001.data'));
-  const before = recording();
+  const before = recordingOf(rig);
   fails(t, await rig.run(['label', '--force', 'A00001']), 75, /cannot write to cartridge A00002/);
-  t.ok(recording().equals(before));
+  t.ok(recordingOf(rig).equals(before));
   await reads(t, rig, MARKER, marker);
+});
+
+t.test('label --force does not erase if the drive cannot read another cartridge', async (t) => {
+  const rig = await labelled({ cartridges: 2 });
+  await put(rig, MARKER, KIB);
+  rig.change((s) => { s.badFiles = ['A00002:0']; });
+  const before = recordingOf(rig);
+  fails(t, await rig.run(['label', '--force', 'A00001']), 77, /A00002.*clean the drive/);
+  t.ok(recordingOf(rig).equals(before));
+});
+
+t.test('label --force does not erase if the cache is lost while it moves objects', async (t) => {
+  const rig = await labelled({ cartridges: 2 });
+  for (const key of ['n/1', 'n/2']) await put(rig, key, KIB);
+  const before = recordingOf(rig);
+  // The journal of the first move is complete before the second object is read from the cache.
+  const calls = t.capture(ObjectIndex.prototype, 'clearPending', async () => {
+    fs.rmSync(join(rig.indexDir, 'cache'), { recursive: true });
+  });
+  fails(t, await rig.run(['label', '--force', 'A00001']), 75, /cache has lost n\/\d/);
+  calls.restore();
+  t.ok(recordingOf(rig).equals(before));
+  await ok(rig, ['scan']);
+  t.strictSame(await keys(rig), ['n/1', 'n/2']);
 });
 
 t.test('the only cartridge can be given up and labelled again', async (t) => {
