@@ -136,7 +136,7 @@ export class AccessTimes {
     const op = d.ops.begin(false);
     try {
       for (const ino of inos) {
-        await repeat(() => { this.storeOne(op, ino); }).catch((e: unknown) => {
+        await repeat(op, () => { this.storeOne(op, ino); }).catch((e: unknown) => {
           if (this.notes.delete(ino)) d.failed(`updating the atime of inode ${ino}`, e);
         });
       }

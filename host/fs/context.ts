@@ -10,7 +10,8 @@
  */
 import type { Items, LockPtr } from '../core/items.js';
 import type { Clock } from '../env/clock.js';
-import { Wait } from '../mount/op.js';
+import type { Op } from '../mount/op.js';
+import { Wait, beforeRetry } from '../mount/op.js';
 import type { IndexHold } from './index_hold.js';
 import type { Quotas } from './quota.js';
 
@@ -52,15 +53,15 @@ export interface FsContext {
  * Retries one step after each `Wait` until it completes.
  * @throws Wait when the step has to wait without locks: the whole operation must start again
  */
-export async function repeat<T>(step: () => T): Promise<T> {
-  for (;;) {
-    // A transaction is entered once in a tick, and the caller may have been in one.
-    await Promise.resolve();
+export async function repeat<T>(op: Op, step: () => T): Promise<T> {
+  for (let turn = op.pace?.step(); ; turn = null) {
+    // Also without a turn: a transaction is entered once in a tick, and the caller may be in one.
+    await turn;
     try {
       return step();
     } catch (e) {
       if (!(e instanceof Wait) || e.unlock) throw e;
-      await e.ready;
+      await beforeRetry(op, e);
     }
   }
 }

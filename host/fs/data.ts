@@ -34,6 +34,7 @@ import { WAIT_READ, WAIT_WRITE } from './data_waiters.js';
 import type { DeviceWrite } from './data_writer.js';
 import { BLOCK_BYTES, extEnd, newExt } from './ext.js';
 import type { Ext } from './ext.js';
+import { seekBlock } from './extent_scan.js';
 import type { InGroup } from './inode_item.js';
 import { InodeRec } from './inode_item.js';
 import { SMALL_FILE_BYTES } from './small_files.js';
@@ -87,9 +88,10 @@ export class Data {
     const from = offsetInBlock(r.offset);
     const last = first + Math.floor((from + lenBytes - 1) / BLOCK_BYTES);
     const mayWait = r.direct ? undefined : (): void => { requireMayWait(call, r); };
-    this.space.requireOnline(lock, inode, first, last, WAIT_READ, mayWait);
+    this.space.requireOnline(op, lock, inode, first, last, WAIT_READ, mayWait);
     if (r.forWrite) {
-      this.space.requireOnline(lock, inode, 0, blocksRoundUp(inode.size) - 1, WAIT_WRITE, mayWait);
+      this.space.requireOnline(op, lock, inode, 0, blocksRoundUp(inode.size) - 1, WAIT_WRITE,
+        mayWait);
     }
     const held = r.direct || op.duringDrain === true ? null : d.guard.held(ino, first, last);
     if (held !== null) throw new Wait(held);
@@ -146,7 +148,7 @@ export class Data {
     } finally {
       guard.endRead(ino, token);
     }
-    return token.stale ? repeat(() => this.read(op, call, ino, r)) : out;
+    return token.stale ? repeat(op, () => this.read(op, call, ino, r)) : out;
   }
 
   /** @throws Wait, EISDIR, EINVAL, EFBIG, EPERM, EDQUOT, ENOSPC, EIO */
@@ -174,7 +176,7 @@ export class Data {
       await p.ready;
       p.ready = null;
       try {
-        await repeat(() => { this.writeStep(op, ino, w, p); });
+        await repeat(op, () => { this.writeStep(op, ino, w, p); });
       } catch (e) {
         // Return a short write. The caller's next write gets the error.
         if (w.cached || p.doneBytes === 0) throw e;
@@ -210,7 +212,7 @@ export class Data {
       if (p.endBytes <= 0) throw errnoError('EFBIG');
       if (inode.retained) throw errnoError('EPERM');
       if (p.start === null) d.cx.quotas.check(op, SQ_OP_DATA, inode);
-      this.space.requireOnline(lock, inode, 0, blocksRoundUp(inode.size) - 1, WAIT_WRITE);
+      this.space.requireOnline(op, lock, inode, 0, blocksRoundUp(inode.size) - 1, WAIT_WRITE);
     }
     // From here on all bytes are counted from the start of block `first`.
     const pos = addPos(start, p.doneBytes);
@@ -418,21 +420,11 @@ export class Data {
     const lock = op.lockInode(ino, MODE_READ);
     const inode = this.d.inodes.read(lock, ino, this.scratch);
     if (offset >= inode.size) throw errnoError('ENXIO');
-    const { e } = this;
-    let b = blockOf(offset);
-    let more = this.d.extents.find(lock, ino, b, e);
-    for (; more; more = this.d.extents.after(lock, ino, e, e)) {
-      const isData = (e.flags & SEF_OFFLINE) !== 0 ||
-        (e.blkno !== 0 && (e.flags & SEF_UNWRITTEN) === 0);
-      if (!isData) continue;
-      if (whence === SEEK_HOLE && e.start > b) break;
-      if (whence === SEEK_DATA) b = Math.max(b, e.start);
-      else b = extEnd(e);
-      if (whence === SEEK_DATA) break;
-    }
-    const at = maxPos(offset, posOfBlock(b));
+    const block = seekBlock(this.d.extents, op, lock, ino, blockOf(offset),
+      whence === SEEK_HOLE ? 'hole' : 'data');
+    const at = block === null ? inode.size : maxPos(offset, posOfBlock(block));
     if (whence === SEEK_HOLE) return minPos(at, inode.size);
-    if (!more || at >= inode.size) throw errnoError('ENXIO');
+    if (at >= inode.size) throw errnoError('ENXIO');
     return at;
   }
 }

@@ -108,7 +108,7 @@ export class Deletes {
     try {
       await wait;
       for (;;) {
-        const { result, stop } = await repeat(() => this.step(op, ino));
+        const { result, stop } = await repeat(op, () => this.step(op, ino));
         this.steps += 1;
         if (result !== 'more') return result;
         this.deleting.set(ino, this.progressOf(ino) + 1);

@@ -17,13 +17,12 @@
  * never invalidated. Source: data.md 11, ioctl.md 9.
  */
 import { posOfBlock } from '../core/bytepos.js';
-import { SEF_OFFLINE } from '../core/constants.js';
-import type { LockPtr } from '../core/items.js';
 import type { Op } from '../mount/op.js';
 import { MODE_WRITE } from '../mount/op.js';
 import { repeat } from './context.js';
-import { BLOCK_BYTES, BLOCK_MAX, extEnd, newExt } from './ext.js';
-import type { Extents } from './ext.js';
+import { BLOCK_BYTES, BLOCK_MAX, extEnd } from './ext.js';
+import type { Ext, Extents } from './ext.js';
+import { isOffline, scanExtents } from './extent_scan.js';
 import type { DataGuard } from './guard.js';
 import type { KernelDrain } from './vfs.js';
 
@@ -48,18 +47,20 @@ export interface Claim extends BlockRange {
   ino: number;
 }
 
-/** The parts of `range` that are not offline; only these can have pages. @throws Wait, EIO */
-function onlineRanges(extents: Extents, lock: LockPtr, ino: number, range: BlockRange):
-BlockRange[] {
-  const e = newExt();
+/** The parts of `range` that are not offline; only these can have pages. @throws EIO */
+async function onlineRanges(extents: Extents, op: Op, ino: number, range: BlockRange):
+Promise<BlockRange[]> {
   const found: BlockRange[] = [];
+  const scan = { position: range.first };
   let at = range.first;
-  let more = extents.find(lock, ino, at, e);
-  for (; more && e.start <= range.last; more = extents.after(lock, ino, e, e)) {
-    if ((e.flags & SEF_OFFLINE) === 0) continue;
+  const note = (e: Ext): boolean => {
+    if (!isOffline(e)) return false;
     if (e.start > at) found.push({ first: at, last: e.start - 1 });
     at = extEnd(e);
-  }
+    return false;
+  };
+  await repeat(op, () =>
+    scanExtents(extents, op, op.lockInode(ino, MODE_WRITE), ino, scan, range.last, note));
   if (at <= range.last) found.push({ first: at, last: range.last });
   return found;
 }
@@ -103,8 +104,7 @@ export class Exclusive {
   async dropPages(op: Op, { ino, first, last }: Claim): Promise<void> {
     const { guard, kernel, extents } = this;
     if (!guard.mayHavePages(ino)) return;
-    const blocks = await repeat(() =>
-      onlineRanges(extents, op.lockInode(ino, MODE_WRITE), ino, { first, last }));
+    const blocks = await onlineRanges(extents, op, ino, { first, last });
     await Promise.all(blocks.map((b) =>
       kernel.dropPages(ino, posOfBlock(b.first), (b.last + 1 - b.first) * BLOCK_BYTES)));
     if (first === 0 && last === BLOCK_MAX) guard.noPages(ino);

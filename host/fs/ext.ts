@@ -67,6 +67,8 @@ function part(e: Ext, start: number, len: number): Ext {
 }
 
 export class Extents {
+  /** Called with the first block of each offline extent that is created. */
+  onOffline: ((ino: number, block: number) => void) | null = null;
   private readonly f = newExt();
   private readonly l = newExt();
   private readonly r = newExt();
@@ -201,6 +203,7 @@ export class Extents {
     this.items.create(lock, FS_ZONE, ino, DATA_EXTENT_TYPE, extEnd(e) - 1, e.len, 0,
       EXTENT_VAL_BYTES);
     if (inode !== null) count(inode, e, e.len);
+    if ((e.flags & SEF_OFFLINE) !== 0) this.onOffline?.(ino, e.start);
   }
 
   private del(lock: LockPtr, ino: number, inode: InodeRec | null, e: Ext): void {

@@ -223,6 +223,7 @@ export class FileSystem implements VfsOps {
     this.cx.openMap.clear(ino);
     if (!isCached) this.guard.noPages(ino);
     this.writer.forget(ino);
+    this.space.offline.forget(ino);
     this.removals.evicted(ino);
   }
 
@@ -441,6 +442,7 @@ export class FileSystem implements VfsOps {
     if (to !== MODE_NULL) return;
     this.blocks.drop(firstIno, nr);
     this.guard.noPages(firstIno, nr);
+    this.space.offline.forget(firstIno, nr);
     this.offlineWatch.lockLost(firstIno, nr);
   }
 

@@ -97,7 +97,7 @@ export class Moves {
     return this.exclusive.run(op, claims, async () => {
       for (const ino of [m.from, m.to]) await this.space.finishTruncate(op, ino);
       for (let at = m.fromBlock; at <= last;) {
-        const { next, failed, stop } = await repeat(() => this.step(op, m, at));
+        const { next, failed, stop } = await repeat(op, () => this.step(op, m, at));
         if (stop !== null) await this.space.ready(stop);
         else if (failed !== null) throw errnoError(failed);
         at = next;

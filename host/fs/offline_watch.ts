@@ -52,7 +52,7 @@ export class OfflineWatch {
     const { ops, waiters } = this.d;
     const op = ops.begin(false);
     try {
-      for (const w of await repeat(() => this.online(op, ino))) w.wake(null);
+      for (const w of await repeat(op, () => this.online(op, ino))) w.wake(null);
     } catch {
       // Wake all waiters. Each one gets the error when it runs again.
       waiters.changed(ino);

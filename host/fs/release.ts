@@ -40,7 +40,7 @@ export class Releases {
     return this.exclusive.run(op, [{ ino, ...ALL_BLOCKS }], async () => {
       await this.space.finishTruncate(op, ino);
       await this.remove(op, ino, range, check, true);
-      const rest = await repeat(() => this.behindEnd(op, ino));
+      const rest = await repeat(op, () => this.behindEnd(op, ino));
       if (rest !== null) await this.remove(op, ino, rest, check, false);
     });
   }
@@ -51,7 +51,7 @@ export class Releases {
     return this.exclusive.run(op, [{ ino, ...range }], async () => {
       await this.space.finishTruncate(op, ino);
       for (let { first } = range; ;) {
-        const { mapped, next } = await repeat(() => this.unmapped(op, ino, first, range.last));
+        const { mapped, next } = await repeat(op, () => this.unmapped(op, ino, first, range.last));
         if (next > first) await this.remove(op, ino, { first, last: next - 1 }, check, false);
         if (mapped) throw errnoError('EINVAL');
         if (next > range.last) return;
@@ -92,7 +92,7 @@ export class Releases {
   private async remove(op: Op, ino: number, { first, last }: BlockRange, check: Check,
     offline: boolean): Promise<void> {
     for (let from = first; ;) {
-      const { next, stop } = await repeat(() => {
+      const { next, stop } = await repeat(op, () => {
         const lock = op.lockInode(ino, MODE_WRITE);
         const inode = this.d.inodes.read(lock, ino);
         check(inode);

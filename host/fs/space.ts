@@ -12,7 +12,7 @@ import type { BytePos } from '../core/bytepos.js';
 import {
   addPos, blockOf, blocksRoundUp, isPos, minPos, posOfBlock, offsetInBlock,
 } from '../core/bytepos.js';
-import { INO_FLAG_TRUNCATE, SEF_OFFLINE, SEF_UNWRITTEN, SQ_OP_DATA } from '../core/constants.js';
+import { INO_FLAG_TRUNCATE, SEF_UNWRITTEN, SQ_OP_DATA } from '../core/constants.js';
 import type { LockPtr } from '../core/items.js';
 import type { WallTime } from '../env/clock.js';
 import type { Op } from '../mount/op.js';
@@ -24,7 +24,8 @@ import type { Stop } from './block_map.js';
 import { repeat } from './context.js';
 import type { DataContext } from './data_context.js';
 import { WAIT_CHANGE_SIZE } from './data_waiters.js';
-import { BLOCK_BYTES, BLOCK_MAX, extEnd, newExt } from './ext.js';
+import { BLOCK_BYTES, BLOCK_MAX, newExt } from './ext.js';
+import { OfflineSearch } from './extent_scan.js';
 import type { InGroup, InodeRec } from './inode_item.js';
 import { S_IFMT } from './inode_item.js';
 import type { PartsChange } from './xattr.js';
@@ -68,11 +69,12 @@ interface Allocation {
 }
 
 export class Space {
+  readonly offline: OfflineSearch;
   private readonly e = newExt();
 
-  constructor(
-    private readonly d: DataContext, private readonly acls: Acls,
-  ) {}
+  constructor(private readonly d: DataContext, private readonly acls: Acls) {
+    this.offline = new OfflineSearch(d.extents);
+  }
 
   /**
    * @returns the inode as changed, or a promise of it when more transactions are needed
@@ -92,7 +94,7 @@ export class Space {
 
   private async resumeSetattr(op: Op, ino: number, set: Change): Promise<InodeRec> {
     await this.finishTruncate(op, ino);
-    await repeat(() => {
+    await repeat(op, () => {
       const lock = op.lockInode(ino, MODE_WRITE);
       return this.setSize(op, lock, this.d.inodes.read(lock, ino), set);
     });
@@ -101,7 +103,7 @@ export class Space {
 
   private async finishSetattr(op: Op, ino: number): Promise<InodeRec> {
     await this.finishTruncate(op, ino);
-    return repeat(() => this.d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
+    return repeat(op, () => this.d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
   }
 
   private setAttrs(op: Op, lock: LockPtr, inode: InodeRec, set: Change): InodeRec {
@@ -130,7 +132,7 @@ export class Space {
     const { size } = set;
     if (!isPos(size)) throw errnoError('EFBIG');
     if (size > 0 && size !== inode.size) {
-      this.requireOnline(lock, inode, 0, blocksRoundUp(size) - 1, WAIT_CHANGE_SIZE);
+      this.requireOnline(op, lock, inode, 0, blocksRoundUp(size) - 1, WAIT_CHANGE_SIZE);
     }
     const shrinking = inode.size >= size;
     const first = blocksRoundUp(size);
@@ -207,7 +209,7 @@ export class Space {
   /** Completes an unfinished truncate, if the inode has one. Never throws Wait. */
   async finishTruncate(op: Op, ino: number): Promise<void> {
     for (;;) {
-      const { done, stop } = await repeat(() => this.truncateStep(op, ino));
+      const { done, stop } = await repeat(op, () => this.truncateStep(op, ino));
       if (done) return;
       await this.ready(stop);
     }
@@ -290,7 +292,7 @@ export class Space {
       // After a partial step, the next one decides whether to wait for space.
       if (stop !== 'ENOSPC') await this.ready(stop);
       const at = next;
-      ({ next, stop } = await repeat(() => this.fallocateStep(op, call, at)));
+      ({ next, stop } = await repeat(op, () => this.fallocateStep(op, call, at)));
       if (stop === 'ENOSPC' && next === at) throw errnoError('ENOSPC');
     }
   }
@@ -303,7 +305,7 @@ export class Space {
     cx.quotas.check(op, SQ_OP_DATA, inode);
     if (!keepSize && end > inode.size) {
       // Growing changes the data version, and the archive's copy could not be staged afterwards.
-      this.requireOnline(lock, inode, 0, blocksRoundUp(inode.size) - 1, WAIT_CHANGE_SIZE);
+      this.requireOnline(op, lock, inode, 0, blocksRoundUp(inode.size) - 1, WAIT_CHANGE_SIZE);
     }
     map.prefetchRange(lock, ino, first, last, FALLOCATE_BATCH_EXTENTS);
     const { gate } = this.d;
@@ -345,18 +347,13 @@ export class Space {
    * Returns only if none of the blocks `first .. last` is offline.
    * @throws Wait, which releases all locks; or the error of `mayWait`, which is called first
    */
-  requireOnline(lock: LockPtr, inode: InodeRec, first: number, last: number, waitOp: number,
+  requireOnline(op: Op, lock: LockPtr, inode: InodeRec, first: number, last: number, waitOp: number,
     mayWait?: () => void): void {
-    if (inode.offlineBlocks === 0 || first > last) return;
-    const { e } = this;
-    let more = this.d.extents.find(lock, inode.ino, first, e);
-    while (more && e.start <= last) {
-      if ((e.flags & SEF_OFFLINE) !== 0 && extEnd(e) > first) {
-        mayWait?.();
-        throw this.d.waiters.wait(inode.ino, Math.max(first, e.start), waitOp);
-      }
-      more = this.d.extents.after(lock, inode.ino, e, e);
-    }
+    if (inode.offlineBlocks === 0) return;
+    const block = this.offline.find(op, lock, inode.ino, first, last);
+    if (block === null) return;
+    mayWait?.();
+    throw this.d.waiters.wait(inode.ino, block, waitOp);
   }
 }
 

@@ -62,7 +62,7 @@ export class Stages {
   private async write(op: Op, ino: number, first: number, last: number, image: Uint8Array,
     check: Check): Promise<number> {
     for (let from = first; ;) {
-      const { next, stop } = await repeat(() =>
+      const { next, stop } = await repeat(op, () =>
         this.step(op, ino, from, last, image.subarray((from - first) * BLOCK_BYTES), check));
       if (next > last) return next;
       if (stop === 'ENOSPC') {

@@ -33,6 +33,8 @@ import type { XattrTags } from './xattr_tags.js';
 import { indxKey, isTagged, parseNumber, parseTags, startsWith, totlKey } from './xattr_tags.js';
 
 const HASH_MAX = 0xffffffff;
+/** Linux's limit for listxattr(2). */
+const XATTR_LIST_MAX_BYTES = 65536;
 const PREFIXES = ['user.', 'trusted.', 'security.', 'scoutfs.'].map((p) => Buffer.from(p));
 const USER = Buffer.from('user.');
 const FILE_CAPS = Buffer.from('security.capability');
@@ -100,20 +102,25 @@ export class Xattrs {
     return found.value;
   }
 
-  /** Names that normal listing shows, each followed by a NUL. @throws Wait */
+  /**
+   * Names that normal listing shows, each followed by a NUL. A list that is too long for Linux
+   * stays too long, but is not read to its end. @throws Wait
+   */
   list(op: Op, ino: number): Uint8Array {
-    return this.names(op.lockInode(ino, MODE_READ), ino, false, { hash: 0, id: 0 }, Infinity).bytes;
+    return this.names(op.lockInode(ino, MODE_READ), ino, false, { hash: 0, id: 0 },
+      XATTR_LIST_MAX_BYTES + XATTR_MAX_NAME_LEN + 1).bytes;
   }
 
   /**
    * Names from a position on, either the hidden or the visible ones, each followed by a NUL, as
-   * many as fit `roomBytes`; and the position of the next. @throws Wait
+   * many as fit `roomBytes`; and the position of the next. The search stops early after
+   * `xattrsMax` xattrs of both kinds. @throws Wait
    */
-  names(lock: LockPtr, ino: number, hidden: boolean, from: NamePos, roomBytes: number):
-  { bytes: Uint8Array; next: NamePos } {
+  names(lock: LockPtr, ino: number, hidden: boolean, from: NamePos, roomBytes: number,
+    xattrsMax = Infinity): { bytes: Uint8Array; next: NamePos; stoppedEarly?: true } {
     const out: number[] = [];
     let { hash, id } = from;
-    for (;;) {
+    for (let seen = 0; seen < xattrsMax; seen++) {
       const n = this.next(lock, ino, hash, id, 0);
       if (n === ABSENT) return { bytes: Uint8Array.from(out), next: { hash, id } };
       const { found } = this.cx.items;
@@ -129,6 +136,7 @@ export class Xattrs {
       hash = at.hash;
       id = at.id + 1;
     }
+    return { bytes: Uint8Array.from(out), next: { hash, id }, stoppedEarly: true };
   }
 
   /**

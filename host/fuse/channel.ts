@@ -22,7 +22,7 @@ import type { FuseDevice, FuseEnd } from '../env/fuse/connection.js';
 import type { Slot } from '../env/fuse/slots.js';
 import { IO_MAX_BYTES } from '../env/fuse/slots.js';
 import type { OpSource } from '../fs/vfs.js';
-import { Wait } from '../mount/op.js';
+import { Wait, beforeRetry } from '../mount/op.js';
 import { ERRNO, ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import type { OpTimes } from '../observe/op_times.js';
 import { KIND_OF_OP } from './op_kinds.js';
@@ -453,7 +453,7 @@ export class Channel {
     const turn = ++r.turn;
     this.waiting.set(r.unique, r);
     const mine = (): boolean => r.state === 'parked' && r.turn === turn;
-    wait.ready.then(
+    beforeRetry(r.op, wait).then(
       () => { if (mine()) this.run(r); },
       // The awaited resource is unavailable: the operation fails with that error.
       (e: unknown) => { if (mine()) this.fail(r, e); });

@@ -27,6 +27,7 @@
  */
 
 import type { LockPtr } from '../core/items.js';
+import type { Pace } from './pace.js';
 
 export interface WaitOptions {
   /** The driver releases every lock before it waits. */
@@ -40,6 +41,8 @@ export interface WaitOptions {
   uninterruptible?: boolean;
   /** Receives the uid of the process that waits, if the driver knows it. */
   noteUser?: ((uid: number) => void) | undefined;
+  /** The key whose range of items is being read. */
+  missed?: Uint8Array | undefined;
 }
 
 /** Thrown when something is missing; the driver awaits `ready` and runs the operation again. */
@@ -48,6 +51,7 @@ export class Wait extends Error {
   readonly abandon: (() => void) | undefined;
   readonly uninterruptible: boolean;
   readonly noteUser: WaitOptions['noteUser'];
+  readonly missed: Uint8Array | undefined;
 
   constructor(readonly ready: Promise<unknown>, options?: WaitOptions) {
     // Capturing a stack takes longer than most operations, and nothing ever prints this one.
@@ -59,12 +63,24 @@ export class Wait extends Error {
     this.abandon = options?.abandon;
     this.uninterruptible = options?.uninterruptible ?? false;
     this.noteUser = options?.noteUser;
+    this.missed = options?.missed;
   }
 
   /** A wait for offline data or for space: it is long, holds no lock, and signals can end it. */
   get isOffline(): boolean {
     return this.unlock && !this.uninterruptible;
   }
+}
+
+/** What a driver waits for before it runs the operation again. */
+export function beforeRetry(op: Op | null, wait: Wait): Promise<unknown> {
+  return op?.pace?.retry(wait) ?? wait.ready;
+}
+
+/** Called in a read phase that has saved its position. @throws Wait to let other requests run */
+export function endStep(op: Op): void {
+  const turn = op.pace?.step() ?? null;
+  if (turn !== null) throw new Wait(turn);
 }
 
 export const MODE_NULL = 0;
@@ -77,6 +93,8 @@ export type LockMode = 0 | 1 | 2 | 3;
 export interface Op {
   /** The kernel waits for this operation inside a notification, which may block other requests. */
   readonly duringDrain?: boolean;
+  /** Without it, the operation neither yields nor keeps the position of a seek. */
+  readonly pace?: Pace | undefined;
   /** I(ino), in READ or WRITE. @throws Wait */
   lockInode(ino: number, mode: LockMode): LockPtr;
   /** RENAME, WRITE. @throws Wait */

@@ -21,6 +21,7 @@ import { modeServes } from './client_lock.js';
 import { LockKind } from './lock_kinds.js';
 import type { LockMode, Op } from './op.js';
 import { MODE_READ, MODE_WRITE, MODE_WRITE_ONLY, Wait } from './op.js';
+import type { Pace } from './pace.js';
 import type { Trans } from './trans.js';
 
 /** Position of each lock kind in the order of acquisition. */
@@ -64,7 +65,7 @@ export class MountOp implements Op {
 
   constructor(
     private readonly table: LockClient, private readonly trans: Trans,
-    private readonly inos: InoPools,
+    private readonly inos: InoPools, readonly pace?: Pace,
   ) {}
 
   lockInode(ino: number, mode: LockMode): LockPtr {
@@ -113,6 +114,7 @@ export class MountOp implements Op {
     this.unlockAll();
     this.ino = 0;
     this.duringDrain = false;
+    this.pace?.reset();
   }
 
   unlockAll(): void {

@@ -48,7 +48,8 @@ import type { MountOptions } from '../mount/options.js';
 import { updatesAtime } from '../mount/options.js';
 import { MountOp, MountOps } from '../mount/op_context.js';
 import type { LockMode } from '../mount/op.js';
-import { MODE_NULL, MODE_READ, MODE_WRITE, Wait } from '../mount/op.js';
+import { MODE_NULL, MODE_READ, MODE_WRITE, Wait, beforeRetry } from '../mount/op.js';
+import { Pace } from '../mount/pace.js';
 import { Totals } from '../mount/totl.js';
 import { Trans } from '../mount/trans.js';
 import { WeakItems } from '../mount/wkic.js';
@@ -218,7 +219,7 @@ export class MountClient {
       const { ino, nr } = await this.client.allocInodes(count);
       return { first: ino, nr };
     }, () => options.inoAllocPerLock, (ino) => this.locks.wasTaken(LockKind.inode, ino));
-    this.ops = new MountOps(() => new MountOp(this.locks, this.trans, inos));
+    this.ops = new MountOps(() => new MountOp(this.locks, this.trans, inos, new Pace(env.clock)));
     this.caching = { mayCache: (ino) => this.mayCache(ino) };
     this.weak = new WeakItems({
       core: this.core, clock: env.clock,
@@ -379,7 +380,7 @@ export class MountClient {
         } catch (e) {
           if (!(e instanceof Wait)) throw e;
           if (e.unlock) op.unlockAll();
-          await e.ready;
+          await beforeRetry(op, e);
         }
       }
     } catch (e) {
@@ -630,7 +631,7 @@ export class MountClient {
   /** A range that is not cached: it is read, and the operation runs again. */
   private missing(lock: LockPtr): never {
     const key = this.core.copyOut(ITEM_WINDOWS.missing, 32);
-    throw new Wait(this.forest.read(lock, key));
+    throw new Wait(this.forest.read(lock, key), { missed: key });
   }
 
   /**

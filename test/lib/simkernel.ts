@@ -18,7 +18,7 @@ import { newAttr, newSetAttr } from '../../host/fuse/protocol.js';
 import type { Attr, Call, EntryOut, IoctlOut, Name, OpenHandles, SetAttr, StatfsOut, VfsOps } from
   '../../host/fs/vfs.js';
 import type { Op } from '../../host/mount/op.js';
-import { Wait } from '../../host/mount/op.js';
+import { Wait, beforeRetry } from '../../host/mount/op.js';
 import { asScoutfsError, errnoError } from '../../host/observe/errors.js';
 import type { KernelSide, MountClient } from '../../host/super/mount_client.js';
 import { ADMIN_PID } from './simworld.js';
@@ -105,7 +105,7 @@ export class SimKernel implements KernelSide {
           wait = e;
         }
         if (wait.unlock) op.unlockAll();
-        await wait.ready;
+        await beforeRetry(op, wait);
       }
     } finally {
       ops.end(op);

@@ -62,7 +62,7 @@ export class BatchChanges {
 
   /** @throws ENOENT, ESTALE, EINVAL, E2BIG, and the errors of setxattr */
   record(op: Op, request: BatchRequest): Promise<void> {
-    return repeat(() => {
+    return repeat(op, () => {
       const lock = op.lockInode(request.ino, MODE_WRITE);
       const inode = this.d.inodes.read(lock, request.ino);
       checkExpected(inode, request, request.metaSeq);
@@ -78,7 +78,7 @@ export class BatchChanges {
       expected(inode);
       if (this.handles(ino) !== 'none') throw errnoError('EBUSY');
     };
-    await repeat(() => {
+    await repeat(op, () => {
       const lock = op.lockInode(ino, MODE_WRITE);
       const { size } = this.idleFile(lock, ino, check);
       if (size === 0) return undefined;
@@ -95,7 +95,7 @@ export class BatchChanges {
     const { ino, body } = request;
     if (body.length > BATCH_DATA_BYTES_MAX) throw errnoError('E2BIG');
     const check = checker(request);
-    const ranges = await repeat(() => {
+    const ranges = await repeat(op, () => {
       const lock = op.lockInode(ino, MODE_WRITE);
       if (this.idleFile(lock, ino, check).size !== body.length) throw errnoError('EINVAL');
       return this.offlineRanges(lock, ino, blocksRoundUp(body.length));

@@ -123,7 +123,7 @@ export class Describer {
     if (unread.length === 0) return;
     this.unread = [];
     await Promise.all(adjacentRuns(unread).map((run) => this.readRun(run)));
-    await repeat(() => {
+    await repeat(op, () => {
       for (const file of unread) {
         if (this.hasChanged(op, file.inode)) file.error = errnoError('EBUSY');
       }

@@ -153,7 +153,7 @@ Promise<StepResult> {
     return inode;
   };
   read(op.lockInode(ino, MODE_WRITE));
-  return exclusive.run(op, [{ ino, ...ALL_BLOCKS }], () => repeat(() => {
+  return exclusive.run(op, [{ ino, ...ALL_BLOCKS }], () => repeat(op, () => {
     const lock = op.lockInode(ino, MODE_WRITE);
     change(data, op, lock, read(lock), want);
     return { result: 0 };

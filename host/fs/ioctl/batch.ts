@@ -103,7 +103,7 @@ export function batchIoctls(d: BatchDeps): Handlers {
         inv.arg.flags === DESCRIBE_REFUSE_OPEN);
       return batchStep(d.batch.clock, inv, requests, results, {
         mode: MODE_READ,
-        run: (op, { ino }) => repeat(() => describer.add(op, ino)),
+        run: (op, { ino }) => repeat(op, () => describer.add(op, ino)),
         endSlice: (op) => describer.readData(op),
       });
     },

@@ -22,7 +22,7 @@
  */
 import type { CallerMemory } from '../../env/os/caller_mem.js';
 import type { Op } from '../../mount/op.js';
-import { Wait } from '../../mount/op.js';
+import { Wait, endStep } from '../../mount/op.js';
 import { errnoError } from '../../observe/errors.js';
 import type { Call, Caller, IoctlIn, IoctlOut } from '../vfs.js';
 import { CARRY, Carried } from './carried.js';
@@ -137,6 +137,7 @@ class Run {
         if (outcome.more !== true) return outcome;
         this.done = outcome.result;
         this.outcome = null;
+        endStep(op);
       }
     } catch (e) {
       if (this.done === 0 || !PARTIAL.has(this.io.nr)) throw e;
@@ -225,7 +226,8 @@ export class IoctlFrame {
         this.runs.delete(call);
         e.abandon?.();
       };
-      throw new Wait(e.ready, { unlock: e.unlock, uninterruptible: e.uninterruptible, abandon });
+      const { unlock, uninterruptible, missed } = e;
+      throw new Wait(e.ready, { unlock, uninterruptible, missed, abandon });
     }
   }
 

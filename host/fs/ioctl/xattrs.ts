@@ -23,6 +23,8 @@ const NAME_MAX_BYTES = 255;
 const INO_BYTES = 8;
 /** Bytes of names per call; the caller continues from the returned position. */
 const NAMES_MAX_BYTES = 256 * 1024;
+/** Each large xattr can take a btree leaf of its own, and a step must fit into the item cache. */
+const STEP_XATTRS = 64;
 /** The largest result of a system call. */
 const RESULT_MAX = BigInt(2 ** 31 - 1);
 
@@ -34,21 +36,7 @@ export interface XattrDeps {
 
 export function xattrIoctls(d: XattrDeps): Handlers {
   return {
-    LISTXATTR_HIDDEN: (inv) => (op) => {
-      const { arg, ino } = inv;
-      const lock = op.lockInode(ino, MODE_READ);
-      if (!d.permissions.may(op, inv.call, ino, MAY_READ)) throw errnoError('EACCES');
-      // Xattr ids come from a counter, so they are safe integers.
-      const id = arg.idPos > BigInt(Number.MAX_SAFE_INTEGER) ? Number.MAX_SAFE_INTEGER
-        : Number(arg.idPos);
-      const { bytes, next } = d.xattrs.names(lock, ino, true, { hash: arg.hashPos, id },
-        Math.min(arg.bufBytes, NAMES_MAX_BYTES));
-      if (bytes.length === 0) return { result: 0 };
-      return {
-        result: bytes.length, stores: [{ addr: arg.bufPtr, bytes }],
-        reply: ListxattrHidden.encode({ ...arg, hashPos: next.hash, idPos: BigInt(next.id) }),
-      };
-    },
+    LISTXATTR_HIDDEN: (inv) => listStep(d, inv),
 
     SEARCH_XATTRS: (inv) => {
       const { arg } = inv;
@@ -58,6 +46,27 @@ export function xattrIoctls(d: XattrDeps): Handlers {
       if (parseTags(name)?.srch !== true) throw errnoError('EINVAL');
       return searchStep(d, inv, fnv1a64(name));
     },
+  };
+}
+
+function listStep(d: XattrDeps, { arg, ino, call }: Invocation<ArgOf<'LISTXATTR_HIDDEN'>>): Step {
+  // Xattr ids come from a counter, so they are safe integers.
+  let from = { hash: arg.hashPos, id: Math.min(Number(arg.idPos), Number.MAX_SAFE_INTEGER) };
+  const found: Uint8Array[] = [];
+  let result = 0;
+  return (op) => {
+    const lock = op.lockInode(ino, MODE_READ);
+    if (!d.permissions.may(op, call, ino, MAY_READ)) throw errnoError('EACCES');
+    const { bytes, next, stoppedEarly } = d.xattrs.names(lock, ino, true, from,
+      Math.min(arg.bufBytes, NAMES_MAX_BYTES) - result, STEP_XATTRS);
+    if (bytes.length > 0) found.push(bytes);
+    result += bytes.length;
+    from = next;
+    if (stoppedEarly === true || result === 0) return { result, more: stoppedEarly === true };
+    return {
+      result, stores: [{ addr: arg.bufPtr, bytes: Buffer.concat(found) }],
+      reply: ListxattrHidden.encode({ ...arg, hashPos: next.hash, idPos: BigInt(next.id) }),
+    };
   };
 }
 
