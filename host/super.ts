@@ -17,6 +17,7 @@
  */
 import { REPORT_FILE } from './observe/archive/agent_report.js';
 import { isDying, isExiting } from './env/os/caps.js';
+import { openCallOf } from './env/os/open_call.js';
 import { endsDataWait } from './env/os/pending_signals.js';
 import { requireProcfs } from './env/os/proc.js';
 import { requireSupportedArch } from './env/arch.js';
@@ -346,7 +347,9 @@ export class Mount {
     this.device = fuse.toBind === undefined ? opened : new NestedRoot(opened);
     const session = new FuseSession(
       { device: this.device, clock: this.env.clock, vfs: client.fs, ops: client.ops,
-        caching: client.caching, sizes: kernelSizes(device), isDying, endsDataWait,
+        caching: client.caching, sizes: kernelSizes(device), isDying, openCallOf,
+        endsDataWait: (pid, fills) =>
+          endsDataWait(pid, fills, this.vol.options.dataWait === 'hard'),
         fileLocks: client.fileLocks, isExiting, syncfs: () => hostSync.syncfs() },
       {
         end: (why) => { void this.end(why); },

@@ -31,6 +31,7 @@ const ROOMS: { readonly [N in IoctlName]?: Room } = {
   GET_REFERRING_ENTRIES: ['entriesBytes', 1, 1],
   GET_QUOTA_RULES: ['rulesNr', 48, 1],
   READ_XATTR_INDEX: ['entriesNr', 24, 1],
+  READ_DIRECTORY: ['bufBytes', 1, 1],
 };
 
 type Fields = Record<string, bigint | number>;

@@ -226,6 +226,15 @@ export class ArchiveFile extends Descriptor {
   }
 
   /**
+   * As `release`, but fails with EBUSY if the file is wholly online and open for writing on any
+   * mount. Needs the mode `manage`. @throws EINVAL or ENOTTY on a mount without this extension
+   */
+  async releaseUnlessOpen(r: Required<DataRange>): Promise<void> {
+    await this.call('RELEASE_UNLESS_OPEN',
+      { offset: BigInt(r.offset), length: BigInt(r.length), dataVersion: r.dataVersion });
+  }
+
+  /**
    * Stages `contents` from `offset`, a multiple of 4096. They must end at a multiple of 4096 or
    * at EOF. A hole in the file stays a hole where the contents are zeros.
    * @returns the length of the contents

@@ -28,7 +28,7 @@ export interface SnapshotSource {
   release(expected: Expected): Promise<boolean>;
 }
 
-function namesOf({ xattrs }: InodeState, hidden: boolean): string[] {
+export function namesOf({ xattrs }: InodeState, hidden: boolean): string[] {
   const names: string[] = [];
   for (const [name, xattr] of xattrs) if (xattr.hidden === hidden) names.push(name);
   return names;

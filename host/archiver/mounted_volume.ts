@@ -5,11 +5,15 @@
  *   - user files are opened read-only and with O_NOATIME: a writable descriptor would make execve
  *     fail, and an ordinary open would count as a use of the file
  *   - calls that can block on an offline file never occupy the whole thread pool, because staging
- *     that file needs a thread too. Those are reads, and xattr changes, which wait for the inode
- *     lock of a blocked writer.
+ *     that file needs a thread too. Those are reads, and calls that wait for the inode lock of a
+ *     blocked writer.
+ *   - where the mount has the calls by inode number, lookups of the state, listings and xattr
+ *     changes use them, and so wait for no lock that a user holds
  */
 import type { BigIntStats } from 'node:fs';
 import { dirname } from 'node:path';
+import type { OpenFor } from '../archive/by_number.js';
+import { ByNumber } from '../archive/by_number.js';
 import type { ArchiveFile, OpenMode } from '../archive/file.js';
 import { timestampOf } from '../archive/file.js';
 import type { Filesystem } from '../archive/filesystem.js';
@@ -23,13 +27,17 @@ import { findMountRoot } from '../env/os/mount_root.js';
 import { watchWaiterSignal } from '../env/os/waiter_signal.js';
 import { ScoutfsError, asScoutfsError, assert, errnoError } from '../observe/errors.js';
 import { mountIdent } from '../observe/log.js';
+import { Coalescer } from '../util/coalescer.js';
 import { Semaphore } from '../util/semaphore.js';
+import { typeOf } from './catalogue/line.js';
 import { LockWaits } from './lock_waits.js';
 import { MountedBatch } from './mounted_batch.js';
+import { MountedDirectory, changeXattrByNumber, entriesByNumber } from './mounted_directory.js';
 import { ANCHOR_FILE, STATE_DIR, isStatePath } from './state.js';
+import { StateDirectory } from './state_directory.js';
 import type {
-  BatchCalls, DirEntry, Extent, Inode, InodeStat, Link, Position, PosixStat, Space, TempFile,
-  Volume, VolumeStat, Waiter, WaiterErrno,
+  BatchCalls, DirEntry, Extent, Inode, InodeStat, InodeState, Link, Position, PosixStat, Space,
+  TempFile, Volume, VolumeStat, Waiter, WaiterErrno,
 } from './volume.js';
 import { BLOCK_BYTES, INO_MAX, MOUNT_GONE, ROOT_INO } from './volume.js';
 
@@ -42,6 +50,7 @@ const LEASE_WAIT_FIRST_MS = 4;
 const LEASE_WAIT_MAX_MS = 128;
 const LEASE_BUDGET_MS = 1000;
 const LEASE_WINDOW_MS = 10_000;
+const OPEN_QUERY_INODES_MAX = 1024;
 
 function isErrno(e: unknown, ...errnos: string[]): boolean {
   return errnos.includes(asScoutfsError(e).errno);
@@ -86,6 +95,10 @@ function posixOf(s: BigIntStats): PosixStat {
 /** The calls that can block on a user's file. */
 class BlockingCalls extends Semaphore {
   readonly locks = new LockWaits(realClock);
+
+  constructor(slots: number, readonly byNumber: ByNumber | null) {
+    super(slots);
+  }
 }
 
 /** Opens further descriptors only when a call needs them. */
@@ -164,6 +177,8 @@ export class MountedInode implements Inode {
   }
 
   async setXattr(name: string, value: Uint8Array, only?: 'create' | 'replace'): Promise<boolean> {
+    const isSet = await this.changeByNumber(name, value, only);
+    if (isSet !== null) return isSet;
     try {
       await this.locksInode((file) =>
         file.setXattr(bytesOf(name), value, only === undefined ? {} : { [only]: true }));
@@ -174,8 +189,9 @@ export class MountedInode implements Inode {
     }
   }
 
-  removeXattr(name: string): Promise<boolean> {
-    return this.locksInode((file) => file.removeXattr(bytesOf(name)));
+  async removeXattr(name: string): Promise<boolean> {
+    return await this.changeByNumber(name, null, 'replace')
+      ?? await this.locksInode((file) => file.removeXattr(bytesOf(name)));
   }
 
   async touch(): Promise<void> {
@@ -204,7 +220,9 @@ export class MountedInode implements Inode {
   }
 
   release(offset: number, length: number, dataVersion: bigint): Promise<void> {
-    return this.with('manage', (file) => file.release({ offset, length, dataVersion }));
+    const range = { offset, length, dataVersion };
+    return this.with('manage', (file) => (this.byNumber !== null && file.mode === 'manage'
+      ? file.releaseUnlessOpen(range) : file.release(range)));
   }
 
   stage(bytes: Uint8Array, offset: number, dataVersion: bigint): Promise<void> {
@@ -224,6 +242,9 @@ export class MountedInode implements Inode {
   }
 
   entries(from?: bigint): AsyncIterable<DirEntry> {
+    if (this.byNumber !== null) {
+      return mapped(entriesByNumber(this.byNumber, this.ino, from), (entry) => entry);
+    }
     const entries = mapped(this.first.entries(from),
       ({ name, ino, type, next }) => ({ name, ino, isFile: type === 'file', next }));
     const { blocking, ino } = this;
@@ -246,6 +267,18 @@ export class MountedInode implements Inode {
     // Thousands of files are open during a batch, so each keeps one descriptor only.
     if (this.posix.type === 'file' && this.first.mode === 'path') await this.first.close();
     return file;
+  }
+
+  private get byNumber(): ByNumber | null {
+    return this.blocking?.byNumber ?? null;
+  }
+
+  /** The file is opened as for the system call, which breaks a lease. */
+  private async changeByNumber(name: string, value: Uint8Array | null, only?: 'create' | 'replace'):
+  Promise<boolean | null> {
+    const { byNumber, ino } = this;
+    if (byNumber === null) return null;
+    return this.with('scan', () => changeXattrByNumber(byNumber, ino, name, value, only));
   }
 
   private locksInode<T>(fn: (file: ArchiveFile) => Promise<T>): Promise<T> {
@@ -284,12 +317,17 @@ class MountedTempFile implements TempFile {
 export class MountedVolume implements Volume, AsyncDisposable {
   private readonly blocking: BlockingCalls;
   private readonly batchCalls: MountedBatch;
+  private readonly stateDir: StateDirectory;
+  private readonly openFiles: Coalescer<bigint, OpenFor | null>;
   private anchor: Promise<Inode | null> | null = null;
   private leaseWaits = { leftMs: 0, untilMs: 0 };
 
   constructor(readonly root: MountRoot, readonly fs: Filesystem, private readonly dir: ArchiveFile,
-    private readonly ident: string) {
-    this.blocking = new BlockingCalls(Math.max(1, root.threads - THREADS_RESERVED));
+    private readonly ident: string, private readonly byNumber: ByNumber | null) {
+    this.blocking = new BlockingCalls(Math.max(1, root.threads - THREADS_RESERVED), byNumber);
+    this.stateDir = new StateDirectory(root, fs, byNumber);
+    this.openFiles = new Coalescer(OPEN_QUERY_INODES_MAX,
+      async (inos) => await byNumber?.openFor(inos) ?? inos.map(() => null));
     this.batchCalls = new MountedBatch(fs);
   }
 
@@ -350,12 +388,25 @@ export class MountedVolume implements Volume, AsyncDisposable {
     }
   }
 
-  open(ino: bigint): Promise<Inode | null> {
-    return this.opened(ino, this.blocking);
+  async open(ino: bigint): Promise<Inode | null> {
+    // An unlinked file is not found, but can be opened while a process of this mount uses it.
+    const found = await this.byNumber?.lookup(ino).catch(rethrow) ?? null;
+    return (found && await this.directory(found)) ?? this.opened(ino, this.blocking);
   }
 
-  openPath(path: string | Buffer): Promise<Inode | null> {
-    return this.opened(this.root.resolve(path), null);
+  async openPath(path: string | Buffer): Promise<Inode | null> {
+    const found = await this.lookUpState(path);
+    if (found === undefined) return this.opened(this.root.resolve(path), null);
+    return found && (await this.directory(found) ?? this.opened(found.ino, null));
+  }
+
+  holdStateDirectory(): void {
+    // The next use reports an error.
+    this.stateDir.resolve(STATE_DIR).catch(() => undefined);
+  }
+
+  openFor(ino: bigint): Promise<OpenFor | null> {
+    return this.openFiles.request(ino).catch(rethrow);
   }
 
   async paths(ino: bigint, max = Infinity): Promise<Buffer[]> {
@@ -380,10 +431,12 @@ export class MountedVolume implements Volume, AsyncDisposable {
 
   async create(path: string, type: 'file' | 'directory'): Promise<boolean> {
     try {
-      await this.root.create(path, type).catch(async (e: unknown) => {
+      if ((await this.lookUpState(path) ?? null) !== null) return false;
+      const at = await this.stateDir.resolve(path);
+      await this.root.create(at, type).catch(async (e: unknown) => {
         if (!isErrno(e, 'EDQUOT') || !isStatePath(Buffer.from(dirname(path)))) throw e;
         await this.exemptFromQuotas(dirname(path));
-        await this.root.create(path, type);
+        await this.root.create(at, type);
       });
       if (path === STATE_DIR) await this.exemptFromQuotas(path);
       return true;
@@ -393,18 +446,21 @@ export class MountedVolume implements Volume, AsyncDisposable {
   }
 
   async pad(path: string): Promise<void> {
-    await this.root.setSize(path, 1).catch((e: unknown) => isErrno(e, 'ENOENT') || rethrow(e));
+    await this.stateDir.resolve(path).then((at) => this.root.setSize(at, 1))
+      .catch((e: unknown) => isErrno(e, 'ENOENT') || rethrow(e));
   }
 
   async unlink(path: string): Promise<void> {
-    await this.root.unlink(path).catch((e: unknown) => isErrno(e, 'ENOENT') || rethrow(e));
+    await this.stateDir.resolve(path).then((at) => this.root.unlink(at))
+      .catch((e: unknown) => isErrno(e, 'ENOENT') || rethrow(e));
   }
 
   async tempFile(): Promise<TempFile> {
-    // Staging continues while the state directory is missing.
-    const dir = await this.exemptFromQuotas(STATE_DIR).then(() => STATE_DIR,
-      (e: unknown) => (isErrno(e, 'ENOENT') ? '.' : rethrow(e)));
-    const file = await this.fs.createTemporaryFile(this.root.resolve(dir)).catch(rethrow);
+    // Staging continues while the state directory is missing, or behind a locked root.
+    const dir = await this.stateDir.isBlocked().catch(rethrow) ? null
+      : await this.exemptFromQuotas(STATE_DIR).then(() => this.stateDir.resolve(STATE_DIR))
+        .catch((e: unknown) => (isErrno(e, 'ENOENT') ? null : rethrow(e)));
+    const file = await this.fs.createTemporaryFile(dir ?? this.root.self).catch(rethrow);
     return new MountedTempFile(file, this.root);
   }
 
@@ -468,7 +524,8 @@ export class MountedVolume implements Volume, AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await (await this.anchor)?.[Symbol.asyncDispose]();
-    await Promise.allSettled([this.dir.close(), this.fs.close(), this.root.close()]);
+    await Promise.allSettled([this.stateDir.close(), this.dir.close(),
+      this.fs.close(), this.root.close()]);
   }
 
   /** @returns null without an archive, and for a user other than root */
@@ -483,7 +540,7 @@ export class MountedVolume implements Volume, AsyncDisposable {
 
   /** Keeps the manager's new files from inheriting a project or group, which can have a limit. */
   private async exemptFromQuotas(path: string): Promise<void> {
-    await using dir = await this.fs.openFile(this.root.resolve(path), 'scan');
+    await using dir = await this.fs.openFile(await this.stateDir.resolve(path), 'scan');
     const [{ projectId }, { uid, gid }] = await Promise.all([dir.attributes(), dir.inode()]);
     // `State.open` refuses a directory that a user has put there.
     if (uid !== 0n) return;
@@ -512,6 +569,27 @@ export class MountedVolume implements Volume, AsyncDisposable {
     }
   }
 
+  /** @returns undefined where only the kernel can resolve the path */
+  private async lookUpState(path: string | Buffer):
+  Promise<{ ino: bigint; mode: number } | null | undefined> {
+    const bytes = Buffer.from(path);
+    return isStatePath(bytes) ? this.byNumber?.lookup(ROOT_INO, bytes).catch(rethrow) : undefined;
+  }
+
+  /** @returns null for another type of inode, and for a directory that has to be opened */
+  private async directory({ ino, mode }: { ino: bigint; mode: number }): Promise<Inode | null> {
+    const { byNumber } = this;
+    if (byNumber === null || typeOf({ mode }) !== 'directory') return null;
+    const describe = async (): Promise<InodeState | null> =>
+      (await this.batchCalls.describe([ino], 0))[0] ?? null;
+    const state = await describe();
+    return state && new MountedDirectory(ino, state, {
+      describe, open: () => this.opened(ino, this.blocking),
+      entries: (from) => mapped(entriesByNumber(byNumber, ino, from), (entry) => entry),
+      changeXattr: (...args) => changeXattrByNumber(byNumber, ino, ...args).catch(rethrow),
+    });
+  }
+
   private async opened(what: bigint | Buffer, blocking: BlockingCalls | null):
   Promise<Inode | null> {
     try {
@@ -533,7 +611,8 @@ export async function openMountedVolume(path: string): Promise<MountedVolume> {
   try {
     fs = await openFilesystem(root.self);
     const { fsid, rid } = await fs.stat();
-    return new MountedVolume(root, fs, await fs.openFile(root.self), mountIdent(fsid, rid));
+    return new MountedVolume(root, fs, await fs.openFile(root.self), mountIdent(fsid, rid),
+      await ByNumber.of(fs));
   } catch (e) {
     await Promise.allSettled([fs?.close(), root.close()]);
     throw e;

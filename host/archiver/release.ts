@@ -14,6 +14,7 @@ import { DIFFERS, hasDataOutside, matches, reportConflict } from './conflict.js'
 import type { Context } from './context.js';
 import { STAGE_REQUESTED } from './gateway.js';
 import { withOpen } from './inode_batch.js';
+import { InodeSnapshot } from './inode_snapshot.js';
 import type { FileView, LedgerCache } from './inspect.js';
 import { inspect, markFailed, protectionOf } from './inspect.js';
 import type { FileRecord, Segment } from './record.js';
@@ -29,6 +30,8 @@ import { BLOCK_BYTES, roundUpToBlock } from './volume.js';
 export type ReleaseResult = { outcome: 'released'; bytes: number } | Objection;
 
 const DELETED: Objection = { outcome: 'refused', reason: 'it was deleted' };
+export const OPEN_FOR_WRITING: Objection =
+  { outcome: 'refused', reason: 'a process has it open for writing' };
 const BEING_WRITTEN: Objection = { outcome: 'unreachable', reason: 'it is being written' };
 const BEING_STAGED: Objection = { outcome: 'unreachable', reason: 'it is waiting to be staged' };
 
@@ -100,6 +103,9 @@ async function releaseOpen(ctx: Context, stager: Stager, file: Inode, evidence: 
   if (view.names.includes(BUSY)) return { outcome: 'refused', reason: BUSY_TEXT };
   const reason = await whyNotReleasable(ctx, view, evidence.ledgers);
   if (reason !== null) return { outcome: 'refused', reason };
+  // The mount decides atomically, but only after the hashing, and only for a wholly online file.
+  if (filter === null && !(file instanceof InodeSnapshot) &&
+    await ctx.volume.openFor?.(file.ino) === 'writing') return OPEN_FOR_WRITING;
   const record = view.record as FileRecord;
   // Staging moves a file in the index, and so does a release behind a streaming reader.
   const seq = view.stat.offlineBlocks > 0 || stager.lines.has(file.ino)
@@ -134,6 +140,7 @@ Promise<ReleaseResult> {
   } catch (e) {
     const { errno, message } = asScoutfsError(e);
     if (errno === 'ESTALE') return { outcome: 'refused', reason: 'it was changed meanwhile' };
+    if (errno === 'EBUSY') return OPEN_FOR_WRITING;
     if (errno === 'ETXTBSY') return { outcome: 'refused', reason: BEING_EXECUTED };
     await markFailed(ctx, ino, 'release', e);
     return { outcome: 'refused', reason: isBusy(e) ? BUSY_TEXT : message };

@@ -11,6 +11,7 @@
  * Errors are ScoutfsErrors. Sizes and offsets are bytes. Xattr names are latin1 strings (one
  * character per byte); paths are bytes, relative to the root, without a leading slash.
  */
+import type { OpenFor } from '../archive/by_number.js';
 import type { QuotaRule } from '../archive/quota.js';
 import { asScoutfsError } from '../observe/errors.js';
 import type { Fields } from '../observe/archive/stored.js';
@@ -120,7 +121,10 @@ export interface Inode extends AsyncDisposable {
   /** Makes the next read come from the data device, not from the page cache. */
   dropCache(): Promise<void>;
   extents(): Promise<Extent[]>;
-  /** Offset and length are multiples of a block. @throws ESTALE for another version */
+  /**
+   * Offset and length are multiples of a block.
+   * @throws ESTALE for another version; EBUSY for a wholly online file that is open for writing
+   */
   release(offset: number, length: number, version: bigint): Promise<void>;
   /** The bytes end at a block boundary or at EOF. @throws ESTALE for another version */
   stage(bytes: Uint8Array, offset: number, version: bigint): Promise<void>;
@@ -254,6 +258,10 @@ export interface Volume {
   /** Fails the processes that are blocked on a range of a file, or only those with `needsAll`. */
   failWaiters(ino: bigint, offset: number, length: number, errno: WaiterErrno, only?: 'needsAll'):
   Promise<void>;
+  /** How applications have a file open or mapped, on any mount that reports it. */
+  openFor?(ino: bigint): Promise<OpenFor | null>;
+  /** Begins to open the state directory, before a user can lock the way to it. */
+  holdStateDirectory?(): void;
   /** The inodes that applications opened for reading on this mount, oldest first. */
   openedInodes(afterSerial: number): Promise<{ serial: number; ino: bigint }[]>;
 }

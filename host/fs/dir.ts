@@ -25,7 +25,7 @@ import { MODE_READ, MODE_WRITE } from '../mount/op.js';
 import { ScoutfsError, errnoError } from '../observe/errors.js';
 import type { Acls } from './acl_xattr.js';
 import type { FsContext } from './context.js';
-import { DIRENT_BYTES, Entries, checkName, direntType, readdirType } from './dirent.js';
+import { DIRENT_BYTES, Entries, checkName, direntType, latin1Name, readdirType } from './dirent.js';
 import type { Entry } from './dirent.js';
 import type { Inodes } from './inode.js';
 import type { InodeRec } from './inode_item.js';
@@ -86,6 +86,21 @@ export class Dirs {
     if (inode.nlink === 0) throw errnoError('ENOENT');
     this.cx.openMap.set(ino);
     return inode;
+  }
+
+  /**
+   * Resolves a path of latin1 names without entering the open map, and without following symlinks.
+   * @throws Wait, EINVAL, ENAMETOOLONG
+   */
+  resolve(op: Op, from: number, path: string): number | null {
+    let ino = from;
+    for (const name of path === '' ? [] : path.split('/').map(latin1Name)) {
+      checkName(name);
+      const entry = this.entries.find(op.lockInode(ino, MODE_READ), ino, name);
+      if (entry === null) return null;
+      ({ ino } = entry);
+    }
+    return ino;
   }
 
   /** The parent of a directory; the root is its own. @throws Wait, ENOENT */

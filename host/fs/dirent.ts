@@ -51,6 +51,11 @@ export function checkName(name: Name): void {
   }
 }
 
+export function latin1Name(text: string): Name {
+  const bytes = Buffer.from(text, 'latin1');
+  return { bytes, off: 0, len: bytes.length };
+}
+
 /** The result of a lookup. */
 export interface Entry {
   ino: number;

@@ -8,6 +8,7 @@
  */
 import { DATA_DEV_START_BLKNO, ROOT_INO } from '../core/constants.js';
 import type { BytePos } from '../core/bytepos.js';
+import { blocksRoundUp } from '../core/bytepos.js';
 import type { NetStatfs } from '../core/format.js';
 import type { Items } from '../core/items.js';
 import { O_NOATIME } from '../env/arch.js';
@@ -29,7 +30,7 @@ import { BlockMap } from './block_map.js';
 import type { FsContext, OpenMap } from './context.js';
 import type { DataContext } from './data_context.js';
 import { Data } from './data.js';
-import { DataWaiters } from './data_waiters.js';
+import { DataWaiters, WAIT_WRITE } from './data_waiters.js';
 import { DataWriter } from './data_writer.js';
 import { Deletes } from './delete.js';
 import { Dirs, newSymlink } from './dir.js';
@@ -48,6 +49,7 @@ import { InodeRec, S_IFDIR, S_IFMT, S_IFREG, keptBits } from './inode_item.js';
 import { Permissions } from './permission.js';
 import type { Callers } from './permission.js';
 import { OfflineWatch } from './offline_watch.js';
+import { OpenFiles } from './open_files.js';
 import { OpenedInodes } from './opened_inodes.js';
 import { Moves } from './move.js';
 import { Quotas } from './quota.js';
@@ -117,6 +119,7 @@ export interface FsDeps {
 export class FileSystem implements VfsOps {
   readonly waiters = new DataWaiters(() => this.deps.clock.monotonicMs());
   readonly openedInodes = new OpenedInodes();
+  readonly openFiles: OpenFiles;
   readonly atimes: AccessTimes | null;
   readonly deletes: Deletes;
   readonly removals: Removals;
@@ -145,6 +148,7 @@ export class FileSystem implements VfsOps {
     const { items, openMap, clock, formatVersion, dataDevice } = deps;
     const hold = new IndexHold(items, formatVersion);
     const base = { items, openMap, clock, formatVersion, hold, acl: deps.acl ?? true };
+    this.openFiles = new OpenFiles(openMap);
     this.quotas = new Quotas(base, deps.totals);
     this.cx = { ...base, quotas: this.quotas };
     this.inodes = new Inodes(this.cx);
@@ -194,11 +198,12 @@ export class FileSystem implements VfsOps {
       capable: (caller, capability) => deps.callers.capable(caller, capability),
       groups: (caller) => deps.callers.groups(caller),
       data: d, exclusive, openMap, waiters: this.waiters,
+      dirs: this.dirs, openFiles: this.openFiles, kernel,
       releases: new Releases(d, space, exclusive), stages: new Stages(d, space, exclusive),
       moves: new Moves(d, space, exclusive),
       batch: {
         clock, kernel, failed: deps.failed.bind(deps),
-        changes: new BatchChanges(d, space, kernel, handles),
+        changes: new BatchChanges(d, space, kernel, handles, this.openFiles),
         describe: { data: d, files: this.data, dirs: this.dirs, atimes: this.atimes, handles },
       },
     });
@@ -276,6 +281,7 @@ export class FileSystem implements VfsOps {
     flags: number, out: EntryOut, open: OpenOut): void {
     const what = { mode: typed(mode, S_IFREG), umask, rdev: 0 };
     this.entry(this.dirs.make(op, call, dir, name, what), out);
+    this.openFiles.count(out.ino, flags, 1);
     open.fh = flags;
   }
 
@@ -284,6 +290,7 @@ export class FileSystem implements VfsOps {
     const inode = this.dirs.tmpfile(op, call, dir, typed(mode, S_IFREG), umask);
     this.removals.markUnlinked(inode.ino);
     this.entry(inode, out);
+    this.openFiles.count(out.ino, flags, 1);
     open.fh = flags;
   }
 
@@ -308,7 +315,7 @@ export class FileSystem implements VfsOps {
   }
 
   open(op: Op, _call: Call, ino: number, flags: number, out: OpenOut): void {
-    const mode = (flags & O_ACCMODE) === O_RDWR ? MODE_WRITE : MODE_READ;
+    const mode = lockModeOf(flags);
     const inode = this.inodes.read(op.lockInode(ino, mode), ino, this.scratch);
     this.cx.openMap.set(ino);
     out.offline = inode.offlineBlocks > 0;
@@ -322,8 +329,22 @@ export class FileSystem implements VfsOps {
         void this.deps.kernel?.dropAttributes(ino);
       }
     }
+    this.openFiles.count(ino, flags, 1);
     // The open flags are the only state that a handle needs.
     out.fh = flags;
+  }
+
+  isReleasedByManager(op: Op, ino: number, flags: number): boolean {
+    const lock = op.lockInode(ino, lockModeOf(flags));
+    const inode = this.inodes.read(lock, ino, this.scratch);
+    return inode.offlineBlocks > 0 && !inode.retained && this.hiddenXattrs.hasRecord(lock, inode);
+  }
+
+  requireOnline(op: Op, ino: number): void {
+    const lock = op.lockInode(ino, MODE_READ);
+    const inode = this.inodes.read(lock, ino, this.scratch);
+    this.cx.openMap.set(ino);
+    this.space.requireOnline(op, lock, inode, 0, blocksRoundUp(inode.size) - 1, WAIT_WRITE);
   }
 
   /**
@@ -345,6 +366,8 @@ export class FileSystem implements VfsOps {
   release(ino: number, fh: number): void {
     // While a file is open O_RDWR, page cache READs wait for all of it, not only for their blocks.
     if ((fh & O_ACCMODE) === O_RDWR) this.waiters.changed(ino);
+    this.openFiles.count(ino, fh, -1);
+    if (countsAsAccess(fh)) this.openedInodes.closed(ino);
     // Handles have no state but their number: the dispatcher counts them and calls `evict`.
     this.removals.closed(ino);
   }
@@ -468,6 +491,10 @@ export class FileSystem implements VfsOps {
   deletionsDone(): Promise<void> {
     return this.removals.stop();
   }
+}
+
+function lockModeOf(openFlags: number): LockMode {
+  return (openFlags & O_ACCMODE) === O_RDWR ? MODE_WRITE : MODE_READ;
 }
 
 function countsAsAccess(openFlags: number): boolean {

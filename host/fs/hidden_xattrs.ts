@@ -1,18 +1,19 @@
 /**
- * The daemon's own access to the hidden xattrs of a file that it knows by path. The inodes do not
+ * The daemon's own access to the hidden xattrs of the archive manager. The inodes do not
  * enter the open map, so this never delays their deletion.
  */
 import { ROOT_INO } from '../core/constants.js';
+import type { LockPtr } from '../core/items.js';
 import type { Op } from '../mount/op.js';
 import { MODE_READ } from '../mount/op.js';
+import { ARC } from '../observe/archive/stored.js';
 import type { Dirs } from './dir.js';
-import type { Name } from './vfs.js';
+import { latin1Name } from './dirent.js';
+import type { InodeRec } from './inode_item.js';
 import type { Xattrs } from './xattr.js';
 
-function nameOf(text: string): Name {
-  const bytes = Buffer.from(text, 'latin1');
-  return { bytes, off: 0, len: bytes.length };
-}
+/** Bounds the search for a record among the xattrs that a user has added. */
+const XATTRS_MAX = 128;
 
 export class HiddenXattrs {
   constructor(private readonly dirs: Dirs, private readonly xattrs: Xattrs) {}
@@ -21,26 +22,31 @@ export class HiddenXattrs {
   read(op: Op, path: string, prefix: string): Map<string, Uint8Array> {
     const ino = this.resolve(op, path);
     if (ino === null) return new Map();
-    const { bytes } =
-      this.xattrs.names(op.lockInode(ino, MODE_READ), ino, true, { hash: 0, id: 0 }, Infinity);
-    const names = Buffer.from(bytes).toString('latin1').split('\0');
+    const names = this.names(op.lockInode(ino, MODE_READ), ino);
     return new Map(names.filter((name) => name.startsWith(prefix))
-      .map((name) => [name, Uint8Array.from(this.xattrs.get(op, ino, nameOf(name)))]));
+      .map((name) => [name, Uint8Array.from(this.xattrs.get(op, ino, latin1Name(name)))]));
   }
 
   /** Sets a value, or removes it for null. @throws Wait, ENOSPC */
   write(op: Op, ino: number, name: string, value: Uint8Array | null): void {
-    this.xattrs.set(op, ino, nameOf(name), value, 0, () => true);
+    this.xattrs.set(op, ino, latin1Name(name), value, 0, () => true);
   }
 
   /** @throws Wait */
   resolve(op: Op, path: string): number | null {
-    let ino = ROOT_INO;
-    for (const part of path.split('/')) {
-      const entry = this.dirs.entries.find(op.lockInode(ino, MODE_READ), ino, nameOf(part));
-      if (entry === null) return null;
-      ({ ino } = entry);
-    }
-    return ino;
+    return this.dirs.resolve(op, ROOT_INO, path);
+  }
+
+  /** Whether our archive manager has a record of the file's data version. @throws Wait */
+  hasRecord(lock: LockPtr, { ino, dataVersion }: InodeRec): boolean {
+    const record = `${ARC}${dataVersion}`;
+    // A later generation of the record has a suffix.
+    return this.xattrs.find(lock, ino, Buffer.from(record)) !== null
+      || this.names(lock, ino, XATTRS_MAX).some((name) => name.startsWith(`${record}.`));
+  }
+
+  private names(lock: LockPtr, ino: number, xattrsMax = Infinity): string[] {
+    const { bytes } = this.xattrs.names(lock, ino, true, { hash: 0, id: 0 }, Infinity, xattrsMax);
+    return Buffer.from(bytes).toString('latin1').split('\0');
   }
 }

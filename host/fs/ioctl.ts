@@ -8,6 +8,8 @@ import type { AttrXDeps } from './ioctl/attrx.js';
 import { attrXIoctls } from './ioctl/attrx.js';
 import type { BatchDeps } from './ioctl/batch.js';
 import { batchIoctls } from './ioctl/batch.js';
+import type { ByNumberDeps } from './ioctl/by_number.js';
+import { byNumberIoctls } from './ioctl/by_number.js';
 import type { DataDeps } from './ioctl/data.js';
 import { dataIoctls } from './ioctl/data.js';
 import type { ExtentDeps } from './ioctl/extents.js';
@@ -30,7 +32,8 @@ import type { XattrDeps } from './ioctl/xattrs.js';
 import { xattrIoctls } from './ioctl/xattrs.js';
 
 export interface IoctlDeps extends FrameDeps, StatDeps, InodesDeps, PathDeps, XattrDeps, TotalsDeps,
-  QuotaDeps, DataDeps, WaitingDeps, AttrXDeps, ExtentDeps, BatchDeps {
+  QuotaDeps, DataDeps, WaitingDeps, AttrXDeps, ExtentDeps, BatchDeps, ByNumberDeps {
+  xattrs: XattrDeps['xattrs'] & ByNumberDeps['xattrs'];
   data: AttrXDeps['data'];
   committed: InodesDeps['committed'] & XattrDeps['committed'];
 }
@@ -48,5 +51,6 @@ export function makeIoctls(d: IoctlDeps): IoctlFrame {
     attrx: attrXIoctls(d),
     extents: extentIoctls(d),
     batch: batchIoctls(d),
+    byNumber: byNumberIoctls(d),
   });
 }

@@ -15,6 +15,7 @@ const KEPT_SHARE = 0.9;
 export class OpenedInodes {
   private readonly serials = new Map<number, number>();
   private lastSerial = 0;
+  private listedSerial = 0;
 
   constructor(private readonly max = INODES_MAX) {}
 
@@ -29,7 +30,13 @@ export class OpenedInodes {
     }
   }
 
+  /** A file was in use until its close. That is news only if an agent has already seen its open. */
+  closed(ino: number): void {
+    if ((this.serials.get(ino) ?? Infinity) <= this.listedSerial) this.opened(ino);
+  }
+
   text(): string {
+    this.listedSerial = this.lastSerial;
     return Array.from(this.serials, ([ino, serial]) => `${serial} ${ino}\n`).join('');
   }
 }

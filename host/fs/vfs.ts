@@ -279,6 +279,10 @@ export interface VfsOps {
 
   /** O_RDWR (flags & 3 = 2) needs I(ino) W. Never O_TRUNC or O_CREAT. */
   open(op: Op, call: Call, ino: number, flags: number, out: OpenOut): void;
+  /** Whether a write has to wait until our archive manager has staged the file. Locks as `open`. */
+  isReleasedByManager?(op: Op, ino: number, flags: number): boolean;
+  /** @throws Wait, as a write does, until no block of the file is offline */
+  requireOnline?(op: Op, ino: number): void;
   /** Closes a handle. Must not wait. */
   release(ino: number, fh: number): void;
   /**

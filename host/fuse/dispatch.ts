@@ -27,6 +27,7 @@ import type { FileLockParts } from './file_locks.js';
 import { FileLockRequests, flushesReader, flushesWriter } from './file_locks.js';
 import type { Invalidator } from './invalidate.js';
 import type { Node, NodeTable } from './nodes.js';
+import type { OpenWaits } from './open_wait.js';
 import * as P from './protocol.js';
 import { OP, OUT_HEADER_BYTES as BODY } from './protocol.js';
 import { DirHandles, DirPacker, FIRST_POS } from './readdir.js';
@@ -47,6 +48,7 @@ export interface DispatchOptions {
   nameCaching: boolean;
   /** Null if the kernel keeps the file locks. */
   fileLocks: FileLockParts | null;
+  openWaits: OpenWaits;
 }
 
 export class Dispatcher {
@@ -155,6 +157,7 @@ export class Dispatcher {
     const io = new FileIo(this.channel, vfs, this.nodes, this.drain, this.eof, this.growth);
     this.on(OP.OPEN, (r) => {
       const flags = r.u32(P.OPEN_IN.FLAGS);
+      this.opts.openWaits.check(r, flags);
       if ((flags & P.O_ACCMODE) === P.O_RDWR) requireNoStore(this.nodes.get(r.nodeid));
       vfs.open(op(r), r, r.nodeid, flags, r.open);
       const node = this.opened(r, r.nodeid, flags);

@@ -112,8 +112,8 @@ export class PageCache {
     if (node.file.isClean(range)) return;
     // Hold the lock from here on: a READ that blocks the notification needs it.
     op(r).lockInode(node.ino, MODE_WRITE);
-    r.hold = node.file.hold('write', range);
-    throw new Wait(this.clean(node, r.hold));
+    const hold = r.hold = node.file.hold('write', range);
+    throw new Wait(this.clean(node, hold));
   }
 
   private async clean(node: Node, hold: Hold): Promise<void> {

@@ -69,7 +69,9 @@ export class Request implements Call {
   /** While parked: cancels the wait if the request will not run again. */
   abandon: (() => void) | null = null;
   /** Lasts until the request's next run. */
-  hold: Hold | null = null;
+  hold: Pick<Hold, 'release'> | null = null;
+  /** Whether an OPEN waits for offline data; null until that is decided (`open_wait.ts`). */
+  openWaits: boolean | null = null;
   /** The kernel will not cache the attributes in the reply (`size_growth.ts`). */
   replyIgnored = false;
   /** The request has raised the kernel's cached size, or has found that it cannot. */
@@ -113,6 +115,7 @@ export class Request implements Call {
     this.op = null;
     this.duringDrain = false;
     this.replyIgnored = false;
+    this.openWaits = null;
     this.sizePolls = 0;
     this.sizeRaised = false;
     this.signalled = false;

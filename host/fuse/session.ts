@@ -12,6 +12,7 @@ import type { Clock } from '../env/clock.js';
 import type { FuseDevice, FuseEnd } from '../env/fuse/connection.js';
 import { linuxRelease } from '../env/fuse/device.js';
 import type { KernelSizes } from '../env/fuse/kernel_size.js';
+import type { OpenCall } from '../env/os/open_call.js';
 import type { KernelCaching, OpSource, VfsOps, OpenHandles } from '../fs/vfs.js';
 import type { FileLockClient } from '../mount/file_locks.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
@@ -23,6 +24,7 @@ import type { DrainCounters } from './drain.js';
 import { EofReads } from './eof_reads.js';
 import { Invalidator } from './invalidate.js';
 import { NodeTable } from './nodes.js';
+import { OpenWaits } from './open_wait.js';
 import { fillsCache, isWriteBack } from './page_cache.js';
 import { SizeGrowth } from './size_growth.js';
 import { OP } from './protocol.js';
@@ -62,6 +64,8 @@ export interface SessionParts {
   isExiting?: (pid: number) => boolean;
   /** As in `env/os/pending_signals.ts`. Default: every signal ends a wait for offline data. */
   endsDataWait?(pid: number, fillsCache: boolean): boolean;
+  /** As in `env/os/open_call.ts`. Default: unknown. */
+  openCallOf?: (pid: number) => OpenCall;
   /** Commits for syncfs(2). */
   syncfs?(): Promise<void>;
 }
@@ -124,7 +128,8 @@ export class FuseSession {
     const eof = new EofReads(vfs, sizes, parts.clock);
     const dispatcher = new Dispatcher(this.channel, vfs, this.nodes, parts.caching, drain, eof,
       new SizeGrowth(vfs, drain, eof, sizes, parts.clock),
-      { nameCaching: opts.nameCaching ?? true, fileLocks });
+      { nameCaching: opts.nameCaching ?? true, fileLocks,
+        openWaits: new OpenWaits(vfs, this.nodes, clock, parts.openCallOf ?? (() => 'unknown')) });
     this.drain = drain;
     this.counters = this.channel.counters;
     this.drainCounters = drain.counters;

@@ -49,6 +49,8 @@ export interface MountOptions {
   noRecovery: boolean;
   /** Whether flock(2) and fcntl(2) locks exclude processes on other mounts. */
   locks: 'cluster' | 'local';
+  /** Whether signals with a handler end a wait for offline data or for space (`intr`). */
+  dataWait?: 'intr' | 'hard';
   /** Mount as `fuseblk`, so that syncfs(2) commits. */
   syncfs: boolean;
   /** Networks that peers may connect from; empty allows all. */
@@ -65,7 +67,7 @@ export interface MountOptions {
 
 /** The options whose value is a number, or null for none. */
 type NumberKey = {
-  [K in keyof MountOptions]: MountOptions[K] extends number | null ? K : never;
+  [K in keyof MountOptions]-?: MountOptions[K] extends number | null ? K : never;
 }[keyof MountOptions];
 
 interface NumberSpec {
@@ -142,7 +144,10 @@ export const TEXT_OPTIONS: readonly TextSpec[] = [
     apply(o, text) { o.metadevPath = text; } },
   { name: 'locks', value: 'scope', own: true,
     help: 'cluster (default): file locks apply to all mounts; local: only to this mount',
-    apply(o, text) { o.locks = lockScope(text); } },
+    apply(o, text) { o.locks = oneOf(text, 'cluster', 'local'); } },
+  { name: 'data_wait', value: 'mode', own: true,
+    help: 'intr (default): a handled signal fails a wait for offline data; hard: only Ctrl-C does',
+    apply(o, text) { o.dataWait = oneOf(text, 'intr', 'hard'); } },
   { name: 'peer_networks', value: 'network', own: true,
     help: 'IPv4 networks of the cluster, such as 10.0.0.0/8+192.168.1.0/24; others are rejected',
     apply(o, text) { o.peerNetworks = parseNetworks(text); } },
@@ -157,9 +162,10 @@ export const TEXT_OPTIONS: readonly TextSpec[] = [
     apply(o, text) { o.metricsFile = metricsFile(text); } },
 ];
 
-function lockScope(text: string): MountOptions['locks'] {
-  if (text === 'cluster' || text === 'local') return text;
-  throw errnoError('EINVAL', 'must be cluster or local');
+function oneOf<const T extends string>(text: string, ...values: T[]): T {
+  const value = values.find((each) => each === text);
+  if (value === undefined) throw errnoError('EINVAL', `must be ${values.join(' or ')}`);
+  return value;
 }
 
 /** @throws EINVAL for a path that node_exporter would not read, or that may be some other file */
@@ -356,6 +362,7 @@ export function shownOptions(o: Readonly<MountOptions>): string {
     ...(o.clusterKeyPath === null ? [] : [joinElement('cluster_key', o.clusterKeyPath)]),
     `data_prealloc_blocks=${o.dataPreallocBlocks}`,
     `data_prealloc_contig_only=${o.dataPreallocContigOnly}`,
+    ...(o.dataWait === 'hard' ? ['data_wait=hard'] : []),
     `ino_alloc_per_lock=${o.inoAllocPerLock}`,
     ...(o.locks === 'local' ? ['locks=local'] : []),
     `metadev_path=${o.metadevPath ?? ''}`,

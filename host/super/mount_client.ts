@@ -250,7 +250,8 @@ export class MountClient {
       grant: (lock) => { this.locks.grant(lock); },
       invalidate: (lock, reply) => { this.locks.invalidate(lock, reply); },
       recoverLocks: (key) => this.locks.recover(key),
-      openInoMap: (args) => this.openMap.reply(args),
+      openInoMap: (args) =>
+        ({ args, bits: this.fs.openFiles.reply(args.groupNr) ?? this.openMap.reply(args).bits }),
       syncLogTrees: () => { this.syncLogTrees(); },
     };
   }

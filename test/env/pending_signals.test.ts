@@ -19,6 +19,9 @@ const CASES: [string, Record<string, Names>, string][] = [
   ['ignored', { SigPnd: ['SIGHUP'], SigIgn: ['SIGHUP'] }, 'none'],
   ['a handler for a stop signal', { ShdPnd: ['SIGTSTP'], SigCgt: ['SIGTSTP'] }, 'handled'],
   ['a handler for another signal', { ShdPnd: ['SIGSTOP'], SigCgt: ['SIGINT'] }, 'none'],
+  ['handlers for notices', { ShdPnd: ['SIGCHLD', 'SIGWINCH'], SigPnd: ['SIGURG'],
+    SigCgt: ['SIGCHLD', 'SIGWINCH', 'SIGURG'] }, 'none'],
+  ['a handler for SIGINT', { ShdPnd: ['SIGINT'], SigCgt: ['SIGINT'] }, 'sigint'],
   ['killed', { SigPnd: ['SIGKILL'] }, 'fatal'],
   ['a core dump beside a handler', { ShdPnd: ['SIGQUIT', 'SIGINT'], SigCgt: ['SIGINT'] }, 'fatal'],
 ];

@@ -191,10 +191,11 @@ export class SimKernel implements KernelSide {
   }
 
   /** Closes a handle. */
-  release(ino: number): void {
+  release(ino: number, flags = O_RDWR): void {
     const node = this.nodes.get(ino);
     if (node === undefined || node.handles === 0) throw new Error(`inode ${ino} is not open`);
     node.handles -= 1;
+    this.client.fs.openFiles.count(ino, flags, -1);
     this.nodes.settle(node);
   }
 
@@ -208,7 +209,7 @@ export class SimKernel implements KernelSide {
     for (const ino of [...this.nodes.inos()]) {
       const node = this.nodes.get(ino);
       if (node === undefined || ino === ROOT_INO) continue;
-      node.handles = 0;
+      for (; node.handles > 0; node.handles--) this.client.fs.openFiles.count(ino, O_RDWR, -1);
       node.lookups = 0;
       this.nodes.settle(node);
     }

@@ -467,6 +467,7 @@ Promise<void> {
   while (!stop.stopped) {
     await using ctx = await Context.open(effects, stats);
     const forget = stop.onStop(() => { ctx.stop.stop(); });
+    ctx.volume.holdStateDirectory?.();
     roster ??= await Roster.create(ctx);
     ctx.log.info(`archive ${ctx.archive.id}, targets ${
       ctx.targets.all.map((target) => target.name).join(', ') || 'none'}${

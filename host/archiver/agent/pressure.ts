@@ -39,6 +39,8 @@ const PAUSE_FACTOR = 3;
 const HEALTHY_STALL_MS = 10 * MINUTE_MS;
 /** Reading for a copy stops counting as progress once this many polls have seen target errors. */
 const FAILURES_MAX = 3;
+/** In units of `tuning.pollMs`: how long writers wait, without progress, for a file's close. */
+const CLOSE_POLLS = 30;
 
 /** The space that writers leave for staging. It stays above the high watermark. */
 function reserveBytesOf(totalBytes: number, high: number): number {
@@ -288,6 +290,13 @@ export class Pressure {
     return (await volume.space()).freeBytes > freeBytes;
   }
 
+  /** Such a file cannot be released. At first its writer is expected to close it soon. */
+  private async staysOpenForWriting(ino: bigint): Promise<boolean> {
+    const { clock, tuning, volume } = this.ctx;
+    return clock.monotonicMs() - this.progress.atMs > CLOSE_POLLS * tuning.pollMs &&
+      await volume.openFor?.(ino) === 'writing';
+  }
+
   private async releasableBytes(at: Position,
     cursors: Record<'copy' | 'release', readonly Position[]>): Promise<number> {
     const { ctx } = this;
@@ -307,6 +316,7 @@ export class Pressure {
       const seq = isCopied ? (await file.stat()).metaSeq : stat.metaSeq;
       if (!isBefore(cursor, { seq, ino: at.ino }) ||
         (!isCopied && stat.offlineBlocks > 0)) return 0;
+      if (await this.staysOpenForWriting(at.ino)) return 0;
       const { dataSeq, onlineBlocks: blocks } = stat;
       const last = this.counted.get(at.ino);
       const isHot = last?.blocks === blocks && (last.isHot || last.dataSeq !== dataSeq);

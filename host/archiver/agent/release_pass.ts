@@ -2,7 +2,7 @@
  * Chooses the files to release. The meta index is in order of last use, so the cursor walks from
  * the oldest change on: always up to `idle` ago, and from the high down to the low watermark up to
  * `stay` ago, or under pressure up to the present. It never passes a file that the catalogue does
- * not have yet.
+ * not have yet. Files that are open move to the end of the index (`in_use.ts`).
  *
  * A file that is skipped comes in front of the cursor again when it gets its record, when its
  * container is healed, or with the rescan. For one that only waits for a target, the cursor is
@@ -14,7 +14,7 @@ import { isBusy, markBusy } from '../busy.js';
 import type { Context } from '../context.js';
 import { InodeBatch } from '../inode_batch.js';
 import { recordIds } from '../record.js';
-import { releaseFile } from '../release.js';
+import { OPEN_FOR_WRITING, releaseFile } from '../release.js';
 import { Evidence } from '../release_evidence.js';
 import type { Stager } from '../stage.js';
 import { countOf } from '../../observe/archive/stored.js';
@@ -22,6 +22,7 @@ import { isFatal } from '../stop.js';
 import type { Position } from '../volume.js';
 import { BLOCK_BYTES } from '../volume.js';
 import { Cursor, endOf } from './cursor.js';
+import { InUse } from './in_use.js';
 import type { Pressure } from './pressure.js';
 import type { Roster } from './roster.js';
 import type { Timeline } from './timeline.js';
@@ -40,6 +41,7 @@ export class ReleasePass {
   /** Why files that are due were left online, since the cursor was last rewound. */
   readonly postponed = new Set<string>();
   private readonly cursor: Cursor;
+  private readonly inUse: InUse;
   private retry = { polls: 1, atMs: Infinity };
   private isDraining = false;
   private measuredSeq = -1n;
@@ -48,6 +50,7 @@ export class ReleasePass {
     private readonly stager: Stager, private readonly roster: Roster,
     private readonly pressure: Pressure) {
     this.cursor = new Cursor(ctx.volume, ctx.state, 'release');
+    this.inUse = new InUse(ctx);
   }
 
   /** Releases one batch. @returns whether more is due */
@@ -84,28 +87,38 @@ export class ReleasePass {
 
     const coverage = await ctx.catalogue.coverage();
     const chosen: bigint[] = [];
+    const kept: { ino: bigint; isOpen: boolean }[] = [];
     let goalBytes = excessBytes / this.roster.liveAgents;
     let passed: Position | null = null;
     let [visited, isAtEnd] = [0, true];
     const inodes = new InodeBatch(ctx);
-    const visits = mapAhead(cursor.ahead(lastSeq), inodes.parallel, async (at) =>
-      ({ at, bytes: await this.onlineBytes(inodes, at) }));
-    for await (const { at, bytes } of visits) {
+    const visits = mapAhead(cursor.ahead(lastSeq), inodes.parallel, async (at) => {
+      const online = await this.onlineBytes(inodes, at);
+      return { at, online, openFor: online === 0 ? null : await ctx.volume.openFor?.(at.ino) };
+    });
+    for await (const { at, online, openFor = null } of visits) {
       ctx.stop.check();
+      const need = goalBytes <= 0 ? 'idle' : this.pressure.isOn ? 'urgent' : 'space';
+      const isKept = online > 0 && this.inUse.keeps(at, openFor, need);
+      const bytes = isKept ? 0 : online;
       if (bytes > 0 && at.seq > coverage.seq) {
         this.needsCatalogue = excessBytes > 0 ? 'space' : 'idle';
       }
       isAtEnd = this.needsCatalogue === null && (goalBytes > 0 || at.seq <= idleSeq) &&
         chosen.length < BATCH_FILES && visited++ < ctx.tuning.batchFiles;
       if (!isAtEnd) break;
+      if (isKept) kept.push({ ino: at.ino, isOpen: openFor !== null });
       if (bytes > 0) chosen.push(at.ino);
       goalBytes -= bytes;
       passed = at;
     }
+    await forEachLimit(kept, ctx.tuning.fileParallel, (f) => this.inUse.postpone(f.ino, f.isOpen));
     if (chosen.length > 0) {
       const evidence = await Evidence.gather(ctx);
       await forEachLimit(chosen, evidence.inodes.parallel, async (ino) => {
         const result = await releaseFile(ctx, this.stager, ino, evidence, this.pressure);
+        if (result === OPEN_FOR_WRITING) await this.inUse.postpone(ino, true);
+        if (result.outcome === 'released') this.inUse.forget(ino);
         if (result.outcome !== 'uncatalogued' && result.outcome !== 'unreachable') return;
         cursor.hold();
         this.postponed.add(result.reason);

@@ -21,7 +21,7 @@ const LINK_MAX_BYTES = 4096;
 const SEEK_SET = 0;
 const DIRENTS_BYTES = 32768;
 /** Field offsets of struct linux_dirent64. */
-const DIRENT = { ino: 0, next: 8, length: 16, type: 18, name: 19 } as const;
+export const DIRENT64 = { ino: 0, next: 8, length: 16, type: 18, name: 19 } as const;
 
 export interface XattrTarget {
   fd: number;
@@ -111,9 +111,29 @@ export async function writeAt(fd: number, bytes: Uint8Array, offset: bigint): Pr
   }
 }
 
-/** The entries from position `from` on, without `.` and `..`; `type` is a DT_ value. */
+export interface RawDirent {
+  name: Buffer;
+  ino: bigint;
+  /** A DT_ value. */
+  type: number;
+  next: bigint;
+}
+
+/** The records of getdents64(2), without `.` and `..`. */
+export function* parseDirents(out: Buffer): Generator<RawDirent, void, undefined> {
+  for (let at = 0; at < out.length; at += out.readUInt16LE(at + DIRENT64.length)) {
+    const name = Buffer.from(out.subarray(at + DIRENT64.name, out.indexOf(0, at + DIRENT64.name)));
+    if (name.length <= 2 && name.every((byte) => byte === '.'.charCodeAt(0))) continue;
+    yield {
+      name, ino: out.readBigUInt64LE(at + DIRENT64.ino), type: out.readUInt8(at + DIRENT64.type),
+      next: out.readBigInt64LE(at + DIRENT64.next),
+    };
+  }
+}
+
+/** The entries from position `from` on, without `.` and `..`. */
 export async function* directoryEntries(dirFd: number, from: bigint):
-AsyncGenerator<{ name: Buffer; ino: bigint; type: number; next: bigint }, void, undefined> {
+AsyncGenerator<RawDirent, void, undefined> {
   // The position belongs to the open file, so each listing opens the directory again.
   const fd = await promisify(fs.open)(`/proc/self/fd/${dirFd}`,
     fs.constants.O_RDONLY | fs.constants.O_DIRECTORY);
@@ -121,14 +141,7 @@ AsyncGenerator<{ name: Buffer; ino: bigint; type: number; next: bigint }, void, 
     if (from !== 0n) await lseek([fd, from, SEEK_SET]);
     const out = Buffer.allocUnsafe(DIRENTS_BYTES);
     for (let filled; (filled = await getdents([fd, out, out.length])) > 0;) {
-      for (let at = 0; at < filled; at += out.readUInt16LE(at + DIRENT.length)) {
-        const name = Buffer.from(out.subarray(at + DIRENT.name, out.indexOf(0, at + DIRENT.name)));
-        if (name.length <= 2 && name.every((byte) => byte === '.'.charCodeAt(0))) continue;
-        yield {
-          name, ino: out.readBigUInt64LE(at + DIRENT.ino), type: out.readUInt8(at + DIRENT.type),
-          next: out.readBigInt64LE(at + DIRENT.next),
-        };
-      }
+      yield* parseDirents(out.subarray(0, filled));
     }
   } finally {
     await promisify(fs.close)(fd);

@@ -2,8 +2,8 @@
  * The root directory of a scoutfs mount, held open, and the file operations below it that the
  * archive library lacks.
  *
- * Invariant: paths are resolved through the descriptor, so nothing is ever created in the empty
- * mount point after an unmount.
+ * Invariant: the paths of those operations lead through a descriptor, as from `resolve`, so nothing
+ * is ever created in the empty mount point after an unmount.
  */
 import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -49,9 +49,9 @@ export class MountRoot {
   }
 
   /** Creates something that only its owner can access. @throws EEXIST */
-  async create(path: string, type: 'file' | 'directory'): Promise<void> {
-    if (type === 'directory') await fs.promises.mkdir(this.resolve(path), 0o700);
-    else await (await fs.promises.open(this.resolve(path), 'wx', 0o600)).close();
+  async create(path: Buffer, type: 'file' | 'directory'): Promise<void> {
+    if (type === 'directory') await fs.promises.mkdir(path, 0o700);
+    else await (await fs.promises.open(path, 'wx', 0o600)).close();
   }
 
   /** Makes a directory private, with root's group and without the set-group-ID bit. */
@@ -60,12 +60,12 @@ export class MountRoot {
     await promisify(fs.fchmod)(fd, 0o700);
   }
 
-  setSize(path: string, size: number): Promise<void> {
-    return fs.promises.truncate(this.resolve(path), size);
+  setSize(path: Buffer, size: number): Promise<void> {
+    return fs.promises.truncate(path, size);
   }
 
-  unlink(path: string): Promise<void> {
-    return fs.promises.unlink(this.resolve(path));
+  unlink(path: Buffer): Promise<void> {
+    return fs.promises.unlink(path);
   }
 
   truncate(fd: number, size: number): Promise<void> {

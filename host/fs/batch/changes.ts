@@ -19,6 +19,7 @@ import { Exclusive } from '../exclusive.js';
 import { BLOCK_BYTES, BLOCK_MAX, extEnd, newExt } from '../ext.js';
 import type { Inodes } from '../inode.js';
 import type { InodeRec } from '../inode_item.js';
+import type { OpenFiles } from '../open_files.js';
 import type { Check } from '../release.js';
 import { Releases } from '../release.js';
 import type { Space } from '../space.js';
@@ -50,7 +51,7 @@ export class BatchChanges {
   private readonly e = newExt();
 
   constructor(private readonly d: DataContext, space: Space, kernel: KernelCache,
-    private readonly handles: Handles) {
+    private readonly handles: Handles, private readonly openFiles: OpenFiles) {
     // Waiting for one attribute notification per inode would take longer than the operation.
     const exclusive = new Exclusive(d.extents, d.guard, {
       dropPages: (ino, offset, lenBytes) => kernel.dropPages(ino, offset, lenBytes),
@@ -73,10 +74,11 @@ export class BatchChanges {
   /** @throws ENOENT, ESTALE, EINVAL, EBUSY, E2BIG */
   async release(op: Op, request: BatchRequest): Promise<void> {
     const { ino } = request;
-    const expected = checker(request);
+    const [expected, refuseWriters] = [checker(request), this.openFiles.refuseWriters(ino)];
     const check: Check = (inode) => {
       expected(inode);
       if (this.handles(ino) !== 'none') throw errnoError('EBUSY');
+      refuseWriters(op);
     };
     await repeat(op, () => {
       const lock = op.lockInode(ino, MODE_WRITE);

@@ -1,7 +1,7 @@
 /**
  * The ioctls that release, stage, move and discard file data.
  *
- *   3 RELEASE        a range becomes offline
+ *   3 RELEASE        a range becomes offline; our RELEASE_UNLESS_OPEN spares a file with a writer
  *   4 STAGE          its contents are restored from the caller's memory, piece by piece
  *  13 MOVE_BLOCKS    blocks of another file replace holes or offline blocks
  *  24 PUNCH_OFFLINE  offline blocks become holes
@@ -19,6 +19,7 @@ import type { BlockRange } from '../exclusive.js';
 import type { Inodes } from '../inode.js';
 import type { InodeRec } from '../inode_item.js';
 import type { Move, Moves, Pair } from '../move.js';
+import type { OpenFiles } from '../open_files.js';
 import type { Permissions } from '../permission.js';
 import { MAY_WRITE } from '../permission.js';
 import type { Releases } from '../release.js';
@@ -38,6 +39,7 @@ const NOT_FOR_STAGING = O_APPEND | O_DSYNC | O_DIRECT;
 
 export interface DataDeps extends Pick<CallerDescriptors, 'fileOf' | 'checkBindMounts'> {
   inodes: Inodes;
+  openFiles: OpenFiles;
   releases: Releases;
   stages: Stages;
   moves: Moves;
@@ -65,17 +67,22 @@ function checkVersion(inode: InodeRec, version: bigint): void {
 export function dataIoctls(d: DataDeps): Handlers {
   const checkMount = (): void => { if (d.readOnly) throw errnoError('EROFS'); };
 
+  const release = (inv: Invocation<ArgOf<'RELEASE'>>, refuseWriters?: (op: Op) => void): Step => {
+    const { arg: { offset, length, dataVersion }, ino } = inv;
+    if (length === 0n) return DONE;
+    const range = blocksOf(offset, length, 'EINVAL');
+    checkMount();
+    return (op) => d.releases.release(op, ino, range, (inode) => {
+      checkFile(inv, inode);
+      checkVersion(inode, dataVersion);
+      // The writers of a partly offline file wait in any case, and its readers may be streaming it.
+      if (inode.offlineBlocks === 0) refuseWriters?.(op);
+    }).then(done);
+  };
+
   return {
-    RELEASE: (inv) => {
-      const { arg: { offset, length, dataVersion }, ino } = inv;
-      if (length === 0n) return DONE;
-      const range = blocksOf(offset, length, 'EINVAL');
-      checkMount();
-      return (op) => d.releases.release(op, ino, range, (inode) => {
-        checkFile(inv, inode);
-        checkVersion(inode, dataVersion);
-      }).then(done);
-    },
+    RELEASE: (inv) => release(inv),
+    RELEASE_UNLESS_OPEN: (inv) => release(inv, d.openFiles.refuseWriters(inv.ino)),
 
     STAGE: (inv) => {
       const { offset, length } = inv.arg;

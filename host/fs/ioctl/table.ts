@@ -144,6 +144,21 @@ const Batch = new Struct(32, {
   resultsBytes: [20, 'u32'], dataBytesMax: [24, 'u32'], flags: [28, 'u32'],
 });
 
+const LookupPath = new Struct(24, {
+  ino: [0, 'u64'], pathPtr: [8, 'u64'], pathBytes: [16, 'u32'], mode: [20, 'u32'],
+});
+const ReadDirectory = new Struct(40, {
+  ino: [0, 'u64'], pos: [8, 'u64'], end: [16, 'u64'], bufPtr: [24, 'u64'], bufBytes: [32, 'u32'],
+});
+/** The buffer has the name and then the value. */
+const ChangeXattr = new Struct(32, {
+  ino: [0, 'u64'], bufPtr: [8, 'u64'], nameBytes: [16, 'u32'], valueBytes: [20, 'u32'],
+  flags: [24, 'u32'], removes: [28, 'u32'],
+});
+const GetOpenFiles = new Struct(264, {
+  ino: [0, 'u64'], open: [8, 'u64', 16], writable: [136, 'u64', 16],
+});
+
 /** `struct fiemap` of the kernel; its extents follow it. */
 export const Fiemap = new Struct(32, {
   start: [0, 'u64'], length: [8, 'u64'], flags: [16, 'u32'], mappedExtents: [20, 'u32'],
@@ -159,7 +174,7 @@ export const FIEMAP_UNWRITTEN = 0x800;
 
 export type Group =
   | 'stat' | 'inodes' | 'paths' | 'xattrs' | 'totals' | 'quota' | 'data' | 'waiting' | 'attrx'
-  | 'extents' | 'batch';
+  | 'extents' | 'batch' | 'byNumber';
 
 /** Requirements for the caller and the volume. */
 interface Needs {
@@ -245,6 +260,17 @@ export const IOCTLS = {
   RECORD_INODES: row(6, W, Batch, 'batch', 'request', 'none', BUFFERS, ADMIN, MAGIC_EXTENSION),
   RELEASE_INODES: row(7, W, Batch, 'batch', 'request', 'none', BUFFERS, ADMIN, MAGIC_EXTENSION),
   STAGE_INODES: row(8, W, Batch, 'batch', 'request', 'none', BUFFERS, ADMIN, MAGIC_EXTENSION),
+  // Ours (ioctl.md 7.5).
+  LOOKUP_PATH: row(9, WR, LookupPath, 'byNumber', 'request', 'reply', BUFFERS, ADMIN,
+    MAGIC_EXTENSION),
+  READ_DIRECTORY: row(10, WR, ReadDirectory, 'byNumber', 'request', 'reply', BUFFERS, ADMIN,
+    MAGIC_EXTENSION),
+  CHANGE_XATTR: row(11, W, ChangeXattr, 'byNumber', 'request', 'none', BUFFERS, ADMIN,
+    MAGIC_EXTENSION),
+  GET_OPEN_FILES: row(12, WR, GetOpenFiles, 'byNumber', 'request', 'reply', false, ADMIN,
+    MAGIC_EXTENSION),
+  RELEASE_UNLESS_OPEN: row(13, W, Release, 'data', 'request', 'none', false, WRITING,
+    MAGIC_EXTENSION),
 } as const;
 
 export type IoctlName = keyof typeof IOCTLS;

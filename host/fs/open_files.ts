@@ -1,0 +1,93 @@
+/**
+ * Which regular files are open on any mount, and which of them for writing. A mapping or a running
+ * program keeps its handle, so it counts too. Read-only handles with O_NOATIME are those of agents.
+ *
+ * The open map cannot answer this, because it includes inodes that are only cached. Its request
+ * carries the question instead: two ranges of group numbers, above those of all inodes, stand for
+ * the two sets. Every leader forwards them, and a mount that does not know them reports no inode.
+ *
+ * Invariant: a handle is counted under I(ino). A mount that holds that lock for writing therefore
+ * sees every handle, and no other mount can add one. Spec: recovery.md 5.1.
+ */
+import { OPEN_INO_MAP_BITS } from '../core/constants.js';
+import { O_NOATIME } from '../env/arch.js';
+import { InoBits, omapGroup } from '../mount/omap.js';
+import type { Op } from '../mount/op.js';
+import { MODE_WRITE, Wait } from '../mount/op.js';
+import { errnoError } from '../observe/errors.js';
+import type { OpenMap, RemoteOpen } from './context.js';
+
+const O_ACCMODE = 3;
+/** The number of groups that inode numbers below 2^53 have. */
+const GROUPS = 2 ** 43;
+const FIRST_GROUP = { open: GROUPS, writable: 2 * GROUPS } as const;
+type Use = keyof typeof FIRST_GROUP;
+
+/** Access mode 3 allows only ioctls. */
+export function isWritable(openFlags: number): boolean {
+  return ((openFlags + 1) & 2) !== 0;
+}
+
+export class OpenFiles {
+  /** Handles by inode. */
+  private readonly counts: Record<Use, Map<number, number>> =
+    { open: new Map(), writable: new Map() };
+
+  constructor(private readonly openMap: OpenMap) {}
+
+  /** Counts a handle that was opened (1) or closed (-1). */
+  count(ino: number, openFlags: number, delta: 1 | -1): void {
+    if ((openFlags & (O_ACCMODE | O_NOATIME)) !== O_NOATIME) add(this.counts.open, ino, delta);
+    if (isWritable(openFlags)) add(this.counts.writable, ino, delta);
+  }
+
+  /** This mount's response to an open map request; null for a group of inodes. */
+  reply(groupNr: number): bigint[] | null {
+    if (groupNr < GROUPS) return null;
+    const use = groupNr < FIRST_GROUP.writable ? 'open' : 'writable';
+    return this.bits(use, groupNr - FIRST_GROUP[use], null);
+  }
+
+  /** The bitmap of an inode's group, over all mounts. It takes no lock, so it is only a hint. */
+  async onAllMounts(use: Use, ino: number): Promise<bigint[]> {
+    const group = omapGroup(ino);
+    return this.bits(use, group, await this.openMap.requestGroup(FIRST_GROUP[use] + group));
+  }
+
+  /** @returns a check for each step of one operation, which throws Wait or EBUSY */
+  refuseWriters(ino: number): (op: Op) => void {
+    const { openMap } = this;
+    const group = FIRST_GROUP.writable + omapGroup(ino);
+    let isFresh = false;
+    const check = (op: Op): void => {
+      if (this.counts.writable.has(ino)) throw errnoError('EBUSY');
+      const remote = openMap.fetchGroup(group, op.lockInode(ino, MODE_WRITE));
+      if (remote instanceof Promise) {
+        isFresh = true;
+        throw new Wait(remote);
+      }
+      if (!remote.has(ino)) return;
+      if (isFresh) throw errnoError('EBUSY');
+      // Closing takes no lock, so a bit from an earlier request can be stale.
+      isFresh = true;
+      openMap.forget(group);
+      check(op);
+    };
+    return check;
+  }
+
+  private bits(use: Use, group: number, remote: RemoteOpen | null): bigint[] {
+    const bits = new InoBits();
+    for (let i = 0; i < OPEN_INO_MAP_BITS; i++) {
+      const ino = group * OPEN_INO_MAP_BITS + i;
+      if (this.counts[use].has(ino) || remote?.has(ino) === true) bits.flip(ino);
+    }
+    return bits.words();
+  }
+}
+
+function add(counts: Map<number, number>, ino: number, delta: number): void {
+  const count = (counts.get(ino) ?? 0) + delta;
+  if (count > 0) counts.set(ino, count);
+  else counts.delete(ino);
+}
