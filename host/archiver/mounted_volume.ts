@@ -219,9 +219,11 @@ export class MountedInode implements Inode {
     })));
   }
 
-  release(offset: number, length: number, dataVersion: bigint): Promise<void> {
+  release(offset: number, length: number, dataVersion: bigint, { evenIfOpen = false } = {}):
+  Promise<void> {
     const range = { offset, length, dataVersion };
-    return this.with('manage', (file) => (this.byNumber !== null && file.mode === 'manage'
+    const sparesOpen = this.byNumber !== null && !evenIfOpen;
+    return this.with('manage', (file) => (sparesOpen && file.mode === 'manage'
       ? file.releaseUnlessOpen(range) : file.release(range)));
   }
 

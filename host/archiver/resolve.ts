@@ -88,7 +88,7 @@ async function replaceWithKept(ctx: Context, stager: Stager, file: Inode, view: 
   const record = { ...kept, generation: (view.record ?? kept).generation + 1 };
   const changed = errnoError('EAGAIN', 'it was changed meanwhile; run the command again');
   if (!await createRecord(file, record)) throw changed;
-  await file.release(0, roundUpToBlock(view.stat.size), version);
+  await file.release(0, roundUpToBlock(view.stat.size), version, { evenIfOpen: true });
   await ctx.volume.sync();
   // If this has to wait for space, the file stays released, with the right record.
   if (view.stat.onlineBlocks > 0) await stager.stageFiles([file.ino]);

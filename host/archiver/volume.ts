@@ -125,7 +125,8 @@ export interface Inode extends AsyncDisposable {
    * Offset and length are multiples of a block.
    * @throws ESTALE for another version; EBUSY for a wholly online file that is open for writing
    */
-  release(offset: number, length: number, version: bigint): Promise<void>;
+  release(offset: number, length: number, version: bigint, options?: { evenIfOpen: boolean }):
+  Promise<void>;
   /** The bytes end at a block boundary or at EOF. @throws ESTALE for another version */
   stage(bytes: Uint8Array, offset: number, version: bigint): Promise<void>;
 

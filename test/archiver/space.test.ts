@@ -4,6 +4,7 @@
  * set the first one and their number.
  */
 import t from 'tap';
+import type { OpenFor } from '../../host/archive/by_number.js';
 import { runAgent } from '../../host/archiver/agent/agent.js';
 import { MINUTE_MS, SECOND_MS } from '../../host/archiver/context.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
@@ -81,6 +82,43 @@ void t.test('three times the device is written and read, oldest released first',
 void t.test('the agent of another mount frees space', async (tt) => {
   const s = await withAgent(ONE);
   tt.equal((await fill(s, 'f', 24, s.cluster.mount())).result, 'ok');
+});
+
+/** An agent that sees these files as open. */
+async function withOpenFiles(policy: string, open: Map<string, OpenFor>): Promise<Scene> {
+  const s = await start(policy);
+  for (const name of open.keys()) await s.clock.until(put(s, name));
+  const openFor = (ino: bigint) =>
+    Promise.resolve([...open].find(([name]) => s.mount.find(name).ino === ino)?.[1] ?? null);
+  void runAgent(s.effects(Object.assign(s.mount.volume(), { openFor })), new Stop(s.clock));
+  await s.clock.advance(2 * SECOND_MS);
+  return s;
+}
+
+void t.test('an open file is idle only when `idle` has passed since its close', async (tt) => {
+  for (let openMinutes = 30; openMinutes < 42; openMinutes += 4) {
+    const open = new Map<string, OpenFor>([['read', 'reading'], ['written', 'writing']]);
+    const s = await withOpenFiles(`${ONE}after: 0s\nrelease: {idle: 10m}\n`, open);
+    await s.clock.advance(openMinutes * MINUTE_MS);
+    open.clear();
+    await s.clock.advance(9 * MINUTE_MS);
+    tt.strictSame(s.offline('read', 'written'), []);
+    await s.clock.advance(20 * MINUTE_MS);
+    tt.strictSame(s.offline('read', 'written'), ['read', 'written']);
+  }
+});
+
+void t.test('open files make room for a waiting writer, unless they are written', async (tt) => {
+  const names = Array.from({ length: 9 }, (_, nr) => `open${nr}`);
+  for (const [how, want] of [['reading', 'ok'], ['writing', 'ENOSPC']] as const) {
+    const open = new Map(names.map((name) => [name, how]));
+    const s = await withOpenFiles(ONE, open);
+    tt.equal(await s.clock.until(put(s, 'new', 200 * KIB), MINUTE_MS), want, how);
+    tt.equal(s.offline(...names).length > 0, how === 'reading');
+    open.clear();
+    await s.clock.advance(5 * SECOND_MS);
+    tt.equal(await s.clock.until(put(s, 'next', 300 * KIB), MINUTE_MS), 'ok', 'after their close');
+  }
 });
 
 void t.test('ENOSPC comes promptly', async (tt) => {
