@@ -16,8 +16,8 @@ import {
   BATCH_BUFFER_BYTES_MAX, BATCH_CHANGES_MAX, BATCH_DATA_BYTES_MAX, BATCH_INODES_MAX,
   BATCH_LINKS_BYTES_MAX, BATCH_XATTRS_BYTES_MAX, DESCRIBED_DATA, DESCRIBED_PREALLOC,
   DESCRIBED_RETENTION, DESCRIBED_TARGET, DESCRIBE_REFUSE_OPEN, DESCRIPTION as D, EXPECT_CTIME,
-  EXPECT_DATA_SEQ, EXPECT_META_SEQ, KEEP_CTIME, REQUEST, RESULT, XATTR_CREATES, XATTR_IS_HIDDEN,
-  XATTR_REMOVES, getTimeNs, getXattrs, padded, putXattr, xattrBytes,
+  EXPECT_DATA_SEQ, EXPECT_META_SEQ, KEEP_CTIME, RELEASE_REFUSE_WRITERS, REQUEST, RESULT,
+  XATTR_CREATES, XATTR_IS_HIDDEN, XATTR_REMOVES, getTimeNs, getXattrs, padded, putXattr, xattrBytes,
 } from '../fs/batch/format.js';
 import { CARRY_ARG, CARRY_BYTES } from '../fs/ioctl/carried.js';
 import { Dirent, IOCTLS } from '../fs/ioctl/table.js';
@@ -168,8 +168,9 @@ export class Batches {
     return this.change('RECORD_INODES', requests.map(recordEntry));
   }
 
-  release(requests: readonly Expected[]): Promise<BatchStatus[]> {
-    return this.change('RELEASE_INODES', requests.map((r) => entryOf(r)));
+  release(requests: readonly Expected[], refuseWriters: boolean): Promise<BatchStatus[]> {
+    return this.change('RELEASE_INODES', requests.map((r) => entryOf(r)),
+      refuseWriters ? RELEASE_REFUSE_WRITERS : 0);
   }
 
   stage(requests: readonly StageRequest[]): Promise<BatchStatus[]> {
@@ -177,9 +178,10 @@ export class Batches {
       entryOf(r, r.data, r.data.length, r.data.length > BATCH_DATA_BYTES_MAX ? 'E2BIG' : null)));
   }
 
-  private async change(name: BatchName, entries: readonly Entry[]): Promise<BatchStatus[]> {
+  private async change(name: BatchName, entries: readonly Entry[], flags = 0):
+  Promise<BatchStatus[]> {
     const found: BatchStatus[] = [];
-    await this.run(name, entries, { dataBytesMax: 0, flags: 0 }, ({ expected: { ino } }, errno) => {
+    await this.run(name, entries, { dataBytesMax: 0, flags }, ({ expected: { ino } }, errno) => {
       found.push({ ino, errno });
     });
     return found;

@@ -476,9 +476,13 @@ export class Filesystem extends Descriptor {
     return this.batches.record(requests);
   }
 
-  /** Releases whole files that are not open on this mount. @throws ENOTTY, EPERM, EROFS */
-  releaseInodes(requests: readonly Expected[]): Promise<BatchStatus[]> {
-    return this.batches.release(requests);
+  /**
+   * Releases whole files that are not open on this mount, nor with `refuseWriters` open for writing
+   * on another. @throws ENOTTY, EPERM, EROFS; EINVAL on a mount that lacks the option
+   */
+  releaseInodes(requests: readonly Expected[], { refuseWriters = false } = {}):
+  Promise<BatchStatus[]> {
+    return this.batches.release(requests, refuseWriters);
   }
 
   /** Fills the offline blocks of files of up to 64 KiB. @throws ENOTTY, EPERM, EROFS */

@@ -37,7 +37,8 @@ function stateOf(d: InodeDescription): InodeState {
 export class MountedBatch implements BatchCalls {
   isSupported = true;
 
-  constructor(private readonly fs: Filesystem) {}
+  /** @param refuseWriters the mount knows which files are open on the others */
+  constructor(private readonly fs: Filesystem, private readonly refuseWriters = false) {}
 
   describe(inos: readonly bigint[], dataBytesMax: number): Promise<(InodeState | null)[]> {
     return this.fs.describeInodes(inos, { dataBytesMax, refuseOpen: true }).then(
@@ -53,7 +54,7 @@ export class MountedBatch implements BatchCalls {
   }
 
   release(files: readonly Expected[]): Promise<boolean[]> {
-    return this.applied(files, this.fs.releaseInodes(files));
+    return this.applied(files, this.fs.releaseInodes(files, { refuseWriters: this.refuseWriters }));
   }
 
   stage(files: readonly (Expected & { data: Uint8Array })[]): Promise<boolean[]> {

@@ -330,7 +330,7 @@ export class MountedVolume implements Volume, AsyncDisposable {
     this.stateDir = new StateDirectory(root, fs, byNumber);
     this.openFiles = new Coalescer(OPEN_QUERY_INODES_MAX,
       async (inos) => await byNumber?.openFor(inos) ?? inos.map(() => null));
-    this.batchCalls = new MountedBatch(fs);
+    this.batchCalls = new MountedBatch(fs, byNumber !== null);
   }
 
   get batch(): BatchCalls | null {

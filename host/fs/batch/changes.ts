@@ -30,7 +30,8 @@ import type { XattrChange } from '../xattr.js';
 import { parseTags } from '../xattr_tags.js';
 import type { BatchRequest } from './format.js';
 import {
-  BATCH_CHANGES_MAX, BATCH_DATA_BYTES_MAX, NS_PER_SEC, XATTR_CREATES, XATTR_REMOVES, getXattrs,
+  BATCH_CHANGES_MAX, BATCH_DATA_BYTES_MAX, NS_PER_SEC, RELEASE_REFUSE_WRITERS, XATTR_CREATES,
+  XATTR_REMOVES, getXattrs,
 } from './format.js';
 
 export type Handles = (ino: number) => OpenHandles;
@@ -72,13 +73,13 @@ export class BatchChanges {
   }
 
   /** @throws ENOENT, ESTALE, EINVAL, EBUSY, E2BIG */
-  async release(op: Op, request: BatchRequest): Promise<void> {
+  async release(op: Op, request: BatchRequest, flags: number): Promise<void> {
     const { ino } = request;
     const [expected, refuseWriters] = [checker(request), this.openFiles.refuseWriters(ino)];
     const check: Check = (inode) => {
       expected(inode);
       if (this.handles(ino) !== 'none') throw errnoError('EBUSY');
-      refuseWriters(op);
+      if (flags === RELEASE_REFUSE_WRITERS) refuseWriters(op);
     };
     await repeat(op, () => {
       const lock = op.lockInode(ino, MODE_WRITE);

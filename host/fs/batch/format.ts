@@ -64,6 +64,8 @@ export const DESCRIBED_TARGET = 4;
 export const DESCRIBED_PREALLOC = 8;
 /** A bit of the `flags` of DESCRIBE_INODES: EBUSY for a regular file that is open on this mount. */
 export const DESCRIBE_REFUSE_OPEN = 1;
+/** Likewise of RELEASE_INODES: EBUSY also for a file that is open for writing on another mount. */
+export const RELEASE_REFUSE_WRITERS = 1;
 
 const XATTR = { VALUE_BYTES: 0, NAME_BYTES: 4, FLAGS: 5, END: 6 } as const;
 /** An xattr's flags: HIDDEN in results, the others in requests. */

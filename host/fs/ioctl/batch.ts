@@ -29,7 +29,8 @@ import type { DescribeDeps } from '../batch/describe.js';
 import { Describer } from '../batch/describe.js';
 import type { BatchRequest } from '../batch/format.js';
 import {
-  BATCH_BUFFER_BYTES_MAX, BATCH_DATA_BYTES_MAX, DESCRIBE_REFUSE_OPEN, RESULT, getRequests,
+  BATCH_BUFFER_BYTES_MAX, BATCH_DATA_BYTES_MAX, DESCRIBE_REFUSE_OPEN, RELEASE_REFUSE_WRITERS,
+  RESULT, getRequests,
 } from '../batch/format.js';
 import { Results } from '../batch/results.js';
 import { repeat } from '../context.js';
@@ -80,7 +81,7 @@ export function batchIoctls(d: BatchDeps): Handlers {
       mode: MODE_WRITE,
       run: async (op, request) => {
         try {
-          await changes[name](op, request);
+          await changes[name](op, request, inv.arg.flags);
         } finally {
           // A release or stage that fails may have completed a transaction.
           notifications.push(kernel.dropAttributes(request.ino));
@@ -118,7 +119,8 @@ function load(d: BatchDeps, inv: BatchInvocation, name: 'describe' | Change):
 { requests: BatchRequest[]; results: Results } {
   const { requestsPtr, requestsBytes, resultsBytes, dataBytesMax, flags } = inv.arg;
   const [flagsMax, dataBytesLimit] =
-    name === 'describe' ? [DESCRIBE_REFUSE_OPEN, BATCH_DATA_BYTES_MAX] : [0, 0];
+    name === 'describe' ? [DESCRIBE_REFUSE_OPEN, BATCH_DATA_BYTES_MAX]
+      : [name === 'release' ? RELEASE_REFUSE_WRITERS : 0, 0];
   const hasBodies = name === 'record' || name === 'stage';
   if (flags > flagsMax || dataBytesMax > dataBytesLimit || requestsBytes > BATCH_BUFFER_BYTES_MAX
     || resultsBytes < RESULT.END) throw errnoError('EINVAL');

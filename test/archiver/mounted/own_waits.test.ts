@@ -192,7 +192,8 @@ t.test('files that are open on a mount without an agent stay online', HOW, async
     await tt.rejects(file.releaseUnlessOpen({ offset: 0, length: 4096, dataVersion }),
       { code: 'EBUSY' });
     await file.close();
-    tt.match(await volume.releaseInodes([{ ino, dataVersion }]), [{ errno: 'EBUSY' }]);
+    tt.match(await volume.releaseInodes([{ ino, dataVersion }], { refuseWriters: true }),
+      [{ errno: 'EBUSY' }]);
   }
 
   startAgent(a);

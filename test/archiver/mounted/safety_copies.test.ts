@@ -78,7 +78,9 @@ t.test('corruption on the data device does not replace the good copy', OPTIONS, 
   await rig.passKeep();
   t.equal(rig.containersWith('near', original).length, 1, 'the good copy outlives keep');
   t.match(rig.problems().join('\n'), /rotten/, 'status names the file');
+  const writer = fs.openSync(rig.file('rotten'), 'r+');
   rig.mustArchive('resolve', rig.file('rotten'), '--keep', 'copy');
+  fs.closeSync(writer);
   t.ok(rig.read('rotten') === original, 'resolve brings the good bytes back');
   t.strictSame(rig.problems(), []);
 });
