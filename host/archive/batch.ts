@@ -168,7 +168,7 @@ export class Batches {
     return this.change('RECORD_INODES', requests.map(recordEntry));
   }
 
-  release(requests: readonly Expected[], refuseWriters: boolean): Promise<BatchStatus[]> {
+  release(requests: readonly Expected[], refuseWriters = false): Promise<BatchStatus[]> {
     return this.change('RELEASE_INODES', requests.map((r) => entryOf(r)),
       refuseWriters ? RELEASE_REFUSE_WRITERS : 0);
   }
