@@ -81,6 +81,8 @@ export interface CommandSpec {
   failureStatus?: number;
   /** The same, depending on the errno. */
   failureStatusOf?(errno: ErrnoName): number;
+  /** The streams that are a service's log: if they fail or stall, the command continues. */
+  logsTo?(args: Args): readonly ('out' | 'err')[];
   /** @returns the exit status; a thrown error becomes the failure line */
   run(args: Args, io: CommandIo): Promise<number>;
 }

@@ -18,6 +18,7 @@ import { join } from 'node:path';
 import { realEnv } from '../env/env.js';
 import { Parent } from '../env/os/parent.js';
 import { redirectOutput } from '../env/os/descriptors.js';
+import { writeLog } from '../env/os/log_thread.js';
 import { listMounts } from '../env/os/rundir.js';
 import type { LogLevel } from '../observe/log.js';
 import { openLog } from '../env/open_log.js';
@@ -29,6 +30,7 @@ import { REPORT_FD } from './mounting/daemon.js';
 import { SignalUnmount } from './mounting/signal_unmount.js';
 import { commitAll } from './mounting/unmounting.js';
 
+const STDERR = 2;
 const HANGUP_COMMIT_MS = 60_000;
 
 let promises = 0;
@@ -46,9 +48,11 @@ function dump(mount: Mount | null): void {
 
 async function main(): Promise<number> {
   const cfg = JSON.parse(process.argv[2] ?? '{}') as DaemonConfig;
-  const file = cfg.logPath === null ? null : new LogFile(cfg.logPath, redirectOutput);
+  // A pipe or a terminal can stall, and is not rotated.
+  const file = cfg.logPath !== null && fs.fstatSync(STDERR).isFile()
+    ? new LogFile(cfg.logPath, redirectOutput) : null;
   const log = openLog({ level: cfg.logLevel as LogLevel,
-    ...(file === null ? {} : { write: (line: string) => { file.write(line); } }) });
+    write: (line) => { if (file === null) writeLog(STDERR, line); else file.write(line); } });
   let mount: Mount | null = null;
   let leaving: SignalUnmount | null = null;
   const givingUp = new AbortController();

@@ -36,6 +36,8 @@ import { helpText, shortUsage, usageText } from './help.js';
 export interface Streams {
   out(text: string | Uint8Array): void;
   err(text: string): void;
+  /** Replaces `out` and `err` for `CommandSpec.logsTo`. */
+  log?: (fd: 1 | 2, text: string | Uint8Array) => void;
   /** Width of the terminal that `out` goes to, if it does. */
   columns?: number;
   /** Whether that terminal supports colour and the user has not disabled it. */
@@ -190,6 +192,16 @@ function wrap(text: string): string {
   return wrapped(text, WRAP_COLUMN - 1).join('\n');
 }
 
+function withLog(streams: Streams, names: readonly ('out' | 'err')[] = []): Streams {
+  const { log } = streams;
+  if (log === undefined) return streams;
+  const result = { ...streams };
+  for (const name of names) {
+    result[name] = (text: string | Uint8Array) => { log(name === 'out' ? 1 : 2, text); };
+  }
+  return result;
+}
+
 function makeIo(env: Env, streams: Streams, json: boolean): CommandIo {
   return {
     env,
@@ -272,7 +284,7 @@ export async function main(argv: readonly string[], commands: readonly CommandSp
   try {
     [spec, words] = chooseSubcommand(spec, words);
     const args = parse(spec, words);
-    io = makeIo(env, streams, args.flag('json'));
+    io = makeIo(env, withLog(streams, spec.logsTo?.(args)), args.flag('json'));
     const { failureStatus: status } = spec;
     if (status !== undefined) setCrashExit({ name: spec.name, status });
     return await spec.run(args, io);

@@ -3,6 +3,7 @@
  * The entry point of the `scoutfs` program.
  */
 import { realEnv } from '../env/env.js';
+import { writeLog } from '../env/os/log_thread.js';
 import { programArguments } from '../env/os/path_bytes.js';
 import type { CommandSpec } from './command.js';
 import { handleCrashes, starting } from './crash.js';
@@ -23,6 +24,7 @@ const commands = alone !== undefined ? [await alone()]
 process.exitCode = await main(words, commands, realEnv, {
   out: (text) => { process.stdout.write(text); },
   err: (text) => { process.stderr.write(text); },
+  log: writeLog,
   columns: process.stdout.isTTY ? process.stdout.columns : 0,
   colors: process.stdout.isTTY && process.stdout.hasColors(),
 });

@@ -3,11 +3,12 @@
  *
  * A foreground program logs to standard error, others give a path. Lines are written
  * synchronously, so that nothing is lost when the process is killed. Line breaks in a message
- * are escaped: one message can never look like two.
+ * are escaped: one message can never look like two. A write error loses the line and is not thrown.
  */
 import * as fs from 'node:fs';
 import type { Log, LogLevel } from '../observe/log.js';
 import { makeLog } from '../observe/log.js';
+import { LogWriter } from './os/log_writer.js';
 
 export interface LogOptions {
   level?: LogLevel;
@@ -19,26 +20,11 @@ export interface LogOptions {
 }
 
 const STDERR = 2;
-/** Retry delay for a full pipe. */
-const FULL_PIPE_WAIT_MS = 5;
-
-/** Writes a whole line, even if a full pipe accepts only part of it at a time. */
-function writeLine(fd: number, line: string): void {
-  const bytes = Buffer.from(line);
-  for (let at = 0; at < bytes.length;) {
-    try {
-      at += fs.writeSync(fd, bytes, at);
-    } catch (e) {
-      if ((e as NodeJS.ErrnoException).code !== 'EAGAIN') throw e;
-      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, FULL_PIPE_WAIT_MS);
-    }
-  }
-}
 
 /** Opens a log. @throws the error of opening `path` */
 export function openLog(opts: LogOptions = {}): Log {
-  const fd = opts.path === undefined ? STDERR : fs.openSync(opts.path, 'a');
-  const write = opts.write ?? ((line: string): void => { writeLine(fd, line); });
+  const writer = new LogWriter(opts.path === undefined ? STDERR : fs.openSync(opts.path, 'a'));
+  const write = opts.write ?? ((line: string): void => { writer.write(line); });
   return makeLog(opts.level ?? 'info', (level, text, prefix) => {
     const escaped = text.replaceAll('\\', '\\\\').replaceAll('\n', '\\n').replaceAll('\r', '\\r');
     write(`${new Date().toISOString()} ${level} ${prefix === '' ? '' : `${prefix} `}${escaped}\n`);

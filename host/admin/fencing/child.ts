@@ -8,7 +8,9 @@
  */
 import { spawn } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';
+import { closeSync } from 'node:fs';
 import type { Clock, TimerHandle } from '../../env/clock.js';
+import { pipeTo } from '../../env/os/descriptors.js';
 import { sendSignal } from '../../env/os/signal.js';
 import { asScoutfsError } from '../../observe/errors.js';
 
@@ -33,7 +35,12 @@ export interface ChildResult {
   how: string;
 }
 
-/** Without these, a child has no input and shares our output. */
+/** Takes the output of a child without input. If it shared our log, it would fail with that. */
+export interface ChildLog {
+  out: (text: string) => void;
+  err: (text: string) => void;
+}
+
 export interface ChildPipes {
   input: string;
   stderr(text: string): void;
@@ -87,14 +94,19 @@ function supervise(child: ChildProcess, c: ChildContext): Promise<ChildResult> {
 
 /** Runs a program until it exits, times out or is cancelled. Never rejects. */
 export async function runChild(path: string, args: readonly string[], c: ChildContext,
-  pipes?: ChildPipes): Promise<ChildResult> {
+  streams: ChildPipes | ChildLog): Promise<ChildResult> {
   if (c.cancel?.aborted === true) return { status: null, how: 'was cancelled' };
+  const pipes = 'input' in streams ? streams : undefined;
+  const logFds = 'input' in streams ? [] : [streams.out, streams.err].map(pipeTo);
   let child: ChildProcess;
   try {
     child = spawn(path, args, { detached: true, env: c.env,
-      stdio: pipes === undefined ? ['ignore', 'inherit', 'inherit'] : ['pipe', 'ignore', 'pipe'] });
+      stdio: pipes === undefined ? ['ignore', ...logFds.map((fd) => fd ?? 'inherit' as const)]
+        : ['pipe', 'ignore', 'pipe'] });
   } catch (e) {
     return { status: null, how: `cannot be run: ${asScoutfsError(e).message}` };
+  } finally {
+    for (const fd of logFds) if (fd !== null) closeSync(fd);
   }
   child.stderr?.setEncoding('utf8').on('data', (text: string) => { pipes?.stderr(text); });
   // A child that exits without reading is reported by its status.

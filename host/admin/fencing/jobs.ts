@@ -167,8 +167,12 @@ export class FenceJobs {
   private async program(r: FenceRequest): Promise<Outcome> {
     if (!await isOpen(r)) return CLOSED;
     const { run, runArgs } = this.d.setup();
+    const log = (stream: 'out' | 'err') => (text: string): void => {
+      for (const line of text.trimEnd().split('\n')) this.d[stream](line);
+    };
     const { status, how } = await runChild(run, runArgs,
-      this.context({ SCOUTFS_FENCED_REQ_RID: r.rid, SCOUTFS_FENCED_REQ_IP: r.ipv4Addr }));
+      this.context({ SCOUTFS_FENCED_REQ_RID: r.rid, SCOUTFS_FENCED_REQ_IP: r.ipv4Addr }),
+      { out: log('out'), err: log('err') });
     return status === 0 ? null : `${run} ${how}`;
   }
 

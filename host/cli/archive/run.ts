@@ -7,6 +7,7 @@ import { Context, Monitor, Stats, Stop, runAgent, runOnce } from '../../archiver
 import { REPORT_FILE } from '../../observe/archive/agent_report.js';
 import { openLog } from '../../env/open_log.js';
 import { nameThisProcessAgent } from '../../env/os/archive_agents.js';
+import { relayLogOnFuse } from '../../env/os/log_relay.js';
 import { bytesText, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { snakeCase } from '../json_keys.js';
@@ -48,11 +49,13 @@ export const runCommand = archiveCommand({
     { long: 'no-stage',
       description: 'Fail reads of released files on this mount with ENODATA, as for backups' },
   ],
+  logsTo: () => ['err'],
   run: async (args, io) => {
     if (args.flag('once')) return once(args, io);
     nameThisProcessAgent();
+    relayLogOnFuse();
     await using volume = await openVolume(args);
-    const log = openLog();
+    const log = openLog({ write: (line) => { io.err(line.trimEnd()); } });
     const stop = new Stop(io.env.clock);
     const end = (): void => {
       for (const signal of SIGNALS) process.off(signal, end);

@@ -64,5 +64,6 @@ export const fencedCommand: CommandSpec = {
       description: 'Query the power status of every host in the table of fence devices, and exit' },
   ],
   usageStatus: 2,
+  logsTo: (args) => (args.flag('check') || args.flag('dry-run') ? [] : ['out', 'err']),
   run,
 };

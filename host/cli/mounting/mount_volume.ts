@@ -5,7 +5,7 @@
  * quorum slot waits for it, as a second mount of a kernel file system would. Spec: super.md 2.
  */
 import * as fs from 'node:fs';
-import { resolve } from 'node:path';
+import { dirname, resolve } from 'node:path';
 import { requireSupportedArch } from '../../env/arch.js';
 import type { Clock } from '../../env/clock.js';
 import { isSameDevice } from '../../env/device/writers.js';
@@ -84,6 +84,21 @@ function mountPoint(dir: string): string {
   return path;
 }
 
+/** The daemon looks its log up before each line, and cannot serve that request to itself. */
+function checkLogPath(logPath: string, dir: string): void {
+  const paths = [dirname(logPath), logPath].map((path) => {
+    try {
+      return realPath(path);
+    } catch {
+      return resolve(path);
+    }
+  });
+  if (paths.some((path) => `${path}/`.startsWith(`${dir}/`))) {
+    throw errnoError('EINVAL', `the log ${logPath} is below the mount point, where the daemon `
+      + 'cannot write: name another file with --log');
+  }
+}
+
 /** Waits for an already unmounted daemon that still holds the quorum slot. */
 async function waitForLeaving(clock: Clock, slotNr: number | null, metaDevice: string,
   print?: (line: string) => void): Promise<void> {
@@ -140,5 +155,6 @@ export async function mountVolume(clock: Clock, r: MountRequest): Promise<Starte
   const kept = await mountKept(quorumSlotNr, metadevPath ?? '', dir, parsed);
   if (kept !== null) return kept;
   const logPath = r.logPath ?? (r.foreground ? null : makeDefaultLog());
+  if (logPath !== null) checkLogPath(logPath, dir);
   return startDaemon(clock, { dataDevice, dir, options, logPath, logLevel: r.logLevel }, r.print);
 }
