@@ -38,6 +38,7 @@ import type { InGroup } from './inode_item.js';
 import { InodeRec } from './inode_item.js';
 import { SMALL_FILE_BYTES } from './small_files.js';
 import type { Space } from './space.js';
+import { isStagingFile } from './stage.js';
 import type { Call, ReadIn, WriteIn } from './vfs.js';
 
 const EMPTY = new Uint8Array(0);
@@ -242,7 +243,7 @@ export class Data {
     const { hold } = d.cx;
     hold.begin(op);
     hold.declareUpdate(inode, true);
-    hold.hold(op, true);
+    hold.hold(op, !isStaging(inode, w));
 
     const [offlineBefore, pieces] = [inode.offlineBlocks, [] as Piece[]];
     const stop = d.map.mapWrite(lock, inode, first, last, (block, lenBlocks, blkno) =>
@@ -454,8 +455,11 @@ function requireMayWait(call: Call, r: ReadIn): void {
  * a drain. A stager's temporary file is what the reserve is for.
  */
 function mayWaitForSpace(op: Op, inode: InodeRec, w: WriteIn): boolean {
-  const isStaging = inode.nlink === 0 && inode.uid === 0 && (w.fh & O_NOATIME) !== 0;
-  return !w.cached && op.duringDrain !== true && !isStaging;
+  return !w.cached && op.duringDrain !== true && !isStaging(inode, w);
+}
+
+function isStaging(inode: InodeRec, w: WriteIn): boolean {
+  return inode.nlink === 0 && isStagingFile(inode.uid, w.fh);
 }
 
 /** The part of `image`, which starts at block `first`, that holds a piece. */

@@ -162,7 +162,8 @@ export class Dirs {
   }
 
   /** Creates an inode without a name (O_TMPFILE). @throws Wait, EDQUOT, ENOSPC */
-  tmpfile(op: Op, caller: Caller, dirIno: number, mode: number, umask: number): InodeRec {
+  tmpfile(op: Op, caller: Caller, dirIno: number, mode: number, umask: number,
+    mayUseReserve = false): InodeRec {
     const dirLock = op.lockInode(dirIno, MODE_WRITE);
     const dir = this.liveDir(dirLock, dirIno);
     const ino = op.allocIno(false);
@@ -178,7 +179,7 @@ export class Dirs {
     hold.begin(op);
     hold.declareUpdate(inode, true);
     hold.declareUpdate(dir, false);
-    hold.hold(op, true);
+    hold.hold(op, !mayUseReserve);
 
     this.inodes.create(op, lock, inode);
     this.acls.store(lock, acls);

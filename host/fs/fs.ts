@@ -53,6 +53,7 @@ import { Moves } from './move.js';
 import { Quotas } from './quota.js';
 import type { TotalSource } from './quota.js';
 import { Removals } from './removals.js';
+import { isStagingFile } from './stage.js';
 import { Renames } from './rename.js';
 import { Releases } from './release.js';
 import { Space } from './space.js';
@@ -280,7 +281,8 @@ export class FileSystem implements VfsOps {
 
   tmpfile(op: Op, call: Call, dir: number, mode: number, umask: number, flags: number,
     out: EntryOut, open: OpenOut): void {
-    const inode = this.dirs.tmpfile(op, call, dir, typed(mode, S_IFREG), umask);
+    const inode = this.dirs.tmpfile(op, call, dir, typed(mode, S_IFREG), umask,
+      isStagingFile(call.uid, flags));
     this.removals.markUnlinked(inode.ino);
     this.entry(inode, out);
     open.fh = flags;

@@ -5,8 +5,14 @@
  * version stay the same, and quotas and retention do not apply. Only the last block of a file may
  * be staged partially; it is padded with zeros. As with writes, the items change first, the device
  * writes start in the same tick, and the transaction waits for them. Waiters for these blocks
- * continue when the writes are done. Source: data.md 8.
+ * continue when the writes are done.
+ *
+ * Staging offline blocks replaces extent items, as release does. Unlike upstream it may therefore
+ * use the metadata reserve, so that released files stay readable. Source: data.md 8.
  */
+import { SEF_OFFLINE } from '../core/constants.js';
+import type { LockPtr } from '../core/items.js';
+import { O_NOATIME } from '../env/arch.js';
 import type { Op } from '../mount/op.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
 import { C } from '../observe/counters.js';
@@ -16,7 +22,7 @@ import { repeat } from './context.js';
 import type { DataContext } from './data_context.js';
 import type { DeviceWrite } from './data_writer.js';
 import type { Exclusive } from './exclusive.js';
-import { BLOCK_BYTES } from './ext.js';
+import { BLOCK_BYTES, extEnd, newExt } from './ext.js';
 import type { Check } from './release.js';
 import type { Space } from './space.js';
 
@@ -29,7 +35,14 @@ interface Staged {
   stop: Stop | null;
 }
 
+/** Whether an unnamed file is the one through which an agent stages. It may use both reserves. */
+export function isStagingFile(uid: number, openFlags: number): boolean {
+  return uid === 0 && (openFlags & O_NOATIME) !== 0;
+}
+
 export class Stages {
+  private readonly e = newExt();
+
   constructor(private readonly d: DataContext, private readonly space: Space,
     private readonly exclusive: Exclusive) {}
 
@@ -74,6 +87,16 @@ export class Stages {
     }
   }
 
+  /** Whether all blocks of a range are offline. @throws Wait */
+  private isOffline(lock: LockPtr, ino: number, first: number, last: number): boolean {
+    const { e, d: { extents } } = this;
+    for (let at = first; at <= last; at = extEnd(e)) {
+      if (!extents.find(lock, ino, at, e) || e.start > at) return false;
+      if ((e.flags & SEF_OFFLINE) === 0) return false;
+    }
+    return true;
+  }
+
   /** One transaction with as many blocks as fit. `image` begins with block `first`. */
   private step(op: Op, ino: number, first: number, last: number, image: Uint8Array, check: Check):
   Staged {
@@ -84,9 +107,10 @@ export class Stages {
     const full = writer.room();
     if (full !== null) throw new Wait(full);
     map.prefetchWrite(lock, ino, first, last);
+    const isAllocating = !this.isOffline(lock, ino, first, last);
     hold.begin(op);
     hold.declareUpdate(inode, false);
-    hold.hold(op, true);
+    hold.hold(op, isAllocating);
 
     const offlineBefore = inode.offlineBlocks;
     const writes: DeviceWrite[] = [];
