@@ -49,6 +49,33 @@ interface StagedFile {
   extents(from: bigint): AsyncIterator<FileExtent, void>;
 }
 
+interface ReleasedFile {
+  extents(from: number): AsyncIterable<FileExtent>;
+  release(r: { dataVersion: bigint; offset: number; length: number }): Promise<void>;
+}
+
+/**
+ * Frees the blocks that STAGE or fallocate(2) has reserved inside an offline range. FIEMAP does not
+ * show them, and upstream's MOVE_BLOCKS leaks them when it replaces the extents.
+ *
+ * The caller must have the range's verified data, and move it in next. A writer changes the
+ * version, which RELEASE checks. So all that can come online between FIEMAP and RELEASE is the same
+ * data from another stager, and the move restores that.
+ * @throws EINVAL, as MOVE_BLOCKS would, unless the whole range is offline; ESTALE
+ */
+export async function unmapOffline(file: ReleasedFile, range: { offset: number; length: number },
+  dataVersion: bigint): Promise<void> {
+  const { offset } = range;
+  const length = Math.ceil(range.length / BLOCK_BYTES) * BLOCK_BYTES;
+  let at = BigInt(offset);
+  for await (const extent of file.extents(offset)) {
+    if (!extent.unknown || extent.offset > at) break;
+    at = extent.offset + extent.length;
+    if (at >= offset + length) return await file.release({ offset, length, dataVersion });
+  }
+  throw failure('MOVE_BLOCKS', errnoError('EINVAL'));
+}
+
 /** Stages consecutive pieces of one file. */
 export class Stager {
   /** Read at the first block of zeros, so data without one costs no extra call. */

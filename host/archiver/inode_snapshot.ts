@@ -129,6 +129,7 @@ export class InodeSnapshot implements Inode {
   sync(): Promise<void> { return this.refused(); }
   dropCache(): Promise<void> { return this.refused(); }
   extents(): Promise<Extent[]> { return this.refused(); }
+  punch(): Promise<void> { return this.refused(); }
   stage(): Promise<void> { return this.refused(); }
   entries(): AsyncIterable<DirEntry> { return this.refuse(); }
   [Symbol.asyncDispose](): Promise<void> { return Promise.resolve(); }

@@ -16,6 +16,7 @@ import type { Filesystem } from '../archive/filesystem.js';
 import { WAIT_OPS, openFilesystem } from '../archive/filesystem.js';
 import type { QuotaRule } from '../archive/quota.js';
 import { afterSeq } from '../archive/seq_index.js';
+import { unmapOffline } from '../archive/staging.js';
 import { dropCachedPages } from '../env/archive_io.js';
 import { realClock } from '../env/clock.js';
 import type { MountRoot } from '../env/os/mount_root.js';
@@ -31,7 +32,7 @@ import type {
   BatchCalls, DirEntry, Extent, Inode, InodeStat, Link, Position, PosixStat, Space, TempFile,
   Volume, VolumeStat, Waiter, WaiterErrno,
 } from './volume.js';
-import { BLOCK_BYTES, INO_MAX, MOUNT_GONE, ROOT_INO } from './volume.js';
+import { BLOCK_BYTES, INO_MAX, METADATA_FULL, MOUNT_GONE, ROOT_INO } from './volume.js';
 
 const NS_PER_SEC = 1_000_000_000n;
 /** Threads that are left for staging. */
@@ -170,7 +171,7 @@ export class MountedInode implements Inode {
       return true;
     } catch (e) {
       if (only !== undefined && isErrno(e, only === 'create' ? 'EEXIST' : 'ENODATA')) return false;
-      throw e;
+      throw isErrno(e, 'ENOSPC') ? errnoError('ENOSPC', METADATA_FULL) : e;
     }
   }
 
@@ -205,6 +206,10 @@ export class MountedInode implements Inode {
 
   release(offset: number, length: number, dataVersion: bigint): Promise<void> {
     return this.with('manage', (file) => file.release({ offset, length, dataVersion }));
+  }
+
+  punch(offset: number, length: number, dataVersion: bigint): Promise<void> {
+    return this.with('manage', (file) => file.punchOffline({ offset, length, dataVersion }));
   }
 
   stage(bytes: Uint8Array, offset: number, dataVersion: bigint): Promise<void> {
@@ -272,8 +277,12 @@ class MountedTempFile implements TempFile {
   stageInto(to: Inode, move: { from: number; offset: number; length: number }, stage: bigint):
   Promise<void> {
     assert(to instanceof MountedInode, 'blocks move within one volume');
-    return to.with('manage', (file) => file.moveFrom(this.file,
-      { fromOffset: move.from, toOffset: move.offset, length: move.length, stage }));
+    return to.with('manage', async (file) => {
+      // Only our mounts have that mode, and they free the replaced blocks themselves.
+      if (file.mode !== 'manage') await unmapOffline(file, move, stage);
+      await file.moveFrom(this.file,
+        { fromOffset: move.from, toOffset: move.offset, length: move.length, stage });
+    });
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

@@ -23,6 +23,9 @@ export const BLOCK_BYTES = 4096;
 /** The largest file whose data a batch call carries. */
 export const BATCH_DATA_BYTES_MAX = 64 << 10;
 
+export const METADATA_FULL = 'the metadata device is full: delete files, or grow it with '
+  + "'scoutfs resize-devices'";
+
 /** A position in the meta index, which orders inodes by `seq` and then by `ino`. */
 export interface Position {
   seq: bigint;
@@ -122,6 +125,8 @@ export interface Inode extends AsyncDisposable {
   extents(): Promise<Extent[]>;
   /** Offset and length are multiples of a block. @throws ESTALE for another version */
   release(offset: number, length: number, version: bigint): Promise<void>;
+  /** Turns offline blocks into holes. @throws EINVAL at an allocated block; EPERM; ESTALE */
+  punch(offset: number, length: number, version: bigint): Promise<void>;
   /** The bytes end at a block boundary or at EOF. @throws ESTALE for another version */
   stage(bytes: Uint8Array, offset: number, version: bigint): Promise<void>;
 

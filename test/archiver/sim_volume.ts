@@ -167,6 +167,19 @@ class SimInode implements Inode {
     });
   }
 
+  punch(offset: number, length: number, version: bigint): Promise<void> {
+    return this.call('punch', (node) => {
+      if (node.dataVersion !== version) throw errnoError('ESTALE');
+      if (node.retention) throw errnoError('EPERM');
+      const { mount } = this.volume;
+      const blocks = [...node.blocks].filter(([nr]) =>
+        nr * BLOCK_BYTES >= offset && nr * BLOCK_BYTES < offset + length);
+      if (blocks.some(([, { state }]) => state !== 'offline')) throw errnoError('EINVAL');
+      for (const [nr] of blocks) mount.dirty(this.ino).blocks.delete(nr);
+      mount.cluster.wakeWaiters();
+    });
+  }
+
   stage(bytes: Uint8Array, offset: number, version: bigint): Promise<void> {
     return this.call('stage', (node) => {
       const end = offset + bytes.length;
@@ -409,6 +422,8 @@ export class SimVolume implements Volume {
     for (const [nr, { bytes }] of node.blocks) {
       if (nrs.includes(nr)) node.blocks.set(nr, { bytes, state: 'offline' });
     }
+    if (countBlocks(node, 'online') > 0 || node.size === 0) return;
+    for (const nr of node.blocks.keys()) if (nr * BLOCK_BYTES >= node.size) node.blocks.delete(nr);
   }
 
   stageBlock(node: SimNode, nr: number, bytes: Buffer): void {
