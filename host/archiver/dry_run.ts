@@ -8,10 +8,10 @@ import { DEFAULT_TUNING } from './context.js';
 import { inspect } from './inspect.js';
 import type { Policy } from './policy.js';
 import { compileRules } from './policy.js';
+import { allocatedBytes } from './prealloc.js';
 import { nowMs } from '../observe/archive/stored.js';
 import { isFatal } from './stop.js';
 import type { Position, Space, Volume } from './volume.js';
-import { BLOCK_BYTES } from './volume.js';
 
 export interface Amount {
   files: number;
@@ -65,7 +65,9 @@ export async function dryRun({ volume, clock }: Effects, policy: Policy,
   const views = mapAhead(allInodes(volume), DEFAULT_TUNING.fileParallel, async ({ ino }) => {
     try {
       await using file = await volume.open(ino);
-      return file === null ? null : await inspect(judge, file);
+      if (file === null) return null;
+      const view = await inspect(judge, file);
+      return view && { ...view, bytes: await allocatedBytes(file, view.stat) };
     } catch (e) {
       if (isFatal(e)) throw e;
       result.unreadable++;
@@ -76,16 +78,16 @@ export async function dryRun({ volume, clock }: Effects, policy: Policy,
   for await (const view of views) {
     onProgress(++inodes);
     if (view === null) continue;
-    const { placement, stat: { size, onlineBlocks, dataVersion } } = view;
+    const { placement, bytes, stat: { size, dataVersion } } = view;
     for (const rule of placement.rules) add(result.rules[rule], size);
     if (size === 0 || placement.copies.length === 0) continue;
     for (const name of placement.copies) add(result.targets[name], size);
     if (view.record?.version !== dataVersion) add(result.copy, size);
-    if (!placement.release || onlineBlocks === 0) continue;
-    add(result.releasable, onlineBlocks * BLOCK_BYTES);
+    if (!placement.release || bytes === 0) continue;
+    add(result.releasable, bytes);
     const ageMs = nowMs(clock) - Number(view.posix.ctimeNs / 1_000_000n);
     if (ageMs >= (idleMs ?? Infinity) || (ageMs >= stayMs && result.release.bytes < excessBytes)) {
-      add(result.release, onlineBlocks * BLOCK_BYTES);
+      add(result.release, bytes);
     }
   }
   return result;

@@ -16,6 +16,7 @@ import { STAGE_REQUESTED } from './gateway.js';
 import { withOpen } from './inode_batch.js';
 import type { FileView, LedgerCache } from './inspect.js';
 import { inspect, markFailed, protectionOf } from './inspect.js';
+import { allocatedBytes, releasePreallocated } from './prealloc.js';
 import type { FileRecord, Segment } from './record.js';
 import { BUSY } from './record.js';
 import type { Objection } from './release_evidence.js';
@@ -70,9 +71,12 @@ async function wholeUnits(ctx: Context, stager: Stager, file: Inode, segment: Se
   return staged.get(file.ino)?.outcome === 'done' ? [segment] : [];
 }
 
-/** @returns the online segments, or null when the file differs from its record */
+/**
+ * @returns the online segments, and the extents unless one segment is the whole file; null when
+ * the file differs from its record
+ */
 async function checkedSegments(ctx: Context, stager: Stager, file: Inode, view: FileView,
-  filter: SegmentFilter | null): Promise<Segment[] | null> {
+  filter: SegmentFilter | null): Promise<{ segments: Segment[]; extents: Extent[] } | null> {
   const record = view.record as FileRecord;
   const isPlain = view.stat.offlineBlocks === 0 && record.segments[0]?.length === record.size &&
     filter === null;
@@ -86,14 +90,16 @@ async function checkedSegments(ctx: Context, stager: Stager, file: Inode, view: 
       online.push(unit);
     }
   }
-  return online;
+  return { segments: online, extents };
 }
 
 async function releaseOpen(ctx: Context, stager: Stager, file: Inode, evidence: Evidence,
   filter: SegmentFilter | null): Promise<ReleaseResult> {
   const view = await inspect(ctx, file);
   if (view === null) return { outcome: 'refused', reason: 'it is not a regular file with a name' };
-  if (view.stat.onlineBlocks === 0) return { outcome: 'released', bytes: 0 };
+  const bytesMax = filter === null ? await allocatedBytes(file, view.stat)
+    : view.stat.onlineBlocks * BLOCK_BYTES;
+  if (bytesMax === 0) return { outcome: 'released', bytes: 0 };
   // A mark moves the file in the index, so it must not be tried again at once.
   if (view.failure?.step === 'release') return { outcome: 'refused', reason: view.failure.reason };
   // The catalogue's cursor may have passed it without a line. Removing the mark moves it again.
@@ -107,11 +113,12 @@ async function releaseOpen(ctx: Context, stager: Stager, file: Inode, evidence: 
   // Asking for every segment at each step behind a reader would take quadratic time.
   const early = await evidence.check(view, filter === null ? record.segments : [], seq);
   if (early !== null) return early;
-  const segments = await checkedSegments(ctx, stager, file, view, filter);
-  if (segments === null) {
+  const checked = await checkedSegments(ctx, stager, file, view, filter);
+  if (checked === null) {
     await reportConflict(ctx, stager, file, record, 'release');
     return { outcome: 'refused', reason: DIFFERS };
   }
+  const { segments, extents } = checked;
   // This asks the targets again only if hashing has taken long.
   const late = await evidence.check(view, segments, seq);
   if (late !== null) return late;
@@ -120,7 +127,8 @@ async function releaseOpen(ctx: Context, stager: Stager, file: Inode, evidence: 
     await file.release(offset, roundUpToBlock(length), record.version);
     bytes += roundUpToBlock(length);
   }
-  bytes = Math.min(bytes, view.stat.onlineBlocks * BLOCK_BYTES);
+  if (filter === null) bytes += await releasePreallocated(file, record, extents);
+  bytes = Math.min(bytes, bytesMax);
   ctx.stats.counters.releasedFiles += filter === null ? Math.sign(bytes) : 0;
   ctx.stats.counters.releasedBytes += bytes;
   return { outcome: 'released', bytes };

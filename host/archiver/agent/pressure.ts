@@ -17,6 +17,7 @@ import { STAGE_REQUESTED } from '../gateway.js';
 import { inspect } from '../inspect.js';
 import { REPAIR } from '../ledger.js';
 import { spaceWaitMsOf } from '../policy.js';
+import { unwrittenBytes } from '../prealloc.js';
 import type { SpaceDemand, SpacePromise } from '../../observe/archive/space_protocol.js';
 import { ALL_SEQS, DEMAND, Leases, PROMISE, demandOf }
   from '../../observe/archive/space_protocol.js';
@@ -296,7 +297,9 @@ export class Pressure {
       await using file = await ctx.volume.open(at.ino);
       if (file?.posix.type !== 'file') return 0;
       const stat = await file.stat();
-      const view = stat.onlineBlocks === 0 ? null : await inspect(ctx, file, stat);
+      const { inside, pastEof } = await unwrittenBytes(file, stat.size);
+      const bytes = stat.onlineBlocks * BLOCK_BYTES + inside + pastEof;
+      const view = bytes === 0 ? null : await inspect(ctx, file, stat);
       if (view?.placement.release !== true || view.placement.copies.length === 0 ||
         (view.flags & STAGE_REQUESTED) !== 0n || stat.size === 0) return 0;
       const isCopied = view.record?.version === stat.dataVersion;
@@ -311,7 +314,7 @@ export class Pressure {
       const last = this.counted.get(at.ino);
       const isHot = last?.blocks === blocks && (last.isHot || last.dataSeq !== dataSeq);
       this.counted.set(at.ino, { dataSeq, blocks, isHot });
-      return isHot && !isCopied ? 0 : blocks * BLOCK_BYTES;
+      return isHot && !isCopied ? 0 : bytes;
     } catch (e) {
       // The copy cursor reports such a file.
       if (isFatal(e)) throw e;

@@ -16,28 +16,13 @@
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { InodeBatch } from '../inode_batch.js';
 import { InodeSnapshot } from '../inode_snapshot.js';
+import { unwrittenBytes } from '../prealloc.js';
 import type { Inode, InodeStat, Volume } from '../volume.js';
-import { BLOCK_BYTES, roundUpToBlock } from '../volume.js';
+import { BLOCK_BYTES } from '../volume.js';
 import { ACCOUNT_KINDS, CHARGE_LOG_PREFIX, CHARGE_PREFIX, chargeName } from './accounts.js';
 
 /** The default of data_prealloc_blocks. */
 const PREALLOC_BYTES = 8 << 20;
-
-async function unwrittenBytes(file: Inode, size: number):
-Promise<{ inside: number; pastEof: number }> {
-  if (file instanceof InodeSnapshot) {
-    return { inside: 0, pastEof: await file.preallocBlocks() * BLOCK_BYTES };
-  }
-  const end = roundUpToBlock(size);
-  let [inside, pastEof] = [0, 0];
-  for (const { offset, length, state } of await file.extents()) {
-    if (state !== 'unwritten') continue;
-    const insideBytes = Math.min(length, Math.max(0, end - offset));
-    inside += insideBytes;
-    pastEof += length - insideBytes;
-  }
-  return { inside, pastEof };
-}
 
 /**
  * Online and offline data count alike, so that release and staging change no xattr. Space from
