@@ -19,6 +19,7 @@ import { linksOf } from '../inode_snapshot.js';
 import type { FileView } from '../inspect.js';
 import { LedgerCache, inspect, markFailed, readFailure } from '../inspect.js';
 import { OpenFiles } from '../open_files.js';
+import { allocatedBytes } from '../prealloc.js';
 import { FAILED } from '../record.js';
 import { releaseFile, whyNotReleasable } from '../release.js';
 import { Evidence } from '../release_evidence.js';
@@ -192,7 +193,8 @@ export class CopyPass {
   /** Brings a file that the release cursor has passed in front of it again. */
   private async offer(file: Inode, view: FileView): Promise<void> {
     const { ctx, ledgers } = this;
-    if (view.stat.onlineBlocks === 0 || await whyNotReleasable(ctx, view, ledgers) !== null) return;
+    if (await allocatedBytes(file, view.stat) === 0 ||
+      await whyNotReleasable(ctx, view, ledgers) !== null) return;
     try {
       await file.touch();
     } catch (e) {

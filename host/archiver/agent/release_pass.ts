@@ -13,6 +13,7 @@ import { hex16 } from '../../util/text.js';
 import { isBusy, markBusy } from '../busy.js';
 import type { Context } from '../context.js';
 import { InodeBatch } from '../inode_batch.js';
+import { allocatedBytes } from '../prealloc.js';
 import { recordIds } from '../record.js';
 import { releaseFile } from '../release.js';
 import { Evidence } from '../release_evidence.js';
@@ -20,7 +21,6 @@ import type { Stager } from '../stage.js';
 import { countOf } from '../../observe/archive/stored.js';
 import { isFatal } from '../stop.js';
 import type { Position } from '../volume.js';
-import { BLOCK_BYTES } from '../volume.js';
 import { Cursor, endOf } from './cursor.js';
 import type { Pressure } from './pressure.js';
 import type { Roster } from './roster.js';
@@ -143,10 +143,11 @@ export class ReleasePass {
     try {
       return await inodes.use(at.ino, async (file) => {
         if (file.posix.type !== 'file' || file.posix.size === 0) return 0;
-        const { metaSeq, onlineBlocks, dataVersion } = await file.stat();
-        if (metaSeq > at.seq || onlineBlocks === 0) return 0;
+        const stat = await file.stat();
+        const bytes = stat.metaSeq > at.seq ? 0 : await allocatedBytes(file, stat);
+        if (bytes === 0) return 0;
         const ids = recordIds(await file.hiddenXattrNames());
-        return ids.some((id) => id.version === dataVersion) ? onlineBlocks * BLOCK_BYTES : 0;
+        return ids.some((id) => id.version === stat.dataVersion) ? bytes : 0;
       }) ?? 0;
     } catch (e) {
       // The copy cursor reports such a file.
