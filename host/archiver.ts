@@ -70,6 +70,7 @@ export { Stats } from './archiver/stats.js';
 export { StatusReader } from './archiver/status.js';
 export type { ArchiveStatus, TargetStatus } from './archiver/status.js';
 export { Stop, isFatal } from './archiver/stop.js';
+export type { TargetFile } from './archiver/target_files.js';
 export { PooledTarget } from './archiver/target_pool.js';
 export { openTarget } from './archiver/targets/open.js';
 export { isKey } from './archiver/targets/target.js';

@@ -22,6 +22,8 @@ import type { ArchiveId } from './state.js';
 import { NOT_INITIALIZED, State } from './state.js';
 import { Stats } from './stats.js';
 import { nowMs } from '../observe/archive/stored.js';
+import type { TargetFile } from './target_files.js';
+import { TargetFiles } from './target_files.js';
 import { TargetPool } from './target_pool.js';
 import type { Target } from './targets/target.js';
 import { Stop } from './stop.js';
@@ -77,6 +79,8 @@ export interface Effects {
   openTarget(spec: TargetSpec): Target;
   /** Required for compressed and encrypted targets. */
   codec?: CodecIo;
+  /** The files on the volume that the targets need on this host. */
+  targetFiles?: (policy: Policy) => Promise<TargetFile[]>;
   /** Identifies this process in `status`. */
   process: { host: string; pid: number };
   /** Counts towards `keep`. By default only the time within this process does. */
@@ -109,6 +113,7 @@ export class Context implements AsyncDisposable {
   readonly stop: Stop;
   /** How often this process is reading each inode; see `readRange`. */
   readonly reading = new Map<bigint, number>();
+  readonly targetFiles: TargetFiles = new TargetFiles(this);
   private ownedUntilMs = -Infinity;
 
   private constructor(readonly effects: Effects, readonly state: State,

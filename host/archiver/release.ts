@@ -38,6 +38,7 @@ export async function whyNotReleasable(ctx: Context, view: FileView, ledgers: Le
 Promise<string | null> {
   if (view.placement.copies.length === 0) return 'the policy makes no copy of it';
   if (!view.placement.release) return "its rule has 'release: never'";
+  if (await ctx.targetFiles.has(view.ino)) return 'a target needs it for staging';
   if ((view.flags & STAGE_REQUESTED) !== 0n) return 'a stage request is pending';
   if (view.record?.version !== view.stat.dataVersion) return 'it has no copy yet';
   const { unusable, lacking } = await protectionOf(ctx, view, ledgers);

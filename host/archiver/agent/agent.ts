@@ -472,6 +472,8 @@ Promise<void> {
       ctx.targets.all.map((target) => target.name).join(', ') || 'none'}${
       ctx.policy.quotas === true ? ', quotas on' : ''}`);
     stats.errors.clear();
+    // Only for its warnings, so that a path on hung storage delays no reader.
+    ctx.targetFiles.refresh().catch(() => undefined);
     await new Agent(ctx, roster, options).run().finally(forget);
     // A heartbeat that cannot be removed expires.
     if (stop.stopped as boolean) await roster.leave(ctx.state).catch(() => undefined);

@@ -4,7 +4,7 @@
 import * as fs from 'node:fs';
 import type { MountedVolume, Policy, PolicyFile, TargetSpec } from '../../archiver.js';
 import {
-  POLICY_BYTES_MAX, policyWarnings, readPolicy, unmaintainedLimits,
+  POLICY_BYTES_MAX, State, parsePolicy, policyWarnings, readPolicy, unmaintainedLimits,
 } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
 import { readSmallFile } from '../../env/archive_io.js';
@@ -12,6 +12,7 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { counted, printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
+import { targetPaths } from './target_paths.js';
 import { fsidAt, possibleMountsOf } from './volume_mounts.js';
 
 /** `-` is standard input. @throws with line and column */
@@ -26,14 +27,31 @@ export function readPolicyFile(path: string): PolicyFile {
   return readPolicy(bytes, printable(path));
 }
 
-/** @throws when an identity or a directory target is inside the volume, or two are the same */
+async function storedPolicy(volume: MountedVolume): Promise<Policy> {
+  await using state = await State.open(volume);
+  return parsePolicy(Buffer.from(await state.policyText()), 'the stored policy');
+}
+
+/**
+ * @returns warnings for those that the stored policy has already, so that it can still be changed
+ * @throws when a file that a target needs is inside the volume
+ */
+async function checkTargetFiles(policy: Policy, volume: MountedVolume, fsid: bigint):
+Promise<string[]> {
+  const warnings: string[] = [];
+  for (const { path, problem } of await targetPaths(policy)) {
+    if (await fsidAt(path) !== fsid) continue;
+    const stored = await storedPolicy(volume).then(targetPaths, () => []);
+    if (!stored.some((each) => each.problem === problem)) throw errnoError('EINVAL', problem);
+    warnings.push(problem);
+  }
+  return warnings;
+}
+
+/** @throws when a directory target is inside the volume, or two are the same */
 async function checkFolders(policy: Policy, fsid: bigint): Promise<void> {
   const seen = new Map<string, string>();
   for (const spec of policy.targets) {
-    if (spec.encrypt !== undefined && await fsidAt(spec.encrypt.identity) === fsid) {
-      throw errnoError('EINVAL', `target ${spec.name}: the identity ${
-        printable(spec.encrypt.identity)} would be lost with the volume: move it to other storage`);
-    }
     if (spec.kind !== 'folder') continue;
     if (await fsidAt(spec.folder) === fsid) {
       throw errnoError('EINVAL', `target ${spec.name}: ${printable(spec.folder)} is inside the `
@@ -51,7 +69,7 @@ async function checkFolders(policy: Policy, fsid: bigint): Promise<void> {
 }
 
 /**
- * Refuses directory targets that would not protect the volume, and prints warnings about likely
+ * Refuses targets that would not protect the volume, and prints warnings about likely
  * mistakes. It changes nothing.
  * @returns the warnings, for `--json`
  */
@@ -59,7 +77,8 @@ export async function checkPolicyFile(file: PolicyFile, volume: MountedVolume, i
 Promise<string[]> {
   const { fsid } = await volume.stat();
   await checkFolders(file.policy, fsid);
-  const warnings = await policyWarnings(file, volume, possibleMountsOf(fsid));
+  const warnings = [...await checkTargetFiles(file.policy, volume, fsid),
+    ...await policyWarnings(file, volume, possibleMountsOf(fsid))];
   const limits = await unmaintainedLimits(volume, file.policy);
   if (limits > 0) {
     warnings.push(`the volume has ${counted(limits, 'quota limit')}, but this policy does not `

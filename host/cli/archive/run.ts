@@ -20,6 +20,7 @@ const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;
 
 async function once(args: Args, io: CommandIo): Promise<number> {
   return withArchive(args, io, async (ctx) => {
+    await ctx.targetFiles.refresh();
     const { stats } = ctx;
     const c = stats.counters;
     const { undone } = await withProgress(io, (progress) => {

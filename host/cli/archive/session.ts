@@ -18,6 +18,7 @@ import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { PATH_OPTION, pathOf } from '../mounted.js';
 import type { Progress } from '../progress.js';
 import { startProgress } from '../progress.js';
+import { targetFilesOn } from './target_paths.js';
 
 /** Up to four batches are copied at a time, and transfers need descriptors too. */
 const DESCRIPTOR_SHARE = 5;
@@ -58,6 +59,7 @@ export function effectsOf(volume: MountedVolume, io: CommandIo, log = warningLog
     index: { scratch: realScratch },
     openTarget: (spec) => openTarget(spec, { clock, random, io: realTargetIo }),
     codec: realCodecIo,
+    targetFiles: (policy) => targetFilesOn(volume, policy),
   };
 }
 
