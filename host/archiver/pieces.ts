@@ -11,6 +11,7 @@ import type { Context } from './context.js';
 import type { Fetcher, Unfetched, Wanted } from './fetch.js';
 import { markBad } from './objects.js';
 import type { Segment } from './record.js';
+import { unlessNoSpace } from './stage_plan.js';
 import { roundUpToBlock } from './volume.js';
 
 /** A piece is at most this part of the data device, and of a segment of the default size. */
@@ -79,7 +80,7 @@ export class Pieces {
       // The stream ends without an error only if the segment's SHA-256 has matched.
       stream: async (_, read) => { pieces = await cut(segment, pieceBytes, read()); },
       blocksSlot: () => ctx.reading.has(ino),
-      badCopy: (id, copy, e) => markBad(ctx, id, copy, e),
+      badCopy: (id, copy, e) => markBad(ctx, id, copy, e).catch(unlessNoSpace),
     }, { urgent: true });
     const failure = unfetched.get(wanted);
     if (failure !== undefined) return failure;

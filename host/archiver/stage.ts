@@ -23,16 +23,17 @@ import { Pieces } from './pieces.js';
 import { ReleaseTurns } from './release_turns.js';
 import type { Need } from './stage_plan.js';
 import {
-  offlineBytesOf, planStage, stageFromMemory, stageFromStream, stageZeros,
+  isNoSpace, offlineBytesOf, planStage, stageFromMemory, stageFromStream, stageZeros, unlessNoSpace,
 } from './stage_plan.js';
 import { isFatal } from './stop.js';
 import type { Inode, Space } from './volume.js';
-import { BLOCK_BYTES } from './volume.js';
+import { BLOCK_BYTES, METADATA_FULL } from './volume.js';
 
 const SPACE_WANTED_MS = 30_000;
 
 export const TOO_LARGE = 'it is larger than the data device, so it can only be read piece by '
   + 'piece, through a read-only descriptor';
+export const DATA_FULL = 'the data device is full';
 /** Upstream's module stages only through a writable descriptor, which execve(2) excludes. */
 export const BEING_EXECUTED = 'it is being executed';
 
@@ -64,7 +65,8 @@ export class Stager {
   private reservedBytes = 0;
   /** The last measurement, and what had been staged by then. */
   private fill: { atMs: number; stagedBytes: number; space: Promise<Space> } | null = null;
-  private wanted = { bytes: 0, untilMs: 0 };
+  /** The largest segment that has found no room. The others repeat their attempts. */
+  private wanted = { ino: 0n, bytes: 0, untilMs: 0 };
 
   /** @param options `remembersLines`: the process releases files again that it has staged */
   constructor(private readonly ctx: Context,
@@ -102,7 +104,8 @@ export class Stager {
     }
     // Only now: a writer that waits for the file would block the change of its xattrs.
     const recovered = needs.filter((need) => need.isRecovered && results.get(need.ino) === DONE);
-    await this.ctx.mender.restoreRecords([...new Set(recovered.map((need) => need.ino))]);
+    await this.ctx.mender.restoreRecords([...new Set(recovered.map((need) => need.ino))])
+      .catch(unlessNoSpace);
     return results;
   }
 
@@ -122,6 +125,10 @@ export class Stager {
     for (const [need, { outcome, reason, waitsFor }] of unfetched) {
       results.set(need, { outcome, reason, ...waitsFor && { waitsFor } });
     }
+    const starved = needs.filter((need) => need.ino === this.wanted.ino);
+    const isServed = starved.length > 0 && starved.every((need) => results.get(need) === DONE);
+    // A demand that outlasted its stage would get the same data released again.
+    if (isServed && options.speculative !== true) this.wanted.untilMs = 0;
     return results;
   }
 
@@ -164,7 +171,7 @@ export class Stager {
     const planEach = (some: readonly bigint[]): Promise<void> =>
       forEachLimit(some, batch.parallel, async (ino) => {
         plans.set(ino, await batch.use(ino, (file) => this.planOne(file))
-          .catch((e: unknown) => this.volumeFailure(e, this.ctx.tuning.smallBytes)) ?? []);
+          .catch((e: unknown) => this.writeFailure(e, ino, this.ctx.tuning.smallBytes)) ?? []);
       });
     await planEach(inos);
     const unrecorded = inos.filter((ino) => plans.get(ino) === CATALOGUE_UNREAD);
@@ -214,7 +221,7 @@ export class Stager {
     return 1 - (freeBytes - counters.stagedBytes + stagedBytes) / totalBytes >= policy.release.high;
   }
 
-  private volumeFailure(e: unknown, bytes: number): StageResult {
+  private volumeFailure(e: unknown): StageResult {
     if (isFatal(e)) throw e;
     const { code, errno, message } = asScoutfsError(e);
     // Only a custom quota rule that also matches root can refuse a temporary file.
@@ -224,24 +231,39 @@ export class Stager {
     if (errno === 'ESTALE') return { outcome: 'retry', reason: 'the file was changed' };
     if (isBusy(e)) return { outcome: 'retry', reason: BUSY_TEXT };
     if (errno === 'ETXTBSY') return { outcome: 'retry', reason: BEING_EXECUTED };
-    return errno === 'ENOSPC' ? this.waitForSpace(bytes) : { outcome: 'error', reason: message };
+    if (errno === 'ENOSPC') return { outcome: 'retry', reason: METADATA_FULL };
+    return { outcome: 'error', reason: message };
   }
 
-  private waitForSpace(bytes: number): StageResult {
-    this.wanted = {
-      bytes: Math.max(bytes, this.wantedBytes),
-      untilMs: this.ctx.clock.monotonicMs() + SPACE_WANTED_MS,
-    };
-    return { outcome: 'retry', reason: 'the data device is full' };
+  /** As `volumeFailure`, but finds out which device an ENOSPC is about. */
+  private async writeFailure(e: unknown, ino: bigint, bytes: number): Promise<StageResult> {
+    const { volume } = this.ctx;
+    if (!isNoSpace(e)) return this.volumeFailure(e);
+    try {
+      // An empty file needs no data block.
+      if ((await volume.space()).freeBytes >= bytes) {
+        await (await volume.tempFile())[Symbol.asyncDispose]();
+      }
+    } catch (probeError) {
+      return this.volumeFailure(probeError);
+    }
+    return this.waitForSpace(ino, bytes);
+  }
+
+  private waitForSpace(ino: bigint, bytes: number): StageResult {
+    const untilMs = this.ctx.clock.monotonicMs() + SPACE_WANTED_MS;
+    if (bytes >= this.wantedBytes) this.wanted = { ino, bytes, untilMs };
+    return { outcome: 'retry', reason: DATA_FULL };
   }
 
   /** @returns why there is no room, or null */
-  private async checkSpace(bytes: number, options: StageOptions): Promise<StageResult | null> {
+  private async checkSpace(ino: bigint, bytes: number, options: StageOptions):
+  Promise<StageResult | null> {
     // A small urgent stage just tries: that is faster than querying the free space.
     if (options.urgent === true && bytes <= this.ctx.tuning.smallBytes) return null;
     const { totalBytes, freeBytes } = await this.ctx.volume.space();
     const left = freeBytes - this.reservedBytes - bytes;
-    if (options.speculative !== true) return left < 0 ? this.waitForSpace(bytes) : null;
+    if (options.speculative !== true) return left < 0 ? this.waitForSpace(ino, bytes) : null;
     return 1 - left / totalBytes < this.ctx.policy.release.high ? null
       : { outcome: 'retry', reason: 'the data device is above the high watermark' };
   }
@@ -259,7 +281,7 @@ export class Stager {
         results.set(need, DONE);
       } catch (e) {
         if (isReadError(e)) throw e;
-        results.set(need, this.volumeFailure(e, need.offlineBytes));
+        results.set(need, await this.writeFailure(e, need.ino, need.offlineBytes));
       }
     };
     return {
@@ -269,9 +291,9 @@ export class Stager {
       admit: (run, transfer) => this.admit(run, transfer, options, results),
       // A copy that is blocked on this file holds a slot, which may be the only one.
       blocksSlot: (need) => ctx.reading.has(need.ino),
-      badCopy: (id, copy, e) => markBad(ctx, id, copy, e),
+      badCopy: (id, copy, e) => markBad(ctx, id, copy, e).catch(unlessNoSpace),
       failed: (needs, e) => {
-        const result = this.volumeFailure(e, 0);
+        const result = this.volumeFailure(e);
         for (const need of needs) results.set(need, result);
       },
     };
@@ -285,7 +307,7 @@ export class Stager {
     const bytes = run.reduce((sum, need) => sum + need.offlineBytes, 0);
     while (this.inFlight.has(flight)) await this.inFlight.get(flight);
     const work = (async () => {
-      const refusal = await this.checkSpace(bytes, options);
+      const refusal = await this.checkSpace(first.ino, bytes, options);
       if (refusal !== null) {
         for (const need of run) results.set(need, refusal);
         return;

@@ -44,6 +44,15 @@ export interface Plan {
   zeros: Range[];
 }
 
+export function isNoSpace(e: unknown): boolean {
+  return asScoutfsError(e).errno === 'ENOSPC';
+}
+
+/** For an xattr change that staging can do without while the metadata device is full. */
+export function unlessNoSpace(e: unknown): void {
+  if (!isNoSpace(e)) throw e;
+}
+
 export function offlineBytesOf(needs: readonly Need[]): number {
   return needs.reduce((sum, need) => sum + need.offlineBytes, 0);
 }

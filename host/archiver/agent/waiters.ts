@@ -16,14 +16,14 @@ import { backoffMs, inBatches } from '../../util/async.js';
 import { Semaphore } from '../../util/semaphore.js';
 import type { Context } from '../context.js';
 import { MINUTE_MS } from '../context.js';
-import { markFailed } from '../inspect.js';
+import { describeFile, markFailed } from '../inspect.js';
 import { referenceName } from '../record.js';
 import type { StageResult, Stager } from '../stage.js';
 import { BEING_EXECUTED } from '../stage.js';
 import type { Need } from '../stage_plan.js';
 import { Stop, isFatal } from '../stop.js';
 import type { Waiter } from '../volume.js';
-import { roundUpToBlock } from '../volume.js';
+import { METADATA_FULL, roundUpToBlock } from '../volume.js';
 import { Streaming } from './streaming.js';
 
 /** Polling stays fast for this long after the last waiter. */
@@ -40,6 +40,8 @@ const THAW_RETRY_MAX_MS = 30_000;
 const RETRY_MAX_MS = 1000;
 /** An error of the volume that repeats this often fails the waiters. */
 const ERRORS_MAX = 5;
+/** In units of `tuning.pollMs`. Deletions and merges can end a lack of metadata space. */
+const METADATA_POLLS = 10;
 const PREFETCH_AFTER_WAITERS = 3;
 const PREFETCHES_MAX = 16;
 const PROGRAM_ATTEMPTS = 8;
@@ -278,10 +280,20 @@ export class WaiterService {
     }
     if (result?.outcome === 'retry' && ctx.reading.has(ino)) stager.releases.noteBlocked(ino);
     if (result?.outcome === 'retry' && result.reason === BEING_EXECUTED) await this.unblock(ino);
+    if (result?.outcome === 'retry' && result.reason === METADATA_FULL) await this.giveUp(wait);
     if (result?.outcome === 'error' && ++wait.errors < ERRORS_MAX) return;
     if (result?.outcome === 'lost' || result?.outcome === 'error') {
       await this.fail(ino, need, result.reason);
     }
+  }
+
+  /** Upstream's module cannot stage with low metadata space, and no release frees any. */
+  private async giveUp({ sinceMs, waiter: { ino } }: Wait): Promise<void> {
+    const { clock, log, stats, tuning, volume } = this.ctx;
+    if (clock.monotonicMs() - sinceMs < METADATA_POLLS * tuning.pollMs) return;
+    log.error(`cannot stage ${await describeFile(volume, ino)}: ${METADATA_FULL}`);
+    await volume.failWaiters(ino, 0, WHOLE_FILE, 'ENOSPC');
+    stats.counters.failedWaiters++;
   }
 
   /**
