@@ -8,7 +8,7 @@ export { runAgent, runOnce, whileServing } from './archiver/agent/agent.js';
 export { awaitLeases } from './archiver/agent/busy_pass.js';
 export { copyNow } from './archiver/agent/copy_pass.js';
 export { WaiterService } from './archiver/agent/waiters.js';
-export { BUSY_TEXT, isBusy, unmarkBusy } from './archiver/busy.js';
+export { BUSY_TEXT, isBusy } from './archiver/busy.js';
 export type { Chain } from './archiver/catalogue/chain.js';
 export { typeOf } from './archiver/catalogue/line.js';
 export { numberOfId } from './archiver/catalogue/part.js';
@@ -61,7 +61,7 @@ export {
 export type { PolicyFile } from './archiver/setup.js';
 export { Stager } from './archiver/stage.js';
 export {
-  STAGE_FILES_PARALLEL, offlineFiles, requestStage, stageByReading, stageDirectly, viewAsRoot,
+  STAGE_FILES_PARALLEL, StageJob, requestStage, stageByReading, stageDirectly, viewAsRoot,
 } from './archiver/stage_named.js';
 export type { NamedFile, OfflineFile, StageMethod } from './archiver/stage_named.js';
 export { NOT_INITIALIZED, STATE_DIR, STATE_FILE, State } from './archiver/state.js';

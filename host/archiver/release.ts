@@ -7,6 +7,7 @@
  *     them can bring it back (`release_evidence.ts`)
  *   - their SHA-256, computed now, equals that of the copy. The data version is not enough
  *     (`conflict.ts`).
+ * Blocks that hold no data are freed with them (`prealloc.ts`).
  */
 import { asScoutfsError } from '../observe/errors.js';
 import { BUSY_TEXT, isBusy } from './busy.js';

@@ -53,7 +53,7 @@ export function unlessNoSpace(e: unknown): void {
   if (!isNoSpace(e)) throw e;
 }
 
-export function offlineBytesOf(needs: readonly Need[]): number {
+export function offlineBytesOf(needs: readonly Pick<Need, 'offlineBytes'>[]): number {
   return needs.reduce((sum, need) => sum + need.offlineBytes, 0);
 }
 

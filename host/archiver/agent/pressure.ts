@@ -1,9 +1,10 @@
 /**
  * The agent's side of waiting for space (`../../observe/archive/space_protocol.ts`).
  *
- * Pressure begins when a writer on any mount, or a stager, waits for space, and lasts until the
- * data device is down to the low watermark. Meanwhile copy and release ignore `after` and `stay`.
- * Every condition of a safe release still applies.
+ * Pressure begins when a writer on any mount, or a stager, waits for space. Copy and release then
+ * ignore `after` and `stay`, and aim at the low watermark. Every condition of a safe release still
+ * applies. After a writer, pressure lasts until that watermark is reached. A stager's ends with its
+ * demand, or it would release what was just staged.
  *
  * Invariants
  *   - the promise is renewed by a loop that never waits for a target or a user's file
@@ -47,9 +48,20 @@ function reserveBytesOf(totalBytes: number, high: number): number {
     totalBytes * Math.min(RESERVE_SHARE, Math.max(RESERVE_SHARE / 4, (1 - high) / 2))));
 }
 
+/** The entries of one kind, by name. */
+export async function readLeases({ state: { agentsFile } }: Context, kind: string):
+Promise<Map<string, Uint8Array>> {
+  const values = new Map<string, Uint8Array>();
+  for (const name of await agentsFile.hiddenXattrNames()) {
+    const value = name.startsWith(kind) ? await agentsFile.getXattr(name) : null;
+    if (value !== null) values.set(name, value);
+  }
+  return values;
+}
+
 export class Pressure {
   isOn = false;
-  /** Files whose writers wait. They are about to change, and their inode lock is held. */
+  /** Files whose writers wait and hold their inode lock, or that `archive stage` needs online. */
   waitedFor: ReadonlySet<bigint> = new Set();
   /** Under pressure, the free space at which release stops. */
   goalBytes = 0;
@@ -58,6 +70,7 @@ export class Pressure {
   private rid = '';
   private space: Space = { totalBytes: 0, freeBytes: 0 };
   private demands: SpaceDemand[] = [];
+  private hadWriters = false;
   private exhaustedSeq = 0n;
   private progress = { atMs: 0, freedBytes: 0, copiedBytes: 0 };
   /** `failures` counts the polls that saw new errors, since a copy or release last succeeded. */
@@ -136,11 +149,7 @@ export class Pressure {
   /** Call it before a batch, to learn of the latest writers. */
   async readDemands(): Promise<void> {
     const { agentsFile } = this.ctx.state;
-    const values = new Map<string, Uint8Array>();
-    for (const name of await agentsFile.hiddenXattrNames()) {
-      const value = name.startsWith(DEMAND) ? await agentsFile.getXattr(name) : null;
-      if (value !== null) values.set(name, value);
-    }
+    const values = await readLeases(this.ctx, DEMAND);
     const live = this.leases.live(values);
     this.demands = [...live.values()];
     this.waitedFor = new Set(this.demands.flatMap((demand) => demand.inos));
@@ -194,7 +203,9 @@ export class Pressure {
     this.goalBytes = Math.max(totalBytes * (1 - ctx.policy.release.low),
       2 * this.reserveBytes + this.stageBytes);
     const isExhausted = this.exhaustedSeq > 0n || this.isStalled;
-    this.isOn = this.demands.length > 0 || (wasOn && freeBytes < this.goalBytes && !isExhausted);
+    this.hadWriters = (wasOn && this.hadWriters) || this.demands.some((d) => d.stageBytes === 0);
+    this.isOn = this.demands.length > 0 ||
+      (this.hadWriters && freeBytes < this.goalBytes && !isExhausted);
     const hasRested = nowMs - this.endedMs > MINUTE_MS;
     if (this.isOn) this.noteProgress(!wasOn && (hasRested || !isAiling(this.ctx)));
     if (this.isOn && !wasOn && hasRested) {

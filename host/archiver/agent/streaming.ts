@@ -22,8 +22,14 @@ import type { Need } from '../stage_plan.js';
 import { clip, offlineBytesOf } from '../stage_plan.js';
 import { isFatal } from '../stop.js';
 import type { Space, Waiter } from '../volume.js';
-import { roundUpToBlock } from '../volume.js';
+import { BLOCK_BYTES, roundUpToBlock } from '../volume.js';
 
+/**
+ * A user's `archive stage` can reach the agent only by reading. It reads at this offset of each
+ * segment, where no sequential reader blocks, to ask for room instead of streaming. Another reader
+ * that hits it merely starts to stream later.
+ */
+export const WHOLE_FILE_HINT_BYTES = 3 * BLOCK_BYTES;
 const SEGMENTS_AHEAD = 2;
 /** A segment above this part of the device is split: the previous one stays online too. */
 const SEGMENT_SHARE_MAX = 1 / 4;
@@ -84,7 +90,11 @@ export class Streaming {
     if (bytes <= space.freeBytes) return null;
     if (waiter.needsAll === true) return this.admitWriter(waiter.ino, needs);
     if (this.isRecent(this.writers.get(waiter.ino))) return null;
-    return this.stream(waiter, need, needs, space, waitedMs > PATIENCE_POLLS * ctx.tuning.pollMs);
+    const isImpatient = waitedMs > PATIENCE_POLLS * ctx.tuning.pollMs;
+    const wantsAll = waiter.offset === need.segment.offset + WHOLE_FILE_HINT_BYTES &&
+      (!isImpatient || need.offlineBytes <= space.freeBytes);
+    if (wantsAll && !await this.stager.exceedsDevice(waiter.ino, needs)) return null;
+    return this.stream(waiter, need, needs, space, isImpatient);
   }
 
   private async stream(waiter: Waiter, need: Need, needs: readonly Need[], space: Space,

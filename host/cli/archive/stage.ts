@@ -2,15 +2,15 @@
  * `scoutfs archive stage PATH...`: brings files back, in the order of their containers.
  *
  * Root fetches the data itself, so no agent is needed. Any other user reads one byte of each
- * offline extent, and the agent of this mount stages it. `--no-wait` leaves a request for the
+ * segment, and the agent of this mount stages it. `--no-wait` leaves a request for the
  * agents, as the S3 gateway does.
  */
 import {
-  InodeBatch, STAGE_FILES_PARALLEL, Stager, offlineFiles, openMountedVolume, requestStage,
+  BLOCK_BYTES, InodeBatch, STAGE_FILES_PARALLEL, StageJob, Stager, openMountedVolume, requestStage,
   stageByReading, stageDirectly, viewAsRoot,
 } from '../../archiver.js';
-import type { OfflineFile, StageMethod } from '../../archiver.js';
-import { forEachLimit, inBatches } from '../../util/async.js';
+import type { MountedVolume, NamedFile, OfflineFile, StageMethod } from '../../archiver.js';
+import { forEachLimit } from '../../util/async.js';
 import type { Args, CommandIo } from '../command.js';
 import { FileArguments } from './files.js';
 import { readAsUser } from './ls.js';
@@ -18,28 +18,22 @@ import {
   amountText, archiveCommand, isRoot, messageOf, showBytes, warningLog, withArchive, withProgress,
 } from './session.js';
 
-const BATCH_FILES = 10_000;
 /** Blocked reads occupy the thread pool. */
 const READS_PARALLEL = 3;
 const HINT_MS = 30_000;
 
-async function stageAll(args: Args, io: CommandIo, named: FileArguments, dev: bigint,
+async function stageAll(args: Args, io: CommandIo, named: FileArguments, volume: MountedVolume,
   method: StageMethod): Promise<number> {
-  const total = { files: 0, bytes: 0 };
-  let plannedBytes = 0;
-  await withProgress(io, (progress) => {
-    showBytes(progress, 'staging', method.fetchedBytes(), plannedBytes);
-  }, async () => {
-    for await (const batch of inBatches(named.files(dev), BATCH_FILES)) {
-      const files = await offlineFiles(batch, named, method);
-      plannedBytes += files.reduce((sum, file) => sum + file.offlineBytes, 0);
-      for (const { offlineBytes } of await method.stage(files)) {
-        total.files++;
-        total.bytes += offlineBytes;
-      }
-    }
-  });
-  io.out(`${args.flag('no-wait') ? 'requested' : 'staged'} ${amountText(total)}`);
+  const isRequest = args.flag('no-wait');
+  // The agents serve requests one after another, so the files need not fit together.
+  const job = new StageJob(named, method,
+    isRequest ? Infinity : Number((await volume.fs.stat()).totalDataBlocks) * BLOCK_BYTES);
+  const walk = (): AsyncIterable<NamedFile> => named.files(volume.root.dev);
+  await withProgress<unknown>(io, (progress) => {
+    showBytes(progress, 'staging', method.fetchedBytes(), job.plannedBytes);
+  }, () => (isRequest ? job.pass(walk()) : job.run(walk)));
+  const { total } = job;
+  io.out(`${isRequest ? 'requested' : 'staged'} ${amountText(total)}`);
   io.result({ ...total, ...named.result });
   return named.status;
 }
@@ -61,7 +55,7 @@ async function stageAsUser(args: Args, io: CommandIo, named: FileArguments): Pro
     hint.cancel();
     return staged;
   };
-  return await stageAll(args, io, named, volume.root.dev, { parallel: STAGE_FILES_PARALLEL, stage,
+  return await stageAll(args, io, named, volume, { parallel: STAGE_FILES_PARALLEL, stage,
     view: ({ path }) => readAsUser(path), fetchedBytes: () => doneBytes });
 }
 
@@ -75,10 +69,10 @@ export const stageCommand = archiveCommand({
     if (!isRoot() && !args.flag('no-wait')) return stageAsUser(args, io, named);
     return withArchive(args, io, (ctx, volume) => {
       const [stager, inodes] = [new Stager(ctx), new InodeBatch(ctx)];
-      return stageAll(args, io, named, volume.root.dev, {
+      return stageAll(args, io, named, volume, {
         parallel: inodes.parallel, view: (file) => viewAsRoot(inodes, file),
-        stage: (files) => (args.flag('no-wait')
-          ? requestStage(ctx, files, named) : stageDirectly(ctx, stager, files, named)),
+        stage: (files, job) => (args.flag('no-wait')
+          ? requestStage(ctx, files, named) : stageDirectly(ctx, stager, files, job)),
         fetchedBytes: () => ctx.stats.fetchedBytes,
       });
     }, { path: named.volumePath });

@@ -3,7 +3,7 @@
  * They reach every mount without a network message, and other programs ignore them.
  *
  *   arc.promise.RID   an agent keeps a reserve for staging, and frees space on demand
- *   arc.demand.ID     writers of a mount, or the stager of an agent, wait for space
+ *   arc.demand.ID     writers of a mount, or a stager, wait for space
  *
  * Both are leases: an entry that its owner does not renew expires. Both are advisory, so a
  * malformed entry is skipped, and no guarantee about data rests on them.
@@ -40,7 +40,7 @@ export interface SpacePromise extends Lease {
 export interface SpaceDemand extends Lease {
   /** The data that filled the device was written up to this sequence number. */
   seq: bigint;
-  /** The files whose writers wait. */
+  /** The files whose writers wait, or that `archive stage` needs. They are not released. */
   inos: bigint[];
   /** Free space that staging waits for. */
   stageBytes: number;

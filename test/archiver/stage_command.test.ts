@@ -1,0 +1,115 @@
+/** `archive stage` makes room, always ends, and succeeds only if all its files are online. */
+import t from 'tap';
+import { WHOLE_FILE_HINT_BYTES } from '../../host/archiver/agent/streaming.js';
+import { MINUTE_MS } from '../../host/archiver/context.js';
+import { InodeBatch } from '../../host/archiver/inode_batch.js';
+import { Stager } from '../../host/archiver/stage.js';
+import type { NamedFile } from '../../host/archiver/stage_named.js';
+import { StageJob, stageDirectly, viewAsRoot } from '../../host/archiver/stage_named.js';
+import { ON_DEMAND, Scene, bytesOf } from './scene.js';
+import { release } from './scene_steps.js';
+
+const FILE_BYTES = 32 << 10;
+const DEVICE_FILES = 20;
+const POLICY = `${ON_DEMAND}targets: {near: {folder: /n}}
+rules: [{match: "pin*", copies: [near], release: never}, {copies: [near]}]`;
+
+function namesOf(prefix: string, count: number): string[] {
+  return Array.from({ length: count }, (_, i) => `${prefix}${i}`);
+}
+
+async function start(offline: string[], online: string[], bytes = FILE_BYTES): Promise<Scene> {
+  const s = await Scene.start(POLICY);
+  for (const name of offline) await s.mount.write(name, bytesOf(name, bytes));
+  for (const name of online) await s.mount.write(name, bytesOf(name, FILE_BYTES));
+  await s.once();
+  for (const name of offline) await release(s, name);
+  s.cluster.commitAll();
+  s.cluster.capacityBytes = DEVICE_FILES * FILE_BYTES;
+  return s;
+}
+
+/** @returns the distinct reasons of the failures */
+function stageAll(s: Scene, names: string[], beforePass?: () => void): Promise<string[]> {
+  async function* walk(): AsyncGenerator<NamedFile> {
+    beforePass?.();
+    for (const name of names) {
+      const { ino, size } = s.mount.find(name);
+      yield { path: Buffer.from(name), ino, size, nlink: 1, argument: 0 };
+    }
+  }
+  return s.with(async (ctx) => {
+    const [stager, inodes, reasons] = [new Stager(ctx), new InodeBatch(ctx), new Set<string>()];
+    const named = { failed: 0, fail(_: Buffer, why: string) { this.failed = reasons.add(why).size; } };
+    await new StageJob(named, { parallel: 8, view: (file) => viewAsRoot(inodes, file),
+      stage: (files, job) => stageDirectly(ctx, stager, files, job), fetchedBytes: () => 0,
+    }, s.cluster.capacityBytes).run(walk);
+    return [...reasons];
+  });
+}
+
+for (const agents of [0, 1, 2]) {
+  const withAgents = async (s: Scene): Promise<Scene> => {
+    for (let i = 0; i < agents; i++) s.agent(s.cluster.mount());
+    await s.clock.advance(MINUTE_MS);
+    return s;
+  };
+
+  void t.test(`${agents} agents: other files make room`, async (t) => {
+    for (const [count, bytes] of [[8, FILE_BYTES], [16, FILE_BYTES], [1, 14 * FILE_BYTES]] as const) {
+      const [project, oldest] = [namesOf('p', count), namesOf('a', 2)];
+      const s = await withAgents(await start(project, [...oldest, ...namesOf('r', 13)], bytes));
+      t.strictSame(await stageAll(s, [...project, ...oldest, ...project]), []);
+      await s.clock.advance(MINUTE_MS);
+      t.strictSame(s.offline(...project, ...oldest), [], 'and the files stay online');
+    }
+  });
+
+  void t.test(`${agents} agents: too little can be released`, async (t) => {
+    for (const [count, bytes] of [[10, FILE_BYTES], [1, 10 * FILE_BYTES]] as const) {
+      const project = namesOf('p', count);
+      const s = await withAgents(await start(project, [...namesOf('pin', 14), 'r'], bytes));
+      t.match(await stageAll(s, project), [/no more files can be released/]);
+    }
+  });
+}
+
+void t.test('a killed agent is not waited for', async (t) => {
+  const project = namesOf('p', 10);
+  const s = await start(project, namesOf('r', 14));
+  const agent = s.agent();
+  await s.clock.advance(MINUTE_MS);
+  agent.kill();
+  t.strictSame([await stageAll(s, project), s.offline(...project)], [[], []]);
+});
+
+void t.test('files that exceed the device together displace nothing', async (t) => {
+  const project = namesOf('p', DEVICE_FILES + 1);
+  const s = await start(project, ['r']);
+  t.match(await stageAll(s, project), [/but the data device has/]);
+  t.strictSame(s.offline('r'), []);
+});
+
+void t.test('a file that is released meanwhile is staged again, or reported', async (t) => {
+  for (const releases of [2, Infinity]) {
+    const s = await start(['a', 'b'], []);
+    let passes = 0;
+    const reasons = await stageAll(s, ['a', 'b'], () => {
+      if (passes++ < releases) s.mount.volume().releaseRange(s.mount.find('a'), 0, FILE_BYTES);
+    });
+    if (releases === Infinity) t.match(reasons, [/released again/]);
+    else t.strictSame([reasons, s.offline('a', 'b')], [[], []]);
+  }
+});
+
+void t.test("a user's reads get room for a file that would otherwise stream", async (t) => {
+  for (const prefix of ['r', 'pin']) {
+    const s = await start(['a'], namesOf(prefix, 12), 14 * FILE_BYTES);
+    s.agent();
+    for (let segment = 0; segment < 7; segment++) {
+      const offset = segment * 2 * FILE_BYTES + WHOLE_FILE_HINT_BYTES;
+      await s.clock.until(s.mount.read('a', offset, 1), 10 * MINUTE_MS);
+    }
+    t.strictSame(s.offline('a'), prefix === 'r' ? [] : ['a'], 'and they end without room too');
+  }
+});
