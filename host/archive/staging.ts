@@ -71,9 +71,10 @@ export async function unmapOffline(file: ReleasedFile, range: { offset: number; 
   for await (const extent of file.extents(offset)) {
     if (!extent.unknown || extent.offset > at) break;
     at = extent.offset + extent.length;
-    if (at >= offset + length) return await file.release({ offset, length, dataVersion });
+    if (at >= offset + length) break;
   }
-  throw failure('MOVE_BLOCKS', errnoError('EINVAL'));
+  if (at < offset + length) throw failure('MOVE_BLOCKS', errnoError('EINVAL'));
+  await file.release({ offset, length, dataVersion });
 }
 
 /** Stages consecutive pieces of one file. */

@@ -56,7 +56,7 @@ export class StageRoom {
     const { clock, state, tuning, volume } = this.ctx;
     let [renewMs, giveUpMs, reason] = [-Infinity, Infinity, NO_ROOM];
     try {
-      for (;; await clock.sleep(tuning.pollMs / CHECKS_PER_POLL)) {
+      for (;;) {
         const { freeBytes } = await volume.space();
         if (freeBytes >= neededBytes) return null;
         if (clock.monotonicMs() >= renewMs) {
@@ -71,6 +71,7 @@ export class StageRoom {
         } else if (clock.monotonicMs() >= giveUpMs) {
           return reason;
         }
+        await clock.sleep(tuning.pollMs / CHECKS_PER_POLL);
       }
     } finally {
       await state.agentsFile.removeXattr(this.demandName).catch(unlessNoSpace);

@@ -27,10 +27,10 @@ export interface Loss {
 
 export class SafetyRig extends ArchiveRig {
   /** A mounted volume without an archive. */
-  static async mounted(t: Test): Promise<SafetyRig> {
+  static async mounted(t: Test, metaBytes = META_BYTES, dataBytes?: number): Promise<SafetyRig> {
     const rig = new SafetyRig('safety');
     t.teardown(() => { rig.end(); });
-    await rig.mkfs(META_BYTES);
+    await rig.mkfs(metaBytes, dataBytes);
     rig.mount();
     return rig;
   }

@@ -1,15 +1,17 @@
 /** Staging under races and errors: a reader gets the right bytes, waits, or gets an error. */
+import { Readable } from 'node:stream';
 import t from 'tap';
+import { unmapOffline } from '../../host/archive/staging.js';
 import { whileServing } from '../../host/archiver/agent/agent.js';
 import { WaiterService } from '../../host/archiver/agent/waiters.js';
 import { Context, MINUTE_MS } from '../../host/archiver/context.js';
 import { releaseFile } from '../../host/archiver/release.js';
 import { Evidence } from '../../host/archiver/release_evidence.js';
 import { Stager } from '../../host/archiver/stage.js';
-import { errnoError } from '../../host/observe/errors.js';
+import { asScoutfsError, errnoError } from '../../host/observe/errors.js';
 import { errnoOf } from '../lib/server.js';
 import { KEYS } from './codec_rig.js';
-import { AT_ONCE, FLAGS, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
+import { AT_ONCE, FLAGS, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import {
   archived, failing, firstLedger, patched, release, stage, startAgent,
 } from './scene_steps.js';
@@ -180,4 +182,47 @@ void t.test('a cold copy is not thawed without its key', async (t) => {
   s.secrets.set('/id', KEYS[1].identity);
   t.equal(await stage(s, 'a'), 'retry');
   t.strictSame(s.containers(s.far).map((key) => s.far.objects.get(key)?.state), ['cold']);
+});
+
+void t.test('a mount that cannot stage with low metadata space names that device', async (t) => {
+  for (const size of [5000, LARGE]) {
+    const s = await archived(ONE + AT_ONCE, size);
+    const volume = s.mount.volume();
+    let endMs = Infinity;
+    volume.onStep = (op) => {
+      const allocates = /^(stage|create|write temp|setxattr|removexattr)/.test(op);
+      if (allocates && s.clock.monotonicMs() < endMs) throw errnoError('ENOSPC');
+    };
+    const { ino } = s.mount.find('a');
+    t.match((await s.with((ctx) => new Stager(ctx).stageFiles([ino]), volume)).get(ino),
+      { reason: /^the metadata device is full/ });
+    startAgent(s, volume);
+    t.equal(await errnoOf(s.read('a')), 'ENOSPC');
+    await s.clock.advance(MINUTE_MS);
+    endMs = s.clock.monotonicMs() + 5000;
+    t.ok((await s.read('a')).equals(bytesOf('a', size)), 'a short shortage fails no reader');
+  }
+});
+
+void t.test('staging fails over from a bad copy that cannot be marked', async (t) => {
+  const s = await archived(TWO + AT_ONCE);
+  s.corrupt(s.near, 'a');
+  const volume = s.mount.volume();
+  volume.onStep = (op) => { if (op.startsWith('setxattr')) throw errnoError('ENOSPC'); };
+  t.equal(await stage(s, 'a', volume), 'done');
+});
+
+void t.test("the release before upstream's MOVE_BLOCKS takes only offline ranges", async (t) => {
+  /** @param layout a block each: offline, online or a hole */
+  const released = async (layout: string): Promise<unknown> => {
+    let result: unknown = null;
+    const extents = layout.split('').flatMap((kind, nr) => (kind === ' ' ? []
+      : { offset: BigInt(nr * 4096), length: 4096n, unknown: kind === '-' }));
+    await unmapOffline({ extents: () => Readable.from(extents),
+      release: async (range) => { result = range; } }, { offset: 0, length: 9000 }, 7n)
+      .catch((e: unknown) => { result ??= asScoutfsError(e).errno; });
+    return result;
+  };
+  t.strictSame(await released('---#'), { offset: 0, length: 3 * 4096, dataVersion: 7n });
+  for (const layout of ['#--', '--#', '- -', '--']) t.equal(await released(layout), 'EINVAL');
 });

@@ -20,7 +20,22 @@ async function fiemap(fd: number, arg: Uint8Array): Promise<number> {
   return result;
 }
 
+/** The last RELEASE of each descriptor. */
+const released = new Map<number, { offset: bigint; length: bigint }>();
+
+/** The module leaks the blocks that are preallocated in a range that was not released first. */
+function checkMove(fd: number, arg: Uint8Array): void {
+  const { toOff, len } = IOCTLS.MOVE_BLOCKS.arg.decode(arg);
+  const range = released.get(fd);
+  released.delete(fd);
+  if (range?.offset !== toOff || range.length < len) {
+    process.stderr.write('module error MOVE_BLOCKS can leak preallocated blocks\n');
+  }
+}
+
 realSyscalls.ioctl = (fd, cmd, arg, memory) => {
+  if (cmd === IOCTLS.RELEASE.cmd) released.set(fd, IOCTLS.RELEASE.arg.decode(arg));
+  if (cmd === IOCTLS.MOVE_BLOCKS.cmd) checkMove(fd, arg);
   if (((cmd >>> 8) & 0xff) === MAGIC_EXTENSION) return Promise.reject(errnoError('ENOTTY'));
   if (cmd === IOCTLS.FIEMAP.cmd) return fiemap(fd, arg);
   const isOurIndex = cmd === IOCTLS.WALK_INODES.cmd &&

@@ -52,13 +52,19 @@ t.test('only moved files get the copies of their new rule', OPTIONS, async (t) =
   });
 });
 
-t.test('a folder target on the same volume is refused', OPTIONS, async (t) => {
+t.test('a folder, keys file or program on the same volume is refused', OPTIONS, async (t) => {
   const [rig, other] = [await SafetyRig.mounted(t), await SafetyRig.mounted(t)];
   const refused = (folder: string, ...command: string[]): void => {
     fs.writeFileSync(rig.policy, `targets: {near: {folder: "${folder}"}}`);
     const { status, err } = rig.archive(...command, rig.policy);
     t.strictSame([status, err.includes(`${folder} is inside the volume`)], [1, true],
       `${command.join(' ')}: ${folder.replace(rig.dir, '')}`);
+  };
+  const refusedFile = (path: string, command: string, key: string): void => {
+    const s3 = key === 'keys' ? 's3: "http://127.0.0.1:1/bucket", region: x, ' : '';
+    fs.writeFileSync(rig.policy, `targets: {far: {${s3}${key}: "${rig.path(path)}"}}`);
+    t.match(rig.archive(command, rig.policy),
+      { status: 1, err: `${rig.path(path)} would be lost with the volume` }, `${key}: ${path}`);
   };
   withSecondMount(rig, rig, (second) => {
     refused(`${second}/copies`, 'rebuild');
@@ -69,6 +75,8 @@ t.test('a folder target on the same volume is refused', OPTIONS, async (t) => {
         'link/copies', 'dangling']) {
         refused(rig.path(folder), 'init');
       }
+      refusedFile('bound/keys', 'init', 'keys');
+      refusedFile('link/program', 'init', 'command');
     } finally {
       sh('umount -i bound', rig.dir);
     }
@@ -76,6 +84,7 @@ t.test('a folder target on the same volume is refused', OPTIONS, async (t) => {
     rig.mustArchive('init', rig.policyOf(['near']));
     refused(`${second}/copies`, 'policy');
     refused(`${second}/copies`, 'policy', '--dry-run');
+    refusedFile('second/keys', 'policy', 'keys');
   });
   // Like a mount of the kernel module, this one has no record in the command's run directory.
   const container = new Rig('container');

@@ -3,6 +3,7 @@
  * and control files (`upstream_cli.ts`).
  */
 import { spawn, spawnSync } from 'node:child_process';
+import { once } from 'node:events';
 import * as fs from 'node:fs';
 import { fileURLToPath } from 'node:url';
 import t from 'tap';
@@ -47,6 +48,7 @@ void t.test("upstream's module", { skip: skipWithoutFuse(), timeout: TIMEOUT_MS 
   t.match(archive('release', 'program'), { status: 1, stderr: /being executed/ });
   running.kill('SIGKILL');
   t.strictSame(rig.problems(), [], 'no file has a failure mark');
-  t.strictSame(log.match(/.* (error|warn) .*/g), null);
   agent.kill('SIGKILL');
+  await once(agent, 'close');
+  t.strictSame(log.match(/.* (error|warn) .*/g), null);
 });

@@ -1,0 +1,65 @@
+/** A released file occupies no space, wherever it had preallocated blocks, and reads as before. */
+import t from 'tap';
+import { AT_ONCE, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
+import { release, stage } from './scene_steps.js';
+
+const SIZE = 1_000_001;
+/** The offsets of the data in a preallocated file. */
+const LAYOUTS = { start: [0], 'two places': [200_000, 800_000], dense: [0, 135_168], none: [] };
+
+async function preallocated(policy: string, offsets: readonly number[]): Promise<[Scene, Buffer]> {
+  const s = await Scene.start(policy);
+  s.mount.create('a', 0o100644);
+  s.mount.growByFallocate('a', SIZE);
+  for (const offset of offsets) await s.mount.write('a', bytesOf('a'), offset);
+  return [s, await s.read('a')];
+}
+
+function usedBytes(s: Scene): number {
+  s.cluster.commitAll();
+  return s.cluster.usedBytes();
+}
+
+for (const [name, offsets] of Object.entries(LAYOUTS)) {
+  void t.test(`data: ${name}`, async (t) => {
+    for (const hasBatchCalls of [true, false]) {
+      const [s, contents] = await preallocated(ONE + AT_ONCE, offsets);
+      const volume = s.mount.volume();
+      if (!hasBatchCalls) volume.batch = null;
+      t.strictSame(await s.once(volume), []);
+      t.equal(usedBytes(s), 0);
+      t.equal(await stage(s, 'a'), 'done');
+      t.ok((await s.read('a')).equals(contents));
+      t.ok(usedBytes(s) < SIZE / 4, 'staging does not write the zeros');
+    }
+  });
+}
+
+void t.test('under retention the zeros are staged, and released again', async (t) => {
+  const [s, contents] = await preallocated(ONE + AT_ONCE, [0]);
+  s.mount.find('a').retention = true;
+  for (let round = 0; round < 2; round++) {
+    await s.once();
+    t.equal(usedBytes(s), 0);
+    await stage(s, 'a');
+    t.ok((await s.read('a')).equals(contents));
+  }
+});
+
+void t.test('blocks past the EOF of an offline file', async (t) => {
+  const [s] = await preallocated(ONE + AT_ONCE, [0]);
+  await s.once();
+  s.mount.dirty(s.mount.find('a').ino).blocks
+    .set(1000, { bytes: Buffer.alloc(4096), state: 'unwritten' });
+  await s.once();
+  t.equal(usedBytes(s), 0);
+});
+
+void t.test('a write into the preallocated range during the release survives', async (t) => {
+  const [s] = await preallocated(ONE + ON_DEMAND, []);
+  await s.once();
+  const volume = s.mount.volume();
+  volume.onStep = async (op) => { if (op === 'release') await s.write('a'); };
+  t.match(await release(s, 'a', volume), { outcome: 'refused', reason: /changed/ });
+  t.ok((await s.read('a')).includes(bytesOf('a')));
+});
