@@ -8,7 +8,7 @@ export { runAgent, runOnce, whileServing } from './archiver/agent/agent.js';
 export { awaitLeases } from './archiver/agent/busy_pass.js';
 export { copyNow } from './archiver/agent/copy_pass.js';
 export { WaiterService } from './archiver/agent/waiters.js';
-export { BUSY_TEXT, isBusy, unmarkBusy } from './archiver/busy.js';
+export { BUSY_TEXT, isBusy } from './archiver/busy.js';
 export type { Chain } from './archiver/catalogue/chain.js';
 export { typeOf } from './archiver/catalogue/line.js';
 export { numberOfId } from './archiver/catalogue/part.js';
@@ -41,8 +41,7 @@ export type { Maxima, QuotaFigures, SortKey } from './archiver/quota/limits.js';
 export { BACKLOG_INODES, accountingState, unmaintainedLimits } from './archiver/quota/status.js';
 export type { Accounting } from './archiver/quota/status.js';
 export { CONFLICT, FAILED, readConflict, readRecords, recordFor } from './archiver/record.js';
-export { releaseFile } from './archiver/release.js';
-export { Evidence } from './archiver/release_evidence.js';
+export { releaseNow } from './archiver/release_now.js';
 export { keptRecord, readArchived, resolveConflict } from './archiver/resolve.js';
 export type { Side } from './archiver/resolve.js';
 export { Directory, isDirectory, unless } from './archiver/restore/directory.js';
@@ -62,7 +61,7 @@ export {
 export type { PolicyFile } from './archiver/setup.js';
 export { Stager } from './archiver/stage.js';
 export {
-  STAGE_FILES_PARALLEL, offlineFiles, requestStage, stageByReading, stageDirectly, viewAsRoot,
+  STAGE_FILES_PARALLEL, StageJob, requestStage, stageByReading, stageDirectly, viewAsRoot,
 } from './archiver/stage_named.js';
 export type { NamedFile, OfflineFile, StageMethod } from './archiver/stage_named.js';
 export { NOT_INITIALIZED, STATE_DIR, STATE_FILE, State } from './archiver/state.js';
@@ -70,6 +69,7 @@ export { Stats } from './archiver/stats.js';
 export { StatusReader } from './archiver/status.js';
 export type { ArchiveStatus, TargetStatus } from './archiver/status.js';
 export { Stop, isFatal } from './archiver/stop.js';
+export type { TargetFile } from './archiver/target_files.js';
 export { PooledTarget } from './archiver/target_pool.js';
 export { openTarget } from './archiver/targets/open.js';
 export { isKey } from './archiver/targets/target.js';

@@ -11,6 +11,7 @@ import { XATTR_CREATE, XATTR_REPLACE } from '../env/os/file_calls.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { namesOf } from './inode_snapshot.js';
 import type { DirEntry, Inode, InodeStat, InodeState, PosixStat } from './volume.js';
+import { METADATA_FULL } from './volume.js';
 
 const DT_REG = 8;
 const XATTR_FLAGS = { create: XATTR_CREATE, replace: XATTR_REPLACE } as const;
@@ -38,7 +39,7 @@ export async function changeXattrByNumber(calls: ByNumber, ino: bigint, name: st
     if (errno === 'EEXIST' || errno === 'ENODATA') return false;
     // Not a hidden name; an unlinked file; a value that the daemon cannot read from this process.
     if (errno === 'EINVAL' || errno === 'ENOENT' || errno === 'EFAULT') return null;
-    throw e;
+    throw errno === 'ENOSPC' ? errnoError(errno, METADATA_FULL) : e;
   }
 }
 
@@ -95,6 +96,7 @@ export class MountedDirectory implements Inode {
   dropCache(): Promise<never> { return this.refuse(); }
   extents(): Promise<never> { return this.refuse(); }
   release(): Promise<never> { return this.refuse(); }
+  punch(): Promise<never> { return this.refuse(); }
   stage(): Promise<never> { return this.refuse(); }
   readlink(): Promise<never> { return this.refuse(); }
   [Symbol.asyncDispose](): Promise<void> { return Promise.resolve(); }

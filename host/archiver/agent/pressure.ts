@@ -1,9 +1,10 @@
 /**
  * The agent's side of waiting for space (`../../observe/archive/space_protocol.ts`).
  *
- * Pressure begins when a writer on any mount, or a stager, waits for space, and lasts until the
- * data device is down to the low watermark. Meanwhile copy and release ignore `after` and `stay`.
- * Every condition of a safe release still applies.
+ * Pressure begins when a writer on any mount, or a stager, waits for space. Copy and release then
+ * ignore `after` and `stay`, and aim at the low watermark. Every condition of a safe release still
+ * applies. After a writer, pressure lasts until that watermark is reached. A stager's ends with its
+ * demand, or it would release what was just staged.
  *
  * Invariants
  *   - the promise is renewed by a loop that never waits for a target or a user's file
@@ -17,6 +18,7 @@ import { STAGE_REQUESTED } from '../gateway.js';
 import { inspect } from '../inspect.js';
 import { REPAIR } from '../ledger.js';
 import { spaceWaitMsOf } from '../policy.js';
+import { unwrittenBytes } from '../prealloc.js';
 import type { SpaceDemand, SpacePromise } from '../../observe/archive/space_protocol.js';
 import { ALL_SEQS, DEMAND, Leases, PROMISE, demandOf }
   from '../../observe/archive/space_protocol.js';
@@ -48,9 +50,20 @@ function reserveBytesOf(totalBytes: number, high: number): number {
     totalBytes * Math.min(RESERVE_SHARE, Math.max(RESERVE_SHARE / 4, (1 - high) / 2))));
 }
 
+/** The entries of one kind, by name. */
+export async function readLeases({ state: { agentsFile } }: Context, kind: string):
+Promise<Map<string, Uint8Array>> {
+  const values = new Map<string, Uint8Array>();
+  for (const name of await agentsFile.hiddenXattrNames()) {
+    const value = name.startsWith(kind) ? await agentsFile.getXattr(name) : null;
+    if (value !== null) values.set(name, value);
+  }
+  return values;
+}
+
 export class Pressure {
   isOn = false;
-  /** Files whose writers wait. They are about to change, and their inode lock is held. */
+  /** Files whose writers wait and hold their inode lock, or that `archive stage` needs online. */
   waitedFor: ReadonlySet<bigint> = new Set();
   /** Under pressure, the free space at which release stops. */
   goalBytes = 0;
@@ -59,6 +72,7 @@ export class Pressure {
   private rid = '';
   private space: Space = { totalBytes: 0, freeBytes: 0 };
   private demands: SpaceDemand[] = [];
+  private hadWriters = false;
   private exhaustedSeq = 0n;
   private progress = { atMs: 0, freedBytes: 0, copiedBytes: 0 };
   /** `failures` counts the polls that saw new errors, since a copy or release last succeeded. */
@@ -137,11 +151,7 @@ export class Pressure {
   /** Call it before a batch, to learn of the latest writers. */
   async readDemands(): Promise<void> {
     const { agentsFile } = this.ctx.state;
-    const values = new Map<string, Uint8Array>();
-    for (const name of await agentsFile.hiddenXattrNames()) {
-      const value = name.startsWith(DEMAND) ? await agentsFile.getXattr(name) : null;
-      if (value !== null) values.set(name, value);
-    }
+    const values = await readLeases(this.ctx, DEMAND);
     const live = this.leases.live(values);
     this.demands = [...live.values()];
     this.waitedFor = new Set(this.demands.flatMap((demand) => demand.inos));
@@ -195,7 +205,9 @@ export class Pressure {
     this.goalBytes = Math.max(totalBytes * (1 - ctx.policy.release.low),
       2 * this.reserveBytes + this.stageBytes);
     const isExhausted = this.exhaustedSeq > 0n || this.isStalled;
-    this.isOn = this.demands.length > 0 || (wasOn && freeBytes < this.goalBytes && !isExhausted);
+    this.hadWriters = (wasOn && this.hadWriters) || this.demands.some((d) => d.stageBytes === 0);
+    this.isOn = this.demands.length > 0 ||
+      (this.hadWriters && freeBytes < this.goalBytes && !isExhausted);
     const hasRested = nowMs - this.endedMs > MINUTE_MS;
     if (this.isOn) this.noteProgress(!wasOn && (hasRested || !isAiling(this.ctx)));
     if (this.isOn && !wasOn && hasRested) {
@@ -305,7 +317,9 @@ export class Pressure {
       await using file = await ctx.volume.open(at.ino);
       if (file?.posix.type !== 'file') return 0;
       const stat = await file.stat();
-      const view = stat.onlineBlocks === 0 ? null : await inspect(ctx, file, stat);
+      const { inside, pastEof } = await unwrittenBytes(file, stat.size);
+      const bytes = stat.onlineBlocks * BLOCK_BYTES + inside + pastEof;
+      const view = bytes === 0 ? null : await inspect(ctx, file, stat);
       if (view?.placement.release !== true || view.placement.copies.length === 0 ||
         (view.flags & STAGE_REQUESTED) !== 0n || stat.size === 0) return 0;
       const isCopied = view.record?.version === stat.dataVersion;
@@ -321,7 +335,7 @@ export class Pressure {
       const last = this.counted.get(at.ino);
       const isHot = last?.blocks === blocks && (last.isHot || last.dataSeq !== dataSeq);
       this.counted.set(at.ino, { dataSeq, blocks, isHot });
-      return isHot && !isCopied ? 0 : blocks * BLOCK_BYTES;
+      return isHot && !isCopied ? 0 : bytes;
     } catch (e) {
       // The copy cursor reports such a file.
       if (isFatal(e)) throw e;
