@@ -43,9 +43,10 @@ export function formName({ compress, encrypt, sequential }: Form): string {
 }
 
 /** The keys of a target in the policy. */
-export function policyKeys(name: string, { compress, encrypt, sequential }: Form): string {
+export function policyKeys(name: string, { compress, encrypt, sequential }: Form,
+  location = sequential ? `command: /${name}, sequential: true` : `folder: /${name}`): string {
   return [
-    sequential ? `command: /${name}, sequential: true` : `folder: /${name}`,
+    location,
     ...compress ? ['compress: gzip'] : [],
     ...encrypt ? [`encrypt: [${NODE_KEY.recipient}, ${RECOVERY_KEY.recipient}]`,
       `identity: ${IDENTITY_PATH}`] : [],

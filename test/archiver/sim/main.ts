@@ -3,6 +3,7 @@
  * mutation goes undetected.
  *
  *   node dist/test/archiver/sim/main.js --seeds 500 [--first N]     random faults
+ *   node dist/test/archiver/sim/main.js --progress --seeds 300      targets with real delays
  *   node dist/test/archiver/sim/main.js --first N --trace           every step of one seed
  *   node dist/test/archiver/sim/main.js --every-step [--first N]    one kill at each step in turn
  *   node dist/test/archiver/sim/main.js --mutations [--seeds N] [--match TEXT]
@@ -16,6 +17,7 @@ import { FAULTS } from './faults.js';
 import { isMixed } from './forms.js';
 import { loadManager } from './manager.js';
 import { MUTATIONS } from './mutations.js';
+import { simulateProgress } from './progress.js';
 import { Tally, detect, everyStep } from './runs.js';
 import { simulate } from './world.js';
 
@@ -24,6 +26,7 @@ const { values } = parseArgs({ options: {
   'every-step': { type: 'boolean' }, stride: { type: 'string', default: '1' },
   mutations: { type: 'boolean' }, match: { type: 'string', default: '' },
   faults: { type: 'string' }, ignore: { type: 'string' }, targets: { type: 'string' },
+  progress: { type: 'boolean' },
 } });
 const first = Number(values.first);
 const faults = values.faults?.split(',').filter((name) => name !== '').map((name) => {
@@ -50,10 +53,11 @@ if (values.mutations === true) {
   if (values['every-step'] === true) {
     await everyStep(manager, first, Number(values.stride), tally);
   } else {
+    const run = values.progress === true ? simulateProgress : simulate;
     for (let seed = first; seed < first + Number(values.seeds ?? 1); seed++) {
       if (values.targets === (isMixed(seed) ? 'plain' : 'mixed')) continue;
       const trace = values.trace === true ? print : undefined;
-      tally.add(`seed ${seed}`, await simulate(manager, { seed, faults, trace, ignore }));
+      tally.add(`seed ${seed}`, await run(manager, { seed, faults, trace, ignore }));
     }
   }
   print(`${tally.runs} runs, ${tally.failures.length} failed, kills at ${tally.killedAt.size} `

@@ -13,6 +13,8 @@ export interface Mutation {
   faults?: Fault[];
   /** Almost every seed detects it, so it is in the default test run. */
   isQuick?: boolean;
+  /** Only targets with real delays expose it (`progress.ts`). */
+  needsDelays?: boolean;
   edits: Edit[];
 }
 

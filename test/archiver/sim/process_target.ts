@@ -15,7 +15,7 @@ export class ProcessTarget implements Target {
   readonly cold: boolean;
   private isClosed = false;
 
-  constructor(private readonly target: MemoryTarget, private readonly oracles: Oracles,
+  constructor(private readonly target: MemoryTarget, private readonly oracles: Oracles | null,
     private readonly process: Process,
     private readonly onStep: (op: string, key: string) => Promise<void>) {
     ({ name: this.name, cold: this.cold } = target);
@@ -23,7 +23,7 @@ export class ProcessTarget implements Target {
 
   async put(key: string, data: Chunks, options?: PutOptions): Promise<void> {
     await this.step('put', key);
-    this.oracles.putStarted(this.target, key, this.process);
+    this.oracles?.putStarted(this.target, key, this.process);
     await this.target.put(key, this.sending(key, data), options);
     await this.step('put done', key);
   }
@@ -36,13 +36,13 @@ export class ProcessTarget implements Target {
       yield chunk;
       await this.step('get chunk', key);
     }
-    if (range === undefined) this.oracles.readBack(this.target, key, Buffer.concat(chunks));
+    if (range === undefined) this.oracles?.readBack(this.target, key, Buffer.concat(chunks));
   }
 
   async stat(key: string): Promise<ObjectStat> {
     await this.step('stat', key);
     const stat = await this.target.stat(key);
-    if (this.cold) this.oracles.readBack(this.target, key, stat.size);
+    if (this.cold) this.oracles?.readBack(this.target, key, stat.size);
     return stat;
   }
 
@@ -54,7 +54,7 @@ export class ProcessTarget implements Target {
   async delete(key: string): Promise<void> {
     await this.step('delete', key);
     if (this.target.failing === null && !this.target.unmounted) {
-      this.oracles.deleting(this.target, key, this.process);
+      this.oracles?.deleting(this.target, key, this.process);
     }
     await this.target.delete(key);
     await this.step('delete done', key);
@@ -90,7 +90,7 @@ export class ProcessTarget implements Target {
       yield chunk;
       await this.step('put chunk', key);
     }
-    this.oracles.putDone(this.target, key, Buffer.concat(chunks), this.process);
+    this.oracles?.putDone(this.target, key, Buffer.concat(chunks), this.process);
   }
 
   private async step(op: string, key: string): Promise<void> {

@@ -5,6 +5,7 @@ import { VICTIMS } from './hosts.js';
 import type { Manager } from './manager.js';
 import { loadManager } from './manager.js';
 import type { Mutation } from './mutations.js';
+import { simulateProgress } from './progress.js';
 import type { RunResult } from './world.js';
 import { simulate } from './world.js';
 
@@ -20,7 +21,7 @@ export class Tally {
     this.runs++;
     const [first] = result.violations;
     if (first !== undefined) {
-      this.failures.push(`${name} [${result.faults.join()}]: ${first.check}: ${first.text}`);
+      this.failures.push(`${name} [${result.traits.join()}]: ${first.check}: ${first.text}`);
       this.onFailure?.(this.failures.at(-1) ?? '');
     }
     for (const [what, count] of Object.entries(result.counts)) {
@@ -47,8 +48,9 @@ Promise<void> {
 export async function detect(mutation: Mutation, first: number, seeds: number):
 Promise<{ seed: number; text: string } | null> {
   const manager = await loadManager(mutation.edits);
+  const run = mutation.needsDelays === true ? simulateProgress : simulate;
   for (let seed = first; seed < first + seeds; seed++) {
-    const { violations } = await simulate(manager, { seed, faults: mutation.faults });
+    const { violations } = await run(manager, { seed, faults: mutation.faults });
     const found = violations.find(({ check }) => check === mutation.check);
     if (found !== undefined) return { seed, text: found.text };
   }

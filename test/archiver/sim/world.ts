@@ -46,7 +46,8 @@ export interface RunOptions {
 
 export interface RunResult {
   violations: Violation[];
-  faults: readonly Fault[];
+  /** the classes of faults, or the profiles of the targets */
+  traits: readonly string[];
   /** how often things happened */
   counts: Record<string, number>;
   /** the kinds of steps at which something was killed */
@@ -125,7 +126,7 @@ class World {
       });
     }
     const [{ violations, counts }, { killedAt, steps }] = [site, hosts];
-    return { violations, counts, faults: this.enabled, killedAt, steps };
+    return { violations, counts, traits: this.enabled, killedAt, steps };
   }
 
   private get hasFailed(): boolean {
