@@ -11,6 +11,7 @@ import { asScoutfsError } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
 import type { CatalogueDeps } from './catalogue/catalogue.js';
 import { Catalogue } from './catalogue/catalogue.js';
+import { WriterQueue } from './catalogue/writer_queue.js';
 import { CONTAINER_BYTES_MAX, SEGMENT_BYTES } from './container.js';
 import type { Uptime } from './elapsed.js';
 import type { IndexLimits } from './keeper/indexer.js';
@@ -127,10 +128,12 @@ export class Context implements AsyncDisposable {
     const { host, pid } = effects.process;
     const uptime = effects.uptime ?? (() => ({ boot: `${host}:${pid}`, ms: clock.monotonicMs() }));
     this.uptime = uptime;
-    this.catalogue = new Catalogue({ volume, clock, random, log, uptime, archiveId: archive.id,
-      targets: this.targets.all.map((target) => target.io), ...effects.catalogue });
-    this.mender = new Mender(this);
     this.stop = new Stop(clock);
+    const queue = new WriterQueue({ ...effects, stop: this.stop,
+      heartbeatMs: this.tuning.heartbeatMs, turnLimitMs: () => this.targets.stepLimitMs });
+    this.catalogue = new Catalogue({ volume, clock, random, log, uptime, archiveId: archive.id,
+      queue, targets: this.targets.all.map((target) => target.io), ...effects.catalogue });
+    this.mender = new Mender(this);
     this.stop.onStop(() => { this.targets.close(); });
   }
 

@@ -31,6 +31,7 @@ import { nowMs } from '../observe/archive/stored.js';
 import { checkMarker, formOf, withMarker } from './targets/marker.js';
 import type { RetryBudget } from './targets/retry.js';
 import { withRetries } from './targets/retry.js';
+import type { Kind } from './targets/stall.js';
 import { STALL_MS, StallError, StallGuard, StallWatch, withWatch } from './targets/stall.js';
 import type { Target } from './targets/target.js';
 import { TargetError, UnavailableError, failureOf } from './targets/target.js';
@@ -44,6 +45,12 @@ const BACKOFF_WRITE_MAX_MS = 300_000;
 const TIMED_OUT_MS = 10_000;
 /** Loading a cartridge and positioning it takes minutes. */
 const SEQUENTIAL_STALL_MS = 600_000;
+/** For a catalogue part whose writer gains nothing by giving up early. */
+const PART_STALL_MS = 120_000;
+const STEP_LIMIT_MS_MIN = 300_000;
+/** A step queues for a slot, writes and reads back. It reads the marker around each request. */
+const STEP_TRANSFERS = 3;
+const STEP_REQUESTS = 30;
 /** An unavailable object is reported until no reader has asked for it for this long. */
 const UNAVAILABLE_MS = 120_000;
 const UNAVAILABLE_MAX = 32;
@@ -117,10 +124,11 @@ export class PooledTarget {
 
   constructor(readonly spec: TargetSpec, raw: Target, private readonly archiveId: string,
     private readonly clock: Clock, private readonly log: Log, retries: Retries,
-    private readonly pool: Pick<TargetPool, 'skips' | 'noteStall'>, codecEnv?: CodecEnv) {
+    private readonly pool: Pick<TargetPool, 'all' | 'skips' | 'noteStall'>, codecEnv?: CodecEnv) {
     this.name = spec.name;
     this.slots = new Semaphore(spec.parallel);
-    this.guard = new StallGuard(spec.name, clock, () => pool.skips.silent, spec.kind !== 'folder');
+    this.guard = new StallGuard(spec.name, clock, () => pool.skips.silent, spec.kind !== 'folder',
+      (kind) => this.stallMsOf(kind));
     this.probeIo = this.guard.wrap(raw);
     const form = formOf(spec);
     const limited = this.limited(
@@ -142,6 +150,21 @@ export class PooledTarget {
 
   get hasStalledTransfer(): boolean {
     return this.stalledSlots > 0;
+  }
+
+  /** See `TargetPool.stepLimitMs`. */
+  get stepLimitMs(): number {
+    return this.spec.sequential ? STEP_TRANSFERS * SEQUENTIAL_STALL_MS
+      : STEP_REQUESTS * this.guard.latencyMs;
+  }
+
+  /** How long a call on `io` may make no progress. Its transfers are those of the catalogue. */
+  private stallMsOf(kind: Kind): number {
+    const { all, skips } = this.pool;
+    if (kind !== 'put' && kind !== 'get') return STALL_MS;
+    if (this.spec.sequential) return SEQUENTIAL_STALL_MS;
+    // A read can fail over, and an agent can fill the target later.
+    return all.length > 1 && (kind === 'get' || skips.transfers) ? STALL_MS : PART_STALL_MS;
   }
 
   /** Runs a task that holds one transfer slot. @throws StallError if jammed and `hasAlternative` */
@@ -340,6 +363,11 @@ export class TargetPool {
     clock: Clock, log: Log, { retries = AGENT_RETRIES, codec }: PoolOptions = {}) {
     this.all = specs.map((spec) =>
       new PooledTarget(spec, open(spec), archiveId, clock, log, retries, this, codec));
+  }
+
+  /** How long working targets may need to store and confirm one small object. */
+  get stepLimitMs(): number {
+    return Math.max(STEP_LIMIT_MS_MIN, ...this.all.map((target) => target.stepLimitMs));
   }
 
   /** Calls `listener` when a transfer stalls. @returns a function that removes it */

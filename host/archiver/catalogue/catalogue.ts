@@ -2,7 +2,8 @@
  * The catalogue as the agent uses it. The catalogue is the namespace of the volume, stored on
  * every target, so that released files can be found again from the targets alone.
  *
- *   writing   writer.ts, collector.ts, describe.ts, children.ts, state.ts, maintain.ts, coverage.ts
+ *   writing   writer.ts, collector.ts, describe.ts, children.ts, state.ts, maintain.ts,
+ *             coverage.ts, writer_queue.ts
  *   format    part.ts, line.ts
  *   reading   part_store.ts, chain.ts, snapshot.ts, sorter.ts, sparse_index.ts, earlier.ts,
  *             needs.ts, adopt.ts
@@ -97,17 +98,22 @@ export class Catalogue {
 
   /**
    * Writes a part with the committed changes, if there are any. With `drain` it continues until
-   * those changes and a base in progress are complete.
+   * those changes and a base in progress are complete. Waits for the parts of other processes.
    * @returns `more` if another part is due at once
    * @throws NOT_OWNER; CATALOGUE_NOT_WRITTEN if no target accepts the part
    */
   async write({ drain = false } = {}): Promise<{ parts: number; lines: number; more: boolean }> {
     await using files = await StateFiles.open(this.d.volume);
-    const { committedSeq } = await this.d.volume.stat();
+    let { committedSeq } = await this.d.volume.stat();
     const total = { parts: 0, lines: 0, more: false };
     do {
-      const { lines, more } =
-        await writePart(this.d, files, committedSeq, (from) => this.upToDate(files, from));
+      const { lines, more } = await this.inTurn(async () => {
+        // If a part is still needed after the wait, it also serves the writers that came later.
+        if (!total.more && coveredSeq(await files.read()) < committedSeq) {
+          ({ committedSeq } = await this.d.volume.stat());
+        }
+        return writePart(this.d, files, committedSeq, (from) => this.upToDate(files, from));
+      });
       total.parts += lines > 0 ? 1 : 0;
       total.lines += lines;
       total.more = more;
@@ -208,8 +214,24 @@ export class Catalogue {
    */
   async maintain(o: MaintainOptions): Promise<Maintained> {
     await using files = await StateFiles.open(this.d.volume);
+    const listing = await this.listForMaintenance(files, o);
+    const { parts, reachable } = listing.store;
+    const isLagging = parts.some(({ number, replicas }) => number >= (listing.state.base ?? 0) &&
+      reachable.some((target) => replicas.every((replica) => replica.target !== target)));
+    // A verification takes too long to make other writers wait for it.
+    if (!isLagging || o.verify === true) return await this.maintainListed(files, listing, o);
+    // Another process may be uploading the missing part.
+    return await this.inTurn(async () =>
+      this.maintainListed(files, await this.listForMaintenance(files, o), o));
+  }
+
+  private inTurn<T>(work: () => Promise<T>): Promise<T> {
+    return this.d.queue?.run(work) ?? work();
+  }
+
+  private async maintainListed(files: StateFiles, { state, store, isWhole }: Listing,
+    o: MaintainOptions): Promise<Maintained> {
     const timeMs = nowMs(this.d.clock);
-    const { state, store, isWhole } = await this.listForMaintenance(files, o);
     if (isWhole) this.wholePass = null;
     const floor = isWhole ? await this.floorOf(files, state, o) : state.floor;
     const result = await maintain(this.d, files, state, store, {

@@ -42,6 +42,7 @@ import { Part, numberOfId, partId, partKey } from './part.js';
 import { readReplica } from './part_store.js';
 import type { CatalogueState, StateFiles } from './state.js';
 import { openStateFile } from './state.js';
+import type { WriterQueue } from './writer_queue.js';
 
 const BASE_INTERVAL_MS = 7 * 24 * 3600_000;
 const BATCH_INODES = 256;
@@ -63,6 +64,8 @@ export interface CatalogueDeps {
   random: Random;
   log: Pick<Log, 'warn' | 'info'>;
   uptime: () => Uptime;
+  /** Without it, concurrent writers void each other's parts. */
+  queue?: WriterQueue;
   limits?: Partial<PartLimits>;
   baseIntervalMs?: number;
 }
@@ -263,7 +266,11 @@ Promise<PartOutcome> {
   const { cursor, scan, baseMs, groups, failed, incomplete } = after;
   const confirmed =
     await files.swap(claimed, { head: id, base, baseMs, cursor, scan, groups, failed, incomplete });
-  if (confirmed === null) return { lines: 0, more: true };
+  if (confirmed === null) {
+    d.log.warn(`catalogue part ${state.next} is void, because another process has changed the `
+      + 'catalogue during its upload; the next part repeats it');
+    return { lines: 0, more: true };
+  }
   await confirmHead(d, files, confirmed);
   await collector.storeRemovals();
   await d.volume.sync();

@@ -140,9 +140,13 @@ class Breaker {
   latenciesMs = [0, 0];
   trialIntervalMs = STALL_MS;
   trialAtMs = 0;
+
+  get latencyMs(): number {
+    return Math.min(...this.latenciesMs);
+  }
 }
 
-type Kind = 'marker' | 'list' | 'stat' | 'get' | 'put' | 'other';
+export type Kind = 'marker' | 'list' | 'stat' | 'get' | 'put' | 'other';
 
 /**
  * A circuit breaker for the calls that a working target answers promptly: everything but the
@@ -155,9 +159,18 @@ type Kind = 'marker' | 'list' | 'stat' | 'get' | 'put' | 'other';
 export class StallGuard {
   private readonly breakers = new Map<Kind, Breaker>();
 
-  /** @param hasTrials false if a hung call returns on recovery, and each one takes a thread */
+  /**
+   * @param hasTrials false if a hung call returns on recovery, and each one takes a thread
+   * @param stallMs the least time without progress that is a stall
+   */
   constructor(private readonly name: string, private readonly clock: Clock,
-    private readonly isEnabled: () => boolean, private readonly hasTrials: boolean) {}
+    private readonly isEnabled: () => boolean, private readonly hasTrials: boolean,
+    private readonly stallMs: (kind: Kind) => number) {}
+
+  /** Of the slowest kind of call. */
+  get latencyMs(): number {
+    return Math.max(0, ...[...this.breakers.values()].map((breaker) => breaker.latencyMs));
+  }
 
   get isSilent(): boolean {
     return this.isOpen('marker') || this.isOpen('list');
@@ -230,7 +243,7 @@ export class StallGuard {
       breaker.trialAtMs = nowMs + breaker.trialIntervalMs;
     }
     const watch = new StallWatch(this.name, this.clock, isTrial ? TICK_MS
-      : Math.max(STALL_MS + extraMs, LATENCY_FACTOR * Math.min(...breaker.latenciesMs)));
+      : Math.max(this.stallMs(kind) + extraMs, LATENCY_FACTOR * breaker.latencyMs));
     watch.onChange(() => {
       if (!watch.isStalled || !this.isEnabled()) {
         breaker.stalled.delete(watch);
