@@ -28,11 +28,14 @@ import { SealedCatalogue } from './codec/sealed_catalogue.js';
 import type { TargetSpec } from './policy.js';
 import { ReadBacks } from './read_backs.js';
 import { nowMs } from '../observe/archive/stored.js';
+import { Latency } from './targets/latency.js';
 import { checkMarker, formOf, withMarker } from './targets/marker.js';
 import type { RetryBudget } from './targets/retry.js';
 import { withRetries } from './targets/retry.js';
 import type { Kind } from './targets/stall.js';
-import { STALL_MS, StallError, StallGuard, StallWatch, withWatch } from './targets/stall.js';
+import {
+  LATENCY_FACTOR, STALL_MS, StallError, StallGuard, StallWatch, withWatch,
+} from './targets/stall.js';
 import type { Target } from './targets/target.js';
 import { TargetError, UnavailableError, failureOf } from './targets/target.js';
 
@@ -113,6 +116,8 @@ export class PooledTarget {
   private readonly heldIo: Target;
   private readonly guard: StallGuard;
   private readonly probeIo: Target;
+  /** Of the tasks in a slot. */
+  private readonly latency = new Latency();
   private probing: Promise<void> | null = null;
   private stalledSlots = 0;
   /** The error of the latest task that timed out in its slot. */
@@ -154,17 +159,23 @@ export class PooledTarget {
 
   /** See `TargetPool.stepLimitMs`. */
   get stepLimitMs(): number {
-    return this.spec.sequential ? STEP_TRANSFERS * SEQUENTIAL_STALL_MS
-      : STEP_REQUESTS * this.guard.latencyMs;
+    return STEP_TRANSFERS * this.transferStallMs + STEP_REQUESTS * this.guard.latencyMs('list');
+  }
+
+  /** How long a transfer may make no progress. An upload also waits for the marker. */
+  private get transferStallMs(): number {
+    const { guard, latency, spec } = this;
+    return Math.max(spec.sequential ? SEQUENTIAL_STALL_MS : STALL_MS,
+      LATENCY_FACTOR * Math.max(latency.ms, guard.latencyMs('marker') + guard.latencyMs('put')));
   }
 
   /** How long a call on `io` may make no progress. Its transfers are those of the catalogue. */
   private stallMsOf(kind: Kind): number {
     const { all, skips } = this.pool;
     if (kind !== 'put' && kind !== 'get') return STALL_MS;
-    if (this.spec.sequential) return SEQUENTIAL_STALL_MS;
     // A read can fail over, and an agent can fill the target later.
-    return all.length > 1 && (kind === 'get' || skips.transfers) ? STALL_MS : PART_STALL_MS;
+    const hasAlternative = all.length > 1 && (kind === 'get' || skips.transfers);
+    return Math.max(this.transferStallMs, hasAlternative ? 0 : PART_STALL_MS);
   }
 
   /** Runs a task that holds one transfer slot. @throws StallError if jammed and `hasAlternative` */
@@ -195,14 +206,24 @@ export class PooledTarget {
   }
 
   private hold(retained: Promise<unknown>[]): HeldTarget {
-    const watch = new StallWatch(this.name, this.clock,
-      this.spec.sequential ? SEQUENTIAL_STALL_MS : STALL_MS);
+    const watch = new StallWatch(this.name, this.clock, this.transferStallMs);
+    const measure = (): void => {
+      this.latency.add(watch.longestMs, this.clock.monotonicMs());
+      watch.longestMs = 0;
+    };
     return {
       name: this.name, io: withWatch(this.heldIo, watch), watch, codec: this.codec,
       readBacks: this.readBacks,
       retain: (work) => { retained.push(work); },
-      succeeded: (access) => { this.succeeded(access); },
-      failed: (access, e) => { this.failed(access, e); },
+      succeeded: (access) => {
+        measure();
+        this.succeeded(access);
+      },
+      failed: (access, e) => {
+        // An upload that was dropped for being late fails only once the target has replied.
+        if (e instanceof StallError && !watch.isStalled) measure();
+        this.failed(access, e);
+      },
     };
   }
 

@@ -5,6 +5,7 @@
  * call can still take effect, like any other that has timed out.
  */
 import type { Clock, TimerHandle } from '../../env/clock.js';
+import { Latency } from './latency.js';
 import { MARKER_KEY } from './marker.js';
 import type { Chunks, Target } from './target.js';
 import { TargetError } from './target.js';
@@ -12,8 +13,8 @@ import { TargetError } from './target.js';
 export const STALL_MS = 10_000;
 /** Time is counted in ticks, so that a pause of this process does not look like a stall. */
 const TICK_MS = 1000;
-/** A target that is always slow gets this multiple of its latency. */
-const LATENCY_FACTOR = 3;
+/** A slow target gets this multiple of its latency. */
+export const LATENCY_FACTOR = 3;
 /** The slowest link on which a catalogue part does not count as stalled. */
 const BYTES_PER_MS_MIN = 64;
 const TRIAL_INTERVAL_MAX_MS = 300_000;
@@ -27,7 +28,9 @@ export class StallError extends TargetError {
 /** Measures for how long one task has been waiting for its target without progress. */
 export class StallWatch {
   isStalled = false;
+  /** The longest time without progress. */
   longestMs = 0;
+  private progressMs = 0;
   private calls = 0;
   private idleMs = 0;
   private timer: TimerHandle | null = null;
@@ -43,12 +46,10 @@ export class StallWatch {
   }
 
   async call<T>(call: Promise<T>): Promise<T> {
-    const startMs = this.clock.monotonicMs();
     this.progress(1);
     try {
       return await call;
     } finally {
-      this.longestMs = Math.max(this.longestMs, this.clock.monotonicMs() - startMs);
       this.progress(-1);
     }
   }
@@ -112,6 +113,9 @@ export class StallWatch {
   }
 
   private progress(change: number): void {
+    const nowMs = this.clock.monotonicMs();
+    if (this.calls > 0) this.longestMs = Math.max(this.longestMs, nowMs - this.progressMs);
+    this.progressMs = nowMs;
     this.calls += change;
     this.idleMs = 0;
     if (this.calls > 0) this.timer ??= this.clock.after(TICK_MS, () => { this.tick(); });
@@ -136,14 +140,9 @@ export class StallWatch {
 /** The stalled calls of one kind. */
 class Breaker {
   readonly stalled = new Set<StallWatch>();
-  /** Of the last two calls that succeeded. One alone can be the end of an outage. */
-  latenciesMs = [0, 0];
+  readonly latency = new Latency();
   trialIntervalMs = STALL_MS;
   trialAtMs = 0;
-
-  get latencyMs(): number {
-    return Math.min(...this.latenciesMs);
-  }
 }
 
 export type Kind = 'marker' | 'list' | 'stat' | 'get' | 'put' | 'other';
@@ -167,9 +166,10 @@ export class StallGuard {
     private readonly isEnabled: () => boolean, private readonly hasTrials: boolean,
     private readonly stallMs: (kind: Kind) => number) {}
 
-  /** Of the slowest kind of call. */
-  get latencyMs(): number {
-    return Math.max(0, ...[...this.breakers.values()].map((breaker) => breaker.latencyMs));
+  /** No call is faster than a read of the marker, which is measured most often. */
+  latencyMs(kind: Kind): number {
+    const { breakers } = this;
+    return Math.max(breakers.get(kind)?.latency.ms ?? 0, breakers.get('marker')?.latency.ms ?? 0);
   }
 
   get isSilent(): boolean {
@@ -243,7 +243,7 @@ export class StallGuard {
       breaker.trialAtMs = nowMs + breaker.trialIntervalMs;
     }
     const watch = new StallWatch(this.name, this.clock, isTrial ? TICK_MS
-      : Math.max(this.stallMs(kind) + extraMs, LATENCY_FACTOR * breaker.latencyMs));
+      : Math.max(this.stallMs(kind) + extraMs, LATENCY_FACTOR * this.latencyMs(kind)));
     watch.onChange(() => {
       if (!watch.isStalled || !this.isEnabled()) {
         breaker.stalled.delete(watch);
@@ -255,7 +255,7 @@ export class StallGuard {
       breaker.stalled.add(watch);
     });
     const succeeded = (): void => {
-      breaker.latenciesMs = [breaker.latenciesMs[1] ?? 0, watch.longestMs];
+      breaker.latency.add(watch.longestMs, this.clock.monotonicMs());
       breaker.trialIntervalMs = STALL_MS;
       breaker.stalled.clear();
     };
