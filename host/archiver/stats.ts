@@ -12,6 +12,8 @@ export class Stats {
   /** For progress bars: bytes that copying has taken on, and has read so far. */
   plannedBytes = 0;
   readBytes = 0;
+  /** When the repair of online files was last found waiting for a thaw, in monotonic time. */
+  thawAwaitedMs = -Infinity;
   /** Bytes that were received for staging so far. */
   fetchedBytes = 0;
 

@@ -35,8 +35,8 @@ const VALID_BEATS = 3;
 const POLLS_PER_INTERVAL = 4;
 /** A commit or survey is followed by a pause of this multiple of its duration. */
 const PAUSE_FACTOR = 3;
-/** With healthy targets, a lack of progress has causes that take long, such as a failover. */
-const HEALTHY_STALL_MS = 10 * MINUTE_MS;
+/** Before a release, healthy targets get the time to store a container and a catalogue part. */
+const HEALTHY_STEPS = 2;
 /** Reading for a copy stops counting as progress once this many polls have seen target errors. */
 const FAILURES_MAX = 3;
 
@@ -61,6 +61,8 @@ export class Pressure {
   private progress = { atMs: 0, freedBytes: 0, copiedBytes: 0 };
   /** `failures` counts the polls that saw new errors, since a copy or release last succeeded. */
   private reading = { readBytes: 0, errors: 0, failures: 0 };
+  /** For how long something has been failing since the last progress. */
+  private ailing = { ms: 0, polledMs: 0 };
   private feed = { seq: 0n, atMs: 0 };
   private endedMs = -Infinity;
   /** The files that the last surveys counted. One that is rewritten in place never rests. */
@@ -194,6 +196,8 @@ export class Pressure {
       2 * this.reserveBytes + this.stageBytes);
     const isExhausted = this.exhaustedSeq > 0n || this.isStalled;
     this.isOn = this.demands.length > 0 || (wasOn && freeBytes < this.goalBytes && !isExhausted);
+    const ailingMs = isAiling(ctx) ? nowMs - this.ailing.polledMs : 0;
+    this.ailing = { ms: this.ailing.ms + ailingMs, polledMs: nowMs };
     const hasRested = nowMs - this.endedMs > MINUTE_MS;
     if (this.isOn) this.noteProgress(!wasOn && (hasRested || !isAiling(this.ctx)));
     if (this.isOn && !wasOn && hasRested) {
@@ -221,14 +225,16 @@ export class Pressure {
     this.reading = { readBytes, errors, failures };
     if (hasSucceeded || (readBytes > reading.readBytes && failures < FAILURES_MAX)) {
       this.progress = { atMs: clock.monotonicMs(), freedBytes, copiedBytes };
+      this.ailing.ms = 0;
     }
   }
 
   private get isStalled(): boolean {
     const { ctx, progress } = this;
     const waitMs = spaceWaitMsOf(ctx.policy) ?? Infinity;
-    return this.isOn && ctx.clock.monotonicMs() - progress.atMs >=
-      (isAiling(this.ctx) ? waitMs : Math.max(waitMs, HEALTHY_STALL_MS));
+    const idleMs = ctx.clock.monotonicMs() - Math.max(progress.atMs, ctx.stats.thawAwaitedMs);
+    return this.isOn && (isAiling(ctx) && this.ailing.ms >= waitMs ||
+      idleMs - this.ailing.ms >= Math.max(waitMs, HEALTHY_STEPS * ctx.targets.stepLimitMs));
   }
 
   private promise(blockedOn: bigint[]): Omit<SpacePromise, 'at' | 'validMs'> | null {

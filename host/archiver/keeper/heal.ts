@@ -127,8 +127,10 @@ export class Healer {
     if (targets.length > 0) await ctx.checkOwner();
     for (const source of targets.length === 0 ? [] : sources) {
       const outcome = await this.fillFrom(file, id, source, targets, members);
+      if (outcome !== 'unreadable' || !source.cold) continue;
+      await this.noteThawWait(members);
       // Thawing costs money, so one cold source is enough.
-      if (outcome === 'unreadable' && source.cold) break;
+      break;
     }
     const after = await readLedgerOf(file, id);
     const left = sourcesOf(ctx, after).filter((c) => c.bad === null);
@@ -137,6 +139,17 @@ export class Healer {
     if (left.length > 0 && stranded.length === 0) return;
     await this.rescue(file, id, stranded.filter((m) => m.isCurrent).map((m) => m.ino),
       sourcesOf(ctx, ledger).filter((c) => c.bad !== null));
+  }
+
+  /** Online members can be released after the thaw, so writers keep waiting for their space. */
+  private async noteThawWait({ files }: Placed): Promise<void> {
+    const { clock, stats, volume } = this.ctx;
+    for (const { ino } of files.filter((member) => member.isCurrent)) {
+      await using file = await volume.open(ino);
+      if (file === null || (await file.stat()).onlineBlocks === 0) continue;
+      stats.thawAwaitedMs = clock.monotonicMs();
+      return;
+    }
   }
 
   /** Sends each target what it lacks, as far as `source` has it. */
