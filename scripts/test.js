@@ -52,6 +52,7 @@ const SLOW = ['cluster/', 'fuzz/', 'power/', 'repair/property.', 'repair/devices
   'offline/dump', 'core/hostile_blocks.', 'server/merge.', 'mount/file_locks.', 'offline/damage.',
   'offline/hostile.', 'offline/print.', 'server/upstream.', 'server/turns.', 'server/cluster.',
   'archiver/full_target.', 'archiver/evidence.', 'archiver/catalogue/restore.', 'archiver/targets.',
+  'archiver/slow_targets.',
   'archiver/restore/index', 'repair/multiple_faults.', 'core/alloc_model.', 'core/merge.'];
 const isQuick = (path) => path === END_TO_END ||
   !(MOUNTED.test(path) || SLOW.some((start) => path.startsWith(start)));

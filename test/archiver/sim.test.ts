@@ -1,17 +1,22 @@
 /**
  * The archive manager in simulation (`sim/world.ts`): random faults, one kill at each step, and
  * mutations that the oracles must detect. The nightly run has 500 seeds and omits no step.
+ * `sim/progress.ts` adds targets with real delays.
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';
 import { leakOf } from './sim/forms.js';
 import { loadManager, mutatedFiles } from './sim/manager.js';
 import { MUTATIONS } from './sim/mutations.js';
+import { PROFILES } from './sim/profiles.js';
+import { simulateProgress } from './sim/progress.js';
 import { Tally, detect, everyStep } from './sim/runs.js';
 import { simulate } from './sim/world.js';
 
 /** Seeds 2, 31 and 47 together have every kind of target. */
 const SEEDS = nightly() ? Array.from({ length: 500 }, (_, i) => i + 1) : [1, 2, 3, 4, 31, 47];
+/** The first five have every profile. */
+const PROGRESS_SEEDS = nightly() ? 300 : 5;
 const STRIDE = nightly() ? 1 : 600;
 const MUTATION_SEEDS_MAX = 100;
 
@@ -27,6 +32,18 @@ void t.test('random faults keep all invariants', async (t) => {
     'killed agent', 'killed daemon', 'killed target', 'ctimes compared', 'plain containers',
     'compressed containers', 'encrypted containers', 'compressed and encrypted containers',
     'sequential containers']) {
+    t.ok((tally.counts[what] ?? 0) > 0, `the runs had ${what}`);
+  }
+});
+
+void t.test('with real delays, all work ends in time', async (t) => {
+  const tally = new Tally();
+  for (let seed = 1; seed <= PROGRESS_SEEDS; seed++) {
+    tally.add(`seed ${seed}`, await simulateProgress(manager, { seed }));
+  }
+  t.strictSame(tally.failures, []);
+  for (const what of ['space waits', 'reads', 'thaws',
+    ...Object.keys(PROFILES).map((name) => `rebuilds from ${name}`)]) {
     t.ok((tally.counts[what] ?? 0) > 0, `the runs had ${what}`);
   }
 });

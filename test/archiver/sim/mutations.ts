@@ -97,6 +97,12 @@ export const MUTATIONS: readonly Mutation[] = [
   { name: 'renamed directories wait for the rescan', check: 'placement', faults: [],
     edits: [['agent/moves_pass.js', 'await this.judgeFiles(ino);', '']] },
 
+  { name: "catalogue writers void each other's parts", check: 'progress', needsDelays: true,
+    edits: [['catalogue/catalogue.js', 'this.d.queue?.run(work) ?? work()', 'work()']] },
+  { name: 'a tape gets 10 s for a catalogue part', check: 'progress', needsDelays: true,
+    isQuick: true,
+    edits: [['target_pool.js', "kind !== 'put' && kind !== 'get'", 'true']] },
+
   { name: 'the catalogue is not encrypted', check: 'encoding', isQuick: true,
     edits: [['codec/sealed_catalogue.js', 'key.startsWith(PART_PREFIX)', 'false']] },
   { name: 'only the first recipient can decrypt containers', check: 'encoding',

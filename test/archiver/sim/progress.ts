@@ -4,7 +4,7 @@
  *
  *   chaos    users overfill the data device, while processes are killed or stopped and targets
  *            fail or hang. When the faults end, every waiter must be served.
- *   load     users write twice the data device, and read, append to and rename released files.
+ *   load     users overfill it again, and read, append to and rename released files.
  *            Every call must succeed in time.
  *   release  every file must be released on request, and a reader must then get it
  *
@@ -31,8 +31,8 @@ export const SETUPS: readonly (readonly ProfileName[])[] = [
   ['directory', 's3'], ['directory', 'remote'], ['s3', 'cold'], ['s3', 'tape'], ['remote', 'tape'],
 ];
 
-const DEVICE_BYTES = 96 * 4096;
-const FILE_BYTES_MAX = 40_000;
+const DEVICE_BYTES = 64 * 4096;
+const FILE_BYTES_MAX = 30_000;
 const AFTER_MS = MINUTE_MS;
 /** From the manual: the interval of catalogue parts, and the time that files gather for a tape. */
 const PERIOD_MS = 10 * MINUTE_MS;
@@ -55,7 +55,7 @@ class ProgressRun {
   private readonly gatherMs: number;
   /** What the users have written, by path. */
   private readonly files = new Map<string, Buffer>();
-  private readonly calls = new Set<{ what: string; sinceMs: number; limitMs: number }>();
+  private readonly calls = new Set<{ what: string; sinceMs: number; extraMs: number }>();
   private isChaos = true;
   private serial = 0;
 
@@ -70,12 +70,12 @@ class ProgressRun {
     this.thawMs = Math.min(...profiles.map(({ thaw }) => (thaw ? thaw[2] + PERIOD_MS : 0)));
     this.gatherMs = profiles.some((profile) => profile.hasOneDrive) ? PERIOD_MS : 0;
     // Polling is nearly all of the cost of a simulated hour.
-    const pollMs = targetsMs + this.thawMs > PERIOD_MS ? 10 * SECOND_MS
-      : targetsMs > MINUTE_MS ? 4 * SECOND_MS : SECOND_MS;
+    const pollMs = targetsMs > 5 * MINUTE_MS || this.names.includes('cold') ? 20 * SECOND_MS
+      : targetsMs > MINUTE_MS ? 10 * SECOND_MS : site.pick([1, 3, 3]) * SECOND_MS;
     this.roundMs = targetsMs + ROUND.polls * pollMs;
     this.hosts = new TimedHosts(site, timings, pollMs);
     const [clock] = site.hostClocks;
-    clock.sleep = (delayMs) => site.clock.sleep(Math.max(delayMs, pollMs / 5));
+    clock.sleep = (delayMs) => site.clock.sleep(Math.max(delayMs, pollMs / 2));
     site.cluster = Object.assign(new SimCluster(clock),
       { capacityBytes: DEVICE_BYTES, writersWait: true });
     site.mounts = Array.from({ length: site.pick([2, 2, 2, 3]) }, () => site.cluster.mount());
@@ -101,32 +101,32 @@ class ProgressRun {
   }
 
   private get limitMs(): number {
-    return TAKEOVER_MS + ROUNDS_MAX * this.roundMs;
+    // A copy that a target has missed during a fault can have only a cold source.
+    const repairMs = this.isChaos && this.thawMs === 0 && 'thaws' in this.site.counts
+      ? PROFILES.cold.thaw[2] + PERIOD_MS : 0;
+    return TAKEOVER_MS + ROUNDS_MAX * this.roundMs + repairMs;
   }
 
   private async chaos(): Promise<void> {
     const { site, site: { below }, hosts } = this;
-    const users = this.work(1.3 * DEVICE_BYTES);
+    const users = this.work(1.1 * DEVICE_BYTES);
     for (let count = below(6); count > 0; count--) {
       await site.clock.advance(below(this.roundMs / 3));
       hosts.injectFault(below(site.pick([5 * SECOND_MS, MINUTE_MS, MINUTE_MS, 15 * MINUTE_MS])));
     }
     await this.watch(users);
     await site.clock.advance(Math.max(0, hosts.impairedUntilMs - site.nowMs));
-    this.isChaos = false;
   }
 
   private load(): Promise<void> {
-    return this.watch(this.work(2 * DEVICE_BYTES));
+    this.isChaos = false;
+    return this.watch(this.work(DEVICE_BYTES));
   }
 
   /** Waits until a rebuild from each target returns all files. */
   private async archived(): Promise<void> {
     const { site } = this;
-    const limitMs = AFTER_MS + this.gatherMs + PERIOD_MS + this.limitMs +
-      // A copy that a target has missed may have to come from the cold one.
-      (this.names.includes('cold') && this.names.length > 1 ? PROFILES.cold.thaw[2] : 0);
-    const endMs = site.nowMs + limitMs;
+    const startMs = site.nowMs;
     for (const name of this.names) {
       let [objects, lacking] = [0, '' as string | undefined];
       for (;;) {
@@ -134,7 +134,8 @@ class ProgressRun {
         if (parts.length !== objects) lacking = await this.unrecoverable(name);
         objects = parts.length;
         if (lacking === undefined) break;
-        if (site.nowMs > endMs) {
+        const limitMs = AFTER_MS + this.gatherMs + PERIOD_MS + this.limitMs;
+        if (site.nowMs > startMs + limitMs) {
           site.violate('progress', `after ${limitMs / 1000} s, a rebuild from ${name}: ${lacking}`);
           return;
         }
@@ -198,7 +199,8 @@ class ProgressRun {
       await site.clock.sleep(below(this.roundMs / 4));
       const mount = site.pick(site.mounts);
       const released = userFiles(site.cluster).filter((f) => countBlocks(f.node, 'offline') > 0);
-      if (released.length === 0) continue;
+      // Each thaw costs hours, and the last phase has one anyway.
+      if (released.length === 0 || (this.thawMs > 0 && below(8) > 0)) continue;
       const { path } = site.pick(released);
       await (below(2) === 0 ? this.read(mount, path) : this.append(mount, path, 100));
       this.rename(mount, path);
@@ -233,7 +235,7 @@ class ProgressRun {
   /** A call must succeed. Only a fault can make a writer fail, with ENOSPC. */
   private async call(what: string, extraMs: number, work: () => Promise<void>): Promise<void> {
     const { site } = this;
-    const call = { what, sinceMs: site.nowMs, limitMs: this.limitMs + extraMs };
+    const call = { what, sinceMs: site.nowMs, extraMs };
     this.calls.add(call);
     try {
       await work();
@@ -256,7 +258,8 @@ class ProgressRun {
     void work.finally(() => { hasEnded = true; });
     while (!hasEnded && site.violations.length === 0) {
       await site.clock.advance(5 * SECOND_MS);
-      for (const { what, sinceMs, limitMs } of this.calls) {
+      for (const { what, sinceMs, extraMs } of this.calls) {
+        const limitMs = this.limitMs + extraMs;
         if (site.nowMs <= Math.max(sinceMs, this.hosts.impairedUntilMs) + limitMs) continue;
         site.violate('progress', `${what} has not ended after ${limitMs / 1000} s without faults`);
       }

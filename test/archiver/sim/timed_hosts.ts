@@ -1,10 +1,11 @@
 /**
  * The agents, commands and faults of a run whose targets take real time (`progress.ts`).
  *
- * Invariant: timeouts, leases and the intervals of heartbeats, catalogue parts and gathering are
- * the product's defaults. Only sizes are scaled down, and with slow targets the polling rate.
+ * Invariant: timeouts, leases and the intervals of catalogue parts and gathering are the product's
+ * defaults. Only sizes are scaled down, and with slow targets the rate of polls and heartbeats.
  */
 import type { Context, Effects } from '../../../host/archiver/context.js';
+import { DEFAULT_TUNING } from '../../../host/archiver/context.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { makeLog } from '../../../host/observe/log.js';
 import type { SimMount } from '../sim_cluster.js';
@@ -20,7 +21,12 @@ export class TimedHosts {
   private readonly agents: Process[] = [];
 
   constructor(private readonly site: Site, private readonly timings: readonly TargetTiming[],
-    private readonly pollMs: number) {}
+    private readonly pollMs: number) {
+    if (pollMs <= DEFAULT_TUNING.heartbeatMs) return;
+    // An agent polls up to four times as often while a process waits for space.
+    site.hostClocks[1].after = (delayMs, fn) =>
+      site.clock.after(delayMs < pollMs / 4 ? delayMs : Math.max(delayMs, pollMs), fn);
+  }
 
   startAgent(host: number): void {
     const { site, site: { clock, manager } } = this;
@@ -68,8 +74,9 @@ export class TimedHosts {
   effects(process = this.spawn(0)): Effects {
     const { site, pollMs } = this;
     const { volume, host } = process;
+    const [, clock] = site.hostClocks;
     return {
-      ...site.effects(volume, site.clock), process: { host: `host${host}`, pid: 1 }, catalogue: {},
+      ...site.effects(volume, clock), process: { host: `host${host}`, pid: 1 }, catalogue: {},
       tuning: { ...SIZES, pollMs, waiterBusyPollMs: pollMs / 4, waiterIdlePollMs: pollMs },
       log: makeLog('info', (level, text) => { site.trace(`host ${host} ${level}: ${text}`); }),
       openTarget: ({ name }) => {
