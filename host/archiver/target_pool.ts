@@ -48,8 +48,9 @@ const BACKOFF_WRITE_MAX_MS = 300_000;
 const TIMED_OUT_MS = 10_000;
 /** Loading a cartridge and positioning it takes minutes. */
 const SEQUENTIAL_STALL_MS = 600_000;
-/** For a catalogue part whose writer gains nothing by giving up early. */
-const PART_STALL_MS = 120_000;
+/** For a caller that gains nothing by giving up early. */
+const REQUIRED_STALL_MS = 120_000;
+const SILENCE_POLL_MS = 250;
 const STEP_LIMIT_MS_MIN = 300_000;
 /** A step queues for a slot, writes and reads back. It reads the marker around each request. */
 const STEP_TRANSFERS = 3;
@@ -123,6 +124,7 @@ export class PooledTarget {
   /** The error of the latest task that timed out in its slot. */
   private timeout: TargetError | null = null;
   private borrowers = 0;
+  private isRequired = false;
   private readonly failing = new Map<Access,
     { problem: TargetProblem; backoffMs: number; retryAtMs: number; isStall: boolean }>();
   private readonly unavailable = new Map<string, { problem: TargetProblem; untilMs: number }>();
@@ -171,11 +173,22 @@ export class PooledTarget {
 
   /** How long a call on `io` may make no progress. Its transfers are those of the catalogue. */
   private stallMsOf(kind: Kind): number {
-    const { all, skips } = this.pool;
+    const patientMs = Math.max(this.transferStallMs, REQUIRED_STALL_MS);
+    if (this.isRequired) return patientMs;
     if (kind !== 'put' && kind !== 'get') return STALL_MS;
     // A read can fail over, and an agent can fill the target later.
-    const hasAlternative = all.length > 1 && (kind === 'get' || skips.transfers);
-    return Math.max(this.transferStallMs, hasAlternative ? 0 : PART_STALL_MS);
+    return this.pool.all.length > 1 ? this.transferStallMs : patientMs;
+  }
+
+  /** For a command that fails without this target: waits for late replies, now and from now on. */
+  async require(): Promise<void> {
+    if (this.isRequired) return;
+    this.isRequired = true;
+    const { clock, guard } = this;
+    const endMs = clock.monotonicMs() + this.stallMsOf('marker');
+    while (guard.isSilent && clock.monotonicMs() < endMs) {
+      await clock.sleep(SILENCE_POLL_MS);
+    }
   }
 
   /** Runs a task that holds one transfer slot. @throws StallError if jammed and `hasAlternative` */

@@ -40,14 +40,29 @@ async function writePart(s: Scene, effects: Effects): Promise<void> {
   await ctx.catalogue.write({ drain: true });
 }
 
-for (const [target, delaySec] of [[TAPE, 30], [TAPE, 400], [REMOTE, 30]] as const) {
-  await t.test(`a command waits ${delaySec} s for its part on ${target}`, async (t) => {
-    const [s, warnings] = [await archived(policyOf(NEAR, target)), []];
+for (const delaySec of [30, 400]) {
+  await t.test(`a command waits ${delaySec} s for its part on a tape`, async (t) => {
+    const [s, warnings] = [await archived(policyOf(NEAR, TAPE)), []];
     const puts = delayPuts(s, delaySec * SECOND_MS);
     await s.clock.until(writePart(s, logging(s, warnings)));
     t.strictSame([(await release(s, 'a')).outcome, puts.length, warnings], ['released', 1, []]);
   });
 }
+
+await t.test('a command waits for a required target that takes 30 s per request', async (t) => {
+  const s = await archived(policyOf(NEAR, REMOTE));
+  s.far.onStep = ({ phase }) => (phase === 'begin' ? s.clock.sleep(30 * SECOND_MS) : undefined);
+  s.mount.rename('a', 'b');
+  s.cluster.commitAll();
+  await s.with(async (ctx) => {
+    const isCovered = async (): Promise<boolean> =>
+      ((await ctx.catalogue.survey()).targets.get('far')?.seq ?? 0n) >= s.mount.find('b').metaSeq;
+    t.equal(await isCovered(), false);
+    await ctx.targets.get('far').require();
+    await ctx.catalogue.write({ drain: true });
+    t.equal(await isCovered(), true);
+  });
+});
 
 for (const [agents, target, delaySec] of [[2, TAPE, 4], [3, TAPE, 200], [3, REMOTE, 30]] as const) {
   await t.test(`${agents} agents free space with ${delaySec} s per part on ${target}`, async (t) => {

@@ -167,6 +167,7 @@ class ProgressRun {
       const online = (): ReturnType<typeof userFiles> =>
         userFiles(site.cluster).filter(({ node }) => countBlocks(node, 'online') > 0);
       const waiters = new manager.WaiterService(ctx, stager, 'own');
+      for (const target of ctx.targets.all) await target.require();
       let last = '';
       for (let attempt = 0; online().length > 0; attempt++) {
         if (attempt === 3) throw new Error(last);
