@@ -32,6 +32,9 @@ async function releaseBatch(ctx: Context, stager: Stager, batch: readonly NamedF
         : attempt === 0 && 'isOfLastPart' in result;
       if (isLeased || needsPart) {
         left.push(file);
+        for (const name of 'lagging' in result ? result.lagging : []) {
+          await ctx.targets.get(name).require();
+        }
         return;
       }
       if (result.outcome !== 'released') named.fail(file.path, `not released: ${result.reason}`);
