@@ -219,9 +219,11 @@ export class MountedInode implements Inode {
     })));
   }
 
-  release(offset: number, length: number, dataVersion: bigint): Promise<void> {
+  release(offset: number, length: number, dataVersion: bigint, { evenIfOpen = false } = {}):
+  Promise<void> {
     const range = { offset, length, dataVersion };
-    return this.with('manage', (file) => (this.byNumber !== null && file.mode === 'manage'
+    const sparesOpen = this.byNumber !== null && !evenIfOpen;
+    return this.with('manage', (file) => (sparesOpen && file.mode === 'manage'
       ? file.releaseUnlessOpen(range) : file.release(range)));
   }
 
@@ -328,7 +330,7 @@ export class MountedVolume implements Volume, AsyncDisposable {
     this.stateDir = new StateDirectory(root, fs, byNumber);
     this.openFiles = new Coalescer(OPEN_QUERY_INODES_MAX,
       async (inos) => await byNumber?.openFor(inos) ?? inos.map(() => null));
-    this.batchCalls = new MountedBatch(fs);
+    this.batchCalls = new MountedBatch(fs, byNumber !== null);
   }
 
   get batch(): BatchCalls | null {
