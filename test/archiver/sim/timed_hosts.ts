@@ -14,6 +14,7 @@ import type { TargetTiming } from './profiles.js';
 import type { Process, Site } from './site.js';
 
 const SIZES = { containerBytes: 100_000, segmentBytes: 65_536, smallBytes: 16_384 };
+const WASTED_PART = /catalogue part.*(is void|target tape: does not respond)/;
 
 export class TimedHosts {
   /** When the last fault ends. */
@@ -78,7 +79,11 @@ export class TimedHosts {
     return {
       ...site.effects(volume, clock), process: { host: `host${host}`, pid: 1 }, catalogue: {},
       tuning: { ...SIZES, pollMs, waiterBusyPollMs: pollMs / 4, waiterIdlePollMs: pollMs },
-      log: makeLog('info', (level, text) => { site.trace(`host ${host} ${level}: ${text}`); }),
+      log: makeLog('info', (level, text) => {
+        site.trace(`host ${host} ${level}: ${text}`);
+        if (this.impairedUntilMs > 0 || !WASTED_PART.test(text)) return;
+        site.violate('progress', `before any fault, an agent logged: ${text}`);
+      }),
       openTarget: ({ name }) => {
         const timing = this.timings.find(({ target }) => target.name === name) as TargetTiming;
         return new ProcessTarget(timing.target, null, process, async (op, key) => {
