@@ -32,6 +32,9 @@ export async function releaseNow<F extends { ino: bigint }>(ctx: Context, stager
       const needsPart = result.outcome === 'uncatalogued' ? attempt < CATALOGUE_ATTEMPTS
         : attempt === 0 && 'isOfLastPart' in result;
       if (isLeased || needsPart) left.push(file);
+ for (const name of 'lagging' in result ? result.lagging : []) {
+   await ctx.targets.get(name).require();
+ }
       else onDone(file, result);
     });
     await awaitLeases(ctx, leased);

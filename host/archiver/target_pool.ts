@@ -28,10 +28,14 @@ import { SealedCatalogue } from './codec/sealed_catalogue.js';
 import type { TargetSpec } from './policy.js';
 import { ReadBacks } from './read_backs.js';
 import { nowMs } from '../observe/archive/stored.js';
+import { Latency } from './targets/latency.js';
 import { checkMarker, formOf, withMarker } from './targets/marker.js';
 import type { RetryBudget } from './targets/retry.js';
 import { withRetries } from './targets/retry.js';
-import { STALL_MS, StallError, StallGuard, StallWatch, withWatch } from './targets/stall.js';
+import type { Kind } from './targets/stall.js';
+import {
+  LATENCY_FACTOR, STALL_MS, StallError, StallGuard, StallWatch, withWatch,
+} from './targets/stall.js';
 import type { Target } from './targets/target.js';
 import { TargetError, UnavailableError, failureOf } from './targets/target.js';
 
@@ -44,6 +48,13 @@ const BACKOFF_WRITE_MAX_MS = 300_000;
 const TIMED_OUT_MS = 10_000;
 /** Loading a cartridge and positioning it takes minutes. */
 const SEQUENTIAL_STALL_MS = 600_000;
+/** For a caller that gains nothing by giving up early. */
+const REQUIRED_STALL_MS = 120_000;
+const SILENCE_POLL_MS = 250;
+const STEP_LIMIT_MS_MIN = 300_000;
+/** A step queues for a slot, writes and reads back. It reads the marker around each request. */
+const STEP_TRANSFERS = 3;
+const STEP_REQUESTS = 30;
 /** An unavailable object is reported until no reader has asked for it for this long. */
 const UNAVAILABLE_MS = 120_000;
 const UNAVAILABLE_MAX = 32;
@@ -106,21 +117,25 @@ export class PooledTarget {
   private readonly heldIo: Target;
   private readonly guard: StallGuard;
   private readonly probeIo: Target;
+  /** Of the tasks in a slot. */
+  private readonly latency = new Latency();
   private probing: Promise<void> | null = null;
   private stalledSlots = 0;
   /** The error of the latest task that timed out in its slot. */
   private timeout: TargetError | null = null;
   private borrowers = 0;
+  private isRequired = false;
   private readonly failing = new Map<Access,
     { problem: TargetProblem; backoffMs: number; retryAtMs: number; isStall: boolean }>();
   private readonly unavailable = new Map<string, { problem: TargetProblem; untilMs: number }>();
 
   constructor(readonly spec: TargetSpec, raw: Target, private readonly archiveId: string,
     private readonly clock: Clock, private readonly log: Log, retries: Retries,
-    private readonly pool: Pick<TargetPool, 'skips' | 'noteStall'>, codecEnv?: CodecEnv) {
+    private readonly pool: Pick<TargetPool, 'all' | 'skips' | 'noteStall'>, codecEnv?: CodecEnv) {
     this.name = spec.name;
     this.slots = new Semaphore(spec.parallel);
-    this.guard = new StallGuard(spec.name, clock, () => pool.skips.silent, spec.kind !== 'folder');
+    this.guard = new StallGuard(spec.name, clock, () => pool.skips.silent, spec.kind !== 'folder',
+      (kind) => this.stallMsOf(kind));
     this.probeIo = this.guard.wrap(raw);
     const form = formOf(spec);
     const limited = this.limited(
@@ -142,6 +157,38 @@ export class PooledTarget {
 
   get hasStalledTransfer(): boolean {
     return this.stalledSlots > 0;
+  }
+
+  /** See `TargetPool.stepLimitMs`. */
+  get stepLimitMs(): number {
+    return STEP_TRANSFERS * this.transferStallMs + STEP_REQUESTS * this.guard.latencyMs('list');
+  }
+
+  /** How long a transfer may make no progress. An upload also waits for the marker. */
+  private get transferStallMs(): number {
+    const { guard, latency, spec } = this;
+    return Math.max(spec.sequential ? SEQUENTIAL_STALL_MS : STALL_MS,
+      LATENCY_FACTOR * Math.max(latency.ms, guard.latencyMs('marker') + guard.latencyMs('put')));
+  }
+
+  /** How long a call on `io` may make no progress. Its transfers are those of the catalogue. */
+  private stallMsOf(kind: Kind): number {
+    const patientMs = Math.max(this.transferStallMs, REQUIRED_STALL_MS);
+    if (this.isRequired) return patientMs;
+    if (kind !== 'put' && kind !== 'get') return STALL_MS;
+    // A read can fail over, and an agent can fill the target later.
+    return this.pool.all.length > 1 ? this.transferStallMs : patientMs;
+  }
+
+  /** For a command that fails without this target: waits for late replies, now and from now on. */
+  async require(): Promise<void> {
+    if (this.isRequired) return;
+    this.isRequired = true;
+    const { clock, guard } = this;
+    const endMs = clock.monotonicMs() + this.stallMsOf('marker');
+    while (guard.isSilent && clock.monotonicMs() < endMs) {
+      await clock.sleep(SILENCE_POLL_MS);
+    }
   }
 
   /** Runs a task that holds one transfer slot. @throws StallError if jammed and `hasAlternative` */
@@ -172,14 +219,24 @@ export class PooledTarget {
   }
 
   private hold(retained: Promise<unknown>[]): HeldTarget {
-    const watch = new StallWatch(this.name, this.clock,
-      this.spec.sequential ? SEQUENTIAL_STALL_MS : STALL_MS);
+    const watch = new StallWatch(this.name, this.clock, this.transferStallMs);
+    const measure = (): void => {
+      this.latency.add(watch.longestMs, this.clock.monotonicMs());
+      watch.longestMs = 0;
+    };
     return {
       name: this.name, io: withWatch(this.heldIo, watch), watch, codec: this.codec,
       readBacks: this.readBacks,
       retain: (work) => { retained.push(work); },
-      succeeded: (access) => { this.succeeded(access); },
-      failed: (access, e) => { this.failed(access, e); },
+      succeeded: (access) => {
+        measure();
+        this.succeeded(access);
+      },
+      failed: (access, e) => {
+        // An upload that was dropped for being late fails only once the target has replied.
+        if (e instanceof StallError && !watch.isStalled) measure();
+        this.failed(access, e);
+      },
     };
   }
 
@@ -340,6 +397,11 @@ export class TargetPool {
     clock: Clock, log: Log, { retries = AGENT_RETRIES, codec }: PoolOptions = {}) {
     this.all = specs.map((spec) =>
       new PooledTarget(spec, open(spec), archiveId, clock, log, retries, this, codec));
+  }
+
+  /** How long working targets may need to store and confirm one small object. */
+  get stepLimitMs(): number {
+    return Math.max(STEP_LIMIT_MS_MIN, ...this.all.map((target) => target.stepLimitMs));
   }
 
   /** Calls `listener` when a transfer stalls. @returns a function that removes it */
