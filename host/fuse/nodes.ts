@@ -62,8 +62,9 @@ export class NodeTable {
     private readonly maxNodes = Infinity, private readonly onFull: () => void = () => undefined) {
     this.pruneAt = maxNodes + 1;
     this.batchNodes = Math.min(PRUNE_BATCH_MAX_NODES, Math.ceil(maxNodes / PRUNE_SHARE));
-    // The kernel holds the root without a LOOKUP and never forgets it.
-    this.add(ROOT_INO).lookups = 1;
+    // The root's node is permanent, but `lookups` counts only real references: the kernel has no
+    // inode for a nested root before its LOOKUP, and a drain must not wait for one.
+    this.add(ROOT_INO);
   }
 
   /** Returns the oldest nodes that may be unused, and makes them the youngest. */
@@ -117,7 +118,7 @@ export class NodeTable {
   /** Drops `count` references. */
   forget(ino: number, count: number): void {
     const node = this.nodes.get(ino);
-    if (node === undefined || ino === ROOT_INO) return;
+    if (node === undefined) return;
     node.lookups = Math.max(0, node.lookups - count);
     this.settle(node);
   }
@@ -125,6 +126,7 @@ export class NodeTable {
   /** Removes and evicts a node if it has no references and no handles. */
   settle(node: Node): void {
     if (node.lookups > 0 || node.handles > 0 || this.nodes.get(node.ino) !== node) return;
+    if (node.ino === ROOT_INO) return;
     this.nodes.delete(node.ino);
     if (this.nodes.size <= this.maxNodes) this.pruneAt = this.maxNodes + 1;
     const nr = groupOf(node.ino);
