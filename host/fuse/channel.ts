@@ -36,7 +36,7 @@ import { Request } from './request.js';
 export const WRITE_MAX_BYTES = IO_MAX_BYTES;
 /** INIT's max_pages counts the host's pages. */
 const PAGES_MAX = IO_MAX_BYTES / PAGE_BYTES;
-const BACKGROUND_MAX = 1024;
+export const BACKGROUND_MAX = 1024;
 const CONGESTION_THRESHOLD = 768;
 /** Limit on spare Request objects kept for reuse, in addition to the current one. */
 const SPARE_REQUESTS_MAX = 4 * DRAIN_REQUESTS_MAX;
@@ -74,6 +74,8 @@ export interface ChannelHooks {
   nowMs(): number;
   /** Calls `fn` once after `delayMs`. */
   after(delayMs: number, fn: () => void): void;
+  /** Called when a request is about to park. */
+  parking?(r: Request): void;
   /** Called when an admitted request has finished. */
   finished(r: Request): void;
   forget(ino: number, count: number): void;
@@ -176,6 +178,11 @@ export class Channel {
     // If the data is still offline, the run registers a new waiter.
     if (r.waitsForData) r.abandon?.();
     this.run(r);
+  }
+
+  /** Fails a parked request. */
+  refuse(r: Request, error: ScoutfsError): void {
+    if (r.state === 'parked') this.fail(r, error);
   }
 
   /** The reply buffer. Bodies start at OUT_HEADER_BYTES. */
@@ -440,6 +447,7 @@ export class Channel {
       r.duringDrain = false;
     }
     this.counters.parked++;
+    this.hooks.parking?.(r);
     r.state = 'parked';
     r.abandon = wait.abandon ?? null;
     r.waitsForData = wait.isOffline;
