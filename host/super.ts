@@ -18,7 +18,7 @@
 import { REPORT_FILE } from './observe/archive/agent_report.js';
 import { isDying, isExiting } from './env/os/caps.js';
 import { endsDataWait } from './env/os/pending_signals.js';
-import { requireProcfs } from './env/os/proc.js';
+import { mayAwaitReply, requireProcfs } from './env/os/proc.js';
 import { requireSupportedArch } from './env/arch.js';
 import type { Env } from './env/env.js';
 import type { FuseDevice } from './env/fuse/connection.js';
@@ -180,6 +180,11 @@ export class Mount {
     if (this.fuse !== null) this.abort(this.fuse);
   }
 
+  private fail(why: string): void {
+    this.log.error(`${why}: aborting the mount; nothing more is written`);
+    this.force();
+  }
+
   private abort(fuse: FuseMount): void {
     abortMount(fuse.identity).catch((e: unknown) => {
       this.log.warn(`cannot abort the FUSE connection: ${asScoutfsError(e).message}`);
@@ -214,8 +219,7 @@ export class Mount {
     const keys = await this.loadKeys(tree);
     await this.announce(dir);
     const client = new MountClient(env, log, vol, tree, (error) => {
-      log.error(`${error.stack ?? error.message}: aborting the mount; nothing more is written`);
-      this.force();
+      this.fail(error.stack ?? error.message);
     }, keys);
     this.client = client;
     client.fs.waiters.onWait = createWaiterSignal(this.ident);
@@ -347,7 +351,7 @@ export class Mount {
     const session = new FuseSession(
       { device: this.device, clock: this.env.clock, vfs: client.fs, ops: client.ops,
         caching: client.caching, sizes: kernelSizes(device), isDying, endsDataWait,
-        fileLocks: client.fileLocks, isExiting, syncfs: () => hostSync.syncfs() },
+        fileLocks: client.fileLocks, isExiting, mayAwaitReply, syncfs: () => hostSync.syncfs() },
       {
         end: (why) => { void this.end(why); },
         fatal: (message) => {
@@ -363,6 +367,7 @@ export class Mount {
         pageCache: this.vol.options.pageCache === 1, inodesMax: this.vol.options.kernelInodesMax });
     this.session = session;
     client.attach(session, device);
+    client.watchDrains(session.drain, (why) => { this.fail(why); });
     session.start();
     return session;
   }

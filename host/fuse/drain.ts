@@ -1,13 +1,16 @@
 /**
  * What the invalidation of a lock's inodes (invalidate.ts) shares with the page cache.
  */
+import type { ScoutfsError } from '../observe/errors.js';
 import type { KernelFeatures } from './kernel_features.js';
+import type { NotifyQueue } from './notifier.js';
 import type { Request } from './request.js';
 
 /** The parts of the channel that a drain uses. */
 export interface DrainHost {
   parked(): Iterable<Request>;
   rerun(r: Request): void;
+  refuse(r: Request, error: ScoutfsError): void;
   log(message: string): void;
   fatal(message: string): void;
 }
@@ -32,5 +35,5 @@ export interface Drain {
   readonly kernel: KernelFeatures;
   isDraining(ino: number): boolean;
   finishAdmitted(matches: (r: Request) => boolean): Promise<boolean>;
-  notifyInode(what: string, message: Uint8Array): Promise<number>;
+  notifyPages(ino: number, queue: NotifyQueue, message: Uint8Array): Promise<number>;
 }

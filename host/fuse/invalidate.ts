@@ -13,24 +13,24 @@
  * A notification may wait for READs and for writeback, and writeback may wait for a size change.
  * All three run during a drain (`admits`), so the drain cannot deadlock. A size change that then
  * has to wait for offline data is dismissed, because an offline file has no dirty pages.
- * Notifications block pool threads, so their concurrency is limited to leave threads for the I/O
- * they wait for.
+ * Every wait of a drain is listed in fuse.md 5.10.
  *
  * Procedure, proof and measurements: fuse.md 5; requirements: data.md 11, dir.md 11, inode.md 13.
  */
 import type { BytePos } from '../core/bytepos.js';
 import type { Clock } from '../env/clock.js';
 import type { FuseDevice } from '../env/fuse/connection.js';
-import { poolThreads } from '../env/fuse/device.js';
 import type { DrainMode, KernelDrain } from '../fs/vfs.js';
+import type { KernelWait, KernelWaits } from '../mount/drain_watch.js';
 import { MODE_NULL, MODE_WRITE } from '../mount/op.js';
 import { ERRNO, assert, errnoError } from '../observe/errors.js';
-import { Gate } from '../util/async.js';
 import { DrainCounters } from './drain.js';
 import type { DrainHost } from './drain.js';
 import { KernelFeatures } from './kernel_features.js';
 import type { Node, NodeTable } from './nodes.js';
 import { groupOf } from './nodes.js';
+import type { NotifyQueue } from './notifier.js';
+import { Notifier } from './notifier.js';
 import { PageCache, isTruncate, isWriteBack } from './page_cache.js';
 import * as P from './protocol.js';
 import { OP } from './protocol.js';
@@ -40,10 +40,8 @@ import type { Request } from './request.js';
 
 /** Delay before retrying an attribute notification for an inode whose reply is in transit. */
 const REPEAT_DELAY_MS = 1;
-/** Limit on concurrent notifications, which also use at most half of the thread pool. */
-const NOTIFY_CONCURRENT_MAX = 16;
 
-export class Invalidator implements KernelDrain {
+export class Invalidator implements KernelDrain, KernelWaits {
   readonly counters = new DrainCounters();
   /** The current dentry epoch. */
   epoch = 0;
@@ -56,8 +54,7 @@ export class Invalidator implements KernelDrain {
   private waiters: (() => void)[] = [];
   /** Notifications that have failed. */
   private failures = 0;
-  private readonly gate = new Gate(
-    Math.max(1, Math.min(NOTIFY_CONCURRENT_MAX, Math.floor(poolThreads() / 2))));
+  private readonly notifier: Notifier;
 
   constructor(
     private readonly device: FuseDevice,
@@ -66,9 +63,10 @@ export class Invalidator implements KernelDrain {
     private readonly host: DrainHost,
     pageCache = true,
   ) {
+    this.notifier = new Notifier(device);
     this.pages = new PageCache(this, device, clock, host, pageCache);
     this.pruner = new Pruner(nodes, clock, this.kernel, {
-      notify: (message) => this.notify(message), parked: () => host.parked(),
+      notify: (message) => this.notifier.send(message), parked: () => host.parked(),
     }, this.counters);
   }
 
@@ -122,6 +120,21 @@ export class Invalidator implements KernelDrain {
       if (![...this.admitted].some(matches)) return some;
       await new Promise<void>((go) => { this.waiters.push(go); });
     }
+  }
+
+  oldestWait(firstIno: number): KernelWait | null {
+    const wait = this.notifier.oldestWait(groupOf(firstIno));
+    if (wait !== null || this.notifier.isFull) return wait;
+    const r = this.isDraining(firstIno) ? this.oldestAdmitted(firstIno) : undefined;
+    return r === undefined ? null : { step: 'requests', ino: r.nodeid, id: r.unique };
+  }
+
+  hasAdmitted(firstIno: number): boolean {
+    return this.oldestAdmitted(firstIno) !== undefined;
+  }
+
+  private oldestAdmitted(firstIno: number): Request | undefined {
+    return [...this.admitted].find((r) => groupOf(r.nodeid) === groupOf(firstIno));
   }
 
   private mustRun(r: Request): boolean {
@@ -191,9 +204,12 @@ export class Invalidator implements KernelDrain {
     await this.pages.dropChanged(node, pagesOf(offset, lenBytes));
   }
 
-  /** Sends a notification that fails with ENOENT if the kernel does not have the inode. */
-  async notifyInode(what: string, message: Uint8Array): Promise<number> {
-    const rc = await this.notify(message);
+  async notifyPages(ino: number, queue: NotifyQueue, message: Uint8Array): Promise<number> {
+    return this.checked('page notification', await this.notifier.sendPages(ino, queue, message));
+  }
+
+  /** A notification fails with ENOENT if the kernel does not have the inode. */
+  private checked(what: string, rc: number): number {
     if (rc !== 0 && rc !== -ERRNO.ENOENT) this.failed(what, rc);
     return rc;
   }
@@ -229,18 +245,22 @@ export class Invalidator implements KernelDrain {
   }
 
   private async expireAttributes(node: Node): Promise<void> {
-    const message = P.invalInodeMessage(node.ino, -1, 0);
-    for (;;) {
-      this.counters.attrs++;
-      if (await this.notifyInode('INVAL_INODE', message) !== -ERRNO.ENOENT) return;
-      if (this.nodes.get(node.ino) !== node || node.lookups === 0) return;
-      this.counters.repeats++;
-      await this.clock.sleep(REPEAT_DELAY_MS);
-    }
+    if (await this.tryExpire(node)) return;
+    await this.notifier.during('attributes', node.ino, this.repeatExpire(node));
   }
 
-  private notify(message: Uint8Array): Promise<number> {
-    return this.gate.run(() => this.device.notify(message));
+  private async repeatExpire(node: Node): Promise<void> {
+    do {
+      this.counters.repeats++;
+      await this.clock.sleep(REPEAT_DELAY_MS);
+    } while (!await this.tryExpire(node));
+  }
+
+  /** @returns false if the reply that creates the kernel's inode is in transit */
+  private async tryExpire(node: Node): Promise<boolean> {
+    this.counters.attrs++;
+    const rc = await this.notifier.sendAttributes(node.ino, P.invalInodeMessage(node.ino, -1, 0));
+    return this.checked('INVAL_INODE', rc) !== -ERRNO.ENOENT || node.lookups === 0;
   }
 
   private failed(what: string, rc: number): void {

@@ -20,10 +20,12 @@ import type { FuseDevice } from '../env/fuse/connection.js';
 import type { WriteIn } from '../fs/vfs.js';
 import { SET_SIZE } from '../fs/vfs.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
+import { errnoError } from '../observe/errors.js';
 import { op } from './arguments.js';
 import type { Hold, InFlight } from './cached_file.js';
 import type { Drain, DrainHost } from './drain.js';
 import type { Node } from './nodes.js';
+import type { NotifyQueue } from './notifier.js';
 import * as P from './protocol.js';
 import type { Range } from './ranges.js';
 import {
@@ -38,6 +40,8 @@ const NOTIFY_SLOW_MS = 30_000;
 const LOCKED_AFTER_MS = 250;
 /** The same for a page that was just read, which a WRITE can lock only after an eviction. */
 const EVICTED_AFTER_MS = 3000;
+/** A notification that takes this long is presumed to wait for a parked truncate of its file. */
+const TRUNCATE_BLOCKS_AFTER_MS = 2000;
 /** Old kernels hold back writeback until the waiters for earlier writeback have woken up. */
 const HELD_BACK_MS = 5;
 
@@ -138,7 +142,8 @@ export class PageCache {
     const { end } = pagesOf(w.offset, w.data.length);
     const [last, whole] = [{ start: end - PAGE_BYTES, end }, wholePagesOf(w.offset, w.data.length)];
     const mayBeLocked = !touches(whole, last) && overlaps(ranges, last);
-    await this.drop(node, subtract(ranges, mayBeLocked ? [last] : []));
+    // The WRITE holds the kernel's inode lock, so no other WRITE or truncate can block this.
+    await this.drop(node, subtract(ranges, mayBeLocked ? [last] : []), 'prompt');
     if (!mayBeLocked || !node.file.isMappable(last)) return;
     await this.awaitBriefly(node, this.drop(node, [last]), () => true,
       refilled ? EVICTED_AFTER_MS : LOCKED_AFTER_MS);
@@ -162,7 +167,8 @@ export class PageCache {
   async dropAll(node: Node, writable: boolean): Promise<void> {
     const { fills } = node.file;
     await this.drop(node, this.cachedParts(node, WHOLE_FILE));
-    while (!this.drain.kernel.waitsForWriteback) {
+    // Without W no page is dirty, and late writeback waits for W.
+    while (writable && !this.drain.kernel.waitsForWriteback) {
       await this.writtenBack(node);
       if (!node.file.mayHoldBack) break;
       node.file.mayHoldBack = false;
@@ -175,14 +181,14 @@ export class PageCache {
   }
 
   /** Drops the pages of `first`, then those of requests that ran meanwhile, until none is left. */
-  async drop(node: Node, first: readonly Range[]): Promise<void> {
+  async drop(node: Node, first: readonly Range[], queue: NotifyQueue = 'blocking'): Promise<void> {
     for (let todo = first; todo.length > 0;) {
       const empty = this.parked(node).filter((r) => r.waitsForData || r.opcode === P.OP.READ);
       const ranges = subtract(todo, empty.map(rangeOf));
       this.drain.counters.pages += ranges.length;
       const sent = await Promise.all(ranges.map((range) => this.send(node, range,
         P.invalInodeMessage(node.ino, range.start,
-          range.end === Infinity ? 0 : range.end - range.start))));
+          range.end === Infinity ? 0 : range.end - range.start), queue)));
       todo = merge(sent.flatMap(({ noted }) => noted));
     }
   }
@@ -268,10 +274,15 @@ export class PageCache {
     return ranges;
   }
 
-  private async send(node: Node, range: Range, message: Uint8Array):
-  Promise<Pick<InFlight, 'noted'> & { delivered: boolean }> {
+  private async send(node: Node, range: Range, message: Uint8Array,
+    queue: NotifyQueue = 'blocking'): Promise<Pick<InFlight, 'noted'> & { delivered: boolean }> {
     const mine = node.file.beginNotification(range);
-    const locked = this.clock.after(LOCKED_AFTER_MS, () => {
+    const checkTruncate = (): void => {
+      locked = this.clock.after(TRUNCATE_BLOCKS_AFTER_MS, checkTruncate);
+      this.interruptTruncate(node);
+    };
+    let locked = this.clock.after(LOCKED_AFTER_MS, () => {
+      locked = this.clock.after(TRUNCATE_BLOCKS_AFTER_MS, checkTruncate);
       mine.blocked = true;
       this.rerunBuffered(node);
     });
@@ -279,11 +290,21 @@ export class PageCache {
       this.host.log(`the kernel is still writing or dropping pages of inode ${node.ino} after `
         + `${NOTIFY_SLOW_MS / 1000} s: waiting for it`);
     });
-    const delivered = await this.drain.notifyInode('page notification', message) === 0;
+    const delivered = await this.drain.notifyPages(node.ino, queue, message) === 0;
     slow.cancel();
     locked.cancel();
     node.file.endNotification(mine);
     return { noted: mine.noted, delivered };
+  }
+
+  /**
+   * A file whose offline blocks all lie past EOF can have dirty pages. A truncate that waits for
+   * those blocks holds back their writeback.
+   */
+  private interruptTruncate({ ino, file }: Node): void {
+    if (file.rdwrHandles === 0) return;
+    const r = [...this.host.parked()].find((p) => p.nodeid === ino && isTruncate(p));
+    if (r?.waitsForData === true) this.host.refuse(r, errnoError('EINTR'));
   }
 
   /** The file's parked requests that may keep pages locked and are not admitted. */

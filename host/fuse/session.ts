@@ -24,6 +24,7 @@ import { EofReads } from './eof_reads.js';
 import { Invalidator } from './invalidate.js';
 import { NodeTable } from './nodes.js';
 import { fillsCache, isWriteBack } from './page_cache.js';
+import { ReadaheadLimit } from './readahead_limit.js';
 import { SizeGrowth } from './size_growth.js';
 import { OP } from './protocol.js';
 
@@ -62,6 +63,8 @@ export interface SessionParts {
   isExiting?: (pid: number) => boolean;
   /** As in `env/os/pending_signals.ts`. Default: every signal ends a wait for offline data. */
   endsDataWait?(pid: number, fillsCache: boolean): boolean;
+  /** As in `env/os/proc.ts`. Default: every thread may. */
+  mayAwaitReply?(tid: number): boolean;
   /** Commits for syncfs(2). */
   syncfs?(): Promise<void>;
 }
@@ -99,6 +102,7 @@ export class FuseSession {
       isDying: (pid) => parts.isDying(pid),
       nowMs: () => parts.clock.monotonicMs(),
       after: (delayMs, fn) => { parts.clock.after(delayMs, fn); },
+      parking: (r) => { readahead.noteParked(r); },
       finished: (r) => { drain.finished(r); },
       doIdleWork: () => vfs.doIdleWork?.() === true,
       forget: (ino, count) => { this.nodes.forget(ino, count); },
@@ -117,9 +121,11 @@ export class FuseSession {
     const drain = new Invalidator(device, this.nodes, parts.clock, {
       parked: () => this.channel.parked(),
       rerun: (r) => { this.channel.rerun(r); },
+      refuse: (r, error) => { this.channel.refuse(r, error); },
       log: (message) => { hooks.log(message); },
       fatal: (message) => { hooks.fatal(message); },
     }, opts.pageCache);
+    const readahead = new ReadaheadLimit(this.channel, (tid) => parts.mayAwaitReply?.(tid) ?? true);
     const sizes = parts.sizes ?? NO_KERNEL_SIZES;
     const eof = new EofReads(vfs, sizes, parts.clock);
     const dispatcher = new Dispatcher(this.channel, vfs, this.nodes, parts.caching, drain, eof,

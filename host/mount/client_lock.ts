@@ -21,8 +21,15 @@ export class ClientLock {
   mode: LockMode = LOCK_NULL;
   /** the mode before the invalidation in progress, or null */
   invalidatingMode: LockMode | null = null;
-  /** the kernel's caches are being invalidated; later changes would miss the commit */
-  isDraining = false;
+  /**
+   * What a downgrade waits for. `caches` lasts while the kernel's caches are being invalidated;
+   * later changes would miss the commit.
+   */
+  step: 'users' | 'caches' | 'commit' | 'item_reads' = 'users';
+  /** Advances whenever an operation that already has the lock continues. */
+  opSteps = 0;
+  /** While new users are held back for a downgrade: resolves when they may try again. */
+  barrier: { lifted: Promise<void>; lift(): void } | null = null;
   requestPending = false;
   /** the requested mode while a request is pending */
   requestedMode: LockMode = LOCK_NULL;

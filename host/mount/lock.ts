@@ -21,6 +21,7 @@
  *     aborted, and the server reclaims the lock after fencing it.
  *   - a writer that a downgrade has interrupted keeps its next grant while it writes, for about
  *     `HOLD_MAX_MS`. Otherwise a reader on another mount would cost it a commit per write.
+ *   - overlapping users cannot postpone a downgrade indefinitely (`holdsBack`)
  *   - `mode` never allows more than the server has granted and not revoked
  *   - changes made under a lock are committed before its items are dropped, whatever old mode the
  *     server claims; a grant that was not requested, or that cannot follow the held mode, is
@@ -50,6 +51,9 @@ const TAKEN_MAX = 4096;
 /** About the time of a handover. The hold ends after a step without a write. */
 const HOLD_MAX_MS = 30;
 const HOLD_STEP_MS = 5;
+/** The periods after a revocation in which new users wait. They repeat every `BARRIER_CYCLE_MS`. */
+const BARRIERS_MS = [[250, 500], [1000, 2000], [4000, 8000], [16_000, 32_000]] as const;
+const BARRIER_CYCLE_MS = 64_000;
 
 /** The core's lock records. Keys are 32 stored bytes. */
 export interface CoreLocks {
@@ -102,6 +106,8 @@ function usersFit(lock: ClientLock, mode: number): boolean {
 }
 
 export class LockClient {
+  /** The locks that the server is waiting for, and since when. */
+  readonly revoked = new Map<ClientLock, number>();
   private readonly locks = new Map<number, ClientLock>();
   private readonly idle = new IdleLocks();
   private readonly taken = new Map<number, number>();
@@ -127,6 +133,12 @@ export class LockClient {
     return this.grants;
   }
 
+  /** Whether an operation waits for a lock that follows the inode locks in the lock order. */
+  get waitsForInnerLock(): boolean {
+    return [...this.locks.values()].some(({ kind, waiters }) =>
+      waiters.length > 0 && kind !== LockKind.inode && kind !== LockKind.rename);
+  }
+
   /** Write seq of the grant of the lock with this core record; 0 when not held for writing. */
   writeSeqOf(ptr: LockPtr): number {
     return this.byPtr.get(ptr)?.writeSeq ?? 0;
@@ -146,7 +158,7 @@ export class LockClient {
     const retry = lock !== undefined && lock.retries > 0;
     if (!retry) this.releasePressure();
     if (lock === undefined || this.ending !== null) return null;
-    const served = modeServes(lock.mode, mode);
+    const served = modeServes(lock.mode, mode) && (retry || !this.holdsBack(lock, mode));
     if (served) {
       this.count.inc(C.lock_lock);
       lock.users[mode] += 1;
@@ -173,7 +185,7 @@ export class LockClient {
         : errnoError('ESHUTDOWN', 'the mount is going away'));
     }
     const lock = this.find(kind, arg) ?? this.create(kind, groupOf(kind, arg));
-    if (modeServes(lock.mode, mode)) return Promise.resolve();
+    if (modeServes(lock.mode, mode)) return lock.barrier?.lifted ?? Promise.resolve();
     this.count.inc(C.lock_wait);
     lock.isInterrupted ||= lock.working && mode === LOCK_WRITE && kind === LockKind.inode;
     if (!lock.requestPending) {
@@ -246,7 +258,9 @@ export class LockClient {
    */
   draining(kind: LockKind, arg: number): ClientLock | null {
     const lock = this.find(kind, arg);
-    return lock?.isDraining === true ? lock : null;
+    if (lock?.step !== 'caches') return null;
+    lock.opSteps += 1;
+    return lock;
   }
 
   /** Something was changed under a draining lock. */
@@ -309,6 +323,7 @@ export class LockClient {
       return;
     }
     this.idle.delete(lock);
+    if (lock.reductions.length === 0) this.revoked.set(lock, this.deps.clock.monotonicMs());
     lock.reductions.push({ lock: request, reply });
     this.work(lock);
   }
@@ -356,6 +371,7 @@ export class LockClient {
     this.locks.clear();
     this.byPtr.clear();
     this.idle.clear();
+    this.revoked.clear();
   }
 
   /** One line per lock, as upstream's `client_locks` (cli.md 3.3). */
@@ -415,6 +431,7 @@ export class LockClient {
   }
 
   private wake(lock: ClientLock): void {
+    lock.barrier?.lift();
     const waiters = lock.waiters;
     lock.waiters = [];
     lock.waiting.fill(0);
@@ -466,11 +483,36 @@ export class LockClient {
     assert(lock.invalidatingMode === null, 'a lock has one downgrade in progress');
     this.count.inc(C.lock_invalidate_work);
     lock.working = true;
+    lock.barrier?.lift();
     lock.invalidatingMode = lock.mode;
     lock.mode = next.lock.newMode as LockMode;
     this.reduce(lock, next).catch((e: unknown) => {
       if (this.ending !== 'forced') this.deps.failed(asScoutfsError(e));
     });
+  }
+
+  /**
+   * Whether a new user has to wait, so that the current ones run out and the downgrade can start.
+   * The barrier is temporary, because a user may depend on a new one, such as writeback.
+   */
+  private holdsBack(lock: ClientLock, mode: LockMode): boolean {
+    const next = lock.reductions[0];
+    if (next === undefined || lock.working || modeServes(next.lock.newMode, mode)) return false;
+    if (lock.barrier !== null) return true;
+    const { clock } = this.deps;
+    const atMs = (clock.monotonicMs() - (this.revoked.get(lock) ?? 0)) % BARRIER_CYCLE_MS;
+    const period = BARRIERS_MS.find(([fromMs, toMs]) => fromMs <= atMs && atMs < toMs);
+    if (period === undefined) return false;
+    let resolve = (): void => undefined;
+    const lifted = new Promise<void>((go) => { resolve = go; });
+    const lift = (): void => {
+      timer.cancel();
+      lock.barrier = null;
+      resolve();
+    };
+    const timer = clock.after(Math.ceil(period[1] - atMs), lift);
+    lock.barrier = { lifted, lift };
+    return true;
   }
 
   /** Whether the downgrade waits for further writes. */
@@ -496,6 +538,7 @@ export class LockClient {
     const to = r.lock.newMode as LockMode;
     const { ending } = this;
     if (ending === null) await this.writeBack(lock, from, to);
+    lock.step = 'item_reads';
     // A loop, because no read may begin between the last read's end and the drop.
     while (!canRead(to) && lock.reads > 0) await this.readsEnded(lock);
     assert(usersFit(lock, to), 'a lock that is being downgraded admits no users of its old mode');
@@ -507,7 +550,9 @@ export class LockClient {
     this.count.inc(C.lock_invalidate_response);
     r.reply(r.lock);
     lock.reductions.shift();
+    if (lock.reductions.length === 0) this.revoked.delete(lock);
     lock.working = false;
+    lock.step = 'users';
     this.work(lock);
     this.settle(lock);
   }
@@ -515,10 +560,10 @@ export class LockClient {
   /** Makes the kernel's and the transaction's changes under the lock durable for other mounts. */
   private async writeBack(lock: ClientLock, from: LockMode, to: LockMode): Promise<void> {
     try {
-      lock.isDraining = lock.kind === LockKind.inode;
-      if (lock.isDraining) await this.deps.drain(lock, from, to);
+      lock.step = 'caches';
+      if (lock.kind === LockKind.inode) await this.deps.drain(lock, from, to);
     } finally {
-      lock.isDraining = false;
+      lock.step = 'commit';
     }
     if (lock.dirtiedSeq !== 0 && lock.dirtiedSeq === this.deps.transSeq()) {
       this.count.inc(C.lock_invalidate_sync);

@@ -40,6 +40,8 @@ export interface MountOptions {
   pageCache: number;
   /** Inodes that the kernel may keep in its caches. */
   kernelInodesMax: number;
+  /** How long a lock drain may be stuck before the mount aborts. */
+  drainTimeoutMs: number;
   /** Whether freed metadata blocks are reused first; null: only in an image file. */
   metaReuse: number | null;
   /** Whether statfs(2) adds the blocks of both devices, as upstream does. */
@@ -112,6 +114,9 @@ const NUMBER_TABLE = [
   { name: 'kernel_inodes_max', key: 'kernelInodesMax', min: 1000, max: 100_000_000,
     def: 250_000, live: false, own: true,
     help: 'maximum number of inodes in the kernel\'s caches' },
+  { name: 'drain_timeout_ms', key: 'drainTimeoutMs', min: 3000, max: 2 ** 31 - 1, def: 120_000,
+    live: false, own: true,
+    help: 'abort the mount if returning a cluster lock makes no progress for this long' },
   { name: 'meta_reuse', key: 'metaReuse', min: 0, max: 1, def: null, live: false, own: true,
     help: 'as the leader, reuse freed metadata blocks first; the default is 1 for an image file' },
   { name: 'statfs_sum', key: 'statfsSum', min: 0, max: 1, def: 0, live: false, own: true,

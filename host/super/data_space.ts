@@ -62,6 +62,10 @@ export class SpaceMaker {
   constructor(private readonly trans: Trans, private readonly clock: Clock,
     private readonly deletions: () => number, private readonly others: OtherMounts) {}
 
+  get isRunning(): boolean {
+    return this.running !== null;
+  }
+
   run(): Promise<void> {
     if (!this.trans.tree.dataExtents.low) return this.trans.commit();
     this.running ??= this.make().finally(() => { this.running = null; });

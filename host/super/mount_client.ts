@@ -23,6 +23,7 @@ import { SharedBlocks } from '../core/shared_blocks.js';
 import { devicePending } from '../env/device/watched_device.js';
 import { CallerMemory } from '../env/os/caller_mem.js';
 import { isMountedReadOnly } from '../env/os/mount_table.js';
+import { runningThreads } from '../env/os/proc.js';
 import type { Net } from '../env/net.js';
 import type { KeyRing } from '../net/key/key_ring.js';
 import { requireKey } from '../net/key/keyed_net.js';
@@ -37,6 +38,8 @@ import type { ClientDeps, ServerRequests } from '../mount/client.js';
 import { Client } from '../mount/client.js';
 import { Committed } from '../mount/committed.js';
 import { MountLocks } from '../mount/core_locks.js';
+import type { KernelWaits } from '../mount/drain_watch.js';
+import { DrainWatch } from '../mount/drain_watch.js';
 import { FileLockClient } from '../mount/file_locks.js';
 import { Forest } from '../mount/forest.js';
 import { HoldClient } from '../mount/holds.js';
@@ -140,6 +143,8 @@ export class MountClient {
   /** The file system's device number in the kernel, as `major:minor`. */
   private fsNumber = '';
   private session: KernelSide | null = null;
+  private readonly space: SpaceMaker;
+  private drainWatch: DrainWatch | null = null;
   private serverFailures = 0;
   /** of the metadata device, as the core knows it */
   private metaBlocks = 0;
@@ -225,9 +230,9 @@ export class MountClient {
       readSuper: async () => (await readOfflineSuper(vol.metaDevice, vol.metaSuper.hdr.fsid)).sb,
     });
     this.feed = this.makeFeedPoll();
-    const space = this.makeSpaceMaker();
-    this.spaceWaits = this.makeSpaceWaits(space);
-    this.fs = this.makeFs(space);
+    this.space = this.makeSpaceMaker();
+    this.spaceWaits = this.makeSpaceWaits(this.space);
+    this.fs = this.makeFs(this.space);
     this.loops = this.makeLoops();
   }
 
@@ -327,6 +332,17 @@ export class MountClient {
     this.session = session;
   }
 
+  /** Starts to report slow drains, and to call `abort` for a stuck one. */
+  watchDrains(kernel: KernelWaits, abort: (message: string) => void): void {
+    this.drainWatch = new DrainWatch({
+      clock: this.env.clock, locks: this.locks, timeoutMs: this.vol.options.drainTimeoutMs,
+      kernel, abort, runningThreads,
+      ioWaits: () => [...this.client.pending(), ...this.storagePending()],
+      isCommitting: () => this.trans.committing !== null || this.space.isRunning,
+    });
+    this.drainWatch.start();
+  }
+
   /** No option can be changed any more. */
   get isEnding(): boolean {
     return this.unmounting || this.forced;
@@ -351,16 +367,20 @@ export class MountClient {
 
   /** Pending waits that may take long. */
   pending(): Pending[] {
-    const { metaDevice, dataDevice } = this.vol;
     const parked = this.session?.parkedCount ?? 0;
     const server = this.client.pending();
     const [first] = server;
     if (first?.kind === 'server') first.text += `; ${parked} operations are waiting`;
     return [
-      ...server, ...this.locks.pending(), ...this.trans.pending(),
-      ...devicePending([metaDevice, dataDevice]), ...this.dataDevice.pending(),
-      ...this.memberLost === null ? [] : [this.memberLost],
+      ...server, ...this.locks.pending(), ...this.storagePending(),
+      ...this.drainWatch?.pending() ?? [], ...this.memberLost === null ? [] : [this.memberLost],
     ];
+  }
+
+  private storagePending(): Pending[] {
+    const { metaDevice, dataDevice } = this.vol;
+    return [...this.trans.pending(), ...devicePending([metaDevice, dataDevice]),
+      ...this.dataDevice.pending()];
   }
 
   startBackground(): void {
@@ -431,6 +451,7 @@ export class MountClient {
   }
 
   async destroy(): Promise<void> {
+    this.drainWatch?.stop();
     this.feed.stop();
     await this.loops.stop();
     await this.client.force();

@@ -73,6 +73,10 @@ export class Gate {
 
   constructor(private readonly max: number) {}
 
+  get hasQueue(): boolean {
+    return this.queue.size > 0;
+  }
+
   async run<T>(fn: () => Promise<T>): Promise<T> {
     // A finishing task passes its slot to the first waiter, so `active` does not change.
     if (this.active >= this.max) await new Promise<void>((go) => { this.queue.add(go); });

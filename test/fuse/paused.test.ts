@@ -19,7 +19,7 @@ t.test('a notification that blocks for an hour does not abort the mount', async 
   const log: string[] = [];
   const fatal: string[] = [];
   const drain = new Invalidator(device, nodes, clock, {
-    parked: () => [], rerun: () => undefined,
+    parked: () => [], rerun: () => undefined, refuse: () => undefined,
     log: (m) => { log.push(m); }, fatal: (m) => { fatal.push(m); },
   });
   let back = (): void => undefined;
@@ -41,6 +41,7 @@ t.test('only pages that were filled are waited for', async (t) => {
   const nodes = new NodeTable(() => undefined);
   const drain = new Invalidator(device, nodes, new SimClock(), {
     parked: () => [], rerun: () => undefined, log: () => undefined, fatal: () => undefined,
+    refuse: () => undefined,
   });
   const asked: [from: number, bytes: number][] = [];
   device.onNotify = (_code, message) => {

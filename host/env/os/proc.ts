@@ -96,6 +96,18 @@ export function statFields(pid: number): string[] {
   return stat === '' ? [] : stat.slice(stat.lastIndexOf(')') + 2).split(' ');
 }
 
+/** The runnable threads of this process, without the main thread. */
+export function runningThreads(): number[] {
+  return namesSafe(pidPath('self', 'task')).map(Number)
+    .filter((tid) => tid !== process.pid && statFields(tid)[0] === 'R');
+}
+
+/** Whether a thread may be waiting for a FUSE reply: it exists, and does not wait for a page. */
+export function mayAwaitReply(tid: number): boolean {
+  return fs.existsSync(pidPath(tid)) &&
+    !/folio_wait_bit|folio_lock|wait_on_page|lock_page/.test(readSafe(pidPath(tid, 'wchan')));
+}
+
 /** Whether a process is stopped by a signal or a tracer. */
 export function isStopped(pid: number): boolean {
   try {
