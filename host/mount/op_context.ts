@@ -143,6 +143,7 @@ export class MountOp implements Op {
     const at = this.find(order, group);
     const held = (at < this.nr ? this.locks[at] : null) ?? null;
     if (held !== null && this.orders[at] === order && this.groups[at] === group) {
+      held.opSteps += 1;
       if (modeServes(this.modes[at] ?? 0, mode)) return held.ptr;
       // READ held, WRITE wanted: nothing from here on may be held while waiting for it
       this.noteHeld(at);
