@@ -21,11 +21,12 @@ export type NotifyQueue = 'blocking' | 'prompt';
 const THREADS_MAX = 16;
 
 function gateFor(poolShare: number): Gate {
-  return new Gate(Math.max(1, Math.min(THREADS_MAX, Math.floor(poolThreads() * poolShare))));
+  return new Gate(Math.min(THREADS_MAX, Math.ceil(poolThreads() * poolShare)));
 }
 
 export class Notifier {
-  private readonly gates = { blocking: gateFor(1 / 2), prompt: gateFor(1 / 6) };
+  /** Transfers of callers' memory can block another third of the pool. */
+  private readonly gates = { blocking: gateFor(2 / 5), prompt: gateFor(1 / 8) };
   /** Oldest first. A notification that is still queued does not wait for the kernel. */
   private readonly waits = new Set<KernelWait>();
   private lastId = 0;
