@@ -28,8 +28,10 @@ import {
   abortMount, bindNestedRoot, forcedRequestTimeoutSec, setReadAhead, unmountFuse, writeBackPages,
 } from './env/fuse/mount.js';
 import { NestedRoot } from './env/fuse/nested_root.js';
+import { shrinkCache } from './env/fuse/shrink_cache.js';
 import { openSyncConnection } from './env/fuse/sync_connection.js';
 import { kernelSizes } from './env/fuse/kernel_size.js';
+import { isOwnThread } from './env/os/caller_mem.js';
 import { preferLargePages } from './env/os/large_pages.js';
 import { deviceOf } from './env/os/mount_table.js';
 import {
@@ -351,7 +353,10 @@ export class Mount {
     const session = new FuseSession(
       { device: this.device, clock: this.env.clock, vfs: client.fs, ops: client.ops,
         caching: client.caching, sizes: kernelSizes(device), isDying, endsDataWait,
-        fileLocks: client.fileLocks, isExiting, mayAwaitReply, syncfs: () => hostSync.syncfs() },
+        fileLocks: client.fileLocks, isExiting, mayAwaitReply,
+        shrinkCache: (userPid) => shrinkCache(fuse.connection, userPid),
+        // `shrinkCache` causes a SYNCFS, for which no thread of the daemon may wait long.
+        syncfs: (pid) => isOwnThread(pid) ? Promise.resolve() : hostSync.syncfs() },
       {
         end: (why) => { void this.end(why); },
         fatal: (message) => {

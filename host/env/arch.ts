@@ -18,7 +18,7 @@ export interface Arch {
     'O_APPEND' | 'O_DSYNC' | 'O_DIRECT' | 'O_CLOEXEC' | 'O_PATH', number>>;
   /** System calls that some C libraries have no function for. */
   readonly syscall: Readonly<Record<'ioSetup' | 'ioSubmit' | 'ioGetevents' | 'fsopen' |
-    'fsconfig' | 'fsmount' | 'pidfdOpen' | 'pidfdGetfd', number>>;
+    'fsconfig' | 'fsmount' | 'fspick' | 'pidfdOpen' | 'pidfdGetfd', number>>;
   /** read, readv, pread64, preadv, preadv2, sendfile, splice and copy_file_range. */
   readonly readSyscalls: readonly number[];
   /** End of the user addresses that are accepted in ioctls. At most 2^53: they become numbers. */
@@ -28,7 +28,7 @@ export interface Arch {
 const COMMON_OPEN = { O_APPEND: 0o2000, O_DSYNC: 0o10000, O_CLOEXEC: 0o2000000,
   O_PATH: 0o10000000 };
 /** System calls added since Linux 5.1 have the same number everywhere. */
-const COMMON_SYSCALL = { fsopen: 430, fsconfig: 431, fsmount: 432, pidfdOpen: 434,
+const COMMON_SYSCALL = { fsopen: 430, fsconfig: 431, fsmount: 432, fspick: 433, pidfdOpen: 434,
   pidfdGetfd: 438 };
 
 /** By Node's name of the architecture (`process.arch`). */

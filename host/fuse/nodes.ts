@@ -12,6 +12,7 @@
  * daemon's. The table therefore has a limit. Beyond it, the oldest nodes without handles are
  * proposed for pruning in batches. Nodes that the kernel keeps anyway (directories with cached
  * children, mmapped files) become the youngest, so the next batch has different nodes.
+ * `inode_limit.ts` handles what pruning cannot evict.
  */
 import { LOCK_INODE_GROUP_NR, ROOT_INO } from '../core/constants.js';
 import type { OpenHandles } from '../fs/vfs.js';
@@ -41,12 +42,12 @@ export function groupOf(ino: number): number {
   return Math.floor(ino / LOCK_INODE_GROUP_NR);
 }
 
-/** A pruning batch has at most this many nodes, and at most a quarter of the table's limit. */
+/** A pruning batch has at most this many nodes, and at most an eighth of the table's limit. */
 const PRUNE_BATCH_MAX_NODES = 4096;
-const PRUNE_SHARE = 4;
+const PRUNE_SHARE = 8;
 
 export class NodeTable {
-  /** Oldest first. `oldest` moves the nodes it returns to the end. */
+  /** Oldest first. `oldest` moves the nodes it scans to the end. */
   private readonly nodes = new Map<number, Node>();
   private readonly groups = new Map<number, Set<Node>>();
   /** The node count that triggers the next pruning. */
@@ -59,7 +60,8 @@ export class NodeTable {
    * @param onFull   called when the limit is exceeded, and again after every further batch
    */
   constructor(private readonly evict: (ino: number, isCached: boolean) => void,
-    private readonly maxNodes = Infinity, private readonly onFull: () => void = () => undefined) {
+    private readonly maxNodes = Infinity,
+    private readonly onFull: (isRepeated: boolean) => void = () => undefined) {
     this.pruneAt = maxNodes + 1;
     this.batchNodes = Math.min(PRUNE_BATCH_MAX_NODES, Math.ceil(maxNodes / PRUNE_SHARE));
     // The root's node is permanent, but `lookups` counts only real references: the kernel has no
@@ -71,16 +73,15 @@ export class NodeTable {
   oldest(): number[] {
     const count = this.batchNodes;
     const inos: number[] = [];
-    let scanned = 0;
+    const scanned: Node[] = [];
     for (const node of this.nodes.values()) {
-      if (inos.length === count || scanned++ === 2 * count) break;
+      if (inos.length === count || scanned.length === 2 * count) break;
+      scanned.push(node);
       if (node.ino !== ROOT_INO && node.handles === 0 && node.lookups > 0) inos.push(node.ino);
     }
-    for (const ino of inos) {
-      const node = this.nodes.get(ino);
-      if (node === undefined) continue;
-      this.nodes.delete(ino);
-      this.nodes.set(ino, node);
+    for (const node of scanned) {
+      this.nodes.delete(node.ino);
+      this.nodes.set(node.ino, node);
     }
     return inos;
   }
@@ -128,7 +129,8 @@ export class NodeTable {
     if (node.lookups > 0 || node.handles > 0 || this.nodes.get(node.ino) !== node) return;
     if (node.ino === ROOT_INO) return;
     this.nodes.delete(node.ino);
-    if (this.nodes.size <= this.maxNodes) this.pruneAt = this.maxNodes + 1;
+    this.pruneAt = this.nodes.size <= this.maxNodes ? this.maxNodes + 1
+      : Math.min(this.pruneAt, this.nodes.size + this.batchNodes);
     const nr = groupOf(node.ino);
     const set = this.groups.get(nr);
     set?.delete(node);
@@ -152,8 +154,9 @@ export class NodeTable {
     }
     set.add(node);
     if (this.nodes.size >= this.pruneAt) {
+      const isRepeated = this.pruneAt > this.maxNodes + 1;
       this.pruneAt = this.nodes.size + this.batchNodes;
-      this.onFull();
+      this.onFull(isRepeated);
     }
     return node;
   }

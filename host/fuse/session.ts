@@ -21,6 +21,7 @@ import type { ChannelCounters } from './channel.js';
 import { Dispatcher } from './dispatch.js';
 import type { DrainCounters } from './drain.js';
 import { EofReads } from './eof_reads.js';
+import { InodeLimit } from './inode_limit.js';
 import { Invalidator } from './invalidate.js';
 import { NodeTable } from './nodes.js';
 import { fillsCache, isWriteBack } from './page_cache.js';
@@ -66,7 +67,9 @@ export interface SessionParts {
   /** As in `env/os/proc.ts`. Default: every thread may. */
   mayAwaitReply?(tid: number): boolean;
   /** Commits for syncfs(2). */
-  syncfs?(): Promise<void>;
+  syncfs?(pid: number): Promise<void>;
+  /** As in `env/fuse/shrink_cache.ts`. Without it, only PRUNE enforces `inodesMax`. */
+  shrinkCache?: (userPid: number) => Promise<void>;
 }
 
 /** Error code for a kernel that lacks a required FUSE feature. */
@@ -92,10 +95,13 @@ export class FuseSession {
       } catch (e) {
         hooks.log(`evict of inode ${ino} failed: ${asScoutfsError(e).message}`, e);
       }
-    }, opts.inodesMax, () => { drain.pruner.oldest(); });
+    }, opts.inodesMax, (isRepeated) => { limit.exceeded(isRepeated); });
     this.channel = new Channel(device, parts.ops, {
-      handle: (r) => r.opcode !== OP.SYNCFS || parts.syncfs === undefined ? dispatcher.handle(r)
-        : parts.syncfs().then(() => { this.channel.reply(r, 0); }),
+      handle: (r) => {
+        limit.userPid = r.pid;
+        return r.opcode !== OP.SYNCFS || parts.syncfs === undefined ? dispatcher.handle(r)
+          : parts.syncfs(r.pid).then(() => { this.channel.reply(r, 0); });
+      },
       admits: (r) => drain.admits(r),
       dismiss: (r) => drain.dismiss(r),
       endsDataWait: (r) => parts.endsDataWait?.(r.pid, fillsCache(r)) ?? true,
@@ -126,6 +132,7 @@ export class FuseSession {
       fatal: (message) => { hooks.fatal(message); },
     }, opts.pageCache);
     const readahead = new ReadaheadLimit(this.channel, (tid) => parts.mayAwaitReply?.(tid) ?? true);
+    const limit = new InodeLimit(drain, parts.shrinkCache, (message) => { hooks.log(message); });
     const sizes = parts.sizes ?? NO_KERNEL_SIZES;
     const eof = new EofReads(vfs, sizes, parts.clock);
     const dispatcher = new Dispatcher(this.channel, vfs, this.nodes, parts.caching, drain, eof,

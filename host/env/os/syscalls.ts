@@ -63,14 +63,17 @@ const ioctl = syscall('int ioctl(int fd, ulong request, void *arg)');
 const openByHandle = syscall('int open_by_handle_at(int mount_fd, void *handle, int flags)');
 const statx = syscall('int statx(int dir_fd, const char *path, int flags, uint mask, void *out)');
 
-const AT_FDCWD = -100;
+export const AT_FDCWD = -100;
 const AT_STATX_DONT_SYNC = 0x4000;
 const STATX_INO_AND_SIZE = 0x300;
 /** Size and field offsets of struct statx. */
 const STATX = { bytes: 256, ino: 32, size: 40, major: 136, minor: 140 } as const;
 
-/** The kernel's cached attributes of a file; no request reaches its daemon. @throws its errno */
-export async function cachedStat(path: string):
+/**
+ * The kernel's cached attributes of a file; no request reaches its daemon.
+ * @param path as bytes, it must end with NUL @throws its errno
+ */
+export async function cachedStat(path: string | Buffer):
 Promise<{ device: string; ino: bigint; size: bigint }> {
   const out = Buffer.alloc(STATX.bytes);
   await statx([AT_FDCWD, path, AT_STATX_DONT_SYNC, STATX_INO_AND_SIZE, out]);
