@@ -144,3 +144,37 @@ t.test('the whole pages of a WRITE that a STORE admits are dropped with the lock
   f.dropped();
   t.strictSame([await f.drain()(0), f.dropped()], [true, [[0, PAGE]]]);
 });
+
+t.test('a drain from READ with cached pages does not wait for late writeback', async (t) => {
+  const f = await served();
+  await f.write(0, PAGE)();
+  Object.assign(f.vfs, { write: () => new Promise(() => undefined) });
+  t.equal(await f.writeBack()(), 'waits');
+  t.equal(await f.drain(MODE_READ)(0), true);
+});
+
+t.test('a buffered WRITE finishes while all threads for notifications wait for it', async (t) => {
+  const f = await served();
+  f.appendDirectly('a'.repeat(3 * PAGE));
+  await f.read(3 * PAGE)();
+  f.device.onNotify = (_code, message) =>
+    (message.readBigInt64LE(24) === BigInt(PAGE) ? new Promise(() => undefined) : 0);
+  for (let i = 0; i < 32; i++) void f.session.drain.dropPages(f.ino, PAGE, PAGE);
+  t.equal(await f.write(0, PAGE + 10, O_APPEND)(1000), 0);
+});
+
+t.test('of many parked READs, only readahead fails', async (t) => {
+  const f = await served();
+  Object.assign(f.vfs, { read: () => { throw new Wait(new Promise(() => undefined)); } });
+  const refused = async (tidOf: (i: number) => number, len: number): Promise<number> => {
+    f.device.replies.length = 0;
+    for (let i = 0; i < 640; i++) {
+      await f.send(tidOf(i), OP.READ, f.ino, 0n, 0n, len, 0, 0n, 0, 0)(0);
+    }
+    return f.device.replies.length;
+  };
+  t.equal(await refused((i) => 100 + i, PAGE), 0, 'one page for each thread');
+  t.equal(await refused(() => 0, PAGE), 0, 'threads in another PID namespace');
+  t.equal(await refused(() => 0, 2 * PAGE), 640, 'several pages');
+  t.equal(await refused(() => TID, PAGE), 638, 'all but the last READs of one thread');
+});

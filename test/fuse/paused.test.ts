@@ -7,6 +7,7 @@ import { Invalidator } from '../../host/fuse/invalidate.js';
 import { NodeTable } from '../../host/fuse/nodes.js';
 import { WHOLE_FILE } from '../../host/fuse/ranges.js';
 import { MODE_NULL, MODE_WRITE } from '../../host/mount/op.js';
+import { ERRNO } from '../../host/observe/errors.js';
 import { SimClock } from '../lib/simclock.js';
 import { SimDevice } from './simdevice.js';
 
@@ -62,4 +63,23 @@ t.test('only pages that were filled are waited for', async (t) => {
   t.equal(file.pages.length, 64, 'the list has an end');
   t.match(file.pages, [{ start: 0 }], 'and covers all');
   t.equal(file.pages.at(-1)?.end, 397 * 4096);
+});
+
+t.test('repeated attribute notifications are one wait', async (t) => {
+  const [clock, device, nodes] = [new SimClock(), new SimDevice(), new NodeTable(() => undefined)];
+  const drain = new Invalidator(device, nodes, clock, {
+    parked: () => [], rerun: () => undefined, log: () => undefined, fatal: () => undefined,
+    refuse: () => undefined,
+  });
+  device.onNotify = () => -ERRNO.ENOENT;
+  Object.assign(nodes.obtain(5), { lookups: 1, attrSent: true });
+  const draining = drain.drain(0, MODE_WRITE, MODE_NULL);
+  await clock.advance(10);
+  const wait = drain.oldestWait(0);
+  t.match(wait, { step: 'attributes', ino: 5 });
+  await clock.advance(10);
+  t.strictSame([drain.oldestWait(0), drain.oldestWait(1024)], [wait, null]);
+  nodes.forget(5, 1);
+  await clock.until(draining, 10);
+  t.equal(drain.oldestWait(0), null);
 });

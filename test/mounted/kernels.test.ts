@@ -2,13 +2,15 @@
  * Older kernels, as emulated by `host/env/fuse/older_kernel.ts`: the mount either fails before it
  * reports success, or works with the fallbacks.
  */
+import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { Test } from 'tap';
 import { FUSE_MINOR_VARIABLE } from '../../host/env/fuse/older_kernel.js';
 import { ClusterMounts } from '../lib/clustermounts.js';
-import { Rig, skipWithoutFuse } from '../lib/mounted.js';
+import { Rig, nightly, skipWithoutFuse } from '../lib/mounted.js';
+import { repoDir } from '../lib/shared.js';
 import * as c from '../lib/syscalls.js';
 
 const skip = skipWithoutFuse();
@@ -45,6 +47,21 @@ t.test('two mounts as under Linux 6.1', { skip, timeout: LIMIT_MS }, async (tt) 
 });
 
 t.test('two mounts under this kernel', { skip, timeout: LIMIT_MS }, twoMounts);
+
+for (const minor of [41, 45]) {
+  t.test(`kernel_inodes_max holds with FUSE 7.${minor}`, { skip }, async (tt) => {
+    feign(tt, minor);
+    const cluster = await ClusterMounts.start('inodes',
+      { members: 1, options: 'kernel_inodes_max=1000,nosuid,lazytime' });
+    tt.teardown(() => cluster.end());
+    const node = cluster.node(0);
+    const r = spawnSync('python3', [join(repoDir, 'test/lib/inode_limit.py'), node.mnt,
+      node.control(), '1000', nightly() ? '100000' : '3000'], { encoding: 'utf8' });
+    tt.equal(r.stdout + r.stderr, 'creates ok\nlinks ok\ndirectories ok\nhandles ok\nintact\n');
+    await node.umount();
+    tt.notMatch(node.logText(), /kernel_inodes_max/);
+  });
+}
 
 /** What people do every day, through one mount and then the other. */
 async function twoMounts(tt: Test): Promise<void> {

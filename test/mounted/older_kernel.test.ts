@@ -6,7 +6,7 @@
 import { spawnSync } from 'node:child_process';
 import t from 'tap';
 import { skipWithoutFuse } from '../lib/mounted.js';
-import { programPath } from '../lib/shared.js';
+import { programPath, repoDir } from '../lib/shared.js';
 
 const LIMIT_SECS = 800;
 const MISSING = 77;
@@ -24,7 +24,8 @@ mkdir mnt/d; echo text >mnt/d/a; mv mnt/d/a mnt/d/b; ln mnt/d/b mnt/c; echo more
 dd if=mnt/c of=mnt/e conv=fsync status=none; cat mnt/d/b mnt/e; ls mnt mnt/d | xargs
 sync; echo first >mnt/f; sync; echo second >>mnt/f; sync
 kill -9 $(cut -d' ' -f1 /run/scoutfs/.mounts/*/pid); while stat -f mnt >/dev/null 2>&1; do :; done
-$s mount -o metadev_path=meta,quorum_slot_nr=0 data mnt; cat mnt/f
+$s mount -o metadev_path=meta,quorum_slot_nr=0,kernel_inodes_max=1000 data mnt
+python3 ${repoDir}/test/lib/inode_limit.py /tmp/v/mnt /run/scoutfs/f.* 1000 1300; cat mnt/f
 $s umount mnt; ls -A mnt | wc -l
 helpers() { cat /proc/*/comm 2>/dev/null | grep -c scoutfs-sync || :; }
 for i in $(seq 60); do [ $(helpers) = 0 ] && break; sleep 1; done; echo helpers $(helpers)`;
@@ -43,6 +44,7 @@ t.test('a volume under Linux 6.1', { skip }, (tt) => {
     const output = r.stdout.replaceAll('\r', '');
     tt.match(output, /^6\.1\.\d+$/m);
     tt.match(output, /^text\nmore\ntext\nmore\nmnt: c d e mnt\/d: b$/m);
+    tt.match(output, /^creates ok\nlinks ok\ndirectories ok\nhandles ok\nintact$/m);
     tt.match(output, /^first\nsecond\n0\nhelpers 0$/m, 'sync(2) commits, and its helper exits');
   }
   tt.end();
