@@ -89,6 +89,7 @@ const GROUPS = {
       'archiver/mounted/safety_copies', 'archiver/mounted/disaster',
       'archiver/mounted/safety_policy', 'mounted/json_keys', 'archiver/mounted/rebuild',
       'mounted/enospc', 'coherence/file_locks', 'coherence/data', 'mounted/mount8',
+      'mounted/drains',
       'failover/storage', 'mounted/examples', 'archiver/mounted/example_agent_cluster',
       'archiver/mounted/example_agent', 'failover/no_carrier', 'coherence/locks',
       'archiver/mounted/release_stage', 'archiver/mounted/restore', 'mounted/bad_input',

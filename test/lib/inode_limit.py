@@ -40,10 +40,10 @@ def handles(i):
     os.close(libc.open_by_handle_at(held, struct.pack('<IiQQ', 16, 0x81, inos[i], 0), os.O_PATH))
 
 
-for path in ('a/cwd', 'b/point', 'c'):
+for path in ('a/cwd', 'b/point', 'open'):
     os.makedirs(f'{mnt}/{path}')
 os.chdir(f'{mnt}/a/cwd')
-held = os.open(f'{mnt}/c/held', os.O_CREAT | os.O_RDWR)
+held = os.open(f'{mnt}/open/held', os.O_CREAT | os.O_RDWR)
 subprocess.run(['mount', '-t', 'tmpfs', 'none', f'{mnt}/b/point'], check=True)
 try:
     with open('/proc/self/mountinfo') as table:
@@ -56,7 +56,7 @@ try:
             time.sleep(0.1)
         print(way.__name__, 'ok' if cached() <= 1.2 * limit else cached())
     assert os.getcwd() == f'{mnt}/a/cwd'
-    assert os.readlink(f'/proc/self/fd/{held}') == f'{mnt}/c/held'
+    assert os.readlink(f'/proc/self/fd/{held}') == f'{mnt}/open/held'
     with open('/proc/self/mountinfo') as table:
         assert [line for line in table if mnt in line] == before
     print('intact')
