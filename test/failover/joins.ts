@@ -10,9 +10,10 @@
  * Every step must finish, no mount may abort, every synced file must survive, and the volume must
  * pass `check`.
  */
+import { execFile } from 'node:child_process';
 import { promises as fsp } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { parseArgs } from 'node:util';
+import { parseArgs, promisify } from 'node:util';
 import { realClock } from '../../host/env/clock.js';
 import { withTimeout } from '../../host/util/async.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
@@ -30,6 +31,12 @@ const PAUSE_MAX_MS = 20;
 const QUIET_MAX_MS = 400;
 
 type Choice = (below: number) => number;
+
+/**
+ * Only child processes open files. A fork would inherit this process's descriptors, and block it
+ * while closing one on a mount that it has paused.
+ */
+const run = promisify(execFile);
 
 async function step(what: string, work: Promise<unknown>): Promise<void> {
   if (await withTimeout(realClock, STEP_LIMIT_MS, work.then(() => true)) === null) {
@@ -62,11 +69,12 @@ async function visit(node: ClusterNode, nr: number, delayMs: number): Promise<vo
   const name = `join${nr}`;
   await sleep(delayMs);
   await step(`join ${nr}: mount`, node.mount());
-  await step(`join ${nr}: create`, fsp.writeFile(node.p(name), name, { flush: true }));
+  await step(`join ${nr}: create`,
+    run('sh', ['-c', `printf ${name} | dd of="$0" conv=fsync`, node.p(name)]));
   await step(`join ${nr}: leaving`, nr % KILL_PERIOD === CLIENTS ? node.kill() : node.umount());
-  const reading = fsp.readFile(node.cluster.node(0).p(name), 'utf8');
+  const reading = run('cat', [node.cluster.node(0).p(name)]);
   await step(`join ${nr}: a read on the leader`, reading);
-  if (await reading !== name) throw new Error(`join ${nr}: its file has wrong contents`);
+  if ((await reading).stdout !== name) throw new Error(`join ${nr}: its file has wrong contents`);
 }
 
 async function churn(cluster: ClusterMounts, count: number, seed: number): Promise<void> {
