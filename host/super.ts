@@ -19,7 +19,7 @@ import { REPORT_FILE } from './observe/archive/agent_report.js';
 import { isDying, isExiting } from './env/os/caps.js';
 import { openCallOf } from './env/os/open_call.js';
 import { endsDataWait } from './env/os/pending_signals.js';
-import { requireProcfs } from './env/os/proc.js';
+import { mayAwaitReply, requireProcfs } from './env/os/proc.js';
 import { requireSupportedArch } from './env/arch.js';
 import type { Env } from './env/env.js';
 import type { FuseDevice } from './env/fuse/connection.js';
@@ -29,8 +29,10 @@ import {
   abortMount, bindNestedRoot, forcedRequestTimeoutSec, setReadAhead, unmountFuse, writeBackPages,
 } from './env/fuse/mount.js';
 import { NestedRoot } from './env/fuse/nested_root.js';
+import { shrinkCache } from './env/fuse/shrink_cache.js';
 import { openSyncConnection } from './env/fuse/sync_connection.js';
 import { kernelSizes } from './env/fuse/kernel_size.js';
+import { isOwnThread } from './env/os/caller_mem.js';
 import { preferLargePages } from './env/os/large_pages.js';
 import { deviceOf } from './env/os/mount_table.js';
 import {
@@ -181,6 +183,11 @@ export class Mount {
     if (this.fuse !== null) this.abort(this.fuse);
   }
 
+  private fail(why: string): void {
+    this.log.error(`${why}: aborting the mount; nothing more is written`);
+    this.force();
+  }
+
   private abort(fuse: FuseMount): void {
     abortMount(fuse.identity).catch((e: unknown) => {
       this.log.warn(`cannot abort the FUSE connection: ${asScoutfsError(e).message}`);
@@ -215,8 +222,7 @@ export class Mount {
     const keys = await this.loadKeys(tree);
     await this.announce(dir);
     const client = new MountClient(env, log, vol, tree, (error) => {
-      log.error(`${error.stack ?? error.message}: aborting the mount; nothing more is written`);
-      this.force();
+      this.fail(error.stack ?? error.message);
     }, keys);
     this.client = client;
     client.fs.waiters.onWait = createWaiterSignal(this.ident);
@@ -350,7 +356,10 @@ export class Mount {
         caching: client.caching, sizes: kernelSizes(device), isDying, openCallOf,
         endsDataWait: (pid, fills) =>
           endsDataWait(pid, fills, this.vol.options.dataWait === 'hard'),
-        fileLocks: client.fileLocks, isExiting, syncfs: () => hostSync.syncfs() },
+        fileLocks: client.fileLocks, isExiting, mayAwaitReply,
+        shrinkCache: (userPid) => shrinkCache(fuse.connection, userPid),
+        // `shrinkCache` causes a SYNCFS, for which no thread of the daemon may wait long.
+        syncfs: (pid) => isOwnThread(pid) ? Promise.resolve() : hostSync.syncfs() },
       {
         end: (why) => { void this.end(why); },
         fatal: (message) => {
@@ -366,6 +375,7 @@ export class Mount {
         pageCache: this.vol.options.pageCache === 1, inodesMax: this.vol.options.kernelInodesMax });
     this.session = session;
     client.attach(session, device);
+    client.watchDrains(session.drain, (why) => { this.fail(why); });
     session.start();
     return session;
   }

@@ -31,11 +31,14 @@ export async function releaseNow<F extends { ino: bigint }>(ctx: Context, stager
       if (isLeased) leased.push(file.ino);
       const needsPart = result.outcome === 'uncatalogued' ? attempt < CATALOGUE_ATTEMPTS
         : attempt === 0 && 'isOfLastPart' in result;
-      if (isLeased || needsPart) left.push(file);
- for (const name of 'lagging' in result ? result.lagging : []) {
-   await ctx.targets.get(name).require();
- }
-      else onDone(file, result);
+      if (!isLeased && !needsPart) {
+        onDone(file, result);
+        return;
+      }
+      left.push(file);
+      for (const name of 'lagging' in result ? result.lagging : []) {
+        await ctx.targets.get(name).require();
+      }
     });
     await awaitLeases(ctx, leased);
     for (const ino of leased) await unmarkBusy(ctx.volume, ino);

@@ -22,10 +22,12 @@ import type { ChannelCounters } from './channel.js';
 import { Dispatcher } from './dispatch.js';
 import type { DrainCounters } from './drain.js';
 import { EofReads } from './eof_reads.js';
+import { InodeLimit } from './inode_limit.js';
 import { Invalidator } from './invalidate.js';
 import { NodeTable } from './nodes.js';
 import { OpenWaits } from './open_wait.js';
 import { fillsCache, isWriteBack } from './page_cache.js';
+import { ReadaheadLimit } from './readahead_limit.js';
 import { SizeGrowth } from './size_growth.js';
 import { OP } from './protocol.js';
 
@@ -66,8 +68,12 @@ export interface SessionParts {
   endsDataWait?(pid: number, fillsCache: boolean): boolean;
   /** As in `env/os/open_call.ts`. Default: unknown. */
   openCallOf?: (pid: number) => OpenCall;
+  /** As in `env/os/proc.ts`. Default: every thread may. */
+  mayAwaitReply?(tid: number): boolean;
   /** Commits for syncfs(2). */
-  syncfs?(): Promise<void>;
+  syncfs?(pid: number): Promise<void>;
+  /** As in `env/fuse/shrink_cache.ts`. Without it, only PRUNE enforces `inodesMax`. */
+  shrinkCache?: (userPid: number) => Promise<void>;
 }
 
 /** Error code for a kernel that lacks a required FUSE feature. */
@@ -93,16 +99,20 @@ export class FuseSession {
       } catch (e) {
         hooks.log(`evict of inode ${ino} failed: ${asScoutfsError(e).message}`, e);
       }
-    }, opts.inodesMax, () => { drain.pruner.oldest(); });
+    }, opts.inodesMax, (isRepeated) => { limit.exceeded(isRepeated); });
     this.channel = new Channel(device, parts.ops, {
-      handle: (r) => r.opcode !== OP.SYNCFS || parts.syncfs === undefined ? dispatcher.handle(r)
-        : parts.syncfs().then(() => { this.channel.reply(r, 0); }),
+      handle: (r) => {
+        limit.userPid = r.pid;
+        return r.opcode !== OP.SYNCFS || parts.syncfs === undefined ? dispatcher.handle(r)
+          : parts.syncfs(r.pid).then(() => { this.channel.reply(r, 0); });
+      },
       admits: (r) => drain.admits(r),
       dismiss: (r) => drain.dismiss(r),
       endsDataWait: (r) => parts.endsDataWait?.(r.pid, fillsCache(r)) ?? true,
       isDying: (pid) => parts.isDying(pid),
       nowMs: () => parts.clock.monotonicMs(),
       after: (delayMs, fn) => { parts.clock.after(delayMs, fn); },
+      parking: (r) => { readahead.noteParked(r); },
       finished: (r) => { drain.finished(r); },
       doIdleWork: () => vfs.doIdleWork?.() === true,
       forget: (ino, count) => { this.nodes.forget(ino, count); },
@@ -121,9 +131,12 @@ export class FuseSession {
     const drain = new Invalidator(device, this.nodes, parts.clock, {
       parked: () => this.channel.parked(),
       rerun: (r) => { this.channel.rerun(r); },
+      refuse: (r, error) => { this.channel.refuse(r, error); },
       log: (message) => { hooks.log(message); },
       fatal: (message) => { hooks.fatal(message); },
     }, opts.pageCache);
+    const readahead = new ReadaheadLimit(this.channel, (tid) => parts.mayAwaitReply?.(tid) ?? true);
+    const limit = new InodeLimit(drain, parts.shrinkCache, (message) => { hooks.log(message); });
     const sizes = parts.sizes ?? NO_KERNEL_SIZES;
     const eof = new EofReads(vfs, sizes, parts.clock);
     const dispatcher = new Dispatcher(this.channel, vfs, this.nodes, parts.caching, drain, eof,
