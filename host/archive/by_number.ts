@@ -7,8 +7,9 @@
 import { parseDirents } from '../env/os/file_calls.js';
 import type { RawDirent } from '../env/os/file_calls.js';
 import { realSyscalls } from '../env/os/syscalls.js';
+import { WAIT_OPEN_RDWR } from '../fs/data_waiters.js';
 import { omapTest } from '../mount/omap.js';
-import { asScoutfsError } from '../observe/errors.js';
+import { ERRNO, asScoutfsError } from '../observe/errors.js';
 import { Descriptor, FIRST_BUFFER_BYTES, grown } from './descriptor.js';
 import type { Filesystem } from './filesystem.js';
 
@@ -70,6 +71,18 @@ export class ByNumber extends Descriptor {
     const bytes = Buffer.concat(value === null ? [name] : [name, value]);
     await this.call('CHANGE_XATTR', { ino, bufPtr: this.addressOf(bytes), nameBytes: name.length,
       valueBytes: value?.length ?? 0, flags, removes: Number(value === null) }, [bytes]);
+  }
+
+  /** Creates an empty file or directory. @param mode includes the type @throws EEXIST */
+  async create(dir: bigint, name: Uint8Array, mode: number): Promise<void> {
+    await this.call('CREATE_ENTRY',
+      { ino: dir, pathPtr: this.addressOf(name), pathBytes: name.length, mode }, [name]);
+  }
+
+  /** Lets the read-write opens of a file that wait for its data succeed without it. */
+  async passOpens(ino: bigint): Promise<void> {
+    await this.call('DATA_WAIT_ERR', { ino, count: BigInt(Number.MAX_SAFE_INTEGER),
+      op: BigInt(WAIT_OPEN_RDWR), err: BigInt(-ERRNO.ENOSPC) }).catch(nullIf('ESTALE'));
   }
 
   /** @returns null for a file that no application has open or mapped */

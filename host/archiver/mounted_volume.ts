@@ -443,11 +443,10 @@ export class MountedVolume implements Volume, AsyncDisposable {
   async create(path: string, type: 'file' | 'directory'): Promise<boolean> {
     try {
       if ((await this.lookUpState(path) ?? null) !== null) return false;
-      const at = await this.stateDir.resolve(path);
-      await this.root.create(at, type).catch(async (e: unknown) => {
+      await this.stateDir.create(path, type).catch(async (e: unknown) => {
         if (!isErrno(e, 'EDQUOT') || !isStatePath(Buffer.from(dirname(path)))) throw e;
         await this.exemptFromQuotas(dirname(path));
-        await this.root.create(at, type);
+        await this.stateDir.create(path, type);
       });
       if (path === STATE_DIR) await this.exemptFromQuotas(path);
       return true;
@@ -457,12 +456,19 @@ export class MountedVolume implements Volume, AsyncDisposable {
   }
 
   async pad(path: string): Promise<void> {
-    await this.stateDir.resolve(path).then((at) => this.root.setSize(at, 1))
-      .catch((e: unknown) => isErrno(e, 'ENOENT') || rethrow(e));
+    try {
+      const found = await this.lookUpState(path);
+      if (found === null) return;
+      await using file = await this.fs.openFile(found?.ino ?? this.root.resolve(path), 'r+');
+      await this.root.truncate(file.fd, 1);
+    } catch (e) {
+      if (!isErrno(e, 'ENOENT', 'ESTALE')) rethrow(e);
+    }
   }
 
   async unlink(path: string): Promise<void> {
-    await this.stateDir.resolve(path).then((at) => this.root.unlink(at))
+    await this.blocking.locks.onDirectory(ROOT_INO, this.stateDir.resolve(path))
+      .then((at) => this.root.unlink(at))
       .catch((e: unknown) => isErrno(e, 'ENOENT') || rethrow(e));
   }
 
@@ -515,6 +521,10 @@ export class MountedVolume implements Volume, AsyncDisposable {
       await this.fs.failWaiters({ ino, offset, count, op, errno })
         .catch((e: unknown) => isErrno(e, 'ESTALE') || rethrow(e));
     }
+  }
+
+  async passOpens(ino: bigint): Promise<void> {
+    await this.byNumber?.passOpens(ino).catch(rethrow);
   }
 
   writeControlFile(name: string, text: string): Promise<void> {

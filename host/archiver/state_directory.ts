@@ -4,6 +4,7 @@
  *
  * Invariant: the descriptor is used only while the root still has that inode under the name.
  */
+import { basename, dirname } from 'node:path';
 import type { ByNumber } from '../archive/by_number.js';
 import type { ArchiveFile } from '../archive/file.js';
 import type { Filesystem } from '../archive/filesystem.js';
@@ -15,11 +16,13 @@ import { STATE_DIR, isStatePath } from './state.js';
 import { ROOT_INO } from './volume.js';
 
 const OPEN_MS = 2000;
+const MODES = { file: 0o100600, directory: 0o040700 } as const;
 
 export class StateDirectory {
   /** A replaced directory stays open, because a call may still be using its descriptor's number. */
   private readonly opened = new Map<bigint, Promise<ArchiveFile | null>>();
   private hasOpened = false;
+  private hasTimedOut = false;
 
   constructor(private readonly root: MountRoot, private readonly fs: Filesystem,
     private readonly calls: ByNumber | null) {}
@@ -36,8 +39,17 @@ export class StateDirectory {
 
   /** Whether `resolve` is waiting for that lock. */
   async isBlocked(): Promise<boolean> {
-    if (this.hasOpened) return false;
-    return await withTimeout(realClock, OPEN_MS, this.resolve(STATE_DIR)) === null;
+    if (this.hasOpened || this.calls === null) return false;
+    return this.hasTimedOut ||=
+      await withTimeout(realClock, OPEN_MS, this.resolve(STATE_DIR)) === null;
+  }
+
+  /** Creates something that only its owner can access. @throws EEXIST */
+  async create(path: string, type: 'file' | 'directory'): Promise<void> {
+    const dir = isStatePath(Buffer.from(dirname(path))) && await this.isBlocked()
+      ? await this.calls?.lookup(ROOT_INO, Buffer.from(dirname(path))) ?? null : null;
+    await (dir === null ? this.root.create(await this.resolve(path), type)
+      : this.calls?.create(dir.ino, Buffer.from(basename(path)), MODES[type]));
   }
 
   async close(): Promise<void> {

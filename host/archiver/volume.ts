@@ -264,6 +264,8 @@ export interface Volume {
   /** Fails the processes that are blocked on a range of a file, or only those with `needsAll`. */
   failWaiters(ino: bigint, offset: number, length: number, errno: WaiterErrno, only?: 'needsAll'):
   Promise<void>;
+  /** Lets the read-write opens that wait for the whole file succeed: they may only read. */
+  passOpens?(ino: bigint): Promise<void>;
   /** How applications have a file open or mapped, on any mount that reports it. */
   openFor?(ino: bigint): Promise<OpenFor | null>;
   /** Begins to open the state directory, before a user can lock the way to it. */

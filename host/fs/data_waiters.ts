@@ -15,6 +15,8 @@ import { errnoError } from '../observe/errors.js';
 export const WAIT_READ = 1;
 export const WAIT_WRITE = 2;
 export const WAIT_CHANGE_SIZE = 4;
+/** Ours, with WAIT_WRITE: an O_RDWR open. It is never listed, and upstream ignores the bit. */
+export const WAIT_OPEN_RDWR = 0x800;
 
 /** Limit on concurrently waiting operations. */
 const WAITERS_MAX = 65536;
@@ -107,7 +109,7 @@ export class DataWaiters {
         if (at > ino || w.block > block) ops.set(w.block, (ops.get(w.block) ?? 0) | w.op);
       }
       for (const [b, op] of [...ops].sort(([x], [y]) => x - y)) {
-        places.push({ ino: at, block: b, op });
+        places.push({ ino: at, block: b, op: op & ~WAIT_OPEN_RDWR });
       }
     }
     return places.slice(0, max);

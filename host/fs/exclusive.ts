@@ -35,7 +35,7 @@ export interface BlockRange {
 export const ALL_BLOCKS: BlockRange = { first: 0, last: BLOCK_MAX };
 
 /** Invalidates the kernel's caches of files that change without its knowledge. */
-export type KernelCache = Pick<KernelDrain, 'dropPages' | 'dropAttributes'>;
+export type KernelCache = Pick<KernelDrain, 'dropPages' | 'dropAttributes' | 'dropEntries'>;
 
 /** For mounts that have no kernel attached. */
 export const NO_CACHE: KernelCache = {

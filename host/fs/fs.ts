@@ -30,7 +30,7 @@ import { BlockMap } from './block_map.js';
 import type { FsContext, OpenMap } from './context.js';
 import type { DataContext } from './data_context.js';
 import { Data } from './data.js';
-import { DataWaiters, WAIT_WRITE } from './data_waiters.js';
+import { DataWaiters, WAIT_OPEN_RDWR, WAIT_WRITE } from './data_waiters.js';
 import { DataWriter } from './data_writer.js';
 import { Deletes } from './delete.js';
 import { Dirs, newSymlink } from './dir.js';
@@ -342,11 +342,12 @@ export class FileSystem implements VfsOps {
     return inode.offlineBlocks > 0 && !inode.retained && this.hiddenXattrs.hasRecord(lock, inode);
   }
 
-  requireOnline(op: Op, ino: number): void {
+  requireOnline(op: Op, ino: number, flags: number): void {
     const lock = op.lockInode(ino, MODE_READ);
     const inode = this.inodes.read(lock, ino, this.scratch);
     this.cx.openMap.set(ino);
-    this.space.requireOnline(op, lock, inode, 0, blocksRoundUp(inode.size) - 1, WAIT_WRITE);
+    this.space.requireOnline(op, lock, inode, 0, blocksRoundUp(inode.size) - 1,
+      WAIT_WRITE | ((flags & O_ACCMODE) === O_RDWR ? WAIT_OPEN_RDWR : 0));
   }
 
   /**

@@ -33,6 +33,7 @@ import { xattrIoctls } from './ioctl/xattrs.js';
 
 export interface IoctlDeps extends FrameDeps, StatDeps, InodesDeps, PathDeps, XattrDeps, TotalsDeps,
   QuotaDeps, DataDeps, WaitingDeps, AttrXDeps, ExtentDeps, BatchDeps, ByNumberDeps {
+  openMap: ByNumberDeps['openMap'];
   xattrs: XattrDeps['xattrs'] & ByNumberDeps['xattrs'];
   data: AttrXDeps['data'];
   committed: InodesDeps['committed'] & XattrDeps['committed'];

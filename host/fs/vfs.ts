@@ -282,7 +282,7 @@ export interface VfsOps {
   /** Whether a write has to wait until our archive manager has staged the file. Locks as `open`. */
   isReleasedByManager?(op: Op, ino: number, flags: number): boolean;
   /** @throws Wait, as a write does, until no block of the file is offline */
-  requireOnline?(op: Op, ino: number): void;
+  requireOnline?(op: Op, ino: number, flags: number): void;
   /** Closes a handle. Must not wait. */
   release(ino: number, fh: number): void;
   /**
@@ -389,6 +389,8 @@ export interface KernelDrain {
    * request and its reply. Call before the reply, so that the caller sees the change on return.
    */
   dropAttributes(ino: number): Promise<void>;
+  /** Invalidates the cached dentries of a directory that an ioctl has changed. */
+  dropEntries?(dir: number): void;
   /** Drops cached pages of a byte range after a change that did not come from a WRITE. */
   dropPages(ino: number, offset: BytePos, lenBytes: number): Promise<void>;
 }

@@ -198,6 +198,11 @@ export class Invalidator implements KernelDrain, KernelWaits {
     await this.expireAttributes(node);
   }
 
+  dropEntries(dir: number): void {
+    const node = this.nodes.get(dir);
+    if (node !== undefined) this.dropNames([node]);
+  }
+
   async dropPages(ino: number, offset: BytePos, lenBytes: number): Promise<void> {
     const node = this.nodes.get(ino);
     if (node === undefined || lenBytes <= 0) return;

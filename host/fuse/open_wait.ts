@@ -5,7 +5,7 @@
  * therefore blocks no rename, and through it no directory.
  *
  * Invariants
- *   - an open that may be a stager's, or that truncates, never waits
+ *   - an open that may be a stager's, or that is known to truncate, never waits
  *   - if the agent fails the wait, the open succeeds. The file can then still be truncated, or read
  *     as a stream, and a write gets the error.
  *
@@ -18,14 +18,13 @@ import { isWritable } from '../fs/open_files.js';
 import type { VfsOps } from '../fs/vfs.js';
 import { Wait } from '../mount/op.js';
 import { op } from './arguments.js';
-import type { NodeTable } from './nodes.js';
 import type { Request } from './request.js';
 
 const CALLER_POLL_MS = 1;
 
 export class OpenWaits {
-  constructor(private readonly vfs: VfsOps, private readonly nodes: NodeTable,
-    private readonly clock: Clock, private readonly openCallOf: (pid: number) => OpenCall) {}
+  constructor(private readonly vfs: VfsOps, private readonly clock: Clock,
+    private readonly openCallOf: (pid: number) => OpenCall) {}
 
   /** Returns if the OPEN can complete. @throws Wait */
   check(r: Request, flags: number): void {
@@ -33,9 +32,11 @@ export class OpenWaits {
       || this.vfs.isReleasedByManager?.(op(r), r.nodeid, flags) !== true) return;
     r.openWaits ??= this.shouldWait(r, flags);
     try {
-      if (r.openWaits) this.vfs.requireOnline?.(op(r), r.nodeid);
+      if (r.openWaits) this.vfs.requireOnline?.(op(r), r.nodeid, flags);
     } catch (e) {
-      throw e instanceof Wait && e.isOffline ? this.waitInOpen(r, e) : e;
+      if (!(e instanceof Wait) || !e.isOffline) throw e;
+      const { unique } = r;
+      throw new Wait(e.ready.catch(() => { if (r.unique === unique) r.openWaits = false; }), e);
     }
   }
 
@@ -48,15 +49,5 @@ export class OpenWaits {
     // STAGE refuses a descriptor with O_APPEND.
     if ((flags & O_APPEND) !== 0) return call !== 'truncates';
     return call === 'keeps' && (r.uid !== 0 || (flags & O_NOATIME) === 0);
-  }
-
-  private waitInOpen(r: Request, wait: Wait): Wait {
-    // The file can be unlinked meanwhile. Without a handle it may be presumed unused and deleted.
-    const node = this.nodes.obtain(r.nodeid);
-    node.handles++;
-    r.hold = { release: () => { node.handles--; } };
-    const { unique } = r;
-    const ended = wait.ready.catch(() => { if (r.unique === unique) r.openWaits = false; });
-    return new Wait(ended, wait);
   }
 }

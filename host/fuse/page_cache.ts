@@ -116,8 +116,8 @@ export class PageCache {
     if (node.file.isClean(range)) return;
     // Hold the lock from here on: a READ that blocks the notification needs it.
     op(r).lockInode(node.ino, MODE_WRITE);
-    const hold = r.hold = node.file.hold('write', range);
-    throw new Wait(this.clean(node, hold));
+    r.hold = node.file.hold('write', range);
+    throw new Wait(this.clean(node, r.hold));
   }
 
   private async clean(node: Node, hold: Hold): Promise<void> {

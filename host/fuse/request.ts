@@ -69,7 +69,7 @@ export class Request implements Call {
   /** While parked: cancels the wait if the request will not run again. */
   abandon: (() => void) | null = null;
   /** Lasts until the request's next run. */
-  hold: Pick<Hold, 'release'> | null = null;
+  hold: Hold | null = null;
   /** Whether an OPEN waits for offline data; null until that is decided (`open_wait.ts`). */
   openWaits: boolean | null = null;
   /** The kernel will not cache the attributes in the reply (`size_growth.ts`). */

@@ -142,7 +142,7 @@ export class FuseSession {
     const dispatcher = new Dispatcher(this.channel, vfs, this.nodes, parts.caching, drain, eof,
       new SizeGrowth(vfs, drain, eof, sizes, parts.clock),
       { nameCaching: opts.nameCaching ?? true, fileLocks,
-        openWaits: new OpenWaits(vfs, this.nodes, clock, parts.openCallOf ?? (() => 'unknown')) });
+        openWaits: new OpenWaits(vfs, clock, parts.openCallOf ?? (() => 'unknown')) });
     this.drain = drain;
     this.counters = this.channel.counters;
     this.drainCounters = drain.counters;

@@ -600,6 +600,7 @@ export class MountClient {
       kernel: {
         dropPages: async (ino, at, lenBytes) => this.session?.drain.dropPages(ino, at, lenBytes),
         dropAttributes: async (ino) => this.session?.drain.dropAttributes(ino),
+        dropEntries: (dir) => this.session?.drain.dropEntries?.(dir),
       },
       handles: (ino) => this.session?.handlesOf(ino) ?? 'none',
       ioctl: {

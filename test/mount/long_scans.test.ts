@@ -118,6 +118,21 @@ t.test('a release before the saved position is found', async (tt) => {
   }
 });
 
+t.test('the inodes of a group whose items exceed the cache', async (tt) => {
+  const inos: number[] = [];
+  for (let nr = 0; nr < 700; nr++) {
+    const { ino: file } = await world.run(kernel.create(ROOT_INO, `large-${nr}`));
+    await world.run(kernel.setxattr(file, 'user.a', new Uint8Array(60_000)));
+    inos.push(file);
+  }
+  await world.run(kernel.fsync(ROOT_INO));
+  const [{ cmd, arg }, found] = [IOCTLS.GET_ALLOCATED_INOS, new BigUint64Array(1024)];
+  const request = { startIno: BigInt(inos[0] ?? 0), inosBytes: BigInt(found.byteLength) };
+  const { result } = await world.run(mount.process.callers.lend(new Uint8Array(found.buffer),
+    (inosPtr) => kernel.ioctl(ROOT_INO, cmd, arg.encode({ ...request, inosPtr }), 0, 0)));
+  tt.strictSame(Array.from(found.subarray(0, result), Number), inos);
+});
+
 t.test('hidden xattrs among more xattrs than the cache holds', async (tt) => {
   const { ino: file } = await world.run(kernel.create(ROOT_INO, 'xattrs'));
   const hidden = ['a', 'b', 'c', 'd'].map((name) => `scoutfs.hide.${name}`);

@@ -15,37 +15,47 @@ import { isFatal } from '../stop.js';
 import type { Position } from '../volume.js';
 
 const REMEMBERED_MAX = 100_000;
+/** In units of `tuning.pollMs`. A move takes the file's lock, and so its cache, from its mount. */
+const MOVE_POLLS = 60;
+
+export type Need = 'idle' | 'space' | 'urgent';
 
 export class InUse {
-  /** The seq to which each open file was moved. */
-  private readonly moved = new Map<bigint, bigint>();
+  /** The last move of each open file. */
+  private readonly moved = new Map<bigint, { seq: bigint; atMs: number; need: Need }>();
 
   constructor(private readonly ctx: Context) {}
 
   /** Whether a file that is due stays online. The caller then calls `postpone`. */
-  keeps({ ino, seq }: Position, openFor: OpenFor | null, need: 'idle' | 'space' | 'urgent'):
-  boolean {
+  keeps({ ino, seq }: Position, openFor: OpenFor | null, need: Need): boolean {
+    const last = this.moved.get(ino);
     if (openFor === 'writing') return true;
-    // A target that is down cannot catalogue a moved file, which could then not be released at all.
-    if (need === 'urgent') return openFor !== null && !this.moved.has(ino) && !isAiling(this.ctx);
     // Unless an agent has recorded the close, it may have been moments ago.
-    return openFor !== null || (need === 'idle' && this.moved.get(ino) === seq);
+    if (need !== 'urgent') return openFor !== null || (need === 'idle' && last?.seq === seq);
+    // A target that is down cannot catalogue a moved file, which could then not be released at all.
+    return openFor !== null && last?.need !== 'urgent' && !isAiling(this.ctx);
   }
 
-  async postpone(ino: bigint, isOpen: boolean): Promise<void> {
-    const { volume } = this.ctx;
+  /** @returns false if it is too early for another move, so that the cursor has to come back */
+  async postpone(ino: bigint, isOpen: boolean, need: Need): Promise<boolean> {
+    const { volume, clock, tuning } = this.ctx;
+    const [last, atMs] = [this.moved.get(ino), clock.monotonicMs()];
+    if (need !== 'idle' && last?.need === need && atMs - last.atMs < MOVE_POLLS * tuning.pollMs) {
+      return false;
+    }
     this.forget(ino);
     try {
       await using file = await volume.open(ino);
-      if (file === null) return;
+      if (file === null) return true;
       await ((await file.stat()).retention ? markBusy(volume, ino) : file.touch());
       if (this.moved.size >= REMEMBERED_MAX) this.moved.clear();
-      if (isOpen) this.moved.set(ino, (await file.stat()).metaSeq);
+      if (isOpen) this.moved.set(ino, { seq: (await file.stat()).metaSeq, atMs, need });
     } catch (e) {
       // The copy cursor reports such a file.
       if (isFatal(e)) throw e;
       if (isBusy(e)) await markBusy(volume, ino);
     }
+    return true;
   }
 
   forget(ino: bigint): void {

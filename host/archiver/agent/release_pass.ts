@@ -22,6 +22,7 @@ import { countOf } from '../../observe/archive/stored.js';
 import { isFatal } from '../stop.js';
 import type { Position } from '../volume.js';
 import { Cursor, endOf } from './cursor.js';
+import type { Need } from './in_use.js';
 import { InUse } from './in_use.js';
 import type { Pressure } from './pressure.js';
 import type { Roster } from './roster.js';
@@ -87,7 +88,7 @@ export class ReleasePass {
 
     const coverage = await ctx.catalogue.coverage();
     const chosen: bigint[] = [];
-    const kept: { ino: bigint; isOpen: boolean }[] = [];
+    const kept: { ino: bigint; isOpen: boolean; need: Need }[] = [];
     let goalBytes = excessBytes / this.roster.liveAgents;
     let passed: Position | null = null;
     let [visited, isAtEnd] = [0, true];
@@ -107,17 +108,16 @@ export class ReleasePass {
       isAtEnd = this.needsCatalogue === null && (goalBytes > 0 || at.seq <= idleSeq) &&
         chosen.length < BATCH_FILES && visited++ < ctx.tuning.batchFiles;
       if (!isAtEnd) break;
-      if (isKept) kept.push({ ino: at.ino, isOpen: openFor !== null });
+      if (isKept) kept.push({ ino: at.ino, isOpen: openFor !== null, need });
       if (bytes > 0) chosen.push(at.ino);
       goalBytes -= bytes;
       passed = at;
     }
-    await forEachLimit(kept, ctx.tuning.fileParallel, (f) => this.inUse.postpone(f.ino, f.isOpen));
     if (chosen.length > 0) {
       const evidence = await Evidence.gather(ctx);
       await forEachLimit(chosen, evidence.inodes.parallel, async (ino) => {
         const result = await releaseFile(ctx, this.stager, ino, evidence, this.pressure);
-        if (result === OPEN_FOR_WRITING) await this.inUse.postpone(ino, true);
+        if (result === OPEN_FOR_WRITING) kept.push({ ino, isOpen: true, need: 'space' });
         if (result.outcome === 'released') this.inUse.forget(ino);
         if (result.outcome !== 'uncatalogued' && result.outcome !== 'unreachable') return;
         cursor.hold();
@@ -127,6 +127,11 @@ export class ReleasePass {
       // Freed blocks are counted, and can be used again, only after a commit.
       await ctx.volume.sync();
     }
+    await forEachLimit(kept, ctx.tuning.fileParallel, async ({ ino, isOpen, need }) => {
+      if (await this.inUse.postpone(ino, isOpen, need)) return;
+      cursor.hold();
+      this.postponed.add('it is open');
+    });
     const to = isAtEnd ? endOf(lastSeq) : passed;
     if (to !== null) await cursor.advance(to, passed !== null);
     return !isAtEnd && passed !== null && this.needsCatalogue === null;

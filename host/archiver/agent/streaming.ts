@@ -66,6 +66,8 @@ export class Streaming {
   private readers: Reader[] = [];
   /** When a process last waited for the whole of a file. */
   private readonly writers = new Map<bigint, number>();
+  /** Since when such a file has lacked room. */
+  private readonly crampedMs = new Map<bigint, number>();
   private lastWarning = '';
 
   /**
@@ -87,7 +89,10 @@ export class Streaming {
     const bytes = offlineBytesOf(needs);
     if (needs.length === 1 && bytes <= ctx.tuning.smallBytes) return null;
     const space = await ctx.volume.space();
-    if (bytes <= space.freeBytes) return null;
+    if (bytes <= space.freeBytes) {
+      this.crampedMs.delete(waiter.ino);
+      return null;
+    }
     if (waiter.needsAll === true) return this.admitWriter(waiter.ino, needs);
     if (this.isRecent(this.writers.get(waiter.ino))) return null;
     const isImpatient = waitedMs > PATIENCE_POLLS * ctx.tuning.pollMs;
@@ -140,12 +145,23 @@ export class Streaming {
     if (!await this.stager.exceedsDevice(ino, needs)) {
       for (const [other, atMs] of writers) if (!this.isRecent(atMs)) writers.delete(other);
       writers.set(ino, ctx.clock.monotonicMs());
+      await this.limitOpens(ino);
       return null;
     }
     const reason = `inode ${ino}: ${TOO_LARGE}`;
     this.warn(reason);
     await ctx.volume.failWaiters(ino, 0, Number.MAX_SAFE_INTEGER, 'ENOSPC', 'needsAll');
     return { outcome: 'retry', reason };
+  }
+
+  /** There may never be room, and a process that opens the file read-write may only read it. */
+  private async limitOpens(ino: bigint): Promise<void> {
+    const { ctx, crampedMs } = this;
+    if (crampedMs.size > READERS_MAX) crampedMs.clear();
+    if (!crampedMs.has(ino)) crampedMs.set(ino, ctx.clock.monotonicMs());
+    if (this.isRecent(crampedMs.get(ino), PATIENCE_POLLS)) return;
+    crampedMs.delete(ino);
+    await ctx.volume.passOpens?.(ino);
   }
 
   /** The needs, with the offline pieces in place of each segment that has been split. */

@@ -60,10 +60,6 @@ export class MountRoot {
     await promisify(fs.fchmod)(fd, 0o700);
   }
 
-  setSize(path: Buffer, size: number): Promise<void> {
-    return fs.promises.truncate(path, size);
-  }
-
   unlink(path: Buffer): Promise<void> {
     return fs.promises.unlink(path);
   }

@@ -18,7 +18,7 @@ import { MODE_READ, MODE_WRITE } from '../../mount/op.js';
 import { errnoError } from '../../observe/errors.js';
 import { repeat } from '../context.js';
 import type { DataContext } from '../data_context.js';
-import type { Exclusive } from '../exclusive.js';
+import type { Exclusive, KernelCache } from '../exclusive.js';
 import { ALL_BLOCKS } from '../exclusive.js';
 import { newExt } from '../ext.js';
 import type { InodeRec } from '../inode_item.js';
@@ -56,6 +56,7 @@ const PLACES: readonly [bigint, number, number][] = [
 ];
 
 export interface AttrXDeps extends Pick<CallerDescriptors, 'checkBindMounts'> {
+  kernel: KernelCache;
   data: DataContext;
   exclusive: Exclusive;
   /** The mount is read-only. */
@@ -145,7 +146,7 @@ function check(inode: InodeRec, want: AttrX): void {
 }
 
 /** Runs with writers excluded: once retention is set, no page may remain writable through mmap. */
-function setStep({ data, exclusive }: AttrXDeps, op: Op, ino: number, want: AttrX):
+function setStep({ data, exclusive, kernel }: AttrXDeps, op: Op, ino: number, want: AttrX):
 Promise<StepResult> {
   const read = (lock: LockPtr): InodeRec => {
     const inode = data.inodes.read(lock, ino);
@@ -153,11 +154,14 @@ Promise<StepResult> {
     return inode;
   };
   read(op.lockInode(ino, MODE_WRITE));
-  return exclusive.run(op, [{ ino, ...ALL_BLOCKS }], () => repeat(op, () => {
+  const run = (): Promise<StepResult> => repeat(op, () => {
     const lock = op.lockInode(ino, MODE_WRITE);
     change(data, op, lock, read(lock), want);
     return { result: 0 };
-  }));
+  });
+  // Agents set only crtime to move a file that is in use in the index. Its pages stay cached.
+  return want.xMask === ATTR_CRTIME ? run().finally(() => kernel.dropAttributes(ino))
+    : exclusive.run(op, [{ ino, ...ALL_BLOCKS }], run);
 }
 
 /** @throws Wait, ENOSPC; EINVAL when marking a file offline that already has extents */

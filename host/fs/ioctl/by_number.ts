@@ -5,6 +5,7 @@
  *  10 READ_DIRECTORY  entries, as getdents64(2) returns them
  *  11 CHANGE_XATTR    sets or removes a hidden xattr
  *  12 GET_OPEN_FILES  the files of a group that are open on any mount
+ *  14 CREATE_ENTRY    creates an empty file or directory
  *
  * A write that waits for offline data or for space holds the kernel's lock of its file, and a
  * rename behind it those of its directories. The agent that they wait for must need none of them.
@@ -22,9 +23,11 @@ import { MODE_READ, MODE_WRITE } from '../../mount/op.js';
 import { errnoError } from '../../observe/errors.js';
 import { readLinked } from '../batch/changes.js';
 import { padded } from '../batch/format.js';
+import type { OpenMap } from '../context.js';
 import type { Dirs } from '../dir.js';
 import type { KernelCache } from '../exclusive.js';
 import type { Inodes } from '../inode.js';
+import { S_IFDIR, S_IFREG } from '../inode_item.js';
 import type { OpenFiles } from '../open_files.js';
 import type { DirSink } from '../vfs.js';
 import type { Xattrs } from '../xattr.js';
@@ -40,10 +43,12 @@ const ENTRIES_BYTES_MAX = 64 << 10;
 /** The record of the longest name. */
 const ENTRY_BYTES_MAX = 280;
 const FIRST_POS = 2;
+const PERM_BITS = 0o777;
 
 export interface ByNumberDeps extends Pick<CallerDescriptors, 'checkBindMounts'> {
   inodes: Inodes;
-  dirs: Pick<Dirs, 'resolve' | 'readdir'>;
+  dirs: Pick<Dirs, 'resolve' | 'readdir' | 'make'>;
+  openMap: OpenMap;
   xattrs: Pick<Xattrs, 'setMany'>;
   openFiles: OpenFiles;
   kernel: KernelCache;
@@ -92,6 +97,21 @@ export function byNumberIoctls(d: ByNumberDeps): Handlers {
           [{ name, value, flags: arg.flags }], false);
         op.unlockAll();
         return d.kernel.dropAttributes(ino).then(() => ({ result: 0 }));
+      };
+    },
+
+    CREATE_ENTRY: (inv) => {
+      const [dir, { call, arg: { pathPtr, pathBytes: len, mode } }] = [inoOf(inv), inv];
+      if (d.readOnly) throw errnoError('EROFS');
+      if (len > PATH_BYTES_MAX) throw errnoError('ENAMETOOLONG');
+      if (![S_IFREG, S_IFDIR].includes(mode & ~PERM_BITS)) throw errnoError('EINVAL');
+      const name = { bytes: inv.load(pathPtr, len), off: 0, len };
+      d.checkBindMounts?.(call, inv.ino);
+      return (op) => {
+        d.openMap.clear(d.dirs.make(op, call, dir, name, { mode, umask: 0, rdev: 0 }).ino);
+        d.kernel.dropEntries?.(dir);
+        op.unlockAll();
+        return d.kernel.dropAttributes(dir).then(() => ({ result: 0 }));
       };
     },
 

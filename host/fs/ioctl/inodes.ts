@@ -29,6 +29,8 @@ import { WALK_DATA_SEQ, WALK_META_SEQ, WALK_META_UNSTABLE } from './table.js';
 import type { ArgOf } from './table.js';
 
 const INO_BYTES = 8;
+/** Each inode can have a btree leaf of its own, and a step must fit into the item cache. */
+const STEP_INODES = 64;
 /** No system call returns more. */
 const RESULT_MAX = 2 ** 31 - 1;
 
@@ -60,18 +62,19 @@ export function inodesIoctls(d: InodesDeps): Handlers {
     GET_ALLOCATED_INOS: ({ arg }) => {
       const max = arg.inosBytes / BigInt(INO_BYTES);
       if (arg.inosPtr % BigInt(INO_BYTES) !== 0n || max === 0n) throw errnoError('EINVAL');
+      let first = Number(arg.startIno);
+      if (!Number.isSafeInteger(first)) return () => ({ result: 0 });
+      const groupEnd = first - first % LOCK_INODE_GROUP_NR + LOCK_INODE_GROUP_NR;
+      const found: Uint8Array[] = [];
       return (op) => {
-        const first = Number(arg.startIno);
-        if (!Number.isSafeInteger(first)) return { result: 0 };
-        const group = first - first % LOCK_INODE_GROUP_NR;
-        const key = makeKey({ zone: FS_ZONE, first: arg.startIno });
-        const end = BigInt(group + LOCK_INODE_GROUP_NR - 1);
-        const last = { ...keyOnes(), zone: FS_ZONE, first: end };
-        const inos = d.items.inos(op.lockInode(first, MODE_READ), key, last);
-        const nr = Math.min(inos.length / INO_BYTES, Number(max));
-        return {
-          result: nr, stores: [{ addr: arg.inosPtr, bytes: inos.subarray(0, nr * INO_BYTES) }],
-        };
+        const end = Math.min(first + STEP_INODES, groupEnd);
+        const key = makeKey({ zone: FS_ZONE, first: BigInt(first) });
+        const last = { ...keyOnes(), zone: FS_ZONE, first: BigInt(end - 1) };
+        found.push(d.items.inos(op.lockInode(first, MODE_READ), key, last));
+        first = end;
+        if (end < groupEnd) return { result: 0, more: true };
+        const bytes = Buffer.concat(found).subarray(0, Number(max) * INO_BYTES);
+        return { result: bytes.length / INO_BYTES, stores: [{ addr: arg.inosPtr, bytes }] };
       };
     },
   };

@@ -144,7 +144,8 @@ const Batch = new Struct(32, {
   resultsBytes: [20, 'u32'], dataBytesMax: [24, 'u32'], flags: [28, 'u32'],
 });
 
-const LookupPath = new Struct(24, {
+/** LOOKUP_PATH returns `ino` and `mode`. For CREATE_ENTRY the path is one name. */
+const InoAndPath = new Struct(24, {
   ino: [0, 'u64'], pathPtr: [8, 'u64'], pathBytes: [16, 'u32'], mode: [20, 'u32'],
 });
 const ReadDirectory = new Struct(40, {
@@ -261,7 +262,7 @@ export const IOCTLS = {
   RELEASE_INODES: row(7, W, Batch, 'batch', 'request', 'none', BUFFERS, ADMIN, MAGIC_EXTENSION),
   STAGE_INODES: row(8, W, Batch, 'batch', 'request', 'none', BUFFERS, ADMIN, MAGIC_EXTENSION),
   // Ours (ioctl.md 7.5).
-  LOOKUP_PATH: row(9, WR, LookupPath, 'byNumber', 'request', 'reply', BUFFERS, ADMIN,
+  LOOKUP_PATH: row(9, WR, InoAndPath, 'byNumber', 'request', 'reply', BUFFERS, ADMIN,
     MAGIC_EXTENSION),
   READ_DIRECTORY: row(10, WR, ReadDirectory, 'byNumber', 'request', 'reply', BUFFERS, ADMIN,
     MAGIC_EXTENSION),
@@ -270,6 +271,8 @@ export const IOCTLS = {
   GET_OPEN_FILES: row(12, WR, GetOpenFiles, 'byNumber', 'request', 'reply', false, ADMIN,
     MAGIC_EXTENSION),
   RELEASE_UNLESS_OPEN: row(13, W, Release, 'data', 'request', 'none', false, WRITING,
+    MAGIC_EXTENSION),
+  CREATE_ENTRY: row(14, W, InoAndPath, 'byNumber', 'request', 'none', BUFFERS, ADMIN,
     MAGIC_EXTENSION),
 } as const;
 

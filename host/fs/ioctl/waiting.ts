@@ -10,6 +10,7 @@ import { MODE_READ } from '../../mount/op.js';
 import { ScoutfsError, errnoError, errnoName } from '../../observe/errors.js';
 import type { OpenMap } from '../context.js';
 import type { DataWaiters } from '../data_waiters.js';
+import { WAIT_OPEN_RDWR } from '../data_waiters.js';
 import type { Inodes } from '../inode.js';
 import type { Handlers } from './frame.js';
 import { DataWaitingEntry } from './table.js';
@@ -18,7 +19,7 @@ const BLOCK_BYTES = 4096n;
 const U64_END = 1n << 64n;
 /** Undefined bits of `op` that are rejected; higher bits are ignored. */
 const UNKNOWN_OPS = 0x7f8n;
-const KNOWN_OPS = 7n;
+const KNOWN_OPS = 7n | BigInt(WAIT_OPEN_RDWR);
 /** The largest errno that the kernel accepts in a FUSE reply. */
 const REPLY_ERRNO_MAX = 511;
 const ERRNO_MAX = 4095n;

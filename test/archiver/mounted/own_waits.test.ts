@@ -8,6 +8,7 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 import type { Test } from 'tap';
 import t from 'tap';
+import { ByNumber } from '../../../host/archive/by_number.js';
 import { openFilesystem } from '../../../host/archive/filesystem.js';
 import { openFile } from '../../../host/archive/open.js';
 import { openMountedVolume } from '../../../host/archiver/mounted_volume.js';
@@ -27,8 +28,8 @@ const TEXT = numbers(30_000);
 const { O_NOATIME, O_NONBLOCK, O_RDWR, O_WRONLY } = fs.constants;
 
 /** Two mounts. Files named `*.v` go to the target `vault`, the others to `near`. */
-async function site(tt: Test, policy = '', optionsOfB = '') {
-  const cluster = await ClusterMounts.make('own-waits', { members: 1, clients: 1 });
+async function site(tt: Test, policy = '', optionsOfB = '', dataBytes = 1 << 30) {
+  const cluster = await ClusterMounts.make('own-waits', { members: 1, clients: 1, dataBytes });
   const [a, b] = [cluster.node(1), cluster.node(0)];
   const agents: ReturnType<ClusterNode['start']>[] = [];
   tt.teardown(async () => {
@@ -67,9 +68,9 @@ rules: [{match: "**/*.v", copies: [vault]}, {copies: [near]}]\n`);
 const sh = (node: ClusterNode, script: string) => run('bash', ['-ec', script], { cwd: node.mnt });
 
 /** Fails, and does not hang, if the process is in uninterruptible sleep. */
-async function ends(work: Promise<unknown>, what: string): Promise<void> {
+async function ends(work: Promise<unknown>, what: string, limitMs?: number): Promise<void> {
   let isDone = false;
-  await Promise.all([work.finally(() => { isDone = true; }), until(() => isDone, what)]);
+  await Promise.all([work.finally(() => { isDone = true; }), until(() => isDone, what, limitMs)]);
 }
 
 function waiting(node: ClusterNode, nr: number): Promise<void> {
@@ -134,15 +135,15 @@ t.test('the agent works behind a writer and a rename that hold kernel locks', HO
     return [append, move];
   };
 
+  // Nothing of the state directory is cached when the agent starts.
   await a.remount();
-  const first = await block('first');
-  startAgent(a);
-  await ends(Promise.all(first), 'an agent that starts behind a locked root');
-  tt.ok(fs.readFileSync(b.p('d/first'), 'utf8') === `${large}line\n`);
-
   fs.renameSync(path('vault'), path('away'));
-  const second = await block('log.v');
-  await sh(b, 'seq 30000 >d/sub/new; rm d/first; sync d');
+  const reader = await fs.promises.open(a.p('first'));
+  const blocked = await block('log.v');
+  startAgent(a);
+  await ends(reader.readFile('utf8').then((text) => tt.ok(text === large)), 'a reader');
+  await reader.close();
+  await sh(b, 'seq 30000 >d/sub/new; rm first; sync d');
   await using volume = await openMountedVolume(a.mnt);
   await using locked = await volume.open(fs.statSync(b.p('log.v'), { bigint: true }).ino);
   const mark = 'scoutfs.hide.test';
@@ -163,7 +164,7 @@ t.test('the agent works behind a writer and a rename that hold kernel locks', HO
   }, "another user's file on its target", 120_000);
   tt.equal(fs.readFileSync(path('new'), 'utf8'), TEXT);
   fs.renameSync(path('away'), path('vault'));
-  await ends(Promise.all(second), 'the writer, once its target is back');
+  await ends(Promise.all(blocked), 'the writer, once its target is back');
   tt.equal(fs.readFileSync(b.p('d/log.v'), 'utf8'), `${TEXT}line\n`);
 
   await sh(a, 'cd d/sub; seq -f %0200g 500 | xargs touch');
@@ -171,6 +172,24 @@ t.test('the agent works behind a writer and a rename that hold kernel locks', HO
   const names: string[] = [];
   for await (const { name } of dir?.entries() ?? []) names.push(name.toString());
   tt.strictSame(names.sort(), fs.readdirSync(a.p('d/sub')), 'a listing of several calls');
+
+  const calls = await ByNumber.of(volume.fs);
+  if (calls === null || dir === null) throw new Error('no calls by number');
+  const [name, file] = [Buffer.from('made'), 0o100600];
+  tt.notOk(fs.existsSync(a.p('d/sub/made')));
+  await calls.create(dir.ino, name, file);
+  tt.equal(fs.statSync(a.p('d/sub/made')).mode, file, 'no negative dentry remains');
+  await tt.rejects(calls.create(dir.ino, name, file), { code: 'EEXIST' });
+  await tt.rejects(calls.create(dir.ino, Buffer.from('a/b'), file), { code: 'EINVAL' });
+  await tt.rejects(calls.create(dir.ino, Buffer.from('device'), 0o060600), { code: 'EINVAL' });
+  await tt.rejects(calls.changeXattr(dir.ino, Buffer.from('user.a'), name, 0), { code: 'EINVAL' });
+  tt.equal(await calls.lookup(2n ** 60n), null);
+  process.seteuid?.(1234);
+  const asUser = await Promise.allSettled([calls.lookup(1n), calls.entries(1n).next(),
+    calls.create(1n, name, file), calls.changeXattr(1n, Buffer.from(mark), name, 0),
+    calls.openFor([1n])]);
+  process.seteuid?.(0);
+  for (const result of asUser) tt.match(result, { reason: { errno: 'EPERM' } });
 });
 
 t.test('files that are open on a mount without an agent stay online', HOW, async (tt) => {
@@ -210,6 +229,17 @@ t.test('files that are open on a mount without an agent stay online', HOW, async
   for (const fd of fds) fs.closeSync(fd);
   program.kill();
   await allOffline(inUse);
+});
+
+t.test('a read-write descriptor streams a file that has no room', HOW, async (tt) => {
+  const { a, released, startAgent } = await site(tt, '', '', 64 << 20);
+  const text = numbers(5_000_000);
+  await released({ large: text });
+  await using pinned = await fs.promises.open(a.p('pinned'), 'w');
+  await pinned.writeFile(Buffer.alloc(30 << 20, 1));
+  startAgent(a);
+  await ends(sh(a, 'cmp - <(seq 5000000) <>large'), 'the reader', 300_000);
+  tt.notOk(await isOffline(a.p('pinned')));
 });
 
 t.test('signals with a handler', HOW, async (tt) => {
