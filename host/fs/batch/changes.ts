@@ -19,6 +19,7 @@ import { Exclusive } from '../exclusive.js';
 import { BLOCK_BYTES, BLOCK_MAX, extEnd, newExt } from '../ext.js';
 import type { Inodes } from '../inode.js';
 import type { InodeRec } from '../inode_item.js';
+import type { OpenFiles } from '../open_files.js';
 import type { Check } from '../release.js';
 import { Releases } from '../release.js';
 import type { Space } from '../space.js';
@@ -29,7 +30,8 @@ import type { XattrChange } from '../xattr.js';
 import { parseTags } from '../xattr_tags.js';
 import type { BatchRequest } from './format.js';
 import {
-  BATCH_CHANGES_MAX, BATCH_DATA_BYTES_MAX, NS_PER_SEC, XATTR_CREATES, XATTR_REMOVES, getXattrs,
+  BATCH_CHANGES_MAX, BATCH_DATA_BYTES_MAX, NS_PER_SEC, RELEASE_REFUSE_WRITERS, XATTR_CREATES,
+  XATTR_REMOVES, getXattrs,
 } from './format.js';
 
 export type Handles = (ino: number) => OpenHandles;
@@ -50,7 +52,7 @@ export class BatchChanges {
   private readonly e = newExt();
 
   constructor(private readonly d: DataContext, space: Space, kernel: KernelCache,
-    private readonly handles: Handles) {
+    private readonly handles: Handles, private readonly openFiles: OpenFiles) {
     // Waiting for one attribute notification per inode would take longer than the operation.
     const exclusive = new Exclusive(d.extents, d.guard, {
       dropPages: (ino, offset, lenBytes) => kernel.dropPages(ino, offset, lenBytes),
@@ -62,7 +64,7 @@ export class BatchChanges {
 
   /** @throws ENOENT, ESTALE, EINVAL, E2BIG, and the errors of setxattr */
   record(op: Op, request: BatchRequest): Promise<void> {
-    return repeat(() => {
+    return repeat(op, () => {
       const lock = op.lockInode(request.ino, MODE_WRITE);
       const inode = this.d.inodes.read(lock, request.ino);
       checkExpected(inode, request, request.metaSeq);
@@ -71,14 +73,15 @@ export class BatchChanges {
   }
 
   /** @throws ENOENT, ESTALE, EINVAL, EBUSY, E2BIG */
-  async release(op: Op, request: BatchRequest): Promise<void> {
+  async release(op: Op, request: BatchRequest, flags: number): Promise<void> {
     const { ino } = request;
-    const expected = checker(request);
+    const [expected, refuseWriters] = [checker(request), this.openFiles.refuseWriters(ino)];
     const check: Check = (inode) => {
       expected(inode);
       if (this.handles(ino) !== 'none') throw errnoError('EBUSY');
+      if (flags === RELEASE_REFUSE_WRITERS) refuseWriters(op);
     };
-    await repeat(() => {
+    await repeat(op, () => {
       const lock = op.lockInode(ino, MODE_WRITE);
       const { size } = this.idleFile(lock, ino, check);
       if (size === 0) return undefined;
@@ -95,7 +98,7 @@ export class BatchChanges {
     const { ino, body } = request;
     if (body.length > BATCH_DATA_BYTES_MAX) throw errnoError('E2BIG');
     const check = checker(request);
-    const ranges = await repeat(() => {
+    const ranges = await repeat(op, () => {
       const lock = op.lockInode(ino, MODE_WRITE);
       if (this.idleFile(lock, ino, check).size !== body.length) throw errnoError('EINVAL');
       return this.offlineRanges(lock, ino, blocksRoundUp(body.length));
