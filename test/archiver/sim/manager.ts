@@ -12,8 +12,7 @@ import type * as Conflict from '../../../host/archiver/conflict.js';
 import type * as Contexts from '../../../host/archiver/context.js';
 import type * as Inspect from '../../../host/archiver/inspect.js';
 import type * as Verify from '../../../host/archiver/keeper/verify.js';
-import type * as Release from '../../../host/archiver/release.js';
-import type * as Evidence from '../../../host/archiver/release_evidence.js';
+import type * as Release from '../../../host/archiver/release_now.js';
 import type * as Resolve from '../../../host/archiver/resolve.js';
 import type * as Contents from '../../../host/archiver/restore/contents.js';
 import type * as Rebuild from '../../../host/archiver/restore/rebuild.js';
@@ -27,14 +26,14 @@ import { tempDir } from '../../lib/shared.js';
 export type Manager = typeof Agent & typeof Contexts & typeof Setup & typeof Stop & typeof Inspect
   & typeof Stage & typeof Status & typeof Verify & typeof Contents & typeof Rebuild
   & typeof Recovery & typeof Adopt & typeof Conflict & typeof Resolve & typeof Waiters
-  & typeof Release & typeof Evidence;
+  & typeof Release;
 
 export type Edit = readonly [file: string, from: string, to: string];
 
 const ENTRY_POINTS = ['agent/agent.js', 'context.js', 'setup.js', 'stop.js', 'inspect.js',
   'stage.js', 'status.js', 'keeper/verify.js', 'restore/rebuild.js', 'restore/recovery.js',
   'restore/contents.js', 'adopt.js', 'conflict.js', 'resolve.js', 'agent/waiters.js',
-  'release.js', 'release_evidence.js'];
+  'release_now.js'];
 const ORIGINAL = fileURLToPath(new URL('../../../host/archiver', import.meta.url));
 
 async function importFrom(dir: string): Promise<Manager> {

@@ -164,21 +164,12 @@ class ProgressRun {
     for (const path of [...this.files.keys()]) this.rename(site.pick(site.mounts), path);
     await this.watch(this.call('archive release', 0, () => this.hosts.command(async (ctx) => {
       const stager = new manager.Stager(ctx);
-      const online = (): ReturnType<typeof userFiles> =>
-        userFiles(site.cluster).filter(({ node }) => countBlocks(node, 'online') > 0);
       const waiters = new manager.WaiterService(ctx, stager, 'own');
-      for (const target of ctx.targets.all) await target.require();
-      let last = '';
-      for (let attempt = 0; online().length > 0; attempt++) {
-        if (attempt === 3) throw new Error(last);
-        await ctx.state.settle(ctx.clock);
-        await ctx.catalogue.write({ drain: true });
-        await ctx.catalogue.maintain({ keepMs: null, isForRelease: true });
-        const evidence = await manager.Evidence.gather(ctx);
-        const results = await manager.whileServing(ctx, waiters, () => Promise.all(online()
-          .map(({ node }) => manager.releaseFile(ctx, stager, node.ino, evidence))));
-        last = results.find((result) => 'reason' in result)?.reason ?? '';
-      }
+      const files = userFiles(site.cluster).map(({ path, node }) => ({ path, ino: node.ino }));
+      await manager.whileServing(ctx, waiters, () =>
+        manager.releaseNow(ctx, stager, files, ({ path }, result) => {
+          if ('reason' in result) throw new Error(`${path}: ${result.reason}`);
+        }));
     })));
     await this.watch(Promise.all(site.mounts.map((mount) =>
       this.read(mount, site.pick([...this.files.keys()])))));
