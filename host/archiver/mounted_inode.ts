@@ -38,7 +38,8 @@ export function rethrow(e: unknown): never {
   throw isErrno(e, 'ENOTCONN', 'ECONNABORTED') ? mountGone(e) : e;
 }
 
-export async function* mapped<T, R>(items: AsyncIterable<T>, fn: (item: T) => R): AsyncGenerator<R> {
+export async function* mapped<T, R>(items: AsyncIterable<T>, fn: (item: T) => R):
+AsyncGenerator<R> {
   try {
     for await (const item of items) yield fn(item);
   } catch (e) {
