@@ -34,12 +34,14 @@ import { Notifier } from './notifier.js';
 import { PageCache, isTruncate, isWriteBack } from './page_cache.js';
 import * as P from './protocol.js';
 import { OP } from './protocol.js';
-import { Pruner } from './prune.js';
+import { Pruner, UNUSED_INO } from './prune.js';
 import { NONE, pagesOf } from './ranges.js';
 import type { Request } from './request.js';
 
 /** Delay before retrying an attribute notification for an inode whose reply is in transit. */
 const REPEAT_DELAY_MS = 1;
+const DISCONNECTED: ReadonlySet<number> =
+  new Set([ERRNO.ENODEV, ERRNO.ENOTCONN, ERRNO.ECONNABORTED, ERRNO.EPERM]);
 
 export class Invalidator implements KernelDrain, KernelWaits {
   readonly counters = new DrainCounters();
@@ -263,10 +265,15 @@ export class Invalidator implements KernelDrain, KernelWaits {
     return this.checked('INVAL_INODE', rc) !== -ERRNO.ENOENT || node.lookups === 0;
   }
 
+  /** After umount, recent kernels reject even a valid notification with EINVAL. */
+  private isDisconnected(): boolean {
+    const rc = this.device.notifySync(P.invalInodeMessage(UNUSED_INO, -1, 0));
+    return rc === -ERRNO.EINVAL || DISCONNECTED.has(-rc);
+  }
+
   private failed(what: string, rc: number): void {
     // The connection has ended, and the kernel's caches with it.
-    if (rc === -ERRNO.ENODEV || rc === -ERRNO.ENOTCONN || rc === -ERRNO.ECONNABORTED
-      || rc === -ERRNO.EPERM) return;
+    if (DISCONNECTED.has(-rc) || (rc === -ERRNO.EINVAL && this.isDisconnected())) return;
     this.failures++;
     this.host.fatal(`${what} failed with errno ${-rc}: cannot keep the kernel's caches coherent`);
   }

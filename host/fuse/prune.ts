@@ -24,8 +24,8 @@ import type { Request } from './request.js';
 const IDLE_DELAY_MS = 100;
 /** Ample time for a caller to use an inode after its lookup; it does nothing in between. */
 const LOOKUP_GRACE_MS = 1000;
-/** No inode has this number. It is used to probe for PRUNE support. */
-const UNUSED_INO = Number.MAX_SAFE_INTEGER;
+/** No inode has this number. It is used for probes. */
+export const UNUSED_INO = Number.MAX_SAFE_INTEGER;
 
 export interface PruneHost {
   notify(message: Uint8Array): Promise<number>;

@@ -83,3 +83,16 @@ t.test('repeated attribute notifications are one wait', async (t) => {
   await clock.until(draining, 10);
   t.equal(drain.oldestWait(0), null);
 });
+
+t.test('EINVAL fails a drain only while the connection exists', async (t) => {
+  for (const [probed, fails] of [[ERRNO.EINVAL, false], [ERRNO.ENOENT, true]] as const) {
+    const [device, nodes] = [new SimDevice(), new NodeTable(() => undefined)];
+    const drain = new Invalidator(device, nodes, new SimClock(), {
+      parked: () => [], rerun: () => undefined, log: () => undefined, fatal: () => undefined,
+      refuse: () => undefined,
+    });
+    device.onNotify = () => (device.notifications.length === 1 ? -ERRNO.EINVAL : -probed);
+    nodes.obtain(5).attrSent = true;
+    t.equal(await drain.drain(0, MODE_WRITE, MODE_NULL).then(() => false, () => true), fails);
+  }
+});
