@@ -15,6 +15,7 @@ import { promises as fsp } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs, promisify } from 'node:util';
 import { realClock } from '../../host/env/clock.js';
+import { sendSignal } from '../../host/env/os/signal.js';
 import { withTimeout } from '../../host/util/async.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
 import { ClusterMounts } from '../lib/clustermounts.js';
@@ -58,10 +59,11 @@ async function changeRoot(node: ClusterNode, below: Choice): Promise<void> {
 }
 
 async function pauseOne(cluster: ClusterMounts, below: Choice): Promise<void> {
-  const node = cluster.node(below(cluster.nodes.length));
-  node.stop();
+  // An exiting daemon removes its record, so its pid cannot be looked up again.
+  const { pid } = cluster.node(below(cluster.nodes.length));
+  if (pid !== 0) sendSignal(pid, 'SIGSTOP');
   await sleep(1 + below(PAUSE_MAX_MS));
-  node.resume();
+  if (pid !== 0) sendSignal(pid, 'SIGCONT');
   await sleep(below(PAUSE_MAX_MS));
 }
 
@@ -105,7 +107,7 @@ export async function joins(count: number, seed: number): Promise<string[]> {
     return [...cluster.loggedErrors().filter((line) => !/fenc/.test(line)),
       ...await cluster.check()];
   } catch (e) {
-    return [String(e), ...await cluster.node(0).waits()];
+    return [String(e), ...await cluster.node(0).waits(), ...cluster.nodes.map((n) => n.logTail())];
   } finally {
     await cluster.end();
   }
