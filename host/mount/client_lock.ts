@@ -26,7 +26,7 @@ export class ClientLock {
    * later changes would miss the commit.
    */
   step: 'users' | 'caches' | 'commit' | 'item_reads' = 'users';
-  /** Advances whenever an operation that already has the lock continues. */
+  /** Advances whenever a writer takes the lock, or an operation that has it continues. */
   opSteps = 0;
   /** While new users are held back for a downgrade: resolves when they may try again. */
   barrier: { lifted: Promise<void>; lift(): void } | null = null;

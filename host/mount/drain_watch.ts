@@ -7,6 +7,7 @@
  * A healthy mount must never abort, so a poll counts against a drain only if
  *   - it waits for the same notification or request as at the last poll,
  *   - no operation has run a step under its lock since then,
+ *   - the lock is not holding back new users, which the kernel may be waiting for,
  *   - the mount is not waiting for a device or the leader, and
  *   - no thread is busy in the kernel: dropping a terabyte of clean pages takes minutes.
  * Polls are counted instead of time, because a daemon that was stopped could not do anything.
@@ -102,6 +103,7 @@ export class DrainWatch {
     if (io.some((p) => d.clock.monotonicMs() - p.sinceMs >= POLL_MS)) return;
     const isBusy = io.length > 0 || d.isCommitting() || d.locks.waitsForInnerLock;
     for (const [lock, stall] of stalled) {
+      if (lock.barrier !== null) continue;
       // One step of an operation can consist of many short waits.
       if (isBusy && (lock.step === 'users' || d.kernel.hasAdmitted(lock.firstIno))) continue;
       stall.stuckMs += POLL_MS;

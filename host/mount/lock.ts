@@ -162,6 +162,8 @@ export class LockClient {
     if (served) {
       this.count.inc(C.lock_lock);
       lock.users[mode] += 1;
+      // Before the drain begins, the writeback that a user waits for arrives as new users.
+      if (mode === LOCK_WRITE) lock.opSteps += 1;
       this.idle.delete(lock);
     }
     if (retry) {

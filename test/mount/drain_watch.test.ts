@@ -121,6 +121,19 @@ t.test('a healthy mount does not abort', async (t) => {
   }
 });
 
+t.test('a user that waits for long writeback does not abort the mount', async (t) => {
+  const h = new Holder();
+  await h.locks.lock(LockKind.inode, INO, MODE_WRITE);
+  h.revoke();
+  await h.run(7 * TIMEOUT_MS, () => {
+    const lock = h.locks.tryLock(LockKind.inode, INO, MODE_WRITE);
+    if (lock !== null) h.locks.unlock(lock, MODE_WRITE);
+  });
+  t.strictSame(h.aborts, []);
+  await h.run(2 * TIMEOUT_MS);
+  t.equal(h.aborts.length, 1, 'unless the writeback stops');
+});
+
 t.test('debug/pending names each step', async (t) => {
   const h = new Holder();
   const step = async (): Promise<string> => {
