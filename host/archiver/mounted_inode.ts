@@ -11,7 +11,7 @@
  *     wait for no lock that a user holds
  */
 import type { BigIntStats } from 'node:fs';
-import { ByNumber } from '../archive/by_number.js';
+import type { ByNumber } from '../archive/by_number.js';
 import type { ArchiveFile, OpenMode } from '../archive/file.js';
 import { timestampOf } from '../archive/file.js';
 import { dropCachedPages } from '../env/archive_io.js';
@@ -38,7 +38,8 @@ export function rethrow(e: unknown): never {
   throw isErrno(e, 'ENOTCONN', 'ECONNABORTED') ? mountGone(e) : e;
 }
 
-export async function* mapped<T, R>(items: AsyncIterable<T>, fn: (item: T) => R): AsyncGenerator<R> {
+export async function* mapped<T, R>(items: AsyncIterable<T>, fn: (item: T) => R):
+AsyncGenerator<R> {
   try {
     for await (const item of items) yield fn(item);
   } catch (e) {
