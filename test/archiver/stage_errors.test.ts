@@ -204,6 +204,22 @@ void t.test('a mount that cannot stage with low metadata space names that device
   }
 });
 
+void t.test('a short lack of metadata space fails no reader of a slow target', async (t) => {
+  const s = await archived(ONE + AT_ONCE, 5000);
+  const volume = s.mount.volume();
+  let endMs: number | undefined;
+  s.near.onStep = async ({ op, key, phase }) => {
+    if (op !== 'get' || phase !== 'begin' || !key.startsWith('c/')) return;
+    await s.clock.sleep(MINUTE_MS);
+    endMs ??= s.clock.monotonicMs() + 2000;
+  };
+  volume.onStep = (op) => {
+    if (/^(stage|create)/.test(op) && s.clock.monotonicMs() < (endMs ?? 0)) throw errnoError('ENOSPC');
+  };
+  startAgent(s, volume);
+  await t.resolves(s.clock.until(s.mount.read('a'), 10 * MINUTE_MS));
+});
+
 void t.test('staging fails over from a bad copy that cannot be marked', async (t) => {
   const s = await archived(TWO + AT_ONCE);
   s.corrupt(s.near, 'a');

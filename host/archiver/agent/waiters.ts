@@ -52,6 +52,8 @@ interface Wait {
   notBeforeMs: number;
   attempts: number;
   errors: number;
+  /** Since when every attempt has found the metadata device full. */
+  metadataFullMs?: number;
   isServing: boolean;
   waiter: Waiter;
   /** Its user and the listing that found it. Such groups take turns at being planned. */
@@ -281,6 +283,7 @@ export class WaiterService {
     if (result?.outcome === 'retry' && ctx.reading.has(ino)) stager.releases.noteBlocked(ino);
     if (result?.outcome === 'retry' && result.reason === BEING_EXECUTED) await this.unblock(ino);
     if (result?.outcome === 'retry' && result.reason === METADATA_FULL) await this.giveUp(wait);
+    else delete wait.metadataFullMs;
     if (result?.outcome === 'error' && ++wait.errors < ERRORS_MAX) return;
     if (result?.outcome === 'lost' || result?.outcome === 'error') {
       await this.fail(ino, need, result.reason);
@@ -288,9 +291,11 @@ export class WaiterService {
   }
 
   /** Upstream's module cannot stage with low metadata space, and no release frees any. */
-  private async giveUp({ sinceMs, waiter: { ino } }: Wait): Promise<void> {
+  private async giveUp(wait: Wait): Promise<void> {
     const { clock, log, stats, tuning, volume } = this.ctx;
-    if (clock.monotonicMs() - sinceMs < METADATA_POLLS * tuning.pollMs) return;
+    const { ino } = wait.waiter;
+    wait.metadataFullMs ??= clock.monotonicMs();
+    if (clock.monotonicMs() - wait.metadataFullMs < METADATA_POLLS * tuning.pollMs) return;
     log.error(`cannot stage ${await describeFile(volume, ino)}: ${METADATA_FULL}`);
     await volume.failWaiters(ino, 0, WHOLE_FILE, 'ENOSPC');
     stats.counters.failedWaiters++;
