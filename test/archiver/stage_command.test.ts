@@ -8,6 +8,7 @@ import type { NamedFile } from '../../host/archiver/stage_named.js';
 import { StageJob, stageDirectly, viewAsRoot } from '../../host/archiver/stage_named.js';
 import { ON_DEMAND, Scene, bytesOf } from './scene.js';
 import { release } from './scene_steps.js';
+import type { SimVolume } from './sim_volume.js';
 
 const FILE_BYTES = 32 << 10;
 const DEVICE_FILES = 20;
@@ -18,8 +19,9 @@ function namesOf(prefix: string, count: number): string[] {
   return Array.from({ length: count }, (_, i) => `${prefix}${i}`);
 }
 
-async function start(offline: string[], online: string[], bytes = FILE_BYTES): Promise<Scene> {
-  const s = await Scene.start(POLICY);
+async function start(offline: string[], online: string[], bytes = FILE_BYTES, policy = POLICY):
+Promise<Scene> {
+  const s = await Scene.start(policy);
   for (const name of offline) await s.mount.write(name, bytesOf(name, bytes));
   for (const name of online) await s.mount.write(name, bytesOf(name, FILE_BYTES));
   await s.once();
@@ -30,7 +32,8 @@ async function start(offline: string[], online: string[], bytes = FILE_BYTES): P
 }
 
 /** @returns the distinct reasons of the failures */
-function stageAll(s: Scene, names: string[], beforePass?: () => void): Promise<string[]> {
+function stageAll(s: Scene, names: string[], beforePass?: () => void, volume?: SimVolume):
+Promise<string[]> {
   async function* walk(): AsyncGenerator<NamedFile> {
     beforePass?.();
     for (const name of names) {
@@ -45,7 +48,7 @@ function stageAll(s: Scene, names: string[], beforePass?: () => void): Promise<s
       stage: (files, job) => stageDirectly(ctx, stager, files, job), fetchedBytes: () => 0,
     }, s.cluster.capacityBytes).run(walk);
     return [...reasons];
-  });
+  }, volume);
 }
 
 for (const agents of [0, 1, 2]) {
@@ -81,6 +84,49 @@ void t.test('a killed agent is not waited for', async (t) => {
   await s.clock.advance(MINUTE_MS);
   agent.kill();
   t.strictSame([await stageAll(s, project), s.offline(...project)], [[], []]);
+});
+
+void t.test('files that are open for reading make room last', async (t) => {
+  for (const prefix of ['r', 'pin']) {
+    const s = await start(['p'], ['written', 'read']);
+    for (const name of namesOf(prefix, DEVICE_FILES - 2)) {
+      await s.mount.write(name, bytesOf(name, FILE_BYTES));
+    }
+    await s.once();
+    const open =
+      new Map([[s.mount.find('written').ino, 'writing'], [s.mount.find('read').ino, 'reading']]);
+    const volume = Object.assign(s.mount.volume(),
+      { openFor: (ino: bigint) => Promise.resolve(open.get(ino) ?? null) });
+    t.strictSame([await stageAll(s, ['p'], undefined, volume), s.offline('p', 'written', 'read')],
+      [[], prefix === 'r' ? [] : ['read']]);
+  }
+});
+
+void t.test('more is released if a writer takes the freed space', async (t) => {
+  const s = await start(['p'], namesOf('r', DEVICE_FILES));
+  const volume = s.mount.volume();
+  const space = volume.space.bind(volume);
+  let hasWritten = false;
+  volume.space = async () => {
+    if (!hasWritten && (await space()).freeBytes >= FILE_BYTES) {
+      hasWritten = true;
+      await s.mount.write('new', bytesOf('new', FILE_BYTES));
+      s.cluster.commitAll();
+    }
+    return space();
+  };
+  t.strictSame([await stageAll(s, ['p'], undefined, volume), hasWritten], [[], true]);
+});
+
+void t.test('a target that is down is named, and not tried for every file', async (t) => {
+  const s = await start(['p'], namesOf('r', DEVICE_FILES), FILE_BYTES,
+    `${ON_DEMAND}targets: {near: {folder: /n}, far: {folder: /f}}
+rules: [{match: "r*", copies: [far]}, {copies: [near]}]`);
+  s.far.failing = 'down';
+  let listings = 0;
+  s.near.onStep = ({ op, phase }) => { if (op === 'list' && phase === 'begin') listings++; };
+  t.match(await stageAll(s, ['p']), [/releasing files has failed: .*far/]);
+  t.ok(listings < DEVICE_FILES / 2, `${listings} listings`);
 });
 
 void t.test('files that exceed the device together displace nothing', async (t) => {
