@@ -11,7 +11,7 @@
  *     wait for no lock that a user holds
  */
 import type { BigIntStats } from 'node:fs';
-import { ByNumber } from '../archive/by_number.js';
+import type { ByNumber } from '../archive/by_number.js';
 import type { ArchiveFile, OpenMode } from '../archive/file.js';
 import { timestampOf } from '../archive/file.js';
 import { dropCachedPages } from '../env/archive_io.js';
