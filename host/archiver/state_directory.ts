@@ -1,6 +1,6 @@
 /**
  * Keeps the state directory of one of our mounts open, so that creating and removing files in it
- * needs no lookup in the root directory. A user who waits for the agent can hold the root's lock.
+ * needs no lookup in the root directory. A process blocked on the agent can hold the root's lock.
  *
  * Invariant: the descriptor is used only while the root still has that inode under the name.
  */
