@@ -29,7 +29,7 @@ function shellWord(path: string): string {
 }
 
 export function agentsOf({ connection }: MountInfo): number[] {
-  return connection === null ? [] : usersOf(connection.minor).map((u) => u.pid).filter(isAgent);
+  return connection === null ? [] : usersOf(connection).map((u) => u.pid).filter(isAgent);
 }
 
 async function startAgent(io: CommandIo, mount: MountInfo, logPath: string): Promise<void> {

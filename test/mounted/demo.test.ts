@@ -6,6 +6,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { Cluster } from '../../host/admin/cluster_view.js';
+import { ArchiveRig } from '../archiver/catalogue/rig.js';
 import { Background } from '../lib/background.js';
 import { Rig, freePort, nightly, processesOf, skipWithoutFuse } from '../lib/mounted.js';
 import type { Result } from '../lib/mounted.js';
@@ -125,6 +126,31 @@ void t.test('the demo exits with its only node', { skip, timeout: TIMEOUT_MS }, 
   rig.must('umount', join(folder, 'node0'));
   tt.equal(await demo.ended, 0);
   tt.strictSame(left(rig), []);
+});
+
+void t.test('the demo stops no agent of another volume', { skip }, async (tt) => {
+  const [rig, other] = [new Rig('demo-stale'), new ArchiveRig('demo-other')];
+  tt.teardown(() => { for (const each of [rig, other]) each.end(); });
+  await other.wipe();
+  other.writePolicy({ near: other.folder('near') });
+  other.mustArchive('init', other.policy);
+  const folder = join(rig.dir, 'demo');
+  await other.withAgent(async () => {
+    const demo = start(rig, '--nodes', '1', '-P', String(await freePort()), folder);
+    tt.teardown(() => { demo.child.kill('SIGINT'); });
+    await until(() => demo.out.includes('Ctrl-C unmounts'), 'the demo');
+    // The record of a killed node, whose device number the kernel has given to the other volume.
+    const [ident = ''] = other.idents;
+    const [from, record] = [other, rig].map(({ run }) => join(run, '.mounts', ident)) as
+      [string, string];
+    fs.cpSync(from, record, { recursive: true });
+    const [minor] = fs.readFileSync(join(from, 'connection'), 'utf8').split(' ');
+    fs.writeFileSync(join(record, 'connection'), `${minor ?? ''} 1 3\n`);
+    fs.writeFileSync(join(record, 'pid'), `${process.pid} 0\n`);
+    fs.writeFileSync(join(record, 'mount_point'), `${join(folder, 'node0')}\n`);
+    demo.child.kill('SIGINT');
+    tt.equal(await demo.ended, 0, demo.err);
+  });
 });
 
 void t.test('invalid arguments are rejected', { skip }, async (tt) => {

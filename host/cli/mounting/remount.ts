@@ -51,7 +51,7 @@ export async function remount(clock: Clock, source: string, path: string, option
     await remountFuse(source, dir, [wanted.readOnly ? 'ro' : 'rw', ...flags]);
   } catch (e) {
     const users = asScoutfsError(e).errno === 'EBUSY' && m.connection !== null
-      ? usersOf(m.connection.minor, true).map((u) => u.text) : [];
+      ? usersOf(m.connection, true).map((u) => u.text) : [];
     if (users.length === 0) throw e;
     throw errnoError('EBUSY', `${path} is open for writing: ${listed(users)}`);
   }

@@ -58,7 +58,7 @@ export class SignalUnmount {
     for (let waitedMs = 0; waitedMs < GRACE_MS && this.requests < 2; waitedMs += RETRY_MS) {
       const busy = await this.unmountAll(minor, false);
       if (waitedMs === 0 && busy !== null) {
-        this.log.info(`in use: ${listed(usersOf(minor).map((u) => u.text))}`);
+        this.log.info(`in use: ${listed(usersOf(connection).map((u) => u.text))}`);
         await commitAll(busy, COMMIT_LIMIT_MS, this.clock);
       }
       await this.clock.sleep(RETRY_MS);

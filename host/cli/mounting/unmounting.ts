@@ -93,7 +93,7 @@ async function detach(m: MountInfo, u: Unmounting, wait: UnmountWait): Promise<v
   } catch (e) {
     const err = asScoutfsError(e);
     const users = err.errno === 'EBUSY' && m.connection !== null
-      ? usersOf(m.connection.minor).map((x) => x.text) : [];
+      ? usersOf(m.connection).map((x) => x.text) : [];
     if (users.length === 0) throw e;
     throw errnoError('EBUSY', `${u.dir} is in use: ${listed(users)}`);
   }
@@ -110,7 +110,7 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
   const wait = new UnmountWait(clock, m, u);
   const others = connection === null ? [] : otherMounts(connection.minor, u.dir);
   // Users of the mount can be identified only before a lazy unmount.
-  const users = connection === null || !u.lazy ? [] : usersOf(connection.minor);
+  const users = connection === null || !u.lazy ? [] : usersOf(connection);
   const needsCommit = !(u.abort ?? false) && (others.length > 0 || users.length > 0);
   const hasFailed = needsCommit && !await wait.during(
     commitAll(u.dir, u.lazy ? HURRIED_COMMIT_MS : u.timeoutMs, clock), COMMITS, () => undefined);
@@ -118,7 +118,7 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
   if (hasFailed && u.lazy) u.print(`${u.dir}: not everything could be committed before unmounting`);
   await detach(m, u, wait).catch(async (e: unknown) => {
     const isBusy = asScoutfsError(e).errno === 'EBUSY' && connection !== null;
-    const pids = isBusy ? usersOf(connection.minor).map((x) => x.pid) : [];
+    const pids = isBusy ? usersOf(connection).map((x) => x.pid) : [];
     // Other users may still need the agent, and would make the unmount fail anyway.
     if (pids.length === 0 || !pids.every(isAgent)) throw e;
     await stopAgents(clock, pids);

@@ -7,8 +7,8 @@
  */
 import { join } from 'node:path';
 import { printable } from '../../util/text.js';
-import type { MountEntry } from './mount_table.js';
-import { deviceOf, mountOf, mountTable } from './mount_table.js';
+import type { Connection, MountEntry } from './mount_table.js';
+import { deviceOf, isHeld, mountOf, mountTable } from './mount_table.js';
 import { linkSafe, namesSafe, pidPath, processes, readSafe } from './proc.js';
 
 /** Further users are only counted. */
@@ -85,14 +85,16 @@ function isOurs(pid: number): boolean {
     ['mount', 'umount'].includes(readSafe(pidPath(pid, 'comm')).trim()));
 }
 
-/** Processes that use the connection `minor`, or write to it, in whatever mount namespace. */
-export function usersOf(minor: number, writing = false): MountUser[] {
-  const tables = new Tables();
-  return processes().filter((pid) => !isOurs(pid)).flatMap((pid) => {
+/** Processes that use a connection, or write to it, in whatever mount namespace. */
+export function usersOf(connection: Connection, writing = false): MountUser[] {
+  const [{ minor }, tables] = [connection, new Tables()];
+  const users = processes().filter((pid) => !isOurs(pid)).flatMap((pid) => {
     const { table } = tables.of(pid);
     const use = table.some((e) => e.minor === minor) ? useOf(pid, minor, table, writing) : null;
     return use === null ? [] : [{ pid, text: `${processName(pid)} ${use}` }];
   });
+  // The number of a connection that is gone belongs to the next mount, and callers send signals.
+  return isHeld(connection) ? users : [];
 }
 
 /** A list shortened to fit on a line. */

@@ -4,7 +4,7 @@
 import type { ChildProcess } from 'node:child_process';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { writeFileSync } from 'node:fs';
+import { closeSync, openSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Result } from '../../lib/mounted.js';
 import { Rig } from '../../lib/mounted.js';
@@ -16,6 +16,7 @@ export interface Outcome extends Result {
 
 export class ArchiveRig extends Rig {
   readonly policy = join(this.dir, 'policy.yaml');
+  private readonly agentLog = join(this.dir, 'agent.log');
 
   /** Every file is copied to all targets, except `*.tmp`. */
   writePolicy(targets: Record<string, string>): void {
@@ -50,16 +51,25 @@ export class ArchiveRig extends Rig {
     return json;
   }
 
+  /** Its standard error goes to `agentLog`. */
   start(...args: string[]): ChildProcess {
-    return spawn(process.execPath, [programPath('scoutfs'), 'archive', ...args, '-p', this.mnt],
-      { env: { ...this.env, NODE_OPTIONS: '' }, stdio: 'ignore' });
+    const log = openSync(this.agentLog, 'w');
+    const child = spawn(process.execPath,
+      [programPath('scoutfs'), 'archive', ...args, '-p', this.mnt],
+      { env: { ...this.env, NODE_OPTIONS: '' }, stdio: ['ignore', 'ignore', log] });
+    closeSync(log);
+    return child;
   }
 
+  /** @throws with the agent's log if it exits first, because readers would wait indefinitely */
   async withAgent<T>(work: () => Promise<T>): Promise<T> {
     const agent = this.start('run');
     const exited = once(agent, 'exit');
     try {
-      return await work();
+      return await Promise.race([work(), exited.then((how) => {
+        throw new Error(`the agent has exited (${how.join()}): ${
+          readFileSync(this.agentLog, 'utf8')}`);
+      })]);
     } finally {
       agent.kill('SIGKILL');
       await exited;
