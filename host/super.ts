@@ -32,7 +32,6 @@ import { NestedRoot } from './env/fuse/nested_root.js';
 import { shrinkCache } from './env/fuse/shrink_cache.js';
 import { openSyncConnection } from './env/fuse/sync_connection.js';
 import { kernelSizes } from './env/fuse/kernel_size.js';
-import { isOwnThread } from './env/os/caller_mem.js';
 import { preferLargePages } from './env/os/large_pages.js';
 import { deviceOf } from './env/os/mount_table.js';
 import {
@@ -358,8 +357,7 @@ export class Mount {
           endsDataWait(pid, fills, this.vol.options.dataWait === 'hard'),
         fileLocks: client.fileLocks, isExiting, mayAwaitReply,
         shrinkCache: (userPid) => shrinkCache(fuse.connection, userPid),
-        // `shrinkCache` causes a SYNCFS, for which no thread of the daemon may wait long.
-        syncfs: (pid) => isOwnThread(pid) ? Promise.resolve() : hostSync.syncfs() },
+        syncfs: () => hostSync.syncfs() },
       {
         end: (why) => { void this.end(why); },
         fatal: (message) => {

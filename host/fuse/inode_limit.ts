@@ -12,9 +12,12 @@ export class InodeLimit {
   /** The thread that sent the latest request. */
   userPid = 0;
   private isShrinking = false;
+  /** The table has grown by a batch during a shrink, which may have come too early for it. */
+  private isDueAgain = false;
   private hasFailed = false;
 
   constructor(private readonly drain: Pick<Invalidator, 'kernel' | 'pruner'>,
+    private readonly isExceeded: () => boolean,
     private readonly shrinkCache: ((userPid: number) => Promise<void>) | undefined,
     private readonly log: (message: string) => void) {}
 
@@ -25,6 +28,7 @@ export class InodeLimit {
   }
 
   private async shrink(): Promise<void> {
+    this.isDueAgain = this.isShrinking;
     if (this.isShrinking) return;
     this.isShrinking = true;
     try {
@@ -38,5 +42,6 @@ export class InodeLimit {
       this.hasFailed = true;
     }
     this.isShrinking = false;
+    if (this.isDueAgain && this.isExceeded()) void this.shrink();
   }
 }

@@ -71,7 +71,7 @@ export interface SessionParts {
   /** As in `env/os/proc.ts`. Default: every thread may. */
   mayAwaitReply?(tid: number): boolean;
   /** Commits for syncfs(2). */
-  syncfs?(pid: number): Promise<void>;
+  syncfs?(): Promise<void>;
   /** As in `env/fuse/shrink_cache.ts`. Without it, only PRUNE enforces `inodesMax`. */
   shrinkCache?: (userPid: number) => Promise<void>;
 }
@@ -104,7 +104,7 @@ export class FuseSession {
       handle: (r) => {
         limit.userPid = r.pid;
         return r.opcode !== OP.SYNCFS || parts.syncfs === undefined ? dispatcher.handle(r)
-          : parts.syncfs(r.pid).then(() => { this.channel.reply(r, 0); });
+          : parts.syncfs().then(() => { this.channel.reply(r, 0); });
       },
       admits: (r) => drain.admits(r),
       dismiss: (r) => drain.dismiss(r),
@@ -136,7 +136,8 @@ export class FuseSession {
       fatal: (message) => { hooks.fatal(message); },
     }, opts.pageCache);
     const readahead = new ReadaheadLimit(this.channel, (tid) => parts.mayAwaitReply?.(tid) ?? true);
-    const limit = new InodeLimit(drain, parts.shrinkCache, (message) => { hooks.log(message); });
+    const limit = new InodeLimit(drain, () => this.nodes.size > (opts.inodesMax ?? Infinity),
+      parts.shrinkCache, (message) => { hooks.log(message); });
     const sizes = parts.sizes ?? NO_KERNEL_SIZES;
     const eof = new EofReads(vfs, sizes, parts.clock);
     const dispatcher = new Dispatcher(this.channel, vfs, this.nodes, parts.caching, drain, eof,

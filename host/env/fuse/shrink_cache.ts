@@ -3,46 +3,20 @@
  *
  * Linux does that whenever a file system is reconfigured (`shrink_dcache_sb`), even if no option
  * changes. Open files, working directories and mount points keep their dentries, and no directory
- * is locked. INVAL_ENTRY has neither property. Source: fspick(2), fsconfig(2); fuse.md 5.11.
+ * is locked. INVAL_ENTRY has neither property. Spec: fuse.md 5.11.
+ *
+ * Invariant: a child process makes the calls. They wait uninterruptibly for the daemon, so in one
+ * of its threads they would keep a killed daemon, and with it the connection, from ending.
  */
+import { fileURLToPath } from 'node:url';
 import { errnoError } from '../../observe/errors.js';
-import { HOST_ARCH } from '../arch.js';
-import { deviceOf, mountOn, mountTable } from '../os/mount_table.js';
-import { encodePath } from '../os/path_bytes.js';
-import { pidPath } from '../os/proc.js';
-import { AT_FDCWD, cachedStat, syscall } from '../os/syscalls.js';
+import { runCommand } from '../os/run_command.js';
+import { programUrl } from '../paths.js';
 
-/** FSPICK_CLOEXEC | FSPICK_SYMLINK_NOFOLLOW | FSPICK_NO_AUTOMOUNT */
-const PICK_FLAGS = 7;
-const FSCONFIG_CMD_RECONFIGURE = 7;
-
-const fspick = syscall('long syscall(long nr, long dir_fd, const char *path, long flags)');
-const fsconfig = syscall('long syscall(long nr, long fd, long cmd, long key, long val, long aux)');
-const close = syscall('int close(int fd)');
-
-/** The shortest visible mount point, whose path therefore does not lead through the volume. */
-function mountPoint(connection: number, pid: number | 'self'): Buffer | null {
-  const table = mountTable(pid);
-  const [at] = table.filter((e) => e.minor === connection && mountOn(e.dir, table) === e)
-    .sort((a, b) => a.dir.length - b.dir.length);
-  return at === undefined ? null : encodePath(`${pidPath(pid, 'root')}${at.dir}\0`);
-}
-
-/**
- * @param userPid a user of the mount; its mount namespace is searched after the daemon's
- * @throws ENOENT if no path leads to the mount; the errors of the system calls
- */
+/** @param userPid a user of the mount; its mount namespace is searched after the daemon's */
 export async function shrinkCache(connection: number, userPid: number): Promise<void> {
-  if (HOST_ARCH === null) throw errnoError('ENOSYS', 'this architecture is not supported');
-  const path = mountPoint(connection, 'self') ?? mountPoint(connection, userPid);
-  if (path === null || (await cachedStat(path)).device !== deviceOf(connection).join(':')) {
-    throw errnoError('ENOENT', 'the mount is detached or covered by another one');
-  }
-  // Unlike a descriptor of the directory, this one does not make umount fail with EBUSY.
-  const context = await fspick([HOST_ARCH.syscall.fspick, AT_FDCWD, path, PICK_FLAGS]);
-  try {
-    await fsconfig([HOST_ARCH.syscall.fsconfig, context, FSCONFIG_CMD_RECONFIGURE, 0, 0, 0]);
-  } finally {
-    await close([context]);
-  }
+  const program = fileURLToPath(programUrl('env/fuse/shrink_cache_main.js'));
+  const { status, stderr } =
+    await runCommand([process.execPath, program, String(connection), String(userPid)]);
+  if (status !== 0) throw errnoError('EIO', stderr.trim() || `${program}: status ${status}`);
 }
