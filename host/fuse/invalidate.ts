@@ -131,6 +131,10 @@ export class Invalidator implements KernelDrain, KernelWaits {
     return r === undefined ? null : { step: 'requests', ino: r.nodeid, id: r.unique };
   }
 
+  get oldestId(): number {
+    return this.notifier.oldestId;
+  }
+
   hasAdmitted(firstIno: number): boolean {
     return this.oldestAdmitted(firstIno) !== undefined;
   }

@@ -38,6 +38,11 @@ export class Notifier {
     return this.gates.blocking.hasQueue || this.gates.prompt.hasQueue;
   }
 
+  get oldestId(): number {
+    const [wait] = this.waits;
+    return wait?.id ?? 0;
+  }
+
   /** @returns 0 or a negative errno */
   send(message: Uint8Array): Promise<number> {
     return this.gates.prompt.run(() => this.device.notify(message));

@@ -5,10 +5,10 @@
  * abort lets the leader fence the mount and reclaim the lock.
  *
  * A healthy mount must never abort, so a poll counts against a drain only if
- *   - it waits for the same notification or request as at the last poll,
+ *   - it is in the same step as at the last poll, and waits for the same notification or request,
  *   - no operation has run a step under its lock since then,
  *   - the lock is not holding back new users, which the kernel may be waiting for,
- *   - the mount is not waiting for a device or the leader, and
+ *   - the mount is not waiting for a device or the leader, nor its users for another lock, and
  *   - no thread is busy in the kernel: dropping a terabyte of clean pages takes minutes.
  * Polls are counted instead of time, because a daemon that was stopped could not do anything.
  * Spec: fuse.md 5.10.
@@ -33,13 +33,15 @@ export interface KernelWait {
 /** The FUSE layer's state for the inodes of one lock. */
 export interface KernelWaits {
   oldestWait(firstIno: number): KernelWait | null;
+  /** The `id` of the oldest notification in flight, of any inode; 0 if there is none. */
+  readonly oldestId: number;
   /** Whether the daemon is serving a request that a notification or a drain waits for. */
   hasAdmitted(firstIno: number): boolean;
 }
 
 export interface DrainWatchDeps {
   clock: Clock;
-  locks: Pick<LockClient, 'revoked' | 'waitsForInnerLock'>;
+  locks: Pick<LockClient, 'revoked' | 'waitsForInnerLock' | 'waitsForOtherLock'>;
   kernel: KernelWaits;
   /** Waits for a device or the leader. */
   ioWaits(): readonly Pending[];
@@ -91,8 +93,8 @@ export class DrainWatch {
     const { d, stalls: before, running: ranBefore } = this;
     this.stalls = new Map();
     for (const lock of d.locks.revoked.keys()) {
-      const wait = this.waitOf(lock);
-      if (wait === null) continue;
+      // Without a wait of its own, it may be queued behind other inodes' notifications.
+      const wait = this.waitOf(lock) ?? { step: lock.step, id: d.kernel.oldestId };
       const [state, last] = [`${wait.step} ${wait.id} ${lock.opSteps}`, before.get(lock)];
       this.stalls.set(lock, last?.state === state ? last : { state, stuckMs: 0 });
     }
@@ -104,8 +106,12 @@ export class DrainWatch {
     const isBusy = io.length > 0 || d.isCommitting() || d.locks.waitsForInnerLock;
     for (const [lock, stall] of stalled) {
       if (lock.barrier !== null) continue;
+      const isInKernel = this.waitOf(lock) !== null;
+      if (!isInKernel && lock.step === 'users' && d.locks.waitsForOtherLock(lock)) continue;
       // One step of an operation can consist of many short waits.
-      if (isBusy && (lock.step === 'users' || d.kernel.hasAdmitted(lock.firstIno))) continue;
+      const waitsForOps = !isInKernel || lock.step === 'users' ||
+        d.kernel.hasAdmitted(lock.firstIno);
+      if (isBusy && waitsForOps) continue;
       stall.stuckMs += POLL_MS;
       if (stall.stuckMs < d.timeoutMs) continue;
       this.stop();

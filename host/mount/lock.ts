@@ -139,6 +139,12 @@ export class LockClient {
       waiters.length > 0 && kind !== LockKind.inode && kind !== LockKind.rename);
   }
 
+  /** Whether an operation waits for any lock but this one. */
+  waitsForOtherLock(lock: ClientLock): boolean {
+    return [...this.locks.values()].some((other) =>
+      other !== lock && (other.waiters.length > 0 || other.barrier !== null));
+  }
+
   /** Write seq of the grant of the lock with this core record; 0 when not held for writing. */
   writeSeqOf(ptr: LockPtr): number {
     return this.byPtr.get(ptr)?.writeSeq ?? 0;

@@ -29,15 +29,22 @@ class Holder {
   isReturned = false;
   endDrain = nothing;
   private readonly drained = new Promise<void>((go) => { this.endDrain = go; });
+  readonly kernel =
+    { oldestWait: () => this.wait, oldestId: 0, hasAdmitted: () => this.hasAdmitted };
   readonly locks = new LockClient({
     clock: this.clock,
     core: { alloc: () => 1, setMode: nothing, free: nothing, invalidate: nothing },
-    send: nothing, transSeq: () => 1, commit: () => this.clock.sleep(10 * TIMEOUT_MS),
+    send: nothing, transSeq: () => 1,
+    commit: async () => {
+      this.isCommitting = true;
+      await this.clock.sleep(10 * TIMEOUT_MS);
+      this.isCommitting = false;
+    },
     drain: () => this.drained, dropQuotaRules: nothing, idleCount: () => 100, failed: nothing,
   });
   readonly watch = new DrainWatch({
     clock: this.clock, locks: this.locks, timeoutMs: TIMEOUT_MS,
-    kernel: { oldestWait: () => this.wait, hasAdmitted: () => this.hasAdmitted },
+    kernel: this.kernel,
     ioWaits: () => this.io, isCommitting: () => this.isCommitting,
     runningThreads: () => this.threads, abort: (message) => { this.aborts.push(message); },
   });
@@ -134,13 +141,32 @@ t.test('a user that waits for long writeback does not abort the mount', async (t
   t.equal(h.aborts.length, 1, 'unless the writeback stops');
 });
 
+t.test('a drain that is stuck outside the kernel aborts too', async (t) => {
+  const outcome = async (step: 'users' | 'caches', tick: Tick = nothing): Promise<string> => {
+    const h = new Holder();
+    h.wait = null;
+    if (step === 'users') await h.locks.lock(LockKind.inode, INO, MODE_WRITE);
+    h.revoke();
+    await h.run(3 * TIMEOUT_MS, tick);
+    return h.aborts.join().replace(/.* step /, '');
+  };
+  t.equal(await outcome('users'), 'users)', 'a user that never finishes');
+  t.equal(await outcome('caches'), 'caches)', 'all notification threads are stuck');
+  t.equal(await outcome('caches', (h, nowMs) => { h.kernel.oldestId = Math.floor(nowMs / 8000); }),
+    '', 'but not while the notifications ahead of it end');
+  t.equal(await outcome('users', (h) => { void h.locks.request(LockKind.inode, 5000, MODE_READ); }),
+    '', 'nor while a user waits for a lock of another mount');
+  t.equal(await outcome('users', (h, nowMs) => { h.io = waiting('device', nowMs); }), '',
+    'or for many short reads');
+});
+
 t.test('debug/pending names each step', async (t) => {
   const h = new Holder();
   const step = async (): Promise<string> => {
     await h.run(6 * TIMEOUT_MS);
     return h.watch.pending().map((p) => `${p.kind} ${p.sinceMs} ${p.text.split(' step ')[1]}`).join();
   };
-  h.wait = null;
+  [h.wait, h.io] = [null, waiting('device')];
   const lock = await h.locks.lock(LockKind.inode, INO, MODE_WRITE);
   const endRead = h.locks.beginRead(lock.ptr);
   h.revoke();

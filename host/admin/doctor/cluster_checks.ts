@@ -192,7 +192,7 @@ const WAIT_ADVICE: Readonly<Record<string, string>> = {
   lock: 'run scoutfs cluster on the leader\'s host to see which mount holds the lock',
   lock_request: 'resume or unmount the mount that holds the lock',
   drain: 'other mounts need this lock: resolve any wait for a device or the leader; a drain ' +
-    'that is stuck in the kernel aborts this mount after drain_timeout_ms',
+    'that stays stuck aborts this mount after drain_timeout_ms',
   commit: 'fix the reported error; no data is lost while the daemon keeps running',
   device: 'repair the path to the device, or free space in its backing store',
   member: 'check that the other members are running and reachable',
