@@ -26,7 +26,7 @@ export class ClientLock {
    * later changes would miss the commit.
    */
   step: 'users' | 'caches' | 'commit' | 'item_reads' = 'users';
-  /** Advances whenever a writer takes the lock, or an operation that has it continues. */
+  /** Counts the steps of long users, and of requests that the kernel's caches wait for. */
   opSteps = 0;
   /** While new users are held back for a downgrade: resolves when they may try again. */
   barrier: { lifted: Promise<void>; lift(): void } | null = null;

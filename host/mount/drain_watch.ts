@@ -6,7 +6,7 @@
  *
  * A healthy mount must never abort, so a poll counts against a drain only if
  *   - it is in the same step as at the last poll, and waits for the same notification or request,
- *   - no operation has run a step under its lock since then,
+ *   - no operation that it can be waiting for has run a step since then,
  *   - the lock is not holding back new users, which the kernel may be waiting for,
  *   - the mount is not waiting for a device or the leader, nor its users for another lock, and
  *   - no thread is busy in the kernel: dropping a terabyte of clean pages takes minutes.
@@ -41,7 +41,7 @@ export interface KernelWaits {
 
 export interface DrainWatchDeps {
   clock: Clock;
-  locks: Pick<LockClient, 'revoked' | 'waitsForInnerLock' | 'waitsForOtherLock'>;
+  locks: Pick<LockClient, 'revoked' | 'polls' | 'waitsForInnerLock' | 'waitsForOtherLock'>;
   kernel: KernelWaits;
   /** Waits for a device or the leader. */
   ioWaits(): readonly Pending[];
@@ -92,6 +92,7 @@ export class DrainWatch {
   private poll(): void {
     const { d, stalls: before, running: ranBefore } = this;
     this.stalls = new Map();
+    d.locks.polls += 1;
     for (const lock of d.locks.revoked.keys()) {
       // Without a wait of its own, it may be queued behind other inodes' notifications.
       const wait = this.waitOf(lock) ?? { step: lock.step, id: d.kernel.oldestId };

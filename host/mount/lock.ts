@@ -108,6 +108,8 @@ function usersFit(lock: ClientLock, mode: number): boolean {
 export class LockClient {
   /** The locks that the server is waiting for, and since when. */
   readonly revoked = new Map<ClientLock, number>();
+  /** Counts the polls of `drain_watch.ts`: a clock that costs an operation nothing to read. */
+  polls = 0;
   private readonly locks = new Map<number, ClientLock>();
   private readonly idle = new IdleLocks();
   private readonly taken = new Map<number, number>();
@@ -168,8 +170,6 @@ export class LockClient {
     if (served) {
       this.count.inc(C.lock_lock);
       lock.users[mode] += 1;
-      // Before the drain begins, the writeback that a user waits for arrives as new users.
-      if (mode === LOCK_WRITE) lock.opSteps += 1;
       this.idle.delete(lock);
     }
     if (retry) {

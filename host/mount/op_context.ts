@@ -24,6 +24,8 @@ import { MODE_READ, MODE_WRITE, MODE_WRITE_ONLY, Wait } from './op.js';
 import type { Pace } from './pace.js';
 import type { Trans } from './trans.js';
 
+/** An operation that has had locks for this many polls may be the one that a revocation awaits. */
+const LONG_POLLS = 2;
 /** Position of each lock kind in the order of acquisition. */
 const ORDER_OF: Record<LockKind, number> = {
   [LockKind.rename]: 0, [LockKind.inode]: 1, [LockKind.quota]: 2, [LockKind.orphan]: 3,
@@ -62,6 +64,8 @@ export class MountOp implements Op {
   private plan: Planned[] = [];
   /** not all of the plan is held yet */
   private planOpen = false;
+  /** `LockClient.polls` when it took the first of its locks */
+  private firstPoll = 0;
 
   constructor(
     private readonly table: LockClient, private readonly trans: Trans,
@@ -145,7 +149,7 @@ export class MountOp implements Op {
     const at = this.find(order, group);
     const held = (at < this.nr ? this.locks[at] : null) ?? null;
     if (held !== null && this.orders[at] === order && this.groups[at] === group) {
-      held.opSteps += 1;
+      if (this.duringDrain || this.table.polls - this.firstPoll >= LONG_POLLS) held.opSteps += 1;
       if (modeServes(this.modes[at] ?? 0, mode)) return held.ptr;
       // READ held, WRITE wanted: nothing from here on may be held while waiting for it
       this.noteHeld(at);
@@ -160,6 +164,9 @@ export class MountOp implements Op {
       this.unlockFrom(0);
       throw new Wait(Promise.resolve());
     }
+    if (this.nr === 0) this.firstPoll = this.table.polls;
+    // Before the drain begins, the writeback that a user waits for arrives as new users.
+    if (this.duringDrain) got.opSteps += 1;
     this.insert(at, order, group, mode, got);
     return got.ptr;
   }

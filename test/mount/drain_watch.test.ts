@@ -8,7 +8,9 @@ import type { KernelWait } from '../../host/mount/drain_watch.js';
 import { DrainWatch } from '../../host/mount/drain_watch.js';
 import { LockClient } from '../../host/mount/lock.js';
 import { LockKind } from '../../host/mount/lock_kinds.js';
-import { MODE_NULL, MODE_READ, MODE_WRITE } from '../../host/mount/op.js';
+import type { LockMode } from '../../host/mount/op.js';
+import { MODE_NULL, MODE_READ, MODE_WRITE, Wait } from '../../host/mount/op.js';
+import { MountOp } from '../../host/mount/op_context.js';
 import type { Pending } from '../../host/observe/pending.js';
 import { SimClock } from '../lib/simclock.js';
 
@@ -58,6 +60,23 @@ class Holder {
   revoke(): void {
     this.locks.invalidate({ key, writeSeq: 0, oldMode: MODE_WRITE, newMode: MODE_NULL },
       () => { this.isReturned = true; });
+  }
+
+  /** It can only take locks. */
+  newOp(): MountOp {
+    return new MountOp(this.locks, null as never, null as never);
+  }
+
+  /** Locks its inode twice, as most operations do, unless new users are being held back. */
+  runShortOp(mode: LockMode, isWriteback: boolean): void {
+    const op = this.newOp();
+    op.duringDrain = isWriteback;
+    try {
+      for (let i = 0; i < 2; i++) op.lockInode(isWriteback ? INO : INO + 1, mode);
+    } catch (e) {
+      if (!(e instanceof Wait)) throw e;
+    }
+    op.reset();
   }
 
   /** Calls `tick` twice per second. */
@@ -132,13 +151,31 @@ t.test('a user that waits for long writeback does not abort the mount', async (t
   const h = new Holder();
   await h.locks.lock(LockKind.inode, INO, MODE_WRITE);
   h.revoke();
-  await h.run(7 * TIMEOUT_MS, () => {
-    const lock = h.locks.tryLock(LockKind.inode, INO, MODE_WRITE);
-    if (lock !== null) h.locks.unlock(lock, MODE_WRITE);
-  });
+  await h.run(7 * TIMEOUT_MS, () => { h.runShortOp(MODE_WRITE, true); });
   t.strictSame(h.aborts, []);
   await h.run(2 * TIMEOUT_MS);
   t.equal(h.aborts.length, 1, 'unless the writeback stops');
+});
+
+t.test('a user with many steps does not abort the mount', async (t) => {
+  const h = new Holder();
+  const op = h.newOp();
+  op.lockInode(INO, MODE_WRITE);
+  h.revoke();
+  await h.run(7 * TIMEOUT_MS, () => { op.lockInode(INO, MODE_WRITE); });
+  t.strictSame(h.aborts, []);
+  await h.run(2 * TIMEOUT_MS);
+  t.equal(h.aborts.length, 1, 'unless it stops');
+});
+
+t.test("operations on the group's other inodes do not postpone the abort", async (t) => {
+  for (const [name, mode] of [['reader', MODE_READ], ['writer', MODE_WRITE]] as const) {
+    const h = new Holder();
+    h.newOp().lockInode(INO, MODE_WRITE);
+    h.revoke();
+    await h.run(5 * TIMEOUT_MS, () => { h.runShortOp(mode, false); });
+    t.equal(h.aborts.length, 1, name);
+  }
 });
 
 t.test('a drain that is stuck outside the kernel aborts too', async (t) => {
