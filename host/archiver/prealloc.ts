@@ -3,6 +3,7 @@
  *
  * Inside a released segment they become offline like its data. Elsewhere they become holes, because
  * staging would have to write them as zeros: a terabyte for a disk image with one megabyte of data.
+ * Where holes cannot be made, they stay allocated.
  *
  * Invariant: a range becomes a hole only if it reads as zeros at the record's data version, which
  * both calls check. If it stays offline in between, staging fills it with zeros.
@@ -16,8 +17,8 @@ import type { Range } from './targets/target.js';
 import type { Extent, Inode, InodeStat } from './volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from './volume.js';
 
-/** Retention, a stager that was faster, or a module without PUNCH_OFFLINE. */
-const PUNCH_REFUSALS = ['EPERM', 'EINVAL', 'ENOTTY'];
+/** Retention, or a module without PUNCH_OFFLINE. */
+const NO_HOLES = ['EPERM', 'ENOTTY'];
 
 export async function unwrittenBytes(file: Inode, size: number):
 Promise<{ inside: number; pastEof: number }> {
@@ -35,12 +36,30 @@ Promise<{ inside: number; pastEof: number }> {
   return { inside, pastEof };
 }
 
+export async function releasableUnwrittenBytes(file: Inode, stat: InodeStat): Promise<number> {
+  const { inside, pastEof } = await unwrittenBytes(file, stat.size);
+  return (stat.retention ? 0 : inside) + pastEof;
+}
+
 /** What a release can free. A dense online file costs no call; its blocks past EOF are omitted. */
 export async function allocatedBytes(file: Inode, stat: InodeStat): Promise<number> {
   const onlineBytes = stat.onlineBlocks * BLOCK_BYTES;
-  if (onlineBytes >= stat.size) return onlineBytes;
-  const { inside, pastEof } = await unwrittenBytes(file, stat.size);
-  return onlineBytes + inside + pastEof;
+  return onlineBytes + (onlineBytes >= stat.size ? 0 : await releasableUnwrittenBytes(file, stat));
+}
+
+/**
+ * Turns the offline blocks of a range into holes, up to the first allocated one.
+ * @returns false if this file cannot get holes
+ */
+async function punch(file: Inode, { offset, length }: Range, version: bigint): Promise<boolean> {
+  try {
+    await file.punch(offset, length, version);
+  } catch (e) {
+    const { errno } = asScoutfsError(e);
+    if (NO_HOLES.includes(errno)) return false;
+    if (errno !== 'EINVAL') throw e;
+  }
+  return true;
 }
 
 /**
@@ -56,12 +75,11 @@ export async function releasePreallocated(file: Inode, { segments, size, version
   const unwritten = segments.filter((segment) => clip(extents, 'online', segment).length === 0)
     .flatMap(({ offset, length }) =>
       clip(extents, 'unwritten', { offset, length: roundUpToBlock(length) }));
-  const gaps = uncovered(segments, end).filter((gap) => allocatedIn(gap) > 0);
-  for (const { offset, length } of [...gaps, ...unwritten]) {
-    await file.release(offset, length, version);
-    await file.punch(offset, length, version).catch((e: unknown) => {
-      if (!PUNCH_REFUSALS.includes(asScoutfsError(e).errno)) throw e;
-    });
+  let gaps = uncovered(segments, end).filter((gap) => allocatedIn(gap) > 0);
+  if (gaps[0] !== undefined && !await punch(file, gaps[0], version)) gaps = [];
+  for (const range of [...gaps, ...unwritten]) {
+    await file.release(range.offset, range.length, version);
+    await punch(file, range, version);
   }
   const pastEof = allocatedIn({ offset: end, length: Infinity });
   const last = extents.at(-1);

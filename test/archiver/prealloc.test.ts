@@ -1,5 +1,6 @@
 /** A released file occupies no space, wherever it had preallocated blocks, and reads as before. */
 import t from 'tap';
+import { errnoError } from '../../host/observe/errors.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 import { release, stage } from './scene_steps.js';
 
@@ -35,15 +36,26 @@ for (const [name, offsets] of Object.entries(LAYOUTS)) {
   });
 }
 
-void t.test('under retention the zeros are staged, and released again', async (t) => {
+void t.test('a reservation that cannot become a hole stays, and is never staged', async (t) => {
   const [s, contents] = await preallocated(ONE + AT_ONCE, [0]);
   s.mount.find('a').retention = true;
+  const onlineBytes = usedBytes(s);
   for (let round = 0; round < 2; round++) {
     await s.once();
-    t.equal(usedBytes(s), 0);
+    t.strictSame(s.offline('a'), ['a']);
+    t.ok(onlineBytes - usedBytes(s) < SIZE / 4, 'staging needs no more room than the data');
     await stage(s, 'a');
     t.ok((await s.read('a')).equals(contents));
   }
+});
+
+void t.test('likewise on a module without PUNCH_OFFLINE', async (t) => {
+  const [s] = await preallocated(ONE + ON_DEMAND, [0]);
+  await s.once();
+  const [onlineBytes, volume] = [usedBytes(s), s.mount.volume()];
+  volume.onStep = (op) => (op === 'punch' ? Promise.reject(errnoError('ENOTTY')) : undefined);
+  t.match(await release(s, 'a', volume), { outcome: 'released' });
+  t.ok(onlineBytes - usedBytes(s) < SIZE / 4);
 });
 
 void t.test('blocks past the EOF of an offline file', async (t) => {
