@@ -4,6 +4,7 @@
  */
 import * as fs from 'node:fs';
 import type { Clock } from '../clock.js';
+import { isLogRelay } from './log_relay.js';
 import { namesSafe, pidPath, readSafe } from './proc.js';
 import { sendSignal } from './signal.js';
 
@@ -18,8 +19,11 @@ export function nameThisProcessAgent(): void {
   fs.writeFileSync('/proc/self/comm', AGENT_NAME);
 }
 
+/** The relay of an agent's log counts as a part of it, and exits after it. */
 export function isAgent(pid: number): boolean {
-  return readSafe(pidPath(pid, 'comm')).trim() === AGENT_NAME;
+  const name = readSafe(pidPath(pid, 'comm')).trim();
+  // Reading the environment of any other process could wait for its page fault.
+  return name === AGENT_NAME || (['sh', 'cat'].includes(name) && isLogRelay(pid));
 }
 
 /** A zombie keeps its files until its last thread has exited. */

@@ -8,11 +8,19 @@
 import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
 import { openPipe, redirectOutput } from './descriptors.js';
+import { pidPath, readSafe } from './proc.js';
 
 const [STDOUT, STDERR] = [1, 2];
 const FUSE_SUPER_MAGIC = 0x65735546;
 /** It ends at EOF, after the last line of its parent. A write error loses what `cat` had read. */
-const RELAY = 'trap "" HUP INT TERM; until cat; do sleep 1 >/dev/null || exit; done';
+const RELAY = 'trap "" HUP INT TERM; ' +
+  'until cat; do IFS= read -r line || exit; printf "%s\\n" "$line"; done';
+const MARKER = 'SCOUTFS_LOG_RELAY';
+
+/** Whether a process is the relay's shell or its `cat`. */
+export function isLogRelay(pid: number): boolean {
+  return readSafe(pidPath(pid, 'environ')).split('\0').includes(`${MARKER}=1`);
+}
 
 /** Call it before the first message. It does nothing for any other log. */
 export function relayLogOnFuse(): void {
@@ -27,7 +35,8 @@ export function relayLogOnFuse(): void {
   }
   const pipe = openPipe();
   if (pipe === null) return;
-  const child = spawn('/bin/sh', ['-c', RELAY], { cwd: '/', stdio: [pipe.read, STDERR, 'ignore'] });
+  const child = spawn('/bin/sh', ['-c', RELAY], { cwd: '/', stdio: [pipe.read, STDERR, 'ignore'],
+    env: { PATH: process.env['PATH'], [MARKER]: '1' } });
   child.on('error', () => undefined).unref();
   if (child.pid !== undefined) redirectOutput(pipe.write, fds);
   for (const fd of [pipe.read, pipe.write]) fs.closeSync(fd);

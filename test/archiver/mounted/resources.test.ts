@@ -104,6 +104,14 @@ void t.test('scarce resources', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }
     }), 0);
   });
 
+  await t.test('an unmount stops an agent whose log is on the volume', options, async (t) => {
+    t.equal(await withLog(rig, rig.file('log2'), async () => {
+      await until(() => rig.read('log2').includes('targets far'), 'the agent has started', WAIT_MS);
+      t.match(rig.scoutfs('umount', rig.mnt), { status: 0 });
+    }), 0);
+    rig.mount();
+  });
+
   await t.test('the metadata device is full', options, async (t) => {
     const second = rig.path('second');
     const mount = ['mount', '-o', `metadev_path=${rig.meta}`, rig.data, second, '--log'];
