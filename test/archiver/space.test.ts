@@ -121,6 +121,27 @@ void t.test('open files make room for a waiting writer, unless they are written'
   }
 });
 
+void t.test('a stage that needs the room of an open file stalls no other writer', async (tt) => {
+  const s = await start(ONE + AT_ONCE);
+  await s.clock.until(put(s, 'big', 64 * KIB));
+  await s.once();
+  await s.clock.until(put(s, 'db', 452 * KIB));
+  let isOpen = true;
+  const openFor = (ino: bigint) =>
+    Promise.resolve(isOpen && ino === s.mount.find('db').ino ? 'writing' as const : null);
+  void runAgent(s.effects(Object.assign(s.mount.volume(), { openFor })), new Stop(s.clock));
+  const appended = s.mount.write('big', bytesOf('more', KIB), 64 * KIB);
+  for (let nr = 0; nr < 20; nr++) {
+    await s.clock.advance(5 * SECOND_MS);
+    const startMs = s.clock.monotonicMs();
+    tt.equal(await s.clock.until(put(s, `log${nr}`, KIB)), 'ok');
+    tt.ok(s.clock.monotonicMs() - startMs < 5 * SECOND_MS, `write ${nr}`);
+  }
+  tt.strictSame(s.offline('big', 'db'), ['big']);
+  isOpen = false;
+  await s.clock.until(appended, MINUTE_MS);
+});
+
 void t.test('ENOSPC comes promptly', async (tt) => {
   for (const [why, s, prefix, limitMs] of [
     ['without an agent', await start(ONE), 'f', SECOND_MS],

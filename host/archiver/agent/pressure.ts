@@ -18,7 +18,7 @@ import { STAGE_REQUESTED } from '../gateway.js';
 import { inspect } from '../inspect.js';
 import { REPAIR } from '../ledger.js';
 import { spaceWaitMsOf } from '../policy.js';
-import { unwrittenBytes } from '../prealloc.js';
+import { releasableUnwrittenBytes } from '../prealloc.js';
 import type { SpaceDemand, SpacePromise } from '../../observe/archive/space_protocol.js';
 import { ALL_SEQS, DEMAND, Leases, PROMISE, demandOf }
   from '../../observe/archive/space_protocol.js';
@@ -74,6 +74,8 @@ export class Pressure {
   private demands: SpaceDemand[] = [];
   private hadWriters = false;
   private exhaustedSeq = 0n;
+  /** No release can meet a stager's demand now. Writers must not wait with it for a close. */
+  private isStageBlocked = false;
   private progress = { atMs: 0, freedBytes: 0, copiedBytes: 0 };
   /** `failures` counts the polls that saw new errors, since a copy or release last succeeded. */
   private reading = { readBytes: 0, errors: 0, failures: 0 };
@@ -165,13 +167,17 @@ export class Pressure {
   async survey(): Promise<number> {
     const { ctx, demands } = this;
     const startMs = ctx.clock.monotonicMs();
-    if (startMs - this.progress.atMs < ctx.tuning.pollMs) {
+    const isProgressing = startMs - this.progress.atMs < ctx.tuning.pollMs;
+    if (isProgressing && !this.isStageBlocked) {
       this.exhaustedSeq = 0n;
     } else if (this.isOn) {
       const { committedSeq } = await ctx.volume.stat();
-      const isHopeful = await this.canFree(committedSeq);
+      const outlook = await this.outlook(committedSeq);
       const wasOff = !(this.isOn as boolean);
-      if (isHopeful || wasOff) this.exhaustedSeq = 0n;
+      this.isStageBlocked = !wasOff && this.stageBytes > 0 && outlook !== 'enough';
+      const isPatient = startMs - this.progress.atMs <= CLOSE_POLLS * ctx.tuning.pollMs;
+      const isHopeful = outlook === 'enough' || (outlook === 'after close' && isPatient);
+      if (isHopeful || isProgressing || wasOff) this.exhaustedSeq = 0n;
       // Only the writers that this survey knew of: their files were not counted.
       else this.exhaustedSeq = demands.map((d) => d.seq).filter((seq) => seq <= committedSeq)
         .reduce((a, b) => (a > b ? a : b), 1n);
@@ -218,7 +224,7 @@ export class Pressure {
       ctx.log.info('processes are waiting for space: ignoring after and stay');
     }
     if (this.isOn || !wasOn) return;
-    [this.endedMs, this.exhaustedSeq] = [nowMs, 0n];
+    [this.endedMs, this.exhaustedSeq, this.isStageBlocked] = [nowMs, 0n, false];
     this.counted.clear();
   }
 
@@ -256,7 +262,8 @@ export class Pressure {
     if (spaceWaitMsOf(ctx.policy) === 0) return null;
     const exhaustedSeq = this.isStalled ? ALL_SEQS : this.exhaustedSeq;
     // When a reader cannot be served anyway, writers may finish: their files can then be released.
-    const reserveBytes = this.reserveBytes + (exhaustedSeq > 0n ? 0 : this.stageBytes);
+    const reserveBytes =
+      this.reserveBytes + (exhaustedSeq > 0n || this.isStageBlocked ? 0 : this.stageBytes);
     return { reserveBytes, exhaustedSeq, blockedOn };
   }
 
@@ -286,10 +293,11 @@ export class Pressure {
    * Whether the files of all shares that the cursors have not settled could meet the demands. A
    * file that changes during the walk moves past `committedSeq`, where the second walk finds it.
    */
-  private async canFree(committedSeq: bigint): Promise<boolean> {
+  private async outlook(committedSeq: bigint): Promise<'enough' | 'after close' | 'too little'> {
     const { volume, state } = this.ctx;
     const { freeBytes } = await volume.space();
     let missingBytes = Math.max(this.reserveBytes, this.stageBytes) - freeBytes;
+    let openBytes = 0;
     const cursors =
       { copy: await readCursor(state, 'copy'), release: await readCursor(state, 'release') };
     const from = earliest([...cursors.copy, ...cursors.release]);
@@ -297,22 +305,17 @@ export class Pressure {
       for await (const at of walk) {
         this.ctx.stop.check();
         const bytes = await this.releasableBytes(at, cursors);
-        missingBytes -= bytes;
-        if (bytes > 0 && missingBytes <= 0) return true;
+        if (bytes === 0) continue;
+        if (await volume.openFor?.(at.ino) === 'writing') openBytes += bytes;
+        else if ((missingBytes -= bytes) <= 0) return 'enough';
       }
     }
     // The files of a container that lacks a copy come before the cursor again once it is healed.
-    for await (const ino of volume.search(REPAIR)) if (ino > 0n) return true;
+    for await (const ino of volume.search(REPAIR)) if (ino > 0n) return 'enough';
     // Space that was freed meanwhile is no longer in any file, and is counted after a commit.
     await volume.sync();
-    return (await volume.space()).freeBytes > freeBytes;
-  }
-
-  /** Such a file cannot be released. At first its writer is expected to close it soon. */
-  private async staysOpenForWriting(ino: bigint): Promise<boolean> {
-    const { clock, tuning, volume } = this.ctx;
-    return clock.monotonicMs() - this.progress.atMs > CLOSE_POLLS * tuning.pollMs &&
-      await volume.openFor?.(ino) === 'writing';
+    if ((await volume.space()).freeBytes > freeBytes) return 'enough';
+    return openBytes > 0 && openBytes >= missingBytes ? 'after close' : 'too little';
   }
 
   private async releasableBytes(at: Position,
@@ -323,8 +326,7 @@ export class Pressure {
       await using file = await ctx.volume.open(at.ino);
       if (file?.posix.type !== 'file') return 0;
       const stat = await file.stat();
-      const { inside, pastEof } = await unwrittenBytes(file, stat.size);
-      const bytes = stat.onlineBlocks * BLOCK_BYTES + inside + pastEof;
+      const bytes = stat.onlineBlocks * BLOCK_BYTES + await releasableUnwrittenBytes(file, stat);
       const view = bytes === 0 ? null : await inspect(ctx, file, stat);
       if (view?.placement.release !== true || view.placement.copies.length === 0 ||
         (view.flags & STAGE_REQUESTED) !== 0n || stat.size === 0) return 0;
@@ -336,7 +338,6 @@ export class Pressure {
       const seq = isCopied ? (await file.stat()).metaSeq : stat.metaSeq;
       if (!isBefore(cursor, { seq, ino: at.ino }) ||
         (!isCopied && stat.offlineBlocks > 0)) return 0;
-      if (await this.staysOpenForWriting(at.ino)) return 0;
       const { dataSeq, onlineBlocks: blocks } = stat;
       const last = this.counted.get(at.ino);
       const isHot = last?.blocks === blocks && (last.isHot || last.dataSeq !== dataSeq);
