@@ -12,7 +12,7 @@
  * to itself. That directory is at the same depth as the source modules, because they locate the
  * core and the man pages by relative path. Names are not minified, so that stack traces are
  * readable. Unchanged files are not rewritten, because running daemons may start threads from them
- * later. Run after the compiler.
+ * later. scripts/build.js runs it after the compiler.
  */
 import { existsSync, mkdirSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { basename, dirname, join, relative, resolve } from 'node:path';
