@@ -3,9 +3,10 @@
  *
  *   node scripts/test.js quick             `npm test`: fast tests that need no mount, and one that
  *                                          installs, mounts and checks the package
- *   node scripts/test.js mounted           the others: real mounts, and slow simulations
+ *   node scripts/test.js slow              `*.slow.test.ts`: simulators, fuzzers, property tests
+ *   node scripts/test.js mounted           tests on real mounts
  *   node scripts/test.js long              scripts/nightly: all tests that have a nightly variant
- *   node scripts/test.js coverage          scripts/coverage.js: `quick` and the slow simulations
+ *   node scripts/test.js coverage          scripts/coverage.js: `quick` and `slow`
  *   node scripts/test.js quick disk fs/    only the files whose path contains one of the words
  *   node scripts/test.js quick --strict-skips
  *                                          as in CI: a skip that test/expected-skips.txt does not
@@ -24,7 +25,7 @@
  * in half the time. The longest files start first, so that none runs alone at the end.
  */
 import { spawn, spawnSync } from 'node:child_process';
-import { mkdirSync, readFileSync, readdirSync, writeFileSync } from 'node:fs';
+import { existsSync, mkdirSync, readFileSync, readdirSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { build } from 'esbuild';
 import { Parser } from 'tap-parser';
@@ -44,18 +45,11 @@ const ISOLATE = ['unshare', '--mount', '--net', 'sh', '-c', 'ip link set lo up &
 const MOUNTED = /^(mounted|coherence|failover|exercise|fuse\/posix|archiver\/mounted)\//;
 /** The one mounted test in the quick suite: an end-to-end test. It needs the npm registry. */
 const END_TO_END = 'mounted/package.test.js';
-/** These mount nothing, but would take `npm test` beyond five minutes. */
-const SLOW = ['cluster/', 'fuzz/', 'power/', 'repair/property.', 'repair/devices.', 'archiver/sim.',
-  'archiver/tape/', 'archiver/catalogue/writing.', 'archiver/streaming.', 'archiver/merge.',
-  'archiver/space.', 'archiver/tar_recipe.', 'archiver/combined_faults.', 'archiver/queues.',
-  'cli/offline.', 'cli/frame.', 'offline/rebuild.',
-  'offline/dump', 'core/hostile_blocks.', 'server/merge.', 'mount/file_locks.', 'offline/damage.',
-  'offline/hostile.', 'offline/print.', 'server/upstream.', 'server/turns.', 'server/cluster.',
-  'archiver/full_target.', 'archiver/evidence.', 'archiver/catalogue/restore.', 'archiver/targets.',
-  'archiver/slow_targets.',
-  'archiver/restore/index', 'repair/multiple_faults.', 'core/alloc_model.', 'core/merge.'];
-const isQuick = (path) => path === END_TO_END ||
-  !(MOUNTED.test(path) || SLOW.some((start) => path.startsWith(start)));
+/** Such a file mounts nothing, but would take `npm test` beyond five minutes. */
+const SLOW = '.slow.test.js';
+const SUFFIX = /(\.slow)?\.test\.js$/;
+const groupOf = (path) => (path.endsWith(SLOW) ? 'slow'
+  : MOUNTED.test(path) && path !== END_TO_END ? 'mounted' : 'quick');
 /**
  * Only TLS clients need these certificates, but every Node process reads them at startup, which
  * doubles its startup time.
@@ -73,20 +67,26 @@ const TOTALS = /^# \{ total: \d+(?:, pass: (\d+))?(?:, fail: (\d+))?.*\}$/gm;
 /** `longest` are the slowest files, the slowest first. All get `env`, and Node's `options`. */
 const GROUPS = {
   quick: {
-    has: isQuick,
+    has: (path) => groupOf(path) === 'quick',
     jobs: 3,
     longest: ['core/btree', 'mounted/package', 'archiver/agent',
       'release/compatibility', 'fuse/waiting'],
   },
+  slow: {
+    has: (path) => groupOf(path) === 'slow',
+    jobs: 2,
+    isolated: true,
+    longest: ['archiver/sim', 'cluster/cluster', 'fuzz/volumes', 'power/power', 'repair/property'],
+  },
   mounted: {
-    has: (path) => !isQuick(path),
+    has: (path) => groupOf(path) === 'mounted',
     // Each waits for half of its time, so that four of them keep two cores busy.
     jobs: 4,
     isolated: true,
     longest: ['failover/namespaces', 'failover/reclaim', 'failover/deployment',
       'mounted/older_kernel', 'coherence/srch', 'archiver/mounted/never_full',
       'archiver/mounted/space', 'archiver/mounted/operation', 'archiver/mounted/overflow',
-      'archiver/mounted/commands', 'archiver/sim', 'failover/failover', 'mounted/offline_waits',
+      'archiver/mounted/commands', 'failover/failover', 'mounted/offline_waits',
       'archiver/mounted/safety_copies', 'archiver/mounted/disaster',
       'archiver/mounted/safety_policy', 'mounted/json_keys', 'archiver/mounted/rebuild',
       'mounted/enospc', 'coherence/file_locks', 'coherence/data', 'mounted/mount8',
@@ -95,8 +95,7 @@ const GROUPS = {
       'archiver/mounted/example_agent', 'failover/no_carrier', 'coherence/locks',
       'archiver/mounted/release_stage', 'archiver/mounted/restore', 'mounted/bad_input',
       'mounted/demo', 'mounted/cluster', 'mounted/doctor', 'mounted/dashboard', 'failover/members',
-      'coherence/names', 'failover/orphans', 'mounted/fixtures',
-      'cluster/cluster', 'fuzz/volumes', 'power/power', 'repair/property'],
+      'coherence/names', 'failover/orphans', 'mounted/fixtures'],
   },
   coverage: {
     has: (path) => !MOUNTED.test(path),
@@ -139,7 +138,7 @@ async function bundleTap() {
 function filesOf({ has, longest }, words) {
   const names = readdirSync(ROOT, { recursive: true }).filter((path) => path.endsWith('.test.js'))
     .filter(has).filter((path) => words.length === 0 || words.some((w) => path.includes(w)))
-    .map((path) => path.replace(/\.test\.js$/, '')).sort();
+    .map((path) => path.replace(SUFFIX, '')).sort();
   return [...longest.filter((name) => names.includes(name)),
     ...names.filter((name) => !longest.includes(name))];
 }
@@ -197,7 +196,7 @@ function resultOf(name, tap, exit, expected) {
 
 /** Runs a file. @returns its TAP, and how it exited */
 function run(name, { env, options = [] }, prefix) {
-  const file = `${name}.test.js`;
+  const file = name + (existsSync(join(ROOT, name + SLOW)) ? SLOW : '.test.js');
   const [program, ...args] =
     [...prefix, process.execPath, ...NODE_OPTIONS, ...options, join(ROOT, file)];
   const child = spawn(program, args, {

@@ -17,6 +17,10 @@ jobs:
     if: github.event_name == 'push' || github.event_name == 'pull_request'
     runs-on: ubuntu-24.04
     timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        group: [lint, quick, slow, mounted]
     # .ci/run expects Debian and root. The tests mount file systems and create namespaces.
     container:
       image: node:20-bookworm
@@ -33,7 +37,7 @@ jobs:
         run: |
           install -d -m 1777 "$TMPDIR"
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.group }}
 
   nightly:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

@@ -35,5 +35,6 @@ t.test('the root\'s lock is revoked before the kernel has looked up the root', {
 });
 
 t.test('mounts join, leave and are killed while the root changes', { skip }, async (tt) => {
-  tt.strictSame(await joins(nightly() ? 200 : 6, Number(process.env['SEED'] ?? 1)), []);
+  const seed = Number(process.env['SCOUTFS_SEED'] ?? 1);
+  tt.strictSame(await joins(nightly() ? 200 : 6, seed), []);
 });

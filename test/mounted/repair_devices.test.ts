@@ -1,5 +1,5 @@
 /**
- * The program's side of test/repair/devices.test.ts: exit statuses, messages, holes in image files,
+ * The program's side of test/repair/devices.slow.test.ts: exit statuses, messages, holes in image files,
  * and what a mount does. The oracle is docs/recovery.md.
  */
 import { execFileSync, spawnSync } from 'node:child_process';

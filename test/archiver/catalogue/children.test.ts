@@ -1,6 +1,6 @@
 /**
  * The stored children of a directory, compared with a plain Set, under kills, concurrent agents
- * and agents of the previous release. Pages are tiny. `SEED=n` runs one random history.
+ * and agents of the previous release. Pages are tiny. `SCOUTFS_SEED=n` runs one random history.
  */
 import t from 'tap';
 import type { Listed, Tail } from '../../../host/archiver/catalogue/children.js';
@@ -187,7 +187,7 @@ for (const [name, run] of [
   ['concurrent agents leave a readable set and no wrong tail', concurrentAgents],
 ] as const) {
   t.test(name, async (t) => {
-    const only = process.env['SEED'];
+    const only = process.env['SCOUTFS_SEED'];
     const seeds = only === undefined ? Array.from({ length: 25 }, (_, i) => i + 1) : [Number(only)];
     const violations: string[] = [];
     let inPlace = 0;

@@ -1,7 +1,7 @@
 /**
  * A released file of four times the data device's size, and then a whole volume, are read through
  * the device with the default `stay`. The volume is rebuilt from the archive of a larger one. The
- * device is smaller than a segment; test/archiver/streaming.test.ts has the other cases.
+ * device is smaller than a segment; test/archiver/streaming.slow.test.ts has the other cases.
  */
 import t from 'tap';
 import { SafetyRig, TIMEOUT_MS } from '../safety_rig.js';

@@ -14,7 +14,7 @@ import { corruptionGroups } from '../lib/corruption_groups.js';
 
 /** Kinds that need conditions a case cannot make from a volume alone. */
 const NOT_FROM_DAMAGE: FindingId[] = ['CHK_INTERNAL', 'CHK_BLOCK_READ',
-  // test/repair/devices.test.ts has these.
+  // test/repair/devices.slow.test.ts has these.
   'CHK_SUPER_LOCKED', 'CHK_SUPER_OUTDATED', 'CHK_DATA_MISSING'];
 
 t.test('corruption', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {

@@ -1,5 +1,6 @@
 /**
- * Writing and maintaining the catalogue on a simulated cluster. `SEED=n` runs one random history.
+ * Writing and maintaining the catalogue on a simulated cluster.
+ * `SCOUTFS_SEED=n` runs one random history.
  */
 import t from 'tap';
 import {
@@ -181,7 +182,7 @@ async function randomHistory(seed: number): Promise<{ violations: string[]; chec
 }
 
 t.test('random changes, kills and two agents lose no inode and end exact', async (t) => {
-  const only = process.env['SEED'];
+  const only = process.env['SCOUTFS_SEED'];
   const seeds = only === undefined
     ? Array.from({ length: nightly() ? 1000 : 25 }, (_, i) => i + 1) : [Number(only)];
   const runs = [];

@@ -7,7 +7,7 @@ import { SimMount, simVolume } from '../lib/simmount.js';
 import { installMemoryPool, releaseMemories } from './memory.js';
 import { ClusterWorld } from './world.js';
 
-const SEEDS = Number(process.env['SEEDS'] ?? 2);
+const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? 2);
 const MOUNT_LIMIT_MS = 120_000;
 
 /** Hosts that mount, those whose accesses are slow, and whether all crashed before. */

@@ -16,8 +16,8 @@ import type { SimVolume } from '../lib/simmount.js';
 import { installMemoryPool, releaseMemories } from './memory.js';
 import { ClusterWorld, NO_FAULTS } from './world.js';
 
-const SEEDS = Number(process.env['SEEDS'] ?? (nightly() ? 3000 : 60));
-const FIRST_SEED = Number(process.env['SEED'] ?? 1);
+const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? (nightly() ? 3000 : 60));
+const FIRST_SEED = Number(process.env['SCOUTFS_SEED'] ?? 1);
 /** Dead leaders are waited for, fenced, and their clients reclaimed. */
 const MOUNT_LIMIT_MS = 100_000;
 /** Shorter than any patience with a leader. */
@@ -123,7 +123,7 @@ t.test('a starting member is never fenced', { timeout: 3_600_000 }, async (t) =>
     const found = [...starts.fenced, ...wrong];
     if (found.length > 0) {
       t.fail(`seed ${seed}`, { found, trace: starts.world.notes.slice(-60) });
-      if (process.env['SEED'] !== undefined) break;
+      if (process.env['SCOUTFS_SEED'] !== undefined) break;
     }
     releaseMemories();
   }

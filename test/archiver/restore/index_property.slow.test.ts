@@ -1,6 +1,6 @@
 /**
  * For random histories: `restore` gives the same result with and without the index, and `versions`
- * lists exactly what `restore --at` returns. SEEDS=N runs more of them.
+ * lists exactly what `restore --at` returns. SCOUTFS_SEEDS=N runs more of them.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
@@ -13,7 +13,7 @@ import type { Options } from './archive.js';
 import { Archive } from './archive.js';
 import { History } from './history.js';
 
-const SEEDS = Number(process.env['SEEDS'] ?? 4);
+const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? 4);
 const PARTS = 20;
 
 /** One line for each name below a directory. Hard links name their first path. */
