@@ -15,11 +15,11 @@ import { dirname, join, relative, resolve, sep } from 'node:path';
 
 /** Layers from the bottom up; a layer may import itself and those before it. */
 const DAEMON = ['core', 'disk', 'net', 'server', 'mount', 'fs', 'fuse', 'super'];
-const LAYERS = [...DAEMON, 'offline', 'archive', 'archiver', 'tape', 'admin', 'index', 'cli'];
+const LAYERS = [...DAEMON, 'tools', 'api', 'archiver', 'tape', 'admin', 'index', 'cli'];
 const SHARED = new Set(['util', 'env', 'observe']);
 
 /** A mount refuses an outdated super block on the same evidence as `check` and `repair`. */
-const UPWARD_EXCEPTIONS = new Map([['host/super/refusal.ts', 'host/offline/repair/newer.js']]);
+const UPWARD_EXCEPTIONS = new Map([['host/super/refusal.ts', 'host/tools/repair/newer.js']]);
 
 const TIMERS = new Set([
   'Date', 'setTimeout', 'setInterval', 'setImmediate', 'clearTimeout', 'clearInterval',
@@ -32,8 +32,8 @@ const EFFECT_MODULES = new Set([
 ]);
 const FILE_MODULES = new Set(['node:fs', 'node:fs/promises']);
 /** Tools that work on ordinary files, log files, and the assembly of a mount. */
-const MAY_USE_FILES = ['host/archive/', 'host/tape/', 'host/admin/', 'host/cli/',
-  'host/offline/dump/file.ts', 'host/offline/dump/rotation.ts', 'host/observe/', 'host/super.ts'];
+const MAY_USE_FILES = ['host/api/', 'host/tape/', 'host/admin/', 'host/cli/',
+  'host/tools/dump/file.ts', 'host/tools/dump/rotation.ts', 'host/observe/', 'host/super.ts'];
 /** Fence programs and their bash configuration, tar, the daemon, umount and the demo's agents. */
 const MAY_SPAWN = ['host/admin/fencing/child.ts', 'host/admin/fencing/config.ts',
   'host/admin/report.ts', 'host/cli/mounting/daemon.ts', 'host/cli/mounting/unmounting.ts',

@@ -9,7 +9,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, SUPER_BLKNO } from '../../host/core/format.js';
-import { walkContext, walkVolume } from '../../host/offline/check/walk.js';
+import { walkContext, walkVolume } from '../../host/tools/check/walk.js';
 import { readOfflineSuper } from '../../host/disk/super.js';
 import { openDevice } from '../../host/env/device.js';
 import type { Device } from '../../host/env/device.js';

@@ -9,12 +9,12 @@ import { DATA_DEV_START_BLKNO, DATA_EXTENT_TYPE, DIRENT_FIRST_POS, DT_DIR, DT_RE
   FS_ZONE, INODE_INDEX_DATA_SEQ_TYPE, INODE_INDEX_META_SEQ_TYPE, INODE_INDEX_ZONE, ROOT_INO,
   SUPER_BLKNO, XATTR_TYPE } from '../../host/core/format.js';
 import { writeBlock } from '../../host/disk/block.js';
-import { mkfs } from '../../host/offline/mkfs.js';
-import { superBlockOf, writeVolume } from '../../host/offline/rebuild/rebuild.js';
-import type { Item } from '../../host/offline/rebuild/tree.js';
-import { inodeId, inodeValue } from '../../host/offline/repair/inode.js';
-import { keyOf, linkIds, linkValue, makeId } from '../../host/offline/repair/version.js';
-import type { Id, Link } from '../../host/offline/repair/version.js';
+import { mkfs } from '../../host/tools/mkfs.js';
+import { superBlockOf, writeVolume } from '../../host/tools/rewrite/rewrite.js';
+import type { Item } from '../../host/tools/rewrite/tree.js';
+import { inodeId, inodeValue } from '../../host/tools/repair/inode.js';
+import { keyOf, linkIds, linkValue, makeId } from '../../host/tools/repair/version.js';
+import type { Id, Link } from '../../host/tools/repair/version.js';
 import { realClock } from '../../host/env/clock.js';
 import type { Device } from '../../host/env/device.js';
 import { realRandom } from '../../host/env/random.js';

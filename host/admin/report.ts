@@ -18,7 +18,7 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { gzipSync } from 'node:zlib';
-import { volumeJson } from '../offline/volume_lines.js';
+import { volumeJson } from '../tools/volume_lines.js';
 import { readControl } from '../env/os/control_access.js';
 import { controlDirOf } from '../env/os/rundir.js';
 import { packageVersion, programUrl } from '../env/paths.js';

@@ -3,7 +3,7 @@
  * to their mounts on this host, for `doctor` and the metrics.
  */
 import { existsSync, statSync } from 'node:fs';
-import { forReading, withDevices } from '../offline/with_devices.js';
+import { forReading, withDevices } from '../tools/with_devices.js';
 import type { BadBlock, ScrubOptions, ScrubReport } from '../disk/scrub.js';
 import { scrubVolume } from '../disk/scrub.js';
 import { readSoleSuper, readSupers } from '../disk/super.js';
@@ -15,8 +15,8 @@ import type { MountInfo } from '../env/os/rundir.js';
 import { controlDirOf, listMounts } from '../env/os/rundir.js';
 import { CORRUPTION_FILE, scrubResultText } from '../observe/corruption_log.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
-import type { BlockPaths } from '../offline/check.js';
-import { pathsBehind } from '../offline/check.js';
+import type { BlockPaths } from '../tools/check.js';
+import { pathsBehind } from '../tools/check.js';
 import { printable } from '../util/text.js';
 import type { ToolIo } from './io.js';
 import { rateLimit } from './pacing.js';

@@ -14,7 +14,7 @@
  *   - a file gets a record only if every segment has a confirmed copy on at least one target
  *   - a record with other bytes never replaces one of the same data; that is a conflict
  */
-import { timestampOf } from '../archive/file.js';
+import { timestampOf } from '../api/file.js';
 import { errnoError } from '../observe/errors.js';
 import { forEachLimit, mapAhead } from '../util/async.js';
 import type { Semaphore } from '../util/semaphore.js';

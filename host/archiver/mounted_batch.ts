@@ -5,8 +5,8 @@
  * wrong. Files that are open on this mount are refused too: only an open breaks a lease, which
  * makes its holder write back.
  */
-import type { BatchStatus, InodeDescription } from '../archive/batch.js';
-import type { Filesystem } from '../archive/filesystem.js';
+import type { BatchStatus, InodeDescription } from '../api/batch.js';
+import type { Filesystem } from '../api/filesystem.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { typeOf } from './catalogue/line.js';
 import type { BatchCalls, Expected, InodeState, XattrChange } from './volume.js';

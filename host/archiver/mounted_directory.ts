@@ -6,7 +6,7 @@
  *
  * Invariant: the directory is opened only for what the ioctls cannot do.
  */
-import type { ByNumber } from '../archive/by_number.js';
+import type { ByNumber } from '../api/by_number.js';
 import { XATTR_CREATE, XATTR_REPLACE } from '../env/os/file_calls.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { namesOf } from './inode_snapshot.js';

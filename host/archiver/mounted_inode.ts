@@ -11,9 +11,9 @@
  *     wait for no lock that a user holds
  */
 import type { BigIntStats } from 'node:fs';
-import type { ByNumber } from '../archive/by_number.js';
-import type { ArchiveFile, OpenMode } from '../archive/file.js';
-import { timestampOf } from '../archive/file.js';
+import type { ByNumber } from '../api/by_number.js';
+import type { ArchiveFile, OpenMode } from '../api/file.js';
+import { timestampOf } from '../api/file.js';
 import { dropCachedPages } from '../env/archive_io.js';
 import { realClock } from '../env/clock.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';

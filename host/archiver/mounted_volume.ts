@@ -5,14 +5,14 @@
  * reached through them, and so without a kernel lock that a waiting user holds.
  */
 import { dirname } from 'node:path';
-import type { OpenFor } from '../archive/by_number.js';
-import { ByNumber } from '../archive/by_number.js';
-import type { ArchiveFile, OpenMode } from '../archive/file.js';
-import type { Filesystem } from '../archive/filesystem.js';
-import { WAIT_OPS, openFilesystem } from '../archive/filesystem.js';
-import type { QuotaRule } from '../archive/quota.js';
-import { afterSeq } from '../archive/seq_index.js';
-import { unmapOffline } from '../archive/staging.js';
+import type { OpenFor } from '../api/by_number.js';
+import { ByNumber } from '../api/by_number.js';
+import type { ArchiveFile, OpenMode } from '../api/file.js';
+import type { Filesystem } from '../api/filesystem.js';
+import { WAIT_OPS, openFilesystem } from '../api/filesystem.js';
+import type { QuotaRule } from '../api/quota.js';
+import { afterSeq } from '../api/seq_index.js';
+import { unmapOffline } from '../api/staging.js';
 import { realClock } from '../env/clock.js';
 import type { MountRoot } from '../env/os/mount_root.js';
 import { findMountRoot } from '../env/os/mount_root.js';

@@ -5,7 +5,7 @@
  * Invariant: making room can release a named file again, so a job succeeds only after a whole pass
  * over its files has found none offline.
  */
-import { openFile } from '../archive/open.js';
+import { openFile } from '../api/open.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { strerrorNr } from '../observe/strerror.js';
 import { forEachLimit, inBatches } from '../util/async.js';

@@ -5,9 +5,9 @@
  * Invariant: the descriptor is used only while the root still has that inode under the name.
  */
 import { basename, dirname } from 'node:path';
-import type { ByNumber } from '../archive/by_number.js';
-import type { ArchiveFile } from '../archive/file.js';
-import type { Filesystem } from '../archive/filesystem.js';
+import type { ByNumber } from '../api/by_number.js';
+import type { ArchiveFile } from '../api/file.js';
+import type { Filesystem } from '../api/filesystem.js';
 import { realClock } from '../env/clock.js';
 import type { MountRoot } from '../env/os/mount_root.js';
 import { withTimeout } from '../util/async.js';

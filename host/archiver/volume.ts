@@ -11,8 +11,8 @@
  * Errors are ScoutfsErrors. Sizes and offsets are bytes. Xattr names are latin1 strings (one
  * character per byte); paths are bytes, relative to the root, without a leading slash.
  */
-import type { OpenFor } from '../archive/by_number.js';
-import type { QuotaRule } from '../archive/quota.js';
+import type { OpenFor } from '../api/by_number.js';
+import type { QuotaRule } from '../api/quota.js';
 import { asScoutfsError } from '../observe/errors.js';
 import type { Fields } from '../observe/archive/stored.js';
 import { decodeJson } from '../observe/archive/stored.js';

@@ -5,8 +5,8 @@
  * and bytes that are not UTF-8 are written as `\xNN`, so that a name cannot forge a line or a path.
  */
 import type { ListedLoss } from '../archiver.js';
-import { LOSSES } from '../offline/repair/losses.js';
-import type { ArchivePart, Loss, NamedInode } from '../offline/repair/losses.js';
+import { LOSSES } from '../tools/repair/losses.js';
+import type { ArchivePart, Loss, NamedInode } from '../tools/repair/losses.js';
 import { decodePath, encodePath, escapePath } from '../env/os/path_bytes.js';
 
 const LINE = /^([a-z+-]+): inode (\d+)((?: '[^']*')*)(.*)$/;

@@ -4,12 +4,12 @@
  * Commands with `-p PATH` use that path, else the environment variable
  * SCOUTFS_MOUNT_PATH, else the working directory. Any file or directory of the mount
  * will do. They work on our mounts and on those of a kernel module, whose ioctls have
- * the same numbers; host/archive makes the calls. Spec: cli.md 1.3.
+ * the same numbers; host/api makes the calls. Spec: cli.md 1.3.
  */
-import type { ArchiveFile, OpenMode } from '../archive/file.js';
-import { openFile } from '../archive/open.js';
-import type { Filesystem } from '../archive/filesystem.js';
-import { openFilesystem } from '../archive/filesystem.js';
+import type { ArchiveFile, OpenMode } from '../api/file.js';
+import { openFile } from '../api/open.js';
+import type { Filesystem } from '../api/filesystem.js';
+import { openFilesystem } from '../api/filesystem.js';
 import type { ErrnoName } from '../observe/errors.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { strerrorNr } from '../observe/strerror.js';

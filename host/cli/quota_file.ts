@@ -5,8 +5,8 @@
  * Invariant: the file system accepts every rule that is returned, so a restore cannot stop halfway
  * because of its input.
  */
-import type { QuotaRule } from '../archive/quota.js';
-import { isAcceptedRule, parseQuotaRule } from '../archive/quota.js';
+import type { QuotaRule } from '../api/quota.js';
+import { isAcceptedRule, parseQuotaRule } from '../api/quota.js';
 import { decodeSavedText } from '../env/os/saved_text.js';
 import { RULES_MAX } from '../fs/quota.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';

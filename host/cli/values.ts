@@ -3,7 +3,7 @@
  *
  * Spec: cli.md 1.2, mkfs.md 1.
  */
-import type { Timestamp } from '../archive/file.js';
+import type { Timestamp } from '../api/file.js';
 import { parseTimeMs } from '../util/duration.js';
 import { QUORUM_MAX_SLOTS } from '../core/format.js';
 import { scaleSize } from '../util/size.js';

@@ -5,7 +5,7 @@
  * a volume without a server that happens before the mount writes anything, which would overwrite
  * older copies and mark the volume as in use.
  */
-import { probeOutdated } from '../offline/repair/newer.js';
+import { probeOutdated } from '../tools/repair/newer.js';
 import { badBlockText, scrubVolume } from '../disk/scrub.js';
 import { readSoleSuper } from '../disk/super.js';
 import type { Device } from '../env/device.js';

@@ -1,6 +1,6 @@
 /** The agent's use of batch calls: what they refuse is done with the same care by single calls. */
 import t from 'tap';
-import type { Filesystem } from '../../host/archive/filesystem.js';
+import type { Filesystem } from '../../host/api/filesystem.js';
 import { ALL_SHARES } from '../../host/archiver/agent/cursor.js';
 import { MovesPass } from '../../host/archiver/agent/moves_pass.js';
 import { MINUTE_MS } from '../../host/archiver/context.js';

@@ -6,7 +6,7 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import type { QuotaRule } from '../../host/archive/quota.js';
+import type { QuotaRule } from '../../host/api/quota.js';
 import { runAgent } from '../../host/archiver/agent/agent.js';
 import type { Effects } from '../../host/archiver/context.js';
 import { MINUTE_MS } from '../../host/archiver/context.js';

@@ -4,7 +4,7 @@
  * set the first one and their number.
  */
 import t from 'tap';
-import type { OpenFor } from '../../host/archive/by_number.js';
+import type { OpenFor } from '../../host/api/by_number.js';
 import { runAgent } from '../../host/archiver/agent/agent.js';
 import { MINUTE_MS, SECOND_MS } from '../../host/archiver/context.js';
 import { TargetError } from '../../host/archiver/targets/target.js';

@@ -1,7 +1,7 @@
 /** Staging under races and errors: a reader gets the right bytes, waits, or gets an error. */
 import { Readable } from 'node:stream';
 import t from 'tap';
-import { unmapOffline } from '../../host/archive/staging.js';
+import { unmapOffline } from '../../host/api/staging.js';
 import { whileServing } from '../../host/archiver/agent/agent.js';
 import { WaiterService } from '../../host/archiver/agent/waiters.js';
 import { Context, MINUTE_MS } from '../../host/archiver/context.js';

@@ -5,7 +5,7 @@
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import type { FilesystemStat, FreePool } from '../../host/archive/filesystem.js';
+import type { FilesystemStat, FreePool } from '../../host/api/filesystem.js';
 import { counterLines, readCounters } from '../../host/cli/commands/counters.js';
 import { usageLines, usages } from '../../host/cli/commands/df.js';
 import { reservedMetaBlocks } from '../../host/server/server.js';

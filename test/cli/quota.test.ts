@@ -2,7 +2,7 @@
 import { spawnSync } from 'node:child_process';
 import { Readable } from 'node:stream';
 import t from 'tap';
-import { quotaRuleText } from '../../host/archive/quota.js';
+import { quotaRuleText } from '../../host/api/quota.js';
 import { quotaCommand } from '../../host/cli/commands/quota-limits.js';
 import { main } from '../../host/cli/frame.js';
 import { readRules } from '../../host/cli/quota_file.js';

@@ -3,7 +3,7 @@
  */
 import t from 'tap';
 import * as F from '../../host/core/format.js';
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import { accountsForAllTerms } from '../../host/server/quorum/old_leaders.js';
 import { VERIFY_MS } from '../../host/server/quorum/own_block.js';
 import type { SlotBlock } from '../../host/server/quorum/quorum_block.js';

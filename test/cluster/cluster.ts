@@ -9,7 +9,7 @@
  * when the cluster behaved correctly.
  */
 import { ROOT_INO } from '../../host/core/constants.js';
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import type { Log } from '../../host/observe/log.js';
 import type { CutReport } from '../lib/sim_device.js';
 import { asScoutfsError } from '../../host/observe/errors.js';

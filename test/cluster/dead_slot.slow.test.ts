@@ -4,7 +4,7 @@
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
-import { changeQuorumConfig } from '../../host/offline/change_quorum_config.js';
+import { changeQuorumConfig } from '../../host/tools/change_quorum_config.js';
 import { configuredSlots } from '../../host/disk/quorum_slots.js';
 import { readOfflineSuper } from '../../host/disk/super.js';
 import { SimMount, simVolume } from '../lib/simmount.js';

@@ -11,12 +11,12 @@
  * No hold is left when all owners have ended or died. Decision 39.
  */
 import { unmountedSnapshot } from '../../host/admin/online.js';
-import { checkVolume } from '../../host/offline/check.js';
-import { readLogTrees } from '../../host/offline/check/logs.js';
-import { walkContext } from '../../host/offline/check/walk.js';
-import { quorumBlocks } from '../../host/offline/rebuild/rebuild.js';
-import { dataStandIn } from '../../host/offline/dump/save.js';
-import { snapshotDevice } from '../../host/offline/snapshot.js';
+import { checkVolume } from '../../host/tools/check.js';
+import { readLogTrees } from '../../host/tools/check/logs.js';
+import { walkContext } from '../../host/tools/check/walk.js';
+import { quorumBlocks } from '../../host/tools/rewrite/rewrite.js';
+import { dataStandIn } from '../../host/tools/dump/save.js';
+import { snapshotDevice } from '../../host/tools/snapshot.js';
 import type { Device } from '../../host/env/device.js';
 import type { HeldCommit } from '../../host/mount/holds.js';
 import { asScoutfsError } from '../../host/observe/errors.js';

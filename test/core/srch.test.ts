@@ -9,14 +9,16 @@ import type { SrchFile } from '../../host/core/format.js';
 import { SrchBlock } from '../../host/core/format.js';
 import { fnv1a64 } from '../../host/core/hash.js';
 import { ITEM_WINDOWS } from '../../host/core/item_exports.js';
-import { decodeSrchBlock } from '../../host/offline/srch_decode.js';
+import { decodeSrchBlock } from '../../host/tools/srch_decode.js';
 import { SrchLog } from '../../host/mount/srch.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';
 import type { Device } from '../../host/env/device.js';
 import { fixtureText, skipWithoutZstd, tempDir, unpackFixture, vectors } from '../lib/shared.js';
-import { Log, LEAF_MAGIC, PARENT_MAGIC, PARENT_REFS, SAFE, compareEntries, entriesOf, leafView, leaves,
-  writeBlock } from '../lib/srchfiles.js';
+import {
+  Log, LEAF_MAGIC, PARENT_MAGIC, PARENT_REFS, SAFE, compareEntries, entriesOf, leafView, leaves,
+  writeBlock,
+} from '../lib/srchfiles.js';
 import { BLOCK_BYTES, commitSpace, makeSpace } from '../lib/treespace.js';
 import type { Space } from '../lib/treespace.js';
 

@@ -9,7 +9,7 @@ import {
   AllocListHead, SRCH_COMPACT_FLAG_DELETE, SRCH_COMPACT_FLAG_DONE, SRCH_COMPACT_FLAG_ERROR,
   SRCH_COMPACT_FLAG_LOG, SRCH_COMPACT_FLAG_SORTED, SrchBlock, SrchCompact, SrchFile,
 } from '../../host/core/format.js';
-import { decodeSrchBlock } from '../../host/offline/srch_decode.js';
+import { decodeSrchBlock } from '../../host/tools/srch_decode.js';
 import { SrchCompactWorker } from '../../host/mount/srch_compact.js';
 import type { CompactOutcome } from '../../host/mount/srch_compact.js';
 import type { TriggerName } from '../../host/observe/triggers.js';

@@ -5,7 +5,7 @@
 import t from 'tap';
 import { rateLimit } from '../../host/admin/pacing.js';
 import * as F from '../../host/core/format.js';
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import { readOnlyDevice } from '../../host/disk/read_only.js';
 import { scrubVolume } from '../../host/disk/scrub.js';
 import type { Device } from '../../host/env/device.js';

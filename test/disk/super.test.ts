@@ -6,7 +6,7 @@ import t from 'tap';
 import {
   checkBlock, newBlock, readBlock, readChecked, sealBlock, writeBlock,
 } from '../../host/disk/block.js';
-import { mkfs } from '../../host/offline/mkfs.js';
+import { mkfs } from '../../host/tools/mkfs.js';
 import { hasSuperMagic, readMetaSuper, readOfflineSuper, readSupers, uuidText, writeSuper } from
   '../../host/disk/super.js';
 import type { SuperBlock } from '../../host/core/format.js';

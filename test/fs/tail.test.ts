@@ -4,7 +4,7 @@
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import { SET_SIZE } from '../../host/fs/vfs.js';
 import type { SimKernel } from '../lib/simkernel.js';
 import { SimMount, simVolume } from '../lib/simmount.js';

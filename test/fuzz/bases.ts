@@ -12,7 +12,7 @@ import { ROOT_INO } from '../../host/core/constants.js';
 import { BLOCK_SM_SIZE } from '../../host/core/format.js';
 import type { SimDevice } from '../lib/sim_device.js';
 import { openDevice } from '../../host/env/device.js';
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import { VolumeEditor } from '../lib/damage.js';
 import { OverlayDevice } from '../lib/overlay.js';
 import { addCompactions, addFreeing, addMerge, addSamples } from '../lib/samples.js';

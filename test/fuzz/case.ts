@@ -6,8 +6,8 @@
  * workload. A case fails on an internal error, a hung operation, an illegal write, an unhandled
  * rejection or unbounded memory use. An errno is never a failure.
  */
-import { checkVolume } from '../../host/offline/check.js';
-import { printVolume } from '../../host/offline/print.js';
+import { checkVolume } from '../../host/tools/check.js';
+import { printVolume } from '../../host/tools/print.js';
 import type { DeviceIo, Fate, SimDevice } from '../lib/sim_device.js';
 import { errnoError } from '../../host/observe/errors.js';
 import type { Log } from '../../host/observe/log.js';

@@ -4,7 +4,7 @@
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, QUORUM_BLKNO } from '../../host/core/format.js';
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import { alignedMemory } from '../../host/env/device.js';
 import type { DeviceIo, Fate } from '../lib/sim_device.js';
 import type { ScoutfsError } from '../../host/observe/errors.js';

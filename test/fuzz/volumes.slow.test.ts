@@ -5,7 +5,7 @@
 import t from 'tap';
 import { CRC_INIT, crc32c } from '../../host/core/crc32c.js';
 import { BtreeItem, Inode, LogTrees, SuperBlock } from '../../host/core/format.js';
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import { seeded } from '../lib/core.js';
 import { VolumeEditor } from '../lib/damage.js';
 import { nightly } from '../lib/mounted.js';

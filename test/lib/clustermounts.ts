@@ -17,7 +17,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import type { Cluster } from '../../host/admin/cluster_view.js';
-import type { CheckReport } from '../../host/offline/check.js';
+import type { CheckReport } from '../../host/tools/check.js';
 import { sendSignal } from '../../host/env/os/signal.js';
 import { Background } from './background.js';
 import type { Result } from './mounted.js';

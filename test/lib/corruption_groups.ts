@@ -5,10 +5,10 @@ import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Device } from '../../host/env/device.js';
 import { openDevice } from '../../host/env/device.js';
-import { BLOCK_CASES, SUPER_CASES } from '../offline/damage_blocks.js';
-import { FS_CASES } from '../offline/damage_fs.js';
+import { BLOCK_CASES, SUPER_CASES } from '../tools/damage_blocks.js';
+import { FS_CASES } from '../tools/damage_fs.js';
 import { FREEING_CASES, FREE_CASES, LOG_CASES, MERGE_CASES, SRCH_CASES } from
-  '../offline/damage_server.js';
+  '../tools/damage_server.js';
 import { VolumeEditor } from './damage.js';
 import type { Case } from './damage.js';
 import { OverlayDevice } from './overlay.js';

@@ -11,7 +11,7 @@ import { BLOCK_LG_SIZE, BLOCK_MAGIC_BTREE, BTREE_LEAF_ITEM_HASH_BYTES,
   BTREE_LEAF_ITEM_HASH_NR, BlockHeader, BlockRef, Key, LogTrees, SuperBlock }
   from '../../host/core/format.js';
 import type { AllocListHead, BtreeRoot } from '../../host/core/format.js';
-import type { FindingId } from '../../host/offline/check.js';
+import type { FindingId } from '../../host/tools/check.js';
 import type { OverlayDevice } from './overlay.js';
 import type { Samples } from './samples.js';
 

@@ -2,11 +2,11 @@
  * Dumps and loads volumes for tests, as the commands do.
  */
 import { writeFileSync } from 'node:fs';
-import { loadDump } from '../../host/offline/dump/load.js';
-import type { LoadOptions } from '../../host/offline/dump/load.js';
-import { openDump } from '../../host/offline/dump/reader.js';
-import { dumpVolume } from '../../host/offline/dump/save.js';
-import type { DumpOptions, Dumped } from '../../host/offline/dump/save.js';
+import { loadDump } from '../../host/tools/dump/load.js';
+import type { LoadOptions } from '../../host/tools/dump/load.js';
+import { openDump } from '../../host/tools/dump/reader.js';
+import { dumpVolume } from '../../host/tools/dump/save.js';
+import type { DumpOptions, Dumped } from '../../host/tools/dump/save.js';
 import { realClock } from '../../host/env/clock.js';
 import type { Device } from '../../host/env/device.js';
 import { openDevice } from '../../host/env/device.js';

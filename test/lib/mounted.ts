@@ -10,7 +10,7 @@ import { closeSync, existsSync, mkdirSync, openSync, readFileSync, readdirSync, 
   from 'node:fs';
 import { createServer } from 'node:net';
 import { join } from 'node:path';
-import type { CheckReport } from '../../host/offline/check.js';
+import type { CheckReport } from '../../host/tools/check.js';
 import { daemonRuns } from '../../host/env/os/rundir.js';
 import { sendSignal } from '../../host/env/os/signal.js';
 import type { MountCounters } from '../../host/super.js';

@@ -9,8 +9,8 @@ import { BtreeRoot, FS_ZONE, INODE_TYPE, LogTrees, MOUNTED_CLIENT_ZONE, type Key
   '../../host/core/format.js';
 import { compareKeys, inodeLockRange, keyBytes, makeKey } from '../../host/core/keys.js';
 import { Rec, TreeReader, TreeSpace } from '../../host/core/trees.js';
-import { checkVolume, type FindingId } from '../../host/offline/check.js';
-import { mkfs } from '../../host/offline/mkfs.js';
+import { checkVolume, type FindingId } from '../../host/tools/check.js';
+import { mkfs } from '../../host/tools/mkfs.js';
 import { readSupers } from '../../host/disk/super.js';
 import type { Clock } from '../../host/env/clock.js';
 import type { Device } from '../../host/env/device.js';

@@ -3,7 +3,7 @@
  * or sockets. What the kernel would do is done by `SimKernel` (simkernel.ts).
  */
 import type { SuperBlock } from '../../host/core/format.js';
-import { mkfs } from '../../host/offline/mkfs.js';
+import { mkfs } from '../../host/tools/mkfs.js';
 import { readSupers } from '../../host/disk/super.js';
 import { markRid } from '../../host/net/rid_mark.js';
 import { parseOptions } from '../../host/mount/options.js';

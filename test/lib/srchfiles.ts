@@ -6,7 +6,7 @@ import { crc32c } from '../../host/core/crc32c.js';
 import type { SrchEntry } from '../../host/core/format.js';
 import { SrchFile } from '../../host/core/format.js';
 import { Rec } from '../../host/core/trees.js';
-import { decodeSrchBlock } from '../../host/offline/srch_decode.js';
+import { decodeSrchBlock } from '../../host/tools/srch_decode.js';
 import type { Device } from '../../host/env/device.js';
 import { BLOCK_BYTES, FSID } from './treespace.js';
 import type { Space } from './treespace.js';

@@ -1,7 +1,7 @@
 /**
  * The vectors of whole volumes: what they were made from, and their bytes.
  */
-import type { MkfsOptions } from '../../host/offline/mkfs.js';
+import type { MkfsOptions } from '../../host/tools/mkfs.js';
 import { hexBytes } from './hex.js';
 
 export interface BlockVector {

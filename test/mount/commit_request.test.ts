@@ -6,7 +6,7 @@
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import { WatchedDevice } from '../../host/env/device/watched_device.js';
 import { Peer } from '../../host/net/peer.js';
 import { errnoError } from '../../host/observe/errors.js';

@@ -4,7 +4,7 @@
  */
 import t from 'tap';
 import * as F from '../../host/core/format.js';
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import { CorruptionLog, scrubResultText } from '../../host/observe/corruption_log.js';
 import { makeLog, silentLog } from '../../host/observe/log.js';
 import { VolumeEditor } from '../lib/damage.js';

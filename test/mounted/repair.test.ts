@@ -6,8 +6,8 @@ import { closeSync, existsSync, mkdirSync, openSync, readFileSync, renameSync, w
 import { join } from 'node:path';
 import t from 'tap';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, SUPER_BLKNO } from '../../host/core/format.js';
-import { walkContext, walkVolume } from '../../host/offline/check/walk.js';
-import type { RepairReport } from '../../host/offline/repair.js';
+import { walkContext, walkVolume } from '../../host/tools/check/walk.js';
+import type { RepairReport } from '../../host/tools/repair.js';
 import { readOfflineSuper } from '../../host/disk/super.js';
 import { openDevice } from '../../host/env/device.js';
 import { Rig, skipWithoutFuse } from '../lib/mounted.js';

@@ -4,8 +4,8 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { ArchiveFile, timestampOf } from '../../host/archive/file.js';
-import type { RepairReport } from '../../host/offline/repair.js';
+import { ArchiveFile, timestampOf } from '../../host/api/file.js';
+import type { RepairReport } from '../../host/tools/repair.js';
 import { realSyscalls } from '../../host/env/os/syscalls.js';
 import { ArchiveRig } from '../archiver/catalogue/rig.js';
 import { META_BLOCK_BYTES, SECTOR_BYTES, zeroMetadata } from '../lib/image_faults.js';

@@ -4,7 +4,7 @@
  */
 import * as fs from 'node:fs';
 import t from 'tap';
-import { PATHS_BYTES_MAX } from '../../host/archive/changes.js';
+import { PATHS_BYTES_MAX } from '../../host/api/changes.js';
 import { openFilesystem } from '../../host/index.js';
 import type { Change } from '../../host/index.js';
 import { Rig, skipWithoutFuse } from '../lib/mounted.js';

@@ -7,7 +7,7 @@
  * continues without a remount and `check` is clean. A power cut after the unmount must lose
  * nothing.
  */
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import type { DeviceIo, Fate } from '../lib/sim_device.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';

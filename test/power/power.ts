@@ -14,7 +14,7 @@
  * merged and orphans deleted; after the unmount `check` finds nothing again and counts exactly the
  * inodes that have names.
  */
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import type { Fate, DeviceIo } from '../lib/sim_device.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';

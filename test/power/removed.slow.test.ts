@@ -4,7 +4,7 @@
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import type { SimVolume } from '../lib/simmount.js';
 import { SimMount, simVolume } from '../lib/simmount.js';

@@ -5,7 +5,7 @@
 import t from 'tap';
 import type { Test } from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import { SimDevice } from '../lib/sim_device.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';

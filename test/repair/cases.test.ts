@@ -6,11 +6,11 @@ import { join } from 'node:path';
 import t from 'tap';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, DataExtentVal, SUPER_BLKNO } from
   '../../host/core/format.js';
-import { checkVolume } from '../../host/offline/check.js';
-import type { RepairOptions } from '../../host/offline/repair.js';
-import { FS_CASES } from '../offline/damage_fs.js';
-import { BLOCK_CASES } from '../offline/damage_blocks.js';
-import { FREE_CASES } from '../offline/damage_server.js';
+import { checkVolume } from '../../host/tools/check.js';
+import type { RepairOptions } from '../../host/tools/repair.js';
+import { FS_CASES } from '../tools/damage_fs.js';
+import { BLOCK_CASES } from '../tools/damage_blocks.js';
+import { FREE_CASES } from '../tools/damage_server.js';
 import { VolumeEditor, viewOf } from '../lib/damage.js';
 import { MemDevice } from '../lib/memdevice.js';
 import { skipUnlessNightly } from '../lib/mounted.js';

@@ -3,7 +3,7 @@
  */
 import t from 'tap';
 import { BLOCK_LG_SIZE, ROOT_INO } from '../../host/core/format.js';
-import type { RepairReport } from '../../host/offline/repair.js';
+import type { RepairReport } from '../../host/tools/repair.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
 import { ACCESS_ACL, DEFAULT_ACL, TAG, aclValue } from './access.js';

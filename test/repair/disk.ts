@@ -3,8 +3,8 @@
  * can lose power at a chosen write.
  */
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../host/core/format.js';
-import { repairVolume } from '../../host/offline/repair.js';
-import type { RepairOptions, RepairReport } from '../../host/offline/repair.js';
+import { repairVolume } from '../../host/tools/repair.js';
+import type { RepairOptions, RepairReport } from '../../host/tools/repair.js';
 import type { Device } from '../../host/env/device.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { OverlayDevice } from '../lib/overlay.js';

@@ -5,11 +5,11 @@
 import t from 'tap';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, DATA_EXTENT_TYPE, DIRENT_TYPE, DT_DIR, DT_FIFO, DT_REG,
   FS_ZONE, INODE_TYPE, ROOT_INO, XATTR_TYPE } from '../../host/core/format.js';
-import { MemoryBudget } from '../../host/offline/check/memory.js';
-import { anonymousStage } from '../../host/offline/rebuild/anonymous.js';
-import { rebuild } from '../../host/offline/rebuild/rebuild.js';
-import type { RebuildOptions } from '../../host/offline/rebuild/rebuild.js';
-import { FS_CASES } from '../offline/damage_fs.js';
+import { MemoryBudget } from '../../host/tools/check/memory.js';
+import { anonymousStage } from '../../host/tools/rewrite/anonymous.js';
+import { rebuild } from '../../host/tools/rewrite/rewrite.js';
+import type { RebuildOptions } from '../../host/tools/rewrite/rewrite.js';
+import { FS_CASES } from '../tools/damage_fs.js';
 import { VolumeEditor, viewOf } from '../lib/damage.js';
 import type { KeyMatch } from '../lib/damage.js';
 import { addSamples, extentItem, firstFree, inodeItems, linkItems, xattrItems } from

@@ -8,7 +8,7 @@ import t from 'tap';
 import { BLOCK_LG_SIZE, BLOCK_MAGIC_BTREE, BLOCK_SM_SIZE, FS_ZONE, LOG_TREES_ZONE, LogTrees,
   QUORUM_EVENT_BEGIN, ROOT_INO, SUPER_BLKNO, SuperBlock } from '../../host/core/format.js';
 import { configuredSlots, slotArray } from '../../host/disk/quorum_slots.js';
-import { probeOutdated } from '../../host/offline/repair/newer.js';
+import { probeOutdated } from '../../host/tools/repair/newer.js';
 import { OwnQuorumBlock } from '../../host/server/quorum/own_block.js';
 import { VolumeEditor, viewOf } from '../lib/damage.js';
 import { MemDevice } from '../lib/memdevice.js';

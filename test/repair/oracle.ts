@@ -8,9 +8,9 @@
 import { createHash } from 'node:crypto';
 import { BLOCK_SM_SIZE, DATA_EXTENT_TYPE, FS_ZONE, INODE_TYPE, LINK_BACKREF_TYPE, QUOTA_ZONE,
   SEF_UNWRITTEN, SYMLINK_TYPE, XATTR_TYPE } from '../../host/core/format.js';
-import { num } from '../../host/offline/check/keys.js';
-import { openSource } from '../../host/offline/rebuild/source.js';
-import type { RepairReport } from '../../host/offline/repair.js';
+import { num } from '../../host/tools/check/keys.js';
+import { openSource } from '../../host/tools/rewrite/source.js';
+import type { RepairReport } from '../../host/tools/repair.js';
 import { readOfflineSuper } from '../../host/disk/super.js';
 import type { Device } from '../../host/env/device.js';
 import { viewOf } from '../lib/damage.js';

@@ -3,7 +3,7 @@
  */
 import t from 'tap';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../host/core/format.js';
-import { walkContext, walkVolume } from '../../host/offline/check/walk.js';
+import { walkContext, walkVolume } from '../../host/tools/check/walk.js';
 import { readOfflineSuper } from '../../host/disk/super.js';
 import { nightly } from '../lib/mounted.js';
 import { skipWithoutZstd, tempDir } from '../lib/shared.js';

@@ -13,8 +13,8 @@
  *       [--every-write] [--images META,DATA] [--only SEED,SEED...]
  */
 import { isDeepStrictEqual, parseArgs } from 'node:util';
-import { checkVolume } from '../../host/offline/check.js';
-import type { RepairOptions, RepairReport } from '../../host/offline/repair.js';
+import { checkVolume } from '../../host/tools/check.js';
+import type { RepairOptions, RepairReport } from '../../host/tools/repair.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { pick } from '../fuzz/values.js';
 import type { Below } from '../fuzz/values.js';

@@ -4,9 +4,9 @@
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, BlockHeader, QUORUM_BLKNO, QUORUM_BLOCKS, SUPER_BLKNO }
   from '../../host/core/format.js';
 import { sealBlock } from '../../host/disk/block.js';
-import { walkContext, walkVolume } from '../../host/offline/check/walk.js';
+import { walkContext, walkVolume } from '../../host/tools/check/walk.js';
 import { readOnlyDevice } from '../../host/disk/read_only.js';
-import type { RepairOptions } from '../../host/offline/repair.js';
+import type { RepairOptions } from '../../host/tools/repair.js';
 import { readOfflineSuper } from '../../host/disk/super.js';
 import { viewOf } from '../../host/util/bytes.js';
 import { pick } from '../fuzz/values.js';

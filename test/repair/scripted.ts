@@ -3,8 +3,8 @@
  */
 import { deepStrictEqual, notStrictEqual } from 'node:assert';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, SUPER_BLKNO } from '../../host/core/format.js';
-import { checkVolume } from '../../host/offline/check.js';
-import type { RepairOptions, RepairReport } from '../../host/offline/repair.js';
+import { checkVolume } from '../../host/tools/check.js';
+import type { RepairOptions, RepairReport } from '../../host/tools/repair.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { VolumeEditor } from '../lib/damage.js';
 import { SimMount, simVolume } from '../lib/simmount.js';

@@ -12,7 +12,7 @@ import { join } from 'node:path';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, ROOT_INO, SUPER_BLKNO } from '../../host/core/format.js';
 import { openDevice } from '../../host/env/device.js';
 import { nextData } from '../../host/env/device/holes.js';
-import { FS_CASES } from '../offline/damage_fs.js';
+import { FS_CASES } from '../tools/damage_fs.js';
 import { makeBases } from '../fuzz/bases.js';
 import { pick } from '../fuzz/values.js';
 import type { Below } from '../fuzz/values.js';

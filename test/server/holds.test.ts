@@ -5,7 +5,7 @@
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
 import { BLOCK_LG_SIZE } from '../../host/core/format.js';
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import { reservedMetaBlocks } from '../../host/server/server.js';
 import { HOLDS_MAX } from '../../host/server/snapshot_holds.js';
 import { faultsOf } from '../cluster/holds.js';

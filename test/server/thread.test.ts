@@ -8,7 +8,7 @@ import { BlockRef, BtreeRoot, LOCK_READ, MOUNTED_CLIENT_ZONE } from '../../host/
 import { Core } from '../../host/core/core.js';
 import { inodeLockRange, keyBytes, makeKey } from '../../host/core/keys.js';
 import { Rec, TreeReader } from '../../host/core/trees.js';
-import { mkfs } from '../../host/offline/mkfs.js';
+import { mkfs } from '../../host/tools/mkfs.js';
 import { readSupers } from '../../host/disk/super.js';
 import { openDevice } from '../../host/env/device.js';
 import type { Device } from '../../host/env/device.js';

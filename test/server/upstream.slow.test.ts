@@ -5,7 +5,7 @@
  */
 import t from 'tap';
 import { NetStatfs } from '../../host/core/format.js';
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import { readSupers } from '../../host/disk/super.js';
 import { openDevice } from '../../host/env/device.js';
 import { LogMergeWorker } from '../../host/mount/log_merge.js';

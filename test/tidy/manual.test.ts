@@ -3,7 +3,7 @@ import { readFileSync, readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { coreCorruption } from '../../host/core/corruption.js';
-import { KINDS } from '../../host/offline/check/report.js';
+import { KINDS } from '../../host/tools/check/report.js';
 import { FLAG_OPTIONS, NUMBER_OPTIONS, TEXT_OPTIONS } from '../../host/mount/options.js';
 import { repoDir } from '../lib/shared.js';
 

@@ -7,7 +7,7 @@
  * Invariant: while a process waits for space, a file that is only being read is passed over at most
  * once. Its reader may be that process.
  */
-import type { OpenFor } from '../../archive/by_number.js';
+import type { OpenFor } from '../../api/by_number.js';
 import { isBusy, markBusy } from '../busy.js';
 import type { Context } from '../context.js';
 import { isAiling } from '../context.js';

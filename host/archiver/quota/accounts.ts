@@ -10,8 +10,8 @@
  * Id 0 is no account: project 0 means none, and a limit on root would stop the agent itself.
  * Spec: quota.md 1 and 2; xattr.md 8.
  */
-import type { QuotaRule } from '../../archive/quota.js';
-import { quotaRuleText } from '../../archive/quota.js';
+import type { QuotaRule } from '../../api/quota.js';
+import { quotaRuleText } from '../../api/quota.js';
 import type { Volume } from '../volume.js';
 
 export const ACCOUNT_KINDS = ['user', 'group', 'project'] as const;

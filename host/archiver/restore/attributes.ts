@@ -8,8 +8,8 @@
  *   - an attribute that cannot be set is reported and does not stop the others
  *   - a file never gets a setuid or setgid bit without its owner
  */
-import type { ArchiveFile } from '../../archive/file.js';
-import { timestampOf } from '../../archive/file.js';
+import type { ArchiveFile } from '../../api/file.js';
+import { timestampOf } from '../../api/file.js';
 import type { Inode } from '../catalogue/line.js';
 import { typeOf } from '../catalogue/line.js';
 import { isManagerXattr } from '../record.js';

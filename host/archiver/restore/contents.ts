@@ -7,7 +7,7 @@
  *   - only records of the file's own contents get its `data_seq`, so no other one is ever staged
  *   - holes stay holes
  */
-import type { ArchiveFile } from '../../archive/file.js';
+import type { ArchiveFile } from '../../api/file.js';
 import { ftruncate } from '../../env/os/tree_calls.js';
 import type { Hole, Inode } from '../catalogue/line.js';
 import type { FileRecord } from '../record.js';

@@ -5,8 +5,8 @@
  * component, resolves it from the descriptor, and does not follow a symlink. That also holds if
  * another user renames or replaces entries meanwhile, and for paths longer than PATH_MAX.
  */
-import { ArchiveFile } from '../../archive/file.js';
-import { createTemporaryFile } from '../../archive/open.js';
+import { ArchiveFile } from '../../api/file.js';
+import { createTemporaryFile } from '../../api/open.js';
 import type { Inode } from '../catalogue/line.js';
 import { isSafeName, typeOf } from '../catalogue/line.js';
 import { O_PATH } from '../../env/arch.js';

@@ -5,7 +5,7 @@
  *   - it changes no contents, and removes no name
  *   - it changes only the inode that listed.ts has examined
  */
-import type { ArchiveFile } from '../../archive/file.js';
+import type { ArchiveFile } from '../../api/file.js';
 import { typeOf } from '../catalogue/line.js';
 import type { Attempt } from './attributes.js';
 import { removeAcls, setPosixAttributes } from './attributes.js';

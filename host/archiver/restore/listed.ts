@@ -17,7 +17,7 @@
  *     only if its ctime is the current one, if the inode has none of its own, or with `overwrite`.
  *     That is decided here, because restoring an entry changes the ctime of its directory
  */
-import type { ArchiveFile } from '../../archive/file.js';
+import type { ArchiveFile } from '../../api/file.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import type { Inode, Link } from '../catalogue/line.js';
 import { ROOT_INO, isSafeName, typeOf } from '../catalogue/line.js';

@@ -7,7 +7,7 @@
  *   - no copy is marked and no object is changed; a cold one is thawed
  *   - holes stay holes
  */
-import type { ArchiveFile } from '../../archive/file.js';
+import type { ArchiveFile } from '../../api/file.js';
 import { ftruncate } from '../../env/os/tree_calls.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Inode } from '../catalogue/line.js';

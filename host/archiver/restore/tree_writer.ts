@@ -9,7 +9,7 @@
  *   - one failing entry is reported and does not stop the others; a full or lost destination does
  */
 import type { BigIntStats } from 'node:fs';
-import type { ArchiveFile } from '../../archive/file.js';
+import type { ArchiveFile } from '../../api/file.js';
 import type { Inode } from '../catalogue/line.js';
 import { typeOf } from '../catalogue/line.js';
 import type { Entry } from '../catalogue/snapshot.js';

@@ -5,7 +5,7 @@
  *
  * Only root can read the ledgers and the policy, so other users do not see the targets.
  */
-import { openFile } from '../../archive/open.js';
+import { openFile } from '../../api/open.js';
 import type { Context, FileView, Inode, NamedFile } from '../../archiver.js';
 import {
   BLOCK_BYTES, CONFLICT, FAILED, InodeBatch, LedgerCache, MountedInode, SAM_FLAGS, STAGE_REQUESTED,

@@ -7,7 +7,7 @@
  */
 import * as fs from 'node:fs';
 import { dirname } from 'node:path';
-import { openFilesystem } from '../../archive/filesystem.js';
+import { openFilesystem } from '../../api/filesystem.js';
 import type { MountPoint } from '../../archiver.js';
 import { NESTED_ROOT } from '../../env/fuse/nested_root.js';
 import type { MountEntry } from '../../env/os/mount_table.js';

@@ -6,7 +6,7 @@
  *
  * Spec: cli.md 1.4, attrx.md.
  */
-import type { AttributeName, Attributes, NewAttributes, Timestamp } from '../../archive/file.js';
+import type { AttributeName, Attributes, NewAttributes, Timestamp } from '../../api/file.js';
 import { explain, withFile } from '../mounted.js';
 import type { Args, CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';

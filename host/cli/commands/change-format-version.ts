@@ -4,12 +4,12 @@
  * Spec: cli.md 1.4, mkfs.md 8.2.
  */
 import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN } from '../../core/format.js';
-import { changeFormatVersion } from '../../offline/change_format_version.js';
+import { changeFormatVersion } from '../../tools/change_format_version.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { parseInRange } from '../values.js';
-import { formatLines, identityLines, pathLines, volumeJson } from '../../offline/volume_lines.js';
-import { forChange, withPair } from '../../offline/with_devices.js';
+import { formatLines, identityLines, pathLines, volumeJson } from '../../tools/volume_lines.js';
+import { forChange, withPair } from '../../tools/with_devices.js';
 
 const VALUE_COLUMN = 24;
 

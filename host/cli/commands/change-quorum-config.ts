@@ -4,13 +4,13 @@
  * Spec: cli.md 1.4, mkfs.md 8.3.
  */
 import { WARNING, slotAdvice } from '../../disk/advice.js';
-import { changeQuorumConfig } from '../../offline/change_quorum_config.js';
+import { changeQuorumConfig } from '../../tools/change_quorum_config.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { parseSlots } from '../values.js';
 import { formatLines, identityLines, pathLines, quorumLines, volumeJson }
-  from '../../offline/volume_lines.js';
-import { forChange, withDevice } from '../../offline/with_devices.js';
+  from '../../tools/volume_lines.js';
+import { forChange, withDevice } from '../../tools/with_devices.js';
 
 const VALUE_COLUMN = 26;
 

@@ -6,9 +6,9 @@
  * written. On a terminal, a progress bar goes to standard error.
  */
 import { rateLimited } from '../../admin/pacing.js';
-import { KINDS, checkVolume } from '../../offline/check.js';
-import type { CheckOptions, CheckReport, Finding, FindingId } from '../../offline/check.js';
-import { liveQuorumBlocks, snapshotDevice } from '../../offline/snapshot.js';
+import { KINDS, checkVolume } from '../../tools/check.js';
+import type { CheckOptions, CheckReport, Finding, FindingId } from '../../tools/check.js';
+import { liveQuorumBlocks, snapshotDevice } from '../../tools/snapshot.js';
 import type { Device } from '../../env/device.js';
 import { printable } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
@@ -16,7 +16,7 @@ import { withHold } from '../../admin/online.js';
 import { startProgress } from '../progress.js';
 import { RATE_OPTION, rateOf } from '../rate_limit.js';
 import { parseInRange } from '../values.js';
-import { forReading, withPair } from '../../offline/with_devices.js';
+import { forReading, withPair } from '../../tools/with_devices.js';
 
 const USAGE_STATUS = 2;
 const MAX_FINDINGS_LIMIT = 1_000_000;

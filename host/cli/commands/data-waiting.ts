@@ -4,7 +4,7 @@
  *
  * Spec: cli.md 1.4, data.md 4.
  */
-import { WAIT_OPS } from '../../archive/filesystem.js';
+import { WAIT_OPS } from '../../api/filesystem.js';
 import type { CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { PATH_OPTION, printAll, required, explain, withFilesystem } from '../mounted.js';

@@ -10,7 +10,7 @@ import { join, resolve } from 'node:path';
 import { openDevice } from '../../env/device.js';
 import { mountAt } from '../../env/os/rundir.js';
 import { WARNING, slotAdvice } from '../../disk/advice.js';
-import { mkfs } from '../../offline/mkfs.js';
+import { mkfs } from '../../tools/mkfs.js';
 import { addrText, configuredSlots } from '../../disk/quorum_slots.js';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { readOfflineSuper } from '../../disk/super.js';

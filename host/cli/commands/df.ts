@@ -3,7 +3,7 @@
  *
  * Free space is the sum of all pools. The metadata reserve is subtracted from it. Spec: cli.md 1.4.
  */
-import type { FilesystemStat, FreePool } from '../../archive/filesystem.js';
+import type { FilesystemStat, FreePool } from '../../api/filesystem.js';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../core/constants.js';
 import { sizeText } from '../../disk/sizes.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';

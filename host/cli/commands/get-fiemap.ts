@@ -3,7 +3,7 @@
  *
  * Spec: cli.md 1.4.
  */
-import type { FileExtent } from '../../archive/extents.js';
+import type { FileExtent } from '../../api/extents.js';
 import type { CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { printAll, explain, withFile } from '../mounted.js';

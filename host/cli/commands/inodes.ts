@@ -4,7 +4,7 @@
  *
  * Spec: cli.md 1.4.
  */
-import type { SeqIndex, SeqPosition } from '../../archive/seq_index.js';
+import type { SeqIndex, SeqPosition } from '../../api/seq_index.js';
 import type { CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { PATH_OPTION, bytesJson, printAll, required, explain, withFilesystem } from '../mounted.js';

@@ -3,18 +3,18 @@
  */
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../core/format.js';
 import { WARNING, metaSizeAdvice } from '../../disk/advice.js';
-import type { DumpHead } from '../../offline/dump/head.js';
-import { openDump } from '../../offline/dump/reader.js';
-import type { LoadOptions, LoadedVolume } from '../../offline/dump/load.js';
-import { loadDump } from '../../offline/dump/load.js';
+import type { DumpHead } from '../../tools/dump/head.js';
+import { openDump } from '../../tools/dump/reader.js';
+import type { LoadOptions, LoadedVolume } from '../../tools/dump/load.js';
+import { loadDump } from '../../tools/dump/load.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { openDumpInput, withNewImages } from '../../offline/dump/file.js';
+import { openDumpInput, withNewImages } from '../../tools/dump/file.js';
 import { startProgress } from '../progress.js';
 import { parseSlots } from '../values.js';
 import { formatLines, identityLines, pathLines, quorumLines, sizeLines, volumeJson } from
-  '../../offline/volume_lines.js';
-import { forChange, withPair } from '../../offline/with_devices.js';
+  '../../tools/volume_lines.js';
+import { forChange, withPair } from '../../tools/with_devices.js';
 
 const VALUE_COLUMN = 26;
 const USAGE_STATUS = 2;

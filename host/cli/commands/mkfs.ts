@@ -7,14 +7,14 @@ import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN } from '../../core/format.js';
 import { WARNING, metaSizeAdvice, slotAdvice } from '../../disk/advice.js';
 import { UNITS } from '../../disk/block.js';
 import type { BlockUnit } from '../../disk/block.js';
-import { mkfs } from '../../offline/mkfs.js';
+import { mkfs } from '../../tools/mkfs.js';
 import { sizeText } from '../../disk/sizes.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { parseCount, parseInRange, parseSize, parseSlots } from '../values.js';
 import { formatLines, identityLines, pathLines, quorumLines, sizeLines, volumeJson } from
-  '../../offline/volume_lines.js';
-import { forChange, withPair } from '../../offline/with_devices.js';
+  '../../tools/volume_lines.js';
+import { forChange, withPair } from '../../tools/with_devices.js';
 
 const VALUE_COLUMN = 26;
 

@@ -11,10 +11,10 @@
 import { createReadStream } from 'node:fs';
 import type { BigIntStats } from 'node:fs';
 import { stat } from 'node:fs/promises';
-import { failure } from '../../archive/descriptor.js';
-import type { ArchiveFile } from '../../archive/file.js';
-import { openFile } from '../../archive/open.js';
-import { PIECE_BYTES, Stager, piecesOf } from '../../archive/staging.js';
+import { failure } from '../../api/descriptor.js';
+import type { ArchiveFile } from '../../api/file.js';
+import { openFile } from '../../api/open.js';
+import { PIECE_BYTES, Stager, piecesOf } from '../../api/staging.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { parseVersion } from './attr-x.js';

@@ -6,13 +6,13 @@
  */
 import type { SuperBlock } from '../../core/format.js';
 import { checkEmptyDataDevice, prepareEmptyDataDevice } from
-  '../../offline/prepare_empty_data_device.js';
+  '../../tools/prepare_empty_data_device.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { formatLines, identityLines, pathLines, sizeLines, volumeJson }
-  from '../../offline/volume_lines.js';
+  from '../../tools/volume_lines.js';
 import { forChange, forReading, forReadingAlone, withDevices, withPair } from
-  '../../offline/with_devices.js';
+  '../../tools/with_devices.js';
 
 const VALUE_COLUMN = 26;
 

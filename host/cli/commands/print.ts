@@ -9,16 +9,16 @@
 import { QUORUM_BLKNO, QUORUM_BLOCKS } from '../../core/format.js';
 import { readBlock } from '../../disk/block.js';
 import type { Device } from '../../env/device.js';
-import { printVolume } from '../../offline/print.js';
-import type { PrintResult } from '../../offline/print.js';
-import { eventName, rawEvents } from '../../offline/print_super.js';
+import { printVolume } from '../../tools/print.js';
+import type { PrintResult } from '../../tools/print.js';
+import { eventName, rawEvents } from '../../tools/print_super.js';
 import { uuidText } from '../../disk/super.js';
 import { ScoutfsError } from '../../observe/errors.js';
 import { viewOf } from '../../util/bytes.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { startProgress } from '../progress.js';
-import { fsidText } from '../../offline/volume_lines.js';
-import { forReading, withDevice } from '../../offline/with_devices.js';
+import { fsidText } from '../../tools/volume_lines.js';
+import { forReading, withDevice } from '../../tools/with_devices.js';
 
 /** Text is written in chunks of about this many characters. */
 const PIECE_CHARS = 1 << 20;

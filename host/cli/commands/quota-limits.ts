@@ -5,7 +5,7 @@
  * (archiver/quota/accounts.ts). Other rules are never changed. Each command warns if nothing
  * maintains the totals, because a limit then has no effect.
  */
-import { openFilesystem } from '../../archive/filesystem.js';
+import { openFilesystem } from '../../api/filesystem.js';
 import type {
   Account, AccountKind, Accounting, Maxima, MountedVolume, QuotaFigures, Resource, SortKey,
 } from '../../archiver.js';

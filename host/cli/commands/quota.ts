@@ -7,9 +7,9 @@
  *
  * Spec: cli.md 1.4, quota.md 1 and 5.
  */
-import type { Filesystem } from '../../archive/filesystem.js';
-import { byDecision, parseQuotaRule, quotaRuleText } from '../../archive/quota.js';
-import type { QuotaRule } from '../../archive/quota.js';
+import type { Filesystem } from '../../api/filesystem.js';
+import { byDecision, parseQuotaRule, quotaRuleText } from '../../api/quota.js';
+import type { QuotaRule } from '../../api/quota.js';
 import { RULES_MAX } from '../../fs/quota.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';

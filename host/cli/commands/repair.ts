@@ -6,8 +6,8 @@
  */
 import { existsSync, rmSync } from 'node:fs';
 import { readOnlyDevice } from '../../disk/read_only.js';
-import { LOSSES, repairVolume } from '../../offline/repair.js';
-import type { RepairOptions, RepairReport } from '../../offline/repair.js';
+import { LOSSES, repairVolume } from '../../tools/repair.js';
+import type { RepairOptions, RepairReport } from '../../tools/repair.js';
 import type { Device } from '../../env/device.js';
 import { nextData } from '../../env/device/holes.js';
 import { deviceId } from '../../env/device/writers.js';
@@ -16,11 +16,11 @@ import { printable } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { flushOutput, setCrashExit } from '../crash.js';
-import { withNewImages } from '../../offline/dump/file.js';
+import { withNewImages } from '../../tools/dump/file.js';
 import { inodeText, lossLine } from '../loss_lines.js';
 import { startProgress } from '../progress.js';
 import { parseSize, parseSlots } from '../values.js';
-import { forChange, forReadingAlone, withDevice, withPair } from '../../offline/with_devices.js';
+import { forChange, forReadingAlone, withDevice, withPair } from '../../tools/with_devices.js';
 import { findingLine } from './check.js';
 
 const CANNOT_RUN_STATUS = 2;

@@ -4,7 +4,7 @@
  * The volume must be mounted; its server inserts the new space as free extents. A size that is
  * absent, 0 or equal to the current size changes nothing. Spec: cli.md 1.4, ioctl.md 14.
  */
-import type { Filesystem } from '../../archive/filesystem.js';
+import type { Filesystem } from '../../api/filesystem.js';
 import type { BlockUnit } from '../../disk/block.js';
 import { UNITS } from '../../disk/block.js';
 import { sizeText } from '../../disk/sizes.js';

@@ -5,8 +5,8 @@
  * As upstream does, a failed ioctl is reported but the exit status is 0: scripts rely on there
  * being no further line. Spec: cli.md 1.4.
  */
-import type { FileStat } from '../../archive/file.js';
-import { timeText } from '../../archive/file.js';
+import type { FileStat } from '../../api/file.js';
+import { timeText } from '../../api/file.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { hex16 } from '../../util/text.js';

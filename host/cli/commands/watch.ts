@@ -4,10 +4,10 @@
  *   scoutfs watch -p /mnt/a --since "$(cat position)" | while read -r change; do ...
  *
  * Each line has the cursor for resuming after it. A cursor never expires and is valid on any node.
- * Deletions are not reported. host/archive/changes.ts explains why no other change is missed.
+ * Deletions are not reported. host/api/changes.ts explains why no other change is missed.
  */
-import { parseCursor } from '../../archive/changes.js';
-import type { Change, ChangesOptions } from '../../archive/changes.js';
+import { parseCursor } from '../../api/changes.js';
+import type { Change, ChangesOptions } from '../../api/changes.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { toJson } from '../../util/text.js';
 import type { CommandSpec } from '../command.js';

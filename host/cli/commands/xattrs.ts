@@ -5,7 +5,7 @@
  *
  * Spec: cli.md 1.4, xattr.md 6 to 9.
  */
-import type { XattrIndexPosition } from '../../archive/filesystem.js';
+import type { XattrIndexPosition } from '../../api/filesystem.js';
 import { errnoError } from '../../observe/errors.js';
 import type { CommandSpec } from '../command.js';
 import { PATH_OPTION, bytesJson, printAll, explain, withFile, withFilesystem } from '../mounted.js';

@@ -4,8 +4,8 @@
 import { execFileSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import * as fs from 'node:fs';
-import type { ArchiveFile, NewAttributes } from '../../../host/archive/file.js';
-import { openFile } from '../../../host/archive/open.js';
+import type { ArchiveFile, NewAttributes } from '../../../host/api/file.js';
+import { openFile } from '../../../host/api/open.js';
 import { isManagerXattr } from '../../../host/archiver/record.js';
 
 /** A path below a directory; the name has one character per byte. */

@@ -6,7 +6,7 @@ import { randomBytes } from 'node:crypto';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { Filesystem } from '../../../host/archive/filesystem.js';
+import { Filesystem } from '../../../host/api/filesystem.js';
 import { realSyscalls } from '../../../host/env/os/syscalls.js';
 import { CARRY } from '../../../host/fs/ioctl/carried.js';
 import { openFile, openFilesystem } from '../../../host/index.js';

@@ -4,7 +4,7 @@ import { syncBuiltinESMExports } from 'node:module';
 import { join } from 'node:path';
 import t from 'tap';
 import type { Test } from 'tap';
-import { ArchiveFile } from '../../../host/archive/file.js';
+import { ArchiveFile } from '../../../host/api/file.js';
 import type { ListedLoss } from '../../../host/archiver/restore/listed.js';
 import { O_TMPFILE } from '../../../host/env/os/tree_calls.js';
 import { errnoError } from '../../../host/observe/errors.js';

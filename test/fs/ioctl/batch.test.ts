@@ -5,8 +5,8 @@
  */
 import koffi from 'koffi';
 import t from 'tap';
-import { Batches } from '../../../host/archive/batch.js';
-import type { Expected, InodeDescription } from '../../../host/archive/batch.js';
+import { Batches } from '../../../host/api/batch.js';
+import type { Expected, InodeDescription } from '../../../host/api/batch.js';
 import { FS_ZONE, INODE_TYPE } from '../../../host/core/format.js';
 import { REQUEST } from '../../../host/fs/batch/format.js';
 import type { IoctlName } from '../../../host/fs/ioctl/table.js';

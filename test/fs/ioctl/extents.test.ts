@@ -1,7 +1,7 @@
 /** FIEMAP, and the exchange that carries it and all other ioctls past the kernel. */
 import t from 'tap';
-import type { FileExtent } from '../../../host/archive/extents.js';
-import { extentsOf } from '../../../host/archive/extents.js';
+import type { FileExtent } from '../../../host/api/extents.js';
+import { extentsOf } from '../../../host/api/extents.js';
 import type { Syscalls } from '../../../host/env/os/syscalls.js';
 import { CARRY, CARRY_ARG, CARRY_BYTES } from '../../../host/fs/ioctl/carried.js';
 import { Fiemap, IOCTLS } from '../../../host/fs/ioctl/table.js';

@@ -8,7 +8,7 @@
 import type { Test } from 'tap';
 import t from 'tap';
 import { ROOT_INO } from '../../../host/core/constants.js';
-import { checkVolume } from '../../../host/offline/check.js';
+import { checkVolume } from '../../../host/tools/check.js';
 import { ATTR_PROJECT_ID, ATTR_RETENTION } from '../../../host/fs/ioctl/attrx.js';
 import type { IoctlName } from '../../../host/fs/ioctl/table.js';
 import * as T from '../../../host/fs/ioctl/table.js';

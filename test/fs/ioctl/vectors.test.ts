@@ -4,7 +4,7 @@
  * constants are compared as a whole, so that the test fails if the vectors gain one.
  */
 import t from 'tap';
-import { PATH_BYTES, SEARCH_INODES } from '../../../host/archive/filesystem.js';
+import { PATH_BYTES, SEARCH_INODES } from '../../../host/api/filesystem.js';
 import * as K from '../../../host/core/constants.js';
 import { CAP_DAC_READ_SEARCH, CAP_SYS_ADMIN } from '../../../host/env/os/caps.js';
 import * as W from '../../../host/fs/data_waiters.js';

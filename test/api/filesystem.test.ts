@@ -4,16 +4,16 @@
  */
 import t from 'tap';
 import type { Test } from 'tap';
-import { Filesystem } from '../../../host/archive/filesystem.js';
-import { afterSeq } from '../../../host/archive/seq_index.js';
-import type { SeqPosition } from '../../../host/archive/seq_index.js';
-import { ArchiveFile } from '../../../host/archive/file.js';
+import { Filesystem } from '../../host/api/filesystem.js';
+import { afterSeq } from '../../host/api/seq_index.js';
+import type { SeqPosition } from '../../host/api/seq_index.js';
+import { ArchiveFile } from '../../host/api/file.js';
 import {
   DataWaitingEntry, Dirent, InoPathResult, QuotaRule, WalkInodesEntry, XattrIndexEntry, XattrTotal,
-} from '../../../host/fs/ioctl/table.js';
-import { errnoError } from '../../../host/observe/errors.js';
-import type { FakeAnswers } from '../../lib/fake_syscalls.js';
-import { fakeSyscalls } from '../../lib/fake_syscalls.js';
+} from '../../host/fs/ioctl/table.js';
+import { errnoError } from '../../host/observe/errors.js';
+import type { FakeAnswers } from '../lib/fake_syscalls.js';
+import { fakeSyscalls } from '../lib/fake_syscalls.js';
 
 const MAX = (1n << 64n) - 1n;
 

@@ -5,8 +5,8 @@
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { checkVolume } from '../../host/offline/check.js';
-import type { CheckReport } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
+import type { CheckReport } from '../../host/tools/check.js';
 import { openDevice } from '../../host/env/device.js';
 import { fixtureText, skipWithoutZstd, tempDir, unpackFixture } from '../lib/shared.js';
 

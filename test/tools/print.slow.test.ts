@@ -4,10 +4,10 @@
  */
 import t from 'tap';
 import { readBlock, sealBlock, writeBlock } from '../../host/disk/block.js';
-import { mkfs } from '../../host/offline/mkfs.js';
-import { printVolume } from '../../host/offline/print.js';
-import { tokenLines } from '../../host/offline/print_text.js';
-import { decodeSrchEntry } from '../../host/offline/srch_decode.js';
+import { mkfs } from '../../host/tools/mkfs.js';
+import { printVolume } from '../../host/tools/print.js';
+import { tokenLines } from '../../host/tools/print_text.js';
+import { decodeSrchEntry } from '../../host/tools/srch_decode.js';
 import { readOfflineSuper, writeSuper } from '../../host/disk/super.js';
 import { openDevice } from '../../host/env/device.js';
 import type { Device } from '../../host/env/device.js';

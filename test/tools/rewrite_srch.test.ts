@@ -5,11 +5,11 @@ import { isDeepStrictEqual } from 'node:util';
 import t from 'tap';
 import { BLOCK_LG_SIZE, SRCH_LOG_BLOCK_LIMIT, SrchFile, SuperBlock } from
   '../../host/core/format.js';
-import { Reporter } from '../../host/offline/check/report.js';
-import { checkSrch } from '../../host/offline/check/srch.js';
-import { walkContext } from '../../host/offline/check/walk.js';
-import { BlockOut } from '../../host/offline/rebuild/out.js';
-import { SrchBuilder } from '../../host/offline/rebuild/srch.js';
+import { Reporter } from '../../host/tools/check/report.js';
+import { checkSrch } from '../../host/tools/check/srch.js';
+import { walkContext } from '../../host/tools/check/walk.js';
+import { BlockOut } from '../../host/tools/rewrite/out.js';
+import { SrchBuilder } from '../../host/tools/rewrite/srch.js';
 import { VolumeEditor, viewOf } from '../lib/damage.js';
 import { MemDevice } from '../lib/memdevice.js';
 import { OverlayDevice } from '../lib/overlay.js';

@@ -4,8 +4,8 @@
  */
 import { join } from 'node:path';
 import t from 'tap';
-import { checkVolume } from '../../host/offline/check.js';
-import type { CheckReport } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
+import type { CheckReport } from '../../host/tools/check.js';
 import { readOfflineSuper, writeSuper } from '../../host/disk/super.js';
 import { dumpTo, loadFrom } from '../lib/dumps.js';
 import { MemDevice } from '../lib/memdevice.js';

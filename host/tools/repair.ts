@@ -34,7 +34,7 @@ import { refuseContents } from './dump/target.js';
 import { Exclusion, breakStaleLock, hasStaleLock } from './exclusion.js';
 import type { SlotConfig } from '../disk/quorum_slots.js';
 import { withReadahead } from '../disk/read_only.js';
-import { quorumBlocks, superBlockOf } from './rebuild/rebuild.js';
+import { quorumBlocks, superBlockOf } from './rewrite/rewrite.js';
 import { checkSpace, verify, writeDataSuper, writeSmall, writeTrees } from './repair/commit.js';
 import type { Build, Progress } from './repair/commit.js';
 import { filesIn, hasUuid, judgeDataDevice } from './repair/data_device.js';

@@ -6,8 +6,8 @@
  * test fails if no case produces some kind.
  */
 import t from 'tap';
-import { KINDS, checkVolume } from '../../host/offline/check.js';
-import type { CheckReport, FindingId } from '../../host/offline/check.js';
+import { KINDS, checkVolume } from '../../host/tools/check.js';
+import type { CheckReport, FindingId } from '../../host/tools/check.js';
 import type { VolumeEditor } from '../lib/damage.js';
 import { skipWithoutZstd } from '../lib/shared.js';
 import { corruptionGroups } from '../lib/corruption_groups.js';

@@ -11,7 +11,7 @@ import type { Clock } from '../env/clock.js';
 import type { Device } from '../env/device.js';
 import { checkBlock, readBlock } from '../disk/block.js';
 import { readOnlyDevice } from '../disk/read_only.js';
-import { superBlockOf } from './rebuild/rebuild.js';
+import { superBlockOf } from './rewrite/rewrite.js';
 
 /** A read can overlap the owner's write, so a quorum block is bad only after this many reads. */
 const QUORUM_READS_MAX = 5;

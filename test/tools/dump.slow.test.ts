@@ -6,11 +6,11 @@ import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../host/core/format.js';
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import { MAGIC_BYTES, RECORD, RECORD_BYTES, encodeRecord }
-  from '../../host/offline/dump/records.js';
-import { mkfs } from '../../host/offline/mkfs.js';
-import { printVolume } from '../../host/offline/print.js';
+  from '../../host/tools/dump/records.js';
+import { mkfs } from '../../host/tools/mkfs.js';
+import { printVolume } from '../../host/tools/print.js';
 import { readOfflineSuper, readSupers } from '../../host/disk/super.js';
 import type { Device } from '../../host/env/device.js';
 import { openDevice } from '../../host/env/device.js';

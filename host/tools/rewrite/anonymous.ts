@@ -22,7 +22,7 @@ import { viewOf } from '../../util/bytes.js';
 import { KEY_BYTES, compareKeys, num, setNum, typeOf, zoneOf } from '../check/keys.js';
 import { parseTags } from '../check/xattr.js';
 import { Renamer } from './names.js';
-import type { MakeStage, Stage } from './rebuild.js';
+import type { MakeStage, Stage } from './rewrite.js';
 import type { Item } from './tree.js';
 
 const X = 'x'.charCodeAt(0);

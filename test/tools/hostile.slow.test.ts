@@ -8,7 +8,7 @@
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { checkVolume } from '../../host/offline/check.js';
+import { checkVolume } from '../../host/tools/check.js';
 import type { Device } from '../../host/env/device.js';
 import { openDevice } from '../../host/env/device.js';
 import { ScoutfsError } from '../../host/observe/errors.js';

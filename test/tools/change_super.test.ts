@@ -5,12 +5,12 @@
 import { createHash } from 'node:crypto';
 import t from 'tap';
 import { readBlock, sealBlock, writeBlock } from '../../host/disk/block.js';
-import { changeFormatVersion } from '../../host/offline/change_format_version.js';
-import { changeQuorumConfig } from '../../host/offline/change_quorum_config.js';
-import { checkNotInUse } from '../../host/offline/in_use.js';
-import { mkfs } from '../../host/offline/mkfs.js';
+import { changeFormatVersion } from '../../host/tools/change_format_version.js';
+import { changeQuorumConfig } from '../../host/tools/change_quorum_config.js';
+import { checkNotInUse } from '../../host/tools/in_use.js';
+import { mkfs } from '../../host/tools/mkfs.js';
 import { checkEmptyDataDevice, prepareEmptyDataDevice } from
-  '../../host/offline/prepare_empty_data_device.js';
+  '../../host/tools/prepare_empty_data_device.js';
 import { configuredSlots } from '../../host/disk/quorum_slots.js';
 import { readOfflineSuper, readSupers, rewriteSuper, writeSuper } from '../../host/disk/super.js';
 import {

@@ -4,9 +4,9 @@ import { join } from 'node:path';
 import fc from 'fast-check';
 import t from 'tap';
 import { byDecision, parseQuotaRule, quotaRuleText, ruleFromStored, storedRule }
-  from '../../../host/archive/quota.js';
-import type { QuotaRule } from '../../../host/archive/quota.js';
-import { fixturesDir } from '../../lib/shared.js';
+  from '../../host/api/quota.js';
+import type { QuotaRule } from '../../host/api/quota.js';
+import { fixturesDir } from '../lib/shared.js';
 
 const u64 = fc.bigInt(0n, (1n << 64n) - 1n);
 const name = fc.record({

@@ -5,8 +5,8 @@
 import { createHash } from 'node:crypto';
 import t from 'tap';
 import { blockCrc, checkBlock, readBlock } from '../../host/disk/block.js';
-import { mkfs } from '../../host/offline/mkfs.js';
-import type { MkfsEnv, MkfsOptions } from '../../host/offline/mkfs.js';
+import { mkfs } from '../../host/tools/mkfs.js';
+import type { MkfsEnv, MkfsOptions } from '../../host/tools/mkfs.js';
 import { readSupers } from '../../host/disk/super.js';
 import { AllocListBlock, AvlNode, BtreeBlock, BtreeItem } from '../../host/core/format.js';
 import { realEnv } from '../../host/env/env.js';

@@ -7,9 +7,9 @@ import t from 'tap';
 import {
   DIRENT_TYPE, Dirent, FS_ZONE, SYMLINK_TYPE, XATTR_TYPE, Xattr,
 } from '../../host/core/format.js';
-import { checkVolume } from '../../host/offline/check.js';
-import { Renamer } from '../../host/offline/rebuild/names.js';
-import { openSource } from '../../host/offline/rebuild/source.js';
+import { checkVolume } from '../../host/tools/check.js';
+import { Renamer } from '../../host/tools/rewrite/names.js';
+import { openSource } from '../../host/tools/rewrite/source.js';
 import { readOfflineSuper, readSupers } from '../../host/disk/super.js';
 import type { Device } from '../../host/env/device.js';
 import { openDevice } from '../../host/env/device.js';

@@ -1,6 +1,6 @@
 /** The text form of cursors, which archives store for years. */
 import t from 'tap';
-import { cursorText, parseCursor } from '../../../host/archive/changes.js';
+import { cursorText, parseCursor } from '../../host/api/changes.js';
 
 t.test('cursors are read back', async (t) => {
   const max = (1n << 64n) - 1n;

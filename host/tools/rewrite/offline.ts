@@ -10,7 +10,7 @@ import {
 } from '../../core/format.js';
 import { viewOf } from '../../util/bytes.js';
 import { num, setNum, typeOf, zoneOf } from '../check/keys.js';
-import type { MakeStage } from './rebuild.js';
+import type { MakeStage } from './rewrite.js';
 import type { Item } from './tree.js';
 
 /** Offsets of the block counts in an inode. */

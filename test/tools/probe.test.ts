@@ -5,8 +5,8 @@
 import { execFileSync } from 'node:child_process';
 import { openSync, closeSync, writeSync } from 'node:fs';
 import t from 'tap';
-import { mkfs } from '../../host/offline/mkfs.js';
-import { probeDevice } from '../../host/offline/probe.js';
+import { mkfs } from '../../host/tools/mkfs.js';
+import { probeDevice } from '../../host/tools/probe.js';
 import { openDevice } from '../../host/env/device.js';
 import { realEnv } from '../../host/env/env.js';
 import { imageDevice, imageFile } from '../lib/image.js';

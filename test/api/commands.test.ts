@@ -3,10 +3,10 @@
  * opened, and a path outside scoutfs gives one clear error.
  */
 import t from 'tap';
-import { COMMANDS } from '../../../host/cli/commands.js';
-import { GROUPS } from '../../../host/cli/command.js';
-import { main } from '../../../host/cli/frame.js';
-import { realEnv } from '../../../host/env/env.js';
+import { COMMANDS } from '../../host/cli/commands.js';
+import { GROUPS } from '../../host/cli/command.js';
+import { main } from '../../host/cli/frame.js';
+import { realEnv } from '../../host/env/env.js';
 
 async function run(line: string, ...more: string[]):
 Promise<{ status: number; out: string; err: string }> {
