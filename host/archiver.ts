@@ -2,32 +2,32 @@
  * The archive manager's interface. The command line, the administrator's tools and the tape program
  * import only this module. It is not part of the package's public API.
  */
-export { adoptArchive, restoreIdentity } from './archiver/adopt.js';
-export type { Adopted } from './archiver/adopt.js';
+export { adoptArchive, restoreIdentity } from './archiver/commands/adopt.js';
+export type { Adopted } from './archiver/commands/adopt.js';
 export { runAgent, runOnce, whileServing } from './archiver/agent/agent.js';
 export { awaitLeases } from './archiver/agent/busy_pass.js';
 export { copyNow } from './archiver/agent/copy_pass.js';
 export { WaiterService } from './archiver/agent/waiters.js';
-export { BUSY_TEXT, isBusy } from './archiver/busy.js';
+export { BUSY_TEXT, isBusy } from './archiver/state/busy.js';
 export type { Chain } from './archiver/catalogue/chain.js';
 export { typeOf } from './archiver/catalogue/line.js';
 export { numberOfId } from './archiver/catalogue/part.js';
 export { StateFiles } from './archiver/catalogue/state.js';
-export { DIFFERS, verifyOnline } from './archiver/conflict.js';
-export { Context, DEFAULT_TUNING } from './archiver/context.js';
-export type { Effects } from './archiver/context.js';
-export { dryRun } from './archiver/dry_run.js';
-export { jumpText } from './archiver/elapsed.js';
-export { SAM_FLAGS, STAGE_REQUESTED, readFlags } from './archiver/gateway.js';
-export { InodeBatch } from './archiver/inode_batch.js';
-export { LedgerCache, inspect, protectionOf, readFailure } from './archiver/inspect.js';
-export type { FileView } from './archiver/inspect.js';
+export { DIFFERS, verifyOnline } from './archiver/stage/conflict.js';
+export { Context, DEFAULT_TUNING } from './archiver/store/context.js';
+export type { Effects } from './archiver/store/context.js';
+export { dryRun } from './archiver/commands/dry_run.js';
+export { jumpText } from './archiver/state/elapsed.js';
+export { SAM_FLAGS, STAGE_REQUESTED, readFlags } from './archiver/volume/gateway.js';
+export { InodeBatch } from './archiver/volume/inode_batch.js';
+export { LedgerCache, inspect, protectionOf, readFailure } from './archiver/store/inspect.js';
+export type { FileView } from './archiver/store/inspect.js';
 export { Healer } from './archiver/keeper/heal.js';
-export { copiesOn, unknownObjects, verifyCopy } from './archiver/keeper/verify.js';
-export { Monitor } from './archiver/monitor.js';
-export { MountedInode } from './archiver/mounted_inode.js';
-export { MountedVolume, openMountedVolume } from './archiver/mounted_volume.js';
-export type { Policy, Rule, TargetSpec } from './archiver/policy.js';
+export { copiesOn, unknownObjects, verifyCopy } from './archiver/store/verify.js';
+export { Monitor } from './archiver/commands/monitor.js';
+export { MountedInode } from './archiver/volume/mounted_inode.js';
+export { MountedVolume, openMountedVolume } from './archiver/volume/mounted_volume.js';
+export type { Policy, Rule, TargetSpec } from './archiver/policy/policy.js';
 export { POLICY_BYTES_MAX, parsePolicy } from './archiver/policy/parser.js';
 export { parseDuration } from './archiver/policy/values.js';
 export { policyWarnings } from './archiver/policy/warnings.js';
@@ -41,10 +41,10 @@ export { SORT_KEYS, changeLimits, readLimits, rowsOf } from './archiver/quota/li
 export type { Maxima, QuotaFigures, SortKey } from './archiver/quota/limits.js';
 export { BACKLOG_INODES, accountingState, unmaintainedLimits } from './archiver/quota/status.js';
 export type { Accounting } from './archiver/quota/status.js';
-export { CONFLICT, FAILED, readConflict, readRecords, recordFor } from './archiver/record.js';
-export { releaseNow } from './archiver/release_now.js';
-export { keptRecord, readArchived, resolveConflict } from './archiver/resolve.js';
-export type { Side } from './archiver/resolve.js';
+export { CONFLICT, FAILED, readConflict, readRecords, recordFor } from './archiver/state/record.js';
+export { releaseNow } from './archiver/commands/release_now.js';
+export { keptRecord, readArchived, resolveConflict } from './archiver/commands/resolve.js';
+export type { Side } from './archiver/commands/resolve.js';
 export { Directory, isDirectory, unless } from './archiver/restore/directory.js';
 export type { ListedLoss } from './archiver/restore/listed.js';
 export { mountedCreator } from './archiver/restore/mounted_creator.js';
@@ -58,22 +58,22 @@ export type { RestoreOptions, Source } from './archiver/restore/restore.js';
 export {
   checkPolicyChange, checkUninitialized, forgetTarget, initArchive, newTargets, readPolicy,
   storePolicy,
-} from './archiver/setup.js';
-export type { PolicyFile } from './archiver/setup.js';
-export { Stager } from './archiver/stage.js';
+} from './archiver/commands/setup.js';
+export type { PolicyFile } from './archiver/commands/setup.js';
+export { Stager } from './archiver/stage/stage.js';
 export {
   STAGE_FILES_PARALLEL, StageJob, requestStage, stageByReading, stageDirectly, viewAsRoot,
-} from './archiver/stage_named.js';
-export type { NamedFile, OfflineFile, StageMethod } from './archiver/stage_named.js';
-export { NOT_INITIALIZED, STATE_DIR, STATE_FILE, State } from './archiver/state.js';
+} from './archiver/commands/stage_named.js';
+export type { NamedFile, OfflineFile, StageMethod } from './archiver/commands/stage_named.js';
+export { NOT_INITIALIZED, STATE_DIR, STATE_FILE, State } from './archiver/state/state.js';
 export { Stats } from './archiver/stats.js';
-export { StatusReader } from './archiver/status.js';
-export type { ArchiveStatus, TargetStatus } from './archiver/status.js';
+export { StatusReader } from './archiver/commands/status.js';
+export type { ArchiveStatus, TargetStatus } from './archiver/commands/status.js';
 export { Stop, isFatal } from './archiver/stop.js';
-export type { TargetFile } from './archiver/target_files.js';
-export { PooledTarget } from './archiver/target_pool.js';
+export type { TargetFile } from './archiver/store/target_files.js';
+export { PooledTarget } from './archiver/pool/target_pool.js';
 export { openTarget } from './archiver/targets/open.js';
 export { isKey } from './archiver/targets/target.js';
 export type { Range } from './archiver/targets/target.js';
-export { BLOCK_BYTES, ROOT_INO } from './archiver/volume.js';
-export type { Inode } from './archiver/volume.js';
+export { BLOCK_BYTES, ROOT_INO } from './archiver/volume/volume.js';
+export type { Inode } from './archiver/volume/volume.js';

@@ -26,21 +26,21 @@ import { encodeLine } from '../../host/archiver/catalogue/line.js';
 import { PartBuilder, partId, partKey } from '../../host/archiver/catalogue/part.js';
 import type { PartEntry } from '../../host/archiver/catalogue/state.js';
 import { NO_CHAIN, StateFiles, openStateFile } from '../../host/archiver/catalogue/state.js';
-import { ContainerWriter } from '../../host/archiver/container.js';
-import { Context, MINUTE_MS } from '../../host/archiver/context.js';
-import { Keeper } from '../../host/archiver/keeper/keeper.js';
+import { ContainerWriter } from '../../host/archiver/format/container.js';
+import { Context, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { Keeper } from '../../host/archiver/agent/keeper.js';
 import { Merger } from '../../host/archiver/keeper/merge.js';
-import { sweep } from '../../host/archiver/keeper/sweep.js';
+import { sweep } from '../../host/archiver/reclaim/sweep.js';
 import {
   DEAD, DONE, createLedgerFile, encodeCopy, ledgerPath, newContainerId, newContainerKey, objectName,
   readLedgerOf, wantName,
-} from '../../host/archiver/ledger.js';
-import { openMountedVolume } from '../../host/archiver/mounted_volume.js';
-import { deleteObject, setFact } from '../../host/archiver/objects.js';
-import { readRecords } from '../../host/archiver/record.js';
-import { releaseFile } from '../../host/archiver/release.js';
-import { Evidence } from '../../host/archiver/release_evidence.js';
-import { Stager } from '../../host/archiver/stage.js';
+} from '../../host/archiver/state/ledger.js';
+import { openMountedVolume } from '../../host/archiver/volume/mounted_volume.js';
+import { deleteObject, setFact } from '../../host/archiver/store/objects.js';
+import { readRecords } from '../../host/archiver/state/record.js';
+import { releaseFile } from '../../host/archiver/reclaim/release.js';
+import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
+import { Stager } from '../../host/archiver/stage/stage.js';
 import { ARC, encodeJson } from '../../host/observe/archive/stored.js';
 import { openTarget } from '../../host/archiver/targets/open.js';
 import type { ObjectEntry, Target } from '../../host/archiver/targets/target.js';

@@ -3,7 +3,7 @@
  */
 import type { Clock } from '../env/clock.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
-import { isMountGone } from './volume.js';
+import { isMountGone } from './volume/volume.js';
 
 const STOPPED = 'ARCHIVE_STOPPED';
 

@@ -4,15 +4,15 @@
  */
 import t from 'tap';
 import { runOnce } from '../../host/archiver/agent/agent.js';
-import { Context, DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/context.js';
-import { dryRun } from '../../host/archiver/dry_run.js';
-import { LedgerCache, inspect, protectionOf } from '../../host/archiver/inspect.js';
-import { SEGMENTS_MAX, encodeRecord } from '../../host/archiver/record.js';
-import { releaseFile } from '../../host/archiver/release.js';
-import { segmentRanges } from '../../host/archiver/segments.js';
-import { forgetTarget, readPolicy } from '../../host/archiver/setup.js';
-import { Evidence } from '../../host/archiver/release_evidence.js';
-import { Stager } from '../../host/archiver/stage.js';
+import { Context, DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { dryRun } from '../../host/archiver/commands/dry_run.js';
+import { LedgerCache, inspect, protectionOf } from '../../host/archiver/store/inspect.js';
+import { SEGMENTS_MAX, encodeRecord } from '../../host/archiver/state/record.js';
+import { releaseFile } from '../../host/archiver/reclaim/release.js';
+import { segmentRanges } from '../../host/archiver/format/segments.js';
+import { forgetTarget, readPolicy } from '../../host/archiver/commands/setup.js';
+import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
+import { Stager } from '../../host/archiver/stage/stage.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { AT_ONCE, FLAGS, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 

@@ -1,15 +1,15 @@
 /** The agent's use of batch calls: what they refuse is done with the same care by single calls. */
 import t from 'tap';
 import type { Filesystem } from '../../host/api/filesystem.js';
-import { ALL_SHARES } from '../../host/archiver/agent/cursor.js';
+import { ALL_SHARES } from '../../host/archiver/state/cursor.js';
 import { MovesPass } from '../../host/archiver/agent/moves_pass.js';
-import { MINUTE_MS } from '../../host/archiver/context.js';
-import { InodeBatch } from '../../host/archiver/inode_batch.js';
-import { MountedBatch } from '../../host/archiver/mounted_batch.js';
-import { releaseFile } from '../../host/archiver/release.js';
-import { Evidence } from '../../host/archiver/release_evidence.js';
-import { Stager } from '../../host/archiver/stage.js';
-import { StatusReader } from '../../host/archiver/status.js';
+import { MINUTE_MS } from '../../host/archiver/store/context.js';
+import { InodeBatch } from '../../host/archiver/volume/inode_batch.js';
+import { MountedBatch } from '../../host/archiver/volume/mounted_batch.js';
+import { releaseFile } from '../../host/archiver/reclaim/release.js';
+import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
+import { Stager } from '../../host/archiver/stage/stage.js';
+import { StatusReader } from '../../host/archiver/commands/status.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { forEachLimit } from '../../host/util/async.js';
 import { countCalls } from './call_counts.js';

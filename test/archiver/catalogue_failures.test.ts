@@ -1,9 +1,9 @@
 /** What depends on reading the catalogue, while that fails. */
 import t from 'tap';
-import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/context.js';
-import { Keeper } from '../../host/archiver/keeper/keeper.js';
-import { containerOfKey, ledgerPath } from '../../host/archiver/ledger.js';
-import { forgetTarget } from '../../host/archiver/setup.js';
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { Keeper } from '../../host/archiver/agent/keeper.js';
+import { containerOfKey, ledgerPath } from '../../host/archiver/state/ledger.js';
+import { forgetTarget } from '../../host/archiver/commands/setup.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene } from './scene.js';
 

@@ -2,11 +2,11 @@
 import t from 'tap';
 import { runAgent } from '../../host/archiver/agent/agent.js';
 import { findEarlier } from '../../host/archiver/catalogue/earlier.js';
-import { Context, DAY_MS, MINUTE_MS } from '../../host/archiver/context.js';
-import { verifyOnline } from '../../host/archiver/conflict.js';
-import { catalogueNeeds } from '../../host/archiver/keeper/witness.js';
-import { forgetTarget } from '../../host/archiver/setup.js';
-import { Stager } from '../../host/archiver/stage.js';
+import { Context, DAY_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { verifyOnline } from '../../host/archiver/stage/conflict.js';
+import { catalogueNeeds } from '../../host/archiver/reclaim/witness.js';
+import { forgetTarget } from '../../host/archiver/commands/setup.js';
+import { Stager } from '../../host/archiver/stage/stage.js';
 import { Stop } from '../../host/archiver/stop.js';
 import { namespaceOf, snapshotOf } from './catalogue/oracle.js';
 import type { MemoryTarget } from './memory_target.js';

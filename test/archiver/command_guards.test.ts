@@ -1,13 +1,13 @@
 /** What `init`, `policy`, `forget`, `adopt`, `resolve` and `status` refuse and report. */
 import t from 'tap';
-import { restoreIdentity } from '../../host/archiver/adopt.js';
-import { Context } from '../../host/archiver/context.js';
-import { dryRun } from '../../host/archiver/dry_run.js';
-import { resolveConflict } from '../../host/archiver/resolve.js';
-import { forgetTarget, initArchive, readPolicy } from '../../host/archiver/setup.js';
-import { Stager } from '../../host/archiver/stage.js';
-import { STATE_DIR } from '../../host/archiver/state.js';
-import { StatusReader } from '../../host/archiver/status.js';
+import { restoreIdentity } from '../../host/archiver/commands/adopt.js';
+import { Context } from '../../host/archiver/store/context.js';
+import { dryRun } from '../../host/archiver/commands/dry_run.js';
+import { resolveConflict } from '../../host/archiver/commands/resolve.js';
+import { forgetTarget, initArchive, readPolicy } from '../../host/archiver/commands/setup.js';
+import { Stager } from '../../host/archiver/stage/stage.js';
+import { STATE_DIR } from '../../host/archiver/state/state.js';
+import { StatusReader } from '../../host/archiver/commands/status.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { errnoOf } from '../lib/server.js';
 import { KEYS } from './codec_rig.js';

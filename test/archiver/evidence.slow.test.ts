@@ -4,10 +4,10 @@
  */
 import t from 'tap';
 import { runOnce } from '../../host/archiver/agent/agent.js';
-import { Context, DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/context.js';
-import { GAPS_MAX } from '../../host/archiver/container_repack.js';
+import { Context, DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { GAPS_MAX } from '../../host/archiver/format/container_repack.js';
 import { withinGapLimit } from '../../host/archiver/keeper/allotment.js';
-import { forgetTarget } from '../../host/archiver/setup.js';
+import { forgetTarget } from '../../host/archiver/commands/setup.js';
 import type { MemoryTarget } from './memory_target.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 

@@ -1,9 +1,9 @@
 /** What the agent asks of targets and volume does not grow with the archive's age or size. */
 import t from 'tap';
 import type { Maintained, MaintainOptions } from '../../host/archiver/catalogue/catalogue.js';
-import { Context, DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/context.js';
-import { Keeper } from '../../host/archiver/keeper/keeper.js';
-import { Stager } from '../../host/archiver/stage.js';
+import { Context, DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { Keeper } from '../../host/archiver/agent/keeper.js';
+import { Stager } from '../../host/archiver/stage/stage.js';
 import type { MemoryTarget } from './memory_target.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { contentsOf } from './sim_cluster.js';

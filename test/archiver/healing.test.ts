@@ -3,8 +3,8 @@
  * nothing is left undone, and neither `status` nor another verification finds a bad copy.
  */
 import t from 'tap';
-import { DAY_MS } from '../../host/archiver/context.js';
-import { copiesOn, verifyCopy } from '../../host/archiver/keeper/verify.js';
+import { DAY_MS } from '../../host/archiver/store/context.js';
+import { copiesOn, verifyCopy } from '../../host/archiver/store/verify.js';
 import { ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 
 const SOUND = { undone: [], badCopies: 0, missingCopies: 0 };

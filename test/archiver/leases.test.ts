@@ -2,10 +2,10 @@
  * A catalogue part leaves out a file that has a write lease, and its cursor passes that file.
  */
 import t from 'tap';
-import { Keeper } from '../../host/archiver/keeper/keeper.js';
-import { releaseFile } from '../../host/archiver/release.js';
-import { Evidence } from '../../host/archiver/release_evidence.js';
-import { Stager } from '../../host/archiver/stage.js';
+import { Keeper } from '../../host/archiver/agent/keeper.js';
+import { releaseFile } from '../../host/archiver/reclaim/release.js';
+import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
+import { Stager } from '../../host/archiver/stage/stage.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { ONE, ON_DEMAND, Scene } from './scene.js';
 import type { SimVolume } from './sim_volume.js';

@@ -1,6 +1,6 @@
 /** Which waiting writers an agent names when one of its calls is blocked. */
 import t from 'tap';
-import { LockWaits } from '../../host/archiver/lock_waits.js';
+import { LockWaits } from '../../host/archiver/volume/lock_waits.js';
 import { SimClock } from '../lib/simclock.js';
 
 /** File 10 is in directory 1, and file 20 in directory 2. */

@@ -3,11 +3,11 @@
  * conflict survive until it is resolved.
  */
 import t from 'tap';
-import { verifyOnline } from '../../host/archiver/conflict.js';
-import { DAY_MS, MINUTE_MS } from '../../host/archiver/context.js';
-import { resolveConflict } from '../../host/archiver/resolve.js';
-import type { Side } from '../../host/archiver/resolve.js';
-import { Stager } from '../../host/archiver/stage.js';
+import { verifyOnline } from '../../host/archiver/stage/conflict.js';
+import { DAY_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { resolveConflict } from '../../host/archiver/commands/resolve.js';
+import type { Side } from '../../host/archiver/commands/resolve.js';
+import { Stager } from '../../host/archiver/stage/stage.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { isFile } from './sim_cluster.js';
 

@@ -1,11 +1,11 @@
 /** Small containers are merged, and the agents divide and resume the verification of copies. */
 import t from 'tap';
-import { adoptArchive } from '../../host/archiver/adopt.js';
-import { DAY_MS, MINUTE_MS } from '../../host/archiver/context.js';
+import { adoptArchive } from '../../host/archiver/commands/adopt.js';
+import { DAY_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
 import { verifyDueCopies } from '../../host/archiver/agent/verify_pass.js';
-import { ALL_SHARES } from '../../host/archiver/agent/cursor.js';
+import { ALL_SHARES } from '../../host/archiver/state/cursor.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
-import { TotalsReader } from '../../host/archiver/status_totals.js';
+import { TotalsReader } from '../../host/archiver/commands/status_totals.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { AT_ONCE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';

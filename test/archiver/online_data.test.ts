@@ -1,15 +1,15 @@
 /** When online data is compared with its checksums, and conflicts of files that get no copy. */
 import t from 'tap';
-import { adoptArchive } from '../../host/archiver/adopt.js';
-import { ALL_SHARES } from '../../host/archiver/agent/cursor.js';
+import { adoptArchive } from '../../host/archiver/commands/adopt.js';
+import { ALL_SHARES } from '../../host/archiver/state/cursor.js';
 import { OnlinePass } from '../../host/archiver/agent/online_pass.js';
-import { verifyOnline } from '../../host/archiver/conflict.js';
-import { DAY_MS, MINUTE_MS } from '../../host/archiver/context.js';
-import type { Side } from '../../host/archiver/resolve.js';
-import { keptRecord, readArchived, resolveConflict } from '../../host/archiver/resolve.js';
+import { verifyOnline } from '../../host/archiver/stage/conflict.js';
+import { DAY_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import type { Side } from '../../host/archiver/commands/resolve.js';
+import { keptRecord, readArchived, resolveConflict } from '../../host/archiver/commands/resolve.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
-import { Stager } from '../../host/archiver/stage.js';
-import type { Inode } from '../../host/archiver/volume.js';
+import { Stager } from '../../host/archiver/stage/stage.js';
+import type { Inode } from '../../host/archiver/volume/volume.js';
 import { countCalls } from './call_counts.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';

@@ -3,8 +3,8 @@
  */
 import fc from 'fast-check';
 import t from 'tap';
-import type { FileFacts, Policy } from '../../host/archiver/policy.js';
-import { compileRules, verifyOnlineOf } from '../../host/archiver/policy.js';
+import type { FileFacts, Policy } from '../../host/archiver/policy/policy.js';
+import { compileRules, verifyOnlineOf } from '../../host/archiver/policy/policy.js';
 import { POLICY_BYTES_MAX, parsePolicy } from '../../host/archiver/policy/parser.js';
 import { parseBytes, parseDuration, parseFraction } from '../../host/archiver/policy/values.js';
 import { ScoutfsError } from '../../host/observe/errors.js';

@@ -2,10 +2,10 @@
  * Warnings about policies that are valid but probably mistaken.
  */
 import t from 'tap';
-import { compileRules } from '../../host/archiver/policy.js';
+import { compileRules } from '../../host/archiver/policy/policy.js';
 import { policyWarnings } from '../../host/archiver/policy/warnings.js';
-import type { PolicyFile } from '../../host/archiver/setup.js';
-import { readPolicy } from '../../host/archiver/setup.js';
+import type { PolicyFile } from '../../host/archiver/commands/setup.js';
+import { readPolicy } from '../../host/archiver/commands/setup.js';
 import { Scene } from './scene.js';
 
 const MOUNTS = [{ dir: '/mnt/a', root: '/' }, { dir: '/data', root: '/' },

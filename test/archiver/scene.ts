@@ -1,12 +1,12 @@
 /** A simulated cluster with one mount and two targets, for scripted tests of the agent. */
 import { runAgent, runOnce } from '../../host/archiver/agent/agent.js';
-import type { Effects } from '../../host/archiver/context.js';
-import { Context, MINUTE_MS } from '../../host/archiver/context.js';
+import type { Effects } from '../../host/archiver/store/context.js';
+import { Context, MINUTE_MS } from '../../host/archiver/store/context.js';
 import {
   checkPolicyChange, initArchive, newTargets, readPolicy, storePolicy,
-} from '../../host/archiver/setup.js';
-import type { ArchiveStatus } from '../../host/archiver/status.js';
-import { StatusReader } from '../../host/archiver/status.js';
+} from '../../host/archiver/commands/setup.js';
+import type { ArchiveStatus } from '../../host/archiver/commands/status.js';
+import { StatusReader } from '../../host/archiver/commands/status.js';
 import { Stop } from '../../host/archiver/stop.js';
 import { randomFrom } from '../../host/env/random.js';
 import { silentLog } from '../../host/observe/log.js';

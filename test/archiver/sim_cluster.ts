@@ -6,8 +6,8 @@
  * mount, as the cluster lock does. A crash undoes the mount's open transaction. An offline block
  * remembers its bytes, so that an oracle can compare what is staged.
  */
-import type { Position } from '../../host/archiver/volume.js';
-import { BLOCK_BYTES, ROOT_INO, isBefore } from '../../host/archiver/volume.js';
+import type { Position } from '../../host/archiver/volume/volume.js';
+import { BLOCK_BYTES, ROOT_INO, isBefore } from '../../host/archiver/volume/volume.js';
 import type { Clock } from '../../host/env/clock.js';
 import type { ErrnoName } from '../../host/observe/errors.js';
 import { errnoError } from '../../host/observe/errors.js';

@@ -4,7 +4,7 @@
  * waiting writer holds.
  */
 import { AGENTS_FILE, DEMAND, PROMISE } from '../../host/observe/archive/space_protocol.js';
-import { BLOCK_BYTES } from '../../host/archiver/volume.js';
+import { BLOCK_BYTES } from '../../host/archiver/volume/volume.js';
 import { Wait } from '../../host/mount/op.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { SpaceWaits } from '../../host/super/space_waits.js';

@@ -1,8 +1,8 @@
 /** Catalogue writers and uploads on slow targets, with the default timeouts. */
 import t from 'tap';
 import { runAgent } from '../../host/archiver/agent/agent.js';
-import type { Effects } from '../../host/archiver/context.js';
-import { Context, HOUR_MS, MINUTE_MS, SECOND_MS } from '../../host/archiver/context.js';
+import type { Effects } from '../../host/archiver/store/context.js';
+import { Context, HOUR_MS, MINUTE_MS, SECOND_MS } from '../../host/archiver/store/context.js';
 import { Stop } from '../../host/archiver/stop.js';
 import { makeLog } from '../../host/observe/log.js';
 import { Semaphore } from '../../host/util/semaphore.js';

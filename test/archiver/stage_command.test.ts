@@ -1,11 +1,11 @@
 /** `archive stage` makes room, always ends, and succeeds only if all its files are online. */
 import t from 'tap';
 import { WHOLE_FILE_HINT_BYTES } from '../../host/archiver/agent/streaming.js';
-import { MINUTE_MS } from '../../host/archiver/context.js';
-import { InodeBatch } from '../../host/archiver/inode_batch.js';
-import { Stager } from '../../host/archiver/stage.js';
-import type { NamedFile } from '../../host/archiver/stage_named.js';
-import { StageJob, stageDirectly, viewAsRoot } from '../../host/archiver/stage_named.js';
+import { MINUTE_MS } from '../../host/archiver/store/context.js';
+import { InodeBatch } from '../../host/archiver/volume/inode_batch.js';
+import { Stager } from '../../host/archiver/stage/stage.js';
+import type { NamedFile } from '../../host/archiver/commands/stage_named.js';
+import { StageJob, stageDirectly, viewAsRoot } from '../../host/archiver/commands/stage_named.js';
 import { ON_DEMAND, Scene, bytesOf } from './scene.js';
 import { release } from './scene_steps.js';
 import type { SimVolume } from './sim_volume.js';

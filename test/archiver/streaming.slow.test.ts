@@ -4,10 +4,10 @@
  */
 import { createHash } from 'node:crypto';
 import t from 'tap';
-import { HOUR_MS, MINUTE_MS } from '../../host/archiver/context.js';
-import { releaseFile } from '../../host/archiver/release.js';
-import { Evidence } from '../../host/archiver/release_evidence.js';
-import { Stager, TOO_LARGE } from '../../host/archiver/stage.js';
+import { HOUR_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { releaseFile } from '../../host/archiver/reclaim/release.js';
+import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
+import { Stager, TOO_LARGE } from '../../host/archiver/stage/stage.js';
 import { errnoOf } from '../lib/server.js';
 import { ONE, ON_DEMAND, Scene } from './scene.js';
 import { countBlocks } from './sim_cluster.js';

@@ -3,8 +3,8 @@
  */
 import t from 'tap';
 import { runOnce } from '../../host/archiver/agent/agent.js';
-import { Context } from '../../host/archiver/context.js';
-import { Stager } from '../../host/archiver/stage.js';
+import { Context } from '../../host/archiver/store/context.js';
+import { Stager } from '../../host/archiver/stage/stage.js';
 import { MARKER_KEY } from '../../host/archiver/targets/marker.js';
 import { TargetError, collect } from '../../host/archiver/targets/target.js';
 import { CountingTarget } from './restore/counting_target.js';

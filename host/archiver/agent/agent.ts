@@ -15,20 +15,20 @@
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { backoffMs, inBatches, withTimeout } from '../../util/async.js';
-import type { Effects } from '../context.js';
-import { Context, MINUTE_MS } from '../context.js';
+import type { Effects } from '../store/context.js';
+import { Context, MINUTE_MS } from '../store/context.js';
 import { Healer } from '../keeper/heal.js';
-import { Keeper } from '../keeper/keeper.js';
-import { verifyOnlineOf } from '../policy.js';
+import { Keeper } from './keeper.js';
+import { verifyOnlineOf } from '../policy/policy.js';
 import { updateExceededRules } from '../quota/exceeded.js';
 import { QuotaPass } from '../quota/quota_pass.js';
-import { BUSY } from '../record.js';
-import { Stager } from '../stage.js';
-import { State } from '../state.js';
+import { BUSY } from '../state/record.js';
+import { Stager } from '../stage/stage.js';
+import { State } from '../state/state.js';
 import { Stats } from '../stats.js';
 import type { Stop } from '../stop.js';
 import { isFatal } from '../stop.js';
-import { isMountGone } from '../volume.js';
+import { isMountGone } from '../volume/volume.js';
 import { awaitLeases, retryBusy } from './busy_pass.js';
 import { CopyPass } from './copy_pass.js';
 import { MovesPass } from './moves_pass.js';
@@ -97,7 +97,7 @@ export async function whileServing<T>(ctx: Context, waiters: WaiterService,
   work: () => Promise<T>): Promise<T> {
   let isWorking = true as boolean;
   const serving = (async () => {
-    // A blocked release can outlast its caller (`release_turns.ts`).
+    // A blocked release can outlast its caller (`stage/release_turns.ts`).
     while (isWorking || (ctx.reading.size > 0 && !ctx.stop.stopped)) {
       await ctx.clock.sleep(await waiters.poll().catch(() => ctx.tuning.waiterIdlePollMs));
     }

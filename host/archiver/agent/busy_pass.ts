@@ -1,11 +1,11 @@
 /**
- * Returns to the files that were leased when a cursor came to them (`busy.ts`).
+ * Returns to the files that were leased when a cursor came to them (`state/busy.ts`).
  */
 import { forEachLimit, inBatches } from '../../util/async.js';
-import { LEASE_BREAK_MS, isLeased, unmarkBusy } from '../busy.js';
-import type { Context } from '../context.js';
-import { BUSY } from '../record.js';
-import { shareOf } from './cursor.js';
+import { LEASE_BREAK_MS, isLeased, unmarkBusy } from '../state/busy.js';
+import type { Context } from '../store/context.js';
+import { BUSY } from '../state/record.js';
+import { shareOf } from '../state/cursor.js';
 
 /** @returns how many files of these shares were unmarked, and how many are still leased */
 export async function retryBusy(ctx: Context, shares: readonly number[]):

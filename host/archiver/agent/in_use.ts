@@ -8,11 +8,11 @@
  * once. Its reader may be that process.
  */
 import type { OpenFor } from '../../api/by_number.js';
-import { isBusy, markBusy } from '../busy.js';
-import type { Context } from '../context.js';
-import { isAiling } from '../context.js';
+import { isBusy, markBusy } from '../state/busy.js';
+import type { Context } from '../store/context.js';
+import { isAiling } from '../store/context.js';
 import { isFatal } from '../stop.js';
-import type { Position } from '../volume.js';
+import type { Position } from '../volume/volume.js';
 
 const REMEMBERED_MAX = 100_000;
 /** In units of `tuning.pollMs`. A move takes the file's lock, and so its cache, from its mount. */

@@ -1,19 +1,19 @@
 /**
- * Finds renamed directories (`places.ts`) with a cursor that has no delay, and brings those of
+ * Finds renamed directories (`copy/places.ts`) with a cursor that has no delay, and brings those of
  * their files that need a copy in front of the copy cursor again.
  *
  * Invariant: a directory gets its new place only after all files below it were judged.
  */
 import { inBatches } from '../../util/async.js';
-import { markBusy } from '../busy.js';
-import type { Context } from '../context.js';
-import { planCopy } from '../copy.js';
-import { InodeBatch } from '../inode_batch.js';
-import { LedgerCache, inspect, markFailed } from '../inspect.js';
-import type { Position } from '../volume.js';
+import { markBusy } from '../state/busy.js';
+import type { Context } from '../store/context.js';
+import { planCopy } from '../copy/copy.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { LedgerCache, inspect, markFailed } from '../store/inspect.js';
+import type { Position } from '../volume/volume.js';
 import { copyNow } from './copy_pass.js';
-import { Cursor, endOf, shareOf } from './cursor.js';
-import { Places, filesBelow, movesCursor } from './places.js';
+import { Cursor, endOf, shareOf } from '../state/cursor.js';
+import { Places, filesBelow, movesCursor } from '../copy/places.js';
 
 export class MovesPass {
   private readonly cursor: Cursor;

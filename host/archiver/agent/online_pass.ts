@@ -13,16 +13,16 @@
  */
 import { inBatches } from '../../util/async.js';
 import { firstOfGroup, groupOf } from '../catalogue/ino_set.js';
-import { matches, verifyOnline } from '../conflict.js';
-import type { Context } from '../context.js';
-import { InodeBatch } from '../inode_batch.js';
-import type { InodeSnapshot } from '../inode_snapshot.js';
-import { inspect } from '../inspect.js';
-import { verifyOnlineOf } from '../policy.js';
-import type { Stager } from '../stage.js';
+import { matches, verifyOnline } from '../stage/conflict.js';
+import type { Context } from '../store/context.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import type { InodeSnapshot } from '../volume/inode_snapshot.js';
+import { inspect } from '../store/inspect.js';
+import { verifyOnlineOf } from '../policy/policy.js';
+import type { Stager } from '../stage/stage.js';
 import { countOf, isOlder } from '../../observe/archive/stored.js';
-import { BATCH_DATA_BYTES_MAX } from '../volume.js';
-import { shareOf } from './cursor.js';
+import { BATCH_DATA_BYTES_MAX } from '../volume/volume.js';
+import { shareOf } from '../state/cursor.js';
 
 /** Each inode counts as reading this much, which limits the pass over small files. */
 const INODE_BYTES = 32 << 10;

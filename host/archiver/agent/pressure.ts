@@ -12,22 +12,22 @@
  *     `release.wait` without progress
  */
 import { hex16 } from '../../util/text.js';
-import type { Context } from '../context.js';
-import { HOUR_MS, MINUTE_MS, isAiling } from '../context.js';
-import { STAGE_REQUESTED } from '../gateway.js';
-import { inspect } from '../inspect.js';
-import { REPAIR } from '../ledger.js';
-import { spaceWaitMsOf } from '../policy.js';
-import { releasableUnwrittenBytes } from '../prealloc.js';
+import type { Context } from '../store/context.js';
+import { HOUR_MS, MINUTE_MS, isAiling } from '../store/context.js';
+import { STAGE_REQUESTED } from '../volume/gateway.js';
+import { inspect } from '../store/inspect.js';
+import { REPAIR } from '../state/ledger.js';
+import { spaceWaitMsOf } from '../policy/policy.js';
+import { releasableUnwrittenBytes } from '../reclaim/prealloc.js';
 import type { SpaceDemand, SpacePromise } from '../../observe/archive/space_protocol.js';
 import { ALL_SEQS, DEMAND, Leases, PROMISE, demandOf }
   from '../../observe/archive/space_protocol.js';
-import type { Stager } from '../stage.js';
+import type { Stager } from '../stage/stage.js';
 import { countOf, encodeJson, isOlder } from '../../observe/archive/stored.js';
 import { Stop, isFatal } from '../stop.js';
-import type { Position, Space } from '../volume.js';
-import { BLOCK_BYTES, getJson, isBefore } from '../volume.js';
-import { START, earliest, readCursor, shareOf } from './cursor.js';
+import type { Position, Space } from '../volume/volume.js';
+import { BLOCK_BYTES, getJson, isBefore } from '../volume/volume.js';
+import { START, earliest, readCursor, shareOf } from '../state/cursor.js';
 import type { Timeline } from './timeline.js';
 
 const RESERVE_SHARE = 1 / 16;

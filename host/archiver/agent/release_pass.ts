@@ -10,18 +10,18 @@
  */
 import { forEachLimit, mapAhead } from '../../util/async.js';
 import { hex16 } from '../../util/text.js';
-import { isBusy, markBusy } from '../busy.js';
-import type { Context } from '../context.js';
-import { InodeBatch } from '../inode_batch.js';
-import { allocatedBytes } from '../prealloc.js';
-import { recordIds } from '../record.js';
-import { OPEN_FOR_WRITING, releaseFile } from '../release.js';
-import { Evidence } from '../release_evidence.js';
-import type { Stager } from '../stage.js';
+import { isBusy, markBusy } from '../state/busy.js';
+import type { Context } from '../store/context.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { allocatedBytes } from '../reclaim/prealloc.js';
+import { recordIds } from '../state/record.js';
+import { OPEN_FOR_WRITING, releaseFile } from '../reclaim/release.js';
+import { Evidence } from '../reclaim/release_evidence.js';
+import type { Stager } from '../stage/stage.js';
 import { countOf } from '../../observe/archive/stored.js';
 import { isFatal } from '../stop.js';
-import type { Position } from '../volume.js';
-import { Cursor, endOf } from './cursor.js';
+import type { Position } from '../volume/volume.js';
+import { Cursor, endOf } from '../state/cursor.js';
 import type { Need } from './in_use.js';
 import { InUse } from './in_use.js';
 import type { Pressure } from './pressure.js';

@@ -8,18 +8,18 @@
  */
 import { errnoError } from '../../observe/errors.js';
 import { backoffMs, forEachLimit, inBatches } from '../../util/async.js';
-import type { Context } from '../context.js';
-import { MINUTE_MS } from '../context.js';
-import { STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags } from '../gateway.js';
-import { InodeBatch } from '../inode_batch.js';
-import { markFailed } from '../inspect.js';
-import { QUEUED } from '../record.js';
-import type { StageResult, Stager } from '../stage.js';
+import type { Context } from '../store/context.js';
+import { MINUTE_MS } from '../store/context.js';
+import { STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags } from '../volume/gateway.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { markFailed } from '../store/inspect.js';
+import { QUEUED } from '../state/record.js';
+import type { StageResult, Stager } from '../stage/stage.js';
 import { encodeJson } from '../../observe/archive/stored.js';
 import { STALL_MS } from '../targets/stall.js';
 import { isFatal } from '../stop.js';
-import type { Inode, Position } from '../volume.js';
-import { Cursor, endOf, readCursor, shareOf } from './cursor.js';
+import type { Inode, Position } from '../volume/volume.js';
+import { Cursor, endOf, readCursor, shareOf } from '../state/cursor.js';
 
 const ERRORS_MAX = 5;
 const RETRY_MAX_MS = 30_000;

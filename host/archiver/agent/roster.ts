@@ -10,12 +10,12 @@
  */
 import type { Counters, Latency } from '../../observe/archive/counters.js';
 import { hex16 } from '../../util/text.js';
-import type { Context } from '../context.js';
-import type { State } from '../state.js';
+import type { Context } from '../store/context.js';
+import type { State } from '../state/state.js';
 import { ARC, encodeJson } from '../../observe/archive/stored.js';
-import type { TargetProblem } from '../target_pool.js';
-import { getJson } from '../volume.js';
-import { ALL_SHARES } from './cursor.js';
+import type { TargetProblem } from '../pool/target_pool.js';
+import { getJson } from '../volume/volume.js';
+import { ALL_SHARES } from '../state/cursor.js';
 
 const AGENT = `${ARC}agent.`;
 export const MISSED_BEATS_MAX = 6;

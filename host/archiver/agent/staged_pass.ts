@@ -3,13 +3,13 @@
  *
  * Staging moves a file past what that target's catalogue covers, so the release cursor leaves the
  * file online, and readers would fill the device. This pass releases the files that this agent has
- * staged and whose lines the catalogue still has (`catalogue/known_lines.ts`), oldest first.
+ * staged and whose lines the catalogue still has (`stage/known_lines.ts`), oldest first.
  */
-import type { Context } from '../context.js';
-import { isAiling } from '../context.js';
-import { releaseFile } from '../release.js';
-import { Evidence } from '../release_evidence.js';
-import type { Stager } from '../stage.js';
+import type { Context } from '../store/context.js';
+import { isAiling } from '../store/context.js';
+import { releaseFile } from '../reclaim/release.js';
+import { Evidence } from '../reclaim/release_evidence.js';
+import type { Stager } from '../stage/stage.js';
 import type { Pressure } from './pressure.js';
 
 /** Ownership and policy are checked again after this many files. */

@@ -7,22 +7,22 @@
  * is not enough, the stager asks the release pass for space as for any other file.
  *
  * Invariants
- *   - every release has the conditions of `release.ts`
+ *   - every release has the conditions of `reclaim/release.ts`
  *   - nothing is released while a process waits for the whole file, or it would wait indefinitely
  *   - no waiter waits for a release that another task has started: its hashing may be that waiter
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import type { Context } from '../context.js';
-import type { Segment } from '../record.js';
-import type { ReleaseResult } from '../release.js';
-import { releaseSegments } from '../release.js';
-import type { StageResult, Stager } from '../stage.js';
-import { TOO_LARGE } from '../stage.js';
-import type { Need } from '../stage_plan.js';
-import { clip, offlineBytesOf } from '../stage_plan.js';
+import type { Context } from '../store/context.js';
+import type { Segment } from '../state/record.js';
+import type { ReleaseResult } from '../reclaim/release.js';
+import { releaseSegments } from '../reclaim/release.js';
+import type { StageResult, Stager } from '../stage/stage.js';
+import { TOO_LARGE } from '../stage/stage.js';
+import type { Need } from '../stage/stage_plan.js';
+import { clip, offlineBytesOf } from '../stage/stage_plan.js';
 import { isFatal } from '../stop.js';
-import type { Space, Waiter } from '../volume.js';
-import { BLOCK_BYTES, roundUpToBlock } from '../volume.js';
+import type { Space, Waiter } from '../volume/volume.js';
+import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 
 /**
  * A user's `archive stage` can reach the agent only by reading. It reads at this offset of each

@@ -4,7 +4,7 @@
  * A pair [time, seq] means that every change up to seq was made before that time. Pairs are stored
  * in `arc.clock` and thinned with age; a missing pair only makes a file look younger than it is.
  */
-import type { Context } from '../context.js';
+import type { Context } from '../store/context.js';
 import { countOf, listOf, u64Of } from '../../observe/archive/stored.js';
 
 /** Neighbouring pairs are at most this fraction of their age apart, which leaves about 300. */

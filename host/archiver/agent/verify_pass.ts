@@ -8,15 +8,15 @@
  * repeats a walk over ledgers.
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import type { Context } from '../context.js';
-import { DAY_MS } from '../context.js';
-import { walkLedgers } from '../keeper/ledger_walk.js';
-import { verifyCopy } from '../keeper/verify.js';
-import type { Copy, Ledger } from '../ledger.js';
-import { isGood, isUnused, readLedger } from '../ledger.js';
+import type { Context } from '../store/context.js';
+import { DAY_MS } from '../store/context.js';
+import { walkLedgers } from '../store/ledger_walk.js';
+import { verifyCopy } from '../store/verify.js';
+import type { Copy, Ledger } from '../state/ledger.js';
+import { isGood, isUnused, readLedger } from '../state/ledger.js';
 import { countOf, isOlder, listOf } from '../../observe/archive/stored.js';
 import { isFatal } from '../stop.js';
-import { ALL_SHARES, SHARES } from './cursor.js';
+import { ALL_SHARES, SHARES } from '../state/cursor.js';
 
 async function readTimes(ctx: Context): Promise<number[]> {
   const stored = await ctx.state.get('verified');

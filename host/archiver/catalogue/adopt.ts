@@ -9,11 +9,11 @@
  *   - the volume becomes the owner in the last step; all earlier steps can be repeated
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import type { Ledger } from '../ledger.js';
+import type { Ledger } from '../state/ledger.js';
 import {
   CONTAINERS_DIR, DEAD, REPAIR, createLedgerFile, decodeLedger, ledgerIds, ledgerPath, objectName,
   readLedgerOf, storedOf,
-} from '../ledger.js';
+} from '../state/ledger.js';
 import { encodeJson, nowMs } from '../../observe/archive/stored.js';
 import type { Target } from '../targets/target.js';
 import { failureOf, unlessMissing } from '../targets/target.js';

@@ -7,7 +7,7 @@
  *   format    part.ts, line.ts
  *   reading   part_store.ts, chain.ts, snapshot.ts, sorter.ts, sparse_index.ts, earlier.ts,
  *             needs.ts, adopt.ts
- *   index     index/, written by `keeper/indexer.ts`
+ *   index     index/, written by `index/indexer.ts`
  *
  * Invariants
  *   - if a survey's `seq` for a target has reached a file that has not failed, that target has the
@@ -16,7 +16,7 @@
  *   - all state is in the volume, so any number of agents may call any method at any time
  */
 import { ScoutfsError, errnoError } from '../../observe/errors.js';
-import type { Elapsed } from '../elapsed.js';
+import type { Elapsed } from '../state/elapsed.js';
 import { isOlder, nowMs } from '../../observe/archive/stored.js';
 import type { Target } from '../targets/target.js';
 import { takeOver } from './adopt.js';

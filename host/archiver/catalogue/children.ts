@@ -30,8 +30,8 @@
  */
 import type { Random } from '../../env/random.js';
 import { ARC, countOf, encodeJson } from '../../observe/archive/stored.js';
-import type { Inode } from '../volume.js';
-import { getJson } from '../volume.js';
+import type { Inode } from '../volume/volume.js';
+import { getJson } from '../volume/volume.js';
 import type { Page } from './child_pages.js';
 import { cutPages, planAddition } from './child_pages.js';
 import { InoSet } from './ino_set.js';

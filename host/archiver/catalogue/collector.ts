@@ -15,11 +15,11 @@
  */
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit } from '../../util/async.js';
-import { isBusy } from '../busy.js';
-import type { InodeBatch } from '../inode_batch.js';
-import { ledgerPath } from '../ledger.js';
-import type { DirEntry, Inode as OpenInode, Position, Volume } from '../volume.js';
-import { isBefore, isMountGone } from '../volume.js';
+import { isBusy } from '../state/busy.js';
+import type { InodeBatch } from '../volume/inode_batch.js';
+import { ledgerPath } from '../state/ledger.js';
+import type { DirEntry, Inode as OpenInode, Position, Volume } from '../volume/volume.js';
+import { isBefore, isMountGone } from '../volume/volume.js';
 import type { Children, Known, Listed, Tail } from './children.js';
 import type { Description } from './describe.js';
 import { describe } from './describe.js';

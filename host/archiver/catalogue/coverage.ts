@@ -8,8 +8,8 @@
  * Invariant: a listing overrides the stored number, which serves only while the target is down.
  */
 import { ARC, countOf, encodeJson } from '../../observe/archive/stored.js';
-import type { Volume } from '../volume.js';
-import { getJson } from '../volume.js';
+import type { Volume } from '../volume/volume.js';
+import { getJson } from '../volume/volume.js';
 import { numberOfId } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import type { CatalogueState, PartEntry, StateFiles } from './state.js';

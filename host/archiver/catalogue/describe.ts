@@ -10,12 +10,12 @@
  * line, with its ACLs and records, because the paths of other files can depend on it.
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import type { InodeBatch } from '../inode_batch.js';
-import { linksOf } from '../inode_snapshot.js';
+import type { InodeBatch } from '../volume/inode_batch.js';
+import { linksOf } from '../volume/inode_snapshot.js';
 import { isQuotaXattr } from '../quota/accounts.js';
-import { isManagerXattr, parseRecordName } from '../record.js';
-import type { Inode as OpenInode, InodeStat, Volume } from '../volume.js';
-import { BLOCK_BYTES, roundUpToBlock } from '../volume.js';
+import { isManagerXattr, parseRecordName } from '../state/record.js';
+import type { Inode as OpenInode, InodeStat, Volume } from '../volume/volume.js';
+import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 import type { Hole, Inode, Xattr } from './line.js';
 import { LINE_BYTES_MAX, ROOT_INO, encodeLine } from './line.js';
 import { recordsOf } from './records.js';

@@ -13,8 +13,8 @@
  *   - each part has the ancestors of its files, so no part depends on another one
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import type { Ledger } from '../ledger.js';
-import { decodeLedger, ledgerPath } from '../ledger.js';
+import type { Ledger } from '../state/ledger.js';
+import { decodeLedger, ledgerPath } from '../state/ledger.js';
 import { ARC } from '../../observe/archive/stored.js';
 import type { Inode, Link } from './line.js';
 import { ROOT_INO, decodeLine, typeOf } from './line.js';

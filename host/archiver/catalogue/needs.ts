@@ -9,7 +9,7 @@
  * Invariant: the result comes from parts that were read now; with a gap there is no result.
  */
 import { errnoError } from '../../observe/errors.js';
-import type { Segment } from '../record.js';
+import type { Segment } from '../state/record.js';
 import { readChain } from './chain.js';
 import type { Wanted } from './earlier.js';
 import { PartLines, decoded, findEarlier } from './earlier.js';

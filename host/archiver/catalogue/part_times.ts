@@ -8,7 +8,7 @@
  *
  * Invariant: if the order of the stamps puts the selected part in doubt, there is a warning.
  */
-import { longestAscending } from '../subsequence.js';
+import { longestAscending } from '../format/subsequence.js';
 import type { PartName } from './part.js';
 
 export interface PartsUpTo<P> {

@@ -1,8 +1,8 @@
 /**
  * Interprets the manager's xattrs in a catalogue line: where the data of a file is.
  */
-import type { FileRecord } from '../record.js';
-import { compareRecordIds, decodeRecord, parseRecordName, recordFor } from '../record.js';
+import type { FileRecord } from '../state/record.js';
+import { compareRecordIds, decodeRecord, parseRecordName, recordFor } from '../state/record.js';
 import type { Inode } from './line.js';
 
 /** By names with one character per byte. */

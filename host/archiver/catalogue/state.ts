@@ -11,13 +11,13 @@
  *   - a part's entry is durable before its upload starts
  */
 import { errnoError } from '../../observe/errors.js';
-import { SPARE_DIR, STATE_DIR } from '../state.js';
+import { SPARE_DIR, STATE_DIR } from '../state/state.js';
 import type { Fields } from '../../observe/archive/stored.js';
 import {
   ARC, countOf, encodeJson, fieldsOf, isOlder, listOf, malformed, textOf, u64Of,
 } from '../../observe/archive/stored.js';
-import type { Inode, Position, Volume } from '../volume.js';
-import { getJson } from '../volume.js';
+import type { Inode, Position, Volume } from '../volume/volume.js';
+import { getJson } from '../volume/volume.js';
 import { InoSet } from './ino_set.js';
 
 const STATE_FORMAT = 1;
@@ -48,7 +48,7 @@ export interface CatalogueState {
   failed: number[];
   /** Includes every inode whose line is `incomplete`. */
   incomplete: InoSet;
-  /** The count of `elapsed.ts` at the newest part. */
+  /** The count of `state/elapsed.ts` at the newest part. */
   elapsedMs: number;
   /** The id of the part that an unfinished rebuild reads. */
   rebuilding: string | null;
@@ -61,7 +61,7 @@ export interface PartEntry {
   confirmed: boolean;
   /** Of the object. Format 1 does not require it. */
   size?: number | undefined;
-  /** The count of `elapsed.ts` at `timeMs`; without it, the part is older than that count. */
+  /** The count of `state/elapsed.ts` at `timeMs`; without it, the part is older than that count. */
   elapsedMs?: number | undefined;
   /** Present once the part is confirmed and its chain has a complete base. */
   covers?: { seq: bigint; base: number; failed?: number[] };

@@ -15,7 +15,7 @@ import type { Random } from '../../env/random.js';
 import { ARC, encodeJson } from '../../observe/archive/stored.js';
 import type { Log } from '../../observe/log.js';
 import { Stop } from '../stop.js';
-import type { Inode, Volume } from '../volume.js';
+import type { Inode, Volume } from '../volume/volume.js';
 import { openStateFile } from './state.js';
 
 const TICKET = `${ARC}writer.`;

@@ -23,8 +23,8 @@ import {
   NONCE_BYTES, encodeHeader, headerBytesOf, hkdf, isSameMac, newFileKey, newNonce, payloadKeyOf,
   stanzaText, unwrapFileKey,
 } from './age.js';
-import type { Identity } from './age_keys.js';
-import { KEY_BYTES, publicKeyOf, recipientOf, sharedSecret } from './age_keys.js';
+import type { Identity } from '../policy/age_keys.js';
+import { KEY_BYTES, publicKeyOf, recipientOf, sharedSecret } from '../policy/age_keys.js';
 import { undecodable } from './bytes.js';
 import type { Keyring } from './keyring.js';
 

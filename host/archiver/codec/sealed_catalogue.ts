@@ -14,7 +14,7 @@ import type { Chunks, Range, Target } from '../targets/target.js';
 import { TargetError, UnavailableError, collect } from '../targets/target.js';
 import type { Header } from './age.js';
 import { Decryptor, Encryptor, parseHeader, plainBytesOf, spanOf } from './age.js';
-import { recipientOf } from './age_keys.js';
+import { recipientOf } from '../policy/age_keys.js';
 import { isUndecodable, undecodable } from './bytes.js';
 import type { Keyring } from './keyring.js';
 import type { Address } from './seal.js';

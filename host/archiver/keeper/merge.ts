@@ -19,34 +19,34 @@
 import { createHash } from 'node:crypto';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { forEachLimit, mapAhead } from '../../util/async.js';
-import { ContainerWriter } from '../container.js';
-import type { Context } from '../context.js';
-import { DAY_MS } from '../context.js';
-import { memberOf } from '../copy.js';
-import { rangeIn } from '../fetch.js';
-import { InodeBatch } from '../inode_batch.js';
-import { InodeSnapshot } from '../inode_snapshot.js';
-import type { FileView } from '../inspect.js';
-import { inspect } from '../inspect.js';
-import type { Copy, Ledger } from '../ledger.js';
+import { ContainerWriter } from '../format/container.js';
+import type { Context } from '../store/context.js';
+import { DAY_MS } from '../store/context.js';
+import { memberOf } from '../copy/copy.js';
+import { rangeIn } from '../store/fetch.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { InodeSnapshot } from '../volume/inode_snapshot.js';
+import type { FileView } from '../store/inspect.js';
+import { inspect } from '../store/inspect.js';
+import type { Copy, Ledger } from '../state/ledger.js';
 import {
   DONE, intoName, isGood, isUnused, lackingTargets, ledgerPath, objectName, readLedger,
   readLedgerOf, wantName,
-} from '../ledger.js';
-import type { Verdict, Written } from '../objects.js';
+} from '../state/ledger.js';
+import type { Verdict, Written } from '../store/objects.js';
 import {
   isBadObject, markBad, newLedger, probeCopy, readChecked, setFact, updateCopy, upload,
-} from '../objects.js';
-import type { FileRecord, Segment } from '../record.js';
-import { CONFLICT, recordName, referenceName, xattrsOfRecord } from '../record.js';
+} from '../store/objects.js';
+import type { FileRecord, Segment } from '../state/record.js';
+import { CONFLICT, recordName, referenceName, xattrsOfRecord } from '../state/record.js';
 import { encodeJson, isOlder } from '../../observe/archive/stored.js';
-import type { PooledTarget } from '../target_pool.js';
-import { withSlots } from '../target_pool.js';
+import type { PooledTarget } from '../pool/target_pool.js';
+import { withSlots } from '../pool/target_pool.js';
 import { collect, failureOf } from '../targets/target.js';
 import { isFatal } from '../stop.js';
-import type { Inode } from '../volume.js';
-import { isNeeded, membersOf } from './members.js';
-import { verifyCopy } from './verify.js';
+import type { Inode } from '../volume/volume.js';
+import { isNeeded, membersOf } from '../state/members.js';
+import { verifyCopy } from '../store/verify.js';
 
 /** Containers per sweep; bounds memory. */
 const OFFERED_MAX = 100_000;
@@ -96,7 +96,7 @@ Promise<Verdict> {
       }
     }
   }
-  // A successor is also unused once its files have returned here (`relocate.ts`).
+  // A successor is also unused once its files have returned here (`commands/relocate.ts`).
   return ids.size > 0 && isNeeded(await membersOf(ctx.volume, old.id)) ? 'bad' : 'good';
 }
 

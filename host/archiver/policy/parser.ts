@@ -6,9 +6,9 @@
  *     one xattr as JSON
  *   - any other input throws BAD_POLICY with one line that names the position and the cause
  */
-import { globMatcher } from '../glob.js';
-import type { Policy, Rule, VerifyOnline } from '../policy.js';
-import { verifyOnlineOf } from '../policy.js';
+import { globMatcher } from './glob.js';
+import type { Policy, Rule, VerifyOnline } from './policy.js';
+import { verifyOnlineOf } from './policy.js';
 import { duration, durationOrNever, isAllowed, isNever, parseTargets } from './targets.js';
 import { nearest, parseBytes, parseFraction, parseRate } from './values.js';
 import type { Value } from './yaml.js';

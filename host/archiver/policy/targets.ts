@@ -7,8 +7,8 @@
  *     they could hold misplaced keys
  */
 import { posix } from 'node:path';
-import { publicKeyOf } from '../codec/age_keys.js';
-import type { Encryption, S3Spec, TargetSpec } from '../policy.js';
+import { publicKeyOf } from './age_keys.js';
+import type { Encryption, S3Spec, TargetSpec } from './policy.js';
 import { parseDuration } from './values.js';
 import type { Value } from './yaml.js';
 import { quote } from './yaml.js';

@@ -12,7 +12,7 @@
  */
 import type { QuotaRule } from '../../api/quota.js';
 import { quotaRuleText } from '../../api/quota.js';
-import type { Volume } from '../volume.js';
+import type { Volume } from '../volume/volume.js';
 
 export const ACCOUNT_KINDS = ['user', 'group', 'project'] as const;
 export type AccountKind = (typeof ACCOUNT_KINDS)[number];

@@ -14,11 +14,11 @@
  * Invariant: there, a name is in the log before it is set.
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import type { InodeBatch } from '../inode_batch.js';
-import { InodeSnapshot } from '../inode_snapshot.js';
-import { unwrittenBytes } from '../prealloc.js';
-import type { Inode, InodeStat, Volume } from '../volume.js';
-import { BLOCK_BYTES } from '../volume.js';
+import type { InodeBatch } from '../volume/inode_batch.js';
+import { InodeSnapshot } from '../volume/inode_snapshot.js';
+import { unwrittenBytes } from '../reclaim/prealloc.js';
+import type { Inode, InodeStat, Volume } from '../volume/volume.js';
+import { BLOCK_BYTES } from '../volume/volume.js';
 import { ACCOUNT_KINDS, CHARGE_LOG_PREFIX, CHARGE_PREFIX, chargeName } from './accounts.js';
 
 /** The default of data_prealloc_blocks. */

@@ -6,7 +6,7 @@
  * with a higher priority. The copy compares the same total, so a stale one never denies wrongly.
  * Spec: quota.md 2.
  */
-import type { Volume } from '../volume.js';
+import type { Volume } from '../volume/volume.js';
 import type { Limit } from './accounts.js';
 import { RESOURCES, accountKey, limitOf, readUsage, ruleOf } from './accounts.js';
 

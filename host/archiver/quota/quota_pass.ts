@@ -14,12 +14,12 @@
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { forEachLimit } from '../../util/async.js';
-import { Cursor, endOf, shareOf } from '../agent/cursor.js';
-import type { Context } from '../context.js';
-import { MINUTE_MS, SECOND_MS } from '../context.js';
-import { InodeBatch } from '../inode_batch.js';
+import { Cursor, endOf, shareOf } from '../state/cursor.js';
+import type { Context } from '../store/context.js';
+import { MINUTE_MS, SECOND_MS } from '../store/context.js';
+import { InodeBatch } from '../volume/inode_batch.js';
 import { Stop, isFatal } from '../stop.js';
-import type { Position } from '../volume.js';
+import type { Position } from '../volume/volume.js';
 import { chargeInBatch, chargeInode } from './charge.js';
 
 export const QUOTA_CURSOR = 'quota';

@@ -2,14 +2,14 @@
  * Whether anything maintains the quota totals, for `scoutfs quota`, `archive policy` and `doctor`.
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import { earliest, readCursor, shareOf } from '../agent/cursor.js';
+import { earliest, readCursor, shareOf } from '../state/cursor.js';
 import { MISSED_BEATS_MAX, readHeartbeats } from '../agent/roster.js';
-import type { Effects } from '../context.js';
-import { Context } from '../context.js';
-import type { Policy } from '../policy.js';
-import { NOT_INITIALIZED } from '../state.js';
-import type { Volume } from '../volume.js';
-import { isBefore } from '../volume.js';
+import type { Effects } from '../store/context.js';
+import { Context } from '../store/context.js';
+import type { Policy } from '../policy/policy.js';
+import { NOT_INITIALIZED } from '../state/state.js';
+import type { Volume } from '../volume/volume.js';
+import { isBefore } from '../volume/volume.js';
 import { limitOf } from './accounts.js';
 import { QUOTA_CURSOR } from './quota_pass.js';
 

@@ -12,7 +12,7 @@ import type { ArchiveFile } from '../../api/file.js';
 import { timestampOf } from '../../api/file.js';
 import type { Inode } from '../catalogue/line.js';
 import { typeOf } from '../catalogue/line.js';
-import { isManagerXattr } from '../record.js';
+import { isManagerXattr } from '../state/record.js';
 import { chmod, chown, pathOfFd, setTimes } from '../../env/os/tree_calls.js';
 import { unless } from './directory.js';
 

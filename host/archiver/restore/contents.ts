@@ -10,9 +10,9 @@
 import type { ArchiveFile } from '../../api/file.js';
 import { ftruncate } from '../../env/os/tree_calls.js';
 import type { Hole, Inode } from '../catalogue/line.js';
-import type { FileRecord } from '../record.js';
-import { CONFLICT, encodeRecord, recordName, referenceName } from '../record.js';
-import { BLOCK_BYTES, roundUpToBlock } from '../volume.js';
+import type { FileRecord } from '../state/record.js';
+import { CONFLICT, encodeRecord, recordName, referenceName } from '../state/record.js';
+import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 
 export interface Contents {
   record: FileRecord;

@@ -22,8 +22,8 @@ import { encodePath } from '../../env/os/path_bytes.js';
 import type { Inode, Link } from '../catalogue/line.js';
 import { ROOT_INO, isSafeName, typeOf } from '../catalogue/line.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
-import { STATE_DIR } from '../state.js';
-import type { Volume } from '../volume.js';
+import { STATE_DIR } from '../state/state.js';
+import type { Volume } from '../volume/volume.js';
 import { Directory, inParent, unless } from './directory.js';
 import type { Path } from './selection.js';
 

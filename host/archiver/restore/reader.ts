@@ -11,11 +11,11 @@ import type { ArchiveFile } from '../../api/file.js';
 import { ftruncate } from '../../env/os/tree_calls.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Inode } from '../catalogue/line.js';
-import type { Copies, Sink, Unfetched, Wanted } from '../fetch.js';
-import { Fetcher } from '../fetch.js';
-import type { FileRecord, Segment } from '../record.js';
+import type { Copies, Sink, Unfetched, Wanted } from '../store/fetch.js';
+import { Fetcher } from '../store/fetch.js';
+import type { FileRecord, Segment } from '../state/record.js';
 import { failureOf } from '../targets/target.js';
-import { BLOCK_BYTES } from '../volume.js';
+import { BLOCK_BYTES } from '../volume/volume.js';
 import type { Recovery } from './recovery.js';
 import { Problem } from './report.js';
 

@@ -22,10 +22,10 @@ import { Snapshot } from '../catalogue/snapshot.js';
 import { StateFiles } from '../catalogue/state.js';
 import {
   DONE, REPAIR, createLedgerFile, encodeCopy, ledgerPath, objectName, readLedger, wantName,
-} from '../ledger.js';
-import { STATE_DIR, State } from '../state.js';
+} from '../state/ledger.js';
+import { STATE_DIR, State } from '../state/state.js';
 import { encodeJson, nowMs } from '../../observe/archive/stored.js';
-import type { Volume } from '../volume.js';
+import type { Volume } from '../volume/volume.js';
 import { unless } from './directory.js';
 import { Holdings } from './holdings.js';
 import type { Recovery } from './recovery.js';

@@ -20,18 +20,18 @@ import { numberOfId } from '../catalogue/part.js';
 import { PartStore } from '../catalogue/part_store.js';
 import type { SnapshotOptions } from '../catalogue/snapshot.js';
 import { Snapshot } from '../catalogue/snapshot.js';
-import { DEFAULT_TUNING } from '../context.js';
-import type { FetchDeps } from '../fetch.js';
-import type { Policy, TargetSpec } from '../policy.js';
+import { DEFAULT_TUNING } from '../store/context.js';
+import type { FetchDeps } from '../store/fetch.js';
+import type { Policy, TargetSpec } from '../policy/policy.js';
 import { nowMs } from '../../observe/archive/stored.js';
-import type { PooledTarget } from '../target_pool.js';
-import { TargetPool } from '../target_pool.js';
+import type { PooledTarget } from '../pool/target_pool.js';
+import { TargetPool } from '../pool/target_pool.js';
 import { readMarker } from '../targets/marker.js';
 import type { RetryBudget } from '../targets/retry.js';
 import { withRetries } from '../targets/retry.js';
 import type { Target } from '../targets/target.js';
 import { Stop } from '../stop.js';
-import type { Volume } from '../volume.js';
+import type { Volume } from '../volume/volume.js';
 
 const BUDGET: RetryBudget = { transferMs: 30_000, probeMs: 1500 };
 /** A target that has failed a read and then the probe is left alone for this long. */

@@ -13,7 +13,7 @@ import { InoBitmap } from '../catalogue/ino_set.js';
 import { ROOT_INO, typeOf } from '../catalogue/line.js';
 import type { ListedPart } from '../catalogue/part_store.js';
 import type { Entry, Snapshot } from '../catalogue/snapshot.js';
-import { STATE_DIR } from '../state.js';
+import { STATE_DIR } from '../state/state.js';
 import type { Recovery } from './recovery.js';
 import { catalogueText } from './recovery.js';
 import { Problem } from './report.js';

@@ -19,11 +19,11 @@ import { decodeLine, encodeLine, typeOf } from '../catalogue/line.js';
 import { currentRecord, hasData, recordsOf, xattrMap } from '../catalogue/records.js';
 import type { Entry } from '../catalogue/snapshot.js';
 import { LineFile } from '../catalogue/sorter.js';
-import { compileRules } from '../policy.js';
-import type { FileRecord } from '../record.js';
+import { compileRules } from '../policy/policy.js';
+import type { FileRecord } from '../state/record.js';
 import {
   CONFLICT, compareRecordIds, decodeConflict, hasSameBytes, recordFor, recordName,
-} from '../record.js';
+} from '../state/record.js';
 import { encodeJson } from '../../observe/archive/stored.js';
 import type { Contents } from './contents.js';
 import type { Availability, Holdings, Reach } from './holdings.js';

@@ -14,7 +14,7 @@
  *     truncated stream for a whole one (it still can if the agent itself is killed)
  */
 import type { Child } from '../../env/archive_io.js';
-import type { CommandSpec } from '../policy.js';
+import type { CommandSpec } from '../policy/policy.js';
 import type {
   Chunks, ObjectEntry, ObjectStat, Range, Target, TargetEnv, TargetFailure, Upload,
 } from './target.js';

@@ -17,7 +17,7 @@ import { posix } from 'node:path';
 import type { TargetIo } from '../../env/archive_io.js';
 import type { DirectoryWatch } from '../../env/os/directory_watch.js';
 import { Semaphore } from '../../util/semaphore.js';
-import type { FolderSpec } from '../policy.js';
+import type { FolderSpec } from '../policy/policy.js';
 import type {
   Chunks, ObjectEntry, ObjectStat, Range, Target, TargetEnv, TargetFailure, Upload,
 } from './target.js';

@@ -8,7 +8,7 @@
  * The marker also fixes the target's form. Encryption could not protect what a plain target already
  * holds, and a policy that has lost its `encrypt` must not send plain data to an off-site bucket.
  */
-import type { TargetSpec } from '../policy.js';
+import type { TargetSpec } from '../policy/policy.js';
 import type { Target } from './target.js';
 import { TargetError, collect, failureOf } from './target.js';
 

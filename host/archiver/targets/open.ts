@@ -1,7 +1,7 @@
 /**
  * Makes the target that a policy entry describes.
  */
-import type { TargetSpec } from '../policy.js';
+import type { TargetSpec } from '../policy/policy.js';
 import { CommandTarget } from './command.js';
 import { FolderTarget } from './folder.js';
 import { S3Target } from './s3.js';

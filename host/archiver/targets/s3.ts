@@ -8,7 +8,7 @@
  */
 import type { XmlElement } from '@rgrove/parse-xml';
 import type { HttpResponse } from '../../env/http_client.js';
-import type { S3Spec } from '../policy.js';
+import type { S3Spec } from '../policy/policy.js';
 import type { S3Request } from './s3_client.js';
 import { Retries, S3Client, S3Error, children, field } from './s3_client.js';
 import { NO_MULTIPART, S3Uploader, partBytesFor } from './s3_upload.js';

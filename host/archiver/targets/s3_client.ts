@@ -12,7 +12,7 @@ import type { XmlElement } from '@rgrove/parse-xml';
 import { timeText } from '../../env/clock.js';
 import type { HttpClient, HttpResponse } from '../../env/http_client.js';
 import { archiveLibs } from '../../env/load_archive_libs.js';
-import type { S3Spec } from '../policy.js';
+import type { S3Spec } from '../policy/policy.js';
 import type { S3Keys } from './s3_keys.js';
 import { readKeys } from './s3_keys.js';
 import type { TargetEnv, TargetFailure } from './target.js';

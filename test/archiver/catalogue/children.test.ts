@@ -6,7 +6,7 @@ import t from 'tap';
 import type { Listed, Tail } from '../../../host/archiver/catalogue/children.js';
 import { Children } from '../../../host/archiver/catalogue/children.js';
 import { InoSet } from '../../../host/archiver/catalogue/ino_set.js';
-import type { Inode } from '../../../host/archiver/volume.js';
+import type { Inode } from '../../../host/archiver/volume/volume.js';
 import type { Random } from '../../../host/env/random.js';
 import { seededRandom } from '../../lib/treespace.js';
 import { ReleasedChildren } from './released_children.js';

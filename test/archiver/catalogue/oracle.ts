@@ -13,7 +13,7 @@ import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
 import { currentRecord } from '../../../host/archiver/catalogue/records.js';
 import type { Entry } from '../../../host/archiver/catalogue/snapshot.js';
 import { Snapshot } from '../../../host/archiver/catalogue/snapshot.js';
-import { storedRange } from '../../../host/archiver/container_repack.js';
+import { storedRange } from '../../../host/archiver/format/container_repack.js';
 import { childItem, stepsOf } from '../../../host/archiver/restore/steps.js';
 import type { Scratch } from '../../../host/env/scratch.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';

@@ -5,7 +5,7 @@
 import type { Tail } from '../../../host/archiver/catalogue/children.js';
 import { InoSet } from '../../../host/archiver/catalogue/ino_set.js';
 import { ARC, encodeJson } from '../../../host/observe/archive/stored.js';
-import type { Inode } from '../../../host/archiver/volume.js';
+import type { Inode } from '../../../host/archiver/volume/volume.js';
 import type { Random } from '../../../host/env/random.js';
 
 interface Known {

@@ -6,7 +6,7 @@ import { createHash } from 'node:crypto';
 import * as fs from 'node:fs';
 import type { ArchiveFile, NewAttributes } from '../../../host/api/file.js';
 import { openFile } from '../../../host/api/open.js';
-import { isManagerXattr } from '../../../host/archiver/record.js';
+import { isManagerXattr } from '../../../host/archiver/state/record.js';
 
 /** A path below a directory; the name has one character per byte. */
 export const below = (dir: string, name: string): Buffer =>

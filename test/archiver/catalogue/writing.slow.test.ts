@@ -14,9 +14,9 @@ import { InoSet } from '../../../host/archiver/catalogue/ino_set.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
 import {
   DEAD, createLedgerFile, ledgerPath, objectName, readLedger,
-} from '../../../host/archiver/ledger.js';
-import { STATE_DIR, State } from '../../../host/archiver/state.js';
-import type { Inode } from '../../../host/archiver/volume.js';
+} from '../../../host/archiver/state/ledger.js';
+import { STATE_DIR, State } from '../../../host/archiver/state/state.js';
+import type { Inode } from '../../../host/archiver/volume/volume.js';
 import type { Clock } from '../../../host/env/clock.js';
 import { randomFrom } from '../../../host/env/random.js';
 import { ScoutfsError, errnoError } from '../../../host/observe/errors.js';

@@ -9,7 +9,7 @@ import { dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import t from 'tap';
-import { openMountedVolume } from '../../../host/archiver/mounted_volume.js';
+import { openMountedVolume } from '../../../host/archiver/volume/mounted_volume.js';
 import type { Background } from '../../lib/background.js';
 import type { ClusterNode } from '../../lib/clustermounts.js';
 import { ClusterMounts } from '../../lib/clustermounts.js';

@@ -11,7 +11,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import t from 'tap';
-import { openMountedVolume } from '../../../host/archiver/mounted_volume.js';
+import { openMountedVolume } from '../../../host/archiver/volume/mounted_volume.js';
 import type { Background } from '../../lib/background.js';
 import type { ClusterNode } from '../../lib/clustermounts.js';
 import { ClusterMounts } from '../../lib/clustermounts.js';

@@ -11,7 +11,7 @@ import t from 'tap';
 import { ByNumber } from '../../../host/api/by_number.js';
 import { openFilesystem } from '../../../host/api/filesystem.js';
 import { openFile } from '../../../host/api/open.js';
-import { openMountedVolume } from '../../../host/archiver/mounted_volume.js';
+import { openMountedVolume } from '../../../host/archiver/volume/mounted_volume.js';
 import { FUSE_MINOR_VARIABLE } from '../../../host/env/fuse/older_kernel.js';
 import { realSyscalls } from '../../../host/env/os/syscalls.js';
 import type { ClusterNode } from '../../lib/clustermounts.js';

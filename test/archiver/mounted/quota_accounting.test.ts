@@ -7,7 +7,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { chargeName, readUsage } from '../../../host/archiver/quota/accounts.js';
-import { openMountedVolume } from '../../../host/archiver/mounted_volume.js';
+import { openMountedVolume } from '../../../host/archiver/volume/mounted_volume.js';
 import { openFile } from '../../../host/index.js';
 import { ClusterMounts } from '../../lib/clustermounts.js';
 import { skipWithoutFuse } from '../../lib/mounted.js';

@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Test } from 'tap';
 import t from 'tap';
-import type { S3Spec } from '../../../host/archiver/policy.js';
+import type { S3Spec } from '../../../host/archiver/policy/policy.js';
 import { writeMarker } from '../../../host/archiver/targets/marker.js';
 import { S3Client } from '../../../host/archiver/targets/s3_client.js';
 import { collect } from '../../../host/archiver/targets/target.js';

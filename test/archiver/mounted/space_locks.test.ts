@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import t from 'tap';
-import { openMountedVolume } from '../../../host/archiver/mounted_volume.js';
+import { openMountedVolume } from '../../../host/archiver/volume/mounted_volume.js';
 import { AGENTS_FILE, PROMISE } from '../../../host/observe/archive/space_protocol.js';
 import type { ClusterNode } from '../../lib/clustermounts.js';
 import { ClusterMounts } from '../../lib/clustermounts.js';

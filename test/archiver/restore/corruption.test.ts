@@ -2,8 +2,8 @@
 import t from 'tap';
 import type { Test } from 'tap';
 import { Catalogue } from '../../../host/archiver/catalogue/catalogue.js';
-import { objectName, readLedger } from '../../../host/archiver/ledger.js';
-import { CONFLICT } from '../../../host/archiver/record.js';
+import { objectName, readLedger } from '../../../host/archiver/state/ledger.js';
+import { CONFLICT } from '../../../host/archiver/state/record.js';
 import { MARKER_KEY } from '../../../host/archiver/targets/marker.js';
 import { TargetError } from '../../../host/archiver/targets/target.js';
 import { realRandom } from '../../../host/env/random.js';

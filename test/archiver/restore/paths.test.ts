@@ -4,7 +4,7 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import type { Segment } from '../../../host/archiver/record.js';
+import type { Segment } from '../../../host/archiver/state/record.js';
 import { TargetError } from '../../../host/archiver/targets/target.js';
 import { DIR, SYMLINK, deleted, keyOf, line } from '../catalogue/crafted.js';
 import { Archive, archived, findings } from './archive.js';

@@ -2,10 +2,10 @@
  * Which version of each file `restore` and `rebuild` choose, what they report, and their status.
  */
 import t from 'tap';
-import { rangeIn } from '../../../host/archiver/fetch.js';
-import { objectName, readLedger } from '../../../host/archiver/ledger.js';
-import type { Segment } from '../../../host/archiver/record.js';
-import { CONFLICT, referenceName } from '../../../host/archiver/record.js';
+import { rangeIn } from '../../../host/archiver/store/fetch.js';
+import { objectName, readLedger } from '../../../host/archiver/state/ledger.js';
+import type { Segment } from '../../../host/archiver/state/record.js';
+import { CONFLICT, referenceName } from '../../../host/archiver/state/record.js';
 import type { Contents } from '../../../host/archiver/restore/contents.js';
 import { recordXattrs } from '../../../host/archiver/restore/contents.js';
 import { DIR, deleted, keyOf, line } from '../catalogue/crafted.js';

@@ -2,12 +2,12 @@
  * The commands of `scoutfs archive` on a simulated volume, reduced to what they tell their user.
  * The manager's own code makes every decision. Paths have one character per byte.
  */
-import type { Context, Effects } from '../../../host/archiver/context.js';
-import type { Policy } from '../../../host/archiver/policy.js';
-import type { Side } from '../../../host/archiver/resolve.js';
+import type { Context, Effects } from '../../../host/archiver/store/context.js';
+import type { Policy } from '../../../host/archiver/policy/policy.js';
+import type { Side } from '../../../host/archiver/commands/resolve.js';
 import type { Recovery } from '../../../host/archiver/restore/recovery.js';
-import type { Stager } from '../../../host/archiver/stage.js';
-import type { ArchiveStatus } from '../../../host/archiver/status.js';
+import type { Stager } from '../../../host/archiver/stage/stage.js';
+import type { ArchiveStatus } from '../../../host/archiver/commands/status.js';
 import { encodePath } from '../../../host/env/os/path_bytes.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { SimClock } from '../../lib/simclock.js';

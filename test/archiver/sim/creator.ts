@@ -1,7 +1,7 @@
 /** Creates the inodes of a rebuild in a simulated volume, as the command does on a mount. */
 import type { Inode } from '../../../host/archiver/catalogue/line.js';
 import type { Entry } from '../../../host/archiver/catalogue/snapshot.js';
-import { isManagerXattr } from '../../../host/archiver/record.js';
+import { isManagerXattr } from '../../../host/archiver/state/record.js';
 import { holesOf } from '../../../host/archiver/restore/contents.js';
 import type { InodeCreator } from '../../../host/archiver/restore/rebuild.js';
 import type { Leaf } from '../../../host/archiver/restore/versions.js';

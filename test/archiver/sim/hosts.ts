@@ -2,7 +2,7 @@
  * The manager's processes on the two hosts, and the faults that hit them at a step: kills of an
  * agent, a daemon or a host, stalls, and outages of a target.
  */
-import type { Effects } from '../../../host/archiver/context.js';
+import type { Effects } from '../../../host/archiver/store/context.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { makeLog } from '../../../host/observe/log.js';
 import type { MemoryTarget } from '../memory_target.js';

@@ -7,19 +7,19 @@ import { dirname, join, relative, resolve } from 'node:path';
 import { fileURLToPath, pathToFileURL } from 'node:url';
 import type * as Agent from '../../../host/archiver/agent/agent.js';
 import type * as Waiters from '../../../host/archiver/agent/waiters.js';
-import type * as Adopt from '../../../host/archiver/adopt.js';
-import type * as Conflict from '../../../host/archiver/conflict.js';
-import type * as Contexts from '../../../host/archiver/context.js';
-import type * as Inspect from '../../../host/archiver/inspect.js';
-import type * as Verify from '../../../host/archiver/keeper/verify.js';
-import type * as Release from '../../../host/archiver/release_now.js';
-import type * as Resolve from '../../../host/archiver/resolve.js';
+import type * as Adopt from '../../../host/archiver/commands/adopt.js';
+import type * as Conflict from '../../../host/archiver/stage/conflict.js';
+import type * as Contexts from '../../../host/archiver/store/context.js';
+import type * as Inspect from '../../../host/archiver/store/inspect.js';
+import type * as Verify from '../../../host/archiver/store/verify.js';
+import type * as Release from '../../../host/archiver/commands/release_now.js';
+import type * as Resolve from '../../../host/archiver/commands/resolve.js';
 import type * as Contents from '../../../host/archiver/restore/contents.js';
 import type * as Rebuild from '../../../host/archiver/restore/rebuild.js';
 import type * as Recovery from '../../../host/archiver/restore/recovery.js';
-import type * as Setup from '../../../host/archiver/setup.js';
-import type * as Stage from '../../../host/archiver/stage.js';
-import type * as Status from '../../../host/archiver/status.js';
+import type * as Setup from '../../../host/archiver/commands/setup.js';
+import type * as Stage from '../../../host/archiver/stage/stage.js';
+import type * as Status from '../../../host/archiver/commands/status.js';
 import type * as Stop from '../../../host/archiver/stop.js';
 import { tempDir } from '../../lib/shared.js';
 
@@ -30,10 +30,10 @@ export type Manager = typeof Agent & typeof Contexts & typeof Setup & typeof Sto
 
 export type Edit = readonly [file: string, from: string, to: string];
 
-const ENTRY_POINTS = ['agent/agent.js', 'context.js', 'setup.js', 'stop.js', 'inspect.js',
-  'stage.js', 'status.js', 'keeper/verify.js', 'restore/rebuild.js', 'restore/recovery.js',
-  'restore/contents.js', 'adopt.js', 'conflict.js', 'resolve.js', 'agent/waiters.js',
-  'release_now.js'];
+const ENTRY_POINTS = ['agent/agent.js', 'store/context.js', 'commands/setup.js', 'stop.js',
+  'store/inspect.js', 'stage/stage.js', 'commands/status.js', 'store/verify.js',
+  'restore/rebuild.js', 'restore/recovery.js', 'restore/contents.js', 'commands/adopt.js',
+  'stage/conflict.js', 'commands/resolve.js', 'agent/waiters.js', 'commands/release_now.js'];
 const ORIGINAL = fileURLToPath(new URL('../../../host/archiver', import.meta.url));
 
 async function importFrom(dir: string): Promise<Manager> {

@@ -2,8 +2,8 @@
  * The installation that one run simulates: a volume with two hosts, its targets, and the history.
  * The workload, the faults and the oracles share it.
  */
-import type { Effects } from '../../../host/archiver/context.js';
-import type { PolicyFile } from '../../../host/archiver/setup.js';
+import type { Effects } from '../../../host/archiver/store/context.js';
+import type { PolicyFile } from '../../../host/archiver/commands/setup.js';
 import type { Clock } from '../../../host/env/clock.js';
 import { randomFrom } from '../../../host/env/random.js';
 import { silentLog } from '../../../host/observe/log.js';

@@ -15,7 +15,7 @@
 import type { Scratch } from '../../../env/scratch.js';
 import { forEachLimit } from '../../../util/async.js';
 import { Semaphore } from '../../../util/semaphore.js';
-import { ledgerPath } from '../../ledger.js';
+import { ledgerPath } from '../../state/ledger.js';
 import { componentsOf } from '../adopt.js';
 import { decoded } from '../earlier.js';
 import { InoBitmap } from '../ino_set.js';

@@ -1,0 +1,177 @@
+/**
+ * The schedule of the work that only one agent needs to do. The times of the last sweep and audit
+ * are in the volume, so that restarts, takeovers and `run --once` keep to the schedule.
+ */
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { Semaphore } from '../../util/semaphore.js';
+import { Places } from '../copy/places.js';
+import type { MaintainOptions } from '../catalogue/catalogue.js';
+import { StateFiles } from '../catalogue/state.js';
+import type { Context } from '../store/context.js';
+import { DAY_MS } from '../store/context.js';
+import { countOf, fieldsOf, isOlder } from '../../observe/archive/stored.js';
+import { failureOf } from '../targets/target.js';
+import { isFatal } from '../stop.js';
+import { updateIndex } from '../catalogue/index/indexer.js';
+import { Merger } from '../keeper/merge.js';
+import { sweep } from '../reclaim/sweep.js';
+import { unknownObjects } from '../store/verify.js';
+import { catalogueNeeds } from '../reclaim/witness.js';
+
+const UNKNOWN_LOGGED_MAX = 10;
+
+export class Keeper {
+  private readonly writing = new Semaphore(1);
+  private wroteMs = -Infinity;
+  private checkedLedgersMs = -Infinity;
+  private witnessFailedMs = -Infinity;
+
+  constructor(private readonly ctx: Context) {}
+
+  /** Writes the catalogue's changes, unless the last write is more recent than `intervalMs`. */
+  writeCatalogue(intervalMs: number): Promise<void> {
+    const { ctx } = this;
+    return this.writing.run(async () => {
+      if (ctx.clock.monotonicMs() - this.wroteMs < intervalMs) return;
+      await ctx.volume.sync();
+      do ctx.stop.check();
+      while ((await ctx.catalogue.write()).more);
+      this.wroteMs = ctx.clock.monotonicMs();
+    });
+  }
+
+  /** Often enough that removal is at most a quarter late. */
+  private get sweepIntervalMs(): number {
+    return Math.min(DAY_MS, (this.ctx.policy.keepMs ?? Infinity) / 4);
+  }
+
+  /** @returns the number of containers with work that could not be done */
+  async sweepIfDue(): Promise<number> {
+    const { ctx } = this;
+    if (!await this.isDue('swept', this.sweepIntervalMs)) return 0;
+    const at = ctx.now();
+    const { deletedObjects } = ctx.stats.counters;
+    const merger = new Merger(ctx, () => this.writeCatalogue(0));
+    const failures = await sweep(ctx, merger);
+    if (ctx.stats.counters.deletedObjects > deletedObjects) await this.catchUpFullTargets();
+    // After a failure, the next sweep comes as early as the retry of a file.
+    const earlyMs = failures > 0 ? Math.max(0, this.sweepIntervalMs - ctx.tuning.retryMs) : 0;
+    await ctx.state.set('swept', { at: at - earlyMs, policy: ctx.policyId });
+    await merger.run();
+    return failures;
+  }
+
+  /** Space that has become free goes to the catalogue first. */
+  private async catchUpFullTargets(): Promise<void> {
+    if ((await this.ctx.catalogue.fullTargets()).length === 0) return;
+    await this.writeCatalogue(0).catch((e: unknown) => {
+      if (asScoutfsError(e).code !== 'CATALOGUE_NOT_WRITTEN') throw e;
+    });
+    await this.fillCatalogue();
+  }
+
+  /** Fills lagging targets with catalogue parts and deletes expired parts. */
+  async maintainCatalogue(verify: boolean): Promise<void> {
+    const { ctx } = this;
+    const neededParts = async (): Promise<Set<number>> => {
+      const needs = await catalogueNeeds(ctx, new Set()).catch((e: unknown) => {
+        this.witnessFailedMs = ctx.clock.monotonicMs();
+        throw e;
+      });
+      if (needs === null) throw errnoError('EAGAIN', 'the catalogue is starting a new base');
+      return needs.parts;
+    };
+    // The caller repeats a failed step within seconds, and each attempt reads the whole catalogue.
+    const mayDelete = ctx.clock.monotonicMs() - this.witnessFailedMs >= ctx.tuning.retryMs;
+    await this.maintain({ keepMs: ctx.policy.keepMs, verify, ...mayDelete && { neededParts } });
+  }
+
+  /** Only fills lagging targets. */
+  async fillCatalogue(): Promise<void> {
+    await this.maintain({ keepMs: null });
+  }
+
+  /**
+   * Updates the catalogue's index, and verifies it weekly. A failure only makes `restore` slower,
+   * so it is logged and not thrown.
+   * @returns the delay before the next update
+   */
+  async updateIndex(): Promise<number> {
+    const { ctx, ctx: { effects: { index }, tuning } } = this;
+    if (index === undefined) return tuning.retryMs;
+    try {
+      const verify = await this.isDue('index', tuning.rescanMs);
+      // In the volume, so that `run --once` backs off too. A new policy ends the pause.
+      const last = await ctx.state.get('index.paused');
+      const paused = new Map(Object.entries(
+        last?.['policy'] === ctx.policyId ? fieldsOf(last['since'], 'arc.index.paused') : {})
+        .filter(([, at]) => !isOlder(countOf(at, 'arc.index.paused'), ctx.now(), DAY_MS)));
+      await using files = await StateFiles.open(ctx.volume);
+      const outcome = await updateIndex({
+        random: ctx.random, log: ctx.log, stop: ctx.stop, catalogue: ctx.catalogue,
+        now: () => ctx.now(), checkOwner: () => ctx.checkOwner(),
+        knows: (part) => files.knows(part),
+        onVerified: () => ctx.state.set('index', { at: ctx.now(), policy: ctx.policyId }),
+        // Tables are replaced often, and a tape never frees their space.
+        isPaused: (name) => paused.has(name) || ctx.targets.get(name).problem('write') !== null ||
+          ctx.targets.get(name).spec.sequential === true,
+        async pause(name) {
+          paused.set(name, ctx.now());
+          await ctx.state.set('index.paused',
+            { since: Object.fromEntries(paused), policy: ctx.policyId });
+        },
+      }, index.scratch, verify, index.limits);
+      if (outcome !== 'failed') return tuning.catalogueMs;
+    } catch (e) {
+      if (isFatal(e)) throw e;
+      ctx.stop.check();
+      ctx.log.warn(`catalogue index: ${asScoutfsError(e).message}`);
+    }
+    return tuning.retryMs;
+  }
+
+  /** Restores lost ledgers, at most once per `tuning.retryMs`. @returns how many are still lost */
+  async restoreLedgersIfDue(): Promise<number> {
+    const { clock, mender, tuning } = this.ctx;
+    if (clock.monotonicMs() - this.checkedLedgersMs < tuning.retryMs) return 0;
+    const outcomes = await mender.restoreLedgers(await mender.missingLedgers());
+    this.checkedLedgersMs = clock.monotonicMs();
+    return [...outcomes.values()].filter((outcome) => outcome === 'unknown').length;
+  }
+
+  /** Weekly: verifies the catalogue and reports unknown objects. */
+  async auditIfDue(): Promise<void> {
+    const { ctx } = this;
+    if (!await this.isDue('audit', ctx.tuning.rescanMs)) return;
+    await this.maintainCatalogue(true);
+    await using places = await Places.open(ctx);
+    await places?.prune();
+    const unknown: Record<string, number> = {};
+    for (const target of ctx.targets.all) {
+      let count = 0;
+      try {
+        for await (const { key } of unknownObjects(ctx, target)) {
+          if (++count > UNKNOWN_LOGGED_MAX) continue;
+          ctx.log.warn(`target ${target.name}: ${JSON.stringify(key)} is unknown to this volume`);
+        }
+        unknown[target.name] = count;
+      } catch (e) {
+        if (failureOf(e) === null) throw e;
+        ctx.log.warn(`cannot list the containers: ${asScoutfsError(e).message}`);
+      }
+    }
+    await ctx.state.set('audit', { at: ctx.now(), policy: ctx.policyId, unknown });
+  }
+
+  private async maintain(options: MaintainOptions): Promise<void> {
+    const { lost } = await this.writing.run(() => this.ctx.catalogue.maintain(options));
+    // The targets cannot rebuild the volume until a new base has replaced the lost part.
+    if (lost.length > 0) await this.writeCatalogue(0);
+  }
+
+  private async isDue(name: string, intervalMs: number): Promise<boolean> {
+    const last = await this.ctx.state.get(name);
+    return last?.['policy'] !== this.ctx.policyId ||
+      isOlder(countOf(last['at'], `arc.${name}`), this.ctx.now(), intervalMs);
+  }
+}

@@ -1,0 +1,188 @@
+/**
+ * `adopt`: restores the manager's state in a volume from the targets, and makes the volume the
+ * owner of the archive. It serves a volume that was loaded from an older dump, and one that has
+ * lost ledgers, records or all of `.scoutfs-archive`. `catalogue/adopt.ts` has the steps that
+ * `rebuild` shares.
+ *
+ * Invariants
+ *   - the volume becomes the owner in the last step; all earlier steps can be repeated
+ *   - the status is 0 only if every offline file has a good copy on a reachable target, and no
+ *     unreachable target can have newer parts
+ */
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { inBatches, mapAhead } from '../../util/async.js';
+import { UNRECORDED } from '../agent/copy_pass.js';
+import { START } from '../state/cursor.js';
+import { importLedgers, markMissingCopies, takeOver } from '../catalogue/adopt.js';
+import type { Chain } from '../catalogue/chain.js';
+import { findLedgers } from '../catalogue/earlier.js';
+import type { Context } from '../store/context.js';
+import { LedgerCache, holds, inspect, markFailed } from '../store/inspect.js';
+import { liveTotals } from '../state/members.js';
+import { containerOfKey } from '../state/ledger.js';
+import { checkKeyFor } from '../store/objects.js';
+import { readRecords, recordFor, setReferences } from '../state/record.js';
+import { relocate } from './relocate.js';
+import type { Recovery } from '../restore/recovery.js';
+import { State } from '../state/state.js';
+import { failureOf } from '../targets/target.js';
+import type { Volume } from '../volume/volume.js';
+import { ROOT_INO } from '../volume/volume.js';
+
+/** Files whose records are searched in one pass over the catalogue. */
+const SEARCH_FILES = 100_000;
+const EXAMPLE_CONTAINERS = 100;
+
+export interface Adopted {
+  status: 0 | 1;
+  /** Null if the volume owned the archive already. */
+  chain: Chain | null;
+  /** How many parts, ledgers and records the volume lacked. */
+  parts: number;
+  containers: number;
+  records: number;
+  missingCopies: number;
+  withoutData: number;
+}
+
+export interface AdoptOptions {
+  allowGaps?: boolean;
+  /** Called for each offline file without data on a reachable target. */
+  onLoss(ino: bigint, reason: string): Promise<void> | void;
+}
+
+/**
+ * Gives a volume that has lost its id and policy those of the archive in `recovery`.
+ * @throws EINVAL unless the catalogue describes this volume
+ */
+export async function restoreIdentity(recovery: Recovery, volume: Volume, policyText: string):
+Promise<void> {
+  const { store } = recovery;
+  const ids = [...(await liveTotals(volume)).keys()].slice(0, EXAMPLE_CONTAINERS);
+  // Adopting an unrelated volume would delete all containers after `keep`.
+  if ((await findLedgers(store, ids, recovery.search)).found.size === 0) {
+    await using snapshot = await recovery.load();
+    await using root = await volume.open(ROOT_INO);
+    if (snapshot.root?.crtime !== (await root?.stat())?.crtimeNs) {
+      throw errnoError('EINVAL', 'the archive of this policy belongs to another volume: use '
+        + "'scoutfs archive rebuild' on an empty volume, or 'scoutfs archive restore --policy'");
+    }
+  }
+  await using state = await State.create(volume);
+  await state.initialize({ id: store.archive, created: store.parts[0]?.timeMs ?? 0 }, policyText);
+}
+
+/** The containers that files refer to or that a target has, and the targets that were listed. */
+async function knownContainers(ctx: Context, recovery: Recovery):
+Promise<{ ids: Set<bigint>; listed: Set<string> }> {
+  const found = { ids: new Set((await liveTotals(ctx.volume)).keys()), listed: new Set<string>() };
+  for (const target of recovery.store.reachable) {
+    try {
+      for await (const { key } of target.list('c/')) {
+        const id = containerOfKey(key);
+        if (id !== null) found.ids.add(id);
+      }
+      found.listed.add(target.name);
+    } catch (e) {
+      if (failureOf(e) === null) throw e;
+    }
+  }
+  return found;
+}
+
+/** Why an offline file cannot be staged from these targets; null if it can, or is not offline. */
+async function whyNoData(ctx: Context, ino: bigint, targets: ReadonlySet<string>,
+  ledgers: LedgerCache): Promise<string | null> {
+  await using file = await ctx.volume.open(ino);
+  if (file?.posix.type !== 'file') return null;
+  const stat = await file.stat();
+  if (stat.offlineBlocks === 0) return null;
+  const names = await file.hiddenXattrNames();
+  const record = recordFor(await readRecords(file, names), stat);
+  if (record === null) return UNRECORDED;
+  await setReferences(file, [record], names);
+  for (const segment of record.segments) {
+    const copies = (await ledgers.get(segment.container))?.copies ?? [];
+    const whyLocked = await Promise.all(copies
+      .filter((c) => c.bad === null && targets.has(c.target) && holds(c, segment))
+      .map((c) => checkKeyFor(ctx.targets.get(c.target), c)
+        .then(() => null, (e: unknown) => asScoutfsError(e).message)));
+    if (whyLocked.includes(null)) continue;
+    return whyLocked[0] ?? `no reachable target has a good copy of container ${segment.container}`;
+  }
+  return null;
+}
+
+/** Whether a file should have a record. That of an online file is its only checksum. */
+async function lacksRecord(ctx: Context, ino: bigint): Promise<boolean> {
+  await using file = await ctx.volume.open(ino);
+  if (file?.posix.type !== 'file') return false;
+  const stat = await file.stat();
+  if (recordFor(await readRecords(file), stat) !== null) return false;
+  return stat.offlineBlocks > 0 ||
+    (stat.onlineBlocks > 0 && (await inspect(ctx, file))?.placement.copies[0] !== undefined);
+}
+
+/** Restores lost records and reports the files without data. */
+async function checkFiles(ctx: Context, recovery: Recovery, targets: ReadonlySet<string>,
+  o: AdoptOptions): Promise<Pick<Adopted, 'records' | 'withoutData'>> {
+  const counts = { records: 0, withoutData: 0 };
+  const ledgers = new LedgerCache(ctx);
+  const lose = async (ino: bigint, reason: string): Promise<void> => {
+    counts.withoutData++;
+    await o.onLoss(ino, reason);
+    await markFailed(ctx, ino, 'stage', errnoError('ENODATA', reason), { isLogged: true });
+  };
+  const positions = ctx.volume.inodes(START, await ctx.state.settle(ctx.clock));
+  async function* doubtful(): AsyncGenerator<{ ino: bigint; isUnrecorded: boolean }> {
+    let done = 0;
+    const checks = mapAhead(positions, ctx.tuning.fileParallel, async ({ ino }) => ({ ino,
+      why: await lacksRecord(ctx, ino) ? UNRECORDED : await whyNoData(ctx, ino, targets, ledgers),
+    }));
+    for await (const { ino, why } of checks) {
+      recovery.progress.count('inodes', ++done);
+      if (why !== null) yield { ino, isUnrecorded: why === UNRECORDED };
+    }
+  }
+  for await (const files of inBatches(doubtful(), SEARCH_FILES)) {
+    await ctx.mender.restoreRecords(files.flatMap((f) => (f.isUnrecorded ? f.ino : [])));
+    // A merge since the dump has moved the data of files that never changed.
+    const moved = await relocate(ctx, files.map(({ ino }) => ino));
+    for (const { ino, isUnrecorded } of files) {
+      if (moved.has(ino) || (isUnrecorded && !await lacksRecord(ctx, ino))) counts.records++;
+      const why = await whyNoData(ctx, ino, targets, ledgers);
+      if (why !== null) await lose(ino, why);
+    }
+  }
+  return counts;
+}
+
+/** @param recovery on the policy of `ctx` @throws before any change if it must not run */
+export async function adoptArchive(ctx: Context, recovery: Recovery, o: AdoptOptions):
+Promise<Adopted> {
+  const { store, progress } = recovery;
+  const deps = recovery.deps(ctx.volume);
+  const { owned, reason } = await ctx.catalogue.ownership();
+  if ((await ctx.catalogue.status()).rebuilding) throw errnoError('EBUSY', reason);
+  if (store.unreachable.length > 0 && o.allowGaps !== true) {
+    throw errnoError('EAGAIN', 'an unreachable target may have the newest catalogue parts: make it '
+      + 'available, or continue without it with --allow-gaps');
+  }
+  let [chain, containers] = [null as Chain | null, 0];
+  if (!owned) {
+    await using snapshot = await recovery.load();
+    ({ chain } = snapshot);
+    containers = await importLedgers(deps, snapshot, (n) => { progress.count('containers', n); });
+  }
+  progress.print('checking the containers');
+  const { ids, listed } = await knownContainers(ctx, recovery);
+  const restored = [...(await ctx.mender.restoreLedgers(ids)).values()];
+  containers += restored.filter((outcome) => outcome === 'restored').length;
+  const missingCopies = await markMissingCopies(deps, store.reachable);
+  const counts = await checkFiles(ctx, recovery, listed, o);
+  const parts = owned ? 0 : await takeOver(deps, store);
+  await ctx.volume.sync();
+  if (store.unreachable.length > 0) recovery.mayBeStale = true;
+  return { status: recovery.status(counts.withoutData), chain, parts, containers, missingCopies,
+    ...counts };
+}

@@ -1,0 +1,94 @@
+/**
+ * What a policy would do with the files of a volume. Reads every inode once and changes nothing.
+ */
+import { mapAhead } from '../../util/async.js';
+import { START } from '../state/cursor.js';
+import type { Effects } from '../store/context.js';
+import { DEFAULT_TUNING } from '../store/context.js';
+import { inspect } from '../store/inspect.js';
+import type { Policy } from '../policy/policy.js';
+import { compileRules } from '../policy/policy.js';
+import { allocatedBytes } from '../reclaim/prealloc.js';
+import { nowMs } from '../../observe/archive/stored.js';
+import { isFatal } from '../stop.js';
+import type { Position, Space, Volume } from '../volume/volume.js';
+
+export interface Amount {
+  files: number;
+  bytes: number;
+}
+
+export interface DryRun {
+  /** A file with several names counts for each of their rules. */
+  rules: Amount[];
+  /** what each target would hold */
+  targets: Record<string, Amount>;
+  /** files that have no copy yet and would get one */
+  copy: Amount;
+  /** Online data that would leave once it is copied. Last use is estimated by ctime. */
+  release: Amount;
+  /** online data that may leave when space is needed */
+  releasable: Amount;
+  unreadable: number;
+  space: Space;
+}
+
+function add(amount: Amount | undefined, bytes: number): void {
+  if (amount === undefined) return;
+  amount.files++;
+  amount.bytes += bytes;
+}
+
+/** The meta index ends below the oldest open transaction, which can be another mount's. */
+async function* allInodes(volume: Volume): AsyncGenerator<Position> {
+  const { committedSeq } = await volume.stat();
+  const recent = new Map<bigint, Position>();
+  for await (const at of volume.recentInodes(committedSeq)) recent.set(at.ino, at);
+  for await (const at of volume.inodes(START, committedSeq)) if (!recent.has(at.ino)) yield at;
+  yield* recent.values();
+}
+
+export async function dryRun({ volume, clock }: Effects, policy: Policy,
+  onProgress: (inodes: number) => void): Promise<DryRun> {
+  const none = (): Amount => ({ files: 0, bytes: 0 });
+  await volume.sync();
+  const result: DryRun = {
+    rules: policy.rules.map(none), copy: none(), release: none(), releasable: none(), unreadable: 0,
+    targets: Object.fromEntries(policy.targets.map(({ name }) => [name, none()])),
+    space: await volume.space(),
+  };
+  const { high, low, stayMs, idleMs } = policy.release;
+  const { totalBytes, freeBytes } = result.space;
+  const usedBytes = totalBytes - freeBytes;
+  const excessBytes = usedBytes >= high * totalBytes ? usedBytes - low * totalBytes : 0;
+  const judge = { volume, place: compileRules(policy) };
+  const views = mapAhead(allInodes(volume), DEFAULT_TUNING.fileParallel, async ({ ino }) => {
+    try {
+      await using file = await volume.open(ino);
+      if (file === null) return null;
+      const view = await inspect(judge, file);
+      return view && { ...view, bytes: await allocatedBytes(file, view.stat) };
+    } catch (e) {
+      if (isFatal(e)) throw e;
+      result.unreadable++;
+      return null;
+    }
+  });
+  let inodes = 0;
+  for await (const view of views) {
+    onProgress(++inodes);
+    if (view === null) continue;
+    const { placement, bytes, stat: { size, dataVersion } } = view;
+    for (const rule of placement.rules) add(result.rules[rule], size);
+    if (size === 0 || placement.copies.length === 0) continue;
+    for (const name of placement.copies) add(result.targets[name], size);
+    if (view.record?.version !== dataVersion) add(result.copy, size);
+    if (!placement.release || bytes === 0) continue;
+    add(result.releasable, bytes);
+    const ageMs = nowMs(clock) - Number(view.posix.ctimeNs / 1_000_000n);
+    if (ageMs >= (idleMs ?? Infinity) || (ageMs >= stayMs && result.release.bytes < excessBytes)) {
+      add(result.release, bytes);
+    }
+  }
+  return result;
+}

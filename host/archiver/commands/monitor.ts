@@ -1,0 +1,155 @@
+/**
+ * Runs beside an agent and publishes its reports (`agent_report.ts`).
+ *
+ * Three activities are independent, so that a hung target or a slow volume delays only its own
+ * figures: publishing, reading the archive's status, and probing each target. The monitor has its
+ * own context and changes nothing in the volume or on a target.
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import { silentLog } from '../../observe/log.js';
+import type { AgentReport, TargetReport, VolumeReport }
+  from '../../observe/archive/agent_report.js';
+import { REPORT_EVERY_MS } from '../../observe/archive/agent_report.js';
+import type { Effects } from '../store/context.js';
+import { Context, MINUTE_MS, SECOND_MS } from '../store/context.js';
+import { unmaintainedLimits } from '../quota/status.js';
+import type { Stats } from '../stats.js';
+import type { ArchiveStatus } from './status.js';
+import { StatusReader } from './status.js';
+import { nowMs } from '../../observe/archive/stored.js';
+import type { PooledTarget } from '../pool/target_pool.js';
+import { Stop } from '../stop.js';
+
+/** Per status read. The walk is incremental and starts with the oldest change. */
+const INODES_MAX = 5000;
+/** The pause after a status read is this multiple of its duration, which bounds the overhead. */
+const PAUSE_FACTOR = 30;
+const PAUSE_MAX_MS = 2 * MINUTE_MS;
+const PROBE_MS = MINUTE_MS;
+
+interface Reading {
+  status: ArchiveStatus;
+  ctx: Context;
+  atMs: number;
+  /** Quota limits, if the policy does not count usage. */
+  limits: number;
+}
+
+export class Monitor {
+  private readonly stop: Stop;
+  private readonly startedMs: number;
+  private last: Reading | null = null;
+  private publishing = Promise.resolve();
+  private lastError = '';
+
+  constructor(private readonly effects: Effects, private readonly stats: Stats,
+    private readonly stages: boolean, private readonly write: (text: string) => Promise<void>) {
+    this.stop = new Stop(effects.clock);
+    this.startedMs = nowMs(effects.clock);
+  }
+
+  start(): void {
+    void this.readStatus();
+    void (async () => {
+      while (!this.stop.stopped) {
+        await this.publish();
+        await this.stop.sleep(REPORT_EVERY_MS);
+      }
+    })();
+  }
+
+  /** Publishes that the agent has stopped. */
+  end(): Promise<void> {
+    this.stop.stop();
+    return this.publish();
+  }
+
+  /** Reports are written in order. A mount without the control file just has no report. */
+  private publish(): Promise<void> {
+    this.publishing = this.publishing.then(() => this.write(JSON.stringify(this.report())))
+      .catch(() => undefined);
+    return this.publishing;
+  }
+
+  private report(): AgentReport {
+    const { last, stats } = this;
+    return {
+      startedMs: this.startedMs, running: !this.stop.stopped, stages: this.stages,
+      failingLoops: stats.errors.size, counters: stats.counters, stageLatency: stats.stageLatency,
+      targets: last === null ? [] : last.ctx.targets.all.map((t) => this.targetReport(t, last)),
+      volume: last && volumeReport(last, this.effects.clock.monotonicMs()),
+    };
+  }
+
+  /** The state as seen from this host: by this agent's transfers, or else by the probe. */
+  private targetReport(target: PooledTarget, { status }: Reading): TargetReport {
+    const { name } = target;
+    const own = status.agents.find((a) => a.here && a.alive && a.pid === this.effects.process.pid);
+    const [state = 'up'] = [...own?.problems ?? [], target.problem('read')]
+      .flatMap((p) => (p?.target === name && p.kind !== 'unavailable' ? p.kind : []));
+    const { missingCopies = 0, badCopies = 0 } = status.targets.find((t) => t.name === name) ?? {};
+    return {
+      name, kind: target.spec.kind, state, missingCopies, badCopies,
+      errors: own?.targetErrors[name] ?? 0,
+    };
+  }
+
+  private async readStatus(): Promise<void> {
+    while (!this.stop.stopped) {
+      try {
+        await this.readUntilPolicyChanges();
+      } catch (e) {
+        const { message } = asScoutfsError(e);
+        await this.stop.sleep(REPORT_EVERY_MS);
+        if (this.stop.stopped as boolean) return;
+        if (message !== this.lastError) this.effects.log.warn(`status for monitoring: ${message}`);
+        this.lastError = message;
+      }
+    }
+  }
+
+  private async readUntilPolicyChanges(): Promise<void> {
+    const { clock } = this.effects;
+    await using ctx = await Context.open({ ...this.effects, log: silentLog });
+    const forget = this.stop.onStop(() => { ctx.stop.stop(); });
+    try {
+      for (const target of ctx.targets.all) void probe(ctx, target);
+      const reader = new StatusReader(ctx);
+      while (!ctx.stop.stopped && await ctx.state.policyText() === ctx.policyText) {
+        const atMs = clock.monotonicMs();
+        const limits = await unmaintainedLimits(ctx.volume, ctx.policy);
+        this.last = { status: await reader.read({ inodesMax: INODES_MAX }), ctx, atMs, limits };
+        const pauseMs = PAUSE_FACTOR * (clock.monotonicMs() - atMs);
+        await this.publish();
+        await ctx.stop.sleep(Math.min(PAUSE_MAX_MS, Math.max(REPORT_EVERY_MS, pauseMs)));
+      }
+    } finally {
+      forget();
+    }
+  }
+}
+
+/** An idle agent does not use its targets, and would not notice an outage. */
+async function probe(ctx: Context, target: PooledTarget): Promise<void> {
+  while (!ctx.stop.stopped) {
+    await ctx.stop.sleep(await target.isReachable('read') ? PROBE_MS : REPORT_EVERY_MS);
+  }
+}
+
+function volumeReport({ status, ctx, atMs, limits }: Reading, monotonicMs: number): VolumeReport {
+  const { archived, uncopied, lost } = status;
+  // A killed agent still looks alive beside its successor, so count mounts.
+  const mounts = new Set(status.agents.filter((a) => a.alive).map((a) => a.id.split('.')[0]));
+  return {
+    ageSec: (monotonicMs - atMs) / SECOND_MS,
+    // The first reading can precede this agent's first heartbeat.
+    agents: Math.max(1, mounts.size),
+    archivedBytes: archived.bytes, containers: archived.containers,
+    uncopiedFiles: uncopied.files, uncopiedBytes: uncopied.bytes, complete: uncopied.complete,
+    uncopiedAgeSec: uncopied.oldestAgeMs / SECOND_MS, afterSec: ctx.policy.afterMs / SECOND_MS,
+    lostContainers: lost.containers, lostBytes: lost.bytes, failedFiles: status.failed.files,
+    unmaintainedLimits: limits,
+    queued: status.queued, conflicts: status.conflicts.files,
+    clockJumpSec: Math.abs(status.clockJump?.byMs ?? 0) / SECOND_MS,
+  };
+}

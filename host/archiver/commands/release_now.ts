@@ -1,0 +1,47 @@
+/**
+ * Releases files for a command, whatever their last use. The checks are the agent's; a catalogue
+ * part is written first if the files need one.
+ */
+import { forEachLimit } from '../../util/async.js';
+import { awaitLeases } from '../agent/busy_pass.js';
+import { BUSY_TEXT, unmarkBusy } from '../state/busy.js';
+import type { Context } from '../store/context.js';
+import type { ReleaseResult } from '../reclaim/release.js';
+import { releaseFile } from '../reclaim/release.js';
+import { Evidence } from '../reclaim/release_evidence.js';
+import type { Stager } from '../stage/stage.js';
+
+/** A running agent can touch a file, or write the part, at the same time. */
+const CATALOGUE_ATTEMPTS = 3;
+
+export async function releaseNow<F extends { ino: bigint }>(ctx: Context, stager: Stager,
+  batch: readonly F[], onDone: (file: F, result: ReleaseResult) => void): Promise<void> {
+  let open = batch;
+  for (let attempt = 0; open.length > 0; attempt++) {
+    if (attempt > 0) {
+      await ctx.state.settle(ctx.clock);
+      await ctx.catalogue.write({ drain: true });
+      await ctx.catalogue.maintain({ keepMs: null, isForRelease: true });
+    }
+    const evidence = await Evidence.gather(ctx);
+    const [left, leased]: [F[], bigint[]] = [[], []];
+    await forEachLimit(open, evidence.inodes.parallel, async (file) => {
+      const result = await releaseFile(ctx, stager, file.ino, evidence);
+      const isLeased = attempt === 0 && 'reason' in result && result.reason === BUSY_TEXT;
+      if (isLeased) leased.push(file.ino);
+      const needsPart = result.outcome === 'uncatalogued' ? attempt < CATALOGUE_ATTEMPTS
+        : attempt === 0 && 'isOfLastPart' in result;
+      if (!isLeased && !needsPart) {
+        onDone(file, result);
+        return;
+      }
+      left.push(file);
+      for (const name of 'lagging' in result ? result.lagging : []) {
+        await ctx.targets.get(name).require();
+      }
+    });
+    await awaitLeases(ctx, leased);
+    for (const ino of leased) await unmarkBusy(ctx.volume, ino);
+    open = left;
+  }
+}

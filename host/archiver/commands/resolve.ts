@@ -1,0 +1,162 @@
+/**
+ * Ends a conflict (`stage/conflict.ts`) in favour of the bytes on disk or of the kept copy.
+ *
+ * Invariants
+ *   - the bytes on disk are archived and in the catalogue first, if their rule asks for a copy
+ *   - blocks are given up for the kept copy only after all of it was read with the right SHA-256
+ *   - the mark goes last, so an interrupted run can be repeated
+ */
+import { errnoError } from '../../observe/errors.js';
+import { copyNow } from '../agent/copy_pass.js';
+import { differsFrom, verifyOnline } from '../stage/conflict.js';
+import type { Context } from '../store/context.js';
+import type { FileView } from '../store/inspect.js';
+import { LedgerCache, inspect, protectionOf } from '../store/inspect.js';
+import { markBad } from '../store/objects.js';
+import type { FileRecord } from '../state/record.js';
+import {
+  CONFLICT, FAILED, createRecord, readConflict, readRecords, recordName, removeRecordsBefore,
+} from '../state/record.js';
+import type { Stager } from '../stage/stage.js';
+import { encodeJson } from '../../observe/archive/stored.js';
+import type { Inode } from '../volume/volume.js';
+import { roundUpToBlock } from '../volume/volume.js';
+
+export type Side = 'disk' | 'copy';
+
+/** The archived bytes from before the latest conflict. @throws ENOENT if there is no conflict */
+export async function keptRecord(ctx: Context, file: Inode): Promise<FileRecord> {
+  const conflict = await readConflict(file);
+  if (conflict === null) throw errnoError('ENOENT', 'it has no conflict');
+  const readKept = async (): Promise<FileRecord[]> =>
+    (await readRecords(file)).filter((r) => conflict.kept.includes(recordName(r)));
+  let kept = await readKept();
+  if (kept.length === 0) {
+    await ctx.mender.restoreRecords([file.ino]);
+    kept = await readKept();
+  }
+  const record = kept.findLast(({ version }) => version === kept[0]?.version);
+  if (record !== undefined) return record;
+  throw errnoError('ENODATA', "the record of its kept copy is lost; use '--keep disk'");
+}
+
+/** Reads a record's data from the targets and checks it. `write` can get a range again. */
+export async function readArchived(ctx: Context, stager: Stager, record: FileRecord,
+  write: (bytes: Uint8Array, offset: number) => Promise<unknown> | undefined): Promise<void> {
+  const [unread] = await stager.fetcher.fetch(record.segments.map((segment) => ({ segment })), {
+    write: async ({ segment }, data) => { await write(data, segment.offset); },
+    stream: async ({ segment }, read) => {
+      let { offset } = segment;
+      for await (const chunk of read()) {
+        await write(chunk, offset);
+        offset += chunk.length;
+      }
+    },
+    badCopy: (id, copy, e) => markBad(ctx, id, copy, e),
+  });
+  if (unread === undefined) return;
+  const [, { outcome, reason }] = unread;
+  throw outcome === 'lost' ? errnoError('EIO', `the kept copy cannot be read: ${reason}`)
+    : errnoError('EAGAIN', `the kept copy cannot be read now: ${reason}; try again later`);
+}
+
+function isNeverCopied({ placement, stat }: FileView): boolean {
+  return placement.copies.length === 0 && stat.offlineBlocks === 0;
+}
+
+/** Archives the bytes on disk, unless their rule asks for no copy. */
+async function archiveDisk(ctx: Context, stager: Stager, file: Inode): Promise<FileView> {
+  const verdict = await verifyOnline(ctx, stager, file.ino);
+  if (verdict.outcome === 'failed') throw errnoError('EIO', verdict.reason);
+  await ctx.state.settle(ctx.clock);
+  await copyNow(ctx, [file.ino]);
+  await ctx.state.settle(ctx.clock);
+  await ctx.catalogue.write({ drain: true });
+  const view = await inspect(ctx, file);
+  if (view === null) throw errnoError('ENOENT', 'it was deleted');
+  if (isNeverCopied(view) || view.stat.size === 0) return view;
+  const { unusable } = await protectionOf(ctx, view, new LedgerCache(ctx));
+  if (unusable === null || view.stat.onlineBlocks === 0) return view;
+  throw errnoError('EAGAIN', 'the contents on disk must be archived first, which has failed: '
+    + (ctx.targets.problems()[0]?.message ?? unusable));
+}
+
+async function replaceWithKept(ctx: Context, stager: Stager, file: Inode, view: FileView,
+  kept: FileRecord): Promise<void> {
+  const { version } = kept;
+  await readArchived(ctx, stager, kept, () => undefined);
+  const record = { ...kept, generation: (view.record ?? kept).generation + 1 };
+  const changed = errnoError('EAGAIN', 'it was changed meanwhile; run the command again');
+  if (!await createRecord(file, record)) throw changed;
+  await file.release(0, roundUpToBlock(view.stat.size), version, { evenIfOpen: true });
+  await ctx.volume.sync();
+  // If this has to wait for space, the file stays released, with the right record.
+  if (view.stat.onlineBlocks > 0) await stager.stageFiles([file.ino]);
+  const [latest] = await readRecords(file);
+  if (encodeJson(latest?.segments).compare(encodeJson(kept.segments)) !== 0 ||
+    await differsFrom(ctx, file, record)) throw changed;
+}
+
+/** Removes the records that the conflict has kept, and the failure mark that names one. */
+async function removeLoser(ctx: Context, file: Inode): Promise<void> {
+  const view = await inspect(ctx, file);
+  if (view === null) return;
+  const { record } = view;
+  const invalid = view.failure?.invalid;
+  if (record === null) {
+    // The file was emptied or needs no copy. The copy pass removes its records.
+    if (invalid !== undefined) await file.removeXattr(FAILED);
+    return;
+  }
+  if (invalid === recordName(record) && isNeverCopied(view)) {
+    // No copy will replace this record, so the next comparison would find the conflict again.
+    await removeRecordsBefore(file, { ...record, generation: record.generation + 1 });
+  } else {
+    const { unusable, lacking } = await protectionOf(ctx, view, new LedgerCache(ctx));
+    if (unusable === null && lacking.length === 0) await removeRecordsBefore(file, record);
+  }
+  if (invalid !== undefined && await file.getXattr(invalid) === null) {
+    await file.removeXattr(FAILED);
+  }
+}
+
+/**
+ * Removes the mark, except for kept copies of versions before the one that has won: the winner can
+ * have the corruption of an earlier conflict.
+ * @returns whether the mark is gone
+ */
+async function unmark(file: Inode, winner: FileRecord | null): Promise<boolean> {
+  const conflict = await readConflict(file);
+  const kept = (await readRecords(file)).filter(({ version }) => version < (winner?.version ?? 0n))
+    .map(recordName).filter((name) => conflict?.kept.includes(name)).reverse();
+  if (kept.length === 0) await file.removeXattr(CONFLICT);
+  else await file.setXattr(CONFLICT, encodeJson({ ...conflict, kept }));
+  return kept.length === 0;
+}
+
+/**
+ * The caller serves this process's waiters.
+ * @returns false if an earlier conflict of the file remains
+ * @throws with the cause and the way out
+ */
+export async function resolveConflict(ctx: Context, stager: Stager, ino: bigint, side: Side):
+Promise<boolean> {
+  await using file = await ctx.volume.open(ino);
+  if (file === null || await readConflict(file) === null) {
+    throw errnoError('ENOENT', 'it has no conflict');
+  }
+  const kept = side === 'copy' ? await keptRecord(ctx, file) : null;
+  const checkUnwritten = async (): Promise<void> => {
+    if (kept === null || kept.version === (await file.stat()).dataVersion) return;
+    throw errnoError('EINVAL', 'it was written after the conflict: save the kept copy with '
+      + "'--to FILE', merge the two, then use '--keep disk'");
+  };
+  await checkUnwritten();
+  const view = await archiveDisk(ctx, stager, file);
+  await checkUnwritten();
+  if (kept !== null) await replaceWithKept(ctx, stager, file, view, kept);
+  const isEnded = await unmark(file, kept);
+  await removeLoser(ctx, file);
+  await ctx.volume.sync();
+  return isEnded;
+}

@@ -1,0 +1,239 @@
+/**
+ * Stages files that a user has named, in the order of their containers: directly, by reading them,
+ * or through a request for the agents. A file that fails does not stop the others.
+ *
+ * Invariant: making room can release a named file again, so a job succeeds only after a whole pass
+ * over its files has found none offline.
+ */
+import { openFile } from '../../api/open.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { strerrorNr } from '../../observe/strerror.js';
+import { forEachLimit, inBatches } from '../../util/async.js';
+import { bytesText } from '../../util/text.js';
+import { WHOLE_FILE_HINT_BYTES } from '../agent/streaming.js';
+import { BUSY_TEXT, isBusy } from '../state/busy.js';
+import type { Context } from '../store/context.js';
+import { STAGE_FAILED, STAGE_REQUESTED, changeFlags } from '../volume/gateway.js';
+import type { InodeBatch } from '../volume/inode_batch.js';
+import type { FileView } from '../store/inspect.js';
+import { readRecords, recordFor } from '../state/record.js';
+import type { Stager } from '../stage/stage.js';
+import { DATA_FULL, TOO_LARGE } from '../stage/stage.js';
+import { offlineBytesOf } from '../stage/stage_plan.js';
+import { NO_ROOM, StageRoom } from './stage_room.js';
+import { isFatal } from '../stop.js';
+import type { Range } from '../targets/target.js';
+import { BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
+
+export interface NamedFile {
+  /** as given, or below what was given */
+  path: Buffer;
+  ino: bigint;
+  size: number;
+  nlink: number;
+  /** the position of the argument that it was found under */
+  argument: number;
+}
+
+export const STAGE_FILES_PARALLEL = 8;
+const RETRY_MS = 1000;
+const BATCH_FILES = 10_000;
+/** How often the same data is staged before the command concludes that it does not stay. */
+const ATTEMPTS_MAX = 3;
+/** Bounds memory. Further files are staged and checked, but not protected or added up. */
+const KNOWN_FILES_MAX = 1_000_000;
+const RELEASED_AGAIN = 'it was released again before all files were online: stage fewer files, or '
+  + 'free space on the data device';
+
+interface Failures {
+  readonly failed: number;
+  fail(path: Buffer, reason: string): void;
+}
+
+export interface OfflineFile extends NamedFile {
+  offlineBytes: number;
+  segments: readonly Range[];
+  /** sorts by container and offset */
+  place: string;
+}
+
+type View = Pick<FileView, 'stat' | 'record'>;
+
+/** How the command works with the rights of its user. */
+export interface StageMethod {
+  parallel: number;
+  view(file: NamedFile): Promise<View>;
+  stage(files: readonly OfflineFile[], job: StageJob): Promise<OfflineFile[]>;
+  /** How far `stage` has come within its batch, if it knows. */
+  fetchedBytes(): number;
+}
+
+export async function viewAsRoot(inodes: InodeBatch, { ino }: NamedFile): Promise<View> {
+  const view = await inodes.use(ino, async (file) => {
+    const stat = await file.stat();
+    return { stat, record: recordFor(await readRecords(file), stat) };
+  });
+  if (view === null) throw errnoError('ENOENT', strerrorNr('ENOENT'));
+  return view;
+}
+
+/** The work of one command. */
+export class StageJob {
+  /** The named files that were seen so far, online or not. */
+  readonly inos = new Set<bigint>();
+  readonly total = { files: 0, bytes: 0 };
+  plannedBytes = 0;
+  /** Why making room has failed. Later batches do not wait for it again. */
+  noRoom: string | null = null;
+  private passes = 0;
+  private neededBytes = 0;
+  private readonly staged = new Set<bigint>();
+
+  constructor(readonly named: Failures, private readonly method: StageMethod,
+    private readonly deviceBytes: number) {}
+
+  /** Ends when all files are online, or after the pass in which one has failed. */
+  async run(walk: () => AsyncIterable<NamedFile>): Promise<void> {
+    while (await this.pass(walk()) && this.named.failed === 0);
+  }
+
+  /** @returns whether a file was offline */
+  async pass(all: AsyncIterable<NamedFile>): Promise<boolean> {
+    let wasOffline = false;
+    for await (const batch of inBatches(all, BATCH_FILES)) {
+      const files = (await this.offlineFiles(batch)).filter((file) => {
+        const reason = this.whyHopeless(file);
+        if (reason !== null) this.named.fail(file.path, reason);
+        return reason === null;
+      });
+      if (files.length === 0) continue;
+      wasOffline = true;
+      this.plannedBytes += offlineBytesOf(files);
+      for (const { ino, offlineBytes } of await this.method.stage(files, this)) {
+        if (this.staged.has(ino)) continue;
+        if (this.inos.has(ino)) this.staged.add(ino);
+        this.total.files++;
+        this.total.bytes += offlineBytes;
+      }
+    }
+    this.passes++;
+    return wasOffline;
+  }
+
+  private whyHopeless({ offlineBytes }: OfflineFile): string | null {
+    if (this.neededBytes > this.deviceBytes) {
+      return `the files need ${bytesText(this.neededBytes)} or more, but the data device has `
+        + `${bytesText(this.deviceBytes)}: stage fewer files`;
+    }
+    if (this.passes < ATTEMPTS_MAX) return null;
+    return offlineBytes === 0 ? BUSY_TEXT : RELEASED_AGAIN;
+  }
+
+  private async offlineFiles(batch: readonly NamedFile[]): Promise<OfflineFile[]> {
+    const { inos, method, named } = this;
+    const found: OfflineFile[] = [];
+    await forEachLimit(batch, method.parallel, async (file) => {
+      try {
+        const { stat, record } = await method.view(file);
+        const bytes = (stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES;
+        if (bytes > this.deviceBytes) throw errnoError('ENOSPC', TOO_LARGE);
+        if (!inos.has(file.ino) && inos.size < KNOWN_FILES_MAX) {
+          inos.add(file.ino);
+          this.neededBytes += bytes;
+        }
+        if (stat.offlineBlocks === 0) return;
+        const { container = 0n, at = 0 } = record?.segments[0] ?? {};
+        found.push({
+          ...file, offlineBytes: Math.min(stat.size, stat.offlineBlocks * BLOCK_BYTES),
+          segments: record?.segments ?? [],
+          place: [container, at].map((n) => String(n).padStart(20, '0')).join(),
+        });
+      } catch (e) {
+        // Staging waits for the lease to end, and does nothing if the file is online.
+        if (isBusy(e)) found.push({ ...file, offlineBytes: 0, segments: [], place: '' });
+        else named.fail(file.path, asScoutfsError(e).message);
+      }
+    });
+    return [...new Map(found.map((file) => [file.ino, file])).values()]
+      .sort((a, b) => (a.place < b.place ? -1 : 1));
+  }
+}
+
+export async function stageByReading({ path, segments }: OfflineFile): Promise<void> {
+  await using file = await openFile(path);
+  for (const { offset, length } of segments) {
+    if (length > WHOLE_FILE_HINT_BYTES) await file.read(offset + WHOLE_FILE_HINT_BYTES, 1).next();
+  }
+  const { size } = await file.inode();
+  for (let from = 0n, isDone = false; !isDone;) {
+    isDone = true;
+    for await (const extent of file.extents(from)) {
+      if (!extent.unknown || extent.offset >= size) continue;
+      from = extent.offset > from ? extent.offset : from;
+      await file.read(from, 1).next();
+      from += BigInt(BLOCK_BYTES);
+      isDone = false;
+      break;
+    }
+  }
+}
+
+/** Retries while a target is down or an object is thawing, and makes room on a full device. */
+export async function stageDirectly(ctx: Context, stager: Stager, files: readonly OfflineFile[],
+  job: StageJob): Promise<OfflineFile[]> {
+  const { counters } = ctx.stats;
+  const room = new StageRoom(ctx, stager, job.inos);
+  const staged: OfflineFile[] = [];
+  const reported = new Set<string>();
+  const [startBytes, totalBytes] = [counters.stagedBytes, offlineBytesOf(files)];
+  for (let open = files; open.length > 0;) {
+    const [bytesBefore, freeBefore] = [counters.stagedBytes, (await ctx.volume.space()).freeBytes];
+    const results = await stager.stageFiles(open.map((file) => file.ino));
+    let isFull = false as boolean;
+    open = open.filter((file) => {
+      const result = results.get(file.ino) ?? { outcome: 'done' };
+      if (result.outcome === 'done') {
+        staged.push(file);
+        return false;
+      }
+      const { outcome, reason } = result;
+      const failure = outcome !== 'retry' || reason === METADATA_FULL ? reason
+        : reason === DATA_FULL ? job.noRoom : null;
+      if (failure !== null) job.named.fail(file.path, failure);
+      else if (!reported.has(reason)) ctx.log.warn(`waiting (Ctrl-C is safe): ${reason}`);
+      reported.add(reason);
+      isFull ||= failure === null && reason === DATA_FULL;
+      return failure === null;
+    });
+    // Blocks that were freed become usable with a commit.
+    await ctx.volume.sync();
+    const isStuck = counters.stagedBytes === bytesBefore;
+    if (open.length > 0 && (isStuck || !isFull)) await ctx.clock.sleep(RETRY_MS);
+    if (!isFull) continue;
+    const doneBytes = counters.stagedBytes - startBytes;
+    // Free blocks that other mounts keep are of no use here.
+    const neededBytes = Math.max(stager.wantedBytes, isStuck ? freeBefore + BLOCK_BYTES : 0);
+    job.noRoom = doneBytes > ATTEMPTS_MAX * totalBytes ? NO_ROOM : await room.make(neededBytes, {
+      inos: open.map((file) => file.ino),
+      bytes: Math.min(offlineBytesOf(open), totalBytes - doneBytes),
+    });
+  }
+  return staged;
+}
+
+export async function requestStage(ctx: Context, files: readonly OfflineFile[], named: Failures):
+Promise<OfflineFile[]> {
+  const requested: OfflineFile[] = [];
+  await forEachLimit(files, STAGE_FILES_PARALLEL, async (offline) => {
+    try {
+      await using file = await ctx.volume.open(offline.ino);
+      if (file !== null) await changeFlags(file, STAGE_REQUESTED, STAGE_FAILED);
+      requested.push(offline);
+    } catch (e) {
+      if (isFatal(e)) throw e;
+      named.fail(offline.path, asScoutfsError(e).message);
+    }
+  });
+  await ctx.volume.sync();
+  return requested;
+}

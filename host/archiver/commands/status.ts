@@ -1,0 +1,382 @@
+/**
+ * The state of an archive as data, for `status`, metrics, `doctor` and the dashboard. It needs no
+ * running agent and changes nothing.
+ *
+ * The cost is linear in what is wrong or pending, not in the size of the volume: files without a
+ * copy lie ahead of the copy cursor or below a directory that has just moved, and failed files,
+ * conflicts and corrupt containers are found by search. Only a probe of encrypted targets reads all
+ * ledgers, for their keys.
+ * A `StatusReader` remembers the pending files, so polling reads only what has changed since.
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import { inBatches, mapAhead } from '../../util/async.js';
+import { hex16 } from '../../util/text.js';
+import { UNRECORDED } from '../agent/copy_pass.js';
+import { START, earliest, endOf, later, readCursor, shareOf } from '../state/cursor.js';
+import { Places, filesBelow, movesCursor } from '../copy/places.js';
+import type { Heartbeat } from '../agent/roster.js';
+import { MISSED_BEATS_MAX, readHeartbeats } from '../agent/roster.js';
+import { despiteLease, isBusy } from '../state/busy.js';
+import type { CatalogueStatus } from '../catalogue/catalogue.js';
+import type { Context } from '../store/context.js';
+import type { ClockJump } from '../state/elapsed.js';
+import { readElapsed } from '../state/elapsed.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { LedgerCache, inspect, protectionOf, readFailure } from '../store/inspect.js';
+import type { TargetKeys } from '../store/key_needs.js';
+import { keyNeeds } from '../store/key_needs.js';
+import { markedContainers, membersOf } from '../state/members.js';
+import { isGood, lackingTargets, readLedger } from '../state/ledger.js';
+import { BUSY, CONFLICT, FAILED, QUEUED, readConflict } from '../state/record.js';
+import { TotalsReader } from './status_totals.js';
+import type { TargetProblem } from '../pool/target_pool.js';
+import { isFatal } from '../stop.js';
+import type { Inode, Position, PosixStat, Space } from '../volume/volume.js';
+import { ROOT_INO, isBefore } from '../volume/volume.js';
+
+const EXAMPLES_DEFAULT = 10;
+const PENDING_MAX = 500_000;
+const FAILED_READ_MAX = 1000;
+
+export interface TargetStatus {
+  name: string;
+  kind: string;
+  /** null when it was not probed */
+  reachable: boolean | null;
+  /** from the probe, from live agents, or else from the last `run --once` */
+  problems: TargetProblem[];
+  /** Containers that should have a good copy here and do not, and their live bytes. */
+  missingCopies: number;
+  missingBytes: number;
+  /** those of them whose copy is missing or corrupt on the target */
+  badCopies: number;
+  /** found by the last weekly audit */
+  unknownObjects: number;
+  /** Only for an encrypted target that was probed. */
+  keys?: TargetKeys;
+}
+
+export interface ArchiveStatus {
+  id: string;
+  /** when this was read, in milliseconds since 1970, as are all times here */
+  at: number;
+  /** null when the targets were not probed */
+  owner: { owned: boolean; reason: string } | null;
+  space: Space & { high: number; low: number };
+  /** What files refer to. A file counts once per segment. Up to 10 s old. */
+  archived: { containers: number; segments: number; bytes: number };
+  /** Files that need a copy and have none. The numbers are lower bounds unless `complete`. */
+  uncopied: { files: number; bytes: number; oldestAgeMs: number; complete: boolean };
+  /** Containers that files need and that have no good copy on any target. */
+  lost: { containers: number; bytes: number };
+  failed: {
+    files: number;
+    examples: { ino: bigint; path: Buffer; step: string; reason: string }[];
+  };
+  /** Files whose bytes differed from a copy of the same version. Both sides are kept. */
+  conflicts: { files: number; examples: { ino: bigint; path: Buffer; since: number }[] };
+  /** Inodes that the catalogue lacks, or has without all their xattrs and names. */
+  uncatalogued: { inodes: number; examples: { ino: bigint; path: Buffer }[] };
+  /** Containers that files refer to and that have no ledger; null when it was not probed. */
+  lostLedgers: number | null;
+  clockJump: ClockJump | null;
+  /** pending batch stage requests */
+  queued: number;
+  /** Blocks that processes on this mount are waiting for. */
+  waiters: number;
+  targets: TargetStatus[];
+  /** `here`: on this mount. Counters and stage latency are in the heartbeats. */
+  agents: (Heartbeat & { alive: boolean; here: boolean })[];
+  lastOnce: Heartbeat | null;
+  catalogue: CatalogueStatus;
+}
+
+export interface StatusOptions {
+  /** Contact the targets. */
+  probe?: boolean;
+  /** The most inodes that this call reads ahead of the copy cursor. */
+  inodesMax?: number;
+  /** The most files that each list names. */
+  examplesMax?: number;
+  onProgress?: (inodes: number) => void;
+}
+
+interface Pending {
+  at: Position;
+  bytes: number;
+  sinceMs: number;
+  /** It is offline without a record, so it cannot get a copy. */
+  isUnrecorded?: true;
+}
+
+export class StatusReader {
+  private readonly pending = new Map<bigint, Pending>();
+  private readonly totals: TotalsReader;
+  private walked = START;
+
+  /** Make a new reader with a new context when `ctx.policyText` is no longer the stored one. */
+  constructor(private readonly ctx: Context) {
+    this.totals = new TotalsReader(ctx);
+  }
+
+  async read(options: StatusOptions = {}): Promise<ArchiveStatus> {
+    const { ctx } = this;
+    const { rid, committedSeq } = await ctx.volume.stat();
+    const now = ctx.now();
+    const agents = (await readHeartbeats(ctx.state)).map((beat) => ({
+      ...beat, alive: now - beat.at < MISSED_BEATS_MAX * ctx.tuning.heartbeatMs,
+      here: beat.id.startsWith(hex16(rid)),
+    }));
+    const lastOnce = await ctx.state.get('once') as Heartbeat | null;
+    const alive = agents.filter((agent) => agent.alive);
+    const reporters = alive.length > 0 || lastOnce === null ? alive : [lastOnce];
+    const targets = await this.targets(reporters.flatMap((r) => r.problems), options);
+    const marked: bigint[] = [];
+    for await (const id of markedContainers(ctx.volume)) marked.push(id);
+    const { archived, totals } = await this.totals.read(marked);
+    const lost = await this.countCorrupt(targets, marked, totals);
+    const { examplesMax = EXAMPLES_DEFAULT } = options;
+    const isWalked = await this.walkPending(committedSeq, options);
+    const moved = await this.movedFiles(committedSeq, options.inodesMax ?? Infinity);
+    const { failed, uncopied } = await this.failedFiles(examplesMax);
+    const complete = isWalked && moved.complete;
+    const pending = [...new Map([...this.pending, ...moved.files, ...uncopied]).values()]
+      .filter((file) => file.isUnrecorded !== true);
+    const catalogue = await ctx.catalogue.status();
+    const flawed = [...new Set([...catalogue.failed, ...catalogue.incomplete])].map(BigInt);
+    let queued = 0;
+    for await (const inos of inBatches(ctx.volume.search(QUEUED), ctx.tuning.batchFiles)) {
+      queued += inos.length;
+    }
+    const { high, low } = ctx.policy.release;
+    return {
+      id: ctx.archive.id, at: now,
+      owner: options.probe === true ? await ctx.catalogue.ownership() : null,
+      space: { ...await ctx.volume.space(), high, low },
+      archived,
+      uncopied: {
+        files: pending.length, bytes: pending.reduce((sum, p) => sum + p.bytes, 0), complete,
+        oldestAgeMs: pending.reduce((oldest, p) => Math.max(oldest, now - p.sinceMs), 0),
+      },
+      lost, failed, queued, waiters: (await ctx.volume.waiters()).length, targets, agents, lastOnce,
+      catalogue, conflicts: await this.conflicts(examplesMax),
+      uncatalogued: { inodes: flawed.length, examples: await this.named(flawed, examplesMax) },
+      lostLedgers: options.probe === true ? await this.lostLedgers() : null,
+      clockJump: (await readElapsed(ctx)).jump,
+    };
+  }
+
+  private async targets(reported: readonly TargetProblem[], { probe }: StatusOptions):
+  Promise<TargetStatus[]> {
+    const unknown = (await this.ctx.state.get('audit'))?.['unknown'] as
+      Record<string, number> | undefined;
+    if (probe === true) this.ctx.targets.skips.silent = true;
+    const needs = await keyNeeds(this.ctx, probe === true ? this.ctx.targets.all : []);
+    return Promise.all(this.ctx.targets.all.map(async (target) => {
+      const keys = needs.get(target.name);
+      const reachable = probe === true ? await target.isReachable('read') : null;
+      const problems = [
+        ...reachable === false ? [target.problem('read') ?? []].flat() : [],
+        // A successful probe shows that an outage is over.
+        ...reported.filter((p) => p.target === target.name &&
+          (reachable === null || p.kind !== 'down')),
+      ];
+      return {
+        name: target.name, kind: target.spec.kind, reachable,
+        problems: [...new Map(problems.map((p) => [p.message, p])).values()],
+        missingCopies: 0, missingBytes: 0, badCopies: 0,
+        unknownObjects: unknown?.[target.name] ?? 0, ...keys && { keys },
+      };
+    }));
+  }
+
+  private async countCorrupt(targets: readonly TargetStatus[], marked: readonly bigint[],
+    totals: ReadonlyMap<bigint, number | null>): Promise<ArchiveStatus['lost']> {
+    const lost = { containers: 0, bytes: 0 };
+    for (const id of marked) {
+      const ledger = await readLedger(this.ctx.volume, id);
+      if (ledger === null) continue;
+      const bytes = totals.get(id) ?? 0;
+      const lacking = lackingTargets(this.ctx.policy, ledger);
+      for (const target of targets.filter(({ name }) => lacking.includes(name))) {
+        target.missingCopies++;
+        target.missingBytes += bytes;
+        if (ledger.copies.some((c) => c.target === target.name && c.bad !== null)) {
+          target.badCopies++;
+        }
+      }
+      if (totals.get(id) !== null &&
+        !ledger.copies.some((c) => isGood(c) && this.ctx.targets.find(c.target) !== undefined)) {
+        lost.containers++;
+        lost.bytes += bytes;
+      }
+    }
+    return lost;
+  }
+
+  /** Totals are up to 10 s old, so each missing ledger is confirmed by its files. */
+  private async lostLedgers(): Promise<number> {
+    let count = 0;
+    for (const id of await this.ctx.mender.missingLedgers()) {
+      if ((await membersOf(this.ctx.volume, id)).files.length > 0) count++;
+    }
+    return count;
+  }
+
+  private async named(inos: readonly bigint[], max: number):
+  Promise<{ ino: bigint; path: Buffer }[]> {
+    const named = [];
+    for (const ino of inos.slice(0, max)) {
+      const [path] = await this.ctx.volume.paths(ino, 1).catch(() => []);
+      named.push({ ino, path: path ?? Buffer.from(ino === ROOT_INO ? '.' : `inode ${ino}`) });
+    }
+    return named;
+  }
+
+  private async conflicts(examplesMax: number): Promise<ArchiveStatus['conflicts']> {
+    const { volume } = this.ctx;
+    const conflicts: ArchiveStatus['conflicts'] = { files: 0, examples: [] };
+    for await (const ino of volume.search(CONFLICT)) {
+      if (++conflicts.files > examplesMax) continue;
+      await using file = await volume.open(ino);
+      const conflict = file && await despiteLease(() => readConflict(file));
+      const [path] = await volume.paths(ino, 1);
+      if (conflict === null || path === undefined) conflicts.files--;
+      else conflicts.examples.push({ ino, path, since: conflict.since });
+    }
+    return conflicts;
+  }
+
+  /** @returns null unless the inode is a file that needs a copy */
+  private async pendingAt(at: Position, ledgers: LedgerCache, batch = new InodeBatch(this.ctx)):
+  Promise<Pending | null> {
+    let posix: PosixStat | undefined;
+    try {
+      return await batch.use(at.ino, (file) => {
+        ({ posix } = file);
+        return this.pendingOf(file, at, ledgers);
+      });
+    } catch (e) {
+      if (isFatal(e)) throw e;
+      // Nothing shows that a leased file has a copy.
+      return isBusy(e) && posix !== undefined && posix.size > 0
+        ? { at, bytes: posix.size, sinceMs: Number(posix.ctimeNs / 1_000_000n) } : null;
+    }
+  }
+
+  private async pendingOf(file: Inode, at: Position, ledgers: LedgerCache):
+  Promise<Pending | null> {
+    const { ctx } = this;
+    const view = await inspect(ctx, file);
+    if (view === null || view.stat.size === 0) return null;
+    if (view.record === null && view.stat.offlineBlocks > 0) {
+      return view.failure === null ? { at, bytes: 0, sinceMs: 0, isUnrecorded: true } : null;
+    }
+    if (view.placement.copies.length === 0) return null;
+    if (view.record !== null) {
+      const { unusable, lacking } = await protectionOf(ctx, view, ledgers);
+      // Copies that were requested count for their target instead.
+      const isRequested = lacking.every(({ ledger, targets }) =>
+        targets.every((name) => lackingTargets(ctx.policy, ledger).includes(name)));
+      // Offline data without a good copy counts as lost instead.
+      const isLost = view.failure === null && view.stat.offlineBlocks > 0;
+      if (unusable === null ? isRequested : isLost) return null;
+    }
+    const { mtimeNs, ctimeNs } = view.posix;
+    // A failure mark moves ctime, but mtime can be much older than the file's arrival.
+    const sinceNs = view.failure === null ? ctimeNs
+      : mtimeNs > view.stat.crtimeNs ? mtimeNs : view.stat.crtimeNs;
+    return { at, bytes: view.stat.size, sinceMs: Number(sinceNs / 1_000_000n) };
+  }
+
+  /** The files that need a copy below the renamed directories that no agent has handled yet. */
+  private async movedFiles(committedSeq: bigint, inodesMax: number):
+  Promise<{ files: Map<bigint, Pending>; complete: boolean }> {
+    const { ctx, ctx: { volume } } = this;
+    const found = { files: new Map<bigint, Pending>(), complete: true };
+    await using places = await Places.open(ctx);
+    if (places === null) return found;
+    const { positions } = await movesCursor(ctx);
+    const ledgers = new LedgerCache(ctx);
+    const batch = new InodeBatch(ctx);
+    const isAhead = (at: Position): boolean => isBefore(positions[shareOf(at.ino)] ?? START, at);
+    let inodes = 0;
+    const isOver = (): boolean => ++inodes > inodesMax || found.files.size >= PENDING_MAX;
+    for (const index of [volume.inodes(earliest(positions), committedSeq),
+      volume.recentInodes(committedSeq)]) {
+      for await (const { at, link } of places.moves(batch, index, isAhead)) {
+        if (isOver()) return { ...found, complete: false };
+        await using dir = link && await volume.open(at.ino);
+        if (dir === null) continue;
+        const sinceMs = Number(dir.posix.ctimeNs / 1_000_000n);
+        const files = filesBelow(batch, at.ino,
+          (file) => this.pendingOf(file, { ...at, ino: file.ino }, ledgers),
+          (_, e) => { if (isFatal(e)) throw e; });
+        for await (const file of files) {
+          if (isOver()) return { ...found, complete: false };
+          if (file !== null) found.files.set(file.at.ino, { ...file, sinceMs });
+        }
+      }
+    }
+    return found;
+  }
+
+  /** @returns whether the walk has reached the end of the index */
+  private async walkPending(committedSeq: bigint, options: StatusOptions): Promise<boolean> {
+    const { ctx, pending } = this;
+    if (ctx.policy.targets.length === 0) return true;
+    const cursor = await readCursor(ctx.state, 'copy');
+    const isAhead = (at: Position): boolean => isBefore(cursor[shareOf(at.ino)] ?? START, at);
+    for (const [ino, { at }] of pending) if (!isAhead(at)) pending.delete(ino);
+    const ledgers = new LedgerCache(ctx);
+    const positions = ctx.volume.inodes(later(this.walked, earliest(cursor)), committedSeq);
+    const batch = new InodeBatch(ctx);
+    const visits = mapAhead(positions, batch.parallel, async (at) =>
+      ({ at, found: isAhead(at) ? await this.pendingAt(at, ledgers, batch) : null }));
+    let inodes = 0;
+    for await (const { at, found } of visits) {
+      if (++inodes > (options.inodesMax ?? Infinity) || pending.size >= PENDING_MAX) return false;
+      options.onProgress?.(inodes);
+      this.walked = at;
+      // A file that keeps changing has been without a copy since it was first seen.
+      const sinceMs = pending.get(at.ino)?.sinceMs;
+      if (found === null) pending.delete(at.ino);
+      else pending.set(at.ino, { ...found, sinceMs: sinceMs ?? found.sinceMs });
+    }
+    this.walked = endOf(committedSeq);
+    return true;
+  }
+
+  private async failedFiles(examplesMax: number):
+  Promise<{ failed: ArchiveStatus['failed']; uncopied: Map<bigint, Pending> }> {
+    const { volume } = this.ctx;
+    const failed: ArchiveStatus['failed'] = { files: 0, examples: [] };
+    const uncopied = new Map<bigint, Pending>();
+    const ledgers = new LedgerCache(this.ctx);
+    for await (const ino of volume.search(FAILED)) {
+      if (++failed.files > Math.max(FAILED_READ_MAX, examplesMax)) continue;
+      const found = await this.pendingAt({ seq: 0n, ino }, ledgers);
+      if (found !== null) uncopied.set(ino, found);
+      if (failed.examples.length === examplesMax) continue;
+      await using file = await volume.open(ino);
+      const failure = file === null ? null : await despiteLease(() => readFailure(file))
+        .catch((e: unknown) => ({ step: 'read', reason: asScoutfsError(e).message }));
+      const [path] = await volume.paths(ino);
+      if (failure === null || path === undefined) failed.files--;
+      else failed.examples.push({ ino, path, step: failure.step, reason: failure.reason });
+    }
+    let leased = 0;
+    for await (const ino of volume.search(BUSY)) {
+      if (++leased > FAILED_READ_MAX) break;
+      const found = await this.pendingAt({ seq: 0n, ino }, ledgers);
+      if (found !== null) uncopied.set(ino, found);
+    }
+    // No agent has come to these yet.
+    const unrecorded = [...this.pending].flatMap(([ino, file]) => (file.isUnrecorded ? ino : []));
+    failed.files += unrecorded.length;
+    for (const file of await this.named(unrecorded, examplesMax - failed.examples.length)) {
+      failed.examples.push({ ...file, step: 'stage', reason: UNRECORDED });
+    }
+    return { failed, uncopied };
+  }
+}

@@ -1,0 +1,412 @@
+/**
+ * Copies files to their targets: small files packed into containers, large ones in segments.
+ * `copy_queue.ts` decides when.
+ *
+ * Order of the steps for a container
+ *   1. create the ledger; upload and confirm the objects (`store/objects.ts`)
+ *   2. for each unchanged file, set the references and then the record
+ *   3. remove that file's earlier records, if the new one has all its copies
+ *   4. mark the ledger `done`
+ *
+ * Invariants
+ *   - a file gets a record only if its version and `dataSeq` were the same before and after it was
+ *     read, and that `dataSeq` was committed: any later write then has a higher `dataSeq`
+ *   - a file gets a record only if every segment has a confirmed copy on at least one target
+ *   - a record with other bytes never replaces one of the same data; that is a conflict
+ */
+import { timestampOf } from '../../api/file.js';
+import { errnoError } from '../../observe/errors.js';
+import { forEachLimit, mapAhead } from '../../util/async.js';
+import type { Semaphore } from '../../util/semaphore.js';
+import { differsFrom, markConflict } from '../stage/conflict.js';
+import type { Member, Placed } from '../format/container.js';
+import { ContainerWriter, segmentPath } from '../format/container.js';
+import type { StoredCopy } from '../format/container_repack.js';
+import type { Context } from '../store/context.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import type { FileView, LedgerCache } from '../store/inspect.js';
+import { markFailed, protectionOf, readRange } from '../store/inspect.js';
+import { DONE, REPAIR, lackingTargets, ledgerPath, wantName } from '../state/ledger.js';
+import { newLedger, requestRepair, setFact, upload } from '../store/objects.js';
+import type { OpenFiles } from '../volume/open_files.js';
+import { BATCH_CONTAINERS, announcing } from '../pool/read_backs.js';
+import type { FileRecord, RecordId, Segment } from '../state/record.js';
+import {
+  FAILED, createRecord, readRecords, recordName, removeRecordsBefore, removeReferences,
+  setReferences, xattrsOfRecord,
+} from '../state/record.js';
+import { encodeNote, findResumed, resumeName } from './resume.js';
+import { segmentRanges, totalLength } from '../format/segments.js';
+import { encodeJson } from '../../observe/archive/stored.js';
+import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
+import { withSlots } from '../pool/target_pool.js';
+import { StallError } from '../targets/stall.js';
+import type { Range } from '../targets/target.js';
+import type { Uploaded } from '../store/upload_waits.js';
+import type { Inode } from '../volume/volume.js';
+import { BLOCK_BYTES } from '../volume/volume.js';
+
+/** One container is read back while the next is written. */
+export const CONTAINERS_PARALLEL = 2;
+/** Approximate size of a member's headers. */
+const HEADER_BYTES = 2048;
+/** The most data of small files that is read ahead of a container's stream. */
+const AHEAD_BYTES = 16 << 20;
+
+/** A file that was fully online at `version` and needs a copy. */
+export interface Candidate extends RecordId {
+  ino: bigint;
+  path: Buffer;
+  size: number;
+  dataSeq: bigint;
+  mtimeNs: bigint;
+  /** An unusable record of the same data, with which the new copy must agree. */
+  earlier: FileRecord | null;
+  /** The allocated size; 0 when the file is all hole. */
+  dataBytes: number;
+  copies: readonly string[];
+  /** It has earlier records or a failure mark, which a new record makes obsolete. */
+  hasLeftovers: boolean;
+}
+
+export interface Queued extends Candidate {
+  /** May have the file open. */
+  open: OpenFiles;
+}
+
+/** A range of a candidate on its way into a container. */
+interface Part extends Range {
+  file: Queued;
+  /** For a file with segments: the total length of all its ranges. */
+  stored?: number;
+  /** Set once the range is in a confirmed container. */
+  segment?: Segment;
+  /** Every target of the rule has that container. */
+  isComplete?: boolean;
+}
+
+/**
+ * obsolete     the file needs no copy any more, so its records can go once it has rested: a file
+ *              that is being overwritten is empty for a moment
+ * unrecorded   it has offline data and no record of that
+ */
+export type Plan = Candidate | 'obsolete' | 'unrecorded' | null;
+
+export function isSequential(ctx: Context, targets: readonly string[]): boolean {
+  return targets.some((name) => ctx.targets.get(name).spec.sequential);
+}
+
+/** How many containers for these targets may be waiting for their upload or their read-back. */
+export function containersUnderWay(ctx: Context, targets: readonly string[]): number {
+  return isSequential(ctx, targets) ? BATCH_CONTAINERS : CONTAINERS_PARALLEL;
+}
+
+/** Removes the records of an `obsolete` file. */
+export function removeObsolete(file: Inode, { stat }: FileView): Promise<void> {
+  return removeRecordsBefore(file, { version: stat.dataVersion, generation: 0 });
+}
+
+/**
+ * Decides whether a file needs a copy. If its containers only lack a target, this function requests
+ * that itself.
+ */
+export async function planCopy(ctx: Context, file: Inode, view: FileView, ledgers: LedgerCache):
+Promise<Plan> {
+  const { stat, record, placement } = view;
+  const isOnline = stat.offlineBlocks === 0;
+  const isCurrent = record?.version === stat.dataVersion;
+  if (!isOnline && record === null) return 'unrecorded';
+  // A repair of the volume can drop a reference. The file is then visited again.
+  if (!isOnline && record !== null && await setReferences(file, [record], view.names)) return null;
+  if (placement.copies.length === 0 || stat.size === 0) {
+    return isOnline && view.records.some((r) => r.version < stat.dataVersion) ? 'obsolete' : null;
+  }
+  if (isCurrent || !isOnline) {
+    const { unusable, lacking } = await protectionOf(ctx, view, ledgers);
+    for (const { ledger, targets } of lacking) {
+      const requested = ledger.repair ? lackingTargets(ctx.policy, ledger) : [];
+      if (targets.every((name) => requested.includes(name))) continue;
+      await requestRepair(ctx, ledger.id, targets);
+      ledgers.forget(ledger.id);
+    }
+    // Earlier records are left while a copy was lacking, or by an agent that was killed.
+    if (unusable === null && lacking.length === 0 && isCurrent && view.records.length > 1) {
+      await removeRecordsBefore(file, record);
+    }
+    if (unusable === null || !isOnline) return null;
+  }
+  if (!Number.isSafeInteger(stat.size)) throw errnoError('EFBIG', 'the file is larger than 8 PiB');
+  return {
+    ino: view.ino, path: view.paths[0] as Buffer, size: stat.size, version: stat.dataVersion,
+    generation: isCurrent ? record.generation + 1 : 0, dataSeq: stat.dataSeq,
+    mtimeNs: view.posix.mtimeNs, earlier: record, dataBytes: stat.onlineBlocks * BLOCK_BYTES,
+    copies: placement.copies,
+    hasLeftovers: view.records.length > 0 || view.failure !== null,
+  };
+}
+
+async function isUnchanged(file: Inode, c: Candidate): Promise<boolean> {
+  const { dataVersion, dataSeq } = await file.stat();
+  return dataVersion === c.version && dataSeq === c.dataSeq;
+}
+
+/** The tar member of a range of a file. */
+export async function memberOf(file: Inode, { file: c, offset, length, stored }: Range & {
+  file: Pick<Candidate, 'ino' | 'path' | 'size' | 'version' | 'generation' | 'dataSeq'>;
+  stored?: number;
+}): Promise<Member> {
+  const xattrs: { name: Buffer; value: Buffer }[] = [];
+  for (const name of await file.xattrNames()) {
+    const value = await file.getXattr(name);
+    if (value !== null) xattrs.push({ name: Buffer.from(name, 'latin1'), value });
+  }
+  const { mode, uid, gid, atimeNs, mtimeNs, ctimeNs } = file.posix;
+  return {
+    path: length === c.size ? c.path : segmentPath(c.path, offset), size: length, mode, uid, gid,
+    atime: timestampOf(atimeNs), mtime: timestampOf(mtimeNs), ctime: timestampOf(ctimeNs), xattrs,
+    // The recipe in targets/readme.ts relies on these fields and their order.
+    comment: encodeJson({
+      ino: c.ino, version: c.version, size: c.size, offset,
+      ...stored === undefined ? {} : { generation: c.generation, dataSeq: c.dataSeq, stored },
+    }).toString(),
+  };
+}
+
+/** `blocked`: no target has accepted it. The ledger, if any, still needs `done`. */
+interface Container {
+  id: bigint | null;
+  isBlocked: boolean;
+}
+
+/** Its methods return false if files were left out because no target accepted them. */
+export class Copier {
+  /** @param containers limits the containers that are written at once */
+  constructor(private readonly ctx: Context, private readonly containers: Semaphore) {}
+
+  /** @param files with the same targets */
+  async copyPacked(files: readonly Queued[]): Promise<boolean> {
+    const parts = files.map((file): Part => ({ file, offset: 0, length: file.size }));
+    const { id, isBlocked } = await this.writeContainer(parts);
+    const batch = new InodeBatch(this.ctx);
+    await forEachLimit(parts, batch.parallel, async (part) => {
+      if (part.segment !== undefined) await this.record(batch, part.file, [part]);
+      await part.file.open.close([part.file.ino]);
+    });
+    await this.markDone(id);
+    return !isBlocked;
+  }
+
+  async copySegmented(c: Queued): Promise<boolean> {
+    const { ctx } = this;
+    const ranges = await this.rangesOf(c);
+    if (ranges === null) return true;
+    const stored = totalLength(ranges);
+    const note = await resumeName(ctx, c, ranges);
+    const resumed = ranges.length > 1 ? await findResumed(ctx, note, c) : null;
+    const parts = ranges.map((range): Part =>
+      ({ ...range, file: c, stored, ...resumed?.get(range.offset) }));
+    let [isWhole, isAccepted] = [true, true] as [boolean, boolean];
+    await forEachLimit(parts, containersUnderWay(ctx, c.copies), async (part) => {
+      if (!isWhole || part.segment?.length === part.length) return;
+      const { id, isBlocked } = await this.writeContainer([part]);
+      isWhole &&= part.segment !== undefined;
+      isAccepted &&= !isBlocked;
+      if (part.segment === undefined) await this.markDone(id);
+      else if (resumed !== null) await this.noteSegment(note, part.segment);
+    });
+    // After an outage the next attempt continues with these segments.
+    if (!isAccepted) return false;
+    if (isWhole) await this.record(new InodeBatch(ctx), c, parts);
+    for (const { segment } of parts) await this.markDone(segment?.container ?? null, note);
+    return true;
+  }
+
+  /** @returns null when the file has changed, has failed, or was copied while it was queued */
+  private async rangesOf(c: Candidate): Promise<Range[] | null> {
+    try {
+      await using file = await this.ctx.volume.open(c.ino);
+      if (file === null || await file.getXattr(recordName(c)) !== null) return null;
+      const extents = await file.extents();
+      return await isUnchanged(file, c) ? segmentRanges(c.size, extents, this.ctx.tuning) : null;
+    } catch (e) {
+      await markFailed(this.ctx, c.ino, 'copy', e);
+      return null;
+    }
+  }
+
+  private async noteSegment(name: string, segment: Segment): Promise<void> {
+    await using ledger = await this.ctx.volume.openPath(ledgerPath(segment.container));
+    await ledger?.setXattr(name, encodeNote(segment));
+    await this.ctx.volume.sync();
+  }
+
+  /** Sets `segment` in the parts that are now safely stored. */
+  private async writeContainer(parts: readonly Part[]): Promise<Container> {
+    const { ctx } = this;
+    const { copies } = (parts[0] as Part).file;
+    const placed = new Map<Part, Segment>();
+    const { id, uploaded } = await announcing(copies.map((name) => ctx.targets.get(name)), () =>
+      this.containers.run(() => this.uploadContainer(parts, placed)));
+    const confirmed = await uploaded?.confirmed() ?? [];
+    if (id === null || confirmed.length === 0) return { id, isBlocked: true };
+    const isComplete = confirmed.length === copies.length;
+    if (!isComplete) {
+      await using ledger = await ctx.volume.openPath(ledgerPath(id));
+      if (ledger === null) return { id: null, isBlocked: true };
+      await setFact(ctx, ledger, REPAIR);
+    }
+    for (const [part, segment] of placed) Object.assign(part, { segment, isComplete });
+    return { id, isBlocked: false };
+  }
+
+  private async uploadContainer(parts: readonly Part[], placed: Map<Part, Segment>):
+  Promise<{ id: bigint | null; uploaded: Uploaded | null }> {
+    const { ctx } = this;
+    const { copies } = (parts[0] as Part).file;
+    ctx.stop.check();
+    const targets = await ctx.targets.writable(copies);
+    if (targets.length === 0) return { id: null, uploaded: null };
+    await ctx.checkOwner();
+    const id = await newLedger(ctx);
+    await using ledger = await ctx.volume.openPath(ledgerPath(id));
+    if (ledger === null) return { id: null, uploaded: null };
+    for (const name of copies) await ledger.setXattr(wantName(name), encodeJson({}));
+    const sizeHint = parts.reduce((sum, part) => sum + HEADER_BYTES + part.length, 0);
+    return { id, uploaded: await this.withResponsive(targets, (held) =>
+      upload(ctx, ledger, id, held, this.stream(id, parts, placed), sizeHint)) };
+  }
+
+  /** Holds a slot of each target. An agent leaves out jammed ones, if a warm one remains. */
+  private async withResponsive(targets: readonly PooledTarget[],
+    write: (held: HeldTarget[]) => Promise<Uploaded>): Promise<Uploaded | null> {
+    for (;;) {
+      const usable = targets.filter((target) => target.isWorthTrying('write'));
+      if (usable.length === 0) return null;
+      const free = usable.filter((target) => !target.isJammed);
+      const isChoice = this.ctx.targets.skips.transfers && free.some((target) => !target.io.cold);
+      try {
+        return await withSlots(isChoice ? free : usable, write,
+          { hasAlternative: isChoice && usable.length > 1 });
+      } catch (e) {
+        if (!(e instanceof StallError)) throw e;
+      }
+    }
+  }
+
+  private async *stream(container: bigint, parts: readonly Part[], placed: Map<Part, Segment>):
+  AsyncGenerator<Uint8Array, StoredCopy> {
+    const { ctx } = this;
+    const writer = new ContainerWriter(String(container), ctx.clock.now());
+    const { smallBytes, fileParallel } = ctx.tuning;
+    const batch = new InodeBatch(ctx);
+    const largest = parts.reduce((max, { length }) =>
+      (length > smallBytes ? max : Math.max(max, length)), 1);
+    const parallel = Math.max(fileParallel, Math.min(batch.parallel, AHEAD_BYTES / largest));
+    const ahead = mapAhead(parts, parallel, async (part) =>
+      ({ part, small: part.length > smallBytes ? undefined : await this.load(batch, part) }));
+    for await (const { part, small } of ahead) {
+      ctx.stop.check();
+      if (small === null) continue;
+      const member = small === undefined ? yield* this.streamLarge(writer, part)
+        : yield* writer.add(small.member, small.data);
+      if (member?.error !== null) continue;
+      writer.confirm(member);
+      const { offset, length } = part;
+      placed.set(part, { offset, length, container, at: member.offset, sha256: member.sha256 });
+    }
+    yield* writer.finish();
+    return { size: writer.size, sha256: writer.sha256, gaps: [] };
+  }
+
+  private async *read(file: Inode, part: Part): AsyncGenerator<Uint8Array> {
+    for await (const chunk of readRange(this.ctx, file, part.offset, part.length)) {
+      this.ctx.stats.readBytes += chunk.length;
+      yield chunk;
+    }
+  }
+
+  /** Reads a small part into memory. @returns null when the file changed or failed */
+  private async load(batch: InodeBatch, part: Part):
+  Promise<{ member: Member; data: Uint8Array[] } | null> {
+    try {
+      return await batch.use(part.file.ino, async (file) => {
+        const member = await memberOf(file, part);
+        const data: Uint8Array[] = [];
+        for await (const chunk of this.read(file, part)) data.push(chunk);
+        return await isUnchanged(file, part.file) ? { member, data } : null;
+      }, { readsData: true, opener: part.file.open });
+    } catch (e) {
+      await markFailed(this.ctx, part.file.ino, 'copy', e);
+      return null;
+    }
+  }
+
+  /** @returns null when the file changed or failed */
+  private async *streamLarge(writer: ContainerWriter, part: Part):
+  AsyncGenerator<Uint8Array, Placed | null> {
+    try {
+      await using file = await this.ctx.volume.open(part.file.ino);
+      if (file === null || !await isUnchanged(file, part.file)) return null;
+      const member = yield* writer.add(await memberOf(file, part), this.read(file, part));
+      if (!await isUnchanged(file, part.file)) return null;
+      if (member.error !== null) throw member.error;
+      return member;
+    } catch (e) {
+      await markFailed(this.ctx, part.file.ino, 'copy', e);
+      return null;
+    }
+  }
+
+  private async record(batch: InodeBatch, c: Queued, parts: readonly Part[]): Promise<void> {
+    const { version, generation, size, dataSeq, mtimeNs, earlier } = c;
+    const segments = parts.flatMap((part) => part.segment ?? []);
+    const record: FileRecord = { version, generation, size, dataSeq, mtimeNs, segments };
+    const count = (): void => {
+      this.ctx.stats.counters.copiedFiles++;
+      this.ctx.stats.counters.copiedBytes += segments.reduce((sum, s) => sum + s.length, 0);
+    };
+    try {
+      const isFirst = earlier === null && !c.hasLeftovers;
+      const change = { ino: c.ino, dataVersion: version, set: xattrsOfRecord(record) };
+      if (isFirst && await batch.record(change)) {
+        count();
+        return;
+      }
+      let isCreated = false;
+      await batch.use(c.ino, async (file) => {
+        if (!isCreated && earlier !== null && await this.disagrees(file, record, earlier)) {
+          await markConflict(this.ctx, file, earlier);
+        }
+        if (!isCreated && !await createRecord(file, record)) {
+          // Another agent was faster. Its record can name the segments that both have resumed.
+          await removeReferences(file, record, await readRecords(file));
+          return;
+        }
+        if (!isCreated) count();
+        isCreated = true;
+        if (!c.hasLeftovers) return;
+        await removeRecordsBefore(file, record, parts.every((part) => part.isComplete));
+        await file.removeXattr(FAILED);
+      }, { opener: c.open });
+    } catch (e) {
+      await markFailed(this.ctx, c.ino, 'copy', e);
+    }
+  }
+
+  private async disagrees(file: Inode, record: FileRecord, earlier: FileRecord): Promise<boolean> {
+    const textOf = ({ segments }: FileRecord, key: 'length' | 'sha256'): string =>
+      segments.map((s) => `${s.offset} ${s[key]}`).join();
+    if (textOf(record, 'length') !== textOf(earlier, 'length')) {
+      return differsFrom(this.ctx, file, earlier);
+    }
+    return textOf(record, 'sha256') !== textOf(earlier, 'sha256');
+  }
+
+  /** @param note of `resume.ts` */
+  private async markDone(id: bigint | null, note?: string): Promise<void> {
+    if (id === null) return;
+    await using ledger = await this.ctx.volume.openPath(ledgerPath(id));
+    if (ledger !== null) await setFact(this.ctx, ledger, DONE);
+    if (note !== undefined) await ledger?.removeXattr(note);
+  }
+}

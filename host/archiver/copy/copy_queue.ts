@@ -1,0 +1,228 @@
+/**
+ * Decides when each file is copied. Files wait in *lanes*, one for each set of targets and each
+ * size class, and the lanes run independently: a stalled target or a large file holds up only its
+ * own lane. The lanes of large files take turns container by container, and leave a transfer slot
+ * to small files.
+ *
+ * For a sequential target, an agent lets the files of a lane gather until they fill a container,
+ * the oldest has waited for `tuning.gatherMs`, or space is short.
+ *
+ * Invariant: a file is queued at most once, so no container gets it twice.
+ */
+import { Semaphore } from '../../util/semaphore.js';
+import type { Context } from '../store/context.js';
+import type { Candidate, Queued } from './copy.js';
+import { CONTAINERS_PARALLEL, Copier, containersUnderWay, isSequential } from './copy.js';
+import type { OpenFiles } from '../volume/open_files.js';
+import { isDense } from '../format/segments.js';
+
+/** Each size class ends at this multiple of the previous one, the first of `tuning.smallBytes`. */
+const CLASS_FACTOR = 16;
+/** Bounds the memory of a lane, in units of `tuning.batchFiles`. */
+const LANE_BATCHES_MAX = 2;
+
+export interface CopyResult {
+  /** Files were left without a record because none of these targets accepted them. */
+  blockedOn: Set<string>;
+  /** Files were not queued because these lanes were full. */
+  overflowed: Set<Lane>;
+}
+
+/** `blocked`: no target has accepted the file. */
+type Outcome = 'ended' | 'blocked' | { error: unknown };
+
+interface Entry {
+  file: Queued;
+  lane: Lane;
+  sinceMs: number;
+  outcome: Promise<Outcome>;
+  end: (outcome: Outcome) => void;
+}
+
+export interface Lane {
+  readonly copies: readonly string[];
+  readonly isSmall: boolean;
+  readonly copier: Copier;
+  /** Oldest first. */
+  readonly waiting: Set<Entry>;
+  jobs: number;
+}
+
+function byPath(a: Candidate, b: Candidate): number {
+  return Buffer.compare(a.path, b.path);
+}
+
+function isSameCopy(a: Candidate, b: Candidate): boolean {
+  return a.version === b.version && a.generation === b.generation && a.dataSeq === b.dataSeq;
+}
+
+export class CopyQueue {
+  private readonly lanes = new Map<string, Lane>();
+  private readonly largeCopiers = new Map<string, Copier>();
+  /** Waiting or being copied. */
+  private readonly entries = new Map<bigint, Entry>();
+  private readonly jobs = new Set<Promise<void>>();
+  private isDraining = false;
+
+  /** @param mayGather whether files may wait for others; its owner must call `start` regularly */
+  constructor(private readonly ctx: Context, private readonly mayGather = (): boolean => false) {}
+
+  /**
+   * Copies files and commits their records. A file that fails is marked; one that changed is left
+   * to the next walk.
+   * @param committedSeq read before the candidates were inspected
+   */
+  async copy(candidates: readonly Candidate[], committedSeq: bigint, open: OpenFiles):
+  Promise<CopyResult> {
+    const { stats, tuning } = this.ctx;
+    const result: CopyResult = { blockedOn: new Set(), overflowed: new Set() };
+    const entries: Entry[] = [];
+    const waitingMax = Math.max(candidates.length, LANE_BATCHES_MAX * tuning.batchFiles);
+    stats.plannedBytes = stats.readBytes;
+    for (const c of candidates.filter((each) => each.dataSeq <= committedSeq).sort(byPath)) {
+      const lane = this.laneOf(c);
+      const before = this.entries.get(c.ino);
+      if (before?.lane === lane && isSameCopy(before.file, c)) entries.push(before);
+      else if (lane.waiting.size >= waitingMax) result.overflowed.add(lane);
+      else entries.push(this.enter({ ...c, open }, lane));
+      stats.plannedBytes += this.costOf(c);
+    }
+    this.start();
+    const outcomes = await Promise.all(entries.map((entry) => entry.outcome));
+    for (const [i, outcome] of outcomes.entries()) {
+      if (typeof outcome === 'object') throw outcome.error;
+      if (outcome !== 'blocked') continue;
+      for (const name of entries[i]?.file.copies ?? []) result.blockedOn.add(name);
+    }
+    return result;
+  }
+
+  /** Starts the containers that are due. */
+  start(): void {
+    for (const lane of this.lanes.values()) this.startJobs(lane);
+  }
+
+  hasRoom(lane: Lane): boolean {
+    return lane.waiting.size < this.ctx.tuning.batchFiles;
+  }
+
+  /** Whether small files arrive faster than a working target takes them. */
+  get isBusy(): boolean {
+    return [...this.lanes.values()].some((lane) => lane.isSmall && !this.hasRoom(lane) &&
+      !lane.copies.every((name) => this.ctx.targets.get(name).hasStalledTransfer));
+  }
+
+  /** Waits until nothing is queued. */
+  async drain(): Promise<void> {
+    this.isDraining = true;
+    this.start();
+    while (this.jobs.size > 0) await Promise.all(this.jobs);
+    this.isDraining = false;
+  }
+
+  private enter(file: Queued, lane: Lane): Entry {
+    const before = this.entries.get(file.ino);
+    let end: Entry['end'] = () => undefined;
+    const outcome = new Promise<Outcome>((resolve) => { end = resolve; });
+    const entry = { file, lane, outcome, end, sinceMs: this.ctx.clock.monotonicMs() };
+    if (before?.lane.waiting.delete(before) === true) void outcome.then(before.end);
+    this.entries.set(file.ino, entry);
+    lane.waiting.add(entry);
+    return entry;
+  }
+
+  private costOf(c: Candidate): number {
+    return isDense(c.size, c.dataBytes, this.ctx.tuning) ? c.size : c.dataBytes;
+  }
+
+  private isPacked(c: Candidate): boolean {
+    return c.dataBytes > 0 && c.size <= this.ctx.tuning.segmentBytes && this.costOf(c) === c.size;
+  }
+
+  private laneOf(c: Candidate): Lane {
+    const { ctx } = this;
+    const cost = this.costOf(c) / ctx.tuning.smallBytes;
+    // A sparse file can need hundreds of containers, however little data it has.
+    let sizeClass = this.isPacked(c) ? 0 : 1;
+    while (cost > CLASS_FACTOR ** (sizeClass + 1)) sizeClass++;
+    const targets = [...c.copies].sort().join();
+    const key = `${targets} ${sizeClass} ${this.isPacked(c)}`;
+    const isSmall = sizeClass === 0;
+    const lane = this.lanes.get(key) ?? {
+      copies: c.copies, isSmall, waiting: new Set(), jobs: 0,
+      copier: isSmall ? new Copier(ctx, new Semaphore(CONTAINERS_PARALLEL))
+        : this.largeCopier(targets, c.copies),
+    };
+    this.lanes.set(key, lane);
+    return lane;
+  }
+
+  private largeCopier(key: string, copies: readonly string[]): Copier {
+    const { ctx } = this;
+    const spare = copies.map((name) => ctx.targets.get(name).spec.parallel - 1);
+    const copier = this.largeCopiers.get(key) ??
+      new Copier(ctx, new Semaphore(Math.max(1, Math.min(CONTAINERS_PARALLEL, ...spare))));
+    this.largeCopiers.set(key, copier);
+    return copier;
+  }
+
+  private isGathering({ copies, waiting }: Lane): boolean {
+    const { ctx, ctx: { clock, tuning } } = this;
+    if (!isSequential(ctx, copies) || this.isDraining || ctx.stop.stopped || !this.mayGather() ||
+      waiting.size >= tuning.batchFiles) return false;
+    let bytes = 0;
+    for (const { file, sinceMs } of waiting) {
+      bytes += file.size;
+      if (bytes >= tuning.containerBytes || !this.isPacked(file) ||
+        clock.monotonicMs() - sinceMs >= tuning.gatherMs) return false;
+    }
+    return true;
+  }
+
+  private startJobs(lane: Lane): void {
+    const jobsMax = containersUnderWay(this.ctx, lane.copies);
+    while (lane.jobs < jobsMax && lane.waiting.size > 0 && !this.isGathering(lane)) {
+      lane.jobs++;
+      const job = this.run(lane, this.take(lane)).then(() => {
+        this.jobs.delete(job);
+        lane.jobs--;
+        this.startJobs(lane);
+      });
+      this.jobs.add(job);
+    }
+  }
+
+  /** The oldest files that fit into one container, or one file with segments. */
+  private take(lane: Lane): Entry[] {
+    const { containerBytes, batchFiles } = this.ctx.tuning;
+    const taken: Entry[] = [];
+    let bytes = 0;
+    for (const entry of lane.waiting) {
+      bytes += entry.file.size;
+      const fits = bytes <= containerBytes && taken.length < batchFiles;
+      if (taken.length > 0 && !(fits && this.isPacked(entry.file))) break;
+      taken.push(entry);
+      lane.waiting.delete(entry);
+    }
+    return taken;
+  }
+
+  private async run({ copier }: Lane, entries: readonly Entry[]): Promise<void> {
+    const files = entries.map((entry) => entry.file).sort(byPath);
+    const first = files[0] as Queued;
+    let outcome: Outcome;
+    try {
+      this.ctx.stop.check();
+      const isAccepted =
+        await (this.isPacked(first) ? copier.copyPacked(files) : copier.copySegmented(first));
+      if (isAccepted) await this.ctx.volume.sync();
+      outcome = isAccepted ? 'ended' : 'blocked';
+    } catch (error) {
+      outcome = { error };
+    }
+    for (const entry of entries) {
+      if (this.entries.get(entry.file.ino) === entry) this.entries.delete(entry.file.ino);
+      entry.end(outcome);
+    }
+  }
+}

@@ -1,0 +1,143 @@
+/**
+ * Detects renamed directories. A rename can bring all files below a directory under another rule,
+ * but the meta index lists only the directory, as it does when an entry is added.
+ *
+ *   places: arc.at.INODE   "PARENT POSITION": the directory's entry when its files were judged
+ *
+ * Every rename gives an entry a new position, so a directory that was moved away and back differs
+ * too. None of this is needed, or stored, under a policy without patterns.
+ *
+ * Invariant: the ancestors of a file have a place before its paths are read for the copy pass, so a
+ * directory without a place has no file that was judged.
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import { mapAhead } from '../../util/async.js';
+import type { Context } from '../store/context.js';
+import type { InodeBatch } from '../volume/inode_batch.js';
+import { PLACES_FILE } from '../state/state.js';
+import { ARC } from '../../observe/archive/stored.js';
+import type { DirEntry, Inode, Link, Position, Volume } from '../volume/volume.js';
+import { ROOT_INO } from '../volume/volume.js';
+import { readCursor } from '../state/cursor.js';
+
+const PREFIX = `${ARC}at.`;
+
+const placeOf = ({ dirIno, position }: Link): Buffer => Buffer.from(`${dirIno} ${position}`);
+
+/** Serves one batch: it remembers the directories that it has entered. */
+export class Places implements AsyncDisposable {
+  private readonly entered = new Map<bigint, Promise<bigint[]>>();
+
+  private constructor(private readonly volume: Volume, private readonly file: Inode) {}
+
+  /** @returns null if no rule depends on paths */
+  static async open({ policy, volume }: Pick<Context, 'policy' | 'volume'>):
+  Promise<Places | null> {
+    if (policy.rules.every((rule) => rule.match === undefined)) return null;
+    const file = await volume.openPath(PLACES_FILE);
+    return file && new Places(volume, file);
+  }
+
+  /** Gives the ancestors of the inode with these links a place, unless they have one. */
+  async enterAncestors(links: readonly Link[]): Promise<void> {
+    // A set visits the members that are added during the loop.
+    const dirs = new Set(links.map((link) => link.dirIno));
+    for (const dir of dirs) {
+      if (dir === ROOT_INO) continue;
+      const parents = this.entered.get(dir) ?? this.enter(dir);
+      this.entered.set(dir, parents);
+      for (const parent of await parents) dirs.add(parent);
+    }
+  }
+
+  /** Yields each wanted position, with the new entry if it is a directory that has moved. */
+  async *moves(batch: InodeBatch, positions: AsyncIterable<Position> | Iterable<Position>,
+    isWanted: (at: Position) => boolean = () => true):
+  AsyncGenerator<{ at: Position; link: Link | null }, void, undefined> {
+    const checks = mapAhead(positions, batch.parallel, async (at) => {
+      if (!isWanted(at)) return null;
+      // An inode never changes its type, so this cannot be stale.
+      const type = (await batch.describe(at.ino, false))?.state.posix.type ?? 'directory';
+      const link = type === 'directory' ? await batch.single(() => this.movedTo(at.ino)) : null;
+      return { at, link };
+    });
+    for await (const check of checks) if (check !== null) yield check;
+  }
+
+  /** Call it once the files below the directory were judged under this entry. */
+  async settle(dir: bigint, link: Link): Promise<void> {
+    await this.file.setXattr(`${PREFIX}${dir}`, placeOf(link));
+  }
+
+  /** Removes the places of deleted directories. */
+  async prune(): Promise<void> {
+    for await (const name of this.file.eachHiddenXattrName()) {
+      if (!name.startsWith(PREFIX)) continue;
+      await using dir = await this.volume.open(BigInt(name.slice(PREFIX.length)));
+      if (dir === null) await this.file.removeXattr(name);
+    }
+  }
+
+  [Symbol.asyncDispose](): PromiseLike<void> {
+    return this.file[Symbol.asyncDispose]();
+  }
+
+  /** @returns the new entry of a directory that has moved; null for any other inode */
+  private async movedTo(ino: bigint): Promise<Link | null> {
+    const place = await this.file.getXattr(`${PREFIX}${ino}`);
+    const [link] = place === null ? [] : await this.volume.links(ino);
+    return link === undefined || place?.equals(placeOf(link)) === true ? null : link;
+  }
+
+  /** @returns the directory's parent; two of them if it moves meanwhile */
+  private async enter(dir: bigint): Promise<bigint[]> {
+    const name = `${PREFIX}${dir}`;
+    const links = await this.volume.links(dir);
+    if (links[0] !== undefined && await this.file.getXattr(name) === null) {
+      await this.file.setXattr(name, placeOf(links[0]), 'create');
+      links.push(...await this.volume.links(dir));
+    }
+    return links.map((link) => link.dirIno);
+  }
+}
+
+/**
+ * How far renames have been handled. A new policy starts at the copy cursor, because its rescan
+ * judges all files before that again.
+ */
+export async function movesCursor({ state, policyId }: Context):
+Promise<{ positions: Position[]; isStored: boolean }> {
+  const isStored = (await state.get('cursor.moves'))?.['epoch'] === policyId;
+  return { isStored, positions: isStored ? await readCursor(state, 'moves', policyId)
+    : await readCursor(state, 'copy') };
+}
+
+/** Ends early if the directory is deleted. */
+async function* entriesOf(dir: Inode | null): AsyncGenerator<DirEntry> {
+  try {
+    yield* dir?.entries() ?? [];
+  } catch (e) {
+    if (!['ESTALE', 'ENOENT'].includes(asScoutfsError(e).errno)) throw e;
+  }
+}
+
+/** Yields the result of `visit`, which can be repeated, for each regular file below `top`. */
+export async function* filesBelow<T>(batch: InodeBatch, top: bigint,
+  visit: (file: Inode) => Promise<T>, onError: (ino: bigint, e: unknown) => Promise<void> | void):
+AsyncGenerator<T | null, void, undefined> {
+  const dirs = [top];
+  for (let ino = dirs.pop(); ino !== undefined; ino = dirs.pop()) {
+    await using dir = await batch.volume.open(ino);
+    yield* mapAhead(entriesOf(dir), batch.parallel, async (entry) => {
+      try {
+        return await batch.use(entry.ino, async (file) => {
+          if (file.posix.type === 'directory') dirs.push(entry.ino);
+          return file.posix.type === 'file' ? await visit(file) : null;
+        });
+      } catch (e) {
+        await batch.single(async () => { await onError(entry.ino, e); });
+        return null;
+      }
+    });
+  }
+}

@@ -1,0 +1,185 @@
+/**
+ * Writes containers: pax tar files that GNU tar and `sha256sum -c` can read without scoutfs.
+ *
+ *   member ... member | .scoutfs-archive/ID.sha256 | two zero blocks
+ *
+ * The writer is a source for `Target.put`:
+ *
+ *   async function* chunks() {
+ *     for (const file of files) {
+ *       const placed = yield* writer.add(file.member, file.read());
+ *       if (placed.error === null && file.isUnchanged()) writer.confirm(placed);
+ *     }
+ *     yield* writer.finish();
+ *   }
+ *
+ * Invariants
+ *   - a member has exactly the size in its header, whatever its source does, so one failing file
+ *     never invalidates the container
+ *   - only confirmed members have a checksum line
+ *   - input is copied, so a source may reuse its buffer; output chunks are never reused
+ */
+import { createHash } from 'node:crypto';
+import { ScoutfsError, asScoutfsError, assert } from '../../observe/errors.js';
+import type { TarEntry, TarTime } from './tar.js';
+import { BLOCK, encodeHeaders, latin1, padded } from './tar.js';
+import type { Chunks, Range } from '../targets/target.js';
+
+export const CONTAINER_BYTES_MAX = 2 ** 30;
+export const SEGMENT_BYTES = 2 ** 30;
+const CHUNK_BYTES = 1 << 20;
+const NAME_MAX = 255;
+/** No user file has a path below the agent's own directory, so the name cannot collide. */
+const CHECKSUMS_DIR = '.scoutfs-archive/';
+
+export type Member = TarEntry;
+
+/** Where a member's data lies in the container, as first written. */
+export interface Placed extends Range {
+  path: Uint8Array;
+  /** Hexadecimal. */
+  sha256: string;
+  /** Set if the source threw or had another length. The member is then filled with zeros. */
+  error: ScoutfsError | null;
+}
+
+/**
+ * `PATH.segment/OFFSET`, the member name for a file with several segments. If the suffix would
+ * make the last component too long to extract, its end is replaced by a hash of the name.
+ */
+export function segmentPath(path: Uint8Array, offset: number | bigint): Buffer {
+  const suffix = '.segment';
+  let name = latin1(path);
+  const start = name.lastIndexOf('/') + 1;
+  if (name.length - start + suffix.length > NAME_MAX) {
+    const hash = `~${createHash('sha256').update(path).digest('hex').slice(0, 16)}`;
+    name = name.slice(0, start + NAME_MAX - suffix.length - hash.length) + hash;
+  }
+  return Buffer.from(`${name}${suffix}/${String(BigInt(offset)).padStart(20, '0')}`, 'latin1');
+}
+
+export function isChecksumsPath(path: string): boolean {
+  return path.startsWith(CHECKSUMS_DIR) && path.endsWith('.sha256');
+}
+
+/** A line as coreutils writes it. `path` and the result have one character per byte. */
+export function checksumLine(sha256: string, path: string): string {
+  // sha256sum reads standard input for the name "-".
+  const name = path === '-' ? './-' : path;
+  const escaped = name.replaceAll('\\', '\\\\').replaceAll('\n', '\\n').replaceAll('\r', '\\r');
+  return `${escaped === name ? '' : '\\'}${sha256}  ${escaped}\n`;
+}
+
+/** The checksum member and the end-of-archive blocks. */
+export function* trailer(path: string, lines: readonly string[], sec: TarTime['sec']):
+Generator<Uint8Array> {
+  const size = lines.reduce((sum, line) => sum + line.length, 0);
+  yield encodeHeaders({ path: Buffer.from(path, 'latin1'), size, mode: 0o600, uid: 0, gid: 0,
+    mtime: { sec, nsec: 0 } });
+  for (const line of lines) yield Buffer.from(line, 'latin1');
+  yield Buffer.alloc(padded(size) - size + 2 * BLOCK);
+}
+
+/** Joins small pieces into large chunks, and counts and hashes what passes through. */
+export class ChunkJoiner {
+  size = 0;
+  private readonly hash = createHash('sha256');
+  private chunk = Buffer.alloc(0);
+  private used = 0;
+
+  *write(bytes: Uint8Array): Generator<Uint8Array> {
+    for (let at = 0; at < bytes.length;) {
+      if (this.chunk.length === 0) this.chunk = Buffer.allocUnsafe(CHUNK_BYTES);
+      const piece = bytes.subarray(at, at + CHUNK_BYTES - this.used);
+      this.chunk.set(piece, this.used);
+      this.used += piece.length;
+      this.size += piece.length;
+      at += piece.length;
+      if (this.used === CHUNK_BYTES) yield* this.flush();
+    }
+  }
+
+  *flush(): Generator<Uint8Array> {
+    const full = this.chunk.subarray(0, this.used);
+    this.chunk = Buffer.alloc(0);
+    this.used = 0;
+    this.hash.update(full);
+    if (full.length > 0) yield full;
+  }
+
+  /** Of everything that was flushed. */
+  get sha256(): string {
+    return this.hash.copy().digest('hex');
+  }
+}
+
+const ZEROS = new Uint8Array(64 * 1024);
+
+export class ContainerWriter {
+  /** The number of members added so far. */
+  members = 0;
+  private readonly out = new ChunkJoiner();
+  private readonly lines: string[] = [];
+  private state: 'idle' | 'adding' | 'finished' = 'idle';
+
+  /** `id` and `created` are the name and mtime of the checksum member. */
+  constructor(private readonly id: string, private readonly created: TarTime) {}
+
+  /** The bytes so far; after `finish`, the size of the object. */
+  get size(): number {
+    return this.out.size;
+  }
+
+  /** Of the whole object, hexadecimal. */
+  get sha256(): string {
+    assert(this.state === 'finished', 'a container is hashed after it is finished');
+    return this.out.sha256;
+  }
+
+  /** Appends a member with `member.size` bytes of `data`. Never throws because of `data`. */
+  async *add(member: Member, data: Chunks): AsyncGenerator<Uint8Array, Placed> {
+    assert(this.state === 'idle', 'members are added one at a time, before the end');
+    this.state = 'adding';
+    // `yield*` of a synchronous generator would cost several promises even when it is empty.
+    for (const chunk of this.out.write(encodeHeaders(member))) yield chunk;
+    const offset = this.out.size;
+    const hash = createHash('sha256');
+    let error: ScoutfsError | null = null;
+    let seen = 0;
+    try {
+      for await (const bytes of data) {
+        const piece = bytes.subarray(0, member.size - seen);
+        seen += bytes.length;
+        hash.update(piece);
+        for (const chunk of this.out.write(piece)) yield chunk;
+        if (seen > member.size) break;
+      }
+    } catch (e) {
+      error = asScoutfsError(e);
+    }
+    if (seen !== member.size) {
+      error ??= new ScoutfsError('SIZE_CHANGED', 'ESTALE',
+        { message: 'the file changed size while it was read' });
+    }
+    for (const end = offset + padded(member.size); this.out.size < end;) {
+      for (const chunk of this.out.write(ZEROS.subarray(0, end - this.out.size))) yield chunk;
+    }
+    this.members++;
+    this.state = 'idle';
+    return { path: member.path, offset, length: member.size, sha256: hash.digest('hex'), error };
+  }
+
+  /** Gives a member its checksum line. Call it once the file is known not to have changed. */
+  confirm(placed: Placed): void {
+    assert(placed.error === null && this.state !== 'finished', 'only whole members are confirmed');
+    this.lines.push(checksumLine(placed.sha256, latin1(placed.path)));
+  }
+
+  *finish(): Generator<Uint8Array> {
+    assert(this.state === 'idle', 'a container is finished once, after its last member');
+    const path = `${CHECKSUMS_DIR}${this.id}.sha256`;
+    for (const bytes of trailer(path, this.lines, this.created.sec)) yield* this.out.write(bytes);
+    yield* this.out.flush();
+    this.state = 'finished';
+  }
+}

@@ -1,0 +1,177 @@
+/**
+ * The archive policy: targets, the rules that assign files to them, and timing.
+ *
+ * A Policy is plain JSON, so that it can be stored in the volume. `null` stands for "never".
+ * It names the files that hold keys, never the keys. policy/parser.ts makes one from YAML.
+ *
+ * Invariants
+ *   - the last rule has no condition, so every file has a rule
+ *   - every name in `copies` is the name of a target, and appears once in its rule
+ *   - 0 <= release.low <= release.high <= 1
+ */
+import { assert } from '../../observe/errors.js';
+import { globMatcher } from './glob.js';
+
+export interface Encryption {
+  /** Public keys, `age1...`, for which new objects are encrypted. */
+  recipients: string[];
+  /** Former recipients, whose holders wrote parts of the catalogue. */
+  trusted: string[];
+  /** Absolute path of the file with this node's private keys. */
+  identity: string;
+}
+
+/** The optional fields are absent without their key, so that the policy's id is stable. */
+interface CommonSpec {
+  /** Letters, digits, `_` and `-`, at most 32: safe in xattr names and metric labels. */
+  name: string;
+  /** The most transfers that the agent runs against this target at a time. */
+  parallel: number;
+  /** False for `repack: never`. */
+  repack: boolean;
+  /** The interval in which every copy is verified once. */
+  verifyMs: number | null;
+  compress?: 'gzip';
+  encrypt?: Encryption;
+  /** A medium that is slow to position, such as tape. Only for a command target. */
+  sequential?: true;
+}
+
+export interface FolderSpec extends CommonSpec {
+  kind: 'folder';
+  /** Absolute. */
+  folder: string;
+}
+
+export interface S3Spec extends CommonSpec {
+  kind: 's3';
+  /** Without credentials, query or trailing slash. */
+  url: string;
+  /** Whether the bucket is the first component of the URL's path, or part of its host name. */
+  addressing: 'path' | 'virtual';
+  region: string;
+  /** Absolute path of the file with the access keys. */
+  keys: string;
+  /** Null for the bucket's default. */
+  storageClass: string | null;
+  /** The longest time that a request may make no progress. */
+  timeoutMs: number;
+}
+
+export interface CommandSpec extends CommonSpec {
+  kind: 'command';
+  /** Absolute path of the program. */
+  command: string;
+  /** The longest time that the program may make no progress. */
+  timeoutMs: number;
+}
+
+export type TargetSpec = FolderSpec | S3Spec | CommandSpec;
+
+/** A file must meet every condition that is present. A list is met by any of its entries. */
+export interface Rule {
+  /** Glob patterns for the whole path, relative to the root of the volume. */
+  match?: string[];
+  /** Bytes, exclusive. */
+  larger?: number;
+  smaller?: number;
+  uid?: number[];
+  gid?: number[];
+  /** Decimal, because project ids have 64 bits. */
+  project?: string[];
+  /** Target names, in the order in which stage tries them. Empty: never copied or released. */
+  copies: string[];
+  /** False for `release: never`. */
+  release: boolean;
+}
+
+/** The periodic comparison of online data with the SHA-256 in its record. */
+export interface VerifyOnline {
+  /** The interval in which every online file is read once. */
+  everyMs: number | null;
+  /** The limit for each agent. Above 0. */
+  bytesPerSec: number;
+}
+
+export interface Policy {
+  targets: TargetSpec[];
+  rules: Rule[];
+  /** A file is copied when it has been unchanged for this long. */
+  afterMs: number;
+  release: {
+    /** Watermarks as fractions of the data device. */
+    high: number;
+    low: number;
+    /** A file that was used more recently than this is not released. */
+    stayMs: number;
+    /** A file that was unused for this long is released at any fill level. */
+    idleMs: number | null;
+    /** Absent without the key, so that the policy's id is stable. See `spaceWaitMsOf`. */
+    waitMs?: number | null;
+  };
+  /** How long old versions and removed files can be restored. */
+  keepMs: number | null;
+  /** The agents maintain the quota totals. Absent when off, so that the policy's id is stable. */
+  quotas?: true;
+  /** Absent without the key, so that the policy's id is stable. Read it with `verifyOnlineOf`. */
+  verifyOnline?: VerifyOnline;
+}
+
+/** How long writers wait for space while a target is failing; null for no limit. */
+export function spaceWaitMsOf({ release: { waitMs = 300_000 } }: Pick<Policy, 'release'>):
+number | null {
+  return waitMs;
+}
+
+export function verifyOnlineOf(policy: Pick<Policy, 'verifyOnline'>): VerifyOnline {
+  return policy.verifyOnline ?? { everyMs: 90 * 86_400_000, bytesPerSec: 32 << 20 };
+}
+
+/** The file attributes that rules match on. */
+export interface FileFacts {
+  /** Every name of the file as raw bytes, relative to the root of the volume: no leading slash. */
+  paths: readonly Uint8Array[];
+  size: number | bigint;
+  uid: number;
+  gid: number;
+  project: number | bigint;
+}
+
+export interface Placement {
+  /** Indexes into `policy.rules`, ascending: the first matching rule of each name. */
+  rules: number[];
+  /** All targets that any of these rules requires. */
+  copies: string[];
+  /** False when there are no copies, or when any of these rules has `release: never`. */
+  release: boolean;
+}
+
+function compileRule(rule: Rule): (path: string, file: FileFacts) => boolean {
+  const globs = rule.match?.map(globMatcher);
+  return (path, file) =>
+    (rule.larger === undefined || file.size > rule.larger) &&
+    (rule.smaller === undefined || file.size < rule.smaller) &&
+    (rule.uid?.includes(file.uid) ?? true) &&
+    (rule.gid?.includes(file.gid) ?? true) &&
+    (rule.project?.includes(String(file.project)) ?? true) &&
+    (globs?.some((matches) => matches(path)) ?? true);
+}
+
+/**
+ * Compiles the rules once. Paths are matched as UTF-8; a byte that is not valid UTF-8 is matched
+ * by wildcards like any other character.
+ */
+export function compileRules(policy: Policy): (file: FileFacts) => Placement {
+  const tests = policy.rules.map(compileRule);
+  return (file) => {
+    const indexes = new Set(file.paths.map((bytes) => {
+      const path = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString();
+      return tests.findIndex((matches) => matches(path, file));
+    }));
+    assert(!indexes.has(-1), 'the last rule matches every file');
+    const rules = policy.rules.filter((_, i) => indexes.has(i));
+    const copies = [...new Set(rules.flatMap((rule) => rule.copies))];
+    return { rules: [...indexes].sort((a, b) => a - b), copies,
+      release: copies.length > 0 && rules.every((rule) => rule.release) };
+  };
+}

@@ -1,0 +1,495 @@
+/**
+ * The targets of a policy as the agent and the commands use them: with the marker check, a limit on
+ * parallel transfers, retries, and a record of failures that makes callers back off.
+ *
+ * There are two ways to transfer an object, and both keep to the target's `parallel`:
+ *   - `target.io.get` and `put` take a slot for that one call, ahead of the queued containers.
+ *     Catalogue parts use this.
+ *   - `withSlots` holds one slot of each target for a whole task, which may read and write at
+ *     once. The task must use the views that it is given, or it would wait for its own slot.
+ *
+ * A target that hangs must delay only what needs it (`targets/stall.ts`). It is *silent* while its
+ * marker or catalogue listing is stalled, and then counts as down. It is *jammed* while stalled
+ * transfers hold all its slots; tasks that have an alternative then do not queue for one.
+ *
+ * Reads and writes are tracked separately, because a full or read-only target can still stage.
+ * Tasks acquire several targets in one order, so they cannot deadlock. Sequential targets come
+ * first, so that a task that queues for a tape drive holds no slot of a disk.
+ */
+import type { Clock } from '../../env/clock.js';
+import { asScoutfsError, assert } from '../../observe/errors.js';
+import type { Log } from '../../observe/log.js';
+import type { Turn } from '../../util/semaphore.js';
+import { Semaphore } from '../../util/semaphore.js';
+import { PART_PREFIX } from '../catalogue/part.js';
+import type { CodecEnv } from '../codec/container_codec.js';
+import { ContainerCodec } from '../codec/container_codec.js';
+import { SealedCatalogue } from '../codec/sealed_catalogue.js';
+import type { TargetSpec } from '../policy/policy.js';
+import { ReadBacks } from './read_backs.js';
+import { nowMs } from '../../observe/archive/stored.js';
+import { Latency } from '../targets/latency.js';
+import { checkMarker, formOf, withMarker } from '../targets/marker.js';
+import type { RetryBudget } from '../targets/retry.js';
+import { withRetries } from '../targets/retry.js';
+import type { Kind } from '../targets/stall.js';
+import {
+  LATENCY_FACTOR, STALL_MS, StallError, StallGuard, StallWatch, withWatch,
+} from '../targets/stall.js';
+import type { Target } from '../targets/target.js';
+import { TargetError, UnavailableError, failureOf } from '../targets/target.js';
+
+const BACKOFF_FIRST_MS = 500;
+/** A probe detects cheaply that a target is up again; other write failures cost an upload. */
+const BACKOFF_DOWN_MAX_MS = 10_000;
+const BACKOFF_WRITE_MAX_MS = 300_000;
+
+/** A transfer that fails after this long has run into a timeout. */
+const TIMED_OUT_MS = 10_000;
+/** Loading a cartridge and positioning it takes minutes. */
+const SEQUENTIAL_STALL_MS = 600_000;
+/** For a caller that gains nothing by giving up early. */
+const REQUIRED_STALL_MS = 120_000;
+const SILENCE_POLL_MS = 250;
+const STEP_LIMIT_MS_MIN = 300_000;
+/** A step queues for a slot, writes and reads back. It reads the marker around each request. */
+const STEP_TRANSFERS = 3;
+const STEP_REQUESTS = 30;
+/** An unavailable object is reported until no reader has asked for it for this long. */
+const UNAVAILABLE_MS = 120_000;
+const UNAVAILABLE_MAX = 32;
+
+export interface Retries {
+  /** For calls on `PooledTarget.io`. */
+  single: RetryBudget;
+  /** For tasks in `withSlots`. */
+  held: RetryBudget;
+}
+
+/** The agent repeats its tasks by itself, and must fail over to another target at once. */
+const AGENT_RETRIES: Retries = {
+  single: { transferMs: 1500, probeMs: 0 }, held: { transferMs: 0, probeMs: 0 },
+};
+
+/** A target whose slot the caller holds. Its `io` does not wait for another one. */
+export interface HeldTarget
+  extends Pick<PooledTarget, 'name' | 'io' | 'codec' | 'readBacks' | 'succeeded' | 'failed'> {
+  /** Of the calls on this `io`. */
+  readonly watch: StallWatch;
+  /** Keeps the slot until `work` has ended, even if the task returns earlier. */
+  retain(work: Promise<unknown>): void;
+}
+
+/** What the users of a pool do not wait for. */
+export interface Skips {
+  /** Calls that should be prompt and have stalled. */
+  silent: boolean;
+  /** Stalled uploads and stage requests. Only an agent lives long enough to finish them later. */
+  transfers: boolean;
+}
+
+export type Access = 'read' | 'write';
+
+export interface TargetProblem {
+  target: string;
+  access: Access;
+  /**
+   * `corrupt`: an object that was just written did not read back correctly.
+   * `unavailable`: the target works, but some objects need another key or cartridge.
+   */
+  kind: 'down' | 'full' | 'refused' | 'corrupt' | 'unavailable';
+  message: string;
+  since: number;
+}
+
+export class PooledTarget {
+  readonly name: string;
+  /** It encrypts the catalogue. Containers pass unchanged: `store/objects.ts` applies `codec`. */
+  readonly io: Target;
+  /** Null for a plain target. */
+  readonly codec: ContainerCodec | null = null;
+  readonly sealed: SealedCatalogue | null = null;
+  /** Null unless the target is sequential. */
+  readonly readBacks: ReadBacks<HeldTarget> | null;
+  /** Failed operations since the start. */
+  errors = 0;
+  private readonly slots: Semaphore;
+  private readonly heldIo: Target;
+  private readonly guard: StallGuard;
+  private readonly probeIo: Target;
+  /** Of the tasks in a slot. */
+  private readonly latency = new Latency();
+  private probing: Promise<void> | null = null;
+  private stalledSlots = 0;
+  /** The error of the latest task that timed out in its slot. */
+  private timeout: TargetError | null = null;
+  private borrowers = 0;
+  private isRequired = false;
+  private readonly failing = new Map<Access,
+    { problem: TargetProblem; backoffMs: number; retryAtMs: number; isStall: boolean }>();
+  private readonly unavailable = new Map<string, { problem: TargetProblem; untilMs: number }>();
+
+  constructor(readonly spec: TargetSpec, raw: Target, private readonly archiveId: string,
+    private readonly clock: Clock, private readonly log: Log, retries: Retries,
+    private readonly pool: Pick<TargetPool, 'all' | 'skips' | 'noteStall'>, codecEnv?: CodecEnv) {
+    this.name = spec.name;
+    this.slots = new Semaphore(spec.parallel);
+    this.guard = new StallGuard(spec.name, clock, () => pool.skips.silent, spec.kind !== 'folder',
+      (kind) => this.stallMsOf(kind));
+    this.probeIo = this.guard.wrap(raw);
+    const form = formOf(spec);
+    const limited = this.limited(
+      withMarker(this.guard.wrap(withRetries(raw, clock, retries.single)), archiveId, form));
+    this.heldIo = withMarker(withRetries(raw, clock, retries.held), archiveId, form);
+    if (form !== 'plain') {
+      assert(codecEnv !== undefined, 'a target of format 2 has the effects of its codec');
+      this.codec = new ContainerCodec(spec, codecEnv, clock);
+      const { keys } = this.codec;
+      this.sealed = keys && new SealedCatalogue(limited, keys, archiveId, codecEnv.random);
+    }
+    this.io = this.sealed?.io ?? limited;
+    this.readBacks = spec.sequential ? new ReadBacks(clock, (task) => this.withSlot(task)) : null;
+  }
+
+  get isJammed(): boolean {
+    return this.stalledSlots >= this.spec.parallel;
+  }
+
+  get hasStalledTransfer(): boolean {
+    return this.stalledSlots > 0;
+  }
+
+  /** See `TargetPool.stepLimitMs`. */
+  get stepLimitMs(): number {
+    return STEP_TRANSFERS * this.transferStallMs + STEP_REQUESTS * this.guard.latencyMs('list');
+  }
+
+  /** How long a transfer may make no progress. An upload also waits for the marker. */
+  private get transferStallMs(): number {
+    const { guard, latency, spec } = this;
+    return Math.max(spec.sequential ? SEQUENTIAL_STALL_MS : STALL_MS,
+      LATENCY_FACTOR * Math.max(latency.ms, guard.latencyMs('marker') + guard.latencyMs('put')));
+  }
+
+  /** How long a call on `io` may make no progress. Its transfers are those of the catalogue. */
+  private stallMsOf(kind: Kind): number {
+    const patientMs = Math.max(this.transferStallMs, REQUIRED_STALL_MS);
+    if (this.isRequired) return patientMs;
+    if (kind !== 'put' && kind !== 'get') return STALL_MS;
+    // A read can fail over, and an agent can fill the target later.
+    return this.pool.all.length > 1 ? this.transferStallMs : patientMs;
+  }
+
+  /** For a command that fails without this target: waits for late replies, now and from now on. */
+  async require(): Promise<void> {
+    if (this.isRequired) return;
+    this.isRequired = true;
+    const { clock, guard } = this;
+    const endMs = clock.monotonicMs() + this.stallMsOf('marker');
+    while (guard.isSilent && clock.monotonicMs() < endMs) {
+      await clock.sleep(SILENCE_POLL_MS);
+    }
+  }
+
+  /** Runs a task that holds one transfer slot. @throws StallError if jammed and `hasAlternative` */
+  async withSlot<T>(task: (held: HeldTarget) => Promise<T>, turn: Turn = {}): Promise<T> {
+    await this.acquireSlot(turn);
+    const retained: Promise<unknown>[] = [];
+    const held = this.hold(retained);
+    held.watch.onChange(() => {
+      this.stalledSlots += held.watch.isStalled ? 1 : -1;
+      if (this.isJammed) this.slots.turnAway(new StallError(this.name));
+      if (held.watch.isStalled) this.pool.noteStall();
+    });
+    const startMs = this.clock.monotonicMs();
+    try {
+      return await task(held);
+    } catch (e) {
+      if (this.clock.monotonicMs() - startMs >= TIMED_OUT_MS) this.noteTimeout(e);
+      throw e;
+    } finally {
+      if (retained.length === 0) this.slots.release();
+      else void Promise.allSettled(retained).then(() => { this.slots.release(); });
+    }
+  }
+
+  private async acquireSlot(turn: Turn): Promise<void> {
+    if (turn.hasAlternative === true && this.isJammed) throw new StallError(this.name);
+    await this.slots.acquire(turn);
+  }
+
+  private hold(retained: Promise<unknown>[]): HeldTarget {
+    const watch = new StallWatch(this.name, this.clock, this.transferStallMs);
+    const measure = (): void => {
+      this.latency.add(watch.longestMs, this.clock.monotonicMs());
+      watch.longestMs = 0;
+    };
+    return {
+      name: this.name, io: withWatch(this.heldIo, watch), watch, codec: this.codec,
+      readBacks: this.readBacks,
+      retain: (work) => { retained.push(work); },
+      succeeded: (access) => {
+        measure();
+        this.succeeded(access);
+      },
+      failed: (access, e) => {
+        // An upload that was dropped for being late fails only once the target has replied.
+        if (e instanceof StallError && !watch.isStalled) measure();
+        this.failed(access, e);
+      },
+    };
+  }
+
+  /**
+   * Runs a task for which the holder of a slot is waiting, such as the stage of a file that a copy
+   * reads. It takes no slot, and while it runs neither do the calls on `io`.
+   */
+  async withBorrowedSlot<T>(task: (held: HeldTarget) => Promise<T>): Promise<T> {
+    this.borrowers++;
+    try {
+      return await task(this.hold([]));
+    } finally {
+      this.borrowers--;
+    }
+  }
+
+  private noteTimeout(e: unknown): void {
+    if (e instanceof StallError) return;
+    if (e instanceof TargetError && e.kind === 'down' && e.target === this.name) this.timeout = e;
+  }
+
+  /** @returns the function that releases the slot @throws if the target timed out meanwhile */
+  private async acquire(): Promise<() => void> {
+    if (this.borrowers > 0) return () => undefined;
+    const before = this.timeout;
+    await this.acquireSlot({ urgent: true, hasAlternative: this.pool.skips.silent });
+    const release = (): void => { this.slots.release(); };
+    if (this.timeout === null || this.timeout === before) return release;
+    // The caller has waited through one timeout already.
+    release();
+    throw this.timeout;
+  }
+
+  private limited(target: Target): Target {
+    const acquire = (): Promise<() => void> => this.acquire();
+    return {
+      ...target,
+      async put(key, data, options) {
+        const release = await acquire();
+        await target.put(key, data, options).finally(release);
+      },
+      async *get(key, range) {
+        const release = await acquire();
+        try {
+          yield* target.get(key, range);
+        } finally {
+          release();
+        }
+      },
+    };
+  }
+
+  problem(access: Access): TargetProblem | null {
+    return this.failing.get(access)?.problem ?? null;
+  }
+
+  /** Why objects were unavailable to recent readers. */
+  notices(): TargetProblem[] {
+    const atMs = this.clock.monotonicMs();
+    for (const [message, { untilMs }] of this.unavailable) {
+      if (untilMs < atMs) this.unavailable.delete(message);
+    }
+    return [...this.unavailable.values()].map(({ problem }) => problem);
+  }
+
+  private noteUnavailable({ message }: UnavailableError): void {
+    const notices = this.notices();
+    if (!this.unavailable.has(message) && notices.length === UNAVAILABLE_MAX) return;
+    if (!this.unavailable.has(message)) this.log.warn(message);
+    this.unavailable.set(message, {
+      problem: this.unavailable.get(message)?.problem ?? { target: this.name, access: 'read',
+        kind: 'unavailable', message, since: nowMs(this.clock) },
+      untilMs: this.clock.monotonicMs() + UNAVAILABLE_MS,
+    });
+  }
+
+  /** False while silent, and while backing off after a failure. */
+  isWorthTrying(access: Access): boolean {
+    if (this.guard.isSilent && this.problem(access) === null) {
+      this.failed(access, new StallError(this.name));
+    }
+    return !this.guard.isSilent && !this.isBackingOff(access);
+  }
+
+  private isBackingOff(access: Access): boolean {
+    return this.clock.monotonicMs() < (this.failing.get(access)?.retryAtMs ?? 0);
+  }
+
+  /** Probes the target, unless it is backing off. */
+  async isReachable(access: Access): Promise<boolean> {
+    return !this.isBackingOff(access) && await this.probe(access);
+  }
+
+  /** Reads the marker, and records the result. Concurrent callers share one read. */
+  async probe(access: Access): Promise<boolean> {
+    try {
+      await (this.probing ??= this.checkHealth().finally(() => { this.probing = null; }));
+    } catch (e) {
+      this.failed(access, e);
+      return false;
+    }
+    this.succeeded('read');
+    if (this.failing.get('write')?.isStall === true) this.succeeded('write');
+    return true;
+  }
+
+  private async checkHealth(): Promise<void> {
+    await checkMarker(this.probeIo, this.archiveId, formOf(this.spec));
+    if (!this.guard.isOpen('list')) return;
+    const entries = this.probeIo.list(PART_PREFIX)[Symbol.asyncIterator]();
+    await entries.next();
+    await entries.return?.();
+  }
+
+  succeeded(access: Access): void {
+    if (this.failing.delete(access)) this.log.info(`target ${this.name}: ${access}s work again`);
+  }
+
+  /** Records an error. One that is not a TargetError means that a read-back differed. */
+  failed(access: Access, e: unknown): void {
+    if (access === 'read' && e instanceof UnavailableError) {
+      this.noteUnavailable(e);
+      return;
+    }
+    const failure = failureOf(e);
+    const kind = failure === null || failure === 'missing' || failure === 'cold'
+      ? 'corrupt' : failure;
+    const { message } = asScoutfsError(e);
+    const before = this.failing.get(access);
+    if (before?.problem.kind !== kind) this.log.warn(message);
+    this.errors++;
+    // Concurrent failures count as one attempt.
+    if (this.isBackingOff(access)) return;
+    const backoffMs = Math.min(2 * (before?.backoffMs ?? BACKOFF_FIRST_MS / 2),
+      access === 'read' || kind === 'down' ? BACKOFF_DOWN_MAX_MS : BACKOFF_WRITE_MAX_MS);
+    const since = before?.problem.since ?? nowMs(this.clock);
+    this.failing.set(access, {
+      problem: { target: this.name, access, kind, message, since },
+      backoffMs, retryAtMs: this.clock.monotonicMs() + backoffMs, isStall: e instanceof StallError,
+    });
+  }
+}
+
+export interface PoolOptions {
+  retries?: Retries;
+  /** Required for compressed and encrypted targets. */
+  codec?: CodecEnv;
+}
+
+export class TargetPool {
+  readonly all: readonly PooledTarget[];
+  readonly skips: Skips = { silent: false, transfers: false };
+  /** The containers whose upload or repair is running in the background. */
+  readonly unfinished = new Set<bigint>();
+  private readonly stallListeners = new Set<() => void>();
+
+  constructor(specs: readonly TargetSpec[], open: (spec: TargetSpec) => Target, archiveId: string,
+    clock: Clock, log: Log, { retries = AGENT_RETRIES, codec }: PoolOptions = {}) {
+    this.all = specs.map((spec) =>
+      new PooledTarget(spec, open(spec), archiveId, clock, log, retries, this, codec));
+  }
+
+  /** How long working targets may need to store and confirm one small object. */
+  get stepLimitMs(): number {
+    return Math.max(STEP_LIMIT_MS_MIN, ...this.all.map((target) => target.stepLimitMs));
+  }
+
+  /** Calls `listener` when a transfer stalls. @returns a function that removes it */
+  onStall(listener: () => void): () => void {
+    this.stallListeners.add(listener);
+    return () => this.stallListeners.delete(listener);
+  }
+
+  noteStall(): void {
+    for (const listener of [...this.stallListeners]) listener();
+  }
+
+  /**
+   * Waits for the work on a container. An agent leaves it running when a transfer stalls, and
+   * continues with other containers.
+   * @returns null if the work is unfinished, or earlier work on the container is
+   */
+  async unlessStalled<T>(id: bigint, start: () => Promise<T>): Promise<T | null> {
+    if (!this.skips.transfers) return start();
+    if (this.unfinished.has(id)) return null;
+    const work = start();
+    return new Promise((resolve, reject) => {
+      const leave = (): void => {
+        this.stallListeners.delete(leave);
+        this.leave(id, work);
+        resolve(null);
+      };
+      this.stallListeners.add(leave);
+      void work.then(resolve, reject).then(() => this.stallListeners.delete(leave));
+    });
+  }
+
+  /** Lets work run in the background. If it fails, the ledger still shows what is to be done. */
+  leave(id: bigint, work: Promise<unknown>): void {
+    this.unfinished.add(id);
+    void work.catch(() => undefined).then(() => this.unfinished.delete(id));
+  }
+
+  /** Ledgers can name targets that the policy no longer has. */
+  find(name: string): PooledTarget | undefined {
+    return this.all.find((target) => target.name === name);
+  }
+
+  get(name: string): PooledTarget {
+    const target = this.find(name);
+    assert(target !== undefined, `the policy has the target ${name}`);
+    return target;
+  }
+
+  /** Those of the named targets that can be written to now. */
+  async writable(names: readonly string[]): Promise<PooledTarget[]> {
+    const targets = names.map((name) => this.get(name));
+    const reachable = await Promise.all(targets.map((target) => target.isReachable('write')));
+    return targets.filter((_, i) => reachable[i]);
+  }
+
+  /** See `PooledTarget.withBorrowedSlot`. */
+  withBorrowedSlots<T>(task: () => Promise<T>): Promise<T> {
+    return this.all.reduce((inner, target) => () => target.withBorrowedSlot(inner), task)();
+  }
+
+  problems(): TargetProblem[] {
+    return this.all.flatMap((t) => [t.problem('read') ?? [], t.problem('write') ?? []].flat());
+  }
+
+  /** The problems, and why single objects are unavailable. */
+  reports(): TargetProblem[] {
+    return [...this.problems(), ...this.all.flatMap((target) => target.notices())];
+  }
+
+  close(): void {
+    for (const target of this.all) target.io.close();
+  }
+}
+
+/**
+ * Runs a task that holds one transfer slot of each target.
+ * @param task receives the targets in the given order; one that is listed twice has one slot
+ */
+export function withSlots<T>(targets: readonly PooledTarget[],
+  task: (held: HeldTarget[]) => Promise<T>, turn?: Turn): Promise<T> {
+  const views = new Map<PooledTarget, HeldTarget>();
+  const acquire = ([first, ...rest]: PooledTarget[]): Promise<T> => first === undefined
+    ? task(targets.map((target) => views.get(target) as HeldTarget))
+    : first.withSlot((held) => {
+      views.set(first, held);
+      return acquire(rest);
+    }, turn);
+  const rankOf = ({ spec }: PooledTarget): string => `${spec.sequential ? 0 : 1}${spec.name}`;
+  return acquire([...new Set(targets)].sort((a, b) => (rankOf(a) < rankOf(b) ? -1 : 1)));
+}

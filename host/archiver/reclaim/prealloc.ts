@@ -1,0 +1,92 @@
+/**
+ * Preallocated blocks: they occupy the data device, but count as neither online nor offline.
+ *
+ * Inside a released segment they become offline like its data. Elsewhere they become holes, because
+ * staging would have to write them as zeros: a terabyte for a disk image with one megabyte of data.
+ * Where holes cannot be made, they stay allocated.
+ *
+ * Invariant: a range becomes a hole only if it reads as zeros at the record's data version, which
+ * both calls check. If it stays offline in between, staging fills it with zeros.
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import { InodeSnapshot } from '../volume/inode_snapshot.js';
+import type { FileRecord } from '../state/record.js';
+import { totalLength } from '../format/segments.js';
+import { clip, uncovered } from '../stage/stage_plan.js';
+import type { Range } from '../targets/target.js';
+import type { Extent, Inode, InodeStat } from '../volume/volume.js';
+import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
+
+/** Retention, or a module without PUNCH_OFFLINE. */
+const NO_HOLES = ['EPERM', 'ENOTTY'];
+
+export async function unwrittenBytes(file: Inode, size: number):
+Promise<{ inside: number; pastEof: number }> {
+  if (file instanceof InodeSnapshot) {
+    return { inside: 0, pastEof: await file.preallocBlocks() * BLOCK_BYTES };
+  }
+  const end = roundUpToBlock(size);
+  let [inside, pastEof] = [0, 0];
+  for (const { offset, length, state } of await file.extents()) {
+    if (state !== 'unwritten') continue;
+    const insideBytes = Math.min(length, Math.max(0, end - offset));
+    inside += insideBytes;
+    pastEof += length - insideBytes;
+  }
+  return { inside, pastEof };
+}
+
+export async function releasableUnwrittenBytes(file: Inode, stat: InodeStat): Promise<number> {
+  const { inside, pastEof } = await unwrittenBytes(file, stat.size);
+  return (stat.retention ? 0 : inside) + pastEof;
+}
+
+/** What a release can free. A dense online file costs no call; its blocks past EOF are omitted. */
+export async function allocatedBytes(file: Inode, stat: InodeStat): Promise<number> {
+  const onlineBytes = stat.onlineBlocks * BLOCK_BYTES;
+  return onlineBytes + (onlineBytes >= stat.size ? 0 : await releasableUnwrittenBytes(file, stat));
+}
+
+/**
+ * Turns the offline blocks of a range into holes, up to the first allocated one.
+ * @returns false if this file cannot get holes
+ */
+async function punch(file: Inode, { offset, length }: Range, version: bigint): Promise<boolean> {
+  try {
+    await file.punch(offset, length, version);
+  } catch (e) {
+    const { errno } = asScoutfsError(e);
+    if (NO_HOLES.includes(errno)) return false;
+    if (errno !== 'EINVAL') throw e;
+  }
+  return true;
+}
+
+/**
+ * Frees what the release of a file's online segments has left.
+ * @param extents from before that release; their online blocks outside the segments are zeros
+ * @returns the bytes freed
+ */
+export async function releasePreallocated(file: Inode, { segments, size, version }: FileRecord,
+  extents: readonly Extent[]): Promise<number> {
+  const allocatedIn = (range: Range): number =>
+    totalLength([...clip(extents, 'online', range), ...clip(extents, 'unwritten', range)]);
+  const end = roundUpToBlock(size);
+  const unwritten = segments.filter((segment) => clip(extents, 'online', segment).length === 0)
+    .flatMap(({ offset, length }) =>
+      clip(extents, 'unwritten', { offset, length: roundUpToBlock(length) }));
+  let gaps = uncovered(segments, end).filter((gap) => allocatedIn(gap) > 0);
+  if (gaps[0] !== undefined && !await punch(file, gaps[0], version)) gaps = [];
+  for (const range of [...gaps, ...unwritten]) {
+    await file.release(range.offset, range.length, version);
+    await punch(file, range, version);
+  }
+  const pastEof = allocatedIn({ offset: end, length: Infinity });
+  const last = extents.at(-1);
+  // Any release of a file without online blocks frees those past EOF. A range that included them
+  // would make them offline if a reader has just staged something.
+  if (pastEof > 0 && last !== undefined) {
+    await file.release(last.offset + last.length, BLOCK_BYTES, version);
+  }
+  return gaps.reduce((sum, gap) => sum + allocatedIn(gap), totalLength(unwritten) + pastEof);
+}

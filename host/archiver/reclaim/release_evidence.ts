@@ -1,0 +1,126 @@
+/**
+ * What a batch of releases has seen of the targets. A ledger states what was true when a copy was
+ * last read, which can be months ago, so it never justifies a release by itself.
+ *
+ * Invariant: `check` passes only if, for every segment of the file,
+ *   - a target of its rule has just reported an object with that segment and the right size
+ *   - no target of its rule has reported such an object missing
+ *   - the catalogue on every target of its rule has the file, its ancestors and the ledger
+ */
+import type { Survey } from '../catalogue/catalogue.js';
+import type { Context } from '../store/context.js';
+import { MINUTE_MS } from '../store/context.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import type { FileView } from '../store/inspect.js';
+import { LedgerCache, holds } from '../store/inspect.js';
+import type { Copy } from '../state/ledger.js';
+import { isGood, ledgerPath, readLedgerOf } from '../state/ledger.js';
+import type { Verdict } from '../store/objects.js';
+import { probeCopy } from '../store/objects.js';
+import type { Segment } from '../state/record.js';
+import { ROOT_INO } from '../volume/volume.js';
+
+/** Hashing a batch of large files takes long; what was seen before that is no evidence. */
+const FRESH_MS = MINUTE_MS;
+
+export interface Objection {
+  /** `uncatalogued` goes away with the next catalogue part, `unreachable` with an outage. */
+  outcome: 'refused' | 'uncatalogued' | 'unreachable';
+  reason: string;
+  /** The targets whose catalogue is behind. */
+  lagging?: string[];
+  /** The next part lifts the refusal if the user has removed its cause meanwhile. */
+  isOfLastPart?: true;
+}
+
+interface Container {
+  metaSeq: bigint;
+  copies: Copy[];
+  verdicts: Map<Copy, Promise<Verdict>>;
+}
+
+export class Evidence {
+  readonly ledgers: LedgerCache;
+  readonly inodes: InodeBatch;
+  private readonly containers = new Map<bigint, { atMs: number; seen: Promise<Container> }>();
+
+  private constructor(private readonly ctx: Context, private readonly survey: Survey) {
+    this.ledgers = new LedgerCache(ctx);
+    this.inodes = new InodeBatch(ctx);
+  }
+
+  /** Checks policy and ownership, and lists the catalogue. @throws NOT_OWNER */
+  static async gather(ctx: Context): Promise<Evidence> {
+    await ctx.checkPolicy();
+    return new Evidence(ctx, await ctx.catalogue.survey());
+  }
+
+  /**
+   * @param lineSeq the file's last change that the catalogue must have (`known_lines.ts`)
+   * @returns null if the file's segments may be released
+   */
+  async check(view: FileView, segments: readonly Segment[], lineSeq = view.stat.metaSeq):
+  Promise<Objection | null> {
+    let metaSeq = lineSeq;
+    for (const segment of segments) {
+      const container = await this.container(segment.container);
+      const objection = await this.checkCopies(container, segment, view.placement.copies);
+      if (objection !== null) return objection;
+      if (container.metaSeq > metaSeq) ({ metaSeq } = container);
+    }
+    if (await this.hasFlawedLine(view.ino)) {
+      return { outcome: 'refused', isOfLastPart: true, reason: 'the catalogue cannot store all '
+        + "xattrs and names of the file or of a directory above it; see 'scoutfs archive status'" };
+    }
+    const lagging = view.placement.copies.filter((name) => {
+      const { seq = 0n, failed = [] } = this.survey.targets.get(name) ?? {};
+      return seq < metaSeq || failed.includes(Number(view.ino));
+    });
+    return lagging.length === 0 ? null : { outcome: 'uncatalogued', lagging,
+      reason: `the catalogue on ${lagging.join(', ')} does not have its last change yet` };
+  }
+
+  private container(id: bigint): Promise<Container> {
+    const atMs = this.ctx.clock.monotonicMs();
+    const known = this.containers.get(id);
+    if (known !== undefined && atMs - known.atMs < FRESH_MS) return known.seen;
+    const seen = (async (): Promise<Container> => {
+      await using file = await this.ctx.volume.openPath(ledgerPath(id));
+      const copies = file === null ? [] : (await readLedgerOf(file, id)).copies.filter(isGood);
+      return { metaSeq: (await file?.stat())?.metaSeq ?? 0n, copies, verdicts: new Map() };
+    })();
+    this.containers.set(id, { atMs, seen });
+    return seen;
+  }
+
+  private async checkCopies({ copies, verdicts }: Container, segment: Segment,
+    targets: readonly string[]): Promise<Objection | null> {
+    const found = await Promise.all(targets.map(async (name): Promise<Verdict> => {
+      const copy = copies.find((c) => c.target === name && holds(c, segment));
+      if (copy === undefined) return 'bad';
+      const verdict = verdicts.get(copy) ?? probeCopy(this.ctx, segment.container, copy);
+      verdicts.set(copy, verdict);
+      return verdict;
+    }));
+    const missing = targets.filter((_, i) => found[i] === 'bad');
+    if (missing.length > 0) {
+      return { outcome: 'refused', reason: `its copy on ${missing.join(', ')} is missing` };
+    }
+    if (found.includes('good')) return null;
+    const why = targets.map((name) => this.ctx.targets.get(name)).map((target) =>
+      (target.problem('read') ?? target.notices().at(-1))?.message ?? target.name);
+    return { outcome: 'unreachable', reason: `none of its copies is reachable: ${why.join('; ')}` };
+  }
+
+  private async hasFlawedLine(ino: bigint): Promise<boolean> {
+    if (!this.survey.hasFlaws) return false;
+    // A set visits the members that are added during the loop.
+    const inos = new Set([ino]);
+    for (const each of inos) {
+      if (this.survey.isFlawed(each)) return true;
+      if (each === ROOT_INO) continue;
+      for (const { dirIno } of await this.ctx.volume.links(each)) inos.add(dirIno);
+    }
+    return false;
+  }
+}

@@ -1,0 +1,92 @@
+/**
+ * Splits segments that are too large for the free space into pieces that are staged and released
+ * separately. A piece is a `Segment` that exists only in memory, so no stored format changes.
+ *
+ * Invariant: the SHA-256 of a piece is computed from a read of the whole segment whose own SHA-256
+ * has matched the record. It is therefore as good as the record's. The price is that the segment is
+ * read twice from its target.
+ */
+import { createHash } from 'node:crypto';
+import type { Context } from '../store/context.js';
+import type { Fetcher, Unfetched, Wanted } from '../store/fetch.js';
+import { markBad } from '../store/objects.js';
+import type { Segment } from '../state/record.js';
+import { unlessNoSpace } from './stage_plan.js';
+import { roundUpToBlock } from '../volume/volume.js';
+
+/** A piece is at most this part of the data device, and of a segment of the default size. */
+const PIECES_PER_WHOLE = 16;
+const SEGMENTS_KEPT_MAX = 1000;
+
+function keyOf({ container, at, offset, sha256 }: Segment): string {
+  return `${container} ${at} ${offset} ${sha256}`;
+}
+
+async function cut(segment: Segment, pieceBytes: number, data: AsyncIterable<Uint8Array>):
+Promise<Segment[]> {
+  const pieces: Segment[] = [];
+  let [hash, start, at] = [createHash('sha256'), 0, 0];
+  for await (let chunk of data) {
+    while (chunk.length > 0 && at < segment.length) {
+      const end = Math.min(start + pieceBytes, segment.length);
+      const part = chunk.subarray(0, end - at);
+      hash.update(part);
+      at += part.length;
+      chunk = chunk.subarray(part.length);
+      if (at < end) break;
+      pieces.push({ container: segment.container, at: segment.at + start,
+        offset: segment.offset + start, length: end - start, sha256: hash.digest('hex') });
+      [hash, start] = [createHash('sha256'), end];
+    }
+  }
+  return pieces;
+}
+
+export class Pieces {
+  private readonly done = new Map<string, Segment[]>();
+  private readonly running = new Map<string, Promise<Segment[] | Unfetched>>();
+
+  constructor(private readonly ctx: Context, private readonly fetcher: Fetcher) {}
+
+  /** The size of a piece on a data device of this size. */
+  sizeFor(totalBytes: number): number {
+    const { segmentBytes, smallBytes } = this.ctx.tuning;
+    return roundUpToBlock(
+      Math.max(smallBytes, Math.min(totalBytes, segmentBytes) / PIECES_PER_WHOLE));
+  }
+
+  known(segment: Segment): Segment[] | undefined {
+    return this.done.get(keyOf(segment));
+  }
+
+  /** Reads a segment of the file `ino` from a target, unless its pieces are known. */
+  async split(ino: bigint, segment: Segment): Promise<Segment[] | Unfetched> {
+    const key = keyOf(segment);
+    const result = this.done.get(key) ?? this.running.get(key);
+    if (result !== undefined) return result;
+    const reading = this.read(ino, segment).finally(() => this.running.delete(key));
+    this.running.set(key, reading);
+    return reading;
+  }
+
+  private async read(ino: bigint, segment: Segment): Promise<Segment[] | Unfetched> {
+    const { ctx, done } = this;
+    const pieceBytes = this.sizeFor((await ctx.volume.space()).totalBytes);
+    if (segment.length <= pieceBytes) return [segment];
+    let pieces: Segment[] = [];
+    const wanted: Wanted = { segment };
+    const unfetched = await this.fetcher.fetch([wanted], {
+      write: () => Promise.reject(new Error('a small segment is never split')),
+      // The stream ends without an error only if the segment's SHA-256 has matched.
+      stream: async (_, read) => { pieces = await cut(segment, pieceBytes, read()); },
+      blocksSlot: () => ctx.reading.has(ino),
+      badCopy: (id, copy, e) => markBad(ctx, id, copy, e).catch(unlessNoSpace),
+    }, { urgent: true });
+    const failure = unfetched.get(wanted);
+    if (failure !== undefined) return failure;
+    const [oldest = ''] = done.keys();
+    if (done.size >= SEGMENTS_KEPT_MAX) done.delete(oldest);
+    done.set(keyOf(segment), pieces);
+    return pieces;
+  }
+}

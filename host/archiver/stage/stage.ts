@@ -1,0 +1,324 @@
+/**
+ * Staging: plans what files need, lets `store/fetch.ts` read it, and waits for space on the data device.
+ *
+ * A call makes one attempt and reports for each segment whether it is done, should be retried, or
+ * is lost. A copy that turns out to be missing or corrupt is marked in its ledger.
+ *
+ * Invariant: a segment is lost only when every copy was tried and is missing or corrupt. An
+ * unreachable target, a cold object or a full disk mean "retry".
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import { forEachLimit } from '../../util/async.js';
+import { BUSY_TEXT, isBusy } from '../state/busy.js';
+import { KnownLines } from './known_lines.js';
+import type { Context } from '../store/context.js';
+import { isAiling } from '../store/context.js';
+import type { FetchOptions, Sink, Unfetched } from '../store/fetch.js';
+import { Fetcher, isReadError } from '../store/fetch.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { CATALOGUE_UNREACHABLE, UNREACHABLE_TEXT } from '../store/mender.js';
+import { LedgerCache } from '../store/inspect.js';
+import { markBad } from '../store/objects.js';
+import { Pieces } from './pieces.js';
+import { ReleaseTurns } from './release_turns.js';
+import type { Need } from './stage_plan.js';
+import {
+  isNoSpace, offlineBytesOf, planStage, stageFromMemory, stageFromStream, stageZeros, unlessNoSpace,
+} from './stage_plan.js';
+import { isFatal } from '../stop.js';
+import type { Inode, Space } from '../volume/volume.js';
+import { BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
+
+const SPACE_WANTED_MS = 30_000;
+
+export const TOO_LARGE = 'it is larger than the data device, so it can only be read piece by '
+  + 'piece, through a read-only descriptor';
+export const DATA_FULL = 'the data device is full';
+/** Upstream's module stages only through a writable descriptor, which execve(2) excludes. */
+export const BEING_EXECUTED = 'it is being executed';
+
+export type StageResult =
+  | { outcome: 'done' }
+  /** `error` is a failure of the volume, which may or may not go away. */
+  | { outcome: 'retry' | 'error' | 'lost'; reason: string; waitsFor?: string[] };
+
+type Planned = Need[] | StageResult;
+
+export interface StageOptions extends FetchOptions {
+  /** No process is waiting for the data, so stop at the high watermark. */
+  speculative?: boolean;
+  /** Stage only the segments in this container. */
+  container?: bigint;
+}
+
+const DONE: StageResult = { outcome: 'done' };
+const CATALOGUE_UNREAD: StageResult = { outcome: 'retry', reason: UNREACHABLE_TEXT };
+const SEVERITY = ['done', 'retry', 'error', 'lost'];
+
+export class Stager {
+  readonly fetcher: Fetcher;
+  readonly pieces: Pieces;
+  readonly lines: KnownLines;
+  readonly releases = new ReleaseTurns();
+  /** Large segments in transfer, so that a waiter and a batch do not both fetch one. */
+  private readonly inFlight = new Map<string, Promise<unknown>>();
+  private reservedBytes = 0;
+  /** The last measurement, and what had been staged by then. */
+  private fill: { atMs: number; stagedBytes: number; space: Promise<Space> } | null = null;
+  /** The largest segment that has found no room. The others repeat their attempts. */
+  private wanted = { ino: 0n, bytes: 0, untilMs: 0 };
+
+  /** @param options `remembersLines`: the process releases files again that it has staged */
+  constructor(private readonly ctx: Context,
+    private readonly options: { remembersLines?: boolean } = {}) {
+    this.fetcher = new Fetcher(ctx, (id) => ctx.mender.ledgerOf(id));
+    this.pieces = new Pieces(ctx, this.fetcher);
+    this.lines = new KnownLines(ctx);
+  }
+
+  /** Free space that staging is waiting for; the release pass provides it. */
+  get wantedBytes(): number {
+    return this.ctx.clock.monotonicMs() < this.wanted.untilMs ? this.wanted.bytes : 0;
+  }
+
+  /** Stages files, sorted by container and offset. */
+  async stageFiles(inos: readonly bigint[], options: StageOptions = {}):
+  Promise<Map<bigint, StageResult>> {
+    const results = new Map<bigint, StageResult>();
+    const needs: Need[] = [];
+    for (const [ino, planned] of await this.planAll(inos)) {
+      results.set(ino, Array.isArray(planned) ? DONE : planned);
+      if (!Array.isArray(planned)) continue;
+      if (options.container === undefined && await this.exceedsDevice(ino, planned)) {
+        results.set(ino, { outcome: 'error', reason: TOO_LARGE });
+        continue;
+      }
+      needs.push(...planned.filter(({ segment }) =>
+        segment.container === (options.container ?? segment.container)));
+    }
+    for (const [{ ino }, result] of await this.stage(needs, options)) {
+      const before = results.get(ino) ?? DONE;
+      if (SEVERITY.indexOf(result.outcome) > SEVERITY.indexOf(before.outcome)) {
+        results.set(ino, result);
+      }
+    }
+    // Only now: a writer that waits for the file would block the change of its xattrs.
+    const recovered = needs.filter((need) => need.isRecovered && results.get(need.ino) === DONE);
+    await this.ctx.mender.restoreRecords([...new Set(recovered.map((need) => need.ino))])
+      .catch(unlessNoSpace);
+    return results;
+  }
+
+  /** The segments that a file needs. Stages at once what needs no target. */
+  async plan(ino: bigint): Promise<Planned> {
+    return (await this.planAll([ino])).get(ino) ?? [];
+  }
+
+  async stage(needs: readonly Need[], options: StageOptions): Promise<Map<Need, StageResult>> {
+    const results = new Map<Need, StageResult>();
+    const unfetched = await this.fetcher.fetch(needs, this.sink(options, results), options);
+    await this.stageFromBeforeMerge(unfetched, results, options);
+    // Another agent may have made the only copy on a target that a newer policy has added.
+    if ([...unfetched.values()].some(({ outcome }) => outcome === 'lost')) {
+      await this.ctx.checkPolicy();
+    }
+    for (const [need, { outcome, reason, waitsFor }] of unfetched) {
+      results.set(need, { outcome, reason, ...waitsFor && { waitsFor } });
+    }
+    const starved = needs.filter((need) => need.ino === this.wanted.ino);
+    const isServed = starved.length > 0 && starved.every((need) => results.get(need) === DONE);
+    // A demand that outlasted its stage would get the same data released again.
+    if (isServed && options.speculative !== true) this.wanted.untilMs = 0;
+    return results;
+  }
+
+  /** Tries the earlier container of lost segments, and moves those with another outcome. */
+  private async stageFromBeforeMerge(unfetched: Map<Need, Unfetched>,
+    results: Map<Need, StageResult>, options: StageOptions): Promise<void> {
+    const [originals, ledgers] = [new Map<Need, Need>(), new LedgerCache(this.ctx)];
+    for (const [need, { outcome }] of unfetched) {
+      // The fetcher would take a removed ledger for a lost one, and search the catalogue.
+      const ledger = outcome === 'lost' && need.was && await ledgers.get(need.was.container);
+      if (!ledger || ledger.copies.length === 0) continue;
+      originals.set({ ...need, segment: { ...need.segment, ...need.was } }, need);
+    }
+    if (originals.size === 0) return;
+    const staged = new Map<Need, StageResult>();
+    const sink = this.sink(options, staged);
+    const left = await this.fetcher.fetch([...originals.keys()], sink, options);
+    for (const [earlier, need] of originals) {
+      const result = left.get(earlier) ?? staged.get(earlier);
+      if (result === undefined || result.outcome === 'lost') continue;
+      unfetched.delete(need);
+      results.set(need, result);
+    }
+  }
+
+  /** Whether a file can never be wholly online. */
+  async exceedsDevice(ino: bigint, needs: readonly Need[]): Promise<boolean> {
+    const { tuning, volume } = this.ctx;
+    if (offlineBytesOf(needs) <= tuning.smallBytes) return false;
+    await using file = await volume.open(ino);
+    // Staging meets the same error and reports it.
+    const stat = await file?.stat().catch(() => undefined);
+    const blocks = stat === undefined ? 0 : stat.onlineBlocks + stat.offlineBlocks;
+    return blocks * BLOCK_BYTES > (await volume.space()).totalBytes;
+  }
+
+  private async planAll(inos: readonly bigint[]): Promise<Map<bigint, Planned>> {
+    const plans = new Map<bigint, Planned>();
+    const batch = new InodeBatch(this.ctx);
+    const planEach = (some: readonly bigint[]): Promise<void> =>
+      forEachLimit(some, batch.parallel, async (ino) => {
+        plans.set(ino, await batch.use(ino, (file) => this.planOne(file))
+          .catch((e: unknown) => this.writeFailure(e, ino, this.ctx.tuning.smallBytes)) ?? []);
+      });
+    await planEach(inos);
+    const unrecorded = inos.filter((ino) => plans.get(ino) === CATALOGUE_UNREAD);
+    await this.ctx.mender.findRecords(unrecorded);
+    await planEach(unrecorded);
+    return plans;
+  }
+
+  private async planOne(file: Inode): Promise<Planned> {
+    if (file.posix.type !== 'file') return [];
+    let isUnknown = false as boolean;
+    const plan = await planStage(file, (stat) => {
+      const record = this.ctx.mender.recordOf(file, stat);
+      isUnknown = record === 'unknown';
+      return typeof record === 'string' ? null : record;
+    });
+    if (plan.zeros.length > 0) await this.rememberLines(plan.needs?.slice(0, 1) ?? []);
+    await stageZeros(file, plan);
+    if (plan.needs !== null) return plan.needs;
+    if ((await file.stat()).dataVersion !== plan.version) {
+      await using again = await this.ctx.volume.open(file.ino);
+      return again === null ? [] : await this.planOne(again);
+    }
+    return isUnknown ? CATALOGUE_UNREAD
+      : { outcome: 'lost', reason: `the archive has no copy of version ${plan.version}` };
+  }
+
+  /** Lets files be released again without a new catalogue part (`agent/staged_pass.ts`). */
+  private async rememberLines(needs: readonly Need[]): Promise<void> {
+    const { tuning } = this.ctx;
+    if (this.options.remembersLines !== true) return;
+    // For a small file this costs more than its data, and such files fill a device slowly.
+    const large = needs.filter((need) => need.fileSize > tuning.smallBytes);
+    const chosen = large.length === needs.length || await this.isReleaseLate() ? needs : large;
+    await this.lines.remember(chosen.map((need) => need.ino));
+  }
+
+  private async isReleaseLate(): Promise<boolean> {
+    const { ctx, ctx: { clock, policy, tuning, volume, stats: { counters } } } = this;
+    if (isAiling(ctx)) return true;
+    if (this.fill === null || clock.monotonicMs() - this.fill.atMs >= tuning.pollMs) {
+      this.fill =
+        { atMs: clock.monotonicMs(), stagedBytes: counters.stagedBytes, space: volume.space() };
+    }
+    const { stagedBytes, space } = this.fill;
+    const { freeBytes, totalBytes } = await space;
+    return 1 - (freeBytes - counters.stagedBytes + stagedBytes) / totalBytes >= policy.release.high;
+  }
+
+  private volumeFailure(e: unknown): StageResult {
+    if (isFatal(e)) throw e;
+    const { code, errno, message } = asScoutfsError(e);
+    // Only a custom quota rule that also matches root can refuse a temporary file.
+    if (code === CATALOGUE_UNREACHABLE || errno === 'EDQUOT') {
+      return { outcome: 'retry', reason: message };
+    }
+    if (errno === 'ESTALE') return { outcome: 'retry', reason: 'the file was changed' };
+    if (isBusy(e)) return { outcome: 'retry', reason: BUSY_TEXT };
+    if (errno === 'ETXTBSY') return { outcome: 'retry', reason: BEING_EXECUTED };
+    if (errno === 'ENOSPC') return { outcome: 'retry', reason: METADATA_FULL };
+    return { outcome: 'error', reason: message };
+  }
+
+  /** As `volumeFailure`, but finds out which device an ENOSPC is about. */
+  private async writeFailure(e: unknown, ino: bigint, bytes: number): Promise<StageResult> {
+    const { volume } = this.ctx;
+    if (!isNoSpace(e)) return this.volumeFailure(e);
+    try {
+      // An empty file needs no data block.
+      if ((await volume.space()).freeBytes >= bytes) {
+        await (await volume.tempFile())[Symbol.asyncDispose]();
+      }
+    } catch (probeError) {
+      return this.volumeFailure(probeError);
+    }
+    return this.waitForSpace(ino, bytes);
+  }
+
+  private waitForSpace(ino: bigint, bytes: number): StageResult {
+    const untilMs = this.ctx.clock.monotonicMs() + SPACE_WANTED_MS;
+    if (bytes >= this.wantedBytes) this.wanted = { ino, bytes, untilMs };
+    return { outcome: 'retry', reason: DATA_FULL };
+  }
+
+  /** @returns why there is no room, or null */
+  private async checkSpace(ino: bigint, bytes: number, options: StageOptions):
+  Promise<StageResult | null> {
+    // A small urgent stage just tries: that is faster than querying the free space.
+    if (options.urgent === true && bytes <= this.ctx.tuning.smallBytes) return null;
+    const { totalBytes, freeBytes } = await this.ctx.volume.space();
+    const left = freeBytes - this.reservedBytes - bytes;
+    if (options.speculative !== true) return left < 0 ? this.waitForSpace(ino, bytes) : null;
+    return 1 - left / totalBytes < this.ctx.policy.release.high ? null
+      : { outcome: 'retry', reason: 'the data device is above the high watermark' };
+  }
+
+  /** Writes checked segments into their files, and sets their results. */
+  private sink(options: StageOptions, results: Map<Need, StageResult>): Sink<Need> {
+    const { ctx } = this;
+    const batch = new InodeBatch(ctx);
+    const settle = async (need: Need, staging: Promise<number>): Promise<void> => {
+      try {
+        const staged = await staging;
+        ctx.stats.counters.stagedSegments += Math.sign(staged);
+        ctx.stats.counters.stagedBytes += staged;
+        this.lines.noteStaged(need.ino);
+        results.set(need, DONE);
+      } catch (e) {
+        if (isReadError(e)) throw e;
+        results.set(need, await this.writeFailure(e, need.ino, need.offlineBytes));
+      }
+    };
+    return {
+      parallel: batch.parallel,
+      write: (need, data) => settle(need, stageFromMemory(batch, need, data)),
+      stream: (need, read) => settle(need, stageFromStream(ctx.volume, need, read)),
+      admit: (run, transfer) => this.admit(run, transfer, options, results),
+      // A copy that is blocked on this file holds a slot, which may be the only one.
+      blocksSlot: (need) => ctx.reading.has(need.ino),
+      badCopy: (id, copy, e) => markBad(ctx, id, copy, e).catch(unlessNoSpace),
+      failed: (needs, e) => {
+        const result = this.volumeFailure(e);
+        for (const need of needs) results.set(need, result);
+      },
+    };
+  }
+
+  /** Runs a transfer if there is room for it, and not while the same segment is in transfer. */
+  private async admit(run: readonly Need[], transfer: () => Promise<void>, options: StageOptions,
+    results: Map<Need, StageResult>): Promise<void> {
+    const first = run[0] as Need;
+    const flight = `${first.ino}:${first.segment.offset}`;
+    const bytes = run.reduce((sum, need) => sum + need.offlineBytes, 0);
+    while (this.inFlight.has(flight)) await this.inFlight.get(flight);
+    const work = (async () => {
+      const refusal = await this.checkSpace(first.ino, bytes, options);
+      if (refusal !== null) {
+        for (const need of run) results.set(need, refusal);
+        return;
+      }
+      this.reservedBytes += bytes;
+      await this.rememberLines(run).then(transfer).finally(() => { this.reservedBytes -= bytes; });
+    })();
+    if (first.segment.length > this.ctx.tuning.smallBytes) {
+      this.inFlight.set(flight, work.catch(() => undefined)
+        .then(() => this.inFlight.delete(flight)));
+    }
+    await work;
+  }
+}

@@ -1,0 +1,225 @@
+/**
+ * The volume's side of staging: which segments a file needs, and writing checked data into it.
+ *
+ * Invariants
+ *   - no byte reaches the file before the SHA-256 of its whole segment was checked, which
+ *     `store/fetch.ts` does
+ *   - only offline blocks are written, so holes stay holes
+ *   - only calls are used that a blocked writer does not block: no xattr change and no fsync of
+ *     the file itself
+ */
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import type { InodeBatch } from '../volume/inode_batch.js';
+import type { FileRecord, RecordId, Segment } from '../state/record.js';
+import { readRecords, recordFor, recordIds } from '../state/record.js';
+import type { Range } from '../targets/target.js';
+import type { Extent, Inode, InodeStat, TempFile, Volume } from '../volume/volume.js';
+import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
+
+const WRITE_BYTES = 1 << 20;
+
+/** A segment with offline blocks. */
+export interface Need {
+  ino: bigint;
+  /** The uid of the file. */
+  owner: number;
+  fileSize: number;
+  /** While the file has these, its records are those that the plan has read. */
+  metaSeq: bigint;
+  ctimeNs: bigint;
+  version: bigint;
+  record: RecordId;
+  /** The record comes from the catalogue, because the file has lost it. */
+  isRecovered: boolean;
+  segment: Segment;
+  was?: FileRecord['was'];
+  offlineBytes: number;
+}
+
+export interface Plan {
+  version: bigint;
+  /** null when no record describes the offline data */
+  needs: Need[] | null;
+  /** offline ranges outside all segments, which read as zeros */
+  zeros: Range[];
+}
+
+export function isNoSpace(e: unknown): boolean {
+  return asScoutfsError(e).errno === 'ENOSPC';
+}
+
+/** For an xattr change that staging can do without while the metadata device is full. */
+export function unlessNoSpace(e: unknown): void {
+  if (!isNoSpace(e)) throw e;
+}
+
+export function offlineBytesOf(needs: readonly Pick<Need, 'offlineBytes'>[]): number {
+  return needs.reduce((sum, need) => sum + need.offlineBytes, 0);
+}
+
+/** The parts of a range that lie in extents of one state. */
+export function clip(extents: readonly Extent[], state: Extent['state'], range: Range): Range[] {
+  return extents.flatMap((e) => {
+    const offset = Math.max(e.offset, range.offset);
+    const length = Math.min(e.offset + e.length, range.offset + range.length) - offset;
+    return e.state === state && length > 0 ? [{ offset, length }] : [];
+  });
+}
+
+/** The ranges below `size` in whose blocks no segment lies. */
+export function uncovered(segments: readonly Range[], size: number): Range[] {
+  let start = 0;
+  return [...segments, { offset: size, length: 0 }].flatMap(({ offset, length }) => {
+    const range = { offset: start, length: offset - start };
+    start = roundUpToBlock(offset + length);
+    return range.length > 0 ? [range] : [];
+  });
+}
+
+/** At least the offline extents. The most common cases need no system call. */
+async function offlineExtents(file: Inode, stat: InodeStat): Promise<Extent[]> {
+  if (stat.offlineBlocks === 0) return [];
+  const length = roundUpToBlock(stat.size);
+  // Without online blocks there are no extents past EOF, so the counts describe the whole file.
+  const isAllOffline = stat.onlineBlocks === 0 && stat.offlineBlocks * BLOCK_BYTES === length;
+  return isAllOffline && length <= WRITE_BYTES ? [{ offset: 0, length, state: 'offline' }]
+    : file.extents();
+}
+
+/** The offline ranges of a segment. After fallocate they can end past the segment's data. */
+function offlineIn(extents: readonly Extent[], segment: Segment, size: number): Range[] {
+  const end = Math.min(size, roundUpToBlock(segment.offset + segment.length));
+  return clip(extents, 'offline', { offset: segment.offset, length: end - segment.offset });
+}
+
+/** @param recover called if the file has no record of its data */
+export async function planStage(file: Inode, recover: (stat: InodeStat) => FileRecord | null):
+Promise<Plan> {
+  const stat = await file.stat();
+  const version = stat.dataVersion;
+  if (stat.offlineBlocks === 0) return { version, needs: [], zeros: [] };
+  const [records, extents] = await Promise.all([readRecords(file), offlineExtents(file, stat)]);
+  const own = recordFor(records, stat);
+  const record = own ?? recover(stat);
+  if (record === null) return { version, needs: null, zeros: [] };
+  const needs = record.segments.map((segment) => ({
+    ino: file.ino, version, record: { version: record.version, generation: record.generation },
+    owner: file.posix.uid, fileSize: stat.size, isRecovered: own === null, segment,
+    metaSeq: stat.metaSeq, ctimeNs: file.posix.ctimeNs, was: record.was,
+    offlineBytes: offlineIn(extents, segment, stat.size).reduce((sum, r) => sum + r.length, 0),
+  }));
+  return {
+    version, needs: needs.filter((need) => need.offlineBytes > 0),
+    zeros: uncovered(record.segments, stat.size).flatMap((r) => clip(extents, 'offline', r)),
+  };
+}
+
+export async function stageZeros(file: Inode, plan: Plan): Promise<void> {
+  for (const { offset, length } of plan.zeros) {
+    for (let at = 0; at < length; at += WRITE_BYTES) {
+      await file.stage(new Uint8Array(Math.min(WRITE_BYTES, length - at)), offset + at,
+        plan.version);
+    }
+  }
+}
+
+/** What is still offline of a need. @throws ESTALE when the need is outdated */
+async function stillOffline(file: Inode, need: Need): Promise<Range[]> {
+  const [stat, names] = await Promise.all([file.stat(), file.hiddenXattrNames()]);
+  // A later generation can describe other bytes under the same version.
+  const latest = recordIds(names).find((id) => id.version === need.record.version);
+  const isLatest = latest === undefined ? need.isRecovered
+    : latest.generation === need.record.generation;
+  if (stat.dataVersion !== need.version || !isLatest) throw errnoError('ESTALE');
+  return offlineIn(await offlineExtents(file, stat), need.segment, stat.size);
+}
+
+/** Stages a checked segment that is in memory. @returns the bytes staged */
+export async function stageFromMemory(batch: InodeBatch, need: Need, data: Uint8Array):
+Promise<number> {
+  const { ino, version: dataVersion, metaSeq, ctimeNs } = need;
+  const isDone = data.length === need.fileSize &&
+    await batch.stage({ ino, dataVersion, metaSeq, ctimeNs }, data);
+  if (isDone) return need.offlineBytes;
+  return await batch.single(() => stageRanges(batch.volume, need, data));
+}
+
+async function stageRanges(volume: Volume, need: Need, data: Uint8Array): Promise<number> {
+  const { segment } = need;
+  await using file = await volume.open(need.ino);
+  if (file === null) return 0;
+  let staged = 0;
+  for (const { offset, length } of await stillOffline(file, need)) {
+    const bytes = data.subarray(offset - segment.offset, offset - segment.offset + length);
+    await file.stage(bytes.length === length ? bytes : Buffer.concat([bytes], length), offset,
+      need.version);
+    staged += length;
+  }
+  return staged;
+}
+
+/** Writes the wanted ranges of a stream to the same offsets of `temp`. */
+async function spool(temp: TempFile, data: AsyncIterable<Uint8Array>, wanted: readonly Range[]):
+Promise<void> {
+  let [parts, start, end, first]: [Uint8Array[], number, number, number] = [[], 0, 0, 0];
+  let writing = Promise.resolve();
+  const write = async (bytes: Uint8Array, from: number): Promise<void> => {
+    for (let range = wanted[first]; range !== undefined; range = wanted[++first]) {
+      const at = Math.max(range.offset, from);
+      const to = Math.min(range.offset + range.length, from + bytes.length);
+      if (at < to) await temp.write(bytes.subarray(at - from, to - from), at);
+      if (range.offset + range.length > from + bytes.length) break;
+    }
+  };
+  const flush = async (): Promise<void> => {
+    await writing;
+    writing = write(parts.length === 1 ? parts[0] as Uint8Array : Buffer.concat(parts), start);
+    writing.catch(() => undefined);
+    [parts, start] = [[], end];
+  };
+  try {
+    for await (const chunk of data) {
+      parts.push(chunk);
+      end += chunk.length;
+      if (end - start >= WRITE_BYTES) await flush();
+    }
+    await flush();
+  } finally {
+    await writing;
+  }
+}
+
+/**
+ * Stages a segment of any size through an unnamed file, whose blocks are then moved.
+ * @param fetch not called when nothing is offline any more; throws for a wrong SHA-256
+ * @returns the bytes staged
+ */
+export async function stageFromStream(volume: Volume, need: Need,
+  fetch: () => AsyncIterable<Uint8Array>): Promise<number> {
+  const { segment } = need;
+  await using file = await volume.open(need.ino);
+  if (file === null) return 0;
+  const ranges = await stillOffline(file, need);
+  const last = ranges.at(-1);
+  if (last === undefined) return 0;
+  const relative = ranges.map((range) => ({ ...range, offset: range.offset - segment.offset }));
+  await using temp = await volume.tempFile();
+  await spool(temp, fetch(), relative);
+  // A range that is not a multiple of a block must end at the source's EOF. Blocks past the data
+  // exist already, because only the last block can be padded.
+  await temp.truncate(last.offset + last.length - segment.offset);
+  let staged = 0;
+  for (const range of ranges) {
+    try {
+      await temp.stageInto(file, { ...range, from: range.offset - segment.offset }, need.version);
+      staged += range.length;
+    } catch (e) {
+      // Another node was faster, unless the range is still entirely offline.
+      const isRace = ['EINVAL', 'ENOENT'].includes(asScoutfsError(e).errno) &&
+        !(await stillOffline(file, need)).some((r) =>
+          r.offset === range.offset && r.length === range.length);
+      if (!isRace) throw e;
+    }
+  }
+  return staged;
+}

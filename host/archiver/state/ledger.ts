@@ -1,0 +1,310 @@
+/**
+ * Ledgers: one file without data per container, `.scoutfs-archive/containers/XX/ID`, whose xattrs
+ * list the container's objects on the targets.
+ *
+ *   arc.want.TARGET       {since?}            the target should have a copy; `since` if it was
+ *                                             added later, for some of the members
+ *   arc.more.TARGET       {since}             a member may be in none of the target's copies
+ *   arc.put.TARGET:KEY    {since}             an upload was started
+ *   arc.copy.TARGET:KEY   {size,sha256,gaps,cold,written,verified,encoding?}   a confirmed upload
+ *   arc.bad.TARGET:KEY    {since,reason}      the object is missing or corrupt
+ *   arc.old.TARGET:KEY    {since,seq?}        the object was replaced or abandoned
+ *   arc.done              {since}             the writer has set all references
+ *   arc.dead              {since,seq?,needed?}   no file refers to the container
+ *   arc.into.ID           {since}             members were merged into that container
+ *   srch.arc.resume.HASH                      a segment of an unfinished copy (`copy/resume.ts`)
+ *   srch.arc.repair       {since}             a wanted copy may be missing or bad
+ *
+ * Invariants
+ *   - each fact has its own xattr, so a stalled agent cannot overwrite a newer fact
+ *   - `put` is durable before the upload starts. The agent that removes it decides the outcome:
+ *     it sets either `copy` or `old`.
+ *   - `old` and `dead` are final: such objects are still read, but never permit a release
+ */
+import type { Random } from '../../env/random.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import type { Gap } from '../format/container_repack.js';
+import type { Policy } from '../policy/policy.js';
+import {
+  ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, fieldsOf, listOf, sha256Of, textOf, u64Of,
+} from '../../observe/archive/stored.js';
+import type { Fields } from '../../observe/archive/stored.js';
+import { STATE_DIR } from './state.js';
+import type { Inode, Volume } from '../volume/volume.js';
+
+export const CONTAINERS_DIR = `${STATE_DIR}/containers`;
+export const DONE = `${ARC}done`;
+export const DEAD = `${ARC}dead`;
+export const REPAIR = `${ARC_SEARCHABLE}repair`;
+
+const ID_RANDOM_BITS = 20n;
+const OBJECT_XATTR = /^scoutfs\.hide\.arc\.(put|copy|bad|old)\.(.+):([^:]+)$/s;
+const WANT = `${ARC}want.`;
+const MORE = `${ARC}more.`;
+const INTO = /^scoutfs\.hide\.arc\.into\.(\d{1,20})$/;
+
+export interface ObjectId {
+  target: string;
+  key: string;
+}
+
+/** Since when something has not been needed. */
+export interface Retired {
+  since: number;
+  /** The catalogue has this fact once it covers the ledger at this sequence number. */
+  seq?: bigint;
+  /** A file was found that still refers to it. */
+  needed?: boolean;
+}
+
+/** The object of a compressed or encrypted copy (`codec/container_codec.ts`). */
+export interface Encoding {
+  /** Of the stored bytes. */
+  size: number;
+  sha256: string;
+  /** See `FrameTable`. */
+  stride: number;
+  frames: string;
+  /** `header` is in Base64. */
+  age?: { header: string; recipients: readonly string[] };
+}
+
+export interface CopyInfo {
+  /** Of the tar file. `storedOf` gives those of the object. */
+  size: number;
+  sha256: string;
+  encoding?: Encoding | undefined;
+  /** ascending */
+  gaps: readonly Gap[];
+  /** The object must be thawed before it is read. */
+  cold: boolean;
+  written: number;
+  verified: number;
+  /** The number of live files at the repack; another one is useless until that changes. */
+  packedFiles?: number;
+}
+
+export interface Copy extends ObjectId, CopyInfo {
+  bad: { since: number; reason: string } | null;
+  old: Retired | null;
+}
+
+export interface Ledger {
+  id: bigint;
+  wants: string[];
+  /** Those of `wants` that the container was not written for. */
+  added: string[];
+  /** Targets whose copies lack a member that belongs there. */
+  more: string[];
+  copies: Copy[];
+  uploads: (ObjectId & { since: number })[];
+  /** includes abandoned uploads, which have no copy */
+  old: (ObjectId & Retired)[];
+  /** The containers that members were merged into. */
+  into: bigint[];
+  done: boolean;
+  dead: Retired | null;
+  repair: boolean;
+}
+
+export function newContainerId(timeMs: number, random: Random): bigint {
+  return (BigInt(timeMs) << ID_RANDOM_BITS) + BigInt(random.below(2 ** Number(ID_RANDOM_BITS)));
+}
+
+export function containerTimeMs(id: bigint): number {
+  return Number(id >> ID_RANDOM_BITS);
+}
+
+/** A key that was never used before. */
+export function newContainerKey(id: bigint, random: Random): string {
+  return `c/${id}.${Buffer.from(random.bytes(8)).toString('hex')}.tar`;
+}
+
+/** @returns null for the key of anything but a container */
+export function containerOfKey(key: string): bigint | null {
+  const id = /^c\/(\d{1,20})\.[0-9a-f]+\.tar(?:\.gz(?:\.age)?)?$/.exec(key)?.[1];
+  return id === undefined ? null : BigInt(id);
+}
+
+export function ledgerDir(id: bigint): string {
+  return `${CONTAINERS_DIR}/${(id & 0xffn).toString(16).padStart(2, '0')}`;
+}
+
+export function ledgerPath(id: bigint): string {
+  return `${ledgerDir(id)}/${id}`;
+}
+
+/** @returns null if the inode is no ledger */
+export async function containerOfInode(volume: Volume, ino: bigint): Promise<bigint | null> {
+  const path = (await volume.paths(ino))[0]?.toString() ?? '';
+  const id = /\/(\d{1,20})$/.exec(path)?.[1];
+  return id !== undefined && path === ledgerPath(BigInt(id)) ? BigInt(id) : null;
+}
+
+export function wantName(target: string): string {
+  return WANT + target;
+}
+
+export function moreName(target: string): string {
+  return MORE + target;
+}
+
+export function intoName(id: bigint): string {
+  return `${ARC}into.${id}`;
+}
+
+export function objectName(fact: 'put' | 'copy' | 'bad' | 'old', o: ObjectId): string {
+  return `${ARC}${fact}.${o.target}:${o.key}`;
+}
+
+export function encodeCopy(copy: CopyInfo): Buffer {
+  const { size, sha256, gaps, cold, written, verified, packedFiles, encoding } = copy;
+  return encodeJson({ size, sha256, gaps, cold, written, verified, packedFiles, encoding });
+}
+
+/** The size and SHA-256 of a copy's object. */
+export function storedOf(copy: Pick<CopyInfo, 'size' | 'sha256' | 'encoding'>):
+{ size: number; sha256: string } {
+  return copy.encoding ?? copy;
+}
+
+function encodingOf(f: Fields, what: string): Encoding {
+  const age = f['age'] === undefined ? null : fieldsOf(f['age'], what);
+  return {
+    size: countOf(f['size'], what), sha256: sha256Of(f['sha256'], what),
+    stride: Math.max(1, countOf(f['stride'], what)), frames: textOf(f['frames'], what),
+    ...age && { age: { header: textOf(age['header'], what),
+      recipients: listOf(age['recipients'], what).map((each) => textOf(each, what)) } },
+  };
+}
+
+function copyInfoOf(f: Fields, what: string): CopyInfo {
+  return {
+    size: countOf(f['size'], what), sha256: sha256Of(f['sha256'], what), cold: f['cold'] === true,
+    gaps: listOf(f['gaps'], what).map((gap) => {
+      const [offset, length] = listOf(gap, what);
+      return [countOf(offset, what), countOf(length, what)];
+    }),
+    written: countOf(f['written'], what), verified: countOf(f['verified'], what),
+    ...f['packedFiles'] === undefined ? {} : { packedFiles: countOf(f['packedFiles'], what) },
+    ...f['encoding'] !== undefined && { encoding: encodingOf(fieldsOf(f['encoding'], what), what) },
+  };
+}
+
+function retiredOf(f: Fields, what: string): Retired {
+  return {
+    since: countOf(f['since'], what),
+    ...f['seq'] === undefined ? {} : { seq: u64Of(f['seq'], what) },
+    ...f['needed'] === true ? { needed: true } : {},
+  };
+}
+
+/** Decodes the xattrs of a ledger file, from the volume or from the catalogue. @throws EUCLEAN */
+export function decodeLedger(id: bigint, xattrs: ReadonlyMap<string, Uint8Array>): Ledger {
+  const what = `ledger ${id}`;
+  const get = <T>(name: string, decode: (f: Fields, what: string) => T): T | null => {
+    const value = xattrs.get(name);
+    return value === undefined ? null : decode(decodeJson(value, what), what);
+  };
+  const ledger: Ledger = {
+    id, wants: [], added: [], more: [], copies: [], uploads: [], old: [],
+    into: [...xattrs.keys()].flatMap((name) => INTO.exec(name)?.[1] ?? []).map(BigInt),
+    done: xattrs.has(DONE), dead: get(DEAD, retiredOf), repair: xattrs.has(REPAIR),
+  };
+  for (const [name, value] of xattrs) {
+    if (name.startsWith(MORE)) ledger.more.push(name.slice(MORE.length));
+    if (name.startsWith(WANT)) {
+      ledger.wants.push(name.slice(WANT.length));
+      if ('since' in decodeJson(value, what)) ledger.added.push(name.slice(WANT.length));
+    }
+    const [, fact, target, key] = OBJECT_XATTR.exec(name) ?? [];
+    if (target === undefined || key === undefined) continue;
+    const o = { target, key };
+    const fields = decodeJson(value, what);
+    if (fact === 'put') ledger.uploads.push({ ...o, since: countOf(fields['since'], what) });
+    if (fact === 'old') ledger.old.push({ ...o, ...retiredOf(fields, what) });
+    if (fact !== 'copy') continue;
+    ledger.copies.push({
+      ...o, ...copyInfoOf(fields, what), old: get(objectName('old', o), retiredOf),
+      bad: get(objectName('bad', o), (f) =>
+        ({ since: countOf(f['since'], what), reason: textOf(f['reason'], what) })),
+    });
+  }
+  return ledger;
+}
+
+export async function readLedgerOf(file: Inode, id: bigint): Promise<Ledger> {
+  const xattrs = new Map<string, Uint8Array>();
+  for (const name of await file.hiddenXattrNames()) {
+    const value = await file.getXattr(name);
+    // A fact that was removed meanwhile may have been replaced by one that the listing lacks.
+    if (value === null) return readLedgerOf(file, id);
+    xattrs.set(name, value);
+  }
+  return decodeLedger(id, xattrs);
+}
+
+/** @returns null when the volume has no such container */
+export async function readLedger(volume: Volume, id: bigint): Promise<Ledger | null> {
+  await using file = await volume.openPath(ledgerPath(id));
+  return file === null ? null : await readLedgerOf(file, id);
+}
+
+/** Creates a ledger without facts. @returns false when it exists */
+export async function createLedgerFile(volume: Volume, id: bigint): Promise<boolean> {
+  await volume.create(ledgerDir(id), 'directory').catch(async (e: unknown) => {
+    if (asScoutfsError(e).errno !== 'ENOENT') throw e;
+    // A blocked reader needs its ledger before the agent has restored a removed state directory.
+    for (const dir of [STATE_DIR, CONTAINERS_DIR, ledgerDir(id)]) {
+      await volume.create(dir, 'directory');
+    }
+  });
+  if (!await volume.create(ledgerPath(id), 'file')) return false;
+  await volume.pad(ledgerPath(id));
+  return true;
+}
+
+/** The containers with their ledgers' inodes. @param isWanted selects directories by number */
+export async function* ledgerEntries(volume: Volume, isWanted?: (dirNr: number) => boolean):
+AsyncGenerator<{ id: bigint; ino: bigint }, void, undefined> {
+  await using top = await volume.openPath(CONTAINERS_DIR);
+  for await (const { ino, name } of top?.entries() ?? []) {
+    if (isWanted?.(parseInt(name.toString(), 16) || 0) === false) continue;
+    await using dir = await volume.open(ino);
+    if (dir?.posix.type !== 'directory') continue;
+    const found: { id: bigint; ino: bigint }[] = [];
+    for await (const entry of dir.entries()) {
+      const id = entry.name.toString();
+      if (/^\d{1,20}$/.test(id)) found.push({ id: BigInt(id), ino: entry.ino });
+    }
+    yield* found;
+  }
+}
+
+/** The IDs of all containers. */
+export async function* ledgerIds(volume: Volume): AsyncGenerator<bigint, void, undefined> {
+  for await (const { id } of ledgerEntries(volume)) yield id;
+}
+
+/** Whether a copy counts towards the policy. */
+export function isGood(copy: Copy): boolean {
+  return copy.bad === null && copy.old === null;
+}
+
+/** Whether no file needs the container. */
+export function isUnused({ dead }: Ledger): boolean {
+  return dead !== null && dead.needed !== true;
+}
+
+/** The targets of the policy that should have members of a container, and may lack some. */
+export function lackingTargets(policy: Pick<Policy, 'targets'>, ledger: Ledger): string[] {
+  if (isUnused(ledger)) return [];
+  return policy.targets.map((target) => target.name).filter((name) => {
+    const copies = ledger.copies.filter((c) => c.target === name && c.old === null);
+    if (!ledger.wants.includes(name) || copies.some((c) => isGood(c) && c.gaps.length === 0)) {
+      return false;
+    }
+    // Copies with gaps can hold different members.
+    return copies.length === 0 || !copies.every(isGood) || ledger.more.includes(name);
+  });
+}

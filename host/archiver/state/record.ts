@@ -1,0 +1,234 @@
+/**
+ * The xattrs of a user's file: records, which state where its data is, and references, which keep
+ * containers alive.
+ *
+ *   scoutfs.hide.arc.VERSION[.GENERATION]
+ *       {"size":N,"dataSeq":"N","mtime":"NS","segments":[[offset,length,"CONTAINER",at,"SHA"],...],
+ *        "was":["CONTAINER",at]}
+ *   scoutfs.hide.srch.totl.arc.6386275.CONTAINER.0       bytes of this file in that container
+ *
+ * Invariants
+ *   - a record is created once and never modified; its references are set before it
+ *   - a record is removed only when a later one exists, or the file was seen online at a later
+ *     version. Copying the same version again, because its copies were lost or its bytes changed,
+ *     creates the next generation. A concurrent release thus never leaves a file without a record.
+ *   - a record that `CONFLICT` names is never removed
+ *   - a container holds at most one segment of a file
+ */
+import { isQuotaXattr } from '../quota/accounts.js';
+import {
+  ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, listOf, malformed, sha256Of, textOf, u64Of,
+} from '../../observe/archive/stored.js';
+import type { Inode, InodeStat, XattrChange } from '../volume/volume.js';
+
+/** First number of the totals that references add up to: "arc" in ASCII. */
+export const TOTALS_ID = 6386275n;
+/** Earlier records that a file keeps while its latest one lacks a copy. */
+const EARLIER_MAX = 3;
+/** More would not fit into one xattr value. */
+export const SEGMENTS_MAX = 400;
+/** Why the last copy or stage failed: {"step","reason","at"}. */
+export const FAILED = `${ARC_SEARCHABLE}failed`;
+/** The file's bytes differed from a copy of the same version: {"since","kept":[RECORD,...]}. */
+export const CONFLICT = `${ARC_SEARCHABLE}conflict`;
+/** The file was leased when a cursor came to it. */
+export const BUSY = `${ARC_SEARCHABLE}busy`;
+/** A batch stage is pending. */
+export const QUEUED = `${ARC_SEARCHABLE}queued`;
+
+const REFERENCE = `scoutfs.hide.srch.totl.arc.${TOTALS_ID}.`;
+const RECORD = /^scoutfs\.hide\.arc\.(\d{1,20})(?:\.([1-9]\d{0,8}))?$/;
+
+/** A range of a file, stored contiguously in a container. */
+export interface Segment {
+  offset: number;
+  length: number;
+  container: bigint;
+  /** offset of the data in the container as first written; see `Copy.gaps` */
+  at: number;
+  /** hexadecimal */
+  sha256: string;
+}
+
+export interface RecordId {
+  version: bigint;
+  generation: number;
+}
+
+/** Ranges outside all segments are holes. */
+export interface FileRecord extends RecordId {
+  size: number;
+  dataSeq: bigint;
+  /** The file's mtime when it was copied, for recovering this version after a later change. */
+  mtimeNs?: bigint;
+  segments: Segment[];
+  /** Where its one segment was before a merge. That container stays for `keep`. */
+  was?: Pick<Segment, 'container' | 'at'> | undefined;
+}
+
+/** The value of the xattr `CONFLICT`. */
+export interface Conflict {
+  since: number;
+  /** The names of the records that stay until an administrator decides, oldest first. */
+  kept: string[];
+}
+
+/** @throws EUCLEAN */
+export function decodeConflict(value: Uint8Array): Conflict {
+  const f = decodeJson(value, CONFLICT);
+  return { since: countOf(f['since'], CONFLICT),
+    kept: listOf(f['kept'], CONFLICT).map((name) => textOf(name, CONFLICT)) };
+}
+
+export function recordName(id: RecordId): string {
+  return `${ARC}${id.version}${id.generation === 0 ? '' : `.${id.generation}`}`;
+}
+
+/** @returns null for the name of any other xattr */
+export function parseRecordName(name: string): RecordId | null {
+  const [, version, generation = '0'] = RECORD.exec(name) ?? [];
+  if (version === undefined) return null;
+  return { version: BigInt(version), generation: Number(generation) };
+}
+
+export function referenceName(container: bigint): string {
+  return `${REFERENCE}${container}.0`;
+}
+
+/** Whether an xattr of a user's file belongs to the manager. */
+export function isManagerXattr(name: string): boolean {
+  return isQuotaXattr(name) || [ARC, ARC_SEARCHABLE, REFERENCE].some((p) => name.startsWith(p));
+}
+
+export function encodeRecord(r: FileRecord): Buffer {
+  return encodeJson({
+    size: r.size, dataSeq: r.dataSeq, mtime: r.mtimeNs,
+    segments: r.segments.map((s) => [s.offset, s.length, s.container, s.at, s.sha256]),
+    was: r.was && [r.was.container, r.was.at],
+  });
+}
+
+/** @throws EUCLEAN */
+export function decodeRecord(id: RecordId, value: Uint8Array): FileRecord {
+  const what = `record ${recordName(id)}`;
+  const fields = decodeJson(value, what);
+  const size = countOf(fields['size'], what);
+  let end = 0;
+  const segments = listOf(fields['segments'], what).map((entry): Segment => {
+    const [offset, length, container, at, sha256] = listOf(entry, what);
+    const s = {
+      offset: countOf(offset, what), length: countOf(length, what),
+      container: u64Of(container, what), at: countOf(at, what), sha256: sha256Of(sha256, what),
+    };
+    if (s.offset < end || s.offset + s.length > size) throw malformed(`${what} has a bad range`);
+    end = s.offset + s.length;
+    return s;
+  });
+  const { mtime, was } = fields;
+  return { ...id, size, dataSeq: u64Of(fields['dataSeq'], what), segments,
+    ...Array.isArray(was) && { was: { container: u64Of(was[0], what), at: countOf(was[1], what) } },
+    ...typeof mtime === 'string' && /^-?\d{1,28}$/.test(mtime) ? { mtimeNs: BigInt(mtime) } : {} };
+}
+
+export function compareRecordIds(a: RecordId, b: RecordId): number {
+  return a.version === b.version ? a.generation - b.generation : a.version < b.version ? -1 : 1;
+}
+
+export function hasSameBytes(a: FileRecord, b: FileRecord): boolean {
+  return a.size === b.size && a.segments.length === b.segments.length && a.segments.every((s, i) =>
+    s.sha256 === b.segments[i]?.sha256 && s.offset === b.segments[i].offset);
+}
+
+/** The records among a file's hidden xattrs, latest first. */
+export function recordIds(names: readonly string[]): RecordId[] {
+  return names.flatMap((name) => parseRecordName(name) ?? [])
+    .sort((a, b) => compareRecordIds(b, a));
+}
+
+async function readRecord(file: Inode, id: RecordId): Promise<FileRecord | null> {
+  const value = await file.getXattr(recordName(id));
+  return value === null ? null : decodeRecord(id, value);
+}
+
+/** All records of a file, latest first. `names` are its hidden xattrs, if already listed. */
+export async function readRecords(file: Inode, names?: readonly string[]): Promise<FileRecord[]> {
+  const records: FileRecord[] = [];
+  for (const id of recordIds(names ?? await file.hiddenXattrNames())) {
+    const record = await readRecord(file, id);
+    // A record disappears only when a later one was created, which the listing may lack.
+    if (record === null) return readRecords(file);
+    records.push(record);
+  }
+  return records;
+}
+
+/**
+ * The record that describes a file's contents: that of its version, or else the one with its
+ * `dataSeq`, because fallocate changes the version and leaves the data as it is.
+ */
+export function recordFor(records: readonly FileRecord[],
+  stat: Pick<InodeStat, 'dataVersion' | 'dataSeq'>): FileRecord | null {
+  return records.find((r) => r.version === stat.dataVersion)
+    ?? records.find((r) => r.version < stat.dataVersion && r.dataSeq === stat.dataSeq) ?? null;
+}
+
+export async function readConflict(file: Inode): Promise<Conflict | null> {
+  const value = await file.getXattr(CONFLICT);
+  return value && decodeConflict(value);
+}
+
+function referenceOf({ container, length }: Segment):
+{ name: string; value: Buffer; create: boolean } {
+  return { name: referenceName(container), value: Buffer.from(String(length)), create: true };
+}
+
+/** Sets the references of records, except those in `names`. @returns whether it has set any */
+export async function setReferences(file: Inode, records: readonly FileRecord[],
+  names: readonly string[] = []): Promise<boolean> {
+  const lacking = records.flatMap((record) => record.segments)
+    .filter((s) => !names.includes(referenceName(s.container)));
+  for (const { name, value } of lacking.map(referenceOf)) {
+    await file.setXattr(name, value, 'create');
+  }
+  return lacking.length > 0;
+}
+
+/** What `createRecord` sets in a file without these references, in its order. */
+export function xattrsOfRecord(record: FileRecord): NonNullable<XattrChange['set']> {
+  return [...record.segments.map(referenceOf),
+    { name: recordName(record), value: encodeRecord(record), create: true }];
+}
+
+/** Sets the references, then the record. @returns false when that record exists already */
+export async function createRecord(file: Inode, record: FileRecord): Promise<boolean> {
+  await setReferences(file, [record]);
+  return file.setXattr(recordName(record), encodeRecord(record), 'create');
+}
+
+/** @param others the records that stay; a resolved conflict leaves two with the same containers */
+export async function removeReferences(file: Inode, record: FileRecord,
+  others: readonly FileRecord[]): Promise<void> {
+  const used = new Set(others.flatMap(({ segments }) => segments.map((s) => s.container)));
+  for (const { container } of record.segments) {
+    if (!used.has(container)) await file.removeXattr(referenceName(container));
+  }
+}
+
+/**
+ * Removes the records before `id`, which the caller saw as the file's current or online version.
+ * @param isComplete false while `id` lacks a copy. The oldest record, which had all of them, and
+ *   the latest few then stay.
+ */
+export async function removeRecordsBefore(file: Inode, id: RecordId, isComplete = true):
+Promise<void> {
+  const records = await readRecords(file);
+  // Read second: the mark names a record before the next one exists.
+  const kept = (await readConflict(file))?.kept ?? [];
+  const earlier =
+    records.filter((r) => compareRecordIds(r, id) < 0 && !kept.includes(recordName(r)));
+  const obsolete = isComplete ? earlier : earlier.slice(EARLIER_MAX - 1, -1);
+  for (const record of obsolete) {
+    await removeReferences(file, record, records.filter((r) => !obsolete.includes(r)));
+    await file.removeXattr(recordName(record));
+  }
+}

@@ -1,0 +1,230 @@
+/**
+ * The manager's state in the volume: `.scoutfs-archive/`, whose files have xattrs and no data.
+ * Those change atomically, also when the data device is full.
+ *
+ *   state             arc.id {id,created}, arc.policy {text}, arc.cursor.NAME, arc.clock, ...
+ *   agents            arc.agent.ID: heartbeats (`agent/roster.ts`)
+ *   places            where each directory was when its files were judged (`copy/places.ts`)
+ *   catalogue, children, parts   the catalogue's own state (`catalogue/`)
+ *   containers/XX/ID  ledgers (`ledger.ts`)
+ *   spare             a directory with copies of arc.id and arc.policy, and arc.head
+ *
+ * Invariants
+ *   - the directory belongs to root and has mode 0700: its contents decide which programs run as
+ *     root and which data is released
+ *   - only id and policy cannot be derived again, so the next open creates any other lost file
+ */
+import type { Clock } from '../../env/clock.js';
+import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
+import { AGENTS_FILE } from '../../observe/archive/space_protocol.js';
+import { ARC, countOf, encodeJson, textOf } from '../../observe/archive/stored.js';
+import type { Fields } from '../../observe/archive/stored.js';
+import { backoffMs } from '../../util/async.js';
+import type { Inode, Volume } from '../volume/volume.js';
+import { getJson } from '../volume/volume.js';
+
+export const STATE_DIR = '.scoutfs-archive';
+export const STATE_FILE = `${STATE_DIR}/state`;
+export const PLACES_FILE = `${STATE_DIR}/places`;
+export const SPARE_DIR = `${STATE_DIR}/spare`;
+/** Keeps the spare directory from being empty. Commits are requested by fsync(2) of this file. */
+export const ANCHOR_FILE = `${SPARE_DIR}/anchor`;
+/** `state` is last: the others exist once it does. */
+const FILES = ['catalogue', 'children', 'parts', 'places', 'spare/anchor', 'agents', 'state']
+  .map((name) => `${STATE_DIR}/${name}`);
+const VITAL = [`${ARC}policy`, `${ARC}id`];
+/** The `code` of the error for a volume on which `init` has not run. */
+export const NOT_INITIALIZED = 'ARCHIVE_NOT_INITIALIZED';
+
+const SETTLE_POLL_MS = 20;
+const SETTLE_POLL_MAX_MS = 500;
+const SETTLE_TIMEOUT_MS = 120_000;
+
+/** Identifies an archive; the marker on each target has the same `id`. */
+export interface ArchiveId {
+  id: string;
+  created: number;
+}
+
+/** Whether a path is the state directory or lies below it. */
+export function isStatePath(path: Buffer): boolean {
+  const text = path.toString('latin1', 0, STATE_DIR.length + 1);
+  return text === STATE_DIR || text === `${STATE_DIR}/`;
+}
+
+function notInitialized(): ScoutfsError {
+  return new ScoutfsError(NOT_INITIALIZED, 'ENOENT',
+    { message: "this volume has no archive: run 'scoutfs archive init POLICY', or "
+      + `'scoutfs archive adopt POLICY' if it has lost ${STATE_DIR}` });
+}
+
+async function checkDirectory(volume: Volume): Promise<void> {
+  await using dir = await volume.openPath(STATE_DIR);
+  if (dir === null) throw notInitialized();
+  const { type, uid, mode } = dir.posix;
+  if (type !== 'directory' || uid !== 0 || (mode & 0o777) !== 0o700) {
+    throw errnoError('EPERM', `${STATE_DIR} must be a directory with owner root and mode 0700: `
+      + 'check who created or changed it, then correct or remove it');
+  }
+}
+
+/** Creates whatever is missing in the directory. */
+async function createFiles(volume: Volume): Promise<void> {
+  for (const dir of [`${STATE_DIR}/containers`, SPARE_DIR]) await volume.create(dir, 'directory');
+  for (const path of FILES) {
+    await using file = await volume.openPath(path);
+    if (file === null && path === PLACES_FILE) {
+      // A directory without a place counts as never judged, so all files are judged again. An
+      // archive without this file can also have empty ledgers, which the sweep pads.
+      await using state = await volume.openPath(STATE_FILE);
+      for (const name of ['rescan', 'swept']) await state?.removeXattr(ARC + name);
+    }
+    if (file === null) await volume.create(path, 'file');
+    if (file === null || file.posix.size === 0) await volume.pad(path);
+  }
+}
+
+/** Id and policy, in the order of `VITAL`, each from `state` or else from its copy. */
+async function readVital(volume: Volume):
+Promise<{ values: (Buffer | null)[]; isInBoth: boolean }> {
+  await using file = await volume.openPath(STATE_FILE);
+  await using spare = await volume.openPath(SPARE_DIR);
+  const result = { values: [] as (Buffer | null)[], isInBoth: true };
+  for (const name of VITAL) {
+    const [own = null, copy = null] = [await file?.getXattr(name), await spare?.getXattr(name)];
+    result.values.push(own ?? copy);
+    result.isInBoth &&= own !== null && copy?.equals(own) === true;
+  }
+  return result;
+}
+
+/** Restores the files of an archive that still has its id and policy, and the copy of those. */
+async function restoreFiles(volume: Volume): Promise<void> {
+  const { values, isInBoth } = await readVital(volume);
+  if (values.includes(null)) return;
+  await createFiles(volume);
+  if (isInBoth) return;
+  await using file = await volume.openPath(STATE_FILE);
+  await using spare = await volume.openPath(SPARE_DIR);
+  for (const [i, name] of VITAL.entries()) {
+    // The policy may be changing, so `state` is never overwritten.
+    await file?.setXattr(name, values[i] as Buffer, 'create');
+    await spare?.setXattr(name, await file?.getXattr(name) ?? values[i] as Buffer);
+  }
+}
+
+export class State implements AsyncDisposable {
+  private constructor(private readonly volume: Volume, readonly file: Inode,
+    readonly agentsFile: Inode) {}
+
+  /** Creates whatever is missing of the directory and opens it. Sets no id and no policy. */
+  static async create(volume: Volume): Promise<State> {
+    await volume.create(STATE_DIR, 'directory');
+    await checkDirectory(volume);
+    await createFiles(volume);
+    return State.open(volume);
+  }
+
+  /** @throws NOT_INITIALIZED; EPERM when the directory is not private to root */
+  static async open(volume: Volume): Promise<State> {
+    await checkDirectory(volume);
+    await restoreFiles(volume).catch((e: unknown) => {
+      // Staging and `status` work without the missing parts, or report them.
+      if (!['EROFS', 'ENOSPC', 'EDQUOT'].includes(asScoutfsError(e).errno)) throw e;
+    });
+    const file = await volume.openPath(STATE_FILE);
+    const agentsFile = file === null ? null : await volume.openPath(AGENTS_FILE);
+    if (file !== null && agentsFile !== null) return new State(volume, file, agentsFile);
+    await file?.[Symbol.asyncDispose]();
+    throw notInitialized();
+  }
+
+  /** Whether an inode is `state` or `agents`, which change without any user activity. */
+  isOwnInode(ino: bigint): boolean {
+    return ino === this.file.ino || ino === this.agentsFile.ino;
+  }
+
+  /** The value of `arc.NAME`. */
+  get(name: string): Promise<Fields | null> {
+    return getJson(this.file, ARC + name);
+  }
+
+  /** BigInts become strings. @returns false when the condition `only` does not hold */
+  set(name: string, value: object, only?: 'create' | 'replace'): Promise<boolean> {
+    return this.file.setXattr(ARC + name, encodeJson(value), only);
+  }
+
+  remove(name: string): Promise<boolean> {
+    return this.file.removeXattr(ARC + name);
+  }
+
+  /** @throws NOT_INITIALIZED */
+  async archiveId(): Promise<ArchiveId> {
+    const f = await this.get('id');
+    if (f === null) throw notInitialized();
+    return { id: textOf(f['id'], 'arc.id'), created: countOf(f['created'], 'arc.id') };
+  }
+
+  /** @throws NOT_INITIALIZED */
+  async policyText(): Promise<string> {
+    const f = await this.get('policy');
+    if (f === null) throw notInitialized();
+    return textOf(f['text'], 'arc.policy');
+  }
+
+  /** Whether this is still the state that the directory has, with its id and policy. */
+  async isIntact(): Promise<boolean> {
+    const inos = new Map<string, bigint>();
+    await using dir = await this.volume.openPath(STATE_DIR);
+    for await (const { name, ino } of dir?.entries() ?? []) {
+      inos.set(`${STATE_DIR}/${name.toString()}`, ino);
+    }
+    if (inos.get(STATE_FILE) !== this.file.ino || inos.get(AGENTS_FILE) !== this.agentsFile.ino ||
+      !FILES.every((path) => inos.has(path.startsWith(SPARE_DIR) ? SPARE_DIR : path))) return false;
+    return await this.get('id') !== null && await this.get('policy') !== null;
+  }
+
+  async setPolicy(text: string): Promise<void> {
+    await this.set('policy', { text });
+    await restoreFiles(this.volume);
+    await this.volume.sync();
+  }
+
+  /** Stores the policy and, last, the id, which marks the volume as initialized. */
+  async initialize(id: ArchiveId, policyText: string): Promise<void> {
+    await this.set('policy', { text: policyText });
+    await this.set('id', id);
+    await restoreFiles(this.volume);
+    await this.volume.sync();
+  }
+
+  /**
+   * Waits until every change that any mount made before this call is committed, and thus visible
+   * to walks and searches.
+   * @returns a committed sequence number that covers those changes
+   * @throws ETIMEDOUT when some mount does not commit
+   */
+  async settle(clock: Clock): Promise<bigint> {
+    // After the first commit this mount has a later transaction than any that was open before.
+    await this.file.touch();
+    await this.volume.sync();
+    await this.file.touch();
+    const { metaSeq } = await this.file.stat();
+    await this.volume.sync();
+    const deadlineMs = clock.monotonicMs() + SETTLE_TIMEOUT_MS;
+    for (let pollMs = SETTLE_POLL_MS; ; pollMs = backoffMs(pollMs, 1, SETTLE_POLL_MAX_MS)) {
+      const { committedSeq } = await this.volume.stat();
+      if (committedSeq >= metaSeq) return committedSeq;
+      if (clock.monotonicMs() > deadlineMs) {
+        throw errnoError('ETIMEDOUT', 'another mount has not committed for '
+          + `${SETTLE_TIMEOUT_MS / 1000} s: check it with 'scoutfs cluster'`);
+      }
+      await clock.sleep(pollMs);
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.file[Symbol.asyncDispose]();
+    await this.agentsFile[Symbol.asyncDispose]();
+  }
+}

@@ -1,0 +1,195 @@
+/**
+ * Everything that the manager's steps work with: the effects, the volume's state, and one policy
+ * with its targets. A context never changes its policy; the agent makes a new context instead.
+ */
+import { createHash } from 'node:crypto';
+import type { Clock } from '../../env/clock.js';
+import type { CodecIo } from '../../env/codec_io.js';
+import type { Random } from '../../env/random.js';
+import type { Scratch } from '../../env/scratch.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import type { Log } from '../../observe/log.js';
+import type { CatalogueDeps } from '../catalogue/catalogue.js';
+import { Catalogue } from '../catalogue/catalogue.js';
+import { WriterQueue } from '../catalogue/writer_queue.js';
+import { CONTAINER_BYTES_MAX, SEGMENT_BYTES } from '../format/container.js';
+import type { Uptime } from '../state/elapsed.js';
+import type { IndexLimits } from '../catalogue/index/indexer.js';
+import { Mender } from './mender.js';
+import type { FileFacts, Placement, Policy, TargetSpec } from '../policy/policy.js';
+import { compileRules } from '../policy/policy.js';
+import { parsePolicy } from '../policy/parser.js';
+import type { ArchiveId } from '../state/state.js';
+import { NOT_INITIALIZED, State } from '../state/state.js';
+import { Stats } from '../stats.js';
+import { nowMs } from '../../observe/archive/stored.js';
+import type { TargetFile } from './target_files.js';
+import { TargetFiles } from './target_files.js';
+import { TargetPool } from '../pool/target_pool.js';
+import type { Target } from '../targets/target.js';
+import { Stop } from '../stop.js';
+import type { Volume } from '../volume/volume.js';
+
+export const SECOND_MS = 1000;
+export const MINUTE_MS = 60 * SECOND_MS;
+export const HOUR_MS = 60 * MINUTE_MS;
+export const DAY_MS = 24 * HOUR_MS;
+/** An ownership check is valid for this multiple of its duration. */
+const OWNER_CHECK_FACTOR = 20;
+
+/** Sizes and intervals that are not part of the policy. Simulations scale them down. */
+export const DEFAULT_TUNING = {
+  containerBytes: CONTAINER_BYTES_MAX,
+  segmentBytes: SEGMENT_BYTES,
+  /** Containers up to this size are merged, at least `mergeCount` at a time. */
+  mergeBytes: 2 << 20,
+  mergeCount: 16,
+  /** Files that are sorted and packed together; bounds memory. */
+  batchFiles: 10_000,
+  /** Up to this size data is read ahead for copying, and checked in memory for staging. */
+  smallBytes: 1 << 20,
+  /** File operations in flight per step. */
+  fileParallel: 8,
+  /** Inodes in one batch call. */
+  callInodes: 128,
+  /** Descriptors that one batch may keep open. */
+  openFiles: 200,
+  waiterBusyPollMs: 5,
+  waiterIdlePollMs: 100,
+  pollMs: SECOND_MS,
+  heartbeatMs: 10 * SECOND_MS,
+  catalogueMs: 10 * MINUTE_MS,
+  /** Retry of failed files, and recording of reads. */
+  retryMs: HOUR_MS,
+  rescanMs: 7 * DAY_MS,
+  /** An upload or container that is unfinished for this long is abandoned. */
+  abandonMs: 7 * DAY_MS,
+  thawPollMs: 5 * MINUTE_MS,
+  /** How long an agent lets files gather for a container on a sequential target. */
+  gatherMs: 10 * MINUTE_MS,
+  /** Cold storage classes charge for at least this time. */
+  coldKeepMs: 180 * DAY_MS,
+};
+export type Tuning = typeof DEFAULT_TUNING;
+
+export interface Effects {
+  volume: Volume;
+  clock: Clock;
+  random: Random;
+  log: Log;
+  openTarget(spec: TargetSpec): Target;
+  /** Required for compressed and encrypted targets. */
+  codec?: CodecIo;
+  /** The files on the volume that the targets need on this host. */
+  targetFiles?: (policy: Policy) => Promise<TargetFile[]>;
+  /** Identifies this process in `status`. */
+  process: { host: string; pid: number };
+  /** Counts towards `keep`. By default only the time within this process does. */
+  uptime?: () => Uptime;
+  tuning?: Partial<Tuning>;
+  catalogue?: Pick<CatalogueDeps, 'limits' | 'baseIntervalMs'>;
+  /** Without it, the keeper writes no index of the catalogue. */
+  index?: { scratch: Scratch; limits?: Partial<IndexLimits> };
+}
+
+/** Whether a target, or an agent's loop that frees space, is failing. */
+export function isAiling({ targets, stats }: Context): boolean {
+  return targets.problems().length > 0 || stats.errors.has('copy') || stats.errors.has('release');
+}
+
+export class Context implements AsyncDisposable {
+  readonly volume: Volume;
+  readonly clock: Clock;
+  readonly random: Random;
+  readonly log: Log;
+  readonly tuning: Tuning;
+  readonly policy: Policy;
+  /** Changes with the policy's meaning, not with its comments. */
+  readonly policyId: string;
+  readonly place: (file: FileFacts) => Placement;
+  readonly targets: TargetPool;
+  readonly catalogue: Catalogue;
+  readonly mender: Mender;
+  readonly uptime: () => Uptime;
+  readonly stop: Stop;
+  /** How often this process is reading each inode; see `readRange`. */
+  readonly reading = new Map<bigint, number>();
+  readonly targetFiles: TargetFiles = new TargetFiles(this);
+  private ownedUntilMs = -Infinity;
+
+  private constructor(readonly effects: Effects, readonly state: State,
+    readonly archive: ArchiveId, readonly policyText: string, readonly stats: Stats) {
+    const { volume, clock, random, log } = effects;
+    [this.volume, this.clock, this.random, this.log] = [volume, clock, random, log];
+    this.tuning = { ...DEFAULT_TUNING, ...effects.tuning };
+    this.policy = parsePolicy(Buffer.from(policyText), 'the stored policy');
+    this.policyId = createHash('sha256').update(JSON.stringify(this.policy)).digest('hex')
+      .slice(0, 16);
+    this.place = compileRules(this.policy);
+    this.targets = new TargetPool(this.policy.targets, (spec) => effects.openTarget(spec),
+      archive.id, clock, log, { ...effects.codec && { codec: { io: effects.codec, random } } });
+    // With a single target, a command has nothing else to do than to wait for it.
+    this.targets.skips.silent = this.policy.targets.length > 1;
+    const { host, pid } = effects.process;
+    const uptime = effects.uptime ?? (() => ({ boot: `${host}:${pid}`, ms: clock.monotonicMs() }));
+    this.uptime = uptime;
+    this.stop = new Stop(clock);
+    const queue = new WriterQueue({ ...effects, stop: this.stop,
+      heartbeatMs: this.tuning.heartbeatMs, turnLimitMs: () => this.targets.stepLimitMs });
+    this.catalogue = new Catalogue({ volume, clock, random, log, uptime, archiveId: archive.id,
+      queue, targets: this.targets.all.map((target) => target.io), ...effects.catalogue });
+    this.mender = new Mender(this);
+    this.stop.onStop(() => { this.targets.close(); });
+  }
+
+  /** @throws NOT_INITIALIZED */
+  static open(effects: Effects, stats = new Stats()): Promise<Context> {
+    return Context.openOnce(effects, stats).catch((e: unknown) => {
+      // A file that was lost during the first attempt is restored by the second.
+      const { code, errno } = asScoutfsError(e);
+      if (code !== NOT_INITIALIZED && errno !== 'ESTALE') throw e;
+      return Context.openOnce(effects, stats);
+    });
+  }
+
+  private static async openOnce(effects: Effects, stats: Stats): Promise<Context> {
+    const state = await State.open(effects.volume);
+    try {
+      return new Context(effects, state, await state.archiveId(), await state.policyText(), stats);
+    } catch (e) {
+      await state[Symbol.asyncDispose]();
+      throw e;
+    }
+  }
+
+  now(): number {
+    return nowMs(this.clock);
+  }
+
+  /**
+   * Call it before every write. Some targets can only list all parts, so a slow check stays valid
+   * for a while. Release and deletion check for themselves (`Catalogue.survey`).
+   * @throws NOT_OWNER
+   */
+  async checkOwner(): Promise<void> {
+    const startMs = this.clock.monotonicMs();
+    if (startMs < this.ownedUntilMs) return;
+    await this.catalogue.checkOwner();
+    const tookMs = this.clock.monotonicMs() - startMs;
+    this.ownedUntilMs = startMs + Math.min(MINUTE_MS, OWNER_CHECK_FACTOR * tookMs);
+  }
+
+  /** Stops the context if the volume has another policy by now. @throws the stop error */
+  async checkPolicy(): Promise<void> {
+    if (await this.state.policyText() !== this.policyText) {
+      this.log.info('the policy has changed');
+      this.stop.stop();
+    }
+    this.stop.check();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.stop.stop();
+    await this.state[Symbol.asyncDispose]();
+  }
+}

@@ -1,0 +1,481 @@
+/**
+ * The one reader of archived file data: it chooses a copy, joins ranges, thaws, keeps to the
+ * targets' slots and checks each segment. It needs no volume and changes no object.
+ *
+ * A call makes one attempt. Copies are tried in this order: good ones (warm before cold, then in
+ * the order of the policy), replaced ones, bad ones. A bad container usually still has intact
+ * members, and every segment is checked anyway. A read that stalls fails over to another warm copy.
+ *
+ * A sequential target gets the containers of a call one at a time, in the order of the medium.
+ *
+ * Invariants
+ *   - a sink gets a small segment only after its SHA-256 has matched, and the stream of a large one
+ *     ends without an error only if it has matched
+ *   - a segment is lost only when every copy was tried and is missing or corrupt. An unreachable
+ *     target or a cold object mean "retry".
+ */
+import { createHash } from 'node:crypto';
+import { asScoutfsError } from '../../observe/errors.js';
+import { forEachLimit, groupBy } from '../../util/async.js';
+import type { Turn } from '../../util/semaphore.js';
+import { Semaphore } from '../../util/semaphore.js';
+import { storedRange } from '../format/container_repack.js';
+import type { Context, Tuning } from './context.js';
+import type { Copy, Ledger } from '../state/ledger.js';
+import { checkKeyFor, isBadObject, mismatch, readRange } from './objects.js';
+import type { Segment } from '../state/record.js';
+import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
+import { StallError } from '../targets/stall.js';
+import type { Range } from '../targets/target.js';
+import { UnavailableError, collect, failureOf } from '../targets/target.js';
+
+/** Small segments that are at most this far apart are fetched with one request. */
+const JOIN_GAP_BYTES = 256 << 10;
+const JOIN_BYTES_MAX = 8 << 20;
+const CONTAINERS_PARALLEL = 4;
+/** Ledgers that are read at once, and `locate` calls per target, for any number of waiters. */
+const LOOKUPS_PARALLEL = 8;
+/** Per target. Bounds the memory and the temporary space of batches. Waiters do not queue here. */
+const BATCH_FETCHES_MAX = 2;
+const THAW_POLL_FIRST_MS = 1000;
+const THAWS_MAX = 100_000;
+
+/** A `Context` is one. */
+export interface FetchDeps extends Pick<Context, 'clock' | 'log' | 'stop' | 'targets' | 'policy'> {
+  tuning: Pick<Tuning, 'smallBytes' | 'fileParallel' | 'thawPollMs'>;
+  stats?: { fetchedBytes: number };
+  now(): number;
+  /** Replaces the target's backoff after a failed read. */
+  isWorthTrying?(target: PooledTarget): Promise<boolean>;
+}
+
+export type Copies = Pick<Ledger, 'wants' | 'copies'>;
+
+export interface Wanted {
+  segment: Segment;
+}
+
+/**
+ * Receives the segments, in any order and several at a time. `write` and `stream` run in a slot of
+ * the target, so they must not use a target themselves.
+ */
+export interface Sink<W extends Wanted> {
+  /** The calls of `write` that may run at once; by default `tuning.fileParallel`. */
+  parallel?: number;
+  /** A small segment. */
+  write(item: W, data: Uint8Array): Promise<void>;
+  /**
+   * A large segment. Its bytes are unchecked until the stream has ended. Errors of the stream
+   * (`isReadError`) must pass through; the call is then repeated with the next copy.
+   */
+  stream(item: W, read: () => AsyncIterable<Uint8Array>): Promise<void>;
+  /** Surrounds each request. If it does not call `transfer`, the items count as delivered. */
+  admit?(items: readonly W[], transfer: () => Promise<void>): Promise<void>;
+  /** Whether a task that holds a slot may be waiting for this item. */
+  blocksSlot?(item: W): boolean;
+  /** A copy is missing or corrupt. */
+  badCopy?(container: bigint, copy: Copy, error: unknown): Promise<void>;
+  /** Takes an error of the sink or the ledger, and the items that it leaves undelivered. */
+  failed?(items: readonly W[], error: unknown): void;
+}
+
+export interface FetchOptions {
+  /** A process is waiting. */
+  urgent?: boolean;
+  /** The targets to try first, in this order. */
+  prefer?: readonly string[];
+  /** Users take turns on each target. */
+  user?: number;
+  /** Asked when the turn has come; false if the process has stopped waiting. */
+  isWanted?: () => boolean;
+}
+
+/** Why a segment was not delivered. */
+export interface Unfetched {
+  outcome: 'retry' | 'lost';
+  reason: string;
+  /** A cold copy was requested. */
+  isThawing?: true;
+  /** The targets that are down and the objects that are thawing or unavailable, if any. */
+  waitsFor?: string[];
+}
+
+/** The state of one call. */
+interface Job<W extends Wanted> {
+  sink: Sink<W>;
+  options: FetchOptions;
+  /** null for a delivered item */
+  results: Map<W, Unfetched | null>;
+}
+
+/** Whether an error comes from a target or an object, and not from a sink. */
+export function isReadError(e: unknown): boolean {
+  return failureOf(e) !== null || isBadObject(e);
+}
+
+/** Where a copy has a segment; null if it was left out. */
+export function rangeIn(copy: Pick<Copy, 'gaps'>, segment: Segment): Range | null {
+  return storedRange(copy.gaps, { offset: segment.at, length: segment.length });
+}
+
+/** Items of one container that one request fetches. */
+function joinNear<W extends Wanted>(items: readonly W[], smallBytes: number): W[][] {
+  const runs: W[][] = [];
+  let [start, end, isOpen] = [0, 0, false];
+  for (const item of [...items].sort((a, b) => a.segment.at - b.segment.at)) {
+    const { at, length } = item.segment;
+    const isSmall = length <= smallBytes;
+    if (!isOpen || !isSmall || at - end > JOIN_GAP_BYTES || at + length - start > JOIN_BYTES_MAX) {
+      runs.push([]);
+      start = at;
+    }
+    runs.at(-1)?.push(item);
+    [end, isOpen] = [at + length, isSmall];
+  }
+  return runs;
+}
+
+function wrongSha256(copy: Copy, segment: Segment): Error {
+  return mismatch(copy, `has the wrong SHA-256 for the member at ${segment.at}`);
+}
+
+async function* checked(chunks: AsyncIterable<Uint8Array>, copy: Copy, segment: Segment):
+AsyncGenerator<Uint8Array> {
+  const hash = createHash('sha256');
+  for await (const chunk of chunks) {
+    hash.update(chunk);
+    yield chunk;
+  }
+  if (hash.digest('hex') !== segment.sha256) throw wrongSha256(copy, segment);
+}
+
+/** A view whose reads throw StallError. The stalled call keeps the slot. */
+function failingOnStall(held: HeldTarget): HeldTarget {
+  const get: HeldTarget['io']['get'] = (key, range) =>
+    held.watch.streamUnlessStalled(held.io.get(key, range), (end) => { held.retain(end); });
+  return { ...held, io: { ...held.io, get } };
+}
+
+export class Fetcher {
+  private readonly queues = new Map<string, { batches: Semaphore; lookups: Semaphore }>();
+  /** The reads that have not started yet. */
+  private readonly queuedLedgers = new Map<bigint, Promise<Copies | null>>();
+  private readonly ledgerReads = new Semaphore(LOOKUPS_PARALLEL);
+  private readonly thaws = new Map<string, { pollMs: number; nextMs: number }>();
+  private readonly thawPolls = new Map<string, Promise<string | null>>();
+  /** Objects that a lifecycle rule has made cold, which their ledgers may not show yet. */
+  private readonly turnedCold = new Set<string>();
+  private readonly locations = new Map<string, Promise<string | null>>();
+
+  /** @param copiesOf called again after each copy: repacking may have replaced the object */
+  constructor(private readonly d: FetchDeps,
+    private readonly copiesOf: (container: bigint) => Promise<Copies | null>) {}
+
+  /**
+   * Fetches segments, sorted by container and offset.
+   * @returns the items that the targets did not deliver
+   * @throws errors of the sink and the ledgers, unless the sink has `failed`
+   */
+  async fetch<W extends Wanted>(items: readonly W[], sink: Sink<W>, options: FetchOptions = {}):
+  Promise<Map<W, Unfetched>> {
+    const job: Job<W> = { sink, options, results: new Map() };
+    const containers = [...groupBy(items, (item) => item.segment.container)]
+      .sort(([a], [b]) => (a < b ? -1 : 1));
+    const guarded = async (members: readonly W[], work: () => Promise<void>): Promise<void> => {
+      try {
+        await work();
+      } catch (e) {
+        if (sink.failed === undefined) throw e;
+        sink.failed(members.filter((item) => !job.results.has(item)), e);
+      }
+    };
+    // Each target has its own queue, so that a slow one does not hold up the others.
+    const firsts = new Map<bigint, { target: string; place: string | null }>();
+    const { all } = this.d.targets;
+    if (containers.length > (all.some(({ spec }) => spec.sequential) ? 1
+      : all.length > 1 ? CONTAINERS_PARALLEL : Infinity)) {
+      await forEachLimit(containers, LOOKUPS_PARALLEL, async ([id]) => {
+        const [copy] = this.ordered(await this.copiesOf(id).catch(() => null), options.prefer);
+        if (copy === undefined) return;
+        const target = this.d.targets.get(copy.target);
+        firsts.set(id, { target: copy.target,
+          place: target.spec.sequential ? await this.placeOf(target, copy, 0, {}) : null });
+      });
+    }
+    const placeOf = ([id]: [bigint, W[]]): string => firsts.get(id)?.place ?? '';
+    const queues = [...groupBy(containers, ([id]) => firsts.get(id)?.target).values()];
+    await forEachLimit(queues, queues.length, (queue) => {
+      const isInOrder = queue.some((container) => placeOf(container) !== '');
+      if (isInOrder) queue.sort((a, b) => (placeOf(a) < placeOf(b) ? -1 : 1));
+      return forEachLimit(queue, isInOrder ? 1 : CONTAINERS_PARALLEL, ([id, members]) =>
+        guarded(members, () => this.fetchContainer(id, members, job)));
+    });
+    return new Map([...job.results].filter((entry): entry is [W, Unfetched] => entry[1] !== null));
+  }
+
+  /** Callers share a read only until it starts, so none gets an older state than it asked for. */
+  private readLedger(id: bigint): Promise<Copies | null> {
+    const read = this.queuedLedgers.get(id) ?? Promise.resolve().then(() =>
+      this.ledgerReads.run(() => {
+        this.queuedLedgers.delete(id);
+        return this.copiesOf(id);
+      }));
+    this.queuedLedgers.set(id, read);
+    return read;
+  }
+
+  private ordered(ledger: Copies | null, prefer: readonly string[] = []): Copy[] {
+    const { rules, targets } = this.d.policy;
+    // A container does not know its rule, but rules with the same targets rarely differ in order.
+    const rule = rules.find(({ copies }) => copies.length === ledger?.wants.length &&
+      copies.every((name) => ledger.wants.includes(name)));
+    const names = [...prefer, ...rule?.copies ?? [], ...targets.map((target) => target.name)];
+    const rank = (c: Copy): number =>
+      (c.bad !== null ? 8 : c.old !== null ? 4 : 0) + (c.cold ? 2 : 0) +
+      Number(this.d.targets.get(c.target).hasStalledTransfer);
+    return (ledger?.copies ?? []).filter((c) => this.d.targets.find(c.target) !== undefined)
+      .map((c) => (this.turnedCold.has(`${c.target}:${c.key}`) ? { ...c, cold: true } : c))
+      .sort((a, b) => rank(a) - rank(b) || names.indexOf(a.target) - names.indexOf(b.target));
+  }
+
+  private async fetchContainer<W extends Wanted>(id: bigint, items: readonly W[], job: Job<W>):
+  Promise<void> {
+    const { d } = this;
+    const { results } = job;
+    const tried = new Set<string>();
+    const postponed = new Map<W, Unfetched>();
+    let lastError = `container ${id} has no copy on any target`;
+    let mayThaw = true;
+    for (let open = items; open.length > 0; open = open.filter((item) => !results.has(item))) {
+      const ledger = await this.readLedger(id);
+      const [copy, ...others] = this.ordered(ledger, job.options.prefer)
+        .filter((c) => !tried.has(`${c.target}:${c.key}`));
+      if (copy === undefined) {
+        for (const item of open) {
+          results.set(item, postponed.get(item) ?? { outcome: 'lost', reason: lastError });
+        }
+        return;
+      }
+      tried.add(`${copy.target}:${copy.key}`);
+      const target = d.targets.get(copy.target);
+      const held = open.filter((item) => rangeIn(copy, item.segment) !== null);
+      const parallel = target.spec.sequential ? 1 : BATCH_FETCHES_MAX;
+      let unavailable = null as string | null;
+      await forEachLimit(joinNear(held, d.tuning.smallBytes), parallel, async (run) => {
+        d.stop.check();
+        let reason = unavailable ?? await this.whyUnreadable(target, copy, mayThaw);
+        const hasAlternative = d.targets.skips.silent &&
+          others.some((other) => other.target !== copy.target && this.isAtHand(other, run));
+        try {
+          reason ??= await this.fetchRun(target, copy, run, job, hasAlternative);
+        } catch (e) {
+          if (e instanceof StallError) {
+            reason = e.message;
+          } else if (isBadObject(e)) {
+            lastError = asScoutfsError(e).message;
+            await job.sink.badCopy?.(id, copy, e);
+          } else if (failureOf(e) === 'cold' && !copy.cold) {
+            // It gets another turn, after the warm copies.
+            if (this.turnedCold.size >= THAWS_MAX) this.turnedCold.clear();
+            this.turnedCold.add(`${copy.target}:${copy.key}`);
+            tried.delete(`${copy.target}:${copy.key}`);
+          } else {
+            reason = await this.readFailure(target, copy, e);
+            if (e instanceof UnavailableError) unavailable = reason;
+          }
+        }
+        if (reason === null) return;
+        this.postpone(postponed, run, copy, reason, unavailable !== null);
+      });
+      // Thawing is slow and costs money: a warm target gets some time to come back first.
+      const since = target.problem('read')?.since;
+      if (since !== undefined && d.now() - since < d.tuning.thawPollMs) mayThaw = false;
+    }
+  }
+
+  private postpone<W extends Wanted>(postponed: Map<W, Unfetched>, run: readonly W[], copy: Copy,
+    reason: string, isUnavailable: boolean): void {
+    const object = `${copy.target}:${copy.key}`;
+    const isThawing = this.thaws.has(object);
+    const obstacle = isThawing || isUnavailable ? object
+      : this.d.targets.get(copy.target).problem('read') === null ? null : copy.target;
+    for (const item of run) {
+      const before = postponed.get(item);
+      postponed.set(item, { ...before, outcome: 'retry', reason, ...isThawing && { isThawing },
+        ...obstacle !== null && { waitsFor: [...before?.waitsFor ?? [], obstacle] } });
+    }
+  }
+
+  /** Whether a copy can probably deliver the items without delay. */
+  private isAtHand(copy: Copy, run: readonly Wanted[]): boolean {
+    const target = this.d.targets.get(copy.target);
+    return !copy.cold && copy.bad === null && target.problem('read') === null && !target.isJammed &&
+      run.every((item) => rangeIn(copy, item.segment) !== null);
+  }
+
+  private queuesOf({ name }: PooledTarget): { batches: Semaphore; lookups: Semaphore } {
+    const queues = this.queues.get(name) ??
+      { batches: new Semaphore(BATCH_FETCHES_MAX), lookups: new Semaphore(LOOKUPS_PARALLEL) };
+    this.queues.set(name, queues);
+    return queues;
+  }
+
+  /** @throws what is no failure of the target */
+  private async readFailure(target: PooledTarget, copy: Copy, e: unknown): Promise<string> {
+    if (failureOf(e) === null) throw e;
+    this.d.stop.check();
+    if (failureOf(e) === 'cold') return await this.thaw(target, copy) ?? asScoutfsError(e).message;
+    target.failed('read', e);
+    return asScoutfsError(e).message;
+  }
+
+  /** @returns null when a read is worth trying */
+  async whyUnreadable(target: PooledTarget, copy: Copy, mayThaw: boolean): Promise<string | null> {
+    const isUp = await this.d.isWorthTrying?.(target) ?? target.isWorthTrying('read');
+    if (!isUp) return target.problem('read')?.message ?? null;
+    const isThawing = this.thaws.has(`${copy.target}:${copy.key}`);
+    if (!copy.cold && !isThawing) return null;
+    const locked = await checkKeyFor(target, copy).then(() => null, (e: unknown) => e);
+    if (locked instanceof UnavailableError) {
+      target.failed('read', locked);
+      return locked.message;
+    }
+    return mayThaw || isThawing ? this.thaw(target, copy) : `target ${copy.target} is cold`;
+  }
+
+  /** Requests a thaw once, then polls at growing intervals. @returns null once it is readable */
+  thaw(target: PooledTarget, copy: Copy): Promise<string | null> {
+    const name = `${copy.target}:${copy.key}`;
+    const poll = this.thawPolls.get(name) ??
+      this.pollThaw(target, copy, name).finally(() => this.thawPolls.delete(name));
+    this.thawPolls.set(name, poll);
+    return poll;
+  }
+
+  private async pollThaw(target: PooledTarget, copy: Copy, name: string): Promise<string | null> {
+    const { clock, tuning, log } = this.d;
+    const waiting = `target ${copy.target}: ${copy.key} is being restored from cold storage`;
+    const before = this.thaws.get(name);
+    if (before !== undefined && clock.monotonicMs() < before.nextMs) return waiting;
+    const pollMs = Math.min(2 * (before?.pollMs ?? THAW_POLL_FIRST_MS / 2), tuning.thawPollMs);
+    if (this.thaws.size >= THAWS_MAX) this.thaws.clear();
+    try {
+      const { state } = await this.queuesOf(target).lookups.run(() => target.io.stat(copy.key));
+      if (state === 'warm') {
+        this.thaws.delete(name);
+        return null;
+      }
+      this.thaws.set(name, { pollMs, nextMs: clock.monotonicMs() + pollMs });
+      if (state === 'cold') {
+        await target.io.thaw(copy.key);
+        log.info(waiting);
+      }
+      return waiting;
+    } catch (e) {
+      // The read that follows finds the object missing and marks it.
+      if (isBadObject(e)) return null;
+      target.failed('read', e);
+      return asScoutfsError(e).message;
+    }
+  }
+
+  /** The position of a range on the medium, as a key for sorting. */
+  private async placeOf(target: PooledTarget, copy: Copy, offset: number, turn: Turn):
+  Promise<string> {
+    const name = `${copy.target}:${copy.key}`;
+    if (this.locations.size >= THAWS_MAX) this.locations.clear();
+    const location = this.locations.get(name) ??
+      this.queuesOf(target).lookups.run(() => target.io.locate(copy.key), turn).catch(() => null);
+    this.locations.set(name, location);
+    return `${await location ?? ''} ${copy.key} ${String(offset).padStart(16, '0')}`;
+  }
+
+  /**
+   * Delivers the items of one request.
+   * @returns why it was not sent, or null
+   * @throws errors of target, object and sink
+   */
+  private async fetchRun<W extends Wanted>(target: PooledTarget, copy: Copy, run: readonly W[],
+    job: Job<W>, hasAlternative: boolean): Promise<string | null> {
+    const { sink, options: { urgent = false, user = -1, isWanted } } = job;
+    const { errors } = target;
+    const task = async (slot: HeldTarget): Promise<string | null> => {
+      if (isWanted?.() === false) return 'no process is waiting any more';
+      // Otherwise each queued request would run into the same timeout.
+      const problem = target.errors === errors ? null : target.problem('read');
+      if (problem !== null && this.d.isWorthTrying === undefined) return problem.message;
+      const held = hasAlternative ? failingOnStall(slot) : slot;
+      const transfer = (): Promise<void> => this.transfer(held, copy, run, job)
+        .catch((e: unknown) => this.salvage(held, copy, run, job, e));
+      await (sink.admit?.(run, transfer) ?? transfer());
+      for (const item of run) job.results.set(item, null);
+      return null;
+    };
+    if (run.some((item) => sink.blocksSlot?.(item))) return target.withBorrowedSlot(task);
+    const place = await this.placeOf(target, copy, (run[0] as W).segment.at, { urgent, user });
+    const inSlot = (): Promise<string | null> =>
+      target.withSlot(task, { urgent, place, hasAlternative,
+        // Turns between users would change cartridges for every file.
+        ...target.spec.sequential !== true && { user } });
+    return urgent ? inSlot() : this.queuesOf(target).batches.run(inSlot, { place });
+  }
+
+  /**
+   * A joined request fails as a whole on a truncated object, and on a corrupt frame of an encoded
+   * one. This repeats it for the items before EOF, and around the frame.
+   */
+  private async salvage<W extends Wanted>(target: HeldTarget, copy: Copy, run: readonly W[],
+    job: Job<W>, error: unknown): Promise<never> {
+    const { codec } = target;
+    const open = run.filter((item) => !job.results.has(item));
+    const isTruncated = failureOf(error) === 'missing';
+    if (open.length <= 1 || !(isTruncated || (codec !== null && isBadObject(error)))) throw error;
+    const size = isTruncated ? (await target.io.stat(copy.key)).size : Infinity;
+    const intact = open.filter(({ segment }) => {
+      const range = rangeIn(copy, segment) as Range;
+      const stored = (copy.encoding && codec?.storedRange(copy.encoding, range)) ?? range;
+      return stored.offset + stored.length <= size;
+    });
+    const half = isTruncated ? intact.length : Math.ceil(intact.length / 2);
+    for (const some of [intact.slice(0, half), intact.slice(half)].filter((s) => s.length > 0)) {
+      await this.transfer(target, copy, some, job).catch((e: unknown) => {
+        if (codec === null || failureOf(e) === 'missing') throw e;
+        return this.salvage(target, copy, some, job, e);
+      }).catch((e: unknown) => { if (!isBadObject(e)) throw e; });
+    }
+    throw error;
+  }
+
+  private async transfer<W extends Wanted>(target: HeldTarget, copy: Copy, run: readonly W[],
+    { sink, results }: Job<W>): Promise<void> {
+    const { tuning, stats } = this.d;
+    const rangeOf = ({ segment }: W): Range => rangeIn(copy, segment) as Range;
+    const [first, last] = [run[0] as W, rangeOf(run.at(-1) as W)];
+    const { offset } = rangeOf(first);
+    async function* read(): AsyncGenerator<Uint8Array> {
+      const range = { offset, length: last.offset + last.length - offset };
+      for await (const chunk of readRange(target, copy, range)) {
+        if (stats !== undefined) stats.fetchedBytes += chunk.length;
+        yield chunk;
+      }
+      target.succeeded('read');
+    }
+    if (first.segment.length > tuning.smallBytes) {
+      return sink.stream(first, () => checked(read(), copy, first.segment));
+    }
+    const data = await collect(read());
+    const corrupt: Segment[] = [];
+    await forEachLimit(run, sink.parallel ?? tuning.fileParallel, async (item) => {
+      const { segment } = item;
+      const at = rangeOf(item).offset - offset;
+      const bytes = data.subarray(at, at + segment.length);
+      if (createHash('sha256').update(bytes).digest('hex') !== segment.sha256) {
+        corrupt.push(segment);
+        return;
+      }
+      await sink.write(item, bytes);
+      results.set(item, null);
+    });
+    if (corrupt[0] !== undefined) throw wrongSha256(copy, corrupt[0]);
+  }
+}

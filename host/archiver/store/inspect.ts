@@ -1,0 +1,233 @@
+/**
+ * The archive state of one file: the copies that the policy requires, and those in the ledgers.
+ * Copy, release, `ls` and `status` all judge a file here.
+ *
+ * Invariant: a ledger is read after the file's record and references, or was `done` when it was
+ * read. A container that is marked dead after that is still protected by those references.
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import { isBusy, markBusy } from '../state/busy.js';
+import { storedRange } from '../format/container_repack.js';
+import type { Context } from './context.js';
+import { NO_ARCHIVE, SAM_FLAGS, isGatewayScratch, readFlags } from '../volume/gateway.js';
+import { pathsOf } from '../volume/inode_snapshot.js';
+import type { Copy, Ledger } from '../state/ledger.js';
+import { isGood, readLedger } from '../state/ledger.js';
+import type { Placement } from '../policy/policy.js';
+import type { FileRecord, Segment } from '../state/record.js';
+import { FAILED, readRecords, recordFor, recordName, referenceName } from '../state/record.js';
+import { isStatePath } from '../state/state.js';
+import { countOf, encodeJson, textOf } from '../../observe/archive/stored.js';
+import { isFatal } from '../stop.js';
+import type { Inode, InodeStat, PosixStat, Volume } from '../volume/volume.js';
+import { getJson } from '../volume/volume.js';
+
+const LEDGER_CACHE_MS = 1000;
+const LEDGER_CACHE_MAX = 1000;
+const REASON_CHARS_MAX = 500;
+const NOWHERE: Placement = { rules: [], copies: [], release: false };
+
+/** The value of the xattr `FAILED`. */
+export interface Failure {
+  step: string;
+  reason: string;
+  at: number;
+  /** the data version at that time */
+  version: string;
+  /** the name of a record that does not match the file's contents */
+  invalid?: string;
+}
+
+export interface FileView {
+  ino: bigint;
+  posix: PosixStat;
+  stat: InodeStat;
+  /** of the hidden xattrs */
+  names: string[];
+  /** not empty */
+  paths: Buffer[];
+  placement: Placement;
+  /** the gateway's flags */
+  flags: bigint;
+  /** latest first */
+  records: FileRecord[];
+  /** the record of the file's contents, if any */
+  record: FileRecord | null;
+  failure: Failure | null;
+}
+
+export async function readFailure(file: Inode): Promise<Failure | null> {
+  const f = await getJson(file, FAILED);
+  return f === null ? null : {
+    step: textOf(f['step'], FAILED), reason: textOf(f['reason'], FAILED),
+    at: countOf(f['at'], FAILED), version: textOf(f['version'], FAILED),
+    ...typeof f['invalid'] === 'string' ? { invalid: f['invalid'] } : {},
+  };
+}
+
+/** @returns null for anything but a user's regular file that has a name */
+export async function inspect(ctx: Pick<Context, 'volume' | 'place'>, file: Inode,
+  known?: InodeStat): Promise<FileView | null> {
+  const { ino, posix } = file;
+  if (posix.type !== 'file' || posix.nlink === 0) return null;
+  const stat = known ?? await file.stat();
+  // A link that is made after the open moves the inode in the index, so it is seen later.
+  const [names, paths] =
+    await Promise.all([file.hiddenXattrNames(), pathsOf(ctx.volume, file, posix.nlink)]);
+  if (paths.length === 0 || paths.some(isStatePath)) return null;
+  const flags = names.includes(SAM_FLAGS) ? await readFlags(file) : 0n;
+  const records = await readRecords(file, names);
+  // Another agent has just replaced a record, so the listing lacks the new references too.
+  if (records.some((record) => !names.includes(recordName(record)))) return inspect(ctx, file);
+  const eligible = paths.filter((path) => !isGatewayScratch(path));
+  return {
+    ino, posix, stat, names, flags, records, record: recordFor(records, stat),
+    paths: eligible.length === 0 ? paths : eligible,
+    placement: eligible.length === 0 || (flags & NO_ARCHIVE) !== 0n ? NOWHERE : ctx.place({
+      paths: eligible, size: stat.size, uid: posix.uid, gid: posix.gid, project: stat.projectId,
+    }),
+    failure: names.includes(FAILED) ? await readFailure(file) : null,
+  };
+}
+
+/** Saves reading the same ledger for each of its files. */
+export class LedgerCache {
+  private readonly entries = new Map<bigint, { atMs: number; ledger: Promise<Ledger | null> }>();
+
+  constructor(private readonly ctx: Pick<Context, 'volume' | 'clock'>) {}
+
+  async get(id: bigint): Promise<Ledger | null> {
+    const atMs = this.ctx.clock.monotonicMs();
+    const entry = this.entries.get(id);
+    if (entry !== undefined && atMs - entry.atMs < LEDGER_CACHE_MS) {
+      const ledger = await entry.ledger;
+      if (ledger?.done === true) return ledger;
+    }
+    if (this.entries.size >= LEDGER_CACHE_MAX) this.entries.clear();
+    const ledger = readLedger(this.ctx.volume, id);
+    this.entries.set(id, { atMs, ledger });
+    return ledger;
+  }
+
+  forget(id: bigint): void {
+    this.entries.delete(id);
+  }
+}
+
+export function holds(copy: Copy, segment: Segment): boolean {
+  return storedRange(copy.gaps, { offset: segment.at, length: segment.length }) !== null;
+}
+
+export interface Protection {
+  /** Why the file needs a new copy; null if its record is usable. */
+  unusable: string | null;
+  /** The targets with a good copy of every segment. */
+  present: string[];
+  /** The containers that lack a copy which the file's rule asks for. */
+  lacking: { ledger: Ledger; targets: string[] }[];
+}
+
+/** Compares the ledgers of a file's record with the file's rule. */
+export async function protectionOf(ctx: Pick<Context, 'policy'>, view: FileView,
+  ledgers: LedgerCache): Promise<Protection> {
+  const { record } = view;
+  const unusable = (why: string): Protection => ({ unusable: why, present: [], lacking: [] });
+  if (record === null) return unusable('it has no copy yet');
+  if (view.failure?.invalid === recordName(record)) return unusable(view.failure.reason);
+  const configured = ctx.policy.targets.map((target) => target.name);
+  const result: Protection = { unusable: null, present: configured, lacking: [] };
+  for (const segment of record.segments) {
+    const id = segment.container;
+    if (!view.names.includes(referenceName(id))) return unusable(`no reference to container ${id}`);
+    const ledger = await ledgers.get(id);
+    if (ledger === null) return unusable(`container ${id} has no ledger`);
+    // The mark is final, so online data is copied again. References protect what is offline.
+    if (ledger.dead !== null && view.stat.onlineBlocks > 0) {
+      return unusable(`container ${id} was removed`);
+    }
+    const good = ledger.copies.filter((c) => isGood(c) && configured.includes(c.target));
+    const present = good.filter((c) => holds(c, segment)).map((c) => c.target);
+    const targets = view.placement.copies.filter((name) => !present.includes(name));
+    if (present.length === 0) return unusable(`container ${id} has no good copy`);
+    result.present = result.present.filter((name) => present.includes(name));
+    if (targets.length > 0) result.lacking.push({ ledger, targets });
+  }
+  return result;
+}
+
+/** A path or an inode number for messages. Quoted, so that it is inert on a terminal. */
+export async function describeFile(volume: Volume, ino: bigint): Promise<string> {
+  const [path] = await volume.paths(ino).catch(() => []);
+  return path === undefined ? `inode ${ino}` : JSON.stringify(path.toString())
+    .replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, '?');
+}
+
+export interface MarkOptions {
+  /** Keep an existing mark. Every change moves the file in the index and changes its ctime. */
+  once?: boolean;
+  /** This record does not match the file's contents. */
+  invalid?: FileRecord;
+  /** The caller has logged the reason. */
+  isLogged?: boolean;
+}
+
+/** Logs why a step failed for a file, and marks the file for the hourly retry. */
+export async function markFailed(ctx: Context, ino: bigint,
+  step: 'copy' | 'release' | 'stage' | 'verify', why: unknown,
+  { once = step === 'stage', invalid, isLogged = false }: MarkOptions = {}): Promise<void> {
+  if (isFatal(why)) throw why;
+  ctx.stop.check();
+  // The file was deleted or changed meanwhile.
+  if (asScoutfsError(why).errno === 'ESTALE') return;
+  if (isBusy(why)) return markBusy(ctx.volume, ino);
+  const reason = asScoutfsError(why).message.slice(0, REASON_CHARS_MAX);
+  ctx.stats.counters.failedFiles++;
+  if (!isLogged) ctx.log.warn(`cannot ${step} ${await describeFile(ctx.volume, ino)}: ${reason}`);
+  try {
+    await using file = await ctx.volume.open(ino);
+    if (file?.posix.type !== 'file') return;
+    const before = await readFailure(file).catch(() => null);
+    if (once && before !== null) return;
+    await file.setXattr(FAILED, encodeJson({
+      step, reason, at: ctx.now(), version: (await file.stat()).dataVersion,
+      invalid: invalid === undefined ? before?.invalid : recordName(invalid),
+    }));
+  } catch (e) {
+    // An inode that cannot even be marked must not stop the others; the rescan finds it again.
+    // A full metadata device affects all files, so the caller must repeat its work.
+    if (isFatal(e) || asScoutfsError(e).errno === 'ENOSPC') throw e;
+  }
+}
+
+/**
+ * Reads a range of a file, one chunk ahead. Another agent can release the file meanwhile; the read
+ * then waits for this process's own stager, which finds the inode in `ctx.reading`.
+ */
+export async function* readRange(ctx: Context, file: Inode, offset: number, length: number):
+AsyncGenerator<Uint8Array, void, undefined> {
+  const end = offset + length;
+  const { smallBytes } = ctx.tuning;
+  const readAt = (at: number): Promise<Uint8Array> | null => {
+    if (at >= end) return null;
+    const bytes = file.read(at, Math.min(smallBytes, end - at));
+    bytes.catch(() => undefined);
+    return bytes;
+  };
+  ctx.reading.set(file.ino, (ctx.reading.get(file.ino) ?? 0) + 1);
+  let next = readAt(offset);
+  try {
+    for (let at = offset; next !== null;) {
+      const bytes: Uint8Array = await next;
+      if (bytes.length === 0) return;
+      at += bytes.length;
+      ctx.stop.check();
+      next = readAt(at);
+      yield bytes;
+    }
+  } finally {
+    await next?.catch(() => undefined);
+    const count = (ctx.reading.get(file.ino) ?? 1) - 1;
+    if (count === 0) ctx.reading.delete(file.ino);
+    else ctx.reading.set(file.ino, count);
+  }
+}

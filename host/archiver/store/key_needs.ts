@@ -1,0 +1,103 @@
+/**
+ * Which keys the objects on the encrypted targets need, and whether a node has them.
+ *
+ * Containers have their recipients in the ledgers. Catalogue parts have them only in their headers,
+ * and keys change rarely, so a bisection reads few of those.
+ */
+import { asScoutfsError, assert, errnoError } from '../../observe/errors.js';
+import { PartStore } from '../catalogue/part_store.js';
+import { ContainerCodec } from '../codec/container_codec.js';
+import type { SealedCatalogue } from '../codec/sealed_catalogue.js';
+import type { Context, Effects } from './context.js';
+import { walkLedgers } from './ledger_walk.js';
+import type { TargetSpec } from '../policy/policy.js';
+import type { PooledTarget } from '../pool/target_pool.js';
+import { collect, failureOf, unlessMissing } from '../targets/target.js';
+
+/** Objects with the same recipients. The identity of any one of them decrypts these objects. */
+export interface KeyNeed {
+  recipients: string[];
+  containers: number;
+  /** Whether parts of the catalogue are among them. */
+  catalogue: boolean;
+}
+
+export interface TargetKeys {
+  needs: KeyNeed[];
+  /** What this node cannot write or decrypt. */
+  problems: string[];
+}
+
+/** Encrypts for every recipient, and decrypts that with the identity. @throws EINVAL */
+export async function proveKeys({ codec, clock, random }: Effects, spec: TargetSpec):
+Promise<void> {
+  if (spec.encrypt === undefined) return;
+  assert(codec !== undefined, 'a target of format 2 has the effects of its codec');
+  await collect(new ContainerCodec(spec, { io: codec, random }, clock).encode([random.bytes(64)]))
+    .catch((e: unknown) => {
+      throw errnoError('EINVAL',
+        `${failureOf(e) === null ? `target ${spec.name}: ` : ''}${asScoutfsError(e).message}`);
+    });
+}
+
+function needOf({ needs }: TargetKeys, unsorted: readonly string[]): KeyNeed {
+  const recipients = unsorted.toSorted();
+  const known = needs.find((need) => need.recipients.join() === recipients.join());
+  if (known !== undefined) return known;
+  needs.push({ recipients, containers: 0, catalogue: false });
+  return needs.at(-1) as KeyNeed;
+}
+
+/** Visits at least one part of each run of parts with the same recipients and writer. */
+async function addCatalogue(keys: TargetKeys, sealed: SealedCatalogue, parts: readonly string[]):
+Promise<void> {
+  const read = async (i: number): Promise<string | null> => {
+    const seal = await sealed.describe(parts[i] as string).catch(unlessMissing);
+    if (seal === null) return null;
+    needOf(keys, seal.recipients).catalogue = true;
+    if (seal.problem !== null) keys.problems.push(seal.problem);
+    return `${seal.writer} ${seal.recipients.join()}`;
+  };
+  const bisect = async (low: number, high: number, first: string | null, last: string | null):
+  Promise<void> => {
+    if (high - low < 2 || (first !== null && first === last)) return;
+    const middle = (low + high) >>> 1;
+    const found = await read(middle);
+    await bisect(low, middle, first, found);
+    await bisect(middle, high, found, last);
+  };
+  const end = parts.length - 1;
+  if (end >= 0) await bisect(0, end, await read(0), await read(end));
+}
+
+/** Reads all ledgers. The catalogue of a target that is down is left out. */
+export async function keyNeeds(ctx: Context, targets: readonly PooledTarget[]):
+Promise<Map<string, TargetKeys>> {
+  const all = new Map(targets.filter((target) => target.sealed !== null)
+    .map(({ name }): [string, TargetKeys] => [name, { needs: [], problems: [] }]));
+  const checks: [TargetKeys, Promise<string | null>][] = [];
+  const check = (keys: TargetKeys, attempt: Promise<unknown> | undefined): void => {
+    checks.push([keys, Promise.resolve(attempt)
+      .then(() => null, (e: unknown) => asScoutfsError(e).message)]);
+  };
+  for await (const { ledger } of all.size === 0 ? [] : walkLedgers(ctx)) {
+    for (const { target, encoding, bad } of ledger?.copies ?? []) {
+      const keys = all.get(target);
+      if (keys === undefined || encoding?.age === undefined || bad !== null) continue;
+      if (needOf(keys, encoding.age.recipients).containers++ > 0) continue;
+      check(keys, targets.find(({ name }) => name === target)?.codec?.checkKeyFor(encoding));
+    }
+  }
+  for (const { name, io, sealed, codec } of targets) {
+    const keys = all.get(name);
+    if (keys === undefined || sealed === null) continue;
+    check(keys, codec?.keys?.writer());
+    const { parts } = await PartStore.list([io], ctx.archive.id);
+    await addCatalogue(keys, sealed, parts.flatMap((part) => part.replicas[0]?.key ?? []))
+      .catch((e: unknown) => { if (failureOf(e) === null) throw e; });
+  }
+  for (const [keys, result] of checks) {
+    keys.problems = [...new Set([...keys.problems, await result ?? []].flat())];
+  }
+  return all;
+}

@@ -1,0 +1,253 @@
+/**
+ * Brings back what the volume has lost of the manager's state, from the catalogue: ledgers, and the
+ * records of files. A repair of the volume can drop either, and so can a clean-up by root.
+ *
+ * Invariants
+ *   - a record is used only for a file that has the crtime and the data of its line
+ *   - nothing that the volume still has is replaced
+ *   - "not in the catalogue" is concluded only after all parts were read from all targets
+ *   - one search runs at a time and serves all callers that are waiting: it can read every part
+ */
+import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
+import { forEachLimit } from '../../util/async.js';
+import { Semaphore } from '../../util/semaphore.js';
+import { findEarlier, findLedgers } from '../catalogue/earlier.js';
+import type { SearchOptions, Wanted } from '../catalogue/earlier.js';
+import { importLedger } from '../catalogue/adopt.js';
+import type { Inode as Line } from '../catalogue/line.js';
+import { currentRecord, recordsOf, xattrMap } from '../catalogue/records.js';
+import type { Context } from './context.js';
+import { describeFile } from './inspect.js';
+import { liveTotals } from '../state/members.js';
+import type { Ledger } from '../state/ledger.js';
+import { ledgerIds, readLedger } from '../state/ledger.js';
+import { probeCopy } from './objects.js';
+import type { FileRecord } from '../state/record.js';
+import {
+  CONFLICT, createRecord, decodeConflict, readRecords, recordFor, recordName, setReferences,
+} from '../state/record.js';
+import { isFatal } from '../stop.js';
+import type { Inode, InodeStat } from '../volume/volume.js';
+
+/** The `code` of the error for a lost ledger that an unreachable part may have. */
+export const CATALOGUE_UNREACHABLE = 'ARCHIVE_CATALOGUE_UNREACHABLE';
+export const UNREACHABLE_TEXT =
+  'the volume has lost the location of the data, and a part of the catalogue is unreachable';
+
+const REMEMBERED_MAX = 200_000;
+/** A search that a target's outage left open is repeated after this many `tuning.pollMs`. */
+const UNCERTAIN_POLLS = 10;
+
+/** `unknown`: a target or a part was out of reach. */
+export type Search<T> = T | 'absent' | 'unknown';
+
+function describes(line: Line, file: Inode, stat: InodeStat): boolean {
+  const isSameSeq = line.dataSeq === stat.dataSeq;
+  if (line.crtime !== stat.crtimeNs || line.size > BigInt(stat.size)) return false;
+  // fallocate(2) raises the version and the size, and leaves the data as it is.
+  if (line.version < stat.dataVersion) return isSameSeq && line.ino === Number(file.ino);
+  // A rebuild changes the data_seq, and utimes(2) the mtime.
+  return line.version === stat.dataVersion && line.size === BigInt(stat.size) &&
+    (isSameSeq || line.mtime === file.posix.mtimeNs);
+}
+
+/**
+ * Gives a file the record and the references of a line, as far as it lacks them.
+ * @returns whether anything was missing
+ */
+async function restoreFromLine(file: Inode, line: Line): Promise<boolean> {
+  const [stat, names] = [await file.stat(), await file.hiddenXattrNames()];
+  const record = currentRecord(line);
+  if (record === null || !describes(line, file, stat)) return false;
+  const own = recordFor(await readRecords(file, names), stat);
+  if (own !== null) return await setReferences(file, [own], names);
+  const conflict = xattrMap(line).get(CONFLICT);
+  if (conflict !== undefined) {
+    await file.setXattr(CONFLICT, conflict, 'create');
+    const { kept } = decodeConflict(conflict);
+    for (const other of recordsOf(line).filter((r) => kept.includes(recordName(r)))) {
+      if (recordName(other) !== recordName(record)) await createRecord(file, other);
+    }
+  }
+  return await createRecord(file, { ...record, dataSeq: stat.dataSeq });
+}
+
+function isLost(ledger: Ledger | null): boolean {
+  return ledger === null || ledger.copies.length + ledger.uploads.length === 0;
+}
+
+/** Answers that stay valid for a while, and the questions that wait for the next search. */
+class Searches<T> {
+  readonly waiting = new Set<bigint>();
+  private readonly answers = new Map<bigint, { answer: Search<T>; untilMs: number }>();
+
+  constructor(private readonly ctx: Context) {}
+
+  get(key: bigint): Search<T> | undefined {
+    const { answer, untilMs = 0 } = this.answers.get(key) ?? {};
+    return this.ctx.clock.monotonicMs() < untilMs ? answer : undefined;
+  }
+
+  set(key: bigint, answer: Search<T>): void {
+    const { clock, tuning } = this.ctx;
+    const validMs = answer === 'absent' ? tuning.rescanMs
+      : answer === 'unknown' ? UNCERTAIN_POLLS * tuning.pollMs : tuning.retryMs;
+    this.answers.set(key, { answer, untilMs: clock.monotonicMs() + validMs });
+  }
+
+  forget(key: bigint): void {
+    this.answers.delete(key);
+  }
+
+  /** Takes the questions that are still open. */
+  take(): bigint[] {
+    if (this.answers.size >= REMEMBERED_MAX) this.answers.clear();
+    const keys = [...this.waiting].filter((key) => this.get(key) === undefined);
+    this.waiting.clear();
+    return keys;
+  }
+}
+
+export class Mender {
+  private readonly searching = new Semaphore(1);
+  private readonly lines: Searches<Line>;
+  private readonly ledgers: Searches<never>;
+
+  constructor(private readonly ctx: Context) {
+    this.lines = new Searches(ctx);
+    this.ledgers = new Searches(ctx);
+  }
+
+  /** Searches the catalogue for the records of files. `recordOf` then has the results. */
+  async findRecords(inos: readonly bigint[]): Promise<void> {
+    const open = inos.filter((ino) => this.lines.get(ino) === undefined);
+    if (open.length === 0) return;
+    for (const ino of open) this.lines.waiting.add(ino);
+    await this.search(() => this.searchLines(this.lines.take()));
+  }
+
+  /** Changes no xattr, so it can serve a blocked writer. */
+  recordOf(file: Inode, stat: InodeStat): Search<FileRecord> {
+    const line = this.lines.get(file.ino) ?? 'unknown';
+    if (typeof line === 'string') return line;
+    if (describes(line, file, stat)) return currentRecord(line) ?? 'absent';
+    this.lines.forget(file.ino);
+    return 'unknown';
+  }
+
+  /** @returns the files that are offline and still have no record */
+  async restoreRecords(inos: readonly bigint[]): Promise<Map<bigint, 'absent' | 'unknown'>> {
+    const { volume, tuning } = this.ctx;
+    const left = new Map<bigint, 'absent' | 'unknown'>();
+    await this.findRecords(inos);
+    await forEachLimit(inos, tuning.fileParallel, async (ino) => {
+      await using file = await volume.open(ino);
+      if (file?.posix.type !== 'file') return;
+      const line = this.lines.get(ino) ?? 'unknown';
+      if (typeof line !== 'string') await this.restore(file, line);
+      const stat = await file.stat();
+      if (stat.offlineBlocks === 0 || recordFor(await readRecords(file), stat) !== null ||
+        (await file.stat()).dataVersion !== stat.dataVersion) return;
+      left.set(ino, line === 'absent' ? line : 'unknown');
+    });
+    return left;
+  }
+
+  /** As `restoreFromLine`, and logs it. */
+  async restore(file: Inode, line: Line): Promise<void> {
+    if (!await restoreFromLine(file, line)) return;
+    const name = await describeFile(this.ctx.volume, file.ino);
+    this.ctx.log.warn(`${name} had lost its record; restored it from the catalogue`);
+  }
+
+  /**
+   * Restores those of the ledgers that are missing or name no object.
+   * @returns what became of each of those
+   */
+  async restoreLedgers(ids: Iterable<bigint>): Promise<Map<bigint, Search<'restored'>>> {
+    const lost: bigint[] = [];
+    for (const id of ids) if (await this.isLost(id)) lost.push(id);
+    const open = lost.filter((id) => this.ledgers.get(id) === undefined);
+    for (const id of open) this.ledgers.waiting.add(id);
+    if (open.length > 0) await this.search(() => this.searchLedgers(this.ledgers.take()));
+    const outcomes = new Map<bigint, Search<'restored'>>();
+    for (const id of lost) {
+      // There is also no answer if it has expired, or if another caller's search has failed.
+      outcomes.set(id, await this.isLost(id) ? this.ledgers.get(id) ?? 'unknown' : 'restored');
+    }
+    return outcomes;
+  }
+
+  /** A ledger for reading its container. @throws CATALOGUE_UNREACHABLE */
+  async ledgerOf(id: bigint): Promise<Ledger | null> {
+    const ledger = await readLedger(this.ctx.volume, id);
+    if (!isLost(ledger)) return ledger;
+    // Ledgers are rarely lost alone, and one search finds them all.
+    const others = this.ledgers.get(id) === undefined ? await this.missingLedgers() : [];
+    if ((await this.restoreLedgers(new Set([id, ...others]))).get(id) === 'unknown') {
+      throw new ScoutfsError(CATALOGUE_UNREACHABLE, 'EAGAIN', { message: UNREACHABLE_TEXT });
+    }
+    return readLedger(this.ctx.volume, id);
+  }
+
+  /** The containers that files refer to and that have no ledger. Linear in the containers. */
+  async missingLedgers(): Promise<bigint[]> {
+    const ids = new Set((await liveTotals(this.ctx.volume)).keys());
+    for await (const id of ledgerIds(this.ctx.volume)) ids.delete(id);
+    return [...ids];
+  }
+
+  private async isLost(id: bigint): Promise<boolean> {
+    return isLost(await readLedger(this.ctx.volume, id));
+  }
+
+  private search(task: () => Promise<void>): Promise<void> {
+    const { reading, targets } = this.ctx;
+    const run = (): Promise<void> => this.searching.run(task);
+    // A copy that is blocked on the file in question holds a slot, which may be the only one.
+    return reading.size > 0 ? targets.withBorrowedSlots(run) : run();
+  }
+
+  private get options(): SearchOptions {
+    return { warn: (message) => { this.ctx.stop.check(); this.ctx.log.warn(message); } };
+  }
+
+  private async searchLines(inos: readonly bigint[]): Promise<void> {
+    const { volume, catalogue, tuning } = this.ctx;
+    const wanted: (Wanted & { ino: bigint; isLine(line: Line): boolean })[] = [];
+    await forEachLimit(inos, tuning.fileParallel, async (ino) => {
+      await using file = await volume.open(ino);
+      if (file?.posix.type !== 'file') return;
+      const [stat, [path = null]] = [await file.stat(), await volume.paths(ino, 1)];
+      wanted.push({ ino, path, inode: { ino: Number(ino), crtime: stat.crtimeNs, links: [] },
+        isLine: (line) => describes(line, file, stat) && currentRecord(line) !== null });
+    });
+    if (wanted.length === 0) return;
+    const found = new Map<bigint, Line>();
+    const { isCertain } = await findEarlier(await catalogue.list(), wanted, this.options,
+      (file, { inode }) => file.isLine(inode) && found.set(file.ino, inode).has(file.ino));
+    for (const { ino } of wanted) {
+      this.lines.set(ino, found.get(ino) ?? (isCertain ? 'absent' : 'unknown'));
+    }
+  }
+
+  private async searchLedgers(ids: readonly bigint[]): Promise<void> {
+    const { ctx } = this;
+    if (ids.length === 0) return;
+    const { found, isCertain } = await findLedgers(await ctx.catalogue.list(), ids, this.options);
+    for (const id of ids) {
+      const line = found.get(id)?.inode;
+      if (line === undefined) this.ledgers.set(id, isCertain ? 'absent' : 'unknown');
+      if (line === undefined || !await this.isLost(id)) continue;
+      await importLedger(ctx, id, line);
+      ctx.log.warn(`container ${id} had lost its ledger; restored it from the catalogue`);
+      // An object can have been replaced since the line was written.
+      for (const copy of (await readLedger(ctx.volume, id))?.copies ?? []) {
+        await probeCopy(ctx, id, copy).catch((e: unknown) => {
+          if (isFatal(e)) throw e;
+          ctx.log.warn(`container ${id}: ${asScoutfsError(e).message}`);
+        });
+      }
+    }
+  }
+}

@@ -1,0 +1,300 @@
+/**
+ * The life cycle of a container's objects: upload, confirmation, and marking as bad or old.
+ * `state/ledger.ts` describes the facts that these functions set.
+ *
+ * Invariants
+ *   - an object is in its ledger, durably, before its upload starts
+ *   - a copy is recorded only after it was read back with the right SHA-256; on a cold target,
+ *     after its size was compared
+ *   - only `readChecked`, `readRange` and `readUnknown` return a container's bytes, and they
+ *     return those of the tar file on a target of any form
+ */
+import { createHash } from 'node:crypto';
+import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
+import { isUndecodable } from '../codec/bytes.js';
+import type { StoredCopy } from '../format/container_repack.js';
+import type { Context } from './context.js';
+import type { Copy, CopyInfo, Encoding, ObjectId } from '../state/ledger.js';
+import {
+  REPAIR, createLedgerFile, encodeCopy, ledgerPath, moreName, newContainerId, newContainerKey,
+  objectName, storedOf, wantName,
+} from '../state/ledger.js';
+import { encodeJson } from '../../observe/archive/stored.js';
+import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
+import { startPuts } from '../targets/fan_out.js';
+import type { Range, Target } from '../targets/target.js';
+import { failureOf } from '../targets/target.js';
+import type { Uploaded } from './upload_waits.js';
+import { followUploads } from './upload_waits.js';
+import type { Inode } from '../volume/volume.js';
+
+const MISMATCH = 'ARCHIVE_MISMATCH';
+
+export type Verdict = 'good' | 'bad' | 'unreachable';
+
+/** What the source of an upload reports about its stream. */
+export type Written = StoredCopy & Pick<CopyInfo, 'packedFiles'>;
+
+type Expected = Pick<CopyInfo, 'size' | 'sha256' | 'encoding'>;
+
+export function mismatch(o: ObjectId, what: string): ScoutfsError {
+  return new ScoutfsError(MISMATCH, 'EUCLEAN', { message: `target ${o.target}: ${o.key} ${what}` });
+}
+
+/** Whether an error shows that an object is missing or corrupt, as opposed to unreachable. */
+export function isBadObject(e: unknown): boolean {
+  return failureOf(e) === 'missing' || asScoutfsError(e).code === MISMATCH;
+}
+
+export function setFact(ctx: Context, ledger: Inode, name: string, more: object = {}):
+Promise<boolean> {
+  return ledger.setXattr(name, encodeJson({ since: ctx.now(), ...more }), 'create');
+}
+
+/** Creates the ledger of a new container. @returns its ID */
+export async function newLedger(ctx: Context): Promise<bigint> {
+  for (;;) {
+    const id = newContainerId(ctx.now(), ctx.random);
+    if (await createLedgerFile(ctx.volume, id)) return id;
+  }
+}
+
+async function* compared(o: ObjectId, chunks: AsyncIterable<Uint8Array>,
+  expected: { size: number; sha256: string }): AsyncGenerator<Uint8Array, void> {
+  const hash = createHash('sha256');
+  let size = 0;
+  for await (const chunk of chunks) {
+    size += chunk.length;
+    if (size > expected.size) break;
+    hash.update(chunk);
+    yield chunk;
+  }
+  if (size !== expected.size) throw mismatch(o, 'has the wrong size');
+  if (hash.digest('hex') !== expected.sha256) throw mismatch(o, 'has the wrong SHA-256');
+}
+
+async function* decoding<T>(o: ObjectId, chunks: AsyncGenerator<Uint8Array, T>):
+AsyncGenerator<Uint8Array, T> {
+  try {
+    return yield* chunks;
+  } catch (e) {
+    throw isUndecodable(e) ? mismatch(o, `is corrupt: ${e.message}`) : e;
+  }
+}
+
+/** A whole tar file. The stream throws at its end if size or SHA-256 are wrong. */
+export async function* readChecked({ name, io, codec }: HeldTarget, key: string,
+  expected: StoredCopy & Expected): AsyncGenerator<Uint8Array, StoredCopy, undefined> {
+  const o = { target: name, key };
+  yield* compared(o,
+    codec === null ? io.get(key) : decoding(o, codec.decode(io.get(key), expected.encoding)),
+    expected);
+  return expected;
+}
+
+/** A range of a tar file, with one request. The caller checks the bytes. */
+export function readRange({ io, codec }: HeldTarget, copy: Copy, range: Range):
+AsyncIterable<Uint8Array> {
+  return codec === null ? io.get(copy.key, range)
+    : decoding(copy, codec.read(io, copy.key, copy.encoding, range));
+}
+
+/** The tar file of an object that no ledger describes. @returns how it is encoded */
+export async function* readUnknown({ name, io, codec }: HeldTarget, key: string):
+AsyncGenerator<Uint8Array, Encoding | undefined> {
+  if (codec !== null) return yield* decoding({ target: name, key }, codec.decode(io.get(key)));
+  yield* io.get(key);
+  return undefined;
+}
+
+/**
+ * Reads a warm object; compares only the size of a cold one. Needs no key.
+ * @returns whether it was read
+ */
+export async function checkObject(target: HeldTarget, key: string, expected: Expected,
+  cold: boolean): Promise<boolean> {
+  const [o, stored] = [{ target: target.name, key }, storedOf(expected)];
+  if (!cold) {
+    try {
+      const chunks = compared(o, target.io.get(key), stored);
+      while ((await chunks.next()).done !== true);
+      return true;
+    } catch (e) {
+      // A lifecycle rule of the bucket can move an object to a cold class.
+      if (failureOf(e) !== 'cold') throw e;
+    }
+  }
+  if ((await target.io.stat(key)).size !== stored.size) throw mismatch(o, 'has the wrong size');
+  return false;
+}
+
+/** @throws UnavailableError unless this node has a key for the copy */
+export async function checkKeyFor({ codec }: Pick<PooledTarget, 'codec'>, copy: Expected):
+Promise<void> {
+  await codec?.checkKeyFor(copy.encoding);
+}
+
+/** @param hasNoUpload saves the search for unfinished uploads */
+export async function deleteObject(target: Pick<PooledTarget, 'io'>, key: string,
+  hasNoUpload = false): Promise<void> {
+  for await (const upload of hasNoUpload ? [] : target.io.unfinished(key)) {
+    if (upload.key === key) await target.io.abort(upload);
+  }
+  await target.io.delete(key);
+}
+
+/** Ends an upload without a copy. @returns false when another agent has decided its outcome */
+export async function abandon(ctx: Context, ledger: Inode, o: ObjectId): Promise<boolean> {
+  if (!await ledger.removeXattr(objectName('put', o))) return false;
+  await setFact(ctx, ledger, objectName('old', o));
+  return true;
+}
+
+/** Nothing ever needed a failed upload, so its writer deletes it without waiting for `keep`. */
+async function discard(ctx: Context, ledger: Inode, target: HeldTarget, key: string):
+Promise<void> {
+  const o = { target: target.name, key };
+  const deleted = await deleteObject(target, key).then(() => true, () => false);
+  if (deleted) await ledger.removeXattr(objectName('put', o));
+  else await abandon(ctx, ledger, o);
+}
+
+/** One target's side of an upload. */
+class Put {
+  encoding: Encoding | undefined;
+
+  constructor(readonly target: HeldTarget, readonly key: string) {}
+
+  /** Stores what it is given in the target's form, and under this side's key. */
+  get io(): Target {
+    const { io, codec } = this.target;
+    if (codec === null) return io;
+    return { ...io, put: (_, data, options) => io.put(this.key, this.noting(codec.encode(data)),
+      options) };
+  }
+
+  private async *noting(stored: AsyncGenerator<Uint8Array, Encoding>): AsyncGenerator<Uint8Array> {
+    this.encoding = yield* stored;
+  }
+}
+
+/**
+ * Writes one stream to several targets under a new key, and records the confirmed copies.
+ * @param source returns the size, SHA-256 and gaps of what it has yielded
+ * @throws what the source throws
+ */
+export async function upload(ctx: Context, ledger: Inode, id: bigint,
+  targets: readonly HeldTarget[], source: AsyncGenerator<Uint8Array, Written>,
+  sizeHint: number): Promise<Uploaded> {
+  const plainKey = newContainerKey(id, ctx.random);
+  // Recovery takes objects with the same key for the same bytes, and encoded ones differ.
+  const sides = targets.map((target) => new Put(target, target.codec === null ? plainKey
+    : newContainerKey(id, ctx.random) + target.codec.suffix));
+  for (const { target, key } of sides) {
+    await setFact(ctx, ledger, objectName('put', { target: target.name, key }));
+  }
+  await ctx.volume.sync();
+  let stored = null as Written | null;
+  async function* chunks(): AsyncGenerator<Uint8Array> {
+    stored = yield* source;
+  }
+  const watches = ctx.targets.skips.transfers ? targets.map((target) => target.watch) : [];
+  const puts = await startPuts(sides.map((s) => s.io), plainKey, chunks(), { sizeHint }, watches)
+    .catch(async (e: unknown) => {
+      for (const { target, key } of sides) await discard(ctx, ledger, target, key);
+      throw e;
+    });
+  const outcomes = sides.map((side, i) => confirm(ctx, id, side, puts[i] as Promise<void>, stored));
+  return followUploads(ctx, id, targets, puts, outcomes);
+}
+
+/** Waits for one target's upload, checks it and records the outcome. @returns whether it counts */
+async function confirm(ctx: Context, id: bigint, side: Put, put: Promise<void>,
+  stored: Written | null): Promise<boolean> {
+  const { target, key } = side;
+  const o = { target: target.name, key };
+  let copy: (Written & Expected) | null = null;
+  try {
+    await put;
+    if (stored === null || (target.codec !== null && side.encoding === undefined)) {
+      throw mismatch(o, 'is incomplete');
+    }
+    // A source that is itself a copy has the encoding of its own target.
+    const expected = { ...stored, encoding: side.encoding };
+    const readBack = (held: HeldTarget): Promise<boolean> =>
+      checkObject(held, key, expected, held.io.cold);
+    await (target.readBacks?.run(readBack) ?? readBack(target));
+    target.succeeded('write');
+    copy = expected;
+  } catch (e) {
+    if (!ctx.stop.stopped) target.failed('write', e);
+  }
+  // The caller may have closed the ledger by now.
+  await using ledger = await ctx.volume.openPath(ledgerPath(id));
+  if (ledger === null) return false;
+  if (copy === null) await discard(ctx, ledger, target, key);
+  if (copy === null || !await ledger.removeXattr(objectName('put', o))) return false;
+  const now = ctx.now();
+  await ledger.setXattr(objectName('copy', o),
+    encodeCopy({ ...copy, cold: target.io.cold, written: now, verified: now }), 'create');
+  return true;
+}
+
+/** Requests that the keeper give each of these targets the members that belong there. */
+export async function requestRepair(ctx: Context, id: bigint, targets: readonly string[]):
+Promise<void> {
+  await using ledger = await ctx.volume.openPath(ledgerPath(id));
+  if (ledger === null) return;
+  for (const name of targets) {
+    await setFact(ctx, ledger, wantName(name));
+    await setFact(ctx, ledger, moreName(name));
+  }
+  await setFact(ctx, ledger, REPAIR);
+}
+
+/** Marks the copies of a target that a new one has replaced. They stay readable until deleted. */
+export async function retire(ctx: Context, ledger: Inode, copies: readonly Copy[]): Promise<void> {
+  for (const copy of copies) await setFact(ctx, ledger, objectName('old', copy));
+}
+
+export async function markBad(ctx: Context, id: bigint, copy: Copy, why: unknown): Promise<void> {
+  await using ledger = await ctx.volume.openPath(ledgerPath(id));
+  if (ledger === null || await ledger.getXattr(objectName('copy', copy)) === null) return;
+  const reason = asScoutfsError(why).message;
+  if (await setFact(ctx, ledger, objectName('bad', copy), { reason })) {
+    ctx.stats.counters.badCopies++;
+    ctx.log.error(`bad copy: ${reason}`);
+  }
+  await setFact(ctx, ledger, REPAIR);
+}
+
+/**
+ * Asks a target whether it has a copy with its size, and marks the copy if it has not. A copy that
+ * this node cannot decrypt is unreachable.
+ */
+export async function probeCopy(ctx: Context, id: bigint, copy: Copy): Promise<Verdict> {
+  const target = ctx.targets.find(copy.target);
+  if (target?.isWorthTrying('read') !== true) return 'unreachable';
+  try {
+    const { size } = await target.io.stat(copy.key);
+    if (size !== storedOf(copy).size) throw mismatch(copy, 'has the wrong size');
+    await checkKeyFor(target, copy);
+    return 'good';
+  } catch (e) {
+    ctx.stop.check();
+    if (isBadObject(e)) {
+      await markBad(ctx, id, copy, e);
+      return 'bad';
+    }
+    if (failureOf(e) === null) throw e;
+    target.failed('read', e);
+    return 'unreachable';
+  }
+}
+
+/** Changes what a ledger states about a copy, unless the copy was removed meanwhile. */
+export async function updateCopy(ctx: Context, id: bigint, copy: Copy, changes: Partial<CopyInfo>):
+Promise<void> {
+  await using ledger = await ctx.volume.openPath(ledgerPath(id));
+  await ledger?.setXattr(objectName('copy', copy), encodeCopy({ ...copy, ...changes }), 'replace');
+}

@@ -1,0 +1,48 @@
+/**
+ * The files on the volume that a target needs, such as its keys or its program. A new policy cannot
+ * name any, but a stored one can, or a symlink can lead there later.
+ *
+ * Invariant: a file that this host finds under such a path is not released, because staging it
+ * would need the file itself.
+ */
+import { withTimeout } from '../../util/async.js';
+import type { Context } from './context.js';
+
+/** In units of `tuning.pollMs`. A path can be on other storage that hangs. */
+const PATIENCE_POLLS = 10;
+
+export interface TargetFile {
+  ino: bigint;
+  /** Names target, file and remedy. */
+  problem: string;
+}
+
+export class TargetFiles {
+  private files: readonly TargetFile[] = [];
+  private lookup: Promise<unknown> = Promise.resolve();
+  private dueMs = -Infinity;
+
+  constructor(
+    private readonly ctx: Pick<Context, 'effects' | 'policy' | 'clock' | 'log' | 'tuning'>) {}
+
+  async has(ino: bigint): Promise<boolean> {
+    await this.refresh();
+    return this.files.some((file) => file.ino === ino);
+  }
+
+  /** Looks the paths up again if that is due, since files get replaced, and logs new findings. */
+  async refresh(): Promise<void> {
+    const { effects, policy, clock, log, tuning } = this.ctx;
+    if (effects.targetFiles !== undefined && clock.monotonicMs() >= this.dueMs) {
+      this.dueMs = Infinity;
+      const found = effects.targetFiles(policy).then((files) => {
+        for (const { problem } of files) {
+          if (!this.files.some((known) => known.problem === problem)) log.warn(problem);
+        }
+        this.files = files;
+      }).finally(() => { this.dueMs = clock.monotonicMs() + tuning.pollMs; });
+      this.lookup = withTimeout(clock, PATIENCE_POLLS * tuning.pollMs, found);
+    }
+    await this.lookup;
+  }
+}

@@ -1,0 +1,72 @@
+/**
+ * The manager's `BatchCalls` on a real mount, through the library.
+ *
+ * A call that fails as a whole counts as a refusal of each inode, so the single calls show what is
+ * wrong. Files that are open on this mount are refused too: only an open breaks a lease, which
+ * makes its holder write back.
+ */
+import type { BatchStatus, InodeDescription } from '../../api/batch.js';
+import type { Filesystem } from '../../api/filesystem.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import { typeOf } from '../catalogue/line.js';
+import type { BatchCalls, Expected, InodeState, XattrChange } from './volume.js';
+
+/** Upstream's module, an earlier release, or a caller other than root. */
+const UNSUPPORTED = ['ENOTTY', 'EPERM'];
+
+const bytesOf = (name: string): Buffer => Buffer.from(name, 'latin1');
+const isDone = ({ errno }: BatchStatus): boolean => errno === null;
+
+function stateOf(d: InodeDescription): InodeState {
+  const { mode, uid, gid, nlink, rdev, atimeNs, mtimeNs, ctimeNs } = d;
+  const { metaSeq, dataSeq, dataVersion, crtimeNs, retention, projectId } = d;
+  const [type, size] = [typeOf(d), Number(d.size)];
+  const xattrs: InodeState['xattrs'] = new Map();
+  for (const xattr of d.xattrs) xattrs.set(xattr.name.toString('latin1'), xattr);
+  return {
+    posix: { type: type === 'file' || type === 'directory' || type === 'symlink' ? type : 'other',
+      mode, uid, gid, nlink, rdev, size, atimeNs, mtimeNs, ctimeNs },
+    stat: { metaSeq, dataSeq, dataVersion, size, onlineBlocks: Number(d.onlineBlocks),
+      offlineBlocks: Number(d.offlineBlocks), crtimeNs, retention, projectId },
+    xattrs, target: d.target, data: d.data,
+    preallocBlocks: d.preallocBlocks === null ? null : Number(d.preallocBlocks),
+    links: d.links.map(({ dirIno, dirPos, name }) => ({ dirIno, position: dirPos, name })),
+  };
+}
+
+export class MountedBatch implements BatchCalls {
+  isSupported = true;
+
+  /** @param refuseWriters the mount knows which files are open on the others */
+  constructor(private readonly fs: Filesystem, private readonly refuseWriters = false) {}
+
+  describe(inos: readonly bigint[], dataBytesMax: number): Promise<(InodeState | null)[]> {
+    return this.fs.describeInodes(inos, { dataBytesMax, refuseOpen: true }).then(
+      (results) => results.map(({ inode }) => inode && stateOf(inode)),
+      (e: unknown) => this.refused(e, inos, null));
+  }
+
+  record(changes: readonly XattrChange[]): Promise<boolean[]> {
+    return this.applied(changes, this.fs.recordInodes(changes.map((change) => ({
+      ...change, remove: change.remove?.map(bytesOf) ?? [],
+      set: change.set?.map((xattr) => ({ ...xattr, name: bytesOf(xattr.name) })) ?? [],
+    }))));
+  }
+
+  release(files: readonly Expected[]): Promise<boolean[]> {
+    return this.applied(files, this.fs.releaseInodes(files, { refuseWriters: this.refuseWriters }));
+  }
+
+  stage(files: readonly (Expected & { data: Uint8Array })[]): Promise<boolean[]> {
+    return this.applied(files, this.fs.stageInodes(files));
+  }
+
+  private applied(requests: readonly unknown[], call: Promise<BatchStatus[]>): Promise<boolean[]> {
+    return call.then((all) => all.map(isDone), (e: unknown) => this.refused(e, requests, false));
+  }
+
+  private refused<T>(e: unknown, requests: readonly unknown[], result: T): T[] {
+    if (UNSUPPORTED.includes(asScoutfsError(e).errno)) this.isSupported = false;
+    return requests.map(() => result);
+  }
+}
