@@ -2,78 +2,80 @@
  * The archive manager's interface. The command line, the administrator's tools and the tape program
  * import only this module. It is not part of the package's public API.
  */
-export { adoptArchive, restoreIdentity } from './archiver/commands/adopt.js';
-export type { Adopted } from './archiver/commands/adopt.js';
 export { runAgent, runOnce, whileServing } from './archiver/agent/agent.js';
 export { awaitLeases } from './archiver/agent/busy_pass.js';
-export { copyNow } from './archiver/agent/copy_pass.js';
 export { WaiterService } from './archiver/agent/waiters.js';
-export { BUSY_TEXT, isBusy } from './archiver/state/busy.js';
 export type { Chain } from './archiver/catalogue/chain.js';
-export { typeOf } from './archiver/catalogue/line.js';
 export { numberOfId } from './archiver/catalogue/part.js';
 export { StateFiles } from './archiver/catalogue/state.js';
-export { DIFFERS, verifyOnline } from './archiver/stage/conflict.js';
-export { Context, DEFAULT_TUNING } from './archiver/store/context.js';
-export type { Effects } from './archiver/store/context.js';
+export type { Adopted } from './archiver/commands/adopt.js';
+export { adoptArchive, restoreIdentity } from './archiver/commands/adopt.js';
 export { dryRun } from './archiver/commands/dry_run.js';
-export { jumpText } from './archiver/state/elapsed.js';
-export { SAM_FLAGS, STAGE_REQUESTED, readFlags } from './archiver/volume/gateway.js';
-export { InodeBatch } from './archiver/volume/inode_batch.js';
-export { LedgerCache, inspect, protectionOf, readFailure } from './archiver/store/inspect.js';
-export type { FileView } from './archiver/store/inspect.js';
-export { Healer } from './archiver/keeper/heal.js';
-export { copiesOn, unknownObjects, verifyCopy } from './archiver/store/verify.js';
 export { Monitor } from './archiver/commands/monitor.js';
-export { MountedInode } from './archiver/volume/mounted_inode.js';
-export { MountedVolume, openMountedVolume } from './archiver/volume/mounted_volume.js';
-export type { Policy, Rule, TargetSpec } from './archiver/policy/policy.js';
-export { POLICY_BYTES_MAX, parsePolicy } from './archiver/policy/parser.js';
-export { parseDuration } from './archiver/policy/values.js';
-export { policyWarnings } from './archiver/policy/warnings.js';
-export type { MountPoint } from './archiver/policy/warnings.js';
-export { Value, quote, readYaml } from './archiver/policy/yaml.js';
-export {
-  ACCOUNT_KINDS, RESOURCES, accountKey, limitOf, readUsage,
-} from './archiver/quota/accounts.js';
-export type { Account, AccountKind, Resource } from './archiver/quota/accounts.js';
-export { SORT_KEYS, changeLimits, readLimits, rowsOf } from './archiver/quota/limits.js';
-export type { Maxima, QuotaFigures, SortKey } from './archiver/quota/limits.js';
-export { BACKLOG_INODES, accountingState, unmaintainedLimits } from './archiver/quota/status.js';
-export type { Accounting } from './archiver/quota/status.js';
-export { CONFLICT, FAILED, readConflict, readRecords, recordFor } from './archiver/state/record.js';
 export { releaseNow } from './archiver/commands/release_now.js';
-export { keptRecord, readArchived, resolveConflict } from './archiver/commands/resolve.js';
 export type { Side } from './archiver/commands/resolve.js';
-export { Directory, isDirectory, unless } from './archiver/restore/directory.js';
-export type { ListedLoss } from './archiver/restore/listed.js';
-export { mountedCreator } from './archiver/restore/mounted_creator.js';
-export { listVersions } from './archiver/restore/path_versions.js';
-export type { PathVersion } from './archiver/restore/path_versions.js';
-export { checkVolume, rebuild } from './archiver/restore/rebuild.js';
-export { Recovery, catalogueText, utcText } from './archiver/restore/recovery.js';
-export { Report, cannot } from './archiver/restore/report.js';
-export { restore } from './archiver/restore/restore.js';
-export type { RestoreOptions, Source } from './archiver/restore/restore.js';
+export { keptRecord, readArchived, resolveConflict } from './archiver/commands/resolve.js';
+export type { PolicyFile } from './archiver/commands/setup.js';
 export {
   checkPolicyChange, checkUninitialized, forgetTarget, initArchive, newTargets, readPolicy,
   storePolicy,
 } from './archiver/commands/setup.js';
-export type { PolicyFile } from './archiver/commands/setup.js';
-export { Stager } from './archiver/stage/stage.js';
+export type { NamedFile, OfflineFile, StageMethod } from './archiver/commands/stage_named.js';
 export {
   STAGE_FILES_PARALLEL, StageJob, requestStage, stageByReading, stageDirectly, viewAsRoot,
 } from './archiver/commands/stage_named.js';
-export type { NamedFile, OfflineFile, StageMethod } from './archiver/commands/stage_named.js';
-export { NOT_INITIALIZED, STATE_DIR, STATE_FILE, State } from './archiver/state/state.js';
-export { Stats } from './archiver/stats.js';
-export { StatusReader } from './archiver/commands/status.js';
 export type { ArchiveStatus, TargetStatus } from './archiver/commands/status.js';
-export { Stop, isFatal } from './archiver/stop.js';
-export type { TargetFile } from './archiver/store/target_files.js';
+export { StatusReader } from './archiver/commands/status.js';
+export { copyNow } from './archiver/copy/copy_now.js';
+export { Healer } from './archiver/keeper/heal.js';
+export { POLICY_BYTES_MAX, parsePolicy } from './archiver/policy/parser.js';
+export type { Policy, Rule, TargetSpec } from './archiver/policy/policy.js';
+export { parseDuration } from './archiver/policy/values.js';
+export type { MountPoint } from './archiver/policy/warnings.js';
+export { policyWarnings } from './archiver/policy/warnings.js';
+export { Value, quote, readYaml } from './archiver/policy/yaml.js';
 export { PooledTarget } from './archiver/pool/target_pool.js';
+export type { Account, AccountKind, Resource } from './archiver/quota/accounts.js';
+export {
+  ACCOUNT_KINDS, RESOURCES, accountKey, limitOf, readUsage,
+} from './archiver/quota/accounts.js';
+export type { Maxima, QuotaFigures, SortKey } from './archiver/quota/limits.js';
+export { SORT_KEYS, changeLimits, readLimits, rowsOf } from './archiver/quota/limits.js';
+export type { Accounting } from './archiver/quota/status.js';
+export { BACKLOG_INODES, accountingState, unmaintainedLimits } from './archiver/quota/status.js';
+export { Directory, isDirectory, unless } from './archiver/restore/directory.js';
+export type { ListedLoss } from './archiver/restore/listed.js';
+export { mountedCreator } from './archiver/restore/mounted_creator.js';
+export type { PathVersion } from './archiver/restore/path_versions.js';
+export { listVersions } from './archiver/restore/path_versions.js';
+export { checkVolume, rebuild } from './archiver/restore/rebuild.js';
+export { Recovery, catalogueText, utcText } from './archiver/restore/recovery.js';
+export { Report, cannot } from './archiver/restore/report.js';
+export type { RestoreOptions, Source } from './archiver/restore/restore.js';
+export { restore } from './archiver/restore/restore.js';
+export { DIFFERS, verifyOnline } from './archiver/stage/conflict.js';
+export { Stager } from './archiver/stage/stage.js';
+export { BUSY_TEXT, isBusy } from './archiver/state/busy.js';
+export { jumpText } from './archiver/state/elapsed.js';
+export { CONFLICT, FAILED, readConflict, readRecords, recordFor } from './archiver/state/record.js';
+export { NOT_INITIALIZED, State } from './archiver/state/state.js';
+export { Stats } from './archiver/stats.js';
+export { Stop, isFatal } from './archiver/stop.js';
+export type { Effects } from './archiver/store/context.js';
+export { Context } from './archiver/store/context.js';
+export type { FileView } from './archiver/store/inspect.js';
+export { LedgerCache, inspect, protectionOf, readFailure } from './archiver/store/inspect.js';
+export type { TargetFile } from './archiver/store/target_files.js';
+export { copiesOn, unknownObjects, verifyCopy } from './archiver/store/verify.js';
 export { openTarget } from './archiver/targets/open.js';
-export { isKey } from './archiver/targets/target.js';
 export type { Range } from './archiver/targets/target.js';
-export { BLOCK_BYTES, ROOT_INO } from './archiver/volume/volume.js';
+export { isKey } from './archiver/targets/target.js';
+export { DEFAULT_TUNING } from './archiver/tuning.js';
+export { typeOf } from './archiver/volume/file_type.js';
+export { SAM_FLAGS, STAGE_REQUESTED, readFlags } from './archiver/volume/gateway.js';
+export { InodeBatch } from './archiver/volume/inode_batch.js';
+export { MountedInode } from './archiver/volume/mounted_inode.js';
+export { MountedVolume, openMountedVolume } from './archiver/volume/mounted_volume.js';
+export { STATE_DIR, STATE_FILE } from './archiver/volume/state_paths.js';
 export type { Inode } from './archiver/volume/volume.js';
+export { BLOCK_BYTES, ROOT_INO } from './archiver/volume/volume.js';

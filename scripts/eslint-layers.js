@@ -3,9 +3,9 @@
  *
  * `layers`: the program is a stack of layers, and imports may only go downward
  * (docs/architecture.md). host/util, host/env and host/observe are outside the stack: every layer
- * may import them, and they import no layer. The archive manager has one entry module, and only
- * commands and entry points import commands. Tests and benchmarks may import anything, and nothing
- * in host/ may import a test or a benchmark.
+ * may import them, and they import no layer. The archive manager has layers of its own and one
+ * entry module. Only commands and entry points import commands. Tests and benchmarks may import
+ * anything, and nothing in host/ may import a test or a benchmark.
  *
  * `effects`: clocks, timers, randomness, sockets, threads, child processes and files belong to
  * host/env. Everything else gets them passed in, so that a whole cluster can run under a simulated
@@ -16,6 +16,10 @@ import { dirname, join, relative, resolve, sep } from 'node:path';
 /** Layers from the bottom up; a layer may import itself and those before it. */
 const DAEMON = ['core', 'disk', 'net', 'server', 'mount', 'fs', 'fuse', 'super'];
 const LAYERS = [...DAEMON, 'tools', 'api', 'archiver', 'tape', 'admin', 'index', 'cli'];
+/** The folders of host/archiver from the bottom up. Its top level is below all of them. */
+const ARCHIVER = ['volume', 'policy', 'targets', 'format', 'state', 'catalogue', 'codec', 'pool',
+  'store', 'stage', 'restore', 'quota', 'copy', 'keeper', 'reclaim', 'agent', 'commands'];
+const ARCHIVER_TOP = ['stats', 'stop', 'tuning'];
 const SHARED = new Set(['util', 'env', 'observe']);
 
 /** A mount refuses an outdated super block on the same evidence as `check` and `repair`. */
@@ -51,6 +55,13 @@ function layerOf(path) {
   return m === null ? null : m[1].replace(/\.[jt]s$/, '');
 }
 
+/** The rank of a path below host/archiver/; NaN if it is in no layer. */
+function archiverRank(path) {
+  const [name, below] = path.slice('host/archiver/'.length).replace(/\.[jt]s$/, '').split('/');
+  if (below === undefined) return ARCHIVER_TOP.includes(name) ? -1 : NaN;
+  return ARCHIVER.includes(name) ? ARCHIVER.indexOf(name) : NaN;
+}
+
 /** Why `from` may not import `to` (repository paths), or null if it may. */
 function violation(from, to) {
   const fromLayer = layerOf(from);
@@ -69,6 +80,10 @@ function violation(from, to) {
   if (toRank > fromRank) return `upward import from '${fromLayer}' to '${toLayer}': ${to}`;
   if (to.startsWith('host/archiver/') && fromLayer !== 'archiver') {
     return `import host/archiver.ts instead of ${to}`;
+  }
+  if ([from, to].every((path) => path.startsWith('host/archiver/')) &&
+    !(archiverRank(to) <= archiverRank(from))) {
+    return `${from} may not import ${to} (${ARCHIVER.join(' < ')})`;
   }
   const isCommandOrEntry = /^host\/cli\/(commands(\/|\.ts)|man\.ts|[^/]*scoutfs[^/]*$)/.test(from);
   return to.startsWith('host/cli/commands/') && !isCommandOrEntry

@@ -1,8 +1,8 @@
 /**
  * What an agent has done since it started. Its heartbeat publishes these numbers.
  */
-import { COUNTERS, LATENCY_BOUNDS_MS } from '../observe/archive/counters.js';
 import type { Counters, Latency } from '../observe/archive/counters.js';
+import { COUNTERS, LATENCY_BOUNDS_MS } from '../observe/archive/counters.js';
 
 export class Stats {
   readonly counters = Object.fromEntries(COUNTERS.map((name) => [name, 0])) as Counters;

@@ -3,9 +3,15 @@
  */
 import type { Clock } from '../env/clock.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
-import { isMountGone } from './volume/volume.js';
 
 const STOPPED = 'ARCHIVE_STOPPED';
+/** The `code` of the error that every call throws once the mount is gone. */
+export const MOUNT_GONE = 'ARCHIVE_MOUNT_GONE';
+
+/** Whether an error means that the mount is gone, so that no retry can succeed. */
+export function isMountGone(e: unknown): boolean {
+  return asScoutfsError(e).code === MOUNT_GONE;
+}
 
 /** Whether an error ends all work, rather than the work on one file or container. */
 export function isFatal(e: unknown): boolean {

@@ -4,12 +4,13 @@
  */
 import t from 'tap';
 import { runOnce } from '../../host/archiver/agent/agent.js';
-import { Context, DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
+import { Context } from '../../host/archiver/store/context.js';
 import { dryRun } from '../../host/archiver/commands/dry_run.js';
 import { LedgerCache, inspect, protectionOf } from '../../host/archiver/store/inspect.js';
-import { SEGMENTS_MAX, encodeRecord } from '../../host/archiver/state/record.js';
+import { encodeRecord } from '../../host/archiver/state/record.js';
 import { releaseFile } from '../../host/archiver/reclaim/release.js';
-import { segmentRanges } from '../../host/archiver/format/segments.js';
+import { SEGMENTS_MAX, segmentRanges } from '../../host/archiver/format/segments.js';
 import { forgetTarget, readPolicy } from '../../host/archiver/commands/setup.js';
 import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
 import { Stager } from '../../host/archiver/stage/stage.js';

@@ -3,7 +3,7 @@ import t from 'tap';
 import type { Filesystem } from '../../host/api/filesystem.js';
 import { ALL_SHARES } from '../../host/archiver/state/cursor.js';
 import { MovesPass } from '../../host/archiver/agent/moves_pass.js';
-import { MINUTE_MS } from '../../host/archiver/store/context.js';
+import { MINUTE_MS } from '../../host/archiver/tuning.js';
 import { InodeBatch } from '../../host/archiver/volume/inode_batch.js';
 import { MountedBatch } from '../../host/archiver/volume/mounted_batch.js';
 import { releaseFile } from '../../host/archiver/reclaim/release.js';

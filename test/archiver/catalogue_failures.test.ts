@@ -1,6 +1,6 @@
 /** What depends on reading the catalogue, while that fails. */
 import t from 'tap';
-import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { Keeper } from '../../host/archiver/agent/keeper.js';
 import { containerOfKey, ledgerPath } from '../../host/archiver/state/ledger.js';
 import { forgetTarget } from '../../host/archiver/commands/setup.js';

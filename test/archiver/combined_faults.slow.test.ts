@@ -2,7 +2,8 @@
 import t from 'tap';
 import { runAgent } from '../../host/archiver/agent/agent.js';
 import { findEarlier } from '../../host/archiver/catalogue/earlier.js';
-import { Context, DAY_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
+import { Context } from '../../host/archiver/store/context.js';
 import { verifyOnline } from '../../host/archiver/stage/conflict.js';
 import { catalogueNeeds } from '../../host/archiver/reclaim/witness.js';
 import { forgetTarget } from '../../host/archiver/commands/setup.js';

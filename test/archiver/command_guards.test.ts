@@ -6,7 +6,7 @@ import { dryRun } from '../../host/archiver/commands/dry_run.js';
 import { resolveConflict } from '../../host/archiver/commands/resolve.js';
 import { forgetTarget, initArchive, readPolicy } from '../../host/archiver/commands/setup.js';
 import { Stager } from '../../host/archiver/stage/stage.js';
-import { STATE_DIR } from '../../host/archiver/state/state.js';
+import { STATE_DIR } from '../../host/archiver/volume/state_paths.js';
 import { StatusReader } from '../../host/archiver/commands/status.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { errnoOf } from '../lib/server.js';

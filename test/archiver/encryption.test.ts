@@ -2,7 +2,7 @@
 import { createHash } from 'node:crypto';
 import t from 'tap';
 import { parseTableKey } from '../../host/archiver/catalogue/index/table.js';
-import { MINUTE_MS } from '../../host/archiver/store/context.js';
+import { MINUTE_MS } from '../../host/archiver/tuning.js';
 import { copiesOn, verifyCopy } from '../../host/archiver/store/verify.js';
 import { ContainerCodec } from '../../host/archiver/codec/container_codec.js';
 import type { Keyring } from '../../host/archiver/codec/keyring.js';

@@ -4,7 +4,8 @@
  */
 import t from 'tap';
 import { runOnce } from '../../host/archiver/agent/agent.js';
-import { Context, DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
+import { Context } from '../../host/archiver/store/context.js';
 import { GAPS_MAX } from '../../host/archiver/format/container_repack.js';
 import { withinGapLimit } from '../../host/archiver/keeper/allotment.js';
 import { forgetTarget } from '../../host/archiver/commands/setup.js';

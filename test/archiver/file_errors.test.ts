@@ -1,6 +1,6 @@
 /** An I/O error, a lease or retention affects only its own file, is reported, and loses no data. */
 import t from 'tap';
-import { MINUTE_MS } from '../../host/archiver/store/context.js';
+import { MINUTE_MS } from '../../host/archiver/tuning.js';
 import { chargeInode } from '../../host/archiver/quota/charge.js';
 import { StatusReader } from '../../host/archiver/commands/status.js';
 import { errnoOf } from '../lib/server.js';

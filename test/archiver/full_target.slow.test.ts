@@ -2,7 +2,7 @@
  * A target without space for a catalogue part still deletes, after `keep` and with both witnesses.
  */
 import t from 'tap';
-import { HOUR_MS } from '../../host/archiver/store/context.js';
+import { HOUR_MS } from '../../host/archiver/tuning.js';
 import { AT_ONCE, ONE, Scene, TWO, bytesOf } from './scene.js';
 
 const KEEP = 'after: 0s\nkeep: 8h\n';

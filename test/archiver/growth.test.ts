@@ -1,7 +1,8 @@
 /** What the agent asks of targets and volume does not grow with the archive's age or size. */
 import t from 'tap';
 import type { Maintained, MaintainOptions } from '../../host/archiver/catalogue/catalogue.js';
-import { Context, DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
+import { Context } from '../../host/archiver/store/context.js';
 import { Keeper } from '../../host/archiver/agent/keeper.js';
 import { Stager } from '../../host/archiver/stage/stage.js';
 import type { MemoryTarget } from './memory_target.js';

@@ -3,7 +3,7 @@
  * nothing is left undone, and neither `status` nor another verification finds a bad copy.
  */
 import t from 'tap';
-import { DAY_MS } from '../../host/archiver/store/context.js';
+import { DAY_MS } from '../../host/archiver/tuning.js';
 import { copiesOn, verifyCopy } from '../../host/archiver/store/verify.js';
 import { ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 

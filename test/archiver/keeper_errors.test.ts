@@ -1,6 +1,6 @@
 /** Verification, repair, merging and expiry under errors of ledgers and objects. */
 import t from 'tap';
-import { DAY_MS } from '../../host/archiver/store/context.js';
+import { DAY_MS } from '../../host/archiver/tuning.js';
 import { copiesOn, unknownObjects, verifyCopy } from '../../host/archiver/store/verify.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { errnoError } from '../../host/observe/errors.js';

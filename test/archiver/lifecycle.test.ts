@@ -2,7 +2,7 @@
  * Objects that a lifecycle rule of their bucket has made cold, behind the agent's back.
  */
 import t from 'tap';
-import { DAY_MS } from '../../host/archiver/store/context.js';
+import { DAY_MS } from '../../host/archiver/tuning.js';
 import { AT_ONCE, Scene, TWO, bytesOf } from './scene.js';
 
 async function cooled(): Promise<Scene> {

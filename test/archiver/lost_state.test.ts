@@ -4,7 +4,7 @@
  */
 import t from 'tap';
 import { verifyOnline } from '../../host/archiver/stage/conflict.js';
-import { DAY_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { resolveConflict } from '../../host/archiver/commands/resolve.js';
 import type { Side } from '../../host/archiver/commands/resolve.js';
 import { Stager } from '../../host/archiver/stage/stage.js';

@@ -1,7 +1,7 @@
 /** Small containers are merged, and the agents divide and resume the verification of copies. */
 import t from 'tap';
 import { adoptArchive } from '../../host/archiver/commands/adopt.js';
-import { DAY_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { verifyDueCopies } from '../../host/archiver/agent/verify_pass.js';
 import { ALL_SHARES } from '../../host/archiver/state/cursor.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';

@@ -4,7 +4,7 @@ import { adoptArchive } from '../../host/archiver/commands/adopt.js';
 import { ALL_SHARES } from '../../host/archiver/state/cursor.js';
 import { OnlinePass } from '../../host/archiver/agent/online_pass.js';
 import { verifyOnline } from '../../host/archiver/stage/conflict.js';
-import { DAY_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import type { Side } from '../../host/archiver/commands/resolve.js';
 import { keptRecord, readArchived, resolveConflict } from '../../host/archiver/commands/resolve.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';

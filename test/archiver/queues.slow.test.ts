@@ -3,10 +3,9 @@
  */
 import t from 'tap';
 import { runAgent } from '../../host/archiver/agent/agent.js';
-import { copyNow } from '../../host/archiver/agent/copy_pass.js';
-import { HOUR_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
-import { SEGMENTS_MAX } from '../../host/archiver/state/record.js';
-import { segmentRanges, totalLength } from '../../host/archiver/format/segments.js';
+import { copyNow } from '../../host/archiver/copy/copy_now.js';
+import { HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
+import { SEGMENTS_MAX, segmentRanges, totalLength } from '../../host/archiver/format/segments.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { Stop } from '../../host/archiver/stop.js';
 import { Semaphore } from '../../host/util/semaphore.js';

@@ -1,7 +1,8 @@
 /** A simulated cluster with one mount and two targets, for scripted tests of the agent. */
 import { runAgent, runOnce } from '../../host/archiver/agent/agent.js';
 import type { Effects } from '../../host/archiver/store/context.js';
-import { Context, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { MINUTE_MS } from '../../host/archiver/tuning.js';
+import { Context } from '../../host/archiver/store/context.js';
 import {
   checkPolicyChange, initArchive, newTargets, readPolicy, storePolicy,
 } from '../../host/archiver/commands/setup.js';

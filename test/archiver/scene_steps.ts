@@ -5,7 +5,7 @@ import { runAgent } from '../../host/archiver/agent/agent.js';
 import type { OnlineVerdict } from '../../host/archiver/stage/conflict.js';
 import { verifyOnline } from '../../host/archiver/stage/conflict.js';
 import type { Context } from '../../host/archiver/store/context.js';
-import { DAY_MS } from '../../host/archiver/store/context.js';
+import { DAY_MS } from '../../host/archiver/tuning.js';
 import { containerOfKey, ledgerPath } from '../../host/archiver/state/ledger.js';
 import type { ReleaseResult } from '../../host/archiver/reclaim/release.js';
 import { releaseFile } from '../../host/archiver/reclaim/release.js';

@@ -5,8 +5,8 @@
 import type {
   BatchCalls, Expected, InodeState, XattrChange,
 } from '../../host/archiver/volume/volume.js';
-import { BLOCK_BYTES, ROOT_INO, isMountGone, roundUpToBlock }
-  from '../../host/archiver/volume/volume.js';
+import { isMountGone } from '../../host/archiver/stop.js';
+import { BLOCK_BYTES, ROOT_INO, roundUpToBlock } from '../../host/archiver/volume/volume.js';
 import type { SimNode } from './sim_cluster.js';
 import { contentsOf, countBlocks, isFile } from './sim_cluster.js';
 import type { SimVolume } from './sim_volume.js';

@@ -8,7 +8,8 @@ import type {
   DirEntry, Extent, Inode, InodeStat, Link, Position, PosixStat, Space, TempFile, Volume,
   VolumeStat, Waiter, WaiterErrno,
 } from '../../host/archiver/volume/volume.js';
-import { BLOCK_BYTES, MOUNT_GONE } from '../../host/archiver/volume/volume.js';
+import { MOUNT_GONE } from '../../host/archiver/stop.js';
+import { BLOCK_BYTES } from '../../host/archiver/volume/volume.js';
 import { ScoutfsError, errnoError } from '../../host/observe/errors.js';
 import { SimBatch } from './sim_batch.js';
 import type { SimMount, SimNode } from './sim_cluster.js';

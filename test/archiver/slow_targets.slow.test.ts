@@ -2,7 +2,8 @@
 import t from 'tap';
 import { runAgent } from '../../host/archiver/agent/agent.js';
 import type { Effects } from '../../host/archiver/store/context.js';
-import { Context, HOUR_MS, MINUTE_MS, SECOND_MS } from '../../host/archiver/store/context.js';
+import { HOUR_MS, MINUTE_MS, SECOND_MS } from '../../host/archiver/tuning.js';
+import { Context } from '../../host/archiver/store/context.js';
 import { Stop } from '../../host/archiver/stop.js';
 import { makeLog } from '../../host/observe/log.js';
 import { Semaphore } from '../../host/util/semaphore.js';

@@ -6,7 +6,7 @@
 import t from 'tap';
 import type { OpenFor } from '../../host/api/by_number.js';
 import { runAgent } from '../../host/archiver/agent/agent.js';
-import { MINUTE_MS, SECOND_MS } from '../../host/archiver/store/context.js';
+import { MINUTE_MS, SECOND_MS } from '../../host/archiver/tuning.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { Stop } from '../../host/archiver/stop.js';
 import { asScoutfsError } from '../../host/observe/errors.js';

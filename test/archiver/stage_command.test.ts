@@ -1,7 +1,7 @@
 /** `archive stage` makes room, always ends, and succeeds only if all its files are online. */
 import t from 'tap';
 import { WHOLE_FILE_HINT_BYTES } from '../../host/archiver/agent/streaming.js';
-import { MINUTE_MS } from '../../host/archiver/store/context.js';
+import { MINUTE_MS } from '../../host/archiver/tuning.js';
 import { InodeBatch } from '../../host/archiver/volume/inode_batch.js';
 import { Stager } from '../../host/archiver/stage/stage.js';
 import type { NamedFile } from '../../host/archiver/commands/stage_named.js';

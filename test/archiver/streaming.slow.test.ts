@@ -4,7 +4,7 @@
  */
 import { createHash } from 'node:crypto';
 import t from 'tap';
-import { HOUR_MS, MINUTE_MS } from '../../host/archiver/store/context.js';
+import { HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { releaseFile } from '../../host/archiver/reclaim/release.js';
 import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
 import { Stager, TOO_LARGE } from '../../host/archiver/stage/stage.js';

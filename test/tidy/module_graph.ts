@@ -14,6 +14,8 @@ interface Module {
   uses: [path: string, name: string][];
   /** The modules that are loaded before it. */
   loads: string[];
+  /** Those, and the modules from which it takes only types. */
+  imports: string[];
 }
 
 export type Graph = Map<string, Module>;
@@ -47,7 +49,7 @@ function parse(path: string, text: string): Module {
     { languageVersion: ts.ScriptTarget.Latest, jsDocParsingMode: ts.JSDocParsingMode.ParseNone });
   const nodes = descendants(file);
   const words = nodes.filter(ts.isIdentifier).map((node) => node.text);
-  const module: Module = { exports: new Map(), stars: [], uses: [], loads: [] };
+  const module: Module = { exports: new Map(), stars: [], uses: [], loads: [], imports: [] };
   // Scripts import the compiled modules.
   const resolve = (specifier: ts.Expression): string =>
     join(dirname(path), (specifier as ts.StringLiteral).text).replace(/^dist\//, '')
@@ -67,6 +69,7 @@ function parse(path: string, text: string): Module {
     const from = resolve(node.moduleSpecifier);
     const isTypeOnly = isImport
       ? node.importClause?.phaseModifier === ts.SyntaxKind.TypeKeyword : node.isTypeOnly;
+    module.imports.push(from);
     if (!isTypeOnly) module.loads.push(from);
     const names = isImport ? node.importClause?.namedBindings : node.exportClause;
     if (names === undefined) {
@@ -105,14 +108,14 @@ export function unusedExports(graph: Graph, entries: readonly string[]): string[
 }
 
 /** At least one cycle of each group of modules that load each other, as `A -> B -> A`. */
-export function importCycles(graph: Graph): string[] {
+export function importCycles(graph: Graph, edges: 'loads' | 'imports' = 'loads'): string[] {
   const cycles: string[] = [];
   const visited = new Set<string>();
   const visit = (path: string, above: string[]): void => {
     if (above.includes(path)) cycles.push([...above.slice(above.indexOf(path)), path].join(' -> '));
     if (visited.has(path)) return;
     visited.add(path);
-    for (const next of graph.get(path)?.loads ?? []) visit(next, [...above, path]);
+    for (const next of graph.get(path)?.[edges] ?? []) visit(next, [...above, path]);
   };
   for (const path of graph.keys()) visit(path, []);
   return cycles;

@@ -23,6 +23,12 @@ t.test('the program has no import cycles', async (t) => {
   t.strictSame(importCycles(graph).filter((cycle) => cycle.startsWith('host/')), []);
 });
 
+t.test('the archive manager has none through types either', async (t) => {
+  const own = new Map([...graph].filter(([path]) => path.startsWith('host/archiver/')));
+  t.ok(own.size > 100);
+  t.strictSame(importCycles(own, 'imports'), []);
+});
+
 t.test('unused exports are detected', async (t) => {
   t.strictSame(unusedExports(graphOf({
     'index.ts': `export { named as renamed } from './all.js'; export * as open from './open.js';
@@ -37,11 +43,14 @@ t.test('unused exports are detected', async (t) => {
   ['all.ts: passedOn', 'a.ts: Dead', 'a.ts: local', 'a.ts: dead', 'b.ts: Other', 'c.ts: named2']);
 });
 
-t.test('import cycles are detected, except through types', async (t) => {
-  t.strictSame(importCycles(graphOf({
+t.test('import cycles are detected, through types only on request', async (t) => {
+  const cyclic = graphOf({
     'a.ts': "import './b.js'; import './d.js';",
     'b.ts': "export * from './c.js';",
     'c.ts': "import { a } from './a.js';",
     'd.ts': "import type { A } from './a.js';",
-  })), ['a.ts -> b.ts -> c.ts -> a.ts']);
+  });
+  t.strictSame(importCycles(cyclic), ['a.ts -> b.ts -> c.ts -> a.ts']);
+  t.strictSame(importCycles(cyclic, 'imports'),
+    ['a.ts -> b.ts -> c.ts -> a.ts', 'a.ts -> d.ts -> a.ts']);
 });

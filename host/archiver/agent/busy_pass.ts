@@ -3,9 +3,9 @@
  */
 import { forEachLimit, inBatches } from '../../util/async.js';
 import { LEASE_BREAK_MS, isLeased, unmarkBusy } from '../state/busy.js';
-import type { Context } from '../store/context.js';
-import { BUSY } from '../state/record.js';
 import { shareOf } from '../state/cursor.js';
+import { BUSY } from '../state/record.js';
+import type { Context } from '../store/context.js';
 
 /** @returns how many files of these shares were unmarked, and how many are still leased */
 export async function retryBusy(ctx: Context, shares: readonly number[]):

@@ -7,68 +7,37 @@
  *
  * The files go to the `CopyQueue`. An agent walks on while they are copied (`copy_progress.ts`).
  */
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { forEachLimit, inBatches, mapAhead } from '../../util/async.js';
-import { verifyOnline } from '../stage/conflict.js';
-import type { Context } from '../store/context.js';
-import type { Candidate, Plan } from '../copy/copy.js';
+import { countOf, isOlder, u64Of } from '../../observe/archive/stored.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import { inBatches, mapAhead } from '../../util/async.js';
+import type { Candidate } from '../copy/candidate.js';
+import type { Plan } from '../copy/copy.js';
 import { planCopy, removeObsolete } from '../copy/copy.js';
+import { copyNow, recoverRecords } from '../copy/copy_now.js';
 import { CopyQueue } from '../copy/copy_queue.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import { linksOf } from '../volume/inode_snapshot.js';
-import type { FileView } from '../store/inspect.js';
-import { LedgerCache, inspect, markFailed, readFailure } from '../store/inspect.js';
-import { OpenFiles } from '../volume/open_files.js';
+import { Places } from '../copy/places.js';
 import { allocatedBytes } from '../reclaim/prealloc.js';
-import { FAILED } from '../state/record.js';
 import { releaseFile, whyNotReleasable } from '../reclaim/release.js';
 import { Evidence } from '../reclaim/release_evidence.js';
+import { verifyOnline } from '../stage/conflict.js';
 import type { Stager } from '../stage/stage.js';
-import { countOf, isOlder, u64Of } from '../../observe/archive/stored.js';
+import { Cursor, START, earliest, endOf, later, readCursor, shareOf } from '../state/cursor.js';
+import { FAILED } from '../state/record.js';
+import type { Context } from '../store/context.js';
+import type { FileView } from '../store/inspect.js';
+import { LedgerCache, inspect, markFailed, readFailure } from '../store/inspect.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { linksOf } from '../volume/inode_snapshot.js';
+import { OpenFiles } from '../volume/open_files.js';
 import type { Inode, Position } from '../volume/volume.js';
 import { isBefore } from '../volume/volume.js';
 import { CopyProgress } from './copy_progress.js';
-import { Cursor, START, earliest, endOf, later, readCursor, shareOf } from '../state/cursor.js';
-import { Places } from '../copy/places.js';
 import type { Pressure } from './pressure.js';
 import type { Requests } from './requests.js';
 import type { Timeline } from './timeline.js';
 
 /** `early`: the file needs a copy but has not rested for `after`; the walk stops before it. */
 type Visit = Exclude<Plan, 'obsolete'> | 'early';
-
-export const UNRECORDED = 'it is offline, and its record is lost or it never had one';
-
-/** Restores lost records from the catalogue, and marks the files for which that fails. */
-async function recoverRecords(ctx: Context, inos: readonly bigint[]): Promise<void> {
-  if (inos.length === 0) return;
-  for (const ino of (await ctx.mender.restoreRecords(inos)).keys()) {
-    await markFailed(ctx, ino, 'stage', errnoError('ENODATA', UNRECORDED));
-  }
-}
-
-/** Copies those of the files that need it now, whatever their age or earlier failures. */
-export async function copyNow(ctx: Context, inos: readonly bigint[]): Promise<Set<string>> {
-  const { committedSeq } = await ctx.volume.stat();
-  const ledgers = new LedgerCache(ctx);
-  const [candidates, unrecorded]: [Candidate[], bigint[]] = [[], []];
-  await using open = new OpenFiles(ctx);
-  const batch = new InodeBatch(ctx);
-  await forEachLimit(inos, batch.parallel, async (ino) => {
-    await batch.use(ino, async (file) => {
-      const view = await inspect(ctx, file);
-      if (view === null) return;
-      const plan = await planCopy(ctx, file, view, ledgers);
-      if (plan === 'obsolete') await removeObsolete(file, view);
-      if (plan === 'unrecorded') unrecorded.push(ino);
-      if (plan === null || typeof plan === 'string') return;
-      candidates.push(plan);
-      open.keep(file);
-    }, { opener: open }).catch((e: unknown) => markFailed(ctx, ino, 'copy', e));
-  });
-  await recoverRecords(ctx, unrecorded);
-  return (await new CopyQueue(ctx).copy(candidates, committedSeq, open)).blockedOn;
-}
 
 export class CopyPass {
   readonly cursor: Cursor;

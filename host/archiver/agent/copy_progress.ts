@@ -4,10 +4,10 @@
  * Invariant: the saved position passes a batch only when it and all earlier ones have ended. If a
  * file of one was left out, saving stops, and the walk is repeated once the obstacle has gone.
  */
-import type { Context } from '../store/context.js';
 import type { CopyQueue, CopyResult, Lane } from '../copy/copy_queue.js';
-import type { Position } from '../volume/volume.js';
 import type { Cursor } from '../state/cursor.js';
+import type { Context } from '../store/context.js';
+import type { Position } from '../volume/volume.js';
 
 interface Batch {
   to: Position;

@@ -9,9 +9,9 @@
  */
 import type { OpenFor } from '../../api/by_number.js';
 import { isBusy, markBusy } from '../state/busy.js';
+import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { isAiling } from '../store/context.js';
-import { isFatal } from '../stop.js';
 import type { Position } from '../volume/volume.js';
 
 const REMEMBERED_MAX = 100_000;

@@ -2,21 +2,21 @@
  * The schedule of the work that only one agent needs to do. The times of the last sweep and audit
  * are in the volume, so that restarts, takeovers and `run --once` keep to the schedule.
  */
+import { countOf, fieldsOf, isOlder } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { Semaphore } from '../../util/semaphore.js';
-import { Places } from '../copy/places.js';
 import type { MaintainOptions } from '../catalogue/catalogue.js';
-import { StateFiles } from '../catalogue/state.js';
-import type { Context } from '../store/context.js';
-import { DAY_MS } from '../store/context.js';
-import { countOf, fieldsOf, isOlder } from '../../observe/archive/stored.js';
-import { failureOf } from '../targets/target.js';
-import { isFatal } from '../stop.js';
 import { updateIndex } from '../catalogue/index/indexer.js';
+import { StateFiles } from '../catalogue/state.js';
+import { Places } from '../copy/places.js';
 import { Merger } from '../keeper/merge.js';
 import { sweep } from '../reclaim/sweep.js';
-import { unknownObjects } from '../store/verify.js';
 import { catalogueNeeds } from '../reclaim/witness.js';
+import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { unknownObjects } from '../store/verify.js';
+import { failureOf } from '../targets/target.js';
+import { DAY_MS } from '../tuning.js';
 
 const UNKNOWN_LOGGED_MAX = 10;
 

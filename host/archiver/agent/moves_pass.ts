@@ -5,15 +5,15 @@
  * Invariant: a directory gets its new place only after all files below it were judged.
  */
 import { inBatches } from '../../util/async.js';
-import { markBusy } from '../state/busy.js';
-import type { Context } from '../store/context.js';
 import { planCopy } from '../copy/copy.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import { LedgerCache, inspect, markFailed } from '../store/inspect.js';
-import type { Position } from '../volume/volume.js';
-import { copyNow } from './copy_pass.js';
-import { Cursor, endOf, shareOf } from '../state/cursor.js';
+import { copyNow } from '../copy/copy_now.js';
 import { Places, filesBelow, movesCursor } from '../copy/places.js';
+import { markBusy } from '../state/busy.js';
+import { Cursor, endOf, shareOf } from '../state/cursor.js';
+import type { Context } from '../store/context.js';
+import { LedgerCache, inspect, markFailed } from '../store/inspect.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import type { Position } from '../volume/volume.js';
 
 export class MovesPass {
   private readonly cursor: Cursor;

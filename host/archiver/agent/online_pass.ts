@@ -11,18 +11,18 @@
  *   - on average the pass reads no faster than the policy's rate
  *   - a snapshot can only show that a file is good; any other file is opened and read again
  */
+import { countOf, isOlder } from '../../observe/archive/stored.js';
 import { inBatches } from '../../util/async.js';
 import { firstOfGroup, groupOf } from '../catalogue/ino_set.js';
+import { verifyOnlineOf } from '../policy/policy.js';
 import { matches, verifyOnline } from '../stage/conflict.js';
+import type { Stager } from '../stage/stage.js';
+import { shareOf } from '../state/cursor.js';
 import type { Context } from '../store/context.js';
+import { inspect } from '../store/inspect.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import type { InodeSnapshot } from '../volume/inode_snapshot.js';
-import { inspect } from '../store/inspect.js';
-import { verifyOnlineOf } from '../policy/policy.js';
-import type { Stager } from '../stage/stage.js';
-import { countOf, isOlder } from '../../observe/archive/stored.js';
 import { BATCH_DATA_BYTES_MAX } from '../volume/volume.js';
-import { shareOf } from '../state/cursor.js';
 
 /** Each inode counts as reading this much, which limits the pass over small files. */
 const INODE_BYTES = 32 << 10;

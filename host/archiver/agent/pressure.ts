@@ -11,23 +11,24 @@
  *   - the agent gives up only if the files that could still be released are too few, or after
  *     `release.wait` without progress
  */
-import { hex16 } from '../../util/text.js';
-import type { Context } from '../store/context.js';
-import { HOUR_MS, MINUTE_MS, isAiling } from '../store/context.js';
-import { STAGE_REQUESTED } from '../volume/gateway.js';
-import { inspect } from '../store/inspect.js';
-import { REPAIR } from '../state/ledger.js';
-import { spaceWaitMsOf } from '../policy/policy.js';
-import { releasableUnwrittenBytes } from '../reclaim/prealloc.js';
 import type { SpaceDemand, SpacePromise } from '../../observe/archive/space_protocol.js';
 import { ALL_SEQS, DEMAND, Leases, PROMISE, demandOf }
   from '../../observe/archive/space_protocol.js';
-import type { Stager } from '../stage/stage.js';
 import { countOf, encodeJson, isOlder } from '../../observe/archive/stored.js';
+import { hex16 } from '../../util/text.js';
+import { spaceWaitMsOf } from '../policy/policy.js';
+import { releasableUnwrittenBytes } from '../reclaim/prealloc.js';
+import type { Stager } from '../stage/stage.js';
+import { START, earliest, readCursor, shareOf } from '../state/cursor.js';
+import { REPAIR } from '../state/ledger.js';
 import { Stop, isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { isAiling } from '../store/context.js';
+import { inspect } from '../store/inspect.js';
+import { HOUR_MS, MINUTE_MS } from '../tuning.js';
+import { STAGE_REQUESTED } from '../volume/gateway.js';
 import type { Position, Space } from '../volume/volume.js';
 import { BLOCK_BYTES, getJson, isBefore } from '../volume/volume.js';
-import { START, earliest, readCursor, shareOf } from '../state/cursor.js';
 import type { Timeline } from './timeline.js';
 
 const RESERVE_SHARE = 1 / 16;

@@ -8,20 +8,20 @@
  * container is healed, or with the rescan. For one that only waits for a target, the cursor is
  * held: the walk continues for the others, and is repeated from the saved position after a pause.
  */
+import { countOf } from '../../observe/archive/stored.js';
 import { forEachLimit, mapAhead } from '../../util/async.js';
 import { hex16 } from '../../util/text.js';
-import { isBusy, markBusy } from '../state/busy.js';
-import type { Context } from '../store/context.js';
-import { InodeBatch } from '../volume/inode_batch.js';
 import { allocatedBytes } from '../reclaim/prealloc.js';
-import { recordIds } from '../state/record.js';
 import { OPEN_FOR_WRITING, releaseFile } from '../reclaim/release.js';
 import { Evidence } from '../reclaim/release_evidence.js';
 import type { Stager } from '../stage/stage.js';
-import { countOf } from '../../observe/archive/stored.js';
-import { isFatal } from '../stop.js';
-import type { Position } from '../volume/volume.js';
+import { isBusy, markBusy } from '../state/busy.js';
 import { Cursor, endOf } from '../state/cursor.js';
+import { recordIds } from '../state/record.js';
+import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import type { Position } from '../volume/volume.js';
 import type { Need } from './in_use.js';
 import { InUse } from './in_use.js';
 import type { Pressure } from './pressure.js';

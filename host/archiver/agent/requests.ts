@@ -6,20 +6,20 @@
  *   - a request has the xattr `queued` before any cursor passes it, so a search finds it again
  *   - bit 1 is cleared only after the last block is staged, or together with setting bit 2
  */
+import { encodeJson } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import { backoffMs, forEachLimit, inBatches } from '../../util/async.js';
+import type { StageResult, Stager } from '../stage/stage.js';
+import { Cursor, endOf, readCursor, shareOf } from '../state/cursor.js';
+import { QUEUED } from '../state/record.js';
+import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { MINUTE_MS } from '../store/context.js';
+import { markFailed } from '../store/inspect.js';
+import { STALL_MS } from '../targets/stall.js';
+import { MINUTE_MS } from '../tuning.js';
 import { STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags } from '../volume/gateway.js';
 import { InodeBatch } from '../volume/inode_batch.js';
-import { markFailed } from '../store/inspect.js';
-import { QUEUED } from '../state/record.js';
-import type { StageResult, Stager } from '../stage/stage.js';
-import { encodeJson } from '../../observe/archive/stored.js';
-import { STALL_MS } from '../targets/stall.js';
-import { isFatal } from '../stop.js';
 import type { Inode, Position } from '../volume/volume.js';
-import { Cursor, endOf, readCursor, shareOf } from '../state/cursor.js';
 
 const ERRORS_MAX = 5;
 const RETRY_MAX_MS = 30_000;

@@ -8,63 +8,18 @@
  *
  * Agents can disagree for a while. That only repeats or delays work: no invariant rests on it.
  */
-import type { Counters, Latency } from '../../observe/archive/counters.js';
+import { encodeJson } from '../../observe/archive/stored.js';
 import { hex16 } from '../../util/text.js';
-import type { Context } from '../store/context.js';
-import type { State } from '../state/state.js';
-import { ARC, encodeJson } from '../../observe/archive/stored.js';
-import type { TargetProblem } from '../pool/target_pool.js';
-import { getJson } from '../volume/volume.js';
 import { ALL_SHARES } from '../state/cursor.js';
+import type { State } from '../state/state.js';
+import type { Context } from '../store/context.js';
+import type { Heartbeat } from '../store/heartbeat.js';
+import { AGENT, MISSED_BEATS_MAX, readHeartbeats } from '../store/heartbeat.js';
 
-const AGENT = `${ARC}agent.`;
-export const MISSED_BEATS_MAX = 6;
 /** The heartbeat of a dead agent stays this many intervals, for `status`. */
 const KEPT_BEATS = 360;
 
-export interface Heartbeat {
-  /** `RID.RANDOM` */
-  id: string;
-  host: string;
-  pid: number;
-  started: number;
-  /** the time of this heartbeat, by the agent's clock */
-  at: number;
-  beat: number;
-  /** false for `run --no-stage` */
-  stages: boolean;
-  keeper: boolean;
-  shares: number;
-  /** Absent in agents that leave the verification of copies to the keeper. */
-  verifies?: true;
-  /** Blocks that processes on the agent's mount are waiting for, and the longest wait. */
-  waiters: number;
-  waitMs: number;
-  /** Free space that staging is waiting for. */
-  wantedBytes: number;
-  counters: Counters;
-  stageLatency: Latency;
-  /** failed operations by target */
-  targetErrors: Record<string, number>;
-  problems: TargetProblem[];
-  /** the last error of each failing loop */
-  errors: Record<string, string>;
-}
-
 export type Activity = Pick<Heartbeat, 'stages' | 'waiters' | 'waitMs' | 'wantedBytes'>;
-
-/** Heartbeats are advisory, so malformed ones are skipped. */
-export async function readHeartbeats(state: State): Promise<Heartbeat[]> {
-  const beats: Heartbeat[] = [];
-  for (const name of await state.agentsFile.hiddenXattrNames()) {
-    if (!name.startsWith(AGENT)) continue;
-    const f = await getJson(state.agentsFile, name).catch(() => null);
-    if (f?.['id'] === name.slice(AGENT.length) && typeof f['at'] === 'number') {
-      beats.push(f as unknown as Heartbeat);
-    }
-  }
-  return beats.sort((a, b) => (a.id < b.id ? -1 : 1));
-}
 
 /** Outlives the contexts of an agent, so that a policy change moves no share. */
 export class Roster {

@@ -5,11 +5,11 @@
  * file online, and readers would fill the device. This pass releases the files that this agent has
  * staged and whose lines the catalogue still has (`stage/known_lines.ts`), oldest first.
  */
-import type { Context } from '../store/context.js';
-import { isAiling } from '../store/context.js';
 import { releaseFile } from '../reclaim/release.js';
 import { Evidence } from '../reclaim/release_evidence.js';
 import type { Stager } from '../stage/stage.js';
+import type { Context } from '../store/context.js';
+import { isAiling } from '../store/context.js';
 import type { Pressure } from './pressure.js';
 
 /** Ownership and policy are checked again after this many files. */

@@ -12,15 +12,15 @@
  *   - no waiter waits for a release that another task has started: its hashing may be that waiter
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import type { Context } from '../store/context.js';
-import type { Segment } from '../state/record.js';
 import type { ReleaseResult } from '../reclaim/release.js';
 import { releaseSegments } from '../reclaim/release.js';
 import type { StageResult, Stager } from '../stage/stage.js';
 import { TOO_LARGE } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
 import { clip, offlineBytesOf } from '../stage/stage_plan.js';
+import type { Segment } from '../state/record.js';
 import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
 import type { Space, Waiter } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 

@@ -4,8 +4,8 @@
  * A pair [time, seq] means that every change up to seq was made before that time. Pairs are stored
  * in `arc.clock` and thinned with age; a missing pair only makes a file look younger than it is.
  */
-import type { Context } from '../store/context.js';
 import { countOf, listOf, u64Of } from '../../observe/archive/stored.js';
+import type { Context } from '../store/context.js';
 
 /** Neighbouring pairs are at most this fraction of their age apart, which leaves about 300. */
 const RESOLUTION = 1 / 8;

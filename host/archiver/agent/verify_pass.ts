@@ -7,16 +7,16 @@
  * Invariant: two agents that save at the same time can move each other's times back, which only
  * repeats a walk over ledgers.
  */
+import { countOf, isOlder, listOf } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import type { Context } from '../store/context.js';
-import { DAY_MS } from '../store/context.js';
-import { walkLedgers } from '../store/ledger_walk.js';
-import { verifyCopy } from '../store/verify.js';
+import { ALL_SHARES, SHARES } from '../state/cursor.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import { isGood, isUnused, readLedger } from '../state/ledger.js';
-import { countOf, isOlder, listOf } from '../../observe/archive/stored.js';
 import { isFatal } from '../stop.js';
-import { ALL_SHARES, SHARES } from '../state/cursor.js';
+import type { Context } from '../store/context.js';
+import { walkLedgers } from '../store/ledger_walk.js';
+import { verifyCopy } from '../store/verify.js';
+import { DAY_MS } from '../tuning.js';
 
 async function readTimes(ctx: Context): Promise<number[]> {
   const stored = await ctx.state.get('verified');

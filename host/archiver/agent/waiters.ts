@@ -14,14 +14,14 @@
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { backoffMs, inBatches } from '../../util/async.js';
 import { Semaphore } from '../../util/semaphore.js';
-import type { Context } from '../store/context.js';
-import { MINUTE_MS } from '../store/context.js';
-import { describeFile, markFailed } from '../store/inspect.js';
-import { referenceName } from '../state/record.js';
 import type { StageResult, Stager } from '../stage/stage.js';
 import { BEING_EXECUTED } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
+import { referenceName } from '../state/record.js';
 import { Stop, isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { describeFile, markFailed } from '../store/inspect.js';
+import { MINUTE_MS } from '../tuning.js';
 import type { Waiter } from '../volume/volume.js';
 import { METADATA_FULL, roundUpToBlock } from '../volume/volume.js';
 import { Streaming } from './streaming.js';

@@ -8,13 +8,13 @@
  *   - a copy that a reachable target does not list is marked bad, so it cannot justify a release
  *   - the volume becomes the owner in the last step; all earlier steps can be repeated
  */
+import { encodeJson, nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Ledger } from '../state/ledger.js';
 import {
   CONTAINERS_DIR, DEAD, REPAIR, createLedgerFile, decodeLedger, ledgerIds, ledgerPath, objectName,
   readLedgerOf, storedOf,
 } from '../state/ledger.js';
-import { encodeJson, nowMs } from '../../observe/archive/stored.js';
 import type { Target } from '../targets/target.js';
 import { failureOf, unlessMissing } from '../targets/target.js';
 import type { Inode } from './line.js';

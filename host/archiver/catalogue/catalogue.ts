@@ -15,9 +15,9 @@
  *   - nothing is deleted, and no part written, while the newest parts are not this volume's
  *   - all state is in the volume, so any number of agents may call any method at any time
  */
+import { isOlder, nowMs } from '../../observe/archive/stored.js';
 import { ScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Elapsed } from '../state/elapsed.js';
-import { isOlder, nowMs } from '../../observe/archive/stored.js';
 import type { Target } from '../targets/target.js';
 import { takeOver } from './adopt.js';
 import type { TargetCoverage } from './coverage.js';

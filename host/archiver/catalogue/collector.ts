@@ -16,16 +16,18 @@
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit } from '../../util/async.js';
 import { isBusy } from '../state/busy.js';
-import type { InodeBatch } from '../volume/inode_batch.js';
 import { ledgerPath } from '../state/ledger.js';
+import { isMountGone } from '../stop.js';
+import { typeOf } from '../volume/file_type.js';
+import type { InodeBatch } from '../volume/inode_batch.js';
 import type { DirEntry, Inode as OpenInode, Position, Volume } from '../volume/volume.js';
-import { isBefore, isMountGone } from '../volume/volume.js';
+import { isBefore } from '../volume/volume.js';
 import type { Children, Known, Listed, Tail } from './children.js';
 import type { Description } from './describe.js';
 import { describe } from './describe.js';
 import { InoSet, groupOf } from './ino_set.js';
 import type { Inode } from './line.js';
-import { LINE_BYTES_MAX, encodeLine, typeOf } from './line.js';
+import { LINE_BYTES_MAX, encodeLine } from './line.js';
 import { PartBuilder } from './part.js';
 import { containersOf } from './records.js';
 

@@ -10,10 +10,10 @@
  * line, with its ACLs and records, because the paths of other files can depend on it.
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import { isQuotaXattr } from '../state/charge_names.js';
+import { isManagerXattr, parseRecordName } from '../state/record.js';
 import type { InodeBatch } from '../volume/inode_batch.js';
 import { linksOf } from '../volume/inode_snapshot.js';
-import { isQuotaXattr } from '../quota/accounts.js';
-import { isManagerXattr, parseRecordName } from '../state/record.js';
 import type { Inode as OpenInode, InodeStat, Volume } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 import type { Hole, Inode, Xattr } from './line.js';

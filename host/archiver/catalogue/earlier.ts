@@ -12,12 +12,13 @@
  *   - inode numbers are reused after a rebuild, so one identifies an inode only with its crtime
  *   - each part has the ancestors of its files, so no part depends on another one
  */
+import { ARC } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Ledger } from '../state/ledger.js';
 import { decodeLedger, ledgerPath } from '../state/ledger.js';
-import { ARC } from '../../observe/archive/stored.js';
+import { typeOf } from '../volume/file_type.js';
 import type { Inode, Link } from './line.js';
-import { ROOT_INO, decodeLine, typeOf } from './line.js';
+import { ROOT_INO, decodeLine } from './line.js';
 import type { PartContents } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import { recordsOf, xattrMap } from './records.js';

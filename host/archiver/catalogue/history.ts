@@ -9,10 +9,11 @@
  * that deleted it may be in a part that has expired.
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import { typeOf } from '../volume/file_type.js';
 import type { SearchOptions } from './earlier.js';
 import { decoded } from './earlier.js';
 import type { Inode } from './line.js';
-import { ROOT_INO, inoOfLine, typeOf } from './line.js';
+import { ROOT_INO, inoOfLine } from './line.js';
 import type { PartContents } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import type { Entry } from './snapshot.js';

@@ -14,6 +14,7 @@
 import { isUtf8 } from 'node:buffer';
 import { ScoutfsError } from '../../observe/errors.js';
 import { U64_MAX } from '../../util/bytes.js';
+import { typeOf } from '../volume/file_type.js';
 
 export const ROOT_INO = 1;
 export const LINE_BYTES_MAX = 32 << 20;
@@ -21,13 +22,6 @@ const NAME_BYTES_MAX = 255;
 const U32_MAX = 0xffffffff;
 const SIZE_MAX = (1n << 63n) - 1n;
 const TIME_NS_MAX = SIZE_MAX * 1_000_000_000n;
-const S_IFMT = 0o170000;
-
-export type FileType = 'file' | 'directory' | 'symlink' | 'special';
-const TYPES = new Map<number, FileType>([
-  [0o100000, 'file'], [0o040000, 'directory'], [0o120000, 'symlink'], [0o010000, 'special'],
-  [0o020000, 'special'], [0o060000, 'special'], [0o140000, 'special'],
-]);
 
 export interface Link {
   dir: number;
@@ -73,10 +67,6 @@ export interface Inode {
 export interface Tombstone {
   ino: number;
   deleted: true;
-}
-
-export function typeOf({ mode }: { mode: number }): FileType | undefined {
-  return TYPES.get(mode & S_IFMT);
 }
 
 /** Whether a name is one path component that stays inside its directory. */

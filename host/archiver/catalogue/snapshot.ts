@@ -13,11 +13,12 @@
  */
 import type { Scratch } from '../../env/scratch.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { typeOf } from '../volume/file_type.js';
 import type { Chain, ChainOptions } from './chain.js';
 import { readChain } from './chain.js';
 import { InoBitmap } from './ino_set.js';
 import type { Inode } from './line.js';
-import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName, typeOf } from './line.js';
+import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName } from './line.js';
 import type { PartStore } from './part_store.js';
 import { LineFile, SORTABLE_DIGITS as HEX_DIGITS, Sorter, sortable as hex } from './sorter.js';
 import { SparseIndex } from './sparse_index.js';

@@ -10,12 +10,12 @@
  *     the highest revision counts. A stalled agent therefore cannot move it back.
  *   - a part's entry is durable before its upload starts
  */
-import { errnoError } from '../../observe/errors.js';
-import { SPARE_DIR, STATE_DIR } from '../state/state.js';
 import type { Fields } from '../../observe/archive/stored.js';
 import {
   ARC, countOf, encodeJson, fieldsOf, isOlder, listOf, malformed, textOf, u64Of,
 } from '../../observe/archive/stored.js';
+import { errnoError } from '../../observe/errors.js';
+import { SPARE_DIR, STATE_DIR } from '../volume/state_paths.js';
 import type { Inode, Position, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import { InoSet } from './ino_set.js';

@@ -20,17 +20,17 @@
  */
 import type { Clock } from '../../env/clock.js';
 import type { Random } from '../../env/random.js';
+import { isOlder, nowMs } from '../../observe/archive/stored.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import { markBusy } from '../state/busy.js';
 import type { Elapsed, Uptime } from '../state/elapsed.js';
 import { recordElapsed } from '../state/elapsed.js';
-import { InodeBatch } from '../volume/inode_batch.js';
 import { BUSY } from '../state/record.js';
-import { SPARE_DIR, STATE_DIR } from '../state/state.js';
-import { isOlder, nowMs } from '../../observe/archive/stored.js';
 import type { Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { SPARE_DIR, STATE_DIR } from '../volume/state_paths.js';
 import type { Position, Volume } from '../volume/volume.js';
 import { INO_MAX } from '../volume/volume.js';
 import { Children } from './children.js';

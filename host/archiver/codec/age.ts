@@ -16,9 +16,9 @@ import {
 } from 'node:crypto';
 import type { Random } from '../../env/random.js';
 import { assert, errnoError } from '../../observe/errors.js';
-import type { Range } from '../targets/target.js';
 import type { Identity } from '../policy/age_keys.js';
 import { KEY_BYTES, identityOf, publicKeyOf, sharedSecret } from '../policy/age_keys.js';
+import type { Range } from '../targets/target.js';
 import { ByteQueue, undecodable } from './bytes.js';
 
 const VERSION_LINE = 'age-encryption.org/v1\n';

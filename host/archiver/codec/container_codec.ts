@@ -15,8 +15,8 @@ import type { CodecIo } from '../../env/codec_io.js';
 import type { Random } from '../../env/random.js';
 import { assert } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
-import type { Encoding } from '../state/ledger.js';
 import type { TargetSpec } from '../policy/policy.js';
+import type { Encoding } from '../state/ledger.js';
 import type { Chunks, Range, Target } from '../targets/target.js';
 import type { Header } from './age.js';
 import {

@@ -9,10 +9,10 @@
 import type { Clock } from '../../env/clock.js';
 import type { CodecIo } from '../../env/codec_io.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import type { Encryption } from '../policy/policy.js';
-import { UnavailableError } from '../targets/target.js';
 import type { Identity } from '../policy/age_keys.js';
 import { parseIdentities } from '../policy/age_keys.js';
+import type { Encryption } from '../policy/policy.js';
+import { UnavailableError } from '../targets/target.js';
 
 const FRESH_MS = 2000;
 

@@ -17,14 +17,14 @@
 import { createHash, createHmac } from 'node:crypto';
 import type { Random } from '../../env/random.js';
 import { assert } from '../../observe/errors.js';
+import type { Identity } from '../policy/age_keys.js';
+import { KEY_BYTES, publicKeyOf, recipientOf, sharedSecret } from '../policy/age_keys.js';
 import { UnavailableError } from '../targets/target.js';
 import type { Header, Stanza } from './age.js';
 import {
   NONCE_BYTES, encodeHeader, headerBytesOf, hkdf, isSameMac, newFileKey, newNonce, payloadKeyOf,
   stanzaText, unwrapFileKey,
 } from './age.js';
-import type { Identity } from '../policy/age_keys.js';
-import { KEY_BYTES, publicKeyOf, recipientOf, sharedSecret } from '../policy/age_keys.js';
 import { undecodable } from './bytes.js';
 import type { Keyring } from './keyring.js';
 

@@ -10,11 +10,11 @@
 import { createHash } from 'node:crypto';
 import type { Random } from '../../env/random.js';
 import { PART_BYTES_MAX, PART_PREFIX, parsePartKey } from '../catalogue/part.js';
+import { recipientOf } from '../policy/age_keys.js';
 import type { Chunks, Range, Target } from '../targets/target.js';
 import { TargetError, UnavailableError, collect } from '../targets/target.js';
 import type { Header } from './age.js';
 import { Decryptor, Encryptor, parseHeader, plainBytesOf, spanOf } from './age.js';
-import { recipientOf } from '../policy/age_keys.js';
 import { isUndecodable, undecodable } from './bytes.js';
 import type { Keyring } from './keyring.js';
 import type { Address } from './seal.js';

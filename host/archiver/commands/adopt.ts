@@ -11,23 +11,23 @@
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { inBatches, mapAhead } from '../../util/async.js';
-import { UNRECORDED } from '../agent/copy_pass.js';
-import { START } from '../state/cursor.js';
 import { importLedgers, markMissingCopies, takeOver } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { findLedgers } from '../catalogue/earlier.js';
+import { UNRECORDED } from '../copy/copy_now.js';
+import type { Recovery } from '../restore/recovery.js';
+import { START } from '../state/cursor.js';
+import { containerOfKey } from '../state/ledger.js';
+import { liveTotals } from '../state/members.js';
+import { readRecords, recordFor, setReferences } from '../state/record.js';
+import { State } from '../state/state.js';
 import type { Context } from '../store/context.js';
 import { LedgerCache, holds, inspect, markFailed } from '../store/inspect.js';
-import { liveTotals } from '../state/members.js';
-import { containerOfKey } from '../state/ledger.js';
 import { checkKeyFor } from '../store/objects.js';
-import { readRecords, recordFor, setReferences } from '../state/record.js';
-import { relocate } from './relocate.js';
-import type { Recovery } from '../restore/recovery.js';
-import { State } from '../state/state.js';
 import { failureOf } from '../targets/target.js';
 import type { Volume } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
+import { relocate } from './relocate.js';
 
 /** Files whose records are searched in one pass over the catalogue. */
 const SEARCH_FILES = 100_000;

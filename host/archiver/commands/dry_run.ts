@@ -1,16 +1,16 @@
 /**
  * What a policy would do with the files of a volume. Reads every inode once and changes nothing.
  */
+import { nowMs } from '../../observe/archive/stored.js';
 import { mapAhead } from '../../util/async.js';
-import { START } from '../state/cursor.js';
-import type { Effects } from '../store/context.js';
-import { DEFAULT_TUNING } from '../store/context.js';
-import { inspect } from '../store/inspect.js';
 import type { Policy } from '../policy/policy.js';
 import { compileRules } from '../policy/policy.js';
 import { allocatedBytes } from '../reclaim/prealloc.js';
-import { nowMs } from '../../observe/archive/stored.js';
+import { START } from '../state/cursor.js';
 import { isFatal } from '../stop.js';
+import type { Effects } from '../store/context.js';
+import { inspect } from '../store/inspect.js';
+import { DEFAULT_TUNING } from '../tuning.js';
 import type { Position, Space, Volume } from '../volume/volume.js';
 
 export interface Amount {

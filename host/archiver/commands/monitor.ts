@@ -5,20 +5,21 @@
  * figures: publishing, reading the archive's status, and probing each target. The monitor has its
  * own context and changes nothing in the volume or on a target.
  */
-import { asScoutfsError } from '../../observe/errors.js';
-import { silentLog } from '../../observe/log.js';
 import type { AgentReport, TargetReport, VolumeReport }
   from '../../observe/archive/agent_report.js';
 import { REPORT_EVERY_MS } from '../../observe/archive/agent_report.js';
-import type { Effects } from '../store/context.js';
-import { Context, MINUTE_MS, SECOND_MS } from '../store/context.js';
+import { nowMs } from '../../observe/archive/stored.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import { silentLog } from '../../observe/log.js';
+import type { PooledTarget } from '../pool/target_pool.js';
 import { unmaintainedLimits } from '../quota/status.js';
 import type { Stats } from '../stats.js';
+import { Stop } from '../stop.js';
+import type { Effects } from '../store/context.js';
+import { Context } from '../store/context.js';
+import { MINUTE_MS, SECOND_MS } from '../tuning.js';
 import type { ArchiveStatus } from './status.js';
 import { StatusReader } from './status.js';
-import { nowMs } from '../../observe/archive/stored.js';
-import type { PooledTarget } from '../pool/target_pool.js';
-import { Stop } from '../stop.js';
 
 /** Per status read. The walk is incremental and starts with the oldest change. */
 const INODES_MAX = 5000;

@@ -4,12 +4,12 @@
  */
 import { forEachLimit } from '../../util/async.js';
 import { awaitLeases } from '../agent/busy_pass.js';
-import { BUSY_TEXT, unmarkBusy } from '../state/busy.js';
-import type { Context } from '../store/context.js';
 import type { ReleaseResult } from '../reclaim/release.js';
 import { releaseFile } from '../reclaim/release.js';
 import { Evidence } from '../reclaim/release_evidence.js';
 import type { Stager } from '../stage/stage.js';
+import { BUSY_TEXT, unmarkBusy } from '../state/busy.js';
+import type { Context } from '../store/context.js';
 
 /** A running agent can touch a file, or write the part, at the same time. */
 const CATALOGUE_ATTEMPTS = 3;

@@ -9,16 +9,16 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit } from '../../util/async.js';
 import { findEarlier } from '../catalogue/earlier.js';
 import { recordsOf } from '../catalogue/records.js';
-import type { Context } from '../store/context.js';
-import { describeFile, holds } from '../store/inspect.js';
-import { readLedger } from '../state/ledger.js';
 import type { Copy } from '../state/ledger.js';
-import { probeCopy } from '../store/objects.js';
+import { readLedger } from '../state/ledger.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import {
   FAILED, createRecord, hasSameBytes, readRecords, recordFor, recordName,
 } from '../state/record.js';
 import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { describeFile, holds } from '../store/inspect.js';
+import { probeCopy } from '../store/objects.js';
 
 interface Stranded {
   inode: { ino: number; crtime: bigint; links: [] };

@@ -6,19 +6,19 @@
  *   - blocks are given up for the kept copy only after all of it was read with the right SHA-256
  *   - the mark goes last, so an interrupted run can be repeated
  */
+import { encodeJson } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
-import { copyNow } from '../agent/copy_pass.js';
+import { copyNow } from '../copy/copy_now.js';
 import { differsFrom, verifyOnline } from '../stage/conflict.js';
-import type { Context } from '../store/context.js';
-import type { FileView } from '../store/inspect.js';
-import { LedgerCache, inspect, protectionOf } from '../store/inspect.js';
-import { markBad } from '../store/objects.js';
+import type { Stager } from '../stage/stage.js';
 import type { FileRecord } from '../state/record.js';
 import {
   CONFLICT, FAILED, createRecord, readConflict, readRecords, recordName, removeRecordsBefore,
 } from '../state/record.js';
-import type { Stager } from '../stage/stage.js';
-import { encodeJson } from '../../observe/archive/stored.js';
+import type { Context } from '../store/context.js';
+import type { FileView } from '../store/inspect.js';
+import { LedgerCache, inspect, protectionOf } from '../store/inspect.js';
+import { markBad } from '../store/objects.js';
 import type { Inode } from '../volume/volume.js';
 import { roundUpToBlock } from '../volume/volume.js';
 

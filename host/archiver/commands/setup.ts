@@ -9,23 +9,23 @@
  *   - a target cannot leave the archive while it has the last copy of a released file
  */
 import { decodeSavedText } from '../../env/os/saved_text.js';
+import { encodeJson, nowMs, textOf } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { hasIdentity } from '../policy/age_keys.js';
-import type { Context, Effects } from '../store/context.js';
-import { describeFile, holds } from '../store/inspect.js';
-import { liveTotals, membersOf } from '../state/members.js';
-import { keyNeeds, proveKeys } from '../store/key_needs.js';
+import { parsePolicy } from '../policy/parser.js';
+import type { Policy, TargetSpec } from '../policy/policy.js';
+import { TargetPool } from '../pool/target_pool.js';
 import type { Copy } from '../state/ledger.js';
 import {
   isGood, ledgerIds, ledgerPath, moreName, objectName, readLedger, readLedgerOf, wantName,
 } from '../state/ledger.js';
-import { probeCopy } from '../store/objects.js';
-import type { Policy, TargetSpec } from '../policy/policy.js';
-import { parsePolicy } from '../policy/parser.js';
+import { liveTotals, membersOf } from '../state/members.js';
 import { referenceName } from '../state/record.js';
 import { NOT_INITIALIZED, State } from '../state/state.js';
-import { encodeJson, nowMs, textOf } from '../../observe/archive/stored.js';
-import { TargetPool } from '../pool/target_pool.js';
+import type { Context, Effects } from '../store/context.js';
+import { describeFile, holds } from '../store/inspect.js';
+import { keyNeeds, proveKeys } from '../store/key_needs.js';
+import { probeCopy } from '../store/objects.js';
 import { checkMarker, formOf, readMarker, writeMarker } from '../targets/marker.js';
 import { readmeOf } from '../targets/readme.js';
 import type { Target } from '../targets/target.js';

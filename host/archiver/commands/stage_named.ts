@@ -11,19 +11,19 @@ import { strerrorNr } from '../../observe/strerror.js';
 import { forEachLimit, inBatches } from '../../util/async.js';
 import { bytesText } from '../../util/text.js';
 import { WHOLE_FILE_HINT_BYTES } from '../agent/streaming.js';
-import { BUSY_TEXT, isBusy } from '../state/busy.js';
-import type { Context } from '../store/context.js';
-import { STAGE_FAILED, STAGE_REQUESTED, changeFlags } from '../volume/gateway.js';
-import type { InodeBatch } from '../volume/inode_batch.js';
-import type { FileView } from '../store/inspect.js';
-import { readRecords, recordFor } from '../state/record.js';
 import type { Stager } from '../stage/stage.js';
 import { DATA_FULL, TOO_LARGE } from '../stage/stage.js';
 import { offlineBytesOf } from '../stage/stage_plan.js';
-import { NO_ROOM, StageRoom } from './stage_room.js';
+import { BUSY_TEXT, isBusy } from '../state/busy.js';
+import { readRecords, recordFor } from '../state/record.js';
 import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import type { FileView } from '../store/inspect.js';
 import type { Range } from '../targets/target.js';
+import { STAGE_FAILED, STAGE_REQUESTED, changeFlags } from '../volume/gateway.js';
+import type { InodeBatch } from '../volume/inode_batch.js';
 import { BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
+import { NO_ROOM, StageRoom } from './stage_room.js';
 
 export interface NamedFile {
   /** as given, or below what was given */

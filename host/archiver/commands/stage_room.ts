@@ -15,19 +15,19 @@ import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
 import { whileServing } from '../agent/agent.js';
-import { earliest, readCursor } from '../state/cursor.js';
 import { readLeases } from '../agent/pressure.js';
 import { WaiterService } from '../agent/waiters.js';
-import type { Context } from '../store/context.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import { LedgerCache, inspect } from '../store/inspect.js';
 import { allocatedBytes } from '../reclaim/prealloc.js';
 import { whyNotReleasable } from '../reclaim/release.js';
-import { releaseNow } from './release_now.js';
 import type { Stager } from '../stage/stage.js';
 import { DATA_FULL } from '../stage/stage.js';
 import { unlessNoSpace } from '../stage/stage_plan.js';
+import { earliest, readCursor } from '../state/cursor.js';
 import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { LedgerCache, inspect } from '../store/inspect.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { releaseNow } from './release_now.js';
 
 /** In units of `tuning.pollMs`: how long pending deletions and a starting agent are waited for. */
 const PATIENCE_POLLS = 10;

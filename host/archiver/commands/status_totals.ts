@@ -5,9 +5,9 @@
  * Invariant: a container in which the last reading has seen no file causes a new one, so the loss
  * of its copies is reported at once.
  */
-import type { Context } from '../store/context.js';
-import { HOUR_MS } from '../store/context.js';
 import { TOTALS_ID } from '../state/record.js';
+import type { Context } from '../store/context.js';
+import { HOUR_MS } from '../tuning.js';
 
 /** A reading is valid for this multiple of its duration. */
 const VALID_FACTOR = 200;

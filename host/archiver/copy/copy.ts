@@ -15,36 +15,37 @@
  *   - a record with other bytes never replaces one of the same data; that is a conflict
  */
 import { timestampOf } from '../../api/file.js';
+import { encodeJson } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import { forEachLimit, mapAhead } from '../../util/async.js';
 import type { Semaphore } from '../../util/semaphore.js';
-import { differsFrom, markConflict } from '../stage/conflict.js';
 import type { Member, Placed } from '../format/container.js';
 import { ContainerWriter, segmentPath } from '../format/container.js';
 import type { StoredCopy } from '../format/container_repack.js';
-import type { Context } from '../store/context.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import type { FileView, LedgerCache } from '../store/inspect.js';
-import { markFailed, protectionOf, readRange } from '../store/inspect.js';
-import { DONE, REPAIR, lackingTargets, ledgerPath, wantName } from '../state/ledger.js';
-import { newLedger, requestRepair, setFact, upload } from '../store/objects.js';
-import type { OpenFiles } from '../volume/open_files.js';
+import { segmentRanges, totalLength } from '../format/segments.js';
 import { BATCH_CONTAINERS, announcing } from '../pool/read_backs.js';
-import type { FileRecord, RecordId, Segment } from '../state/record.js';
+import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
+import { withSlots } from '../pool/target_pool.js';
+import { differsFrom, markConflict } from '../stage/conflict.js';
+import { DONE, REPAIR, lackingTargets, ledgerPath, wantName } from '../state/ledger.js';
+import type { FileRecord, Segment } from '../state/record.js';
 import {
   FAILED, createRecord, readRecords, recordName, removeRecordsBefore, removeReferences,
   setReferences, xattrsOfRecord,
 } from '../state/record.js';
-import { encodeNote, findResumed, resumeName } from './resume.js';
-import { segmentRanges, totalLength } from '../format/segments.js';
-import { encodeJson } from '../../observe/archive/stored.js';
-import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
-import { withSlots } from '../pool/target_pool.js';
+import type { Context } from '../store/context.js';
+import type { FileView, LedgerCache } from '../store/inspect.js';
+import { markFailed, protectionOf, readRange } from '../store/inspect.js';
+import { newLedger, requestRepair, setFact, upload } from '../store/objects.js';
+import type { Uploaded } from '../store/upload_waits.js';
 import { StallError } from '../targets/stall.js';
 import type { Range } from '../targets/target.js';
-import type { Uploaded } from '../store/upload_waits.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import type { OpenFiles } from '../volume/open_files.js';
 import type { Inode } from '../volume/volume.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
+import type { Candidate } from './candidate.js';
+import { encodeNote, findResumed, resumeName } from './resume.js';
 
 /** One container is read back while the next is written. */
 export const CONTAINERS_PARALLEL = 2;
@@ -54,21 +55,6 @@ const HEADER_BYTES = 2048;
 const AHEAD_BYTES = 16 << 20;
 
 /** A file that was fully online at `version` and needs a copy. */
-export interface Candidate extends RecordId {
-  ino: bigint;
-  path: Buffer;
-  size: number;
-  dataSeq: bigint;
-  mtimeNs: bigint;
-  /** An unusable record of the same data, with which the new copy must agree. */
-  earlier: FileRecord | null;
-  /** The allocated size; 0 when the file is all hole. */
-  dataBytes: number;
-  copies: readonly string[];
-  /** It has earlier records or a failure mark, which a new record makes obsolete. */
-  hasLeftovers: boolean;
-}
-
 export interface Queued extends Candidate {
   /** May have the file open. */
   open: OpenFiles;

@@ -10,11 +10,12 @@
  * Invariant: a file is queued at most once, so no container gets it twice.
  */
 import { Semaphore } from '../../util/semaphore.js';
-import type { Context } from '../store/context.js';
-import type { Candidate, Queued } from './copy.js';
-import { CONTAINERS_PARALLEL, Copier, containersUnderWay, isSequential } from './copy.js';
-import type { OpenFiles } from '../volume/open_files.js';
 import { isDense } from '../format/segments.js';
+import type { Context } from '../store/context.js';
+import type { OpenFiles } from '../volume/open_files.js';
+import type { Candidate } from './candidate.js';
+import type { Queued } from './copy.js';
+import { CONTAINERS_PARALLEL, Copier, containersUnderWay, isSequential } from './copy.js';
 
 /** Each size class ends at this multiple of the previous one, the first of `tuning.smallBytes`. */
 const CLASS_FACTOR = 16;

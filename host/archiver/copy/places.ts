@@ -10,15 +10,15 @@
  * Invariant: the ancestors of a file have a place before its paths are read for the copy pass, so a
  * directory without a place has no file that was judged.
  */
+import { ARC } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
+import { readCursor } from '../state/cursor.js';
 import type { Context } from '../store/context.js';
 import type { InodeBatch } from '../volume/inode_batch.js';
-import { PLACES_FILE } from '../state/state.js';
-import { ARC } from '../../observe/archive/stored.js';
+import { PLACES_FILE } from '../volume/state_paths.js';
 import type { DirEntry, Inode, Link, Position, Volume } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
-import { readCursor } from '../state/cursor.js';
 
 const PREFIX = `${ARC}at.`;
 

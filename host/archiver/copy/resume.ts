@@ -13,16 +13,16 @@
  * abandoned, and a target has just shown the object.
  */
 import { createHash } from 'node:crypto';
-import type { Context } from '../store/context.js';
-import type { Candidate } from './copy.js';
-import { containerOfInode, containerTimeMs, isGood, readLedgerOf } from '../state/ledger.js';
-import { probeCopy } from '../store/objects.js';
-import type { Segment } from '../state/record.js';
 import { ARC_SEARCHABLE, countOf, encodeJson, isOlder, sha256Of }
   from '../../observe/archive/stored.js';
-import type { Range } from '../targets/target.js';
+import { containerOfInode, containerTimeMs, isGood, readLedgerOf } from '../state/ledger.js';
+import type { Segment } from '../state/record.js';
 import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { probeCopy } from '../store/objects.js';
+import type { Range } from '../targets/target.js';
 import { getJson } from '../volume/volume.js';
+import type { Candidate } from './candidate.js';
 
 export interface Resumed {
   segment: Segment;

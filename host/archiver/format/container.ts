@@ -25,8 +25,6 @@ import type { TarEntry, TarTime } from './tar.js';
 import { BLOCK, encodeHeaders, latin1, padded } from './tar.js';
 import type { Chunks, Range } from '../targets/target.js';
 
-export const CONTAINER_BYTES_MAX = 2 ** 30;
-export const SEGMENT_BYTES = 2 ** 30;
 const CHUNK_BYTES = 1 << 20;
 const NAME_MAX = 255;
 /** No user file has a path below the agent's own directory, so the name cannot collide. */

@@ -15,11 +15,11 @@
  */
 import { createHash } from 'node:crypto';
 import { groupBy } from '../../util/async.js';
+import type { Range } from '../targets/target.js';
+import { collect } from '../targets/target.js';
 import { ChunkJoiner, checksumLine, isChecksumsPath, trailer } from './container.js';
 import { longestAscending } from './subsequence.js';
 import { BLOCK, corruptTar, decodeHeader, decodeRecords, latin1, padded } from './tar.js';
-import type { Range } from '../targets/target.js';
-import { collect } from '../targets/target.js';
 
 /** Keeps the ledger's value below the 64 KiB limit of an xattr. */
 export const GAPS_MAX = 2000;

@@ -6,11 +6,12 @@
  * record can take no more of them.
  */
 import { errnoError } from '../../observe/errors.js';
-import type { Tuning } from '../store/context.js';
-import { SEGMENTS_MAX } from '../state/record.js';
 import type { Range } from '../targets/target.js';
+import type { Tuning } from '../tuning.js';
 import type { Extent } from '../volume/volume.js';
 
+/** More would not fit into the xattr value of a record. */
+export const SEGMENTS_MAX = 400;
 /** A file is refused if its zeros exceed this many segments and this multiple of its data. */
 const ZERO_SEGMENTS_MAX = 64;
 const ZERO_FACTOR_MAX = 1000;

@@ -8,15 +8,15 @@
  */
 import { mapAhead } from '../../util/async.js';
 import { GAPS_MAX } from '../format/container_repack.js';
-import type { Context } from '../store/context.js';
-import { holds, inspect } from '../store/inspect.js';
+import { BLOCK, padded } from '../format/tar.js';
+import type { Policy } from '../policy/policy.js';
 import type { Ledger } from '../state/ledger.js';
 import { isGood } from '../state/ledger.js';
-import type { Policy } from '../policy/policy.js';
-import type { Segment } from '../state/record.js';
-import { BLOCK, padded } from '../format/tar.js';
 import type { Member, Members } from '../state/members.js';
 import { membersOf } from '../state/members.js';
+import type { Segment } from '../state/record.js';
+import type { Context } from '../store/context.js';
+import { holds, inspect } from '../store/inspect.js';
 
 /** Two headers and a block of data: members that are closer have no other one between them. */
 const MEMBER_DISTANCE_MIN = 7 * BLOCK;

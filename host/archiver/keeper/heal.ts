@@ -11,34 +11,34 @@
  * Invariant: the mark is removed only after the container's online files were offered for release
  * again, and is set again if the ledger or a member's rule has changed meanwhile.
  */
+import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit, inBatches } from '../../util/async.js';
-import { copyNow } from '../agent/copy_pass.js';
+import { copyNow } from '../copy/copy_now.js';
 import { repack } from '../format/container_repack.js';
-import type { Context } from '../store/context.js';
-import { holds, markFailed } from '../store/inspect.js';
+import { BATCH_CONTAINERS, announcing } from '../pool/read_backs.js';
+import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
+import { withSlots } from '../pool/target_pool.js';
+import type { Stager } from '../stage/stage.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import {
   DEAD, REPAIR, isGood, isUnused, lackingTargets, ledgerPath, moreName, readLedgerOf, wantName,
 } from '../state/ledger.js';
+import { isNeeded, markedContainers, membersOf } from '../state/members.js';
+import type { Segment } from '../state/record.js';
+import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { holds, markFailed } from '../store/inspect.js';
 import {
   isBadObject, markBad, readChecked, requestRepair, retire, setFact, updateCopy, upload,
 } from '../store/objects.js';
-import { BATCH_CONTAINERS, announcing } from '../pool/read_backs.js';
-import type { Segment } from '../state/record.js';
-import type { Stager } from '../stage/stage.js';
-import { encodeJson } from '../../observe/archive/stored.js';
-import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
-import { withSlots } from '../pool/target_pool.js';
+import type { Uploaded } from '../store/upload_waits.js';
+import { verifyCopy } from '../store/verify.js';
 import { StallError } from '../targets/stall.js';
 import { failureOf } from '../targets/target.js';
-import { isFatal } from '../stop.js';
-import type { Uploaded } from '../store/upload_waits.js';
 import type { Inode } from '../volume/volume.js';
 import type { Placed } from './allotment.js';
 import { allotmentOf, placedMembers, withinGapLimit } from './allotment.js';
-import { isNeeded, markedContainers, membersOf } from '../state/members.js';
-import { verifyCopy } from '../store/verify.js';
 
 type Outcome = 'written' | 'bad' | 'unreadable';
 

@@ -17,36 +17,36 @@
  *   - an old container stays until the targets have just returned its successors (`hasSuccessors`)
  */
 import { createHash } from 'node:crypto';
+import { encodeJson, isOlder } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { forEachLimit, mapAhead } from '../../util/async.js';
-import { ContainerWriter } from '../format/container.js';
-import type { Context } from '../store/context.js';
-import { DAY_MS } from '../store/context.js';
 import { memberOf } from '../copy/copy.js';
-import { rangeIn } from '../store/fetch.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import { InodeSnapshot } from '../volume/inode_snapshot.js';
-import type { FileView } from '../store/inspect.js';
-import { inspect } from '../store/inspect.js';
+import { ContainerWriter } from '../format/container.js';
+import type { PooledTarget } from '../pool/target_pool.js';
+import { withSlots } from '../pool/target_pool.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import {
   DONE, intoName, isGood, isUnused, lackingTargets, ledgerPath, objectName, readLedger,
   readLedgerOf, wantName,
 } from '../state/ledger.js';
+import { isNeeded, membersOf } from '../state/members.js';
+import type { FileRecord, Segment } from '../state/record.js';
+import { CONFLICT, recordName, referenceName, xattrsOfRecord } from '../state/record.js';
+import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { rangeIn } from '../store/fetch.js';
+import type { FileView } from '../store/inspect.js';
+import { inspect } from '../store/inspect.js';
 import type { Verdict, Written } from '../store/objects.js';
 import {
   isBadObject, markBad, newLedger, probeCopy, readChecked, setFact, updateCopy, upload,
 } from '../store/objects.js';
-import type { FileRecord, Segment } from '../state/record.js';
-import { CONFLICT, recordName, referenceName, xattrsOfRecord } from '../state/record.js';
-import { encodeJson, isOlder } from '../../observe/archive/stored.js';
-import type { PooledTarget } from '../pool/target_pool.js';
-import { withSlots } from '../pool/target_pool.js';
-import { collect, failureOf } from '../targets/target.js';
-import { isFatal } from '../stop.js';
-import type { Inode } from '../volume/volume.js';
-import { isNeeded, membersOf } from '../state/members.js';
 import { verifyCopy } from '../store/verify.js';
+import { collect, failureOf } from '../targets/target.js';
+import { DAY_MS } from '../tuning.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { InodeSnapshot } from '../volume/inode_snapshot.js';
+import type { Inode } from '../volume/volume.js';
 
 /** Containers per sweep; bounds memory. */
 const OFFERED_MAX = 100_000;

@@ -5,11 +5,11 @@
  * Every warning names the pattern and what to write instead. The volume is only read, and the
  * search for directories is bounded, so a large volume can have a directory that is not found.
  */
-import type { Policy } from './policy.js';
+import type { Volume } from '../volume/volume.js';
 import { globMatcher } from './glob.js';
 import { writtenPatterns } from './parser.js';
+import type { Policy } from './policy.js';
 import { quote } from './yaml.js';
-import type { Volume } from '../volume/volume.js';
 
 const DAY_MS = 86_400_000;
 /** For all patterns together. Patterns without wildcards do not count. */

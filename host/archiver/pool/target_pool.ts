@@ -17,6 +17,7 @@
  * first, so that a task that queues for a tape drive holds no slot of a disk.
  */
 import type { Clock } from '../../env/clock.js';
+import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError, assert } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import type { Turn } from '../../util/semaphore.js';
@@ -26,8 +27,6 @@ import type { CodecEnv } from '../codec/container_codec.js';
 import { ContainerCodec } from '../codec/container_codec.js';
 import { SealedCatalogue } from '../codec/sealed_catalogue.js';
 import type { TargetSpec } from '../policy/policy.js';
-import { ReadBacks } from './read_backs.js';
-import { nowMs } from '../../observe/archive/stored.js';
 import { Latency } from '../targets/latency.js';
 import { checkMarker, formOf, withMarker } from '../targets/marker.js';
 import type { RetryBudget } from '../targets/retry.js';
@@ -38,6 +37,7 @@ import {
 } from '../targets/stall.js';
 import type { Target } from '../targets/target.js';
 import { TargetError, UnavailableError, failureOf } from '../targets/target.js';
+import { ReadBacks } from './read_backs.js';
 
 const BACKOFF_FIRST_MS = 500;
 /** A probe detects cheaply that a target is up again; other write failures cost an upload. */

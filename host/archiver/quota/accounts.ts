@@ -12,6 +12,7 @@
  */
 import type { QuotaRule } from '../../api/quota.js';
 import { quotaRuleText } from '../../api/quota.js';
+import { CHARGE_PREFIX } from '../state/charge_names.js';
 import type { Volume } from '../volume/volume.js';
 
 export const ACCOUNT_KINDS = ['user', 'group', 'project'] as const;
@@ -22,10 +23,6 @@ export type Resource = (typeof RESOURCES)[number];
 /** The first number of a total's name. 7435631 is "quo" in ASCII. */
 const KIND_IDS: Readonly<Record<AccountKind, bigint>> =
   { user: 7435631n, group: 7435632n, project: 7435633n };
-
-export const CHARGE_PREFIX = 'scoutfs.hide.totl.quota.';
-/** See `charge.ts`. */
-export const CHARGE_LOG_PREFIX = 'scoutfs.hide.quota.';
 
 const LIMIT_PRIORITY = 100;
 const EXCEEDED_PRIORITY = 101;
@@ -50,10 +47,6 @@ export function accountKey({ kind, id }: Account): string {
 
 export function chargeName({ kind, id }: Account): string {
   return `${CHARGE_PREFIX}${KIND_IDS[kind]}.${id}.0`;
-}
-
-export function isQuotaXattr(name: string): boolean {
-  return name.startsWith(CHARGE_PREFIX) || name.startsWith(CHARGE_LOG_PREFIX);
 }
 
 export function ruleOf({ kind, id, resource, max, isExceeded }: Limit): QuotaRule {

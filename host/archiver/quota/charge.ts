@@ -14,12 +14,13 @@
  * Invariant: there, a name is in the log before it is set.
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { CHARGE_LOG_PREFIX, CHARGE_PREFIX } from '../state/charge_names.js';
 import type { InodeBatch } from '../volume/inode_batch.js';
 import { InodeSnapshot } from '../volume/inode_snapshot.js';
-import { unwrittenBytes } from '../reclaim/prealloc.js';
+import { unwrittenBytes } from '../volume/unwritten.js';
 import type { Inode, InodeStat, Volume } from '../volume/volume.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
-import { ACCOUNT_KINDS, CHARGE_LOG_PREFIX, CHARGE_PREFIX, chargeName } from './accounts.js';
+import { ACCOUNT_KINDS, chargeName } from './accounts.js';
 
 /** The default of data_prealloc_blocks. */
 const PREALLOC_BYTES = 8 << 20;

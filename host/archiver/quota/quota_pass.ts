@@ -15,10 +15,10 @@
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { forEachLimit } from '../../util/async.js';
 import { Cursor, endOf, shareOf } from '../state/cursor.js';
-import type { Context } from '../store/context.js';
-import { MINUTE_MS, SECOND_MS } from '../store/context.js';
-import { InodeBatch } from '../volume/inode_batch.js';
 import { Stop, isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { MINUTE_MS, SECOND_MS } from '../tuning.js';
+import { InodeBatch } from '../volume/inode_batch.js';
 import type { Position } from '../volume/volume.js';
 import { chargeInBatch, chargeInode } from './charge.js';
 

@@ -2,12 +2,12 @@
  * Whether anything maintains the quota totals, for `scoutfs quota`, `archive policy` and `doctor`.
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import type { Policy } from '../policy/policy.js';
 import { earliest, readCursor, shareOf } from '../state/cursor.js';
-import { MISSED_BEATS_MAX, readHeartbeats } from '../agent/roster.js';
+import { NOT_INITIALIZED } from '../state/state.js';
 import type { Effects } from '../store/context.js';
 import { Context } from '../store/context.js';
-import type { Policy } from '../policy/policy.js';
-import { NOT_INITIALIZED } from '../state/state.js';
+import { MISSED_BEATS_MAX, readHeartbeats } from '../store/heartbeat.js';
 import type { Volume } from '../volume/volume.js';
 import { isBefore } from '../volume/volume.js';
 import { limitOf } from './accounts.js';

@@ -13,11 +13,11 @@
  *     under its name, keeps what the target's own catalogue has of it.
  *   - `keep` passes, by the clock and by uptime, between two such findings
  */
+import { ARC, countOf, encodeJson, isOlder } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Need, Needs } from '../catalogue/needs.js';
-import type { Context } from '../store/context.js';
 import type { Retired } from '../state/ledger.js';
-import { ARC, countOf, encodeJson, isOlder } from '../../observe/archive/stored.js';
+import type { Context } from '../store/context.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { ROOT_INO, getJson } from '../volume/volume.js';
 import { catalogueNeeds } from './witness.js';

@@ -9,32 +9,16 @@
  * both calls check. If it stays offline in between, staging fills it with zeros.
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import { InodeSnapshot } from '../volume/inode_snapshot.js';
-import type { FileRecord } from '../state/record.js';
 import { totalLength } from '../format/segments.js';
 import { clip, uncovered } from '../stage/stage_plan.js';
+import type { FileRecord } from '../state/record.js';
 import type { Range } from '../targets/target.js';
+import { unwrittenBytes } from '../volume/unwritten.js';
 import type { Extent, Inode, InodeStat } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 
 /** Retention, or a module without PUNCH_OFFLINE. */
 const NO_HOLES = ['EPERM', 'ENOTTY'];
-
-export async function unwrittenBytes(file: Inode, size: number):
-Promise<{ inside: number; pastEof: number }> {
-  if (file instanceof InodeSnapshot) {
-    return { inside: 0, pastEof: await file.preallocBlocks() * BLOCK_BYTES };
-  }
-  const end = roundUpToBlock(size);
-  let [inside, pastEof] = [0, 0];
-  for (const { offset, length, state } of await file.extents()) {
-    if (state !== 'unwritten') continue;
-    const insideBytes = Math.min(length, Math.max(0, end - offset));
-    inside += insideBytes;
-    pastEof += length - insideBytes;
-  }
-  return { inside, pastEof };
-}
 
 export async function releasableUnwrittenBytes(file: Inode, stat: InodeStat): Promise<number> {
   const { inside, pastEof } = await unwrittenBytes(file, stat.size);

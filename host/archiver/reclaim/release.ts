@@ -10,24 +10,24 @@
  * Blocks that hold no data are freed with them (`prealloc.ts`).
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import { BUSY_TEXT, isBusy } from '../state/busy.js';
 import { DIFFERS, hasDataOutside, matches, reportConflict } from '../stage/conflict.js';
-import type { Context } from '../store/context.js';
-import { STAGE_REQUESTED } from '../volume/gateway.js';
-import { withOpen } from '../volume/inode_batch.js';
-import { InodeSnapshot } from '../volume/inode_snapshot.js';
-import type { FileView, LedgerCache } from '../store/inspect.js';
-import { inspect, markFailed, protectionOf } from '../store/inspect.js';
-import { allocatedBytes, releasePreallocated } from './prealloc.js';
-import type { FileRecord, Segment } from '../state/record.js';
-import { BUSY } from '../state/record.js';
-import type { Objection } from './release_evidence.js';
-import { Evidence } from './release_evidence.js';
 import type { Stager } from '../stage/stage.js';
 import { BEING_EXECUTED } from '../stage/stage.js';
 import { clip } from '../stage/stage_plan.js';
+import { BUSY_TEXT, isBusy } from '../state/busy.js';
+import type { FileRecord, Segment } from '../state/record.js';
+import { BUSY } from '../state/record.js';
+import type { Context } from '../store/context.js';
+import type { FileView, LedgerCache } from '../store/inspect.js';
+import { inspect, markFailed, protectionOf } from '../store/inspect.js';
+import { STAGE_REQUESTED } from '../volume/gateway.js';
+import { withOpen } from '../volume/inode_batch.js';
+import { InodeSnapshot } from '../volume/inode_snapshot.js';
 import type { Extent, Inode } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
+import { allocatedBytes, releasePreallocated } from './prealloc.js';
+import type { Objection } from './release_evidence.js';
+import { Evidence } from './release_evidence.js';
 
 export type ReleaseResult = { outcome: 'released'; bytes: number } | Objection;
 

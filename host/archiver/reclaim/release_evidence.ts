@@ -8,16 +8,16 @@
  *   - the catalogue on every target of its rule has the file, its ancestors and the ledger
  */
 import type { Survey } from '../catalogue/catalogue.js';
-import type { Context } from '../store/context.js';
-import { MINUTE_MS } from '../store/context.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import type { FileView } from '../store/inspect.js';
-import { LedgerCache, holds } from '../store/inspect.js';
 import type { Copy } from '../state/ledger.js';
 import { isGood, ledgerPath, readLedgerOf } from '../state/ledger.js';
+import type { Segment } from '../state/record.js';
+import type { Context } from '../store/context.js';
+import type { FileView } from '../store/inspect.js';
+import { LedgerCache, holds } from '../store/inspect.js';
 import type { Verdict } from '../store/objects.js';
 import { probeCopy } from '../store/objects.js';
-import type { Segment } from '../state/record.js';
+import { MINUTE_MS } from '../tuning.js';
+import { InodeBatch } from '../volume/inode_batch.js';
 import { ROOT_INO } from '../volume/volume.js';
 
 /** Hashing a batch of large files takes long; what was seen before that is no evidence. */

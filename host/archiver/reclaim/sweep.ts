@@ -20,35 +20,35 @@
  *   - a replaced or merged object is deleted only after its target has just shown the replacement
  *   - an object is deleted before its ledger entry, so a kill leaves no unknown object
  */
+import { encodeJson, isOlder } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { inBatches } from '../../util/async.js';
 import type { Needs } from '../catalogue/needs.js';
 import { repack } from '../format/container_repack.js';
-import type { Context } from '../store/context.js';
-import { holds } from '../store/inspect.js';
+import { distinct } from '../keeper/allotment.js';
+import type { Merger } from '../keeper/merge.js';
+import { hasSuccessors } from '../keeper/merge.js';
+import type { HeldTarget } from '../pool/target_pool.js';
 import type { Copy, Ledger, ObjectId, Retired } from '../state/ledger.js';
 import {
   DEAD, DONE, REPAIR, containerTimeMs, isGood, lackingTargets, ledgerPath, objectName, readLedgerOf,
 } from '../state/ledger.js';
+import type { Members } from '../state/members.js';
+import { isNeeded, liveTotals, membersOf } from '../state/members.js';
+import type { Segment } from '../state/record.js';
+import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { holds } from '../store/inspect.js';
+import { walkLedgers } from '../store/ledger_walk.js';
 import type { Written } from '../store/objects.js';
 import {
   abandon, deleteObject, isBadObject, markBad, probeCopy, readChecked, retire, setFact, updateCopy,
   upload,
 } from '../store/objects.js';
-import type { Segment } from '../state/record.js';
-import { encodeJson, isOlder } from '../../observe/archive/stored.js';
-import type { HeldTarget } from '../pool/target_pool.js';
-import { failureOf } from '../targets/target.js';
-import { isFatal } from '../stop.js';
-import type { Inode } from '../volume/volume.js';
-import { distinct } from '../keeper/allotment.js';
-import { FullTargets } from './full_target.js';
-import { walkLedgers } from '../store/ledger_walk.js';
-import type { Members } from '../state/members.js';
-import { isNeeded, liveTotals, membersOf } from '../state/members.js';
-import type { Merger } from '../keeper/merge.js';
-import { hasSuccessors } from '../keeper/merge.js';
 import { verifyCopy } from '../store/verify.js';
+import { failureOf } from '../targets/target.js';
+import type { Inode } from '../volume/volume.js';
+import { FullTargets } from './full_target.js';
 import { catalogueNeeds } from './witness.js';
 
 /** Ledgers that share one wait for all mounts to commit. */

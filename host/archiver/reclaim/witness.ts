@@ -3,10 +3,10 @@
  * knows: which containers lack a copy, and which files never get one.
  */
 import type { Needs } from '../catalogue/needs.js';
-import type { Context } from '../store/context.js';
-import { inspect } from '../store/inspect.js';
 import { lackingTargets } from '../state/ledger.js';
 import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { inspect } from '../store/inspect.js';
 import { walkLedgers } from '../store/ledger_walk.js';
 
 async function isExempt(ctx: Context, ino: bigint): Promise<boolean> {

@@ -10,10 +10,10 @@
  */
 import type { ArchiveFile } from '../../api/file.js';
 import { timestampOf } from '../../api/file.js';
-import type { Inode } from '../catalogue/line.js';
-import { typeOf } from '../catalogue/line.js';
-import { isManagerXattr } from '../state/record.js';
 import { chmod, chown, pathOfFd, setTimes } from '../../env/os/tree_calls.js';
+import type { Inode } from '../catalogue/line.js';
+import { isManagerXattr } from '../state/record.js';
+import { typeOf } from '../volume/file_type.js';
 import { unless } from './directory.js';
 
 const ACLS = ['system.posix_acl_access', 'system.posix_acl_default'];

@@ -7,8 +7,6 @@
  */
 import { ArchiveFile } from '../../api/file.js';
 import { createTemporaryFile } from '../../api/open.js';
-import type { Inode } from '../catalogue/line.js';
-import { isSafeName, typeOf } from '../catalogue/line.js';
 import { O_PATH } from '../../env/arch.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { realSyscalls } from '../../env/os/syscalls.js';
@@ -17,6 +15,9 @@ import {
 } from '../../env/os/tree_calls.js';
 import { realRandom } from '../../env/random.js';
 import { asScoutfsError, assert, errnoError } from '../../observe/errors.js';
+import type { Inode } from '../catalogue/line.js';
+import { isSafeName } from '../catalogue/line.js';
+import { typeOf } from '../volume/file_type.js';
 
 const { O_CREAT, O_DIRECTORY, O_EXCL, O_NOFOLLOW, O_NONBLOCK, O_RDONLY, O_RDWR, S_IFMT } =
   constants;

@@ -16,12 +16,12 @@ import { groupBy } from '../../util/async.js';
 import { findLedgers } from '../catalogue/earlier.js';
 import type { Scan } from '../format/container_repack.js';
 import { gapsOfScan, scanContainer } from '../format/container_repack.js';
-import type { Copies } from '../store/fetch.js';
-import { Fetcher, rangeIn } from '../store/fetch.js';
 import type { Copy, CopyInfo, ObjectId } from '../state/ledger.js';
 import { containerOfKey, containerTimeMs, storedOf } from '../state/ledger.js';
-import { checkKeyFor, isBadObject, readUnknown } from '../store/objects.js';
 import type { FileRecord, Segment } from '../state/record.js';
+import type { Copies } from '../store/fetch.js';
+import { Fetcher, rangeIn } from '../store/fetch.js';
+import { checkKeyFor, isBadObject, readUnknown } from '../store/objects.js';
 import { failureOf } from '../targets/target.js';
 import type { Recovery } from './recovery.js';
 

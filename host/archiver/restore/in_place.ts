@@ -6,7 +6,7 @@
  *   - it changes only the inode that listed.ts has examined
  */
 import type { ArchiveFile } from '../../api/file.js';
-import { typeOf } from '../catalogue/line.js';
+import { typeOf } from '../volume/file_type.js';
 import type { Attempt } from './attributes.js';
 import { removeAcls, setPosixAttributes } from './attributes.js';
 import type { Directory } from './directory.js';

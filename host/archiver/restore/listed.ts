@@ -20,9 +20,10 @@
 import type { ArchiveFile } from '../../api/file.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import type { Inode, Link } from '../catalogue/line.js';
-import { ROOT_INO, isSafeName, typeOf } from '../catalogue/line.js';
+import { ROOT_INO, isSafeName } from '../catalogue/line.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
-import { STATE_DIR } from '../state/state.js';
+import { typeOf } from '../volume/file_type.js';
+import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import { Directory, inParent, unless } from './directory.js';
 import type { Path } from './selection.js';

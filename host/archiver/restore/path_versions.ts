@@ -12,17 +12,18 @@
  */
 import { createHash } from 'node:crypto';
 import { escapePath } from '../../env/os/path_bytes.js';
+import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { readChain, selectHead } from '../catalogue/chain.js';
 import { decoded, findLedgers } from '../catalogue/earlier.js';
 import { Excerpt } from '../catalogue/index/excerpt.js';
 import type { Inode } from '../catalogue/line.js';
-import { ROOT_INO, inoOfLine, typeOf } from '../catalogue/line.js';
+import { ROOT_INO, inoOfLine } from '../catalogue/line.js';
 import type { PartContents } from '../catalogue/part.js';
 import { numberOfId } from '../catalogue/part.js';
 import type { ListedPart } from '../catalogue/part_store.js';
 import { hasOrderedTimes } from '../catalogue/part_times.js';
-import { nowMs } from '../../observe/archive/stored.js';
+import { typeOf } from '../volume/file_type.js';
 import { Holdings } from './holdings.js';
 import type { Recovery } from './recovery.js';
 import type { RestoreOptions, Source } from './restore.js';

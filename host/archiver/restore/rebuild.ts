@@ -10,12 +10,13 @@
  *   - the status is 0 only if every file has a good copy on a reachable target, and no target is
  *     unreachable that could have newer parts
  */
+import { encodeJson, nowMs } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import { importLedgers, markMissingCopies, takeOver } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { Inode } from '../catalogue/line.js';
-import { ROOT_INO, typeOf } from '../catalogue/line.js';
+import { ROOT_INO } from '../catalogue/line.js';
 import { hasData } from '../catalogue/records.js';
 import type { Entry } from '../catalogue/snapshot.js';
 import { Snapshot } from '../catalogue/snapshot.js';
@@ -23,8 +24,9 @@ import { StateFiles } from '../catalogue/state.js';
 import {
   DONE, REPAIR, createLedgerFile, encodeCopy, ledgerPath, objectName, readLedger, wantName,
 } from '../state/ledger.js';
-import { STATE_DIR, State } from '../state/state.js';
-import { encodeJson, nowMs } from '../../observe/archive/stored.js';
+import { State } from '../state/state.js';
+import { typeOf } from '../volume/file_type.js';
+import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import { unless } from './directory.js';
 import { Holdings } from './holdings.js';

@@ -19,7 +19,7 @@ import { Excerpt } from '../catalogue/index/excerpt.js';
 import { isSafeName } from '../catalogue/line.js';
 import { readLedger } from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
-import { STATE_DIR } from '../state/state.js';
+import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import { Directory, isDirectory, unless } from './directory.js';
 import type { LedgerSource } from './holdings.js';

@@ -5,8 +5,9 @@
  * Invariant: every `enter` has its `leave`, and a directory in `visited` is not entered again.
  */
 import type { InoBitmap } from '../catalogue/ino_set.js';
-import { ROOT_INO, typeOf } from '../catalogue/line.js';
+import { ROOT_INO } from '../catalogue/line.js';
 import type { Entry, Snapshot } from '../catalogue/snapshot.js';
+import { typeOf } from '../volume/file_type.js';
 import type { Place } from './report.js';
 
 /** An entry and where it comes from. */

@@ -10,11 +10,11 @@
  */
 import type { BigIntStats } from 'node:fs';
 import type { ArchiveFile } from '../../api/file.js';
-import type { Inode } from '../catalogue/line.js';
-import { typeOf } from '../catalogue/line.js';
-import type { Entry } from '../catalogue/snapshot.js';
 import { constants } from '../../env/os/tree_calls.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
+import type { Inode } from '../catalogue/line.js';
+import type { Entry } from '../catalogue/snapshot.js';
+import { typeOf } from '../volume/file_type.js';
 import type { Attempt } from './attributes.js';
 import {
   clearRetention, removeAcls, seal, setPosixAttributes, setProject,

@@ -11,11 +11,12 @@
  *   - a file that is older, has no data within reach, or has a conflict is always reported
  *   - a file with data and without a record is refused, never created with zeros
  */
+import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Wanted } from '../catalogue/earlier.js';
 import { findEarlier } from '../catalogue/earlier.js';
 import type { Inode } from '../catalogue/line.js';
-import { decodeLine, encodeLine, typeOf } from '../catalogue/line.js';
+import { decodeLine, encodeLine } from '../catalogue/line.js';
 import { currentRecord, hasData, recordsOf, xattrMap } from '../catalogue/records.js';
 import type { Entry } from '../catalogue/snapshot.js';
 import { LineFile } from '../catalogue/sorter.js';
@@ -24,7 +25,7 @@ import type { FileRecord } from '../state/record.js';
 import {
   CONFLICT, compareRecordIds, decodeConflict, hasSameBytes, recordFor, recordName,
 } from '../state/record.js';
-import { encodeJson } from '../../observe/archive/stored.js';
+import { typeOf } from '../volume/file_type.js';
 import type { Contents } from './contents.js';
 import type { Availability, Holdings, Reach } from './holdings.js';
 import type { Recovery } from './recovery.js';

@@ -9,16 +9,16 @@
  * Invariant: the mark `CONFLICT` names a record before a later one with other bytes is created.
  */
 import { createHash } from 'node:crypto';
+import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
-import type { Context } from '../store/context.js';
-import { describeFile, inspect, markFailed, readRange } from '../store/inspect.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import { CONFLICT, readConflict, readRecords, recordFor, recordName } from '../state/record.js';
+import type { Context } from '../store/context.js';
+import { describeFile, inspect, markFailed, readRange } from '../store/inspect.js';
+import type { Extent, Inode } from '../volume/volume.js';
 import type { Stager } from './stage.js';
 import { clip, uncovered } from './stage_plan.js';
-import { encodeJson } from '../../observe/archive/stored.js';
-import type { Extent, Inode } from '../volume/volume.js';
 
 export const DIFFERS = 'its contents differ from its archived copy; both are kept until '
   + "'scoutfs archive resolve'";

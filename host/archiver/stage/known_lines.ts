@@ -10,12 +10,12 @@ import { createHash } from 'node:crypto';
 import { errnoError } from '../../observe/errors.js';
 import { forEachLimit } from '../../util/async.js';
 import { Semaphore } from '../../util/semaphore.js';
-import type { Context } from '../store/context.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import { isFatal } from '../stop.js';
-import type { Inode } from '../volume/volume.js';
 import { describeOpen } from '../catalogue/describe.js';
 import { encodeLine } from '../catalogue/line.js';
+import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import type { Inode } from '../volume/volume.js';
 
 const FILES_MAX = 50_000;
 const LOOKUPS_PARALLEL = 8;

@@ -7,12 +7,12 @@
  * read twice from its target.
  */
 import { createHash } from 'node:crypto';
+import type { Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import type { Fetcher, Unfetched, Wanted } from '../store/fetch.js';
 import { markBad } from '../store/objects.js';
-import type { Segment } from '../state/record.js';
-import { unlessNoSpace } from './stage_plan.js';
 import { roundUpToBlock } from '../volume/volume.js';
+import { unlessNoSpace } from './stage_plan.js';
 
 /** A piece is at most this part of the data device, and of a segment of the default size. */
 const PIECES_PER_WHOLE = 16;

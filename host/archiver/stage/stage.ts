@@ -1,5 +1,5 @@
 /**
- * Staging: plans what files need, lets `store/fetch.ts` read it, and waits for space on the data device.
+ * Staging: plans what files need, lets `store/fetch.ts` read it, and waits for free data blocks.
  *
  * A call makes one attempt and reports for each segment whether it is done, should be retried, or
  * is lost. A copy that turns out to be missing or corrupt is marked in its ledger.
@@ -10,24 +10,24 @@
 import { asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit } from '../../util/async.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
-import { KnownLines } from './known_lines.js';
+import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { isAiling } from '../store/context.js';
 import type { FetchOptions, Sink, Unfetched } from '../store/fetch.js';
 import { Fetcher, isReadError } from '../store/fetch.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import { CATALOGUE_UNREACHABLE, UNREACHABLE_TEXT } from '../store/mender.js';
 import { LedgerCache } from '../store/inspect.js';
+import { CATALOGUE_UNREACHABLE, UNREACHABLE_TEXT } from '../store/mender.js';
 import { markBad } from '../store/objects.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import type { Inode, Space } from '../volume/volume.js';
+import { BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
+import { KnownLines } from './known_lines.js';
 import { Pieces } from './pieces.js';
 import { ReleaseTurns } from './release_turns.js';
 import type { Need } from './stage_plan.js';
 import {
   isNoSpace, offlineBytesOf, planStage, stageFromMemory, stageFromStream, stageZeros, unlessNoSpace,
 } from './stage_plan.js';
-import { isFatal } from '../stop.js';
-import type { Inode, Space } from '../volume/volume.js';
-import { BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
 
 const SPACE_WANTED_MS = 30_000;
 

@@ -9,10 +9,10 @@
  *     the file itself
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import type { InodeBatch } from '../volume/inode_batch.js';
 import type { FileRecord, RecordId, Segment } from '../state/record.js';
 import { readRecords, recordFor, recordIds } from '../state/record.js';
 import type { Range } from '../targets/target.js';
+import type { InodeBatch } from '../volume/inode_batch.js';
 import type { Extent, Inode, InodeStat, TempFile, Volume } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 

@@ -8,10 +8,10 @@
  * that has passed it comes to it again.
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import { BUSY } from './record.js';
-import { failureOf } from '../targets/target.js';
 import { isFatal } from '../stop.js';
+import { failureOf } from '../targets/target.js';
 import type { Volume } from '../volume/volume.js';
+import { BUSY } from './record.js';
 
 export const BUSY_TEXT = 'another process has a lease on it';
 /** Commands wait this long for a lease to be broken. */

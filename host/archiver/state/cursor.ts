@@ -7,10 +7,10 @@
  * Invariant: a saved position never passes an inode whose work is not done. Changes of one mount
  * become durable in order, so saving needs no commit.
  */
-import type { State } from './state.js';
 import { listOf, u64Of } from '../../observe/archive/stored.js';
 import type { Position, Volume } from '../volume/volume.js';
 import { INO_MAX, isBefore } from '../volume/volume.js';
+import type { State } from './state.js';
 
 export const SHARES = 16;
 export const ALL_SHARES: readonly number[] = Array.from({ length: SHARES }, (_, i) => i);

@@ -10,11 +10,11 @@
  * Invariant: between two readings the count grows by at most the uptime of one host between them.
  */
 import type { Clock } from '../../env/clock.js';
-import type { Log } from '../../observe/log.js';
-import { STATE_FILE } from './state.js';
+import type { Fields } from '../../observe/archive/stored.js';
 import { ARC, countOf, encodeJson, fieldsOf, listOf, nowMs, textOf }
   from '../../observe/archive/stored.js';
-import type { Fields } from '../../observe/archive/stored.js';
+import type { Log } from '../../observe/log.js';
+import { STATE_FILE } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 

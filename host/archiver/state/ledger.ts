@@ -22,14 +22,14 @@
  *   - `old` and `dead` are final: such objects are still read, but never permit a release
  */
 import type { Random } from '../../env/random.js';
-import { asScoutfsError } from '../../observe/errors.js';
-import type { Gap } from '../format/container_repack.js';
-import type { Policy } from '../policy/policy.js';
+import type { Fields } from '../../observe/archive/stored.js';
 import {
   ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, fieldsOf, listOf, sha256Of, textOf, u64Of,
 } from '../../observe/archive/stored.js';
-import type { Fields } from '../../observe/archive/stored.js';
-import { STATE_DIR } from './state.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import type { Gap } from '../format/container_repack.js';
+import type { Policy } from '../policy/policy.js';
+import { STATE_DIR } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
 
 export const CONTAINERS_DIR = `${STATE_DIR}/containers`;

@@ -7,12 +7,12 @@
  */
 import { mapAhead } from '../../util/async.js';
 import { InodeBatch } from '../volume/inode_batch.js';
+import type { Inode, Volume } from '../volume/volume.js';
 import { REPAIR, containerOfInode } from './ledger.js';
 import type { Segment } from './record.js';
 import {
   TOTALS_ID, readConflict, readRecords, recordFor, recordName, referenceName,
 } from './record.js';
-import type { Inode, Volume } from '../volume/volume.js';
 
 const BATCH_TUNING = { fileParallel: 8, callInodes: 128, smallBytes: 0 };
 

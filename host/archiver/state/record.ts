@@ -15,18 +15,16 @@
  *   - a record that `CONFLICT` names is never removed
  *   - a container holds at most one segment of a file
  */
-import { isQuotaXattr } from '../quota/accounts.js';
 import {
   ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, listOf, malformed, sha256Of, textOf, u64Of,
 } from '../../observe/archive/stored.js';
 import type { Inode, InodeStat, XattrChange } from '../volume/volume.js';
+import { isQuotaXattr } from './charge_names.js';
 
 /** First number of the totals that references add up to: "arc" in ASCII. */
 export const TOTALS_ID = 6386275n;
 /** Earlier records that a file keeps while its latest one lacks a copy. */
 const EARLIER_MAX = 3;
-/** More would not fit into one xattr value. */
-export const SEGMENTS_MAX = 400;
 /** Why the last copy or stage failed: {"step","reason","at"}. */
 export const FAILED = `${ARC_SEARCHABLE}failed`;
 /** The file's bytes differed from a copy of the same version: {"since","kept":[RECORD,...]}. */

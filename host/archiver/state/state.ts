@@ -15,20 +15,15 @@
  *   - only id and policy cannot be derived again, so the next open creates any other lost file
  */
 import type { Clock } from '../../env/clock.js';
-import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
 import { AGENTS_FILE } from '../../observe/archive/space_protocol.js';
-import { ARC, countOf, encodeJson, textOf } from '../../observe/archive/stored.js';
 import type { Fields } from '../../observe/archive/stored.js';
+import { ARC, countOf, encodeJson, textOf } from '../../observe/archive/stored.js';
+import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
 import { backoffMs } from '../../util/async.js';
+import { PLACES_FILE, SPARE_DIR, STATE_DIR, STATE_FILE } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 
-export const STATE_DIR = '.scoutfs-archive';
-export const STATE_FILE = `${STATE_DIR}/state`;
-export const PLACES_FILE = `${STATE_DIR}/places`;
-export const SPARE_DIR = `${STATE_DIR}/spare`;
-/** Keeps the spare directory from being empty. Commits are requested by fsync(2) of this file. */
-export const ANCHOR_FILE = `${SPARE_DIR}/anchor`;
 /** `state` is last: the others exist once it does. */
 const FILES = ['catalogue', 'children', 'parts', 'places', 'spare/anchor', 'agents', 'state']
   .map((name) => `${STATE_DIR}/${name}`);
@@ -44,12 +39,6 @@ const SETTLE_TIMEOUT_MS = 120_000;
 export interface ArchiveId {
   id: string;
   created: number;
-}
-
-/** Whether a path is the state directory or lies below it. */
-export function isStatePath(path: Buffer): boolean {
-  const text = path.toString('latin1', 0, STATE_DIR.length + 1);
-  return text === STATE_DIR || text === `${STATE_DIR}/`;
 }
 
 function notInitialized(): ScoutfsError {

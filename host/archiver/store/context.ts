@@ -7,70 +7,33 @@ import type { Clock } from '../../env/clock.js';
 import type { CodecIo } from '../../env/codec_io.js';
 import type { Random } from '../../env/random.js';
 import type { Scratch } from '../../env/scratch.js';
+import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import type { CatalogueDeps } from '../catalogue/catalogue.js';
 import { Catalogue } from '../catalogue/catalogue.js';
-import { WriterQueue } from '../catalogue/writer_queue.js';
-import { CONTAINER_BYTES_MAX, SEGMENT_BYTES } from '../format/container.js';
-import type { Uptime } from '../state/elapsed.js';
 import type { IndexLimits } from '../catalogue/index/indexer.js';
-import { Mender } from './mender.js';
+import { WriterQueue } from '../catalogue/writer_queue.js';
+import { parsePolicy } from '../policy/parser.js';
 import type { FileFacts, Placement, Policy, TargetSpec } from '../policy/policy.js';
 import { compileRules } from '../policy/policy.js';
-import { parsePolicy } from '../policy/parser.js';
+import { TargetPool } from '../pool/target_pool.js';
+import type { Uptime } from '../state/elapsed.js';
 import type { ArchiveId } from '../state/state.js';
 import { NOT_INITIALIZED, State } from '../state/state.js';
 import { Stats } from '../stats.js';
-import { nowMs } from '../../observe/archive/stored.js';
-import type { TargetFile } from './target_files.js';
-import { TargetFiles } from './target_files.js';
-import { TargetPool } from '../pool/target_pool.js';
-import type { Target } from '../targets/target.js';
 import { Stop } from '../stop.js';
+import type { Target } from '../targets/target.js';
+import type { Tuning } from '../tuning.js';
+import { DEFAULT_TUNING, MINUTE_MS } from '../tuning.js';
 import type { Volume } from '../volume/volume.js';
+import { Mender } from './mender.js';
+import type { Store } from './store.js';
+import type { FindTargetFiles } from './target_files.js';
+import { TargetFiles } from './target_files.js';
 
-export const SECOND_MS = 1000;
-export const MINUTE_MS = 60 * SECOND_MS;
-export const HOUR_MS = 60 * MINUTE_MS;
-export const DAY_MS = 24 * HOUR_MS;
 /** An ownership check is valid for this multiple of its duration. */
 const OWNER_CHECK_FACTOR = 20;
-
-/** Sizes and intervals that are not part of the policy. Simulations scale them down. */
-export const DEFAULT_TUNING = {
-  containerBytes: CONTAINER_BYTES_MAX,
-  segmentBytes: SEGMENT_BYTES,
-  /** Containers up to this size are merged, at least `mergeCount` at a time. */
-  mergeBytes: 2 << 20,
-  mergeCount: 16,
-  /** Files that are sorted and packed together; bounds memory. */
-  batchFiles: 10_000,
-  /** Up to this size data is read ahead for copying, and checked in memory for staging. */
-  smallBytes: 1 << 20,
-  /** File operations in flight per step. */
-  fileParallel: 8,
-  /** Inodes in one batch call. */
-  callInodes: 128,
-  /** Descriptors that one batch may keep open. */
-  openFiles: 200,
-  waiterBusyPollMs: 5,
-  waiterIdlePollMs: 100,
-  pollMs: SECOND_MS,
-  heartbeatMs: 10 * SECOND_MS,
-  catalogueMs: 10 * MINUTE_MS,
-  /** Retry of failed files, and recording of reads. */
-  retryMs: HOUR_MS,
-  rescanMs: 7 * DAY_MS,
-  /** An upload or container that is unfinished for this long is abandoned. */
-  abandonMs: 7 * DAY_MS,
-  thawPollMs: 5 * MINUTE_MS,
-  /** How long an agent lets files gather for a container on a sequential target. */
-  gatherMs: 10 * MINUTE_MS,
-  /** Cold storage classes charge for at least this time. */
-  coldKeepMs: 180 * DAY_MS,
-};
-export type Tuning = typeof DEFAULT_TUNING;
 
 export interface Effects {
   volume: Volume;
@@ -81,7 +44,7 @@ export interface Effects {
   /** Required for compressed and encrypted targets. */
   codec?: CodecIo;
   /** The files on the volume that the targets need on this host. */
-  targetFiles?: (policy: Policy) => Promise<TargetFile[]>;
+  targetFiles?: FindTargetFiles;
   /** Identifies this process in `status`. */
   process: { host: string; pid: number };
   /** Counts towards `keep`. By default only the time within this process does. */
@@ -97,7 +60,7 @@ export function isAiling({ targets, stats }: Context): boolean {
   return targets.problems().length > 0 || stats.errors.has('copy') || stats.errors.has('release');
 }
 
-export class Context implements AsyncDisposable {
+export class Context implements Store, AsyncDisposable {
   readonly volume: Volume;
   readonly clock: Clock;
   readonly random: Random;
@@ -112,9 +75,8 @@ export class Context implements AsyncDisposable {
   readonly mender: Mender;
   readonly uptime: () => Uptime;
   readonly stop: Stop;
-  /** How often this process is reading each inode; see `readRange`. */
   readonly reading = new Map<bigint, number>();
-  readonly targetFiles: TargetFiles = new TargetFiles(this);
+  readonly targetFiles: TargetFiles;
   private ownedUntilMs = -Infinity;
 
   private constructor(readonly effects: Effects, readonly state: State,
@@ -139,6 +101,7 @@ export class Context implements AsyncDisposable {
     this.catalogue = new Catalogue({ volume, clock, random, log, uptime, archiveId: archive.id,
       queue, targets: this.targets.all.map((target) => target.io), ...effects.catalogue });
     this.mender = new Mender(this);
+    this.targetFiles = new TargetFiles(this, effects.targetFiles);
     this.stop.onStop(() => { this.targets.close(); });
   }
 

@@ -20,14 +20,15 @@ import { forEachLimit, groupBy } from '../../util/async.js';
 import type { Turn } from '../../util/semaphore.js';
 import { Semaphore } from '../../util/semaphore.js';
 import { storedRange } from '../format/container_repack.js';
-import type { Context, Tuning } from './context.js';
-import type { Copy, Ledger } from '../state/ledger.js';
-import { checkKeyFor, isBadObject, mismatch, readRange } from './objects.js';
-import type { Segment } from '../state/record.js';
 import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
+import type { Copy, Ledger } from '../state/ledger.js';
+import type { Segment } from '../state/record.js';
 import { StallError } from '../targets/stall.js';
 import type { Range } from '../targets/target.js';
 import { UnavailableError, collect, failureOf } from '../targets/target.js';
+import type { Tuning } from '../tuning.js';
+import type { Context } from './context.js';
+import { checkKeyFor, isBadObject, mismatch, readRange } from './objects.js';
 
 /** Small segments that are at most this far apart are fetched with one request. */
 const JOIN_GAP_BYTES = 256 << 10;

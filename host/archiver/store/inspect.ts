@@ -5,22 +5,22 @@
  * Invariant: a ledger is read after the file's record and references, or was `done` when it was
  * read. A container that is marked dead after that is still protected by those references.
  */
+import { countOf, encodeJson, textOf } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { isBusy, markBusy } from '../state/busy.js';
 import { storedRange } from '../format/container_repack.js';
-import type { Context } from './context.js';
-import { NO_ARCHIVE, SAM_FLAGS, isGatewayScratch, readFlags } from '../volume/gateway.js';
-import { pathsOf } from '../volume/inode_snapshot.js';
+import type { Placement } from '../policy/policy.js';
+import { isBusy, markBusy } from '../state/busy.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import { isGood, readLedger } from '../state/ledger.js';
-import type { Placement } from '../policy/policy.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import { FAILED, readRecords, recordFor, recordName, referenceName } from '../state/record.js';
-import { isStatePath } from '../state/state.js';
-import { countOf, encodeJson, textOf } from '../../observe/archive/stored.js';
 import { isFatal } from '../stop.js';
+import { NO_ARCHIVE, SAM_FLAGS, isGatewayScratch, readFlags } from '../volume/gateway.js';
+import { pathsOf } from '../volume/inode_snapshot.js';
+import { isStatePath } from '../volume/state_paths.js';
 import type { Inode, InodeStat, PosixStat, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
+import type { Store } from './store.js';
 
 const LEDGER_CACHE_MS = 1000;
 const LEDGER_CACHE_MAX = 1000;
@@ -66,7 +66,7 @@ export async function readFailure(file: Inode): Promise<Failure | null> {
 }
 
 /** @returns null for anything but a user's regular file that has a name */
-export async function inspect(ctx: Pick<Context, 'volume' | 'place'>, file: Inode,
+export async function inspect(ctx: Pick<Store, 'volume' | 'place'>, file: Inode,
   known?: InodeStat): Promise<FileView | null> {
   const { ino, posix } = file;
   if (posix.type !== 'file' || posix.nlink === 0) return null;
@@ -94,7 +94,7 @@ export async function inspect(ctx: Pick<Context, 'volume' | 'place'>, file: Inod
 export class LedgerCache {
   private readonly entries = new Map<bigint, { atMs: number; ledger: Promise<Ledger | null> }>();
 
-  constructor(private readonly ctx: Pick<Context, 'volume' | 'clock'>) {}
+  constructor(private readonly ctx: Pick<Store, 'volume' | 'clock'>) {}
 
   async get(id: bigint): Promise<Ledger | null> {
     const atMs = this.ctx.clock.monotonicMs();
@@ -128,7 +128,7 @@ export interface Protection {
 }
 
 /** Compares the ledgers of a file's record with the file's rule. */
-export async function protectionOf(ctx: Pick<Context, 'policy'>, view: FileView,
+export async function protectionOf(ctx: Pick<Store, 'policy'>, view: FileView,
   ledgers: LedgerCache): Promise<Protection> {
   const { record } = view;
   const unusable = (why: string): Protection => ({ unusable: why, present: [], lacking: [] });
@@ -172,7 +172,7 @@ export interface MarkOptions {
 }
 
 /** Logs why a step failed for a file, and marks the file for the hourly retry. */
-export async function markFailed(ctx: Context, ino: bigint,
+export async function markFailed(ctx: Store, ino: bigint,
   step: 'copy' | 'release' | 'stage' | 'verify', why: unknown,
   { once = step === 'stage', invalid, isLogged = false }: MarkOptions = {}): Promise<void> {
   if (isFatal(why)) throw why;
@@ -203,7 +203,7 @@ export async function markFailed(ctx: Context, ino: bigint,
  * Reads a range of a file, one chunk ahead. Another agent can release the file meanwhile; the read
  * then waits for this process's own stager, which finds the inode in `ctx.reading`.
  */
-export async function* readRange(ctx: Context, file: Inode, offset: number, length: number):
+export async function* readRange(ctx: Store, file: Inode, offset: number, length: number):
 AsyncGenerator<Uint8Array, void, undefined> {
   const end = offset + length;
   const { smallBytes } = ctx.tuning;

@@ -8,11 +8,11 @@ import { asScoutfsError, assert, errnoError } from '../../observe/errors.js';
 import { PartStore } from '../catalogue/part_store.js';
 import { ContainerCodec } from '../codec/container_codec.js';
 import type { SealedCatalogue } from '../codec/sealed_catalogue.js';
-import type { Context, Effects } from './context.js';
-import { walkLedgers } from './ledger_walk.js';
 import type { TargetSpec } from '../policy/policy.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import { collect, failureOf, unlessMissing } from '../targets/target.js';
+import type { Context, Effects } from './context.js';
+import { walkLedgers } from './ledger_walk.js';
 
 /** Objects with the same recipients. The identity of any one of them decrypts these objects. */
 export interface KeyNeed {

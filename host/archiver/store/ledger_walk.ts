@@ -5,11 +5,11 @@
  * again before it changes the ledger or an object.
  */
 import { mapAhead } from '../../util/async.js';
-import type { Context } from './context.js';
-import { InodeBatch } from '../volume/inode_batch.js';
 import type { Ledger } from '../state/ledger.js';
 import { ledgerEntries, readLedgerOf } from '../state/ledger.js';
 import { isFatal } from '../stop.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import type { Context } from './context.js';
 
 export interface WalkedLedger {
   id: bigint;

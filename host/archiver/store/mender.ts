@@ -11,23 +11,23 @@
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit } from '../../util/async.js';
 import { Semaphore } from '../../util/semaphore.js';
-import { findEarlier, findLedgers } from '../catalogue/earlier.js';
-import type { SearchOptions, Wanted } from '../catalogue/earlier.js';
 import { importLedger } from '../catalogue/adopt.js';
+import type { SearchOptions, Wanted } from '../catalogue/earlier.js';
+import { findEarlier, findLedgers } from '../catalogue/earlier.js';
 import type { Inode as Line } from '../catalogue/line.js';
 import { currentRecord, recordsOf, xattrMap } from '../catalogue/records.js';
-import type { Context } from './context.js';
-import { describeFile } from './inspect.js';
-import { liveTotals } from '../state/members.js';
 import type { Ledger } from '../state/ledger.js';
 import { ledgerIds, readLedger } from '../state/ledger.js';
-import { probeCopy } from './objects.js';
+import { liveTotals } from '../state/members.js';
 import type { FileRecord } from '../state/record.js';
 import {
   CONFLICT, createRecord, decodeConflict, readRecords, recordFor, recordName, setReferences,
 } from '../state/record.js';
 import { isFatal } from '../stop.js';
 import type { Inode, InodeStat } from '../volume/volume.js';
+import { describeFile } from './inspect.js';
+import { probeCopy } from './objects.js';
+import type { Store } from './store.js';
 
 /** The `code` of the error for a lost ledger that an unreachable part may have. */
 export const CATALOGUE_UNREACHABLE = 'ARCHIVE_CATALOGUE_UNREACHABLE';
@@ -81,7 +81,7 @@ class Searches<T> {
   readonly waiting = new Set<bigint>();
   private readonly answers = new Map<bigint, { answer: Search<T>; untilMs: number }>();
 
-  constructor(private readonly ctx: Context) {}
+  constructor(private readonly ctx: Store) {}
 
   get(key: bigint): Search<T> | undefined {
     const { answer, untilMs = 0 } = this.answers.get(key) ?? {};
@@ -113,7 +113,7 @@ export class Mender {
   private readonly lines: Searches<Line>;
   private readonly ledgers: Searches<never>;
 
-  constructor(private readonly ctx: Context) {
+  constructor(private readonly ctx: Store) {
     this.lines = new Searches(ctx);
     this.ledgers = new Searches(ctx);
   }

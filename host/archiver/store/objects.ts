@@ -10,23 +10,23 @@
  *     return those of the tar file on a target of any form
  */
 import { createHash } from 'node:crypto';
+import { encodeJson } from '../../observe/archive/stored.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { isUndecodable } from '../codec/bytes.js';
 import type { StoredCopy } from '../format/container_repack.js';
-import type { Context } from './context.js';
+import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
 import type { Copy, CopyInfo, Encoding, ObjectId } from '../state/ledger.js';
 import {
   REPAIR, createLedgerFile, encodeCopy, ledgerPath, moreName, newContainerId, newContainerKey,
   objectName, storedOf, wantName,
 } from '../state/ledger.js';
-import { encodeJson } from '../../observe/archive/stored.js';
-import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
 import { startPuts } from '../targets/fan_out.js';
 import type { Range, Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
+import type { Inode } from '../volume/volume.js';
+import type { Store } from './store.js';
 import type { Uploaded } from './upload_waits.js';
 import { followUploads } from './upload_waits.js';
-import type { Inode } from '../volume/volume.js';
 
 const MISMATCH = 'ARCHIVE_MISMATCH';
 
@@ -46,13 +46,13 @@ export function isBadObject(e: unknown): boolean {
   return failureOf(e) === 'missing' || asScoutfsError(e).code === MISMATCH;
 }
 
-export function setFact(ctx: Context, ledger: Inode, name: string, more: object = {}):
+export function setFact(ctx: Store, ledger: Inode, name: string, more: object = {}):
 Promise<boolean> {
   return ledger.setXattr(name, encodeJson({ since: ctx.now(), ...more }), 'create');
 }
 
 /** Creates the ledger of a new container. @returns its ID */
-export async function newLedger(ctx: Context): Promise<bigint> {
+export async function newLedger(ctx: Store): Promise<bigint> {
   for (;;) {
     const id = newContainerId(ctx.now(), ctx.random);
     if (await createLedgerFile(ctx.volume, id)) return id;
@@ -144,14 +144,14 @@ export async function deleteObject(target: Pick<PooledTarget, 'io'>, key: string
 }
 
 /** Ends an upload without a copy. @returns false when another agent has decided its outcome */
-export async function abandon(ctx: Context, ledger: Inode, o: ObjectId): Promise<boolean> {
+export async function abandon(ctx: Store, ledger: Inode, o: ObjectId): Promise<boolean> {
   if (!await ledger.removeXattr(objectName('put', o))) return false;
   await setFact(ctx, ledger, objectName('old', o));
   return true;
 }
 
 /** Nothing ever needed a failed upload, so its writer deletes it without waiting for `keep`. */
-async function discard(ctx: Context, ledger: Inode, target: HeldTarget, key: string):
+async function discard(ctx: Store, ledger: Inode, target: HeldTarget, key: string):
 Promise<void> {
   const o = { target: target.name, key };
   const deleted = await deleteObject(target, key).then(() => true, () => false);
@@ -183,7 +183,7 @@ class Put {
  * @param source returns the size, SHA-256 and gaps of what it has yielded
  * @throws what the source throws
  */
-export async function upload(ctx: Context, ledger: Inode, id: bigint,
+export async function upload(ctx: Store, ledger: Inode, id: bigint,
   targets: readonly HeldTarget[], source: AsyncGenerator<Uint8Array, Written>,
   sizeHint: number): Promise<Uploaded> {
   const plainKey = newContainerKey(id, ctx.random);
@@ -205,11 +205,11 @@ export async function upload(ctx: Context, ledger: Inode, id: bigint,
       throw e;
     });
   const outcomes = sides.map((side, i) => confirm(ctx, id, side, puts[i] as Promise<void>, stored));
-  return followUploads(ctx, id, targets, puts, outcomes);
+  return followUploads(ctx.targets, id, targets, puts, outcomes);
 }
 
 /** Waits for one target's upload, checks it and records the outcome. @returns whether it counts */
-async function confirm(ctx: Context, id: bigint, side: Put, put: Promise<void>,
+async function confirm(ctx: Store, id: bigint, side: Put, put: Promise<void>,
   stored: Written | null): Promise<boolean> {
   const { target, key } = side;
   const o = { target: target.name, key };
@@ -241,7 +241,7 @@ async function confirm(ctx: Context, id: bigint, side: Put, put: Promise<void>,
 }
 
 /** Requests that the keeper give each of these targets the members that belong there. */
-export async function requestRepair(ctx: Context, id: bigint, targets: readonly string[]):
+export async function requestRepair(ctx: Store, id: bigint, targets: readonly string[]):
 Promise<void> {
   await using ledger = await ctx.volume.openPath(ledgerPath(id));
   if (ledger === null) return;
@@ -253,11 +253,11 @@ Promise<void> {
 }
 
 /** Marks the copies of a target that a new one has replaced. They stay readable until deleted. */
-export async function retire(ctx: Context, ledger: Inode, copies: readonly Copy[]): Promise<void> {
+export async function retire(ctx: Store, ledger: Inode, copies: readonly Copy[]): Promise<void> {
   for (const copy of copies) await setFact(ctx, ledger, objectName('old', copy));
 }
 
-export async function markBad(ctx: Context, id: bigint, copy: Copy, why: unknown): Promise<void> {
+export async function markBad(ctx: Store, id: bigint, copy: Copy, why: unknown): Promise<void> {
   await using ledger = await ctx.volume.openPath(ledgerPath(id));
   if (ledger === null || await ledger.getXattr(objectName('copy', copy)) === null) return;
   const reason = asScoutfsError(why).message;
@@ -272,7 +272,7 @@ export async function markBad(ctx: Context, id: bigint, copy: Copy, why: unknown
  * Asks a target whether it has a copy with its size, and marks the copy if it has not. A copy that
  * this node cannot decrypt is unreachable.
  */
-export async function probeCopy(ctx: Context, id: bigint, copy: Copy): Promise<Verdict> {
+export async function probeCopy(ctx: Store, id: bigint, copy: Copy): Promise<Verdict> {
   const target = ctx.targets.find(copy.target);
   if (target?.isWorthTrying('read') !== true) return 'unreachable';
   try {
@@ -293,7 +293,7 @@ export async function probeCopy(ctx: Context, id: bigint, copy: Copy): Promise<V
 }
 
 /** Changes what a ledger states about a copy, unless the copy was removed meanwhile. */
-export async function updateCopy(ctx: Context, id: bigint, copy: Copy, changes: Partial<CopyInfo>):
+export async function updateCopy(ctx: Store, id: bigint, copy: Copy, changes: Partial<CopyInfo>):
 Promise<void> {
   await using ledger = await ctx.volume.openPath(ledgerPath(id));
   await ledger?.setXattr(objectName('copy', copy), encodeCopy({ ...copy, ...changes }), 'replace');

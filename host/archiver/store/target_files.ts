@@ -6,7 +6,8 @@
  * would need the file itself.
  */
 import { withTimeout } from '../../util/async.js';
-import type { Context } from './context.js';
+import type { Policy } from '../policy/policy.js';
+import type { Store } from './store.js';
 
 /** In units of `tuning.pollMs`. A path can be on other storage that hangs. */
 const PATIENCE_POLLS = 10;
@@ -17,13 +18,14 @@ export interface TargetFile {
   problem: string;
 }
 
+export type FindTargetFiles = (policy: Policy) => Promise<TargetFile[]>;
+
 export class TargetFiles {
   private files: readonly TargetFile[] = [];
   private lookup: Promise<unknown> = Promise.resolve();
   private dueMs = -Infinity;
 
-  constructor(
-    private readonly ctx: Pick<Context, 'effects' | 'policy' | 'clock' | 'log' | 'tuning'>) {}
+  constructor(private readonly ctx: Store, private readonly find?: FindTargetFiles) {}
 
   async has(ino: bigint): Promise<boolean> {
     await this.refresh();
@@ -32,10 +34,10 @@ export class TargetFiles {
 
   /** Looks the paths up again if that is due, since files get replaced, and logs new findings. */
   async refresh(): Promise<void> {
-    const { effects, policy, clock, log, tuning } = this.ctx;
-    if (effects.targetFiles !== undefined && clock.monotonicMs() >= this.dueMs) {
+    const { policy, clock, log, tuning } = this.ctx;
+    if (this.find !== undefined && clock.monotonicMs() >= this.dueMs) {
       this.dueMs = Infinity;
-      const found = effects.targetFiles(policy).then((files) => {
+      const found = this.find(policy).then((files) => {
         for (const { problem } of files) {
           if (!this.files.some((known) => known.problem === problem)) log.warn(problem);
         }

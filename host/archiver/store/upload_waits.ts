@@ -5,8 +5,7 @@
  * Invariant: while the writer holds its slots, it never waits for the read-back of a sequential
  * target, which needs one of them.
  */
-import type { Context } from './context.js';
-import type { HeldTarget } from '../pool/target_pool.js';
+import type { HeldTarget, TargetPool } from '../pool/target_pool.js';
 
 /** Call `confirmed` after the slots are released. */
 export interface Uploaded {
@@ -25,7 +24,7 @@ interface Side {
  * @param outcomes whether each target's copy counts
  * @returns once the slots can be released. Those of stalled targets are retained.
  */
-export async function followUploads({ targets: pool }: Context, id: bigint,
+export async function followUploads(pool: TargetPool, id: bigint,
   targets: readonly HeldTarget[], puts: readonly Promise<void>[],
   outcomes: readonly Promise<boolean>[]): Promise<Uploaded> {
   let check = (): void => undefined;

@@ -7,18 +7,18 @@
  *   - unknown objects are reported and never deleted
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import type { Context } from './context.js';
+import type { PooledTarget } from '../pool/target_pool.js';
 import type { Copy } from '../state/ledger.js';
 import {
   containerOfKey, ledgerIds, ledgerPath, objectName, readLedger, storedOf,
 } from '../state/ledger.js';
-import type { Verdict } from './objects.js';
-import { checkObject, isBadObject, markBad, updateCopy } from './objects.js';
-import type { PooledTarget } from '../pool/target_pool.js';
+import { isFatal } from '../stop.js';
 import { StallError } from '../targets/stall.js';
 import type { ObjectEntry } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
-import { isFatal } from '../stop.js';
+import type { Context } from './context.js';
+import type { Verdict } from './objects.js';
+import { checkObject, isBadObject, markBad, updateCopy } from './objects.js';
 
 /**
  * The copies on these targets. Retired objects are left out: they only wait for their deletion.

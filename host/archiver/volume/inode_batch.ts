@@ -11,9 +11,9 @@
  *   - at most `tuning.fileParallel` tasks have their inode open
  *   - a task with a snapshot never waits for one of those, which can take hours
  */
-import { Semaphore } from '../../util/semaphore.js';
 import { Coalescer } from '../../util/coalescer.js';
-import type { Tuning } from '../store/context.js';
+import { Semaphore } from '../../util/semaphore.js';
+import type { Tuning } from '../tuning.js';
 import type { Described, SnapshotSource } from './inode_snapshot.js';
 import { InodeSnapshot } from './inode_snapshot.js';
 import type { Expected, Inode, Volume, XattrChange } from './volume.js';

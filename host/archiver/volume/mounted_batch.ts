@@ -8,7 +8,7 @@
 import type { BatchStatus, InodeDescription } from '../../api/batch.js';
 import type { Filesystem } from '../../api/filesystem.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { typeOf } from '../catalogue/line.js';
+import { typeOf } from './file_type.js';
 import type { BatchCalls, Expected, InodeState, XattrChange } from './volume.js';
 
 /** Upstream's module, an earlier release, or a caller other than root. */

@@ -18,10 +18,11 @@ import { dropCachedPages } from '../../env/archive_io.js';
 import { realClock } from '../../env/clock.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
 import { Semaphore } from '../../util/semaphore.js';
+import { MOUNT_GONE } from '../stop.js';
 import { LockWaits } from './lock_waits.js';
 import { changeXattrByNumber, entriesByNumber } from './mounted_directory.js';
 import type { DirEntry, Extent, Inode, InodeStat, PosixStat } from './volume.js';
-import { METADATA_FULL, MOUNT_GONE } from './volume.js';
+import { METADATA_FULL } from './volume.js';
 
 const NS_PER_SEC = 1_000_000_000n;
 

@@ -20,14 +20,14 @@ import { watchWaiterSignal } from '../../env/os/waiter_signal.js';
 import { assert } from '../../observe/errors.js';
 import { mountIdent } from '../../observe/log.js';
 import { Coalescer } from '../../util/coalescer.js';
-import { typeOf } from '../catalogue/line.js';
+import { typeOf } from './file_type.js';
 import { MountedBatch } from './mounted_batch.js';
 import { MountedDirectory, changeXattrByNumber, entriesByNumber } from './mounted_directory.js';
 import {
   BlockingCalls, MountedInode, bytesOf, isErrno, listed, mapped, mountGone, rethrow,
 } from './mounted_inode.js';
-import { ANCHOR_FILE, STATE_DIR, isStatePath } from '../state/state.js';
 import { StateDirectory } from './state_directory.js';
+import { ANCHOR_FILE, STATE_DIR, isStatePath } from './state_paths.js';
 import type {
   BatchCalls, Inode, InodeState, Link, Position, Space, TempFile, Volume, VolumeStat, Waiter,
   WaiterErrno,

@@ -5,15 +5,15 @@
  * Large files are not kept: an open descriptor keeps the blocks of a deleted file allocated.
  */
 import { forEachLimit } from '../../util/async.js';
-import type { Context } from '../store/context.js';
-import type { Inode } from './volume.js';
+import type { Tuning } from '../tuning.js';
+import type { Inode, Volume } from './volume.js';
 
 export class OpenFiles implements AsyncDisposable {
   private readonly kept = new Map<bigint, Inode>();
   /** A copy can outlast the walk that opened its file, so the last user closes it. */
   private readonly users = new Map<Inode, number>();
 
-  constructor(private readonly ctx: Context) {}
+  constructor(private readonly ctx: { volume: Volume; tuning: Tuning }) {}
 
   /** Runs `fn` on an open inode. @returns null when the inode does not exist */
   async use<T>(ino: bigint, fn: (file: Inode) => Promise<T>): Promise<T | null> {

@@ -11,8 +11,8 @@ import type { Filesystem } from '../../api/filesystem.js';
 import { realClock } from '../../env/clock.js';
 import type { MountRoot } from '../../env/os/mount_root.js';
 import { withTimeout } from '../../util/async.js';
-import { typeOf } from '../catalogue/line.js';
-import { STATE_DIR, isStatePath } from '../state/state.js';
+import { typeOf } from './file_type.js';
+import { STATE_DIR, isStatePath } from './state_paths.js';
 import { ROOT_INO } from './volume.js';
 
 const OPEN_MS = 2000;

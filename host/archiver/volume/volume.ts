@@ -13,7 +13,6 @@
  */
 import type { OpenFor } from '../../api/by_number.js';
 import type { QuotaRule } from '../../api/quota.js';
-import { asScoutfsError } from '../../observe/errors.js';
 import type { Fields } from '../../observe/archive/stored.js';
 import { decodeJson } from '../../observe/archive/stored.js';
 import { U64_MAX } from '../../util/bytes.js';
@@ -281,14 +280,6 @@ export function isBefore(a: Position, b: Position): boolean {
 export function roundUpToBlock(bytes: number): number {
   return Math.ceil(bytes / BLOCK_BYTES) * BLOCK_BYTES;
 }
-
-/** Whether an error means that the mount is gone, so that no retry can succeed. */
-export function isMountGone(e: unknown): boolean {
-  return asScoutfsError(e).code === MOUNT_GONE;
-}
-
-/** The `code` of the error that every call throws once the mount is gone. */
-export const MOUNT_GONE = 'ARCHIVE_MOUNT_GONE';
 
 /** @returns null when the xattr does not exist */
 export async function getJson(inode: Inode, name: string): Promise<Fields | null> {

@@ -1,6 +1,6 @@
 /** Inodes that the catalogue cannot describe completely must not be released. */
 import t from 'tap';
-import { DAY_MS } from '../../../host/archiver/store/context.js';
+import { DAY_MS } from '../../../host/archiver/tuning.js';
 import { errnoError } from '../../../host/observe/errors.js';
 import { AT_ONCE, ONE, Scene } from '../scene.js';
 import { snapshotOf } from './oracle.js';

@@ -15,7 +15,8 @@ import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
 import {
   DEAD, createLedgerFile, ledgerPath, objectName, readLedger,
 } from '../../../host/archiver/state/ledger.js';
-import { STATE_DIR, State } from '../../../host/archiver/state/state.js';
+import { STATE_DIR } from '../../../host/archiver/volume/state_paths.js';
+import { State } from '../../../host/archiver/state/state.js';
 import type { Inode } from '../../../host/archiver/volume/volume.js';
 import type { Clock } from '../../../host/env/clock.js';
 import { randomFrom } from '../../../host/env/random.js';

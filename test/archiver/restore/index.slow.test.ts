@@ -8,7 +8,7 @@ import { Excerpt } from '../../../host/archiver/catalogue/index/excerpt.js';
 import { TABLE_PREFIX } from '../../../host/archiver/catalogue/index/table.js';
 import { PartBuilder, partId, partKey } from '../../../host/archiver/catalogue/part.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
-import { HOUR_MS } from '../../../host/archiver/store/context.js';
+import { HOUR_MS } from '../../../host/archiver/tuning.js';
 import { INDEX_LIMITS } from '../../../host/archiver/catalogue/index/indexer.js';
 import { ARCHIVE, DIR, FILE, ROOT, deleted, idOf, keyOf, line } from '../catalogue/crafted.js';
 import { memoryScratch } from '../catalogue/oracle.js';

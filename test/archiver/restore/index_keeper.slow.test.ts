@@ -9,7 +9,7 @@ import { listedTables, openTable } from '../../../host/archiver/catalogue/index/
 import { TABLE_PREFIX } from '../../../host/archiver/catalogue/index/table.js';
 import { PartBuilder, partId, partKey } from '../../../host/archiver/catalogue/part.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
-import { HOUR_MS } from '../../../host/archiver/store/context.js';
+import { HOUR_MS } from '../../../host/archiver/tuning.js';
 import { Keeper } from '../../../host/archiver/agent/keeper.js';
 import { parsePolicy } from '../../../host/archiver/policy/parser.js';
 import { TargetPool, withSlots } from '../../../host/archiver/pool/target_pool.js';

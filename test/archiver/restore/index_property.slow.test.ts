@@ -6,7 +6,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { Test } from 'tap';
-import { typeOf } from '../../../host/archiver/catalogue/line.js';
+import { typeOf } from '../../../host/archiver/volume/file_type.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { seeded } from '../../lib/core.js';
 import type { Options } from './archive.js';

@@ -4,7 +4,7 @@
  * Invariant: a request to a working target takes no longer than its profile states, apart from
  * the wait for a tape drive. The bounds of `progress.ts` follow from that.
  */
-import { HOUR_MS, MINUTE_MS, SECOND_MS } from '../../../host/archiver/store/context.js';
+import { HOUR_MS, MINUTE_MS, SECOND_MS } from '../../../host/archiver/tuning.js';
 import { TargetError } from '../../../host/archiver/targets/target.js';
 import type { MemoryTarget } from '../memory_target.js';
 import type { Site } from './site.js';

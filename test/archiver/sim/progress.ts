@@ -11,7 +11,7 @@
  * After each of the first two, a rebuild from any one target must soon return all of its files,
  * which shows that they are copied and catalogued.
  */
-import { MINUTE_MS, SECOND_MS } from '../../../host/archiver/store/context.js';
+import { MINUTE_MS, SECOND_MS } from '../../../host/archiver/tuning.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import type { SimMount } from '../sim_cluster.js';
 import { SimCluster, contentsOf, countBlocks } from '../sim_cluster.js';

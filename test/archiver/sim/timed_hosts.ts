@@ -5,7 +5,7 @@
  * defaults. Only sizes are scaled down, and with slow targets the rate of polls and heartbeats.
  */
 import type { Context, Effects } from '../../../host/archiver/store/context.js';
-import { DEFAULT_TUNING } from '../../../host/archiver/store/context.js';
+import { DEFAULT_TUNING } from '../../../host/archiver/tuning.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { makeLog } from '../../../host/observe/log.js';
 import type { SimMount } from '../sim_cluster.js';

@@ -9,17 +9,24 @@
  *     a slot of another target would break the pool's lock order.
  *   - a target that has failed gets no further request in the pass, and a full target has no index
  */
+import type { Random } from '../../../env/random.js';
 import { asScoutfsError } from '../../../observe/errors.js';
+import type { Log } from '../../../observe/log.js';
+import type { Stop } from '../../stop.js';
+import type { Target } from '../../targets/target.js';
+import { TargetError, failureOf, unlessMissing } from '../../targets/target.js';
+import type { ListedObject, PartStore } from '../part_store.js';
 import type { ListedTable } from './listing.js';
 import { isUnreadable, listedTables, openTable, sourcesOf } from './listing.js';
 import type { Pointer, Table } from './table.js';
 import { TABLE_PREFIX, tableKey } from './table.js';
-import type { ListedObject, PartStore } from '../part_store.js';
-import type { Context } from '../../store/context.js';
-import type { Target } from '../../targets/target.js';
-import { TargetError, failureOf, unlessMissing } from '../../targets/target.js';
 
-export interface ReplicaDeps extends Pick<Context, 'random' | 'log' | 'stop' | 'checkOwner'> {
+export interface ReplicaDeps {
+  random: Random;
+  log: Log;
+  stop: Stop;
+  /** @throws NOT_OWNER */
+  checkOwner: () => Promise<void>;
   /** Whether a target must get no table now. Its tables are still checked and deleted. */
   isPaused?: (target: string) => boolean;
   /** Called for a target to which another upload would soon be wasted as well. */

@@ -14,20 +14,20 @@
  *   - it takes no lock that the catalogue's writer needs
  */
 import type { Scratch } from '../../../env/scratch.js';
+import { isOlder } from '../../../observe/archive/stored.js';
 import { asScoutfsError } from '../../../observe/errors.js';
 import { groupBy } from '../../../util/async.js';
+import { isFatal } from '../../stop.js';
+import type { Catalogue } from '../catalogue.js';
+import { numberOfId } from '../part.js';
+import type { ListedPart, PartStore } from '../part_store.js';
+import type { ReplicaDeps } from './index_replicas.js';
+import { IndexReplicas, isCorrupt } from './index_replicas.js';
 import { bytesOf, listedTables, sharesOf } from './listing.js';
 import type { Share } from './records.js';
 import { TableBuilder, mergeShares } from './records.js';
 import type { Table } from './table.js';
 import { TableWriter } from './table.js';
-import { numberOfId } from '../part.js';
-import type { ListedPart, PartStore } from '../part_store.js';
-import type { Context } from '../../store/context.js';
-import { isOlder } from '../../../observe/archive/stored.js';
-import { isFatal } from '../../stop.js';
-import type { ReplicaDeps } from './index_replicas.js';
-import { IndexReplicas, isCorrupt } from './index_replicas.js';
 
 /** Bytes are those of the parts' objects. */
 export const INDEX_LIMITS = {
@@ -51,8 +51,9 @@ export const INDEX_LIMITS = {
 };
 export type IndexLimits = typeof INDEX_LIMITS;
 
-export interface IndexerDeps extends ReplicaDeps, Pick<Context, 'now'> {
-  catalogue: Pick<Context['catalogue'], 'list' | 'fullTargets'>;
+export interface IndexerDeps extends ReplicaDeps {
+  now: () => number;
+  catalogue: Pick<Catalogue, 'list' | 'fullTargets'>;
   /** Whether the volume wrote or adopted a part. Without it, all parts are indexed. */
   knows?: (part: ListedPart) => Promise<boolean>;
   /** Called once a verifying pass has read all tables, before it writes any. */

@@ -12,7 +12,8 @@
  */
 import type { Scratch } from '../../../env/scratch.js';
 import { asScoutfsError } from '../../../observe/errors.js';
-import { decodeLine, isSafeName, typeOf } from '../line.js';
+import { typeOf } from '../../volume/file_type.js';
+import { decodeLine, isSafeName } from '../line.js';
 import type { PartContents } from '../part.js';
 import { Sorter, merged, sortable } from '../sorter.js';
 import type { IndexedPart, Table, TableWriter } from './table.js';

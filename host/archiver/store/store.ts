@@ -1,0 +1,31 @@
+/**
+ * The part of a `Context` that the files below it in this folder work with.
+ */
+import type { Clock } from '../../env/clock.js';
+import type { Random } from '../../env/random.js';
+import type { Log } from '../../observe/log.js';
+import type { Catalogue } from '../catalogue/catalogue.js';
+import type { FileFacts, Placement, Policy } from '../policy/policy.js';
+import type { TargetPool } from '../pool/target_pool.js';
+import type { Stats } from '../stats.js';
+import type { Stop } from '../stop.js';
+import type { Tuning } from '../tuning.js';
+import type { Volume } from '../volume/volume.js';
+
+export interface Store {
+  readonly volume: Volume;
+  readonly clock: Clock;
+  readonly random: Random;
+  readonly log: Log;
+  readonly tuning: Tuning;
+  readonly policy: Policy;
+  readonly place: (file: FileFacts) => Placement;
+  readonly targets: TargetPool;
+  readonly catalogue: Catalogue;
+  readonly stop: Stop;
+  readonly stats: Stats;
+  /** How often this process is reading each inode; see `readRange`. */
+  readonly reading: Map<bigint, number>;
+  /** In milliseconds since 1970. */
+  now(): number;
+}

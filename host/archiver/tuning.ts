@@ -1,0 +1,42 @@
+/**
+ * The sizes and intervals that are not part of the policy. Simulations scale them down.
+ */
+
+export const SECOND_MS = 1000;
+export const MINUTE_MS = 60 * SECOND_MS;
+export const HOUR_MS = 60 * MINUTE_MS;
+export const DAY_MS = 24 * HOUR_MS;
+
+export const DEFAULT_TUNING = {
+  containerBytes: 2 ** 30,
+  segmentBytes: 2 ** 30,
+  /** Containers up to this size are merged, at least `mergeCount` at a time. */
+  mergeBytes: 2 << 20,
+  mergeCount: 16,
+  /** Files that are sorted and packed together; bounds memory. */
+  batchFiles: 10_000,
+  /** Up to this size data is read ahead for copying, and checked in memory for staging. */
+  smallBytes: 1 << 20,
+  /** File operations in flight per step. */
+  fileParallel: 8,
+  /** Inodes in one batch call. */
+  callInodes: 128,
+  /** Descriptors that one batch may keep open. */
+  openFiles: 200,
+  waiterBusyPollMs: 5,
+  waiterIdlePollMs: 100,
+  pollMs: SECOND_MS,
+  heartbeatMs: 10 * SECOND_MS,
+  catalogueMs: 10 * MINUTE_MS,
+  /** Retry of failed files, and recording of reads. */
+  retryMs: HOUR_MS,
+  rescanMs: 7 * DAY_MS,
+  /** An upload or container that is unfinished for this long is abandoned. */
+  abandonMs: 7 * DAY_MS,
+  thawPollMs: 5 * MINUTE_MS,
+  /** How long an agent lets files gather for a container on a sequential target. */
+  gatherMs: 10 * MINUTE_MS,
+  /** Cold storage classes charge for at least this time. */
+  coldKeepMs: 180 * DAY_MS,
+};
+export type Tuning = typeof DEFAULT_TUNING;

@@ -1,0 +1,16 @@
+/**
+ * Where the manager's state is in the volume. `state/state.ts` describes the files.
+ */
+
+export const STATE_DIR = '.scoutfs-archive';
+export const STATE_FILE = `${STATE_DIR}/state`;
+export const PLACES_FILE = `${STATE_DIR}/places`;
+export const SPARE_DIR = `${STATE_DIR}/spare`;
+/** Keeps the spare directory from being empty. Commits are requested by fsync(2) of this file. */
+export const ANCHOR_FILE = `${SPARE_DIR}/anchor`;
+
+/** Whether a path is the state directory or lies below it. */
+export function isStatePath(path: Buffer): boolean {
+  const text = path.toString('latin1', 0, STATE_DIR.length + 1);
+  return text === STATE_DIR || text === `${STATE_DIR}/`;
+}
