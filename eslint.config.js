@@ -43,6 +43,7 @@ export default defineConfig([
     rules: {
       'scoutfs/layers': 'error',
       'scoutfs/effects': 'error',
+      'scoutfs/destruction': 'error',
       'no-console': 'error',
       '@typescript-eslint/consistent-type-imports': 'error',
       '@typescript-eslint/no-unused-vars': ['error', { argsIgnorePattern: '^_' }],

@@ -14,7 +14,7 @@ export { dryRun } from './archiver/commands/dry_run.js';
 export { Monitor } from './archiver/commands/monitor.js';
 export { releaseNow } from './archiver/commands/release_now.js';
 export type { Side } from './archiver/commands/resolve.js';
-export { keptRecord, readArchived, resolveConflict } from './archiver/commands/resolve.js';
+export { keptRecord, resolveConflict } from './archiver/commands/resolve.js';
 export type { PolicyFile } from './archiver/commands/setup.js';
 export {
   checkPolicyChange, checkUninitialized, forgetTarget, initArchive, newTargets, readPolicy,
@@ -26,6 +26,8 @@ export {
 } from './archiver/commands/stage_named.js';
 export type { ArchiveStatus, TargetStatus } from './archiver/commands/status.js';
 export { StatusReader } from './archiver/commands/status.js';
+export type { SweepLine } from './archiver/commands/sweep_now.js';
+export { sweepNow } from './archiver/commands/sweep_now.js';
 export { copyNow } from './archiver/copy/copy_now.js';
 export { Healer } from './archiver/keeper/heal.js';
 export { POLICY_BYTES_MAX, parsePolicy } from './archiver/policy/parser.js';
@@ -54,6 +56,7 @@ export { Report, cannot } from './archiver/restore/report.js';
 export type { RestoreOptions, Source } from './archiver/restore/restore.js';
 export { restore } from './archiver/restore/restore.js';
 export { DIFFERS, verifyOnline } from './archiver/stage/conflict.js';
+export { readArchived } from './archiver/stage/read_archived.js';
 export { Stager } from './archiver/stage/stage.js';
 export { BUSY_TEXT, isBusy } from './archiver/state/busy.js';
 export { jumpText } from './archiver/state/elapsed.js';

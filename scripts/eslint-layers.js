@@ -1,5 +1,5 @@
 /**
- * Two lint rules of our own.
+ * Three lint rules of our own.
  *
  * `layers`: the program is a stack of layers, and imports may only go downward
  * (docs/architecture.md). host/util, host/env and host/observe are outside the stack: every layer
@@ -10,6 +10,9 @@
  * `effects`: clocks, timers, randomness, sockets, threads, child processes and files belong to
  * host/env. Everything else gets them passed in, so that a whole cluster can run under a simulated
  * clock. The exceptions for files and child processes are listed below.
+ *
+ * `destruction`: in the archive manager, only reclaim/ frees a file's blocks or deletes an object.
+ * The exceptions are listed below.
  */
 import { dirname, join, relative, resolve, sep } from 'node:path';
 
@@ -42,6 +45,15 @@ const MAY_USE_FILES = ['host/api/', 'host/tape/', 'host/admin/', 'host/cli/',
 const MAY_SPAWN = ['host/admin/fencing/child.ts', 'host/admin/fencing/config.ts',
   'host/admin/report.ts', 'host/cli/mounting/daemon.ts', 'host/cli/mounting/unmounting.ts',
   'host/cli/demo_archive.ts'];
+/** Methods that destroy data, and the folder of host/archiver that declares and wraps them. */
+const DESTRUCTIVE = new Map([['release', 'volume/'], ['punch', 'volume/'], ['delete', 'targets/']]);
+const MAY_DESTROY = ['reclaim/',
+  // Wrappers of a target.
+  'pool/target_pool.ts', 'codec/sealed_catalogue.ts',
+  // A failed upload, by its writer.
+  'store/objects.ts', 'catalogue/writer.ts',
+  // Expired parts of the catalogue, and replaced tables of its index.
+  'catalogue/maintain.ts', 'catalogue/index/index_replicas.ts'];
 const RANDOM_NAMES = new Set(['randomBytes', 'randomUUID', 'randomInt', 'randomFillSync']);
 
 /** Path of a linted file relative to the repository, with forward slashes. */
@@ -179,4 +191,33 @@ const effects = {
   },
 };
 
-export default { meta: { name: 'scoutfs', version: '1.0.0' }, rules: { layers, effects } };
+const destruction = {
+  meta: { type: 'problem', schema: [], docs: { description: 'only reclaim/ destroys data' } },
+  create(context) {
+    const from = repoPath(context);
+    const { program, getTypeAtLocation } = context.sourceCode.parserServices;
+    const isIn = (path, prefix) => path.includes(`host/archiver/${prefix}`);
+    if (!from.startsWith('host/') || MAY_DESTROY.some((prefix) => isIn(from, prefix))) return {};
+    const report = (node, name) => {
+      context.report({ node, message: `${name} destroys data: only host/archiver/reclaim may` });
+    };
+    return {
+      ImportSpecifier(node) {
+        if (node.imported.name === 'deleteObject') report(node, 'deleteObject');
+      },
+      MemberExpression(node) {
+        const name = node.computed ? node.property.value : node.property.name;
+        const home = DESTRUCTIVE.get(name);
+        if (home === undefined || isIn(from, home) || !program) return;
+        const method = getTypeAtLocation(node.object).getNonNullableType().getProperty(name);
+        if (method?.declarations?.some((d) => isIn(d.getSourceFile().fileName, home))) {
+          report(node, name);
+        }
+      },
+    };
+  },
+};
+
+export default {
+  meta: { name: 'scoutfs', version: '1.0.0' }, rules: { layers, effects, destruction },
+};

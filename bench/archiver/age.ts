@@ -251,7 +251,8 @@ class Archive {
   async sweep(): Promise<void> {
     await this.measure('sweep', async () => {
       const merger = new Merger(this.ctx, () => Promise.resolve());
-      if (await sweep(this.ctx, merger) > 0) throw new Error('the sweep has failed');
+      const onSettled = merger.offer.bind(merger);
+      if (await sweep(this.ctx, { onSettled }) > 0) throw new Error('the sweep has failed');
     });
   }
 
@@ -271,7 +272,7 @@ class Archive {
     return (file && await readRecords(file))?.[0]?.segments[0]?.container ?? 0n;
   }
 
-  /** The steps of `remove` in keeper/sweep.ts, which a real sweep reaches only after `keep`. */
+  /** The sweep's steps for a container that is alone in its group, and dead for `keep`. */
   private async deleteContainer(id: bigint): Promise<void> {
     const { ctx } = this;
     const target = ctx.targets.get(TARGET);

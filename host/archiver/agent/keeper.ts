@@ -52,7 +52,7 @@ export class Keeper {
     const at = ctx.now();
     const { deletedObjects } = ctx.stats.counters;
     const merger = new Merger(ctx, () => this.writeCatalogue(0));
-    const failures = await sweep(ctx, merger);
+    const failures = await sweep(ctx, { onSettled: (ledger) => { merger.offer(ledger); } });
     if (ctx.stats.counters.deletedObjects > deletedObjects) await this.catchUpFullTargets();
     // After a failure, the next sweep comes as early as the retry of a file.
     const earlyMs = failures > 0 ? Math.max(0, this.sweepIntervalMs - ctx.tuning.retryMs) : 0;

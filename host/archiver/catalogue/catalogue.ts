@@ -16,7 +16,7 @@
  *   - all state is in the volume, so any number of agents may call any method at any time
  */
 import { isOlder, nowMs } from '../../observe/archive/stored.js';
-import { ScoutfsError, errnoError } from '../../observe/errors.js';
+import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Elapsed } from '../state/elapsed.js';
 import type { Target } from '../targets/target.js';
 import { takeOver } from './adopt.js';
@@ -45,6 +45,10 @@ const OWNERSHIP_PARTS = 8;
 const INCOMPLETE_SHOWN_MAX = 1000;
 /** How long the loss of a part before the current base can go unnoticed. */
 const WHOLE_PASS_MS = 24 * 3600_000;
+
+export function isNotOwner(e: unknown): boolean {
+  return asScoutfsError(e).code === NOT_OWNER;
+}
 
 export interface Coverage {
   /** Changes up to this sequence number are in the catalogue; 0 until the first base is done. */

@@ -177,8 +177,12 @@ class Maintenance {
       pinned.clear();
       for (const number of needed) pinned.add(number);
       for (const part of expired.filter(({ number }) => !pinned.has(number))) {
-        for (const { target, key } of part.replicas) {
-          await this.attempt(target, () => target.delete(key));
+        for (const { target, key, size } of part.replicas) {
+          await this.attempt(target, async () => {
+            await target.delete(key);
+            this.d.logDeletion?.(`target ${target.name}: deleted ${key} (${size} bytes): a later `
+              + "base of the catalogue has been complete for 'keep'");
+          });
         }
         this.result.pruned++;
         if (part.number < state.floor && this.isEverywhere) await files.removePart(part.number);

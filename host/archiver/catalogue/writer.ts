@@ -56,6 +56,8 @@ const GROUP_RUNS_MAX = 1000;
 const BATCH_TUNING = { fileParallel: 4, callInodes: BATCH_INODES / 4, smallBytes: 0 };
 
 export interface CatalogueDeps {
+  /** Gets a line for each expired part that is deleted. */
+  logDeletion?: (line: string) => void;
   volume: Volume;
   /** With their marker check (`withMarker`). */
   targets: readonly Target[];

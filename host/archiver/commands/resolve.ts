@@ -9,18 +9,16 @@
 import { encodeJson } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import { copyNow } from '../copy/copy_now.js';
+import { releaseForKept } from '../reclaim/release.js';
 import { differsFrom, verifyOnline } from '../stage/conflict.js';
 import type { Stager } from '../stage/stage.js';
 import type { FileRecord } from '../state/record.js';
-import {
-  CONFLICT, FAILED, createRecord, readConflict, readRecords, recordName, removeRecordsBefore,
-} from '../state/record.js';
+import { CONFLICT, FAILED, readConflict, readRecords, recordName, removeRecordsBefore }
+  from '../state/record.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
 import { LedgerCache, inspect, protectionOf } from '../store/inspect.js';
-import { markBad } from '../store/objects.js';
 import type { Inode } from '../volume/volume.js';
-import { roundUpToBlock } from '../volume/volume.js';
 
 export type Side = 'disk' | 'copy';
 
@@ -38,26 +36,6 @@ export async function keptRecord(ctx: Context, file: Inode): Promise<FileRecord>
   const record = kept.findLast(({ version }) => version === kept[0]?.version);
   if (record !== undefined) return record;
   throw errnoError('ENODATA', "the record of its kept copy is lost; use '--keep disk'");
-}
-
-/** Reads a record's data from the targets and checks it. `write` can get a range again. */
-export async function readArchived(ctx: Context, stager: Stager, record: FileRecord,
-  write: (bytes: Uint8Array, offset: number) => Promise<unknown> | undefined): Promise<void> {
-  const [unread] = await stager.fetcher.fetch(record.segments.map((segment) => ({ segment })), {
-    write: async ({ segment }, data) => { await write(data, segment.offset); },
-    stream: async ({ segment }, read) => {
-      let { offset } = segment;
-      for await (const chunk of read()) {
-        await write(chunk, offset);
-        offset += chunk.length;
-      }
-    },
-    badCopy: (id, copy, e) => markBad(ctx, id, copy, e),
-  });
-  if (unread === undefined) return;
-  const [, { outcome, reason }] = unread;
-  throw outcome === 'lost' ? errnoError('EIO', `the kept copy cannot be read: ${reason}`)
-    : errnoError('EAGAIN', `the kept copy cannot be read now: ${reason}; try again later`);
 }
 
 function isNeverCopied({ placement, stat }: FileView): boolean {
@@ -83,12 +61,9 @@ async function archiveDisk(ctx: Context, stager: Stager, file: Inode): Promise<F
 
 async function replaceWithKept(ctx: Context, stager: Stager, file: Inode, view: FileView,
   kept: FileRecord): Promise<void> {
-  const { version } = kept;
-  await readArchived(ctx, stager, kept, () => undefined);
   const record = { ...kept, generation: (view.record ?? kept).generation + 1 };
   const changed = errnoError('EAGAIN', 'it was changed meanwhile; run the command again');
-  if (!await createRecord(file, record)) throw changed;
-  await file.release(0, roundUpToBlock(view.stat.size), version, { evenIfOpen: true });
+  if (!await releaseForKept(ctx, stager, file, record)) throw changed;
   await ctx.volume.sync();
   // If this has to wait for space, the file stays released, with the right record.
   if (view.stat.onlineBlocks > 0) await stager.stageFiles([file.ino]);

@@ -14,6 +14,7 @@
 import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit, inBatches } from '../../util/async.js';
+import { isNotOwner } from '../catalogue/catalogue.js';
 import { copyNow } from '../copy/copy_now.js';
 import { repack } from '../format/container_repack.js';
 import { BATCH_CONTAINERS, announcing } from '../pool/read_backs.js';
@@ -70,7 +71,7 @@ export class Healer {
         try {
           if (await ctx.targets.unlessStalled(id, () => this.heal(id)) !== true) left++;
         } catch (e) {
-          if (isFatal(e) || asScoutfsError(e).errno === 'EPERM') throw e;
+          if (isFatal(e) || isNotOwner(e)) throw e;
           ctx.log.warn(`cannot repair container ${id}: ${asScoutfsError(e).message}`);
           left++;
         }

@@ -14,22 +14,21 @@
  *   - a new record has the SHA-256 of the one that it replaces, and the member was checked with it
  *   - a record is replaced only if the new container has a copy on each target of the file's rule,
  *     and the inode has not changed since that was compared
- *   - an old container stays until the targets have just returned its successors (`hasSuccessors`)
+ *   - an old container stays until the targets have just returned its successors
+ *     (`reclaim/successors.ts`)
  */
 import { createHash } from 'node:crypto';
 import { encodeJson, isOlder } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { forEachLimit, mapAhead } from '../../util/async.js';
+import { isNotOwner } from '../catalogue/catalogue.js';
 import { memberOf } from '../copy/copy.js';
 import { ContainerWriter } from '../format/container.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import { withSlots } from '../pool/target_pool.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import {
-  DONE, intoName, isGood, isUnused, lackingTargets, ledgerPath, objectName, readLedger,
-  readLedgerOf, wantName,
-} from '../state/ledger.js';
-import { isNeeded, membersOf } from '../state/members.js';
+import { DONE, intoName, isGood, ledgerPath, readLedger, readLedgerOf, wantName }
+  from '../state/ledger.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import { CONFLICT, recordName, referenceName, xattrsOfRecord } from '../state/record.js';
 import { isFatal } from '../stop.js';
@@ -37,11 +36,9 @@ import type { Context } from '../store/context.js';
 import { rangeIn } from '../store/fetch.js';
 import type { FileView } from '../store/inspect.js';
 import { inspect } from '../store/inspect.js';
-import type { Verdict, Written } from '../store/objects.js';
-import {
-  isBadObject, markBad, newLedger, probeCopy, readChecked, setFact, updateCopy, upload,
-} from '../store/objects.js';
-import { verifyCopy } from '../store/verify.js';
+import type { Written } from '../store/objects.js';
+import { isBadObject, markBad, newLedger, readChecked, setFact, updateCopy, upload }
+  from '../store/objects.js';
 import { collect, failureOf } from '../targets/target.js';
 import { DAY_MS } from '../tuning.js';
 import { InodeBatch } from '../volume/inode_batch.js';
@@ -68,37 +65,6 @@ interface Source {
 }
 
 const placeOf = (targets: readonly string[]): Place => JSON.stringify(targets.toSorted());
-
-/**
- * Whether each target that has a merged container still has those that took its members, intact.
- * @param read the objects that this sweep has verified; it asks only for their size again
- */
-export async function hasSuccessors(ctx: Context, old: Ledger, read: Set<string>):
-Promise<Verdict> {
-  const names = old.copies.map((copy) => copy.target).filter((name) => ctx.targets.find(name));
-  const ids = new Set(old.into);
-  for (const id of ids) {
-    const ledger = await readLedger(ctx.volume, id);
-    for (const next of ledger?.into ?? []) ids.add(next);
-    if (ledger === null || ledger.copies.length === 0) {
-      if (isNeeded(await membersOf(ctx.volume, id))) return 'bad';
-    } else if (!isUnused(ledger)) {
-      const good = ledger.copies.filter((copy) => isGood(copy) && ctx.targets.find(copy.target));
-      const lacking = lackingTargets(ctx.policy, ledger);
-      if (good.length === 0 || lacking.some((name) => names.includes(name))) return 'bad';
-      const shared = good.filter(({ target }) => names.includes(target));
-      // After a change of the rule, the successor can be on other targets only.
-      for (const copy of shared.length > 0 ? shared : good) {
-        const name = objectName('copy', copy);
-        const verdict = await (read.has(name) ? probeCopy : verifyCopy)(ctx, id, copy);
-        if (verdict !== 'good') return verdict;
-        read.add(name);
-      }
-    }
-  }
-  // A successor is also unused once its files have returned here (`commands/relocate.ts`).
-  return ids.size > 0 && isNeeded(await membersOf(ctx.volume, old.id)) ? 'bad' : 'good';
-}
 
 export class Merger {
   private readonly offered = new Map<string, { id: bigint; size: number; place: Place }[]>();
@@ -144,7 +110,7 @@ export class Merger {
         }
         if (sources.length >= mergeCount) await this.merge(sources, place);
       } catch (e) {
-        if (isFatal(e) || asScoutfsError(e).errno === 'EPERM') throw e;
+        if (isFatal(e) || isNotOwner(e)) throw e;
         ctx.stop.check();
         ctx.log.warn(`cannot merge small containers: ${asScoutfsError(e).message}`);
       }

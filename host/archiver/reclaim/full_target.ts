@@ -1,5 +1,5 @@
 /**
- * Deletion on a target that is too full to take a catalogue part.
+ * The facts for deletion on a target that is too full to take a catalogue part.
  *
  * Normally a container is deleted `keep` after a part on its target has recorded the `dead` mark.
  * A full target never gets that part. Its last catalogue then stands in, together with a look-up
@@ -13,16 +13,15 @@
  *     under its name, keeps what the target's own catalogue has of it.
  *   - `keep` passes, by the clock and by uptime, between two such findings
  */
-import { ARC, countOf, encodeJson, isOlder } from '../../observe/archive/stored.js';
+import { ARC } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Need, Needs } from '../catalogue/needs.js';
-import type { Retired } from '../state/ledger.js';
 import type { Context } from '../store/context.js';
-import type { Inode, Volume } from '../volume/volume.js';
-import { ROOT_INO, getJson } from '../volume/volume.js';
+import type { Volume } from '../volume/volume.js';
+import { ROOT_INO } from '../volume/volume.js';
 import { catalogueNeeds } from './witness.js';
 
-const UNNEEDED = `${ARC}unneeded`;
+export const UNNEEDED = `${ARC}unneeded`;
 
 async function exists(volume: Volume, path: Buffer): Promise<boolean> {
   await using file = await volume.openPath(path).catch((e: unknown) => {
@@ -49,14 +48,13 @@ export class FullTargets {
   /** What the catalogue of each full target needs of the containers in question. */
   private needs: (Needs | null)[] = [];
 
-  private constructor(private readonly ctx: Context, readonly names: readonly string[],
-    private readonly elapsedMs: number) {}
+  private constructor(private readonly ctx: Context, readonly names: readonly string[]) {}
 
-  static async find(ctx: Context, elapsedMs: number): Promise<FullTargets> {
+  static async find(ctx: Context): Promise<FullTargets> {
     const refusing = await ctx.catalogue.fullTargets();
     const names = ctx.targets.all.filter((target) =>
       refusing.includes(target.name) || target.problem('write')?.kind === 'full');
-    return new FullTargets(ctx, names.map((target) => target.name), elapsedMs);
+    return new FullTargets(ctx, names.map((target) => target.name));
   }
 
   async readCatalogues(ids: ReadonlySet<bigint>): Promise<void> {
@@ -64,35 +62,6 @@ export class FullTargets {
     for (const [i, name] of this.names.entries()) {
       this.needs[i] = await catalogueNeeds(this.ctx, ids, name);
     }
-  }
-
-  /** For how long both witnesses have agreed that nothing needs a dead container. */
-  async ageOf(ledger: Inode, dead: Retired): Promise<'unknown' | 'young' | 'expired'> {
-    const { ctx } = this;
-    const keepMs = ctx.policy.keepMs ?? Infinity;
-    const mark = await getJson(ledger, UNNEEDED);
-    if (mark?.['dead'] !== dead.since) return 'unknown';
-    return isOlder(countOf(mark['since'], UNNEEDED), ctx.now(), keepMs) &&
-      this.elapsedMs - countOf(mark['elapsed'], UNNEEDED) >= keepMs ? 'expired' : 'young';
-  }
-
-  /**
-   * Asks the second witness about a container without references, and starts or resets `keep`.
-   * @param newest what the newest catalogue on any target needs
-   * @returns whether nothing needs it
-   */
-  async judge(ledger: Inode, id: bigint, dead: Retired, newest: Needs): Promise<boolean> {
-    const { ctx } = this;
-    if (!await this.isUnneeded(id, newest)) {
-      await ledger.removeXattr(UNNEEDED);
-      return false;
-    }
-    if (await this.ageOf(ledger, dead) === 'unknown') {
-      const { ms } = await ctx.catalogue.tick();
-      await ledger.setXattr(UNNEEDED,
-        encodeJson({ since: ctx.now(), elapsed: ms, dead: dead.since }));
-    }
-    return true;
   }
 
   /** Whether these catalogues need the container only for files that are deleted. */

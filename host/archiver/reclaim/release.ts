@@ -7,16 +7,18 @@
  *     them can bring it back (`release_evidence.ts`)
  *   - their SHA-256, computed now, equals that of the copy. The data version is not enough
  *     (`stage/conflict.ts`).
- * Blocks that hold no data are freed with them (`prealloc.ts`).
+ * Blocks that hold no data are freed with them (`prealloc.ts`). The only exception is
+ * `releaseForKept`, for `archive resolve --keep copy`.
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import { DIFFERS, hasDataOutside, matches, reportConflict } from '../stage/conflict.js';
+import { readArchived } from '../stage/read_archived.js';
 import type { Stager } from '../stage/stage.js';
 import { BEING_EXECUTED } from '../stage/stage.js';
 import { clip } from '../stage/stage_plan.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
 import type { FileRecord, Segment } from '../state/record.js';
-import { BUSY } from '../state/record.js';
+import { BUSY, createRecord } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import type { FileView, LedgerCache } from '../store/inspect.js';
 import { inspect, markFailed, protectionOf } from '../store/inspect.js';
@@ -184,4 +186,19 @@ Promise<ReleaseResult> {
     return orMark(ctx, ino,
       withOpen(ctx.volume, ino, (file) => releaseOpen(ctx, stager, file, evidence, filter)));
   });
+}
+
+/**
+ * The exception: frees blocks that differ from their copy, because an administrator has chosen the
+ * copy. The caller has archived the blocks first, if their rule asks for that.
+ * @param record the copy's, with a new generation; all its data is read and checked here
+ * @returns false if the file has such a record already
+ */
+export async function releaseForKept(ctx: Context, stager: Stager, file: Inode, record: FileRecord):
+Promise<boolean> {
+  await readArchived(ctx, stager, record, () => undefined);
+  if (!await createRecord(file, record)) return false;
+  const { size } = await file.stat();
+  await file.release(0, roundUpToBlock(size), record.version, { evenIfOpen: true });
+  return true;
 }

@@ -14,7 +14,7 @@ import type { Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
 import { LedgerCache, holds } from '../store/inspect.js';
-import type { Verdict } from '../store/objects.js';
+import type { Health } from '../store/objects.js';
 import { probeCopy } from '../store/objects.js';
 import { MINUTE_MS } from '../tuning.js';
 import { InodeBatch } from '../volume/inode_batch.js';
@@ -36,7 +36,7 @@ export interface Objection {
 interface Container {
   metaSeq: bigint;
   copies: Copy[];
-  verdicts: Map<Copy, Promise<Verdict>>;
+  verdicts: Map<Copy, Promise<Health>>;
 }
 
 export class Evidence {
@@ -95,7 +95,7 @@ export class Evidence {
 
   private async checkCopies({ copies, verdicts }: Container, segment: Segment,
     targets: readonly string[]): Promise<Objection | null> {
-    const found = await Promise.all(targets.map(async (name): Promise<Verdict> => {
+    const found = await Promise.all(targets.map(async (name): Promise<Health> => {
       const copy = copies.find((c) => c.target === name && holds(c, segment));
       if (copy === undefined) return 'bad';
       const verdict = verdicts.get(copy) ?? probeCopy(this.ctx, segment.container, copy);

@@ -28,7 +28,6 @@ import {
 } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Gap } from '../format/container_repack.js';
-import type { Policy } from '../policy/policy.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
 
@@ -297,7 +296,8 @@ export function isUnused({ dead }: Ledger): boolean {
 }
 
 /** The targets of the policy that should have members of a container, and may lack some. */
-export function lackingTargets(policy: Pick<Policy, 'targets'>, ledger: Ledger): string[] {
+export function lackingTargets(policy: { targets: readonly { name: string }[] }, ledger: Ledger):
+string[] {
   if (isUnused(ledger)) return [];
   return policy.targets.map((target) => target.name).filter((name) => {
     const copies = ledger.copies.filter((c) => c.target === name && c.old === null);

@@ -40,6 +40,8 @@ export interface Effects {
   clock: Clock;
   random: Random;
   log: Log;
+  /** Gets a line for each deleted container and catalogue part. By default `log.info` does. */
+  logDeletion?: (line: string) => void;
   openTarget(spec: TargetSpec): Target;
   /** Required for compressed and encrypted targets. */
   codec?: CodecIo;
@@ -65,6 +67,7 @@ export class Context implements Store, AsyncDisposable {
   readonly clock: Clock;
   readonly random: Random;
   readonly log: Log;
+  readonly logDeletion: (line: string) => void;
   readonly tuning: Tuning;
   readonly policy: Policy;
   /** Changes with the policy's meaning, not with its comments. */
@@ -83,6 +86,7 @@ export class Context implements Store, AsyncDisposable {
     readonly archive: ArchiveId, readonly policyText: string, readonly stats: Stats) {
     const { volume, clock, random, log } = effects;
     [this.volume, this.clock, this.random, this.log] = [volume, clock, random, log];
+    this.logDeletion = effects.logDeletion ?? ((line) => { log.info(line); });
     this.tuning = { ...DEFAULT_TUNING, ...effects.tuning };
     this.policy = parsePolicy(Buffer.from(policyText), 'the stored policy');
     this.policyId = createHash('sha256').update(JSON.stringify(this.policy)).digest('hex')
@@ -99,7 +103,8 @@ export class Context implements Store, AsyncDisposable {
     const queue = new WriterQueue({ ...effects, stop: this.stop,
       heartbeatMs: this.tuning.heartbeatMs, turnLimitMs: () => this.targets.stepLimitMs });
     this.catalogue = new Catalogue({ volume, clock, random, log, uptime, archiveId: archive.id,
-      queue, targets: this.targets.all.map((target) => target.io), ...effects.catalogue });
+      queue, targets: this.targets.all.map((target) => target.io), logDeletion: this.logDeletion,
+      ...effects.catalogue });
     this.mender = new Mender(this);
     this.targetFiles = new TargetFiles(this, effects.targetFiles);
     this.stop.onStop(() => { this.targets.close(); });

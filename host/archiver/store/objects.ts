@@ -30,7 +30,7 @@ import { followUploads } from './upload_waits.js';
 
 const MISMATCH = 'ARCHIVE_MISMATCH';
 
-export type Verdict = 'good' | 'bad' | 'unreachable';
+export type Health = 'good' | 'bad' | 'unreachable';
 
 /** What the source of an upload reports about its stream. */
 export type Written = StoredCopy & Pick<CopyInfo, 'packedFiles'>;
@@ -272,7 +272,8 @@ export async function markBad(ctx: Store, id: bigint, copy: Copy, why: unknown):
  * Asks a target whether it has a copy with its size, and marks the copy if it has not. A copy that
  * this node cannot decrypt is unreachable.
  */
-export async function probeCopy(ctx: Store, id: bigint, copy: Copy): Promise<Verdict> {
+export async function probeCopy(ctx: Store, id: bigint, copy: Copy, { marksBad = true } = {}):
+Promise<Health> {
   const target = ctx.targets.find(copy.target);
   if (target?.isWorthTrying('read') !== true) return 'unreachable';
   try {
@@ -283,7 +284,7 @@ export async function probeCopy(ctx: Store, id: bigint, copy: Copy): Promise<Ver
   } catch (e) {
     ctx.stop.check();
     if (isBadObject(e)) {
-      await markBad(ctx, id, copy, e);
+      if (marksBad) await markBad(ctx, id, copy, e);
       return 'bad';
     }
     if (failureOf(e) === null) throw e;

@@ -17,7 +17,7 @@ import { StallError } from '../targets/stall.js';
 import type { ObjectEntry } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import type { Context } from './context.js';
-import type { Verdict } from './objects.js';
+import type { Health } from './objects.js';
 import { checkObject, isBadObject, markBad, updateCopy } from './objects.js';
 
 /**
@@ -39,7 +39,7 @@ AsyncGenerator<{ id: bigint; copy: Copy }> {
 }
 
 /** Reads a copy and records the result. A bad mark is removed when the copy reads correctly. */
-export async function verifyCopy(ctx: Context, id: bigint, copy: Copy): Promise<Verdict> {
+export async function verifyCopy(ctx: Context, id: bigint, copy: Copy): Promise<Health> {
   const target = ctx.targets.get(copy.target);
   if (!target.isWorthTrying('read')) return 'unreachable';
   let wasRead: boolean;

@@ -16,6 +16,7 @@ import { restoreCommand } from '../archive/restore.js';
 import { runCommand } from '../archive/run.js';
 import { stageCommand } from '../archive/stage.js';
 import { statusCommand } from '../archive/status.js';
+import { sweepCommand } from '../archive/sweep.js';
 import { verifyCommand } from '../archive/verify.js';
 import { versionsCommand } from '../archive/versions.js';
 import type { CommandSpec } from '../command.js';
@@ -32,8 +33,8 @@ export const archiveCommand: CommandSpec = {
   usageStatus: 2,
   subcommands: [
     initCommand, policyCommand, runCommand, statusCommand, lsCommand, duCommand, copyCommand,
-    releaseCommand, stageCommand, verifyCommand, resolveCommand, forgetCommand, restoreCommand,
-    versionsCommand, rebuildCommand, adoptCommand,
+    releaseCommand, stageCommand, verifyCommand, sweepCommand, resolveCommand, forgetCommand,
+    restoreCommand, versionsCommand, rebuildCommand, adoptCommand,
   ],
   run: (args) => Promise.reject(new UsageError(`unrecognized command '${args.positional(0)}'`)),
 };

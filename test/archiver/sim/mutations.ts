@@ -18,6 +18,9 @@ export interface Mutation {
   edits: Edit[];
 }
 
+/** The executor would refuse the wrong verdict, and no oracle would see it. */
+const NO_ASSERTIONS: Edit = ['reclaim/execute.js', 'assertGrounds(verdict, ledger, facts);', ''];
+
 export const MUTATIONS: readonly Mutation[] = [
   { name: 'release trusts the version', check: 'release', faults: ['rot'],
     edits: [['reclaim/release.js', '!await matches(ctx, file, unit)', 'false']] },
@@ -31,8 +34,8 @@ export const MUTATIONS: readonly Mutation[] = [
   { name: 'large segments are staged unchecked', check: 'read',
     edits: [['store/fetch.js', "hash.digest('hex') !== segment.sha256", 'false']] },
   { name: 'removal ignores keep', check: 'retention',
-    edits: [['reclaim/sweep.js',
-      'seq <= this.seqs.expired && isOlder(mark.since, this.ctx.now(), keepMs)', 'true']] },
+    edits: [NO_ASSERTIONS, ['reclaim/judge.js',
+      'seqOf(retired, f) <= f.expiredSeq && isOlder(retired.since, f.nowMs, keepMs)', 'true']] },
   { name: 'keys are used again', check: 'retention', isQuick: true,
     edits: [['state/ledger.js', 'random.bytes(8)', '[0]']] },
   { name: 'unknown objects are deleted', check: 'retention',

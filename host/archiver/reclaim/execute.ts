@@ -1,0 +1,147 @@
+/**
+ * Carries out the verdicts of `judge.ts`. No other code deletes an object that ever was a copy.
+ *
+ * Invariants
+ *   - a deletion comes from `judge`, and its conditions are asserted again from the same facts
+ *   - each deleted object is logged with its target, key, size and reason
+ *   - an object is deleted before its ledger entry, so a kill leaves no unknown object
+ */
+import { encodeJson, isOlder } from '../../observe/archive/stored.js';
+import { assert } from '../../observe/errors.js';
+import { repack } from '../format/container_repack.js';
+import type { HeldTarget } from '../pool/target_pool.js';
+import type { Ledger } from '../state/ledger.js';
+import { DEAD, DONE, REPAIR, isUnused, ledgerPath, objectName, storedOf } from '../state/ledger.js';
+import { isNeeded } from '../state/members.js';
+import type { Context } from '../store/context.js';
+import type { Written } from '../store/objects.js';
+import {
+  abandon, deleteObject, isBadObject, markBad, readChecked, retire, setFact, updateCopy, upload,
+} from '../store/objects.js';
+import { verifyCopy } from '../store/verify.js';
+import { failureOf } from '../targets/target.js';
+import type { Inode } from '../volume/volume.js';
+import { UNNEEDED } from './full_target.js';
+import { groundsOf, isInPolicy } from './judge.js';
+import type { Deletion, Doomed, Facts, Mark, Rule, Verdict } from './verdict.js';
+
+/** Gets a deletion object by object, because a later one can fail. */
+type OnDone = (verdict: Verdict) => void;
+
+/** Why an object is deleted, for the log and the dry run. */
+export function reasonOf(rule: Rule, { into }: Ledger, { copy }: Doomed): string {
+  if (copy === null) return 'its upload was abandoned';
+  if (rule === 'replaced') return "it was replaced more than 'keep' ago";
+  const what = into.length > 0 ? 'its files were merged' : 'its last file went';
+  return `${what} more than 'keep' ago${rule === 'dead' ? '' : ', and its target is full'}`;
+}
+
+function assertGrounds({ rule, objects }: Deletion, ledger: Ledger, f: Facts): void {
+  const { members, catalogue, policy: { keepMs } } = f;
+  assert(keepMs !== null, "nothing is deleted with 'keep: forever'");
+  for (const o of objects) {
+    const retired = rule !== 'replaced' ? ledger.dead
+      : ledger.old.find(({ target, key }) => target === o.target && key === o.key);
+    assert(retired != null && isOlder(retired.since, f.nowMs, keepMs), "'keep' has passed");
+    assert(!isInPolicy(f, o) || f.targets.get(o.target)?.isReachable === true,
+      'the target was seen after the commit');
+    assert(rule !== 'full target' || f.fullTargets.includes(o.target), 'the target is full');
+    assert(rule !== 'replaced' || o.copy === null || (members?.isUncertain === false &&
+      catalogue !== undefined && f.replacements.has(o.target)), 'the replacement was seen');
+  }
+  if (rule === 'replaced') return;
+  assert(isUnused(ledger) && members !== undefined && !isNeeded(members), 'no file refers to it');
+  assert(rule === 'dead' ? catalogue?.length === 0 : f.isOnlyForDeleted === true,
+    'no live file of the catalogue needs it');
+  assert(f.successors === 'good', 'its merged successors are intact');
+}
+
+async function remove(ctx: Context, file: Inode, ledger: Ledger, deletion: Deletion,
+  onDone: OnDone): Promise<void> {
+  for (const o of deletion.objects) {
+    const target = ctx.targets.find(o.target);
+    const size = o.copy === null ? 'size unknown' : `${storedOf(o.copy).size} bytes`;
+    const what = `${o.key} (${size}): ${reasonOf(deletion.rule, ledger, o)}`;
+    if (target === undefined) {
+      ctx.logDeletion(`former target ${o.target}: forgot ${what}`);
+    } else {
+      // A directory would be listed whole, and has renamed the partial file of a confirmed copy.
+      await deleteObject(target, o.key, o.copy !== null && target.spec.kind === 'folder');
+      ctx.stats.counters.deletedObjects++;
+      ctx.logDeletion(`target ${o.target}: deleted ${what}`);
+    }
+    onDone({ ...deletion, objects: [o] });
+    for (const fact of ['copy', 'bad', 'old'] as const) await file.removeXattr(objectName(fact, o));
+  }
+  if (deletion.isLast) await ctx.volume.unlink(ledgerPath(ledger.id));
+}
+
+async function setMark(ctx: Context, file: Inode, ledger: Ledger, m: Mark): Promise<unknown> {
+  switch (m.mark) {
+    case 'done': return setFact(ctx, file, DONE);
+    case 'repair': return setFact(ctx, file, REPAIR);
+    case 'dead': return setFact(ctx, file, DEAD);
+    case 'dead again': return file.setXattr(DEAD, encodeJson({ since: ctx.now() }));
+    case 'needed': return file.setXattr(DEAD, encodeJson({ since: ctx.now(), needed: true }));
+    case 'not unneeded': return file.removeXattr(UNNEEDED);
+    case 'unneeded': {
+      const { ms: elapsed } = await ctx.catalogue.tick();
+      return file.setXattr(UNNEEDED,
+        encodeJson({ since: ctx.now(), elapsed, dead: ledger.dead?.since }));
+    }
+    case 'abandoned': return abandon(ctx, file, m.object);
+    case 'catalogued':
+      return file.setXattr(objectName('old', m.object),
+        encodeJson({ since: m.since, seq: m.seq }), 'replace');
+    case 'records':
+      for (const { ino, line } of m.needs) {
+        await using member = await ctx.volume.open(ino);
+        if (member?.posix.type === 'file') await ctx.mender.restore(member, line);
+      }
+      return undefined;
+  }
+}
+
+/** The old copy is only retired, and goes by the rule `replaced`. @returns whether it was */
+async function rewrite(ctx: Context, file: Inode, { id }: Ledger,
+  { copy, ranges, files }: Extract<Verdict, { action: 'repack' }>): Promise<boolean> {
+  const [target] = await ctx.targets.writable([copy.target]);
+  if (target === undefined || target.isJammed) return false;
+  await ctx.checkOwner();
+  async function* source(held: HeldTarget): AsyncGenerator<Uint8Array, Written> {
+    const data = readChecked(held, copy.key, copy);
+    return { ...yield* repack(data, copy, ranges), packedFiles: files };
+  }
+  try {
+    const uploaded =
+      await target.withSlot((held) => upload(ctx, file, id, [held], source(held), copy.size));
+    if ((await uploaded.confirmed()).length === 0) return false;
+  } catch (e) {
+    if (failureOf(e) === 'cold') {
+      await updateCopy(ctx, id, copy, { cold: true });
+      return false;
+    }
+    if (isBadObject(e)) await markBad(ctx, id, copy, e);
+    else if (failureOf(e) === null) await verifyCopy(ctx, id, copy);
+    throw e;
+  }
+  await retire(ctx, file, [copy]);
+  ctx.stats.counters.repackedCopies++;
+  return true;
+}
+
+/** @param file the ledger that the verdict is about */
+export async function execute(ctx: Context, file: Inode, verdict: Verdict, onDone: OnDone):
+Promise<void> {
+  const grounds = groundsOf(verdict);
+  assert(grounds !== undefined, 'a verdict comes from judge');
+  const { ledger, facts } = grounds;
+  if (verdict.action === 'delete') {
+    assertGrounds(verdict, ledger, facts);
+    await remove(ctx, file, ledger, verdict, onDone);
+    return;
+  }
+  if (verdict.action === 'mark') await setMark(ctx, file, ledger, verdict);
+  if (verdict.action === 'repack' && !await rewrite(ctx, file, ledger, verdict)) return;
+  onDone(verdict);
+}

@@ -1,0 +1,168 @@
+/**
+ * Gathers the facts that `judge.ts` asks for. It decides nothing.
+ *
+ * Invariants
+ *   - the order is: read the ledger, wait for all mounts to commit, search for its files, use the
+ *     catalogue's answer, commit, look at the targets
+ *   - one commit and one look at the targets serve many containers, but only those whose searches
+ *     came before, and only for `CLEARANCE_POLLS`
+ */
+import { countOf } from '../../observe/archive/stored.js';
+import type { Needs } from '../catalogue/needs.js';
+import type { Copy, Ledger } from '../state/ledger.js';
+import { isGood, ledgerPath } from '../state/ledger.js';
+import { liveTotals, membersOf } from '../state/members.js';
+import type { Context } from '../store/context.js';
+import type { Health } from '../store/objects.js';
+import { probeCopy } from '../store/objects.js';
+import { verifyCopy } from '../store/verify.js';
+import { getJson } from '../volume/volume.js';
+import { FullTargets, UNNEEDED } from './full_target.js';
+import { hasSuccessors } from './successors.js';
+import type {
+  Facts, PlainFacts, Question, SweepFacts, TargetFacts, UnneededMark,
+} from './verdict.js';
+import { catalogueNeeds } from './witness.js';
+
+/** In units of `tuning.pollMs`. */
+const CLEARANCE_POLLS = 5;
+
+/** A commit and a check of ownership. */
+interface Clearance {
+  untilMs: number;
+  targets: Map<string, TargetFacts>;
+}
+
+export class Gatherer {
+  /** The catalogue's answer for the containers of `readCatalogue`; null in the first round. */
+  private needs: Needs | null = null;
+  private settled: Promise<unknown> | null = null;
+  private clearance: Clearance | null = null;
+  /** The objects that this sweep has read. It asks only for their size again. */
+  private readonly verified = new Set<string>();
+
+  private constructor(private readonly ctx: Context, private readonly shared: SweepFacts,
+    readonly totals: ReadonlyMap<bigint, { bytes: number; files: number }>,
+    private readonly full: FullTargets, private readonly isDryRun: boolean) {}
+
+  /** @param isDryRun reads no container, and does not mark the bad ones that it finds */
+  static async start(ctx: Context, isDryRun: boolean): Promise<Gatherer> {
+    const { catalogue, policy, policy: { keepMs }, tuning: { abandonMs, coldKeepMs } } = ctx;
+    const { jump, ms: elapsedMs } = await catalogue.tick();
+    const totals = await liveTotals(ctx.volume);
+    const coveredSeq = (await catalogue.coverage()).seq;
+    const expiredSeq = keepMs === null ? 0n : await catalogue.coveredFor(keepMs);
+    const full = await FullTargets.find(ctx);
+    return new Gatherer(ctx, {
+      policy, abandonMs, coldKeepMs, coveredSeq, expiredSeq, elapsedMs, fullTargets: full.names,
+      isClockSuspect: (jump?.ageMs ?? Infinity) < Math.min(ctx.tuning.retryMs, keepMs ?? Infinity),
+    }, totals, full, isDryRun);
+  }
+
+  plainFacts(id: bigint): PlainFacts {
+    return { ...this.shared, nowMs: this.ctx.now(), live: this.totals.get(id) ?? null };
+  }
+
+  /** Call it after reading ledgers, and before the questions about them. */
+  ledgersWereRead(): void {
+    this.settled = null;
+  }
+
+  /** @returns false while there is no complete catalogue @throws EAGAIN, NOT_OWNER */
+  async readCatalogue(ids: ReadonlySet<bigint>): Promise<boolean> {
+    this.needs = null;
+    this.needs = await catalogueNeeds(this.ctx, ids);
+    return this.needs !== null;
+  }
+
+  /** After a failure, nothing is deleted from them early. */
+  readFullTargets(ids: ReadonlySet<bigint>): Promise<void> {
+    return this.full.readCatalogues(ids);
+  }
+
+  /** Whether a question has to wait for `readCatalogue`. */
+  isPostponed({ fact }: Question): boolean {
+    return this.needs === null && (fact === 'catalogue' || fact === 'isOnlyForDeleted');
+  }
+
+  /** Commits and looks at the targets, unless that is recent and no search has followed. */
+  async clear(): Promise<Clearance> {
+    const { catalogue, clock, targets, tuning, volume } = this.ctx;
+    if (this.clearance !== null && clock.monotonicMs() < this.clearance.untilMs) {
+      return this.clearance;
+    }
+    const reachable = await Promise.all(targets.all.map((target) => target.isReachable('read')));
+    const survey = reachable.includes(true) ? await catalogue.survey() : null;
+    const full = await catalogue.fullTargets();
+    // The deletion of the last file may be uncommitted, and a crash would bring the file back.
+    if (!this.isDryRun) await volume.sync();
+    this.clearance = {
+      untilMs: clock.monotonicMs() + CLEARANCE_POLLS * tuning.pollMs,
+      targets: new Map(targets.all.map(({ name }, i) => [name, { isReachable: reachable[i] === true,
+        coveredSeq: survey?.targets.get(name)?.seq ?? 0n, isFull: full.includes(name) }])),
+    };
+    return this.clearance;
+  }
+
+  /** Adds the answer to `facts`. @throws NOT_OWNER */
+  async answer(question: Question, ledger: Ledger, facts: Facts): Promise<void> {
+    const { ctx } = this;
+    if (question.fact === 'targets') {
+      facts.targets = (await this.clear()).targets;
+      return;
+    }
+    this.clearance = null;
+    switch (question.fact) {
+      case 'unneededMark':
+        facts.unneededMark = await this.unneededMark(ledger.id);
+        break;
+      case 'members':
+        await (this.settled ??= ctx.state.settle(ctx.clock));
+        facts.members = await membersOf(ctx.volume, ledger.id);
+        break;
+      case 'catalogue':
+        facts.catalogue = (this.needs as Needs).byContainer.get(ledger.id) ?? [];
+        break;
+      case 'isOnlyForDeleted':
+        facts.isOnlyForDeleted = await this.full.isUnneeded(ledger.id, this.needs as Needs);
+        break;
+      case 'successors':
+        facts.successors = await hasSuccessors(ctx, ledger, (id, copy) => this.verify(id, copy));
+        break;
+      case 'replacements':
+        facts.replacements.set(question.target, await this.replacements(ledger, question.target));
+    }
+  }
+
+  private async unneededMark(id: bigint): Promise<UnneededMark | null> {
+    await using file = await this.ctx.volume.openPath(ledgerPath(id));
+    const f = file && await getJson(file, UNNEEDED);
+    return typeof f?.['dead'] !== 'number' ? null : { dead: f['dead'],
+      since: countOf(f['since'], UNNEEDED), elapsed: countOf(f['elapsed'], UNNEEDED) };
+  }
+
+  private probe(id: bigint, copy: Copy): Promise<Health> {
+    return probeCopy(this.ctx, id, copy, { marksBad: !this.isDryRun });
+  }
+
+  private async verify(id: bigint, copy: Copy): Promise<Health> {
+    const name = `${copy.target}:${copy.key}`;
+    if (this.isDryRun || this.verified.has(name)) return this.probe(id, copy);
+    const health = await verifyCopy(this.ctx, id, copy);
+    if (health === 'good') this.verified.add(name);
+    return health;
+  }
+
+  private async replacements({ id, copies }: Ledger, target: string):
+  Promise<{ copies: Copy[]; isComplete: boolean }> {
+    const shown = { copies: [] as Copy[], isComplete: true };
+    for (const copy of copies.filter((each) => each.target === target && isGood(each))) {
+      // Nothing is deleted on a target that has left the policy.
+      const health = this.ctx.targets.find(target) === undefined ? 'good'
+        : await this.probe(id, copy);
+      if (health === 'good') shown.copies.push(copy);
+      if (health === 'unreachable') shown.isComplete = false;
+    }
+    return shown;
+  }
+}

@@ -1,0 +1,102 @@
+/**
+ * What `judge.ts` takes and returns: the facts about one container, and the verdicts on it.
+ *
+ * Invariant: an expensive fact is absent until a verdict has asked for it, and an absent fact never
+ * permits a deletion.
+ */
+import type { Need } from '../catalogue/needs.js';
+import type { TargetSpec } from '../policy/policy.js';
+import type { Copy, ObjectId } from '../state/ledger.js';
+import type { Members } from '../state/members.js';
+import type { Health } from '../store/objects.js';
+import type { Range } from '../targets/target.js';
+
+/** The facts that all containers of a sweep share. */
+export interface SweepFacts {
+  policy: { keepMs: number | null; targets: readonly Pick<TargetSpec, 'name' | 'repack'>[] };
+  abandonMs: number;
+  coldKeepMs: number;
+  /** What the catalogue covers now, and what it covered `keep` ago. */
+  coveredSeq: bigint;
+  expiredSeq: bigint;
+  /** The hosts' uptime (`state/elapsed.ts`). */
+  elapsedMs: number;
+  /** The wall clock has just jumped, so it does not show that anything is old. */
+  isClockSuspect: boolean;
+  /** The targets that had no space for a catalogue part or an object when the sweep began. */
+  fullTargets: readonly string[];
+}
+
+/** The facts that cost nothing. */
+export interface PlainFacts extends SweepFacts {
+  nowMs: number;
+  /** What files refer to. Up to 10 s old, so it can only prompt a search. */
+  live: { bytes: number; files: number } | null;
+}
+
+/** The ledger's xattr `UNNEEDED`. `dead` is the time of the mark that it belongs to. */
+export interface UnneededMark {
+  since: number;
+  elapsed: number;
+  dead: number;
+}
+
+/** A target as it was after the last search of the volume, and a commit. */
+export interface TargetFacts {
+  isReachable: boolean;
+  /** What its own catalogue covers. A rebuild from this target alone uses that. */
+  coveredSeq: bigint;
+  /** It has refused the last catalogue part for lack of space. */
+  isFull: boolean;
+}
+
+export interface Facts extends PlainFacts {
+  /** Of the ledger, when it was read. */
+  metaSeq: bigint;
+  unneededMark?: UnneededMark | null;
+  /** The first witness: the files with a reference, after all mounts have committed. */
+  members?: Members;
+  /** The second witness: the live files of the catalogue that need the container. */
+  catalogue?: readonly Need[];
+  /** The full targets' own catalogues, too, need it only for files that are gone. */
+  isOnlyForDeleted?: boolean;
+  /** Of the containers that its members were merged into. */
+  successors?: Health;
+  /** By target: the good copies that it has just shown. */
+  replacements: Map<string, { copies: readonly Copy[]; isComplete: boolean }>;
+  targets: ReadonlyMap<string, TargetFacts>;
+}
+
+export type Question =
+  | { fact: 'unneededMark' | 'members' | 'catalogue' | 'isOnlyForDeleted' | 'successors' }
+  | { fact: 'replacements' | 'targets'; target: string };
+
+/** A change of the ledger or of a file's record. None of them loses data. */
+export type Mark =
+  | { mark: 'done' | 'repair' | 'dead' | 'dead again' | 'needed' | 'unneeded' | 'not unneeded' }
+  | { mark: 'abandoned'; object: ObjectId }
+  | { mark: 'catalogued'; object: ObjectId; since: number; seq: bigint }
+  | { mark: 'records'; needs: readonly Need[] };
+
+/** The three routes to a deletion. */
+export type Rule = 'dead' | 'replaced' | 'full target';
+
+export interface Doomed extends ObjectId {
+  /** null for an upload that never became a copy */
+  copy: Copy | null;
+}
+
+export interface Deletion {
+  action: 'delete';
+  rule: Rule;
+  objects: readonly Doomed[];
+  /** The ledger has no other object, and goes too. */
+  isLast: boolean;
+}
+
+export type Verdict = Deletion
+  | ({ action: 'ask' } & Question)
+  | ({ action: 'mark'; reason: string } & Mark)
+  /** `isOverdue`: only a fault stands in the way, so the next sweep comes early. */
+  | { action: 'keep'; reason: string; object?: ObjectId; isOverdue?: true }
+  | { action: 'repack'; copy: Copy; ranges: readonly Range[]; files: number };

@@ -1,0 +1,28 @@
+/**
+ * Reads the data of any record from the targets, without staging it.
+ */
+import { errnoError } from '../../observe/errors.js';
+import type { FileRecord } from '../state/record.js';
+import type { Context } from '../store/context.js';
+import { markBad } from '../store/objects.js';
+import type { Stager } from './stage.js';
+
+/** Reads a record's data from the targets and checks it. `write` can get a range again. */
+export async function readArchived(ctx: Context, stager: Stager, record: FileRecord,
+  write: (bytes: Uint8Array, offset: number) => Promise<unknown> | undefined): Promise<void> {
+  const [unread] = await stager.fetcher.fetch(record.segments.map((segment) => ({ segment })), {
+    write: async ({ segment }, data) => { await write(data, segment.offset); },
+    stream: async ({ segment }, read) => {
+      let { offset } = segment;
+      for await (const chunk of read()) {
+        await write(chunk, offset);
+        offset += chunk.length;
+      }
+    },
+    badCopy: (id, copy, e) => markBad(ctx, id, copy, e),
+  });
+  if (unread === undefined) return;
+  const [, { outcome, reason }] = unread;
+  throw outcome === 'lost' ? errnoError('EIO', `the kept copy cannot be read: ${reason}`)
+    : errnoError('EAGAIN', `the kept copy cannot be read now: ${reason}; try again later`);
+}
