@@ -2,34 +2,30 @@
  * The archive manager's interface. The command line, the administrator's tools and the tape program
  * import only this module. It is not part of the package's public API.
  */
-export { runAgent, runOnce, whileServing } from './archiver/agent/agent.js';
-export { awaitLeases } from './archiver/agent/busy_pass.js';
-export { WaiterService } from './archiver/agent/waiters.js';
+export { runAgent } from './archiver/agent/agent.js';
+export { runOnce } from './archiver/agent/once.js';
 export type { Chain } from './archiver/catalogue/chain.js';
 export { numberOfId } from './archiver/catalogue/part.js';
 export { StateFiles } from './archiver/catalogue/state.js';
 export type { Adopted } from './archiver/commands/adopt.js';
 export { adoptArchive, restoreIdentity } from './archiver/commands/adopt.js';
 export { dryRun } from './archiver/commands/dry_run.js';
+export { FileCommands } from './archiver/commands/file_commands.js';
 export { Monitor } from './archiver/commands/monitor.js';
-export { releaseNow } from './archiver/commands/release_now.js';
 export type { Side } from './archiver/commands/resolve.js';
-export { keptRecord, resolveConflict } from './archiver/commands/resolve.js';
+export { keptRecord } from './archiver/commands/resolve.js';
 export type { PolicyFile } from './archiver/commands/setup.js';
 export {
   checkPolicyChange, checkUninitialized, forgetTarget, initArchive, newTargets, readPolicy,
   storePolicy,
 } from './archiver/commands/setup.js';
 export type { NamedFile, OfflineFile, StageMethod } from './archiver/commands/stage_named.js';
-export {
-  STAGE_FILES_PARALLEL, StageJob, requestStage, stageByReading, stageDirectly, viewAsRoot,
-} from './archiver/commands/stage_named.js';
+export { STAGE_FILES_PARALLEL, StageJob, stageByReading, stagingAsRoot }
+  from './archiver/commands/stage_named.js';
 export type { ArchiveStatus, TargetStatus } from './archiver/commands/status.js';
 export { StatusReader } from './archiver/commands/status.js';
 export type { SweepLine } from './archiver/commands/sweep_now.js';
 export { sweepNow } from './archiver/commands/sweep_now.js';
-export { copyNow } from './archiver/copy/copy_now.js';
-export { Healer } from './archiver/keeper/heal.js';
 export { POLICY_BYTES_MAX, parsePolicy } from './archiver/policy/parser.js';
 export type { Policy, Rule, TargetSpec } from './archiver/policy/policy.js';
 export { parseDuration } from './archiver/policy/values.js';
@@ -38,9 +34,8 @@ export { policyWarnings } from './archiver/policy/warnings.js';
 export { Value, quote, readYaml } from './archiver/policy/yaml.js';
 export { PooledTarget } from './archiver/pool/target_pool.js';
 export type { Account, AccountKind, Resource } from './archiver/quota/accounts.js';
-export {
-  ACCOUNT_KINDS, RESOURCES, accountKey, limitOf, readUsage,
-} from './archiver/quota/accounts.js';
+export { ACCOUNT_KINDS, RESOURCES, accountKey, limitOf, readUsage }
+  from './archiver/quota/accounts.js';
 export type { Maxima, QuotaFigures, SortKey } from './archiver/quota/limits.js';
 export { SORT_KEYS, changeLimits, readLimits, rowsOf } from './archiver/quota/limits.js';
 export type { Accounting } from './archiver/quota/status.js';
@@ -55,17 +50,15 @@ export { Recovery, catalogueText, utcText } from './archiver/restore/recovery.js
 export { Report, cannot } from './archiver/restore/report.js';
 export type { RestoreOptions, Source } from './archiver/restore/restore.js';
 export { restore } from './archiver/restore/restore.js';
-export { DIFFERS, verifyOnline } from './archiver/stage/conflict.js';
-export { readArchived } from './archiver/stage/read_archived.js';
-export { Stager } from './archiver/stage/stage.js';
-export { BUSY_TEXT, isBusy } from './archiver/state/busy.js';
+export { DIFFERS } from './archiver/stage/conflict.js';
 export { jumpText } from './archiver/state/elapsed.js';
 export { CONFLICT, FAILED, readConflict, readRecords, recordFor } from './archiver/state/record.js';
 export { NOT_INITIALIZED, State } from './archiver/state/state.js';
 export { Stats } from './archiver/stats.js';
 export { Stop, isFatal } from './archiver/stop.js';
-export type { Effects } from './archiver/store/context.js';
+export type { Effects, Mode } from './archiver/store/context.js';
 export { Context } from './archiver/store/context.js';
+export type { Heartbeat } from './archiver/store/heartbeat.js';
 export type { FileView } from './archiver/store/inspect.js';
 export { LedgerCache, inspect, protectionOf, readFailure } from './archiver/store/inspect.js';
 export type { TargetFile } from './archiver/store/target_files.js';

@@ -234,6 +234,14 @@ groups:
         annotations:
           summary: 'The archive agent for {{ $labels.mountpoint }} on {{ $labels.instance }} is failing or stalled'
 
+      - alert: ScoutfsArchiveTaskOverdue
+        expr: scoutfs_archive_task_overdue > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The task {{ $labels.task }} of the archive agent on {{ $labels.instance }} is overdue'
+          description: 'It hangs or keeps failing. `scoutfs archive status` shows its last success and error.'
+
       - alert: ScoutfsArchiveFilesFail
         expr: max by (fsid) (scoutfs_archive_failed_files) > 0
         for: 2h

@@ -3,8 +3,68 @@
  */
 import type { Counters, Latency } from '../observe/archive/counters.js';
 import { COUNTERS, LATENCY_BOUNDS_MS } from '../observe/archive/counters.js';
+import type { TaskName } from '../observe/archive/tasks.js';
+
+class TaskRecord {
+  succeededMs: number | null = null;
+  /** Since when a success is owed. */
+  dueMs: number;
+  /** The last step that had work has not succeeded, or is still running. */
+  private isOwing = false;
+  private wasOwing = false;
+
+  constructor(public startedMs: number, readonly limitMs: number) {
+    this.dueMs = startedMs;
+  }
+
+  start(nowMs: number): void {
+    [this.startedMs, this.wasOwing, this.isOwing] = [nowMs, this.isOwing, true];
+  }
+
+  /** Not called for a step that throws. */
+  end(nowMs: number, delayMs: number, o: { undone?: string | false; isNotDue?: boolean }): void {
+    // A task that waits for the retry of a failed pass is not due, but still late.
+    this.isOwing = o.isNotDue === true ? this.wasOwing : typeof o.undone === 'string';
+    if (this.isOwing) return;
+    this.dueMs = nowMs + delayMs;
+    if (o.isNotDue !== true) this.succeededMs = nowMs;
+  }
+}
+
+export interface TaskAges {
+  name: TaskName;
+  startAgeMs: number;
+  /** null until a step has had work and succeeded */
+  successAgeMs: number | null;
+  isOverdue: boolean;
+}
+
+/** The tasks that this process runs. Times are monotonic. */
+class TaskHistory {
+  private readonly records = new Map<TaskName, TaskRecord>();
+
+  /** @param limitMs for how long a success can be owed */
+  start(name: TaskName, nowMs: number, limitMs: number): Pick<TaskRecord, 'end'> {
+    const record = this.records.get(name) ?? new TaskRecord(nowMs, limitMs);
+    this.records.set(name, record);
+    record.start(nowMs);
+    return record;
+  }
+
+  forget(name: TaskName): void {
+    this.records.delete(name);
+  }
+
+  ages(nowMs: number): TaskAges[] {
+    return [...this.records].map(([name, { startedMs, succeededMs, dueMs, limitMs }]) => ({
+      name, startAgeMs: Math.round(nowMs - startedMs), isOverdue: nowMs - dueMs > limitMs,
+      successAgeMs: succeededMs === null ? null : Math.round(nowMs - succeededMs),
+    }));
+  }
+}
 
 export class Stats {
+  readonly tasks = new TaskHistory();
   readonly counters = Object.fromEntries(COUNTERS.map((name) => [name, 0])) as Counters;
   readonly stageLatency: Latency = { counts: [...LATENCY_BOUNDS_MS, 0].map(() => 0), sumMs: 0 };
   /** The last error of each loop that is currently failing. */

@@ -40,3 +40,17 @@ export const DEFAULT_TUNING = {
   coldKeepMs: 180 * DAY_MS,
 };
 export type Tuning = typeof DEFAULT_TUNING;
+
+/** Intervals of the agent, in units of `pollMs`. */
+export const POLLS = {
+  /** Between two catalogue parts that releases ask for. */
+  catalogueMin: 2,
+  quota: 2,
+  /** Of the tasks that look whether their work is due. */
+  keeper: 10,
+  state: 30,
+  /** After repeated errors. */
+  backoffMax: 30,
+  /** How long a stopping agent waits for its tasks. */
+  stop: 5,
+} as const;

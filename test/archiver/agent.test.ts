@@ -3,7 +3,7 @@
  * The safety of its steps under faults is the subject of `sim.test.ts`.
  */
 import t from 'tap';
-import { runOnce } from '../../host/archiver/agent/agent.js';
+import { runOnce } from '../../host/archiver/agent/once.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { dryRun } from '../../host/archiver/commands/dry_run.js';

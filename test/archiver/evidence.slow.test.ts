@@ -3,7 +3,7 @@
  * target gets only the data of its own rule.
  */
 import t from 'tap';
-import { runOnce } from '../../host/archiver/agent/agent.js';
+import { runOnce } from '../../host/archiver/agent/once.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { GAPS_MAX } from '../../host/archiver/format/container_repack.js';

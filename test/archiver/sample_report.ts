@@ -8,6 +8,8 @@ AgentReport {
   for (const ms of [5, 50, 50, 2000]) stats.addStageLatency(ms);
   return {
     startedMs: 1000, running: true, stages: true, failingLoops: 0,
+    tasks: [{ name: 'copy', successAgeSec: 2, overdue: false },
+      { name: 'sweep', successAgeSec: null, overdue: false }],
     counters: { ...stats.counters, copiedBytes: 4096 }, stageLatency: stats.stageLatency,
     targets: [
       { name: 'near', kind: 'folder', state: 'up', errors: 0, missingCopies: 0, badCopies: 0 },

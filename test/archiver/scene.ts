@@ -1,6 +1,7 @@
 /** A simulated cluster with one mount and two targets, for scripted tests of the agent. */
-import { runAgent, runOnce } from '../../host/archiver/agent/agent.js';
-import type { Effects } from '../../host/archiver/store/context.js';
+import { runOnce } from '../../host/archiver/agent/once.js';
+import { runAgent } from '../../host/archiver/agent/agent.js';
+import type { Effects, Mode } from '../../host/archiver/store/context.js';
 import { MINUTE_MS } from '../../host/archiver/tuning.js';
 import { Context } from '../../host/archiver/store/context.js';
 import {
@@ -59,9 +60,10 @@ export class Scene {
     };
   }
 
-  with<T>(fn: (ctx: Context) => Promise<T>, volume?: SimVolume): Promise<T> {
+  with<T>(fn: (ctx: Context) => Promise<T>, volume?: SimVolume, mode: Mode = 'command'):
+  Promise<T> {
     return this.clock.until((async () => {
-      await using ctx = await Context.open(this.effects(volume));
+      await using ctx = await Context.open(this.effects(volume), { mode });
       return await fn(ctx);
     })());
   }
@@ -79,7 +81,7 @@ export class Scene {
 
   status(): Promise<ArchiveStatus> {
     this.cluster.commitAll();
-    return this.with((ctx) => new StatusReader(ctx).read({ probe: true }));
+    return this.with((ctx) => new StatusReader(ctx).read({ probe: true }), undefined, 'probe');
   }
 
   setPolicy(text: string): Promise<void> {

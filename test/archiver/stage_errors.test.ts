@@ -2,7 +2,7 @@
 import { Readable } from 'node:stream';
 import t from 'tap';
 import { unmapOffline } from '../../host/api/staging.js';
-import { whileServing } from '../../host/archiver/agent/agent.js';
+import { whileServing } from '../../host/archiver/agent/serving.js';
 import { WaiterService } from '../../host/archiver/agent/waiters.js';
 import { MINUTE_MS } from '../../host/archiver/tuning.js';
 import { Context } from '../../host/archiver/store/context.js';

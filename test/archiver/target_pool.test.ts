@@ -2,7 +2,7 @@
  * The limit and the retries around a target, alone and under the agent.
  */
 import t from 'tap';
-import { runOnce } from '../../host/archiver/agent/agent.js';
+import { runOnce } from '../../host/archiver/agent/once.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { Stager } from '../../host/archiver/stage/stage.js';
 import { MARKER_KEY } from '../../host/archiver/targets/marker.js';

@@ -50,6 +50,8 @@ function agentFindings({ mount, files, hasArchive }: MountFacts): Finding[] {
   return [
     ...report.failingLoops === 0 ? [] : [warning(dir,
       `the agent has ${counted(report.failingLoops, 'failing task')}`, DETAILS)],
+    ...report.tasks.filter((task) => task.overdue)
+      .map(({ name }) => warning(dir, `the agent's task ${name} is overdue`, DETAILS)),
     ...ageSec < STALE_SEC ? [] : [warning(dir,
       `the agent has not read the archive's status for ${ageText(ageSec * 1000)}`, 'see its log')],
     ...report.stages ? []

@@ -51,7 +51,7 @@ export class CopyPass {
     private readonly pressure: Pressure) {
     this.cursor = new Cursor(ctx.volume, ctx.state, 'copy');
     // `run --once` waits for each batch, and has no later one.
-    this.queue = new CopyQueue(ctx, () => ctx.targets.skips.transfers &&
+    this.queue = new CopyQueue(ctx, () => ctx.mode === 'agent' &&
       pressure.restMs(ctx.tuning.gatherMs) >= ctx.tuning.gatherMs);
     this.changes = new CopyProgress(ctx, this.queue, this.cursor);
     this.ledgers = new LedgerCache(ctx);
@@ -230,9 +230,9 @@ export class CopyPass {
 
   /** An agent waits only briefly, which lets a quick copy use the files that the walk has open. */
   private async waitFor(copies: Promise<unknown>): Promise<void> {
-    const { stop, targets, tuning } = this.ctx;
+    const { mode, stop, tuning } = this.ctx;
     const ended = copies.catch(() => undefined);
-    await (targets.skips.transfers ? stop.waitFor(ended, tuning.pollMs) : ended);
+    await (mode === 'agent' ? stop.waitFor(ended, tuning.pollMs) : ended);
   }
 
   private async visit(at: Position, file: Inode, isRested: boolean,

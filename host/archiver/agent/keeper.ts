@@ -22,6 +22,7 @@ const UNKNOWN_LOGGED_MAX = 10;
 
 export class Keeper {
   private readonly writing = new Semaphore(1);
+  private readonly restoring = new Semaphore(1);
   private wroteMs = -Infinity;
   private checkedLedgersMs = -Infinity;
   private witnessFailedMs = -Infinity;
@@ -45,10 +46,10 @@ export class Keeper {
     return Math.min(DAY_MS, (this.ctx.policy.keepMs ?? Infinity) / 4);
   }
 
-  /** @returns the number of containers with work that could not be done */
-  async sweepIfDue(): Promise<number> {
+  /** @returns the number of containers with work that could not be done; null if not due */
+  async sweepIfDue(): Promise<number | null> {
     const { ctx } = this;
-    if (!await this.isDue('swept', this.sweepIntervalMs)) return 0;
+    if (!await this.isDue('swept', this.sweepIntervalMs)) return null;
     const at = ctx.now();
     const { deletedObjects } = ctx.stats.counters;
     const merger = new Merger(ctx, () => this.writeCatalogue(0));
@@ -94,11 +95,11 @@ export class Keeper {
   /**
    * Updates the catalogue's index, and verifies it weekly. A failure only makes `restore` slower,
    * so it is logged and not thrown.
-   * @returns the delay before the next update
+   * @returns false after a failure
    */
-  async updateIndex(): Promise<number> {
+  async updateIndex(): Promise<boolean> {
     const { ctx, ctx: { effects: { index }, tuning } } = this;
-    if (index === undefined) return tuning.retryMs;
+    if (index === undefined) return true;
     try {
       const verify = await this.isDue('index', tuning.rescanMs);
       // In the volume, so that `run --once` backs off too. A new policy ends the pause.
@@ -121,28 +122,38 @@ export class Keeper {
             { since: Object.fromEntries(paused), policy: ctx.policyId });
         },
       }, index.scratch, verify, index.limits);
-      if (outcome !== 'failed') return tuning.catalogueMs;
+      return outcome !== 'failed';
     } catch (e) {
       if (isFatal(e)) throw e;
       ctx.stop.check();
       ctx.log.warn(`catalogue index: ${asScoutfsError(e).message}`);
+      return false;
     }
-    return tuning.retryMs;
   }
 
-  /** Restores lost ledgers, at most once per `tuning.retryMs`. @returns how many are still lost */
-  async restoreLedgersIfDue(): Promise<number> {
+  /**
+   * Restores lost ledgers, at most once per `tuning.retryMs`.
+   * @returns how many are still lost; null if not due
+   */
+  restoreLedgersIfDue(): Promise<number | null> {
     const { clock, mender, tuning } = this.ctx;
-    if (clock.monotonicMs() - this.checkedLedgersMs < tuning.retryMs) return 0;
-    const outcomes = await mender.restoreLedgers(await mender.missingLedgers());
-    this.checkedLedgersMs = clock.monotonicMs();
-    return [...outcomes.values()].filter((outcome) => outcome === 'unknown').length;
+    return this.restoring.run(async () => {
+      if (clock.monotonicMs() - this.checkedLedgersMs < tuning.retryMs) return null;
+      const outcomes = await mender.restoreLedgers(await mender.missingLedgers());
+      this.checkedLedgersMs = clock.monotonicMs();
+      return [...outcomes.values()].filter((outcome) => outcome === 'unknown').length;
+    });
   }
 
-  /** Weekly: verifies the catalogue and reports unknown objects. */
-  async auditIfDue(): Promise<void> {
+  /** Waits for a restore that is under way, so that no part records those ledgers as deleted. */
+  awaitLedgers(): Promise<void> {
+    return this.restoring.run(() => Promise.resolve());
+  }
+
+  /** Weekly: verifies the catalogue and reports unknown objects. @returns whether it was due */
+  async auditIfDue(): Promise<boolean> {
     const { ctx } = this;
-    if (!await this.isDue('audit', ctx.tuning.rescanMs)) return;
+    if (!await this.isDue('audit', ctx.tuning.rescanMs)) return false;
     await this.maintainCatalogue(true);
     await using places = await Places.open(ctx);
     await places?.prune();
@@ -161,6 +172,7 @@ export class Keeper {
       }
     }
     await ctx.state.set('audit', { at: ctx.now(), policy: ctx.policyId, unknown });
+    return true;
   }
 
   private async maintain(options: MaintainOptions): Promise<void> {

@@ -100,10 +100,9 @@ export class Pressure {
     return this.isOn ? Math.min(policyMs, this.ctx.tuning.pollMs) : policyMs;
   }
 
-  /** Sleeps, but under pressure only until the next poll. @returns 0, the delay of a loop */
-  async pause(delayMs: number): Promise<number> {
+  /** Sleeps, but under pressure only until the next poll. */
+  async pause(delayMs: number): Promise<void> {
     if (!this.ctx.stop.stopped) await this.wakeup.sleep(delayMs);
-    return 0;
   }
 
   /** Reads the demands, and renews the promise. @returns the delay until the next poll */

@@ -9,7 +9,7 @@
  * held: the walk continues for the others, and is repeated from the saved position after a pause.
  */
 import { countOf } from '../../observe/archive/stored.js';
-import { forEachLimit, mapAhead } from '../../util/async.js';
+import { backoffMs, forEachLimit, mapAhead } from '../../util/async.js';
 import { hex16 } from '../../util/text.js';
 import { allocatedBytes } from '../reclaim/prealloc.js';
 import { OPEN_FOR_WRITING, releaseFile } from '../reclaim/release.js';
@@ -62,7 +62,7 @@ export class ReleasePass {
     if (this.postponed.size === 0) {
       this.retry.polls = 1;
     } else if (this.retry.atMs === Infinity) {
-      const polls = Math.min(2 * this.retry.polls, this.pressure.isOn ? 1 : RETRY_POLLS_MAX);
+      const polls = backoffMs(this.retry.polls, 1, this.pressure.isOn ? 1 : RETRY_POLLS_MAX);
       this.retry = { polls, atMs: ctx.clock.monotonicMs() + polls * ctx.tuning.pollMs };
     }
     return false;

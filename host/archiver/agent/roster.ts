@@ -41,13 +41,17 @@ export class Roster {
   }
 
   describe(ctx: Context, activity: Activity): Heartbeat {
-    const { counters, stageLatency, errors } = ctx.stats;
+    const [{ counters, stageLatency, errors, tasks }, at] = [ctx.stats, ctx.now()];
     return {
-      id: this.id, ...ctx.effects.process, started: this.started, at: ctx.now(), beat: ++this.beats,
+      id: this.id, ...ctx.effects.process, started: this.started, at, beat: ++this.beats,
       keeper: this.isKeeper, shares: this.shares.length, verifies: true, ...activity, counters,
       stageLatency,
       targetErrors: Object.fromEntries(ctx.targets.all.map((t) => [t.name, t.errors])),
       problems: ctx.targets.reports(), errors: Object.fromEntries(errors),
+      tasks: tasks.ages(ctx.clock.monotonicMs()).map((task) => ({
+        name: task.name, started: at - task.startAgeMs, overdue: task.isOverdue,
+        succeeded: task.successAgeMs === null ? null : at - task.successAgeMs,
+      })),
     };
   }
 

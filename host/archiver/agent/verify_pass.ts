@@ -48,15 +48,16 @@ async function verifyContainer(ctx: Context, id: bigint): Promise<boolean> {
   }
 }
 
-/** @returns the number of containers that could not be verified */
-export async function verifyDueCopies(ctx: Context, shares: readonly number[]): Promise<number> {
+/** @returns the number of containers that could not be verified; null if no pass is due */
+export async function verifyDueCopies(ctx: Context, shares: readonly number[]):
+Promise<number | null> {
   const periodMs = Math.min(...ctx.policy.targets.map((target) => target.verifyMs ?? Infinity));
-  if (periodMs === Infinity) return 0;
+  if (periodMs === Infinity) return null;
   // A verification is at most a quarter late.
   const intervalMs = Math.min(DAY_MS, periodMs / 4);
   const [startMs, before] = [ctx.now(), await readTimes(ctx)];
   const due = shares.filter((share) => isOlder(before[share] ?? 0, startMs, intervalMs));
-  if (due.length === 0) return 0;
+  if (due.length === 0) return null;
   // After `adopt` on another volume, objects are deleted without these ledgers knowing.
   await ctx.checkOwner();
   let failures = 0;

@@ -15,7 +15,6 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { backoffMs, inBatches } from '../../util/async.js';
 import { Semaphore } from '../../util/semaphore.js';
 import type { StageResult, Stager } from '../stage/stage.js';
-import { BEING_EXECUTED } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
 import { referenceName } from '../state/record.js';
 import { Stop, isFatal } from '../stop.js';
@@ -79,6 +78,7 @@ export class WaiterService {
   private readonly plans = new Semaphore(PLANS_PARALLEL);
   private readonly listing = { endMs: -Infinity, tookMs: 0, isStale: true };
   private isSignalled = false;
+  private loopStep: (() => Promise<number>) | null = null;
   private readonly tasks = new Set<Promise<void>>();
   private readonly background = new Set<string>();
   private recent = { sinceMs: 0, byContainer: new Map<bigint, number>() };
@@ -191,7 +191,11 @@ export class WaiterService {
   }
 
   /** A step for the agent's loop. It sleeps until the next signal, if the mount sends any. */
-  loopStep(): () => Promise<number> {
+  step(): Promise<number> {
+    return (this.loopStep ??= this.newLoopStep())();
+  }
+
+  private newLoopStep(): () => Promise<number> {
     const { clock, stop, tuning, volume } = this.ctx;
     let pause = new Stop(clock);
     const wake = (): void => {
@@ -281,8 +285,8 @@ export class WaiterService {
       }
     }
     if (result?.outcome === 'retry' && ctx.reading.has(ino)) stager.releases.noteBlocked(ino);
-    if (result?.outcome === 'retry' && result.reason === BEING_EXECUTED) await this.unblock(ino);
-    if (result?.outcome === 'retry' && result.reason === METADATA_FULL) await this.giveUp(wait);
+    if (result?.outcome === 'retry' && result.cause === 'executed') await this.unblock(ino);
+    if (result?.outcome === 'retry' && result.cause === 'metadata full') await this.giveUp(wait);
     else delete wait.metadataFullMs;
     if (result?.outcome === 'error' && ++wait.errors < ERRORS_MAX) return;
     if (result?.outcome === 'lost' || result?.outcome === 'error') {
@@ -310,7 +314,7 @@ export class WaiterService {
     await ctx.volume.failWaiters(ino, 0, WHOLE_FILE, 'ETXTBSY');
     this.startOnce(`program ${ino}`, async () => {
       for (let attempt = 0; attempt < PROGRAM_ATTEMPTS && !ctx.stop.stopped; attempt++) {
-        await ctx.stop.sleep(ctx.tuning.waiterBusyPollMs * 2 ** attempt);
+        await ctx.stop.sleep(backoffMs(ctx.tuning.waiterBusyPollMs, attempt, Infinity));
         const result = (await stager.stageFiles([ino], { urgent: true })).get(ino);
         if (result?.outcome !== 'retry') return;
       }

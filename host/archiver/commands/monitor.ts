@@ -77,6 +77,10 @@ export class Monitor {
     return {
       startedMs: this.startedMs, running: !this.stop.stopped, stages: this.stages,
       failingLoops: stats.errors.size, counters: stats.counters, stageLatency: stats.stageLatency,
+      tasks: stats.tasks.ages(this.effects.clock.monotonicMs()).map((task) => ({
+        name: task.name, overdue: task.isOverdue,
+        successAgeSec: task.successAgeMs === null ? null : task.successAgeMs / SECOND_MS,
+      })),
       targets: last === null ? [] : last.ctx.targets.all.map((t) => this.targetReport(t, last)),
       volume: last && volumeReport(last, this.effects.clock.monotonicMs()),
     };

@@ -8,7 +8,7 @@ import type { ReleaseResult } from '../reclaim/release.js';
 import { releaseFile } from '../reclaim/release.js';
 import { Evidence } from '../reclaim/release_evidence.js';
 import type { Stager } from '../stage/stage.js';
-import { BUSY_TEXT, unmarkBusy } from '../state/busy.js';
+import { unmarkBusy } from '../state/busy.js';
 import type { Context } from '../store/context.js';
 
 /** A running agent can touch a file, or write the part, at the same time. */
@@ -27,7 +27,7 @@ export async function releaseNow<F extends { ino: bigint }>(ctx: Context, stager
     const [left, leased]: [F[], bigint[]] = [[], []];
     await forEachLimit(open, evidence.inodes.parallel, async (file) => {
       const result = await releaseFile(ctx, stager, file.ino, evidence);
-      const isLeased = attempt === 0 && 'reason' in result && result.reason === BUSY_TEXT;
+      const isLeased = attempt === 0 && result.outcome === 'refused' && result.cause === 'leased';
       if (isLeased) leased.push(file.ino);
       const needsPart = result.outcome === 'uncatalogued' ? attempt < CATALOGUE_ATTEMPTS
         : attempt === 0 && 'isOfLastPart' in result;

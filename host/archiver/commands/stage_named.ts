@@ -11,8 +11,7 @@ import { strerrorNr } from '../../observe/strerror.js';
 import { forEachLimit, inBatches } from '../../util/async.js';
 import { bytesText } from '../../util/text.js';
 import { WHOLE_FILE_HINT_BYTES } from '../agent/streaming.js';
-import type { Stager } from '../stage/stage.js';
-import { DATA_FULL, TOO_LARGE } from '../stage/stage.js';
+import { Stager, TOO_LARGE } from '../stage/stage.js';
 import { offlineBytesOf } from '../stage/stage_plan.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
 import { readRecords, recordFor } from '../state/record.js';
@@ -21,8 +20,8 @@ import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
 import type { Range } from '../targets/target.js';
 import { STAGE_FAILED, STAGE_REQUESTED, changeFlags } from '../volume/gateway.js';
-import type { InodeBatch } from '../volume/inode_batch.js';
-import { BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { BLOCK_BYTES } from '../volume/volume.js';
 import { NO_ROOM, StageRoom } from './stage_room.js';
 
 export interface NamedFile {
@@ -196,13 +195,13 @@ export async function stageDirectly(ctx: Context, stager: Stager, files: readonl
         staged.push(file);
         return false;
       }
-      const { outcome, reason } = result;
-      const failure = outcome !== 'retry' || reason === METADATA_FULL ? reason
-        : reason === DATA_FULL ? job.noRoom : null;
+      const { outcome, reason, cause } = result;
+      const failure = outcome !== 'retry' || cause === 'metadata full' ? reason
+        : cause === 'data full' ? job.noRoom : null;
       if (failure !== null) job.named.fail(file.path, failure);
       else if (!reported.has(reason)) ctx.log.warn(`waiting (Ctrl-C is safe): ${reason}`);
       reported.add(reason);
-      isFull ||= failure === null && reason === DATA_FULL;
+      isFull ||= failure === null && cause === 'data full';
       return failure === null;
     });
     // Blocks that were freed become usable with a commit.
@@ -236,4 +235,15 @@ Promise<OfflineFile[]> {
   });
   await ctx.volume.sync();
   return requested;
+}
+
+/** Root fetches the data itself, or with `isRequest` leaves that to the agents. */
+export function stagingAsRoot(ctx: Context, isRequest: boolean): StageMethod {
+  const [stager, inodes] = [new Stager(ctx), new InodeBatch(ctx)];
+  return {
+    parallel: inodes.parallel, view: (file) => viewAsRoot(inodes, file),
+    stage: (files, job) => (isRequest ? requestStage(ctx, files, job.named)
+      : stageDirectly(ctx, stager, files, job)),
+    fetchedBytes: () => ctx.stats.fetchedBytes,
+  };
 }

@@ -14,7 +14,7 @@ import { DEMAND, INOS_MAX, Leases, PROMISE, promiseOf }
 import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
-import { whileServing } from '../agent/agent.js';
+import { whileServing } from '../agent/serving.js';
 import { readLeases } from '../agent/pressure.js';
 import { WaiterService } from '../agent/waiters.js';
 import { allocatedBytes } from '../reclaim/prealloc.js';

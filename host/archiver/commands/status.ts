@@ -8,7 +8,7 @@
  * ledgers, for their keys.
  * A `StatusReader` remembers the pending files, so polling reads only what has changed since.
  */
-import { asScoutfsError } from '../../observe/errors.js';
+import { asScoutfsError, assert } from '../../observe/errors.js';
 import { inBatches, mapAhead } from '../../util/async.js';
 import { hex16 } from '../../util/text.js';
 import type { CatalogueStatus } from '../catalogue/catalogue.js';
@@ -92,7 +92,7 @@ export interface ArchiveStatus {
 }
 
 export interface StatusOptions {
-  /** Contact the targets. */
+  /** Contact the targets. The context must have the mode `probe`. */
   probe?: boolean;
   /** The most inodes that this call reads ahead of the copy cursor. */
   inodesMax?: number;
@@ -170,7 +170,7 @@ export class StatusReader {
   Promise<TargetStatus[]> {
     const unknown = (await this.ctx.state.get('audit'))?.['unknown'] as
       Record<string, number> | undefined;
-    if (probe === true) this.ctx.targets.skips.silent = true;
+    assert(probe !== true || this.ctx.mode === 'probe', 'a probe does not wait for a hung target');
     const needs = await keyNeeds(this.ctx, probe === true ? this.ctx.targets.all : []);
     return Promise.all(this.ctx.targets.all.map(async (target) => {
       const keys = needs.get(target.name);

@@ -20,6 +20,7 @@ import type { Clock } from '../../env/clock.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError, assert } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
+import { backoffMs } from '../../util/async.js';
 import type { Turn } from '../../util/semaphore.js';
 import { Semaphore } from '../../util/semaphore.js';
 import { PART_PREFIX } from '../catalogue/part.js';
@@ -126,7 +127,7 @@ export class PooledTarget {
   private borrowers = 0;
   private isRequired = false;
   private readonly failing = new Map<Access,
-    { problem: TargetProblem; backoffMs: number; retryAtMs: number; isStall: boolean }>();
+    { problem: TargetProblem; delayMs: number; retryAtMs: number; isStall: boolean }>();
   private readonly unavailable = new Map<string, { problem: TargetProblem; untilMs: number }>();
 
   constructor(readonly spec: TargetSpec, raw: Target, private readonly archiveId: string,
@@ -370,31 +371,34 @@ export class PooledTarget {
     this.errors++;
     // Concurrent failures count as one attempt.
     if (this.isBackingOff(access)) return;
-    const backoffMs = Math.min(2 * (before?.backoffMs ?? BACKOFF_FIRST_MS / 2),
+    const delayMs = backoffMs(before?.delayMs ?? BACKOFF_FIRST_MS / 2, 1,
       access === 'read' || kind === 'down' ? BACKOFF_DOWN_MAX_MS : BACKOFF_WRITE_MAX_MS);
     const since = before?.problem.since ?? nowMs(this.clock);
     this.failing.set(access, {
       problem: { target: this.name, access, kind, message, since },
-      backoffMs, retryAtMs: this.clock.monotonicMs() + backoffMs, isStall: e instanceof StallError,
+      delayMs, retryAtMs: this.clock.monotonicMs() + delayMs, isStall: e instanceof StallError,
     });
   }
 }
 
 export interface PoolOptions {
   retries?: Retries;
+  /** By default, nothing is skipped. */
+  skips?: Skips;
   /** Required for compressed and encrypted targets. */
   codec?: CodecEnv;
 }
 
 export class TargetPool {
   readonly all: readonly PooledTarget[];
-  readonly skips: Skips = { silent: false, transfers: false };
+  readonly skips: Readonly<Skips>;
   /** The containers whose upload or repair is running in the background. */
   readonly unfinished = new Set<bigint>();
   private readonly stallListeners = new Set<() => void>();
 
   constructor(specs: readonly TargetSpec[], open: (spec: TargetSpec) => Target, archiveId: string,
-    clock: Clock, log: Log, { retries = AGENT_RETRIES, codec }: PoolOptions = {}) {
+    clock: Clock, log: Log, { retries = AGENT_RETRIES, codec, skips }: PoolOptions = {}) {
+    this.skips = skips ?? { silent: false, transfers: false };
     this.all = specs.map((spec) =>
       new PooledTarget(spec, open(spec), archiveId, clock, log, retries, this, codec));
   }

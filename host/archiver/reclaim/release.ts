@@ -36,6 +36,7 @@ export type ReleaseResult = { outcome: 'released'; bytes: number } | Objection;
 const DELETED: Objection = { outcome: 'refused', reason: 'it was deleted' };
 export const OPEN_FOR_WRITING: Objection =
   { outcome: 'refused', reason: 'a process has it open for writing' };
+const LEASED: Objection = { outcome: 'refused', reason: BUSY_TEXT, cause: 'leased' };
 const BEING_WRITTEN: Objection = { outcome: 'unreachable', reason: 'it is being written' };
 const BEING_STAGED: Objection = { outcome: 'unreachable', reason: 'it is waiting to be staged' };
 
@@ -110,7 +111,7 @@ async function releaseOpen(ctx: Context, stager: Stager, file: Inode, evidence: 
   // A mark moves the file in the index, so it must not be tried again at once.
   if (view.failure?.step === 'release') return { outcome: 'refused', reason: view.failure.reason };
   // The catalogue's cursor may have passed it without a line. Removing the mark moves it again.
-  if (view.names.includes(BUSY)) return { outcome: 'refused', reason: BUSY_TEXT };
+  if (view.names.includes(BUSY)) return LEASED;
   const reason = await whyNotReleasable(ctx, view, evidence.ledgers);
   if (reason !== null) return { outcome: 'refused', reason };
   // The mount decides atomically, but only after the hashing, and only for a wholly online file.
@@ -155,7 +156,7 @@ Promise<ReleaseResult> {
     if (errno === 'EBUSY') return OPEN_FOR_WRITING;
     if (errno === 'ETXTBSY') return { outcome: 'refused', reason: BEING_EXECUTED };
     await markFailed(ctx, ino, 'release', e);
-    return { outcome: 'refused', reason: isBusy(e) ? BUSY_TEXT : message };
+    return isBusy(e) ? LEASED : { outcome: 'refused', reason: message };
   }
 }
 

@@ -37,10 +37,13 @@ export const DATA_FULL = 'the data device is full';
 /** Upstream's module stages only through a writable descriptor, which execve(2) excludes. */
 export const BEING_EXECUTED = 'it is being executed';
 
+/** The reasons that callers act on. */
+type Cause = 'executed' | 'metadata full' | 'data full';
+
 export type StageResult =
   | { outcome: 'done' }
   /** `error` is a failure of the volume, which may or may not go away. */
-  | { outcome: 'retry' | 'error' | 'lost'; reason: string; waitsFor?: string[] };
+  | { outcome: 'retry' | 'error' | 'lost'; reason: string; cause?: Cause; waitsFor?: string[] };
 
 type Planned = Need[] | StageResult;
 
@@ -230,8 +233,8 @@ export class Stager {
     }
     if (errno === 'ESTALE') return { outcome: 'retry', reason: 'the file was changed' };
     if (isBusy(e)) return { outcome: 'retry', reason: BUSY_TEXT };
-    if (errno === 'ETXTBSY') return { outcome: 'retry', reason: BEING_EXECUTED };
-    if (errno === 'ENOSPC') return { outcome: 'retry', reason: METADATA_FULL };
+    if (errno === 'ETXTBSY') return { outcome: 'retry', reason: BEING_EXECUTED, cause: 'executed' };
+    if (errno === 'ENOSPC') return { outcome: 'retry', reason: METADATA_FULL, cause: 'metadata full' };
     return { outcome: 'error', reason: message };
   }
 
@@ -253,7 +256,7 @@ export class Stager {
   private waitForSpace(ino: bigint, bytes: number): StageResult {
     const untilMs = this.ctx.clock.monotonicMs() + SPACE_WANTED_MS;
     if (bytes >= this.wantedBytes) this.wanted = { ino, bytes, untilMs };
-    return { outcome: 'retry', reason: DATA_FULL };
+    return { outcome: 'retry', reason: DATA_FULL, cause: 'data full' };
   }
 
   /** @returns why there is no room, or null */

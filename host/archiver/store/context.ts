@@ -57,6 +57,12 @@ export interface Effects {
   index?: { scratch: Scratch; limits?: Partial<IndexLimits> };
 }
 
+/**
+ * How a process treats a target that stalls. A `probe` skips silent targets, and an `agent` also
+ * leaves stalled transfers running (`Skips`).
+ */
+export type Mode = 'command' | 'probe' | 'agent';
+
 /** Whether a target, or an agent's loop that frees space, is failing. */
 export function isAiling({ targets, stats }: Context): boolean {
   return targets.problems().length > 0 || stats.errors.has('copy') || stats.errors.has('release');
@@ -83,7 +89,8 @@ export class Context implements Store, AsyncDisposable {
   private ownedUntilMs = -Infinity;
 
   private constructor(readonly effects: Effects, readonly state: State,
-    readonly archive: ArchiveId, readonly policyText: string, readonly stats: Stats) {
+    readonly archive: ArchiveId, readonly policyText: string, readonly stats: Stats,
+    readonly mode: Mode) {
     const { volume, clock, random, log } = effects;
     [this.volume, this.clock, this.random, this.log] = [volume, clock, random, log];
     this.logDeletion = effects.logDeletion ?? ((line) => { log.info(line); });
@@ -93,9 +100,12 @@ export class Context implements Store, AsyncDisposable {
       .slice(0, 16);
     this.place = compileRules(this.policy);
     this.targets = new TargetPool(this.policy.targets, (spec) => effects.openTarget(spec),
-      archive.id, clock, log, { ...effects.codec && { codec: { io: effects.codec, random } } });
-    // With a single target, a command has nothing else to do than to wait for it.
-    this.targets.skips.silent = this.policy.targets.length > 1;
+      archive.id, clock, log, {
+        ...effects.codec && { codec: { io: effects.codec, random } },
+        // With a single target, a command has nothing else to do than to wait for it.
+        skips: { silent: mode !== 'command' || this.policy.targets.length > 1,
+          transfers: mode === 'agent' },
+      });
     const { host, pid } = effects.process;
     const uptime = effects.uptime ?? (() => ({ boot: `${host}:${pid}`, ms: clock.monotonicMs() }));
     this.uptime = uptime;
@@ -111,19 +121,21 @@ export class Context implements Store, AsyncDisposable {
   }
 
   /** @throws NOT_INITIALIZED */
-  static open(effects: Effects, stats = new Stats()): Promise<Context> {
-    return Context.openOnce(effects, stats).catch((e: unknown) => {
+  static open(effects: Effects, o: { stats?: Stats; mode?: Mode } = {}): Promise<Context> {
+    const { stats = new Stats(), mode = 'command' } = o;
+    return Context.openOnce(effects, stats, mode).catch((e: unknown) => {
       // A file that was lost during the first attempt is restored by the second.
       const { code, errno } = asScoutfsError(e);
       if (code !== NOT_INITIALIZED && errno !== 'ESTALE') throw e;
-      return Context.openOnce(effects, stats);
+      return Context.openOnce(effects, stats, mode);
     });
   }
 
-  private static async openOnce(effects: Effects, stats: Stats): Promise<Context> {
+  private static async openOnce(effects: Effects, stats: Stats, mode: Mode): Promise<Context> {
     const state = await State.open(effects.volume);
     try {
-      return new Context(effects, state, await state.archiveId(), await state.policyText(), stats);
+      const [archive, policyText] = [await state.archiveId(), await state.policyText()];
+      return new Context(effects, state, archive, policyText, stats, mode);
     } catch (e) {
       await state[Symbol.asyncDispose]();
       throw e;

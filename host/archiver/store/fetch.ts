@@ -16,7 +16,7 @@
  */
 import { createHash } from 'node:crypto';
 import { asScoutfsError } from '../../observe/errors.js';
-import { forEachLimit, groupBy } from '../../util/async.js';
+import { backoffMs, forEachLimit, groupBy } from '../../util/async.js';
 import type { Turn } from '../../util/semaphore.js';
 import { Semaphore } from '../../util/semaphore.js';
 import { storedRange } from '../format/container_repack.js';
@@ -358,7 +358,7 @@ export class Fetcher {
     const waiting = `target ${copy.target}: ${copy.key} is being restored from cold storage`;
     const before = this.thaws.get(name);
     if (before !== undefined && clock.monotonicMs() < before.nextMs) return waiting;
-    const pollMs = Math.min(2 * (before?.pollMs ?? THAW_POLL_FIRST_MS / 2), tuning.thawPollMs);
+    const pollMs = backoffMs(before?.pollMs ?? THAW_POLL_FIRST_MS / 2, 1, tuning.thawPollMs);
     if (this.thaws.size >= THAWS_MAX) this.thaws.clear();
     try {
       const { state } = await this.queuesOf(target).lookups.run(() => target.io.stat(copy.key));

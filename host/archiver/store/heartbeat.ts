@@ -10,6 +10,14 @@ import { getJson } from '../volume/volume.js';
 export const AGENT = `${ARC}agent.`;
 export const MISSED_BEATS_MAX = 6;
 
+export interface TaskTimes {
+  name: string;
+  started: number;
+  /** null until a step of this process has had work and succeeded */
+  succeeded: number | null;
+  overdue: boolean;
+}
+
 export interface Heartbeat {
   /** `RID.RANDOM` */
   id: string;
@@ -37,6 +45,8 @@ export interface Heartbeat {
   problems: TargetProblem[];
   /** the last error of each failing loop */
   errors: Record<string, string>;
+  /** Absent in agents of earlier releases. */
+  tasks?: TaskTimes[];
 }
 
 /** Heartbeats are advisory, so malformed ones are skipped. */

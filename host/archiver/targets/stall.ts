@@ -5,6 +5,7 @@
  * call can still take effect, like any other that has timed out.
  */
 import type { Clock, TimerHandle } from '../../env/clock.js';
+import { backoffMs } from '../../util/async.js';
 import { Latency } from './latency.js';
 import { MARKER_KEY } from './marker.js';
 import type { Chunks, Target } from './target.js';
@@ -239,7 +240,7 @@ export class StallGuard {
       throw new StallError(this.name);
     }
     if (isTrial) {
-      breaker.trialIntervalMs = Math.min(2 * breaker.trialIntervalMs, TRIAL_INTERVAL_MAX_MS);
+      breaker.trialIntervalMs = backoffMs(breaker.trialIntervalMs, 1, TRIAL_INTERVAL_MAX_MS);
       breaker.trialAtMs = nowMs + breaker.trialIntervalMs;
     }
     const watch = new StallWatch(this.name, this.clock, isTrial ? TICK_MS

@@ -2,7 +2,7 @@
  * `scoutfs archive release PATH...`: frees the blocks of files now, whatever their last use. The
  * checks are the agent's; a catalogue part is written first if the files need one.
  */
-import { Stager, WaiterService, releaseNow, whileServing } from '../../archiver.js';
+import { FileCommands } from '../../archiver.js';
 import { inBatches } from '../../util/async.js';
 import { FileArguments } from './files.js';
 import { amountText, archiveCommand, showBytes, withArchive, withProgress } from './session.js';
@@ -14,14 +14,13 @@ export const releaseCommand = archiveCommand({
   run: (args, io) => {
     const named = new FileArguments(args, io, 'release');
     return withArchive(args, io, async (ctx, volume) => {
-      const stager = new Stager(ctx);
       const totalBytes = await named.totalBytes(volume.root.dev);
       let doneBytes = 0;
       await withProgress(io, (progress) => {
         showBytes(progress, 'releasing', doneBytes, totalBytes);
-      }, () => whileServing(ctx, new WaiterService(ctx, stager, 'own'), async () => {
+      }, () => FileCommands.run(ctx, async (commands) => {
         for await (const batch of inBatches(named.files(volume.root.dev), ctx.tuning.batchFiles)) {
-          await releaseNow(ctx, stager, batch, (file, result) => {
+          await commands.release(batch, (file, result) => {
             if ('reason' in result) named.fail(file.path, `not released: ${result.reason}`);
             doneBytes += file.size;
           });

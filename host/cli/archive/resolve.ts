@@ -3,10 +3,7 @@
  * an archived copy of the same version. `--to FILE` saves the kept copy for a comparison instead.
  */
 import * as fs from 'node:fs/promises';
-import {
-  Stager, WaiterService, isFatal, keptRecord, readArchived, readConflict, resolveConflict,
-  whileServing,
-} from '../../archiver.js';
+import { FileCommands, isFatal, keptRecord, readConflict } from '../../archiver.js';
 import type { Context, NamedFile, Side } from '../../archiver.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -18,7 +15,7 @@ import { FileArguments, pathText } from './files.js';
 import { archiveCommand, messageOf, withArchive } from './session.js';
 
 /** The new file is private, and is removed unless all of it was checked. */
-async function saveKept(ctx: Context, stager: Stager, { ino }: NamedFile, to: string):
+async function saveKept(ctx: Context, commands: FileCommands, { ino }: NamedFile, to: string):
 Promise<void> {
   await using file = await ctx.volume.open(ino);
   if (file === null) throw errnoError('ENOENT', 'it was deleted');
@@ -28,7 +25,7 @@ Promise<void> {
     throw errnoError(errno, `cannot create '${printable(to)}': ${strerrorNr(errno)}`);
   });
   try {
-    await readArchived(ctx, stager, record, async (bytes, offset) => {
+    await commands.readArchived(record, async (bytes, offset) => {
       for (let at = 0; at < bytes.length;) {
         at += (await out.write(bytes, at, bytes.length - at, offset + at)).bytesWritten;
       }
@@ -62,15 +59,14 @@ function run(args: Args, io: CommandIo): Promise<number> {
   const [side, to = ''] = [sideOf(args), args.value('to')];
   const named = new FileArguments(args, io, 'resolve');
   return withArchive(args, io, async (ctx, volume) => {
-    const stager = new Stager(ctx);
     let [files, found] = [0, 0];
-    await whileServing(ctx, new WaiterService(ctx, stager, 'own'), async () => {
+    await FileCommands.run(ctx, async (commands) => {
       for await (const file of named.files(volume.root.dev)) {
         try {
           if (!await hasConflict(ctx, file.ino)) continue;
           found++;
-          if (side === null) await saveKept(ctx, stager, file, to);
-          const isEnded = side === null || await resolveConflict(ctx, stager, file.ino, side);
+          if (side === null) await saveKept(ctx, commands, file, to);
+          const isEnded = side === null || await commands.resolve(file.ino, side);
           files++;
           io.out(`${pathText(file.path)}: ${side === null ? `saved its copy as ${printable(to)}`
             : side === 'disk' ? 'kept the contents on disk' : 'has the contents of its copy'}${

@@ -38,7 +38,7 @@ async function once(args: Args, io: CommandIo): Promise<number> {
     }
     io.result(snakeCase({ ...c, undone }) as object);
     return undone.length === 0 ? 0 : 1;
-  });
+  }, { logDeletion: (line) => { io.err(`scoutfs: archive: ${printable(line)}`); } });
 }
 
 export const runCommand = archiveCommand({

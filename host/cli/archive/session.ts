@@ -3,7 +3,7 @@
  * and the formatting of amounts.
  */
 import { hostname } from 'node:os';
-import type { Effects, MountedVolume } from '../../archiver.js';
+import type { Effects, Mode, MountedVolume } from '../../archiver.js';
 import { Context, openMountedVolume, openTarget } from '../../archiver.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
@@ -65,10 +65,13 @@ export function effectsOf(volume: MountedVolume, io: CommandIo, log = warningLog
 
 /** Opens volume and archive, runs `fn`, and closes them. */
 export async function withArchive<T>(args: Args, io: CommandIo,
-  fn: (ctx: Context, volume: MountedVolume) => Promise<T>, o: { path?: string; log?: Log } = {}):
+  fn: (ctx: Context, volume: MountedVolume) => Promise<T>,
+  o: { path?: string; mode?: Mode } & Partial<Pick<Effects, 'log' | 'logDeletion'>> = {}):
 Promise<T> {
   await using volume = await openVolume(args, o.path);
-  await using ctx = await Context.open(effectsOf(volume, io, o.log));
+  const { log, logDeletion, mode = 'command' } = o;
+  await using ctx = await Context.open(
+    { ...effectsOf(volume, io, log), ...logDeletion && { logDeletion } }, { mode });
   return await fn(ctx, volume);
 }
 

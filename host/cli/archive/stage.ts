@@ -6,8 +6,7 @@
  * agents, as the S3 gateway does.
  */
 import {
-  BLOCK_BYTES, InodeBatch, STAGE_FILES_PARALLEL, StageJob, Stager, openMountedVolume, requestStage,
-  stageByReading, stageDirectly, viewAsRoot,
+  BLOCK_BYTES, STAGE_FILES_PARALLEL, StageJob, openMountedVolume, stageByReading, stagingAsRoot,
 } from '../../archiver.js';
 import type { MountedVolume, NamedFile, OfflineFile, StageMethod } from '../../archiver.js';
 import { forEachLimit } from '../../util/async.js';
@@ -67,14 +66,8 @@ export const stageCommand = archiveCommand({
   run: (args, io) => {
     const named = new FileArguments(args, io, 'stage');
     if (!isRoot() && !args.flag('no-wait')) return stageAsUser(args, io, named);
-    return withArchive(args, io, (ctx, volume) => {
-      const [stager, inodes] = [new Stager(ctx), new InodeBatch(ctx)];
-      return stageAll(args, io, named, volume, {
-        parallel: inodes.parallel, view: (file) => viewAsRoot(inodes, file),
-        stage: (files, job) => (args.flag('no-wait')
-          ? requestStage(ctx, files, named) : stageDirectly(ctx, stager, files, job)),
-        fetchedBytes: () => ctx.stats.fetchedBytes,
-      });
-    }, { path: named.volumePath });
+    return withArchive(args, io, (ctx, volume) =>
+      stageAll(args, io, named, volume, stagingAsRoot(ctx, args.flag('no-wait'))),
+    { path: named.volumePath });
   },
 });

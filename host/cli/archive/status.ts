@@ -3,7 +3,7 @@
  * agents. The exit status is 0 whenever the status could be read; `problems` lists what is wrong.
  */
 import { DIFFERS, StatusReader, jumpText } from '../../archiver.js';
-import type { ArchiveStatus, TargetStatus } from '../../archiver.js';
+import type { ArchiveStatus, Heartbeat, TargetStatus } from '../../archiver.js';
 import { silentLog } from '../../observe/log.js';
 import { ageText, bytesText, counted, printable } from '../../util/text.js';
 import { bytesJson } from '../mounted.js';
@@ -12,6 +12,7 @@ import { pathText } from './files.js';
 import { amountText, archiveCommand, withArchive, withProgress } from './session.js';
 
 const EXAMPLES_MAX = 100;
+const TEXT_COLUMNS = 87;
 
 const percent = (fraction: number): string => `${Math.round(fraction * 100)}%`;
 
@@ -60,6 +61,9 @@ export function problemsOf(s: ArchiveStatus): string[] {
     ...s.waiters === 0 || alive.some((agent) => agent.here) ? []
       : ["processes are waiting for data, and this mount has no agent: run 'scoutfs archive run'"],
     ...loopErrors,
+    ...alive.flatMap(({ host, tasks = [] }) => tasks.filter((task) => task.overdue).map((task) =>
+      `the task ${task.name} on ${host} is overdue: it last started ${ageText(s.at - task.started)
+      } ago; see the agent's log`)),
   ])].map(printable);
 }
 
@@ -74,12 +78,27 @@ function targetLines(t: TargetStatus): [label: string, text: string][] {
   ];
 }
 
+/** The time since each task's last success, wrapped. */
+function taskLines({ tasks = [] }: Heartbeat, at: number): [label: string, text: string][] {
+  const texts = tasks.length === 0 ? [] : ['last success:'];
+  for (const [i, { name, succeeded }] of tasks.entries()) {
+    const text = printable(`${name} ${succeeded === null ? 'none yet' : ageText(at - succeeded)}${
+      i < tasks.length - 1 ? ',' : ''}`);
+    const last = texts.pop() ?? '';
+    texts.push(...last.length + text.length < TEXT_COLUMNS ? [`${last} ${text}`] : [last, text]);
+  }
+  return texts.map((text, i) => [i === 0 ? 'tasks' : '', text]);
+}
+
 function lines(s: ArchiveStatus): [label: string, text: string][] {
   const { totalBytes, freeBytes, high, low } = s.space;
   const { archived, uncopied, catalogue } = s;
-  const agents = s.agents.map((a) => printable(`${a.host} pid ${a.pid}: `) + (a.alive
-    ? [counted(a.shares, 'share'), ...a.keeper ? ['keeper'] : [], ...a.stages ? [] : ['no staging'],
-      counted(a.waiters, 'waiter')].join(', ') : `no heartbeat for ${ageText(s.at - a.at)}`));
+  const agents = s.agents.flatMap((a): [string, string][] => [
+    ['agent', printable(`${a.host} pid ${a.pid}: `) + (a.alive ? [counted(a.shares, 'share'),
+      ...a.keeper ? ['keeper'] : [], ...a.stages ? [] : ['no staging'],
+      counted(a.waiters, 'waiter')].join(', ') : `no heartbeat for ${ageText(s.at - a.at)}`)],
+    ...a.alive ? taskLines(a, s.at) : [],
+  ]);
   const idle = s.lastOnce === null ? 'none is running'
     : `none is running; 'run --once' ended ${ageText(s.at - s.lastOnce.at)} ago`;
   return [
@@ -93,7 +112,8 @@ function lines(s: ArchiveStatus): [label: string, text: string][] {
     ['catalogue', catalogue.partMs === null ? 'not written yet'
       : `part ${catalogue.part ?? 0}, written ${ageText(s.at - catalogue.partMs)} ago`],
     ...s.targets.flatMap(targetLines),
-    ...(agents.length === 0 ? [idle] : agents).map((text): [string, string] => ['agent', text]),
+    ...agents.length > 0 ? agents
+      : [['agent', idle] as [string, string], ...s.lastOnce ? taskLines(s.lastOnce, s.at) : []],
   ];
 }
 
@@ -120,5 +140,5 @@ export const statusCommand = archiveCommand({
     io.result(snakeCase({ ...status, ...Object.fromEntries(lists), problems },
       ['targetErrors']) as object);
     return 0;
-  }, { log: silentLog }),
+  }, { log: silentLog, mode: 'probe' }),
 });

@@ -2,7 +2,7 @@
  * `scoutfs archive verify --online [PATH...]`: reads online data from the data device and compares
  * it with the SHA-256 of its copy. A file that differs is marked as a conflict.
  */
-import { Stager, WaiterService, verifyOnline, whileServing } from '../../archiver.js';
+import { FileCommands } from '../../archiver.js';
 import { silentLog } from '../../observe/log.js';
 import { mapAhead } from '../../util/async.js';
 import { bytesText, counted } from '../../util/text.js';
@@ -14,16 +14,15 @@ export function runVerifyOnline(args: Args, io: CommandIo): Promise<number> {
   const named = new FileArguments(args, io, 'verify');
   return withArchive(args, io, async (ctx, volume) => {
     if (args.rest().length === 0) named.useRoot(volume.root.path);
-    const stager = new Stager(ctx);
     const counts = { good: 0, conflict: 0, failed: 0, unchecked: 0 };
     const totalBytes = await named.totalBytes(volume.root.dev);
     let [bytes, doneBytes] = [0, 0];
     await withProgress(io,
       (progress) => { showBytes(progress, 'verifying', doneBytes, totalBytes); },
-      () => whileServing(ctx, new WaiterService(ctx, stager, 'own'), async () => {
+      () => FileCommands.run(ctx, async (commands) => {
         const verdicts = mapAhead(named.files(volume.root.dev), ctx.tuning.fileParallel,
           async (file) =>
-            ({ file, verdict: await verifyOnline(ctx, stager, file.ino, (n) => { bytes += n; }) }));
+            ({ file, verdict: await commands.verifyOnline(file.ino, (n) => { bytes += n; }) }));
         for await (const { file, verdict } of verdicts) {
           doneBytes += file.size;
           counts[verdict.outcome]++;

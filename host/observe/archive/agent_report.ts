@@ -6,9 +6,11 @@
  * read control files, and `scoutfs report` collects them, so error messages, file names and target
  * locations stay out. `parseReport` drops everything else.
  */
+import { errnoError } from '../errors.js';
 import type { Counters, Latency } from './counters.js';
 import { COUNTERS, LATENCY_BOUNDS_MS } from './counters.js';
-import { errnoError } from '../errors.js';
+import type { TaskName } from './tasks.js';
+import { TASK_NAMES } from './tasks.js';
 
 export const REPORT_FILE = 'archive_agent';
 export const REPORT_EVERY_MS = 5000;
@@ -36,6 +38,13 @@ export type TargetReport = Record<(typeof TARGET_NUMBERS)[number], number> & {
 /** The state of the whole archive, `ageSec` ago. Unless `complete`, `uncopied*` are minimums. */
 export type VolumeReport = Record<(typeof VOLUME_NUMBERS)[number], number> & { complete: boolean };
 
+export interface TaskReport {
+  name: TaskName;
+  /** null until it has succeeded */
+  successAgeSec: number | null;
+  overdue: boolean;
+}
+
 export interface AgentReport {
   /** Distinguishes the agents of one mount. */
   startedMs: number;
@@ -43,6 +52,8 @@ export interface AgentReport {
   running: boolean;
   stages: boolean;
   failingLoops: number;
+  /** Those that this agent runs. Empty for an agent of an earlier release. */
+  tasks: TaskReport[];
   counters: Counters;
   stageLatency: Latency;
   targets: TargetReport[];
@@ -84,6 +95,15 @@ function targetOf(value: unknown): TargetReport {
   return { name, kind, state, ...numbersOf(f, TARGET_NUMBERS) };
 }
 
+/** A task of a later release is left out. */
+function taskOf(value: unknown): TaskReport[] {
+  const { name: given, successAgeSec: age, overdue } = fieldsOf(value, 'task');
+  const name = TASK_NAMES.find((each) => each === given);
+  if (name === undefined) return [];
+  const successAgeSec = age === null ? null : numberOf(age, 'successAgeSec');
+  return [{ name, successAgeSec, overdue: overdue === true }];
+}
+
 /** @throws EINVAL */
 export function parseReport(text: string): AgentReport {
   let json: unknown;
@@ -102,6 +122,7 @@ export function parseReport(text: string): AgentReport {
     running: f['running'] === true, stages: f['stages'] === true,
     counters: numbersOf(fieldsOf(f['counters'], 'counters'), COUNTERS),
     stageLatency: { counts, ...numbersOf(latency, ['sumMs']) },
+    tasks: listOf(f['tasks'] ?? [], 'tasks').flatMap(taskOf),
     targets: listOf(f['targets'], 'targets').map(targetOf),
     volume: volume && { ...numbersOf({ ...VOLUME_DEFAULTS, ...volume }, VOLUME_NUMBERS),
       complete: volume['complete'] === true },

@@ -24,7 +24,7 @@ export class AgentFile implements ControlFile {
     if (this.last === null) return null;
     const { report, atMs } = this.last;
     return report.running && this.clock.monotonicMs() - atMs < REPORT_VALID_MS ? report
-      : { ...report, running: false, failingLoops: 0, targets: [], volume: null };
+      : { ...report, running: false, failingLoops: 0, tasks: [], targets: [], volume: null };
   }
 
   read(): string {

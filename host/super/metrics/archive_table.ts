@@ -2,11 +2,12 @@
  * The metrics of the archive manager, taken from the report of this mount's agent. A mount on which
  * no agent has run has none of them. While the agent is down, only `agent_up` remains.
  */
-import type { AgentReport, TargetReport, VolumeReport }
+import type { AgentReport, TargetReport, TaskReport, VolumeReport }
   from '../../observe/archive/agent_report.js';
 import { TARGET_STATES } from '../../observe/archive/agent_report.js';
 import type { Counters } from '../../observe/archive/counters.js';
 import { LATENCY_BOUNDS_MS } from '../../observe/archive/counters.js';
+import { TASK_NAMES } from '../../observe/archive/tasks.js';
 import type { Sample } from './sample.js';
 import type { Metric } from './table.js';
 
@@ -40,6 +41,15 @@ function ofAgent(name: string, key: keyof Counters, help: string): Metric {
     read: (s) => live(s)?.counters[key] ?? null };
 }
 
+function ofTasks(name: string, read: (task: TaskReport) => number | null, help: string): Metric {
+  return { name: `scoutfs_archive_task_${name}`, group, type: 'gauge', help,
+    label: { name: 'task', values: TASK_NAMES },
+    readAll: (s) => {
+      const tasks = new Map(live(s)?.tasks.map((task) => [task.name, read(task)]));
+      return tasks.size === 0 ? null : TASK_NAMES.map((task) => tasks.get(task) ?? null);
+    } };
+}
+
 export const ARCHIVE: readonly Metric[] = [
   { name: 'scoutfs_archive_agent_up', group, type: 'gauge',
     help: '1 if this mount\'s agent has reported within 30 seconds, else 0; absent until an agent '
@@ -48,6 +58,10 @@ export const ARCHIVE: readonly Metric[] = [
   { name: 'scoutfs_archive_failing_tasks', group, type: 'gauge',
     help: 'Tasks of this agent, such as copy or catalogue, whose last attempt failed',
     read: (s) => live(s)?.failingLoops ?? null },
+  ofTasks('success_age_seconds', (task) => task.successAgeSec,
+    'Time since a task of this agent last succeeded; absent until it has'),
+  ofTasks('overdue', (task) => Number(task.overdue),
+    '1 if a task of this agent has been due for longer than its limit without a success'),
   { name: 'scoutfs_archive_status_age_seconds', group, type: 'gauge',
     help: 'Age of the figures that describe the whole archive',
     read: (s) => live(s)?.volume?.ageSec ?? null },

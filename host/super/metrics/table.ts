@@ -42,11 +42,11 @@ interface Single extends Registered {
   read(s: Sample): number | null;
 }
 
-/** One number for each value of the label. */
+/** One number for each value of the label; null for one that is unavailable. */
 interface Labelled extends Registered {
   type: 'counter' | 'gauge';
   label: MetricLabel;
-  readAll(s: Sample): readonly number[] | null;
+  readAll(s: Sample): readonly (number | null)[] | null;
 }
 
 interface Timed extends Registered {
@@ -295,8 +295,9 @@ export const METRICS: readonly Metric[] = [
 export type MetricValues =
   Record<string, number | Record<string, number> | Record<string, Histogram>>;
 
-function byLabel<T>({ values }: MetricLabel, read: readonly T[]): Record<string, T> {
-  return Object.fromEntries(values.map((value, i) => [value, read[i] as T]));
+function byLabel<T>({ values }: MetricLabel, read: readonly (T | null)[]): Record<string, T> {
+  return Object.fromEntries(
+    values.flatMap((value, i) => (read[i] === null ? [] : [[value, read[i] as T]])));
 }
 
 export function valuesOf(s: Sample): MetricValues {

@@ -65,7 +65,7 @@ function limitScratch(t: Test, bytesMax: number): () => void {
 }
 
 /** A volume with a catalogue but no index, and a function that runs one update in a new process. */
-async function sceneOf(): Promise<{ s: Scene; update: () => Promise<number> }> {
+async function sceneOf(): Promise<{ s: Scene; update: () => Promise<boolean> }> {
   const s = await Scene.start(TWO + ON_DEMAND);
   await s.write('a');
   await s.once();

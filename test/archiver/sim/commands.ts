@@ -2,11 +2,11 @@
  * The commands of `scoutfs archive` on a simulated volume, reduced to what they tell their user.
  * The manager's own code makes every decision. Paths have one character per byte.
  */
-import type { Context, Effects } from '../../../host/archiver/store/context.js';
+import type { FileCommands } from '../../../host/archiver/commands/file_commands.js';
+import type { Context, Effects, Mode } from '../../../host/archiver/store/context.js';
 import type { Policy } from '../../../host/archiver/policy/policy.js';
 import type { Side } from '../../../host/archiver/commands/resolve.js';
 import type { Recovery } from '../../../host/archiver/restore/recovery.js';
-import type { Stager } from '../../../host/archiver/stage/stage.js';
 import type { ArchiveStatus } from '../../../host/archiver/commands/status.js';
 import { encodePath } from '../../../host/env/os/path_bytes.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
@@ -69,7 +69,7 @@ export class Commands {
     return this.run(async (ctx) => {
       await ctx.volume.sync();
       return new this.site.manager.StatusReader(ctx).read({ probe: true, examplesMax: 1000 });
-    });
+    }, 'probe');
   }
 
   /** The catalogue's line of `status`. */
@@ -92,8 +92,8 @@ export class Commands {
 
   /** `verify --online` */
   verifyOnline(inos: readonly bigint[]): Promise<void> {
-    return this.serving(async (ctx, stager) => {
-      for (const ino of inos) await this.site.manager.verifyOnline(ctx, stager, ino);
+    return this.onFiles(async (commands) => {
+      for (const ino of inos) await commands.verifyOnline(ino);
     });
   }
 
@@ -103,7 +103,7 @@ export class Commands {
   }
 
   resolve(ino: bigint, side: Side): Promise<boolean> {
-    return this.serving((ctx, stager) => this.site.manager.resolveConflict(ctx, stager, ino, side));
+    return this.onFiles((commands) => commands.resolve(ino, side));
   }
 
   policy(layout: Layout): Promise<void> {
@@ -193,22 +193,16 @@ export class Commands {
     return { ...outcome, cluster, staged };
   }
 
-  /** Runs a command that reads files, which an agent can release meanwhile. */
-  private serving<T>(command: (ctx: Context, stager: Stager) => Promise<T>): Promise<T> {
-    const { manager } = this.site;
-    return this.run((ctx) => {
-      const stager = new manager.Stager(ctx);
-      const waiters = new manager.WaiterService(ctx, stager, 'own');
-      return manager.whileServing(ctx, waiters, () => command(ctx, stager));
-    });
+  private onFiles<T>(work: (commands: FileCommands) => Promise<T>): Promise<T> {
+    return this.run((ctx) => this.site.manager.FileCommands.run(ctx, work));
   }
 
   /** Runs a command while the site's time passes. */
-  private run<T>(command: (ctx: Context) => Promise<T>): Promise<T> {
+  private run<T>(command: (ctx: Context) => Promise<T>, mode: Mode = 'command'): Promise<T> {
     const { site } = this;
     const effects = this.effects();
     return site.clock.until((async () => {
-      await using ctx = await site.manager.Context.open(effects);
+      await using ctx = await site.manager.Context.open(effects, { mode });
       return await command(ctx);
     })(), 600_000);
   }

@@ -6,14 +6,12 @@ import * as fs from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
 import { fileURLToPath, pathToFileURL } from 'node:url';
 import type * as Agent from '../../../host/archiver/agent/agent.js';
-import type * as Waiters from '../../../host/archiver/agent/waiters.js';
+import type * as Once from '../../../host/archiver/agent/once.js';
 import type * as Adopt from '../../../host/archiver/commands/adopt.js';
-import type * as Conflict from '../../../host/archiver/stage/conflict.js';
 import type * as Contexts from '../../../host/archiver/store/context.js';
 import type * as Inspect from '../../../host/archiver/store/inspect.js';
 import type * as Verify from '../../../host/archiver/store/verify.js';
-import type * as Release from '../../../host/archiver/commands/release_now.js';
-import type * as Resolve from '../../../host/archiver/commands/resolve.js';
+import type * as Files from '../../../host/archiver/commands/file_commands.js';
 import type * as Contents from '../../../host/archiver/restore/contents.js';
 import type * as Rebuild from '../../../host/archiver/restore/rebuild.js';
 import type * as Recovery from '../../../host/archiver/restore/recovery.js';
@@ -25,15 +23,14 @@ import { tempDir } from '../../lib/shared.js';
 
 export type Manager = typeof Agent & typeof Contexts & typeof Setup & typeof Stop & typeof Inspect
   & typeof Stage & typeof Status & typeof Verify & typeof Contents & typeof Rebuild
-  & typeof Recovery & typeof Adopt & typeof Conflict & typeof Resolve & typeof Waiters
-  & typeof Release;
+  & typeof Recovery & typeof Adopt & typeof Once & typeof Files;
 
 export type Edit = readonly [file: string, from: string, to: string];
 
-const ENTRY_POINTS = ['agent/agent.js', 'store/context.js', 'commands/setup.js', 'stop.js',
-  'store/inspect.js', 'stage/stage.js', 'commands/status.js', 'store/verify.js',
-  'restore/rebuild.js', 'restore/recovery.js', 'restore/contents.js', 'commands/adopt.js',
-  'stage/conflict.js', 'commands/resolve.js', 'agent/waiters.js', 'commands/release_now.js'];
+const ENTRY_POINTS = ['agent/agent.js', 'agent/once.js', 'commands/adopt.js',
+  'commands/file_commands.js', 'commands/setup.js', 'commands/status.js', 'restore/contents.js',
+  'restore/rebuild.js', 'restore/recovery.js', 'stage/stage.js', 'stop.js', 'store/context.js',
+  'store/inspect.js', 'store/verify.js'];
 const ORIGINAL = fileURLToPath(new URL('../../../host/archiver', import.meta.url));
 
 async function importFrom(dir: string): Promise<Manager> {

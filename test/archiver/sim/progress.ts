@@ -163,11 +163,9 @@ class ProgressRun {
     // The command then needs a catalogue part.
     for (const path of [...this.files.keys()]) this.rename(site.pick(site.mounts), path);
     await this.watch(this.call('archive release', 0, () => this.hosts.command(async (ctx) => {
-      const stager = new manager.Stager(ctx);
-      const waiters = new manager.WaiterService(ctx, stager, 'own');
       const files = userFiles(site.cluster).map(({ path, node }) => ({ path, ino: node.ino }));
-      await manager.whileServing(ctx, waiters, () =>
-        manager.releaseNow(ctx, stager, files, ({ path }, result) => {
+      await manager.FileCommands.run(ctx, (commands) =>
+        commands.release(files, ({ path }, result) => {
           if ('reason' in result) throw new Error(`${path}: ${result.reason}`);
         }));
     })));

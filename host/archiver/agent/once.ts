@@ -1,0 +1,112 @@
+/**
+ * `run --once`: does all work that is due, for all shares. It runs the rows of `tasks.ts` one after
+ * another, in an order that lets each see the work of those before it.
+ */
+import type { TaskName } from '../../observe/archive/tasks.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import type { Heartbeat } from '../store/heartbeat.js';
+import { Roster } from './roster.js';
+import { whileServing } from './serving.js';
+import { TASKS, isInPolicy, runStep } from './tasks.js';
+import { Workers } from './workers.js';
+
+/** A task by its name alone runs until it has no more to do. */
+type Step = TaskName | ((run: Run) => Promise<unknown>);
+
+class Run {
+  readonly undone = new Set<string>();
+  /** A task has moved inodes since the last `settle`. */
+  hasMoved = false;
+  /** The tasks that have more to do. */
+  readonly unfinished = new Set<TaskName>();
+
+  constructor(readonly w: Workers) {}
+
+  async all(steps: readonly Step[]): Promise<void> {
+    for (const step of steps) await (typeof step === 'string' ? this.task(step) : step(this));
+  }
+
+  async task(name: TaskName, stepsMax = Infinity): Promise<void> {
+    if (!isInPolicy(TASKS[name], this.w.ctx)) return;
+    await this.attempt(name, async () => {
+      for (let [nr, more] = [0, true]; more; nr++) {
+        if (nr === stepsMax) return void this.unfinished.add(name);
+        const outcome = await runStep(this.w, name);
+        // Without the index, `restore` is only slower.
+        if (typeof outcome.undone === 'string' && name !== 'index') this.undone.add(outcome.undone);
+        this.hasMoved ||= outcome.hasMoved === true;
+        more = outcome.more === true;
+      }
+    });
+  }
+
+  /** A failure ends only this work. */
+  async attempt(name: TaskName, work: () => Promise<unknown>): Promise<void> {
+    const { ctx } = this.w;
+    try {
+      await work();
+    } catch (e) {
+      if (isFatal(e)) throw e;
+      ctx.stop.check();
+      this.undone.add(asScoutfsError(e).message);
+      ctx.stats.errors.set(name, asScoutfsError(e).message);
+    }
+  }
+}
+
+/** Waits until all mounts have committed, so that the next task walks all earlier changes. */
+async function settle(run: Run): Promise<void> {
+  const { ctx, timeline } = run.w;
+  await ctx.state.settle(ctx.clock);
+  await timeline.tick();
+  run.hasMoved = false;
+}
+
+const when = (isDue: (run: Run) => boolean, ...steps: Step[]): Step =>
+  (run) => (isDue(run) ? run.all(steps) : Promise.resolve());
+
+const ORDER: readonly Step[] = [
+  ({ w }) => w.timeline.load(), 'reads', settle, 'quota', 'limits',
+  when(({ w }) => w.ctx.policy.targets.length > 0,
+    when((run) => run.hasMoved, settle),
+    'clock', 'ledgers',
+    // A whole pass can take days, so copies and releases wait only for its first step.
+    (run) => run.task('online', 1),
+    'moves',
+    when((run) => run.hasMoved || run.w.ctx.stats.counters.failedFiles > 0, settle),
+    'retry', 'rescan', 'copy', 'busy',
+    when((run) => run.hasMoved, settle, 'copy'),
+    'flags', 'requests', 'verify', 'sweep',
+    ({ w }) => w.ctx.volume.sync(), 'heal',
+    settle, 'catalogue', 'audit', 'release',
+    when(({ w }) => w.release.lagging.size > 0, settle,
+      (run) => run.attempt('release', () => run.w.catchUpCatalogue()),
+      ({ w }) => w.release.rewind(), 'release'),
+    ({ w }) => w.timeline.save(),
+    when((run) => run.unfinished.has('online'), 'online'),
+    'index'),
+];
+
+/**
+ * Also stores a summary for `status`.
+ * @returns that summary, and what could not be done
+ */
+export async function runOnce(ctx: Context, { noStage = false } = {}):
+Promise<{ summary: Heartbeat; undone: string[] }> {
+  const w = new Workers(ctx, await Roster.create(ctx), noStage);
+  const run = new Run(w);
+  await (ctx.policy.targets.length === 0 ? run.all(ORDER)
+    : whileServing(ctx, w.waiters, () => run.all(ORDER)));
+  const { failedFiles } = ctx.stats.counters;
+  const undone = [
+    ...ctx.targets.reports().map((problem) => problem.message), ...run.undone,
+    ...Object.values(TASKS).flatMap((task) => task.backlog?.(w) ?? []),
+    ...failedFiles > 0 ? [`${failedFiles} files failed`] : [],
+  ];
+  const summary = w.roster.describe(ctx, w.activity);
+  await ctx.state.set('once', summary);
+  await ctx.volume.sync();
+  return { summary, undone: [...new Set(undone)] };
+}

@@ -1,0 +1,249 @@
+/**
+ * What an agent does, and when. The agent runs each row in a loop of its own (`agent.ts`), and
+ * `run --once` runs the rows in a fixed order (`once.ts`).
+ *
+ * Invariant: `waiters`, `control`, `heartbeat` and `space` never wait for a target, so one that
+ * hangs blocks neither the readers of other targets nor the promise of space.
+ */
+import type { TaskName } from '../../observe/archive/tasks.js';
+import { inBatches } from '../../util/async.js';
+import { verifyOnlineOf } from '../policy/policy.js';
+import { updateExceededRules } from '../quota/exceeded.js';
+import { BUSY } from '../state/record.js';
+import { State } from '../state/state.js';
+import type { Context } from '../store/context.js';
+import { DAY_MS, HOUR_MS, MINUTE_MS, POLLS } from '../tuning.js';
+import { awaitLeases, retryBusy } from './busy_pass.js';
+import { touchReadFiles } from './release_pass.js';
+import { releaseStaged } from './staged_pass.js';
+import { verifyDueCopies } from './verify_pass.js';
+import type { Workers } from './workers.js';
+
+/** With thousands of limits, the pause after checking them is this multiple of the duration. */
+const LIMITS_PAUSE_FACTOR = 20;
+
+/** Of one step. It is a success unless it has `undone` or `isNotDue`. */
+export interface Outcome {
+  /** The next step is due at once. */
+  more?: boolean;
+  /** What has failed without ending the step. */
+  undone?: string | false;
+  /** The task keeps its own schedule in the volume, and had nothing to do. */
+  isNotDue?: boolean;
+  /** It has moved inodes beyond what the other tasks walk. */
+  hasMoved?: boolean;
+  /** Replaces `intervalMs` this time. */
+  delayMs?: number;
+}
+
+export interface Task {
+  /** Who runs it: every agent, every agent for its shares of the inodes, or only the keeper. */
+  scope: 'agent' | 'share' | 'keeper';
+  /** What the policy must have. Without targets, offline files belong to another archive agent. */
+  needs?: 'targets' | 'quotas';
+  /** It also runs on a read-only mount. */
+  isReadOnly?: true;
+  /** The pause after a step that has no more to do. */
+  intervalMs(ctx: Context): number;
+  /** The pause ends when a process waits for space. */
+  isUrgent?: true;
+  /** It is overdue when a step has been due for this long and none has succeeded. */
+  limitMs: number;
+  step(w: Workers): Promise<Outcome>;
+  /** Work that waits for something else. `run --once` reports it. */
+  backlog?(w: Workers): string[];
+}
+
+const polls = (count: number) => ({ tuning }: Context): number => count * tuning.pollMs;
+const ok = (work: Promise<unknown>): Promise<Outcome> => work.then(() => ({}));
+const more = async (work: Promise<boolean>): Promise<Outcome> => ({ more: await work });
+const counting = (count: number, what: string): string[] => (count > 0 ? [`${count} ${what}`] : []);
+
+/** @param work returns how much has failed, or null if it was not due */
+async function failing(work: Promise<number | null>, what: string): Promise<Outcome> {
+  const count = await work;
+  return count === null ? { isNotDue: true } : { undone: count > 0 && `${count} ${what}` };
+}
+
+/** A quarter of a period of the policy, within bounds. */
+function quarter(ctx: Context, periodMs: number | null, maxMs: number): number {
+  return Math.max(polls(POLLS.keeper)(ctx), Math.min(maxMs, (periodMs ?? Infinity) / 4));
+}
+
+async function heartbeat(w: Workers): Promise<Outcome> {
+  const { ctx } = w;
+  // The agent has written one at its start.
+  await ctx.stop.sleep(ctx.tuning.heartbeatMs);
+  // Without this, a target that is back would show as down until its next use.
+  for (const target of ctx.targets.all) {
+    if (target.problem('read') !== null) void target.isReachable('read');
+  }
+  if (!ctx.stop.stopped) await w.roster.beat(ctx, w.activity);
+  return {};
+}
+
+/** This agent may have the last copy of id and policy. It starts again on the new files. */
+async function checkState(ctx: Context): Promise<void> {
+  if (await ctx.state.isIntact()) return;
+  await using state = await State.create(ctx.volume);
+  if (await state.get('id') === null) await state.initialize(ctx.archive, ctx.policyText);
+  ctx.log.warn("the manager's state in the volume was removed; restored it");
+  ctx.stop.stop();
+}
+
+async function checkLimits(ctx: Context): Promise<Outcome> {
+  const startMs = ctx.clock.monotonicMs();
+  await updateExceededRules(ctx.volume);
+  const pausePolls = LIMITS_PAUSE_FACTOR * (ctx.clock.monotonicMs() - startMs) / ctx.tuning.pollMs;
+  return { delayMs: polls(Math.max(POLLS.quota, Math.min(POLLS.keeper, pausePolls)))(ctx) };
+}
+
+async function retryLeased(w: Workers): Promise<Outcome> {
+  const { ctx } = w;
+  if (w.isOnce) {
+    await ctx.volume.sync();
+    for await (const inos of inBatches(ctx.volume.search(BUSY), ctx.tuning.batchFiles)) {
+      await awaitLeases(ctx, inos);
+    }
+  }
+  const { freed, left } = await retryBusy(ctx, w.roster.shares);
+  w.leasedFiles = left;
+  return { hasMoved: freed > 0 };
+}
+
+/** An agent also writes the catalogue parts that its releases wait for. */
+async function releaseBatch(w: Workers): Promise<Outcome> {
+  const { ctx: { policy, tuning }, keeper, pressure, release } = w;
+  if (await release.run()) return { more: true };
+  if (w.isOnce) return {};
+  if (release.lagging.size > 0) await w.catchUpCatalogue();
+  if (release.needsCatalogue === null) return {};
+  const idleMs = release.needsCatalogue === 'idle' ? policy.release.idleMs ?? 0 : 0;
+  await keeper.writeCatalogue(pressure.restMs(
+    Math.max(POLLS.catalogueMin * tuning.pollMs, Math.min(tuning.catalogueMs, idleMs / 4))));
+  return {};
+}
+
+export const TASKS: Readonly<Record<TaskName, Task>> = {
+  // Stages what the processes of this mount wait for.
+  waiters: { scope: 'agent', needs: 'targets', isReadOnly: true, limitMs: HOUR_MS,
+    intervalMs: () => 0, step: async ({ waiters }) => ({ delayMs: await waiters.step() }) },
+  // Notices a new policy, and a mount that is gone.
+  control: { scope: 'agent', isReadOnly: true, limitMs: HOUR_MS, intervalMs: polls(1),
+    step: ({ ctx, timeline }) => ok(timeline.tick().then(() => ctx.checkPolicy())) },
+  heartbeat: { scope: 'agent', limitMs: HOUR_MS, intervalMs: () => 0, step: heartbeat },
+  state: { scope: 'agent', limitMs: HOUR_MS, intervalMs: polls(POLLS.state),
+    step: ({ ctx }) => ok(checkState(ctx)) },
+  // Charges changed inodes to their accounts.
+  quota: { scope: 'share', needs: 'quotas', limitMs: HOUR_MS, intervalMs: polls(POLLS.quota),
+    async step({ ctx, isOnce, pressure, quota, roster, timeline }) {
+      if (ctx.policy.targets.length > 0 && !isOnce) await pressure.readDemands();
+      return { more: await quota.run(roster.shares, timeline.committedSeq), hasMoved: true };
+    },
+    backlog: ({ quota }) => counting(quota.pending, 'inodes are not charged') },
+  limits: { scope: 'keeper', needs: 'quotas', limitMs: HOUR_MS, intervalMs: polls(POLLS.quota),
+    step: ({ ctx }) => checkLimits(ctx) },
+  // Reads must be recorded well before `stay` or `idle` have passed.
+  reads: { scope: 'agent', needs: 'targets', limitMs: DAY_MS,
+    intervalMs(ctx) {
+      const { stayMs, idleMs } = ctx.policy.release;
+      return quarter(ctx, Math.min(stayMs || Infinity, idleMs ?? Infinity), ctx.tuning.retryMs);
+    },
+    async step({ ctx, roster, timeline }) {
+      await touchReadFiles(ctx);
+      if (roster.isKeeper) await timeline.save();
+      return {};
+    } },
+  // Each host counts its own uptime, so that `keep` advances whichever of them is up.
+  clock: { scope: 'agent', needs: 'targets', limitMs: HOUR_MS,
+    intervalMs: ({ tuning }) => tuning.catalogueMs, step: ({ ctx }) => ok(ctx.catalogue.tick()) },
+  // Renews the promise of space, and decides whether it can be kept.
+  space: { scope: 'agent', needs: 'targets', limitMs: HOUR_MS, intervalMs: polls(1),
+    step: async ({ pressure }) => ({ delayMs: await pressure.poll() }) },
+  survey: { scope: 'agent', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(1),
+    step: async ({ pressure }) => ({ delayMs: await pressure.survey() }) },
+  // Releases again what this agent has staged, without a new catalogue part.
+  staged: { scope: 'agent', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(1), isUrgent: true,
+    step: ({ ctx, pressure, stager }) => more(releaseStaged(ctx, stager, pressure)) },
+  // Waiting a fraction of `after` collects files into larger containers.
+  copy: { scope: 'share', needs: 'targets', limitMs: DAY_MS, isUrgent: true,
+    intervalMs: (ctx) => Math.max(ctx.tuning.pollMs, Math.min(MINUTE_MS, ctx.policy.afterMs / 5)),
+    step: ({ copy, roster }) => more(copy.run(roster.shares)),
+    backlog: ({ copy: { blockedTargets: names } }) =>
+      (names.length > 0 ? [`files are waiting for a copy on ${names.join(', ')}`] : []) },
+  // Applies the rules again below renamed directories.
+  moves: { scope: 'share', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(1),
+    async step({ isOnce, moves, roster, timeline }) {
+      if (isOnce) await moves.start();
+      return { hasMoved: await moves.run(roster.shares, timeline.committedSeq) };
+    } },
+  // Compares online data with its SHA-256.
+  online: { scope: 'share', needs: 'targets', limitMs: DAY_MS,
+    intervalMs: (ctx) => quarter(ctx, verifyOnlineOf(ctx.policy).everyMs, ctx.tuning.retryMs),
+    step: ({ online, roster }) => more(online.run(roster.shares)) },
+  // Reads copies back. One step can read a large part of the archive.
+  verify: { scope: 'share', needs: 'targets', limitMs: 7 * DAY_MS, intervalMs: polls(POLLS.keeper),
+    step: ({ ctx, roster }) => failing(verifyDueCopies(ctx, roster.verifyShares),
+      'containers could not be verified') },
+  rescan: { scope: 'share', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(POLLS.keeper),
+    step: async ({ copy, ctx, roster }) =>
+      (await copy.rescan(roster.shares) ? { more: true, delayMs: ctx.tuning.pollMs } : {}) },
+  // Returns to failed files, and to those that had a lease.
+  retry: { scope: 'share', needs: 'targets', limitMs: DAY_MS,
+    intervalMs: ({ tuning }) => tuning.retryMs,
+    step: ({ copy, ctx, isOnce, roster }) =>
+      ok(copy.retryFailed(roster.shares, isOnce ? 0 : ctx.tuning.retryMs / 2)) },
+  busy: { scope: 'share', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(POLLS.keeper),
+    step: retryLeased,
+    backlog: (w) => counting(w.leasedFiles, 'files have a lease of another process') },
+  // Finds the gateway's stage requests, and serves them.
+  flags: { scope: 'share', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(1),
+    step: ({ copy, requests, roster, timeline }) =>
+      ok(requests.scan(roster.shares, timeline.committedSeq, copy.cursor)) },
+  requests: { scope: 'share', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(1),
+    step: ({ requests, roster }) => ok(requests.serve(roster.shares)),
+    backlog: ({ requests }) => counting(requests.pending, 'stage requests are pending') },
+  release: { scope: 'share', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(1),
+    isUrgent: true, step: releaseBatch,
+    backlog: ({ release }) => [...release.postponed].map((s) => `a file was not released: ${s}`) },
+  ledgers: { scope: 'keeper', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(POLLS.keeper),
+    step: ({ keeper }) =>
+      failing(keeper.restoreLedgersIfDue(), 'lost ledgers could not be restored') },
+  // Deletion waits for a part, so a short `keep` needs parts more often.
+  catalogue: { scope: 'keeper', needs: 'targets', limitMs: DAY_MS,
+    intervalMs: (ctx) => quarter(ctx, ctx.policy.keepMs, ctx.tuning.catalogueMs),
+    async step({ keeper }) {
+      await keeper.awaitLedgers();
+      await keeper.writeCatalogue(0);
+      await keeper.maintainCatalogue(false);
+      return {};
+    } },
+  index: { scope: 'keeper', needs: 'targets', limitMs: 7 * DAY_MS,
+    intervalMs: ({ tuning }) => tuning.catalogueMs,
+    step: async ({ ctx, keeper }) => (await keeper.updateIndex() ? {}
+      : { undone: "the catalogue's index is not up to date", delayMs: ctx.tuning.retryMs }) },
+  // Makes the copies that containers lack. One step can fill a whole target.
+  heal: { scope: 'keeper', needs: 'targets', limitMs: 7 * DAY_MS, intervalMs: polls(POLLS.keeper),
+    step: ({ healer }) => failing(healer.run(), 'containers lack a copy') },
+  // Deletes, repacks and merges containers.
+  sweep: { scope: 'keeper', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(POLLS.keeper),
+    step: ({ keeper }) => failing(keeper.sweepIfDue(), 'containers could not be removed') },
+  // Verifies the catalogue, and lists unknown objects.
+  audit: { scope: 'keeper', needs: 'targets', limitMs: 7 * DAY_MS, intervalMs: polls(POLLS.keeper),
+    step: async ({ keeper }) => ({ isNotDue: !await keeper.auditIfDue() }) },
+};
+
+export function isInPolicy({ needs }: Task, { policy }: Context): boolean {
+  return needs === 'quotas' ? policy.quotas === true : needs === undefined ||
+    policy.targets.length > 0;
+}
+
+/** Runs one step, and records it for `status`. @throws what the step throws */
+export async function runStep(w: Workers, name: TaskName): Promise<Outcome & { delayMs: number }> {
+  const [task, { ctx, ctx: { clock, stats } }] = [TASKS[name], w];
+  const record = stats.tasks.start(name, clock.monotonicMs(), task.limitMs);
+  const outcome = await task.step(w);
+  const delayMs = outcome.delayMs ?? (outcome.more === true ? 0 : task.intervalMs(ctx));
+  record.end(clock.monotonicMs(), delayMs, outcome);
+  return { ...outcome, delayMs };
+}

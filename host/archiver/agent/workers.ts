@@ -1,0 +1,71 @@
+/**
+ * The passes and services that the tasks of one agent, or of one `run --once`, work with.
+ */
+import { Healer } from '../keeper/heal.js';
+import { QuotaPass } from '../quota/quota_pass.js';
+import { Stager } from '../stage/stage.js';
+import type { Context } from '../store/context.js';
+import { POLLS } from '../tuning.js';
+import { CopyPass } from './copy_pass.js';
+import { Keeper } from './keeper.js';
+import { MovesPass } from './moves_pass.js';
+import { OnlinePass } from './online_pass.js';
+import { Pressure } from './pressure.js';
+import { ReleasePass } from './release_pass.js';
+import { Requests } from './requests.js';
+import type { Activity, Roster } from './roster.js';
+import { Timeline } from './timeline.js';
+import { WaiterService } from './waiters.js';
+
+export class Workers {
+  readonly stager: Stager;
+  readonly waiters: WaiterService;
+  readonly timeline: Timeline;
+  readonly pressure: Pressure;
+  readonly requests: Requests;
+  readonly copy: CopyPass;
+  readonly moves: MovesPass;
+  readonly online: OnlinePass;
+  readonly release: ReleasePass;
+  readonly quota: QuotaPass;
+  readonly healer: Healer;
+  readonly keeper: Keeper;
+  /** `run --once` has no later chance, so it waits where an agent would come back. */
+  readonly isOnce: boolean;
+  /** The files that had a lease at the last look. */
+  leasedFiles = 0;
+
+  /** @param noStage fails the waiters of this mount with ENODATA */
+  constructor(readonly ctx: Context, readonly roster: Roster, readonly noStage: boolean) {
+    this.isOnce = ctx.mode !== 'agent';
+    this.stager = new Stager(ctx, { remembersLines: true });
+    this.waiters = new WaiterService(ctx, this.stager, noStage ? 'refuse' : 'serve',
+      () => this.keeper.writeCatalogue(POLLS.catalogueMin * ctx.tuning.pollMs));
+    this.timeline = new Timeline(ctx);
+    this.pressure = new Pressure(ctx, this.timeline, this.stager);
+    this.requests = new Requests(ctx, this.stager);
+    this.copy = new CopyPass(ctx, this.timeline, this.stager, this.requests, this.pressure);
+    this.moves = new MovesPass(ctx);
+    this.online = new OnlinePass(ctx, this.stager);
+    this.release = new ReleasePass(ctx, this.timeline, this.stager, roster, this.pressure);
+    this.quota = new QuotaPass(ctx, (ino) => this.pressure.waitedFor.has(ino));
+    this.healer = new Healer(ctx, this.stager);
+    this.keeper = new Keeper(ctx);
+  }
+
+  get activity(): Activity {
+    return {
+      stages: !this.noStage, waiters: this.waiters.count, waitMs: this.waiters.longestWaitMs,
+      wantedBytes: this.stager.wantedBytes,
+    };
+  }
+
+  /** For a release that a changed ledger holds up, or a target that has missed parts. */
+  async catchUpCatalogue(): Promise<void> {
+    const names = [...this.release.lagging];
+    this.release.lagging.clear();
+    if ((await this.ctx.targets.writable(names)).length === 0) return;
+    await this.keeper.writeCatalogue(0);
+    await this.keeper.fillCatalogue();
+  }
+}

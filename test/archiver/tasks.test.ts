@@ -1,0 +1,75 @@
+/** What `status` shows of the agent's tasks: their last success, and those that are overdue. */
+import t from 'tap';
+import { runAgent } from '../../host/archiver/agent/agent.js';
+import { Stop } from '../../host/archiver/stop.js';
+import type { TaskTimes } from '../../host/archiver/store/heartbeat.js';
+import { HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
+import { problemsOf } from '../../host/cli/archive/status.js';
+import { TASK_NAMES } from '../../host/observe/archive/tasks.js';
+import { TargetError } from '../../host/archiver/targets/target.js';
+import { ONE, ON_DEMAND, Scene } from './scene.js';
+
+const KEEP = `${ON_DEMAND}keep: 8h\n`;
+
+/** It polls rarely, so that days pass quickly. */
+function startAgent(s: Scene, mount = s.mount): void {
+  const tuning = { pollMs: 2 * MINUTE_MS, heartbeatMs: 10 * MINUTE_MS, waiterIdlePollMs: HOUR_MS / 4 };
+  void runAgent({ ...s.effects(mount.volume()), tuning }, new Stop(s.clock));
+}
+
+async function tasksOf(s: Scene): Promise<TaskTimes[]> {
+  return (await s.status()).agents[0]?.tasks ?? [];
+}
+
+const namesOf = (tasks: readonly TaskTimes[] = []): string[] => tasks.map(({ name }) => name).sort();
+const overdue = async (s: Scene): Promise<string[]> =>
+  namesOf((await tasksOf(s)).filter((task) => task.overdue));
+
+void t.test('every task succeeds, and only the keeper has its tasks', async (t) => {
+  const s = await Scene.start(`${ONE}${KEEP}quotas: true\n`);
+  await s.write('a');
+  startAgent(s);
+  startAgent(s, s.cluster.mount());
+  await s.clock.advance(2 * HOUR_MS);
+  const { agents } = await s.status();
+  const [keeper, other] = [true, false].map((is) => agents.find((a) => a.keeper === is)?.tasks);
+  t.strictSame(namesOf(keeper), TASK_NAMES.toSorted());
+  t.strictSame(namesOf(keeper).filter((name) => !namesOf(other).includes(name)),
+    ['audit', 'catalogue', 'heal', 'index', 'ledgers', 'limits', 'sweep']);
+  t.strictSame(namesOf(keeper?.filter((task) => task.succeeded === null || task.overdue)), []);
+});
+
+void t.test('run --once leaves out only the tasks that keep an agent alive', async (t) => {
+  const s = await Scene.start(`${ONE}${KEEP}quotas: true\n`);
+  await s.once();
+  const ran = namesOf((await s.status()).lastOnce?.tasks?.filter((task) => task.succeeded !== null));
+  t.strictSame(TASK_NAMES.filter((name) => !ran.includes(name)),
+    ['waiters', 'control', 'heartbeat', 'state', 'space', 'survey', 'staged']);
+});
+
+for (const how of ['fails', 'hangs'] as const) {
+  void t.test(`a sweep that ${how} is overdue after a day, until one succeeds`, async (t) => {
+    const s = await Scene.start(ONE + KEEP);
+    await s.write('a');
+    await s.once();
+    s.mount.unlink('a');
+    let [isBroken, firstMs] = [true, Infinity];
+    s.near.onStep = async ({ op, key }) => {
+      if (op !== 'delete' || !key.startsWith('c/') || !isBroken) return;
+      firstMs = Math.min(firstMs, s.clock.monotonicMs());
+      if (how === 'fails') throw new TargetError('refused', 'near', 'object lock');
+      while (isBroken as boolean) await s.clock.sleep(HOUR_MS);
+    };
+    startAgent(s);
+    while (s.clock.monotonicMs() < firstMs + 22 * HOUR_MS) await s.clock.advance(HOUR_MS);
+    t.notOk((await overdue(s)).includes('sweep'));
+    await s.clock.advance(4 * HOUR_MS);
+    t.ok((await overdue(s)).includes('sweep'));
+    t.match(problemsOf(await s.status().then((status) => ({ ...status,
+      agents: status.agents.map((agent) => ({ ...agent, alive: true })) }))).join(),
+    /the task sweep on sim is overdue/);
+    isBroken = false;
+    await s.clock.advance(4 * HOUR_MS);
+    t.strictSame([await overdue(s), s.containers()], [[], []]);
+  });
+}
