@@ -76,7 +76,8 @@ const GROUPS = {
     has: (path) => groupOf(path) === 'slow',
     jobs: 2,
     isolated: true,
-    longest: ['archiver/sim', 'cluster/cluster', 'fuzz/volumes', 'power/power', 'repair/property'],
+    longest: ['archiver/mutations', 'archiver/sim', 'cluster/cluster', 'fuzz/volumes',
+      'power/power', 'repair/property'],
   },
   mounted: {
     has: (path) => groupOf(path) === 'mounted',

@@ -1,16 +1,15 @@
 /**
- * The archive manager in simulation (`sim/world.ts`): random faults, one kill at each step, and
- * mutations that the oracles must detect. The nightly run has 500 seeds and omits no step.
+ * The archive manager in simulation (`sim/world.ts`): random faults, and one kill at each step.
+ * The nightly run has 500 seeds and omits no step.
  * `sim/progress.ts` adds targets with real delays.
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';
 import { leakOf } from './sim/forms.js';
-import { loadManager, mutatedFiles } from './sim/manager.js';
-import { MUTATIONS } from './sim/mutations.js';
+import { loadManager } from './sim/manager.js';
 import { PROFILES } from './sim/profiles.js';
 import { simulateProgress } from './sim/progress.js';
-import { Tally, detect, everyStep } from './sim/runs.js';
+import { Tally, everyStep } from './sim/runs.js';
 import { simulate } from './sim/world.js';
 
 /** Seeds 2, 31 and 47 together have every kind of target. */
@@ -18,7 +17,6 @@ const SEEDS = nightly() ? Array.from({ length: 500 }, (_, i) => i + 1) : [1, 2, 
 /** The first five have every profile. */
 const PROGRESS_SEEDS = nightly() ? 300 : 5;
 const STRIDE = nightly() ? 1 : 600;
-const MUTATION_SEEDS_MAX = 100;
 
 const manager = await loadManager();
 
@@ -66,13 +64,3 @@ void t.test('the search of an encrypted target finds names and contents', async 
   t.match(leakOf('c/1.one.tar.gz.age', noise, tar), 'one');
   t.equal(leakOf('README.txt', Buffer.from('see pin/g'), null), 'pin/g');
 });
-
-void t.test('every mutation still applies to the code', async (t) => {
-  for (const { name, edits } of MUTATIONS) t.doesNotThrow(() => mutatedFiles(edits), name);
-});
-
-for (const mutation of MUTATIONS.filter((m) => nightly() || m.isQuick === true)) {
-  void t.test(`the ${mutation.check} check detects: ${mutation.name}`, async (t) => {
-    t.not(await detect(mutation, 1, MUTATION_SEEDS_MAX), null);
-  });
-}

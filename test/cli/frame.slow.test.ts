@@ -177,5 +177,6 @@ t.test('the man pages match the registered commands', async (t) => {
   t.teardown(remove);
   const file = join(dir, 'conf');
   writeFileSync(file, example.replace(/^(SCOUTFS_FENCED_RUN)=.*$/m, '$1=/bin/true'));
-  t.match(loadFencedConfig(file), { delayMs: 2000, runArgs: [] }, 'it can be used');
+  const { delayMs, runArgs } = loadFencedConfig(file);
+  t.strictSame([delayMs, runArgs], [2000, []], 'it can be used');
 });

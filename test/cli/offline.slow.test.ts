@@ -190,8 +190,9 @@ t.test('check', async (t) => {
     cwd: dir, encoding: 'utf8', env: { ...process.env, NODE_OPTIONS: '', TERM: 'xterm' },
   }), { status: 0, stdout: /checking .*The volume is consistent\./s },
   'on a terminal, with its progress');
-  t.match(JSON.parse((await scoutfs(dir, 'check', '--json', 'm', 'd')).stdout),
-    { findings: [], summary: { inodes: 1 } });
+  const { findings, summary } = JSON.parse((await scoutfs(dir, 'check', '--json', 'm', 'd')).stdout) as
+    { findings: unknown; summary: { inodes: number } };
+  t.strictSame([findings, summary.inodes], [[], 1]);
   t.match(await scoutfs(dir, 'check', 'd', 'm'), { status: 1, stdout: /CHK_SUPER_FLAGS: / });
   t.match(await scoutfs(dir, 'check', 'absent', 'd'), { status: 2, stderr: /failed to open/ });
   t.match(await scoutfs(dir, 'check', '--max-findings=0', 'm', 'd'), { status: 2 });

@@ -6,13 +6,17 @@
  *   node dist/test/archiver/sim/main.js --progress --seeds 300      targets with real delays
  *   node dist/test/archiver/sim/main.js --first N --trace           every step of one seed
  *   node dist/test/archiver/sim/main.js --every-step [--first N]    one kill at each step in turn
- *   node dist/test/archiver/sim/main.js --mutations [--seeds N] [--match TEXT]
+ *   node dist/test/archiver/sim/main.js --mutations [--seeds N] [--match TEXT] [--update]
  *
  * `--faults rot,clock` replaces the classes of faults that each seed chooses (see `faults.ts`).
  * `--targets mixed` runs only the seeds whose targets have mixed settings, `plain` only the others.
+ * `--update` stores the detecting seeds in `mutations.ts`.
  * `--ignore REGEXP` continues after the violations that match.
  */
+import { readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { parseArgs } from 'node:util';
+import { repoDir } from '../../lib/shared.js';
 import { FAULTS } from './faults.js';
 import { isMixed } from './forms.js';
 import { loadManager } from './manager.js';
@@ -26,7 +30,7 @@ const { values } = parseArgs({ options: {
   'every-step': { type: 'boolean' }, stride: { type: 'string', default: '1' },
   mutations: { type: 'boolean' }, match: { type: 'string', default: '' },
   faults: { type: 'string' }, ignore: { type: 'string' }, targets: { type: 'string' },
-  progress: { type: 'boolean' },
+  progress: { type: 'boolean' }, update: { type: 'boolean' },
 } });
 const first = Number(values.first);
 const faults = values.faults?.split(',').filter((name) => name !== '').map((name) => {
@@ -40,12 +44,20 @@ if (![undefined, 'mixed', 'plain'].includes(values.targets)) {
 const ignore = values.ignore === undefined ? undefined : new RegExp(values.ignore);
 const print = (line: string): void => { process.stdout.write(`${line}\n`); };
 
+function storeSeed(name: string, seed: number): void {
+  const path = join(repoDir, 'test/archiver/sim/mutations.ts');
+  writeFileSync(path, readFileSync(path, 'utf8').replace(/(name: ['"](.*)['"], seed: )\d+/g,
+    (all, start: string, found: string) => (found === name ? `${start}${seed}` : all)));
+}
+
 if (values.mutations === true) {
   for (const mutation of MUTATIONS.filter(({ name }) => name.includes(values.match))) {
-    const found = await detect(mutation, first, Number(values.seeds ?? 100));
-    print(`${mutation.check}: ${mutation.name}: ${
-      found === null ? 'NOT DETECTED' : `seed ${found.seed}: ${found.text}`}`);
+    const { name } = mutation;
+    const found = await detect(mutation, Number(values.seeds ?? 100));
+    print(`${name}: ${found === null ? 'NOT DETECTED'
+      : `${found.seed === null ? 'scripted' : `seed ${found.seed}`}: ${found.text}`}`);
     if (found === null) process.exitCode = 1;
+    if (values.update === true && found?.seed != null) storeSeed(name, found.seed);
   }
 } else {
   const manager = await loadManager();
