@@ -41,7 +41,7 @@ import { deleteObject, setFact } from '../../host/archiver/store/objects.js';
 import { readRecords } from '../../host/archiver/state/record.js';
 import { releaseFile } from '../../host/archiver/reclaim/release.js';
 import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
-import { Stager } from '../../host/archiver/stage/stage.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
 import { ARC, encodeJson } from '../../host/observe/archive/stored.js';
 import { openTarget } from '../../host/archiver/targets/open.js';
 import type { ObjectEntry, Target } from '../../host/archiver/targets/target.js';
@@ -220,7 +220,7 @@ class Archive {
       await ctx.state.settle(ctx.clock);
       await copyNow(ctx, [ino]);
       await this.keeper.writeCatalogue(0);
-      const result = await releaseFile(ctx, new Stager(ctx), ino, await Evidence.gather(ctx));
+      const result = await releaseFile(ctx, new StageService(ctx), ino, await Evidence.gather(ctx));
       if (result.outcome !== 'released') throw new Error(`not released: ${result.reason}`);
       await ctx.volume.sync();
     });

@@ -12,7 +12,7 @@ import * as fs from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import type { Inode } from '../../host/archiver/catalogue/line.js';
+import type { InodeLine } from '../../host/archiver/catalogue/line.js';
 import { encodeLine } from '../../host/archiver/catalogue/line.js';
 import { PartBuilder, partId, partKey } from '../../host/archiver/catalogue/part.js';
 import { ContainerWriter } from '../../host/archiver/format/container.js';
@@ -55,7 +55,7 @@ interface Cost {
   rssBytes: number;
 }
 
-function lineOf(ino: number, mode: number, dir: number, name: string, more: Partial<Inode> = {}):
+function lineOf(ino: number, mode: number, dir: number, name: string, more: Partial<InodeLine> = {}):
 string {
   const time = 1_700_000_000_000_000_000n + BigInt(ino) * 1_234_567n;
   return encodeLine({

@@ -13,7 +13,7 @@ import { releaseFile } from '../../host/archiver/reclaim/release.js';
 import { SEGMENTS_MAX, segmentRanges } from '../../host/archiver/format/segments.js';
 import { forgetTarget, readPolicy } from '../../host/archiver/commands/setup.js';
 import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
-import { Stager } from '../../host/archiver/stage/stage.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { AT_ONCE, FLAGS, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 
@@ -272,7 +272,7 @@ void t.test("a copy that blocks on a released file is served despite 'parallel: 
   const proceed = await s.clock.until(resume, MINUTE_MS);
   // While that copy holds the only slot, another process copies and releases the file.
   await s.once();
-  await s.with(async (ctx) => releaseFile(ctx, new Stager(ctx), s.mount.find('a').ino,
+  await s.with(async (ctx) => releaseFile(ctx, new StageService(ctx), s.mount.find('a').ino,
     await Evidence.gather(ctx)));
   t.strictSame(s.offline('a'), ['a']);
   const read = s.mount.read('a');

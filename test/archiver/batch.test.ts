@@ -8,7 +8,7 @@ import { InodeBatch } from '../../host/archiver/volume/inode_batch.js';
 import { MountedBatch } from '../../host/archiver/volume/mounted_batch.js';
 import { releaseFile } from '../../host/archiver/reclaim/release.js';
 import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
-import { Stager } from '../../host/archiver/stage/stage.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
 import { StatusReader } from '../../host/archiver/commands/status.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { forEachLimit } from '../../host/util/async.js';
@@ -35,7 +35,7 @@ void t.test('a refused release looks at the target again after waiting for a slo
   };
   s.clock.after(5 * MINUTE_MS, () => s.near.objects.delete(object));
   await s.with(async (ctx) => {
-    const [stager, evidence] = [new Stager(ctx), await Evidence.gather(ctx)];
+    const [stager, evidence] = [new StageService(ctx), await Evidence.gather(ctx)];
     await forEachLimit([...large, 'small'], evidence.inodes.parallel, async (name) => {
       await releaseFile(ctx, stager, s.mount.find(name).ino, evidence);
     });

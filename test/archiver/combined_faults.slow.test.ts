@@ -7,7 +7,7 @@ import { Context } from '../../host/archiver/store/context.js';
 import { verifyOnline } from '../../host/archiver/stage/conflict.js';
 import { catalogueNeeds } from '../../host/archiver/reclaim/witness.js';
 import { forgetTarget } from '../../host/archiver/commands/setup.js';
-import { Stager } from '../../host/archiver/stage/stage.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
 import { Stop } from '../../host/archiver/stop.js';
 import { namespaceOf, snapshotOf } from './catalogue/oracle.js';
 import type { MemoryTarget } from './memory_target.js';
@@ -127,7 +127,7 @@ void t.test('an agent with an outdated policy does not give a file up', async (t
   await s.write('a');
   await s.once();
   t.strictSame(s.offline('a'), ['a']);
-  await t.rejects(s.clock.until(new Stager(outdated).stageFiles([s.mount.find('a').ino])));
+  await t.rejects(s.clock.until(new StageService(outdated).stageFiles([s.mount.find('a').ino])));
   t.ok(outdated.stop.stopped, 'it continues with the new policy instead');
 });
 
@@ -205,7 +205,7 @@ void t.test('corruption in the bytes that fallocate has added is a conflict', as
   s.cluster.commitAll();
   const { ino, blocks } = s.mount.find('a');
   blocks.set(1, { bytes: flipped(blocks.get(1)?.bytes as Buffer, 5500 - 4096), state: 'online' });
-  t.match(await s.with((ctx) => verifyOnline(ctx, new Stager(ctx), ino)), { outcome: 'conflict' });
+  t.match(await s.with((ctx) => verifyOnline(ctx, new StageService(ctx), ino)), { outcome: 'conflict' });
 });
 
 void t.test('an agent that was stopped while the state was lost reuses no part number', async (t) => {

@@ -5,7 +5,7 @@ import { Context } from '../../host/archiver/store/context.js';
 import { dryRun } from '../../host/archiver/commands/dry_run.js';
 import { resolveConflict } from '../../host/archiver/commands/resolve.js';
 import { forgetTarget, initArchive, readPolicy } from '../../host/archiver/commands/setup.js';
-import { Stager } from '../../host/archiver/stage/stage.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
 import { STATE_DIR } from '../../host/archiver/volume/state_paths.js';
 import { StatusReader } from '../../host/archiver/commands/status.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
@@ -22,7 +22,7 @@ const parse = (text: string) => readPolicy(Buffer.from(text), 'policy');
 const init = (s: Scene, volume?: SimVolume): Promise<string> =>
   s.clock.until(initArchive(s.effects(volume), parse(TWO)));
 const resolve = (s: Scene, side: 'disk' | 'copy', volume?: SimVolume): Promise<boolean> =>
-  s.with((ctx) => resolveConflict(ctx, new Stager(ctx), s.mount.find('a').ino, side), volume);
+  s.with((ctx) => resolveConflict(ctx, new StageService(ctx), s.mount.find('a').ino, side), volume);
 
 void t.test('init can be repeated after a failure, and never replaces an archive', async (t) => {
   const s = new Scene(false);

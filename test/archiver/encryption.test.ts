@@ -10,7 +10,7 @@ import { SealedCatalogue } from '../../host/archiver/codec/sealed_catalogue.js';
 import type { TargetSpec } from '../../host/archiver/policy/policy.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { readPolicy } from '../../host/archiver/commands/setup.js';
-import { Stager } from '../../host/archiver/stage/stage.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
 import { UnavailableError, collect } from '../../host/archiver/targets/target.js';
 import { problemsOf } from '../../host/cli/archive/status.js';
 import { FILE, line } from './catalogue/crafted.js';
@@ -31,7 +31,7 @@ const noise = (name: string, length: number): Buffer =>
   createHash('shake256', { outputLength: length }).update(name).digest();
 
 const stage = (s: Scene, names: string[]) => s.with(async (ctx) => {
-  const results = await new Stager(ctx).stageFiles(names.map((name) => s.mount.find(name).ino));
+  const results = await new StageService(ctx).stageFiles(names.map((name) => s.mount.find(name).ino));
   return names.map((name) => results.get(s.mount.find(name).ino)?.outcome);
 });
 

@@ -4,7 +4,7 @@ import type { Maintained, MaintainOptions } from '../../host/archiver/catalogue/
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { Keeper } from '../../host/archiver/agent/keeper.js';
-import { Stager } from '../../host/archiver/stage/stage.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
 import type { MemoryTarget } from './memory_target.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { contentsOf } from './sim_cluster.js';
@@ -147,7 +147,7 @@ void t.test('small files are copied, released and staged without being opened', 
     return open(ino);
   };
   t.strictSame([await s.once(volume), s.offline(...names)], [[], names]);
-  await s.with((ctx) => new Stager(ctx).stageFiles([...inos]), volume);
+  await s.with((ctx) => new StageService(ctx).stageFiles([...inos]), volume);
   t.strictSame([s.offline(...names), opened], [[], []]);
   t.strictSame(names.map((name) => contentsOf(s.mount.find(name))), names.map((n) => bytesOf(n)));
 });

@@ -5,7 +5,7 @@ import t from 'tap';
 import { Keeper } from '../../host/archiver/agent/keeper.js';
 import { releaseFile } from '../../host/archiver/reclaim/release.js';
 import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
-import { Stager } from '../../host/archiver/stage/stage.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { ONE, ON_DEMAND, Scene } from './scene.js';
 import type { SimVolume } from './sim_volume.js';
@@ -30,7 +30,7 @@ void t.test('a file that the catalogue has left out is not released', async (t) 
   s.mount.rename('old', 'new');
   const { ino } = s.mount.find('new');
   const release = async (): Promise<string> => (await s.with(async (ctx) =>
-    releaseFile(ctx, new Stager(ctx), ino, await Evidence.gather(ctx)))).outcome;
+    releaseFile(ctx, new StageService(ctx), ino, await Evidence.gather(ctx)))).outcome;
   // The first part marks the file, which moves it. The second finds the mark and passes it.
   for (let part = 0; part < 2; part++) {
     await s.write(`other${part}`);

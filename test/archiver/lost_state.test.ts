@@ -7,7 +7,7 @@ import { verifyOnline } from '../../host/archiver/stage/conflict.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { resolveConflict } from '../../host/archiver/commands/resolve.js';
 import type { Side } from '../../host/archiver/commands/resolve.js';
-import { Stager } from '../../host/archiver/stage/stage.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { isFile } from './sim_cluster.js';
 
@@ -106,7 +106,7 @@ async function corrupted(policy: string) {
     }
   };
   const resolve = (side: Side): Promise<boolean> =>
-    s.with((ctx) => resolveConflict(ctx, new Stager(ctx), s.mount.find('a').ino, side));
+    s.with((ctx) => resolveConflict(ctx, new StageService(ctx), s.mount.find('a').ino, side));
   const conflicts = async (): Promise<number> => (await s.status()).conflicts.files;
   return { s, good, bad, holds, runDaily, resolve, conflicts };
 }
@@ -139,7 +139,7 @@ void t.test('a new copy for a lost container notices the conflict too', async (t
 void t.test('the kept copy replaces nothing unless it is readable and current', async (t) => {
   const { s, good, bad, holds, runDaily, resolve, conflicts } = await corrupted('');
   const keys = s.containers();
-  await s.with((ctx) => verifyOnline(ctx, new Stager(ctx), s.mount.find('a').ino));
+  await s.with((ctx) => verifyOnline(ctx, new StageService(ctx), s.mount.find('a').ino));
   const hidden = [s.near, s.far].flatMap((target) => keys.map((key) =>
     ({ target, key, object: target.objects.get(key) })));
   for (const { target, key } of hidden) target.objects.delete(key);

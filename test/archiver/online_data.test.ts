@@ -9,7 +9,7 @@ import type { Side } from '../../host/archiver/commands/resolve.js';
 import { readArchived } from '../../host/archiver/stage/read_archived.js';
 import { keptRecord, resolveConflict } from '../../host/archiver/commands/resolve.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
-import { Stager } from '../../host/archiver/stage/stage.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
 import type { Inode } from '../../host/archiver/volume/volume.js';
 import { countCalls } from './call_counts.js';
 import { memoryScratch } from './catalogue/oracle.js';
@@ -32,9 +32,9 @@ for (const side of ['disk', 'copy'] as const) {
     const expected = side === 'disk' ? await s.read('a.tmp') : bytesOf('a');
     const { ino } = s.mount.find('a.tmp');
     const verify = (): Promise<string> =>
-      s.with(async (ctx) => (await verifyOnline(ctx, new Stager(ctx), ino)).outcome);
+      s.with(async (ctx) => (await verifyOnline(ctx, new StageService(ctx), ino)).outcome);
     t.strictSame(await verify(), 'conflict');
-    await s.with((ctx) => resolveConflict(ctx, new Stager(ctx), ino, side));
+    await s.with((ctx) => resolveConflict(ctx, new StageService(ctx), ino, side));
     t.strictSame(await verify(), side === 'disk' ? 'unchecked' : 'good');
     const { conflicts, failed } = await s.status();
     t.strictSame([conflicts.files, failed.files], [0, 0]);
@@ -48,9 +48,9 @@ await t.test('--keep disk clears the failure of a file that was truncated to 0',
   await s.once();
   corruptOnDisk(s, 'a');
   const { ino } = s.mount.find('a');
-  await s.with((ctx) => verifyOnline(ctx, new Stager(ctx), ino));
+  await s.with((ctx) => verifyOnline(ctx, new StageService(ctx), ino));
   await s.mount.truncate('a', 0);
-  await s.with((ctx) => resolveConflict(ctx, new Stager(ctx), ino, 'disk'));
+  await s.with((ctx) => resolveConflict(ctx, new StageService(ctx), ino, 'disk'));
   const { conflicts, failed } = await s.status();
   t.strictSame([conflicts.files, failed.files], [0, 0]);
 });
@@ -98,7 +98,7 @@ await t.test('the periodic pass opens only large files and those that differ', a
     const calls = countCalls(volume, names.slice(1).map((name) => s.mount.find(name)));
     if (!hasBatch) volume.batch = null;
     const startMs = s.clock.monotonicMs();
-    await s.with((ctx) => new OnlinePass(ctx, new Stager(ctx)).run(ALL_SHARES), volume);
+    await s.with((ctx) => new OnlinePass(ctx, new StageService(ctx)).run(ALL_SHARES), volume);
     t.ok(s.clock.monotonicMs() - startMs >= 1000 * 100 * (32_768 + 5000) / 2 ** 20, 'the rate');
     t.has(calls, hasBatch ? { opens: 0, described: 99 } : { opens: 99 });
     t.ok(calls.batches <= 12, `${calls.batches} calls`);
@@ -121,7 +121,7 @@ await t.test('adopt restores the checksums of an online file that lost its recor
   t.strictSame([status, records], [0, 1]);
   await s.once();
   const { ino } = s.mount.find('a');
-  t.match(await s.with((ctx) => verifyOnline(ctx, new Stager(ctx), ino)), { outcome: 'conflict' });
+  t.match(await s.with((ctx) => verifyOnline(ctx, new StageService(ctx), ino)), { outcome: 'conflict' });
 });
 
 await t.test('--keep copy leaves the copy from an earlier conflict', async (t) => {
@@ -131,17 +131,17 @@ await t.test('--keep copy leaves the copy from an earlier conflict', async (t) =
   const { ino } = s.mount.find('a');
   for (const fill of ['x', 'y']) {
     s.mount.find('a').blocks.set(0, { bytes: Buffer.alloc(4096, fill), state: 'online' });
-    await s.with((ctx) => verifyOnline(ctx, new Stager(ctx), ino));
+    await s.with((ctx) => verifyOnline(ctx, new StageService(ctx), ino));
     if (fill === 'x') s.mount.growByFallocate('a', 9000);
     await s.once();
   }
   const resolve = (side: Side): Promise<boolean> =>
-    s.with((ctx) => resolveConflict(ctx, new Stager(ctx), ino, side));
+    s.with((ctx) => resolveConflict(ctx, new StageService(ctx), ino, side));
   t.strictSame([await resolve('copy'), (await s.status()).conflicts.files], [false, 1]);
   const saved: Uint8Array[] = [];
   await s.with(async (ctx) => {
     await using file = await ctx.volume.open(ino);
-    await readArchived(ctx, new Stager(ctx), await keptRecord(ctx, file as Inode), (bytes) => {
+    await readArchived(ctx, new StageService(ctx), await keptRecord(ctx, file as Inode), (bytes) => {
       saved.push(bytes);
       return undefined;
     });
@@ -156,9 +156,9 @@ await t.test('--keep copy finds the lost record of the kept copy in the catalogu
   await s.once();
   corruptOnDisk(s, 'a');
   const { ino, xattrs } = s.mount.find('a');
-  await s.with((ctx) => verifyOnline(ctx, new Stager(ctx), ino));
+  await s.with((ctx) => verifyOnline(ctx, new StageService(ctx), ino));
   await s.once();
   for (const name of [...xattrs.keys()]) if (/hide\.arc\.\d/.test(name)) xattrs.delete(name);
-  await s.with((ctx) => resolveConflict(ctx, new Stager(ctx), ino, 'copy'));
+  await s.with((ctx) => resolveConflict(ctx, new StageService(ctx), ino, 'copy'));
   t.strictSame(await s.read('a'), bytesOf('a'));
 });

@@ -11,7 +11,7 @@ import type { ReleaseResult } from '../../host/archiver/reclaim/release.js';
 import { releaseFile } from '../../host/archiver/reclaim/release.js';
 import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
-import { Stager } from '../../host/archiver/stage/stage.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
 import { Stop } from '../../host/archiver/stop.js';
 import type { Inode } from '../../host/archiver/volume/volume.js';
 import type { ErrnoName } from '../../host/observe/errors.js';
@@ -85,16 +85,16 @@ export async function runDays(s: Scene, days: number, volume?: SimVolume): Promi
 
 export function release(s: Scene, path: string, volume?: SimVolume): Promise<ReleaseResult> {
   return s.with(async (ctx) =>
-    releaseFile(ctx, new Stager(ctx), s.mount.find(path).ino, await Evidence.gather(ctx)), volume);
+    releaseFile(ctx, new StageService(ctx), s.mount.find(path).ino, await Evidence.gather(ctx)), volume);
 }
 
 export function stage(s: Scene, path: string, volume?: SimVolume): Promise<string | undefined> {
   const { ino } = s.mount.find(path);
-  return s.with(async (ctx) => (await new Stager(ctx).stageFiles([ino])).get(ino)?.outcome, volume);
+  return s.with(async (ctx) => (await new StageService(ctx).stageFiles([ino])).get(ino)?.outcome, volume);
 }
 
 export function verifyFile(s: Scene, path: string, volume?: SimVolume): Promise<OnlineVerdict> {
-  return s.with((ctx) => verifyOnline(ctx, new Stager(ctx), s.mount.find(path).ino), volume);
+  return s.with((ctx) => verifyOnline(ctx, new StageService(ctx), s.mount.find(path).ino), volume);
 }
 
 export function recover<T>(s: Scene, fn: (recovery: Recovery, ctx: Context) => Promise<T>):

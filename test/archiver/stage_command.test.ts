@@ -3,7 +3,7 @@ import t from 'tap';
 import { WHOLE_FILE_HINT_BYTES } from '../../host/archiver/agent/streaming.js';
 import { MINUTE_MS } from '../../host/archiver/tuning.js';
 import { InodeBatch } from '../../host/archiver/volume/inode_batch.js';
-import { Stager } from '../../host/archiver/stage/stage.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
 import type { NamedFile } from '../../host/archiver/commands/stage_named.js';
 import { StageJob, stageDirectly, viewAsRoot } from '../../host/archiver/commands/stage_named.js';
 import { ON_DEMAND, Scene, bytesOf } from './scene.js';
@@ -42,7 +42,7 @@ Promise<string[]> {
     }
   }
   return s.with(async (ctx) => {
-    const [stager, inodes, reasons] = [new Stager(ctx), new InodeBatch(ctx), new Set<string>()];
+    const [stager, inodes, reasons] = [new StageService(ctx), new InodeBatch(ctx), new Set<string>()];
     const named = { failed: 0, fail(_: Buffer, why: string) { this.failed = reasons.add(why).size; } };
     await new StageJob(named, { parallel: 8, view: (file) => viewAsRoot(inodes, file),
       stage: (files, job) => stageDirectly(ctx, stager, files, job), fetchedBytes: () => 0,

@@ -8,7 +8,7 @@ import { MINUTE_MS } from '../../host/archiver/tuning.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { releaseFile } from '../../host/archiver/reclaim/release.js';
 import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
-import { Stager } from '../../host/archiver/stage/stage.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
 import { asScoutfsError, errnoError } from '../../host/observe/errors.js';
 import { errnoOf } from '../lib/server.js';
 import { KEYS } from './codec_rig.js';
@@ -35,7 +35,7 @@ function before(s: Scene, op: string, action: () => unknown): SimVolume {
 void t.test('two processes stage the same segment', async (t) => {
   const s = await archived(ONE + AT_ONCE, LARGE);
   await using other = await Context.open(s.effects());
-  const volume = before(s, 'move', () => new Stager(other).stageFiles([s.mount.find('a').ino]));
+  const volume = before(s, 'move', () => new StageService(other).stageFiles([s.mount.find('a').ino]));
   t.equal(await stage(s, 'a', volume), 'done');
   t.ok((await s.read('a')).equals(bytesOf('a', LARGE)));
 });
@@ -106,7 +106,7 @@ void t.test('a file that is rewritten while its stage is planned is not lost', a
   });
   await using ctx = await Context.open(s.effects(volume));
   volume.batch = null;
-  t.strictSame(await new Stager(ctx).plan(s.mount.find('a').ino), []);
+  t.strictSame(await new StageService(ctx).plan(s.mount.find('a').ino), []);
 });
 
 void t.test('a lost ledger means a wait while the catalogue is unreachable', async (t) => {
@@ -126,7 +126,7 @@ void t.test('a record from the catalogue is not used for another version', async
     await ctx.mender.findRecords([node.ino]);
     node.dataVersion++;
     node.dataSeq++;
-    return await new Stager(ctx).plan(node.ino);
+    return await new StageService(ctx).plan(node.ino);
   }), { outcome: 'lost' });
   s.agent();
   t.equal(await errnoOf(s.read('a')), 'EIO');
@@ -165,7 +165,7 @@ void t.test('a release that blocks on a file does not delay the release pass', a
     };
   });
   await using ctx = await Context.open(s.effects(volume));
-  const [stager, evidence] = [new Stager(ctx), await Evidence.gather(ctx)];
+  const [stager, evidence] = [new StageService(ctx), await Evidence.gather(ctx)];
   await s.clock.until(whileServing(ctx, new WaiterService(ctx, stager, 'own'), async () => {
     for (let attempt = 0; attempt < 2; attempt++) {
       t.match(await releaseFile(ctx, stager, node.ino, evidence, { waitedFor: new Set() }),
@@ -195,7 +195,7 @@ void t.test('a mount that cannot stage with low metadata space names that device
       if (allocates && s.clock.monotonicMs() < endMs) throw errnoError('ENOSPC');
     };
     const { ino } = s.mount.find('a');
-    t.match((await s.with((ctx) => new Stager(ctx).stageFiles([ino]), volume)).get(ino),
+    t.match((await s.with((ctx) => new StageService(ctx).stageFiles([ino]), volume)).get(ino),
       { reason: /^the metadata device is full/ });
     startAgent(s, volume);
     t.equal(await errnoOf(s.read('a')), 'ENOSPC');

@@ -7,7 +7,7 @@ import t from 'tap';
 import { HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { releaseFile } from '../../host/archiver/reclaim/release.js';
 import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
-import { Stager, TOO_LARGE } from '../../host/archiver/stage/stage.js';
+import { StageService, TOO_LARGE } from '../../host/archiver/stage/stage.js';
 import { errnoOf } from '../lib/server.js';
 import { ONE, ON_DEMAND, Scene } from './scene.js';
 import { countBlocks } from './sim_cluster.js';
@@ -26,7 +26,7 @@ async function sceneWith(capacityBytes: number): Promise<Scene> {
   await s.write('other');
   await s.once();
   await s.with(async (ctx) =>
-    releaseFile(ctx, new Stager(ctx), s.mount.find('large').ino, await Evidence.gather(ctx)));
+    releaseFile(ctx, new StageService(ctx), s.mount.find('large').ino, await Evidence.gather(ctx)));
   await s.once();
   s.cluster.capacityBytes = capacityBytes;
   return s;
@@ -110,7 +110,7 @@ void t.test('a device that is smaller than one segment', async (t) => {
 void t.test('what needs the whole file fails at once', async (t) => {
   const s = await sceneWith(8 * SEGMENT);
   const { ino } = s.mount.find('large');
-  t.strictSame((await s.with((ctx) => new Stager(ctx).stageFiles([ino]))).get(ino),
+  t.strictSame((await s.with((ctx) => new StageService(ctx).stageFiles([ino]))).get(ino),
     { outcome: 'error', reason: TOO_LARGE });
   s.agent();
   t.equal(await errnoOf(s.clock.until(s.mount.write('large', Buffer.from('x')), MINUTE_MS)),
@@ -129,7 +129,7 @@ void t.test('only a line that the catalogue has spares a part', async (t) => {
       const s = await sceneWith(2 * SIZE);
       const { ino } = s.mount.find('large');
       const result = await s.with(async (ctx) => {
-        const stager = new Stager(ctx);
+        const stager = new StageService(ctx);
         if (when === 'before') change(s);
         await stager.lines.remember([ino]);
         const needs = await stager.plan(ino);

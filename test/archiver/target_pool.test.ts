@@ -4,7 +4,7 @@
 import t from 'tap';
 import { runOnce } from '../../host/archiver/agent/once.js';
 import { Context } from '../../host/archiver/store/context.js';
-import { Stager } from '../../host/archiver/stage/stage.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
 import { MARKER_KEY } from '../../host/archiver/targets/marker.js';
 import { TargetError, collect } from '../../host/archiver/targets/target.js';
 import { CountingTarget } from './restore/counting_target.js';
@@ -32,7 +32,7 @@ t.test('copies, parts and stages together keep to parallel', async (t) => {
     t.strictSame(s.offline(...names), names);
     s.mount.mkdir('d');
     await ctx.volume.sync();
-    await Promise.all([new Stager(ctx).stageFiles(names.map((name) => s.mount.find(name).ino)),
+    await Promise.all([new StageService(ctx).stageFiles(names.map((name) => s.mount.find(name).ino)),
       ctx.catalogue.write()]);
   })());
   t.strictSame([s.offline(...names), counted.mostAtOnce], [[], 1]);

@@ -20,7 +20,7 @@ import { allocatedBytes } from '../reclaim/prealloc.js';
 import { releaseFile, whyNotReleasable } from '../reclaim/release.js';
 import { Evidence } from '../reclaim/release_evidence.js';
 import { verifyOnline } from '../stage/conflict.js';
-import type { Stager } from '../stage/stage.js';
+import type { StageService } from '../stage/stage.js';
 import { Cursor, START, earliest, endOf, later, readCursor, shareOf } from '../state/cursor.js';
 import { FAILED } from '../state/record.js';
 import type { Context } from '../store/context.js';
@@ -47,7 +47,7 @@ export class CopyPass {
   private readonly ledgers: LedgerCache;
 
   constructor(private readonly ctx: Context, private readonly timeline: Timeline,
-    private readonly stager: Stager, private readonly requests: Requests,
+    private readonly stager: StageService, private readonly requests: Requests,
     private readonly pressure: Pressure) {
     this.cursor = new Cursor(ctx.volume, ctx.state, 'copy');
     // `run --once` waits for each batch, and has no later one.

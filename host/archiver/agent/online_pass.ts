@@ -16,7 +16,7 @@ import { inBatches } from '../../util/async.js';
 import { firstOfGroup, groupOf } from '../catalogue/ino_set.js';
 import { verifyOnlineOf } from '../policy/policy.js';
 import { matches, verifyOnline } from '../stage/conflict.js';
-import type { Stager } from '../stage/stage.js';
+import type { StageService } from '../stage/stage.js';
 import { shareOf } from '../state/cursor.js';
 import type { Context } from '../store/context.js';
 import { inspect } from '../store/inspect.js';
@@ -31,7 +31,7 @@ const SLEEP_MIN_MS = 100;
 export class OnlinePass {
   private owedMs = 0;
 
-  constructor(private readonly ctx: Context, private readonly stager: Stager) {}
+  constructor(private readonly ctx: Context, private readonly stager: StageService) {}
 
   /** Works for about `tuning.catalogueMs` on what is due. @returns whether more is due */
   async run(shares: readonly number[]): Promise<boolean> {

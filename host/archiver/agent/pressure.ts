@@ -18,7 +18,7 @@ import { countOf, encodeJson, isOlder } from '../../observe/archive/stored.js';
 import { hex16 } from '../../util/text.js';
 import { spaceWaitMsOf } from '../policy/policy.js';
 import { releasableUnwrittenBytes } from '../reclaim/prealloc.js';
-import type { Stager } from '../stage/stage.js';
+import type { StageService } from '../stage/stage.js';
 import { START, earliest, readCursor, shareOf } from '../state/cursor.js';
 import { REPAIR } from '../state/ledger.js';
 import { Stop, isFatal } from '../stop.js';
@@ -89,7 +89,7 @@ export class Pressure {
   private wakeup: Stop;
 
   constructor(private readonly ctx: Context, private readonly timeline: Timeline,
-    private readonly stager: Stager) {
+    private readonly stager: StageService) {
     this.leases = new Leases(ctx.clock, demandOf);
     this.wakeup = new Stop(ctx.clock);
     ctx.stop.onStop(() => { this.wakeup.stop(); });

@@ -14,7 +14,7 @@ import { hex16 } from '../../util/text.js';
 import { allocatedBytes } from '../reclaim/prealloc.js';
 import { OPEN_FOR_WRITING, releaseFile } from '../reclaim/release.js';
 import { Evidence } from '../reclaim/release_evidence.js';
-import type { Stager } from '../stage/stage.js';
+import type { StageService } from '../stage/stage.js';
 import { isBusy, markBusy } from '../state/busy.js';
 import { Cursor, endOf } from '../state/cursor.js';
 import { recordIds } from '../state/record.js';
@@ -48,7 +48,7 @@ export class ReleasePass {
   private measuredSeq = -1n;
 
   constructor(private readonly ctx: Context, private readonly timeline: Timeline,
-    private readonly stager: Stager, private readonly roster: Roster,
+    private readonly stager: StageService, private readonly roster: Roster,
     private readonly pressure: Pressure) {
     this.cursor = new Cursor(ctx.volume, ctx.state, 'release');
     this.inUse = new InUse(ctx);

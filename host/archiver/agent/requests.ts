@@ -9,7 +9,7 @@
 import { encodeJson } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import { backoffMs, forEachLimit, inBatches } from '../../util/async.js';
-import type { StageResult, Stager } from '../stage/stage.js';
+import type { StageResult, StageService } from '../stage/stage.js';
 import { Cursor, endOf, readCursor, shareOf } from '../state/cursor.js';
 import { QUEUED } from '../state/record.js';
 import { isFatal } from '../stop.js';
@@ -32,7 +32,7 @@ export class Requests {
   private readonly staging = new Set<bigint>();
   private searched = { shares: '', atMs: -Infinity };
 
-  constructor(private readonly ctx: Context, private readonly stager: Stager) {
+  constructor(private readonly ctx: Context, private readonly stager: StageService) {
     this.cursor = new Cursor(ctx.volume, ctx.state, 'flags');
   }
 

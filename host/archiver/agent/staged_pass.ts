@@ -7,7 +7,7 @@
  */
 import { releaseFile } from '../reclaim/release.js';
 import { Evidence } from '../reclaim/release_evidence.js';
-import type { Stager } from '../stage/stage.js';
+import type { StageService } from '../stage/stage.js';
 import type { Context } from '../store/context.js';
 import { isAiling } from '../store/context.js';
 import type { Pressure } from './pressure.js';
@@ -16,7 +16,7 @@ import type { Pressure } from './pressure.js';
 const BATCH_FILES = 1000;
 
 /** Releases one batch, if a process waits for space. @returns whether it has freed any */
-export async function releaseStaged(ctx: Context, stager: Stager, pressure: Pressure):
+export async function releaseStaged(ctx: Context, stager: StageService, pressure: Pressure):
 Promise<boolean> {
   const { stagedMs } = stager.lines;
   if (!pressure.isOn || stagedMs.size === 0 || !isAiling(ctx)) return false;

@@ -14,7 +14,7 @@
 import { asScoutfsError } from '../../observe/errors.js';
 import type { ReleaseResult } from '../reclaim/release.js';
 import { releaseSegments } from '../reclaim/release.js';
-import type { StageResult, Stager } from '../stage/stage.js';
+import type { StageResult, StageService } from '../stage/stage.js';
 import { TOO_LARGE } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
 import { clip, offlineBytesOf } from '../stage/stage_plan.js';
@@ -74,7 +74,7 @@ export class Streaming {
    * @param start runs a task in the background
    * @param writeCatalogue absent in commands, which leave that to an agent
    */
-  constructor(private readonly ctx: Context, private readonly stager: Stager,
+  constructor(private readonly ctx: Context, private readonly stager: StageService,
     private readonly start: (work: Promise<unknown>) => void,
     private readonly writeCatalogue?: () => Promise<void>) {}
 

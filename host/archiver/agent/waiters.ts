@@ -14,7 +14,7 @@
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { backoffMs, inBatches } from '../../util/async.js';
 import { Semaphore } from '../../util/semaphore.js';
-import type { StageResult, Stager } from '../stage/stage.js';
+import type { StageResult, StageService } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
 import { referenceName } from '../state/record.js';
 import { Stop, isFatal } from '../stop.js';
@@ -88,7 +88,7 @@ export class WaiterService {
   /**
    * @param mode `refuse` fails all waiters with ENODATA; `own` serves only this process's reads
    */
-  constructor(private readonly ctx: Context, private readonly stager: Stager,
+  constructor(private readonly ctx: Context, private readonly stager: StageService,
     private readonly mode: 'serve' | 'refuse' | 'own', writeCatalogue?: () => Promise<void>) {
     this.streaming = new Streaming(ctx, stager, (work) => { this.start(work); }, writeCatalogue);
   }

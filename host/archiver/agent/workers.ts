@@ -3,7 +3,7 @@
  */
 import { Healer } from '../keeper/heal.js';
 import { QuotaPass } from '../quota/quota_pass.js';
-import { Stager } from '../stage/stage.js';
+import { StageService } from '../stage/stage.js';
 import type { Context } from '../store/context.js';
 import { POLLS } from '../tuning.js';
 import { CopyPass } from './copy_pass.js';
@@ -18,7 +18,7 @@ import { Timeline } from './timeline.js';
 import { WaiterService } from './waiters.js';
 
 export class Workers {
-  readonly stager: Stager;
+  readonly stager: StageService;
   readonly waiters: WaiterService;
   readonly timeline: Timeline;
   readonly pressure: Pressure;
@@ -38,7 +38,7 @@ export class Workers {
   /** @param noStage fails the waiters of this mount with ENODATA */
   constructor(readonly ctx: Context, readonly roster: Roster, readonly noStage: boolean) {
     this.isOnce = ctx.mode !== 'agent';
-    this.stager = new Stager(ctx, { remembersLines: true });
+    this.stager = new StageService(ctx, { remembersLines: true });
     this.waiters = new WaiterService(ctx, this.stager, noStage ? 'refuse' : 'serve',
       () => this.keeper.writeCatalogue(POLLS.catalogueMin * ctx.tuning.pollMs));
     this.timeline = new Timeline(ctx);

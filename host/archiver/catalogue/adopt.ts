@@ -17,7 +17,7 @@ import {
 } from '../state/ledger.js';
 import type { Target } from '../targets/target.js';
 import { failureOf, unlessMissing } from '../targets/target.js';
-import type { Inode } from './line.js';
+import type { InodeLine } from './line.js';
 import { numberOfId } from './part.js';
 import type { PartStore } from './part_store.js';
 import { xattrMap } from './records.js';
@@ -35,7 +35,7 @@ export async function ledgerIn(snapshot: Snapshot, id: bigint): Promise<Ledger |
   return entry === null ? null : decodeLedger(id, xattrMap(entry.inode));
 }
 
-async function* ledgerLines(snapshot: Snapshot): AsyncGenerator<[bigint, Inode]> {
+async function* ledgerLines(snapshot: Snapshot): AsyncGenerator<[bigint, InodeLine]> {
   const top = await snapshot.lookup(componentsOf(CONTAINERS_DIR));
   if (top === null) return;
   for await (const dir of snapshot.children(top.inode.ino)) {
@@ -47,7 +47,7 @@ async function* ledgerLines(snapshot: Snapshot): AsyncGenerator<[bigint, Inode]>
 
 /** @returns whether the volume had no ledger for the container */
 export async function importLedger(d: Pick<CatalogueDeps, 'volume' | 'clock'>, id: bigint,
-  line: Inode): Promise<boolean> {
+  line: InodeLine): Promise<boolean> {
   const xattrs = xattrMap(line);
   const theirs = decodeLedger(id, xattrs);
   xattrs.delete(DEAD);

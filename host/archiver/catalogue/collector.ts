@@ -20,13 +20,13 @@ import { ledgerPath } from '../state/ledger.js';
 import { isMountGone } from '../stop.js';
 import { typeOf } from '../volume/file_type.js';
 import type { InodeBatch } from '../volume/inode_batch.js';
-import type { DirEntry, Inode as OpenInode, Position, Volume } from '../volume/volume.js';
+import type { DirEntry, Inode, Position, Volume } from '../volume/volume.js';
 import { isBefore } from '../volume/volume.js';
 import type { Children, Known, Listed, Tail } from './children.js';
 import type { Description } from './describe.js';
 import { describe } from './describe.js';
 import { InoSet, groupOf } from './ino_set.js';
-import type { Inode } from './line.js';
+import type { InodeLine } from './line.js';
 import { LINE_BYTES_MAX, encodeLine } from './line.js';
 import { PartBuilder } from './part.js';
 import { containersOf } from './records.js';
@@ -189,7 +189,7 @@ export class Collector {
     }
   }
 
-  private async enqueueLedgers(inode: Inode): Promise<void> {
+  private async enqueueLedgers(inode: InodeLine): Promise<void> {
     for (const container of containersOf(inode)) {
       const lookup = this.ledgers.get(container) ?? this.o.batch.single(async () => {
         await using ledger = await this.o.volume.openPath(ledgerPath(container));
@@ -249,7 +249,7 @@ export class Collector {
   }
 
   /** @returns null if it is unreadable, or deleted, which a later part finds in its parent */
-  private async withDirectory<T>(dir: number, use: (open: OpenInode) => Promise<T>):
+  private async withDirectory<T>(dir: number, use: (open: Inode) => Promise<T>):
   Promise<T | null> {
     try {
       await using open = await this.o.volume.open(BigInt(dir));
@@ -267,7 +267,7 @@ export class Collector {
    * A rename moves a name to the end of its directory. So the search goes backwards, up to a file
    * that an earlier part has as it is now; that part has also listed the directory.
    */
-  private async addSuccessors(dir: OpenInode, known: Known, { newest, end }: Listing):
+  private async addSuccessors(dir: Inode, known: Known, { newest, end }: Listing):
   Promise<void> {
     const { names } = this.directory(Number(dir.ino));
     const fromBytes = this.part.textBytes - this.successorBytes;
@@ -308,7 +308,7 @@ export class Collector {
    * directory is the sum of its name lengths, so it shows whether a known name was removed.
    * @returns null if the whole directory must be listed
    */
-  private async list(dir: OpenInode, known: Known, from?: Tail): Promise<Listing | null> {
+  private async list(dir: Inode, known: Known, from?: Tail): Promise<Listing | null> {
     const tail = { ...from ?? { size: 0, next: 0n } };
     const [inos, newest]: [number[], DirEntry[]] = [[], []];
     // A name that is added after the stat fails the comparison, or hides a removal until the next.

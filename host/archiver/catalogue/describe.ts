@@ -14,9 +14,9 @@ import { isQuotaXattr } from '../state/charge_names.js';
 import { isManagerXattr, parseRecordName } from '../state/record.js';
 import type { InodeBatch } from '../volume/inode_batch.js';
 import { linksOf } from '../volume/inode_snapshot.js';
-import type { Inode as OpenInode, InodeStat, Volume } from '../volume/volume.js';
+import type { Inode, InodeStat, Volume } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
-import type { Hole, Inode, Xattr } from './line.js';
+import type { Hole, InodeLine, Xattr } from './line.js';
 import { LINE_BYTES_MAX, ROOT_INO, encodeLine } from './line.js';
 import { recordsOf } from './records.js';
 
@@ -28,8 +28,8 @@ const ACLS = ['system.posix_acl_access', 'system.posix_acl_default'];
 
 const isEssential = (name: string): boolean => ACLS.includes(name) || isManagerXattr(name);
 
-async function xattrsOf(file: OpenInode, hasHidden: boolean):
-Promise<Pick<Inode, 'xattrs' | 'incomplete'>> {
+async function xattrsOf(file: Inode, hasHidden: boolean):
+Promise<Pick<InodeLine, 'xattrs' | 'incomplete'>> {
   // listxattr(2) cannot return more than 64 KiB of names.
   const visible = await file.xattrNames().catch((e: unknown) => {
     if (asScoutfsError(e).errno !== 'E2BIG') throw e;
@@ -49,15 +49,15 @@ Promise<Pick<Inode, 'xattrs' | 'incomplete'>> {
   return { xattrs, ...visible === null ? { incomplete: true } : {} };
 }
 
-function fitted(whole: Inode): { inode: Inode; line: string } {
+function fitted(whole: InodeLine): { inode: InodeLine; line: string } {
   const line = encodeLine(whole);
   if (Buffer.byteLength(line) <= LINE_BYTES_MAX) return { inode: whole, line };
-  const inode: Inode = { ...whole, incomplete: true, links: whole.links.slice(0, LINKS_MAX),
+  const inode: InodeLine = { ...whole, incomplete: true, links: whole.links.slice(0, LINKS_MAX),
     xattrs: whole.xattrs.filter(({ name }) => isEssential(name.toString('latin1'))) };
   return { inode, line: encodeLine(inode) };
 }
 
-async function holesOf(file: OpenInode, stat: InodeStat): Promise<Hole[]> {
+async function holesOf(file: Inode, stat: InodeStat): Promise<Hole[]> {
   const end = roundUpToBlock(stat.size);
   if ((stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES === end) return [];
   const holes: Hole[] = [];
@@ -72,7 +72,7 @@ async function holesOf(file: OpenInode, stat: InodeStat): Promise<Hole[]> {
 }
 
 export interface Description {
-  inode: Inode;
+  inode: InodeLine;
   line: string;
   /** 0 for symlinks and special files. */
   metaSeq: bigint;
@@ -90,11 +90,11 @@ export async function describe(batch: InodeBatch, ino: number): Promise<Descript
 }
 
 /** @returns null if the inode has no name */
-export async function describeOpen(volume: Volume, file: OpenInode): Promise<Description | null> {
+export async function describeOpen(volume: Volume, file: Inode): Promise<Description | null> {
   const [ino, { posix }] = [Number(file.ino), file];
   const stat = posix.type === 'file' || posix.type === 'directory' ? await file.stat() : null;
   const data = posix.type === 'file' ? stat : null;
-  const inode: Inode = {
+  const inode: InodeLine = {
     ino, mode: posix.mode, uid: posix.uid, gid: posix.gid, rdev: posix.rdev,
     atime: posix.atimeNs, mtime: posix.mtimeNs, ctime: posix.ctimeNs, crtime: stat?.crtimeNs ?? 0n,
     size: BigInt(data?.size ?? 0), version: data?.dataVersion ?? 0n, dataSeq: data?.dataSeq ?? 0n,

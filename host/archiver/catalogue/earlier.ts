@@ -17,7 +17,7 @@ import { asScoutfsError } from '../../observe/errors.js';
 import type { Ledger } from '../state/ledger.js';
 import { decodeLedger, ledgerPath } from '../state/ledger.js';
 import { typeOf } from '../volume/file_type.js';
-import type { Inode, Link } from './line.js';
+import type { InodeLine, Link } from './line.js';
 import { ROOT_INO, decodeLine } from './line.js';
 import type { PartContents } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
@@ -31,13 +31,13 @@ const DEFERRED_MAX = 8;
 
 /** A file whose earlier states are wanted. */
 export interface Wanted {
-  inode: Pick<Inode, 'ino' | 'crtime' | 'links'>;
+  inode: Pick<InodeLine, 'ino' | 'crtime' | 'links'>;
   /** Relative to the root, without a leading slash; null if unknown. */
   path: Buffer | null;
 }
 
 export interface Earlier {
-  inode: Inode;
+  inode: InodeLine;
   part: ListedPart;
   /** False for another inode that had the file's name. */
   isSameInode: boolean;
@@ -61,7 +61,7 @@ export interface Searched {
 export class PartLines {
   /** Of regular files, newest first. `name` is JSON text, or null if it needs decoding. */
   readonly files: { ino: number; name: string | null; text: string }[] = [];
-  private readonly directories = new Map<number, string | Inode | null>();
+  private readonly directories = new Map<number, string | InodeLine | null>();
 
   /** @throws BAD_CATALOGUE */
   constructor(part: PartContents) {
@@ -80,7 +80,7 @@ export class PartLines {
     return this.directories.has(ino);
   }
 
-  directory(ino: number): Inode | null {
+  directory(ino: number): InodeLine | null {
     const found = this.directories.get(ino) ?? null;
     if (typeof found !== 'string') return found;
     const inode = decoded(found);
@@ -101,7 +101,7 @@ export class PartLines {
 }
 
 /** Null for a deletion or an invalid line. */
-export function decoded(text: string): Inode | null {
+export function decoded(text: string): InodeLine | null {
   try {
     const line = decodeLine(text);
     return 'deleted' in line ? null : line;
@@ -139,7 +139,7 @@ class Search<W extends Wanted> {
   }
 
   /** The lines of a part that have xattrs of the manager, with the files that they match. */
-  *matches(lines: PartLines): Generator<[file: W, line: Inode, isByPath: boolean]> {
+  *matches(lines: PartLines): Generator<[file: W, line: InodeLine, isByPath: boolean]> {
     for (const dir of this.unborn) {
       if (!lines.hasDirectory(dir)) continue;
       this.born.set(dir, lines.directory(dir)?.crtime ?? 0n);
@@ -169,11 +169,11 @@ class Search<W extends Wanted> {
 }
 
 async function search<W extends Wanted>(store: PartStore, wanted: readonly W[], o: SearchOptions,
-  accept: (wanted: W, inode: Inode, part: ListedPart) => Promise<boolean> | boolean):
+  accept: (wanted: W, inode: InodeLine, part: ListedPart) => Promise<boolean> | boolean):
 Promise<Searched> {
   const state = new Search(wanted);
   const parts = store.parts.filter(({ number }) => number <= (o.lastNumber ?? Infinity)).reverse();
-  const deferred = new Map<W, [Inode, ListedPart][]>();
+  const deferred = new Map<W, [InodeLine, ListedPart][]>();
   let isAllRead = true;
   for (const [i, listed] of parts.entries()) {
     if (state.open.size === 0) break;
@@ -231,7 +231,7 @@ Promise<Searched> {
 
 export interface FoundLedger {
   ledger: Ledger;
-  inode: Inode;
+  inode: InodeLine;
   part: ListedPart;
 }
 

@@ -12,7 +12,7 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { typeOf } from '../volume/file_type.js';
 import type { SearchOptions } from './earlier.js';
 import { decoded } from './earlier.js';
-import type { Inode } from './line.js';
+import type { InodeLine } from './line.js';
 import { ROOT_INO, inoOfLine } from './line.js';
 import type { PartContents } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
@@ -28,7 +28,7 @@ export interface LastState {
 }
 
 interface Line {
-  inode: Inode;
+  inode: InodeLine;
   /** Of its part. */
   number: number;
   places: string[];
@@ -42,8 +42,8 @@ class Tracker {
   constructor(private readonly names: ReadonlySet<string>) {}
 
   /** The inodes along a path, from lines of the parts since `base`. */
-  resolve(path: readonly string[], base: number): Inode[] | null {
-    const inodes: Inode[] = [];
+  resolve(path: readonly string[], base: number): InodeLine[] | null {
+    const inodes: InodeLine[] = [];
     for (const name of path) {
       const parent = inodes.at(-1);
       if (parent !== undefined && typeOf(parent) !== 'directory') return null;
@@ -85,7 +85,7 @@ export async function lastStates(store: PartStore, paths: readonly Path[], o: Se
 Promise<Map<Path, LastState>> {
   const texts = new Map(paths.map((path) => [path, path.map((name) => name.toString('latin1'))]));
   const tracker = new Tracker(new Set([...texts.values()].flat()));
-  const found = new Map<Path, { part: ListedPart; inodes: Inode[] }>();
+  const found = new Map<Path, { part: ListedPart; inodes: InodeLine[] }>();
   for (const [i, listed] of store.parts.entries()) {
     const part = await store.read(listed, ({ message }) => { o.warn(message); });
     if (part === null) continue;

@@ -37,7 +37,7 @@ export interface Xattr {
 export type Hole = readonly [offset: bigint, length: bigint];
 
 /** Times are nanoseconds since 1970. Fields that a type of inode does not have are 0 or empty. */
-export interface Inode {
+export interface InodeLine {
   ino: number;
   /** With the type bits. */
   mode: number;
@@ -81,7 +81,7 @@ const unlessZero = (n: bigint): string | undefined => n === 0n ? undefined : Str
 const unlessEmpty = <T>(list: T[]): T[] | undefined => list.length === 0 ? undefined : list;
 
 /** Without the newline. It begins with `{"ino":NUMBER,`. */
-export function encodeLine(line: Inode | Tombstone): string {
+export function encodeLine(line: InodeLine | Tombstone): string {
   if ('deleted' in line) return `{"ino":${line.ino},"deleted":true}`;
   return JSON.stringify({
     ino: line.ino, mode: line.mode, uid: line.uid, gid: line.gid,
@@ -140,7 +140,7 @@ export function inoOfLine(text: string): number | null {
 }
 
 /** @throws BAD_CATALOGUE */
-export function decodeLine(text: string): Inode | Tombstone {
+export function decodeLine(text: string): InodeLine | Tombstone {
   let json: Record<string, unknown>;
   try {
     json = JSON.parse(text) as typeof json;

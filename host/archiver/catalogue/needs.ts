@@ -14,7 +14,7 @@ import { readChain } from './chain.js';
 import type { Wanted } from './earlier.js';
 import { PartLines, decoded, findEarlier } from './earlier.js';
 import { InoBitmap } from './ino_set.js';
-import type { Inode, Link } from './line.js';
+import type { InodeLine, Link } from './line.js';
 import { inoOfLine } from './line.js';
 import type { PartContents } from './part.js';
 import type { PartStore } from './part_store.js';
@@ -33,7 +33,7 @@ export interface Need {
   names: readonly (Link & { path: string | null })[];
   segment: Segment;
   /** The line with the record: the file's own, or that of the file which it has replaced. */
-  line: Inode;
+  line: InodeLine;
 }
 
 export interface Needs {
@@ -97,7 +97,7 @@ class Witness {
   }
 
   /** Enters the segments of a line. @returns whether one of its records has all its copies */
-  private note(ino: number, names: Need['names'], line: Inode): boolean {
+  private note(ino: number, names: Need['names'], line: InodeLine): boolean {
     const records = recordsOf(line);
     for (const segment of records.flatMap((record) => record.segments)) {
       if (!this.o.containers.has(segment.container)) continue;

@@ -3,15 +3,15 @@
  */
 import type { FileRecord } from '../state/record.js';
 import { compareRecordIds, decodeRecord, parseRecordName, recordFor } from '../state/record.js';
-import type { Inode } from './line.js';
+import type { InodeLine } from './line.js';
 
 /** By names with one character per byte. */
-export function xattrMap({ xattrs }: Inode): Map<string, Buffer> {
+export function xattrMap({ xattrs }: InodeLine): Map<string, Buffer> {
   return new Map(xattrs.map(({ name, value }) => [name.toString('latin1'), value]));
 }
 
 /** The records of a file, latest first. A malformed one locates no data and is left out. */
-export function recordsOf(inode: Inode): FileRecord[] {
+export function recordsOf(inode: InodeLine): FileRecord[] {
   return inode.xattrs.flatMap(({ name, value }) => {
     const id = parseRecordName(name.toString('latin1'));
     try {
@@ -22,16 +22,16 @@ export function recordsOf(inode: Inode): FileRecord[] {
   }).sort((a, b) => compareRecordIds(b, a));
 }
 
-export function containersOf(inode: Inode): bigint[] {
+export function containersOf(inode: InodeLine): bigint[] {
   return recordsOf(inode).flatMap(({ segments }) => segments.map((s) => s.container));
 }
 
 /** The record of the contents that the line describes; null if they were not yet copied. */
-export function currentRecord(inode: Inode): FileRecord | null {
+export function currentRecord(inode: InodeLine): FileRecord | null {
   return recordFor(recordsOf(inode), { dataVersion: inode.version, dataSeq: inode.dataSeq });
 }
 
 /** Whether a regular file has any block, so that it cannot come back without a record. */
-export function hasData({ size, holes: [first] }: Inode): boolean {
+export function hasData({ size, holes: [first] }: InodeLine): boolean {
   return size > 0n && !(first?.[0] === 0n && first[1] >= size);
 }

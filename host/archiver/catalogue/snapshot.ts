@@ -17,7 +17,7 @@ import { typeOf } from '../volume/file_type.js';
 import type { Chain, ChainOptions } from './chain.js';
 import { readChain } from './chain.js';
 import { InoBitmap } from './ino_set.js';
-import type { Inode } from './line.js';
+import type { InodeLine } from './line.js';
 import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName } from './line.js';
 import type { PartStore } from './part_store.js';
 import { LineFile, SORTABLE_DIGITS as HEX_DIGITS, Sorter, sortable as hex } from './sorter.js';
@@ -28,7 +28,7 @@ const STRAY_NAME_BYTES = 200;
 /** One name of an inode. `inode.links` is empty. */
 export interface Entry {
   name: Buffer;
-  inode: Inode;
+  inode: InodeLine;
   /** How many names the inode has. */
   nlink: number;
 }
@@ -43,7 +43,7 @@ function parseEntry(line: string): Entry {
   const json = line.indexOf('{');
   const [, name = '', , nlink] = line.slice(0, json).split(' ');
   return { name: Buffer.from(name, 'hex'), nlink: Number(nlink),
-    inode: decodeLine(line.slice(json)) as Inode };
+    inode: decodeLine(line.slice(json)) as InodeLine };
 }
 
 /** `INO` or `INO-NAME`, for an entry that cannot have its own name. */
@@ -55,7 +55,7 @@ function asStray(entry: Entry): Entry {
 
 export class Snapshot {
   chain!: Chain;
-  root: Inode | null = null;
+  root: InodeLine | null = null;
   /** The number of names. */
   size = 0;
   /** Lines of verified parts that could not be decoded. */
@@ -219,7 +219,7 @@ export class Snapshot {
     }
   }
 
-  private *entriesOf(inode: Inode, age: string): Generator<string> {
+  private *entriesOf(inode: InodeLine, age: string): Generator<string> {
     const isDirectory = typeOf(inode) === 'directory';
     if (isDirectory) this.directories.add(inode.ino);
     if (inode.ino === ROOT_INO) {

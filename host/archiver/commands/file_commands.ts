@@ -17,7 +17,7 @@ import type { ReleaseResult } from '../reclaim/release.js';
 import type { OnlineVerdict } from '../stage/conflict.js';
 import { verifyOnline } from '../stage/conflict.js';
 import { readArchived } from '../stage/read_archived.js';
-import { Stager } from '../stage/stage.js';
+import { StageService } from '../stage/stage.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
 import type { FileRecord } from '../state/record.js';
 import { isFatal } from '../stop.js';
@@ -59,12 +59,12 @@ Promise<Check> {
 export class FileCommands {
   private readonly healer: Healer;
 
-  private constructor(private readonly ctx: Context, private readonly stager: Stager) {
+  private constructor(private readonly ctx: Context, private readonly stager: StageService) {
     this.healer = new Healer(ctx, stager);
   }
 
   static run<T>(ctx: Context, work: (commands: FileCommands) => Promise<T>): Promise<T> {
-    const stager = new Stager(ctx);
+    const stager = new StageService(ctx);
     return whileServing(ctx, new WaiterService(ctx, stager, 'own'),
       () => work(new FileCommands(ctx, stager)));
   }

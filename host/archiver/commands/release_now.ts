@@ -7,14 +7,14 @@ import { awaitLeases } from '../agent/busy_pass.js';
 import type { ReleaseResult } from '../reclaim/release.js';
 import { releaseFile } from '../reclaim/release.js';
 import { Evidence } from '../reclaim/release_evidence.js';
-import type { Stager } from '../stage/stage.js';
+import type { StageService } from '../stage/stage.js';
 import { unmarkBusy } from '../state/busy.js';
 import type { Context } from '../store/context.js';
 
 /** A running agent can touch a file, or write the part, at the same time. */
 const CATALOGUE_ATTEMPTS = 3;
 
-export async function releaseNow<F extends { ino: bigint }>(ctx: Context, stager: Stager,
+export async function releaseNow<F extends { ino: bigint }>(ctx: Context, stager: StageService,
   batch: readonly F[], onDone: (file: F, result: ReleaseResult) => void): Promise<void> {
   let open = batch;
   for (let attempt = 0; open.length > 0; attempt++) {

@@ -11,7 +11,7 @@ import { errnoError } from '../../observe/errors.js';
 import { copyNow } from '../copy/copy_now.js';
 import { releaseForKept } from '../reclaim/release.js';
 import { differsFrom, verifyOnline } from '../stage/conflict.js';
-import type { Stager } from '../stage/stage.js';
+import type { StageService } from '../stage/stage.js';
 import type { FileRecord } from '../state/record.js';
 import { CONFLICT, FAILED, readConflict, readRecords, recordName, removeRecordsBefore }
   from '../state/record.js';
@@ -43,7 +43,7 @@ function isNeverCopied({ placement, stat }: FileView): boolean {
 }
 
 /** Archives the bytes on disk, unless their rule asks for no copy. */
-async function archiveDisk(ctx: Context, stager: Stager, file: Inode): Promise<FileView> {
+async function archiveDisk(ctx: Context, stager: StageService, file: Inode): Promise<FileView> {
   const verdict = await verifyOnline(ctx, stager, file.ino);
   if (verdict.outcome === 'failed') throw errnoError('EIO', verdict.reason);
   await ctx.state.settle(ctx.clock);
@@ -59,7 +59,7 @@ async function archiveDisk(ctx: Context, stager: Stager, file: Inode): Promise<F
     + (ctx.targets.problems()[0]?.message ?? unusable));
 }
 
-async function replaceWithKept(ctx: Context, stager: Stager, file: Inode, view: FileView,
+async function replaceWithKept(ctx: Context, stager: StageService, file: Inode, view: FileView,
   kept: FileRecord): Promise<void> {
   const record = { ...kept, generation: (view.record ?? kept).generation + 1 };
   const changed = errnoError('EAGAIN', 'it was changed meanwhile; run the command again');
@@ -114,7 +114,7 @@ async function unmark(file: Inode, winner: FileRecord | null): Promise<boolean> 
  * @returns false if an earlier conflict of the file remains
  * @throws with the cause and the way out
  */
-export async function resolveConflict(ctx: Context, stager: Stager, ino: bigint, side: Side):
+export async function resolveConflict(ctx: Context, stager: StageService, ino: bigint, side: Side):
 Promise<boolean> {
   await using file = await ctx.volume.open(ino);
   if (file === null || await readConflict(file) === null) {

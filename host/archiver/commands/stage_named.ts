@@ -11,7 +11,7 @@ import { strerrorNr } from '../../observe/strerror.js';
 import { forEachLimit, inBatches } from '../../util/async.js';
 import { bytesText } from '../../util/text.js';
 import { WHOLE_FILE_HINT_BYTES } from '../agent/streaming.js';
-import { Stager, TOO_LARGE } from '../stage/stage.js';
+import { StageService, TOO_LARGE } from '../stage/stage.js';
 import { offlineBytesOf } from '../stage/stage_plan.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
 import { readRecords, recordFor } from '../state/record.js';
@@ -178,8 +178,8 @@ export async function stageByReading({ path, segments }: OfflineFile): Promise<v
 }
 
 /** Retries while a target is down or an object is thawing, and makes room on a full device. */
-export async function stageDirectly(ctx: Context, stager: Stager, files: readonly OfflineFile[],
-  job: StageJob): Promise<OfflineFile[]> {
+export async function stageDirectly(ctx: Context, stager: StageService,
+  files: readonly OfflineFile[], job: StageJob): Promise<OfflineFile[]> {
   const { counters } = ctx.stats;
   const room = new StageRoom(ctx, stager, job.inos);
   const staged: OfflineFile[] = [];
@@ -239,7 +239,7 @@ Promise<OfflineFile[]> {
 
 /** Root fetches the data itself, or with `isRequest` leaves that to the agents. */
 export function stagingAsRoot(ctx: Context, isRequest: boolean): StageMethod {
-  const [stager, inodes] = [new Stager(ctx), new InodeBatch(ctx)];
+  const [stager, inodes] = [new StageService(ctx), new InodeBatch(ctx)];
   return {
     parallel: inodes.parallel, view: (file) => viewAsRoot(inodes, file),
     stage: (files, job) => (isRequest ? requestStage(ctx, files, job.named)

@@ -19,7 +19,7 @@ import { readLeases } from '../agent/pressure.js';
 import { WaiterService } from '../agent/waiters.js';
 import { allocatedBytes } from '../reclaim/prealloc.js';
 import { whyNotReleasable } from '../reclaim/release.js';
-import type { Stager } from '../stage/stage.js';
+import type { StageService } from '../stage/stage.js';
 import { DATA_FULL } from '../stage/stage.js';
 import { unlessNoSpace } from '../stage/stage_plan.js';
 import { earliest, readCursor } from '../state/cursor.js';
@@ -53,7 +53,7 @@ export class StageRoom {
   private readonly demandName: string;
 
   /** @param named the files that the command was asked for */
-  constructor(private readonly ctx: Context, private readonly stager: Stager,
+  constructor(private readonly ctx: Context, private readonly stager: StageService,
     private readonly named: ReadonlySet<bigint>) {
     this.promises = new Leases(ctx.clock, promiseOf);
     this.demandName = `${DEMAND}${Buffer.from(ctx.random.bytes(8)).toString('hex')}.stage`;

@@ -20,7 +20,7 @@ import { repack } from '../format/container_repack.js';
 import { BATCH_CONTAINERS, announcing } from '../pool/read_backs.js';
 import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
 import { withSlots } from '../pool/target_pool.js';
-import type { Stager } from '../stage/stage.js';
+import type { StageService } from '../stage/stage.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import {
   DEAD, REPAIR, isGood, isUnused, lackingTargets, ledgerPath, moreName, readLedgerOf, wantName,
@@ -57,7 +57,7 @@ export class Healer {
   /** When each container without a good copy was last rescued. */
   private readonly rescuedMs = new Map<bigint, number>();
 
-  constructor(private readonly ctx: Context, private readonly stager: Stager) {}
+  constructor(private readonly ctx: Context, private readonly stager: StageService) {}
 
   /** @returns the number of containers that still lack a copy */
   async run(): Promise<number> {

@@ -13,7 +13,7 @@
 import { asScoutfsError } from '../../observe/errors.js';
 import { DIFFERS, hasDataOutside, matches, reportConflict } from '../stage/conflict.js';
 import { readArchived } from '../stage/read_archived.js';
-import type { Stager } from '../stage/stage.js';
+import type { StageService } from '../stage/stage.js';
 import { BEING_EXECUTED } from '../stage/stage.js';
 import { clip } from '../stage/stage_plan.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
@@ -60,7 +60,7 @@ export type SegmentFilter = (segment: Segment) => boolean;
  * What can be hashed of a segment that has online blocks. Part of one is left by an interrupted
  * stage or release, which is completed here, and by streaming it in pieces.
  */
-async function wholeUnits(ctx: Context, stager: Stager, file: Inode, segment: Segment,
+async function wholeUnits(ctx: Context, stager: StageService, file: Inode, segment: Segment,
   extents: readonly Extent[], filter: SegmentFilter | null): Promise<Segment[]> {
   const offline = clip(extents, 'offline', segment).reduce((sum, range) => sum + range.length, 0);
   if (offline === 0 && (filter?.(segment) ?? true)) return [segment];
@@ -83,7 +83,7 @@ async function wholeUnits(ctx: Context, stager: Stager, file: Inode, segment: Se
  * @returns the online segments, and the extents unless one segment is the whole file; null when
  * the file differs from its record
  */
-async function checkedSegments(ctx: Context, stager: Stager, file: Inode, view: FileView,
+async function checkedSegments(ctx: Context, stager: StageService, file: Inode, view: FileView,
   filter: SegmentFilter | null): Promise<{ segments: Segment[]; extents: Extent[] } | null> {
   const record = view.record as FileRecord;
   const isPlain = view.stat.offlineBlocks === 0 && record.segments[0]?.length === record.size &&
@@ -101,7 +101,7 @@ async function checkedSegments(ctx: Context, stager: Stager, file: Inode, view: 
   return { segments: online, extents };
 }
 
-async function releaseOpen(ctx: Context, stager: Stager, file: Inode, evidence: Evidence,
+async function releaseOpen(ctx: Context, stager: StageService, file: Inode, evidence: Evidence,
   filter: SegmentFilter | null): Promise<ReleaseResult> {
   const view = await inspect(ctx, file);
   if (view === null) return { outcome: 'refused', reason: 'it is not a regular file with a name' };
@@ -167,7 +167,7 @@ export interface Impatient {
 }
 
 /** A file that fails is marked. @param impatient does not wait for a stage of the file */
-export function releaseFile(ctx: Context, stager: Stager, ino: bigint, evidence: Evidence,
+export function releaseFile(ctx: Context, stager: StageService, ino: bigint, evidence: Evidence,
   impatient?: Impatient): Promise<ReleaseResult> {
   const { releases } = stager;
   const task = (file: Inode): Promise<ReleaseResult> => (impatient?.waitedFor.has(ino) === true
@@ -180,8 +180,8 @@ export function releaseFile(ctx: Context, stager: Stager, ino: bigint, evidence:
 }
 
 /** Releases part of a file. @throws NOT_OWNER */
-export function releaseSegments(ctx: Context, stager: Stager, ino: bigint, filter: SegmentFilter):
-Promise<ReleaseResult> {
+export function releaseSegments(ctx: Context, stager: StageService, ino: bigint,
+  filter: SegmentFilter): Promise<ReleaseResult> {
   return stager.releases.run(ino, async () => {
     const evidence = await Evidence.gather(ctx);
     return orMark(ctx, ino,
@@ -195,8 +195,8 @@ Promise<ReleaseResult> {
  * @param record the copy's, with a new generation; all its data is read and checked here
  * @returns false if the file has such a record already
  */
-export async function releaseForKept(ctx: Context, stager: Stager, file: Inode, record: FileRecord):
-Promise<boolean> {
+export async function releaseForKept(ctx: Context, stager: StageService, file: Inode,
+  record: FileRecord): Promise<boolean> {
   await readArchived(ctx, stager, record, () => undefined);
   if (!await createRecord(file, record)) return false;
   const { size } = await file.stat();

@@ -11,7 +11,7 @@
 import type { ArchiveFile } from '../../api/file.js';
 import { timestampOf } from '../../api/file.js';
 import { chmod, chown, pathOfFd, setTimes } from '../../env/os/tree_calls.js';
-import type { Inode } from '../catalogue/line.js';
+import type { InodeLine } from '../catalogue/line.js';
 import { isManagerXattr } from '../state/record.js';
 import { typeOf } from '../volume/file_type.js';
 import { unless } from './directory.js';
@@ -28,7 +28,7 @@ export async function removeAcls(file: ArchiveFile): Promise<void> {
 }
 
 /** Owner, xattrs, mode, atime and mtime. */
-export async function setPosixAttributes(file: ArchiveFile, inode: Inode, isScoutfs: boolean,
+export async function setPosixAttributes(file: ArchiveFile, inode: InodeLine, isScoutfs: boolean,
   attempt: Attempt): Promise<void> {
   const path = pathOfFd(file.fd);
   const isOwned = await attempt('owner', chown(path, inode.uid, inode.gid));
@@ -44,7 +44,7 @@ export async function setPosixAttributes(file: ArchiveFile, inode: Inode, isScou
 }
 
 /** A new inode inherits the project id of its directory. */
-export async function setProject(file: ArchiveFile, inode: Inode, inherited: bigint | null,
+export async function setProject(file: ArchiveFile, inode: InodeLine, inherited: bigint | null,
   attempt: Attempt): Promise<void> {
   if (inode.project === inherited) return;
   const step = file.setAttributes({ projectId: inode.project });
@@ -58,8 +58,8 @@ export async function clearRetention(file: ArchiveFile): Promise<void> {
 }
 
 /** The last change to a file or directory on scoutfs. */
-export async function seal(file: ArchiveFile, inode: Inode, withTimes: boolean, attempt: Attempt):
-Promise<void> {
+export async function seal(file: ArchiveFile, inode: InodeLine, withTimes: boolean,
+  attempt: Attempt): Promise<void> {
   if (withTimes) {
     await attempt('ctime',
       file.setAttributes({ ctime: timestampOf(inode.ctime), crtime: timestampOf(inode.crtime) }));

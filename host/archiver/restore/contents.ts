@@ -9,7 +9,7 @@
  */
 import type { ArchiveFile } from '../../api/file.js';
 import { ftruncate } from '../../env/os/tree_calls.js';
-import type { Hole, Inode } from '../catalogue/line.js';
+import type { Hole, InodeLine } from '../catalogue/line.js';
 import type { FileRecord } from '../state/record.js';
 import { CONFLICT, encodeRecord, recordName, referenceName } from '../state/record.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
@@ -23,7 +23,7 @@ export interface Contents {
 }
 
 /** The holes of the line, and the ranges outside all segments. Whole blocks. */
-export function* holesOf(inode: Inode, record: FileRecord): Generator<Hole> {
+export function* holesOf(inode: InodeLine, record: FileRecord): Generator<Hole> {
   yield* inode.holes;
   let at = 0;
   const end = { offset: roundUpToBlock(Number(inode.size)), length: 0 };
@@ -48,7 +48,7 @@ Generator<[name: string, value: Buffer]> {
 }
 
 /** Makes an empty file a released one. */
-export async function fillOffline(file: ArchiveFile, inode: Inode, contents: Contents | null):
+export async function fillOffline(file: ArchiveFile, inode: InodeLine, contents: Contents | null):
 Promise<void> {
   if (contents === null) {
     if (inode.size > 0n) await ftruncate(file.fd, Number(inode.size));

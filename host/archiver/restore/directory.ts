@@ -15,7 +15,7 @@ import {
 } from '../../env/os/tree_calls.js';
 import { realRandom } from '../../env/random.js';
 import { asScoutfsError, assert, errnoError } from '../../observe/errors.js';
-import type { Inode } from '../catalogue/line.js';
+import type { InodeLine } from '../catalogue/line.js';
 import { isSafeName } from '../catalogue/line.js';
 import { typeOf } from '../volume/file_type.js';
 
@@ -71,7 +71,7 @@ export class Directory implements AsyncDisposable {
   }
 
   /** Creates a symlink or special file and opens it with O_PATH. */
-  async makeNode(name: Buffer, inode: Inode): Promise<ArchiveFile> {
+  async makeNode(name: Buffer, inode: InodeLine): Promise<ArchiveFile> {
     const type = inode.mode & S_IFMT;
     if (typeOf(inode) !== 'symlink') await makeNode(this.pathOf(name), type, inode.rdev);
     else if (inode.target.includes(0)) throw errnoError('EINVAL', 'invalid symlink target');

@@ -19,7 +19,7 @@
  */
 import type { ArchiveFile } from '../../api/file.js';
 import { encodePath } from '../../env/os/path_bytes.js';
-import type { Inode, Link } from '../catalogue/line.js';
+import type { InodeLine, Link } from '../catalogue/line.js';
 import { ROOT_INO, isSafeName } from '../catalogue/line.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
 import { typeOf } from '../volume/file_type.js';
@@ -47,7 +47,7 @@ export interface ListedLoss {
 export interface Existing {
   at: Path;
   kinds: ReadonlySet<string>;
-  inode: Inode;
+  inode: InodeLine;
   paths: Path[];
   /** It has a name that the catalogue lacks, which a private directory may have replaced. */
   isMisplaced: boolean;
@@ -75,7 +75,7 @@ const isState = (path: Path): boolean => path[0]?.toString() === STATE_DIR;
 
 /** The listed inodes and all directories of a snapshot. */
 class Inodes {
-  readonly listed = new Map<number, Inode>();
+  readonly listed = new Map<number, InodeLine>();
   private readonly directories = new Map<number, Link>();
 
   async read(snapshot: Snapshot, inos: ReadonlyMap<number, unknown>): Promise<void> {
@@ -195,7 +195,7 @@ class Selector {
   }
 
   private async addExisting(ino: number, kinds: ReadonlySet<string>, at: Path | undefined,
-    reported: Path[], inode: Inode | undefined): Promise<void> {
+    reported: Path[], inode: InodeLine | undefined): Promise<void> {
     const { result } = this;
     const isDoubtful = kinds.has('outdated') || kinds.has('unverified');
     const stat = at === undefined ? null : await this.statAt(at);

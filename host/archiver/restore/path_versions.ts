@@ -17,7 +17,7 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { readChain, selectHead } from '../catalogue/chain.js';
 import { decoded, findLedgers } from '../catalogue/earlier.js';
 import { Excerpt } from '../catalogue/index/excerpt.js';
-import type { Inode } from '../catalogue/line.js';
+import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO, inoOfLine } from '../catalogue/line.js';
 import type { PartContents } from '../catalogue/part.js';
 import { numberOfId } from '../catalogue/part.js';
@@ -39,11 +39,11 @@ export interface PathVersion {
   atMs: number;
   part: number;
   /** As it is created. */
-  inode: Inode;
+  inode: InodeLine;
 }
 
 interface Line {
-  inode: Inode;
+  inode: InodeLine;
   text: string;
   /** Of its part. */
   number: number;

@@ -10,7 +10,7 @@
 import type { ArchiveFile } from '../../api/file.js';
 import { ftruncate } from '../../env/os/tree_calls.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import type { Inode } from '../catalogue/line.js';
+import type { InodeLine } from '../catalogue/line.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import type { Copies, Sink, Unfetched, Wanted } from '../store/fetch.js';
 import { Fetcher } from '../store/fetch.js';
@@ -69,7 +69,7 @@ export class Reader {
   }
 
   /** Writes the archived contents into an empty file. @throws Problem */
-  async fill(file: ArchiveFile, inode: Inode, record: FileRecord | null): Promise<void> {
+  async fill(file: ArchiveFile, inode: InodeLine, record: FileRecord | null): Promise<void> {
     let isCold = false;
     for (const segment of record?.segments ?? []) {
       const why = await this.fillSegment(file, inode, segment);
@@ -84,7 +84,7 @@ export class Reader {
     if (inode.size > 0n) await ftruncate(file.fd, Number(inode.size));
   }
 
-  private async fillSegment(file: ArchiveFile, inode: Inode, segment: Segment):
+  private async fillSegment(file: ArchiveFile, inode: InodeLine, segment: Segment):
   Promise<Unfetched | undefined> {
     const write = async (bytes: Uint8Array, offset: number): Promise<void> => {
       await (inode.holes.length > 0 ? writeSparse(file, bytes, offset) : file.write(bytes, offset));

@@ -15,7 +15,7 @@ import { errnoError } from '../../observe/errors.js';
 import { importLedgers, markMissingCopies, takeOver } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
-import type { Inode } from '../catalogue/line.js';
+import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import { hasData } from '../catalogue/records.js';
 import type { Entry } from '../catalogue/snapshot.js';
@@ -41,7 +41,7 @@ import { Versions, reportIncomplete } from './versions.js';
 /** Creates inodes as it is told. An entry that an interrupted run has created may exist. */
 export interface InodeCreator<D> extends DirectoryCreator<D> {
   /** Opens the root, and makes it private until `leave` is called for it. */
-  begin(root: Inode): Promise<D>;
+  begin(root: InodeLine): Promise<D>;
   /** Creates a file offline (`fillOffline`), another type of inode, or a hard link. */
   leaf(parent: D, leaf: Leaf): Promise<void>;
   /** Waits for the leaves of a directory. */
@@ -76,7 +76,7 @@ export async function checkVolume(volume: Volume): Promise<string | null> {
 }
 
 /** An entry for the directory of the strays, under a name that the catalogue allows. */
-async function lostAndFound(snapshot: Snapshot, root: Inode): Promise<Entry> {
+async function lostAndFound(snapshot: Snapshot, root: InodeLine): Promise<Entry> {
   for (let n = 0; ; n++) {
     const name = Buffer.from(n === 0 ? 'lost+found' : `lost+found.${n}`);
     const entry = await snapshot.lookup([name]);
@@ -94,7 +94,7 @@ function isStrayLedger({ name, inode }: Entry): boolean {
 }
 
 /** The whole tree, and then lost+found with the entries that have no valid path. */
-async function* allSteps(snapshot: Snapshot, root: Inode, onStray?: () => void): Steps {
+async function* allSteps(snapshot: Snapshot, root: InodeLine, onStray?: () => void): Steps {
   const { number } = snapshot.chain.head;
   const visited = new InoBitmap();
   visited.add(ROOT_INO);

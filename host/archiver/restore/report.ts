@@ -8,7 +8,7 @@ import { timeText } from '../../env/clock.js';
 import { decodePath, escapePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
-import type { Inode } from '../catalogue/line.js';
+import type { InodeLine } from '../catalogue/line.js';
 
 /** The JSON result lists at most this many problems, and as many older files. */
 const PROBLEMS_MAX = 10_000;
@@ -89,7 +89,7 @@ export class Report {
     this.err(`${escapePath(path)}: ${reason}`);
   }
 
-  olderVersion(place: Place, { size, mtime }: Inode, newer: Older['newer']): void {
+  olderVersion(place: Place, { size, mtime }: InodeLine, newer: Older['newer']): void {
     const [path, ms] = [pathOf(place), Number(mtime / 1_000_000n)];
     if (this.olderCount++ < PROBLEMS_MAX) {
       this.older.push({ path, size: Number(size), mtime_ms: ms, newer });

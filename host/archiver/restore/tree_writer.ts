@@ -12,7 +12,7 @@ import type { BigIntStats } from 'node:fs';
 import type { ArchiveFile } from '../../api/file.js';
 import { constants } from '../../env/os/tree_calls.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
-import type { Inode } from '../catalogue/line.js';
+import type { InodeLine } from '../catalogue/line.js';
 import type { Entry } from '../catalogue/snapshot.js';
 import { typeOf } from '../volume/file_type.js';
 import type { Attempt } from './attributes.js';
@@ -81,7 +81,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
   }
 
   /** For `rebuild`, whose top directory is the root: symlinks inherit its project id. */
-  async setTopProject(root: Inode): Promise<void> {
+  async setTopProject(root: InodeLine): Promise<void> {
     await setProject(this.top.directory.file, root, null, this.attempt(null));
   }
 
@@ -225,7 +225,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
   }
 
   /** Accepts an existing entry if an earlier run has created it. @throws Problem */
-  private async keep(level: Level, old: ArchiveFile, place: Place, inode: Inode,
+  private async keep(level: Level, old: ArchiveFile, place: Place, inode: InodeLine,
     source: LinkSource | undefined): Promise<void> {
     const stat = await old.inode();
     if (source === undefined ? !await isSame(old, stat, inode) : stat.ino !== source.ino) {
@@ -281,7 +281,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
     return node;
   }
 
-  private async link(directory: Directory, name: Buffer, inode: Inode, source: LinkSource):
+  private async link(directory: Directory, name: Buffer, inode: InodeLine, source: LinkSource):
   Promise<ArchiveFile> {
     const file = await inParent(this.top.directory, namesOf(source.place),
       (parent, first) => parent.openEntry(first));
@@ -302,7 +302,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
   }
 
   /** Each new name moves ctime, so this follows each of them. */
-  private async finish(file: ArchiveFile, place: Place, inode: Inode): Promise<void> {
+  private async finish(file: ArchiveFile, place: Place, inode: InodeLine): Promise<void> {
     const withTimes = this.o.mode === 'rebuild';
     if (!this.isScoutfs || typeOf(inode) !== 'file' || !(withTimes || inode.retention)) return;
     await using readable = file.mode === 'path' ? await reopen(file) : null;
@@ -312,7 +312,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
 }
 
 /** Like rsync, this compares regular files by their attributes and not by their contents. */
-async function isSame(old: ArchiveFile, stat: BigIntStats, inode: Inode): Promise<boolean> {
+async function isSame(old: ArchiveFile, stat: BigIntStats, inode: InodeLine): Promise<boolean> {
   if (((Number(stat.mode) ^ inode.mode) & constants.S_IFMT) !== 0) return false;
   if (typeOf(inode) === 'symlink') return inode.target.equals(await old.readLink());
   if (typeOf(inode) === 'special') return stat.rdev === inode.rdev;

@@ -15,7 +15,7 @@ import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Wanted } from '../catalogue/earlier.js';
 import { findEarlier } from '../catalogue/earlier.js';
-import type { Inode } from '../catalogue/line.js';
+import type { InodeLine } from '../catalogue/line.js';
 import { decodeLine, encodeLine } from '../catalogue/line.js';
 import { currentRecord, hasData, recordsOf, xattrMap } from '../catalogue/records.js';
 import type { Entry } from '../catalogue/snapshot.js';
@@ -43,7 +43,7 @@ export interface Leaf extends Entry {
   /** Null if the file has no blocks, and for other types. */
   contents: Contents | null;
   /** The newest line; `inode` differs from it for an older version. */
-  newest: Inode;
+  newest: InodeLine;
   /** Why it cannot be created. */
   refusal: Problem | null;
   /** Whether a newer version is on a target that is only down. */
@@ -54,7 +54,7 @@ export interface Leaf extends Entry {
 
 /** A record, and the line that it was found in. */
 interface Candidate {
-  line: Inode;
+  line: InodeLine;
   record: FileRecord;
   isOlder: boolean;
   isSameInode: boolean;
@@ -67,7 +67,7 @@ interface Choice extends Candidate {
 
 /** The search for one inode. */
 interface Doubt {
-  newest: Inode;
+  newest: InodeLine;
   /** The latest record of the newest contents that was seen. */
   reference: FileRecord | null;
   missed: Availability | null;
@@ -76,15 +76,16 @@ interface Doubt {
   choice: Choice | null;
 }
 
-const idOf = ({ ino, crtime, version }: Inode): string => `${ino} ${crtime} ${version}`;
+const idOf = ({ ino, crtime, version }: InodeLine): string => `${ino} ${crtime} ${version}`;
 
-function usableRecord(line: Inode): FileRecord | null {
+function usableRecord(line: InodeLine): FileRecord | null {
   const record = currentRecord(line);
   return record !== null && record.size <= line.size ? record : null;
 }
 
 /** Whether a record was made of the contents that the newest line describes. */
-function isOfNewest(newest: Inode, line: Inode, record: FileRecord, isSameInode: boolean): boolean {
+function isOfNewest(newest: InodeLine, line: InodeLine, record: FileRecord, isSameInode: boolean):
+boolean {
   if (record.size > newest.size) return false;
   // A rebuild changes the inode number and the data_seq, and keeps all of these.
   const isRebuilt = line.crtime === newest.crtime && line.version === newest.version &&
@@ -95,7 +96,7 @@ function isOfNewest(newest: Inode, line: Inode, record: FileRecord, isSameInode:
 }
 
 /** The line of the file as it is created. */
-function inodeOf(newest: Inode, { line, record, isOlder, isSameInode }: Candidate): Inode {
+function inodeOf(newest: InodeLine, { line, record, isOlder, isSameInode }: Candidate): InodeLine {
   if (!isOlder) return newest;
   // Size, mtime and holes of a line describe only its own contents.
   const isOfLine = isOfNewest(line, line, record, true);
@@ -121,13 +122,13 @@ function contentsOf({ line, record }: Candidate): Contents {
     conflict: conflict.kept.length === 0 ? null : encodeJson(conflict) };
 }
 
-export function reportIncomplete(report: Report, place: Place | null, inode: Inode): void {
+export function reportIncomplete(report: Report, place: Place | null, inode: InodeLine): void {
   if (inode.incomplete !== true) return;
   report.problem(place, 'attribute', 'the catalogue lacks some of its xattrs or names');
 }
 
 /** A file without data has no record to which a rebuild could attach the kept copy. */
-function reportWithoutData(report: Report, place: Place, inode: Inode): void {
+function reportWithoutData(report: Report, place: Place, inode: InodeLine): void {
   if (xattrMap(inode).has(CONFLICT)) {
     report.problem(place, 'conflict', 'it had a conflict before it was emptied; restore the '
       + 'earlier copy with --at');
@@ -205,7 +206,8 @@ export class Versions implements AsyncDisposable {
     return this.choices.close();
   }
 
-  private report(report: Report, place: Place, newest: Inode, inode: Inode, choice: Choice): void {
+  private report(report: Report, place: Place, newest: InodeLine, inode: InodeLine, choice: Choice):
+  void {
     const { isOlder, missed, line } = choice;
     if (isOlder) report.olderVersion(place, inode, missed === null ? 'not_copied' : 'unreachable');
     if (isOlder && missed !== null) {
@@ -258,7 +260,7 @@ export class Versions implements AsyncDisposable {
   }
 
   /** Considers the records of a line. @returns whether the search has ended */
-  private async offer(doubt: Doubt, line: Inode, isSameInode: boolean): Promise<boolean> {
+  private async offer(doubt: Doubt, line: InodeLine, isSameInode: boolean): Promise<boolean> {
     // A version of the file itself goes before one of the file that had its name.
     const isWanted = doubt.choice === null || (isSameInode && !doubt.choice.isSameInode);
     for (const record of isWanted ? recordsOf(line) : []) {
@@ -292,7 +294,7 @@ export class Versions implements AsyncDisposable {
     if (isFull) await this.choices.flush();
   }
 
-  private async choiceOf(newest: Inode): Promise<Choice | null> {
+  private async choiceOf(newest: InodeLine): Promise<Choice | null> {
     const range = this.index.get(idOf(newest));
     if (range === undefined) {
       const record = usableRecord(newest);
@@ -301,7 +303,7 @@ export class Versions implements AsyncDisposable {
     const { value: lines } = await this.choices.read(...range).next();
     const [facts, name, json] =
       JSON.parse(lines?.[0] ?? '') as [Omit<Choice, 'line' | 'record'>, string, string];
-    const line = decodeLine(json) as Inode;
+    const line = decodeLine(json) as InodeLine;
     return { ...facts, line,
       record: recordsOf(line).find((each) => recordName(each) === name) as FileRecord };
   }

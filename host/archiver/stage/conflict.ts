@@ -17,7 +17,7 @@ import { CONFLICT, readConflict, readRecords, recordFor, recordName } from '../s
 import type { Context } from '../store/context.js';
 import { describeFile, inspect, markFailed, readRange } from '../store/inspect.js';
 import type { Extent, Inode } from '../volume/volume.js';
-import type { Stager } from './stage.js';
+import type { StageService } from './stage.js';
 import { clip, uncovered } from './stage_plan.js';
 
 export const DIFFERS = 'its contents differ from its archived copy; both are kept until '
@@ -76,8 +76,8 @@ export async function markConflict(ctx: Context, file: Inode, record: FileRecord
 }
 
 /** Marks the conflict, and has the copy pass archive the bytes on disk. @throws ESTALE */
-export async function reportConflict(ctx: Context, stager: Stager, file: Inode, record: FileRecord,
-  step: 'release' | 'verify'): Promise<void> {
+export async function reportConflict(ctx: Context, stager: StageService, file: Inode,
+  record: FileRecord, step: 'release' | 'verify'): Promise<void> {
   await markConflict(ctx, file, record);
   await markFailed(ctx, file.ino, step, errnoError('EUCLEAN', DIFFERS),
     { invalid: record, isLogged: true });
@@ -91,7 +91,7 @@ export type OnlineVerdict =
   | { outcome: 'conflict' | 'failed'; reason: string };
 
 /** Reads a file's online data from the data device and compares it with its record. */
-export async function verifyOnline(ctx: Context, stager: Stager, ino: bigint, pace?: Pace):
+export async function verifyOnline(ctx: Context, stager: StageService, ino: bigint, pace?: Pace):
 Promise<OnlineVerdict> {
   try {
     await using file = await ctx.volume.open(ino);

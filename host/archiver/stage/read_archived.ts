@@ -5,10 +5,10 @@ import { errnoError } from '../../observe/errors.js';
 import type { FileRecord } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { markBad } from '../store/objects.js';
-import type { Stager } from './stage.js';
+import type { StageService } from './stage.js';
 
 /** Reads a record's data from the targets and checks it. `write` can get a range again. */
-export async function readArchived(ctx: Context, stager: Stager, record: FileRecord,
+export async function readArchived(ctx: Context, stager: StageService, record: FileRecord,
   write: (bytes: Uint8Array, offset: number) => Promise<unknown> | undefined): Promise<void> {
   const [unread] = await stager.fetcher.fetch(record.segments.map((segment) => ({ segment })), {
     write: async ({ segment }, data) => { await write(data, segment.offset); },

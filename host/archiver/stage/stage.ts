@@ -56,9 +56,11 @@ export interface StageOptions extends FetchOptions {
 
 const DONE: StageResult = { outcome: 'done' };
 const CATALOGUE_UNREAD: StageResult = { outcome: 'retry', reason: UNREACHABLE_TEXT };
+const NO_METADATA_SPACE: StageResult =
+  { outcome: 'retry', reason: METADATA_FULL, cause: 'metadata full' };
 const SEVERITY = ['done', 'retry', 'error', 'lost'];
 
-export class Stager {
+export class StageService {
   readonly fetcher: Fetcher;
   readonly pieces: Pieces;
   readonly lines: KnownLines;
@@ -234,7 +236,7 @@ export class Stager {
     if (errno === 'ESTALE') return { outcome: 'retry', reason: 'the file was changed' };
     if (isBusy(e)) return { outcome: 'retry', reason: BUSY_TEXT };
     if (errno === 'ETXTBSY') return { outcome: 'retry', reason: BEING_EXECUTED, cause: 'executed' };
-    if (errno === 'ENOSPC') return { outcome: 'retry', reason: METADATA_FULL, cause: 'metadata full' };
+    if (errno === 'ENOSPC') return NO_METADATA_SPACE;
     return { outcome: 'error', reason: message };
   }
 

@@ -14,7 +14,7 @@ import { Semaphore } from '../../util/semaphore.js';
 import { importLedger } from '../catalogue/adopt.js';
 import type { SearchOptions, Wanted } from '../catalogue/earlier.js';
 import { findEarlier, findLedgers } from '../catalogue/earlier.js';
-import type { Inode as Line } from '../catalogue/line.js';
+import type { InodeLine } from '../catalogue/line.js';
 import { currentRecord, recordsOf, xattrMap } from '../catalogue/records.js';
 import type { Ledger } from '../state/ledger.js';
 import { ledgerIds, readLedger } from '../state/ledger.js';
@@ -41,7 +41,7 @@ const UNCERTAIN_POLLS = 10;
 /** `unknown`: a target or a part was out of reach. */
 export type Search<T> = T | 'absent' | 'unknown';
 
-function describes(line: Line, file: Inode, stat: InodeStat): boolean {
+function describes(line: InodeLine, file: Inode, stat: InodeStat): boolean {
   const isSameSeq = line.dataSeq === stat.dataSeq;
   if (line.crtime !== stat.crtimeNs || line.size > BigInt(stat.size)) return false;
   // fallocate(2) raises the version and the size, and leaves the data as it is.
@@ -55,7 +55,7 @@ function describes(line: Line, file: Inode, stat: InodeStat): boolean {
  * Gives a file the record and the references of a line, as far as it lacks them.
  * @returns whether anything was missing
  */
-async function restoreFromLine(file: Inode, line: Line): Promise<boolean> {
+async function restoreFromLine(file: Inode, line: InodeLine): Promise<boolean> {
   const [stat, names] = [await file.stat(), await file.hiddenXattrNames()];
   const record = currentRecord(line);
   if (record === null || !describes(line, file, stat)) return false;
@@ -110,7 +110,7 @@ class Searches<T> {
 
 export class Mender {
   private readonly searching = new Semaphore(1);
-  private readonly lines: Searches<Line>;
+  private readonly lines: Searches<InodeLine>;
   private readonly ledgers: Searches<never>;
 
   constructor(private readonly ctx: Store) {
@@ -154,7 +154,7 @@ export class Mender {
   }
 
   /** As `restoreFromLine`, and logs it. */
-  async restore(file: Inode, line: Line): Promise<void> {
+  async restore(file: Inode, line: InodeLine): Promise<void> {
     if (!await restoreFromLine(file, line)) return;
     const name = await describeFile(this.ctx.volume, file.ino);
     this.ctx.log.warn(`${name} had lost its record; restored it from the catalogue`);
@@ -214,7 +214,7 @@ export class Mender {
 
   private async searchLines(inos: readonly bigint[]): Promise<void> {
     const { volume, catalogue, tuning } = this.ctx;
-    const wanted: (Wanted & { ino: bigint; isLine(line: Line): boolean })[] = [];
+    const wanted: (Wanted & { ino: bigint; isLine(line: InodeLine): boolean })[] = [];
     await forEachLimit(inos, tuning.fileParallel, async (ino) => {
       await using file = await volume.open(ino);
       if (file?.posix.type !== 'file') return;
@@ -223,7 +223,7 @@ export class Mender {
         isLine: (line) => describes(line, file, stat) && currentRecord(line) !== null });
     });
     if (wanted.length === 0) return;
-    const found = new Map<bigint, Line>();
+    const found = new Map<bigint, InodeLine>();
     const { isCertain } = await findEarlier(await catalogue.list(), wanted, this.options,
       (file, { inode }) => file.isLine(inode) && found.set(file.ino, inode).has(file.ino));
     for (const { ino } of wanted) {

@@ -24,7 +24,7 @@ export const copyCommand = archiveCommand({
         showBytes(progress, 'copying', doneBytes + stats.readBytes - readBefore, totalBytes);
       }, () => FileCommands.run(ctx, async (commands) => {
         for await (const batch of inBatches(named.files(volume.root.dev), ctx.tuning.batchFiles)) {
-          exempt += await commands.copy(batch, (file, reason) => { named.fail(file.path, reason); });
+          exempt += await commands.copy(batch, (file, why) => { named.fail(file.path, why); });
           doneBytes += batch.reduce((sum, file) => sum + file.size, 0);
           readBefore = stats.readBytes;
         }

@@ -3,7 +3,7 @@
  */
 import { createHash } from 'node:crypto';
 import { gzipSync } from 'node:zlib';
-import type { Inode } from '../../../host/archiver/catalogue/line.js';
+import type { InodeLine } from '../../../host/archiver/catalogue/line.js';
 import { encodeLine } from '../../../host/archiver/catalogue/line.js';
 import {
   BLOCK_HEADER, PartBuilder, partId, partKey,
@@ -14,7 +14,7 @@ export const [FILE, DIR, SYMLINK] = [0o100644, 0o40755, 0o120777];
 const NONE = Buffer.alloc(0);
 
 export function inode(ino: number, mode: number, links: [number, string][],
-  more: Partial<Inode> = {}): Inode {
+  more: Partial<InodeLine> = {}): InodeLine {
   return {
     ino, mode, uid: process.getuid?.() ?? 0, gid: process.getgid?.() ?? 0, size: 0n, rdev: 0n,
     atime: 0n, mtime: 0n, ctime: 0n, crtime: 0n, version: 0n, dataSeq: 0n, project: 0n,

@@ -7,7 +7,7 @@
 import { createHash } from 'node:crypto';
 import { ledgerIn } from '../../../host/archiver/catalogue/adopt.js';
 import { InoBitmap } from '../../../host/archiver/catalogue/ino_set.js';
-import type { Inode } from '../../../host/archiver/catalogue/line.js';
+import type { InodeLine } from '../../../host/archiver/catalogue/line.js';
 import { ROOT_INO } from '../../../host/archiver/catalogue/line.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
 import { currentRecord } from '../../../host/archiver/catalogue/records.js';
@@ -31,7 +31,7 @@ export const memoryScratch: Scratch = {
 };
 
 export interface Found {
-  inode: Inode;
+  inode: InodeLine;
   /** One character per byte, relative to the root. Strays begin with `lost+found/`. */
   paths: string[];
 }
@@ -70,7 +70,7 @@ export interface ReleasedFile {
   check?(found: Found): string | null;
 }
 
-async function contentsOf(snapshot: Snapshot, objects: ReadonlyMap<string, Buffer>, inode: Inode):
+async function contentsOf(snapshot: Snapshot, objects: ReadonlyMap<string, Buffer>, inode: InodeLine):
 Promise<Buffer | string> {
   const record = currentRecord(inode);
   if (record === null) return 'has no record of its contents';

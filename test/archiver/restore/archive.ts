@@ -6,7 +6,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { Test } from 'tap';
 import { TABLE_PREFIX } from '../../../host/archiver/catalogue/index/table.js';
-import type { Inode, Xattr } from '../../../host/archiver/catalogue/line.js';
+import type { InodeLine, Xattr } from '../../../host/archiver/catalogue/line.js';
 import { encodeLine } from '../../../host/archiver/catalogue/line.js';
 import { parsePartKey } from '../../../host/archiver/catalogue/part.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
@@ -58,14 +58,14 @@ export function recordOf(version: number, segment: Segment, more: Partial<FileRe
 
 /** The line of a file whose data_seq and mtime in seconds equal its version. */
 export function file(ino: number, links: [number, string][], version: number, size: number,
-  xattrs: Xattr[] = [], more: Partial<Inode> = {}): string {
+  xattrs: Xattr[] = [], more: Partial<InodeLine> = {}): string {
   const n = BigInt(version);
   return encodeLine(inode(ino, FILE, links, { version: n, dataSeq: n, mtime: n * 1_000_000_000n,
     crtime: BigInt(ino), size: BigInt(size), xattrs, ...more }));
 }
 
 export const archived = (ino: number, links: [number, string][], segment: Segment,
-  more: Partial<Inode> = {}): string =>
+  more: Partial<InodeLine> = {}): string =>
   file(ino, links, 1, segment.length, [recordOf(1, segment), ...more.xattrs ?? []],
     Object.fromEntries(Object.entries(more).filter(([key]) => key !== 'xattrs')));
 

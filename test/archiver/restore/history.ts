@@ -2,7 +2,7 @@
  * Writes a random history of a small namespace into an `Archive`. Few names are used, so that paths
  * are reused often. Part N is written at second N.
  */
-import type { Inode } from '../../../host/archiver/catalogue/line.js';
+import type { InodeLine } from '../../../host/archiver/catalogue/line.js';
 import { encodeLine } from '../../../host/archiver/catalogue/line.js';
 import { decodePath } from '../../../host/env/os/path_bytes.js';
 import { DIR, FILE, SYMLINK, deleted, inode, keyOf } from '../catalogue/crafted.js';
@@ -16,7 +16,7 @@ export class History {
   parts = 0;
   /** Every path that has existed. */
   readonly paths = new Set<string>();
-  private readonly inodes = new Map<number, Inode>();
+  private readonly inodes = new Map<number, InodeLine>();
   private readonly changed = new Set<number>();
   private nextIno = 2;
   private clock = 0n;
@@ -82,7 +82,7 @@ export class History {
     return ++this.parts;
   }
 
-  private pathOf({ dir, name }: Inode['links'][number]): string {
+  private pathOf({ dir, name }: InodeLine['links'][number]): string {
     const above = this.inodes.get(dir)?.links[0];
     return (above === undefined ? '' : `${this.pathOf(above)}/`) + decodePath(name);
   }
@@ -128,7 +128,7 @@ export class History {
     }
   }
 
-  private unlink({ dir, name }: Inode['links'][number]): void {
+  private unlink({ dir, name }: InodeLine['links'][number]): void {
     for (const each of this.inodes.values()) {
       const at = each.links.findIndex((link) => link.dir === dir && link.name.equals(name));
       if (at < 0) continue;
@@ -142,7 +142,7 @@ export class History {
   }
 
   /** Some versions are never copied, and some copies are lost. */
-  private async rewrite(file: Inode): Promise<void> {
+  private async rewrite(file: InodeLine): Promise<void> {
     const version = ++this.clock;
     const text = `contents ${version}`;
     Object.assign(file, { version, dataSeq: version, size: BigInt(text.length),

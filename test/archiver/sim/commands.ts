@@ -187,7 +187,7 @@ export class Commands {
     const cluster = staged.clone(site.hostClocks[0]);
     await clock.until((async () => {
       await using ctx = await manager.Context.open(effects);
-      await new manager.Stager(ctx).stageFiles(userFiles(staged)
+      await new manager.StageService(ctx).stageFiles(userFiles(staged)
         .filter(({ node }) => countBlocks(node, 'offline') > 0).map(({ node }) => node.ino));
     })());
     return { ...outcome, cluster, staged };

@@ -1,5 +1,5 @@
 /** Creates the inodes of a rebuild in a simulated volume, as the command does on a mount. */
-import type { Inode } from '../../../host/archiver/catalogue/line.js';
+import type { InodeLine } from '../../../host/archiver/catalogue/line.js';
 import type { Entry } from '../../../host/archiver/catalogue/snapshot.js';
 import { isManagerXattr } from '../../../host/archiver/state/record.js';
 import { holesOf } from '../../../host/archiver/restore/contents.js';
@@ -62,7 +62,7 @@ export class SimCreator implements InodeCreator<string> {
   }
 }
 
-function setAttributes(node: SimNode, inode: Inode): void {
+function setAttributes(node: SimNode, inode: InodeLine): void {
   const { mode, uid, gid, mtime: mtimeNs, ctime: ctimeNs, crtime: crtimeNs } = inode;
   Object.assign(node, { mode, uid, gid, mtimeNs, ctimeNs, crtimeNs });
   for (const { name, value } of inode.xattrs) {
