@@ -1,12 +1,10 @@
 /** The text form of quota rules: upstream's output is parsed and printed unchanged. */
-import { readFileSync } from 'node:fs';
-import { join } from 'node:path';
 import fc from 'fast-check';
 import t from 'tap';
 import { byDecision, parseQuotaRule, quotaRuleText, ruleFromStored, storedRule }
   from '../../host/api/quota.js';
 import type { QuotaRule } from '../../host/api/quota.js';
-import { fixturesDir } from '../lib/shared.js';
+import { fixtureQueries } from '../lib/shared.js';
 
 const u64 = fc.bigInt(0n, (1n << 64n) - 1n);
 const name = fc.record({
@@ -25,8 +23,7 @@ t.test('any rule is read back', async (t) => {
 });
 
 t.test('upstream\'s lines and their order', async (t) => {
-  const { queries } = JSON.parse(readFileSync(join(fixturesDir, 'small-tree', 'queries.json'),
-    'utf8')) as { queries: Record<string, { out: string }> };
+  const queries = fixtureQueries('small-tree');
   const lines = (query: string): string[] =>
     (queries[query]?.out ?? '').split('\n').filter((l) => l !== '');
   const sorted = lines('scoutfs quota-list');

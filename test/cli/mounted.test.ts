@@ -2,18 +2,14 @@
  * The output of df and counters, without a mount: df is compared with upstream's output for
  * upstream's volumes, and counters reads a fake directory.
  */
-import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { FilesystemStat, FreePool } from '../../host/api/filesystem.js';
 import { counterLines, readCounters } from '../../host/cli/commands/counters.js';
 import { usageLines, usages } from '../../host/cli/commands/df.js';
 import { reservedMetaBlocks } from '../../host/server/server.js';
-import { fixturesDir, skipWithoutZstd, tempDir } from '../lib/shared.js';
-
-interface Queries {
-  queries: Record<string, { out: string }>;
-}
+import { fixtureQueries, skipWithoutZstd, tempDir } from '../lib/shared.js';
 
 const RESERVED = BigInt(reservedMetaBlocks(1));
 
@@ -28,8 +24,7 @@ const pool = (meta: boolean, blocks: bigint): FreePool => ({ id: 0n, blocks, met
 
 t.test('df output matches upstream', { skip: skipWithoutZstd() }, async (t) => {
   for (const name of ['small-tree', 'two-mounts']) {
-    const file = join(fixturesDir, name, 'queries.json');
-    const { queries } = JSON.parse(readFileSync(file, 'utf8')) as Queries;
+    const queries = fixtureQueries(name);
     const want = queries['scoutfs df']?.out ?? '';
     const rows = want.split('\n').slice(1).map((l) => l.trim().split(/ +/));
     const [meta, data] = rows.map((r) => ({

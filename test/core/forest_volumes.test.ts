@@ -3,8 +3,6 @@
  * manifest is found by name, every inode exists, the only other inodes are orphans, and the totals
  * match upstream's.
  */
-import { readFileSync } from 'node:fs';
-import { join } from 'node:path';
 import t from 'tap';
 import type { Test } from 'tap';
 import { Core } from '../../host/core/core.js';
@@ -19,9 +17,8 @@ import type { Device } from '../../host/env/device.js';
 import { realRandom } from '../../host/env/random.js';
 import { wideBytes } from '../lib/forest_space.js';
 import { NotCached, READ } from '../lib/item_cache.js';
-import {
-  fixtureText, fixturesDir, skipWithoutZstd, tempDir, unpackFixture,
-} from '../lib/shared.js';
+import { fixtureQueries, fixtureText, skipWithoutZstd, tempDir, unpackFixture }
+  from '../lib/shared.js';
 import { keyBytes } from '../lib/treespace.js';
 
 const FS = 16;
@@ -228,10 +225,8 @@ async function check(t: Test, name: string, state: string): Promise<void> {
     t.equal(waiting.length, name === 'dirty-crash' ? 10 : 0, 'orphans');
     t.strictSame([...inos].filter((i) => !listed.has(i)), waiting,
       'there are no other inodes but orphans');
-    const file = join(fixturesDir, name, `queries${state}.json`);
-    const queries = JSON.parse(readFileSync(file, 'utf8')) as
-      { queries: Record<string, { out: string }> };
-    const want = (queries.queries['scoutfs read-xattr-totals']?.out ?? '').split('\n');
+    const queries = fixtureQueries(name, state);
+    const want = (queries['scoutfs read-xattr-totals']?.out ?? '').split('\n');
     t.strictSame(await totals(v), want.filter((l) => l !== ''), 'totals');
     t.ok(v.core.x.itemPages() * 16_384 <= 8 << 20, 'within its memory');
     v.core.x.pageVerify();

@@ -7,6 +7,7 @@ import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { gunzipSync } from 'node:zlib';
 
 const RM_RETRIES = 10;
 
@@ -53,4 +54,16 @@ export function unpackFixture(name: string, dir: string): { meta: string; data: 
 export function fixtureText(name: string, file: string): string {
   return execFileSync('zstd', ['-dc', join(fixturesDir, name, file)],
     { maxBuffer: 1 << 30 }).toString('utf8');
+}
+
+export interface Query {
+  rc: number;
+  out: string;
+  err: string;
+}
+
+/** Upstream's answers to the queries on one of its volumes, by command line. */
+export function fixtureQueries(name: string, state = ''): Record<string, Query> {
+  const text = gunzipSync(readFileSync(join(fixturesDir, name, `queries${state}.json.gz`)));
+  return (JSON.parse(text.toString()) as { queries: Record<string, Query> }).queries;
 }

@@ -1,21 +1,13 @@
 /**
  * The archive query commands on real mounts of upstream's volumes: their output equals upstream's.
  */
-import { readFileSync } from 'node:fs';
-import { join } from 'node:path';
 import t from 'tap';
 import { Rig, freePort, skipWithoutFuse } from '../lib/mounted.js';
-import { fixturesDir, skipWithoutZstd, unpackFixture } from '../lib/shared.js';
+import { fixtureQueries, skipWithoutZstd, unpackFixture } from '../lib/shared.js';
 
 const skip = skipWithoutFuse() === false ? skipWithoutZstd() : skipWithoutFuse();
 /** These describe the mount itself, or space that mounting uses. */
 const OF_THE_MOUNT = /^scoutfs (statfs|df)$/;
-
-interface Query {
-  rc: number;
-  out: string;
-  err: string;
-}
 
 for (const name of ['small-tree', 'two-mounts']) {
   void t.test(`queries on ${name} match upstream`, { skip }, async (tt) => {
@@ -24,8 +16,7 @@ for (const name of ['small-tree', 'two-mounts']) {
     unpackFixture(name, rig.dir);
     rig.must('change-quorum-config', '-F', '-Q', `0,127.0.0.1,${await freePort()}`, rig.meta);
     rig.mount();
-    const { queries } = JSON.parse(readFileSync(join(fixturesDir, name, 'queries.json'), 'utf8')) as
-      { queries: Record<string, Query> };
+    const queries = fixtureQueries(name);
     let asked = 0;
     for (const [line, want] of Object.entries(queries)) {
       if (OF_THE_MOUNT.test(line)) continue;
