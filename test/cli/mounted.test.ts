@@ -30,7 +30,7 @@ t.test('df output matches upstream', { skip: skipWithoutZstd() }, async (t) => {
     const [meta, data] = rows.map((r) => ({
       total: BigInt(r[2] ?? 0), free: BigInt(r[4] ?? 0),
     }));
-    if (meta === undefined || data === undefined) throw new Error(`no df output in ${file}`);
+    if (meta === undefined || data === undefined) throw new Error(`no df output in ${name}`);
     t.ok(meta.total > 0n && data.total > 0n, `${name}: the output was understood`);
     const lines = usageLines(usages(statfs(meta.total, data.total),
       [pool(true, meta.free), pool(false, data.free - 1n), pool(true, RESERVED),

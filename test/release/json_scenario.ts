@@ -251,6 +251,7 @@ function archiveFaults(r: Recorder): void {
   fs.unlinkSync(lost);
   r.json('archive policy', writePolicy(r, 'near', 'far'));
   r.json('archive forget', 'third');
+  r.json('archive sweep', '--dry-run');
 }
 
 async function recoveryCommands(r: Recorder): Promise<void> {

@@ -137,6 +137,8 @@ esac\n`, { mode: 0o755 });
     JSON.stringify(metric('stage_duration_seconds')).includes('1'), 'the figures', WAIT_MS);
   const text = await (await fetch(`http://127.0.0.1:${port}/metrics`)).text();
   tt.match(text, /^scoutfs_archive_agent_up\{.*\} 1$/m);
+  tt.match(text, /^scoutfs_archive_task_success_age_seconds\{task="copy",.*\} [\d.]+$/m);
+  tt.match(text, /^scoutfs_archive_task_overdue\{task="sweep",.*\} 0$/m);
   tt.match(text, /^scoutfs_archive_targets\{state="refused",.*\} 1$/m);
   tt.match(text, /^scoutfs_archive_stage_duration_seconds_bucket\{.*le="43200",.*\} 1$/m);
   await tt.test('promtool', { skip: spawnSync('promtool', ['--version']).status === 0 ? false

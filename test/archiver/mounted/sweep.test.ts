@@ -1,0 +1,43 @@
+/** `archive sweep`, its dry run, and the log of deletions, as an administrator sees them. */
+import * as fs from 'node:fs';
+import { basename } from 'node:path';
+import t from 'tap';
+import { SHORT_KEEP, SafetyRig, TIMEOUT_MS } from '../safety_rig.js';
+import { skipWithoutFuse } from '../../lib/mounted.js';
+import { until } from '../../lib/until.js';
+
+t.setTimeout(TIMEOUT_MS);
+void t.test('sweep', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t) => {
+  const rig = await SafetyRig.start(t, ['near'], SHORT_KEEP);
+  const sweep = (...options: string[]): string => rig.must('archive', 'sweep', '-p', rig.mnt, ...options);
+  const archived = (name: string): { path: string; key: string; bytes: number } => {
+    rig.sh(`echo contents of ${name} >${name}`);
+    rig.mustArchive('copy', rig.file(name));
+    const [path = ''] = rig.containersWith('near', `contents of ${name}`);
+    return { path, key: `c/${basename(path)}`, bytes: fs.statSync(path).size };
+  };
+  const [first, second, kept] = [archived('first'), archived('second'), archived('kept')];
+  t.equal(sweep('--dry-run'), 'would delete 0 objects, 0 B\n');
+
+  rig.sh('rm first; sync .');
+  await until(() => /^mark +container \d+: no file refers to it$/m.test(sweep()), 'it is marked');
+  // A release writes a catalogue part, and does not sweep.
+  rig.mustArchive('release', rig.file('kept'));
+  await until(() => sweep('--dry-run').includes(`delete  near ${first.key} (`), 'it has expired');
+  t.match(rig.mustArchive('sweep', '--dry-run'), { dry_run: true, objects: 1, bytes: first.bytes,
+    verdicts: [{ action: 'delete', target: 'near', key: first.key, bytes: first.bytes }] });
+  t.equal(rig.without('near', () => rig.archive('sweep')).status, 1, 'its target is down');
+  t.ok(fs.existsSync(first.path));
+  t.match(sweep(), /^deleted 1 object, /m);
+  t.notOk(fs.existsSync(first.path));
+
+  rig.sh('rm second');
+  let log = '';
+  await until(() => {
+    log += rig.archive('run', '--once').err;
+    return !fs.existsSync(second.path);
+  }, 'run --once deletes it');
+  t.match(log, `target near: deleted ${second.key} (${second.bytes} bytes): its last file went`);
+  t.ok(fs.existsSync(kept.path));
+  t.match(rig.must('archive', 'status', '-p', rig.mnt), /^tasks +last success: reads \d/m);
+});
