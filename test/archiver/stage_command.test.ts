@@ -2,10 +2,8 @@
 import t from 'tap';
 import { WHOLE_FILE_HINT_BYTES } from '../../host/archiver/agent/streaming.js';
 import { MINUTE_MS } from '../../host/archiver/tuning.js';
-import { InodeBatch } from '../../host/archiver/volume/inode_batch.js';
-import { StageService } from '../../host/archiver/stage/stage.js';
 import type { NamedFile } from '../../host/archiver/commands/stage_named.js';
-import { StageJob, stageDirectly, viewAsRoot } from '../../host/archiver/commands/stage_named.js';
+import { StageJob, stagingAsRoot } from '../../host/archiver/commands/stage_named.js';
 import { ON_DEMAND, Scene, bytesOf } from './scene.js';
 import { release } from './scene_steps.js';
 import type { SimVolume } from './sim_volume.js';
@@ -42,11 +40,9 @@ Promise<string[]> {
     }
   }
   return s.with(async (ctx) => {
-    const [stager, inodes, reasons] = [new StageService(ctx), new InodeBatch(ctx), new Set<string>()];
+    const reasons = new Set<string>();
     const named = { failed: 0, fail(_: Buffer, why: string) { this.failed = reasons.add(why).size; } };
-    await new StageJob(named, { parallel: 8, view: (file) => viewAsRoot(inodes, file),
-      stage: (files, job) => stageDirectly(ctx, stager, files, job), fetchedBytes: () => 0,
-    }, s.cluster.capacityBytes).run(walk);
+    await new StageJob(named, stagingAsRoot(ctx, false), s.cluster.capacityBytes).run(walk);
     return [...reasons];
   }, volume);
 }

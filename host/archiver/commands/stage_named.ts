@@ -67,7 +67,7 @@ export interface StageMethod {
   fetchedBytes(): number;
 }
 
-export async function viewAsRoot(inodes: InodeBatch, { ino }: NamedFile): Promise<View> {
+async function viewAsRoot(inodes: InodeBatch, { ino }: NamedFile): Promise<View> {
   const view = await inodes.use(ino, async (file) => {
     const stat = await file.stat();
     return { stat, record: recordFor(await readRecords(file), stat) };
@@ -178,7 +178,7 @@ export async function stageByReading({ path, segments }: OfflineFile): Promise<v
 }
 
 /** Retries while a target is down or an object is thawing, and makes room on a full device. */
-export async function stageDirectly(ctx: Context, stager: StageService,
+async function stageDirectly(ctx: Context, stager: StageService,
   files: readonly OfflineFile[], job: StageJob): Promise<OfflineFile[]> {
   const { counters } = ctx.stats;
   const room = new StageRoom(ctx, stager, job.inos);
@@ -220,7 +220,7 @@ export async function stageDirectly(ctx: Context, stager: StageService,
   return staged;
 }
 
-export async function requestStage(ctx: Context, files: readonly OfflineFile[], named: Failures):
+async function requestStage(ctx: Context, files: readonly OfflineFile[], named: Failures):
 Promise<OfflineFile[]> {
   const requested: OfflineFile[] = [];
   await forEachLimit(files, STAGE_FILES_PARALLEL, async (offline) => {
