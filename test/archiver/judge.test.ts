@@ -9,8 +9,10 @@ import { judge } from '../../host/archiver/reclaim/judge.js';
 import type { Facts, Verdict } from '../../host/archiver/reclaim/verdict.js';
 import type { Copy, Ledger } from '../../host/archiver/state/ledger.js';
 import type { Member } from '../../host/archiver/state/members.js';
-import type { Context } from '../../host/archiver/store/context.js';
+import { Context } from '../../host/archiver/store/context.js';
 import type { Inode } from '../../host/archiver/volume/volume.js';
+import { ONE } from './scene.js';
+import { archived, firstLedger } from './scene_steps.js';
 
 const [NOW_MS, KEEP_MS, SEQ] = [1_000_000, 1000, 50n];
 const SEGMENT = { offset: 0, length: 100, container: 1n, at: 512, sha256: '' };
@@ -123,7 +125,9 @@ void t.test('a missing fact is asked for, and a known one never', async (t) => {
 });
 
 void t.test('the executor refuses a forged verdict, and one whose facts no longer hold', async (t) => {
-  const [ctx, file] = [{} as Context, {} as Inode];
+  const s = await archived(ONE);
+  await using ctx = await Context.open(s.effects());
+  await using file = await ctx.volume.openPath(firstLedger(s)) as Inode;
   const [ledger, facts] = situation(cases()[0] as Case);
   const [verdict] = judge(ledger, facts) as [Verdict];
   t.equal(verdict.action, 'delete');

@@ -132,8 +132,6 @@ export class Site {
     private readonly print?: (line: string) => void, private readonly ignored?: RegExp) {
     this.below = seeded(Math.imul(seed + 1, 0x9e3779b1));
     this.formBelow = seeded(Math.imul(seed + 1, 0x85ebca6b));
-    // For `compare_sweeps.ts`.
-    Object.assign(globalThis, { simTargets: this.targets });
     this.singleCallHosts = seed % 5 === 0 ? [seed % 2] : [];
   }
 
