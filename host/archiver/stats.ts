@@ -7,6 +7,8 @@ import type { TaskName } from '../observe/archive/tasks.js';
 
 class TaskRecord {
   succeededMs: number | null = null;
+  /** What the last step that had work has left undone. */
+  undone: string | null = null;
   /** Since when a success is owed. */
   dueMs: number;
   /** The last step that had work has not succeeded, or is still running. */
@@ -25,6 +27,7 @@ class TaskRecord {
   end(nowMs: number, delayMs: number, o: { undone?: string | false; isNotDue?: boolean }): void {
     // A task that waits for the retry of a failed pass is not due, but still late.
     this.isOwing = o.isNotDue === true ? this.wasOwing : typeof o.undone === 'string';
+    if (o.isNotDue !== true) this.undone = typeof o.undone === 'string' ? o.undone : null;
     if (this.isOwing) return;
     this.dueMs = nowMs + delayMs;
     if (o.isNotDue !== true) this.succeededMs = nowMs;
@@ -37,6 +40,7 @@ export interface TaskAges {
   /** null until a step has had work and succeeded */
   successAgeMs: number | null;
   isOverdue: boolean;
+  undone: string | null;
 }
 
 /** The tasks that this process runs. Times are monotonic. */
@@ -55,9 +59,13 @@ class TaskHistory {
     this.records.delete(name);
   }
 
+  clear(): void {
+    this.records.clear();
+  }
+
   ages(nowMs: number): TaskAges[] {
-    return [...this.records].map(([name, { startedMs, succeededMs, dueMs, limitMs }]) => ({
-      name, startAgeMs: Math.round(nowMs - startedMs), isOverdue: nowMs - dueMs > limitMs,
+    return [...this.records].map(([name, { startedMs, succeededMs, dueMs, limitMs, undone }]) => ({
+      name, undone, startAgeMs: Math.round(nowMs - startedMs), isOverdue: nowMs - dueMs > limitMs,
       successAgeMs: succeededMs === null ? null : Math.round(nowMs - succeededMs),
     }));
   }

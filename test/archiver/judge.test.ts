@@ -130,8 +130,9 @@ void t.test('the executor refuses a forged verdict, and one whose facts no longe
   await using file = await ctx.volume.openPath(firstLedger(s)) as Inode;
   const [ledger, facts] = situation(cases()[0] as Case);
   const [verdict] = judge(ledger, facts) as [Verdict];
+  const execution = { targets: () => Promise.resolve(facts.targets), onDone: () => undefined };
   t.equal(verdict.action, 'delete');
-  await t.rejects(execute(ctx, file, { ...verdict }, () => undefined), /comes from judge/);
+  await t.rejects(execute(ctx, file, { ...verdict }, execution), /comes from judge/);
   facts.members = { files: [FILE], isUncertain: false };
-  await t.rejects(execute(ctx, file, verdict, () => undefined), /no file refers to it/);
+  await t.rejects(execute(ctx, file, verdict, execution), /no file refers to it/);
 });

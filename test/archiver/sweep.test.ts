@@ -75,8 +75,30 @@ void t.test('on a slow target, each deletion follows a recent search and listing
   t.ok(worst.searchMs < MINUTE_MS && worst.listMs < 6 * SECOND_MS, JSON.stringify(worst));
 });
 
+void t.test('the last copy stays if its target falls behind during the first deletion', async (t) => {
+  const s = await expired(TWO, 1);
+  for (const [target, other] of [[s.near, s.far], [s.far, s.near]] as const) {
+    target.onStep = async ({ op, phase }) => {
+      if (op !== 'delete' || phase !== 'begin') return;
+      other.objects.delete([...other.objects.keys()].filter((k) => k.startsWith('n/')).sort().at(-1) ?? '');
+      await s.clock.sleep(8 * SECOND_MS);
+    };
+  }
+  const { failures } = await swept(s);
+  t.strictSame([s.containers(s.near).length + s.containers(s.far).length, failures], [1, 1]);
+});
+
+void t.test('a dry run leaves a lost state of the catalogue alone', async (t) => {
+  const s = await expired(ONE, 1);
+  const { xattrs } = s.mount.dirty(s.mount.find('.scoutfs-archive/catalogue').ino);
+  for (const name of xattrs.keys()) if (name.includes('arc.state.')) xattrs.delete(name);
+  const before = [...xattrs];
+  await t.rejects(swept(s, true), /lost the catalogue's state/);
+  t.strictSame([...s.mount.find('.scoutfs-archive/catalogue').xattrs], before);
+});
+
 void t.test('a commit follows the last search, before anything is deleted', async (t) => {
-  const s = await expired(ONE, 3);
+  const s = await expired(ONE, 300);
   const [volume, steps] = [s.mount.volume(), [] as string[]];
   volume.onStep = (op) => { if (op === 'search' || op === 'sync') steps.push(op); };
   s.near.onStep = ({ op }) => { if (op === 'delete') steps.push(op); };

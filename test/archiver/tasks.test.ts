@@ -67,9 +67,26 @@ for (const how of ['fails', 'hangs'] as const) {
     t.ok((await overdue(s)).includes('sweep'));
     t.match(problemsOf(await s.status().then((status) => ({ ...status,
       agents: status.agents.map((agent) => ({ ...agent, alive: true })) }))).join(),
-    /the task sweep on sim is overdue/);
+    how === 'fails' ? /task sweep on sim is overdue: 1 containers could not be removed/
+      : /task sweep on sim is overdue/);
     isBroken = false;
     await s.clock.advance(4 * HOUR_MS);
     t.strictSame([await overdue(s), s.containers()], [[], []]);
   });
 }
+
+void t.test('a task that the policy has dropped is not overdue', async (t) => {
+  const policy = (verify: string): string => `targets: {near: {folder: /n, verify: ${verify}}}\n${KEEP}`;
+  const s = await Scene.start(policy('1h'));
+  await s.write('a');
+  await s.once();
+  s.near.onStep = ({ op, key }) => {
+    if (op === 'get' && key.startsWith('c/')) throw new TargetError('refused', 'near', 'no');
+  };
+  startAgent(s);
+  await s.clock.advance(3 * HOUR_MS);
+  t.match((await tasksOf(s)).find(({ name }) => name === 'verify'), { error: /could not be verified/ });
+  await s.setPolicy(policy('never'));
+  await s.clock.advance(HOUR_MS);
+  t.match((await tasksOf(s)).find(({ name }) => name === 'verify'), { error: null, overdue: false });
+});

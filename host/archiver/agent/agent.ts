@@ -88,7 +88,6 @@ async function runLoops(w: Workers): Promise<void> {
   const isReadOnly = await join(w);
   const names = TASK_NAMES.filter((name) =>
     isInPolicy(TASKS[name], ctx) && (!isReadOnly || TASKS[name].isReadOnly === true));
-  for (const name of TASK_NAMES) if (!names.includes(name)) ctx.stats.tasks.forget(name);
   const loops = names.map((name) => loop(w, name));
   const ended =
     Promise.allSettled(loops).then(() => Promise.all([w.waiters.drain(), w.copy.queue.drain()]));
@@ -114,6 +113,8 @@ Promise<void> {
     ctx.log.info(`archive ${ctx.archive.id}, targets ${
       ctx.targets.all.map((target) => target.name).join(', ') || 'none'}${
       ctx.policy.quotas === true ? ', quotas on' : ''}`);
+    // A new policy can drop what a task owed.
+    stats.tasks.clear();
     stats.errors.clear();
     // Only for its warnings, so that a path on hung storage delays no reader.
     ctx.targetFiles.refresh().catch(() => undefined);

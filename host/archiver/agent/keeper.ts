@@ -145,11 +145,6 @@ export class Keeper {
     });
   }
 
-  /** Waits for a restore that is under way, so that no part records those ledgers as deleted. */
-  awaitLedgers(): Promise<void> {
-    return this.restoring.run(() => Promise.resolve());
-  }
-
   /** Weekly: verifies the catalogue and reports unknown objects. @returns whether it was due */
   async auditIfDue(): Promise<boolean> {
     const { ctx } = this;

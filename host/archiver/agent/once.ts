@@ -64,24 +64,27 @@ async function settle(run: Run): Promise<void> {
   run.hasMoved = false;
 }
 
+/** For work that is not worth giving up the run for. */
+const settleFor = (name: TaskName): Step => (run) => run.attempt(name, () => settle(run));
+
 const when = (isDue: (run: Run) => boolean, ...steps: Step[]): Step =>
   (run) => (isDue(run) ? run.all(steps) : Promise.resolve());
 
 const ORDER: readonly Step[] = [
   ({ w }) => w.timeline.load(), 'reads', settle, 'quota', 'limits',
   when(({ w }) => w.ctx.policy.targets.length > 0,
-    when((run) => run.hasMoved, settle),
+    when((run) => run.hasMoved, settleFor('quota')),
     'clock', 'ledgers',
     // A whole pass can take days, so copies and releases wait only for its first step.
     (run) => run.task('online', 1),
     'moves',
-    when((run) => run.hasMoved || run.w.ctx.stats.counters.failedFiles > 0, settle),
+    when((run) => run.hasMoved || run.w.ctx.stats.counters.failedFiles > 0, settleFor('copy')),
     'retry', 'rescan', 'copy', 'busy',
-    when((run) => run.hasMoved, settle, 'copy'),
+    when((run) => run.hasMoved, settleFor('busy'), 'copy'),
     'flags', 'requests', 'verify', 'sweep',
     ({ w }) => w.ctx.volume.sync(), 'heal',
     settle, 'catalogue', 'audit', 'release',
-    when(({ w }) => w.release.lagging.size > 0, settle,
+    when(({ w }) => w.release.lagging.size > 0, settleFor('release'),
       (run) => run.attempt('release', () => run.w.catchUpCatalogue()),
       ({ w }) => w.release.rewind(), 'release'),
     ({ w }) => w.timeline.save(),

@@ -51,6 +51,7 @@ export class Roster {
       tasks: tasks.ages(ctx.clock.monotonicMs()).map((task) => ({
         name: task.name, started: at - task.startAgeMs, overdue: task.isOverdue,
         succeeded: task.successAgeMs === null ? null : at - task.successAgeMs,
+        error: errors.get(task.name) ?? task.undone,
       })),
     };
   }

@@ -212,8 +212,9 @@ export const TASKS: Readonly<Record<TaskName, Task>> = {
   // Deletion waits for a part, so a short `keep` needs parts more often.
   catalogue: { scope: 'keeper', needs: 'targets', limitMs: DAY_MS,
     intervalMs: (ctx) => quarter(ctx, ctx.policy.keepMs, ctx.tuning.catalogueMs),
-    async step({ keeper }) {
-      await keeper.awaitLedgers();
+    async step({ isOnce, keeper }) {
+      // A part would record lost ledgers as deleted.
+      if (!isOnce) await keeper.restoreLedgersIfDue();
       await keeper.writeCatalogue(0);
       await keeper.maintainCatalogue(false);
       return {};

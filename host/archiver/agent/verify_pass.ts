@@ -57,7 +57,7 @@ Promise<number | null> {
   const intervalMs = Math.min(DAY_MS, periodMs / 4);
   const [startMs, before] = [ctx.now(), await readTimes(ctx)];
   const due = shares.filter((share) => isOlder(before[share] ?? 0, startMs, intervalMs));
-  if (due.length === 0) return null;
+  if (due.length === 0) return shares.length === 0 ? 0 : null;
   // After `adopt` on another volume, objects are deleted without these ledgers knowing.
   await ctx.checkOwner();
   let failures = 0;

@@ -205,6 +205,13 @@ export class Catalogue {
     return { owned, reason };
   }
 
+  /** Whether the next use would drop the catalogue's state and start a new base. */
+  async hasLostState(): Promise<boolean> {
+    const store = await this.list();
+    await using files = await StateFiles.open(this.d.volume);
+    return (await judge(files, store)).hasLostState;
+  }
+
   /** @throws NOT_OWNER */
   async checkOwner(): Promise<void> {
     await using files = await StateFiles.open(this.d.volume);

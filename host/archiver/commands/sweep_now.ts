@@ -1,6 +1,7 @@
 /**
  * Runs the keeper's sweep for a command, and describes each verdict.
  */
+import { errnoError } from '../../observe/errors.js';
 import { reasonOf } from '../reclaim/execute.js';
 import { sweep } from '../reclaim/sweep.js';
 import type { Verdict } from '../reclaim/verdict.js';
@@ -42,6 +43,10 @@ function linesOf(ctx: Context, ledger: Ledger, verdict: Verdict): SweepLine[] {
 /** @returns as `sweep` */
 export async function sweepNow(ctx: Context, isDryRun: boolean, onLine: (line: SweepLine) => void):
 Promise<number> {
+  if (isDryRun && await ctx.catalogue.hasLostState()) {
+    throw errnoError('EAGAIN', "the volume has lost the catalogue's state, so nothing would be "
+      + "deleted: an agent or 'scoutfs archive run --once' starts a new base");
+  }
   const failures = await sweep(ctx, { isDryRun, onVerdict: (ledger, verdict) => {
     for (const line of linesOf(ctx, ledger, verdict)) onLine(line);
   } });

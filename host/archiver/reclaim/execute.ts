@@ -3,11 +3,12 @@
  *
  * Invariants
  *   - a deletion comes from `judge`, and its conditions are asserted again from the same facts
+ *   - each object is deleted within seconds of a commit and a look at its target
  *   - each deleted object is logged with its target, key, size and reason
  *   - an object is deleted before its ledger entry, so a kill leaves no unknown object
  */
 import { encodeJson, isOlder } from '../../observe/archive/stored.js';
-import { assert } from '../../observe/errors.js';
+import { assert, errnoError } from '../../observe/errors.js';
 import { repack } from '../format/container_repack.js';
 import type { HeldTarget } from '../pool/target_pool.js';
 import type { Ledger } from '../state/ledger.js';
@@ -22,11 +23,16 @@ import { verifyCopy } from '../store/verify.js';
 import { failureOf } from '../targets/target.js';
 import type { Inode } from '../volume/volume.js';
 import { UNNEEDED } from './full_target.js';
-import { groundsOf, isInPolicy } from './judge.js';
+import type { Grounds } from './judge.js';
+import { groundsOf, isInPolicy, judge } from './judge.js';
 import type { Deletion, Doomed, Facts, Mark, Rule, Verdict } from './verdict.js';
 
-/** Gets a deletion object by object, because a later one can fail. */
-type OnDone = (verdict: Verdict) => void;
+export interface Execution {
+  /** The targets as they were moments ago, after a commit. @throws NOT_OWNER */
+  targets(): Promise<Facts['targets']>;
+  /** Gets a deletion object by object, because a later one can fail. */
+  onDone: (verdict: Verdict) => void;
+}
 
 /** Why an object is deleted, for the log and the dry run. */
 export function reasonOf(rule: Rule, { into }: Ledger, { copy }: Doomed): string {
@@ -56,8 +62,17 @@ function assertGrounds({ rule, objects }: Deletion, ledger: Ledger, f: Facts): v
   assert(f.successors === 'good', 'its merged successors are intact');
 }
 
-async function remove(ctx: Context, file: Inode, ledger: Ledger, deletion: Deletion,
-  onDone: OnDone): Promise<void> {
+/** The object before this one may have taken long to delete. */
+async function judgeAgain(o: Doomed, ledger: Ledger, facts: Facts, e: Execution): Promise<void> {
+  const targets = await e.targets();
+  if (targets === facts.targets || judge(ledger, { ...facts, targets }).some((verdict) =>
+    verdict.action === 'delete' &&
+    verdict.objects.some(({ target, key }) => target === o.target && key === o.key))) return;
+  throw errnoError('EAGAIN', `${o.key} stays: target ${o.target} is unreachable or behind now`);
+}
+
+async function remove(ctx: Context, file: Inode, deletion: Deletion, { ledger, facts }: Grounds,
+  e: Execution): Promise<void> {
   for (const o of deletion.objects) {
     const target = ctx.targets.find(o.target);
     const size = o.copy === null ? 'size unknown' : `${storedOf(o.copy).size} bytes`;
@@ -65,12 +80,13 @@ async function remove(ctx: Context, file: Inode, ledger: Ledger, deletion: Delet
     if (target === undefined) {
       ctx.logDeletion(`former target ${o.target}: forgot ${what}`);
     } else {
+      await judgeAgain(o, ledger, facts, e);
       // A directory would be listed whole, and has renamed the partial file of a confirmed copy.
       await deleteObject(target, o.key, o.copy !== null && target.spec.kind === 'folder');
       ctx.stats.counters.deletedObjects++;
       ctx.logDeletion(`target ${o.target}: deleted ${what}`);
     }
-    onDone({ ...deletion, objects: [o] });
+    e.onDone({ ...deletion, objects: [o] });
     for (const fact of ['copy', 'bad', 'old'] as const) await file.removeXattr(objectName(fact, o));
   }
   if (deletion.isLast) await ctx.volume.unlink(ledgerPath(ledger.id));
@@ -131,17 +147,17 @@ async function rewrite(ctx: Context, file: Inode, { id }: Ledger,
 }
 
 /** @param file the ledger that the verdict is about */
-export async function execute(ctx: Context, file: Inode, verdict: Verdict, onDone: OnDone):
+export async function execute(ctx: Context, file: Inode, verdict: Verdict, e: Execution):
 Promise<void> {
   const grounds = groundsOf(verdict);
   assert(grounds !== undefined, 'a verdict comes from judge');
   const { ledger, facts } = grounds;
   if (verdict.action === 'delete') {
     assertGrounds(verdict, ledger, facts);
-    await remove(ctx, file, ledger, verdict, onDone);
+    await remove(ctx, file, verdict, grounds, e);
     return;
   }
   if (verdict.action === 'mark') await setMark(ctx, file, ledger, verdict);
   if (verdict.action === 'repack' && !await rewrite(ctx, file, ledger, verdict)) return;
-  onDone(verdict);
+  e.onDone(verdict);
 }

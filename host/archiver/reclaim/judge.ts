@@ -38,8 +38,13 @@ const REPACK_SAVES_BYTES = 8192;
 
 type Verdicts<T = void> = Generator<Verdict, T, undefined>;
 
+export interface Grounds {
+  ledger: Ledger;
+  facts: Facts;
+}
+
 /** The grounds of each verdict that `judge` has returned. */
-const issued = new WeakMap<Verdict, { ledger: Ledger; facts: Facts }>();
+const issued = new WeakMap<Verdict, Grounds>();
 
 const ask = (question: Question): Verdict => ({ action: 'ask', ...question });
 const mark = (what: Mark, reason: string): Verdict => ({ action: 'mark', ...what, reason });
@@ -300,7 +305,7 @@ export function judge(ledger: Ledger, facts: Facts): Verdict[] {
 }
 
 /** @returns undefined unless `judge` has returned this very verdict */
-export function groundsOf(verdict: Verdict): { ledger: Ledger; facts: Facts } | undefined {
+export function groundsOf(verdict: Verdict): Grounds | undefined {
   return issued.get(verdict);
 }
 

@@ -61,6 +61,7 @@ class Sweep {
   failures = 0;
   /** The containers that wait for the catalogue's answer. */
   private readonly postponed = new Set<bigint>();
+  private readonly logged = new Set<string>();
   private groupSize = BATCH_LEDGERS;
 
   constructor(private readonly ctx: Context, private readonly gatherer: Gatherer,
@@ -181,18 +182,27 @@ class Sweep {
     await using file = hasWork ? await ctx.volume.openPath(ledgerPath(ledger.id)) : null;
     if (hasWork && file === null) return;
     const onDone = (verdict: Verdict): void => { o.onVerdict?.(ledger, verdict); };
+    const targets = async (): Promise<Facts['targets']> => (await this.gatherer.clear()).targets;
     for (const verdict of verdicts) {
       // The second round repeats what the first has not changed.
       const isRepeated = !isFinal && (verdict.action === 'keep' || file === null);
       if (verdict.action === 'ask' || isRepeated) continue;
       if (file === null) onDone(verdict);
-      else await execute(ctx, file, verdict, onDone);
+      else await execute(ctx, file, verdict, { targets, onDone });
       if (verdict.action === 'keep' && verdict.isOverdue === true) {
-        // A target's outage has its own line in the log.
-        if (verdict.object === undefined) ctx.log.warn(`container ${ledger.id}: ${verdict.reason}`);
-        this.failures++;
+        this.noteOverdue(ledger, verdict.reason, verdict.object?.target);
       }
     }
+  }
+
+  /** A reason that concerns a target is logged once. */
+  private noteOverdue({ id }: Ledger, reason: string, target?: string): void {
+    this.failures++;
+    const key = `${target ?? id} ${reason}`;
+    if (this.logged.has(key)) return;
+    if (target !== undefined) this.logged.add(key);
+    const where = target === undefined ? '' : ` on ${target}`;
+    this.ctx.log.warn(`container ${id} is kept${where}: ${reason}`);
   }
 
   /** @returns null after an error that concerns only `subject` */

@@ -16,6 +16,8 @@ export interface TaskTimes {
   /** null until a step of this process has had work and succeeded */
   succeeded: number | null;
   overdue: boolean;
+  /** Why its last attempt was no success. */
+  error: string | null;
 }
 
 export interface Heartbeat {

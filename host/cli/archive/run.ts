@@ -12,7 +12,7 @@ import { bytesText, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { snakeCase } from '../json_keys.js';
 import {
-  amountText, archiveCommand, effectsOf, openVolume, showBytes, withArchive,
+  amountText, archiveCommand, deletionLog, effectsOf, openVolume, showBytes, withArchive,
   withProgress,
 } from './session.js';
 
@@ -38,7 +38,7 @@ async function once(args: Args, io: CommandIo): Promise<number> {
     }
     io.result(snakeCase({ ...c, undone }) as object);
     return undone.length === 0 ? 0 : 1;
-  }, { logDeletion: (line) => { io.err(`scoutfs: archive: ${printable(line)}`); } });
+  }, { logDeletion: deletionLog(io) });
 }
 
 export const runCommand = archiveCommand({

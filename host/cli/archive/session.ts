@@ -51,6 +51,11 @@ export function warningLog(io: CommandIo): Log {
   return makeLog('warn', (_, text) => { io.err(`scoutfs: archive: ${printable(text)}`); });
 }
 
+/** Deletions go to standard error too, although they are no warnings. */
+export function deletionLog(io: CommandIo): (line: string) => void {
+  return (line) => { io.err(`scoutfs: archive: ${printable(line)}`); };
+}
+
 export function effectsOf(volume: MountedVolume, io: CommandIo, log = warningLog(io)): Effects {
   const { clock, random } = io.env;
   return {

@@ -62,8 +62,8 @@ export function problemsOf(s: ArchiveStatus): string[] {
       : ["processes are waiting for data, and this mount has no agent: run 'scoutfs archive run'"],
     ...loopErrors,
     ...alive.flatMap(({ host, tasks = [] }) => tasks.filter((task) => task.overdue).map((task) =>
-      `the task ${task.name} on ${host} is overdue: it last started ${ageText(s.at - task.started)
-      } ago; see the agent's log`)),
+      `the task ${task.name} on ${host} is overdue: ${
+        task.error ?? `its last step started ${ageText(s.at - task.started)} ago`}`)),
   ])].map(printable);
 }
 

@@ -5,7 +5,7 @@
 import { sweepNow } from '../../archiver.js';
 import type { SweepLine } from '../../archiver.js';
 import { bytesText, counted, printable } from '../../util/text.js';
-import { archiveCommand, withArchive } from './session.js';
+import { archiveCommand, deletionLog, withArchive } from './session.js';
 
 function textOf({ action, container, target, key, bytes, reason }: SweepLine): string {
   const subject = target === null ? `container ${container}` : `${target} ${key ?? ''}`;
@@ -36,5 +36,6 @@ export const sweepCommand = archiveCommand({
     }
     io.result({ dry_run: isDryRun, objects, bytes, failures, verdicts });
     return failures === 0 ? 0 : 1;
-  }),
+    // JSON comes only at the end, which an interrupted run does not reach.
+  }, args.flag('json') ? { logDeletion: deletionLog(io) } : {}),
 });
