@@ -11,7 +11,7 @@
 import { spawn } from 'node:child_process';
 import type { Clock } from '../../env/clock.js';
 import { realMountPoint, unmountFuse } from '../../env/fuse/mount.js';
-import { isAgent, stopAgents } from '../../env/os/archive_agents.js';
+import { areAgents, stopAgents } from '../../env/os/archive_agents.js';
 import { listed, otherMounts, usersOf } from '../../env/os/mount_users.js';
 import { isHeld, mountOn, mountTable } from '../../env/os/mount_table.js';
 import { encodePath } from '../../env/os/path_bytes.js';
@@ -120,7 +120,7 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
     const isBusy = asScoutfsError(e).errno === 'EBUSY' && connection !== null;
     const pids = isBusy ? usersOf(connection).map((x) => x.pid) : [];
     // Other users may still need the agent, and would make the unmount fail anyway.
-    if (pids.length === 0 || !pids.every(isAgent)) throw e;
+    if (pids.length === 0 || !areAgents(pids)) throw e;
     await stopAgents(clock, pids);
     u.print(`${u.dir}: stopped the archive agent`);
     await detach(m, u, wait);

@@ -4,7 +4,7 @@
  */
 import * as fs from 'node:fs';
 import type { Clock } from '../clock.js';
-import { isLogRelay } from './log_relay.js';
+import { ownerOfRelay } from './log_relay.js';
 import { namesSafe, pidPath, readSafe } from './proc.js';
 import { sendSignal } from './signal.js';
 
@@ -19,16 +19,21 @@ export function nameThisProcessAgent(): void {
   fs.writeFileSync('/proc/self/comm', AGENT_NAME);
 }
 
-/** The relay of an agent's log counts as a part of it, and exits after it. */
 export function isAgent(pid: number): boolean {
-  const name = readSafe(pidPath(pid, 'comm')).trim();
-  // Reading the environment of any other process could wait for its page fault.
-  return name === AGENT_NAME || (['sh', 'cat'].includes(name) && isLogRelay(pid));
+  return readSafe(pidPath(pid, 'comm')).trim() === AGENT_NAME;
+}
+
+/** Whether all are agents, or log relays that exit after one of those or by themselves. */
+export function areAgents(pids: readonly number[]): boolean {
+  return pids.every((pid) => {
+    const owner = ownerOfRelay(pid);
+    return owner === null ? isAgent(pid) : pids.includes(owner) || !isAgent(owner);
+  });
 }
 
 /** A zombie keeps its files until its last thread has exited. */
 function holdsFiles(pid: number): boolean {
-  return isAgent(pid) && namesSafe(pidPath(pid, 'task'))
+  return (isAgent(pid) || ownerOfRelay(pid) !== null) && namesSafe(pidPath(pid, 'task'))
     .some((tid) => namesSafe(pidPath(pid, `task/${tid}/fd`)).length > 0);
 }
 

@@ -17,9 +17,12 @@ const RELAY = 'trap "" HUP INT TERM; ' +
   'until cat; do IFS= read -r line || exit; printf "%s\\n" "$line"; done';
 const MARKER = 'SCOUTFS_LOG_RELAY';
 
-/** Whether a process is the relay's shell or its `cat`. */
-export function isLogRelay(pid: number): boolean {
-  return readSafe(pidPath(pid, 'environ')).split('\0').includes(`${MARKER}=1`);
+/** @returns the pid of the agent, if a process is its relay's shell or `cat` */
+export function ownerOfRelay(pid: number): number | null {
+  // Reading the environment of any other process could wait for its page fault.
+  if (!['sh', 'cat'].includes(readSafe(pidPath(pid, 'comm')).trim())) return null;
+  const entry = readSafe(pidPath(pid, 'environ')).split('\0').find((e) => e.startsWith(MARKER));
+  return entry === undefined ? null : Number(entry.slice(MARKER.length + 1));
 }
 
 /** Call it before the first message. It does nothing for any other log. */
@@ -36,7 +39,7 @@ export function relayLogOnFuse(): void {
   const pipe = openPipe();
   if (pipe === null) return;
   const child = spawn('/bin/sh', ['-c', RELAY], { cwd: '/', stdio: [pipe.read, STDERR, 'ignore'],
-    env: { PATH: process.env['PATH'], [MARKER]: '1' } });
+    env: { PATH: process.env['PATH'], [MARKER]: String(process.pid) } });
   child.on('error', () => undefined).unref();
   if (child.pid !== undefined) redirectOutput(pipe.write, fds);
   for (const fd of [pipe.read, pipe.write]) fs.closeSync(fd);

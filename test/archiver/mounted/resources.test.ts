@@ -112,6 +112,14 @@ void t.test('scarce resources', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }
     rig.mount();
   });
 
+  await t.test("an unmount leaves the log of another volume's agent alone", options, async (t) => {
+    const other = await SafetyRig.mounted(t);
+    t.equal(await withLog(rig, other.file('log'), async () => {
+      await until(() => other.read('log').includes('targets far'), 'the agent has started', WAIT_MS);
+      t.match(other.scoutfs('umount', other.mnt), { status: 1, err: /in use/ });
+    }), 0);
+  });
+
   await t.test('the metadata device is full', options, async (t) => {
     const second = rig.path('second');
     const mount = ['mount', '-o', `metadev_path=${rig.meta}`, rig.data, second, '--log'];
