@@ -12,8 +12,9 @@ import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join, resolve } from 'node:path';
 
-/** A change to one of these rebuilds everything. */
-const SETTINGS = ['tsconfig.json', 'package.json', 'package-lock.json', 'scripts/build.js'];
+const LOCK = 'package-lock.json';
+/** A change to one of these compiles all modules again. */
+const SETTINGS = ['tsconfig.json', 'package.json', LOCK, 'scripts/build.js'];
 const PAGE = 'host/admin/dashboard/page/';
 const LIBRARY = 'host/index.ts';
 const CORE = 'build/core.wasm';
@@ -98,11 +99,16 @@ if (!['', 'product'].includes(args.join(' '))) {
   console.error('usage: node scripts/build.js [product]');
   process.exit(2);
 }
-if (changedSince(CORE, [...filesBelow('assembly'), 'asconfig.json']).length > 0) {
+if (changedSince(CORE, [...filesBelow('assembly'), 'asconfig.json', LOCK]).length > 0) {
   node('node_modules/assemblyscript/bin/asc.js', 'assembly/index.ts', '--target', 'release');
 }
-if (!fs.existsSync('dist/program')) fs.rmSync('dist/.product', { force: true });
-await update('dist/.product', ['host'], filesBelow('scripts'), async (modules) => {
+// The programs' code cache fits only the Node version of the build.
+const stamp = `dist/program.${process.version}`;
+for (const name of fs.existsSync('dist') ? fs.readdirSync('dist') : []) {
+  const isVoid = `dist/${name}` !== stamp || !fs.existsSync('dist/program');
+  if (name.startsWith('program.') && isVoid) fs.rmSync(`dist/${name}`);
+}
+await update(stamp, ['host'], filesBelow('scripts'), async (modules) => {
   await compileHost(modules);
   node('scripts/bundle.js');
 });
