@@ -3,6 +3,7 @@ import t from 'tap';
 import { FileCommands } from '../../host/archiver/commands/file_commands.js';
 import type { SweepLine } from '../../host/archiver/commands/sweep_now.js';
 import { sweepNow } from '../../host/archiver/commands/sweep_now.js';
+import { TargetError } from '../../host/archiver/targets/target.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS, SECOND_MS } from '../../host/archiver/tuning.js';
 import { ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { archived, corruptBlock, runDays, verifyFile } from './scene_steps.js';
@@ -86,6 +87,16 @@ void t.test('the last copy stays if its target falls behind during the first del
   }
   const { failures } = await swept(s);
   t.strictSame([s.containers(s.near).length + s.containers(s.far).length, failures], [1, 1]);
+});
+
+void t.test('a target that refuses deletions does not hold up the other', async (t) => {
+  for (const name of ['near', 'far'] as const) {
+    const s = await expired(TWO, 3);
+    s[name].onStep = ({ op }) => { if (op === 'delete') throw new TargetError('refused', name, 'no'); };
+    const { failures } = await swept(s);
+    t.strictSame([s.containers(s[name]).length, s.containers(s[name === 'far' ? 'near' : 'far']), failures],
+      [3, [], 3]);
+  }
 });
 
 void t.test('a dry run leaves a lost state of the catalogue alone', async (t) => {

@@ -25,6 +25,12 @@ const namesOf = (tasks: readonly TaskTimes[] = []): string[] => tasks.map(({ nam
 const overdue = async (s: Scene): Promise<string[]> =>
   namesOf((await tasksOf(s)).filter((task) => task.overdue));
 
+/** `status` expects a heartbeat every 10 s. */
+async function problems(s: Scene): Promise<string> {
+  const status = await s.status();
+  return problemsOf({ ...status, agents: status.agents.map((a) => ({ ...a, alive: true })) }).join();
+}
+
 void t.test('every task succeeds, and only the keeper has its tasks', async (t) => {
   const s = await Scene.start(`${ONE}${KEEP}quotas: true\n`);
   await s.write('a');
@@ -63,11 +69,10 @@ for (const how of ['fails', 'hangs'] as const) {
     startAgent(s);
     while (s.clock.monotonicMs() < firstMs + 22 * HOUR_MS) await s.clock.advance(HOUR_MS);
     t.notOk((await overdue(s)).includes('sweep'));
+    if (how === 'fails') t.match(await problems(s), /task sweep on sim has failed: .*object lock/);
     await s.clock.advance(4 * HOUR_MS);
     t.ok((await overdue(s)).includes('sweep'));
-    t.match(problemsOf(await s.status().then((status) => ({ ...status,
-      agents: status.agents.map((agent) => ({ ...agent, alive: true })) }))).join(),
-    how === 'fails' ? /task sweep on sim is overdue: 1 containers could not be removed/
+    t.match(await problems(s), how === 'fails' ? /task sweep on sim is overdue: 1 containers could not be removed/
       : /task sweep on sim is overdue/);
     isBroken = false;
     await s.clock.advance(4 * HOUR_MS);

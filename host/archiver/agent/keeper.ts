@@ -21,6 +21,8 @@ import { DAY_MS } from '../tuning.js';
 const UNKNOWN_LOGGED_MAX = 10;
 
 export class Keeper {
+  /** The latest of a sweep. */
+  sweepFailure = '';
   private readonly writing = new Semaphore(1);
   private readonly restoring = new Semaphore(1);
   private wroteMs = -Infinity;
@@ -53,7 +55,8 @@ export class Keeper {
     const at = ctx.now();
     const { deletedObjects } = ctx.stats.counters;
     const merger = new Merger(ctx, () => this.writeCatalogue(0));
-    const failures = await sweep(ctx, { onSettled: (ledger) => { merger.offer(ledger); } });
+    const failures = await sweep(ctx, { onSettled: (ledger) => { merger.offer(ledger); },
+      onFailure: (text) => { this.sweepFailure = text; } });
     if (ctx.stats.counters.deletedObjects > deletedObjects) await this.catchUpFullTargets();
     // After a failure, the next sweep comes as early as the retry of a file.
     const earlyMs = failures > 0 ? Math.max(0, this.sweepIntervalMs - ctx.tuning.retryMs) : 0;

@@ -59,9 +59,8 @@ const ok = (work: Promise<unknown>): Promise<Outcome> => work.then(() => ({}));
 const more = async (work: Promise<boolean>): Promise<Outcome> => ({ more: await work });
 const counting = (count: number, what: string): string[] => (count > 0 ? [`${count} ${what}`] : []);
 
-/** @param work returns how much has failed, or null if it was not due */
-async function failing(work: Promise<number | null>, what: string): Promise<Outcome> {
-  const count = await work;
+/** @param count how much has failed; null if the work was not due */
+function failed(count: number | null, what: string): Outcome {
   return count === null ? { isNotDue: true } : { undone: count > 0 && `${count} ${what}` };
 }
 
@@ -183,7 +182,7 @@ export const TASKS: Readonly<Record<TaskName, Task>> = {
     step: ({ online, roster }) => more(online.run(roster.shares)) },
   // Reads copies back. One step can read a large part of the archive.
   verify: { scope: 'share', needs: 'targets', limitMs: 7 * DAY_MS, intervalMs: polls(POLLS.keeper),
-    step: ({ ctx, roster }) => failing(verifyDueCopies(ctx, roster.verifyShares),
+    step: async ({ ctx, roster }) => failed(await verifyDueCopies(ctx, roster.verifyShares),
       'containers could not be verified') },
   rescan: { scope: 'share', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(POLLS.keeper),
     step: async ({ copy, ctx, roster }) =>
@@ -207,8 +206,8 @@ export const TASKS: Readonly<Record<TaskName, Task>> = {
     isUrgent: true, step: releaseBatch,
     backlog: ({ release }) => [...release.postponed].map((s) => `a file was not released: ${s}`) },
   ledgers: { scope: 'keeper', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(POLLS.keeper),
-    step: ({ keeper }) =>
-      failing(keeper.restoreLedgersIfDue(), 'lost ledgers could not be restored') },
+    step: async ({ keeper }) =>
+      failed(await keeper.restoreLedgersIfDue(), 'lost ledgers could not be restored') },
   // Deletion waits for a part, so a short `keep` needs parts more often.
   catalogue: { scope: 'keeper', needs: 'targets', limitMs: DAY_MS,
     intervalMs: (ctx) => quarter(ctx, ctx.policy.keepMs, ctx.tuning.catalogueMs),
@@ -225,10 +224,13 @@ export const TASKS: Readonly<Record<TaskName, Task>> = {
       : { undone: "the catalogue's index is not up to date", delayMs: ctx.tuning.retryMs }) },
   // Makes the copies that containers lack. One step can fill a whole target.
   heal: { scope: 'keeper', needs: 'targets', limitMs: 7 * DAY_MS, intervalMs: polls(POLLS.keeper),
-    step: ({ healer }) => failing(healer.run(), 'containers lack a copy') },
+    step: async ({ healer }) => failed(await healer.run(), 'containers lack a copy') },
   // Deletes, repacks and merges containers.
   sweep: { scope: 'keeper', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(POLLS.keeper),
-    step: ({ keeper }) => failing(keeper.sweepIfDue(), 'containers could not be removed') },
+    async step({ keeper }) {
+      const count = await keeper.sweepIfDue();
+      return failed(count, `containers could not be removed (${keeper.sweepFailure})`);
+    } },
   // Verifies the catalogue, and lists unknown objects.
   audit: { scope: 'keeper', needs: 'targets', limitMs: 7 * DAY_MS, intervalMs: polls(POLLS.keeper),
     step: async ({ keeper }) => ({ isNotDue: !await keeper.auditIfDue() }) },

@@ -74,10 +74,13 @@ export class Monitor {
 
   private report(): AgentReport {
     const { last, stats } = this;
+    const tasks = stats.tasks.ages(this.effects.clock.monotonicMs());
+    const undone = tasks.filter((task) => task.undone !== null && !stats.errors.has(task.name));
     return {
       startedMs: this.startedMs, running: !this.stop.stopped, stages: this.stages,
-      failingLoops: stats.errors.size, counters: stats.counters, stageLatency: stats.stageLatency,
-      tasks: stats.tasks.ages(this.effects.clock.monotonicMs()).map((task) => ({
+      failingLoops: stats.errors.size + undone.length, counters: stats.counters,
+      stageLatency: stats.stageLatency,
+      tasks: tasks.map((task) => ({
         name: task.name, overdue: task.isOverdue,
         successAgeSec: task.successAgeMs === null ? null : task.successAgeMs / SECOND_MS,
       })),

@@ -71,25 +71,36 @@ async function judgeAgain(o: Doomed, ledger: Ledger, facts: Facts, e: Execution)
   throw errnoError('EAGAIN', `${o.key} stays: target ${o.target} is unreachable or behind now`);
 }
 
-async function remove(ctx: Context, file: Inode, deletion: Deletion, { ledger, facts }: Grounds,
-  e: Execution): Promise<void> {
-  for (const o of deletion.objects) {
-    const target = ctx.targets.find(o.target);
-    const size = o.copy === null ? 'size unknown' : `${storedOf(o.copy).size} bytes`;
-    const what = `${o.key} (${size}): ${reasonOf(deletion.rule, ledger, o)}`;
-    if (target === undefined) {
-      ctx.logDeletion(`former target ${o.target}: forgot ${what}`);
-    } else {
-      await judgeAgain(o, ledger, facts, e);
-      // A directory would be listed whole, and has renamed the partial file of a confirmed copy.
-      await deleteObject(target, o.key, o.copy !== null && target.spec.kind === 'folder');
-      ctx.stats.counters.deletedObjects++;
-      ctx.logDeletion(`target ${o.target}: deleted ${what}`);
-    }
-    e.onDone({ ...deletion, objects: [o] });
-    for (const fact of ['copy', 'bad', 'old'] as const) await file.removeXattr(objectName(fact, o));
+async function removeObject(ctx: Context, file: Inode, deletion: Deletion, o: Doomed,
+  { ledger, facts }: Grounds, e: Execution): Promise<void> {
+  const target = ctx.targets.find(o.target);
+  const size = o.copy === null ? 'size unknown' : `${storedOf(o.copy).size} bytes`;
+  const what = `${o.key} (${size}): ${reasonOf(deletion.rule, ledger, o)}`;
+  if (target === undefined) {
+    ctx.logDeletion(`former target ${o.target}: forgot ${what}`);
+  } else {
+    await judgeAgain(o, ledger, facts, e);
+    // A directory would be listed whole, and has renamed the partial file of a confirmed copy.
+    await deleteObject(target, o.key, o.copy !== null && target.spec.kind === 'folder');
+    ctx.stats.counters.deletedObjects++;
+    ctx.logDeletion(`target ${o.target}: deleted ${what}`);
   }
-  if (deletion.isLast) await ctx.volume.unlink(ledgerPath(ledger.id));
+  e.onDone({ ...deletion, objects: [o] });
+  for (const fact of ['copy', 'bad', 'old'] as const) await file.removeXattr(objectName(fact, o));
+}
+
+/** A target that fails does not hold up the others. @throws the first error */
+async function remove(ctx: Context, file: Inode, deletion: Deletion, grounds: Grounds,
+  e: Execution): Promise<void> {
+  const errors: unknown[] = [];
+  for (const o of deletion.objects) {
+    await removeObject(ctx, file, deletion, o, grounds, e).catch((error: unknown) => {
+      if (failureOf(error) === null) throw error;
+      errors.push(error);
+    });
+  }
+  if (errors.length > 0) throw errors[0];
+  if (deletion.isLast) await ctx.volume.unlink(ledgerPath(grounds.ledger.id));
 }
 
 async function setMark(ctx: Context, file: Inode, ledger: Ledger, m: Mark): Promise<unknown> {

@@ -131,7 +131,7 @@ Verdicts {
   if (f.successors === undefined) {
     yield ask({ fact: 'successors' });
   } else if (f.successors !== 'good') {
-    yield overdue(`its merged successor is ${f.successors}`);
+    yield overdue(`a copy of the container that it was merged into is ${f.successors}`);
   } else {
     const doomed = yield* permitted(ledger, objects, seq, f);
     const isLast = doomed?.length === objectsOf(ledger).length && ledger.uploads.length === 0;
@@ -205,7 +205,8 @@ function* replacedRule(ledger: Ledger, old: ObjectId & Retired, f: Facts): Verdi
     yield keep(whyUnexpired(f), old);
     if (f.policy.keepMs === null || old.seq !== undefined || seq > f.coveredSeq) return;
     // Later changes move the ledger.
-    yield mark({ mark: 'catalogued', object: old, since: old.since, seq }, 'a part has its mark');
+    yield mark({ mark: 'catalogued', object: old, since: old.since, seq },
+      'the catalogue has recorded that it is unused');
     return;
   }
   const copy = copyOf(ledger, old);
@@ -279,7 +280,7 @@ function* verdictsOn(ledger: Ledger, f: Facts): Verdicts {
   const { members, catalogue = [] } = f;
   const known = new Set(members?.files.map((member) => member.ino));
   const needs = members === undefined ? [] : catalogue.filter((need) => !known.has(need.ino));
-  if (needs.length > 0) yield mark({ mark: 'records', needs }, 'only the catalogue has its files');
+  if (needs.length > 0) yield mark({ mark: 'records', needs }, 'its files may have lost records');
   for (const object of ledger.uploads.filter(({ since }) => isAbandoned(since, f))) {
     yield mark({ mark: 'abandoned', object }, 'its upload never ended');
   }

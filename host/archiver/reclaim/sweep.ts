@@ -37,6 +37,8 @@ export interface SweepOptions {
   isDryRun?: boolean;
   /** Gets each container that is in use and needs no work. */
   onSettled?: (ledger: Ledger) => void;
+  /** Gets each warning about work that could not be done. */
+  onFailure?: (text: string) => void;
   /** Gets each verdict other than `ask`, after its execution. */
   onVerdict?: (ledger: Ledger, verdict: Verdict) => void;
 }
@@ -202,7 +204,12 @@ class Sweep {
     if (this.logged.has(key)) return;
     if (target !== undefined) this.logged.add(key);
     const where = target === undefined ? '' : ` on ${target}`;
-    this.ctx.log.warn(`container ${id} is kept${where}: ${reason}`);
+    this.warn(`container ${id} is kept${where}: ${reason}`);
+  }
+
+  private warn(text: string): void {
+    this.ctx.log.warn(text);
+    this.o.onFailure?.(text);
   }
 
   /** @returns null after an error that concerns only `subject` */
@@ -213,7 +220,7 @@ class Sweep {
     } catch (e) {
       if (isFatal(e) || isNotOwner(e)) throw e;
       this.ctx.stop.check();
-      this.ctx.log.warn(`${subject}: ${asScoutfsError(e).message}`);
+      this.warn(`${subject}: ${asScoutfsError(e).message}`);
       this.failures++;
       return null;
     }

@@ -1,6 +1,6 @@
 /**
  * `scoutfs archive adopt [POLICY]`: restores the manager's state from the targets, after an older
- * dump was loaded or the state was lost. The steps and their invariants are in `archiver/commands/adopt.ts`.
+ * dump was loaded or the state was lost. The steps are in `archiver/commands/adopt.ts`.
  */
 import type { Adopted, Effects, MountedVolume } from '../../archiver.js';
 import {

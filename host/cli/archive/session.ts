@@ -77,7 +77,10 @@ Promise<T> {
   const { log, logDeletion, mode = 'command' } = o;
   await using ctx = await Context.open(
     { ...effectsOf(volume, io, log), ...logDeletion && { logDeletion } }, { mode });
-  return await fn(ctx, volume);
+  return await fn(ctx, volume).catch((e: unknown) => {
+    const { errno, message } = asScoutfsError(e);
+    throw errno === 'EROFS' ? errnoError(errno, `${message}: use a read-write mount`) : e;
+  });
 }
 
 /** Runs `work` with a progress line on a terminal; `show` is called a few times per second. */

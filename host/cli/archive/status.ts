@@ -38,6 +38,14 @@ function fileProblems<T extends { path: Buffer }>(count: number, examples: reado
   ];
 }
 
+/** An error that a task has thrown is among the agent's `errors`. */
+function taskProblems({ host, errors, tasks = [] }: Heartbeat, at: number): string[] {
+  return tasks.filter((task) => task.overdue || (task.error !== null && !(task.name in errors)))
+    .map(({ name, overdue, error, started }) => `the task ${name} on ${host} ${
+      overdue ? 'is overdue' : 'has failed'}: ${
+      error ?? `its last step started ${ageText(at - started)} ago`}`);
+}
+
 /** What needs an administrator's attention, one sentence each. */
 export function problemsOf(s: ArchiveStatus): string[] {
   const alive = s.agents.filter((agent) => agent.alive);
@@ -61,9 +69,7 @@ export function problemsOf(s: ArchiveStatus): string[] {
     ...s.waiters === 0 || alive.some((agent) => agent.here) ? []
       : ["processes are waiting for data, and this mount has no agent: run 'scoutfs archive run'"],
     ...loopErrors,
-    ...alive.flatMap(({ host, tasks = [] }) => tasks.filter((task) => task.overdue).map((task) =>
-      `the task ${task.name} on ${host} is overdue: ${
-        task.error ?? `its last step started ${ageText(s.at - task.started)} ago`}`)),
+    ...alive.flatMap((agent) => taskProblems(agent, s.at)),
   ])].map(printable);
 }
 
@@ -80,10 +86,10 @@ function targetLines(t: TargetStatus): [label: string, text: string][] {
 
 /** The time since each task's last success, wrapped. */
 function taskLines({ tasks = [] }: Heartbeat, at: number): [label: string, text: string][] {
-  const texts = tasks.length === 0 ? [] : ['last success:'];
-  for (const [i, { name, succeeded }] of tasks.entries()) {
+  const texts = tasks.length === 0 ? [] : ['time since the last success:'];
+  for (const [i, { name, succeeded, error }] of tasks.entries()) {
     const text = printable(`${name} ${succeeded === null ? 'none yet' : ageText(at - succeeded)}${
-      i < tasks.length - 1 ? ',' : ''}`);
+      error === null ? '' : ' (failing)'}${i < tasks.length - 1 ? ',' : ''}`);
     const last = texts.pop() ?? '';
     texts.push(...last.length + text.length < TEXT_COLUMNS ? [`${last} ${text}`] : [last, text]);
   }

@@ -31,8 +31,8 @@ export const sweepCommand = archiveCommand({
     io.out(`${isDryRun ? 'would delete' : 'deleted'} ${counted(objects, 'object')}, ${
       bytesText(bytes)}`);
     if (failures > 0) {
-      io.err(`scoutfs: archive sweep: ${counted(failures, 'step')} could not be done; check the `
-        + "targets with 'scoutfs archive status'");
+      io.err(`scoutfs: archive sweep: ${counted(failures, 'object')} had to stay because of the `
+        + 'faults above; run it again when they are fixed');
     }
     io.result({ dry_run: isDryRun, objects, bytes, failures, verdicts });
     return failures === 0 ? 0 : 1;

@@ -115,7 +115,7 @@ void t.test('scarce resources', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }
   await t.test("an unmount leaves the log of another volume's agent alone", options, async (t) => {
     const other = await SafetyRig.mounted(t);
     t.equal(await withLog(rig, other.file('log'), async () => {
-      await until(() => other.read('log').includes('targets far'), 'the agent has started', WAIT_MS);
+      await until(() => other.sh('cat log').includes('targets far'), 'the agent has started', WAIT_MS);
       t.match(other.scoutfs('umount', other.mnt), { status: 1, err: /in use/ });
     }), 0);
   });

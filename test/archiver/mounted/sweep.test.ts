@@ -39,5 +39,5 @@ void t.test('sweep', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t)
   }, 'run --once deletes it');
   t.match(log, `target near: deleted ${second.key} (${second.bytes} bytes): its last file went`);
   t.ok(fs.existsSync(kept.path));
-  t.match(rig.must('archive', 'status', '-p', rig.mnt), /^tasks +last success: reads \d/m);
+  t.match(rig.must('archive', 'status', '-p', rig.mnt), /^tasks +time since the last success: reads \d/m);
 });
