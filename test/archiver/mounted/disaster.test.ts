@@ -34,7 +34,10 @@ async function manifestOf(rig: SafetyRig): Promise<Manifest> {
 /** `reference` is the text that marks the sector with the victim's record. */
 async function fill(rig: SafetyRig): Promise<{ manifest: Manifest; reference: string }> {
   rig.sh('mkdir odd; echo the first line of a rotten file >rotten; seq 50000 >>rotten');
-  rig.sh('seq 7000 >victim');
+  // If the leaf is rewritten in key order, the victim's sector can reach into the next inode. That
+  // one must have no ACL, whose loss changes the mode too.
+  rig.sh(`seq 7000 >victim; touch neighbour
+    for i in 1 2; do setfattr -n user.pad$i -v ${'n'.repeat(700)} neighbour; done`);
   await makeTree(rig.file('odd'), 3 << 20);
   execFileSync('cp', ['-a', '--parents', 'host/archiver', 'host/cli', rig.mnt], { cwd: repoDir });
   // By inode number, so that the leaf has only copied source files on any file system.
@@ -61,7 +64,8 @@ Promise<void> {
     ? manifest[path]?.replace(/"xattrs":\[.*?\]/, '') : manifest[path]);
   const different = Object.keys({ ...expected, ...found })
     .filter((path) => facts(expected, path) !== facts(found, path));
-  t.strictSame(different, [ROTTEN], 'every other file is identical');
+  t.strictSame(different, [ROTTEN], 'every other file is identical',
+    { excused, files: different.map((path) => [expected[path], found[path]]) });
   t.match(problems, /'rotten'/, 'status names the corrupt file');
 }
 
