@@ -4,6 +4,7 @@
  */
 import t from 'tap';
 import { runOnce } from '../../host/archiver/agent/once.js';
+import { FileCommands } from '../../host/archiver/commands/file_commands.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { GAPS_MAX } from '../../host/archiver/format/container_repack.js';
@@ -11,6 +12,7 @@ import { withinGapLimit } from '../../host/archiver/keeper/allotment.js';
 import { forgetTarget } from '../../host/archiver/commands/setup.js';
 import type { MemoryTarget } from './memory_target.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
+import { corruptBlock } from './scene_steps.js';
 
 const KEEP = 'keep: 2d\n';
 const TARGETS = 'targets: {near: {folder: /n}, far: {folder: /f}}\n';
@@ -102,6 +104,25 @@ void t.test('forget needs a copy that another target shows now', async (t) => {
   await s.setPolicy(`${TARGETS}rules: [{copies: [near]}]\n`);
   for (const key of s.containers()) s.near.objects.delete(key);
   await t.rejects(s.with((ctx) => forgetTarget(ctx, 'far')), /last copy of 1 released/);
+});
+
+void t.test('forget keeps the only copy of an online file that is corrupt on disk', async (t) => {
+  for (const isCorrupt of [false, true]) {
+    const s = await Scene.start(`${TARGETS}rules: [{copies: [far]}]\nafter: 0s\n`);
+    await s.write('a');
+    await s.once();
+    await s.setPolicy(`${TARGETS}rules: [{copies: [near]}]\nafter: 0s\n`);
+    const forget = (): Promise<number> => s.with((ctx) => forgetTarget(ctx, 'far'));
+    if (isCorrupt) {
+      corruptBlock(s, 'a');
+      await t.rejects(forget(), /last copy of 1 .*resolve/);
+      await s.with((ctx) =>
+        FileCommands.run(ctx, (commands) => commands.resolve(s.mount.find('a').ino, 'copy')));
+      await s.once();
+    }
+    t.ok(await forget() > 0);
+    t.ok((await s.read('a')).equals(bytesOf('a')));
+  }
 });
 
 for (const [what, others] of [['deleted', 0], ['repacked', 1]] as const) {

@@ -6,7 +6,8 @@
  *     unmounted or wiped, and a new marker would make its copies look lost.
  *   - all targets are checked before anything is written
  *   - a policy is stored only if its identities decrypt new and stored objects
- *   - a target cannot leave the archive while it has the last copy of a released file
+ *   - a target cannot leave the archive while it has the last copy of a released file, or of an
+ *     online one that does not match that copy now
  */
 import { decodeSavedText } from '../../env/os/saved_text.js';
 import { encodeJson, nowMs, textOf } from '../../observe/archive/stored.js';
@@ -20,7 +21,8 @@ import {
   isGood, ledgerIds, ledgerPath, moreName, objectName, readLedger, readLedgerOf, wantName,
 } from '../state/ledger.js';
 import { liveTotals, membersOf } from '../state/members.js';
-import { referenceName } from '../state/record.js';
+import { readConflict, readRecords, recordFor, recordName, referenceName }
+  from '../state/record.js';
 import { NOT_INITIALIZED, State } from '../state/state.js';
 import type { Context, Effects } from '../store/context.js';
 import { describeFile, holds } from '../store/inspect.js';
@@ -30,6 +32,7 @@ import { checkMarker, formOf, readMarker, writeMarker } from '../targets/marker.
 import { readmeOf } from '../targets/readme.js';
 import type { Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
+import { FileCommands } from './file_commands.js';
 
 const STORED_TEXT_BYTES_MAX = 65_000;
 
@@ -120,6 +123,23 @@ export async function initArchive(effects: Effects, { policy, text }: PolicyFile
   return id;
 }
 
+/** The online files that differ from their copy, or are unreadable. */
+async function corruptAmong(ctx: Context, inos: ReadonlySet<bigint>): Promise<bigint[]> {
+  const corrupt: bigint[] = [];
+  if (inos.size === 0) return corrupt;
+  await FileCommands.run(ctx, async (commands) => {
+    for (const ino of inos) {
+      const { outcome } = await commands.verifyOnline(ino);
+      await using file = outcome === 'conflict' ? await ctx.volume.open(ino) : null;
+      // The kept copy of an earlier conflict is a member of its own.
+      const record = file && recordFor(await readRecords(file), await file.stat());
+      const isKept = record && (await readConflict(file))?.kept.includes(recordName(record));
+      if (outcome === 'failed' || isKept === true) corrupt.push(ino);
+    }
+  });
+  return corrupt;
+}
+
 /** @throws EBUSY unless the remaining targets show now a good copy of every released file */
 async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
   remaining: readonly string[]): Promise<void> {
@@ -133,7 +153,7 @@ async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
       + `${leaving.join(', ')} may have the last copy of ${await describeFile(ctx.volume,
         member.ino)}: try again when all targets are reachable, or delete that file`);
   }
-  const files = new Set<bigint>();
+  const [files, unverified] = [new Set<bigint>(), new Set<bigint>()];
   let hasKept = false;
   for await (const id of ledgerIds(ctx.volume)) {
     const copies = (await readLedger(ctx.volume, id))?.copies ?? [];
@@ -144,10 +164,16 @@ async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
     }
     if (others.some((c) => c.gaps.length === 0)) continue;
     const members = await membersOf(ctx.volume, id);
-    for (const member of members.files) {
-      if (!member.isOnlyArchived || others.some((c) => holds(c, member.segment))) continue;
+    const exposed = members.files.filter(({ segment }) => !others.some((c) => holds(c, segment)));
+    for (const member of exposed.filter(({ isOnlyArchived }) => isOnlyArchived)) {
       files.add(member.ino);
       hasKept ||= !member.isCurrent;
+    }
+    const online = exposed.filter((m) => m.isCurrent && !m.isOnlyArchived).map((m) => m.ino);
+    for (const copy of copies.filter((c) => leaving.includes(c.target) && isGood(c))) {
+      if (online.length > 0 && await probeCopy(ctx, id, copy) === 'good') {
+        for (const ino of online) unverified.add(ino);
+      }
     }
     if (!members.isUncertain) continue;
     // A file that has lost its record can need any part of the container.
@@ -156,11 +182,16 @@ async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
       if (!recorded.has(ino)) files.add(ino);
     }
   }
+  for (const ino of await corruptAmong(ctx, unverified)) {
+    files.add(ino);
+    hasKept = true;
+  }
   const [first] = files;
   if (first === undefined) return;
   throw errnoError('EBUSY', `target ${leaving.join(', ')} has the last copy of ${files.size} `
-    + `released files, such as ${await describeFile(ctx.volume, first)}: add another target to `
-    + 'their rule and let the agent copy them, or stage or delete them'
+    + `released ${hasKept ? 'or corrupt ' : ''}files, such as ${
+      await describeFile(ctx.volume, first)}: add another target to their rule and let the agent `
+    + 'copy them, or stage or delete them'
     + (hasKept ? "; for the kept copy of a conflict, run 'scoutfs archive resolve'" : '')
     + ctx.targets.reports().map((problem) => `; ${problem.message}`).join(''));
 }
