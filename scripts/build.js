@@ -6,7 +6,7 @@
  *
  * npm runs the first form on `npm ci` and on every `npx scoutfs`, so a build with nothing to do
  * loads no compiler. host/ is compiled by TypeScript, because the simulators' mutations match the
- * text of its output. The rest goes through esbuild, which is a hundred times faster.
+ * text of its output. The rest goes through esbuild, which is much faster.
  */
 import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';

@@ -34,6 +34,8 @@ import type { Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import { FileCommands } from './file_commands.js';
 
+/** Online files that are collected before they are compared; bounds memory. */
+const UNVERIFIED_MAX = 100_000;
 const STORED_TEXT_BYTES_MAX = 65_000;
 
 export interface PolicyFile {
@@ -154,7 +156,14 @@ async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
         member.ino)}: try again when all targets are reachable, or delete that file`);
   }
   const [files, unverified] = [new Set<bigint>(), new Set<bigint>()];
-  let hasKept = false;
+  let hasKept = false as boolean;
+  const compareOnline = async (): Promise<void> => {
+    for (const ino of await corruptAmong(ctx, unverified)) {
+      files.add(ino);
+      hasKept = true;
+    }
+    unverified.clear();
+  };
   for await (const id of ledgerIds(ctx.volume)) {
     const copies = (await readLedger(ctx.volume, id))?.copies ?? [];
     if (!copies.some((c) => leaving.includes(c.target))) continue;
@@ -175,6 +184,7 @@ async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
         for (const ino of online) unverified.add(ino);
       }
     }
+    if (unverified.size >= UNVERIFIED_MAX) await compareOnline();
     if (!members.isUncertain) continue;
     // A file that has lost its record can need any part of the container.
     const recorded = new Set(members.files.filter((m) => m.isCurrent).map((m) => m.ino));
@@ -182,10 +192,7 @@ async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
       if (!recorded.has(ino)) files.add(ino);
     }
   }
-  for (const ino of await corruptAmong(ctx, unverified)) {
-    files.add(ino);
-    hasKept = true;
-  }
+  await compareOnline();
   const [first] = files;
   if (first === undefined) return;
   throw errnoError('EBUSY', `target ${leaving.join(', ')} has the last copy of ${files.size} `
@@ -252,7 +259,8 @@ async function checkNewKeys(ctx: Context, next: Policy): Promise<void> {
 }
 
 /**
- * Checks a new policy against the archive and the targets, and writes nothing.
+ * Checks a new policy against the archive and the targets, and stores nothing. It marks the bad
+ * copies and conflicts that it finds.
  * @returns warnings
  */
 export async function checkPolicyChange(ctx: Context, next: Policy, added: readonly TargetSpec[]):

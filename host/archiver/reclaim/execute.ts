@@ -28,7 +28,7 @@ import { groundsOf, isInPolicy, judge } from './judge.js';
 import type { Deletion, Doomed, Facts, Mark, Rule, Verdict } from './verdict.js';
 
 export interface Execution {
-  /** The targets as they were moments ago, after a commit. @throws NOT_OWNER */
+  /** The targets as they were moments ago; a commit has followed. @throws NOT_OWNER */
   targets(): Promise<Facts['targets']>;
   /** Gets a deletion object by object, because a later one can fail. */
   onDone: (verdict: Verdict) => void;
@@ -50,7 +50,7 @@ function assertGrounds({ rule, objects }: Deletion, ledger: Ledger, f: Facts): v
       : ledger.old.find(({ target, key }) => target === o.target && key === o.key);
     assert(retired != null && isOlder(retired.since, f.nowMs, keepMs), "'keep' has passed");
     assert(!isInPolicy(f, o) || f.targets.get(o.target)?.isReachable === true,
-      'the target was seen after the commit');
+      'the target was seen after the search');
     assert(rule !== 'full target' || f.fullTargets.includes(o.target), 'the target is full');
     assert(rule !== 'replaced' || o.copy === null || (members?.isUncertain === false &&
       catalogue !== undefined && f.replacements.has(o.target)), 'the replacement was seen');

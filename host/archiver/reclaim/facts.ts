@@ -3,7 +3,7 @@
  *
  * Invariants
  *   - the order is: read the ledger, wait for all mounts to commit, search for its files, use the
- *     catalogue's answer, commit, look at the targets
+ *     catalogue's answer, look at the targets, commit
  *   - one commit and one look at the targets serve many containers, but only those whose searches
  *     came before, and only for `CLEARANCE_POLLS`
  */
@@ -85,7 +85,7 @@ export class Gatherer {
     return this.needs === null && (fact === 'catalogue' || fact === 'isOnlyForDeleted');
   }
 
-  /** Commits and looks at the targets, unless that is recent and no search has followed. */
+  /** Looks at the targets and commits, unless that is recent and no search has followed. */
   async clear(): Promise<Clearance> {
     const { catalogue, clock, targets, tuning, volume } = this.ctx;
     if (this.clearance !== null && clock.monotonicMs() < this.clearance.untilMs) {

@@ -7,8 +7,9 @@
  *     them can bring it back (`release_evidence.ts`)
  *   - their SHA-256, computed now, equals that of the copy. The data version is not enough
  *     (`stage/conflict.ts`).
- * Blocks that hold no data are freed with them (`prealloc.ts`). The only exception is
- * `releaseForKept`, for `archive resolve --keep copy`.
+ * Blocks that hold no data are freed with them (`prealloc.ts`).
+ *
+ * The invariant has one exception: `releaseForKept`, for `archive resolve --keep copy`.
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import { DIFFERS, hasDataOutside, matches, reportConflict } from '../stage/conflict.js';

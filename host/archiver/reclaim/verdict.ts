@@ -41,7 +41,7 @@ export interface UnneededMark {
   dead: number;
 }
 
-/** A target as it was after the last search of the volume, and a commit. */
+/** A target as it was after the last search of the volume. A commit has followed. */
 export interface TargetFacts {
   isReachable: boolean;
   /** What its own catalogue covers. A rebuild from this target alone uses that. */
