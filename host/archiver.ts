@@ -52,7 +52,8 @@ export type { RestoreOptions, Source } from './archiver/restore/restore.js';
 export { restore } from './archiver/restore/restore.js';
 export { DIFFERS } from './archiver/stage/conflict.js';
 export { jumpText } from './archiver/state/elapsed.js';
-export { CONFLICT, FAILED, readConflict, readRecords, recordFor } from './archiver/state/record.js';
+export { CONFLICT, FAILED, readConflict, readRecords, recordFor, recordName }
+  from './archiver/state/record.js';
 export { NOT_INITIALIZED, State } from './archiver/state/state.js';
 export { Stats } from './archiver/stats.js';
 export { Stop, isFatal } from './archiver/stop.js';

@@ -4,6 +4,7 @@
  */
 import { checkUninitialized, initArchive } from '../../archiver.js';
 import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';
+import { publishingTargets } from './release_guard.js';
 import { archiveCommand, effectsOf, openVolume } from './session.js';
 
 export const initCommand = archiveCommand({
@@ -17,8 +18,8 @@ export const initCommand = archiveCommand({
     await checkUninitialized(effects);
     const warnings = await checkPolicyFile(file, volume, io);
     createFolders(file.policy.targets);
-    const id = await initArchive(effects, file);
     const targets = file.policy.targets.map((target) => target.name);
+    const id = await publishingTargets(volume, targets, () => initArchive(effects, file));
     io.out(targets.length === 0 ? 'Stored the policy. It has no targets, so nothing is archived.'
       : `Created archive ${id} on ${targets.join(', ')}.`);
     io.out(`Run 'scoutfs archive run' beside each mount to ${

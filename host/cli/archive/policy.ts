@@ -8,6 +8,7 @@ import { bytesText, printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
 import { snakeCase } from '../json_keys.js';
 import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';
+import { publishingTargets } from './release_guard.js';
 import {
   amountText, archiveCommand, effectsOf, openVolume, withArchive, withProgress,
 } from './session.js';
@@ -67,7 +68,8 @@ export const policyCommand = archiveCommand({
       const added = await newTargets(ctx, file.policy);
       const outages = await checkPolicyChange(ctx, file.policy, added);
       createFolders(added);
-      await storePolicy(ctx, file.text, added);
+      await publishingTargets(volume, file.policy.targets,
+        () => storePolicy(ctx, file.text, added));
       for (const outage of outages) ctx.log.warn(outage);
       io.out('Stored the policy. Running agents apply it within seconds.');
       io.result({ stored: true, new_targets: added.map((spec) => spec.name),

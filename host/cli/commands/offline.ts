@@ -18,6 +18,7 @@ import { PIECE_BYTES, Stager, piecesOf } from '../../api/staging.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { parseVersion } from './attr-x.js';
+import { checkHasCopy } from '../archive/release_guard.js';
 import type { Args, CommandSpec, OptionSpec } from '../command.js';
 import { required, explain, withFile } from '../mounted.js';
 import { parseSize64, parseU64 } from '../values.js';
@@ -54,7 +55,8 @@ export const releaseCommand: CommandSpec = {
   description: 'Free the blocks of a file whose data is in the archive',
   options: [VERSION, OFFSET, LENGTH, {
     short: 'f', long: 'force',
-    description: 'Also release a running program, which then blocks until it is staged',
+    description: 'Also release a file that the archive manager has not copied, or a running '
+      + 'program, which then blocks until it is staged',
   }],
   json: true,
   run: async (args, io) => {
@@ -63,6 +65,7 @@ export const releaseCommand: CommandSpec = {
     const path = args.positional(0);
     await using file = await (args.flag('force') ? openFile(path, 'manage')
       : openUnlessRunning(path));
+    if (!args.flag('force')) await checkHasCopy(args, io, path, file);
     const length = given === 0n ? ((await file.inode()).size + BLOCK - 1n) / BLOCK * BLOCK : given;
     await explain('release ioctl failed', () => file.release({ dataVersion, offset, length }));
     io.result({ offset, length, data_version: dataVersion });

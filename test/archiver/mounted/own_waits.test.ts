@@ -90,7 +90,7 @@ for (const minor of ['', '37']) {
     Reflect.deleteProperty(process.env, FUSE_MINOR_VARIABLE);
     await released({ log: TEXT, db: TEXT, gone: TEXT, over: TEXT, both: TEXT, kept: TEXT });
     fs.writeFileSync(a.p('foreign'), TEXT);
-    await cluster.must('release', '-V', '1', a.p('foreign'));
+    await cluster.must('release', '--force', '-V', '1', a.p('foreign'));
 
     await ends(sh(a, 'echo new >over; echo new | dd of=both oflag=append; touch kept; : >>foreign'),
       'opens that need no data');

@@ -96,7 +96,7 @@ void t.test('scarce resources', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }
       await until(isLogged('would be lost'), 'the agent has started', WAIT_MS);
       rig.mustArchive('copy', rig.file('log'));
       const version = rig.must('stat', '-s', 'data_version', rig.file('log')).trim();
-      rig.must('release', '-V', version, rig.file('log'));
+      rig.must('release', '--force', '-V', version, rig.file('log'));
       fs.appendFileSync(rig.policy, 'keep: 40d\n');
       rig.mustArchive('policy', rig.policy);
       await until(() => !rig.isOffline('log'), 'the log is staged', WAIT_MS);

@@ -1,0 +1,117 @@
+/**
+ * Keeps `scoutfs release` from freeing the only copy of a file on a volume that `scoutfs archive`
+ * manages. It judges a file as `archive ls` does: by its record, and for root also by the ledgers.
+ * It contacts no target.
+ *
+ * A policy without targets leaves archiving to another agent. Only root can read the policy, so
+ * the xattr `NO_TARGETS` of the root directory shows that to other users. Its value is the inode
+ * number of the state directory, so that it does not apply to a later archive.
+ */
+import { lstat, readlink } from 'node:fs/promises';
+import type { ArchiveFile } from '../../api/file.js';
+import { openFile } from '../../api/open.js';
+import type { Inode, MountedVolume } from '../../archiver.js';
+import {
+  LedgerCache, MountedInode, NOT_INITIALIZED, ROOT_INO, STATE_DIR, inspect, protectionOf,
+  readConflict, readRecords, recordName,
+} from '../../archiver.js';
+import type { MountEntry } from '../../env/os/mount_table.js';
+import { isScoutfs, mountOf, mountTable } from '../../env/os/mount_table.js';
+import { encodePath } from '../../env/os/path_bytes.js';
+import { ARC } from '../../observe/archive/stored.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { printable } from '../../util/text.js';
+import type { Args, CommandIo } from '../command.js';
+import { userView } from './ls.js';
+import { isRoot, messageOf, withArchive } from './session.js';
+
+const NO_TARGETS = `${ARC}no_targets`;
+
+/** Runs `store`, which stores a policy. `NO_TARGETS` is never set while the policy has targets. */
+export async function publishingTargets<T>(volume: MountedVolume, targets: readonly unknown[],
+  store: () => Promise<T>): Promise<T> {
+  await using root = await volume.open(ROOT_INO);
+  if (targets.length > 0 && await root?.getXattr(NO_TARGETS)) await root?.removeXattr(NO_TARGETS);
+  const result = await store();
+  if (targets.length > 0) return result;
+  await using state = await volume.openPath(STATE_DIR);
+  if (state !== null) await root?.setXattr(NO_TARGETS, Buffer.from(`${state.ino}`));
+  await volume.sync();
+  return result;
+}
+
+/** The caller keeps `file` open, and closes it. */
+function inodeOf(file: ArchiveFile): Promise<Inode> {
+  return MountedInode.of(file, () => Promise.resolve(file), null);
+}
+
+/** Where the volume's root is mounted; `own` may be a bind mount of a subdirectory. */
+async function rootOf(own: MountEntry, dev: bigint): Promise<string | null> {
+  for (const { dir, minor, source } of mountTable()) {
+    if (minor !== own.minor || source !== own.source) continue;
+    const stats = await lstat(encodePath(`${dir}/.`), { bigint: true }).catch(() => null);
+    if (stats?.dev === dev && stats.ino === ROOT_INO) return dir;
+  }
+  return null;
+}
+
+/** @returns null without a state directory; one that a user has created does not count */
+async function stateInoOf(root: string): Promise<bigint | null> {
+  try {
+    const stats = await lstat(encodePath(`${root}/${STATE_DIR}`), { bigint: true });
+    return stats.isDirectory() && stats.uid === 0n ? stats.ino : null;
+  } catch (e) {
+    if (asScoutfsError(e).errno === 'ENOENT') return null;
+    throw e;
+  }
+}
+
+async function hasNoTargets(root: string, stateIno: bigint): Promise<boolean> {
+  await using dir = await openFile(encodePath(root), 'r');
+  return (await (await inodeOf(dir)).getXattr(NO_TARGETS))?.toString() === `${stateIno}`;
+}
+
+async function whyNoRecord(file: Inode): Promise<string | null> {
+  const { record, failure } = await userView(file);
+  if (record === null) return 'its current contents have no archive copy';
+  const name = recordName(record);
+  return failure?.invalid === name || (await readConflict(file))?.kept.includes(name) === true
+    ? 'its contents differ from its archive copy' : null;
+}
+
+async function whyNoCopy(args: Args, io: CommandIo, root: string | null, file: Inode):
+Promise<string | null> {
+  // Without the root directory, as in a container, only a record shows that there is an archive.
+  if (root === null) return (await readRecords(file)).length === 0 ? null : whyNoRecord(file);
+  const stateIno = await stateInoOf(root);
+  if (stateIno === null) return null;
+  const { size, onlineBlocks, offlineBlocks } = await file.stat();
+  if (size === 0 || (onlineBlocks === 0 && offlineBlocks > 0)) return null;
+  if (!isRoot()) {
+    return await hasNoTargets(root, stateIno).catch(() => false) ? null : whyNoRecord(file);
+  }
+  return withArchive(args, io, async (ctx) => {
+    if (ctx.policy.targets.length === 0) return null;
+    const why = await whyNoRecord(file);
+    const view = why === null ? await inspect(ctx, file) : null;
+    return view === null ? why : (await protectionOf(ctx, view, new LedgerCache(ctx))).unusable;
+  }, { path: root });
+}
+
+/**
+ * A later write changes the data version, so the ioctl then fails.
+ * @throws EPERM if the volume is managed and the file is not known to have a copy
+ */
+export async function checkHasCopy(args: Args, io: CommandIo, path: string, file: ArchiveFile):
+Promise<void> {
+  const stats = await file.inode();
+  const mount = mountOf(await readlink(`/proc/self/fd/${file.fd}`), mountTable());
+  // The ioctl reports these errors.
+  if (!stats.isFile() || !isScoutfs(mount)) return;
+  const why = await whyNoCopy(args, io, await rootOf(mount, stats.dev), await inodeOf(file))
+    .catch((e: unknown) => (asScoutfsError(e).code === NOT_INITIALIZED ? null
+      : `its archive copies cannot be checked (${messageOf(e)})`));
+  if (why === null) return;
+  throw errnoError('EPERM', `'${printable(path)}': not released: ${printable(why)}; run `
+    + "'scoutfs archive copy' as root first, or use --force if the data is stored elsewhere");
+}
