@@ -39,6 +39,7 @@ import {
 } from './env/os/rundir.js';
 import { createWaiterSignal } from './env/os/waiter_signal.js';
 import { slotAdvice } from './disk/advice.js';
+import { replyToProbes } from './disk/probe_block.js';
 import { readMetaSuper, readOfflineSuper } from './disk/super.js';
 import { FuseSession } from './fuse/session.js';
 import { parseOptions } from './mount/options.js';
@@ -150,6 +151,9 @@ export class Mount {
     const ident = mountIdent(vol.metaSuper.hdr.fsid, vol.rid);
     const mount = new Mount(env, log.withPrefix(ident), vol);
     mount.undo.push(() => vol.metaDevice.close(), () => vol.dataDevice.close());
+    for (const dev of parsed.noRecovery ? [] : [vol.metaDevice, vol.dataDevice]) {
+      mount.undo.push(replyToProbes(env.clock, dev, () => !mount.forced));
+    }
     try {
       await mount.bringUp(dir, start);
       return mount;

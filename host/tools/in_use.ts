@@ -60,6 +60,19 @@ function isGone(member: SlotEvents, all: readonly SlotEvents[]): boolean {
   return all.some((other) => other !== member && servedTerm(other) >= last);
 }
 
+async function usedSlots(meta: Device, sb: SuperBlock): Promise<SlotEvents[]> {
+  const all: SlotEvents[] = [];
+  for (const [slot, { addr }] of sb.qconf.slots.entries()) {
+    if (addr.family !== AF_NONE) all.push(await readEvents(meta, slot));
+  }
+  return all.filter((s) => hasBegun(s) && !isGone(s, all));
+}
+
+/** The rids of the members that may be running. @throws DEVICE_IO (EIO) */
+export async function recordedMembers(meta: Device, sb: SuperBlock): Promise<bigint[]> {
+  return (await usedSlots(meta, sb)).map(({ events }) => events[QUORUM_EVENT_BEGIN]?.rid ?? 0n);
+}
+
 /** @throws IN_USE (EBUSY) with the evidence; DEVICE_IO (EIO) */
 export async function checkNotInUse(meta: Device, sb: SuperBlock): Promise<void> {
   if (sb.mountedClients.ref.blkno !== 0) {
@@ -67,11 +80,7 @@ export async function checkNotInUse(meta: Device, sb: SuperBlock): Promise<void>
       message: `${meta.path}: the volume has mounted clients`,
     });
   }
-  const all: SlotEvents[] = [];
-  for (const [slot, { addr }] of sb.qconf.slots.entries()) {
-    if (addr.family !== AF_NONE) all.push(await readEvents(meta, slot));
-  }
-  const used = all.find((s) => hasBegun(s) && !isGone(s, all));
+  const [used] = await usedSlots(meta, sb);
   if (used === undefined) return;
   throw new ScoutfsError('IN_USE', 'EBUSY', {
     message: `${meta.path}: quorum slot ${used.slot} is in use: ` +

@@ -82,6 +82,8 @@ export interface MkfsEnv {
   random: Random;
   /** Receives messages for the user: `out` for normal output, `err` for warnings. */
   remark(stream: 'out' | 'err', text: string): void;
+  /** Runs after all other checks, and throws if the devices must not be overwritten. */
+  checkUnused?: () => Promise<void>;
 }
 
 function refuse(code: string, message: string): never {
@@ -301,9 +303,11 @@ function makePlan(meta: Device, data: Device, opts: MkfsOptions, env: MkfsEnv): 
  * Prepares devices for a new volume. No host can mount the old one from here on, while its blocks
  * are being overwritten. @throws IN_USE (EBUSY) if a command on another host has locked it
  */
-export async function retireVolume(meta: Device, data: Device): Promise<void> {
+export async function retireVolume(meta: Device, data: Device, checkUnused?: () => Promise<void>):
+Promise<void> {
   await hasStaleLock(meta, REAL_ENV);
   await breakStaleLock(data, REAL_ENV);
+  await checkUnused?.();
   if (!await hasSuperMagic(meta).catch(() => false)) return;
   await writeBlock(meta, 'small', SUPER_BLKNO, newBlock('small'));
   await meta.flush();
@@ -329,7 +333,7 @@ Promise<SuperBlock> {
     await checkEmpty(data);
   }
   const plan = makePlan(meta, data, opts, env);
-  await retireVolume(meta, data);
+  await retireVolume(meta, data, env.checkUnused);
   await writeMetaBlocks(meta, plan);
   const sb = planSuper(plan);
   await writeSuper(data, newBlock('small'), sb);

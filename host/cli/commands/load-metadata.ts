@@ -7,6 +7,7 @@ import type { DumpHead } from '../../tools/dump/head.js';
 import { openDump } from '../../tools/dump/reader.js';
 import type { LoadOptions, LoadedVolume } from '../../tools/dump/load.js';
 import { loadDump } from '../../tools/dump/load.js';
+import { checkNoLiveMount } from '../../tools/liveness.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { openDumpInput, withNewImages } from '../../tools/dump/file.js';
@@ -59,6 +60,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     const load = (): Promise<LoadedVolume> => withPair(io.env, forChange(metaPath),
       forChange(dataPath), (meta, data) => loadDump(dump, meta, data, {
         ...opts, onProgress: (step, done, total) => { progress.update(step, done, total); },
+        checkUnused: () => checkNoLiveMount([meta, data], io.env, (line) => { io.err(line); }),
       }));
     const loaded = create ? await withNewImages([
       [metaPath, dump.head.totalMetaBlocks * BLOCK_LG_SIZE],
@@ -99,7 +101,8 @@ export const loadMetadataCommand: CommandSpec = {
       description: 'Configure a quorum slot; replaces all slots of the original' },
     { long: 'copy', description: 'Give the volume a new identity, for use alongside the ' +
       'original; requires -Q with different addresses' },
-    { short: 'f', long: 'force', description: 'Overwrite existing contents of the devices' },
+    { short: 'f', long: 'force',
+      description: 'Overwrite existing contents of the devices, unless a mount is using them' },
   ],
   json: true,
   usageStatus: USAGE_STATUS,

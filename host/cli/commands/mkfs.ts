@@ -7,6 +7,7 @@ import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN } from '../../core/format.js';
 import { WARNING, metaSizeAdvice, slotAdvice } from '../../disk/advice.js';
 import { UNITS } from '../../disk/block.js';
 import type { BlockUnit } from '../../disk/block.js';
+import { checkNoLiveMount } from '../../tools/liveness.js';
 import { mkfs } from '../../tools/mkfs.js';
 import { sizeText } from '../../disk/sizes.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
@@ -56,6 +57,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     mkfs(meta, data, opts, {
       clock: io.env.clock,
       random: io.env.random,
+      checkUnused: () => checkNoLiveMount([meta, data], io.env, (line) => { io.err(line); }),
       remark: (stream, text) => { if (stream === 'out') io.out(text); else io.err(text); },
     }));
   io.out(formatLines('Created scoutfs filesystem:', [
@@ -82,7 +84,8 @@ export const mkfsCommand: CommandSpec = {
       description: 'Use at most this much of the data device' },
     { short: 'z', long: 'data-alloc-zone-blocks', value: 'BLOCKS',
       description: 'Divide the data device into zones of this many 4KB blocks' },
-    { short: 'f', long: 'force', description: 'Overwrite existing contents of the devices' },
+    { short: 'f', long: 'force',
+      description: 'Overwrite existing contents of the devices, unless a mount is using them' },
     { short: 'A', long: 'allow-small-size',
       description: 'Allow devices below the minimum size' },
     { short: 'V', long: 'format-version', value: 'VERSION',

@@ -58,6 +58,8 @@ export interface LoadOptions extends TargetOptions {
   random: Random;
   clock: Pick<Clock, 'now'>;
   onProgress?: (step: LoadStep, done: number, total: number) => void;
+  /** Runs after all other checks, and throws if the devices must not be overwritten. */
+  checkUnused?: () => Promise<void>;
 }
 
 /** The first two steps occur only in a rebuild, and write nothing. */
@@ -215,7 +217,7 @@ Promise<LoadedVolume> {
     : exact(dump, meta, planned, opts);
   const replaced = await countersOn(meta, SuperBlock.read(viewOf(planned), 0).hdr.fsid);
   beforeLoad.verify();
-  await retireVolume(meta, data);
+  await retireVolume(meta, data, opts.checkUnused);
   const exclusion = new Exclusion(meta, data, REAL_ENV);
   const { superBlock, quorum } = await loadBlocks();
   // A host that still has the old volume mounted writes its super block again.

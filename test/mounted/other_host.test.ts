@@ -1,0 +1,40 @@
+/**
+ * `mkfs -f` and `load-metadata -f` on a volume that another host has mounted. That host uses loop
+ * devices with a size limit, which share no locks with their image files, like the hosts of a SAN.
+ */
+import { execFileSync, spawnSync } from 'node:child_process';
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import t from 'tap';
+import { Rig, skipWithoutFuse } from '../lib/mounted.js';
+
+const skip = skipWithoutFuse() || (spawnSync('losetup', ['-f']).status !== 0 && 'no loop devices');
+
+void t.test('a volume that another host has mounted is not overwritten', { skip }, async (t) => {
+  const [rig, spare] = [new Rig('other-host'), new Rig('spare')];
+  const loops: string[] = [];
+  t.teardown(() => {
+    for (const each of [rig, spare]) each.end();
+    for (const loop of loops) spawnSync('losetup', ['-d', loop]);
+  });
+  await rig.mkfs();
+  spare.makeImages();
+  const [dump, file] = [join(rig.dir, 'dump'), join(rig.mnt, 'file')];
+  rig.must('dump-metadata', rig.meta, dump);
+  for (const image of [rig.meta, rig.data]) {
+    loops.push(execFileSync('losetup', ['-f', '--show', '--direct-io=on', '--sizelimit',
+      `${fs.statSync(image).size}`, image], { encoding: 'utf8' }).trim());
+  }
+  const [meta, data] = loops as [string, string];
+  rig.must('mount', '--log', rig.log, '-o', `metadev_path=${meta},quorum_slot_nr=0`, data, rig.mnt);
+
+  const mkfs = ['mkfs', '-f', '-A', '-Q', '0,127.0.0.1,1'];
+  for (const command of [mkfs, ['load-metadata', '-f', dump]]) {
+    for (const devices of [[rig.meta, spare.data], [spare.meta, rig.data]]) {
+      t.match(spare.scoutfs(...command, ...devices), { status: 1, err: /in use by another host/ });
+    }
+  }
+  t.doesNotThrow(() => { fs.writeFileSync(file, 'text', { flush: true }); });
+  rig.kill();
+  t.match(spare.scoutfs(...mkfs, rig.meta, rig.data), { status: 0 }, 'after a crash');
+});
