@@ -1,0 +1,339 @@
+/**
+ * The commands of `scoutfs archive` on one simulated host, reduced to what they tell their user.
+ * Each method makes the calls of its file in `host/cli/archive`, and throws if the command refuses.
+ *
+ * Invariant: no other file of this simulation runs code of the archive manager.
+ */
+import * as fs from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join, relative } from 'node:path';
+import * as archiver from '../../../host/archiver.js';
+import { StageService } from '../../../host/archiver/stage/stage.js';
+import { problemsOf } from '../../../host/cli/archive/status.js';
+import type { Clock } from '../../../host/env/clock.js';
+import { randomFrom } from '../../../host/env/random.js';
+import { asScoutfsError } from '../../../host/observe/errors.js';
+import { makeLog } from '../../../host/observe/log.js';
+import { seeded } from '../../lib/core.js';
+import { memoryScratch } from '../catalogue/oracle.js';
+import { KEYS, syncCodec } from '../codec_rig.js';
+import { SimCreator } from '../sim/creator.js';
+import { loadManager } from '../sim/manager.js';
+import type { SimVolume } from '../sim_volume.js';
+import type { Host, Settings, Site, Storage, TargetEntry } from './site.js';
+
+const { Context, FileCommands, Recovery } = archiver;
+const manager = await loadManager();
+const COMMAND_LIMIT_MS = 3_600_000;
+const COUNTERS = ['releasedFiles', 'deletedObjects', 'healedCopies', 'repackedCopies'] as const;
+/** `restore` ends with syncfs(2), which is free on tmpfs. */
+const RESTORE_ROOT = fs.existsSync('/dev/shm') ? '/dev/shm' : tmpdir();
+
+type Effects = archiver.Effects & archiver.Recovery['effects'] & { volume: SimVolume };
+
+/** A command runs in the volume, with `--policy`, or with a policy that has only one target. */
+export type Via = 'volume' | 'policy' | TargetEntry;
+
+export interface Restored {
+  files: Map<string, Buffer>;
+  /** The exit status and standard error. */
+  output: string;
+}
+
+function policyFile(s: Settings): archiver.PolicyFile {
+  const keys = `, identity: /id, encrypt: [${s.recipient}, ${KEYS[1].recipient}]${
+    s.trust.length === 0 ? '' : `, trust: [${s.trust.join()}]`}`;
+  return archiver.readPolicy(Buffer.from([
+    'targets:',
+    ...s.targets.map((t) => `  ${t.name}: {folder: ${t.storage.path}${t.isEncrypted ? keys : ''}}`),
+    `rules: [{copies: [${s.copies.join()}]}]`,
+    `after: ${s.afterMs}ms`,
+    `keep: ${s.keepMs === Infinity ? 'forever' : `${s.keepMs}ms`}`,
+  ].join('\n')), 'policy');
+}
+
+/**
+ * For a command that waits for real system calls, whose duration must not affect the run:
+ * a back-off ends at once, a timeout never expires, and the site's time stands still.
+ */
+function detachedClock(clock: Clock): Clock {
+  let sleptMs = 0;
+  return {
+    now: () => clock.now(), monotonicMs: () => clock.monotonicMs() + sleptMs,
+    after: () => ({ cancel: () => undefined }),
+    sleep: async (delayMs, signal) => {
+      if (signal === undefined) sleptMs += delayMs;
+      else await new Promise((resolve) => { signal.addEventListener('abort', resolve); });
+    },
+  };
+}
+
+const sourceOf = (shown: string): archiver.Source => ({ shown, existing: 0,
+  names: shown.split('/').filter((name) => name !== '').map((name) => Buffer.from(name)) });
+
+export class Product {
+  constructor(private readonly site: Site, private readonly host: Host) {}
+
+  async init(): Promise<void> {
+    await this.process('init', (effects) =>
+      archiver.initArchive(effects, policyFile(this.site.settings)));
+  }
+
+  /** `policy FILE [--confirm]` */
+  policy(settings: Settings, confirm = false): Promise<void> {
+    const { policy, text } = policyFile(settings);
+    return this.command(`policy ${confirm ? '--confirm ' : ''}${JSON.stringify(text)}`,
+      async (ctx) => {
+        const added = await archiver.newTargets(ctx, policy);
+        await archiver.checkPolicyChange(ctx, policy, added);
+        await archiver.storePolicy(ctx, text, added);
+      });
+  }
+
+  /** `run --once` @returns what was left undone */
+  once(): Promise<string[]> {
+    return this.command('run --once', async (ctx) => {
+      const { undone } = await archiver.runOnce(ctx);
+      for (const line of undone) this.site.trace(`  undone: ${line}`);
+      return undone;
+    });
+  }
+
+  /** `run` in the background, and SIGTERM after `work`. */
+  async withAgent(work: () => Promise<void>): Promise<void> {
+    const { site } = this;
+    const [effects, stop] = [this.spawn('run'), new archiver.Stop(site.clock)];
+    const ended = archiver.runAgent(effects, stop).catch((e: unknown) => {
+      site.violate('no progress', `the agent has exited: ${asScoutfsError(e).message}`);
+    });
+    try {
+      await work();
+    } finally {
+      site.trace(`${this.host.name}: SIGTERM`);
+      stop.stop();
+      await site.clock.until(ended, COMMAND_LIMIT_MS);
+      effects.volume.kill();
+    }
+  }
+
+  copy(paths: readonly string[]): Promise<void> {
+    return this.command(`copy ${paths.join(' ')}`, async (ctx) => {
+      await ctx.checkOwner();
+      await ctx.state.settle(ctx.clock);
+      await FileCommands.run(ctx, (commands) => commands.copy(this.named(paths), (file, why) => {
+        throw new Error(`${file.path}: ${why}`);
+      }));
+    });
+  }
+
+  release(paths: readonly string[]): Promise<void> {
+    return this.command(`release ${paths.join(' ')}`, (ctx) => FileCommands.run(ctx, (commands) =>
+      commands.release(this.named(paths), ({ path }, result) => {
+        if ('reason' in result) this.site.trace(`  ${path}: not released: ${result.reason}`);
+      })));
+  }
+
+  /** @returns the reason for each file that stays offline */
+  stage(paths: readonly string[]): Promise<Map<string, string>> {
+    return this.command(`stage ${paths.join(' ')}`, async (ctx) => {
+      const files = this.named(paths);
+      const results = await new StageService(ctx).stageFiles(files.map(({ ino }) => ino));
+      return new Map(files.flatMap(({ ino, path }) => {
+        const result = results.get(ino);
+        return result === undefined || result.outcome === 'done' ? [] : [[path, result.reason]];
+      }));
+    });
+  }
+
+  /** `ls` @returns the files that it shows as `copied` */
+  copied(paths: readonly string[]): Promise<string[]> {
+    return this.command('ls', async (ctx) => {
+      const [ledgers, copied] = [new archiver.LedgerCache(ctx), [] as string[]];
+      for (const { ino, path } of this.named(paths)) {
+        await using file = await ctx.volume.open(ino);
+        const view = file && await archiver.inspect(ctx, file);
+        if (view === null) continue;
+        const { unusable, present } = await archiver.protectionOf(ctx, view, ledgers);
+        if (unusable === null && view.placement.copies.every((name) => present.includes(name))) {
+          copied.push(path);
+        }
+      }
+      return copied;
+    });
+  }
+
+  /** `keys` has the recipients of each line of that name. */
+  status(): Promise<{ problems: string[]; isOwner: boolean; isIncomplete: boolean;
+    conflicts: string[]; keys: (readonly string[])[]; }> {
+    return this.command('status', async (ctx) => {
+      await ctx.volume.sync();
+      const s = await new archiver.StatusReader(ctx).read({ probe: true, examplesMax: Infinity });
+      const problems = problemsOf(s);
+      for (const line of problems) this.site.trace(`  problem: ${line}`);
+      return { problems, isOwner: s.owner?.owned === true,
+        isIncomplete: s.targets.some((target) => target.missingCopies > 0),
+        conflicts: s.conflicts.examples.map(({ path }) => path.toString()),
+        keys: s.targets.flatMap((target) => target.keys?.needs ?? []).map((n) => n.recipients) };
+    }, 'probe');
+  }
+
+  verify(): Promise<void> {
+    return this.command('verify', async (ctx) => {
+      for await (const { id, copy } of archiver.copiesOn(ctx, ctx.targets.all, [])) {
+        const verdict = await archiver.verifyCopy(ctx, id, copy);
+        if (verdict !== 'good') this.site.trace(`  ${verdict} ${copy.target} ${copy.key}`);
+      }
+      await ctx.catalogue.maintain({ keepMs: null, verify: true })
+        .catch((e: unknown) => { this.site.trace(`  ${asScoutfsError(e).message}`); });
+    });
+  }
+
+  verifyOnline(paths: readonly string[]): Promise<void> {
+    return this.command('verify --online', (ctx) => FileCommands.run(ctx, async (commands) => {
+      for (const { ino } of this.named(paths)) await commands.verifyOnline(ino);
+    }));
+  }
+
+  async keepCopy(path: string): Promise<void> {
+    await this.command(`resolve --keep copy ${path}`, (ctx) => FileCommands.run(ctx, (commands) =>
+      commands.resolve(this.host.mount.find(path).ino, 'copy')));
+  }
+
+  async forget(target: string): Promise<void> {
+    await this.command(`forget ${target}`, (ctx) => archiver.forgetTarget(ctx, target));
+  }
+
+  /** `rebuild [--drill]` */
+  rebuild(isDrill = false): Promise<void> {
+    const { policy, text } = policyFile(this.site.settings);
+    return this.process(`rebuild${isDrill ? ' --drill' : ''}`, async (effects) => {
+      await using recovery = await Recovery.open(effects, policy, null);
+      await archiver.rebuild(recovery, effects.volume, text,
+        () => new SimCreator(manager, this.host.mount));
+    });
+  }
+
+  /** @returns the paths that it has named */
+  adopt(): Promise<Set<string>> {
+    return this.process('adopt', async (effects) => {
+      await using ctx = await Context.open(effects);
+      await using recovery = await Recovery.open(effects, ctx.policy, ctx.archive.id);
+      const named = new Set<string>();
+      await archiver.adoptArchive(ctx, recovery, { onLoss: (ino, reason) => {
+        const [path = ''] = this.host.cluster.pathsOf(ino);
+        effects.err(`${path}: ${reason}`);
+        named.add(path);
+      } });
+      return named;
+    });
+  }
+
+  /** Makes this volume the owner of the archive. */
+  async takeover(): Promise<void> {
+    if (!(await this.status()).isOwner) await this.adopt();
+  }
+
+  /** `restore PATH... --to DIR [--at TIME]` */
+  async restore(paths: readonly string[], atMs: number | undefined, via: Via):
+  Promise<Restored> {
+    const [to, lines] = [fs.mkdtempSync(join(RESTORE_ROOT, 'scoutfs-years-')), [] as string[]];
+    try {
+      const status = await this.reading(atMs, via, lines, async (recovery, mount) =>
+        (await archiver.restore(recovery,
+          { sources: paths.map(sourceOf), isList: true, to, overwrite: false, mount })).status);
+      const files = fs.readdirSync(to, { recursive: true, withFileTypes: true })
+        .filter((entry) => entry.isFile()).map((entry) => join(entry.parentPath, entry.name));
+      return { files: new Map(files.map((path) => [relative(to, path), fs.readFileSync(path)])),
+        output: [`exit status ${status ?? 1}`, ...lines.sort().slice(0, 3)].join('; ') };
+    } finally {
+      fs.rmSync(to, { recursive: true });
+    }
+  }
+
+  /** `versions PATH` @returns the times of the versions that have this size */
+  async versions(path: string, size: number, via: Via): Promise<number[]> {
+    return await this.reading(undefined, via, [], async (recovery, mount) => {
+      const { versions } = await archiver.listVersions(recovery, sourceOf(path), mount);
+      return versions.filter((v) => Number(v.inode.size) === size).map((v) => v.atMs);
+    }) ?? [];
+  }
+
+  /** Leaves the site's clock and random numbers alone. @returns null after an error */
+  private async reading<T>(atMs: number | undefined, via: Via, lines: string[],
+    use: (recovery: archiver.Recovery, mount: archiver.RestoreOptions['mount']) => Promise<T>):
+  Promise<T | null> {
+    const effects = { ...this.effects(1), clock: detachedClock(this.site.clock),
+      err: (line: string) => { lines.push(line); } };
+    const { volume } = effects;
+    const { policy } = policyFile({ ...this.site.settings,
+      ...typeof via === 'object' && { targets: [via], copies: [via.name] } });
+    try {
+      await using recovery = await Recovery.open(effects, policy, null, { atMs });
+      return await use(recovery, via === 'volume' ? { volume, path: '/', written: null } : null);
+    } catch (e) {
+      lines.push(asScoutfsError(e).message);
+      return null;
+    } finally {
+      volume.kill();
+    }
+  }
+
+  private named(paths: readonly string[]): { path: string; ino: bigint }[] {
+    return paths.map((path) => ({ path, ino: this.host.mount.find(path).ino }));
+  }
+
+  private command<T>(line: string, work: (ctx: archiver.Context) => Promise<T>,
+    mode: archiver.Mode = 'command'): Promise<T> {
+    return this.process(line, async (effects) => {
+      await using ctx = await Context.open(effects, { mode });
+      const result = await work(ctx);
+      for (const name of COUNTERS) this.site.count(name, ctx.stats.counters[name]);
+      return result;
+    });
+  }
+
+  private async process<T>(line: string, work: (effects: Effects) => Promise<T>): Promise<T> {
+    const effects = this.spawn(line);
+    try {
+      return await this.site.clock.until(work(effects), COMMAND_LIMIT_MS);
+    } catch (e) {
+      this.site.trace(`  failed: ${asScoutfsError(e).message}`);
+      throw e;
+    } finally {
+      effects.volume.kill();
+      this.host.mount.commit();
+    }
+  }
+
+  private spawn(line: string): Effects {
+    this.site.trace(`${this.host.name}: ${line}`);
+    this.site.count('commands');
+    return this.effects(1 + this.site.below(2 ** 30));
+  }
+
+  private effects(pid: number): Effects {
+    const { site, site: { clock, seed }, host } = this;
+    const below = seeded(Math.imul(pid, 0x85ebca6b));
+    const err = (line: string): void => {
+      site.trace(`  ${line}`);
+      if (/merged \d+ files/.test(line)) site.count('merges');
+    };
+    return {
+      volume: host.mount.volume(), clock, err, log: makeLog('info', (_, text) => { err(text); }),
+      random: randomFrom((length) => Uint8Array.from({ length }, () => below(256))),
+      process: { host: host.name, pid },
+      uptime: () => ({ boot: host.name, ms: clock.monotonicMs() }),
+      codec: syncCodec(site.secrets), scratch: memoryScratch,
+      // Some seeds reach merges and the catalogue's index with few files.
+      tuning: { waiterIdlePollMs: 1000, ...seed % 2 === 0 && { mergeCount: 3 } },
+      index: { scratch: memoryScratch, limits: seed % 5 === 0 ? { catalogueParts: 8 } : {} },
+      openTarget: (spec) => (site.storages.get('folder' in spec ? spec.folder : '') as Storage)
+        .open(spec.name, (op, key) => {
+          site.trace(`  ${op} ${spec.name} ${key}`);
+          if (op === 'delete') site.deleted.add(`${spec.name} ${key}`);
+          if (host.mayWriteTargets) return;
+          site.violate('second volume wrote', `${host.name}: ${op} ${key}`);
+        }),
+    };
+  }
+}
