@@ -457,7 +457,7 @@ export class SimMount {
     return { dir, name: path.slice(slash + 1) };
   }
 
-  private addName(ino: bigint, path: string): void {
+  addName(ino: bigint, path: string): void {
     const { dir: { ino: dirIno }, name } = this.parentOf(path);
     const [dir, node] = [this.dirty(dirIno), this.dirty(ino)];
     dir.entries.set(name, { ino, position: dir.nextPosition++ });

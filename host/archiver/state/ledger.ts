@@ -10,7 +10,7 @@
  *   arc.bad.TARGET:KEY    {since,reason}      the object is missing or corrupt
  *   arc.old.TARGET:KEY    {since,seq?}        the object was replaced or abandoned
  *   arc.done              {since}             the writer has set all references
- *   arc.dead              {since,seq?,needed?}   no file refers to the container
+ *   arc.dead              {since,seq?,needed?,revived?}   no file refers to the container
  *   arc.into.ID           {since}             members were merged into that container
  *   srch.arc.resume.HASH                      a segment of an unfinished copy (`copy/resume.ts`)
  *   srch.arc.repair       {since}             a wanted copy may be missing or bad
@@ -19,7 +19,8 @@
  *   - each fact has its own xattr, so a stalled agent cannot overwrite a newer fact
  *   - `put` is durable before the upload starts. The agent that removes it decides the outcome:
  *     it sets either `copy` or `old`.
- *   - `old` and `dead` are final: such objects are still read, but never permit a release
+ *   - `old` and `dead` are final: such objects are still read, but permit no release unless
+ *     the mark is `revived`
  */
 import type { Random } from '../../env/random.js';
 import type { Fields } from '../../observe/archive/stored.js';
@@ -54,6 +55,8 @@ export interface Retired {
   seq?: bigint;
   /** A file was found that still refers to it. */
   needed?: boolean;
+  /** Files got references before the mark could expire (`restore/pins.ts`). Permits a release. */
+  revived?: boolean;
 }
 
 /** The object of a compressed or encrypted copy (`codec/container_codec.ts`). */
@@ -195,6 +198,7 @@ function retiredOf(f: Fields, what: string): Retired {
     since: countOf(f['since'], what),
     ...f['seq'] === undefined ? {} : { seq: u64Of(f['seq'], what) },
     ...f['needed'] === true ? { needed: true } : {},
+    ...f['revived'] === true ? { revived: true } : {},
   };
 }
 

@@ -142,7 +142,7 @@ export async function protectionOf(ctx: Pick<Store, 'policy'>, view: FileView,
     const ledger = await ledgers.get(id);
     if (ledger === null) return unusable(`container ${id} has no ledger`);
     // The mark is final, so online data is copied again. References protect what is offline.
-    if (ledger.dead !== null && view.stat.onlineBlocks > 0) {
+    if (ledger.dead !== null && ledger.dead.revived !== true && view.stat.onlineBlocks > 0) {
       return unusable(`container ${id} was removed`);
     }
     const good = ledger.copies.filter((c) => isGood(c) && configured.includes(c.target));
