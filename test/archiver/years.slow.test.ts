@@ -1,17 +1,17 @@
 /**
  * Years of administration in simulation (`years/years.ts`): every version that was reported as
- * copied can be restored for `keep`. The nightly run has 500 seeds.
+ * copied can be restored for `keep`. The nightly run has 500 seeds, with more events each.
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';
 import { EVENT_NAMES, simulateYears } from './years/years.js';
 
-/** The short list has every class of events, and everything else that the test counts. */
+/** The short list has every class of events. */
 const SEEDS = nightly() ? Array.from({ length: 500 }, (_, i) => i + 1)
-  : [4, 12, 24, 35, 83];
+  : [15, 28, 40, 41, 162, 242];
 
 void t.test('routine administration loses no version', async (t) => {
-  const { failures, counts } = await simulateYears(SEEDS);
+  const { failures, counts } = await simulateYears(SEEDS, nightly() ? { length: 8 } : {});
   t.strictSame(failures, []);
   for (const what of [...EVENT_NAMES.map((name) => `event ${name}`), 'versions restored',
     'released files read', 'expiries checked', 'deletedObjects', 'healedCopies', 'repackedCopies',

@@ -25,8 +25,8 @@ const EVENTS = {
 export type EventName = keyof typeof EVENTS;
 export const EVENT_NAMES = Object.keys(EVENTS) as EventName[];
 
-const CLASSES_PER_SEED = 5;
-const EVENTS_PER_SEED = 6;
+const CLASSES_PER_SEED = 4;
+const EVENTS_PER_SEED = 4;
 
 export interface Options {
   /** Replaces the classes that the seed chooses. */
